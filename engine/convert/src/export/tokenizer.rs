@@ -81,11 +81,16 @@ pub(super) fn for_model(tokenizer: &Tokenizer, json: &Json, spec: &ModelSpec) ->
     Ok(keys)
 }
 
-/// Returns a warning if a model was trained without the chat template that other programs apply.
+/// Returns whether a model was trained without the chat template that other programs apply.
+pub(super) fn ignores_template(format: &ModelFormat) -> bool {
+    format.tokenizer().chat_template().is_some()
+        && format.prompting().style.is_some_and(|style| style != PromptStyle::Chat)
+}
+
 pub(super) fn style_warning(format: &ModelFormat) -> Option<String> {
-    format.tokenizer().chat_template()?;
-    format.prompting().style.filter(|style| *style != PromptStyle::Chat)?;
-    Some("it was trained without its chat template; ask it for a completion of plain text, not in a chat".into())
+    let warning = "it was trained without its chat template; ask it for a completion of plain \
+                   text, not in a chat";
+    ignores_template(format).then(|| warning.into())
 }
 
 /// Returns the key from which Fleetune reads how the model is asked, if it has such settings.

@@ -3,8 +3,8 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use fleetune_data::{FORMAT_FILES, ModelFormat, Tokenizer};
-use fleetune_model::{copy_companion, join_templates, stop_tokens_warning};
+use fleetune_data::{ChatTemplate, FORMAT_FILES, ModelFormat, Tokenizer};
+use fleetune_model::{copy_companion, join_templates};
 
 use crate::{EngineError, Result};
 
@@ -13,18 +13,17 @@ pub(super) fn write(folder: &Path, base: &Path, trained: &Path) -> Result<()> {
     if trained.is_file() {
         return Ok(ModelFormat::resolve(trained, None, None)?.files(false)?.write(folder)?);
     }
-    match usable(base)? {
+    match usable(base) {
         Some(format) => Ok(format.of_adapter(trained)?.files(false)?.write(folder)?),
         None => copy(trained, folder),
     }
 }
 
-/// Returns the format of a model. Weights merge without one, after [`stop_tokens_warning`].
-pub(super) fn usable(model: &Path) -> Result<Option<ModelFormat>> {
-    if stop_tokens_warning(model).is_some() {
-        return Ok(None);
-    }
-    Ok(Tokenizer::load_if_any(model)?.map(ModelFormat::from))
+/// Returns the format of a model; `None` if its tokenizer is absent or broken. Weights merge
+/// without one, and [`fleetune_model::stop_tokens_warning`] reports the error.
+pub(super) fn usable(model: &Path) -> Option<ModelFormat> {
+    let tokenizer = Tokenizer::load_if_any(model).ok()??;
+    ChatTemplate::of(&tokenizer).is_ok().then(|| tokenizer.into())
 }
 
 /// Copies the files of a format as they are.
@@ -37,17 +36,15 @@ pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
 pub(super) fn models_warning<'a>(
     kept: &Path,
     models: impl Iterator<Item = &'a Path>,
-) -> Result<Option<String>> {
-    let Some(format) = usable(kept)? else { return Ok(None) };
-    for other in models.filter(|other| *other != kept) {
-        if let Some(part) = usable(other)?.and_then(|own| own.difference(&format)) {
-            let (other, kept) = (other.display(), kept.display());
-            return Ok(Some(format!(
-                "warning: {other} has another {part} than {kept}, whose format the result gets"
-            )));
-        }
-    }
-    Ok(None)
+) -> Option<String> {
+    let format = usable(kept)?;
+    models.filter(|other| *other != kept).find_map(|other| {
+        let part = usable(other)?.difference(&format)?;
+        let (other, kept) = (other.display(), kept.display());
+        Some(format!(
+            "warning: {other} has another {part} than {kept}, whose format the result gets"
+        ))
+    })
 }
 
 /// Returns a warning if adapters, whose base is not at hand, have different files for their prompts.

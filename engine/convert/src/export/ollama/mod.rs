@@ -23,7 +23,7 @@ use fleetune_shared::{GgufValue, ModelSpec};
 use self::layout::{PromptLayout, Turn};
 use super::layout::parts;
 use super::model::stored_modules;
-use super::tokenizer::style_warning;
+use super::tokenizer::ignores_template;
 use crate::{EngineError, Result};
 
 /// Inputs of a Modelfile.
@@ -75,7 +75,7 @@ impl Modelfile {
             begin = Tokenizer::load(&order.model_gguf)?.prefix_ids().to_vec();
         }
         // A system message has its place only in the chat template.
-        let is_chat = style_warning(&format).is_none() || order.system.is_some();
+        let is_chat = !ignores_template(&format) || order.system.is_some();
         let mut layout = if is_chat { layout_of(&tokenizer)? } else { None };
         match (&mut layout, &order.system) {
             (Some(layout), Some(system)) => layout.default_system = Some(system.clone()),

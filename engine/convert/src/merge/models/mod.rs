@@ -141,7 +141,7 @@ fn first_of(merge: &ModelMerge) -> &str {
 fn format_source(merge: &ModelMerge) -> Result<&str> {
     let equal = merge.base.iter().filter(|_| merge.method == ModelMergeMethod::Slerp);
     for path in equal.chain([&merge.models[0].path]) {
-        if format::usable(Path::new(path))?.is_some_and(|it| it.prompting().style.is_some()) {
+        if format::usable(Path::new(path)).is_some_and(|it| it.prompting().style.is_some()) {
             return Ok(path);
         }
     }
@@ -176,7 +176,7 @@ pub fn merge_models(
     }
     let prompted_as = format_source(merge)?;
     let models = merge.models.iter().map(|model| Path::new(&model.path));
-    format::models_warning(Path::new(prompted_as), models)?.map(&mut log);
+    format::models_warning(Path::new(prompted_as), models).map(&mut log);
     let tensors = expected_tensors(&sources.spec).len();
     log(format!("merging {tensors} tensors of {} models", merge.models.len()));
     publish(&order.out, |folder| {
