@@ -5,7 +5,7 @@ use std::path::Path;
 use thiserror::Error;
 use tonic::{Code, Status};
 
-use super::unreachable::{is_tls_failure, is_transport, why_unreachable};
+use super::unreachable::{is_other_protocol, is_tls_failure, is_transport, why_unreachable};
 use crate::ConvertError;
 
 /// Category of an error, for scripts.
@@ -84,7 +84,7 @@ impl ClientError {
             );
         }
         let error = Self::new(ErrorCode::Unavailable, message("no coordinator answers"));
-        if address.starts_with("http://") && why.contains("TLS") {
+        if address.starts_with("http://") && is_other_protocol(status) {
             return error.with_hint("leave out http:// if the coordinator is on another machine");
         }
         error.with_hint(match address.starts_with("https://") {

@@ -13,47 +13,42 @@ pub fn why_unreachable(status: &Status) -> Option<String> {
         let late = status.code() == Code::DeadlineExceeded;
         return late.then(|| status.message().to_owned());
     }
-    let mut cause = status.source();
-    let mut text = String::new();
-    while let Some(error) = cause {
-        if let Some(error) = error.downcast_ref::<io::Error>() {
-            match error.kind() {
-                io::ErrorKind::ConnectionRefused => {
-                    return Some("nothing listens there; is the port right?".into());
-                }
-                io::ErrorKind::TimedOut => return Some(NO_ANSWER.into()),
-                io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable => {
-                    return Some("there is no route to that address".into());
-                }
-                _ => {}
-            }
-        }
-        text = error.to_string();
-        if let Some(why) = tls_failure(&text) {
-            return Some(why.into());
-        }
-        if text.contains("dns error") || text.contains("lookup address") {
-            return Some("the host name is not known".into());
-        }
-        if text.contains("deadline") || text.contains("timed out") {
-            return Some(NO_ANSWER.into());
-        }
-        cause = error.source();
+    if let Some(why) = known_cause(status) {
+        return Some(why.into());
     }
-    // The connection was opened, but what came back is not HTTP/2.
+    let text = causes(status).last().map(ToString::to_string).unwrap_or_default();
     Some(format!("something else listens there, or it expects TLS ({text})"))
+}
+
+/// Returns whether the connection was opened, but what came back is not HTTP/2.
+pub(super) fn is_other_protocol(status: &Status) -> bool {
+    is_transport(status) && known_cause(status).is_none()
+}
+
+fn causes(status: &Status) -> impl Iterator<Item = &(dyn Error + 'static)> {
+    std::iter::successors(status.source(), |error| (*error).source())
+}
+
+fn known_cause(status: &Status) -> Option<&'static str> {
+    causes(status).find_map(|error| match error.downcast_ref().map(io::Error::kind) {
+        Some(io::ErrorKind::ConnectionRefused) => Some("nothing listens there; is the port right?"),
+        Some(io::ErrorKind::TimedOut) => Some(NO_ANSWER),
+        Some(io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable) => {
+            Some("there is no route to that address")
+        }
+        _ => {
+            let text = error.to_string();
+            let has = |signs: [&str; 2]| signs.iter().any(|sign| text.contains(sign));
+            tls_failure(&text)
+                .or(has(["dns error", "lookup address"]).then_some("the host name is not known"))
+                .or(has(["deadline", "timed out"]).then_some(NO_ANSWER))
+        }
+    })
 }
 
 /// Returns whether a TLS handshake failed.
 pub(super) fn is_tls_failure(status: &Status) -> bool {
-    let mut cause = status.source();
-    while let Some(error) = cause {
-        if tls_failure(&error.to_string()).is_some() {
-            return true;
-        }
-        cause = error.source();
-    }
-    false
+    causes(status).any(|error| tls_failure(&error.to_string()).is_some())
 }
 
 /// Returns whether the server may have refused the client's certificate.
@@ -62,8 +57,7 @@ pub(super) fn is_tls_failure(status: &Status) -> bool {
 /// alert is lost if the client writes first, and the client then sees only a closed connection.
 pub(super) fn is_refused_certificate(status: &Status) -> bool {
     let signs = ["received fatal alert", "connection closed", "broken pipe", "connection reset"];
-    let mut causes = std::iter::successors(status.source(), |error| (*error).source());
-    causes.any(|error| {
+    causes(status).any(|error| {
         let text = error.to_string().to_lowercase();
         signs.iter().any(|sign| text.contains(sign))
     })
