@@ -21,7 +21,10 @@ mod gpu;
 mod gpu_family;
 mod gpu_time;
 mod history;
+mod inputs;
 mod job;
+mod job_folder;
+mod job_ref;
 mod job_weights;
 mod limits;
 mod model_merge;
@@ -33,6 +36,7 @@ mod reward_permissions;
 mod samples;
 mod selection;
 mod source;
+mod submission;
 mod sweep;
 mod telemetry;
 pub mod view;
@@ -52,7 +56,10 @@ pub use gpu_time::{Day, UsageFilter, UsageReport, UsageRow};
 pub use history::{
     Accuracy, AttemptEnd, AttemptRecord, AttemptStats, MeasuredBatch, Peak, PeakSource, quantile,
 };
+pub use inputs::{Derived, derive, stored_form, written_recipe};
 pub use job::{EvalSpec, JobSpec, MergeSpec, ServeSpec, Work};
+pub use job_folder::JobFolder;
+pub use job_ref::{JobLookup, JobRef, JobRefError, LastSubmission, RefPrecedence};
 pub use limits::{JobLimit, LimitKind, Limits, LimitsChange, LimitsView, UserLimits};
 pub use model_merge::{
     MergeDtype, MergedModel, ModelMerge, ModelMergeError, ModelMergeMethod, Setting,
@@ -70,6 +77,7 @@ pub use reward_permissions::{
 pub use samples::Samples;
 pub use selection::{JobSelection, Removal, job_ranges};
 pub use source::Source;
+pub use submission::{DryRun, JobPlan, Prospect, Submission};
 pub use sweep::{
     RungResult, SweepChange, SweepInputs, SweepPhase, SweepSpec, SweepView, TrialView,
 };

@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, Method, Uri, header};
 use axum::response::{AppendHeaders, IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router, middleware};
-use fleetune_scheduler::repos::{self, Commit, Repo, RepoError, Revision};
+use fleetune_scheduler::repos::{self, Commit, Revision};
 use fleetune_scheduler::state::{Job, Refusal};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -72,12 +72,11 @@ impl Hub {
         take: impl FnOnce(&Job, Arc<Commit>) -> T + Send + 'static,
     ) -> Reply<T> {
         let Place { owner, repo, revision, .. } = place;
-        let repo = Repo::parse(owner, repo).ok_or_else(|| {
-            RepoError::NoRepo(format!("`{repo}` names no job, expected {owner}/7 or {owner}/last"))
-        })?;
+        let (owner, name) = (owner.clone(), repo.clone());
         let revision = revision.as_deref().map_or(Revision::Main, Revision::from);
         let hub = Arc::clone(self);
         read(&self.coordinator, move |coordinator, state| {
+            let repo = repos::resolve(state, &caller, (&owner, &name), &revision)?;
             let commit = hub.commits.find(coordinator, state, &caller, (&repo, &revision))?;
             let job =
                 state.job(commit.job).ok_or(Error::Refused(Refusal::UnknownJob(commit.job)))?;

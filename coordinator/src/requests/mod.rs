@@ -1,17 +1,21 @@
 //! Handling of users' requests that does not depend on the transport. The gRPC services and the web
 //! page both call it.
 
+mod admission;
 mod caller;
 pub(crate) mod comparison;
 pub(crate) mod control;
 mod identity;
 pub(crate) mod once;
 pub(crate) mod pipelines;
+mod preflight;
 mod public;
+pub(crate) mod reference;
 pub(crate) mod submission;
 pub(crate) mod sweeps;
 pub(crate) mod views;
 
+pub(crate) use admission::owner_of;
 pub(crate) use caller::Caller;
 pub(crate) use identity::{Identity, Proof, admission_id};
 pub(crate) use views::Views;

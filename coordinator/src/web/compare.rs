@@ -7,14 +7,14 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use fleetune_scheduler::compare::{Comparison, Order, Run, to_csv};
-use fleetune_shared::JobId;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::api::{POINTS_MAX, downsample, visitor};
 use super::{Web, WebError};
 use crate::error::Error;
-use crate::requests::comparison::{Request, comparison};
+use crate::requests::comparison::{JOBS_MAX, Request, comparison};
+use crate::requests::reference::all_jobs;
 use crate::requests::{Caller, Views, views};
 
 /// Number of jobs with curves, which is the number of the page's colours.
@@ -22,7 +22,7 @@ const CURVES_MAX: usize = 8;
 
 #[derive(Deserialize)]
 pub(super) struct CompareQuery {
-    /// Numbers of jobs, separated by commas.
+    /// References to jobs, separated by commas.
     #[serde(default)]
     jobs: String,
     sweep: Option<String>,
@@ -30,17 +30,17 @@ pub(super) struct CompareQuery {
     sort: Option<String>,
 }
 
-impl TryFrom<CompareQuery> for Request {
-    type Error = Error;
-    fn try_from(query: CompareQuery) -> Result<Self, Error> {
-        let CompareQuery { jobs, sweep, metric, sort } = query;
-        let id = |text: &str| {
-            let invalid = || format!("`jobs` has `{text:.40}`, expected numbers such as 3,5,8");
-            text.trim().parse().map(JobId).map_err(|_| Error::Invalid(invalid()))
-        };
-        let jobs = jobs.split(',').filter(|text| !text.is_empty()).map(id);
-        let jobs = jobs.collect::<Result<_, _>>()?;
-        Ok(Self { jobs, sweeps: sweep.into_iter().collect(), order: Order { metric, sort } })
+impl CompareQuery {
+    fn request(self, views: &Views<'_>) -> Result<Request, Error> {
+        let Self { jobs: texts, sweep, metric, sort } = self;
+        let mut jobs = Vec::new();
+        for text in texts.split(',').filter(|text| !text.is_empty()) {
+            jobs.extend(all_jobs(views, text.trim())?);
+            if jobs.len() > JOBS_MAX {
+                return Err(Error::Invalid(format!("`jobs` names more than {JOBS_MAX} jobs")));
+            }
+        }
+        Ok(Request { jobs, sweeps: sweep.into_iter().collect(), order: Order { metric, sort } })
     }
 }
 
@@ -50,9 +50,8 @@ pub(super) async fn json(
     Extension(caller): Extension<Caller>,
     Query(query): Query<CompareQuery>,
 ) -> Result<Json<Value>, WebError> {
-    let request = Request::try_from(query)?;
     let read = move |views: &Views<'_>| -> Result<Value, Error> {
-        let (comparison, runs) = comparison(views, &request)?;
+        let (comparison, runs) = comparison(views, &query.request(views)?)?;
         let first = comparison.jobs.iter().take(CURVES_MAX);
         let first = first.filter_map(|row| runs.iter().find(|run| run.job.id == row.id));
         let curves: Vec<Value> = first.map(|run| curves(views, run, &comparison)).collect();
@@ -83,9 +82,9 @@ pub(super) async fn csv(
     Extension(caller): Extension<Caller>,
     Query(query): Query<CompareQuery>,
 ) -> Result<Response, WebError> {
-    let request = Request::try_from(query)?;
     let read = move |views: &Views<'_>| -> Result<Vec<u8>, Error> {
-        to_csv(&comparison(views, &request)?.0).map_err(|error| Error::Internal(error.to_string()))
+        to_csv(&comparison(views, &query.request(views)?)?.0)
+            .map_err(|error| Error::Internal(error.to_string()))
     };
     let headers = [
         (header::CONTENT_TYPE, "text/csv; charset=utf-8"),

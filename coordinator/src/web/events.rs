@@ -7,7 +7,7 @@ use axum::Extension;
 use axum::extract::{Path, Query, State};
 use axum::response::Sse;
 use axum::response::sse::Event;
-use fleetune_shared::{JobId, Samples, StepMetrics};
+use fleetune_shared::{Samples, StepMetrics};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
@@ -17,6 +17,7 @@ use super::api::{self, downsample, require};
 use super::{Web, WebError};
 use crate::error::Error;
 use crate::journal::LogLine;
+use crate::requests::reference::one_job;
 use crate::requests::{Caller, Views, views};
 
 /// Interval between two events. A stream that is silent for longer is broken.
@@ -98,11 +99,11 @@ pub(super) struct After {
 pub(super) async fn job(
     State(web): State<Web>,
     Extension(caller): Extension<Caller>,
-    Path(id): Path<u64>,
+    Path(id): Path<String>,
     Query(after): Query<After>,
 ) -> Result<Events, WebError> {
-    let id = JobId(id);
     web.coordinator.node.read_barrier().await?;
+    let id = one_job(&web.coordinator, &caller, &id)?;
     require(&web, &caller, id, "watch it")?;
     let follower = Follower {
         metrics: web.coordinator.journal.metrics_tail(id),

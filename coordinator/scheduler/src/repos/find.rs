@@ -1,11 +1,13 @@
 //! Search for the commit that a repository and a revision stand for.
 
-use fleetune_shared::{InputRole, JobId, Weights};
+use fleetune_shared::{InputRole, JobId, JobLookup, Weights};
 use thiserror::Error;
 
 use super::commit::{Commit, Sha, Source};
-use super::name::{Repo, Revision};
-use crate::serving::{NameError, Reader, best_job, last_job, makes_model, weights};
+use super::name::{Repo, Revision, job_lookup};
+use crate::serving::{
+    NameError, Reader, best_job, last_job, makes_model, named_jobs, named_sweep, weights,
+};
 use crate::state::{Job, Phase, Refusal, State};
 
 /// Maximum number of jobs that are searched for an earlier commit of a name that moves.
@@ -23,6 +25,35 @@ pub enum RepoError {
     /// The reader may not read the job, or not all trials of the sweep.
     #[error("{0}")]
     Private(String),
+}
+
+/// Returns the repository `owner/name`. The name of a job stands for the reader's newest one, or
+/// for an earlier one that has the commit of `revision`.
+///
+/// # Errors
+/// [`RepoError::NoRepo`] if the name is malformed, or no job of the reader has it.
+pub fn resolve(
+    state: &State,
+    reader: &dyn Reader,
+    (owner, name): (&str, &str),
+    revision: &Revision,
+) -> Result<Repo, RepoError> {
+    if let Some(repo) = Repo::parse(owner, name) {
+        return Ok(repo);
+    }
+    let jobs = match job_lookup(name) {
+        Some(JobLookup::Named(name)) => named_jobs(state, reader, &name),
+        _ => Vec::new(),
+    };
+    let repos = || jobs.iter().filter_map(|job| Repo::parse(owner, &job.id.to_string()));
+    let has_revision = |repo: &Repo| {
+        !matches!(revision, Revision::Commit(_)) || find(state, reader, repo, revision).is_ok()
+    };
+    repos().take(EARLIER_JOBS_MAX).find(has_revision).or_else(|| repos().next()).ok_or_else(|| {
+        RepoError::NoRepo(format!(
+            "`{name}` names no job, expected {owner}/7, {owner}/last or the name of a job of yours"
+        ))
+    })
 }
 
 /// Returns the files of a repository at a revision.
@@ -71,7 +102,7 @@ fn current_job<'a>(
         Repo::Job(Some(id)) | Repo::Base(Some(id)) => {
             state.job(*id).ok_or_else(|| RepoError::NoRepo(Refusal::UnknownJob(*id).to_string()))?
         }
-        Repo::Job(None) | Repo::Base(None) => last_job(state, reader)
+        Repo::Job(None) | Repo::Base(None) => last_job(state, reader, makes_model)
             .ok_or_else(|| RepoError::NoRepo("you have submitted no training or merge".into()))?,
         Repo::Sweep(name) => best_trial(state, reader, name)?,
         Repo::Model(name) => newest_with_model(state, reader, name, revision)?,
@@ -84,7 +115,7 @@ fn current_job<'a>(
         )));
     }
     let why = match job.files_removed_ms {
-        _ if !makes_model(job) => format!("its kind is {}", job.spec.common().work.kind()),
+        _ if !makes_model(job) => format!("its kind is {}", job.spec.kind()),
         Some(_) => "its files were removed".into(),
         None => return Ok(job),
     };
@@ -93,12 +124,14 @@ fn current_job<'a>(
 
 fn best_trial<'a>(state: &'a State, reader: &dyn Reader, name: &str) -> Result<&'a Job, RepoError> {
     let unknown = || RepoError::NoRepo(Refusal::UnknownSweep(name.into()).to_string());
-    best_job(state, reader, state.sweep(name).ok_or_else(unknown)?).map_err(|error| match error {
-        NameError::Unknown => RepoError::Private(format!(
-            "sweep `{name}` is not yours, and not all its trials are shared with you"
-        )),
-        error => RepoError::NoRepo(error.to_string()),
-    })
+    best_job(state, reader, named_sweep(state, reader, name).ok_or_else(unknown)?).map_err(
+        |error| match error {
+            NameError::Unknown => RepoError::Private(format!(
+                "sweep `{name}` is not yours, and not all its trials are shared with you"
+            )),
+            error => RepoError::NoRepo(error.to_string()),
+        },
+    )
 }
 
 /// Returns the reader's own newest job with a model, because anybody can give any files its name.
@@ -130,6 +163,7 @@ fn earlier_jobs<'a>(state: &'a State, reader: &dyn Reader, repo: &Repo) -> Vec<&
             state.newest_jobs_of(reader.name()).take(EARLIER_JOBS_MAX).collect()
         }
         Repo::Sweep(name) => {
+            let name = named_sweep(state, reader, name).map_or(name, |sweep| &sweep.spec.name);
             let ids = state.in_sweep(name).into_iter().rev().take(EARLIER_JOBS_MAX);
             ids.filter_map(|id| state.job(id)).collect()
         }
@@ -171,7 +205,7 @@ fn no_commit(
 }
 
 fn base(job: &Job) -> Result<Commit, RepoError> {
-    let model = job.spec.common().inputs.iter().filter(|input| input.role == InputRole::Model);
+    let model = job.spec.inputs().iter().filter(|input| input.role == InputRole::Model);
     let files: Vec<_> = model.map(|input| input.file.clone()).collect();
     if files.is_empty() {
         return Err(RepoError::NoRepo(format!("job {} has no files of a base", job.id)));

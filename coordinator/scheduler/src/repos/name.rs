@@ -1,6 +1,6 @@
 //! Names of repositories and revisions.
 
-use fleetune_shared::{JobId, Weights};
+use fleetune_shared::{JobId, JobLookup, JobRef, Weights};
 
 use super::commit::Sha;
 
@@ -19,13 +19,13 @@ pub enum Repo {
 
 impl Repo {
     /// Parses the two parts of a name. Returns `None` if `jobs` or `bases` is followed by neither
-    /// a number nor `last`.
+    /// a number nor `last`; [`resolve`](super::resolve) also finds a job by its name.
     #[must_use]
     pub fn parse(owner: &str, name: &str) -> Option<Self> {
-        let job = || match name {
-            "last" => Some(None),
-            _ if name.starts_with('+') => None,
-            _ => name.parse().ok().map(|id| Some(JobId(id))),
+        let job = || match job_lookup(name)? {
+            JobLookup::Last => Some(None),
+            JobLookup::Number(id) => Some(Some(id)),
+            _ => None,
         };
         match owner {
             "jobs" => job().map(Self::Job),
@@ -34,6 +34,12 @@ impl Repo {
             _ => Some(Self::Model(format!("{owner}/{name}"))),
         }
     }
+}
+
+/// Parses the part after `jobs/` or `bases/`. The revision chooses the weights.
+pub(super) fn job_lookup(name: &str) -> Option<JobLookup> {
+    let reference: JobRef = name.parse().ok()?;
+    reference.weights().is_none().then(|| reference.target().clone())
 }
 
 /// Meaning of a revision's name.

@@ -10,11 +10,14 @@
 //! cancellation, and nothing about requests.
 
 mod ending;
+mod reference;
 mod sizing;
 mod target;
 
-pub(crate) use target::{best_job, last_job, makes_model, weights};
+pub(crate) use reference::{last_job, named_jobs, named_sweep};
+pub(crate) use target::{makes_model, weights};
 
 pub use ending::{Ending, ServerUse, ended_before, ending};
+pub use reference::{Reader, Referent, referent};
 pub use sizing::{new_server, server_for};
-pub use target::{Base, NameError, Reader, Target, is_adapter_served_by, names, resolve};
+pub use target::{Base, NameError, Target, best_job, is_adapter_served_by, names, resolve};

@@ -3,20 +3,13 @@
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
     AgentName, Artifact, ArtifactKind, BlobHash, ByteSize, EvalSpec, Input, InputRole, JobId,
-    JobSpec, MergeSpec, ModelSpec, Weights, Work,
+    JobLookup, JobRef, JobSpec, MergeSpec, ModelSpec, RefPrecedence, Weights, Work,
 };
 use thiserror::Error;
 
-use crate::state::{Job, Phase, Stage, State, Sweep};
+use super::reference::{Reader, Referent, is_own, referent};
+use crate::state::{Job, Phase, State, StoredSpec, Sweep};
 use crate::{Liveness, view};
-
-/// Rights of the sender of a request.
-pub trait Reader {
-    /// Returns the sender's name; `None` if senders are not identified.
-    fn name(&self) -> Option<&str>;
-    /// Returns whether the sender may read a job and its files.
-    fn may_read(&self, job: &Job) -> bool;
-}
 
 /// Model that a server loads. Requests share a server if their bases are equal.
 #[derive(Clone, Debug, PartialEq)]
@@ -45,7 +38,7 @@ pub struct Target {
 pub enum NameError {
     /// The name is malformed, or its job or sweep does not exist or is private.
     #[error(
-        "no model of yours has this name, expected job:NUMBER, job:NUMBER@best, job:NUMBER@latest, job:last, sweep:NAME or base:NUMBER; GET /v1/models lists them"
+        "no model of yours has this name, expected job:NUMBER, job:NUMBER@best, job:NUMBER@latest, job:last, job:NAME, sweep:NAME or base:NUMBER; GET /v1/models lists them"
     )]
     Unknown,
     /// The job has no stored adapter or model.
@@ -58,17 +51,23 @@ pub enum NameError {
 
 impl Base {
     /// Returns the base of a server; `None` for other jobs.
-    pub(super) fn of_server(spec: &JobSpec) -> Option<Self> {
+    pub(super) fn of_server(spec: &StoredSpec) -> Option<Self> {
         let quantization = spec.server()?.quantization;
-        Some(Self { inputs: spec.inputs.clone(), model: spec.model.clone(), quantization })
+        Some(Self { inputs: spec.inputs().to_vec(), model: spec.model().clone(), quantization })
     }
 
     /// Returns whether a job is a server of this base.
     #[must_use]
     pub fn is_served_by(&self, spec: &JobSpec) -> bool {
+        self.is_loaded_by(&spec.clone().into())
+    }
+
+    /// Returns whether a job of the state is a server of this base.
+    #[must_use]
+    pub fn is_loaded_by(&self, spec: &StoredSpec) -> bool {
         spec.server().is_some_and(|server| server.quantization == self.quantization)
-            && spec.inputs == self.inputs
-            && spec.model == self.model
+            && spec.inputs() == self.inputs
+            && *spec.model() == self.model
     }
 
     /// Returns a base that is stored as the training which led to the job `result_of` stored it.
@@ -82,11 +81,11 @@ impl Base {
 
     /// Returns the model that a job started from.
     fn of_job(state: &State, job: &Job) -> Self {
-        let trained = match &job.spec.common().work {
-            Work::Merge(MergeSpec { adapter_of }) => *adapter_of,
+        let trained = match job.spec.other_work() {
+            Some(Work::Merge(MergeSpec { adapter_of })) => *adapter_of,
             _ => Some(job.id),
         };
-        Self::new(state, &job.spec.common().inputs, job.spec.common().model.clone(), trained)
+        Self::new(state, job.spec.inputs(), job.spec.model().clone(), trained)
     }
 }
 
@@ -99,38 +98,30 @@ impl Target {
     }
 }
 
-/// Returns what `job:12`, `job:12@best`, `job:12@latest`, `job:last`, `sweep:NAME` or `base:12`
-/// stands for. `job:12` is the result, or else the latest weights of the checkpoint.
+/// Returns what a name such as `job:12`, `job:tone@best`, `sweep:NAME` or `base:12` stands for.
+/// `job:12` is the result, or else the latest weights of the checkpoint.
 ///
 /// # Errors
 /// [`NameError::Unknown`] for all that the reader may not read, whether it exists or not.
 pub fn resolve(state: &State, reader: &dyn Reader, name: &str) -> Result<Target, NameError> {
-    let job = |which: &str| {
-        let job = match which {
-            "last" => last_job(state, reader),
-            _ if which.starts_with('+') => None,
-            _ => which.parse().ok().and_then(|id| state.job(JobId(id))),
-        };
-        job.filter(|job| reader.may_read(job)).ok_or(NameError::Unknown)
+    let base = JobRef::of_base(name);
+    let (is_base, precedence) = match base {
+        Some(_) => (true, RefPrecedence::Job),
+        None => (false, RefPrecedence::Sweep),
     };
-    match name.split_once(':') {
-        Some(("job", which)) => match which.split_once('@') {
-            None => weights_of(state, job(which)?, None),
-            Some((which, "best")) => weights_of(state, job(which)?, Some(Weights::Best)),
-            Some((which, "latest")) => weights_of(state, job(which)?, Some(Weights::Latest)),
-            Some(_) => Err(NameError::Unknown),
-        },
-        Some(("base", which)) => {
-            let job = job(which)?;
-            require_model(job)?;
-            Ok(Target { job: job.id, base: Base::of_job(state, job), adapter: None })
-        }
-        Some(("sweep", name)) => {
-            let sweep = state.sweep(name).ok_or(NameError::Unknown)?;
-            weights_of(state, best_job(state, reader, sweep)?, None)
-        }
-        _ => Err(NameError::Unknown),
+    let found = (base.or_else(|| JobRef::prefixed(name)?.ok()))
+        .filter(|it| !matches!(it.target(), JobLookup::Range(..)))
+        .and_then(|it| referent(state, reader, &it, precedence, makes_model));
+    let (job, choice) = match found {
+        Some((Referent::Jobs(jobs), choice)) if reader.may_read(jobs[0]) => (jobs[0], choice),
+        Some((Referent::Sweep(sweep), choice)) => (best_job(state, reader, sweep)?, choice),
+        _ => return Err(NameError::Unknown),
+    };
+    if !is_base {
+        return weights_of(state, job, choice);
     }
+    require_model(job)?;
+    Ok(Target { job: job.id, base: Base::of_job(state, job), adapter: None })
 }
 
 /// Returns the names of the sweeps' best trials and of the results that the reader may use, each
@@ -159,20 +150,18 @@ pub fn is_adapter_served_by(state: &State, agent: &AgentName, blob: BlobHash) ->
         let choices = [None, Some(Weights::Best), Some(Weights::Latest)];
         job.files().any(|file| file.blob == blob)
             && choices.into_iter().filter_map(|choice| weights(state, job, choice)).any(is_part)
-            && servers
-                .iter()
-                .any(|server| Base::of_job(state, job).is_served_by(server.spec.common()))
+            && servers.iter().any(|server| Base::of_job(state, job).is_loaded_by(&server.spec))
     };
     !servers.is_empty() && state.jobs().rev().any(is_served)
 }
 
 pub(crate) fn makes_model(job: &Job) -> bool {
-    matches!(job.spec.common().work, Work::Train { .. } | Work::Merge(_))
+    job.spec.training().is_some() || matches!(job.spec.other_work(), Some(Work::Merge(_)))
 }
 
 fn require_model(job: &Job) -> Result<(), NameError> {
     let why = match job.files_removed_ms {
-        _ if !makes_model(job) => format!("its kind is {}", job.spec.common().work.kind()),
+        _ if !makes_model(job) => format!("its kind is {}", job.spec.kind()),
         Some(_) => "its files were removed".into(),
         None => return Ok(()),
     };
@@ -207,50 +196,25 @@ fn weights_of(state: &State, job: &Job, choice: Option<Weights>) -> Result<Targe
     if artifact.kind == ArtifactKind::Adapter {
         return Ok(Target { job: job.id, base: Base::of_job(state, job), adapter: Some(artifact) });
     }
-    let base =
-        Base::new(state, &artifact.as_inputs(&[]), job.spec.common().model.clone(), Some(job.id));
+    let base = Base::new(state, &artifact.as_inputs(&[]), job.spec.model().clone(), Some(job.id));
     // The weights of a result are dense, also if those of its base were not.
     let base = Base { model: ModelSpec { stored: None, ..base.model }, ..base };
     Ok(Target { job: job.id, base, adapter: None })
 }
 
-/// Returns the best trial. Whoever cannot read all trials does not learn which one that is.
-pub(crate) fn best_job<'a>(
+/// Returns the best trial.
+///
+/// # Errors
+/// [`NameError::Unknown`] for a reader who cannot read all trials.
+pub fn best_job<'a>(
     state: &'a State,
     reader: &dyn Reader,
     sweep: &Sweep,
 ) -> Result<&'a Job, NameError> {
     let mut jobs = sweep.trials.iter().filter_map(|trial| state.job(trial.job?)).peekable();
-    let is_own = reader.name().is_none_or(|name| name == sweep.spec.user);
+    let is_own = is_own(reader, &sweep.spec.user);
     if !(is_own || jobs.peek().is_some()) || !jobs.all(|job| reader.may_read(job)) {
         return Err(NameError::Unknown);
     }
     state.best_trial(sweep).and_then(|id| state.job(id)).ok_or(NameError::NoBestTrial)
-}
-
-/// Returns the newest training or merge of the reader's last submission. An earlier sweep or
-/// pipeline may have created jobs since.
-pub(crate) fn last_job<'a>(state: &'a State, reader: &dyn Reader) -> Option<&'a Job> {
-    let parent_ms = |job: &Job| {
-        let has_job = |stage: &Stage| match stage {
-            Stage::Job { job: id, reused: false } => *id == job.id,
-            Stage::Sweep { sweep, reused: false } => job.spec.sweep.as_ref() == Some(sweep),
-            _ => false,
-        };
-        let pipeline = state.pipelines().find(|pipeline| pipeline.stages.iter().any(has_job));
-        let sweep = || Some(state.sweep(job.spec.sweep.as_ref()?)?.submitted_ms);
-        pipeline.map(|pipeline| pipeline.submitted_ms).or_else(sweep)
-    };
-    let mut last: Option<(u64, &Job)> = None;
-    for job in state.newest_jobs_of(reader.name()).filter(|job| makes_model(job)) {
-        // No job was requested after its creation.
-        if last.is_some_and(|(last_ms, _)| job.submitted_ms <= last_ms) {
-            break;
-        }
-        let requested_ms = parent_ms(job).unwrap_or(job.submitted_ms);
-        if last.is_none_or(|(last_ms, _)| requested_ms > last_ms) {
-            last = Some((requested_ms, job));
-        }
-    }
-    last.map(|(_, job)| job)
 }

@@ -92,6 +92,9 @@ fn the_results_of_others_are_as_unknown_as_those_that_do_not_exist() {
     for name in ["job:2", "base:2", "job:3", "sweep:s", "job:+1", "job:", "1", "", "job:1:1"] {
         assert_eq!(job_of(&fleet, name), Err(NameError::Unknown), "{name}");
     }
+    // Both jobs have this name, and the newer one is another user's.
+    let named = format!("job:{}", fleet.job(JobId(2)).spec.name);
+    assert_eq!(serving::resolve(&fleet.state, &User("ann"), &named).unwrap().job, JobId(1));
     let listed: Vec<_> = serving::names(&fleet.state, &User("ann")).map(|it| it.0).collect();
     assert_eq!(listed, ["job:1"]);
     fleet.submit(of("ann", needs(1.0)));

@@ -1,0 +1,96 @@
+//! Jobs of the state that a [`JobRef`] stands for, on the routes of servers, the hub and the page.
+
+use fleetune_shared::{JobId, JobLookup, JobRef, LastSubmission, RefPrecedence, Weights};
+
+use crate::state::{Job, Stage, State, Sweep};
+
+/// Rights of the sender of a request.
+pub trait Reader {
+    /// Returns the sender's name; `None` if senders are not identified.
+    fn name(&self) -> Option<&str>;
+    /// Returns whether the sender may read a job and its files.
+    fn may_read(&self, job: &Job) -> bool;
+}
+
+/// Meaning of a reference. The reader may lack the right to read it.
+#[derive(Debug)]
+pub enum Referent<'a> {
+    /// Jobs, newest first; at least one.
+    Jobs(Vec<&'a Job>),
+    /// A sweep.
+    Sweep(&'a Sweep),
+}
+
+/// Returns the first meaning of a reference that exists, with the weights that it chooses. Only
+/// jobs that `counts` accepts can be the last one.
+pub fn referent<'a>(
+    state: &'a State,
+    reader: &dyn Reader,
+    reference: &JobRef,
+    precedence: RefPrecedence,
+    counts: fn(&Job) -> bool,
+) -> Option<(Referent<'a>, Option<Weights>)> {
+    reference.lookups(precedence).into_iter().find_map(|(lookup, weights)| {
+        let jobs = match lookup {
+            JobLookup::Number(id) => Vec::from_iter(state.job(id)),
+            JobLookup::Range(from, to) => {
+                (from.0..=to.0).rev().filter_map(|id| state.job(JobId(id))).collect()
+            }
+            JobLookup::Last => Vec::from_iter(last_job(state, reader, counts)),
+            JobLookup::Named(name) => named_jobs(state, reader, &name),
+            JobLookup::Sweep(name) => {
+                return Some((Referent::Sweep(named_sweep(state, reader, &name)?), weights));
+            }
+        };
+        (!jobs.is_empty()).then_some((Referent::Jobs(jobs), weights))
+    })
+}
+
+pub(super) fn is_own(reader: &dyn Reader, owner: &str) -> bool {
+    reader.name().is_none_or(|name| name == owner)
+}
+
+/// Returns the reader's own jobs with a name, newest first. Anybody can give a job any name.
+pub(crate) fn named_jobs<'a>(state: &'a State, reader: &dyn Reader, name: &str) -> Vec<&'a Job> {
+    let jobs = state.lists().named(name).filter_map(|id| state.job(id));
+    let own = jobs.filter(|job| is_own(reader, &job.spec.user) && job.spec.server().is_none());
+    let mut jobs: Vec<_> = own.collect();
+    jobs.reverse();
+    jobs
+}
+
+/// Returns the sweep with a name, or else the reader's newest for `last`.
+pub(crate) fn named_sweep<'a>(
+    state: &'a State,
+    reader: &dyn Reader,
+    name: &str,
+) -> Option<&'a Sweep> {
+    let own = state.sweeps().filter(|sweep| is_own(reader, &sweep.spec.user));
+    let newest = || own.max_by_key(|sweep| sweep.submitted_ms);
+    state.sweep(name).or_else(|| (name == JobRef::LAST).then(newest)?)
+}
+
+/// Returns the newest job of the reader's last submission, among those that `counts` accepts.
+pub(crate) fn last_job<'a>(
+    state: &'a State,
+    reader: &dyn Reader,
+    counts: fn(&Job) -> bool,
+) -> Option<&'a Job> {
+    let parent_ms = |job: &Job| {
+        let has_job = |stage: &Stage| match stage {
+            Stage::Job { job: id, reused: false } => *id == job.id,
+            Stage::Sweep { sweep, reused: false } => job.spec.sweep.as_ref() == Some(sweep),
+            _ => false,
+        };
+        let pipeline = state.pipelines().find(|pipeline| pipeline.stages.iter().any(has_job));
+        let sweep = || Some(state.sweep(job.spec.sweep.as_ref()?)?.submitted_ms);
+        pipeline.map(|pipeline| pipeline.submitted_ms).or_else(sweep)
+    };
+    let mut last = LastSubmission::default();
+    for job in state.newest_jobs_of(reader.name()).filter(|job| job.spec.server().is_none()) {
+        if counts(job) && last.settles(job, job.submitted_ms, parent_ms(job)) {
+            break;
+        }
+    }
+    last.found()
+}
