@@ -40,6 +40,8 @@ pub(super) enum Action {
     None,
     Quit,
     Cancel(JobId),
+    /// Ends a training with the weights that the coordinator chooses.
+    Stop(JobId),
     /// Starts or ends draining.
     Drain(AgentName),
     /// Pauses or resumes.

@@ -18,6 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::messages::{Action, Subscriptions, Update};
 use super::{Feed, members};
 use crate::Failure;
+use crate::fleet::{describe_cancelled, describe_stopped};
 use crate::output::{now_ms, sanitize_line};
 use crate::plot::{self, JobCurves};
 
@@ -90,7 +91,13 @@ impl Source {
                 Action::None | Action::Quit => return,
                 Action::Cancel(id) => {
                     let cancelled = client.cancel(id).await;
-                    cancelled.map(|job| format!("job {id} is {}", job.phase.as_str()))
+                    cancelled.map(|job| {
+                        describe_cancelled(&job)
+                            .unwrap_or_else(|| format!("job {id} is {}", job.phase.as_str()))
+                    })
+                }
+                Action::Stop(id) => {
+                    client.stop(id, None).await.map(|job| describe_stopped(&job, None))
                 }
                 Action::Drain(name) => change(&client, &name, Change::Drain).await,
                 Action::Pause(name) => change(&client, &name, Change::Pause).await,

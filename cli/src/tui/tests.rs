@@ -216,6 +216,32 @@ fn a_job_is_cancelled_only_after_a_confirmation() {
 }
 
 #[test]
+fn a_job_is_stopped_after_a_confirmation() {
+    let mut top = top();
+    assert!(matches!(top.key(KeyCode::Char('x')), Action::None));
+    assert!(drawn(&mut top, 80, 24).contains("Stop job 2 tone-2? Its weights become its result."));
+    assert!(matches!(top.key(KeyCode::Char('y')), Action::Stop(JobId(2))));
+}
+
+#[test]
+fn the_end_of_a_long_failure_is_shown_at_any_width() {
+    for (width, height) in [(80, 16), (160, 50)] {
+        let (mut top, mut fleet) = (top(), fleet());
+        for failure in fleet.ended.iter_mut().flat_map(|job| &mut job.failure) {
+            failure.message = format!("{}max_length", "a row is too long; ".repeat(12));
+        }
+        top.apply_update(Update::Fleet(Box::new(fleet)));
+        (0..3).for_each(|_| _ = top.key(KeyCode::Down));
+        assert_eq!(top.item(), Some(Item::Job(JobId(4))));
+        for _ in 0..2 {
+            let screen = drawn(&mut top, width, height);
+            assert!(screen.contains("max_length"), "{screen}");
+            top.key(KeyCode::Enter);
+        }
+    }
+}
+
+#[test]
 fn filter_keeps_matching_rows() {
     let mut top = top();
     "/user:ben".chars().for_each(|letter| _ = top.key(KeyCode::Char(letter)));

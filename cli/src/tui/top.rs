@@ -114,8 +114,8 @@ pub(super) struct Top {
     pub(super) own_only: bool,
     pub(super) sort: Sort,
     pub(super) help: bool,
-    /// Job that is cancelled after a confirmation.
-    pub(super) cancels: Option<JobId>,
+    /// Stop or cancellation that waits for a confirmation.
+    pub(super) asked: Option<Action>,
     note: Option<(String, u64)>,
     /// Number of lines that a page was scrolled back.
     pub(super) scroll: usize,
@@ -146,7 +146,7 @@ impl Top {
             own_only: false,
             sort: Sort::default(),
             help: false,
-            cancels: None,
+            asked: None,
             note: None,
             scroll: 0,
             steps: HashMap::new(),
@@ -317,8 +317,8 @@ impl Top {
             self.help = false;
             return Action::None;
         }
-        if let Some(job) = self.cancels.take() {
-            return if key == KeyCode::Char('y') { Action::Cancel(job) } else { Action::None };
+        if let Some(action) = self.asked.take() {
+            return if key == KeyCode::Char('y') { action } else { Action::None };
         }
         if self.edits_filter {
             match key {
@@ -387,9 +387,10 @@ impl Top {
     /// Performs a command on the selected thing.
     fn command(&mut self, letter: char) -> Action {
         match (letter, self.item()) {
-            ('c', Some(Item::Job(id))) => {
+            ('c' | 'x', Some(Item::Job(id))) => {
                 let is_final = self.summary(id).is_none_or(|job| job.phase.is_final());
-                self.cancels = Some(id).filter(|_| !is_final);
+                let action = if letter == 'c' { Action::Cancel(id) } else { Action::Stop(id) };
+                self.asked = (!is_final).then_some(action);
                 Action::None
             }
             ('d', Some(Item::Gpu(agent))) => Action::Drain(agent),

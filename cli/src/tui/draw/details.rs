@@ -8,8 +8,8 @@ use ratatui::style::Stylize;
 use ratatui::text::{Line, Text};
 use ratatui::widgets::{Paragraph, Wrap};
 
-use super::job_status::{completed_fraction, failure_kind, progress_bar};
-use super::{BAD, GOOD, WARNING, at, curve, samples, short_time, thousands};
+use super::job_status::{completed_fraction, failure_lines, progress_bar};
+use super::{GOOD, WARNING, at, curve, samples, short_time, thousands};
 use crate::output::{
     AgentList, ExplanationReport, SampleDetail, Show, Style as TextStyle, SweepTable, bar,
     estimated_for, kl_and_length, phase_word, sanitize_line,
@@ -50,8 +50,6 @@ fn draw_text(frame: &mut Frame<'_>, top: &Top, text: String, area: Rect) {
 }
 
 fn draw_job(frame: &mut Frame<'_>, top: &Top, job: &JobSummary, area: Rect, is_page: bool) {
-    let facts = facts(top, job);
-    let height = facts.len() as u16;
     let (main, side) = if is_page && area.width >= 120 {
         let [main, _, side] = Layout::horizontal([
             Constraint::Fill(1),
@@ -63,6 +61,8 @@ fn draw_job(frame: &mut Frame<'_>, top: &Top, job: &JobSummary, area: Rect, is_p
     } else {
         (area, None)
     };
+    let facts = facts(top, job, main.width);
+    let height = facts.len() as u16;
     let steps = top.steps.get(&job.id).map(Vec::as_slice).unwrap_or_default();
     let has_curve = steps.len() > 1;
     let log = top.log.get(&job.id);
@@ -97,7 +97,7 @@ fn draw_job(frame: &mut Frame<'_>, top: &Top, job: &JobSummary, area: Rect, is_p
 }
 
 /// Returns the most important facts of a job, one on each line.
-fn facts(top: &Top, job: &JobSummary) -> Vec<Line<'static>> {
+fn facts(top: &Top, job: &JobSummary, width: u16) -> Vec<Line<'static>> {
     let mut lines = Vec::new();
     match job.phase {
         JobPhase::Assigned if job.kind == "serve" => lines.push("loads its model".into()),
@@ -120,12 +120,7 @@ fn facts(top: &Top, job: &JobSummary) -> Vec<Line<'static>> {
             line.push(text.into());
             lines.push(Line::from(line));
         }
-        JobPhase::Failed => {
-            let why =
-                job.failure.as_ref().map_or_else(String::new, |it| sanitize_line(&it.message));
-            let kind = failure_kind(job);
-            lines.push(Line::from(vec![kind.fg(BAD), format!("  {why}").into()]));
-        }
+        JobPhase::Failed => lines.extend(failure_lines(job, width)),
         JobPhase::Queued => {
             let why = sanitize_line(job.waiting.as_deref().unwrap_or("waits"));
             lines.push(why.fg(WARNING).into());

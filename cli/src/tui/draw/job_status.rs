@@ -3,10 +3,10 @@
 use fleetune_shared::FailureKind;
 use fleetune_shared::view::{JobPhase, JobSummary};
 use ratatui::style::Stylize;
-use ratatui::text::Span;
+use ratatui::text::{Line, Span};
 
-use super::ACTIVE;
-use crate::output::{sanitize_line, sweep_keys};
+use super::{ACTIVE, BAD};
+use crate::output::{sanitize_line, sweep_keys, wrapped};
 
 /// Returns the name of a job, with the keys that `--set` gave it. Trials have names of their own.
 pub(super) fn name_with_keys(job: &JobSummary) -> String {
@@ -26,6 +26,13 @@ pub(super) fn failure_kind(job: &JobSummary) -> &'static str {
         None if job.phase == JobPhase::Failed => "time limit",
         None => "lost",
     }
+}
+
+/// Returns the kind and the whole message of a failure, in lines of at most `width` columns.
+pub(super) fn failure_lines(job: &JobSummary, width: u16) -> Vec<Line<'static>> {
+    let why = job.failure.as_ref().map_or_else(String::new, |it| sanitize_line(&it.message));
+    let lines = wrapped(&format!("{}: {why}", failure_kind(job)), usize::from(width));
+    lines.into_iter().map(|line| Line::from(line).fg(BAD)).collect()
 }
 
 /// Returns the completed part of a job.

@@ -19,6 +19,7 @@ use ratatui::style::{Color, Style, Stylize};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Clear, Paragraph};
 
+use super::messages::Action;
 use super::top::{Item, Page, Top};
 use crate::output::{phase_word, placement, sanitize_line, thousands};
 
@@ -163,14 +164,18 @@ fn draw_heading(frame: &mut Frame<'_>, top: &Top, area: Rect) {
 }
 
 fn footer(top: &Top) -> Line<'static> {
-    if let Some(id) = top.cancels {
-        let name = top.summary(id).map_or_else(String::new, |job| sanitize_line(&job.name));
-        let question = format!("Cancel job {id} {name}? ").fg(WARNING).bold();
-        return Line::from(vec![
-            question,
-            "y".bold(),
-            " cancels it, any other key does not".into(),
-        ]);
+    if let Some(action @ (Action::Cancel(id) | Action::Stop(id))) = &top.asked {
+        let job = top.summary(*id);
+        let name = job.map_or_else(String::new, |job| sanitize_line(&job.name));
+        let training = job.filter(|job| job.kind == "train");
+        let (verb, kept) = match (action, training.map(|job| job.checkpoint_step)) {
+            (Action::Stop(_), _) => ("Stop", "Its weights become its result. ".to_owned()),
+            (_, Some(Some(step))) => ("Cancel", format!("Steps after {step} are lost. ")),
+            (_, Some(None)) => ("Cancel", "It keeps no weights. ".to_owned()),
+            (_, None) => ("Cancel", String::new()),
+        };
+        let question = format!("{verb} job {id} {name:.20}? ").fg(WARNING).bold();
+        return Line::from(vec![question, kept.into(), "y".bold(), " confirms".into()]);
     }
     if top.edits_filter {
         let keys = "  Enter keeps it, Esc clears it. Also user:ann, gpu:3090, failed, 418";
@@ -191,6 +196,7 @@ fn footer(top: &Top) -> Line<'static> {
         (Page::Overview, _) => &[
             ("Enter", "open"),
             ("l", "log"),
+            ("x", "stop"),
             ("c", "cancel"),
             ("/", "filter"),
             ("s", "sort"),
@@ -202,11 +208,19 @@ fn footer(top: &Top) -> Line<'static> {
             ("Esc", "back"),
             ("a", "answers"),
             ("l", "log"),
+            ("x", "stop"),
             ("c", "cancel"),
             ("w", "save plot"),
             ("q", "quit"),
         ],
-        _ => &[("Esc", "back"), ("l", "log"), ("c", "cancel"), ("w", "save plot"), ("q", "quit")],
+        _ => &[
+            ("Esc", "back"),
+            ("l", "log"),
+            ("x", "stop"),
+            ("c", "cancel"),
+            ("w", "save plot"),
+            ("q", "quit"),
+        ],
     };
     let mut spans: Vec<Span<'_>> = Vec::new();
     if top.own_only || !top.filter.is_empty() {
@@ -214,7 +228,7 @@ fn footer(top: &Top) -> Line<'static> {
         spans.push(format!("only {filter}  ").fg(WARNING));
     }
     for (key, word) in keys {
-        spans.extend([(*key).bold(), format!(" {word}   ").dim()]);
+        spans.extend([(*key).bold(), format!(" {word}  ").dim()]);
     }
     Line::from(spans)
 }
@@ -225,7 +239,8 @@ fn draw_help(frame: &mut Frame<'_>, area: Rect) {
         "Enter, Esc  open, go back",
         "l           log of the job",
         "a           its sample answers, if it has rewards",
-        "c           cancel the job",
+        "x           stop the job; its weights are the result",
+        "c           cancel it; only its last checkpoint stays",
         "w           save its curves as job-N.svg",
         "d, p        drain or pause the GPU's agent",
         "/           filter: name, number, user:ann, gpu:3090",

@@ -13,7 +13,7 @@ use super::scores::{Scores, decline};
 use super::table::{self, Column, column};
 use super::{ACTIVE, BAD, GOOD, OTHERS, WARNING, at, clock, details, short_time, thousands};
 use crate::output::{
-    Measure, estimated_for, placement, sanitize_line, sparkline, unavailable_reason,
+    Measure, estimated_for, placement, sanitize_line, sparkline, unavailable_reason, wrapped,
 };
 use crate::tui::top::{Item, Rows, Top, Waiting};
 
@@ -88,8 +88,10 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &mut Top, area: Rect) {
     }
     let rows = top.rows();
     let chosen = Some(top.chosen(&rows.items())).filter(|_| top.lost().is_none());
-    // Two lines at the bottom describe the selected row, unless a preview does.
-    let below = if is_wide { 0 } else { 2 };
+    // Lines at the bottom describe the selected row, unless a preview does.
+    let description = describe(top, &rows);
+    let lines = wrapped(&description.to_string(), usize::from(area.width)).len();
+    let below = if is_wide { 0 } else { lines.min(usize::from(area.height / 3)).max(2) as u16 };
     let gap = u16::from(is_wide);
     let counts = [
         rows.gpus.len(),
@@ -150,7 +152,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &mut Top, area: Rect) {
     match right {
         Some(right) => details::draw(frame, top, right, false),
         None => {
-            let text = Paragraph::new(describe(top, &rows)).wrap(Wrap { trim: true });
+            let text = Paragraph::new(description).wrap(Wrap { trim: true });
             frame.render_widget(text, about);
         }
     }

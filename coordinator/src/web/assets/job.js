@@ -1,6 +1,7 @@
 // One job: whether it learns, when it ends, why it waits or failed.
 "use strict";
-const id = location.pathname.split("/").pop();
+// The address may have any reference, such as `last`. The first reply gives the number.
+let id = location.pathname.split("/").pop();
 let data, log, lines, steps, samples;
 const ENDED = ["succeeded", "failed", "cancelled", "pruned"];
 
@@ -67,10 +68,10 @@ async function act(button, action, body = {}) {
 }
 function connectButtons() {
   const cancel = $("#cancel"), stop = $("#stop"), resume = $("#resume");
-  if (cancel) cancel.onclick = () => confirmed(`Cancel job ${id}?`, data.job.checkpoint_step ? `It ends now. The steps after checkpoint ${number(data.job.checkpoint_step)} are lost.` : "It ends now.", "Cancel job", () => act(cancel, "cancel"));
+  if (cancel) cancel.onclick = () => confirmed(`Cancel job ${id}?`, data.job.checkpoint_step ? `It ends now, without a result. The checkpoint of step ${number(data.job.checkpoint_step)} stays, and later steps are lost; “Stop and keep” saves them.` : stop ? "It ends now and keeps no weights; “Stop and keep” saves them." : "It ends now.", "Cancel job", () => act(cancel, "cancel"));
   if (stop) stop.onclick = () => {
     const choice = data.eval_loss !== null || hasRewards() && data.job.rewards?.eval_reward != null;
-    confirmed(`Stop job ${id}?`, html`It ends after this step, and its weights become its result.${choice && html`<br><label class="pick"><input type="checkbox" id="keep-best"> Keep the weights of the best evaluation</label>`}`, "Stop job", () => act(stop, "stop", { keep: $("#keep-best")?.checked ? "best" : "latest" }));
+    confirmed(`Stop job ${id}?`, html`It ends after this step, and its ${choice && "best "}weights become its result.${choice && html`<br><label class="pick"><input type="checkbox" id="keep-latest"> Keep the weights of the last step instead</label>`}`, "Stop job", () => act(stop, "stop", $("#keep-latest")?.checked ? { keep: "latest" } : {}));
   };
   if (resume) resume.onclick = async () => {
     const next = await act(resume, "resume");
@@ -101,7 +102,7 @@ function page() {
       <div id="downloads">${downloads()}</div>
       <section aria-labelledby="memory"><div class="title"><h2 id="memory">Memory</h2><span class="muted small">${estimatedFor(job.device)}</span></div><table class="pieces"><thead class="hidden"><tr><th>Part</th><th>Share</th><th>Bytes</th></tr></thead><tbody>${Object.entries(job.estimate).filter(([, bytes]) => bytes > 0).map(([name, bytes]) => html`<tr><th scope="row">${name}</th><td class="wide">${meter(bytes / sum(job.estimate))}</td><td class="n">${size(bytes)}</td></tr>`)}</tbody></table></section>
       ${job.attempts.length > 0 && html`<section aria-labelledby="attempts"><div class="title"><h2 id="attempts">Attempts</h2></div><table><thead><tr><th>GPU</th><th>End</th><th class="n">Time</th></tr></thead><tbody>${job.attempts.map((a) => html`<tr><td>${a.agent}</td><td>${a.end.replaceAll("_", " ")}</td><td class="n">${duration(a.ended_ms - a.started_ms)}</td></tr>`)}</tbody></table></section>`}
-      ${job.recipe_json && html`<section><details open><summary>Recipe</summary><pre class="recipe" tabindex="0">${yaml(job.recipe_json)}</pre></details></section>`}
+      ${job.recipe_json && html`<section><details open><summary>Recipe</summary><pre class="recipe" tabindex="0">${yaml(data.written_recipe_json ?? job.recipe_json)}</pre></details></section>`}
     </div></div>`);
   connectButtons();
   draws = null;
@@ -120,10 +121,10 @@ function curves() {
   draws = [
     lineChart($("#loss"), () => {
       // The first and the highest losses would press the rest of the curve flat.
-      const isLoss = measure === "loss", raw = series(measure), heldout = series(`eval_${measure}`), values = [...raw.slice(isLoss ? Math.floor(raw.length / 20) : 0), ...heldout].map((p) => p[1]);
+      const isLoss = measure === "loss", raw = series(measure), heldout = [...series("initial_eval").map((p) => [0, p[1]]), ...series(`eval_${measure}`)], values = [...raw.slice(isLoss ? Math.floor(raw.length / 20) : 0), ...heldout].map((p) => p[1]);
       if (!values.length) values.push(0);
       const low = Math.min(...values), high = within(values, isLoss ? .985 : 1), space = (high - low) * .06 || .1;
-      return { label: `Training and held-out ${measure} over ${number(steps.at(-1).step)} steps`, height: 300, x: x(), y: [low - space, high + space], format: (v, tick) => number(v, tick ? 2 : 4),
+      return { label: `Training and held-out ${measure} over ${number(steps.at(-1).step)} steps`, height: 300, x: x(), y: [low < 0 ? low - space : Math.max(0, low - space), high + space], format: (v, tick) => number(v, tick ? 2 : 4),
         series: [{ kind: "raw", quiet: true, points: raw }, { name: "training", kind: "", points: smooth(raw, isLoss ? 12 : Math.min(12, Math.floor(raw.length / 20))) }, { name: "held-out", kind: "heldout", points: heldout, dots: heldout.length < 60 }] };
     }, group),
     small("#speed", "tokens_per_second", (v) => number(v)),
@@ -138,6 +139,7 @@ function curves() {
 
 start("Jobs", `/api/jobs/${id}`, (first) => {
   data = first;
+  id = first.job.id;
   ({ log, steps, samples, log_lines: lines } = first);
   page();
   title();

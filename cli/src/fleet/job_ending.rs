@@ -1,0 +1,49 @@
+//! Messages about jobs that a command or the live view has ended early.
+
+use fleetune_shared::Weights;
+use fleetune_shared::view::{JobPhase, JobView};
+
+/// Describes the weights that a cancelled training keeps; `None` for any other job, and for one that
+/// has no weights because it never started.
+pub(crate) fn describe_cancelled(job: &JobView) -> Option<String> {
+    let id = job.id;
+    match &job.checkpoint {
+        _ if job.phase != JobPhase::Cancelled || job.kind != "train" => None,
+        Some(checkpoint) => Some(format!(
+            "job {id} keeps its checkpoint of step {}, for `fleetune job resume {id}` and \
+             `fleetune adapters pull {id}`",
+            checkpoint.step
+        )),
+        None => {
+            job.started_ms.map(|_| format!("job {id} has no checkpoint, so it keeps no weights"))
+        }
+    }
+}
+
+/// Describes what has become of a job that was asked to stop and keep `asked`.
+pub(crate) fn describe_stopped(job: &JobView, asked: Option<Weights>) -> String {
+    let id = job.id;
+    match (job.phase, &job.stop, job.summary.as_ref().zip(job.artifact.as_ref())) {
+        (JobPhase::Succeeded, Some(stop), Some((summary, result))) => {
+            let instead = asked.filter(|asked| *asked != stop.weights);
+            let instead =
+                instead.map(|asked| format!(", not the {asked} ones")).unwrap_or_default();
+            format!(
+                "job {id} has stopped after step {}; its result is the {} weights, of step {}{instead}",
+                summary.steps, stop.weights, result.step
+            )
+        }
+        (JobPhase::Succeeded, None, _) => format!("job {id} has already run to its end"),
+        (JobPhase::Cancelled, ..) if job.checkpoint_step.is_none_or(|step| step == 0) => {
+            format!("job {id} has no saved step, so it is cancelled and has no result")
+        }
+        (phase, ..) if phase.is_final() => {
+            let resume = format!("; `fleetune job resume {id}` continues from its checkpoint");
+            let resume = if job.checkpoint.is_some() { &resume } else { "" };
+            format!("job {id} has ended ({}){resume}", phase.as_str())
+        }
+        _ => {
+            format!("job {id} saves its weights and stops; `fleetune job wait {id}` waits for that")
+        }
+    }
+}
