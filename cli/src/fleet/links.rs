@@ -3,11 +3,15 @@
 //! A link that a killed process left behind does no harm: it names a folder whose content is
 //! verified, or credentials that the coordinator checks.
 
+use std::ffi::OsString;
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Write};
+use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
 
 use fleetune_agent::{Roster, create_private};
+use fleetune_coordinator::Settings;
 use fleetune_proto::client::split_addresses;
 use fleetune_shared::AgentName;
 
@@ -20,16 +24,31 @@ const COORDINATORS: &str = "links/coordinators";
 /// Folder with a link for each process with agents, named as they are.
 const AGENTS: &str = "links/agents";
 
+/// Folder with a file for each coordinator with logins, which names its data folder. A stale one
+/// would choose the fleet of a command, so it counts only while it is locked.
+const SECURED: &str = "running";
+
 /// Link that exists until this value is dropped.
 pub(crate) struct FolderLink {
     path: PathBuf,
     target: PathBuf,
+    /// Locked file in [`SECURED`].
+    note: Option<(PathBuf, File)>,
 }
 
 impl FolderLink {
-    /// Links the data folder of the coordinator on `port`.
-    pub(crate) fn of_coordinator(port: u16, folder: &Path) -> Option<Self> {
-        Self::create(COORDINATORS, &port.to_string(), folder)
+    /// Links the data folder of a coordinator.
+    pub(crate) fn of_coordinator(Settings { listen, data_dir, .. }: &Settings) -> Option<Self> {
+        let mut link = Self::create(COORDINATORS, &listen.port().to_string(), data_dir)?;
+        let notes = data_folder(SECURED).ok()?;
+        let write = || {
+            let path = notes.join(std::process::id().to_string());
+            let mut file = create_private(&notes).and_then(|()| File::create(&path))?;
+            file.lock()?;
+            file.write_all(link.target.as_os_str().as_bytes()).map(|()| (path, file))
+        };
+        link.note = if listen.ip().is_loopback() { None } else { write().ok() };
+        Some(link)
     }
 
     /// Links the data folder of an agent or a workstation.
@@ -43,12 +62,15 @@ impl FolderLink {
         let path = links.join(name);
         let _ = fs::remove_file(&path);
         create_private(&links).and_then(|()| symlink(&target, &path)).ok()?;
-        Some(Self { path, target })
+        Some(Self { path, target, note: None })
     }
 }
 
 impl Drop for FolderLink {
     fn drop(&mut self) {
+        if let Some((path, _)) = &self.note {
+            let _ = fs::remove_file(path);
+        }
         if fs::read_link(&self.path).is_ok_and(|target| target == self.target) {
             let _ = fs::remove_file(&self.path);
         }
@@ -67,22 +89,44 @@ pub(crate) fn coordinator_folder(address: &str) -> Option<PathBuf> {
 
 /// Returns the agents on this machine whose folders this user can read, also those of services.
 pub(crate) fn local_rosters() -> Result<Vec<Roster>, Failure> {
-    use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
     let services = Path::new(SERVICE_FOLDER).parent().map(Path::to_owned);
-    let mut rosters = Vec::new();
-    for parent in data_folder(AGENTS).ok().into_iter().chain(services) {
-        let entries = match fs::read_dir(&parent) {
-            Err(error) if matches!(error.kind(), NotFound | NotADirectory | PermissionDenied) => {
-                continue;
-            }
-            entries => entries.map_err(|error| Failure::io(&parent, &error))?,
-        };
-        for entry in entries {
-            let folder = entry.map_err(|error| Failure::io(&parent, &error))?.path();
-            rosters.extend(
-                Roster::read(&folder).map_err(|error| Failure::new("io", error.to_string()))?,
+    let folders = entries(data_folder(AGENTS).ok().into_iter().chain(services))?;
+    let rosters = folders.iter().filter_map(|folder| Roster::read(folder).transpose());
+    rosters.collect::<Result<_, _>>().map_err(|error| Failure::new("io", error.to_string()))
+}
+
+/// Returns the data folders of this user's running coordinators with logins.
+pub(super) fn secured_coordinators() -> Result<Vec<PathBuf>, Failure> {
+    let mut folders = Vec::new();
+    for path in entries(data_folder(SECURED))? {
+        let Some(file) = if_visible(&path, File::open(&path))? else { continue };
+        if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
+            folders.extend(
+                if_visible(&path, fs::read(&path))?.map(OsString::from_vec).map(PathBuf::from),
             );
         }
     }
-    Ok(rosters)
+    folders.sort();
+    Ok(folders)
+}
+
+fn entries(parents: impl IntoIterator<Item = PathBuf>) -> Result<Vec<PathBuf>, Failure> {
+    let mut paths = Vec::new();
+    for parent in parents {
+        for entry in if_visible(&parent, fs::read_dir(&parent))?.into_iter().flatten() {
+            paths.push(entry.map_err(|error| Failure::io(&parent, &error))?.path());
+        }
+    }
+    Ok(paths)
+}
+
+/// Returns `None` for a path that is missing or belongs to another user.
+fn if_visible<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>, Failure> {
+    use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
+    match result {
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory | PermissionDenied) => {
+            Ok(None)
+        }
+        result => result.map(Some).map_err(|error| Failure::io(path, &error)),
+    }
 }

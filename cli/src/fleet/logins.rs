@@ -1,22 +1,15 @@
 //! Logins of this user: `fleetune login` writes one, and a coordinator on this machine another.
 
 use std::env;
-use std::fs::{self, File, TryLockError};
-use std::io::{self, Read, Write};
-use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
-use fleetune_agent::create_private;
-use fleetune_coordinator::Settings;
 use fleetune_proto::Login;
 use fleetune_proto::client::{AddressBook, split_addresses};
 use fleetune_proto::tls::Token;
 
 use super::folders::{SERVICE_FOLDER, config_folder, data_folder};
+use super::links::secured_coordinators;
 use crate::Failure;
-
-/// Folder with a file for each running coordinator of this user, which names its data folder.
-const RUNNING: &str = "running";
 
 /// Environment variable with a user's token, for scripts.
 const TOKEN: &str = "FLEETUNE_TOKEN";
@@ -40,61 +33,6 @@ pub(crate) enum Origin {
     Coordinator(PathBuf),
 }
 
-/// Note that lets commands of this user find the data folder of a coordinator. It counts while its
-/// file is locked, so also a killed coordinator leaves none.
-pub(crate) struct RunningCoordinator {
-    path: PathBuf,
-    _lock: File,
-}
-
-impl RunningCoordinator {
-    /// Writes the note. Returns `None` for a coordinator without tokens, and for a user without a
-    /// writable home folder, such as that of a service.
-    pub(crate) fn announce(settings: &Settings) -> Option<Self> {
-        let folder = (!settings.listen.ip().is_loopback()).then_some(&settings.data_dir)?;
-        let path = data_folder(RUNNING).ok()?.join(std::process::id().to_string());
-        let write = || {
-            path.parent().map_or(Ok(()), create_private)?;
-            let mut file = File::create(&path)?;
-            file.lock()?;
-            file.write_all(std::path::absolute(folder)?.as_os_str().as_bytes())?;
-            Ok::<_, io::Error>(file)
-        };
-        write().ok().map(|_lock| Self { path, _lock })
-    }
-
-    /// Returns the data folders of all running coordinators.
-    fn folders() -> Result<Vec<PathBuf>, Failure> {
-        let Ok(notes) = data_folder(RUNNING) else { return Ok(Vec::new()) };
-        let read = || {
-            let mut folders = Vec::new();
-            for entry in fs::read_dir(&notes)? {
-                let (mut file, mut name) = (File::open(entry?.path())?, Vec::new());
-                if matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
-                    file.read_to_end(&mut name)?;
-                    folders.push(PathBuf::from(std::ffi::OsString::from_vec(name)));
-                }
-            }
-            folders.sort();
-            Ok::<_, io::Error>(folders)
-        };
-        use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied};
-        match read() {
-            Err(error) if matches!(error.kind(), NotFound | NotADirectory | PermissionDenied) => {
-                Ok(Vec::new())
-            }
-            folders => folders.map_err(|error| Failure::io(&notes, &error)),
-        }
-    }
-}
-
-impl Drop for RunningCoordinator {
-    fn drop(&mut self) {
-        // Without its lock, a file that stays is ignored.
-        let _ = fs::remove_file(&self.path);
-    }
-}
-
 impl Logins {
     /// Reads the environment and the login files.
     pub(crate) fn read() -> Result<Self, Failure> {
@@ -105,7 +43,7 @@ impl Logins {
             _ => None,
         };
         let usual = data_folder("coordinator").into_iter().chain([SERVICE_FOLDER.into()]);
-        let coordinators = RunningCoordinator::folders()?.into_iter().chain(usual);
+        let coordinators = secured_coordinators()?.into_iter().chain(usual);
         let coordinators = coordinators.map(|folder| (folder.clone(), Origin::Coordinator(folder)));
         let own = config_folder().into_iter().map(|folder| (folder, Origin::User));
         let mut logins = Vec::new();

@@ -252,6 +252,7 @@ fn join_and_pause() {
     lab.join("other");
 
     // The machine has no login.
+    lab.refused("box", "agent drain box-0", "draining needs an admin's login");
     lab.json("box", "agent pause box");
     lab.json("box", "agent resume box-1");
     assert_eq!(count(&lab, "paused"), 2);

@@ -223,7 +223,8 @@ impl Agent {
             Some(other) => block_on(async {
                 let agents = match other {
                     Action::Drain { name, undo } => {
-                        vec![context.client()?.drain(&name, !undo).await?]
+                        let drain = async { Ok(context.client()?.drain(&name, !undo).await?) };
+                        vec![drain.await.or_else(|why| Err(explain_drain(context, &name, why)?))?]
                     }
                     Action::Pause { name } => pause(context, &name, true).await?,
                     Action::Resume { name } => pause(context, &name, false).await?,
@@ -257,6 +258,29 @@ impl Agent {
             }
         }
     }
+}
+
+/// Names the fleet of an agent on this machine to a user without a login, whose request has not
+/// reached it.
+fn explain_drain(
+    context: &Context,
+    name: &AgentName,
+    failure: Failure,
+) -> Result<Failure, Failure> {
+    if context.token().is_some() {
+        return Ok(failure);
+    }
+    let roster = local_rosters()?.into_iter().find(|it| it.names().any(|known| known == name));
+    Ok(match roster.map(|roster| roster.address) {
+        Some(address) if fleetune_proto::uses_tls(&address) => failure.hint(format!(
+            "`{name}` belongs to the fleet at {address}, where draining needs an admin's login; \
+             `fleetune agent pause {name}` needs none"
+        )),
+        Some(address) if address != context.coordinator => {
+            failure.hint(format!("`{name}` has joined {address}; name that with --coordinator"))
+        }
+        _ => failure,
+    })
 }
 
 /// Pauses or resumes an agent, or all agents of a workstation on this machine. An agent on this

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use fleetune_coordinator::{Join, LISTEN_DEFAULT, ServeError, Settings, TlsSettings, serve};
+use fleetune_coordinator::{Join, LISTEN_DEFAULT, ServeError, Settings, TlsSettings, serve_with};
 use fleetune_hub::Access;
 use fleetune_proto::tls::{HostCertificate, HostName, Token, TokenKind};
 use fleetune_proto::uses_tls;
@@ -19,7 +19,7 @@ use crate::commands::remove::positive_duration;
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::failure::REFUSED;
 use crate::fleet::{
-    FolderLink, RunningCoordinator, SERVICE_FOLDER, data_folder, init_service, shutdown_signal,
+    FolderLink, PREFLIGHT, SERVICE_FOLDER, data_folder, init_service, shutdown_signal,
 };
 use crate::output::{Show, Style, Table};
 
@@ -231,8 +231,7 @@ impl Coordinator {
             None => data_folder("coordinator")?,
         };
         let settings = self.args.settings(folder)?;
-        let _note = RunningCoordinator::announce(&settings);
-        let _link = FolderLink::of_coordinator(settings.listen.port(), &settings.data_dir);
+        let _link = FolderLink::of_coordinator(&settings);
         let output = &context.output;
         let ready = |address: SocketAddr| {
             if address.ip().is_loopback() {
@@ -247,7 +246,7 @@ impl Coordinator {
             }
         };
         block_on_to_the_end(async {
-            serve(settings, ready, shutdown_signal()).await.map_err(to_failure)
+            serve_with(settings, PREFLIGHT, ready, shutdown_signal()).await.map_err(to_failure)
         })
     }
 }

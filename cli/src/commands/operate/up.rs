@@ -9,8 +9,7 @@ use super::coordinator::CoordinatorArgs;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{
-    FolderLink, LocalAgent, LocalCoordinator, RunningCoordinator, data_folder, init_service,
-    shutdown_signal,
+    FolderLink, LocalAgent, LocalCoordinator, data_folder, init_service, shutdown_signal,
 };
 
 /// Runs a coordinator and agents in one process, for a single workstation.
@@ -35,9 +34,8 @@ impl Up {
             gpu.data_dir = Some(of("agent")?);
         }
         let settings = self.coordinator.settings(of("coordinator")?)?;
-        let _note = RunningCoordinator::announce(&settings);
         let folder = settings.data_dir.clone();
-        let _link = FolderLink::of_coordinator(settings.listen.port(), &folder);
+        let _link = FolderLink::of_coordinator(&settings);
         block_on_to_the_end(async {
             let mut coordinator = LocalCoordinator::start(settings).await?;
             let address = coordinator.address();
