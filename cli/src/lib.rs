@@ -17,6 +17,7 @@ mod plot;
 mod recipe;
 mod tui;
 
+use std::ffi::OsString;
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -26,7 +27,7 @@ use fleetune_agent::{Confined, confine};
 use fleetune_compute::memory;
 use fleetune_shared::phase::PhaseLog;
 
-use commands::{Cli, Command, command_line};
+use commands::{Cli, Command, command_line, habits};
 use context::Context;
 use failure::Failure;
 use fleet::Logins;
@@ -36,11 +37,13 @@ use output::{Mode, Output};
 #[must_use]
 pub fn run() -> ExitCode {
     let begun = Instant::now();
-    let cli = match command_line().try_get_matches().and_then(|m| Cli::from_arg_matches(&m)) {
-        Ok(cli) => cli,
-        Err(error) => return usage(&error),
-    };
-    let output = Output::new(cli.global.output);
+    let args = habits::without_synonym(std::env::args_os().collect());
+    let cli =
+        match command_line().try_get_matches_from(&args).and_then(|m| Cli::from_arg_matches(&m)) {
+            Ok(cli) => cli,
+            Err(error) => return usage(&args, &error),
+        };
+    let output = Output::new(if cli.global.json { Mode::Json } else { cli.global.output });
     let context = match Logins::read() {
         Ok(logins) => {
             // An empty environment variable is no address.
@@ -89,8 +92,11 @@ fn show_phases(output: Output) {
 }
 
 /// Prints help and version to stdout, and errors to stderr, or to stdout if the output is JSON.
-fn usage(error: &clap::Error) -> ExitCode {
-    let mode = Mode::guess(std::env::args());
+fn usage(args: &[OsString], error: &clap::Error) -> ExitCode {
+    let mode = Mode::guess(args.iter().map(|arg| arg.to_string_lossy().into_owned()));
+    if let Some(failure) = habits::explain(&command_line(), args, error) {
+        return Output::new(mode).fail(&failure);
+    }
     if error.use_stderr() && mode == Mode::Json {
         let text = error.to_string();
         let text = text.trim().strip_prefix("error: ").unwrap_or(text.trim());

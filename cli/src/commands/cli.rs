@@ -30,6 +30,9 @@ pub(crate) struct Global {
         help_heading = "Global options"
     )]
     pub(crate) output: Mode,
+    /// Short for --output json
+    #[arg(long, global = true, help_heading = "Global options")]
+    pub(crate) json: bool,
     /// Address of the coordinator, or several with commas [default: that of the login, or http://127.0.0.1:7070]
     #[arg(
         long,
@@ -52,7 +55,7 @@ mod tests {
     fn no_command_redefines_a_global_option() {
         let root = Cli::command();
         let globals: Vec<_> = root.get_arguments().filter(|it| it.is_global_set()).collect();
-        assert_eq!(globals.len(), 2);
+        assert_eq!(globals.len(), 3);
         let mut commands: Vec<_> = root.get_subcommands().collect();
         while let Some(command) = commands.pop() {
             for own in command.get_arguments() {

@@ -3,6 +3,7 @@
 mod account;
 mod check;
 mod cli;
+pub(crate) mod habits;
 mod help;
 mod inference;
 mod operate;
@@ -10,6 +11,7 @@ mod options;
 mod remove;
 mod results;
 mod start;
+mod submission;
 mod tools;
 mod training;
 mod watch;
@@ -120,7 +122,11 @@ impl Command {
         matches!(
             self,
             Self::Init(_)
-                | Self::Job(watch::job::Job::Clone(_))
+                | Self::Job(
+                    watch::job::Job::Clone(_)
+                        | watch::job::Job::Retry(_)
+                        | watch::job::Job::Resume(_)
+                )
                 | Self::Train(_)
                 | Self::Submit(_)
                 | Self::Sweep(_)

@@ -87,6 +87,9 @@ impl Mode {
     /// Determines the mode from arguments that could not be parsed.
     pub(crate) fn guess(args: impl Iterator<Item = String>) -> Self {
         let args: Vec<String> = args.collect();
+        if args.iter().any(|arg| arg == "--json") {
+            return Self::Json;
+        }
         let flag =
             args.iter().enumerate().find_map(|(i, arg)| match arg.strip_prefix("--output=") {
                 Some(mode) => Some(mode.to_owned()),
