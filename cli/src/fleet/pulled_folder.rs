@@ -1,11 +1,12 @@
 //! Folder that receives the weights of a job, and the record of their origin in it.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use fleetune_data::FORMAT_FILES;
-use fleetune_shared::{Artifact, ArtifactFile, BlobHash, JobId};
+use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, BlobHash, JobId};
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;
@@ -23,6 +24,25 @@ const COMPANIONS: [&str; 6] = [
     "origin.json",
     "results.json",
 ];
+
+/// Returns the names of the files in `folder` that belong to a result; none if it holds no result.
+pub(crate) fn result_files(folder: &Path) -> Result<BTreeSet<PathBuf>, Failure> {
+    let mut names = BTreeSet::new();
+    for entry in if_present(folder, fs::read_dir(folder))?.into_iter().flatten() {
+        let name = entry.map_err(|error| Failure::io(folder, &error))?.file_name();
+        let text = name.to_string_lossy();
+        if WEIGHTS.contains(&&*text) || (text.starts_with("model") && text.contains(".safetensors"))
+        {
+            names.insert(PathBuf::from(name));
+        }
+    }
+    if !names.is_empty() || folder.join(RECORD).exists() {
+        let others = COMPANIONS.iter().chain(FORMAT_FILES).chain(&PulledFolder::RUN_FILES);
+        names.extend(others.map(PathBuf::from));
+    }
+    names.retain(|name| folder.join(name).is_file());
+    Ok(names)
+}
 
 /// Origin of the files in a folder.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -65,6 +85,9 @@ pub(crate) struct PulledFolder {
 }
 
 impl PulledFolder {
+    /// Files that describe a run, and differ between runs with equal results.
+    pub(crate) const RUN_FILES: [&str; 3] = [RECORD, "metrics.jsonl", "report.json"];
+
     /// Compares `folder` with the files of `result`. Changes nothing.
     ///
     /// # Errors
@@ -102,6 +125,24 @@ impl PulledFolder {
                 .hint("choose another folder with --out, or move these files away"));
         }
         Ok(Self { folder: folder.to_owned(), earlier, replaced, removed })
+    }
+
+    /// Returns an error if a result of `kind` would replace one of another kind.
+    pub(crate) fn require_kind(&self, kind: ArtifactKind) -> Result<(), Failure> {
+        let word = |kind| match kind {
+            ArtifactKind::Adapter => "an adapter",
+            ArtifactKind::Report => "an evaluation",
+            _ => "a model",
+        };
+        let Some(earlier) =
+            self.earlier.as_ref().filter(|it| it.result.kind != kind && !self.removed.is_empty())
+        else {
+            return Ok(());
+        };
+        let (folder, old, new) = (self.folder.display(), word(earlier.result.kind), word(kind));
+        let message = format!("{folder} holds {old} of job {}, and this is {new}", earlier.job);
+        Err(Failure::new("refused", message)
+            .hint("choose another folder with --out, or replace it with --overwrite"))
     }
 
     /// Returns the folder to download into.
@@ -151,7 +192,7 @@ fn if_present<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>, Failur
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::{ArtifactKind, ByteSize};
+    use fleetune_shared::ByteSize;
 
     use super::*;
 

@@ -1,6 +1,7 @@
 //! Options that several commands share.
 
 pub(super) mod device;
+pub(super) mod earlier;
 pub(super) mod length;
 pub(super) mod method;
 pub(super) mod overwrite;

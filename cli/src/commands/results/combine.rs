@@ -9,6 +9,7 @@ use fleetune_convert::merge::{
 use serde_json::{Value, json};
 
 use crate::Failure;
+use crate::commands::options::earlier::EarlierArgs;
 use crate::context::Context;
 use crate::output::{Show, Style, seconds};
 use crate::recipe::fetch_adapter;
@@ -44,6 +45,8 @@ pub(crate) struct Combine {
     /// Folder for the combined adapter
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
+    #[command(flatten)]
+    earlier: EarlierArgs,
 }
 
 fn method(name: &str) -> Result<CombineMethod, String> {
@@ -80,7 +83,8 @@ impl Combine {
             other_base: self.allow_other_base,
             out: self.out,
         };
-        let summary = combine_adapters(&order)?;
+        let summary =
+            self.earlier.write_folder(&order.out, &context.output, || combine_adapters(&order))?;
         if let Some(warning) = fleetune_convert::merge::format_warning(&order.adapters)? {
             context.output.note(&crate::output::sanitize_line(&warning));
         }

@@ -9,6 +9,7 @@ use fleetune_convert::export::{
 use serde_json::{Value, json};
 
 use crate::Failure;
+use crate::commands::options::earlier::EarlierArgs;
 use crate::commands::options::overwrite;
 use crate::context::Context;
 use crate::hub::ModelFiles;
@@ -24,6 +25,8 @@ pub(crate) struct Export {
     /// Output file
     #[arg(long, value_name = "FILE")]
     gguf: PathBuf,
+    #[command(flatten)]
+    earlier: EarlierArgs,
     /// Data type of matrices: f32, f16, bf16, q8_0, q6_k, q5_k_m, q4_k_m, q4_0 or q4_1
     #[arg(long = "type", value_name = "TYPE", default_value = "f16", value_parser = number_type)]
     kind: FileType,
@@ -66,12 +69,14 @@ impl Export {
         overwrite::refuse("--gguf", &self.gguf, inputs.map(PathBuf::as_path))?;
         // What is wrong with a Modelfile shows before the weights are converted.
         let modelfile = self.modelfile(context, &what, base.as_deref())?;
-        let mut summary = match &base {
-            Some(base) => export_adapter(&what, base, &self.gguf, self.kind)?,
-            None => export_model(&what, &self.gguf, self.kind)?,
-        };
-        if let Some(modelfile) = modelfile {
-            summary.warnings.extend(modelfile.write()?);
+        let mut summary = self.earlier.write_file(&self.gguf, &context.output, || match &base {
+            Some(base) => export_adapter(&what, base, &self.gguf, self.kind),
+            None => export_model(&what, &self.gguf, self.kind),
+        })?;
+        if let Some((modelfile, out)) = modelfile.zip(self.modelfile.as_ref()) {
+            summary
+                .warnings
+                .extend(self.earlier.write_file(out, &context.output, || modelfile.write())?);
         }
         for warning in &summary.warnings {
             context.output.note(&format!("warning: {}", sanitize_line(warning)));

@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 
 use super::merge::LogObserver;
 use crate::Failure;
+use crate::commands::options::earlier::EarlierArgs;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::{Show, Style, seconds};
@@ -27,6 +28,8 @@ pub(crate) struct MergeModels {
     /// Folder for the merged model
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
+    #[command(flatten)]
+    earlier: EarlierArgs,
     /// Random seed; for dare
     #[arg(long, default_value_t = 42)]
     seed: u64,
@@ -49,7 +52,8 @@ impl MergeModels {
         }
         let order =
             ModelMergeOrder { merge, seed: self.seed, out: self.out, compare: !self.no_compare };
-        let summary = merge_models(&order, &mut LogObserver(&context.output))?;
+        let write = || merge_models(&order, &mut LogObserver(&context.output));
+        let summary = self.earlier.write_folder(&order.out, &context.output, write)?;
         context.output.show(&Merged { order: &order, summary: &summary })
     }
 }

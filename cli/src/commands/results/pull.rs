@@ -4,23 +4,27 @@ use std::path::PathBuf;
 
 use clap::Args;
 use fleetune_proto::Client;
-use fleetune_shared::Weights;
+use fleetune_shared::{JobRef, Weights};
 use serde_json::{Value, json};
 
 use crate::Failure;
+use crate::commands::options::earlier::EarlierArgs;
 use crate::context::Context;
-use crate::fleet::{JobWeights, PullRecord, PulledFolder, base_files, parse_weights, pull};
+use crate::fleet::{
+    JobWeights, PullRecord, PulledFolder, Selector, base_files, parse_weights, pull,
+};
 use crate::output::{Output, Show, Style, sanitize_line};
-use crate::recipe::ResultName;
 
 #[derive(Debug, Args)]
 pub(crate) struct Pull {
-    /// A job (7, last), or a sweep for its best trial
+    /// A job (7, last, a name), or a sweep for its best trial; `last` is a training or a merge
     #[arg(value_name = "JOB|SWEEP")]
-    job: String,
+    job: JobRef,
     /// Folder for the downloaded files
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
+    #[command(flatten)]
+    earlier: EarlierArgs,
     /// Weights to download: best or latest [default: the result, or else the latest]
     #[arg(long, value_name = "WHICH", value_parser = parse_weights)]
     weights: Option<Weights>,
@@ -28,16 +32,16 @@ pub(crate) struct Pull {
 
 impl Pull {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let (name, output) = (ResultName::parse_bare(&self.job)?, &context.output);
-        if let Some((named, given)) = name.choice.zip(self.weights).filter(|(a, b)| a != b) {
-            return Err(Failure::usage(&format!("@{named} contradicts --weights {given}")));
-        }
-        let (client, choice) = (context.client()?, self.weights.or(name.choice));
-        let id = name.any_job(&client).await?;
+        let (client, output) = (context.client()?, &context.output);
+        let job = Selector::of_result(self.job.clone());
+        let (id, choice) = job.resolve_model(&client, self.weights).await?;
         let mut weights = JobWeights::of(&client, id, choice).await?;
         let mut replaced = 0;
         let folder = loop {
             let folder = PulledFolder::plan(&self.out, &weights.files())?;
+            if !self.earlier.overwrite {
+                folder.require_kind(weights.artifact.kind)?;
+            }
             match pull(&client, &weights.artifact, &folder.staging(), output).await {
                 Ok(_) => break folder,
                 Err(why) => weights.follow_replacement(&client, why, &mut replaced, output).await?,
@@ -46,8 +50,10 @@ impl Pull {
         let history = history(&client, &weights, &folder).await?;
         self.warn_of_changes(&weights, &folder, output);
         let result = weights.files();
-        folder.install(&PullRecord { job: id, result, base: base_files(&weights.job) })?;
-        history.into_iter().try_for_each(|(name, content)| folder.describe(name, content))?;
+        self.earlier.write_folder(&self.out, output, || {
+            folder.install(&PullRecord { job: id, result, base: base_files(&weights.job) })?;
+            history.into_iter().try_for_each(|(name, content)| folder.describe(name, content))
+        })?;
         output.show(&Pulled { out: self.out, weights, folder })
     }
 

@@ -11,6 +11,7 @@ use fleetune_shared::recipe::{OneOrMany, RecipeFile, read_values};
 use serde_json::{Value, json};
 
 use crate::Failure;
+use crate::commands::options::earlier::EarlierArgs;
 use crate::commands::options::overwrite;
 use crate::context::Context;
 use crate::hub::ModelFiles;
@@ -26,6 +27,8 @@ pub(crate) struct Import {
     /// File for the recipe; in another folder than the config's, it gets absolute paths [default: print it]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
+    #[command(flatten)]
+    earlier: EarlierArgs,
     /// Leave out keys without a counterpart, although the result will differ
     #[arg(long)]
     allow_differences: bool,
@@ -67,7 +70,8 @@ impl Import {
         let result = Translated(&imported);
         if let Some(out) = &self.out {
             let text = result.table(Style::PLAIN) + "\n";
-            return fs::write(out, text).map_err(|error| Failure::io(out, &error));
+            let write = || fs::write(out, text).map_err(|error| Failure::io(out, &error));
+            return self.earlier.write_file(out, &context.output, write);
         }
         context.output.show(&result)
     }

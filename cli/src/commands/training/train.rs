@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
+use crate::commands::options::earlier::EarlierArgs;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{format_evaluation, format_metrics, shutdown_signal};
 use crate::hub::ModelFiles;
@@ -30,6 +31,8 @@ pub(crate) struct Train {
     /// Folder for the result, metrics, report and checkpoints
     #[arg(long, value_name = "DIR", required_unless_present = "preview")]
     out: Option<PathBuf>,
+    #[command(flatten)]
+    earlier: EarlierArgs,
     /// Continue from a checkpoint's folder, or with `latest` from the newest one in --out, if there
     /// is one
     #[arg(long, value_name = "latest|DIR")]
@@ -61,7 +64,10 @@ impl Train {
             return crate::commands::check::preview::preview(&planned, rows, context);
         }
         let Some(out) = self.out else { return Err(Failure::usage("--out is missing")) };
-        crate::commands::check::data::try_rewards(&planned, &context.output)?;
+        // The rows of a resumed run may follow the rules of an earlier version.
+        if begun.is_none() {
+            crate::commands::check::data::try_rewards(&planned, &context.output)?;
+        }
         let device = self.device.resolve(&context.output);
         let planned = match begun {
             Some(begun) => planned.resuming(&begun)?,
@@ -71,8 +77,9 @@ impl Train {
         let order = TrainOrder { resume_from, ..planned.order(out.clone(), device)? };
         let mut watcher = Watcher::new(&context.output, &order.recipe.name);
         let loads_best = order.recipe.evaluation.best.load_at_end;
-        let summary = watcher.follow(order, &disk.folder)?;
-        watcher.progress.clear();
+        let summary = self.earlier.write_folder(&out, &context.output, || {
+            watcher.follow(order, &disk.folder).inspect(|_| watcher.progress.clear())
+        })?;
         context.output.show(&Trained {
             out: &out,
             summary: &summary,
