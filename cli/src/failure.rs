@@ -8,8 +8,8 @@ use fleetune_compute::EngineError;
 use fleetune_import::{Cause, ImportError};
 use fleetune_proto::ClientError;
 use fleetune_shared::BasicError;
-use fleetune_shared::FailureKind;
 use fleetune_shared::recipe::RecipeError;
+use fleetune_shared::{FailureKind, JobRefError};
 use serde_json::{Value, json};
 
 /// Exit status of a refused agent or a removed coordinator (`EX_CONFIG` in `sysexits.h`).
@@ -65,6 +65,14 @@ impl Failure {
     pub(crate) fn hint(mut self, hint: impl Into<String>) -> Self {
         if let Self::Error(report) = &mut self {
             report.hint = Some(hint.into());
+        }
+        self
+    }
+
+    /// Appends the part of a submission that the error is about, such as a stage.
+    pub(crate) fn within(mut self, part: &str) -> Self {
+        if let Self::Error(report) = &mut self {
+            report.message += &format!(" ({part})");
         }
         self
     }
@@ -137,6 +145,12 @@ impl From<ClientError> for Failure {
             Some(hint) => failure.hint(hint),
             None => failure,
         }
+    }
+}
+
+impl From<JobRefError> for Failure {
+    fn from(error: JobRefError) -> Self {
+        Self::usage(&error.to_string())
     }
 }
 

@@ -5,20 +5,19 @@ use std::time::Duration;
 
 use clap::Args;
 use fleetune_proto::Client;
-use fleetune_shared::view::{JobFilter, JobPhase};
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobSelection, PipelinePhase, job_ranges};
 use jiff::{Span, SpanRelativeTo, Timestamp};
 
-use super::training::sweep::sweep_name;
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::Selector;
+use crate::fleet::{Selector, sweep_jobs};
 use crate::output::{Output, Removed, now_ms, sanitize_line};
 
 /// Ended jobs to remove. A job must match all given options.
 #[derive(Debug, Args)]
 pub(crate) struct Remove {
-    /// Jobs: 7, 3-5, last
+    /// Jobs: 7, 3-5, last, a name, name:007
     #[arg(value_name = "JOB", required_unless_present_any = ["sweep", "ended_before", "failed"])]
     jobs: Vec<Selector>,
     /// Only jobs of this sweep
@@ -69,7 +68,7 @@ impl Remove {
     async fn selection(self, client: &Client, output: &Output) -> Result<JobSelection, Failure> {
         let jobs = Selector::resolve_own(&self.jobs, client).await?.into_iter().collect();
         let sweep = match &self.sweep {
-            Some(name) => Some(existing_sweep(client, name, output).await?),
+            Some(name) => Some(sweep_jobs(client, name, output).await?.0),
             None => None,
         };
         let phases = if self.failed {
@@ -85,17 +84,6 @@ impl Remove {
             ..JobSelection::default()
         })
     }
-}
-
-/// Resolves the name of a sweep, and refuses an unknown one.
-async fn existing_sweep(client: &Client, name: &str, output: &Output) -> Result<String, Failure> {
-    let name = sweep_name(client, name, output).await?;
-    // A sweep that a client submitted as a list of jobs is only a name on them.
-    let filter = JobFilter { sweep: Some(name.clone()), limit: Some(1), ..JobFilter::default() };
-    if client.jobs(filter).await?.jobs.is_empty() {
-        client.sweep(&name).await?;
-    }
-    Ok(name)
 }
 
 /// Names the sweeps and pipelines whose results a selection by age leaves out.

@@ -15,7 +15,7 @@ const REPLACEMENTS_MAX: usize = 5;
 pub(crate) struct JobWeights {
     pub(crate) job: JobView,
     pub(crate) artifact: Artifact,
-    choice: Option<Weights>,
+    pub(crate) choice: Option<Weights>,
 }
 
 impl JobWeights {
@@ -106,7 +106,7 @@ pub(crate) fn base_files(job: &JobView) -> Vec<ArtifactFile> {
     base.map(|input| input.file.clone()).collect()
 }
 
-/// Parses the value of `--weights`, or the end of a name such as `job:7@best`.
+/// Parses the value of `--weights`.
 pub(crate) fn parse_weights(text: &str) -> Result<Weights, String> {
     let found = [Weights::Best, Weights::Latest].into_iter().find(|it| it.to_string() == text);
     found.ok_or_else(|| "expected best or latest".to_owned())

@@ -4,16 +4,19 @@
 mod details;
 mod folders;
 mod follow;
+mod job_ending;
 mod job_weights;
 mod limits;
 mod links;
 mod listing;
 mod local;
 mod logins;
+mod preflight;
 mod pull;
 mod pulled_folder;
 mod selector;
 mod submission;
+mod sweep_name;
 mod user;
 
 pub(crate) use details::{listed_job, show_jobs, show_sweep, sweep_json};
@@ -21,18 +24,17 @@ pub(crate) use folders::{SERVICE_FOLDER, config_folder, data_folder};
 pub(crate) use follow::{
     FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics, format_step,
 };
+pub(crate) use job_ending::{describe_cancelled, describe_stopped};
 pub(crate) use job_weights::{JobWeights, base_files, parse_weights, result_of};
 pub(crate) use limits::warn_of_limits;
 pub(crate) use links::{FolderLink, coordinator_folder, local_rosters};
 pub(crate) use listing::matching_jobs;
 pub(crate) use local::{LocalAgent, LocalCoordinator, init_logging, init_service, shutdown_signal};
-pub(crate) use logins::{Logins, Origin, RunningCoordinator, login_of, same_server};
+pub(crate) use logins::{Logins, Origin, login_of, same_server};
+pub(crate) use preflight::PREFLIGHT;
 pub(crate) use pull::{best_job, pull};
-pub(crate) use pulled_folder::{PullRecord, PulledFolder};
-pub(crate) use selector::Selector;
-pub(crate) use submission::{
-    Submitted, fleet_device, inputs_removed, note_empty_fleet, note_missing_permission,
-    require_accepted, submit, submit_resuming, training_job, upload_and_submit, with_uploads,
-    with_user,
-};
+pub(crate) use pulled_folder::{PullRecord, PulledFolder, result_files};
+pub(crate) use selector::{Selected, Selector};
+pub(crate) use submission::{Submitted, dry_run, note_empty_fleet, submit};
+pub(crate) use sweep_name::{pipeline_name, sweep_jobs, sweep_name};
 pub(crate) use user::own_user;

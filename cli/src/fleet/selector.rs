@@ -1,95 +1,112 @@
-//! Selection of jobs: `7`, `3-5`, `last` or a name.
+//! Jobs that a [`JobRef`] stands for, found in the lists of a coordinator of any release.
 
 use std::collections::{HashMap, HashSet};
 use std::str::FromStr;
 
-use fleetune_proto::Client;
+use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::view::{JobFilter, JobSummary};
-use fleetune_shared::{JobId, StagePhase};
+use fleetune_shared::{
+    ArtifactKind, JobId, JobLookup, JobRef, JobRefError, LastSubmission, RefPrecedence, StagePhase,
+    SweepView, Weights,
+};
 
+use super::job_weights::JobWeights;
 use super::listing::matching_jobs;
+use super::pull::best_job;
+use super::sweep_name::sweep_name;
 use super::user::own_user;
 use crate::Failure;
 use crate::output::{Mode, Output, sanitize_line};
 
-/// Selection of jobs on the command line.
+/// Reference to jobs on the command line or in a recipe.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Selector {
-    /// The newest job of the last submission: a job, a sweep or a pipeline.
-    Last,
-    /// The jobs from the first to the second number, both included.
-    Range(u64, u64),
-    /// The newest job of the caller with this name.
-    Name(String),
+pub(crate) struct Selector {
+    pub(crate) reference: JobRef,
+    precedence: RefPrecedence,
 }
 
+/// Meaning of a reference.
+pub(crate) enum Selected {
+    /// Jobs, oldest first. One that is named by its number need not exist.
+    Jobs(Vec<JobId>),
+    Last(Box<JobSummary>),
+    /// A name and the caller's jobs with it, newest first; at least one.
+    Named(String, Vec<JobId>),
+    Sweep(Box<SweepView>),
+}
+
+/// Test for the jobs that can be the last one.
+type Counts = fn(&JobSummary) -> bool;
+
 impl FromStr for Selector {
-    type Err = String;
-    fn from_str(text: &str) -> Result<Self, String> {
-        if text == "last" {
-            return Ok(Self::Last);
-        }
-        // A mistyped number or range is an error, not a name.
-        let is_numeric = text.chars().all(|c| c.is_ascii_digit() || "+-, ".contains(c));
-        if !is_numeric && text.chars().count() <= 100 && !text.chars().any(char::is_control) {
-            return Ok(Self::Name(text.to_owned()));
-        }
-        let bad = || {
-            format!(
-                "`{text}` names no job, expected a number such as 7, a range such as 3-5, last, or a name"
-            )
-        };
-        let number = |digits: &str| match digits.parse::<u64>() {
-            Ok(n) if n > 0 && digits.bytes().all(|b| b.is_ascii_digit()) => Ok(n),
-            _ => Err(bad()),
-        };
-        let (from, to) = match text.split_once('-') {
-            Some((from, to)) => (number(from)?, number(to)?),
-            None => (number(text)?, number(text)?),
-        };
-        if from > to {
-            return Err(format!("`{text}` is empty, did you mean {to}-{from}?"));
-        }
-        if to - from >= 10_000 {
-            return Err(format!("`{text}` has more than 10000 jobs"));
-        }
-        Ok(Self::Range(from, to))
+    type Err = JobRefError;
+    fn from_str(text: &str) -> Result<Self, JobRefError> {
+        Ok(Self::of_job(text.parse()?))
     }
 }
 
 impl Selector {
-    /// Returns whether it is a name, which could also be a path.
-    pub(crate) fn is_name(&self) -> bool {
-        matches!(self, Self::Name(_))
+    /// Reads a reference as commands about jobs do.
+    pub(crate) fn of_job(reference: JobRef) -> Self {
+        Self { reference, precedence: RefPrecedence::Job }
     }
 
-    /// Returns the numbers of the selected jobs. A single job need not exist. A range returns the
-    /// jobs that exist.
-    pub(crate) async fn resolve(&self, client: &Client) -> Result<Vec<JobId>, Failure> {
-        match *self {
-            Self::Range(from, to) if from == to => Ok(vec![JobId(from)]),
-            Self::Range(from, to) => {
-                let filter = JobFilter {
-                    after: Some(JobId(to.saturating_add(1))),
-                    limit: Some((to - from + 1) as u32),
-                    ..JobFilter::default()
-                };
-                let jobs = client.jobs(filter).await?.jobs;
-                // The page ends at the last number. If numbers are missing, it also contains jobs
-                // before the first one.
-                let ids = jobs.iter().rev().map(|job| job.id);
-                let found: Vec<JobId> = ids.filter(|id| id.0 >= from).collect();
-                if found.is_empty() {
-                    let message = format!("no job from {from} to {to}");
-                    return Err(
-                        Failure::new("not_found", message).hint("`fleetune jobs --all` lists them")
-                    );
-                }
-                Ok(found)
-            }
-            Self::Last => Ok(vec![last(client, |_| true).await?.id]),
-            Self::Name(ref name) => Ok(vec![named(client, name).await?]),
+    /// Reads a reference as the name of a result.
+    pub(crate) fn of_result(reference: JobRef) -> Self {
+        Self { reference, precedence: RefPrecedence::Sweep }
+    }
+
+    /// Returns the first meaning that exists, with the weights that it chooses.
+    async fn find(
+        &self,
+        client: &Client,
+        counts: Counts,
+    ) -> Result<(Selected, Option<Weights>), Failure> {
+        let (text, target) = (self.reference.to_string(), self.reference.target());
+        if let (JobLookup::Number(id), true) = (target, text.starts_with('0')) {
+            notes().note(&format!("`{text}` is job {id}; a job of this name is `name:{text}`"));
         }
+        for (lookup, weights) in self.reference.lookups(self.precedence) {
+            if let Some(found) = Box::pin(look_up(client, lookup, counts)).await? {
+                return Ok((found, weights));
+            }
+        }
+        Err(Failure::new("not_found", target.not_found()).hint(match target {
+            JobLookup::Last => "`fleetune submit RECIPE` sends one",
+            JobLookup::Sweep(_) => "`fleetune sweep list` lists them",
+            JobLookup::Named(name) if name.contains('@') => "weights are @best or @latest",
+            JobLookup::Named(_) => {
+                "`fleetune jobs --all` lists jobs; name one of another user by its number"
+            }
+            JobLookup::Number(_) | JobLookup::Range(..) => "`fleetune jobs --all` lists them",
+        }))
+    }
+
+    /// Returns the meaning for a command that takes no weights.
+    pub(crate) async fn select(
+        &self,
+        client: &Client,
+        counts: Counts,
+    ) -> Result<Selected, Failure> {
+        match self.find(client, counts).await? {
+            (found, None) => Ok(found),
+            (_, Some(weights)) => {
+                let message = format!("`{}` names weights, expected a job", self.reference);
+                Err(Failure::usage(&message).hint(format!("leave out @{weights}")))
+            }
+        }
+    }
+
+    /// Returns the number of the selected job. Fails if several are selected.
+    pub(crate) async fn resolve_one(&self, client: &Client) -> Result<JobId, Failure> {
+        let found = self.select(client, |_| true).await?;
+        let Selected::Sweep(sweep) = &found else { return found.one(client).await };
+        // This points out a later sweep of the same name.
+        sweep_name(client, &sweep.name, &notes()).await?;
+        let so_far = if sweep.phase.is_final() { "" } else { " so far" };
+        let id = found.one(client).await?;
+        notes().note(&format!("job {id} is the best trial{so_far}"));
+        Ok(id)
     }
 
     /// Returns the jobs of several selectors in their order, each once.
@@ -97,82 +114,159 @@ impl Selector {
         selectors: &[Self],
         client: &Client,
     ) -> Result<Vec<JobId>, Failure> {
-        let (mut jobs, mut seen) = (Vec::new(), HashSet::new());
-        for selector in selectors {
-            jobs.extend(selector.resolve(client).await?.into_iter().filter(|id| seen.insert(*id)));
-        }
-        Ok(jobs)
+        Self::resolve_checked(selectors, client, |_| Ok(())).await
     }
 
-    /// Returns the jobs to cancel or remove. Without logins, `last` may be another user's job, which
+    /// Returns the jobs to change or remove. Without logins, `last` may be another user's job, which
     /// is refused.
     pub(crate) async fn resolve_own(
         selectors: &[Self],
         client: &Client,
     ) -> Result<Vec<JobId>, Failure> {
-        let mut selectors = selectors.to_vec();
-        for selector in selectors.iter_mut().filter(|it| **it == Self::Last) {
-            let JobSummary { id, user, .. } = last(client, |_| true).await?;
-            if !client.is_identified() && !user.is_empty() && user != own_user() {
-                let message = format!("the last job, {id}, belongs to `{user}`");
-                return Err(Failure::new("refused", message).hint("name the job by its number"));
+        let is_foreign =
+            |user: &str| !client.is_identified() && !user.is_empty() && user != own_user();
+        let check = |found: &Selected| match found {
+            Selected::Last(job) if is_foreign(&job.user) => {
+                let message = format!("the last job, {}, belongs to `{}`", job.id, job.user);
+                Err(Failure::new("refused", message).hint("name the job by its number"))
             }
-            *selector = Self::Range(id.0, id.0);
-        }
-        Self::resolve_all(&selectors, client).await
+            _ => found.refuse_sweep(),
+        };
+        Self::resolve_checked(selectors, client, check).await
     }
 
-    /// Returns the job that the name of a model or adapter selects. Only trainings and merges count
-    /// as the last one.
-    pub(crate) async fn resolve_model(&self, client: &Client) -> Result<JobId, Failure> {
-        match self {
-            Self::Last => Ok(last(client, |job| matches!(&*job.kind, "train" | "merge")).await?.id),
-            Self::Range(..) | Self::Name(_) => self.resolve_one(client).await,
+    /// As [`Self::resolve_all`], where `check` may refuse the meaning of a selector.
+    pub(crate) async fn resolve_checked(
+        selectors: &[Self],
+        client: &Client,
+        check: impl Fn(&Selected) -> Result<(), Failure>,
+    ) -> Result<Vec<JobId>, Failure> {
+        let (mut jobs, mut seen) = (Vec::new(), HashSet::new());
+        for selector in selectors {
+            let found = selector.select(client, |_| true).await?;
+            check(&found)?;
+            jobs.extend(found.jobs(client).await?.into_iter().filter(|id| seen.insert(*id)));
         }
+        Ok(jobs)
     }
 
-    /// Returns the number of the selected job. Fails if several are selected.
-    pub(crate) async fn resolve_one(&self, client: &Client) -> Result<JobId, Failure> {
-        let jobs = self.resolve(client).await?;
-        match jobs.as_slice() {
+    /// Returns the job of a model, and the weights that the reference or else `--weights` chooses.
+    /// Only trainings and merges count as the last job.
+    pub(crate) async fn resolve_model(
+        &self,
+        client: &Client,
+        flag: Option<Weights>,
+    ) -> Result<(JobId, Option<Weights>), Failure> {
+        let (found, choice) =
+            self.find(client, |job| matches!(&*job.kind, "train" | "merge")).await?;
+        if let Some((named, given)) = choice.zip(flag).filter(|(a, b)| a != b) {
+            return Err(Failure::usage(&format!("@{named} contradicts --weights {given}")));
+        }
+        Ok((found.one(client).await?, choice.or(flag)))
+    }
+
+    /// Asks the coordinator for the files of the model or adapter.
+    pub(crate) async fn weights(
+        &self,
+        client: &Client,
+        flag: Option<Weights>,
+    ) -> Result<JobWeights, Failure> {
+        let (id, choice) = self.resolve_model(client, flag).await?;
+        let weights = JobWeights::of(client, id, choice).await?;
+        if weights.artifact.kind == ArtifactKind::Report {
+            let message = format!("job {id} is an evaluation, and has no model or adapter");
+            return Err(Failure::new("not_found", message).hint("name the job that it evaluated"));
+        }
+        Ok(weights)
+    }
+}
+
+impl Selected {
+    /// Refuses a sweep where it could mean its best trial or all of them.
+    pub(crate) fn refuse_sweep(&self) -> Result<(), Failure> {
+        let Self::Sweep(sweep) = self else { return Ok(()) };
+        let name = &sweep.name;
+        Err(Failure::new("not_found", format!("`{name}` is a sweep, expected a job"))
+            .hint(format!("`--sweep {name}` takes its trials; name a single one by its number")))
+    }
+
+    /// Returns the jobs: of a name the newest, and of a sweep the best.
+    async fn jobs(self, client: &Client) -> Result<Vec<JobId>, Failure> {
+        Ok(match self {
+            Self::Jobs(jobs) => jobs,
+            Self::Last(job) => vec![job.id],
+            Self::Named(name, jobs) => {
+                if jobs.len() > 1 {
+                    notes().note(&sanitize_line(&format!(
+                        "several jobs are named `{name}`; this is the newest, job {} (`fleetune \
+                         jobs --name` lists them)",
+                        jobs[0]
+                    )));
+                }
+                vec![jobs[0]]
+            }
+            Self::Sweep(sweep) => vec![best_job(client, &sweep).await?.id],
+        })
+    }
+
+    async fn one(self, client: &Client) -> Result<JobId, Failure> {
+        match self.jobs(client).await?.as_slice() {
             [one] => Ok(*one),
-            several => {
-                let message = format!("{} jobs are selected, expected one", several.len());
-                Err(Failure::usage(&message))
-            }
+            all => Err(Failure::usage(&format!("{} jobs are selected, expected one", all.len()))),
         }
     }
 }
 
-/// Returns the caller's newest job with a name, and prints a note if there are several.
-async fn named(client: &Client, name: &str) -> Result<JobId, Failure> {
-    let filter = JobFilter {
-        name: Some(name.to_owned()),
-        // Without logins, the coordinator does not know the caller.
-        user: (!client.is_identified()).then(own_user),
-        own: true,
-        limit: Some(2),
-        ..JobFilter::default()
-    };
-    let jobs = matching_jobs(client, filter).await?.jobs;
-    let newest = jobs.first().ok_or_else(|| {
-        Failure::new("not_found", format!("no job of yours is named `{name}`"))
-            .hint("`fleetune jobs --all` lists jobs; name one of another user by its number")
-    })?;
-    if jobs.len() > 1 {
-        let note = format!(
-            "several jobs are named `{name}`; this is the newest, job {} (`fleetune jobs --name` \
-             lists them)",
-            newest.id
-        );
-        Output::new(Mode::Table).note(&sanitize_line(&note));
-    }
-    Ok(newest.id)
+/// Returns the output for a choice between jobs, which a script's user must see too.
+fn notes() -> Output {
+    Output::new(Mode::Table)
 }
 
-/// Returns the job for [`Selector::Last`] among those that `counts` accepts. It need not have the
-/// highest number: an earlier sweep or pipeline may have created jobs since.
-async fn last(client: &Client, counts: fn(&JobSummary) -> bool) -> Result<JobSummary, Failure> {
+async fn look_up(
+    client: &Client,
+    lookup: JobLookup,
+    counts: Counts,
+) -> Result<Option<Selected>, Failure> {
+    Ok(match lookup {
+        JobLookup::Number(id) => Some(Selected::Jobs(vec![id])),
+        JobLookup::Range(from, to) => {
+            let filter = JobFilter {
+                after: Some(JobId(to.0.saturating_add(1))),
+                limit: Some((to.0 - from.0 + 1) as u32),
+                ..JobFilter::default()
+            };
+            // The page ends at the last number. If numbers are missing, it also contains jobs
+            // before the first one.
+            let ids = client.jobs(filter).await?.jobs.into_iter().rev().map(|job| job.id);
+            let ids: Vec<_> = ids.filter(|id| *id >= from).collect();
+            (!ids.is_empty()).then_some(Selected::Jobs(ids))
+        }
+        JobLookup::Last => last(client, counts).await?.map(|job| Selected::Last(job.into())),
+        JobLookup::Named(name) => {
+            let filter = JobFilter {
+                name: Some(name.clone()),
+                // Without logins, the coordinator does not know the caller.
+                user: (!client.is_identified()).then(own_user),
+                own: true,
+                ..JobFilter::default()
+            };
+            let ids =
+                Vec::from_iter(matching_jobs(client, filter).await?.jobs.iter().map(|it| it.id));
+            (!ids.is_empty()).then_some(Selected::Named(name, ids))
+        }
+        JobLookup::Sweep(mut name) => {
+            if name == JobRef::LAST {
+                name = sweep_name(client, &name, &notes()).await?;
+            }
+            match client.sweep(&name).await {
+                Err(error) if error.code == ErrorCode::NotFound => None,
+                sweep => Some(Selected::Sweep(sweep?.into())),
+            }
+        }
+    })
+}
+
+async fn last(client: &Client, counts: Counts) -> Result<Option<JobSummary>, Failure> {
     let mut filter = JobFilter { limit: Some(100), own: true, ..JobFilter::default() };
     let mut page = client.jobs(filter.clone()).await?;
     let sweeps = client.sweeps().await?.into_iter();
@@ -188,49 +282,16 @@ async fn last(client: &Client, counts: fn(&JobSummary) -> bool) -> Result<JobSum
         let parent = stages.get(&job.id).or_else(|| sweeps.get(job.sweep.as_ref()?));
         parent.copied()
     };
-    let time = |job: &JobSummary| requested_ms(job).unwrap_or(job.submitted_ms);
-    let mut last: Option<JobSummary> = None;
-    'pages: loop {
-        for job in page.jobs.into_iter().filter(counts) {
-            // Jobs come newest first, so no later one was requested after this one was created.
-            let is_settled = requested_ms(&job).is_none()
-                || last.as_ref().is_some_and(|last| job.submitted_ms < time(last));
-            if last.as_ref().is_none_or(|last| time(&job) > time(last)) {
-                last = Some(job);
-            }
-            if is_settled {
-                break 'pages;
-            }
+    let mut last = LastSubmission::default();
+    loop {
+        let is_settled = page.jobs.into_iter().filter(counts).any(|job| {
+            let (created_ms, parent_ms) = (job.submitted_ms, requested_ms(&job));
+            last.settles(job, created_ms, parent_ms)
+        });
+        if is_settled || page.next.is_none() {
+            return Ok(last.found());
         }
-        let Some(next) = page.next else { break };
-        filter.after = Some(next);
+        filter.after = page.next;
         page = client.jobs(filter.clone()).await?;
-    }
-    last.ok_or_else(|| {
-        Failure::new("not_found", "there is no last job, you have submitted none")
-            .hint("`fleetune submit RECIPE` sends one")
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn jobs_are_named_by_number_range_or_as_the_last() {
-        assert_eq!("7".parse(), Ok(Selector::Range(7, 7)));
-        assert_eq!("3-5".parse(), Ok(Selector::Range(3, 5)));
-        assert_eq!("last".parse(), Ok(Selector::Last));
-        assert_eq!("lr-1e-4".parse(), Ok(Selector::Name("lr-1e-4".into())));
-    }
-
-    #[test]
-    fn invalid_selector_error_lists_valid_forms() {
-        for bad in
-            ["", "a\nb", "3,4", "-3", "3-", "0", "+7", "1-2-3", "99999999999999999999", "1-99999"]
-        {
-            assert!(bad.parse::<Selector>().is_err(), "{bad}");
-        }
-        assert_eq!("5-3".parse::<Selector>().unwrap_err(), "`5-3` is empty, did you mean 3-5?");
     }
 }

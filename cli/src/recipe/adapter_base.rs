@@ -13,7 +13,7 @@ use fleetune_shared::{ArtifactFile, ArtifactKind};
 use super::base_files::{fetch_base, local_copy};
 use super::folders::{is_there, path_in};
 use super::hub_model::{ModelSource, require_weights_of_snapshot};
-use super::names::{ResultName, fetch_weights, source_of};
+use super::names::{fetch_weights, result_in, source_of};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{JobWeights, PullRecord, base_files};
@@ -93,8 +93,8 @@ impl Named {
         name: &str,
         files: ModelFiles,
     ) -> Result<Self, Failure> {
-        Ok(match ResultName::parse(name).transpose()? {
-            Some(result) => Self::Job(Box::new(result.weights(&context.client()?).await?)),
+        Ok(match result_in(folder, name)? {
+            Some(result) => Self::Job(Box::new(result.weights(&context.client()?, None).await?)),
             None => Self::Local(source_of(context, folder, name, files).await?.path),
         })
     }
@@ -134,7 +134,7 @@ impl Named {
                 let name = name.unwrap_or_default();
                 let (known, places) = (base_files(&weights.job), [path_in(folder, &name)]);
                 let base = stored_base(context, &known, &name, &places, files).await?;
-                (name, base.into())
+                (name, base)
             }
             Self::Job(weights) => {
                 let id = weights.job.id;
@@ -154,9 +154,9 @@ async fn stored_base(
     name: &str,
     places: &[PathBuf],
     files: ModelFiles,
-) -> Result<PathBuf, Failure> {
+) -> Result<ModelSource, Failure> {
     match local_copy(known, name, places)? {
-        Some(path) => Ok(path),
+        Some(path) => Ok(path.into()),
         None => fetch_base(context, known, files).await,
     }
 }
@@ -183,7 +183,7 @@ async fn base_of_folder(
     let mut reasons = Vec::new();
     if let Some(record) = PullRecord::of_adapter(adapter)? {
         match stored_base(context, &record.base, &name, &places, files).await {
-            Ok(path) => return Ok((name, path.into())),
+            Ok(base) => return Ok((name, base)),
             Err(Failure::Error(why)) => {
                 reasons.push(format!("job {}: {}", record.job, why.message));
             }

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_data::is_data_file;
 use fleetune_hub::{Kind, Name};
+use fleetune_shared::JobRef;
 
 use crate::Failure;
 
@@ -32,7 +33,7 @@ pub(super) fn path_in(base: &Path, name: &str) -> PathBuf {
 /// relative path changes.
 pub(crate) fn absolute_name(base: &Path, name: &str) -> String {
     let set = name.rsplit_once('#').map_or(name, |(set, _split)| set);
-    let is_remote = ["job:", "sweep:"].iter().any(|start| name.starts_with(start))
+    let is_remote = JobRef::unless_path(name, || false).is_some()
         || name.contains("://")
         || (!is_data_file(set) && Name::parse(Kind::DataSet, set).is_some());
     let is_local = || [name, set].iter().any(|name| is_there(&base.join(name)));

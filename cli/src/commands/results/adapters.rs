@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use fleetune_proto::Client;
 use fleetune_shared::peft::Lint;
 use fleetune_shared::view::JobFilter;
-use fleetune_shared::{AdapterConfig, ArtifactKind, ByteSize};
+use fleetune_shared::{AdapterConfig, ArtifactKind, ByteSize, JobRef};
 
 use super::combine::Combine;
 use super::pull::Pull;
@@ -14,9 +14,9 @@ use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::commands::remove::Remove;
 use crate::context::Context;
-use crate::fleet::{JobWeights, Selector};
+use crate::fleet::Selector;
 use crate::output::{AdapterCard, AdapterList, Output, sanitize_line};
-use crate::recipe::fetch_adapter;
+use crate::recipe::{fetch_adapter, result_in};
 
 /// Lists, downloads, inspects and combines adapters and models.
 #[derive(Debug, Args)]
@@ -35,7 +35,7 @@ enum Action {
     /// Show an adapter's rank, modules, size and origin, and its compatibility with PEFT, vLLM and
     /// llama.cpp
     Show {
-        /// A job (7, last), a folder with adapter_config.json, or an adapter of the hub
+        /// A job (7, last, job:NAME), a folder with adapter_config.json, or an adapter of the hub
         #[arg(value_name = "JOB|DIR")]
         what: String,
     },
@@ -71,13 +71,14 @@ impl Adapters {
             Action::Remove(remove) => remove.files(context).await,
             Action::Show { what } => {
                 let folder = Path::new(&what);
-                let gpu = match what.parse::<Selector>() {
-                    Ok(selector) if !folder.is_dir() && !selector.is_name() => {
+                // With a prefix, the weights are downloaded and checked too.
+                let card = match result_in(Path::new(""), &what)? {
+                    Some(selector) if JobRef::prefixed(&what).is_none() => {
                         from_fleet(&context.client()?, selector, &context.output).await?
                     }
                     _ => from_disk(&fetch_adapter(context, folder).await?)?,
                 };
-                context.output.show(&gpu)
+                context.output.show(&card)
             }
         }
     }
@@ -116,8 +117,8 @@ async fn from_fleet(
     selector: Selector,
     output: &Output,
 ) -> Result<AdapterCard, Failure> {
-    let id = selector.resolve_one(client).await?;
-    let weights = JobWeights::of(client, id, None).await?;
+    let weights = selector.weights(client, None).await?;
+    let id = weights.job.id;
     weights.announce(output);
     let (artifact, job) = (weights.files(), weights.job);
     if artifact.kind != ArtifactKind::Adapter {

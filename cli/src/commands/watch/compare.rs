@@ -4,24 +4,24 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fleetune_proto::Client;
-use fleetune_proto::ErrorCode;
 use fleetune_proto::v1::CompareRequest;
 use fleetune_scheduler::compare::{Comparison, to_csv};
+use fleetune_shared::{JobLookup, JobRef};
 
 use crate::Failure;
 use crate::commands::options::length::Length;
-use crate::commands::training::sweep::sweep_name;
 use crate::context::Context;
-use crate::fleet::Selector;
+use crate::fleet::{Selected, Selector, sweep_name};
 use crate::output::{Mode, Output, sanitize, sanitize_line};
 
 /// Compares training jobs, best first: the recipe keys that differ, held-out metrics, steps and
 /// GPU-hours, and the mean and standard deviation of jobs that differ only by `seed`.
 #[derive(Debug, Args)]
 pub(crate) struct Compare {
-    /// Jobs such as 7, 3-5, last or a name; a single name is a sweep, if there is one
+    /// Jobs such as 7, 3-5, last or a name, which means all your jobs of that name; a single name is
+    /// a sweep, if there is one
     #[arg(value_name = "JOB", required_unless_present = "sweep")]
-    jobs: Vec<Selector>,
+    jobs: Vec<JobRef>,
     /// The trials of this sweep, or of the `last` one; may be given several times
     #[arg(long, value_name = "NAME")]
     sweep: Vec<String>,
@@ -44,7 +44,7 @@ impl Compare {
         if let Some(file) = &self.csv {
             refuse_job_as_file(file)?;
         }
-        let mut comparison = self.fetch(&context.client()?, output).await?;
+        let mut comparison = self.fetch(&context.client()?).await?;
         let warnings = comparison.warnings.clone();
         let all = comparison.jobs.len();
         let rows = |mode| self.length.limit(mode).map_or(all, |limit| all.min(limit as usize));
@@ -81,23 +81,26 @@ impl Compare {
         Ok(())
     }
 
-    async fn fetch(&self, client: &Client, output: &Output) -> Result<Comparison, Failure> {
+    async fn fetch(&self, client: &Client) -> Result<Comparison, Failure> {
         let (metric, sort) = (self.metric.clone(), self.sort.clone());
         let mut request = CompareRequest { metric, sort, ..CompareRequest::default() };
-        if let ([Selector::Name(name)], []) = (&self.jobs[..], &self.sweep[..]) {
-            let as_sweep = CompareRequest { sweeps: vec![name.clone()], ..request.clone() };
-            match client.compare(&as_sweep).await {
-                Err(error) if error.code == ErrorCode::NotFound => {}
-                found => return Ok(found?),
+        // The comparison warns of a later sweep with the same name.
+        let quiet = Output::new(Mode::Quiet);
+        for name in &self.sweep {
+            request.sweeps.push(sweep_name(client, name, &quiet).await?);
+        }
+        let is_single = self.jobs.len() == 1 && self.sweep.is_empty();
+        for job in &self.jobs {
+            let is_name = job.plain_name().is_some() && job.weights().is_none();
+            let read = if is_single && is_name { Selector::of_result } else { Selector::of_job };
+            match read(job.clone()).select(client, |job| job.kind == "train").await? {
+                Selected::Jobs(ids) | Selected::Named(_, ids) => {
+                    request.jobs.extend(ids.iter().map(|id| id.0));
+                }
+                Selected::Last(job) => request.jobs.push(job.id.0),
+                Selected::Sweep(sweep) => request.sweeps.push(sweep.name),
             }
         }
-        for name in &self.sweep {
-            let is_last = name == "last";
-            let name = if is_last { sweep_name(client, name, output).await? } else { name.clone() };
-            request.sweeps.push(name);
-        }
-        let jobs = Selector::resolve_all(&self.jobs, client).await?;
-        request.jobs = jobs.into_iter().map(|id| id.0).collect();
         Ok(client.compare(&request).await?)
     }
 }
@@ -105,7 +108,7 @@ impl Compare {
 /// Refuses `--csv 3 4 5`, which would write jobs 4 and 5 to the file `3`.
 fn refuse_job_as_file(file: &Path) -> Result<(), Failure> {
     let name = file.to_string_lossy();
-    if name.parse::<Selector>().is_ok_and(|selector| !selector.is_name()) {
+    if name.parse::<JobRef>().is_ok_and(|job| !matches!(job.target(), JobLookup::Named(_))) {
         let message = format!("--csv {name}: expected a file, found a job");
         return Err(Failure::usage(&message).hint("write `--csv` after the jobs"));
     }

@@ -5,13 +5,12 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use fleetune_proto::Client;
-use fleetune_shared::view::{JobFilter, JobPhase, JobSummary};
+use fleetune_shared::view::{JobFilter, JobPage, JobPhase, JobSummary};
 
 use crate::Failure;
 use crate::commands::options::length::Length;
-use crate::commands::training::sweep::sweep_name;
 use crate::context::Context;
-use crate::fleet::{matching_jobs, show_jobs};
+use crate::fleet::{matching_jobs, show_jobs, sweep_name};
 
 /// Lists running jobs, waiting jobs and the last ten that ended, newest first.
 #[derive(Debug, Args)]
@@ -43,6 +42,8 @@ enum Phase {
     Paused,
     /// With the jobs that were stopped
     Succeeded,
+    /// Ended early with a result
+    Stopped,
     Failed,
     Cancelled,
     Pruned,
@@ -54,7 +55,7 @@ impl From<Phase> for JobPhase {
             Phase::Queued => Self::Queued,
             Phase::Assigned => Self::Assigned,
             Phase::Running => Self::Running,
-            Phase::Succeeded => Self::Succeeded,
+            Phase::Succeeded | Phase::Stopped => Self::Succeeded,
             Phase::Failed => Self::Failed,
             Phase::Cancelled => Self::Cancelled,
             Phase::Paused => Self::Paused,
@@ -71,8 +72,8 @@ const WATCH_EVERY: Duration = Duration::from_secs(1);
 impl Jobs {
     pub(crate) async fn run(mut self, context: &Context) -> Result<(), Failure> {
         let client = context.client()?;
-        if self.sweep.as_deref() == Some("last") {
-            self.sweep = Some(sweep_name(&client, "last", &context.output).await?);
+        if let Some(name) = &self.sweep {
+            self.sweep = Some(sweep_name(&client, name, &context.output).await?);
         }
         let (jobs, note) = self.list(&client, context).await?;
         if let Some(sweep) = self.sweep.as_ref().filter(|_| jobs.is_empty()) {
@@ -106,7 +107,7 @@ impl Jobs {
     ) -> Result<(Vec<JobSummary>, Option<String>), Failure> {
         let (mut listed, mut left_out) = (BTreeMap::new(), Vec::new());
         for (what, filter) in self.groups(self.length.limit(context.output.mode)) {
-            let page = matching_jobs(client, filter).await?;
+            let page = self.page(client, filter).await?;
             left_out.push((page.total.saturating_sub(page.jobs.len() as u64), what));
             // A job whose phase changes between two requests is listed once, with its latest state.
             listed.extend(page.jobs.into_iter().map(|job| (job.id, job)));
@@ -116,6 +117,19 @@ impl Jobs {
             jobs.sort_by_key(|job| phase_order(job.phase));
         }
         Ok((jobs, note(&left_out)))
+    }
+
+    /// Returns the jobs of a filter. To the coordinator, a stopped job has succeeded.
+    async fn page(&self, client: &Client, mut filter: JobFilter) -> Result<JobPage, Failure> {
+        if !self.phase.contains(&Phase::Stopped) || self.phase.contains(&Phase::Succeeded) {
+            return matching_jobs(client, filter).await;
+        }
+        let limit = filter.limit.take().map_or(usize::MAX, |limit| limit as usize);
+        let mut page = matching_jobs(client, filter).await?;
+        page.jobs.retain(|job| job.stopped || job.phase != JobPhase::Succeeded);
+        page.total = page.jobs.len() as u64;
+        page.jobs.truncate(limit);
+        Ok(page)
     }
 
     /// Returns a label and a filter for each group of jobs. Groups follow the order of a job's

@@ -14,10 +14,10 @@ use super::printer::ReplyPrinter;
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::prompt::PromptArgs;
-use crate::context::{Context, block_on_one_thread};
+use crate::context::Context;
 use crate::output::Colour;
-use crate::recipe::{BaseModel, ResultName};
-use speaker::{BASE, Base, Speaker, Turn};
+use crate::recipe::BaseModel;
+use speaker::{BASE, Base, Speaker, Turn, in_fleet};
 
 /// Chats with a model. Each line is a message; the model sees the whole conversation.
 ///
@@ -36,8 +36,7 @@ pub(crate) struct Chat {
     /// Print the answers of several adapters to each message; `base` is the model without an adapter
     #[arg(long, value_name = "NAME", num_args = 2.., conflicts_with = "adapter")]
     compare: Vec<String>,
-    /// Let a GPU of the fleet answer, and download nothing. Names are job:12, job:last, sweep:NAME
-    /// and base:12
+    /// Let a GPU of the fleet answer, and download nothing. Names are jobs, sweep:NAME and base:12
     #[arg(long, conflicts_with_all = ["device", "prompt_style"])]
     fleet: bool,
     #[command(flatten)]
@@ -104,8 +103,8 @@ impl Chat {
     /// Loads the base model, or finds its name in the fleet. A model that is an adapter becomes the
     /// only one of `adapters`.
     fn base(&self, context: &Context, adapters: &mut Vec<String>) -> Result<Base, Failure> {
+        let first = adapters.iter().find(|name| !name.is_empty() && *name != BASE);
         if !self.fleet {
-            let first = adapters.iter().find(|name| !name.is_empty() && *name != BASE);
             let base = BaseModel::of(context, self.model.as_deref(), first.map(Path::new))?;
             if let Some(model) =
                 base.adapter.filter(|_| self.adapter.is_none() && self.compare.is_empty())
@@ -118,12 +117,7 @@ impl Chat {
                 None,
             )?)));
         }
-        let job = match adapters.iter().find_map(|name| ResultName::parse(name)).transpose()? {
-            Some(result) => {
-                Some(block_on_one_thread(async { result.job(&context.client()?).await })?)
-            }
-            None => None,
-        };
+        let job = first.map(|name| in_fleet(context, name)).transpose()?.map(|(job, _)| job);
         let model = || self.model.as_ref().map(|name| name.display().to_string());
         Ok(Base::Fleet(job.map(|job| format!("base:{job}")).or_else(model)))
     }

@@ -6,11 +6,13 @@ use fleetune_data::{Conversation, Message, Question, Role};
 use fleetune_model::generate::{ConversationCache, Generator, Settings};
 use fleetune_proto::client::{ChatEvent, ClientError};
 use fleetune_shared::recipe::Prompting;
+use fleetune_shared::{JobId, JobRef};
 use serde_json::{Map, Value, json};
 
 use crate::Failure;
 use crate::commands::inference::printer::{ReplyPrinter, warn_of};
 use crate::context::{Context, block_on_one_thread};
+use crate::fleet::Selector;
 use crate::output::sanitize;
 use crate::recipe::adapter_path;
 
@@ -52,12 +54,34 @@ impl Base {
                 Ok(Speaker::Local(Box::new((generator, ConversationCache::default()))))
             }
             Self::Fleet(base) => match adapter.or(base.as_deref()) {
-                Some(name) => Ok(Speaker::Fleet(name.into(), format.chat_template_kwargs.clone())),
+                Some(name) => Ok(Speaker::Fleet(
+                    in_fleet(context, name)?.1,
+                    format.chat_template_kwargs.clone(),
+                )),
                 None => Err(Failure::usage("no job is named, so the base model is not known")
                     .hint("name a result such as job:12, or its base as base:12")),
             },
         }
     }
+}
+
+/// Returns the job that a name stands for, and the name by its number, which coordinators of every
+/// release know. Fails if the job has no such model.
+pub(super) fn in_fleet(context: &Context, name: &str) -> Result<(JobId, String), Failure> {
+    let mut found = block_on_one_thread(async {
+        let client = context.client()?;
+        if let Some(job) = JobRef::of_base(name) {
+            let (id, _) = Selector::of_job(job).resolve_model(&client, None).await?;
+            return Ok((client.job(id).await?.id, format!("base:{id}")));
+        }
+        let weights = Selector::of_result(name.parse()?).weights(&client, None).await?;
+        let choice = weights.choice.map(|choice| format!("@{choice}")).unwrap_or_default();
+        Ok((weights.job.id, format!("job:{}{choice}", weights.job.id)))
+    });
+    if let Err(Failure::Error(report)) = &mut found {
+        report.message = format!("{name}: {}", report.message);
+    }
+    found
 }
 
 impl Speaker {

@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use fleetune_proto::Client;
 use fleetune_serve::{AdapterFiles, AdapterSource, ApiError, Lookup};
-use fleetune_shared::ArtifactKind;
+use fleetune_shared::{ArtifactKind, JobRef};
 use tokio::sync::OnceCell;
 
 use crate::Failure;
 use crate::context::Context;
-use crate::recipe::{ResultName, fetch_weights, is_fetched, result_folder};
+use crate::fleet::Selector;
+use crate::recipe::{fetch_weights, is_fetched, result_folder};
 
 /// Time for which the coordinator's answer to a name is reused. `job:last`, a checkpoint and a
 /// sweep's best change.
@@ -53,7 +54,7 @@ impl FleetResults {
 
 impl AdapterSource for FleetResults {
     fn find(&self, name: &str) -> Option<Lookup> {
-        let result = ResultName::parse(name)?;
+        let result = JobRef::prefixed(name)?.map(Selector::of_result).map_err(Failure::from);
         let (fleet, search, name) = (self.fleet.clone(), self.search(name), name.to_owned());
         // If this request hangs up, the next one for the name resumes the download.
         let run = Box::pin(async move { (fleet.files(&name, result).await, Instant::now()) });
@@ -65,13 +66,13 @@ impl Fleet {
     async fn files(
         &self,
         name: &str,
-        result: Result<ResultName, Failure>,
+        result: Result<Selector, Failure>,
     ) -> Result<AdapterFiles, ApiError> {
         let failed = |failure| to_api_error(name, failure);
         let result = result.map_err(failed)?;
         let client =
             self.client.get_or_try_init(async || self.context.client()).await.map_err(failed)?;
-        let weights = result.weights(client).await.map_err(failed)?;
+        let weights = result.weights(client, None).await.map_err(failed)?;
         let artifact = weights.files();
         if artifact.kind != ArtifactKind::Adapter {
             return Err(ApiError::invalid_adapter(format!("the result of `{name}` is no adapter")));

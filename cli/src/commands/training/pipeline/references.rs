@@ -1,10 +1,9 @@
 //! Results of other stages that a recipe uses.
 
-use fleetune_shared::InputRole;
 use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::{InputRole, JobRef};
 
-use super::file::JOB;
-use crate::recipe::{RewardModels, split_choice};
+use crate::recipe::RewardModels;
 
 /// Returns the stages whose results a recipe uses. Numbers and `last` are jobs that exist.
 pub(super) fn references(recipe: &RecipeFile) -> Vec<(String, InputRole)> {
@@ -12,12 +11,7 @@ pub(super) fn references(recipe: &RecipeFile) -> Vec<(String, InputRole)> {
     let adapter = recipe.init_adapter.iter().map(|name| (name, InputRole::Adapter));
     let rewards = RewardModels::names(recipe);
     let rewards = rewards.iter().map(|name| (name, InputRole::Reward));
-    let stage = |(name, role): (&String, InputRole)| {
-        let stage = name.strip_prefix(JOB)?;
-        let (job, _) = split_choice(stage);
-        let is_job = job == "last" || job.bytes().all(|byte| byte.is_ascii_digit());
-        (!is_job).then(|| (stage.to_owned(), role))
-    };
+    let stage = |(name, role): (&String, InputRole)| Some((JobRef::stage(name)?.to_owned(), role));
     model.chain(adapter).chain(rewards).filter_map(stage).collect()
 }
 

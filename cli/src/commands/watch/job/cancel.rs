@@ -1,42 +1,52 @@
 //! `fleetune job cancel`.
 
 use clap::Args;
+use fleetune_proto::ErrorCode;
+use fleetune_shared::SweepChange;
 use fleetune_shared::view::JobPhase;
 
 use super::change::{change_each, note_ended};
+use super::selection::JobArgs;
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::{Selector, show_jobs};
+use crate::fleet::{describe_cancelled, show_jobs, sweep_name};
 
 #[derive(Debug, Args)]
 pub(crate) struct Cancel {
-    /// Jobs: 7, 3-5, last
-    #[arg(required = true, value_name = "JOB")]
-    jobs: Vec<Selector>,
+    #[command(flatten)]
+    jobs: JobArgs,
 }
 
 impl Cancel {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let client = context.client()?;
-        let ids = Selector::resolve_own(&self.jobs, &client).await?;
+        let (client, output) = (context.client()?, &context.output);
+        let ids = self.jobs.own(&client, output, |job| !job.phase.is_final()).await?;
+        if let Some(name) = &self.jobs.sweep {
+            let sweep = client.sweep(&sweep_name(&client, name, output).await?).await?;
+            // New trials would take the places of the cancelled ones.
+            if !sweep.phase.is_final() {
+                match client.change_sweep(&sweep.name, SweepChange::Cancel).await {
+                    Ok(_) => output.note("the sweep is cancelled, and begins no further trials"),
+                    // It has just ended, or a client submitted it as a list of jobs.
+                    Err(error) if error.code == ErrorCode::Refused => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+        }
         let cancel = async |id| {
             let job = client.cancel(id).await?;
-            if let (JobPhase::Cancelled, Some(checkpoint)) = (job.phase, &job.checkpoint) {
-                context.output.note(&format!(
-                    "job {id} keeps its checkpoint of step {}, for `fleetune job resume {id}` and \
-                     `fleetune adapters pull {id}`",
-                    checkpoint.step
-                ));
+            if let Some(kept) = describe_cancelled(&job) {
+                output.note(&kept);
             }
             Ok(job)
         };
-        let cancelled = change_each(&ids, cancel).await?;
+        let cancelled = change_each(&self.jobs, &ids, output, cancel).await?;
         let (done, ended): (Vec<_>, Vec<_>) =
             cancelled.iter().partition(|job| job.phase == JobPhase::Cancelled);
         if done.iter().any(|job| job.kind == "train" && job.steps.or(job.checkpoint_step).is_some())
         {
-            context.output.note(
-                "steps after the last checkpoint are lost; `fleetune job stop` saves them and makes a result",
+            output.note(
+                "steps after the last checkpoint are lost; `fleetune job stop` in place of `cancel` saves them and makes a result",
             );
         }
         note_ended("not cancelled", ended, &context.output);

@@ -1,30 +1,48 @@
 //! One change applied to several jobs.
 
-use fleetune_proto::ClientError;
+use fleetune_proto::{ClientError, ErrorCode};
 use fleetune_shared::view::{JobSummary, JobView};
 use fleetune_shared::{JobId, job_ranges};
 
+use super::selection::JobArgs;
 use crate::Failure;
-use crate::output::Output;
+use crate::output::{Output, sanitize_line};
 
-/// Changes jobs in order. An error says which were changed and which were not.
+/// Changes the jobs `ids` of `args` in order. A range passes over those that the user may not
+/// change. An error says which were changed and which were not.
 pub(super) async fn change_each(
+    args: &JobArgs,
     ids: &[JobId],
+    output: &Output,
     change: impl AsyncFn(JobId) -> Result<JobView, ClientError>,
 ) -> Result<Vec<JobSummary>, Failure> {
-    let mut changed = Vec::new();
-    for id in ids {
+    let (mut changed, mut skipped) = (Vec::new(), Vec::new());
+    let mut refusal = None;
+    for (at, id) in ids.iter().enumerate() {
         match change(*id).await {
             Ok(job) => changed.push(JobSummary::from(&job)),
+            // It stays an error if no job is left.
+            Err(error)
+                if error.code == ErrorCode::Denied
+                    && args.has_in_range(*id)
+                    && skipped.len() + 1 < ids.len() =>
+            {
+                skipped.push(*id);
+                refusal.get_or_insert(error.message);
+            }
             Err(mut error) => {
-                let (done, left) = ids.split_at(changed.len());
                 if ids.len() > 1 {
-                    let done = if done.is_empty() { "none".into() } else { job_ranges(done) };
-                    error.message += &format!(" (done: {done}; not done: {})", job_ranges(left));
+                    let done = job_ranges(changed.iter().map(|job| &job.id));
+                    let done = if done.is_empty() { "none" } else { &done };
+                    let left = job_ranges(skipped.iter().chain(&ids[at..]));
+                    error.message += &format!(" (done: {done}; not done: {left})");
                 }
                 return Err(error.into());
             }
         }
+    }
+    if let Some(why) = refusal {
+        output.note(&sanitize_line(&format!("skipped {}: {why}", job_ranges(&skipped))));
     }
     Ok(changed)
 }
@@ -43,4 +61,33 @@ pub(super) fn note_ended<'a>(
         _ => format!("jobs {} have already ended", job_ranges(ended.iter().map(|job| &job.id))),
     };
     output.note(&format!("{outcome}: {message}"));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::Mode;
+    use crate::output::tests::views;
+
+    #[tokio::test]
+    async fn a_range_passes_over_the_jobs_of_others() {
+        let run = async |text: &str, own: &[u64]| {
+            let jobs = text.split(' ').map(|it| it.parse().unwrap()).collect();
+            let change = async |id: JobId| match own.contains(&id.0) {
+                true => Ok(JobView { id, ..views::jobs().remove(0) }),
+                false => {
+                    Err(ClientError { code: ErrorCode::Denied, message: "no".into(), hint: None })
+                }
+            };
+            let (args, output) = (JobArgs { jobs, sweep: None }, Output::new(Mode::Quiet));
+            match change_each(&args, &[1, 2, 3].map(JobId), &output, change).await {
+                Ok(jobs) => job_ranges(jobs.iter().map(|job| &job.id)),
+                Err(Failure::Error(report)) => report.message,
+                Err(other) => panic!("{other:?}"),
+            }
+        };
+        assert_eq!(run("1-3", &[1, 3]).await, "1 3");
+        assert_eq!(run("1-3", &[]).await, "no (done: none; not done: 1-3)");
+        assert_eq!(run("1 2 3", &[1, 3]).await, "no (done: 1; not done: 2-3)");
+    }
 }

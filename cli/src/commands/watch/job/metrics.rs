@@ -8,24 +8,19 @@ use fleetune_proto::Client;
 use fleetune_proto::client::WatchEvent;
 use fleetune_scheduler::compare::csv_table;
 use fleetune_shared::JobId;
-use fleetune_shared::view::JobFilter;
 use serde_json::{Value, json};
 
+use super::selection::JobArgs;
 use crate::Failure;
-use crate::commands::training::sweep::sweep_name;
 use crate::context::Context;
-use crate::fleet::{MultiJobWatch, Selector};
+use crate::fleet::MultiJobWatch;
 use crate::metrics;
 use crate::output::{Output, now_ms};
 
 #[derive(Debug, Args)]
 pub(crate) struct Metrics {
-    /// Jobs: 7, 3-5, last
-    #[arg(required_unless_present = "sweep", value_name = "JOB")]
-    jobs: Vec<Selector>,
-    /// The trials of this sweep that have begun: its name, or last
-    #[arg(long, value_name = "NAME", conflicts_with = "jobs")]
-    sweep: Option<String>,
+    #[command(flatten)]
+    jobs: JobArgs,
     /// Folder for the files; each job gets a folder in it [default: runs]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
@@ -56,14 +51,7 @@ impl Metrics {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
         self.check()?;
-        let ids = match &self.sweep {
-            Some(name) => {
-                let sweep = client.sweep(&sweep_name(&client, name, output).await?).await?;
-                let filter = JobFilter { sweep: Some(sweep.name), ..JobFilter::default() };
-                client.jobs(filter).await?.jobs.iter().rev().map(|job| job.id).collect()
-            }
-            None => Selector::resolve_all(&self.jobs, &client).await?,
-        };
+        let ids = self.jobs.all(&client, output).await?;
         match self.format {
             MetricsFormat::Json if self.follow => follow_records(&client, &ids, output).await,
             MetricsFormat::Json | MetricsFormat::Csv => self.print(&client, &ids, output).await,

@@ -10,6 +10,7 @@ mod plot;
 mod priority;
 mod resume;
 mod retry;
+mod selection;
 mod share;
 mod show;
 mod stop;
@@ -21,7 +22,7 @@ use crate::Failure;
 use crate::commands::remove::Remove;
 use crate::context::Context;
 
-/// Commands for jobs. Jobs are selected by number (7), range (3-5) or as `last`.
+/// Commands for jobs. Jobs are selected by number (7), range (3-5), name or as `last`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Job {
     /// Show all details of a job

@@ -4,17 +4,16 @@ use std::path::PathBuf;
 
 use clap::Args;
 
+use super::selection::JobArgs;
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::Selector;
 use crate::output::sweep_keys;
 use crate::plot::{self, JobCurves};
 
 #[derive(Debug, Args)]
 pub(crate) struct Plot {
-    /// Jobs: 7, 3-5, last
-    #[arg(required = true, value_name = "JOB")]
-    jobs: Vec<Selector>,
+    #[command(flatten)]
+    jobs: JobArgs,
     /// File to write; its name ends with .svg or .png
     #[arg(long, short)]
     out: PathBuf,
@@ -24,7 +23,7 @@ impl Plot {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let client = context.client()?;
         let mut jobs = Vec::new();
-        for id in Selector::resolve_all(&self.jobs, &client).await? {
+        for id in self.jobs.all(&client, &context.output).await? {
             let job = client.job(id).await?;
             let steps = client.metrics(id).await?;
             if steps.is_empty() {

@@ -3,26 +3,38 @@
 use clap::Args;
 
 use super::change::{change_each, note_ended};
+use super::selection::JobArgs;
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::{Selector, show_jobs};
+use crate::fleet::show_jobs;
 
 #[derive(Debug, Args)]
+#[command(override_usage = "fleetune job priority [OPTIONS] <JOB...|--sweep NAME> <PRIORITY>")]
 pub(crate) struct Priority {
-    /// Jobs: 7, 3-5, last
-    // The parser asks this argument whether the next one may be negative.
-    #[arg(required = true, value_name = "JOB", allow_negative_numbers = true)]
-    jobs: Vec<Selector>,
-    /// The new priority; a higher one goes first and may preempt running jobs
-    #[arg(allow_negative_numbers = true)]
-    priority: i32,
+    /// Jobs (7, 3-5, last, a name), and then the new priority; a higher one goes first and may
+    /// preempt running jobs
+    // The parser takes no optional list before a required argument.
+    #[arg(required = true, value_name = "JOB|PRIORITY", allow_negative_numbers = true)]
+    words: Vec<String>,
+    /// The trials that this sweep has now, or the `last` one
+    #[arg(long, value_name = "NAME")]
+    sweep: Option<String>,
 }
 
 impl Priority {
-    pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let (client, output, priority) = (context.client()?, &context.output, self.priority);
-        let ids = Selector::resolve_own(&self.jobs, &client).await?;
-        let jobs = change_each(&ids, async |id| client.set_priority(id, priority).await).await?;
+    pub(super) async fn run(mut self, context: &Context) -> Result<(), Failure> {
+        let priority = self.words.pop().and_then(|word| word.parse::<i32>().ok());
+        let Some(priority) = priority.filter(|_| self.words.is_empty() == self.sweep.is_some())
+        else {
+            return Err(Failure::usage("expected either jobs or --sweep, and then a whole number")
+                .hint("`fleetune job priority 7 10` gives job 7 the priority 10"));
+        };
+        let jobs = self.words.iter().map(|word| word.parse()).collect::<Result<_, _>>()?;
+        let args = JobArgs { jobs, sweep: self.sweep };
+        let (client, output) = (context.client()?, &context.output);
+        let ids = args.own(&client, output, |job| !job.phase.is_final()).await?;
+        let change = async |id| client.set_priority(id, priority).await;
+        let jobs = change_each(&args, &ids, output, change).await?;
         note_ended("not changed", jobs.iter().filter(|job| job.phase.is_final()), output);
         for job in jobs.iter().filter(|job| !job.phase.is_final()) {
             output.note(&format!("job {} has priority {}", job.id, job.priority));

@@ -4,16 +4,16 @@ use clap::Args;
 use fleetune_shared::UserName;
 
 use super::change::change_each;
+use super::selection::JobArgs;
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::Selector;
+use crate::fleet::{Selected, Selector};
 use crate::output::JobList;
 
 #[derive(Debug, Args)]
 pub(crate) struct Share {
-    /// Jobs: 7, 3-5, last
-    #[arg(required = true, value_name = "JOB")]
-    jobs: Vec<Selector>,
+    #[command(flatten)]
+    jobs: JobArgs,
     /// The other user
     #[arg(long, value_name = "USER")]
     with: UserName,
@@ -25,9 +25,14 @@ pub(crate) struct Share {
 impl Share {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let client = context.client()?;
-        let ids = Selector::resolve_all(&self.jobs, &client).await?;
+        let ids = match self.jobs.sweep {
+            Some(_) => self.jobs.all(&client, &context.output).await?,
+            None => {
+                Selector::resolve_checked(&self.jobs.jobs, &client, Selected::refuse_sweep).await?
+            }
+        };
         let change = async |id| client.share(id, &self.with, self.undo).await;
-        let shared = change_each(&ids, change).await?;
+        let shared = change_each(&self.jobs, &ids, &context.output, change).await?;
         if !client.is_identified() {
             context.output.note("this coordinator has no logins: all users can read all jobs");
         }

@@ -5,6 +5,7 @@ use fleetune_proto::{Client, ClientError};
 use fleetune_shared::Samples;
 use fleetune_shared::view::{JobPhase, JobView};
 
+use super::selection::JobArgs;
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::{Selector, listed_job};
@@ -13,9 +14,8 @@ use crate::tui;
 
 #[derive(Debug, Args)]
 pub(crate) struct Show {
-    /// Jobs: 7, 3-5, last
-    #[arg(required = true, value_name = "JOB")]
-    jobs: Vec<Selector>,
+    #[command(flatten)]
+    jobs: JobArgs,
     /// With `--output json`, print one list in place of one object for each job
     #[arg(long)]
     list: bool,
@@ -27,29 +27,35 @@ impl Show {
         // The list is printed at the end, so that an error is the only value on stdout.
         let mut list = (self.list && output.mode == Mode::Json).then(Vec::new);
         let mut is_first = true;
-        for selector in self.jobs {
-            for id in selector.resolve(&client).await? {
-                let job = client.job(id).await?;
-                let metrics = client.metrics(id).await?;
-                let history = JobHistory::new(&metrics, samples_of(&client, &job).await?);
-                let mut card = JobCard::of(&job, &history);
-                if (job.phase == JobPhase::Running || job.kind == "serve")
-                    && let Some(listed) = listed_job(&client, id).await?
-                {
-                    card.add_listed(listed);
+        let mut ids = Vec::new();
+        if self.jobs.sweep.is_some() {
+            ids = self.jobs.all(&client, output).await?;
+        }
+        // A job that is named twice is shown twice, so that a script can pair both lists.
+        for selector in self.jobs.jobs {
+            ids.extend(Selector::resolve_all(&[selector], &client).await?);
+        }
+        for id in ids {
+            let job = client.job(id).await?;
+            let metrics = client.metrics(id).await?;
+            let history = JobHistory::new(&metrics, samples_of(&client, &job).await?);
+            let mut card = JobCard::of(&job, &history);
+            if (job.phase == JobPhase::Running || job.kind == "serve")
+                && let Some(listed) = listed_job(&client, id).await?
+            {
+                card.add_listed(listed);
+            }
+            if output.mode == Mode::Table {
+                if metrics.len() > 1 {
+                    card.chart = tui::curve::lines(&metrics, 78, 12);
                 }
-                if output.mode == Mode::Table {
-                    if metrics.len() > 1 {
-                        card.chart = tui::curve::lines(&metrics, 78, 12);
-                    }
-                    if !std::mem::take(&mut is_first) {
-                        output.line("")?;
-                    }
+                if !std::mem::take(&mut is_first) {
+                    output.line("")?;
                 }
-                match &mut list {
-                    Some(list) => list.push(card.json()),
-                    None => output.show(&card)?,
-                }
+            }
+            match &mut list {
+                Some(list) => list.push(card.json()),
+                None => output.show(&card)?,
             }
         }
         list.map_or(Ok(()), |list| output.json_list(list.into_iter()))

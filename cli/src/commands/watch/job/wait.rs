@@ -10,10 +10,10 @@ use fleetune_shared::{JobId, job_ranges};
 
 use crate::Failure;
 use crate::commands::remove::positive_duration;
-use crate::commands::training::submit::require_success;
-use crate::commands::training::sweep::{self, sweep_name};
+use crate::commands::submission::require_success;
+use crate::commands::training::sweep;
 use crate::context::Context;
-use crate::fleet::{Selector, show_jobs};
+use crate::fleet::{Selected, Selector, show_jobs, sweep_name};
 use crate::output::{Output, Progress};
 
 /// Exit status after `--timeout`, as that of timeout(1).
@@ -21,7 +21,7 @@ const TIMED_OUT: u8 = 124;
 
 #[derive(Debug, Args)]
 pub(crate) struct Wait {
-    /// Jobs: 7, 3-5, last
+    /// Jobs: 7, 3-5, last, a name, name:007
     #[arg(required_unless_present = "sweep", conflicts_with = "sweep", value_name = "JOB")]
     jobs: Vec<Selector>,
     /// Wait for this sweep instead, also for the trials that it has not begun
@@ -46,9 +46,9 @@ impl Wait {
         let (client, output) = (context.client()?, &context.output);
         if let Some(name) = &self.sweep {
             let name = sweep_name(&client, name, output).await?;
-            return sweep::wait_for(&client, &name, output).await;
+            return sweep::wait_for(&client, &name, false, output).await;
         }
-        let ids = Selector::resolve_all(&self.jobs, &client).await?;
+        let ids = Selector::resolve_checked(&self.jobs, &client, Selected::refuse_sweep).await?;
         wait_and_show(&client, &ids, output).await
     }
 }

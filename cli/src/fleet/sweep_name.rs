@@ -1,20 +1,43 @@
 //! Selection of a sweep or a pipeline by its name, or as `last`.
 
 use fleetune_proto::Client;
-use fleetune_shared::view::JobFilter;
+use fleetune_shared::view::{JobFilter, JobSummary};
+use fleetune_shared::{JobLookup, JobRef};
 
+use super::user::own_user;
 use crate::Failure;
-use crate::fleet::own_user;
 use crate::output::{Output, sanitize_line};
 
-/// Returns the name of the sweep that a user means.
+/// Returns the name of the sweep that a user means, with or without `sweep:`.
 pub(crate) async fn sweep_name(
     client: &Client,
     name: &str,
     output: &Output,
 ) -> Result<String, Failure> {
     let all = client.sweeps().await?.into_iter().map(|it| (it.name, it.user));
-    resolve(client, "sweep", &all.collect::<Vec<_>>(), name, output).await
+    let (all, reference) = (all.collect::<Vec<_>>(), name.parse::<JobRef>());
+    let name = match reference.as_ref().map(|it| (it.target(), it.weights())) {
+        Ok((JobLookup::Sweep(rest), None)) if all.iter().all(|(known, _)| known != name) => rest,
+        _ => name,
+    };
+    resolve(client, "sweep", &all, name, output).await
+}
+
+/// As [`sweep_name`], with the sweep's jobs, oldest first. Refuses an unknown sweep.
+pub(crate) async fn sweep_jobs(
+    client: &Client,
+    name: &str,
+    output: &Output,
+) -> Result<(String, Vec<JobSummary>), Failure> {
+    let name = sweep_name(client, name, output).await?;
+    let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
+    let mut jobs = client.jobs(filter).await?.jobs;
+    // A sweep that a client submitted as a list of jobs is only a name on them.
+    if jobs.is_empty() {
+        client.sweep(&name).await?;
+    }
+    jobs.reverse();
+    Ok((name, jobs))
 }
 
 /// Returns the name of the pipeline that a user means.
@@ -42,7 +65,7 @@ async fn resolve(
                 "this is the first {kind} named `{name}`; the newest is `{newer}`"
             )));
         }
-    } else if name == "last" {
+    } else if name == JobRef::LAST {
         let user = caller(client).await?;
         let own = all.iter().find(|(_, owner)| Some(owner) == user.as_ref());
         return own.map(|(name, _)| name.clone()).ok_or_else(|| {
