@@ -1,35 +1,51 @@
 //! Keys of other tools in a recipe. Each gets its meaning, a note or an error, and brings no
 //! default of its tool along.
 
+use std::path::Path;
+
+use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::recipe::{RecipeError, synonym};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::{Tool, Translation, detect, is_off, llamafactory, normalize_number};
 
-/// Keys that take the same values as their synonym in a recipe.
-pub const RENAMED: [&str; 21] = [
-    "base_model",
-    "cutoff_len",
-    "dataset_train_split",
-    "eval_batch_size",
-    "evaluation_strategy",
-    "lora_modules_to_save",
-    "lora_r",
-    "lora_rank",
-    "lora_target_modules",
-    "lr_scheduler",
-    "max_seq_length",
-    "micro_batch_size",
-    "num_epochs",
-    "optimizer",
-    "sample_packing",
-    "sequence_len",
-    "torch_dtype",
-    "use_bnb_nested_quant",
-    "val_set_size",
-    "val_size",
-    "warmup_proportion",
-];
+/// Keys of a recipe with the meaning of some keys of other tools.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct Borrowed {
+    pub keys: Map<String, Value>,
+    /// Lines for the user about the keys that have no counterpart.
+    pub notes: Vec<String>,
+}
+
+impl Borrowed {
+    /// Returns whether another tool has a key of this name.
+    pub fn knows(key: &str) -> bool {
+        Tool::OTHERS.iter().any(|tool| tool.rule(key).is_some())
+    }
+
+    /// Translates keys as if they stood in the file of `recipe`, except that they replace its values.
+    /// A key that a file must not have is returned as it is.
+    pub fn translate(
+        keys: Map<String, Value>,
+        recipe: &Map<String, Value>,
+    ) -> Result<Self, RecipeError> {
+        let mut t = Translation::new(Tool::Fleetune, Path::new(""), keys);
+        t.recipe = recipe.clone();
+        method(&mut t)?;
+        t.recipe.retain(|key, _| key == "use_peft");
+        rest(&mut t);
+        t.recipe.shift_remove("use_peft");
+        Ok(Self { notes: notes(&t.ignored, &t.warnings), keys: t.recipe })
+    }
+}
+
+/// Returns lines for the user about keys that are left out of a recipe.
+pub(super) fn notes(ignored: &[String], warnings: &[String]) -> Vec<String> {
+    let note = format!("without an effect in a recipe: `{}`", ignored.join("`, `"));
+    let warnings = warnings.iter().map(|warning| format!("warning: {warning}"));
+    (!ignored.is_empty()).then_some(note).into_iter().chain(warnings).collect()
+}
 
 pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), RecipeError> {
     if !detect::names_method(&t.left) {
@@ -39,14 +55,20 @@ pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), RecipeError> {
     let keys = file.clone().into_iter();
     (t.recipe, t.left) = keys.partition(|(key, _)| detect::is_recipe_key(&file, key));
     t.recipe.retain(|_, value| !value.is_null());
-    for key in RENAMED {
-        if let Some((value, own)) = t.take(key).zip(synonym(key)) {
-            let value = normalize_number(value);
-            let found = t.recipe.entry(&own).or_insert_with(|| value.clone());
-            require_same(key, &value, &own, found)?;
+    for key in Key::all() {
+        for alias in key.aliases() {
+            let Some(value) = t.take(alias).map(normalize_number) else { continue };
+            let found = t.recipe.entry(key.name()).or_insert_with(|| value.clone());
+            require_same(alias, &value, key.name(), found)?;
         }
     }
     method(t)?;
+    rest(t);
+    Ok(())
+}
+
+/// Translates the keys that are neither aliases nor choose a method.
+fn rest(t: &mut Translation<'_>) {
     precision(t);
     if !t.recipe.contains_key("chat_template") && !t.recipe.contains_key("chat_template_kwargs") {
         llamafactory::template(t);
@@ -54,7 +76,6 @@ pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), RecipeError> {
     for (key, value) in std::mem::take(&mut t.left) {
         other(t, key, value);
     }
-    Ok(())
 }
 
 /// Returns an error if a key contradicts the recipe's own key of the same meaning.
@@ -130,8 +151,6 @@ fn other(t: &mut Translation<'_>, key: String, value: Value) {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use fleetune_shared::recipe::RecipeFile;
 
     use super::super::{Expected, Imported, import};
@@ -200,7 +219,7 @@ mod tests {
         let found = read(&format!("{MINIMAL}{keys}")).unwrap();
         assert_eq!(found.recipe, RecipeFile::read(&format!("{MINIMAL}{own}")).unwrap());
         assert_eq!(found.ignored, ["stage", "report_to", "output_dir", "logging_steps"]);
-        assert!(RENAMED.into_iter().all(|key| synonym(key).is_some()));
+        assert!(Key::all().flat_map(Key::aliases).all(|key| synonym(key).is_some()));
     }
 
     #[test]

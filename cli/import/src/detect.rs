@@ -3,7 +3,10 @@
 //! Axolotl and LLaMA-Factory name their data by other keys than a recipe. TRL shares most keys with
 //! recipes, but trains the whole model by default, so one key of TRL never decides that.
 
+use std::sync::LazyLock;
+
 use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::keys::{Key, Topic};
 use serde_json::{Map, Value};
 
 use super::{Tool, online_keys};
@@ -31,16 +34,9 @@ impl Expected {
 }
 
 /// Keys of a recipe that a config of any tool may have.
-pub(super) const FLEET_KEYS: [&str; 8] = [
-    "anti_affinity",
-    "gpu",
-    "labels",
-    "min_compute_capability",
-    "name",
-    "notify",
-    "priority",
-    "sweep",
-];
+pub(super) static FLEET_KEYS: LazyLock<Vec<&str>> = LazyLock::new(|| {
+    Key::all().filter(|key| key.schedules() || key.topic() == Topic::Sweep).map(Key::name).collect()
+});
 const LLAMA_FACTORY_KEYS: [&str; 5] =
     ["cutoff_len", "dataset_dir", "finetuning_type", "stage", "template"];
 /// A config of TRL has at least one of these keys. People also add them to recipes.
@@ -89,7 +85,7 @@ pub(super) fn is_adapter_key(key: &str) -> bool {
         "use_peft",
         "use_rslora",
     ];
-    key.starts_with("lora_") || keys.contains(&key)
+    key.starts_with("lora_") || keys.contains(&Key::spelled(key).map_or(key, |it| it.name()))
 }
 
 /// Returns whether a file chooses between an adapter and the whole model, also by what it sweeps.

@@ -33,11 +33,11 @@ use std::sync::LazyLock;
 use fleetune_shared::compat::rename_recipe_keys;
 use fleetune_shared::recipe::{RecipeFile, read_recipe_values};
 use fleetune_shared::{ModelSpec, Recipe};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use translation::Translation;
 
-pub use borrowed::RENAMED as RENAMED_KEYS;
+pub use borrowed::Borrowed;
 pub use detect::Expected;
 pub use error::{Cause, ImportError};
 pub use trl::TASKS as TRL_TASKS;
@@ -122,15 +122,7 @@ pub fn import(
         let message = format!("--task is for configs of TRL, but this is one of {}", tool.name());
         return Err(ImportError::new(Cause::Usage(message)));
     }
-    let mut translation = Translation {
-        tool,
-        folder,
-        left: config,
-        recipe: Map::new(),
-        ignored: Vec::new(),
-        warnings: Vec::new(),
-        refused: Vec::new(),
-    };
+    let mut translation = Translation::new(tool, folder, config);
     if tool != Tool::Fleetune {
         translation.warn_of_several_gpus();
     }
@@ -181,21 +173,20 @@ impl Imported {
 
     /// Returns lines for the user: the warnings and the number of ignored keys.
     pub fn notes(&self) -> Vec<String> {
-        let mut notes = Vec::new();
+        if self.tool == Tool::Fleetune {
+            return borrowed::notes(&self.ignored, &self.warnings);
+        }
         let tool = self.tool.name();
         let ignored = match self.ignored.len() {
             0 => String::new(),
             1 => "; 1 key without an effect on the result is left out".into(),
             count => format!("; {count} keys without an effect on the result are left out"),
         };
-        if self.tool != Tool::Fleetune {
-            let is_full = self.recipe.use_peft == Some(false);
-            let method = if is_full { ", which train the model itself and no adapter" } else { "" };
-            notes.push(format!("reading a config of {tool}, with its defaults{method}{ignored}"));
-        } else if !self.ignored.is_empty() {
-            notes.push(format!("without an effect in a recipe: `{}`", self.ignored.join("`, `")));
-        }
-        notes.extend(self.warnings.iter().map(|warning| format!("warning: {warning}")));
+        let is_full = self.recipe.use_peft == Some(false);
+        let method = if is_full { ", which train the model itself and no adapter" } else { "" };
+        let mut notes =
+            vec![format!("reading a config of {tool}, with its defaults{method}{ignored}")];
+        notes.extend(borrowed::notes(&[], &self.warnings));
         notes
     }
 

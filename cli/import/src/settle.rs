@@ -1,8 +1,8 @@
 //! Last step of a translation. Other tools pass over keys that have no effect beside the others, such
 //! as `eval_steps` without held-out rows; a recipe refuses them.
 
-use fleetune_shared::Recipe;
-use fleetune_shared::recipe::{RecipeError, RecipeFile};
+use fleetune_shared::recipe::keys::{Fact, Key};
+use fleetune_shared::recipe::{FinetuningTask, RecipeFile, SurplusKey};
 use serde_json::{Value, json};
 
 use super::detect::FLEET_KEYS;
@@ -34,21 +34,6 @@ const IDLE: [&str; 23] = [
     "use_dora",
     "use_rslora",
 ];
-/// Keys of other tasks. They are idle if the config names its task, which one of TRL does not.
-const OF_TASKS: [&str; 12] = [
-    "beta",
-    "center_rewards_coefficient",
-    "cpo_alpha",
-    "desirable_weight",
-    "label_smoothing",
-    "ld_alpha",
-    "loss_type",
-    "loss_weights",
-    "rpo_alpha",
-    "simpo_gamma",
-    "undesirable_weight",
-    "use_weighting",
-];
 /// Keys that are left out with a warning, because their author expects an effect.
 const EXPECTED: [&str; 5] = [
     "early_stopping_patience",
@@ -61,11 +46,11 @@ const EXPECTED: [&str; 5] = [
 pub(super) fn settle(t: &mut Translation<'_>) {
     shares(t);
     types(t);
-    while let Some((key, expected)) = surplus(t) {
+    while let Some(SurplusKey { key, expected, .. }) = surplus(t) {
         let is = |keys: &[&str]| keys.contains(&key.as_str());
         if is(&EXPECTED) {
             t.warn(format!("`{key}` is left out: a recipe expects it {expected}"));
-        } else if is(&IDLE) || (is(&OF_TASKS) && t.tool != Tool::Trl) {
+        } else if is(&IDLE) || (is_of_preferences(&key) && t.tool != Tool::Trl) {
             t.ignored.push(key.clone());
         } else {
             return;
@@ -74,17 +59,16 @@ pub(super) fn settle(t: &mut Translation<'_>) {
     }
 }
 
+/// Returns whether a key shapes the loss of preference tuning. In another task it is idle if the
+/// config names that task, which one of TRL does not.
+fn is_of_preferences(key: &str) -> bool {
+    Key::named(key).is_some_and(|key| key.has(Fact::Loss) && !key.belongs_to(FinetuningTask::Sft))
+}
+
 /// Returns the first key that a recipe expects to be absent, with the condition.
-fn surplus(t: &Translation<'_>) -> Option<(String, String)> {
+fn surplus(t: &Translation<'_>) -> Option<SurplusKey> {
     let file = RecipeFile::from_value(Value::Object(t.recipe.clone())).ok()?;
-    match Recipe::try_from(RecipeFile { sweep: None, ..file }) {
-        Err(RecipeError::Value { key, expected, .. })
-            if expected.starts_with("absent") && t.recipe.contains_key(&key) =>
-        {
-            Some((key, expected))
-        }
-        _ => None,
-    }
+    RecipeFile { sweep: None, ..file }.surplus_key().filter(|it| t.recipe.contains_key(&it.key))
 }
 
 /// Translates numbers of steps below 1, which transformers takes for shares of the run.

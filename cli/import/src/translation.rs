@@ -22,7 +22,12 @@ pub(super) struct Translation<'a> {
     pub(super) refused: Vec<String>,
 }
 
-impl Translation<'_> {
+impl<'a> Translation<'a> {
+    pub(super) fn new(tool: Tool, folder: &'a Path, config: Map<String, Value>) -> Self {
+        let (recipe, ignored, warnings, refused) = Default::default();
+        Self { tool, folder, left: config, recipe, ignored, warnings, refused }
+    }
+
     /// Removes a key and returns its value. Returns `None` for a missing or empty value.
     pub(super) fn take(&mut self, key: &str) -> Option<Value> {
         self.left.shift_remove(key).filter(|value| !value.is_null())
@@ -122,7 +127,7 @@ impl Translation<'_> {
     }
 
     pub(super) fn keep_fleet_keys(&mut self) {
-        for key in detect::FLEET_KEYS {
+        for key in detect::FLEET_KEYS.iter() {
             if let Some(value) = self.take(key) {
                 self.set(key, value);
             }

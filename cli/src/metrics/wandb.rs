@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crc::{CRC_32_ISO_HDLC, Crc};
+use fleetune_shared::recipe::keys::Fact;
 use fleetune_shared::view::{JobPhase, JobView};
 use jiff::Timestamp;
 use prost::{Message, Oneof};
@@ -116,17 +117,17 @@ pub(crate) fn offline_run(
     Ok(path)
 }
 
-/// Returns the keys of a recipe without the URLs of `notify`, with which anybody can send messages.
+/// Returns the keys of a recipe without its secrets, such as the URLs of `notify`.
 fn public_keys(recipe_json: &str) -> serde_json::Result<Map<String, Value>> {
     // Merges and evaluations have no recipe.
     if recipe_json.is_empty() {
         return Ok(Map::new());
     }
     let mut recipe: Map<String, Value> = serde_json::from_str(recipe_json)?;
-    recipe.shift_remove("notify");
+    recipe.retain(|key, _| !Fact::Secret.holds_for(key));
     let swept = recipe.get_mut("sweep").and_then(|sweep| sweep.get_mut("parameters"));
     if let Some(Value::Object(parameters)) = swept {
-        parameters.shift_remove("notify");
+        parameters.retain(|key, _| !Fact::Secret.holds_for(key));
     }
     Ok(recipe)
 }

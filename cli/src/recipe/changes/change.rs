@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
-use fleetune_import::{RENAMED_KEYS, normalize_number};
+use fleetune_import::{Borrowed, normalize_number};
+use fleetune_shared::recipe::keys::{Fact, Key};
 use fleetune_shared::recipe::{
-    RENAMED_KEY, RecipeError, RecipeFile, nearest_key, read_values_with, stands_for_text, synonym,
+    RecipeError, RecipeFile, nearest_key, read_values_with, stands_for_text,
 };
 use serde_json::{Map, Value, json};
 
@@ -12,10 +13,6 @@ use super::paths;
 use crate::Failure;
 use crate::output::{sanitize_line, shortened};
 
-/// Usual abbreviations on a command line.
-const SHORT_KEYS: [&str; 3] = ["epochs", "lr", "rank"];
-/// Keys whose own keys are names of modules, which contain dots.
-const MODULE_MAPS: [&str; 2] = ["alpha_pattern", "rank_pattern"];
 /// Maximum number of parts in a dotted key.
 const PARTS_MAX: usize = 8;
 /// Characters of a change in messages and lists.
@@ -25,7 +22,7 @@ const CHARS_SHOWN: usize = 100;
 pub(super) struct Change {
     /// Flag or place in a file, for messages.
     pub(super) origin: String,
-    /// Key of the recipe.
+    /// Key of the recipe, or of another tool.
     pub(super) key: String,
     /// Keys and list positions within its value.
     pub(super) within: Vec<String>,
@@ -63,13 +60,14 @@ impl Change {
         readings: Vec<Value>,
     ) -> Result<Self, Failure> {
         let (key, rest) = dotted.split_once('.').map_or((dotted, None), |(a, b)| (a, Some(b)));
-        let Some(key) = own_key(key) else {
+        let borrowed = || (rest.is_none() && Borrowed::knows(key)).then(|| key.to_owned());
+        let Some(key) = own_key(key).or_else(borrowed) else {
             let unknown = RecipeError::UnknownKeys(vec![(shown(key), nearest_key(key))]);
             return Err(refused(&origin, unknown));
         };
         let mut within: Vec<String> = match rest {
             None => Vec::new(),
-            Some(module) if MODULE_MAPS.contains(&key.as_str()) => vec![module.to_owned()],
+            Some(module) if Fact::Patterns.holds_for(&key) => vec![module.to_owned()],
             Some(rest) => rest.split('.').map(str::to_owned).collect(),
         };
         if within.len() >= PARTS_MAX || within.iter().any(String::is_empty) {
@@ -80,9 +78,28 @@ impl Change {
         match (key.as_str(), within.first().map(String::as_str)) {
             ("sweep", Some("trials")) => within[0] = "max_trials".into(),
             ("sweep", Some("method")) => within[0] = "strategy".into(),
+            ("sweep", Some("parameters")) if within.len() > 1 => {
+                within[1] = own_key(&within[1]).unwrap_or_else(|| within[1].clone());
+            }
             _ => {}
         }
         Ok(Self { origin, key, within, text, readings, folder: None })
+    }
+
+    /// Returns the changes of `keys` that a key of another tool stands for, and notes for the user.
+    pub(super) fn borrowed(
+        &self,
+        keys: &Map<String, Value>,
+    ) -> Result<(Vec<Self>, Vec<String>), Failure> {
+        let given = Map::from_iter([(self.key.clone(), self.readings[0].clone())]);
+        let found =
+            Borrowed::translate(given, keys).map_err(|error| refused(&self.origin, error))?;
+        let change = |(key, value)| {
+            let is_unchanged = value == self.readings[0];
+            let readings = if is_unchanged { self.readings.clone() } else { vec![value] };
+            Self { key, readings, ..self.clone() }
+        };
+        Ok((found.keys.into_iter().map(change).collect(), found.notes))
     }
 
     /// Returns the dotted key and the value, each on one short line.
@@ -137,12 +154,7 @@ pub(super) fn refused(origin: &str, error: RecipeError) -> Failure {
 
 /// Returns the recipe's name of a key, also for a synonym that takes the same values.
 fn own_key(key: &str) -> Option<String> {
-    match key {
-        _ if RecipeFile::is_key(key) => Some(key.to_owned()),
-        _ if key == RENAMED_KEY.1 => Some(RENAMED_KEY.0.to_owned()),
-        _ if RENAMED_KEYS.contains(&key) || SHORT_KEYS.contains(&key) => synonym(key),
-        _ => None,
-    }
+    Key::spelled(key).map(|key| key.name().to_owned())
 }
 
 /// Returns whether a number or truth value stands for text, at the keys `within` a changed value.

@@ -1,35 +1,8 @@
 //! Keys of a recipe that give way to a change, because they would override or contradict it.
 
-use fleetune_shared::Recipe;
-use fleetune_shared::recipe::{RecipeError, RecipeFile};
+use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::keys::{Fact, Key};
 use serde_json::{Map, Value};
-
-/// Keys, each with the others that decide the same thing and would win or be refused beside it.
-const RIVALS: [(&str, &[&str]); 20] = [
-    ("chat_template", &["chat_template_path"]),
-    ("chat_template_path", &["chat_template"]),
-    ("compute_dtype", &["dtype"]),
-    ("eval_dataset", &["test_split_size"]),
-    ("generation_batch_size", &["steps_per_generation"]),
-    ("load_in_4bit", &["load_in_8bit"]),
-    ("load_in_8bit", &["load_in_4bit"]),
-    ("max_completion_length", &["max_new_tokens", "response_length"]),
-    ("max_length", &["max_prompt_length"]),
-    ("max_new_tokens", &["max_completion_length", "response_length"]),
-    ("max_prompt_length", &["max_length"]),
-    ("max_steps", &["total_episodes"]),
-    ("num_train_epochs", &["max_steps", "total_episodes"]),
-    ("response_length", &["max_completion_length", "max_new_tokens"]),
-    ("shuffle_dataset", &["train_sampling_strategy"]),
-    ("steps_per_generation", &["generation_batch_size"]),
-    ("test_split_size", &["eval_dataset", "eval_dataset_split"]),
-    ("total_episodes", &["max_steps", "num_train_epochs"]),
-    ("train_sampling_strategy", &["shuffle_dataset"]),
-    ("warmup_ratio", &["warmup_steps"]),
-];
-
-/// Keys that stay although a change contradicts them, because the run would be another one.
-const KEPT: [&str; 2] = ["gradient_accumulation_steps", "init_adapter"];
 
 /// Removes from `keys`, the changed form of `before`, what the changes displace. Returns those keys.
 pub(super) fn remove(
@@ -38,7 +11,7 @@ pub(super) fn remove(
     is_changed: impl Fn(&str) -> bool,
 ) -> Vec<String> {
     let is_set = |key: &str| is_changed(key) && keys.get(key).is_some_and(|value| value != false);
-    let rivals = RIVALS.iter().filter(|(key, _)| is_set(key)).flat_map(|(_, rivals)| *rivals);
+    let rivals = Key::all().filter(|key| is_set(key.name())).flat_map(Key::rivals);
     let mut rivals: Vec<&str> = rivals.copied().collect();
     if is_set("eval_steps") && keys.get("eval_strategy").is_some_and(|it| it != "steps") {
         rivals.push("eval_strategy");
@@ -48,7 +21,7 @@ pub(super) fn remove(
     // A mistake that the recipe had before is reported as such.
     let mistake = surplus(before.clone());
     let gives_way = |key: &String| {
-        !is_changed(key) && !KEPT.contains(&&key[..]) && Some(key) != mistake.as_ref()
+        !is_changed(key) && !Fact::Kept.holds_for(key) && Some(key) != mistake.as_ref()
     };
     loop {
         let file = RecipeFile::from_value(Value::Object(keys.clone())).ok();
@@ -61,10 +34,5 @@ pub(super) fn remove(
 
 /// Returns the first key that validation expects to be absent.
 fn surplus(file: RecipeFile) -> Option<String> {
-    match Recipe::try_from(RecipeFile { sweep: None, ..file }) {
-        Err(RecipeError::Value { key, expected, .. }) if expected.starts_with("absent") => {
-            key.split('.').next().map(str::to_owned)
-        }
-        _ => None,
-    }
+    RecipeFile { sweep: None, ..file }.surplus_key()?.key.split('.').next().map(str::to_owned)
 }

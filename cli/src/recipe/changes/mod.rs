@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::keys::{Fact, Key, Topic};
 use serde_json::{Map, Value};
 
 use self::change::Change;
@@ -46,11 +47,14 @@ pub(crate) struct Changed {
     pub(crate) file: RecipeFile,
     /// Keys that the changes displaced.
     left_out: Vec<String>,
+    /// Notes on keys of other tools.
+    notes: Vec<String>,
 }
 
 impl Changed {
-    /// Prints which keys the changes displaced, and returns the recipe.
+    /// Prints which keys are left out, and returns the recipe.
     pub(crate) fn announced(self, output: &Output) -> RecipeFile {
+        self.notes.iter().for_each(|note| output.note(note));
         if !self.left_out.is_empty() {
             let keys = self.left_out.join("`, `");
             output.note(&format!("left out in favour of the keys that are set: `{keys}`"));
@@ -59,8 +63,10 @@ impl Changed {
     }
 }
 
-/// Keys that do not tell runs apart in a list, or that others must not read there.
-const UNLISTED: [&str; 4] = ["name", "notify", "priority", "sweep"];
+/// Returns whether a key tells runs apart in a list, and others may read it there.
+fn is_listed(key: &Key) -> bool {
+    !matches!(key.topic(), Topic::Queue | Topic::Sweep) && !key.has(Fact::Secret)
+}
 
 impl Changes {
     /// Parses values of `--set`.
@@ -72,6 +78,10 @@ impl Changes {
     pub(crate) fn of_keys(origin: &str, keys: &Map<String, Value>) -> Result<Self, Failure> {
         let change = |(key, value): (&String, &Value)| Change::of_value(origin, key, value.clone());
         keys.iter().map(change).collect::<Result<_, _>>().map(Self)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     /// Returns whether a change sets or removes `key` or a part of it.
@@ -89,30 +99,39 @@ impl Changes {
 
     /// Returns the changed keys with their values as written, for lists of jobs.
     pub(crate) fn listed(&self) -> BTreeMap<String, String> {
-        let listed = self.0.iter().filter(|change| !UNLISTED.contains(&change.key.as_str()));
+        let listed = self.0.iter().filter(|change| Key::named(&change.key).is_some_and(is_listed));
         listed.map(Change::listed).collect()
     }
 
     /// Applies the changes. Checks the types of their values, and leaves the rest to validation.
     pub(crate) fn apply(&self, file: &RecipeFile) -> Result<Changed, Failure> {
         if self.0.is_empty() {
-            return Ok(Changed { file: file.clone(), left_out: Vec::new() });
+            return Ok(Changed { file: file.clone(), left_out: Vec::new(), notes: Vec::new() });
         }
         let mut keys = keys_of(file);
-        for change in &self.0 {
-            change.apply(&mut keys)?;
+        let (mut own, borrowed): (Vec<_>, Vec<_>) =
+            self.0.iter().cloned().partition(|change| RecipeFile::is_key(&change.key));
+        own.iter().try_for_each(|change| change.apply(&mut keys))?;
+        let mut notes = Vec::new();
+        for change in borrowed {
+            let (mut meant, its_notes) = change.borrowed(&keys)?;
+            // As in a file, a key of recipes wins against that of another tool.
+            meant.retain(|change| !(RecipeFile::is_key(&change.key) && self.touches(&change.key)));
+            meant.iter().try_for_each(|change| change.apply(&mut keys))?;
+            own.extend(meant);
+            notes.extend(its_notes);
         }
         // A section may be incomplete until its last change.
-        for change in &self.0 {
+        for change in &own {
             if let Err(error) = change.check(&keys) {
-                let same = self.0.iter().filter(|other| other.key == change.key);
+                let same = own.iter().filter(|other| other.key == change.key);
                 let mut origins: Vec<&str> = same.map(|other| other.origin.as_str()).collect();
                 origins.dedup();
                 return Err(change::refused(&origins.join(" "), error));
             }
         }
-        let left_out = displaced::remove(file, &mut keys, |key| self.touches(key));
-        Ok(Changed { file: RecipeFile::from_value(Value::Object(keys))?, left_out })
+        let left_out = displaced::remove(file, &mut keys, |key| own.iter().any(|it| it.key == key));
+        Ok(Changed { file: RecipeFile::from_value(Value::Object(keys))?, left_out, notes })
     }
 }
 

@@ -2,19 +2,10 @@
 
 use std::path::Path;
 
+use fleetune_shared::recipe::keys::{Fact, Key};
 use serde_json::Value;
 
 use crate::recipe::folders::absolute_name;
-
-/// Keys whose values are names of files, of models or data sets of the hub, or of results.
-const NAME_KEYS: [&str; 6] = [
-    "chat_template_path",
-    "dataset_name",
-    "eval_dataset",
-    "eval_tasks",
-    "init_adapter",
-    "model_name_or_path",
-];
 
 /// Makes the paths absolute that `value`, the part `within` of `key`, has relative to `folder`.
 pub(super) fn make_absolute(key: &str, within: &[String], value: &mut Value, folder: &Path) {
@@ -43,6 +34,6 @@ fn holds_names(place: &[String]) -> bool {
     match place.strip_prefix(&["sweep", "parameters"]).unwrap_or(&place) {
         ["rewards", .., "model"] => true,
         [_, "when", ..] | [] => false,
-        [key, ..] => NAME_KEYS.contains(key),
+        [key, ..] => Key::spelled(key).is_some_and(|key| key.has(Fact::Path)),
     }
 }

@@ -56,10 +56,36 @@ fn a_value_gets_the_type_of_its_key() {
 }
 
 #[test]
+fn a_key_of_another_tool_means_what_it_means_in_a_file() {
+    for (pair, is_accepted) in [
+        ("lr=0.1", true),
+        ("epochs=2", true),
+        ("report_to=wandb", true),
+        ("output_dir=out", true),
+        ("bf16=true", true),
+        ("save_strategy=no", true),
+        ("template=llama3", true),
+        ("stage=sft", true),
+        ("stage=dpo", false),
+        ("batch_size=4", false),
+        ("use_vllm=true", false),
+    ] {
+        let text = format!("{MINIMAL}r: 4\n{}", pair.replace('=', ": "));
+        let in_file = fleetune_import::import(&text, "".as_ref(), fleetune_import::Expected::Any);
+        let in_file = in_file.ok().flatten().map(|it| (it.notes(), it.recipe));
+        assert_eq!(in_file.is_some(), is_accepted, "{pair}");
+        assert_eq!(changed("r: 4", &[pair]).ok().map(|it| (it.notes, it.file)), in_file, "{pair}");
+    }
+    assert_eq!(changed("name: a", &["run_name=12"]).unwrap().file.name.unwrap(), "12");
+    let swept = changed("sweep: {parameters: {lr: [1]}}", &["sweep.parameters.lr=[2]"]).unwrap();
+    assert_eq!(json!(swept.file.sweep), json!({"parameters": {"learning_rate": [2]}}));
+}
+
+#[test]
 fn an_error_names_the_flag() {
     for (pair, expected) in [
         ("max_stepz=3", "--set max_stepz=3: unknown key `max_stepz`, did you mean `max_steps`?"),
-        ("bf16=true", "did you mean `dtype`?"),
+        ("block_size=4", "did you mean `max_length`?"),
         ("r=many", "--set r=many: `r` is \"many\": expected a whole number"),
         ("r", "--set r: expected KEY=VALUE"),
         ("r=", "--set r=: the value is missing"),
