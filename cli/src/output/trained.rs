@@ -8,7 +8,12 @@ use serde_json::json;
 use super::text::thousands;
 
 /// Describes task, method, data type and the number of trained parameters.
-pub(crate) fn trained_part(recipe: &Recipe, spec: &ModelSpec, part: &TrainedPart) -> String {
+pub(crate) fn trained_part(
+    recipe: &Recipe,
+    spec: &ModelSpec,
+    part: &TrainedPart,
+    knows_dtype: bool,
+) -> String {
     let method = match &part.adapter {
         Some(config) if config.peft_type == PeftType::Ia3 => "IA3".into(),
         Some(config) if config.use_dora => format!("DoRA (r={})", config.r),
@@ -25,6 +30,7 @@ pub(crate) fn trained_part(recipe: &Recipe, spec: &ModelSpec, part: &TrainedPart
     let task = json!(recipe.file().task.unwrap_or_default());
     let dtype = json!(recipe.quantization.activations());
     let [task, dtype] = [&task, &dtype].map(|word| word.as_str().unwrap_or_default());
+    let dtype = if knows_dtype { dtype } else { "the fleet's data type" };
     let percent = 100.0 * part.parameters as f64 / spec.parameters() as f64;
     let count = thousands(part.parameters);
     format!(

@@ -1,16 +1,19 @@
-//! Model that a job started from, found by the hashes of its files.
+//! Models and results that the coordinator stores, found or downloaded by the hashes of their files.
 
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use fleetune_hub::{Hub, Kind, ModelFiles, Name, Settings};
+use fleetune_proto::Client;
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind};
 
 use super::folders::cache_folder;
+use super::hub_model::ModelSource;
 use super::known_hashes::KnownHashes;
-use super::names::{fetch_result, is_fetched, result_folder};
 use crate::Failure;
 use crate::context::Context;
+use crate::fleet::pull;
+use crate::output::Output;
 
 /// Returns a copy of the model on this machine: an earlier download, one of `places`, or the model
 /// `name` in the hub's cache.
@@ -41,14 +44,49 @@ pub(super) async fn fetch_base(
     context: &Context,
     files: &[ArtifactFile],
     wanted: ModelFiles,
-) -> Result<PathBuf, Failure> {
-    let mut files = files.to_vec();
-    if matches!(wanted, ModelFiles::Configuration | ModelFiles::Tokenizer) {
-        files.retain(|file| !file.name.as_str().contains(".safetensors"));
-    }
+) -> Result<ModelSource, Failure> {
+    let needs_weights =
+        matches!(wanted, ModelFiles::All | ModelFiles::Either | ModelFiles::Adapter);
+    let (files, mut stored): (_, Vec<_>) =
+        files.iter().cloned().partition(|file| needs_weights || !is_weights(file));
+    // An index comes before its shards, as in a local folder.
+    stored.sort_by_key(|file| !file.name.as_str().ends_with(".json"));
     let model = as_artifact(files);
     let folder = fetch_result(&context.client()?, &model, &context.output).await?;
-    Ok(model_in(folder, &model.files))
+    Ok(ModelSource { path: model_in(folder, &model.files), weights: Vec::new(), stored })
+}
+
+/// Returns whether a file has tensors in safetensors, or is their index.
+pub(crate) fn is_weights(file: &ArtifactFile) -> bool {
+    file.name.as_str().contains(".safetensors")
+}
+
+/// Downloads files to the cache folder, unless they are there.
+pub(super) async fn fetch_result(
+    client: &Client,
+    artifact: &Artifact,
+    output: &Output,
+) -> Result<PathBuf, Failure> {
+    let folder = result_folder(artifact)?;
+    if !is_fetched(artifact, &folder) {
+        pull(client, artifact, &folder, output).await?;
+    }
+    Ok(folder)
+}
+
+/// Returns the place of a result in the cache folder. It is named for all files, because two
+/// results may share any one of them, even the largest.
+pub(crate) fn result_folder(artifact: &Artifact) -> Result<PathBuf, Failure> {
+    let mut hasher = blake3::Hasher::new();
+    for file in &artifact.files {
+        hasher.update(format!("{} {}\n", file.blob, file.name).as_bytes());
+    }
+    Ok(cache_folder("results")?.join(hasher.finalize().to_string()))
+}
+
+/// Returns whether `folder` has all files of a result. A file appears only when it is verified.
+pub(crate) fn is_fetched(artifact: &Artifact, folder: &Path) -> bool {
+    artifact.files.iter().all(|file| folder.join(file.name.as_str()).is_file())
 }
 
 fn as_artifact(files: Vec<ArtifactFile>) -> Artifact {

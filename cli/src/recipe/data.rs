@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use fleetune_data::{
-    DataFolder, LocalFolder, Request, RowFiles, Selection, SplitSpec, Subset, Wanted, is_data_file,
-    joined_with, released_files, select_with,
+    DataFolder, LocalFolder, Request, RowFiles, Selection, Subset, Wanted, is_data_file,
+    joined_with, released_files, select_with, temporary_slices,
 };
 use fleetune_hub::{HubError, Kind, Name, Snapshot};
 use fleetune_shared::recipe::HeldOut;
@@ -202,10 +202,6 @@ impl DataSets {
         if let Some(selection) = found.get(&key) {
             return Ok(selection.clone());
         }
-        if let Wanted::Split(split) = &key.2 {
-            SplitSpec::parse(split)
-                .map_err(|why| Failure::new("input", format!("{name}: {why}")))?;
-        }
         let mut reader = RowFiles::new(encoding)?;
         let slices = slices_folder();
         let request = Request { title: name, config, wanted: &key.2, slices: &slices };
@@ -230,9 +226,9 @@ impl DataSets {
             }
         };
         selection.files.iter().try_for_each(|path| require_file(path))?;
-        if !is_named {
-            notes(name, &selection).for_each(|note| self.output.note(&sanitize_line(&note)));
-        }
+        // The first note lists the chosen files.
+        let notes = notes(name, &selection).skip(usize::from(is_named));
+        notes.for_each(|note| self.output.note(&sanitize_line(&note)));
         self.show_notes(reader);
         found.insert(key, selection.clone());
         Ok(selection)
@@ -269,12 +265,14 @@ impl DataSets {
 }
 
 fn slices_folder() -> PathBuf {
-    cache_folder("slices").unwrap_or_else(|_| std::env::temp_dir().join("fleetune-slices"))
+    cache_folder("slices").unwrap_or_else(|_| temporary_slices())
 }
 
 fn require_file(path: &Path) -> Result<(), Failure> {
     let meta = std::fs::metadata(path).map_err(|error| {
-        Failure::io(path, &error).hint("a path in a recipe is relative to the recipe's folder")
+        Failure::io(path, &error).hint(
+            "a path in a recipe is relative to the recipe's folder, an argument to the current one",
+        )
     })?;
     if meta.is_file() {
         return Ok(());

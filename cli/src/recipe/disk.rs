@@ -1,11 +1,13 @@
-//! Text of a recipe, and the folder that its paths are relative to.
+//! A recipe as written, and where the files of its slots are: on disk, with an earlier job, or in the
+//! result of a stage.
 
 use std::collections::{BTreeSet, HashMap};
 use std::path::{Path, PathBuf};
 
+use fleetune_data::Tokenizer;
 use fleetune_import::{Expected, Imported, import};
-use fleetune_shared::Recipe;
 use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::{Derived, InputSlot, ModelSpec, Recipe};
 
 use super::adapter_base::inherit_base;
 use super::folders::path_in;
@@ -32,8 +34,20 @@ pub(crate) struct RecipeOnDisk {
     pub(crate) reward_models: RewardModels,
     /// Whether the run continues from a checkpoint, which a release may have written.
     pub(crate) resumes: bool,
-    /// Whether an earlier stage of a pipeline provides the `init_adapter`.
-    pub(crate) is_adapter_provided: bool,
+    /// Folders that stand in for the results of earlier stages, by the names in the recipe.
+    pub(crate) provided: HashMap<String, PathBuf>,
+    /// Inputs and model of the job that the recipe comes from.
+    pub(super) earlier: Option<(Derived, ModelSpec)>,
+    output: Output,
+}
+
+/// Source of the files of a slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Filler {
+    /// This machine, after any download.
+    Disk,
+    EarlierJob,
+    Stage,
 }
 
 impl RecipeOnDisk {
@@ -68,7 +82,9 @@ impl RecipeOnDisk {
             data,
             reward_models,
             resumes: false,
-            is_adapter_provided: false,
+            provided: HashMap::new(),
+            earlier: None,
+            output: Output::new(Mode::Quiet),
         }
     }
 
@@ -105,48 +121,104 @@ impl RecipeOnDisk {
             imported.notes().iter().for_each(|note| context.output.note(note));
         }
         self.data = DataSets::new(&self.folder, context.output);
-        self.reward_models.output = context.output;
-        let adds_tokens = self.file.adds_tokens() && files != ModelFiles::Configuration;
+        (self.output, self.reward_models.output) = (context.output, context.output);
+        let sweeps_tokens = ["add_tokens", "add_special_tokens"].map(|key| self.file.swept(key));
+        let adds_tokens = self.file.adds_tokens() || sweeps_tokens.iter().any(Option::is_some);
         // Tokens are added to a copy of the weights on this machine.
         let files =
             if adds_tokens && files == ModelFiles::ListedWeights { ModelFiles::All } else { files };
-        let mut inherited = inherit_base(context, &self.folder, &mut self.file, files).await?;
-        for name in self.names("model_name_or_path", self.file.model_name_or_path.as_ref()) {
-            let mut model = match inherited.take() {
+        let adapters = self.names(&InputSlot::Adapter, self.file.init_adapter.as_ref());
+        let mut inherited = match adapters.is_empty() {
+            true => None,
+            false => inherit_base(context, &self.folder, &mut self.file, files).await?,
+        };
+        for name in self.names(&InputSlot::Model, self.file.model_name_or_path.as_ref()) {
+            let model = match inherited.take() {
                 Some(base) => base,
                 None => source_of(context, &self.folder, &name, files).await?,
             };
-            if adds_tokens {
-                model.path = with_tokens(&model.path, &self.file, &context.output)?;
-            }
             self.fetched.insert(name, model);
         }
-        for name in self.names("init_adapter", self.file.init_adapter.as_ref()) {
+        for name in adapters {
             let adapter = source_of(context, &self.folder, &name, ModelFiles::Adapter).await?;
             self.fetched.insert(name, adapter);
         }
-        for name in &RewardModels::names(&self.file) - &self.reward_models.provided {
-            let folder = RewardModels::fetch(context, &self.folder, &name).await?;
-            self.fetched.entry(name).or_insert_with(|| folder.into());
+        for name in RewardModels::names(&self.file) {
+            if self.filler(&InputSlot::RewardModel(name.clone())) == Filler::Disk {
+                let folder = RewardModels::fetch(context, &self.folder, &name).await?;
+                self.fetched.entry(name).or_insert_with(|| folder.into());
+            }
         }
         Ok(())
     }
 
-    /// Returns the value of a key and those that a sweep gives it.
-    fn names(&self, key: &str, own: Option<&String>) -> BTreeSet<String> {
-        let swept = self.file.swept(key).and_then(|values| values.choices()).into_iter().flatten();
-        swept.filter_map(|value| Some(value.as_str()?.to_owned())).chain(own.cloned()).collect()
+    /// Returns the source of a slot, which is the same for all trials.
+    pub(super) fn filler(&self, slot: &InputSlot) -> Filler {
+        let name = match slot {
+            InputSlot::Model => self.file.model_name_or_path.as_ref(),
+            InputSlot::Adapter => self.file.init_adapter.as_ref(),
+            InputSlot::RewardModel(name) => Some(name),
+            _ => None,
+        };
+        match &self.earlier {
+            Some((derived, _)) if !derived.missing.contains(slot) => Filler::EarlierJob,
+            _ if name.is_some_and(|name| self.provided.contains_key(name)) => Filler::Stage,
+            _ => Filler::Disk,
+        }
+    }
+
+    /// Returns the names to fetch for a slot: its `own`, and those of a sweep.
+    fn names(&self, slot: &InputSlot, own: Option<&String>) -> BTreeSet<String> {
+        let swept = self.file.swept(slot.key()).and_then(|it| it.choices()).into_iter().flatten();
+        let names = swept.filter_map(|value| Some(value.as_str()?.to_owned())).chain(own.cloned());
+        names.filter(|_| self.filler(slot) == Filler::Disk).collect()
+    }
+
+    /// Returns the model of a run, with its added tokens, and its configuration.
+    pub(super) fn model(&self, recipe: &Recipe) -> Result<(ModelSource, ModelSpec), Failure> {
+        let (mut model, file) = (self.source(&recipe.model), recipe.file());
+        match (self.filler(&InputSlot::Model), &self.earlier) {
+            (Filler::EarlierJob, Some((_, spec))) => {
+                return Ok((ModelSource::default(), spec.clone()));
+            }
+            _ if !file.adds_tokens() => {}
+            (Filler::Stage, _) => require_tokens(&model.path, recipe)?,
+            _ => model.path = with_tokens(&model.path, file, &self.output)?,
+        }
+        let spec = fleetune_model::spec_of(&model.path).map_err(|error| {
+            let (failure, hint) =
+                (Failure::from(error), "`model_name_or_path` is relative to the recipe's folder, an argument to the current one");
+            let is_relative = Path::new(&recipe.model).is_relative();
+            if is_relative && !model.path.exists() { failure.hint(hint) } else { failure }
+        })?;
+        Ok((model, spec))
     }
 
     /// Resolves a model or adapter of the recipe.
-    pub(super) fn source(&self, name: &str) -> ModelSource {
-        self.fetched.get(name).cloned().unwrap_or_else(|| path_in(&self.folder, name).into())
+    fn source(&self, name: &str) -> ModelSource {
+        let path =
+            || self.provided.get(name).cloned().unwrap_or_else(|| path_in(&self.folder, name));
+        self.fetched.get(name).cloned().unwrap_or_else(|| path().into())
     }
 
     /// Resolves a path of the recipe.
     pub(crate) fn resolve(&self, path: &str) -> PathBuf {
         self.source(path).path
     }
+}
+
+/// Refuses tokens that the model of a stage lacks, since they are added before an upload.
+fn require_tokens(model: &Path, recipe: &Recipe) -> Result<(), Failure> {
+    let [plain, special] = [&recipe.file().add_tokens, &recipe.file().add_special_tokens]
+        .map(|tokens| tokens.as_deref().unwrap_or_default());
+    let mut tokenizer = Tokenizer::load(model)?;
+    let before = tokenizer.added_ids().len();
+    tokenizer.add_tokens(plain, special)?;
+    if tokenizer.added_ids().len() == before {
+        return Ok(());
+    }
+    let message = format!("`add_tokens` and `add_special_tokens` cannot change `{}`", recipe.model);
+    Err(Failure::new("recipe", message).hint("add the tokens in the first stage"))
 }
 
 #[cfg(test)]

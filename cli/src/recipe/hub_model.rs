@@ -7,7 +7,7 @@ use std::time::Duration;
 use fleetune_hub::{HubModel, ModelFiles, Name, RemoteFile};
 use fleetune_proto::client::HubFileState;
 use fleetune_proto::{Client, v1};
-use fleetune_shared::{BlobHash, ModelSpec};
+use fleetune_shared::{ArtifactFile, BlobHash, ModelSpec};
 
 use super::folders::cache_folder;
 use crate::Failure;
@@ -18,16 +18,25 @@ use crate::output::{Output, Progress, sanitize_line};
 /// Longest pause between two questions about a download of the coordinator.
 const POLL_MAX: Duration = Duration::from_millis(500);
 
-/// A model on this machine, and its weights if only the coordinator downloads them.
-#[derive(Clone, Debug)]
+/// A model on this machine, and its weights if they are elsewhere.
+#[derive(Clone, Debug, Default)]
 pub(crate) struct ModelSource {
     pub(crate) path: PathBuf,
+    /// Weights that only the coordinator downloads.
     pub(crate) weights: Vec<RemoteFile>,
+    /// Weights that stay on the coordinator.
+    pub(crate) stored: Vec<ArtifactFile>,
+}
+
+impl ModelSource {
+    pub(crate) fn has_weights_elsewhere(&self) -> bool {
+        !self.weights.is_empty() || !self.stored.is_empty()
+    }
 }
 
 impl From<PathBuf> for ModelSource {
     fn from(path: PathBuf) -> Self {
-        Self { path, weights: Vec::new() }
+        Self { path, ..Self::default() }
     }
 }
 
@@ -62,7 +71,11 @@ pub(super) async fn download(
             output.note(&format!(
                 "{repo}: the coordinator gets the weights of commit {commit} from its hub"
             ));
-            return Ok(ModelSource { path: without_weights(&model)?, weights: model.weights });
+            return Ok(ModelSource {
+                path: without_weights(&model)?,
+                weights: model.weights,
+                stored: Vec::new(),
+            });
         }
         Some(HubFileState::Refused(why)) => note_detour(output, &why),
         Some(HubFileState::NoHub) | None => {}

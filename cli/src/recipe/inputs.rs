@@ -1,27 +1,26 @@
-//! Input files of a job and their upload.
+//! Input files of a job, wherever they are before it is submitted.
 
-use std::collections::HashMap;
-use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
 
-use fleetune_data::{RECIPE_TEMPLATE, format_files_in};
+use fleetune_data::format_files_in;
 use fleetune_hub::RemoteFile;
-use fleetune_proto::Client;
 use fleetune_shared::{
-    ArtifactFile, BlobHash, ByteSize, DataFiles, FileName, Input, InputRole, RewardModelName,
+    ArtifactFile, BlobHash, ByteSize, DataFiles, FileName, Input, InputRole, InputSlot,
+    RewardModelName,
 };
 use serde_json::{Value, json};
-use tokio::task::spawn_blocking;
-use tokio::time::timeout;
 
-use super::folders::cache_folder;
-use super::hub_model::{Delivered, ModelSource, deliver};
-use super::known_hashes::KnownHashes;
+use super::hub_model::ModelSource;
 use crate::Failure;
-use crate::output::{Output, Progress};
+
+/// Place of a file's contents.
+#[derive(Debug)]
+pub(crate) enum Origin {
+    Disk,
+    /// The coordinator downloads it.
+    Hub(RemoteFile),
+    Coordinator(BlobHash),
+}
 
 /// Input file and its role in the job.
 #[derive(Debug)]
@@ -30,8 +29,8 @@ pub(crate) struct InputFile {
     pub(crate) name: FileName,
     pub(crate) path: PathBuf,
     pub(crate) bytes: ByteSize,
-    /// Present if the coordinator downloads the file. Then nothing is at `path`.
-    pub(crate) on_hub: Option<RemoteFile>,
+    /// Unless it is the disk, nothing is at `path`.
+    pub(crate) origin: Origin,
 }
 
 impl InputFile {
@@ -54,7 +53,29 @@ impl InputFile {
         let own = || path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let name = FileName::try_from(name.unwrap_or_else(own))
             .map_err(|error| Failure::new("input", format!("{}: {error}", path.display())))?;
-        Ok(Self { role, name, path, bytes: ByteSize(bytes), on_hub: None })
+        Ok(Self { role, name, path, bytes: ByteSize(bytes), origin: Origin::Disk })
+    }
+
+    pub(super) fn stored(role: InputRole, file: &ArtifactFile) -> Self {
+        let ArtifactFile { name, blob, bytes } = file.clone();
+        Self { role, path: name.as_str().into(), name, bytes, origin: Origin::Coordinator(blob) }
+    }
+
+    pub(crate) fn is_stored(&self) -> bool {
+        matches!(self.origin, Origin::Coordinator(_))
+    }
+
+    /// Returns the file as an input. Unless it is stored, the hash is a provisional one of its path.
+    pub(crate) fn input(&self) -> Input {
+        let path = self.path.as_os_str().as_encoded_bytes();
+        let blob = match self.origin {
+            Origin::Coordinator(blob) => blob,
+            Origin::Disk | Origin::Hub(_) => BlobHash(blake3::derive_key("fleetune upload", path)),
+        };
+        Input {
+            role: self.role,
+            file: ArtifactFile { name: self.name.clone(), blob, bytes: self.bytes },
+        }
     }
 
     /// Returns the files of a model, in the same order wherever its weights are.
@@ -66,46 +87,32 @@ impl InputFile {
         };
         let remote = |file: &RemoteFile| {
             let (path, name) = (model.path.join(&file.name), Some(file.name.clone()));
-            let on_hub = Some(file.clone());
-            Ok(Self { on_hub, ..Self::sized(InputRole::Model, path, name, file.bytes)? })
+            let origin = Origin::Hub(file.clone());
+            Ok(Self { origin, ..Self::sized(InputRole::Model, path, name, file.bytes)? })
         };
         let mut local = fleetune_model::files_of(&model.path)?.into_iter().map(local);
-        local.next().into_iter().chain(model.weights.iter().map(remote)).chain(local).collect()
+        let stored = model.stored.iter().map(|file| Ok(Self::stored(InputRole::Model, file)));
+        let weights = model.weights.iter().map(remote).chain(stored);
+        local.next().into_iter().chain(weights).chain(local).collect()
     }
 
-    /// Returns a recipe's chat template as a file of the model. It replaces all of the model's own.
-    pub(super) fn of_template(path: PathBuf) -> Result<Self, Failure> {
-        Self::new(InputRole::Model, path, Some("chat_template.jinja".into()))
-    }
-
-    /// Returns the error for a chat template beside a model that has no folder.
-    pub(super) fn no_template_beside(model: &str) -> Failure {
-        let why = "which is one GGUF file";
-        Failure::new(
-            "input",
-            format!("`chat_template_path` cannot be uploaded with {model}, {why}"),
-        )
-        .hint("train it here with `fleetune train`, or submit a model folder")
-    }
-
-    /// Returns the files of training rows, held-out rows and tasks, in reading order.
-    pub(super) fn of_data(data: &DataFiles) -> Result<Vec<Self>, Failure> {
-        let sets = data.sets.iter().enumerate().map(|(set, files)| (Some(set), files));
+    /// Returns the files of a slot with rows or tasks, in reading order.
+    pub(super) fn of_data(data: &DataFiles, slot: &InputSlot) -> Result<Vec<Self>, Failure> {
+        let (set, paths) = match slot {
+            InputSlot::Tasks => (None, data.tasks.as_slice()),
+            InputSlot::HeldOut => (None, &data.held_out[..]),
+            _ => (Some(slot.set()), &data.sets[slot.set()][..]),
+        };
         let is_numbered = data.iter().count() > 1 || !data.held_out.is_empty();
-        let mut inputs = Vec::new();
-        for (set, files) in sets.chain([(None, &data.held_out)]) {
-            for (i, path) in files.iter().enumerate() {
-                let name = path.file_name().unwrap_or_default().to_string_lossy();
-                let name = is_numbered.then(|| DataFiles::name_of(set, i, &name));
-                inputs.push(Self::new(InputRole::Data, path.clone(), name)?);
-            }
-        }
-        if let Some(path) = &data.tasks {
-            let name =
-                DataFiles::name_of_tasks(&path.file_name().unwrap_or_default().to_string_lossy());
-            inputs.push(Self::new(InputRole::Data, path.clone(), Some(name))?);
-        }
-        Ok(inputs)
+        let file = |(index, path): (usize, &PathBuf)| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            let name = match slot {
+                InputSlot::Tasks => Some(DataFiles::name_of_tasks(&name)),
+                _ => is_numbered.then(|| DataFiles::name_of(set, index, &name)),
+            };
+            Self::new(InputRole::Data, path.clone(), name)
+        };
+        paths.iter().enumerate().map(file).collect()
     }
 
     /// Returns the files of an adapter to start from, with its format.
@@ -114,12 +121,6 @@ impl InputFile {
         names.extend(format_files_in(folder)?);
         let file = |name: &str| Self::new(InputRole::Adapter, folder.join(name), Some(name.into()));
         names.into_iter().map(file).collect()
-    }
-
-    /// Returns a recipe's chat template as a file of the adapter to start from, which would
-    /// otherwise pass on its own.
-    pub(super) fn of_template_for_adapter(path: PathBuf) -> Result<Self, Failure> {
-        Self::new(InputRole::Adapter, path, Some(RECIPE_TEMPLATE.into()))
     }
 
     /// Returns the files of the reward model that a recipe calls `name`.
@@ -133,94 +134,16 @@ impl InputFile {
 
     /// Returns the file as a dry run lists it.
     pub(crate) fn json(&self) -> Value {
-        let from_hub = self.on_hub.is_some();
+        let from_hub = matches!(self.origin, Origin::Hub(_));
         json!({"role": self.role, "path": self.place(), "bytes": self.bytes, "from_hub": from_hub})
     }
 
     /// Returns where the file is now, for a user.
     pub(crate) fn place(&self) -> String {
-        match &self.on_hub {
-            Some(RemoteFile { repo, name, commit, .. }) => format!("{repo}/{name}@{commit}"),
-            None => self.path.display().to_string(),
+        match &self.origin {
+            Origin::Disk => self.path.display().to_string(),
+            Origin::Hub(RemoteFile { repo, name, commit, .. }) => format!("{repo}/{name}@{commit}"),
+            Origin::Coordinator(_) => format!("{} on the coordinator", self.name),
         }
-    }
-}
-
-/// Returns whether an input is a chat template of the model or of the recipe.
-pub(super) fn is_template(role: InputRole, name: &FileName) -> bool {
-    (role == InputRole::Model && name.as_str().ends_with(".jinja"))
-        || name.as_str() == RECIPE_TEMPLATE
-}
-
-/// Uploads the files that the coordinator does not have. `sent` contains the files that were
-/// uploaded for earlier jobs.
-pub(crate) async fn upload(
-    client: &Client,
-    files: &[InputFile],
-    sent: &mut HashMap<PathBuf, (BlobHash, ByteSize)>,
-    output: &Output,
-) -> Result<Vec<Input>, Failure> {
-    let mut inputs = Vec::with_capacity(files.len());
-    for file in files {
-        let (blob, bytes) = match sent.get(&file.path) {
-            Some(known) => *known,
-            None => {
-                let named = store(client, file, output).await?;
-                sent.insert(file.path.clone(), named);
-                named
-            }
-        };
-        let name = file.name.clone();
-        inputs.push(Input { role: file.role, file: ArtifactFile { name, blob, bytes } });
-    }
-    Ok(inputs)
-}
-
-/// Brings a file to the coordinator, from its hub or from this machine.
-async fn store(
-    client: &Client,
-    file: &InputFile,
-    output: &Output,
-) -> Result<(BlobHash, ByteSize), Failure> {
-    let path = match &file.on_hub {
-        None => file.path.clone(),
-        Some(remote) => match deliver(client, remote, output).await? {
-            Delivered::Coordinator(blob) => return Ok((blob, file.bytes)),
-            Delivered::Here(path) => path,
-        },
-    };
-    let hashed = hash(&path, file, output).await?;
-    let mut progress = Progress::bytes(output, &format!("upload {}", file.name));
-    let mut moved = false;
-    let on_progress = |done, total| {
-        // A single call at the end means that the coordinator had the whole file.
-        moved |= done < total;
-        if moved {
-            progress.at(done, total, "");
-        }
-    };
-    let named = client.upload_hashed(&path, hashed, on_progress).await?;
-    progress.clear();
-    Ok(named)
-}
-
-/// Returns the hash and size of a file, and shows the progress if that takes long.
-async fn hash(
-    at: &Path,
-    file: &InputFile,
-    output: &Output,
-) -> Result<(BlobHash, ByteSize), Failure> {
-    let (path, done) = (at.to_owned(), Arc::new(AtomicU64::new(0)));
-    let (known, counter) = (KnownHashes(cache_folder("hashes").ok()), Arc::clone(&done));
-    let count = move |bytes| _ = counter.fetch_add(bytes, Ordering::Relaxed);
-    let mut hashing = spawn_blocking(move || known.hash(&path, SystemTime::now(), count));
-    let mut progress = None;
-    loop {
-        if let Ok(hashed) = timeout(Duration::from_millis(500), &mut hashing).await {
-            let hashed = hashed.map_err(io::Error::other).flatten();
-            return hashed.map_err(|error| Failure::io(at, &error));
-        }
-        let begin = || Progress::bytes(output, &format!("hash {}", file.name));
-        progress.get_or_insert_with(begin).at(done.load(Ordering::Relaxed), file.bytes.0, "");
     }
 }

@@ -1,8 +1,9 @@
 //! Recipes on the user's disk: their relative paths, memory estimates and uploads.
 //!
 //! ```text
-//!   recipe.yaml ─▶ RecipeOnDisk ─▶ Planned (recipe fitted to its model, estimates) ─▶ JobSpec
-//!                                                                 files ─▶ blobs ──┘
+//!   recipe.yaml ────┐
+//!   earlier job ────┼─▶ RecipeOnDisk ─▶ ResolvedRecipe (one run, its slots filled) ─▶ JobSpec
+//!   earlier stages ─┘                                        InputFile ─▶ Uploads ─────┘
 //! ```
 
 mod adapter_base;
@@ -17,24 +18,24 @@ mod known_hashes;
 mod names;
 mod prompting;
 mod resolved;
-mod resume;
 mod reward_models;
 mod stored;
 mod text;
+mod uploads;
 
 pub(crate) use adapter_base::{BaseModel, base_path};
+pub(crate) use base_files::{is_fetched, is_weights, result_folder};
 pub(crate) use changes::{Changes, SetArgs, keys_of, sets_text};
 pub(crate) use data::DataSets;
 pub(crate) use disk::RecipeOnDisk;
 pub(crate) use folders::absolute_name;
 pub(crate) use hub_model::ModelSource;
-pub(crate) use inputs::{InputFile, upload};
+pub(crate) use inputs::{InputFile, Origin};
 pub(crate) use names::{
-    ResultName, adapter_path, fetch_adapter, fetch_weights, is_fetched, local_path, named_path,
-    result_folder, split_choice,
+    adapter_path, fetch_adapter, fetch_weights, local_path, named_path, result_in,
 };
 pub(crate) use resolved::ResolvedRecipe;
-pub(crate) use resume::resuming;
 pub(crate) use reward_models::{AS_ADAPTER, ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};
-pub(crate) use stored::{ClonedRecipe, recipe_of};
+pub(crate) use stored::recipe_of;
 pub(crate) use text::RecipeText;
+pub(crate) use uploads::Uploads;

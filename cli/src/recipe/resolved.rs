@@ -1,76 +1,85 @@
 //! A recipe fitted to its model, with its memory estimate and input files.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use fleetune_estimate::Sizer;
-use fleetune_shared::recipe::{Online, RecipeFile};
+use fleetune_shared::recipe::{HeldOut, Online, RecipeFile};
 use fleetune_shared::{
-    ByteSize, DataFiles, Device, Estimate, JobSpec, ModelSpec, Recipe, TrainOrder,
+    ByteSize, DataFiles, Device, Estimate, Input, InputRole, InputSlot, JobSpec, ModelSpec, Recipe,
+    TrainOrder,
 };
 use fleetune_train::TrainedPart;
 
-use super::inputs::is_template;
+use super::disk::Filler;
 use super::reward_models::Policy;
-use super::{InputFile, ModelSource, RecipeOnDisk};
+use super::{InputFile, ModelSource, RecipeOnDisk, Uploads};
 use crate::Failure;
-use crate::fleet::training_job;
 use crate::output::{Output, sanitize_line, trained_part};
 
-/// A run that can start on this machine or be submitted.
+/// A run that can start on this machine or be submitted. The paths of slots that an earlier job fills
+/// mean nothing.
 #[derive(Clone, Debug)]
 pub(crate) struct ResolvedRecipe {
     pub(crate) recipe: Recipe,
     pub(crate) model: ModelSource,
     pub(crate) data: DataFiles,
     pub(crate) init_adapter: Option<PathBuf>,
-    /// Names and folders of the reward models in the recipe's order, without those that a stage of
-    /// a pipeline provides.
+    /// Names and folders of the reward models in the recipe's order.
     reward_models: Vec<(String, PathBuf)>,
     pub(crate) spec: ModelSpec,
     template: Option<PathBuf>,
-    /// `true` also if a stage of a pipeline provides the adapter.
-    continues_adapter: bool,
+    /// Slots whose files come from this machine.
+    local_slots: Vec<InputSlot>,
+    /// Inputs of an earlier job.
+    kept: Vec<Input>,
 }
 
 impl ResolvedRecipe {
     /// Reads the model's configuration and finds the data files. Reads large files only to
     /// check reward models.
     pub(crate) fn new(disk: &RecipeOnDisk, recipe: Recipe) -> Result<Self, Failure> {
-        let model = disk.source(&recipe.model);
-        let spec = fleetune_model::spec_of(&model.path).map_err(|error| {
-            let (failure, hint) =
-                (Failure::from(error), "`model_name_or_path` is relative to the recipe's folder");
-            let is_relative = Path::new(&recipe.model).is_relative();
-            if is_relative && !model.path.exists() { failure.hint(hint) } else { failure }
-        })?;
+        let (model, spec) = disk.model(&recipe)?;
         let recipe = recipe.fit_model(&spec)?;
-        fleetune_train::unsupported::refuse(&recipe)?;
-        let data = disk.data.files(&recipe, disk.resumes)?;
-        let init_adapter = recipe.init_adapter.as_ref().map(|path| disk.resolve(path));
-        let template = recipe.data.chat_template_path.as_ref().map(|path| disk.resolve(path));
-        let names = recipe.objective.online().into_iter().flat_map(Online::reward_models);
-        let names = names.filter(|name| !disk.reward_models.provided.contains(*name));
-        let reward_models: Vec<_> = names.map(|it| (it.to_owned(), disk.resolve(it))).collect();
-        let mut rows = recipe.data.clone();
-        rows.chat_template_path = template.as_ref().map(|path| path.to_string_lossy().into_owned());
-        let adapter = init_adapter.as_deref();
-        let policy =
-            Policy { name: &recipe.model, path: &model.path, spec: &spec, adapter, data: rows };
-        for (name, folder) in &reward_models {
-            disk.reward_models.check(name, folder, &policy)?;
-        }
-        let continues_adapter = init_adapter.is_some() || disk.is_adapter_provided;
-        Ok(Self {
+        recipe.check_supported()?;
+        let mut local_slots = recipe.input_slots();
+        local_slots.retain(|slot| disk.filler(slot) == Filler::Disk);
+        let rewards = recipe.objective.online().into_iter().flat_map(Online::reward_models);
+        let run = Self {
+            data: local_data(disk, &recipe, &local_slots)?,
+            init_adapter: recipe.init_adapter.as_ref().map(|path| disk.resolve(path)),
+            template: recipe.data.chat_template_path.as_ref().map(|path| disk.resolve(path)),
+            reward_models: rewards.map(|it| (it.to_owned(), disk.resolve(it))).collect(),
+            kept: disk.earlier.iter().flat_map(|(derived, _)| derived.kept.clone()).collect(),
             recipe,
             model,
-            data,
-            init_adapter,
-            reward_models,
             spec,
-            template,
-            continues_adapter,
-        })
+            local_slots,
+        };
+        if !run.keeps_inputs() {
+            run.check_reward_models(disk)?;
+        }
+        Ok(run)
+    }
+
+    fn check_reward_models(&self, disk: &RecipeOnDisk) -> Result<(), Failure> {
+        let mut data = self.recipe.data.clone();
+        data.chat_template_path =
+            self.template.as_ref().map(|it| it.to_string_lossy().into_owned());
+        let policy = Policy {
+            name: &self.recipe.model,
+            path: &self.model.path,
+            spec: &self.spec,
+            is_provided: disk.filler(&InputSlot::Model) == Filler::Stage,
+            adapter: self.init_adapter.as_deref(),
+            data,
+        };
+        let mut local = self.reward_models.iter().filter(|it| !disk.provided.contains_key(&it.0));
+        local.try_for_each(|(name, folder)| disk.reward_models.check(name, folder, &policy))
+    }
+
+    /// Returns whether an earlier job fills a slot. There is then no order for this machine.
+    pub(crate) fn keeps_inputs(&self) -> bool {
+        !self.kept.is_empty()
     }
 
     /// Gives a recipe without a data type the default of `device`.
@@ -88,29 +97,19 @@ impl ResolvedRecipe {
         Ok(Self { recipe: Recipe::try_from(file)?.fit_model(&self.spec)?, ..self })
     }
 
-    /// Prints what the run will train. Only the trainer refuses an adapter to start from.
+    /// Prints what the run will train.
     pub(crate) fn announce(&self, output: &Output) {
-        output.note(
-            &match TrainedPart::of(&self.recipe, &self.spec, self.init_adapter.as_deref()) {
-                Ok(part) => trained_part(&self.recipe, &self.spec, &part),
-                Err(error) => {
-                    sanitize_line(&format!("warning: cannot count the trained parameters: {error}"))
-                }
-            },
-        );
+        output.note(&self.describe(true));
     }
 
-    /// Prints the warnings about names that the run's log will have too.
-    pub(crate) fn warn_of_names(&self, output: &Output) {
-        let part = TrainedPart::of(&self.recipe, &self.spec, self.init_adapter.as_deref());
-        // `announce` and the trainer report an adapter that does not fit.
-        let names = part.and_then(|part| part.unmatched_names(&self.recipe, &self.spec));
-        for name in names.into_iter().flatten() {
-            output.note(&sanitize_line(&format!("warning: {name}")));
+    /// Says what the run will train. The preflight refuses an adapter that does not fit.
+    pub(crate) fn describe(&self, knows_dtype: bool) -> String {
+        match TrainedPart::of(&self.recipe, &self.spec, self.init_adapter.as_deref()) {
+            Ok(part) => trained_part(&self.recipe, &self.spec, &part, knows_dtype),
+            Err(error) => {
+                sanitize_line(&format!("warning: cannot count the trained parameters: {error}"))
+            }
         }
-        let new = fleetune_shared::AdapterConfig::of(&self.recipe.method, &self.spec, "");
-        let remarks = new.filter(|_| self.init_adapter.is_none()).map(|it| it.remarks(&self.spec));
-        remarks.into_iter().flatten().flatten().for_each(|remark| output.note(&remark));
     }
 
     /// Estimates the memory of the run on `device`.
@@ -152,45 +151,66 @@ impl ResolvedRecipe {
         })
     }
 
-    /// Returns every file that the run reads, in reading order.
+    /// Returns the files that the run reads, without those that stages will provide.
     pub(crate) fn inputs(&self) -> Result<Vec<InputFile>, Failure> {
-        let mut inputs = InputFile::of_model(&self.model)?;
-        if let Some(template) = &self.template {
-            if self.model.path.is_file() {
-                return Err(InputFile::no_template_beside(&self.model.path.to_string_lossy()));
-            }
-            inputs.retain(|file| !is_template(file.role, &file.name));
-            inputs.push(InputFile::of_template(template.clone())?);
-            if self.continues_adapter {
-                inputs.push(InputFile::of_template_for_adapter(template.clone())?);
-            }
+        let mut files =
+            Vec::from_iter(self.kept.iter().map(|it| InputFile::stored(it.role, &it.file)));
+        for slot in &self.local_slots {
+            files.extend(self.local_files(slot)?);
         }
-        inputs.extend(InputFile::of_data(&self.data)?);
-        if let Some(folder) = &self.init_adapter {
-            inputs.extend(InputFile::of_adapter(folder)?);
-        }
-        // A recipe may name a reward model twice.
-        for (name, folder) in self.reward_models.iter().collect::<BTreeSet<_>>() {
-            inputs.extend(InputFile::of_reward_model(name, folder)?);
-        }
-        Ok(inputs)
+        Ok(files)
     }
 
-    /// Builds the job to submit. `inputs` are its uploaded files.
-    pub(crate) fn job(&self, inputs: Vec<fleetune_shared::Input>) -> Result<JobSpec, Failure> {
-        let mut recipe = self.recipe.clone();
-        if self.template.is_some() {
-            // The template is uploaded as a file of the model, see `inputs`.
-            let file = RecipeFile { chat_template_path: None, ..recipe.file().clone() };
-            recipe = Recipe::try_from(file)?.fit_model(&self.spec)?;
+    fn local_files(&self, slot: &InputSlot) -> Result<Vec<InputFile>, Failure> {
+        let named = |path: Option<&PathBuf>| path.expect("a recipe names its slots").clone();
+        match slot {
+            InputSlot::Model => InputFile::of_model(&self.model),
+            InputSlot::Template => {
+                let name = Some(InputSlot::TEMPLATE_FILE.into());
+                Ok(vec![InputFile::new(InputRole::Model, named(self.template.as_ref()), name)?])
+            }
+            InputSlot::Training(_) | InputSlot::HeldOut | InputSlot::Tasks => {
+                InputFile::of_data(&self.data, slot)
+            }
+            InputSlot::Adapter => InputFile::of_adapter(&named(self.init_adapter.as_ref())),
+            InputSlot::RewardModel(name) => {
+                let model = self.reward_models.iter().find(|(own, _)| own == name);
+                InputFile::of_reward_model(name, &named(model.map(|(_, folder)| folder)))
+            }
+            InputSlot::EvalOptions => Ok(Vec::new()),
         }
-        Ok(training_job(recipe, inputs, &self.spec))
     }
+
+    /// Builds the job to submit, and adds its files to `uploads`.
+    pub(crate) fn job(&self, uploads: &mut Uploads) -> Result<JobSpec, Failure> {
+        let inputs = uploads.add(self.inputs()?);
+        Ok(JobSpec::training(self.recipe.file().clone(), inputs, self.spec.clone())?)
+    }
+}
+
+/// Finds the rows and tasks of `slots`.
+fn local_data(
+    disk: &RecipeOnDisk,
+    recipe: &Recipe,
+    slots: &[InputSlot],
+) -> Result<DataFiles, Failure> {
+    let mut wanted = recipe.clone();
+    wanted.data.paths.retain(|_| slots.contains(&InputSlot::Training(0)));
+    wanted.evaluation.tasks.take_if(|_| !slots.contains(&InputSlot::Tasks));
+    if !slots.contains(&InputSlot::HeldOut) {
+        wanted.data.held_out = HeldOut::None;
+    }
+    disk.data.files(&wanted, disk.resumes).map_err(|failure| match disk.earlier {
+        Some(_) => {
+            failure.hint("data that --set changes is read on this machine, from the current folder")
+        }
+        None => failure,
+    })
 }
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::{InputRole, Work};
+    use fleetune_shared::Work;
 
     use super::*;
 
@@ -251,13 +271,13 @@ mod tests {
         let (folder, planned) = planned(
             "model_name_or_path: ../base\ndataset_name: ../a/rows.jsonl\nchat_template_path: ../mine.jinja",
         );
-        let inputs = planned.inputs().unwrap();
-        let templates: Vec<_> =
-            inputs.iter().filter(|i| i.name.as_str().ends_with(".jinja")).collect();
+        let mut uploads = Uploads::default();
+        let job = planned.job(&mut uploads).unwrap();
+        let templates: Vec<_> = job.inputs.iter().filter(|it| it.is_model_template()).collect();
         assert_eq!(templates.len(), 1);
-        assert_eq!(templates[0].name.as_str(), "chat_template.jinja");
-        assert!(templates[0].path.ends_with("mine.jinja"));
-        let Work::Train { recipe } = planned.job(Vec::new()).unwrap().work else { panic!() };
+        assert_eq!(templates[0].file.name.as_str(), "chat_template.jinja");
+        assert!(uploads.file_of(templates[0]).unwrap().path.ends_with("mine.jinja"));
+        let Work::Train { recipe } = job.work else { panic!() };
         assert_eq!(recipe.data.chat_template_path, None);
         let order = planned.order(folder.path().join("out"), Device::Cpu).unwrap();
         assert!(order.recipe.data.chat_template_path.unwrap().ends_with("mine.jinja"));

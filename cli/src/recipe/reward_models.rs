@@ -5,16 +5,17 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use fleetune_data::{ModelFormat, format_files_in};
+use fleetune_hub::{Kind, Name, Snapshot};
 use fleetune_model::{EngineError, adapter, has_weights};
 use fleetune_shared::recipe::DataSettings;
 use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::{ArtifactKind, ModelSpec, RewardModelName};
 use serde_json::Value;
 
-use super::names::{ResultName, fetch_weights, source_of};
+use super::names::{fetch_weights, result_in, source_of};
 use crate::Failure;
 use crate::context::Context;
-use crate::hub::ModelFiles;
+use crate::hub::{ModelFiles, with_hub};
 use crate::output::{Output, sanitize_line};
 
 /// Remedy for a reward model that is a whole model.
@@ -32,6 +33,8 @@ pub(super) struct Policy<'a> {
     pub(super) name: &'a str,
     pub(super) path: &'a Path,
     pub(super) spec: &'a ModelSpec,
+    /// Whether an earlier stage will provide its weights.
+    pub(super) is_provided: bool,
     /// Folder of its `init_adapter`.
     pub(super) adapter: Option<&'a Path>,
     /// Settings of its rows, with the resolved path of their chat template.
@@ -41,10 +44,6 @@ pub(super) struct Policy<'a> {
 /// Checker of reward models. It reads each once for a model, however many trials a sweep has.
 #[derive(Debug)]
 pub(crate) struct RewardModels {
-    /// Names of those that earlier stages of a pipeline will provide.
-    pub(crate) provided: BTreeSet<String>,
-    /// Whether an earlier stage will provide the weights of the model to train.
-    pub(crate) is_policy_provided: bool,
     pub(super) output: Output,
     /// Folders of reward models, each with the model that it fits.
     checked: Mutex<HashSet<(PathBuf, PathBuf)>>,
@@ -52,8 +51,7 @@ pub(crate) struct RewardModels {
 
 impl RewardModels {
     pub(super) fn new(output: Output) -> Self {
-        let (provided, checked) = (BTreeSet::new(), Mutex::default());
-        Self { provided, is_policy_provided: false, output, checked }
+        Self { output, checked: Mutex::default() }
     }
 
     /// Returns the names of the reward models of a recipe and of its sweep.
@@ -69,17 +67,17 @@ impl RewardModels {
         folder: &Path,
         name: &str,
     ) -> Result<PathBuf, Failure> {
-        let Some(result) = ResultName::parse(name).transpose()? else {
+        let Some(result) = result_in(folder, name)? else {
             let found = source_of(context, folder, name, ModelFiles::Adapter).await;
             return found.map(|it| it.path).map_err(|failure| match &failure {
-                Failure::Error(it) if it.message.ends_with(RewardModelName::FILES[0]) => {
+                Failure::Error(it) if it.code == "hub" && lacks_adapter(name, &context.output) => {
                     failure.hint(AS_ADAPTER)
                 }
                 _ => failure,
             });
         };
         let client = context.client()?;
-        let weights = result.weights(&client).await?;
+        let weights = result.weights(&client, None).await?;
         if weights.artifact.kind != ArtifactKind::Adapter {
             return Err(whole_model(name));
         }
@@ -95,7 +93,7 @@ impl RewardModels {
             return Ok(());
         }
         let adapter = scoring_adapter(name, folder, policy.spec)?;
-        if !self.is_policy_provided && has_weights(policy.path)? {
+        if !policy.is_provided && has_weights(policy.path)? {
             if let Some(why) = adapter.base_mismatch_warning(policy.path)? {
                 return Err(refused(name, &why).hint(ON_SAME_BASE));
             }
@@ -116,6 +114,14 @@ impl RewardModels {
         checked.insert(pair);
         Ok(())
     }
+}
+
+/// Returns whether the hub lists the repository `name` without an adapter. It only decides a hint.
+fn lacks_adapter(name: &str, output: &Output) -> bool {
+    let lacks =
+        |it: &mut Snapshot<'_>| Ok(it.names().iter().all(|it| it != RewardModelName::FILES[0]));
+    let ask = |name| with_hub(&output.silent(), |hub, shown| hub.read(&name, shown, lacks));
+    matches!(Name::parse(Kind::Model, name).map(ask), Some(Ok(true)))
 }
 
 /// Names the part in which the format of the reward model in `folder` is not the policy's.

@@ -1,21 +1,22 @@
 //! `fleetune merge`.
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use fleetune_convert::merge::merge;
 use fleetune_shared::{
-    ArtifactKind, Input, InputRole, JobSpec, MergeOnto, MergeOrder, MergeSpec, TrainSummary,
+    ArtifactKind, JobSpec, MergeOnto, MergeOrder, MergeSpec, Submission, TrainSummary,
     TrainerEvent, Weights, Work,
 };
 use fleetune_train::Observer;
 use serde_json::{Value, json};
 
 use crate::Failure;
+use crate::commands::options::earlier::EarlierArgs;
+use crate::commands::submission::{SendArgs, Submitter};
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{FollowMode, JobWeights, Selector, follow, parse_weights, submit};
-use crate::output::{JobCard, Output, Show, Style, sanitize, seconds};
+use crate::fleet::{JobWeights, Selector, parse_weights};
+use crate::output::{Output, Show, Style, sanitize, seconds};
 use crate::recipe::{adapter_path, base_path, local_path};
 
 /// Merges an adapter into its base model and compares the merged model's logits with those of the
@@ -30,11 +31,13 @@ pub(crate) struct Merge {
     #[arg(long, value_name = "PATH")]
     base: Option<PathBuf>,
     /// An adapter's folder, or a job such as job:7 or job:7@best
-    #[arg(long, value_name = "DIR", required_unless_present = "job")]
+    #[arg(long, value_name = "DIR", required_unless_present = "job", conflicts_with_all = ["wait", "priority"])]
     adapter: Option<PathBuf>,
     /// Folder for the merged model
     #[arg(long, value_name = "DIR", required_unless_present = "job")]
     out: Option<PathBuf>,
+    #[command(flatten)]
+    earlier: EarlierArgs,
     /// Base weights that the adapter is added to, and the data type of the result
     #[arg(long, value_name = "HOW", default_value = "as-stored", conflicts_with = "job")]
     onto: MergeTarget,
@@ -53,12 +56,8 @@ pub(crate) struct Merge {
     /// With --job: best or latest [default: the result, or else the latest weights]
     #[arg(long, value_name = "WHICH", value_parser = parse_weights, conflicts_with = "adapter")]
     weights: Option<Weights>,
-    /// Wait until the merge job has ended
-    #[arg(long, conflicts_with = "adapter")]
-    wait: bool,
-    /// Priority of the merge job [default: that of --job]
-    #[arg(long, conflicts_with = "adapter", allow_negative_numbers = true)]
-    priority: Option<i32>,
+    #[command(flatten, next_help_heading = "With --job")]
+    send: SendArgs,
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -97,28 +96,30 @@ impl Merge {
         let onto = self.onto();
         match (self.base, self.adapter, self.out, self.job) {
             (base, Some(adapter), Some(out), None) => {
+                self.send.refuse_without("--job")?;
                 let model = match base {
                     Some(base) => local_path(context, &base)?,
                     None => base_path(context, &adapter)?,
                 };
                 let adapter = adapter_path(context, &adapter)?;
                 let other_base = self.allow_other_base;
-                run_locally(context, MergeOrder { model, adapter, out, onto, other_base })
+                run_locally(
+                    context,
+                    self.earlier,
+                    MergeOrder { model, adapter, out, onto, other_base },
+                )
             }
-            (.., Some(job)) => block_on_to_the_end(run_in_fleet(
-                context,
-                job,
-                self.weights,
-                self.priority,
-                self.wait,
-            )),
+            (.., Some(job)) => {
+                block_on_to_the_end(run_in_fleet(context, job, self.weights, &self.send))
+            }
             _ => Err(Failure::usage("give --adapter and --out, or --job")),
         }
     }
 }
 
-fn run_locally(context: &Context, order: MergeOrder) -> Result<(), Failure> {
-    let summary = merge(&order, &mut LogObserver(&context.output))?;
+fn run_locally(context: &Context, earlier: EarlierArgs, order: MergeOrder) -> Result<(), Failure> {
+    let write = || merge(&order, &mut LogObserver(&context.output));
+    let summary = earlier.write_folder(&order.out, &context.output, write)?;
     context.output.show(&Merged { out: &order.out, summary: &summary })
 }
 
@@ -137,23 +138,14 @@ async fn run_in_fleet(
     context: &Context,
     job: Selector,
     choice: Option<Weights>,
-    priority: Option<i32>,
-    wait: bool,
+    send: &SendArgs,
 ) -> Result<(), Failure> {
     let client = context.client()?;
-    let weights = JobWeights::of(&client, job.resolve_one(&client).await?, choice).await?;
+    let weights = job.weights(&client, choice).await?;
     weights.announce(&context.output);
-    let spec = merge_of(weights)?;
-    let spec = JobSpec { priority: priority.unwrap_or(spec.priority), ..spec };
-    let submitted = submit(&client, &[spec]).await?;
-    submitted.refusal(context.output.style_notes())?;
-    if !wait {
-        return context.output.show(&submitted);
-    }
-    let id = submitted.ids()[0];
-    let (job, _) = follow(&client, id, FollowMode::Progress, &context.output).await?;
-    context.output.show(&JobCard::new(&job, &[]))?;
-    crate::commands::training::submit::require_success(&job)
+    let (mut submitter, id) = (Submitter::new(send, &context.output), weights.job.id);
+    let spec = submitter.stored_work(merge_of(weights)?, id);
+    submitter.finish(&client, Submission::Jobs(vec![spec])).await
 }
 
 /// Builds the job that merges another job's adapter. Its inputs are that job's model and adapter.
@@ -165,20 +157,9 @@ pub(crate) fn merge_of(weights: JobWeights) -> Result<JobSpec, Failure> {
         return Err(Failure::new("refused", message)
             .hint(format!("`fleetune adapters pull {id} --out DIR` fetches it")));
     }
-    let adapter = artifact.files.into_iter().map(|file| Input { role: InputRole::Adapter, file });
-    let model = job.inputs.into_iter().filter(|input| input.role == InputRole::Model);
     let work = Work::Merge(MergeSpec { adapter_of: Some(id) });
-    Ok(JobSpec {
-        name,
-        priority: job.priority,
-        user: String::new(),
-        sweep: None,
-        sweep_keys: BTreeMap::new(),
-        estimates: fleetune_estimate::estimate_work(&work, &job.model),
-        work,
-        inputs: model.chain(adapter).collect(),
-        model: job.model,
-    })
+    let spec = JobSpec::new(name, work, artifact.as_inputs(&job.inputs), job.model);
+    Ok(JobSpec { priority: job.priority, ..spec })
 }
 
 /// Result of a local merge.

@@ -87,10 +87,18 @@ pub fn select_with<F: DataFolder>(
 ) -> Result<Selection, F::Error> {
     let refuse = |why: String| BasicError::input(format!("{}: {why}", request.title));
     let mut selection = Selection::default();
-    let splits = if folder.is_one_split() {
-        Splits::whole(folder.names().to_vec())
-    } else if let Some(saved) = saved::splits(folder, request.title)? {
-        saved
+    let fixed = match folder.is_one_split() {
+        true => Some(Splits::whole(folder.names().to_vec())),
+        false => saved::splits(folder, request.title)?,
+    };
+    let splits = if let Some(fixed) = fixed {
+        // Held-out rows are often a file beside a data set with configurations.
+        if request.config.is_some() && matches!(request.wanted, Wanted::Split(_)) {
+            selection
+                .notes
+                .push("it has no configurations, so `dataset_config` has no effect on it".into());
+        }
+        fixed
     } else {
         let configs = card::configs(folder, request.title)?;
         card::splits(&configs, folder.names(), request.config, &mut selection.notes)
@@ -130,6 +138,12 @@ pub fn files_of_split(names: &[String], config: Option<&str>, split: &str) -> Ve
     splits.and_then(|splits| splits.files(split)).unwrap_or_default()
 }
 
+/// Returns the folder for slices where there is no cache folder.
+#[must_use]
+pub fn temporary_slices() -> PathBuf {
+    std::env::temp_dir().join("fleetune-slices")
+}
+
 /// Returns the files of a path: the file itself, the files in a folder that belong to the split, or
 /// the matches of a pattern with `*`, `?` or `[…]`. Slices are kept in the temporary folder.
 ///
@@ -137,7 +151,7 @@ pub fn files_of_split(names: &[String], config: Option<&str>, split: &str) -> Ve
 /// As [`LocalFolder::open`] and [`select`].
 pub fn files_of(path: &Path, config: Option<&str>, split: &str) -> Result<Vec<PathBuf>> {
     let (title, wanted) = (path.to_string_lossy(), Wanted::Split(split.to_owned()));
-    let slices = std::env::temp_dir().join("fleetune-slices");
+    let slices = temporary_slices();
     let request = Request { title: &title, config, wanted: &wanted, slices: &slices };
     Ok(select(&mut LocalFolder::open(path)?, &request)?.files)
 }

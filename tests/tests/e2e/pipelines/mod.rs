@@ -53,9 +53,9 @@ fn write(folder: &Path) {
     }
 }
 
-fn run(sandbox: &Sandbox) -> Value {
-    let file = sandbox.folder().join("pipeline.yaml");
-    let started = sandbox.json(&["pipeline", file.to_str().expect("a path")]).expect("a pipeline");
+fn run(sandbox: &Sandbox, flags: &[&str]) -> Value {
+    let started = sandbox.json(&[&["pipeline", "pipeline.yaml"], flags].concat());
+    let started = started.expect("a pipeline");
     let name = started["name"].as_str().expect("a name").to_owned();
     wait_until("the pipeline to end", || {
         sandbox.ask(async |client| client.pipeline(&name).await).phase != PipelinePhase::Running
@@ -73,7 +73,7 @@ fn stages_use_the_results_of_each_other_and_are_not_repeated() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("one", "1GiB");
     write(sandbox.folder());
-    let first = run(&sandbox);
+    let first = run(&sandbox, &[]);
     assert_eq!(first["phase"], "succeeded", "{first:#}");
     let job =
         |stage: &Value| sandbox.json(&["job", "show", &stage["job"].to_string()]).expect("the job");
@@ -91,7 +91,7 @@ fn stages_use_the_results_of_each_other_and_are_not_repeated() {
 
     let jobs = || sandbox.json(&["jobs", "--all"]).expect("jobs").as_array().map(Vec::len);
     let before = jobs();
-    let second = run(&sandbox);
+    let second = run(&sandbox, &[]);
     assert_eq!(second["phase"], "succeeded", "{second:#}");
     let stages = second["stages"].as_array().expect("stages");
     assert!(stages.iter().all(|stage| stage["phase"] == "reused"), "{second:#}");
@@ -102,7 +102,8 @@ fn stages_use_the_results_of_each_other_and_are_not_repeated() {
         .replace("recipe: dpo.yaml", "recipe: dpo.yaml, set: {loss_type: sppo_hard, max_steps: 2}");
     fs::write(sandbox.folder().join("pipeline.yaml"), bad).expect("a file");
     fs::write(sandbox.folder().join("pairs.jsonl"), "{\"prompt\": \"a\"}\n").expect("a file");
-    let third = run(&sandbox);
+    assert_eq!(sandbox.json(&["pipeline", "pipeline.yaml"]), None);
+    let third = run(&sandbox, &["--skip-check"]);
     assert_eq!(third["phase"], "failed", "{third:#}");
     let phase = |name| stage(&third, name)["phase"].as_str().expect("a phase");
     assert_eq!(

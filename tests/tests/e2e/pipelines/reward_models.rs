@@ -86,7 +86,7 @@ fn one_file_runs_sft_a_reward_model_ppo_and_an_evaluation() {
   sft: {recipe: sft.yaml}
 ";
     write(&sandbox, "pipeline.yaml", pipeline);
-    let first = run(&sandbox);
+    let first = run(&sandbox, &[]);
     assert_eq!(first["phase"], "succeeded", "{first:#}");
     let [sft, reward, ppo, score] = ["sft", "reward", "ppo", "score"].map(|name| {
         sandbox.json(&["job", "show", &stage(&first, name)["job"].to_string()]).expect("the job")
@@ -99,7 +99,7 @@ fn one_file_runs_sft_a_reward_model_ppo_and_an_evaluation() {
     assert_eq!(*blob(&score["inputs"], TENSORS), result(&ppo));
     assert_ne!(result(&ppo), result(&sft));
 
-    let second = run(&sandbox);
+    let second = run(&sandbox, &[]);
     let stages = second["stages"].as_array().expect("stages");
     assert!(stages.iter().all(|stage| stage["phase"] == "reused"), "{second:#}");
 }

@@ -1,22 +1,24 @@
 //! Evaluation as a job of the fleet.
 
-use std::collections::{BTreeMap, HashMap};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use fleetune_data::{PROMPTING_FILE, saved_prompting};
 use fleetune_proto::Client;
 use fleetune_shared::recipe::Prompting;
-use fleetune_shared::{Artifact, ArtifactKind, EvalSpec, InputRole, JobSpec, Recipe, Work};
+use fleetune_shared::{
+    Artifact, ArtifactKind, EvalSpec, InputRole, JobSpec, Recipe, Submission, Work,
+};
 use fleetune_train::tasks::{EvalOptions, Report, TaskSet};
 use serde_json::{Value, json};
 
 use super::results::Evaluated;
 use super::{Eval, Plan};
 use crate::Failure;
+use crate::commands::submission::{Submitter, require_success};
 use crate::context::Context;
-use crate::fleet::{FollowMode, JobWeights, Selector, follow, upload_and_submit};
-use crate::recipe::{InputFile, recipe_of, upload};
+use crate::fleet::{JobWeights, Selector, follow};
+use crate::recipe::{InputFile, recipe_of};
 
 impl Eval {
     /// Submits the evaluation of a job's weights.
@@ -27,8 +29,8 @@ impl Eval {
         plan: Plan,
     ) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
-        let id = selector.resolve_one(&client).await?;
-        let weights = JobWeights::of(&client, id, self.weights).await?;
+        let weights = selector.weights(&client, self.weights).await?;
+        let id = weights.job.id;
         weights.announce(output);
         let scratch = tempfile::tempdir().map_err(|it| Failure::io(&std::env::temp_dir(), &it))?;
         let (trained, format) = prompting_of(&client, &weights, scratch.path()).await?;
@@ -36,37 +38,32 @@ impl Eval {
         for note in tasks.notes() {
             output.note(&crate::output::sanitize_line(note));
         }
-        let files = Vec::from_iter(format.into_iter().chain(data_files(&plan, scratch.path())?));
+        let files = Vec::from_iter(format.into_iter().chain(data_files(
+            &plan.data,
+            &plan.options,
+            scratch.path(),
+        )?));
 
         let (job, checkpoint) = (&weights.job, weights.of_checkpoint());
-        let inputs = weights.files().as_inputs(&job.inputs);
+        let mut inputs = weights.files().as_inputs(&job.inputs);
         let work = Work::Eval(EvalSpec {
             max_new_tokens: u32::try_from(plan.max_new_tokens).unwrap_or(u32::MAX),
             task_tokens: Some(tasks.tokens_of_longest()),
             result_of: Some(id),
             quantization: None,
         });
-        let submitted = upload_and_submit(&client, async |client| {
-            let files = upload(client, &files, &mut HashMap::new(), output).await?;
-            Ok(vec![JobSpec {
-                name: weights.name_of_work("evaluation"),
-                priority: self.priority.unwrap_or(job.priority),
-                user: String::new(),
-                sweep: None,
-                sweep_keys: BTreeMap::new(),
-                estimates: fleetune_estimate::estimate_work(&work, &job.model),
-                work: work.clone(),
-                inputs: inputs.iter().cloned().chain(files).collect(),
-                model: job.model.clone(),
-            }])
-        })
-        .await?;
-        submitted.refusal(output.style_notes())?;
-        if !self.wait {
-            return output.show(&submitted);
+        let mut submitter = Submitter::new(&self.send, output);
+        inputs.extend(submitter.uploads.add(files));
+        let spec =
+            JobSpec::new(weights.name_of_work("evaluation"), work, inputs, job.model.clone());
+        let spec = submitter.stored_work(JobSpec { priority: job.priority, ..spec }, id);
+        let submission = Submission::Jobs(vec![spec]);
+        if self.send.dry_run || !self.send.waits() {
+            return submitter.finish(&client, submission).await;
         }
-        let (job, _) = follow(&client, submitted.ids()[0], FollowMode::Progress, output).await?;
-        crate::commands::training::submit::require_success(&job)?;
+        let submitted = submitter.send(&client, submission).await?;
+        let (job, _) = follow(&client, submitted.ids()[0], self.send.follow_mode(), output).await?;
+        require_success(&job)?;
         if let Some((mut file, result)) = plan.answers.zip(job.artifact) {
             if let Some(path) =
                 fetch(&client, &result, Report::ANSWERS_FILE, scratch.path()).await?
@@ -103,8 +100,9 @@ async fn prompting_of(
 
 /// Returns the options, if there are any, and the rows. An agent of version 0.3 takes the first file
 /// for the rows, so it fails rather than ignore options.
-fn data_files(
-    Plan { data, options, .. }: &Plan,
+pub(crate) fn data_files(
+    data: &Path,
+    options: &EvalOptions,
     scratch: &Path,
 ) -> Result<Vec<InputFile>, Failure> {
     let mut files = Vec::new();
@@ -114,7 +112,7 @@ fn data_files(
     if let Some(path) = options.template.clone() {
         files.push(InputFile::new(InputRole::Data, path, Some(EvalOptions::TEMPLATE_FILE.into()))?);
     }
-    files.push(InputFile::new(InputRole::Data, data.clone(), None)?);
+    files.push(InputFile::new(InputRole::Data, data.to_owned(), None)?);
     Ok(files)
 }
 

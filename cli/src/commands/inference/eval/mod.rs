@@ -13,15 +13,17 @@ use fleetune_shared::recipe::reward::Reward;
 use fleetune_train::tasks::EvalOptions;
 
 use self::answers::AnswersFile;
+pub(crate) use self::job::data_files;
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::prompt::PromptArgs;
+use crate::commands::submission::SendArgs;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{Selector, parse_weights};
 use crate::recipe::{DataSets, RecipeOnDisk, RewardModels};
 
 /// Default limit of a generated answer, in tokens.
-const MAX_NEW_TOKENS: usize = 64;
+pub(crate) const MAX_NEW_TOKENS: usize = 64;
 
 /// Measures a model, with and without adapters, on the rows of a data file. The columns of a row select
 /// what is measured:
@@ -42,12 +44,6 @@ pub(crate) struct Eval {
     /// With --job: best or latest [default: the result, or else the latest weights]
     #[arg(long, value_name = "WHICH", value_parser = parse_weights, conflicts_with_all = ["model", "adapters"])]
     weights: Option<Weights>,
-    /// With --job: wait until the evaluation has ended, and show its results
-    #[arg(long, requires = "job")]
-    wait: bool,
-    /// With --job: priority of the evaluation [default: that of the job]
-    #[arg(long, requires = "job", allow_negative_numbers = true)]
-    priority: Option<i32>,
     /// An adapter's folder, or job:N; may be given several times. `base` is the model without one,
     /// and the default unless --model is an adapter [default: base]
     #[arg(long = "adapter", value_name = "NAME")]
@@ -76,6 +72,8 @@ pub(crate) struct Eval {
     /// Device that computes
     #[arg(long, default_value = "cpu", conflicts_with = "job")]
     device: DeviceArg,
+    #[command(flatten, next_help_heading = "With --job")]
+    send: SendArgs,
 }
 
 /// Settings from the flags, for a local evaluation or a job.
@@ -93,12 +91,12 @@ impl Eval {
         let plan = self.plan(context)?;
         match self.job.take() {
             Some(job) => block_on_to_the_end(Box::pin(self.run_in_fleet(context, job, plan))),
-            None => self.run_here(context, plan),
+            None => self.send.refuse_without("--job").and_then(|()| self.run_here(context, plan)),
         }
     }
 
     fn plan(&self, context: &Context) -> Result<Plan, Failure> {
-        if self.job.is_some() && self.answers.is_some() && !self.wait {
+        if self.job.is_some() && self.answers.is_some() && !self.send.waits() {
             return Err(Failure::usage("with --job, --answers needs --wait")
                 .hint("`fleetune adapters pull` fetches the answers of an evaluation later"));
         }

@@ -17,18 +17,19 @@ use fleetune_compute::GpuInfo;
 use fleetune_model::generate::Generator;
 use fleetune_proto::client::WatchEvent;
 use fleetune_shared::view::{Explanation, JobFilter, JobPhase, JobSummary, JobView};
-use fleetune_shared::{ByteSize, JobId};
+use fleetune_shared::{ByteSize, JobId, Submission};
 use serde_json::json;
 
 use crate::Failure;
 use crate::commands::inference::generate::greedy;
 use crate::commands::options::device::usable_gpu;
 use crate::commands::results::merge;
+use crate::commands::submission::{SendArgs, Submitter};
 use crate::commands::training::sweep;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{
     FollowMode, JobWeights, MultiJobWatch, follow, format_metrics, init_logging, pull, result_of,
-    shutdown_signal, submit, sweep_json,
+    shutdown_signal, sweep_json,
 };
 use crate::output::{
     AdapterList, AgentList, Answer, Answers, Bars, Colour, ExplanationReport, Field, Mode, Output,
@@ -135,8 +136,10 @@ async fn run_steps(
 
     narrator.heading("2  A sweep of three jobs, each sized on its own")?;
     let disk = RecipeOnDisk::read(&folder.join("recipe.yaml"))?;
-    let count = sweep::plan(&disk)?.len();
-    let name = sweep::start(client, &disk, None, output).await?;
+    let mut submitter = Submitter::new(&SendArgs::default(), &output.silent());
+    let spec = sweep::specify(&mut submitter, &disk, |_, _, verdict| verdict.map(drop))?;
+    let name = submitter.send(client, Submission::Sweep(Box::new(spec))).await?.group;
+    let count = client.sweep(&name).await?.trials_max as usize;
     let (jobs, explanations) = placed(cluster, count).await?;
     let ids: Vec<JobId> = jobs.iter().map(|job| job.id).collect();
     narrator.show(&Placement { jobs: &jobs, explanations: &explanations })?;
@@ -150,7 +153,7 @@ async fn run_steps(
     narrator.heading("3  Training")?;
     let jobs = train(output, cluster, &ids).await?;
     if let Some(job) = jobs.iter().find(|job| job.phase != JobPhase::Succeeded) {
-        crate::commands::training::submit::require_success(job)?;
+        crate::commands::submission::require_success(job)?;
     }
     let jobs: Vec<JobSummary> = jobs.iter().map(JobSummary::from).collect();
     let results = sweep::table(client, &name).await?;
@@ -164,12 +167,11 @@ async fn run_steps(
     let best =
         best.ok_or_else(|| Failure::new("internal", "no job of the demo left an adapter"))?;
     narrator.heading(&format!("5  The best one, of job {best}, merged into its base"))?;
-    let merged =
-        submit(client, &[merge::merge_of(JobWeights::of(client, best, None).await?)?]).await?;
-    merged.refusal(output.style_notes())?;
+    let merge = merge::merge_of(JobWeights::of(client, best, None).await?)?;
+    let merged = submitter.send(client, Submission::Jobs(vec![merge])).await?;
     let (merge_job, _) =
         follow(client, merged.ids()[0], FollowMode::Progress, &output.silent()).await?;
-    crate::commands::training::submit::require_success(&merge_job)?;
+    crate::commands::submission::require_success(&merge_job)?;
     let difference = merge_job.summary.as_ref().and_then(|s| s.merge_logit_difference);
     let (_, artifact) = result_of(client, merge_job.id).await?;
     let after = folder.join("merged");

@@ -1,7 +1,6 @@
 //! A short job on a fleet inside this process, so that it takes the path of every job: estimate,
 //! reservation, sandbox and upload.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,18 +12,18 @@ use fleetune_data::{MicroBatch, Row};
 use fleetune_model::Model;
 use fleetune_proto::Client;
 use fleetune_shared::recipe::{Quantization, RecipeFile};
-use fleetune_shared::{AgentName, TrainSummary};
+use fleetune_shared::{AgentName, Submission, TrainSummary};
 use fleetune_train::bench::write_rows;
 use serde_json::json;
 use tempfile::TempDir;
 
 use crate::Failure;
-use crate::commands::training::submit::require_success;
+use crate::commands::submission::{SendArgs, Submitter, require_success};
 use crate::context::block_on_to_the_end;
-use crate::fleet::{FollowMode, LocalAgent, LocalCoordinator, follow, init_logging, submit};
+use crate::fleet::{FollowMode, LocalAgent, LocalCoordinator, follow, init_logging};
 use crate::output::Output;
 use crate::output::selftest::Training;
-use crate::recipe::{RecipeOnDisk, ResolvedRecipe, upload};
+use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
 
 /// Rows of a step; every step has the same ones.
 const ROWS: usize = 4;
@@ -119,12 +118,13 @@ impl Trial {
 
     async fn job(&self, client: &Client, output: &Output) -> Result<TrainSummary, Failure> {
         let quiet = output.silent();
-        let inputs = upload(client, &self.planned.inputs()?, &mut HashMap::new(), &quiet).await?;
+        let mut submitter = Submitter::new(&SendArgs::default(), &quiet);
+        // The model has no weights, which the preflight would refuse.
+        let spec = self.planned.job(&mut submitter.uploads)?;
         while !client.agents().await?.iter().any(|agent| agent.connected) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        let submitted = submit(client, &[self.planned.job(inputs)?]).await?;
-        submitted.refusal(output.style_notes())?;
+        let submitted = submitter.send(client, Submission::Jobs(vec![spec])).await?;
         let (job, _) = follow(client, submitted.ids()[0], FollowMode::Progress, &quiet).await?;
         // The hint names a command for this fleet, which is about to end.
         require_success(&job).map_err(|failure| failure.hint("report it with the file"))?;

@@ -36,6 +36,8 @@ pub(super) struct StageFile {
     pub(super) of: Option<String>,
     /// Maximum number of tokens in a generated answer of an evaluation.
     pub(super) max_new_tokens: Option<u32>,
+    /// Encoding of the rows of an evaluation.
+    pub(super) encoding: Option<String>,
     /// Recipe keys to set.
     pub(super) set: Map<String, Value>,
     /// Changes of the command line, which follow those of `set`.
@@ -44,9 +46,6 @@ pub(super) struct StageFile {
     /// Stages that must succeed first, besides those whose results are used.
     needs: Option<OneOrMany>,
 }
-
-/// Start of a name that refers to the result of a stage.
-pub(super) const JOB: &str = "job:";
 
 impl StageFile {
     /// Returns the stages that must succeed first.
@@ -72,6 +71,10 @@ impl StageFile {
         }
         if self.eval.is_some() != self.of.is_some() {
             let why = "`eval` names the rows, and `of` the stage whose result is evaluated";
+            return Err(refused(format!("stage `{name}`: {why}")));
+        }
+        if self.encoding.is_some() && self.eval.is_none() {
+            let why = "`encoding` belongs to `eval`; a recipe has `dataset_encoding`";
             return Err(refused(format!("stage `{name}`: {why}")));
         }
         Ok(())
@@ -220,6 +223,7 @@ mod tests {
             ("  a: {}", "expected one of `recipe`"),
             ("  a: {recipe: x, merge: b}", "expected one of `recipe`"),
             ("  a: {eval: x}", "`of` the stage"),
+            ("  a: {recipe: x, encoding: gbk}", "belongs to `eval`"),
             ("  a: {recipes: x}", "unknown field `recipes`"),
         ] {
             let found = message(read(stages).unwrap_err());

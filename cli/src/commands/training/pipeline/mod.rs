@@ -5,18 +5,19 @@ mod file;
 mod plan;
 mod references;
 mod report;
+mod stage;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
-use fleetune_shared::{PipelinePhase, RequestId, StagePhase};
+use fleetune_shared::{PipelinePhase, StagePhase, Submission};
 
-use super::sweep::pipeline_name;
 use crate::Failure;
+use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
 use crate::context::Context;
-use crate::fleet::{note_empty_fleet, own_user, with_uploads};
+use crate::fleet::pipeline_name;
 use crate::output::{Output, sanitize_line};
 use file::PipelineFile;
 use report::{PipelineCard, PipelineList};
@@ -35,12 +36,8 @@ pub(crate) struct Pipeline {
     /// given several times
     #[arg(long, value_name = "[STAGE:]KEY=VALUE")]
     set: Vec<String>,
-    /// Wait until all stages have ended; exit with an error unless they succeeded
-    #[arg(long)]
-    wait: bool,
-    /// User whose fair share the jobs count towards [default: the current user]
-    #[arg(long, value_name = "NAME")]
-    user: Option<String>,
+    #[command(flatten)]
+    args: TrainingArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -63,7 +60,7 @@ enum PipelineAction {
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Pipeline {
-    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+    pub(crate) async fn run(mut self, context: &Context) -> Result<(), Failure> {
         let output = &context.output;
         let Some(path) = self.file.filter(|_| self.action.is_none()) else {
             let client = context.client()?;
@@ -84,21 +81,20 @@ impl Pipeline {
         };
         let mut file = PipelineFile::read(&path, &context.output)?;
         file.change(&self.set)?;
-        let planned = Box::pin(plan::plan(context, &file)).await?;
+        file.name = self.args.send.name.take().unwrap_or(file.name);
+        let send = &self.args.send;
+        let mut submitter = Submitter::new(send, output);
+        let scratch = tempfile::tempdir().map_err(|it| Failure::io(&std::env::temp_dir(), &it))?;
+        let planned = plan::plan(context, &file, &self.args, &mut submitter, scratch.path());
+        let submission = Submission::Pipeline(Box::new(Box::pin(planned).await?));
         let client = context.client()?;
-        let user = self.user.unwrap_or_else(|| match client.is_identified() {
-            true => String::new(),
-            false => own_user(),
-        });
-        let request = RequestId(uuid::Uuid::new_v4().to_string());
-        note_empty_fleet(&client, output).await;
-        let name = with_uploads(&client, async |client| {
-            let spec = plan::specify(client, &file.name, &user, &planned, output).await?;
-            Ok(client.start_pipeline(&request, spec).await?)
-        })
-        .await?;
-        if self.wait {
-            return wait_for(&client, &name, output).await;
+        if send.dry_run {
+            return output.show(&submitter.dry_run(&client, submission).await?);
+        }
+        let name = submitter.send(&client, submission).await?.group;
+        drop(scratch);
+        if send.waits() {
+            return wait_for(&client, &name, send.follow, output).await;
         }
         output.note(&format!("`fleetune pipeline show {name}` shows its stages"));
         output.show(&PipelineCard::fetch(&client, client.pipeline(&name).await?).await?)
@@ -106,10 +102,20 @@ impl Pipeline {
 }
 
 /// Waits until a pipeline has ended. Returns an error unless it succeeded.
-async fn wait_for(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
+async fn wait_for(
+    client: &Client,
+    name: &str,
+    follows: bool,
+    output: &Output,
+) -> Result<(), Failure> {
     let mut phases: Vec<StagePhase> = Vec::new();
+    let mut steps = StepLines::default();
     let found = loop {
         let found = client.pipeline(name).await?;
+        if follows {
+            let card = PipelineCard::fetch(client, found.clone()).await?;
+            card.jobs.values().for_each(|job| steps.note(job, output));
+        }
         phases.resize(found.stages.len(), StagePhase::Waiting);
         for (stage, phase) in found.stages.iter().zip(&mut phases) {
             if *phase != stage.phase {

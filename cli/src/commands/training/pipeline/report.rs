@@ -24,7 +24,7 @@ fn colour(phase: StagePhase) -> Colour {
 pub(super) struct PipelineCard {
     pipeline: PipelineView,
     /// Jobs of the stages that the user may read.
-    jobs: BTreeMap<JobId, JobSummary>,
+    pub(super) jobs: BTreeMap<JobId, JobSummary>,
 }
 
 impl PipelineCard {

@@ -1,53 +1,49 @@
 //! `fleetune sweep best`.
 
-use fleetune_proto::Client;
+use clap::Args;
 use fleetune_scheduler::sweep::job_name;
-use fleetune_shared::recipe::{RecipeFile, SweepStrategy, read_values};
-use fleetune_shared::view::JobView;
-use fleetune_shared::{Input, InputRole, Recipe, SweepView};
-use serde_json::{Map, Value};
+use fleetune_shared::recipe::keys::Topic;
+use fleetune_shared::recipe::{OneOrMany, RecipeFile, SweepStrategy};
+use fleetune_shared::{DataFiles, Input, InputSlot, Submission, SweepView};
+use serde_json::json;
 
 use crate::Failure;
-use crate::fleet::{best_job, inputs_removed, submit, training_job};
-use crate::output::{JobRecipe, Output};
+use crate::commands::submission::{Submitter, TrainingArgs};
+use crate::context::Context;
+use crate::fleet::best_job;
+use crate::output::JobRecipe;
+use crate::recipe::{SetArgs, recipe_of};
 
-/// Keys of the evaluation, without meaning for a run on all rows.
-const EVALUATION_KEYS: [&str; 12] = [
-    "early_stopping_patience",
-    "early_stopping_threshold",
-    "eval_max_new_tokens",
-    "eval_on_start",
-    "eval_steps",
-    "eval_strategy",
-    "eval_tasks",
-    "greater_is_better",
-    "load_best_model_at_end",
-    "metric_for_best_model",
-    "num_generations_eval",
-    "per_device_eval_batch_size",
-];
+#[derive(Debug, Args)]
+pub(super) struct Best {
+    /// The sweep's name, or last
+    #[arg(value_name = "NAME")]
+    pub(super) sweep: String,
+    /// Submit it as a job that trains on all rows, including held-out ones and `eval_dataset`
+    #[arg(long)]
+    submit: bool,
+    #[command(flatten)]
+    set: SetArgs,
+    #[command(flatten)]
+    args: TrainingArgs,
+}
 
-/// Shows the recipe of the best trial, or submits it.
-pub(super) async fn best(
-    client: &Client,
-    sweep: &SweepView,
-    send: bool,
-    output: &Output,
-) -> Result<(), Failure> {
-    let mut job = best_job(client, sweep).await?;
-    if !sweep.phase.is_final() {
-        output.note(&format!("the sweep has not ended; job {} is the best so far", job.id));
-    }
-    if sweep.strategy == SweepStrategy::Pbt {
-        output.note("these are the trial's last values; earlier generations may have had others");
-    }
-    let mut recipe = read_values(&job.recipe_json)?;
-    if let Some(keys) = recipe.as_object_mut() {
-        keys.insert("name".into(), job_name(&sweep.name, "best").into());
-        keys.shift_remove("sweep");
-        let joins = send && keys.contains_key("eval_dataset");
+impl Best {
+    /// Shows the recipe of the best trial, or submits it.
+    pub(super) async fn run(&self, context: &Context, sweep: &SweepView) -> Result<(), Failure> {
+        let (client, output, changes) = (context.client()?, &context.output, self.set.changes()?);
+        let mut job = best_job(&client, sweep).await?;
+        if !sweep.phase.is_final() {
+            output.note(&format!("the sweep has not ended; job {} is the best so far", job.id));
+        }
+        if sweep.strategy == SweepStrategy::Pbt {
+            output
+                .note("these are the trial's last values; earlier generations may have had others");
+        }
+        let mut file = RecipeFile { name: Some(job_name(&sweep.name, "best")), ..recipe_of(&job)? };
+        let joins = self.submit && file.eval_dataset.is_some();
         if joins {
-            output.note(match join_eval_dataset(keys, &mut job.inputs)? {
+            output.note(match join_eval_dataset(&mut file, &mut job.inputs)? {
                 true => {
                     "the job also trains on the rows of `eval_dataset`; test its result on others"
                 }
@@ -56,65 +52,47 @@ pub(super) async fn best(
                 }
             });
         }
-        if keys.shift_remove("test_split_size").is_some() || joins {
-            EVALUATION_KEYS.iter().for_each(|key| _ = keys.shift_remove(*key));
+        if file.test_split_size.take().is_some() || joins {
+            file = file.without(|key| key.topic() == Topic::Evaluation);
         }
-    }
-    match send {
-        true => train_again(client, job, recipe, output).await,
-        false => output.show(&JobRecipe { job: job.id, recipe }),
+        if !self.submit {
+            self.args.send.refuse_without("--submit")?;
+            let recipe = json!(self.args.changed(&file, &changes, output)?);
+            return output.show(&JobRecipe { job: job.id, recipe });
+        }
+        job.sweep_keys.clear();
+        let mut submitter = Submitter::new(&self.args.send, output);
+        let (spec, _) = submitter.derived(context, &job, &file, &changes, &self.args).await?;
+        submitter.finish(&client, Submission::Jobs(vec![spec])).await
     }
 }
 
 /// Makes `eval_dataset` the last training set. Returns whether that adds any file.
-fn join_eval_dataset(
-    keys: &mut Map<String, Value>,
-    inputs: &mut Vec<Input>,
-) -> Result<bool, Failure> {
-    let list = |names: Option<Value>| match names {
-        Some(Value::Array(names)) => names,
-        name => Vec::from_iter(name),
+fn join_eval_dataset(file: &mut RecipeFile, inputs: &mut Vec<Input>) -> Result<bool, Failure> {
+    let mut held_out: Vec<_> =
+        inputs.extract_if(.., |it| it.slot() == InputSlot::HeldOut).collect();
+    let is_trained = |held: &Input| {
+        inputs.iter().any(|it| it.file.blob == held.file.blob && it.slot() != InputSlot::Tasks)
     };
-    let added = list(keys.shift_remove("eval_dataset"));
-    keys.shift_remove("eval_dataset_split");
-    let is_held_out = |input: &mut Input| {
-        input.role == InputRole::Data && input.file.name.as_str().starts_with("eval/")
-    };
-    let mut held_out: Vec<Input> = inputs.extract_if(.., is_held_out).collect();
-    held_out.retain(|held| inputs.iter().all(|input| input.file.blob != held.file.blob));
+    held_out.retain(|held| !is_trained(held));
     if held_out.is_empty() {
         return Ok(false);
     }
-    if let Some(key) =
-        ["dataset_probabilities", "max_samples"].iter().find(|it| keys.contains_key(**it))
-    {
+    let selecting =
+        file.values_of(|key| ["dataset_probabilities", "max_samples"].contains(&key.name()));
+    if let Some(key) = selecting.keys().next() {
         let message = format!("`eval_dataset` cannot be added to data that `{key}` selects from");
-        return Err(Failure::new("refused", message).hint(BY_HAND));
+        return Err(Failure::new("refused", message)
+            .hint("without --submit, the command prints the recipe for `fleetune submit`"));
     }
-    let sets = list(keys.get("dataset_name").cloned());
-    for mut input in held_out {
-        let name = input.file.name.as_str().replacen("eval", &sets.len().to_string(), 1);
+    let [sets, added] = [&file.dataset_name, &file.eval_dataset]
+        .map(|names| names.as_ref().map_or_else(Vec::new, OneOrMany::to_vec));
+    for (index, mut input) in held_out.into_iter().enumerate() {
+        let own = input.file.name.as_str().rsplit('/').next().unwrap_or_default();
+        let name = DataFiles::name_of(Some(sets.len()), index, own);
         input.file.name = name.try_into().map_err(|why| Failure::new("input", format!("{why}")))?;
         inputs.push(input);
     }
-    keys.insert("dataset_name".into(), [sets, added].concat().into());
+    file.dataset_name = Some(OneOrMany::Many([sets, added].concat()));
     Ok(true)
-}
-
-const BY_HAND: &str = "without --submit, the command prints the recipe for `fleetune submit`";
-
-/// Submits a recipe with the inputs of a trial.
-async fn train_again(
-    client: &Client,
-    job: JobView,
-    recipe: Value,
-    output: &Output,
-) -> Result<(), Failure> {
-    let recipe = RecipeFile::from_value(recipe).and_then(Recipe::try_from)?;
-    let recipe = recipe.fit_model(&job.model)?;
-    let spec = training_job(recipe, job.inputs, &job.model);
-    let submitted = submit(client, &[spec]).await;
-    let submitted = submitted.map_err(|failure| inputs_removed(failure, &[job.id]))?;
-    submitted.refusal(output.style_notes())?;
-    output.show(&submitted)
 }

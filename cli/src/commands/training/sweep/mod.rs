@@ -1,7 +1,6 @@
 //! `fleetune sweep`.
 
 mod best;
-mod name;
 mod submission;
 
 use std::collections::BTreeMap;
@@ -9,28 +8,32 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use fleetune_estimate::estimate_training;
 use fleetune_import::read_sweep;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_scheduler::sweep::Trial;
+use fleetune_scheduler::sweep::{Trial, expand};
 use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::view::{JobFilter, JobPhase, JobSummary};
-use fleetune_shared::{Device, JobId, StepMetrics, SweepChange, SweepPhase, SweepView, TrialView};
+use fleetune_shared::{
+    Device, JobId, ModelSpec, StepMetrics, Submission, SweepChange, SweepPhase, SweepSpec,
+    SweepView, TrialView,
+};
 use serde_json::{Value, json};
 
 use crate::Failure;
+use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
 use crate::context::Context;
-use crate::fleet::show_sweep;
+use crate::fleet::{show_sweep, sweep_name};
 use crate::hub::ModelFiles;
 use crate::output::{
     Output, Progress, Show, Style, SweepList, SweepTable, Table, phase_word, placement,
     sanitize_line, sweep_keys,
 };
 use crate::plot::{self, TrialCurve};
-use crate::recipe::{RecipeOnDisk, RecipeText, ResolvedRecipe, SetArgs};
-use best::best;
-pub(crate) use name::{pipeline_name, sweep_name};
-use submission::refused;
-pub(crate) use submission::{fix_changed_keys, plan, prepare_recipe, specify, start};
+use crate::recipe::{RecipeOnDisk, RecipeText, SetArgs};
+use best::Best;
+pub(crate) use submission::{fix_changed_keys, prepare_recipe, specify};
+use submission::{listed, refused};
 
 /// Searches for the best values of a recipe's `sweep`. The coordinator chooses the trials, sizes each
 /// on its own, and compares them on held-out rows.
@@ -47,18 +50,8 @@ pub(crate) struct Sweep {
     /// Take the `sweep` from this file instead, which may be a sweep configuration of W&B
     #[arg(long, value_name = "FILE")]
     sweep_file: Option<PathBuf>,
-    /// Wait until the sweep has ended, then show its trials
-    #[arg(long)]
-    wait: bool,
-    /// Show the first trials and the memory that each needs; send nothing
-    #[arg(long)]
-    dry_run: bool,
-    /// Do not read the data before it is uploaded
-    #[arg(long)]
-    skip_check: bool,
-    /// User whose fair share the jobs count towards [default: the current user]
-    #[arg(long, value_name = "NAME")]
-    user: Option<String>,
+    #[command(flatten)]
+    args: TrainingArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -94,13 +87,7 @@ enum SweepAction {
         trials: u64,
     },
     /// Show the recipe with the best values
-    Best {
-        /// The sweep's name, or last
-        name: String,
-        /// Submit it as a job that trains on all rows, including held-out ones and `eval_dataset`
-        #[arg(long)]
-        submit: bool,
-    },
+    Best(Box<Best>),
     /// Plot learning curves, parameters and results
     Plot {
         /// The sweep's name, or last
@@ -113,47 +100,42 @@ enum SweepAction {
 
 impl Sweep {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        match self {
-            Self { action: Some(action), .. } => Box::pin(action.run(context)).await,
-            Self {
-                recipe: Some(recipe), set, sweep_file, wait, dry_run, skip_check, user, ..
-            } => {
-                let output = &context.output;
-                let mut disk = RecipeOnDisk::read(&recipe)?;
-                if let Some(path) = sweep_file {
-                    let source = RecipeText::read(&path)?;
-                    let (sweep, notes) = source.parse(read_sweep)?;
-                    disk.file.sweep = Some(sweep);
-                    source.note.iter().chain(&notes).for_each(|note| output.note(note));
-                }
-                let changes = set.changes()?;
-                disk.change(&changes, output)?;
-                fix_changed_keys(&mut disk.file, &changes, output);
-                disk.fetch(context, ModelFiles::ListedWeights).await?;
-                prepare_recipe(&mut disk.file, output).map_err(refused)?;
-                let planned = plan(&disk)?;
-                if !skip_check {
-                    crate::commands::check::data::check_trials(
-                        planned.iter().map(|(_, trial)| trial),
-                        output,
-                    )?;
-                }
-                if dry_run {
-                    return output.show(&Plans(&planned));
-                }
-                let client = context.client()?;
-                let name = start(&client, &disk, user, output).await?;
-                if let Some(taken) = disk.file.name.as_ref().filter(|wanted| **wanted != name) {
-                    output.note(&format!("the name `{taken}` is taken; this sweep is `{name}`"));
-                }
-                if wait {
-                    return wait_for(&client, &name, output).await;
-                }
-                output.note(&format!("`fleetune sweep show {name}` compares its trials"));
-                output.show(&Started(&name))
-            }
-            _ => Err(Failure::usage("a recipe is missing")),
+        if let Some(action) = self.action {
+            return Box::pin(action.run(context)).await;
         }
+        let recipe = self.recipe.ok_or_else(|| Failure::usage("a recipe is missing"))?;
+        let (output, send) = (&context.output, &self.args.send);
+        let mut disk = RecipeOnDisk::read(&recipe)?;
+        if let Some(path) = self.sweep_file {
+            let source = RecipeText::read(&path)?;
+            let (sweep, notes) = source.parse(read_sweep)?;
+            disk.file.sweep = Some(sweep);
+            source.note.iter().chain(&notes).for_each(|note| output.note(note));
+        }
+        let changes = self.set.changes()?;
+        disk.change(&changes, output)?;
+        self.args.apply(&mut disk.file);
+        fix_changed_keys(&mut disk.file, &changes, output);
+        disk.fetch(context, ModelFiles::ListedWeights).await?;
+        prepare_recipe(&mut disk.file, output).map_err(refused)?;
+        let mut submitter = Submitter::new(send, output);
+        let spec = specify(&mut submitter, &disk, |_, _, verdict| verdict.map(drop))?;
+        let (client, submission) = (context.client()?, Submission::Sweep(Box::new(spec.clone())));
+        if send.dry_run {
+            for job in submitter.dry_run(&client, submission).await?.0 {
+                output.note(&sanitize_line(&format!("{}: {}", job.name, job.plan.summary)));
+            }
+            return output.show(&Trials::of(&spec)?);
+        }
+        let name = submitter.send(&client, submission).await?.group;
+        if let Some(taken) = disk.file.name.as_ref().filter(|wanted| **wanted != name) {
+            output.note(&format!("the name `{taken}` is taken; this sweep is `{name}`"));
+        }
+        if send.waits() {
+            return wait_for(&client, &name, send.follow, output).await;
+        }
+        output.note(&format!("`fleetune sweep show {name}` compares its trials"));
+        output.show(&Started(&name))
     }
 }
 
@@ -162,12 +144,12 @@ impl SweepAction {
         let (client, output) = (context.client()?, &context.output);
         match &mut self {
             Self::List => {}
+            Self::Best(best) => best.sweep = sweep_name(&client, &best.sweep, output).await?,
             Self::Show { name }
             | Self::Pause { name }
             | Self::Resume { name }
             | Self::Cancel { name }
             | Self::Extend { name, .. }
-            | Self::Best { name, .. }
             | Self::Plot { name, .. } => {
                 *name = sweep_name(&client, name, output).await?;
             }
@@ -177,8 +159,9 @@ impl SweepAction {
             Self::Show { name } => {
                 return show_sweep(&client, &table(&client, &name).await?, output).await;
             }
-            Self::Best { name, submit } => {
-                return best(&client, &table(&client, &name).await?.sweep, submit, output).await;
+            Self::Best(best) => {
+                let sweep = table(&client, &best.sweep).await?.sweep;
+                return Box::pin(best.run(context, &sweep)).await;
             }
             Self::Plot { name, out } => return plot(&client, &name, &out, output).await,
             Self::Pause { name } => (name, SweepChange::Pause),
@@ -189,6 +172,10 @@ impl SweepAction {
         let before = client.sweep(&name).await?.phase;
         let changed = client.change_sweep(&name, change).await?;
         match (change, before) {
+            (SweepChange::Extend { .. }, _) if changed.phase == SweepPhase::Paused => output.note(
+                &format!("the sweep stays paused; `fleetune sweep resume {name}` resumes it"),
+            ),
+            // Earlier coordinators resume it.
             (SweepChange::Extend { .. }, SweepPhase::Paused) => output.note(&format!(
                 "the sweep was paused and runs again; `fleetune sweep pause {name}` pauses it"
             )),
@@ -230,12 +217,21 @@ pub(crate) async fn table(client: &Client, name: &str) -> Result<SweepTable, Fai
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Waits until a sweep has ended, and shows its trials. See [`require_success`].
-pub(crate) async fn wait_for(client: &Client, name: &str, output: &Output) -> Result<(), Failure> {
+pub(crate) async fn wait_for(
+    client: &Client,
+    name: &str,
+    follows: bool,
+    output: &Output,
+) -> Result<(), Failure> {
     let mut progress = Progress::steps(output, "sweep");
     let mut phases: BTreeMap<JobId, JobPhase> = BTreeMap::new();
+    let mut steps = StepLines::default();
     let found = loop {
         let found = table(client, name).await?;
         for job in found.jobs() {
+            if follows {
+                progress.suspend(|| steps.note(job, output));
+            }
             if phases.insert(job.id, job.phase) != Some(job.phase) {
                 progress.suspend(|| output.note(&format_progress(job)));
             }
@@ -337,29 +333,46 @@ impl Show for Started<'_> {
     }
 }
 
-/// Result of a dry run.
-struct Plans<'a>(&'a [(Trial, ResolvedRecipe)]);
+/// Trials that do not depend on results, each with its model, for a dry run.
+struct Trials<'a>(Vec<(Trial, &'a ModelSpec)>);
 
-impl Show for Plans<'_> {
+impl<'a> Trials<'a> {
+    fn of(sweep: &'a SweepSpec) -> Result<Self, Failure> {
+        let fitted = |trial: Trial| {
+            let lacks = || Failure::new("internal", "a trial has no inputs");
+            let model = &sweep.inputs_of(&trial.values).ok_or_else(lacks)?.model;
+            Ok((Trial { recipe: trial.recipe.fit_model(model)?, ..trial }, model))
+        };
+        expand(&sweep.recipe)
+            .map_err(refused)?
+            .into_iter()
+            .map(fitted)
+            .collect::<Result<_, _>>()
+            .map(Self)
+    }
+}
+
+impl Show for Trials<'_> {
     fn table(&self, style: Style) -> String {
         let mut table = Table::new(style, &["name", ">est. GPU memory", ">est. on a CPU", "sets"]);
-        for (trial, planned) in self.0 {
-            let keys: Vec<String> = trial.keys.iter().map(|(k, v)| format!("{k}={v}")).collect();
+        for (trial, model) in &self.0 {
+            let total =
+                |device| estimate_training(model, &trial.recipe, device).total().to_string();
             table.row([
-                sanitize_line(&planned.recipe.name).into(),
-                planned.estimate(Device::Cuda).total().to_string().into(),
-                planned.estimate(Device::Cpu).total().to_string().into(),
-                sanitize_line(&keys.join(" ")).into(),
+                sanitize_line(&trial.recipe.name).into(),
+                total(Device::Cuda).into(),
+                total(Device::Cpu).into(),
+                listed(&trial.keys).into(),
             ]);
         }
         format!("{}\n\n{} trials; nothing was sent", table.text("no trials"), self.0.len())
     }
 
     fn json(&self) -> Value {
-        let one = |(trial, planned): &(Trial, ResolvedRecipe)| {
-            let estimate = planned.estimate(Device::Cuda);
+        let one = |(trial, model): &(Trial, &ModelSpec)| {
+            let estimate = estimate_training(model, &trial.recipe, Device::Cuda);
             json!({
-                "name": planned.recipe.name,
+                "name": trial.recipe.name,
                 "sweep_keys": trial.keys,
                 "estimate": estimate,
                 "vram_bytes_needed": estimate.total(),
@@ -369,7 +382,7 @@ impl Show for Plans<'_> {
     }
 
     fn quiet(&self) -> String {
-        let names = self.0.iter().map(|(_, planned)| planned.recipe.name.clone());
+        let names = self.0.iter().map(|(trial, _)| trial.recipe.name.clone());
         names.collect::<Vec<_>>().join("\n")
     }
 }

@@ -1,20 +1,20 @@
-//! Start of a sweep: its checks, its first trials, and the upload of its files.
+//! Specification of a sweep: its checks, and the files of its trials.
 
-use std::collections::{BTreeMap, HashMap};
-use std::path::PathBuf;
+use std::collections::{BTreeMap, HashSet};
 
-use fleetune_proto::Client;
 use fleetune_scheduler::sweep::{
-    SweepError, Trial, Values, expand, prepare, warnings, with_values,
+    SweepError, Trial, Values, prepare, trials_to_check, warnings, with_values,
 };
 use fleetune_shared::recipe::RecipeFile;
-use fleetune_shared::{BlobHash, ByteSize, Recipe, RequestId, SweepInputs, SweepSpec};
+use fleetune_shared::recipe::keys::Key;
+use fleetune_shared::{SweepInputs, SweepSpec};
+use fleetune_train::preflight::Checked;
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::fleet::{note_empty_fleet, own_user, with_uploads};
-use crate::output::Output;
-use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe, upload};
+use crate::commands::submission::Submitter;
+use crate::output::{Output, sanitize_line};
+use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe};
 
 /// Takes the keys that `--set` gives one value out of the search.
 pub(crate) fn fix_changed_keys(file: &mut RecipeFile, changes: &Changes, output: &Output) {
@@ -44,75 +44,54 @@ pub(super) fn refused(error: SweepError) -> Failure {
     Failure::new("recipe", error.to_string())
 }
 
-/// Returns the trials that do not depend on results, each with its own estimate.
-pub(crate) fn plan(disk: &RecipeOnDisk) -> Result<Vec<(Trial, ResolvedRecipe)>, Failure> {
-    let trials = expand(&disk.file).map_err(refused)?;
-    let plan = |trial: Trial| {
-        let recipe: Recipe = trial.recipe.clone();
-        Ok((trial, ResolvedRecipe::new(disk, recipe)?))
-    };
-    trials.into_iter().map(plan).collect()
-}
-
-/// Keys whose values decide which files a trial reads.
-const FILE_KEYS: [&str; 10] = [
-    "chat_template_path",
-    "dataset_config",
-    "dataset_name",
-    "dataset_split",
-    "eval_dataset",
-    "eval_dataset_split",
-    "eval_tasks",
-    "init_adapter",
-    "model_name_or_path",
-    "rewards",
-];
-
-/// Uploads the files of a sweep and submits it. Returns its name.
-pub(crate) async fn start(
-    client: &Client,
+/// Checks the trials of a sweep, and returns its specification. `visit` gets the values, the run and
+/// the verdict of each trial that can have another one than those before it.
+pub(crate) fn specify(
+    submitter: &mut Submitter,
     disk: &RecipeOnDisk,
-    user: Option<String>,
-    output: &Output,
-) -> Result<String, Failure> {
-    let user = match user {
-        Some(user) => user,
-        None if client.is_identified() => String::new(),
-        None => own_user(),
-    };
-    let request = RequestId(uuid::Uuid::new_v4().to_string());
-    if !disk.file.names_dtype() {
-        note_empty_fleet(client, output).await;
-    }
-    with_uploads(client, async |client| {
-        let spec = specify(client, disk, &mut HashMap::new(), output).await?;
-        Ok(client.start_sweep(&request, SweepSpec { user: user.clone(), ..spec }).await?)
-    })
-    .await
-}
-
-/// Uploads the files of a sweep and returns its specification, without a user.
-pub(crate) async fn specify(
-    client: &Client,
-    disk: &RecipeOnDisk,
-    sent: &mut HashMap<PathBuf, (BlobHash, ByteSize)>,
-    output: &Output,
+    mut visit: impl FnMut(
+        &Values,
+        ResolvedRecipe,
+        Result<Option<Checked>, Failure>,
+    ) -> Result<(), Failure>,
 ) -> Result<SweepSpec, Failure> {
+    let mut seen = HashSet::new();
+    for Trial { recipe, mut keys, mut values } in trials_to_check(&disk.file).map_err(refused)? {
+        values.retain(|key, _| Key::named(key).is_none_or(Key::affects_check));
+        if !seen.insert(json!(values).to_string()) {
+            continue;
+        }
+        keys.retain(|key, _| values.contains_key(key));
+        let of_trial = |failure: Failure| match keys.is_empty() {
+            true => failure,
+            false => failure.within(&format!("trial with {}", listed(&keys))),
+        };
+        let run = ResolvedRecipe::new(disk, recipe).map_err(of_trial)?;
+        let checked = submitter.check(&run).map_err(of_trial);
+        visit(&values, run, checked)?;
+    }
     let mut inputs = Vec::new();
-    let written = json!(disk.file);
     for values in file_values(&disk.file)? {
         // A key whose condition does not hold has the value of the recipe.
-        let mut all = Values::from(FILE_KEYS.map(|key| (key.to_owned(), written[key].clone())));
-        all.extend(values.clone());
-        let recipe = with_values(&disk.file, &all).map_err(refused)?;
-        let planned = ResolvedRecipe::new(disk, recipe)?;
-        let files = upload(client, &planned.inputs()?, sent, output).await?;
-        inputs.push(SweepInputs { values, files, model: planned.spec.clone() });
+        let written = |key: &Key| (key.name().to_owned(), key.written(&disk.file).into());
+        let all = Key::all().filter(|key| names_files(key)).map(written).chain(values.clone());
+        let recipe = with_values(&disk.file, &all.collect()).map_err(refused)?;
+        let job = ResolvedRecipe::new(disk, recipe)?.job(&mut submitter.uploads)?;
+        inputs.push(SweepInputs { values, files: job.inputs, model: job.model });
     }
-    // The template is uploaded with the model.
-    let recipe = RecipeFile { chat_template_path: None, ..disk.file.clone() };
     let name = disk.file.name.clone().unwrap_or_else(|| "sweep".into());
+    let recipe = disk.file.clone().into_stored();
     Ok(SweepSpec { name, user: String::new(), recipe, inputs, dtype_for: None })
+}
+
+/// Returns the values of a trial in one line.
+pub(super) fn listed(keys: &BTreeMap<String, String>) -> String {
+    let pairs: Vec<_> = keys.iter().map(|(key, value)| format!("{key}={value}")).collect();
+    sanitize_line(&pairs.join(" "))
+}
+
+fn names_files(key: &Key) -> bool {
+    !key.slots().is_empty()
 }
 
 /// Returns every combination of the swept keys that name files. One that lacks a conditional key
@@ -120,7 +99,7 @@ pub(crate) async fn specify(
 fn file_values(file: &RecipeFile) -> Result<Vec<Values>, Failure> {
     let parameters = file.sweep.iter().flat_map(|sweep| &sweep.parameters);
     let mut combinations = vec![Values::new()];
-    for (key, values) in parameters.filter(|(key, _)| FILE_KEYS.contains(&key.as_str())) {
+    for (key, values) in parameters.filter(|(key, _)| Key::named(key).is_some_and(names_files)) {
         let choices = values.choices().ok_or_else(|| {
             Failure::new("recipe", format!("recipe: sweep key `{key}` is a range, expected a list"))
         })?;

@@ -1,53 +1,75 @@
 //! `fleetune job resume`.
 
 use clap::Args;
-use fleetune_shared::RequestId;
+use fleetune_proto::ErrorCode;
+use fleetune_shared::JobSpec;
+use fleetune_shared::view::{JobPhase, JobSummary};
 
+use super::selection::JobArgs;
 use super::wait::wait_and_show;
 use crate::Failure;
+use crate::commands::submission::{Plans, Submitter, TrainingArgs};
 use crate::context::Context;
-use crate::fleet::{Selector, Submitted};
+use crate::fleet::Submitted;
+use crate::recipe::SetArgs;
 
 #[derive(Debug, Args)]
 pub(crate) struct Resume {
-    /// Jobs: 7, 3-5, last
-    #[arg(required = true, value_name = "JOB")]
-    jobs: Vec<Selector>,
-    /// Wait until the new jobs have ended; exit with an error unless all succeeded
-    #[arg(long)]
-    wait: bool,
-    /// Priority of the new jobs [default: that of the job which each continues]
-    #[arg(long, allow_negative_numbers = true)]
-    priority: Option<i32>,
+    #[command(flatten)]
+    jobs: JobArgs,
+    #[command(flatten)]
+    set: SetArgs,
+    #[command(flatten)]
+    args: TrainingArgs,
 }
 
 impl Resume {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
-        let ids = Selector::resolve_own(&self.jobs, &client).await?;
-        let mut submitted = Submitted::default();
+        let (changes, send) = (self.set.changes()?, &self.args.send);
+        let is_changed =
+            !changes.is_empty() || self.args.places() || send.name.is_some() || send.user.is_some();
+        let (mut submitted, mut plans) = (Submitted::default(), Plans::default());
         let resume_all = async {
-            for id in ids {
-                let (job, request) = (client.job(id).await?, uuid::Uuid::new_v4().to_string());
-                let request = RequestId(request);
-                submitted.add(
-                    &job.name,
-                    client.resume_with_priority(&request, id, self.priority).await?,
-                );
-                submitted.refusal(output.style_notes())?;
+            for id in self.jobs.own(&client, output, is_unfinished).await? {
+                let job = match client.job(id).await {
+                    Err(error) if error.code == ErrorCode::Denied && self.jobs.has_in_range(id) => {
+                        output.note(&format!("job {id} is another user's, and is left out"));
+                        continue;
+                    }
+                    job => job?,
+                };
+                let (mut submitter, mut spec) = (Submitter::new(send, output), None);
+                if is_changed {
+                    let changed = submitter.repeated(context, &job, &changes, &self.args).await?;
+                    spec = Some(JobSpec { user: job.user.clone(), ..changed });
+                }
+                let submission = submitter.resumption(&client, &job, spec).await?;
+                if send.dry_run {
+                    plans.0.extend(submitter.dry_run(&client, submission).await?.0);
+                    continue;
+                }
+                submitted.accepted.extend(submitter.send(&client, submission).await?.accepted);
                 if let Some(((new, _), step)) = submitted.accepted.last().zip(job.checkpoint_step) {
                     output.note(&format!("job {new} continues job {id} after step {step}"));
                 }
             }
             Ok::<_, Failure>(())
         };
-        let outcome = resume_all.await;
-        if self.wait && outcome.is_ok() {
-            return wait_and_show(&client, &submitted.ids(), output).await;
+        let outcome = Box::pin(resume_all).await;
+        match outcome {
+            Ok(()) if send.dry_run => output.show(&plans),
+            Ok(()) if send.waits() && !send.follow => {
+                wait_and_show(&client, &submitted.ids(), output).await
+            }
+            Ok(()) => send.report(&client, &submitted, output).await,
+            Err(_) if submitted.accepted.is_empty() => outcome,
+            Err(_) => output.show(&submitted).and(outcome),
         }
-        if !submitted.accepted.is_empty() {
-            output.show(&submitted)?;
-        }
-        outcome
     }
+}
+
+/// Returns whether a trial has ended with a checkpoint, and not by the decision of its sweep.
+fn is_unfinished(trial: &JobSummary) -> bool {
+    matches!(trial.phase, JobPhase::Failed | JobPhase::Cancelled) && trial.checkpoint_step.is_some()
 }

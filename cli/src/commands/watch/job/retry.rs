@@ -2,49 +2,57 @@
 
 use clap::Args;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::recipe::RecipeFile;
-use fleetune_shared::view::{JobFilter, JobPhase, JobView};
-use fleetune_shared::{JobId, JobSpec, Recipe, job_ranges};
+use fleetune_shared::view::{JobPhase, JobView};
+use fleetune_shared::{JobId, JobSpec, Submission, job_ranges};
 use serde_json::{Value, json};
 
+use super::selection::JobArgs;
+use super::wait::wait_and_show;
 use crate::Failure;
-use crate::commands::training::sweep::sweep_name;
+use crate::commands::submission::{Submitter, TrainingArgs};
 use crate::context::Context;
-use crate::fleet::{Selector, inputs_removed, submit, training_job};
 use crate::output::{Output, Show, Style, sanitize_line};
-use crate::recipe::recipe_of;
+use crate::recipe::SetArgs;
 
 /// Submits failed or cancelled jobs again, as new jobs that start from the beginning. Other jobs
-/// are left out.
+/// are left out. Of a sweep, it takes the failed trials; the new jobs are no trials of it.
 #[derive(Debug, Args)]
 pub(crate) struct Retry {
-    /// Jobs: 7, 3-5, last
-    #[arg(value_name = "JOB", required_unless_present = "sweep")]
-    jobs: Vec<Selector>,
-    /// Take the failed trials of this sweep; the new jobs are no trials of it
-    #[arg(long, value_name = "NAME", conflicts_with = "jobs")]
-    sweep: Option<String>,
+    #[command(flatten)]
+    jobs: JobArgs,
     /// Leave out cancelled jobs
     #[arg(long)]
     failed: bool,
-    /// Priority of the new jobs [default: that of each earlier job]
-    #[arg(long, allow_negative_numbers = true)]
-    priority: Option<i32>,
+    #[command(flatten)]
+    set: SetArgs,
+    #[command(flatten)]
+    args: TrainingArgs,
 }
 
 impl Retry {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
         let jobs = self.select(&client, output).await?;
-        let (ids, mut specs) = (jobs.iter().map(|job| job.id).collect::<Vec<_>>(), Vec::new());
+        let (changes, send) = (self.set.changes()?, &self.args.send);
+        let (mut submitter, mut specs) = (Submitter::new(send, output), Vec::new());
         for job in &jobs {
-            specs.push(spec_of(&client, job, self.priority.unwrap_or(job.priority)).await?);
+            // The view of a training job is enough, and coordinators of all releases have it.
+            specs.push(
+                if job.recipe_json.is_empty() && changes.is_empty() && !self.args.places() {
+                    let (spec, priority) = (client.job_spec(job.id).await?, job.priority);
+                    submitter.stored_work(
+                        JobSpec { priority, user: String::new(), sweep: None, ..spec },
+                        job.id,
+                    )
+                } else {
+                    submitter.repeated(context, job, &changes, &self.args).await?
+                },
+            );
         }
-        let submitted = submit(&client, &specs).await.map_err(|it| inputs_removed(it, &ids))?;
-        if !submitted.refused.is_empty() && !submitted.accepted.is_empty() {
-            output.note(&format!("queued: {}", job_ranges(&submitted.ids())));
+        if send.dry_run || send.follow {
+            return submitter.finish(&client, Submission::Jobs(specs)).await;
         }
-        submitted.refusal(output.style_notes())?;
+        let submitted = submitter.send(&client, Submission::Jobs(specs)).await?;
         let resumable: Vec<_> = jobs.iter().filter(|job| job.checkpoint.is_some()).collect();
         if !resumable.is_empty() {
             let ids = job_ranges(resumable.iter().map(|job| &job.id));
@@ -52,20 +60,15 @@ impl Retry {
                 "a retry starts at step 0; `fleetune job resume` continues from the checkpoint of {ids}"
             ));
         }
-        output.show(&Retried(ids.into_iter().zip(submitted.accepted).collect()))
+        if send.waits() {
+            return wait_and_show(&client, &submitted.ids(), output).await;
+        }
+        output.show(&Retried(jobs.iter().map(|job| job.id).zip(submitted.accepted).collect()))
     }
 
     /// Returns the selected jobs that can be retried, oldest first for a sweep.
     async fn select(&self, client: &Client, output: &Output) -> Result<Vec<JobView>, Failure> {
-        let ids = match &self.sweep {
-            None => Selector::resolve_own(&self.jobs, client).await?,
-            Some(name) => {
-                let name = client.sweep(&sweep_name(client, name, output).await?).await?.name;
-                let filter = JobFilter { sweep: Some(name), ..JobFilter::default() };
-                let trials = client.jobs(filter).await?.jobs.into_iter().rev();
-                trials.filter(|job| job.phase == JobPhase::Failed).map(|job| job.id).collect()
-            }
-        };
+        let ids = self.jobs.own(client, output, |trial| trial.phase == JobPhase::Failed).await?;
         let (mut jobs, mut others) = (Vec::new(), Vec::new());
         let is_single = ids.len() == 1;
         for id in ids {
@@ -82,7 +85,7 @@ impl Retry {
             if is_unfinished && job.kind != "serve" { jobs.push(job) } else { others.push(id) }
         }
         let wanted =
-            if self.failed || self.sweep.is_some() { "failed" } else { "failed or cancelled" };
+            if self.failed || self.jobs.sweep.is_some() { "failed" } else { "failed or cancelled" };
         if jobs.is_empty() {
             let message = format!("no selected job is a {wanted} training, merge or evaluation");
             return Err(
@@ -97,27 +100,6 @@ impl Retry {
         }
         Ok(jobs)
     }
-}
-
-/// Returns a new job with the work and the inputs of `job`, for the current user.
-async fn spec_of(client: &Client, job: &JobView, priority: i32) -> Result<JobSpec, Failure> {
-    // The view of a training job is enough, and coordinators of all releases have it.
-    let spec = if job.recipe_json.is_empty() {
-        client.job_spec(job.id).await?
-    } else {
-        let file = recipe_of(job)?;
-        let is_own = file.priority.unwrap_or(0) == priority;
-        let file = if is_own { file } else { RecipeFile { priority: Some(priority), ..file } };
-        let recipe = Recipe::try_from(file)?.fit_model(&job.model)?;
-        training_job(recipe, job.inputs.clone(), &job.model)
-    };
-    Ok(JobSpec {
-        priority,
-        user: String::new(),
-        sweep: None,
-        sweep_keys: job.sweep_keys.clone(),
-        ..spec
-    })
 }
 
 /// Earlier jobs, each with the number and the name of its new job.

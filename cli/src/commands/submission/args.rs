@@ -1,0 +1,107 @@
+//! Flags of the commands that submit.
+
+use clap::Args;
+use fleetune_shared::JobSpec;
+use fleetune_shared::recipe::RecipeFile;
+
+use crate::Failure;
+use crate::output::Output;
+use crate::recipe::Changes;
+
+/// Flags for work of any kind.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct SendArgs {
+    /// Wait until the work has ended; exit with an error unless it succeeded
+    #[arg(long)]
+    wait: bool,
+    /// Wait, and print the steps; of a job, also its log
+    #[arg(long)]
+    pub(crate) follow: bool,
+    /// Run all checks, and show where the fleet would place the work now; send nothing
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+    /// Do not check model, adapter and rows before the work is queued
+    #[arg(long)]
+    pub(crate) skip_check: bool,
+    /// Name in lists [default: from the recipe, or the earlier job]
+    #[arg(long)]
+    pub(crate) name: Option<String>,
+    /// Priority; a higher one goes first [default: from the recipe, or the earlier job]
+    #[arg(long, allow_negative_numbers = true)]
+    pub(crate) priority: Option<i32>,
+    /// User whose fair share the work counts towards [default: the current user]
+    #[arg(long, value_name = "NAME")]
+    pub(crate) user: Option<String>,
+}
+
+impl SendArgs {
+    pub(crate) fn waits(&self) -> bool {
+        self.wait || self.follow
+    }
+
+    /// Refuses flags that a command would ignore, because it submits only with the flag `needed`.
+    /// Releases accept `--wait` and `--priority` there.
+    pub(crate) fn refuse_without(&self, needed: &str) -> Result<(), Failure> {
+        let flags = [
+            ("--follow", self.follow),
+            ("--dry-run", self.dry_run),
+            ("--skip-check", self.skip_check),
+            ("--name", self.name.is_some()),
+            ("--user", self.user.is_some()),
+        ];
+        let given = flags.iter().find(|(_, is_given)| *is_given);
+        given.map_or(Ok(()), |(flag, _)| Err(Failure::usage(&format!("{flag} needs {needed}"))))
+    }
+
+    /// Applies the flags to a job without a recipe.
+    pub(super) fn apply(&self, spec: JobSpec) -> JobSpec {
+        let name = self.name.clone().unwrap_or(spec.name);
+        JobSpec { name, priority: self.priority.unwrap_or(spec.priority), ..spec }
+    }
+}
+
+/// Flags for work with a recipe.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct TrainingArgs {
+    #[command(flatten)]
+    pub(crate) send: SendArgs,
+    /// Train only on a GPU whose name contains this text, such as "RTX 4000"
+    #[arg(long, value_name = "NAME", alias = "card")]
+    gpu: Option<String>,
+    /// Train only on an agent with this label; may be given several times
+    #[arg(long = "label", value_name = "WORD")]
+    labels: Vec<String>,
+}
+
+impl TrainingArgs {
+    /// Returns whether a flag chooses GPUs or agents.
+    pub(crate) fn places(&self) -> bool {
+        self.gpu.is_some() || !self.labels.is_empty()
+    }
+
+    /// Sets the keys that have flags.
+    pub(crate) fn apply(&self, file: &mut RecipeFile) {
+        file.name = self.send.name.clone().or(file.name.take());
+        file.priority = self.send.priority.or(file.priority);
+        file.gpu = self.gpu.clone().or(file.gpu.take());
+        if !self.labels.is_empty() {
+            file.labels = Some(self.labels.clone());
+        }
+    }
+
+    /// Returns the recipe of an earlier job after `changes` and the flags.
+    pub(crate) fn changed(
+        &self,
+        earlier: &RecipeFile,
+        changes: &Changes,
+        output: &Output,
+    ) -> Result<RecipeFile, Failure> {
+        if changes.touches("sweep") {
+            return Err(Failure::usage("--set sweep: a clone is one job")
+                .hint("`fleetune job clone JOB --print` writes the recipe for `fleetune sweep`"));
+        }
+        let mut file = changes.apply(earlier)?.announced(output);
+        self.apply(&mut file);
+        Ok(file)
+    }
+}

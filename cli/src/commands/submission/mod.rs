@@ -1,0 +1,15 @@
+//! The one way from recipes to queued jobs, for all commands that submit.
+//!
+//! ```text
+//!   ResolvedRecipe ─▶ Submitter ─▶ preflight ─▶ Submission ─┬─▶ dry run ─▶ plans
+//!                                                           └─▶ upload ─▶ submit ─▶ wait
+//! ```
+
+mod args;
+mod copy;
+mod report;
+mod submitter;
+
+pub(crate) use args::{SendArgs, TrainingArgs};
+pub(crate) use report::{Plans, StepLines, require_success};
+pub(crate) use submitter::Submitter;

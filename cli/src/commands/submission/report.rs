@@ -1,0 +1,111 @@
+//! Output after a submission or a dry run.
+
+use std::collections::HashMap;
+
+use fleetune_proto::Client;
+use fleetune_shared::view::{JobPhase, JobSummary, JobView};
+use fleetune_shared::{JobId, JobPlan};
+use serde_json::{Value, json};
+
+use super::args::SendArgs;
+use crate::Failure;
+use crate::fleet::{FollowMode, Submitted, follow};
+use crate::output::{
+    Colour, ExplanationReport, JobCard, Mode, Output, Show, Style, sanitize, sanitize_line,
+};
+
+impl SendArgs {
+    pub(crate) fn follow_mode(&self) -> FollowMode {
+        if self.follow { FollowMode::Everything } else { FollowMode::Progress }
+    }
+
+    /// Prints queued jobs, or follows one after the other to its end.
+    pub(crate) async fn report(
+        &self,
+        client: &Client,
+        submitted: &Submitted,
+        output: &Output,
+    ) -> Result<(), Failure> {
+        if !self.waits() {
+            return output.show(submitted);
+        }
+        let mut outcome = Ok(());
+        for id in submitted.ids() {
+            let (job, history) = follow(client, id, self.follow_mode(), output).await?;
+            let card = JobCard::of(&job, &history);
+            match (output.mode, self.follow) {
+                (Mode::Json, true) => {
+                    output.event("", &json!({"event": "job", "job": card.json()}))?
+                }
+                _ => output.show(&card)?,
+            }
+            outcome = outcome.and(require_success(&job));
+        }
+        outcome
+    }
+}
+
+/// Returns an error unless the job succeeded.
+pub(crate) fn require_success(job: &JobView) -> Result<(), Failure> {
+    let id = job.id;
+    match job.phase {
+        JobPhase::Succeeded => Ok(()),
+        JobPhase::Cancelled => Err(Failure::new("cancelled", format!("job {id} was cancelled"))),
+        JobPhase::Pruned => Err(Failure::new("cancelled", format!("job {id} was pruned"))),
+        _ => {
+            let why = job.failure.as_ref().map_or("it did not succeed", |f| f.message.as_str());
+            Err(Failure::new("job_failed", format!("job {id} failed: {}", sanitize(why)))
+                .hint(format!("`fleetune job logs {id}` prints its log")))
+        }
+    }
+}
+
+/// Latest printed step of each job of a sweep or a pipeline, for `--follow`.
+#[derive(Default)]
+pub(crate) struct StepLines(HashMap<JobId, u64>);
+
+impl StepLines {
+    /// Prints the job's latest step as a note, if it is new.
+    pub(crate) fn note(&mut self, job: &JobSummary, output: &Output) {
+        let Some((step, loss)) = job.steps.zip(job.loss) else { return };
+        if self.0.insert(job.id, step) != Some(step) {
+            let of = job.steps_total.map_or_else(String::new, |total| format!("/{total}"));
+            let (name, value) =
+                job.rewards.as_ref().map_or(("loss", loss), |it| ("reward", it.reward));
+            output.note(&format!("job {} step {step}{of}  {name} {value:.4}", job.id));
+        }
+    }
+}
+
+/// Result of a dry run; empty if no coordinator has answered.
+#[derive(Default)]
+pub(crate) struct Plans(pub(crate) Vec<JobPlan>);
+
+impl Plans {
+    /// Returns the placement of the first job.
+    pub(crate) fn first(&self) -> Option<ExplanationReport<'_>> {
+        self.0.first().map(|job| ExplanationReport::new(&job.plan, None))
+    }
+}
+
+impl Show for Plans {
+    fn table(&self, style: Style) -> String {
+        let one = |job: &JobPlan| {
+            let name = style.paint(Colour::Strong, &sanitize_line(&job.name));
+            format!("{name}: {}\n\n", ExplanationReport::new(&job.plan, None).table(style))
+        };
+        self.0.iter().map(one).collect::<String>() + "nothing was sent"
+    }
+
+    fn json(&self) -> Value {
+        let one = |job: &JobPlan| {
+            let fleet = ExplanationReport::new(&job.plan, None).json();
+            json!({"name": job.name, "prospect": job.prospect, "fleet": fleet})
+        };
+        self.0.iter().map(one).collect()
+    }
+
+    fn quiet(&self) -> String {
+        self.0.iter().map(|job| sanitize_line(&job.name)).collect::<Vec<_>>().join("\n")
+    }
+}

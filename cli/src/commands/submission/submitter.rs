@@ -1,0 +1,336 @@
+//! Check, upload and submission of jobs, a resumption, a sweep or a pipeline.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use fleetune_proto::{Client, ErrorCode};
+use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::view::{JobFilter, JobView};
+use fleetune_shared::{Device, JobId, JobSpec, Prospect, Submission, job_ranges};
+use fleetune_train::preflight::{Checked, Preflight};
+use tokio::time::timeout;
+
+use super::args::{SendArgs, TrainingArgs};
+use super::copy;
+use super::report::Plans;
+use crate::Failure;
+use crate::commands::check::data::Checker;
+use crate::context::Context;
+use crate::fleet::{Submitted, dry_run, note_empty_fleet, own_user, submit, warn_of_limits};
+use crate::hub::ModelFiles;
+use crate::output::{Output, limit_warning, sanitize_line};
+use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe, Uploads, keys_of, recipe_of};
+
+/// Maximum number of attempts to upload and submit. More than one is needed if the coordinator
+/// removes files before they are submitted.
+const UPLOADS_MAX: u32 = 3;
+/// Time that a dry run waits for a first answer of the coordinator.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+/// Number of the newest jobs of a name, and of a user, that are searched for an earlier resumption.
+const RESUMPTIONS_SEARCHED: u32 = 50;
+
+/// Part of the preflight that this machine lacks the files for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Unchecked {
+    Nothing,
+    Weights,
+    All,
+}
+
+/// Builder and sender of one submission.
+pub(crate) struct Submitter {
+    pub(crate) uploads: Uploads,
+    args: SendArgs,
+    output: Output,
+    checker: Checker,
+    unchecked: Unchecked,
+    /// Jobs whose inputs are used again.
+    earlier: Vec<JobId>,
+    /// Whether a run has rewards that an agent's owner must allow.
+    needs_permission: bool,
+    /// Whether the coordinator chooses the data type of a run.
+    lacks_dtype: bool,
+}
+
+impl Submitter {
+    pub(crate) fn new(args: &SendArgs, output: &Output) -> Self {
+        Self {
+            uploads: Uploads::default(),
+            args: args.clone(),
+            output: *output,
+            checker: Checker::new(output),
+            unchecked: Unchecked::Nothing,
+            earlier: Vec::new(),
+            needs_permission: false,
+            lacks_dtype: false,
+        }
+    }
+
+    /// Returns the preflight of this machine, unless the user skips it.
+    pub(crate) fn preflight(&mut self) -> Option<&mut Preflight> {
+        (!self.args.skip_check).then_some(&mut self.checker.preflight)
+    }
+
+    /// Checks a run. Returns `None` if that is skipped, or left to the coordinator.
+    pub(crate) fn check(&mut self, run: &ResolvedRecipe) -> Result<Option<Checked>, Failure> {
+        let mut rewards = run.recipe.objective.online().into_iter().flat_map(|it| &it.rewards);
+        self.needs_permission |= rewards.any(|reward| reward.external().is_some());
+        self.lacks_dtype |= !run.recipe.file().names_dtype();
+        if self.args.skip_check || run.keeps_inputs() {
+            self.unchecked = Unchecked::All;
+            return Ok(None);
+        }
+        if run.model.has_weights_elsewhere() {
+            self.unchecked = self.unchecked.max(Unchecked::Weights);
+            self.checker.preflight.without_weights(&run.model.path);
+        }
+        self.checker.training(&run.order(Default::default(), Device::Cpu)?).map(Some)
+    }
+
+    /// Checks a run, and returns its job.
+    pub(crate) fn training(&mut self, run: &ResolvedRecipe) -> Result<JobSpec, Failure> {
+        self.check(run)?;
+        run.job(&mut self.uploads)
+    }
+
+    /// Returns the training with the recipe `earlier` and the inputs of `job`, after changes whose
+    /// paths are relative to the current folder.
+    pub(crate) async fn derived(
+        &mut self,
+        context: &Context,
+        job: &JobView,
+        earlier: &RecipeFile,
+        changes: &Changes,
+        args: &TrainingArgs,
+    ) -> Result<(JobSpec, ResolvedRecipe), Failure> {
+        let mut disk = RecipeOnDisk::in_memory(args.changed(earlier, changes, &self.output)?);
+        disk.keep_inputs(job, earlier, changes, &self.output)?;
+        Box::pin(disk.fetch(context, ModelFiles::ListedWeights)).await?;
+        self.earlier.push(job.id);
+        let run = ResolvedRecipe::new(&disk, disk.recipe()?)?;
+        let (mut sweep_keys, written) = (job.sweep_keys.clone(), keys_of(&disk.file));
+        sweep_keys.retain(|key, _| written.contains_key(key.split('.').next().unwrap_or(key)));
+        sweep_keys.extend(changes.listed());
+        Ok((JobSpec { sweep_keys, ..self.training(&run)? }, run))
+    }
+
+    /// Returns the training of `job` after changes. It has the job's latest priority.
+    pub(crate) async fn repeated(
+        &mut self,
+        context: &Context,
+        job: &JobView,
+        changes: &Changes,
+        args: &TrainingArgs,
+    ) -> Result<JobSpec, Failure> {
+        let mut earlier = recipe_of(job)?;
+        if earlier.priority.unwrap_or(0) != job.priority {
+            earlier.priority = Some(job.priority);
+        }
+        Ok(self.derived(context, job, &earlier, changes, args).await?.0)
+    }
+
+    /// Returns a merge or an evaluation with the flags applied. It reads files of the job `of`.
+    pub(crate) fn stored_work(&mut self, spec: JobSpec, of: JobId) -> JobSpec {
+        self.unchecked = Unchecked::All;
+        self.earlier.push(of);
+        self.args.apply(spec)
+    }
+
+    /// Returns the submission that continues `job`, as `spec` if there is one. Refuses a changed key
+    /// that its checkpoint depends on, and warns if another job continues it already.
+    pub(crate) async fn resumption(
+        &mut self,
+        client: &Client,
+        job: &JobView,
+        spec: Option<JobSpec>,
+    ) -> Result<Submission, Failure> {
+        let from = job.id;
+        if let Some(recipe) = spec.as_ref().and_then(JobSpec::recipe) {
+            let checked = recipe.file().check_resumes(&recipe_of(job)?, Some(&job.model));
+            checked.map_err(|why| {
+                Failure::new("input", format!("checkpoint of job {from} cannot be resumed: {why}"))
+            })?;
+        }
+        for other in resumptions(client, job).await? {
+            let (id, phase) = (other.id, other.phase.as_str());
+            self.output.note(&format!("warning: job {id} ({phase}) already continues job {from}"));
+        }
+        self.unchecked = Unchecked::All;
+        let priority = self.args.priority.filter(|_| spec.is_none());
+        Ok(Submission::Resume { from, spec: spec.map(Box::new), priority })
+    }
+
+    /// Shows the dry run of jobs, or submits and reports them.
+    pub(crate) async fn finish(
+        &self,
+        client: &Client,
+        submission: Submission,
+    ) -> Result<(), Failure> {
+        if self.args.dry_run {
+            return self.output.show(&self.dry_run(client, submission).await?);
+        }
+        self.args.report(client, &self.send(client, submission).await?, &self.output).await
+    }
+
+    /// Uploads the files and submits. A refused job is an error.
+    pub(crate) async fn send(
+        &self,
+        client: &Client,
+        submission: Submission,
+    ) -> Result<Submitted, Failure> {
+        let (submission, output) = (self.with_user(client, submission), &self.output);
+        if self.lacks_dtype && is_group(&submission) {
+            note_empty_fleet(client, output).await;
+        }
+        let submitted = Box::pin(self.upload_and_submit(client, &submission)).await;
+        let submitted = submitted.map_err(|failure| self.explained(failure))?;
+        if !submitted.refused.is_empty() && !submitted.accepted.is_empty() {
+            output.note(&format!("queued: {}", job_ranges(&submitted.ids())));
+        }
+        submitted.refusal(output.style_notes())?;
+        if let [(id, _)] = submitted.accepted[..] {
+            warn_of_limits(client, id, output).await;
+        }
+        if self.needs_permission {
+            Box::pin(note_permissions(client, &submission, &submitted, output)).await;
+        }
+        Ok(submitted)
+    }
+
+    async fn upload_and_submit(
+        &self,
+        client: &Client,
+        draft: &Submission,
+    ) -> Result<Submitted, Failure> {
+        let client = client.for_upload(&uuid::Uuid::new_v4().to_string());
+        let client = if self.leaves_check() { client } else { client.without_preflight() };
+        let mut attempts_left = if self.uploads.is_empty() { 1 } else { UPLOADS_MAX };
+        loop {
+            attempts_left -= 1;
+            let outcome = match self.uploads.send(&client, draft.clone(), &self.output).await {
+                Ok(submission) => submit(&client, submission).await.map_err(Failure::from),
+                Err(failure) => Err(failure),
+            };
+            if attempts_left == 0 || !outcome.as_ref().is_err_and(is_not_stored) {
+                return outcome;
+            }
+        }
+    }
+
+    /// Returns where the fleet would place the jobs, or the error of [`Self::send`].
+    pub(crate) async fn dry_run(
+        &self,
+        client: &Client,
+        submission: Submission,
+    ) -> Result<Plans, Failure> {
+        let (submission, output) = (self.with_user(client, submission), &self.output);
+        let answer = timeout(ANSWER_WITHIN, client.agents()).await;
+        if answer.map_or(true, |it| it.is_err_and(|error| error.code == ErrorCode::Unavailable)) {
+            output.note(&format!(
+                "no coordinator answers at {}, so the plan ignores the fleet's GPUs and queue",
+                client.addresses().join(",")
+            ));
+            return Ok(Plans::default());
+        }
+        let checks_there = self.leaves_check() && self.uploads.is_empty();
+        let asked = if checks_there { client.clone() } else { client.without_preflight() };
+        let verdict = Box::pin(dry_run(&asked, &submission)).await;
+        let verdict = verdict.map_err(|error| self.explained(error.into()))?;
+        if self.leaves_check() && !checks_there && self.unchecked == Unchecked::All {
+            let checked = Box::pin(copy::check(client, &submission, &self.uploads)).await;
+            checked.map_err(|failure| self.explained(failure))?;
+        }
+        let (mut warnings, mut outcome) =
+            (BTreeSet::from_iter(verdict.warnings), Submitted::default());
+        for job in &verdict.jobs {
+            if is_group(&submission) {
+                warnings.extend(job.plan.limits.iter().filter_map(limit_warning));
+            } else if job.prospect.is_refusal() {
+                outcome.refused.push((job.name.clone(), job.plan.clone()));
+            }
+        }
+        warnings.iter().for_each(|text| output.note(&sanitize_line(&format!("warning: {text}"))));
+        outcome.refusal(output.style_notes()).map(|()| Plans(verdict.jobs))
+    }
+
+    /// Returns whether the coordinator is to run the preflight.
+    fn leaves_check(&self) -> bool {
+        !self.args.skip_check && self.unchecked != Unchecked::Nothing
+    }
+
+    /// Sets the user for fair share. A coordinator with logins knows the caller.
+    fn with_user(&self, client: &Client, mut submission: Submission) -> Submission {
+        let set = |user: &mut String| match &self.args.user {
+            Some(named) if !named.is_empty() => user.clone_from(named),
+            _ if user.is_empty() && !client.is_identified() => *user = own_user(),
+            _ => {}
+        };
+        match &mut submission {
+            Submission::Jobs(specs) => specs.iter_mut().for_each(|spec| set(&mut spec.user)),
+            Submission::Resume { spec, .. } => spec.iter_mut().for_each(|spec| set(&mut spec.user)),
+            Submission::Sweep(spec) => set(&mut spec.user),
+            Submission::Pipeline(spec) => set(&mut spec.user),
+        }
+        submission
+    }
+
+    /// Names the earlier jobs if a file was not found.
+    fn explained(&self, failure: Failure) -> Failure {
+        if self.earlier.is_empty() || !is_not_stored(&failure) {
+            return failure;
+        }
+        let of = if self.earlier.len() > 1 { "one of the jobs" } else { "job" };
+        let jobs = job_ranges(&self.earlier);
+        Failure::new("not_found", format!("the model or data of {of} {jobs} was removed"))
+            .hint("`fleetune job clone JOB --print` prints a recipe for `fleetune submit`")
+    }
+}
+
+fn is_group(submission: &Submission) -> bool {
+    matches!(submission, Submission::Sweep(_) | Submission::Pipeline(_))
+}
+
+fn is_not_stored(failure: &Failure) -> bool {
+    matches!(failure, Failure::Error(report) if report.code == ErrorCode::NotFound.as_str())
+}
+
+/// Returns the recent jobs that continue `job`.
+async fn resumptions(client: &Client, job: &JobView) -> Result<Vec<JobView>, Failure> {
+    let mut later = BTreeSet::new();
+    for (name, user) in [(Some(job.name.clone()), None), (None, Some(job.user.clone()))] {
+        let filter =
+            JobFilter { name, user, limit: Some(RESUMPTIONS_SEARCHED), ..JobFilter::default() };
+        later.extend(
+            client.jobs(filter).await?.jobs.iter().map(|it| it.id).filter(|id| *id > job.id),
+        );
+    }
+    let later = client.readable_jobs(&Vec::from_iter(later)).await?;
+    Ok(later.into_iter().filter(|other| other.resumed_from == Some(job.id)).collect())
+}
+
+/// Says which work waits until an agent allows its rewards. It is queued already, so an error is only
+/// a note.
+async fn note_permissions(
+    client: &Client,
+    submission: &Submission,
+    submitted: &Submitted,
+    output: &Output,
+) {
+    let note = |text: String| output.note(&sanitize_line(&text));
+    let jobs = match dry_run(&client.without_preflight(), submission).await {
+        Ok(verdict) => verdict.jobs.into_iter().enumerate(),
+        Err(error) => {
+            return note(format!("cannot tell whether an agent allows the rewards: {error}"));
+        }
+    };
+    for (index, job) in jobs.filter(|(_, job)| job.prospect == Prospect::AwaitsPermission) {
+        let why = job.plan.summary;
+        match (submission, submitted.accepted.get(index)) {
+            (Submission::Sweep(_), _) => {
+                return note(format!("sweep {} waits: {why}", submitted.group));
+            }
+            (_, Some((id, _))) => note(format!("job {id} waits: {why}")),
+            (_, None) => note(format!("{} will wait: {why}", job.name)),
+        }
+    }
+}
