@@ -52,20 +52,11 @@ fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), S
         return Err(format!("it has {trials_max} trials, expected more and at most {TRIALS_MAX}"));
     }
     let planned = trials_left(state, sweep, trials_max);
-    match untried(sweep, &search, planned + trials).saturating_sub(planned) {
+    let taken: Vec<&Values> = sweep.trials.iter().map(|it| &it.values).collect();
+    let untried = search.next_values(&taken, planned + trials).len() as u64;
+    match untried.saturating_sub(planned) {
         0 => never("it already covers all combinations of its values"),
         left if left < trials => Err(format!("its values allow only {left} more")),
         _ => Ok(()),
     }
-}
-
-/// Counts the combinations of values that no trial has, up to `limit`.
-fn untried(sweep: &Sweep, search: &Search, limit: u64) -> u64 {
-    let mut drawn: Vec<Values> = Vec::new();
-    for _ in 0..limit {
-        let taken: Vec<&Values> = sweep.trials.iter().map(|it| &it.values).chain(&drawn).collect();
-        let Some(values) = search.values(taken.len() as u64, &taken, Vec::new) else { break };
-        drawn.push(values);
-    }
-    drawn.len() as u64
 }

@@ -30,7 +30,11 @@ pub type Point = Vec<Option<f64>>;
 impl Domain {
     /// Returns a random value.
     pub(super) fn sample(&self, draws: &mut RandomStream) -> f64 {
-        let u = draws.next();
+        self.quantile(draws.next())
+    }
+
+    /// Returns the value below which a part `u` of all samples lies.
+    pub(super) fn quantile(&self, u: f64) -> f64 {
         match self {
             Self::Choice { count } => (u * *count as f64).floor(),
             Self::Number { log, .. } => {
@@ -38,6 +42,14 @@ impl Domain {
                 let x = low + u * (high - low);
                 self.rounded(if *log { libm::exp(x) } else { x })
             }
+        }
+    }
+
+    /// Returns every choice, or the least and the largest number that can be drawn.
+    pub(super) fn extremes(&self) -> Vec<f64> {
+        match self {
+            Self::Choice { count } => (0..*count).map(|index| index as f64).collect(),
+            Self::Number { low, high, .. } => vec![*low, *high],
         }
     }
 

@@ -47,7 +47,7 @@ pub enum Outcome {
 /// Never for points that belong to `space`.
 #[must_use]
 pub fn propose(space: &[Domain], observations: &[Observation], draws: &mut RandomStream) -> Point {
-    let ended = observations.iter().filter(|it| it.outcome != Outcome::Running).count();
+    let ended = count_ended(observations);
     if ended < STARTUP_TRIALS {
         return space.iter().map(|domain| Some(domain.sample(draws))).collect();
     }
@@ -58,6 +58,10 @@ pub fn propose(space: &[Domain], observations: &[Observation], draws: &mut Rando
     let ratios: Vec<f64> = candidates.iter().map(ratio).collect();
     let best = first_largest(&ratios);
     candidates.into_iter().nth(best).unwrap_or_default().into_iter().map(Some).collect()
+}
+
+pub(super) fn count_ended(observations: &[Observation]) -> usize {
+    observations.iter().filter(|it| it.outcome != Outcome::Running).count()
 }
 
 /// Returns the index of the largest value, of the first one if several are equal.

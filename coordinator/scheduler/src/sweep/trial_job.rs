@@ -1,6 +1,7 @@
 //! The job of a trial, for all strategies.
 
-use fleetune_shared::{JobSpec, Recipe, SweepInputs, SweepSpec, Work};
+use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::{InputSlot, JobSpec, Recipe, SweepInputs, SweepSpec, Work};
 
 use super::search::Search;
 use super::{display_values, recipe};
@@ -13,40 +14,38 @@ pub(super) fn fitted<'a>(
     values: &Values,
 ) -> Result<(Recipe, &'a SweepInputs), String> {
     let inputs = sweep.inputs_of(values).ok_or("no input files were uploaded for it")?;
-    // The template is uploaded with the model.
-    let file = fleetune_shared::recipe::RecipeFile {
-        chat_template_path: None,
-        name: Some(sweep.name.clone()),
-        ..sweep.recipe.clone()
-    };
+    let file = RecipeFile { name: Some(sweep.name.clone()), ..sweep.recipe.clone() }.into_stored();
     let mut keys = values.clone();
-    keys.remove("chat_template_path");
+    keys.remove(InputSlot::Template.key());
     let recipe = recipe(&file, number, &keys).map_err(|error| error.to_string())?;
     recipe.check_received().map_err(|error| error.to_string())?;
     let recipe = recipe.with_default_dtype(&inputs.model, sweep.dtype_for.unwrap_or_default());
     let recipe = recipe.map_err(|error| error.to_string())?;
-    if !recipe.is_estimable(&inputs.model) {
-        return Err("it needs more memory than any GPU has".into());
-    }
     Ok((recipe, inputs))
 }
 
 /// Returns the job of trial `number` with these values, or why its recipe is invalid.
 pub(super) fn spec(sweep: &SweepSpec, number: u64, values: &Values) -> Result<JobSpec, String> {
     let (recipe, inputs) = fitted(sweep, number, values)?;
-    let (name, priority) = (recipe.name.clone(), recipe.priority);
+    Ok(of_fitted(sweep, values, recipe, inputs))
+}
+
+/// Returns the job of a trial from the result of [`fitted`].
+pub(super) fn of_fitted(
+    sweep: &SweepSpec,
+    values: &Values,
+    recipe: Recipe,
+    inputs: &SweepInputs,
+) -> JobSpec {
+    let name = recipe.name.clone();
     let work = Work::Train { recipe: Box::new(recipe) };
-    Ok(JobSpec {
-        name,
-        priority,
+    JobSpec {
         user: sweep.user.clone(),
         sweep: Some(sweep.name.clone()),
         sweep_keys: display_values(values),
         estimates: fleetune_estimate::estimate_work(&work, &inputs.model),
-        work,
-        inputs: inputs.files.clone(),
-        model: inputs.model.clone(),
-    })
+        ..JobSpec::new(name, work, inputs.files.clone(), inputs.model.clone())
+    }
 }
 
 /// Returns where a trial that runs to a rung pauses.

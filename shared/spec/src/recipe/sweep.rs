@@ -16,6 +16,10 @@ pub struct SweepFile {
     /// Choice of the values of new trials under `asha` and `hyperband`. Default `random`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sampler: Option<SweepSampler>,
+    /// Whether random values are spread evenly over each range and list, instead of being drawn
+    /// independently. Default false.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stratified: Option<bool>,
     /// Metric of the evaluations by which trials are ranked. Default `metric_for_best_model`, else
     /// `eval_loss`, or `eval_reward` for tasks with `rewards`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
