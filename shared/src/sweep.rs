@@ -1,5 +1,6 @@
 //! Submitted sweeps, and views of them.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -169,16 +170,23 @@ pub struct RungResult {
 }
 
 impl RungResult {
-    /// Returns a value of which smaller ones are better. A diverged run is worse than all others.
+    /// Orders results, best first: by value, then by held-out loss. A diverged run is last.
+    #[must_use]
+    pub fn compare(&self, other: &Self, goal: SweepGoal) -> Ordering {
+        let (own, other) = (self.costs(goal), other.costs(goal));
+        own.0.total_cmp(&other.0).then(own.1.total_cmp(&other.1))
+    }
+
+    /// Returns one number that approximates the order of [`Self::compare`]; smaller is better.
     #[must_use]
     pub fn cost(&self, goal: SweepGoal) -> f64 {
-        // The term of the loss is below 1e-9, and so below the share of one row among the tasks.
-        let tie_break = self.eval_loss.map_or(0.0, |loss| 1e-9 * loss / (1.0 + loss.abs()));
-        match (self.value, goal) {
-            (None, _) => f64::INFINITY,
-            (Some(value), SweepGoal::Minimize) => value + tie_break,
-            (Some(value), SweepGoal::Maximize) => -(value - tie_break),
-        }
+        let (value, loss) = self.costs(goal);
+        value + 1e-9 * loss / (1.0 + loss.abs())
+    }
+
+    fn costs(&self, goal: SweepGoal) -> (f64, f64) {
+        let sign = if goal == SweepGoal::Maximize { -1.0 } else { 1.0 };
+        self.value.map_or((f64::INFINITY, 0.0), |it| (sign * it, self.eval_loss.unwrap_or(0.0)))
     }
 }
 
@@ -193,10 +201,11 @@ impl SweepView {
     }
 
     /// Compares two trials: those that did not diverge first, then by rung, then by value.
-    fn order(&self, trial: &TrialView) -> (std::cmp::Reverse<Option<(bool, u32)>>, f64) {
-        let last = trial.results.last().filter(|_| trial.excluded.is_none());
-        let cost = last.map_or(f64::INFINITY, |result| result.cost(self.goal));
-        (std::cmp::Reverse(last.map(|result| (result.value.is_some(), result.rung))), cost)
+    fn order(&self, a: &TrialView, b: &TrialView) -> Ordering {
+        let [a, b] = [a, b].map(|it| it.results.last().filter(|_| it.excluded.is_none()));
+        let reach = |last: Option<&RungResult>| last.map(|it| (it.value.is_some(), it.rung));
+        let by_value = a.zip(b).map_or(Ordering::Equal, |(a, b)| a.compare(b, self.goal));
+        reach(b).cmp(&reach(a)).then(by_value)
     }
 
     /// Returns the indices of the trials, best first: higher rungs before lower ones, because
@@ -204,11 +213,7 @@ impl SweepView {
     #[must_use]
     pub fn ranked(&self) -> Vec<usize> {
         let mut ranked: Vec<_> = (0..self.trials.len()).collect();
-        ranked.sort_by(|a, b| {
-            let ((a_rung, a_value), (b_rung, b_value)) =
-                (self.order(&self.trials[*a]), self.order(&self.trials[*b]));
-            a_rung.cmp(&b_rung).then(a_value.total_cmp(&b_value)).then(a.cmp(b))
-        });
+        ranked.sort_by(|a, b| self.order(&self.trials[*a], &self.trials[*b]));
         ranked
     }
 
@@ -228,12 +233,19 @@ mod tests {
 
     #[test]
     fn held_out_loss_decides_only_between_equal_values() {
-        let cost = |(value, loss)| {
-            let result = RungResult { rung: 0, step: 1, value: Some(value), eval_loss: Some(loss) };
-            result.cost(SweepGoal::Maximize)
+        let result = |(value, loss)| RungResult {
+            rung: 0,
+            step: 1,
+            value: Some(value),
+            eval_loss: Some(loss),
         };
+        let cost = |pair| result(pair).cost(SweepGoal::Maximize);
+        let is_better = |a: &RungResult, b: &RungResult| a.compare(b, SweepGoal::Maximize).is_lt();
         let best_first =
             [(1.0, 0.1), (1.0, 0.101), (0.500_001, 20.0), (0.5, 0.0), (0.0, 7.6), (0.0, 9.9)];
         assert!(best_first.map(cost).is_sorted_by(|a, b| a < b));
+        assert!(best_first.map(result).is_sorted_by(is_better));
+        let close = [(0.5 + 1e-12, 9.0), (0.5, 1.0), (0.5, 1.0 + 1e-12)];
+        assert!(close.map(result).is_sorted_by(is_better));
     }
 }

@@ -7,6 +7,7 @@ use fleetune_shared::view::JobPhase;
 use super::halving::{Next, Rung, SuccessiveHalving};
 use super::limits::{invalid, spent, trials_left};
 use super::population::next_generation;
+use super::ranks::Ranks;
 use super::search::Search;
 use super::tpe::Outcome;
 use super::trial_job::{spec, target_rung};
@@ -115,6 +116,7 @@ fn start(sweep: &Sweep, number: u64, values: &Values, until: TrialRung) -> Trial
 struct Plan<'a> {
     sweep: &'a Sweep,
     search: &'a Search,
+    ranks: Ranks,
     /// Successive halving, with the first rung of its trials. Hyperband has several.
     brackets: Vec<(usize, SuccessiveHalving)>,
     /// Values of all trials, including those of this plan.
@@ -133,6 +135,7 @@ impl<'a> Plan<'a> {
         let mut plan = Self {
             sweep,
             search,
+            ranks: Ranks::new(sweep, search.goal),
             brackets: Vec::new(),
             taken: sweep.trials.iter().map(|trial| trial.values.clone()).collect(),
             left: if note.is_none() { trials_left(state, sweep, trials_max) } else { 0 },
@@ -145,16 +148,16 @@ impl<'a> Plan<'a> {
         plan
     }
 
-    fn bracket(&mut self, first: usize) -> &mut SuccessiveHalving {
+    /// Returns the index of the bracket whose trials begin at this rung.
+    fn bracket(&mut self, first: usize) -> usize {
         let index = self.brackets.iter().position(|(rung, _)| *rung == first);
-        let index = index.unwrap_or_else(|| {
+        index.unwrap_or_else(|| {
             let rungs = vec![Rung::default(); self.search.rungs.len() - first];
             let reduction = self.search.reduction;
             let bracket = SuccessiveHalving { rungs, reduction, ..SuccessiveHalving::default() };
             self.brackets.push((first, bracket));
             self.brackets.len() - 1
-        });
-        &mut self.brackets[index].1
+        })
     }
 
     /// Adds the state of a trial to its bracket.
@@ -162,17 +165,17 @@ impl<'a> Plan<'a> {
         if trial.excluded.is_some() || trial.pruned {
             return;
         }
-        let goal = self.search.goal;
         let first = self.search.first_rung(number);
         let job = trial.job.and_then(|job| self.state.job(job));
         let is_active = active_job(self.state, trial).is_some();
         let is_paused = job.is_some_and(|job| job.phase.kind() == JobPhase::Paused);
         let bracket = self.bracket(first);
+        let bracket = &mut self.brackets[bracket].1;
         let rung_of = |rung: u32| (rung as usize).saturating_sub(first);
         // A diverged trial is the worst of every rung, so that the next best takes its place.
         let diverged = trial.results.last().filter(|last| last.value.is_none());
         for result in &trial.results {
-            let value = diverged.unwrap_or(result).cost(goal);
+            let value = self.ranks.of(diverged.unwrap_or(result));
             bracket.rungs[rung_of(result.rung)].results.insert(number, value);
         }
         let reached = rung_of(trial.rung);
@@ -183,7 +186,7 @@ impl<'a> Plan<'a> {
             bracket.running.insert(number, reached);
         } else if let Some(last) = trial.results.last().filter(|_| !is_paused) {
             // It diverged or is complete: its last value also counts for later rungs.
-            let value = last.cost(goal);
+            let value = self.ranks.of(last);
             for rung in &mut bracket.rungs[rung_of(last.rung)..] {
                 rung.results.entry(number).or_insert(value);
                 rung.promoted.insert(number);
@@ -226,7 +229,8 @@ impl<'a> Plan<'a> {
             return self.next();
         };
         let first = self.search.first_rung(number);
-        self.bracket(first).running.insert(number, 0);
+        let bracket = self.bracket(first);
+        self.brackets[bracket].1.running.insert(number, 0);
         self.taken.push(values.clone());
         self.left -= 1;
         Some((number, target_rung(self.search, first), Some(values)))
@@ -246,7 +250,7 @@ impl<'a> Plan<'a> {
                 return None;
             }
             let last = trial.results.last();
-            let value = last.map(|last| (last.step, last.cost(self.search.goal)));
+            let value = last.map(|last| (last.step, self.ranks.of(last)));
             let outcome = if active_job(self.state, trial).is_some() {
                 Outcome::Running
             } else {

@@ -22,17 +22,17 @@ pub(super) fn next_generation(
     let alive = || sweep.trials.iter().filter(|trial| survives(state, trial));
     let Some(rung) = alive().map(|trial| trial.rung).min() else { return Vec::new() };
     let result = |trial: &SweepTrial| {
-        let result = trial.results.iter().find(|result| result.rung == rung)?;
-        Some(result.cost(search.goal)).filter(|cost| cost.is_finite())
+        let result = trial.results.iter().find(|result| result.rung == rung);
+        result.copied().filter(|result| result.value.is_some_and(f64::is_finite))
     };
     if alive().any(|trial| result(trial).is_none()) {
         return Vec::new();
     }
     // Trials that have continued or ended since then still count, so that the ranking stays the same
     // until all have continued.
-    let mut ranked: Vec<(u64, f64)> =
+    let mut ranked: Vec<(u64, _)> =
         (0..).zip(&sweep.trials).filter_map(|(number, it)| Some((number, result(it)?))).collect();
-    ranked.sort_by(|a, b| a.1.total_cmp(&b.1).then(a.0.cmp(&b.0)));
+    ranked.sort_by(|a, b| a.1.compare(&b.1, search.goal).then(a.0.cmp(&b.0)));
     let replaced = ((ranked.len() as f64 * REPLACED).ceil() as usize).min(ranked.len() / 2);
     let waits = |number: &u64| {
         let trial = &sweep.trials[*number as usize];

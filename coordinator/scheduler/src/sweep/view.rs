@@ -5,6 +5,7 @@ use fleetune_shared::{SweepView, TrialView};
 
 use super::display_values;
 use super::importance::importances;
+use super::ranks::Ranks;
 use super::search::Search;
 use super::space::Point;
 use crate::state::{State, Sweep, SweepTrial};
@@ -57,12 +58,13 @@ pub fn sweep(state: &State, sweep: &Sweep, now_ms: u64) -> SweepView {
 /// sum, largest first. Compares the values at the first rung, which most trials reach.
 fn importance(sweep: &Sweep, search: &Search) -> Vec<(String, f64)> {
     let (mut space, mut trials): (_, Vec<(Point, f64)>) = (Vec::new(), Vec::new());
+    let ranks = Ranks::new(sweep, search.goal);
     for trial in sweep.trials.iter().filter(|trial| trial.excluded.is_none()) {
         let first = trial.results.iter().find(|result| result.rung == 0);
         let Some(first) = first else { continue };
         let (domains, point) = search.point(&trial.values);
         space = domains;
-        trials.push((point, first.cost(search.goal)));
+        trials.push((point, ranks.of(first)));
     }
     if trials.len() < RESULTS_MIN {
         return Vec::new();

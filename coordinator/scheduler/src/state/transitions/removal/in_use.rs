@@ -39,8 +39,8 @@ impl State {
     /// Returns the job of the best complete trial.
     pub(crate) fn best_trial(&self, sweep: &Sweep) -> Option<JobId> {
         let goal = Ranking::of(&sweep.spec.recipe).goal;
-        let cost = |trial: &SweepTrial| Some((trial.job?, self.final_result(trial)?.cost(goal)));
-        sweep.trials.iter().filter_map(cost).min_by(|a, b| a.1.total_cmp(&b.1)).map(|it| it.0)
+        let result = |trial: &SweepTrial| Some((trial.job?, self.final_result(trial)?));
+        sweep.trials.iter().filter_map(result).min_by(|a, b| a.1.compare(&b.1, goal)).map(|it| it.0)
     }
 
     /// Returns the stored results of sweeps and pipelines that had not ended before `since_ms`,
