@@ -161,9 +161,12 @@ impl State {
                 // Stages that have ended stay as they are.
                 let cancelled = match stage {
                     Stage::Job { job, reused: false } => self.cancel(job, now_ms),
-                    Stage::Sweep { sweep, reused: false } => {
-                        self.change_sweep(&sweep, fleetune_shared::SweepChange::Cancel, now_ms)
-                    }
+                    Stage::Sweep { sweep, reused: false } => self.change_sweep(
+                        &sweep,
+                        fleetune_shared::SweepChange::Cancel,
+                        false,
+                        now_ms,
+                    ),
                     _ => continue,
                 };
                 effects.extend(cancelled.map_or_else(|_| Vec::new(), |outcome| outcome.1));

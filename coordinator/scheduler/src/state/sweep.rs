@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::effect::{Outcome, done};
 use super::pipeline::free_name;
-use super::{Command, Effect, Job, Phase, Refusal, Reply, State, TrialOf, TrialRung};
+use super::{Effect, Job, Phase, Refusal, Reply, State, TrialOf, TrialRung};
 
 /// Values of recipe keys.
 pub type Values = BTreeMap<String, Value>;
@@ -299,11 +299,6 @@ impl State {
             sweep.ended_ms = Some(now_ms);
         }
         done(effects)
-    }
-
-    pub(super) fn extends_paused_sweep(&self, command: &Command) -> bool {
-        matches!(command, Command::ChangeSweep { sweep, change: SweepChange::Extend { .. }, .. }
-            if self.sweep(sweep).is_some_and(|it| it.phase == SweepPhase::Paused))
     }
 
     pub(super) fn change_sweep(

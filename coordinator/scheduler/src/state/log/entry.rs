@@ -11,7 +11,7 @@
 
 use fleetune_shared::view::Explanation;
 use fleetune_shared::{AgentName, Attempt, BlobHash, ByteSize, GpuFamily, JobId, JobSpec};
-use fleetune_shared::{Estimate, FailureKind};
+use fleetune_shared::{Estimate, FailureKind, SweepChange, SweepPhase};
 use serde::{Deserialize, Serialize};
 
 use super::receipts::Receipt;
@@ -46,6 +46,9 @@ pub struct Entry {
     /// Whether jobs that this entry ends keep their checkpoints. Earlier leaders deleted them.
     #[serde(default)]
     pub(in crate::state) keeps_checkpoints: bool,
+    /// Whether the sweep that this entry extends is paused and stays so. Earlier leaders resumed it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(in crate::state) keeps_pause: bool,
     /// For a user's request that has an id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::state) receipt: Option<Receipt>,
@@ -103,7 +106,10 @@ impl State {
         if let Some(consequences) = &mut entry.consequences {
             consequences.sample.take_if(|(key, _)| !key.measures_need());
         }
-        Entry { keeps_checkpoints: true, ..entry }
+        let keeps_pause = matches!(&entry.command,
+            Command::ChangeSweep { sweep, change: SweepChange::Extend { .. }, .. }
+                if self.sweep(sweep).is_some_and(|it| it.phase == SweepPhase::Paused));
+        Entry { keeps_checkpoints: true, keeps_pause, ..entry }
     }
 
     /// Decides with the given estimator. `explain` describes a job that fits no GPU.
@@ -140,6 +146,7 @@ impl State {
             placement,
             consequences,
             keeps_checkpoints: false,
+            keeps_pause: false,
             receipt: None,
         }
     }
@@ -214,7 +221,8 @@ impl State {
             estimated: job.sized_at(lease),
             peak: peak.map(|peak| peak.bytes),
         };
-        let largest = self.largest_gpu(job.spec.common());
-        Some(oom_retry::next_with(estimator, &job.spec.to_spec(), &job.oom_retry, tried, largest))
+        let spec = job.spec.to_spec();
+        let largest = self.largest_gpu(&spec);
+        Some(oom_retry::next_with(estimator, &spec, &job.oom_retry, tried, largest))
     }
 }

@@ -48,7 +48,7 @@ impl State {
     }
 
     fn execute(&mut self, entry: Entry) -> Outcome {
-        let Entry { command, refusals, placement, consequences, .. } = entry;
+        let Entry { command, refusals, placement, consequences, keeps_pause, .. } = entry;
         let refusal = refusals.first().map(|(_, why)| why.summary.clone());
         match command {
             Command::Submit { request, specs, now_ms } => {
@@ -97,7 +97,7 @@ impl State {
             }
             Command::EndSweep { sweep, note, now_ms } => self.end_sweep(&sweep, note, now_ms),
             Command::ChangeSweep { sweep, change, now_ms } => {
-                self.change_sweep(&sweep, change, now_ms)
+                self.change_sweep(&sweep, change, keeps_pause, now_ms)
             }
             Command::StartPipeline { request, spec, now_ms } => {
                 self.start_pipeline(request, *spec, now_ms)
