@@ -6,7 +6,8 @@ use crate::state::Job;
 /// Number of steps of an attempt from which their pace counts.
 const STEPS_MIN: u64 = 3;
 
-/// Returns the expected end of a job on a GPU whose latest reported step is `step`.
+/// Returns the expected end of a job on a GPU whose latest reported step is `step`. A limit of
+/// hours may end it before its last step.
 #[must_use]
 pub fn expected_end_ms(job: &Job, step: Option<u64>, now_ms: u64) -> Option<u64> {
     job.lease()?;
@@ -14,7 +15,8 @@ pub fn expected_end_ms(job: &Job, step: Option<u64>, now_ms: u64) -> Option<u64>
         let began = job.progress.filter(|_| job.is_running())?.began;
         extrapolate(began, (step?, now_ms), job.steps_to_run(job.steps_total)?)
     };
-    by_steps().or_else(|| job.ends_ms())
+    let end_ms = by_steps().or_else(|| job.ends_ms())?;
+    Some(job.deadline_ms().map_or(end_ms, |deadline_ms| deadline_ms.min(end_ms)))
 }
 
 /// Returns the time of the step `last`, from two steps with their times.

@@ -55,7 +55,9 @@ impl EstimateKey {
     /// Returns the display name of the method, followed by that of a task that generates answers.
     #[must_use]
     pub fn work(&self) -> String {
-        let method = self.method.as_str();
+        // Evaluations are stored as merges, which have no rows.
+        let is_evaluation = self.method == MethodKind::Merge && self.length > Log2Bucket::of(0);
+        let method = if is_evaluation { "eval" } else { self.method.as_str() };
         self.online.map_or_else(|| method.into(), |task| format!("{method} {}", task.as_str()))
     }
 
@@ -179,7 +181,9 @@ pub enum DtypeKind {
 }
 
 impl DtypeKind {
-    fn of(how: Quantization) -> Self {
+    /// Returns the kind of a storage of the base model.
+    #[must_use]
+    pub fn of(how: Quantization) -> Self {
         match how {
             Quantization::Float32 => Self::Float32,
             Quantization::Bfloat16 => Self::Bfloat16,
@@ -339,6 +343,17 @@ mod tests {
             let stored = serde_json::to_string(&online).unwrap();
             assert_eq!(serde_json::from_str::<EstimateKey>(&stored).unwrap(), online);
         }
+    }
+
+    #[test]
+    fn evaluations_are_not_listed_as_merges() {
+        let config = fleetune_estimate::known_config("llama-3.2-1b").unwrap();
+        let model = ModelSpec::from_hf_config(&config).unwrap();
+        let work = |task_tokens| {
+            EstimateKey::for_inference(&EvalSpec { task_tokens, ..EvalSpec::default() }, &model)
+                .work()
+        };
+        assert_eq!([None, Some(40)].map(work), ["merge", "eval"]);
     }
 
     #[test]

@@ -99,6 +99,11 @@ impl Job {
         self.ends_ms().into_iter().chain(self.caps.deadline_ms).min()
     }
 
+    /// Returns the time at which the limit of hours stops a job that is on a GPU.
+    pub(crate) fn deadline_ms(&self) -> Option<u64> {
+        self.caps.deadline_ms
+    }
+
     /// Ends a stopped job that has no weights: as failed if its time is used up, else as cancelled.
     pub(in crate::state) fn end_without_result(&mut self, reason: &str, now_ms: u64) {
         let Some(agent) = self.agent().filter(|_| self.caps.deadline_ms == Some(0)).cloned() else {

@@ -149,6 +149,23 @@ fn the_forecast_follows_the_limits_also_on_a_draining_agent() {
 }
 
 #[test]
+fn the_time_left_ends_at_the_time_limit() {
+    let mut fleet = fleet(&[("a", gpu(10.0))]);
+    let job = run(&mut fleet, "ann", needs(1.0));
+    fleet.wait(HOUR);
+    let left = |fleet: &Fleet| {
+        let end =
+            fleetune_scheduler::time_left::expected_end_ms(fleet.job(job), Some(3), fleet.now_ms);
+        end.unwrap() - fleet.now_ms
+    };
+    let unlimited = left(&fleet);
+    fleet.limit(None, time(2 * HOUR + unlimited));
+    assert_eq!(left(&fleet), unlimited);
+    fleet.limit(None, time(HOUR + MINUTE));
+    assert_eq!(left(&fleet), MINUTE);
+}
+
+#[test]
 fn time_counts_over_all_attempts_and_ends_with_the_weights() {
     let mut fleet = fleet(&[("a", gpu(10.0))]);
     fleet.limit(None, time(20 * HOUR));
