@@ -26,8 +26,11 @@ pub(super) struct Answer {
     pub(super) old: Vec<f64>,
     /// Log-probabilities under the reference.
     pub(super) reference: Vec<f64>,
-    /// Advantage in GRPO and RLOO; the reward in online DPO.
+    /// Advantage in GRPO and RLOO.
     pub(super) advantage: f64,
+    /// Reward in online DPO and PPO.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) score: Option<f64>,
     /// Targets of PPO.
     pub(super) targets: Targets,
 }
@@ -58,8 +61,10 @@ impl Answer {
         logps: &'a [f64],
         entropies: &'a [f64],
     ) -> objective::Answer<'a> {
-        let Self { old, reference, advantage, .. } = self;
-        objective::Answer { logps, entropies, old, reference, advantage: *advantage }
+        let Self { old, reference, .. } = self;
+        // The loss of online DPO takes the score in this place.
+        let advantage = self.score.unwrap_or(self.advantage);
+        objective::Answer { logps, entropies, old, reference, advantage }
     }
 }
 

@@ -1,6 +1,6 @@
 //! Settings and rewards that all parts of a rollout read.
 
-use fleetune_data::{Prompt, Reply};
+use fleetune_data::{ModelFormat, Prompt, Reply, ScoredTexts};
 use fleetune_model::Model;
 use fleetune_model::generate::TextCodec;
 use fleetune_shared::recipe::{Algorithm, DataSettings, Online};
@@ -21,6 +21,8 @@ pub(super) struct Context<'a> {
     pub(super) data: DataSettings,
     pub(super) codec: Option<TextCodec>,
     pub(super) scorer: Scorer,
+    /// Encoder of the rows of reward models, if there are any.
+    pub(super) scored_texts: Option<ScoredTexts<'a>>,
     /// Tokens that end an answer.
     pub(super) stop_ids: Vec<u32>,
     pub(super) limits: PassLimits,
@@ -36,12 +38,15 @@ impl<'a> Context<'a> {
         let (recipe, online, spec) = (&setup.recipe, &prompts.online, model.spec());
         let format = setup.format.as_ref();
         let codec = format.map(|format| TextCodec::of(format.clone(), spec)).transpose()?;
+        let data =
+            format.map_or_else(|| recipe.data.clone(), |it| recipe.data.inheriting(it.prompting()));
+        let texts = |_| ScoredTexts::new(&data, format.map(ModelFormat::tokenizer), spec);
         Ok(Self {
             recipe,
             online,
             prompts,
-            data: format
-                .map_or_else(|| recipe.data.clone(), |it| recipe.data.inheriting(it.prompting())),
+            scored_texts: online.reward_models().next().map(texts).transpose()?,
+            data,
             scorer: Scorer::new(&online.rewards)?,
             stop_ids: codec.as_ref().map_or(&spec.eos_token_ids[..], TextCodec::stop_ids).to_vec(),
             codec,

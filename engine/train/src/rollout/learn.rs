@@ -16,7 +16,7 @@ use crate::step_source::Halt;
 use crate::{Observer, Result};
 
 /// One optimizer step.
-pub(super) struct Lesson<'a> {
+pub(super) struct PolicyStep<'a> {
     context: &'a Context<'a>,
     step: u64,
     answers: Vec<&'a Answer>,
@@ -27,7 +27,7 @@ pub(super) struct Lesson<'a> {
     is_first: bool,
 }
 
-impl<'a> Lesson<'a> {
+impl<'a> PolicyStep<'a> {
     /// Chooses the answers of `step` from those of its generation. PPO shuffles them for each pass;
     /// groups stay together.
     pub(super) fn new(
@@ -74,10 +74,10 @@ impl<'a> Lesson<'a> {
             whole.metrics.merge(part.metrics);
         };
         for answers in self.answers.chunks(context.limits.answers) {
-            let (taught, skipped): (Vec<_>, Vec<_>) =
+            let (trained, skipped): (Vec<_>, Vec<_>) =
                 answers.iter().partition(|it| needs_pass(context, it));
             add(self.without_pass(&skipped));
-            for (pass, micro_batch) in context.limits.split(&taught).into_iter().zip(&mut passes) {
+            for (pass, micro_batch) in context.limits.split(&trained).into_iter().zip(&mut passes) {
                 Halt::if_requested(observer)?;
                 model.noise =
                     Some(DropoutState { seed: context.recipe.seed, step: self.step, micro_batch });

@@ -39,7 +39,7 @@ impl PassLimits {
     }
 
     /// Returns the tokens of [`Self::batch`].
-    fn tokens_computed(self, answers: &[&Answer]) -> usize {
+    pub(super) fn tokens_computed(self, answers: &[&Answer]) -> usize {
         let own: usize = answers.iter().map(|answer| answer.tokens.len() + 1).sum();
         own + self.groups(answers).map(|group| group[0].prompt.len() - 1).sum::<usize>()
     }

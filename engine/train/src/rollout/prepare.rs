@@ -42,7 +42,7 @@ pub(super) fn prepare(
     let advantages = match &online.algorithm {
         Algorithm::Grpo(grpo) => group_advantages(grpo, &online.rewards, &by_reward(scored), group),
         // RLOO's need the log-probabilities.
-        _ => totals.iter().map(|total| total.unwrap_or(0.0)).collect(),
+        _ => vec![0.0; totals.len()],
     };
     let mut answers = Vec::from_iter(scored.iter_mut().map(|scored| &mut scored.answer));
     // Without the baseline of a group, an answer without a reward would count as one with 0.
@@ -50,6 +50,7 @@ pub(super) fn prepare(
     for (at, (answer, advantage)) in answers.iter_mut().zip(advantages).enumerate() {
         let is_unscored = || totals[at / group * group..][..group].contains(&None);
         answer.advantage = advantage;
+        answer.score = totals[at].filter(|_| needs_rewards);
         answer.masked = (online.mask_truncated_completions && !answer.ended)
             || (needs_rewards && is_unscored());
     }
@@ -108,7 +109,7 @@ pub(super) fn fill_logps(
     Ok(())
 }
 
-/// Sets the targets of PPO with the values of `model`. The `advantage` of an answer is its score.
+/// Sets the targets of PPO with the values of `model`.
 fn fill_targets(
     context: &Context<'_>,
     settings: &Ppo,
@@ -129,7 +130,7 @@ fn fill_targets(
         logps: &answer.old,
         reference: &answer.reference,
         values,
-        score: answer.advantage,
+        score: answer.score.unwrap_or_default(),
     });
     let (targets, metrics) = ppo_targets(settings, &Vec::from_iter(episodes));
     answers.iter_mut().zip(targets).for_each(|(answer, targets)| answer.targets = targets);

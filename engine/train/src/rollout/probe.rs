@@ -54,8 +54,9 @@ pub(super) fn probe_memory(
     }
 
     let answers = Vec::from_iter(&answers);
-    let batches = context.limits.split(&answers).into_iter().map(|pass| context.limits.batch(pass));
-    let batch = batches.max_by_key(|batch| batch.tokens_computed()).unwrap_or_default();
+    let passes = context.limits.split(&answers).into_iter();
+    let largest = passes.max_by_key(|pass| context.limits.tokens_computed(pass));
+    let batch = largest.map(|pass| context.limits.batch(pass)).unwrap_or_default();
     // Later passes of a step find the gradients of earlier ones.
     for trainable in model.trainables_mut().chain(companions.trainables()) {
         trainable.gradient()?;

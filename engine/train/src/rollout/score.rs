@@ -1,8 +1,7 @@
 //! Rewards of sampled answers.
 
-use fleetune_data::{MicroBatch, Row, ScoredTexts};
+use fleetune_data::{MicroBatch, Row};
 use fleetune_model::Model;
-use fleetune_model::generate::TextCodec;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::{RewardInput, RewardRequest, Scores};
 
@@ -56,18 +55,17 @@ pub(super) fn sample_and_score(
     }
 
     let mut rows = Vec::new();
-    if context.online.reward_models().next().is_some() {
-        let tokenizer = context.codec.as_ref().map(TextCodec::tokenizer);
-        let texts = ScoredTexts::new(&context.data, tokenizer, model.spec())?;
+    if let Some(texts) = &context.scored_texts {
         for (prompt, input) in prompts().zip(&request.answers) {
-            rows.push(model_row(&texts, prompt, input, context.data.max_length)?);
+            rows.push(model_row(texts, prompt, input, context.data.max_length)?);
         }
     }
+    let batches = scoring_batches(context, &rows);
     let rewarded = context.scorer.score(&request, observer, |index, observer| {
         let mut found = Vec::with_capacity(rows.len());
-        for batch in scoring_batches(context, &rows) {
+        for batch in &batches {
             Halt::if_requested(observer)?;
-            found.extend(companions.score(model, index, &batch)?);
+            found.extend(companions.score(model, index, batch)?);
         }
         Ok(found)
     })?;

@@ -15,7 +15,7 @@ use super::context::Context;
 use super::entropy_bonus::EntropyBonus;
 use super::evaluate::evaluate;
 use super::generate::{PromptOrder, Sampled, generate};
-use super::learn::Lesson;
+use super::learn::PolicyStep;
 use super::prepare::prepare;
 use super::probe::probe_memory;
 use super::report::{LoggedAnswer, described, samples};
@@ -197,9 +197,9 @@ impl StepSource for Rollouts<'_> {
             Algorithm::Grpo(grpo) => progress.entropy_bonus.applied(grpo),
             _ => 0.0,
         };
-        let lesson = Lesson::new(&self.context, &generation.answers, step, entropy_coef);
-        let loss = lesson.learn((model, &mut self.companions), observer)?;
-        let (tokens, supervised) = lesson.tokens();
+        let policy_step = PolicyStep::new(&self.context, &generation.answers, step, entropy_coef);
+        let loss = policy_step.learn((model, &mut self.companions), observer)?;
+        let (tokens, supervised) = policy_step.tokens();
         let mut metrics = generation.metrics.clone();
         metrics.extend(self.conclude(&loss, step, &mut progress));
         metrics.insert("step_time".into(), begun.elapsed().as_secs_f64());
