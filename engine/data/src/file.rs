@@ -6,6 +6,21 @@ use std::path::Path;
 
 use crate::{BasicError, Result};
 
+/// Start of the text that Git leaves in place of a large file.
+pub(crate) const LFS_POINTER: &[u8] = b"version https://git-lfs";
+
+/// Refuses a pointer of Git LFS, by the first bytes of its file.
+///
+/// # Errors
+/// [`BasicError::Input`] with the remedy.
+pub fn refuse_lfs_pointer(path: &Path, head: &[u8]) -> Result<()> {
+    if !head.starts_with(LFS_POINTER) {
+        return Ok(());
+    }
+    let why = "a pointer of Git LFS instead of the file; run `git lfs pull`";
+    Err(BasicError::input(why).at(path.display()))
+}
+
 /// Opens a regular file and returns its size. A folder, device or FIFO is refused before it is
 /// opened.
 pub(crate) fn open(path: &Path) -> Result<(File, u64)> {
@@ -33,6 +48,7 @@ pub(crate) fn text(path: &Path, bytes_max: u64) -> Result<String> {
             bytes_max >> 20
         )));
     }
+    refuse_lfs_pointer(path, &bytes)?;
     String::from_utf8(bytes).map_err(|e| {
         BasicError::input(format!(
             "{}: byte {} is not UTF-8; save the file as UTF-8",

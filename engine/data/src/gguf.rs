@@ -21,6 +21,7 @@ pub fn gguf_header(path: &Path) -> Result<GgufHeader> {
         file.seek(SeekFrom::Start(0)).map_err(io)?;
         let mut bytes = Vec::new();
         Read::by_ref(&mut file).take(want).read_to_end(&mut bytes).map_err(io)?;
+        crate::file::refuse_lfs_pointer(path, &bytes)?;
         match GgufHeader::parse(&bytes, file_bytes) {
             Err(GgufError::Truncated(_)) if want < file_bytes => want *= 4,
             parsed => {

@@ -35,12 +35,14 @@ pub use chat::reply::{
 pub use chat::template::{CallSyntax, ChatTemplate, Markup, PromptEnd, ReasoningMarks};
 pub use chat::tokenizer::{
     FORMAT_FILES, GGUF_LLAMA3, GGUF_PROMPTING, GGUF_QWEN2, PROMPTING_FILE, RECIPE_TEMPLATE,
-    SpecialToken, TOOL_TEMPLATE, Tokenizer, format_files_in, saved_prompting,
+    SpecialToken, TOOL_TEMPLATE, Tokenizer, format_files_in, joined_templates, saved_prompting,
 };
 pub use compat::RowRules;
 pub use encoding::asked::{AskedRow, RowReader};
 pub use encoding::collect::DataStats;
 pub use encoding::example::Example;
+pub use encoding::scan::{Extent, list_problems};
+pub use file::refuse_lfs_pointer;
 pub use fleetune_spec::BasicError;
 pub use format::{
     fold_column_names, format_with_preferences, parse_literal, question_and_answer, split_literal,
@@ -49,6 +51,7 @@ pub use gguf::gguf_header;
 pub use rows::{FileRow, Next, PLACE_KEY, RowFiles, decode_text, for_each_row};
 pub use sets::dataset::Dataset;
 pub use sets::datasets::Datasets;
+pub use sets::inspection::{Inspection, RecipeData};
 pub use sets::preview::{
     DataCheck, Preview, RowPreview, Segment, check_data, check_with_prompts, preview, preview_rows,
 };
@@ -57,6 +60,7 @@ pub use sets::scored::ScoredTexts;
 pub use sources::{
     DataFolder, LocalFolder, Request, Selection, SplitSpec, Subset, Wanted, files_of,
     files_of_split, is_data_file, joined, joined_with, released_files, select, select_with,
+    temporary_slices,
 };
 pub use steps::loader::{Cursor, Loader, epoch_order};
 pub use steps::prefetch::{Prefetcher, Step};

@@ -1,5 +1,8 @@
 //! Use of the rows of files: examples to learn, or prompts for the model to answer.
 
+use fleetune_spec::recipe::{DataSettings, Packing};
+use fleetune_spec::{ModelSpec, Recipe};
+
 use crate::compat::RowRules;
 
 /// Use of the rows of a file.
@@ -8,35 +11,77 @@ pub(crate) enum Reading {
     /// Texts with labels, by these rules.
     Examples(RowRules),
     /// Prompts with their other columns. `max_length` of the settings limits the prompt alone.
-    Prompts(RowRules),
+    Prompts(RowRules, PromptLimit),
+}
+
+/// Source of the limit of a prompt's tokens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PromptLimit {
+    /// `max_prompt_length`.
+    Own,
+    /// Rest of `max_length` beside an answer of this many tokens.
+    Length(usize),
+    /// Rest of the model's context beside an answer of this many tokens.
+    Context(usize),
+}
+
+/// Returns the settings with which prompts of up to `tokens_max` tokens are read.
+pub(crate) fn limited(settings: &DataSettings, tokens_max: usize) -> DataSettings {
+    DataSettings { max_length: tokens_max, packing: Packing(None), ..settings.clone() }
 }
 
 impl Reading {
+    /// Returns the use and the settings of the rows of a recipe that is fitted to `spec`.
+    pub(crate) fn of(recipe: &Recipe, spec: &ModelSpec, rules: RowRules) -> (Self, DataSettings) {
+        let Some(online) = recipe.objective.online() else {
+            return (Self::Examples(rules), recipe.data.clone());
+        };
+        let (length, answer) = (recipe.data.max_length, online.generation.max_completion_length);
+        let limit = match recipe.file().max_length {
+            _ if length == spec.max_position_embeddings => PromptLimit::Context(answer),
+            Some(_) => PromptLimit::Length(answer),
+            None => PromptLimit::Own,
+        };
+        (Self::Prompts(rules, limit), limited(&recipe.data, length - answer))
+    }
+
     pub(crate) fn rules(self) -> RowRules {
         match self {
-            Self::Examples(rules) | Self::Prompts(rules) => rules,
+            Self::Examples(rules) | Self::Prompts(rules, _) => rules,
         }
     }
 
     pub(crate) fn is_prompts(self) -> bool {
-        matches!(self, Self::Prompts(_))
+        matches!(self, Self::Prompts(..))
     }
 
-    /// Returns the recipe key that limits the tokens of a row.
-    pub(crate) fn length_key(self) -> &'static str {
+    /// Returns the change of the recipe that allows longer rows.
+    pub(crate) fn length_remedy(self) -> &'static str {
         match self {
-            Self::Examples(_) => "max_length",
-            Self::Prompts(_) => "max_prompt_length",
+            Self::Examples(_) => "raise `max_length`",
+            Self::Prompts(_, PromptLimit::Own) => "raise `max_prompt_length`",
+            Self::Prompts(_, PromptLimit::Length(_)) => {
+                "lower `max_completion_length`, raise `max_length`"
+            }
+            Self::Prompts(_, PromptLimit::Context(_)) => "lower `max_completion_length`",
         }
     }
 
     /// Returns the end of the message about a row of more than `tokens_max` tokens.
     pub(crate) fn longer_than(self, tokens_max: usize) -> String {
-        let key = self.length_key();
-        let other = if self.is_prompts() { " (`max_length` if the recipe sets that)" } else { "" };
-        format!(
-            "longer than `{key}` {tokens_max}; raise `{key}`{other}, or choose \
-             `over_length: truncate` or `drop`"
-        )
+        let rest = |answer: usize, whole: &str| {
+            let all = tokens_max + answer;
+            format!(
+                "the {tokens_max} that `max_completion_length` {answer} leaves of {whole} {all}"
+            )
+        };
+        let limit = match self {
+            Self::Examples(_) => format!("`max_length` {tokens_max}"),
+            Self::Prompts(_, PromptLimit::Own) => format!("`max_prompt_length` {tokens_max}"),
+            Self::Prompts(_, PromptLimit::Length(answer)) => rest(answer, "`max_length`"),
+            Self::Prompts(_, PromptLimit::Context(answer)) => rest(answer, "the model's"),
+        };
+        let remedy = self.length_remedy();
+        format!("longer than {limit}; {remedy}, or choose `over_length: truncate` or `drop`")
     }
 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::encode::Encoder;
 use super::remarks::{Remark, Remarks};
+use super::scan::PROBLEMS_MAX;
 use super::store::RowWriter;
 use super::tokenised::{Pending, Tokenised};
 use super::truncation::truncated;
@@ -17,8 +18,6 @@ use crate::format::Line;
 use crate::reading::Reading;
 use crate::rows::at;
 
-/// Maximum number of unusable rows that are reported.
-const PROBLEMS_MAX: usize = 20;
 /// Most names that a note lists. A file can have any number of columns.
 const UNREAD_NAMES_MAX: usize = 100;
 

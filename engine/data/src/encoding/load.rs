@@ -10,10 +10,11 @@ use serde::{Deserialize, Serialize};
 use super::cache;
 use super::collect::{DataStats, RowCollector};
 use super::encode::Encoder;
+use super::scan::{Extent, Scan};
 use super::store::{RowStore, RowWriter};
 use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
-use crate::format::Parser;
+use crate::format::{AbsentColumns, Parser};
 use crate::reading::Reading;
 use crate::rows::{self, FileRow, Next, RowFiles, at, bytes_of};
 use crate::{BasicError, Result};
@@ -76,7 +77,7 @@ pub(crate) fn load(
     Ok(loaded)
 }
 
-/// Reads files without a cache. Adds unusable rows to `problems` and continues with the next row,
+/// Reads files without a cache. Adds unusable rows to `scan` and continues with the next row,
 /// until there are more than 20 or a file cannot be read further.
 ///
 /// # Errors
@@ -87,9 +88,9 @@ pub(crate) fn check(
     tokenizer: Option<&Tokenizer>,
     spec: &ModelSpec,
     reading: Reading,
-    problems: &mut Vec<String>,
+    scan: &mut Scan,
 ) -> Result<Loaded> {
-    tokenise(sets, settings, tokenizer, spec, reading, None, Some(problems))
+    tokenise(sets, settings, tokenizer, spec, reading, None, Some(scan))
 }
 
 fn tokenise(
@@ -99,15 +100,20 @@ fn tokenise(
     spec: &ModelSpec,
     reading: Reading,
     kept_as: Option<&Path>,
-    mut problems: Option<&mut Vec<String>>,
+    mut scan: Option<&mut Scan>,
 ) -> Result<Loaded> {
     let encoder = tokenizer.map(|t| Encoder::new(t, spec, settings, reading)).transpose()?;
     let encoder = encoder.as_ref();
     let has_template = encoder.is_some_and(|e| e.template.is_some());
     let rules = reading.rules();
-    let writer = RowWriter::new(kept_as.and_then(Path::parent))?;
-    let mut collector =
-        RowCollector::new(settings, encoder, reading, writer, problems.as_deref_mut());
+    let extent = scan.as_ref().map_or(Extent::All, |scan| scan.extent);
+    let set_rows_max = extent.rows_max(sets.iter().flatten())?;
+    let folder = kept_as.and_then(Path::parent).or_else(|| scan.as_ref()?.folder.as_deref());
+    let writer = RowWriter::new(folder)?;
+    let problems = scan.as_mut().map(|scan| &mut scan.problems);
+    let mut collector = RowCollector::new(settings, encoder, reading, writer, problems);
+    let (mut read_of_sets, mut bytes_read, mut cut_set) = (vec![0; sets.len()], 0, None);
+    let mut absent = AbsentColumns::of(settings);
     let (mut read, mut empty, mut ended) = (0, EmptyAnswers::default(), Ok(Next::Row));
     let mut waiting = Vec::with_capacity(ROWS_AT_ONCE);
     let mut bytes_waiting = 0;
@@ -118,22 +124,33 @@ fn tokenise(
     let files =
         sets.iter().enumerate().flat_map(|(set, paths)| paths.iter().map(move |p| (set, p)));
     for (set, path) in files {
+        if cut_set == Some(set) {
+            continue;
+        }
         let before = collector.stats.rows;
         parser.begin_file();
         let mut unknown_columns = None;
         let next = rows::read(&mut reader, path, rules, &mut |row| {
+            if set_rows_max == Some(read_of_sets[set]) || extent.ends_after(bytes_read) {
+                cut_set = Some(set);
+                return Ok(Next::Stop);
+            }
             read += 1;
+            read_of_sets[set] += 1;
             let entry = match row {
                 Err(error) => Some((String::new(), Err(error))),
                 Ok(FileRow { place, columns }) => {
-                    bytes_waiting += columns.values().map(bytes_of).sum::<usize>();
+                    let bytes: usize = columns.values().map(bytes_of).sum();
+                    bytes_waiting += bytes;
+                    bytes_read += bytes;
+                    absent.see(&columns);
                     let unread = |name: &str| {
                         let name: String = name.escape_debug().take(NAME_CHARS_MAX).collect();
                         collector.unread.add(format!("column `{name}`"), &place);
                     };
                     let line = match reading {
                         Reading::Examples(_) => parser.parse(columns, unread),
-                        Reading::Prompts(_) => parser.parse_prompt(columns, unread).map(Some),
+                        Reading::Prompts(..) => parser.parse_prompt(columns, unread).map(Some),
                     };
                     match line.transpose() {
                         None => {
@@ -165,12 +182,19 @@ fn tokenise(
         // An error of an earlier row is reported before the error that ended the reading.
         ended = collector.encode(&mut waiting).and(next);
         rows_of_sets[set] += (collector.stats.rows - before) as u32;
-        if !matches!(ended, Ok(Next::Row)) {
-            break;
+        match ended {
+            Ok(Next::Row) => {}
+            // With `max_samples`, a run may never reach the set after one that is cut short.
+            Ok(Next::Stop) if settings.rows_max.is_none() => {}
+            _ => break,
         }
     }
     let RowCollector { writer, stats, lost, unread, remarks, verdicts, .. } = collector;
-    match (ended, problems) {
+    if let Some(scan) = scan.as_mut().filter(|_| cut_set.is_some()) {
+        scan.is_partial = true;
+        scan.is_inconclusive = stats.rows == 0 && ended.is_ok() && scan.problems.is_empty();
+    }
+    match (ended, scan.map(|scan| &mut scan.problems)) {
         (Ok(_), _) => {}
         (Err(BasicError::Input(why)), Some(problems)) if !problems.is_empty() => problems.push(why),
         (Err(error), _) => return Err(error),
@@ -181,7 +205,7 @@ fn tokenise(
             (0, 0) => "); give more data".into(),
             (0, empty) => format!(", {empty} with an empty answer); is the right column read?"),
             (dropped, _) => {
-                format!(", {dropped} dropped); raise `{}` or give more data", reading.length_key())
+                format!(", {dropped} dropped); {} or give more data", reading.length_remedy())
             }
         };
         return Err(at(&names.join(", "), format!("no row is left to train on ({read} read{why}")));
@@ -191,6 +215,7 @@ fn tokenise(
         .flatten()
         .chain(reader.into_notes())
         .chain(remarks.notes())
+        .chain(sets.iter().flatten().next().into_iter().flat_map(|first| absent.warnings(first)))
         .chain(std::mem::take(&mut parser.warnings))
         .chain(parser.styles().notes(&settings.prompting()))
         .collect();

@@ -7,6 +7,7 @@ pub(crate) mod encode;
 pub(crate) mod example;
 pub(crate) mod load;
 pub(crate) mod remarks;
+pub(crate) mod scan;
 mod seam;
 pub(crate) mod store;
 pub(crate) mod tokenised;

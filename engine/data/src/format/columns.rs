@@ -3,6 +3,7 @@
 
 use std::cell::RefCell;
 
+use fleetune_spec::recipe::DataNames;
 use serde_json::{Map, Value};
 
 use crate::literal::parse_literal;
@@ -16,11 +17,22 @@ const BY_COLUMNS: &str = "; pandas wrote it by columns, use `to_json(orient=\"re
 pub(crate) struct Columns<'a> {
     values: &'a Map<String, Value>,
     read: RefCell<Vec<&'a str>>,
+    /// Names that the file has for the columns.
+    written: Option<&'a DataNames>,
 }
 
 impl<'a> Columns<'a> {
     pub(crate) fn new(values: &'a Map<String, Value>) -> Self {
-        Self { values, read: RefCell::default() }
+        Self { values, read: RefCell::default(), written: None }
+    }
+
+    /// Takes a row whose columns were renamed by `names`. Errors have the names of the file.
+    pub(crate) fn renamed(values: &'a Map<String, Value>, names: &'a DataNames) -> Self {
+        Self { written: Some(names), ..Self::new(values) }
+    }
+
+    fn written<'n>(&'n self, name: &'n str) -> &'n str {
+        self.written.and_then(|names| names.columns.get(name)).map_or(name, String::as_str)
     }
 
     /// Returns a column's value without counting it as read.
@@ -68,7 +80,10 @@ pub(crate) fn names(columns: &Columns<'_>) -> String {
 /// Returns a required column.
 pub(crate) fn required<'a>(columns: &Columns<'a>, name: &str) -> Result<&'a Value, String> {
     optional(columns, name).ok_or_else(|| match columns.values.get(name) {
-        Some(_) => format!("column `{name}` is null; give it a value, or leave the row out"),
+        Some(_) => format!(
+            "column `{}` is null; give it a value, or leave the row out",
+            columns.written(name)
+        ),
         None => format!("column `{name}` is missing; found {}", names(columns)),
     })
 }
@@ -94,6 +109,7 @@ pub(crate) fn text<'a>(columns: &Columns<'a>, name: &str) -> Result<&'a str, Str
             Value::Object(rows) if rows.contains_key("0") => BY_COLUMNS,
             _ => "",
         };
+        let name = columns.written(name);
         format!("column `{name}` is {}, expected text{advice}", abbreviate(value))
     })
 }
@@ -119,6 +135,7 @@ pub(crate) fn list<'a>(columns: &Columns<'a>, name: &str) -> Result<&'a [Value],
             Value::Object(rows) if rows.contains_key("0") => BY_COLUMNS.into(),
             _ => String::new(),
         };
+        let name = columns.written(name);
         format!("column `{name}` is {}, expected a list or its JSON text{cause}", abbreviate(value))
     })
 }

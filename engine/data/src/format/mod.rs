@@ -4,6 +4,7 @@
 //!   row ─▶ inherited ─▶ labels, templates ─▶ names ─▶ filled ─▶ its format's parser ─▶ shape ─▶ Sample
 //! ```
 
+mod absent;
 mod asked;
 mod cells;
 mod chats;
@@ -27,6 +28,7 @@ use std::sync::Arc;
 use fleetune_spec::recipe::{DataFormat, DataSettings};
 use serde_json::{Map, Value};
 
+pub(super) use self::absent::AbsentColumns;
 pub(super) use self::asked::Asked;
 use self::columns::Columns;
 pub use self::detect::{format_with_preferences, question_and_answer};
@@ -212,7 +214,8 @@ impl Parser {
             preferences::remove_questions(&mut row);
         }
         self.rules.apply(&mut row, self.format, self.shaper.has_template);
-        let columns = Columns::new(&row);
+        let given = Arc::clone(&self.given);
+        let columns = Columns::renamed(&row, &given.names);
         let line = match self.format {
             DataFormat::Preference => preferences::pair(&columns, self.vocab_size)?,
             DataFormat::Kto => preferences::labelled_completion(&columns, self.vocab_size)?,

@@ -71,7 +71,8 @@ impl Parser {
         cells::parse_lists(&mut row, self.format);
         cells::parse_prompt(&mut row, self.format, &self.settings)?;
         self.read_messages(&mut row)?;
-        let columns = Columns::new(&row);
+        let given = std::sync::Arc::clone(&self.given);
+        let columns = Columns::renamed(&row, &given.names);
         let (source, mut prompt) = self.prompt(&columns)?;
         let last_answer = match &mut prompt {
             Prompt::Messages(all) if matches!(source, Some("messages" | "conversations")) => {

@@ -233,7 +233,7 @@ fn why_no_text(head: &[u8]) -> Option<&'static str> {
         }
         [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => "the file is UTF-32; save it as UTF-8",
         _ if arrow::begins(head) => "a compressed Arrow file; decompress it",
-        _ if head.starts_with(b"version https://git-lfs") => {
+        _ if head.starts_with(crate::file::LFS_POINTER) => {
             "a pointer of Git LFS instead of the data; run `git lfs pull`"
         }
         _ => return None,

@@ -17,6 +17,7 @@ use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
 use crate::encoding::collect::DataStats;
 use crate::encoding::load::{self, Loaded, Note};
+use crate::encoding::scan::Scan;
 use crate::encoding::store::RowStore;
 use crate::reading::Reading;
 use crate::record::Record;
@@ -86,7 +87,7 @@ impl Dataset {
         Ok((Self::with_sequences(loaded, settings, spec, reading)?, sets))
     }
 
-    /// Loads several sets without packing. Adds unusable rows to `problems` instead of ending at the
+    /// Loads several sets without packing. Adds unusable rows to `scan` instead of ending at the
     /// first one.
     ///
     /// # Errors
@@ -97,10 +98,11 @@ impl Dataset {
         tokenizer: Option<&Tokenizer>,
         spec: &ModelSpec,
         reading: Reading,
-        problems: &mut Vec<String>,
-    ) -> Result<Self> {
-        let loaded = load::check(sets, settings, tokenizer, spec, reading, problems)?;
-        Self::with_sequences(loaded, settings, spec, reading)
+        scan: &mut Scan,
+    ) -> Result<(Self, Vec<u32>)> {
+        let loaded = load::check(sets, settings, tokenizer, spec, reading, scan)?;
+        let sets = loaded.note.sets.clone();
+        Ok((Self::with_sequences(loaded, settings, spec, reading)?, sets))
     }
 
     /// Packs the rows into bins if the settings require it.

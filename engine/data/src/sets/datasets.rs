@@ -1,5 +1,7 @@
 //! Training and evaluation data of a run, from one or several sets of files.
 
+use std::path::PathBuf;
+
 use fleetune_spec::recipe::{DataSettings, HeldOut, Packing};
 use fleetune_spec::{DataFiles, ModelSpec};
 
@@ -17,6 +19,9 @@ pub struct Datasets {
     /// Evaluation data, which is never packed.
     pub held_out: Option<Dataset>,
 }
+
+/// Rows of several sets, with the number of sequences in each if all rows were read.
+type Sets = (Dataset, Option<Vec<u32>>);
 
 impl Datasets {
     /// Loads the files, holds out rows, mixes and packs, in this order. All random choices depend
@@ -59,6 +64,21 @@ impl Datasets {
         seed: u64,
     ) -> Result<Self> {
         let cache = files.cache.as_deref();
+        Self::assemble(reading, files, settings, seed, |sets, read| {
+            let (all, sizes) = Dataset::load_sets(sets, read, tokenizer, spec, cache, reading)?;
+            Ok((all, Some(sizes)))
+        })
+    }
+
+    /// Makes the sets of a run from the rows that `load` gives. A part of the training rows is
+    /// neither split nor mixed.
+    pub(crate) fn assemble(
+        reading: Reading,
+        files: &DataFiles,
+        settings: &DataSettings,
+        seed: u64,
+        mut load: impl FnMut(&[Vec<PathBuf>], &DataSettings) -> Result<Sets>,
+    ) -> Result<Self> {
         // With mixing, the limit applies to the mixed rows.
         let rows_max = settings.rows_max.filter(|_| settings.mixing.is_none());
         let read = DataSettings { rows_max, ..settings.clone() };
@@ -66,40 +86,17 @@ impl Datasets {
             Some(sets) if !reading.rules().is_since_third() => sets,
             _ => &files.sets,
         };
-        let (all, sizes) = Dataset::load_sets(sets, &read, tokenizer, spec, cache, reading)?;
-        let mut begin = 0;
-        let mut sets: Vec<Vec<u32>> = Vec::with_capacity(sizes.len());
-        for size in sizes {
-            sets.push((begin..begin + size).collect());
-            begin += size;
-        }
-        if let Some(mixing) =
-            settings.mixing.as_ref().filter(|m| m.probabilities.len() != sets.len())
-        {
-            return Err(BasicError::input(format!(
-                "{} datasets, expected {}, one for each of `dataset_probabilities`",
-                sets.len(),
-                mixing.probabilities.len()
-            )));
-        }
-        let held = mixture::hold_out(&mut sets, &settings.held_out, seed);
-        let held = held.map_err(|why| BasicError::input(format!("recipe: {why}")))?;
-        let train = match &settings.mixing {
-            None if held.is_empty() => all.clone(),
-            None => all.select(&sets.concat())?,
-            Some(mixing) => {
-                let mut mixed = mixture::interleave(&sets, mixing, seed);
-                let most = settings.rows_max.and_then(|most| usize::try_from(most).ok());
-                mixed.truncate(most.unwrap_or(usize::MAX));
-                all.select(&mixed)?
-            }
+        let (all, sizes) = load(sets, &read)?;
+        let (train, held) = match sizes {
+            Some(sizes) => split(&all, sizes, settings, seed)?,
+            None => (all.clone(), Vec::new()),
         };
         let mut held_out = match &settings.held_out {
             HeldOut::Sets(_) => {
                 let read =
                     DataSettings { rows_max: None, packing: Packing(None), ..settings.clone() };
                 let sets = std::slice::from_ref(&files.held_out);
-                Some(Dataset::load_sets(sets, &read, tokenizer, spec, cache, reading)?.0)
+                Some(load(sets, &read)?.0)
             }
             _ if held.is_empty() => None,
             _ => Some(all.select(&held)?),
@@ -111,5 +108,47 @@ impl Datasets {
         }
         let train = train.pack(settings)?;
         Ok(Self { train, held_out })
+    }
+}
+
+/// Returns the mixed training rows of sets with these `sizes`, and the sequences that are held out.
+fn split(
+    all: &Dataset,
+    sizes: Vec<u32>,
+    settings: &DataSettings,
+    seed: u64,
+) -> Result<(Dataset, Vec<u32>)> {
+    let mut begin = 0;
+    let mut sets: Vec<Vec<u32>> = Vec::with_capacity(sizes.len());
+    for size in sizes {
+        sets.push((begin..begin + size).collect());
+        begin += size;
+    }
+    if let Some(mixing) = settings.mixing.as_ref().filter(|m| m.probabilities.len() != sets.len()) {
+        return Err(BasicError::input(format!(
+            "{} datasets, expected {}, one for each of `dataset_probabilities`",
+            sets.len(),
+            mixing.probabilities.len()
+        )));
+    }
+    let held = mixture::hold_out(&mut sets, &settings.held_out, seed);
+    let held = held.map_err(|why| BasicError::input(format!("recipe: {why}")))?;
+    let train = match &settings.mixing {
+        None if held.is_empty() => all.clone(),
+        None => all.select(&sets.concat())?,
+        Some(mixing) => {
+            let mut mixed = mixture::interleave(&sets, mixing, seed);
+            let most = settings.rows_max.and_then(|most| usize::try_from(most).ok());
+            mixed.truncate(most.unwrap_or(usize::MAX));
+            all.select(&mixed)?
+        }
+    };
+    match sets.iter().position(Vec::is_empty).filter(|_| train.is_empty()) {
+        None => Ok((train, held)),
+        Some(set) => Err(BasicError::input(format!(
+            "data set {} of `dataset_name` has no row left to mix, since all are dropped or held out; \
+             leave it out, or choose `stopping_strategy: all_exhausted`",
+            set + 1
+        ))),
     }
 }

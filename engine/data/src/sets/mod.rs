@@ -2,6 +2,7 @@
 
 pub(crate) mod dataset;
 pub(crate) mod datasets;
+pub(crate) mod inspection;
 pub(crate) mod mixture;
 pub(crate) mod overlap;
 pub(crate) mod pack;

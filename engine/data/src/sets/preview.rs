@@ -7,14 +7,16 @@ use fleetune_spec::recipe::DataSettings;
 use fleetune_spec::{ModelSpec, TrainOrder};
 
 use super::dataset::Dataset;
+use super::datasets::Datasets;
 use super::mixture::hold_out;
 use super::overlap;
-use super::prompts::{PromptSets, Prompts, limited};
+use super::prompts::PromptSets;
 use crate::batch::{IGNORED, Row};
 use crate::chat::model_format::ModelFormat;
 use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
 use crate::encoding::collect::DataStats;
+use crate::encoding::scan::Scan;
 use crate::reading::Reading;
 use crate::{BasicError, Result};
 
@@ -73,6 +75,29 @@ pub struct DataCheck {
     pub preview: Preview,
 }
 
+impl DataCheck {
+    /// Sums up unpacked sets, with the text of the first `shown` rows.
+    pub(super) fn of<'a>(
+        sets: impl Iterator<Item = &'a Dataset>,
+        problems: Vec<String>,
+        tokenizer: Option<&Tokenizer>,
+        shown: usize,
+    ) -> Result<Self> {
+        let mut preview = Preview { sequences: Vec::new(), notes: Vec::new() };
+        let (mut stats, mut lengths) = (DataStats::default(), Vec::new());
+        for dataset in sets {
+            stats.add(&dataset.stats);
+            lengths.extend((0..dataset.len()).map(|i| dataset.tokens_of(i)));
+            for rows in dataset.iter().take(shown - preview.sequences.len()) {
+                preview.sequences.push(previews(&rows?, tokenizer)?);
+            }
+            preview.notes.extend(dataset.notes.iter().cloned());
+        }
+        lengths.sort_unstable();
+        Ok(Self { stats, lengths, problems, preview })
+    }
+}
+
 /// Reads up to `rows_max` rows of the training and evaluation data of an order, and returns the text
 /// of the first `shown` rows.
 ///
@@ -99,20 +124,13 @@ pub fn check_with_prompts(
     shown: usize,
 ) -> Result<(DataCheck, Option<PromptSets>)> {
     let (settings, tokenizer, reading) = open(order, spec, rows_max)?;
-    let mut problems = Vec::new();
+    let mut scan = Scan::default();
     let mut load = |sets: &[Vec<PathBuf>], settings: &DataSettings| {
-        let before = problems.len();
-        match Dataset::load_unpacked(
-            sets,
-            settings,
-            tokenizer.as_ref(),
-            spec,
-            reading,
-            &mut problems,
-        ) {
+        let before = scan.problems.len();
+        match Dataset::load_unpacked(sets, settings, tokenizer.as_ref(), spec, reading, &mut scan) {
             // The problems say why no row is left.
-            Err(BasicError::Input(_)) if problems.len() > before => Ok(None),
-            dataset => dataset.map(Some),
+            Err(BasicError::Input(_)) if scan.problems.len() > before => Ok(None),
+            dataset => dataset.map(|(rows, _)| Some(rows)),
         }
     };
     let train = load(&order.data.sets, &settings)?;
@@ -121,30 +139,21 @@ pub fn check_with_prompts(
         // `max_samples` limits the training rows only.
         (_, files) => load(&[files.to_vec()], &DataSettings { rows_max, ..settings.clone() })?,
     };
-    let mut preview = Preview { sequences: Vec::new(), notes: Vec::new() };
-    let (mut stats, mut lengths) = (DataStats::default(), Vec::new());
-    for dataset in train.iter().chain(&held_out) {
-        stats.add(&dataset.stats);
-        lengths.extend((0..dataset.len()).map(|i| dataset.tokens_of(i)));
-        for rows in dataset.iter().take(shown - preview.sequences.len()) {
-            preview.sequences.push(previews(&rows?, tokenizer.as_ref())?);
-        }
-        preview.notes.extend(dataset.notes.iter().cloned());
-    }
-    lengths.sort_unstable();
+    let sets = train.iter().chain(&held_out);
+    let mut check = DataCheck::of(sets, scan.problems, tokenizer.as_ref(), shown)?;
     if let Some(train) = &train
-        && (held_out.is_some() || rows_max.is_none() && problems.is_empty())
+        && (held_out.is_some() || rows_max.is_none() && check.problems.is_empty())
     {
         let mut trained = [(0..train.len() as u32).collect::<Vec<_>>()];
         let held = hold_out(&mut trained, &settings.held_out, order.recipe.seed);
         let held = held.map_err(BasicError::input)?;
         let held_out = held_out.clone().map_or_else(|| train.select(&held), Ok)?;
-        preview.notes.extend(overlap::note(train, &trained[0], &held_out, reading)?);
+        check.preview.notes.extend(overlap::note(train, &trained[0], &held_out, reading)?);
     }
     let prompts = train
         .filter(|_| reading.is_prompts())
-        .map(|train| PromptSets { train: Prompts::of(train), held_out: held_out.map(Prompts::of) });
-    Ok((DataCheck { stats, lengths, problems, preview }, prompts))
+        .map(|train| PromptSets::of(Datasets { train, held_out }));
+    Ok((check, prompts))
 }
 
 /// Returns the settings of an order, limited to `rows_max` rows, the tokenizer and the use of the rows.
@@ -155,23 +164,14 @@ fn open(
 ) -> Result<(DataSettings, Option<Tokenizer>, Reading)> {
     let recipe = order.recipe.clone().fit_model(spec);
     let recipe = recipe.map_err(|e| BasicError::input(e.to_string()))?;
-    let (mut settings, reading) = match recipe.objective.online() {
-        Some(online) => {
-            let tokens_max = recipe.data.max_length - online.generation.max_completion_length;
-            // With mixing, a run reads all rows and limits the mixed ones.
-            let rows_max = recipe.data.rows_max.filter(|_| recipe.data.mixing.is_none());
-            (
-                DataSettings { rows_max, ..limited(&recipe.data, tokens_max) },
-                Reading::Prompts(RowRules::Current),
-            )
-        }
-        None => (recipe.data, Reading::Examples(RowRules::Current)),
-    };
+    let (reading, mut settings) = Reading::of(&recipe, spec, RowRules::Current);
+    // With mixing, a run reads all rows and limits the mixed ones.
+    settings.rows_max.take_if(|_| reading.is_prompts() && recipe.data.mixing.is_some());
     settings.rows_max = settings.rows_max.into_iter().chain(rows_max).min();
     let (base, adapter) = (&order.model, order.init_adapter.as_deref());
     let format = match reading {
         Reading::Examples(_) => Some(ModelFormat::resolve(base, adapter, Some(&settings))?),
-        Reading::Prompts(_) => ModelFormat::for_rows(base, adapter, &settings)?,
+        Reading::Prompts(..) => ModelFormat::for_rows(base, adapter, &settings)?,
     };
     let Some(format) = format else { return Ok((settings, None, reading)) };
     Ok((settings.inheriting(format.prompting()), Some(format.tokenizer().clone()), reading))

@@ -1,7 +1,7 @@
 //! Prompts that a model answers in training, with the columns that rewards read. They are loaded,
 //! stored and mixed as the rows of a [`Dataset`] are.
 
-use fleetune_spec::recipe::{DataSettings, Packing, PromptStyle};
+use fleetune_spec::recipe::{DataSettings, PromptStyle};
 use fleetune_spec::{BlobHash, DataFiles, ModelSpec};
 use serde_json::{Map, Value};
 
@@ -10,7 +10,7 @@ use super::datasets::Datasets;
 use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
 use crate::encoding::collect::DataStats;
-use crate::reading::Reading;
+use crate::reading::{PromptLimit, Reading, limited};
 use crate::{BasicError, Result};
 
 /// A prompt with the rest of its row.
@@ -133,13 +133,12 @@ impl PromptSets {
         seed: u64,
     ) -> Result<Self> {
         let settings = limited(settings, prompt_tokens_max);
-        let Datasets { train, held_out } =
-            Datasets::read(Reading::Prompts(rules), files, &settings, tokenizer, spec, seed)?;
-        Ok(Self { train: Prompts::of(train), held_out: held_out.map(Prompts::of) })
+        let reading = Reading::Prompts(rules, PromptLimit::Own);
+        Datasets::read(reading, files, &settings, tokenizer, spec, seed).map(Self::of)
     }
-}
 
-/// Returns the settings with which prompts of up to `tokens_max` tokens are read.
-pub(crate) fn limited(settings: &DataSettings, tokens_max: usize) -> DataSettings {
-    DataSettings { max_length: tokens_max, packing: Packing(None), ..settings.clone() }
+    /// Wraps sets that were read as [`Reading::Prompts`].
+    pub(crate) fn of(Datasets { train, held_out }: Datasets) -> Self {
+        Self { train: Prompts::of(train), held_out: held_out.map(Prompts::of) }
+    }
 }

@@ -176,3 +176,11 @@ fn the_releases_read_every_path_with_the_word() {
     assert_eq!(released_files(&mut folder, false, None, "train").unwrap().len(), 2);
     assert_eq!(selected(&root, "set", None, &split("train")).unwrap().files.len(), 1);
 }
+
+#[test]
+fn a_configuration_of_a_single_file_gets_a_warning() {
+    let root = laid_out(&["a.jsonl"], &Value::Null);
+    let notes = |config| selected(&root, "set/a.jsonl", config, &split("train")).unwrap().notes;
+    assert!(notes(None).is_empty());
+    assert!(notes(Some("main"))[0].contains("`dataset_config` has no effect"));
+}

@@ -1,0 +1,134 @@
+//! Data of a recipe, as its run loads it and as a check before the run does.
+
+use std::path::PathBuf;
+
+use fleetune_spec::recipe::DataFormat;
+use fleetune_spec::{DataFiles, ModelSpec, Recipe};
+
+use super::dataset::Dataset;
+use super::datasets::Datasets;
+use super::preview::DataCheck;
+use super::prompts::PromptSets;
+use crate::chat::model_format::ModelFormat;
+use crate::chat::tokenizer::Tokenizer;
+use crate::compat::RowRules;
+use crate::encoding::scan::{Extent, Scan, list_problems};
+use crate::reading::Reading;
+use crate::{BasicError, Result};
+
+/// All that decides the rows of a run.
+#[derive(Clone, Copy, Debug)]
+pub struct RecipeData<'a> {
+    files: &'a DataFiles,
+    recipe: &'a Recipe,
+    spec: &'a ModelSpec,
+    format: Option<&'a ModelFormat>,
+}
+
+impl<'a> RecipeData<'a> {
+    /// Takes a recipe that is fitted to `spec`, and the format that it resolves to.
+    #[must_use]
+    pub fn new(
+        files: &'a DataFiles,
+        recipe: &'a Recipe,
+        spec: &'a ModelSpec,
+        format: Option<&'a ModelFormat>,
+    ) -> Self {
+        Self { files, recipe, spec, format }
+    }
+
+    /// Loads the rows, or the part of them that `inspection` reads.
+    ///
+    /// # Errors
+    /// As [`Datasets::load`]. With an inspection, the message lists several unusable rows.
+    pub fn rows(self, rules: RowRules, inspection: Option<&mut Inspection>) -> Result<Datasets> {
+        let Self { files, recipe, spec, format } = self;
+        let (reading, own) = Reading::of(recipe, spec, rules);
+        let settings = format.map(|it| own.inheriting(it.prompting())).unwrap_or(own);
+        let has_text = reading.is_prompts() || settings.format != DataFormat::Tokenized;
+        let tokenizer = format.map(ModelFormat::tokenizer).filter(|_| has_text);
+        let Some(found) = inspection else {
+            return Datasets::read(reading, files, &settings, tokenizer, spec, recipe.seed);
+        };
+        (found.scan.problems, found.sets, found.notes) = Default::default();
+        found.tokenizer = format.map(|format| format.tokenizer().clone());
+        found.are_prompts = reading.is_prompts();
+        let loaded = Datasets::assemble(reading, files, &settings, recipe.seed, |sets, read| {
+            let scan = &mut found.scan;
+            let (all, sizes) = Dataset::load_unpacked(sets, read, tokenizer, spec, reading, scan)?;
+            found.sets.push(all.clone());
+            Ok((all, (!scan.is_partial && scan.problems.is_empty()).then_some(sizes)))
+        });
+        match loaded {
+            Ok(_) | Err(BasicError::Input(_)) if !found.scan.problems.is_empty() => {
+                Err(BasicError::Input(list_problems(&found.scan.problems)))
+            }
+            loaded => loaded.inspect(|sets| {
+                found.notes.extend(sets.held_out.iter().flat_map(|rows| rows.notes.clone()));
+            }),
+        }
+    }
+
+    /// Loads the prompts of a recipe with rewards like [`Self::rows`].
+    ///
+    /// # Errors
+    /// As [`Self::rows`].
+    pub fn prompts(
+        self,
+        rules: RowRules,
+        inspection: Option<&mut Inspection>,
+    ) -> Result<PromptSets> {
+        self.rows(rules, inspection).map(PromptSets::of)
+    }
+}
+
+/// Record of the last loading of a recipe's data, also of one that failed.
+#[derive(Debug, Default)]
+pub struct Inspection {
+    scan: Scan,
+    /// Usable rows of the training files and of the held-out files, in their order.
+    sets: Vec<Dataset>,
+    are_prompts: bool,
+    tokenizer: Option<Tokenizer>,
+    /// Notes of the rows that are held out.
+    notes: Vec<String>,
+}
+
+impl Inspection {
+    /// Creates one that keeps tokens in `folder`, or else among temporary files.
+    #[must_use]
+    pub fn new(extent: Extent, folder: Option<PathBuf>) -> Self {
+        Self { scan: Scan { extent, folder, ..Scan::default() }, ..Self::default() }
+    }
+
+    /// Returns whether the extent left rows unread in any loading.
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.scan.is_partial
+    }
+
+    /// Returns whether the loading failed only for lack of rows that the unread part may have.
+    #[must_use]
+    pub fn is_inconclusive(&self) -> bool {
+        self.scan.is_inconclusive
+    }
+
+    /// Returns the usable prompts in the order of their files, if there are any.
+    #[must_use]
+    pub fn prompts(&self) -> Option<PromptSets> {
+        let train = self.sets.first().filter(|_| self.are_prompts)?.clone();
+        Some(PromptSets::of(Datasets { train, held_out: self.sets.get(1).cloned() }))
+    }
+
+    /// Sums up the rows, with the text of the first `shown`.
+    ///
+    /// # Errors
+    /// If rows cannot be read back.
+    pub fn report(&self, shown: usize) -> Result<DataCheck> {
+        let problems = self.scan.problems.clone();
+        let mut check = DataCheck::of(self.sets.iter(), problems, self.tokenizer.as_ref(), shown)?;
+        let notes = &mut check.preview.notes;
+        notes.extend(Vec::from_iter(self.notes.iter().filter(|it| !notes.contains(it)).cloned()));
+        Ok(check)
+    }
+}
