@@ -59,6 +59,23 @@ pub fn selected_tensors(spec: &ModelSpec, freeze: &Freeze) -> Result<Vec<(String
     Ok(selected)
 }
 
+/// Returns [`selected_tensors`], of which there must be some.
+///
+/// # Errors
+/// [`EngineError::input`] if no tensor is selected or a pattern is invalid.
+pub fn unfrozen_tensors(spec: &ModelSpec, freeze: &Freeze) -> Result<Vec<(String, Vec<usize>)>> {
+    let selected = selected_tensors(spec, freeze)?;
+    if !selected.is_empty() {
+        return Ok(selected);
+    }
+    let patterns = freeze.patterns.join("`, `");
+    Err(EngineError::input(format!(
+        "unfrozen_parameters: `{}` is found in no tensor's name, expected some such as \
+         model.layers.0.mlp.up_proj.weight",
+        patterns.escape_debug()
+    )))
+}
+
 /// Returns the patterns of partial fine-tuning that match no tensor.
 ///
 /// # Errors
@@ -107,8 +124,7 @@ impl Model {
             return Err(EngineError::internal("the model already has an adapter"));
         }
         self.expand_token_rows(&mut adapter)?;
-        let spec = adapter.resize(&self.spec)?;
-        adapter.check_compatible(&spec)?;
+        let spec = adapter.fit(&self.spec)?;
         let mut parts = adapter.into_parts();
         let touches =
             |module: &str| parts.layers.contains_key(module) || parts.config.saves_module(module);
@@ -132,8 +148,7 @@ impl Model {
                 InitialLora::extract(init, module, layer, fresh)?;
             }
         }
-        self.parameters.adapter =
-            AdapterSet::new(self.ops.as_ref(), (base, self.head.0), parts, spec.vocab_size)?;
+        self.parameters.adapter = AdapterSet::new(self.ops.as_ref(), (base, self.head.0), parts)?;
         self.spec.vocab_size = spec.vocab_size;
         Ok(Attached { unties_head })
     }
@@ -158,22 +173,14 @@ impl Model {
     /// # Errors
     /// [`EngineError::input`] if no tensor is selected or a pattern is invalid.
     pub fn unfreeze_selected(&mut self, freeze: &Freeze) -> Result<()> {
-        let selected: BTreeMap<_, _> = selected_tensors(&self.spec, freeze)?.into_iter().collect();
+        let selected: BTreeMap<_, _> = unfrozen_tensors(&self.spec, freeze)?.into_iter().collect();
         self.read_tables(&|name| selected.contains_key(name))?;
         for parameter in self.parameters.base.parameters_mut() {
             if selected.contains_key(parameter.name()) {
                 parameter.unfreeze_as_stored()?;
             }
         }
-        if self.trainables().next().is_some() {
-            return Ok(());
-        }
-        let patterns = freeze.patterns.join("`, `");
-        Err(EngineError::input(format!(
-            "unfrozen_parameters: `{}` is found in no tensor's name, expected some such as \
-             model.layers.0.mlp.up_proj.weight",
-            patterns.escape_debug()
-        )))
+        Ok(())
     }
 
     /// Switches the adapter on or off. Without it the model computes the base, which is the

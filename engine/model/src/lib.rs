@@ -51,7 +51,7 @@ mod trainable;
 mod untrained;
 mod weights;
 
-pub use attach::{Attached, attach_reads, selected_tensors, unmatched_patterns};
+pub use attach::{Attached, attach_reads, selected_tensors, unfrozen_tensors, unmatched_patterns};
 pub use compat::KvCache;
 pub use decoder::Model;
 pub use fleetune_compute::quant::{QuantizedMatrix, Weight};
@@ -63,6 +63,7 @@ pub use save::{
     mark_as_classifier, save, save_adapter, save_checkpoint, save_plain_adapter,
     saves_canonical_tensors,
 };
+pub use score::check_score;
 pub use slot::AdapterSlot;
 pub use trainable::{Role, Trainable};
 pub use weights::files::{TOKENIZER_FILES, copy_companion, files_of, has_weights, join_templates};

@@ -110,13 +110,12 @@ impl Model {
     pub(crate) fn detached(&self, mut adapter: Adapter) -> Result<AdapterSet> {
         let base = &self.parameters.base;
         self.expand_token_rows(&mut adapter)?;
-        let spec = adapter.resize(&self.spec)?;
-        adapter.check_compatible(&spec)?;
+        adapter.fit(&self.spec)?;
         let mut parts = adapter.into_parts();
         if parts.config.init_lora_weights.changes_base() {
             self.add_initial_pairs(&mut parts)?;
         }
-        AdapterSet::new(self.ops.as_ref(), (base, self.head.0), parts, spec.vocab_size)
+        AdapterSet::new(self.ops.as_ref(), (base, self.head.0), parts)
     }
 
     /// Turns the layers of PiSSA or OLoRA, which expect a reduced base, into LoRA of twice the rank.
@@ -127,10 +126,7 @@ impl Model {
             let Some(Layer::Lora(layer)) = parts.layers.get_mut(name) else { continue };
             let weight = match &*module.weight.weight() {
                 Weight::Quantized(matrix) if Stored::matrix(matrix).is_none() => {
-                    return Err(EngineError::input(format!(
-                        "adapter: its `init_lora_weights` needs the exact weight of `{name}`, which is quantised; \
-                         use the base without quantisation, or convert the adapter to plain LoRA with PEFT"
-                    )));
+                    return Err(InitialLora::needs_exact_weight(name));
                 }
                 weight => {
                     let rows: Vec<u32> = (0..weight.dims()[0] as u32).collect();

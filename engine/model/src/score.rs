@@ -6,6 +6,7 @@ use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::slices::view;
 use fleetune_compute::tensor::{Device, Tensor};
 use fleetune_data::MicroBatch;
+use fleetune_spec::ModelSpec;
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::SeedableRng;
 
@@ -18,6 +19,21 @@ use crate::{EngineError, Result};
 const DEVIATION: f64 = 0.02;
 /// Random stream that no layer of an adapter uses.
 const STREAM: u64 = u64::MAX;
+
+/// Checks that `weight` gives one score on a model.
+///
+/// # Errors
+/// [`EngineError::input`] if it has another shape than `[1, H]`.
+pub fn check_score(weight: &Tensor, spec: &ModelSpec) -> Result<()> {
+    let width = spec.hidden_size;
+    if weight.dims() == [1, width] {
+        return Ok(());
+    }
+    Err(EngineError::input(format!(
+        "adapter: `score` is {:?}, the model's is [1, {width}]; was it trained on another base?",
+        weight.dims()
+    )))
+}
 
 impl Model {
     /// Adds a trainable score: `weight` (`[1, H]`), or random values drawn from `seed`. Other
@@ -41,13 +57,7 @@ impl Model {
     pub(super) fn score_weight(&self, weight: Option<Tensor>, seed: u64) -> Result<Tensor> {
         let width = self.spec.hidden_size;
         Ok(match weight {
-            Some(weight) if weight.dims() != [1, width] => {
-                return Err(EngineError::input(format!(
-                    "adapter: `score` is {:?}, the model's is [1, {width}]; was it trained on another base?",
-                    weight.dims()
-                )));
-            }
-            Some(weight) => weight,
+            Some(weight) => check_score(&weight, &self.spec).map(|()| weight)?,
             None => {
                 let mut rng = ChaCha12Rng::seed_from_u64(seed);
                 rng.set_stream(STREAM);

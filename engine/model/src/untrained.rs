@@ -5,7 +5,7 @@
 
 use fleetune_compute::tensor::{DType, slices};
 
-use crate::{Model, Result};
+use crate::{HEAD, Model, Result, WeightFiles};
 
 /// Distance, as a share of a row's norm, up to which two rows are alike. The row of `<|im_end|>` is
 /// 0.014 from an unused one in SmolLM2-135M, and 0.14 in its Instruct model.
@@ -23,24 +23,52 @@ impl Model {
     /// If the device fails.
     pub fn cannot_learn(&self, token: u32, reserved: &[u32]) -> Result<bool> {
         let table = self.active().get(self.head.0).weight;
-        let rows = self.spec.vocab_size as u32;
-        if self.parameters.trained(self.head.0) || token >= rows {
+        if self.parameters.trained(self.head.0) {
             return Ok(false);
         }
         let read = |ids: &[u32]| -> Result<Vec<f32>> {
             let rows = table.gather(&*self.ops, ids)?.to_dtype(DType::F32)?;
             Ok(slices::view(&rows)?.to_vec())
         };
-        let own = read(&[token])?;
-        let others = reserved.iter().copied().chain(rows.saturating_sub(LAST_ROWS)..rows);
-        let others: Vec<u32> = others.filter(|id| *id != token && *id < rows).collect();
-        for ids in others.chunks(ROWS_AT_ONCE) {
-            if read(ids)?.chunks_exact(own.len()).any(|other| alike(&own, other)) {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+        is_untrained(token, reserved, self.spec.vocab_size, read)
     }
+}
+
+impl WeightFiles {
+    /// Returns [`Model::cannot_learn`] for a frozen head; `false` unless safetensors store it as floats.
+    ///
+    /// # Errors
+    /// If a row cannot be read.
+    pub fn cannot_learn(&self, token: u32, reserved: &[u32]) -> Result<bool> {
+        let row = |id: usize| Ok(slices::view(&self.read_rows(HEAD, id..id + 1)?)?.to_vec());
+        let read = |ids: &[u32]| {
+            Ok(ids.iter().map(|id| row(*id as usize)).collect::<Result<Vec<_>>>()?.concat())
+        };
+        Ok(self.float_dtype(HEAD).is_some()
+            && is_untrained(token, reserved, self.spec().vocab_size, read)?)
+    }
+}
+
+/// Compares the row of `token` with the unused ones. `read` returns rows of the head.
+fn is_untrained(
+    token: u32,
+    reserved: &[u32],
+    vocab_size: usize,
+    read: impl Fn(&[u32]) -> Result<Vec<f32>>,
+) -> Result<bool> {
+    let rows = vocab_size as u32;
+    if token >= rows {
+        return Ok(false);
+    }
+    let own = read(&[token])?;
+    let others = reserved.iter().copied().chain(rows.saturating_sub(LAST_ROWS)..rows);
+    let others: Vec<u32> = others.filter(|id| *id != token && *id < rows).collect();
+    for ids in others.chunks(ROWS_AT_ONCE) {
+        if read(ids)?.chunks_exact(own.len()).any(|other| alike(&own, other)) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn alike(row: &[f32], other: &[f32]) -> bool {

@@ -12,7 +12,7 @@ use super::file_layout::weight_of;
 use super::token_rows::TokenRows;
 use super::towers::{Towers, refused};
 use super::{Layer, LoraLayer, ScaleLayer, separate_experts};
-use crate::{EMBEDDING, HEAD, ModelFingerprint, SCORE};
+use crate::{EMBEDDING, HEAD, ModelFingerprint, SCORE, WeightFiles};
 use crate::{EngineError, Result};
 
 /// Configuration of an adapter and the tensors of each adapted module.
@@ -23,7 +23,7 @@ pub struct Adapter {
     layers: BTreeMap<String, Layer>,
     /// Fully trained tensors by the base's names, such as `lm_head.weight`; `None` in a new
     /// adapter, which starts with those of the base.
-    saved_modules: Option<BTreeMap<String, Tensor>>,
+    pub(super) saved_modules: Option<BTreeMap<String, Tensor>>,
     /// Frozen embedding and head of the base, by the base's names. PEFT saves them if the
     /// vocabulary of the base was resized, because the base's own files lack the new rows.
     tables: BTreeMap<String, Tensor>,
@@ -176,15 +176,29 @@ impl Adapter {
     /// As [`ModelFingerprint::of`].
     pub fn base_mismatch_warning(&self, model: &Path) -> Result<Option<String>> {
         let Some(base) = &self.base else { return Ok(None) };
-        if base.matches(&ModelFingerprint::of(model)?) {
-            return Ok(None);
-        }
+        Ok((!base.matches(&ModelFingerprint::of(model)?)).then(|| self.other_base(model)))
+    }
+
+    /// Returns [`Self::base_mismatch_warning`] if a few rows of `files`, those of `model`, show it.
+    ///
+    /// # Errors
+    /// If a row cannot be read.
+    pub fn sampled_base_mismatch(
+        &self,
+        model: &Path,
+        files: &WeightFiles,
+    ) -> Result<Option<String>> {
+        let Some(base) = &self.base else { return Ok(None) };
+        Ok((!base.may_match(files)?).then(|| self.other_base(model)))
+    }
+
+    fn other_base(&self, model: &Path) -> String {
         let named = self.config.base_model_name_or_path.as_deref();
         let named = named.map_or_else(String::new, |name| format!(", `{}`", name.escape_debug()));
-        Ok(Some(format!(
+        format!(
             "the adapter was trained on another base{named}: its weights are not those of {}",
             model.display()
-        )))
+        )
     }
 
     /// Returns the configuration.

@@ -11,6 +11,7 @@ use serde_json::{Map, Value, json};
 use super::file_layout::{self, Tensors, is_experts, weight_of};
 use super::keys::{CONFIG, PREFIX, ParsedKey, TensorKind, key, parse_key, saved_module_key};
 use super::parts::{Parts, check};
+use super::placeholder::placeholder;
 use super::token_rows::{self, TokenIds, TokenRows};
 use super::{Adapter, Layer, Towers};
 use crate::weights::save::write_tensors;
@@ -92,6 +93,29 @@ pub(crate) fn write_files(
 /// [`EngineError::input`] naming the file, key or tensor if the folder is incomplete, damaged, of
 /// an unsupported kind, or if tensors and configuration do not match.
 pub fn load(dir: &Path) -> Result<Adapter> {
+    load_with(dir, read_all)
+}
+
+/// Reads the adapter in `dir` like [`load`], but of its tensors only the shapes. It serves checks,
+/// and cannot compute.
+///
+/// # Errors
+/// As [`load`], except for values that are not finite.
+pub fn load_shapes(dir: &Path) -> Result<Adapter> {
+    load_with(dir, |path| {
+        let file = Shards::open_file(path)?;
+        let each = file.shapes().map(|(name, shape, _)| {
+            file.unread(name)?;
+            Ok((name.to_owned(), placeholder(shape)?))
+        });
+        each.collect()
+    })
+}
+
+/// Reader of all tensors of a file.
+type Reader = fn(&Path) -> Result<Tensors>;
+
+fn load_with(dir: &Path, read: Reader) -> Result<Adapter> {
     let Settings { mut config, tokens, base_class } = settings_of(dir)?;
     let path = dir.join(TENSORS);
     if !path.is_file() {
@@ -102,7 +126,7 @@ pub fn load(dir: &Path) -> Result<Adapter> {
         };
         return Err(invalid_file(dir, why));
     }
-    let (mut tensors, towers) = read_tensors(&path, &config)?;
+    let (mut tensors, towers) = read_tensors(&path, &config, read)?;
     let rows = TokenRows::take(&mut tensors, &tokens).map_err(|why| invalid_file(&path, &why))?;
     let [adapted, saved] = [key("lm_head", TensorKind::A), saved_module_key(HEAD, false)];
     config.name_tied_head(tensors.contains_key(&adapted), tensors.contains_key(&saved));
@@ -165,11 +189,11 @@ pub fn load(dir: &Path) -> Result<Adapter> {
 /// # Errors
 /// If a file is missing or damaged.
 pub fn trained_tensors(dir: &Path) -> Result<BTreeMap<String, Tensor>> {
-    Ok(read_tensors(&dir.join(TENSORS), &config_of(dir)?)?.0)
+    Ok(read_tensors(&dir.join(TENSORS), &config_of(dir)?, read_all)?.0)
 }
 
-fn read_tensors(path: &Path, config: &AdapterConfig) -> Result<(Tensors, Towers)> {
-    let (mut tensors, others) = file_layout::from_file(read_all(path)?, config.spelling);
+fn read_tensors(path: &Path, config: &AdapterConfig, read: Reader) -> Result<(Tensors, Towers)> {
+    let (mut tensors, others) = file_layout::from_file(read(path)?, config.spelling);
     file_layout::unwrap_experts(&mut tensors, config).map_err(|why| invalid_file(path, &why))?;
     Ok((tensors, Towers(others)))
 }

@@ -15,6 +15,7 @@ use fleetune_spec::AdapterConfig;
 use fleetune_spec::peft::{AdapterShape, AdapterTargets, Spelling};
 
 use super::keys::{PREFIX, TensorKind, key};
+use super::placeholder::{is_placeholder, placeholder};
 use crate::Result;
 
 /// Tensors by their keys.
@@ -60,6 +61,9 @@ pub(super) fn insert_pair(tensors: &mut Tensors, module: &str, [a, b]: [Tensor; 
 
 /// Returns the transpose of a matrix that has `rows` rows of the elements of `of`, in the shape `dims`.
 fn transposed(of: &Tensor, rows: usize, dims: [usize; 2]) -> Result<Tensor> {
+    if is_placeholder(of) {
+        return placeholder(&dims);
+    }
     let elements = view(of)?;
     let columns = elements.len() / rows;
     let mut out = Vec::with_capacity(elements.len());

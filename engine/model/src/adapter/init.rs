@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 use std::f64::consts::TAU;
 
 use fleetune_compute::tensor::{DType, Device, Tensor};
-use fleetune_spec::peft::{AdaptedModule, AdapterShape, ModuleKind, Spelling};
+use fleetune_spec::peft::{AdaptedModule, AdapterLayout, AdapterShape, ModuleKind, Spelling};
 use fleetune_spec::recipe::LoraInit;
 use fleetune_spec::{AdapterConfig, ModelSpec};
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 
+use super::copies::copies;
+use super::placeholder::placeholder;
+use super::towers::refused;
 use super::{Adapter, Layer, LoraLayer, ScaleLayer};
-use crate::{EngineError, Result};
+use crate::{EngineError, Result, SCORE};
 
 impl Adapter {
     /// Creates a new adapter. Each module has its own random stream of `seed`, so its values do not
@@ -21,23 +24,15 @@ impl Adapter {
     /// # Errors
     /// If the configuration selects no module of the model, or an unsupported initialisation.
     pub fn initialize(spec: &ModelSpec, config: AdapterConfig, seed: u64) -> Result<Self> {
-        let wrong = |why: &dyn std::fmt::Display| EngineError::input(format!("adapter: {why}"));
-        let config = AdapterConfig { spelling: Spelling::of(spec), ..config };
-        let config = config.resolved(spec).map_err(|error| wrong(&error))?;
-        config.names_fit(spec).map_err(|error| wrong(&error))?;
-        let layout = config.layout(spec).map_err(|error| wrong(&error))?;
+        let (config, layout) = plan(spec, config)?;
         let mut layers = BTreeMap::new();
         for (stream, module) in (0..).zip(&layout.modules) {
             let mut rng = ChaCha12Rng::seed_from_u64(seed);
             rng.set_stream(stream);
             let layer = match module.shape {
                 AdapterShape::Scale { feedforward } => {
-                    let shape = if feedforward {
-                        (1, module.in_features)
-                    } else {
-                        (module.out_features, 1)
-                    };
-                    let scale = (Tensor::zeros(shape, DType::F32, &Device::Cpu)? + 1.0)?;
+                    let shape = scale_shape(module, feedforward);
+                    let scale = (Tensor::zeros(&shape, DType::F32, &Device::Cpu)? + 1.0)?;
                     Layer::Scale(ScaleLayer { scale, feedforward })
                 }
                 AdapterShape::Lora { r, scaling } => {
@@ -48,6 +43,85 @@ impl Adapter {
         }
         Ok(Self::of(config, layers, None))
     }
+
+    /// Returns the adapter of [`Self::initialize`] without values, as [`super::load_shapes`] does.
+    ///
+    /// # Errors
+    /// As [`Self::initialize`].
+    pub fn initialize_shapes(spec: &ModelSpec, config: AdapterConfig) -> Result<Self> {
+        let (config, layout) = plan(spec, config)?;
+        let layers = layer_shapes(&config, &layout)?;
+        Ok(Self::of(config, layers, None))
+    }
+
+    /// Returns what [`super::load_shapes`] would give for an adapter with `config` that was trained
+    /// on `spec`.
+    ///
+    /// # Errors
+    /// If the configuration does not fit the model.
+    pub fn expected_shapes(spec: &ModelSpec, config: AdapterConfig) -> Result<Self> {
+        let has_score = config.task_type.as_deref() == Some("SEQ_CLS");
+        let config = AdapterConfig { spelling: Spelling::of(spec), ..config };
+        let mut bare = Self::of(config.resolved(spec).map_err(refused)?, BTreeMap::new(), None);
+        bare.take_score();
+        let config = bare.into_parts().config;
+        let layers = layer_shapes(&config, &config.layout(spec).map_err(refused)?)?;
+        let copies = copies(&config, spec, |module| layers.contains_key(module));
+        let score = has_score.then(|| (SCORE.to_owned(), vec![1, spec.hidden_size]));
+        let saved = copies.into_iter().map(|(name, shape, _)| (name, shape)).chain(score);
+        let saved = saved.map(|(name, shape)| Ok((name, placeholder(&shape)?)));
+        Ok(Self::of(config, layers, Some(saved.collect::<Result<_>>()?)))
+    }
+}
+
+/// Resolves the configuration of a new adapter, and checks its ranks against its initialisation.
+fn plan(spec: &ModelSpec, config: AdapterConfig) -> Result<(AdapterConfig, AdapterLayout)> {
+    let config = AdapterConfig { spelling: Spelling::of(spec), ..config };
+    let config = config.resolved(spec).map_err(refused)?;
+    config.names_fit(spec).map_err(refused)?;
+    let layout = config.layout(spec).map_err(refused)?;
+    for AdaptedModule { name, out_features, in_features, shape, .. } in &layout.modules {
+        let AdapterShape::Lora { r, .. } = shape else { continue };
+        let most = out_features.min(in_features);
+        let expected = match config.init_lora_weights {
+            LoraInit::Orthogonal if !r.is_multiple_of(2) => {
+                "an even rank where `init_lora_weights` is orthogonal".to_owned()
+            }
+            // A QR decomposition has no more columns than that.
+            LoraInit::Olora if r > most => format!(
+                "at most {most} for `{name}` where `init_lora_weights` is olora; lower it, or \
+                 name that layer in `rank_pattern` or `exclude_modules`"
+            ),
+            _ => continue,
+        };
+        return Err(EngineError::input(format!("adapter: `r` is {r}, expected {expected}")));
+    }
+    Ok((config, layout))
+}
+
+fn scale_shape(module: &AdaptedModule, feedforward: bool) -> [usize; 2] {
+    if feedforward { [1, module.in_features] } else { [module.out_features, 1] }
+}
+
+fn layer_shapes(config: &AdapterConfig, layout: &AdapterLayout) -> Result<BTreeMap<String, Layer>> {
+    let layer = |module: &AdaptedModule| {
+        let layer = match module.shape {
+            AdapterShape::Scale { feedforward } => {
+                let scale = placeholder(&scale_shape(module, feedforward))?;
+                Layer::Scale(ScaleLayer { scale, feedforward })
+            }
+            AdapterShape::Lora { r, scaling } => Layer::Lora(LoraLayer {
+                a: placeholder(&[module.experts * r, module.in_features])?,
+                b: placeholder(&[module.experts * module.out_features, r])?,
+                bias: config.lora_bias.then(|| placeholder(&[module.out_features])).transpose()?,
+                magnitude: None,
+                scaling,
+                embedding: module.kind == ModuleKind::Embedding,
+            }),
+        };
+        Ok((module.name.clone(), layer))
+    };
+    layout.modules.iter().map(layer).collect()
 }
 
 fn lora(
@@ -105,11 +179,6 @@ fn lora(
 /// Initialises A and B with random combinations of alternate rows of an orthonormal basis, so that
 /// B·A is zero although neither factor is (PEFT's `orthogonal_init`).
 fn orthogonal(r: usize, out: usize, inp: usize, rng: &mut ChaCha12Rng) -> Result<(Tensor, Tensor)> {
-    if !r.is_multiple_of(2) {
-        return Err(EngineError::input(format!(
-            "adapter: `r` is {r}, expected an even rank where `init_lora_weights` is orthogonal"
-        )));
-    }
     let mut basis: Vec<Vec<f64>> = Vec::new();
     while basis.len() < r {
         let mut row: Vec<f64> = (0..r).map(|_| normal(rng)).collect();

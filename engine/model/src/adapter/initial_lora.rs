@@ -42,11 +42,7 @@ impl InitialLora {
         fresh: bool,
     ) -> Result<()> {
         let Some(whole) = module.weight.as_dense() else {
-            return Err(EngineError::input(format!(
-                "init_lora_weights changes the weight `{}`, which is stored in lower precision than float32; set \
-                 `dtype: float32` without load_in_4bit and load_in_8bit, or set `init_lora_weights: true`",
-                module.weight.name()
-            )));
+            return Err(Self::needs_f32(module.weight.name()));
         };
         let pair = Self::of(init, whole, layer)?;
         let part = (pair.b.on_cpu()?.matmul(pair.a.on_cpu()?)? * pair.scaling)?;
@@ -58,6 +54,22 @@ impl InitialLora {
         module.replace(rest.into());
         module.removed = Some(pair);
         Ok(())
+    }
+
+    /// Returns the error for training on the weight `name` in less than f32.
+    pub(crate) fn needs_f32(name: &str) -> EngineError {
+        EngineError::input(format!(
+            "init_lora_weights changes the weight `{name}`, which is stored in lower precision than float32; set \
+                 `dtype: float32` without load_in_4bit and load_in_8bit, or set `init_lora_weights: true`"
+        ))
+    }
+
+    /// Returns the error for inference on the quantised module `name`.
+    pub(crate) fn needs_exact_weight(name: &str) -> EngineError {
+        EngineError::input(format!(
+            "adapter: its `init_lora_weights` needs the exact weight of `{name}`, which is quantised; use \
+             the base without quantisation, or convert the adapter to plain LoRA with PEFT"
+        ))
     }
 
     /// Returns a pair that has the same effect on the original weight as `a` and `b` have on the

@@ -12,10 +12,12 @@
 #[expect(clippy::module_inception, reason = "the file is named for the type it holds")]
 mod adapter;
 pub(crate) mod base;
+mod copies;
 pub(crate) mod disk;
 pub(crate) mod embedding;
 pub(crate) mod experts;
 mod file_layout;
+mod fit;
 pub(crate) mod ia3;
 mod init;
 mod initial_lora;
@@ -23,6 +25,7 @@ mod keys;
 mod layer;
 pub(crate) mod lora;
 mod parts;
+mod placeholder;
 mod separate_experts;
 pub(crate) mod set;
 mod token_rows;
@@ -30,7 +33,8 @@ mod towers;
 
 pub use adapter::Adapter;
 pub(crate) use adapter::AdapterParts;
-pub use disk::{config_of, load, trained_tensors, write};
+pub use disk::{config_of, load, load_shapes, trained_tensors, write};
+pub use fit::check_resizable;
 pub(crate) use keys::{TensorKind, key, saved_module_key};
 pub use layer::{Layer, LoraLayer, ScaleLayer};
 pub use towers::Towers;

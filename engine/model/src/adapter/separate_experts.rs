@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_compute::tensor::Tensor;
 
+use super::placeholder::{is_placeholder, placeholder};
 use super::{Layer, LoraLayer};
 use crate::{EngineError, Result};
 
@@ -50,6 +51,11 @@ fn alike(a: &LoraLayer, b: &LoraLayer) -> bool {
 
 /// Stacks `pairs`, of which each expert has `parts`.
 fn joined(pairs: &[LoraLayer], parts: usize) -> Result<LoraLayer> {
+    if is_placeholder(&pairs[0].a) {
+        let ((r, inp), out, all) = (pairs[0].a.dims2()?, pairs[0].b.dim(0)?, pairs.len());
+        let (a, b) = (placeholder(&[all * r, inp])?, placeholder(&[all * out, parts * r])?);
+        return Ok(LoraLayer { a, b, ..pairs[0].clone() });
+    }
     let zeros = pairs[0].b.zeros_like()?;
     let padded = |(index, pair): (usize, &LoraLayer)| {
         let block = |part| if part == index % parts { &pair.b } else { &zeros };

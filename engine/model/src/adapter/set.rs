@@ -8,17 +8,17 @@ use fleetune_compute::tensor::Tensor;
 use fleetune_spec::AdapterConfig;
 use fleetune_spec::model_spec::{EMBEDDING_MODULE, HEAD_MODULE, ModuleRole};
 use fleetune_spec::peft::Spelling;
-use fleetune_spec::recipe::LoraBias;
 
+use super::copies::copying_key;
 use super::embedding::EmbeddingLora;
 use super::experts::ExpertLora;
 use super::ia3::Scale;
 use super::lora::Lora;
 use super::{AdapterParts, Layer, ScaleLayer, TensorKind, Towers, key, saved_module_key};
+use crate::Result;
 use crate::base::{Base, Module, ModuleId};
 use crate::trainable::{Parameter, Role, Trainable};
 use crate::weights::source::HEAD;
-use crate::{EngineError, Result};
 
 /// Modules whose weight has one row per token of the vocabulary.
 pub(crate) const TABLES: [&str; 2] = [EMBEDDING_MODULE, HEAD_MODULE];
@@ -75,10 +75,6 @@ impl AdapterLayer {
     }
 }
 
-fn wrong<T>(why: &str) -> Result<T> {
-    Err(EngineError::input(format!("adapter: {why}")))
-}
-
 impl AdapterSet {
     /// Creates a set that changes nothing, for a base whose head has the id `head`.
     pub(crate) fn empty(head: ModuleId) -> Self {
@@ -90,19 +86,14 @@ impl AdapterSet {
         }
     }
 
-    /// Creates the set of an adapter whose layers were checked against `base`. Its embedding and
-    /// head have `vocab_size` rows.
-    ///
-    /// # Errors
-    /// If a tensor that the configuration asks for is missing, or one does not fit the base.
+    /// Creates the set of an adapter that was [fitted](super::Adapter::fit) to `base`.
     pub(crate) fn new(
         ops: &dyn Backend,
         (base, head): (&Base, ModuleId),
         parts: AdapterParts,
-        vocab_size: usize,
     ) -> Result<Self> {
         let AdapterParts { config, mut layers, saved_modules, tables, towers } = parts;
-        let mut copies = Copies { config: &config, saved_modules, vocab_size };
+        let mut copies = Copies { config: &config, saved_modules };
         let (mut set, mut linears) =
             (Self { spelling: config.spelling, towers, ..Self::empty(head) }, 0..);
         for (id, own) in (0..).map(ModuleId).zip(&mut set.modules) {
@@ -143,13 +134,7 @@ impl AdapterSet {
                 }
             };
         }
-        match copies.saved_modules.iter().flatten().next() {
-            None => Ok(set),
-            Some((name, _)) => wrong(&format!(
-                "the model has no tensor `{}` for it; was it trained on another base?",
-                name.escape_debug()
-            )),
-        }
+        Ok(set)
     }
 
     /// Moves all tensors to the device of `ops`.
@@ -172,41 +157,17 @@ struct Copies<'a> {
     config: &'a AdapterConfig,
     /// Values that are not taken yet; `None` for a new adapter, which starts with those of the base.
     saved_modules: Option<BTreeMap<String, Tensor>>,
-    vocab_size: usize,
 }
 
 impl Copies<'_> {
     /// Returns the copy of the tensor `name`, if the adapter trains one. `adapted` tells whether its
     /// module has a layer of the adapter.
     fn of(&mut self, name: &str, base: &Parameter, adapted: bool) -> Result<Option<Parameter>> {
-        let (module, tensor) = name.rsplit_once('.').unwrap_or((name, ""));
-        let saved = self.config.saves_module(module);
-        if saved && adapted {
-            return wrong(&format!("`{module}` is in both target_modules and modules_to_save"));
-        }
-        let bias = self.config.bias;
-        let biased =
-            tensor == "bias" && (bias == LoraBias::All || bias == LoraBias::LoraOnly && adapted);
-        if !saved && !biased {
+        if copying_key(self.config, name, adapted).is_none() {
             return Ok(None);
         }
-        let value = match self.saved_modules.as_mut().map(|values| values.remove(name)) {
-            None => base.copy_as_f32()?,
-            Some(Some(value)) => value,
-            Some(None) => {
-                let key = if saved { "modules_to_save" } else { "bias" };
-                return wrong(&format!("{key} asks for `{name}`, which has no tensor"));
-            }
-        };
-        let (found, mut expected) = (value.dims(), base.dims().to_vec());
-        if TABLES.contains(&module) {
-            expected[0] = self.vocab_size;
-        }
-        if found != expected {
-            return wrong(&format!(
-                "`{name}` is {found:?}, the model's is {expected:?}; was it trained on another base?"
-            ));
-        }
+        let saved = self.saved_modules.as_mut().and_then(|values| values.remove(name));
+        let value = saved.map_or_else(|| base.copy_as_f32(), Ok)?;
         Ok(Some(Parameter::Trained(Trainable::new(saved_module_key(name, adapted), value))))
     }
 }

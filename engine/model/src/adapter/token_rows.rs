@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::file_layout::Tensors;
 use super::keys::PREFIX;
+use super::placeholder::is_placeholder;
 use crate::{EngineError, Result};
 
 pub(super) const KEY: &str = "trainable_token_indices";
@@ -88,6 +89,9 @@ impl TokenRows {
                 "has the id {id}, but `{name}` has {count} rows; save the adapter with \
                  `save_embedding_layers=True`, or use the resized base"
             ));
+        }
+        if is_placeholder(table) {
+            return Ok(table.clone());
         }
         let (copy, rows) = (table.copy()?, view(&self.rows)?);
         edit(&copy, |all| {

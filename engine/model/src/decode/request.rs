@@ -55,15 +55,13 @@ pub struct Request {
 }
 
 impl Request {
-    /// Checks what [`Decoder::submit`](super::Decoder::submit) checks.
+    /// Checks the prompt against the sizes of a context and a vocabulary.
     ///
     /// # Errors
-    /// [`EngineError::input`] for settings out of range, a prompt that is empty or fills
-    /// the context, and ids outside the vocabulary.
-    pub fn check(&self, model: &Model, limits: &DecodeLimits) -> Result<()> {
-        self.sampling.check()?;
+    /// As [`Self::check`].
+    pub fn check_prompt(&self, context: usize, vocab_size: usize) -> Result<()> {
         let refuse = |why: String| Err(EngineError::input(why));
-        let (tokens, context) = (self.prompt.len(), limits.context_tokens);
+        let tokens = self.prompt.len();
         if tokens == 0 {
             return refuse("the prompt is empty, expected at least one token".into());
         }
@@ -72,8 +70,19 @@ impl Request {
                 "the prompt has {tokens} tokens, the model's context {context}; shorten the prompt"
             ));
         }
+        check_ids(&self.prompt, vocab_size)
+    }
+
+    /// Checks what [`Decoder::submit`](super::Decoder::submit) checks.
+    ///
+    /// # Errors
+    /// [`EngineError::input`] for settings out of range, a prompt that is empty or fills
+    /// the context, and ids outside the vocabulary.
+    pub fn check(&self, model: &Model, limits: &DecodeLimits) -> Result<()> {
+        self.sampling.check()?;
+        let refuse = |why: String| Err(EngineError::input(why));
         let vocab = self.adapter.as_ref().map_or(model.spec().vocab_size, |it| it.vocab_size());
-        check_ids(&self.prompt, vocab)?;
+        self.check_prompt(limits.context_tokens, vocab)?;
         let mut biased = self.sampling.logit_bias.iter().map(|(id, _)| *id);
         if let Some(id) = biased.find(|id| *id as usize >= vocab) {
             return refuse(format!("`logit_bias` names token {id}, the vocabulary has {vocab}"));

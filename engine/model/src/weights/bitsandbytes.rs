@@ -98,6 +98,21 @@ impl Bitsandbytes {
         }
     }
 
+    /// Checks that the header lists the codes and the scales of the matrix `name`.
+    pub(crate) fn check(&self, shards: &Shards, name: &str) -> Result<()> {
+        self.dims(shards, name)?;
+        let Self::FourBit(_, state) = self else {
+            return shards.unread_bytes(name, Dtype::I8).map(drop);
+        };
+        let is_double = state.nested_offset.and(state.nested_blocksize).is_some();
+        let nested = ["nested_quant_map", "nested_absmax"].into_iter().filter(|_| is_double);
+        let parts = ["quant_map", "absmax"].into_iter().chain(nested);
+        match parts.map(|part| format!("{name}.{part}")).find(|part| !shards.has(part)) {
+            None => Ok(()),
+            Some(part) => Err(shards.invalid(name, &format!("has 4 bits, but no tensor `{part}`"))),
+        }
+    }
+
     /// Reads the matrix `name` without dequantising it.
     pub(crate) fn read(&self, shards: &Shards, name: &str) -> Result<QuantizedMatrix> {
         Ok(QuantizedMatrix::new(self.read_storage(shards, name)?, self.dims(shards, name)?[1]))

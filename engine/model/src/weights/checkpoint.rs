@@ -109,6 +109,20 @@ impl Checkpoint {
         self.formats.values().any(|format| !matches!(format, Format::Fp8))
     }
 
+    /// Returns whether operations can use the tensor `name` in its quantised format.
+    pub(crate) fn is_usably_quantized(&self, name: &str) -> bool {
+        !matches!(self.formats.get(name), None | Some(Format::Fp8))
+    }
+
+    /// Checks the number format of `part`, and reads none of its elements.
+    pub(crate) fn check(&self, part: &Part) -> Result<()> {
+        match self.formats.get(&part.name) {
+            Some(Format::Bitsandbytes(format)) => format.check(&self.shards, &part.name),
+            Some(_) => self.unread(part).map(drop),
+            None => self.shards.unread(&part.name).map(drop),
+        }
+    }
+
     /// Reads the matrix that consists of `parts` without dequantising it; `None` unless all have
     /// one format that operations can use.
     pub(crate) fn read_quantized(&self, parts: &[Part]) -> Result<Option<QuantizedMatrix>> {

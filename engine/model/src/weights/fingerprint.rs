@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use fleetune_compute::tensor::slices;
-use fleetune_spec::BlobHash;
-use fleetune_spec::model_spec::ModuleRole;
+use fleetune_spec::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_spec::phase::Phase;
+use fleetune_spec::{BlobHash, ModelSpec};
 use serde::{Deserialize, Serialize};
 
 use crate::Result;
@@ -49,37 +49,44 @@ impl ModelFingerprint {
         }
         let files = WeightFiles::open(path)?;
         let _phase = Phase::begin("identifying the base model", 0);
-        let spec = files.spec();
-        let last = spec.num_hidden_layers - 1;
         let mut hasher = blake3::Hasher::new();
         let mut dtypes = BTreeSet::new();
         let mut sample = Vec::new();
-        let blocks = [0, last / 2, last].map(Some);
-        let mut modules = spec.modules();
-        modules.retain(|module| blocks.contains(&module.block));
-        // A block without a linear layer is a mixture of experts.
-        let has_linear = modules.iter().any(|module| module.role == ModuleRole::Linear);
-        let role = if has_linear { ModuleRole::Linear } else { ModuleRole::Router };
-        for module in modules {
-            if module.role == role {
-                let name = module.weight_name();
-                let matrix = files.read(&name)?;
-                let elements = slices::view(&matrix)?;
-                let mut bytes = Vec::new();
-                for chunk in elements.chunks(1 << 14) {
-                    bytes.clear();
-                    bytes.extend(chunk.iter().map(|number| number.to_le_bytes()));
-                    hasher.update(bytes.as_flattened());
-                }
-                // The second term varies the column, which would otherwise always be one of the
-                // first.
-                let at = |i| (i * elements.len() / SAMPLES + i * 7919) % elements.len();
-                sample.extend((0..SAMPLES).map(|i| elements[at(i)]));
-                dtypes.insert(files.float_dtype(&name).map(|dtype| dtype.to_string()));
+        for module in sampled_modules(files.spec()) {
+            let name = module.weight_name();
+            let matrix = files.read(&name)?;
+            let elements = slices::view(&matrix)?;
+            let mut bytes = Vec::new();
+            for chunk in elements.chunks(1 << 14) {
+                bytes.clear();
+                bytes.extend(chunk.iter().map(|number| number.to_le_bytes()));
+                hasher.update(bytes.as_flattened());
             }
+            sample.extend(positions(elements.len()).map(|at| elements[at]));
+            dtypes.insert(files.float_dtype(&name).map(|dtype| dtype.to_string()));
         }
         let dtype = dtypes.pop_first().filter(|_| dtypes.is_empty()).flatten();
         Ok(Self { hash: BlobHash(*hasher.finalize().as_bytes()), dtype, sample })
+    }
+
+    /// Returns `false` only if [`Self::matches`] would for the model in `files`. Reads a few rows of
+    /// each matrix, and none of a quantised model.
+    pub(crate) fn may_match(&self, files: &WeightFiles) -> Result<bool> {
+        let (mut sample, mut one_type) = (Vec::new(), true);
+        for module in sampled_modules(files.spec()) {
+            let (name, width) = (module.weight_name(), module.shape[1]);
+            let Some(dtype) = files.float_dtype(&name) else { return Ok(true) };
+            one_type &= self.dtype == Some(dtype.to_string());
+            for at in positions(module.shape[0] * width) {
+                let row = files.read_rows(&name, at / width..at / width + 1)?;
+                sample.push(slices::view(&row)?[at % width]);
+            }
+        }
+        // The stored sample has passed through JSON.
+        let is_equal =
+            sample.iter().zip(&self.sample).all(|(a, b)| (a - b).abs() <= 1e-6 * a.abs());
+        Ok(sample.len() == self.sample.len()
+            && (is_equal || !one_type && correlation(&self.sample, &sample) >= CORRELATION_MIN))
     }
 
     /// Returns whether both are the same model. If they have the same dtype, their values must be
@@ -96,6 +103,25 @@ impl ModelFingerprint {
         let one_type = self.dtype.is_some() && self.dtype == other.dtype;
         !one_type && correlation(&self.sample, &other.sample) >= CORRELATION_MIN
     }
+}
+
+/// Returns the modules whose weights identify a model.
+fn sampled_modules(spec: &ModelSpec) -> Vec<ModuleSpec> {
+    let last = spec.num_hidden_layers - 1;
+    let blocks = [0, last / 2, last].map(Some);
+    let mut modules = spec.modules();
+    modules.retain(|module| blocks.contains(&module.block));
+    // A block without a linear layer is a mixture of experts.
+    let has_linear = modules.iter().any(|module| module.role == ModuleRole::Linear);
+    let role = if has_linear { ModuleRole::Linear } else { ModuleRole::Router };
+    modules.retain(|module| module.role == role);
+    modules
+}
+
+/// Iterates over the sampled positions in a matrix of `count` elements.
+fn positions(count: usize) -> impl Iterator<Item = usize> {
+    // The second term varies the column, which would otherwise always be one of the first.
+    (0..SAMPLES).map(move |i| (i * count / SAMPLES + i * 7919) % count)
 }
 
 /// Returns the Pearson correlation, assuming that the mean is zero, as it is for weights.

@@ -73,6 +73,11 @@ impl GgufFile {
         })
     }
 
+    /// Returns whether the tensor with Hugging Face's name `name` is stored in less than f32.
+    pub(crate) fn is_quantized(&self, name: &str) -> Result<bool> {
+        Ok(self.named(name)?.kind != GgufType::F32)
+    }
+
     /// Reads the tensor with Hugging Face's name `name` as f32.
     pub(crate) fn read(&self, name: &str) -> Result<Tensor> {
         let tensor = self.named(name)?;

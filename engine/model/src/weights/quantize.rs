@@ -36,14 +36,7 @@ pub(crate) fn read_tensor(
         return Ok(Weight::F32(files.read(name)?));
     }
     let is_experts = matches!(module.role, ModuleRole::Experts(_));
-    let how = if how.quantizes() && !is_experts && files.has_bitsandbytes() {
-        Quantization::AsStored { bfloat16: how.computes_in_bf16() }
-    } else {
-        how
-    };
-    let keeps =
-        matches!(how, Quantization::AsStored { .. }) || how.quantizes() && files.is_checkpoint();
-    let storage = storage_of(module, how);
+    let (keeps, storage) = plan(files, module, how);
     let stored = match module.role {
         ModuleRole::Table => files.unread(name)?,
         _ if keeps => files.read_quantized(name)?,
@@ -61,6 +54,31 @@ pub(crate) fn read_tensor(
         }
         None => storage.encode(files.read(name)?),
     }
+}
+
+/// Returns whether the matrix of `module` keeps a quantised format of its file, and its storage otherwise.
+fn plan(files: &WeightFiles, module: &ModuleSpec, how: Quantization) -> (bool, Storage) {
+    let is_experts = matches!(module.role, ModuleRole::Experts(_));
+    let how = if how.quantizes() && !is_experts && files.has_bitsandbytes() {
+        Quantization::AsStored { bfloat16: how.computes_in_bf16() }
+    } else {
+        how
+    };
+    let keeps =
+        matches!(how, Quantization::AsStored { .. }) || how.quantizes() && files.is_checkpoint();
+    (keeps, storage_of(module, how))
+}
+
+/// Returns the storage of a linear layer's weight once it is loaded; `None` for the quantised format
+/// of its file. Without `files`, it is taken to have none.
+pub(crate) fn loaded_storage(
+    files: Option<&WeightFiles>,
+    module: &ModuleSpec,
+    how: Quantization,
+) -> Result<Option<Storage>> {
+    let Some(files) = files else { return Ok(Some(storage_of(module, how))) };
+    let (keeps, storage) = plan(files, module, how);
+    Ok((!keeps || !files.is_quantized(&module.weight_name())?).then_some(storage))
 }
 
 /// Returns the storage of the matrix of `module` in the format `how`.

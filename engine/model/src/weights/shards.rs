@@ -277,6 +277,9 @@ fn described(path: &Path) -> Result<Described> {
     file.read_exact(&mut length).map_err(io)?;
     let length = u64::from_le_bytes(length);
     if length > HEADER_BYTES_MAX {
+        let mut head = length.to_le_bytes().to_vec();
+        file.take(64).read_to_end(&mut head).map_err(io)?;
+        fleetune_data::refuse_lfs_pointer(path, &head)?;
         return Err(invalid_file(
             path,
             &format!("header takes {length} bytes, expected at most 100 MB"),

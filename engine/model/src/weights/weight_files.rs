@@ -84,6 +84,25 @@ impl WeightFiles {
         Ok((Self { modules: spec.modules(), spec, placement, kind }, score))
     }
 
+    /// Checks that every tensor has a number format that can be read, with its scales.
+    ///
+    /// # Errors
+    /// [`EngineError::input`] naming the file and tensor.
+    pub fn check_formats(&self) -> Result<()> {
+        let Some(checkpoint) = self.checkpoint() else { return Ok(()) };
+        self.placement.parts.values().flatten().try_for_each(|part| checkpoint.check(part))
+    }
+
+    /// Returns whether [`Self::read_quantized`] has a matrix for the linear layer's weight `name`.
+    pub(crate) fn is_quantized(&self, name: &str) -> Result<bool> {
+        match &self.kind {
+            Kind::Checkpoint(it) => {
+                Ok(self.parts(name).iter().all(|part| it.is_usably_quantized(&part.name)))
+            }
+            Kind::Gguf(gguf) => gguf.is_quantized(self.source_of(name)),
+        }
+    }
+
     /// Returns the configuration.
     #[must_use]
     pub fn spec(&self) -> &ModelSpec {

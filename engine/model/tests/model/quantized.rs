@@ -8,7 +8,7 @@ use candle_core::{DType, Device, Tensor};
 use fleetune_compute::quant::{
     Absmax, Bf16, FourBit, FourBitKind, Int8, QuantizedStorage, dynamic8,
 };
-use fleetune_model::{Model, save};
+use fleetune_model::{Model, WeightFiles, save};
 use fleetune_spec::recipe::{self, FourBitType, Quantization};
 use tempfile::TempDir;
 
@@ -259,6 +259,7 @@ fn a_checkpoint_that_bitsandbytes_quantised_is_read_as_it_is() {
         let expected = Model::load_as(&fixture("models/tiny-llama"), how).unwrap();
         let expected = expected.logits(&ids).unwrap();
         let folder = checkpoint_of_four_bits(double, |_, _| ());
+        WeightFiles::open(folder.path()).unwrap().check_formats().unwrap();
         // Quantized weights keep their format, whatever the requested quantization is.
         for how in [
             Quantization::AsStored { bfloat16: false },
@@ -334,6 +335,7 @@ fn a_checkpoint_of_eight_bits_is_read_as_it_is() {
         folder
     };
     let folder = checkpoint(0);
+    WeightFiles::open(folder.path()).unwrap().check_formats().unwrap();
     let model = Model::load_as(folder.path(), Quantization::AsStored { bfloat16: false }).unwrap();
     assert!(max_abs(&model.logits(&[5, 6]).unwrap(), &expected) < 1e-4);
     let refused = Model::load_as(checkpoint(2).path(), Quantization::AsStored { bfloat16: false })
@@ -413,4 +415,13 @@ fn a_damaged_checkpoint_is_named() {
         assert!(found.contains(expected), "{key}: {found}");
         assert!(found.contains("k_proj"), "{found}");
     }
+}
+
+#[test]
+fn the_header_shows_missing_scales() {
+    let folder = checkpoint_of_four_bits(true, |name, tensors| {
+        tensors.remove(&format!("{name}.nested_absmax"));
+    });
+    let error = WeightFiles::open(folder.path()).unwrap().check_formats().unwrap_err();
+    assert!(error.to_string().contains("has 4 bits, but no tensor"), "{error}");
 }
