@@ -7,13 +7,14 @@ use fleetune_compute::memory;
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
 use fleetune_data::Tokenizer;
+use fleetune_model::adapter::check_resizable;
 use fleetune_model::{
     EMBEDDING, HEAD, WeightFiles, expected_tensors, has_weights, save_config_and_tokenizer, spec_of,
 };
 use fleetune_shared::ModelSpec;
 use safetensors::tensor::Dtype;
 
-use crate::merge::{check_resizable, create_model_file};
+use crate::merge::create_model_file;
 use crate::{EngineError, Result};
 
 /// Writes a copy of the model `base` to the existing folder `folder`, whose tokenizer has

@@ -2,7 +2,6 @@
 
 mod names;
 
-use fleetune_data::RowRules;
 use fleetune_shared::{BlobHash, FailureKind, Recipe, TrainerEvent};
 use indexmap::IndexMap;
 
@@ -41,31 +40,30 @@ fn sort_as<T: PartialEq>(
     changes
 }
 
-/// Loads the data by the current rules, unless only those of a release give the checkpoint's rows.
-/// `hash` returns the hash of the training rows.
-pub(crate) fn datasets<T>(
-    load: impl Fn(RowRules) -> Result<T>,
+/// Loads data in the `current` way, unless only one of the `released` ways gives the checkpoint's
+/// rows; then it logs `message`. `hash` returns the hash of the training rows.
+pub(crate) fn data<W: Copy, T>(
+    (current, released, message): (W, &[W], &str),
+    mut load: impl FnMut(W, &mut dyn Observer) -> Result<T>,
     hash: impl Fn(&T) -> BlobHash,
     earlier: Option<&State>,
     observer: &mut dyn Observer,
 ) -> Result<T> {
-    let current = load(RowRules::Current);
-    let Some(earlier) = earlier else { return current };
-    let matches = |data: &Result<T>| data.as_ref().is_ok_and(|data| hash(data) == earlier.data);
-    if matches(&current) {
+    let is_final = |loaded: &Result<T>| {
+        earlier.is_none_or(|earlier| match loaded {
+            Ok(data) => hash(data) == earlier.data,
+            // A fault of the machine does not show that the data differs.
+            Err(error) => error.kind() != FailureKind::Input,
+        })
+    };
+    let current = load(current, observer);
+    if is_final(&current) {
         return current;
     }
-    for rules in [RowRules::Third, RowRules::Previous, RowRules::Legacy] {
-        let data = load(rules);
-        if matches(&data) {
-            let message = "rows are rendered as by the earlier version that began this run";
-            observer.event(TrainerEvent::Log { message: message.into() });
-            return data;
+    match released.iter().map(|way| load(*way, observer)).find(is_final) {
+        Some(found) => {
+            found.inspect(|_| observer.event(TrainerEvent::Log { message: message.into() }))
         }
-        // A fault of the machine does not show that the data differs.
-        if data.as_ref().is_err_and(|error| error.kind() != FailureKind::Input) {
-            return data;
-        }
+        None => current,
     }
-    current
 }

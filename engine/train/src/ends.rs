@@ -7,7 +7,7 @@
 use std::path::Path;
 
 use fleetune_data::{Boundaries, Dataset, Prompts, Tokenizer};
-use fleetune_model::{Model, missing_stop_tokens};
+use fleetune_model::missing_stop_tokens;
 use fleetune_shared::recipe::{Method, Objective};
 use fleetune_shared::{ModelSpec, Recipe, TrainerEvent};
 
@@ -87,20 +87,21 @@ impl Ends {
         self.taught.iter().map(|(id, _)| *id).collect()
     }
 
-    /// Warns of each end that `model` cannot learn with its trainable tensors.
+    /// Warns of each end that the model `cannot_learn` beside its reserved tokens.
     pub(super) fn check_learnable(
         &self,
-        model: &Model,
+        mut cannot_learn: impl FnMut(u32, &[u32]) -> Result<bool>,
+        spec: &ModelSpec,
         method: &Method,
         observer: &mut dyn Observer,
     ) -> Result<()> {
         let remedy = match method {
             Method::Lora(_) | Method::Ia3(_) => "set `modules_to_save: [embed_tokens, lm_head]`",
-            _ if model.spec().tie_word_embeddings => "add embed_tokens to `unfrozen_parameters`",
+            _ if spec.tie_word_embeddings => "add embed_tokens to `unfrozen_parameters`",
             _ => "add embed_tokens and lm_head to `unfrozen_parameters`",
         };
         for (id, name) in &self.taught {
-            if model.cannot_learn(*id, &self.reserved)? {
+            if cannot_learn(*id, &self.reserved)? {
                 observer.event(TrainerEvent::Log {
                     message: format!(
                         "warning: answers end with {name}, which the base was never trained to write, and its head \

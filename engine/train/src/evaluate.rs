@@ -16,6 +16,24 @@ use crate::{EngineError, Result};
 /// Metric name of the loss per supervised token, pair or completion.
 pub(super) const EVAL_LOSS: &str = "eval_loss";
 
+/// Checks that an evaluation computes `metric_for_best_model`.
+pub(super) fn check_metric(
+    settings: &Evaluation,
+    objective_runner: &ObjectiveRunner<'_>,
+) -> Result<()> {
+    let metric = eval_metric_name(&settings.best.metric);
+    let measured = objective_runner.metrics().iter().map(|name| eval_metric_name(name));
+    let measured: Vec<String> = std::iter::once(EVAL_LOSS.to_owned()).chain(measured).collect();
+    if !(measured.contains(&metric) || settings.tasks.is_some() && is_task_metric(&metric)) {
+        return Err(EngineError::input(format!(
+            "recipe: `metric_for_best_model` is {:?}, expected `{}`, which is what evaluation measures",
+            settings.best.metric,
+            measured.join("`, `")
+        )));
+    }
+    Ok(())
+}
+
 /// Evaluates a model on the held-out rows, always in the same order.
 pub(super) struct Evaluator<'a> {
     rows: Loader,
@@ -34,17 +52,8 @@ impl<'a> Evaluator<'a> {
         rows: &'a Dataset,
         piece: Option<usize>,
     ) -> Result<Self> {
-        let metric = eval_metric_name(&settings.best.metric);
         let objective_runner = ObjectiveRunner::new(objective, rows)?;
-        let measured = objective_runner.metrics().iter().map(|name| eval_metric_name(name));
-        let measured: Vec<String> = std::iter::once(EVAL_LOSS.to_owned()).chain(measured).collect();
-        if !(measured.contains(&metric) || settings.tasks.is_some() && is_task_metric(&metric)) {
-            return Err(EngineError::input(format!(
-                "recipe: `metric_for_best_model` is {:?}, expected `{}`, which is what evaluation measures",
-                settings.best.metric,
-                measured.join("`, `")
-            )));
-        }
+        check_metric(settings, &objective_runner)?;
         let batching = Batching { micro_batch: settings.micro_batch, accumulation: 1 };
         let rows = Loader::new(rows, batching, Sampling::Sequential, 0).with_sub_batches(piece);
         Ok(Self { rows, objective_runner })

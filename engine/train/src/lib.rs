@@ -7,8 +7,10 @@
 //!                 model     clip, update, evaluate
 //!                             └─▶ metrics.jsonl, observer, checkpoint
 //!   EvalOrder ─▶ tasks ─▶ results.json
+//!   any order ─▶ preflight: the same set-up, without weights
 //! ```
 
+mod adapter_source;
 pub mod bench;
 mod best;
 pub mod checkpoint;
@@ -22,9 +24,11 @@ pub mod objective;
 mod objective_runner;
 mod observer;
 pub mod optim;
+pub mod preflight;
 mod report;
 mod result;
 mod resume;
+pub mod reward_check;
 mod reward_model;
 mod rollout;
 mod run;

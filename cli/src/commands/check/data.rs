@@ -1,17 +1,24 @@
 //! `fleetune data check`, and the same check before a recipe is submitted.
 
+use std::collections::HashSet;
 use std::path::PathBuf;
+use std::sync::mpsc::{self, RecvTimeoutError, Sender};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use clap::{Args, Subcommand};
-use fleetune_data::{DataCheck, DataStats, ModelFormat, check_with_prompts, is_data_file};
-use fleetune_shared::Device;
+use fleetune_data::{DataCheck, DataStats, is_data_file, list_problems};
+use fleetune_rewards::Externals;
+use fleetune_shared::phase::PhaseLog;
 use fleetune_shared::recipe::reward::RewardKind;
 use fleetune_shared::recipe::{OneOrMany, RecipeFile};
-use fleetune_train::tasks::check_tasks;
+use fleetune_shared::{Device, TrainOrder};
+use fleetune_train::preflight::{Checked, Preflight};
+use fleetune_train::reward_check::RewardCheck;
 use serde_json::{Value, json};
 
 use super::preview::Shown;
-use super::reward_check::RewardCheck;
+use super::reward_check;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
@@ -50,6 +57,7 @@ impl Data {
 impl Check {
     fn run(self, context: &Context) -> Result<(), Failure> {
         let path = self.file.to_string_lossy().into_owned();
+        let has_recipe = self.model.is_none();
         let mut disk = match self.model {
             Some(model) => RecipeOnDisk::in_memory(RecipeFile {
                 model_name_or_path: Some(model),
@@ -66,11 +74,21 @@ impl Check {
         disk.change(&self.set.changes()?, &context.output)?;
         block_on_to_the_end(disk.fetch(context, ModelFiles::Tokenizer))?;
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
-        planned.warn_of_names(&context.output);
-        let (checked, mut rewards) = check(&planned, None, self.rows)?;
+        let order = planned.order(PathBuf::new(), Device::Cpu)?;
+        let mut checker = Checker::new(&context.output);
+        // Of a model of the hub, only the tokenizer was fetched.
+        let is_local = order.model == disk.folder.join(&order.recipe.model);
+        if !has_recipe || !(is_local || fleetune_model::has_weights(&order.model)?) {
+            checker.preflight.without_weights(&order.model);
+        }
+        let (checked, mut rewards) = checker.preflight.all_rows(&order, self.rows)?;
+        checker.said.extend(checked.preview.notes.iter().cloned());
         if let Some(rewards) = &mut rewards {
-            rewards.add_externals(&disk.folder, |reward| {
+            checker.said.extend(rewards.warnings().map(|warning| format!("warning: {warning}")));
+            rewards.add_externals(|reward, request| {
                 context.output.note(&sanitize_line(&format!("trying reward `{}`", reward.name)));
+                Externals::new(std::slice::from_ref(reward), &disk.folder)?
+                    .score(request, &|| false)
             });
         }
         let DataCheck { stats, lengths, problems, preview } = checked;
@@ -81,136 +99,72 @@ impl Check {
             Report { stats, lengths, problems, rows, max_length, max_prompt_length, rewards };
         context.output.show(&report)?;
         unusable(&report.problems)?;
-        report.rewards.as_ref().map_or(Ok(()), RewardCheck::require_success)
+        report.rewards.as_ref().map_or(Ok(()), RewardCheck::require_success)?;
+        checker.has_shown_rows = true;
+        checker.training(&order).map(drop)
     }
 }
-
-/// Reads the data, and tries the built-in rewards if there are prompts.
-fn check(
-    planned: &ResolvedRecipe,
-    rows_max: Option<u64>,
-    shown: usize,
-) -> Result<(DataCheck, Option<RewardCheck>), Failure> {
-    let order = planned.order(PathBuf::new(), Device::Cpu)?;
-    let (checked, prompts) = check_with_prompts(&order, &planned.spec, rows_max, shown)?;
-    let Some((online, prompts)) = order.recipe.objective.online().zip(prompts) else {
-        return Ok((checked, None));
-    };
-    let adapter = order.init_adapter.as_deref();
-    let format = ModelFormat::for_rows(&order.model, adapter, &order.recipe.data)?;
-    let tokenizer = format.as_ref().map(ModelFormat::tokenizer);
-    let rewards = RewardCheck::of_builtins(&online.rewards, &prompts, tokenizer, shown)?;
-    Ok((checked, Some(rewards)))
-}
-
-/// Number of problems after which the next one ends a check.
-const PROBLEMS_MAX: usize = 20;
 
 /// Returns an error that lists the unusable rows, if there are any.
 pub(crate) fn unusable(problems: &[String]) -> Result<(), Failure> {
-    if problems.is_empty() {
-        return Ok(());
-    }
-    let rows: Vec<String> = problems.iter().map(|problem| sanitize_line(problem)).collect();
-    let count = match rows.len() {
-        1 => "1 problem in the data".into(),
-        count @ ..=PROBLEMS_MAX => format!("{count} problems in the data"),
-        count => format!("the first {count} problems in the data"),
-    };
-    Err(Failure::new("input", format!("{count}:\n{}", rows.join("\n"))))
+    if problems.is_empty() { Ok(()) } else { Err(Failure::new("input", list_problems(problems))) }
 }
 
-/// Data of up to this size is checked completely before a recipe is submitted.
-const FULL_CHECK_BYTES_MAX: u64 = 16 << 20;
-/// Number of rows of larger data that are checked.
-const FIRST_ROWS: u64 = 1_000;
-/// Number of rows that are shown, and characters of each.
-const ROWS_SHOWN: usize = 3;
+/// Number of characters that are shown of a row before it is submitted.
 const CHARS_SHOWN: usize = 240;
 
-/// Checks the data of a recipe before it is uploaded, and shows the first rows.
-pub(crate) fn check_before_submit(
-    planned: &ResolvedRecipe,
-    output: &Output,
-) -> Result<(), Failure> {
-    planned.warn_of_names(output);
-    if let Some(path) = &planned.data.tasks {
-        check_tasks(path, &planned.recipe, &planned.prompting(Default::default())?)?;
-    }
-    let size = |path: &PathBuf| std::fs::metadata(path).map_or(0, |meta| meta.len());
-    let bytes: u64 = planned.data.iter().map(size).sum();
-    let rows_max = (bytes > FULL_CHECK_BYTES_MAX).then_some(FIRST_ROWS);
-    let checked = require_usable(planned, rows_max, output)?;
-    checked.preview.notes.iter().for_each(|note| output.note(&sanitize_line(note)));
-    if output.mode == Mode::Table {
-        let style = output.style_notes();
-        for (i, _, row) in Shown(checked.preview).rows() {
-            let text: String = row.segments.iter().map(|segment| segment.text.as_str()).collect();
-            let title = format!("row {i}, {} tokens:", row.tokens);
-            let text = shortened(&sanitize_line(&text), CHARS_SHOWN);
-            output.note(&format!("{title} {}", style.paint(Colour::Quiet, &text)));
-        }
-    }
-    Ok(())
+/// Preflight that prints its progress, each note once, and the first rows of its first order.
+pub(crate) struct Checker {
+    pub(crate) preflight: Preflight,
+    output: Output,
+    said: HashSet<String>,
+    has_shown_rows: bool,
+    /// Ends the thread that prints progress when it is dropped.
+    _progress: Sender<()>,
 }
 
-/// Checks the first trial of a sweep like [`check_before_submit`]. Reads the first rows of the trials
-/// that have other prompts, and tries the built-in rewards of those with other rewards or files.
-pub(crate) fn check_trials<'a>(
-    trials: impl Iterator<Item = &'a ResolvedRecipe>,
-    output: &Output,
-) -> Result<(), Failure> {
-    let (mut tried, mut prompts) = (Vec::new(), Vec::new());
-    for trial in trials {
-        let rewards = trial.recipe.objective.online().into_iter().flat_map(|it| &it.rewards);
-        let own = (rewards.map(|reward| &reward.kind).collect::<Vec<_>>(), &trial.data);
-        let prompting = trial.recipe.data.prompting();
-        let has_other_prompts = !prompts.contains(&prompting);
-        if tried.contains(&own) && !has_other_prompts {
-            continue;
-        }
-        if tried.is_empty() {
-            check_before_submit(trial, output)
-        } else if has_other_prompts {
-            require_usable(trial, Some(FIRST_ROWS), output).map(drop)
-        } else {
-            try_rewards(trial, output)
-        }?;
-        tried.push(own);
-        prompts.push(prompting);
+impl Checker {
+    pub(crate) fn new(output: &Output) -> Self {
+        let ((progress, ended), output) = (mpsc::channel(), *output);
+        thread::spawn(move || {
+            let (begun, mut phases) = (Instant::now(), PhaseLog::default());
+            while ended.recv_timeout(Duration::from_millis(500)) == Err(RecvTimeoutError::Timeout) {
+                phases.lines(begun.elapsed()).iter().for_each(|line| output.note(line));
+            }
+        });
+        let (preflight, said) = Default::default();
+        Self { preflight, output, said, has_shown_rows: false, _progress: progress }
     }
-    Ok(())
+
+    pub(crate) fn training(&mut self, order: &TrainOrder) -> Result<Checked, Failure> {
+        let (checked, output) = (self.preflight.training(order)?, self.output);
+        for note in checked.notes().iter().filter(|note| self.said.insert((*note).clone())) {
+            output.note(&sanitize_line(note));
+        }
+        let is_first = !std::mem::replace(&mut self.has_shown_rows, true);
+        if let Some(preview) = checked.preview().filter(|_| is_first && output.mode == Mode::Table)
+        {
+            for (i, _, row) in Shown(preview.clone()).rows() {
+                let text: String = row.segments.iter().map(|it| it.text.as_str()).collect();
+                let text = shortened(&sanitize_line(&text), CHARS_SHOWN);
+                let text = output.style_notes().paint(Colour::Quiet, &text);
+                output.note(&format!("row {i}, {} tokens: {text}", row.tokens));
+            }
+        }
+        Ok(checked)
+    }
 }
 
-/// Tries the built-in rewards of a recipe, if it has any, on its first rows.
+/// Checks a local run that has built-in rewards, and prints the warnings about them. Its log has the
+/// other notes.
 pub(crate) fn try_rewards(planned: &ResolvedRecipe, output: &Output) -> Result<(), Failure> {
     let mut rewards = planned.recipe.objective.online().into_iter().flat_map(|it| &it.rewards);
     if rewards.any(|reward| matches!(reward.kind, RewardKind::Builtin(_))) {
-        require_usable(planned, Some(FIRST_ROWS), output)?;
+        let checked =
+            Preflight::default().training(&planned.order(PathBuf::new(), Device::Cpu)?)?;
+        checked.reward_warnings().iter().for_each(|warning| output.note(&sanitize_line(warning)));
     }
     Ok(())
-}
-
-/// Reads up to `rows_max` rows, and refuses unusable ones and built-in rewards that fail.
-fn require_usable(
-    planned: &ResolvedRecipe,
-    rows_max: Option<u64>,
-    output: &Output,
-) -> Result<DataCheck, Failure> {
-    let (checked, rewards) = check(planned, rows_max, ROWS_SHOWN)?;
-    unusable(&checked.problems)?;
-    let Some(rewards) = rewards else { return Ok(checked) };
-    let warn = |text: &str| output.note(&sanitize_line(&format!("warning: {text}")));
-    rewards.warnings().for_each(|warning| warn(&warning));
-    let read = checked.stats.rows + checked.stats.dropped;
-    if planned.data.sets.len() > 1 && rows_max.is_some_and(|most| read >= most) {
-        // A data set that was not reached can have the column that a reward misses.
-        let advice = "`fleetune data check` reads all data sets";
-        rewards.failures().for_each(|cause| warn(&format!("{cause}; {advice}")));
-    } else {
-        rewards.require_success()?;
-    }
-    Ok(checked)
 }
 
 /// Result of `fleetune data check`.
@@ -260,7 +214,10 @@ impl Show for Report {
                 text += &format!("\n{count} rows are {what}");
             }
         }
-        let rewards = self.rewards.iter().map(|rewards| format!("\n\n{}", rewards.table(style)));
+        let rewards = self
+            .rewards
+            .iter()
+            .map(|rewards| format!("\n\n{}", reward_check::table(rewards, style)));
         format!("{text}\n\n{}{}", self.rows.table(style), rewards.collect::<String>())
     }
 
@@ -277,7 +234,7 @@ impl Show for Report {
         });
         if let Some(limit) = self.max_prompt_length {
             report["max_prompt_length"] = limit.into();
-            report["reward_check"] = self.rewards.as_ref().map(RewardCheck::json).into();
+            report["reward_check"] = self.rewards.as_ref().map(reward_check::json).into();
         }
         report
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use fleetune_compute::memory;
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
-use fleetune_model::adapter::{Adapter, Layer, LoraLayer};
+use fleetune_model::adapter::{Adapter, Layer};
 use fleetune_model::tensor_file::TensorEntry;
 use fleetune_model::{
     EMBEDDING, HEAD, ModelFile, SCORE, Weight, WeightFiles, mark_as_classifier, read_weight,
@@ -20,7 +20,7 @@ use safetensors::tensor::Dtype;
 
 use super::layer::{into_bias, into_weight, of_expert};
 use super::towers::TowerChanges;
-use crate::{EngineError, Result};
+use crate::Result;
 
 /// Writes `model.safetensors` and its companion files to `folder`. Needs memory for one tensor of
 /// the base or one expert, the adapter's change to it in the same size, and their serialised bytes.
@@ -129,39 +129,4 @@ fn rows_of(matrix: &Weight, rows: &Range<usize>) -> Result<Tensor> {
         }
     }
     slices::tensor(elements, &[rows.len(), width])
-}
-
-/// Refuses an adapter that cannot be merged into the weights of a model with this architecture.
-pub(super) fn check_mergeable(
-    adapter: &Adapter,
-    score: Option<&Tensor>,
-    spec: &ModelSpec,
-) -> Result<()> {
-    let refuse = |why: String| Err(EngineError::input(format!("adapter: {why}")));
-    let config = adapter.config();
-    if config.init_lora_weights.changes_base() {
-        let init = serde_json::Value::from(config.init_lora_weights);
-        return refuse(format!(
-            "`init_lora_weights` is {init}, which changed the base before training, so no saved base matches it; \
-             convert it to a plain LoRA adapter when saving"
-        ));
-    }
-    let layout = adapter.check_compatible(spec)?;
-    let expected = [1, spec.hidden_size];
-    if let Some(found) = score.map(Tensor::dims).filter(|found| *found != expected) {
-        return refuse(format!(
-            "its `score` is {found:?}, expected {expected:?}; merge a classifier of several labels with PEFT"
-        ));
-    }
-    let modules = spec.modules();
-    for name in layout.modules.iter().map(|module| &module.name) {
-        let bias =
-            matches!(adapter.layer(name), Some(Layer::Lora(LoraLayer { bias: Some(_), .. })));
-        if bias && !modules.iter().any(|module| module.name == *name && module.bias) {
-            return refuse(format!(
-                "`{name}` has a lora_B.bias, but the base's layer has no bias to merge it into"
-            ));
-        }
-    }
-    Ok(())
 }

@@ -33,12 +33,13 @@ use fleetune_compute::memory;
 use fleetune_model::adapter;
 use fleetune_model::{WeightFiles, head_warning};
 use fleetune_shared::{Device, MergeOrder, TrainSummary, TrainerEvent};
+use fleetune_train::preflight::require_own_base;
 use fleetune_train::{Observer, publish};
 
 pub use self::format::format_warning;
 use self::origin::{Origin, Parent};
 use self::towers::TowerChanges;
-pub(crate) use self::write::{check_resizable, create_model_file};
+pub(crate) use self::write::create_model_file;
 use crate::{EngineError, Result};
 
 /// Merges an adapter into its base (LoRA, arXiv 2106.09685 §4.1; also DoRA, IA³, embeddings and
@@ -56,19 +57,12 @@ pub fn merge(order: &MergeOrder, observer: &mut dyn Observer) -> Result<TrainSum
     memory::reset_peak();
     let base = WeightFiles::open(&order.model)?;
     let mut adapter = adapter::load(&order.adapter)?;
-    let score = adapter.take_score();
     adapter.expand_token_rows(base.spec(), |name| base.read(name))?;
-    let spec = adapter.resize(base.spec())?;
-    check_resizable(base.spec(), &spec)?;
-    base::check_mergeable(&adapter, score.as_ref(), &spec)?;
+    let (spec, score) = adapter.fit_for_merge(base.spec())?;
     let towers = TowerChanges::of(&adapter, &base)?;
     let estimate = fleetune_estimate::estimate_merge(&spec, Device::Cpu);
     let mismatch = adapter.base_mismatch_warning(&order.model)?;
-    if let Some(why) = mismatch.as_ref().filter(|_| !order.other_base) {
-        return Err(EngineError::input(format!(
-            "{why}; merge it into its own base, or allow another one (--allow-other-base)"
-        )));
-    }
+    require_own_base(order, mismatch.as_deref())?;
     let mut log = |message| observer.event(TrainerEvent::Log { message });
     mismatch.map(&mut log);
     head_warning(&order.model, base.spec())?.map(&mut log);

@@ -11,9 +11,9 @@ use fleetune_model::{AdapterSlot, Model, Trainable};
 use fleetune_shared::recipe::{Algorithm, Online, TargetModules};
 use fleetune_shared::{AdapterConfig, TrainOrder};
 
-use crate::reward_model::reward_model;
+use crate::reward_model::{check_folders, reward_model};
 use crate::setup::Setup;
-use crate::{EngineError, Observer, Result, trained_values};
+use crate::{Observer, Result, trained_values};
 
 const VALUE: &str = "value.safetensors";
 const REFERENCE: &str = "reference_model.safetensors";
@@ -36,12 +36,7 @@ impl Companions {
         policy: &Model,
         observer: &mut dyn Observer,
     ) -> Result<Self> {
-        let (found, expected) = (order.reward_models.len(), online.reward_models().count());
-        if found != expected {
-            return Err(EngineError::input(format!(
-                "the order has the folders of {found} reward models, and its recipe names {expected}"
-            )));
-        }
+        check_folders(&order.reward_models, online)?;
         let keeps_base =
             setup.adapter.as_ref().is_some_and(|it| !it.init_lora_weights.changes_base());
         let second = || setup.second_base(order, policy, online.reference_sync.is_some(), observer);

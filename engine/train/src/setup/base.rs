@@ -15,6 +15,11 @@ use crate::{EngineError, Observer, Result};
 /// Thread that loads the base model.
 type BaseLoader = JoinHandle<Result<Model>>;
 
+/// Returns whether the run starts from random weights.
+pub(crate) fn is_random(order: &TrainOrder, recipe: &Recipe) -> Result<bool> {
+    Ok(recipe.method == Method::Full && !fleetune_model::has_weights(&order.model)?)
+}
+
 /// Starts to load the weights onto the device on a thread, in parallel with tokenisation. Returns
 /// `None` for a model without weights.
 ///
@@ -25,7 +30,7 @@ pub(super) fn read_ahead(
     spec: &ModelSpec,
     ops: &Arc<dyn Backend>,
 ) -> Result<Option<BaseLoader>> {
-    if recipe.method == Method::Full && !fleetune_model::has_weights(&order.model)? {
+    if is_random(order, recipe)? {
         return Ok(None);
     }
     let (path, quantization) = (order.model.clone(), recipe.quantization);
@@ -68,7 +73,7 @@ pub(super) fn base(
 /// Returns a hash of the model configuration and the file sizes. It detects a wrong model without
 /// reading all weights. File names are not included, because they differ in a cache. The weights of
 /// reward models count in full.
-pub(super) fn hash_of_models(order: &TrainOrder, spec: &ModelSpec) -> Result<BlobHash> {
+pub(crate) fn hash_of_models(order: &TrainOrder, spec: &ModelSpec) -> Result<BlobHash> {
     let mut hasher = blake3::Hasher::new();
     // Checkpoints of the releases were hashed without this field.
     let spec = ModelSpec { dense_linears: Default::default(), ..spec.clone() };

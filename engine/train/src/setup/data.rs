@@ -1,8 +1,8 @@
 //! Data of a run: rows to learn from, or prompts to answer.
 
-use fleetune_data::{DataStats, Datasets, ModelFormat, PromptSets, Prompts};
-use fleetune_shared::recipe::{DataFormat, Objective, Online, PromptStyle};
-use fleetune_shared::{BlobHash, ModelSpec, Recipe, TrainOrder, TrainerEvent};
+use fleetune_data::{DataStats, Datasets, Inspection, PromptSets, Prompts, RecipeData, RowRules};
+use fleetune_shared::recipe::{Objective, Online, PromptStyle};
+use fleetune_shared::{BlobHash, Recipe, TrainerEvent};
 
 use crate::checkpoint::State;
 use crate::{EngineError, Observer, Result, compat};
@@ -24,46 +24,48 @@ impl TrainingData {
     /// Reads and tokenises the data. `earlier` is the state of the checkpoint that the run resumes
     /// from.
     pub(super) fn load(
-        order: &TrainOrder,
+        source: RecipeData<'_>,
         recipe: &Recipe,
-        (spec, format): (&ModelSpec, Option<&ModelFormat>),
         earlier: Option<&State>,
+        mut inspection: Option<&mut Inspection>,
         observer: &mut dyn Observer,
     ) -> Result<Self> {
-        let inherited = format.map(|format| recipe.data.inheriting(format.prompting()));
-        let settings = inherited.as_ref().unwrap_or(&recipe.data);
-        let (files, seed, tokenizer) =
-            (&order.data, recipe.seed, format.map(ModelFormat::tokenizer));
-        if let Some(online) = recipe.objective.online() {
-            let longest = settings.max_length - online.generation.max_completion_length;
-            let load = |rules| {
-                Ok(PromptSets::load_by(rules, files, settings, longest, tokenizer, spec, seed)?)
-            };
-            let PromptSets { train, held_out } =
-                compat::datasets(load, |sets| sets.train.hash(), earlier, observer)?;
-            let (found, needed) = (train.len(), online.generation.prompts());
-            if found < needed {
-                return Err(EngineError::input(format!(
-                    "the data has {found} prompts to train on, and one generation takes {needed}; add prompts, \
-                     or lower `per_device_train_batch_size`"
-                )));
+        let load = |rules: RowRules, _: &mut dyn Observer| {
+            let inspection = inspection.as_deref_mut();
+            if let Some(online) = recipe.objective.online().cloned() {
+                let PromptSets { train, held_out } = source.prompts(rules, inspection)?;
+                return Ok(Self::Prompts(Box::new(PromptData { online, train, held_out })));
             }
-            return Ok(Self::Prompts(Box::new(PromptData {
-                online: online.clone(),
-                train,
-                held_out,
-            })));
+            let Datasets { mut train, mut held_out } = source.rows(rules, inspection)?;
+            if matches!(recipe.objective, Objective::Kto(_)) {
+                let rows = recipe.batching.micro_batch;
+                train = train.mismatched(rows, &recipe.data);
+                held_out = held_out.map(|held_out| held_out.mismatched(rows, &recipe.data));
+            }
+            Ok(Self::Rows(Box::new(Datasets { train, held_out })))
+        };
+        let released = [RowRules::Third, RowRules::Previous, RowRules::Legacy];
+        let message = "rows are rendered as by the earlier version that began this run";
+        compat::data((RowRules::Current, &released, message), load, Self::hash, earlier, observer)
+    }
+
+    /// Checks that there are prompts for one generation of `recipe`, if it samples answers.
+    pub(crate) fn check_count(&self, recipe: &Recipe) -> Result<()> {
+        let (Self::Prompts(prompts), Some(online)) = (self, recipe.objective.online()) else {
+            return Ok(());
+        };
+        let (found, needed) = (prompts.train.len(), online.generation.prompts());
+        if found >= needed {
+            return Ok(());
         }
-        let tokenizer = tokenizer.filter(|_| settings.format != DataFormat::Tokenized);
-        let load = |rules| Ok(Datasets::load_by(rules, files, settings, tokenizer, spec, seed)?);
-        let Datasets { mut train, mut held_out } =
-            compat::datasets(load, |sets| sets.train.hash(), earlier, observer)?;
-        if matches!(recipe.objective, Objective::Kto(_)) {
-            let rows = recipe.batching.micro_batch;
-            train = train.mismatched(rows, settings);
-            held_out = held_out.map(|held_out| held_out.mismatched(rows, settings));
-        }
-        Ok(Self::Rows(Box::new(Datasets { train, held_out })))
+        let key = match recipe.file().generation_batch_size {
+            Some(_) => "generation_batch_size",
+            None => "per_device_train_batch_size",
+        };
+        Err(EngineError::input(format!(
+            "the data has {found} prompts to train on, and one generation takes {needed}; add prompts, \
+             or lower `{key}`"
+        )))
     }
 
     /// Returns the statistics of the training data.

@@ -1,23 +1,37 @@
 //! Format of a run, with the data that it gives.
 
-use fleetune_data::{FormatFiles, ModelFormat};
+use fleetune_data::{FormatFiles, Inspection, ModelFormat, RecipeData};
 use fleetune_shared::recipe::{DataFormat, Objective, PromptStyle, Prompting};
-use fleetune_shared::{FailureKind, ModelSpec, Recipe, TrainOrder, TrainerEvent};
+use fleetune_shared::{ModelSpec, Recipe, TrainOrder, TrainerEvent};
 
 use super::data::TrainingData;
 use crate::checkpoint::State;
-use crate::{EngineError, Observer, Result};
+use crate::{EngineError, Observer, Result, compat};
+
+/// Returns the format that a run inherits from its base and its `init_adapter`.
+pub(crate) fn inherited(order: &TrainOrder) -> Result<Option<ModelFormat>> {
+    Ok(ModelFormat::resolve_if_any(&order.model, order.init_adapter.as_deref(), None)?)
+}
 
 /// Resolves the format and reads the data in it. The format is `None` without a usable tokenizer,
 /// which only token ids can do without. A run that an earlier version began keeps its format.
-pub(super) fn with_data(
+/// `inherited` returns [`inherited`].
+pub(crate) fn with_data(
     order: &TrainOrder,
     (recipe, spec): (&Recipe, &ModelSpec),
+    mut inherited: impl FnMut(&TrainOrder) -> Result<Option<ModelFormat>>,
     earlier: Option<&State>,
+    mut inspection: Option<&mut Inspection>,
     observer: &mut dyn Observer,
 ) -> Result<(Option<ModelFormat>, TrainingData)> {
-    let load = |format: Option<ModelFormat>, observer: &mut dyn Observer| {
-        let data = TrainingData::load(order, recipe, (spec, format.as_ref()), earlier, observer)?;
+    let load = |as_released: bool, observer: &mut dyn Observer| {
+        let format = match as_released {
+            false => resolve(order, recipe, inherited(order), observer)?,
+            true => Some(ModelFormat::as_released(&order.model, &recipe.data)?),
+        };
+        let source = RecipeData::new(&order.data, recipe, spec, format.as_ref());
+        let data =
+            TrainingData::load(source, recipe, earlier, inspection.as_deref_mut(), observer)?;
         let mut of_rows = Prompting::default();
         // Preferences in plain text only refine a chat model, which stays one.
         let teaches_style = matches!(recipe.objective, Objective::Sft(_) | Objective::Online(_))
@@ -30,29 +44,15 @@ pub(super) fn with_data(
         of_rows.layout.reward_columns = data.reward_columns().or(inherited.map(|_| Vec::new()));
         Ok((format.map(|format| format.with(of_rows)), data))
     };
-    let current = resolve(order, recipe, observer).and_then(|format| load(format, observer));
-    let Some(earlier) = earlier else { return current };
-    // A fault of the machine does not show that the data differs.
-    let is_final = |loaded: &Result<(_, TrainingData)>| match loaded {
-        Ok((_, data)) => data.hash() == earlier.data,
-        Err(error) => error.kind() != FailureKind::Input,
-    };
-    if is_final(&current) {
-        return current;
-    }
-    let released = ModelFormat::as_released(&order.model, &recipe.data).map_err(EngineError::from);
-    let released = released.and_then(|format| load(Some(format), observer));
-    if !is_final(&released) {
-        return current;
-    }
     let message =
         "tokenizer and chat template are read as by the earlier version that began this run";
-    released.inspect(|_| observer.event(TrainerEvent::Log { message: message.into() }))
+    compat::data((false, &[true], message), load, |(_, data)| data.hash(), earlier, observer)
 }
 
 fn resolve(
     order: &TrainOrder,
     recipe: &Recipe,
+    inherited: Result<Option<ModelFormat>>,
     observer: &mut dyn Observer,
 ) -> Result<Option<ModelFormat>> {
     let adapter = order.init_adapter.as_deref();
@@ -60,7 +60,8 @@ fn resolve(
     let reads_text = recipe.data.format != DataFormat::Tokenized
         || recipe.objective.online().is_some()
         || recipe.evaluation.tasks.is_some();
-    let format = match ModelFormat::resolve_if_any(&order.model, adapter, Some(&recipe.data)) {
+    let own = inherited.and_then(|it| Ok(it.map(|it| it.with_recipe(&recipe.data)).transpose()?));
+    let format = match own {
         Err(error) if !reads_text => {
             let message =
                 format!("warning: only the configuration says which tokens end answers: {error}");
@@ -85,7 +86,7 @@ fn resolve(
 }
 
 /// Returns the files that keep the format in every checkpoint and in the result.
-pub(super) fn files(format: Option<&ModelFormat>, recipe: &Recipe) -> Result<FormatFiles> {
+pub(crate) fn files(format: Option<&ModelFormat>, recipe: &Recipe) -> Result<FormatFiles> {
     let files = format.map(|format| format.files(recipe.file().adds_tokens()));
     Ok(files.transpose()?.unwrap_or_default())
 }

@@ -3,12 +3,13 @@
 use std::collections::BTreeSet;
 
 use fleetune_compute::tensor::Tensor;
-use fleetune_model::adapter::{self, Adapter};
-use fleetune_model::{Model, unmatched_patterns};
+use fleetune_model::adapter::Adapter;
+use fleetune_model::{Model, check_score, unfrozen_tensors, unmatched_patterns};
 use fleetune_shared::peft::UnmatchedName;
 use fleetune_shared::recipe::{Method, Objective, PeftType, Quantization, RecipeFile};
 use fleetune_shared::{AdapterConfig, ModelSpec, Recipe, TrainOrder, TrainerEvent};
 
+use crate::adapter_source::{AdapterSource, LoadedBase};
 use crate::reward_model::SCORE;
 use crate::{EngineError, Observer, Result};
 
@@ -20,19 +21,49 @@ pub(super) fn make_trainable(
     recipe: &Recipe,
     observer: &mut dyn Observer,
 ) -> Result<Option<AdapterConfig>> {
-    let (spec, rewards) = (model.spec().clone(), matches!(recipe.objective, Objective::Reward(_)));
+    let planned = plan(&LoadedBase { model, path: &order.model }, order, recipe, observer)?;
+    let (config, score) = match planned {
+        None => unfreeze(model, recipe).map(|()| (None, None))?,
+        Some(Planned { adapter, config, score }) => {
+            if model.attach(adapter)?.unties_head {
+                let message = "the head was tied to the embedding; this adapter unties them";
+                observer.event(TrainerEvent::Log { message: message.into() });
+            }
+            (Some(config), score)
+        }
+    };
+    if matches!(recipe.objective, Objective::Reward(_)) {
+        model.add_score_head(score, recipe.seed)?;
+    }
+    Ok(config)
+}
+
+/// Adapter that a run begins from. It fits the recipe and the base.
+pub(crate) struct Planned {
+    pub(crate) adapter: Adapter,
+    /// Configuration of the trained adapter.
+    pub(crate) config: AdapterConfig,
+    /// Weight of its reward score, if it has one.
+    score: Option<Tensor>,
+}
+
+/// Checks the recipe's method on a base. Returns `None` if the model itself is trained.
+pub(crate) fn plan(
+    base: &dyn AdapterSource,
+    order: &TrainOrder,
+    recipe: &Recipe,
+    observer: &mut dyn Observer,
+) -> Result<Option<Planned>> {
+    let spec = base.spec();
+    if let Method::Freeze(freeze) = &recipe.method {
+        unfrozen_tensors(spec, freeze)?;
+        warn_of_names(unmatched_patterns(spec, freeze)?, observer);
+    }
     if !recipe.method.makes_adapter() {
-        unfreeze(model, recipe)?;
-        if let Method::Freeze(freeze) = &recipe.method {
-            warn_of_names(unmatched_patterns(&spec, freeze)?, observer);
-        }
-        if rewards {
-            model.add_score_head(None, recipe.seed)?;
-        }
         return Ok(None);
     }
-    let (adapter, score) = adapter(order, recipe, model, observer)?;
-    if let Some(message) = adapter.base_mismatch_warning(&order.model)? {
+    let (adapter, score) = adapter(order, recipe, base, observer)?;
+    if let Some(message) = base.base_mismatch(&adapter)? {
         observer.event(TrainerEvent::Log { message });
     }
     let mut config = AdapterConfig {
@@ -41,19 +72,13 @@ pub(super) fn make_trainable(
     };
     // PEFT's auto classes need a task, which an `init_adapter` may lack.
     config.task_type.get_or_insert_with(|| "CAUSAL_LM".into());
-    let unmatched = config.unmatched_names(&spec);
+    let unmatched = config.unmatched_names(spec);
     warn_of_names(unmatched.map_err(|e| EngineError::input(format!("adapter: {e}")))?, observer);
-    if model.attach(adapter)?.unties_head {
-        observer.event(TrainerEvent::Log {
-            message: "the head was tied to the embedding; this adapter unties them".into(),
-        });
-    }
-    if rewards {
+    if matches!(recipe.objective, Objective::Reward(_)) {
         config.task_type = Some("SEQ_CLS".into());
         config.modules_to_save.get_or_insert_default().push(SCORE.into());
-        model.add_score_head(score, recipe.seed)?;
     }
-    Ok(Some(config))
+    Ok(Some(Planned { adapter, config, score }))
 }
 
 /// Makes the tensors of the base trainable that the recipe's method trains.
@@ -77,21 +102,27 @@ fn warn_of_names(unmatched: Vec<UnmatchedName>, observer: &mut dyn Observer) {
 fn adapter(
     order: &TrainOrder,
     recipe: &Recipe,
-    model: &Model,
+    base: &dyn AdapterSource,
     observer: &mut dyn Observer,
 ) -> Result<(Adapter, Option<Tensor>)> {
-    let (spec, mut log) = (model.spec(), |message| observer.event(TrainerEvent::Log { message }));
+    let (spec, mut log) = (base.spec(), |message| observer.event(TrainerEvent::Log { message }));
     let asked = AdapterConfig::of(&recipe.method, spec, &recipe.model)
         .ok_or_else(|| EngineError::internal("the recipe asks for no adapter"))?;
     let Some(folder) = &order.init_adapter else {
         let remarks = asked.remarks(spec).map_err(|e| EngineError::input(format!("adapter: {e}")));
         remarks?.into_iter().for_each(log);
-        return Ok((Adapter::initialize(spec, asked, recipe.seed)?, None));
+        let mut new = base.initialize(asked, recipe.seed)?;
+        new.fit(spec)?;
+        // Checkpoints and the result must be readable.
+        let saved = new.config().to_json().to_string();
+        AdapterConfig::read(&saved).map_err(|why| EngineError::input(why).at("recipe"))?;
+        return Ok((new, None));
     };
-    let mut adapter = adapter::load(folder)?;
+    let named = |error: EngineError| error.at(format_args!("init_adapter {}", folder.display()));
+    let mut adapter = base.load(folder)?;
     if adapter.has_token_rows() {
         log("init_adapter has `trainable_token_indices`; this run trains their whole tables".into());
-        model.expand_token_rows(&mut adapter)?;
+        base.expand_token_rows(&mut adapter).map_err(named)?;
     }
     if !adapter.towers().is_empty() {
         let fate = match adapter.config().init_lora_weights.changes_base() {
@@ -106,7 +137,8 @@ fn adapter(
         Objective::Reward(_) => adapter.take_score(),
         _ => None,
     };
-    let vocab_size = adapter.resize(spec)?.vocab_size;
+    let vocab_size = adapter.fit(spec).map_err(named)?.vocab_size;
+    score.iter().try_for_each(|score| check_score(score, spec)).map_err(named)?;
     if vocab_size != spec.vocab_size {
         return Err(EngineError::input(format!(
             "init_adapter {}: it was trained with a vocabulary of {vocab_size} tokens, the model has {}; repeat its \
@@ -126,7 +158,9 @@ fn adapter(
     }
     // Dropout does not affect the trained weights, so the recipe may change it.
     let dropout = file.lora_dropout.unwrap_or(adapter.config().lora_dropout);
-    Ok((adapter.with_dropout(dropout), score))
+    let adapter = adapter.with_dropout(dropout);
+    adapter.check_compatible(spec).map_err(named)?;
+    Ok((adapter, score))
 }
 
 /// Returns the first key for which the recipe and the adapter differ, with the recipe's and the

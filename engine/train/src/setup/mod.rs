@@ -1,9 +1,9 @@
 //! Preparation of a training run: recipe, data and trainable model.
 
-mod base;
+pub(crate) mod base;
 mod data;
-mod format;
-mod method;
+pub(crate) mod format;
+pub(crate) mod method;
 
 use std::sync::Arc;
 
@@ -52,9 +52,7 @@ impl Setup {
         observer: &mut dyn Observer,
     ) -> Result<(Self, Model)> {
         let spec = fleetune_model::spec_of(&order.model)?;
-        let recipe = compat::recipe(&order.recipe, earlier, observer)?.fit_model(&spec);
-        let recipe = recipe.map_err(|e| EngineError::input(e.to_string()))?;
-        unsupported::refuse(&recipe)?;
+        let recipe = fitted_recipe(order, &spec, earlier, observer)?;
         let memory_plan = plan_memory(&recipe, &spec, order, &*ops, observer)?;
         if order.device == Device::Cuda && !recipe.quantization.computes_in_bf16() {
             let message = "computing in float32, which uses no tensor cores";
@@ -62,16 +60,12 @@ impl Setup {
         }
         let weights = base::read_ahead(order, &recipe, &spec, &ops)?;
         let tokenising = Phase::begin("tokenising rows", 0);
-        let (format, data) = format::with_data(order, (&recipe, &spec), earlier, observer)?;
-        let tasks = tasks(order, &recipe, (&spec, format.as_ref()), observer)?;
+        let (format, data) =
+            format::with_data(order, (&recipe, &spec), format::inherited, earlier, None, observer)?;
+        data.check_count(&recipe)?;
+        let tasks = tasks(order, &recipe, (&spec, format.as_ref()), None, observer)?;
         drop(tokenising);
-        let tokenizer = format.as_ref().map(ModelFormat::tokenizer);
-        let ends = match &data {
-            TrainingData::Rows(rows) => {
-                Ends::of(&rows.train, tokenizer, &order.model, &spec, &recipe, observer)?
-            }
-            TrainingData::Prompts(prompts) => Ends::of_prompts(&prompts.train, tokenizer, &spec)?,
-        };
+        let ends = ends(order, &recipe, (&spec, format.as_ref()), &data, observer)?;
         let format_files = format::files(format.as_ref(), &recipe)?;
         // Rows are tokenised for good, and a tokenizer takes much memory.
         let format = format.filter(|_| recipe.objective.online().is_some());
@@ -87,7 +81,8 @@ impl Setup {
         let adapter = method::make_trainable(&mut model, order, &recipe, observer)?;
         let model_hash = base::hash_of_models(order, &spec)?;
         model.move_to_device(ops.clone())?;
-        ends.check_learnable(&model, &recipe.method, observer)?;
+        let cannot_learn = |id, reserved: &[u32]| model.cannot_learn(id, reserved);
+        ends.check_learnable(cannot_learn, &spec, &recipe.method, observer)?;
         Ok((
             Self { recipe, ops, data, tasks, format, adapter, format_files, ends, model_hash },
             model,
@@ -114,20 +109,51 @@ impl Setup {
     }
 }
 
-/// Loads the recipe's `eval_tasks`.
-fn tasks(
+/// Returns the recipe that a run follows on its model.
+pub(crate) fn fitted_recipe(
+    order: &TrainOrder,
+    spec: &ModelSpec,
+    earlier: Option<&State>,
+    observer: &mut dyn Observer,
+) -> Result<Recipe> {
+    let recipe = compat::recipe(&order.recipe, earlier, observer)?.fit_model(spec);
+    let recipe = recipe.map_err(|e| EngineError::input(e.to_string()))?;
+    unsupported::refuse(&recipe)?;
+    Ok(recipe)
+}
+
+/// Finds the tokens that end the answers in `data`.
+pub(crate) fn ends(
     order: &TrainOrder,
     recipe: &Recipe,
     (spec, format): (&ModelSpec, Option<&ModelFormat>),
+    data: &TrainingData,
+    observer: &mut dyn Observer,
+) -> Result<Ends> {
+    let tokenizer = format.map(ModelFormat::tokenizer);
+    match data {
+        TrainingData::Rows(rows) => {
+            Ends::of(&rows.train, tokenizer, &order.model, spec, recipe, observer)
+        }
+        TrainingData::Prompts(prompts) => Ends::of_prompts(&prompts.train, tokenizer, spec),
+    }
+}
+
+/// Loads the recipe's `eval_tasks`, or the first `limit` of them.
+pub(crate) fn tasks(
+    order: &TrainOrder,
+    recipe: &Recipe,
+    (spec, format): (&ModelSpec, Option<&ModelFormat>),
+    limit: Option<usize>,
     observer: &mut dyn Observer,
 ) -> Result<Option<TrainingTasks>> {
     let Some(settings) = &recipe.evaluation.tasks else { return Ok(None) };
     let missing = || EngineError::input("the file of `eval_tasks` is not among the job's inputs");
     let path = order.data.tasks.as_deref().ok_or_else(missing)?;
-    let format =
-        format.cloned().map_or_else(|| ModelFormat::resolve(&order.model, None, None), Ok)?;
+    let resolve = || ModelFormat::resolve(&order.model, None, None);
+    let format = format.cloned().map_or_else(resolve, Ok).map_err(|it| it.at("`eval_tasks`"))?;
     let (tasks, notes) =
-        TrainingTasks::load(path, (recipe, settings.max_new_tokens), format, spec)?;
+        TrainingTasks::load((path, limit), (recipe, settings.max_new_tokens), format, spec)?;
     notes.into_iter().for_each(|message| observer.event(TrainerEvent::Log { message }));
     Ok(Some(tasks))
 }

@@ -5,18 +5,19 @@ use std::path::PathBuf;
 use fleetune_compute::memory::{MemoryLimit, RetainBlocks};
 use fleetune_data::ModelFormat;
 use fleetune_estimate::evaluation_limits;
+use fleetune_model::decode::Request;
 use fleetune_model::generate::{
     AdaptedModel, End, LoadedAdapter, Settings, TextCodec, decoding_backend, weights_warning,
 };
 use fleetune_model::{Model, adapter};
-use fleetune_shared::{EvalOrder, TrainerEvent};
+use fleetune_shared::{EvalOrder, ModelSpec, TrainerEvent};
 
-use super::encode::Encoded;
+use super::encode::{Encoded, at};
 use super::measure::{Answered, Measurement};
 use super::options::EvalOptions;
 use super::read::TaskSet;
 use super::report::Report;
-use super::rewards::Rewards;
+use super::rewards::{Rewards, check_columns};
 use super::scores::Scores;
 use crate::step_source::Halt;
 use crate::{Observer, Result};
@@ -34,13 +35,61 @@ impl Candidate {
     /// the layout, the system prompt and the variables of the first adapter.
     ///
     /// # Errors
-    /// If a file of a format is damaged, or a row is invalid.
+    /// If a file of a format is damaged, a row is invalid, or a built-in reward misses a column.
     pub fn read_all(
         order: &EvalOrder,
         options: &EvalOptions,
         adapters: &[Option<PathBuf>],
     ) -> Result<Vec<Self>> {
         let base = ModelFormat::resolve(&order.model, None, None)?;
+        let all = Self::read_on(base, order, options, adapters)?;
+        all.iter().try_for_each(|it| check_columns(&it.tasks.items, options.rewards()))?;
+        Ok(all)
+    }
+
+    /// Checks the rows of an order on a model with `spec` and the format `base`. With `sample`, only
+    /// so many are read.
+    pub(crate) fn check(
+        (base, spec): (ModelFormat, &ModelSpec),
+        order: &EvalOrder,
+        options: &EvalOptions,
+        sample: Option<usize>,
+    ) -> Result<()> {
+        let options =
+            EvalOptions { limit: options.limit.into_iter().chain(sample).min(), ..options.clone() };
+        let adapters = std::slice::from_ref(&order.adapter);
+        let candidate = Self::read_on(base, order, &options, adapters)?.remove(0);
+        // Rows beyond the sample can have the column.
+        if sample != Some(candidate.tasks.items.len()) {
+            check_columns(&candidate.tasks.items, options.rewards())?;
+        }
+        candidate.encode(spec, order.max_new_tokens).map(drop)
+    }
+
+    /// Tokenises the tasks, which must fit the model's context. Also returns the notes for the user.
+    fn encode(
+        self,
+        spec: &ModelSpec,
+        max_new_tokens: usize,
+    ) -> Result<(TextCodec, Vec<Encoded>, Vec<String>)> {
+        let codec = TextCodec::of(self.format, spec)?;
+        let (tasks, notes) = Encoded::all(self.tasks, &codec, spec, max_new_tokens)?;
+        for Encoded { item, prompt, .. } in &tasks {
+            let Some(prompt) = prompt.clone() else { continue };
+            let request = Request { prompt, max_new_tokens, ..Request::default() };
+            request
+                .check_prompt(spec.max_position_embeddings, spec.vocab_size)
+                .map_err(at(item))?;
+        }
+        Ok((codec, tasks, notes))
+    }
+
+    fn read_on(
+        base: ModelFormat,
+        order: &EvalOrder,
+        options: &EvalOptions,
+        adapters: &[Option<PathBuf>],
+    ) -> Result<Vec<Self>> {
         let formats =
             adapters.iter().map(|it| it.as_ref().map(|it| base.of_adapter(it)).transpose());
         let formats = formats.collect::<Result<Vec<_>, _>>()?;
@@ -106,8 +155,7 @@ impl<'a> Evaluator<'a> {
         let adapter = adapter.map(|adapter| LoadedAdapter::new(model, adapter)).transpose()?;
         let weights = AdaptedModel { model, adapter: adapter.as_ref() };
         let (spec, max_new_tokens) = (weights.spec(), order.max_new_tokens);
-        let codec = TextCodec::of(candidate.format, &spec)?;
-        let (tasks, notes) = Encoded::all(candidate.tasks, &codec, &spec, max_new_tokens)?;
+        let (codec, tasks, notes) = candidate.encode(&spec, max_new_tokens)?;
         log(observer, notes.into_iter().chain(warning.map(|text| format!("warning: {text}"))));
         observer.event(TrainerEvent::Started { step: 0, steps_total: tasks.len() as u64 });
 

@@ -86,16 +86,19 @@ impl TrainingTasks {
     /// # Errors
     /// [`EngineError::input`] for a task that does not fit `max_length`, and as [`check_tasks`].
     pub(crate) fn load(
-        path: &Path,
+        (path, limit): (&Path, Option<usize>),
         (recipe, max_new_tokens): (&Recipe, usize),
         format: ModelFormat,
         spec: &ModelSpec,
     ) -> Result<(Self, Vec<String>)> {
-        let set = TaskSet::read(path, &format, &options_of(recipe))?;
+        let set = TaskSet::read(path, &format, &EvalOptions { limit, ..options_of(recipe) })?;
         set.check_graded().map_err(EngineError::input)?;
         let (codec, limits) = (TextCodec::of(format, spec)?, DecodeLimits::for_tasks(recipe));
         let (tasks, notes) = Encoded::all(set, &codec, spec, max_new_tokens)?;
-        require_metric(tasks.iter().map(|task| (&task.item, task.prompt.is_some())), recipe)?;
+        // Rows beyond the limit can give the metric.
+        if limit != Some(tasks.len()) {
+            require_metric(tasks.iter().map(|task| (&task.item, task.prompt.is_some())), recipe)?;
+        }
         for task in &tasks {
             check_length(task, limits.context_tokens, max_new_tokens).map_err(at(&task.item))?;
         }

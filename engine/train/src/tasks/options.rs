@@ -34,9 +34,9 @@ pub struct EvalOptions {
 
 impl EvalOptions {
     /// Name of the options among a job's data files.
-    pub const FILE: &str = "eval_options.json";
+    pub const FILE: &str = fleetune_shared::InputSlot::EVAL_OPTIONS_FILE;
     /// Name of [`Self::template`] among them.
-    pub const TEMPLATE_FILE: &str = "eval_template.jinja";
+    pub const TEMPLATE_FILE: &str = fleetune_shared::InputSlot::EVAL_TEMPLATE_FILE;
 
     /// Returns whether a data file of a job belongs to its options.
     #[must_use]
@@ -80,7 +80,7 @@ impl EvalOptions {
         self.online().map_or(&[], |online| &online.rewards)
     }
 
-    pub(super) fn online(&self) -> Option<&Online> {
+    pub(crate) fn online(&self) -> Option<&Online> {
         self.recipe.as_ref()?.objective.online()
     }
 

@@ -6,23 +6,43 @@ use std::path::Path;
 use fleetune_data::{MicroBatch, Prompt, ScoredTexts};
 use fleetune_model::generate::{End, TextCodec};
 use fleetune_model::{AdapterSlot, Model};
+use fleetune_rewards::Builtins;
+use fleetune_shared::recipe::reward::Reward;
 use fleetune_shared::recipe::{DataSettings, Online};
 use fleetune_shared::{RewardRequest, Scores};
 use serde_json::Value;
 
-use super::encode::Encoded;
+use super::encode::{Encoded, at};
+use super::item::Item;
 use super::measure::Answered;
 use super::options::EvalOptions;
-use crate::reward_model::reward_model;
+use crate::reward_check::check_row;
+use crate::reward_model::{check_folders, reward_model};
 use crate::scoring::{Scorer, model_row};
 use crate::step_source::Halt;
-use crate::{EngineError, Observer, Result};
+use crate::{Observer, Result};
 
 /// Scores of all answers.
 pub(super) struct RewardScores {
     pub(super) by_name: Vec<(String, Scores)>,
     /// Weighted sums, less the penalty for a missing end.
     pub(super) totals: Scores,
+}
+
+/// Returns an item as rewards get it. Those of the columns `names` that it lacks are null.
+fn row_of(item: &Item, names: &BTreeSet<&String>) -> Prompt {
+    let (prompt, mut columns) = (item.prompt.clone(), item.columns.clone());
+    for name in names {
+        columns.entry(*name).or_insert(Value::Null);
+    }
+    Prompt { prompt, columns, ..Prompt::default() }
+}
+
+/// Tries the built-in rewards on the first question, so that a missing column costs no generation.
+pub(super) fn check_columns(items: &[Item], rewards: &[Reward]) -> Result<()> {
+    let Some(first) = items.iter().find(|item| item.question.is_some()) else { return Ok(()) };
+    let names = BTreeSet::from_iter(items.iter().flat_map(|item| item.columns.keys()));
+    check_row(&Builtins::new(rewards)?, rewards, &row_of(first, &names)).map_err(at(first))
 }
 
 /// Rewards of a recipe, with their models.
@@ -43,12 +63,7 @@ impl<'a> Rewards<'a> {
         let Some((recipe, online)) = options.recipe.as_ref().zip(options.online()) else {
             return Ok(None);
         };
-        let (found, expected) = (options.reward_models.len(), online.reward_models().count());
-        if found != expected {
-            return Err(EngineError::input(format!(
-                "the options have the folders of {found} reward models, and their recipe names {expected}"
-            )));
-        }
+        check_folders(&options.reward_models, online)?;
         let models = options.reward_models.iter().map(|folder| reward_model(model, folder, base));
         let (scorer, models) = (Scorer::new(&online.rewards)?, models.collect::<Result<_>>()?);
         Ok(Some(Self { online, data: &recipe.data, scorer, models }))
@@ -74,11 +89,7 @@ impl<'a> Rewards<'a> {
             let mut request = RewardRequest { step: 1, steps_total: 1, answers: Vec::new() };
             let mut rows = Vec::new();
             for Answered { task, response, .. } in batch {
-                let item = &tasks[*task].item;
-                let (prompt, mut columns) = (item.prompt.clone(), item.columns.clone());
-                for name in &names {
-                    columns.entry(*name).or_insert(Value::Null);
-                }
+                let Prompt { prompt, columns, .. } = row_of(&tasks[*task].item, &names);
                 let input = response.reply.reward_input(prompt, columns, response.ids.clone());
                 if let Some(texts) = &texts {
                     let (prompt, columns) = (input.prompt.clone(), input.columns.clone());

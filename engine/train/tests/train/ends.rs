@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use candle_core::{Device, Tensor};
 use fleetune_data::Tokenizer;
+use fleetune_train::preflight::Preflight;
 use serde_json::{Value, json};
 
 use crate::{Scenario, Watch, fixture};
@@ -50,6 +51,10 @@ impl Base {
         let scenario = self.scenario(rows, keys);
         let (summary, watch) = scenario.run();
         summary.unwrap();
+        let notes = Preflight::default().training(&scenario.order).unwrap().notes().join("\n");
+        for part in ["no row is trained on", "never trained to write", "does not name as an end"] {
+            assert_eq!(notes.contains(part), watch.logged(part), "{keys}: {notes}");
+        }
         (scenario, watch)
     }
 }

@@ -16,6 +16,7 @@ mod objective;
 mod online;
 mod online_parity;
 mod preference;
+mod preflight;
 mod run;
 mod smollm2;
 mod sparse_model;

@@ -78,6 +78,18 @@ fn a_reference_that_is_no_number_is_named() {
 }
 
 #[test]
+fn a_reward_that_needs_a_box_says_so_unless_the_prompts_ask_for_one() {
+    for (keys, warns) in [
+        ("rewards: [accuracy_reward]", true),
+        ("rewards: [accuracy_reward]\nsystem_prompt: 'Answer in \\boxed{}.'", false),
+        ("rewards: [{accuracy_reward: {extract: last_number}}]", false),
+    ] {
+        let said = says(&folder(keys, r#"{"question": "2 + 2?", "solution": "4"}"#), CHECK, true);
+        assert_eq!(said.contains("counts only results in `\\boxed{…}`"), warns, "{said}");
+    }
+}
+
+#[test]
 fn only_data_check_starts_a_program() {
     let folder =
         folder("rewards:\n- command: [sh, -c, 'touch ran; echo broken >&2; exit 3']", ROWS);
@@ -106,4 +118,13 @@ fn a_missing_column_is_refused_before_anything_starts() {
                  sweep: {parameters: {rewards: [[{numeric: answer}], [{numeric: solution}]]}}";
     let said = says(&folder(sweep, ROWS), "sweep recipes/r.yaml --dry-run", false);
     assert!(said.contains("no column `solution`"), "{said}");
+}
+
+#[test]
+fn data_check_gives_the_verdict_of_submit() {
+    let folder =
+        folder("rewards: [json]\nnum_generations: 2\nper_device_train_batch_size: 8", ROWS);
+    for line in [CHECK, "submit recipes/r.yaml --dry-run"] {
+        assert!(says(&folder, line, false).contains("the data has 2 prompts"), "{line}");
+    }
 }

@@ -6,7 +6,7 @@ use fleetune_shared::RewardInput;
 use fleetune_shared::recipe::reward::{Builtin, Reward, RewardKind};
 use serde_json::{Value, json};
 
-use crate::Failure;
+use crate::Result;
 
 const SENTENCE: &str = "I am not sure what to say.";
 /// Columns that often have the right answer.
@@ -24,10 +24,13 @@ const REFERENCES: [&str; 8] = [
 const REFERENCE_CHARS_MAX: usize = 100_000;
 
 /// An answer that no model wrote.
-pub(super) struct MadeUp {
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct MadeUp {
     /// Column that the answer is taken from, if any.
-    pub(super) column: Option<String>,
-    pub(super) input: RewardInput,
+    pub column: Option<String>,
+    /// The answer with its row.
+    pub input: RewardInput,
 }
 
 /// Returns an empty answer, a sentence, and the row's own answer if it has one.
@@ -36,7 +39,7 @@ pub(super) fn made_up(
     rewards: &[Reward],
     tokenizer: Option<&Tokenizer>,
     markup: Markup,
-) -> Result<Vec<MadeUp>, Failure> {
+) -> Result<Vec<MadeUp>> {
     let own = reference(prompt, rewards).map(|(column, text)| (Some(column), text));
     let answer = |(column, completion): (Option<String>, String)| {
         let completion_ids = match tokenizer {

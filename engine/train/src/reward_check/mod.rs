@@ -1,19 +1,17 @@
 //! Trial of a recipe's rewards on its prompts, with made-up answers, before a model samples any.
 
 mod answers;
-mod report;
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
-use fleetune_data::{ChatTemplate, Prompt, PromptSets, Prompts, Tokenizer};
-use fleetune_rewards::{Builtins, Externals, named_cell};
-use fleetune_shared::recipe::reward::{Reward, RewardKind};
+use fleetune_data::{BasicError, ChatTemplate, Markup, Prompt, PromptSets, Prompts, Tokenizer};
+use fleetune_rewards::{Builtins, named_cell};
+use fleetune_shared::recipe::reward::{Builtin, Extract, Reward, RewardKind};
 use fleetune_shared::{RewardRequest, Scores};
 
-use self::answers::{MadeUp, compared_column, made_up, text_of};
-use crate::Failure;
-use crate::output::shortened;
+pub use self::answers::MadeUp;
+use self::answers::{compared_column, made_up, text_of};
+use crate::{EngineError, Result};
 
 /// Most rows whose answers are shown, and sent to programs and servers.
 const SHOWN_MAX: usize = 20;
@@ -21,16 +19,19 @@ const SHOWN_MAX: usize = 20;
 const SPREAD: usize = 200;
 
 /// Result of trying all rewards of a recipe.
-pub(crate) struct RewardCheck {
+#[derive(Clone, Debug)]
+pub struct RewardCheck {
     /// Answers to the first prompts, each with the number of its row, counted from 1.
-    answers: Vec<(usize, MadeUp)>,
+    pub answers: Vec<(usize, MadeUp)>,
     /// Rewards in the recipe's order.
-    rewards: Vec<(Reward, Outcome)>,
+    pub rewards: Vec<(Reward, Outcome)>,
     /// Warning about the first cell that a reward could not read, by the index of the reward.
     unread_cells: BTreeMap<usize, String>,
 }
 
-enum Outcome {
+/// Result of trying one reward.
+#[derive(Clone, Debug)]
+pub enum Outcome {
     NotTried,
     /// Scores of the shown answers, and whether any answer got one, shown or not.
     Scored {
@@ -48,7 +49,7 @@ impl RewardCheck {
         sets: &PromptSets,
         tokenizer: Option<&Tokenizer>,
         rows: usize,
-    ) -> Result<Self, Failure> {
+    ) -> Result<Self> {
         let builtins = Builtins::new(rewards)?;
         let template = tokenizer.map(ChatTemplate::of).transpose()?.flatten();
         let markup = template.as_ref().map(ChatTemplate::reply_markup).unwrap_or_default();
@@ -90,15 +91,14 @@ impl RewardCheck {
         Ok(check)
     }
 
-    /// Sends the shown answers to each program and server in turn, and calls `announce` before
-    /// each. Programs run in `folder`.
-    pub(crate) fn add_externals(&mut self, folder: &Path, announce: impl Fn(&Reward)) {
+    /// Adds the scores that `ask` gets for the shown answers from each program and server in turn.
+    pub fn add_externals(
+        &mut self,
+        ask: impl Fn(&Reward, &RewardRequest) -> Result<Option<Vec<Scores>>, BasicError>,
+    ) {
         let request = request(self.answers.iter().map(|(_, answer)| answer));
         for (reward, outcome) in self.rewards.iter_mut().filter(|(it, _)| it.external().is_some()) {
-            announce(reward);
-            let asked = Externals::new(std::slice::from_ref(reward), folder)
-                .and_then(|mut external| external.score(&request, &|| false));
-            *outcome = match asked {
+            *outcome = match ask(reward, &request) {
                 Ok(all) => {
                     let scores: Scores = all.into_iter().flatten().flatten().collect();
                     Outcome::Scored { applies: scores.iter().any(Option::is_some), scores }
@@ -109,8 +109,8 @@ impl RewardCheck {
     }
 
     /// Returns a warning for each reward that gave no score at all, or none for a row that has
-    /// an answer to compare with.
-    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
+    /// an answer to compare with, or that needs a box for which no prompt asks.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
         let idle =
             |(_, outcome): &&(_, _)| matches!(outcome, Outcome::Scored { applies: false, .. });
         let idle = self.rewards.iter().filter(idle).map(|(Reward { name, .. }, _)| {
@@ -119,32 +119,82 @@ impl RewardCheck {
                  nothing; does it read the right column?"
             )
         });
-        idle.chain(self.unread_cells.values().cloned())
+        let asks = |(_, answer): &(_, MadeUp)| answer.input.prompt.to_string().contains("boxed");
+        let is_asked = self.answers.iter().any(asks);
+        let unasked = self.rewards.iter().filter(move |(it, _)| needs_box(it) && !is_asked);
+        let unasked = unasked.map(|(Reward { name, .. }, _)| {
+            format!(
+                "reward `{name}` counts only results in `\\boxed{{…}}`, which the first prompts do \
+                 not mention; ask for it in `system_prompt`, or set `extract: last_number`"
+            )
+        });
+        idle.chain(self.unread_cells.values().cloned()).chain(unasked)
     }
 
     /// Returns the cause of each reward that failed.
-    pub(crate) fn failures(&self) -> impl Iterator<Item = &str> {
+    fn failures(&self) -> impl Iterator<Item = &str> {
         self.rewards.iter().filter_map(|(_, outcome)| match outcome {
             Outcome::Failed(cause) => Some(cause.as_str()),
             _ => None,
         })
     }
 
-    /// Returns an error with the causes, if a reward failed.
-    pub(crate) fn require_success(&self) -> Result<(), Failure> {
+    /// Checks that no reward failed.
+    ///
+    /// # Errors
+    /// [`EngineError::input`] with the causes.
+    pub fn require_success(&self) -> Result<()> {
         match self.failures().collect::<Vec<_>>().join("\n") {
             causes if causes.is_empty() => Ok(()),
-            causes => Err(Failure::new("input", causes)),
+            causes => Err(EngineError::input(causes)),
         }
     }
+}
+
+fn needs_box(reward: &Reward) -> bool {
+    matches!(&reward.kind,
+        RewardKind::Builtin(Builtin::Numeric(numeric) | Builtin::CosineScaled { numeric, .. })
+            if numeric.extract == Extract::Boxed)
+}
+
+/// Refuses a built-in reward that fails on `prompt` whatever the answer is.
+pub(crate) fn check_row(builtins: &Builtins, rewards: &[Reward], prompt: &Prompt) -> Result<()> {
+    let answers = made_up(prompt, rewards, None, Markup::default())?;
+    for (index, reward) in rewards.iter().enumerate() {
+        if matches!(reward.kind, RewardKind::Builtin(_)) {
+            let tried = answers.chunks(1).map(|one| builtins.score(index, &request(one.iter())));
+            tried.reduce(Result::or).transpose()?;
+        }
+    }
+    Ok(())
+}
+
+/// Refuses held-out prompts that cannot be scored, since all rewards compare with cells that they lack.
+pub(crate) fn check_held_out(rewards: &[Reward], prompts: &Prompts) -> Result<()> {
+    let Some(columns) = rewards.iter().map(compared_column).collect::<Option<Vec<_>>>() else {
+        return Ok(());
+    };
+    let builtins = Builtins::new(rewards)?;
+    for i in 0..prompts.len() {
+        let request = request(made_up(&prompts.get(i)?, rewards, None, Markup::default())?.iter());
+        for index in 0..rewards.len() {
+            if builtins.score(index, &request)?.iter().any(Option::is_some) {
+                return Ok(());
+            }
+        }
+    }
+    Err(EngineError::input(format!(
+        "`rewards` can score no held-out row, since none has a usable `{}`; hold out rows that have one",
+        columns.join("` or `")
+    )))
 }
 
 /// Returns a warning if a reward that gave no score for `prompt` had a cell to compare with.
 fn unread_cell(reward: &Reward, prompt: &Prompt, place: &str) -> Option<String> {
     let column = compared_column(reward)?;
-    let cell = shortened(&text_of(&named_cell(&prompt.columns, column)?)?, 40);
+    let cell = text_of(&named_cell(&prompt.columns, column)?)?;
     Some(format!(
-        "reward `{}` cannot read `{cell}` in the column `{column}` of {place}, and gives none for \
+        "reward `{}` cannot read `{cell:.40}` in the column `{column}` of {place}, and gives none for \
          such rows; write numbers like 1234.5",
         reward.name
     ))

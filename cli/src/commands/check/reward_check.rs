@@ -1,0 +1,86 @@
+//! Scores of made-up answers as a table and as JSON.
+
+use fleetune_train::reward_check::{MadeUp, Outcome, RewardCheck};
+use serde_json::{Map, Value, json};
+
+use crate::output::{Colour, Field, Style, Table, sanitize_line, shortened};
+
+/// Number of characters of an answer in the table.
+const CHARS_SHOWN: usize = 60;
+
+/// Returns the weighted sum of the scores that answer `i` got, if it got any.
+fn sum(check: &RewardCheck, i: usize) -> Option<f64> {
+    let weighted = check.rewards.iter().filter_map(|(reward, outcome)| match outcome {
+        Outcome::Scored { scores, .. } => Some(reward.weight * scores[i]?),
+        _ => None,
+    });
+    weighted.reduce(|a, b| a + b)
+}
+
+/// Returns a line for each answer, with a column for each reward.
+pub(super) fn table(check: &RewardCheck, style: Style) -> String {
+    let names = check.rewards.iter().map(|(it, _)| format!(">{}", sanitize_line(&it.name)));
+    let names: Vec<String> = names.collect();
+    let names = names.iter().map(String::as_str);
+    let columns = [">row"].into_iter().chain(names).chain([">sum", "made-up answer"]);
+    let mut table = Table::new(style, &columns.collect::<Vec<_>>());
+    for (i, (row, answer)) in check.answers.iter().enumerate() {
+        let mut fields = vec![Field::from(row.to_string())];
+        fields.extend(check.rewards.iter().map(|(_, outcome)| match outcome {
+            Outcome::NotTried => Field::new("not tried", Colour::Quiet),
+            Outcome::Scored { scores, .. } => number(scores[i]),
+            Outcome::Failed(_) => Field::new("failed", Colour::Bad),
+        }));
+        fields.extend([number(sum(check, i)), described(answer)]);
+        table.row_of(fields);
+    }
+    let warnings = check.warnings().map(|it| format!("\nwarning: {}", sanitize_line(&it)));
+    table.text("") + &warnings.collect::<String>()
+}
+
+/// Returns the rewards, the answers with their scores, and the warnings.
+pub(super) fn json(check: &RewardCheck) -> Value {
+    let rewards = check.rewards.iter().map(|(reward, outcome)| {
+        let (state, error) = match outcome {
+            Outcome::NotTried => ("not_tried", None),
+            Outcome::Scored { .. } => ("scored", None),
+            Outcome::Failed(cause) => ("failed", Some(cause)),
+        };
+        json!({"name": reward.name, "weight": reward.weight, "state": state, "error": error})
+    });
+    let answers = check.answers.iter().enumerate().map(|(i, (row, answer))| {
+        let scores = check.rewards.iter().filter_map(|(reward, outcome)| match outcome {
+            Outcome::Scored { scores, .. } => Some((reward.name.clone(), scores[i].into())),
+            _ => None,
+        });
+        json!({
+            "row": row,
+            "completion": answer.input.completion,
+            "column": answer.column,
+            "rewards": scores.collect::<Map<_, _>>(),
+            "reward": sum(check, i),
+        })
+    });
+    json!({
+        "rewards": rewards.collect::<Vec<_>>(),
+        "answers": answers.collect::<Vec<_>>(),
+        "warnings": check.warnings().collect::<Vec<_>>(),
+    })
+}
+
+fn number(score: Option<f64>) -> Field {
+    match score {
+        // Adding zero removes the sign of a negative zero.
+        Some(score) => format!("{:.3}", score + 0.0).into(),
+        None => Field::new("none", Colour::Quiet),
+    }
+}
+
+fn described(MadeUp { column, input, .. }: &MadeUp) -> Field {
+    let text = shortened(&sanitize_line(&input.completion), CHARS_SHOWN);
+    match column {
+        Some(column) => format!("{text} (column `{}`)", sanitize_line(column)).into(),
+        None if text.is_empty() => Field::new("(empty)", Colour::Quiet),
+        None => text.into(),
+    }
+}

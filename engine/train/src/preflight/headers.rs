@@ -1,0 +1,101 @@
+//! Bases and adapters, as the headers of their files describe them.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use fleetune_model::adapter::{self, Adapter};
+use fleetune_model::{WeightFiles, spec_of};
+use fleetune_shared::recipe::{Online, Quantization};
+use fleetune_shared::{AdapterConfig, ModelSpec};
+
+use super::memo::Memo;
+use super::outline;
+use crate::adapter_source::AdapterSource;
+use crate::{Result, reward_model};
+
+/// Reader of the headers of models.
+#[derive(Default)]
+pub(super) struct Headers {
+    /// Folders of models and adapters whose weights are elsewhere.
+    pub(super) weightless: BTreeSet<PathBuf>,
+    /// Few, since each keeps its files open.
+    bases: Memo<(ModelSpec, Option<Arc<WeightFiles>>), 2>,
+}
+
+impl Headers {
+    /// Opens the model at `path`. Unless it `is_random`, it needs the weights of its configuration.
+    pub(super) fn base<'a>(&'a mut self, path: &'a Path, is_random: bool) -> Result<Base<'a>> {
+        let is_weightless = is_random || self.weightless.contains(path);
+        let (spec, files) = self.bases.get((path, is_weightless), || {
+            if is_weightless {
+                return Ok((spec_of(path)?, None));
+            }
+            let files = WeightFiles::open(path)?;
+            files.check_formats()?;
+            Ok((files.spec().clone(), Some(Arc::new(files))))
+        })?;
+        Ok(Base { path, spec, files, weightless: &self.weightless })
+    }
+}
+
+/// Base whose weights stay in their files.
+pub(super) struct Base<'a> {
+    path: &'a Path,
+    pub(super) spec: ModelSpec,
+    pub(super) files: Option<Arc<WeightFiles>>,
+    pub(super) weightless: &'a BTreeSet<PathBuf>,
+}
+
+impl Base<'_> {
+    /// Runs [`Adapter::check_precision`] on this base.
+    pub(super) fn check_precision(
+        &self,
+        adapter: &Adapter,
+        how: Quantization,
+        is_trained: bool,
+    ) -> Result<()> {
+        adapter.check_precision((&self.spec, self.files.as_deref()), how, is_trained)
+    }
+
+    /// Checks the reward models in `folders` on this base in the format `how`.
+    pub(super) fn check_reward_models(
+        &self,
+        folders: &[PathBuf],
+        online: Option<&Online>,
+        how: Quantization,
+    ) -> Result<()> {
+        let Some(online) = online else { return Ok(()) };
+        reward_model::check_folders(folders, online)?;
+        folders.iter().try_for_each(|folder| {
+            self.check_precision(&reward_model::scoring_adapter(self, folder)?.0, how, false)
+        })
+    }
+}
+
+impl AdapterSource for Base<'_> {
+    fn spec(&self) -> &ModelSpec {
+        &self.spec
+    }
+
+    fn initialize(&self, config: AdapterConfig, _: u64) -> Result<Adapter> {
+        Adapter::initialize_shapes(&self.spec, config)
+    }
+
+    fn load(&self, folder: &Path) -> Result<Adapter> {
+        match self.weightless.contains(folder) {
+            true => outline::read_adapter(folder, &self.spec),
+            false => adapter::load_shapes(folder),
+        }
+    }
+
+    fn expand_token_rows(&self, adapter: &mut Adapter) -> Result<()> {
+        adapter.expand_token_shapes(&self.spec)
+    }
+
+    fn base_mismatch(&self, adapter: &Adapter) -> Result<Option<String>> {
+        self.files
+            .as_ref()
+            .map_or(Ok(None), |files| adapter.sampled_base_mismatch(self.path, files))
+    }
+}

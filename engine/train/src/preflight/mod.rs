@@ -1,0 +1,152 @@
+//! Checks of an order before it waits for a GPU: the functions of its set-up, without weights.
+//!
+//! ```text
+//!   order ─▶ headers of the base ─▶ checkpoint ─▶ adapters ─▶ rows ─▶ rewards, tasks ─▶ Checked
+//!                  ▲                                 ▲                                     │
+//!                  └───────────── outline, for a later stage ◀─────────────────────────────┘
+//! ```
+//!
+//! It starts no program and reaches no host.
+
+mod headers;
+mod memo;
+mod notes;
+mod outline;
+mod rows;
+mod training;
+
+use std::path::Path;
+use std::sync::Arc;
+
+use fleetune_data::{DataCheck, Extent, ModelFormat};
+use fleetune_model::{spec_of, stop_tokens_of, write_stop_tokens};
+use fleetune_shared::recipe::Quantization;
+use fleetune_shared::recipe::keys::Key;
+use fleetune_shared::{EvalOrder, MergeOrder, ModelSpec, TrainOrder};
+
+use self::headers::Headers;
+use self::memo::Memo;
+use self::notes::Notes;
+use self::outline::Outline;
+use self::rows::{RowChecks, Run};
+pub use self::training::Checked;
+use self::training::UntrainedEnds;
+use crate::adapter_source::AdapterSource;
+use crate::reward_check::RewardCheck;
+use crate::tasks::{Candidate, EvalOptions};
+use crate::{EngineError, Result, setup};
+
+/// Checker of orders. It remembers files by their paths, so they must not change while it lives.
+#[derive(Default)]
+pub struct Preflight {
+    headers: Headers,
+    rows: RowChecks,
+    untrained: UntrainedEnds,
+    accepted: Memo<Checked, 32>,
+}
+
+impl Preflight {
+    /// Declares the folder of a model or an adapter whose weights are elsewhere.
+    pub fn without_weights(&mut self, folder: impl AsRef<Path>) {
+        self.headers.weightless.insert(folder.as_ref().into());
+    }
+
+    /// Checks a training run. Tokens are kept in temporary files, within `order.out` if that exists.
+    ///
+    /// # Errors
+    /// Those that [`train`](crate::train) has from the inputs alone, up to its first evaluation.
+    pub fn training(&mut self, order: &TrainOrder) -> Result<Checked> {
+        let TrainOrder { recipe, model, data, init_adapter, reward_models, resume_from, .. } =
+            order;
+        let counts = |key: &Key| key.affects_check() || resume_from.is_some();
+        let values = recipe.file().values_of(counts);
+        self.accepted.get((model, data, init_adapter, reward_models, resume_from, values), || {
+            training::check(order, &mut self.headers, &mut self.rows, &mut self.untrained)
+        })
+    }
+
+    /// Reads all rows of a run, and returns their summary with the first `shown`, and the trial of
+    /// its built-in rewards. [`Self::training`] then judges all rows, and does not read them again.
+    ///
+    /// # Errors
+    /// If the recipe does not fit the model, or no row can be read. Unusable rows are part of the
+    /// summary.
+    pub fn all_rows(
+        &mut self,
+        order: &TrainOrder,
+        shown: usize,
+    ) -> Result<(DataCheck, Option<RewardCheck>)> {
+        (self.rows, self.accepted) = (RowChecks::new(Extent::All, shown), Memo::default());
+        let spec = &spec_of(&order.model)?;
+        let recipe = &setup::fitted_recipe(order, spec, None, &mut Notes::default())?;
+        let run = Run { order, recipe, spec, earlier: None };
+        let rows = self.rows.read(run, Extent::All)?;
+        match &rows.loaded {
+            Err(why) if rows.report.problems.is_empty() => Err(EngineError::input(why)),
+            _ => Ok((rows.report.clone(), self.rows.rewards(run, &rows)?)),
+        }
+    }
+
+    /// Checks an evaluation.
+    ///
+    /// # Errors
+    /// Those that [`evaluate_with`](crate::tasks::evaluate_with) has from the inputs alone.
+    pub fn evaluation(&mut self, order: &EvalOrder, options: &EvalOptions) -> Result<()> {
+        let base = self.headers.base(&order.model, false)?;
+        let how = order.quantization.unwrap_or(Quantization::AsStored { bfloat16: false });
+        let mut spec = base.spec.clone();
+        if let Some(folder) = &order.adapter {
+            let mut adapter = base.load(folder)?;
+            let fitted = base.expand_token_rows(&mut adapter).and_then(|()| adapter.fit(&spec));
+            spec = fitted.map_err(|error| error.at(folder.display()))?;
+            base.check_precision(&adapter, how, false)?;
+        }
+        base.check_reward_models(&options.reward_models, options.online(), how)?;
+        let format = self.rows.format_of(&order.model)?;
+        Candidate::check((format, &spec), order, options, self.rows.tasks_max(&order.data)?)
+    }
+
+    /// Checks a merge.
+    ///
+    /// # Errors
+    /// If a file is missing or damaged, or the adapter cannot be merged into the base.
+    pub fn merge(&mut self, order: &MergeOrder) -> Result<()> {
+        self.merged_spec(order).map(drop)
+    }
+
+    /// Writes the result of a merge without its weights, like [`Checked::write_outline`].
+    ///
+    /// # Errors
+    /// As [`Self::merge`], and if a file cannot be written.
+    pub fn write_merge_outline(&mut self, order: &MergeOrder, folder: &Path) -> Result<()> {
+        let (base, spec) = (order.model.clone(), self.merged_spec(order)?);
+        let format = ModelFormat::resolve_if_any(&base, Some(&order.adapter), None)?;
+        let format = Arc::new(format.map(|it| it.files(false)).transpose()?.unwrap_or_default());
+        let outline = Outline { base, spec, adapter: None, format, stop_ids: Vec::new() };
+        outline.write(folder)?;
+        write_stop_tokens(folder, &stop_tokens_of(folder, &outline.spec))
+    }
+
+    fn merged_spec(&mut self, order: &MergeOrder) -> Result<ModelSpec> {
+        let base = self.headers.base(&order.model, false)?;
+        let mut adapter = base.load(&order.adapter)?;
+        let fitted =
+            base.expand_token_rows(&mut adapter).and_then(|()| adapter.fit_for_merge(&base.spec));
+        let (mut spec, _) = fitted.map_err(|error| error.at(order.adapter.display()))?;
+        require_own_base(order, base.base_mismatch(&adapter)?.as_deref())?;
+        spec.tie_word_embeddings &= !adapter.changes_tables();
+        Ok(spec)
+    }
+}
+
+/// Refuses a merge whose adapter has a `mismatch` with its base, unless the order allows it.
+///
+/// # Errors
+/// [`EngineError::input`] with the remedy.
+pub fn require_own_base(order: &MergeOrder, mismatch: Option<&str>) -> Result<()> {
+    mismatch.filter(|_| !order.other_base).map_or(Ok(()), |why| {
+        Err(EngineError::input(format!(
+            "{why}; merge it into its own base, or allow another one (--allow-other-base)"
+        )))
+    })
+}

@@ -1,0 +1,189 @@
+//! Checks of a run's rows, rewards and tasks. Trials that share them read them once.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use fleetune_data::{DataCheck, Extent, FormatFiles, Inspection, ModelFormat, PromptSets};
+use fleetune_shared::phase::Phase;
+use fleetune_shared::recipe::EvalStrategy;
+use fleetune_shared::recipe::keys::Key;
+use fleetune_shared::{FailureKind, ModelSpec, Recipe, TrainOrder};
+
+use super::memo::Memo;
+use super::notes::Notes;
+use crate::checkpoint::State;
+use crate::ends::Ends;
+use crate::reward_check::{RewardCheck, check_held_out};
+use crate::setup::{self, TrainingData, format};
+use crate::{EngineError, Result};
+
+/// An order with its fitted recipe, and the state of the checkpoint that it resumes.
+#[derive(Clone, Copy)]
+pub(super) struct Run<'a> {
+    pub(super) order: &'a TrainOrder,
+    pub(super) recipe: &'a Recipe,
+    pub(super) spec: &'a ModelSpec,
+    pub(super) earlier: Option<&'a State>,
+}
+
+/// Outcome of reading the data of a run.
+pub(super) struct Rows {
+    /// All that the outcome depends on.
+    pub(super) key: String,
+    pub(super) report: DataCheck,
+    prompts: Option<PromptSets>,
+    pub(super) is_partial: bool,
+    /// Whether an error may be due to the unread rows alone.
+    is_inconclusive: bool,
+    /// The data, or the message of an error of the input.
+    pub(super) loaded: Result<Loaded, String>,
+}
+
+/// Data as a run has it.
+pub(super) struct Loaded {
+    format: Option<ModelFormat>,
+    pub(super) format_files: Arc<FormatFiles>,
+    pub(super) data: TrainingData,
+    pub(super) ends: Ends,
+    notes: Notes,
+}
+
+/// Reader of rows.
+pub(super) struct RowChecks {
+    extent: Extent,
+    /// Number of rows in a preview.
+    shown: usize,
+    formats: Memo<Option<ModelFormat>, 2>,
+    rows: Memo<Arc<Rows>, 8>,
+    rewards: Memo<RewardCheck, 8>,
+    tasks: Memo<Notes, 32>,
+}
+
+impl Default for RowChecks {
+    fn default() -> Self {
+        Self::new(Extent::FirstRows, 3)
+    }
+}
+
+impl RowChecks {
+    pub(super) fn new(extent: Extent, shown: usize) -> Self {
+        let (formats, rows, rewards, tasks) = Default::default();
+        Self { extent, shown, formats, rows, rewards, tasks }
+    }
+
+    /// Returns the number of tasks that are read of the file at `path`; `None` for all.
+    pub(super) fn tasks_max(&self, path: &Path) -> Result<Option<usize>> {
+        Ok(self.extent.rows_max([&path.to_owned()])?.map(|rows| rows as usize))
+    }
+
+    /// Returns the format of a base, which needs a tokenizer.
+    pub(super) fn format_of(&mut self, base: &Path) -> Result<ModelFormat> {
+        let resolve = || Ok(ModelFormat::resolve_if_any(base, None, None)?);
+        let known = self.formats.get((base, None::<&Path>), resolve)?;
+        Ok(known.map_or_else(|| ModelFormat::resolve(base, None, None), Ok)?)
+    }
+
+    /// Checks the data of a run. A refusal that unread rows could avert leads to a longer reading,
+    /// and after that to a warning.
+    pub(super) fn check(&mut self, run: Run<'_>, notes: &mut Notes) -> Result<Arc<Rows>> {
+        let mut rows = self.read(run, self.extent)?;
+        let mut doubt = self.doubt(run, &rows)?;
+        if doubt.is_some() && run.earlier.is_none() {
+            rows = self.read(run, Extent::Bounded)?;
+            doubt = self.doubt(run, &rows)?;
+        }
+        notes.0.extend(rows.report.preview.notes.iter().cloned());
+        notes.0.extend(doubt.map(|why| format!("warning: in the first rows: {why}")));
+        if rows.is_partial {
+            notes
+                .0
+                .push("only the first rows were checked; `fleetune data check` reads all".into());
+        }
+        let Ok(loaded) = &rows.loaded else { return Ok(rows) };
+        notes.0.extend(loaded.notes.0.iter().cloned());
+        let Run { order, recipe, spec, .. } = run;
+        let limit = order.data.tasks.as_deref().map_or(Ok(None), |path| self.tasks_max(path))?;
+        let key = (&rows.key, &recipe.evaluation.tasks, &recipe.evaluation.best.metric);
+        let of_tasks = self.tasks.get(key, || {
+            let (mut notes, _phase) = (Notes::default(), Phase::begin("checking tasks", 0));
+            setup::tasks(order, recipe, (spec, loaded.format.as_ref()), limit, &mut notes)?;
+            Ok(notes)
+        })?;
+        notes.0.extend(of_tasks.0);
+        Ok(rows)
+    }
+
+    /// Refuses unusable data. Returns the refusal instead if unread rows could avert it.
+    fn doubt(&mut self, run: Run<'_>, rows: &Rows) -> Result<Option<String>> {
+        let data = match &rows.loaded {
+            Ok(loaded) => &loaded.data,
+            Err(why) if rows.is_inconclusive => return Ok(Some(why.clone())),
+            Err(why) => return Err(EngineError::input(why)),
+        };
+        let tried = self.rewards(run, rows)?.map_or(Ok(()), |rewards| rewards.require_success());
+        match tried.and_then(|()| check_prompts(data, run.recipe)) {
+            Err(error) if rows.is_partial && error.kind() == FailureKind::Input => {
+                Ok(Some(error.to_string()))
+            }
+            verdict => verdict.map(|()| None),
+        }
+    }
+
+    /// Tries the built-in rewards, if the rows are prompts.
+    pub(super) fn rewards(&mut self, run: Run<'_>, rows: &Rows) -> Result<Option<RewardCheck>> {
+        let Some((online, prompts)) = run.recipe.objective.online().zip(rows.prompts.as_ref())
+        else {
+            return Ok(None);
+        };
+        let format = rows.loaded.as_ref().ok().and_then(|loaded| loaded.format.as_ref());
+        let (rewards, tokenizer) = (&online.rewards, format.map(ModelFormat::tokenizer));
+        let tried = || RewardCheck::of_builtins(rewards, prompts, tokenizer, self.shown);
+        self.rewards.get((&rows.key, rewards), tried).map(Some)
+    }
+
+    /// Loads an `extent` of the data as the run does.
+    pub(super) fn read(&mut self, run: Run<'_>, extent: Extent) -> Result<Arc<Rows>> {
+        let Run { order, recipe, spec, earlier } = run;
+        let files = (&order.model, &order.init_adapter, &order.data, earlier.map(|it| it.data));
+        // Otherwise the seed only chooses the held-out rows.
+        let seed = (recipe.data.mixing.is_some() || earlier.is_some()).then_some(recipe.seed);
+        let values = recipe.file().values_of(|key: &Key| key.shapes_rows() && key.name() != "seed");
+        let key = format!("{:?}", (files, values, seed, recipe.method.makes_adapter(), extent));
+        self.rows.get(key.clone(), || {
+            let (mut notes, _phase) = (Notes::default(), Phase::begin("checking rows", 0));
+            let mut found = Inspection::new(extent, order.out.is_dir().then(|| order.out.clone()));
+            let inherited = |order: &TrainOrder| {
+                self.formats.get((&order.model, &order.init_adapter), || format::inherited(order))
+            };
+            let (model, inspection) = ((recipe, spec), Some(&mut found));
+            let loaded =
+                match format::with_data(order, model, inherited, earlier, inspection, &mut notes) {
+                    Ok((format, data)) => {
+                        let ends =
+                            setup::ends(order, recipe, (spec, format.as_ref()), &data, &mut notes)?;
+                        let format_files = Arc::new(format::files(format.as_ref(), recipe)?);
+                        Ok(Loaded { format, format_files, data, ends, notes })
+                    }
+                    Err(error) if error.kind() == FailureKind::Input => Err(error.to_string()),
+                    Err(error) => return Err(error),
+                };
+            let is_partial = found.is_partial();
+            // Only all rows show by the rules of which version a run began.
+            let is_inconclusive = found.is_inconclusive() || is_partial && earlier.is_some();
+            let (report, prompts) = (found.report(self.shown)?, found.prompts());
+            Ok(Arc::new(Rows { key, report, prompts, is_partial, is_inconclusive, loaded }))
+        })
+    }
+}
+
+/// Checks that there are prompts for a generation and for an evaluation.
+fn check_prompts(data: &TrainingData, recipe: &Recipe) -> Result<()> {
+    data.check_count(recipe)?;
+    let evaluates = recipe.evaluation.strategy != EvalStrategy::No || recipe.evaluation.on_start;
+    match (data, recipe.objective.online()) {
+        (TrainingData::Prompts(prompts), Some(online)) if evaluates => {
+            prompts.held_out.iter().try_for_each(|rows| check_held_out(&online.rewards, rows))
+        }
+        _ => Ok(()),
+    }
+}

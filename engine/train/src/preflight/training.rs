@@ -1,0 +1,160 @@
+//! Check of a training order. The rows come last, because they take longest.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use fleetune_data::Preview;
+use fleetune_model::{EMBEDDING, HEAD, head_warning, selected_tensors};
+use fleetune_shared::model_spec::HEAD_MODULE;
+use fleetune_shared::recipe::{HeldOut, Method};
+use fleetune_shared::{Device, ModelSpec, TrainOrder};
+
+use super::headers::Headers;
+use super::memo::Memo;
+use super::notes::Notes;
+use super::outline::Outline;
+use super::rows::{RowChecks, Run};
+use crate::checkpoint::{self, State};
+use crate::evaluate::check_metric;
+use crate::objective_runner::ObjectiveRunner;
+use crate::resume::checkpoint_of;
+use crate::reward_check::RewardCheck;
+use crate::setup::base::{hash_of_models, is_random};
+use crate::setup::method::{Planned, plan};
+use crate::setup::{TrainingData, fitted_recipe};
+use crate::{EngineError, Result};
+
+/// Training order that passed the preflight.
+#[derive(Clone, Debug)]
+pub struct Checked(Arc<Findings>);
+
+#[derive(Debug)]
+struct Findings {
+    notes: Notes,
+    reward_warnings: Vec<String>,
+    preview: Preview,
+    outline: Outline,
+}
+
+impl Checked {
+    /// Returns the notes and warnings for the user.
+    #[must_use]
+    pub fn notes(&self) -> &[String] {
+        &self.0.notes.0
+    }
+
+    /// Returns those of the notes that are about rewards. The log of the run lacks them.
+    #[must_use]
+    pub fn reward_warnings(&self) -> &[String] {
+        &self.0.reward_warnings
+    }
+
+    /// Returns the first rows, unless none that was read is kept.
+    #[must_use]
+    pub fn preview(&self) -> Option<&Preview> {
+        Some(&self.0.preview).filter(|preview| !preview.sequences.is_empty())
+    }
+
+    /// Writes the result without its weights, so that a later stage can be checked against it.
+    ///
+    /// # Errors
+    /// If a file cannot be read or written.
+    pub fn write_outline(&self, folder: &Path) -> Result<()> {
+        self.0.outline.write(folder)
+    }
+}
+
+/// Whether a base never learned to write a token, by the rows that end with it.
+pub(super) type UntrainedEnds = Memo<bool, 32>;
+
+pub(super) fn check(
+    order: &TrainOrder,
+    headers: &mut Headers,
+    reader: &mut RowChecks,
+    untrained: &mut UntrainedEnds,
+) -> Result<Checked> {
+    let mut notes = Notes::default();
+    let base = headers.base(&order.model, is_random(order, &order.recipe)?)?;
+    let resumed = resumed(order, &mut notes)?;
+    let (spec, earlier) = (&base.spec, resumed.as_ref().map(|(_, state)| state));
+    let recipe = &fitted_recipe(order, spec, earlier, &mut notes)?;
+    let check_resumable = |model: Option<_>, data: Option<_>| {
+        let Some((folder, earlier)) = &resumed else { return Ok(()) };
+        let (model, data) = (model.unwrap_or(earlier.model), data.unwrap_or(earlier.data));
+        let now = State::new(recipe.file(), earlier.steps_total, model, data);
+        now.check_resumes(earlier, folder, order, spec)
+    };
+    let mut models = order.reward_models.iter().chain([&order.model]);
+    let has_models = earlier.is_some() && !models.any(|folder| base.weightless.contains(folder));
+    check_resumable(has_models.then(|| hash_of_models(order, spec)).transpose()?, None)?;
+
+    notes.0.extend(head_warning(&order.model, spec)?);
+    let planned = plan(&base, order, recipe, &mut notes)?;
+    if let Some(planned) = planned.as_ref().filter(|it| it.config.init_lora_weights.changes_base())
+    {
+        // A recipe can get its data type after this check.
+        let typed = recipe.clone().with_default_dtype(spec, Device::Cpu);
+        let typed = typed.map_err(|error| EngineError::input(error.to_string()))?;
+        base.check_precision(&planned.adapter, typed.quantization, true)?;
+    }
+    base.check_reward_models(&order.reward_models, recipe.objective.online(), recipe.quantization)?;
+
+    let run = Run { order, recipe, spec, earlier };
+    let rows = reader.check(run, &mut notes)?;
+    let rewards = reader.rewards(run, &rows)?;
+    let warnings = rewards.iter().flat_map(RewardCheck::warnings);
+    let reward_warnings = Vec::from_iter(warnings.map(|warning| format!("warning: {warning}")));
+    notes.0.extend_from_slice(&reward_warnings);
+    let (mut format, mut stop_ids) = Default::default();
+    if let Ok(loaded) = &rows.loaded {
+        check_resumable(None, earlier.filter(|_| !rows.is_partial).map(|_| loaded.data.hash()))?;
+        if let TrainingData::Rows(sets) = &loaded.data
+            && recipe.data.held_out != HeldOut::None
+        {
+            check_metric(
+                &recipe.evaluation,
+                &ObjectiveRunner::new(&recipe.objective, &sets.train)?,
+            )?;
+        }
+        if let Some(files) = &base.files
+            && !trains_head(&recipe.method, planned.as_ref(), spec)?
+        {
+            let cannot_learn = |id: u32, reserved: &[u32]| {
+                untrained.get((&rows.key, id), || files.cannot_learn(id, reserved))
+            };
+            loaded.ends.check_learnable(cannot_learn, spec, &recipe.method, &mut notes)?;
+        }
+        (format, stop_ids) = (Arc::clone(&loaded.format_files), loaded.ends.ids());
+    }
+    let (base, adapter) = (order.model.clone(), planned.map(|planned| planned.config));
+    let outline = Outline { base, spec: spec.clone(), adapter, format, stop_ids };
+    Ok(Checked(Arc::new(Findings {
+        notes,
+        reward_warnings,
+        preview: rows.report.preview.clone(),
+        outline,
+    })))
+}
+
+/// Returns the checkpoint that an order resumes, with its state. One that it names is not verified,
+/// since its weights may be elsewhere.
+fn resumed(order: &TrainOrder, notes: &mut Notes) -> Result<Option<(PathBuf, State)>> {
+    let folder = match &order.resume_from {
+        Some(folder) if !checkpoint::exists(folder) => checkpoint_of(order, notes)?,
+        named => named.clone(),
+    };
+    folder.map(|folder| State::read(&folder).map(|state| (folder, state))).transpose()
+}
+
+fn trains_head(method: &Method, planned: Option<&Planned>, spec: &ModelSpec) -> Result<bool> {
+    let head = if spec.tie_word_embeddings { EMBEDDING } else { HEAD };
+    Ok(match (planned, method) {
+        (Some(it), _) => {
+            it.adapter.layer(HEAD_MODULE).is_some() || it.config.saves_module(HEAD_MODULE)
+        }
+        (None, Method::Freeze(freeze)) => {
+            selected_tensors(spec, freeze)?.iter().any(|it| it.0 == head)
+        }
+        (None, _) => true,
+    })
+}
