@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use fleetune_spec::model_files::{TOKENIZER_CONFIG, companions};
 use serde::Deserialize;
 
 use crate::name::is_gguf;
@@ -11,28 +12,13 @@ use crate::snapshot::not_cached;
 use crate::{Hub, HubError, Name, Observer, RemoteFile, Result, Snapshot};
 
 const CONFIG: &str = "config.json";
-const TOKENIZER_CONFIG: &str = "tokenizer_config.json";
 /// Names the format of some quantised weights, in place of `config.json`.
 const QUANT_CONFIG: &str = "hf_quant_config.json";
 const SINGLE: &str = "model.safetensors";
 const INDEX: &str = "model.safetensors.index.json";
 const ADAPTER: [&str; 2] = ["adapter_config.json", "adapter_model.safetensors"];
-/// Files of a tokenizer, of a multimodal processor and of generation, beside templates.
-const COMPANIONS: [&str; 13] = [
-    "added_tokens.json",
-    "chat_template.json",
-    "generation_config.json",
-    QUANT_CONFIG,
-    "preprocessor_config.json",
-    "processor_config.json",
-    "prompt_format.json",
-    "special_tokens_map.json",
-    "tokenizer.json",
-    "tokenizer.model",
-    TOKENIZER_CONFIG,
-    "video_preprocessor_config.json",
-    "vocab.json",
-];
+/// Files that are fetched besides templates and the [`companions`] of weights.
+const EXTRAS: [&str; 2] = [QUANT_CONFIG, "vocab.json"];
 /// Maximum size of a file that is read into memory.
 const TEXT_BYTES_MAX: u64 = 64 << 20;
 
@@ -164,7 +150,8 @@ fn adapter(snapshot: &Snapshot<'_>) -> Result<Vec<String>> {
 fn described(snapshot: &Snapshot<'_>, first: &[&str]) -> Vec<String> {
     let is_companion = |name: &&str| {
         let template = name.strip_prefix("additional_chat_templates/").unwrap_or(name);
-        COMPANIONS.contains(name) || (template.ends_with(".jinja") && !template.contains('/'))
+        companions().chain(EXTRAS).any(|known| known == *name)
+            || (template.ends_with(".jinja") && !template.contains('/'))
     };
     let companions = snapshot.names().iter().map(String::as_str).filter(is_companion);
     first.iter().copied().chain(companions).map(str::to_owned).collect()

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 
 use candle_core::quantized::GgmlDType;
 use fleetune_compute::quant::dequantize_blocks;
-use fleetune_data::{FORMAT_FILES, TOOL_TEMPLATE};
+use fleetune_data::{TOOL_TEMPLATE, joined_templates};
+pub(crate) use fleetune_spec::model_files::{GENERATION, companions};
 use fleetune_spec::model_spec::object;
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::{EngineError, Result};
 
@@ -17,9 +18,6 @@ pub(crate) const CONFIG: &str = "config.json";
 pub(crate) const SINGLE: &str = "model.safetensors";
 const INDEX: &str = "model.safetensors.index.json";
 const INDEX_BYTES_MAX: u64 = 64 << 20;
-
-/// Generation settings, such as the stop tokens.
-pub(crate) const GENERATION: &str = "generation_config.json";
 
 /// Files of a tokenizer; only the first is required.
 pub const TOKENIZER_FILES: [&str; 8] = [
@@ -33,16 +31,6 @@ pub const TOKENIZER_FILES: [&str; 8] = [
     // SentencePiece's own file, which llama.cpp's converter reads.
     "tokenizer.model",
 ];
-
-/// Files with which transformers prepares images, video and audio.
-const PROCESSOR_FILES: [&str; 3] =
-    ["preprocessor_config.json", "processor_config.json", "video_preprocessor_config.json"];
-
-/// Returns the names of files that are copied with the weights, if they exist.
-pub(crate) fn companions() -> impl Iterator<Item = &'static str> {
-    let others = PROCESSOR_FILES.into_iter().filter(|name| !FORMAT_FILES.contains(name));
-    FORMAT_FILES.iter().copied().chain(others)
-}
 
 /// Copies the companion file `name` from one folder to another, if it exists.
 pub fn copy_companion(from: &Path, to: &Path, name: &str) -> Result<()> {
@@ -65,10 +53,7 @@ pub fn join_templates(folder: &Path) -> Result<()> {
     }
     let read = |path: &Path| std::fs::read_to_string(path).map_err(|e| EngineError::io(path, e));
     if default.is_file() {
-        let templates = json!([
-            {"name": "default", "template": read(&default)?},
-            {"name": "tool_use", "template": read(&tools)?},
-        ]);
+        let templates = joined_templates(&read(&default)?, Some(&read(&tools)?));
         let config = folder.join("tokenizer_config.json");
         if !config.is_file() {
             std::fs::write(&config, "{}").map_err(|e| EngineError::io(&config, e))?;
@@ -300,6 +285,8 @@ pub(crate) fn read_as_f32(
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -16,6 +16,7 @@ mod words;
 
 pub use files::{
     FORMAT_FILES, PROMPTING as PROMPTING_FILE, RECIPE_TEMPLATE, TOOL_TEMPLATE, format_files_in,
+    joined_templates,
 };
 pub(crate) use folder::CONVERT_TOKENIZER;
 pub use folder::saved_prompting;
