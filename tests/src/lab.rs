@@ -3,37 +3,17 @@
 //! Agents run behind the dry stand-in for NVIDIA's driver, and the stub of NVML follows its
 //! allocations. Weights are zeros that take no space on disk.
 
-use std::fs::{self, File};
-use std::io::Write;
+use std::fs;
 use std::path::{Path, PathBuf};
 
 use fleetune_shared::Recipe;
 use fleetune_stub_nvml::{ANSWERS, Answers, GpuAnswer, Stub};
+pub use fleetune_test_support::sparse::*;
 use fleetune_test_support::stand_in_driver;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::{Sandbox, demo_asset};
-
-/// Sizes of a model of the Llama family.
-#[derive(Clone, Copy, Debug)]
-pub struct Shape {
-    pub name: &'static str,
-    /// Hidden size, MLP width, layers, heads, key heads and vocabulary.
-    sizes: [usize; 6],
-    is_tied: bool,
-}
-
-const fn shape(name: &'static str, sizes: [usize; 6], is_tied: bool) -> Shape {
-    Shape { name, sizes, is_tied }
-}
-
-pub const SMOLLM2_135M: Shape = shape("135M", [576, 1536, 30, 9, 3, 49_152], true);
-pub const QWEN2_5_0_5B: Shape = shape("0.5B", [896, 4864, 24, 14, 2, 151_936], true);
-pub const LLAMA_3_2_1B: Shape = shape("1B", [2048, 8192, 16, 32, 8, 128_256], true);
-pub const LLAMA_3_2_3B: Shape = shape("3B", [3072, 8192, 28, 24, 8, 128_256], true);
-pub const MISTRAL_7B: Shape = shape("7B", [4096, 14_336, 32, 32, 8, 32_000], false);
-pub const LLAMA_2_13B: Shape = shape("13B", [5120, 13_824, 40, 40, 40, 32_000], false);
 
 /// Fleet under test. Its methods panic if a file cannot be written or a process does not start.
 pub struct Lab {
@@ -94,14 +74,14 @@ impl Lab {
         if folder.exists() {
             return folder;
         }
-        let (header, bytes) = write_model(&folder, shape);
+        let tensors = write_model(&folder, shape);
         let weights = folder.join("model.safetensors");
-        write_sparse(&weights, &header, bytes);
+        write_weights(&weights, tensors.clone(), None);
         let (blob, _) = fleetune_proto::client::hash_file(&weights, |_| {}).expect("a hash");
         let blob = blob.to_string();
         let store = self.fleet.folder().join("coordinator/blobs").join(&blob[..2]);
         fs::create_dir_all(&store).expect("a folder");
-        write_sparse(&store.join(blob), &header, bytes);
+        write_weights(&store.join(blob), tensors, None);
         folder
     }
 
@@ -120,8 +100,14 @@ impl Lab {
         }
         let read = Recipe::read(&recipe.to_string()).expect("a valid recipe");
         let count = 2 * read.batching.micro_batch * read.batching.accumulation;
-        fleetune_train::bench::write_rows(&rows, &read.objective, count, tokens, shape.sizes[5])
-            .expect("rows");
+        fleetune_train::bench::write_rows(
+            &rows,
+            &read.objective,
+            count,
+            tokens,
+            shape.vocab_size(),
+        )
+        .expect("rows");
         fs::write(&path, recipe.to_string()).expect("a recipe");
         path
     }
@@ -189,33 +175,14 @@ pub fn peak_and_reserved(job: &Value) -> [u64; 2] {
     ["vram_bytes_peak", "vram_bytes_reserved"].map(|key| attempt[key].as_u64().expect(key))
 }
 
-/// Writes configuration and tokenizer. Returns the header of the weights and their size.
-fn write_model(folder: &Path, shape: Shape) -> (Vec<u8>, u64) {
-    let [hidden, inner, layers, heads, kv_heads, vocab] = shape.sizes;
-    let config = json!({
-        "model_type": "llama", "hidden_size": hidden, "intermediate_size": inner,
-        "num_hidden_layers": layers, "num_attention_heads": heads, "num_key_value_heads": kv_heads,
-        "vocab_size": vocab, "max_position_embeddings": 8192, "rms_norm_eps": 1e-5,
-        "tie_word_embeddings": shape.is_tied,
-    });
+/// Writes configuration and tokenizer. Returns the tensors of the weights.
+fn write_model(folder: &Path, shape: Shape) -> Vec<Entry> {
     fs::create_dir(folder).expect("a new folder");
-    fs::write(folder.join("config.json"), config.to_string()).expect("a configuration");
+    fs::write(folder.join("config.json"), shape.config().to_string()).expect("a configuration");
     for name in ["tokenizer.json", "tokenizer_config.json"] {
         fs::copy(demo_asset("model").join(name), folder.join(name)).expect("a tokenizer");
     }
     let spec = fleetune_model::spec_of(folder).expect("a valid configuration");
-    let (mut header, mut end) = (Map::new(), 0);
-    for (name, dims) in fleetune_model::expected_tensors(&spec) {
-        let start = end;
-        end += 2 * dims.iter().product::<usize>();
-        header.insert(name, json!({"dtype": "BF16", "shape": dims, "data_offsets": [start, end]}));
-    }
-    let mut header = Value::from(header).to_string().into_bytes();
-    header.resize(header.len().next_multiple_of(8), b' ');
-    ([&(header.len() as u64).to_le_bytes()[..], &header].concat(), end as u64)
-}
-
-fn write_sparse(path: &Path, header: &[u8], zeros: u64) {
-    let mut file = File::create(path).expect("a new file");
-    file.write_all(header).and_then(|()| file.set_len(header.len() as u64 + zeros)).expect("zeros");
+    let tensors = fleetune_model::expected_tensors(&spec).into_iter();
+    tensors.map(|(name, dims)| (name, "BF16", dims, Vec::new())).collect()
 }

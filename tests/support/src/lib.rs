@@ -7,6 +7,7 @@ mod address;
 mod child;
 mod hub;
 mod prerequisites;
+pub mod sparse;
 mod templates;
 
 pub use address::{reserved_address, unreachable_url};

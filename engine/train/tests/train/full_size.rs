@@ -3,6 +3,7 @@
 use fleetune_compute::memory;
 use fleetune_estimate::{Headroom, Sizer, known_config};
 use fleetune_shared::{ByteSize, Device, Gpu, ModelSpec};
+use fleetune_test_support::sparse::{QWEN2_5_0_5B, SMOLLM2_135M};
 use fleetune_train::bench::{synthetic_size, write_rows};
 use serde_json::{Value, json};
 
@@ -11,20 +12,6 @@ use crate::gpus::behind_stand_in;
 use crate::sparse_model::write_sparse_model;
 
 const DRY: &str = "FLEETUNE_STAND_IN_DRY=1";
-
-/// Hidden size, MLP width, layers, heads, key heads and vocabulary.
-type Shape = [usize; 6];
-const SMOLLM2_135M: Shape = [576, 1536, 30, 9, 3, 49_152];
-const QWEN2_5_0_5B: Shape = [896, 4864, 24, 14, 2, 151_936];
-
-fn llama([hidden, inner, layers, heads, kv_heads, vocab]: Shape) -> Value {
-    json!({
-        "model_type": "llama", "hidden_size": hidden, "intermediate_size": inner,
-        "num_hidden_layers": layers, "num_attention_heads": heads, "num_key_value_heads": kv_heads,
-        "vocab_size": vocab, "max_position_embeddings": 8192, "rms_norm_eps": 1e-5,
-        "tie_word_embeddings": true,
-    })
-}
 
 /// Returns `object` with the keys of `more`.
 fn with(mut object: Value, more: Value) -> Value {
@@ -66,7 +53,7 @@ impl FullSize {
 #[ignore = "needs a C++ compiler"]
 fn gaps_between_tensors_fit_in_a_reservation_of_the_estimate() {
     behind_stand_in(&[DRY], || {
-        let mut run = FullSize::new(&llama(QWEN2_5_0_5B), json!({}));
+        let mut run = FullSize::new(&QWEN2_5_0_5B.config(), json!({}));
         let least = run.estimate(Some(ByteSize(0)));
         run.scenario.order.memory_bytes_limit = Some(least);
         let peak = run.scenario.run().0.unwrap().memory_bytes_peak;
@@ -79,7 +66,7 @@ fn gaps_between_tensors_fit_in_a_reservation_of_the_estimate() {
 fn a_run_without_a_limit_plans_for_the_free_memory() {
     let memory = ByteSize(3 << 30);
     behind_stand_in(&[DRY, &format!("FLEETUNE_STAND_IN_MEMORY={}", memory.0)], || {
-        let run = FullSize::new(&llama(SMOLLM2_135M), json!({}));
+        let run = FullSize::new(&SMOLLM2_135M.config(), json!({}));
         let [least, fitting, useful] =
             [Some(ByteSize(0)), Some(memory), None].map(|budget| run.estimate(budget));
         assert!(least < fitting && fitting <= memory && memory < useful);

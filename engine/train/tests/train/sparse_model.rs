@@ -1,16 +1,12 @@
 //! Model files of any size whose weights are zeros, which take no space on disk.
 
-use std::fs::File;
-use std::io::{Seek, SeekFrom, Write};
 use std::path::Path;
 
 use fleetune_compute::quant::{dynamic8, nf4};
 use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_shared::{BlobHash, ModelSpec, StoredWeights};
-use serde_json::{Map, Value, json};
-
-/// Name, dtype, shape and first bytes of a tensor.
-type Entry = (String, &'static str, Vec<usize>, Vec<u8>);
+use fleetune_test_support::sparse::{Entry, write_weights};
+use serde_json::{Value, json};
 
 /// Returns the tensors of a linear layer in NF4 with double quantisation, as bitsandbytes saves it.
 fn in_nf4(module: &ModuleSpec) -> Vec<Entry> {
@@ -60,33 +56,9 @@ fn entries(module: &ModuleSpec, stored: Option<StoredWeights>) -> Vec<Entry> {
 pub(crate) fn write_sparse_model(folder: &Path, config: &Value) -> ModelSpec {
     std::fs::write(folder.join("config.json"), config.to_string()).unwrap();
     let spec = fleetune_model::spec_of(folder).unwrap();
-    let mut all: Vec<_> =
-        spec.stored_modules().iter().flat_map(|it| entries(it, spec.stored)).collect();
-    let size_of = |dtype| match dtype {
-        "F32" => 4,
-        "BF16" => 2,
-        _ => 1,
-    };
-    // Wider elements come first, so that all tensors are aligned.
-    all.sort_by_key(|(_, dtype, ..)| std::cmp::Reverse(size_of(dtype)));
+    let all = spec.stored_modules().iter().flat_map(|it| entries(it, spec.stored)).collect();
     let fingerprint = json!({"hash": BlobHash([0; 32]), "dtype": null, "sample": []});
     let origin = json!({"fingerprint": fingerprint, "file_sizes": []}).to_string();
-    let mut header = Map::from_iter([("__metadata__".into(), json!({"fleetune.origin": origin}))]);
-    let (mut contents, mut end) = (Vec::new(), 0);
-    for (name, dtype, shape, bytes) in all {
-        let start = end;
-        end += size_of(dtype) * shape.iter().product::<usize>();
-        header.insert(name, json!({"dtype": dtype, "shape": shape, "data_offsets": [start, end]}));
-        contents.push((start, bytes));
-    }
-    let mut header = Value::from(header).to_string().into_bytes();
-    header.resize(header.len().next_multiple_of(8), b' ');
-    let mut file = File::create(folder.join("model.safetensors")).unwrap();
-    file.write_all(&[&(header.len() as u64).to_le_bytes()[..], &header].concat()).unwrap();
-    file.set_len((8 + header.len() + end) as u64).unwrap();
-    for (start, bytes) in contents {
-        file.seek(SeekFrom::Start((8 + header.len() + start) as u64)).unwrap();
-        file.write_all(&bytes).unwrap();
-    }
+    write_weights(&folder.join("model.safetensors"), all, Some(json!({"fleetune.origin": origin})));
     spec
 }
