@@ -5,10 +5,14 @@ use fleetune_shared::{
     UserLimits, UserName,
 };
 
-use super::{ConvertError, Field, convert_enum, enumeration, list, optional, required};
+use super::{
+    ConvertError, Field, convert_enum, convert_field, convert_struct, enumeration, or_default,
+};
 use crate::v1::{self, job_limit};
 
 convert_enum!(LimitKind, LimitKind, Priority, Gpus, Time);
+
+super::message_field!(Limits, Limits);
 
 impl From<Limits> for v1::Limits {
     fn from(Limits { priority_max, gpus_max, job_ms_max }: Limits) -> Self {
@@ -47,7 +51,7 @@ impl TryFrom<v1::ChangeLimitsRequest> for LimitsChange {
         let kind = |number| enumeration::<v1::LimitKind, _>("clear", number);
         let change = Self {
             user: user.map_err(|error| ConvertError::new(error.to_string())).field("user")?,
-            set: optional("set", request.set)?.unwrap_or_default(),
+            set: or_default("set", request.set)?,
             clear: request.clear.into_iter().map(kind).collect::<Result<_, _>>()?,
         };
         if change.set.is_empty() && change.clear.is_empty() {
@@ -58,33 +62,8 @@ impl TryFrom<v1::ChangeLimitsRequest> for LimitsChange {
     }
 }
 
-impl From<LimitsView> for v1::FleetLimits {
-    fn from(view: LimitsView) -> Self {
-        let row = |UserLimits { user, own, gpus_in_use }| v1::UserLimits {
-            user,
-            own: Some(own.into()),
-            gpus_in_use,
-        };
-        Self {
-            default: Some(view.default.into()),
-            users: view.users.into_iter().map(row).collect(),
-        }
-    }
-}
-
-impl TryFrom<v1::FleetLimits> for LimitsView {
-    type Error = ConvertError;
-    fn try_from(view: v1::FleetLimits) -> Result<Self, ConvertError> {
-        Ok(Self { default: required("default", view.default)?, users: list("users", view.users)? })
-    }
-}
-
-impl TryFrom<v1::UserLimits> for UserLimits {
-    type Error = ConvertError;
-    fn try_from(row: v1::UserLimits) -> Result<Self, ConvertError> {
-        Ok(Self { user: row.user, own: required("own", row.own)?, gpus_in_use: row.gpus_in_use })
-    }
-}
+convert_struct! { UserLimits, UserLimits: user, own, gpus_in_use }
+convert_struct! { LimitsView, FleetLimits: default, users }
 
 impl From<JobLimit> for v1::JobLimit {
     fn from(limit: JobLimit) -> Self {
@@ -103,8 +82,13 @@ impl From<JobLimit> for v1::JobLimit {
     }
 }
 
+convert_field! {
+    Vec<JobLimit>, Vec<v1::JobLimit>, ConvertError,
+    |limits| limits.into_iter().map(Into::into).collect(), |wire| Ok(job_limits(wire))
+}
+
 /// Converts the limits of a job. Kinds of a later version are left out.
-pub(super) fn job_limits(limits: Vec<v1::JobLimit>) -> Vec<JobLimit> {
+fn job_limits(limits: Vec<v1::JobLimit>) -> Vec<JobLimit> {
     let known = limits.into_iter().filter_map(|it| it.limit).map(|limit| match limit {
         job_limit::Limit::Priority(job_limit::Priority { requested, max }) => {
             JobLimit::Priority { requested, max }
@@ -134,41 +118,8 @@ impl TryFrom<v1::UsageRequest> for UsageFilter {
     }
 }
 
-impl From<UsageReport> for v1::UsageReport {
-    fn from(report: UsageReport) -> Self {
-        let row = |UsageRow { user, machine, device, gpu_ms }| v1::UsageRow {
-            user,
-            machine,
-            device: v1::Device::from(device).into(),
-            gpu_ms,
-        };
-        Self {
-            since_day: report.since.0,
-            until_day: report.until.0,
-            user: report.user,
-            stored_since_day: report.stored_since.map(|day| day.0),
-            rows: report.rows.into_iter().map(row).collect(),
-        }
-    }
-}
-
-impl TryFrom<v1::UsageReport> for UsageReport {
-    type Error = ConvertError;
-    fn try_from(report: v1::UsageReport) -> Result<Self, ConvertError> {
-        Ok(Self {
-            since: Day(report.since_day),
-            until: Day(report.until_day),
-            user: report.user,
-            stored_since: report.stored_since_day.map(Day),
-            rows: list("rows", report.rows)?,
-        })
-    }
-}
-
-impl TryFrom<v1::UsageRow> for UsageRow {
-    type Error = ConvertError;
-    fn try_from(row: v1::UsageRow) -> Result<Self, ConvertError> {
-        let device = enumeration::<v1::Device, _>("device", row.device)?;
-        Ok(Self { user: row.user, machine: row.machine, device, gpu_ms: row.gpu_ms })
-    }
+convert_struct! { UsageRow, UsageRow: user, machine, device, gpu_ms }
+convert_struct! {
+    UsageReport, UsageReport:
+    since as since_day, until as until_day, user, stored_since as stored_since_day, rows,
 }

@@ -1,5 +1,7 @@
 //! Errors and helpers for checked conversions.
 
+use std::convert::Infallible;
+
 use thiserror::Error;
 
 /// Error for an invalid message, with the path of the field.
@@ -22,9 +24,30 @@ impl ConvertError {
     pub(super) fn forbidden(why: impl Into<String>) -> Self {
         Self { forbidden: true, ..Self::new(why) }
     }
+}
 
+impl From<Infallible> for ConvertError {
+    fn from(never: Infallible) -> Self {
+        match never {}
+    }
+}
+
+/// Error of a field: [`Infallible`] if all of its values are valid.
+pub(super) trait FieldError: Into<ConvertError> {
+    /// Puts a name before the path of the field. An empty name adds nothing.
+    fn within(self, field: &str) -> Self;
+}
+
+impl FieldError for Infallible {
+    fn within(self, _: &str) -> Self {
+        self
+    }
+}
+
+impl FieldError for ConvertError {
     fn within(mut self, field: &str) -> Self {
-        let dot = if self.field.is_empty() || self.field.starts_with('[') { "" } else { "." };
+        let is_joined = field.is_empty() || self.field.is_empty() || self.field.starts_with('[');
+        let dot = if is_joined { "" } else { "." };
         self.field = format!("{field}{dot}{}", self.field);
         self
     }
@@ -44,9 +67,10 @@ impl<T> Field<T> for Result<T, ConvertError> {
 /// Converts a required message.
 pub(super) fn required<W, T>(field: &str, value: Option<W>) -> Result<T, ConvertError>
 where
-    T: TryFrom<W, Error = ConvertError>,
+    T: TryFrom<W, Error: FieldError>,
 {
-    value.ok_or_else(|| ConvertError::new("is missing")).and_then(T::try_from).field(field)
+    let value = value.ok_or_else(|| ConvertError::new("is missing")).field(field)?;
+    T::try_from(value).map_err(|error| error.within(field).into())
 }
 
 /// Converts an optional message.

@@ -5,6 +5,8 @@ use fleetune_shared::{ByteSize, Estimate};
 use super::ConvertError;
 use crate::v1;
 
+super::message_field!(Estimate, Estimate);
+
 impl From<Estimate> for v1::Estimate {
     fn from(e: Estimate) -> Self {
         Self {

@@ -7,14 +7,14 @@ use fleetune_shared::{
     ByteSize, Device, Gpu, Offer, PermissionError, RewardPermissions, Source, Telemetry, Throttle,
 };
 
-use super::artifact::hashes;
 use super::error::Field;
-use super::overview::agent_name;
-use super::{ConvertError, enumeration, optional, required, text};
+use super::{ConvertError, checked, convert_struct, enumeration, optional, required, text};
 use crate::v1;
 
 super::convert_enum!(Device, Device, Cpu, Cuda);
 super::convert_enum!(Throttle, Throttle, Power, Heat, PowerBrake, Clocks);
+
+super::message_field!(Gpu, Gpu);
 
 impl From<Gpu> for v1::Gpu {
     fn from(gpu: Gpu) -> Self {
@@ -39,6 +39,8 @@ impl TryFrom<v1::Gpu> for Gpu {
         })
     }
 }
+
+super::message_field!(Offer, Offer);
 
 impl From<Offer> for v1::Offer {
     fn from(offer: Offer) -> Self {
@@ -72,7 +74,7 @@ impl TryFrom<v1::Offer> for Offer {
                 .into_iter()
                 .map(|label| text("labels", label))
                 .collect::<Result<_, _>>()?,
-            blobs_cached: hashes("blobs_cached", &offer.blobs_cached)?.into_iter().collect(),
+            blobs_cached: checked("blobs_cached", offer.blobs_cached)?,
             share: offer.share.map(|address| text("share", address)).transpose()?,
             host_memory_bytes: offer.host_memory_bytes.map(ByteSize),
             serves: offer.serves,
@@ -100,41 +102,11 @@ where
     texts.iter().map(|text| text.parse().map_err(invalid)).collect()
 }
 
-impl From<Source> for v1::Source {
-    fn from(source: Source) -> Self {
-        let Source { agent, address, blobs } = source;
-        let blobs = blobs.iter().map(|blob| blob.0.to_vec()).collect();
-        Self { agent: agent.to_string(), address, blobs }
-    }
+convert_struct! { Source, Source: agent, address: text, blobs }
+
+/// Reads why a GPU is throttled. Reasons added by newer agents are ignored.
+fn known(field: &str, numbers: Vec<i32>) -> Result<Vec<Throttle>, ConvertError> {
+    Ok(numbers.into_iter().filter_map(|number| checked(field, number).ok()).collect())
 }
 
-impl TryFrom<v1::Source> for Source {
-    type Error = ConvertError;
-    fn try_from(source: v1::Source) -> Result<Self, ConvertError> {
-        let v1::Source { agent, address, blobs } = source;
-        Ok(Self {
-            agent: agent_name("agent", agent)?,
-            address: text("address", address)?,
-            blobs: hashes("blobs", &blobs)?.into_iter().collect(),
-        })
-    }
-}
-
-impl From<Telemetry> for v1::Telemetry {
-    fn from(telemetry: Telemetry) -> Self {
-        let Telemetry { utilization_percent, celsius, milliwatts, throttled } = telemetry;
-        let throttled = throttled.into_iter().map(|why| v1::Throttle::from(why).into()).collect();
-        Self { utilization_percent, celsius, milliwatts, throttled }
-    }
-}
-
-impl TryFrom<v1::Telemetry> for Telemetry {
-    type Error = ConvertError;
-    fn try_from(telemetry: v1::Telemetry) -> Result<Self, ConvertError> {
-        let v1::Telemetry { utilization_percent, celsius, milliwatts, throttled } = telemetry;
-        // Reasons added by newer agents are ignored.
-        let known = |number| enumeration::<v1::Throttle, _>("throttled", number).ok();
-        let throttled = throttled.into_iter().filter_map(known).collect();
-        Ok(Self { utilization_percent, celsius, milliwatts, throttled })
-    }
-}
+convert_struct! { Telemetry, Telemetry: utilization_percent, celsius, milliwatts, throttled: known }

@@ -20,7 +20,9 @@ mod overview;
 mod pipeline;
 mod removal;
 mod rewards;
+mod submission;
 mod sweep;
+mod wire;
 
 #[cfg(test)]
 mod tests;
@@ -28,28 +30,4 @@ mod tests;
 pub use error::ConvertError;
 use error::{Field, enumeration, list, optional, printable, required, text};
 pub use history::peak;
-
-/// Implements both conversions of an enum without fields. `Unspecified`, the default value in
-/// protobuf, is refused.
-macro_rules! convert_enum {
-    ($shared:ty, $wire:ident, $($variant:ident),+) => {
-        impl From<$shared> for crate::v1::$wire {
-            fn from(value: $shared) -> Self {
-                match value {
-                    $(<$shared>::$variant => Self::$variant,)+
-                }
-            }
-        }
-
-        impl TryFrom<crate::v1::$wire> for $shared {
-            type Error = super::ConvertError;
-            fn try_from(value: crate::v1::$wire) -> Result<Self, super::ConvertError> {
-                match value {
-                    $(crate::v1::$wire::$variant => Ok(<$shared>::$variant),)+
-                    crate::v1::$wire::Unspecified => Err(super::ConvertError::new("is unspecified")),
-                }
-            }
-        }
-    };
-}
-use convert_enum;
+use wire::{checked, convert_enum, convert_field, convert_struct, message_field, or_default};

@@ -1,11 +1,11 @@
 //! Conversions of pipelines.
 
 use fleetune_shared::{
-    InputRole, JobId, PipelinePhase, PipelineSpec, PipelineView, StageNeed, StagePhase, StageSpec,
-    StageView, StageWork,
+    PipelinePhase, PipelineSpec, PipelineView, StageNeed, StagePhase, StageSpec, StageView,
+    StageWork,
 };
 
-use super::{ConvertError, Field, enumeration, list, required, text};
+use super::{ConvertError, Field, convert_struct, list, required, text};
 use crate::v1;
 
 super::convert_enum!(PipelinePhase, PipelinePhase, Running, Succeeded, Failed, Cancelled);
@@ -41,13 +41,9 @@ impl TryFrom<v1::PipelineSpec> for PipelineSpec {
 
 impl From<StageSpec> for v1::StageSpec {
     fn from(stage: StageSpec) -> Self {
-        let need = |need: StageNeed| v1::StageNeed {
-            stage: need.stage,
-            role: need.role.map(|role| v1::InputRole::from(role).into()),
-        };
         Self {
             name: stage.name,
-            needs: stage.needs.into_iter().map(need).collect(),
+            needs: stage.needs.into_iter().map(Into::into).collect(),
             work: Some(match stage.work {
                 StageWork::Job { spec } => v1::stage_spec::Work::Job((*spec).into()),
                 StageWork::Sweep { spec } => v1::stage_spec::Work::Sweep((*spec).into()),
@@ -59,13 +55,9 @@ impl From<StageSpec> for v1::StageSpec {
 impl TryFrom<v1::StageSpec> for StageSpec {
     type Error = ConvertError;
     fn try_from(stage: v1::StageSpec) -> Result<Self, ConvertError> {
-        let need = |need: v1::StageNeed| {
-            let role = |number| enumeration::<v1::InputRole, InputRole>("role", number);
-            Ok(StageNeed { stage: need.stage, role: need.role.map(role).transpose()? })
-        };
         Ok(Self {
             name: text("name", stage.name)?,
-            needs: stage.needs.into_iter().map(need).collect::<Result<_, ConvertError>>()?,
+            needs: list("needs", stage.needs)?,
             work: match stage.work {
                 Some(v1::stage_spec::Work::Job(spec)) => {
                     StageWork::Job { spec: Box::new(required("job", Some(spec))?) }
@@ -79,47 +71,6 @@ impl TryFrom<v1::StageSpec> for StageSpec {
     }
 }
 
-impl From<PipelineView> for v1::Pipeline {
-    fn from(pipeline: PipelineView) -> Self {
-        let stage = |stage: StageView| v1::Stage {
-            name: stage.name,
-            needs: stage.needs,
-            phase: v1::StagePhase::from(stage.phase).into(),
-            job: stage.job.map(|job| job.0),
-            sweep: stage.sweep,
-            message: stage.message,
-        };
-        Self {
-            name: pipeline.name,
-            user: pipeline.user,
-            phase: v1::PipelinePhase::from(pipeline.phase).into(),
-            submitted_ms: pipeline.submitted_ms,
-            ended_ms: pipeline.ended_ms,
-            stages: pipeline.stages.into_iter().map(stage).collect(),
-        }
-    }
-}
-
-impl TryFrom<v1::Pipeline> for PipelineView {
-    type Error = ConvertError;
-    fn try_from(pipeline: v1::Pipeline) -> Result<Self, ConvertError> {
-        let stage = |stage: v1::Stage| {
-            Ok(StageView {
-                name: stage.name,
-                needs: stage.needs,
-                phase: enumeration::<v1::StagePhase, _>("phase", stage.phase)?,
-                job: stage.job.map(JobId),
-                sweep: stage.sweep,
-                message: stage.message,
-            })
-        };
-        Ok(Self {
-            name: pipeline.name,
-            user: pipeline.user,
-            phase: enumeration::<v1::PipelinePhase, _>("phase", pipeline.phase)?,
-            submitted_ms: pipeline.submitted_ms,
-            ended_ms: pipeline.ended_ms,
-            stages: pipeline.stages.into_iter().map(stage).collect::<Result<_, ConvertError>>()?,
-        })
-    }
-}
+convert_struct! { StageNeed, StageNeed: stage, role }
+convert_struct! { StageView, Stage: name, needs, phase, job, sweep, message }
+convert_struct! { PipelineView, Pipeline: name, user, phase, submitted_ms, ended_ms, stages }

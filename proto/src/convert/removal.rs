@@ -1,8 +1,8 @@
 //! Conversions for the removal of jobs.
 
-use fleetune_shared::{ByteSize, JobId, JobSelection, Removal};
+use fleetune_shared::{JobId, JobSelection, Removal};
 
-use super::{ConvertError, Field, enumeration};
+use super::{ConvertError, Field, convert_struct, enumeration};
 use crate::v1;
 
 impl From<JobSelection> for v1::RemoveRequest {
@@ -36,16 +36,4 @@ impl TryFrom<v1::RemoveRequest> for JobSelection {
     }
 }
 
-impl From<Removal> for v1::RemoveReply {
-    fn from(removal: Removal) -> Self {
-        let jobs = removal.jobs.iter().map(|job| job.0).collect();
-        Self { jobs, bytes_freed: removal.bytes_freed.0 }
-    }
-}
-
-impl From<v1::RemoveReply> for Removal {
-    fn from(reply: v1::RemoveReply) -> Self {
-        let jobs = reply.jobs.into_iter().map(JobId).collect();
-        Self { jobs, bytes_freed: ByteSize(reply.bytes_freed) }
-    }
-}
+convert_struct! { infallible Removal, RemoveReply: jobs, bytes_freed }

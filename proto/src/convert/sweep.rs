@@ -1,14 +1,12 @@
 //! Conversions of sweeps.
 
-use std::collections::BTreeMap;
-
 use fleetune_shared::recipe::{RecipeFile, SweepGoal, SweepStrategy};
 use fleetune_shared::{
-    JobId, RungResult, SweepChange, SweepInputs, SweepPhase, SweepSpec, SweepView, TrialView,
+    RungResult, SweepChange, SweepInputs, SweepPhase, SweepSpec, SweepView, TrialView,
 };
 
 use super::job::{model_from_json, model_to_json};
-use super::{ConvertError, Field, enumeration, list, printable, text};
+use super::{ConvertError, Field, convert_struct, enumeration, list, printable, text};
 use crate::v1;
 
 super::convert_enum!(SweepPhase, SweepPhase, Running, Paused, Ended, Cancelled);
@@ -143,36 +141,5 @@ impl TryFrom<v1::Sweep> for SweepView {
     }
 }
 
-impl From<TrialView> for v1::Trial {
-    fn from(trial: TrialView) -> Self {
-        let result = |RungResult { rung, step, value, eval_loss }| v1::RungResult {
-            rung,
-            step,
-            value,
-            eval_loss,
-        };
-        Self {
-            job: trial.job.map(|job| job.0),
-            values: trial.values.into_iter().collect(),
-            results: trial.results.into_iter().map(result).collect(),
-            excluded: trial.excluded,
-        }
-    }
-}
-
-impl From<v1::Trial> for TrialView {
-    fn from(trial: v1::Trial) -> Self {
-        let result = |v1::RungResult { rung, step, value, eval_loss }| RungResult {
-            rung,
-            step,
-            value,
-            eval_loss,
-        };
-        Self {
-            job: trial.job.map(JobId),
-            values: trial.values.into_iter().collect::<BTreeMap<_, _>>(),
-            results: trial.results.into_iter().map(result).collect(),
-            excluded: trial.excluded,
-        }
-    }
-}
+convert_struct! { infallible RungResult, RungResult: rung, step, value, eval_loss }
+convert_struct! { infallible TrialView, Trial: job, values, results, excluded }
