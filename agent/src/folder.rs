@@ -12,11 +12,11 @@
 //! ```
 
 use std::fs::{self, File, OpenOptions, TryLockError};
-use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use fleetune_blobs::create_private;
+use fleetune_blobs::{AtomicFile, create_private};
 use tracing::{info, warn};
 use uuid::Uuid;
 
@@ -60,16 +60,7 @@ impl DataFolder {
             Err(error) => return Err(AgentError::io(&path)(error)),
         }
         let key = Uuid::new_v4().to_string();
-        let new = self.root.join("agent.key.new");
-        let write = || {
-            let mut options = OpenOptions::new();
-            let mut file =
-                options.create(true).truncate(true).write(true).mode(0o600).open(&new)?;
-            file.write_all(key.as_bytes())?;
-            file.sync_all()?;
-            fs::rename(&new, &path)
-        };
-        write().map_err(AgentError::io(&path))?;
+        AtomicFile::new(&path).private().synced().write(&key).map_err(AgentError::io(&path))?;
         Ok(key)
     }
 

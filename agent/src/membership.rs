@@ -5,12 +5,12 @@
 //!                       ▲ the agent's key renews them before they expire, and when they are refused
 //! ```
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use fleetune_blobs::AtomicFile;
 use fleetune_proto::client::{
     AddressBook, AgentCertificate, Client, ClientError, ErrorCode, split_addresses,
 };
@@ -273,10 +273,5 @@ async fn join(
 }
 
 fn save(path: &Path, stored: &StoredCertificate) -> io::Result<()> {
-    let new = path.with_extension("json.new");
-    let mut options = OpenOptions::new();
-    let mut file = options.create(true).truncate(true).write(true).mode(0o600).open(&new)?;
-    file.write_all(&serde_json::to_vec(stored)?)?;
-    file.sync_all()?;
-    fs::rename(new, path)
+    AtomicFile::new(path).private().synced().write(serde_json::to_vec(stored)?)
 }

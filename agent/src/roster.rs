@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use fleetune_blobs::AtomicFile;
 use fleetune_proto::client::Client;
 use fleetune_shared::AgentName;
 use serde::{Deserialize, Serialize};
@@ -37,9 +38,8 @@ impl Roster {
     }
 
     pub(crate) fn write(&self, folder: &Path) -> Result<(), AgentError> {
-        let (path, new) = (folder.join(FILE), folder.join(FILE).with_extension("json.new"));
-        let write =
-            || fs::write(&new, serde_json::to_vec(self)?).and_then(|()| fs::rename(&new, &path));
+        let path = folder.join(FILE);
+        let write = || AtomicFile::new(&path).write(serde_json::to_vec(self)?);
         write().map_err(AgentError::io(&path))
     }
 

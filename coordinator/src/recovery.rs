@@ -23,8 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::journal::replace_file;
-use fleetune_blobs::BlobError;
+use fleetune_blobs::{AtomicFile, BlobError};
 
 const FILE: &str = "cluster.json";
 
@@ -77,7 +76,7 @@ impl Mark {
     /// Writes the mark without a sync. Losing the last second of it matters only if the database is
     /// lost as well.
     pub(crate) fn write(&self, folder: &Path) -> io::Result<()> {
-        replace_file(&folder.join(FILE), &serde_json::to_vec(self)?)
+        AtomicFile::new(&folder.join(FILE)).write(serde_json::to_vec(self)?)
     }
 
     /// Marks existing files in `folder` as those of an unknown cluster. Must be called before a new

@@ -1,11 +1,11 @@
 //! Login of a user: a coordinator's address and a token, stored in a private file.
 
-use std::fs::{self, OpenOptions};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use fleetune_blobs::AtomicFile;
 use serde::{Deserialize, Serialize};
 
 use crate::tls::{Credentials, Proof, Token};
@@ -56,12 +56,7 @@ impl Login {
     /// # Errors
     /// The file cannot be written.
     pub fn write(&self, path: &Path) -> io::Result<()> {
-        let new = path.with_extension("json.new");
-        let mut options = OpenOptions::new();
-        let mut file = options.create(true).truncate(true).write(true).mode(0o600).open(&new)?;
-        file.write_all(&serde_json::to_vec(self)?)?;
-        file.sync_all()?;
-        fs::rename(new, path)
+        AtomicFile::new(path).private().synced().write(serde_json::to_vec(self)?)
     }
 
     /// Returns the credentials for [`crate::Client::connect_with`].

@@ -14,11 +14,12 @@
 //! ```
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::Duration;
 
+use fleetune_blobs::AtomicFile;
 use fleetune_shared::{ArtifactKind, FileName, TrainSummary};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -123,11 +124,7 @@ impl Workspace {
     /// Marks `out` as containing the result. If this fails, the result is lost only if the agent
     /// restarts before the delivery.
     pub(crate) fn write_result(&self, result: &WorkResult) -> io::Result<()> {
-        let new = self.path("result.json.new");
-        let mut file = File::create(&new)?;
-        file.write_all(&serde_json::to_vec(result)?)?;
-        file.sync_all()?;
-        fs::rename(&new, self.path("result.json"))
+        AtomicFile::new(&self.path("result.json")).synced().write(serde_json::to_vec(result)?)
     }
 
     /// Writes the process ID and start time of the trainer. The start time distinguishes it from a

@@ -13,18 +13,19 @@ use std::fs;
 use std::io::{self, Write};
 use std::path::Path;
 
-use fleetune_blobs::BlobFolder;
+use fleetune_blobs::{AtomicFile, BlobFolder};
 use fleetune_shared::BlobHash;
 use serde::{Deserialize, Serialize};
 
 use super::BackupError;
-use super::disk::{create_file, sync_paths};
+use super::disk::sync_paths;
 use crate::missing::found;
 
 /// Version of this layout.
 const FORMAT: u32 = 1;
 
 pub(super) const MANIFEST: &str = "backup.json";
+/// File that a kill during [`Manifest::write`] leaves.
 pub(super) const NEXT_MANIFEST: &str = "backup.json.new";
 pub(super) const LOCK: &str = "backup.lock";
 
@@ -118,14 +119,10 @@ impl Manifest {
 
     /// Replaces the manifest durably.
     pub(super) fn write(&self, folder: &Path) -> Result<(), BackupError> {
-        let next = folder.join(NEXT_MANIFEST);
-        let mut file = create_file(&next)?;
-        let mut replace = || {
-            writeln!(file, "{}", serde_json::to_string(self)?)?;
-            file.sync_all()?;
-            fs::rename(&next, folder.join(MANIFEST))
-        };
-        replace().map_err(BackupError::io("write", &next))?;
+        let path = folder.join(MANIFEST);
+        let file = AtomicFile::new(&path).private().synced();
+        let written = file.write_with(|file| writeln!(file, "{}", serde_json::to_string(self)?));
+        written.map_err(BackupError::io("write", &path))?;
         sync_paths(&[folder.to_owned()])
     }
 }

@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fleetune_blobs::{BlobError, Scrub, StoredError};
+use fleetune_blobs::{AtomicFile, BlobError, Scrub, StoredError};
 use fleetune_proto::v1::{self, ScrubProgress};
 use fleetune_scheduler::state::Job;
 use fleetune_shared::BlobHash;
@@ -20,7 +20,6 @@ use super::inventory::{Inventory, repair};
 use super::member::ANSWER_WITHIN;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::journal::replace_file;
 
 /// File with the [`Bookmark`].
 const FILE: &str = "scrub.json";
@@ -88,7 +87,7 @@ impl Coordinator {
 
     async fn save(&self, bookmark: &Bookmark) {
         let (path, json) = (self.folder.join(FILE), serde_json::to_vec(bookmark));
-        if let Ok(Err(error)) = spawn_blocking(move || replace_file(&path, &json?)).await {
+        if let Ok(Err(error)) = spawn_blocking(move || AtomicFile::new(&path).write(json?)).await {
             tracing::debug!(%error, "a restart repeats a part of the scrub");
         }
     }

@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use fleetune_blobs::{AtomicFile, create_private};
 use serde::{Deserialize, Serialize};
 
 use super::addresses::distinct;
@@ -90,10 +91,8 @@ impl AddressBook {
     }
 
     fn write(&self, fleets: &[KnownFleet]) -> io::Result<()> {
-        self.0.parent().map_or(Ok(()), fleetune_blobs::create_private)?;
+        self.0.parent().map_or(Ok(()), create_private)?;
         // Several commands may write at once.
-        let new = self.0.with_extension(format!("{}.new", uuid::Uuid::new_v4()));
-        let written = fs::write(&new, serde_json::to_vec(fleets)?);
-        written.and_then(|()| fs::rename(&new, &self.0)).inspect_err(|_| _ = fs::remove_file(&new))
+        AtomicFile::new(&self.0).concurrent().write(serde_json::to_vec(fleets)?)
     }
 }

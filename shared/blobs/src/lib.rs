@@ -11,6 +11,7 @@
 //!
 //! File names are hashes, so a client never chooses a path.
 
+mod atomic_file;
 mod compat;
 mod error;
 mod eviction;
@@ -22,6 +23,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 
+pub use atomic_file::AtomicFile;
 pub use error::BlobError;
 pub use eviction::{CachedBlob, abandoned, blobs_to_evict, cached, touch};
 pub use folder::{BlobFolder, create_private};

@@ -12,7 +12,6 @@
 use std::fs::{self, File, TryLockError};
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::error::if_present;
 use crate::name::is_commit;
@@ -126,7 +125,7 @@ impl Cache {
         let up = "../".repeat(file.name.split('/').count() + 1);
         let target = format!("{up}blobs/{}", file.digest.as_str());
         let path = self.snapshot(&file.commit).join(&file.name);
-        self.replace(&path, |new| match std::os::unix::fs::symlink(target, new) {
+        self.replace(&path, |new| match std::os::unix::fs::symlink(&target, new) {
             // Some network drives have no links.
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                 fs::copy(self.blob(&file.digest), new).map(drop)
@@ -136,15 +135,12 @@ impl Cache {
     }
 
     /// Replaces a file at once by the one that `create` makes.
-    fn replace(&self, path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> Result<()> {
-        static COUNT: AtomicU64 = AtomicU64::new(0);
-        let count = COUNT.fetch_add(1, Ordering::Relaxed);
-        let new = self.locks.join(format!("{}-{count}.new", std::process::id()));
+    fn replace(&self, path: &Path, create: impl FnMut(&Path) -> io::Result<()>) -> Result<()> {
         let write = || {
             fs::create_dir_all(&self.locks)?;
             path.parent().map_or(Ok(()), fs::create_dir_all)?;
-            create(&new)?;
-            fs::rename(&new, path)
+            let new = tempfile::Builder::new().make_in(&self.locks, create)?;
+            new.persist(path).map_err(io::Error::from)
         };
         write().map_err(HubError::io(path))
     }

@@ -1,10 +1,9 @@
 //! `fleetune env`.
 
-use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use fleetune_agent::create_private;
+use fleetune_agent::{AtomicFile, create_private};
 use fleetune_proto::tls::{Bundle, BundleError, Token};
 use serde_json::Value;
 
@@ -82,9 +81,7 @@ async fn write_bundle(url: &str, token: &Token, context: &Context) -> Result<Pat
 /// Replaces a file at once, since running programs may read it. Returns its absolute path.
 fn replace(folder: &Path, path: &Path, text: &str) -> std::io::Result<PathBuf> {
     create_private(folder)?;
-    let mut file = tempfile::NamedTempFile::new_in(folder)?;
-    file.write_all(text.as_bytes())?;
-    file.persist(path)?;
+    AtomicFile::new(path).private().concurrent().write(text)?;
     std::path::absolute(path)
 }
 

@@ -5,9 +5,9 @@ use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
+use fleetune_blobs::AtomicFile;
 use fleetune_proto::v1::{FileLines, FilePrefix};
 
-use crate::journal::replacement;
 use crate::missing::found;
 
 /// Number of bytes at the end of a prefix that stand for all of it.
@@ -82,21 +82,24 @@ pub(super) fn update(
     if new == old {
         return Ok((new, false));
     }
-    let mut options = OpenOptions::new();
-    options.create(true).mode(0o600);
+    let file = AtomicFile::new(path).private();
     match (&content.file, new.strip_prefix(&old[..])) {
-        (Some(_), Some(added)) => options.append(true).open(path)?.write_all(added)?,
-        (kept, _) => {
+        (Some(_), Some(added)) => {
+            OpenOptions::new()
+                .create(true)
+                .mode(0o600)
+                .append(true)
+                .open(path)?
+                .write_all(added)?;
+        }
+        // A power failure must not cost the lines that were on the disk before.
+        (Some(kept), None) => file.synced().write_with(|file| {
+            io::copy(&mut kept.take(start.bytes), file)?;
+            file.write_all(&new)
+        })?,
+        (None, _) => {
             path.parent().map_or(Ok(()), fs::create_dir_all)?;
-            let next = replacement(path);
-            let mut file = options.write(true).truncate(true).open(&next)?;
-            if let Some(kept) = kept {
-                io::copy(&mut kept.take(start.bytes), &mut file)?;
-            }
-            file.write_all(&new)?;
-            // A power failure must not cost the lines that were on the disk before.
-            kept.as_ref().map_or(Ok(()), |_| file.sync_data())?;
-            fs::rename(next, path)?;
+            file.write(&new)?;
         }
     }
     Ok((new, true))
