@@ -23,7 +23,6 @@ use fleetune_shared::NotifyTarget;
 use crate::cluster;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::journal::{LogLine, SERVER_ENDS};
 use crate::notify::Notifier;
 use crate::raft::ProposeError;
 
@@ -149,8 +148,7 @@ impl Leader {
     async fn end_servers(&self, policy: Policy, now_ms: u64) {
         let Coordinator { servers, sessions, journal, .. } = &*self.coordinator;
         let cancel = |(job, why): (&Job, Ending)| {
-            let text = format!("{SERVER_ENDS}{why}");
-            journal.log(job.id, &LogLine { attempt: job.attempt, at_ms: now_ms, text });
+            journal.server_ends(job.id, job.attempt, now_ms, why);
             Command::Cancel { job: job.id, now_ms }
         };
         let commands: Vec<_> = self.coordinator.state(|state| {

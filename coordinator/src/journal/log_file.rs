@@ -4,6 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
+use fleetune_scheduler::serving::Ending;
 use fleetune_shared::{RewardProgress, StepMetrics};
 use serde::Serialize;
 use tokio::sync::watch;
@@ -66,11 +67,12 @@ impl JobLogFile {
         Self { limits, log, metrics, latest: None, evaluations: None, evaluated: None, changes }
     }
 
-    pub(super) fn log(&mut self, line: &LogLine) -> io::Result<()> {
+    /// Appends a line. A full log takes only one with an `ending`.
+    pub(super) fn log(&mut self, line: &LogLine, ending: Option<Ending>) -> io::Result<()> {
         let limits = self.limits;
         let metrics_bytes = self.metrics.bytes()?;
         let lines = self.log.open()?;
-        if lines.bytes >= limits.log_bytes {
+        if lines.bytes >= limits.log_bytes && ending.is_none() {
             return Ok(());
         }
         let mut line = line.clone();
@@ -79,9 +81,9 @@ impl JobLogFile {
             line.text.truncate(end.unwrap_or(0));
             line.text.push_str(" … (cut)");
         }
-        let mut placed = PlacedLine { line, metrics_bytes };
+        let mut placed = PlacedLine { line, ending, metrics_bytes };
         lines.push(&placed)?;
-        if lines.bytes >= limits.log_bytes {
+        if lines.bytes >= limits.log_bytes && ending.is_none() {
             placed.line.text =
                 format!("the log is full at {} bytes, later lines are dropped", lines.bytes);
             lines.push(&placed)?;

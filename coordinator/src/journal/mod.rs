@@ -12,6 +12,7 @@ mod log_file;
 mod progress;
 mod results;
 mod samples;
+mod server_end;
 mod tail;
 mod timeline;
 
@@ -25,6 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use fleetune_blobs::AtomicFile;
 use fleetune_shared::view::JobView;
 use fleetune_shared::{Attempt, JobId, StepMetrics};
 use parking_lot::Mutex;
@@ -35,7 +37,6 @@ use crate::copies::{Changes, CopiedFile, JobFile};
 pub(crate) use log_file::Evaluations;
 use log_file::JobLogFile;
 use progress::Progress;
-pub(crate) use progress::SERVER_ENDS;
 pub(crate) use tail::Tail;
 pub(crate) use timeline::TimelineEntry;
 
@@ -109,7 +110,7 @@ impl Journal {
     /// Writes a log line. An error is logged and not returned, because training must continue
     /// without its log.
     pub(crate) fn log(&self, job: JobId, line: &LogLine) {
-        self.write(job, LOG, |log_file| log_file.log(line));
+        self.write(job, LOG, |log_file| log_file.log(line, None));
     }
 
     /// Writes the metrics of a step.
@@ -180,8 +181,8 @@ impl Journal {
         self.open.lock().retain(|open| *open != job);
         let paths = JobFile::ALL.map(|kind| self.path(job, kind));
         // A crash can leave the replacement of a file behind.
-        let paths = paths.into_iter().flat_map(|path| [replacement(&path), path]);
-        for path in paths.chain([self.result_path(job)]) {
+        let paths = paths.into_iter().chain([self.result_path(job)]);
+        for path in paths.flat_map(|path| [AtomicFile::leftover_of(&path), path]) {
             match fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     tracing::warn!(%error, "cannot remove {}", path.display());
@@ -272,18 +273,4 @@ impl Journal {
         }
         Arc::clone(log_files.entry(job).or_insert_with(log_file))
     }
-}
-
-/// Replaces the content of a file in one step, without a sync. Readers never find a partial file.
-pub(crate) fn replace_file(path: &Path, content: &[u8]) -> io::Result<()> {
-    let new = replacement(path);
-    fs::write(&new, content)?;
-    fs::rename(new, path)
-}
-
-/// Returns the path of a file's next content.
-pub(crate) fn replacement(path: &Path) -> PathBuf {
-    let mut new = path.as_os_str().to_owned();
-    new.push(".new");
-    new.into()
 }

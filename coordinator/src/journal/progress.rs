@@ -8,9 +8,6 @@ use fleetune_shared::{JobId, ResultScores, StepMetrics};
 use super::log_file::JobLogFile;
 use super::{Evaluations, Journal};
 
-/// Start of the log line that says why a server ends.
-pub(crate) const SERVER_ENDS: &str = "the server ends: ";
-
 /// Values of a journal that a list shows. They are small enough to be kept for every ended job.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
@@ -98,10 +95,5 @@ impl Journal {
         let progress = read(&mut log_file);
         self.progress.lock().insert(job, progress.clone());
         progress
-    }
-
-    fn end_reason(&self, server: JobId) -> Option<String> {
-        let mut log = self.log_tail(server);
-        log.read_new().filter_map(|line| Some(line.text.strip_prefix(SERVER_ENDS)?.into())).last()
     }
 }

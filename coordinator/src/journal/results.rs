@@ -5,17 +5,18 @@ use std::fs::{self, DirEntry};
 use std::io;
 use std::path::Path;
 
+use fleetune_blobs::AtomicFile;
 use fleetune_scheduler::state::Job;
 use fleetune_shared::JobId;
 
-use super::{Journal, RESULT, replace_file};
+use super::{Journal, RESULT};
 
 impl Journal {
     /// Writes a finished job as JSON. From this file, its result can be found if the database is
     /// lost.
     pub(crate) fn write_result(&self, job: JobId, record: &[u8]) {
         let written = fs::create_dir_all(&self.folder)
-            .and_then(|()| replace_file(&self.result_path(job), record));
+            .and_then(|()| AtomicFile::new(&self.result_path(job)).write(record));
         if let Err(error) = written {
             tracing::warn!(%job, %error, "the job's result is not recorded");
         }

@@ -3,9 +3,10 @@
 use std::fs;
 use std::io::{self, ErrorKind};
 
+use fleetune_blobs::AtomicFile;
 use fleetune_shared::{JobId, Samples};
 
-use super::{Journal, replace_file};
+use super::Journal;
 use crate::copies::JobFile;
 
 impl Journal {
@@ -13,7 +14,8 @@ impl Journal {
     pub(crate) fn write_samples(&self, job: JobId, samples: &Samples) {
         self.write(job, JobFile::Samples, |log_file| {
             fs::create_dir_all(&self.folder)?;
-            replace_file(&self.path(job, JobFile::Samples), &serde_json::to_vec(samples)?)?;
+            AtomicFile::new(&self.path(job, JobFile::Samples))
+                .write(serde_json::to_vec(samples)?)?;
             log_file.changed();
             Ok(())
         });

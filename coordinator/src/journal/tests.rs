@@ -4,13 +4,12 @@ use std::fs::OpenOptions;
 use std::io::Write;
 use std::path::PathBuf;
 
+use fleetune_blobs::AtomicFile;
+use fleetune_scheduler::serving::Ending;
 use fleetune_shared::{Attempt, JobId, StepMetrics};
 use tempfile::TempDir;
 
-use super::{
-    CACHED_FILES_MAX, Journal, Limits, LogLine, METRICS, OPEN_FILES_MAX, TimelineEntry,
-    replace_file,
-};
+use super::{CACHED_FILES_MAX, Journal, Limits, LogLine, METRICS, OPEN_FILES_MAX, TimelineEntry};
 
 const JOB: JobId = JobId(3);
 
@@ -186,8 +185,29 @@ fn a_reader_repeats_no_line_after_others_were_inserted_before_its_position() {
     assert_eq!(tail.next().len(), 2);
     let json = |number| serde_json::to_string(&step(number, 1.0)).unwrap() + "\n";
     let merged: String = (1..=5).map(json).collect();
-    journal.edit(JOB, || replace_file(&journal.path(JOB, METRICS), merged.as_bytes())).unwrap();
+    journal
+        .edit(JOB, || AtomicFile::new(&journal.path(JOB, METRICS)).write(merged.as_bytes()))
+        .unwrap();
     assert_eq!(journal.latest(JOB), Some(step(5, 1.0)));
     journal.metrics(JOB, &step(6, 1.0));
     assert_eq!(tail.next(), [step(5, 1.0), step(6, 1.0)]);
+}
+
+#[test]
+fn the_cause_of_a_servers_end_depends_on_no_text() {
+    let folder = TempDir::new().unwrap();
+    let journal = Journal::new(folder.path(), Limits { log_bytes: 1000, ..Limits::default() });
+    assert_eq!(journal.end_reason(JOB), None);
+    let released = r#"{"attempt":1,"at_ms":5,"text":"the server ends: no request for 1m"}"#;
+    std::fs::write(journal.path(JOB, super::LOG), format!("{released}\n")).unwrap();
+    assert_eq!(journal.end_reason(JOB).unwrap(), "no request for 1m");
+
+    journal.server_ends(JOB, Attempt(1), 5, Ending::Yield(JobId(9)));
+    journal.log(JOB, &line("the server ends: says its own output"));
+    assert_eq!(journal.end_reason(JOB).unwrap(), "job 9 waits for its GPU");
+    assert_eq!(journal.log_tail(JOB).next()[1], line("the server ends: job 9 waits for its GPU"));
+
+    journal.log(JOB, &line(&"full".repeat(250)));
+    journal.server_ends(JOB, Attempt(1), 5, Ending::Drained);
+    assert_eq!(journal.end_reason(JOB).unwrap(), "its agent is draining");
 }

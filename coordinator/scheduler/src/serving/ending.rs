@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use fleetune_shared::{JobId, format_duration};
+use serde::{Deserialize, Serialize};
 
 use super::sizing::is_oversized;
 use crate::Liveness;
@@ -22,8 +23,9 @@ pub struct ServerUse {
     pub idle_ms_max: u64,
 }
 
-/// Reason to end a server.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Reason to end a server. Journals store its JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Ending {
     /// It had no request for this time, in milliseconds.
     Idle(u64),
