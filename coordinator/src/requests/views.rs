@@ -3,15 +3,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use fleetune_scheduler::admit::Part;
 use fleetune_scheduler::state::compat::{listed_sweep, listed_sweeps};
 use fleetune_scheduler::state::{Refusal, State};
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::{Liveness, explain, list, pipeline, sweep, view};
 use fleetune_shared::view::{AgentView, Explanation, JobFilter, JobPage, JobSummary, JobView};
-use fleetune_shared::{JobId, JobSpec, PipelineView, SweepView, TrialView};
+use fleetune_shared::{DryRun, JobId, JobSpec, PipelineView, SweepView, TrialView};
 
 use super::caller::Caller;
-use super::public::{self, PRIVATE_MESSAGE, PublicJob};
+use super::public::{self, PRIVATE_MESSAGE};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -109,11 +110,7 @@ impl<'a> Views<'a> {
                 self.coordinator.journal.add_listed_scores(&mut summary, scores);
             }
             summary.expected_end_ms = expected_end_ms(job, summary.steps, now_ms);
-            Some(if self.caller.can_read(job) {
-                summary
-            } else {
-                PublicJob::of(job, summary).into()
-            })
+            Some(if self.caller.can_read(job) { summary } else { public::summary(job, summary) })
         };
         jobs.into_iter().filter_map(visible).collect()
     }
@@ -128,6 +125,11 @@ impl<'a> Views<'a> {
     /// Explains where a job would be placed now.
     pub(crate) fn plan(&self, spec: JobSpec) -> Explanation {
         explain::plan(&self.state, &self.liveness, spec, self.coordinator.clock.now_ms())
+    }
+
+    /// Returns what would become of admitted jobs, trials and stages now.
+    pub(super) fn dry_run(&self, jobs: Vec<JobSpec>, parts: Vec<Part>) -> DryRun {
+        explain::dry_run(&self.state, &self.liveness, jobs, parts, self.coordinator.clock.now_ms())
     }
 
     /// Returns the views of all agents.
