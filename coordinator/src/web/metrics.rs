@@ -1,6 +1,6 @@
 //! Metrics in the text format of Prometheus.
 
-use std::fmt::Write;
+use std::fmt;
 
 use axum::Extension;
 use axum::extract::State;
@@ -8,6 +8,11 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use fleetune_proto::members::{MemberRole, MemberView, MembersView};
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::DescriptorEncoder;
+use prometheus_client::encoding::text::encode_registry;
+use prometheus_client::metrics::MetricType;
+use prometheus_client::registry::Registry;
 
 use super::{Web, WebError};
 use crate::cluster;
@@ -17,28 +22,53 @@ pub(super) async fn metrics(
     State(web): State<Web>,
     Extension(caller): Extension<Caller>,
 ) -> Result<impl IntoResponse, WebError> {
-    let text = views::read(&web.coordinator, &caller, collect).await?;
+    let text = views::read(&web.coordinator, &caller, collect).await?.into_text();
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text))
 }
 
 /// Sample of a metric: its labels and value.
 type Sample = (Vec<(&'static str, String)>, f64);
 
-/// Writes a gauge with its samples.
-fn gauge(text: &mut String, name: &str, help: &str, samples: impl IntoIterator<Item = Sample>) {
-    let _ = writeln!(text, "# HELP fleetune_{name} {help}\n# TYPE fleetune_{name} gauge");
-    for (labels, value) in samples {
-        let escaped =
-            |text: &str| text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-        let labels = labels.iter().map(|(key, value)| format!("{key}=\"{}\"", escaped(value)));
-        let labels: Vec<String> = labels.collect();
-        let labels =
-            if labels.is_empty() { String::new() } else { format!("{{{}}}", labels.join(",")) };
-        let _ = writeln!(text, "fleetune_{name}{labels} {value}");
+/// Name, help and samples of each gauge.
+#[derive(Debug, Default)]
+struct Gauges(Vec<(&'static str, &'static str, Vec<Sample>)>);
+
+impl Gauges {
+    fn add(
+        &mut self,
+        name: &'static str,
+        help: &'static str,
+        samples: impl IntoIterator<Item = Sample>,
+    ) {
+        self.0.push((name, help, samples.into_iter().collect()));
+    }
+
+    fn into_text(self) -> String {
+        let (mut registry, mut text) = (Registry::with_prefix("fleetune"), String::new());
+        registry.register_collector(Box::new(self));
+        encode_registry(&mut text, &registry).expect("a string takes any text");
+        text
     }
 }
 
-fn collect(views: &Views<'_>) -> String {
+impl Collector for Gauges {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        for (name, help, samples) in &self.0 {
+            let mut gauge = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
+            for (labels, value) in samples {
+                let mut series = gauge.encode_family(labels)?;
+                // Scripts compare counts as text, so whole numbers get no `.0`.
+                match *value as i64 {
+                    whole if whole as f64 == *value => series.encode_gauge(&whole)?,
+                    _ => series.encode_gauge(value)?,
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn collect(views: &Views<'_>) -> Gauges {
     let agents = views.agents();
     let running = views.page(&JobFilter {
         phases: vec![JobPhase::Running, JobPhase::Assigned],
@@ -51,17 +81,17 @@ fn collect(views: &Views<'_>) -> String {
     let oldest = views.queue(1_000).jobs.iter().map(|job| job.submitted_ms).min();
     let now_ms = views.coordinator.clock.now_ms();
     let waiting = oldest.map_or(0.0, |ms| now_ms.saturating_sub(ms) as f64 / 1e3);
-    let mut text = String::new();
-    gauge(&mut text, "jobs", "Jobs by phase.", JobPhase::ALL.map(count));
+    let mut gauges = Gauges::default();
+    gauges.add("jobs", "Jobs by phase.", JobPhase::ALL.map(count));
     let help = "Time since the submission of the oldest waiting job.";
-    gauge(&mut text, "queue_age_seconds", help, [(Vec::new(), waiting)]);
-    agent_metrics(&mut text, &agents);
-    job_metrics(&mut text, &running.jobs);
-    member_metrics(&mut text, &cluster::view(views.coordinator));
-    text
+    gauges.add("queue_age_seconds", help, [(Vec::new(), waiting)]);
+    agent_metrics(&mut gauges, &agents);
+    job_metrics(&mut gauges, &running.jobs);
+    member_metrics(&mut gauges, &cluster::view(views.coordinator));
+    gauges
 }
 
-fn agent_metrics(text: &mut String, agents: &[AgentView]) {
+fn agent_metrics(gauges: &mut Gauges, agents: &[AgentView]) {
     let labels = |agent: &AgentView| {
         vec![("agent", agent.name.to_string()), ("gpu", agent.offer.gpu.name.clone())]
     };
@@ -69,28 +99,27 @@ fn agent_metrics(text: &mut String, agents: &[AgentView]) {
         agents.iter().filter_map(move |agent| Some((labels(agent), value(agent)?)))
     };
     let up = |agent: &AgentView| Some(f64::from(u8::from(agent.connected)));
-    gauge(text, "agent_up", "Whether the agent is connected.", each(up));
+    gauges.add("agent_up", "Whether the agent is connected.", each(up));
     let total = |agent: &AgentView| Some(agent.offer.gpu.vram_bytes_total.0 as f64);
-    gauge(text, "gpu_memory_bytes", "Memory of the GPU.", each(total));
+    gauges.add("gpu_memory_bytes", "Memory of the GPU.", each(total));
     let reserved = |agent: &AgentView| Some(agent.vram_bytes_reserved.0 as f64);
-    gauge(text, "gpu_memory_reserved_bytes", "Memory reserved for jobs.", each(reserved));
+    gauges.add("gpu_memory_reserved_bytes", "Memory reserved for jobs.", each(reserved));
     let others = |agent: &AgentView| Some(agent.offer.vram_bytes_foreign.0 as f64);
-    gauge(text, "gpu_memory_others_bytes", "Memory used by other programs.", each(others));
+    gauges.add("gpu_memory_others_bytes", "Memory used by other programs.", each(others));
     let load =
         |agent: &AgentView| Some(f64::from(agent.telemetry.as_ref()?.utilization_percent?) / 100.0);
-    gauge(
-        text,
+    gauges.add(
         "gpu_utilization_ratio",
         "Fraction of the time in which the GPU computes.",
         each(load),
     );
     let heat = |agent: &AgentView| Some(f64::from(agent.telemetry.as_ref()?.celsius?));
-    gauge(text, "gpu_temperature_celsius", "Temperature of the GPU.", each(heat));
+    gauges.add("gpu_temperature_celsius", "Temperature of the GPU.", each(heat));
     let power = |agent: &AgentView| Some(f64::from(agent.telemetry.as_ref()?.milliwatts?) / 1e3);
-    gauge(text, "gpu_power_watts", "Power draw of the GPU.", each(power));
+    gauges.add("gpu_power_watts", "Power draw of the GPU.", each(power));
 }
 
-fn job_metrics(text: &mut String, jobs: &[JobSummary]) {
+fn job_metrics(gauges: &mut Gauges, jobs: &[JobSummary]) {
     let labels = |job: &JobSummary| {
         let agent = job.agent.as_ref().map(ToString::to_string).unwrap_or_default();
         vec![
@@ -105,20 +134,20 @@ fn job_metrics(text: &mut String, jobs: &[JobSummary]) {
     let each = |value: fn(&JobSummary) -> Option<f64>| {
         jobs.iter().filter_map(move |job| Some((labels(job), value(job)?)))
     };
-    gauge(text, "job_steps", "Completed steps.", each(|job| job.steps.map(|it| it as f64)));
+    gauges.add("job_steps", "Completed steps.", each(|job| job.steps.map(|it| it as f64)));
     let total = |job: &JobSummary| job.steps_total.map(|it| it as f64);
-    gauge(text, "job_steps_total", "Steps of the whole run.", each(total));
-    gauge(text, "job_loss", "Training loss of the last step.", each(|job| job.loss));
-    gauge(text, "job_eval_loss", "Last loss on held-out rows.", each(|job| job.eval_loss));
+    gauges.add("job_steps_total", "Steps of the whole run.", each(total));
+    gauges.add("job_loss", "Training loss of the last step.", each(|job| job.loss));
+    gauges.add("job_eval_loss", "Last loss on held-out rows.", each(|job| job.eval_loss));
     let reward = |job: &JobSummary| Some(job.rewards?.reward);
-    gauge(text, "job_reward", "Mean reward of the last step.", each(reward));
+    gauges.add("job_reward", "Mean reward of the last step.", each(reward));
     let held_out = |job: &JobSummary| job.rewards?.eval_reward;
-    gauge(text, "job_eval_reward", "Last mean reward on held-out prompts.", each(held_out));
+    gauges.add("job_eval_reward", "Last mean reward on held-out prompts.", each(held_out));
     let speed = |job: &JobSummary| job.tokens_per_second;
-    gauge(text, "job_tokens_per_second", "Throughput of the last step.", each(speed));
+    gauges.add("job_tokens_per_second", "Throughput of the last step.", each(speed));
 }
 
-fn member_metrics(text: &mut String, view: &MembersView) {
+fn member_metrics(gauges: &mut Gauges, view: &MembersView) {
     let labels = |member: &MemberView| {
         vec![("member", member.id.to_string()), ("address", member.address.clone())]
     };
@@ -126,21 +155,21 @@ fn member_metrics(text: &mut String, view: &MembersView) {
         view.members.iter().filter_map(move |it| Some((labels(it), value(it)? as f64)))
     };
     let help = "Whether the leader reaches the coordinator.";
-    gauge(text, "coordinator_up", help, each(|it| Some(it.reachable.into())));
+    gauges.add("coordinator_up", help, each(|it| Some(it.reachable.into())));
     let leads = |it: &MemberView| Some((it.role == MemberRole::Leader).into());
-    gauge(text, "coordinator_leader", "Whether the coordinator leads.", each(leads));
+    gauges.add("coordinator_leader", "Whether the coordinator leads.", each(leads));
     let votes = |it: &MemberView| Some((it.role != MemberRole::Learner).into());
-    gauge(text, "coordinator_voter", "Whether the coordinator votes.", each(votes));
+    gauges.add("coordinator_voter", "Whether the coordinator votes.", each(votes));
     let help = "Log entries that the coordinator has not applied.";
-    gauge(text, "coordinator_lag_entries", help, each(|it| it.lag));
+    gauges.add("coordinator_lag_entries", help, each(|it| it.lag));
     let help = "Needed blobs that the coordinator lacks.";
-    gauge(text, "coordinator_blobs_missing", help, each(|it| it.blobs_missing));
+    gauges.add("coordinator_blobs_missing", help, each(|it| it.blobs_missing));
     let tolerated = view.failures_tolerated().map(|count| (Vec::new(), count as f64));
     let help = "Voters that can fail before the fleet stops.";
-    gauge(text, "coordinator_failures_tolerated", help, tolerated);
+    gauges.add("coordinator_failures_tolerated", help, tolerated);
     let blobs = [(Vec::new(), view.blobs_under_replicated as f64)];
     let help = "Needed blobs that fewer than a majority of the voters have.";
-    gauge(text, "blobs_under_replicated", help, blobs);
+    gauges.add("blobs_under_replicated", help, blobs);
 }
 
 #[cfg(test)]
@@ -148,12 +177,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_are_escaped() {
-        let mut text = String::new();
+    fn labels_are_escaped_and_counts_are_whole() {
+        let mut gauges = Gauges::default();
         let labels = vec![("name", "a\"b\\c\nd".to_owned())];
-        gauge(&mut text, "job_loss", "Loss.", [(labels, 1.5), (Vec::new(), f64::NAN)]);
+        gauges.add("job_loss", "Loss.", [(labels, 1.5), (Vec::new(), f64::NAN)]);
+        gauges.add("jobs", "Jobs.", [(Vec::new(), 2.0)]);
+        let text = gauges.into_text();
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[2], r#"fleetune_job_loss{name="a\"b\\c\nd"} 1.5"#);
         assert_eq!(lines[3], "fleetune_job_loss NaN");
+        let jobs = ["# HELP fleetune_jobs Jobs.", "# TYPE fleetune_jobs gauge", "fleetune_jobs 2"];
+        assert_eq!(lines[4..], jobs);
     }
 }
