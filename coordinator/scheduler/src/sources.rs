@@ -15,7 +15,7 @@ const AGENTS_MAX: usize = 4;
 #[must_use]
 pub fn sources(state: &State, liveness: &Liveness, job: &Job, reader: &AgentName) -> Vec<Source> {
     let mut found: BTreeMap<&AgentName, Source> = BTreeMap::new();
-    let blobs: BTreeSet<_> = job.spec.common().inputs.iter().map(|input| input.file.blob).collect();
+    let blobs: BTreeSet<_> = job.spec.inputs().iter().map(|input| input.file.blob).collect();
     for blob in blobs {
         let holders = state.caches().get(&blob).into_iter().flatten();
         let mut sharing: Vec<_> = holders

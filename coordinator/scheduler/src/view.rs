@@ -103,7 +103,7 @@ pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
     JobView {
         id: job.id,
         name: job.spec.name.clone(),
-        kind: job.spec.common().work.kind().to_owned(),
+        kind: job.spec.kind().to_owned(),
         user: job.spec.user.clone(),
         priority: job.priority(),
         sweep: job.spec.sweep.clone(),
@@ -129,8 +129,8 @@ pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
         expected_start_ms: None,
         waiting: waiting(context, job),
         recipe_json: job.spec.to_recipe().map(|it| it.canonical_json()).unwrap_or_default(),
-        inputs: job.spec.common().inputs.clone(),
-        model: job.spec.common().model.clone(),
+        inputs: job.spec.inputs().to_vec(),
+        model: job.spec.model().clone(),
         checkpoint: job.stored_checkpoint().cloned(),
         stop: job.stop_view(),
         resumed_from: job.resumed_from,
@@ -153,11 +153,11 @@ pub(crate) fn listed(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
 /// Returns a job summary without the reason it waits.
 pub(crate) fn summary(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
     let agent = placed_on(job).cloned();
-    let recipe = job.spec.common().recipe();
+    let recipe = job.spec.training();
     let mut summary = JobSummary {
         id: job.id,
         name: job.spec.name.clone(),
-        kind: job.spec.common().work.kind().to_owned(),
+        kind: job.spec.kind().to_owned(),
         user: job.spec.user.clone(),
         priority: job.priority(),
         sweep: job.spec.sweep.clone(),
@@ -190,8 +190,8 @@ pub(crate) fn summary(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
         stopped: job.stop.is_some(),
         device: job.device(),
         gpu_ms: job.gpu_ms(context.now_ms()),
-        model_name: recipe.map(|recipe| recipe.model.clone()),
-        data_names: recipe.map(|recipe| recipe.data.paths.clone()).unwrap_or_default(),
+        model_name: recipe.map(|recipe| recipe.model_name().to_owned()),
+        data_names: recipe.map(|recipe| recipe.data_names().to_vec()).unwrap_or_default(),
         private: false,
         end_reason: None,
         results: BTreeMap::new(),

@@ -76,7 +76,7 @@ impl Notifier {
     pub(crate) fn job_changed(&mut self, coordinator: &Coordinator, id: JobId) {
         let own = coordinator.state(|state| {
             let job = state.job(id).filter(|job| job.is_final() && job.spec.sweep.is_none())?;
-            match &job.spec.common().work {
+            match &job.spec.to_work() {
                 Work::Train { recipe } => Some(
                     recipe.notify.clone().filter(|_| !state.access().is_revoked(&job.spec.user)),
                 ),

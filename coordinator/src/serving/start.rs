@@ -61,7 +61,7 @@ impl Coordinator {
         if let Some(job) = serving::server_for(&state, &target) {
             return Ok(job.id);
         }
-        let last = state.servers().find(|job| target.base.is_served_by(&job.spec));
+        let last = state.servers().find(|job| target.base.is_loaded_by(&job.spec));
         let is_recent = |job: &&Job| job.ended_ms.is_some_and(|ms| now_ms < ms + FAILED_MS);
         if let Some(job) = last.filter(|job| job.phase == Phase::Failed).filter(is_recent) {
             return Err(failed(job));

@@ -22,7 +22,7 @@ impl ExplainContext<'_> {
             } else {
                 AgentStatus::Disconnected
             };
-            admission::verdict(self.state, agent, job.spec.common(), &request, lease, status)
+            admission::verdict(self.state, agent, &request, lease, status)
         };
         self.state.agents().map(verdict).collect()
     }

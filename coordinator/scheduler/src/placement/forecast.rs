@@ -17,9 +17,7 @@ use super::capacity::{GpuCapacity, Placement, PlacementState};
 use super::preemption::Preemptions;
 use super::{Decision, Policy, agents, round};
 use crate::Liveness;
-use crate::state::{
-    FairShareQueue, FairShareUsage, Job, Reservation, ResourceRequest, State, anti_affinity,
-};
+use crate::state::{FairShareQueue, FairShareUsage, Job, Reservation, ResourceRequest, State};
 
 /// Maximum number of simulated times. At each one a job ends or a GPU becomes available.
 const EVENTS_MAX: usize = 1_024;
@@ -235,7 +233,7 @@ impl<'a> Forecast<'a> {
             ends_ms: ms.map(|ms| self.now_ms.saturating_add(ms)),
             running: true,
             preempted_by: None,
-            anti_affinity: anti_affinity(job.spec.common()).map(str::to_owned),
+            anti_affinity: job.spec.anti_affinity().map(str::to_owned),
         };
         self.fleet.add_job(placement, reservation);
     }

@@ -25,8 +25,8 @@ const CONTEXT_TOKENS_MIN: usize = 256;
 pub fn server_for<'a>(state: &'a State, target: &Target) -> Option<&'a Job> {
     let has_room = |server: &ServeSpec| server.adapter_bytes >= target.adapter_bytes();
     let suits =
-        |spec: &JobSpec| spec.server().is_some_and(has_room) && target.base.is_served_by(spec);
-    let live = state.servers().filter(|job| !job.is_final() && suits(job.spec.common()));
+        |job: &Job| job.spec.server().is_some_and(has_room) && target.base.is_loaded_by(&job.spec);
+    let live = state.servers().filter(|job| !job.is_final() && suits(job));
     live.min_by_key(|job| !job.is_running())
 }
 
@@ -50,12 +50,13 @@ pub fn new_server(
 
 /// Returns whether a waiting server would start sooner with the sizes that a new one would get.
 pub(super) fn is_oversized(state: &State, liveness: &Liveness, job: &Job, now_ms: u64) -> bool {
-    let Some((base, server)) = Base::of_server(job.spec.common()).zip(job.spec.server()) else {
+    let Some((base, server)) = Base::of_server(&job.spec).zip(job.spec.server()) else {
         return false;
     };
     let new = sized(state, liveness, &base, server.adapter_bytes_min, now_ms);
-    let chances = |spec| (fits_now(state, liveness, spec, now_ms), state.fits_any_gpu(spec));
-    chances(&new) > chances(job.spec.common())
+    let chances =
+        |spec: &JobSpec| (fits_now(state, liveness, spec, now_ms), state.fits_any_gpu(spec));
+    chances(&new) > chances(&job.spec.to_spec())
 }
 
 fn sized(
@@ -136,7 +137,7 @@ fn fits_now(state: &State, liveness: &Liveness, spec: &JobSpec, now_ms: u64) -> 
     let request = ResourceRequest::of(spec);
     let mut open = state.agents().filter(|it| liveness.is_online(it) && it.accepts_jobs(now_ms));
     open.any(|agent| {
-        let gpu = admission::verdict(state, agent, spec, &request, None, AgentStatus::Accepting);
+        let gpu = admission::verdict(state, agent, &request, None, AgentStatus::Accepting);
         gpu.verdict == Verdict::Fits
     })
 }

@@ -31,7 +31,7 @@ impl State {
     }
 
     fn ms_for(&self, work: u64, job: &Job, agent: &Agent) -> Option<u64> {
-        match self.speeds.of(agent.family, EstimateKey::of(job.spec.common())) {
+        match self.speeds.of(agent.family, job.spec.estimate_key()) {
             Some(speed) => Some(speed.duration_ms(work)),
             None => agent.ms_at_most(Some(work)),
         }
@@ -45,8 +45,8 @@ impl Job {
 
     /// Returns the maximum work that remains after `done` steps.
     fn work_left(&self, steps_total: Option<u64>, done: u64) -> Option<u64> {
-        let steps = self.steps_to_run(self.spec.common().steps().or(steps_total))?;
-        self.spec.common().work_of(steps.saturating_sub(done))
+        let steps = self.steps_to_run(self.spec.steps().or(steps_total))?;
+        self.spec.work_of(steps.saturating_sub(done))
     }
 
     /// Returns the speed of the current attempt if it ends now.
@@ -54,8 +54,8 @@ impl Job {
         // Reservations in old logs have no basis, so their GPU family is unknown.
         let lease = self.lease().filter(|lease| lease.basis != ReservationBasis::default())?;
         let steps = self.steps_to_run(self.steps_total)?.checked_sub(self.progress?.began.0)?;
-        let work = self.spec.common().work_of(steps)?;
+        let work = self.spec.work_of(steps)?;
         let speed = Speed::of(work, now_ms.saturating_sub(lease.since_ms))?;
-        Some((lease.basis.family, EstimateKey::of(self.spec.common()), speed))
+        Some((lease.basis.family, self.spec.estimate_key(), speed))
     }
 }

@@ -33,7 +33,6 @@ pub use access::{Access, AccessChange, Admission, SecretHash};
 pub(crate) use accounting::usage::FairShareUsage;
 pub use accounting::usage::Usage;
 pub use agents::agent::Agent;
-pub(crate) use agents::allocations::anti_affinity;
 pub use agents::allocations::{Allocations, Reservation};
 pub use effect::{Applied, Effect, Refusal, Reply, StopReason, Submitted};
 pub use jobs::faults::{Avoid, Health};

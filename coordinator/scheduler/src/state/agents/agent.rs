@@ -1,6 +1,8 @@
 //! Stored data of an agent.
 
-use fleetune_shared::{AgentName, Availability, ByteSize, GpuFamily, JobSpec, Offer, TrainSummary};
+use fleetune_shared::{
+    AgentName, Availability, ByteSize, GpuFamily, ModelSpec, Offer, TrainSummary,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::state::Addition;
@@ -141,8 +143,8 @@ impl Agent {
     }
 
     /// Updates the agent's speed after a successful job. The new value has a weight of one quarter.
-    pub(in crate::state) fn record_speed(&mut self, spec: &JobSpec, summary: &TrainSummary) {
-        let parameters = spec.model.parameters() as f64;
+    pub(in crate::state) fn record_speed(&mut self, model: &ModelSpec, summary: &TrainSummary) {
+        let parameters = model.parameters() as f64;
         let now = (summary.tokens_per_second * parameters / 1e6) as u64;
         self.speed = match (self.speed, now) {
             (before, 0) => before,

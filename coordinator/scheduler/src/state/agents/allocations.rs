@@ -1,7 +1,7 @@
 //! Reservations on one agent's GPU, kept with the agent to avoid a scan of all jobs. They are
 //! derived from the jobs, never stored and never hashed.
 
-use fleetune_shared::{JobId, JobSpec, Requirements};
+use fleetune_shared::JobId;
 
 use crate::state::{Job, Lease};
 
@@ -95,12 +95,7 @@ impl Reservation {
             ends_ms: job.leaves_ms(),
             running: job.is_running(),
             preempted_by: lease.preempted_by,
-            anti_affinity: anti_affinity(job.spec.common()).map(str::to_owned),
+            anti_affinity: job.spec.anti_affinity().map(str::to_owned),
         }
     }
-}
-
-/// Returns the anti-affinity label of a job.
-pub(crate) fn anti_affinity(spec: &JobSpec) -> Option<&str> {
-    spec.requirements().and_then(|Requirements { anti_affinity, .. }| anti_affinity.as_deref())
 }

@@ -20,6 +20,16 @@ impl PartialEq<JobSpec> for StoredSpec {
 }
 
 impl StoredSpec {
+    /// Returns the part that similar jobs share, with the job's inputs, model and estimates.
+    ///
+    /// Its work needs the same memory and time as the job's. The fields of `Self` are empty in it,
+    /// and its recipe has placeholders for name, seed, learning rate and similar hyperparameters.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn common(&self) -> &JobSpec {
+        &self.common.spec
+    }
+
     /// Returns [`Self::to_spec`], so that `job.spec.clone()` is a `JobSpec`.
     #[doc(hidden)]
     #[must_use]

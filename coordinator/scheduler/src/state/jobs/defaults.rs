@@ -63,15 +63,13 @@ impl State {
     /// Returns an evaluation with the quantisation of the training that led to the result, and the
     /// configuration of the evaluated model.
     pub(crate) fn as_trained(&self, eval: EvalSpec, model: ModelSpec) -> (EvalSpec, ModelSpec) {
-        let work_of = |id: Option<JobId>| Some(&self.job(id?)?.spec.common().work);
-        let (trained, is_merged) = match work_of(eval.result_of) {
-            Some(Work::Merge(MergeSpec { adapter_of })) => (work_of(*adapter_of), true),
-            work => (work, false),
+        let spec_of = |id: Option<JobId>| Some(&self.job(id?)?.spec);
+        let (trained, is_merged) = match spec_of(eval.result_of).and_then(|it| it.other_work()) {
+            Some(Work::Merge(MergeSpec { adapter_of })) => (*adapter_of, true),
+            _ => (eval.result_of, false),
         };
-        let how = match trained {
-            Some(Work::Train { recipe }) => Some(recipe.quantization),
-            _ => eval.quantization,
-        };
+        let recipe = spec_of(trained).and_then(|it| it.training());
+        let how = recipe.map(|it| it.quantization()).or(eval.quantization);
         if !is_merged {
             return (EvalSpec { quantization: how, ..eval }, model);
         }

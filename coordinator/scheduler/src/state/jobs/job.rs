@@ -226,7 +226,7 @@ impl Job {
             Phase::Succeeded { artifact, .. } => self.stored_checkpoint().or(Some(artifact)),
             _ => self.stored_checkpoint(),
         };
-        let inputs = self.spec.common().inputs.iter().map(|input| &input.file);
+        let inputs = self.spec.inputs().iter().map(|input| &input.file);
         let files = inputs.chain(made.into_iter().flat_map(|artifact| &artifact.files));
         let is_ended_server = self.spec.server().is_some() && self.is_final();
         files.filter(move |_| self.files_removed_ms.is_none() && !is_ended_server)
@@ -287,8 +287,7 @@ impl Job {
     /// Returns the estimate at the current retry stage.
     #[must_use]
     pub fn estimate(&self, device: Device) -> Option<&Estimate> {
-        let estimates =
-            self.oom_retry.adapted().map_or(&self.spec.common().estimates, |a| &a.estimates);
+        let estimates = self.oom_retry.adapted().map_or(self.spec.estimates(), |a| &a.estimates);
         estimates.get(&device)
     }
 
@@ -297,7 +296,7 @@ impl Job {
     #[must_use]
     pub fn vram_bytes_useful(&self, device: Device) -> Option<ByteSize> {
         match self.oom_retry.adapted() {
-            None => fleetune_estimate::useful_bytes(self.spec.common(), device),
+            None => self.spec.useful_bytes(device),
             Some(adapted) => adapted.vram_bytes_needed(device),
         }
     }

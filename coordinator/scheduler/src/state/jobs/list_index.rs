@@ -88,10 +88,8 @@ impl ListIndex {
 
 /// Returns the job whose result an evaluation measures.
 fn evaluated_by(job: &Job) -> Option<JobId> {
-    match &job.spec.common().work {
-        Work::Eval(evaluation) => evaluation.result_of,
-        Work::Train { .. } | Work::Merge(_) | Work::Serve(_) => None,
-    }
+    let Work::Eval(evaluation) = job.spec.other_work()? else { return None };
+    evaluation.result_of
 }
 
 /// Removes a value from the set of a key, and the key with its last value.

@@ -27,9 +27,9 @@ impl ModelIndex {
 }
 
 fn key_of(job: &Job) -> Option<(String, String)> {
-    let recipe = job.spec.common().recipe().filter(|_| job.files_removed_ms.is_none())?;
+    let recipe = job.spec.training().filter(|_| job.files_removed_ms.is_none())?;
     // The inputs of a job that adds tokens are a changed copy of the model.
-    (!recipe.file().adds_tokens()).then(|| (recipe.model.clone(), job.spec.user.clone()))
+    (!recipe.adds_tokens()).then(|| (recipe.model_name().to_owned(), job.spec.user.clone()))
 }
 
 impl State {

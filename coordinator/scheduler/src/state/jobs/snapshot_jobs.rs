@@ -37,7 +37,7 @@ pub(in crate::state) fn serialize<S: Serializer>(
         let next = positions.len();
         let position = *positions.entry(job.spec.common.hash).or_insert(next);
         if position == next {
-            items.serialize_element(&Item::Common(job.spec.common()))?;
+            items.serialize_element(&Item::Common(&job.spec.common.spec))?;
         }
         let job = Job::clone(job).map_spec(|spec: StoredSpec| spec.into_own(position));
         items.serialize_element(&Item::<()>::Job(Box::new(job)))?;

@@ -24,14 +24,14 @@ impl Job {
     #[must_use]
     pub fn result_scores(&self) -> Option<ResultScores> {
         let Phase::Succeeded { summary, .. } = &self.phase else { return None };
-        let loads_best = self.spec.common().recipe()?.evaluation.best.load_at_end;
+        let loads_best = self.spec.training()?.best().load_at_end;
         Some(ResultScores::of(summary, loads_best, self.stop.as_ref().and_then(|stop| stop.keep)))
     }
 
     /// Returns the chosen weights of the stored checkpoint, with their report if they have one.
     #[must_use]
     pub fn checkpoint_weights(&self, choice: Weights) -> Option<Artifact> {
-        self.stored_checkpoint()?.weights_of_run(choice, self.spec.common().recipe()?)
+        self.spec.training()?.weights(self.stored_checkpoint()?, choice)
     }
 
     /// Returns the weights that a stop keeps: the requested ones if the checkpoint has them, else

@@ -123,13 +123,13 @@ impl Job {
         let lease = self.lease().filter(|lease| lease.basis != ReservationBasis::default())?;
         let Peak { bytes: peak, source } = measured.peak?;
         let family = lease.basis.family;
-        let estimate_key = EstimateKey::of(self.spec.common());
-        let whole = match (end, &self.spec.common().work, measured.measured_batch) {
-            (AttemptEnd::Finished, Work::Merge(_) | Work::Eval(_), _) => {
+        let estimate_key = self.spec.estimate_key();
+        let whole = match (end, self.spec.other_work(), measured.measured_batch) {
+            (AttemptEnd::Finished, Some(Work::Merge(_) | Work::Eval(_)), _) => {
                 Some((estimate_key, lease.basis.vram_bytes_estimated))
             }
             // The ratio applies to runs with rows of the measured length.
-            (AttemptEnd::Finished, Work::Train { .. }, Some(ran)) => {
+            (AttemptEnd::Finished, None, Some(ran)) => {
                 let length = Log2Bucket::of(ran.length());
                 Some((EstimateKey { length, ..estimate_key }, ran.estimate.total()))
             }
@@ -151,15 +151,13 @@ impl Job {
     /// is an upper bound.
     pub(in crate::state) fn sized_at(&self, lease: &Lease) -> ByteSize {
         let estimated = lease.basis.vram_bytes_estimated;
-        match &self.spec.common().work {
-            Work::Train { recipe }
-                if recipe.gradient_checkpointing == CheckpointingLevel::Auto
-                    && self.oom_retry == OomRetry::Original
-                    && estimated.0 > 0 =>
-            {
-                estimated.max(lease.vram_bytes_budget())
-            }
-            Work::Train { .. } | Work::Merge(_) | Work::Eval(_) | Work::Serve(_) => estimated,
+        let level = self.spec.training().map(|recipe| recipe.gradient_checkpointing());
+        let is_auto =
+            level == Some(CheckpointingLevel::Auto) && self.oom_retry == OomRetry::Original;
+        if is_auto && estimated.0 > 0 {
+            estimated.max(lease.vram_bytes_budget())
+        } else {
+            estimated
         }
     }
 }

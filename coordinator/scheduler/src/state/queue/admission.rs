@@ -5,7 +5,7 @@ use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
 use fleetune_shared::{ByteSize, Device, GpuFamily, JobSpec, Recipe, Work};
 
 use crate::calibration::EstimateKey;
-use crate::state::{Agent, Lease, ResourceRequest, State, anti_affinity};
+use crate::state::{Agent, Lease, ResourceRequest, State};
 
 /// Status of an agent that depends on its session and the time, which the state does not contain.
 #[derive(Debug, PartialEq, Eq)]
@@ -28,7 +28,7 @@ pub(crate) fn check(state: &State, spec: &JobSpec) -> Explanation {
 /// Checks a job as [`check`] does, without a hint and so without the estimator.
 pub(in crate::state) fn verdicts(state: &State, spec: &JobSpec) -> Explanation {
     let request = ResourceRequest::of(spec);
-    let check_gpu = |agent| verdict(state, agent, spec, &request, None, AgentStatus::Accepting);
+    let check_gpu = |agent| verdict(state, agent, &request, None, AgentStatus::Accepting);
     let gpus: Vec<_> = state.agents().map(check_gpu).collect();
     let never = !gpus.is_empty() && gpus.iter().all(never_fits);
     let outdated = state.agents().zip(&gpus).find(|(agent, gpu)| {
@@ -57,7 +57,6 @@ pub(in crate::state) fn verdicts(state: &State, spec: &JobSpec) -> Explanation {
 pub(crate) fn verdict(
     state: &State,
     agent: &Agent,
-    spec: &JobSpec,
     request: &ResourceRequest,
     own: Option<&Lease>,
     status: AgentStatus,
@@ -68,7 +67,7 @@ pub(crate) fn verdict(
     let open = ByteSize(agent.vram_bytes_available().0 + own);
     let gpu = &agent.offer.gpu;
     let needed = state.need(request, agent.family).unwrap_or(ByteSize(u64::MAX));
-    let unmet = spec.requirements().and_then(|requirements| requirements.unmet(&agent.offer));
+    let unmet = request.requirements.as_ref().and_then(|it| it.unmet(&agent.offer));
     let unmet = unmet.or_else(|| {
         request.is_unreadable_for(agent).then(|| agent.too_old(request.unknown_to(agent)))
     });
@@ -83,7 +82,7 @@ pub(crate) fn verdict(
     });
     let unsuitable = unmet.is_some();
     let conflict =
-        anti_affinity(spec).filter(|label| own == 0 && agent.allocations.has_label(label));
+        request.anti_affinity().filter(|label| own == 0 && agent.allocations.has_label(label));
     let verdict = if unsuitable {
         Verdict::Unsuitable
     } else if needed > gpu.usable() {

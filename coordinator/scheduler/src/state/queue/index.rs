@@ -110,7 +110,7 @@ impl ResourceRequest {
 
     /// Returns the resource request of a job at its retry stage.
     pub(crate) fn for_job(job: &Job) -> Self {
-        let request = Self::with_addition(job.spec.common(), job.spec.common.addition);
+        let request = Self::with_addition(&job.spec.common.spec, job.spec.common.addition);
         let request = Self { avoids: job.avoids.clone(), ..request };
         let Some(adapted) = job.oom_retry.adapted() else { return request };
         let need = |device: &Device| Some((*device, adapted.vram_bytes_needed(*device)?.0));

@@ -5,9 +5,7 @@ use fleetune_shared::{AgentName, Attempt, ByteSize, FailureKind, JobId};
 use crate::oom_retry::RetryDecision;
 use crate::state::effect::{Outcome, done};
 use crate::state::log::entry::{Consequences, Placement};
-use crate::state::{
-    Avoid, Effect, Health, Lease, Phase, Refusal, Report, State, StopReason, anti_affinity,
-};
+use crate::state::{Avoid, Effect, Health, Lease, Phase, Refusal, Report, State, StopReason};
 
 impl State {
     pub(in crate::state) fn assign(
@@ -54,7 +52,7 @@ impl State {
             return Err(refuse("its user is at the limit of GPUs".into()));
         }
         if let Some(label) =
-            anti_affinity(job.spec.common()).filter(|label| agent.allocations.has_label(label))
+            job.spec.anti_affinity().filter(|label| agent.allocations.has_label(label))
         {
             return Err(refuse(format!("it runs another job of `{label}`")));
         }
@@ -154,7 +152,7 @@ impl State {
             Report::Finished { summary, .. } => {
                 if let Some(here) = here {
                     here.health = Health::default();
-                    here.record_speed(job.spec.common(), summary);
+                    here.record_speed(job.spec.model(), summary);
                 }
                 effects.extend([Effect::BlobsReleased(id), Effect::Replan]);
             }

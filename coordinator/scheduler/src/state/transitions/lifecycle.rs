@@ -202,21 +202,12 @@ impl Job {
 
     pub(in crate::state) fn lineage(&self, recipe: BlobHash) -> Lineage {
         let hashes = |role| {
-            let mut hashes: Vec<_> = self
-                .spec
-                .common()
-                .inputs
-                .iter()
-                .filter(|i| i.role == role)
-                .map(|i| i.file.blob)
-                .collect();
+            let mut hashes: Vec<_> =
+                self.spec.inputs().iter().filter(|i| i.role == role).map(|i| i.file.blob).collect();
             hashes.sort();
             hashes
         };
-        let parents = match &self.spec.common().work {
-            Work::Merge(merge) => merge.adapter_of.into_iter().collect(),
-            Work::Train { .. } | Work::Eval(_) | Work::Serve(_) => Vec::new(),
-        };
+        let parents = self.spec.merged_from().into_iter().collect();
         Lineage {
             job: self.id,
             recipe,

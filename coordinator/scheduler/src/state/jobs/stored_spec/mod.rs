@@ -8,12 +8,12 @@
 
 mod common;
 mod own_keys;
+mod shared_values;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use fleetune_shared::recipe::reward::Reward;
-use fleetune_shared::{BlobHash, JobSpec, Recipe, Requirements, ServeSpec, Work};
+use fleetune_shared::{JobSpec, Recipe, Work};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub(in crate::state) use common::{Common, Commons};
@@ -22,7 +22,7 @@ pub(in crate::state) use own_keys::OwnKeys;
 /// Specification that shares its large parts with similar jobs. Its JSON is that of a [`JobSpec`].
 ///
 /// It also dereferences to a [`JobSpec`], which it then keeps until the job changes. Code that
-/// visits many jobs uses the fields, [`Self::common`] or [`Self::to_spec`] instead.
+/// visits many jobs uses its own fields and methods instead.
 #[derive(Debug)]
 pub struct StoredSpec {
     /// See [`JobSpec::name`].
@@ -57,19 +57,10 @@ pub(in crate::state) struct OwnPart {
 }
 
 impl StoredSpec {
-    /// Returns the part that similar jobs share, with the job's inputs, model and estimates.
-    ///
-    /// Its work needs the same memory and time as the job's. The fields of `Self` are empty in it,
-    /// and its recipe has placeholders for name, seed, learning rate and similar hyperparameters.
-    #[must_use]
-    pub fn common(&self) -> &JobSpec {
-        &self.common.spec
-    }
-
     /// Returns the whole specification.
     #[must_use]
     pub fn to_spec(&self) -> JobSpec {
-        let common = self.common();
+        let common = &self.common.spec;
         JobSpec {
             name: self.name.clone(),
             priority: self.priority,
@@ -88,38 +79,14 @@ impl StoredSpec {
     pub fn to_work(&self) -> Work {
         match self.to_recipe() {
             Some(recipe) => Work::Train { recipe: Box::new(recipe) },
-            None => self.common().work.clone(),
+            None => self.common.spec.work.clone(),
         }
     }
 
     /// Returns the job's own recipe; `None` for other work than training.
     #[must_use]
     pub fn to_recipe(&self) -> Option<Recipe> {
-        self.common().recipe().map(|common| self.recipe.join(common))
-    }
-
-    /// See [`JobSpec::server`].
-    #[must_use]
-    pub fn server(&self) -> Option<&ServeSpec> {
-        self.common().server()
-    }
-
-    /// See [`JobSpec::requirements`].
-    #[must_use]
-    pub fn requirements(&self) -> Option<&Requirements> {
-        self.common().requirements()
-    }
-
-    /// See [`JobSpec::rewards`].
-    #[must_use]
-    pub fn rewards(&self) -> &[Reward] {
-        self.common().rewards()
-    }
-
-    /// See [`JobSpec::base`].
-    #[must_use]
-    pub fn base(&self) -> Option<BlobHash> {
-        self.common().base()
+        self.common.spec.recipe().map(|common| self.recipe.join(common))
     }
 
     /// Returns the own part for a snapshot that has the common part at this position.

@@ -4,9 +4,7 @@ mod in_use;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::{
-    AgentName, BlobHash, ByteSize, JobId, JobSelection, MergeSpec, Removal, Work,
-};
+use fleetune_shared::{AgentName, BlobHash, ByteSize, JobId, JobSelection, Removal};
 
 use crate::state::effect::{Outcome, done};
 use crate::state::{Effect, Job, Phase, Refusal, State};
@@ -113,12 +111,7 @@ impl State {
             return done(effects);
         }
         // Keeps the lineage of models that were merged from removed jobs.
-        let merged = |job: &Job| match &job.spec.common().work {
-            Work::Merge(MergeSpec { adapter_of: Some(parent) }) => {
-                Some((job.id, lineages.get(parent)?.clone()))
-            }
-            _ => None,
-        };
+        let merged = |job: &Job| Some((job.id, lineages.get(&job.spec.merged_from()?)?.clone()));
         for (id, lineage) in self.jobs().filter_map(merged).collect::<Vec<_>>() {
             self.change(id, |job| job.removed_parents.push(lineage));
             effects.push(Effect::JobChanged(id));

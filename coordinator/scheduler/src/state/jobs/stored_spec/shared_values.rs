@@ -1,0 +1,131 @@
+//! Values of a job that are read from its common part without unpacking it.
+//!
+//! That part also has placeholders, such as a learning rate of 0.5. Nothing here depends on them.
+
+use std::collections::BTreeMap;
+
+use fleetune_shared::recipe::reward::Reward;
+use fleetune_shared::recipe::{BestModel, CheckpointingLevel, Quantization};
+use fleetune_shared::{
+    Artifact, BlobHash, ByteSize, Device, Estimate, Input, JobId, ModelSpec, Recipe, Requirements,
+    ServeSpec, Weights, Work,
+};
+
+use super::StoredSpec;
+use crate::calibration::EstimateKey;
+
+/// Settings that a training job has in common with similar jobs.
+#[derive(Clone, Copy)]
+pub(crate) struct SharedRecipe<'a>(&'a Recipe);
+
+impl<'a> SharedRecipe<'a> {
+    pub(crate) fn model_name(self) -> &'a str {
+        &self.0.model
+    }
+
+    pub(crate) fn data_names(self) -> &'a [String] {
+        &self.0.data.paths
+    }
+
+    pub(crate) fn adds_tokens(self) -> bool {
+        self.0.file().adds_tokens()
+    }
+
+    pub(crate) fn quantization(self) -> Quantization {
+        self.0.quantization
+    }
+
+    pub(crate) fn gradient_checkpointing(self) -> CheckpointingLevel {
+        self.0.gradient_checkpointing
+    }
+
+    pub(crate) fn best(self) -> &'a BestModel {
+        &self.0.evaluation.best
+    }
+
+    /// See [`Artifact::weights_of_run`].
+    pub(crate) fn weights(self, checkpoint: &Artifact, choice: Weights) -> Option<Artifact> {
+        checkpoint.weights_of_run(choice, self.0)
+    }
+}
+
+impl StoredSpec {
+    /// See [`fleetune_shared::JobSpec::server`].
+    #[must_use]
+    pub fn server(&self) -> Option<&ServeSpec> {
+        self.common.spec.server()
+    }
+
+    /// See [`fleetune_shared::JobSpec::requirements`].
+    #[must_use]
+    pub fn requirements(&self) -> Option<&Requirements> {
+        self.common.spec.requirements()
+    }
+
+    /// See [`fleetune_shared::JobSpec::rewards`].
+    #[must_use]
+    pub fn rewards(&self) -> &[Reward] {
+        self.common.spec.rewards()
+    }
+
+    /// See [`fleetune_shared::JobSpec::base`].
+    #[must_use]
+    pub fn base(&self) -> Option<BlobHash> {
+        self.common.spec.base()
+    }
+
+    pub(crate) fn kind(&self) -> &'static str {
+        self.common.spec.work.kind()
+    }
+
+    pub(crate) fn inputs(&self) -> &[Input] {
+        &self.common.spec.inputs
+    }
+
+    pub(crate) fn model(&self) -> &ModelSpec {
+        &self.common.spec.model
+    }
+
+    pub(crate) fn training(&self) -> Option<SharedRecipe<'_>> {
+        self.common.spec.recipe().map(SharedRecipe)
+    }
+
+    /// Returns the work, unless it is training.
+    pub(crate) fn other_work(&self) -> Option<&Work> {
+        self.training().is_none().then_some(&self.common.spec.work)
+    }
+
+    /// Returns the job whose adapter this one merges.
+    pub(crate) fn merged_from(&self) -> Option<JobId> {
+        let Work::Merge(merge) = self.other_work()? else { return None };
+        merge.adapter_of
+    }
+
+    pub(crate) fn anti_affinity(&self) -> Option<&str> {
+        self.requirements()?.anti_affinity.as_deref()
+    }
+
+    pub(crate) fn estimates(&self) -> &BTreeMap<Device, Estimate> {
+        &self.common.spec.estimates
+    }
+
+    pub(crate) fn estimate_key(&self) -> EstimateKey {
+        EstimateKey::of(&self.common.spec)
+    }
+
+    pub(crate) fn useful_bytes(&self, device: Device) -> Option<ByteSize> {
+        fleetune_estimate::useful_bytes(&self.common.spec, device)
+    }
+
+    /// See [`fleetune_shared::JobSpec::steps`].
+    #[must_use]
+    pub fn steps(&self) -> Option<u64> {
+        self.common.spec.steps()
+    }
+
+    /// See [`fleetune_shared::JobSpec::work_of`].
+    #[must_use]
+    pub fn work_of(&self, steps: u64) -> Option<u64> {
+        self.common.spec.work_of(steps)
+    }
+}
