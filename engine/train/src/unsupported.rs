@@ -1,7 +1,6 @@
 //! Recipe settings that this engine does not support yet. They are refused, not ignored.
 
 use fleetune_shared::Recipe;
-use fleetune_shared::recipe::{LoraInit, Method};
 
 use crate::{EngineError, Result};
 
@@ -10,10 +9,5 @@ use crate::{EngineError, Result};
 /// # Errors
 /// [`EngineError::input`] naming the first unsupported key.
 pub fn refuse(recipe: &Recipe) -> Result<()> {
-    match &recipe.method {
-        Method::Lora(lora) if lora.init == LoraInit::Loftq => Err(EngineError::input(
-            "recipe: `init_lora_weights` is loftq, which this version does not support; leave it out",
-        )),
-        _ => Ok(()),
-    }
+    recipe.check_supported().map_err(|error| EngineError::input(error.to_string()))
 }

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use crate::recipe::slots::{HELD_OUT, TASKS};
 use crate::recipe::{FourBit, FourBitType, Quantization};
-use crate::{ByteSize, Device, Recipe};
+use crate::{ByteSize, Device, InputSlot, Recipe};
 
 /// Order for a training run.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -64,25 +65,23 @@ impl DataFiles {
     pub fn name_of(set: Option<usize>, index: usize, file: &str) -> String {
         match set {
             Some(set) => format!("{set}/{index}/{file}"),
-            None => format!("eval/{index}/{file}"),
+            None => format!("{HELD_OUT}/{index}/{file}"),
         }
     }
 
     /// Returns the name of the file of `eval_tasks` among a job's inputs.
     #[must_use]
     pub fn name_of_tasks(file: &str) -> String {
-        format!("tasks/{file}")
+        format!("{TASKS}/{file}")
     }
 
     /// Adds the file at `path` to the data set encoded in its input name.
     pub fn insert(&mut self, name: &str, path: PathBuf) {
-        // Jobs with a single data set use names without a set number.
-        let set = name.split_once('/').map_or("0", |(set, _)| set);
-        match set {
-            "eval" => self.held_out.push(path),
-            "tasks" => self.tasks = Some(path),
-            set => {
-                let set = set.parse().unwrap_or(0).min(SETS_MAX);
+        match InputSlot::of_data(name) {
+            InputSlot::HeldOut => self.held_out.push(path),
+            InputSlot::Tasks => self.tasks = Some(path),
+            slot => {
+                let set = slot.set();
                 if self.sets.len() <= set {
                     self.sets.resize(set + 1, Vec::new());
                 }
@@ -96,9 +95,6 @@ impl DataFiles {
         self.sets.iter().flatten().chain(&self.held_out)
     }
 }
-
-/// Limit of set numbers, because an input name can contain any number.
-const SETS_MAX: usize = 1 << 10;
 
 impl From<PathBuf> for DataFiles {
     fn from(file: PathBuf) -> Self {
