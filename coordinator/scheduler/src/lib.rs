@@ -1,6 +1,7 @@
 //! Scheduling decisions of the fleet, as pure functions.
 //!
 //! ```text
+//!   State + new work ──▶ admit                                valid work with its defaults
 //!   State + Command ──▶ decide ──▶ Entry                      the leader: admission, retries
 //!   Entry ──▶ apply_entry ──▶ Applied { reply, effects }      replicated: same log, same state
 //!   State + Liveness + now ──▶ plan ──▶ Commands              proposed by the leader to the log
@@ -16,6 +17,7 @@
 //! `coordinator` proposes commands, applies committed ones and executes their effects.
 #![warn(missing_docs)]
 
+pub mod admit;
 pub mod calibration;
 pub mod compare;
 mod compat;

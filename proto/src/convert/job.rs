@@ -81,9 +81,6 @@ impl TryFrom<v1::JobSpec> for JobSpec {
             None => return Err(ConvertError::new("is missing")).field("work"),
         };
         let model = model_from_json(&spec.model_json).field("model_json")?;
-        if let Work::Train { recipe } = &work {
-            countable(&model, recipe).field("model_json")?;
-        }
         let mut estimates = BTreeMap::new();
         for one in spec.estimates {
             let device: Device = enumeration::<v1::Device, _>("estimates.device", one.device)?;
@@ -149,19 +146,4 @@ pub(super) fn model_from_json(json: &str) -> Result<ModelSpec, ConvertError> {
             Err(why) => Err(ConvertError::new(format!("is contradictory: {why}"))),
         },
     }
-}
-
-fn countable(model: &ModelSpec, recipe: &Recipe) -> Result<(), ConvertError> {
-    let widths = [
-        model.hidden_size,
-        model.intermediate_size,
-        model.num_attention_heads * model.head_dim,
-        model.num_key_value_heads * model.head_dim,
-    ];
-    let per_token = widths.iter().sum::<usize>() as u128 * model.num_hidden_layers as u128;
-    let tokens = (recipe.batching.micro_batch * recipe.data.max_length) as u128;
-    if tokens * per_token > 1 << 56 {
-        return Err(ConvertError::new("and recipe_json need more memory than any GPU has"));
-    }
-    Ok(())
 }

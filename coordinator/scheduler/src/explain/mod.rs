@@ -2,6 +2,7 @@
 //! would help.
 
 mod compat;
+mod dry_run;
 mod hint;
 mod limits;
 mod start;
@@ -12,15 +13,14 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeSet, HashMap};
 
 use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
-use fleetune_shared::{Estimate, JobId, JobSpec, RequestId, format_duration};
+use fleetune_shared::{Estimate, JobId, format_duration};
 
 use crate::Liveness;
 use crate::placement::Forecast;
 use crate::state::queue::admission;
-use crate::state::{
-    Command, Failure, Job, Phase, QueueOrder, Reply, ResourceRequest, State, Submitted,
-    effective_priority,
-};
+use crate::state::{Failure, Job, Phase, QueueOrder, ResourceRequest, State, effective_priority};
+
+pub use dry_run::{dry_run, plan};
 
 // Names of release 7ebb097.
 #[doc(hidden)]
@@ -41,26 +41,6 @@ pub struct ExplainContext<'a> {
 
 /// Number of waiting jobs with a full reason in lists.
 const EXPLAINED_RANK_MAX: usize = 256;
-
-/// Returns the result of submitting a job now: a refusal, or its place in the queue.
-#[must_use]
-pub fn plan(state: &State, liveness: &Liveness, spec: JobSpec, now_ms: u64) -> Explanation {
-    // The clone shares all jobs with the state until one of them changes.
-    let mut then = state.clone();
-    // Users always send a request ID, so an empty one matches no earlier reply.
-    let request = RequestId(String::new());
-    let submit = Command::Submit { request, specs: vec![spec.clone()], now_ms };
-    let accepted = match then.apply(submit).reply {
-        Ok(Reply::Submitted(outcomes)) => match outcomes.into_iter().next() {
-            Some(Submitted::Refused(why)) => return *why,
-            Some(Submitted::Accepted(id)) => then.job(id),
-            None => None,
-        },
-        _ => None,
-    };
-    accepted
-        .map_or_else(|| admission::check(state, &spec), |accepted| job(&then, liveness, accepted))
-}
 
 /// Explains the current phase of a job.
 #[must_use]

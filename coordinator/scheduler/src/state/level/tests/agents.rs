@@ -1,6 +1,9 @@
 //! A job goes only to agents whose version reads it.
 
-use fleetune_shared::{AgentName, ByteSize, Device, Gpu, JobId, Offer};
+use fleetune_shared::{
+    AgentName, ArtifactFile, BlobHash, ByteSize, Device, Gpu, Input, InputRole, JobId, JobSpec,
+    Offer,
+};
 
 use super::{assume, job, submit};
 use crate::placement::{Policy, plan};
@@ -102,4 +105,23 @@ fn layers_of_other_families_need_an_agent_that_passes_over_them() {
     assert_eq!(fleet.place(), [None, Some("old")]);
     fleet.join("new", "0.4.0", 6);
     assert_eq!(fleet.place(), [Some("new"), Some("old")]);
+}
+
+#[test]
+fn an_inherited_prompt_format_needs_an_agent_that_reads_it() {
+    for (role, name, agent) in [
+        (InputRole::Model, "prompt_format.json", None),
+        (InputRole::Adapter, "prompt_format.json", None),
+        (InputRole::Adapter, "recipe_template.jinja", None),
+        (InputRole::Data, "prompt_format.json", Some("old")),
+        (InputRole::Reward, "template-added/=t.jinja", Some("old")),
+    ] {
+        let (mut fleet, name) = (Fleet::new(), name.to_owned().try_into().unwrap());
+        let file = ArtifactFile { name, blob: BlobHash([1; 32]), bytes: ByteSize(1) };
+        fleet.0.apply(submit(vec![JobSpec { inputs: vec![Input { role, file }], ..job("") }]));
+        fleet.join("old", "0.1.0", 6);
+        assert_eq!(fleet.place(), [agent], "{role:?}");
+        fleet.join("new", "0.4.0", 6);
+        assert_eq!(fleet.place(), [agent.or(Some("new"))]);
+    }
 }

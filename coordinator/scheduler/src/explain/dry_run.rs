@@ -1,0 +1,96 @@
+//! Outcome of a submission, found by applying it to a copy of the state.
+
+use fleetune_shared::view::Explanation;
+use fleetune_shared::{DryRun, JobLimit, JobPlan, JobSpec, Prospect, RequestId};
+
+use super::ExplainContext;
+use crate::Liveness;
+use crate::admit::Part;
+use crate::state::queue::admission;
+use crate::state::{Command, Reply, ResourceRequest, State, Submitted};
+
+/// Number of jobs whose plans list the GPUs and the jobs ahead, which can be thousands.
+const DETAILED_MAX: usize = 16;
+/// Number of explained trials of a sweep, beside its first. Each needs a search for its hint.
+const TRIALS_MAX: usize = 5;
+
+/// Returns the result of submitting a job now: a refusal, or its place in the queue.
+#[must_use]
+pub fn plan(state: &State, liveness: &Liveness, spec: JobSpec, now_ms: u64) -> Explanation {
+    plans(state, liveness, vec![spec], now_ms).swap_remove(0).plan
+}
+
+/// Returns what would become of admitted `jobs`, and of the `parts` of a sweep or a pipeline if each
+/// began now.
+#[must_use]
+pub fn dry_run(
+    state: &State,
+    liveness: &Liveness,
+    jobs: Vec<JobSpec>,
+    parts: Vec<Part>,
+    now_ms: u64,
+) -> DryRun {
+    let mut run = DryRun::default();
+    run.jobs = plans(state, liveness, jobs, now_ms);
+    for Part { subject, jobs, .. } in parts {
+        let mut jobs = jobs.into_iter().map(|job| JobSpec { sweep: None, ..job });
+        let first = jobs.next();
+        let mut blocked = jobs.filter(|job| !can_run(state, job));
+        for job in first.into_iter().chain(blocked.by_ref().take(TRIALS_MAX)) {
+            let keys: Vec<_> =
+                job.sweep_keys.iter().map(|(key, it)| format!(", {key}: {it}")).collect();
+            let planned = plans(state, liveness, vec![job], now_ms).swap_remove(0);
+            if planned.prospect != Prospect::Queued {
+                run.warnings.push(format!("{subject}{}: {}", keys.concat(), planned.plan.summary));
+            }
+            run.jobs.push(planned);
+        }
+        if let more @ 1.. = blocked.count() {
+            run.warnings
+                .push(format!("{subject}: no agent can run at least {more} more of its trials"));
+        }
+    }
+    run
+}
+
+/// Returns one plan for each job of one submission.
+fn plans(state: &State, liveness: &Liveness, specs: Vec<JobSpec>, now_ms: u64) -> Vec<JobPlan> {
+    // The clone shares all jobs with the state until one of them changes.
+    let mut then = state.clone();
+    // Users always send a request ID, so an empty one matches no earlier reply.
+    let submit =
+        Command::Submit { request: RequestId(String::new()), specs: specs.clone(), now_ms };
+    let Ok(Reply::Submitted(outcomes)) = then.apply(submit).reply else {
+        unreachable!("a submission of jobs has an outcome for each")
+    };
+    let context = ExplainContext::new(&then, liveness);
+    let is_priority = |limit: &JobLimit| matches!(limit, JobLimit::Priority { .. });
+    let planned = |(index, (spec, outcome)): (usize, (JobSpec, Submitted))| {
+        let (prospect, mut plan) = match outcome {
+            Submitted::Refused(why) if why.limits.iter().any(is_priority) => {
+                (Prospect::AbovePriorityLimit, *why)
+            }
+            Submitted::Refused(why) => (Prospect::FitsNoGpu, *why),
+            Submitted::Accepted(id) => (
+                if can_run(state, &spec) { Prospect::Queued } else { Prospect::AwaitsPermission },
+                then.job(id)
+                    .map_or_else(|| admission::check(state, &spec), |it| context.explain(it)),
+            ),
+        };
+        if index >= DETAILED_MAX {
+            (plan.ahead, plan.gpus) = Default::default();
+        }
+        JobPlan::new(spec.name, prospect, plan)
+    };
+    specs.into_iter().zip(outcomes).enumerate().map(planned).collect()
+}
+
+/// Returns whether an agent could run a job once it is free. A fleet without agents may get any.
+fn can_run(state: &State, spec: &JobSpec) -> bool {
+    let request = ResourceRequest::of(spec);
+    state.agents().next().is_none()
+        || state.agents().any(|agent| {
+            let need = state.need(&request, agent.family);
+            need.is_some_and(|need| need <= agent.offer.gpu.usable()) && request.suits(agent)
+        })
+}

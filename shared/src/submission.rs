@@ -1,0 +1,80 @@
+//! Work that a user submits, and what a coordinator would do with it.
+
+use serde::Serialize;
+
+use crate::view::Explanation;
+use crate::{JobId, JobSpec, PipelineSpec, SweepSpec};
+
+/// Work of one request.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Submission {
+    /// Jobs, each of which is accepted or refused by itself.
+    Jobs(Vec<JobSpec>),
+    /// Job that continues from the checkpoint of another one.
+    Resume {
+        /// Job that has ended.
+        from: JobId,
+        /// New job; `None` for the recipe and inputs of `from`.
+        spec: Option<Box<JobSpec>>,
+        /// Priority without `spec`; `None` for that of `from`.
+        priority: Option<i32>,
+    },
+    /// Sweep, whose trials the coordinator submits.
+    Sweep(Box<SweepSpec>),
+    /// Pipeline, whose stages the coordinator submits.
+    Pipeline(Box<PipelineSpec>),
+}
+
+/// Verdict on a valid submission that was only checked.
+#[derive(Clone, Debug, Default, PartialEq)]
+#[non_exhaustive]
+pub struct DryRun {
+    /// One plan for each job and each stage with a job, in their order. A sweep has one for its
+    /// first trial, and for the first few others that would not be queued.
+    pub jobs: Vec<JobPlan>,
+    /// Sentences for the user, such as the number of trials that fit no GPU.
+    pub warnings: Vec<String>,
+}
+
+/// What would become of a job, a trial or a stage if it were submitted now.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct JobPlan {
+    /// Name of the job.
+    pub name: String,
+    /// Outcome by its cause.
+    pub prospect: Prospect,
+    /// Place in the queue, or the refusal.
+    pub plan: Explanation,
+}
+
+impl JobPlan {
+    /// Creates a plan from its fields.
+    #[must_use]
+    pub fn new(name: String, prospect: Prospect, plan: Explanation) -> Self {
+        Self { name, prospect, plan }
+    }
+}
+
+/// Outcome of a valid job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Prospect {
+    /// Accepted. It starts now or waits for a GPU.
+    Queued,
+    /// Accepted. It waits until an agent's owner allows its rewards.
+    AwaitsPermission,
+    /// Refused, because no agent of the fleet can ever run it.
+    FitsNoGpu,
+    /// Refused, because its priority is above its user's limit.
+    AbovePriorityLimit,
+}
+
+impl Prospect {
+    /// Returns whether the job would be refused. A sweep or a pipeline is accepted even so, since
+    /// the fleet may have changed when that trial or stage begins.
+    #[must_use]
+    pub fn is_refusal(self) -> bool {
+        matches!(self, Self::FitsNoGpu | Self::AbovePriorityLimit)
+    }
+}
