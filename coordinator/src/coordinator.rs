@@ -15,12 +15,13 @@ use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
 use crate::clock::Clock;
-use crate::copies::Copies;
+use crate::copies::{Copies, Pinned};
 use crate::error::Error;
 use crate::fleet_state::{self, FleetState};
 use crate::hub::HubFiles;
 use crate::journal::Journal;
 use crate::peers::Peers;
+use crate::preflight::Preflights;
 use crate::raft::storage::{Disk, DiskSpace};
 use crate::raft::{Node, Proposal};
 use crate::security::Security;
@@ -48,6 +49,8 @@ pub(crate) struct Coordinator {
     pub(crate) uploads: PendingUploads,
     /// Absent unless the admin configured a hub.
     pub(crate) hub: Option<Arc<HubFiles>>,
+    /// Absent if the program that runs this coordinator has no engine.
+    pub(crate) preflights: Option<Preflights>,
     /// Absent if only this machine can connect.
     pub(crate) security: Option<Security>,
     /// Id of the cluster.
@@ -125,11 +128,7 @@ impl Coordinator {
         command: Command,
     ) -> Result<Reply, Error> {
         let blobs = files.iter().map(|file| file.blob).collect();
-        // The hint of each refused job is a search with the estimator.
-        let decide = |coordinator: &Self| {
-            coordinator.require_disk_space(0).and_then(|()| coordinator.decide(command))
-        };
-        let (_pinned, proposal) = self.require_copies_after(files, decide).await?;
+        let (_pinned, proposal) = self.prepare(files, command).await?;
         let reply = self.node.propose(proposal).await??;
         // A refused job may be submitted again in another form.
         let is_refused = |outcome: &Submitted| matches!(outcome, Submitted::Refused(_));
@@ -137,6 +136,28 @@ impl Coordinator {
             self.blobs.mark_referenced(&blobs);
         }
         Ok(reply)
+    }
+
+    /// Returns the error that [`Self::submit`] would return, without replicating the command.
+    pub(crate) async fn require_submittable(
+        self: &Arc<Self>,
+        files: Vec<ArtifactFile>,
+        command: Command,
+    ) -> Result<(), Error> {
+        let (_, proposal) = self.prepare(files, command).await?;
+        Ok(self.node.status().members.require_readable(self.node.id(), &proposal)?)
+    }
+
+    async fn prepare(
+        self: &Arc<Self>,
+        files: Vec<ArtifactFile>,
+        command: Command,
+    ) -> Result<(Pinned, Proposal<Entry>), Error> {
+        // The hint of each refused job is a search with the estimator.
+        let decide = |coordinator: &Self| {
+            coordinator.require_disk_space(0).and_then(|()| coordinator.decide(command))
+        };
+        self.require_copies_after(files, decide).await
     }
 
     /// Reads the current local state. No lock is held meanwhile, so a slow `read` delays no other

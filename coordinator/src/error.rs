@@ -2,6 +2,7 @@
 //! The code tells a client whether to retry.
 
 use fleetune_proto::ConvertError;
+use fleetune_scheduler::admit::AdmitError;
 use fleetune_scheduler::state::Refusal;
 use fleetune_shared::{AgentName, ByteSize};
 use thiserror::Error;
@@ -74,6 +75,15 @@ pub(crate) enum Error {
 impl From<tokio::task::JoinError> for Error {
     fn from(error: tokio::task::JoinError) -> Self {
         Self::Internal(error.to_string())
+    }
+}
+
+impl From<AdmitError> for Error {
+    fn from(error: AdmitError) -> Self {
+        match error {
+            AdmitError::Invalid(why) => Self::Invalid(why),
+            AdmitError::TooLarge(why) => Self::LimitExceeded(why),
+        }
     }
 }
 

@@ -52,3 +52,10 @@ pub(crate) fn memory_limit(agent: &Agent, spec: &JobSpec, reserved: ByteSize) ->
         _ => reserved,
     }
 }
+
+/// Returns a job as an agent gets it. One without reward models would take the record of a
+/// template's name for an adapter.
+pub(crate) fn readable(agent: &Agent, mut spec: JobSpec) -> JobSpec {
+    spec.inputs.retain(|input| agent.offer.trains_online || !input.is_template_record());
+    spec
+}

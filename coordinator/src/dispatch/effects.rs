@@ -71,7 +71,7 @@ fn start(
     Some(v1::Start {
         job: id.0,
         attempt: attempt.0,
-        spec: Some(job.attempt_spec().into()),
+        spec: Some(compat::readable(reader, job.attempt_spec()).into()),
         checkpoint: job.checkpoint.clone().map(Into::into),
         vram_bytes_limit: compat::memory_limit(reader, &job.spec, lease.vram_bytes).0,
         vram_bytes_budget: Some(lease.vram_bytes_budget().0),

@@ -81,6 +81,8 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Accounting/ChangeLimits" => change(Admin, "change limits", "change limits"),
         "Accounting/GetUsage" => read("see usage"),
 
+        "Admission/Check" => allow(Open::Users(Submitter), "check submissions"),
+
         "Agents/Session" => allow(Open::Agents, "connect as an agent"),
         "Serving/Tunnel" => allow(Open::Agents, "run servers"),
 

@@ -3,24 +3,23 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use fleetune_proto::v1::check_submission_request::Submission;
 use fleetune_proto::v1::{self, fleet_server};
 use fleetune_scheduler::state::{Command, Refusal};
-use fleetune_scheduler::view;
+use fleetune_scheduler::{admit, view};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{AgentName, JobId, JobSpec, Role};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::{Request, Response, Status};
 
 use super::access::{agent_name, user_name};
-use super::{ANSWERS_WAITING_MAX, Stream, control, removal, watch};
+use super::{ANSWERS_WAITING_MAX, Stream, admission, control, removal, watch};
 use crate::compat;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::requests::control::{cancel, set_priority};
-use crate::requests::submission::{self, check, owner_of, request_id_of};
-use crate::requests::{Caller, Identity, Views, once, pipelines, sweeps, views};
+use crate::requests::{Caller, Identity, Views, once, owner_of, pipelines, sweeps, views};
 
-const SPECS_PER_SUBMIT_MAX: usize = 1000;
 const WATCHERS_MAX: usize = 4096;
 const JOBS_PER_WATCH_MAX: usize = 10_000;
 
@@ -40,33 +39,6 @@ impl Fleet {
         read: impl FnOnce(&Views<'_>) -> T + Send + 'static,
     ) -> Result<T, Error> {
         views::read(&self.coordinator, caller, read).await
-    }
-
-    async fn submit_jobs(
-        &self,
-        caller: &Caller,
-        request: v1::SubmitRequest,
-    ) -> Result<v1::SubmitReply, Error> {
-        let v1::SubmitRequest { request_id, specs } = request;
-        let names: Vec<String> = specs.iter().map(|it| it.name.clone()).collect();
-        caller.set_subject(names.join(", "));
-        let request = request_id_of(request_id)?;
-        if specs.is_empty() || specs.len() > SPECS_PER_SUBMIT_MAX {
-            return Err(Error::LimitExceeded(format!(
-                "{} jobs in one submit, expected 1 to {SPECS_PER_SUBMIT_MAX}",
-                specs.len()
-            )));
-        }
-        let specs = specs.into_iter().map(JobSpec::try_from).collect::<Result<Vec<_>, _>>()?;
-        let owned = |spec: JobSpec| {
-            let user = owner_of(caller, spec.user)?;
-            check(&self.coordinator, JobSpec { user, ..spec })
-        };
-        let specs = specs.into_iter().map(owned);
-        let specs = specs.collect::<Result<Vec<_>, _>>()?;
-        let outcomes = submission::submit(&self.coordinator, caller, request, specs).await?;
-        submission::audit(caller, &names, &outcomes);
-        Ok(v1::SubmitReply { outcomes: outcomes.into_iter().map(control::outcome).collect() })
     }
 
     /// Returns the current view of a job, after the check of the caller's access has passed a read
@@ -134,7 +106,9 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::SubmitRequest>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
         let (caller, request) = Caller::of(request)?;
-        Ok(Response::new(self.submit_jobs(&caller, request).await?))
+        let outcomes =
+            admission::submit_jobs(&self.coordinator, &caller, Submission::Jobs(request)).await?;
+        Ok(Response::new(v1::SubmitReply { outcomes }))
     }
 
     async fn plan(
@@ -144,8 +118,9 @@ impl fleet_server::Fleet for Fleet {
         let (caller, request) = Caller::of(request)?;
         let spec = request.spec.ok_or_else(|| Error::Invalid("a plan without a job".into()))?;
         let spec = JobSpec::try_from(spec).map_err(Error::from)?;
-        let spec =
-            check(&self.coordinator, JobSpec { user: owner_of(&caller, spec.user)?, ..spec })?;
+        let spec = JobSpec { user: owner_of(&caller, spec.user)?, ..spec };
+        let spec = self.coordinator.state(|state| admit::job_without_inputs(state, spec));
+        let spec = spec.map_err(Error::from)?;
         Ok(Response::new(self.read(&caller, |views| views.plan(spec)).await?.into()))
     }
 
@@ -325,7 +300,10 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::ResumeJobRequest>,
     ) -> Result<Response<v1::SubmitOutcome>, Status> {
         let (caller, request) = Caller::of(request)?;
-        Ok(Response::new(control::resume(&self.coordinator, &caller, request).await?))
+        let outcomes =
+            admission::submit_jobs(&self.coordinator, &caller, Submission::Resume(request));
+        let missing = || Error::Internal("a job has no outcome".into());
+        Ok(Response::new(outcomes.await?.pop().ok_or_else(missing)?))
     }
 
     async fn set_priority(
@@ -362,7 +340,9 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::StartSweepRequest>,
     ) -> Result<Response<v1::SweepRequest>, Status> {
         let (caller, request) = Caller::of(request)?;
-        Ok(Response::new(sweeps::start(&self.coordinator, &caller, request).await?))
+        let sweep =
+            admission::start(&self.coordinator, &caller, Submission::Sweep(request)).await?;
+        Ok(Response::new(v1::SweepRequest { sweep }))
     }
 
     async fn list_sweeps(
@@ -398,7 +378,9 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::StartPipelineRequest>,
     ) -> Result<Response<v1::PipelineRequest>, Status> {
         let (caller, request) = Caller::of(request)?;
-        Ok(Response::new(pipelines::start(&self.coordinator, &caller, request).await?))
+        let pipeline =
+            admission::start(&self.coordinator, &caller, Submission::Pipeline(request)).await?;
+        Ok(Response::new(v1::PipelineRequest { pipeline }))
     }
 
     async fn list_pipelines(

@@ -3,6 +3,7 @@
 
 mod access;
 mod accounting;
+mod admission;
 mod agents;
 mod backups;
 mod blobs;
@@ -25,6 +26,7 @@ use std::time::Duration;
 use fleetune_proto::tls::Acceptor;
 use fleetune_proto::v1::access_server::AccessServer;
 use fleetune_proto::v1::accounting_server::AccountingServer;
+use fleetune_proto::v1::admission_server::AdmissionServer;
 use fleetune_proto::v1::agents_server::AgentsServer;
 use fleetune_proto::v1::backups_server::BackupsServer;
 use fleetune_proto::v1::blobs_server::BlobsServer;
@@ -72,6 +74,8 @@ pub(crate) async fn serve(
     let access = AccessServer::new(access::Access::new(Arc::clone(&coordinator)));
     let fleet = FleetServer::new(fleet::Fleet::new(Arc::clone(&coordinator)))
         .max_decoding_message_size(FLEET_REQUEST_BYTES_MAX);
+    let admission = AdmissionServer::new(admission::Admission(Arc::clone(&coordinator)))
+        .max_decoding_message_size(FLEET_REQUEST_BYTES_MAX);
     let blobs = BlobsServer::new(blobs::Blobs::new(Arc::clone(&coordinator)))
         .max_decoding_message_size(BLOB_MESSAGE_BYTES_MAX);
     let agents = AgentsServer::new(agents::Agents::new(Arc::clone(&coordinator)))
@@ -90,6 +94,7 @@ pub(crate) async fn serve(
         .add_service(copies)
         .add_service(StorageServer::new(replication::Replication(Arc::clone(&coordinator))))
         .add_service(fleet)
+        .add_service(admission)
         .add_service(blobs)
         .add_service(HubServer::new(hub::Hub(Arc::clone(&coordinator))))
         .add_service(agents);

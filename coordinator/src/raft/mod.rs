@@ -15,6 +15,7 @@ mod consensus;
 #[cfg(test)]
 mod crash;
 mod error;
+mod levels;
 mod logger;
 mod machine;
 mod members;

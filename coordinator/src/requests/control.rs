@@ -1,13 +1,11 @@
 //! Changes of one job that its owner and admins may request. Repeating a request changes nothing.
 
-use std::sync::Arc;
-
-use fleetune_scheduler::state::{Command, Job, Refusal, Submitted};
+use fleetune_scheduler::state::{Command, Job, Refusal};
 use fleetune_shared::recipe::EvalStrategy;
-use fleetune_shared::{JobId, JobSpec, RequestId, Weights};
+use fleetune_shared::{JobId, Weights};
 
 use super::caller::Caller;
-use super::{once, submission};
+use super::once;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -68,22 +66,6 @@ fn require_stoppable(job: &Job, keep: Option<Weights>) -> Result<(), Error> {
         )));
     }
     Ok(())
-}
-
-/// Submits a job that continues another one to its end, for the same owner, and by default with
-/// the same priority.
-pub(crate) async fn resume(
-    coordinator: &Arc<Coordinator>,
-    caller: &Caller,
-    request: RequestId,
-    id: JobId,
-    priority: Option<i32>,
-) -> Result<Submitted, Error> {
-    let job = own_job(coordinator, caller, id, "resume it").await?;
-    // The data type stays as it was decided, whatever GPUs the fleet has now.
-    let spec = JobSpec { sweep: None, ..job.attempt_spec() };
-    let spec = JobSpec { priority: priority.unwrap_or(spec.priority), ..spec };
-    submission::resume(coordinator, caller, request, spec, id).await
 }
 
 /// Changes the priority of a job that has not ended.

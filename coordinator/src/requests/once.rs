@@ -3,11 +3,9 @@
 //! A client that gets no reply cannot know whether its change is in the log, so it sends the request
 //! again with the same id. The log records the id with the change, and so every later leader knows it.
 
-use std::sync::Arc;
-
 use fleetune_proto::tls::{Token, TokenKind};
-use fleetune_scheduler::state::{Command, Receipt, Reply};
-use fleetune_shared::{ArtifactFile, Removal};
+use fleetune_scheduler::state::{Command, Receipt};
+use fleetune_shared::Removal;
 
 use super::caller::Caller;
 use crate::coordinator::Coordinator;
@@ -39,19 +37,6 @@ pub(crate) async fn propose_removal(
     let receipt = caller.request_key().map(|key| Receipt::new(key, removal));
     let entry = coordinator.state(|state| state.decide(command)).once(receipt);
     coordinator.propose_entry(&entry).await.map(drop)
-}
-
-/// Replicates a submission. One that was accepted before gets its reply again, even if this leader
-/// lacks its files or disk space.
-pub(super) async fn submit(
-    coordinator: &Arc<Coordinator>,
-    files: Vec<ArtifactFile>,
-    command: Command,
-) -> Result<Reply, Error> {
-    match coordinator.state(|state| state.earlier_reply(&command)) {
-        Some(reply) => Ok(reply),
-        None => coordinator.submit(files, command).await,
-    }
 }
 
 /// Returns a new token. All attempts of a request get the same one, on any member: its secret is a

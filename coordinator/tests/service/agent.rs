@@ -87,6 +87,14 @@ impl FakeAgent {
         Self::greet(&rig.client(), hello).await.unwrap()
     }
 
+    /// Joins with an offer of its own.
+    pub(crate) async fn offering(rig: &Rig, offer: Offer) -> Self {
+        let (name, key, offer) = ("desk".into(), "secret".into(), Some(offer.into()));
+        Self::greet(&rig.client(), v1::Hello { name, key, offer, ..Default::default() })
+            .await
+            .unwrap()
+    }
+
     async fn greet(client: &Client, hello: v1::Hello) -> Result<Self, Status> {
         let (sender, receiver) = mpsc::channel(64);
         let message = Some(agent_message::Message::Hello(hello));

@@ -1,6 +1,7 @@
 //! The coordinator as users and agents use it: real gRPC, a real log on disk, and a fake agent.
 
 mod access;
+mod admission;
 mod agent;
 mod backup;
 mod blobs;

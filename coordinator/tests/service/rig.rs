@@ -153,9 +153,10 @@ pub(crate) async fn artifact(
     Artifact { kind, step, files: vec![file] }
 }
 
-/// Creates a job that reads one uploaded row.
+/// Creates a job that reads one uploaded row. The same blob stands in for its model.
 pub(crate) async fn spec(client: &Client, folder: &Path, name: &str) -> JobSpec {
     let data = upload(client, folder, "rows.jsonl", r#"{"prompt":"a","completion":"b"}"#).await;
+    let model = ArtifactFile { name: "model".to_owned().try_into().unwrap(), ..data };
     let recipe = "model_name_or_path: base\ndataset_name: rows.jsonl\nr: 4\nmax_steps: 30\n\
                   max_length: 64\nper_device_train_batch_size: 1";
     let config = r#"{"model_type":"llama","hidden_size":64,"intermediate_size":160,
@@ -168,10 +169,31 @@ pub(crate) async fn spec(client: &Client, folder: &Path, name: &str) -> JobSpec 
         sweep: None,
         sweep_keys: BTreeMap::new(),
         work: Work::Train { recipe: Box::new(Recipe::read(recipe).unwrap()) },
-        inputs: vec![Input { role: InputRole::Data, file: data }],
+        inputs: vec![
+            Input { role: InputRole::Data, file: data },
+            Input { role: InputRole::Model, file: model },
+        ],
         model: ModelSpec::from_hf_config(config).unwrap(),
         estimates: BTreeMap::new(),
     }
+}
+
+/// Returns a job like `plain` whose recipe has `keys`, with further uploads of its blob.
+pub(crate) fn variant(plain: &JobSpec, keys: &str, more: &[(InputRole, &str)]) -> JobSpec {
+    let input = |&(role, name): &(InputRole, &str)| {
+        let name = name.to_owned().try_into().unwrap();
+        Input { role, file: ArtifactFile { name, ..plain.inputs[0].file } }
+    };
+    let inputs = plain.inputs.iter().cloned().chain(more.iter().map(input)).collect();
+    let data = if keys.contains("dataset_name") { "" } else { "dataset_name: rows.jsonl" };
+    let file =
+        RecipeFile::read(&format!("model_name_or_path: base\nmax_length: 64\n{data}\n{keys}"));
+    JobSpec::training(file.unwrap(), inputs, plain.model.clone()).unwrap()
+}
+
+/// Makes `file` the only blob of a job.
+pub(crate) fn replace_inputs(job: &mut JobSpec, file: &ArtifactFile) {
+    job.inputs.iter_mut().for_each(|input| input.file = file.clone());
 }
 
 /// Creates the sweep `sweep` with the inputs of a job.

@@ -13,6 +13,7 @@ mod access;
 mod accounting;
 mod address_book;
 mod addresses;
+mod admission;
 mod backup;
 mod blobs;
 mod blocking;
@@ -65,7 +66,7 @@ pub use error::{ClientError, ErrorCode};
 pub use fleet::Outcome;
 pub use hub::HubFileState;
 pub use line_position::LinePosition;
-pub use transport::{REQUEST_ID_HEADER, Transport};
+pub use transport::{REQUEST_ID_HEADER, SKIP_PREFLIGHT_HEADER, Transport};
 pub use unreachable::why_unreachable;
 pub use watch::{LogLine, Logs, Watch, WatchEvent};
 pub use watch_jobs::WatchJobs;
@@ -89,6 +90,7 @@ pub struct Client {
     upload: Arc<str>,
     /// Signalled when the server refuses the certificate of this client.
     refused: Arc<Notify>,
+    skips_preflight: bool,
 }
 
 impl Client {
@@ -123,7 +125,8 @@ impl Client {
         let address: Arc<str> = given[0].as_str().into();
         let authority = connector.credentials.as_ref().map(|it| it.authority);
         let router = Router::new(connector, Arc::new(Directory::new(given, authority)), &address)?;
-        Ok(Self { router, address, upload: "".into(), refused: Arc::default() })
+        let (upload, refused) = ("".into(), Arc::default());
+        Ok(Self { router, address, upload, refused, skips_preflight: false })
     }
 
     /// Adds the members that `book` has for this fleet, and writes to it those that are learned.
@@ -194,6 +197,13 @@ impl Client {
         Self { upload: id.into(), ..self.clone() }
     }
 
+    /// Returns a client whose submissions the coordinator queues without reading their files, for a
+    /// caller that has checked them.
+    #[must_use]
+    pub fn without_preflight(&self) -> Self {
+        Self { skips_preflight: true, ..self.clone() }
+    }
+
     /// Returns whether the coordinator identifies this client's user.
     #[must_use]
     pub fn is_identified(&self) -> bool {
@@ -240,7 +250,7 @@ impl Client {
     /// Returns the channel to the fleet, for services without typed methods here (an agent's session).
     #[must_use]
     pub fn transport(&self) -> Transport {
-        Transport(Arc::clone(&self.router))
+        Transport { router: Arc::clone(&self.router), skips_preflight: self.skips_preflight }
     }
 
     /// Returns the gRPC channel to the member in use. It sends no token, and stays with that member.

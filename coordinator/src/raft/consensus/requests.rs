@@ -28,18 +28,13 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
         if log.committed < log.last_index() {
             return;
         }
-        // A single member reads its own entries, also before its upgrade is recorded.
-        let is_alone = self.members.is_alone(self.raw.raft.id);
-        let level = self.members.level();
         let (mut entries, mut proposers) = (Vec::new(), Vec::new());
         for (proposal, answer) in self.pending.new_commands.drain(..) {
-            let Proposal { entry, command, level: needed, level_cause } = proposal;
-            if needed > level && !is_alone {
-                let cause = level_cause.unwrap_or_else(|| "this change".into());
-                let members = self.members.describe_below(needed);
-                reply(answer, Err(ProposeError::Outdated { cause, members }));
+            if let Err(error) = self.members.require_readable(self.raw.raft.id, &proposal) {
+                reply(answer, Err(error));
                 continue;
             }
+            let Proposal { entry, command, .. } = proposal;
             entries.push(Entry { data: entry.into(), ..Entry::default() });
             proposers.push((answer, command));
         }

@@ -41,7 +41,7 @@ impl Lab {
         let mut job = spec(&self.rig.client(), self.rig.folder.path(), "Captain").await;
         let recipe = Recipe::read(&format!("dataset_name: d\nmax_length: 64\n{keys}")).unwrap();
         let file = self.file("config.json", config).await;
-        job.inputs.push(Input { role: InputRole::Model, file });
+        job.inputs[1] = Input { role: InputRole::Model, file };
         JobSpec { work: Work::Train { recipe: Box::new(recipe) }, ..job }
     }
 

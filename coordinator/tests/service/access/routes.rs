@@ -45,6 +45,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Accounting/GetLimits", none(), USERS, false),
         ("Accounting/ChangeLimits", none(), "a", true),
         ("Accounting/GetUsage", none(), USERS, false),
+        ("Admission/Check", none(), "soa", false),
         ("Agents/Session", none(), "g", false),
         ("Serving/Tunnel", none(), "g", false),
         ("Backups/Take", none(), "a", true),

@@ -56,7 +56,9 @@ async fn no_list_shows_values_losses_messages_or_hashes_to_others() {
     let result = artifact(&desk.client, rig.folder.path(), ArtifactKind::Adapter, 30).await;
     let finished = v1::Finished { artifact: Some(result.into()), summary: Some(summary.into()) };
     agent.report(1, 1, Change::Finished(finished)).await;
-    let stage = JobSpec { inputs: Vec::new(), ..job.clone() };
+    // Another name of an input keeps the stage from reusing job 1.
+    let mut stage = job.clone();
+    stage.inputs[1].file.name = "other".to_owned().try_into().unwrap();
     ann.client.start_pipeline(&RequestId("p".into()), pipeline(&stage)).await.unwrap();
     agent.started().await;
     agent.report(3, 1, failed(v1::FailureKind::Input)).await;

@@ -16,7 +16,7 @@ use fleetune_coordinator::{
 use fleetune_shared::{ArtifactFile, BlobHash, JobId};
 use tempfile::TempDir;
 
-use crate::rig::{Rig, spec, submit, upload};
+use crate::rig::{Rig, replace_inputs, spec, submit, upload};
 
 const MIB: usize = 1 << 20;
 
@@ -46,8 +46,8 @@ async fn start_without_retention() -> Rig {
 async fn submit_with(rig: &Rig, request: &str, text: &str) -> (JobId, ArtifactFile) {
     let (client, folder) = (rig.client().for_upload(request), rig.folder.path());
     let mut job = spec(&rig.client(), folder, request).await;
-    job.inputs[0].file = upload(&client, folder, "rows.jsonl", text).await;
-    let input = job.inputs[0].file.clone();
+    let input = upload(&client, folder, "rows.jsonl", text).await;
+    replace_inputs(&mut job, &input);
     (submit(&client, request, job).await.unwrap(), input)
 }
 

@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{Cluster, until};
 use crate::agent::{FakeAgent, checkpoint, finished, started};
-use crate::rig::{GIB, Rig, artifact, spec, submit, upload};
+use crate::rig::{GIB, Rig, artifact, replace_inputs, spec, submit, upload};
 
 fn path(rig: &Rig, blob: BlobHash) -> PathBuf {
     let name = blob.to_string();
@@ -47,7 +47,7 @@ async fn submit_file(rig: &Rig, request: &str, text: &str) -> (JobId, ArtifactFi
     let (client, folder) = (rig.client(), rig.folder.path());
     let mut spec = spec(&client, folder, request).await;
     let file = upload(&client, folder, "rows.jsonl", text).await;
-    spec.inputs[0].file = file.clone();
+    replace_inputs(&mut spec, &file);
     (submit(&client, request, spec).await.unwrap(), file)
 }
 
@@ -121,7 +121,7 @@ async fn a_leader_that_cannot_store_a_blob_serves_and_accepts_it_from_the_others
     next.client().transfer_leadership(cluster.id(1).await).await.unwrap();
     assert_eq!(download(next, &file).await, file.blob);
     let mut again = spec(&next.client(), next.folder.path(), "b").await;
-    again.inputs[0].file = file.clone();
+    replace_inputs(&mut again, &file);
     submit(&next.client(), "b", again.clone()).await.unwrap();
 
     again.inputs[0].file.blob = hash(b"none");

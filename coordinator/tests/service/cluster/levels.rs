@@ -3,7 +3,7 @@
 use fleetune_proto::members::MemberId;
 use fleetune_proto::v1::{self, agent_message::Message, peers_client::PeersClient};
 use fleetune_scheduler::state::LEVEL;
-use fleetune_shared::{ByteSize, JobId, JobSpec, Recipe, RequestId, Work};
+use fleetune_shared::{ByteSize, JobId, JobSpec, Recipe, RequestId, Submission, Work};
 
 use super::{Cluster, until};
 use crate::agent::{FakeAgent, offer, started};
@@ -66,7 +66,9 @@ async fn an_old_member_postpones_trials_with_a_new_key_and_no_other_job() {
     until("the first trial", async || client.job(JobId(1)).await.ok()).await;
 
     announce(&cluster, third, 1).await;
+    let dry = client.check(Submission::Jobs(vec![newer.clone()])).await.unwrap_err().message;
     let why = submit(&client, "newer", newer).await.unwrap_err().message;
+    assert_eq!(dry, why);
     let expected = format!("can read `system_prompt` yet; upgrade or remove {third}");
     assert!(why.contains(&expected), "{why}");
     // From now on, each round plans the second trial before it places jobs.

@@ -20,6 +20,7 @@ async fn coordinator_refuses_a_bad_sweep_alone_and_as_a_stage() {
     let name = "rows.jsonl".to_owned().try_into().unwrap();
     let file = ArtifactFile { name, blob: BlobHash([1; 32]), bytes: ByteSize(1) };
     let input = Input { role: InputRole::Data, file };
+    let model = Input { role: InputRole::Model, ..input.clone() };
     for (keys, files, expected) in [
         ("sweep: {metric: bleu, parameters: {r: [2]}}", 0, "`sweep.metric`"),
         ("sweep: {parameters: {notify: [/a/program]}}", 0, "`notify`"),
@@ -36,7 +37,7 @@ async fn coordinator_refuses_a_bad_sweep_alone_and_as_a_stage() {
         let text = format!("model_name_or_path: m\ndataset_name: d\ntest_split_size: 2\n{keys}");
         let inputs = vec![SweepInputs {
             values: BTreeMap::new(),
-            files: vec![input.clone(); files],
+            files: [vec![model.clone()], vec![input.clone(); files]].concat(),
             model: ModelSpec::from_hf_config(&config).unwrap(),
         }];
         let recipe = RecipeFile::read(&text).unwrap();

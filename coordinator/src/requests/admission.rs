@@ -1,0 +1,168 @@
+//! The command for a submission, after the checks of its caller and those of the scheduler.
+
+use fleetune_scheduler::admit::{self, Admitted, Part};
+use fleetune_scheduler::state::{Command, Job, Phase, Refusal, State};
+use fleetune_shared::{
+    Artifact, ArtifactFile, Input, JobId, JobSpec, MergeSpec, PipelineSpec, RequestId, Role,
+    StageSpec, StageWork, Submission, SweepSpec, Work,
+};
+
+use super::caller::Caller;
+use crate::error::Error;
+
+/// Submission that has passed all checks that read no file.
+pub(super) struct Valid {
+    pub(super) command: Command,
+    /// Trials and stages; none for a command that has its jobs.
+    pub(super) parts: Vec<Part>,
+}
+
+impl Valid {
+    pub(super) fn new(
+        state: &State,
+        caller: &Caller,
+        request: RequestId,
+        submission: Submission,
+        now_ms: u64,
+    ) -> Result<Self, Error> {
+        let job = |spec: JobSpec| {
+            let spec = JobSpec { user: owner_of(caller, spec.user)?, ..spec };
+            require_named(state, caller, &spec)?;
+            Ok::<_, Error>(admit::job(state, spec)?)
+        };
+        let (command, parts) = match submission {
+            Submission::Jobs(specs) => {
+                let specs = specs.into_iter().map(job).collect::<Result<_, _>>()?;
+                (Command::Submit { request, specs, now_ms }, Vec::new())
+            }
+            Submission::Resume { from, spec, priority } => {
+                caller.require_read(state, from, "resume it")?;
+                let earlier = state.job(from).ok_or(Refusal::UnknownJob(from))?;
+                let spec = Box::new(match spec {
+                    Some(spec) if spec.recipe().is_some() => job(*spec)?,
+                    Some(_) => {
+                        return Err(Error::Invalid(format!(
+                            "only a training can resume job {from}"
+                        )));
+                    }
+                    None => continued(state, caller, earlier, priority)?,
+                });
+                let (checkpoint, from) = (checkpoint_to_resume(earlier)?, Some(from));
+                (Command::Resume { request, spec, checkpoint, from, now_ms }, Vec::new())
+            }
+            Submission::Sweep(spec) => {
+                let spec = SweepSpec { user: owner_of(caller, spec.user)?, ..*spec };
+                let Admitted { spec, parts, .. } = admit::sweep(state, spec)?;
+                state.require_sweep_priority(&spec)?;
+                (Command::StartSweep { request, spec: Box::new(spec), now_ms }, parts)
+            }
+            Submission::Pipeline(spec) => {
+                let spec = PipelineSpec { user: owner_of(caller, spec.user)?, ..*spec };
+                for stage in &spec.stages {
+                    if let StageWork::Job { spec } = &stage.work {
+                        require_named(state, caller, spec)?;
+                    }
+                }
+                let Admitted { spec, parts, .. } = admit::pipeline(state, spec)?;
+                state.require_pipeline_priority(&spec)?;
+                (Command::StartPipeline { request, spec: Box::new(spec), now_ms }, parts)
+            }
+        };
+        Ok(Self { command, parts })
+    }
+
+    /// Returns the jobs that the command itself queues.
+    pub(super) fn jobs(&self) -> &[JobSpec] {
+        match &self.command {
+            Command::Submit { specs, .. } => specs,
+            Command::Resume { spec, .. } => std::slice::from_ref(spec),
+            _ => &[],
+        }
+    }
+
+    /// Returns the job that is resumed, and its checkpoint.
+    pub(super) fn resumed(&self) -> Option<(JobId, &Artifact)> {
+        let Command::Resume { from, checkpoint, .. } = &self.command else { return None };
+        Some(((*from)?, checkpoint))
+    }
+
+    /// Returns the files that must be stored.
+    pub(super) fn files(&self) -> Vec<ArtifactFile> {
+        let file = |input: &Input| input.file.clone();
+        match &self.command {
+            Command::StartSweep { spec, .. } => {
+                spec.inputs.iter().flat_map(|inputs| &inputs.files).map(file).collect()
+            }
+            Command::StartPipeline { spec, .. } => {
+                spec.stages.iter().flat_map(StageSpec::files).cloned().collect()
+            }
+            _ => {
+                let inputs = self.jobs().iter().flat_map(|spec| &spec.inputs).map(file);
+                inputs.chain(self.resumed().into_iter().flat_map(|it| it.1.files.clone())).collect()
+            }
+        }
+    }
+}
+
+/// Returns the job that continues `job` to its end, for the same owner. It is not admitted again:
+/// its data type stays as it was decided, whatever GPUs the fleet has now.
+fn continued(
+    state: &State,
+    caller: &Caller,
+    job: &Job,
+    priority: Option<i32>,
+) -> Result<JobSpec, Error> {
+    caller.require_job(state, job.id, "resume it")?;
+    let spec = job.attempt_spec();
+    Ok(JobSpec { sweep: None, priority: priority.unwrap_or(spec.priority), ..spec })
+}
+
+/// Returns the checkpoint from which a new job continues `job`, or why there is none.
+fn checkpoint_to_resume(job: &Job) -> Result<Artifact, Error> {
+    if let Some(checkpoint) = job.resumable_checkpoint() {
+        return Ok(checkpoint.clone());
+    }
+    let id = job.id;
+    let why = match &job.phase {
+        _ if job.spec.recipe().is_none() => format!("its kind is {}", job.spec.work.kind()),
+        phase if !job.is_final() => {
+            format!("it is still {}; `fleetune job stop {id}` ends it with one", phase.as_str())
+        }
+        Phase::Succeeded { .. } if job.stop.is_none() => {
+            format!("it has run to its end; `init_adapter: job:{id}` trains its adapter further")
+        }
+        _ if job.files_removed_ms.is_some() => "its files were removed".into(),
+        _ => format!("none was kept when it ended; `fleetune job retry {id}` starts it again"),
+    };
+    Err(Error::Invalid(format!("job {id} has no checkpoint to resume: {why}")))
+}
+
+/// Returns an error if a job names work of another user. It would get the lineage of a merged
+/// job, and use up the budget of a sweep.
+fn require_named(state: &State, caller: &Caller, spec: &JobSpec) -> Result<(), Error> {
+    if let Work::Merge(MergeSpec { adapter_of: Some(id) }) = &spec.work
+        && let Some(job) = state.job(*id).filter(|job| !caller.can_read(job))
+    {
+        caller.require_own(&job.spec.user, &format!("job {id}"), "merge its adapter")?;
+    }
+    match spec.sweep.as_deref().and_then(|name| state.sweep(name)) {
+        Some(sweep) => {
+            let what = format!("sweep `{}`", sweep.spec.name);
+            caller.require_own(&sweep.spec.user, &what, "add jobs to it")
+        }
+        None => Ok(()),
+    }
+}
+
+/// Returns the owner of a submission for `user`, which is empty for the caller. Only admins can
+/// submit for another user.
+pub(crate) fn owner_of(caller: &Caller, user: String) -> Result<String, Error> {
+    let Some(name) = caller.user() else { return Ok(user) };
+    if user.is_empty() {
+        return Ok(name.to_string());
+    }
+    if user != name.as_str() {
+        caller.require(Role::Admin, "submit jobs for another user")?;
+    }
+    Ok(user)
+}

@@ -1,0 +1,199 @@
+//! Every kind of submission passes the same checks, and its dry run has the same verdict.
+
+use fleetune_proto::client::Outcome;
+use fleetune_proto::{Client, ErrorCode};
+use fleetune_shared::InputRole::{Adapter, Data, Model};
+use fleetune_shared::{
+    BlobHash, EvalSpec, InputRole, InputSlot, JobId, JobSpec, Limits, LimitsChange, MergeSpec,
+    Offer, PipelineSpec, Prospect, Recipe, RequestId, StageNeed, StageSpec, StageWork, Submission,
+    SweepInputs, SweepSpec, Work,
+};
+
+use crate::agent::{FakeAgent, offer};
+use crate::rig::{GIB, Rig, spec, submit, sweep, variant};
+
+async fn fleet() -> (Rig, Client, JobSpec) {
+    let rig = Rig::start().await;
+    let client = rig.client();
+    let plain = spec(&client, rig.folder.path(), "plain").await;
+    (rig, client, plain)
+}
+
+/// Checks work and submits it. Returns the error, which must be the same both times.
+async fn error_of(client: &Client, submission: Submission) -> Option<String> {
+    let dry = client.check(submission.clone()).await.err();
+    let request = &RequestId(uuid::Uuid::new_v4().to_string());
+    let real = match submission {
+        Submission::Jobs(jobs) => client.submit(request, &jobs).await.err(),
+        Submission::Resume { from, spec, .. } => {
+            client.resume(request, from, spec.as_deref()).await.err()
+        }
+        Submission::Sweep(spec) => client.start_sweep(request, *spec).await.err(),
+        Submission::Pipeline(spec) => client.start_pipeline(request, *spec).await.err(),
+    };
+    let [dry, real] = [dry, real].map(|error| error.map(|it| (it.code, it.message)));
+    assert_eq!(dry, real);
+    real.map(|(_, message)| message)
+}
+
+async fn assert_refused(client: &Client, submission: Submission, expected: &str) {
+    let error = error_of(client, submission).await.expect(expected);
+    assert!(error.contains(expected), "{error}");
+}
+
+fn stage(job: &JobSpec) -> StageWork {
+    StageWork::Job { spec: Box::new(job.clone()) }
+}
+
+/// Returns a pipeline whose second stage uses the result of `first` in a role.
+fn after(first: &JobSpec, role: Option<InputRole>, work: StageWork) -> Submission {
+    let stages = vec![
+        StageSpec { name: "a".into(), needs: Vec::new(), work: stage(first) },
+        StageSpec { name: "b".into(), needs: vec![StageNeed { stage: 0, role }], work },
+    ];
+    Submission::Pipeline(Box::new(PipelineSpec { name: "p".into(), user: String::new(), stages }))
+}
+
+#[tokio::test]
+async fn a_job_that_would_not_run_as_its_recipe_says_is_refused_on_every_route() {
+    let (rig, client, plain) = fleet().await;
+    let from = submit(&client, "first", plain.clone()).await.unwrap();
+    for (keys, more, expected) in [
+        ("init_adapter: a", None, "lacks the files of `init_adapter`"),
+        ("", Some((Adapter, "adapter_config.json")), "has files of `init_adapter`"),
+        ("eval_dataset: e", None, "lacks the files of `eval_dataset`"),
+        ("test_split_size: 2\neval_tasks: t", None, "lacks the files of `eval_tasks`"),
+        ("dataset_name: [a, b]", None, "lacks the files of data set 2"),
+        ("dataset_name: [a, b]\ndataset_probabilities: [1, 2]", Some((Data, "b")), "data set 2"),
+        ("", Some((Data, "1/0/b")), "has files of data set 2"),
+        ("load_in_4bit: true\ninit_lora_weights: loftq", None, "is loftq, which this version"),
+    ] {
+        let job = variant(&plain, keys, more.as_slice());
+        let mut trials = Box::new(sweep(&job, "sweep: {parameters: {r: [2, 4]}}"));
+        let search = trials.recipe.sweep.take();
+        trials.recipe = job.recipe().unwrap().file().clone();
+        trials.recipe.sweep = search;
+        for submission in [
+            Submission::Jobs(vec![plain.clone(), job.clone()]),
+            Submission::Resume { from, spec: Some(Box::new(job.clone())), priority: None },
+            Submission::Sweep(trials.clone()),
+            after(&plain, None, stage(&job)),
+            after(&plain, None, StageWork::Sweep { spec: trials }),
+        ] {
+            assert_refused(&client, submission, expected).await;
+        }
+    }
+    let merge = Work::Merge(MergeSpec { adapter_of: None });
+    for (work, kept, expected) in [
+        (plain.work.clone(), 0, "lacks the files of `model_name_or_path`"),
+        (merge, 1, "lacks the files of its adapter"),
+        (Work::Eval(EvalSpec::default()), 1, "lacks the file with its tasks"),
+    ] {
+        let job = JobSpec { work, inputs: vec![plain.inputs[kept].clone()], ..plain.clone() };
+        assert_refused(&client, Submission::Jobs(vec![job]), expected).await;
+    }
+    assert_eq!(client.jobs(Default::default()).await.unwrap().total, 1);
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn a_job_too_large_for_an_estimate_is_refused() {
+    let (rig, client, mut job) = fleet().await;
+    let keys = "model_name_or_path: m\ndataset_name: d\nmax_length: 16777216\nper_device_train_batch_size: 256";
+    job.work = Work::Train { recipe: Box::new(Recipe::read(keys).unwrap()) };
+    (job.model.max_position_embeddings, job.model.intermediate_size) = (1 << 24, 1 << 24);
+    assert_refused(&client, Submission::Jobs(vec![job]), "one that fits into memory").await;
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn the_inputs_of_released_clients_and_of_earlier_stages_are_enough() {
+    let (rig, client, plain) = fleet().await;
+    // `sweep best --submit` joins all held-out sets into one, and keeps the tasks.
+    let joined = variant(&plain, "dataset_name: [a, b, c]", &[(Data, "1/0/b"), (Data, "tasks/t")]);
+    assert_eq!(error_of(&client, Submission::Jobs(vec![joined])).await, None);
+    let continued = variant(&plain, "init_adapter: job:a", &[]);
+    client.plan(&JobSpec { inputs: Vec::new(), ..continued.clone() }).await.unwrap();
+    assert_eq!(error_of(&client, after(&plain, Some(Adapter), stage(&continued))).await, None);
+    assert_refused(&client, after(&plain, Some(Adapter), stage(&plain)), "stage `b` has files")
+        .await;
+
+    let mut unsent = plain;
+    unsent.inputs[0].file.blob = BlobHash([7; 32]);
+    let unsent = Submission::Jobs(vec![unsent]);
+    assert_eq!(client.check(unsent.clone()).await.unwrap_err().code, ErrorCode::NotFound);
+    client.without_preflight().check(unsent).await.unwrap().unwrap();
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn a_swept_key_that_chooses_files_needs_inputs_for_each_value() {
+    let (rig, client, plain) = fleet().await;
+    let same = sweep(&plain, "sweep: {parameters: {add_tokens: [[x], [y]]}}");
+    let all = &same.inputs[0];
+    let [x, y] = ["x", "y"].map(|token| SweepInputs {
+        values: [("add_tokens".into(), [token].into())].into(),
+        ..all.clone()
+    });
+    let with = |inputs| Box::new(SweepSpec { inputs, ..same.clone() });
+    for inputs in [vec![all.clone()], vec![x.clone(), all.clone(), y.clone()]] {
+        assert_refused(&client, Submission::Sweep(with(inputs)), "the swept `add_tokens: [").await;
+    }
+    let spec = with(vec![x, y]);
+    assert_eq!(error_of(&client, Submission::Sweep(spec.clone())).await, None);
+    let merged = after(&plain, Some(Model), StageWork::Sweep { spec });
+    assert_refused(&client, merged, "an earlier stage provides them").await;
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn a_dry_run_names_the_cause_for_each_job_trial_and_stage() {
+    use Prospect::{AbovePriorityLimit, AwaitsPermission, FitsNoGpu, Queued};
+    let (rig, client, plain) = fleet().await;
+    let _agent = FakeAgent::offering(&rig, Offer { trains_online: true, ..offer(GIB) }).await;
+    let set = Limits { priority_max: Some(5), ..Limits::default() };
+    client.change_limits(LimitsChange { set, ..LimitsChange::default() }).await.unwrap();
+    let check = async |submission, expected: &[Prospect]| {
+        let run = client.check(submission).await.unwrap().unwrap();
+        assert_eq!(run.jobs.iter().map(|job| job.prospect).collect::<Vec<_>>(), expected);
+        run
+    };
+    let judged = "task: grpo\nmax_completion_length: 8\nrewards: [{command: [/opt/judge]}]";
+    let jobs = ["", judged, "gpu: H100", "priority: 6"].map(|keys| variant(&plain, keys, &[]));
+    let expected = [Queued, AwaitsPermission, FitsNoGpu, AbovePriorityLimit];
+    let planned = check(Submission::Jobs(jobs.to_vec()), &expected).await;
+
+    let trials = |keys| Submission::Sweep(Box::new(sweep(&plain, keys)));
+    let run =
+        check(trials("sweep: {parameters: {gpu: [Declared, H100]}}"), &[Queued, FitsNoGpu]).await;
+    assert!(run.warnings[0].starts_with("sweep `sweep`, gpu: H100: no GPU"), "{:?}", run.warnings);
+    let run =
+        check(trials("sweep: {parameters: {gpu: [x1, x2, x3, x4, x5, x6, x7]}}"), &[FitsNoGpu; 6])
+            .await;
+    assert!(run.warnings[6].contains("at least 1 more"), "{:?}", run.warnings);
+    let run = check(after(&plain, None, stage(&jobs[2])), &[Queued, FitsNoGpu]).await;
+    assert!(run.warnings[0].starts_with("stage `b`: no GPU"), "{:?}", run.warnings);
+    assert_refused(&client, trials("sweep: {parameters: {priority: [6]}}"), "limit of 5").await;
+
+    let outcomes = client.submit(&RequestId("real".into()), &jobs).await.unwrap();
+    assert_eq!(outcomes[..2], [1, 2].map(|id| Outcome::Accepted(JobId(id))));
+    assert_eq!(
+        outcomes[2..],
+        [2, 3].map(|at| Outcome::Refused(planned.jobs[at].plan.clone().into()))
+    );
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn releases_without_reward_models_do_not_take_a_templates_record_for_an_adapter() {
+    let (rig, client, plain) = fleet().await;
+    let mut agent = FakeAgent::offering(&rig, Offer { trains_online: false, ..offer(GIB) }).await;
+    let job = variant(&plain, "chat_template_path: t", &[(Model, InputSlot::TEMPLATE_FILE)]);
+    let mut sent_back = job.clone();
+    sent_back.inputs[3].role = Adapter;
+    let id = submit(&client, "one", sent_back).await.unwrap();
+    assert_eq!(client.job(id).await.unwrap().inputs, job.inputs);
+    let started = JobSpec::try_from(agent.started().await.spec.unwrap()).unwrap();
+    assert_eq!(started.inputs, job.inputs[..3]);
+    rig.stop().await;
+}

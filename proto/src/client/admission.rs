@@ -1,0 +1,26 @@
+//! Dry runs of submissions.
+
+use fleetune_shared::{DryRun, Submission};
+use tonic::{Code, Response};
+
+use super::{Client, ClientError, REPLY_BYTES_MAX};
+use crate::v1::{self, admission_client::AdmissionClient};
+
+impl Client {
+    /// Runs all checks of a submission without submitting it. Returns `None` if the coordinator is of
+    /// a release without dry runs. The inputs need not be uploaded after [`Self::without_preflight`].
+    ///
+    /// # Errors
+    /// Those of the real submission. A refused job is no error.
+    pub async fn check(&self, submission: Submission) -> Result<Option<DryRun>, ClientError> {
+        let message = v1::CheckSubmissionRequest { submission: Some(submission.into()) };
+        let send = || async {
+            let client = AdmissionClient::new(self.transport());
+            match client.max_decoding_message_size(REPLY_BYTES_MAX).check(message.clone()).await {
+                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
+                reply => reply.map(|reply| reply.map(Some)),
+            }
+        };
+        Ok(self.call_with_retry(send).await?.map(DryRun::try_from).transpose()?)
+    }
+}
