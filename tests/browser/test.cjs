@@ -296,9 +296,15 @@ async function main() {
   check("a job is submitted", /\/jobs\/\d+$/.test(page.url()), `${answer.status()} ${new URL(page.url()).pathname}`);
   await page.goto(`${base}/new?from=${done}`);
   await page.waitForSelector("#total");
+  await edit("\ngpu: none such\n");
+  await wait("the refusal", () => page.$(".send button[disabled]"));
+  check("the coordinator's refusal is shown", (await text(page, "#result .reason")).includes("none such"), await text(page, ".send p"));
   expected = "400";
+  await edit("\ninit_adapter: other\n");
+  await wait("the missing files", () => page.$("#result .bad"));
+  check("files that the job lacks are refused", (await text(page, "#result")).includes("init_adapter"));
   await edit("\nlearning_rat: 1\n");
-  await wait("the reason", () => page.$("#result .bad"));
+  await wait("the reason", async () => (await text(page, "#result")).includes("unknown key"));
   check("a bad recipe gets its reason", (await text(page, "#result")).includes("learning_rat"), (await text(page, "#result p")).slice(0, 100));
 
   // A viewer cannot cancel; the admin can.

@@ -8,24 +8,23 @@ use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use fleetune_scheduler::state::Submitted;
 use fleetune_scheduler::time_left::expected_end_ms;
-use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
 use fleetune_shared::{
-    ArtifactFile, BlobHash, ByteSize, EvalSpec, FileName, Input, InputRole, JobId, JobSpec, Recipe,
-    Role, StepMetrics, SweepChange, SweepView, Weights, Work,
+    ArtifactFile, BlobHash, ByteSize, EvalSpec, FileName, Input, InputRole, JobId, JobSpec, Role,
+    StepMetrics, Submission, SweepChange, SweepView, Weights, Work, written_recipe,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use tokio_stream::StreamExt;
 
+use super::new_job::submit_all;
 use super::{Web, WebError};
 use crate::cluster;
 use crate::error::Error;
 use crate::journal::LogLine;
-use crate::requests::submission::{self, check};
+use crate::requests::reference::one_job;
 use crate::requests::{Caller, Identity, Views, control, sweeps, views};
 
 type JsonReply = Result<Json<Value>, WebError>;
@@ -157,6 +156,9 @@ pub(super) fn downsample(steps: &[StepMetrics]) -> Vec<Value> {
             "grad_norm": last.grad_norm,
             "tokens_per_second": last.tokens_per_second,
         });
+        if let Some(initial) = evaluated("initial_eval_reward").or(evaluated("initial_eval_loss")) {
+            point["initial_eval"] = json!(initial);
+        }
         if let Some(reward) = mean("reward") {
             point["reward"] = json!(reward);
             point["eval_reward"] = json!(evaluated("eval_reward"));
@@ -200,10 +202,10 @@ pub(super) fn progress(views: &Views<'_>, id: JobId) -> Value {
 pub(super) async fn job(
     State(web): State<Web>,
     Extension(caller): Extension<Caller>,
-    Path(id): Path<u64>,
+    Path(id): Path<String>,
 ) -> JsonReply {
-    let id = JobId(id);
     web.coordinator.node.read_barrier().await?;
+    let id = one_job(&web.coordinator, &caller, &id)?;
     require(&web, &caller, id, "see its recipe and results")?;
     let mut found = views::read(&web.coordinator, &caller, move |views| {
         let (coordinator, why) = (views.coordinator, views.explain(id).ok());
@@ -213,6 +215,9 @@ pub(super) async fn job(
         let steps = coordinator.journal.steps(id);
         let mut found = progress(views, id);
         found["explanation"] = json!(why);
+        let spec = coordinator.state(|state| state.job(id).map(|job| job.spec.to_spec()));
+        let written = spec.and_then(|it| Some(written_recipe(it.recipe()?.file(), &it.inputs)));
+        found["written_recipe_json"] = json!(written.map(|file| json!(file).to_string()));
         found["log"] = json!(log);
         found["samples"] = json!(coordinator.journal.samples(id));
         found["log_lines"] = json!(count);
@@ -244,11 +249,11 @@ pub(super) struct FileQuery {
 pub(super) async fn file(
     State(web): State<Web>,
     Extension(caller): Extension<Caller>,
-    Path((id, name)): Path<(u64, String)>,
+    Path((id, name)): Path<(String, String)>,
     Query(FileQuery { weights }): Query<FileQuery>,
 ) -> Result<Response, WebError> {
-    let id = JobId(id);
     web.coordinator.node.read_barrier().await?;
+    let id = one_job(&web.coordinator, &caller, &id)?;
     require(&web, &caller, id, "read its files")?;
     let view = views::read(&web.coordinator, &caller, move |views| views.job(id)).await?;
     let artifact =
@@ -265,82 +270,6 @@ pub(super) async fn file(
         (header::CONTENT_DISPOSITION, format!("attachment; filename=\"{short}\"")),
     ];
     Ok((headers, Body::from_stream(body)).into_response())
-}
-
-/// Recipe for the model and data of an earlier job.
-#[derive(Deserialize)]
-pub(super) struct NewJob {
-    from: u64,
-    recipe: String,
-}
-
-/// Returns a job with the inputs of an earlier one.
-fn spec(web: &Web, caller: &Caller, new: &NewJob) -> Result<JobSpec, Error> {
-    let from = JobId(new.from);
-    require(web, caller, from, "use its model and data")?;
-    let invalid = |error: fleetune_shared::recipe::RecipeError| Error::Invalid(error.to_string());
-    let file = RecipeFile::read(&new.recipe).map_err(invalid)?;
-    let known = web.coordinator.state(|state| state.job(from).map(|job| job.spec.clone()));
-    let known = known.ok_or_else(|| Error::Invalid(format!("job {from} was removed")))?;
-    let Work::Train { recipe: before } = &known.work else {
-        return Err(Error::Invalid(format!("job {from} trained no model")));
-    };
-    let names = |file: &RecipeFile| {
-        let data = [file.dataset_name.clone(), file.eval_dataset.clone()];
-        let splits = [&file.dataset_config, &file.dataset_split, &file.eval_dataset_split];
-        (file.model_name_or_path.clone(), data, file.eval_tasks.clone(), splits.map(Option::clone))
-    };
-    if names(&file) != names(before.file()) {
-        return Err(Error::Invalid(format!(
-            "the model and data are those of job {from}; other files are uploaded by `fleetune submit`"
-        )));
-    }
-    let recipe = Recipe::try_from(file).map_err(invalid)?;
-    recipe.check_received().map_err(invalid)?;
-    let (name, priority) = (recipe.name.clone(), recipe.priority);
-    check(
-        &web.coordinator,
-        JobSpec {
-            name,
-            priority,
-            user: caller.user().map_or(known.user, ToString::to_string),
-            sweep: None,
-            sweep_keys: BTreeMap::new(),
-            work: Work::Train { recipe: Box::new(recipe) },
-            ..known
-        },
-    )
-}
-
-/// Explains where a job would be placed now.
-pub(super) async fn plan(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
-    Json(new): Json<NewJob>,
-) -> JsonReply {
-    let spec = spec(&web, &caller, &new)?;
-    Ok(Json(json!(views::read(&web.coordinator, &caller, |views| views.plan(spec)).await?)))
-}
-
-pub(super) async fn submit(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
-    Json(new): Json<NewJob>,
-) -> JsonReply {
-    let spec = spec(&web, &caller, &new)?;
-    let ids = submit_all(&web, &caller, vec![spec]).await?;
-    Ok(Json(json!({"id": ids.first()})))
-}
-
-/// Submits jobs and returns their ids, or the first refusal.
-async fn submit_all(web: &Web, caller: &Caller, specs: Vec<JobSpec>) -> Result<Vec<JobId>, Error> {
-    let request = caller.request_id();
-    let outcomes = submission::submit(&web.coordinator, caller, request, specs).await?;
-    let id = |outcome| match outcome {
-        Submitted::Accepted(id) => Ok(id),
-        Submitted::Refused(why) => Err(Error::Invalid(why.summary)),
-    };
-    outcomes.into_iter().map(id).collect()
 }
 
 /// Question for the results of several jobs.
@@ -381,22 +310,11 @@ pub(super) async fn ask(
             result_of: Some(id),
             ..EvalSpec::default()
         });
-        specs.push(check(
-            &web.coordinator,
-            JobSpec {
-                name: format!("answer of {name}").chars().take(100).collect(),
-                priority: 0,
-                user: caller.user().map(ToString::to_string).unwrap_or_default(),
-                sweep: None,
-                sweep_keys: BTreeMap::new(),
-                estimates: BTreeMap::new(),
-                work,
-                inputs,
-                model,
-            },
-        )?);
+        let name = format!("answer of {name}").chars().take(100).collect();
+        specs.push(JobSpec::new(name, work, inputs, model));
     }
-    Ok(Json(json!({"ids": submit_all(&web, &caller, specs).await?})))
+    let ids = submit_all(&web, &caller, caller.request_id(), Submission::Jobs(specs)).await?;
+    Ok(Json(json!({"ids": ids})))
 }
 
 /// Returns a sweep with the job of its best trial.

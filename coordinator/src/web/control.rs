@@ -3,12 +3,12 @@
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::{Extension, Json};
-use fleetune_scheduler::state::Submitted;
-use fleetune_shared::{JobId, Weights};
+use fleetune_shared::{JobId, Submission, Weights};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use super::new_job::submit_all;
 use super::{Web, WebError};
 use crate::error::Error;
 use crate::requests::submission::request_id_of;
@@ -54,8 +54,7 @@ pub(super) async fn resume(
 ) -> Result<Json<Value>, WebError> {
     let Resume { request } = options(&body)?;
     let request = request.map_or_else(|| Ok(caller.request_id()), request_id_of)?;
-    match control::resume(&web.coordinator, &caller, request, JobId(id), None).await? {
-        Submitted::Accepted(id) => Ok(Json(json!({"id": id}))),
-        Submitted::Refused(why) => Err(Error::Invalid(why.summary).into()),
-    }
+    let submission = Submission::Resume { from: JobId(id), spec: None, priority: None };
+    let ids = submit_all(&web, &caller, request, submission).await?;
+    Ok(Json(json!({"id": ids.first()})))
 }

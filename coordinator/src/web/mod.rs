@@ -14,6 +14,7 @@ mod compare;
 mod control;
 mod events;
 mod metrics;
+mod new_job;
 mod pages;
 mod sign_in;
 
@@ -51,7 +52,7 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/login", post(sign_in::login))
         .route("/api/logout", post(sign_in::logout))
         .route("/api/fleet", get(api::fleet))
-        .route("/api/jobs", get(api::jobs).post(api::submit))
+        .route("/api/jobs", get(api::jobs).post(new_job::submit))
         .route("/api/jobs/{id}", get(api::job))
         .route("/api/jobs/{id}/cancel", post(api::cancel))
         .route("/api/jobs/{id}/stop", post(control::stop))
@@ -59,7 +60,7 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/jobs/{id}/files/{*name}", get(api::file))
         .route("/api/compare", get(compare::json))
         .route("/api/compare.csv", get(compare::csv))
-        .route("/api/plan", post(api::plan))
+        .route("/api/plan", post(new_job::plan))
         .route("/api/sweeps", get(api::sweeps))
         .route("/api/sweeps/{name}", get(api::sweep).post(api::change_sweep))
         .route("/api/results", get(api::results))

@@ -8,20 +8,29 @@ function choose({ jobs }) {
     ${made.length ? html`<table role="table" class="stack dense"><thead><tr role="row"><th role="columnheader">Job</th><th role="columnheader">Phase</th><th role="columnheader">User</th></tr></thead><tbody>${made.map((job) => html`<tr role="row"><td role="cell">${jobLink(job, `/new?from=${job.id}`)}</td><td role="cell" class="inline">${phaseOf(job)}</td><td role="cell" class="inline">${job.user}</td></tr>`)}</tbody></table>` : html`<p class="empty">No job yet.</p>`}`);
 }
 
-function edit({ job }) {
+const PROSPECTS = { awaits_permission: "Waits for an owner's permission", fits_no_gpu: "Fits no GPU of this fleet", above_priority_limit: "Priority above your limit" };
+
+function outlook({ prospect, gpus, expected_start_ms }) {
+  if (prospect !== "queued") return PROSPECTS[prospect];
+  if (gpus.some((gpu) => gpu.verdict === "fits")) return "Starts at once";
+  return expected_start_ms ? `Starts in about ${duration(expected_start_ms - now)}` : "Waits for a GPU";
+}
+
+function edit({ job, written_recipe_json }) {
   fill("#main", html`<div class="head"><div><h1>Run job ${job.id} again</h1><p class="muted">Memory and GPUs follow the recipe as you change it.</p></div></div>
-    <form class="side even" id="form"><section><label for="recipe">Recipe (YAML)</label><textarea id="recipe" spellcheck="false" autocapitalize="off" aria-describedby="total">${yaml(job.recipe_json)}</textarea></section><div id="result" aria-live="polite"></div></form>`);
+    <form class="side even" id="form"><section><label for="recipe">Recipe (YAML)</label><textarea id="recipe" spellcheck="false" autocapitalize="off" aria-describedby="total">${yaml(written_recipe_json)}</textarea></section><div id="result" aria-live="polite"></div></form>`);
+  const request = () => ({ from: job.id, recipe: $("#recipe").value, as_written: true });
   let timer, latest = 0;
   const plan = async () => {
     const turn = ++latest;
     try {
-      const plan = await api("/api/plan", { from: job.id, recipe: $("#recipe").value });
+      const plan = await api("/api/plan", request());
       if (turn !== latest) return;
-      const need = sum(plan.estimate), fits = plan.gpus.some((gpu) => gpu.verdict === "fits"), could = plan.gpus.some((gpu) => !["too_small", "unsuitable"].includes(gpu.verdict));
+      const need = sum(plan.estimate);
       fill("#result", html`<section aria-labelledby="total"><div class="head"><div><p class="total" id="total">${size(need)}</p><p class="muted">${estimatedFor(plan.gpus[0]?.gpu.device)}</p></div>
-          <div class="send"><button class="primary" ${!could && html`disabled`}>Submit job</button><p class="muted">${fits ? "Starts at once" : plan.expected_start_ms ? `Starts in about ${duration(plan.expected_start_ms - now)}` : could ? "Waits for a GPU" : "Fits no GPU of this fleet"}</p></div></div>
+          <div class="send"><button class="primary" ${!plan.accepted && html`disabled`}>Submit job</button><p class="muted">${outlook(plan)}</p></div></div>
         <table class="pieces"><thead class="hidden"><tr><th>Part</th><th>Share</th><th>Memory</th></tr></thead><tbody>${Object.entries(plan.estimate).filter(([, bytes]) => bytes > .004 * need).map(([part, bytes]) => html`<tr><th scope="row">${part}</th><td class="wide">${meter(bytes / need)}</td><td class="n">${size(bytes)}</td></tr>`)}</tbody></table></section>
-        ${plan.hint && html`<p class="reason wait">${prose(plan.hint)}</p>`}
+        ${[plan.prospect !== "queued" && plan.summary, plan.hint, ...plan.warnings].filter(Boolean).map((text) => html`<p class="reason wait">${prose(text)}</p>`)}
         <section aria-labelledby="where"><div class="title"><h2 id="where">Where it fits</h2>${fitsKey()}</div>${verdicts(plan)}</section>`);
     } catch (error) {
       if (turn === latest) fill("#result", html`<div class="reason"><h2 class="bad">The recipe cannot run</h2><p>${prose(error.message)}</p></div>`);
@@ -31,7 +40,7 @@ function edit({ job }) {
   $("#form").onsubmit = async (e) => {
     e.preventDefault();
     try {
-      const { id } = await api("/api/jobs", { from: job.id, recipe: $("#recipe").value });
+      const { id } = await api("/api/jobs", request());
       location.href = `/jobs/${id}`;
     } catch (error) {
       fill("#result", html`<div class="reason"><h2 class="bad">It was not submitted</h2><p>${prose(error.message)}</p></div>`);

@@ -4,6 +4,7 @@ mod compare;
 mod endings;
 mod hub_api;
 mod limits;
+mod new_job;
 mod routes;
 mod visibility;
 

@@ -1,0 +1,99 @@
+//! JSON requests that plan and submit a job with the files of an earlier one.
+
+use axum::extract::State;
+use axum::{Extension, Json};
+use fleetune_scheduler::state::{Refusal, Submitted};
+use fleetune_shared::recipe::{RecipeError, RecipeFile};
+use fleetune_shared::{
+    Derived, InputSlot, JobId, JobSpec, Recipe, RequestId, Submission, Work, derive, written_recipe,
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{Web, WebError};
+use crate::error::Error;
+use crate::requests::{Caller, submission};
+
+/// Recipe for the model and data of an earlier job.
+#[derive(Deserialize)]
+pub(super) struct NewJob {
+    from: JobId,
+    recipe: String,
+    /// Whether a recipe without `chat_template_path` gives up the job's template. Released programs
+    /// begin with the job's `recipe_json`, which never has that key.
+    #[serde(default)]
+    as_written: bool,
+}
+
+impl NewJob {
+    fn submission(&self, web: &Web, caller: &Caller) -> Result<Submission, Error> {
+        let from = self.from;
+        let JobSpec { user, work, mut inputs, model, .. } = web.coordinator.state(|state| {
+            caller.require_read(state, from, "use its model and data")?;
+            Ok::<_, Error>(state.job(from).ok_or(Refusal::UnknownJob(from))?.spec.to_spec())
+        })?;
+        let invalid = |error: RecipeError| Error::Invalid(error.to_string());
+        let mut file = RecipeFile::read(&self.recipe).map_err(invalid)?;
+        let Work::Train { recipe: earlier } = work else {
+            return Err(Error::Invalid(format!("job {from} trained no model")));
+        };
+        if !self.as_written && file.chat_template_path.is_none() {
+            inputs.retain(|it| file.chat_template.is_none() || it.slot() != InputSlot::Template);
+            file = written_recipe(&file, &inputs);
+        }
+        file.clone().into_stored().check_received().map_err(invalid)?;
+        let recipe = Recipe::try_from(file).map_err(invalid)?;
+        let earlier = written_recipe(earlier.file(), &inputs);
+        let Derived { kept, missing } = derive(&earlier, &inputs, &recipe, |_| false);
+        if let Some(slot) = missing.first() {
+            return Err(Error::Invalid(format!(
+                "the recipe needs other files of {slot} than job {from} has; \
+                 `fleetune job clone {from} --set KEY=VALUE` or `fleetune submit` uploads them"
+            )));
+        }
+        let user = caller.user().map_or(user, ToString::to_string);
+        let spec = JobSpec::training(recipe.into(), kept, model).map_err(invalid)?;
+        Ok(Submission::Jobs(vec![JobSpec { user, ..spec }]))
+    }
+}
+
+/// Returns the verdict that [`submit`] would get now, and where the job would be placed.
+pub(super) async fn plan(
+    State(web): State<Web>,
+    Extension(caller): Extension<Caller>,
+    Json(new): Json<NewJob>,
+) -> Result<Json<Value>, WebError> {
+    let submission = new.submission(&web, &caller)?;
+    let run = submission::dry_run(&web.coordinator, &caller, submission).await?;
+    let job = run.jobs.first().ok_or_else(|| Error::Internal("a job has no plan".into()))?;
+    let mut plan = json!(job.plan);
+    plan["accepted"] = json!(!job.prospect.is_refusal());
+    plan["prospect"] = json!(job.prospect);
+    plan["warnings"] = json!(run.warnings);
+    Ok(Json(plan))
+}
+
+pub(super) async fn submit(
+    State(web): State<Web>,
+    Extension(caller): Extension<Caller>,
+    Json(new): Json<NewJob>,
+) -> Result<Json<Value>, WebError> {
+    let ids =
+        submit_all(&web, &caller, caller.request_id(), new.submission(&web, &caller)?).await?;
+    Ok(Json(json!({"id": ids.first()})))
+}
+
+/// Submits jobs and returns their ids, or the first refusal.
+pub(super) async fn submit_all(
+    web: &Web,
+    caller: &Caller,
+    request: RequestId,
+    submission: Submission,
+) -> Result<Vec<JobId>, Error> {
+    let outcomes = submission::submit_jobs(&web.coordinator, caller, request, submission).await?;
+    let id = |outcome| match outcome {
+        Submitted::Accepted(id) => Ok(id),
+        Submitted::Refused(why) => Err(Error::Invalid(why.summary)),
+    };
+    outcomes.into_iter().map(id).collect()
+}
