@@ -28,7 +28,9 @@ impl Axis {
         }
         let is_point = high - low <= (high.abs() * 1e-9).max(1e-200);
         let margin = if is_point { (high.abs() * MARGIN).max(0.5) } else { (high - low) * MARGIN };
-        Self::linear(low - margin, high + margin, ticks, 0.0)
+        // The wide margin of a flat metric would suggest negative values.
+        let least = if is_point && low >= 0.0 { 0.0 } else { f64::NEG_INFINITY };
+        Self::linear((low - margin).max(least), high + margin, ticks, 0.0)
     }
 
     /// Returns an axis of whole numbers from 0 to `last`.
@@ -116,6 +118,13 @@ mod tests {
         assert_eq!(labels(&of([0.2, 6.0])), ["0.2", "0.5", "1", "2", "5"]);
         assert_eq!(labels(&of([1.1e-5, 4.9e-5])), ["1e-5", "2e-5", "3e-5", "4e-5", "5e-5"]);
         assert_eq!(labels(&Axis::counting(3.0, 8)), ["0", "1", "2", "3"]);
+    }
+
+    #[test]
+    fn a_flat_metric_gets_negative_ticks_only_if_it_is_negative() {
+        let first = |value: f64| Axis::of([value; 3].into_iter(), 5, 20.0).ticks[0].0;
+        assert_eq!([0.0, 0.25].map(first), [0.0, 0.0]);
+        assert!(first(-0.25) < -0.25);
     }
 
     proptest! {

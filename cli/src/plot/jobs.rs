@@ -72,7 +72,7 @@ fn charts(jobs: &[JobCurves]) -> (Vec<Chart>, Vec<Chart>) {
         let measure = Measure::of(steps);
         let curves = if measure == Measure::Reward { &mut rewards } else { &mut losses };
         add(curves, false, points(steps, |it| measure.training(it)));
-        add(curves, true, points(steps, |it| measure.held_out(it)));
+        add(curves, true, measure.held_out_curve(steps));
         let of = |step: &StepMetrics| RewardProgress::of([step]);
         add(&mut kl, false, points(steps, |it| of(it)?.kl));
         add(&mut lengths, false, points(steps, |it| of(it)?.completion_length));
@@ -105,7 +105,7 @@ fn legend<'a, I: Iterator<Item = &'a Curve>>(
     let more = jobs.len() - entries.len();
     entries.extend((more > 0).then(|| plain(format!("and {more} more"))));
     entries.push(plain(String::new()));
-    if curves().any(|curve| !curve.is_held_out && radius(&curve.points) > 0) {
+    if radius_max(curves()) > 0 {
         entries.push(Entry::line("training, moving average", training(GREY)));
         entries.push(Entry::line("training, each step", faint(GREY)));
     } else {
@@ -137,14 +137,15 @@ impl Chart {
         let x = Axis::counting(points().map(|point| point.0).fold(0.0, f64::max), ticks);
         let y = Axis::of(points().map(|point| point.1), ticks, ratio);
         let panel = Panel::draw(picture, region, ("step", &x), (&self.name, &y));
-        for curve in self.curves.iter().filter(|it| !it.is_held_out && radius(&it.points) > 0) {
+        let radius_max = radius_max(self.curves.iter());
+        for curve in self.curves.iter().filter(|it| !it.is_held_out && radius_max > 0) {
             picture.line(panel.all(&curve.points), faint(curve.colour));
         }
         for Curve { colour, is_held_out, points } in &self.curves {
             if *is_held_out {
                 picture.line(panel.all(points), held_out(*colour));
             } else {
-                picture.line(panel.all(&smoothed(points)), training(*colour));
+                picture.line(panel.all(&smoothed(points, radius_max)), training(*colour));
             }
             if points.len() <= if *is_held_out { MARKERS_MAX } else { 1 } {
                 panel.all(points).for_each(|at| picture.marker(at, Marker::Disc, *colour));
@@ -153,17 +154,17 @@ impl Chart {
     }
 }
 
-/// Returns the number of steps on each side of a step that its moving average includes.
-fn radius(points: &[Point]) -> usize {
-    points.len() / 20
+/// Returns the most steps on each side of a step that the moving averages of a chart include.
+fn radius_max<'a>(curves: impl Iterator<Item = &'a Curve>) -> usize {
+    curves.filter(|it| !it.is_held_out).map(|it| it.points.len() / 20).max().unwrap_or(0)
 }
 
 /// Returns the centred moving average. Its window grows from the first step, where a loss falls
-/// fast.
-fn smoothed(points: &[Point]) -> Vec<Point> {
+/// fast, and is the same for short and long curves.
+fn smoothed(points: &[Point], radius_max: usize) -> Vec<Point> {
     let points: Vec<Point> = points.iter().copied().filter(|point| point.1.is_finite()).collect();
     let average = |index: usize| {
-        let radius = radius(&points).min(index);
+        let radius = radius_max.min(index).min(5 + index / 20);
         let window = &points[index - radius..(index + radius + 1).min(points.len())];
         (points[index].0, window.iter().map(|point| point.1).sum::<f64>() / window.len() as f64)
     };
@@ -212,9 +213,15 @@ mod tests {
     }
 
     #[test]
+    fn equal_steps_of_a_short_and_a_long_job_are_smoothed_alike() {
+        let long: Vec<Point> = (1..=600).map(|n| (f64::from(n), 5.0 / f64::from(n))).collect();
+        assert_eq!(smoothed(&long[..60], 30)[..52], smoothed(&long, 30)[..52]);
+    }
+
+    #[test]
     fn smoothing_removes_noise_and_keeps_the_first_step() {
         let noisy: Vec<Point> = (0..300).map(|n| (f64::from(n), f64::from(n % 2))).collect();
-        let smooth = smoothed(&noisy);
+        let smooth = smoothed(&noisy, 15);
         assert_eq!((smooth[0], smooth.len()), ((0.0, 0.0), 300));
         assert!(smooth[10..].iter().all(|point| (point.1 - 0.5).abs() < 0.05));
     }
