@@ -39,6 +39,20 @@ impl Measure {
             Self::Reward => step.extra.get("eval_reward").copied(),
         }
     }
+
+    /// Returns the values on held-out data by step, with that of `eval_on_start` at step 0.
+    pub(crate) fn held_out_curve(self, steps: &[StepMetrics]) -> Vec<(f64, f64)> {
+        let mut initial = steps.iter().take(1).flat_map(initial_metrics);
+        let first = initial.find(|(name, _)| *name == self.name()).map(|(_, value)| (0.0, value));
+        first.into_iter().chain(points(steps, |step| self.held_out(step))).collect()
+    }
+}
+
+/// Iterates over the results of `eval_on_start`, which the first step has, by names such as `loss`.
+pub(super) fn initial_metrics(step: &StepMetrics) -> impl Iterator<Item = (&str, f64)> {
+    step.extra
+        .iter()
+        .filter_map(|(name, value)| Some((name.strip_prefix("initial_eval_")?, *value)))
 }
 
 /// Returns the steps that have a value, each with its number.

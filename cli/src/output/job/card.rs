@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_shared::view::{JobPhase, JobSummary, JobView};
 use fleetune_shared::{
     Device, Recipe, ResultScores, RewardProgress, TrainSummary, Weights, job_ranges,
@@ -96,8 +97,9 @@ impl<'a> JobCard<'a> {
     /// Returns what a training run learns from, and how far it is.
     fn training(&self, style: Style) -> Facts {
         let (job, summary) = (self.job, &self.summary);
-        let recipe = Recipe::read(&job.recipe_json).ok();
+        let recipe = Recipe::read(&job.recipe_json).ok().map(|it| it.as_run_on(&job.model));
         let running = job.latest.as_ref().filter(|_| job.phase == JobPhase::Running);
+        let dtype = recipe.as_ref().map(|it| DtypeKind::of(it.quantization).as_str().to_owned());
         let rate = recipe.map(|recipe| {
             let now = running.map(|step| format!(", now {:.2e}", step.learning_rate));
             format!("{:e}{}", recipe.schedule.learning_rate, now.unwrap_or_default())
@@ -107,6 +109,7 @@ impl<'a> JobCard<'a> {
             .map(|end| format!("about {}, until {}", since(now_ms(), end), local_time(end)));
         let mut facts = vec![
             fact("model", summary.model_name.as_deref().map(sanitize_line)),
+            fact("data type", dtype),
             fact("data", sanitize_line(&summary.data_names.join(", "))),
             fact("learning rate", rate),
             fact("steps", jobs::steps(summary)),
@@ -117,6 +120,7 @@ impl<'a> JobCard<'a> {
             Some(progress) => self.rewards(progress, style),
             None => self.losses(style),
         });
+        facts.push(fact("at the start", self.history.map(|history| initial(&history.initial))));
         facts
     }
 
@@ -250,6 +254,16 @@ impl<'a> JobCard<'a> {
     }
 }
 
+/// Describes the results of `eval_on_start`; of the many of sampled answers, only the reward.
+fn initial(metrics: &BTreeMap<String, f64>) -> String {
+    let has_reward = metrics.contains_key("eval_reward");
+    let shown = metrics.iter().filter(|(name, _)| !has_reward || *name == "eval_reward");
+    let line = |(name, value): (&String, &f64)| {
+        format!("held-out {} {value:.4}", sanitize_line(name.trim_start_matches("eval_")))
+    };
+    shown.map(line).collect::<Vec<_>>().join("\n")
+}
+
 /// Width of the names of facts.
 const NAME_WIDTH: usize = 13;
 
@@ -293,6 +307,9 @@ impl Show for JobCard<'_> {
         }
         let evaluation = self.history.and_then(|history| history.evaluation.as_ref());
         value["eval_metrics"] = evaluation.map_or_else(|| json!({}), |(_, metrics)| json!(metrics));
+        if let Some(history) = self.history.filter(|history| !history.initial.is_empty()) {
+            value["initial_eval_metrics"] = json!(history.initial);
+        }
         let samples = self.history.and_then(|history| history.samples.as_ref());
         if self.job.rewards.is_some() || samples.is_some() {
             value["step_rewards"] = json!(self.history.map_or(&[][..], |it| &it.rewards));

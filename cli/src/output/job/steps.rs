@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use fleetune_shared::view::JobSummary;
 use fleetune_shared::{Samples, StepMetrics};
 
-use crate::output::Measure;
+use crate::output::measure::{Measure, initial_metrics};
 
 /// Course of a job, step by step.
 #[derive(Debug, Default)]
@@ -13,6 +13,8 @@ pub(crate) struct JobHistory {
     pub(super) losses: Vec<f64>,
     /// Mean reward of each step; `None` for a step without one.
     pub(super) rewards: Vec<Option<f64>>,
+    /// Results of `eval_on_start`.
+    pub(super) initial: BTreeMap<String, f64>,
     /// Step and metrics of the last evaluation.
     pub(super) evaluation: Option<(u64, BTreeMap<String, f64>)>,
     /// Steps that an evaluation followed.
@@ -33,6 +35,7 @@ impl JobHistory {
     pub(crate) fn push(&mut self, step: &StepMetrics) {
         self.losses.push(step.loss);
         self.rewards.push(Measure::Reward.training(step));
+        self.initial.extend(initial_metrics(step).map(|(name, it)| (format!("eval_{name}"), it)));
         let metrics = eval_metrics(step);
         if !metrics.is_empty() {
             self.evaluation = Some((step.step, metrics));

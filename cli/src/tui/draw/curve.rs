@@ -36,7 +36,7 @@ pub(crate) fn draw(steps: &[StepMetrics], area: Rect, buffer: &mut Buffer) {
     let measure = Measure::of(steps);
     let training = points(steps, |step| measure.training(step));
     let training: Vec<(f64, f64)> = training.chunks(size).map(mean).collect();
-    let held_out = points(steps, |step| measure.held_out(step));
+    let held_out = measure.held_out_curve(steps);
     // The first losses would press the rest of the curve flat.
     let (skipped, corner) = match measure {
         Measure::Loss => (training.len() / 10, LegendPosition::TopRight),
@@ -51,7 +51,7 @@ pub(crate) fn draw(steps: &[StepMetrics], area: Rect, buffer: &mut Buffer) {
         return;
     }
     let margin = ((high - low) * 0.05).max(1e-6);
-    let bounds = [low - margin, high + margin];
+    let bounds = [if low < 0.0 { low - margin } else { (low - margin).max(0.0) }, high + margin];
     let last = steps[steps.len() - 1].step.max(1);
     let dataset = |data: &str, points, marker, style| {
         let name = format!("{data} {}", measure.name());

@@ -20,7 +20,7 @@ impl Run<'_> {
         begun: Instant,
         observer: &mut dyn Observer,
     ) -> Result<(), Halt> {
-        self.evaluate_first(observer)?;
+        let mut initial = self.evaluate_first(observer)?;
         let (first, steps_total) = (self.state.step, self.state.steps_total);
         let schedule = Schedule::new(&self.setup.recipe.schedule, steps_total);
         observer.event(TrainerEvent::Started { step: first, steps_total });
@@ -42,7 +42,7 @@ impl Run<'_> {
                 supervised_tokens: step.supervised as u64,
                 tokens_per_second: step.tokens as f64 / seconds,
                 epoch: step.epochs_done,
-                extra: step.metrics,
+                extra: step.metrics.into_iter().chain(std::mem::take(&mut initial)).collect(),
             });
             self.conclude_step(observer)?;
             if self.has_next_step() {
@@ -52,8 +52,9 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Evaluates the model before the first step, if the recipe requests it.
-    fn evaluate_first(&mut self, observer: &mut dyn Observer) -> Result<(), Halt> {
+    /// Evaluates the model before the first step, if the recipe requests it. Returns the metrics
+    /// as the first step reports them, such as `initial_eval_loss`.
+    fn evaluate_first(&mut self, observer: &mut dyn Observer) -> Result<Metrics, Halt> {
         if self.setup.recipe.evaluation.on_start
             && self.state.step == 0
             && let Some(found) = self.measure(observer)?
@@ -65,8 +66,10 @@ impl Run<'_> {
                 found.iter().map(|(name, value)| format!("{name} {value:.4}")).collect();
             let message = format!("before the first step: {}", parts.join(", "));
             observer.event(TrainerEvent::Log { message });
+            let finite = found.into_iter().filter(|(_, value)| value.is_finite());
+            return Ok(finite.map(|(name, value)| (format!("initial_{name}"), value)).collect());
         }
-        Ok(())
+        Ok(Metrics::new())
     }
 
     /// Returns the metrics of the model on held-out data and tasks, or `None` without held-out data.

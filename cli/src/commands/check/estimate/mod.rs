@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, ValueEnum};
 use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting};
+use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_shared::recipe::{Dtype, OneOrMany, RecipeFile};
 use fleetune_shared::{ByteSize, Device, Recipe};
 
@@ -204,5 +205,14 @@ pub(crate) fn describe(sizer: &Sizer, old: Option<&OldRuntime>, recipe: &Recipe)
         }
     };
     let plural = if rows == 1 { "" } else { "s" };
-    format!("{parameters} parameters, {runtime}, {rows} {unit}{plural} of {tokens} at a time")
+    let dtype = match sizer {
+        Sizer::Fleetune { model, .. } => {
+            let kind = DtypeKind::of(recipe.clone().as_run_on(model).quantization);
+            format!("; data type {}", kind.as_str())
+        }
+        Sizer::Torch { .. } => String::new(),
+    };
+    format!(
+        "{parameters} parameters, {runtime}, {rows} {unit}{plural} of {tokens} at a time{dtype}"
+    )
 }
