@@ -233,7 +233,8 @@ fn last_is_the_users_submission_and_cancel_says_what_it_did() {
     lab.json("submit one.yaml --user somebody-else");
     lab.run("job cancel last", 1, "belongs to `somebody-else`");
     lab.json("sweep pause s");
-    lab.run("sweep extend s --trials 1", 0, "was paused and runs again");
+    lab.run("sweep extend s --trials 1", 0, "stays paused");
+    assert_eq!(lab.json("sweep show s")["phase"], "paused");
 }
 
 #[test]
@@ -259,4 +260,29 @@ fn pipeline_keeps_what_it_needs_and_repeats_what_is_gone() {
     lab.json("agent resume desk");
     assert_eq!(lab.json("pipeline p.yaml --wait")["stages"][1]["phase"], "succeeded");
     assert_eq!(lab.json("pipeline p.yaml --wait")["stages"][1]["phase"], "reused");
+}
+
+#[test]
+fn init_writes_a_sweep_that_runs_with_its_tasks() {
+    let lab = Lab::new();
+    lab.write("qa.csv", "question,answer\nWho?,Me.\nWhere?,Here.\nWhen?,Now.\n");
+    lab.write("tasks.jsonl", r#"{"prompt": "Who?", "pattern": "Me"}"#);
+    std::os::unix::fs::symlink(small_model(), lab.0.folder().join("base")).unwrap();
+    let init = "init base qa.csv --sweep --set eval_tasks=tasks.jsonl --set eval_on_start=true \
+                --set sweep.max_trials=2 --set max_steps=2";
+    lab.run(&format!("{init} --set max_length=64"), 1, "lower `eval_max_new_tokens`");
+    let recipe = &lab.json(init)["recipe"];
+    assert_eq!(
+        (&recipe["max_length"], &recipe["sweep"]["stratified"]),
+        (&json!(128), &json!(true))
+    );
+    lab.run("estimate recipe.yaml", 0, "; data type ");
+    lab.json("sweep recipe.yaml --wait");
+    let is_low = [1, 2].map(|id| {
+        let job = lab.json(&format!("job show {id}"));
+        assert!(job["initial_eval_metrics"]["eval_exact_match"].is_number(), "{job}");
+        job["sweep_keys"]["learning_rate"].as_str().unwrap().parse::<f64>().unwrap() < 2e-4
+    });
+    assert_ne!(is_low[0], is_low[1]);
+    lab.run("job show 1", 0, "data type     float32");
 }

@@ -25,6 +25,7 @@ const PARAGRAPHS: [&[&str]; 5] = [
         "test_split_size",
         "eval_dataset",
         "eval_dataset_split",
+        "eval_tasks",
         "eval_steps",
         "per_device_eval_batch_size",
         "load_best_model_at_end",
@@ -52,6 +53,11 @@ impl Draft {
         self.comments.insert(key.into(), comment.into());
     }
 
+    /// Withdraws a proposed value.
+    pub(super) fn remove(&mut self, key: &str) {
+        self.keys.shift_remove(key);
+    }
+
     /// Returns whether the user has decided one of `keys`.
     pub(super) fn is_given(&self, keys: &[&str]) -> bool {
         keys.iter().any(|key| self.changes.touches(key))
@@ -69,6 +75,7 @@ impl Draft {
     /// Returns the recipe as YAML below the comment `title`, without a newline at the end.
     pub(super) fn yaml(&self, title: &str) -> Result<String, Failure> {
         let mut keys = keys_of(&self.file()?);
+        let sweep = keys.shift_remove("sweep");
         let line = |key: &str, value: &Value| {
             let text = yaml_line(key, value);
             let comment = self.comments.get(key).filter(|_| !self.changes.touches(key));
@@ -84,7 +91,17 @@ impl Draft {
             paragraphs.push(lines.collect());
         }
         paragraphs.push(keys.iter().map(|(key, value)| line(key, value)).collect());
+        paragraphs.extend(sweep.map(|sweep| block("sweep", &sweep, 2)));
         paragraphs.retain(|lines| !lines.is_empty());
         Ok(paragraphs.iter().map(|lines| lines.join("\n")).collect::<Vec<_>>().join("\n\n"))
     }
+}
+
+/// Returns the lines of a key whose maps have a line for each entry, down to `depth`.
+fn block(key: &str, value: &Value, depth: usize) -> Vec<String> {
+    let Some(map) = value.as_object().filter(|map| depth > 0 && !map.is_empty()) else {
+        return vec![yaml_line(key, value)];
+    };
+    let inner = map.iter().flat_map(|(key, value)| block(key, value, depth - 1));
+    std::iter::once(format!("{key}:")).chain(inner.map(|line| format!("  {line}"))).collect()
 }

@@ -9,7 +9,9 @@ mod draft;
 mod fit;
 mod rows;
 mod schedule;
+mod sweep;
 mod target;
+mod tasks;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +22,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use fleetune_shared::ByteSize;
 use fleetune_shared::recipe::RecipeFile;
+use fleetune_train::preflight::Preflight;
 use serde_json::{Value, json};
 
 use self::draft::Draft;
@@ -45,7 +48,7 @@ pub(crate) struct Init {
     #[arg(long, value_name = "FILE", default_value = OUT_DEFAULT)]
     out: PathBuf,
     /// Replace the file if it exists
-    #[arg(long)]
+    #[arg(long, visible_alias = "overwrite")]
     force: bool,
     /// Fit this GPU instead of the fleet's, such as "RTX 3080"
     #[arg(long, value_name = "NAME")]
@@ -53,6 +56,9 @@ pub(crate) struct Init {
     /// Fit a GPU with this memory size instead of the fleet's, such as 10GiB
     #[arg(long, value_name = "SIZE")]
     vram: Option<ByteSize>,
+    /// Add a sweep of eight trials, spread evenly over a range of learning rates
+    #[arg(long)]
+    sweep: bool,
     #[command(flatten)]
     set: SetArgs,
 }
@@ -78,13 +84,20 @@ impl Init {
                 .hint("start from a recipe of docs/how-to/teach-a-model-with-rewards.md"));
         }
         block_on_to_the_end(disk.fetch(context, ModelFiles::Tokenizer))?;
-        let planned = ResolvedRecipe::new(&disk, disk.recipe()?).map_err(from_current_folder)?;
+        let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
         let rows = rows::describe(&mut draft, &mut disk, &planned, output)?;
         let rows_per_step = schedule::rows_per_step(rows.trained);
         let fitted = fit::choose(&mut draft, &planned.spec, &target, &rows, rows_per_step)?;
         schedule::describe(&mut draft, &rows)?;
+        if self.sweep {
+            let rate = draft.recipe()?.schedule.learning_rate;
+            sweep::describe(&mut draft, rate);
+            let checked = fleetune_scheduler::sweep::check(&draft.file()?);
+            checked.map_err(|error| Failure::new("recipe", error.to_string()))?;
+        }
         disk.file = draft.file()?;
         rows::confirm(&disk, &rows, output)?;
+        tasks::check(&disk, &mut Preflight::default())?;
         let text = draft.yaml(&fitted.summary)?;
         if let Some(out) = out {
             self.write(out, &text)?;
@@ -116,6 +129,13 @@ impl Init {
         let [model, data] = names;
         draft.put("model_name_or_path", model, "");
         draft.put("dataset_name", data, "");
+        // Placeholders, without which `--set eval_tasks=…` or `sweep.seed=…` would be refused.
+        if !draft.is_given(&rows::HELD_OUT_KEYS) {
+            draft.put("test_split_size", 1, "");
+        }
+        if self.sweep {
+            sweep::describe(&mut draft, 1.0);
+        }
         Ok(draft)
     }
 
@@ -127,18 +147,6 @@ impl Init {
             std::io::ErrorKind::AlreadyExists => exists(out),
             _ => Failure::io(out, &error),
         })
-    }
-}
-
-/// Corrects the hint for a path that was not found: there is no recipe with a folder yet.
-fn from_current_folder(failure: Failure) -> Failure {
-    match &failure {
-        Failure::Error(it)
-            if it.hint.as_ref().is_some_and(|hint| hint.ends_with("recipe's folder")) =>
-        {
-            failure.hint("give a path from the current folder, or ORG/NAME of the hub")
-        }
-        _ => failure,
     }
 }
 
@@ -170,6 +178,9 @@ impl Show for Written<'_> {
     fn table(&self, _style: Style) -> String {
         let Some(file) = self.out.map(shell_word) else { return self.text.clone() };
         let (start, train) = match self.is_for_fleet {
+            _ if self.recipe.sweep.is_some() => {
+                (format!("sweep {file} --wait"), "runs its trials in the fleet")
+            }
             true => (format!("submit {file} --wait"), "trains it in the fleet"),
             false => (format!("train {file} --out adapter"), "trains it on this machine"),
         };
@@ -180,8 +191,10 @@ impl Show for Written<'_> {
         ];
         let width = next.iter().map(|(line, _)| line.chars().count()).max().unwrap_or(0);
         let next = next.map(|(line, effect)| format!("  fleetune {line:width$}  # {effect}"));
+        let change =
+            if self.recipe.sweep.is_some() { "sweep.max_trials=12" } else { "learning_rate=1e-4" };
         format!(
-            "wrote {file}\n{}\n\nNext:\n{}\n\n`--set learning_rate=1e-4` changes a key for one run.",
+            "wrote {file}\n{}\n\nNext:\n{}\n\n`--set {change}` changes a key for one run.",
             self.fitted.summary,
             next.join("\n")
         )

@@ -11,6 +11,7 @@ use fleetune_shared::recipe::{DataFormat, OverLength, RecipeFile};
 use serde_json::{Map, Value, json};
 
 use super::draft::Draft;
+use super::tasks;
 use crate::Failure;
 use crate::commands::check::data::unusable;
 use crate::output::{Output, Progress, thousands};
@@ -24,6 +25,8 @@ const COUNTED_MAX: u64 = 1_000_000;
 const HELD_OUT_MAX: u64 = 500;
 /// Unit of `max_length`, in tokens.
 const LENGTH_UNIT: u64 = 64;
+/// Keys by which the user chooses the held-out rows.
+pub(super) const HELD_OUT_KEYS: [&str; 2] = ["test_split_size", "eval_dataset"];
 
 /// Measurements of the training rows.
 #[derive(Debug)]
@@ -40,6 +43,8 @@ pub(super) struct Rows {
     pub(super) longest: u64,
     /// Value of `max_length` if memory does not limit it.
     pub(super) max_length: u64,
+    /// Whether `eval_tasks` decides that value.
+    pub(super) has_longer_tasks: bool,
 }
 
 impl Rows {
@@ -48,6 +53,9 @@ impl Rows {
         let longest = self.longest;
         let comment = match self.is_measured {
             _ if length < self.max_length => "memory allows no more".into(),
+            _ if self.has_longer_tasks => {
+                "room for the questions and answers of `eval_tasks`".into()
+            }
             _ if length == longest && self.exceed_model => "the model allows no more".into(),
             _ if length < longest => "a few rows are far longer than the rest".into(),
             true => format!("the longest row has {longest} tokens"),
@@ -78,7 +86,8 @@ pub(super) fn describe(
     let recipe = draft.recipe()?;
     let count = recipe.data.rows_max.map_or(count, |most| count.min(most));
     let mut trained = count;
-    if !draft.is_given(&["test_split_size", "eval_dataset"]) {
+    if !draft.is_given(&HELD_OUT_KEYS) {
+        draft.remove("test_split_size");
         if let Some(split) = disk.data.held_out_split(&recipe)? {
             draft.put("eval_dataset", split.set, "");
             let is_large =
@@ -105,7 +114,8 @@ pub(super) fn describe(
     let DataCheck { stats, lengths, .. } = measure(disk)?;
     let (longest, is_measured) = (stats.longest as u64, count <= MEASURED_MAX);
     let exceed_model = stats.truncated + stats.dropped > 0;
-    let max_length = max_length(&lengths, is_measured.then_some(longest)).min(limit);
+    let for_rows = max_length(&lengths, is_measured.then_some(longest)).min(limit);
+    let max_length = tasks::fitting_length(disk, for_rows, limit)?;
     Ok(Rows {
         trained,
         is_counted: count < COUNTED_MAX,
@@ -113,6 +123,7 @@ pub(super) fn describe(
         exceed_model,
         longest,
         max_length,
+        has_longer_tasks: max_length > for_rows,
     })
 }
 

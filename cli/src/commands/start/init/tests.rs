@@ -29,6 +29,7 @@ fn written(gpus: Vec<Gpu>, tokens: u64, pairs: &[&str]) -> Result<String, Failur
         exceed_model: false,
         longest: tokens,
         max_length: tokens,
+        has_longer_tasks: false,
     };
     let mut draft = draft(pairs);
     let fitted = fit::choose(&mut draft, &model, &target, &rows, 16)?;
