@@ -101,7 +101,7 @@ async fn a_job_too_large_for_an_estimate_is_refused() {
     let (rig, client, mut job) = fleet().await;
     let keys = "model_name_or_path: m\ndataset_name: d\nmax_length: 16777216\nper_device_train_batch_size: 256";
     job.work = Work::Train { recipe: Box::new(Recipe::read(keys).unwrap()) };
-    (job.model.max_position_embeddings, job.model.intermediate_size) = (1 << 24, 1 << 24);
+    (job.model.max_position_embeddings, job.model.intermediate_size) = (1 << 24, 1 << 20);
     assert_refused(&client, Submission::Jobs(vec![job]), "one that fits into memory").await;
     rig.stop().await;
 }
