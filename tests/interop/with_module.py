@@ -45,6 +45,17 @@ class Module(unittest.TestCase):
         self.assertEqual(done.returncode, 2)
         self.assertIn("Usage: fleetune job show", done.stderr)
 
+    def test_new_jobs_take_the_same_flags(self) -> None:
+        self.assertEqual(FLEET.plan(RECIPE, name="planned")["name"], "planned")
+        self.assertEqual(FLEET.jobs(name="planned"), [])
+        first = FLEET.submit(RECIPE, label=["a", "b"], skip_check=True)
+        first.cancel()
+        for job in first.clone(name="again", priority=-2), first.retry({"seed": 1}, name="again", priority=-2):
+            facts = job.show()
+            self.assertEqual((job.name, facts["priority"], facts["recipe"]["labels"]), ("again", -2, ["a", "b"]))
+            job.cancel()
+        self.assertRaises(TypeError, first.clone, wait=True)
+
     def test_text_stays_text(self) -> None:
         name = "--help 'é' \"🦀\" $HOME: #1"
         for job in FLEET.submit(RECIPE | {"name": name}), FLEET.submit(RECIPE, {"name": name}):

@@ -13,6 +13,8 @@ from typing import Any, Literal, Union
 Recipe = Union[Mapping[str, Any], str, "os.PathLike[str]"]
 # Weights of the best evaluation, or after the last saved step.
 Weights = Literal["best", "latest"]
+# Flags of the commands that queue jobs, without those that change what is printed.
+JOB_FLAGS = ("name", "priority", "user", "gpu", "label", "skip_check")
 
 
 def options(**values: object) -> list[str]:
@@ -35,6 +37,20 @@ def set_options(overrides: Mapping[str, Any] | None) -> list[str]:
         if "=" in key:
             raise ValueError(f"{key!r} is not a key of a recipe; give the key and its value apart")
         words.append(f"--set={key}={to_json(value)}")
+    return words
+
+
+def job_options(overrides: Mapping[str, Any] | None, flags: Mapping[str, object]) -> list[str]:
+    """Returns the words for the changes and flags of a new job. A list repeats its flag."""
+    words = set_options(overrides)
+    for name, value in flags.items():
+        if name not in JOB_FLAGS:
+            raise TypeError(f"unexpected keyword argument {name!r}; expected one of {', '.join(JOB_FLAGS)}")
+        if name == "skip_check":
+            words += ["--skip-check"] if value else []
+        else:
+            for item in value if isinstance(value, (list, tuple)) else [value]:
+                words += options(**{name: item})
     return words
 
 

@@ -6,7 +6,7 @@ import os
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from ._arguments import Recipe, absolute, options, recipe_input, set_options
+from ._arguments import Recipe, absolute, job_options, options, recipe_input
 from ._job import Job, job_of
 from ._program import Error, Program, find_program
 from ._records import Record, comparison_rows
@@ -34,17 +34,23 @@ class Fleet:
         variables = {name: value for name, value in given.items() if value is not None}
         self._program = Program(find_program() if program is None else absolute(program), variables, progress)
 
-    def submit(self, recipe: Recipe, overrides: Mapping[str, Any] | None = None) -> Job:
+    def submit(self, recipe: Recipe, overrides: Mapping[str, Any] | None = None, **flags: object) -> Job:
         """Uploads what the fleet lacks, and queues a job.
 
         `recipe` is a dict of recipe keys or the path of a file. `overrides` changes keys, as `--set` does.
         Paths in a dict are relative to the current folder.
+        `flags` are `name`, `priority`, `user`, `gpu`, `label` and `skip_check`, as on the command line.
         """
-        return job_of(self._send("submit", recipe, overrides), self._program)
+        return job_of(self._send("submit", recipe, job_options(overrides, flags)), self._program)
 
-    def submit_sweep(self, recipe: Recipe, overrides: Mapping[str, Any] | None = None) -> Sweep:
+    def plan(self, recipe: Recipe, overrides: Mapping[str, Any] | None = None, **flags: object) -> Record:
+        """Returns the facts of `fleetune submit --dry-run`. Sends nothing, and raises the `Error` that `submit` would."""
+        plan: Record = self._send("submit", recipe, ["--dry-run", *job_options(overrides, flags)])
+        return plan
+
+    def submit_sweep(self, recipe: Recipe, overrides: Mapping[str, Any] | None = None, **flags: object) -> Sweep:
         """Starts the search that the recipe's key `sweep` describes. The arguments are those of `submit`."""
-        return Sweep(self._send("sweep", recipe, overrides)["sweep"], self._program)
+        return Sweep(self._send("sweep", recipe, job_options(overrides, flags))["sweep"], self._program)
 
     def job(self, job: int | str) -> Job:
         """Returns an existing job by its number or name, or your newest for `last`."""
@@ -91,6 +97,6 @@ class Fleet:
         """Runs any other command that prints one JSON value, and returns it. The arguments are passed as they are."""
         return self._program.value([os.fspath(word) if isinstance(word, os.PathLike) else str(word) for word in arguments])
 
-    def _send(self, command: str, recipe: Recipe, overrides: Mapping[str, Any] | None) -> Any:
+    def _send(self, command: str, recipe: Recipe, words: list[str]) -> Any:
         word, stdin = recipe_input(recipe)
-        return self._program.value([command, *set_options(overrides), word], stdin)
+        return self._program.value([command, *words, word], stdin)

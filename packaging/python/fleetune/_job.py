@@ -12,9 +12,9 @@ from ._arguments import (
     Recipe,
     Weights,
     absolute,
+    job_options,
     options,
     recipe_input,
-    set_options,
     timeout_option,
 )
 from ._program import Program
@@ -66,13 +66,17 @@ class Job:
         """Ends the job without a result. A job that has ended does not change."""
         self._run("job", "cancel")
 
-    def resume(self) -> Job:
-        """Submits a job that continues from this one's checkpoint."""
-        return job_of(self._run("job", "resume"), self._program)
+    def resume(self, overrides: Mapping[str, Any] | None = None, **flags: object) -> Job:
+        """Submits a job that continues from this one's checkpoint. The arguments are those of `Fleet.submit`."""
+        return job_of(self._run("job", "resume", *job_options(overrides, flags)), self._program)
 
-    def clone(self, overrides: Mapping[str, Any] | None = None) -> Job:
-        """Submits the job's recipe again, with the keys of `overrides` changed."""
-        return job_of(self._run("job", "clone", *set_options(overrides)), self._program)
+    def retry(self, overrides: Mapping[str, Any] | None = None, **flags: object) -> Job:
+        """Submits a failed or cancelled job again, from its beginning. The arguments are those of `Fleet.submit`."""
+        return job_of(self._run("job", "retry", *job_options(overrides, flags))[0], self._program)
+
+    def clone(self, overrides: Mapping[str, Any] | None = None, **flags: object) -> Job:
+        """Submits the job's recipe again, with the keys of `overrides` changed. `flags` are those of `Fleet.submit`."""
+        return job_of(self._run("job", "clone", *job_options(overrides, flags)), self._program)
 
     def pull(self, folder: str | os.PathLike[str], weights: Weights | None = None) -> Path:
         """Downloads the result, or with `weights` the checkpoint, and returns the folder's absolute path."""
