@@ -57,11 +57,19 @@ pub async fn train_locally_with(
     let reward_folder = folder.join(reward_folder);
     let rewards = rewards.as_deref().map(|rewards| RewardSetup { rewards, folder: &reward_folder });
     let launch = Launch { program, order: file.path(), folder: &folder, gpu_uuid: None, rewards };
-    let mut process = Process::start(&launch, &TrainerPids::default()).await?;
+    finish(Process::start(&launch, &TrainerPids::default()).await?, stop, on_event).await
+}
+
+/// Passes the events of a child to `on_event` until it ends. Asks it to stop when `stop` resolves.
+pub(crate) async fn finish(
+    mut process: Process,
+    stop: impl Future<Output = ()>,
+    mut on_event: impl FnMut(TrainerEvent),
+) -> std::io::Result<TrainerOutcome> {
     let mut exit_context = ExitContext::default();
     let mut note = |output: TrainerOutput, exit_context: &mut ExitContext| match output {
         TrainerOutput::Event(event) => {
-            exit_context.event(*event).into_iter().for_each(&mut *on_event);
+            exit_context.event(*event).into_iter().for_each(&mut on_event);
         }
         TrainerOutput::Line(line) => exit_context.line(&line),
     };

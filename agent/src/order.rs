@@ -5,7 +5,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use fleetune_shared::recipe::Quantization;
-use fleetune_shared::{ByteSize, DecodeLimits, Device, EvalOrder, MergeOrder, Scores, TrainOrder};
+use fleetune_shared::{
+    ByteSize, DecodeLimits, Device, EvalOrder, InputRole, JobFolder, MergeOnto, MergeOrder, Scores,
+    TrainOrder, Work,
+};
+use fleetune_train::tasks::EvalOptions;
 use serde::{Deserialize, Serialize};
 
 /// Order for a trainer. The path of its JSON file is the trainer's only argument.
@@ -42,12 +46,68 @@ pub(crate) enum OrderedWork {
         options: Option<PathBuf>,
     },
     Serve(ServeOrder),
+    /// Checks jobs without running them.
+    Preflight {
+        jobs: Vec<JobFolder>,
+        out: PathBuf,
+    },
     /// Writes the weights of `model` to the file `out`, with the linear layers quantised.
     Quantize {
         model: PathBuf,
         how: Quantization,
         out: PathBuf,
     },
+}
+
+impl OrderedWork {
+    /// Returns the work of a job whose inputs are in place.
+    pub(crate) fn of(
+        job: &JobFolder,
+        out: PathBuf,
+        device: Device,
+        memory_bytes_limit: Option<ByteSize>,
+    ) -> Self {
+        let (spec, model, data) = (job.spec(), job.model(), job.data());
+        match &spec.work {
+            Work::Train { recipe } => {
+                let order = job.train_order(recipe, out, device);
+                Self::Train(Box::new(TrainOrder { memory_bytes_limit, ..order }))
+            }
+            Work::Eval(eval) => Self::Eval {
+                options: data.iter().find(|it| it.ends_with(EvalOptions::FILE)).cloned(),
+                order: EvalOrder {
+                    model,
+                    adapter: job.adapter(),
+                    data: data
+                        .iter()
+                        .find(|it| !EvalOptions::owns(it))
+                        .cloned()
+                        .unwrap_or_default(),
+                    max_new_tokens: eval.max_new_tokens as usize,
+                    out,
+                    device,
+                    quantization: eval.storage(&spec.model, device),
+                    memory_bytes_limit,
+                },
+            },
+            Work::Serve(server) => Self::Serve(ServeOrder {
+                model,
+                device,
+                quantization: server.storage(&spec.model, device),
+                limits: server.limits,
+                adapter_bytes: server.adapter_bytes,
+                memory_bytes_limit: memory_bytes_limit.unwrap_or(ByteSize(u64::MAX)),
+            }),
+            Work::Merge(_) => Self::Merge(MergeOrder {
+                model,
+                adapter: job.folder_of(InputRole::Adapter),
+                out,
+                onto: MergeOnto::AsStored,
+                // The adapter was trained on the same base model.
+                other_base: false,
+            }),
+        }
+    }
 }
 
 /// Order for a server. Its stdin is a socket with the messages of `crate::frames`, and it ends when

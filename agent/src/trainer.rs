@@ -158,6 +158,9 @@ fn execute(order: &Order, observer: &mut StdoutObserver) -> fleetune_compute::Re
             evaluate_with(order, &options.unwrap_or_default(), observer)
         }
         OrderedWork::Serve(order) => serve(order, observer),
+        OrderedWork::Preflight { jobs, out } => {
+            crate::preflight_here(&mut Default::default(), jobs, out).map(|()| TrainSummary::default())
+        }
         OrderedWork::Quantize { model, how, out } => {
             let _retain_blocks = memory::RetainBlocks::begin();
             write_quantized_base(model, *how, out).map(|()| TrainSummary::default())

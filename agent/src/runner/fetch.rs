@@ -6,18 +6,17 @@ use std::path::{Path, PathBuf};
 use fleetune_blobs::create_private;
 use fleetune_proto::client::{BlobSources, Peer};
 use fleetune_shared::{
-    Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, DataFiles, Device, EvalOrder, Input,
-    InputRole, JobSpec, MergeOnto, MergeOrder, Source, TrainOrder, Work,
+    Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, Device, Input, InputRole, JobFolder,
+    JobSpec, Source, Work,
 };
-use fleetune_train::tasks::EvalOptions;
 
 use super::progress::with_progress;
 use super::quantized_base::{self, QuantizedBase};
 use super::workspace::Workspace;
 use super::{AttemptReporter, RunnerContext};
-use crate::cache::{Cache, CacheError};
+use crate::cache::CacheError;
 use crate::host_memory::host_memory;
-use crate::order::{Order, OrderedWork, ServeOrder};
+use crate::order::{Order, OrderedWork};
 
 /// Request of the coordinator to start an attempt.
 #[derive(Clone, Debug)]
@@ -46,6 +45,11 @@ impl Start {
         }
     }
 
+    /// Returns the layout of the job's files in its workspace.
+    pub(super) fn folder_in(&self, workspace: &Workspace) -> JobFolder {
+        JobFolder::new(workspace.root().to_owned(), self.spec.clone(), self.checkpoint.is_some())
+    }
+
     /// Returns the other agents that have a blob.
     fn blob_sources(&self, blob: BlobHash) -> BlobSources {
         let having = self.sources.iter().filter(|source| source.blobs.contains(&blob));
@@ -69,27 +73,30 @@ pub(super) async fn fetch(
     workspace.create().map_err(io)?;
     // The trainer can only write to folders that exist when it starts.
     create_private(&cache.tokens()).map_err(io)?;
-    let fetcher = Fetcher { start, context, reporter };
+    let (fetcher, job) = (Fetcher { start, context, reporter }, start.folder_in(workspace));
     let base = QuantizedBase::of(&start.spec, device);
     let is_replaced = |input: &&Input| {
         let replaced = base.iter().flat_map(|base| &base.replaced);
         input.role == InputRole::Model && replaced.into_iter().any(|file| **file == input.file)
     };
     for input in start.spec.inputs.iter().filter(|input| !is_replaced(input)) {
-        fetcher
-            .link(&input.file, &workspace.path(folder_of(input.role)), CachePolicy::Keep)
-            .await?;
+        fetcher.link(&input.file, &job.folder_of(input.role), CachePolicy::Keep).await?;
     }
     if let Some(base) = &base {
-        Box::pin(fetcher.link_quantized(base, workspace)).await?;
+        Box::pin(fetcher.link_quantized(base, &job.folder_of(InputRole::Model), workspace)).await?;
     }
     for file in start.checkpoint.iter().flat_map(|checkpoint| &checkpoint.files) {
-        fetcher.link(file, &workspace.path("checkpoint"), CachePolicy::Discard).await?;
+        fetcher.link(file, &job.checkpoint(), CachePolicy::Discard).await?;
     }
     let inputs = start.spec.inputs.len();
     let bytes: u64 = start.spec.inputs.iter().map(|input| input.file.bytes.0).sum();
     if bytes >= LOGGED_BYTES_MIN {
         reporter.log(format!("{inputs} input files in place, {}", ByteSize(bytes))).await;
+    }
+    let mut work = OrderedWork::of(&job, workspace.out(), device, Some(start.vram_bytes_limit));
+    if let OrderedWork::Train(order) = &mut work {
+        order.data.cache = Some(cache.tokens());
+        (order.memory_bytes_budget, order.pause_at) = (start.vram_bytes_budget, start.pause_at);
     }
     let order = Order {
         agent_pid: std::process::id(),
@@ -103,7 +110,7 @@ pub(super) async fn fetch(
             None => vec![workspace.out(), cache.tokens()],
         }),
         inputs: Some(workspace.root().to_owned()),
-        work: work(start, workspace, cache, device),
+        work,
     };
     let path = workspace.path("order.json");
     order.write(&path).map_err(io)?;
@@ -170,10 +177,10 @@ impl Fetcher<'_> {
     async fn link_quantized(
         &self,
         base: &QuantizedBase<'_>,
+        model: &Path,
         workspace: &Workspace,
     ) -> Result<(), String> {
         let (cache, reporter) = (&self.context.cache, self.reporter);
-        let model = workspace.path(folder_of(InputRole::Model));
         let file = &model.join(quantized_base::FILE);
         let waiting = ("waiting for another job that prepares this base", 0);
         let derived = &with_progress(reporter, waiting, |_| cache.derived(base.key)).await;
@@ -210,82 +217,11 @@ impl Fetcher<'_> {
             let store = |done| async move { derived.store(file, &done).await };
             let stored =
                 with_progress(reporter, ("hashing the quantised base", bytes), store).await;
-            stored.map_err(|error| error.to_string())?;
+            // The job has its file, also if a full disk keeps it out of the cache.
+            if let Err(why) = stored {
+                reporter.log(format!("the quantised base is not cached: {why}")).await;
+            }
         }
         Ok(())
-    }
-}
-
-fn folder_of(role: InputRole) -> &'static str {
-    match role {
-        InputRole::Model => "model",
-        InputRole::Data => "data",
-        InputRole::Adapter => "adapter",
-        InputRole::Reward => "reward-models",
-    }
-}
-
-fn work(start: &Start, workspace: &Workspace, cache: &Cache, device: Device) -> OrderedWork {
-    let names = |role| {
-        let inputs = start.spec.inputs.iter().filter(move |input| input.role == role);
-        inputs.map(|input| input.file.name.as_str())
-    };
-    let mut model = workspace.path(folder_of(InputRole::Model));
-    let mut files = names(InputRole::Model);
-    // A GGUF file contains a whole model.
-    if let (Some(name), None) = (files.next(), files.next())
-        && name.ends_with(".gguf")
-    {
-        model.push(name);
-    }
-    let adapter = workspace.path(folder_of(InputRole::Adapter));
-    let rewards = workspace.path(folder_of(InputRole::Reward));
-    let mut data = DataFiles { cache: Some(cache.tokens()), ..DataFiles::default() };
-    for name in names(InputRole::Data) {
-        data.insert(name, workspace.path(folder_of(InputRole::Data)).join(name));
-    }
-    match &start.spec.work {
-        Work::Eval(eval) => OrderedWork::Eval {
-            options: data.iter().find(|it| it.ends_with(EvalOptions::FILE)).cloned(),
-            order: EvalOrder {
-                model,
-                adapter: names(InputRole::Adapter).next().map(|_| adapter),
-                data: data.iter().find(|it| !EvalOptions::owns(it)).cloned().unwrap_or_default(),
-                max_new_tokens: eval.max_new_tokens as usize,
-                out: workspace.out(),
-                device,
-                quantization: eval.storage(&start.spec.model, device),
-                memory_bytes_limit: Some(start.vram_bytes_limit),
-            },
-        },
-        Work::Train { recipe } => OrderedWork::Train(Box::new(TrainOrder {
-            recipe: (**recipe).clone(),
-            model,
-            data,
-            init_adapter: names(InputRole::Adapter).next().map(|_| adapter),
-            out: workspace.out(),
-            resume_from: start.checkpoint.as_ref().map(|_| workspace.path("checkpoint")),
-            device,
-            memory_bytes_limit: Some(start.vram_bytes_limit),
-            memory_bytes_budget: start.vram_bytes_budget,
-            pause_at: start.pause_at,
-            reward_models: start.spec.reward_models().map(|it| rewards.join(it.folder())).collect(),
-        })),
-        Work::Serve(server) => OrderedWork::Serve(ServeOrder {
-            model,
-            device,
-            quantization: server.storage(&start.spec.model, device),
-            limits: server.limits,
-            adapter_bytes: server.adapter_bytes,
-            memory_bytes_limit: start.vram_bytes_limit,
-        }),
-        Work::Merge(_) => OrderedWork::Merge(MergeOrder {
-            model,
-            adapter,
-            out: workspace.out(),
-            onto: MergeOnto::AsStored,
-            // The adapter was trained on the same base model.
-            other_base: false,
-        }),
     }
 }

@@ -33,8 +33,8 @@ use std::time::{Duration, Instant};
 use fleetune_proto::v1;
 use fleetune_proto::v1::report::Change;
 use fleetune_shared::{
-    Artifact, ArtifactKind, Device, FailureKind, Peak, PeakSource, RewardPermissions, TrainSummary,
-    TrainerEvent,
+    Artifact, ArtifactKind, Device, FailureKind, JobFolder, Peak, PeakSource, RewardPermissions,
+    TrainSummary, TrainerEvent,
 };
 use tokio::sync::{mpsc, watch};
 use tracing::{info, warn};
@@ -258,7 +258,9 @@ impl Attempt {
         }
         info!("attempt {}: training, process {}", self.reporter.id, process.pid());
         let uploader = CheckpointUploader::new(Arc::clone(&self.reporter));
+        let job = start.folder_in(&self.workspace);
         let mut listener = TrainerListener {
+            job: &job,
             reporter: &self.reporter,
             workspace: &self.workspace,
             uploader: &uploader,
@@ -366,7 +368,7 @@ impl Attempt {
                 if is_online || again.contains(&kind) {
                     uploader.flush().await;
                 }
-                Stage::Failing(kind, message)
+                Stage::Failing(kind, job.with_user_names(&message))
             }
         }
     }
@@ -420,6 +422,7 @@ impl Attempt {
 
 /// Handler of a trainer's output, which forwards events and log lines to the coordinator.
 struct TrainerListener<'a> {
+    job: &'a JobFolder,
     reporter: &'a AttemptReporter,
     workspace: &'a Workspace,
     uploader: &'a CheckpointUploader,
@@ -466,7 +469,7 @@ impl TrainerListener<'_> {
     }
 
     async fn log(&mut self, line: String) {
-        for line in self.throttle.admit(line, Instant::now()) {
+        for line in self.throttle.admit(self.job.with_user_names(&line), Instant::now()) {
             self.reporter.log(line).await;
         }
     }
