@@ -32,6 +32,7 @@ mod local_admin;
 mod missing;
 mod notify;
 mod peers;
+mod preflight;
 mod raft;
 mod recovery;
 mod replica;
@@ -51,6 +52,7 @@ mod watchers;
 mod web;
 
 pub use backup::{BackupError, BackupProgress, BackupReport, MissingFiles, back_up};
-pub use serve::{RestoreOptions, RestoreReport, ServeError, recover, restore, serve};
+pub use preflight::PreflightRunner;
+pub use serve::{RestoreOptions, RestoreReport, ServeError, recover, restore, serve, serve_with};
 pub use settings::{Join, LISTEN_DEFAULT, Settings};
 pub use tls::TlsSettings;

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use fleetune_agent::{AgentError, create_private_files, outlives_terminal};
-use fleetune_coordinator::{ServeError, Settings, serve};
+use fleetune_coordinator::{ServeError, Settings, serve_with};
 use fleetune_proto::Client;
 use fleetune_proto::tls::Token;
 use tokio::signal::unix::{SignalKind, signal};
@@ -66,7 +66,8 @@ impl LocalCoordinator {
         let ready_sender = move |address| {
             let _ = up.send(address);
         };
-        let task = tokio::spawn(Box::pin(serve(settings, ready_sender, signalled(stopped))));
+        let serving = serve_with(settings, super::PREFLIGHT, ready_sender, signalled(stopped));
+        let task = tokio::spawn(Box::pin(serving));
         let mut running = Running { what: "coordinator", stop: Some(stop), task, ended: false };
         match ready.await {
             Ok(address) => Ok(Self { address, folder, running }),

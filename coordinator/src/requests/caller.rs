@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use axum::http::request::Parts;
-use fleetune_proto::client::REQUEST_ID_HEADER;
+use fleetune_proto::client::{REQUEST_ID_HEADER, SKIP_PREFLIGHT_HEADER};
 use fleetune_scheduler::serving::{Reader, is_adapter_served_by};
 use fleetune_scheduler::state::{Job, Refusal, State};
 use fleetune_shared::{AgentName, BlobHash, JobId, RequestId, Role, UserName};
@@ -21,6 +21,7 @@ pub(crate) struct Caller {
     notes: Arc<Mutex<Notes>>,
     /// Hash of the sender, the path and the id of a request that has one.
     request: Option<blake3::Hash>,
+    wants_preflight: bool,
 }
 
 /// Details of a request that its handler reports to the gate.
@@ -57,15 +58,23 @@ impl Reader for Caller {
 
 impl Caller {
     pub(crate) fn new(identity: Identity) -> Self {
-        Self { identity, notes: Arc::default(), request: None }
+        Self { identity, notes: Arc::default(), request: None, wants_preflight: true }
     }
 
     /// Returns the caller with the id of its request. Ids of other callers and routes are distinct.
     pub(crate) fn with_request(&self, request: &Parts) -> Self {
         let id = request.headers.get(REQUEST_ID_HEADER).filter(|id| !id.is_empty());
         let scope = || format!("{self}\n{}\n", request.uri.path());
+        let wants_preflight =
+            request.headers.get(SKIP_PREFLIGHT_HEADER).is_none_or(|value| value != "true");
         let request = id.map(|id| blake3::hash(&[scope().as_bytes(), id.as_bytes()].concat()));
-        Self { request, ..self.clone() }
+        Self { request, wants_preflight, ..self.clone() }
+    }
+
+    /// Returns whether the files of the caller's jobs are to be checked. Skipping that harms only
+    /// those jobs.
+    pub(crate) fn wants_preflight(&self) -> bool {
+        self.wants_preflight
     }
 
     /// Returns a hash that only the attempts of this request share; `None` if it has no id.

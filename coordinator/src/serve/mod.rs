@@ -29,6 +29,7 @@ use crate::hub::HubFiles;
 use crate::journal::{Journal, Limits};
 use crate::local_admin::{has_login, record_authority, remove_local_admin, write_login};
 use crate::peers::{Links, Peers};
+use crate::preflight::{PreflightRunner, Preflights};
 use crate::raft::storage::{DATABASE, Database, Disk, Log, SnapshotFolder};
 use crate::raft::{Ended, Event, Node, NodeSettings};
 use crate::recovery::Mark;
@@ -63,11 +64,25 @@ pub async fn serve(
     ready: impl FnOnce(SocketAddr),
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
-    Box::pin(run(settings, ready, shutdown)).await.map_err(ServeError)
+    Box::pin(run(settings, None, ready, shutdown)).await.map_err(ServeError)
+}
+
+/// Runs a coordinator that checks the files of submissions with `preflight`. [`serve`] reads none.
+///
+/// # Errors
+/// As [`serve`].
+pub async fn serve_with(
+    settings: Settings,
+    preflight: PreflightRunner,
+    ready: impl FnOnce(SocketAddr),
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), ServeError> {
+    Box::pin(run(settings, Some(preflight), ready, shutdown)).await.map_err(ServeError)
 }
 
 async fn run(
     settings: Settings,
+    preflight: Option<PreflightRunner>,
     ready: impl FnOnce(SocketAddr),
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), Fault> {
@@ -94,7 +109,7 @@ async fn run(
     };
     let cluster = &log.identity().cluster;
     let lost = Mark::read(folder).filter(|mark| !mark.is_known_to(cluster, log.last()));
-    let (coordinator, mut ended, events) = start(&settings, address, log).await?;
+    let (coordinator, mut ended, events) = start(&settings, preflight, address, log).await?;
     let is_alone = coordinator.is_alone();
     let admin = match prepare(&coordinator, &settings, address, lost).await {
         Ok(admin) => admin,
@@ -191,6 +206,7 @@ fn spawn_tasks(
 /// Opens the other parts of the data folder, and starts the raft node.
 async fn start(
     settings: &Settings,
+    preflight: Option<PreflightRunner>,
     address: SocketAddr,
     log: Log<Database>,
 ) -> Result<(Arc<Coordinator>, Ended, UnboundedReceiver<Event<Effect>>), Fault> {
@@ -205,6 +221,8 @@ async fn start(
     let hub = settings.hub.clone().map(|access| HubFiles::new(access, folder).map(Arc::new));
     let (hub, credentials, blobs) =
         (hub.transpose()?, credentials.transpose()?, BlobStore::open(folder)?);
+    let preflights = preflight.map(|runner| Preflights::open(runner, folder)).transpose();
+    let preflights = preflights.map_err(Fault::io("clean", folder))?;
 
     let (links, (sender, events)) = (Links::default(), mpsc::unbounded_channel());
     let snapshots = SnapshotFolder::open(&folder.join(DATABASE))?;
@@ -228,6 +246,7 @@ async fn start(
         disk: Disk::under(folder),
         uploads: PendingUploads::default(),
         hub,
+        preflights,
         security,
         cluster: identity.cluster,
         clock: Clock::start(),

@@ -16,6 +16,9 @@ use super::router::{Route, Router};
 /// Header with an id that all attempts of a request share. A change is applied once for each id.
 pub const REQUEST_ID_HEADER: &str = "idempotency-key";
 
+/// Header of a submission whose files the coordinator need not check.
+pub const SKIP_PREFLIGHT_HEADER: &str = "fleetune-skip-preflight";
+
 tokio::task_local! {
     /// Id of the request whose attempt is being polled.
     pub(super) static REQUEST_ID: Uuid;
@@ -24,7 +27,10 @@ tokio::task_local! {
 /// Channel to a fleet, with the proof of the client's identity. A request or a stream fails with
 /// `UNAVAILABLE` when its member is silent and another one answers.
 #[derive(Clone, Debug)]
-pub struct Transport(pub(super) Arc<Router>);
+pub struct Transport {
+    pub(super) router: Arc<Router>,
+    pub(super) skips_preflight: bool,
+}
 
 impl Service<http::Request<Body>> for Transport {
     type Response = http::Response<Body>;
@@ -39,7 +45,11 @@ impl Service<http::Request<Body>> for Transport {
         if let Ok(Ok(id)) = REQUEST_ID.try_with(|id| id.to_string().try_into()) {
             request.headers_mut().insert(REQUEST_ID_HEADER, id);
         }
-        let router = Arc::clone(&self.0);
+        if self.skips_preflight {
+            let value = http::HeaderValue::from_static("true");
+            request.headers_mut().insert(SKIP_PREFLIGHT_HEADER, value);
+        }
+        let router = Arc::clone(&self.router);
         Box::pin(async move {
             let route = router.route().await?;
             let sent = route.lost.run_until_cancelled(route.connection.send(request)).await;

@@ -26,17 +26,18 @@ impl BlobStore {
         }
     }
 
+    /// Reads a complete blob against its hash. Moves a damaged one to the quarantine.
+    pub fn verify(&self, hash: BlobHash) -> Result<(), BlobError> {
+        self.open_complete(hash)?.verify(|_| {}).map_err(|error| self.read_error(hash, error))
+    }
+
     /// Returns whether a blob is complete, without extending its retention. A file of another size
     /// than `bytes` is verified, and quarantined if it is damaged.
     pub fn has(&self, hash: BlobHash, bytes: u64) -> Result<bool, BlobError> {
-        let verify = || {
-            let stored = self.open_complete(hash)?;
-            stored.verify(|_| {}).map_err(|error| self.read_error(hash, error))
-        };
         match self.size(hash)? {
             None => Ok(false),
             Some(stored) if stored == bytes => Ok(true),
-            Some(_) => match verify() {
+            Some(_) => match self.verify(hash) {
                 Err(BlobError::Damaged(_) | BlobError::Missing(_)) => Ok(false),
                 verified => verified.map(|()| true),
             },

@@ -239,6 +239,12 @@ impl BlobStore {
         opened.map_err(|error| self.read_error(hash, error))
     }
 
+    /// Creates a hard link to a complete blob, and its parent folders.
+    pub fn link(&self, hash: BlobHash, to: &Path) -> Result<(), BlobError> {
+        to.parent().map_or(Ok(()), fs::create_dir_all).map_err(io_error("create", to))?;
+        fs::hard_link(self.complete_path(hash), to).map_err(io_error("create", to))
+    }
+
     /// Records that a job or a result refers to these blobs, so that no upload needs them any more.
     pub fn mark_referenced(&self, blobs: &HashSet<BlobHash>) {
         self.retention().complete(blobs, Instant::now());

@@ -7,7 +7,7 @@ use fleetune_shared::{Attempt, AttemptEnd, JobId};
 use serde_json::json;
 
 use crate::Failure;
-use crate::commands::training::submit::require_success;
+use crate::commands::submission::require_success;
 use crate::context::Context;
 use crate::fleet::{Selector, format_step};
 use crate::output::{Mode, Output, iso, now_ms, phase_word, sanitize};

@@ -1,0 +1,75 @@
+//! Checks of the stored files of jobs.
+//!
+//! This process never parses those files. It links them into a folder, and a [`PreflightRunner`]
+//! reads them in another process. No lock of the state, the log or the blobs is held meanwhile.
+
+mod folder;
+mod turns;
+
+use std::collections::HashSet;
+use std::path::{Path, PathBuf};
+use std::pin::Pin;
+use std::{fs, io};
+
+use fleetune_blobs::BlobStore;
+use fleetune_shared::{Artifact, BasicError, JobFolder, JobSpec};
+use parking_lot::Mutex;
+use tokio::task::spawn_blocking;
+
+use turns::Turns;
+
+/// Number of passed jobs that are remembered.
+const PASSED_MAX: usize = 16_384;
+
+/// Function that checks jobs whose inputs lie below a folder, in a process that ends when the future
+/// is dropped. [`BasicError::Input`] refuses the jobs; any other error leaves them unchecked.
+pub type PreflightRunner =
+    fn(PathBuf, Vec<JobFolder>) -> Pin<Box<dyn Future<Output = Result<(), BasicError>> + Send>>;
+
+/// Checks of one coordinator.
+pub(crate) struct Preflights {
+    runner: PreflightRunner,
+    folder: PathBuf,
+    pub(crate) turns: Turns,
+    /// Fingerprints of jobs that have passed.
+    passed: Mutex<HashSet<blake3::Hash>>,
+}
+
+impl Preflights {
+    /// Removes the links that a killed process has left in `data_dir`.
+    pub(crate) fn open(runner: PreflightRunner, data_dir: &Path) -> io::Result<Self> {
+        let folder = std::path::absolute(data_dir.join("preflight"))?;
+        if folder.try_exists()? {
+            fs::remove_dir_all(&folder)?;
+        }
+        Ok(Self { runner, folder, turns: Turns::default(), passed: Mutex::default() })
+    }
+
+    /// Checks jobs whose files are all in `store`, as a [`PreflightRunner`] does.
+    pub(crate) async fn run(
+        &self,
+        store: BlobStore,
+        specs: Vec<JobSpec>,
+        checkpoint: Option<Artifact>,
+    ) -> Result<(), BasicError> {
+        let parent = self.folder.clone();
+        let link = move || folder::link(&store, &parent, specs, checkpoint.as_ref());
+        let panicked = |error: tokio::task::JoinError| BasicError::internal(error.to_string());
+        let (root, jobs) = spawn_blocking(link).await.map_err(panicked)??;
+        let checked = (self.runner)(root.path().to_owned(), jobs).await;
+        spawn_blocking(move || drop(root)).await.map_err(panicked)?;
+        checked
+    }
+
+    pub(crate) fn has_passed(&self, fingerprint: &blake3::Hash) -> bool {
+        self.passed.lock().contains(fingerprint)
+    }
+
+    pub(crate) fn remember(&self, fingerprints: HashSet<blake3::Hash>) {
+        let mut passed = self.passed.lock();
+        if passed.len() + fingerprints.len() > PASSED_MAX {
+            passed.clear();
+        }
+        passed.extend(fingerprints);
+    }
+}

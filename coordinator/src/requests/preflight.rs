@@ -1,0 +1,93 @@
+//! Check of a submission's stored files before it is queued.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use fleetune_shared::recipe::keys::Key;
+use fleetune_shared::{Artifact, BasicError, JobSpec};
+use serde_json::json;
+use tokio::time::timeout;
+
+use super::caller::Caller;
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::preflight::Preflights;
+
+/// Time that a request waits for its turn, and time for its check. Their sum is less than a client
+/// waits for a reply.
+const TURN_WITHIN: Duration = Duration::from_secs(5);
+const CHECK_WITHIN: Duration = Duration::from_secs(20);
+
+/// Returns an error if the files of a job would make its trainer fail. The jobs start from
+/// `checkpoint`, if there is one.
+///
+/// Returns a warning for the user if the check has not come to an end. Nothing is then known against
+/// the jobs, and a small coordinator must not keep large data from the fleet.
+pub(super) async fn require(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    specs: &[JobSpec],
+    checkpoint: Option<&Artifact>,
+) -> Result<Option<String>, Error> {
+    let Some(preflights) = coordinator.preflights.as_ref().filter(|_| caller.wants_preflight())
+    else {
+        return Ok(None);
+    };
+    let mut jobs: Vec<_> = specs.iter().map(|it| (fingerprint(it, checkpoint), it)).collect();
+    let mut fingerprints = HashSet::new();
+    jobs.retain(|(it, _)| !preflights.has_passed(it) && fingerprints.insert(*it));
+    if jobs.is_empty() {
+        return Ok(None);
+    }
+    let turn = timeout(TURN_WITHIN, preflights.turns.wait(caller.to_string())).await;
+    let _turn = turn.map_err(|_| Error::Busy)?;
+    // The turn before may have been for the same jobs.
+    jobs.retain(|(it, _)| !preflights.has_passed(it));
+    if jobs.is_empty() {
+        return Ok(None);
+    }
+    let specs = jobs.into_iter().map(|(_, spec)| spec.clone()).collect();
+    let checked = check(coordinator, preflights, specs, checkpoint.cloned());
+    let why = match timeout(CHECK_WITHIN, checked).await.ok().transpose()? {
+        Some(Ok(())) => {
+            preflights.remember(fingerprints);
+            return Ok(None);
+        }
+        Some(Err(BasicError::Input(mistake))) => return Err(Error::Invalid(mistake)),
+        Some(Err(error)) => error.to_string(),
+        None => format!("it takes more than {} s", CHECK_WITHIN.as_secs()),
+    };
+    tracing::warn!(%caller, why, "a preflight did not end");
+    Ok(Some(format!(
+        "the coordinator could not finish its check of the files, so a mistake in them shows only when \
+         the job starts: {why}"
+    )))
+}
+
+/// Brings the files of jobs to this member, and returns the outcome of their check. The outer error is for a file
+/// that the fleet lacks.
+async fn check(
+    coordinator: &Arc<Coordinator>,
+    preflights: &Preflights,
+    specs: Vec<JobSpec>,
+    checkpoint: Option<Artifact>,
+) -> Result<Result<(), BasicError>, Error> {
+    let inputs = specs.iter().flat_map(|spec| &spec.inputs).map(|input| &input.file);
+    let files: Vec<_> = inputs.chain(checkpoint.iter().flat_map(|it| &it.files)).cloned().collect();
+    let blobs: HashSet<_> = files.iter().map(|file| (file.blob, file.bytes.0)).collect();
+    let _pinned = coordinator.require_copies(files).await?;
+    // A new leader may still lack what the other members have.
+    let unavailable = |status: tonic::Status| Error::Unavailable(status.message().into());
+    while !coordinator.hold(blobs.iter().copied().collect()).await.map_err(unavailable)? {}
+    Ok(preflights.run(coordinator.blobs.clone(), specs, checkpoint).await)
+}
+
+/// Returns a hash that jobs share if their checks have the same outcome.
+fn fingerprint(spec: &JobSpec, checkpoint: Option<&Artifact>) -> blake3::Hash {
+    let work = match (spec.recipe(), checkpoint) {
+        (Some(recipe), None) => json!(recipe.file().values_of(Key::affects_check)),
+        _ => json!(spec.work),
+    };
+    blake3::hash(json!([work, spec.inputs, checkpoint]).to_string().as_bytes())
+}
