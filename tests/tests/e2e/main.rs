@@ -25,6 +25,7 @@ mod secured_fleet;
 mod selftest;
 mod serving;
 mod small_model;
+mod submission;
 mod sweeps;
 mod threads;
 mod unreachable;
