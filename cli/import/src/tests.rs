@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use fleetune_shared::recipe::read_values;
 
+use serde_json::Map;
+
 use super::*;
 
 /// Keys that do not change the weights of the result.
