@@ -11,10 +11,40 @@
 
 set -eu
 : "${FLEETUNE_JOIN:?set it to the address of the coordinator, such as gpu-box:7070}"
-name=slurm-$SLURM_JOB_USER-${SLURM_ARRAY_TASK_ID:-1}
+umask 077
+
+# Takes a lock, or returns 1 if another process holds it. Any other error ends the script.
+try_lock() {
+    flock --nonblock --conflict-exit-code 100 "$1" && return
+    [ $? = 100 ] || exit 1
+    return 1
+}
+
+# Takes the first name that no running agent has. Names are reused, because each needs a token once.
+for ((number = ${SLURM_ARRAY_TASK_ID:-1}; ; number++)); do
+    name=slurm-$SLURM_JOB_USER-$number
+    folder=~/.fleetune-slurm/$name
+    mkdir -p "$folder"
+    exec 9>>"$folder/slurm.lock"
+    if try_lock 9 && try_lock 8 8>>"$folder/agent.lock"; then break; fi
+done
+
+# Models and running jobs go to the node's disk. The home folder keeps the agent's certificate.
+scratch=$(realpath "${FLEETUNE_SCRATCH:-${SLURM_TMPDIR:-${TMPDIR:-/tmp}}}")/fleetune-$name
+mkdir -p "$scratch"
+if [ -L "$scratch" ] || [ ! -O "$scratch" ]; then
+    echo "error: $scratch is not a folder of yours; set FLEETUNE_SCRATCH to another place" >&2
+    exit 1
+fi
+for part in blobs attempts; do
+    mkdir -p "$scratch/$part"
+    rm -rf "${folder:?}/$part"
+    ln -s "$scratch/$part" "$folder/$part"
+done
+
 if [ -r ~/.fleetune-join-token ]; then
     FLEETUNE_JOIN_TOKEN=$(cat ~/.fleetune-join-token)
     export FLEETUNE_JOIN_TOKEN
 fi
 # The agent replaces the shell, so it gets Slurm's signal.
-exec fleetune agent --join "$FLEETUNE_JOIN" --name "$name" --data-dir ~/.fleetune-slurm/"$name" "$@"
+exec fleetune agent --join "$FLEETUNE_JOIN" --name "$name" --data-dir "$folder" "$@"
