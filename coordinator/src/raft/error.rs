@@ -2,6 +2,7 @@
 
 use std::io;
 
+use fleetune_proto::members::MemberId;
 use thiserror::Error;
 
 use super::machine::MachineError;
@@ -52,6 +53,14 @@ pub(crate) enum NodeError {
          and start with --join to become a new member"
     )]
     LostEntries { last: u64, acknowledged: u64 },
+    #[error(
+        "the fleet has two histories: from entry {index} on, this member's log contradicts that of \
+         the leader {leader}, probably because a coordinator was started from an older copy of its \
+         disk. Keep this data folder: it is whole, and may have jobs that the others lack. To go on \
+         with their history, start with --join and an empty --data-dir. To go on with this one, stop \
+         all coordinators, and run `fleetune coordinator recover` on this folder"
+    )]
+    Forked { leader: MemberId, index: u64 },
     #[error("cannot start the node's thread: {0}")]
     Thread(io::Error),
     #[error("the node's thread panicked")]

@@ -8,14 +8,17 @@
 //! ```
 //!
 //! `machine` defines what commands do, `members` who takes part, and `storage` keeps the log, votes
-//! and snapshots. No other part of the workspace depends on raft or sled.
+//! and snapshots. `lineage` and `claim` find members with another history. No other part of the
+//! workspace depends on raft or sled.
 
+mod claim;
 mod compaction;
 mod consensus;
 #[cfg(test)]
 mod crash;
 mod error;
 mod levels;
+mod lineage;
 mod logger;
 mod machine;
 mod members;

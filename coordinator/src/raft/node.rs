@@ -94,7 +94,14 @@ impl<M: Machine> Node<M> {
         log: &Log<impl KeyValue>,
         snapshots: &SnapshotFolder,
     ) -> Result<(M, Members), NodeError> {
-        let mut machine: M = read_state(snapshots, log.snapshot().index)?;
+        Self::replay_onto(read_state(snapshots, log.snapshot().index)?, log)
+    }
+
+    /// As [`Self::replay`], with the state of the log's snapshot.
+    pub(super) fn replay_onto(
+        mut machine: M,
+        log: &Log<impl KeyValue>,
+    ) -> Result<(M, Members), NodeError> {
         let mut members = log.snapshot().members.clone();
         for entry in log.since_snapshot() {
             let unreadable = |source| NodeError::Entry { index: entry.index, source };
@@ -242,6 +249,11 @@ impl<M: Machine> Node<M> {
         let unreadable = |index| move |source| NodeError::Snapshot { index, source };
         let message = self.decode(from, message).map_err(unreadable(0))?;
         let index = message.get_snapshot().get_metadata().index;
+        // Raft needs no such file, and one of another history would replace the own of that index.
+        if index <= self.applied() {
+            self.send(Input::Message(message));
+            return Ok(self.snapshots.discard_incoming()?);
+        }
         let members = serde_json::from_slice(&message.get_snapshot().data);
         let members = members.map_err(MachineError::from).map_err(unreadable(index))?;
         let (bytes, content) = self.snapshots.adopt(file, index)?;

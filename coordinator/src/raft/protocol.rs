@@ -1,5 +1,6 @@
 //! Inputs and outputs of a node's consensus.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
@@ -54,7 +55,7 @@ pub(super) enum Input<M: Machine> {
     Read(ReplySender<()>),
     /// Hands the leadership to this voter.
     Transfer(u64),
-    /// A message of another member, except a snapshot.
+    /// A message of another member, except a snapshot of entries that are not applied yet.
     Message(Message),
     /// A snapshot of another member, whose file is durable.
     Snapshot(Message, Received<M>),
@@ -92,6 +93,9 @@ pub(super) trait Host<M: Machine> {
     /// Deletes the snapshots before `index`.
     fn discard_snapshots(&mut self, index: u64);
 
+    /// Returns a number that no other process returns, also after the disk was set back.
+    fn draw_tag(&mut self) -> u64;
+
     fn emit(&mut self, event: Event<M::Effect>);
 }
 
@@ -117,6 +121,8 @@ pub(crate) struct Status {
     /// `true` from [`Event::Leading`] to [`Event::Following`].
     pub(crate) is_leading: bool,
     pub(crate) members: Arc<Members>,
+    /// Members whose log contradicts this one's, also after they have ended.
+    pub(crate) forked: BTreeSet<u64>,
 }
 
 /// Values that the consensus writes and other threads read.

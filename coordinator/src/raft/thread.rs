@@ -93,6 +93,10 @@ impl<M: Machine, N: Network> Host<M> for ThreadHost<M, N> {
         }
     }
 
+    fn draw_tag(&mut self) -> u64 {
+        uuid::Uuid::new_v4().as_u64_pair().1
+    }
+
     fn emit(&mut self, event: Event<M::Effect>) {
         // Fails if the receiver was dropped, because the process is stopping.
         let _ = self.events.send(event);

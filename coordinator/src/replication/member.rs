@@ -61,6 +61,9 @@ impl Coordinator {
     }
 
     pub(super) fn member(&self, id: u64) -> Result<Member, Status> {
+        if self.node.status().forked.contains(&id) {
+            return Err(Status::unavailable("it has another history"));
+        }
         self.peers.link(id).map(Member).ok_or_else(unreachable)
     }
 }

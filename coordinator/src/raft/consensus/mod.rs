@@ -8,6 +8,7 @@
 //! All inputs between two calls of `advance` share one sync.
 
 mod apply;
+mod forks;
 mod requests;
 
 use std::collections::BTreeMap;
@@ -19,8 +20,10 @@ use raft::prelude::{Config, Message, MessageType, RawNode, Ready};
 use raft::{INVALID_ID, ProgressState, ReadOnlyOption, SnapshotStatus, StateRole};
 use tokio::sync::watch;
 
+use super::claim::Claim;
 use super::compaction::{Compaction, Growth};
 use super::error::{NodeError, ProposeError};
+use super::lineage::Lineage;
 use super::logger;
 use super::machine::Machine;
 use super::members::Members;
@@ -30,6 +33,7 @@ use super::protocol::{
     Status, reply,
 };
 use super::storage::{KeyValue, Log, StorageError, StoredSnapshot};
+use forks::Forks;
 
 const HEARTBEAT_TICKS: usize = 2;
 const ELECTION_TICKS: usize = 10;
@@ -42,6 +46,11 @@ pub(super) struct Consensus<M: Machine, S: KeyValue, H> {
     members: Arc<Members>,
     pending: Pending<M>,
     compaction: Compaction,
+    /// Lineage of the whole log, with the entries that raft has not handed out yet.
+    lineage: Lineage,
+    pub(super) forks: Forks,
+    /// Commit index at the last tick.
+    ticked_commit: u64,
     /// Output of raft whose writes are staged but not durable. Raft takes no input meanwhile.
     persisting: Option<Ready>,
     /// Snapshots that raft has got and may ask to install, by index.
@@ -94,6 +103,7 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
         };
         let mut started = Self {
             replayed: raw.raft.raft_log.committed,
+            lineage: raw.store().lineage(),
             raw,
             host,
             published: Arc::new(published),
@@ -101,6 +111,8 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
             members,
             pending: Pending::new(),
             compaction: Compaction::default(),
+            forks: Forks::default(),
+            ticked_commit: 0,
             persisting: None,
             received: BTreeMap::new(),
             deliveries: Vec::new(),
@@ -118,10 +130,12 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
     /// Takes an input. It has no effect outside before [`Self::advance`].
     ///
     /// # Errors
-    /// The log has lost entries. The node must end.
+    /// The log has lost entries, or contradicts the leader's. The node must end.
     pub(super) fn handle(&mut self, input: Input<M>) -> Result<(), NodeError> {
         let is_full = self.is_full();
         match input {
+            Input::Message(message) | Input::Snapshot(message, _) if !self.admits(&message) => {}
+            Input::Tick if self.forks.ending.is_some() => self.tick_to_end()?,
             Input::Tick if is_full => self.waits_for_space = false,
             Input::Tick => self.tick(),
             Input::Propose(proposal, answer) => self.pending.new_commands.push((proposal, answer)),
@@ -137,14 +151,20 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
             }
             Input::Message(message) => self.step(message)?,
             Input::Snapshot(message, received) => {
-                self.received.insert(message.get_snapshot().get_metadata().index, received);
+                let index = message.get_snapshot().get_metadata().index;
+                let (claim, before) = (Claim::of(&message), self.pending_snapshot());
+                self.received.insert(index, received);
                 self.step(message)?;
+                if self.pending_snapshot() != before {
+                    self.lineage = claim.lineage.up_to(index);
+                }
             }
             Input::SnapshotWritten(bytes) => {
                 if let Some(snapshot) = self.compaction.end(bytes) {
                     let NodeSettings { snapshot_entries, snapshot_bytes, .. } = self.settings;
                     let tail = (snapshot_entries / 2, snapshot_bytes / 2);
                     self.raw.mut_store().compact(snapshot, tail);
+                    self.raw.mut_store().stage_lineage(&self.lineage);
                 }
             }
             Input::SnapshotDamaged => self.compaction.is_damaged = true,
@@ -198,6 +218,11 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
         self.raw.raft.state == StateRole::Leader
     }
 
+    /// Returns the index of a snapshot that raft has accepted and the log does not have yet.
+    fn pending_snapshot(&self) -> Option<u64> {
+        self.raw.snap().map(|snapshot| snapshot.get_metadata().index)
+    }
+
     fn tick(&mut self) {
         // Raft would draw the timeout from the thread's generator. Ids are random, so this one
         // differs between members and terms too.
@@ -206,7 +231,13 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
         let extra_ticks = usize::from(hash.as_bytes()[0]) % ELECTION_TICKS;
         raft.set_randomized_election_timeout(ELECTION_TICKS + extra_ticks);
         self.raw.tick();
+        self.extend_lineage();
         self.compaction.tick();
+        // After a restart, only entries that are known to be committed are safe from another history.
+        let commit = std::mem::replace(&mut self.ticked_commit, self.raw.raft.raft_log.committed);
+        if !self.members.is_alone(self.raw.raft.id) {
+            self.raw.mut_store().stage_commit(commit);
+        }
     }
 
     fn step(&mut self, message: Message) -> Result<(), NodeError> {
@@ -215,9 +246,16 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
         if message.msg_type == MessageType::MsgHeartbeat && message.commit > last {
             return Err(NodeError::LostEntries { last, acknowledged: message.commit });
         }
+        let (commit, term) = (self.raw.raft.raft_log.committed, message.term.saturating_sub(1));
         if let Err(error) = self.raw.step(message) {
             tracing::debug!(%error, "a message from another member was dropped");
         }
+        // Raft takes the commit index from a request for a pre-vote, but not its sender's term, which
+        // is one below the request's. A claim needs both.
+        if self.raw.raft.raft_log.committed > commit && self.raw.raft.term < term {
+            self.raw.raft.become_follower(term, INVALID_ID);
+        }
+        self.extend_lineage();
         Ok(())
     }
 
@@ -256,9 +294,13 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
 
     /// Takes raft's output, and stages what must be durable before the rest is used.
     fn begin(&mut self) -> Result<(), NodeError> {
+        self.extend_lineage();
         let mut ready = self.raw.ready();
-        // Followers write while the leader does.
-        self.send(ready.take_messages());
+        // Followers write while the leader does. A single voter leads before its term is durable, and
+        // would begin the same term with another tag after a crash.
+        if self.raw.store().current_term() == self.raw.raft.term {
+            self.send(ready.take_messages());
+        }
         let log = self.raw.mut_store();
         if let Some(hard_state) = ready.hs() {
             log.set_hard_state(hard_state.clone());
@@ -268,9 +310,10 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
             let unknown = raft::Error::Store(raft::StorageError::SnapshotOutOfDate);
             let Received { members, bytes, .. } = self.received.get(&index).ok_or(unknown)?;
             log.install(StoredSnapshot { index, term, bytes: *bytes, members: members.clone() });
+            log.stage_lineage(&self.lineage);
         }
         log.append(ready.take_entries());
-        // A new commit index alone waits for the next write.
+        // A new commit index alone waits for the next write, or for two ticks.
         if ready.must_sync() {
             log.stage_hard_state();
         }
@@ -284,6 +327,7 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
         if let Some(received) = self.received.remove(&index) {
             self.restore(index, received);
         }
+        self.send(ready.take_messages());
         self.send(ready.take_persisted_messages());
         for read in ready.take_read_states() {
             let answers = self.pending.reads.remove(&read.request_ctx);
@@ -303,7 +347,8 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
     }
 
     fn send(&mut self, messages: Vec<Message>) {
-        for message in messages {
+        for mut message in messages {
+            self.attach_claim(&mut message);
             let lost = match (message.msg_type, message.to) {
                 (MessageType::MsgSnapshot, to) => Delivery::Snapshot { to, has_arrived: false },
                 (_, to) => Delivery::Unreachable { to },
@@ -347,13 +392,17 @@ impl<M: Machine, S: KeyValue, H: Host<M>> Consensus<M, S, H> {
             self.host.emit(Event::Leading);
         }
         let (leader, term) = self.overheard.map_or((leader, term), |(id, term)| (Some(id), term));
+        // Files are copied from the leader, and requests forwarded to it.
+        let leader = leader.filter(|_| self.forks.ending.is_none());
         let is_leading = self.leading.is_some();
         self.published.status.send_if_modified(|status| {
             let is_same = (status.leader, status.term, status.is_leading)
                 == (leader, term, is_leading)
+                && status.forked == self.forks.members
                 && Arc::ptr_eq(&status.members, &self.members);
             if !is_same {
-                *status = Status { leader, term, is_leading, members: Arc::clone(&self.members) };
+                let (members, forked) = (Arc::clone(&self.members), self.forks.members.clone());
+                *status = Status { leader, term, is_leading, members, forked };
             }
             !is_same
         });

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::raft::storage::{KeyValue, Pair, StorageError, Write};
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Platter {
     durable: BTreeMap<Vec<u8>, Vec<u8>>,
     /// Batches that were acknowledged and are not durable.
@@ -36,6 +36,12 @@ impl Platter {
                 Write::Delete(key) => self.durable.remove(&key),
             };
         }
+    }
+
+    /// Returns whether the database and the snapshots of an earlier time are unchanged.
+    pub(super) fn has_all_of(&self, before: &Self) -> bool {
+        let is_kept = |(index, file)| self.snapshots.get(index) == Some(file);
+        self.durable == before.durable && before.snapshots.iter().all(is_kept)
     }
 
     pub(super) fn lose_power(&mut self) {

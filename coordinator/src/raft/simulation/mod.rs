@@ -3,17 +3,21 @@
 //!
 //! A run checks that no term has two leaders, that the users' history is linearizable, that each
 //! acknowledged result is kept and published once, and that all members end with the same state.
+//! No member may report a fork up to there. Then come the `disasters`.
 //! `FLEETUNE_SEEDS=0..10000` chooses the seeds.
 
+mod disasters;
 mod disk;
 mod history;
 mod member;
 mod scenarios;
+mod terms;
 mod users;
 mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use disasters::{Aftermath, strike};
 use users::Users;
 use world::{Network, STEP_MS, World};
 
@@ -54,8 +58,10 @@ fn disturb(world: &mut World) {
         10 => world.member(target).disk.lock().sync_ms = if is_heads { 40 } else { 2_500 },
         11 => {
             let (tick_ms, offset_ms) = (world.draw(30..300), world.draw(0..7_200_000));
+            // The wall clock jumps by up to an hour, or by up to 14 months.
+            let offset_ms = (offset_ms as i64 - 3_600_000) * if is_heads { 1 } else { 10_000 };
             let member = world.member(target);
-            (member.tick_ms, member.clock_offset_ms) = (tick_ms, offset_ms as i64 - 3_600_000);
+            (member.tick_ms, member.clock_offset_ms) = (tick_ms, offset_ms);
         }
         12 => world.member(target).push(super::protocol::Input::Transfer(other)),
         // The admin replaces one member at a time.
@@ -87,6 +93,7 @@ fn verify(world: &mut World, users: &mut Users) {
     settle(world, users);
     users.read_last(world);
     assert!(history::is_linearizable(&users.records), "the history is not linearizable");
+    assert!(!world.terms.have_forked(), "a leader lacks committed entries");
     let leader = world.leader().unwrap();
     users.assert_results_are_in(&world.member(leader).state().unwrap().1.state);
 }
@@ -100,22 +107,32 @@ fn run(seed: u64, bug: Option<PlantedBug>) -> (World, Users) {
             disturb(&mut world);
         }
         if bug == Some(PlantedBug::AcknowledgementBeforeSync) {
+            world.members.values_mut().for_each(|member| member.has_guard = false);
             for mut disk in world.members.values().map(|member| member.disk.lock()) {
                 disk.acknowledges_early = true;
                 // The operating system writes its cache once a second.
                 world.now_ms.is_multiple_of(1_000).then(|| disk.sync());
             }
         }
+        if seed % 5 == 4 {
+            // A rolling upgrade, which ends with the faults.
+            let now_ms = world.now_ms;
+            world.members.values_mut().for_each(|it| it.has_guard = it.id % 25_000 < now_ms);
+        }
         world.step();
         users.step(&mut world, true);
+        assert!(
+            world.members.values().all(|it| !it.has_seen_fork),
+            "a fork is reported without one"
+        );
     }
     verify(&mut world, &mut users);
     (world, users)
 }
 
 /// Returns the message of a run's failure.
-fn failure(seed: u64, bug: PlantedBug) -> Option<String> {
-    let panic = catch_unwind(|| drop(run(seed, Some(bug)))).err()?;
+fn failure<T>(run: impl FnOnce() -> T) -> Option<String> {
+    let panic = catch_unwind(AssertUnwindSafe(run)).err()?;
     let text = panic.downcast_ref::<&str>().map(ToString::to_string);
     text.or_else(|| panic.downcast_ref::<String>().cloned())
 }
@@ -124,20 +141,24 @@ fn failure(seed: u64, bug: PlantedBug) -> Option<String> {
 fn random_faults_lose_nothing() {
     let seeds = std::env::var("FLEETUNE_SEEDS").unwrap_or_else(|_| "0..12".into());
     let (first, end) = seeds.split_once("..").expect("FLEETUNE_SEEDS=FIRST..END");
-    let (mut totals, mut failed) = ([0; 4], Vec::new());
+    let (mut totals, mut failed) = ([0; 7], Vec::new());
     for seed in first.parse().unwrap()..end.parse().unwrap() {
-        let Ok((world, users)) = catch_unwind(AssertUnwindSafe(|| run(seed, None))) else {
-            failed.push(seed);
-            continue;
+        let count = || {
+            let (mut world, users) = run(seed, None);
+            let counts =
+                [users.records.len(), users.results.len(), world.leaders.len(), world.snapshots.1];
+            let Aftermath { has_reported_fork, has_rivals, has_recovered } = strike(&mut world);
+            let events = [has_reported_fork, has_reported_fork && has_rivals, has_recovered];
+            let counts = counts.into_iter().chain(events.map(usize::from));
+            totals.iter_mut().zip(counts).for_each(|(total, count)| *total += count);
         };
-        let counts =
-            [users.records.len(), users.results.len(), world.leaders.len(), world.snapshots.1];
-        totals.iter_mut().zip(counts).for_each(|(total, count)| *total += count);
+        failed.extend(catch_unwind(AssertUnwindSafe(count)).is_err().then_some(seed));
     }
     assert!(failed.is_empty(), "failed seeds: {failed:?}; FLEETUNE_SEEDS=N..N+1 repeats one");
-    let [operations, results, leaders, snapshots] = totals;
+    let [operations, results, leaders, snapshots, forks, rivals, recoveries] = totals;
     eprintln!(
-        "{operations} operations, {results} results, {leaders} leaders, {snapshots} snapshots sent"
+        "{operations} operations, {results} results, {leaders} leaders, {snapshots} snapshots sent, \
+         {forks} forks reported ({rivals} with equal terms), {recoveries} recoveries"
     );
     assert!(operations > 0 && leaders > 0);
 }
@@ -151,9 +172,25 @@ fn a_seed_gives_the_same_run_again() {
 #[test]
 fn planted_bugs_are_found_as_histories_that_are_not_linearizable() {
     for bug in [PlantedBug::AcknowledgementBeforeSync, PlantedBug::ReadWithoutBarrier] {
-        let is_found =
-            |seed: &u64| failure(*seed, bug).is_some_and(|it| it.contains("not linearizable"));
+        let is_found = |seed: &u64| {
+            failure(|| run(*seed, Some(bug))).is_some_and(|it| it.contains("not linearizable"))
+        };
         let seed = (0..100).find(is_found).expect("no seed finds the bug");
         eprintln!("found by seed {seed}");
     }
+}
+
+#[test]
+fn without_the_guard_old_copies_lose_jobs_and_hide_forks() {
+    let mut expected = vec!["a disk has lost a job", "a fork is not reported"];
+    let is_last = |seed: &u64| {
+        let mut world = World::new(*seed, 3);
+        settle(&mut world, &mut Users::default());
+        world.members.values_mut().for_each(|member| member.has_guard = false);
+        let failure = failure(|| strike(&mut world)).unwrap_or_default();
+        expected.retain(|text| !failure.contains(text));
+        expected.is_empty()
+    };
+    let seed = (0..200).find(is_last).unwrap_or_else(|| panic!("no seed finds {expected:?}"));
+    eprintln!("both found up to seed {seed}");
 }

@@ -253,3 +253,96 @@ fn a_single_member_writes_a_new_level_before_its_upgrade_is_recorded() {
     drop(propose(&mut world, leader, submission("recovered", 1), LEVEL + 1));
     assert_eq!(final_jobs(&mut world), ["recovered"]);
 }
+
+/// Commits `lost` jobs, sets two disks back, and commits `later` jobs on those. Each branch begins
+/// with an election, or only the second. Returns the third member, which is off.
+fn fork(lost: usize, later: usize, has_equal_terms: bool) -> (World, u64) {
+    let (mut world, _, followers) = cluster(11, 3);
+    let keeper = followers[0];
+    let others = world.ids().into_iter().filter(|id| *id != keeper);
+    let copies: Vec<_> = others.map(|id| (id, world.member(id).disk.lock().clone())).collect();
+    let branch = |world: &mut World, name: &str, jobs: usize, elects: bool| {
+        if elects {
+            world.member(keeper).lose_power();
+            for (id, copy) in &copies {
+                world.member(*id).set_back(copy.clone());
+                world.member(*id).start();
+            }
+            wait(world, 6_000);
+        }
+        let (leader, status) = world.leading().pop().unwrap();
+        (0..jobs).for_each(|job| acknowledge(world, leader, &format!("{name}-{job}")));
+        (leader, status.term)
+    };
+    world.has_old_copies = true;
+    let first = branch(&mut world, "lost", lost, has_equal_terms);
+    world.heal();
+    wait(&mut world, 1_500);
+    assert_eq!(branch(&mut world, "later", later, true) == first, has_equal_terms);
+    wait(&mut world, 500);
+    (world, keeper)
+}
+
+#[test]
+fn a_forked_member_ends_with_its_disk_unchanged_and_the_leader_names_it() {
+    // Forty entries make a snapshot.
+    for (lost, later) in [(1, 0), (3, 3), (40, 1), (1, 40)] {
+        for has_equal_terms in [false, true] {
+            let (mut world, keeper) = fork(lost, later, has_equal_terms);
+            let (leader, before) =
+                (world.leader().unwrap(), world.member(keeper).disk.lock().clone());
+            world.heal();
+            wait(&mut world, 1_500);
+            let member = world.member(keeper);
+            assert!(member.has_ended && member.disk.lock().has_all_of(&before), "{lost} {later}");
+            assert_eq!(world.member(leader).status().unwrap().forked, [keeper].into());
+            world.recover(keeper);
+            world.end_disaster();
+            assert_eq!(final_jobs(&mut world).len(), lost);
+        }
+    }
+}
+
+#[test]
+fn a_forked_member_counts_as_no_copy_also_beside_an_earlier_release() {
+    for old in ["none", "leader", "keeper"] {
+        let (mut world, keeper) = fork(8, 0, false);
+        let leader = world.leader().unwrap();
+        world.member(leader).has_guard = old != "leader";
+        world.member(keeper).has_guard = old != "keeper";
+        world.heal();
+        world.isolate(&[leader, keeper]);
+        let mut answer = submit(&mut world, leader, "on one disk");
+        wait(&mut world, 4_000);
+        assert!(!matches!(answer.try_recv(), Ok(Ok(_))), "acknowledged with an old {old}");
+        assert_eq!(world.member(keeper).has_ended, old != "keeper");
+    }
+}
+
+#[test]
+fn a_forked_member_with_the_longest_log_gets_no_vote() {
+    let (mut world, keeper) = fork(8, 1, true);
+    world.members.values_mut().for_each(Member::lose_power);
+    world.heal();
+    world.member(keeper).tick_ms = 20;
+    wait(&mut world, 8_000);
+    assert!(world.members.iter().all(|(id, it)| it.has_ended == (*id == keeper)));
+    assert!(world.leader().is_some());
+}
+
+#[test]
+fn a_forked_leader_that_wakes_up_ends_only_itself() {
+    let (mut world, old, followers) = cluster(13, 3);
+    let copies: Vec<_> = followers.iter().map(|id| world.member(*id).disk.lock().clone()).collect();
+    acknowledge(&mut world, old, "lost");
+    world.isolate(&[old]);
+    (world.has_old_copies, world.member(old).busy_until_ms) = (true, u64::MAX);
+    for (id, copy) in followers.iter().zip(copies) {
+        world.member(*id).set_back(copy);
+        world.member(*id).start();
+    }
+    wait(&mut world, 6_000);
+    world.heal();
+    wait(&mut world, 4_000);
+    assert!(world.members.iter().all(|(id, it)| it.has_ended == (*id == old)));
+}

@@ -5,7 +5,9 @@ use std::sync::LazyLock;
 
 use fleetune_scheduler::Liveness;
 use fleetune_scheduler::placement::{Policy, plan};
-use fleetune_scheduler::state::{Command, Phase, Refusal, Reply, Report, State, Submitted};
+use fleetune_scheduler::state::{
+    ClockReading, Command, Phase, Refusal, Reply, Report, State, Submitted,
+};
 use fleetune_shared::{
     AgentName, Artifact, ArtifactKind, ByteSize, Device, Estimate, Gpu, JobId, JobSpec, ModelSpec,
     Offer, Recipe, RequestId, Work,
@@ -53,8 +55,13 @@ pub(super) fn submission(name: &str, now_ms: u64) -> Command {
 
 /// Has a running member decide about a command, and propose it at this level.
 pub(super) fn propose(world: &mut World, to: u64, command: Command, level: u32) -> Answer<Outcome> {
+    let (now_ms, date_ms) = (world.now_ms, date_ms(world, to));
+    let is_upgraded = world.members.values().all(|member| member.has_guard);
     let (member, (answer, reply)) = (world.member(to), oneshot::channel());
-    let mut proposal = encode(&member.state().unwrap().1.state.decide(command)).unwrap();
+    let stopwatch = member.process_id.wrapping_add(member.status().unwrap().term << 32);
+    let reading = is_upgraded.then(|| ClockReading::new(stopwatch, now_ms, date_ms));
+    let entry = member.state().unwrap().1.state.decide(command).timed(reading);
+    let mut proposal = encode(&entry).unwrap();
     (proposal.level, proposal.level_cause) = (level, Some("`key`".into()));
     member.push(Input::Propose(proposal, answer));
     reply
@@ -109,10 +116,14 @@ fn poll<T>(answer: &mut Answer<T>, gives_up: bool) -> Option<Result<T, ProposeEr
 }
 
 /// Returns a member that says that it leads, and the time on its clock.
-fn any_leader(world: &mut World) -> Option<(u64, u64)> {
+pub(super) fn any_leader(world: &mut World) -> Option<(u64, u64)> {
     let leading = world.leading();
     let (id, _) = leading.get(world.draw(0..leading.len().max(1) as u64) as usize)?;
-    Some((*id, (EPOCH_MS + world.now_ms).saturating_add_signed(world.member(*id).clock_offset_ms)))
+    Some((*id, date_ms(world, *id)))
+}
+
+fn date_ms(world: &World, member: u64) -> u64 {
+    (EPOCH_MS + world.now_ms).saturating_add_signed(world.members[&member].clock_offset_ms)
 }
 
 impl Users {

@@ -9,6 +9,7 @@ use rand_chacha::ChaCha8Rng;
 use tokio::sync::oneshot;
 
 use super::member::Member;
+use super::terms::Terms;
 use crate::fleet_state::{FleetState, own_profile};
 use crate::raft::protocol::{Delivery, Input, Received};
 use crate::raft::{Machine as _, MemberChange, Status};
@@ -49,6 +50,9 @@ pub(super) struct World {
     sent: u64,
     /// Leader of each term so far.
     pub(super) leaders: BTreeMap<u64, u64>,
+    pub(super) terms: Terms,
+    /// `true` while disks are set back. The admin waits meanwhile, and members may report forks.
+    pub(super) has_old_copies: bool,
 }
 
 impl World {
@@ -69,6 +73,8 @@ impl World {
             packets,
             sent: 0,
             leaders,
+            terms: Terms::default(),
+            has_old_copies: false,
         }
     }
 
@@ -124,12 +130,29 @@ impl World {
         }
     }
 
+    /// Goes on with one member. It founds a new cluster, whose gate refuses all of the old one.
+    pub(super) fn recover(&mut self, survivor: u64) {
+        self.members.retain(|id, _| *id == survivor);
+        self.packets.clear();
+        self.member(survivor).recover();
+    }
+
+    /// Ends the time of old copies. All checks begin anew, and the admin replaces who has ended.
+    pub(super) fn end_disaster(&mut self) {
+        self.members.retain(|_, member| !member.has_ended);
+        let ids = self.ids();
+        self.packets.retain(|_, (message, _)| ids.contains(&message.from));
+        self.leaders.clear();
+        self.has_old_copies = false;
+    }
+
     /// Returns whether exactly `size` machines run, and know each other as the only members.
     pub(super) fn is_complete(&self) -> bool {
         let knows_all = |status: Status| {
             status.members.voters().eq(self.ids()) && status.members.iter().count() == self.size
         };
         self.retiring.is_none()
+            && !self.has_old_copies
             && self.members.values().all(|it| it.status().is_some_and(knows_all))
     }
 
@@ -168,14 +191,17 @@ impl World {
         for id in self.ids() {
             let now_ms = self.now_ms;
             for (waited_ms, message) in self.member(id).run(now_ms) {
+                self.terms.observe(self.members[&id].process_id, &message);
                 self.send(waited_ms, message);
             }
+            assert!(self.has_old_copies || !self.members[&id].has_ended, "a healthy member ends");
         }
         for (id, status) in self.leading() {
             let first = *self.leaders.entry(status.term).or_insert(id);
-            assert_eq!(first, id, "two leaders in term {}", status.term);
+            assert!(first == id || self.has_old_copies, "two leaders in term {}", status.term);
+            self.terms.commit(status.term, self.members[&id].state().unwrap().0);
         }
-        if self.now_ms.is_multiple_of(200) {
+        if self.now_ms.is_multiple_of(200) && !self.has_old_copies {
             self.end_removed();
             self.administer();
         }
@@ -217,6 +243,9 @@ impl World {
                 report(Delivery::Snapshot { to, has_arrived: true });
                 self.snapshots.1 += 1;
                 let snapshot = message.get_snapshot();
+                if snapshot.get_metadata().index <= self.member(to).state().unwrap().0 {
+                    return self.member(to).push(Input::Message(message));
+                }
                 let members = serde_json::from_slice(&snapshot.data).unwrap();
                 let state = FleetState::restore(&file[..]).unwrap();
                 self.member(to).disk.lock().snapshots.insert(snapshot.get_metadata().index, file);

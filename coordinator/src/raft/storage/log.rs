@@ -16,11 +16,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{KeyValue, StorageError, Write, record};
+use crate::raft::lineage::Lineage;
 use crate::raft::members::Members;
 
 const IDENTITY: &[u8] = b"m/identity";
 const HARD_STATE: &[u8] = b"m/hard-state";
 const START: &[u8] = b"m/start";
+/// Version 0.3.0 neither writes nor updates it.
+const LINEAGE: &[u8] = b"m/lineage";
 /// Key of the snapshot's index and term before format 4.
 const OLD_SNAPSHOT: &[u8] = b"m/snapshot";
 
@@ -84,7 +87,11 @@ pub(crate) struct Log<S> {
     format: u32,
     /// Its commit index may be newer than the one on disk. The next batch writes it.
     hard_state: HardState,
+    /// Commit index that was staged last.
+    staged_commit: u64,
     start: Start,
+    /// Lineage as it was stored with a snapshot.
+    lineage: Lineage,
     /// Entries after the base, without gaps.
     entries: VecDeque<Entry>,
     bytes_since_snapshot: u64,
@@ -129,13 +136,16 @@ impl<S: KeyValue> Log<S> {
                 first + 1
             )));
         }
+        let lineage = record::get(&store, LINEAGE)?.map(|_| json(&store, LINEAGE)).transpose()?;
         let (format, bytes_since_snapshot, staged) = (format.max(1), 0, Vec::new());
         let mut log = Self {
             store,
             identity,
             format,
+            staged_commit: hard_state.commit,
             hard_state,
             start,
+            lineage: lineage.unwrap_or_default(),
             entries,
             bytes_since_snapshot,
             staged,
@@ -160,7 +170,9 @@ impl<S: KeyValue> Log<S> {
             identity: stored.identity,
             format: FORMAT,
             hard_state: HardState { term, commit, ..HardState::default() },
+            staged_commit: commit,
             start: Start::default(),
+            lineage: Lineage::default(),
             entries: VecDeque::new(),
             bytes_since_snapshot: 0,
             staged,
@@ -191,6 +203,22 @@ impl<S: KeyValue> Log<S> {
 
     pub(crate) fn since_snapshot(&self) -> impl Iterator<Item = &Entry> {
         self.entries.range((self.start.snapshot.index - self.start.base.0) as usize..)
+    }
+
+    /// Returns the lineage of all entries, and of the dropped ones as far as it is known.
+    pub(crate) fn lineage(&self) -> Lineage {
+        let (base, term) = self.start.base;
+        let has_gap = self.lineage.last < base;
+        let mut lineage = if has_gap { Lineage::at(base, term) } else { self.lineage.clone() };
+        lineage.append(self.entries.iter().skip((lineage.last - base) as usize));
+        lineage
+    }
+
+    /// Stages the part of the log's lineage that the snapshot contains.
+    pub(crate) fn stage_lineage(&mut self, lineage: &Lineage) {
+        record::remove(&mut self.staged, LINEAGE, to_json(&self.lineage).len());
+        self.lineage = lineage.up_to(self.start.snapshot.index);
+        record::put(&mut self.staged, LINEAGE, &to_json(&self.lineage));
     }
 
     /// Returns the commands after the snapshot.
@@ -232,7 +260,15 @@ impl<S: KeyValue> Log<S> {
         self.hard_state.commit = commit;
     }
 
+    /// Stages the commit index, unless one of at least `commit` was staged.
+    pub(crate) fn stage_commit(&mut self, commit: u64) {
+        if self.staged_commit < commit {
+            self.stage_hard_state();
+        }
+    }
+
     pub(crate) fn stage_hard_state(&mut self) {
+        self.staged_commit = self.hard_state.commit;
         record::put(&mut self.staged, HARD_STATE, &encode(&self.hard_state));
     }
 

@@ -170,6 +170,11 @@ impl SnapshotFolder {
         Ok(verified)
     }
 
+    /// Deletes the file of [`Self::incoming`].
+    pub(crate) fn discard_incoming(&self) -> Result<(), StorageError> {
+        self.remove_all(|name| name.starts_with(INCOMING))
+    }
+
     /// Deletes the snapshots before `index`.
     pub(crate) fn discard_before(&self, index: u64) -> Result<(), StorageError> {
         self.remove_all(|name| name.parse().is_ok_and(|found: u64| found < index))
