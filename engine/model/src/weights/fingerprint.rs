@@ -71,7 +71,10 @@ impl ModelFingerprint {
 
     /// Returns `false` only if [`Self::matches`] would for the model in `files`. Reads a few rows of
     /// each matrix, and none of a quantised model.
-    pub(crate) fn may_match(&self, files: &WeightFiles) -> Result<bool> {
+    ///
+    /// # Errors
+    /// If a row cannot be read.
+    pub fn may_match(&self, files: &WeightFiles) -> Result<bool> {
         let (mut sample, mut one_type) = (Vec::new(), true);
         for module in sampled_modules(files.spec()) {
             let (name, width) = (module.weight_name(), module.shape[1]);
@@ -89,12 +92,18 @@ impl ModelFingerprint {
             && (is_equal || !one_type && correlation(&self.sample, &sample) >= CORRELATION_MIN))
     }
 
+    /// Returns whether both have the very same values, without the tolerance of [`Self::matches`].
+    #[must_use]
+    pub fn is_identical(&self, other: &Self) -> bool {
+        self.hash == other.hash
+    }
+
     /// Returns whether both are the same model. If they have the same dtype, their values must be
     /// equal. Otherwise their samples must correlate, because conversion rounds the values. A
     /// quantised fine-tuned model can therefore not be distinguished from its quantised base.
     #[must_use]
     pub fn matches(&self, other: &Self) -> bool {
-        if self.hash == other.hash {
+        if self.is_identical(other) {
             return true;
         }
         if self.sample.len() != other.sample.len() {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_shared::Artifact;
 
-use super::evaluated::EvaluatedFiles;
+use super::inputs::Inputs;
 use super::manifest::{self, verify};
 use super::state::State;
 use crate::{EngineError, Result};
@@ -26,14 +26,14 @@ pub fn name_of(step: u64) -> String {
 /// # Errors
 /// [`EngineError::io`], or the error of `fill`. Older checkpoints stay unchanged in both cases.
 pub fn write(out: &Path, state: &State, fill: impl FnOnce(&Path) -> Result<()>) -> Result<String> {
-    write_with(out, state, EvaluatedFiles::default(), fill)
+    write_with(out, state, &Inputs::default(), fill)
 }
 
-/// Writes like [`write()`], and records the files of evaluations in the state.
+/// Writes like [`write()`], and records the run's inputs in the state.
 pub(crate) fn write_with(
     out: &Path,
     state: &State,
-    evaluated: EvaluatedFiles,
+    inputs: &Inputs,
     fill: impl FnOnce(&Path) -> Result<()>,
 ) -> Result<String> {
     let name = name_of(state.step);
@@ -45,7 +45,7 @@ pub(crate) fn write_with(
     }
     fs::create_dir_all(&unfinished).map_err(|e| EngineError::io(&unfinished, e))?;
     fill(&unfinished)?;
-    state.write(&unfinished, evaluated)?;
+    state.write(&unfinished, inputs)?;
     manifest::write(&unfinished, state.step)?;
     let folder = out.join(&name);
     let publish = || {

@@ -62,7 +62,7 @@ pub(crate) fn verify_state(folder: &Path) -> Result<Artifact> {
 fn verify_where(folder: &Path, is_hashed: fn(&str) -> bool) -> Result<Artifact> {
     let torn = |why: String| {
         EngineError::machine(format!(
-            "checkpoint {} is incomplete: {why}; resume from an older one",
+            "{} is incomplete: {why}; resume from an older one",
             folder.display()
         ))
     };

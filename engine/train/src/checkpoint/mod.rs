@@ -4,7 +4,7 @@
 //!   out/checkpoint-120/   adapter_config.json, adapter_model.safetensors   (or model.safetensors)
 //!                         report.json, …           rest of a result, and the best weights
 //!                         optimizer.safetensors    moments and step count
-//!                         state.json               progress, recipe, hashes of model and data
+//!                         state.json               progress, recipe, hashes of all inputs
 //!                         manifest.json            BLAKE3 hash of every file, written last
 //! ```
 //!
@@ -15,16 +15,16 @@
 
 mod best_metric;
 mod due;
-mod evaluated;
 mod folder;
+mod inputs;
 mod manifest;
 mod state;
 
 pub use best_metric::{BestEval, BestMetric};
 pub(crate) use due::{Occasion, occasion};
-pub(crate) use evaluated::EvaluatedFiles;
 pub use folder::{latest, name_of, prune, write};
 pub(crate) use folder::{latest_by, remove, remove_after, write_with};
+pub(crate) use inputs::Inputs;
 pub(crate) use manifest::verify_state;
 pub use manifest::{exists, verify};
 pub use state::{State, Totals};

@@ -4,15 +4,15 @@ use std::path::Path;
 
 use fleetune_data::Cursor;
 use fleetune_shared::recipe::RecipeFile;
-use fleetune_shared::{BlobHash, ModelSpec, RewardProgress, StepMetrics, TrainOrder};
+use fleetune_shared::{BlobHash, ModelSpec, RewardProgress, StepMetrics};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::best_metric::BestMetric;
-use super::evaluated::EvaluatedFiles;
 use crate::{EngineError, Result};
 
 pub(super) const STATE: &str = "state.json";
+pub(super) const REMEDY: &str = "resume with what the run began with, or begin a new run";
 
 /// Format version. It changes when older checkpoints cannot be resumed exactly.
 const FORMAT: u32 = 1;
@@ -85,16 +85,17 @@ impl State {
         }
     }
 
-    pub(super) fn write(&self, folder: &Path, evaluated: EvaluatedFiles) -> Result<()> {
+    /// Writes the state with the fields of `more`.
+    pub(super) fn write(&self, folder: &Path, more: impl Serialize) -> Result<()> {
         #[derive(Serialize)]
-        struct Content<'a> {
+        struct Content<'a, T> {
             #[serde(flatten)]
             state: &'a State,
             #[serde(flatten)]
-            evaluated: EvaluatedFiles,
+            more: T,
         }
         let path = folder.join(STATE);
-        let text = serde_json::to_vec_pretty(&Content { state: self, evaluated });
+        let text = serde_json::to_vec_pretty(&Content { state: self, more });
         let text = text.map_err(std::io::Error::other);
         text.and_then(|text| std::fs::write(&path, text)).map_err(|e| EngineError::io(&path, e))
     }
@@ -124,23 +125,16 @@ impl State {
     /// # Errors
     /// [`EngineError::input`] naming the first difference, with both values.
     pub fn check_resumable(&self, earlier: &Self, folder: &Path) -> Result<()> {
-        self.check_state(earlier, folder, None)
+        self.check_resumes(earlier, folder, None)
     }
 
-    /// Checks like [`Self::check_resumable`], with the defaults of the model, and compares the files
-    /// of evaluations if they have moved.
+    /// Checks like [`Self::check_resumable`], with the defaults of `model`.
     pub(crate) fn check_resumes(
         &self,
         earlier: &Self,
         folder: &Path,
-        order: &TrainOrder,
-        model: &ModelSpec,
+        model: Option<&ModelSpec>,
     ) -> Result<()> {
-        self.check_state(earlier, folder, Some(model))?;
-        EvaluatedFiles::check_moved(order, &earlier.recipe, folder)
-    }
-
-    fn check_state(&self, earlier: &Self, folder: &Path, model: Option<&ModelSpec>) -> Result<()> {
         self.recipe
             .check_resumes(&earlier.recipe, model)
             .map_err(|key| not_resumable(folder, key))?;
@@ -155,7 +149,7 @@ impl State {
 }
 
 pub(super) fn not_resumable(folder: &Path, why: impl std::fmt::Display) -> EngineError {
-    EngineError::input(format!("checkpoint {} cannot be resumed: {why}", folder.display()))
+    EngineError::input(format!("{} cannot be resumed: {why}", folder.display()))
 }
 
 pub(super) fn require_same(folder: &Path, what: &str, then: BlobHash, now: BlobHash) -> Result<()> {
@@ -163,8 +157,7 @@ pub(super) fn require_same(folder: &Path, what: &str, then: BlobHash, now: BlobH
         return Ok(());
     }
     let (then, now) = (then.short(), now.short());
-    let remedy = "resume with what the run began with, or begin a new run";
-    Err(not_resumable(folder, format!("{what} was {then}, now it is {now}; {remedy}")))
+    Err(not_resumable(folder, format!("{what} was {then}, now it is {now}; {REMEDY}")))
 }
 
 /// Returns a state at `step` for tests of this module.
@@ -189,7 +182,7 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let recipe = RecipeFile::read("notify: https://chat.example/secret").unwrap();
         let state = State::new(&recipe, 9, BlobHash([1; 32]), BlobHash([2; 32]));
-        State { recipe, ..state }.write(folder.path(), EvaluatedFiles::default()).unwrap();
+        State { recipe, ..state }.write(folder.path(), ()).unwrap();
         assert_eq!(State::read(folder.path()).unwrap().recipe.notify, None);
     }
 
@@ -204,7 +197,7 @@ mod tests {
             rewards: None,
         };
         let state = State { totals, ..test_state(3) };
-        state.write(folder.path(), EvaluatedFiles::default()).unwrap();
+        state.write(folder.path(), ()).unwrap();
         assert_eq!(State::read(folder.path()).unwrap(), state);
     }
 

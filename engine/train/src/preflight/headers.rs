@@ -7,11 +7,12 @@ use std::sync::Arc;
 use fleetune_model::adapter::{self, Adapter};
 use fleetune_model::{WeightFiles, spec_of};
 use fleetune_shared::recipe::{Online, Quantization};
-use fleetune_shared::{AdapterConfig, ModelSpec};
+use fleetune_shared::{AdapterConfig, ModelSpec, TrainOrder};
 
 use super::memo::Memo;
 use super::outline;
 use crate::adapter_source::AdapterSource;
+use crate::setup::base::is_random;
 use crate::{Result, reward_model};
 
 /// Reader of the headers of models.
@@ -24,6 +25,12 @@ pub(super) struct Headers {
 }
 
 impl Headers {
+    /// Opens the base of a training run.
+    pub(super) fn base_of<'a>(&'a mut self, order: &'a TrainOrder) -> Result<Base<'a>> {
+        let is_random = !self.weightless.contains(&order.model) && is_random(order, &order.recipe)?;
+        self.base(&order.model, is_random)
+    }
+
     /// Opens the model at `path`. Unless it `is_random`, it needs the weights of its configuration.
     pub(super) fn base<'a>(&'a mut self, path: &'a Path, is_random: bool) -> Result<Base<'a>> {
         let is_weightless = is_random || self.weightless.contains(path);

@@ -51,6 +51,14 @@ impl Preflight {
         self.headers.weightless.insert(folder.as_ref().into());
     }
 
+    /// Checks only the weight files of a run's base.
+    ///
+    /// # Errors
+    /// If they are missing or damaged, or do not fit the configuration.
+    pub fn weights(&mut self, order: &TrainOrder) -> Result<()> {
+        self.headers.base_of(order).map(drop)
+    }
+
     /// Checks a training run. Tokens are kept in temporary files, within `order.out` if that exists.
     ///
     /// # Errors

@@ -14,12 +14,12 @@ use super::memo::Memo;
 use super::notes::Notes;
 use super::outline::Outline;
 use super::rows::{RowChecks, Run};
-use crate::checkpoint::{self, State};
+use crate::checkpoint::{self, Inputs, State};
 use crate::evaluate::check_metric;
 use crate::objective_runner::ObjectiveRunner;
 use crate::resume::checkpoint_of;
 use crate::reward_check::RewardCheck;
-use crate::setup::base::{hash_of_models, is_random};
+use crate::setup::base::hash_of_models;
 use crate::setup::method::{Planned, plan};
 use crate::setup::{TrainingData, fitted_recipe};
 use crate::{EngineError, Result};
@@ -74,7 +74,7 @@ pub(super) fn check(
     untrained: &mut UntrainedEnds,
 ) -> Result<Checked> {
     let mut notes = Notes::default();
-    let base = headers.base(&order.model, is_random(order, &order.recipe)?)?;
+    let base = headers.base_of(order)?;
     let resumed = resumed(order, &mut notes)?;
     let (spec, earlier) = (&base.spec, resumed.as_ref().map(|(_, state)| state));
     let recipe = &fitted_recipe(order, spec, earlier, &mut notes)?;
@@ -82,7 +82,7 @@ pub(super) fn check(
         let Some((folder, earlier)) = &resumed else { return Ok(()) };
         let (model, data) = (model.unwrap_or(earlier.model), data.unwrap_or(earlier.data));
         let now = State::new(recipe.file(), earlier.steps_total, model, data);
-        now.check_resumes(earlier, folder, order, spec)
+        now.check_resumes(earlier, folder, Some(spec))
     };
     let mut models = order.reward_models.iter().chain([&order.model]);
     let has_models = earlier.is_some() && !models.any(|folder| base.weightless.contains(folder));
@@ -98,6 +98,14 @@ pub(super) fn check(
         base.check_precision(&planned.adapter, typed.quantization, true)?;
     }
     base.check_reward_models(&order.reward_models, recipe.objective.online(), recipe.quantization)?;
+    let mut adapters = order.reward_models.iter().chain(&order.init_adapter);
+    if let Some((folder, earlier)) = &resumed
+        && !adapters.any(|folder| base.weightless.contains(folder))
+    {
+        Inputs::of(order, None)?.check_resumes(order, (folder, &earlier.recipe), |then| {
+            base.files.as_ref().map_or(Ok(true), |files| then.may_match(files))
+        })?;
+    }
 
     let run = Run { order, recipe, spec, earlier };
     let rows = reader.check(run, &mut notes)?;

@@ -35,7 +35,7 @@ impl Run<'_> {
     pub(super) fn write_checkpoint(&mut self) -> Result<String> {
         let _phase = Phase::begin("writing a checkpoint", 0);
         let (out, step, summary) = (&self.order.out, self.state.step, self.summary_so_far());
-        checkpoint::write_with(out, &self.state, self.evaluated, |folder| {
+        checkpoint::write_with(out, &self.state, &self.inputs, |folder| {
             result::save_in_checkpoint(folder, self.order, self.setup, &self.model, step)?;
             report::save(folder, &summary)?;
             if let Some(best) = self.state.best_metric.best {

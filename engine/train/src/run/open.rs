@@ -8,7 +8,7 @@ use fleetune_shared::{TrainOrder, TrainerEvent};
 
 use super::checkpoints::OPTIMIZER;
 use super::progress::{Run, Timing};
-use crate::checkpoint::{self, State};
+use crate::checkpoint::{self, Inputs, State};
 use crate::dataset_steps::DatasetSteps;
 use crate::metrics::{METRICS, StepLog};
 use crate::optim::Optimizer;
@@ -31,9 +31,13 @@ pub(super) fn open<'a>(
         TrainingData::Prompts(prompts) => Rollouts::steps_total(recipe, prompts),
     };
     let mut state = State::new(recipe.file(), steps_total, setup.model_hash, setup.data.hash());
+    let inputs = Inputs::of(order, model.fingerprint.clone())?;
     let folder = resume.as_ref().map(|(folder, _)| *folder);
     if let Some((folder, earlier)) = resume {
-        state.check_resumes(&earlier, folder, order, model.spec())?;
+        state.check_resumes(&earlier, folder, Some(model.spec()))?;
+        inputs.check_resumes(order, (folder, &earlier.recipe), |then| {
+            Ok(model.fingerprint.as_ref().is_some_and(|now| now.is_identical(then)))
+        })?;
         state = earlier;
         match setup.adapter {
             Some(_) => trained_values::read_adapter(folder, model.trainables_mut())?,
@@ -67,7 +71,7 @@ pub(super) fn open<'a>(
         optimizer,
         log: StepLog::open(&order.out.join(METRICS), logged)?,
         state,
-        evaluated: checkpoint::EvaluatedFiles::of(order)?,
+        inputs,
         pause_step: order.pause_at.map(|part| pause_step(part, steps_total)),
         saved_at: Instant::now(),
         timed_step: None,

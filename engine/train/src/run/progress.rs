@@ -5,7 +5,7 @@ use std::time::Instant;
 use fleetune_model::Model;
 use fleetune_shared::TrainOrder;
 
-use crate::checkpoint::{EvaluatedFiles, State};
+use crate::checkpoint::{Inputs, State};
 use crate::metrics::StepLog;
 use crate::optim::Optimizer;
 use crate::setup::Setup;
@@ -19,7 +19,7 @@ pub(super) struct Run<'a> {
     pub(super) source: Box<dyn StepSource + 'a>,
     pub(super) optimizer: Optimizer,
     pub(super) state: State,
-    pub(super) evaluated: EvaluatedFiles,
+    pub(super) inputs: Inputs,
     pub(super) log: StepLog,
     /// Step at which the run pauses.
     pub(super) pause_step: Option<u64>,

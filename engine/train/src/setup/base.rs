@@ -42,10 +42,10 @@ pub(super) fn read_ahead(
     let ops = Arc::clone(ops);
     Ok(Some(thread::spawn(move || {
         // Computed before the weights are loaded, so that the memory use of both does not add up.
-        let identity = config.is_some().then(|| ModelFingerprint::of(&path)).transpose()?;
+        let identity = ModelFingerprint::of(&path)?;
         let stays = |name: &str| config.as_ref().is_some_and(|config| attach_reads(config, name));
         let mut model = Model::load_onto(&path, quantization, &*ops, &stays)?;
-        model.fingerprint = identity;
+        model.fingerprint = Some(identity);
         Ok(model)
     })))
 }

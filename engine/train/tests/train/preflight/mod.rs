@@ -3,6 +3,7 @@
 mod drawn;
 mod large;
 mod mistakes;
+mod resumed;
 
 use std::fs;
 use std::path::{Path, PathBuf};

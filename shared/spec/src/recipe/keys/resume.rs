@@ -3,7 +3,7 @@
 use serde_json::Value;
 use thiserror::Error;
 
-use super::key::{Fact, Key, Topic};
+use super::key::{Fact, Key};
 use crate::ModelSpec;
 use crate::recipe::reward::{Builtin, Reward, RewardKind};
 use crate::recipe::{Recipe, RecipeFile, SweepStrategy};
@@ -45,7 +45,8 @@ impl RecipeFile {
             self.sweep.as_ref().is_some_and(|sweep| sweep.strategy == Some(SweepStrategy::Pbt));
         let has_moved = |key: &Key| {
             let is_in_both = || key.written(earlier).and(key.written(self)).is_some();
-            key.has(Fact::Path) && (key.topic != Topic::Evaluation || is_in_both())
+            // A job has the file of an opened path among its inputs, and not the key.
+            key.has(Fact::Path) && (key.has(Fact::Opened) || is_in_both())
         };
         let is_free = |key: &Key| {
             !key.changes_weights()

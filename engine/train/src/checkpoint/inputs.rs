@@ -1,0 +1,101 @@
+//! Contents of a run's files, by which a resumed run knows them under any name.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use fleetune_model::ModelFingerprint;
+use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::keys::{Key, Topic};
+use fleetune_shared::{BlobHash, InputSlot, TrainOrder};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
+
+use super::manifest;
+use super::state::{REMEDY, STATE, not_resumable, require_same};
+use crate::{EngineError, Result};
+
+/// Part of `state.json`. Checkpoints of versions before 0.4.0 lack it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Inputs {
+    /// Hashes by the key that names the files. Training rows count by their tokens instead.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    files: BTreeMap<String, BlobHash>,
+    /// Identity of the base, unless its weights are random.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    base: Option<ModelFingerprint>,
+}
+
+impl Inputs {
+    /// Hashes the adapters of an order, and the files of its evaluations.
+    pub(crate) fn of(order: &TrainOrder, base: Option<ModelFingerprint>) -> Result<Self> {
+        let mut files = BTreeMap::new();
+        let mut add = |slot: InputSlot, paths: &[PathBuf], hash: fn(&Path) -> Result<BlobHash>| {
+            let mut hasher = blake3::Hasher::new();
+            for path in paths {
+                hasher.update(&hash(path)?.0);
+            }
+            if !paths.is_empty() {
+                files.insert(slot.key().into(), BlobHash(*hasher.finalize().as_bytes()));
+            }
+            Ok::<_, EngineError>(())
+        };
+        add(InputSlot::HeldOut, &order.data.held_out, hash_of_file)?;
+        add(InputSlot::Tasks, order.data.tasks.as_slice(), hash_of_file)?;
+        add(InputSlot::Adapter, order.init_adapter.as_slice(), hash_of_adapter)?;
+        add(InputSlot::RewardModel(String::new()), &order.reward_models, hash_of_adapter)?;
+        Ok(Self { files, base })
+    }
+
+    /// Checks that these files of `order` are those of the checkpoint in `folder`, which has the
+    /// recipe `earlier`. `is_base` tells whether the order's base has a fingerprint.
+    pub(crate) fn check_resumes(
+        &self,
+        order: &TrainOrder,
+        (folder, earlier): (&Path, &RecipeFile),
+        is_base: impl FnOnce(&ModelFingerprint) -> Result<bool>,
+    ) -> Result<()> {
+        let then: Self = read_json(&folder.join(STATE))?;
+        if !then.base.as_ref().map_or(Ok(true), is_base)? {
+            let why = format!("the base model had other weights; {REMEDY}");
+            return Err(not_resumable(folder, why));
+        }
+        for (key, now) in Key::all().filter_map(|key| Some((key, self.files.get(key.name())?))) {
+            let name = key.name();
+            let selects_result =
+                key.topic() == Topic::Evaluation && order.recipe.evaluation.selects_result();
+            if let Some(then) = then.files.get(name) {
+                require_same(folder, &format!("the content of `{name}`"), *then, *now)?;
+            } else if selects_result && key.is_rewritten(earlier, order.recipe.file()) {
+                let then = key.written(earlier).unwrap_or_default();
+                let why = format!(
+                    "`{name}` was {then}, and the checkpoint has no hash of these rows, which \
+                     select the result; name them as before"
+                );
+                return Err(not_resumable(folder, why));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn hash_of_file(path: &Path) -> Result<BlobHash> {
+    Ok(manifest::hash(path)?.0)
+}
+
+/// Hashes weights and settings, but not the path of the base, which people edit after a move.
+fn hash_of_adapter(folder: &Path) -> Result<BlobHash> {
+    let mut keys: Map<String, Value> = read_json(&folder.join("adapter_config.json"))?;
+    keys.shift_remove("base_model_name_or_path");
+    keys.sort_keys();
+    let mut hasher = blake3::Hasher::new();
+    hasher.update(&hash_of_file(&folder.join("adapter_model.safetensors"))?.0);
+    hasher.update(Value::Object(keys).to_string().as_bytes());
+    Ok(BlobHash(*hasher.finalize().as_bytes()))
+}
+
+fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T> {
+    let read = fs::read(path).and_then(|text| Ok(serde_json::from_slice(&text)?));
+    read.map_err(|e| EngineError::io(path, e))
+}
