@@ -76,9 +76,11 @@ impl Check {
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
         let order = planned.order(PathBuf::new(), Device::Cpu)?;
         let mut checker = Checker::new(&context.output);
-        // Of a model of the hub, only the tokenizer was fetched.
-        let is_local = order.model == disk.folder.join(&order.recipe.model);
-        if !has_recipe || !(is_local || fleetune_model::has_weights(&order.model)?) {
+        if let Err(error) = checker.preflight.weights(&order) {
+            // Of a model of the hub, only the tokenizer was fetched.
+            if has_recipe && order.model == disk.folder.join(&order.recipe.model) {
+                context.output.note(&sanitize_line(&format!("warning: a run would fail: {error}")));
+            }
             checker.preflight.without_weights(&order.model);
         }
         let (checked, mut rewards) = checker.preflight.all_rows(&order, self.rows)?;

@@ -157,3 +157,16 @@ fn a_check_that_never_ends_stalls_nothing() {
     assert!(String::from_utf8_lossy(&log).contains("could not finish its check"));
     assert_eq!(fs::read_dir(lab.path("coordinator/preflight")).unwrap().count(), 0);
 }
+
+#[test]
+fn data_is_checked_without_usable_weights() {
+    let lab = Lab::new();
+    lab.recipe("rows", "");
+    let rows = || lab.run("data check rows.json").unwrap()["stats"].clone();
+    let expected = rows();
+    lab.write("base/model.safetensors", "version https://git-lfs.github.com/spec/v1\n");
+    assert_eq!(rows(), expected);
+    fs::remove_file(lab.path("base/model.safetensors")).unwrap();
+    assert_eq!(rows(), expected);
+    lab.run("submit rows.json --dry-run").unwrap_err();
+}
