@@ -7,9 +7,10 @@ use fleetune_compute::EngineError;
 use fleetune_shared::{BasicError, ByteSize, Device, FailureKind, JobFolder};
 use fleetune_train::preflight::Preflight;
 use fleetune_train::tasks::EvalOptions;
+use tokio::task::spawn_blocking;
 
 use crate::order::{Order, OrderedWork};
-use crate::runner::{Launch, Process, TrainerOutcome, TrainerPids};
+use crate::runner::{Launch, Process, TrainerOutcome};
 
 /// Memory limit of the child; `crate::rlimits` adds its slack.
 const MEMORY_BYTES: ByteSize = ByteSize(800 << 20);
@@ -34,9 +35,11 @@ pub async fn preflight_confined(
         inputs: Some(root.to_owned()),
         work: OrderedWork::Preflight { jobs, out: out.clone() },
     };
-    fs::create_dir(out).and_then(|()| order.write(&path)).map_err(failed)?;
+    // The order of a sweep has megabytes.
+    let write = move || fs::create_dir(out).and_then(|()| order.write(&path)).map(|()| path);
+    let path = spawn_blocking(write).await.unwrap_or_else(|it| Err(it.into())).map_err(failed)?;
     let launch = Launch { program, order: &path, folder: root, gpu_uuid: None, rewards: None };
-    let process = Process::start(&launch, &TrainerPids::default()).await.map_err(failed)?;
+    let process = Process::start_without_secrets(&launch).await.map_err(failed)?;
     match crate::local::finish(process, std::future::pending(), drop).await.map_err(failed)? {
         TrainerOutcome::Finished(_) => Ok(()),
         TrainerOutcome::Failed { kind, message } => Err(match kind {
@@ -52,7 +55,11 @@ pub async fn preflight_confined(
 ///
 /// # Errors
 /// The first mistake of a job, with the user's names for its files.
-pub fn preflight_here(preflight: &mut Preflight, jobs: &[JobFolder], out: &Path) -> fleetune_compute::Result<()> {
+pub fn preflight_here(
+    preflight: &mut Preflight,
+    jobs: &[JobFolder],
+    out: &Path,
+) -> fleetune_compute::Result<()> {
     for job in jobs {
         let checked = match OrderedWork::of(job, out.to_owned(), Device::Cpu, None) {
             OrderedWork::Train(order) => preflight.training(&order).map(drop),

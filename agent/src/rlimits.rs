@@ -17,13 +17,14 @@ use crate::host_memory::host_memory;
 /// detects an excess itself and reports it.
 const SLACK: u64 = 1 << 30;
 
+pub(crate) const THREADS: &str = "RAYON_NUM_THREADS";
+
 /// Returns the environment variable that limits the threads of a child process to the cores it may
 /// use, or `None` if the user has set it.
 ///
 /// Without it, candle counts the machine's cores for every GEMM, and starts a spinning thread for
 /// each of them, even if Slurm or a container allows only a few.
 pub(crate) fn thread_limit() -> Option<(&'static str, String)> {
-    const THREADS: &str = "RAYON_NUM_THREADS";
     static CORES: LazyLock<usize> =
         LazyLock::new(|| thread::available_parallelism().map_or(1, usize::from));
     env::var_os(THREADS).is_none().then(|| (THREADS, CORES.to_string()))

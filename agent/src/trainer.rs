@@ -55,7 +55,8 @@ pub fn run_child(order_file: &Path) -> ExitCode {
     }
     // If memory runs out, the kernel should kill the trainer and not its agent.
     let _ = fs::write("/proc/self/oom_score_adj", "500");
-    match order.folders.as_deref().map(|folders| isolate(order.inputs.as_deref(), folders)) {
+    let uses_gpu = !matches!(order.work, OrderedWork::Preflight { .. });
+    match order.folders.as_deref().map(|it| isolate(order.inputs.as_deref(), it, uses_gpu)) {
         None | Some(Ok(true)) => {}
         Some(Ok(false)) => {
             observer.log("this kernel has no Landlock: the trainer can read other files");
@@ -159,7 +160,8 @@ fn execute(order: &Order, observer: &mut StdoutObserver) -> fleetune_compute::Re
         }
         OrderedWork::Serve(order) => serve(order, observer),
         OrderedWork::Preflight { jobs, out } => {
-            crate::preflight_here(&mut Default::default(), jobs, out).map(|()| TrainSummary::default())
+            crate::preflight_here(&mut Default::default(), jobs, out)
+                .map(|()| TrainSummary::default())
         }
         OrderedWork::Quantize { model, how, out } => {
             let _retain_blocks = memory::RetainBlocks::begin();

@@ -1,6 +1,7 @@
 //! Process of a trainer: start, output, stop request and end. `crate::trainer` is the other side.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 use std::sync::{Arc, OnceLock, mpsc as std_mpsc};
@@ -21,7 +22,7 @@ use super::lines::{Lines, shortened};
 use super::rewards::{RewardRelay, RewardSetup};
 use crate::oom_kills::OomKills;
 use crate::order::{REQUEST_BYTES_MAX, SCORE, STOP};
-use crate::rlimits::thread_limit;
+use crate::rlimits::{THREADS, thread_limit};
 
 /// Process IDs of the running trainers, with the peak GPU memory of each. The probe uses them to
 /// distinguish trainers from foreign processes.
@@ -103,7 +104,23 @@ impl Process {
         pids: &TrainerPids,
         stdin: Stdio,
     ) -> io::Result<Self> {
+        Self::run(Command::new(launch.program), launch, pids, stdin).await
+    }
+
+    /// Starts a child that gets none of the tokens in this process's environment.
+    pub(crate) async fn start_without_secrets(launch: &Launch<'_>) -> io::Result<Self> {
         let mut command = Command::new(launch.program);
+        let is_kept = |(name, _): &(OsString, _)| name == "LD_LIBRARY_PATH" || name == THREADS;
+        command.env_clear().envs(std::env::vars_os().filter(is_kept));
+        Self::run(command, launch, &TrainerPids::default(), Stdio::piped()).await
+    }
+
+    async fn run(
+        mut command: Command,
+        launch: &Launch<'_>,
+        pids: &TrainerPids,
+        stdin: Stdio,
+    ) -> io::Result<Self> {
         command
             .arg("trainer")
             .arg(launch.order)
