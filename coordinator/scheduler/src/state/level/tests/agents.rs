@@ -125,3 +125,42 @@ fn an_inherited_prompt_format_needs_an_agent_that_reads_it() {
         assert_eq!(fleet.place(), [agent.or(Some("new"))]);
     }
 }
+
+#[test]
+fn the_usual_format_of_a_chat_model_needs_no_newer_agent() {
+    use InputRole::{Adapter, Model};
+    use fleetune_shared::{EvalSpec, MergeSpec, Work};
+    const CHAT: &str = "{\n  \"style\": \"chat\",\n  \"dataset_format\": \"auto\",\n  \
+        \"assistant_only_loss\": true,\n  \"completion_only_loss\": true\n}\n";
+    const OF_RECIPE: &str =
+        r#"{"dataset_format":"auto","assistant_only_loss":true,"completion_only_loss":true}"#;
+    let input = |role, name: &str, text: &str| {
+        let (name, blob) = (name.to_owned().try_into().unwrap(), blake3::hash(text.as_bytes()));
+        Input { role, file: ArtifactFile { name, blob: BlobHash(blob.into()), bytes: ByteSize(1) } }
+    };
+    let works = [
+        job("").work,
+        Work::Eval(EvalSpec::default()),
+        Work::Merge(MergeSpec { adapter_of: None }),
+    ];
+    for (format, name, text, expected) in [
+        (CHAT, "chat_template.jinja", "base", [false; 3]),
+        (OF_RECIPE, "adapter_config.json", "", [false; 3]),
+        (CHAT, "recipe_template.jinja", "base", [false; 3]),
+        (CHAT, "chat_template.jinja", "own", [true, false, false]),
+        (CHAT, "tokenizer.json", "own", [true; 3]),
+        (&CHAT.replace("chat", "plain"), "chat_template.jinja", "base", [true; 3]),
+    ] {
+        let inputs = [
+            input(Model, "chat_template.jinja", "base"),
+            input(Adapter, "prompt_format.json", format),
+            input(Adapter, name, text),
+        ];
+        let jobs = works.clone().map(|work| JobSpec { work, inputs: inputs.to_vec(), ..job("") });
+        assert_eq!(
+            jobs.each_ref().map(super::super::format::is_missed),
+            expected,
+            "{format} {name}"
+        );
+    }
+}
