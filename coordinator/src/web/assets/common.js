@@ -48,22 +48,22 @@ const sum = (estimate) => Object.values(estimate || {}).reduce((a, b) => a + b, 
 
 // Sends a request again during an election or a restart. All attempts of a change have one id, so it is applied once.
 const RETRY_MS = 15e3;
-async function send(path, body) {
+async function send(path, body, { headers, signal } = {}) {
   const id = crypto.getRandomValues(new Uint32Array(4)).join("-"), end = Date.now() + RETRY_MS;
-  const options = body === undefined ? {} : { method: "POST", headers: { "content-type": "application/json", "idempotency-key": id }, body: JSON.stringify(body) };
+  const options = body === undefined ? {} : { method: "POST", headers: { "content-type": "application/json", "idempotency-key": id, ...headers }, signal, body: JSON.stringify(body) };
   for (;; await new Promise((resume) => setTimeout(resume, 1000))) {
     try {
       const answer = await fetch(path, options);
       if (answer.status !== 503 || Date.now() > end) return answer;
     } catch (error) {
-      if (Date.now() > end) throw error;
+      if (signal?.aborted || Date.now() > end) throw error;
     }
   }
 }
 
 // Requests. An error has the message of the coordinator.
-async function api(path, body) {
-  const answer = await send(path, body);
+async function api(path, body, options) {
+  const answer = await send(path, body, options);
   const type = answer.headers.get("content-type") || "";
   const data = type.includes("json") ? await answer.json() : null;
   if (answer.status === 401 && location.pathname !== "/sign-in") location.href = "/sign-in";

@@ -20,25 +20,32 @@ function edit({ job, written_recipe_json }) {
   fill("#main", html`<div class="head"><div><h1>Run job ${job.id} again</h1><p class="muted">Memory and GPUs follow the recipe as you change it.</p></div></div>
     <form class="side even" id="form"><section><label for="recipe">Recipe (YAML)</label><textarea id="recipe" spellcheck="false" autocapitalize="off" aria-describedby="total">${yaml(written_recipe_json)}</textarea></section><div id="result" aria-live="polite"></div></form>`);
   const request = () => ({ from: job.id, recipe: $("#recipe").value, as_written: true });
-  let timer, latest = 0;
-  const plan = async () => {
-    const turn = ++latest;
+  let timer, asking;
+  const stopPlanning = () => { clearTimeout(timer); asking?.abort(); };
+  // The estimate follows the typing. The coordinator reads the files only after a pause, and stops when the request ends.
+  const plan = async (readsFiles = false) => {
+    const { signal } = asking = new AbortController();
     try {
-      const plan = await api("/api/plan", request());
-      if (turn !== latest) return;
-      const need = sum(plan.estimate);
-      fill("#result", html`<section aria-labelledby="total"><div class="head"><div><p class="total" id="total">${size(need)}</p><p class="muted">${estimatedFor(plan.gpus[0]?.gpu.device)}</p></div>
-          <div class="send"><button class="primary" ${!plan.accepted && html`disabled`}>Submit job</button><p class="muted">${outlook(plan)}</p></div></div>
-        <table class="pieces"><thead class="hidden"><tr><th>Part</th><th>Share</th><th>Memory</th></tr></thead><tbody>${Object.entries(plan.estimate).filter(([, bytes]) => bytes > .004 * need).map(([part, bytes]) => html`<tr><th scope="row">${part}</th><td class="wide">${meter(bytes / need)}</td><td class="n">${size(bytes)}</td></tr>`)}</tbody></table></section>
-        ${[plan.prospect !== "queued" && plan.summary, plan.hint, ...plan.warnings].filter(Boolean).map((text) => html`<p class="reason wait">${prose(text)}</p>`)}
-        <section aria-labelledby="where"><div class="title"><h2 id="where">Where it fits</h2>${fitsKey()}</div>${verdicts(plan)}</section>`);
+      const found = await api("/api/plan", request(), { signal, headers: { "fleetune-skip-preflight": !readsFiles } });
+      if (signal.aborted) return;
+      if (!readsFiles) timer = setTimeout(plan, 1500, true);
+      if (!readsFiles || found.warnings.length) show(found);
     } catch (error) {
-      if (turn === latest) fill("#result", html`<div class="reason"><h2 class="bad">The recipe cannot run</h2><p>${prose(error.message)}</p></div>`);
+      if (!signal.aborted) fill("#result", html`<div class="reason"><h2 class="bad">The recipe cannot run</h2><p>${prose(error.message)}</p></div>`);
     }
   };
-  $("#recipe").oninput = () => { clearTimeout(timer); timer = setTimeout(plan, 250); };
+  const show = (plan) => {
+    const need = sum(plan.estimate);
+    fill("#result", html`<section aria-labelledby="total"><div class="head"><div><p class="total" id="total">${size(need)}</p><p class="muted">${estimatedFor(plan.gpus[0]?.gpu.device)}</p></div>
+        <div class="send"><button class="primary" ${!plan.accepted && html`disabled`}>Submit job</button><p class="muted">${outlook(plan)}</p></div></div>
+      <table class="pieces"><thead class="hidden"><tr><th>Part</th><th>Share</th><th>Memory</th></tr></thead><tbody>${Object.entries(plan.estimate).filter(([, bytes]) => bytes > .004 * need).map(([part, bytes]) => html`<tr><th scope="row">${part}</th><td class="wide">${meter(bytes / need)}</td><td class="n">${size(bytes)}</td></tr>`)}</tbody></table></section>
+      ${[plan.prospect !== "queued" && plan.summary, plan.hint, ...plan.warnings].filter(Boolean).map((text) => html`<p class="reason wait">${prose(text)}</p>`)}
+      <section aria-labelledby="where"><div class="title"><h2 id="where">Where it fits</h2>${fitsKey()}</div>${verdicts(plan)}</section>`);
+  };
+  $("#recipe").oninput = () => { stopPlanning(); timer = setTimeout(plan, 250); };
   $("#form").onsubmit = async (e) => {
     e.preventDefault();
+    stopPlanning();
     try {
       const { id } = await api("/api/jobs", request());
       location.href = `/jobs/${id}`;
