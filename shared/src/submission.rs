@@ -71,8 +71,7 @@ pub enum Prospect {
 }
 
 impl Prospect {
-    /// Returns whether the job would be refused. A sweep or a pipeline is accepted even so, since
-    /// the fleet may have changed when that trial or stage begins.
+    /// Returns whether the job would be refused. A sweep is accepted if any of its trials is not.
     #[must_use]
     pub fn is_refusal(self) -> bool {
         matches!(self, Self::FitsNoGpu | Self::AbovePriorityLimit)

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fleetune_scheduler::sweep::idle_warning;
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::view::{JobPhase, JobSummary};
 use fleetune_shared::{Device, JobId, SweepPhase, SweepView, TrialView};
@@ -16,6 +17,8 @@ pub(crate) struct SweepTable {
     pub(crate) sweep: SweepView,
     /// `false` if the result of the best trial is known to be out of the user's reach.
     pub(crate) can_pull_best: bool,
+    /// Parameters without an effect, which have no best value.
+    pub(crate) idle_keys: Vec<String>,
     jobs: BTreeMap<JobId, JobSummary>,
 }
 
@@ -24,8 +27,13 @@ impl SweepTable {
         Self {
             sweep,
             can_pull_best: true,
+            idle_keys: Vec::new(),
             jobs: jobs.into_iter().map(|job| (job.id, job)).collect(),
         }
+    }
+
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.idle_keys.iter().map(|key| sanitize_line(&format!("warning: {}", idle_warning(key))))
     }
 
     /// Returns the jobs of the trials.
@@ -115,14 +123,19 @@ impl SweepTable {
             lines.push(format!("importance for the best tenth: {}", parts.join(", ")));
         }
         if let Some((best, job)) = self.sweep.best().and_then(|best| Some((best, best.job?))) {
-            let values = best.values.iter().map(|(k, v)| sanitize_line(&format!("{k} {v}")));
-            let values: Vec<String> = values.collect();
+            let values = best.values.iter().filter(|(key, _)| !self.idle_keys.contains(key));
+            let mut values: Vec<_> =
+                values.map(|(k, v)| sanitize_line(&format!("{k} {v}"))).collect();
+            if values.is_empty() {
+                values.push(format!("job {job}"));
+            }
             let result = match self.can_pull_best {
                 true => format!("`fleetune adapters pull {job} --out DIR` downloads it"),
                 false => "its result was removed, or belongs to another user".into(),
             };
             lines.push(format!("best: {}; {result}", values.join(", ")));
         }
+        lines.extend(self.warnings());
         lines
     }
 }
@@ -175,6 +188,7 @@ impl Show for SweepTable {
     fn json(&self) -> Value {
         let mut value = json!(self.sweep);
         value["best"] = json!(self.sweep.best().and_then(|best| best.job));
+        value["idle_keys"] = json!(self.idle_keys);
         for (json, trial) in
             value["trials"].as_array_mut().into_iter().flatten().zip(&self.sweep.trials)
         {

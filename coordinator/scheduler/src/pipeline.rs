@@ -4,8 +4,8 @@ use fleetune_shared::recipe::keys::{Fact, Key, Topic};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     ArtifactFile, EvalSpec, Input, InputRole, JobId, JobSpec, MergeSpec, ModelSpec, PipelinePhase,
-    PipelineView, Recipe, RewardModelName, StagePhase, StageView, StageWork, SweepInputs,
-    SweepPhase, SweepSpec, Work,
+    PipelineSpec, PipelineView, Recipe, RewardModelName, StagePhase, StageView, StageWork,
+    SweepInputs, SweepPhase, SweepSpec, Work,
 };
 
 use crate::state::{Command, Job, Phase, Pipeline, Stage, StageStart, State};
@@ -35,7 +35,9 @@ fn decide_one(state: &State, pipeline: &Pipeline, now_ms: u64) -> Vec<Command> {
                 let failed = &pipeline.spec.stages[failed].name;
                 StageStart::Skip { message: format!("it needs `{failed}`, which did not succeed") }
             }
-            None if needs().all(has_succeeded) => start(state, pipeline, index),
+            None if needs().all(has_succeeded) => {
+                start(state, &pipeline.spec, &pipeline.stages, index)
+            }
             None => continue,
         };
         let stage = index as u32;
@@ -96,18 +98,35 @@ fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId>, Option<S
     }
 }
 
+/// Returns the stages of a new pipeline that would take the results of earlier work.
+pub(crate) fn reused_stages(state: &State, pipeline: &PipelineSpec) -> impl Iterator<Item = usize> {
+    let mut stages = Vec::new();
+    (0..pipeline.stages.len()).filter(move |&index| {
+        let has_inputs = pipeline.stages[index].needs.iter().all(|need| {
+            stages
+                .get(need.stage as usize)
+                .is_some_and(|it| need.role.is_none() || *it != Stage::Waiting)
+        });
+        stages.push(match has_inputs.then(|| start(state, pipeline, &stages, index)) {
+            Some(StageStart::Reuse { stage }) => stage,
+            _ => Stage::Waiting,
+        });
+        stages[index] != Stage::Waiting
+    })
+}
+
 /// Returns the beginning of a stage whose needs have succeeded.
-fn start(state: &State, pipeline: &Pipeline, index: usize) -> StageStart {
-    let stage = &pipeline.spec.stages[index];
+fn start(state: &State, pipeline: &PipelineSpec, stages: &[Stage], index: usize) -> StageStart {
+    let stage = &pipeline.stages[index];
     let (mut inputs, mut merged, mut first) = (Vec::new(), None, None);
     for need in &stage.needs {
-        let (_, job, _) = outcome(state, &pipeline.stages[need.stage as usize]);
+        let (_, job, _) = outcome(state, &stages[need.stage as usize]);
         let Some((job, role)) = job.and_then(|job| state.job(job)).zip(need.role) else { continue };
         first.get_or_insert(job.id);
         if role == InputRole::Adapter {
             merged = Some(job.id);
         }
-        let name = pipeline.spec.stages[need.stage as usize].result_name();
+        let name = pipeline.stages[need.stage as usize].result_name();
         inputs.extend(result_of(job).filter_map(|file| match role {
             InputRole::Reward => RewardModelName(&name).input(file),
             _ => Some(Input { role, file: file.clone() }),
@@ -115,7 +134,7 @@ fn start(state: &State, pipeline: &Pipeline, index: usize) -> StageStart {
     }
     match &stage.work {
         StageWork::Job { spec } => {
-            let mut spec = JobSpec { user: pipeline.spec.user.clone(), ..(**spec).clone() };
+            let mut spec = JobSpec { user: pipeline.user.clone(), ..(**spec).clone() };
             if let Work::Merge(MergeSpec { adapter_of }) = &mut spec.work {
                 *adapter_of = adapter_of.or(merged);
             }
@@ -133,7 +152,7 @@ fn start(state: &State, pipeline: &Pipeline, index: usize) -> StageStart {
             }
         }
         StageWork::Sweep { spec } => {
-            let mut spec = SweepSpec { user: pipeline.spec.user.clone(), ..(**spec).clone() };
+            let mut spec = SweepSpec { user: pipeline.user.clone(), ..(**spec).clone() };
             for one in &mut spec.inputs {
                 one.files.extend(inputs.iter().cloned());
             }

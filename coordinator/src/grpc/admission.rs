@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use fleetune_proto::client::Remarks;
 use fleetune_proto::v1::check_submission_request::Submission as Message;
 use fleetune_proto::v1::submit_outcome::Outcome;
 use fleetune_proto::v1::{self, admission_server};
@@ -36,14 +37,16 @@ pub(super) async fn submit_jobs(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     message: Message,
-) -> Result<Vec<v1::SubmitOutcome>, Error> {
+) -> Result<(Vec<v1::SubmitOutcome>, Remarks), Error> {
     let (request, submission) = (announce(caller, &message)?, convert(message)?);
-    let outcomes = submission::submit_jobs(coordinator, caller, request, submission).await?;
+    let (outcomes, remarks) =
+        submission::submit_jobs(coordinator, caller, request, submission).await?;
     let outcome = |submitted| match submitted {
         Submitted::Accepted(id) => Outcome::Job(id.0),
         Submitted::Refused(why) => Outcome::Refused((*why).into()),
     };
-    Ok(outcomes.into_iter().map(|it| v1::SubmitOutcome { outcome: Some(outcome(it)) }).collect())
+    let outcomes = outcomes.into_iter().map(|it| v1::SubmitOutcome { outcome: Some(outcome(it)) });
+    Ok((outcomes.collect(), remarks))
 }
 
 /// Submits a sweep or a pipeline, and returns its name.
@@ -51,7 +54,7 @@ pub(super) async fn start(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     message: Message,
-) -> Result<String, Error> {
+) -> Result<(String, Remarks), Error> {
     submission::start(coordinator, caller, announce(caller, &message)?, convert(message)?).await
 }
 

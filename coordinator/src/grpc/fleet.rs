@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use fleetune_proto::client::Remarks;
 use fleetune_proto::v1::check_submission_request::Submission;
 use fleetune_proto::v1::{self, fleet_server};
 use fleetune_scheduler::state::{Command, Refusal};
@@ -106,9 +107,9 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::SubmitRequest>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
         let (caller, request) = Caller::of(request)?;
-        let outcomes =
+        let (outcomes, remarks) =
             admission::submit_jobs(&self.coordinator, &caller, Submission::Jobs(request)).await?;
-        Ok(Response::new(v1::SubmitReply { outcomes }))
+        Ok(remarks.reply(v1::SubmitReply { outcomes }))
     }
 
     async fn plan(
@@ -300,10 +301,10 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::ResumeJobRequest>,
     ) -> Result<Response<v1::SubmitOutcome>, Status> {
         let (caller, request) = Caller::of(request)?;
-        let outcomes =
-            admission::submit_jobs(&self.coordinator, &caller, Submission::Resume(request));
+        let (mut outcomes, remarks) =
+            admission::submit_jobs(&self.coordinator, &caller, Submission::Resume(request)).await?;
         let missing = || Error::Internal("a job has no outcome".into());
-        Ok(Response::new(outcomes.await?.pop().ok_or_else(missing)?))
+        Ok(remarks.reply(outcomes.pop().ok_or_else(missing)?))
     }
 
     async fn set_priority(
@@ -340,9 +341,9 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::StartSweepRequest>,
     ) -> Result<Response<v1::SweepRequest>, Status> {
         let (caller, request) = Caller::of(request)?;
-        let sweep =
+        let (sweep, remarks) =
             admission::start(&self.coordinator, &caller, Submission::Sweep(request)).await?;
-        Ok(Response::new(v1::SweepRequest { sweep }))
+        Ok(remarks.reply(v1::SweepRequest { sweep }))
     }
 
     async fn list_sweeps(
@@ -361,8 +362,12 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::SweepRequest>,
     ) -> Result<Response<v1::Sweep>, Status> {
         let (caller, request) = Caller::of(request)?;
-        let sweep = self.read(&caller, move |views| views.sweep(&request.sweep)).await?;
-        Ok(Response::new(sweep?.into()))
+        let reply = self.read(&caller, move |views| {
+            let mut remarks = Remarks::default();
+            remarks.idle_keys = views.idle_keys(&request.sweep);
+            views.sweep(&request.sweep).map(|sweep| remarks.reply(sweep.into()))
+        });
+        Ok(reply.await??)
     }
 
     async fn change_sweep(
@@ -378,9 +383,9 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::StartPipelineRequest>,
     ) -> Result<Response<v1::PipelineRequest>, Status> {
         let (caller, request) = Caller::of(request)?;
-        let pipeline =
+        let (pipeline, remarks) =
             admission::start(&self.coordinator, &caller, Submission::Pipeline(request)).await?;
-        Ok(Response::new(v1::PipelineRequest { pipeline }))
+        Ok(remarks.reply(v1::PipelineRequest { pipeline }))
     }
 
     async fn list_pipelines(

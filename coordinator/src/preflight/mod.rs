@@ -15,6 +15,7 @@ use fleetune_blobs::BlobStore;
 use fleetune_shared::{Artifact, BasicError, JobFolder, JobSpec};
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
+use tokio_util::sync::CancellationToken;
 
 use turns::Turns;
 
@@ -52,12 +53,18 @@ impl Preflights {
         specs: Vec<JobSpec>,
         checkpoint: Option<Artifact>,
     ) -> Result<(), BasicError> {
-        let parent = self.folder.clone();
-        let link = move || folder::link(&store, &parent, specs, checkpoint.as_ref());
+        let (parent, given_up) = (self.folder.clone(), CancellationToken::new());
+        let _guard = given_up.clone().drop_guard();
+        let link = move || folder::link(&store, &parent, specs, checkpoint.as_ref(), &given_up);
         let panicked = |error: tokio::task::JoinError| BasicError::internal(error.to_string());
         let (root, jobs) = spawn_blocking(link).await.map_err(panicked)??;
-        let checked = (self.runner)(root.path().to_owned(), jobs).await;
-        spawn_blocking(move || drop(root)).await.map_err(panicked)?;
+        let path = root.path().to_owned();
+        // A request that is given up leaves the removal to a blocking thread too.
+        let (in_use, released) = std::sync::mpsc::channel::<()>();
+        let removed = spawn_blocking(move || drop((released.recv(), root)));
+        let checked = (self.runner)(path, jobs).await;
+        drop(in_use);
+        removed.await.map_err(panicked)?;
         checked
     }
 

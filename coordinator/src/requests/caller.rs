@@ -72,9 +72,9 @@ impl Caller {
     }
 
     /// Returns whether the files of the caller's jobs are to be checked. Skipping that harms only
-    /// those jobs.
+    /// those jobs. The plan of a viewer starts no process.
     pub(crate) fn wants_preflight(&self) -> bool {
-        self.wants_preflight
+        self.wants_preflight && self.require(Role::Submitter, "submit jobs").is_ok()
     }
 
     /// Returns a hash that only the attempts of this request share; `None` if it has no id.

@@ -7,8 +7,10 @@ use std::time::Duration;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::{Artifact, BasicError, JobSpec};
 use serde_json::json;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use super::admission::Valid;
 use super::caller::Caller;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
@@ -19,22 +21,46 @@ use crate::preflight::Preflights;
 const TURN_WITHIN: Duration = Duration::from_secs(5);
 const CHECK_WITHIN: Duration = Duration::from_secs(20);
 
-/// Returns an error if the files of a job would make its trainer fail. The jobs start from
-/// `checkpoint`, if there is one.
+/// Returns an error if the files of a job would make its trainer fail.
 ///
 /// Returns a warning for the user if the check has not come to an end. Nothing is then known against
 /// the jobs, and a small coordinator must not keep large data from the fleet.
 pub(super) async fn require(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
-    specs: &[JobSpec],
-    checkpoint: Option<&Artifact>,
+    valid: &Valid,
 ) -> Result<Option<String>, Error> {
     let Some(preflights) = coordinator.preflights.as_ref().filter(|_| caller.wants_preflight())
     else {
         return Ok(None);
     };
-    let mut jobs: Vec<_> = specs.iter().map(|it| (fingerprint(it, checkpoint), it)).collect();
+    let parts = || valid.parts.iter().filter(|part| part.has_all_inputs);
+    let specs = valid.jobs().iter().chain(parts().flat_map(|part| &part.jobs)).cloned().collect();
+    let checkpoint = valid.resumed().map(|(_, checkpoint)| checkpoint.clone());
+    let why = check_in_turn(coordinator, preflights, caller, specs, checkpoint).await?;
+    let omitted = parts().find(|part| part.omitted > 0);
+    let omitted =
+        omitted.map(|it| format!("it leaves out {} trials of {}", it.omitted, it.subject));
+    Ok(why.or(omitted).map(|why| {
+        tracing::warn!(%caller, why, "a preflight did not end");
+        format!(
+            "the coordinator could not finish its check of the files, so a mistake in them shows \
+             only when the job starts: {why}"
+        )
+    }))
+}
+
+/// Checks the jobs that have not passed before. Returns why that did not end, if so.
+async fn check_in_turn(
+    coordinator: &Arc<Coordinator>,
+    preflights: &Preflights,
+    caller: &Caller,
+    specs: Vec<JobSpec>,
+    checkpoint: Option<Artifact>,
+) -> Result<Option<String>, Error> {
+    let resumed = checkpoint.clone();
+    let jobs = specs.into_iter().map(move |spec| (fingerprint(&spec, resumed.as_ref()), spec));
+    let mut jobs: Vec<_> = spawn_blocking(|| jobs.collect()).await?;
     let mut fingerprints = HashSet::new();
     jobs.retain(|(it, _)| !preflights.has_passed(it) && fingerprints.insert(*it));
     if jobs.is_empty() {
@@ -47,8 +73,8 @@ pub(super) async fn require(
     if jobs.is_empty() {
         return Ok(None);
     }
-    let specs = jobs.into_iter().map(|(_, spec)| spec.clone()).collect();
-    let checked = check(coordinator, preflights, specs, checkpoint.cloned());
+    let specs = jobs.into_iter().map(|(_, spec)| spec).collect();
+    let checked = check(coordinator, preflights, specs, checkpoint);
     let why = match timeout(CHECK_WITHIN, checked).await.ok().transpose()? {
         Some(Ok(())) => {
             preflights.remember(fingerprints);
@@ -58,15 +84,11 @@ pub(super) async fn require(
         Some(Err(error)) => error.to_string(),
         None => format!("it takes more than {} s", CHECK_WITHIN.as_secs()),
     };
-    tracing::warn!(%caller, why, "a preflight did not end");
-    Ok(Some(format!(
-        "the coordinator could not finish its check of the files, so a mistake in them shows only when \
-         the job starts: {why}"
-    )))
+    Ok(Some(why))
 }
 
-/// Brings the files of jobs to this member, and returns the outcome of their check. The outer error is for a file
-/// that the fleet lacks.
+/// Brings the files of jobs to this member, and returns the outcome of their check. The outer error
+/// is for a file that the fleet lacks.
 async fn check(
     coordinator: &Arc<Coordinator>,
     preflights: &Preflights,
@@ -77,9 +99,14 @@ async fn check(
     let files: Vec<_> = inputs.chain(checkpoint.iter().flat_map(|it| &it.files)).cloned().collect();
     let blobs: HashSet<_> = files.iter().map(|file| (file.blob, file.bytes.0)).collect();
     let _pinned = coordinator.require_copies(files).await?;
-    // A new leader may still lack what the other members have.
-    let unavailable = |status: tonic::Status| Error::Unavailable(status.message().into());
-    while !coordinator.hold(blobs.iter().copied().collect()).await.map_err(unavailable)? {}
+    // A new leader may still lack what the other members have. Jobs also run without its copy.
+    loop {
+        match coordinator.hold(blobs.iter().copied().collect()).await {
+            Ok(true) => break,
+            Ok(false) => {}
+            Err(status) => return Ok(Err(BasicError::machine(status.message()))),
+        }
+    }
     Ok(preflights.run(coordinator.blobs.clone(), specs, checkpoint).await)
 }
 

@@ -5,9 +5,9 @@
 //!                                                                     └─▶ dry run: a copy of the state
 //! ```
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
+use fleetune_proto::client::Remarks;
 use fleetune_scheduler::state::{Reply, Submitted};
 use fleetune_shared::{Attempt, DryRun, JobId, RequestId, Submission};
 use tokio::task::spawn_blocking;
@@ -28,8 +28,8 @@ struct Checked {
     valid: Valid,
     /// Reply to an earlier attempt. It holds even if this leader lacks the files or disk space.
     earlier: Option<Reply>,
-    /// Warning of a preflight that did not end.
-    warning: Option<String>,
+    /// Warnings of a preflight that did not end, and of trials that fit no GPU.
+    warnings: Vec<String>,
 }
 
 async fn check(
@@ -44,20 +44,22 @@ async fn check(
     let is_small = matches!(&submission, Submission::Jobs(jobs) if jobs.len() <= INLINE_JOBS_MAX);
     let (sender, now_ms) = (caller.clone(), coordinator.clock.now_ms());
     let admit = move |coordinator: &Coordinator| {
-        coordinator.state(|state| Valid::new(state, &sender, request, submission, now_ms))
+        coordinator.state(|state| {
+            let valid = Valid::new(state, &sender, request, submission, now_ms)?;
+            let (earlier, mut warnings) = (state.earlier_reply(&valid.command), Vec::new());
+            for part in valid.parts.iter().filter(|_| earlier.is_none()) {
+                warnings.extend(part.require_fit(state)?);
+            }
+            Ok::<_, Error>(Checked { valid, earlier, warnings })
+        })
     };
-    let valid = if is_small { admit(coordinator) } else { coordinator.read_local(admit).await? }?;
-    let earlier = coordinator.state(|state| state.earlier_reply(&valid.command));
-    let mut warning = None;
-    if earlier.is_none() && caller.wants_preflight() {
-        let mut jobs = Cow::from(valid.jobs());
-        for part in valid.parts.iter().filter(|part| part.has_all_inputs) {
-            jobs.to_mut().extend_from_slice(&part.jobs);
-        }
-        let checkpoint = valid.resumed().map(|(_, checkpoint)| checkpoint);
-        warning = preflight::require(coordinator, caller, &jobs, checkpoint).await?;
+    let mut checked =
+        if is_small { admit(coordinator) } else { coordinator.read_local(admit).await? }?;
+    if checked.earlier.is_none() {
+        let unfinished = preflight::require(coordinator, caller, &checked.valid).await?;
+        checked.warnings.splice(..0, unfinished);
     }
-    Ok(Checked { valid, earlier, warning })
+    Ok(checked)
 }
 
 /// Returns the verdict that a submission would get now. Its files need not be stored if the caller
@@ -68,13 +70,13 @@ pub(crate) async fn dry_run(
     submission: Submission,
 ) -> Result<DryRun, Error> {
     // No real request has an empty id.
-    let Checked { valid, warning, .. } =
+    let Checked { valid, warnings, .. } =
         check(coordinator, caller, RequestId(String::new()), submission).await?;
     let files = if caller.wants_preflight() { valid.files() } else { Vec::new() };
     let (jobs, Valid { command, parts }) = (valid.jobs().to_vec(), valid);
     coordinator.require_submittable(files, command).await?;
     let mut run = views::read(coordinator, caller, |views| views.dry_run(jobs, parts)).await?;
-    run.warnings.extend(warning);
+    run.warnings.extend(warnings);
     Ok(run)
 }
 
@@ -83,41 +85,40 @@ async fn submit(
     caller: &Caller,
     request: RequestId,
     submission: Submission,
-) -> Result<Reply, Error> {
-    let Checked { valid, earlier, warning } =
+) -> Result<(Reply, Remarks), Error> {
+    let Checked { valid, earlier, warnings } =
         check(coordinator, caller, request, submission).await?;
     let resumed = valid.resumed().map(|(from, checkpoint)| (from, checkpoint.step));
     let reply = match earlier {
         Some(reply) => reply,
         None => coordinator.submit(valid.files(), valid.command).await?,
     };
+    let mut remarks = Remarks::default();
+    remarks.warnings.clone_from(&warnings);
     if let Reply::Submitted(outcomes) = &reply
-        && (resumed.is_some() || warning.is_some())
+        && (resumed.is_some() || !warnings.is_empty())
     {
         let (coordinator, outcomes) = (Arc::clone(coordinator), outcomes.clone());
-        spawn_blocking(move || begin_journals(&coordinator, &outcomes, resumed, warning)).await?;
+        spawn_blocking(move || begin_journals(&coordinator, &outcomes, resumed, &warnings)).await?;
     }
-    Ok(reply)
+    Ok((reply, remarks))
 }
 
-/// Gives accepted jobs the metrics of the job that they resume up to its step, and logs a warning.
+/// Gives accepted jobs the metrics of the job that they resume up to its step, and logs warnings.
 fn begin_journals(
     Coordinator { journal, clock, .. }: &Coordinator,
     outcomes: &[Submitted],
     resumed: Option<(JobId, u64)>,
-    warning: Option<String>,
+    warnings: &[String],
 ) {
     let line =
         |it| LogLine { attempt: Attempt(0), at_ms: clock.now_ms(), text: format!("warning: {it}") };
-    let line = warning.map(line);
     for outcome in outcomes {
         let Submitted::Accepted(id) = *outcome else { continue };
         if let Some((from, step)) = resumed {
             journal.inherit_steps(id, from, step);
         }
-        if let Some(line) = &line {
-            journal.log(id, line);
-        }
+        warnings.iter().for_each(|warning| journal.log(id, &line(warning)));
     }
 }
 
@@ -127,18 +128,20 @@ pub(crate) async fn submit_jobs(
     caller: &Caller,
     request: RequestId,
     submission: Submission,
-) -> Result<Vec<Submitted>, Error> {
+) -> Result<(Vec<Submitted>, Remarks), Error> {
     let names = match &submission {
         Submission::Jobs(specs) => specs.iter().map(|spec| spec.name.clone()).collect(),
         Submission::Resume { from, .. } => vec![from.to_string()],
         Submission::Sweep(_) | Submission::Pipeline(_) => return Err(unexpected()),
     };
     caller.set_subject(names.join(", "));
-    let Reply::Submitted(outcomes) = submit(coordinator, caller, request, submission).await? else {
+    let (Reply::Submitted(outcomes), remarks) =
+        submit(coordinator, caller, request, submission).await?
+    else {
         return Err(unexpected());
     };
     audit(caller, &names, &outcomes);
-    Ok(outcomes)
+    Ok((outcomes, remarks))
 }
 
 /// Submits a sweep or a pipeline, and returns its name.
@@ -147,9 +150,9 @@ pub(crate) async fn start(
     caller: &Caller,
     request: RequestId,
     submission: Submission,
-) -> Result<String, Error> {
+) -> Result<(String, Remarks), Error> {
     match submit(coordinator, caller, request, submission).await? {
-        Reply::Sweep(name) | Reply::Pipeline(name) => Ok(name),
+        (Reply::Sweep(name) | Reply::Pipeline(name), remarks) => Ok((name, remarks)),
         _ => Err(unexpected()),
     }
 }

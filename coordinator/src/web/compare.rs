@@ -19,6 +19,8 @@ use crate::requests::{Caller, Views, views};
 
 /// Number of jobs with curves, which is the number of the page's colours.
 const CURVES_MAX: usize = 8;
+/// Maximum number of references that are no numbers. Each may visit thousands of jobs.
+const SEARCHES_MAX: usize = 100;
 
 #[derive(Deserialize)]
 pub(super) struct CompareQuery {
@@ -34,8 +36,14 @@ impl CompareQuery {
     fn request(self, views: &Views<'_>) -> Result<Request, Error> {
         let Self { jobs: texts, sweep, metric, sort } = self;
         let mut jobs = Vec::new();
-        for text in texts.split(',').filter(|text| !text.is_empty()) {
-            jobs.extend(all_jobs(views, text.trim())?);
+        let texts = texts.split(',').filter(|text| !text.is_empty()).map(str::trim);
+        if texts.clone().filter(|text| text.parse::<u64>().is_err()).count() > SEARCHES_MAX {
+            return Err(Error::Invalid(format!(
+                "`jobs` has more than {SEARCHES_MAX} names and ranges"
+            )));
+        }
+        for text in texts {
+            jobs.extend(all_jobs(views, text)?);
             if jobs.len() > JOBS_MAX {
                 return Err(Error::Invalid(format!("`jobs` names more than {JOBS_MAX} jobs")));
             }

@@ -55,6 +55,6 @@ pub(super) async fn resume(
     let Resume { request } = options(&body)?;
     let request = request.map_or_else(|| Ok(caller.request_id()), request_id_of)?;
     let submission = Submission::Resume { from: JobId(id), spec: None, priority: None };
-    let ids = submit_all(&web, &caller, request, submission).await?;
-    Ok(Json(json!({"id": ids.first()})))
+    let (ids, warnings) = submit_all(&web, &caller, request, submission).await?;
+    Ok(Json(json!({"id": ids.first(), "warnings": warnings})))
 }

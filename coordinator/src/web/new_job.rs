@@ -78,22 +78,23 @@ pub(super) async fn submit(
     Extension(caller): Extension<Caller>,
     Json(new): Json<NewJob>,
 ) -> Result<Json<Value>, WebError> {
-    let ids =
+    let (ids, warnings) =
         submit_all(&web, &caller, caller.request_id(), new.submission(&web, &caller)?).await?;
-    Ok(Json(json!({"id": ids.first()})))
+    Ok(Json(json!({"id": ids.first(), "warnings": warnings})))
 }
 
-/// Submits jobs and returns their ids, or the first refusal.
+/// Submits jobs and returns their ids and the warnings, or the first refusal.
 pub(super) async fn submit_all(
     web: &Web,
     caller: &Caller,
     request: RequestId,
     submission: Submission,
-) -> Result<Vec<JobId>, Error> {
-    let outcomes = submission::submit_jobs(&web.coordinator, caller, request, submission).await?;
+) -> Result<(Vec<JobId>, Vec<String>), Error> {
+    let (outcomes, remarks) =
+        submission::submit_jobs(&web.coordinator, caller, request, submission).await?;
     let id = |outcome| match outcome {
         Submitted::Accepted(id) => Ok(id),
         Submitted::Refused(why) => Err(Error::Invalid(why.summary)),
     };
-    outcomes.into_iter().map(id).collect()
+    Ok((outcomes.into_iter().map(id).collect::<Result<_, _>>()?, remarks.warnings))
 }

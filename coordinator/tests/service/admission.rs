@@ -1,16 +1,17 @@
 //! Every kind of submission passes the same checks, and its dry run has the same verdict.
 
-use fleetune_proto::client::Outcome;
+use fleetune_proto::client::{Outcome, Remarks};
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::InputRole::{Adapter, Data, Model};
 use fleetune_shared::{
-    BlobHash, EvalSpec, InputRole, InputSlot, JobId, JobSpec, Limits, LimitsChange, MergeSpec,
-    Offer, PipelineSpec, Prospect, Recipe, RequestId, StageNeed, StageSpec, StageWork, Submission,
-    SweepInputs, SweepSpec, Work,
+    ArtifactKind, BlobHash, ByteSize, EvalSpec, InputRole, InputSlot, JobId, JobSpec, Limits,
+    LimitsChange, MergeSpec, Offer, PipelineSpec, Prospect, Recipe, RequestId, StageNeed,
+    StageSpec, StageWork, Submission, SweepInputs, SweepSpec, Work,
 };
 
-use crate::agent::{FakeAgent, offer};
-use crate::rig::{GIB, Rig, spec, submit, sweep, variant};
+use crate::agent::{FakeAgent, finished, offer, started};
+use crate::cluster::Cluster;
+use crate::rig::{GIB, Rig, artifact, spec, submit, sweep, variant};
 
 async fn fleet() -> (Rig, Client, JobSpec) {
     let rig = Rig::start().await;
@@ -167,12 +168,17 @@ async fn a_dry_run_names_the_cause_for_each_job_trial_and_stage() {
     let run =
         check(trials("sweep: {parameters: {gpu: [Declared, H100]}}"), &[Queued, FitsNoGpu]).await;
     assert!(run.warnings[0].starts_with("sweep `sweep`, gpu: H100: no GPU"), "{:?}", run.warnings);
-    let run =
-        check(trials("sweep: {parameters: {gpu: [x1, x2, x3, x4, x5, x6, x7]}}"), &[FitsNoGpu; 6])
-            .await;
-    assert!(run.warnings[6].contains("at least 1 more"), "{:?}", run.warnings);
-    let run = check(after(&plain, None, stage(&jobs[2])), &[Queued, FitsNoGpu]).await;
-    assert!(run.warnings[0].starts_with("stage `b`: no GPU"), "{:?}", run.warnings);
+    let last_fits = "sweep: {parameters: {gpu: [x1, x2, x3, x4, x5, x6, Declared]}}";
+    let run = check(trials(last_fits), &[FitsNoGpu; 6]).await;
+    assert!(run.warnings[5].contains("at least 1 more"), "{:?}", run.warnings);
+    assert_refused(&client, after(&plain, None, stage(&jobs[2])), "stage `b` cannot run: no GPU")
+        .await;
+    assert_refused(
+        &client,
+        trials("sweep: {parameters: {gpu: [x1, x2]}}"),
+        "has no trial that can run",
+    )
+    .await;
     assert_refused(&client, trials("sweep: {parameters: {priority: [6]}}"), "limit of 5").await;
 
     let outcomes = client.submit(&RequestId("real".into()), &jobs).await.unwrap();
@@ -181,6 +187,9 @@ async fn a_dry_run_names_the_cause_for_each_job_trial_and_stage() {
         outcomes[2..],
         [2, 3].map(|at| Outcome::Refused(planned.jobs[at].plan.clone().into()))
     );
+    let (error, remarks) = Remarks::collect(Box::pin(error_of(&client, trials(last_fits)))).await;
+    assert_eq!((error, remarks.warnings), (None, run.warnings));
+    assert_eq!(error_of(&client, after(&plain, None, stage(&jobs[1]))).await, None);
     rig.stop().await;
 }
 
@@ -195,5 +204,63 @@ async fn releases_without_reward_models_do_not_take_a_templates_record_for_an_ad
     assert_eq!(client.job(id).await.unwrap().inputs, job.inputs);
     let started = JobSpec::try_from(agent.started().await.spec.unwrap()).unwrap();
     assert_eq!(started.inputs, job.inputs[..3]);
+
+    let mut other_model = job;
+    other_model.inputs.retain(|input| !input.is_model_template());
+    let id = submit(&client, "two", other_model).await.unwrap();
+    assert!(!client.job(id).await.unwrap().inputs.iter().any(|it| it.is_template_record()));
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn a_stage_that_is_reused_or_evaluated_in_four_bits_is_not_refused() {
+    let (rig, client, mut plain) = fleet().await;
+    let mut agent = FakeAgent::offering(&rig, offer(ByteSize(2 << 30))).await;
+    submit(&client, "first", variant(&plain, "", &[])).await.unwrap();
+    agent.started().await;
+    agent.report(1, 1, started(30)).await;
+    let result = artifact(&client, rig.folder.path(), ArtifactKind::Adapter, 30).await;
+    agent.report(1, 1, finished(result)).await;
+    let elsewhere = variant(&plain, "gpu: H100", &[]);
+    assert_eq!(error_of(&client, after(&plain, None, stage(&elsewhere))).await, None);
+
+    (plain.model.hidden_size, plain.model.intermediate_size) = (2048, 8192);
+    plain.model.num_hidden_layers = 24;
+    let small = variant(&plain, "load_in_4bit: true\nper_device_train_batch_size: 1", &[]);
+    let work =
+        Work::Eval(EvalSpec { task_tokens: Some(8), max_new_tokens: 8, ..EvalSpec::default() });
+    let scored = stage(&JobSpec { work, ..plain });
+    assert_refused(&client, after(&small, None, scored.clone()), "stage `b` cannot run").await;
+    assert_eq!(error_of(&client, after(&small, Some(Adapter), scored)).await, None);
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn verdicts_warnings_and_the_wish_to_skip_pass_through_a_follower() {
+    let cluster = Cluster::start(3).await;
+    let (client, folder) = (cluster.members[1].client(), cluster.members[1].folder.path());
+    let bad = Submission::Jobs(vec![spec(&client, folder, "bad rows").await]);
+    assert_refused(&client, bad.clone(), "row 1 is bad").await;
+    assert_eq!(error_of(&client.without_preflight(), bad).await, None);
+
+    let huge = spec(&client, folder, "huge rows").await;
+    let (id, remarks) = Remarks::collect(Box::pin(submit(&client, "huge", huge))).await;
+    assert_eq!((id.unwrap(), remarks.warnings.len()), (JobId(2), 1));
+    assert!(
+        remarks.warnings[0].contains("could not finish") && remarks.warnings[0].ends_with("é…")
+    );
+    let links = cluster.members[0].folder.path().join("preflight");
+    assert_eq!(links.read_dir().unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn no_stage_waits_for_a_sweep_without_evaluations() {
+    let (rig, client, plain) = fleet().await;
+    let spec = Box::new(sweep(&plain, "eval_strategy: 'no'\nsweep: {parameters: {r: [2, 4]}}"));
+    assert!(fleetune_scheduler::sweep::warnings(&spec.recipe)[0].contains("get no rank"));
+    assert_eq!(error_of(&client, Submission::Sweep(spec.clone())).await, None);
+    let Submission::Pipeline(mut pipeline) = after(&plain, None, stage(&plain)) else { panic!() };
+    pipeline.stages[0].work = StageWork::Sweep { spec };
+    assert_refused(&client, Submission::Pipeline(pipeline), "needs the best trial of `a`").await;
     rig.stop().await;
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use fleetune_coordinator::{ServeError, Settings, serve};
+use fleetune_coordinator::{PreflightRunner, ServeError, Settings, serve_with};
 use fleetune_proto::client::Outcome;
 use fleetune_proto::{Client, ClientError, Login};
 use fleetune_shared::recipe::RecipeFile;
@@ -17,6 +17,15 @@ use fleetune_test_support::reserved_address;
 use tempfile::TempDir;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
+
+/// Stand-in for the engine, which judges a job by its name.
+const PREFLIGHT: PreflightRunner = |_, jobs| {
+    Box::pin(std::future::ready(match jobs[0].spec().name.as_str() {
+        "bad rows" => Err(fleetune_shared::BasicError::Input("row 1 is bad".into())),
+        "huge rows" => Err(fleetune_shared::BasicError::machine("é".repeat(20_000))),
+        _ => Ok(()),
+    }))
+};
 
 /// A running coordinator. Its folder can be used again after it has stopped.
 pub(crate) struct Rig {
@@ -70,8 +79,9 @@ impl Rig {
         }
         let (ready, address) = oneshot::channel();
         let (stop, stopped) = oneshot::channel::<()>();
-        let task = tokio::spawn(serve(
+        let task = tokio::spawn(serve_with(
             settings.clone(),
+            PREFLIGHT,
             move |address| ready.send(address).unwrap(),
             async {
                 let _ = stopped.await;

@@ -14,7 +14,7 @@ use fleetune_shared::{
     StepMetrics, SweepPhase, SweepView, Telemetry, Throttle, TrainSummary, TrialView,
 };
 
-use crate::output::SweepTable;
+use crate::output::{Show, Style, SweepTable};
 
 /// Time of the snapshots, 2026-03-01T10:30:00Z.
 pub(crate) const NOW: u64 = 1_772_361_000_000;
@@ -341,6 +341,17 @@ pub(crate) fn explanation() -> Explanation {
         oom_retry: Some(oom_retry()),
         limits: Vec::new(),
     }
+}
+
+#[test]
+fn a_key_without_an_effect_has_no_best_value() {
+    let mut table = sweep();
+    table.idle_keys.push("r".into());
+    let text = table.table(Style::PLAIN);
+    assert!(
+        text.contains("best: job 3;") && text.contains("warning: `r` does not change"),
+        "{text}"
+    );
 }
 
 /// Returns a sweep with a trial in every state.

@@ -1,5 +1,7 @@
 //! Admission of one job, alone or as a stage.
 
+use std::collections::HashSet;
+
 use fleetune_shared::recipe::RecipeError;
 use fleetune_shared::{InputRole, InputSlot, JobSpec};
 
@@ -32,12 +34,21 @@ pub(super) fn admit(
     mut spec: JobSpec,
     provided: &[InputSlot],
 ) -> Result<JobSpec, AdmitError> {
-    // Clients before db33312 send a template's record back as a file of an adapter.
+    correct_template_record(&mut spec);
+    let spec = fitted(state, subject, spec)?;
+    check(subject, &spec, provided).map(|()| spec)
+}
+
+/// Corrects what released clients make of a template's record in a clone. They keep it beside another
+/// model or template, and those before db33312 send it back as a file of an adapter.
+fn correct_template_record(spec: &mut JobSpec) {
+    let is_inline = spec.recipe().is_some_and(|recipe| recipe.data.chat_template.is_some());
+    let templates = spec.inputs.iter().filter(|input| input.is_model_template() && !is_inline);
+    let templates: HashSet<_> = templates.map(|input| input.file.blob).collect();
+    spec.inputs.retain(|input| !input.is_template_record() || templates.contains(&input.file.blob));
     for input in spec.inputs.iter_mut().filter(|input| input.is_template_record()) {
         input.role = InputRole::Reward;
     }
-    let spec = fitted(state, subject, spec)?;
-    check(subject, &spec, provided).map(|()| spec)
 }
 
 /// Checks a job or a trial whose recipe is fitted to its model.

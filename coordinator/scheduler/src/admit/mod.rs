@@ -6,10 +6,12 @@
 mod error;
 mod inputs;
 mod job;
+mod part;
 mod pipeline;
 mod sweep;
 
 pub use error::AdmitError;
 pub use job::{job, job_without_inputs};
+pub use part::{Admitted, Part};
 pub use pipeline::pipeline;
-pub use sweep::{Admitted, Part, sweep};
+pub use sweep::sweep;

@@ -1,11 +1,16 @@
 //! Admission of a pipeline.
 
-use fleetune_shared::{InputRole, InputSlot, PipelineSpec, StageNeed, StageSpec, StageWork};
+use fleetune_shared::recipe::Quantization;
+use fleetune_shared::{
+    InputRole, InputSlot, JobSpec, PipelineSpec, StageNeed, StageSpec, StageWork, Work,
+};
 
 use super::error::AdmitError;
-use super::job;
-use super::sweep::{self, Admitted, Part};
-use crate::state::State;
+use super::part::{Admitted, KEPT_BYTES_MAX, Part};
+use super::{job, sweep};
+use crate::pipeline::reused_stages;
+use crate::state::{State, evaluated_as};
+use crate::sweep::why_unranked;
 
 const STAGES_MAX: usize = 100;
 
@@ -18,25 +23,93 @@ pub fn pipeline(state: &State, spec: PipelineSpec) -> Result<Admitted<PipelineSp
     if !(1..=STAGES_MAX).contains(&found) {
         return Err(AdmitError::TooLarge(format!("{found} stages, expected 1 to {STAGES_MAX}")));
     }
-    let (mut stages, mut parts) = (Vec::new(), Vec::new());
+    let (mut stages, mut parts, mut results) = (Vec::new(), Vec::new(), Vec::<Trained>::new());
+    let mut bytes_left = KEPT_BYTES_MAX;
     for stage in spec.stages {
         let subject = format!("stage `{}`", stage.name);
+        stage.needs.iter().try_for_each(|need| require_result(&subject, *need, &stages))?;
         let provided: Vec<_> = stage.needs.iter().filter_map(|it| slot_of(*it, &stages)).collect();
-        let (work, mut jobs) = match stage.work {
+        let with_role = stage.needs.iter().filter(|need| need.role.is_some());
+        let source = with_role.min_by_key(|need| need.role != Some(InputRole::Adapter));
+        let source =
+            source.and_then(|need| results.get(need.stage as usize)).cloned().unwrap_or_default();
+        let (mut part, mut result) =
+            (Part::new(subject.clone(), provided.is_empty()), Trained::default());
+        let mut add = |job: JobSpec| {
+            result.add(state, &job, &source);
+            part.add(state, JobSpec { user: spec.user.clone(), ..job }, &mut bytes_left);
+        };
+        let work = match stage.work {
             StageWork::Job { spec } => {
                 let spec = job::admit(state, &subject, *spec, &provided)?;
-                (StageWork::Job { spec: Box::new(spec.clone()) }, vec![spec])
+                add(source.sized(state, &spec));
+                StageWork::Job { spec: Box::new(spec) }
             }
-            StageWork::Sweep { spec } => {
-                let (spec, jobs) = sweep::admit(state, &subject, *spec, &provided)?;
-                (StageWork::Sweep { spec: Box::new(spec) }, jobs)
-            }
+            StageWork::Sweep { spec } => StageWork::Sweep {
+                spec: Box::new(sweep::admit(state, &subject, *spec, &provided, add)?),
+            },
         };
-        jobs.iter_mut().for_each(|job| job.user.clone_from(&spec.user));
-        parts.push(Part { subject, jobs, has_all_inputs: provided.is_empty() });
+        parts.push(part);
+        results.push(result);
         stages.push(StageSpec { work, ..stage });
     }
-    Ok(Admitted { spec: PipelineSpec { stages, ..spec }, parts })
+    let spec = PipelineSpec { stages, ..spec };
+    if parts.iter().any(Part::has_unfit) {
+        reused_stages(state, &spec).for_each(|index| parts[index].reuse());
+    }
+    Ok(Admitted { spec, parts })
+}
+
+/// Properties of a stage's result that decide the memory of its evaluation.
+#[derive(Clone, Default)]
+struct Trained {
+    /// Storages of the base in training. The trials of a sweep may differ in it.
+    storages: Vec<Quantization>,
+    is_merged: bool,
+}
+
+impl Trained {
+    /// Adds a job of the stage, which reads the result `source`.
+    fn add(&mut self, state: &State, job: &JobSpec, source: &Self) {
+        match &job.work {
+            Work::Train { recipe } if !self.storages.contains(&recipe.quantization) => {
+                self.storages.push(recipe.quantization);
+            }
+            Work::Merge(merge) => {
+                let stored = merge.adapter_of.and_then(|id| state.job(id)?.spec.training());
+                let storages =
+                    stored.map_or_else(|| source.storages.clone(), |it| vec![it.quantization()]);
+                *self = Self { storages, is_merged: true };
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns a job that reads this result as it will begin, with a storage that fits if one does.
+    fn sized(&self, state: &State, job: &JobSpec) -> JobSpec {
+        let Work::Eval(eval) = job.work else { return job.clone() };
+        let sized = |how: &Quantization| {
+            let (eval, model) = evaluated_as(eval, job.model.clone(), Some(*how), self.is_merged);
+            let work = Work::Eval(eval);
+            let estimates = fleetune_estimate::estimate_work(&work, &model);
+            JobSpec { work, model, estimates, ..job.clone() }
+        };
+        let jobs = self.storages.iter().map(sized);
+        jobs.min_by_key(|job| state.refuses_as_unfit(job)).unwrap_or_else(|| job.clone())
+    }
+}
+
+/// Returns an error if a stage waits for a sweep that will have no result.
+fn require_result(subject: &str, need: StageNeed, earlier: &[StageSpec]) -> Result<(), AdmitError> {
+    if let Some(StageSpec { name, work: StageWork::Sweep { spec }, .. }) =
+        earlier.get(need.stage as usize)
+        && let Some(why) = why_unranked(&spec.recipe)
+    {
+        return Err(AdmitError::Invalid(format!(
+            "{subject} needs the best trial of `{name}`: {why}"
+        )));
+    }
+    Ok(())
 }
 
 /// Returns the slot that the result of an `earlier` stage fills, if any.

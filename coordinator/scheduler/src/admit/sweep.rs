@@ -7,33 +7,12 @@ use serde_json::Value;
 use super::error::{AdmitError, limit_files};
 use super::inputs::check_names;
 use super::job;
+use super::part::{Admitted, KEPT_BYTES_MAX, Part};
 use crate::state::{State, Values};
 use crate::sweep::{jobs_to_check, with_values};
 
 /// Maximum number of input files of all trials.
 const INPUTS_MAX: usize = 10_000;
-
-/// Valid sweep or pipeline with its defaults.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Admitted<T> {
-    /// Specification for the log.
-    pub spec: T,
-    /// One for a sweep, and one for each stage of a pipeline.
-    pub parts: Vec<Part>,
-}
-
-/// Jobs of a sweep or a stage, as far as they are known before it begins.
-#[derive(Clone, Debug)]
-#[non_exhaustive]
-pub struct Part {
-    /// Name in messages, such as "stage `dpo`".
-    pub subject: String,
-    /// Its job, or one trial of those whose checks have the same outcome.
-    pub jobs: Vec<JobSpec>,
-    /// Whether the jobs need no result of an earlier stage.
-    pub has_all_inputs: bool,
-}
 
 /// Checks a new sweep, and decides the default data type of its trials. Builds up to a thousand
 /// recipes.
@@ -42,17 +21,19 @@ pub struct Part {
 /// If the search or a trial is invalid, or a swept key chooses files that the inputs do not vary.
 pub fn sweep(state: &State, spec: SweepSpec) -> Result<Admitted<SweepSpec>, AdmitError> {
     let subject = format!("sweep `{}`", spec.name);
-    let (spec, jobs) = admit(state, &subject, spec, &[])?;
-    Ok(Admitted { spec, parts: vec![Part { subject, jobs, has_all_inputs: true }] })
+    let (mut part, mut bytes_left) = (Part::new(subject.clone(), true), KEPT_BYTES_MAX);
+    let spec = admit(state, &subject, spec, &[], |job| part.add(state, job, &mut bytes_left))?;
+    Ok(Admitted { spec, parts: vec![part] })
 }
 
-/// Admits a sweep for which earlier stages fill the `provided` slots.
+/// Admits a sweep for which earlier stages fill the `provided` slots, and visits its checked trials.
 pub(super) fn admit(
     state: &State,
     subject: &str,
     mut spec: SweepSpec,
     provided: &[InputSlot],
-) -> Result<(SweepSpec, Vec<JobSpec>), AdmitError> {
+    mut visit: impl FnMut(JobSpec),
+) -> Result<SweepSpec, AdmitError> {
     limit_files(spec.inputs.iter().map(|inputs| inputs.files.len()).sum(), INPUTS_MAX)?;
     spec.inputs.iter().try_for_each(|inputs| check_names(subject, &inputs.files))?;
     let invalid = |why| AdmitError::Invalid(format!("{subject}: {why}"));
@@ -60,11 +41,16 @@ pub(super) fn admit(
     let first = with_values(&spec.recipe, &Values::new());
     let device = first.as_ref().ok().map(|first| state.default_device(&first.requirements));
     spec.dtype_for = device.filter(|device| *device != Device::Cpu);
-    let jobs = jobs_to_check(&spec).map_err(invalid)?;
+    let mut checked = Ok(());
+    let check = |trial| {
+        if checked.is_ok() {
+            checked = job::check(subject, &trial, provided).map(|()| visit(trial));
+        }
+    };
+    jobs_to_check(&spec, check).map_err(invalid)?;
     first.map_err(|error| invalid(error.to_string()))?;
     check_varied_files(&spec, provided).map_err(invalid)?;
-    jobs.iter().try_for_each(|trial| job::check(subject, trial, provided))?;
-    Ok((spec, jobs))
+    checked.map(|()| spec)
 }
 
 /// Returns an error if a trial would get the files of another value than its own.

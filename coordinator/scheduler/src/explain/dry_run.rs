@@ -32,22 +32,16 @@ pub fn dry_run(
 ) -> DryRun {
     let mut run = DryRun::default();
     run.jobs = plans(state, liveness, jobs, now_ms);
-    for Part { subject, jobs, .. } in parts {
-        let mut jobs = jobs.into_iter().map(|job| JobSpec { sweep: None, ..job });
-        let first = jobs.next();
-        let mut blocked = jobs.filter(|job| !can_run(state, job));
-        for job in first.into_iter().chain(blocked.by_ref().take(TRIALS_MAX)) {
-            let keys: Vec<_> =
-                job.sweep_keys.iter().map(|(key, it)| format!(", {key}: {it}")).collect();
-            let planned = plans(state, liveness, vec![job], now_ms).swap_remove(0);
-            if planned.prospect != Prospect::Queued {
-                run.warnings.push(format!("{subject}{}: {}", keys.concat(), planned.plan.summary));
+    for part in parts {
+        let blocked = part.jobs.iter().skip(1).filter(|job| !can_run(state, job));
+        for job in part.jobs.iter().take(1).chain(blocked.take(TRIALS_MAX)) {
+            let alone = vec![JobSpec { sweep: None, ..job.clone() }];
+            let planned = plans(state, liveness, alone, now_ms).swap_remove(0);
+            // `Part::require_fit` warns of those that fit no GPU.
+            if planned.prospect == Prospect::AwaitsPermission {
+                run.warnings.push(format!("{}: {}", part.name_of(job), planned.plan.summary));
             }
             run.jobs.push(planned);
-        }
-        if let more @ 1.. = blocked.count() {
-            run.warnings
-                .push(format!("{subject}: no agent can run at least {more} more of its trials"));
         }
     }
     run

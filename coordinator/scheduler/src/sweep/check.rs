@@ -8,7 +8,7 @@ use fleetune_shared::recipe::{
 };
 use serde_json::Value;
 
-use super::effect::idle_keys;
+use super::effect::{idle_keys, idle_warning};
 use super::search::Search;
 use super::{SweepError, overlay};
 use crate::state::Values;
@@ -151,10 +151,19 @@ fn reward_key(file: &RecipeFile) -> Option<&'static str> {
     first_swept(file, Fact::RewardSum).filter(|_| Ranking::requested(file).metric == "eval_reward")
 }
 
+/// Returns why a valid sweep will have no best trial, if so.
+pub(crate) fn why_unranked(file: &RecipeFile) -> Option<&'static str> {
+    let is_off =
+        file.eval_strategy == Some(EvalStrategy::No) && file.swept("eval_strategy").is_none();
+    is_off.then_some(
+        "with `eval_strategy: no`, trials get no rank and none is the best; remove that key",
+    )
+}
+
 /// Returns the likely mistakes of a valid sweep.
 #[must_use]
 pub fn warnings(file: &RecipeFile) -> Vec<String> {
-    let mut warnings = Vec::new();
+    let mut warnings = Vec::from_iter(why_unranked(file).map(String::from));
     for (key, values) in file.sweep.iter().flat_map(|sweep| &sweep.parameters) {
         if let SweepValues::Range(range) = values
             && !range.distribution.is_log()
@@ -201,12 +210,7 @@ pub fn warnings(file: &RecipeFile) -> Vec<String> {
         warnings
             .push(format!("`{key}` changes what the tasks measure, so the ranking may mislead"));
     }
-    for key in idle_keys(file) {
-        warnings.push(format!(
-            "`{key}` does not change what this recipe learns, so none of its values is the best; \
-             remove it from `parameters`, or set the key that it depends on"
-        ));
-    }
+    warnings.extend(idle_keys(file).into_iter().map(idle_warning));
     if file.swept("notify").is_some() {
         warnings.push("trials send no notifications; set `notify` outside `parameters`".into());
     }

@@ -1,8 +1,8 @@
 //! Parameters of a sweep whose values all give the same weights.
 
-use fleetune_shared::Recipe;
 use fleetune_shared::recipe::keys::{Key, Topic};
 use fleetune_shared::recipe::{RecipeFile, SweepValues};
+use fleetune_shared::{Recent, Recipe};
 use serde_json::Value;
 
 use super::overlay;
@@ -12,8 +12,27 @@ use crate::state::Values;
 /// Maximum number of values of a key, and of trials, that are tried.
 const TRIED_MAX: usize = 64;
 
+thread_local! {
+    /// Results for the latest sweeps, whose views are polled.
+    static FOUND: Recent<RecipeFile, Vec<&'static str>, 4> = Recent::default();
+}
+
 /// Returns the swept keys that have no effect on the weights beside the recipe's other keys.
-pub(super) fn idle_keys(file: &RecipeFile) -> Vec<&'static str> {
+#[must_use]
+pub fn idle_keys(file: &RecipeFile) -> Vec<&'static str> {
+    FOUND.with(|found| found.get(|known| known == file, || (file.clone(), find(file))))
+}
+
+/// Returns the warning of one of the [`idle_keys`].
+#[must_use]
+pub fn idle_warning(key: &str) -> String {
+    format!(
+        "`{key}` does not change what this recipe learns, so none of its values is the best; \
+         remove it from `parameters`, or set the key that it depends on"
+    )
+}
+
+fn find(file: &RecipeFile) -> Vec<&'static str> {
     let (Some(sweep), Ok(search)) = (&file.sweep, Search::of_recipe(file)) else {
         return Vec::new();
     };

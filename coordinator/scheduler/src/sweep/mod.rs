@@ -39,11 +39,14 @@ use fleetune_shared::recipe::{
 use serde_json::Value;
 use thiserror::Error;
 
+pub(crate) use check::why_unranked;
 pub use check::{check, warnings};
 pub use decide::decide;
+pub use effect::{idle_keys, idle_warning};
 pub use extension::check_extension;
 pub use search::Search;
-pub use to_check::{check_spec, jobs_to_check, trials_to_check};
+pub(crate) use to_check::jobs_to_check;
+pub use to_check::{check_spec, trials_to_check};
 
 pub use crate::state::Values;
 

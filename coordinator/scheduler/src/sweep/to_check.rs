@@ -19,34 +19,41 @@ pub fn trials_to_check(file: &RecipeFile) -> Result<Vec<Trial>, SweepError> {
     build_all(&Search::of_recipe(file)?, |number, values| trial(file, number, values.clone()))
 }
 
-/// Checks a submitted sweep, and returns the jobs of [`trials_to_check`], from the first trial's.
+/// Checks a submitted sweep, and visits the jobs of [`trials_to_check`], from the first trial's.
 /// Omits those that differ from an earlier one only in keys that affect neither the preflight nor
 /// the choice of a GPU.
 ///
 /// # Errors
 /// A message with the first invalid key or trial.
-pub fn jobs_to_check(spec: &SweepSpec) -> Result<Vec<JobSpec>, String> {
+pub(crate) fn jobs_to_check(
+    spec: &SweepSpec,
+    mut visit: impl FnMut(JobSpec),
+) -> Result<(), String> {
     let search = check(&spec.recipe).and_then(|()| Search::of_recipe(&spec.recipe));
     let search = search.map_err(|error| error.to_string())?;
     let affects = |key: &Key| key.affects_check() || key.topic() == Topic::Placement;
     let mut seen = BTreeSet::new();
-    let jobs = build_all(&search, |number, values| {
+    let visited = build_all(&search, |number, values| {
         let (recipe, inputs) = trial_job::fitted(spec, number, values).map_err(|why| {
             format!("trial {}: {why} (with {})", number + 1, super::listed(values))
         })?;
         let affecting = values.iter().filter(|it| Key::named(it.0).is_none_or(affects));
-        let is_new = seen.insert(json!(affecting.collect::<Vec<_>>()).to_string());
-        Ok::<_, String>(is_new.then(|| trial_job::of_fitted(spec, values, recipe, inputs)))
-    })?;
-    Ok(jobs.into_iter().flatten().collect())
+        if seen.insert(json!(affecting.collect::<Vec<_>>()).to_string()) {
+            visit(trial_job::of_fitted(spec, values, recipe, inputs));
+        }
+        Ok(())
+    });
+    visited.map(drop)
 }
 
-/// Does the same as [`jobs_to_check`], and returns the job of the first trial.
+/// Checks a submitted sweep with its [`trials_to_check`], and returns the job of the first trial.
 ///
 /// # Errors
 /// A message with the first invalid key or trial.
 pub fn check_spec(spec: &SweepSpec) -> Result<JobSpec, String> {
-    jobs_to_check(spec)?.into_iter().next().ok_or_else(|| "it has no trial".into())
+    let mut first = None;
+    jobs_to_check(spec, |job| _ = first.get_or_insert(job))?;
+    first.ok_or_else(|| "it has no trial".into())
 }
 
 /// Builds each trial to check from its number and values.

@@ -3,17 +3,17 @@
 const name = location.pathname.split("/").pop();
 const numeric = (text) => text !== undefined && text !== "" && !Number.isNaN(Number(text)) ? Number(text) : null;
 
-function draw({ sweep, ranked, jobs, curves }) {
+function draw({ sweep, ranked, jobs, curves, idle_keys, warnings }) {
   const rung = sweep.rungs.length - 1, last = (trial) => trial.results.at(-1);
   const order = ranked.map((index) => sweep.trials[index]), keys = [...new Set(sweep.trials.flatMap((trial) => Object.keys(trial.values)))].sort();
-  const best = bestTrial(sweep);
+  const best = bestTrial(sweep), bestValues = Object.entries(best?.values ?? {}).filter(([key]) => !idle_keys.includes(key));
   const byId = new Map(jobs.map((job) => [job.id, job])), jobOf = (trial) => byId.get(trial.job);
   const phase = (trial) => trial.excluded ? "excluded" : jobOf(trial) ? phaseOf(jobOf(trial)) : "";
   const count = (wanted) => sweep.trials.filter((trial) => phase(trial) === wanted).length;
   const value = (trial) => last(trial) ? last(trial).value === null ? "diverged" : loss(last(trial).value) : "–";
   const action = (change, text) => html`<button data-change="${change}">${text}</button>`;
   fill("#main", html`<div class="head"><div><h1>${sweep.name}${best && `: best ${sweep.metric} ${value(best)}`}</h1>
-      <p class="muted">${best && `${Object.entries(best.values).map(([key, v]) => `${key} ${v}`).join(", ")}. `}${sweep.trials.length} of ${sweep.trials_max} trials by ${sweep.strategy}: ${["succeeded", "stopped", "pruned", "running", "stopping", "paused", "queued", "failed", "excluded"].filter(count).map((p) => `${count(p)} ${p}`).join(", ")}. ${number(sweep.gpu_ms / 3.6e6, 2)} GPU-hours. Ranked by ${sweep.metric}, ${sweep.goal === "maximize" ? "higher" : "lower"} is better.</p>${sweep.note && html`<p class="warn">${sweep.note}</p>`}</div>
+      <p class="muted">${bestValues.length > 0 && `${bestValues.map(([key, v]) => `${key} ${v}`).join(", ")}. `}${sweep.trials.length} of ${sweep.trials_max} trials by ${sweep.strategy}: ${["succeeded", "stopped", "pruned", "running", "stopping", "paused", "queued", "failed", "excluded"].filter(count).map((p) => `${count(p)} ${p}`).join(", ")}. ${number(sweep.gpu_ms / 3.6e6, 2)} GPU-hours. Ranked by ${sweep.metric}, ${sweep.goal === "maximize" ? "higher" : "lower"} is better.</p>${sweep.note && html`<p class="warn">${sweep.note}</p>`}${warnings.map((text) => html`<p class="warn">${prose(text)}</p>`)}</div>
       ${may() && ["running", "paused"].includes(sweep.phase) && html`<div class="actions">${sweep.phase === "running" ? action("pause", "Pause") : action("resume", "Resume")}<button class="danger" data-change="cancel">Cancel sweep</button></div>`}</div>
     <div class="side even"><section aria-labelledby="trials"><div class="title"><h2 id="trials">Trials</h2><span id="choice"></span></div><div class="scroll" tabindex="0" role="region" aria-label="Table of trials"><table class="dense"><thead><tr><th>Job</th><th class="n">${sweep.metric}</th>${rung > 0 && html`<th class="n">Seen</th>`}<th>Phase</th>${keys.map((key) => html`<th class="n">${key}</th>`)}</tr></thead>
       <tbody>${order.map((trial) => html`<tr data-id="${trial.job}"><td class="chooses">${choiceBox(jobOf(trial))}${jobOf(trial) && !jobOf(trial).private ? html`<a href="/jobs/${trial.job}">${trial.job}</a>` : html`<span>${trial.job ?? "–"}</span>`}</td><td class="n">${trial === best ? html`<b>${value(trial)}</b>` : value(trial)}</td>${rung > 0 && html`<td class="n">${last(trial) ? percent(sweep.rungs[last(trial).rung]) : "–"}</td>`}<td class="nowrap" title="${trial.excluded}">${phase(trial)}</td>${keys.map((key) => html`<td class="n">${trial.values[key]}</td>`)}</tr>`)}</tbody></table></div></section>

@@ -1,11 +1,12 @@
 //! The page runs a job again with the files that its new recipe names, or refuses it.
 
+use fleetune_proto::client::Remarks;
 use fleetune_shared::InputRole::{Adapter, Model};
-use fleetune_shared::{InputSlot, JobId, JobSpec, Role};
+use fleetune_shared::{InputSlot, JobId, JobSpec, RequestId, Role};
 use serde_json::{Value, json};
 
 use super::Sender;
-use crate::rig::{Rig, spec, submit, variant};
+use crate::rig::{Rig, spec, submit, sweep, variant};
 
 async fn send(user: &Sender, route: &str, body: &str) -> Value {
     serde_json::from_slice(&user.send(route, body.as_bytes(), &[]).await.rest().await).unwrap()
@@ -64,5 +65,30 @@ async fn inputs_follow_the_changed_recipe() {
     let page = send(&ann, "GET /api/jobs/3", "").await;
     assert!(page["written_recipe_json"].as_str().unwrap().contains("my/t.jinja"));
     assert!(!page["job"]["recipe_json"].as_str().unwrap().contains("chat_template_path"));
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn a_viewer_starts_no_preflight_and_learns_no_names_or_swept_keys() {
+    let rig = Rig::start_secured().await;
+    let ann = Sender::user(&rig, "ann", Role::Submitter).await;
+    let vic = Sender::user(&rig, "vic", Role::Viewer).await;
+    let plain = spec(&ann.client, rig.folder.path(), "tone").await;
+    let id = submit(&ann.client, "one", plain.clone()).await.unwrap();
+    ann.client.share(id, &"vic".parse().unwrap(), false).await.unwrap();
+    let recipe = "model_name_or_path: base\ndataset_name: rows.jsonl\nname: bad rows";
+    let body = json!({"from": id, "recipe": recipe}).to_string();
+    assert_eq!(send(&ann, "POST /api/plan", &body).await["error"]["message"], "row 1 is bad");
+    assert_eq!(send(&vic, "POST /api/plan", &body).await["accepted"], true);
+
+    let trials = sweep(&plain, "sweep: {parameters: {r: [2, 4], save_steps: [1, 2]}}");
+    ann.client.start_sweep(&RequestId("s".into()), trials).await.unwrap();
+    for (user, named, idle) in [(&ann, Some(1), &["save_steps"][..]), (&vic, None, &[])] {
+        assert_eq!(send(user, "GET /api/jobs/tone", "").await["job"]["id"].as_u64(), named);
+        assert_eq!(send(user, "GET /api/sweeps/sweep", "").await["idle_keys"], json!(idle));
+        assert_eq!(Remarks::collect(user.client.sweep("sweep")).await.1.idle_keys, idle);
+    }
+    let many = format!("GET /api/compare?jobs={}", "1-9999,".repeat(101));
+    assert!(send(&vic, &many, "").await["error"].to_string().contains("names and ranges"));
     rig.stop().await;
 }

@@ -70,19 +70,30 @@ impl State {
         };
         let recipe = spec_of(trained).and_then(|it| it.training());
         let how = recipe.map(|it| it.quantization()).or(eval.quantization);
-        if !is_merged {
-            return (EvalSpec { quantization: how, ..eval }, model);
-        }
-        // The weights of a merged model are dense, also if those of its base were not.
-        let quantization = how.map(|how| match (how, model.stored) {
-            (Quantization::AsStored { bfloat16 }, Some(StoredWeights::FourBit { double })) => {
-                Quantization::FourBit(FourBit { kind: Default::default(), double, bfloat16 })
-            }
-            (Quantization::AsStored { bfloat16 }, Some(StoredWeights::EightBit)) => {
-                Quantization::EightBit { bfloat16 }
-            }
-            _ => how,
-        });
-        (EvalSpec { quantization, ..eval }, ModelSpec { stored: None, ..model })
+        evaluated_as(eval, model, how, is_merged)
     }
+}
+
+/// Returns the evaluation of a result whose training stored its base `how`, and the configuration of
+/// the evaluated model.
+pub(crate) fn evaluated_as(
+    eval: EvalSpec,
+    model: ModelSpec,
+    how: Option<Quantization>,
+    is_merged: bool,
+) -> (EvalSpec, ModelSpec) {
+    if !is_merged {
+        return (EvalSpec { quantization: how, ..eval }, model);
+    }
+    // The weights of a merged model are dense, also if those of its base were not.
+    let quantization = how.map(|how| match (how, model.stored) {
+        (Quantization::AsStored { bfloat16 }, Some(StoredWeights::FourBit { double })) => {
+            Quantization::FourBit(FourBit { kind: Default::default(), double, bfloat16 })
+        }
+        (Quantization::AsStored { bfloat16 }, Some(StoredWeights::EightBit)) => {
+            Quantization::EightBit { bfloat16 }
+        }
+        _ => how,
+    });
+    (EvalSpec { quantization, ..eval }, ModelSpec { stored: None, ..model })
 }

@@ -26,7 +26,7 @@ pub(crate) fn check(state: &State, spec: &JobSpec) -> Explanation {
 }
 
 /// Checks a job as [`check`] does, without a hint and so without the estimator.
-pub(in crate::state) fn verdicts(state: &State, spec: &JobSpec) -> Explanation {
+pub(crate) fn verdicts(state: &State, spec: &JobSpec) -> Explanation {
     let request = ResourceRequest::of(spec);
     let check_gpu = |agent| verdict(state, agent, &request, None, AgentStatus::Accepting);
     let gpus: Vec<_> = state.agents().map(check_gpu).collect();

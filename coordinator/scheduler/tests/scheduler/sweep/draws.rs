@@ -1,6 +1,7 @@
 //! Values of trials, and the trials that are checked before a sweep is accepted.
 
-use fleetune_scheduler::sweep::{Trial, jobs_to_check, trials_to_check};
+use fleetune_scheduler::admit;
+use fleetune_scheduler::sweep::{Trial, trials_to_check};
 
 use super::*;
 
@@ -108,13 +109,35 @@ fn choices_and_ends_of_ranges_are_checked_under_their_conditions() {
     assert!(open.ends_with(", 0.0"), "an end that no job can have is left out: {open}");
 }
 
+/// Admits a sweep whose model and data have `files` files each.
+fn admitted(sweep: &str, files: usize) -> admit::Part {
+    use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, Input, InputRole};
+    let input = |role, number| {
+        let name = format!("{number:x>200}").try_into().unwrap();
+        Input { role, file: ArtifactFile { name, blob: BlobHash([1; 32]), bytes: ByteSize(1) } }
+    };
+    let mut spec = spec(sweep);
+    spec.recipe.eval_dataset = None;
+    spec.recipe.test_split_size = Some(0.1);
+    let both = |number| [input(InputRole::Model, number), input(InputRole::Data, number)];
+    spec.inputs[0].files = (0..files).flat_map(both).collect();
+    admit::sweep(&State::default(), spec).unwrap().parts.remove(0)
+}
+
+#[test]
+fn large_trials_are_not_all_kept_in_memory() {
+    let part = admitted(&format!("{{parameters: {{r: {:?}}}}}", Vec::from_iter(1..=64)), 500);
+    assert!(part.omitted > 0 && part.jobs.len() + part.omitted == 64, "{}", part.omitted);
+}
+
 #[test]
 fn one_job_stands_for_all_that_differ_only_in_the_learning_rate() {
     let jobs = |others: &str| {
-        jobs_to_check(&spec(&format!(
-            "{{strategy: random, max_trials: 100, parameters: {{{RATE}{others}}}}}"
-        )))
-        .unwrap()
+        admitted(
+            &format!("{{strategy: random, max_trials: 100, parameters: {{{RATE}{others}}}}}"),
+            1,
+        )
+        .jobs
     };
     assert_eq!(Vec::from_iter(jobs("").into_iter().map(|job| job.name)), ["s-1"]);
     assert_eq!(jobs(", max_length: [32, 64], r: [2, 4]").len(), 4);

@@ -1,0 +1,65 @@
+//! Details of replies that travel in their headers, because released messages have no field for them.
+
+use std::cell::RefCell;
+
+use tonic::Response;
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+/// Headers with one text in UTF-8 for each value.
+const WARNING: &str = "fleetune-warning-bin";
+const IDLE_KEY: &str = "fleetune-idle-key-bin";
+
+/// Limits of the values of one header. Some clients take only 8 KiB of headers.
+const VALUES_MAX: usize = 8;
+const VALUE_BYTES_MAX: usize = 512;
+
+tokio::task_local! {
+    static COLLECTED: RefCell<Remarks>;
+}
+
+/// Additions of a coordinator to a successful reply. Those of earlier releases have none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Remarks {
+    /// Sentences for the user about a submission.
+    pub warnings: Vec<String>,
+    /// Parameters of a sweep whose values all give the same weights.
+    pub idle_keys: Vec<String>,
+}
+
+impl Remarks {
+    /// Awaits requests of a [`Client`](super::Client), and returns the remarks of their replies too.
+    pub async fn collect<T>(requests: impl Future<Output = T>) -> (T, Self) {
+        let collect = async { (requests.await, COLLECTED.with(RefCell::take)) };
+        COLLECTED.scope(RefCell::default(), collect).await
+    }
+
+    /// Returns a reply with the first few remarks of each kind. Long ones are cut.
+    pub fn reply<T>(self, message: T) -> Response<T> {
+        let mut response = Response::new(message);
+        for (header, texts) in [(WARNING, self.warnings), (IDLE_KEY, self.idle_keys)] {
+            for mut text in texts.into_iter().take(VALUES_MAX) {
+                if let Some((end, _)) = text.char_indices().find(|it| it.0 >= VALUE_BYTES_MAX) {
+                    text.replace_range(end.., "…");
+                }
+                response
+                    .metadata_mut()
+                    .append_bin(header, MetadataValue::from_bytes(text.as_bytes()));
+            }
+        }
+        response
+    }
+
+    /// Passes the remarks of a reply to [`Self::collect`], if that has sent its request.
+    pub(super) fn note(headers: &MetadataMap) {
+        let texts = |header: &'static str| {
+            let values = headers.get_all_bin(header).into_iter().flat_map(MetadataValue::to_bytes);
+            values.map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
+        };
+        let _ = COLLECTED.try_with(|remarks| {
+            let mut remarks = remarks.borrow_mut();
+            remarks.warnings.extend(texts(WARNING));
+            remarks.idle_keys.extend(texts(IDLE_KEY));
+        });
+    }
+}
