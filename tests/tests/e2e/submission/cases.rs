@@ -106,7 +106,7 @@ pub(super) const TASKS: &[Case] = &[
     [GRPO, r#"rewards=[{"model":"second-judge"}]"#],
     [
         GRPO,
-        "reward_weights=[2] num_generations=4 num_generations_eval=2 max_completion_length=2 \
+        "reward_weights=[2] max_completion_length=2 \
         max_prompt_length=20 temperature=0.8 top_p=0.9 top_k=50 min_p=0.001 repetition_penalty=1.1 \
         shuffle_dataset=false generation_batch_size=4 num_iterations=2 dynamic_sampling=true \
         max_resample_times=1 epsilon=0.1 epsilon_high=0.3 delta=2 scale_rewards=batch \
@@ -114,6 +114,11 @@ pub(super) const TASKS: &[Case] = &[
         top_entropy_quantile=0.8 entropy_coef=0.1 use_adaptive_entropy=true entropy_coef_min=0.01 \
         entropy_coef_max=0.5 entropy_coef_delta=0.01 entropy_target=9 off_policy_mask_threshold=1 \
         beta=0.1 use_bias_correction_kl=false",
+    ],
+    [
+        r#"task=grpo dataset_name=prompts.jsonl num_generations=2 max_completion_length=3
+        rewards=[{"model":"judge"}] eval_dataset=questions.jsonl"#,
+        "num_generations=4 num_generations_eval=3 per_device_train_batch_size=4",
     ],
     [GRPO, "loss_type=sapo sapo_temperature_pos=2 sapo_temperature_neg=3 steps_per_generation=2"],
     [

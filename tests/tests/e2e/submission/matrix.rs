@@ -11,6 +11,8 @@ use serde_json::{Map, Value, json};
 use super::cases::{Case, DATA, METHODS, MODELS, ROWS, TASKS};
 use super::lab::{Lab, keys, recipe, set};
 
+const SPLIT: &str = "test_split_size=2";
+
 #[test]
 fn every_key_has_a_case() {
     let cases = [MODELS, DATA, ROWS, METHODS, TASKS].concat();
@@ -96,9 +98,9 @@ fn check(mut lab: Lab, cases: &[Case]) {
     let id = |reply: Value| reply["id"].as_u64().unwrap();
     let (mut earlier, mut faults) = (HashMap::new(), Vec::new());
     for [before, change] in cases {
-        // A sweep would otherwise hold out rows.
-        let evaluates = before.contains("eval_dataset");
-        let before = format!("{before} {}", if evaluates { "" } else { "eval_strategy=no" });
+        // A sweep needs held-out rows.
+        let is_split = !before.contains("eval_dataset");
+        let before = format!("{before} {}", if is_split { SPLIT } else { "" });
         let (after, flags) = (format!("{before} {change}"), set(change));
         lab.recipe("before", &before);
         lab.recipe("after", &after);
@@ -114,9 +116,10 @@ fn check(mut lab: Lab, cases: &[Case]) {
             ("page", lab.post("/jobs", from, &after).map(id)),
             ("sweep", sweep(&lab, &before, change)),
         ]);
-        // With held-out rows, the best recipe trains on those too.
-        if !evaluates && jobs.last().is_some_and(|(_, trial)| trial.is_ok()) {
-            jobs.push(("best", lab.run("sweep best last --submit").map(id)));
+        // The best recipe would train on `eval_dataset` too.
+        if is_split && jobs.last().is_some_and(|(_, trial)| trial.is_ok()) {
+            let best = lab.run(&format!("sweep best last --submit {}", set(SPLIT)));
+            jobs.push(("best", best.map(id)));
         }
         let expected = trained(&lab, expected);
         assert_ne!((&old.weights, &old.losses), (&expected.weights, &expected.losses), "{change}");
