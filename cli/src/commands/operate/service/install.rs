@@ -6,6 +6,7 @@ use std::path::Path;
 use std::{env, fs, io};
 
 use clap::Args;
+use serde_json::json;
 
 use super::files;
 use super::options::Part;
@@ -15,6 +16,7 @@ use super::unit::{Installer, Unit};
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::own_user;
+use crate::output::Mode;
 
 /// Device that every CUDA program opens.
 const GPU_CONTROL: &str = "/dev/nvidiactl";
@@ -42,14 +44,18 @@ impl Install {
         let (scope, installer) = (self.scope.scope()?, installer()?);
         let unit = Unit::new(&scope, self.part, self.options, &installer)?;
         let text = unit_file(&unit, &installer)?;
+        let (name, path) = (&unit.name, scope.unit_path(&unit.name));
+        let json = json!({"service": name, "path": path.to_string_lossy(), "unit": text});
         if self.dry_run {
-            return context.output.raw(&text);
+            return match context.output.mode {
+                Mode::Json => context.output.json(json),
+                Mode::Table | Mode::Quiet => context.output.raw(&text),
+            };
         }
         scope.require_systemd()?;
         if scope == Scope::System {
             refuse_home(&installer.program)?;
         }
-        let (name, path) = (&unit.name, scope.unit_path(&unit.name));
         files::store_secrets(&unit.secret_path, &unit.secrets)?;
         files::write(&path, &text, 0o644)?;
         scope.systemctl(&["daemon-reload"])?;
@@ -57,10 +63,11 @@ impl Install {
         // A service that is running gets the new options.
         scope.systemctl(&["restart", name])?;
         let flag = if self.scope.user { " --user" } else { "" };
-        context.output.note(&format!(
+        let started = format!(
             "started {name} ({}); `fleetune service logs{flag}` prints its log",
             path.display()
-        ));
+        );
+        context.output.done(&started, json)?;
         if self.scope.user {
             let program = installer.program.display();
             context.output.note(&format!("it runs {program}; install it again if that file moves"));

@@ -4,6 +4,7 @@
 //!   options ─▶ unit (name, command, secrets) ─▶ text of the unit file ─▶ files ─▶ systemctl
 //! ```
 
+mod confinement;
 mod files;
 mod install;
 mod options;
@@ -19,6 +20,7 @@ use std::fs;
 
 use clap::Subcommand;
 use fleetune_shared::AgentName;
+use serde_json::json;
 
 use crate::Failure;
 use crate::context::Context;
@@ -81,6 +83,5 @@ fn uninstall(scope: &Scope, name: &str, context: &Context) -> Result<(), Failure
     files::store_secrets(&scope.secret_path(name), "")?;
     scope.systemctl(&["daemon-reload"])?;
     let place = if *scope == Scope::System { " in /var/lib/fleetune" } else { "" };
-    context.output.note(&format!("removed {name}; its data stays{place}"));
-    Ok(())
+    context.output.done(&format!("removed {name}; its data stays{place}"), json!({"removed": name}))
 }

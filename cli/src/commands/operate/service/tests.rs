@@ -152,3 +152,26 @@ fn reward_commands_of_a_user_keep_their_folder_and_search_path() {
     let text = text_for_user(Part::Agent, "--allow-reward-command /home/ann/score");
     assert!(text.contains("\nEnvironment=PATH=/venv/bin\nWorkingDirectory=/srv/my work\n"));
 }
+
+#[test]
+fn each_service_is_confined_as_far_as_its_work_allows() {
+    let units = [
+        text(&unit(Part::Coordinator, "").unwrap()),
+        text(&unit(Part::Agent, "").unwrap()),
+        text(&unit(Part::Agent, "--allow-reward-command /bin/true").unwrap()),
+        text_for_user(Part::Up, ""),
+    ];
+    for (settings, expected) in [
+        ("CapabilityBoundingSet NoNewPrivileges", [true, true, true, false]),
+        ("SystemCallFilter RestrictNamespaces", [true, true, false, false]),
+        ("PrivateDevices ProtectClock ProtectProc", [true, false, false, false]),
+        ("Nice CPUWeight", [false, true, true, true]),
+        ("Slice", [false, true, true, false]),
+        ("ProcSubset DeviceAllow MemoryDenyWriteExecute", [false; 4]),
+    ] {
+        for setting in settings.split(' ') {
+            let found = units.each_ref().map(|text| text.contains(&format!("\n{setting}=")));
+            assert_eq!(found, expected, "{setting}");
+        }
+    }
+}

@@ -2,25 +2,12 @@
 
 use fleetune_agent::{GpuChoice, VISIBLE_DEVICES};
 
+use super::confinement::confinement;
 use super::options::Part;
 use super::syntax;
 use super::unit::{Account, Installer, Unit};
 use crate::Failure;
 use crate::failure::REFUSED;
-
-/// Settings that confine a service of the machine. A user's systemd cannot apply most of them.
-const CONFINEMENT: &str = "\
-NoNewPrivileges=yes
-ProtectSystem=strict
-ProtectHome=yes
-PrivateTmp=yes
-ProtectControlGroups=yes
-ProtectKernelModules=yes
-ProtectKernelTunables=yes
-RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK
-RestrictSUIDSGID=yes
-LockPersonality=yes
-";
 
 /// Returns the unit file. Fails if it cannot hold one of the paths.
 pub(super) fn unit_file(unit: &Unit, installer: &Installer) -> Result<String, Failure> {
@@ -40,7 +27,7 @@ pub(super) fn unit_file(unit: &Unit, installer: &Installer) -> Result<String, Fa
         }
     };
     let (gpu, command) = (gpu_access(unit, installer), command(unit, installer)?);
-    let account = account(&unit.account)?;
+    let (account, confinement) = (account(&unit.account)?, confinement(unit));
     Ok(format!(
         "[Unit]
 Description=Fleetune {description}
@@ -58,7 +45,7 @@ TimeoutStopSec={stop_seconds}
 OOMPolicy=continue
 LimitNOFILE=65536
 UMask=0077
-{account}
+{account}{confinement}
 [Install]
 WantedBy={target}.target
 "
@@ -91,7 +78,7 @@ DynamicUser=yes
 User=fleetune
 StateDirectory={state}
 StateDirectoryMode=0700
-{CONFINEMENT}"
+"
         )),
         Account::Own { variables, folder } => {
             let lines = variables.iter().map(|(name, value)| syntax::environment(name, value));

@@ -41,6 +41,8 @@ pub(super) struct Unit {
     pub(super) secrets: String,
     pub(super) secret_path: PathBuf,
     pub(super) account: Account,
+    /// Whether its owner allows reward commands.
+    pub(super) runs_programs: bool,
 }
 
 /// User of a service, with the settings that only such a service has.
@@ -71,11 +73,15 @@ impl Unit {
         let parsed = Options::of_service(part, &options)?;
         let name = part.unit_name(parsed.agent_name());
         let secrets = take_secrets(&mut options);
+        let permissions =
+            parsed.allowed_rewards().map(AllowedRewardArgs::permissions).transpose()?;
+        let runs_programs = permissions.is_some_and(|it| !it.commands.is_empty());
         let account = match scope {
             Scope::System => Account::dynamic(&name, &parsed, &mut options, installer)?,
-            Scope::User { .. } => Account::own(&parsed, &mut options, installer)?,
+            Scope::User { .. } => Account::own(runs_programs, &mut options, installer)?,
         };
-        Ok(Self { secret_path: scope.secret_path(&name), name, part, options, secrets, account })
+        let secret_path = scope.secret_path(&name);
+        Ok(Self { name, part, options, secrets, secret_path, account, runs_programs })
     }
 }
 
@@ -113,7 +119,7 @@ impl Account {
 
     /// Makes the paths of `options` absolute, so that the service outlives the current folder.
     fn own(
-        parsed: &Options,
+        runs_programs: bool,
         options: &mut Vec<String>,
         installer: &Installer,
     ) -> Result<Self, Failure> {
@@ -124,9 +130,6 @@ impl Account {
                 options.extend([option.into(), path]);
             }
         }
-        let permissions =
-            parsed.allowed_rewards().map(AllowedRewardArgs::permissions).transpose()?;
-        let runs_programs = permissions.is_some_and(|it| !it.commands.is_empty());
         let names = INHERITED.into_iter().chain(runs_programs.then_some("PATH"));
         let variable = |name| Some((name, installer.variables.get(name)?.clone()));
         Ok(Self::Own {
