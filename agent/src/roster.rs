@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use fleetune_blobs::AtomicFile;
-use fleetune_proto::client::Client;
+use fleetune_proto::client::{AddressBook, Client};
 use fleetune_shared::AgentName;
 use serde::{Deserialize, Serialize};
 
-use crate::membership::{connect, stored_credentials};
+use crate::membership::{connect, connect_by, stored_credentials};
 use crate::{AgentError, Settings};
 
 const FILE: &str = "roster.json";
@@ -61,6 +61,15 @@ impl Roster {
     /// Returns the names of the agents.
     pub fn names(&self) -> impl Iterator<Item = &AgentName> {
         self.agents.iter().map(|(name, _)| name)
+    }
+
+    /// Returns each agent with a client that has its certificate, and writes nothing to its folder.
+    pub fn observers(&self) -> impl Iterator<Item = (&AgentName, Result<Client, AgentError>)> {
+        let client = |folder: &Path| {
+            let book = AddressBook::in_folder(folder).read_only();
+            Ok(connect_by(&self.address, stored_credentials(folder, &self.address)?, book)?)
+        };
+        self.agents.iter().map(move |(name, folder)| (name, client(folder)))
     }
 
     /// Returns the agent `name`, or all agents if that is the workstation's name, each with a

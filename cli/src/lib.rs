@@ -44,14 +44,15 @@ pub fn run() -> ExitCode {
             Err(error) => return usage(&args, &error),
         };
     let output = Output::new(if cli.global.json { Mode::Json } else { cli.global.output });
-    let context = match Logins::read() {
-        Ok(logins) => {
-            // An empty environment variable is no address.
-            let coordinator = cli.global.coordinator.filter(|address| !address.is_empty());
-            Context::new(begun, output, coordinator, logins)
-        }
+    let logins = match Logins::read() {
+        Ok(logins) => logins,
+        // It reports the error among its findings.
+        Err(_) if matches!(cli.command, Command::Doctor(_)) => Logins::default(),
         Err(failure) => return output.fail(&failure),
     };
+    // An empty environment variable is no address.
+    let coordinator = cli.global.coordinator.filter(|address| !address.is_empty());
+    let context = Context::new(begun, output, coordinator, logins);
     let confinement = confined(&cli.command);
     let run = |()| {
         if cli.command.computes() {

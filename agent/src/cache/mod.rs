@@ -74,7 +74,7 @@ impl Cache {
         remove_abandoned(&folder);
         let blobs = fleetune_blobs::cached(&folder);
         let held: u64 = blobs.iter().map(|blob| blob.bytes).sum();
-        let spare = || free_bytes(folder.root()).map(|free| ByteSize((held + free) / 2));
+        let spare = || free_bytes(folder.root()).ok().map(|free| ByteSize((held + free) / 2));
         let limit = limit.or_else(spare).unwrap_or(ByteSize(u64::MAX));
         let large = blobs.iter().filter(|blob| blob.bytes >= LARGE_BYTES_MIN);
         let large = large.map(|blob| blob.hash).take(LARGE_COUNT_MAX).collect();
@@ -341,12 +341,13 @@ impl Drop for PendingBytes<'_> {
     }
 }
 
-/// Returns the free disk space at `root`, or `None` if it is unknown. The folder need not exist
-/// yet.
-fn free_bytes(root: &Path) -> Option<u64> {
-    let existing = root.ancestors().find(|folder| folder.exists())?;
-    let stat = statvfs(existing).ok()?;
-    Some(stat.blocks_available() as u64 * stat.fragment_size() as u64)
+/// Returns the free disk space at `root`. The folder need not exist yet.
+///
+/// # Errors
+/// The file system does not say.
+pub fn free_bytes(root: &Path) -> io::Result<u64> {
+    let stat = statvfs(root.ancestors().find(|folder| folder.exists()).unwrap_or(root))?;
+    Ok(stat.blocks_available() as u64 * stat.fragment_size() as u64)
 }
 
 /// Creates a hard link, or a copy if the file system does not support hard links.

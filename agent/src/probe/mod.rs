@@ -14,6 +14,7 @@ mod find;
 mod nvml;
 mod settings;
 mod snapshot;
+mod survey;
 mod xid;
 
 use std::collections::BTreeSet;
@@ -30,6 +31,7 @@ use nvml::NvmlDevice;
 pub use settings::{DeviceChoice, GpuSettings};
 use snapshot::sanitize;
 pub use snapshot::{ForeignProcess, GpuSnapshot};
+pub use survey::DriverSurvey;
 
 use crate::gpu_choice::{GpuChoice, VISIBLE_DEVICES};
 

@@ -67,10 +67,7 @@ impl NvmlDevice {
     pub(super) fn open(library: Option<&OsStr>, choice: &GpuChoice) -> Result<Self, ProbeError> {
         let nvml = load(library)?;
         if nvml.sys_driver_version().is_ok_and(|version| garbles_processes(&version)) {
-            warn!(
-                "this early 535 driver lists a GPU's processes wrongly, so jobs may stop for an owner \
-                 who is not there; upgrade it to 535.104 or later"
-            );
+            warn!("{GARBLED_PROCESSES}");
         }
         let GpuHandle { uuid, whole_uuid } = find(&nvml, choice)?;
         let nvml = Arc::new(nvml);
@@ -189,21 +186,28 @@ impl NvmlDevice {
 }
 
 /// Loads the management library.
+pub(super) fn init(library: Option<&OsStr>) -> Result<Nvml, NvmlError> {
+    Nvml::builder().lib_path(library.unwrap_or_else(|| OsStr::new(LIBRARY))).init()
+}
+
+/// Loads the management library, and takes any error for a missing driver.
 pub(super) fn load(library: Option<&OsStr>) -> Result<Nvml, ProbeError> {
-    let library = library.unwrap_or_else(|| OsStr::new(LIBRARY));
-    Nvml::builder().lib_path(library).init().map_err(|error| {
+    init(library).map_err(|error| {
         let why = match error {
             // The loader's message already contains the name of the library.
             NvmlError::LibloadingError(error) => error.to_string(),
-            error => format!("{}: {error}", library.to_string_lossy()),
+            error => format!("{}: {error}", library.map_or(LIBRARY.into(), OsStr::to_string_lossy)),
         };
         ProbeError::NoDriver { why }
     })
 }
 
+pub(super) const GARBLED_PROCESSES: &str = "this early 535 driver lists a GPU's processes wrongly, \
+    so jobs may stop for an owner who is not there; upgrade it to 535.104 or later";
+
 /// Returns whether a driver of this version may return process records of another size, which makes
 /// all but the first unreadable (nvitop PR 79).
-fn garbles_processes(version: &str) -> bool {
+pub(super) fn garbles_processes(version: &str) -> bool {
     let mut numbers = version.split('.').map(str::parse::<u32>);
     matches!((numbers.next(), numbers.next()), (Some(Ok(535)), Some(Ok(..104))))
 }

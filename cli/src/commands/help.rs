@@ -15,7 +15,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Fetch and convert results", &["adapters", "merge", "merge-models", "export"]),
     ("Use a shared fleet", &["login", "logout", "whoami", "env", "agents", "usage"]),
     ("Run a fleet", &["coordinator", "agent", "service", "token", "limits"]),
-    ("Tools", &["bench", "selftest", "schema", "reward-script", "completions"]),
+    ("Tools", &["doctor", "bench", "selftest", "schema", "reward-script", "completions"]),
 ];
 const OTHER: &str = "Other";
 /// Width of the help, which `Cli` gives clap too.

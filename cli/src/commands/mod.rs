@@ -40,6 +40,8 @@ pub(crate) enum Command {
     /// Run a coordinator or an agent as a service that starts with the machine
     #[command(subcommand)]
     Service(operate::service::Service),
+    /// Check this machine and its fleet, with a remedy for each problem
+    Doctor(operate::doctor::Doctor),
     /// Log in to a fleet on another machine
     Login(account::login::Login),
     /// Remove the login
@@ -172,6 +174,7 @@ pub(crate) fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Coordinator(verb) => verb.run(context),
         Command::Agent(verb) => verb.run(context),
         Command::Service(verb) => verb.run(context),
+        Command::Doctor(verb) => block_on(verb.run(context)),
         Command::Login(verb) => block_on(verb.run(context)),
         Command::Logout(verb) => verb.run(context),
         Command::Env(verb) => block_on(verb.run(context)),

@@ -4,6 +4,7 @@ mod bad_inputs;
 mod cache;
 mod chaos;
 mod demo;
+mod doctor;
 mod evaluation;
 mod exports;
 mod formats;

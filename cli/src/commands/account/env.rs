@@ -59,23 +59,28 @@ impl Env {
 
 /// Writes the CA bundle of the token's fleet, and returns its absolute path.
 async fn write_bundle(url: &str, token: &Token, context: &Context) -> Result<PathBuf, Failure> {
-    let failure = |error: BundleError| Failure::new("tls", error.to_string());
-    let bundle = Bundle::fetch(url, token.authority).await.map_err(failure)?;
+    let bundle = Bundle::fetch(url, token.authority).await.map_err(bundle_failure)?;
     match bundle.verify(url).await {
         Ok(()) => {}
-        Err(BundleError::Name(name)) => {
-            let hint = format!(
-                "ask an admin to start it with `--tls-name {name}`, or log in with the IP address \
-                 of its machine"
-            );
-            return Err(failure(BundleError::Name(name)).hint(hint));
-        }
+        Err(error @ BundleError::Name(_)) => return Err(bundle_failure(error)),
         // Programs differ in what they accept of a certificate that the lab has brought.
         Err(error) => context.output.note(&format!("warning: {error}")),
     }
     let folder = config_folder()?.join("bundles");
     let path = folder.join(format!("{}.pem", token.authority));
     replace(&folder, &path, &bundle.to_pem()).map_err(|error| Failure::io(&path, &error))
+}
+
+/// Converts the error of a program that verifies the coordinator by its host name.
+pub(crate) fn bundle_failure(error: BundleError) -> Failure {
+    let failure = Failure::new("tls", error.to_string());
+    match error {
+        BundleError::Name(name) => failure.hint(format!(
+            "ask an admin to start it with `--tls-name {name}`, or log in with the IP address of its \
+             machine"
+        )),
+        _ => failure,
+    }
 }
 
 /// Replaces a file at once, since running programs may read it. Returns its absolute path.

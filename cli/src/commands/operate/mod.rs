@@ -4,6 +4,7 @@ pub(super) mod agent;
 pub(super) mod allowed_rewards;
 pub(super) mod backup;
 pub(super) mod coordinator;
+pub(super) mod doctor;
 pub(super) mod limits;
 pub(super) mod members;
 pub(super) mod owner;

@@ -1,0 +1,59 @@
+//! Observations, before any judgement.
+
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+
+use fleetune_agent::probe::DriverSurvey;
+use fleetune_proto::client::LastBackup;
+use fleetune_proto::health::FleetHealth;
+use fleetune_shared::view::AgentView;
+use fleetune_shared::{AgentName, ByteSize, Role};
+
+use crate::Failure;
+
+/// Version of this program.
+pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+/// An observation, or the error that another command would print in its place.
+pub(super) type Fact<T> = Result<T, Failure>;
+
+pub(super) struct Machine {
+    pub(super) kernel: Fact<String>,
+    /// `None` if no driver is installed.
+    pub(super) driver: Fact<Option<DriverSurvey>>,
+    /// Whether the kernel limits a trainer's files.
+    pub(super) sandbox: Fact<bool>,
+    /// Free space at each data folder.
+    pub(super) disks: Vec<(PathBuf, Fact<ByteSize>)>,
+    pub(super) agents: Vec<LocalAgent>,
+    /// Reasons why `disks` and `agents` may be incomplete.
+    pub(super) unread: Vec<Failure>,
+}
+
+/// Agent with a data folder on this machine.
+pub(super) struct LocalAgent {
+    pub(super) name: AgentName,
+    pub(super) address: String,
+    /// Result of a request with its certificate.
+    pub(super) admitted: Fact<()>,
+}
+
+pub(super) struct Fleet {
+    pub(super) address: String,
+    pub(super) health: Fact<FleetHealth>,
+    /// This machine's clock before and after the request for `health`.
+    pub(super) asked_ms: RangeInclusive<u64>,
+    /// `None` for a coordinator without logins.
+    pub(super) user: Fact<Option<(String, Role)>>,
+    /// Result of verifying the coordinator as Python and curl do; `None` without TLS.
+    pub(super) certificate: Option<Fact<()>>,
+    pub(super) agents: Fact<Vec<AgentView>>,
+    pub(super) backup: Fact<LastBackup>,
+}
+
+/// Reason why nothing is known about the fleet.
+pub(super) enum NoFleet {
+    Unreachable(Failure),
+    /// The login is missing, damaged or refused.
+    Login(Failure),
+}

@@ -1,0 +1,217 @@
+//! Judgement of the fleet. The problems of members are the coordinator's own verdict.
+
+use std::ops::RangeInclusive;
+
+use fleetune_proto::client::LastBackup;
+use fleetune_proto::health::{FleetHealth, Problem, ProblemKind, clock_difference};
+use fleetune_proto::members::{MemberView, MembersView};
+use fleetune_shared::view::AgentView;
+use fleetune_shared::{Availability, ByteSize};
+
+use super::facts::{Fleet, NoFleet, VERSION};
+use super::finding::Check::{
+    self, Agents, Backup, Certificates, Clocks, Coordinators, Copies, Disks, Login, Versions,
+};
+use super::finding::Finding;
+use super::finding::Status::{Error, Unchecked, Warning};
+use crate::commands::operate::members::resilience;
+use crate::output::{since, unavailable_reason};
+
+/// Age above which a backup gets a warning. A weekly one stays below it.
+const BACKUP_AGE_MS_MAX: u64 = 8 * 24 * 3_600_000;
+
+const CHECKS: [Check; 9] =
+    [Coordinators, Login, Certificates, Versions, Agents, Disks, Clocks, Copies, Backup];
+const LOG_IN: &str = "run `fleetune login ADDRESS --token TOKEN` with a token from an admin";
+const TRY_AGAIN: &str = "try again when the fleet has a leader, or with a longer --timeout";
+const UPGRADE: &str = "upgrade the coordinators (docs/how-to/upgrade.md)";
+
+/// Returns at least one finding for each check. `only_lends` says that this machine has an agent,
+/// and that its user has chosen no fleet.
+pub(super) fn judge(fleet: &Result<Fleet, NoFleet>, only_lends: bool) -> Vec<Finding> {
+    let mut findings = match fleet {
+        Ok(fleet) => answers(fleet),
+        Err(NoFleet::Login(failure)) => vec![Login.failed(Error, failure, LOG_IN)],
+        Err(NoFleet::Unreachable(_)) if only_lends => {
+            vec![Login.found(Unchecked, "you have no login on this machine", LOG_IN)]
+        }
+        Err(NoFleet::Unreachable(failure)) => {
+            let remedy = "check the address, the firewall and the coordinator's log";
+            vec![Coordinators.failed(Error, failure, remedy)]
+        }
+    };
+    for check in CHECKS {
+        if findings.iter().all(|finding| finding.check != check) {
+            findings.push(check.blocked("needs an answer of the fleet"));
+        }
+    }
+    findings
+}
+
+fn answers(fleet: &Fleet) -> Vec<Finding> {
+    let (address, health) = (&fleet.address, fleet.health.as_ref());
+    let now_ms = health.ok().and_then(|it| it.clock_ms).unwrap_or(*fleet.asked_ms.end());
+    let mut findings = match health {
+        Ok(health) => members(health, &fleet.asked_ms),
+        Err(failure) => vec![Coordinators.failed(Unchecked, failure, UPGRADE)],
+    };
+    findings.push(match &fleet.user {
+        Ok(Some((user, role))) => Login.ok(format!("{user} ({role}) at {address}")),
+        Ok(None) => Login.ok(format!("{address} needs none")),
+        Err(failure) => Login.failed(Unchecked, failure, TRY_AGAIN),
+    });
+    findings.push(match &fleet.certificate {
+        None => Certificates.ok("none is needed without TLS"),
+        Some(Ok(())) => Certificates.ok(format!("valid for {address}")),
+        Some(Err(failure)) => Certificates
+            .failed(Warning, failure, "renew the file of --tls-cert, and restart the coordinator")
+            .about("for browsers, Python and curl"),
+    });
+    match &fleet.agents {
+        Ok(list) => findings.extend(agents(list, now_ms)),
+        // The list of members is given without the leader, so it does not prove that one works.
+        Err(failure) => findings.push(Agents.failed(Error, failure, TRY_AGAIN)),
+    }
+    if let Some(leader) = health.ok().and_then(|it| it.view.leader()) {
+        findings.extend(versions(&leader.version, fleet.agents.as_deref().unwrap_or_default()));
+    }
+    findings.push(match &fleet.backup {
+        Ok(last) => backup(last, now_ms),
+        Err(failure) => Backup.failed(Unchecked, failure, TRY_AGAIN),
+    });
+    findings
+}
+
+fn members(health: &FleetHealth, asked_ms: &RangeInclusive<u64>) -> Vec<Finding> {
+    let view = &health.view;
+    let is_degraded = health.problems().any(|(_, problem)| problem.disables);
+    let repair = "repair the coordinators named below; if there are none, try again in a moment";
+    let works = view.leader().is_some() && !health.is_out_of_space();
+    let mut findings = vec![match view.failures_tolerated().filter(|_| works) {
+        None => Coordinators.found(Error, resilience(health), repair),
+        Some(0) if is_degraded => Coordinators.found(Warning, resilience(health), repair),
+        Some(_) => Coordinators.ok(resilience(health)),
+    }];
+    findings.extend(health.problems().map(problem));
+    findings.extend(copies(view));
+    let Some(fleet_ms) = health.clock_ms else {
+        let why = "the coordinator is too old to report them";
+        findings.extend([Disks, Clocks].map(|check| check.found(Unchecked, why, UPGRADE)));
+        return findings;
+    };
+    for (member, verdict) in health.members() {
+        let mut add = |finding: Finding| findings.push(finding.about(name(member)));
+        match verdict.disk_bytes_free {
+            _ if verdict.problems.iter().any(|it| it.kind == ProblemKind::Disk) => {}
+            Some(free) => add(Disks.ok(format!("{} free", ByteSize(free)))),
+            None => add(Disks.blocked("no report")),
+        }
+        if verdict.clock_ahead_ms.is_none() {
+            add(Clocks.blocked("no report"));
+        }
+    }
+    findings.push(own_clock(fleet_ms, asked_ms));
+    findings
+}
+
+fn name(member: &MemberView) -> String {
+    format!("coordinator {}", member.name())
+}
+
+fn problem((member, problem): (&MemberView, &Problem)) -> Finding {
+    let check = match problem.kind {
+        ProblemKind::Disk => Disks,
+        ProblemKind::Clock => Clocks,
+        ProblemKind::Version => Versions,
+        _ => Coordinators,
+    };
+    let status = if problem.disables { Error } else { Warning };
+    check.found(status, &problem.message, problem.kind.remedy()).about(name(member))
+}
+
+fn own_clock(fleet_ms: u64, asked_ms: &RangeInclusive<u64>) -> Finding {
+    // The fleet read its clock at some time during the request, so a slow answer is no difference.
+    let nearest_ms = fleet_ms.clamp(*asked_ms.start(), *asked_ms.end());
+    match clock_difference(nearest_ms.wrapping_sub(fleet_ms).cast_signed()) {
+        None => Clocks.ok("this machine agrees with the fleet"),
+        Some(difference) => {
+            let message = format!("this machine is {difference} the fleet");
+            Clocks.found(Warning, message, ProblemKind::Clock.remedy())
+        }
+    }
+}
+
+fn copies(view: &MembersView) -> Vec<Finding> {
+    let lacking = |what: &str, count: u64| {
+        let remedy = "if the number does not fall, an admin runs `fleetune coordinator scrub`";
+        (count > 0).then(|| Copies.found(Warning, format!("files {what}: {count}"), remedy))
+    };
+    let of_member = |member: &MemberView| {
+        let finding = match member.blobs_missing {
+            Some(count) => lacking("missing", count)?,
+            None => Copies.blocked("no report"),
+        };
+        Some(finding.about(name(member)))
+    };
+    let mut findings = Vec::from_iter(lacking("with too few copies", view.blobs_under_replicated));
+    findings.extend(view.members.iter().filter_map(of_member));
+    if findings.is_empty() && !view.members.is_empty() {
+        findings.push(Copies.ok(format!("copies of each file: {}", view.members.len())));
+    }
+    findings
+}
+
+fn agents(agents: &[AgentView], now_ms: u64) -> Vec<Finding> {
+    // Workstations and Slurm nodes come and go, so a single absent agent is no problem.
+    let connected = agents.iter().filter(|agent| agent.connected).count();
+    let count = match connected {
+        0 => Agents.found(Warning, "none is connected", "start `fleetune agent --join ADDRESS`"),
+        _ => Agents.ok(format!("{connected} of {} connected", agents.len())),
+    };
+    let fault = |agent: &AgentView| {
+        let remedy = match agent.offer.availability {
+            Availability::DriverError { .. } | Availability::GpuLost { .. } => {
+                "run `fleetune doctor` on its machine"
+            }
+            Availability::TooHot { .. } => "check the cooling of its GPU",
+            Availability::Backoff { .. } => {
+                "remove the cause, then run `fleetune agent resume NAME`"
+            }
+            _ => return None,
+        };
+        Some(Agents.found(Warning, unavailable_reason(agent, now_ms)?, remedy).about(&agent.name))
+    };
+    [count].into_iter().chain(agents.iter().filter_map(fault)).collect()
+}
+
+fn versions(leader: &str, agents: &[AgentView]) -> Vec<Finding> {
+    let agents = agents.iter().filter(|agent| agent.connected);
+    let parts = agents.map(|agent| (agent.name.as_str(), agent.version.as_str()));
+    let differing = |(name, version): (&str, &str)| {
+        let version = if version.is_empty() { "an early version" } else { version };
+        let message = format!("{name} has {version}, and the leader {leader}");
+        let remedy = "upgrade the older one, which lacks newer features (docs/how-to/upgrade.md)";
+        (version != leader).then(|| Versions.found(Warning, message, remedy))
+    };
+    let findings: Vec<_> = parts.chain([("this program", VERSION)]).filter_map(differing).collect();
+    if findings.is_empty() {
+        vec![Versions.ok(format!("the leader has {leader} too"))]
+    } else {
+        findings
+    }
+}
+
+fn backup(last: &LastBackup, now_ms: u64) -> Finding {
+    let remedy = "an admin runs `fleetune coordinator backup DIR`, best from cron";
+    match *last {
+        LastBackup::At { taken_ms } => {
+            let message = format!("the last one is {} old", since(taken_ms, now_ms));
+            let is_old = now_ms.saturating_sub(taken_ms) > BACKUP_AGE_MS_MAX;
+            if is_old { Backup.found(Warning, message, remedy) } else { Backup.ok(message) }
+        }
+        LastBackup::Never => Backup.found(Warning, "none is recorded", remedy),
+        LastBackup::Unknown => {
+            Backup.found(Unchecked, "a coordinator is too old to record backups", UPGRADE)
+        }
+    }
+}

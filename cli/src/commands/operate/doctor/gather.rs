@@ -1,0 +1,135 @@
+//! Collection of the facts. Nothing is written, and no wait is without a limit.
+
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, io, thread};
+
+use fleetune_agent::probe::DriverSurvey;
+use fleetune_agent::{Roster, free_bytes, try_isolation};
+use fleetune_proto::ErrorCode;
+use fleetune_proto::tls::Bundle;
+use fleetune_shared::{ByteSize, format_duration};
+use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+
+use super::facts::{Fact, Fleet, LocalAgent, Machine, NoFleet};
+use crate::Failure;
+use crate::commands::account::env::bundle_failure;
+use crate::commands::operate::agent::to_failure;
+use crate::context::Context;
+use crate::fleet::{Logins, data_folder, local_folders};
+use crate::output::now_ms;
+
+/// Time for the driver, which may have to wake each GPU first.
+const DRIVER_WITHIN: Duration = Duration::from_secs(30);
+
+pub(super) async fn machine(limit: Duration) -> Machine {
+    let broken = |why: String| Failure::new("machine", why);
+    let release = Path::new("/proc/sys/kernel/osrelease");
+    let survey = move || DriverSurvey::take().map_err(|error| broken(error.to_string()));
+    let mut machine = Machine {
+        kernel: fs::read_to_string(release).map_err(|error| Failure::io(release, &error)),
+        driver: on_thread(DRIVER_WITHIN.max(limit), survey).await,
+        sandbox: try_isolation().map_err(broken),
+        disks: Vec::new(),
+        agents: Vec::new(),
+        unread: Vec::new(),
+    };
+    let folders = local_folders().map_err(|failure| machine.unread.push(failure));
+    let own = data_folder("").map_err(|failure| machine.unread.push(failure));
+    let mut requests = JoinSet::new();
+    for folder in own.into_iter().chain(folders.into_iter().flatten()) {
+        let path = fs::read_link(&folder).ok().filter(|it| it.is_absolute()).unwrap_or(folder);
+        let read = path.clone();
+        let inspected = on_thread(limit, move || inspect(&read)).await;
+        if let Ok((_, Some(roster))) = &inspected {
+            for (name, client) in roster.observers() {
+                let (name, address) = (name.clone(), roster.address.clone());
+                let client = client.map_err(to_failure);
+                requests.spawn(async move {
+                    let ask = async { within(limit, client?.stat(&[])).await.map(drop) };
+                    LocalAgent { name, address, admitted: ask.await }
+                });
+            }
+        }
+        machine.disks.push((path, inspected.map(|(free, _)| free)));
+    }
+    machine.agents = requests.join_all().await;
+    machine.agents.sort_by(|a, b| a.name.cmp(&b.name));
+    machine
+}
+
+/// Returns the free space at a data folder, which need not exist, and its agents.
+fn inspect(folder: &Path) -> Fact<(ByteSize, Option<Roster>)> {
+    let free = match fs::read_dir(folder) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => free_bytes(folder),
+    };
+    let free = free.map_err(|error| Failure::new("io", error.to_string()))?;
+    Ok((ByteSize(free), Roster::read(folder).map_err(to_failure)?))
+}
+
+pub(super) async fn fleet(context: &Context, limit: Duration) -> Result<Fleet, NoFleet> {
+    // Without its login, the context may have the address of another fleet.
+    Logins::read().map_err(NoFleet::Login)?;
+    let no_fleet = |failure| match has_code(&failure, ErrorCode::Denied.as_str()) {
+        true => NoFleet::Login(context.explain(failure)),
+        false => NoFleet::Unreachable(failure),
+    };
+    let client = context.client().map_err(no_fleet)?;
+    let before_ms = now_ms();
+    // A member answers this request without a leader too.
+    let health = match within(limit, client.health()).await {
+        // Versions before 0.3.0 lack it.
+        Err(failure) if has_code(&failure, ErrorCode::Internal.as_str()) => Err(failure),
+        Err(failure) if has_code(&failure, "timeout") => {
+            return Err(no_fleet(failure.within(&client.addresses().join(", "))));
+        }
+        health => Ok(health.map_err(no_fleet)?),
+    };
+    let asked_ms = before_ms..=now_ms().max(before_ms);
+    let address = client.answering_address().await;
+    let certificate = async {
+        let authority = context.token()?.authority;
+        let verify = async { Bundle::fetch(&address, authority).await?.verify(&address).await };
+        Some(within(limit, async { verify.await.map_err(bundle_failure) }).await)
+    };
+    let (user, agents, backup, certificate) = tokio::join!(
+        within(limit, client.identity()),
+        within(limit, client.agents()),
+        within(limit, client.last_backup()),
+        certificate
+    );
+    match (health, user) {
+        (Err(_), Err(failure)) => Err(no_fleet(failure)),
+        (health, user) => {
+            Ok(Fleet { address, health, asked_ms, user, certificate, agents, backup })
+        }
+    }
+}
+
+fn has_code(failure: &Failure, code: &str) -> bool {
+    matches!(failure, Failure::Error(report) if report.code == code)
+}
+
+async fn within<T>(
+    limit: Duration,
+    answer: impl Future<Output = Result<T, impl Into<Failure>>>,
+) -> Fact<T> {
+    let late = |_| {
+        let why = format!("no answer within {}", format_duration(limit.as_millis() as u64));
+        Failure::new("timeout", why)
+    };
+    tokio::time::timeout(limit, Box::pin(answer)).await.map_err(late)?.map_err(Into::into)
+}
+
+/// Runs a call that may hang in a driver or a file system. A runtime would wait for its own threads.
+async fn on_thread<T: Send + 'static>(
+    limit: Duration,
+    call: impl FnOnce() -> Fact<T> + Send + 'static,
+) -> Fact<T> {
+    let (sender, answer) = oneshot::channel();
+    thread::spawn(move || drop(sender.send(call())));
+    let crashed = |_| Failure::new("internal", "the check has crashed");
+    within(limit, async { answer.await.map_err(crashed)? }).await
+}

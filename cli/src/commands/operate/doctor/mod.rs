@@ -1,0 +1,63 @@
+//! `fleetune doctor`.
+//!
+//! ```text
+//!   gather (all IO) ─▶ facts ─▶ machine, fleet (pure) ─▶ findings ─▶ secrets removed ─▶ report
+//! ```
+//!
+//! The rules belong to those who act on them: the agent's probe and sandbox, the client, and the
+//! coordinator's verdict on its members. This command ranks their results.
+
+mod facts;
+mod finding;
+mod fleet;
+mod gather;
+mod machine;
+mod report;
+mod secrets;
+
+#[cfg(test)]
+mod tests;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+
+use crate::Failure;
+use crate::commands::remove::positive_duration;
+use crate::context::Context;
+use finding::Status;
+use report::Report;
+use secrets::Secrets;
+
+/// Checks this machine and its fleet, and gives a remedy for each problem.
+///
+/// It changes nothing and prints no secrets. The exit status is 1 if it finds an error.
+#[derive(Debug, Args)]
+pub(crate) struct Doctor {
+    /// Exit with status 1 after a warning too
+    #[arg(long)]
+    strict: bool,
+    /// Time to wait for each answer of the fleet
+    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = positive_duration)]
+    timeout: Duration,
+}
+
+impl Doctor {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let observer = context.observer();
+        let (machine, fleet) = tokio::join!(
+            Box::pin(gather::machine(self.timeout)),
+            Box::pin(gather::fleet(&observer, self.timeout))
+        );
+        let only_lends = !context.is_chosen && !machine.agents.is_empty();
+        let findings = [machine::judge(&machine), fleet::judge(&fleet, only_lends)].concat();
+        let secrets = Secrets::new(std::env::vars_os(), &context.coordinator);
+        let report = Report::new(findings, &secrets);
+        let shown = context.output.show(&report);
+        if report.status() >= if self.strict { Status::Warning } else { Status::Error } {
+            return Err(Failure::Status(ExitCode::FAILURE));
+        }
+        shown
+    }
+}

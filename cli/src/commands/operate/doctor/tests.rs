@@ -1,0 +1,194 @@
+//! Findings for given facts.
+
+use fleetune_agent::probe::{DriverSurvey, ProbeError};
+use fleetune_proto::client::LastBackup;
+use fleetune_proto::health::{FREE_BYTES_MIN, FleetHealth, Problem, ProblemKind};
+use fleetune_proto::members::{MemberId, MemberRole, MemberView, MembersView};
+use fleetune_shared::view::AgentView;
+use fleetune_shared::{Availability, ByteSize};
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::facts::{Fleet, Machine, NoFleet, VERSION};
+use super::finding::{Finding, Status};
+use super::secrets::Secrets;
+use super::{fleet, machine};
+use crate::Failure;
+use crate::output::tests::views;
+
+const DAY_MS: u64 = 86_400_000;
+const NOW_MS: u64 = 20_000 * DAY_MS;
+
+/// A fault, and the findings that it causes.
+type Case<T> = (fn(&mut T), &'static str);
+
+fn failure() -> Failure {
+    Failure::new("io", "broken")
+}
+
+fn healthy() -> Fleet {
+    let member = |id| MemberView {
+        id: MemberId(id),
+        address: format!("https://box-{id}:7070"),
+        version: VERSION.into(),
+        role: if id == 1 { MemberRole::Leader } else { MemberRole::Follower },
+        reachable: true,
+        lag: Some(0),
+        blobs_missing: Some(0),
+        problem: None,
+    };
+    let members = [1, 2, 3].map(member).into();
+    let mut health =
+        FleetHealth::from(MembersView { cluster: "c".into(), members, blobs_under_replicated: 0 });
+    health.clock_ms = Some(NOW_MS);
+    for verdict in health.verdicts.values_mut() {
+        (verdict.disk_bytes_free, verdict.clock_ahead_ms) = (Some(1 << 40), Some(0));
+    }
+    Fleet {
+        address: "https://box-1:7070".into(),
+        health: Ok(health),
+        asked_ms: NOW_MS..=NOW_MS,
+        user: Ok(None),
+        certificate: Some(Ok(())),
+        agents: Ok(vec![AgentView { version: VERSION.into(), ..views::agents().remove(0) }]),
+        backup: Ok(LastBackup::At { taken_ms: NOW_MS - 7 * DAY_MS }),
+    }
+}
+
+fn health(fleet: &mut Fleet) -> &mut FleetHealth {
+    fleet.health.as_mut().unwrap()
+}
+
+fn agent(fleet: &mut Fleet) -> &mut AgentView {
+    &mut fleet.agents.as_mut().unwrap()[0]
+}
+
+fn report(fleet: &mut Fleet, kind: ProblemKind, disables: bool) {
+    let verdict = health(fleet).verdicts.get_mut(&MemberId(2)).unwrap();
+    verdict.problems.push(Problem::new(kind, "bad", disables));
+}
+
+/// Lists the findings that are not good, and asserts that each problem has a remedy.
+fn summary(findings: &[Finding]) -> String {
+    assert!(findings.iter().all(|it| it.status < Status::Warning || it.remedy.is_some()));
+    let bad = findings.iter().filter(|it| it.status != Status::Ok);
+    bad.map(|it| format!("{:?} {:?}", it.check, it.status)).collect::<Vec<_>>().join(", ")
+}
+
+#[test]
+fn each_fault_of_a_fleet_gives_its_own_finding() {
+    let cases: &[Case<Fleet>] = &[
+        (|_| {}, ""),
+        (
+            |it| {
+                health(it).view.members[1].reachable = false;
+                report(it, ProblemKind::Silent, true);
+            },
+            "Coordinators Warning, Coordinators Error",
+        ),
+        (|it| report(it, ProblemKind::Disk, true), "Disks Error"),
+        (|it| report(it, ProblemKind::Clock, false), "Clocks Warning"),
+        (|it| report(it, ProblemKind::Version, false), "Versions Warning"),
+        (|it| report(it, ProblemKind::Forked, true), "Coordinators Error"),
+        (
+            |it| health(it).view.members[0].role = MemberRole::Follower,
+            "Coordinators Error, Versions Unchecked",
+        ),
+        (|it| health(it).view.blobs_under_replicated = 1, "Copies Warning"),
+        (|it| health(it).view.members[1].blobs_missing = Some(3), "Copies Warning"),
+        (|it| health(it).view.members[1].blobs_missing = None, "Copies Unchecked"),
+        (|it| health(it).clock_ms = None, "Disks Unchecked, Clocks Unchecked"),
+        (|it| it.asked_ms = NOW_MS - 9_000..=NOW_MS + 9_000, ""),
+        // The age of the backup goes by the fleet's clock.
+        (|it| it.asked_ms = 2 * NOW_MS..=2 * NOW_MS, "Clocks Warning"),
+        (|it| it.certificate = Some(Err(failure())), "Certificates Warning"),
+        (|it| it.agents = Err(failure()), "Agents Error"),
+        (|it| agent(it).connected = false, "Agents Warning"),
+        (|it| agent(it).version = "0.3.0".into(), "Versions Warning"),
+        (|it| agent(it).offer.availability = Availability::Paused, ""),
+        (
+            |it| agent(it).offer.availability = Availability::DriverError { xid: 79 },
+            "Agents Warning",
+        ),
+        (|it| it.backup = Ok(LastBackup::At { taken_ms: NOW_MS - 9 * DAY_MS }), "Backup Warning"),
+        (|it| it.backup = Ok(LastBackup::Never), "Backup Warning"),
+        (|it| it.backup = Ok(LastBackup::Unknown), "Backup Unchecked"),
+    ];
+    for (number, (fault, expected)) in cases.iter().enumerate() {
+        let mut facts = healthy();
+        fault(&mut facts);
+        assert_eq!(summary(&fleet::judge(&Ok(facts), false)), *expected, "case {number}");
+    }
+}
+
+#[test]
+fn without_a_fleet_one_finding_has_the_cause_and_the_rest_are_unchecked() {
+    for (why, only_lends, cause) in [
+        (NoFleet::Unreachable(failure()), false, "Coordinators Error"),
+        (NoFleet::Unreachable(failure()), true, "Login Unchecked"),
+        (NoFleet::Login(failure()), true, "Login Error"),
+    ] {
+        let findings = fleet::judge(&Err(why), only_lends);
+        assert_eq!(summary(&findings[..1]), cause);
+        assert_eq!(summary(&findings[1..]).matches("Unchecked").count(), 8);
+    }
+}
+
+#[test]
+fn each_fault_of_a_machine_gives_its_own_finding() {
+    fn driver(machine: &mut Machine) -> &mut DriverSurvey {
+        machine.driver.as_mut().unwrap().get_or_insert_default()
+    }
+    let cases: &[Case<Machine>] = &[
+        (|_| {}, "Driver Unchecked"),
+        (|it| it.driver = Err(failure()), "Driver Error"),
+        (|it| driver(it).flaw = Some("early"), "Driver Warning, Driver Warning"),
+        (|it| driver(it).gpus.push(Err(ProbeError::NoneVisible)), "Driver Error, Driver Unchecked"),
+        (|it| it.sandbox = Ok(false), "Sandbox Warning, Driver Unchecked"),
+        (|it| it.sandbox = Err(failure()), "Sandbox Error, Driver Unchecked"),
+        (|it| it.disks[0].1 = Ok(ByteSize(FREE_BYTES_MIN - 1)), "Driver Unchecked, Disks Error"),
+        (|it| it.disks[0].1 = Err(failure()), "Driver Unchecked, Disks Unchecked"),
+    ];
+    for (fault, expected) in cases {
+        let mut facts = Machine {
+            kernel: Err(failure()),
+            driver: Ok(None),
+            sandbox: Ok(true),
+            disks: vec![("/data".into(), Ok(ByteSize(FREE_BYTES_MIN)))],
+            agents: Vec::new(),
+            unread: Vec::new(),
+        };
+        fault(&mut facts);
+        assert_eq!(summary(&machine::judge(&facts)), *expected);
+    }
+}
+
+#[test]
+fn addresses_and_folders_stay_readable() {
+    let secrets =
+        Secrets::new([("TOKENIZERS_PARALLELISM".into(), "false".into())].into_iter(), "a:1");
+    let text = "false: https://a:7070, http://[::1]:1/: fleetune-agent-desk in /data/hf_home";
+    assert_eq!(secrets.hide(text), text);
+    assert_eq!(secrets.hide("at https://ann:pw@a:1/x?y: no"), "at https://***@a:1/***: no");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(64) })]
+
+    #[test]
+    fn no_secret_survives(secret in "[0-9a-f]{32}", signs in "[!-~]{0,4}", before in "[ -~]{0,12}") {
+        for form in [
+            "https://ann:S%S@hub.example/x",
+            "ann:S%S@box:7070",
+            "https://hooks.example/services/S",
+            "https://hooks.example?key=S",
+            "\"fleetune-user-S-S\"",
+            "hf_S",
+        ] {
+            let text = format!("{before} {}", form.replace('S', &secret).replace('%', &signs));
+            prop_assert!(!Secrets::default().hide(&text).contains(&secret), "{text}");
+        }
+        let variables = [("WANDB_API_KEY".into(), secret.clone().into())];
+        prop_assert_eq!(Secrets::new(variables.into_iter(), "").hide(&secret), "***");
+    }
+}
