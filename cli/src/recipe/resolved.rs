@@ -68,7 +68,6 @@ impl ResolvedRecipe {
         let policy = Policy {
             name: &self.recipe.model,
             path: &self.model.path,
-            spec: &self.spec,
             is_provided: disk.filler(&InputSlot::Model) == Filler::Stage,
             adapter: self.init_adapter.as_deref(),
             data,

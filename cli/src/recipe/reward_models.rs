@@ -1,4 +1,5 @@
-//! Reward models of a recipe: their download, and the check that they fit the model to train.
+//! Reward models of a recipe: their download, and their comparison with the model to train. The
+//! preflight checks their layers and shapes.
 
 use std::collections::{BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
@@ -9,7 +10,7 @@ use fleetune_hub::{Kind, Name, Snapshot};
 use fleetune_model::{EngineError, adapter, has_weights};
 use fleetune_shared::recipe::DataSettings;
 use fleetune_shared::recipe::RecipeFile;
-use fleetune_shared::{ArtifactKind, ModelSpec, RewardModelName};
+use fleetune_shared::{ArtifactKind, RewardModelName};
 use serde_json::Value;
 
 use super::names::{fetch_weights, result_in, source_of};
@@ -32,7 +33,6 @@ pub(super) struct Policy<'a> {
     /// Its `model_name_or_path`.
     pub(super) name: &'a str,
     pub(super) path: &'a Path,
-    pub(super) spec: &'a ModelSpec,
     /// Whether an earlier stage will provide its weights.
     pub(super) is_provided: bool,
     /// Folder of its `init_adapter`.
@@ -85,14 +85,15 @@ impl RewardModels {
         fetch_weights(&client, weights, &context.output).await
     }
 
-    /// Returns an error unless `folder` has an adapter that scores texts with the policy's base.
+    /// Returns an error unless `folder` has an adapter of the policy's base.
     pub(super) fn check(&self, name: &str, folder: &Path, policy: &Policy) -> Result<(), Failure> {
         let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
         let pair = (folder.to_owned(), policy.path.to_owned());
         if checked.contains(&pair) {
             return Ok(());
         }
-        let adapter = scoring_adapter(name, folder, policy.spec)?;
+        let adapter = adapter_in(name, folder)?;
+        // This is the trainer's comparison. That of the preflight passes every quantised base.
         if !policy.is_provided && has_weights(policy.path)? {
             if let Some(why) = adapter.base_mismatch_warning(policy.path)? {
                 return Err(refused(name, &why).hint(ON_SAME_BASE));
@@ -142,12 +143,8 @@ fn whole_model(name: &str) -> Failure {
     refused(name, "is a whole model, expected an adapter").hint(AS_ADAPTER)
 }
 
-/// Reads an adapter that has one score for a text, and the shapes of the model.
-fn scoring_adapter(
-    name: &str,
-    folder: &Path,
-    spec: &ModelSpec,
-) -> Result<adapter::Adapter, Failure> {
+/// Reads the adapter in `folder` without its values, or says what is there instead.
+fn adapter_in(name: &str, folder: &Path) -> Result<adapter::Adapter, Failure> {
     let is_file = std::fs::metadata(folder).map(|meta| meta.is_file()).map_err(|error| {
         refused(name, &format!("{}: {error}", folder.display()))
             .hint("`model` is a folder relative to the recipe's, or `job:N`")
@@ -162,22 +159,5 @@ fn scoring_adapter(
     if !has(RewardModelName::FILES[0])? && has("config.json")? {
         return Err(whole_model(name));
     }
-    let unreadable = |error| refused(name, &format!("{error}")).hint(WITH_TASK_REWARD);
-    let mut adapter = adapter::load(folder).map_err(unreadable)?;
-    let score = adapter.take_score().ok_or_else(|| {
-        refused(name, "has no `score` layer, so it is no reward model").hint(WITH_TASK_REWARD)
-    })?;
-    let other_base = |why: String| refused(name, &why).hint(ON_SAME_BASE);
-    let vocab_size = adapter.resize(spec).map_err(|it| other_base(it.to_string()))?.vocab_size;
-    if vocab_size != spec.vocab_size {
-        let own = spec.vocab_size;
-        return Err(other_base(format!("has a vocabulary of {vocab_size} tokens, expected {own}")));
-    }
-    adapter.check_compatible(spec).map_err(|error| other_base(error.to_string()))?;
-    let (found, expected) = (score.dims(), [1, spec.hidden_size]);
-    if found != expected {
-        let why = format!("its `score` layer is {found:?}, expected {expected:?}");
-        return Err(refused(name, &why).hint(WITH_TASK_REWARD));
-    }
-    Ok(adapter)
+    adapter::load_shapes(folder).map_err(|it| refused(name, &it.to_string()).hint(WITH_TASK_REWARD))
 }

@@ -42,7 +42,7 @@ pub(crate) fn scoring_adapter(
         )))
     };
     let mut adapter = base.load(folder)?;
-    let Some(score) = adapter.take_score() else { return refuse("it has no `score`") };
+    let Some(score) = adapter.take_score() else { return refuse("it has no `score` layer") };
     if let Some(mismatch) = base.base_mismatch(&adapter)? {
         return refuse(&mismatch);
     }
