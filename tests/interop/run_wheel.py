@@ -36,6 +36,7 @@ assert best.id == fleet.compare(sweep)[0]["job"] and best in sweep.jobs() and le
 assert {step["job"] for step in sweep.metrics()} == {trial.id for trial in sweep.jobs()}
 assert fleet.sweep("last") == sweep and job.logs()
 assert (folder / "adapter_model.safetensors").is_file()
+assert job.pull(folder, overwrite=True) == folder and not (folder / ".earlier").exists()
 assert any("lora_B" in name and weights.abs().max() > 0 for name, weights in model.named_parameters())
 """
 

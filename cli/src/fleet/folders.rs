@@ -1,6 +1,6 @@
-//! Default folders, after the XDG Base Directory Specification.
+//! Default folders, after the XDG Base Directory Specification, and the size of a folder.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::Failure;
 
@@ -23,4 +23,15 @@ fn xdg_folder(variable: &str, below_home: &str) -> Result<PathBuf, Failure> {
     let base = path_in(variable).or_else(|| Some(path_in("HOME")?.join(below_home)));
     let missing = || Failure::new("io", format!("neither {variable} nor HOME is set"));
     Ok(base.ok_or_else(missing)?.join("fleetune"))
+}
+
+/// Returns the size of all files in a folder. Files that disappear meanwhile do not count.
+pub(crate) fn bytes_in(folder: &Path) -> u64 {
+    let Ok(entries) = std::fs::read_dir(folder) else { return 0 };
+    let bytes = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(meta) if meta.is_dir() => bytes_in(&entry.path()),
+        Ok(meta) => meta.len(),
+        Err(_) => 0,
+    };
+    entries.flatten().map(bytes).sum()
 }

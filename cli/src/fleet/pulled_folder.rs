@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use fleetune_data::FORMAT_FILES;
-use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, BlobHash, JobId};
+use fleetune_shared::{Artifact, ArtifactFile, BlobHash, JobId};
 use serde::{Deserialize, Serialize};
 
 use crate::Failure;
@@ -127,24 +127,6 @@ impl PulledFolder {
         Ok(Self { folder: folder.to_owned(), earlier, replaced, removed })
     }
 
-    /// Returns an error if a result of `kind` would replace one of another kind.
-    pub(crate) fn require_kind(&self, kind: ArtifactKind) -> Result<(), Failure> {
-        let word = |kind| match kind {
-            ArtifactKind::Adapter => "an adapter",
-            ArtifactKind::Report => "an evaluation",
-            _ => "a model",
-        };
-        let Some(earlier) =
-            self.earlier.as_ref().filter(|it| it.result.kind != kind && !self.removed.is_empty())
-        else {
-            return Ok(());
-        };
-        let (folder, old, new) = (self.folder.display(), word(earlier.result.kind), word(kind));
-        let message = format!("{folder} holds {old} of job {}, and this is {new}", earlier.job);
-        Err(Failure::new("refused", message)
-            .hint("choose another folder with --out, or replace it with --overwrite"))
-    }
-
     /// Returns the folder to download into.
     pub(crate) fn staging(&self) -> PathBuf {
         self.folder.join(STAGING)
@@ -192,7 +174,7 @@ fn if_present<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>, Failur
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::ByteSize;
+    use fleetune_shared::{ArtifactKind, ByteSize};
 
     use super::*;
 

@@ -78,10 +78,13 @@ class Job:
         """Submits the job's recipe again, with the keys of `overrides` changed. `flags` are those of `Fleet.submit`."""
         return job_of(self._run("job", "clone", *job_options(overrides, flags)), self._program)
 
-    def pull(self, folder: str | os.PathLike[str], weights: Weights | None = None) -> Path:
-        """Downloads the result, or with `weights` the checkpoint, and returns the folder's absolute path."""
+    def pull(self, folder: str | os.PathLike[str], weights: Weights | None = None, *, overwrite: bool = False) -> Path:
+        """Downloads the result, or with `weights` the checkpoint, and returns the folder's absolute path.
+
+        Without `overwrite`, another result in the folder is kept in its subfolder `.earlier`.
+        """
         path = absolute(folder)
-        self._run("adapters", "pull", *options(out=path, weights=weights))
+        self._run("adapters", "pull", *options(out=path, weights=weights), *(["--overwrite"] if overwrite else []))
         return path
 
     def evaluate(self, data: str | os.PathLike[str], recipe: Recipe | None = None, **flags: object) -> Record:

@@ -5,15 +5,16 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, BufRead, BufReader, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use fleetune_shared::ByteSize;
 
 use crate::Failure;
-use crate::fleet::{PulledFolder, result_files};
-use crate::output::{Output, sanitize_line};
+use crate::fleet::{PulledFolder, bytes_in, result_files};
+use crate::output::{Mode, Output, sanitize_line};
 
 /// Folder with a numbered folder for each earlier result. It is hidden, so that `OUT/*` and lists of
 /// adapters stay the same.
@@ -21,6 +22,8 @@ const EARLIER: &str = ".earlier";
 /// Size from which a file is linked in place of copied. Commands replace such files by renaming,
 /// except for logs.
 const LINKED_BYTES_MIN: u64 = 1 << 20;
+/// Size of [`EARLIER`] from which a quiet command reports it too.
+const REPORTED_BYTES_MIN: u64 = 1 << 30;
 
 #[derive(Clone, Copy, Debug, Default, Args)]
 pub(crate) struct EarlierArgs {
@@ -66,79 +69,102 @@ impl EarlierArgs {
             return write();
         }
         let parent = folder.join(EARLIER);
-        let copy = copy_aside(folder, &names, &parent).map_err(|error| {
+        let (copy, is_new) = copy_aside(folder, &names, &parent).map_err(|error| {
             Failure::io(&parent, &error)
                 .hint("--overwrite replaces the earlier result without a copy")
         })?;
         let written = write();
-        let is_kept = |name: &PathBuf| {
-            let describes_run = PulledFolder::RUN_FILES.iter().any(|it| name == Path::new(it));
-            (describes_run && written.is_ok())
-                || is_same(&copy.join(name), &folder.join(name)).is_ok_and(|same| same)
-        };
-        // A copy that cannot be compared stays.
-        if list().is_ok_and(|now| now.union(&names).all(is_kept))
-            && fs::remove_dir_all(&copy).is_ok()
-        {
-            // This fails if it has other results.
-            let _ = fs::remove_dir(&parent);
-        } else {
-            output.note(&sanitize_line(&format!(
-                "the earlier result is kept in {}; --overwrite keeps none",
-                copy.display()
-            )));
+        let counts = |name: &&PathBuf| written.is_err() || !describes_run(name);
+        if !list().is_ok_and(|now| has_same(&copy, folder, now.union(&names).filter(counts))) {
+            note_kept(&copy, &parent, output);
+        } else if is_new {
+            // The second fails if there are other results.
+            let _ = fs::remove_dir_all(&copy).and_then(|()| fs::remove_dir(&parent));
         }
         written
     }
 }
 
-/// Copies files of `folder` to a folder with the next number in `parent`, and returns that.
-fn copy_aside(folder: &Path, names: &BTreeSet<PathBuf>, parent: &Path) -> io::Result<PathBuf> {
+fn describes_run(name: &Path) -> bool {
+    PulledFolder::RUN_FILES.iter().any(|it| name == Path::new(it))
+}
+
+fn note_kept(copy: &Path, parent: &Path, output: &Output) {
+    let bytes = ByteSize(bytes_in(parent));
+    let output = if bytes.0 < REPORTED_BYTES_MIN { *output } else { Output::new(Mode::Table) };
+    output.note(&sanitize_line(&format!(
+        "the earlier result is kept in {} ({EARLIER} has {bytes}); --overwrite keeps none",
+        copy.display()
+    )));
+}
+
+/// Returns a numbered folder in `parent` with these files of `folder`, and whether it is new. After
+/// an interrupted command, the last one has them already.
+fn copy_aside(
+    folder: &Path,
+    names: &BTreeSet<PathBuf>,
+    parent: &Path,
+) -> io::Result<(PathBuf, bool)> {
     fs::create_dir_all(parent)?;
     let mut number = 0;
     for entry in fs::read_dir(parent)? {
         number =
             number.max(entry?.file_name().to_string_lossy().parse::<u32>().map_or(0, u64::from));
     }
-    let copy = loop {
-        number += 1;
-        let copy = parent.join(number.to_string());
-        match fs::create_dir(&copy) {
-            // Another command writes a file beside this one.
-            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            created => break created.map(|()| copy)?,
-        }
-    };
-    let add = |name: &PathBuf| {
-        let (from, to) = (folder.join(name).canonicalize()?, copy.join(name));
-        fs::create_dir_all(to.parent().unwrap_or(&copy))?;
+    let last = parent.join(number.to_string());
+    let result = || names.iter().filter(|name| !describes_run(name));
+    if result().next().is_some() && has_same(&last, folder, result()) {
+        return Ok((last, false));
+    }
+    // It gets its number when it is complete.
+    let copy = tempfile::Builder::new().prefix("partial-").tempdir_in(parent)?;
+    for name in names {
+        let (from, to) = (folder.join(name).canonicalize()?, copy.path().join(name));
+        fs::create_dir_all(to.parent().unwrap_or(copy.path()))?;
         let is_log = name.extension().is_some_and(|it| it == "jsonl");
         if is_log || from.metadata()?.len() < LINKED_BYTES_MIN || fs::hard_link(&from, &to).is_err()
         {
             fs::copy(&from, &to)?;
         }
-        Ok::<_, io::Error>(())
-    };
-    names.iter().try_for_each(add).inspect_err(|_| drop(fs::remove_dir_all(&copy)))?;
-    Ok(copy)
+    }
+    loop {
+        number += 1;
+        let numbered = parent.join(number.to_string());
+        match fs::rename(&copy, &numbered) {
+            // Another command writes a file beside this one.
+            Err(_) if numbered.exists() => {}
+            renamed => return renamed.map(|()| (numbered, true)),
+        }
+    }
 }
 
-/// Returns whether two files have the same content.
+/// Returns whether two folders are known to have these files with the same contents.
+fn has_same<'a>(a: &Path, b: &Path, mut names: impl Iterator<Item = &'a PathBuf>) -> bool {
+    names.all(|name| is_same(&a.join(name), &b.join(name)).is_ok_and(|same| same))
+}
+
+/// Compares two files, up to their first difference.
 fn is_same(a: &Path, b: &Path) -> io::Result<bool> {
     let (of_a, of_b) = (a.metadata()?, b.metadata()?);
     if of_a.len() != of_b.len() || (of_a.dev(), of_a.ino()) == (of_b.dev(), of_b.ino()) {
         return Ok(of_a.len() == of_b.len());
     }
-    let hash = |path| {
-        Ok::<_, io::Error>(blake3::Hasher::new().update_reader(File::open(path)?)?.finalize())
-    };
-    Ok(hash(a)? == hash(b)?)
+    let mut other = vec![0; 1 << 16];
+    let (mut a, mut b) = (BufReader::with_capacity(other.len(), File::open(a)?), File::open(b)?);
+    loop {
+        let part = a.fill_buf()?;
+        let other = &mut other[..part.len()];
+        b.read_exact(other)?;
+        if part.is_empty() || part != other {
+            return Ok(part.is_empty());
+        }
+        a.consume(other.len());
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::output::Mode;
 
     #[test]
     fn a_result_is_kept_if_a_command_changes_it_or_fails_halfway() {
@@ -160,5 +186,9 @@ mod tests {
         assert_eq!([run(false, 3, Some(3)), run(true, 4, Some(4))], [Some(1), Some(1)]);
         assert_eq!([kept("1/model.safetensors"), kept("1/metrics.jsonl")], [1, 2]);
         assert_eq!((run(false, 5, None), kept("2/metrics.jsonl")), (Some(2), 4));
+        // A run that is interrupted again and again keeps one copy, with the log of its weights.
+        assert_eq!([run(false, 6, None), run(false, 7, Some(4))], [Some(2), Some(2)]);
+        assert_eq!(run(false, 8, Some(8)), Some(2));
+        assert_eq!([kept("2/model.safetensors"), kept("2/metrics.jsonl")], [4, 4]);
     }
 }

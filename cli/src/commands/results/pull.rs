@@ -39,9 +39,6 @@ impl Pull {
         let mut replaced = 0;
         let folder = loop {
             let folder = PulledFolder::plan(&self.out, &weights.files())?;
-            if !self.earlier.overwrite {
-                folder.require_kind(weights.artifact.kind)?;
-            }
             match pull(&client, &weights.artifact, &folder.staging(), output).await {
                 Ok(_) => break folder,
                 Err(why) => weights.follow_replacement(&client, why, &mut replaced, output).await?,

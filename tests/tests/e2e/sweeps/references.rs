@@ -110,9 +110,10 @@ fn every_form_names_the_same_job_in_every_command_and_route() {
     lab.json("adapters pull 4 --out 1");
     has_adapter_of("submit tone.yaml --set init_adapter=1", 4);
 
-    lab.run("adapters pull 5 --out 1", 1, "holds an adapter of job 4, and this is an evaluation");
     lab.run("adapters pull 2 --out 1", 0, "the earlier result is kept in 1/.earlier/1");
     assert!(adapter(&lab, "1/.earlier/1") == adapter(&lab, "p4"));
+    lab.run("adapters pull 5 --out 1", 0, "the earlier result is kept in 1/.earlier/2");
+    assert!(adapter(&lab, "1/.earlier/2") == adapter(&lab, "p2"));
     assert!(!lab.0.folder().join("p4/.earlier").exists());
 
     lab.json("sweep extend s --trials 1");
