@@ -69,7 +69,7 @@ impl Failure {
         self
     }
 
-    /// Appends the part of a submission that the error is about, such as a trial.
+    /// Appends the part of the work that the error is about, such as a trial.
     pub(crate) fn within(mut self, part: &str) -> Self {
         if let Self::Error(report) = &mut self {
             report.message += &format!(" ({part})");

@@ -38,7 +38,7 @@ impl Cancel {
             if let Some(kept) = describe_cancelled(&job) {
                 output.note(&kept);
             }
-            Ok(job)
+            Ok::<_, Failure>(job)
         };
         let cancelled = change_each(&self.jobs, &ids, output, cancel).await?;
         let (done, ended): (Vec<_>, Vec<_>) =

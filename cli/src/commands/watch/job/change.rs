@@ -1,6 +1,6 @@
 //! One change applied to several jobs.
 
-use fleetune_proto::{ClientError, ErrorCode};
+use fleetune_proto::ErrorCode;
 use fleetune_shared::view::{JobSummary, JobView};
 use fleetune_shared::{JobId, job_ranges};
 
@@ -10,34 +10,32 @@ use crate::output::{Output, sanitize_line};
 
 /// Changes the jobs `ids` of `args` in order. A range passes over those that the user may not
 /// change. An error says which were changed and which were not.
-pub(super) async fn change_each(
+pub(super) async fn change_each<E: Into<Failure>>(
     args: &JobArgs,
     ids: &[JobId],
     output: &Output,
-    change: impl AsyncFn(JobId) -> Result<JobView, ClientError>,
+    mut change: impl AsyncFnMut(JobId) -> Result<JobView, E>,
 ) -> Result<Vec<JobSummary>, Failure> {
     let (mut changed, mut skipped) = (Vec::new(), Vec::new());
     let mut refusal = None;
     for (at, id) in ids.iter().enumerate() {
-        match change(*id).await {
+        match change(*id).await.map_err(Into::into) {
             Ok(job) => changed.push(JobSummary::from(&job)),
             // It stays an error if no job is left.
-            Err(error)
-                if error.code == ErrorCode::Denied
+            Err(Failure::Error(error))
+                if error.code == ErrorCode::Denied.as_str()
                     && args.has_in_range(*id)
                     && skipped.len() + 1 < ids.len() =>
             {
                 skipped.push(*id);
                 refusal.get_or_insert(error.message);
             }
-            Err(mut error) => {
-                if ids.len() > 1 {
-                    let done = job_ranges(changed.iter().map(|job| &job.id));
-                    let done = if done.is_empty() { "none" } else { &done };
-                    let left = job_ranges(skipped.iter().chain(&ids[at..]));
-                    error.message += &format!(" (done: {done}; not done: {left})");
-                }
-                return Err(error.into());
+            Err(failure) if ids.len() == 1 => return Err(failure),
+            Err(failure) => {
+                let done = job_ranges(changed.iter().map(|job| &job.id));
+                let done = if done.is_empty() { "none" } else { &done };
+                let left = job_ranges(skipped.iter().chain(&ids[at..]));
+                return Err(failure.within(&format!("done: {done}; not done: {left}")));
             }
         }
     }
@@ -65,6 +63,8 @@ pub(super) fn note_ended<'a>(
 
 #[cfg(test)]
 mod tests {
+    use fleetune_proto::ClientError;
+
     use super::*;
     use crate::output::Mode;
     use crate::output::tests::views;

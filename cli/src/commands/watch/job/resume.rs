@@ -1,10 +1,10 @@
 //! `fleetune job resume`.
 
 use clap::Args;
-use fleetune_proto::ErrorCode;
 use fleetune_shared::JobSpec;
 use fleetune_shared::view::{JobPhase, JobSummary};
 
+use super::change::change_each;
 use super::selection::JobArgs;
 use super::wait::wait_and_show;
 use crate::Failure;
@@ -30,33 +30,26 @@ impl Resume {
         let is_changed =
             !changes.is_empty() || self.args.places() || send.name.is_some() || send.user.is_some();
         let (mut submitted, mut plans) = (Submitted::default(), Plans::default());
-        let resume_all = async {
-            for id in self.jobs.own(&client, output, is_unfinished).await? {
-                let job = match client.job(id).await {
-                    Err(error) if error.code == ErrorCode::Denied && self.jobs.has_in_range(id) => {
-                        output.note(&format!("job {id} is another user's, and is left out"));
-                        continue;
-                    }
-                    job => job?,
-                };
-                let (mut submitter, mut spec) = (Submitter::new(send, output), None);
-                if is_changed {
-                    let changed = submitter.repeated(context, &job, &changes, &self.args).await?;
-                    spec = Some(JobSpec { user: job.user.clone(), ..changed });
-                }
-                let submission = submitter.resumption(&client, &job, spec).await?;
-                if send.dry_run {
-                    plans.0.extend(submitter.dry_run(&client, submission).await?.0);
-                    continue;
-                }
-                submitted.accepted.extend(submitter.send(&client, submission).await?.accepted);
-                if let Some(((new, _), step)) = submitted.accepted.last().zip(job.checkpoint_step) {
-                    output.note(&format!("job {new} continues job {id} after step {step}"));
-                }
+        let ids = self.jobs.own(&client, output, is_unfinished).await?;
+        let resume = async |id| {
+            let job = client.job(id).await?;
+            let (mut submitter, mut spec) = (Submitter::new(send, output), None);
+            if is_changed {
+                let changed = submitter.repeated(context, &job, &changes, &self.args).await?;
+                spec = Some(JobSpec { user: job.user.clone(), ..changed });
             }
-            Ok::<_, Failure>(())
+            let submission = submitter.resumption(&client, &job, spec).await?;
+            if send.dry_run {
+                plans.0.extend(submitter.dry_run(&client, submission).await?.0);
+                return Ok(job);
+            }
+            submitted.accepted.extend(submitter.send(&client, submission).await?.accepted);
+            if let Some(((new, _), step)) = submitted.accepted.last().zip(job.checkpoint_step) {
+                output.note(&format!("job {new} continues job {id} after step {step}"));
+            }
+            Ok::<_, Failure>(job)
         };
-        let outcome = Box::pin(resume_all).await;
+        let outcome = Box::pin(change_each(&self.jobs, &ids, output, resume)).await.map(drop);
         match outcome {
             Ok(()) if send.dry_run => output.show(&plans),
             Ok(()) if send.waits() && !send.follow => {
