@@ -91,10 +91,13 @@ fn stages_use_the_results_of_each_other_and_are_not_repeated() {
 
     let jobs = || sandbox.json(&["jobs", "--all"]).expect("jobs").as_array().map(Vec::len);
     let before = jobs();
-    let second = run(&sandbox, &[]);
-    assert_eq!(second["phase"], "succeeded", "{second:#}");
-    let stages = second["stages"].as_array().expect("stages");
-    assert!(stages.iter().all(|stage| stage["phase"] == "reused"), "{second:#}");
+    // Checkpoints and placement do not change a result.
+    for flags in [&[][..], &["--set", "save_total_limit=5", "--set", "anti_affinity=apart"]] {
+        let second = run(&sandbox, flags);
+        assert_eq!(second["phase"], "succeeded", "{second:#}");
+        let stages = second["stages"].as_array().expect("stages");
+        assert!(stages.iter().all(|stage| stage["phase"] == "reused"), "{second:#}");
+    }
     assert_eq!(jobs(), before, "nothing was computed again");
 
     // Only what depends on a change is computed again, and a failure stops what needs it.

@@ -71,8 +71,17 @@ fn a_stage_ignores_no_key_and_is_checked_after_every_earlier_trial() {
         let error = lab.run("pipeline p.json").unwrap_err();
         assert!(error.contains("stage `b`: ") && error.contains(cause), "{error}");
     }
-    pipeline(&lab, &json!({"a": {"sweep": "run.json"}, "b": stage("init_adapter=job:a r=4")}));
-    assert!(notes(&lab, "pipeline p.json --dry-run").contains("fails if certain trials win"));
+    let prompts = json!({"sweep": {"parameters": {"system_prompt": ["Hi", "sky?".repeat(25)]}}});
+    lab.write("q.jsonl", json!({"question": "sky?".repeat(105), "answer": "blue"}).to_string());
+    for stages in [
+        json!({"a": {"sweep": "run.json"}, "b": stage("init_adapter=job:a r=4")}),
+        json!({"a": {"sweep": "run.json"}, "b": stage("init_adapter=job:a"), "c": stage("init_adapter=job:b r=4")}),
+        json!({"a": {"sweep": "run.json", "set": prompts}, "b": {"eval": "q.jsonl", "of": "a", "max_new_tokens": 2}}),
+    ] {
+        pipeline(&lab, &stages);
+        let said = notes(&lab, "pipeline p.json --dry-run");
+        assert!(said.contains("fails if certain trials win"), "{stages}: {said}");
+    }
 }
 
 #[test]

@@ -59,6 +59,7 @@ pub(super) async fn plan(
             stage: &stage,
             submitter,
             scratch,
+            output: context.output,
             needs: Vec::new(),
         };
         let work = async {
@@ -124,6 +125,7 @@ struct Planner<'a, 'b> {
     stage: &'a StageFile,
     submitter: &'b mut Submitter,
     scratch: &'a Path,
+    output: Output,
     needs: Vec<StageNeed>,
 }
 
@@ -167,26 +169,35 @@ impl<'a> Planner<'a, '_> {
             sweep::prepare_recipe(&mut disk.file, &context.output)
                 .map_err(|it| refused(it.to_string()))?;
         }
-        // Any trial of an earlier sweep may become its result.
-        let mut outcome = self.attempt(&disk, &parents);
-        let mut misfit = None;
-        for number in 1..parents.iter().map(|it| it.result.outlines.len()).max().unwrap_or(0) {
+        let count = parents.iter().map(|it| it.result.outlines.len()).fold(1, usize::max);
+        let attempts = Vec::from_iter((0..count).map(|number| {
             let outline = |it: &&PlannedStage| {
                 Some((it.spec.result_name(), it.result.outlines.get(number)?.clone()))
             };
             disk.provided.extend(parents.iter().filter_map(outline));
-            let mut other = self.attempt(&disk, &parents);
-            if outcome.is_err() {
-                std::mem::swap(&mut outcome, &mut other);
+            self.attempt(&disk, &parents)
+        }));
+        let mut fitting = self.fitting(attempts)?.into_iter();
+        let (work, mut result) = fitting.next().expect("there is at least one attempt");
+        result.outlines.extend(fitting.flat_map(|(_, other)| other.outlines));
+        result.outlines.truncate(OUTLINES_MAX);
+        Ok((work, result))
+    }
+
+    /// Takes a check for each trial that may win an earlier sweep, and returns those that passed.
+    /// Warns if some failed, and returns the first error if all did.
+    fn fitting<T>(&self, checks: Vec<Result<T, Failure>>) -> Result<Vec<T>, Failure> {
+        let (passed, failed): (Vec<_>, Vec<_>) = checks.into_iter().partition(Result::is_ok);
+        if let Some(misfit) = failed.into_iter().find_map(Result::err) {
+            if passed.is_empty() {
+                return Err(misfit);
             }
-            misfit = misfit.or(other.err());
+            if let Failure::Error(why) = of_stage(self.name, self.earlier, misfit) {
+                let text = "warning: the pipeline fails if certain trials win their sweep";
+                self.output.note(&sanitize_line(&format!("{text}: {}", why.message)));
+            }
         }
-        let misfit = misfit.filter(|_| outcome.is_ok());
-        if let Some(Failure::Error(why)) = misfit.map(|it| of_stage(self.name, self.earlier, it)) {
-            let text = "warning: the pipeline fails if certain trials win their sweep";
-            context.output.note(&sanitize_line(&format!("{text}: {}", why.message)));
-        }
-        outcome
+        passed.into_iter().collect()
     }
 
     /// Checks the runs of a recipe against the outlines that `disk` has of its `parents`.
@@ -288,7 +299,8 @@ impl<'a> Planner<'a, '_> {
             preflight.write_merge_outline(&order, &order.out)?;
             Ok(order.out)
         };
-        of.outlines.iter().map(merged).collect()
+        let checks = of.outlines.iter().map(merged).collect();
+        self.fitting(checks)
     }
 
     /// Checks the evaluation of a result on `rows`, and adds its data to `files`.
@@ -306,7 +318,7 @@ impl<'a> Planner<'a, '_> {
         let out = new_folder(self.scratch)?;
         files.extend(data_files(rows, &options, &out)?);
         let is_adapter = of.kind == ArtifactKind::Adapter;
-        for outline in &of.outlines {
+        let checks = Vec::from_iter(of.outlines.iter().map(|outline| {
             let order = EvalOrder {
                 model: if is_adapter { &of.base.model.path } else { outline }.clone(),
                 adapter: is_adapter.then(|| outline.clone()),
@@ -317,8 +329,9 @@ impl<'a> Planner<'a, '_> {
                 quantization: None,
                 memory_bytes_limit: None,
             };
-            self.submitter.preflight().map(|it| it.evaluation(&order, &options)).transpose()?;
-        }
+            Ok(self.submitter.preflight().map(|it| it.evaluation(&order, &options)).transpose()?)
+        }));
+        self.fitting(checks)?;
         Ok(EvalSpec { max_new_tokens, task_tokens, ..EvalSpec::default() })
     }
 }
