@@ -318,6 +318,27 @@ fn the_fleet_downloads_public_weights_once_and_only_from_its_own_hub() {
 }
 
 #[test]
+fn the_coordinator_checks_weights_that_only_it_has() {
+    let (mut user, own) = (User::new(), hub());
+    let mut fleet = Sandbox::new(PROGRAM);
+    user.variables.push(("FLEETUNE_COORDINATOR", fleet.url()));
+    fleet.kill_coordinator();
+    fleet.start_coordinator_with(&["--hub", &own.url()], &[]);
+    let mut files = hub_files(&small_model());
+    files.get_mut(WEIGHTS).expect("weights").pop();
+    for hub in [&user.hub, &own] {
+        hub.put("lab/cut", &files);
+    }
+    user.recipe("lab/cut", "dataset_name: lab/talks\nsweep: {parameters: {r: [2]}}");
+    user.write("pipeline.yaml", "stages: {sft: {recipe: recipe.yaml}}");
+    for line in ["submit recipe.yaml", "sweep recipe.yaml", "pipeline pipeline.yaml"] {
+        let text = user.says(line, false);
+        assert!(text.lines().any(|it| it.starts_with("error") && it.contains(WEIGHTS)), "{text}");
+    }
+    assert_eq!((user.hub.bytes_sent(WEIGHTS), user.json("jobs --all")), (0, json!([])));
+}
+
+#[test]
 fn a_job_starts_from_the_result_of_another() {
     let mut fleet = Sandbox::new(PROGRAM);
     fleet.start_agent("one", "8 GiB");
