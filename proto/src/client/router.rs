@@ -105,13 +105,24 @@ impl Router {
                 self.search(&current, REQUEST_HEDGE_DELAY).await?;
             }
         }
-        let state = self.state.lock();
+        let mut state = self.state.lock();
+        if let Some(url) = self.only_other_address(&state.current) {
+            let opened = state.connector.open(&url);
+            state.current = Route::new(opened.map_err(|it| Status::unavailable(it.message))?);
+        }
         let route = Arc::clone(&state.current);
         if state.connector.server == ServerKind::Coordinator {
             let supervise = || supervise(Arc::downgrade(self), Arc::downgrade(&route));
             route.supervision.call_once(|| drop(tokio::spawn(supervise())));
         }
         Ok(route)
+    }
+
+    /// Returns the only address that is left, if `route` leads to another. Routers share their
+    /// directory, so another one may have learned that the fleet has shrunk.
+    fn only_other_address(&self, route: &Route) -> Option<String> {
+        let [only] = <[String; 1]>::try_from(self.directory.candidates()).ok()?;
+        (*only != *route.connection.url).then_some(only)
     }
 
     fn needs_search(&self) -> bool {
@@ -190,6 +201,9 @@ async fn supervise(router: Weak<Router>, route: Weak<Route>) {
     loop {
         sleep(STREAM_HEDGE_DELAY).await;
         let (Some(router), Some(route)) = (router.upgrade(), route.upgrade()) else { return };
+        if router.only_other_address(&route).is_some() {
+            return route.lost.cancel();
+        }
         let requests = Arc::strong_count(&route) - 1 > usize::from(router.is_current(&route));
         if requests && router.search(&route, STREAM_HEDGE_DELAY).await.is_ok_and(|moved| moved) {
             return route.lost.cancel();
