@@ -120,7 +120,8 @@ fn is_answer(status: &Status) -> bool {
     std::error::Error::source(status).is_none()
 }
 
-fn describe(status: &Status) -> String {
+/// Returns why a stream has failed, in words for users.
+pub(crate) fn describe(status: &Status) -> String {
     why_unreachable(status).unwrap_or_else(|| status.message().to_owned())
 }
 

@@ -13,6 +13,7 @@ use tokio::sync::{OnceCell, Semaphore};
 
 use super::RunnerContext;
 use super::reporter::AttemptReporter;
+use super::reporter::should_retry;
 use crate::cache::CacheError;
 use crate::frames::adapter_folder;
 
@@ -67,16 +68,17 @@ impl AdapterFolders {
         let _turn = self.fetches.acquire().await;
         // An earlier fetch may have been cancelled.
         remove(folder)?;
-        let RunnerContext { cache, client, .. } = &*self.context;
+        let (cache, client) = (&self.context.cache, &self.reporter.client);
         for file in &adapter.files {
             let (mut sources, done) = (BlobSources::default(), Arc::default());
+            let mut waiting = client.waiting_for("the files of an adapter");
             // Adapters stay out of the cache, where they would displace base models.
             while let Err(error) =
                 cache.link_uncached(client, file, folder, &mut sources, &done).await
             {
                 match &error {
                     CacheError::Client { source, .. }
-                        if self.reporter.should_retry(source).await => {}
+                        if should_retry(&mut waiting, source).await => {}
                     _ => return Err(error.to_string()),
                 }
             }

@@ -12,6 +12,7 @@ use fleetune_shared::{
 
 use super::progress::with_progress;
 use super::quantized_base::{self, QuantizedBase};
+use super::reporter::should_retry;
 use super::workspace::Workspace;
 use super::{AttemptReporter, RunnerContext};
 use crate::cache::CacheError;
@@ -139,13 +140,14 @@ impl Fetcher<'_> {
         folder: &Path,
         policy: CachePolicy,
     ) -> Result<(), String> {
-        let (RunnerContext { cache, client, .. }, reporter) = (self.context, self.reporter);
+        let (cache, reporter, client) = (&self.context.cache, self.reporter, &self.reporter.client);
         let mut sources = match policy {
             CachePolicy::Keep => self.start.blob_sources(file.blob),
             CachePolicy::Discard => BlobSources::default(),
         };
         let from = &mut sources;
         let linking = |done| async move {
+            let mut waiting = client.waiting_for(format!("the file {}", file.name));
             loop {
                 let linked = match policy {
                     CachePolicy::Keep => cache.link_cached(client, file, folder, from, &done).await,
@@ -155,7 +157,7 @@ impl Fetcher<'_> {
                 };
                 match linked {
                     Err(CacheError::Client { source, .. })
-                        if reporter.should_retry(&source).await => {}
+                        if should_retry(&mut waiting, &source).await => {}
                     linked => break linked.map_err(|error| error.to_string()),
                 }
             }

@@ -132,7 +132,7 @@ impl Attempt {
         to_session: mpsc::Sender<AttemptMessage>,
         control: watch::Receiver<Control>,
     ) -> Self {
-        let reporter = AttemptReporter::new(id, context.client.clone(), to_session);
+        let reporter = AttemptReporter::new(id, &context.client, to_session);
         Self { context, reporter, workspace, control, process: None, peak: None }
     }
 
@@ -233,7 +233,7 @@ impl Attempt {
             let root = self.workspace.root().to_owned();
             let adapters = AdapterFolders::new(root, server.adapter_bytes, context, reporter);
             let client = self.context.tunnels.clone();
-            relay::start(self.reporter.id, client, adapters, self.control.clone())
+            relay::start(&self.reporter, client, adapters, self.control.clone())
         });
         let (stdin, _relay) = match relayed.transpose() {
             Ok(Some((socket, relay))) => (socket, Some(relay)),

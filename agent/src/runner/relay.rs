@@ -11,6 +11,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::os::fd::OwnedFd;
+use std::pin::pin;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,6 +19,7 @@ use std::time::{Duration, Instant};
 use fleetune_proto::client::Client;
 use fleetune_proto::v1::serving_client::ServingClient;
 use fleetune_proto::v1::{self, FromServer, ToServer, from_server, to_server};
+use fleetune_proto::waiting::Waiting;
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -25,12 +27,12 @@ use tokio::time::sleep;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::AbortOnDropHandle;
 use tonic::Status;
-use tracing::{debug, warn};
+use tracing::warn;
 
 use super::adapter_folders::{AdapterFolder, AdapterFolders};
-use super::{Control, release_requested};
+use super::{AttemptReporter, Control, release_requested};
 use crate::attempt::AttemptId;
-use crate::frames;
+use crate::{frames, link};
 
 /// Pause before a tunnel is opened again.
 const PAUSE: Duration = Duration::from_millis(300);
@@ -42,7 +44,7 @@ const MESSAGES_WAITING_MAX: usize = 64;
 /// Starts the relay of an attempt, and returns the server's stdin. The relay closes that after a
 /// request to release the job, when the open requests are answered.
 pub(super) fn start(
-    id: AttemptId,
+    reporter: &AttemptReporter,
     client: Client,
     adapters: AdapterFolders,
     control: watch::Receiver<Control>,
@@ -54,7 +56,9 @@ pub(super) fn start(
     let (read, from_server) = mpsc::channel(MESSAGES_WAITING_MAX);
     let (adapters, mut released) = (Arc::new(adapters), control.clone());
     let (open, fetches) = (HashMap::new(), JoinSet::new());
-    let relay = Relay { id, client, adapters, control, to_server, from_server, open, fetches };
+    let (id, waiting) = (reporter.id, reporter.client.waiting_for("a tunnel to the coordinator"));
+    let relay =
+        Relay { id, client, waiting, adapters, control, to_server, from_server, open, fetches };
     let drained = async move {
         let deadline = release_requested(&mut released).await.deadline;
         sleep(DRAIN_MAX.min(deadline.saturating_duration_since(Instant::now()) / 2)).await;
@@ -85,6 +89,7 @@ type Fetched = (u64, v1::Ask, Result<Option<Arc<AdapterFolder>>, String>);
 struct Relay {
     id: AttemptId,
     client: Client,
+    waiting: Waiting,
     adapters: Arc<AdapterFolders>,
     control: watch::Receiver<Control>,
     to_server: mpsc::UnboundedSender<ToServer>,
@@ -101,7 +106,7 @@ impl Relay {
             loaded = self.from_server.recv() => if loaded.is_none() { return },
         }
         while let Err(status) = self.tunnel().await {
-            debug!("attempt {}: no tunnel: {}", self.id, status.message());
+            self.waiting.failed(&link::describe(&status));
             self.client.note_failure(&status);
             for request in self.open.keys().copied().collect::<Vec<_>>() {
                 self.hang_up(request);
@@ -123,7 +128,9 @@ impl Relay {
             .map_err(|_| closed())?;
         let mut serving = ServingClient::new(self.client.transport())
             .max_decoding_message_size(frames::MESSAGE_BYTES_MAX);
-        let mut down = serving.tunnel(ReceiverStream::new(outbound)).await?.into_inner();
+        let opening = pin!(serving.tunnel(ReceiverStream::new(outbound)));
+        let mut down = self.waiting.during(opening).await?.into_inner();
+        self.waiting.end();
         let mut is_draining = false;
         while !(is_draining && self.open.is_empty()) {
             let message = tokio::select! {

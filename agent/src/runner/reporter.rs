@@ -7,8 +7,11 @@ use std::time::Duration;
 
 use fleetune_proto::client::{Client, ClientError, ErrorCode};
 use fleetune_proto::v1::{self, report::Change};
+use fleetune_proto::waiting::{Notice, Notices, Waiting};
+use fleetune_shared::phase::LINE_PREFIX;
 use fleetune_shared::{ArtifactFile, FailureKind, FileName, SampleAnswer, Samples, StepMetrics};
 use tokio::sync::{mpsc, oneshot};
+use tracing::warn;
 use uuid::Uuid;
 
 use super::lines::now_ms;
@@ -25,6 +28,8 @@ pub(crate) enum AttemptMessage {
     Samples { id: AttemptId, samples: Samples },
     /// One log line.
     Log { id: AttemptId, at_ms: u64, text: String },
+    /// What the attempt waits for at this moment.
+    Waiting { id: AttemptId, text: String },
 }
 
 /// Answer of the coordinator to a report.
@@ -45,6 +50,7 @@ pub(super) struct DeliveryError(pub(super) String);
 /// Connection of an attempt to the coordinator.
 pub(super) struct AttemptReporter {
     pub(super) id: AttemptId,
+    /// Client for files, whose waits appear in the job's log and in `job show`.
     pub(super) client: Client,
     pub(super) to_session: mpsc::Sender<AttemptMessage>,
 }
@@ -62,9 +68,19 @@ const REFUSALS_MAX: u32 = 15;
 impl AttemptReporter {
     pub(super) fn new(
         id: AttemptId,
-        client: Client,
+        client: &Client,
         to_session: mpsc::Sender<AttemptMessage>,
     ) -> Arc<Self> {
+        let sender = to_session.clone();
+        // A notice that finds the queue full is followed by another.
+        let client = client.telling(Notices::new(move |Notice { text, is_line, .. }| {
+            if is_line {
+                warn!("attempt {id}: {text}");
+                let text = format!("{LINE_PREFIX}{text}");
+                let _ = sender.try_send(AttemptMessage::Log { id, at_ms: now_ms(), text });
+            }
+            let _ = sender.try_send(AttemptMessage::Waiting { id, text });
+        }));
         Arc::new(Self { id, client, to_session })
     }
 
@@ -101,6 +117,7 @@ impl AttemptReporter {
         // The coordinator keeps all files of one upload until the last one has arrived.
         let client = self.client.for_upload(&Uuid::new_v4().to_string());
         let mut refusals = 0;
+        let mut waiting = client.waiting_for("the coordinator to keep the uploaded files");
         loop {
             let files = self.upload(&client, folder, names).await?;
             let Err(Refused { lacks_files, reason }) = self.report(report(files)).await else {
@@ -111,7 +128,7 @@ impl AttemptReporter {
             }
             self.log(format!("the coordinator lacks files, they are uploaded again: {reason}"))
                 .await;
-            retry_delay(refusals).await;
+            waiting.pause(&reason, retry_delay(refusals)).await;
             refusals += 1;
         }
     }
@@ -149,16 +166,18 @@ impl AttemptReporter {
     ) -> Result<Vec<ArtifactFile>, DeliveryError> {
         let paths: Vec<_> = names.iter().map(|name| folder.join(name.as_str())).collect();
         let (mut uploaded, mut refusals) = (Vec::with_capacity(paths.len()), 0);
+        let mut waiting = client.waiting_for("the coordinator to take an upload");
         while let rest @ [_, ..] = &paths[uploaded.len()..] {
             match client.upload_next(rest).await {
                 Ok(some) => {
                     uploaded.extend(some);
+                    waiting.end();
                     refusals = 0;
                 }
-                Err(error) if self.should_retry(&error).await => {}
+                Err(error) if should_retry(&mut waiting, &error).await => {}
                 // For example, a blob was damaged during the transfer.
                 Err(error) if error.code != ErrorCode::Io && refusals < REFUSALS_MAX => {
-                    retry_delay(refusals).await;
+                    waiting.pause(&error.message, retry_delay(refusals)).await;
                     refusals += 1;
                 }
                 Err(error) => {
@@ -170,20 +189,19 @@ impl AttemptReporter {
         let named = names.iter().cloned().zip(uploaded);
         Ok(named.map(|(name, (blob, bytes))| ArtifactFile { name, blob, bytes }).collect())
     }
-
-    /// Returns whether to retry because the coordinator is unreachable or busy. Pauses first in
-    /// this case.
-    pub(super) async fn should_retry(&self, error: &ClientError) -> bool {
-        let away = matches!(error.code, ErrorCode::Unavailable | ErrorCode::Exhausted);
-        if away {
-            tokio::time::sleep(PAUSE).await;
-        }
-        away
-    }
 }
 
-/// Pauses before a retry. The pause doubles with every refusal.
-async fn retry_delay(refusals: u32) {
-    let pause = PAUSE.saturating_mul(2_u32.saturating_pow(refusals));
-    tokio::time::sleep(pause.min(PAUSE_MAX)).await;
+/// Returns whether to retry because the coordinator is unreachable or busy. Pauses first in this
+/// case.
+pub(super) async fn should_retry(waiting: &mut Waiting, error: &ClientError) -> bool {
+    let away = matches!(error.code, ErrorCode::Unavailable | ErrorCode::Exhausted);
+    if away {
+        waiting.pause(&error.message, PAUSE).await;
+    }
+    away
+}
+
+/// Returns the pause before a retry. It doubles with every refusal.
+fn retry_delay(refusals: u32) -> Duration {
+    PAUSE.saturating_mul(2_u32.saturating_pow(refusals)).min(PAUSE_MAX)
 }

@@ -1,8 +1,9 @@
 //! Record of how a member was started: its address, its version, and the token of its admin.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use fleetune_proto::v1::{self, peers_client::PeersClient};
+use fleetune_proto::waiting::Waiting;
 use fleetune_scheduler::state::SecretHash;
 use tonic::Status;
 
@@ -15,7 +16,6 @@ use crate::local_admin::set_admin;
 use crate::raft::{MemberChange, MemberRefusal, Profile};
 
 const RETRY_AFTER: Duration = Duration::from_millis(100);
-const WARN_EVERY: Duration = Duration::from_secs(10);
 const VERSION_CHARS_MAX: usize = 40;
 
 pub(crate) fn to_message(Profile { address, version, level }: Profile) -> v1::MemberProfile {
@@ -30,17 +30,15 @@ pub(crate) fn profile_of(message: Option<v1::MemberProfile>) -> Profile {
 
 /// Tells the leader about this process, until one has recorded it.
 pub(crate) async fn announce(coordinator: &Coordinator, admin: Option<SecretHash>) {
-    let mut warned = Instant::now();
+    let mut waiting = Waiting::logged("a leader");
     while let Err(status) = tell_leader(coordinator, admin).await {
-        if warned.elapsed() >= WARN_EVERY {
-            warned = Instant::now();
-            let address = coordinator.peers.address(&coordinator.node.status().members);
-            tracing::warn!(
-                "waits for a leader ({}); a majority of the coordinators must run, and reach this one at {address}",
-                status.message()
-            );
-        }
-        tokio::time::sleep(RETRY_AFTER).await;
+        let address = coordinator.peers.address(&coordinator.node.status().members);
+        let why = format!(
+            "{}; a majority of the coordinators must run, and reach this one at {address}. \
+             If their addresses have changed, give all new ones with --join",
+            status.message()
+        );
+        waiting.pause(&why, RETRY_AFTER).await;
     }
 }
 

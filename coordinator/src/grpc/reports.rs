@@ -2,11 +2,13 @@
 //! so that the session still reads heartbeats.
 
 use std::collections::{HashMap, HashSet};
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fleetune_proto::peak;
 use fleetune_proto::v1::{self, coordinator_message::Message, report::Change};
+use fleetune_proto::waiting::{Notice, Notices};
 use fleetune_scheduler::state::{Command, Job, Report};
 use fleetune_shared::{
     AgentName, Artifact, ArtifactFile, Attempt, FailureKind, JobId, ResultScores,
@@ -84,18 +86,26 @@ struct Handler {
 
 impl Handler {
     /// Waits until a majority holds the files, however long that takes. They may be hours of work.
-    async fn await_copies(&self, job: JobId, files: &[ArtifactFile]) -> Result<Pinned, Error> {
-        let mut logged = String::new();
+    async fn await_copies(
+        &self,
+        (job, attempt): (JobId, Attempt),
+        files: &[ArtifactFile],
+    ) -> Result<Pinned, Error> {
+        let coordinator = Arc::clone(&self.coordinator);
+        let notices = Notices::new(move |Notice { text, is_line, .. }| {
+            if is_line {
+                tracing::warn!(%job, "{text}");
+            }
+            coordinator.waits.record((job, attempt), &text, Instant::now());
+        });
+        let mut waiting = notices.waiting_for("other coordinators to copy the job's files");
         loop {
-            match self.coordinator.require_copies(files.to_vec()).await {
-                Err(Error::Unavailable(why) | Error::LimitExceeded(why)) if why != logged => {
-                    tracing::warn!(%job, why, "a report waits");
-                    logged = why;
+            match waiting.during(pin!(self.coordinator.require_copies(files.to_vec()))).await {
+                Err(Error::Unavailable(why) | Error::LimitExceeded(why)) => {
+                    waiting.pause(&why, COPIES_PAUSE).await;
                 }
-                Err(Error::Unavailable(_) | Error::LimitExceeded(_)) => {}
                 outcome => return outcome,
             }
-            tokio::time::sleep(COPIES_PAUSE).await;
         }
     }
 
@@ -145,7 +155,7 @@ impl Handler {
         let (mut blobs, mut _pinned) = (HashSet::new(), None);
         if let Report::Checkpoint { artifact } | Report::Finished { artifact, .. } = &report {
             blobs.extend(artifact.files.iter().map(|file| file.blob));
-            _pinned = Some(self.await_copies(job, &artifact.files).await?);
+            _pinned = Some(self.await_copies((job, attempt), &artifact.files).await?);
         }
         if let Report::Finished { summary, .. } = &mut report {
             // Only the journal has the steps of all attempts.

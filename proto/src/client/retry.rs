@@ -1,5 +1,6 @@
 //! Retries of requests while the coordinator is unavailable.
 
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -7,9 +8,11 @@ use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use tonic::{Response, Status};
 
 use super::error::is_transient;
+use super::remarks::Remarks;
 use super::transport::REQUEST_ID;
 use super::unreachable::is_leaderless;
 use super::{Client, ClientError};
+use crate::waiting::Waiting;
 
 /// Retry period if the coordinator has never answered, long enough for one that is starting.
 const CONNECT_PERIOD: Duration = Duration::from_millis(800);
@@ -30,11 +33,16 @@ pub(super) struct RetryPolicy {
     since: Option<Instant>,
     pauses: ExponentialBackoff,
     saw_election: bool,
+    waiting: Option<Box<Waiting>>,
 }
 
 impl RetryPolicy {
     pub(super) fn new() -> Self {
-        Self { since: None, pauses: BACKOFF.build(), saw_election: false }
+        Self { since: None, pauses: BACKOFF.build(), saw_election: false, waiting: None }
+    }
+
+    fn waiting(&mut self, client: &Client) -> &mut Waiting {
+        self.waiting.get_or_insert_with(|| Box::new(client.waiting_for("the coordinator")))
     }
 
     /// Resets the retry period after progress.
@@ -58,10 +66,11 @@ impl RetryPolicy {
         };
         let since = *self.since.get_or_insert_with(Instant::now);
         let pause = self.pauses.next().unwrap_or_default();
+        let error = client.error_of(status);
         if !is_transient(status) || since.elapsed() + pause > limit {
-            return Err(client.error_of(status));
+            return Err(error);
         }
-        tokio::time::sleep(pause).await;
+        self.waiting(client).pause(&error.message, pause).await;
         Ok(())
     }
 }
@@ -74,14 +83,15 @@ impl Client {
     {
         let (mut retry, id) = (RetryPolicy::new(), uuid::Uuid::new_v4());
         loop {
-            let attempt = REQUEST_ID.scope(id, send());
-            let answer = tokio::time::timeout(REPLY_TIMEOUT, attempt).await.unwrap_or_else(|_| {
+            let attempt = pin!(tokio::time::timeout(REPLY_TIMEOUT, REQUEST_ID.scope(id, send())));
+            let answer = retry.waiting(self).during(attempt).await.unwrap_or_else(|_| {
                 let seconds = REPLY_TIMEOUT.as_secs();
                 Err(Status::deadline_exceeded(format!("no answer within {seconds} s")))
             });
             match answer {
                 Ok(response) => {
                     self.note_answer();
+                    Remarks::note(response.metadata());
                     return Ok(response.into_inner());
                 }
                 Err(status) => retry.wait_for_retry(self, &status).await?,

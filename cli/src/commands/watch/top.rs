@@ -4,6 +4,7 @@ use std::io::IsTerminal;
 use std::path::PathBuf;
 
 use clap::Args;
+use fleetune_proto::waiting::Notices;
 
 use crate::Failure;
 use crate::context::Context;
@@ -35,7 +36,8 @@ impl Top {
                     true => client.who_am_i().await?.0,
                     false => own_user(),
                 };
-                (Feed::Live(client, self.record), user)
+                // The screen shows a lost connection by itself.
+                (Feed::Live(client.telling(Notices::new(drop)), self.record), user)
             }
         };
         tui::run(feed, user).await

@@ -60,7 +60,13 @@ impl<'a> JobCard<'a> {
     /// Returns what happens to the job, and whose it is.
     fn state(&self) -> Facts {
         let job = self.job;
-        let waiting = job.waiting.as_deref().filter(|_| job.phase == JobPhase::Queued);
+        let waiting = match job.phase {
+            JobPhase::Queued => job.waiting.as_deref(),
+            JobPhase::Assigned | JobPhase::Running => {
+                job.waiting.as_deref().and_then(|text| text.strip_prefix("waiting "))
+            }
+            _ => None,
+        };
         let failure = job.failure.as_ref();
         let stop = job.stop.as_ref().map(|stop| {
             let weights = if stop.weights == Weights::Best { "best" } else { "latest" };

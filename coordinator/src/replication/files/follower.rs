@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fleetune_proto::v1::{self, file_difference::Difference};
+use fleetune_proto::waiting::Waiting;
 use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
@@ -30,6 +31,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// Follows each leader in turn. Compares all files with each leader, and again after a scrub.
 pub(in crate::replication) async fn keep_following(coordinator: &Arc<Coordinator>) {
     let mut statuses = coordinator.node.statuses();
+    let mut waiting = Waiting::logged("the leader's logs and metrics");
     loop {
         let is_other = |leader: Option<u64>| leader.filter(|id| *id != coordinator.node.id());
         let led = statuses.wait_for(|it| is_other(it.leader).is_some()).await.map(|it| it.leader);
@@ -37,15 +39,20 @@ pub(in crate::replication) async fn keep_following(coordinator: &Arc<Coordinator
         let mut scrubs = coordinator.copies.scrubs.subscribe();
         let following = async {
             let Ok(leader) = coordinator.member(leader) else { return };
+            let begun = Instant::now();
             let Err(status) = Session { coordinator, leader, queue: Mutex::default() }.run().await;
-            tracing::debug!(%status, "files are not copied");
+            // A session that outlasts a reply's time limit has worked.
+            if begun.elapsed() > 2 * REPLY_WITHIN {
+                waiting.end();
+            }
+            waiting.failed(status.message());
             // The next session compares all files again.
             sleep(10 * INTERVAL).await;
         };
         tokio::select! {
             () = following => {}
             _ = scrubs.changed() => {}
-            () = async { _ = statuses.wait_for(|it| it.leader != Some(leader)).await } => {}
+            () = async { _ = statuses.wait_for(|it| it.leader != Some(leader)).await } => waiting.end(),
         }
         sleep(INTERVAL).await;
     }

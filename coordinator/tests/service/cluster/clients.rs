@@ -6,6 +6,7 @@ use std::time::Duration;
 use fleetune_coordinator::Settings;
 use fleetune_proto::client::AddressBook;
 use fleetune_proto::v1::{self, agent_message::Message};
+use fleetune_proto::waiting::Notices;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::JobId;
 use tempfile::TempDir;
@@ -18,7 +19,7 @@ use crate::agent::FakeAgent;
 use crate::rig::{GIB, Rig, spec, submit};
 
 /// Passes connections on to `target`. Once the token is cancelled, they stay open and are silent.
-async fn freezable(target: SocketAddr) -> (SocketAddr, CancellationToken) {
+pub(super) async fn freezable(target: SocketAddr) -> (SocketAddr, CancellationToken) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let result = (listener.local_addr().unwrap(), CancellationToken::new());
     let frozen = result.1.clone();
@@ -41,7 +42,7 @@ fn url(rig: &Rig) -> String {
 }
 
 /// Starts job 1 on an agent.
-async fn running(rig: &Rig) -> FakeAgent {
+pub(super) async fn running(rig: &Rig) -> FakeAgent {
     let mut agent = FakeAgent::join_with(rig, "desk", "key", GIB, &[]).await.unwrap();
     let client = rig.client();
     submit(&client, "first", spec(&client, rig.folder.path(), "job").await).await.unwrap();
@@ -135,4 +136,48 @@ async fn remembered_members_replace_a_dead_address_and_another_fleet_at_it() {
     let error = command().job(JobId(1)).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::NotFound, "only the new fleet is left: {error}");
     assert_eq!(command().addresses(), [given]);
+}
+
+#[tokio::test]
+async fn all_connections_of_a_client_follow_a_fleet_that_shrinks_to_the_given_address() {
+    let mut cluster = Cluster::start(2).await;
+    let (session, first) = (cluster.members[1].client(), cluster.id(0).await);
+    let transfers = until("a connection to the leader", async || {
+        let client = session.with_own_connection().unwrap();
+        client.agents().await.unwrap();
+        (client.current_address() != client.address()).then_some(client)
+    })
+    .await;
+    session.transfer_leadership(cluster.id(1).await).await.unwrap();
+    session.remove_member(first).await.unwrap();
+    cluster.members.remove(0).failure().await;
+    until("one address", async || {
+        session.agents().await.unwrap();
+        (session.addresses().len() == 1).then_some(())
+    })
+    .await;
+    transfers.agents().await.unwrap();
+}
+
+#[tokio::test]
+async fn a_waiting_attempt_and_a_waiting_request_say_why() {
+    let rig = Rig::start().await;
+    let (agent, (sender, mut lines)) =
+        (running(&rig).await, tokio::sync::mpsc::unbounded_channel());
+    let client = rig.client().telling(Notices::lines(move |line| _ = sender.send(line.to_owned())));
+    let shown = until("the attempt's wait", async || {
+        agent
+            .say(Message::Waiting(v1::Log { job: 1, attempt: 1, at_ms: 1, text: "disk".into() }))
+            .await;
+        client.job(JobId(1)).await.unwrap().waiting
+    })
+    .await;
+    assert_eq!(shown, "disk");
+
+    rig.stop().await;
+    let told = async { while !lines.recv().await.unwrap().contains("nothing listens there") {} };
+    tokio::select! {
+        () = told => {}
+        reply = client.agents() => panic!("silent until {reply:?}"),
+    }
 }
