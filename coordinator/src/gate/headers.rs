@@ -10,6 +10,29 @@ use crate::peers::SENDER;
 use crate::requests::Proof;
 use crate::web::COOKIE;
 
+/// Maximum size of a client's URL and headers together.
+const HEADER_BYTES_MAX: usize = 32 << 10;
+/// Size above which HTTP/2 may end a connection, with the requests of all users on it. No
+/// forwarded request reaches it, even if JSON and Huffman codes make its headers five times as long.
+pub(crate) const HTTP2_HEADER_BYTES_MAX: u32 = 6 * HEADER_BYTES_MAX as u32;
+/// Bytes that HTTP/2 counts for a header besides its name and value (RFC 9113 6.5.2).
+const HEADER_OVERHEAD_BYTES: usize = 32;
+
+/// Returns an error if the head of a request is too large to forward.
+pub(super) fn require_small(parts: &Parts) -> Result<(), Error> {
+    let url = parts.uri.path_and_query().map_or(0, |it| it.as_str().len())
+        + parts.uri.authority().map_or(0, |it| it.as_str().len());
+    let headers = parts.headers.iter().map(|(name, value)| name.as_str().len() + value.len());
+    let bytes = url + headers.sum::<usize>() + parts.headers.len() * HEADER_OVERHEAD_BYTES;
+    if bytes <= HEADER_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Error::Invalid(format!(
+        "the request's URL and headers have {bytes} bytes, expected at most {HEADER_BYTES_MAX}; \
+         in a browser, delete the cookies of this site"
+    )))
+}
+
 /// Returns the proof of a request to a coordinator with TLS.
 pub(super) fn proof(parts: &Parts) -> Proof {
     match parts.extensions.get::<Remote>().and_then(|remote| remote.certificate.as_ref()) {
@@ -46,7 +69,12 @@ pub(super) fn require_own_origin(parts: &Parts) -> Result<(), Error> {
     if sender.is_some() && sender == host_of(parts) {
         return Ok(());
     }
-    Err(Error::Denied("the request comes from another page".into()))
+    Err(Error::Denied(format!(
+        "the request comes from another page: its Origin is `{:.100}`, but its Host is `{:.100}`; \
+         a proxy must pass on the browser's Host, in nginx by `proxy_set_header Host $http_host`",
+        String::from_utf8_lossy(origin.as_bytes()),
+        host_of(parts).unwrap_or_default()
+    )))
 }
 
 /// Returns an error unless the request names this machine. Another page could use a name of its

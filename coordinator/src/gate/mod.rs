@@ -17,7 +17,7 @@ mod sender;
 mod until;
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::Router;
 use axum::body::Body;
@@ -29,6 +29,7 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use fleetune_proto::members::MEMBERS_HEADER;
 use fleetune_proto::tls::Remote;
+use tokio::time::timeout;
 
 use crate::cluster;
 use crate::coordinator::Coordinator;
@@ -38,14 +39,18 @@ use crate::requests::Identity;
 use forward::{Leader, forward};
 use passage::{Passage, handle};
 use protocol::{GRPC_PREFIX, Protocol};
-use routes::Open;
+use routes::{Open, Rule};
 use sender::Sender;
 use until::{unanswered, until};
+
+pub(crate) use headers::HTTP2_HEADER_BYTES_MAX;
 
 /// Time that a request waits for a leader, which covers an election.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
 /// The same for a request that this member can answer without one.
 const OPTIONAL_LEADER_WAIT: Duration = Duration::from_millis(500);
+/// Time in which a member learns that the leader has changed, after a request failed for that reason.
+const CHANGE_KNOWN_WITHIN: Duration = Duration::from_secs(1);
 
 /// Puts the gate before all routes of a router.
 pub(crate) fn protect(router: Router, coordinator: Arc<Coordinator>) -> Router {
@@ -70,14 +75,50 @@ async fn pass(
         (None, Some(_)) => return protocol.no_route(StatusCode::METHOD_NOT_ALLOWED),
         (None, None) => return protocol.no_route(StatusCode::NOT_FOUND),
     };
-    let (sender, checked) = Sender::of(&coordinator, rule, protocol, &parts);
     let remote = parts.extensions.get::<Remote>().filter(|_| rule.open != Open::All);
     let _pending = remote.map(Remote::await_answer);
+    // A member that has forwarded a request repeats it by itself.
+    if !parts.method.is_safe() || headers::member(&parts, coordinator.security.is_some()).is_some()
+    {
+        return answer(&coordinator, rule, protocol, parts, body, next).await.0;
+    }
+    // A read whose leader is lost goes to the next one. After a 503, the hub's clients would use
+    // the stale files in their cache.
+    let begun = Instant::now();
+    loop {
+        let (response, gone) =
+            answer(&coordinator, rule, protocol, parts.clone(), Body::empty(), next.clone()).await;
+        let may_repeat = response.status() == StatusCode::SERVICE_UNAVAILABLE
+            && begun.elapsed() < LEADER_WAIT
+            && !coordinator.stopping.is_cancelled();
+        let Some(gone) = gone.filter(|_| may_repeat) else { return response };
+        if timeout(CHANGE_KNOWN_WITHIN, gone).await.is_err() {
+            return response;
+        }
+    }
+}
+
+/// Tries a request once. If a leader got it, also returns [`Leader::gone`].
+async fn answer(
+    coordinator: &Arc<Coordinator>,
+    rule: Rule,
+    protocol: Protocol,
+    parts: Parts,
+    body: Body,
+    next: Next,
+) -> (Response, Option<impl Future<Output = Error> + use<>>) {
+    let (sender, checked) = Sender::of(coordinator, rule, protocol, &parts);
+    if sender.forwarded.is_none()
+        && let Err(error) = headers::require_small(&parts)
+    {
+        return (protocol.too_large(error), None);
+    }
     let is_for_leader = checked.is_ok() && rule.open != Open::Members;
     let wait = if rule.needs_no_leader { OPTIONAL_LEADER_WAIT } else { LEADER_WAIT };
-    let leader = if is_for_leader { Some(Leader::find(&coordinator, wait).await) } else { None };
+    let leader = if is_for_leader { Some(Leader::find(coordinator, wait).await) } else { None };
+    let gone = leader.iter().flatten().next().map(|leader| leader.gone(coordinator));
     // After the wait, because a new leader may have had entries to apply.
-    let (passage, identified) = Passage::begin(Arc::clone(&coordinator), rule, protocol, sender);
+    let (passage, identified) = Passage::begin(Arc::clone(coordinator), rule, protocol, sender);
     let is_known = is_for_leader && *passage.caller.identity() != Identity::Anonymous;
     let mut response = match leader {
         Some(Ok(leader)) => at_leader(leader, passage, identified, parts, body, next).await,
@@ -92,7 +133,7 @@ async fn pass(
     {
         header.insert(addresses);
     }
-    response
+    (response, gone)
 }
 
 /// Has the leader answer a request, whether that is this member or another.
@@ -110,8 +151,9 @@ async fn at_leader(
         // The sender's leader has changed too. Its client tries again.
         Some(_) if passage.forwarded.is_some() => protocol.error(ProposeError::NotLeader.into()),
         Some(link) => {
-            let is_open = rule.open == Open::All;
-            let channel = if is_open { link.channel_for_strangers() } else { link.channel() };
+            let is_stranger =
+                rule.open == Open::All || *passage.caller.identity() == Identity::Anonymous;
+            let channel = if is_stranger { link.channel_for_strangers() } else { link.channel() };
             let page = (rule.needs_no_leader && parts.method.is_safe()).then(|| parts.clone());
             let reply = async {
                 forward(channel, parts, body).await.unwrap_or_else(|it| protocol.error(it))

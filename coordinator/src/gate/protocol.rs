@@ -44,6 +44,15 @@ impl Protocol {
         }
     }
 
+    /// Returns the reply to a request whose headers are too large.
+    pub(super) fn too_large(self, error: Error) -> Response {
+        let mut response = self.error(error);
+        if self != Self::Grpc {
+            *response.status_mut() = StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE;
+        }
+        response
+    }
+
     /// Returns the reply for a path or a method without a rule.
     pub(super) fn no_route(self, status: StatusCode) -> Response {
         match self {
