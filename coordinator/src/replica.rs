@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use fleetune_scheduler::repos;
 use fleetune_scheduler::state::Effect;
 use fleetune_shared::NotifyTarget;
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -98,6 +99,9 @@ impl Replica {
             }
             Effect::Removed(_) => self.sweep_at = Instant::now(),
             Effect::JobChanged(job) => {
+                for commit in self.coordinator.state(|state| repos::checkpoints(state, job)) {
+                    self.coordinator.recent_checkpoints.note(commit);
+                }
                 if let Some(record) = self.coordinator.result_record(job) {
                     let coordinator = Arc::clone(&self.coordinator);
                     spawn_blocking(move || coordinator.journal.write_result(job, &record));

@@ -59,7 +59,14 @@ impl Commits {
         };
         let commit = match remembered {
             Some(commit) => commit,
-            None => Arc::new(repos::find(state, caller, repo, revision)?),
+            None => match (repos::find(state, caller, repo, revision), revision) {
+                // An earlier leader may have named the commit.
+                (Err(error @ RepoError::NoRevision(_)), Revision::Commit(sha)) => {
+                    let mut recent = coordinator.recent_checkpoints.with_sha(sha).into_iter();
+                    recent.find(|it| may_have_named(repo, it) && is_readable(it)).ok_or(error)?
+                }
+                (found, _) => Arc::new(found?),
+            },
         };
         // The gate ends the reply when this permission ends.
         caller.require_read(state, commit.job, "read its files")?;
@@ -90,6 +97,27 @@ impl Commits {
         commits.retain(|(known, _)| *known != key);
         commits.push_front((key, commit));
         commits.truncate(REMEMBERED_MAX);
+    }
+}
+
+/// Returns whether a repository can have stood for the job of a checkpoint.
+fn may_have_named(repo: &Repo, checkpoint: &Commit) -> bool {
+    match repo {
+        Repo::Job(job) => job.is_none_or(|job| job == checkpoint.job),
+        Repo::Sweep(_) => true,
+        Repo::Base(_) | Repo::Model(_) => false,
+    }
+}
+
+/// Asks the other voters to keep a checkpoint's files as long as this member does, in case one of
+/// them takes over. A request neither waits for that nor fails with it.
+pub(super) fn keep_on_others(coordinator: &Arc<Coordinator>, commit: &Commit) {
+    for voter in coordinator.node.status().members.voters() {
+        if voter != coordinator.node.id() {
+            let blobs = commit.files.iter().map(|file| (file.blob, file.bytes.0)).collect();
+            let coordinator = Arc::clone(coordinator);
+            tokio::spawn(async move { coordinator.ask_to_hold(voter, blobs).await });
+        }
     }
 }
 

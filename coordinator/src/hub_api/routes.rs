@@ -7,12 +7,12 @@ use axum::http::{HeaderMap, Method, Uri, header};
 use axum::response::{AppendHeaders, IntoResponse, Response};
 use axum::routing::get;
 use axum::{Extension, Json, Router, middleware};
-use fleetune_scheduler::repos::{self, Commit, Revision};
+use fleetune_scheduler::repos::{self, Commit, Revision, Source};
 use fleetune_scheduler::state::{Job, Refusal};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::commits::{Commits, read};
+use super::commits::{Commits, keep_on_others, read};
 use super::download::Downloads;
 use super::error::HubApiError;
 use super::listing;
@@ -78,6 +78,9 @@ impl Hub {
         read(&self.coordinator, move |coordinator, state| {
             let repo = repos::resolve(state, &caller, (&owner, &name), &revision)?;
             let commit = hub.commits.find(coordinator, state, &caller, (&repo, &revision))?;
+            if commit.source == Source::Checkpoint {
+                keep_on_others(&hub.coordinator, &commit);
+            }
             let job =
                 state.job(commit.job).ok_or(Error::Refused(Refusal::UnknownJob(commit.job)))?;
             Ok(take(job, commit))

@@ -212,7 +212,7 @@ impl Coordinator {
         }
     }
 
-    async fn ask_to_hold(
+    pub(crate) async fn ask_to_hold(
         self: &Arc<Self>,
         id: u64,
         blobs: Vec<(BlobHash, u64)>,

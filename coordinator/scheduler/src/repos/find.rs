@@ -171,6 +171,14 @@ fn earlier_jobs<'a>(state: &'a State, reader: &dyn Reader, repo: &Repo) -> Vec<&
     }
 }
 
+/// Returns the commits of a job that its next checkpoint or its result will replace.
+#[must_use]
+pub fn checkpoints(state: &State, job: JobId) -> Vec<Commit> {
+    let job = state.job(job).filter(|job| job.stored_checkpoint().is_some());
+    let commits = job.into_iter().flat_map(|job| commits(state, job, false));
+    commits.filter(|commit| commit.source == Source::Checkpoint).collect()
+}
+
 /// Iterates over the commits that a job has now.
 fn commits(state: &State, job: &Job, is_base: bool) -> impl Iterator<Item = Commit> + use<> {
     let is_stored = makes_model(job) && job.files_removed_ms.is_none();

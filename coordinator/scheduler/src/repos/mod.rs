@@ -14,6 +14,6 @@ mod list;
 mod name;
 
 pub use commit::{Commit, Entry, Sha, Source};
-pub use find::{RepoError, find, resolve};
+pub use find::{RepoError, checkpoints, find, resolve};
 pub use list::{Listing, Page, list};
 pub use name::{Repo, Revision};
