@@ -5,6 +5,7 @@ mod endings;
 mod hub_api;
 mod limits;
 mod new_job;
+mod nginx;
 mod routes;
 mod visibility;
 
