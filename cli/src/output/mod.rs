@@ -224,6 +224,18 @@ impl Output {
         }
     }
 
+    /// Prints a note from a task that cannot hide a progress bar. The bar continues below it.
+    pub(crate) fn interject(&self, text: &str) {
+        let erase_line = if self.is_watched() { "\r\x1b[2K" } else { "" };
+        self.note(&format!("{erase_line}{}", sanitize_line(text)));
+    }
+
+    /// Ends a command that has no table: prints a note for people, or `json` for scripts.
+    pub(crate) fn done(&self, note: &str, json: Value) -> Result<(), Failure> {
+        self.note(note);
+        if self.mode == Mode::Json { self.json(json) } else { Ok(()) }
+    }
+
     /// Prints the error and returns the exit status.
     pub(crate) fn fail(&self, failure: &Failure) -> ExitCode {
         match failure {

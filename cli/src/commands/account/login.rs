@@ -54,13 +54,12 @@ impl Logout {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let path = StoredLogin::path_in(&config_folder()?);
         match fs::remove_file(&path) {
-            Ok(()) => context.output.note("logged out"),
+            Ok(()) => context.output.done("logged out", json!({"logged_out": true})),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                context.output.note("there was no login");
+                context.output.done("there was no login", json!({"logged_out": false}))
             }
-            Err(error) => return Err(Failure::io(&path, &error)),
+            Err(error) => Err(Failure::io(&path, &error)),
         }
-        Ok(())
     }
 }
 

@@ -105,8 +105,7 @@ impl Token {
                 if let Some(name) = &agent {
                     client.revoke_agent(name).await?;
                 }
-                context.output.note("access revoked");
-                Ok(())
+                context.output.done("access revoked", json!({"user": user, "agent": agent}))
             }
         }
     }

@@ -98,8 +98,8 @@ impl Selftest {
                 selftest::check(&*backend)?;
             }
             let name = gpu.as_ref().map_or("CPU", |gpu| gpu.name());
-            context.output.note(&format!("{name}: all results are correct"));
-            return Ok(());
+            let json = serde_json::json!({"device": name, "passed": true});
+            return context.output.done(&format!("{name}: all results are correct"), json);
         }
         let tested = self.compare(gpu.as_ref())?;
         context.output.show(&tested)?;

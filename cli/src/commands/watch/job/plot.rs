@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use serde_json::json;
 
 use super::selection::JobArgs;
 use crate::Failure;
@@ -34,7 +35,7 @@ impl Plot {
             jobs.push(JobCurves { label, steps });
         }
         plot::write(&plot::jobs(&jobs), &self.out)?;
-        context.output.note(&format!("wrote {}", self.out.display()));
-        Ok(())
+        let path = self.out.to_string_lossy();
+        context.output.done(&format!("wrote {path}"), json!({"path": path}))
     }
 }
