@@ -245,6 +245,13 @@ impl Access {
         Ok(())
     }
 
+    /// Changes the dates at which the tokens of agents and coordinators expire.
+    pub(super) fn move_expiries(&mut self, moved: impl Fn(u64) -> u64) {
+        let of_agents = self.join_tokens.iter_mut().map(|token| &mut token.expires_ms);
+        let of_members = self.member_tokens.iter_mut().map(|token| &mut token.expires_ms);
+        of_agents.chain(of_members).for_each(|ms| *ms = moved(*ms));
+    }
+
     fn admit_member(&mut self, hash: &SecretHash, member: u64, now_ms: u64) -> Result<(), Refusal> {
         let known = self.member_tokens.iter_mut().find(|token| token.hash == *hash);
         let token = known.ok_or(Refusal::MemberToken("is unknown"))?;

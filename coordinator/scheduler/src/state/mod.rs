@@ -13,6 +13,7 @@ mod clone_on_write;
 pub mod compat;
 mod duration;
 mod effect;
+mod history;
 mod jobs;
 mod level;
 mod log;
@@ -35,6 +36,8 @@ pub use accounting::usage::Usage;
 pub use agents::agent::Agent;
 pub use agents::allocations::{Allocations, Reservation};
 pub use effect::{Applied, Effect, Refusal, Reply, StopReason, Submitted};
+pub use history::{HistoryPoint, JOBS_SKIPPED_MIN, NewHistory};
+pub(crate) use jobs::defaults::evaluated_as;
 pub use jobs::faults::{Avoid, Health};
 pub use jobs::job::{
     Caps, Failure, Job, Lease, Phase, Progress, ReservationBasis, StopRequest, TrialOf, TrialRung,
@@ -45,6 +48,7 @@ pub use level::{Addition, LEVEL};
 pub use log::command::{ActiveAttempt, Command, Report};
 pub use log::entry::Entry;
 pub use log::receipts::Receipt;
+pub use log::uptime::ClockReading;
 pub use pipeline::{Pipeline, Stage, StageStart};
 pub use queue::fair_share::effective_priority;
 pub(crate) use queue::fair_share::{FairShareQueue, QueueOrder};
@@ -54,9 +58,11 @@ pub use sweep::{Exclusion, Sweep, SweepTrial, TrialCopy, TrialStart, Values};
 use accounting::ledger::Ledger;
 use accounting::limits::FleetLimits;
 use clone_on_write::CloneOnWrite;
+use history::Timeline;
 use jobs::list_index::ListIndex;
 use log::receipts::Receipts;
 use log::replies::Replies;
+use log::uptime::Uptime;
 use queue::index::{Index, JobClass};
 
 use crate::calibration::{EstimateCalibration, ThroughputStats};
@@ -107,6 +113,12 @@ pub struct State {
     /// Receipts of the latest other requests.
     #[serde(skip_serializing_if = "Receipts::is_empty")]
     receipts: Receipts,
+    /// Time that leaders have measured.
+    #[serde(skip_serializing_if = "Uptime::is_empty")]
+    uptime: Uptime,
+    /// Epochs that the state has come through, and its last backup.
+    #[serde(skip_serializing_if = "Timeline::is_empty")]
+    timeline: Timeline,
     /// Derived data, rebuilt when a snapshot is read.
     #[serde(skip)]
     index: Index,
@@ -142,6 +154,10 @@ struct Snapshot {
     ledger: Option<Ledger>,
     #[serde(default)]
     receipts: Receipts,
+    #[serde(default)]
+    timeline: Timeline,
+    #[serde(default)]
+    uptime: Uptime,
 }
 
 impl From<Snapshot> for State {
@@ -163,6 +179,8 @@ impl From<Snapshot> for State {
             limits,
             ledger,
             receipts,
+            uptime,
+            timeline,
         } = stored;
         let ledger = ledger.unwrap_or_else(|| Ledger::of(jobs.iter().map(|job| &**job)));
         let mut index = Index::default();
@@ -202,6 +220,8 @@ impl From<Snapshot> for State {
             limits,
             ledger,
             receipts,
+            uptime,
+            timeline,
             index,
         }
     }

@@ -1,6 +1,7 @@
 //! Tests of the scheduler through its public interface, on scripted fleets.
 
 mod calibration;
+mod clocks;
 mod compat;
 mod forecast;
 mod hardware;

@@ -313,8 +313,10 @@ impl Job {
     pub fn ends_ms(&self) -> Option<u64> {
         let own =
             self.progress.zip(self.steps_to_run(self.steps_total)).and_then(|(progress, total)| {
-                let (steps, ms) =
-                    (progress.last.0 - progress.began.0, progress.last.1 - progress.began.1);
+                let (steps, ms) = (
+                    progress.last.0 - progress.began.0,
+                    progress.last.1.saturating_sub(progress.began.1),
+                );
                 let left = total.saturating_sub(progress.last.0);
                 (steps > 0).then(|| progress.last.1.saturating_add(left.saturating_mul(ms) / steps))
             });

@@ -8,6 +8,7 @@
 //!
 //! Only the leader's decisions depend on levels. Applying an entry never does.
 
+mod format;
 mod pattern;
 mod table;
 #[cfg(test)]
@@ -37,7 +38,14 @@ impl Addition {
     /// Returns the addition with the highest level in the JSON of an [`Entry`](super::Entry).
     #[must_use]
     pub fn in_entry(json: &str) -> Option<Self> {
-        Self::newest("entry", json)
+        Self::newest("entry", json, None)
+    }
+
+    /// Returns the same without parsing an entry only to find its reading of the clocks, which
+    /// nearly all have.
+    #[must_use]
+    pub fn in_encoded(json: &str, is_timed: bool) -> Option<Self> {
+        Self::newest("entry", json, is_timed.then_some("entry.clocks"))
     }
 
     /// Returns the same for a job and its JSON, or what only its agent must know, if that is newer.
@@ -48,7 +56,7 @@ impl Addition {
             version: LEVELS[level as usize - 1].version,
             pattern: name,
         });
-        found.max().max(Self::newest("spec", json))
+        found.max().max(Self::newest("spec", json, None))
     }
 
     /// Returns the same for a job that is not encoded yet.
@@ -72,12 +80,13 @@ impl Addition {
 
     /// Searches `json` as the value of the key `root`. Parses it only if its text has all names of
     /// a pattern. Text that cannot be parsed counts as a match, which is the safe side.
-    fn newest(root: &str, json: &str) -> Option<Self> {
+    fn newest(root: &str, json: &str, known: Option<&str>) -> Option<Self> {
         let rooted = |value| Value::Object(Map::from_iter([(root.to_owned(), value)]));
         let value = LazyCell::new(|| serde_json::from_str(json).map(rooted));
         Self::newest_first().find(|Self { pattern, .. }| {
-            pattern::may_occur(pattern, json)
-                && value.as_ref().map_or(true, |value| pattern::occurs(pattern, value))
+            known == Some(*pattern)
+                || pattern::may_occur(pattern, json)
+                    && value.as_ref().map_or(true, |value| pattern::occurs(pattern, value))
         })
     }
 

@@ -2,9 +2,8 @@
 
 use std::sync::LazyLock;
 
-use fleetune_shared::model_files::PROMPTING;
+use fleetune_shared::JobSpec;
 use fleetune_shared::recipe::keys::Key;
-use fleetune_shared::{Input, InputRole, InputSlot, JobSpec};
 
 /// Everything that a version reads beyond the previous level.
 pub(super) struct Level {
@@ -34,7 +33,15 @@ pub(super) const LEVELS: &[Level] = &[
     Level { version: "0.1.0", additions: &[] },
     Level {
         version: "0.4.0",
-        additions: &["entry.keeps_pause", "spec.inputs=eval_options.json", "sweep.stratified"],
+        additions: &[
+            "entry.clocks",
+            "entry.backup_ms",
+            "entry.keeps_pause",
+            "snapshot.timeline",
+            "snapshot.uptime",
+            "spec.inputs=eval_options.json",
+            "sweep.stratified",
+        ],
     },
 ];
 
@@ -56,11 +63,6 @@ pub(super) const FOR_AGENTS: &[AgentRule] = &[
     AgentRule {
         level: 2,
         name: "recipe.inputs=a model or adapter with a prompt format",
-        applies: |job| job.inputs.iter().any(passes_on_format),
+        applies: super::format::is_missed,
     },
 ];
-
-fn passes_on_format(input: &Input) -> bool {
-    input.role != InputRole::Data
-        && matches!(input.file.name.as_str(), PROMPTING | InputSlot::TEMPLATE_FILE)
-}

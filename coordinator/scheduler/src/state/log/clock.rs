@@ -1,9 +1,11 @@
-//! Clock of the fleet: the time of the latest command. A machine's clock can be wrong by years at
-//! boot and correct an hour later. A jump that no outage explains therefore shifts the stored
-//! times, instead of ageing everything at once.
+//! Date of the fleet: that of the latest entry. A machine's clock can be wrong by years at boot and
+//! correct an hour later, so no step of the date counts as time; see `super::uptime`.
+//!
+//! Entries of level 1 have no reading. For them, a step counts if an outage explains it.
 
 use fleetune_shared::JobId;
 
+use super::uptime::{Advance, ClockReading, MeasuredSpan};
 use crate::state::State;
 
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -12,6 +14,11 @@ const DAY_MS: u64 = 24 * 3_600_000;
 const BACK_MS_MAX: u64 = 60_000;
 /// Longest plausible outage. A larger step forward means that the clock was set forward.
 const FORWARD_MS_MAX: u64 = 30 * DAY_MS;
+
+/// Longest time without an entry while attempts run, and otherwise. A power cut loses that much
+/// measured time.
+const UNRECORDED_MS_MAX: u64 = 60_000;
+const UNRECORDED_IDLE_MS_MAX: u64 = 600_000;
 
 /// Returns whether the clock was set between `before_ms` and `now_ms`. Old logs have 0 for no time.
 fn was_set(before_ms: u64, now_ms: u64) -> bool {
@@ -29,10 +36,94 @@ impl State {
         was_set(self.clock_ms, now_ms)
     }
 
-    /// Advances the clock to the time of a command. If the clock was set, returns the jobs whose
-    /// times were shifted.
+    /// Returns whether the log must get a reading before the next plan.
+    #[must_use]
+    pub fn needs_reading(&self, reading: &ClockReading) -> bool {
+        let is_idle = self.least_urgent_reserved().is_none();
+        let ms_max = if is_idle { UNRECORDED_IDLE_MS_MAX } else { UNRECORDED_MS_MAX };
+        // A fleet without jobs has nothing to time.
+        let advance =
+            self.uptime.advance_to(self.clock_ms, reading).filter(|_| !self.jobs.is_empty());
+        advance.is_some_and(|Advance { measured_ms, date_ms, is_gap }| {
+            is_gap || measured_ms != date_ms || measured_ms - self.clock_ms >= ms_max
+        })
+    }
+
+    /// Returns the state as it would be after an entry with this reading.
+    #[must_use]
+    pub fn at(&self, reading: &ClockReading) -> Self {
+        let mut state = self.clone();
+        state.read_clock(reading);
+        state
+    }
+
+    /// Returns the time that leaders have measured since the fleet had a date.
+    #[must_use]
+    pub fn age_ms(&self, date_ms: u64) -> u64 {
+        self.uptime.age_ms(date_ms)
+    }
+
+    /// Counts the age of all results from now. For the state of a backup that founds a new log.
+    pub fn restart_ages(&mut self) {
+        self.uptime.restart(self.clock_ms);
+    }
+
+    /// Advances the clock to a reading. Returns the jobs whose times were shifted.
+    pub(in crate::state) fn read_clock(&mut self, reading: &ClockReading) -> Vec<JobId> {
+        let Some(advance) = self.uptime.advance_to(self.clock_ms, reading) else {
+            return Vec::new();
+        };
+        let Advance { measured_ms, date_ms, is_gap } = advance;
+        let is_step = is_gap || measured_ms != date_ms;
+        let moved = if is_step { self.skip(advance) } else { Vec::new() };
+        self.uptime.record(reading, advance);
+        self.clock_ms = date_ms;
+        moved
+    }
+
+    /// Keeps the run times of attempts and the validity of tokens across a step of the date.
+    fn skip(&mut self, Advance { measured_ms, date_ms, is_gap }: Advance) -> Vec<JobId> {
+        // A gap counts against tokens, which is the safe side, until the date is set back.
+        if !is_gap || date_ms < measured_ms {
+            let (uptime, passed_ms) = (&self.uptime, measured_ms - self.clock_ms);
+            self.access.move_expiries(|expires_ms| {
+                let left_ms = match expires_ms.checked_sub(measured_ms) {
+                    Some(left_ms) => left_ms,
+                    None if expires_ms <= date_ms => return expires_ms,
+                    None => uptime
+                        .left_ms(expires_ms)
+                        .saturating_sub(passed_ms)
+                        .min(expires_ms - date_ms),
+                };
+                date_ms.saturating_add(left_ms)
+            });
+        }
+        let starts: Vec<_> = self.agents().flat_map(|agent| self.starts_on(&agent.name)).collect();
+        if measured_ms > 0 && measured_ms.abs_diff(date_ms) >= DAY_MS {
+            self.ledger.follow_clock(measured_ms, date_ms);
+        }
+        let moved = match was_set(measured_ms, date_ms) {
+            true => self.move_times(measured_ms, date_ms),
+            false => starts.iter().map(|(job, _)| *job).collect(),
+        };
+        for (job, from_ms) in starts {
+            let ran = MeasuredSpan { from_ms, to_ms: measured_ms.max(from_ms) };
+            self.change(job, |job| job.charge_from(date_ms.saturating_sub(ran.ms())));
+            if is_gap {
+                self.uptime.unheard.entry(job).or_insert(ran);
+            }
+        }
+        moved
+    }
+
+    /// Advances the clock to the time of a command without a reading. If the clock was set, returns
+    /// the jobs whose times were shifted.
     pub(in crate::state) fn advance_clock(&mut self, now_ms: u64) -> Option<Vec<JobId>> {
         let before_ms = self.clock_ms;
+        if now_ms > 0 {
+            self.uptime.last = None;
+            self.uptime.unheard.clear();
+        }
         if !was_set(before_ms, now_ms) {
             self.clock_ms = before_ms.max(now_ms);
             return None;

@@ -295,17 +295,10 @@ pub enum Command {
     },
 }
 
-impl Command {
-    /// Returns whether the command can take a permission away.
-    #[must_use]
-    pub fn changes_access(&self) -> bool {
-        matches!(self, Self::Access { .. } | Self::ShareJob { .. } | Self::Forget { .. })
-    }
-
-    /// Returns the time of the command, if it has one.
-    #[must_use]
-    pub fn now_ms(&self) -> Option<u64> {
-        match self {
+/// Borrows the time of a command in the way that the command is borrowed.
+macro_rules! time_of {
+    ($command:expr) => {
+        match $command {
             Self::Submit { now_ms, .. }
             | Self::Resume { now_ms, .. }
             | Self::Cancel { now_ms, .. }
@@ -327,7 +320,7 @@ impl Command {
             | Self::BeginStage { now_ms, .. }
             | Self::EndPipeline { now_ms, .. }
             | Self::Clock { now_ms }
-            | Self::Report { now_ms, .. } => Some(*now_ms),
+            | Self::Report { now_ms, .. } => Some(now_ms),
             Self::Offer { .. }
             | Self::ShareJob { .. }
             | Self::SetPriority { .. }
@@ -336,6 +329,38 @@ impl Command {
             | Self::Pause { .. }
             | Self::RemoveJobs { .. }
             | Self::Recover { .. } => None,
+        }
+    };
+}
+
+impl Command {
+    /// Returns whether the command can take a permission away.
+    #[must_use]
+    pub fn changes_access(&self) -> bool {
+        matches!(self, Self::Access { .. } | Self::ShareJob { .. } | Self::Forget { .. })
+    }
+
+    /// Returns the time of the command, if it has one.
+    #[must_use]
+    pub fn now_ms(&self) -> Option<u64> {
+        time_of!(self).copied()
+    }
+
+    /// Replaces the time of the command, if it has one.
+    pub(in crate::state) fn set_now_ms(&mut self, ms: u64) {
+        if let Some(now_ms) = time_of!(self) {
+            *now_ms = ms;
+        }
+    }
+
+    /// Returns the agent whose attempts the command can end as lost.
+    #[must_use]
+    pub fn may_lose(&self) -> Option<&AgentName> {
+        match self {
+            Self::Join { agent, .. }
+            | Self::AgentLost { agent, .. }
+            | Self::Forget { agent, .. } => Some(agent),
+            _ => None,
         }
     }
 }

@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use super::receipts::Receipt;
 use super::record::{Measured, end_of};
+use super::uptime::ClockReading;
 use crate::calibration::{EstimateKey, Key, Sample, Speed};
 use crate::oom_retry::{self, Estimator, OomAttempt, RetryDecision};
 use crate::state::Addition;
@@ -52,6 +53,12 @@ pub struct Entry {
     /// For a user's request that has an id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::state) receipt: Option<Receipt>,
+    /// Time of the state in a backup that has just become complete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::state) backup_ms: Option<u64>,
+    /// The leader's clocks. They replace the time of the command.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::state) clocks: Option<ClockReading>,
 }
 
 /// Decision about an assignment.
@@ -88,6 +95,21 @@ pub(in crate::state) struct Consequences {
 }
 
 impl Entry {
+    /// Lowest level at which members read the result of [`Self::timed`].
+    pub const TIMED_LEVEL: u32 = 2;
+
+    /// Returns the entry with a reading of the leader's clocks.
+    #[must_use]
+    pub fn timed(self, clocks: Option<ClockReading>) -> Self {
+        Self { clocks, ..self }
+    }
+
+    /// Returns whether it has such a reading.
+    #[must_use]
+    pub fn is_timed(&self) -> bool {
+        self.clocks.is_some()
+    }
+
     /// Returns the lowest [`LEVEL`](crate::state::LEVEL) at which a member applies this entry correctly.
     #[must_use]
     pub fn level(&self) -> u32 {
@@ -112,6 +134,11 @@ impl State {
         Entry { keeps_checkpoints: true, keeps_pause, ..entry }
     }
 
+    /// Returns whether a job is refused because it fits no GPU. A fleet without agents may get any.
+    pub(crate) fn refuses_as_unfit(&self, spec: &JobSpec) -> bool {
+        !self.agents.is_empty() && !self.fits_any_gpu(spec)
+    }
+
     /// Decides with the given estimator. `explain` describes a job that fits no GPU.
     pub(in crate::state) fn decide_with(
         &self,
@@ -120,9 +147,7 @@ impl State {
         explain: fn(&Self, &JobSpec) -> Explanation,
     ) -> Entry {
         let (mut refusals, mut placement, mut consequences) = (Vec::new(), None, None);
-        let too_large = |spec: &JobSpec| {
-            (!self.agents.is_empty() && !self.fits_any_gpu(spec)).then(|| explain(self, spec))
-        };
+        let too_large = |spec: &JobSpec| self.refuses_as_unfit(spec).then(|| explain(self, spec));
         let submitted = |spec: &JobSpec| self.priority_refusal(spec).or_else(|| too_large(spec));
         match &command {
             Command::Submit { specs, .. } => refusals = self.refusals(specs, submitted),
@@ -148,6 +173,8 @@ impl State {
             keeps_checkpoints: false,
             keeps_pause: false,
             receipt: None,
+            backup_ms: None,
+            clocks: None,
         }
     }
 

@@ -7,3 +7,5 @@ pub(super) mod receipts;
 pub(super) mod record;
 pub(super) mod repetition;
 pub(super) mod replies;
+mod run_time;
+pub(super) mod uptime;

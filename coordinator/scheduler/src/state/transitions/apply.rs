@@ -6,6 +6,7 @@ use fleetune_shared::{Artifact, AttemptEnd, JobId, JobSpec, RequestId, UserName}
 use crate::state::accounting::usage::reservation_usage;
 use crate::state::effect::{Outcome, done};
 use crate::state::log::record::Measured;
+use crate::state::log::uptime::MeasuredSpan;
 use crate::state::sweep::TrialUpdate;
 use crate::state::{
     Applied, Command, Effect, Entry, Job, Phase, Refusal, Reply, State, StopReason, StopRequest,
@@ -19,8 +20,30 @@ impl State {
         self.apply_entry(self.decide(command))
     }
 
-    /// Applies an entry of the log. A refused entry changes nothing.
-    pub fn apply_entry(&mut self, entry: Entry) -> Applied {
+    /// Applies an entry of the log. A refused entry changes nothing but the time.
+    pub fn apply_entry(&mut self, mut entry: Entry) -> Applied {
+        let Some(reading) = entry.clocks.take() else { return self.apply_untimed(entry) };
+        let mut moved = self.read_clock(&reading);
+        entry.command.set_now_ms(self.clock_ms);
+        let unheard = self.uptime.unheard.clone();
+        let backup_ms = entry.backup_ms;
+        let silent = self.note_silence(&entry.command, &reading);
+        let (reply, mut effects) = match self.transition_once(entry) {
+            Ok((reply, effects)) => {
+                self.timeline.record(reading.stopwatch, backup_ms);
+                moved.extend(silent.into_iter().filter(|job| self.end_silence(*job, &reading)));
+                (Ok(reply), effects)
+            }
+            Err(refusal) => {
+                self.uptime.unheard = unheard;
+                (Err(refusal), Vec::new())
+            }
+        };
+        effects.extend(moved.into_iter().map(Effect::JobChanged));
+        Applied { reply, effects }
+    }
+
+    fn apply_untimed(&mut self, entry: Entry) -> Applied {
         let before_ms = self.clock_ms;
         let moved = self.advance_clock(entry.command.now_ms().unwrap_or(0));
         let (reply, mut effects) = match self.transition_once(entry) {
@@ -218,7 +241,10 @@ impl State {
             match self.job(id).map(Job::is_final) {
                 Some(true) => continue,
                 // The job ended after this database was copied.
-                Some(false) => self.change(id, |known| *known = job),
+                Some(false) => {
+                    self.uptime.unheard.remove(&id);
+                    self.change(id, |known| *known = job);
+                }
                 None => {
                     self.next_job = self.next_job.max(id.0);
                     self.ledger.add(&job, None);
@@ -242,6 +268,11 @@ impl State {
         }
         let recorded = job.attempts.last().map(|record| record.attempt);
         change(job);
+        let has_left_gpu = before.is_some() && job.lease().is_none();
+        let unheard = has_left_gpu.then(|| self.uptime.unheard.remove(&id)).flatten();
+        if let Some((ran, record)) = unheard.zip(job.attempts.last_mut()) {
+            (record.started_ms, record.ended_ms) = (ran.from_ms, ran.to_ms);
+        }
         job.caps = self.limits.caps(job);
         self.ledger.add(job, recorded);
         self.index.add(job);
@@ -253,12 +284,14 @@ impl State {
                 }
             }
             (None, Some(lease)) => {
+                let ran = unheard
+                    .unwrap_or(MeasuredSpan { from_ms: lease.since_ms, to_ms: self.clock_ms });
                 if let Some(sweep) =
                     job.spec.sweep.as_ref().and_then(|sweep| self.sweeps.get_mut(sweep))
                 {
-                    sweep.gpu_ms += self.clock_ms.saturating_sub(lease.since_ms);
+                    sweep.gpu_ms += ran.ms();
                 }
-                let had = reservation_usage(lease.vram_bytes.0, lease.since_ms, self.clock_ms);
+                let had = reservation_usage(lease.vram_bytes.0, ran.from_ms, ran.to_ms);
                 let usage = self.usages.entry(job.spec.user.clone()).or_default();
                 *usage = usage.plus(had, self.clock_ms);
             }

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::state::{
-    ActiveAttempt, Applied, Command, Effect, Job, Phase, Refusal, Reply, Report, State, Submitted,
+    ActiveAttempt, Applied, ClockReading, Command, Effect, Job, Phase, Refusal, Reply, Report,
+    State, Submitted,
 };
 use fleetune_scheduler::{Liveness, explain, sweep};
 use fleetune_shared::view::Explanation;
@@ -21,6 +22,10 @@ pub(crate) struct Fleet {
     pub(crate) state: State,
     pub(crate) liveness: Liveness,
     pub(crate) now_ms: u64,
+    /// Id and elapsed time of the leader's stopwatch; `None` for entries of level 1.
+    pub(crate) stopwatch: Option<(u64, u64)>,
+    /// Run times that agents report when they join.
+    pub(crate) ran_ms: BTreeMap<JobId, u64>,
     requests: u64,
 }
 
@@ -107,7 +112,14 @@ pub(crate) fn gpu(gib: f64) -> Offer {
 
 impl Fleet {
     pub(crate) fn new() -> Self {
-        Self { state: State::default(), liveness: Liveness::default(), now_ms: 1_000, requests: 0 }
+        Self {
+            state: State::default(),
+            liveness: Liveness::default(),
+            now_ms: 1_000,
+            stopwatch: None,
+            ran_ms: BTreeMap::new(),
+            requests: 0,
+        }
     }
 
     pub(crate) fn with(gpus: &[(&str, f64)]) -> Self {
@@ -118,10 +130,16 @@ impl Fleet {
         fleet
     }
 
+    fn reading(&self) -> Option<ClockReading> {
+        self.stopwatch.map(|(id, elapsed_ms)| ClockReading::new(id, elapsed_ms, self.now_ms))
+    }
+
     /// Applies a command. Checks that every changed job is reported to its watchers.
     pub(crate) fn apply(&mut self, command: Command) -> Applied {
         let before = self.state.clone();
-        let applied = self.state.apply(command);
+        let silent_ms = command.may_lose().map(|it| self.liveness.silence_ms(it, self.now_ms));
+        let reading = self.reading().map(|it| it.of_agent(silent_ms, self.ran_ms.clone()));
+        let applied = self.state.apply_entry(self.state.decide(command).timed(reading));
         // Unchanged jobs are the same ones in both.
         let same = |job: &Job, before: &Job| std::ptr::eq(job, before) || job == before;
         let changed = |job: &&Job| before.job(job.id).is_none_or(|before| !same(job, before));
@@ -183,6 +201,9 @@ impl Fleet {
 
     /// Runs the scheduler until it has no more commands. Returns all effects.
     pub(crate) fn settle(&mut self) -> Vec<Effect> {
+        if self.reading().is_some_and(|it| self.state.needs_reading(&it)) {
+            self.apply(Command::Clock { now_ms: self.now_ms });
+        }
         let mut effects = Vec::new();
         loop {
             let mut commands = sweep::decide(&self.state, self.now_ms);
@@ -203,6 +224,7 @@ impl Fleet {
 
     pub(crate) fn wait(&mut self, ms: u64) {
         self.now_ms += ms;
+        self.stopwatch = self.stopwatch.map(|(id, elapsed_ms)| (id, elapsed_ms + ms));
         for agent in &self.liveness.connected {
             self.liveness.last_contact_ms.insert(agent.clone(), self.now_ms);
         }

@@ -22,7 +22,7 @@ fn path(level: u32) -> String {
 }
 
 fn level(json: &str) -> u32 {
-    Addition::level_of(Addition::newest("", json))
+    Addition::level_of(Addition::newest("", json, None))
 }
 
 /// Returns the place with the lowest level, since a pattern must cover all places of its line.

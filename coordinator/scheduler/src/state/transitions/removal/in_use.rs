@@ -43,10 +43,10 @@ impl State {
         sweep.trials.iter().filter_map(result).min_by(|a, b| a.1.compare(&b.1, goal)).map(|it| it.0)
     }
 
-    /// Returns the stored results of sweeps and pipelines that had not ended before `since_ms`,
+    /// Returns the stored results of sweeps and pipelines that did not end at an old date,
     /// each with the reason to keep it.
-    pub(super) fn results_in_use(&self, since_ms: u64) -> BTreeMap<JobId, Refusal> {
-        let counts = |ended_ms: Option<u64>| ended_ms.is_none_or(|at| at >= since_ms);
+    pub(super) fn results_in_use(&self, is_old: impl Fn(u64) -> bool) -> BTreeMap<JobId, Refusal> {
+        let counts = |ended_ms: Option<u64>| !ended_ms.is_some_and(&is_old);
         let why = |job: JobId, kind: &str, name: &str| {
             format!(
                 "needs the result of job {job}, nothing was removed; `fleetune {kind} cancel {name}` \

@@ -33,7 +33,7 @@ impl State {
         let selected = self.jobs().filter(|job| matches(job, selection));
         let mut jobs: BTreeSet<_> = selected.map(|job| job.id).collect();
         self.require_ended(&jobs)?;
-        for (job, refusal) in self.results_in_use(u64::MAX) {
+        for (job, refusal) in self.results_in_use(|_| true) {
             let is_named = selection.jobs.contains(&job) || selection.ended_before_ms.is_none();
             if jobs.remove(&job) && is_named {
                 return Err(refusal);
@@ -56,10 +56,20 @@ impl State {
     /// a stage is needed until the sweep or the pipeline ends.
     #[must_use]
     pub fn expired(&self, before_ms: u64) -> BTreeSet<JobId> {
-        let used = self.results_in_use(before_ms);
+        self.last_needed(|at| at < before_ms)
+    }
+
+    /// Returns the same by [`Self::age_ms`], which no wrong clock increases.
+    #[must_use]
+    pub fn unneeded_for(&self, ms: u64) -> BTreeSet<JobId> {
+        self.last_needed(|at| self.age_ms(at) > ms)
+    }
+
+    fn last_needed(&self, is_old: impl Fn(u64) -> bool + Copy) -> BTreeSet<JobId> {
+        let used = self.results_in_use(is_old);
         let is_expired = |job: &&Job| {
-            job.ended_ms.is_some_and(|at| at < before_ms)
-                && job.files().next().is_some()
+            job.files().next().is_some()
+                && job.ended_ms.is_some_and(is_old)
                 && !used.contains_key(&job.id)
         };
         self.jobs().filter(is_expired).map(|job| job.id).collect()
