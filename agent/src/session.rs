@@ -20,6 +20,7 @@ use fleetune_proto::v1::agent_message::Message as Up;
 use fleetune_proto::v1::coordinator_message::Message as Down;
 use fleetune_proto::v1::report::Change;
 use fleetune_proto::v1::{self, AckRefusal, AgentMessage, StopReason};
+use fleetune_proto::waiting::Waiting;
 use fleetune_shared::{Availability, ByteSize, FailureKind, Offer, reward_targets};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{self, JoinError, JoinSet};
@@ -30,6 +31,7 @@ use tracing::{error, info, warn};
 use crate::attempt::AttemptId;
 use crate::cache::Cache;
 use crate::folder::DataFolder;
+use crate::history::History;
 use crate::host_memory::host_memory;
 use crate::link::{self, LinkEvent};
 use crate::membership::{Membership, connect};
@@ -107,6 +109,7 @@ pub(crate) async fn run(
         name: settings.name.to_string(),
         key,
         instance,
+        history: History::open(folder.root()),
         folder,
         context,
         share,
@@ -119,8 +122,9 @@ pub(crate) async fn run(
         attempts: BTreeMap::new(),
         tasks: JoinSet::new(),
         ids: HashMap::new(),
+        run_times: HashMap::new(),
         link: None,
-        unreachable: None,
+        unreachable: Waiting::logged("a connection").at_once(),
         heartbeat: Duration::from_secs(1),
         closing: None,
     };
@@ -146,6 +150,7 @@ struct Session {
     name: String,
     key: String,
     instance: u64,
+    history: History,
     folder: DataFolder,
     context: Arc<RunnerContext>,
     share: Option<Share>,
@@ -163,9 +168,10 @@ struct Session {
     attempts: BTreeMap<AttemptId, Arc<watch::Sender<Control>>>,
     tasks: JoinSet<()>,
     ids: HashMap<task::Id, AttemptId>,
+    /// Start of each attempt, and the milliseconds from then to its last step or report.
+    run_times: HashMap<AttemptId, (StdInstant, u64)>,
     link: Option<Link>,
-    /// Last reason for a missing connection that was logged.
-    unreachable: Option<String>,
+    unreachable: Waiting,
     heartbeat: Duration,
     /// Time at which the agent ends, even if attempts are still running.
     closing: Option<Instant>,
@@ -233,11 +239,16 @@ impl Session {
             key: self.key.clone(),
             version: env!("CARGO_PKG_VERSION").into(),
             offer: Some(self.offer().into()),
+            ran_ms: active
+                .clone()
+                .map(|(id, _)| self.run_times.get(id).map_or(0, |(_, ms)| *ms))
+                .collect(),
             active: active
                 .map(|(id, _)| v1::ActiveAttempt { job: id.job.0, attempt: id.attempt.0 })
                 .collect(),
             instance: self.instance,
             now_ms: runner::now_ms(),
+            ..self.history.hello()
         };
         // A new channel has free capacity.
         let _ = sender.try_send(AgentMessage { message: Some(Up::Hello(hello)) });
@@ -254,28 +265,26 @@ impl Session {
         }
     }
 
-    /// Tells the user why there is no connection, once for each reason.
+    /// Tells the user why there is no connection.
     fn warn_unreachable(&mut self, why: &str) {
-        if self.link.as_ref().is_some_and(|link| link.welcomed)
-            || self.unreachable.as_deref() == Some(why)
-        {
-            return;
+        if !self.link.as_ref().is_some_and(|link| link.welcomed) {
+            let addresses = self.context.client.addresses().join(", ");
+            self.unreachable.failed(&format!("cannot reach the coordinator at {addresses}: {why}"));
         }
-        warn!(
-            "cannot reach the coordinator at {}: {why}; trying again",
-            self.context.client.addresses().join(", ")
-        );
-        self.unreachable = Some(why.to_owned());
     }
 
     fn send_heartbeat(&mut self) {
         let telemetry = self.gpu.borrow().telemetry.clone().map(Into::into);
         let (offer, now_ms) = (Some(self.offer().into()), runner::now_ms());
         let heartbeat = v1::Heartbeat { offer, telemetry, now_ms };
+        self.send_or_drop(Up::Heartbeat(heartbeat));
+    }
+
+    /// Sends a message that the next one of its kind replaces.
+    fn send_or_drop(&self, message: Up) {
         if let Some(link) = self.link.as_ref().filter(|link| link.welcomed) {
-            // A heartbeat may be lost here: a connection with a full queue is as bad as a silent
-            // one.
-            let _ = link.sender.try_send(AgentMessage { message: Some(Up::Heartbeat(heartbeat)) });
+            // A connection with a full queue is as bad as a silent one.
+            let _ = link.sender.try_send(AgentMessage { message: Some(message) });
         }
     }
 
@@ -290,9 +299,10 @@ impl Session {
     fn on_message(&mut self, message: Down) {
         match message {
             Down::Welcome(welcome) => {
-                self.unreachable = None;
+                self.unreachable.end();
                 info!("agent {} is connected", self.name);
                 self.heartbeat = Duration::from_millis(welcome.heartbeat_ms.clamp(50, 60_000));
+                self.history.on_welcome(&welcome, self.attempts.keys().copied().collect());
                 self.outbox.resend();
                 if let Some(link) = &mut self.link {
                     link.welcomed = true;
@@ -350,6 +360,7 @@ impl Session {
         if let Some(why) = self.yield_reason() {
             return self.report(id, released(&why));
         }
+        self.history.remember(start.point);
         match read_start(start) {
             Ok(start) => {
                 // The coordinator may have placed the job by an earlier offer.
@@ -390,6 +401,7 @@ impl Session {
             runner::Attempt::new(id, workspace, context, self.to_session.clone(), controls);
         let task = self.tasks.spawn(attempt.run(beginning, predecessors));
         self.ids.insert(task.id(), id);
+        self.run_times.insert(id, (StdInstant::now(), 0));
         self.attempts.insert(id, Arc::new(control));
     }
 
@@ -417,6 +429,7 @@ impl Session {
         self.outbox.remove_attempt(id);
         if let Some(control) = self.attempts.get(&id) {
             info!("attempt {id}: killed: {why}");
+            self.history.keep_if_orphan(id, &self.folder.workspace(id).out());
             control.send_replace(Control::Kill);
         }
     }
@@ -427,6 +440,7 @@ impl Session {
             Err(error) => error.id(),
         };
         let Some(id) = self.ids.remove(&task) else { return };
+        self.run_times.remove(&id);
         let dying =
             self.attempts.remove(&id).is_some_and(|control| *control.borrow() == Control::Kill);
         if let Err(error) = ended
@@ -456,10 +470,17 @@ impl Session {
         let (AttemptMessage::Report { id, .. }
         | AttemptMessage::Metrics { id, .. }
         | AttemptMessage::Samples { id, .. }
+        | AttemptMessage::Waiting { id, .. }
         | AttemptMessage::Log { id, .. }) = &message;
         let id = *id;
         if self.attempts.get(&id).is_none_or(|control| *control.borrow() == Control::Kill) {
             return;
+        }
+        // An attempt that only waits for the coordinator writes log lines too.
+        if !matches!(message, AttemptMessage::Log { .. })
+            && let Some((started, ms)) = self.run_times.get_mut(&id)
+        {
+            *ms = started.elapsed().as_millis() as u64;
         }
         let (job, attempt) = (id.job.0, id.attempt.0);
         match message {
@@ -473,6 +494,10 @@ impl Session {
             AttemptMessage::Samples { samples, .. } => {
                 let samples = v1::AttemptSamples { job, attempt, samples: Some(samples.into()) };
                 self.outbox.push_samples(id, samples);
+            }
+            AttemptMessage::Waiting { text, .. } => {
+                let at_ms = runner::now_ms();
+                self.send_or_drop(Up::Waiting(v1::Log { job, attempt, at_ms, text }));
             }
             AttemptMessage::Log { at_ms, text, .. } => {
                 self.outbox.push_telemetry(id, Up::Log(v1::Log { job, attempt, at_ms, text }));

@@ -1,12 +1,12 @@
 //! State that requests and the dispatcher share: the raft node, blobs, journals and open sessions.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use fleetune_scheduler::state::{
-    AccessChange, Command, Entry, Job, Phase, Reply, State, Submitted,
+    AccessChange, ClockReading, Command, Entry, Job, Phase, Reply, State, Submitted,
 };
 use fleetune_scheduler::view;
 use fleetune_shared::view::JobView;
@@ -22,12 +22,14 @@ use crate::hub::HubFiles;
 use crate::journal::Journal;
 use crate::peers::Peers;
 use crate::preflight::Preflights;
-use crate::raft::storage::{Disk, DiskSpace};
+use crate::raft::storage::Disk;
 use crate::raft::{Node, Proposal};
+use crate::recent_checkpoints::RecentCheckpoints;
 use crate::security::Security;
 use crate::servers::Servers;
 use crate::sessions::Sessions;
 use crate::uploads::PendingUploads;
+use crate::waits::Waits;
 use crate::watchers::Watchers;
 use fleetune_blobs::{BlobStore, Presence};
 
@@ -43,6 +45,8 @@ pub(crate) struct Coordinator {
     pub(crate) copies: Copies,
     pub(crate) journal: Journal,
     pub(crate) sessions: Sessions,
+    pub(crate) waits: Waits,
+    pub(crate) recent_checkpoints: RecentCheckpoints,
     pub(crate) servers: Arc<Servers>,
     pub(crate) watchers: Arc<Watchers>,
     pub(crate) disk: Disk,
@@ -55,6 +59,8 @@ pub(crate) struct Coordinator {
     pub(crate) security: Option<Security>,
     /// Id of the cluster.
     pub(crate) cluster: String,
+    /// Whether this is a copy for testing a backup, which must not act for the real fleet.
+    pub(crate) is_isolated: bool,
     pub(crate) clock: Clock,
     pub(crate) heartbeat: Duration,
     pub(crate) lease: Duration,
@@ -70,9 +76,34 @@ impl Coordinator {
         self.node.status().members.is_alone(self.node.id())
     }
 
+    /// Reads the leader's clocks; `None` while a member is too old for entries with a reading.
+    pub(crate) fn reading(&self) -> Option<ClockReading> {
+        let status = self.node.status();
+        // The stopwatch must run from the start of the term, also if it is not used yet.
+        let reading = self.clock.read(status.term);
+        (self.is_alone() || status.members.level() >= Entry::TIMED_LEVEL).then_some(reading)
+    }
+
+    /// Returns the local state, advanced to this moment.
+    pub(crate) fn present_state(&self) -> State {
+        self.state(|state| self.reading().map_or_else(|| state.clone(), |it| state.at(&it)))
+    }
+
+    /// Decides about a command, and adds the time.
+    pub(crate) fn entry(&self, command: Command) -> Entry {
+        let silent_ms = command.may_lose().and_then(|it| self.sessions.silence_ms(it, &self.clock));
+        let entry = self.state(|state| state.decide(command));
+        entry.timed(self.reading().map(|it| it.of_agent(silent_ms, BTreeMap::new())))
+    }
+
+    /// Returns the refusal that a command would get, without writing to the log.
+    pub(crate) fn try_out(&self, command: Command) -> Result<(), Error> {
+        Ok(self.state(State::clone).apply_entry(self.entry(command)).reply.map(drop)?)
+    }
+
     /// Decides about a command, and encodes both for the log.
     fn decide(&self, command: Command) -> Result<Proposal<Entry>, Error> {
-        encode(&self.state(|state| state.decide(command)))
+        encode(&self.entry(command))
     }
 
     /// Counts files among a user's pending uploads. Returns an error beyond a quarter of the disk.
@@ -155,7 +186,7 @@ impl Coordinator {
     ) -> Result<(Pinned, Proposal<Entry>), Error> {
         // The hint of each refused job is a search with the estimator.
         let decide = |coordinator: &Self| {
-            coordinator.require_disk_space(0).and_then(|()| coordinator.decide(command))
+            coordinator.require_space_on_majority().and_then(|()| coordinator.decide(command))
         };
         self.require_copies_after(files, decide).await
     }
@@ -192,14 +223,6 @@ impl Coordinator {
             self.state(|state| state.job(id).map(|job| view::job(state, &liveness, job)))?;
         self.journal.add_progress(&mut view);
         Some(view)
-    }
-
-    /// Returns an error if the disk would be nearly full after writing `bytes` bytes.
-    pub(crate) fn require_disk_space(&self, bytes: u64) -> Result<(), Error> {
-        match self.disk.space(bytes) {
-            DiskSpace::Enough => Ok(()),
-            DiskSpace::Short { bytes_free } => Err(Error::DiskFull(ByteSize(bytes_free))),
-        }
     }
 
     /// Returns an error unless the blobs of all files are complete on this member.

@@ -4,7 +4,7 @@
 use fleetune_proto::ConvertError;
 use fleetune_scheduler::admit::AdmitError;
 use fleetune_scheduler::state::Refusal;
-use fleetune_shared::{AgentName, ByteSize};
+use fleetune_shared::AgentName;
 use thiserror::Error;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -28,6 +28,9 @@ pub(crate) enum Error {
     /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
+    /// No agent of the present fleet can run the work.
+    #[error("{0}")]
+    FitsNoGpu(String),
     /// The request exceeds a limit.
     #[error("{0}")]
     LimitExceeded(String),
@@ -63,9 +66,9 @@ pub(crate) enum Error {
     #[error("too many requests of this kind are under way, try again")]
     Busy,
     #[error(
-        "the coordinator's disk has only {0} left; `fleetune job remove --failed` and `fleetune adapters remove JOB` free some (add --dry-run to see how much), running jobs continue"
+        "{0}; `fleetune job remove --failed` and `fleetune adapters remove JOB` free some (add --dry-run to see how much), running jobs continue and store their results once there is space"
     )]
-    DiskFull(ByteSize),
+    DiskFull(String),
     #[error("the coordinator is stopping")]
     Stopping,
     #[error("a defect in the coordinator: {0}")]
@@ -82,6 +85,7 @@ impl From<AdmitError> for Error {
     fn from(error: AdmitError) -> Self {
         match error {
             AdmitError::Invalid(why) => Self::Invalid(why),
+            AdmitError::FitsNoGpu(why) => Self::FitsNoGpu(why),
             AdmitError::TooLarge(why) => Self::LimitExceeded(why),
         }
     }
@@ -112,6 +116,7 @@ impl Error {
             Self::TooSlow(_) | Self::Internal(_) | Self::Blob(BlobError::Io { .. }) => true,
             Self::Refused(_) | Self::Blob(_) | Self::Convert(_) | Self::Invalid(_) => false,
             Self::LimitExceeded(_)
+            | Self::FitsNoGpu(_)
             | Self::Unready(_)
             | Self::Superseded(_)
             | Self::NameInUse(_) => false,
@@ -130,9 +135,9 @@ impl Error {
                 _ => Code::FailedPrecondition,
             },
             Self::Propose(ProposeError::DiskFull) => Code::ResourceExhausted,
-            Self::Propose(ProposeError::Outdated { .. }) | Self::Members(_) => {
-                Code::FailedPrecondition
-            }
+            Self::Propose(ProposeError::Outdated { .. })
+            | Self::FitsNoGpu(_)
+            | Self::Members(_) => Code::FailedPrecondition,
             Self::Propose(_) | Self::Busy | Self::Stopping | Self::Unavailable(_) => {
                 Code::Unavailable
             }

@@ -19,7 +19,7 @@ pub(crate) struct FleetState {
 /// NaN) would stop this node permanently. This node applies the decoded entry.
 pub(crate) fn encode(entry: &Entry) -> Result<Proposal<Entry>, MachineError> {
     let json = serde_json::to_string(entry)?;
-    let (addition, entry) = (Addition::in_entry(&json), json.into_bytes());
+    let (addition, entry) = (Addition::in_encoded(&json, entry.is_timed()), json.into_bytes());
     let command = Some(FleetState::read(&entry)?);
     let level_cause = addition.map(|addition| addition.to_string());
     Ok(Proposal { entry, command, level: Addition::level_of(addition), level_cause })

@@ -16,6 +16,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use crate::clock::RemoteClock;
 use crate::error::Error;
 use crate::raft::{Members, Network, Outgoing};
 
@@ -57,6 +58,7 @@ pub(crate) struct Link {
     /// Index of a snapshot, and its raft message.
     snapshots: mpsc::Sender<(u64, Vec<u8>)>,
     pub(crate) report: Mutex<v1::MemberReport>,
+    pub(crate) clock: RemoteClock,
 }
 
 impl Link {
@@ -68,8 +70,10 @@ impl Link {
         report: v1::MemberReport,
     ) -> Result<Self, Error> {
         let channels = (0..=CONNECTIONS).map(|_| connect()).collect::<Result<_, _>>()?;
+        let clock = RemoteClock::default();
+        clock.record(report.clock_ms);
         let (lost, used, report) = (CancellationToken::new(), AtomicUsize::new(0), report.into());
-        Ok(Self { lost, channels, used, messages, snapshots, report })
+        Ok(Self { lost, channels, used, messages, snapshots, report, clock })
     }
 
     /// Returns one of the channels, in turn. None of them delays raft's messages.
@@ -77,7 +81,7 @@ impl Link {
         self.channels[1 + self.used.fetch_add(1, Ordering::Relaxed) % CONNECTIONS].clone()
     }
 
-    /// Returns the channel for routes that need no credentials, so that strangers block no others.
+    /// Returns the channel for requests without valid credentials, so that strangers block no others.
     pub(crate) fn channel_for_strangers(&self) -> PeerChannel {
         self.channels[0].clone()
     }

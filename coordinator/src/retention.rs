@@ -1,10 +1,11 @@
 //! Removal of stored files that no job, sweep or pipeline needs any more.
+//!
+//! Ages are measured time. While a member is too old to record that, nothing expires.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-use fleetune_scheduler::serving;
-use fleetune_scheduler::state::Command;
+use fleetune_scheduler::state::{Command, Job};
 use fleetune_shared::{BlobHash, JobId};
 use tokio::task::spawn_blocking;
 
@@ -45,10 +46,10 @@ impl Coordinator {
     /// Removes the files of jobs that ended longer ago than the retention time. Files that another
     /// job, a sweep or a pipeline needs stay.
     pub(crate) async fn remove_expired_results(&self) {
-        let Some(keep) = self.keep_results else { return };
+        let Some((keep, reading)) = self.keep_results.zip(self.reading()) else { return };
         let now_ms = self.clock.now_ms();
         let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
-        let jobs = self.state(|state| state.expired(now_ms.saturating_sub(keep_ms)));
+        let jobs = self.state(|state| state.at(&reading).unneeded_for(keep_ms));
         if jobs.is_empty() {
             return;
         }
@@ -61,8 +62,10 @@ impl Coordinator {
 
     /// Removes servers that ended long ago. They have no result, and no user who would remove them.
     pub(crate) async fn remove_old_servers(&self) {
-        let before_ms = self.clock.now_ms().saturating_sub(SERVER_KEPT_MS);
-        let jobs = self.state(|state| serving::ended_before(state, before_ms));
+        let Some(reading) = self.reading() else { return };
+        let state = self.state(|state| state.at(&reading));
+        let is_old = |job: &&Job| job.ended_ms.is_some_and(|at| state.age_ms(at) > SERVER_KEPT_MS);
+        let jobs: BTreeSet<_> = state.servers().filter(is_old).map(|job| job.id).collect();
         if !jobs.is_empty()
             && let Err(error) = self.propose(&Command::RemoveJobs { jobs }).await
         {

@@ -93,6 +93,12 @@ impl Sessions {
         current
     }
 
+    /// Returns the time since the last message of an agent, if this process has had one.
+    pub(crate) fn silence_ms(&self, agent: &AgentName, clock: &Clock) -> Option<u64> {
+        let open = self.lock();
+        Some(clock.now_ms().saturating_sub(*open.liveness.last_contact_ms.get(agent)?))
+    }
+
     /// Stores the telemetry of an agent's GPU.
     pub(crate) fn record_telemetry(&self, session: &Session, telemetry: Telemetry) {
         if let Some(line) = self.lock().sessions.get_mut(&session.agent) {

@@ -11,11 +11,13 @@ pub mod client;
 mod compat;
 mod connections;
 mod convert;
+pub mod health;
 mod login;
 pub mod members;
 pub mod serving;
 pub mod tls;
 pub mod v1;
+pub mod waiting;
 
 pub use client::{Client, ClientError, ErrorCode, uses_tls};
 pub use connections::{Connection, ConnectionLimits, Incoming, PendingAnswer};

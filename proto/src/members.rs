@@ -70,8 +70,16 @@ pub struct MemberView {
     pub lag: Option<u64>,
     /// Needed blobs that it lacks; `None` if that is not known.
     pub blobs_missing: Option<u64>,
-    /// Reason why it is unreachable, or cannot write.
+    /// Reason why it is unreachable, or cannot work; [`crate::health`] has all its problems.
     pub problem: Option<String>,
+}
+
+impl MemberView {
+    /// Returns its host and port for a message, or its id if it has no address.
+    #[must_use]
+    pub fn name(&self) -> String {
+        self.address.split_once("://").map_or_else(|| self.id.to_string(), |(_, it)| it.into())
+    }
 }
 
 /// All coordinators of a fleet.
@@ -98,10 +106,12 @@ impl MembersView {
     }
 
     /// Returns how many more voters can fail before the fleet stops; `None` without a majority.
+    /// A voter that cannot work counts as failed.
     #[must_use]
     pub fn failures_tolerated(&self) -> Option<usize> {
         let reachable = self.voters().filter(|member| member.reachable).count();
-        reachable.checked_sub(self.voters().count() / 2 + 1)
+        let disabled = self.voters().filter(|it| it.reachable && it.problem.is_some()).count();
+        Some(reachable.checked_sub(self.voters().count() / 2 + 1)?.saturating_sub(disabled))
     }
 
     /// Returns the reachable follower that is best prepared to lead.
@@ -127,7 +137,8 @@ impl From<MembersView> for v1::MembersReply {
             v1::Member { id, address, version, role, reachable, lag, blobs_missing, problem }
         };
         let MembersView { cluster, members, blobs_under_replicated } = view;
-        Self { cluster, members: members.into_iter().map(member).collect(), blobs_under_replicated }
+        let members = members.into_iter().map(member).collect();
+        Self { cluster, members, blobs_under_replicated, ..Self::default() }
     }
 }
 
@@ -145,7 +156,7 @@ impl From<v1::MembersReply> for MembersView {
             let id = MemberId(id);
             MemberView { id, address, version, role, reachable, lag, blobs_missing, problem }
         };
-        let v1::MembersReply { cluster, members, blobs_under_replicated } = reply;
+        let v1::MembersReply { cluster, members, blobs_under_replicated, .. } = reply;
         Self { cluster, members: members.into_iter().map(member).collect(), blobs_under_replicated }
     }
 }

@@ -178,7 +178,7 @@ async fn poll_fleet(client: &Client, first: FleetView, sender: &mpsc::Sender<Upd
 async fn poll_members(client: &Client, sender: &mpsc::Sender<Update>) {
     let mut shown = Vec::new();
     loop {
-        let notes = client.members().await.map(|view| members::notes(&view));
+        let notes = client.health().await.map(|fleet| members::notes(&fleet));
         if let Some(notes) = notes.ok().filter(|notes| *notes != shown) {
             shown.clone_from(&notes);
             let _ = sender.send(Update::Members(notes)).await;

@@ -78,7 +78,7 @@ fn coordinators_are_shown_if_there_are_several_or_files_are_lost() {
         let view =
             MembersView { cluster: "c".into(), members: members.into(), blobs_under_replicated };
         let mut top = top();
-        top.apply_update(Update::Members(super::members::notes(&view)));
+        top.apply_update(Update::Members(super::members::notes(&view.into())));
         drawn(&mut top, 80, 24)
     };
     let members = [
@@ -88,6 +88,8 @@ fn coordinators_are_shown_if_there_are_several_or_files_are_lost() {
     ];
     assert_eq!(screen(&members[..1], 0), drawn(&mut top(), 80, 24));
     assert!(screen(&members[..1], 2).contains("COORDINATORS   lost files: 2"));
+    let full = MemberView { problem: Some("its disk is full".into()), ..members[0].clone() };
+    assert!(screen(&[full], 0).contains("10.0.0.1:7070 leader, its disk is full"));
     let three = screen(&members, 2);
     for line in [
         "COORDINATORS   10.0.0.1:7070 leader   10.0.0.2:7070 unreachable",

@@ -106,6 +106,7 @@ async fn run_link(coordinator: &Coordinator, id: u64, address: &str) -> Result<I
                     Some(_) => Status::unavailable("the connection broke"),
                     None => status,
                 })?;
+            link.clock.record(report.clock_ms);
             *link.report.lock() = report;
         }
     };

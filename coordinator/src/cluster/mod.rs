@@ -8,15 +8,20 @@
 //! ```
 
 mod announce;
+mod fitness;
+mod hints;
 mod links;
 mod membership;
 mod rules;
 mod snapshots;
+mod verdict;
 mod view;
 
 pub(crate) use announce::{accept_announcement, announce, profile_of, to_message};
+pub(crate) use fitness::watch_health;
+pub(crate) use hints::follow_hints;
 pub(crate) use links::{REPORT_EVERY, keep_links};
 pub(crate) use membership::{add_learner, hand_over, remove, tend, transfer};
 pub(crate) use rules::check_address;
 pub(crate) use snapshots::{receive_snapshot, snapshot_offset};
-pub(crate) use view::{addresses, own_report, view};
+pub(crate) use view::{addresses, health, own_report, view};

@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::raft::MemberRefusal;
 
 /// Lag in entries up to which a learner counts as caught up.
-const LAG_MAX: u64 = 5_000;
+pub(super) const LAG_MAX: u64 = 5_000;
 /// Maximum length of a host name, with scheme and port.
 const ADDRESS_BYTES_MAX: usize = 270;
 
@@ -50,6 +50,12 @@ pub(super) fn ready_learner(view: &MembersView, applied: u64) -> Option<MemberId
             && member.blobs_missing.is_some_and(|own| own <= missing)
     };
     view.members.iter().find(is_ready).map(|member| member.id)
+}
+
+/// Returns the member that should take over from a leader that cannot work. It has no such problem
+/// itself, so it does not hand back.
+pub(super) fn relief(view: &MembersView) -> Option<MemberId> {
+    view.leader()?.problem.as_ref().and(view.successor()).map(|member| member.id)
 }
 
 fn find(view: &MembersView, id: MemberId) -> Result<&MemberView, Error> {
@@ -96,14 +102,14 @@ pub(super) fn check_transfer(view: &MembersView, id: MemberId) -> Result<(), Err
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use MemberRole::{Follower, Leader, Learner};
 
     use super::*;
 
     /// Returns members with the ids 1, 2, …. Each has a role, and if it is reachable, its lag and
     /// its missing blobs.
-    fn view(members: &[(MemberRole, Option<(u64, u64)>)]) -> MembersView {
+    pub(in crate::cluster) fn view(members: &[(MemberRole, Option<(u64, u64)>)]) -> MembersView {
         let members = members.iter().zip(1..).map(|((role, report), id)| MemberView {
             id: MemberId(id),
             address: String::new(),
@@ -117,7 +123,7 @@ mod tests {
         MembersView { cluster: "lab".into(), members: members.collect(), blobs_under_replicated: 0 }
     }
 
-    const FINE: Option<(u64, u64)> = Some((0, 0));
+    pub(in crate::cluster) const FINE: Option<(u64, u64)> = Some((0, 0));
 
     #[test]
     fn a_learner_votes_once_it_has_the_log_and_the_leaders_blobs() {

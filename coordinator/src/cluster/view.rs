@@ -1,25 +1,54 @@
 //! The members as this coordinator sees them.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use fleetune_proto::health::FleetHealth;
 use fleetune_proto::members::{MemberId, MemberRole, MemberView, MembersView};
 use fleetune_proto::v1;
 
+use super::verdict::{Facts, judge};
+use crate::clock::wall_ms;
 use crate::coordinator::Coordinator;
 use crate::raft::Status;
+
+/// Time for which a file that found no space is reported.
+const REFUSAL_COUNTS: Duration = Duration::from_secs(60);
 
 /// Returns what this member tells the others about itself.
 pub(crate) fn own_report(coordinator: &Coordinator) -> v1::MemberReport {
     let Coordinator { node, peers, .. } = coordinator;
     let blobs_missing = peers.blob_counts().missing;
-    v1::MemberReport { applied: node.applied(), disk_full: node.is_full(), blobs_missing }
+    let refused = coordinator.copies.refused.lock().filter(|it| it.1.elapsed() < REFUSAL_COUNTS);
+    v1::MemberReport {
+        applied: node.applied(),
+        disk_full: node.is_full(),
+        disk_bytes_free: coordinator.disk.bytes_free().ok(),
+        bytes_refused: refused.map_or(0, |(bytes, _)| bytes),
+        clock_ms: Some(wall_ms()),
+        blobs_missing,
+    }
 }
 
 /// Returns all members. Reports of the others are up to half a second old, so a busy fleet shows
 /// that many entries as lag. A member that reaches no other one does not know its lag.
 pub(crate) fn view(coordinator: &Coordinator) -> MembersView {
+    health(coordinator).view
+}
+
+/// Returns the same with the problems of each member.
+pub(crate) fn health(coordinator: &Coordinator) -> FleetHealth {
     let Coordinator { node, peers, cluster, .. } = coordinator;
-    let Status { leader, members, .. } = node.status();
-    let own = own_report(coordinator);
-    let report = |id| if id == node.id() { Some(own) } else { peers.report(id) };
+    let Status { leader, members, forked, .. } = node.status();
+    let facts = members.iter().filter_map(|(id, member)| {
+        let (report, clock_ahead_ms) = match id == node.id() {
+            true => (own_report(coordinator), Some(0)),
+            false => (peers.report(id)?, peers.link(id)?.clock.ahead_ms()),
+        };
+        Some((MemberId(id), Facts { report, clock_ahead_ms, level: member.profile.level }))
+    });
+    let facts: BTreeMap<_, _> = facts.collect();
+    let report = |id| facts.get(&MemberId(id)).map(|it| it.report);
     let newest = members.iter().filter_map(|(id, _)| Some(report(id)?.applied)).max().unwrap_or(0);
     let is_cut_off = !members.is_alone(node.id())
         && members.iter().all(|(id, _)| id == node.id() || peers.report(id).is_none());
@@ -40,16 +69,14 @@ pub(crate) fn view(coordinator: &Coordinator) -> MembersView {
             reachable: report.is_some(),
             lag: report.filter(|_| !is_cut_off).map(|report| newest.saturating_sub(report.applied)),
             blobs_missing: report.and_then(|report| report.blobs_missing),
-            problem: match report {
-                Some(report) => report.disk_full.then(|| "its disk is full".into()),
-                None => peers.problem(id),
-            },
+            problem: peers.problem(id).filter(|_| report.is_none()),
         }
     });
     let mut members: Vec<_> = views.collect();
     members.sort_by(|a, b| a.address.cmp(&b.address));
     let blobs_under_replicated = peers.blob_counts().under_replicated;
-    MembersView { cluster: cluster.clone(), members, blobs_under_replicated }
+    let view = MembersView { cluster: cluster.clone(), members, blobs_under_replicated };
+    judge(view, &facts, &forked, wall_ms())
 }
 
 /// Returns the URLs of all members with commas, the leader's first; `None` for a single member.

@@ -6,6 +6,7 @@ mod file;
 
 use std::collections::HashMap;
 use std::sync::Arc;
+use std::time::Instant;
 
 use fleetune_shared::BlobHash;
 use parking_lot::Mutex;
@@ -34,6 +35,8 @@ pub(crate) struct Copies {
     pub(crate) uploading: Mutex<HashMap<BlobHash, u64>>,
     /// Needed blobs that this member lacked at its last check.
     pub(crate) missing: watch::Sender<Vec<BlobHash>>,
+    /// Size of the last file for which the disk had no space, and the time of that.
+    pub(crate) refused: Mutex<Option<(u64, Instant)>>,
     /// Changes of files that the journal does not report.
     pub(crate) changes: Changes,
     /// Locked while a file is changed that has no other writer on this member.
@@ -56,6 +59,7 @@ impl Default for Copies {
             large_turns,
             uploading,
             missing,
+            refused: Mutex::default(),
             changes,
             editing,
             scrubbing,

@@ -108,6 +108,10 @@ impl Leader {
             return;
         }
         sessions.expire(clock, lease_ms);
+        // A plan would take a step of the date for time that has passed.
+        if let Err(error) = self.record_time(now_ms).await {
+            return tracing::warn!(%error, "the time did not reach the log");
+        }
         self.end_stopped_jobs(now_ms).await;
         self.propose(&coordinator.state(|state| pipeline::decide(state, now_ms))).await;
         self.propose(&coordinator.state(|state| sweep::decide(state, now_ms))).await;
@@ -119,6 +123,18 @@ impl Leader {
             effects::repeat_starts(&coordinator, now_ms.saturating_sub(lease_ms));
         }
         self.awake_at = Instant::now();
+    }
+
+    /// Writes a reading of the clocks to the log, if one is due.
+    async fn record_time(&self, now_ms: u64) -> Result<(), Error> {
+        let coordinator = &self.coordinator;
+        if coordinator
+            .reading()
+            .is_some_and(|it| coordinator.state(|state| state.needs_reading(&it)))
+        {
+            coordinator.propose(&Command::Clock { now_ms }).await?;
+        }
+        Ok(())
     }
 
     async fn place(&self, policy: Policy, now_ms: u64) {

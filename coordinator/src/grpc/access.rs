@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use fleetune_proto::tls::{AGENT_CERTIFICATE, TokenKind, hash_secret};
 use fleetune_proto::v1::{self, access_server, revoke_request::Who};
-use fleetune_scheduler::state::{AccessChange, Admission, Command, State};
+use fleetune_scheduler::state::{AccessChange, Admission, Command};
 use fleetune_shared::{AgentName, Role, UserName};
 use tonic::{Request, Response, Status};
 
@@ -66,7 +66,7 @@ impl Access {
             // A stranger's request must not reach the log.
             let tried =
                 Command::Access { change: change.clone(), now_ms: self.coordinator.clock.now_ms() };
-            self.coordinator.state(State::clone).apply(tried).reply?;
+            self.coordinator.try_out(tried)?;
             self.coordinator.change_access(change).await?;
         }
         let admission = self.coordinator.state(|state| {
@@ -153,7 +153,12 @@ impl access_server::Access for Access {
 
     async fn ping(&self, _: Request<v1::PingRequest>) -> Result<Response<v1::PingReply>, Status> {
         let members = self.coordinator.node.status().members.iter().count() as u32;
-        Ok(Response::new(v1::PingReply { cluster: self.coordinator.cluster.clone(), members }))
+        let recovered_from = self.coordinator.state(|state| state.recovered_from().to_vec());
+        Ok(Response::new(v1::PingReply {
+            cluster: self.coordinator.cluster.clone(),
+            recovered_from,
+            members,
+        }))
     }
 
     async fn who_am_i(

@@ -70,7 +70,7 @@ impl accounting_server::Accounting for Accounting {
             }
         }
         let report =
-            move |it: &Coordinator| it.state(State::clone).usage_report(filter, it.clock.now_ms());
+            move |it: &Coordinator| it.present_state().usage_report(filter, it.clock.now_ms());
         Ok(Response::new(self.0.read_consistent(report).await?.into()))
     }
 }

@@ -1,14 +1,16 @@
 //! Sessions of agents. An agent sends a hello and then reports. The coordinator tells it which
 //! attempts to start and stop.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
+use fleetune_proto::health::clock_difference;
 use fleetune_proto::v1::{
     self, agent_message::Message as Incoming, agents_server, coordinator_message::Message,
 };
-use fleetune_scheduler::state::{ActiveAttempt, Command, Refusal};
+use fleetune_scheduler::state::{ActiveAttempt, Command, HistoryPoint, Refusal, State};
 use fleetune_shared::{AgentName, Attempt, JobId, Offer};
 use tonic::{Request, Response, Status, Streaming};
 
@@ -17,6 +19,7 @@ use super::reports::Reports;
 use super::resent::ResentLines;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::history;
 use crate::journal::LogLine;
 use crate::raft::ProposeError;
 use crate::requests::Caller;
@@ -50,6 +53,7 @@ impl Agents {
             Err(_) => Err(Error::TooSlow("no hello arrived in time".into())),
         };
         let coordinator = &self.coordinator;
+        coordinator.refuse_if_isolated()?;
         let offset = ClockOffset::default();
         let hello = Hello::read(first?, &offset, coordinator.clock.now_ms())?;
         coordinator.node.read_barrier().await?;
@@ -58,6 +62,11 @@ impl Agents {
             return Err(Refusal::NameTaken(hello.name).into());
         }
         self.wait_for_name(&hello).await?;
+        let is_other_history = self.is_other_history(&hello).await?;
+        if let Some(difference) = clock_difference(offset.ahead_ms().saturating_neg()) {
+            tracing::warn!(agent = %hello.name, "its clock is {difference} this coordinator's");
+        }
+        let silent_ms = coordinator.sessions.silence_ms(&hello.name, &coordinator.clock);
         // The session must be open before the join is in the log, because effects of the join are
         // sent to it.
         let (session, receiver) = coordinator.sessions.open(&hello.name, &coordinator.clock);
@@ -66,6 +75,9 @@ impl Agents {
             Message::Welcome(v1::Welcome {
                 heartbeat_ms: coordinator.heartbeat.as_millis() as u64,
                 lease_ms: coordinator.lease.as_millis() as u64,
+                point: Some(history::to_wire(coordinator.state(State::point))),
+                cluster_hash: coordinator.cluster_hash(),
+                is_other_history,
             }),
         );
         tracing::info!(agent = %hello.name, version = %hello.version, active = hello.active.len(), "joins");
@@ -78,7 +90,9 @@ impl Agents {
             version: hello.version,
             now_ms: coordinator.clock.now_ms(),
         };
-        if let Err(error) = coordinator.propose(&join).await {
+        let reading = coordinator.reading().map(|it| it.of_agent(silent_ms, hello.ran_ms));
+        let join = coordinator.state(|state| state.decide(join)).timed(reading);
+        if let Err(error) = coordinator.propose_entry(&join).await {
             coordinator.sessions.close(&session);
             return Err(error);
         }
@@ -92,6 +106,25 @@ impl Agents {
         };
         tokio::spawn(task.run(stream));
         Ok(Stream::new(receiver))
+    }
+
+    /// Returns whether an agent comes from another cluster, or from a state that this one has lost.
+    async fn is_other_history(&self, hello: &Hello) -> Result<bool, Error> {
+        let coordinator = &self.coordinator;
+        let is_same_cluster = hello.cluster_hash == coordinator.cluster_hash();
+        match hello.point {
+            Some(point) if is_same_cluster => {
+                coordinator.detect_rollback(&format!("agent {}", hello.name), point).await
+            }
+            Some(_) => Ok(true),
+            // An earlier release has given it the attempts.
+            None => Ok(coordinator.state(|state| {
+                let is_unknown = |active: &ActiveAttempt| {
+                    state.job(active.job).is_none_or(|job| job.attempt < active.attempt)
+                };
+                hello.active.iter().any(is_unknown)
+            })),
+        }
     }
 
     /// Waits while another process with this agent's name and key may be running. Refuses the new
@@ -146,11 +179,16 @@ struct Hello {
     version: String,
     offer: Offer,
     active: Vec<ActiveAttempt>,
+    point: Option<HistoryPoint>,
+    cluster_hash: u64,
+    ran_ms: BTreeMap<JobId, u64>,
 }
 
 impl Hello {
     fn read(hello: v1::Hello, offset: &ClockOffset, now_ms: u64) -> Result<Self, Error> {
-        let v1::Hello { name, key, version, offer, active, instance, now_ms: agent_ms } = hello;
+        let v1::Hello {
+            name, key, version, offer, active, instance, now_ms: agent_ms, ran_ms, ..
+        } = hello;
         offset.measure(agent_ms, now_ms);
         if key.is_empty() || key.len() > KEY_BYTES_MAX {
             let found = key.len();
@@ -163,6 +201,7 @@ impl Hello {
                 active.len()
             )));
         }
+        let ran_ms = active.iter().map(|it| JobId(it.job)).zip(ran_ms).collect();
         let active = active
             .into_iter()
             .map(|h| ActiveAttempt { job: JobId(h.job), attempt: Attempt(h.attempt) })
@@ -173,7 +212,10 @@ impl Hello {
             instance,
             version: version.chars().filter(|c| !c.is_control()).take(40).collect(),
             offer: read_offer(offer, offset)?,
+            point: hello.point.map(history::from_wire),
+            cluster_hash: hello.cluster_hash,
             active,
+            ran_ms,
         })
     }
 }
@@ -285,6 +327,13 @@ impl SessionTask {
                 if let Some(samples) = samples.filter(|_| self.owns_attempt(job, Attempt(attempt)))
                 {
                     journal.write_samples(job, &samples.into());
+                }
+                Ok(())
+            }
+            Incoming::Waiting(v1::Log { job, attempt, text, .. }) => {
+                let (job, attempt) = (JobId(job), Attempt(attempt));
+                if self.owns_attempt(job, attempt) {
+                    self.coordinator.waits.record((job, attempt), &text, Instant::now());
                 }
                 Ok(())
             }

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use fleetune_proto::members::MemberId;
 use fleetune_proto::tls::{TokenKind, hash_secret};
 use fleetune_proto::v1::{self, cluster_server};
-use fleetune_scheduler::state::{AccessChange, Command, State};
+use fleetune_scheduler::state::{AccessChange, Command};
 use tonic::{Request, Response, Status};
 
 use super::access::{Access, validity};
 use crate::cluster;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::history;
 use crate::requests::Caller;
 
 pub(super) struct Cluster(pub(super) Arc<Coordinator>);
@@ -19,7 +20,8 @@ pub(super) struct Cluster(pub(super) Arc<Coordinator>);
 impl Cluster {
     async fn admit(&self, request: v1::JoinClusterRequest) -> Result<v1::JoinClusterReply, Error> {
         let coordinator = &self.0;
-        let v1::JoinClusterRequest { id, profile, token, reached_at, cluster } = request;
+        let v1::JoinClusterRequest { id, profile, token, reached_at, cluster, point } = request;
+        coordinator.refuse_if_isolated()?;
         coordinator.node.read_barrier().await?;
         let admission = coordinator.security.as_ref().map(|_| {
             let change = AccessChange::AdmitMember { token_hash: hash_secret(&token), member: id };
@@ -27,14 +29,24 @@ impl Cluster {
         });
         // A stranger learns nothing, and reaches no log.
         if let Some(admission) = &admission {
-            coordinator.state(State::clone).apply(admission.clone()).reply?;
+            coordinator.try_out(admission.clone())?;
         }
         if id == 0 {
             return Err(Error::Invalid("the id of a coordinator is not 0".into()));
         }
         if !cluster.is_empty() && cluster != coordinator.cluster {
             return Err(Error::Members(
-                "the data folder holds files of another fleet, which this one would delete; give an empty one".into(),
+                "the data folder holds files of another fleet, or of this one before it was recovered or \
+                 restored; a join would delete them. Keep the folder, and give an empty one".into(),
+            ));
+        }
+        if let Some(point) = point.map(history::from_wire)
+            && coordinator.detect_rollback("a joining coordinator", point).await?
+        {
+            return Err(Error::Members(
+                "the data folder holds files of changes that the fleet has lost; a join would delete \
+                 them. Keep the folder, and give an empty one"
+                    .into(),
             ));
         }
         let admit = async {
@@ -63,7 +75,7 @@ impl cluster_server::Cluster for Cluster {
         &self,
         _: Request<v1::MembersRequest>,
     ) -> Result<Response<v1::MembersReply>, Status> {
-        Ok(Response::new(cluster::view(&self.0).into()))
+        Ok(Response::new(cluster::health(&self.0).into()))
     }
 
     async fn remove_member(

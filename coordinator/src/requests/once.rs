@@ -35,7 +35,7 @@ pub(crate) async fn propose_removal(
     removal: Option<Removal>,
 ) -> Result<(), Error> {
     let receipt = caller.request_key().map(|key| Receipt::new(key, removal));
-    let entry = coordinator.state(|state| state.decide(command)).once(receipt);
+    let entry = coordinator.entry(command).once(receipt);
     coordinator.propose_entry(&entry).await.map(drop)
 }
 

@@ -4,6 +4,7 @@ mod address;
 mod error;
 mod folder;
 mod join;
+mod recover;
 mod restore;
 
 use std::net::SocketAddr;
@@ -32,17 +33,20 @@ use crate::peers::{Links, Peers};
 use crate::preflight::{PreflightRunner, Preflights};
 use crate::raft::storage::{DATABASE, Database, Disk, Log, SnapshotFolder};
 use crate::raft::{Ended, Event, Node, NodeSettings};
+use crate::recent_checkpoints::RecentCheckpoints;
 use crate::recovery::Mark;
 use crate::replica::Replica;
 use crate::security::Security;
 use crate::servers::Servers;
 use crate::sessions::Sessions;
 use crate::uploads::PendingUploads;
+use crate::waits::Waits;
 use crate::{Settings, cluster, grpc, recovery, replication};
 use error::Fault;
 pub use error::ServeError;
-pub use folder::recover;
-pub use restore::{RestoreOptions, RestoreReport, restore};
+pub use folder::is_isolated;
+pub use recover::{RecoverOptions, RecoverReport, recover, recover_with};
+pub use restore::{RestoreOptions, RestoreReport, restore, restore_isolated};
 
 /// Time to wait for open requests when stopping.
 const STOP_WITHIN: Duration = Duration::from_secs(3);
@@ -129,7 +133,7 @@ async fn run(
     let incoming = Incoming::new(listener, connections).closed_by(closing);
     let incoming = Acceptor::new(incoming, tls.transpose()?);
     let replica = Replica::new(Arc::clone(&coordinator), events, settings.notify.clone());
-    let (mut replica, mut server) = spawn_tasks(&coordinator, replica, incoming);
+    let (mut replica, mut server) = spawn_tasks(&coordinator, &settings, replica, incoming);
 
     let (cluster, member) = (&coordinator.cluster, MemberId(coordinator.node.id()));
     let take_part = async {
@@ -193,12 +197,17 @@ async fn run(
 /// function is neither, so the server is compiled once.
 fn spawn_tasks(
     coordinator: &Arc<Coordinator>,
+    settings: &Settings,
     replica: Replica,
     incoming: Acceptor,
 ) -> (JoinHandle<()>, JoinHandle<Result<(), tonic::transport::Error>>) {
     let replica = tokio::spawn(replica.run());
     let server = tokio::spawn(grpc::serve(Arc::clone(coordinator), incoming));
     tokio::spawn(cluster::keep_links(Arc::clone(coordinator)));
+    if let Some(join) = &settings.join {
+        tokio::spawn(cluster::follow_hints(Arc::clone(coordinator), join.address.clone()));
+    }
+    tokio::spawn(cluster::watch_health(Arc::clone(coordinator)));
     tokio::spawn(replication::run(Arc::clone(coordinator)));
     (replica, server)
 }
@@ -233,6 +242,10 @@ async fn start(
     let recorded = members.get(identity.node).map(|member| member.profile.address.as_str());
     let own_address = address::own_address(settings, address, recorded).await?;
     let member = (identity.node, identity.cluster.clone());
+    let is_isolated = is_isolated(folder).map_err(Fault::io("read", folder))?;
+    if is_isolated {
+        tracing::warn!("this is an isolated copy: no agents, notifications or expiry of results");
+    }
     let coordinator = Coordinator {
         folder: folder.clone(),
         node,
@@ -241,6 +254,8 @@ async fn start(
         copies: Copies::default(),
         journal: Journal::new(&folder.join("jobs"), Limits::default()),
         sessions: Sessions::default(),
+        waits: Waits::default(),
+        recent_checkpoints: RecentCheckpoints::default(),
         servers: Servers::new(settings.server_idle, settings.server_wait),
         watchers: Arc::default(),
         disk: Disk::under(folder),
@@ -249,11 +264,12 @@ async fn start(
         preflights,
         security,
         cluster: identity.cluster,
+        is_isolated,
         clock: Clock::start(),
         heartbeat: settings.heartbeat,
         lease: settings.lease,
         blob_age_min: settings.blob_age_min,
-        keep_results: settings.keep_results,
+        keep_results: settings.keep_results.filter(|_| !is_isolated),
         stopping: CancellationToken::new(),
     };
     Ok((Arc::new(coordinator), ended, events))

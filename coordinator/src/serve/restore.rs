@@ -3,23 +3,19 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use fleetune_scheduler::state::Command;
 use fleetune_shared::{ByteSize, JobId};
 
 use super::error::Fault;
-use super::folder::{RESTORING, found_with, lock};
+use super::folder::{ISOLATED, RESTORING, begin_history, found_with, lock};
 use crate::backup::{Backup, BackupError, MissingFiles, has_only, make_private, sync_paths};
 use crate::missing::found;
-use crate::raft::Machine as _;
 use crate::raft::storage::{DATABASE, Database, Disk, DiskSpace};
-
-/// Job numbers that are left out by default, because the fleet may have given them since the backup.
-const JOBS_SKIPPED: u64 = 1000;
 
 /// Choices for a restore.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RestoreOptions {
-    /// Number of the next job. By default, 1,000 numbers after the backup's last are left out.
+    /// Number of the next job. By default, those that the fleet or an earlier restore may have
+    /// given are left out.
     pub next_job: Option<JobId>,
     /// Whether damaged blobs and journals are left out. Otherwise, they are an error.
     pub skip_damaged: bool,
@@ -48,20 +44,49 @@ pub fn restore(
     backup: &Path,
     folder: &Path,
     options: RestoreOptions,
+    on_progress: impl FnMut(u64, u64),
+) -> Result<RestoreReport, BackupError> {
+    create(backup, folder, options, Purpose::Replacement, on_progress)
+}
+
+/// Restores a copy that can run beside its fleet. It has no certificate authority, so that no token
+/// of the fleet reaches it. It takes no agents or members, sends no notifications, and keeps
+/// expired results.
+///
+/// # Errors
+/// As [`restore`].
+pub fn restore_isolated(
+    backup: &Path,
+    folder: &Path,
+    options: RestoreOptions,
+    on_progress: impl FnMut(u64, u64),
+) -> Result<RestoreReport, BackupError> {
+    create(backup, folder, options, Purpose::IsolatedCopy, on_progress)
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Purpose {
+    Replacement,
+    IsolatedCopy,
+}
+
+fn create(
+    source: &Path,
+    folder: &Path,
+    options: RestoreOptions,
+    purpose: Purpose,
     mut on_progress: impl FnMut(u64, u64),
 ) -> Result<RestoreReport, BackupError> {
     require_empty(folder)?;
-    let (source, mut backup) = (backup, Backup::open(backup)?);
-    let fleet = &mut backup.fleet;
-    let last_job = fleet.state.last_job();
-    let next_job = options.next_job.unwrap_or(JobId(last_job.0 + JOBS_SKIPPED + 1));
-    if next_job <= last_job {
-        let why = format!("the backup has job numbers up to {last_job}; give a higher --next-job");
-        return Err(BackupError::refused(source, why));
+    let mut backup = Backup::open(source)?;
+    let is_secured = backup.has_authority();
+    if purpose == Purpose::IsolatedCopy {
+        backup.omit_authority();
     }
-    let skip =
-        fleet.state.decide(Command::Recover { jobs: Vec::new(), last_job: JobId(next_job.0 - 1) });
-    fleet.apply(skip).0.map_err(|refusal| BackupError::Database(refusal.to_string()))?;
+    let used = if options.next_job.is_none() { backup.restored_before()? } else { None };
+    let next_job = begin_history(&mut backup.fleet.state, options.next_job, used, None);
+    let next_job = next_job.map_err(|why| BackupError::refused(source, why))?;
+    backup.fleet.state.restart_ages();
 
     make_private(folder)?;
     let _lock = lock(folder).map_err(database_error)?;
@@ -82,6 +107,12 @@ pub fn restore(
         let missing = backup.unpack(folder, options.skip_damaged, |at| on_progress(at, total))?;
         let database = Database::open(&folder.join(DATABASE)).map_err(Fault::from);
         database.and_then(|empty| found_with(empty, &backup.fleet)).map_err(database_error)?;
+        if purpose == Purpose::IsolatedCopy {
+            File::create(folder.join(ISOLATED)).map_err(BackupError::io("write to", folder))?;
+        } else if let Err(error) = backup.note_restore(next_job) {
+            // A backup may be read-only.
+            tracing::warn!(%error, "only the clock keeps a later restore from these job numbers");
+        }
         Ok(missing)
     };
     // After an error the marker stays, so that no empty fleet starts in place of the restored one.
@@ -98,7 +129,7 @@ pub fn restore(
         taken_ms: backup.taken_ms(),
         jobs: state.jobs().count(),
         next_job,
-        is_secured: backup.has_authority(),
+        is_secured,
         missing,
     })
 }
@@ -118,7 +149,7 @@ fn require_empty(folder: &Path) -> Result<(), BackupError> {
 
 /// Removes all that a restore writes, but its marker.
 fn clear(folder: &Path) -> Result<(), BackupError> {
-    for name in Backup::unpacked_names().chain([DATABASE.to_owned()]) {
+    for name in Backup::unpacked_names().chain([DATABASE, ISOLATED].map(str::to_owned)) {
         let path = folder.join(name);
         let removed =
             if path.is_dir() { fs::remove_dir_all(&path) } else { fs::remove_file(&path) };

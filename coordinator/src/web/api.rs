@@ -8,6 +8,7 @@ use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
+use fleetune_scheduler::sweep::idle_warning;
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
 use fleetune_shared::{
@@ -73,7 +74,7 @@ pub(super) fn overview(views: &Views<'_>) -> Value {
         "queued": queue.jobs,
         "queued_total": queue.total,
         "failed": failed.jobs,
-        "coordinators": cluster::view(views.coordinator),
+        "coordinators": cluster::health(views.coordinator),
     })
 }
 
@@ -313,8 +314,9 @@ pub(super) async fn ask(
         let name = format!("answer of {name}").chars().take(100).collect();
         specs.push(JobSpec::new(name, work, inputs, model));
     }
-    let ids = submit_all(&web, &caller, caller.request_id(), Submission::Jobs(specs)).await?;
-    Ok(Json(json!({"ids": ids})))
+    let (ids, warnings) =
+        submit_all(&web, &caller, caller.request_id(), Submission::Jobs(specs)).await?;
+    Ok(Json(json!({"ids": ids, "warnings": warnings})))
 }
 
 /// Returns a sweep with the job of its best trial.
@@ -351,7 +353,12 @@ pub(super) async fn sweep(
         let readable = jobs.iter().filter(|job| views.can_read(job.id));
         let curves: BTreeMap<String, Vec<Value>> = readable.map(curve).collect();
         let ranked = sweep.ranked();
-        Ok(json!({"sweep": with_best(&sweep), "ranked": ranked, "jobs": jobs, "curves": curves}))
+        let idle = views.idle_keys(&sweep.name);
+        let warnings: Vec<_> = idle.iter().map(|key| idle_warning(key)).collect();
+        Ok(json!({
+            "sweep": with_best(&sweep), "ranked": ranked, "jobs": jobs, "curves": curves,
+            "idle_keys": idle, "warnings": warnings,
+        }))
     })
     .await??;
     found["visitor"] = visitor(&caller);

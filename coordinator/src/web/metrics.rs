@@ -6,7 +6,8 @@ use axum::Extension;
 use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
-use fleetune_proto::members::{MemberRole, MemberView, MembersView};
+use fleetune_proto::health::{FleetHealth, MemberHealth, ProblemKind};
+use fleetune_proto::members::{MemberRole, MemberView};
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -87,7 +88,7 @@ fn collect(views: &Views<'_>) -> Gauges {
     gauges.add("queue_age_seconds", help, [(Vec::new(), waiting)]);
     agent_metrics(&mut gauges, &agents);
     job_metrics(&mut gauges, &running.jobs);
-    member_metrics(&mut gauges, &cluster::view(views.coordinator));
+    member_metrics(&mut gauges, &cluster::health(views.coordinator));
     gauges
 }
 
@@ -147,7 +148,8 @@ fn job_metrics(gauges: &mut Gauges, jobs: &[JobSummary]) {
     gauges.add("job_tokens_per_second", "Throughput of the last step.", each(speed));
 }
 
-fn member_metrics(gauges: &mut Gauges, view: &MembersView) {
+fn member_metrics(gauges: &mut Gauges, fleet: &FleetHealth) {
+    let view = &fleet.view;
     let labels = |member: &MemberView| {
         vec![("member", member.id.to_string()), ("address", member.address.clone())]
     };
@@ -164,6 +166,20 @@ fn member_metrics(gauges: &mut Gauges, view: &MembersView) {
     gauges.add("coordinator_lag_entries", help, each(|it| it.lag));
     let help = "Needed blobs that the coordinator lacks.";
     gauges.add("coordinator_blobs_missing", help, each(|it| it.blobs_missing));
+    let measured = |value: fn(&MemberHealth) -> Option<f64>| {
+        fleet.members().filter_map(move |(member, it)| Some((labels(member), value(it)?)))
+    };
+    let free = measured(|it| Some(it.disk_bytes_free? as f64));
+    gauges.add("coordinator_disk_free_bytes", "Free space for the data folder.", free);
+    let ahead = measured(|it| Some(it.clock_ahead_ms? as f64 / 1e3));
+    gauges.add("coordinator_clock_ahead_seconds", "Its clock minus the median of all.", ahead);
+    let problems = fleet.members().flat_map(|(member, health)| {
+        ProblemKind::ALL.iter().map(move |kind| {
+            let labels = [labels(member), vec![("kind", kind.as_str().into())]].concat();
+            (labels, f64::from(health.problems.iter().any(|it| it.kind == *kind)))
+        })
+    });
+    gauges.add("coordinator_problem", "Whether the coordinator has this problem.", problems);
     let tolerated = view.failures_tolerated().map(|count| (Vec::new(), count as f64));
     let help = "Voters that can fail before the fleet stops.";
     gauges.add("coordinator_failures_tolerated", help, tolerated);

@@ -18,6 +18,7 @@ pub(crate) struct FakeAgent {
     sender: mpsc::Sender<v1::AgentMessage>,
     stream: Streaming<v1::CoordinatorMessage>,
     sequence: u64,
+    pub(crate) welcome: v1::Welcome,
 }
 
 pub(crate) fn offer(vram: ByteSize) -> Offer {
@@ -74,7 +75,7 @@ impl FakeAgent {
                 .map(|&(job, attempt)| v1::ActiveAttempt { job, attempt })
                 .collect(),
             instance,
-            now_ms: 0,
+            ..v1::Hello::default()
         };
         Self::greet(client, hello).await
     }
@@ -95,15 +96,15 @@ impl FakeAgent {
             .unwrap()
     }
 
-    async fn greet(client: &Client, hello: v1::Hello) -> Result<Self, Status> {
+    pub(crate) async fn greet(client: &Client, hello: v1::Hello) -> Result<Self, Status> {
         let (sender, receiver) = mpsc::channel(64);
         let message = Some(agent_message::Message::Hello(hello));
         sender.send(v1::AgentMessage { message }).await.unwrap();
         let mut client = AgentsClient::new(client.channel());
         let stream = client.session(ReceiverStream::new(receiver)).await?.into_inner();
-        let mut agent = Self { sender, stream, sequence: 0 };
+        let mut agent = Self { sender, stream, sequence: 0, welcome: v1::Welcome::default() };
         match agent.next().await {
-            Some(Message::Welcome(_)) => Ok(agent),
+            Some(Message::Welcome(welcome)) => Ok(Self { welcome, ..agent }),
             other => panic!("not welcomed but {other:?}"),
         }
     }

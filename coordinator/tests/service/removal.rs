@@ -129,3 +129,19 @@ async fn removal_of_needed_data_is_refused_with_a_hint() {
     assert_eq!(left, ByteSize(data.bytes.0 + saved.bytes().0));
     rig.stop().await;
 }
+
+#[tokio::test]
+async fn a_result_expires_once_the_coordinator_has_run_for_the_retention_time() {
+    let (folder, mut settings) = Rig::start().await.stop().await;
+    let keep = *settings.keep_results.insert(Duration::from_millis(50));
+    let rig = Rig::start_in(folder, settings).await;
+    let (client, folder) = (rig.client(), rig.folder.path());
+    let mut agent = FakeAgent::join(&rig, "bench-1", GIB).await;
+    let (_, adapter) = train(&rig, &mut agent, spec(&client, folder, "old").await, 30).await;
+    tokio::time::sleep(2 * keep).await;
+    // A removal starts the clean-up.
+    let (other, _) = train(&rig, &mut agent, spec(&client, folder, "other").await, 31).await;
+    client.remove_jobs(&only(other), false).await.unwrap();
+    disappears(&blob_path(folder, adapter.files[0].blob)).await;
+    rig.stop().await;
+}

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::access::invalid;
 use super::{Client, ClientError, Transport};
+use crate::health::FleetHealth;
 use crate::members::{MemberId, MembersView};
 use crate::tls::Token;
 use crate::v1;
@@ -19,6 +20,14 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn members(&self) -> Result<MembersView, ClientError> {
+        Ok(self.health().await?.view)
+    }
+
+    /// Returns the same with the problems of each coordinator.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn health(&self) -> Result<FleetHealth, ClientError> {
         let send = || async { self.cluster().members(v1::MembersRequest {}).await };
         Ok(self.call_with_retry(send).await?.into())
     }

@@ -1,8 +1,7 @@
-//! `fleetune coordinator members`, `remove`, `transfer` and `recover`.
-
-use std::path::Path;
+//! `fleetune coordinator members`, `remove` and `transfer`.
 
 use fleetune_proto::client::host_and_port;
+use fleetune_proto::health::FleetHealth;
 use fleetune_proto::members::{MemberRole, MemberView, MembersView};
 use serde_json::{Value, json};
 
@@ -11,7 +10,7 @@ use crate::context::Context;
 use crate::output::{Show, Style, Table};
 
 pub(crate) async fn list(context: &Context) -> Result<(), Failure> {
-    context.output.show(&MemberList(context.client()?.members().await?))
+    context.output.show(&MemberList(context.client()?.health().await?))
 }
 
 pub(crate) async fn remove(context: &Context, member: &str) -> Result<(), Failure> {
@@ -39,17 +38,6 @@ pub(crate) async fn transfer(context: &Context, member: Option<&str>) -> Result<
     context.output.event(&format!("{id} at {address} leads"), &json!({"leader": id}))
 }
 
-pub(crate) fn recover(context: &Context, folder: &Path) -> Result<(), Failure> {
-    let recovered = fleetune_coordinator::recover(folder);
-    let (jobs, removed) = recovered.map_err(|it| Failure::new("coordinator", it.to_string()))?;
-    let others = if removed.is_empty() { "none".into() } else { removed.join(", ") };
-    let text = format!(
-        "this coordinator is now the only one, with {jobs} jobs; removed: {others}\n\
-         start it as before, and check its jobs before you empty the data folder of another one"
-    );
-    context.output.event(&text, &json!({"jobs": jobs, "removed": removed}))
-}
-
 /// Returns the member with this address, host or beginning of its id.
 fn find<'a>(view: &'a MembersView, name: &str) -> Result<&'a MemberView, Failure> {
     let is_named = |member: &&MemberView| {
@@ -67,25 +55,34 @@ fn find<'a>(view: &'a MembersView, name: &str) -> Result<&'a MemberView, Failure
     Err(problem.hint("`fleetune coordinator members` lists their ids and addresses"))
 }
 
-struct MemberList(MembersView);
+/// Says whether the fleet works, and how many failures it survives.
+pub(super) fn resilience(fleet: &FleetHealth) -> String {
+    let view = &fleet.view;
+    match (view.leader(), view.failures_tolerated()) {
+        (_, None) => {
+            "this coordinator reaches no majority and accepts nothing; the others may still run"
+                .into()
+        }
+        _ if fleet.is_out_of_space() => {
+            "the fleet accepts no jobs and stores no results until there is disk space".into()
+        }
+        (None, _) => "the voters are electing a leader".into(),
+        (_, Some(0)) if view.voters().count() < 3 => {
+            "the fleet stops with any voter; three voters survive the loss of one".into()
+        }
+        (_, Some(0)) => "the fleet stops if one more voter fails".into(),
+        (_, Some(count)) => {
+            format!("the fleet survives the loss of {count} more of its voters")
+        }
+    }
+}
+
+struct MemberList(FleetHealth);
 
 impl MemberList {
     fn summary(&self) -> String {
-        let view = &self.0;
-        let health = match (view.leader(), view.failures_tolerated()) {
-            (_, None) => {
-                "this coordinator reaches no majority and accepts nothing; the others may still run"
-                    .into()
-            }
-            (None, _) => "the voters are electing a leader".into(),
-            (_, Some(0)) if view.voters().count() < 3 => {
-                "the fleet stops with any voter; three voters survive the loss of one".into()
-            }
-            (_, Some(0)) => "the fleet stops if one more voter fails".into(),
-            (_, Some(count)) => {
-                format!("the fleet survives the loss of {count} more of its voters")
-            }
-        };
+        let view = &self.0.view;
+        let health = resilience(&self.0);
         match view.blobs_under_replicated {
             0 => health,
             count => format!("{health}\nfiles with too few copies: {count}"),
@@ -98,8 +95,7 @@ impl Show for MemberList {
         let columns = ["id", "address", "role", ">lag", ">files missing", "version"];
         let mut table = Table::new(style, &columns);
         let known = |count: Option<u64>| count.map_or_else(|| "-".into(), |it| it.to_string());
-        let mut problems = String::new();
-        for member in &self.0.members {
+        for member in &self.0.view.members {
             let role = match (member.reachable, member.role) {
                 (false, MemberRole::Learner) => "learner, unreachable",
                 (false, _) => "unreachable",
@@ -113,10 +109,10 @@ impl Show for MemberList {
                 known(member.blobs_missing).into(),
                 member.version.clone().into(),
             ]);
-            if let Some(problem) = &member.problem {
-                let problem: String = problem.chars().filter(|c| !c.is_control()).collect();
-                problems += &format!("{}: {problem}\n", member.id);
-            }
+        }
+        let mut problems = String::new();
+        for (member, problem) in self.0.problems() {
+            problems += &format!("{}: {problem}; {}\n", member.name(), problem.kind.remedy());
         }
         let table = table.text("this coordinator has joined, and waits for the fleet's state");
         format!("{table}\n\n{problems}{}", self.summary())
@@ -127,6 +123,12 @@ impl Show for MemberList {
     }
 
     fn quiet(&self) -> String {
-        self.0.members.iter().map(|member| member.id.to_string()).collect::<Vec<_>>().join("\n")
+        self.0
+            .view
+            .members
+            .iter()
+            .map(|member| member.id.to_string())
+            .collect::<Vec<_>>()
+            .join("\n")
     }
 }

@@ -8,15 +8,13 @@ use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use fleetune_proto::health::FREE_BYTES_MIN;
 use fleetune_shared::ByteSize;
 use nix::sys::statvfs::statvfs;
 
 use super::StorageError;
 
 const RESERVE_BYTES: usize = 8 << 20;
-
-/// Free space below which new jobs and uploads are refused.
-const FREE_BYTES_MIN: u64 = 64 << 20;
 
 /// Bytes that sled writes in addition to the data: it fills whole segments and moves live data out
 /// of old ones.
@@ -56,7 +54,7 @@ impl Disk {
         Ok(stat.blocks() as u64 * stat.fragment_size() as u64)
     }
 
-    fn bytes_free(&self) -> nix::Result<u64> {
+    pub(crate) fn bytes_free(&self) -> nix::Result<u64> {
         let stat = statvfs(&self.folder)?;
         Ok(stat.blocks_available() as u64 * stat.fragment_size() as u64)
     }

@@ -34,10 +34,11 @@ function queue(jobs) {
     html`<tr role="row"><td role="cell"><button class="group" data-sweep="${name}" aria-expanded="${opened.has(name)}">${jobs.length} trials of ${name}</button></td><td role="cell">${prose(jobs[0].waiting)}</td><td role="cell" class="n" data-label="first starts">${begins(jobs[0])}</td></tr>`, ...jobs.map((job) => waits(job, name))]);
 }
 
-// A single coordinator is mentioned only if it has lost files.
+// A single coordinator is mentioned only if it has a problem or has lost files.
 function coordinatorWarnings({ members, blobs_under_replicated: blobs }) {
   const away = members.filter((member) => !member.reachable).length;
   const warnings = [away > 0 && `${away} of ${members.length} coordinators ${away === 1 ? "is" : "are"} unreachable.`,
+    ...members.filter((m) => m.reachable && m.problem).map((m) => `Coordinator ${m.address.split("://")[1] ?? m.id}: ${m.problem}.`),
     blobs > 0 && `${many(blobs, "stored file")} ${members.length > 1 ? `${blobs === 1 ? "has" : "have"} too few copies` : `${blobs === 1 ? "is" : "are"} lost`}.`].filter(Boolean);
   return warnings.length > 0 && html`<p class="bad">${warnings.join(" ")}</p>`;
 }
@@ -46,7 +47,7 @@ function coordinatorTable({ members }) {
   const address = ({ address, id }) => /^https?:\/\//.test(address) ? html`<a href="${address}">${address.split("://")[1]}</a>` : id;
   return members.length > 1 && html`<section aria-labelledby="coordinators"><div class="title"><h2 id="coordinators">Coordinators</h2></div>
     <table role="table" class="stack"><thead><tr role="row"><th role="columnheader">Address</th><th role="columnheader">Role</th><th role="columnheader" class="n">Lag in log entries</th><th role="columnheader" class="n">Files missing</th><th role="columnheader">Version</th></tr></thead>
-    <tbody>${members.map((m) => html`<tr role="row"><th role="rowheader" scope="row"><b>${address(m)}</b></th><td role="cell">${m.reachable ? m.role : html`<span class="bad">unreachable</span>`}${m.problem && html`<div class="muted small">${m.problem}</div>`}</td>
+    <tbody>${members.map((m) => html`<tr role="row"><th role="rowheader" scope="row"><b>${address(m)}</b></th><td role="cell">${m.reachable ? m.role : html`<span class="bad">unreachable</span>`}${(m.problems?.map((it) => it.message) ?? [m.problem]).map((text) => text && html`<div class="muted small">${text}</div>`)}</td>
       <td role="cell" class="n inline" data-label="lag">${count(m.lag)}</td><td role="cell" class="n inline ${m.blobs_missing > 0 && "warn"}" data-label="files missing">${count(m.blobs_missing)}</td><td role="cell" class="inline" data-label="version">${m.version}</td></tr>`)}</tbody></table></section>`;
 }
 

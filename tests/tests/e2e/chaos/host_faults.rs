@@ -1,45 +1,18 @@
 //! Disks that fill up, and a trainer whose agent is gone.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 
 use fleetune_shared::view::JobPhase;
-use fleetune_tests::Sandbox;
 use fleetune_tests::network::{in_namespaces, shell};
+use fleetune_tests::{Process, Sandbox, reserved_address, wait_until};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use crate::PROGRAM;
+use crate::chaos::disk::SmallDisk;
 use crate::chaos::recipe;
-
-/// File system of 96 MiB in memory.
-struct SmallDisk(PathBuf);
-
-impl SmallDisk {
-    fn mount(folder: &Path) -> Self {
-        fs::create_dir_all(folder).expect("a folder");
-        shell(&format!("mount -t tmpfs -o size=96m,mode=700 tmpfs '{}'", folder.display()));
-        Self(folder.to_owned())
-    }
-
-    /// Takes all free space.
-    fn fill(&self) {
-        let filler = File::options().create(true).append(true).open(self.0.join("filler"));
-        let mut zeros = File::open("/dev/zero").expect("zeros");
-        let error = io::copy(&mut zeros, &mut filler.expect("a file")).unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::StorageFull);
-    }
-
-    fn free(&self) {
-        fs::remove_file(self.0.join("filler")).expect("the filler");
-    }
-
-    /// Detaches the disk, so that its folder can be removed.
-    fn unmount(self) {
-        shell(&format!("umount --lazy '{}'", self.0.display()));
-    }
-}
 
 /// Submits a job that never ends, with a checkpoint every few steps.
 fn submit_endless(sandbox: &Sandbox) -> u64 {
@@ -57,7 +30,7 @@ fn a_coordinator_with_a_full_disk_is_read_only_until_there_is_space() {
         shell("ip link set lo up");
         let sandbox = Sandbox::new(PROGRAM);
         sandbox.kill_coordinator();
-        let disk = SmallDisk::mount(&sandbox.folder().join("coordinator"));
+        let disk = SmallDisk::mount(&sandbox.folder().join("coordinator"), 96);
         sandbox.start_coordinator();
         let recipe = recipe(sandbox.folder());
         let before = sandbox.submit(&recipe);
@@ -77,7 +50,6 @@ fn a_coordinator_with_a_full_disk_is_read_only_until_there_is_space() {
         sandbox.kill_coordinator();
         sandbox.start_coordinator();
         assert_eq!(ids(), [after, before]);
-        disk.unmount();
     });
 }
 
@@ -87,7 +59,7 @@ fn a_job_on_a_full_disk_waits_with_the_reason_and_resumes_from_its_checkpoint() 
     in_namespaces(|_| {
         shell("ip link set lo up");
         let mut sandbox = Sandbox::new(PROGRAM);
-        let disk = SmallDisk::mount(&sandbox.folder().join("one"));
+        let disk = SmallDisk::mount(&sandbox.folder().join("one"), 96);
         sandbox.start_agent("one", "1GiB");
         let job = submit_endless(&sandbox);
         sandbox.wait_checkpoint(job);
@@ -107,7 +79,6 @@ fn a_job_on_a_full_disk_waits_with_the_reason_and_resumes_from_its_checkpoint() 
         let log = sandbox.cli(&["job", "logs", &job.to_string()]).stdout;
         let log = String::from_utf8_lossy(&log);
         assert!(log.contains(&format!("resuming from the checkpoint of step {step} ")), "{log}");
-        disk.unmount();
     });
 }
 
@@ -129,4 +100,43 @@ fn a_restarted_agent_never_has_two_trainers_for_a_job() {
     sandbox.start_agent("one", "1GiB");
     let new = runs(&sandbox, 2);
     assert!(new.len() == 1 && new != old, "{old:?}, then {new:?}");
+}
+
+#[test]
+#[ignore = "needs iproute2, and root or user namespaces"]
+fn a_leader_that_is_short_of_disk_hands_over_and_is_no_spare() {
+    in_namespaces(|_| {
+        shell("ip link set lo up");
+        let sandbox = Sandbox::new(PROGRAM);
+        sandbox.kill_coordinator();
+        let (folder, url) = (sandbox.folder(), sandbox.url());
+        let _disk = SmallDisk::mount(&folder.join("coordinator"), 96);
+        sandbox.start_coordinator();
+        let mut others = ["two", "three"].map(|name| {
+            let (data, listen) = (folder.join(name).display().to_string(), reserved_address());
+            let args = ["coordinator", "--data-dir", &data, "--listen", &listen, "--join", &url];
+            let log = folder.join(format!("{name}.log"));
+            (Process::start(Path::new(PROGRAM), &args, log), listen)
+        });
+        let health = || sandbox.ask(async |client| client.health().await);
+        wait_until("a spare", || health().view.failures_tolerated() == Some(1));
+
+        let filler = File::create(folder.join("coordinator/filler")).expect("a file");
+        let free = health().members().filter_map(|(_, it)| it.disk_bytes_free).min();
+        let mut zeros = io::Read::take(io::repeat(0), free.expect("a disk") - (40 << 20));
+        io::copy(&mut zeros, &mut &filler).expect("space");
+        let recipe = recipe(folder);
+        let _ = sandbox.submit(&recipe);
+        let view = health().view;
+        let leader = view.leader().expect("a leader");
+        assert!(leader.address != url && view.failures_tolerated() == Some(0), "{view:#?}");
+
+        let spare = others.iter_mut().find(|(_, listen)| *listen != leader.name());
+        spare.expect("a follower").0.kill_9();
+        wait_until("too few disks", || health().is_out_of_space());
+        let refused = sandbox.cli(&["submit", &recipe.display().to_string()]);
+        let message = String::from_utf8_lossy(&refused.stderr);
+        let cause = format!("{}: its disk has only", url.trim_start_matches("http://"));
+        assert!(!refused.status.success() && message.contains(&cause), "{message}");
+    });
 }

@@ -1,0 +1,179 @@
+//! The verdict on each member, from the reports of all. No IO.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use fleetune_proto::health::{FREE_BYTES_MIN, FleetHealth, Problem, ProblemKind, clock_difference};
+use fleetune_proto::members::{MemberId, MembersView};
+use fleetune_proto::v1;
+use fleetune_shared::ByteSize;
+
+use super::rules::LAG_MAX;
+
+/// Difference to a majority of the clocks above which a member should not date the fleet's jobs.
+const CLOCK_WRONG_MS: u64 = 600_000;
+
+/// Knowledge about a member that answers.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Facts {
+    pub(super) report: v1::MemberReport,
+    /// Its clock minus that of the member that judges.
+    pub(super) clock_ahead_ms: Option<i64>,
+    pub(super) level: u32,
+}
+
+/// Adds the problems of the members that answer. `now_ms` is the clock of the one that judges.
+pub(super) fn judge(
+    view: MembersView,
+    facts: &BTreeMap<MemberId, Facts>,
+    forked: &BTreeSet<u64>,
+    now_ms: u64,
+) -> FleetHealth {
+    let bytes_needed = bytes_needed(&view, facts);
+    let clocks: Vec<_> = facts.values().filter_map(|it| it.clock_ahead_ms).collect();
+    let median = median(clocks.clone());
+    let agreeing = clocks.iter().filter(|it| it.abs_diff(median) <= CLOCK_WRONG_MS).count();
+    let is_date_agreed = agreeing > view.members.len() / 2;
+    let level = facts.values().map(|it| it.level).max().unwrap_or(0);
+
+    let mut fleet = FleetHealth::from(view);
+    fleet.clock_ms = Some(now_ms.saturating_add_signed(median));
+    for member in &mut fleet.view.members {
+        let verdict = fleet.verdicts.entry(member.id).or_default();
+        // Such a member ends itself, and starting it again is no remedy.
+        if forked.contains(&member.id.0) {
+            let message = member.problem.insert("its log contradicts the fleet's".into());
+            verdict.problems = vec![Problem::new(ProblemKind::Forked, message, true)];
+            continue;
+        }
+        let Some(facts) = facts.get(&member.id) else { continue };
+        verdict.disk_bytes_free = facts.report.disk_bytes_free;
+        verdict.clock_ahead_ms = facts.clock_ahead_ms.map(|ms| ms.saturating_sub(median));
+        let behind =
+            |lag| Problem::new(ProblemKind::Behind, &format!("it lacks {lag} log entries"), false);
+        let older = "it runs an older version; new recipe keys and --keep-results wait for it";
+        let problems = [
+            disk(&facts.report, bytes_needed),
+            verdict.clock_ahead_ms.and_then(|ms| clock(ms, is_date_agreed)),
+            member.lag.filter(|lag| *lag > LAG_MAX).map(behind),
+            (facts.level < level).then(|| Problem::new(ProblemKind::Version, older, false)),
+        ];
+        verdict.problems = problems.into_iter().flatten().collect();
+        member.problem = verdict.problems.iter().find(|it| it.disables).map(Problem::to_string);
+    }
+    fleet
+}
+
+/// Returns the free space with which a member can work. A refused file raises it only if a majority
+/// has room for that file, so that one huge upload disables nobody.
+fn bytes_needed(view: &MembersView, facts: &BTreeMap<MemberId, Facts>) -> u64 {
+    let fits_majority = |bytes: &u64| {
+        let free = view.voters().filter_map(|it| facts.get(&it.id)?.report.disk_bytes_free);
+        free.filter(|free| free >= bytes).count() > view.voters().count() / 2
+    };
+    let needs = facts.values().map(|it| FREE_BYTES_MIN.saturating_add(it.report.bytes_refused));
+    needs.filter(fits_majority).max().unwrap_or(FREE_BYTES_MIN)
+}
+
+/// Returns the median; of two, the one that is closer to the own clock.
+fn median(mut clocks: Vec<i64>) -> i64 {
+    clocks.sort_unstable();
+    let middle = [clocks.len().saturating_sub(1) / 2, clocks.len() / 2];
+    let middle = middle.into_iter().filter_map(|at| clocks.get(at).copied());
+    middle.min_by_key(|ms| ms.unsigned_abs()).unwrap_or(0)
+}
+
+fn disk(report: &v1::MemberReport, bytes_needed: u64) -> Option<Problem> {
+    let message = match report.disk_bytes_free.filter(|free| *free < bytes_needed).map(ByteSize) {
+        Some(free) => {
+            format!("its disk has only {free} left, and needs {}", ByteSize(bytes_needed))
+        }
+        None if report.disk_full => "its disk is full".into(),
+        None => return None,
+    };
+    Some(Problem::new(ProblemKind::Disk, &message, true))
+}
+
+fn clock(ahead_ms: i64, is_date_agreed: bool) -> Option<Problem> {
+    let message = format!("its clock is {} the fleet's", clock_difference(ahead_ms)?);
+    let disables = is_date_agreed && ahead_ms.unsigned_abs() > CLOCK_WRONG_MS;
+    Some(Problem::new(ProblemKind::Clock, &message, disables))
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_proto::members::MemberRole::{Follower, Leader};
+
+    use super::super::rules::relief;
+    use super::super::rules::tests::{FINE, view};
+    use super::*;
+
+    const DAY: i64 = 86_400_000;
+
+    /// Judges three voters, of which the first leads. Those without facts are silent.
+    fn judged(facts: &[Facts]) -> FleetHealth {
+        let follower = |at| (Follower, facts.get(at).and(FINE));
+        let view = view(&[(Leader, FINE), follower(1_usize), follower(2)]);
+        let fleet = judge(
+            view,
+            &(1..).map(MemberId).zip(facts.iter().copied()).collect(),
+            &BTreeSet::new(),
+            0,
+        );
+        assert_eq!(FleetHealth::from(v1::MembersReply::from(fleet.clone())), fleet);
+        fleet
+    }
+
+    /// Returns the members with problems, the next leader, and the number of spares.
+    fn outcome(facts: &[Facts]) -> (Vec<u64>, Option<u64>, usize) {
+        let fleet = judged(facts);
+        let named = fleet.problems().map(|(member, _)| member.id.0).collect();
+        (named, relief(&fleet.view).map(|id| id.0), fleet.view.failures_tolerated().unwrap())
+    }
+
+    fn free(mib: u64) -> Facts {
+        let report = v1::MemberReport { disk_bytes_free: Some(mib << 20), ..Default::default() };
+        Facts { report, ..Facts::default() }
+    }
+
+    #[test]
+    fn a_short_disk_is_named_is_no_spare_and_leads_only_if_all_are_short() {
+        assert_eq!(outcome(&[64, 900, 900].map(free)), (vec![], None, 1));
+        assert_eq!(outcome(&[40, 900, 900].map(free)), (vec![1], Some(2), 0));
+        assert_eq!(outcome(&[900, 900, 40].map(free)), (vec![3], None, 0));
+        assert_eq!(outcome(&[10, 40, 60].map(free)), (vec![1, 2, 3], None, 0));
+        assert!(!judged(&[900, 900, 40].map(free)).is_out_of_space());
+        assert!(judged(&[900, 40].map(free)).is_out_of_space());
+    }
+
+    #[test]
+    fn a_large_file_moves_the_lead_only_if_a_majority_has_room() {
+        let mut leader = free(500);
+        leader.report.bytes_refused = 600 << 20;
+        assert_eq!(outcome(&[leader, free(900), free(900)]), (vec![1], Some(2), 0));
+        assert_eq!(outcome(&[leader, free(900), free(500)]), (vec![], None, 1));
+    }
+
+    #[test]
+    fn a_clock_is_reported_and_disables_only_against_a_majority() {
+        let ahead = |ms| Facts { clock_ahead_ms: Some(ms), ..Facts::default() };
+        assert_eq!(outcome(&[0, 900, -900].map(ahead)), (vec![], None, 1));
+        assert_eq!(outcome(&[0, 5_000, 5_000].map(ahead)), (vec![1], None, 1));
+        assert_eq!(outcome(&[0, -DAY, -DAY].map(ahead)), (vec![1], Some(2), 0));
+        assert_eq!(outcome(&[0, DAY, i64::MAX].map(ahead)), (vec![1, 3], None, 1));
+        assert_eq!(outcome(&[0, -DAY].map(ahead)), (vec![2, 3], None, 0));
+        let problem = &judged(&[0, 0, 365 * DAY + 3].map(ahead)).view.members[2].problem;
+        assert_eq!(problem.as_deref(), Some("its clock is 365 days ahead of the fleet's"));
+    }
+
+    #[test]
+    fn a_fork_is_named_in_place_of_the_silence_that_follows_it() {
+        let fleet = judge(view(&[(Leader, FINE), (Follower, None)]), &[].into(), &[2].into(), 0);
+        assert!(fleet.problems().map(|(_, it)| it.kind).eq([ProblemKind::Forked]));
+    }
+
+    #[test]
+    fn an_older_member_is_named_and_stays_a_spare() {
+        let newer = Facts { level: 2, ..free(900) };
+        assert_eq!(outcome(&[newer, Facts::default(), newer]), (vec![2], None, 1));
+    }
+}

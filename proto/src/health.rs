@@ -1,0 +1,218 @@
+//! Problems of the coordinators. The one that answers judges them, and every front end shows its
+//! verdict.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use fleetune_shared::format_duration;
+use serde::Serialize;
+
+use crate::members::{MemberId, MemberView, MembersView};
+use crate::v1;
+
+/// Free space below which a coordinator stores no file and accepts no job.
+pub const FREE_BYTES_MIN: u64 = 64 << 20;
+/// Largest difference between two clocks that is not reported.
+pub const CLOCK_DIFFERENCE_MS_MAX: u64 = 2_000;
+
+/// Describes a difference of clocks, as in "5 min ahead of" or "3 s behind"; `None` if it is small.
+#[must_use]
+pub fn clock_difference(ahead_ms: i64) -> Option<String> {
+    let (ms, side) = (ahead_ms.unsigned_abs(), if ahead_ms > 0 { "ahead of" } else { "behind" });
+    (ms > CLOCK_DIFFERENCE_MS_MAX)
+        .then(|| format!("{} {side}", format_duration((ms + 500) / 1000 * 1000)))
+}
+
+/// Cause of a problem.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(into = "&str")]
+#[non_exhaustive]
+pub enum ProblemKind {
+    Silent,
+    Disk,
+    Clock,
+    /// It lacks much of the log.
+    Behind,
+    /// Another member is newer.
+    Version,
+    /// Its log contradicts the leader's.
+    Forked,
+    /// A cause that another version has reported.
+    Other,
+}
+
+impl ProblemKind {
+    /// All kinds that this version reports.
+    pub const ALL: &[Self] =
+        &[Self::Silent, Self::Disk, Self::Clock, Self::Behind, Self::Version, Self::Forked];
+
+    /// Returns the name in JSON, gRPC and metrics.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Silent => "silent",
+            Self::Disk => "disk",
+            Self::Clock => "clock",
+            Self::Behind => "behind",
+            Self::Version => "version",
+            Self::Forked => "forked",
+            Self::Other => "other",
+        }
+    }
+
+    /// Returns what an operator should do.
+    #[must_use]
+    pub fn remedy(self) -> &'static str {
+        match self {
+            Self::Silent => "start it, or check the network to its address",
+            Self::Disk => "free space there; `fleetune coordinator du` shows what Fleetune uses",
+            Self::Clock => "synchronise the clocks, for example with `timedatectl set-ntp true`",
+            Self::Behind => "if its lag does not shrink, check its disk and its network",
+            Self::Version => "upgrade it",
+            Self::Forked => {
+                "keep its data folder, which may have jobs that the others lack; see docs/how-to/run-three-coordinators.md#resolve-two-histories"
+            }
+            Self::Other => "read its log",
+        }
+    }
+}
+
+impl From<ProblemKind> for &str {
+    fn from(kind: ProblemKind) -> Self {
+        kind.as_str()
+    }
+}
+
+/// Problem of one coordinator. It displays as its message.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Problem {
+    pub kind: ProblemKind,
+    /// Clause about the member, such as "its disk has only 40 MiB left".
+    pub message: String,
+    /// Whether the member should not lead, and is no spare.
+    pub disables: bool,
+}
+
+impl Problem {
+    /// Creates a problem. Control characters are removed, since the text may come from the network.
+    #[must_use]
+    pub fn new(kind: ProblemKind, message: &str, disables: bool) -> Self {
+        Self { kind, message: message.chars().filter(|c| !c.is_control()).collect(), disables }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+/// Verdict on one coordinator. A silent one, and one of version 0.3.0, have no figures.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct MemberHealth {
+    pub disk_bytes_free: Option<u64>,
+    /// Its clock minus the median of the members' clocks.
+    pub clock_ahead_ms: Option<i64>,
+    pub problems: Vec<Problem>,
+}
+
+/// The coordinators with their verdicts. In JSON, each member has the fields of its verdict.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FleetHealth {
+    pub view: MembersView,
+    pub verdicts: BTreeMap<MemberId, MemberHealth>,
+    /// Median of the members' clocks; `None` from version 0.3.0, which judges no disks and clocks.
+    pub clock_ms: Option<u64>,
+}
+
+impl FleetHealth {
+    /// Returns the members, sorted by address.
+    pub fn members(&self) -> impl Iterator<Item = (&MemberView, &MemberHealth)> {
+        self.view.members.iter().filter_map(|it| Some((it, self.verdicts.get(&it.id)?)))
+    }
+
+    /// Returns the problems of all members.
+    pub fn problems(&self) -> impl Iterator<Item = (&MemberView, &Problem)> {
+        self.members().flat_map(|(member, it)| it.problems.iter().map(move |it| (member, it)))
+    }
+
+    /// Returns whether full disks leave fewer than a majority of the voters that can store files.
+    #[must_use]
+    pub fn is_out_of_space(&self) -> bool {
+        let is_full = |voter: &&MemberView| {
+            self.problems().any(|(of, it)| of.id == voter.id && it.kind == ProblemKind::Disk)
+        };
+        let (full, able): (Vec<_>, Vec<_>) =
+            self.view.voters().filter(|it| it.reachable).partition(is_full);
+        !full.is_empty() && able.len() <= self.view.voters().count() / 2
+    }
+}
+
+/// Takes the verdicts from [`MemberView::problem`], which is all that version 0.3.0 says.
+impl From<MembersView> for FleetHealth {
+    fn from(view: MembersView) -> Self {
+        let verdict = |member: &MemberView| {
+            let problem = match (member.reachable, member.problem.as_deref()) {
+                (false, why) => Some((ProblemKind::Silent, why.unwrap_or("it is unreachable"))),
+                (true, why) => why.map(|why| (ProblemKind::Disk, why)),
+            };
+            let problems = Vec::from_iter(problem.map(|(kind, why)| Problem::new(kind, why, true)));
+            (member.id, MemberHealth { problems, ..MemberHealth::default() })
+        };
+        Self { verdicts: view.members.iter().map(verdict).collect(), view, clock_ms: None }
+    }
+}
+
+impl Serialize for FleetHealth {
+    fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        #[derive(Serialize)]
+        struct Member<'a> {
+            #[serde(flatten)]
+            view: &'a MemberView,
+            #[serde(flatten)]
+            health: &'a MemberHealth,
+        }
+        let members: Vec<_> =
+            self.members().map(|(view, health)| Member { view, health }).collect();
+        let mut json = serde_json::json!(self.view);
+        json["members"] = serde_json::json!(members);
+        json.serialize(to)
+    }
+}
+
+impl From<FleetHealth> for v1::MembersReply {
+    fn from(fleet: FleetHealth) -> Self {
+        let problem = |Problem { kind, message, disables }| v1::MemberProblem {
+            kind: kind.as_str().into(),
+            message,
+            disables,
+        };
+        let verdict =
+            |(MemberId(id), MemberHealth { disk_bytes_free, clock_ahead_ms, problems })| {
+                let problems = problems.into_iter().map(problem).collect();
+                v1::MemberHealth { id, disk_bytes_free, clock_ahead_ms, problems }
+            };
+        let verdicts = fleet.verdicts.into_iter().map(verdict).collect();
+        Self { verdicts, clock_ms: fleet.clock_ms, ..fleet.view.into() }
+    }
+}
+
+impl From<v1::MembersReply> for FleetHealth {
+    fn from(reply: v1::MembersReply) -> Self {
+        let problem = |v1::MemberProblem { kind, message, disables }| {
+            let known = ProblemKind::ALL.iter().find(|it| it.as_str() == kind);
+            Problem::new(known.copied().unwrap_or(ProblemKind::Other), &message, disables)
+        };
+        let verdict = |v1::MemberHealth { id, disk_bytes_free, clock_ahead_ms, problems }| {
+            let problems = problems.into_iter().map(problem).collect();
+            (MemberId(id), MemberHealth { disk_bytes_free, clock_ahead_ms, problems })
+        };
+        let mut fleet =
+            Self { clock_ms: reply.clock_ms, ..MembersView::from(reply.clone()).into() };
+        fleet.verdicts.extend(reply.verdicts.into_iter().map(verdict));
+        fleet
+    }
+}
