@@ -25,7 +25,8 @@ pub(crate) async fn measure(program: &Path, jobs: usize) {
     for start in (1..jobs).step_by(JOBS_PER_REQUEST) {
         let numbers = start..jobs.min(start + JOBS_PER_REQUEST);
         let specs: Vec<_> = numbers.map(|number| variant(&first, number)).collect();
-        let outcomes = client.submit(&RequestId(start.to_string()), &specs).await;
+        let outcomes =
+            client.without_preflight().submit(&RequestId(start.to_string()), &specs).await;
         assert!(outcomes.expect("an answer").iter().all(|it| matches!(it, Outcome::Accepted(_))));
     }
     report(&sandbox, "submitted", jobs);

@@ -220,7 +220,9 @@ async fn submit(
                 let request = RequestId(format!("{at_once}-{number}-{}", ids.len()));
                 let specs = trials(&spec, number, at_once.min(mine - ids.len()));
                 let asked = Instant::now();
-                let outcomes = client.submit(&request, &specs).await.expect("an answer");
+                // Only the stub trainer takes these files.
+                let outcomes =
+                    client.without_preflight().submit(&request, &specs).await.expect("an answer");
                 times.push(asked.elapsed());
                 ids.extend(outcomes.into_iter().map(|outcome| match outcome {
                     Outcome::Accepted(id) => id,
