@@ -25,6 +25,7 @@ mod error;
 mod fleet_state;
 mod gate;
 mod grpc;
+mod history;
 mod hub;
 mod hub_api;
 mod journal;
@@ -34,6 +35,7 @@ mod notify;
 mod peers;
 mod preflight;
 mod raft;
+mod recent_checkpoints;
 mod recovery;
 mod replica;
 mod replication;
@@ -48,11 +50,17 @@ mod settings;
 mod tls;
 mod tunnel;
 mod uploads;
+mod waits;
 mod watchers;
 mod web;
 
-pub use backup::{BackupError, BackupProgress, BackupReport, MissingFiles, back_up};
+pub use backup::{
+    BackupError, BackupProgress, BackupReport, BackupSummary, MissingFiles, back_up, verify_backup,
+};
 pub use preflight::PreflightRunner;
-pub use serve::{RestoreOptions, RestoreReport, ServeError, recover, restore, serve, serve_with};
+pub use serve::{
+    RecoverOptions, RecoverReport, RestoreOptions, RestoreReport, ServeError, is_isolated, recover,
+    recover_with, restore, restore_isolated, serve, serve_with,
+};
 pub use settings::{Join, LISTEN_DEFAULT, Settings};
 pub use tls::TlsSettings;

@@ -17,8 +17,7 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use fleetune_scheduler::state::{Command, Job};
-use fleetune_shared::JobId;
+use fleetune_scheduler::state::{Command, HistoryPoint, Job, State};
 use serde::{Deserialize, Serialize};
 
 use crate::coordinator::Coordinator;
@@ -39,8 +38,8 @@ pub(crate) struct Mark {
     pub(crate) cluster: String,
     /// Index of the last applied log entry.
     index: u64,
-    /// Highest number of a job.
-    last_job: JobId,
+    #[serde(flatten)]
+    pub(crate) point: HistoryPoint,
     /// Whether the cluster has other members. They have the database if this one is lost.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) has_peers: bool,
@@ -52,14 +51,14 @@ impl Mark {
         Self {
             cluster: coordinator.cluster.clone(),
             index: coordinator.node.applied(),
-            last_job: coordinator.state(|state| state.last_job()),
+            point: coordinator.state(State::point),
             has_peers: !coordinator.is_alone(),
         }
     }
 
     /// Returns the mark of a node that joins a cluster.
     pub(crate) fn of_newcomer(cluster: String) -> Self {
-        Self { cluster, index: 0, last_job: JobId(0), has_peers: true }
+        Self { cluster, index: 0, point: State::default().point(), has_peers: true }
     }
 
     /// Returns whether `folder` holds blobs or journals.
@@ -85,8 +84,7 @@ impl Mark {
         if Self::read(folder).is_some() || !Self::has_files(folder) {
             return Ok(());
         }
-        Self { cluster: UNKNOWN.into(), index: 0, last_job: JobId(0), has_peers: false }
-            .write(folder)
+        Self { has_peers: false, ..Self::of_newcomer(UNKNOWN.into()) }.write(folder)
     }
 
     /// Returns whether a database contains everything that belongs to this mark: it has the same id
@@ -100,7 +98,7 @@ impl Mark {
 /// and before a job gets a number.
 pub(crate) async fn take_over(coordinator: &Coordinator, mark: &Mark) -> Result<(), Error> {
     let (jobs, highest) = coordinator.journal.results();
-    let last_job = highest.max(mark.last_job);
+    let last_job = highest.max(mark.point.last_job);
     let is_unknown = |job: &Job| {
         coordinator.state(|state| state.job(job.id).is_none_or(|known| !known.is_final()))
     };
@@ -124,9 +122,9 @@ pub(crate) async fn take_over(coordinator: &Coordinator, mark: &Mark) -> Result<
         source,
     })?;
     tracing::warn!(
-        "the database is new or was restored from a copy, and does not contain all stored jobs. \
+        "the database is new, recovered or restored from a copy, and may not contain all stored jobs. \
          {taken} finished jobs were imported with their results. {moved} other files and the logs of other jobs are kept in {}: \
-         remove that folder once nothing in it is needed. Jobs that waited or ran since then are lost, submit them again",
+         remove that folder once nothing in it is needed. Submit again the jobs that `fleetune jobs --all` lacks",
         aside.display()
     );
     Ok(())
@@ -136,9 +134,13 @@ pub(crate) async fn take_over(coordinator: &Coordinator, mark: &Mark) -> Result<
 mod tests {
     use super::*;
 
+    fn released_mark() -> Mark {
+        serde_json::from_str(r#"{"cluster":"lab","index":7,"last_job":3}"#).unwrap()
+    }
+
     #[test]
     fn a_mark_matches_only_its_database_with_at_least_its_progress() {
-        let mark = Mark { cluster: "lab".into(), index: 7, last_job: JobId(3), has_peers: false };
+        let mark = released_mark();
         assert!(mark.is_known_to("lab", 7) && mark.is_known_to("lab", 8));
         assert!(!mark.is_known_to("lab", 6), "a copy of some time ago");
         assert!(!mark.is_known_to("other", 8));
@@ -155,7 +157,7 @@ mod tests {
         Mark::note_unknown(path).unwrap();
         let unknown = Mark::read(path).unwrap();
         assert!(!unknown.is_known_to("lab", 100));
-        let known = Mark { cluster: "lab".into(), index: 7, last_job: JobId(3), has_peers: false };
+        let known = released_mark();
         known.write(path).unwrap();
         Mark::note_unknown(path).unwrap();
         assert_eq!(Mark::read(path), Some(known));

@@ -1,25 +1,29 @@
 //! Layout of a backup's folder.
 //!
 //! ```text
-//!   backup.json        the manifest: format, cluster, and the hash of the index
+//!   backup.json        the manifest: format, cluster, point of its history, and the hash of the index
 //!   backup.lock        locked while a command uses the folder
+//!   restored.json      highest number that a restore from here has given its first job
 //!   blobs/ab/<hash>    the index, the files that it names, and the blobs of the state
 //!   incoming/<hash>    content of an unfinished run, which the next one continues
 //! ```
 //!
 //! Replacing the manifest is the one step that turns the previous backup into the next.
 
-use std::fs;
-use std::io::{self, Write};
+use std::fs::{self, File};
+use std::io::{self, BufReader, Seek, Write};
 use std::path::Path;
 
 use fleetune_blobs::{AtomicFile, BlobFolder};
+use fleetune_scheduler::state::HistoryPoint;
 use fleetune_shared::BlobHash;
 use serde::{Deserialize, Serialize};
 
 use super::BackupError;
 use super::disk::sync_paths;
+use crate::fleet_state::FleetState;
 use crate::missing::found;
+use crate::raft::Machine as _;
 
 /// Version of this layout.
 const FORMAT: u32 = 1;
@@ -28,6 +32,7 @@ pub(super) const MANIFEST: &str = "backup.json";
 /// File that a kill during [`Manifest::write`] leaves.
 pub(super) const NEXT_MANIFEST: &str = "backup.json.new";
 pub(super) const LOCK: &str = "backup.lock";
+pub(super) const RESTORED: &str = "restored.json";
 
 /// Names of the entries that are no copied files of a data folder.
 pub(super) const STATE: &str = "state";
@@ -39,6 +44,8 @@ pub(super) struct Manifest {
     pub(super) cluster: String,
     /// `None` until the first run has finished.
     pub(super) index: Option<BlobHash>,
+    /// `None` also if version 0.3.0 has sent or stored the state.
+    pub(super) point: Option<HistoryPoint>,
 }
 
 /// Content of a complete backup. The state names its blobs.
@@ -85,8 +92,12 @@ pub(super) fn too_new(folder: &Path, what: &str) -> BackupError {
 }
 
 impl Manifest {
-    pub(super) fn new(cluster: String, index: Option<BlobHash>) -> Self {
-        Self { format: FORMAT, cluster, index }
+    pub(super) fn new(
+        cluster: String,
+        index: Option<BlobHash>,
+        point: Option<HistoryPoint>,
+    ) -> Self {
+        Self { format: FORMAT, cluster, index, point }
     }
 
     /// Returns `None` if the folder has no manifest.
@@ -136,6 +147,20 @@ impl Index {
         let index = bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok());
         index.ok_or_else(|| damaged("index", &path))
     }
+
+    /// Reads and verifies the state.
+    pub(super) fn state(&self, folder: &Path) -> Result<FleetState, BackupError> {
+        let state = self.files.iter().find(|file| file.name == STATE);
+        let hash = state.ok_or_else(|| damaged("state", folder))?.hash;
+        let path = blobs_in(folder).path(hash);
+        let verified = File::open(&path).and_then(|mut file| {
+            let is_whole = blake3::Hasher::new().update_reader(&file)?.finalize() == hash.0;
+            file.rewind().map(|()| is_whole.then_some(file))
+        });
+        let file = found(verified).map_err(BackupError::io("read", &path))?.flatten();
+        FleetState::restore(BufReader::new(file.ok_or_else(|| damaged("state", &path))?))
+            .map_err(|error| too_new(folder, &format!("its state is unreadable: {error}")))
+    }
 }
 
 #[cfg(test)]
@@ -145,7 +170,7 @@ mod tests {
     #[test]
     fn a_changed_manifest_is_read_or_refused_with_its_folder() {
         let parse = |bytes: &[u8]| Manifest::parse(bytes, Path::new("nightly"));
-        let manifest = Manifest::new("lab".into(), Some(BlobHash([7; 32])));
+        let manifest = Manifest::new("lab".into(), Some(BlobHash([7; 32])), None);
         let good = serde_json::to_vec(&manifest).unwrap();
         assert_eq!(parse(&good).unwrap().index, manifest.index);
         for at in 0..good.len() {

@@ -4,9 +4,15 @@ use std::collections::HashMap;
 
 use fleetune_proto::blob::read_hash;
 use fleetune_proto::v1;
+use fleetune_scheduler::state::HistoryPoint;
 use fleetune_shared::BlobHash;
 
 use crate::error::Error;
+use crate::history;
+
+/// Reason why a fleet may not replace a backup of its own cluster.
+pub(super) const ROLLED_BACK: &str = "the folder's backup has changes that the fleet has lost, as after \
+    a data folder was put back to an older copy; restore this backup, or keep it and give an empty folder";
 
 /// Maximum number of contents and stamps together.
 const ENTRIES_MAX: usize = 10_000_000;
@@ -16,6 +22,8 @@ pub(crate) struct Holdings {
     /// Number of held bytes, and whether they are all.
     contents: HashMap<BlobHash, (u64, bool)>,
     stamps: HashMap<u64, BlobHash>,
+    /// State of the folder's backup.
+    pub(super) point: Option<HistoryPoint>,
 }
 
 impl Holdings {
@@ -23,11 +31,12 @@ impl Holdings {
     pub(crate) fn add(&mut self, message: v1::BackupHoldings, own: &str) -> Result<(), Error> {
         if !message.cluster.is_empty() && message.cluster != own {
             return Err(Error::Invalid(
-                "the folder has the backup of another fleet, or of this one before it was restored; \
-                 give an empty folder"
+                "the folder has the backup of another fleet, or of this one before it was restored or \
+                 recovered, and may have jobs that this fleet lacks; keep it, and give an empty folder"
                     .into(),
             ));
         }
+        self.point = message.point.map(history::from_wire).or(self.point);
         for v1::HeldContent { hash, bytes, complete } in message.contents {
             self.contents.insert(read_hash(&hash).map_err(Error::Invalid)?, (bytes, complete));
         }

@@ -28,3 +28,4 @@ pub use missing::MissingFiles;
 pub use receive::{BackupProgress, BackupReport, back_up};
 pub(crate) use send::send_backup;
 pub(crate) use unpack::Backup;
+pub use unpack::{BackupSummary, verify_backup};

@@ -59,17 +59,24 @@ pub async fn back_up(
     let verifying = |done, total| on_progress(BackupProgress::Verifying { done, total });
     let mut report = BackupReport { damaged: store.scan(verify, verifying)?, ..<_>::default() };
     let mut transfers = 0;
-    loop {
+    let mut waiting = client.waiting_for("the rest of the backup").at_once();
+    let backup = loop {
         let parts = client.backup(&store.holdings()?).await?;
         transfers += 1;
         match receive(parts, &mut store, &mut report, &mut on_progress).await {
             Err(
                 error @ (BackupError::Client(ClientError { code: ErrorCode::Unavailable, .. })
                 | BackupError::Damaged(_)),
-            ) if transfers < TRANSFERS_MAX => tracing::debug!(%error, "the backup continues"),
-            outcome => return outcome.map(|()| report),
+            ) if transfers < TRANSFERS_MAX => waiting.failed(&error.to_string()),
+            outcome => break outcome?,
         }
+    };
+    if report.missing.files.is_empty()
+        && let Err(error) = client.record_backup(&backup).await
+    {
+        tracing::warn!(%error, "the backup is complete, but the fleet has not recorded its time");
     }
+    Ok(report)
 }
 
 /// Receives one state with its files, and commits it.
@@ -78,9 +85,9 @@ async fn receive(
     store: &mut Store,
     report: &mut BackupReport,
     on_progress: &mut impl FnMut(BackupProgress),
-) -> Result<(), BackupError> {
+) -> Result<v1::CompleteBackup, BackupError> {
     let Part::Start(start) = parts.next().await? else { return Err(out_of_order()) };
-    store.claim(&start.cluster)?;
+    store.claim(&start)?;
     let mut index = Index { taken_ms: start.taken_ms, level: start.level, ..Index::default() };
     let (mut sizes, mut lost, mut incoming) = (HashMap::new(), Vec::new(), None);
     let (mut done, mut total) = (0, start.blob_bytes);
@@ -122,12 +129,12 @@ async fn receive(
     let jobs = end.jobs.into_iter().map(JobId).collect();
     index.files = with_lost_journals(index.files, store.earlier_files()?, &jobs);
     sizes.extend(index.files.iter().map(|file| (file.hash, file.bytes)));
-    store.commit(start.cluster, &index, sizes.keys().copied().collect())?;
+    store.commit(&start, &index, sizes.keys().copied().collect())?;
     let jobs = end.jobs_affected.into_iter().map(JobId).collect();
     (report.taken_ms, report.jobs) = (start.taken_ms, start.jobs);
     (report.files, report.bytes) = (sizes.len(), ByteSize(sizes.values().sum()));
     report.missing = MissingFiles { files: lost, jobs };
-    Ok(())
+    Ok(v1::CompleteBackup { cluster: start.cluster, taken_ms: start.taken_ms })
 }
 
 fn out_of_order() -> BackupError {

@@ -15,14 +15,15 @@ use tokio::task::spawn_blocking;
 use tokio_stream::StreamExt;
 use tonic::Status;
 
-use super::Holdings;
 use super::disk::hash_of;
 use super::format::{AUTHORITY, STATE};
+use super::holdings::{Holdings, ROLLED_BACK};
 use super::missing::jobs_with;
 use super::snapshot::Snapshot;
 use crate::coordinator::Coordinator;
 use crate::copies::CopiedFile;
 use crate::error::Error;
+use crate::history;
 use crate::missing::found;
 use crate::raft::{Machine as _, ProposeError};
 use crate::replication::list_files;
@@ -40,6 +41,11 @@ pub(crate) async fn send_backup(
 ) -> Result<mpsc::Receiver<Reply>, Error> {
     let term = coordinator.node.status().term;
     let snapshot = Arc::new(coordinator.read_consistent(Snapshot::take).await?);
+    if let Some(point) = holdings.point
+        && coordinator.detect_rollback("a backup", point).await?
+    {
+        return Err(Error::Invalid(ROLLED_BACK.into()));
+    }
     let (sender, receiver) = mpsc::channel(PARTS_WAITING_MAX);
     let transfer = Transfer { coordinator, snapshot, term, holdings, out: Out(sender.clone()) };
     tokio::spawn(async move {
@@ -152,6 +158,7 @@ impl Transfer {
         self.out.send_blocking(Part::Start(v1::BackupStart {
             cluster: self.coordinator.cluster.clone(),
             level: LEVEL,
+            point: Some(history::to_wire(fleet.state.point())),
             taken_ms: *taken_ms,
             jobs: fleet.state.jobs().count() as u64,
             blob_bytes: blobs.iter().map(lacked).sum(),

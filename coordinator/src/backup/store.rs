@@ -11,11 +11,14 @@ use std::path::{Path, PathBuf};
 
 use fleetune_blobs::{BlobFolder, CHUNK_BYTES, create_private};
 use fleetune_proto::v1;
+use fleetune_scheduler::state::HistoryPoint;
 use fleetune_shared::BlobHash;
 
 use super::BackupError;
 use super::disk::{create_file, has_only, hash_of, make_private, sync_paths};
 use super::format::{Index, LOCK, MANIFEST, Manifest, NEXT_MANIFEST, NamedFile, blobs_in};
+use super::holdings::ROLLED_BACK;
+use crate::history;
 use crate::missing::found;
 
 /// Number of contents or stamps in one message.
@@ -143,11 +146,27 @@ impl Store {
         Ok(files)
     }
 
+    /// Returns the place of the previous backup in its history.
+    fn point(&self) -> Result<Option<HistoryPoint>, BackupError> {
+        let Some(Manifest { index: Some(index), point, .. }) = self.manifest else {
+            return Ok(None);
+        };
+        if point.is_some() {
+            return Ok(point);
+        }
+        match Index::read(&self.folder, index).and_then(|index| index.state(&self.folder)) {
+            // Nothing can be restored without the state, and this run replaces it.
+            Err(BackupError::Damaged(_)) => Ok(None),
+            fleet => Ok(Some(fleet?.state.point())),
+        }
+    }
+
     /// Describes the folder's content for the leader.
     pub(super) fn holdings(&self) -> Result<Vec<v1::BackupHoldings>, BackupError> {
         let Some(Manifest { cluster, .. }) = &self.manifest else { return Ok(Vec::new()) };
         let files = self.earlier_files()?;
-        let mut messages = vec![v1::BackupHoldings { cluster: cluster.clone(), ..<_>::default() }];
+        let (cluster, point) = (cluster.clone(), self.point()?.map(history::to_wire));
+        let mut messages = vec![v1::BackupHoldings { cluster, point, ..<_>::default() }];
         for files in files.chunks(HOLDINGS_PER_MESSAGE) {
             let stamps = files
                 .iter()
@@ -169,9 +188,14 @@ impl Store {
     }
 
     /// Makes a new folder that of a cluster, before any content arrives.
-    pub(super) fn claim(&mut self, cluster: &str) -> Result<(), BackupError> {
+    pub(super) fn claim(&mut self, start: &v1::BackupStart) -> Result<(), BackupError> {
+        // A coordinator that compares no points has no epochs either.
+        if start.point.is_none() && self.point()?.is_some_and(|point| point.epoch != 0) {
+            return Err(BackupError::refused(&self.folder, ROLLED_BACK));
+        }
         if self.manifest.is_none() {
-            self.manifest.insert(Manifest::new(cluster.into(), None)).write(&self.folder)?;
+            let manifest = Manifest::new(start.cluster.clone(), None, None);
+            self.manifest.insert(manifest).write(&self.folder)?;
         }
         create_private(&self.incoming).map_err(BackupError::io("create", &self.incoming))
     }
@@ -213,7 +237,7 @@ impl Store {
     /// content.
     pub(super) fn commit(
         &mut self,
-        cluster: String,
+        start: &v1::BackupStart,
         index: &Index,
         mut kept: HashSet<BlobHash>,
     ) -> Result<(), BackupError> {
@@ -243,7 +267,8 @@ impl Store {
             fs::rename(self.incoming_path(hash), &path).map_err(BackupError::io("store", &path))?;
         }
         sync_paths(&Vec::from_iter(folders))?;
-        Manifest::new(cluster, Some(hash)).write(&self.folder)?;
+        let point = start.point.map(history::from_wire);
+        Manifest::new(start.cluster.clone(), Some(hash), point).write(&self.folder)?;
 
         let outdated = self.stored()?.into_iter().filter(|(hash, _)| !kept.contains(hash));
         let remove = |path: &Path| fs::remove_file(path).map_err(BackupError::io("remove", path));

@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
-use fleetune_blobs::{CHUNK_BYTES, Outboard, OutboardHasher, StoredBlob, create_private};
+use fleetune_blobs::{
+    AtomicFile, CHUNK_BYTES, Outboard, OutboardHasher, StoredBlob, create_private,
+};
 use fleetune_scheduler::state::LEVEL;
-use fleetune_shared::BlobHash;
+use fleetune_shared::{BlobHash, ByteSize, JobId};
 
 use super::disk::{create_file, sync_paths};
 use super::format::{
-    AUTHORITY, Index, LOCK, MANIFEST, Manifest, STATE, blobs_in, damaged, too_new,
+    AUTHORITY, Index, LOCK, MANIFEST, Manifest, RESTORED, STATE, blobs_in, damaged, too_new,
 };
 use super::missing::jobs_with;
 use super::snapshot::blobs_of;
@@ -20,7 +22,45 @@ use super::{BackupError, MissingFiles};
 use crate::copies::CopiedFile;
 use crate::fleet_state::FleetState;
 use crate::missing::found;
-use crate::raft::Machine as _;
+
+/// Content of a backup that was read in full.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BackupSummary {
+    /// Time of the fleet's state.
+    pub taken_ms: u64,
+    pub jobs: usize,
+    /// Size of the files that a restore writes.
+    pub bytes: ByteSize,
+    /// Files that are damaged, or that the fleet had lost.
+    pub missing: MissingFiles,
+}
+
+/// Reads all of a backup as a restore would. Writes nothing, and needs no fleet. `on_progress` gets
+/// the read and the total bytes.
+///
+/// # Errors
+/// The backup is incomplete or of a newer version, or its state or authority is damaged.
+pub fn verify_backup(
+    folder: &Path,
+    mut on_progress: impl FnMut(u64, u64),
+) -> Result<BackupSummary, BackupError> {
+    let backup = Backup::open(folder)?;
+    let (mut done, total) = (0, backup.bytes());
+    let mut count = |chunk: &[u8]| {
+        done += chunk.len() as u64;
+        on_progress(done, total);
+        Ok(())
+    };
+    let damaged =
+        backup.read_all(|hash, path, _| Ok(read_verified(hash, path, &mut count)?.is_some()))?;
+    Ok(BackupSummary {
+        taken_ms: backup.taken_ms(),
+        jobs: backup.fleet.state.jobs().count(),
+        bytes: ByteSize(total),
+        missing: backup.with_lost(damaged),
+    })
+}
 
 /// Complete backup with a verified state. No run changes it while this value exists.
 pub(crate) struct Backup {
@@ -29,6 +69,7 @@ pub(crate) struct Backup {
     /// Size of each blob that the state needs and the fleet had.
     blobs: BTreeMap<BlobHash, u64>,
     pub(crate) fleet: FleetState,
+    pub(crate) cluster: String,
     /// `None` for a copy without the lock file.
     _lock: Option<File>,
 }
@@ -56,10 +97,17 @@ impl Backup {
         if let Some(file) = index.files.iter().find(|file| !is_known(&file.name)) {
             return Err(too_new(folder, &format!("it has the file {:?}", file.name)));
         }
-        let fleet = read_state(folder, &index)?;
+        let fleet = index.state(folder)?;
         let mut blobs = blobs_of(&fleet.state);
         index.lost.iter().for_each(|blob| _ = blobs.remove(blob));
-        Ok(Self { folder: folder.to_owned(), index, blobs, fleet, _lock: lock })
+        Ok(Self {
+            folder: folder.to_owned(),
+            index,
+            blobs,
+            fleet,
+            cluster: manifest.cluster,
+            _lock: lock,
+        })
     }
 
     /// Returns the time of the state.
@@ -69,6 +117,29 @@ impl Backup {
 
     pub(crate) fn has_authority(&self) -> bool {
         self.index.files.iter().any(|file| AUTHORITY.contains(&file.name.as_str()))
+    }
+
+    /// Leaves the certificate authority out of [`Self::unpack`].
+    pub(crate) fn omit_authority(&mut self) {
+        self.index.files.retain(|file| !AUTHORITY.contains(&file.name.as_str()));
+    }
+
+    /// Returns the highest number that an earlier restore has given its first job.
+    pub(crate) fn restored_before(&self) -> Result<Option<JobId>, BackupError> {
+        let path = self.folder.join(RESTORED);
+        let read = fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?));
+        found(read).map_err(|error| {
+            let why = format!("{error}; delete the file, or give --next-job");
+            BackupError::refused(&path, why)
+        })
+    }
+
+    /// Notes a restore for [`Self::restored_before`].
+    pub(crate) fn note_restore(&self, next_job: JobId) -> Result<(), BackupError> {
+        let highest = self.restored_before()?.map_or(next_job, |before| before.max(next_job));
+        let path = self.folder.join(RESTORED);
+        let written = AtomicFile::new(&path).synced().write(highest.0.to_string());
+        written.map_err(BackupError::io("write", &path))
     }
 
     /// Returns the number of bytes that [`Self::unpack`] writes.
@@ -91,12 +162,36 @@ impl Backup {
         skip_damaged: bool,
         on_progress: impl FnMut(u64),
     ) -> Result<MissingFiles, BackupError> {
-        let (from, paths) = (blobs_in(&self.folder), BTreeSet::from([to.to_owned()]));
-        let mut writer = Writer { paths, bytes: 0, on_progress };
-        let mut missing = MissingFiles::default();
+        let mut writer = Writer { paths: BTreeSet::from([to.to_owned()]), bytes: 0, on_progress };
+        let missing = self.read_all(|hash, path, name| {
+            let target = name.map_or_else(|| blobs_in(to).path(hash), |name| to.join(name));
+            let outboard = writer.copy(hash, path, &target)?;
+            if let (Some(outboard), None) = (&outboard, name) {
+                StoredBlob::write_outboard(outboard, &target)
+                    .map_err(BackupError::io("write beside", &target))?;
+            }
+            Ok(outboard.is_some())
+        })?;
+        if !missing.files.is_empty() && !skip_damaged {
+            return Err(BackupError::Damaged(format!(
+                "the backup is damaged, and nothing was restored. Use another copy, or add \
+                 --skip-damaged to restore the rest. It lacks {missing}"
+            )));
+        }
+        sync_paths(&Vec::from_iter(writer.paths))?;
+        Ok(self.with_lost(missing))
+    }
+
+    /// Returns the damaged files. `is_whole` gets the hash and the path of each file but the state,
+    /// and its name unless it is a blob.
+    fn read_all(
+        &self,
+        mut is_whole: impl FnMut(BlobHash, &Path, Option<&str>) -> Result<bool, BackupError>,
+    ) -> Result<MissingFiles, BackupError> {
+        let (from, mut missing) = (blobs_in(&self.folder), MissingFiles::default());
         for file in self.index.files.iter().filter(|file| file.name != STATE) {
             let path = from.path(file.hash);
-            if writer.copy(file.hash, &path, &to.join(&file.name))?.is_some() {
+            if is_whole(file.hash, &path, Some(&file.name))? {
                 continue;
             }
             match CopiedFile::parse(&file.name) {
@@ -106,42 +201,26 @@ impl Backup {
             }
             missing.files.push(format!("{} ({})", path.display(), file.name));
         }
-        let (restored, mut lacked) = (blobs_in(to), BTreeSet::new());
+        let mut lacked = BTreeSet::new();
         for &blob in self.blobs.keys() {
-            let (path, target) = (from.path(blob), restored.path(blob));
-            match writer.copy(blob, &path, &target)? {
-                Some(outboard) => StoredBlob::write_outboard(&outboard, &target)
-                    .map_err(BackupError::io("write beside", &target))?,
-                None => {
-                    missing.files.push(path.display().to_string());
-                    lacked.insert(blob);
-                }
+            let path = from.path(blob);
+            if !is_whole(blob, &path, None)? {
+                missing.files.push(path.display().to_string());
+                lacked.insert(blob);
             }
         }
         missing.jobs.extend(jobs_with(&self.fleet.state, &lacked));
-        if !missing.files.is_empty() && !skip_damaged {
-            return Err(BackupError::Damaged(format!(
-                "the backup is damaged, and nothing was restored. Use another copy, or add \
-                 --skip-damaged to restore the rest. It lacks {missing}"
-            )));
-        }
-        sync_paths(&Vec::from_iter(writer.paths))?;
+        Ok(missing)
+    }
+
+    /// Adds the blobs that the fleet had lost.
+    fn with_lost(&self, mut missing: MissingFiles) -> MissingFiles {
         let lost = BTreeSet::from_iter(self.index.lost.iter().copied());
         missing.jobs.extend(jobs_with(&self.fleet.state, &lost));
         let describe = |blob: &BlobHash| format!("blob {}: lost before the backup", blob.short());
         missing.files.extend(lost.iter().map(describe));
-        Ok(missing)
+        missing
     }
-}
-
-fn read_state(folder: &Path, index: &Index) -> Result<FleetState, BackupError> {
-    let state = index.files.iter().find(|file| file.name == STATE);
-    let hash = state.ok_or_else(|| damaged("state", folder))?.hash;
-    let path = blobs_in(folder).path(hash);
-    read_verified(hash, &path, |_| Ok(()))?.ok_or_else(|| damaged("state", &path))?;
-    let file = File::open(&path).map_err(BackupError::io("read", &path))?;
-    FleetState::restore(BufReader::new(file))
-        .map_err(|error| too_new(folder, &format!("its state is unreadable: {error}")))
 }
 
 /// Passes the chunks of a file to `on_chunk`. Returns `None` if it is missing or has another hash.

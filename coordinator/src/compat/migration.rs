@@ -18,7 +18,9 @@ use fleetune_shared::compat::Release;
 use thiserror::Error;
 
 use crate::fleet_state::{FleetState, own_profile};
-use crate::raft::storage::{DATABASE, Database, KeyValue as _, Log, StorageError, create_log};
+use crate::raft::storage::{
+    DATABASE, Database, Identity, KeyValue as _, Log, StorageError, create_log,
+};
 use crate::raft::{Machine as _, MachineError, Members};
 
 const INCOMPLETE: &str = "raft.migrating";
@@ -62,7 +64,8 @@ pub(crate) fn migrate(folder: &Path, log: Log<Database>) -> Result<Log<Database>
     // The node was the only voter, so its next term would have committed every entry.
     let fleet = old_state(&log, format)?;
     let members = Members::founded_by(log.identity().node, own_profile(String::new()));
-    let (log, copy) = replace_database(folder, log, members, &fleet, &format!("format-{format}"))?;
+    let cluster = (log.identity().clone(), members);
+    let (log, copy) = replace_database(folder, log, cluster, &fleet, &format!("format-{format}"))?;
     tracing::warn!(
         "the database was migrated with {} jobs; the old one is kept in {}, for a way back",
         fleet.state.jobs().count(),
@@ -90,18 +93,18 @@ fn old_state(log: &Log<Database>, format: u32) -> Result<FleetState, MigrationEr
     Ok(FleetState { state, ..FleetState::default() })
 }
 
-/// Replaces the database of `log` by one that continues it with these members and this state.
+/// Replaces the database of `log` by one that continues it in this cluster with this state.
 /// Returns the new log, and the path of the old database, whose name ends with `suffix`.
 pub(crate) fn replace_database(
     folder: &Path,
     log: Log<Database>,
-    members: Members,
+    cluster: (Identity, Members),
     state: &FleetState,
     suffix: &str,
 ) -> Result<(Log<Database>, PathBuf), MigrationError> {
     let (new, next) =
         (Database::open(&folder.join(INCOMPLETE))?, (log.last() + 1, log.current_term() + 1));
-    drop(create_log(new, (log.identity().clone(), members), next, state)?);
+    drop(create_log(new, cluster, next, state)?);
     drop(log);
     let mut copy = format!("{DATABASE}.{suffix}");
     while exists(&folder.join(&copy))? {

@@ -6,8 +6,8 @@ use fleetune_scheduler::{Liveness, sources};
 use fleetune_shared::{AgentName, Attempt, JobId};
 use v1::coordinator_message::Message;
 
-use crate::compat;
 use crate::coordinator::Coordinator;
+use crate::{compat, history};
 
 /// Executes an effect. An agent that is not connected gets the same instruction when it joins
 /// again, because it follows from the state.
@@ -76,6 +76,7 @@ fn start(
         vram_bytes_limit: compat::memory_limit(reader, &job.spec, lease.vram_bytes).0,
         vram_bytes_budget: Some(lease.vram_bytes_budget().0),
         pause_at: job.pause_at(),
+        point: Some(history::to_wire(state.point())),
         sources: sources(state, liveness, job, agent).into_iter().map(Into::into).collect(),
     })
 }

@@ -88,6 +88,8 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
 
         // The handler has it audited.
         "Backups/Take" => allow(Open::Users(Admin), "back up"),
+        "BackupTimes/Record" => allow(Open::Users(Admin), "record backups"),
+        "BackupTimes/Latest" => read("see the time of the last backup"),
 
         "Blobs/Stat" | "Blobs/Put" | "Blobs/PutSmall" => {
             allow(Open::AgentsAnd(Submitter), "upload files")

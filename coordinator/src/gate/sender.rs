@@ -66,11 +66,15 @@ fn check_origin(has_tls: bool, rule: Rule, protocol: Protocol, parts: &Parts) ->
 /// it. One that is unknown here may have joined after this member's last entry.
 fn check_member(coordinator: &Coordinator, sender: MemberId, parts: &Parts) -> Result<(), Error> {
     let Coordinator { node, peers, cluster, .. } = coordinator;
+    // This comes first, because a recovery removes members and changes the id of the cluster.
+    if node.status().members.was_removed(sender.0) {
+        return Err(Error::Removed);
+    }
     if parts.headers.get(RECEIVER).is_none_or(|meant| *meant != peers.receiver(node.id())) {
         return Err(Error::Denied(format!(
             "another coordinator answers there: {} of cluster {cluster}",
             MemberId(node.id())
         )));
     }
-    if node.status().members.was_removed(sender.0) { Err(Error::Removed) } else { Ok(()) }
+    Ok(())
 }

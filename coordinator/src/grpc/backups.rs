@@ -1,13 +1,15 @@
-//! The admin's request for a backup.
+//! The admin's request for a backup, and the time of the last one.
 
 use std::sync::Arc;
 
-use fleetune_proto::v1::{self, backups_server};
+use fleetune_proto::v1::{self, backup_times_server, backups_server};
+use fleetune_scheduler::state::{Command, State};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::Stream;
 use crate::backup::{Holdings, send_backup};
 use crate::coordinator::Coordinator;
+use crate::error::Error;
 use crate::requests::Caller;
 
 pub(super) struct Backups(pub(super) Arc<Coordinator>);
@@ -29,4 +31,35 @@ impl backups_server::Backups for Backups {
         }
         Ok(Response::new(Stream::new(send_backup(Arc::clone(&self.0), holdings).await?)))
     }
+}
+
+#[tonic::async_trait]
+impl backup_times_server::BackupTimes for Backups {
+    async fn record(
+        &self,
+        request: Request<v1::CompleteBackup>,
+    ) -> Result<Response<v1::BackupTime>, Status> {
+        let v1::CompleteBackup { cluster, taken_ms } = request.into_inner();
+        if cluster != self.0.cluster {
+            return Err(Error::Invalid("the backup is of another fleet".into()).into());
+        }
+        if self.0.reading().is_some() {
+            let clock = Command::Clock { now_ms: self.0.clock.now_ms() };
+            let entry = self.0.entry(clock).with_backup(taken_ms);
+            self.0.propose_entry(&entry).await?;
+        }
+        Ok(Response::new(time(&self.0)))
+    }
+
+    async fn latest(
+        &self,
+        _: Request<v1::LatestBackupRequest>,
+    ) -> Result<Response<v1::BackupTime>, Status> {
+        Ok(Response::new(self.0.read_consistent(time).await?))
+    }
+}
+
+fn time(coordinator: &Coordinator) -> v1::BackupTime {
+    let taken_ms = coordinator.state(State::backup_ms);
+    v1::BackupTime { is_recorded: coordinator.reading().is_some(), taken_ms }
 }

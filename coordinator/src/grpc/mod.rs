@@ -28,6 +28,7 @@ use fleetune_proto::v1::access_server::AccessServer;
 use fleetune_proto::v1::accounting_server::AccountingServer;
 use fleetune_proto::v1::admission_server::AdmissionServer;
 use fleetune_proto::v1::agents_server::AgentsServer;
+use fleetune_proto::v1::backup_times_server::BackupTimesServer;
 use fleetune_proto::v1::backups_server::BackupsServer;
 use fleetune_proto::v1::blobs_server::BlobsServer;
 use fleetune_proto::v1::cluster_server::ClusterServer;
@@ -89,6 +90,7 @@ pub(crate) async fn serve(
         .add_service(access)
         .add_service(AccountingServer::new(accounting::Accounting(Arc::clone(&coordinator))))
         .add_service(ClusterServer::new(cluster::Cluster(Arc::clone(&coordinator))))
+        .add_service(BackupTimesServer::new(backups::Backups(Arc::clone(&coordinator))))
         .add_service(BackupsServer::new(backups::Backups(Arc::clone(&coordinator))))
         .add_service(peers)
         .add_service(copies)
@@ -101,6 +103,7 @@ pub(crate) async fn serve(
     let routes = Routes::from(crate::gate::protect(routes.into_axum_router(), coordinator));
     let mut server = Server::builder()
         .accept_http1(true)
+        .http2_max_header_list_size(crate::gate::HTTP2_HEADER_BYTES_MAX)
         .concurrency_limit_per_connection(REQUESTS_PER_CONNECTION_MAX)
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .initial_stream_window_size(4 << 20)

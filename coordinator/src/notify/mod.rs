@@ -85,7 +85,7 @@ impl Notifier {
                 Work::Serve(_) => None,
             }
         });
-        let Some(own) = own else { return };
+        let Some(own) = own.filter(|_| !coordinator.is_isolated) else { return };
         self.notify(own, &format!("job {id}"), || {
             let job = coordinator.job_view(id)?;
             let mut listed = JobSummary::from(&job);
@@ -98,6 +98,9 @@ impl Notifier {
 
     /// Notifies about sweeps that have ended, and logs the deliveries that have failed meanwhile.
     pub(crate) fn check_sweeps(&mut self, coordinator: &Coordinator) {
+        if coordinator.is_isolated {
+            return;
+        }
         let now_ms = coordinator.clock.now_ms();
         let since_ms = now_ms.saturating_sub(AGE_MS_MAX);
         coordinator.state(|state| {

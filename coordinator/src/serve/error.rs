@@ -19,6 +19,12 @@ impl ServeError {
     pub fn is_removal(&self) -> bool {
         matches!(self.0, Fault::Removed)
     }
+
+    /// Returns whether its history contradicts the leader's, so that an admin must choose one.
+    #[must_use]
+    pub fn is_fork(&self) -> bool {
+        matches!(self.0, Fault::Node(crate::raft::NodeError::Forked { .. }))
+    }
 }
 
 #[derive(Debug, Error)]
@@ -45,6 +51,8 @@ pub(crate) enum Fault {
     Request(#[from] crate::error::Error),
     #[error(transparent)]
     Hub(#[from] fleetune_hub::HubError),
+    #[error(transparent)]
+    Backup(#[from] crate::backup::BackupError),
     #[error("TLS: {0}")]
     Tls(#[from] TlsError),
     #[error("the network service ended: {0}")]

@@ -4,18 +4,31 @@ use std::fs::{File, TryLockError};
 use std::path::Path;
 
 use fleetune_blobs::create_private;
+use fleetune_scheduler::state::{JOBS_SKIPPED_MIN, NewHistory, State};
+use fleetune_shared::JobId;
 
-use super::error::{Fault, ServeError};
+use super::error::Fault;
 use crate::backup::is_backup;
+use crate::clock::wall_ms;
 use crate::coordinator::Coordinator;
 use crate::fleet_state::{FleetState, own_profile};
-use crate::raft::storage::{DATABASE, Database, Identity, Log, SnapshotFolder, create_log};
-use crate::raft::{Members, Node};
+use crate::raft::Members;
+use crate::raft::storage::{DATABASE, Database, Identity, Log, create_log};
 use crate::recovery::Mark;
 use crate::{Settings, compat};
 
 /// File that is in a data folder while a restore has not finished.
 pub(super) const RESTORING: &str = "unfinished-restore";
+/// File that is in the data folder of an isolated copy.
+pub(super) const ISOLATED: &str = "isolated-copy";
+
+/// Returns whether [`restore_isolated`](crate::restore_isolated) has created a data folder.
+///
+/// # Errors
+/// The folder cannot be read.
+pub fn is_isolated(folder: &Path) -> std::io::Result<bool> {
+    folder.join(ISOLATED).try_exists()
+}
 
 /// Locks the folder for one coordinator while the returned file is open.
 pub(crate) fn lock(folder: &Path) -> Result<File, Fault> {
@@ -49,11 +62,16 @@ pub(crate) fn open_log(folder: &Path) -> Result<Result<Log<Database>, Database>,
     })
 }
 
-/// Returns a random id for a node.
+/// Returns a random id for a node or an epoch.
 pub(super) fn new_id() -> u64 {
     // The version and the variant of a UUID are fixed bits in either half.
     let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
     (high ^ low).max(1)
+}
+
+/// Returns the identity of a node in a cluster with a random id.
+pub(super) fn in_new_cluster(node: u64) -> Identity {
+    Identity { cluster: uuid::Uuid::new_v4().to_string(), node }
 }
 
 /// Creates a cluster with one member and no jobs.
@@ -71,7 +89,7 @@ pub(super) fn found(folder: &Path, empty: Database) -> Result<Log<Database>, Fau
 
 /// Creates a cluster with one member and this state.
 pub(crate) fn found_with(empty: Database, state: &FleetState) -> Result<Log<Database>, Fault> {
-    let identity = Identity { cluster: uuid::Uuid::new_v4().to_string(), node: new_id() };
+    let identity = in_new_cluster(new_id());
     let members = Members::founded_by(identity.node, own_profile(String::new()));
     Ok(create_log(empty, (identity, members), (1, 1), state)?)
 }
@@ -118,41 +136,20 @@ pub(super) fn check_place(
     Ok(())
 }
 
-/// Makes the stopped coordinator in `folder` the only member of its fleet, after a majority is lost
-/// for good. It keeps every entry of its log. Returns the number of its jobs, and the addresses of
-/// the members that were removed.
-///
-/// # Errors
-/// The coordinator runs, or the folder has no readable database with a state.
-pub fn recover(folder: &Path) -> Result<(usize, Vec<String>), ServeError> {
-    reduce_to_survivor(folder).map_err(ServeError)
-}
-
-fn reduce_to_survivor(folder: &Path) -> Result<(usize, Vec<String>), Fault> {
-    let nothing = || {
-        Fault::folder(
-            folder,
-            "there is no state of a fleet; --data-dir names the folder of a coordinator",
-        )
-    };
-    let database = folder.join(DATABASE);
-    if !database.try_exists().map_err(Fault::io("read", folder))? {
-        return Err(nothing());
+/// Begins the history of a recovered or restored cluster, and returns the number of its first job:
+/// `chosen`, or else one far above those of `state` and above `used`, a number of another history.
+pub(super) fn begin_history(
+    state: &mut State,
+    chosen: Option<JobId>,
+    used: Option<JobId>,
+    recovered_from: Option<String>,
+) -> Result<JobId, String> {
+    let (now_ms, last_job) = (wall_ms(), state.last_job());
+    let unused = JobId(used.map_or(0, |used| used.0.saturating_add(JOBS_SKIPPED_MIN + 1)));
+    let next_job = chosen.unwrap_or_else(|| state.next_job_after_loss(now_ms).max(unused));
+    if next_job <= last_job {
+        return Err(format!("it has job numbers up to {last_job}; give a higher --next-job"));
     }
-    let _lock = lock(folder).map_err(|fault| match fault {
-        Fault::Taken(_) => Fault::folder(folder, "its coordinator runs; stop it first"),
-        fault => fault,
-    })?;
-    let log = open_log(folder)?.map_err(|_| nothing())?;
-    let (fleet, members) = Node::<FleetState>::replay(&log, &SnapshotFolder::open(&database)?)?;
-    let id = log.identity().node;
-    let others = members.iter().filter(|(other, _)| *other != id);
-    let removed: Vec<_> = others.map(|(_, member)| member.profile.address.clone()).collect();
-    let alone = members.reduced_to(id).ok_or_else(nothing)?;
-    compat::replace_database(folder, log, alone, &fleet, "before-recovery")?;
-    if let Some(mut mark) = Mark::read(folder) {
-        mark.has_peers = false;
-        mark.write(folder).map_err(Fault::io("write to", folder))?;
-    }
-    Ok((fleet.state.jobs().count(), removed))
+    state.begin_history(NewHistory { epoch: new_id(), next_job, recovered_from });
+    Ok(next_job)
 }

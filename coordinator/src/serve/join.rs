@@ -25,7 +25,7 @@ use crate::cluster::to_message;
 use crate::fleet_state::own_profile;
 use crate::raft::storage::{Database, Identity, Log, StoredSnapshot};
 use crate::recovery::Mark;
-use crate::{Join, Settings};
+use crate::{Join, Settings, history};
 
 /// Time for which a fleet that does not answer is asked again. Its machines may start together.
 const RETRY_FOR: Duration = Duration::from_secs(20);
@@ -88,11 +88,13 @@ async fn request(
         let why = "that is this coordinator's own address; give that of a running one";
         return Err(failed(why.into()));
     }
+    let files = Mark::read(&settings.data_dir).filter(|mark| mark.cluster == cluster);
     let request = v1::JoinClusterRequest {
         id,
         profile: Some(to_message(own_profile(address))),
         token: join.token.as_ref().map(|token| token.secret.clone()).unwrap_or_default(),
         reached_at: String::new(),
+        point: files.map(|mark| history::to_wire(mark.point)),
         cluster,
     };
     ask(join, request).await.map_err(|error| failed(explain(error)))
@@ -145,11 +147,11 @@ async fn ask(
     };
     request.reached_at = client.address().trim_end_matches('/').to_owned();
     let started = Instant::now();
+    let mut waiting = client.waiting_for("admission to the fleet").at_once();
     loop {
         match client.join_cluster(&request).await {
             Err(error) if error.code == ErrorCode::Unavailable && started.elapsed() < RETRY_FOR => {
-                tracing::warn!(%error, "tries again to join");
-                tokio::time::sleep(RETRY_AFTER).await;
+                waiting.pause(&error.message, RETRY_AFTER).await;
             }
             reply => return reply,
         }

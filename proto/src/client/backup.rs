@@ -1,8 +1,9 @@
 //! Transfer of a backup.
 
-use tonic::{Status, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 
 use super::{Client, ClientError};
+use crate::v1::backup_times_client::BackupTimesClient;
 use crate::v1::backups_client::BackupsClient;
 use crate::v1::{self, backup_part::Part};
 
@@ -13,11 +14,58 @@ pub struct BackupParts {
     address: String,
 }
 
+/// A fleet's knowledge of its last complete backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LastBackup {
+    /// A coordinator is too old to record backups.
+    Unknown,
+    /// None was recorded since the fleet was founded, upgraded, restored or recovered.
+    Never,
+    /// It has the state of this time, by the leader's clock.
+    At { taken_ms: u64 },
+}
+
+/// Replaces the refusal of a coordinator that records no backups by a reply which says so.
+fn or_unrecorded(status: Status) -> Result<Response<v1::BackupTime>, Status> {
+    match status.code() {
+        Code::Unimplemented => Ok(Response::new(v1::BackupTime::default())),
+        _ => Err(status),
+    }
+}
+
 impl Client {
+    /// Returns the time of the last complete backup. Every role may ask.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn last_backup(&self) -> Result<LastBackup, ClientError> {
+        let send = || async {
+            let mut times = BackupTimesClient::new(self.transport());
+            times.latest(v1::LatestBackupRequest {}).await.or_else(or_unrecorded)
+        };
+        Ok(match self.call_with_retry(send).await? {
+            v1::BackupTime { taken_ms: Some(taken_ms), .. } => LastBackup::At { taken_ms },
+            v1::BackupTime { is_recorded: true, .. } => LastBackup::Never,
+            v1::BackupTime { .. } => LastBackup::Unknown,
+        })
+    }
+
+    /// Tells the fleet that a backup is stored in full.
+    ///
+    /// # Errors
+    /// Any [`ClientError`].
+    pub async fn record_backup(&self, backup: &v1::CompleteBackup) -> Result<(), ClientError> {
+        let send = || async {
+            let mut times = BackupTimesClient::new(self.transport());
+            times.record(backup.clone()).await.or_else(or_unrecorded)
+        };
+        self.call_with_retry(send).await.map(drop)
+    }
+
     /// Begins a backup for a folder that has these holdings.
     ///
     /// # Errors
-    /// [`ErrorCode::Invalid`](super::ErrorCode::Invalid) if they are of another cluster, and any
+    /// [`ErrorCode::Invalid`](super::ErrorCode::Invalid) if they are of another history, and any
     /// other [`ClientError`].
     pub async fn backup(
         &self,

@@ -30,6 +30,7 @@ mod flaky;
 mod fleet;
 mod hub;
 mod line_position;
+mod remarks;
 mod retry;
 mod router;
 mod scrub;
@@ -51,6 +52,7 @@ use crate::tls::{Credentials, ServerKind};
 use crate::v1::access_client::AccessClient;
 use crate::v1::blobs_client::BlobsClient;
 use crate::v1::fleet_client::FleetClient;
+use crate::waiting::{Notices, Waiting};
 use connection::Connector;
 use directory::Directory;
 use router::Router;
@@ -58,7 +60,7 @@ use router::Router;
 pub use access::{AgentCertificate, Identities};
 pub use address_book::AddressBook;
 pub use addresses::{host_and_port, split_addresses, uses_tls};
-pub use backup::BackupParts;
+pub use backup::{BackupParts, LastBackup};
 pub use blobs::hash_file;
 pub use chat::ChatEvent;
 pub use download::{BlobSources, Peer};
@@ -66,6 +68,7 @@ pub use error::{ClientError, ErrorCode};
 pub use fleet::Outcome;
 pub use hub::HubFileState;
 pub use line_position::LinePosition;
+pub use remarks::Remarks;
 pub use transport::{REQUEST_ID_HEADER, SKIP_PREFLIGHT_HEADER, Transport};
 pub use unreachable::why_unreachable;
 pub use watch::{LogLine, Logs, Watch, WatchEvent};
@@ -91,6 +94,7 @@ pub struct Client {
     /// Signalled when the server refuses the certificate of this client.
     refused: Arc<Notify>,
     skips_preflight: bool,
+    notices: Notices,
 }
 
 impl Client {
@@ -126,7 +130,14 @@ impl Client {
         let authority = connector.credentials.as_ref().map(|it| it.authority);
         let router = Router::new(connector, Arc::new(Directory::new(given, authority)), &address)?;
         let (upload, refused) = ("".into(), Arc::default());
-        Ok(Self { router, address, upload, refused, skips_preflight: false })
+        Ok(Self {
+            router,
+            address,
+            upload,
+            refused,
+            skips_preflight: false,
+            notices: Notices::default(),
+        })
     }
 
     /// Adds the members that `book` has for this fleet, and writes to it those that are learned.
@@ -140,6 +151,17 @@ impl Client {
             let _ = router.reconnect(router.connector(), url);
         }
         self
+    }
+
+    /// Returns a client that tells `notices` why its requests wait, in place of the log.
+    #[must_use]
+    pub fn telling(&self, notices: Notices) -> Self {
+        Self { notices, ..self.clone() }
+    }
+
+    /// Returns the state of a loop that repeats requests of this client.
+    pub fn waiting_for(&self, what: impl Into<String>) -> Waiting {
+        self.notices.waiting_for(what)
     }
 
     /// Returns a client with the same credentials and members, and with a connection of its own.

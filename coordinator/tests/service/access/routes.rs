@@ -49,6 +49,8 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Agents/Session", none(), "g", false),
         ("Serving/Tunnel", none(), "g", false),
         ("Backups/Take", none(), "a", true),
+        ("BackupTimes/Record", none(), "a", false),
+        ("BackupTimes/Latest", none(), USERS, false),
         ("Blobs/Stat", none(), "soag", false),
         ("Blobs/Put", none(), "soag", false),
         ("Blobs/PutSmall", none(), "soag", false),

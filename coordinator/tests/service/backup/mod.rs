@@ -2,6 +2,7 @@
 //!
 //! The tests have several threads, because a backup blocks its own.
 
+mod histories;
 mod restoring;
 mod taking;
 

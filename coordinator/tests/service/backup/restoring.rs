@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::panic::catch_unwind;
 
-use fleetune_coordinator::{BackupError, RestoreOptions, Settings, restore};
+use fleetune_coordinator::{BackupError, RestoreOptions, Settings, restore, verify_backup};
 use fleetune_proto::Client;
 use fleetune_proto::tls::{Credentials, Proof};
 use fleetune_shared::{ArtifactKind, JobId, Role};
@@ -66,7 +66,7 @@ async fn a_restored_fleet_keeps_its_access_continues_its_jobs_and_can_be_joined(
     starts.sort_by_key(|start| start.job);
     let starts = starts.map(|start| (JobId(start.job), start.checkpoint));
     assert_eq!(starts, [(running, Some(saved.clone().into())), (waiting, None)]);
-    assert_eq!(submit_with(&rig, "new", "rows").await.0, JobId(waiting.0 + 1001));
+    assert!(submit_with(&rig, "new", "rows").await.0 >= JobId(waiting.0 + 1001));
     let cluster = Cluster::around(rig, 2).await;
     assert_served(&cluster.members[1], &saved.files[0]).await;
 }
@@ -81,6 +81,7 @@ async fn every_damaged_or_missing_file_is_named_and_nothing_is_restored() {
     let files = fleetune_blobs::BlobFolder::new(backup.join("blobs")).files().unwrap();
     // The index, the state, two files of the authority, the audit log and the input.
     assert_eq!(files.len(), 6);
+    assert!(verify_backup(backup, |_, _| {}).unwrap().missing.files.is_empty());
     for path in files {
         let whole = fs::read(&path).unwrap();
         for damage in [flip_last_byte, |path: &std::path::Path| fs::remove_file(path).unwrap()] {
@@ -88,6 +89,9 @@ async fn every_damaged_or_missing_file_is_named_and_nothing_is_restored() {
             let Err(BackupError::Damaged(why)) = try_restore(backup, to) else {
                 panic!("{path:?}")
             };
+            assert!(why.contains(path.to_str().unwrap()), "{why}");
+            let verified = verify_backup(backup, |_, _| {});
+            let why = verified.map_or_else(|error| error.to_string(), |it| it.missing.to_string());
             assert!(why.contains(path.to_str().unwrap()), "{why}");
             let is_content = |name: &String| !["lock", "unfinished-restore"].contains(&&**name);
             assert!(!names_in(to).iter().any(is_content), "{:?}", names_in(to));

@@ -148,6 +148,58 @@ async fn members_restart_one_at_a_time_also_at_new_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn members_that_have_all_moved_find_each_other_by_join() {
+    let mut cluster = Cluster::around(Rig::start_secured().await, 3).await;
+    add_job(&cluster.members[0], "before").await;
+    cluster.settled(3).await;
+    let stopped = [cluster.stop(2).await, cluster.stop(1).await, cluster.stop(0).await];
+    let addresses = [(); 3].map(|()| fleetune_test_support::reserved_address());
+    // At a new port, a member is ready only after a leader has recorded its admin.
+    let mut starts = tokio::task::JoinSet::new();
+    for ((folder, mut settings), address) in stopped.into_iter().zip(&addresses) {
+        settings.listen.set_port(address.rsplit_once(':').unwrap().1.parse().unwrap());
+        settings.advertise = Some(address.clone());
+        settings.join = Some(Join { address: addresses.join(","), token: None });
+        starts.spawn(Rig::start_in(folder, settings));
+    }
+    let started = tokio::time::timeout(std::time::Duration::from_secs(60), starts.join_all());
+    cluster.members = started.await.expect("a leader");
+    until("the new addresses", async || {
+        let members = cluster.settled(3).await.members;
+        addresses.iter().all(|new| members.iter().any(|it| it.address.ends_with(new))).then_some(())
+    })
+    .await;
+    assert_eq!(add_job(&cluster.members[0], "after").await, JobId(2));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_another_history_ends_is_named_and_keeps_its_jobs() {
+    let mut cluster = Cluster::start(3).await;
+    let (keeper, copied) = (cluster.id(0).await, TempDir::new().unwrap());
+    let (folder, settings) = cluster.stop(1).await;
+    copy(&folder.path().join("."), copied.path());
+    cluster.members.push(Rig::start_in(folder, settings).await);
+    cluster.settled(3).await;
+    let behind = cluster.stop(1).await;
+    for job in 0..3 {
+        add_job(&cluster.members[0], &format!("lost-{job}")).await;
+    }
+    let ((_, settings), (kept, of_keeper)) = (cluster.stop(1).await, cluster.stop(0).await);
+    let settings = Settings { data_dir: copied.path().into(), ..settings };
+    cluster.members.push(Rig::start_in(copied, settings).await);
+    cluster.members.push(Rig::start_in(behind.0, behind.1).await);
+    assert_eq!(add_job(&cluster.members[0], "later").await, JobId(1));
+
+    let hang = tokio::time::sleep(std::time::Duration::from_secs(60));
+    let error = fleetune_coordinator::serve(of_keeper, drop, hang).await.unwrap_err();
+    assert!(error.is_fork() && error.to_string().contains("Keep this data folder"), "{error}");
+    let view = cluster.members[0].client().members().await.unwrap();
+    let problem = view.members.into_iter().find(|it| it.id == keeper).unwrap().problem.unwrap();
+    assert!(problem.contains("contradicts"), "{problem}");
+    assert_eq!(fleetune_coordinator::recover(kept.path()).unwrap().0, 3);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_a_damaged_database_is_refused_and_joins_under_a_new_id() {
     let mut cluster = Cluster::start(3).await;
     add_job(&cluster.members[0], "before").await;
@@ -258,7 +310,7 @@ async fn one_survivor_recovers_the_fleet_and_refuses_the_old_members() {
     let (jobs, removed) = recover(folder.path()).unwrap();
     assert_eq!((jobs, removed.len()), (1, 2));
     let survivor = Rig::start_in(folder, settings).await;
-    assert_eq!(add_job(&survivor, "after").await, JobId(2));
+    assert!(add_job(&survivor, "after").await > JobId(1001));
     assert!(Rig::start_in(old_folder, old_settings).await.failure().await.contains("was removed"));
     Cluster::around(survivor, 3).await;
 }

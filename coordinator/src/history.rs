@@ -1,0 +1,54 @@
+//! Comparison of the fleet's state with one that a backup, a joining member or an agent knows.
+
+use fleetune_proto::v1;
+use fleetune_scheduler::state::{Command, HistoryPoint, JOBS_SKIPPED_MIN};
+use fleetune_shared::JobId;
+
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+
+pub(crate) fn to_wire(HistoryPoint { epoch, changes, last_job }: HistoryPoint) -> v1::HistoryPoint {
+    v1::HistoryPoint { epoch, changes, last_job: last_job.0 }
+}
+
+pub(crate) fn from_wire(point: v1::HistoryPoint) -> HistoryPoint {
+    HistoryPoint { epoch: point.epoch, changes: point.changes, last_job: JobId(point.last_job) }
+}
+
+impl Coordinator {
+    /// Returns the cluster's id as agents know it.
+    pub(crate) fn cluster_hash(&self) -> u64 {
+        let hash = blake3::hash(self.cluster.as_bytes());
+        u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
+    }
+
+    /// Returns whether the fleet has lost a state of this very cluster that `witness` knows. If so,
+    /// reports it and leaves out job numbers as a restore does. A read barrier must precede it.
+    pub(crate) async fn detect_rollback(
+        &self,
+        witness: &str,
+        known: HistoryPoint,
+    ) -> Result<bool, Error> {
+        let fleet = self.node.state();
+        if fleet.state.continues(known) {
+            return Ok(false);
+        }
+        tracing::error!(
+            "{witness} knows changes that this fleet has lost, with job numbers up to {}: a data \
+             folder was put back to an older copy. Keep all backups, and restore one if it is newer",
+            known.last_job
+        );
+        // Otherwise, an earlier witness has had them left out.
+        if known.last_job.0.saturating_add(JOBS_SKIPPED_MIN) > fleet.state.last_job().0 {
+            let last_job = JobId(fleet.state.next_job_after_loss(self.clock.now_ms()).0 - 1);
+            self.propose(&Command::Recover { jobs: Vec::new(), last_job }).await?;
+        }
+        Ok(true)
+    }
+
+    /// Returns an error if this is an isolated copy. An agent that gets it looks on for its fleet.
+    pub(crate) fn refuse_if_isolated(&self) -> Result<(), Error> {
+        let why = "this is an isolated copy of a backup, which takes no agents or coordinators";
+        if self.is_isolated { Err(Error::Unavailable(why.into())) } else { Ok(()) }
+    }
+}
