@@ -29,29 +29,38 @@ pub(super) struct KnownFleet {
 
 impl KnownFleet {
     /// Returns whether a client with the authority and the given addresses of `other` means this one.
+    /// The authority alone does not tell, because a restored copy has it too.
     fn is_meant_by(&self, other: &Self) -> bool {
         let has = |url: &String| self.given.contains(url) || self.members.contains(url);
-        self.authority == other.authority
-            && (self.authority.is_some() || other.given.iter().any(has))
+        self.authority == other.authority && other.given.iter().any(has)
     }
 }
 
 /// Remembered addresses of coordinators.
 #[derive(Clone, Debug)]
-pub struct AddressBook(PathBuf);
+pub struct AddressBook {
+    path: PathBuf,
+    is_read_only: bool,
+}
 
 impl AddressBook {
     /// Returns the book in a folder. Neither exists before a fleet with several members is reached.
     #[must_use]
     pub fn in_folder(folder: &Path) -> Self {
-        Self(folder.join("coordinators.json"))
+        Self { path: folder.join("coordinators.json"), is_read_only: false }
     }
 
-    /// Returns the remembered URLs of the fleet with this certificate authority.
+    /// Returns the same book, to which clients write nothing.
+    #[must_use]
+    pub fn read_only(self) -> Self {
+        Self { is_read_only: true, ..self }
+    }
+
+    /// Returns the remembered URLs of the fleets with this certificate authority.
     #[must_use]
     pub fn members_of(&self, authority: Fingerprint) -> Vec<String> {
-        let wanted = KnownFleet { authority: Some(authority), ..KnownFleet::default() };
-        self.find(&wanted).map(|fleet| fleet.members).unwrap_or_default()
+        let fleets = self.read().into_iter().filter(|fleet| fleet.authority == Some(authority));
+        fleets.flat_map(|fleet| fleet.members).collect()
     }
 
     pub(super) fn find(&self, wanted: &KnownFleet) -> Option<KnownFleet> {
@@ -60,6 +69,9 @@ impl AddressBook {
 
     /// Replaces the entry of a fleet, or removes it if the fleet has no members to remember.
     pub(super) fn store(&self, fleet: &KnownFleet) {
+        if self.is_read_only {
+            return;
+        }
         let is_replaced = |old: &KnownFleet| {
             old.is_meant_by(fleet) || old.members.iter().any(|url| fleet.members.contains(url))
         };
@@ -73,17 +85,20 @@ impl AddressBook {
             fleets.truncate(ENTRIES_MAX);
         }
         if let Err(error) = self.write(&fleets) {
-            tracing::warn!("{}: {error}; addresses are not remembered", self.0.display());
+            tracing::warn!("{}: {error}; addresses are not remembered", self.path.display());
         }
     }
 
     /// Reads all entries. A damaged file is reported, and is replaced when addresses are learned.
     fn read(&self) -> Vec<KnownFleet> {
-        match fs::read(&self.0).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
+        match fs::read(&self.path).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
             Ok(fleets) => fleets,
             Err(error) => {
                 if error.kind() != io::ErrorKind::NotFound {
-                    tracing::warn!("{}: {error}; only given addresses are used", self.0.display());
+                    tracing::warn!(
+                        "{}: {error}; only given addresses are used",
+                        self.path.display()
+                    );
                 }
                 Vec::new()
             }
@@ -91,8 +106,8 @@ impl AddressBook {
     }
 
     fn write(&self, fleets: &[KnownFleet]) -> io::Result<()> {
-        self.0.parent().map_or(Ok(()), create_private)?;
+        self.path.parent().map_or(Ok(()), create_private)?;
         // Several commands may write at once.
-        AtomicFile::new(&self.0).concurrent().write(serde_json::to_vec(fleets)?)
+        AtomicFile::new(&self.path).concurrent().write(serde_json::to_vec(fleets)?)
     }
 }

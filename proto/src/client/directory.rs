@@ -12,11 +12,13 @@ use crate::tls::Fingerprint;
 const MEMBERS_MAX: usize = 16;
 
 /// Description of its fleet by the coordinator at `url`.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Introduction {
     pub(super) url: String,
     /// Empty from a coordinator of an earlier release.
     pub(super) cluster: String,
+    /// Ids of the clusters that this one has replaced by a recovery.
+    pub(super) recovered_from: Vec<String>,
     /// URLs, the leader's first; empty from a single coordinator.
     pub(super) members: Vec<String>,
 }
@@ -34,6 +36,11 @@ impl Directory {
         let (fleet, own) = &mut *self.0.lock();
         if let Some(found) = book.find(fleet) {
             (fleet.cluster, fleet.members) = (found.cluster, found.members);
+            // The address must lead to the fleet also after its member has left.
+            let is_new = |url| !found.given.contains(url) && fleet.members.contains(url);
+            if fleet.given.iter().any(is_new) {
+                book.store(fleet);
+            }
         }
         *own = Some(book);
     }
@@ -69,18 +76,31 @@ impl Directory {
         distinct(usable.take(MEMBERS_MAX).map(str::to_owned))
     }
 
-    /// Returns whether a coordinator belongs to the known fleet. With TLS, the handshake has proved it.
+    /// Returns whether a coordinator belongs to the known cluster.
     pub(super) fn is_same_fleet(&self, other: &Introduction) -> bool {
-        let KnownFleet { authority, cluster, members, .. } = &self.0.lock().0;
+        let KnownFleet { cluster, members, .. } = &self.0.lock().0;
         match cluster.as_str() {
-            _ if authority.is_some() || members.is_empty() => true,
+            _ if members.is_empty() => true,
             "" => other.members.iter().any(|url| *url != other.url && members.contains(url)),
             cluster => cluster == other.cluster,
         }
     }
 
+    /// Returns whether another cluster was recovered or restored from the known one. With TLS, the
+    /// handshake has proved it.
+    pub(super) fn is_successor(&self, other: &Introduction) -> bool {
+        let KnownFleet { authority, cluster, .. } = &self.0.lock().0;
+        authority.is_some() || other.recovered_from.contains(cluster)
+    }
+
     /// Adopts the fleet of a coordinator that has reached its leader.
-    pub(super) fn adopt(&self, Introduction { url, cluster, members }: Introduction) {
+    pub(super) fn adopt(&self, Introduction { url, cluster, members, .. }: Introduction) {
+        let known = self.0.lock().0.cluster.clone();
+        if !known.is_empty() && known != cluster {
+            tracing::warn!(
+                "the fleet at {url} was recovered, restored or replaced, and may lack recent jobs"
+            );
+        }
         match members.is_empty() {
             true if self.is_given(&url) => self.update(Some(String::new()), members),
             true => self.update(Some(cluster), vec![url]),
@@ -108,7 +128,8 @@ mod tests {
     }
 
     fn introduction(port: &str, cluster: &str, members: &str) -> Introduction {
-        Introduction { url: urls(port).remove(0), cluster: cluster.into(), members: urls(members) }
+        let (url, members) = (urls(port).remove(0), urls(members));
+        Introduction { url, cluster: cluster.into(), recovered_from: Vec::new(), members }
     }
 
     fn remembering(given: &str, folder: &tempfile::TempDir) -> Directory {
@@ -131,6 +152,24 @@ mod tests {
         assert_eq!(remembering("1", &folder).candidates(), urls("12"), "the last member");
         remembering("1", &folder).adopt(introduction("1", "c", ""));
         assert!(!remembering("1", &folder).has_choice(), "a new fleet at the given address");
+    }
+
+    #[test]
+    fn a_restored_copy_shares_no_members_with_the_fleet_of_its_authority() {
+        let folder = tempfile::tempdir().unwrap();
+        let secured = |given| {
+            let directory = Directory::new(urls(given), Some(Fingerprint::of(b"ca")));
+            directory.remember_in(AddressBook::in_folder(folder.path()));
+            directory
+        };
+        secured("1").adopt(introduction("1", "a", "123"));
+        assert_eq!(secured("7").candidates(), urls("7"));
+        secured("7").adopt(introduction("7", "copy", "78"));
+        let (real, restored) = (secured("3"), introduction("3", "copy", ""));
+        assert_eq!(real.candidates(), urls("123"));
+        assert!(!real.is_same_fleet(&restored) && real.is_successor(&restored));
+        secured("1").adopt(introduction("1", "a", "12"));
+        assert_eq!(secured("3").candidates(), urls("312"), "the login at a removed member");
     }
 
     #[test]

@@ -48,16 +48,17 @@ pub(super) async fn ping(
     *request.metadata_mut() = MetadataMap::from_headers(connection.headers());
     match AccessClient::new(connection.channel.clone()).ping(request).await {
         Ok(reply) => {
-            let (metadata, v1::PingReply { cluster, members: count }, _) = reply.into_parts();
+            let (metadata, v1::PingReply { cluster, recovered_from, members: count }, _) =
+                reply.into_parts();
             let members = match directory.members_in(&metadata.into_headers()) {
                 // An anonymous client, such as an agent that renews its certificate, is told none.
                 members if members.is_empty() && count > 1 => directory.members(),
                 members => members,
             };
-            Ok(Introduction { url, cluster, members })
+            Ok(Introduction { url, cluster, recovered_from, members })
         }
         Err(status) if status.code() == Code::Unimplemented && !is_transport(&status) => {
-            Ok(Introduction { url, cluster: String::new(), members: Vec::new() })
+            Ok(Introduction { url, ..Introduction::default() })
         }
         Err(status) => Err(status),
     }
@@ -77,23 +78,25 @@ pub(super) struct Search {
 type Reply = (Connection, bool, Result<Introduction, Status>);
 
 impl Search {
-    /// Returns the first member that reaches a leader, or else one without a leader. Another fleet
-    /// counts only at a given address, and only if no member is left.
+    /// Returns the first member that reaches a leader, or else a recovered or restored fleet, or else a
+    /// member without a leader. Another fleet counts only at a given address, and only if no member
+    /// is left.
     pub(super) async fn run(self) -> Result<Found, Status> {
         let (sender, mut replies) = mpsc::unbounded_channel();
         let (hurry, deadline) = (CancellationToken::new(), Instant::now() + SEARCH_MAX);
         let _pings = self.spawn_pings(sender, &hurry);
         let (mut leaderless, mut stranger, mut failure) = (None, None, None::<Status>);
-        let mut other_fleet = None;
+        let (mut successor, mut other_fleet) = (None, None);
         while let Ok(reply) = timeout_at(deadline, replies.recv()).await {
             let Some((connection, is_in_use, reply)) = reply else {
                 let invalid = || Status::unavailable("no known address is valid");
                 let failure = other_fleet.or(failure).unwrap_or_else(invalid);
-                return leaderless.or(stranger).ok_or(failure);
+                return successor.or(leaderless).or(stranger).ok_or(failure);
             };
             let found = |introduction| Found { connection, is_in_use, introduction };
             match reply {
                 Ok(it) if self.accepts(&it) => return Ok(found(Some(it))),
+                Ok(it) if self.directory.is_successor(&it) => successor = Some(found(Some(it))),
                 Ok(it) if self.directory.is_given(&it.url) => stranger = Some(found(Some(it))),
                 Ok(it) => other_fleet = Some(only_another_fleet_at(&it.url)),
                 Err(status) if is_leaderless(&status) => _ = leaderless.get_or_insert(found(None)),
@@ -105,7 +108,7 @@ impl Search {
             }
             hurry.cancel();
         }
-        leaderless.ok_or_else(|| {
+        successor.or(leaderless).ok_or_else(|| {
             let (urls, seconds) = (self.directory.candidates().join(", "), SEARCH_MAX.as_secs());
             Status::deadline_exceeded(format!(
                 "no coordinator answers at {urls} within {seconds} s"
