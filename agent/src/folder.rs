@@ -6,6 +6,8 @@
 //!   fleet.json          certificate for a fleet with TLS (`crate::membership`)
 //!   coordinators.json   learned addresses of a fleet with several coordinators
 //!   roster.json         names of the agents, for commands of their owner (`crate::roster`)
+//!   history.json        state of the fleet that the attempts come from (`crate::history`)
+//!   set-aside/          output of attempts that a recovered or restored fleet has lost
 //!   gpus/1/             folder of the agent for GPU 1 of a workstation (`crate::workstation`)
 //!   blobs/              inputs, by hash (`crate::cache`)
 //!   attempts/7-2/       one attempt (`crate::runner::Workspace`)

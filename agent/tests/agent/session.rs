@@ -306,6 +306,33 @@ async fn a_result_outlives_the_agent_and_nothing_else_does() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_fenced_result_is_kept_only_if_the_fleet_has_another_history() {
+    let (mut fleet, folder) = (Fleet::start(), folder());
+    let agent = Agent::join(&fleet, folder.path(), "finished");
+    assert_eq!(fleet.hello().await.point, None);
+    fleet.hold_acks(true);
+    for id in [1, 2] {
+        fleet.start_job(id, 1, job(&fleet), None);
+        fleet.report().await;
+    }
+    agent.die().await;
+
+    let agent = Agent::join(&fleet, folder.path(), "finished");
+    assert_eq!(fleet.hello().await.point.unwrap().last_job, 2);
+    fleet.stop_job(1, 1, StopReason::Fenced);
+    let entries = |name: &str| std::fs::read_dir(agent.data_dir.join(name)).unwrap();
+    until("the first attempt is gone", || entries("attempts").count() == 1).await;
+    let welcome = fleetune_proto::v1::Welcome { is_other_history: true, ..Default::default() };
+    fleet.send(fleetune_proto::v1::coordinator_message::Message::Welcome(welcome));
+    fleet.stop_job(2, 1, StopReason::Fenced);
+    until("the second attempt is gone", || entries("attempts").count() == 0).await;
+    let kept: Vec<_> = entries("set-aside").map(|entry| entry.unwrap().path()).collect();
+    assert!(kept.len() == 1 && kept[0].file_stem().unwrap() == "2-1", "{kept:?}");
+    assert_ne!(kept[0].read_dir().unwrap().count(), 0);
+    agent.shut_down().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn cancelled_attempt_ends_at_once_without_more_reports() {
     let (mut fleet, folder) = (Fleet::start(), folder());
     let agent = Agent::join(&fleet, folder.path(), "echo $$ > ../pid; started; exec sleep 600");
@@ -371,6 +398,19 @@ async fn an_upload_is_finished_before_that_of_a_newer_checkpoint_begins() {
         let Change::Checkpoint(checkpoint) = fleet.report().await.1 else { panic!() };
         assert_eq!(checkpoint.step, step);
     }
+    agent.die().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_attempt_says_what_it_waits_for() {
+    let (mut fleet, folder) = (Fleet::start(), folder());
+    let agent = Agent::join(&fleet, folder.path(), "started; finished");
+    fleet.hello().await;
+    fleet.lose_uploads(usize::MAX);
+    fleet.start_job(5, 1, job(&fleet), None);
+    let is_wait = |line: &fleetune_proto::v1::Log| line.text.contains("to keep the uploaded files");
+    fleet.next("line", |m| matches!(m, Up::Log(line) if is_wait(&line)).then_some(())).await;
+    fleet.next("notice", |m| matches!(m, Up::Waiting(line) if is_wait(&line)).then_some(())).await;
     agent.die().await;
 }
 

@@ -223,6 +223,7 @@ impl Fleet {
         };
         self.send(Down::Start(v1::Start {
             pause_at: None,
+            point: Some(v1::HistoryPoint { epoch: 7, changes: 1, last_job: job }),
             job,
             attempt,
             spec: Some(spec.into()),
@@ -314,7 +315,8 @@ impl agents_server::Agents for Service {
             return Err(status);
         }
         let (sender, outbound) = mpsc::channel(64);
-        let welcome = Down::Welcome(v1::Welcome { heartbeat_ms: 100, lease_ms: 1000 });
+        let welcome =
+            Down::Welcome(v1::Welcome { heartbeat_ms: 100, lease_ms: 1000, ..<_>::default() });
         let _ = sender.send(Ok(v1::CoordinatorMessage { message: Some(welcome) })).await;
         self.shared.lock().unwrap().session = Some(sender.clone());
         let _ = self.heard.send(hello.unwrap());
