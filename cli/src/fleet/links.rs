@@ -11,7 +11,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use fleetune_agent::{Roster, create_private};
-use fleetune_coordinator::Settings;
+use fleetune_coordinator::{Settings, is_isolated};
 use fleetune_proto::client::split_addresses;
 use fleetune_shared::AgentName;
 
@@ -37,8 +37,12 @@ pub(crate) struct FolderLink {
 }
 
 impl FolderLink {
-    /// Links the data folder of a coordinator.
+    /// Links the data folder of a coordinator. An isolated copy gets no link, so that it never
+    /// becomes the fleet of a command that names none.
     pub(crate) fn of_coordinator(Settings { listen, data_dir, .. }: &Settings) -> Option<Self> {
+        if is_isolated(data_dir).ok()? {
+            return None;
+        }
         let mut link = Self::create(COORDINATORS, &listen.port().to_string(), data_dir)?;
         let notes = data_folder(SECURED).ok()?;
         let write = || {
@@ -89,10 +93,19 @@ pub(crate) fn coordinator_folder(address: &str) -> Option<PathBuf> {
 
 /// Returns the agents on this machine whose folders this user can read, also those of services.
 pub(crate) fn local_rosters() -> Result<Vec<Roster>, Failure> {
-    let services = Path::new(SERVICE_FOLDER).parent().map(Path::to_owned);
-    let folders = entries(data_folder(AGENTS).ok().into_iter().chain(services))?;
+    let folders = linked_folders(&[AGENTS])?;
     let rosters = folders.iter().filter_map(|folder| Roster::read(folder).transpose());
     rosters.collect::<Result<_, _>>().map_err(|error| Failure::new("io", error.to_string()))
+}
+
+/// Returns the data folders of this user's agents and coordinators, and those of services.
+pub(crate) fn local_folders() -> Result<Vec<PathBuf>, Failure> {
+    linked_folders(&[COORDINATORS, AGENTS])
+}
+
+fn linked_folders(kinds: &[&str]) -> Result<Vec<PathBuf>, Failure> {
+    let services = Path::new(SERVICE_FOLDER).parent().map(Path::to_owned);
+    entries(kinds.iter().filter_map(|kind| data_folder(kind).ok()).chain(services))
 }
 
 /// Returns the data folders of this user's running coordinators with logins.

@@ -1,10 +1,11 @@
-//! `fleetune coordinator backup` and `restore`.
+//! `fleetune coordinator backup`, `verify`, `restore` and `recover`.
 
 use std::path::PathBuf;
 
 use clap::Args;
 use fleetune_coordinator::{
-    BackupError, BackupProgress, BackupReport, MissingFiles, RestoreOptions, back_up, restore,
+    BackupError, BackupProgress, BackupReport, BackupSummary, MissingFiles, RecoverOptions,
+    RecoverReport, RestoreOptions, back_up, recover_with, restore, restore_isolated, verify_backup,
 };
 use fleetune_shared::JobId;
 use serde_json::{Value, json};
@@ -30,9 +31,18 @@ pub(crate) struct Backup {
     verify: bool,
 }
 
+/// Read a whole backup and report its damaged files; needs no fleet and changes nothing
+#[derive(Debug, Args)]
+pub(crate) struct Verify {
+    /// Folder of the backup
+    #[arg(value_name = "DIR")]
+    backup: PathBuf,
+}
+
 /// Create the data folder of a new coordinator from a backup
 ///
-/// All that happened after the backup is lost. The old coordinators must not start again.
+/// All that happened after the backup is lost. The old coordinators must not start again,
+/// unless the copy is --isolated.
 #[derive(Debug, Args)]
 pub(crate) struct Restore {
     /// Folder of the backup
@@ -41,12 +51,37 @@ pub(crate) struct Restore {
     /// New or empty folder for the coordinator
     #[arg(long, value_name = "NEW")]
     data_dir: PathBuf,
-    /// Number of the next job, above all that the fleet has given [default: leave out 1,000]
-    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..=NEXT_JOB_MAX))]
-    next_job: Option<u64>,
+    #[command(flatten)]
+    numbers: Numbers,
     /// Restore a damaged backup without its damaged models, data, results and logs
     #[arg(long)]
     skip_damaged: bool,
+    /// Make a copy for a test beside the running fleet: without its tokens, agents and notifications
+    #[arg(long)]
+    isolated: bool,
+}
+
+/// Make the stopped coordinator on this machine the only one, after a majority is lost for good
+///
+/// Changes that had not reached it are lost. The other coordinators must not start again.
+#[derive(Debug, Args)]
+pub(crate) struct Recover {
+    /// Folder of the coordinator
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Compare with this backup first, and change nothing if the coordinator lacks some of it
+    #[arg(long, value_name = "DIR")]
+    backup: Option<PathBuf>,
+    #[command(flatten)]
+    numbers: Numbers,
+}
+
+#[derive(Debug, Args)]
+struct Numbers {
+    /// Number of the next job, above all that the fleet has given [default: leave out 1,000, and one
+    /// for each second since the oldest job]
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u64).range(1..=NEXT_JOB_MAX))]
+    next_job: Option<u64>,
 }
 
 impl Backup {
@@ -98,24 +133,75 @@ impl Backup {
     }
 }
 
+impl Verify {
+    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+        let mut progress = Progress::bytes(&context.output, "verifying");
+        let summary = verify_backup(&self.backup, |at, total| progress.at(at, total, ""));
+        drop(progress);
+        let BackupSummary { taken_ms, jobs, bytes, missing, .. } = summary.map_err(to_failure)?;
+        let folder = self.backup.display().to_string();
+        let text = format!("{folder} has {jobs} jobs as of {}, with {bytes}", date(taken_ms));
+        let json = json!({
+            "folder": folder,
+            "taken_ms": taken_ms,
+            "jobs": jobs,
+            "bytes": bytes,
+            "missing": missing_json(&missing),
+        });
+        if missing.files.is_empty() {
+            return context.output.event(&format!("{text}; every file is whole"), &json);
+        }
+        let failure = Failure::new("corrupt", format!("the backup lacks {missing}"));
+        let hint = "`fleetune coordinator backup DIR --verify` copies them again from the fleet";
+        Err(failure.detail(text, "backup", json).hint(hint))
+    }
+}
+
+impl Recover {
+    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
+        let mut options = RecoverOptions::default();
+        (options.backup, options.next_job) = (self.backup, self.numbers.next_job.map(JobId));
+        let RecoverReport { jobs, next_job, removed, .. } = recover_with(&self.data_dir, &options)
+            .map_err(|error| Failure::new("coordinator", error.to_string()))?;
+        let others = if removed.is_empty() { "none".into() } else { removed.join(", ") };
+        let text = format!(
+            "this coordinator is now the only one, with {jobs} jobs; removed: {others}\n\
+             the next job gets the number {next_job}, and the next backup needs a new folder\n\
+             start it as before, and check its jobs before you empty the data folder of another one"
+        );
+        let json = json!({"jobs": jobs, "removed": removed, "next_job": next_job});
+        context.output.event(&text, &json)
+    }
+}
+
 impl Restore {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
-        let Self { backup, data_dir, next_job, skip_damaged } = self;
-        let options = RestoreOptions { next_job: next_job.map(JobId), skip_damaged };
+        let Self { backup, data_dir, numbers, skip_damaged, isolated } = self;
+        let options = RestoreOptions { next_job: numbers.next_job.map(JobId), skip_damaged };
         let mut progress = Progress::bytes(&context.output, "restoring");
-        let report = restore(&backup, &data_dir, options, |at, total| progress.at(at, total, ""));
+        let show = |at, total| progress.at(at, total, "");
+        let report = match isolated {
+            true => restore_isolated(&backup, &data_dir, options, show),
+            false => restore(&backup, &data_dir, options, show),
+        };
         drop(progress);
         let (report, folder) = (report.map_err(to_failure)?, data_dir.display().to_string());
         if !report.missing.files.is_empty() {
             context.output.note(&format!("restored without {}", report.missing));
         }
-        let taken = jiff::Timestamp::from_second((report.taken_ms / 1000) as i64);
-        let listen = if report.is_secured { " --listen 0.0.0.0:7070" } else { "" };
+        let (listen, then) = match (isolated, report.is_secured) {
+            (true, _) => (
+                " --listen 127.0.0.1:7171",
+                "give commands `--coordinator 127.0.0.1:7171`; every user of this machine can then read it",
+            ),
+            (false, true) => (" --listen 0.0.0.0:7070", "its earlier options"),
+            (false, false) => ("", "its earlier options"),
+        };
         let text = format!(
             "restored {} jobs as of {}; the next job gets the number {}\n\
-             start it with `fleetune coordinator{listen} --data-dir {folder}` and its earlier options",
+             start it with `fleetune coordinator{listen} --data-dir {folder}` and {then}",
             report.jobs,
-            taken.unwrap_or_default(),
+            date(report.taken_ms),
             report.next_job,
         );
         let json = json!({
@@ -127,6 +213,10 @@ impl Restore {
         });
         context.output.event(&text, &json)
     }
+}
+
+fn date(at_ms: u64) -> jiff::Timestamp {
+    jiff::Timestamp::from_second((at_ms / 1000) as i64).unwrap_or_default()
 }
 
 fn missing_json(missing: &MissingFiles) -> Value {

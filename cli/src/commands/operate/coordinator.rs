@@ -12,14 +12,14 @@ use fleetune_proto::uses_tls;
 use fleetune_shared::{ByteSize, NotifyTarget};
 use serde_json::{Value, json};
 
-use super::backup::{Backup, Restore};
+use super::backup::{Backup, Recover, Restore, Verify};
 use super::members;
 use crate::Failure;
 use crate::commands::remove::positive_duration;
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::failure::REFUSED;
 use crate::fleet::{
-    FolderLink, PREFLIGHT, SERVICE_FOLDER, data_folder, init_service, shutdown_signal,
+    FolderLink, PREFLIGHT, SERVICE_FOLDER, bytes_in, data_folder, init_service, shutdown_signal,
 };
 use crate::output::{Show, Style, Table};
 
@@ -53,6 +53,7 @@ enum Action {
     /// Verify all stored files now, and repair damaged ones from other coordinators
     Scrub,
     Backup(Backup),
+    Verify(Verify),
     Restore(Restore),
     /// List the coordinators of the fleet, with their roles and how far each is behind
     Members,
@@ -66,14 +67,7 @@ enum Action {
         /// Its id or address [default: the follower that is least behind]
         member: Option<String>,
     },
-    /// Make the stopped coordinator on this machine the only one, after a majority is lost for good
-    ///
-    /// Changes that had not reached it are lost. The other coordinators must not start again.
-    Recover {
-        /// Folder of the coordinator
-        #[arg(long, value_name = "DIR")]
-        data_dir: PathBuf,
-    },
+    Recover(Recover),
 }
 
 #[derive(Debug, Args)]
@@ -81,8 +75,8 @@ pub(crate) struct CoordinatorArgs {
     /// Address to listen on, such as 0.0.0.0:7070 for all networks; port 0 selects a free port
     #[arg(long, value_name = "ADDRESS", default_value_t = LISTEN_DEFAULT, value_parser = listen_address)]
     pub(crate) listen: SocketAddr,
-    /// Become a further coordinator of the fleet at this address; ignored once the data folder is a
-    /// member
+    /// Become a further coordinator of the fleet at this address, or at several with commas; a member
+    /// looks there for coordinators that have moved
     #[arg(long, value_name = "ADDRESS")]
     join: Option<String>,
     /// Token from `fleetune token create --member`; coordinators on loopback need none
@@ -211,11 +205,12 @@ impl Action {
             }),
             Self::Scrub => block_on(super::scrub::run(context)),
             Self::Backup(backup) => block_on(backup.run(context)),
+            Self::Verify(verify) => verify.run(context),
             Self::Restore(restore) => restore.run(context),
             Self::Members => block_on(members::list(context)),
             Self::Remove { member } => block_on(members::remove(context, &member)),
             Self::Transfer { member } => block_on(members::transfer(context, member.as_deref())),
-            Self::Recover { data_dir } => members::recover(context, &data_dir),
+            Self::Recover(recover) => recover.run(context),
         }
     }
 }
@@ -261,7 +256,7 @@ pub(crate) fn listen_address(text: &str) -> Result<SocketAddr, String> {
 /// Converts a coordinator's error for display.
 pub(crate) fn to_failure(error: ServeError) -> Failure {
     let failure = Failure::new("coordinator", error.to_string());
-    if error.is_removal() { failure.status(REFUSED) } else { failure }
+    if error.is_removal() || error.is_fork() { failure.status(REFUSED) } else { failure }
 }
 
 /// Parts of a coordinator's data folder.
@@ -286,17 +281,6 @@ impl DiskUse {
         let part = |(name, what)| (name, what, ByteSize(bytes_in(&folder.join(name))));
         Ok(Self { folder: folder.to_owned(), parts: PARTS.into_iter().map(part).collect() })
     }
-}
-
-/// Returns the size of all files in a folder. Files that disappear meanwhile do not count.
-fn bytes_in(folder: &Path) -> u64 {
-    let Ok(entries) = std::fs::read_dir(folder) else { return 0 };
-    let bytes = |entry: std::fs::DirEntry| match entry.metadata() {
-        Ok(meta) if meta.is_dir() => bytes_in(&entry.path()),
-        Ok(meta) => meta.len(),
-        Err(_) => 0,
-    };
-    entries.flatten().map(bytes).sum()
 }
 
 impl Show for DiskUse {
