@@ -69,7 +69,7 @@ bench-data MODEL *ARGS:
 chaos RUNS="20":
     FLEETUNE_CHAOS_RUNS={{RUNS}} cargo test -p fleetune-tests chaos:: -- --nocapture
 
-# ROUNDS of faults in fleets of three and of five coordinators; SIZE is three or five. Needs iproute2 and namespaces.
+# ROUNDS of faults in fleets of three and of five coordinators; SIZE is three or five. Needs iproute2, libfaketime and namespaces.
 chaos-cluster ROUNDS="200" SIZE="":
     FLEETUNE_CHAOS_ROUNDS={{ROUNDS}} cargo test -p fleetune-tests -- --ignored --nocapture rounds::{{SIZE}}
 

@@ -5,6 +5,7 @@
 //! killed (2 by default). `FLEETUNE_CHAOS_SEED` repeats a sequence of steps.
 
 mod coordinators;
+mod disk;
 mod failover;
 mod host_faults;
 mod machine;

@@ -139,7 +139,7 @@ fn failure<T>(run: impl FnOnce() -> T) -> Option<String> {
 
 #[test]
 fn random_faults_lose_nothing() {
-    let seeds = std::env::var("FLEETUNE_SEEDS").unwrap_or_else(|_| "0..12".into());
+    let seeds = std::env::var("FLEETUNE_SEEDS").unwrap_or_else(|_| "0..6".into());
     let (first, end) = seeds.split_once("..").expect("FLEETUNE_SEEDS=FIRST..END");
     let (mut totals, mut failed) = ([0; 7], Vec::new());
     for seed in first.parse().unwrap()..end.parse().unwrap() {

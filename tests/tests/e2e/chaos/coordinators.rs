@@ -39,7 +39,8 @@ impl Coordinators {
     /// Starts `count` coordinators with TLS and tokens, on new machines of `network`.
     pub(crate) async fn secured(homes: &Homes, network: &mut Network, count: usize) -> Self {
         let member = |number| {
-            let machine = homes.machine_in_namespace(&format!("head{number}"));
+            let mut machine = homes.machine_in_namespace(&format!("head{number}"));
+            machine.separate_hardware();
             let address = format!("{}:7070", network.add(&machine.name));
             Member { machine, address, listen: "0.0.0.0:7070".into() }
         };
@@ -47,7 +48,7 @@ impl Coordinators {
         fleet.start(0);
         let first = &fleet.members[0].machine;
         until("the first coordinator", async || {
-            let log = std::fs::read_to_string(first.home().join("log")).expect("its log");
+            let log = first.log();
             if log.contains("coordinator at ") { Ok(()) } else { Err(log) }
         })
         .await;
@@ -71,7 +72,7 @@ impl Coordinators {
 
     fn start_with(&mut self, member: usize, options: &str) {
         let Member { machine, listen, .. } = &mut self.members[member];
-        machine.start(&format!("coordinator --listen {listen} {options}"));
+        machine.start(&format!("coordinator --listen {listen} --keep-results 30d {options}"));
     }
 
     /// Starts a member without data, which joins through the member `known`.
@@ -109,10 +110,23 @@ impl Coordinators {
         let count = self.members.len();
         let is_whole = |view: &MembersView, _| {
             // Only a member that has reported knows its lag.
-            let answering = view.voters().filter(|it| it.reachable && it.lag.is_some()).count();
+            let answering = view
+                .voters()
+                .filter(|it| it.reachable && it.lag.is_some() && it.problem.is_none())
+                .count();
             (view.members.len(), answering, view.blobs_under_replicated) == (count, count, 0)
         };
         self.wait_for("all members", 0, is_whole).await
+    }
+
+    /// Waits until the member `asked` names a problem of `member` with this word.
+    pub(crate) async fn wait_for_problem(&mut self, asked: usize, member: usize, word: &str) {
+        let address = self.members[member].address.clone();
+        let is_named = |view: &MembersView, _| {
+            let member = view.members.iter().find(|it| it.address.ends_with(&address));
+            member.and_then(|it| it.problem.as_ref()).is_some_and(|it| it.contains(word))
+        };
+        self.wait_for(&format!("a problem with the {word}"), asked, is_named).await;
     }
 
     /// Waits until the member `asked` has a view with a leader for which `holds`. Returns the leader.

@@ -13,7 +13,11 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::PROGRAM;
+use crate::chaos::disk::SmallDisk;
 use crate::small_model::small_model;
+
+/// Data folder of a coordinator, below its home.
+pub(crate) const DATA: &str = ".local/share/fleetune/coordinator";
 
 /// Lines of each log that a failed test prints.
 const LOG_LINES_SHOWN: usize = 25;
@@ -35,7 +39,7 @@ impl Homes {
     pub(crate) fn machine(&self, name: &str) -> Machine {
         let home = self.folder.path().join(name);
         fs::create_dir(&home).expect("a home");
-        Machine { name: name.to_owned(), home, has_namespace: false, service: None }
+        Machine { name: name.to_owned(), home, has_namespace: false, service: None, hardware: None }
     }
 
     /// Returns a machine that uses the network namespace `name`.
@@ -77,11 +81,39 @@ pub(crate) struct Machine {
     home: PathBuf,
     has_namespace: bool,
     service: Option<Child>,
+    /// Disk of the service, and the library that sets its clock.
+    hardware: Option<(SmallDisk, PathBuf)>,
 }
 
 impl Machine {
     pub(crate) fn home(&self) -> &Path {
         &self.home
+    }
+
+    pub(crate) fn log(&self) -> String {
+        fs::read_to_string(self.home.join("log")).expect("a log")
+    }
+
+    /// Gives later services a disk and a wall clock of their own.
+    pub(crate) fn separate_hardware(&mut self) {
+        let folders = [&format!("lib/{}-linux-gnu", std::env::consts::ARCH), "lib64", "lib"];
+        let paths =
+            folders.map(|it| PathBuf::from(format!("/usr/{it}/faketime/libfaketimeMT.so.1")));
+        let library = paths.into_iter().find(|it| it.exists()).expect("the package libfaketime");
+        self.hardware = Some((SmallDisk::mount(&self.home.join(".local"), 2048), library));
+        self.set_clock("+0");
+    }
+
+    pub(crate) fn disk(&self) -> &SmallDisk {
+        &self.hardware.as_ref().expect("a disk of its own").0
+    }
+
+    /// Sets the error of the wall clock, such as `+40d`. The service sees it within two seconds.
+    pub(crate) fn set_clock(&self, offset: &str) {
+        let next = self.home.join("next-clock");
+        fs::write(&next, offset)
+            .and_then(|()| fs::rename(next, self.home.join("clock")))
+            .expect("a file");
     }
 
     fn command(&self, args: &str) -> Command {
@@ -96,6 +128,15 @@ impl Machine {
 
     /// Starts a command. The future returns its JSON output, and panics if it fails.
     pub(crate) fn json(&self, args: &str) -> impl Future<Output = Value> + use<> {
+        let output = self.try_json(args);
+        async { output.await.unwrap_or_else(|error| panic!("{error}")) }
+    }
+
+    /// As [`Self::json`], but a failure returns the command with its messages.
+    pub(crate) fn try_json(
+        &self,
+        args: &str,
+    ) -> impl Future<Output = Result<Value, String>> + use<> {
         let line = format!("{}$ fleetune {args}", self.name);
         let mut command = tokio::process::Command::from(self.command(args));
         command.env("FLEETUNE_OUTPUT", "json").stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -103,10 +144,13 @@ impl Machine {
         async move {
             let output = tokio::time::timeout(TIMEOUT, child.wait_with_output()).await;
             let output = output.unwrap_or_else(|_| panic!("{line} hangs")).expect("its output");
-            assert!(output.status.success(), "{line}\n{}", String::from_utf8_lossy(&output.stderr));
+            if !output.status.success() {
+                let printed = [output.stderr, output.stdout].concat();
+                return Err(format!("{line}\n{}", String::from_utf8_lossy(&printed)));
+            }
             // A command that shows progress ends with its result.
             let values = serde_json::Deserializer::from_slice(&output.stdout).into_iter();
-            values.last().unwrap_or(Ok(Value::Null)).expect("JSON")
+            Ok(values.last().unwrap_or(Ok(Value::Null)).expect("JSON"))
         }
     }
 
@@ -117,6 +161,14 @@ impl Machine {
         let log = log.expect("a log");
         let mut command = self.command(args);
         command.stdout(log.try_clone().expect("a second handle")).stderr(log);
+        if let Some((_, library)) = &self.hardware {
+            command
+                .env("LD_PRELOAD", library)
+                .env("FAKETIME_TIMESTAMP_FILE", self.home.join("clock"));
+            let switches =
+                ["FAKETIME_CACHE_DURATION", "FAKETIME_DONT_FAKE_MONOTONIC", "NO_FAKE_STAT"];
+            command.envs(switches.map(|name| (name, "1")));
+        }
         self.service = Some(command.spawn().expect("the program starts"));
     }
 
@@ -139,10 +191,19 @@ impl Machine {
         assert!(end.is_none(), "the service of {} has ended: {end:?}", self.name);
     }
 
+    /// Waits until the service fails by itself, and returns its error.
+    pub(crate) async fn wait_for_error(&mut self) -> String {
+        let service = self.service.as_mut().expect("a service");
+        let ask = async || service.try_wait().expect("its status").ok_or_else(|| "it runs".into());
+        assert!(!until("the end of a service", ask).await.success());
+        self.service = None;
+        self.log().rsplit_once("\nerror: ").expect("an error").1.into()
+    }
+
     /// Kills the service and deletes all that it has stored.
     pub(crate) fn wipe(&mut self) {
         self.kill_9();
-        fs::remove_dir_all(self.home.join(".local")).expect("the data folder");
+        fs::remove_dir_all(self.home.join(".local/share")).expect("the data folder");
     }
 
     /// Writes `NAME.yaml`, the recipe of a job of under a second with four checkpoints.

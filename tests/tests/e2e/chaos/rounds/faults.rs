@@ -1,4 +1,4 @@
-//! Seeded faults of a minority of the coordinators.
+//! Seeded faults of a minority of the coordinators, and disasters of a majority.
 
 use std::time::Duration;
 
@@ -28,12 +28,39 @@ pub(super) enum Fault {
     CannotSend,
     /// Loss of the packets from the majority.
     CannotReceive,
+    /// Space for the log, but not for files.
+    ShortDisk,
+    FullDisk,
+    /// Jump of the wall clock by this offset, and back.
+    Clock(&'static str),
 }
 
-use Fault::{CannotReceive, CannotSend, Kill, Partition, Stop, Unplug, Wipe};
+/// Fault of a majority. It ends with `recover`.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Disaster {
+    OldCopies,
+    LostMajority,
+}
 
-const FAULTS: [Fault; 9] =
-    [Kill, Kill, Stop, Wipe, Wipe, Unplug, Partition, CannotSend, CannotReceive];
+use Fault::{
+    CannotReceive, CannotSend, Clock, FullDisk, Kill, Partition, ShortDisk, Stop, Unplug, Wipe,
+};
+
+const FAULTS: [Fault; 13] = [
+    Kill,
+    Kill,
+    Stop,
+    Wipe,
+    Wipe,
+    Unplug,
+    Partition,
+    CannotSend,
+    CannotReceive,
+    ShortDisk,
+    FullDisk,
+    Clock("+40d"),
+    Clock("-3h"),
+];
 
 /// Course of one round. It depends on the seed alone.
 pub(super) struct Plan {
@@ -75,6 +102,12 @@ impl Planner {
         }
         let drawn = self.below(self.unused.len());
         self.unused.swap_remove(drawn)
+    }
+
+    /// Returns a disaster for one round in six, with the distance of its survivor from the leader.
+    pub(super) fn disaster(&mut self) -> Option<(Disaster, usize)> {
+        let drawn = *[Disaster::OldCopies, Disaster::LostMajority].get(self.below(12))?;
+        Some((drawn, self.below(self.members)))
     }
 
     pub(super) fn plan(&mut self, round: u64) -> Plan {
@@ -130,6 +163,12 @@ impl Outage {
                 Kill => machine.kill_9(),
                 Stop => machine.signal(Signal::SIGSTOP),
                 Wipe => machine.wipe(),
+                ShortDisk => machine.disk().shrink(),
+                FullDisk => {
+                    machine.disk().shrink();
+                    machine.disk().fill();
+                }
+                Clock(offset) => machine.set_clock(offset),
                 Unplug => network.unplug(&machine.name),
                 Partition | CannotSend | CannotReceive => {
                     for other in &majority {
@@ -151,6 +190,14 @@ impl Outage {
                 Kill => fleet.start(member),
                 Stop => fleet.members[member].machine.signal(Signal::SIGCONT),
                 Wipe => fleet.join(member, self.majority[0]).await,
+                ShortDisk | FullDisk => {
+                    fleet.wait_for_problem(self.majority[0], member, "disk").await;
+                    fleet.members[member].machine.disk().free();
+                }
+                Clock(_) => {
+                    fleet.wait_for_problem(self.majority[0], member, "clock").await;
+                    fleet.members[member].machine.set_clock("+0");
+                }
                 Unplug | Partition | CannotSend | CannotReceive => {
                     fleet.members.iter().for_each(|it| network.repair(&it.machine.name));
                 }

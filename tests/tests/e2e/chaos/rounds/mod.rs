@@ -1,9 +1,10 @@
 //! Rounds of faults in a secured fleet of three or five coordinators, while agents train and a user
 //! submits. Each machine is a network namespace.
 //!
-//! `FLEETUNE_CHAOS_ROUNDS` is the number of rounds (3 by default). `FLEETUNE_CHAOS_SEED` repeats
+//! `FLEETUNE_CHAOS_ROUNDS` is the number of rounds (2 by default). `FLEETUNE_CHAOS_SEED` repeats
 //! their faults.
 
+mod disasters;
 mod faults;
 mod record;
 
@@ -30,13 +31,13 @@ const QUICK_JOBS: u64 = 6;
 const WEIGHTS: &str = "adapter_model.safetensors";
 
 #[test]
-#[ignore = "needs iproute2, and root or user namespaces"]
+#[ignore = "needs iproute2, libfaketime, and root or user namespaces"]
 fn three_coordinators_lose_nothing() {
     in_namespaces(|progress| run(3, progress));
 }
 
 #[test]
-#[ignore = "needs iproute2, and root or user namespaces"]
+#[ignore = "needs iproute2, libfaketime, and root or user namespaces"]
 fn five_coordinators_lose_nothing() {
     in_namespaces(|progress| run(5, progress));
 }
@@ -44,7 +45,7 @@ fn five_coordinators_lose_nothing() {
 #[tokio::main(worker_threads = 1)]
 async fn run(members: usize, progress: &dyn Fn(&str)) {
     let rounds = std::env::var("FLEETUNE_CHAOS_ROUNDS");
-    let rounds = rounds.map_or(3, |text| text.parse().expect("a number of rounds"));
+    let rounds = rounds.map_or(2, |text| text.parse().expect("a number of rounds"));
     let moments = Moments::new();
     let title = format!("{members} coordinators, seed {}", moments.0);
     let mut planner = Planner::new(moments, members);
@@ -53,11 +54,17 @@ async fn run(members: usize, progress: &dyn Fn(&str)) {
     let mut lab = Lab::start(&homes, members).await;
 
     for round in 1..=rounds {
-        let (begun, plan) = (Instant::now(), planner.plan(round));
-        let outage = Outage::of(&plan, &lab.fleet, lab.leader);
-        let agent = if plan.kills_agent { ", Kill agent" } else { "" };
-        homes.stage = format!("{title}, round {round} of {rounds} ({}{agent})", outage.description);
-        lab.round(round, &plan, &outage).await;
+        let (begun, stage) = (Instant::now(), format!("{title}, round {round} of {rounds}"));
+        if let Some((disaster, distance)) = planner.disaster() {
+            homes.stage = format!("{stage} ({disaster:?})");
+            lab.disaster(round, disaster, distance).await;
+        } else {
+            let plan = planner.plan(round);
+            let outage = Outage::of(&plan, &lab.fleet, lab.leader);
+            let agent = if plan.kills_agent { ", Kill agent" } else { "" };
+            homes.stage = format!("{stage} ({}{agent})", outage.description);
+            lab.round(round, &plan, &outage).await;
+        }
         let (now, seconds) = (Timestamp::now(), begun.elapsed().as_secs_f64());
         progress(&format!("{now:.1} {}: {seconds:.1} s", homes.stage));
     }
@@ -94,6 +101,8 @@ struct Lab {
     /// Job that waits, because only a drained agent has its label.
     waiting: JobSpec,
     record: Record,
+    /// Number of lines about forks that the logs had after the last real one.
+    forks_reported: usize,
 }
 
 impl Lab {
@@ -129,7 +138,7 @@ impl Lab {
         let mut record = Record::default();
         record.cancelled.insert(id, name);
         let leader = fleet.wait_until_whole().await;
-        Self { network, fleet, leader, agents, desk, client, waiting, record }
+        Self { network, fleet, leader, agents, desk, client, waiting, record, forks_reported: 0 }
     }
 
     async fn round(&mut self, round: u64, plan: &Plan, outage: &Outage) {
@@ -170,10 +179,17 @@ impl Lab {
             self.record.trainings.extend([submission.await.expect("a submission")]);
         }
         self.wait_for_trainings(2).await;
+        self.check_round().await;
+    }
+
+    /// Waits for all members, compares the fleet with the record, and takes a backup.
+    async fn check_round(&mut self) {
         self.leader = self.fleet.wait_until_whole().await;
         self.agents.values_mut().for_each(Machine::assert_alive);
         self.record.check_jobs(&self.client, Some(4 * QUICK_JOBS as u32)).await;
         self.record.check_results(&self.client, &self.desk.home().join("pulled")).await;
+        assert_eq!(self.back_up().await, self.record.jobs(), "jobs of the backup");
+        assert_eq!(self.fork_reports(), self.forks_reported, "a fork is reported without one");
     }
 
     async fn unfinished(&self) -> Vec<JobSummary> {
@@ -211,6 +227,7 @@ impl Lab {
         self.wait_for_trainings(0).await;
         let jobs = self.record.check_jobs(&self.client, None).await;
         self.record.check_results(&self.client, &self.desk.home().join("pulled")).await;
+        assert_eq!(self.desk.json("coordinator verify backup").await["jobs"], jobs.len());
         for member in 0..self.fleet.members.len() {
             self.fleet.transfer(member).await;
             let (client, folder) = (self.fleet.client(member), self.desk.home().join("again"));

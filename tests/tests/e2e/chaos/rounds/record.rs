@@ -6,7 +6,7 @@ use std::path::Path;
 
 use fleetune_proto::Client;
 use fleetune_shared::view::{JobFilter, JobPhase, JobSummary};
-use fleetune_shared::{Artifact, Attempt, AttemptEnd, JobId};
+use fleetune_shared::{Artifact, Attempt, AttemptEnd, BlobHash, JobId};
 
 /// Result of a job as it was first seen.
 #[derive(Debug, PartialEq)]
@@ -69,6 +69,11 @@ impl Record {
             pull(client, *id, &result.artifact, folder).await;
         }
         self.results = now;
+    }
+
+    /// Returns the blobs of all results seen so far.
+    pub(super) fn result_blobs(&self) -> impl Iterator<Item = BlobHash> {
+        self.results.values().flat_map(|it| &it.artifact.files).map(|file| file.blob)
     }
 
     /// Pulls the result of every training into `folder`.
