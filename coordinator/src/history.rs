@@ -7,6 +7,9 @@ use fleetune_shared::JobId;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
+/// Highest job number that is believed of a witness, so that a damaged one cannot use up all numbers.
+const WITNESSED_JOB_MAX: u64 = 1 << 40;
+
 pub(crate) fn to_wire(HistoryPoint { epoch, changes, last_job }: HistoryPoint) -> v1::HistoryPoint {
     v1::HistoryPoint { epoch, changes, last_job: last_job.0 }
 }
@@ -38,9 +41,11 @@ impl Coordinator {
              folder was put back to an older copy. Keep all backups, and restore one if it is newer",
             known.last_job
         );
-        // Otherwise, an earlier witness has had them left out.
-        if known.last_job.0.saturating_add(JOBS_SKIPPED_MIN) > fleet.state.last_job().0 {
-            let last_job = JobId(fleet.state.next_job_after_loss(self.clock.now_ms()).0 - 1);
+        let used = known.last_job.0.min(WITNESSED_JOB_MAX) + JOBS_SKIPPED_MIN;
+        // An earlier witness may have caused the jump. Without epochs, a jump would hide the loss.
+        if used > fleet.state.last_job().0 && self.reading().is_some() {
+            let by_time = fleet.state.next_job_after_loss(self.clock.now_ms()).0 - 1;
+            let last_job = JobId(by_time.max(used));
             self.propose(&Command::Recover { jobs: Vec::new(), last_job }).await?;
         }
         Ok(true)

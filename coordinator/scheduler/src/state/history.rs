@@ -48,6 +48,8 @@ pub struct NewHistory {
 pub(super) struct Timeline {
     /// Id of each epoch, and the number of accepted entries up to its end, oldest first.
     epochs: Vector<(u64, u64)>,
+    /// Highest number of a job before the first epoch.
+    jobs_before: u64,
     recovered_from: Vec<String>,
     backup_ms: Option<u64>,
 }
@@ -57,8 +59,12 @@ impl Timeline {
         *self == Self::default()
     }
 
-    /// Counts an accepted entry of an epoch, with the backup that it names.
-    pub(super) fn record(&mut self, epoch: u64, backup_ms: Option<u64>) {
+    /// Counts an accepted entry of an epoch, with the backup that it names. `last_job` is the
+    /// highest number before the entry.
+    pub(super) fn record(&mut self, epoch: u64, last_job: JobId, backup_ms: Option<u64>) {
+        if self.epochs.is_empty() {
+            self.jobs_before = last_job.0;
+        }
         match self.epochs.back_mut() {
             Some((id, changes)) if *id == epoch => *changes += 1,
             last => {
@@ -94,8 +100,12 @@ impl State {
     #[must_use]
     pub fn continues(&self, known: HistoryPoint) -> bool {
         let has = |&(id, changes): &(u64, u64)| id == known.epoch && changes >= known.changes;
-        self.last_job() >= known.last_job
-            && (known.epoch == 0 || self.timeline.epochs.iter().rev().any(has))
+        let Timeline { epochs, jobs_before, .. } = &self.timeline;
+        let has_epoch = match known.epoch {
+            0 => epochs.is_empty() || *jobs_before >= known.last_job.0,
+            _ => epochs.iter().rev().any(has),
+        };
+        has_epoch && self.last_job() >= known.last_job
     }
 
     /// Returns a job number above those that lost continuations of this state have given.
@@ -112,9 +122,9 @@ impl State {
 
     /// Turns a state that is in no log into the first one of a new cluster.
     pub fn begin_history(&mut self, new: NewHistory) {
+        self.timeline.record(new.epoch, self.last_job(), None);
         self.next_job = self.next_job.max(new.next_job.0.saturating_sub(1));
         let timeline = &mut self.timeline;
-        timeline.record(new.epoch, None);
         timeline.backup_ms = None;
         match new.recovered_from {
             Some(cluster) => timeline.recovered_from.push(cluster),
@@ -168,9 +178,18 @@ mod tests {
     }
 
     #[test]
+    fn later_numbers_do_not_hide_a_loss_before_the_first_epoch() {
+        let [mut copy, newer] = [3, 4].map(|next_job| State { next_job, ..State::default() });
+        let own = copy.point();
+        let skip = copy.decide(Command::Recover { jobs: Vec::new(), last_job: JobId(2000) });
+        copy.apply_entry(skip.timed(Some(ClockReading::new(1, 0, 1)))).reply.unwrap();
+        assert!(copy.continues(own) && !copy.continues(newer.point()));
+    }
+
+    #[test]
     fn only_the_latest_epochs_are_kept() {
         let mut timeline = Timeline::default();
-        (1..=EPOCHS_MAX as u64 + 1).for_each(|id| timeline.record(id, None));
+        (1..=EPOCHS_MAX as u64 + 1).for_each(|id| timeline.record(id, JobId(0), None));
         assert_eq!((timeline.epochs.len(), timeline.epochs[0]), (EPOCHS_MAX, (2, 2)));
     }
 

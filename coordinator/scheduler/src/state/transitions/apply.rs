@@ -26,11 +26,11 @@ impl State {
         let mut moved = self.read_clock(&reading);
         entry.command.set_now_ms(self.clock_ms);
         let unheard = self.uptime.unheard.clone();
-        let backup_ms = entry.backup_ms;
+        let (last_job, backup_ms) = (self.last_job(), entry.backup_ms);
         let silent = self.note_silence(&entry.command, &reading);
         let (reply, mut effects) = match self.transition_once(entry) {
             Ok((reply, effects)) => {
-                self.timeline.record(reading.stopwatch, backup_ms);
+                self.timeline.record(reading.stopwatch, last_job, backup_ms);
                 moved.extend(silent.into_iter().filter(|job| self.end_silence(*job, &reading)));
                 (Ok(reply), effects)
             }
