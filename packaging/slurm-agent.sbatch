@@ -36,6 +36,10 @@ if [ -L "$scratch" ] || [ ! -O "$scratch" ]; then
     echo "error: $scratch is not a folder of yours; set FLEETUNE_SCRATCH to another place" >&2
     exit 1
 fi
+# An earlier version of this script may have left a result that is not delivered yet.
+if [ -d "$folder/attempts" ] && [ ! -L "$folder/attempts" ]; then
+    cp -R "$folder/attempts" "$scratch/"
+fi
 for part in blobs attempts; do
     mkdir -p "$scratch/$part"
     rm -rf "${folder:?}/$part"

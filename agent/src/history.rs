@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tracing::warn;
 
 use crate::attempt::AttemptId;
-use crate::runner::now_ms;
+use crate::runner::{Workspace, now_ms};
 
 const FILE: &str = "history.json";
 
@@ -82,20 +82,22 @@ impl History {
     }
 
     /// Moves the output of an attempt that must end out of its workspace, if it is of another history.
-    pub(crate) fn keep_if_orphan(&mut self, id: AttemptId, out: &Path) {
+    pub(crate) fn keep_if_orphan(&mut self, id: AttemptId, workspace: &Workspace) {
         if !self.orphans.remove(&id) {
             return;
         }
         let aside = self.folder.join("set-aside");
         let to = aside.join(format!("{id}.{}", now_ms()));
-        match create_private(&aside).and_then(|()| fs::rename(out, &to)) {
+        match create_private(&aside).and_then(|()| workspace.move_out(&to)) {
             Ok(()) => warn!(
                 "attempt {id}: its result or checkpoints are kept in {}; delete that folder once \
                  nobody needs them",
                 to.display()
             ),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => warn!("attempt {id}: cannot keep {}: {error}", out.display()),
+            Err(error) => {
+                warn!("attempt {id}: cannot keep its output in {}: {error}", to.display());
+            }
         }
     }
 }

@@ -429,7 +429,7 @@ impl Session {
         self.outbox.remove_attempt(id);
         if let Some(control) = self.attempts.get(&id) {
             info!("attempt {id}: killed: {why}");
-            self.history.keep_if_orphan(id, &self.folder.workspace(id).out());
+            self.history.keep_if_orphan(id, &self.folder.workspace(id));
             control.send_replace(Control::Kill);
         }
     }
@@ -477,7 +477,7 @@ impl Session {
             return;
         }
         // An attempt that only waits for the coordinator writes log lines too.
-        if !matches!(message, AttemptMessage::Log { .. })
+        if !matches!(message, AttemptMessage::Log { .. } | AttemptMessage::Waiting { .. })
             && let Some((started, ms)) = self.run_times.get_mut(&id)
         {
             *ms = started.elapsed().as_millis() as u64;

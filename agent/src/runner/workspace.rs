@@ -95,6 +95,23 @@ impl Workspace {
         Ok(to)
     }
 
+    /// Moves `out` to a new folder, or copies it if that is on another disk, as under Slurm.
+    pub(crate) fn move_out(&self, to: &Path) -> io::Result<()> {
+        let out = self.out();
+        match fs::rename(&out, to) {
+            Err(error) if error.kind() == io::ErrorKind::CrossesDevices => {}
+            moved => return moved,
+        }
+        for name in files_of(&out, FolderDepth::All)? {
+            match cache::link(&out.join(name.as_str()), &to.join(name.as_str())) {
+                // The trainer may still run, and remove an old checkpoint.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                copied => copied?,
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the path of a checkpoint in `out`.
     fn checkpoint(&self, name: &str) -> io::Result<PathBuf> {
         if name.contains('/') || FileName::try_from(name.to_owned()).is_err() {
@@ -250,5 +267,16 @@ mod tests {
         assert_eq!(names, ["adapter/a.safetensors", "state.json"]);
         assert!(workspace.stage_checkpoint("../../x").is_err());
         assert!(workspace.stage_checkpoint("..").is_err());
+    }
+
+    #[test]
+    fn the_output_reaches_another_disk() {
+        let (scratch, home) =
+            (tempfile::tempdir_in("/dev/shm").unwrap(), tempfile::tempdir().unwrap());
+        let (workspace, to) = (Workspace::at(scratch.path().into()), home.path().join("7-1"));
+        fs::create_dir_all(workspace.out().join("checkpoint-5")).unwrap();
+        fs::write(workspace.out().join("checkpoint-5/state.json"), "{}").unwrap();
+        workspace.move_out(&to).unwrap();
+        assert_eq!(fs::read(to.join("checkpoint-5/state.json")).unwrap(), b"{}");
     }
 }
