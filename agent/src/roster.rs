@@ -8,6 +8,7 @@ use fleetune_proto::client::{AddressBook, Client};
 use fleetune_shared::AgentName;
 use serde::{Deserialize, Serialize};
 
+use crate::folder::DataFolder;
 use crate::membership::{connect, connect_by, stored_credentials};
 use crate::{AgentError, Settings};
 
@@ -58,9 +59,40 @@ impl Roster {
         }
     }
 
+    /// Returns the name of an agent that was given a `folder` and no name: that of its `machine`, or
+    /// `MACHINE-FOLDER` if it first starts while the agent of the `usual` folder has joined `address`.
+    ///
+    /// # Errors
+    /// One of the folders cannot be read.
+    pub fn default_name(
+        machine: AgentName,
+        folder: &Path,
+        usual: &Path,
+        address: &str,
+    ) -> Result<AgentName, AgentError> {
+        let last = folder.file_name().unwrap_or_default().to_string_lossy();
+        // Without a valid second name, the coordinator's refusal asks for --name.
+        let Ok(second) = AgentName::try_from(format!("{machine}-{last}")) else {
+            return Ok(machine);
+        };
+        let is_second = match Self::read(folder)? {
+            Some(own) => own.name == second,
+            None => {
+                Self::read(usual)?.is_some_and(|first| first.address == address)
+                    && DataFolder::is_in_use(usual)?
+            }
+        };
+        Ok(if is_second { second } else { machine })
+    }
+
     /// Returns the names of the agents.
     pub fn names(&self) -> impl Iterator<Item = &AgentName> {
         self.agents.iter().map(|(name, _)| name)
+    }
+
+    /// Returns the data folders of the agents.
+    pub fn folders(&self) -> impl Iterator<Item = &Path> {
+        self.agents.iter().map(|(_, folder)| folder.as_path())
     }
 
     /// Returns each agent with a client that has its certificate, and writes nothing to its folder.
@@ -84,5 +116,30 @@ impl Roster {
             Ok((agent.clone(), connect(&self.address, credentials, folder)?))
         };
         named.map(client).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_agent_of_a_machine_gets_a_name_of_its_own_and_keeps_it() {
+        let root = tempfile::tempdir().unwrap();
+        let [usual, folder] = ["usual", "two"].map(|name| root.path().join(name));
+        let machine = AgentName::try_from("desk".to_owned()).unwrap();
+        let name =
+            |address| Roster::default_name(machine.clone(), &folder, &usual, address).unwrap();
+        let start = |name, folder: &Path| {
+            let running = DataFolder::open(folder).unwrap();
+            Roster { name, address: "lab:1".into(), agents: Vec::new() }.write(folder).unwrap();
+            running
+        };
+        assert_eq!(name("lab:1"), machine);
+        let first = start(machine.clone(), &usual);
+        assert_eq!(name("other:1"), machine);
+        let _second = start(name("lab:1"), &folder);
+        drop(first);
+        assert_eq!(name("lab:1").as_str(), "desk-two");
     }
 }

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use fleetune_proto::waiting::Waiting;
 use fleetune_scheduler::repos;
 use fleetune_scheduler::state::Effect;
 use fleetune_shared::NotifyTarget;
@@ -29,6 +30,7 @@ pub(crate) struct Replica {
     sweep_at: Instant,
     /// Mark that was written last.
     mark: Option<Mark>,
+    unwritten: Waiting,
 }
 
 impl Replica {
@@ -39,8 +41,10 @@ impl Replica {
         events: UnboundedReceiver<Event<Effect>>,
         notify: Vec<NotifyTarget>,
     ) -> Self {
-        let sweep_at = Instant::now();
-        let mut replica = Self { coordinator, events, notify, leader: None, sweep_at, mark: None };
+        let (sweep_at, unwritten) =
+            (Instant::now(), Waiting::logged("the disk to take cluster.json"));
+        let mut replica =
+            Self { coordinator, events, notify, leader: None, sweep_at, mark: None, unwritten };
         while let Ok(event) = replica.events.try_recv() {
             if !matches!(event, Event::Applied(_)) {
                 replica.on_event(event);
@@ -126,9 +130,12 @@ impl Replica {
             return;
         }
         match mark.write(&self.coordinator.folder) {
-            Ok(()) => self.mark = Some(mark),
+            Ok(()) => {
+                self.mark = Some(mark);
+                self.unwritten.end();
+            }
             // For example, the disk is full. The next tick tries again.
-            Err(error) => tracing::debug!(%error, "the cluster's mark is not written"),
+            Err(error) => self.unwritten.failed(&error.to_string()),
         }
     }
 

@@ -63,6 +63,11 @@ impl Notices {
         Waiting { notices, what, why: None, since: None, silent_for: SILENT_FOR }
     }
 
+    /// Passes on a line that belongs to no loop.
+    pub(crate) fn say(&self, text: String) {
+        (self.read)(Notice { text, is_line: true });
+    }
+
     /// Returns whether a line is due, and counts it. Lines become rarer as a wait gets older.
     fn take_line(&self, why: &str, age: Duration, now: Instant) -> bool {
         let mut last = self.last_line.lock();

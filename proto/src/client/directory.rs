@@ -7,6 +7,7 @@ use super::address_book::{AddressBook, KnownFleet};
 use super::addresses::{distinct, split_addresses};
 use crate::members::MEMBERS_HEADER;
 use crate::tls::Fingerprint;
+use crate::waiting::Notices;
 
 /// Maximum number of members that are taken from one reply.
 const MEMBERS_MAX: usize = 16;
@@ -24,11 +25,19 @@ pub(super) struct Introduction {
 }
 
 #[derive(Debug)]
-pub(super) struct Directory(Mutex<(KnownFleet, Option<AddressBook>)>);
+pub(super) struct Directory(Mutex<(KnownFleet, Option<AddressBook>)>, Mutex<Notices>);
 
 impl Directory {
     pub(super) fn new(given: Vec<String>, authority: Option<Fingerprint>) -> Self {
-        Self(Mutex::new((KnownFleet { authority, given, ..KnownFleet::default() }, None)))
+        Self(
+            Mutex::new((KnownFleet { authority, given, ..KnownFleet::default() }, None)),
+            Mutex::default(),
+        )
+    }
+
+    /// Sets the reader who learns that the fleet has another history.
+    pub(super) fn tell(&self, notices: Notices) {
+        *self.1.lock() = notices;
     }
 
     /// Takes the members from a book, and writes later changes to it.
@@ -97,9 +106,9 @@ impl Directory {
     pub(super) fn adopt(&self, Introduction { url, cluster, members, .. }: Introduction) {
         let known = self.0.lock().0.cluster.clone();
         if !known.is_empty() && known != cluster {
-            tracing::warn!(
+            self.1.lock().say(format!(
                 "the fleet at {url} was recovered, restored or replaced, and may lack recent jobs"
-            );
+            ));
         }
         match members.is_empty() {
             true if self.is_given(&url) => self.update(Some(String::new()), members),

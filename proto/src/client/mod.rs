@@ -141,10 +141,12 @@ impl Client {
     }
 
     /// Adds the members that `book` has for this fleet, and writes to it those that are learned.
+    /// The reader of [`Self::telling`] learns if another cluster has replaced the remembered one.
     #[must_use]
     pub fn remembering(self, book: AddressBook) -> Self {
         let router = &self.router;
         router.directory.remember_in(book);
+        router.directory.tell(self.notices.clone());
         if let Some(url) = router.directory.candidates().first().filter(|it| ***it != *self.address)
         {
             // An invalid entry leaves the given address in use.

@@ -1,5 +1,6 @@
 //! End-to-end tests: the real program, in processes of its own.
 
+mod backups;
 mod bad_inputs;
 mod cache;
 mod chaos;

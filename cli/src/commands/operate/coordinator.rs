@@ -19,7 +19,8 @@ use crate::commands::remove::positive_duration;
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::failure::REFUSED;
 use crate::fleet::{
-    FolderLink, PREFLIGHT, SERVICE_FOLDER, bytes_in, data_folder, init_service, shutdown_signal,
+    FolderLink, PREFLIGHT, SERVICE_FOLDER, bytes_in, data_folder, init_logging, init_service,
+    shutdown_signal,
 };
 use crate::output::{Show, Style, Table};
 
@@ -186,6 +187,10 @@ fn hub_token(path: &Path) -> Result<String, Failure> {
 
 impl Action {
     fn run(self, context: &Context) -> Result<(), Failure> {
+        // These run a coordinator's code, which logs its warnings.
+        if matches!(self, Self::Backup(_) | Self::Restore(_) | Self::Recover(_)) {
+            init_logging("warn");
+        }
         match self {
             Self::Du { data_dir } => {
                 let service = Path::new(SERVICE_FOLDER);

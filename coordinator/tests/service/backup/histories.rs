@@ -10,6 +10,7 @@ use fleetune_coordinator::{
     verify_backup,
 };
 use fleetune_proto::client::{AddressBook, LastBackup};
+use fleetune_proto::waiting::Notices;
 use fleetune_proto::{Client, v1};
 use fleetune_shared::JobId;
 use tempfile::TempDir;
@@ -61,7 +62,14 @@ async fn a_survivor_that_was_behind_overwrites_nothing_and_its_users_find_it() {
     let mut cluster = Cluster::start(3).await;
     let [home, older, newer] = [(); 3].map(|()| TempDir::new().unwrap());
     let given = cluster.members[0].address.to_string();
-    let user = || Client::connect(&given).unwrap().remembering(AddressBook::in_folder(home.path()));
+    let (sender, lines) = std::sync::mpsc::channel();
+    let notices = Notices::lines(move |line| _ = sender.send(line.to_owned()));
+    let user = || {
+        Client::connect(&given)
+            .unwrap()
+            .telling(notices.clone())
+            .remembering(AddressBook::in_folder(home.path()))
+    };
     let (kept, _) = submit_with(&cluster.members[0], "kept", "rows").await;
     take(&cluster.members[0], older.path()).await;
     // The survivor has a file of which its log knows nothing.
@@ -85,6 +93,7 @@ async fn a_survivor_that_was_behind_overwrites_nothing_and_its_users_find_it() {
     let next_job = recover(&older).unwrap().next_job;
     let rig = start_like(survivor, Settings { blob_age_min: Duration::ZERO, ..settings }).await;
     assert_eq!(user().job(kept).await.unwrap().name, "kept");
+    assert!(lines.try_iter().any(|line| line.contains("may lack recent jobs")));
     assert_eq!(user().last_backup().await.unwrap(), LastBackup::Never);
     assert!(next_job > lost && submit_with(&rig, "new", "rows").await.0 == next_job);
     user().collect_garbage().await.unwrap();
@@ -124,6 +133,14 @@ async fn an_old_disk_copy_is_noticed_also_after_it_has_overtaken_the_lost_state(
     fs::write(&manifest, fs::read_to_string(&manifest).unwrap().replace("point", "other")).unwrap();
     assert!(refused_backup(&rig, backup.path()).await.contains("has lost"));
     assert_eq!(submit_with(&rig, "last", "rows").await.0.0, next.0 + 1, "one gap is enough");
+    // The clock does not explain these numbers, and the last one is damaged.
+    for (last_job, expected) in
+        [(9_000_000, 9_001_001), (9_000_000, 9_001_002), (u64::MAX, (1 << 40) + 1001)]
+    {
+        let point = Some(v1::HistoryPoint { last_job, ..<_>::default() });
+        assert!(is_other_history(&rig, v1::Welcome { point, ..session }).await);
+        assert_eq!(submit_with(&rig, &expected.to_string(), "rows").await.0, JobId(expected));
+    }
     assert!(refused_join(rig, newer).await.contains("has lost"));
 }
 

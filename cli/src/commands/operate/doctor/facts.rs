@@ -1,5 +1,6 @@
 //! Observations, before any judgement.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
@@ -25,6 +26,8 @@ pub(super) struct Machine {
     pub(super) sandbox: Fact<bool>,
     /// Free space at each data folder.
     pub(super) disks: Vec<(PathBuf, Fact<ByteSize>)>,
+    /// Folders with files of a lost history, and their sizes.
+    pub(super) set_aside: BTreeMap<PathBuf, ByteSize>,
     pub(super) agents: Vec<LocalAgent>,
     /// Reasons why `disks` and `agents` may be incomplete.
     pub(super) unread: Vec<Failure>,

@@ -1,6 +1,7 @@
 //! Collection of the facts. Nothing is written, and no wait is without a limit.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io, thread};
 
@@ -17,7 +18,7 @@ use crate::Failure;
 use crate::commands::account::env::bundle_failure;
 use crate::commands::operate::agent::to_failure;
 use crate::context::Context;
-use crate::fleet::{Logins, data_folder, local_folders};
+use crate::fleet::{Logins, bytes_in, data_folder, local_folders};
 use crate::output::now_ms;
 
 /// Time for the driver, which may have to wake each GPU first.
@@ -32,6 +33,7 @@ pub(super) async fn machine(limit: Duration) -> Machine {
         driver: on_thread(DRIVER_WITHIN.max(limit), survey).await,
         sandbox: try_isolation().map_err(broken),
         disks: Vec::new(),
+        set_aside: BTreeMap::new(),
         agents: Vec::new(),
         unread: Vec::new(),
     };
@@ -42,7 +44,7 @@ pub(super) async fn machine(limit: Duration) -> Machine {
         let path = fs::read_link(&folder).ok().filter(|it| it.is_absolute()).unwrap_or(folder);
         let read = path.clone();
         let inspected = on_thread(limit, move || inspect(&read)).await;
-        if let Ok((_, Some(roster))) = &inspected {
+        if let Ok(Folder { roster: Some(roster), .. }) = &inspected {
             for (name, client) in roster.observers() {
                 let (name, address) = (name.clone(), roster.address.clone());
                 let client = client.map_err(to_failure);
@@ -52,21 +54,36 @@ pub(super) async fn machine(limit: Duration) -> Machine {
                 });
             }
         }
-        machine.disks.push((path, inspected.map(|(free, _)| free)));
+        machine.set_aside.extend(inspected.iter().flat_map(|it| it.set_aside.clone()));
+        machine.disks.push((path, inspected.map(|it| it.free)));
     }
     machine.agents = requests.join_all().await;
     machine.agents.sort_by(|a, b| a.name.cmp(&b.name));
     machine
 }
 
-/// Returns the free space at a data folder, which need not exist, and its agents.
-fn inspect(folder: &Path) -> Fact<(ByteSize, Option<Roster>)> {
+struct Folder {
+    free: ByteSize,
+    roster: Option<Roster>,
+    set_aside: Vec<(PathBuf, ByteSize)>,
+}
+
+/// Looks at a data folder, which need not exist.
+fn inspect(folder: &Path) -> Fact<Folder> {
     let free = match fs::read_dir(folder) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => free_bytes(folder),
     };
     let free = free.map_err(|error| Failure::new("io", error.to_string()))?;
-    Ok((ByteSize(free), Roster::read(folder).map_err(to_failure)?))
+    let roster = Roster::read(folder).map_err(to_failure)?;
+    let kept = |folder: &Path| {
+        let path = folder.join("set-aside").canonicalize().ok()?;
+        let bytes = bytes_in(&path);
+        (bytes > 0).then_some((path, ByteSize(bytes)))
+    };
+    let set_aside =
+        roster.iter().flat_map(Roster::folders).chain([folder]).filter_map(kept).collect();
+    Ok(Folder { free: ByteSize(free), roster, set_aside })
 }
 
 pub(super) async fn fleet(context: &Context, limit: Duration) -> Result<Fleet, NoFleet> {

@@ -29,6 +29,7 @@ pub(super) fn judge(machine: &Machine) -> Vec<Finding> {
         Err(failure) => vec![Check::Driver.failed(Error, failure, REPAIR_DRIVER)],
     });
     findings.extend(machine.disks.iter().map(disk));
+    findings.extend(machine.set_aside.iter().map(set_aside));
     findings
         .extend(machine.unread.iter().map(|it| Check::Disks.failed(Unchecked, it, READ_FOLDER)));
     findings.extend(machine.agents.iter().map(agent));
@@ -82,6 +83,13 @@ fn disk((folder, free): &(PathBuf, Fact<ByteSize>)) -> Finding {
         Err(failure) => Check::Disks.failed(Unchecked, failure, READ_FOLDER),
     };
     finding.about(folder.display())
+}
+
+fn set_aside((folder, bytes): (&PathBuf, &ByteSize)) -> Finding {
+    let message = format!("{bytes} of files that the fleet no longer knows");
+    let remedy =
+        "save what is needed, then delete the folder (docs/how-to/back-up-a-coordinator.md)";
+    Check::Disks.found(Warning, message, remedy).about(folder.display())
 }
 
 fn agent(LocalAgent { name, address, admitted }: &LocalAgent) -> Finding {

@@ -155,6 +155,7 @@ fn each_fault_of_a_machine_gives_its_own_finding() {
             driver: Ok(None),
             sandbox: Ok(true),
             disks: vec![("/data".into(), Ok(ByteSize(FREE_BYTES_MIN)))],
+            set_aside: [].into(),
             agents: Vec::new(),
             unread: Vec::new(),
         };
