@@ -4,7 +4,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use fleetune_compute::EngineError;
-use fleetune_shared::{BasicError, ByteSize, Device, FailureKind, JobFolder};
+use fleetune_shared::{BasicError, ByteSize, Device, FailureKind, JobFolder, TrainerEvent};
 use fleetune_train::preflight::Preflight;
 use fleetune_train::tasks::EvalOptions;
 use tokio::task::spawn_blocking;
@@ -14,9 +14,15 @@ use crate::runner::{Launch, Process, TrainerOutcome};
 
 /// Memory limit of the child; `crate::rlimits` adds its slack.
 const MEMORY_BYTES: ByteSize = ByteSize(800 << 20);
+/// Limits of the warnings that are taken from the child for one job.
+const WARNINGS_MAX: usize = 8;
+const WARNING_CHARS_MAX: usize = 600;
+/// Text between the index of a job and its warning, in the log of the child.
+const WARNS: &str = " warns: ";
 
 /// Checks jobs whose inputs lie below `root`, in a child process of `program` (this binary). It
-/// reads no other files and reaches no network. Dropping the future kills it.
+/// reads no other files and reaches no network. Dropping the future kills it. Returns the warnings
+/// of each job.
 ///
 /// # Errors
 /// [`BasicError::Input`] with the first mistake of a job. Any other error means that the check did
@@ -25,7 +31,8 @@ pub async fn preflight_confined(
     program: &Path,
     root: &Path,
     jobs: Vec<JobFolder>,
-) -> Result<(), BasicError> {
+) -> Result<Vec<Vec<String>>, BasicError> {
+    let mut warnings = vec![Vec::new(); jobs.len()];
     let failed = |error| BasicError::io(root, error);
     let (out, path) = (root.join("out"), root.join("order.json"));
     let order = Order {
@@ -40,8 +47,17 @@ pub async fn preflight_confined(
     let path = spawn_blocking(write).await.unwrap_or_else(|it| Err(it.into())).map_err(failed)?;
     let launch = Launch { program, order: &path, folder: root, gpu_uuid: None, rewards: None };
     let process = Process::start_without_secrets(&launch).await.map_err(failed)?;
-    match crate::local::finish(process, std::future::pending(), drop).await.map_err(failed)? {
-        TrainerOutcome::Finished(_) => Ok(()),
+    let keep = |event| {
+        if let TrainerEvent::Log { message } = event
+            && let Some((index, text)) = message.split_once(WARNS)
+            && let Some(of_job) = index.parse().ok().and_then(|at: usize| warnings.get_mut(at))
+            && of_job.len() < WARNINGS_MAX
+        {
+            of_job.push(text.chars().take(WARNING_CHARS_MAX).collect());
+        }
+    };
+    match crate::local::finish(process, std::future::pending(), keep).await.map_err(failed)? {
+        TrainerOutcome::Finished(_) => Ok(warnings),
         TrainerOutcome::Failed { kind, message } => Err(match kind {
             FailureKind::Input => BasicError::Input(message),
             FailureKind::OutOfMemory => BasicError::machine("it takes too much memory"),
@@ -51,7 +67,12 @@ pub async fn preflight_confined(
     }
 }
 
-/// Checks jobs in this process.
+/// Returns the event by which the child reports a warning of the job at `index`.
+pub(crate) fn warning_event(index: usize, text: &str) -> TrainerEvent {
+    TrainerEvent::Log { message: format!("{index}{WARNS}{text}") }
+}
+
+/// Checks jobs in this process. `warn` gets each warning with the index of its job.
 ///
 /// # Errors
 /// The first mistake of a job, with the user's names for its files.
@@ -59,24 +80,30 @@ pub fn preflight_here(
     preflight: &mut Preflight,
     jobs: &[JobFolder],
     out: &Path,
+    mut warn: impl FnMut(usize, String),
 ) -> fleetune_compute::Result<()> {
-    for job in jobs {
+    for (index, job) in jobs.iter().enumerate() {
         let checked = match OrderedWork::of(job, out.to_owned(), Device::Cpu, None) {
-            OrderedWork::Train(order) => preflight.training(&order).map(drop),
+            OrderedWork::Train(order) => preflight.training(&order).map(|it| it.notes().to_vec()),
             OrderedWork::Eval { order, options } => {
                 let options = options.as_deref().map(EvalOptions::read).transpose();
                 options.and_then(|it| preflight.evaluation(&order, &it.unwrap_or_default()))
             }
-            OrderedWork::Merge(order) => preflight.merge(&order).map(drop),
-            _ => Ok(()),
+            OrderedWork::Merge(order) => preflight.merge(&order).map(|()| Vec::new()),
+            _ => Ok(Vec::new()),
         };
-        checked.map_err(|error| match is_mistake(&error) {
+        let notes = checked.map_err(|error| match is_mistake(&error) {
             true => {
                 let cause = job.with_user_names(&error.to_string());
+                // Without a recipe, the folder has the name with which the engine's errors begin.
+                let cause = cause.replace("adapter: adapter: ", "adapter: ");
                 EngineError::input(format!("{cause} (job `{}`)", job.spec().name))
             }
             false => error,
         })?;
+        for text in notes.iter().filter_map(|note| note.strip_prefix("warning: ")) {
+            warn(index, job.with_user_names(text));
+        }
     }
     Ok(())
 }

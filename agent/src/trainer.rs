@@ -160,7 +160,9 @@ fn execute(order: &Order, observer: &mut StdoutObserver) -> fleetune_compute::Re
         }
         OrderedWork::Serve(order) => serve(order, observer),
         OrderedWork::Preflight { jobs, out } => {
-            crate::preflight_here(&mut Default::default(), jobs, out)
+            let warn =
+                |index, text: String| observer.event(crate::preflight::warning_event(index, &text));
+            crate::preflight_here(&mut Default::default(), jobs, out, warn)
                 .map(|()| TrainSummary::default())
         }
         OrderedWork::Quantize { model, how, out } => {

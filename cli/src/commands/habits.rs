@@ -4,18 +4,23 @@ use std::ffi::OsString;
 
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
+use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::keys::Key;
 
 use crate::Failure;
-use crate::recipe::Changes;
+use crate::output::{Mode, Output};
+use crate::recipe::{Changes, keys_of};
 
 /// Words that stand for a command.
-const SYNONYMS: [(&str, &str); 10] = [
+const SYNONYMS: [(&str, &str); 12] = [
     ("agent list", "agents"),
     ("agents list", "agents"),
     ("job list", "jobs"),
     ("jobs list", "jobs"),
     ("logs", "job logs"),
     ("pipelines", "pipeline list"),
+    ("pipeline run *", "pipeline"),
+    ("sweep run *", "sweep"),
     ("sweeps", "sweep list"),
     ("job status", "job show"),
     ("status *", "job show"),
@@ -77,6 +82,18 @@ pub(crate) fn explain(line: &Command, args: &[OsString], error: &clap::Error) ->
             "the fleet stores results; `fleetune adapters pull last --out DIR` fetches one".into()
         }
     };
+    let stray = text(ContextKind::InvalidArg).or_else(|| text(ContextKind::InvalidSubcommand));
+    let set = |key: &str, value: &str| {
+        (has("set") && has_effect(key, value))
+            .then(|| format!("`--set {key}={value}` changes this key of the recipe"))
+    };
+    if let Some((key, value)) = stray.and_then(|word| word.split_once('='))
+        && let Some(hint) = set(key, value)
+    {
+        return Some(
+            Failure::usage(&format!("`{path}` takes no argument {key}={value}")).hint(hint),
+        );
+    }
     let (message, hint) = match error.kind() {
         ErrorKind::InvalidSubcommand if path == line.get_name() => {
             let word = text(ContextKind::InvalidSubcommand)?;
@@ -103,16 +120,29 @@ pub(crate) fn explain(line: &Command, args: &[OsString], error: &clap::Error) ->
                 format!("write it as --{dashed}")
             } else if name == "out" || OUT_NAMES.contains(&name) {
                 out()
-            } else if has("set") && Changes::parse([&*format!("{key}=null")]).is_ok() {
-                format!("`--set {key}={}` changes this key of the recipe", value_of(flag, args))
+            } else if key == "resume_from_checkpoint" && has("resume") {
+                "--resume continues from a checkpoint".into()
+            } else if name == "config"
+                && command
+                    .get_positionals()
+                    .any(|it| it.get_id() == "recipe" || it.get_id() == "file")
+            {
+                format!("the file is an argument: `{path} FILE`")
             } else {
-                return None;
+                set(&key, value_of(flag, args))?
             };
             (format!("`{path}` has no option {flag}"), hint)
         }
         _ => return None,
     };
     Some(Failure::usage(&message).hint(hint))
+}
+
+/// Returns whether `--set` with this key changes a recipe. It ignores some keys of other tools.
+fn has_effect(key: &str, value: &str) -> bool {
+    let changed = || Changes::parse([&*format!("{key}={value}")])?.apply(&RecipeFile::default());
+    key.split('.').next().and_then(Key::spelled).is_some()
+        || changed().is_ok_and(|it| !keys_of(&it.announced(&Output::new(Mode::Quiet))).is_empty())
 }
 
 /// Returns the value that the arguments give a flag; `true` if it has none.
@@ -125,8 +155,6 @@ fn value_of<'a>(flag: &str, args: &'a [OsString]) -> &'a str {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::recipe::keys::Key;
-
     use super::*;
     use crate::commands::command_line;
 
@@ -166,6 +194,13 @@ mod tests {
             ("job clone 1 --lora-alpha=8", "`--set lora_alpha=8`"),
             ("sweep r --lr 0.1", "`--set lr=0.1`"),
             ("train r --packing --out o", "`--set packing=true`"),
+            ("train r --resume_from_checkpoint x", "--resume continues"),
+            ("submit --config r", "the file is an argument"),
+            ("submit r --local_rank 0", "error: unexpected argument"),
+            ("submit r --bf16", "`--set bf16=true`"),
+            ("submit r lr=1e-4", "`--set lr=1e-4`"),
+            ("sweep r lr=1e-4", "`--set lr=1e-4`"),
+            ("pipeline run p", "pipeline"),
             ("submit r --dry_run", "write it as --dry-run"),
             ("submit r --wiat", "error: unexpected argument"),
             ("--output", "error: a value is required"),

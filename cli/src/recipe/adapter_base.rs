@@ -13,7 +13,7 @@ use fleetune_shared::{ArtifactFile, ArtifactKind};
 use super::base_files::{fetch_base, local_copy};
 use super::folders::{is_there, path_in};
 use super::hub_model::{ModelSource, require_weights_of_snapshot};
-use super::names::{fetch_weights, result_in, source_of};
+use super::names::{fetch_weights, path_of, result_in, source_of};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{JobWeights, PullRecord, base_files};
@@ -95,7 +95,7 @@ impl Named {
     ) -> Result<Self, Failure> {
         Ok(match result_in(folder, name)? {
             Some(result) => Self::Job(Box::new(result.weights(&context.client()?, None).await?)),
-            None => Self::Local(source_of(context, folder, name, files).await?.path),
+            None => Self::Local(path_of(context, folder, name, files).await?),
         })
     }
 

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use fleetune_data::Tokenizer;
 use fleetune_import::{Expected, Imported, import};
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::{RecipeFile, read_values};
 use fleetune_shared::{Derived, InputSlot, ModelSpec, Recipe};
 
 use super::adapter_base::inherit_base;
-use super::folders::path_in;
-use super::names::{source_of, with_tokens};
+use super::folders::{is_there, path_in};
+use super::names::{source_of, whole_model, with_tokens};
 use super::{Changes, DataSets, ModelSource, RecipeText, RewardModels};
 use crate::Failure;
 use crate::context::Context;
@@ -55,13 +55,20 @@ impl RecipeOnDisk {
     /// of its file.
     pub(crate) fn read(path: &Path) -> Result<Self, Failure> {
         let source = RecipeText::read(path)?;
-        let imported = source.parse(|text| import(text, &source.folder, Expected::Any))?;
+        let explained = |failure: Failure| match source.parse(read_values) {
+            Ok(keys) if keys.get("stages").is_some() => {
+                failure.hint("this is a pipeline, which `fleetune pipeline FILE` runs")
+            }
+            _ => failure,
+        };
+        let imported =
+            source.parse(|text| import(text, &source.folder, Expected::Any)).map_err(explained)?;
         let mut file = match &imported {
             Some(imported) => {
-                source.parse(|_| imported.require_all())?;
+                source.parse(|_| imported.require_all()).map_err(explained)?;
                 imported.recipe.clone()
             }
-            None => source.parse(RecipeFile::read)?,
+            None => source.parse(RecipeFile::read).map_err(explained)?,
         };
         let RecipeText { note, folder, stem, .. } = source;
         if file.name.is_none() {
@@ -141,6 +148,10 @@ impl RecipeOnDisk {
         }
         for name in adapters {
             let adapter = source_of(context, &self.folder, &name, ModelFiles::Adapter).await?;
+            let has = |file| is_there(&adapter.path.join(file));
+            if has("config.json") && !has("adapter_config.json") {
+                return Err(whole_model(&name));
+            }
             self.fetched.insert(name, adapter);
         }
         for name in RewardModels::names(&self.file) {

@@ -16,6 +16,7 @@ mod hub_model;
 mod inputs;
 mod known_hashes;
 mod names;
+mod pinned;
 mod prompting;
 mod resolved;
 mod reward_models;
@@ -34,6 +35,7 @@ pub(crate) use inputs::{InputFile, Origin};
 pub(crate) use names::{
     adapter_path, fetch_adapter, fetch_weights, local_path, named_path, result_in,
 };
+pub(crate) use pinned::pin_references;
 pub(crate) use resolved::ResolvedRecipe;
 pub(crate) use reward_models::{AS_ADAPTER, ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};
 pub(crate) use stored::recipe_of;

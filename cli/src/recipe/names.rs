@@ -32,6 +32,9 @@ pub(super) async fn source_of(
     if let Some(result) = result_in(folder, name)? {
         let client = context.client()?;
         let weights = result.weights(&client, None).await?;
+        if files == ModelFiles::Adapter && weights.artifact.kind == ArtifactKind::Model {
+            return Err(whole_model(name));
+        }
         weights.announce(&context.output);
         // A checkpoint may be replaced before the new job holds its files.
         let is_final = weights.of_checkpoint().is_none();
@@ -57,6 +60,30 @@ pub(super) async fn source_of(
     Ok(path.into())
 }
 
+/// Returns the error for a model in the place of an adapter.
+pub(super) fn whole_model(name: &str) -> Failure {
+    Failure::new("input", format!("`{name}` is a whole model, not an adapter"))
+        .hint("name it as the model, with --model or `model_name_or_path`")
+}
+
+/// Returns the path of [`source_of`]. Refuses a missing one that may be meant as the name of a job.
+pub(super) async fn path_of(
+    context: &Context,
+    folder: &Path,
+    name: &str,
+    files: ModelFiles,
+) -> Result<PathBuf, Failure> {
+    let path = source_of(context, folder, name, files).await?.path;
+    let may_be_result =
+        matches!(files, ModelFiles::Adapter | ModelFiles::Either) && !name.contains('/');
+    match path.metadata() {
+        Err(error) if may_be_result && !is_there(&path) => Err(Failure::io(&path, &error).hint(
+            format!("check the path; a result in the fleet is `job:{name}` or `sweep:{name}`"),
+        )),
+        _ => Ok(path),
+    }
+}
+
 /// Returns the local path of a model or adapter whose name is relative to `folder`, after
 /// downloading `files` of it.
 pub(crate) fn named_path(
@@ -65,7 +92,7 @@ pub(crate) fn named_path(
     name: &Path,
     files: ModelFiles,
 ) -> Result<PathBuf, Failure> {
-    Ok(block_on_to_the_end(source_of(context, folder, &name.to_string_lossy(), files))?.path)
+    block_on_to_the_end(path_of(context, folder, &name.to_string_lossy(), files))
 }
 
 /// Returns the local path of a model that the command line names.
@@ -81,7 +108,7 @@ pub(crate) fn adapter_path(context: &Context, name: &Path) -> Result<PathBuf, Fa
 /// As [`adapter_path`], for a command that has a runtime.
 pub(crate) async fn fetch_adapter(context: &Context, name: &Path) -> Result<PathBuf, Failure> {
     let name = name.to_string_lossy();
-    Ok(source_of(context, Path::new(""), &name, ModelFiles::Adapter).await?.path)
+    path_of(context, Path::new(""), &name, ModelFiles::Adapter).await
 }
 
 /// Downloads a job's weights to the cache folder, unless they are there.

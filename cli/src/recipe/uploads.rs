@@ -49,15 +49,39 @@ impl Uploads {
     pub(crate) async fn send(
         &self,
         client: &Client,
-        mut submission: Submission,
+        submission: Submission,
         output: &Output,
+    ) -> Result<Submission, Failure> {
+        self.identified(submission, |file| store(client, file, output)).await
+    }
+
+    /// Returns a submission with the real hashes of the files on this machine. Sends nothing.
+    pub(crate) async fn hashed(
+        &self,
+        submission: Submission,
+        output: &Output,
+    ) -> Result<Submission, Failure> {
+        self.identified(submission, |file| async move {
+            match file.origin {
+                Origin::Disk => hash(&file.path, file, output).await,
+                _ => Ok((file.input().file.blob, file.bytes)),
+            }
+        })
+        .await
+    }
+
+    /// Replaces provisional hashes and sizes. Calls `identify` once for each file.
+    async fn identified<'a, F: Future<Output = Result<(BlobHash, ByteSize), Failure>>>(
+        &'a self,
+        mut submission: Submission,
+        identify: impl Fn(&'a InputFile) -> F,
     ) -> Result<Submission, Failure> {
         let mut sent = HashMap::new();
         for input in inputs_of(&mut submission).into_iter().flatten() {
             let Some(file) = self.file_of(input) else { continue };
             (input.file.blob, input.file.bytes) = match sent.entry(input.file.blob) {
                 Entry::Occupied(known) => *known.get(),
-                Entry::Vacant(new) => *new.insert(store(client, file, output).await?),
+                Entry::Vacant(new) => *new.insert(identify(file).await?),
             };
         }
         Ok(submission)

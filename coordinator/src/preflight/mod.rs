@@ -6,7 +6,7 @@
 mod folder;
 mod turns;
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::{fs, io};
@@ -19,21 +19,25 @@ use tokio_util::sync::CancellationToken;
 
 use turns::Turns;
 
-/// Number of passed jobs that are remembered.
+/// Number of passed jobs and of their warnings that are remembered.
 const PASSED_MAX: usize = 16_384;
+
+/// Warnings of each job, or the reason why the jobs have not passed.
+pub(crate) type Verdict = Result<Vec<Vec<String>>, BasicError>;
 
 /// Function that checks jobs whose inputs lie below a folder, in a process that ends when the future
 /// is dropped. [`BasicError::Input`] refuses the jobs; any other error leaves them unchecked.
+/// Otherwise it returns the warnings of each job.
 pub type PreflightRunner =
-    fn(PathBuf, Vec<JobFolder>) -> Pin<Box<dyn Future<Output = Result<(), BasicError>> + Send>>;
+    fn(PathBuf, Vec<JobFolder>) -> Pin<Box<dyn Future<Output = Verdict> + Send>>;
 
 /// Checks of one coordinator.
 pub(crate) struct Preflights {
     runner: PreflightRunner,
     folder: PathBuf,
     pub(crate) turns: Turns,
-    /// Fingerprints of jobs that have passed.
-    passed: Mutex<HashSet<blake3::Hash>>,
+    /// Warnings of jobs that have passed, by their fingerprints.
+    passed: Mutex<HashMap<blake3::Hash, Vec<String>>>,
 }
 
 impl Preflights {
@@ -52,7 +56,7 @@ impl Preflights {
         store: BlobStore,
         specs: Vec<JobSpec>,
         checkpoint: Option<Artifact>,
-    ) -> Result<(), BasicError> {
+    ) -> Verdict {
         let (parent, given_up) = (self.folder.clone(), CancellationToken::new());
         let _guard = given_up.clone().drop_guard();
         let link = move || folder::link(&store, &parent, specs, checkpoint.as_ref(), &given_up);
@@ -68,15 +72,16 @@ impl Preflights {
         checked
     }
 
-    pub(crate) fn has_passed(&self, fingerprint: &blake3::Hash) -> bool {
-        self.passed.lock().contains(fingerprint)
+    /// Returns the warnings of a job if it has passed.
+    pub(crate) fn passed(&self, fingerprint: &blake3::Hash) -> Option<Vec<String>> {
+        self.passed.lock().get(fingerprint).cloned()
     }
 
-    pub(crate) fn remember(&self, fingerprints: HashSet<blake3::Hash>) {
+    pub(crate) fn remember(&self, jobs: HashMap<blake3::Hash, Vec<String>>) {
         let mut passed = self.passed.lock();
-        if passed.len() + fingerprints.len() > PASSED_MAX {
+        if passed.values().chain(jobs.values()).map(|it| 1 + it.len()).sum::<usize>() > PASSED_MAX {
             passed.clear();
         }
-        passed.extend(fingerprints);
+        passed.extend(jobs);
     }
 }

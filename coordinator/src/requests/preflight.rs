@@ -1,6 +1,6 @@
 //! Check of a submission's stored files before it is queued.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,14 +14,15 @@ use super::admission::Valid;
 use super::caller::Caller;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::preflight::Preflights;
+use crate::preflight::{Preflights, Verdict};
 
 /// Time that a request waits for its turn, and time for its check. Their sum is less than a client
 /// waits for a reply.
 const TURN_WITHIN: Duration = Duration::from_secs(5);
 const CHECK_WITHIN: Duration = Duration::from_secs(20);
 
-/// Returns an error if the files of a job would make its trainer fail.
+/// Returns an error if the files of a job would make its trainer fail, and adds the warnings about
+/// them to `found`.
 ///
 /// Returns a warning for the user if the check has not come to an end. Nothing is then known against
 /// the jobs, and a small coordinator must not keep large data from the fleet.
@@ -29,6 +30,7 @@ pub(super) async fn require(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     valid: &Valid,
+    found: &mut BTreeSet<String>,
 ) -> Result<Option<String>, Error> {
     let Some(preflights) = coordinator.preflights.as_ref().filter(|_| caller.wants_preflight())
     else {
@@ -37,7 +39,7 @@ pub(super) async fn require(
     let parts = || valid.parts.iter().filter(|part| part.has_all_inputs);
     let specs = valid.jobs().iter().chain(parts().flat_map(|part| &part.jobs)).cloned().collect();
     let checkpoint = valid.resumed().map(|(_, checkpoint)| checkpoint.clone());
-    let why = check_in_turn(coordinator, preflights, caller, specs, checkpoint).await?;
+    let why = check_in_turn(coordinator, preflights, caller, specs, checkpoint, found).await?;
     let omitted = parts().find(|part| part.omitted > 0);
     let omitted =
         omitted.map(|it| format!("it leaves out {} trials of {}", it.omitted, it.subject));
@@ -57,27 +59,34 @@ async fn check_in_turn(
     caller: &Caller,
     specs: Vec<JobSpec>,
     checkpoint: Option<Artifact>,
+    found: &mut BTreeSet<String>,
 ) -> Result<Option<String>, Error> {
     let resumed = checkpoint.clone();
     let jobs = specs.into_iter().map(move |spec| (fingerprint(&spec, resumed.as_ref()), spec));
     let mut jobs: Vec<_> = spawn_blocking(|| jobs.collect()).await?;
     let mut fingerprints = HashSet::new();
-    jobs.retain(|(it, _)| !preflights.has_passed(it) && fingerprints.insert(*it));
+    let mut is_new = |job: &blake3::Hash| {
+        let warnings = preflights.passed(job);
+        found.extend(warnings.iter().flatten().cloned());
+        warnings.is_none()
+    };
+    jobs.retain(|(it, _)| fingerprints.insert(*it) && is_new(it));
     if jobs.is_empty() {
         return Ok(None);
     }
     let turn = timeout(TURN_WITHIN, preflights.turns.wait(caller.to_string())).await;
     let _turn = turn.map_err(|_| Error::Busy)?;
     // The turn before may have been for the same jobs.
-    jobs.retain(|(it, _)| !preflights.has_passed(it));
+    jobs.retain(|(it, _)| is_new(it));
     if jobs.is_empty() {
         return Ok(None);
     }
-    let specs = jobs.into_iter().map(|(_, spec)| spec).collect();
+    let (fingerprints, specs): (Vec<_>, _) = jobs.into_iter().unzip();
     let checked = check(coordinator, preflights, specs, checkpoint);
     let why = match timeout(CHECK_WITHIN, checked).await.ok().transpose()? {
-        Some(Ok(())) => {
-            preflights.remember(fingerprints);
+        Some(Ok(warnings)) => {
+            found.extend(warnings.iter().flatten().cloned());
+            preflights.remember(fingerprints.into_iter().zip(warnings).collect());
             return Ok(None);
         }
         Some(Err(BasicError::Input(mistake))) => return Err(Error::Invalid(mistake)),
@@ -94,7 +103,7 @@ async fn check(
     preflights: &Preflights,
     specs: Vec<JobSpec>,
     checkpoint: Option<Artifact>,
-) -> Result<Result<(), BasicError>, Error> {
+) -> Result<Verdict, Error> {
     let inputs = specs.iter().flat_map(|spec| &spec.inputs).map(|input| &input.file);
     let files: Vec<_> = inputs.chain(checkpoint.iter().flat_map(|it| &it.files)).cloned().collect();
     let blobs: HashSet<_> = files.iter().map(|file| (file.blob, file.bytes.0)).collect();

@@ -5,6 +5,7 @@
 //!                                                                     └─▶ dry run: a copy of the state
 //! ```
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fleetune_proto::client::Remarks;
@@ -30,6 +31,8 @@ struct Checked {
     earlier: Option<Reply>,
     /// Warnings of a preflight that did not end, and of trials that fit no GPU.
     warnings: Vec<String>,
+    /// Warnings about the files. They stay out of a job's log, to which its trainer writes its own.
+    of_files: BTreeSet<String>,
 }
 
 async fn check(
@@ -50,13 +53,14 @@ async fn check(
             for part in valid.parts.iter().filter(|_| earlier.is_none()) {
                 warnings.extend(part.require_fit(state)?);
             }
-            Ok::<_, Error>(Checked { valid, earlier, warnings })
+            Ok::<_, Error>(Checked { valid, earlier, warnings, of_files: BTreeSet::new() })
         })
     };
     let mut checked =
         if is_small { admit(coordinator) } else { coordinator.read_local(admit).await? }?;
     if checked.earlier.is_none() {
-        let unfinished = preflight::require(coordinator, caller, &checked.valid).await?;
+        let unfinished =
+            preflight::require(coordinator, caller, &checked.valid, &mut checked.of_files).await?;
         checked.warnings.splice(..0, unfinished);
     }
     Ok(checked)
@@ -70,13 +74,13 @@ pub(crate) async fn dry_run(
     submission: Submission,
 ) -> Result<DryRun, Error> {
     // No real request has an empty id.
-    let Checked { valid, warnings, .. } =
+    let Checked { valid, warnings, of_files, .. } =
         check(coordinator, caller, RequestId(String::new()), submission).await?;
     let files = if caller.wants_preflight() { valid.files() } else { Vec::new() };
     let (jobs, Valid { command, parts }) = (valid.jobs().to_vec(), valid);
     coordinator.require_submittable(files, command).await?;
     let mut run = views::read(coordinator, caller, |views| views.dry_run(jobs, parts)).await?;
-    run.warnings.extend(warnings);
+    run.warnings.extend(warnings.into_iter().chain(of_files));
     Ok(run)
 }
 
@@ -86,7 +90,7 @@ async fn submit(
     request: RequestId,
     submission: Submission,
 ) -> Result<(Reply, Remarks), Error> {
-    let Checked { valid, earlier, warnings } =
+    let Checked { valid, earlier, warnings, of_files } =
         check(coordinator, caller, request, submission).await?;
     let resumed = valid.resumed().map(|(from, checkpoint)| (from, checkpoint.step));
     let reply = match earlier {
@@ -94,7 +98,7 @@ async fn submit(
         None => coordinator.submit(valid.files(), valid.command).await?,
     };
     let mut remarks = Remarks::default();
-    remarks.warnings.clone_from(&warnings);
+    remarks.warnings.extend(warnings.iter().cloned().chain(of_files));
     if let Reply::Submitted(outcomes) = &reply
         && (resumed.is_some() || !warnings.is_empty())
     {

@@ -14,6 +14,9 @@ use super::{Web, WebError};
 use crate::error::Error;
 use crate::requests::{Caller, submission};
 
+const SWEEP_LEFT_OUT: &str =
+    "this is one job, so the recipe's `sweep` is left out; `fleetune sweep` runs its trials";
+
 /// Recipe for the model and data of an earlier job.
 #[derive(Deserialize)]
 pub(super) struct NewJob {
@@ -26,7 +29,12 @@ pub(super) struct NewJob {
 }
 
 impl NewJob {
-    fn submission(&self, web: &Web, caller: &Caller) -> Result<Submission, Error> {
+    /// Returns the job, and a warning if a part of the recipe is left out.
+    fn submission(
+        &self,
+        web: &Web,
+        caller: &Caller,
+    ) -> Result<(Submission, Option<String>), Error> {
         let from = self.from;
         let JobSpec { user, work, mut inputs, model, .. } = web.coordinator.state(|state| {
             caller.require_read(state, from, "use its model and data")?;
@@ -42,6 +50,7 @@ impl NewJob {
             file = written_recipe(&file, &inputs);
         }
         file.clone().into_stored().check_received().map_err(invalid)?;
+        let warning = file.sweep.is_some().then(|| SWEEP_LEFT_OUT.to_owned());
         let recipe = Recipe::try_from(file).map_err(invalid)?;
         let earlier = written_recipe(earlier.file(), &inputs);
         let Derived { kept, missing } = derive(&earlier, &inputs, &recipe, |_| false);
@@ -53,7 +62,7 @@ impl NewJob {
         }
         let user = caller.user().map_or(user, ToString::to_string);
         let spec = JobSpec::training(recipe.into(), kept, model).map_err(invalid)?;
-        Ok(Submission::Jobs(vec![JobSpec { user, ..spec }]))
+        Ok((Submission::Jobs(vec![JobSpec { user, ..spec }]), warning))
     }
 }
 
@@ -63,8 +72,9 @@ pub(super) async fn plan(
     Extension(caller): Extension<Caller>,
     Json(new): Json<NewJob>,
 ) -> Result<Json<Value>, WebError> {
-    let submission = new.submission(&web, &caller)?;
-    let run = submission::dry_run(&web.coordinator, &caller, submission).await?;
+    let (submission, warning) = new.submission(&web, &caller)?;
+    let mut run = submission::dry_run(&web.coordinator, &caller, submission).await?;
+    run.warnings.extend(warning);
     let job = run.jobs.first().ok_or_else(|| Error::Internal("a job has no plan".into()))?;
     let mut plan = json!(job.plan);
     plan["accepted"] = json!(!job.prospect.is_refusal());
@@ -78,8 +88,9 @@ pub(super) async fn submit(
     Extension(caller): Extension<Caller>,
     Json(new): Json<NewJob>,
 ) -> Result<Json<Value>, WebError> {
-    let (ids, warnings) =
-        submit_all(&web, &caller, caller.request_id(), new.submission(&web, &caller)?).await?;
+    let (submission, warning) = new.submission(&web, &caller)?;
+    let (ids, mut warnings) = submit_all(&web, &caller, caller.request_id(), submission).await?;
+    warnings.extend(warning);
     Ok(Json(json!({"id": ids.first(), "warnings": warnings})))
 }
 

@@ -23,7 +23,7 @@ const PREFLIGHT: PreflightRunner = |_, jobs| {
     Box::pin(std::future::ready(match jobs[0].spec().name.as_str() {
         "bad rows" => Err(fleetune_shared::BasicError::Input("row 1 is bad".into())),
         "huge rows" => Err(fleetune_shared::BasicError::machine("é".repeat(20_000))),
-        _ => Ok(()),
+        _ => Ok(vec![Vec::new(); jobs.len()]),
     }))
 };
 

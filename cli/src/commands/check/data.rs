@@ -138,6 +138,18 @@ impl Checker {
         Self { preflight, output, said, has_shown_rows: false, _progress: progress }
     }
 
+    /// Prints a warning of a check elsewhere, unless this one has printed it. Files may have other
+    /// folders there.
+    pub(crate) fn warn(&self, text: &str) {
+        fn words(text: &str) -> impl Iterator<Item = &str> {
+            text.split([' ', '`', '(']).filter_map(|word| word.rsplit('/').next())
+        }
+        let text = format!("warning: {text}");
+        if !self.said.iter().any(|said| words(said).eq(words(&text))) {
+            self.output.note(&sanitize_line(&text));
+        }
+    }
+
     pub(crate) fn training(&mut self, order: &TrainOrder) -> Result<Checked, Failure> {
         let (checked, output) = (self.preflight.training(order)?, self.output);
         for note in checked.notes().iter().filter(|note| self.said.insert((*note).clone())) {

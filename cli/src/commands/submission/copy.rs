@@ -12,23 +12,32 @@ use fleetune_train::preflight::Preflight;
 use crate::Failure;
 use crate::recipe::{InputFile, Origin, Uploads, is_weights};
 
+/// Outcome of a check that has passed.
+#[derive(Default)]
+pub(super) struct Findings {
+    pub(super) warnings: Vec<String>,
+    /// Whether the weight files of a base were left out.
+    pub(super) lacks_weights: bool,
+}
+
 /// Checks the jobs of a submission as the coordinator would.
 pub(super) async fn check(
     client: &Client,
     submission: &Submission,
     uploads: &Uploads,
-) -> Result<(), Failure> {
+) -> Result<Findings, Failure> {
+    let mut found = Findings::default();
     let (specs, checkpoint) = match submission {
         Submission::Jobs(specs) => (specs.as_slice(), None),
         Submission::Resume { from, spec: Some(spec), .. } => {
             (std::slice::from_ref(&**spec), client.job(*from).await?.checkpoint)
         }
-        _ => return Ok(()),
+        _ => return Ok(found),
     };
     for spec in specs {
-        check_job(client, spec, checkpoint.as_ref(), uploads).await?;
+        check_job(client, spec, checkpoint.as_ref(), uploads, &mut found).await?;
     }
-    Ok(())
+    Ok(found)
 }
 
 async fn check_job(
@@ -36,6 +45,7 @@ async fn check_job(
     spec: &JobSpec,
     checkpoint: Option<&Artifact>,
     uploads: &Uploads,
+    found: &mut Findings,
 ) -> Result<(), Failure> {
     let root = tempfile::tempdir().map_err(|it| Failure::io(&std::env::temp_dir(), &it))?;
     let job = JobFolder::new(root.path().to_owned(), spec.clone(), checkpoint.is_some());
@@ -45,6 +55,7 @@ async fn check_job(
         match local {
             None if input.role == InputRole::Model && is_weights(&input.file) => {
                 preflight.without_weights(job.model());
+                found.lacks_weights = true;
             }
             _ => files.push((&input.file, local, job.path_of(input))),
         }
@@ -61,5 +72,5 @@ async fn check_job(
             None => _ = client.download(file.blob, file.bytes, &at, |_, _| {}).await?,
         }
     }
-    Ok(preflight_here(&mut preflight, &[job], root.path())?)
+    Ok(preflight_here(&mut preflight, &[job], root.path(), |_, text| found.warnings.push(text))?)
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use fleetune_proto::client::Remarks;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::view::{JobFilter, JobView};
@@ -28,6 +29,9 @@ const UPLOADS_MAX: u32 = 3;
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 /// Number of the newest jobs of a name, and of a user, that are searched for an earlier resumption.
 const RESUMPTIONS_SEARCHED: u32 = 50;
+
+const WEIGHTS_LEFT_OUT: &str = "the dry run leaves out the base's weight files, which are not on \
+    this machine; the submission checks them";
 
 /// Part of the preflight that this machine lacks the files for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,7 +88,15 @@ impl Submitter {
             self.unchecked = self.unchecked.max(Unchecked::Weights);
             self.checker.preflight.without_weights(&run.model.path);
         }
-        self.checker.training(&run.order(Default::default(), Device::Cpu)?).map(Some)
+        let mut checked = self.checker.training(&run.order(Default::default(), Device::Cpu)?);
+        if let Err(Failure::Error(report)) = &mut checked
+            && run.model.has_weights_elsewhere()
+        {
+            // Its folder is in a cache.
+            report.message =
+                report.message.replace(&*run.model.path.to_string_lossy(), &run.recipe.model);
+        }
+        checked.map(Some)
     }
 
     /// Checks a run, and returns its job.
@@ -182,7 +194,9 @@ impl Submitter {
         if self.lacks_dtype && is_group(&submission) {
             note_empty_fleet(client, output).await;
         }
-        let submitted = Box::pin(self.upload_and_submit(client, &submission)).await;
+        let (submitted, remarks) =
+            Remarks::collect(Box::pin(self.upload_and_submit(client, &submission))).await;
+        remarks.warnings.iter().for_each(|it| self.checker.warn(it));
         let submitted = submitted.map_err(|failure| self.explained(failure))?;
         if !submitted.refused.is_empty() && !submitted.accepted.is_empty() {
             output.note(&format!("queued: {}", job_ranges(&submitted.ids())));
@@ -223,22 +237,38 @@ impl Submitter {
         client: &Client,
         submission: Submission,
     ) -> Result<Plans, Failure> {
-        let (submission, output) = (self.with_user(client, submission), &self.output);
-        let answer = timeout(ANSWER_WITHIN, client.agents()).await;
-        if answer.map_or(true, |it| it.is_err_and(|error| error.code == ErrorCode::Unavailable)) {
+        let (mut submission, output) = (self.with_user(client, submission), &self.output);
+        let mut lacks_weights = self.unchecked == Unchecked::Weights;
+        // A coordinator that has described an earlier job is there, and has files to check.
+        if self.earlier.is_empty()
+            && !matches!(submission, Submission::Resume { .. })
+            && !answers(client).await
+        {
             output.note(&format!(
                 "no coordinator answers at {}, so the plan ignores the fleet's GPUs and queue",
                 client.addresses().join(",")
             ));
+            if lacks_weights {
+                output.note(WEIGHTS_LEFT_OUT);
+            }
             return Ok(Plans::default());
+        }
+        // The hashes decide which stages reuse a result, and so need no GPU.
+        if matches!(submission, Submission::Pipeline(_)) {
+            submission = Box::pin(self.uploads.hashed(submission, output)).await?;
         }
         let checks_there = self.leaves_check() && self.uploads.is_empty();
         let asked = if checks_there { client.clone() } else { client.without_preflight() };
         let verdict = Box::pin(dry_run(&asked, &submission)).await;
-        let verdict = verdict.map_err(|error| self.explained(error.into()))?;
+        let mut verdict = verdict.map_err(|error| self.explained(error.into()))?;
         if self.leaves_check() && !checks_there && self.unchecked == Unchecked::All {
             let checked = Box::pin(copy::check(client, &submission, &self.uploads)).await;
-            checked.map_err(|failure| self.explained(failure))?;
+            let found = checked.map_err(|failure| self.explained(failure))?;
+            verdict.warnings.extend(found.warnings);
+            lacks_weights = found.lacks_weights;
+        }
+        if lacks_weights && !checks_there {
+            output.note(WEIGHTS_LEFT_OUT);
         }
         let (mut warnings, mut outcome) =
             (BTreeSet::from_iter(verdict.warnings), Submitted::default());
@@ -249,7 +279,7 @@ impl Submitter {
                 outcome.refused.push((job.name.clone(), job.plan.clone()));
             }
         }
-        warnings.iter().for_each(|text| output.note(&sanitize_line(&format!("warning: {text}"))));
+        warnings.iter().for_each(|text| self.checker.warn(text));
         outcome.refusal(output.style_notes()).map(|()| Plans(verdict.jobs))
     }
 
@@ -284,6 +314,11 @@ impl Submitter {
         Failure::new("not_found", format!("the model or data of {of} {jobs} was removed"))
             .hint("`fleetune job clone JOB --print` prints a recipe for `fleetune submit`")
     }
+}
+
+async fn answers(client: &Client) -> bool {
+    let answer = timeout(ANSWER_WITHIN, client.agents()).await;
+    answer.is_ok_and(|it| !it.is_err_and(|error| error.code == ErrorCode::Unavailable))
 }
 
 fn is_group(submission: &Submission) -> bool {

@@ -93,11 +93,10 @@ impl Encoder {
             Sample::LiteralPrompt(prompt) => self.literal(&prompt, None, false),
             _ if self.template.is_some() => self.encode_all(vec![sample]).remove(0),
             Sample::Chat { .. } | Sample::ChatPrompt(_) | Sample::Answered(_) => {
-                Err(BasicError::input(format!(
-                    "a conversation needs a chat template, and {} has none; \
-                 name one as `chat_template`, or give one as `chat_template_path`",
-                    self.tokenizer.path().display()
-                )))
+                Err(BasicError::input(
+                    "a conversation needs a chat template, and the model has none; \
+                     name one as `chat_template`, or give one as `chat_template_path`",
+                ))
             }
         }
     }

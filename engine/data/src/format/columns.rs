@@ -19,16 +19,23 @@ pub(crate) struct Columns<'a> {
     read: RefCell<Vec<&'a str>>,
     /// Names that the file has for the columns.
     written: Option<&'a DataNames>,
+    /// Columns of the file that a template has made into `instruction`.
+    templated: Option<Vec<&'a String>>,
 }
 
 impl<'a> Columns<'a> {
     pub(crate) fn new(values: &'a Map<String, Value>) -> Self {
-        Self { values, read: RefCell::default(), written: None }
+        Self { values, read: RefCell::default(), written: None, templated: None }
     }
 
     /// Takes a row whose columns were renamed by `names`. Errors have the names of the file.
     pub(crate) fn renamed(values: &'a Map<String, Value>, names: &'a DataNames) -> Self {
         Self { written: Some(names), ..Self::new(values) }
+    }
+
+    /// Makes errors list these columns in place of the prompt that a template has made of them.
+    pub(crate) fn with_templated(self, templated: Option<Vec<&'a String>>) -> Self {
+        Self { templated, ..self }
     }
 
     fn written<'n>(&'n self, name: &'n str) -> &'n str {
@@ -73,7 +80,15 @@ impl<'a> Columns<'a> {
 
 /// Formats the names of all columns for an error message.
 pub(crate) fn names(columns: &Columns<'_>) -> String {
-    let names: Vec<_> = columns.values.keys().map(String::as_str).collect();
+    let mut names = Vec::new();
+    for name in columns.values.keys() {
+        match columns.templated.as_ref().filter(|_| name == "instruction") {
+            Some(read) => names.extend(
+                read.iter().map(|it| it.as_str()).filter(|it| it == name || !columns.has(it)),
+            ),
+            None => names.push(columns.written(name)),
+        }
+    }
     if names.is_empty() { "none".into() } else { format!("`{}`", names.join("`, `")) }
 }
 

@@ -215,7 +215,8 @@ impl Parser {
         }
         self.rules.apply(&mut row, self.format, self.shaper.has_template);
         let given = Arc::clone(&self.given);
-        let columns = Columns::renamed(&row, &given.names);
+        let templated = filled.prompt.as_ref().map(|it| it.columns.iter().collect());
+        let columns = Columns::renamed(&row, &given.names).with_templated(templated);
         let line = match self.format {
             DataFormat::Preference => preferences::pair(&columns, self.vocab_size)?,
             DataFormat::Kto => preferences::labelled_completion(&columns, self.vocab_size)?,

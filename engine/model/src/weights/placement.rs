@@ -18,6 +18,7 @@ use fleetune_spec::model_spec::{ModuleRole, ModuleSpec, NGramHash};
 use crate::Result;
 use crate::weights::files::invalid_file;
 use crate::weights::part::Part;
+use crate::weights::source::whole_reward_model;
 use crate::weights::source::{EMBEDDING, HEAD, SCORE};
 
 impl Part {
@@ -84,9 +85,7 @@ impl Placement {
             }
         }
         if found.left.contains_key(SCORE) {
-            let why = "is a whole reward model, which scores texts and writes none; name its base and its adapter, \
-                       or load it in transformers";
-            return Err(invalid_file(path, why));
+            return Err(whole_reward_model(path));
         }
         for module in spec.stored_modules() {
             for (name, shape) in module.tensors() {

@@ -88,6 +88,28 @@ pub fn head_warning(path: &Path, spec: &ModelSpec) -> Result<Option<String>> {
     }))
 }
 
+/// Refuses a whole reward model by its configuration, for a model whose weights are elsewhere.
+///
+/// # Errors
+/// [`EngineError::input`] if it is one, and as [`spec_of`].
+pub fn refuse_classifier(path: &Path) -> Result<()> {
+    let Layout::Folder { config, .. } = Layout::of(path)? else { return Ok(()) };
+    // Other mistakes of the file are left to `spec_of`.
+    let keys = read_config(&config, |text| Ok(serde_json::from_str::<serde_json::Value>(text)))?;
+    match keys.unwrap_or_default()["architectures"][0].as_str() {
+        Some(class) if class.ends_with("ForSequenceClassification") => {
+            Err(whole_reward_model(path))
+        }
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn whole_reward_model(path: &Path) -> EngineError {
+    let why = "is a whole reward model, which scores texts and writes none; name its base and its \
+               adapter, or load it in transformers";
+    invalid_file(path, why)
+}
+
 fn read_config<T>(config: &Path, parse: fn(&str) -> Result<T, ModelSpecError>) -> Result<T> {
     let io = |e| EngineError::io(config, e);
     let bytes = std::fs::metadata(config).map_err(io)?.len();

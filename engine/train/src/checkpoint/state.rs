@@ -144,7 +144,10 @@ impl State {
             "the base model"
         };
         require_same(folder, models, earlier.model, self.model)?;
-        require_same(folder, "the data", earlier.data, self.data)
+        require_same(folder, "the data", earlier.data, self.data).map_err(|error| {
+            let causes = "other rows, another chat template or another tokenizer";
+            EngineError::input(format!("{error} (the data are tokens, so the cause is {causes})"))
+        })
     }
 }
 
@@ -237,5 +240,7 @@ mod tests {
         assert!(reordered.unwrap_err().to_string().contains("`rank_pattern` was {\"b\""));
         assert!(refused(|now| now.model = BlobHash([9; 32])).contains("the base model was"));
         assert!(refused(|now| now.data = BlobHash([9; 32])).contains("the data was"));
+        assert!(refused(|now| now.data = BlobHash([9; 32])).contains("another chat template"));
+        assert!(refused(|now| now.recipe.max_steps = Some(200)).contains("`init_adapter`"));
     }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fleetune_model::adapter::{self, Adapter};
-use fleetune_model::{WeightFiles, spec_of};
+use fleetune_model::{WeightFiles, refuse_classifier, spec_of};
 use fleetune_shared::recipe::{Online, Quantization};
 use fleetune_shared::{AdapterConfig, ModelSpec, TrainOrder};
 
@@ -36,6 +36,9 @@ impl Headers {
         let is_weightless = is_random || self.weightless.contains(path);
         let (spec, files) = self.bases.get((path, is_weightless), || {
             if is_weightless {
+                if !is_random {
+                    refuse_classifier(path)?;
+                }
                 return Ok((spec_of(path)?, None));
             }
             let files = WeightFiles::open(path)?;

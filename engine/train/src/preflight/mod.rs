@@ -95,11 +95,11 @@ impl Preflight {
         }
     }
 
-    /// Checks an evaluation.
+    /// Checks an evaluation, and returns the notes and warnings for the user.
     ///
     /// # Errors
     /// Those that [`evaluate_with`](crate::tasks::evaluate_with) has from the inputs alone.
-    pub fn evaluation(&mut self, order: &EvalOrder, options: &EvalOptions) -> Result<()> {
+    pub fn evaluation(&mut self, order: &EvalOrder, options: &EvalOptions) -> Result<Vec<String>> {
         let base = self.headers.base(&order.model, false)?;
         let how = order.quantization.unwrap_or(Quantization::AsStored { bfloat16: false });
         let mut spec = base.spec.clone();
@@ -127,23 +127,24 @@ impl Preflight {
     /// # Errors
     /// As [`Self::merge`], and if a file cannot be written.
     pub fn write_merge_outline(&mut self, order: &MergeOrder, folder: &Path) -> Result<()> {
-        let (base, spec) = (order.model.clone(), self.merged_spec(order)?);
+        let (base, (spec, scores)) = (order.model.clone(), self.merged_spec(order)?);
         let format = ModelFormat::resolve_if_any(&base, Some(&order.adapter), None)?;
         let format = Arc::new(format.map(|it| it.files(false)).transpose()?.unwrap_or_default());
-        let outline = Outline { base, spec, adapter: None, format, stop_ids: Vec::new() };
+        let outline = Outline { base, spec, adapter: None, scores, format, stop_ids: Vec::new() };
         outline.write(folder)?;
         write_stop_tokens(folder, &stop_tokens_of(folder, &outline.spec))
     }
 
-    fn merged_spec(&mut self, order: &MergeOrder) -> Result<ModelSpec> {
+    /// Returns the configuration of a merged model, and whether it is a reward model.
+    fn merged_spec(&mut self, order: &MergeOrder) -> Result<(ModelSpec, bool)> {
         let base = self.headers.base(&order.model, false)?;
         let mut adapter = base.load(&order.adapter)?;
         let fitted =
             base.expand_token_rows(&mut adapter).and_then(|()| adapter.fit_for_merge(&base.spec));
-        let (mut spec, _) = fitted.map_err(|error| error.at(order.adapter.display()))?;
+        let (mut spec, score) = fitted.map_err(|error| error.at(order.adapter.display()))?;
         require_own_base(order, base.base_mismatch(&adapter)?.as_deref())?;
         spec.tie_word_embeddings &= !adapter.changes_tables();
-        Ok(spec)
+        Ok((spec, score.is_some()))
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use fleetune_data::FormatFiles;
 use fleetune_model::adapter::{self, Adapter};
-use fleetune_model::{save_config_and_tokenizer, write_stop_tokens};
+use fleetune_model::{mark_as_classifier, save_config_and_tokenizer, write_stop_tokens};
 use fleetune_shared::{AdapterConfig, ModelSpec};
 use safetensors::Dtype;
 
@@ -23,6 +23,8 @@ pub(super) struct Outline {
     pub(super) spec: ModelSpec,
     /// `None` for a whole model.
     pub(super) adapter: Option<AdapterConfig>,
+    /// Whether it is a reward model.
+    pub(super) scores: bool,
     pub(super) format: Arc<FormatFiles>,
     pub(super) stop_ids: Vec<u32>,
 }
@@ -33,6 +35,9 @@ impl Outline {
         fs::create_dir_all(folder).map_err(io)?;
         let Some(config) = &self.adapter else {
             save_config_and_tokenizer(folder, &self.spec, &self.base, Dtype::F32)?;
+            if self.scores {
+                mark_as_classifier(folder)?;
+            }
             self.format.write(folder)?;
             return write_stop_tokens(folder, &self.stop_ids);
         };

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use fleetune_data::Preview;
 use fleetune_model::{EMBEDDING, HEAD, head_warning, selected_tensors};
 use fleetune_shared::model_spec::HEAD_MODULE;
-use fleetune_shared::recipe::{HeldOut, Method};
+use fleetune_shared::recipe::{HeldOut, Method, Objective};
 use fleetune_shared::{Device, ModelSpec, TrainOrder};
 
 use super::headers::Headers;
@@ -135,7 +135,8 @@ pub(super) fn check(
         (format, stop_ids) = (Arc::clone(&loaded.format_files), loaded.ends.ids());
     }
     let (base, adapter) = (order.model.clone(), planned.map(|planned| planned.config));
-    let outline = Outline { base, spec: spec.clone(), adapter, format, stop_ids };
+    let scores = matches!(recipe.objective, Objective::Reward(_));
+    let outline = Outline { base, spec: spec.clone(), adapter, scores, format, stop_ids };
     Ok(Checked(Arc::new(Findings {
         notes,
         reward_warnings,

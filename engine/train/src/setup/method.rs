@@ -63,8 +63,8 @@ pub(crate) fn plan(
         return Ok(None);
     }
     let (adapter, score) = adapter(order, recipe, base, observer)?;
-    if let Some(message) = base.base_mismatch(&adapter)? {
-        observer.event(TrainerEvent::Log { message });
+    if let Some(why) = base.base_mismatch(&adapter)? {
+        observer.event(TrainerEvent::Log { message: format!("warning: {why}") });
     }
     let mut config = AdapterConfig {
         base_model_name_or_path: Some(recipe.model.clone()),

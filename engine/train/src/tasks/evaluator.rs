@@ -54,7 +54,7 @@ impl Candidate {
         order: &EvalOrder,
         options: &EvalOptions,
         sample: Option<usize>,
-    ) -> Result<()> {
+    ) -> Result<Vec<String>> {
         let options =
             EvalOptions { limit: options.limit.into_iter().chain(sample).min(), ..options.clone() };
         let adapters = std::slice::from_ref(&order.adapter);
@@ -63,7 +63,7 @@ impl Candidate {
         if sample != Some(candidate.tasks.items.len()) {
             check_columns(&candidate.tasks.items, options.rewards())?;
         }
-        candidate.encode(spec, order.max_new_tokens).map(drop)
+        candidate.encode(spec, order.max_new_tokens).map(|(.., notes)| notes)
     }
 
     /// Tokenises the tasks, which must fit the model's context. Also returns the notes for the user.

@@ -453,6 +453,7 @@ pub struct RecipeFile {
     pub eval_on_start: Option<bool>,
     /// Rows that each evaluation also measures as `fleetune eval` does, such as questions with answers.
     /// They give `eval_acc`, `eval_acc_norm`, `eval_exact_match` and `eval_tasks_loss`.
+    /// Needs held-out rows too: set `eval_dataset` or `test_split_size`.
     pub eval_tasks: Option<String>,
     /// Maximum number of tokens in an answer to a row of `eval_tasks`. Default 64.
     pub eval_max_new_tokens: Option<u64>,

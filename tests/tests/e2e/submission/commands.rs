@@ -9,18 +9,18 @@ const SWEPT: &str = r#"eval_dataset=more.jsonl sweep={"parameters":{"r":[2,4]}}"
 
 /// Runs a command that succeeds, and returns its notes.
 #[track_caller]
-fn notes(lab: &Lab, line: &str) -> String {
+pub(super) fn notes(lab: &Lab, line: &str) -> String {
     let output = lab.0.cli(&Vec::from_iter(line.split_whitespace()));
     let notes = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{line}: {notes}");
     notes
 }
 
-fn pipeline(lab: &Lab, stages: &Value) {
+pub(super) fn pipeline(lab: &Lab, stages: &Value) {
     lab.write("p.json", json!({"stages": stages}).to_string());
 }
 
-fn stage(words: &str) -> Value {
+pub(super) fn stage(words: &str) -> Value {
     json!({"recipe": "run.json", "set": keys(words)})
 }
 

@@ -1,5 +1,6 @@
 //! All ways to make a job give the same weights, and find the same mistakes before the queue.
 
+mod advice;
 mod cases;
 mod commands;
 mod lab;

@@ -14,7 +14,7 @@ use super::draft::Draft;
 use super::tasks;
 use crate::Failure;
 use crate::commands::check::data::unusable;
-use crate::output::{Output, Progress, thousands};
+use crate::output::{Output, Progress, sanitize_line, thousands};
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
 
 /// Number of rows that are tokenised to measure lengths.
@@ -25,6 +25,8 @@ const COUNTED_MAX: u64 = 1_000_000;
 const HELD_OUT_MAX: u64 = 500;
 /// Unit of `max_length`, in tokens.
 const LENGTH_UNIT: u64 = 64;
+/// Usual names of a column with the class of a text.
+const LABELS: [&str; 6] = ["label", "labels", "category", "class", "sentiment", "target"];
 /// Keys by which the user chooses the held-out rows.
 pub(super) const HELD_OUT_KEYS: [&str; 2] = ["test_split_size", "eval_dataset"];
 
@@ -80,8 +82,11 @@ pub(super) fn describe(
     let files = planned.data.sets.concat();
     let mut reader = RowFiles::new(planned.recipe.data.encoding.as_deref())?;
     let (first, count) = count(&mut reader, &files, COUNTED_MAX, output)?;
-    if let Some(first) = first {
-        describe_columns(draft, first);
+    if let Some(label) = first.and_then(|first| describe_columns(draft, first)) {
+        output.note(&sanitize_line(&format!(
+            "warning: the rows are learned as plain text, without the column `{label}`; to learn it \
+             as the answer, add --set 'completion_template={{{{ {label} }}}}'"
+        )));
     }
     let recipe = draft.recipe()?;
     let count = recipe.data.rows_max.map_or(count, |most| count.min(most));
@@ -188,11 +193,11 @@ fn count(
 }
 
 /// Adds the task for the format of a row, or the names of its columns if it has no known format.
-pub(super) fn describe_columns(draft: &mut Draft, mut row: Row) {
+/// Returns a column of labels that the recipe does not read.
+pub(super) fn describe_columns(draft: &mut Draft, mut row: Row) -> Option<String> {
+    let label = row.keys().find(|name| LABELS.contains(&&*name.to_lowercase())).cloned();
     // The check of the data reports columns whose names cannot be told apart.
-    if fold_column_names(&mut row).is_err() {
-        return;
-    }
+    fold_column_names(&mut row).ok()?;
     let names_answer = draft.is_given(&["completion_template", "id2label"]);
     let is_named = names_answer
         || draft.is_given(&[
@@ -206,6 +211,7 @@ pub(super) fn describe_columns(draft: &mut Draft, mut row: Row) {
         Some(DataFormat::Kto) if !names_answer => {
             draft.put("task", "kto", "the rows are labelled good or bad");
         }
+        Some(DataFormat::Text) if !is_named && !draft.is_given(&["init_adapter"]) => return label,
         None if !is_named => {
             if let Some((question, answer)) = question_and_answer(&row) {
                 let mut columns = json!({"instruction": question, "output": answer});
@@ -219,4 +225,5 @@ pub(super) fn describe_columns(draft: &mut Draft, mut row: Row) {
         }
         _ => {}
     }
+    None
 }

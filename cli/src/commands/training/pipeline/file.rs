@@ -169,6 +169,10 @@ pub(super) fn sorted<T>(
             let (name, stage) = &left[0];
             let unknown = needs(stage).into_iter().find(|need| !names.contains(need));
             return Err(refused(match unknown {
+                Some(need) if need.contains('@') => format!(
+                    "stage `{name}` needs `{need}`, but a stage passes on only its result; leave out \
+                     the part from `@`, and set `load_best_model_at_end` there for its best weights"
+                ),
                 Some(need) => {
                     let names = names.join("`, `");
                     format!("stage `{name}` needs `{need}`, expected one of `{names}`")

@@ -1,7 +1,7 @@
 //! Conversion of a pipeline file to its specification. Each stage is checked against the outlines of
 //! the results that it uses.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
 
 use fleetune_scheduler::sweep::Values;
@@ -66,7 +66,7 @@ pub(super) async fn plan(
             stage.needs().iter().try_for_each(|name| planner.need(name, None).map(drop))?;
             let Some(mut disk) = recipe else { return planner.merge_or_evaluation(&data) };
             args.apply(&mut disk.file);
-            planner.training(context, disk).await
+            Box::pin(planner.training(context, disk)).await
         };
         let (mut work, result) =
             Box::pin(work).await.map_err(|it| of_stage(&name, &planned, it))?;
@@ -181,7 +181,26 @@ impl<'a> Planner<'a, '_> {
         let (work, mut result) = fitting.next().expect("there is at least one attempt");
         result.outlines.extend(fitting.flat_map(|(_, other)| other.outlines));
         result.outlines.truncate(OUTLINES_MAX);
+        self.warn_of_other_base(&result.base)?;
         Ok((work, result))
+    }
+
+    /// Warns if the stage continues the adapter of one that does not train on `base`.
+    fn warn_of_other_base(&self, base: &Base) -> Result<(), Failure> {
+        if let Some(parent) = self.provider(InputRole::Adapter).map(|at| &self.earlier[at as usize])
+            && parent.result.base.differs_from(base)?
+        {
+            self.warn(&format!(
+                "`init_adapter: {}` is trained on another base; on its own merged model it counts \
+                 twice, so remove `init_adapter` or name its base",
+                parent.spec.result_name()
+            ));
+        }
+        Ok(())
+    }
+
+    fn warn(&self, text: &str) {
+        self.output.note(&sanitize_line(&format!("warning: stage `{}`: {text}", self.name)));
     }
 
     /// Takes a check for each trial that may win an earlier sweep, and returns those that passed.
@@ -258,7 +277,7 @@ impl<'a> Planner<'a, '_> {
                 );
             }
             ArtifactKind::Model if stage.eval.is_some() => {
-                _ = self.need(name, Some(InputRole::Model))?
+                _ = self.need(name, Some(InputRole::Model))?;
             }
             _ => return Err(refused(format!("`{name}` makes no adapter to merge"))),
         }
@@ -331,7 +350,8 @@ impl<'a> Planner<'a, '_> {
             };
             Ok(self.submitter.preflight().map(|it| it.evaluation(&order, &options)).transpose()?)
         }));
-        self.fitting(checks)?;
+        let notes: BTreeSet<_> = self.fitting(checks)?.into_iter().flatten().flatten().collect();
+        notes.iter().filter_map(|it| it.strip_prefix("warning: ")).for_each(|it| self.warn(it));
         Ok(EvalSpec { max_new_tokens, task_tokens, ..EvalSpec::default() })
     }
 }

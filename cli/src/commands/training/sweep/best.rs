@@ -12,7 +12,7 @@ use crate::commands::submission::{Submitter, TrainingArgs};
 use crate::context::Context;
 use crate::fleet::best_job;
 use crate::output::JobRecipe;
-use crate::recipe::{SetArgs, recipe_of};
+use crate::recipe::{SetArgs, pin_references, recipe_of};
 
 #[derive(Debug, Args)]
 pub(super) struct Best {
@@ -57,6 +57,7 @@ impl Best {
         }
         if !self.submit {
             self.args.send.refuse_without("--submit")?;
+            pin_references(&client, &job, &mut file, output).await?;
             let recipe = json!(self.args.changed(&file, &changes, output)?);
             return output.show(&JobRecipe { job: job.id, recipe });
         }

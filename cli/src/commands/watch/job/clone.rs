@@ -9,7 +9,7 @@ use crate::commands::submission::{Plans, Submitter, TrainingArgs};
 use crate::context::Context;
 use crate::fleet::Selector;
 use crate::output::{JobRecipe, Show, Style, sanitize_line};
-use crate::recipe::{InputFile, SetArgs, recipe_of};
+use crate::recipe::{InputFile, SetArgs, pin_references, recipe_of};
 
 /// Submits a new job with the recipe, model and data of another one. Needs no files on this
 /// machine, and uploads only those that --set names.
@@ -32,8 +32,9 @@ impl CloneJob {
         let (changes, output) = (self.set.changes()?, &context.output);
         let client = context.client()?;
         let job = client.job(self.job.resolve_one(&client).await?).await?;
-        let earlier = recipe_of(&job)?;
+        let mut earlier = recipe_of(&job)?;
         if self.print {
+            pin_references(&client, &job, &mut earlier, output).await?;
             let recipe = json!(self.args.changed(&earlier, &changes, output)?);
             return output.show(&JobRecipe { job: job.id, recipe });
         }

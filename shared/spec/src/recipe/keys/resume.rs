@@ -11,7 +11,8 @@ use crate::recipe::{Recipe, RecipeFile, SweepStrategy};
 /// Key that a resumed run must not change, with its values as JSON or `absent`.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error(
-    "`{key}` was {then}, now it is {now}; resume with what the run began with, or begin a new run"
+    "`{key}` was {then}, now it is {now}; resume with what the run began with, or begin a new run, \
+     which can start from these weights as `init_adapter` (a whole model as `model_name_or_path`)"
 )]
 #[non_exhaustive]
 pub struct ChangedKey {

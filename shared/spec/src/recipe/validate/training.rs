@@ -260,7 +260,9 @@ pub(super) fn evaluation(
         ("eval_tasks", file.eval_tasks.is_some()),
     ];
     if nothing {
-        rules.absent(&keys, "without `eval_dataset` or `test_split_size`")?;
+        let when = "without `eval_dataset` or `test_split_size`; evaluations need held-out rows, so \
+                    add one of them, such as `test_split_size: 0.1`";
+        rules.absent(&keys, when)?;
     }
     let metric = file.metric_for_best_model.clone().unwrap_or(file.default_metric().into());
     let default = match file.eval_steps {

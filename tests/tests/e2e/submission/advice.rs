@@ -1,0 +1,103 @@
+//! Warnings and hints reach the user, and a dry run agrees with its submission.
+
+use serde_json::json;
+
+use super::commands::{notes, pipeline, stage};
+use super::lab::Lab;
+
+const REWARD: &str = "task=reward dataset_name=pairs.jsonl";
+
+#[track_caller]
+fn says_once(lab: &Lab, line: &str, part: &str) {
+    let notes = notes(lab, line);
+    assert_eq!(notes.matches(part).count(), 1, "{line}: {notes}");
+}
+
+#[track_caller]
+fn refuses(lab: &Lab, line: &str, part: &str) {
+    let error = lab.run(line).expect_err(line);
+    assert!(error.contains(part), "{line}: {error}");
+}
+
+#[test]
+fn results_of_other_jobs_are_named_and_checked() {
+    let mut lab = Lab::new();
+    lab.0.start_agent("one", "2GiB");
+    lab.recipe("run", "");
+    pipeline(&lab, &json!({"a": stage(""), "b": stage("init_adapter=job:a"), "c": {"merge": "b"}}));
+    lab.run("pipeline p.json --wait").unwrap();
+    lab.run("pipeline p.json --gpu H100 --dry-run").unwrap();
+    refuses(&lab, "pipeline p.json --gpu H100 --set seed=9 --dry-run", "cannot run");
+    lab.recipe("reward", REWARD);
+    lab.run("submit reward.json --wait").and_then(|_| lab.run("merge --job 4 --wait")).unwrap();
+    assert_eq!(lab.run("job clone 2 --print").unwrap()["recipe"]["init_adapter"], "job:1");
+
+    for (line, part) in [
+        ("eval --job 5 --data rows.jsonl", "is a whole reward model"),
+        ("eval --job 4 --data rows.jsonl", "\"adapter: it is a reward model"),
+        ("submit run.json --set model_name_or_path=job:5", "job:5: is a whole reward model"),
+        ("submit run.json --set init_adapter=job:3", "`job:3` is a whole model"),
+    ] {
+        refuses(&lab, &format!("{line} --dry-run"), part);
+    }
+    let merged = "submit run.json --set model_name_or_path=job:3";
+    says_once(&lab, &format!("{merged} --dry-run"), "leaves out the base's weight files");
+    // The second check is remembered.
+    for _ in 0..2 {
+        let warning = "warning: the adapter was trained on another base";
+        says_once(&lab, &format!("{merged} --set init_adapter=job:2"), warning);
+    }
+    for command in
+        [merged, "job clone 1 --dry-run", "job clone 1 --set dataset_name=more.jsonl --dry-run"]
+    {
+        says_once(&lab, &format!("{command} --set rank_pattern.typo=4"), "`typo`");
+    }
+    for route in ["/plan", "/jobs"] {
+        let reply =
+            lab.post(route, 1, r#"test_split_size=1 sweep={"parameters":{"r":[2,4]}}"#).unwrap();
+        assert!(reply["warnings"].to_string().contains("`sweep` is left out"), "{reply}");
+    }
+    lab.run("adapters remove 1").unwrap();
+    says_once(&lab, "job clone 2 --print", "`job:a` may now mean other weights");
+}
+
+#[test]
+fn stages_know_what_earlier_ones_make() {
+    let lab = Lab::new();
+    lab.recipe("run", "");
+    let whole = stage(&format!("{REWARD} use_peft=false"));
+    for stages in [
+        json!({"b": whole, "c": {"eval": "rows.jsonl", "of": "b"}}),
+        json!({"a": stage(REWARD), "b": {"merge": "a"}, "c": stage("model_name_or_path=job:b")}),
+    ] {
+        pipeline(&lab, &stages);
+        refuses(&lab, "pipeline p.json", "job:b: is a whole reward model");
+    }
+    let twice = stage("model_name_or_path=job:b init_adapter=job:a");
+    pipeline(&lab, &json!({"a": stage(""), "b": {"merge": "a"}, "c": twice}));
+    says_once(&lab, "pipeline run p.json --dry-run", "is trained on another base");
+    refuses(&lab, "pipeline p.json --set c:init_adapter=job:a@latest", "only its result");
+    refuses(&lab, "submit p.json", "`fleetune pipeline FILE`");
+}
+
+#[test]
+fn local_mistakes_get_their_remedy() {
+    let lab = Lab::new();
+    lab.recipe("run", "");
+    lab.recipe("dpo", "task=dpo dataset_name=labels.jsonl prompt_template={{text}}");
+    for (line, part) in [
+        ("submit dpo.json", "`text`"),
+        ("submit run.json --set eval_tasks=questions.jsonl", "`test_split_size: 0.1`"),
+        ("submit run.json --set init_adapter=base", "is a whole model"),
+        ("eval --adapter tone --data rows.jsonl", "`job:tone`"),
+        ("export tone --gguf out.gguf", "`job:tone`"),
+    ] {
+        refuses(&lab, line, part);
+    }
+    let (init, warning) = ("init base labels.jsonl", "without the column `label`");
+    says_once(&lab, init, warning);
+    std::fs::remove_file(lab.path("recipe.yaml")).unwrap();
+    let notes = notes(&lab, &format!("{init} --set completion_template={{{{label}}}}"));
+    assert!(!notes.contains(warning), "{notes}");
+    says_once(&lab, "train run.json --out base", "the base's own folder");
+}
