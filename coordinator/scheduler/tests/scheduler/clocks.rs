@@ -1,9 +1,10 @@
 //! Ages, limits, usage and tokens across outages and steps of the date.
 
-use fleetune_scheduler::state::{AccessChange, Command, State};
-use fleetune_shared::{Attempt, Day, JobId, Limits, UsageFilter};
+use fleetune_scheduler::state::{AccessChange, ClockReading, Command, State};
+use fleetune_shared::{Attempt, Day, JobId, Limits, RequestId, UsageFilter};
 
 use crate::scenario::{Fleet, is_queued, needs};
+use crate::sweep::spec;
 
 const HOUR: u64 = 3_600_000;
 const DAY: u64 = 24 * HOUR;
@@ -107,6 +108,62 @@ fn an_attempt_that_outlives_the_coordinator_is_charged_as_its_agent_has_measured
         fleet.join("desk", 10.0, &[(job, Attempt(1))]);
         fleet.finish(job);
         assert_eq!(usage_ms(&fleet, None), charged);
+    }
+}
+
+#[test]
+fn a_late_entry_of_an_earlier_term_does_not_end_the_charge_of_an_attempt() {
+    let (mut fleet, job) = timed_fleet();
+    let late = ClockReading::new(1, 2 * HOUR, fleet.now_ms);
+    restart(&mut fleet, 0);
+    fleet.join("desk", 10.0, &[(job, Attempt(1))]);
+    let entry = fleet.state.decide(Command::Clock { now_ms: fleet.now_ms });
+    fleet.state.apply_entry(entry.timed(Some(late)));
+    fleet.settle();
+    pass(&mut fleet, 3 * HOUR);
+    fleet.finish(job);
+    assert_eq!(usage_ms(&fleet, None), 5 * HOUR);
+}
+
+#[test]
+fn no_step_of_the_date_spends_the_budget_of_a_sweep() {
+    let sweep = spec("{budget: {gpu_hours: 2.5}, parameters: {seed: [1]}}");
+    for (step, hours) in every_step() {
+        let (mut fleet, first) = timed_fleet();
+        fleet.finish(first);
+        let (request, spec) = (RequestId("sweep".into()), Box::new(sweep.clone()));
+        fleet.apply(Command::StartSweep { request, spec, now_ms: fleet.now_ms }).reply.unwrap();
+        fleet.settle();
+        let spent_ms = |it: &Fleet| it.state.gpu_ms(it.state.sweeps().next().unwrap(), it.now_ms);
+        let trial = JobId(2);
+        fleet.start(trial);
+        pass(&mut fleet, HOUR);
+        step(&mut fleet, hours);
+        assert_eq!(spent_ms(&fleet), HOUR, "{hours}");
+        fleet.join("desk", 10.0, &[(trial, Attempt(1))]);
+        pass(&mut fleet, HOUR);
+        step(&mut fleet, hours);
+        fleet.join("desk", 10.0, &[]);
+        assert_eq!(spent_ms(&fleet), 2 * HOUR, "{hours}: after the attempt was lost");
+    }
+}
+
+#[test]
+fn a_result_ages_under_a_clock_that_is_set_all_the_time() {
+    for step_ms in [2_000, -2_000] {
+        let (mut fleet, job) = timed_fleet();
+        fleet.finish(job);
+        let mut dates = Vec::new();
+        for _ in 0..1_500 {
+            dates.push(fleet.now_ms);
+            fleet.wait(HOUR);
+            fleet.now_ms = fleet.now_ms.saturating_add_signed(step_ms);
+            fleet.settle();
+        }
+        for (date_ms, hours) in dates.iter().rev().zip(1..).step_by(7) {
+            let age_ms = fleet.state.age_ms(*date_ms);
+            assert!(((hours - 1) * HOUR..=hours * HOUR).contains(&age_ms), "{hours}: {age_ms}");
+        }
     }
 }
 

@@ -20,7 +20,7 @@ fn file(sweep: &str) -> RecipeFile {
     RecipeFile::read(&text).expect("a valid recipe")
 }
 
-fn spec(sweep: &str) -> SweepSpec {
+pub(crate) fn spec(sweep: &str) -> SweepSpec {
     let rows = ArtifactFile {
         name: "rows.jsonl".to_owned().try_into().expect("a name"),
         blob: BlobHash([1; 32]),

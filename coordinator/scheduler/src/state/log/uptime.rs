@@ -14,7 +14,7 @@ use fleetune_shared::JobId;
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of spans. Dates of dropped ones count as the start of the oldest that is kept.
+/// Maximum number of spans. The oldest are merged, so that dates age under a clock that is often set.
 const SPANS_MAX: usize = 1_000;
 
 /// The leader's clocks at the time of an entry.
@@ -58,6 +58,15 @@ pub(in crate::state) struct MeasuredSpan {
 impl MeasuredSpan {
     pub(in crate::state) fn ms(self) -> u64 {
         self.to_ms.saturating_sub(self.from_ms)
+    }
+
+    /// Returns one span for this one and the next, by which no date is older than it is. The dates of
+    /// `next` lose the step between both, so a span that is shorter than that step is dropped.
+    fn merged(self, next: Self) -> Self {
+        if self.ms() < next.from_ms.saturating_sub(self.to_ms) {
+            return next;
+        }
+        Self { to_ms: self.to_ms.saturating_add(next.ms()).min(next.to_ms), ..self }
     }
 }
 
@@ -115,7 +124,8 @@ impl Uptime {
             self.spans.push_back(MeasuredSpan { from_ms: date_ms, to_ms: date_ms });
         }
         if self.spans.len() > SPANS_MAX {
-            self.spans.pop_front();
+            let second = self.spans.remove(1);
+            self.spans[0] = self.spans[0].merged(second);
         }
     }
 

@@ -127,6 +127,8 @@ impl State {
                 live: job.attempt,
             });
         };
+        // An agent that stayed connected through a gap sends no `Join` that would end it.
+        self.uptime.unheard.remove(&id);
         if let Some((key, sample)) = decided.sample {
             self.corrections.record(key, sample);
         }
