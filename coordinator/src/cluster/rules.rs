@@ -78,6 +78,11 @@ pub(super) fn check_removal(view: &MembersView, id: MemberId) -> Result<(), Erro
             "without {id}, only {reachable} of {count} voters would be reachable, which is no majority; start or remove the unreachable ones first"
         )));
     }
+    if member.role == MemberRole::Leader && view.successor().is_none() {
+        return Err(Error::Members(format!(
+            "{id} leads, and no other coordinator can; `fleetune coordinator members` shows their problems"
+        )));
+    }
     let fewest = others.iter().filter_map(|other| other.blobs_missing).min();
     if member.blobs_missing.is_some_and(|own| fewest.is_none_or(|fewest| fewest > own)) {
         return Err(Error::Members(format!(
@@ -124,6 +129,15 @@ pub(super) mod tests {
     }
 
     pub(in crate::cluster) const FINE: Option<(u64, u64)> = Some((0, 0));
+
+    #[test]
+    fn a_leader_is_not_removed_while_no_other_member_can_lead() {
+        let mut view = view(&[(Leader, FINE), (Follower, FINE)]);
+        view.members[1].problem = Some("its disk is full".into());
+        let error = check_removal(&view, MemberId(1)).unwrap_err().to_string();
+        assert!(error.contains("no other coordinator can"), "{error}");
+        assert!(check_removal(&view, MemberId(2)).is_ok());
+    }
 
     #[test]
     fn a_learner_votes_once_it_has_the_log_and_the_leaders_blobs() {
