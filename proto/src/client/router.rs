@@ -106,7 +106,10 @@ impl Router {
             }
         }
         let mut state = self.state.lock();
-        if let Some(url) = self.only_other_address(&state.current) {
+        // The member of a lost route may have joined the fleet again.
+        let Route { connection, lost, .. } = &*state.current;
+        let again = lost.is_cancelled().then(|| connection.url.to_string());
+        if let Some(url) = self.only_other_address(&state.current).or(again) {
             let opened = state.connector.open(&url);
             state.current = Route::new(opened.map_err(|it| Status::unavailable(it.message))?);
         }
@@ -208,5 +211,17 @@ async fn supervise(router: Weak<Router>, route: Weak<Route>) {
         if requests && router.search(&route, STREAM_HEDGE_DELAY).await.is_ok_and(|moved| moved) {
             return route.lost.cancel();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::client::Client;
+
+    #[tokio::test]
+    async fn a_lost_route_gets_no_further_request() {
+        let router = Client::connect("127.0.0.1:1").unwrap().router;
+        router.route().await.unwrap().lost.cancel();
+        assert!(!router.route().await.unwrap().lost.is_cancelled());
     }
 }
