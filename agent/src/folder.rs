@@ -52,6 +52,14 @@ impl DataFolder {
         }
     }
 
+    /// Returns whether an agent runs on the folder `root`.
+    pub(crate) fn is_in_use(root: &Path) -> Result<bool, AgentError> {
+        match Self::open(root) {
+            Err(AgentError::Locked(_)) => Ok(true),
+            opened => opened.map(|_| false),
+        }
+    }
+
     /// Returns the agent's key, which is created at the first start.
     pub(crate) fn key(&self) -> Result<String, AgentError> {
         let path = self.root.join("agent.key");

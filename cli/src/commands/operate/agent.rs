@@ -78,7 +78,8 @@ enum Action {
 /// GPU that an agent offers, and the agent's name and folders.
 #[derive(Debug, Args)]
 pub(crate) struct GpuArgs {
-    /// Name of the agent, unique in the fleet [default: the machine's name]
+    /// Name of the agent, unique in the fleet [default: the machine's name; a second agent with
+    /// --data-dir adds that of its folder]
     #[arg(long)]
     name: Option<AgentName>,
     /// Device to compute on
@@ -122,14 +123,14 @@ pub(crate) struct GpuArgs {
 impl GpuArgs {
     /// Builds the agent's settings. The trainer is this program unless `--trainer` is given.
     pub(crate) fn settings(&self, join: &str) -> Result<Settings, Failure> {
-        let name = match &self.name {
-            Some(name) => name.clone(),
-            None => own_name(),
-        };
-        let data_dir = match &self.data_dir {
-            Some(folder) => folder.clone(),
-            None => data_folder(&format!("agent-{name}"))?,
-        };
+        let mut name = self.name.clone().unwrap_or_else(own_name);
+        let usual = data_folder(&format!("agent-{name}"));
+        // A user without a home folder has no usual one.
+        if let (None, Some(folder), Ok(usual)) = (&self.name, &self.data_dir, &usual) {
+            name = fleetune_agent::Roster::default_name(name, folder, usual, join)
+                .map_err(|error| Failure::new("io", error.to_string()))?;
+        }
+        let data_dir = self.data_dir.clone().map_or(usual, Ok)?;
         let vram = match (self.vram, &self.gpu_name) {
             (None, Some(gpu)) if self.device == DeviceArg::Cpu => {
                 Some(crate::commands::check::estimate::nominal_memory(gpu)?)
