@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use fleetune_proto::client::{AddressBook, host_and_port, split_addresses};
 use fleetune_proto::tls::{Credentials, Proof, Token, TokenKind};
+use fleetune_proto::waiting::Notices;
 use fleetune_proto::{Client, Login, uses_tls};
 use tokio::runtime::Runtime;
 
@@ -19,7 +20,7 @@ pub(crate) struct Context {
     /// Address of the coordinator, or several with commas.
     pub(crate) coordinator: String,
     /// Whether the user chose the address, by a flag or a login.
-    is_chosen: bool,
+    pub(crate) is_chosen: bool,
     /// Absent if the user has no login for the coordinator.
     credentials: Option<Credentials>,
     /// Writer of the login in `credentials`; absent for a token from the environment.
@@ -66,6 +67,12 @@ impl Context {
         Self { begun, output, coordinator, is_chosen, credentials, login_origin, way_in, book }
     }
 
+    /// Returns a context whose clients write no file and print no note.
+    pub(crate) fn observer(&self) -> Self {
+        let book = self.book.clone().map(AddressBook::read_only);
+        Self { output: self.output.silent(), book, ..self.clone() }
+    }
+
     /// Returns whether a command may be meant for the coordinators at `address`: the user chose one
     /// of their fleet, or none.
     pub(crate) fn may_mean(&self, address: &str) -> bool {
@@ -97,10 +104,14 @@ impl Context {
         Some(Token { kind: TokenKind::User, authority, secret })
     }
 
-    /// Lets a client use the addresses that earlier commands have learned, and keep its own.
+    /// Lets a client use the addresses that earlier commands have learned, and keep its own. It says
+    /// on stderr why a request waits.
     pub(crate) fn remembering(&self, client: Client) -> Client {
+        let output = self.output;
+        let notices = Notices::lines(move |line| output.interject(line));
+        let client = client.telling(notices.clone());
         match &self.book {
-            Some(book) => client.remembering(book.clone()),
+            Some(book) => client.remembering(book.clone()).noting_changes(book.clone(), notices),
             None => client,
         }
     }

@@ -10,6 +10,7 @@
 
 mod forward;
 mod headers;
+mod last_change;
 mod passage;
 mod protocol;
 mod routes;

@@ -22,6 +22,8 @@ pub(crate) struct Caller {
     /// Hash of the sender, the path and the id of a request that has one.
     request: Option<blake3::Hash>,
     wants_preflight: bool,
+    /// Whether the sender has made a change that the fleet has lost.
+    pub(crate) knows_lost_change: bool,
 }
 
 /// Details of a request that its handler reports to the gate.
@@ -58,7 +60,13 @@ impl Reader for Caller {
 
 impl Caller {
     pub(crate) fn new(identity: Identity) -> Self {
-        Self { identity, notes: Arc::default(), request: None, wants_preflight: true }
+        Self {
+            identity,
+            notes: Arc::default(),
+            request: None,
+            wants_preflight: true,
+            knows_lost_change: false,
+        }
     }
 
     /// Returns the caller with the id of its request. Ids of other callers and routes are distinct.

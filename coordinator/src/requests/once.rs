@@ -34,6 +34,11 @@ pub(crate) async fn propose_removal(
     command: Command,
     removal: Option<Removal>,
 ) -> Result<(), Error> {
+    if caller.knows_lost_change {
+        let why = "the fleet has lost your last change, so this one is not made; check your jobs \
+            with `fleetune jobs --all`, and then repeat the command";
+        return Err(Error::Invalid(why.into()));
+    }
     let receipt = caller.request_key().map(|key| Receipt::new(key, removal));
     let entry = coordinator.entry(command).once(receipt);
     coordinator.propose_entry(&entry).await.map(drop)

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use fleetune_blobs::{AtomicFile, create_private};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::addresses::distinct;
@@ -13,6 +14,9 @@ use crate::tls::Fingerprint;
 
 /// Maximum number of fleets in a file, and of given addresses of each.
 const ENTRIES_MAX: usize = 32;
+
+/// File beside the book, with the last change at each given address.
+const LAST_CHANGES: &str = "last-changes.json";
 
 /// Members of one fleet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +48,7 @@ pub struct AddressBook {
 }
 
 impl AddressBook {
-    /// Returns the book in a folder. Neither exists before a fleet with several members is reached.
+    /// Returns the book in a folder. Both are created by the first write.
     #[must_use]
     pub fn in_folder(folder: &Path) -> Self {
         Self { path: folder.join("coordinators.json"), is_read_only: false }
@@ -69,9 +73,6 @@ impl AddressBook {
 
     /// Replaces the entry of a fleet, or removes it if the fleet has no members to remember.
     pub(super) fn store(&self, fleet: &KnownFleet) {
-        if self.is_read_only {
-            return;
-        }
         let is_replaced = |old: &KnownFleet| {
             old.is_meant_by(fleet) || old.members.iter().any(|url| fleet.members.contains(url))
         };
@@ -82,32 +83,51 @@ impl AddressBook {
             let earlier = replaced.into_iter().filter(is_same).flat_map(|old| old.given);
             let given = distinct(fleet.given.iter().cloned().chain(earlier).take(ENTRIES_MAX));
             fleets.insert(0, KnownFleet { given, ..fleet.clone() });
-            fleets.truncate(ENTRIES_MAX);
         }
-        if let Err(error) = self.write(&fleets) {
-            tracing::warn!("{}: {error}; addresses are not remembered", self.path.display());
-        }
+        self.write(&self.path, fleets);
     }
 
-    /// Reads all entries. A damaged file is reported, and is replaced when addresses are learned.
+    pub(super) fn last_change(&self, url: &str) -> Option<String> {
+        let changes: Vec<(String, String)> = read(&self.path.with_file_name(LAST_CHANGES));
+        changes.into_iter().find(|(known, _)| known == url).map(|(_, place)| place)
+    }
+
+    pub(super) fn store_last_change(&self, url: &str, place: &str) {
+        let path = self.path.with_file_name(LAST_CHANGES);
+        let mut changes: Vec<(String, String)> = read(&path);
+        changes.retain(|(known, _)| known != url);
+        changes.insert(0, (url.to_owned(), place.to_owned()));
+        self.write(&path, changes);
+    }
+
     fn read(&self) -> Vec<KnownFleet> {
-        match fs::read(&self.path).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
-            Ok(fleets) => fleets,
-            Err(error) => {
-                if error.kind() != io::ErrorKind::NotFound {
-                    tracing::warn!(
-                        "{}: {error}; only given addresses are used",
-                        self.path.display()
-                    );
-                }
-                Vec::new()
-            }
-        }
+        read(&self.path)
     }
 
-    fn write(&self, fleets: &[KnownFleet]) -> io::Result<()> {
-        self.path.parent().map_or(Ok(()), create_private)?;
-        // Several commands may write at once.
-        AtomicFile::new(&self.path).concurrent().write(serde_json::to_vec(fleets)?)
+    fn write<T: Serialize>(&self, path: &Path, mut entries: Vec<T>) {
+        entries.truncate(ENTRIES_MAX);
+        let write = || {
+            path.parent().map_or(Ok(()), create_private)?;
+            // Several commands may write at once.
+            AtomicFile::new(path).concurrent().write(serde_json::to_vec(&entries)?)
+        };
+        if !self.is_read_only
+            && let Err(error) = write()
+        {
+            tracing::warn!("{}: {error}; the fleet is not remembered", path.display());
+        }
+    }
+}
+
+/// Reads all entries. A damaged file is reported, and is replaced by the next write.
+fn read<T: DeserializeOwned>(path: &Path) -> Vec<T> {
+    match fs::read(path).and_then(|text| Ok(serde_json::from_slice(&text)?)) {
+        Ok(entries) => entries,
+        Err(error) => {
+            if error.kind() != io::ErrorKind::NotFound {
+                tracing::warn!("{}: {error}; its entries are not used", path.display());
+            }
+            Vec::new()
+        }
     }
 }

@@ -162,8 +162,8 @@ impl Client {
         };
         let (agents, placed, queue, succeeded, failed, mut sweeps) = tokio::try_join!(
             self.agents(),
-            self.jobs(placed),
-            self.queue(QUEUE_SHOWN),
+            Box::pin(self.jobs(placed)),
+            Box::pin(self.queue(QUEUE_SHOWN)),
             self.last(JobPhase::Succeeded),
             self.last(JobPhase::Failed),
             self.sweeps(),

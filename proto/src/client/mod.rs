@@ -29,6 +29,7 @@ mod error;
 mod flaky;
 mod fleet;
 mod hub;
+mod last_change;
 mod line_position;
 mod remarks;
 mod retry;
@@ -67,6 +68,7 @@ pub use download::{BlobSources, Peer};
 pub use error::{ClientError, ErrorCode};
 pub use fleet::Outcome;
 pub use hub::HubFileState;
+pub use last_change::{LAST_CHANGE_HEADER, LOST_CHANGE_HEADER};
 pub use line_position::LinePosition;
 pub use remarks::Remarks;
 pub use transport::{REQUEST_ID_HEADER, SKIP_PREFLIGHT_HEADER, Transport};
@@ -94,6 +96,7 @@ pub struct Client {
     /// Signalled when the server refuses the certificate of this client.
     refused: Arc<Notify>,
     skips_preflight: bool,
+    last_change: Option<Arc<last_change::LastChange>>,
     notices: Notices,
 }
 
@@ -136,6 +139,7 @@ impl Client {
             upload,
             refused,
             skips_preflight: false,
+            last_change: None,
             notices: Notices::default(),
         })
     }
@@ -274,7 +278,11 @@ impl Client {
     /// Returns the channel to the fleet, for services without typed methods here (an agent's session).
     #[must_use]
     pub fn transport(&self) -> Transport {
-        Transport { router: Arc::clone(&self.router), skips_preflight: self.skips_preflight }
+        Transport {
+            router: Arc::clone(&self.router),
+            skips_preflight: self.skips_preflight,
+            last_change: self.last_change.clone(),
+        }
     }
 
     /// Returns the gRPC channel to the member in use. It sends no token, and stays with that member.

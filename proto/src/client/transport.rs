@@ -11,6 +11,7 @@ use tonic::body::Body;
 use tonic::codegen::{BoxFuture, Bytes, Service, http};
 use uuid::Uuid;
 
+use super::last_change::{LAST_CHANGE_HEADER, LastChange};
 use super::router::{Route, Router};
 
 /// Header with an id that all attempts of a request share. A change is applied once for each id.
@@ -30,6 +31,7 @@ tokio::task_local! {
 pub struct Transport {
     pub(super) router: Arc<Router>,
     pub(super) skips_preflight: bool,
+    pub(super) last_change: Option<Arc<LastChange>>,
 }
 
 impl Service<http::Request<Body>> for Transport {
@@ -49,12 +51,16 @@ impl Service<http::Request<Body>> for Transport {
             let value = http::HeaderValue::from_static("true");
             request.headers_mut().insert(SKIP_PREFLIGHT_HEADER, value);
         }
-        let router = Arc::clone(&self.router);
+        if let Some(last) = &self.last_change {
+            request.headers_mut().insert(LAST_CHANGE_HEADER, last.known.clone());
+        }
+        let (router, last_change) = (Arc::clone(&self.router), self.last_change.clone());
         Box::pin(async move {
             let route = router.route().await?;
             let sent = route.lost.run_until_cancelled(route.connection.send(request)).await;
             let response = sent.ok_or_else(|| silent(&route))??;
             router.note_reply(&route, response.headers());
+            last_change.iter().for_each(|last| last.note_reply(response.headers()));
             let lost = Box::pin(route.lost.clone().cancelled_owned());
             Ok(response.map(|body| Body::new(SupervisedBody { body, route, lost })))
         })

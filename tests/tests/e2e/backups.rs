@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use fleetune_tests::{Process, command_at_home, reserved_address};
+use fleetune_tests::{Process, Sandbox, command_at_home, reserved_address};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -71,4 +71,34 @@ fn a_backup_is_verified_tried_and_compared_with_a_survivor() {
         entries(path("newer/blobs")).flat_map(entries).find(|it| fs::read(it).unwrap() == rows);
     fs::remove_file(blob.unwrap()).unwrap();
     says("coordinator verify newer", 1, "the backup lacks");
+}
+
+#[test]
+fn a_command_cancels_no_job_that_has_the_number_of_a_lost_one() {
+    let fleet = Sandbox::new(PROGRAM);
+    let path = |name: &str| fleet.folder().join(name);
+    let run = |user: &str, line: &str| {
+        let mut command = command_at_home(PROGRAM, fleet.folder());
+        command.env("HOME", path(user)).env("FLEETUNE_COORDINATOR", fleet.url());
+        let output = command.args(line.split(' ')).output().unwrap();
+        (output.status.success(), String::from_utf8_lossy(&output.stderr).contains("older copy"))
+    };
+    let recipe = format!("model_name_or_path: {DEMO}/model\ndataset_name: {DEMO}/data.jsonl");
+    fs::write(path("recipe.yaml"), recipe).unwrap();
+    fleet.kill_coordinator();
+    let mut copy = std::process::Command::new("cp");
+    assert!(copy.arg("-a").args(["coordinator", "old"].map(path)).status().unwrap().success());
+    fleet.start_coordinator();
+    assert_eq!(run("a", "submit recipe.yaml --skip-check"), (true, false));
+    fleet.start_coordinator();
+    assert_eq!(run("a", "job priority 1 2"), (true, false), "a restart loses nothing");
+
+    fleet.kill_coordinator();
+    fs::remove_dir_all(path("coordinator")).unwrap();
+    fs::rename(path("old"), path("coordinator")).unwrap();
+    fleet.start_coordinator();
+    assert_eq!(run("b", "submit recipe.yaml --skip-check"), (true, false));
+    assert_eq!(run("a", "job cancel 1"), (false, true));
+    assert_eq!(fleet.show(1)["phase"], "queued");
+    assert_eq!(run("a", "job cancel 1"), (true, false));
 }

@@ -65,14 +65,22 @@ pub(super) async fn handle(
         return passage.refuse(error, body).await;
     }
     passage.forwarded.iter().for_each(|client| client.restore_host(&mut parts));
-    let caller = passage.caller.with_request(&parts);
+    let is_lost = match rule.needs_no_leader || rule.open == Open::All {
+        true => None,
+        false => super::last_change::is_lost(&passage.coordinator, &parts.headers).await,
+    };
+    let mut caller = passage.caller.with_request(&parts);
+    caller.knows_lost_change = is_lost == Some(true);
     parts.extensions.insert(caller);
     let can_end = matches!(passage.proof, Proof::Token(_) | Proof::Certificate { .. });
     let is_guarded = can_end && rule.open != Open::All;
     let passage = Arc::new(passage);
     let body = if is_guarded { guard(body, &passage, Ending::Error) } else { body };
     let handle = async move {
-        let response = next.run(Request::from_parts(parts, body)).await;
+        let mut response = next.run(Request::from_parts(parts, body)).await;
+        if let Some(is_lost) = is_lost.filter(|is_lost| *is_lost || rule.changes) {
+            super::last_change::renew(&passage.coordinator, is_lost, response.headers_mut());
+        }
         passage.audit(failure_of(&response).as_ref());
         // The reply to a change has no stream, and a user may revoke their own token.
         let ending = Ending::of(protocol);

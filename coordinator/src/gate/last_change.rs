@@ -1,0 +1,35 @@
+//! Comparison of the fleet's state with the last change that a user's command remembers.
+//!
+//! The claim affects only its sender, since any user could invent one.
+
+use axum::http::{HeaderMap, HeaderValue};
+use fleetune_proto::client::{LAST_CHANGE_HEADER, LOST_CHANGE_HEADER};
+use fleetune_scheduler::state::{HistoryPoint, State};
+use serde_json::json;
+
+use crate::coordinator::Coordinator;
+
+/// Returns whether the fleet has lost the sender's last change; `None` if the sender notes none, or
+/// no leader can tell. A change in another cluster does not count: its job numbers are not used again.
+pub(super) async fn is_lost(coordinator: &Coordinator, request: &HeaderMap) -> Option<bool> {
+    let known = request.get(LAST_CHANGE_HEADER)?.as_bytes();
+    let known = serde_json::from_slice::<(String, HistoryPoint)>(known).ok();
+    let known = known.filter(|(cluster, _)| *cluster == coordinator.cluster).map(|it| it.1);
+    let lacks = || known.is_some_and(|it| !coordinator.state(|state| state.continues(it)));
+    if lacks() {
+        // This member may only be behind.
+        coordinator.node.read_barrier().await.ok()?;
+    }
+    Some(lacks())
+}
+
+/// Gives the sender the present place to remember.
+pub(super) fn renew(coordinator: &Coordinator, is_lost: bool, reply: &mut HeaderMap) {
+    let place = json!([coordinator.cluster, coordinator.state(State::point)]).to_string();
+    if let Ok(place) = place.parse() {
+        reply.insert(LAST_CHANGE_HEADER, place);
+    }
+    if is_lost {
+        reply.insert(LOST_CHANGE_HEADER, HeaderValue::from_static("true"));
+    }
+}
