@@ -123,9 +123,23 @@ impl Coordinator {
         files.iter().try_for_each(|file| self.uploads.add(user, *file, limit, remove_settled))
     }
 
+    /// Returns an error once this member knows of its removal. After a recovery, removed members
+    /// can still form a majority, whose changes the fleet never gets.
+    fn require_membership(&self) -> Result<(), Error> {
+        let why = "this coordinator was removed from its fleet, and accepts no changes";
+        if self.peers.removed.is_cancelled() { Err(Error::Unavailable(why.into())) } else { Ok(()) }
+    }
+
+    async fn replicate(&self, proposal: Proposal<Entry>) -> Result<Reply, Error> {
+        self.require_membership()?;
+        let answer = self.node.propose(proposal).await;
+        self.require_membership()?;
+        Ok(answer??)
+    }
+
     /// Replicates a command and returns its reply.
     pub(crate) async fn propose(&self, command: &Command) -> Result<Reply, Error> {
-        Ok(self.node.propose(self.decide(command.clone())?).await??)
+        self.replicate(self.decide(command.clone())?).await
     }
 
     /// Replicates a change of access, with the current time.
@@ -135,17 +149,20 @@ impl Coordinator {
 
     /// Replicates a command that is decided already.
     pub(crate) async fn propose_entry(&self, entry: &Entry) -> Result<Reply, Error> {
-        Ok(self.node.propose(encode(entry)?).await??)
+        self.replicate(encode(entry)?).await
     }
 
     /// Replicates commands in the given order. If one of them cannot be encoded, none is proposed.
     pub(crate) async fn propose_all(&self, commands: &[Command]) -> Vec<Result<Reply, Error>> {
         let encoded: Result<Vec<_>, _> =
             commands.iter().map(|command| self.decide(command.clone())).collect();
-        match encoded {
+        match self.require_membership().and(encoded) {
             Ok(encoded) => {
                 let answers = self.node.propose_all(encoded).await;
-                answers.into_iter().map(|answer| Ok(answer??)).collect()
+                answers
+                    .into_iter()
+                    .map(|answer| self.require_membership().and_then(|()| Ok(answer??)))
+                    .collect()
             }
             Err(error) => vec![Err(error)],
         }
@@ -160,7 +177,7 @@ impl Coordinator {
     ) -> Result<Reply, Error> {
         let blobs = files.iter().map(|file| file.blob).collect();
         let (_pinned, proposal) = self.prepare(files, command).await?;
-        let reply = self.node.propose(proposal).await??;
+        let reply = self.replicate(proposal).await?;
         // A refused job may be submitted again in another form.
         let is_refused = |outcome: &Submitted| matches!(outcome, Submitted::Refused(_));
         if !matches!(&reply, Reply::Submitted(outcomes) if outcomes.iter().any(is_refused)) {

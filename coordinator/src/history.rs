@@ -1,5 +1,6 @@
 //! Comparison of the fleet's state with one that a backup, a joining member or an agent knows.
 
+use fleetune_proto::health::{Problem, ProblemKind};
 use fleetune_proto::v1;
 use fleetune_scheduler::state::{Command, HistoryPoint, JOBS_SKIPPED_MIN};
 use fleetune_shared::JobId;
@@ -9,6 +10,9 @@ use crate::error::Error;
 
 /// Highest job number that is believed of a witness, so that a damaged one cannot use up all numbers.
 const WITNESSED_JOB_MAX: u64 = 1 << 40;
+
+/// File in the data folder that keeps a rollback reported until the operator deletes it.
+const ROLLED_BACK: &str = "rolled-back";
 
 pub(crate) fn to_wire(HistoryPoint { epoch, changes, last_job }: HistoryPoint) -> v1::HistoryPoint {
     v1::HistoryPoint { epoch, changes, last_job: last_job.0 }
@@ -41,6 +45,10 @@ impl Coordinator {
              folder was put back to an older copy. Keep all backups, and restore one if it is newer",
             known.last_job
         );
+        let note = format!("{witness} knew job numbers up to {}\n", known.last_job);
+        if let Err(error) = std::fs::write(self.folder.join(ROLLED_BACK), note) {
+            tracing::warn!(%error, "the loss is not noted for `fleetune doctor`");
+        }
         let used = known.last_job.0.min(WITNESSED_JOB_MAX) + JOBS_SKIPPED_MIN;
         // An earlier witness may have caused the jump. Without epochs, a jump would hide the loss.
         if used > fleet.state.last_job().0 && self.reading().is_some() {
@@ -49,6 +57,19 @@ impl Coordinator {
             self.propose(&Command::Recover { jobs: Vec::new(), last_job }).await?;
         }
         Ok(true)
+    }
+
+    /// Returns the problem of a member that has detected a rollback.
+    pub(crate) fn rollback_problem(&self) -> Option<Problem> {
+        let message = match self.folder.join(ROLLED_BACK).try_exists() {
+            Ok(false) => return None,
+            Ok(true) => format!(
+                "it has found that the fleet lost changes to an old disk copy (keep all backups; \
+                 deleting `{ROLLED_BACK}` in its data folder ends this warning)"
+            ),
+            Err(error) => format!("it cannot read its data folder: {error}"),
+        };
+        Some(Problem::new(ProblemKind::Other, &message, false))
     }
 
     /// Returns an error if this is an isolated copy. An agent that gets it looks on for its fleet.

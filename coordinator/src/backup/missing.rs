@@ -1,10 +1,14 @@
 //! Files that a backup or a restored coordinator lacks.
 
 use std::collections::BTreeSet;
-use std::fmt;
+use std::path::Path;
+use std::{fmt, io};
 
 use fleetune_scheduler::state::{Job, State};
 use fleetune_shared::{BlobHash, JobId, job_ranges};
+
+use super::format::blobs_in;
+use super::snapshot::blobs_of;
 
 /// Maximum number of files that a message names.
 const NAMED_MAX: usize = 10;
@@ -31,6 +35,18 @@ impl fmt::Display for MissingFiles {
             more => write!(f, "\n  and {more} more"),
         }
     }
+}
+
+/// Returns the blobs that a state needs and a data folder lacks. Reads none of them.
+pub(crate) fn absent_from(folder: &Path, state: &State) -> io::Result<MissingFiles> {
+    let (blobs, mut absent) = (blobs_in(folder), BTreeSet::new());
+    for blob in blobs_of(state).into_keys() {
+        if !blobs.path(blob).try_exists()? {
+            absent.insert(blob);
+        }
+    }
+    let files = absent.iter().map(|blob| format!("blob {}", blob.short())).collect();
+    Ok(MissingFiles { files, jobs: jobs_with(state, &absent) })
 }
 
 /// Returns the jobs that need one of these blobs.

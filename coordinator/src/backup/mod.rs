@@ -25,6 +25,7 @@ pub use error::BackupError;
 pub(crate) use format::is_backup;
 pub(crate) use holdings::Holdings;
 pub use missing::MissingFiles;
+pub(crate) use missing::absent_from;
 pub use receive::{BackupProgress, BackupReport, back_up};
 pub(crate) use send::send_backup;
 pub(crate) use unpack::Backup;

@@ -76,7 +76,11 @@ pub(crate) fn health(coordinator: &Coordinator) -> FleetHealth {
     members.sort_by(|a, b| a.address.cmp(&b.address));
     let blobs_under_replicated = peers.blob_counts().under_replicated;
     let view = MembersView { cluster: cluster.clone(), members, blobs_under_replicated };
-    judge(view, &facts, &forked, wall_ms())
+    let mut fleet = judge(view, &facts, &forked, wall_ms());
+    if let Some(own) = fleet.verdicts.get_mut(&MemberId(node.id())) {
+        own.problems.extend(coordinator.rollback_problem());
+    }
+    fleet
 }
 
 /// Returns the URLs of all members with commas, the leader's first; `None` for a single member.

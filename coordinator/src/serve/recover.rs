@@ -11,7 +11,7 @@ use fleetune_shared::{JobId, job_ranges};
 
 use super::error::{Fault, ServeError};
 use super::folder::{begin_history, in_new_cluster, lock, open_log};
-use crate::backup::Backup;
+use crate::backup::{Backup, MissingFiles, absent_from};
 use crate::compat;
 use crate::fleet_state::FleetState;
 use crate::raft::Node;
@@ -36,6 +36,8 @@ pub struct RecoverReport {
     pub next_job: JobId,
     /// Addresses of the members that were removed.
     pub removed: Vec<String>,
+    /// Files that had not reached the survivor. A backup or a removed member may have them.
+    pub missing: MissingFiles,
 }
 
 /// Does [`recover_with`] the default options. Returns the number of jobs, and the addresses of the
@@ -79,6 +81,7 @@ fn reduce_to_survivor(folder: &Path, options: &RecoverOptions) -> Result<Recover
     if let Some(backup) = &options.backup {
         require_all_of(&Backup::open(backup)?, &cluster, &fleet.state).map_err(refuse)?;
     }
+    let missing = absent_from(folder, &fleet.state).map_err(Fault::io("read", folder))?;
     Mark::note_unknown(folder).map_err(Fault::io("write to", folder))?;
     let mark = Mark::read(folder);
     let used = mark.as_ref().map(|mark| mark.point.last_job);
@@ -89,7 +92,7 @@ fn reduce_to_survivor(folder: &Path, options: &RecoverOptions) -> Result<Recover
         mark.has_peers = false;
         mark.write(folder).map_err(Fault::io("write to", folder))?;
     }
-    Ok(RecoverReport { jobs: fleet.state.jobs().count(), next_job, removed })
+    Ok(RecoverReport { jobs: fleet.state.jobs().count(), next_job, removed, missing })
 }
 
 /// Returns what to do unless the survivor of `cluster` has every change of a backup.

@@ -152,7 +152,8 @@ impl Verify {
             return context.output.event(&format!("{text}; every file is whole"), &json);
         }
         let failure = Failure::new("corrupt", format!("the backup lacks {missing}"));
-        let hint = "`fleetune coordinator backup DIR --verify` copies them again from the fleet";
+        let hint = "`fleetune coordinator backup DIR --verify` copies damaged files again from the fleet; \
+                    for those lost before the backup, look in older backups and former data folders";
         Err(failure.detail(text, "backup", json).hint(hint))
     }
 }
@@ -161,15 +162,26 @@ impl Recover {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let mut options = RecoverOptions::default();
         (options.backup, options.next_job) = (self.backup, self.numbers.next_job.map(JobId));
-        let RecoverReport { jobs, next_job, removed, .. } = recover_with(&self.data_dir, &options)
-            .map_err(|error| Failure::new("coordinator", error.to_string()))?;
+        let RecoverReport { jobs, next_job, removed, missing, .. } =
+            recover_with(&self.data_dir, &options)
+                .map_err(|error| Failure::new("coordinator", error.to_string()))?;
         let others = if removed.is_empty() { "none".into() } else { removed.join(", ") };
+        let advice = match missing.files.is_empty() {
+            true => "start it as before, and check its jobs before you empty the data folder of another one".into(),
+            false => format!(
+                "warning: it lacks {missing}\n\
+                 keep the other data folders and all backups, which may have the only copies\n\
+                 run `cp -rn FOLDER/blobs {}/` with each, start it as before, and check it with \
+                 `fleetune coordinator scrub`",
+                self.data_dir.display()
+            ),
+        };
         let text = format!(
             "this coordinator is now the only one, with {jobs} jobs; removed: {others}\n\
              the next job gets the number {next_job}, and the next backup needs a new folder\n\
-             start it as before, and check its jobs before you empty the data folder of another one"
+             {advice}"
         );
-        let json = json!({"jobs": jobs, "removed": removed, "next_job": next_job});
+        let json = json!({"jobs": jobs, "removed": removed, "next_job": next_job, "missing": missing_json(&missing)});
         context.output.event(&text, &json)
     }
 }
@@ -192,7 +204,8 @@ impl Restore {
         let (listen, then) = match (isolated, report.is_secured) {
             (true, _) => (
                 " --listen 127.0.0.1:7171",
-                "give commands `--coordinator 127.0.0.1:7171`; every user of this machine can then read it",
+                "give commands `--coordinator 127.0.0.1:7171`; every user of this machine can then read it\n\
+                 it takes no agents, so jobs that you submit to it never run",
             ),
             (false, true) => (" --listen 0.0.0.0:7070", "its earlier options"),
             (false, false) => ("", "its earlier options"),

@@ -55,6 +55,15 @@ fn find<'a>(view: &'a MembersView, name: &str) -> Result<&'a MemberView, Failure
     Err(problem.hint("`fleetune coordinator members` lists their ids and addresses"))
 }
 
+/// Remedy for the loss of a majority.
+pub(super) const REGAIN_MAJORITY: &str = "start the other coordinators; if they are lost for good, see \
+    docs/how-to/back-up-a-coordinator.md#recover-from-the-loss-of-a-majority";
+
+/// Returns whether the member knows the voters, and reaches at most half of them.
+pub(super) fn lacks_majority(view: &MembersView) -> bool {
+    !view.members.is_empty() && view.failures_tolerated().is_none()
+}
+
 /// Says whether the fleet works, and how many failures it survives.
 pub(super) fn resilience(fleet: &FleetHealth) -> String {
     let view = &fleet.view;
@@ -82,7 +91,10 @@ struct MemberList(FleetHealth);
 impl MemberList {
     fn summary(&self) -> String {
         let view = &self.0.view;
-        let health = resilience(&self.0);
+        let mut health = resilience(&self.0);
+        if lacks_majority(view) {
+            health += &format!("\n{REGAIN_MAJORITY}");
+        }
         match view.blobs_under_replicated {
             0 => health,
             count => format!("{health}\nfiles with too few copies: {count}"),

@@ -46,6 +46,13 @@ impl Scrubbed {
             };
             let hint = "start unreachable coordinators and free disk space; if all copies are \
                         lost, submit the same model or data again, or run `cp -rn BACKUP/blobs DATA/`";
+            let has_all = |it: &ScrubProgress| it.missing == 0 && it.problem.is_none();
+            if self.0.iter().any(has_all) {
+                let message = format!("files of {whose} have too few copies, but none is lost");
+                let hint =
+                    "check the disk space and the network of the coordinators that lack them";
+                return Some(Failure::new("corrupt", message).hint(hint));
+            }
             let message = format!("files of {whose} could not be repaired");
             return Some(Failure::new("corrupt", message).hint(hint));
         }

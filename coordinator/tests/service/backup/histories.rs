@@ -125,6 +125,13 @@ async fn an_old_disk_copy_is_noticed_also_after_it_has_overtaken_the_lost_state(
         submit_with(&rig, &request.to_string(), "rows").await;
     }
     assert!(is_other_history(&rig, session).await);
+    let is_reported = async || {
+        let health = rig.client().health().await.unwrap();
+        health.problems().any(|(_, it)| it.message.contains("lost changes"))
+    };
+    assert!(is_reported().await);
+    fs::remove_file(rig.folder.path().join("rolled-back")).unwrap();
+    assert!(!is_reported().await);
     let (next, _) = submit_with(&rig, "next", "rows").await;
     assert!(next > JobId(1000));
     assert!(refused_backup(&rig, backup.path()).await.contains("has lost"));
@@ -142,6 +149,27 @@ async fn an_old_disk_copy_is_noticed_also_after_it_has_overtaken_the_lost_state(
         assert_eq!(submit_with(&rig, &expected.to_string(), "rows").await.0, JobId(expected));
     }
     assert!(refused_join(rig, newer).await.contains("has lost"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn removed_members_acknowledge_nothing_and_a_survivor_names_the_files_that_it_lacks() {
+    let mut cluster = Cluster::start(3).await;
+    let (job, _) = submit_with(&cluster.members[0], "job", "rows").await;
+    let (third, second) = (cluster.stop(2).await, cluster.stop(1).await);
+    let (survivor, settings) = cluster.stop(0).await;
+    fs::remove_dir_all(survivor.path().join("blobs")).unwrap();
+    let report = recover_with(survivor.path(), &RecoverOptions::default()).unwrap();
+    assert_eq!(report.missing.jobs, [job].into());
+
+    let rig = Rig::start_in(survivor, settings).await;
+    let start = |(folder, like)| Box::pin(Rig::start_in(folder, Settings { join: None, ..like }));
+    let (second, _third) = tokio::join!(start(second), start(third));
+    let (client, before) = (second.client(), rig.client().job(job).await.unwrap().phase);
+    // The client may find the survivor.
+    let answer = timeout(Duration::from_secs(3), client.cancel(job)).await;
+    let is_changed = rig.client().job(job).await.unwrap().phase != before;
+    assert!(is_changed || !matches!(answer, Ok(Ok(_))));
+    assert!(second.failure().await.contains("was removed"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

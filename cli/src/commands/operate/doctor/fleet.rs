@@ -14,7 +14,7 @@ use super::finding::Check::{
 };
 use super::finding::Finding;
 use super::finding::Status::{Error, Unchecked, Warning};
-use crate::commands::operate::members::resilience;
+use crate::commands::operate::members::{REGAIN_MAJORITY, lacks_majority, resilience};
 use crate::output::{since, unavailable_reason};
 
 /// Age above which a backup gets a warning. A weekly one stays below it.
@@ -88,6 +88,9 @@ fn members(health: &FleetHealth, asked_ms: &RangeInclusive<u64>) -> Vec<Finding>
     let repair = "repair the coordinators named below; if there are none, try again in a moment";
     let works = view.leader().is_some() && !health.is_out_of_space();
     let mut findings = vec![match view.failures_tolerated().filter(|_| works) {
+        None if lacks_majority(view) => {
+            Coordinators.found(Error, resilience(health), REGAIN_MAJORITY)
+        }
         None => Coordinators.found(Error, resilience(health), repair),
         Some(0) if is_degraded => Coordinators.found(Warning, resilience(health), repair),
         Some(_) => Coordinators.ok(resilience(health)),
@@ -142,6 +145,11 @@ fn own_clock(fleet_ms: u64, asked_ms: &RangeInclusive<u64>) -> Finding {
 }
 
 fn copies(view: &MembersView) -> Vec<Finding> {
+    if let [MemberView { blobs_missing: Some(count @ 1..), .. }] = view.members[..] {
+        let remedy = "`fleetune coordinator scrub` names their jobs; run `cp -rn FOLDER/blobs DATA/` \
+                      with a backup or a former member's data folder";
+        return vec![Copies.found(Error, format!("files without any copy: {count}"), remedy)];
+    }
     let lacking = |what: &str, count: u64| {
         let remedy = "if the number does not fall, an admin runs `fleetune coordinator scrub`";
         (count > 0).then(|| Copies.found(Warning, format!("files {what}: {count}"), remedy))
@@ -153,7 +161,9 @@ fn copies(view: &MembersView) -> Vec<Finding> {
         };
         Some(finding.about(name(member)))
     };
-    let mut findings = Vec::from_iter(lacking("with too few copies", view.blobs_under_replicated));
+    let one_has_all = view.members.iter().any(|member| member.blobs_missing == Some(0));
+    let what = if one_has_all { "with too few copies" } else { "with too few copies or none" };
+    let mut findings = Vec::from_iter(lacking(what, view.blobs_under_replicated));
     findings.extend(view.members.iter().filter_map(of_member));
     if findings.is_empty() && !view.members.is_empty() {
         findings.push(Copies.ok(format!("copies of each file: {}", view.members.len())));

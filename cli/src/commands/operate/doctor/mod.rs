@@ -39,7 +39,8 @@ pub(crate) struct Doctor {
     #[arg(long)]
     strict: bool,
     /// Time to wait for each answer of the fleet
-    #[arg(long, value_name = "TIME", default_value = "5s", value_parser = positive_duration)]
+    // A member without a majority answers only after about 7 s.
+    #[arg(long, value_name = "TIME", default_value = "15s", value_parser = positive_duration)]
     timeout: Duration,
 }
 

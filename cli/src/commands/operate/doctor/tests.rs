@@ -122,6 +122,19 @@ fn each_fault_of_a_fleet_gives_its_own_finding() {
 }
 
 #[test]
+fn a_survivor_is_told_of_recovery_and_then_of_its_lost_files() {
+    let mut facts = healthy();
+    for member in &mut health(&mut facts).view.members[1..] {
+        member.reachable = false;
+    }
+    assert!(fleet::judge(&Ok(facts), false)[0].remedy.as_ref().unwrap().contains("#recover"));
+    let mut facts = healthy();
+    health(&mut facts).view.members.truncate(1);
+    health(&mut facts).view.members[0].blobs_missing = Some(2);
+    assert_eq!(summary(&fleet::judge(&Ok(facts), false)), "Copies Error");
+}
+
+#[test]
 fn without_a_fleet_one_finding_has_the_cause_and_the_rest_are_unchecked() {
     for (why, only_lends, cause) in [
         (NoFleet::Unreachable(failure()), false, "Coordinators Error"),
