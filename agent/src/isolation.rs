@@ -22,6 +22,9 @@ const SYSTEM: [&str; 12] = [
     "/bin", "/etc", "/lib", "/lib32", "/lib64", "/nix", "/opt", "/proc", "/run", "/sbin", "/sys",
     "/usr",
 ];
+/// Those of them that a process without a GPU reads. The others may hold a coordinator's TLS key,
+/// which systemd puts below `/run`.
+const KERNEL: [&str; 2] = ["/proc", "/sys"];
 /// Folders that the GPU driver needs to write to.
 const DEVICES: [&str; 2] = ["/dev", "/proc/self"];
 /// Latest version of Landlock whose limits are used.
@@ -29,16 +32,35 @@ const LANDLOCK: ABI = ABI::V5;
 
 /// Limits this process to reading the system's files and `inputs`, and to writing to `folders`. Also
 /// denies internet sockets. Affects the calling thread and all threads and processes that it starts.
-/// Returns whether the kernel limits files.
-pub(crate) fn isolate(inputs: Option<&Path>, folders: &[PathBuf]) -> Result<bool, String> {
-    let limited = limit_files(inputs, folders).map_err(|error| format!("Landlock: {error}"))?;
+/// Unless it `uses_gpu`, the system's files are the kernel's only. Returns whether the kernel limits files.
+pub(crate) fn isolate(
+    inputs: Option<&Path>,
+    folders: &[PathBuf],
+    uses_gpu: bool,
+) -> Result<bool, String> {
+    let limited =
+        limit_files(inputs, folders, uses_gpu).map_err(|error| format!("Landlock: {error}"))?;
     deny_internet().map_err(|error| format!("seccomp: {error}"))?;
     Ok(limited)
 }
 
-fn limit_files(inputs: Option<&Path>, folders: &[PathBuf]) -> Result<bool, RulesetError> {
-    let read =
-        SYSTEM.iter().map(PathBuf::from).chain(library_folders()).chain(inputs.map(Path::to_owned));
+/// Isolates a new thread as a trainer is isolated, and returns whether the kernel limits its files.
+///
+/// # Errors
+/// The reason why every trainer would fail here.
+pub fn try_isolation() -> Result<bool, String> {
+    let thread = std::thread::Builder::new().spawn(|| isolate(None, &[], true));
+    let ended = thread.map_err(|error| format!("starting a thread: {error}"))?.join();
+    ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+fn limit_files(
+    inputs: Option<&Path>,
+    folders: &[PathBuf],
+    uses_gpu: bool,
+) -> Result<bool, RulesetError> {
+    let system = SYSTEM.iter().map(PathBuf::from).chain(library_folders()).filter(|_| uses_gpu);
+    let read = KERNEL.iter().map(PathBuf::from).chain(system).chain(inputs.map(Path::to_owned));
     let write = DEVICES.iter().map(PathBuf::from).chain(folders.iter().cloned());
     let status = Ruleset::default()
         .handle_access(AccessFs::from_all(LANDLOCK))?
@@ -96,11 +118,14 @@ mod tests {
         let model = inputs.join("model");
         fs::create_dir(&folder).and_then(|()| fs::write(&model, "x")).unwrap();
         let isolated = move || {
-            let limited = isolate(Some(&inputs), std::slice::from_ref(&folder)).unwrap();
+            let limited = isolate(Some(&inputs), std::slice::from_ref(&folder), true).unwrap();
             fs::read(&model).unwrap();
             assert_eq!(fs::write(&model, "y").is_err(), limited);
             assert_eq!(fs::hard_link(&model, folder.join("link")).is_err(), limited);
             fs::write(folder.join("result"), "x").unwrap();
+            fs::read_dir("/usr").unwrap();
+            isolate(Some(&inputs), &[], false).unwrap();
+            assert_eq!(fs::read_dir("/usr").is_err(), limited);
             fs::read("/proc/self/status").unwrap();
             (limited, fs::read(secret), TcpListener::bind("127.0.0.1:0").map(drop))
         };

@@ -15,6 +15,7 @@ use fleetune_proto::client::{
     AddressBook, AgentCertificate, Client, ClientError, ErrorCode, split_addresses,
 };
 use fleetune_proto::tls::{Credentials, Fingerprint, Proof, Token, hash_secret};
+use fleetune_proto::waiting::Waiting;
 use fleetune_shared::AgentName;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -83,11 +84,20 @@ pub(crate) fn connect(
     credentials: Option<Credentials>,
     folder: &Path,
 ) -> Result<Client, ClientError> {
+    connect_by(list, credentials, AddressBook::in_folder(folder))
+}
+
+/// Returns a client for the coordinators in `list` and in `book`.
+pub(crate) fn connect_by(
+    list: &str,
+    credentials: Option<Credentials>,
+    book: AddressBook,
+) -> Result<Client, ClientError> {
     let client = match credentials {
         Some(credentials) => Client::connect_with(list, credentials)?,
         None => Client::connect(list)?,
     };
-    Ok(client.remembering(AddressBook::in_folder(folder)))
+    Ok(client.remembering(book))
 }
 
 /// Returns whether an agent in one of `folders` has a certificate from `address`. A loopback address
@@ -202,7 +212,7 @@ impl Membership {
     /// Renews the certificate before it expires and whenever the coordinator refuses it, and gives
     /// it to `clients`. Returns the reason when the admission has ended.
     pub(crate) async fn renew_periodically(mut self, clients: [Client; 3]) -> String {
-        let mut logged = false;
+        let mut waiting = Waiting::logged("a new certificate");
         loop {
             let left_ms = self.stored.renew_ms.saturating_sub(now_ms());
             if left_ms > 0 {
@@ -216,7 +226,7 @@ impl Membership {
             }
             match self.renew().await {
                 Ok(()) => {
-                    logged = false;
+                    waiting.end();
                     for client in &clients {
                         if let Err(error) = client.renew(self.stored.credentials()) {
                             warn!("the renewed certificate cannot be used: {error}");
@@ -224,12 +234,7 @@ impl Membership {
                     }
                 }
                 Err(error) if error.code == ErrorCode::Denied => return error.message,
-                Err(error) => {
-                    if !logged && error.code != ErrorCode::Unavailable {
-                        warn!("the certificate cannot be renewed: {error}");
-                        logged = true;
-                    }
-                }
+                Err(error) => waiting.failed(&error.message),
             }
             sleep(PAUSE).await;
         }
@@ -246,7 +251,7 @@ async fn join(
     let anonymous = Credentials { authority: token.authority, proof: Proof::None };
     let client = connect(&settings.join, Some(anonymous), folder)?;
     let (secret, token_hash) = (Some(token.secret.as_str()), hash_secret(&token.secret));
-    let mut logged = String::new();
+    let mut waiting = client.waiting_for("admission to the fleet").at_once();
     loop {
         match client.enroll_with_token_hash(&settings.name, agent_key, secret, token_hash).await {
             Ok(certificate) => {
@@ -258,11 +263,7 @@ async fn join(
                 ));
             }
             Err(error) if error.code == ErrorCode::Unavailable => {
-                if error.message != logged {
-                    warn!("{error}; trying again");
-                    logged = error.message;
-                }
-                sleep(PAUSE).await;
+                waiting.pause(&error.message, PAUSE).await;
             }
             Err(error) => {
                 let (address, why) = (client.current_address(), error.message);
