@@ -135,7 +135,7 @@ pub struct JobView {
     /// State of the out-of-memory retry, if the job ran out of memory.
     #[serde(default)]
     pub oom_retry: Option<OomRetryView>,
-    /// Reason for waiting in one line, while the job is queued.
+    /// Reason for waiting in one line: for a GPU, or within its attempt.
     pub waiting: Option<String>,
     /// Expected start time, if known. Only set in lists of jobs, because it changes with every
     /// event.
@@ -222,7 +222,7 @@ pub struct JobSummary {
     pub checkpoint_step: Option<u64>,
     /// Failure of the last attempt, with a shortened message.
     pub failure: Option<FailureView>,
-    /// Reason why the job waits, in one line; `None` if it is not queued.
+    /// Reason why the job waits, in one line; `None` if it waits for nothing.
     pub waiting: Option<String>,
     /// Expected start time, if measured throughput allows a prediction.
     pub expected_start_ms: Option<u64>,

@@ -20,14 +20,14 @@ mod sweep_name;
 mod user;
 
 pub(crate) use details::{listed_job, show_jobs, show_sweep, sweep_json};
-pub(crate) use folders::{SERVICE_FOLDER, config_folder, data_folder};
+pub(crate) use folders::{SERVICE_FOLDER, bytes_in, config_folder, data_folder};
 pub(crate) use follow::{
     FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics, format_step,
 };
 pub(crate) use job_ending::{describe_cancelled, describe_stopped};
 pub(crate) use job_weights::{JobWeights, base_files, parse_weights, result_of};
 pub(crate) use limits::warn_of_limits;
-pub(crate) use links::{FolderLink, coordinator_folder, local_rosters};
+pub(crate) use links::{FolderLink, coordinator_folder, local_folders, local_rosters};
 pub(crate) use listing::matching_jobs;
 pub(crate) use local::{LocalAgent, LocalCoordinator, init_logging, init_service, shutdown_signal};
 pub(crate) use logins::{Logins, Origin, login_of, same_server};

@@ -58,7 +58,7 @@ pub(crate) async fn submit(
         }
         Submission::Sweep(spec) => submitted.group = client.start_sweep(&request, *spec).await?,
         Submission::Pipeline(spec) => {
-            submitted.group = client.start_pipeline(&request, *spec).await?
+            submitted.group = client.start_pipeline(&request, *spec).await?;
         }
     }
     Ok(submitted)

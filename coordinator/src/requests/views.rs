@@ -2,13 +2,16 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Instant;
 
 use fleetune_scheduler::admit::Part;
 use fleetune_scheduler::state::compat::{listed_sweep, listed_sweeps};
 use fleetune_scheduler::state::{Refusal, State};
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::{Liveness, explain, list, pipeline, sweep, view};
-use fleetune_shared::view::{AgentView, Explanation, JobFilter, JobPage, JobSummary, JobView};
+use fleetune_shared::view::{
+    AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary, JobView,
+};
 use fleetune_shared::{DryRun, JobId, JobSpec, PipelineView, SweepView, TrialView};
 
 use super::caller::Caller;
@@ -70,6 +73,10 @@ impl<'a> Views<'a> {
         let job = self.state.job(id).filter(|job| self.caller.can_read(job))?;
         let mut view = view::job(&self.state, &self.liveness, job);
         self.coordinator.journal.add_progress(&mut view);
+        if matches!(view.phase, JobPhase::Assigned | JobPhase::Running) {
+            let waiting = self.coordinator.waits.of((id, view.attempt), Instant::now());
+            view.waiting = waiting.or(view.waiting);
+        }
         Some(view)
     }
 
@@ -160,6 +167,12 @@ impl<'a> Views<'a> {
         let run = self.state.sweep(name).map(|it| sweep::view::sweep(&self.state, it, now_ms));
         let found = run.or_else(|| listed_sweep(&self.state, name));
         Ok(self.visible_sweep(found.ok_or_else(|| Refusal::UnknownSweep(name.to_owned()))?))
+    }
+
+    /// Returns the parameters of the caller's sweep that have no effect.
+    pub(crate) fn idle_keys(&self, name: &str) -> Vec<String> {
+        let own = self.state.sweep(name).filter(|it| self.caller.owns(&it.spec.user));
+        own.into_iter().flat_map(|it| sweep::idle_keys(&it.spec.recipe)).map(Into::into).collect()
     }
 
     fn visible_sweep(&self, mut sweep: SweepView) -> SweepView {

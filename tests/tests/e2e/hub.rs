@@ -320,7 +320,7 @@ fn the_fleet_downloads_public_weights_once_and_only_from_its_own_hub() {
 #[test]
 fn the_coordinator_checks_weights_that_only_it_has() {
     let (mut user, own) = (User::new(), hub());
-    let mut fleet = Sandbox::new(PROGRAM);
+    let fleet = Sandbox::new(PROGRAM);
     user.variables.push(("FLEETUNE_COORDINATOR", fleet.url()));
     fleet.kill_coordinator();
     fleet.start_coordinator_with(&["--hub", &own.url()], &[]);

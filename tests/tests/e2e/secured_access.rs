@@ -66,7 +66,7 @@ impl Home {
     fn json(&self, line: &str) -> Value {
         let output = self.run(&format!("{line} --output json"));
         assert!(output.status.success(), "{line}: {output:?}");
-        serde_json::from_slice(&output.stdout).unwrap_or_default()
+        serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{line}: {error}"))
     }
 
     fn token(&self, options: &str) -> String {
@@ -137,6 +137,35 @@ fn the_owner_of_the_data_folder_always_has_a_way_in() {
 }
 
 #[test]
+fn a_viewer_plans_and_a_range_of_others_jobs_resumes_nothing() {
+    let home = Home::new();
+    let recipe = json!({
+        "model_name_or_path": small_model(), "dataset_name": "rows.jsonl", "test_split_size": 1,
+        "sweep": {"parameters": {"r": [2, 4]}},
+    });
+    fs::write(home.path("r.json"), recipe.to_string()).unwrap();
+    fs::write(home.path("rows.jsonl"), "{\"text\": \"a row\"}\n".repeat(3)).unwrap();
+    let says = |token: &str, line: &str, status, expected: &str| {
+        let output = home
+            .command(line)
+            .env("FLEETUNE_COORDINATOR", format!("https://{}", home.address))
+            .env("FLEETUNE_TOKEN", token)
+            .output()
+            .unwrap();
+        let is_said = String::from_utf8_lossy(&output.stderr).contains(expected);
+        assert!(output.status.code() == Some(status) && is_said, "{line}: {output:?}");
+    };
+    let [vic, bob] = ["--user vic --role viewer", "--user bob"].map(|it| home.token(it));
+    for command in ["submit", "sweep"] {
+        says(&vic, &format!("{command} r.json --dry-run"), 0, "has not checked the submission");
+        home.json("submit r.json");
+    }
+    says(&bob, "job resume 1-2", 1, "not done: 1-2");
+    let elsewhere = format!("sweep r.json --dry-run --coordinator https://{}", reserved_address());
+    says("", &elsewhere, 0, "there is no login");
+}
+
+#[test]
 fn a_new_token_keeps_the_role_unless_one_is_given() {
     let home = Home::new();
     for (options, role) in [
@@ -185,7 +214,7 @@ fn a_revoked_users_webhook_gets_no_more_messages() {
                 .success()
         );
     }
-    home.json("token revoke --user gone");
+    assert_eq!(home.json("token revoke --user gone")["user"], "gone");
     home.json("job cancel 1");
     for (job, user) in [(2, "stays"), (3, "last")] {
         home.json(&format!("job cancel {job}"));

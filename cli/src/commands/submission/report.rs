@@ -35,7 +35,7 @@ impl SendArgs {
             let card = JobCard::of(&job, &history);
             match (output.mode, self.follow) {
                 (Mode::Json, true) => {
-                    output.event("", &json!({"event": "job", "job": card.json()}))?
+                    output.event("", &json!({"event": "job", "job": card.json()}))?;
                 }
                 _ => output.show(&card)?,
             }

@@ -47,7 +47,7 @@ pub(super) fn warnings(
         split(runs, |run| Some(format!("{:?}", run.recipe.file().task.unwrap_or_default())));
     match tasks {
         Some(sets) => {
-            warnings.push(format!("the tasks differ ({sets}), so losses are not comparable"))
+            warnings.push(format!("the tasks differ ({sets}), so losses are not comparable"));
         }
         None => warnings.extend(of_keys(runs, keys, settings)),
     }

@@ -2,6 +2,7 @@
 
 mod clients;
 mod files;
+mod forwarding;
 mod journals;
 mod levels;
 mod members;
@@ -61,7 +62,13 @@ impl Cluster {
         };
         let join = Some(Join { address: format!("127.0.0.1:{}", last.address.port()), token });
         let listen = (last.address.ip(), 0).into();
-        Settings { data_dir: folder.path().into(), listen, join, ..last.settings() }
+        Settings {
+            data_dir: folder.path().into(),
+            listen,
+            join,
+            advertise: None,
+            ..last.settings()
+        }
     }
 
     /// Waits until there is a leader and exactly `count` members, which vote, run and do not lag.

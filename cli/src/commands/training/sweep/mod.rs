@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use fleetune_estimate::estimate_training;
 use fleetune_import::read_sweep;
+use fleetune_proto::client::Remarks;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::sweep::{Trial, expand};
 use fleetune_shared::recipe::SweepStrategy;
@@ -78,7 +79,7 @@ enum SweepAction {
         /// The sweep's name, or last
         name: String,
     },
-    /// Add trials to a sweep, also after it has ended; a paused sweep resumes
+    /// Add trials to a sweep, also after it has ended; a paused sweep stays paused
     Extend {
         /// The sweep's name, or last
         name: String,
@@ -120,13 +121,21 @@ impl Sweep {
         prepare_recipe(&mut disk.file, output).map_err(refused)?;
         let mut submitter = Submitter::new(send, output);
         let spec = specify(&mut submitter, &disk, |_, _, verdict| verdict.map(drop))?;
-        let (client, submission) = (context.client()?, Submission::Sweep(Box::new(spec.clone())));
+        let submission = Submission::Sweep(Box::new(spec.clone()));
         if send.dry_run {
-            for job in submitter.dry_run(&client, submission).await?.0 {
-                output.note(&sanitize_line(&format!("{}: {}", job.name, job.plan.summary)));
+            let note = |text: String| output.note(&sanitize_line(&text));
+            match context.client() {
+                // Listing the trials needs no login.
+                Err(Failure::Error(why)) => note(format!("warning: {}", why.message)),
+                client => {
+                    for job in submitter.dry_run(&client?, submission).await?.0 {
+                        note(format!("{}: {}", job.name, job.plan.summary));
+                    }
+                }
             }
             return output.show(&Trials::of(&spec)?);
         }
+        let client = context.client()?;
         let name = submitter.send(&client, submission).await?.group;
         if let Some(taken) = disk.file.name.as_ref().filter(|wanted| **wanted != name) {
             output.note(&format!("the name `{taken}` is taken; this sweep is `{name}`"));
@@ -160,8 +169,9 @@ impl SweepAction {
                 return show_sweep(&client, &table(&client, &name).await?, output).await;
             }
             Self::Best(best) => {
-                let sweep = table(&client, &best.sweep).await?.sweep;
-                return Box::pin(best.run(context, &sweep)).await;
+                let table = table(&client, &best.sweep).await?;
+                table.warnings().for_each(|warning| output.note(&warning));
+                return Box::pin(best.run(context, &table.sweep)).await;
             }
             Self::Plot { name, out } => return plot(&client, &name, &out, output).await,
             Self::Pause { name } => (name, SweepChange::Pause),
@@ -192,7 +202,8 @@ impl SweepAction {
 
 /// Returns a sweep with its jobs.
 pub(crate) async fn table(client: &Client, name: &str) -> Result<SweepTable, Failure> {
-    let sweep = match client.sweep(name).await {
+    let (sweep, remarks) = Remarks::collect(Box::pin(client.sweep(name))).await;
+    let sweep = match sweep {
         Err(error) if error.code == ErrorCode::NotFound => {
             let names: Vec<String> = client.sweeps().await?.into_iter().map(|it| it.name).collect();
             let failure = Failure::new("not_found", format!("no sweep is named `{name}`"));
@@ -205,6 +216,7 @@ pub(crate) async fn table(client: &Client, name: &str) -> Result<SweepTable, Fai
     };
     let filter = JobFilter { sweep: Some(name.to_owned()), ..JobFilter::default() };
     let mut table = SweepTable::new(sweep, client.jobs(filter.clone()).await?.jobs);
+    table.idle_keys = remarks.idle_keys;
     if let Some(JobId(best)) = table.sweep.best().and_then(|best| best.job) {
         let stored =
             JobFilter { results: true, after: Some(JobId(best + 1)), limit: Some(1), ..filter };
@@ -312,8 +324,7 @@ async fn plot(client: &Client, name: &str, out: &Path, output: &Output) -> Resul
     let is_pruned =
         |trial: &TrialView| table.job(trial).is_some_and(|it| it.phase == JobPhase::Pruned);
     plot::write(&plot::sweep(sweep, &curves, is_pruned), out)?;
-    output.note(&format!("wrote {}", out.display()));
-    Ok(())
+    output.done(&format!("wrote {}", out.display()), json!({"path": out.to_string_lossy()}))
 }
 
 /// Name of a submitted sweep.

@@ -2,12 +2,12 @@
 
 use std::path::Path;
 
+use fleetune_spec::InputSlot;
 pub use fleetune_spec::model_files::{FORMAT_FILES, PROMPTING, TOOL_TEMPLATE};
 pub(crate) use fleetune_spec::model_files::{
     GENERATION, PROCESSOR_FILES, SPECIALS, TEMPLATE, TOKENIZER_CONFIG as CONFIG, VOCABULARY,
     VOCABULARY_FILES,
 };
-use fleetune_spec::InputSlot;
 use serde_json::{Value, json};
 
 use crate::{BasicError, Result, file};
