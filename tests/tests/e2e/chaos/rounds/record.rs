@@ -95,7 +95,8 @@ impl Record {
             assert_eq!(finished.len(), 1, "attempts of job {id}: {attempts:#?}");
             reassigned += others.len();
             for attempt in others {
-                let span = attempt.started_ms..=attempt.ended_ms;
+                // A lost attempt ends at its last sign of life, which is before the kill.
+                let span = attempt.started_ms..=finished[0].started_ms;
                 let hit = |(agent, ms): &_| attempt.agent.as_str() == agent && span.contains(ms);
                 killed += usize::from(self.killed_agents.iter().any(hit));
             }
