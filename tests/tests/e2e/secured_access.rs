@@ -132,7 +132,7 @@ fn the_owner_of_the_data_folder_always_has_a_way_in() {
     home.restart();
     home.json(&format!("login {} --token {}", home.address, home.token("--user ann")));
     assert!(refusal(&home).contains("`fleetune logout`"), "{}", refusal(&home));
-    home.json("logout");
+    assert!(home.run("logout").status.success());
     assert_eq!(home.json("token list")["users"].as_array().unwrap().len(), 2);
 }
 

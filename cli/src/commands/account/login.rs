@@ -54,12 +54,13 @@ impl Logout {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let path = StoredLogin::path_in(&config_folder()?);
         match fs::remove_file(&path) {
-            Ok(()) => context.output.done("logged out", json!({"logged_out": true})),
+            Ok(()) => context.output.note("logged out"),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                context.output.done("there was no login", json!({"logged_out": false}))
+                context.output.note("there was no login");
             }
-            Err(error) => Err(Failure::io(&path, &error)),
+            Err(error) => return Err(Failure::io(&path, &error)),
         }
+        Ok(())
     }
 }
 

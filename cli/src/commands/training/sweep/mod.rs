@@ -324,7 +324,8 @@ async fn plot(client: &Client, name: &str, out: &Path, output: &Output) -> Resul
     let is_pruned =
         |trial: &TrialView| table.job(trial).is_some_and(|it| it.phase == JobPhase::Pruned);
     plot::write(&plot::sweep(sweep, &curves, is_pruned), out)?;
-    output.done(&format!("wrote {}", out.display()), json!({"path": out.to_string_lossy()}))
+    output.note(&format!("wrote {}", out.display()));
+    Ok(())
 }
 
 /// Name of a submitted sweep.

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use serde_json::json;
 
 use super::selection::JobArgs;
 use crate::Failure;
@@ -35,7 +34,7 @@ impl Plot {
             jobs.push(JobCurves { label, steps });
         }
         plot::write(&plot::jobs(&jobs), &self.out)?;
-        let path = self.out.to_string_lossy();
-        context.output.done(&format!("wrote {path}"), json!({"path": path}))
+        context.output.note(&format!("wrote {}", self.out.display()));
+        Ok(())
     }
 }
