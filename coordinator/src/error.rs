@@ -28,9 +28,6 @@ pub(crate) enum Error {
     /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
-    /// No agent of the present fleet can run the work.
-    #[error("{0}")]
-    FitsNoGpu(String),
     /// The request exceeds a limit.
     #[error("{0}")]
     LimitExceeded(String),
@@ -85,7 +82,6 @@ impl From<AdmitError> for Error {
     fn from(error: AdmitError) -> Self {
         match error {
             AdmitError::Invalid(why) => Self::Invalid(why),
-            AdmitError::FitsNoGpu(why) => Self::FitsNoGpu(why),
             AdmitError::TooLarge(why) => Self::LimitExceeded(why),
         }
     }
@@ -116,7 +112,6 @@ impl Error {
             Self::TooSlow(_) | Self::Internal(_) | Self::Blob(BlobError::Io { .. }) => true,
             Self::Refused(_) | Self::Blob(_) | Self::Convert(_) | Self::Invalid(_) => false,
             Self::LimitExceeded(_)
-            | Self::FitsNoGpu(_)
             | Self::Unready(_)
             | Self::Superseded(_)
             | Self::NameInUse(_) => false,
@@ -135,9 +130,9 @@ impl Error {
                 _ => Code::FailedPrecondition,
             },
             Self::Propose(ProposeError::DiskFull) => Code::ResourceExhausted,
-            Self::Propose(ProposeError::Outdated { .. })
-            | Self::FitsNoGpu(_)
-            | Self::Members(_) => Code::FailedPrecondition,
+            Self::Propose(ProposeError::Outdated { .. }) | Self::Members(_) => {
+                Code::FailedPrecondition
+            }
             Self::Propose(_) | Self::Busy | Self::Stopping | Self::Unavailable(_) => {
                 Code::Unavailable
             }

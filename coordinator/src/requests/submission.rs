@@ -51,7 +51,7 @@ async fn check(
             let valid = Valid::new(state, &sender, request, submission, now_ms)?;
             let (earlier, mut warnings) = (state.earlier_reply(&valid.command), Vec::new());
             for part in valid.parts.iter().filter(|_| earlier.is_none()) {
-                warnings.extend(part.require_fit(state)?);
+                warnings.extend(part.fit_warnings(state));
             }
             Ok::<_, Error>(Checked { valid, earlier, warnings, of_files: BTreeSet::new() })
         })

@@ -42,6 +42,15 @@ async fn assert_refused(client: &Client, submission: Submission, expected: &str)
     assert!(error.contains(expected), "{error}");
 }
 
+async fn warnings_of(client: &Client, submission: Submission) -> String {
+    client.check(submission).await.unwrap().unwrap().warnings.join("\n")
+}
+
+async fn assert_warned(client: &Client, submission: Submission, expected: &str) {
+    let warnings = warnings_of(client, submission).await;
+    assert!(warnings.contains(expected), "{warnings}");
+}
+
 fn stage(job: &JobSpec) -> StageWork {
     StageWork::Job { spec: Box::new(job.clone()) }
 }
@@ -171,9 +180,9 @@ async fn a_dry_run_names_the_cause_for_each_job_trial_and_stage() {
     let last_fits = "sweep: {parameters: {gpu: [x1, x2, x3, x4, x5, x6, Declared]}}";
     let run = check(trials(last_fits), &[FitsNoGpu; 6]).await;
     assert!(run.warnings[5].contains("at least 1 more"), "{:?}", run.warnings);
-    assert_refused(&client, after(&plain, None, stage(&jobs[2])), "stage `b` cannot run: no GPU")
+    assert_warned(&client, after(&plain, None, stage(&jobs[2])), "stage `b` cannot run: no GPU")
         .await;
-    assert_refused(
+    assert_warned(
         &client,
         trials("sweep: {parameters: {gpu: [x1, x2]}}"),
         "has no trial that can run",
@@ -213,7 +222,7 @@ async fn releases_without_reward_models_do_not_take_a_templates_record_for_an_ad
 }
 
 #[tokio::test]
-async fn a_stage_that_is_reused_or_evaluated_in_four_bits_is_not_refused() {
+async fn a_stage_that_is_reused_or_evaluated_in_four_bits_gets_no_warning() {
     let (rig, client, mut plain) = fleet().await;
     let mut agent = FakeAgent::offering(&rig, offer(ByteSize(2 << 30))).await;
     submit(&client, "first", variant(&plain, "", &[])).await.unwrap();
@@ -222,7 +231,7 @@ async fn a_stage_that_is_reused_or_evaluated_in_four_bits_is_not_refused() {
     let result = artifact(&client, rig.folder.path(), ArtifactKind::Adapter, 30).await;
     agent.report(1, 1, finished(result)).await;
     let elsewhere = variant(&plain, "gpu: H100", &[]);
-    assert_eq!(error_of(&client, after(&plain, None, stage(&elsewhere))).await, None);
+    assert_eq!(warnings_of(&client, after(&plain, None, stage(&elsewhere))).await, "");
 
     (plain.model.hidden_size, plain.model.intermediate_size) = (2048, 8192);
     plain.model.num_hidden_layers = 24;
@@ -230,8 +239,8 @@ async fn a_stage_that_is_reused_or_evaluated_in_four_bits_is_not_refused() {
     let work =
         Work::Eval(EvalSpec { task_tokens: Some(8), max_new_tokens: 8, ..EvalSpec::default() });
     let scored = stage(&JobSpec { work, ..plain });
-    assert_refused(&client, after(&small, None, scored.clone()), "stage `b` cannot run").await;
-    assert_eq!(error_of(&client, after(&small, Some(Adapter), scored)).await, None);
+    assert_warned(&client, after(&small, None, scored.clone()), "stage `b` cannot run").await;
+    assert_eq!(warnings_of(&client, after(&small, Some(Adapter), scored)).await, "");
     rig.stop().await;
 }
 

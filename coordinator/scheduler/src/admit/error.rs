@@ -11,9 +11,6 @@ pub enum AdmitError {
     /// It has too many files or stages.
     #[error("{0}")]
     TooLarge(String),
-    /// No agent can run a stage, or any trial of a sweep.
-    #[error("{0}")]
-    FitsNoGpu(String),
 }
 
 /// Returns an error if there are more than `most` input files.

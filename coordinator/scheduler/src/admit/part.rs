@@ -2,7 +2,6 @@
 
 use fleetune_shared::JobSpec;
 
-use super::error::AdmitError;
 use crate::state::State;
 use crate::state::queue::admission;
 
@@ -83,18 +82,16 @@ impl Part {
         self.subject.clone() + &keys.collect::<String>()
     }
 
-    /// Returns warnings of the trials that fit no GPU of the fleet.
-    ///
-    /// # Errors
-    /// [`AdmitError::FitsNoGpu`] if none of its jobs fits one.
-    pub fn require_fit(&self, state: &State) -> Result<Vec<String>, AdmitError> {
+    /// Returns warnings of the jobs that fit no GPU. An agent may join before they begin.
+    #[must_use]
+    pub fn fit_warnings(&self, state: &State) -> Vec<String> {
         let subject = &self.subject;
         if let Some(first) = self.unfit.first().filter(|_| !self.can_end) {
             let why = admission::check(state, first);
             let what =
                 if first.sweep.is_some() { "has no trial that can run" } else { "cannot run" };
             let hint = why.hint.map(|hint| format!("; {hint}")).unwrap_or_default();
-            return Err(AdmitError::FitsNoGpu(format!("{subject} {what}: {}{hint}", why.summary)));
+            return vec![format!("{subject} {what}: {}{hint}", why.summary)];
         }
         let warning =
             |job| format!("{}: {}", self.name_of(job), admission::verdicts(state, job).summary);
@@ -103,6 +100,6 @@ impl Part {
             warnings
                 .push(format!("{subject}: no agent can run at least {more} more of its trials"));
         }
-        Ok(warnings)
+        warnings
     }
 }

@@ -37,7 +37,7 @@ pub fn dry_run(
         for job in part.jobs.iter().take(1).chain(blocked.take(TRIALS_MAX)) {
             let alone = vec![JobSpec { sweep: None, ..job.clone() }];
             let planned = plans(state, liveness, alone, now_ms).swap_remove(0);
-            // `Part::require_fit` warns of those that fit no GPU.
+            // `Part::fit_warnings` warns of those that fit no GPU.
             if planned.prospect == Prospect::AwaitsPermission {
                 run.warnings.push(format!("{}: {}", part.name_of(job), planned.plan.summary));
             }

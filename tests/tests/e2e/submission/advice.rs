@@ -26,8 +26,8 @@ fn results_of_other_jobs_are_named_and_checked() {
     lab.recipe("run", "");
     pipeline(&lab, &json!({"a": stage(""), "b": stage("init_adapter=job:a"), "c": {"merge": "b"}}));
     lab.run("pipeline p.json --wait").unwrap();
-    lab.run("pipeline p.json --gpu H100 --dry-run").unwrap();
-    refuses(&lab, "pipeline p.json --gpu H100 --set seed=9 --dry-run", "cannot run");
+    assert!(!notes(&lab, "pipeline p.json --gpu H100 --dry-run").contains("cannot run"));
+    says_once(&lab, "pipeline p.json --gpu H100 --set seed=9 --dry-run", "`a` cannot run");
     lab.recipe("reward", REWARD);
     lab.run("submit reward.json --wait").and_then(|_| lab.run("merge --job 4 --wait")).unwrap();
     assert_eq!(lab.run("job clone 2 --print").unwrap()["recipe"]["init_adapter"], "job:1");
