@@ -1,4 +1,4 @@
-//! What attempts wait for at this moment, for `job show`. Only the leader's memory has it.
+//! Causes of attempts' current waits, for `job show`. Only the leader's memory has them.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

@@ -28,7 +28,7 @@ pub(crate) enum AttemptMessage {
     Samples { id: AttemptId, samples: Samples },
     /// One log line.
     Log { id: AttemptId, at_ms: u64, text: String },
-    /// What the attempt waits for at this moment.
+    /// Cause of the attempt's current wait.
     Waiting { id: AttemptId, text: String },
 }
 

@@ -1,6 +1,6 @@
 //! Search for members that have moved, at the addresses of `--join`.
 //!
-//! A member takes the address of whoever opens a link to it, and links back with its own. So one
+//! A member takes the address of any peer that opens a link to it, and links back with its own. So one
 //! call is enough for both. The gate refuses a call that is meant for another member or fleet.
 
 use std::sync::Arc;

@@ -64,7 +64,7 @@ pub(super) fn judge(
 }
 
 /// Returns the free space with which a member can work. A refused file raises it only if a majority
-/// has room for that file, so that one huge upload disables nobody.
+/// has space for that file, so that one huge upload disables nobody.
 fn bytes_needed(view: &MembersView, facts: &BTreeMap<MemberId, Facts>) -> u64 {
     let fits_majority = |bytes: &u64| {
         let free = view.voters().filter_map(|it| facts.get(&it.id)?.report.disk_bytes_free);
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_file_moves_the_lead_only_if_a_majority_has_room() {
+    fn a_large_file_moves_the_lead_only_if_a_majority_has_space() {
         let mut leader = free(500);
         leader.report.bytes_refused = 600 << 20;
         assert_eq!(outcome(&[leader, free(900), free(900)]), (vec![1], Some(2), 0));

@@ -4,7 +4,7 @@
 //! reads them in another process. No lock of the state, the log or the blobs is held meanwhile.
 
 mod folder;
-mod turns;
+mod limiter;
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
-use turns::Turns;
+use limiter::Limiter;
 
 /// Number of passed jobs and of their warnings that are remembered.
 const PASSED_MAX: usize = 16_384;
@@ -35,7 +35,7 @@ pub type PreflightRunner =
 pub(crate) struct Preflights {
     runner: PreflightRunner,
     folder: PathBuf,
-    pub(crate) turns: Turns,
+    pub(crate) limiter: Limiter,
     /// Warnings of jobs that have passed, by their fingerprints.
     passed: Mutex<HashMap<blake3::Hash, Vec<String>>>,
 }
@@ -47,7 +47,7 @@ impl Preflights {
         if folder.try_exists()? {
             fs::remove_dir_all(&folder)?;
         }
-        Ok(Self { runner, folder, turns: Turns::default(), passed: Mutex::default() })
+        Ok(Self { runner, folder, limiter: Limiter::default(), passed: Mutex::default() })
     }
 
     /// Checks jobs whose files are all in `store`, as a [`PreflightRunner`] does.

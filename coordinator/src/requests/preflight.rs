@@ -74,7 +74,7 @@ async fn check_in_turn(
     if jobs.is_empty() {
         return Ok(None);
     }
-    let turn = timeout(TURN_WITHIN, preflights.turns.wait(caller.to_string())).await;
+    let turn = timeout(TURN_WITHIN, preflights.limiter.wait(caller.to_string())).await;
     let _turn = turn.map_err(|_| Error::Busy)?;
     // The turn before may have been for the same jobs.
     jobs.retain(|(it, _)| is_new(it));

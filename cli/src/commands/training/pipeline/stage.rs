@@ -18,7 +18,7 @@ pub(super) struct PlannedStage {
     pub(super) result: StageResult,
 }
 
-/// What is known of a result before its stage has run.
+/// Known properties of a result before its stage has run.
 pub(super) struct StageResult {
     /// Model that it belongs to, or that it is.
     pub(super) base: Base,

@@ -1,4 +1,4 @@
-//! Order of checks: few at a time, and one for each sender, so that nobody takes all places.
+//! Concurrency limit of checks: few at a time, and one for each sender, so that nobody takes all places.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,18 +8,18 @@ use tokio::sync::{Mutex, Semaphore};
 /// Number of checks that run at the same time.
 const RUNNING_MAX: usize = 2;
 
-pub(crate) struct Turns {
+pub(crate) struct Limiter {
     places: Semaphore,
     senders: parking_lot::Mutex<HashMap<String, Arc<Mutex<()>>>>,
 }
 
-impl Default for Turns {
+impl Default for Limiter {
     fn default() -> Self {
         Self { places: Semaphore::new(RUNNING_MAX), senders: parking_lot::Mutex::default() }
     }
 }
 
-impl Turns {
+impl Limiter {
     /// Waits for the turn of `sender`, which lasts until the result is dropped.
     pub(crate) async fn wait(&self, sender: String) -> impl Send {
         let own = {
@@ -41,8 +41,8 @@ mod tests {
 
     #[tokio::test]
     async fn one_sender_leaves_a_place_to_the_others() {
-        let turns = Turns::default();
-        let at_once = |sender: &str| timeout(Duration::ZERO, turns.wait(sender.into()));
+        let limiter = Limiter::default();
+        let at_once = |sender: &str| timeout(Duration::ZERO, limiter.wait(sender.into()));
         let first = at_once("a").await.unwrap();
         assert!(at_once("a").await.is_err());
         let _second = at_once("b").await.unwrap();
