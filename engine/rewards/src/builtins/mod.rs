@@ -3,7 +3,7 @@
 mod columns;
 mod expression;
 mod json;
-mod number;
+mod math;
 mod numeric;
 mod pattern;
 mod tokens;

@@ -1,20 +1,11 @@
-//! Comparison of the result in an answer with the expected one. Formulas are compared as text.
-
-use std::sync::LazyLock;
+//! Comparison of the result in an answer with the expected one.
 
 use fleetune_spec::RewardInput;
 use fleetune_spec::recipe::reward::{Extract, Numeric};
-use regex::Regex;
 
-use super::number::{Number, plain};
+use super::math::{Outcome, boxed};
 use super::pattern::Pattern;
 use crate::parts::judged;
-
-/// Matches a number's surroundings: a variable in front, and a unit behind.
-static SURROUNDINGS: LazyLock<Regex> = LazyLock::new(|| {
-    Regex::new(r"^[A-Za-z] ?= ?| ?\\(?:text|mathrm|mbox)\{[^{}0-9]*\}(?:\^\{?[23]\}?)?$")
-        .expect("the pattern is a constant")
-});
 
 enum Place {
     LastNumber,
@@ -48,17 +39,14 @@ impl Comparison {
     ) -> Result<Option<bool>, String> {
         let Some(answer) = self.after_reasoning(answer) else { return Ok(Some(false)) };
         let Some(expected) = result_of(solution).map(Outcome::read) else { return Ok(None) };
-        let found = match (&self.place, &expected) {
-            (Place::LastNumber, Outcome::Formula(_)) => return Ok(None),
-            (Place::LastNumber, _) => Number::last(&plain(answer)).map(Outcome::Number),
-            (Place::Boxed, _) => boxed(answer).map(Outcome::read),
-            (Place::Match(pattern), _) => pattern.extract(answer.trim_end())?.map(Outcome::read),
+        let in_box = || boxed(answer).map(Outcome::read);
+        let found = match &self.place {
+            Place::LastNumber if !expected.is_number() => return Ok(None),
+            Place::LastNumber => in_box().or_else(|| Outcome::last_number(answer)),
+            Place::Boxed => in_box(),
+            Place::Match(pattern) => pattern.extract(answer.trim_end())?.map(Outcome::read),
         };
-        Ok(Some(match (found, expected) {
-            (Some(Outcome::Number(a)), Outcome::Number(b)) => a.equals(&b, self.tolerance),
-            (Some(Outcome::Formula(a)), Outcome::Formula(b)) => a == b,
-            _ => false,
-        }))
+        Ok(Some(found.is_some_and(|found| found.equals(&expected, self.tolerance))))
     }
 
     fn after_reasoning<'t>(&self, answer: &'t RewardInput) -> Option<&'t str> {
@@ -75,28 +63,6 @@ impl Comparison {
     }
 }
 
-/// Result of a problem.
-enum Outcome {
-    Number(Number),
-    /// Text without markup and white space.
-    Formula(String),
-}
-
-impl Outcome {
-    fn read(text: &str) -> Self {
-        let text = plain(text);
-        let text = text.trim().trim_end_matches('.');
-        match Number::whole(SURROUNDINGS.replace_all(text, "").trim()) {
-            Some(number) => Self::Number(number),
-            None => {
-                let words = text.strip_prefix("\\text{").and_then(group);
-                let words = words.filter(|words| words.len() + "\\text{}".len() == text.len());
-                Self::Formula(words.unwrap_or(text).split_whitespace().collect())
-            }
-        }
-    }
-}
-
 /// Returns the result in a solution: its last box, what follows `####`, or all of it unless it is
 /// prose.
 fn result_of(solution: &str) -> Option<&str> {
@@ -104,24 +70,4 @@ fn result_of(solution: &str) -> Option<&str> {
     let is_prose = || solution.split_whitespace().filter(is_word).count() > 1;
     let marked = boxed(solution).or_else(|| Some(solution.rsplit_once("####")?.1));
     marked.or_else(|| (!is_prose()).then_some(solution)).filter(|text| !text.trim().is_empty())
-}
-
-/// Returns the content of the last `\boxed{…}`, if its braces close.
-fn boxed(text: &str) -> Option<&str> {
-    group(text.rsplit_once("\\boxed")?.1.trim_start().strip_prefix('{')?)
-}
-
-/// Returns the text up to the brace that closes an open group.
-fn group(text: &str) -> Option<&str> {
-    let (mut depth, mut bytes) = (0_usize, text.bytes().enumerate());
-    while let Some((at, byte)) = bytes.next() {
-        match byte {
-            b'\\' => _ = bytes.next(),
-            b'{' => depth += 1,
-            b'}' if depth == 0 => return Some(&text[..at]),
-            b'}' => depth -= 1,
-            _ => {}
-        }
-    }
-    None
 }

@@ -114,7 +114,23 @@ fn exact_match_compares_trimmed_text() {
 }
 
 #[test]
+fn accuracy_reward_is_right_in_every_spelling_and_agrees_with_math_verify() {
+    let lines = include_str!("../../../../tests/fixtures/math_answers.jsonl").lines();
+    let agreed = lines.clone().filter(|line| {
+        let (answer, solution, is_right, theirs): (String, String, bool, bool) =
+            serde_json::from_str(line).unwrap();
+        let ours = score(&json!("accuracy_reward"), &[&answer], &json!({"solution": solution}));
+        assert_eq!(ours, Ok(vec![Some(is_right.into())]), "{line}");
+        is_right == theirs
+    });
+    // math-verify tells a bold 357 from 357.0, and takes 2.7e-19 for 2.5e-19.
+    assert_eq!((agreed.count(), lines.count()), (564, 573));
+}
+
+#[test]
 fn numeric_compares_values() {
+    let good = [r"$\boxed{18}$ for 3 days", r"\boxed{6 \times 3 = 18}", "18 cm^2"];
+    assert_sorts(&json!("numeric"), &json!("18 €"), &good, &[r"2\sqrt{18}", r"\boxed{17, 18}"]);
     let worked = json!("She has 3 + 1197 eggs.\n#### 1,200");
     assert_sorts(&json!("numeric"), &worked, &["5, so $1,200.00."], &["1200 or 5", "no"]);
     assert_sorts(&json!({"numeric": {"tolerance": 0.01}}), &json!(0.33), &["1/3"], &["0.35"]);
