@@ -10,7 +10,6 @@ use clap::{Args, Subcommand};
 use fleetune_data::{DataCheck, DataStats, is_data_file, list_problems};
 use fleetune_rewards::Externals;
 use fleetune_shared::phase::PhaseLog;
-use fleetune_shared::recipe::reward::RewardKind;
 use fleetune_shared::recipe::{OneOrMany, RecipeFile};
 use fleetune_shared::{Device, TrainOrder};
 use fleetune_train::preflight::{Checked, Preflight};
@@ -87,11 +86,16 @@ impl Check {
         checker.said.extend(checked.preview.notes.iter().cloned());
         if let Some(rewards) = &mut rewards {
             checker.said.extend(rewards.warnings().map(|warning| format!("warning: {warning}")));
-            rewards.add_externals(|reward, request| {
-                context.output.note(&sanitize_line(&format!("trying reward `{}`", reward.name)));
-                Externals::new(std::slice::from_ref(reward), &disk.folder)?
-                    .score(request, &|| false)
-            });
+            let all = planned.recipe.objective.online().map_or(&[][..], |it| &it.rewards);
+            let output = context.output;
+            let note = move |line: String| output.note(&sanitize_line(&line));
+            for (positions, mut part) in
+                Externals::new(all, &disk.folder)?.logging(note).into_parts()
+            {
+                let names = Vec::from_iter(positions.iter().map(|at| all[*at].name.as_str()));
+                note(format!("trying reward `{}`", names.join("`, `")));
+                rewards.add_externals(&positions, |request| part.score(request, &|| false));
+            }
         }
         let DataCheck { stats, lengths, problems, preview } = checked;
         let (rows, max_length) = (Shown(preview), planned.recipe.data.max_length);
@@ -169,11 +173,10 @@ impl Checker {
     }
 }
 
-/// Checks a local run that has built-in rewards, and prints the warnings about them. Its log has the
+/// Checks a local run that has rewards, and prints the warnings about them. Its log has the
 /// other notes.
 pub(crate) fn try_rewards(planned: &ResolvedRecipe, output: &Output) -> Result<(), Failure> {
-    let mut rewards = planned.recipe.objective.online().into_iter().flat_map(|it| &it.rewards);
-    if rewards.any(|reward| matches!(reward.kind, RewardKind::Builtin(_))) {
+    if planned.recipe.objective.online().is_some_and(|online| !online.rewards.is_empty()) {
         let checked =
             Preflight::default().training(&planned.order(PathBuf::new(), Device::Cpu)?)?;
         checked.reward_warnings().iter().for_each(|warning| output.note(&sanitize_line(warning)));

@@ -63,6 +63,23 @@ impl Dialect {
         }
     }
 
+    /// Returns a warning for a cell such as `12.500` or `1,250` between semicolons, which
+    /// spreadsheets write where the decimal sign is a comma.
+    pub(super) fn doubtful_number(&self, row: &FileRow) -> Option<String> {
+        let is_doubtful = |cell: &&str| {
+            let number = cell.trim_matches(|it: char| it.is_whitespace() || "-$€%".contains(it));
+            let (whole, part) = number.split_once(['.', ',']).unwrap_or_default();
+            part.len() == 3 && part.parse::<u16>().is_ok() && matches!(whole.parse(), Ok(1..=999))
+        };
+        let cells = (self.delimiter == b';').then(|| row.columns.values())?;
+        let cell = cells.filter_map(Value::as_str).find(is_doubtful)?;
+        Some(format!(
+            "warning: {}: in `{cell}`, rewards take a point for the decimal sign and a comma for \
+             thousands, also in a table with semicolons; write numbers like 1234.5",
+            row.place
+        ))
+    }
+
     /// Returns whether a file that could be plain text is a table.
     pub(super) fn is_table(&self) -> bool {
         self.known_names >= 2 || (self.delimiter == b'\t' && self.is_regular)

@@ -56,6 +56,14 @@ pub struct FileRow {
     pub columns: Map<String, Value>,
 }
 
+impl FileRow {
+    /// Returns the row as a line of JSON that keeps its place.
+    pub(crate) fn into_json_line(mut self) -> String {
+        self.columns.insert(PLACE_KEY.into(), self.place.into());
+        format!("{}\n", Value::Object(self.columns))
+    }
+}
+
 /// Decision of the caller after a row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
@@ -178,6 +186,15 @@ pub(crate) fn read(
     }
 }
 
+/// Returns a value of a file's metadata; `None` if it lacks the key or is no Parquet file.
+pub(crate) fn parquet_metadata(path: &Path, key: &str) -> Result<Option<String>> {
+    let mut file = BufReader::new(file::open(path)?.0);
+    match peek(&mut file, path)?.starts_with(b"PAR1") {
+        true => parquet::metadata(path, file.into_inner(), key),
+        false => Ok(None),
+    }
+}
+
 fn text_rows(
     files: &mut RowFiles,
     path: &Path,
@@ -196,22 +213,33 @@ fn text_rows(
     let read = decoded.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head);
     read.map_err(|e| unreadable(path, e))?;
     let reader = BufReader::with_capacity(HEAD_BYTES, Cursor::new(&head).chain(decoded));
-    match extension(path).as_str() {
+    let mut doubt = None;
+    let mut table = |reader, dialect: csv::Dialect| {
+        csv::rows(path, reader, dialect, &mut |row| {
+            doubt = doubt.take().or_else(|| dialect.doubtful_number(row.as_ref().ok()?));
+            take(row)
+        })
+    };
+    let next = match extension(path).as_str() {
         name @ ("csv" | "tsv") => {
             let delimiter = if name == "csv" { b',' } else { b'\t' };
             if rules.is_since_third() {
-                csv::rows(path, reader, csv::Dialect::of(&head, delimiter), take)
+                table(reader, csv::Dialect::of(&head, delimiter))
             } else {
                 released_csv::rows(path, reader, delimiter, take)
             }
         }
         "txt" if !json::begins(&head) => match csv::Dialect::of(&head, b'\t') {
             // Excel saves tables as `.txt` too.
-            dialect if dialect.is_table() => csv::rows(path, reader, dialect, take),
+            dialect if dialect.is_table() => table(reader, dialect),
             _ => lines::plain_text(path, reader, Lines::of(&head), take),
         },
         _ => json::rows(path, reader, Lines::of(&head), take),
+    };
+    if let Some(doubt) = doubt {
+        files.note(doubt);
     }
+    next
 }
 
 /// Returns what a file is, if its first bytes show that it is no text with rows.

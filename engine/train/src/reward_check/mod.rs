@@ -1,16 +1,20 @@
 //! Trial of a recipe's rewards on its prompts, with made-up answers, before a model samples any.
 
 mod answers;
-
-use std::collections::BTreeMap;
+mod dropout;
+mod held_out;
+mod references;
 
 use fleetune_data::{BasicError, ChatTemplate, Markup, Prompt, PromptSets, Prompts, Tokenizer};
-use fleetune_rewards::{Builtins, named_cell};
+use fleetune_rewards::Builtins;
 use fleetune_shared::recipe::reward::{Builtin, Extract, Reward, RewardKind};
 use fleetune_shared::{RewardRequest, Scores};
 
 pub use self::answers::MadeUp;
-use self::answers::{compared_column, made_up, text_of};
+use self::answers::made_up;
+pub(crate) use self::dropout::dropout_warning;
+pub(crate) use self::held_out::{check_held_out, try_held_out};
+use self::references::References;
 use crate::{EngineError, Result};
 
 /// Most rows whose answers are shown, and sent to programs and servers.
@@ -25,8 +29,7 @@ pub struct RewardCheck {
     pub answers: Vec<(usize, MadeUp)>,
     /// Rewards in the recipe's order.
     pub rewards: Vec<(Reward, Outcome)>,
-    /// Warning about the first cell that a reward could not read, by the index of the reward.
-    unread_cells: BTreeMap<usize, String>,
+    references: References,
 }
 
 /// Result of trying one reward.
@@ -58,8 +61,8 @@ impl RewardCheck {
             _ => Outcome::NotTried,
         };
         let outcomes = rewards.iter().map(|reward| (reward.clone(), untried(reward)));
-        let (answers, unread_cells) = Default::default();
-        let mut check = Self { answers, rewards: outcomes.collect(), unread_cells };
+        let (answers, references) = Default::default();
+        let mut check = Self { answers, rewards: outcomes.collect(), references };
         let shown = rows.clamp(1, SHOWN_MAX).min(sets.train.len());
         let first = (0..shown).map(|i| ("row", &sets.train, i, true));
         let train = spread(&sets.train).map(|i| ("row", &sets.train, i, false));
@@ -74,10 +77,10 @@ impl RewardCheck {
                 let Outcome::Scored { scores, applies } = outcome else { continue };
                 match builtins.score(index, &request) {
                     Ok(own) => {
-                        if own.iter().any(Option::is_some) {
-                            *applies = true;
-                        } else if let Some(warning) = unread_cell(reward, &prompt, &place) {
-                            check.unread_cells.entry(index).or_insert(warning);
+                        let is_scored = own.iter().any(Option::is_some);
+                        *applies |= is_scored;
+                        if !is_shown {
+                            check.references.add(reward, &prompt, &place, is_scored);
                         }
                         scores.extend(own.into_iter().filter(|_| is_shown));
                     }
@@ -91,16 +94,17 @@ impl RewardCheck {
         Ok(check)
     }
 
-    /// Adds the scores that `ask` gets for the shown answers from each program and server in turn.
+    /// Adds the scores that `ask` gets for the shown answers from the external rewards at `positions`.
     pub fn add_externals(
         &mut self,
-        ask: impl Fn(&Reward, &RewardRequest) -> Result<Option<Vec<Scores>>, BasicError>,
+        positions: &[usize],
+        ask: impl FnOnce(&RewardRequest) -> Result<Option<Vec<Scores>>, BasicError>,
     ) {
-        let request = request(self.answers.iter().map(|(_, answer)| answer));
-        for (reward, outcome) in self.rewards.iter_mut().filter(|(it, _)| it.external().is_some()) {
-            *outcome = match ask(reward, &request) {
+        let asked = ask(&request(self.answers.iter().map(|(_, answer)| answer)));
+        for (index, position) in positions.iter().enumerate() {
+            self.rewards[*position].1 = match &asked {
                 Ok(all) => {
-                    let scores: Scores = all.into_iter().flatten().flatten().collect();
+                    let scores = all.iter().flatten().nth(index).cloned().unwrap_or_default();
                     Outcome::Scored { applies: scores.iter().any(Option::is_some), scores }
                 }
                 Err(error) => Outcome::Failed(error.to_string()),
@@ -128,7 +132,7 @@ impl RewardCheck {
                  not mention; ask for it in `system_prompt`, or set `extract: last_number`"
             )
         });
-        idle.chain(self.unread_cells.values().cloned()).chain(unasked)
+        idle.chain(self.references.warnings()).chain(unasked)
     }
 
     /// Returns the cause of each reward that failed.
@@ -144,7 +148,10 @@ impl RewardCheck {
     /// # Errors
     /// [`EngineError::input`] with the causes.
     pub fn require_success(&self) -> Result<()> {
-        match self.failures().collect::<Vec<_>>().join("\n") {
+        let mut causes = Vec::from_iter(self.failures());
+        // The functions of one file fail together.
+        causes.dedup();
+        match causes.join("\n") {
             causes if causes.is_empty() => Ok(()),
             causes => Err(EngineError::input(causes)),
         }
@@ -167,37 +174,6 @@ pub(crate) fn check_row(builtins: &Builtins, rewards: &[Reward], prompt: &Prompt
         }
     }
     Ok(())
-}
-
-/// Refuses held-out prompts that cannot be scored, since all rewards compare with cells that they lack.
-pub(crate) fn check_held_out(rewards: &[Reward], prompts: &Prompts) -> Result<()> {
-    let Some(columns) = rewards.iter().map(compared_column).collect::<Option<Vec<_>>>() else {
-        return Ok(());
-    };
-    let builtins = Builtins::new(rewards)?;
-    for i in 0..prompts.len() {
-        let request = request(made_up(&prompts.get(i)?, rewards, None, Markup::default())?.iter());
-        for index in 0..rewards.len() {
-            if builtins.score(index, &request)?.iter().any(Option::is_some) {
-                return Ok(());
-            }
-        }
-    }
-    Err(EngineError::input(format!(
-        "`rewards` can score no held-out row, since none has a usable `{}`; hold out rows that have one",
-        columns.join("` or `")
-    )))
-}
-
-/// Returns a warning if a reward that gave no score for `prompt` had a cell to compare with.
-fn unread_cell(reward: &Reward, prompt: &Prompt, place: &str) -> Option<String> {
-    let column = compared_column(reward)?;
-    let cell = text_of(&named_cell(&prompt.columns, column)?)?;
-    Some(format!(
-        "reward `{}` cannot read `{cell:.40}` in the column `{column}` of {place}, and gives none for \
-         such rows; write numbers like 1234.5",
-        reward.name
-    ))
 }
 
 /// Returns the indices of up to [`SPREAD`] prompts, with the first and the last.

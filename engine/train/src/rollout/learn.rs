@@ -10,10 +10,13 @@ use super::companions::Companions;
 use super::context::Context;
 use super::passes::{by_answer, value_rows};
 use super::prepare::needs_pass;
-use super::sample::seed_of;
+use crate::answering::seed_of;
 use crate::objective::{self, MetricAccumulator, PolicyLoss, StepSize, Targets};
 use crate::step_source::Halt;
 use crate::{Observer, Result};
+
+/// Metric of the mean difference between the decoder's log-probabilities and the trainer's.
+pub(super) const SAMPLING_DIFFERENCE: &str = "sampling/sampling_logp_difference/mean";
 
 /// One optimizer step.
 pub(super) struct PolicyStep<'a> {
@@ -103,6 +106,7 @@ impl<'a> PolicyStep<'a> {
             Algorithm::Rloo(it) => objective::rloo(it, self.size, answers),
             Algorithm::OnlineDpo(it) => objective::online_dpo(it, self.size, answers),
             Algorithm::Ppo(it) => objective::ppo_policy(it, self.size, answers, targets),
+            Algorithm::Generate => unreachable!("`task: generate` takes no step"),
         }
     }
 
@@ -117,7 +121,7 @@ impl<'a> PolicyStep<'a> {
         {
             let sampled = pass.iter().flat_map(|answer| &answer.sampled_logps);
             for difference in sampled.zip(&tokens.logps).map(|(a, b)| (a - b).abs()) {
-                loss.metrics.add("sampling/sampling_logp_difference/mean", [difference]);
+                loss.metrics.add(SAMPLING_DIFFERENCE, [difference]);
                 loss.metrics.add_to_maximum("sampling/sampling_logp_difference/max", difference);
             }
         }

@@ -23,6 +23,7 @@ mod probe;
 mod report;
 mod sample;
 mod score;
+mod signal;
 mod source;
 
 pub(crate) use source::Rollouts;

@@ -11,17 +11,20 @@ use serde::{Deserialize, Serialize};
 
 use super::answer::Generation;
 use super::companions::Companions;
-use super::context::Context;
+use super::context::{Context, steps_per_epoch};
 use super::entropy_bonus::EntropyBonus;
 use super::evaluate::evaluate;
 use super::generate::{PromptOrder, Sampled, generate};
-use super::learn::PolicyStep;
+use super::learn::{PolicyStep, SAMPLING_DIFFERENCE};
 use super::prepare::prepare;
 use super::probe::probe_memory;
 use super::report::{LoggedAnswer, described, samples};
+use super::score::{Scored, by_reward, totals};
+use super::signal::{Judged, Signal};
 use crate::checkpoint::State;
 use crate::metrics::StepLog;
 use crate::objective::{PolicyLoss, TRAINED_ENTROPY};
+use crate::reward_check::try_held_out;
 use crate::setup::{PromptData, Setup};
 use crate::step_source::{GradientHook, Halt, Metrics, Step, StepSource};
 use crate::{EngineError, Observer, Result};
@@ -48,11 +51,8 @@ struct Progress {
     entropy_bonus: EntropyBonus,
     /// Generation that serves further steps.
     generation: Option<Generation>,
-}
-
-fn steps_per_epoch(prompts: &PromptData) -> u64 {
-    let settings = &prompts.online.generation;
-    (prompts.train.len() / settings.prompts()) as u64 * settings.steps()
+    #[serde(default)]
+    signal: Signal,
 }
 
 impl<'a> Rollouts<'a> {
@@ -92,16 +92,6 @@ impl<'a> Rollouts<'a> {
     ) -> Result<Sampled, Halt> {
         let (Self { context, companions, order, .. }, step) = (self, state.step + 1);
         let mut sampled = generate(context, (model, companions), order, state, observer)?;
-        if !sampled.metrics.contains_key("reward") {
-            let message =
-                format!("warning: step {step}: no reward scored an answer, so it teaches nothing");
-            observer.event(TrainerEvent::Log { message });
-        }
-        if step == 1 && sampled.metrics.get("frac_reward_zero_std") == Some(&1.0) {
-            let message = "warning: the answers to each prompt have equal rewards, so none is better; while \
-                           `frac_reward_zero_std` stays 1, the model learns nothing";
-            observer.event(TrainerEvent::Log { message: message.into() });
-        }
         sampled.metrics.extend(prepare(
             context,
             (model, companions),
@@ -112,6 +102,18 @@ impl<'a> Rollouts<'a> {
             .into_iter()
             .for_each(|event| observer.event(event));
         Ok(sampled)
+    }
+
+    fn judged(&self, answers: &[Scored]) -> Judged {
+        let online = self.context.online;
+        let is_cut = |it: &Scored| online.mask_truncated_completions && !it.answer.ended;
+        let is_ppo = matches!(online.algorithm, Algorithm::Ppo(_));
+        Judged {
+            totals: totals(answers),
+            by_reward: by_reward(answers),
+            is_cut: answers.iter().map(is_cut).collect(),
+            group: if is_ppo { answers.len() } else { online.generation.group },
+        }
     }
 
     /// Returns the metrics of a step beside those of its generation, and adapts the entropy bonus.
@@ -137,6 +139,7 @@ impl<'a> Rollouts<'a> {
 
 impl StepSource for Rollouts<'_> {
     fn begin(&mut self, model: &mut Model, observer: &mut dyn Observer) -> Result<(), Halt> {
+        try_held_out(self.context.recipe, self.context.prompts, observer)?;
         let tokens = probe_memory(&self.context, model, &mut self.companions)?;
         let mut trial = format!("dry run of the longest answers: {tokens} tokens in a pass");
         if memory::peak().0 > 0 {
@@ -176,15 +179,18 @@ impl StepSource for Rollouts<'_> {
         observer: &mut dyn Observer,
     ) -> Result<Step, Halt> {
         let (begun, step, mut cursor) = (Instant::now(), state.step + 1, state.cursor);
-        let (mut progress, mut logged) =
-            (Progress { generation: None, ..self.progress }, Vec::new());
-        let mut fresh = None;
+        let (mut progress, mut logged) = (
+            Progress { generation: None, signal: self.progress.signal.clone(), ..self.progress },
+            Vec::new(),
+        );
+        let (mut fresh, mut warns) = (None, step == state.steps_total);
         let generation = match &self.progress.generation {
             Some(generation) => generation,
             None => {
                 let sampled = self.generate(model, state, observer)?;
                 (cursor, progress.num_tokens) =
                     (sampled.cursor, progress.num_tokens + sampled.tokens);
+                warns |= progress.signal.add(&self.judged(&sampled.answers));
                 let wanted = sampled.answers.iter().filter(|_| self.completions.is_some());
                 logged.extend(
                     wanted.map(|it| LoggedAnswer { step, answer: described(&self.context, it) }),
@@ -204,6 +210,12 @@ impl StepSource for Rollouts<'_> {
         metrics.extend(self.conclude(&loss, step, &mut progress));
         metrics.insert("step_time".into(), begun.elapsed().as_secs_f64());
         metrics.retain(|_, value| value.is_finite());
+        let drift = metrics.get(SAMPLING_DIFFERENCE).and_then(|it| progress.signal.drift(*it));
+        let warnings = warns.then(|| progress.signal.warnings(&self.context.online.rewards));
+        for warning in warnings.into_iter().flatten().chain(drift) {
+            observer
+                .event(TrainerEvent::Log { message: format!("warning: step {step}: {warning}") });
+        }
 
         if let Some(log) = &mut self.completions {
             logged.iter().try_for_each(|line| log.append(line))?;

@@ -75,6 +75,33 @@ fn a_reference_that_is_no_number_is_named() {
     let said =
         says(&folder("rewards: [{numeric: answer}]", &rows), &format!("{CHECK} --rows 1"), true);
     assert!(said.contains("cannot read `n/a` in the column `answer` of row 3"), "{said}");
+    assert!(said.contains("no score for 1 of the 2 tried rows"), "{said}");
+}
+
+#[test]
+fn numbers_of_a_table_with_decimal_commas_get_warnings() {
+    let folder = folder("rewards: [accuracy_reward]", "");
+    fs::write(folder.path().join("t.csv"), "question;solution\nA?;2,5\nB?;12.500\n").unwrap();
+    let said = says(&folder, &format!("{CHECK} --set dataset_name=t.csv"), true);
+    assert!(said.contains("reads `2,5`") && said.contains("line 3: in `12.500`"), "{said}");
+}
+
+#[test]
+fn a_run_that_learns_nothing_says_so_at_its_end() {
+    let keys = "rewards: [{expression: '1'}]\nmax_steps: 2\nnum_iterations: 2\nlora_dropout: 0.1";
+    let said = says(&folder(keys, ROWS), "train recipes/r.yaml --out o", true);
+    assert!(said.contains("warning: step 2: the model has learned nothing"), "{said}");
+    assert!(said.contains("set `disable_dropout: true`"), "{said}");
+}
+
+#[test]
+fn held_out_rows_without_the_column_of_a_function_fail_before_the_first_step() {
+    let folder = folder("rewards: [{python: 'f.py:f'}]\neval_dataset: e.jsonl", ROWS);
+    let write = |name, text| fs::write(folder.path().join("recipes").join(name), text).unwrap();
+    write("f.py", "def f(tone, **_):\n    return [1.0 for _ in tone]\n");
+    write("e.jsonl", r#"{"question": "3 + 3?", "answer": 6}"#);
+    let said = says(&folder, "train recipes/r.yaml --out o", false);
+    assert!(said.contains("the held-out rows have no `tone`"), "{said}");
 }
 
 #[test]

@@ -1,0 +1,75 @@
+//! Checks that the rewards can score the held-out prompts, which a run may only reach at its end.
+
+use std::collections::BTreeSet;
+
+use fleetune_data::{Markup, Prompts};
+use fleetune_rewards::Builtins;
+use fleetune_shared::Recipe;
+use fleetune_shared::recipe::EvalStrategy;
+use fleetune_shared::recipe::reward::Reward;
+
+use super::answers::{compared_column, made_up};
+use super::{request, spread};
+use crate::setup::PromptData;
+use crate::step_source::Halt;
+use crate::{EngineError, Observer, Result};
+
+/// Returns the held-out prompts, if the run evaluates them.
+fn evaluated<'a>(recipe: &Recipe, prompts: &'a PromptData) -> Option<&'a Prompts> {
+    let evaluates = recipe.evaluation.strategy != EvalStrategy::No || recipe.evaluation.on_start;
+    prompts.held_out.as_ref().filter(|_| evaluates)
+}
+
+/// Refuses held-out prompts that cannot be scored, since all rewards compare with cells that they lack.
+pub(crate) fn check_held_out(recipe: &Recipe, prompts: &PromptData) -> Result<()> {
+    let rewards = &prompts.online.rewards;
+    let Some(prompts) = evaluated(recipe, prompts) else { return Ok(()) };
+    let Some(columns) = rewards.iter().map(compared_column).collect::<Option<Vec<_>>>() else {
+        return Ok(());
+    };
+    let builtins = Builtins::new(rewards)?;
+    for i in 0..prompts.len() {
+        let request = request(made_up(&prompts.get(i)?, rewards, None, Markup::default())?.iter());
+        for index in 0..rewards.len() {
+            if builtins.score(index, &request)?.iter().any(Option::is_some) {
+                return Ok(());
+            }
+        }
+    }
+    Err(EngineError::input(format!(
+        "`rewards` can score no held-out row, since none has a usable `{}`; hold out rows that have one",
+        columns.join("` or `")
+    )))
+}
+
+/// Tries functions, programs and servers on a held-out prompt, if those prompts lack a column.
+pub(crate) fn try_held_out(
+    recipe: &Recipe,
+    prompts: &PromptData,
+    observer: &mut dyn Observer,
+) -> Result<(), Halt> {
+    let rewards = &prompts.online.rewards;
+    let external = rewards.iter().find_map(Reward::external);
+    let Some(held_out) = external.and(evaluated(recipe, prompts)) else { return Ok(()) };
+    let lacking = Vec::from_iter(&filled_columns(&prompts.train)? - &filled_columns(held_out)?);
+    if lacking.is_empty() {
+        return Ok(());
+    }
+    let sentence = &made_up(&held_out.get(0)?, rewards, None, Markup::default())?[1];
+    let request = request(std::iter::repeat_n(sentence, prompts.online.generation.group_eval));
+    let place = format!("the held-out rows have no `{}`", lacking.join("` and no `"));
+    observer
+        .external_rewards(&request)
+        .map_err(|error| error.at(place))?
+        .ok_or(Halt::Stop)
+        .map(drop)
+}
+
+fn filled_columns(prompts: &Prompts) -> Result<BTreeSet<String>> {
+    let mut names = BTreeSet::new();
+    for i in spread(prompts) {
+        let cells = prompts.get(i)?.columns.into_iter();
+        names.extend(cells.filter(|(_, cell)| !cell.is_null()).map(|(name, _)| name));
+    }
+    Ok(names)
+}

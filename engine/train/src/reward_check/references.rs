@@ -1,0 +1,80 @@
+//! Cells with right answers that a reward cannot read, or may misread.
+
+use std::collections::BTreeMap;
+
+use fleetune_data::Prompt;
+use fleetune_rewards::named_cell;
+use fleetune_shared::recipe::reward::{Builtin, Reward, RewardKind};
+
+use super::answers::{compared_column, text_of};
+
+/// Counts of the tried cells, by the name of their reward.
+#[derive(Clone, Debug, Default)]
+pub(super) struct References(BTreeMap<String, Tried>);
+
+#[derive(Clone, Debug, Default)]
+struct Tried {
+    cells: usize,
+    /// Description of each cell that gave no score.
+    unread: Vec<String>,
+    /// Description of each cell such as `2,5`.
+    with_comma: Vec<String>,
+}
+
+impl References {
+    /// Counts the cell of `prompt` that a reward compares with, if there is one.
+    pub(super) fn add(&mut self, reward: &Reward, prompt: &Prompt, place: &str, is_scored: bool) {
+        let Some(column) = compared_column(reward) else { return };
+        let Some(cell) = named_cell(&prompt.columns, column).as_ref().and_then(text_of) else {
+            return;
+        };
+        let tried = self.0.entry(reward.name.clone()).or_default();
+        let described = format!("`{cell:.40}` in the column `{column}` of {place}");
+        let is_text = matches!(reward.kind, RewardKind::Builtin(Builtin::ExactMatch { .. }));
+        tried.cells += 1;
+        if !is_scored {
+            tried.unread.push(described);
+        } else if !is_text && has_decimal_comma(&cell) {
+            tried.with_comma.push(described);
+        }
+    }
+
+    /// Returns the first cell of each kind, with the share of its kind.
+    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
+        self.0.iter().flat_map(|(name, Tried { cells, unread, with_comma })| {
+            let share = |some: &[_]| format!("{} of the {cells} tried rows", some.len());
+            let unread = unread.first().map(|first| {
+                format!(
+                    "reward `{name}` cannot read {first}, and gives no score for {}; write \
+                     numbers like 1234.5, or put the result in `\\boxed{{…}}`",
+                    share(unread)
+                )
+            });
+            unread.into_iter().chain(with_comma.first().map(|first| {
+                format!(
+                    "reward `{name}` reads {first} as a list, as in {}; write a decimal with a point",
+                    share(with_comma)
+                )
+            }))
+        })
+    }
+}
+
+/// Returns whether a cell has one comma between digits, which does not set off thousands.
+fn has_decimal_comma(cell: &str) -> bool {
+    let is_digits = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
+    let number = cell.trim_matches(|it: char| it.is_whitespace() || "-$€%".contains(it));
+    number.split_once(',').is_some_and(|(whole, part)| {
+        let is_thousands = part.len() == 3 && whole.len() <= 3 && whole != "0";
+        is_digits(&whole.replace('.', "")) && is_digits(part) && !is_thousands
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_decimal_comma_is_told_from_thousands_and_lists() {
+        assert!(["2,5", "-0,125", "1.234,50 €"].into_iter().all(super::has_decimal_comma));
+        assert!(!["1,250", "2, 5", "1,2,3", "(2,5)"].into_iter().any(super::has_decimal_comma));
+    }
+}
