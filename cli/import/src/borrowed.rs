@@ -7,7 +7,9 @@ use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::recipe::{RecipeError, synonym};
 use serde_json::{Map, Value, json};
 
-use super::{Tool, Translation, detect, is_off, llamafactory, normalize_number, offloading};
+use super::{
+    Tool, Translation, detect, is_off, llamafactory, normalize_number, offloading, sampler,
+};
 
 /// Keys of a recipe with the meaning of some keys of other tools.
 #[derive(Debug, Default)]
@@ -21,7 +23,7 @@ pub struct Borrowed {
 impl Borrowed {
     /// Returns whether another tool has a key of this name.
     pub fn knows(key: &str) -> bool {
-        Tool::OTHERS.iter().any(|tool| tool.rule(key).is_some())
+        sampler::knows(key) || Tool::OTHERS.iter().any(|tool| tool.rule(key).is_some())
     }
 
     /// Translates keys as if they stood in the file of `recipe`, except that they replace its values.
@@ -36,15 +38,38 @@ impl Borrowed {
         t.recipe.retain(|key, _| key == "use_peft");
         rest(&mut t);
         t.recipe.shift_remove("use_peft");
+        if !t.refused.is_empty() {
+            return Err(RecipeError::Type(format!("no counterpart for {}", t.refused.join(", "))));
+        }
         Ok(Self { notes: notes(&t.ignored, &t.warnings), keys: t.recipe })
     }
 }
 
 /// Returns lines for the user about keys that are left out of a recipe.
 pub(super) fn notes(ignored: &[String], warnings: &[String]) -> Vec<String> {
-    let note = format!("without an effect in a recipe: `{}`", ignored.join("`, `"));
+    let note = format!(
+        "without an effect in a recipe: `{}`{}",
+        ignored.join("`, `"),
+        reporting_hint(ignored)
+    );
     let warnings = warnings.iter().map(|warning| format!("warning: {warning}"));
     (!ignored.is_empty()).then_some(note).into_iter().chain(warnings).collect()
+}
+
+/// Returns the end of a note on `ignored` keys that ask for a tracker or an upload.
+pub(super) fn reporting_hint(ignored: &[String]) -> String {
+    const HINTS: [(&[&str], &str); 2] = [
+        (
+            &["report_to", "wandb_project", "use_tensorboard"],
+            "; `fleetune job metrics JOB --follow` feeds TensorBoard, or W&B with `--format wandb`",
+        ),
+        (
+            &["push_to_hub", "hub_model_id", "export_hub_model_id"],
+            "; `hf upload ORG/NAME DIR` publishes a result's folder with its model card",
+        ),
+    ];
+    let asked = HINTS.iter().filter(|(keys, _)| ignored.iter().any(|it| keys.contains(&&**it)));
+    asked.map(|(_, hint)| *hint).collect()
 }
 
 pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), RecipeError> {
@@ -71,6 +96,7 @@ pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), RecipeError> {
 fn rest(t: &mut Translation<'_>) {
     precision(t);
     offloading::translate(t);
+    sampler::translate(t, "");
     if !t.recipe.contains_key("chat_template") && !t.recipe.contains_key("chat_template_kwargs") {
         llamafactory::template(t);
     }
@@ -233,12 +259,21 @@ mod tests {
     }
 
     #[test]
+    fn settings_for_vllm_keep_their_meaning() {
+        let keys = "use_vllm: true\nvllm_mode: colocate\nmin_p: 0.5\nvllm_sampling_params: \
+                    {min_p: 0.1, top_k: -1, stop: ['</a>'], include_stop_str_in_output: true, n: 2}";
+        let found = read(&format!("{MINIMAL}task: grpo\n{keys}")).unwrap();
+        let own = "task: grpo\nmin_p: 0.1\ntop_k: 0\nstop: ['</a>']";
+        assert_eq!(found.recipe, RecipeFile::read(&format!("{MINIMAL}{own}")).unwrap());
+        assert_eq!(found.refused, ["`vllm_sampling_params.n: 2`"]);
+    }
+
+    #[test]
     fn contradictions_and_misspellings_are_refused() {
         for (keys, expected) in [
             ("r: 8\nlora_r: 16", "`lora_r` is 16, expected 8"),
             ("finetuning_type: full", "set `use_peft`"),
             ("adapter: qlora", "set `load_in_4bit`"),
-            ("task: grpo\nuse_vllm: true", "`use_vllm`: answers are sampled from the trained"),
             ("task: grpo\nreward_funcs: [f]", "`reward_funcs`: list functions under `rewards`"),
             ("r: 8\nbf16: true\nmax_stepz: 1", "did you mean `max_steps`"),
         ] {

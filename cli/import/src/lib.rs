@@ -20,6 +20,7 @@ mod llamafactory;
 mod offloading;
 mod online;
 mod online_keys;
+mod sampler;
 mod sets;
 mod settle;
 mod torchtune;
@@ -187,8 +188,10 @@ impl Imported {
         };
         let is_full = self.recipe.use_peft == Some(false);
         let method = if is_full { ", which train the model itself and no adapter" } else { "" };
-        let mut notes =
-            vec![format!("reading a config of {tool}, with its defaults{method}{ignored}")];
+        let mut notes = vec![format!(
+            "reading a config of {tool}, with its defaults{method}{ignored}{}",
+            borrowed::reporting_hint(&self.ignored)
+        )];
         notes.extend(borrowed::notes(&[], &self.warnings));
         notes
     }

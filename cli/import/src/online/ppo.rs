@@ -11,11 +11,12 @@ pub(super) fn translate(t: &mut Translation<'_>) {
     }
     match t.take("value_model_path") {
         Some(model) if t.left.get("reward_model_path") != Some(&model) => {
-            let why = "the value model starts as a copy of the reward model";
+            let why = "the value model is an adapter on the policy's base";
             t.refuse_because("value_model_path", &model, why);
         }
         model => t.ignored.extend(model.map(|_| "value_model_path".to_owned())),
     }
+    t.warn("PPO's value model is an adapter here; it starts as a copy of the reward model only if that is one");
     match t.take("stop_token") {
         Some(token) if token == "eos" => t.ignored.push("stop_token".into()),
         Some(other) => t.refuse("stop_token", &other),

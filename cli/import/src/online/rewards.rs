@@ -89,10 +89,7 @@ fn is_model(t: &Translation<'_>, name: &str) -> bool {
         || ["adapter_config.json", "config.json"].into_iter().any(config)
 }
 
-fn model(t: &mut Translation<'_>, name: &str) -> Value {
-    t.warn(format!(
-        "the reward model {name} must be an adapter from `task: reward` on the policy's base model"
-    ));
+fn model(t: &Translation<'_>, name: &str) -> Value {
     json!({"model": t.path(name)})
 }
 
@@ -139,7 +136,7 @@ fn builtin(t: &mut Translation<'_>, name: &str) -> Option<Value> {
     })
 }
 
-/// Translates `module.function` to a command.
+/// Translates `module.function` to a file that travels with the job, or else to a command.
 fn python(t: &mut Translation<'_>, name: &str) -> Option<Value> {
     let is_word =
         |word: &str| !word.is_empty() && word.chars().all(|c| c.is_alphanumeric() || c == '_');
@@ -149,15 +146,16 @@ fn python(t: &mut Translation<'_>, name: &str) -> Option<Value> {
     // A module of a package may import its neighbours, and a missing file may be an installed module.
     let is_in_package =
         module.contains('.') && exists(&Path::new(&file).with_file_name("__init__.py"));
-    let place = if exists(Path::new(&file)) && !is_in_package { file.as_str() } else { module };
-    let target = format!("{place}:{function}");
+    if exists(Path::new(&file)) && !is_in_package {
+        return Some(json!({"python": format!("{file}:{function}")}));
+    }
+    let target = format!("{module}:{function}");
     t.warn(
-        "Python functions run through reward.py: write it beside the recipe with `fleetune \
+        "functions of packages run through reward.py: write it beside the recipe with `fleetune \
          reward-script > reward.py`; in a fleet, an agent needs `--allow-reward-command` for each",
     );
     let mut entry = json!({"command": ["python3", "reward.py", target]});
-    // A recipe takes the name from a file's function by itself.
-    if place == module && function.is_ascii() && function.len() <= 64 {
+    if function.is_ascii() && function.len() <= 64 {
         entry["name"] = function.into();
     }
     Some(entry)

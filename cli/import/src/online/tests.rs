@@ -205,7 +205,7 @@ fn ppo_keeps_the_answers_of_a_generation_and_of_a_step() {
         &[
             ("num_mini_batches: 3; gradient_accumulation_steps: 2", "would differ in size"),
             ("num_mini_batches: 0", "`num_mini_batches` is 0"),
-            ("value_model_path: lab/other", "a copy of the reward model"),
+            ("value_model_path: lab/other", "the value model is an adapter"),
         ],
     );
 }

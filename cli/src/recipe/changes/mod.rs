@@ -52,12 +52,17 @@ pub(crate) struct Changed {
 }
 
 impl Changed {
-    /// Prints which keys are left out, and returns the recipe.
-    pub(crate) fn announced(self, output: &Output) -> RecipeFile {
+    /// Returns the recipe with steps of whole groups, and prints how it differs from the written one.
+    pub(crate) fn announced(mut self, output: &Output) -> RecipeFile {
         self.notes.iter().for_each(|note| output.note(note));
         if !self.left_out.is_empty() {
             let keys = self.left_out.join("`, `");
             output.note(&format!("left out in favour of the keys that are set: `{keys}`"));
+        }
+        if let Some(steps) = self.file.fill_group() {
+            output.note(&format!(
+                "`gradient_accumulation_steps` is {steps}, so that a step has all `num_generations` answers to a prompt"
+            ));
         }
         self.file
     }
@@ -78,6 +83,12 @@ impl Changes {
     pub(crate) fn of_keys(origin: &str, keys: &Map<String, Value>) -> Result<Self, Failure> {
         let change = |(key, value): (&String, &Value)| Change::of_value(origin, key, value.clone());
         keys.iter().map(change).collect::<Result<_, _>>().map(Self)
+    }
+
+    /// Returns these changes followed by `later` ones.
+    pub(crate) fn then(mut self, later: Self) -> Self {
+        self.0.extend(later.0);
+        self
     }
 
     pub(crate) fn is_empty(&self) -> bool {

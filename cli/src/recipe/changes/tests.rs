@@ -68,7 +68,7 @@ fn a_key_of_another_tool_means_what_it_means_in_a_file() {
         ("stage=sft", true),
         ("stage=dpo", false),
         ("batch_size=4", false),
-        ("use_vllm=true", false),
+        ("use_vllm=true", true),
     ] {
         let text = format!("{MINIMAL}r: 4\n{}", pair.replace('=', ": "));
         let in_file = fleetune_import::import(&text, "".as_ref(), fleetune_import::Expected::Any);
@@ -79,6 +79,22 @@ fn a_key_of_another_tool_means_what_it_means_in_a_file() {
     assert_eq!(changed("name: a", &["run_name=12"]).unwrap().file.name.unwrap(), "12");
     let swept = changed("sweep: {parameters: {lr: [1]}}", &["sweep.parameters.lr=[2]"]).unwrap();
     assert_eq!(json!(swept.file.sweep), json!({"parameters": {"learning_rate": [2]}}));
+}
+
+#[test]
+fn a_step_that_is_smaller_than_a_group_gets_more_passes() {
+    for (pairs, steps) in [
+        (&["per_device_train_batch_size=1", "num_generations=4"][..], Some(4)),
+        (&["per_device_train_batch_size=6"], Some(4)),
+        (&["num_generations=16"], Some(2)),
+        (&["per_device_train_batch_size=1", "generation_batch_size=8"], None),
+        (&["top_k=-1"], None),
+    ] {
+        let changed = changed("task: grpo\nrewards: [json]", pairs).unwrap();
+        let file = changed.announced(&Output::new(crate::output::Mode::Quiet));
+        assert_eq!(file.gradient_accumulation_steps, steps, "{pairs:?}");
+        fleetune_shared::Recipe::try_from(file).unwrap();
+    }
 }
 
 #[test]
