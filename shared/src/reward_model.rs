@@ -5,14 +5,14 @@
 
 use serde_json::Value;
 
-use crate::{ArtifactFile, FileName, Input, InputRole};
+use crate::{ArtifactFile, FileName, Input, InputRole, Recipe};
 
 /// Reward model by the text under `model` in a recipe's `rewards`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RewardModelName<'a>(pub &'a str);
 
 impl<'a> RewardModelName<'a> {
-    /// Files of a reward model that a trainer reads.
+    /// Files of an adapter that a trainer reads.
     pub const FILES: [&'static str; 2] = ["adapter_config.json", "adapter_model.safetensors"];
 
     /// Iterates over the reward models of a list of `rewards`, in its order.
@@ -26,7 +26,7 @@ impl<'a> RewardModelName<'a> {
         blake3::hash(self.0.as_bytes()).to_hex()[..16].to_owned()
     }
 
-    /// Returns the name that one of [`Self::FILES`] has among a job's inputs.
+    /// Returns the name that one of its files has among a job's inputs.
     #[must_use]
     pub fn input_name(self, file: &str) -> String {
         format!("{}/{file}", self.folder())
@@ -35,17 +35,40 @@ impl<'a> RewardModelName<'a> {
     /// Returns a file of an adapter as an input; `None` if a trainer does not read it.
     #[must_use]
     pub fn input(self, file: &ArtifactFile) -> Option<Input> {
-        let name = Self::FILES.into_iter().find(|name| *name == file.name.as_str())?;
-        let name = FileName::try_from(self.input_name(name)).ok()?;
+        self.renamed(file).filter(|_| Self::FILES.contains(&file.name.as_str()))
+    }
+
+    fn renamed(self, file: &ArtifactFile) -> Option<Input> {
+        let name = FileName::try_from(self.input_name(file.name.as_str())).ok()?;
         Some(Input { role: InputRole::Reward, file: ArtifactFile { name, ..file.clone() } })
     }
 
-    /// Returns whether `inputs` has all its files.
+    /// Returns the files of a result as inputs: two of an adapter, or those of a whole model.
+    #[must_use]
+    pub fn inputs(self, files: &[&ArtifactFile]) -> Vec<Input> {
+        let is_adapter = files.iter().any(|file| file.name.as_str() == Self::FILES[0]);
+        let input = if is_adapter { Self::input } else { Self::renamed };
+        files.iter().filter_map(|file| input(self, file)).collect()
+    }
+
+    /// Returns whether `inputs` has it as an adapter.
     #[must_use]
     pub fn is_among(self, inputs: &[Input]) -> bool {
-        Self::FILES.map(|file| self.input_name(file)).iter().all(|name| {
-            inputs.iter().any(|it| it.role == InputRole::Reward && it.file.name.as_str() == name)
-        })
+        Self::FILES.iter().all(|file| self.has(inputs, file))
+    }
+
+    /// Returns whether `inputs` has it in the form that `recipe` expects.
+    #[must_use]
+    pub fn is_ready(self, recipe: &Recipe, inputs: &[Input]) -> bool {
+        match recipe.objective.online().and_then(|it| it.whole_reward_models.get(self.0)) {
+            Some(_) => self.has(inputs, "config.json") && !self.is_among(inputs),
+            None => self.is_among(inputs),
+        }
+    }
+
+    fn has(self, inputs: &[Input], file: &str) -> bool {
+        let name = self.input_name(file);
+        inputs.iter().any(|it| it.role == InputRole::Reward && it.file.name.as_str() == name)
     }
 }
 

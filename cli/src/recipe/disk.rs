@@ -98,7 +98,12 @@ impl RecipeOnDisk {
     /// Wraps a recipe that was created in this process. Its paths are relative to the current
     /// folder.
     pub(crate) fn in_memory(file: RecipeFile) -> Self {
-        Self::new(PathBuf::new(), file, None)
+        Self::in_folder(PathBuf::new(), file)
+    }
+
+    /// Wraps a recipe that is a part of another file in `folder`.
+    pub(crate) fn in_folder(folder: PathBuf, file: RecipeFile) -> Self {
+        Self::new(folder, file, None)
     }
 
     /// Applies changes of the command line, whose paths are relative to the current folder.
@@ -129,6 +134,13 @@ impl RecipeOnDisk {
         }
         self.data = DataSets::new(&self.folder, context.output);
         (self.output, self.reward_models.output) = (context.output, context.output);
+        self.data.generated.clone_from(&self.provided);
+        let sets = self.file.data_sets();
+        for name in
+            BTreeSet::from_iter(sets.iter().flat_map(|(slot, name)| self.names(slot, Some(name))))
+        {
+            Box::pin(self.data.fetch(context, &name)).await?;
+        }
         let sweeps_tokens = ["add_tokens", "add_special_tokens"].map(|key| self.file.swept(key));
         let adds_tokens = self.file.adds_tokens() || sweeps_tokens.iter().any(Option::is_some);
         // Tokens are added to a copy of the weights on this machine.
@@ -155,9 +167,14 @@ impl RecipeOnDisk {
             self.fetched.insert(name, adapter);
         }
         for name in RewardModels::names(&self.file) {
-            if self.filler(&InputSlot::RewardModel(name.clone())) == Filler::Disk {
+            let filler = self.filler(&InputSlot::RewardModel(name.clone()));
+            if filler == Filler::Disk {
                 let folder = RewardModels::fetch(context, &self.folder, &name).await?;
-                self.fetched.entry(name).or_insert_with(|| folder.into());
+                self.fetched.entry(name.clone()).or_insert_with(|| folder.into());
+            }
+            if filler != Filler::EarlierJob {
+                let folder = self.resolve(&name);
+                RewardModels::describe(&mut self.file, &name, &folder)?;
             }
         }
         Ok(())
@@ -165,11 +182,12 @@ impl RecipeOnDisk {
 
     /// Returns the source of a slot, which is the same for all trials.
     pub(super) fn filler(&self, slot: &InputSlot) -> Filler {
+        let set = self.file.data_sets().into_iter().find(|(own, _)| own == slot).map(|it| it.1);
         let name = match slot {
             InputSlot::Model => self.file.model_name_or_path.as_ref(),
             InputSlot::Adapter => self.file.init_adapter.as_ref(),
             InputSlot::RewardModel(name) => Some(name),
-            _ => None,
+            _ => set.as_ref(),
         };
         match &self.earlier {
             Some((derived, _)) if !derived.missing.contains(slot) => Filler::EarlierJob,
@@ -206,7 +224,7 @@ impl RecipeOnDisk {
     }
 
     /// Resolves a model or adapter of the recipe.
-    fn source(&self, name: &str) -> ModelSource {
+    pub(super) fn source(&self, name: &str) -> ModelSource {
         let path =
             || self.provided.get(name).cloned().unwrap_or_else(|| path_in(&self.folder, name));
         self.fetched.get(name).cloned().unwrap_or_else(|| path().into())

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_data::format_files_in;
 use fleetune_hub::RemoteFile;
+use fleetune_rewards::PythonFile;
 use fleetune_shared::{
     ArtifactFile, BlobHash, ByteSize, DataFiles, FileName, Input, InputRole, InputSlot,
     RewardModelName,
@@ -125,11 +126,30 @@ impl InputFile {
 
     /// Returns the files of the reward model that a recipe calls `name`.
     pub(super) fn of_reward_model(name: &str, folder: &Path) -> Result<Vec<Self>, Failure> {
-        let file = |file| {
+        let file = |file: &str| {
             let name = RewardModelName(name).input_name(file);
             Self::new(InputRole::Reward, folder.join(file), Some(name))
         };
+        if fleetune_model::WholeRewardModel::read(folder)?.is_some() {
+            let files = Self::of_model(&folder.to_owned().into())?;
+            return files
+                .iter()
+                .filter(|it| it.path.is_file())
+                .map(|it| file(it.name.as_str()))
+                .collect();
+        }
         RewardModelName::FILES.into_iter().map(file).collect()
+    }
+
+    /// Returns the Python file that the rewards of a recipe in `folder` call `name`.
+    pub(crate) fn of_reward_file(name: &str, folder: &Path) -> Result<Self, Failure> {
+        let path = folder.join(name);
+        PythonFile::read(name, &path).map_err(|error| {
+            Failure::from(error).hint(
+                "a path in a recipe is relative to its folder, one in --set to the current one",
+            )
+        })?;
+        Self::new(InputRole::Reward, path, Some(Input::name_of_reward_file(name)))
     }
 
     /// Returns the file as a dry run lists it.

@@ -6,25 +6,20 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use fleetune_data::{ModelFormat, format_files_in};
-use fleetune_hub::{Kind, Name, Snapshot};
-use fleetune_model::{EngineError, adapter, has_weights};
-use fleetune_shared::recipe::DataSettings;
-use fleetune_shared::recipe::RecipeFile;
-use fleetune_shared::{ArtifactKind, RewardModelName};
+use fleetune_model::{EngineError, WholeRewardModel, adapter, has_weights};
+use fleetune_shared::RewardModelName;
+use fleetune_shared::recipe::{DataSettings, RecipeFile, SweepValues};
 use serde_json::Value;
 
-use super::names::{fetch_weights, result_in, source_of};
+use super::names::source_of;
 use crate::Failure;
 use crate::context::Context;
-use crate::hub::{ModelFiles, with_hub};
+use crate::hub::ModelFiles;
 use crate::output::{Output, sanitize_line};
 
-/// Remedy for a reward model that is a whole model.
-pub(crate) const AS_ADAPTER: &str = "train it as an adapter with `task: reward` on the recipe's \
-     model, or serve it through a `command` or `http` reward";
 /// Remedy for a reward model of another base.
-pub(crate) const ON_SAME_BASE: &str = "train it with the recipe's `model_name_or_path`, or serve \
-     it through a `command` or `http` reward";
+pub(crate) const ON_SAME_BASE: &str = "train it with the recipe's `model_name_or_path`, or make \
+     it a whole model with `merge`";
 /// Remedy for an adapter that gives no scores.
 pub(crate) const WITH_TASK_REWARD: &str = "name the result of a recipe with `task: reward`";
 
@@ -67,29 +62,35 @@ impl RewardModels {
         folder: &Path,
         name: &str,
     ) -> Result<PathBuf, Failure> {
-        let Some(result) = result_in(folder, name)? else {
-            let found = source_of(context, folder, name, ModelFiles::Adapter).await;
-            return found.map(|it| it.path).map_err(|failure| match &failure {
-                Failure::Error(it) if it.code == "hub" && lacks_adapter(name, &context.output) => {
-                    failure.hint(AS_ADAPTER)
-                }
-                _ => failure,
-            });
-        };
-        let client = context.client()?;
-        let weights = result.weights(&client, None).await?;
-        if weights.artifact.kind != ArtifactKind::Adapter {
-            return Err(whole_model(name));
-        }
-        weights.announce(&context.output);
-        fetch_weights(&client, weights, &context.output).await
+        Ok(source_of(context, folder, name, ModelFiles::Either).await?.path)
     }
 
-    /// Returns an error unless `folder` has an adapter of the policy's base.
+    /// Writes the configuration of a whole model beside its `name` in a recipe, for estimates.
+    pub(super) fn describe(
+        file: &mut RecipeFile,
+        name: &str,
+        folder: &Path,
+    ) -> Result<(), Failure> {
+        let whole = WholeRewardModel::read(folder).map_err(|it| refused(name, &it.to_string()))?;
+        let swept = match file.sweep.as_mut().and_then(|it| it.parameters.get_mut("rewards")) {
+            Some(SweepValues::Choice(lists)) => &mut lists[..],
+            Some(SweepValues::Options(options)) => &mut options.values[..],
+            _ => &mut [],
+        };
+        let entries =
+            swept.iter_mut().filter_map(Value::as_array_mut).chain(&mut file.rewards).flatten();
+        for entry in entries.filter(|it| it["model"] == name).filter_map(Value::as_object_mut) {
+            entry.shift_remove("config");
+            entry.extend(whole.iter().map(|it| ("config".into(), serde_json::json!(it.spec))));
+        }
+        Ok(())
+    }
+
+    /// Returns an error unless `folder` has a whole reward model or an adapter of the policy's base.
     pub(super) fn check(&self, name: &str, folder: &Path, policy: &Policy) -> Result<(), Failure> {
         let mut checked = self.checked.lock().unwrap_or_else(PoisonError::into_inner);
         let pair = (folder.to_owned(), policy.path.to_owned());
-        if checked.contains(&pair) {
+        if checked.contains(&pair) || WholeRewardModel::read(folder)?.is_some() {
             return Ok(());
         }
         let adapter = adapter_in(name, folder)?;
@@ -117,14 +118,6 @@ impl RewardModels {
     }
 }
 
-/// Returns whether the hub lists the repository `name` without an adapter. It only decides a hint.
-fn lacks_adapter(name: &str, output: &Output) -> bool {
-    let lacks =
-        |it: &mut Snapshot<'_>| Ok(it.names().iter().all(|it| it != RewardModelName::FILES[0]));
-    let ask = |name| with_hub(&output.silent(), |hub, shown| hub.read(&name, shown, lacks));
-    matches!(Name::parse(Kind::Model, name).map(ask), Some(Ok(true)))
-}
-
 /// Names the part in which the format of the reward model in `folder` is not the policy's.
 fn other_format(folder: &Path, policy: &Policy) -> Result<Option<&'static str>, EngineError> {
     if format_files_in(folder)?.is_empty() {
@@ -139,10 +132,6 @@ fn refused(name: &str, why: &str) -> Failure {
     Failure::new("input", sanitize_line(&format!("reward model `{name}`: {why}")))
 }
 
-fn whole_model(name: &str) -> Failure {
-    refused(name, "is a whole model, expected an adapter").hint(AS_ADAPTER)
-}
-
 /// Reads the adapter in `folder` without its values, or says what is there instead.
 fn adapter_in(name: &str, folder: &Path) -> Result<adapter::Adapter, Failure> {
     let is_file = std::fs::metadata(folder).map(|meta| meta.is_file()).map_err(|error| {
@@ -154,10 +143,11 @@ fn adapter_in(name: &str, folder: &Path) -> Result<adapter::Adapter, Failure> {
         path.try_exists().map_err(|error| Failure::io(&path, &error))
     };
     if is_file {
-        return Err(refused(name, "is a file, expected the folder of an adapter").hint(AS_ADAPTER));
+        return Err(refused(name, "is a file, expected a folder"));
     }
     if !has(RewardModelName::FILES[0])? && has("config.json")? {
-        return Err(whole_model(name));
+        return Err(refused(name, "is a whole model that writes text and gives no score")
+            .hint(WITH_TASK_REWARD));
     }
     adapter::load_shapes(folder).map_err(|it| refused(name, &it.to_string()).hint(WITH_TASK_REWARD))
 }

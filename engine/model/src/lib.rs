@@ -51,6 +51,7 @@ mod terms;
 mod trainable;
 mod untrained;
 mod weights;
+mod whole_reward_model;
 
 pub use attach::{Attached, attach_reads, selected_tensors, unfrozen_tensors, unmatched_patterns};
 pub use compat::KvCache;
@@ -86,3 +87,4 @@ pub use weights::stop_tokens::{
 };
 pub use weights::tensor_file;
 pub use weights::weight_files::WeightFiles;
+pub use whole_reward_model::WholeRewardModel;

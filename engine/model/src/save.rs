@@ -90,8 +90,12 @@ pub fn mark_as_classifier(dir: &Path) -> Result<()> {
         }
         config["id2label"] = json!({"0": "LABEL_0"});
         config["label2id"] = json!({"LABEL_0": 0});
+        config[SCORES_LAST_TOKEN] = true.into();
     })
 }
+
+/// Key of a reward model that was trained without padding, so on the very last token of each row.
+pub(crate) const SCORES_LAST_TOKEN: &str = "fleetune_scores_last_token";
 
 /// Writes the model's adapter to the existing folder `dir`.
 ///

@@ -2,16 +2,115 @@
 
 use std::path::{Path, PathBuf};
 
+use fleetune_compute::memory;
 use fleetune_compute::tensor::Tensor;
+use fleetune_data::{MicroBatch, ModelFormat, Prompt, Row, ScoredTexts};
 use fleetune_model::adapter::Adapter;
-use fleetune_model::{AdapterSlot, Model, check_score};
+use fleetune_model::{AdapterSlot, Model, WholeRewardModel, check_score};
 use fleetune_shared::recipe::Online;
+use fleetune_shared::{Recipe, RewardInput};
 
 use crate::adapter_source::{AdapterSource, LoadedBase};
-use crate::{EngineError, Result};
+use crate::scoring::unlabelled;
+use crate::step_source::Halt;
+use crate::{EngineError, Observer, Result};
 
 /// transformers' name of the layer that replaces the head in a reward model.
 pub(crate) const SCORE: &str = "score";
+
+/// Model that scores answers.
+pub(crate) enum RewardModel {
+    /// Adapter on the policy's base, which reads the policy's tokens.
+    Adapter(Box<AdapterSlot>),
+    Whole(Box<Whole>),
+}
+
+/// Reward model with its own weights, tokenizer and chat template.
+pub(crate) struct Whole {
+    config: WholeRewardModel,
+    model: Model,
+    texts: ScoredTexts<'static>,
+    max_length: usize,
+}
+
+/// Answers in the forms that reward models read.
+pub(crate) struct Scorable<'a> {
+    pub(crate) answers: &'a [RewardInput],
+    /// Their rows in the policy's tokens.
+    pub(crate) batches: &'a [MicroBatch],
+}
+
+impl RewardModel {
+    /// Loads the reward model in `folder` beside `model`, which was loaded from `base`.
+    pub(crate) fn load(model: &Model, folder: &Path, base: &Path, recipe: &Recipe) -> Result<Self> {
+        let Some(config) = WholeRewardModel::read(folder)? else {
+            return Ok(Self::Adapter(Box::new(reward_model(model, folder, base)?)));
+        };
+        Ok(Self::Whole(Box::new(Whole {
+            texts: own_texts(folder, &config, recipe)?,
+            model: config.load_beside(model, folder, recipe.quantization)?,
+            max_length: recipe.data.max_length.min(config.spec.max_position_embeddings),
+            config,
+        })))
+    }
+
+    /// Returns the score of each answer. An adapter computes on `base`.
+    pub(crate) fn scores(
+        &mut self,
+        base: &mut Model,
+        scorable: &Scorable<'_>,
+        observer: &dyn Observer,
+    ) -> Result<Vec<f64>, Halt> {
+        let mut own = Vec::new();
+        if let Self::Whole(whole) = self {
+            for answer in scorable.answers {
+                own.push(MicroBatch::of(&[&whole.row(answer).map_err(Halt::Reward)?]));
+            }
+        }
+        let mut scores = Vec::with_capacity(scorable.answers.len());
+        for batch in if own.is_empty() { scorable.batches } else { &own } {
+            Halt::if_requested(observer)?;
+            scores.extend(self.pass(base, batch)?);
+        }
+        Ok(scores)
+    }
+
+    /// Runs its largest pass, which for an adapter is `largest`.
+    pub(crate) fn probe(&mut self, base: &mut Model, largest: &MicroBatch) -> Result<()> {
+        let Self::Whole(whole) = self else { return self.pass(base, largest).map(drop) };
+        let row = unlabelled(&vec![0; whole.max_length]);
+        self.pass(base, &MicroBatch::of(&[&row])).map(drop)
+    }
+
+    fn pass(&mut self, base: &mut Model, batch: &MicroBatch) -> Result<Vec<f64>> {
+        let scores = match self {
+            Self::Adapter(slot) => base.with_slot(slot, |model| model.scores(batch))?,
+            Self::Whole(whole) => whole.model.scores(batch)?,
+        };
+        memory::check()?;
+        Ok(scores)
+    }
+}
+
+impl Whole {
+    fn row(&self, answer: &RewardInput) -> Result<Row> {
+        let (prompt, columns) = (answer.prompt.clone(), answer.columns.clone());
+        let ids = self.texts.own_ids(&Prompt { prompt, columns, ..Prompt::default() }, answer);
+        let ids = ids.map_err(|error| EngineError::from(error).at("a whole reward model"))?;
+        let ids = self.config.scored(&ids);
+        Ok(unlabelled(&ids[ids.len().saturating_sub(self.max_length)..]))
+    }
+}
+
+/// Prepares the tokenizer and the chat template in `folder` for the prompts of `recipe`.
+pub(crate) fn own_texts(
+    folder: &Path,
+    config: &WholeRewardModel,
+    recipe: &Recipe,
+) -> Result<ScoredTexts<'static>> {
+    let format = ModelFormat::resolve(folder, None, None)?;
+    Ok(ScoredTexts::of_other_model(&recipe.data, &format, &config.spec)?)
+}
 
 /// Loads the adapter in `folder`, which `task: reward` trained on the model at `base`.
 pub(crate) fn reward_model(model: &Model, folder: &Path, base: &Path) -> Result<AdapterSlot> {

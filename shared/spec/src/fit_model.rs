@@ -39,6 +39,7 @@ impl Recipe {
     /// `max_length` that the model does not support.
     pub fn fit_model(mut self, model: &ModelSpec) -> Result<Self, RecipeError> {
         if let Method::Lora(lora) = &self.method
+            && !self.generates()
             && lora.r > model.hidden_size
         {
             let expected = format!("at most the model's hidden_size, {}", model.hidden_size);
@@ -64,6 +65,13 @@ impl Recipe {
             }
             self.data.max_length = limit;
         }
+        if self.generates()
+            && self.file().max_completion_length.is_none()
+            && let Objective::Online(online) = &mut self.objective
+        {
+            let tokens = &mut online.generation.max_completion_length;
+            *tokens = (*tokens).min(limit.div_ceil(2));
+        }
         if let Some(online) = self.objective.online()
             && online.generation.max_completion_length >= self.data.max_length
         {
@@ -74,10 +82,14 @@ impl Recipe {
                 expected,
             );
         }
-        let usual = model.hidden_size + model.query_width() + model.intermediate_size;
-        let graph = model.shared_graph();
-        let width = graph.values.iter().map(|it| it.rows * it.width).fold(usual, usize::max);
-        self.check_activation_size(model.num_hidden_layers as u64, width as u64)?;
+        let whole =
+            self.objective.online().into_iter().flat_map(|it| it.whole_reward_models.values());
+        for model in whole.chain([model]) {
+            let usual = model.hidden_size + model.query_width() + model.intermediate_size;
+            let graph = model.shared_graph();
+            let width = graph.values.iter().map(|it| it.rows * it.width).fold(usual, usize::max);
+            self.check_activation_size(model.num_hidden_layers as u64, width as u64)?;
+        }
         Ok(self)
     }
 

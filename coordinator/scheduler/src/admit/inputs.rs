@@ -31,7 +31,9 @@ pub(super) fn check_slots(
     let inputs = &spec.inputs;
     let lacks = |slot: &InputSlot| match slot {
         _ if provided.contains(slot) => false,
-        InputSlot::RewardModel(name) => !RewardModelName(name).is_among(inputs),
+        InputSlot::RewardModel(name) => {
+            !matches!(&spec.work, Work::Train { recipe } if RewardModelName(name).is_ready(recipe, inputs))
+        }
         _ => !inputs.iter().any(|input| input.fills(slot)),
     };
     let slots = || inputs.iter().map(Input::slot).chain(provided.iter().cloned());

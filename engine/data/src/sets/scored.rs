@@ -15,7 +15,7 @@ use crate::compat::RowRules;
 use crate::encoding::encode::Encoder;
 use crate::format::{Sample, answered, has_given_tokens};
 use crate::reading::Reading;
-use crate::{BasicError, Result};
+use crate::{BasicError, ModelFormat, Result};
 
 impl Prompt {
     /// Returns what the reader of its answers needs, if it was loaded with `settings`.
@@ -103,12 +103,56 @@ impl<'a> ScoredTexts<'a> {
     /// # Errors
     /// As [`Self::ids`].
     pub fn ids_of(&self, prompt: &Prompt, answer: &RewardInput) -> Result<Vec<u32>> {
-        let (completion, completion_ids) = (answer.raw(), answer.completion_ids.as_slice());
-        let as_sampled = || [&prompt.input_ids, completion_ids].concat();
-        let encoder =
-            self.encoder.as_ref().filter(|_| !has_given_tokens(&prompt.columns, &self.settings));
-        let Some(encoder) = encoder else { return Ok(as_sampled()) };
-        let sample = match &prompt.prompt {
+        let as_sampled = || [&prompt.input_ids[..], &answer.completion_ids].concat();
+        if has_given_tokens(&prompt.columns, &self.settings) {
+            return Ok(as_sampled());
+        }
+        match self.encoded(self.sample(prompt, answer)?) {
+            Err(BasicError::Input(_)) => Ok(as_sampled()),
+            encoded => encoded,
+        }
+    }
+
+    /// Prepares the format of a model that did not write the answers.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn of_other_model(
+        settings: &DataSettings,
+        format: &ModelFormat,
+        spec: &ModelSpec,
+    ) -> Result<Self> {
+        let settings = DataSettings {
+            chat_template: None,
+            chat_template_path: None,
+            template_arguments: format.prompting().chat_template_kwargs.clone(),
+            assistant_only_loss: false,
+            ..settings.clone()
+        };
+        let ScoredTexts { settings, encoder, vocab_size, .. } =
+            ScoredTexts::new(&settings, Some(format.tokenizer()), spec)?;
+        Ok(Self { settings, encoder, tokenizer: PhantomData, vocab_size })
+    }
+
+    /// Returns [`Self::ids_of`] for such a model, to which the sampled tokens mean nothing. Where the
+    /// template refuses the parts of an answer, it gets the reply alone.
+    ///
+    /// # Errors
+    /// If the template or the tokenizer refuses the prompt.
+    pub fn own_ids(&self, prompt: &Prompt, answer: &RewardInput) -> Result<Vec<u32>> {
+        match self.encoded(self.sample(prompt, answer)?) {
+            Err(BasicError::Input(_)) => {
+                let reply = Some(answer.reply().trim()).filter(|it| !it.is_empty()).unwrap_or("…");
+                let answer = RewardInput { completion: reply.into(), ..RewardInput::default() };
+                self.encoded(self.sample(prompt, &answer)?)
+            }
+            encoded => encoded,
+        }
+    }
+
+    fn sample(&self, prompt: &Prompt, answer: &RewardInput) -> Result<Option<Sample>> {
+        let completion = answer.raw();
+        Ok(Some(match &prompt.prompt {
             Value::String(text) if self.is_made_of_cells() => {
                 let (prompt, completion) = (text.clone(), completion.to_owned());
                 Sample::Literal { prompt, completion, is_rendered: false }
@@ -124,17 +168,17 @@ impl<'a> ScoredTexts<'a> {
                 }
                 Sample::Answered(whole)
             }
-            _ => return Ok(as_sampled()),
+            _ => return Ok(None),
+        }))
+    }
+
+    fn encoded(&self, sample: Option<Sample>) -> Result<Vec<u32>> {
+        let Some((encoder, sample)) = self.encoder.as_ref().zip(sample) else {
+            return Err(BasicError::input("it reads text, but the prompts are token ids"));
         };
-        match encoder.encode_sample(sample) {
-            Ok(encoded) => {
-                let mut ids = encoded.row.input_ids;
-                // A text can spell a control token that has no row in the embedding.
-                ids.retain(|id| (*id as usize) < self.vocab_size);
-                Ok(ids)
-            }
-            Err(BasicError::Input(_)) => Ok(as_sampled()),
-            Err(other) => Err(other),
-        }
+        let mut ids = encoder.encode_sample(sample)?.row.input_ids;
+        // A text can spell a control token that has no row in the embedding.
+        ids.retain(|id| (*id as usize) < self.vocab_size);
+        Ok(ids)
     }
 }

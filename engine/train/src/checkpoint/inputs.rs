@@ -44,7 +44,7 @@ impl Inputs {
         add(InputSlot::HeldOut, &order.data.held_out, hash_of_file)?;
         add(InputSlot::Tasks, order.data.tasks.as_slice(), hash_of_file)?;
         add(InputSlot::Adapter, order.init_adapter.as_slice(), hash_of_adapter)?;
-        add(InputSlot::RewardModel(String::new()), &order.reward_models, hash_of_adapter)?;
+        add(InputSlot::RewardModel(String::new()), &order.reward_models, hash_of_reward_model)?;
         Ok(Self { files, base })
     }
 
@@ -84,6 +84,17 @@ fn hash_of_file(path: &Path) -> Result<BlobHash> {
     Ok(manifest::hash(path)?.0)
 }
 
+fn hash_of_reward_model(folder: &Path) -> Result<BlobHash> {
+    if fleetune_model::WholeRewardModel::read(folder)?.is_none() {
+        return hash_of_adapter(folder);
+    }
+    let mut hasher = blake3::Hasher::new();
+    for path in fleetune_model::files_of(folder)? {
+        hasher.update(&hash_of_file(&path)?.0);
+    }
+    Ok(BlobHash(*hasher.finalize().as_bytes()))
+}
+
 /// Hashes weights and settings, but not the path of the base, which people edit after a move.
 fn hash_of_adapter(folder: &Path) -> Result<BlobHash> {
     let mut keys: Map<String, Value> = read_json(&folder.join("adapter_config.json"))?;
@@ -95,7 +106,7 @@ fn hash_of_adapter(folder: &Path) -> Result<BlobHash> {
     Ok(BlobHash(*hasher.finalize().as_bytes()))
 }
 
-fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T> {
+pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T> {
     let read = fs::read(path).and_then(|text| Ok(serde_json::from_slice(&text)?));
     read.map_err(|e| EngineError::io(path, e))
 }

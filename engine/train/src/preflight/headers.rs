@@ -5,9 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fleetune_model::adapter::{self, Adapter};
-use fleetune_model::{WeightFiles, refuse_classifier, spec_of};
-use fleetune_shared::recipe::{Online, Quantization};
-use fleetune_shared::{AdapterConfig, ModelSpec, TrainOrder};
+use fleetune_model::{WeightFiles, WholeRewardModel, refuse_classifier, spec_of};
+use fleetune_shared::recipe::Quantization;
+use fleetune_shared::{AdapterConfig, ModelSpec, Recipe, TrainOrder};
 
 use super::memo::Memo;
 use super::outline;
@@ -58,6 +58,20 @@ pub(super) struct Base<'a> {
 }
 
 impl Base<'_> {
+    /// Checks an adapter that only answers, and returns the configuration with its vocabulary.
+    pub(super) fn answering_with(
+        &self,
+        adapter: Option<&Path>,
+        how: Quantization,
+    ) -> Result<ModelSpec> {
+        let Some(folder) = adapter else { return Ok(self.spec.clone()) };
+        let mut adapter = self.load(folder)?;
+        let fitted = self.expand_token_rows(&mut adapter).and_then(|()| adapter.fit(&self.spec));
+        let spec = fitted.map_err(|error| error.at(folder.display()))?;
+        self.check_precision(&adapter, how, false)?;
+        Ok(spec)
+    }
+
     /// Runs [`Adapter::check_precision`] on this base.
     pub(super) fn check_precision(
         &self,
@@ -72,13 +86,28 @@ impl Base<'_> {
     pub(super) fn check_reward_models(
         &self,
         folders: &[PathBuf],
-        online: Option<&Online>,
+        recipe: Option<&Recipe>,
         how: Quantization,
     ) -> Result<()> {
-        let Some(online) = online else { return Ok(()) };
+        let Some((recipe, online)) = recipe.and_then(|it| Some((it, it.objective.online()?)))
+        else {
+            return Ok(());
+        };
         reward_model::check_folders(folders, online)?;
         folders.iter().try_for_each(|folder| {
-            self.check_precision(&reward_model::scoring_adapter(self, folder)?.0, how, false)
+            let Some(whole) = WholeRewardModel::read(folder)? else {
+                return self.check_precision(
+                    &reward_model::scoring_adapter(self, folder)?.0,
+                    how,
+                    false,
+                );
+            };
+            let weights =
+                if self.weightless.contains(folder) { Ok(()) } else { whole.check_weights(folder) };
+            let checked = weights.and_then(|()| reward_model::own_texts(folder, &whole, recipe));
+            checked
+                .map(drop)
+                .map_err(|error| error.at(format_args!("reward model {}", folder.display())))
         })
     }
 }

@@ -1,17 +1,15 @@
 //! The models beside the policy: reference, reward models and value model. Each is an adapter on the
-//! base as it was before training.
+//! base as it was before training, except for whole reward models.
 
 use std::path::Path;
 
-use fleetune_compute::memory;
 use fleetune_compute::tensor::{DType, Device, Tensor};
-use fleetune_data::MicroBatch;
 use fleetune_model::adapter::{self, Adapter};
 use fleetune_model::{AdapterSlot, Model, Trainable};
 use fleetune_shared::recipe::{Algorithm, Online, TargetModules};
 use fleetune_shared::{AdapterConfig, TrainOrder};
 
-use crate::reward_model::{check_folders, reward_model};
+use crate::reward_model::{RewardModel, check_folders, reward_model};
 use crate::setup::Setup;
 use crate::{Observer, Result, trained_values};
 
@@ -23,7 +21,7 @@ pub(super) struct Companions {
     /// Second copy of the base, if training changes the policy's.
     base: Option<Model>,
     reference: Option<AdapterSlot>,
-    rewards: Vec<AdapterSlot>,
+    rewards: Vec<RewardModel>,
     value: Option<AdapterSlot>,
 }
 
@@ -48,10 +46,12 @@ impl Companions {
             None => Ok(AdapterSlot::empty(model)),
         };
         let reference = online.algorithm.uses_reference().then(reference).transpose()?;
-        let load = |folder: &Path| reward_model(model, folder, &order.model);
-        let rewards = order.reward_models.iter().map(|it| load(it)).collect::<Result<_>>()?;
-        let mut value = match (&online.algorithm, order.reward_models.first()) {
-            (Algorithm::Ppo(_), Some(folder)) => Some(load(folder)?),
+        let load = |folder: &Path| RewardModel::load(model, folder, &order.model, &setup.recipe);
+        let rewards: Vec<_> =
+            order.reward_models.iter().map(|it| load(it)).collect::<Result<_>>()?;
+        let adapter = rewards.iter().position(|it| matches!(it, RewardModel::Adapter(_)));
+        let mut value = match (&online.algorithm, adapter.map(|at| &order.reward_models[at])) {
+            (Algorithm::Ppo(_), Some(folder)) => Some(reward_model(model, folder, &order.model)?),
             (Algorithm::Ppo(_), None) => Some(new_value_model(model, setup)?),
             _ => None,
         };
@@ -79,17 +79,12 @@ impl Companions {
         Some(self.base.as_mut().unwrap_or(policy).with_slot(self.value.as_mut()?, work))
     }
 
-    /// Returns the score of each example by the reward model `index`.
-    pub(super) fn score(
-        &mut self,
-        policy: &mut Model,
-        index: usize,
-        batch: &MicroBatch,
-    ) -> Result<Vec<f64>> {
-        let model = self.base.as_mut().unwrap_or(policy);
-        let scores = model.with_slot(&mut self.rewards[index], |model| model.scores(batch))?;
-        memory::check()?;
-        Ok(scores)
+    /// Returns the reward models, and the base of those that are adapters.
+    pub(super) fn rewards<'a>(
+        &'a mut self,
+        policy: &'a mut Model,
+    ) -> (&'a mut [RewardModel], &'a mut Model) {
+        (&mut self.rewards, self.base.as_mut().unwrap_or(policy))
     }
 
     /// Iterates over the tensors of the value model.

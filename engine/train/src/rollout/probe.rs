@@ -47,9 +47,8 @@ pub(super) fn probe_memory(
     let rows =
         answers.iter().take(context.limits.answers).map(|it| unlabelled(&it.row().input_ids));
     for batch in scoring_batches(context, &Vec::from_iter(rows)).iter().take(1) {
-        for index in 0..context.online.reward_models().count() {
-            companions.score(model, index, batch)?;
-        }
+        let (rewards, base) = companions.rewards(model);
+        rewards.iter_mut().try_for_each(|reward| reward.probe(base, batch))?;
     }
 
     let answers = Vec::from_iter(&answers);

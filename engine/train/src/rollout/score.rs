@@ -1,5 +1,7 @@
 //! Rewards of sampled answers.
 
+use std::sync::Arc;
+
 use fleetune_data::{MicroBatch, Row};
 use fleetune_model::Model;
 use fleetune_shared::phase::Phase;
@@ -7,11 +9,12 @@ use fleetune_shared::{RewardInput, RewardRequest, Scores};
 
 use super::answer::Answer;
 use super::companions::Companions;
-use super::context::Context;
+use super::context::{Context, steps_per_epoch};
 use super::sample::{Draw, sample};
 use crate::checkpoint::State;
+use crate::reward_model::Scorable;
 use crate::scoring::{Rewarded, model_row};
-use crate::step_source::Halt;
+use crate::step_source::{Halt, Metrics};
 use crate::{Observer, Result};
 
 /// An answer with its rewards.
@@ -24,6 +27,8 @@ pub(super) struct Scored {
     pub(super) scores: Scores,
     /// Their weighted sum, less the penalty for a missing end.
     pub(super) reward: Option<f64>,
+    /// Metrics that the rewards logged in the call that scored it.
+    pub(super) logged: Arc<Metrics>,
 }
 
 /// Returns the scores of each reward for all `answers`.
@@ -61,18 +66,26 @@ pub(super) fn sample_and_score(
         }
     }
     let batches = scoring_batches(context, &rows);
+    observer.set_epoch(state.step as f64 / steps_per_epoch(context.prompts).max(1) as f64);
     let rewarded = context.scorer.score(&request, observer, |index, observer| {
-        let mut found = Vec::with_capacity(rows.len());
-        for batch in &batches {
-            Halt::if_requested(observer)?;
-            found.extend(companions.score(model, index, batch)?);
-        }
-        Ok(found)
+        let (rewards, base) = companions.rewards(model);
+        rewards[index].scores(
+            base,
+            &Scorable { answers: &request.answers, batches: &batches },
+            observer,
+        )
     })?;
 
+    let logged = Arc::new(observer.reward_metrics());
     let scored = |((answer, input), Rewarded { scores, total }): ((Answer, _), _)| {
         let penalty = if answer.ended { 0.0 } else { context.online.missing_eos_penalty };
-        Scored { answer, input, scores, reward: total.map(|total| total - penalty) }
+        Scored {
+            answer,
+            input,
+            scores,
+            reward: total.map(|total| total - penalty),
+            logged: Arc::clone(&logged),
+        }
     };
     Ok(answers.into_iter().zip(request.answers).zip(rewarded).map(scored).collect())
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
 use fleetune_compute::ops::Backend;
-use fleetune_model::{Model, ModelFingerprint, adapter, attach_reads};
+use fleetune_model::{Model, ModelFingerprint, WholeRewardModel, adapter, attach_reads};
 use fleetune_shared::model_spec::ModuleId;
 use fleetune_shared::recipe::Method;
 use fleetune_shared::{AdapterConfig, BlobHash, ModelSpec, Recipe, TrainOrder, TrainerEvent};
@@ -79,7 +79,7 @@ pub(super) fn base(
 
 /// Returns a hash of the model configuration and the file sizes. It detects a wrong model without
 /// reading all weights. File names are not included, because they differ in a cache. The weights of
-/// reward models count in full.
+/// adapters that give rewards count in full.
 pub(crate) fn hash_of_models(order: &TrainOrder, spec: &ModelSpec) -> Result<BlobHash> {
     let mut hasher = blake3::Hasher::new();
     // Checkpoints of the releases were hashed without this field.
@@ -89,7 +89,11 @@ pub(crate) fn hash_of_models(order: &TrainOrder, spec: &ModelSpec) -> Result<Blo
     for size in fleetune_model::weight_file_sizes(&order.model)? {
         hasher.update(&size.to_le_bytes());
     }
-    for path in order.reward_models.iter().map(|folder| folder.join("adapter_model.safetensors")) {
+    for folder in &order.reward_models {
+        if WholeRewardModel::read(folder)?.is_some() {
+            continue;
+        }
+        let path = folder.join("adapter_model.safetensors");
         File::open(&path)
             .and_then(|file| hasher.update_reader(file))
             .map_err(|e| EngineError::io(&path, e))?;

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use fleetune_data::{MicroBatch, Prompt, ScoredTexts};
-use fleetune_model::generate::{End, TextCodec};
-use fleetune_model::{AdapterSlot, Model};
+use fleetune_model::Model;
+use fleetune_model::generate::{End, Response, TextCodec};
 use fleetune_rewards::Builtins;
 use fleetune_shared::recipe::reward::Reward;
 use fleetune_shared::recipe::{DataSettings, Online};
@@ -17,8 +17,8 @@ use super::item::Item;
 use super::measure::Answered;
 use super::options::EvalOptions;
 use crate::reward_check::check_row;
-use crate::reward_model::{check_folders, reward_model};
-use crate::scoring::{Scorer, model_row};
+use crate::reward_model::{RewardModel, Scorable, check_folders};
+use crate::scoring::{Rewarded, Scorer, model_row};
 use crate::step_source::Halt;
 use crate::{Observer, Result};
 
@@ -46,25 +46,30 @@ pub(super) fn check_columns(items: &[Item], rewards: &[Reward]) -> Result<()> {
 }
 
 /// Rewards of a recipe, with their models.
-pub(super) struct Rewards<'a> {
+pub(crate) struct Rewards<'a> {
     online: &'a Online,
     data: &'a DataSettings,
     scorer: Scorer,
-    models: Vec<AdapterSlot>,
+    models: Vec<RewardModel>,
 }
 
 impl<'a> Rewards<'a> {
     /// Prepares the rewards, if there are any. `model` was loaded from `base`.
-    pub(super) fn load(
+    pub(crate) fn load(
         options: &'a EvalOptions,
         model: &Model,
         base: &Path,
     ) -> Result<Option<Self>> {
-        let Some((recipe, online)) = options.recipe.as_ref().zip(options.online()) else {
+        let Some((recipe, online)) =
+            options.recipe.as_ref().zip(options.online().filter(|it| !it.rewards.is_empty()))
+        else {
             return Ok(None);
         };
         check_folders(&options.reward_models, online)?;
-        let models = options.reward_models.iter().map(|folder| reward_model(model, folder, base));
+        let models = options
+            .reward_models
+            .iter()
+            .map(|folder| RewardModel::load(model, folder, base, recipe));
         let (scorer, models) = (Scorer::new(&online.rewards)?, models.collect::<Result<_>>()?);
         Ok(Some(Self { online, data: &recipe.data, scorer, models }))
     }
@@ -78,45 +83,56 @@ impl<'a> Rewards<'a> {
         answers: &[Answered],
         observer: &mut dyn Observer,
     ) -> Result<RewardScores, Halt> {
+        let names = BTreeSet::from_iter(tasks.iter().flat_map(|task| task.item.columns.keys()));
+        let mut rewarded = Vec::with_capacity(answers.len());
+        for batch in answers.chunks(self.online.generation.batch) {
+            let with_row =
+                batch.iter().map(|it| (row_of(&tasks[it.task].item, &names), &it.response));
+            rewarded.extend(self.score_batch(model, codec, &Vec::from_iter(with_row), observer)?);
+        }
+        let scores_of = |at: usize| rewarded.iter().map(|it| it.scores[at]).collect();
+        let by_name = self.online.rewards.iter().enumerate();
+        Ok(RewardScores {
+            by_name: by_name.map(|(at, reward)| (reward.name.clone(), scores_of(at))).collect(),
+            totals: rewarded.iter().map(|it| it.total).collect(),
+        })
+    }
+
+    /// Scores answers with their rows in one request. A total has the penalty for a missing end.
+    pub(crate) fn score_batch(
+        &mut self,
+        model: &mut Model,
+        codec: &TextCodec,
+        batch: &[(Prompt, &Response)],
+        observer: &mut dyn Observer,
+    ) -> Result<Vec<Rewarded>, Halt> {
         let settings = self.data.inheriting(codec.format().prompting());
         let max_length = settings.max_length.min(model.spec().max_position_embeddings);
         let texts = || ScoredTexts::new(&settings, Some(codec.tokenizer()), model.spec());
         let texts = (!self.models.is_empty()).then(texts).transpose()?;
-        let names = BTreeSet::from_iter(tasks.iter().flat_map(|task| task.item.columns.keys()));
-        let mut rewarded = Vec::with_capacity(answers.len());
-        for batch in answers.chunks(self.online.generation.batch) {
-            // A reward that changes during a run sees its end.
-            let mut request = RewardRequest { step: 1, steps_total: 1, answers: Vec::new() };
-            let mut rows = Vec::new();
-            for Answered { task, response, .. } in batch {
-                let Prompt { prompt, columns, .. } = row_of(&tasks[*task].item, &names);
-                let input = response.reply.reward_input(prompt, columns, response.ids.clone());
-                if let Some(texts) = &texts {
-                    let (prompt, columns) = (input.prompt.clone(), input.columns.clone());
-                    let prompt = Prompt { input_ids: response.prompt.clone(), prompt, columns };
-                    rows.push(model_row(texts, &prompt, &input, max_length)?);
-                }
-                request.answers.push(input);
+        // A reward that changes during a run sees its end.
+        let mut request = RewardRequest { step: 1, steps_total: 1, answers: Vec::new() };
+        let mut batches = Vec::new();
+        for (row, response) in batch {
+            let Prompt { prompt, columns, .. } = row.clone();
+            let input = response.reply.reward_input(prompt, columns, response.ids.clone());
+            if let Some(texts) = &texts {
+                let (prompt, columns) = (input.prompt.clone(), input.columns.clone());
+                let prompt = Prompt { input_ids: response.prompt.clone(), prompt, columns };
+                batches.push(MicroBatch::of(&[&model_row(texts, &prompt, &input, max_length)?]));
             }
-            rewarded.extend(self.scorer.score(&request, observer, |index, observer| {
-                let mut scores = Vec::with_capacity(rows.len());
-                for row in &rows {
-                    Halt::if_requested(observer)?;
-                    let score = |model: &mut Model| model.scores(&MicroBatch::of(&[row]));
-                    scores.extend(model.with_slot(&mut self.models[index], score)?);
-                }
-                Ok(scores)
-            })?);
+            request.answers.push(input);
         }
-        let scores_of = |at: usize| rewarded.iter().map(|it| it.scores[at]).collect();
-        let by_name = self.online.rewards.iter().enumerate();
-        let totals = rewarded.iter().zip(answers).map(|(it, answer)| match answer.response.end {
-            End::Stop => it.total,
-            End::Length => it.total.map(|total| total - self.online.missing_eos_penalty),
-        });
-        Ok(RewardScores {
-            by_name: by_name.map(|(at, reward)| (reward.name.clone(), scores_of(at))).collect(),
-            totals: totals.collect(),
-        })
+        let mut rewarded = self.scorer.score(&request, observer, |index, observer| {
+            self.models[index].scores(
+                model,
+                &Scorable { answers: &request.answers, batches: &batches },
+                observer,
+            )
+        })?;
+        for (it, _) in rewarded.iter_mut().zip(batch).filter(|(_, (_, it))| it.end == End::Length) {
+            it.total = it.total.map(|total| total - self.online.missing_eos_penalty);
+        }
+        Ok(rewarded)
     }
 }

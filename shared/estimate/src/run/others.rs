@@ -1,22 +1,24 @@
 //! The models beside the policy: reference, reward models and value model. Each is an adapter on the
-//! base.
+//! base, except for whole reward models.
 
 use std::borrow::Cow;
 
 use fleetune_shared::recipe::{Algorithm, Lora, Method, Online};
-use fleetune_shared::{ByteSize, Estimate, Recipe};
+use fleetune_shared::{ByteSize, Device, Estimate, Recipe};
 
 use crate::stored::Base;
-use crate::training::Training;
+use crate::training::{TOKENIZER, Training};
 
 /// Least rank that is allowed for a reward model, on all linear layers. A recipe does not tell its size.
 const REWARD_RANK: usize = 16;
 
 pub(super) struct OtherModels<'a> {
-    /// Bytes of a second copy of the base; 0 if the policy leaves the first unchanged.
+    /// Bytes of whole reward models, and of a second copy of the base if the policy changes the first.
     weights: u64,
     /// Bytes of the adapters that are not trained.
     frozen: u64,
+    /// Bytes of the tokenizers of whole reward models, where they count.
+    tokenizers: u64,
     /// Pass of a reward model over a micro-batch.
     pub(super) scoring: Option<Estimate>,
     /// Value model of PPO.
@@ -36,7 +38,7 @@ impl<'a> OtherModels<'a> {
             Training::new(base, Cow::Owned(recipe), policy.device()).without_logits()
         };
         let of_rank = |r| adapter(Method::Lora(Lora { r, ..Lora::default() }));
-        let rewards = online.reward_models().count() as u64;
+        let rewards = online.reward_adapters() as u64;
         let reward = (rewards > 0).then(|| {
             let least = of_rank(REWARD_RANK);
             let is_larger =
@@ -46,11 +48,11 @@ impl<'a> OtherModels<'a> {
         let has_reference = recipe.init_adapter.is_some() && online.algorithm.uses_reference();
         let frozen = u64::from(has_reference) * policy.always.adapter.0
             + reward.as_ref().map_or(0, |reward| rewards * reward.always.adapter.0);
-        let scoring = reward.as_ref().map(Training::scoring);
+        let mut scoring = reward.as_ref().map(Training::scoring);
         let rank = if let Method::Lora(lora) = &recipe.method { lora.r } else { Lora::default().r };
         let has_value = matches!(online.algorithm, Algorithm::Ppo(_));
         let value = has_value.then(|| reward.unwrap_or_else(|| of_rank(rank)));
-        let weights = match online.reference_sync {
+        let mut weights = match online.reference_sync {
             // A reference that moves holds all that the policy trains.
             Some(_) => policy.always.weights.0 + policy.host().embedding.0,
             None if changes_base(&recipe.method) && online.needs_other_models() => {
@@ -58,7 +60,22 @@ impl<'a> OtherModels<'a> {
             }
             None => 0,
         };
-        Self { weights, frozen, scoring, value }
+        let mut tokenizers = 0;
+        for model in online.reward_models().filter_map(|it| online.whole_reward_models.get(it)) {
+            let (base, mut recipe) = (Base::of(model), recipe.clone().as_run_on(model));
+            weights += base.weights(recipe.quantization, |_| false);
+            tokenizers +=
+                u64::from(policy.device() == Device::Cpu) * TOKENIZER * model.vocab_size as u64;
+            (recipe.method, recipe.batching.micro_batch) = (Method::Lora(Lora::default()), 1);
+            let pass = Training::new(&base, Cow::Owned(recipe), policy.device())
+                .without_logits()
+                .scoring();
+            scoring = scoring
+                .into_iter()
+                .chain([pass])
+                .max_by_key(|it| it.activations.0 + it.workspace.0);
+        }
+        Self { weights, frozen, tokenizers, scoring, value }
     }
 
     /// Returns the lasting parts of the policy together with those of these models.
@@ -68,6 +85,7 @@ impl<'a> OtherModels<'a> {
             weights: ByteSize(policy.weights.0 + self.weights),
             adapter: ByteSize(policy.adapter.0 + self.frozen + value.adapter.0),
             optimizer: ByteSize(policy.optimizer.0 + value.optimizer.0),
+            runtime: ByteSize(policy.runtime.0 + self.tokenizers),
             ..policy
         }
     }

@@ -143,6 +143,43 @@ fn reward_models_of_a_job_and_a_folder_score_in_the_fleet_as_on_this_machine() {
 }
 
 #[test]
+fn a_whole_reward_model_scores_as_its_adapter_and_counts_in_the_estimate() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("one", "1GiB");
+    write_inputs(&sandbox);
+    let [adapter, whole] =
+        [train(&sandbox, "reward.yaml", "adapter"), sandbox.folder().join("whole")]
+            .map(|path| path.display().to_string());
+    succeed(&sandbox, &["merge", "--adapter", &adapter, "--out", &whole, "--dtype", "f32"]);
+    let job = |rewards| sandbox.wait_job(sandbox.submit(with_rewards(&sandbox, rewards).as_ref()));
+    let [one, both] =
+        ["[{model: adapter}]", "[{model: adapter, name: a}, {model: whole, name: b}]"].map(job);
+    assert_eq!(both["phase"], "succeeded", "{both:#}");
+    let weights =
+        |job: &Value| job["estimate"]["weights"].as_u64().unwrap_or_else(|| panic!("{job:#}"));
+    assert!(weights(&both) > weights(&one) * 3 / 2);
+    let lines =
+        fs::read_to_string(train(&sandbox, "grpo.yaml", "local").join("metrics.jsonl")).unwrap();
+    let first: Value = serde_json::from_str(lines.lines().next().unwrap()).unwrap();
+    let [a, b] = ["a", "b"].map(|name| first[format!("rewards/{name}/mean")].as_f64().unwrap());
+    assert!((a - b).abs() < 1e-3 && a.abs() > 1e-2, "{a} {b}");
+    succeed(&sandbox, &["job", "clone", &both["id"].to_string(), "--set", "seed=3", "--wait"]);
+
+    let pipeline = format!(
+        "stages:
+  full: {{recipe: reward.yaml, set: {{use_peft: false}}}}
+  other: {{recipe: reward.yaml, set: {{model_name_or_path: {}}}}}
+  merged: {{merge: other}}
+  ppo: {{recipe: ppo.yaml, set: {{rewards: [{{model: 'job:full'}}, {{model: 'job:merged'}}]}}}}
+",
+        demo_asset("model").display()
+    );
+    write(&sandbox, "pipeline.yaml", &pipeline);
+    let ended = run(&sandbox, &[]);
+    assert_eq!(ended["phase"], "succeeded", "{ended:#}");
+}
+
+#[test]
 fn what_is_no_reward_model_of_the_base_is_refused_before_it_is_queued() {
     let sandbox = Sandbox::new(PROGRAM);
     write_inputs(&sandbox);
@@ -157,7 +194,7 @@ fn what_is_no_reward_model_of_the_base_is_refused_before_it_is_queued() {
     for (name, expected) in [
         ("absent", ["reward model `absent`", "relative to the recipe"]),
         ("sft", ["has no `score` layer", "`task: reward`"]),
-        ("merged", ["is a whole model", "`command` or `http`"]),
+        ("merged", ["is a whole model", "gives no score"]),
         ("foreign", ["trained on another base", "`model_name_or_path`"]),
     ] {
         let path = with_rewards(&sandbox, &format!("[{{model: {name}}}]"));
@@ -167,7 +204,7 @@ fn what_is_no_reward_model_of_the_base_is_refused_before_it_is_queued() {
     let other = format!("set: {{model_name_or_path: {}}}", fixture("models/tiny-llama").display());
     for (scorer, expected) in [
         ("{recipe: sft.yaml}", "does not come from `task: reward`"),
-        ("{recipe: reward.yaml, set: {use_peft: false}}", "is a whole model"),
+        ("{recipe: sft.yaml, set: {use_peft: false}}", "does not come from `task: reward`"),
         ("{recipe: foreign.yaml}", "is trained on another base"),
         (&format!("{{recipe: reward.yaml, {other}}}"), "is trained on another base"),
         ("{recipe: reward.yaml, set: {model_name_or_path: 'job:merged'}}", "another base"),

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use fleetune_shared::recipe::{FinetuningTask, Prompting, RecipeFile};
-use fleetune_shared::{ArtifactKind, InputRole, InputSlot, StageSpec, StageWork};
+use fleetune_shared::{ArtifactKind, InputRole, InputSlot, JobRef, StageSpec};
 
 use super::base::Base;
 use super::file::refused;
 use crate::Failure;
-use crate::recipe::{AS_ADAPTER, WITH_TASK_REWARD};
+use crate::recipe::WITH_TASK_REWARD;
 
 /// Keys that decide the base or the kind of a result.
 const BASE_KEYS: [&str; 4] = ["model_name_or_path", "add_tokens", "add_special_tokens", "use_peft"];
@@ -27,6 +27,8 @@ pub(super) struct StageResult {
     pub(super) prompting: Prompting,
     /// Folders with its files other than weights: several for a sweep, none if checks are skipped.
     pub(super) outlines: Vec<PathBuf>,
+    /// Most tokens of a row that it generates, if that is known.
+    pub(super) row_tokens: Option<usize>,
 }
 
 impl StageResult {
@@ -37,17 +39,11 @@ impl StageResult {
 }
 
 impl PlannedStage {
-    fn recipe(&self) -> Option<&RecipeFile> {
-        match &self.spec.work {
-            StageWork::Job { spec } => spec.recipe().map(|recipe| recipe.file()),
-            StageWork::Sweep { spec } => Some(&spec.recipe),
-        }
-    }
-
     /// Returns an error unless the base and the kind of its result are known now.
     pub(super) fn require_known_result(&self) -> Result<(), Failure> {
-        let swept =
-            BASE_KEYS.iter().find(|key| self.recipe().is_some_and(|it| it.swept(key).is_some()));
+        let swept = BASE_KEYS
+            .iter()
+            .find(|key| self.spec.recipe().is_some_and(|it| it.swept(key).is_some()));
         swept.map_or(Ok(()), |key| {
             Err(refused(format!(
                 "stage `{}` sweeps `{key}`, so no stage can use its result; run that sweep first",
@@ -61,9 +57,12 @@ impl PlannedStage {
         let (key, expected) = match role {
             InputRole::Reward => return self.require_reward_model(),
             InputRole::Adapter => (InputSlot::Adapter.key(), ArtifactKind::Adapter),
-            InputRole::Model | InputRole::Data => (InputSlot::Model.key(), ArtifactKind::Model),
+            InputRole::Data => return self.require_rows(user),
+            InputRole::Model => (InputSlot::Model.key(), ArtifactKind::Model),
         };
-        let why = if self.result.kind != expected {
+        let why = if self.generates() {
+            "has rows and no weights; `dataset_name` takes them"
+        } else if self.result.kind != expected {
             "has the wrong kind of result; an adapter is continued by `init_adapter`, or becomes a \
              model by `merge`"
         } else if user.swept(key).is_some() {
@@ -74,14 +73,38 @@ impl PlannedStage {
         Err(refused(format!("`{key}: {}` {why}", self.spec.result_name())))
     }
 
-    fn require_reward_model(&self) -> Result<(), Failure> {
-        let task = self.recipe().and_then(|it| it.task.filter(|_| it.swept("task").is_none()));
-        let (why, hint) = match (self.result.kind, task) {
-            (ArtifactKind::Adapter, Some(FinetuningTask::Reward)) => return Ok(()),
-            (ArtifactKind::Model, _) => ("is a whole model, expected an adapter", AS_ADAPTER),
-            _ => ("does not come from `task: reward`", WITH_TASK_REWARD),
+    pub(super) fn generates(&self) -> bool {
+        self.spec.recipe().is_some_and(RecipeFile::generates)
+    }
+
+    fn require_rows(&self, user: &RecipeFile) -> Result<(), Failure> {
+        let (name, sets) = (self.spec.result_name(), user.data_sets());
+        let held_out =
+            || sets.iter().filter(|(slot, _)| *slot == InputSlot::HeldOut).map(|it| &it.1);
+        let why = if !self.generates() {
+            "has no rows, expected a stage with `task: generate`"
+        } else if held_out().any(|it| *it == name)
+            && held_out().any(|it| JobRef::stage(it).is_none())
+        {
+            "cannot share `eval_dataset` with data sets other than stages"
+        } else if sets.iter().any(|(slot, it)| *it == name && user.swept(slot.key()).is_some()) {
+            "gives all trials its rows, so that key cannot be swept"
+        } else {
+            return Ok(());
         };
-        Err(self.refused_as_reward_model(why).hint(hint))
+        Err(refused(format!("data set `{name}` {why}")))
+    }
+
+    fn require_reward_model(&self) -> Result<(), Failure> {
+        let task = self.spec.recipe().and_then(|it| it.task.filter(|_| it.swept("task").is_none()));
+        // A merged model has no recipe; its configuration says whether it scores.
+        let whole = fleetune_model::WholeRewardModel::read(&self.result.folder())?;
+        if whole.is_some() || task == Some(FinetuningTask::Reward) {
+            return Ok(());
+        }
+        Err(self
+            .refused_as_reward_model("does not come from `task: reward`")
+            .hint(WITH_TASK_REWARD))
     }
 
     pub(super) fn refused_as_reward_model(&self, why: &str) -> Failure {

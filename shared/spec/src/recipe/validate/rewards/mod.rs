@@ -5,13 +5,15 @@ mod options;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+use serde::Deserialize;
 use serde_json::Value;
 
 use self::kinds::MAGNITUDE_MAX;
 pub(in crate::recipe) use self::kinds::{is_extract_word, is_reward_text};
 use super::range::Rules;
+use crate::ModelSpec;
 use crate::recipe::reward::Reward;
 use crate::recipe::{RecipeError, RecipeFile};
 
@@ -61,6 +63,16 @@ fn reward(rules: Rules, index: usize, entry: &Value) -> Result<Reward, RecipeErr
     let weight = options.number("weight", 1.0, -MAGNITUDE_MAX, MAGNITUDE_MAX)?;
     options.refuse_unread()?;
     Ok(Reward { name, weight, kind })
+}
+
+/// Returns the `config` of each reward model that has one.
+pub(super) fn whole_models(file: &RecipeFile) -> BTreeMap<String, ModelSpec> {
+    let whole = |it: &Value| Some((it["model"].as_str()?.into(), config_of(it.get("config")?)?));
+    file.rewards.iter().flatten().filter_map(whole).collect()
+}
+
+fn config_of(value: &Value) -> Option<ModelSpec> {
+    ModelSpec::deserialize(value).ok().filter(|spec| spec.check().is_ok())
 }
 
 /// Returns whether a text can be a part of a metric's name.
