@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::{BlobHash, ByteSize, JobId};
+use crate::{BlobHash, ByteSize, JobId, Recipe};
 
 /// File name inside an artifact: one to four components joined by `/`. It cannot point outside the
 /// folder it is written to.
@@ -21,6 +21,20 @@ pub struct FileName(String);
 pub struct FileNameError(String);
 
 impl FileName {
+    /// Returns the name of a part of generated rows. The names sort as the rows do.
+    #[must_use]
+    pub fn of_rows(part: u64) -> Self {
+        Self(format!("rows-{part:05}.jsonl"))
+    }
+
+    /// Returns whether its last component comes from [`Self::of_rows`].
+    #[must_use]
+    pub fn is_rows(&self) -> bool {
+        let name = self.0.rsplit('/').next().and_then(|it| it.strip_prefix("rows-"));
+        let part = name.and_then(|it| it.strip_suffix(".jsonl"));
+        part.is_some_and(|it| it.len() == 5 && it.bytes().all(|digit| digit.is_ascii_digit()))
+    }
+
     /// Returns the name as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
@@ -79,8 +93,20 @@ pub enum ArtifactKind {
     Adapter,
     /// Whole model: merged, or fully fine-tuned.
     Model,
-    /// Measured values of an evaluation, as JSON.
+    /// Measured values of an evaluation, or the rows of `task: generate`.
     Report,
+}
+
+impl ArtifactKind {
+    /// Returns the kind of a recipe's result.
+    #[must_use]
+    pub fn made_by(recipe: &Recipe) -> Self {
+        match recipe.method.makes_adapter() {
+            _ if recipe.generates() => Self::Report,
+            true => Self::Adapter,
+            false => Self::Model,
+        }
+    }
 }
 
 /// Origin of an artifact.
@@ -113,6 +139,27 @@ pub struct Artifact {
 }
 
 impl Artifact {
+    /// File with the answers of an evaluation job.
+    pub const ANSWERS: &str = "answers.jsonl";
+    /// File with the answers of trained weights to the tasks of their run.
+    pub const EVAL_ANSWERS: &str = "eval_answers.jsonl";
+    /// File with the answers of the base, beside either.
+    pub const BASE_ANSWERS: &str = "base_answers.jsonl";
+    /// File with the metrics of the base in an evaluation job.
+    pub const BASE_RESULTS: &str = "base_results.json";
+
+    /// Returns the file of this name.
+    #[must_use]
+    pub fn file(&self, name: &str) -> Option<&ArtifactFile> {
+        self.files.iter().find(|file| file.name.as_str() == name)
+    }
+
+    /// Returns the file with the answers of an evaluation or of trained weights.
+    #[must_use]
+    pub fn answers(&self) -> Option<&ArtifactFile> {
+        self.file(Self::EVAL_ANSWERS).or_else(|| self.file(Self::ANSWERS))
+    }
+
     /// Returns the total size of all files.
     #[must_use]
     pub fn bytes(&self) -> ByteSize {

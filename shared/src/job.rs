@@ -74,7 +74,7 @@ impl ServeSpec {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub enum Work {
-    /// Training run.
+    /// Run of a recipe: training, or `task: generate`.
     Train {
         /// The validated recipe.
         recipe: Box<Recipe>,
@@ -88,10 +88,11 @@ pub enum Work {
 }
 
 impl Work {
-    /// Returns `train`, `merge`, `eval` or `serve`.
+    /// Returns `train`, `generate`, `merge`, `eval` or `serve`.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         match self {
+            Self::Train { recipe } if recipe.generates() => "generate",
             Self::Train { .. } => "train",
             Self::Merge(_) => "merge",
             Self::Eval(_) => "eval",

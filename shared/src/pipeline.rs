@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ArtifactFile, InputRole, JobId, JobSpec, SweepSpec};
+use crate::recipe::RecipeFile;
+use crate::{ArtifactFile, InputRole, InputSlot, JobId, JobSpec, Recipe, SweepSpec};
 
 /// Jobs and sweeps that use the results of each other.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -31,6 +32,26 @@ impl StageSpec {
     #[must_use]
     pub fn result_name(&self) -> String {
         format!("job:{}", self.name)
+    }
+
+    /// Returns its recipe, unless it merges or evaluates.
+    #[must_use]
+    pub fn recipe(&self) -> Option<&RecipeFile> {
+        match &self.work {
+            StageWork::Job { spec } => spec.recipe().map(Recipe::file),
+            StageWork::Sweep { spec } => Some(&spec.recipe),
+        }
+    }
+
+    /// Returns the slots that get the rows of an `earlier` stage: those for which its recipe names
+    /// that stage, or else the first data set.
+    #[must_use]
+    pub fn slots_with_rows_of(&self, earlier: &Self) -> Vec<InputSlot> {
+        let sets = self.recipe().into_iter().flat_map(RecipeFile::data_sets);
+        let named = sets.filter(|(_, name)| *name == earlier.result_name());
+        let mut slots = Vec::from_iter(named.map(|(slot, _)| slot));
+        slots.dedup();
+        if slots.is_empty() { vec![InputSlot::Training(0)] } else { slots }
     }
 
     /// Returns the uploaded files of the stage.

@@ -8,9 +8,10 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::{
-    Accuracy, AgentName, Artifact, Attempt, AttemptRecord, BatchChange, ByteSize, Device, Estimate,
-    FailureKind, Gpu, GpuFamily, Input, JobId, JobLimit, Lineage, ModelSpec, Offer, PeakSource,
-    Ratio, RewardProgress, StepMetrics, Stop, SweepView, Telemetry, TrainSummary,
+    Accuracy, AgentName, Annotation, Artifact, Attempt, AttemptRecord, BatchChange, ByteSize,
+    Device, Estimate, FailureKind, Gpu, GpuFamily, Input, JobId, JobLimit, Lineage, ModelSpec,
+    Offer, PeakSource, Ratio, RewardProgress, StepMetrics, Stop, SweepView, Telemetry,
+    TrainSummary,
 };
 
 // Names of release 7ebb097.
@@ -165,6 +166,9 @@ pub struct JobView {
     /// Jobs that have evaluated the result or a checkpoint, oldest first.
     #[serde(default)]
     pub evaluations: Vec<JobId>,
+    /// Tags and note.
+    #[serde(flatten)]
+    pub annotation: Annotation,
 }
 
 /// Short view of a job for lists, without recipe, inputs and attempts.
@@ -256,16 +260,19 @@ pub struct JobSummary {
     /// Reason why the coordinator has ended a server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end_reason: Option<String>,
-    /// Values measured by an evaluation job.
+    /// Values measured by an evaluation job, or the scores of a training's result on its tasks.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub results: BTreeMap<String, f64>,
+    /// Tags and note.
+    #[serde(flatten)]
+    pub annotation: Annotation,
 }
 
 impl JobSummary {
     /// Sets the metrics of the last reported step.
     pub fn set_latest(&mut self, latest: &StepMetrics) {
         self.steps = Some(latest.step);
-        self.loss = Some(latest.loss);
+        self.loss = (self.kind != "generate").then_some(latest.loss);
         self.tokens_per_second = Some(latest.tokens_per_second);
     }
 
@@ -274,9 +281,9 @@ impl JobSummary {
         self.vram_bytes_peak = Some(summary.memory_bytes_peak);
         self.results.clone_from(&summary.results);
         // A merge has no steps, and so no loss.
-        if self.kind == "train" {
+        if matches!(&*self.kind, "train" | "generate") {
             self.steps = Some(summary.steps);
-            self.loss = Some(summary.loss_last);
+            self.loss = (self.kind == "train").then_some(summary.loss_last);
             self.eval_loss = summary.eval_loss_last;
             let best = summary.best.as_ref().filter(|best| best.metric == "eval_loss");
             self.eval_loss_best = best.map(|best| best.value).or(summary.eval_loss_last);
@@ -331,6 +338,7 @@ impl From<&JobView> for JobSummary {
             private: false,
             end_reason: None,
             results: BTreeMap::new(),
+            annotation: job.annotation.clone(),
         };
         if let Some(latest) = &job.latest {
             summary.set_latest(latest);
@@ -365,6 +373,8 @@ pub struct JobFilter {
     /// Only jobs with a stored result. Their [`JobSummary::artifact`] and
     /// [`JobSummary::lineage`] are set.
     pub results: bool,
+    /// Only jobs that have all these tags, and that the caller may read.
+    pub tags: Vec<String>,
 }
 
 /// Page of a list of jobs, newest first.

@@ -90,15 +90,20 @@ impl Artifact {
 
     /// Returns [`Self::weights`] of a run with this recipe. A checkpoint of a release gives its
     /// latest weights, without a report, if they are a complete adapter for the unchanged base.
+    /// That of `task: generate` gives its rows, if it has any.
     #[must_use]
     pub fn weights_of_run(&self, choice: Weights, recipe: &Recipe) -> Option<Self> {
+        if recipe.generates() {
+            let rows = self.select(choice).filter(|it| it.files.iter().any(|it| it.name.is_rows()));
+            return rows.map(|rows| Self { kind: ArtifactKind::Report, ..rows });
+        }
         self.select(choice).filter(|_| self.report().is_some() || trains_result_as_is(recipe))
     }
 
     /// Returns `report.json`, a [`TrainSummary`](crate::TrainSummary) up to the artifact's step.
     #[must_use]
     pub fn report(&self) -> Option<&ArtifactFile> {
-        self.files.iter().find(|file| file.name.as_str() == REPORT)
+        self.file(REPORT)
     }
 
     /// Removes [the report](Self::report), which is no part of a result in a fleet.
@@ -131,6 +136,10 @@ impl Artifact {
         let step = match choice {
             Weights::Latest => self.step,
             Weights::Best => {
+                // Best weights from a release's checkpoint have no answers that replace these.
+                if best_step != Some(self.step) {
+                    chosen.remove(Self::EVAL_ANSWERS);
+                }
                 chosen.extend(best);
                 best_step?
             }
@@ -200,6 +209,16 @@ mod tests {
             described(saved.weights(Weights::Best)),
             "Adapter 4: adapter_config.json=3 report.json=1 w=2"
         );
+    }
+
+    #[test]
+    fn answers_belong_to_the_weights_of_their_step() {
+        let answers = |best: &str| {
+            let saved = checkpoint(&format!("eval_answers.jsonl report.json {best}"));
+            saved.weights(Weights::Best).unwrap().answers().map(|file| file.bytes.0)
+        };
+        let best = ["best-9.report.json", "best-4.report.json", "best-4.eval_answers.jsonl"];
+        assert_eq!(best.map(answers), [Some(0), None, Some(2)]);
     }
 
     #[test]

@@ -1,11 +1,12 @@
 //! Decisions of the leader about pipelines, and views of them.
 
+use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::recipe::keys::{Fact, Key, Topic};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
-    ArtifactFile, EvalSpec, Input, InputRole, JobId, JobSpec, MergeSpec, ModelSpec, PipelinePhase,
-    PipelineSpec, PipelineView, Recipe, RewardModelName, StagePhase, StageView, StageWork,
-    SweepInputs, SweepPhase, SweepSpec, Work,
+    ArtifactFile, DataFiles, EvalSpec, FileName, Input, InputRole, InputSlot, JobId, JobSpec,
+    MergeSpec, ModelSpec, PipelinePhase, PipelineSpec, PipelineView, Recipe, RewardModelName,
+    StagePhase, StageView, StageWork, SweepInputs, SweepPhase, SweepSpec, Work,
 };
 
 use crate::state::{Command, Job, Phase, Pipeline, Stage, StageStart, State};
@@ -122,15 +123,22 @@ fn start(state: &State, pipeline: &PipelineSpec, stages: &[Stage], index: usize)
     for need in &stage.needs {
         let (_, job, _) = outcome(state, &stages[need.stage as usize]);
         let Some((job, role)) = job.and_then(|job| state.job(job)).zip(need.role) else { continue };
+        let source = &pipeline.stages[need.stage as usize];
+        if role == InputRole::Data && source.recipe().is_some_and(RecipeFile::generates) {
+            for slot in stage.slots_with_rows_of(source) {
+                inputs.extend(result_of(job).filter_map(|file| as_data(file, &slot, need.stage)));
+            }
+            continue;
+        }
         first.get_or_insert(job.id);
         if role == InputRole::Adapter {
             merged = Some(job.id);
         }
-        let name = pipeline.stages[need.stage as usize].result_name();
-        inputs.extend(result_of(job).filter_map(|file| match role {
-            InputRole::Reward => RewardModelName(&name).input(file),
-            _ => Some(Input { role, file: file.clone() }),
-        }));
+        let name = source.result_name();
+        inputs.extend(match role {
+            InputRole::Reward => RewardModelName(&name).inputs(&Vec::from_iter(result_of(job))),
+            _ => result_of(job).map(|file| Input { role, file: file.clone() }).collect(),
+        });
     }
     match &stage.work {
         StageWork::Job { spec } => {
@@ -164,6 +172,14 @@ fn start(state: &State, pipeline: &PipelineSpec, stages: &[Stage], index: usize)
     }
 }
 
+/// Returns a file of the stage with this index as an input in `slot`, if it has rows.
+fn as_data(file: &ArtifactFile, slot: &InputSlot, stage: u32) -> Option<Input> {
+    let set = (*slot != InputSlot::HeldOut).then(|| slot.set());
+    let name = DataFiles::name_of(set, stage as usize, file.name.as_str());
+    let name = FileName::try_from(name).ok().filter(FileName::is_rows)?;
+    Some(Input { role: InputRole::Data, file: ArtifactFile { name, ..file.clone() } })
+}
+
 /// Returns the files of a job's result.
 fn result_of(job: &Job) -> impl Iterator<Item = &ArtifactFile> {
     let artifact = match &job.phase {
@@ -187,7 +203,7 @@ fn has_same_result(a: &Recipe, b: &Recipe, model: &ModelSpec) -> bool {
 
 /// Returns the inputs that a trainer reads. Jobs of earlier versions have no others.
 fn read_files(inputs: &[Input]) -> impl Iterator<Item = &Input> {
-    inputs.iter().filter(|input| !input.is_template_record())
+    inputs.iter().filter(|input| !input.is_template_record() && !input.is_commit_record())
 }
 
 /// Returns a job of the same user with the same work and inputs, whose complete result is stored.

@@ -1,5 +1,6 @@
 //! Progress of jobs in lists, which only their journals know.
 
+use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 
 use fleetune_shared::view::{JobPhase, JobSummary};
@@ -14,6 +15,8 @@ pub(super) struct Progress {
     /// Number, loss and tokens per second of the latest step.
     latest: Option<(u64, f64, f64)>,
     evaluations: Evaluations,
+    /// Metrics of the last step with an evaluation.
+    evaluated: BTreeMap<String, f64>,
     end_reason: Option<String>,
     scores: Option<ResultScores>,
 }
@@ -21,7 +24,8 @@ pub(super) struct Progress {
 impl Progress {
     fn of_training(log_file: &mut JobLogFile) -> Self {
         let latest = log_file.latest().map(|it| (it.step, it.loss, it.tokens_per_second));
-        Self { latest, evaluations: log_file.evaluations(), ..Self::default() }
+        let evaluated = log_file.last_evaluation().map(|step| step.extra).unwrap_or_default();
+        Self { latest, evaluated, evaluations: log_file.evaluations(), ..Self::default() }
     }
 }
 
@@ -46,10 +50,33 @@ impl Journal {
         self.cached_progress(job, read).scores.unwrap_or(scores)
     }
 
-    /// Sets the scores of a listed result. Reads steps only if the totals lack the listed value.
-    pub(crate) fn add_listed_scores(&self, job: &mut JobSummary, mut scores: ResultScores) {
+    /// Returns the metrics of a training's result, or without one those of its last evaluation.
+    pub(crate) fn held_out(
+        &self,
+        job: &JobSummary,
+        scores: Option<ResultScores>,
+    ) -> BTreeMap<String, f64> {
+        match scores {
+            Some(scores) if !scores.metrics.is_empty() => {
+                self.complete_scores(job.id, scores).metrics
+            }
+            None if job.kind == "train" && job.started_ms.is_some() => {
+                self.cached_progress(job.id, Progress::of_training).evaluated
+            }
+            _ => BTreeMap::new(),
+        }
+    }
+
+    /// Sets the scores of a listed result. Reads steps only if the totals lack the listed value,
+    /// or `with_tasks`, whose scores only the steps have.
+    pub(crate) fn add_listed_scores(
+        &self,
+        job: &mut JobSummary,
+        mut scores: ResultScores,
+        with_tasks: bool,
+    ) {
         let listed = if job.rewards.is_some() { scores.reward() } else { scores.loss() };
-        if listed.is_none() && !scores.metrics.is_empty() {
+        if (listed.is_none() || with_tasks) && !scores.metrics.is_empty() {
             scores = self.complete_scores(job.id, scores);
         }
         job.set_scores(&scores);
@@ -57,7 +84,7 @@ impl Journal {
 
     /// Adds steps and losses to a job without totals, and the cause of its end to a server.
     pub(crate) fn add_listed_progress(&self, job: &mut JobSummary) {
-        let has_begun = job.kind == "train" && job.started_ms.is_some();
+        let has_begun = matches!(&*job.kind, "train" | "generate") && job.started_ms.is_some();
         let progress = match job.phase {
             JobPhase::Cancelled if job.kind == "serve" => self.cached_progress(job.id, |_| {
                 Progress { end_reason: self.end_reason(job.id), ..Progress::default() }
@@ -73,7 +100,7 @@ impl Journal {
         let Progress { latest, evaluations, end_reason, .. } = progress;
         job.end_reason = end_reason;
         if let Some((step, loss, tokens_per_second)) = latest {
-            (job.steps, job.loss) = (Some(step), Some(loss));
+            (job.steps, job.loss) = (Some(step), (job.kind != "generate").then_some(loss));
             job.tokens_per_second = Some(tokens_per_second);
             (job.eval_loss, job.eval_loss_best) = (evaluations.last, evaluations.best);
             job.rewards = evaluations.rewards;

@@ -127,7 +127,7 @@ impl<'a> EvalSizing<'a> {
 }
 
 /// Estimates an evaluation, which generates all answers and then scores one row at a time.
-fn evaluation(
+pub(crate) fn evaluation(
     model: &ModelSpec,
     storage: Option<Quantization>,
     device: Device,

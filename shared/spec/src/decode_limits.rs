@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use fleetune_basics::{Device, KV_BLOCK_TOKENS, Recurrence};
 
+use crate::recipe::Generation;
 use crate::{ModelSpec, Recipe};
 
 /// Bytes of recurrent states that a server holds by default.
@@ -58,6 +59,17 @@ impl DecodeLimits {
         let all = sequences * (context_tokens + KV_BLOCK_TOKENS);
         let cache_tokens = all.min(4096).max(context_tokens);
         Self { context_tokens, cache_tokens, batch_tokens: all.min(512).max(sequences), sequences }
+    }
+
+    /// Returns the limits of `task: generate`. The cache holds short prompts with half of their longest
+    /// answers; longer sequences wait for each other.
+    #[must_use]
+    pub fn for_generation(generation: &Generation, context_tokens: usize) -> Self {
+        let usual = (128 + generation.max_completion_length / 2).min(context_tokens);
+        let sequences = generation.wave;
+        let all = sequences * (usual + 2 * KV_BLOCK_TOKENS);
+        let batch_tokens = all.min(512).max(sequences);
+        Self { context_tokens, cache_tokens: all.max(context_tokens), batch_tokens, sequences }
     }
 
     /// Returns the number of blocks in the cache.

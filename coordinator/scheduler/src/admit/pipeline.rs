@@ -28,7 +28,8 @@ pub fn pipeline(state: &State, spec: PipelineSpec) -> Result<Admitted<PipelineSp
     for stage in spec.stages {
         let subject = format!("stage `{}`", stage.name);
         stage.needs.iter().try_for_each(|need| require_result(&subject, *need, &stages))?;
-        let provided: Vec<_> = stage.needs.iter().filter_map(|it| slot_of(*it, &stages)).collect();
+        let provided: Vec<_> =
+            stage.needs.iter().flat_map(|it| slots_of(&stage, *it, &stages)).collect();
         let with_role = stage.needs.iter().filter(|need| need.role.is_some());
         let source = with_role.min_by_key(|need| need.role != Some(InputRole::Adapter));
         let source =
@@ -112,13 +113,13 @@ fn require_result(subject: &str, need: StageNeed, earlier: &[StageSpec]) -> Resu
     Ok(())
 }
 
-/// Returns the slot that the result of an `earlier` stage fills, if any.
-fn slot_of(need: StageNeed, earlier: &[StageSpec]) -> Option<InputSlot> {
-    let stage = earlier.get(need.stage as usize)?;
-    Some(match need.role? {
-        InputRole::Model => InputSlot::Model,
-        InputRole::Data => InputSlot::Training(0),
-        InputRole::Adapter => InputSlot::Adapter,
-        InputRole::Reward => InputSlot::RewardModel(stage.result_name()),
-    })
+/// Returns the slots of `stage` that the result of an `earlier` one fills.
+fn slots_of(stage: &StageSpec, need: StageNeed, earlier: &[StageSpec]) -> Vec<InputSlot> {
+    match earlier.get(need.stage as usize).zip(need.role) {
+        None => Vec::new(),
+        Some((_, InputRole::Model)) => vec![InputSlot::Model],
+        Some((source, InputRole::Data)) => stage.slots_with_rows_of(source),
+        Some((_, InputRole::Adapter)) => vec![InputSlot::Adapter],
+        Some((source, InputRole::Reward)) => vec![InputSlot::RewardModel(source.result_name())],
+    }
 }

@@ -55,6 +55,10 @@ impl EstimateKey {
     /// Returns the display name of the method, followed by that of a task that generates answers.
     #[must_use]
     pub fn work(&self) -> String {
+        // `task: generate` is stored as rollouts that train nothing.
+        if self.method == MethodKind::Merge && self.online.is_some() {
+            return "generate".into();
+        }
         // Evaluations are stored as merges, which have no rows.
         let is_evaluation = self.method == MethodKind::Merge && self.length > Log2Bucket::of(0);
         let method = if is_evaluation { "eval" } else { self.method.as_str() };
@@ -73,7 +77,11 @@ impl EstimateKey {
     /// Returns the key of a run of `recipe` on `model`.
     pub(crate) fn for_training(recipe: &Recipe, model: &ModelSpec) -> Self {
         Self {
-            method: MethodKind::of(&recipe.method),
+            method: if recipe.generates() {
+                MethodKind::Merge
+            } else {
+                MethodKind::of(&recipe.method)
+            },
             online: recipe.objective.online().map(|online| OnlineKind::of(&online.algorithm)),
             dtype: DtypeKind::of(recipe.quantization),
             attention: AttentionKind::of(model),
@@ -141,7 +149,7 @@ pub enum OnlineKind {
 impl OnlineKind {
     fn of(algorithm: &Algorithm) -> Self {
         match algorithm {
-            Algorithm::Grpo(_) => Self::Grpo,
+            Algorithm::Grpo(_) | Algorithm::Generate => Self::Grpo,
             Algorithm::Rloo(_) => Self::Rloo,
             Algorithm::OnlineDpo(_) => Self::OnlineDpo,
             Algorithm::Ppo(_) => Self::Ppo,

@@ -156,7 +156,7 @@ pub fn is_adapter_served_by(state: &State, agent: &AgentName, blob: BlobHash) ->
 }
 
 pub(crate) fn makes_model(job: &Job) -> bool {
-    job.spec.training().is_some() || matches!(job.spec.other_work(), Some(Work::Merge(_)))
+    matches!(job.spec.kind(), "train" | "merge")
 }
 
 fn require_model(job: &Job) -> Result<(), NameError> {

@@ -42,7 +42,7 @@ use thiserror::Error;
 pub(crate) use check::why_unranked;
 pub use check::{check, warnings};
 pub use decide::decide;
-pub use effect::{idle_keys, idle_warning};
+pub use effect::{best_values, effective_values, idle_keys, idle_warning};
 pub use extension::check_extension;
 pub use search::Search;
 pub(crate) use to_check::jobs_to_check;
@@ -152,6 +152,14 @@ const HELD_OUT: f64 = 0.05;
 /// # Errors
 /// [`SweepError`] for an invalid sweep, and for trials that cannot be compared.
 pub fn prepare(file: &mut RecipeFile) -> Result<bool, SweepError> {
+    if file.generates() && file.sweep.is_some() {
+        let found = "is set where `task` is generate".into();
+        return Err(SweepError::Setting {
+            key: "parameters",
+            found,
+            expected: "a task that trains",
+        });
+    }
     let holds_out = !file.holds_out_rows() && file.eval_strategy != Some(EvalStrategy::No);
     if holds_out {
         file.test_split_size = Some(HELD_OUT);

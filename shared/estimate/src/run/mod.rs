@@ -20,6 +20,7 @@ use fleetune_shared::{ByteSize, DecodeLimits, Device, Estimate, MemoryPlan, Reci
 use self::others::OtherModels;
 pub use self::rollout::Rollout;
 pub(crate) use self::rollout::wave_limits;
+use crate::inference::evaluation;
 use crate::stored::Base;
 use crate::training::{TOKENIZER, Training};
 use crate::{F32, HostMemory};
@@ -34,6 +35,8 @@ pub(crate) struct Run<'a> {
     online: Option<OnlineRun<'a>>,
     /// Memory while the model answers the rows of `eval_tasks`, if there are any.
     answering: Option<Estimate>,
+    /// All memory of `task: generate`, which has no other phase.
+    generating: Option<Estimate>,
 }
 
 struct OnlineRun<'a> {
@@ -60,7 +63,11 @@ impl<'a> Run<'a> {
             let rollout = Rollout::of(base, recipe, online, &policy, always);
             OnlineRun { always, others, rollout }
         });
-        let run = Self { policy, online, answering: None };
+        let generating =
+            online.as_ref().zip(recipe.objective.online()).filter(|_| recipe.generates());
+        let generating =
+            generating.map(|(run, it)| generation(base, recipe, it, &run.others, device));
+        let run = Self { policy, online, answering: None, generating };
         let answering =
             tasks.map(|_| run.with_decoder(base, recipe, &DecodeLimits::for_tasks(recipe)));
         Self { answering, ..run }
@@ -85,7 +92,7 @@ impl<'a> Run<'a> {
     }
 
     pub(crate) fn rollout(&self) -> Option<Rollout> {
-        self.online.as_ref().map(|online| online.rollout)
+        self.online.as_ref().filter(|_| self.generating.is_none()).map(|online| online.rollout)
     }
 
     /// Returns the estimate while a decoder with these limits answers.
@@ -101,7 +108,8 @@ impl<'a> Run<'a> {
 
     /// Returns the peak of all phases but the rollout.
     pub(crate) fn without_rollout(&self, plan: &MemoryPlan) -> Estimate {
-        self.answering.into_iter().fold(self.training(plan), larger)
+        let training = || self.answering.into_iter().fold(self.training(plan), larger);
+        self.generating.unwrap_or_else(training)
     }
 
     /// Returns the peak of the phases that generate no answers.
@@ -125,6 +133,23 @@ impl<'a> Run<'a> {
         ];
         phases.into_iter().flatten().fold(Estimate { weights, ..loading }, larger)
     }
+}
+
+/// Estimates `task: generate`. Its reward models compute beside the KV cache.
+fn generation(
+    base: &Base<'_>,
+    recipe: &Recipe,
+    online: &Online,
+    others: &OtherModels<'_>,
+    device: Device,
+) -> Estimate {
+    let limits = DecodeLimits::for_generation(&online.generation, recipe.data.max_length);
+    let mut all = others.beside(evaluation(base.model, Some(recipe.quantization), device, &limits));
+    all.activations.0 += others.scoring.map_or(0, |it| it.activations.0 + it.workspace.0);
+    if device == Device::Cpu {
+        all.runtime.0 += host_bytes(base, recipe, online);
+    }
+    all
 }
 
 fn larger(first: Estimate, second: Estimate) -> Estimate {

@@ -88,6 +88,8 @@ pub enum FinetuningTask {
     OnlineDpo,
     /// Proximal policy optimization with a value head, arXiv 1707.06347.
     Ppo,
+    /// No training: the model answers the prompts, and the result is a data set.
+    Generate,
 }
 
 impl FinetuningTask {
@@ -95,6 +97,11 @@ impl FinetuningTask {
     #[must_use]
     pub fn is_online(self) -> bool {
         matches!(self, Self::Grpo | Self::Rloo | Self::OnlineDpo | Self::Ppo)
+    }
+
+    /// Returns whether the rows are prompts that the model answers.
+    pub(super) fn answers_prompts(self) -> bool {
+        self.is_online() || self == Self::Generate
     }
 }
 

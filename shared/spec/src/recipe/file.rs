@@ -11,7 +11,7 @@ use super::enums::{
     PeftType, Sampling, ScheduleArgs, ScheduleName, StoppingStrategy, SwitchOrWord, TargetModules,
     TruncationMode, eval_strategy,
 };
-use super::policy_enums::{ImportanceSampling, KlEstimator, RewardAggregation};
+use super::policy_enums::{ImportanceSampling, Keep, KlEstimator, RewardAggregation};
 use super::sweep::SweepFile;
 
 /// Recipe file with one field per key. Unknown keys are refused.
@@ -68,6 +68,10 @@ pub struct RecipeFile {
     pub eval_dataset_split: Option<String>,
     /// Training rows to use for evaluation instead: a fraction below 1, or their number.
     pub test_split_size: Option<f64>,
+    /// Most rows of `eval_dataset` to use: a random sample, which is the same for every `seed`.
+    pub max_eval_samples: Option<u64>,
+    /// Column of classes, of which `test_split_size` or `max_eval_samples` draws each in proportion.
+    pub stratify_by_column: Option<String>,
     /// Character encoding of text files, such as `shift_jis` or `windows-1251`. Default: detected.
     pub dataset_encoding: Option<String>,
     /// Format of the rows. Default `auto`: detected from the columns of the first row.
@@ -295,26 +299,26 @@ pub struct RecipeFile {
     pub disable_dropout: Option<bool>,
 
     // ── generation ────────────────────────────────────────────────────────────────────────────────
-    /// Functions that score answers, for `grpo`, `rloo`, `online_dpo` and `ppo`. See
+    /// Functions that score answers, for `grpo`, `rloo`, `online_dpo`, `ppo` and `generate`. See
     /// [rewards](rewards.md).
     pub rewards: Option<Vec<Value>>,
     /// Weight of each of `rewards`, instead of its `weight`. Default 1 each.
     pub reward_weights: Option<Vec<f64>>,
-    /// GRPO, RLOO: answers to each prompt. Default 8; RLOO 2.
+    /// GRPO, RLOO, `generate`: answers to each prompt. Default 8; RLOO 2; `generate` 1.
     pub num_generations: Option<u64>,
     /// Answers to each held-out prompt. Default: as many as in training.
     pub num_generations_eval: Option<u64>,
-    /// Maximum tokens of an answer. Default 512; online DPO 64; PPO 53.
+    /// Maximum tokens of an answer. Default 512; online DPO 64; PPO 53; `generate` 256.
     pub max_completion_length: Option<u64>,
     /// Online DPO: TRL's name of `max_completion_length`.
     pub max_new_tokens: Option<u64>,
     /// PPO: TRL's name of `max_completion_length`.
     pub response_length: Option<u64>,
     /// Maximum tokens of a prompt, instead of `max_length` for prompt and answer together. Default
-    /// 512.
+    /// 512; `generate` 2,048.
     pub max_prompt_length: Option<u64>,
     /// GRPO, RLOO: answers that are sampled together, a multiple of the answers of an optimizer
-    /// step. Default: those of one step.
+    /// step. Default: those of one step. `generate`: answers that are scored together; default about 32.
     pub generation_batch_size: Option<u64>,
     /// GRPO, RLOO: `generation_batch_size` in micro-batches. Default `gradient_accumulation_steps`.
     pub steps_per_generation: Option<u64>,
@@ -324,13 +328,16 @@ pub struct RecipeFile {
     /// Default 64.
     pub max_num_seqs: Option<u64>,
     /// Divisor of the logits in sampling and in the loss. Default 1; online DPO 0.9; PPO 0.7.
+    /// `generate` with one answer to each prompt: 0, which takes the most likely token.
     pub temperature: Option<f64>,
     /// Sample from the most likely tokens that have this probability together. Default 1.
     pub top_p: Option<f64>,
-    /// Sample from this many of the most likely tokens. Default 0: all.
+    /// Sample from this many of the most likely tokens. Default 0, which like -1 means all.
     pub top_k: Option<u64>,
     /// Sample from tokens with at least this share of the largest probability.
     pub min_p: Option<f64>,
+    /// Up to 16 texts that end an answer, such as `</answer>`. The answer keeps the text.
+    pub stop: Option<OneOrMany>,
     /// Penalty in sampling for tokens of the prompt and the answer so far. Default 1: none.
     pub repetition_penalty: Option<f64>,
     /// Shuffle the prompts in each epoch. Default true.
@@ -340,8 +347,16 @@ pub struct RecipeFile {
     pub dynamic_sampling: Option<bool>,
     /// Rounds of replacements for one generation under `dynamic_sampling`. Default 3.
     pub max_resample_times: Option<u64>,
-    /// Online DPO, PPO: subtracted from the reward of an answer that does not end.
+    /// Online DPO, PPO, `generate`: subtracted from the reward of an answer that does not end.
     pub missing_eos_penalty: Option<f64>,
+    /// `generate`: the answers to a prompt that are written. Default `all`.
+    pub keep: Option<Keep>,
+    /// `generate`: leave out answers with a lower reward.
+    pub min_reward: Option<f64>,
+    /// `generate`: JSON that every answer must be, as in [a request](serving.md).
+    pub response_format: Option<Map<String, Value>>,
+    /// `generate`: other names of input columns in the output, as in `{completion: reference}`.
+    pub rename_columns: Option<IndexMap<String, String>>,
     /// Write all answers with their rewards to `completions.jsonl`. Default false.
     pub log_completions: Option<bool>,
     /// Sample answers that each generation reports. Default 4.
@@ -436,7 +451,8 @@ pub struct RecipeFile {
     pub whiten_rewards: Option<bool>,
 
     // ── checkpoints ──────────────────────────────────────────────────────────────────────────────
-    /// Optimizer steps between checkpoints. Default 500; 0 disables them.
+    /// Optimizer steps between checkpoints. Default 500; 0 disables them. `generate`: prompts; default
+    /// 4,096.
     pub save_steps: Option<u64>,
     /// Minutes after which a checkpoint is written, if `save_steps` has not caused one. The next
     /// checkpoint replaces it, and it does not count for `save_total_limit`. Default 10, or 0 with
@@ -455,10 +471,13 @@ pub struct RecipeFile {
     /// Evaluate before the first step too. Default false.
     pub eval_on_start: Option<bool>,
     /// Rows that each evaluation also measures as `fleetune eval` does, such as questions with answers.
-    /// They give `eval_acc`, `eval_acc_norm`, `eval_exact_match` and `eval_tasks_loss`.
+    /// They give `eval_acc`, `eval_acc_norm`, `eval_exact_match`, `eval_macro_f1` and `eval_tasks_loss`.
     /// Needs held-out rows too: set `eval_dataset` or `test_split_size`.
     pub eval_tasks: Option<String>,
-    /// Maximum number of tokens in an answer to a row of `eval_tasks`. Default 64.
+    /// Answer the held-out rows in place of `eval_tasks`, which gives `eval_exact_match`. For `task: sft`.
+    /// Default false.
+    pub predict_with_generate: Option<bool>,
+    /// Maximum number of tokens in an answer for `eval_tasks` or `predict_with_generate`. Default 64.
     pub eval_max_new_tokens: Option<u64>,
     /// Rows per micro-batch of an evaluation. Default 8.
     pub per_device_eval_batch_size: Option<u64>,

@@ -22,14 +22,22 @@ pub const TASK_METRICS: [(&str, &str); 4] = [
     ("eval_tasks_loss", "loss"),
 ];
 
-/// Returns whether a metric, by its full name, is one of [`TASK_METRICS`].
+/// Metric of tasks whose answers are labels.
+const MACRO_F1: (&str, &str) = ("eval_macro_f1", "macro_f1");
+
+/// Iterates over [`TASK_METRICS`] and the metric of labels.
+pub fn task_metrics() -> impl Iterator<Item = (&'static str, &'static str)> {
+    TASK_METRICS.into_iter().chain([MACRO_F1])
+}
+
+/// Returns whether a metric, by its full name, is one of [`task_metrics`].
 #[must_use]
 pub fn is_task_metric(metric: &str) -> bool {
-    TASK_METRICS.iter().any(|(name, _)| *name == metric)
+    task_metrics().any(|(name, _)| name == metric)
 }
 
 impl BestModel {
-    /// Returns whether its metric is one of [`TASK_METRICS`].
+    /// Returns whether its metric is one of [`task_metrics`].
     #[must_use]
     pub fn is_task_metric(&self) -> bool {
         is_task_metric(&eval_metric_name(&self.metric))
@@ -56,7 +64,9 @@ impl FinetuningTask {
             // An accuracy needs pairs.
             Self::Kto => &[EVAL_LOSS, MARGINS, CHOSEN, REJECTED],
             Self::Reward => &[EVAL_LOSS, "eval_accuracy", "eval_margin"],
-            Self::Grpo | Self::Rloo | Self::OnlineDpo | Self::Ppo => &[EVAL_REWARD],
+            Self::Grpo | Self::Rloo | Self::OnlineDpo | Self::Ppo | Self::Generate => {
+                &[EVAL_REWARD]
+            }
         }
     }
 }
@@ -173,8 +183,11 @@ impl RecipeFile {
         let mut tasks = listed.iter().flat_map(FinetuningTask::deserialize);
         let mut metrics = tasks.next().or(self.task).unwrap_or_default().eval_metrics().to_vec();
         tasks.for_each(|task| metrics.retain(|metric| task.eval_metrics().contains(metric)));
-        if self.eval_tasks.is_some() || self.swept("eval_tasks").is_some() {
-            metrics.extend(TASK_METRICS.map(|(name, _)| name));
+        if self.predict_with_generate == Some(true)
+            || self.eval_tasks.is_some()
+            || self.swept("eval_tasks").is_some()
+        {
+            metrics.extend(task_metrics().map(|(name, _)| name));
         }
         metrics
     }
@@ -280,6 +293,7 @@ mod tests {
     fn tasks_add_the_metrics_of_the_eval_command() {
         for (sweep, metric, goal) in [
             ("metric: exact_match,", "eval_exact_match", Maximize),
+            ("metric: macro_f1,", "eval_macro_f1", Maximize),
             ("metric: eval_acc,", "eval_acc", Maximize),
             ("metric: tasks_loss,", "eval_tasks_loss", Minimize),
         ] {

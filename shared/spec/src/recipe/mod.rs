@@ -14,6 +14,7 @@
 mod enums;
 mod error;
 mod file;
+mod generate;
 pub mod keys;
 mod metric;
 mod offloading;
@@ -38,8 +39,11 @@ pub use enums::{
 };
 pub use error::{RecipeError, advice};
 pub use file::RecipeFile;
-pub use metric::{Ranking, TASK_METRICS, eval_metric_name, is_task_metric, reward_of_metric};
-pub use policy_enums::{ImportanceSampling, KlEstimator, RewardAggregation};
+pub use generate::response_schema;
+pub use metric::{
+    Ranking, TASK_METRICS, eval_metric_name, is_task_metric, reward_of_metric, task_metrics,
+};
+pub use policy_enums::{ImportanceSampling, Keep, KlEstimator, RewardAggregation};
 pub use read::{nearest_key, read_recipe_values, read_values, read_values_with, schema, synonym};
 pub use renamed::{RENAMED_KEY, rename_recipe_keys};
 pub use settings::reward;

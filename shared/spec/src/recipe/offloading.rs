@@ -25,7 +25,7 @@ impl Recipe {
     /// Returns whether offloading is left to try on `device`: the recipe neither has nor forbids it.
     #[must_use]
     pub fn may_offload(&self, device: Device) -> bool {
-        device == Device::Cuda && self.file().activation_offloading.is_none()
+        device == Device::Cuda && self.file().activation_offloading.is_none() && !self.generates()
     }
 
     /// Returns the recipe that `gradient_checkpointing: auto` falls back on if recomputing all blocks is not

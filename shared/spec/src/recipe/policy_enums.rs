@@ -35,3 +35,15 @@ pub enum KlEstimator {
     /// `eᵈ − 1 − d`.
     K3,
 }
+
+/// Answers to one prompt that `task: generate` writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Keep {
+    /// Each answer, in a row of its own.
+    #[default]
+    All,
+    /// The answer with the highest reward.
+    Best,
+}

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::keys::SlotKind;
-use super::{HeldOut, Online, Recipe, RecipeFile};
+use super::reward::PythonFunction;
+use super::{HeldOut, OneOrMany, Online, Recipe, RecipeFile};
 
 /// Folders of held-out rows and of tasks in the names of data files.
 pub(crate) const HELD_OUT: &str = "eval";
@@ -32,6 +33,8 @@ pub enum InputSlot {
     Adapter,
     /// Reward model by its name in `rewards`.
     RewardModel(String),
+    /// File of `python` rewards by its path in `rewards`.
+    RewardFile(String),
 }
 
 impl InputSlot {
@@ -67,7 +70,7 @@ impl InputSlot {
             Self::HeldOut => SlotKind::HeldOut,
             Self::Tasks => SlotKind::Tasks,
             Self::Adapter => SlotKind::Adapter,
-            Self::RewardModel(_) => SlotKind::RewardModel,
+            Self::RewardModel(_) | Self::RewardFile(_) => SlotKind::RewardModel,
         }
     }
 
@@ -87,7 +90,7 @@ impl InputSlot {
             Self::HeldOut => "eval_dataset",
             Self::Tasks => "eval_tasks",
             Self::Adapter => "init_adapter",
-            Self::RewardModel(_) => "rewards",
+            Self::RewardModel(_) | Self::RewardFile(_) => "rewards",
         }
     }
 }
@@ -97,6 +100,7 @@ impl fmt::Display for InputSlot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::RewardModel(name) => write!(f, "reward model {name:?}"),
+            Self::RewardFile(name) => write!(f, "reward {name:?}"),
             Self::Training(set @ 1..) => write!(f, "data set {} of `{}`", set + 1, self.key()),
             _ => write!(f, "`{}`", self.key()),
         }
@@ -111,16 +115,29 @@ impl Recipe {
         slots.extend(self.data.chat_template_path.as_ref().map(|_| InputSlot::Template));
         slots.extend((0..self.data.paths.len()).map(InputSlot::Training));
         slots.extend(matches!(self.data.held_out, HeldOut::Sets(_)).then_some(InputSlot::HeldOut));
-        slots.extend(self.evaluation.tasks.as_ref().map(|_| InputSlot::Tasks));
+        slots.extend(
+            self.evaluation.tasks.iter().find_map(|it| it.file().and(Some(InputSlot::Tasks))),
+        );
         slots.extend(self.init_adapter.as_ref().map(|_| InputSlot::Adapter));
         let models: BTreeSet<_> =
             self.objective.online().into_iter().flat_map(Online::reward_models).collect();
         slots.extend(models.into_iter().map(|name| InputSlot::RewardModel(name.into())));
+        let files = self.objective.online().map(|it| PythonFunction::files_of(&it.rewards));
+        slots.extend(files.into_iter().flatten().map(|name| InputSlot::RewardFile(name.into())));
         slots
     }
 }
 
 impl RecipeFile {
+    /// Returns the data sets of `dataset_name` and `eval_dataset`, each with its slot.
+    #[must_use]
+    pub fn data_sets(&self) -> Vec<(InputSlot, String)> {
+        let [trained, held_out] = [&self.dataset_name, &self.eval_dataset]
+            .map(|it| it.iter().flat_map(OneOrMany::to_vec));
+        let trained = trained.enumerate().map(|(set, name)| (InputSlot::Training(set), name));
+        trained.chain(held_out.map(|name| (InputSlot::HeldOut, name))).collect()
+    }
+
     /// Returns the recipe as a job or a sweep stores it: without the path of its template, which a
     /// trainer would open. The template is among the inputs.
     #[must_use]

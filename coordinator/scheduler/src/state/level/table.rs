@@ -35,14 +35,29 @@ pub(super) const LEVELS: &[Level] = &[
         version: "0.4.0",
         additions: &[
             "change.activation_offloading",
+            "command.command=annotate",
+            "entry.annotations",
             "entry.clocks",
             "entry.backup_ms",
             "entry.keeps_pause",
+            "jobs.*.annotation",
+            "jobs.annotation",
+            "offer.allowed_rewards.python",
             "offer.host_id",
+            // As a word, it is also the program of many a `command`.
+            "recipe.rewards.python",
+            "recipe.metric_for_best_model=eval_macro_f1",
+            "recipe.metric_for_best_model=macro_f1",
+            "recipe.rewards=config",
+            "recipe.task=generate",
+            "pipelines.*.annotation",
             "snapshot.timeline",
             "snapshot.uptime",
             "spec.inputs=eval_options.json",
+            "sweep.metric=eval_macro_f1",
+            "sweep.metric=macro_f1",
             "sweep.stratified",
+            "sweeps.*.annotation",
         ],
     },
 ];
@@ -66,5 +81,14 @@ pub(super) const FOR_AGENTS: &[AgentRule] = &[
         level: 2,
         name: "recipe.inputs=a model or adapter with a prompt format",
         applies: super::format::is_missed,
+    },
+    // Older agents would end an answer that was cut off.
+    AgentRule {
+        level: 2,
+        name: "recipe.inputs=generated rows",
+        applies: |job| {
+            let sets = job.recipe().map(|it| it.file().data_sets()).unwrap_or_default();
+            sets.iter().any(|(_, name)| name.starts_with("job:"))
+        },
     },
 ];

@@ -174,7 +174,7 @@ impl Run<'_> {
             Objective::Online(online) => match &online.algorithm {
                 Algorithm::Grpo(grpo) => word(&GrpoLoss::ALL, &grpo.loss),
                 Algorithm::OnlineDpo(dpo) => Some(if dpo.ipo { "ipo" } else { "sigmoid" }),
-                Algorithm::Rloo(_) | Algorithm::Ppo(_) => None,
+                Algorithm::Rloo(_) | Algorithm::Ppo(_) | Algorithm::Generate => None,
             },
             Objective::Sft(_) | Objective::Orpo { .. } | Objective::Reward(_) => None,
         })
@@ -191,7 +191,7 @@ impl Run<'_> {
                     Some(*beta)
                 }
                 Algorithm::OnlineDpo(dpo) => Some(dpo.beta),
-                Algorithm::Ppo(_) => None,
+                Algorithm::Ppo(_) | Algorithm::Generate => None,
             },
             Objective::Sft(_) | Objective::Reward(_) => None,
         }

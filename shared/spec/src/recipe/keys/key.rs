@@ -19,7 +19,7 @@ pub enum SlotKind {
     Tasks,
     /// Adapter to start from.
     Adapter,
-    /// Adapter that scores answers.
+    /// Adapter or Python file that scores answers.
     RewardModel,
 }
 
@@ -89,6 +89,8 @@ pub enum Fact {
     Secret,
     /// Stays when `--set` contradicts it, because the run would be another one.
     Kept,
+    /// Applies to `task: generate` too, as the keys of the queue, placement and checkpoints do.
+    Generation,
 }
 
 /// Row of the table of keys.
@@ -97,7 +99,7 @@ pub struct Key {
     pub(super) name: &'static str,
     pub(super) topic: Topic,
     pub(super) facts: &'static [Fact],
-    /// Tasks that have the key; empty for all.
+    /// Tasks that have the key; empty for all that train.
     pub(crate) tasks: &'static [FinetuningTask],
     pub(super) options: Options,
     pub(super) written: fn(&RecipeFile) -> Option<Value>,
@@ -141,7 +143,15 @@ impl Key {
     /// Returns whether a recipe for `task` may set the key.
     #[must_use]
     pub fn belongs_to(&self, task: FinetuningTask) -> bool {
-        self.tasks.is_empty() || self.tasks.contains(&task)
+        self.tasks.contains(&task)
+            || match task {
+                FinetuningTask::Generate => {
+                    self.has(Fact::Generation)
+                        || self.schedules()
+                        || self.topic == Topic::Checkpoints
+                }
+                _ => self.tasks.is_empty(),
+            }
     }
 
     /// Returns the slots whose files the value chooses.

@@ -1,7 +1,7 @@
 //! The table of keys.
 //!
 //! ```text
-//!   [tasks that have these keys; none for all] {
+//!   [tasks that have these keys; none for all that train] {
 //!       key: Topic Fact Fact, option = value => value in effect;
 //!   }
 //! ```
@@ -52,14 +52,16 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         min_compute_capability: Placement;
         labels: Placement Text Names;
         anti_affinity: Placement Text;
-        task: Training Rows Loss => it.file().task.unwrap_or_default();
-        model_name_or_path: Training Rows Path, slots = &[Model], aliases = &["base_model"];
-        init_adapter: Training Rows Path Kept, slots = &[Adapter];
+        task: Training Generation Rows Loss => it.file().task.unwrap_or_default();
+        model_name_or_path: Training Generation Rows Path,
+            slots = &[Model], aliases = &["base_model"];
+        init_adapter: Training Generation Rows Path Kept, slots = &[Adapter];
 
-        dataset_name: Training Rows Path Split, slots = &[Training] => one_or_many(&it.data.paths);
-        dataset_split: Training Rows Text Split, slots = &[Training],
+        dataset_name: Training Generation Rows Path Split, slots = &[Training]
+            => one_or_many(&it.data.paths);
+        dataset_split: Training Generation Rows Text Split, slots = &[Training],
             aliases = &["dataset_train_split"] => it.data.split;
-        dataset_config: Training Rows Text Names Split, slots = &[Training, HeldOut];
+        dataset_config: Training Generation Rows Text Names Split, slots = &[Training, HeldOut];
         dataset_probabilities: Training Rows Split;
         stopping_strategy: Training Rows Split => it.data.mixing.as_ref()?.stopping;
         eval_dataset: Evaluation Rows Path HoldsOut, slots = &[HeldOut],
@@ -67,30 +69,34 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         eval_dataset_split: Evaluation Rows Text HoldsOut, slots = &[HeldOut];
         test_split_size: Training Rows HoldsOut, rivals = &["eval_dataset", "eval_dataset_split"],
             aliases = &["val_set_size", "val_size"];
-        dataset_encoding: Training Rows Text, level = 2;
-        dataset_format: Training Rows Loss => it.data.format;
-        dataset_text_field: Training Rows Loss Text Names => it.data.text_field;
-        dataset_columns: Training Rows Loss Text Names => filled(&it.data.names.columns);
-        message_property_mappings: Training Rows Loss Text => filled(&it.data.names.message_keys);
-        message_roles: Training Rows Loss Text Names => filled(&it.data.names.roles);
-        system_prompt: Training Rows Text, level = 2;
-        prompt_template: Training Rows Text, level = 2;
+        max_eval_samples: Evaluation Rows HoldsOut, level = 2;
+        stratify_by_column: Training Rows Text Names HoldsOut, level = 2;
+        dataset_encoding: Training Generation Rows Text, level = 2;
+        dataset_format: Training Generation Rows Loss => it.data.format;
+        dataset_text_field: Training Generation Rows Loss Text Names => it.data.text_field;
+        dataset_columns: Training Generation Rows Loss Text Names => filled(&it.data.names.columns);
+        message_property_mappings: Training Generation Rows Loss Text
+            => filled(&it.data.names.message_keys);
+        message_roles: Training Generation Rows Loss Text Names => filled(&it.data.names.roles);
+        system_prompt: Training Generation Rows Text, level = 2;
+        prompt_template: Training Generation Rows Text, level = 2;
         completion_template: Training Rows Loss Text, level = 2;
-        id2label: Training Rows Loss Text Names, level = 2 => it.data.id2label;
-        max_samples: Training Rows Split;
-        max_length: Training Rows Loss, rivals = &["max_prompt_length"],
+        id2label: Training Generation Rows Loss Text Names, level = 2 => it.data.id2label;
+        max_samples: Training Generation Rows Split;
+        max_length: Training Generation Rows Loss, rivals = &["max_prompt_length"],
             aliases = &["cutoff_len", "max_seq_length", "sequence_len"] => it.data.max_length;
-        over_length: Training Rows Loss => it.data.over_length;
-        truncation_mode: Training Rows Loss => it.truncation();
+        over_length: Training Generation Rows Loss => it.data.over_length;
+        truncation_mode: Training Generation Rows Loss => it.truncation();
         packing: Training Rows, aliases = &["sample_packing"] => it.data.packing.0.is_some();
         packing_strategy: Training Rows => it.data.packing.0;
-        chat_template: Training Rows Loss Text, rivals = &["chat_template_path"];
-        chat_template_path: Training Rows Loss Path Opened, slots = &[Template],
+        chat_template: Training Generation Rows Loss Text, rivals = &["chat_template_path"];
+        chat_template_path: Training Generation Rows Loss Path Opened, slots = &[Template],
             rivals = &["chat_template"];
         add_tokens: Training Rows Loss Text Names, slots = &[Model] => filled(&it.file().add_tokens);
         add_special_tokens: Training Rows Loss Text, slots = &[Model]
             => filled(&it.file().add_special_tokens);
-        chat_template_kwargs: Training Rows Loss Text => filled(&it.data.template_arguments);
+        chat_template_kwargs: Training Generation Rows Loss Text
+            => filled(&it.data.template_arguments);
         train_sampling_strategy: Training Rows, rivals = &["shuffle_dataset"] => it.data.sampling;
 
         use_peft: Training Rows => it.method.makes_adapter();
@@ -117,13 +123,13 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         bias: Training Inherited => it.lora()?.bias;
         lora_bias: Training Inherited => it.lora()?.lora_bias;
         feedforward_modules: Training Inherited Text;
-        dtype: Training, aliases = &["torch_dtype"] => it.dtype();
-        compute_dtype: Training, rivals = &["dtype"] => it.quantization.activations();
-        load_in_4bit: Training, rivals = &["load_in_8bit"] => it.four_bit().is_some();
-        load_in_8bit: Training, rivals = &["load_in_4bit"]
+        dtype: Training Generation, aliases = &["torch_dtype"] => it.dtype();
+        compute_dtype: Training Generation, rivals = &["dtype"] => it.quantization.activations();
+        load_in_4bit: Training Generation, rivals = &["load_in_8bit"] => it.four_bit().is_some();
+        load_in_8bit: Training Generation, rivals = &["load_in_4bit"]
             => matches!(it.quantization, Quantization::EightBit { .. });
-        bnb_4bit_quant_type: Training => it.four_bit()?.kind;
-        bnb_4bit_use_double_quant: Training, aliases = &["use_bnb_nested_quant"]
+        bnb_4bit_quant_type: Training Generation => it.four_bit()?.kind;
+        bnb_4bit_use_double_quant: Training Generation, aliases = &["use_bnb_nested_quant"]
             => it.four_bit()?.double;
 
         learning_rate: Training Unchecked Live, aliases = &["lr"] => it.schedule.learning_rate;
@@ -154,7 +160,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         activation_offloading: Training Speed, level = 2;
         neftune_noise_alpha: Training Unchecked Live => it.neftune_noise_alpha.unwrap_or(0.0);
         router_aux_loss_coef: Training => it.router_aux_loss_coef;
-        seed: Training Rows Split => it.seed;
+        seed: Training Generation Rows Split => it.seed;
 
         save_steps: Checkpoints => it.checkpointing.save_steps.unwrap_or(0);
         save_minutes: Checkpoints
@@ -165,7 +171,10 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         eval_steps: Evaluation
             => (it.evaluation.strategy == EvalStrategy::Steps).then_some(it.evaluation.steps);
         eval_on_start: Evaluation => it.evaluation.on_start;
-        eval_tasks: Evaluation Rows Path TaskScores, slots = &[Tasks];
+        eval_tasks: Evaluation Rows Path TaskScores, slots = &[Tasks],
+            rivals = &["predict_with_generate"];
+        predict_with_generate: Evaluation Rows TaskScores, rivals = &["eval_tasks"], level = 2
+            => it.file().predict_with_generate.filter(|is_set| *is_set);
         eval_max_new_tokens: Evaluation Rows TaskScores
             => it.evaluation.tasks.as_ref()?.max_new_tokens;
         per_device_eval_batch_size: Evaluation Speed, aliases = &["eval_batch_size"]
@@ -223,21 +232,24 @@ pub(super) static KEYS: &[Key] = rows! { |it|
     }
     [Grpo Rloo OnlineDpo Ppo] {
         // An agent uses the programs and URLs among them only if its owner allows it.
-        rewards: Training Rows RewardSum Text Words, slots = &[RewardModel];
-        reward_weights: Training RewardSum
+        rewards: Training Generation Rows RewardSum Text Words, slots = &[RewardModel];
+        reward_weights: Training Generation RewardSum
             => Vec::from_iter(it.online()?.rewards.iter().map(|reward| reward.weight));
         num_generations_eval: Evaluation => it.generation()?.group_eval;
-        max_completion_length: Training Rows Sampling,
+        max_completion_length: Training Generation Rows Sampling,
             rivals = &["max_new_tokens", "response_length"]
             => it.generation()?.max_completion_length;
-        max_prompt_length: Training Rows, rivals = &["max_length"]
+        max_prompt_length: Training Generation Rows, rivals = &["max_length"]
             => it.data.max_length.checked_sub(it.generation()?.max_completion_length);
-        max_num_seqs: Training Speed => it.generation()?.wave;
-        temperature: Training Unchecked Sampling => it.generation()?.temperature;
-        top_p: Training Unchecked Sampling => it.generation()?.top_p.unwrap_or(1.0);
-        top_k: Training Sampling => it.generation()?.top_k.unwrap_or(0);
-        min_p: Training Unchecked Sampling => it.generation()?.min_p.unwrap_or(0.0);
-        repetition_penalty: Training Unchecked Sampling => it.generation()?.repetition_penalty;
+        max_num_seqs: Training Generation Speed => it.generation()?.wave;
+        temperature: Training Generation Unchecked Sampling => it.generation()?.temperature;
+        top_p: Training Generation Unchecked Sampling => it.generation()?.top_p.unwrap_or(1.0);
+        top_k: Training Generation Sampling => it.generation()?.top_k.unwrap_or(0);
+        min_p: Training Generation Unchecked Sampling => it.generation()?.min_p.unwrap_or(0.0);
+        stop: Training Generation Sampling Text, aliases = &["stop_strings"], level = 2
+            => Some(it.stop_strings()).filter(|texts| !texts.is_empty());
+        repetition_penalty: Training Generation Unchecked Sampling
+            => it.generation()?.repetition_penalty;
         shuffle_dataset: Training Rows, rivals = &["train_sampling_strategy"]
             => it.data.sampling != Sampling::Sequential;
         log_completions: Reports => it.online()?.reporting.log_completions;
@@ -245,8 +257,8 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         log_unique_prompts: Reports => it.online()?.reporting.unique_prompts;
     }
     [Grpo Rloo] {
-        num_generations: Training => it.generation()?.group;
-        generation_batch_size: Training Batch, rivals = &["steps_per_generation"]
+        num_generations: Training Generation => it.generation()?.group;
+        generation_batch_size: Training Generation Batch, rivals = &["steps_per_generation"]
             => it.generation()?.batch;
         steps_per_generation: Training Batch, rivals = &["generation_batch_size"]
             => it.generation()?.batch.checked_div(it.batching.micro_batch);
@@ -295,7 +307,14 @@ pub(super) static KEYS: &[Key] = rows! { |it|
             => it.generation()?.max_completion_length;
     }
     [OnlineDpo Ppo] {
-        missing_eos_penalty: Training Unchecked RewardSum => it.online()?.missing_eos_penalty;
+        missing_eos_penalty: Training Generation Unchecked RewardSum
+            => it.online()?.missing_eos_penalty;
+    }
+    [Generate] {
+        keep: Training Unchecked, level = 2 => it.file().keep.unwrap_or_default();
+        min_reward: Training Unchecked, level = 2;
+        response_format: Training Text, level = 2;
+        rename_columns: Training Text Names, level = 2 => filled(&it.file().rename_columns);
     }
     [Ppo] {
         response_length: Training Rows Sampling,

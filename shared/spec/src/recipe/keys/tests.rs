@@ -9,7 +9,7 @@ use crate::recipe::spelling::{forms_at, words};
 use crate::recipe::{Recipe, RecipeFile, schema};
 
 /// Recipes such that each key has an effect in one of them.
-const BASES: [&str; 14] = [
+const BASES: [&str; 16] = [
     "",
     "dataset_probabilities: [1], over_length: truncate, packing: true, load_in_4bit: true",
     "eval_dataset: e, eval_tasks: t, early_stopping_patience: 9, optim: adamw_anyprecision",
@@ -18,12 +18,14 @@ const BASES: [&str; 14] = [
     "task: dpo, loss_type: discopop, f_divergence_type: alpha_divergence, init_adapter: i",
     "task: kto, warmup_ratio: 0.1",
     "task: simpo",
+    "test_split_size: 2",
     "task: grpo, rewards: [json], use_adaptive_entropy: true, dynamic_sampling: true",
     "task: grpo, rewards: [json], loss_type: sapo, use_peft: false, beta: 1, sync_ref_model: true",
     "task: grpo, rewards: [json], loss_type: vespo",
     "task: rloo, rewards: [json]",
     "task: online_dpo, rewards: [json]",
     "task: ppo, rewards: [json]",
+    "task: generate, rewards: [json], num_generations: 2",
 ];
 
 fn file(keys: &str) -> RecipeFile {
@@ -42,7 +44,7 @@ fn bases() -> [Recipe; BASES.len()] {
 fn samples(key: &Key) -> Vec<Value> {
     let any = json!([true, false, 0, 0.25, 2, 16, 600, "a", "ipo", "https://example.org/a",
         "momentum_dtype=bfloat16", ["a"], [2], [1, 2], ["numeric"], {"a": 2}, {"power": 2},
-        {"prompt": "a"}, {"role": "a"}, {"user": "a"}, {"parameters": {}}]);
+        {"prompt": "a"}, {"role": "a"}, {"user": "a"}, {"parameters": {}}, {"type": "json_object"}]);
     let words = forms_at(&[key.name]).into_iter().flat_map(words).map(Value::from);
     let is_read =
         |value: &Value| serde_json::from_value::<RecipeFile>(json!({key.name: value})).is_ok();

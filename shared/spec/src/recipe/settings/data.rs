@@ -11,6 +11,8 @@ use super::prompting::{PromptStyle, Prompting, RowLayout};
 /// Settings of the training and evaluation data.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DataSettings {
+    /// Whether the rows are the questions of `task: generate`, whose result repeats their columns.
+    pub generates: bool,
     /// Paths of the data files, as written in the recipe.
     pub paths: Vec<String>,
     /// Split of the data sets, with slices and sums.
@@ -21,6 +23,10 @@ pub struct DataSettings {
     pub mixing: Option<Mixing>,
     /// Source of the evaluation data.
     pub held_out: HeldOut,
+    /// Size of the sample that is drawn from [`HeldOut::Sets`].
+    pub held_out_rows_max: Option<usize>,
+    /// Column of classes by which held-out rows are drawn.
+    pub stratify_by: Option<String>,
     /// Format of the rows.
     pub format: DataFormat,
     /// Name of the column with plain text.

@@ -12,7 +12,7 @@ pub struct Online {
     pub algorithm: Algorithm,
     /// Sampling of answers.
     pub generation: Generation,
-    /// Functions that score answers; at least one.
+    /// Functions that score answers; at least one, except for [`Algorithm::Generate`].
     pub rewards: Vec<Reward>,
     /// Subtracted from the reward of an answer that does not end.
     pub missing_eos_penalty: f64,
@@ -24,6 +24,8 @@ pub struct Online {
     pub reporting: Reporting,
     /// Whether dropout is disabled.
     pub disable_dropout: bool,
+    /// Configurations of the reward models that are no adapters, by their names.
+    pub whole_reward_models: std::collections::BTreeMap<String, crate::ModelSpec>,
 }
 
 impl Online {
@@ -39,11 +41,17 @@ impl Online {
         self.rewards.iter().filter_map(Reward::model)
     }
 
-    /// Returns whether the run computes with other weights than the policy's: a reference, a reward
+    /// Returns the number of reward models that are adapters on the policy's base.
+    #[must_use]
+    pub fn reward_adapters(&self) -> usize {
+        self.reward_models().filter(|name| !self.whole_reward_models.contains_key(*name)).count()
+    }
+
+    /// Returns whether the run needs the base as it was before training: for a reference, a reward
     /// model or a value model.
     #[must_use]
     pub fn needs_other_models(&self) -> bool {
-        self.algorithm.uses_reference() || self.reward_models().next().is_some()
+        self.algorithm.uses_reference() || self.reward_adapters() > 0
     }
 }
 
@@ -55,6 +63,8 @@ pub enum Algorithm {
     Rloo(Rloo),
     OnlineDpo(OnlineDpo),
     Ppo(Ppo),
+    /// No loss: the answers are the result.
+    Generate,
 }
 
 impl Algorithm {
@@ -64,6 +74,7 @@ impl Algorithm {
         match self {
             Self::Grpo(Grpo { beta, .. }) | Self::Rloo(Rloo { beta, .. }) => *beta != 0.0,
             Self::OnlineDpo(_) | Self::Ppo(_) => true,
+            Self::Generate => false,
         }
     }
 
@@ -87,13 +98,13 @@ pub struct Generation {
     pub step_answers: usize,
     /// Passes over a generation.
     pub iterations: usize,
-    /// Answers that are decoded at a time, at most `batch`.
+    /// Answers that are decoded at a time; in training at most `batch`.
     pub wave: usize,
     /// Rounds that replace groups with equal rewards; 0 without `dynamic_sampling`.
     pub resample_rounds: usize,
     /// Maximum tokens of an answer.
     pub max_completion_length: usize,
-    /// Divisor of the logits, above 0.
+    /// Divisor of the logits; 0, for the most likely token, only in `task: generate`.
     pub temperature: f64,
     /// Probability of the most likely tokens that can be drawn, if below 1.
     pub top_p: Option<f64>,

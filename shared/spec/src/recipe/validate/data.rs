@@ -27,6 +27,11 @@ pub(super) fn data(rules: Rules, file: &RecipeFile) -> Result<DataSettings, Reci
         split: rules.path("dataset_split", file.dataset_split.as_ref())?.unwrap_or("train".into()),
         config: rules.path("dataset_config", file.dataset_config.as_ref())?,
         held_out: held_out(rules, file)?,
+        held_out_rows_max: file
+            .max_eval_samples
+            .map(|n| rules.count("max_eval_samples", Some(n), 0, 1, 1 << 40))
+            .transpose()?,
+        stratify_by: rules.path("stratify_by_column", file.stratify_by_column.as_ref())?,
         format: layout(rules, file)?,
         text_field: rules
             .path("dataset_text_field", file.dataset_text_field.as_ref())?
@@ -40,7 +45,7 @@ pub(super) fn data(rules: Rules, file: &RecipeFile) -> Result<DataSettings, Reci
         max_length: max_length(rules, file)?,
         over_length: file.over_length.unwrap_or_default(),
         truncation: file.truncation_mode.unwrap_or(
-            match file.task.unwrap_or_default().is_online() {
+            match file.task.unwrap_or_default().answers_prompts() {
                 true => TruncationMode::KeepEnd,
                 false => TruncationMode::KeepStart,
             },
@@ -59,6 +64,7 @@ pub(super) fn data(rules: Rules, file: &RecipeFile) -> Result<DataSettings, Reci
         completion_template: file.completion_template.clone(),
         id2label: file.id2label.as_ref().map(LabelNames::by_code),
         inherited: None,
+        generates: file.generates(),
     })
 }
 
@@ -88,7 +94,7 @@ fn check_row_templates(rules: Rules, file: &RecipeFile) -> Result<(), RecipeErro
 }
 
 fn max_length(rules: Rules, file: &RecipeFile) -> Result<usize, RecipeError> {
-    if file.task.unwrap_or_default().is_online() {
+    if file.task.unwrap_or_default().answers_prompts() {
         return generation::max_length(rules, file);
     }
     rules.count("max_length", file.max_length, 1024, 2, 1 << 24)
@@ -185,8 +191,15 @@ fn mixing(rules: Rules, file: &RecipeFile, sets: usize) -> Result<Option<Mixing>
 fn held_out(rules: Rules, file: &RecipeFile) -> Result<HeldOut, RecipeError> {
     let sets = paths(rules, "eval_dataset", file.eval_dataset.as_ref())?;
     let split = rules.path("eval_dataset_split", file.eval_dataset_split.as_ref())?;
-    let is_unused = split.is_some() && sets.is_empty();
-    rules.absent(&[("eval_dataset_split", is_unused)], "without `eval_dataset`")?;
+    let is_sampled = file.max_eval_samples.is_some();
+    if sets.is_empty() {
+        let keys = [("eval_dataset_split", split.is_some()), ("max_eval_samples", is_sampled)];
+        rules.absent(&keys, "without `eval_dataset`")?;
+    }
+    if !is_sampled && file.test_split_size.is_none() {
+        let key = [("stratify_by_column", file.stratify_by_column.is_some())];
+        rules.absent(&key, "without `test_split_size` or `max_eval_samples`")?;
+    }
     match file.test_split_size {
         None if sets.is_empty() => Ok(HeldOut::None),
         None => Ok(HeldOut::Sets(sets)),
@@ -217,7 +230,7 @@ fn layout(rules: Rules, file: &RecipeFile) -> Result<DataFormat, RecipeError> {
             return Ok(named);
         }
         FinetuningTask::Sft => return Ok(named),
-        task if task.is_online() => return Ok(named),
+        task if task.answers_prompts() => return Ok(named),
         FinetuningTask::Kto => Kto,
         _ => Preference,
     };

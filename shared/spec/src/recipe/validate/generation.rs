@@ -1,11 +1,13 @@
 //! Validation of keys about the sampling of answers.
 
-use super::super::enums::FinetuningTask as Task;
-use super::super::{Batching, Generation, RecipeError, RecipeFile};
+use super::super::enums::{FinetuningTask as Task, OneOrMany};
+use super::super::{Batching, Generation, Keep, Recipe, RecipeError, RecipeFile, response_schema};
 use super::range::{Rules, SMALLEST, refuse};
 
 /// Most answers of a generation.
 const BATCH_MAX: u64 = 65_536;
+/// Answers that `task: generate` scores together by default.
+const SCORED_TOGETHER: usize = 32;
 /// Most tokens of a prompt or an answer.
 const TOKENS_MAX: u64 = 1 << 23;
 
@@ -14,6 +16,7 @@ fn max_completion_length(rules: Rules, file: &RecipeFile) -> Result<usize, Recip
     let (other, its_value, default) = match file.task.unwrap_or_default() {
         Task::OnlineDpo => ("max_new_tokens", file.max_new_tokens, 64),
         Task::Ppo => ("response_length", file.response_length, 53),
+        Task::Generate => (KEY, None, file.max_length.map_or(256, |all| (all / 2).clamp(1, 256))),
         _ => (KEY, None, 512),
     };
     if file.max_completion_length.is_none() {
@@ -27,8 +30,9 @@ fn max_completion_length(rules: Rules, file: &RecipeFile) -> Result<usize, Recip
 pub(super) fn max_length(rules: Rules, file: &RecipeFile) -> Result<usize, RecipeError> {
     let answer = max_completion_length(rules, file)?;
     if file.max_length.is_none() {
+        let prompt = if file.generates() { 2048 } else { 512 };
         return Ok(answer
-            + rules.count("max_prompt_length", file.max_prompt_length, 512, 1, TOKENS_MAX)?);
+            + rules.count("max_prompt_length", file.max_prompt_length, prompt, 1, TOKENS_MAX)?);
     }
     let other = [("max_prompt_length", file.max_prompt_length.is_some())];
     rules.absent(&other, "where `max_length` is set")?;
@@ -56,8 +60,11 @@ pub(super) fn generation(
     let (group, step_answers, temperature) = match task {
         Task::OnlineDpo => (2, 2 * rows, 0.9),
         Task::Ppo => (1, rows, 0.7),
-        Task::Rloo => (groups(2)?, rows, 1.0),
-        _ => (groups(8)?, rows, 1.0),
+        Task::Generate => {
+            let group = rules.count("num_generations", file.num_generations, 1, 1, BATCH_MAX)?;
+            (group, group, f64::from(group > 1))
+        }
+        _ => (groups(default_group(file))?, rows, 1.0),
     };
     let batch = batch(rules, file, batching, step_answers, group)?;
     let iterations = match task {
@@ -71,6 +78,26 @@ pub(super) fn generation(
     let top_p = rules.number("top_p", file.top_p, 1.0, SMALLEST, 1.0)?;
     let top_k = rules.count("top_k", file.top_k, 0, 0, 1 << 24)?;
     let min_p = rules.number("min_p", file.min_p, 0.0, 0.0, 1.0)?;
+    let stops = file.stop.as_ref().map(OneOrMany::to_vec).unwrap_or_default();
+    if stops.len() > 16 || stops.iter().any(|text| !(1..=256).contains(&text.len())) {
+        rules.refuse(
+            "stop",
+            format!("{:.80}", format!("{stops:?}")),
+            "up to 16 texts of 1 to 256 bytes",
+        )?;
+    }
+    let wave = rules.count("max_num_seqs", file.max_num_seqs, 64, 1, BATCH_MAX)?;
+    let temperature = if file.generates() && file.temperature.unwrap_or(temperature) == 0.0 {
+        let drawn = [
+            ("num_generations", group > 1),
+            ("top_p", top_p < 1.0),
+            ("top_k", top_k > 0),
+            ("min_p", min_p > 0.0),
+        ];
+        rules.absent(&drawn, "unless `temperature` is above 0").map(|()| 0.0)?
+    } else {
+        rules.number("temperature", file.temperature, temperature, 0.01, 100.0)?
+    };
     let in_eval = file.num_generations_eval;
     Ok(Generation {
         group,
@@ -78,10 +105,10 @@ pub(super) fn generation(
         batch,
         step_answers,
         iterations,
-        wave: rules.count("max_num_seqs", file.max_num_seqs, 64, 1, BATCH_MAX)?.min(batch),
+        wave: if file.generates() { wave } else { wave.min(batch) },
         resample_rounds: if resamples { rounds } else { 0 },
         max_completion_length: max_completion_length(rules, file)?,
-        temperature: rules.number("temperature", file.temperature, temperature, 0.01, 100.0)?,
+        temperature,
         top_p: (top_p < 1.0).then_some(top_p),
         top_k: (top_k > 0).then_some(top_k),
         min_p: (min_p > 0.0).then_some(min_p),
@@ -93,6 +120,47 @@ pub(super) fn generation(
             100.0,
         )?,
     })
+}
+
+impl Recipe {
+    /// Returns the texts that end a sampled answer.
+    #[must_use]
+    pub fn stop_strings(&self) -> &[String] {
+        match &self.file().stop {
+            Some(OneOrMany::One(text)) => std::slice::from_ref(text),
+            Some(OneOrMany::Many(texts)) => texts,
+            None => &[],
+        }
+    }
+}
+
+impl RecipeFile {
+    /// Raises `gradient_accumulation_steps` if a step has fewer answers than one prompt gets, and
+    /// returns its new value. The memory of a pass stays the same.
+    pub fn fill_group(&mut self) -> Option<u64> {
+        let sizes =
+            ["num_generations", "per_device_train_batch_size", "gradient_accumulation_steps"];
+        let is_free = matches!(self.task, Some(Task::Grpo | Task::Rloo))
+            && self.generation_batch_size.or(self.steps_per_generation).is_none()
+            && sizes.iter().all(|key| self.swept(key).is_none());
+        // Each micro-batch size is valid with two answers to a prompt and an even number of passes.
+        let probe = || Self {
+            num_generations: Some(2),
+            gradient_accumulation_steps: Some(2),
+            sweep: None,
+            ..self.clone()
+        };
+        let rows = Recipe::try_from(is_free.then(probe)?).ok()?.batching.micro_batch as u64;
+        let group = self.num_generations.unwrap_or(default_group(self)).min(BATCH_MAX);
+        let is_short = self.gradient_accumulation_steps.is_none_or(|steps| steps > 0)
+            && rows.saturating_mul(self.gradient_accumulation_steps.unwrap_or(1)) < group;
+        let steps = (1..=group).find(|steps| is_short && (steps * rows).is_multiple_of(group))?;
+        Some(*self.gradient_accumulation_steps.insert(steps))
+    }
+}
+
+fn default_group(file: &RecipeFile) -> u64 {
+    if file.task == Some(Task::Rloo) { 2 } else { 8 }
 }
 
 /// Returns the answers of a generation.
@@ -113,6 +181,9 @@ fn batch(
         (None, Some(steps)) => {
             ("steps_per_generation", count("steps_per_generation", steps)? * batching.micro_batch)
         }
+        (None, None) if file.generates() => {
+            ("num_generations", SCORED_TOGETHER.next_multiple_of(group))
+        }
         (None, None) => {
             let steps = count("num_mini_batches", file.num_mini_batches.unwrap_or(1))?;
             ("per_device_train_batch_size", steps * step_answers)
@@ -130,4 +201,29 @@ fn batch(
         return Ok(batch);
     };
     refuse(key, format!("set for {batch} answers in a generation"), expected)
+}
+
+/// Checks the keys that decide what `task: generate` writes.
+pub(super) fn check_output(rules: Rules, file: &RecipeFile) -> Result<(), RecipeError> {
+    let best = ("keep", file.keep == Some(Keep::Best));
+    if file.rewards.is_none() {
+        let scored = [
+            best,
+            ("min_reward", file.min_reward.is_some()),
+            ("reward_weights", file.reward_weights.is_some()),
+            ("missing_eos_penalty", file.missing_eos_penalty.is_some()),
+        ];
+        rules.absent(&scored, "without `rewards`")?;
+    }
+    if file.num_generations.unwrap_or(1) == 1 {
+        rules.absent(&[best], "unless `num_generations` is above 1")?;
+    }
+    rules.number("min_reward", file.min_reward, 0.0, -1e15, 1e15)?;
+    if let Some(format) = file.response_format.clone().map(Into::into)
+        && let Err(expected) = response_schema(&format)
+    {
+        return refuse("response_format", format, expected);
+    }
+    let mut names = file.rename_columns.iter().flatten();
+    names.try_for_each(|(_, name)| rules.path("rename_columns", Some(name)).map(drop))
 }

@@ -76,6 +76,8 @@ fn validate(rules: Rules, file: RecipeFile) -> Result<Recipe, RecipeError> {
 
 fn checkpointing_level(rules: Rules, file: &RecipeFile) -> Result<CheckpointingLevel, RecipeError> {
     let level = match file.gradient_checkpointing {
+        // No activations are kept, so a retry has no higher level to try.
+        None if file.generates() => CheckpointingLevel::Block,
         None => CheckpointingLevel::default(),
         Some(CheckpointingChoice::Switch(false)) => CheckpointingLevel::None,
         Some(CheckpointingChoice::Switch(true)) => CheckpointingLevel::Block,
@@ -226,6 +228,12 @@ mod tests {
                 "tokens per optimizer step",
             ),
             ("r: 0", "`r` is 0"),
+            ("task: generate\nr: 4", "`r` is set, expected absent where `task` is generate"),
+            ("task: generate\nkeep: best", "`keep` is set, expected absent without `rewards`"),
+            ("task: generate\nkeep: best\nrewards: [json]", "`num_generations` is above 1"),
+            ("task: generate\nnum_generations: 2\ntemperature: 0", "`temperature` is above 0"),
+            ("task: generate\nresponse_format: {type: xml}", "expected the `type` text"),
+            ("keep: best", "set `task` to generate"),
             ("num_train_epochs: 0", "`num_train_epochs` is 0"),
             (
                 "num_train_epochs: 18446744073709551615",

@@ -93,7 +93,7 @@ pub(super) fn objective(
                 disable_dropout,
             })
         }
-        Task::Grpo | Task::Rloo | Task::OnlineDpo | Task::Ppo => {
+        Task::Grpo | Task::Rloo | Task::OnlineDpo | Task::Ppo | Task::Generate => {
             Objective::Online(Box::new(online::online(rules, file, batching)?))
         }
         Task::Reward => Objective::Reward(RewardModelling {

@@ -5,10 +5,10 @@ use super::super::{
     AdaptiveEntropy, Algorithm, Batching, Grpo, GrpoLoss, Online, OnlineDpo, Ppo, RecipeError,
     RecipeFile, ReferenceSync, Reporting, RewardScaling, Rloo,
 };
-use super::generation::generation;
+use super::generation::{check_output, generation};
 use super::losses::one_loss;
 use super::range::{Rules, SMALLEST, refuse};
-use super::rewards::rewards;
+use super::rewards::{rewards, whole_models};
 
 pub(super) fn online(
     rules: Rules,
@@ -23,6 +23,7 @@ pub(super) fn online(
             ipo: one_loss(file, &[("sigmoid", false), ("ipo", true)])?,
         }),
         Task::Ppo => Algorithm::Ppo(ppo(rules, file)?),
+        Task::Generate => check_output(rules, file).map(|()| Algorithm::Generate)?,
         _ => Algorithm::Grpo(grpo(rules, file)?),
     };
     let in_backward = [("optimizer_in_backward", file.optimizer_in_backward == Some(true))];
@@ -30,7 +31,10 @@ pub(super) fn online(
     let penalty = file.missing_eos_penalty;
     let online = Online {
         generation: generation(rules, file, batching)?,
-        rewards: rewards(rules, file)?,
+        rewards: match (task, &file.rewards) {
+            (Task::Generate, None) => Vec::new(),
+            _ => rewards(rules, file)?,
+        },
         missing_eos_penalty: rules.number("missing_eos_penalty", penalty, 0.0, 0.0, 1e6)?,
         mask_truncated_completions: file.mask_truncated_completions.unwrap_or(false),
         reference_sync: reference_sync(rules, file, &algorithm)?,
@@ -48,10 +52,11 @@ pub(super) fn online(
         disable_dropout: file
             .disable_dropout
             .unwrap_or(matches!(task, Task::OnlineDpo | Task::Ppo)),
+        whole_reward_models: whole_models(file),
         algorithm,
     };
     let moves_their_base =
-        online.reference_sync.is_some() && online.reward_models().next().is_some();
+        online.reference_sync.is_some() && online.reward_adapters() > 0;
     let when = "with a reward model, which shares the weights of the reference";
     rules.absent(&[("sync_ref_model", moves_their_base)], when)?;
     Ok(online)

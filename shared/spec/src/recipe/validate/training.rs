@@ -1,7 +1,7 @@
 //! Validation of keys about the training loop.
 
 use super::super::enums::{EvalStrategy, FinetuningTask, OptimName, ScheduleArgs, ScheduleName};
-use super::super::metric::{TASK_METRICS, eval_metric_name, greater_is_better};
+use super::super::metric::{eval_metric_name, greater_is_better, task_metrics};
 use super::super::{
     AdamW, Batching, BestModel, Checkpointing, Clip, Duration, EarlyStopping, EvalTasks,
     Evaluation, HeldOut, Method, MomentDtype, Objective, Optim, RecipeError, RecipeFile, Schedule,
@@ -10,7 +10,8 @@ use super::super::{
 use super::range::{Rules, SMALLEST, refuse};
 
 pub(super) fn batching(rules: Rules, file: &RecipeFile) -> Result<Batching, RecipeError> {
-    let rows = file.per_device_train_batch_size;
+    // The reward models of `task: generate` read one answer at a time.
+    let rows = file.per_device_train_batch_size.or(file.generates().then_some(1));
     let steps = file.gradient_accumulation_steps;
     Ok(Batching {
         micro_batch: rules.count("per_device_train_batch_size", rows, 8, 1, 65_536)?,
@@ -219,7 +220,8 @@ pub(super) fn clip(rules: Rules, file: &RecipeFile) -> Result<Clip, RecipeError>
 }
 
 pub(super) fn checkpointing(rules: Rules, file: &RecipeFile) -> Result<Checkpointing, RecipeError> {
-    let steps = rules.count("save_steps", file.save_steps, 500, 0, 1 << 40)? as u64;
+    let default_steps = if file.generates() { 4096 } else { 500 };
+    let steps = rules.count("save_steps", file.save_steps, default_steps, 0, 1 << 40)? as u64;
     let default_minutes = if steps > 0 { 10.0 } else { 0.0 };
     let minutes = rules.number("save_minutes", file.save_minutes, default_minutes, 0.0, 1e6)?;
     Ok(Checkpointing {
@@ -234,9 +236,18 @@ fn eval_tasks(
     file: &RecipeFile,
     objective: &Objective,
 ) -> Result<Option<EvalTasks>, RecipeError> {
-    let Some(path) = rules.path("eval_tasks", file.eval_tasks.as_ref())? else {
+    let path = rules.path("eval_tasks", file.eval_tasks.as_ref())?;
+    let answers_held_out = file.predict_with_generate == Some(true);
+    if answers_held_out {
+        let is_sft = file.task.unwrap_or_default() == FinetuningTask::Sft;
+        rules.absent(&[("predict_with_generate", !is_sft)], "unless `task` is sft")?;
+        rules.absent(&[("predict_with_generate", path.is_some())], "where `eval_tasks` is set")?;
+    }
+    let Some(path) = path.or(answers_held_out.then(String::new)) else {
         let key = [("eval_max_new_tokens", file.eval_max_new_tokens.is_some())];
-        return rules.absent(&key, "without `eval_tasks`").map(|()| None);
+        return rules
+            .absent(&key, "without `eval_tasks` or `predict_with_generate`")
+            .map(|()| None);
     };
     let key = [("eval_tasks", matches!(objective, Objective::Reward(_)))];
     rules.absent(&key, "for a reward model, which writes no answers")?;
@@ -258,6 +269,7 @@ pub(super) fn evaluation(
         ("load_best_model_at_end", file.load_best_model_at_end == Some(true)),
         ("early_stopping_patience", file.early_stopping_patience.is_some()),
         ("eval_tasks", file.eval_tasks.is_some()),
+        ("predict_with_generate", file.predict_with_generate == Some(true)),
     ];
     if nothing {
         let when = "without `eval_dataset` or `test_split_size`; evaluations need held-out rows, so \
@@ -275,12 +287,16 @@ pub(super) fn evaluation(
     let rewards = objective.online().into_iter().flat_map(|online| &online.rewards);
     let of_rewards = rewards.map(|reward| format!("eval_rewards/{}/mean", reward.name));
     let tasks = eval_tasks(rules, file, objective)?;
-    let of_tasks = tasks.iter().flat_map(|_| TASK_METRICS).map(|(name, _)| name.to_owned());
+    let of_tasks = tasks.iter().flat_map(|_| task_metrics()).map(|(name, _)| name.to_owned());
     let measured: Vec<String> = of_task.chain(of_rewards).chain(of_tasks).collect();
     let evaluates = strategy != EvalStrategy::No || file.eval_on_start == Some(true);
     if evaluates && !measured.contains(&eval_metric_name(&metric)) {
-        let more =
-            if tasks.is_none() { "; `eval_tasks` adds accuracy and exact match" } else { "" };
+        let more = match tasks {
+            None => {
+                "; `eval_tasks` adds accuracy and exact match, `predict_with_generate` the latter"
+            }
+            Some(_) => "",
+        };
         let expected = format!("`{}`, which this `task` measures{more}", measured.join("` or `"));
         rules.refuse("metric_for_best_model", format!("{metric:?}"), expected)?;
     }

@@ -1,0 +1,41 @@
+//! Settings of `task: generate`, which answers a data set and trains nothing.
+
+use serde_json::{Map, Value};
+
+use super::{FinetuningTask, Recipe, RecipeFile};
+
+/// Returns the JSON Schema of OpenAI's `response_format`; `None` for free text.
+///
+/// # Errors
+/// A description of the expected value.
+pub fn response_schema(format: &Value) -> Result<Option<Map<String, Value>>, &'static str> {
+    match (format["type"].as_str(), format["json_schema"]["schema"].as_object()) {
+        (Some("text"), _) => Ok(None),
+        (Some("json_object"), _) => Ok(Some(Map::from_iter([("type".into(), "object".into())]))),
+        (Some("json_schema"), Some(schema)) => Ok(Some(schema.clone())),
+        _ => Err("the `type` text, json_object, or json_schema with `json_schema.schema`"),
+    }
+}
+
+impl RecipeFile {
+    /// Returns whether the result is a data set of answers, and no weights.
+    #[must_use]
+    pub fn generates(&self) -> bool {
+        self.task == Some(FinetuningTask::Generate)
+    }
+}
+
+impl Recipe {
+    /// See [`RecipeFile::generates`].
+    #[must_use]
+    pub fn generates(&self) -> bool {
+        self.file().generates()
+    }
+
+    /// Returns the JSON Schema that answers follow, if there is one.
+    #[must_use]
+    pub fn response_schema(&self) -> Option<Map<String, Value>> {
+        // Validation has refused any other form.
+        response_schema(&self.file().response_format.clone()?.into()).unwrap_or_default()
+    }
+}
