@@ -84,7 +84,14 @@ pub fn preflight_here(
 ) -> fleetune_compute::Result<()> {
     for (index, job) in jobs.iter().enumerate() {
         let checked = match OrderedWork::of(job, out.to_owned(), Device::Cpu, None) {
-            OrderedWork::Train(order) => preflight.training(&order).map(|it| it.notes().to_vec()),
+            OrderedWork::Train(order) => {
+                let schema = order
+                    .recipe
+                    .response_schema()
+                    .iter()
+                    .try_for_each(fleetune_serve::SchemaGrammars::check);
+                schema.and_then(|()| preflight.training(&order)).map(|it| it.notes().to_vec())
+            }
             OrderedWork::Eval { order, options } => {
                 let options = options.as_deref().map(EvalOptions::read).transpose();
                 options.and_then(|it| preflight.evaluation(&order, &it.unwrap_or_default()))

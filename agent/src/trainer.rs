@@ -4,6 +4,7 @@
 //! It is a separate process, so a failure such as lack of memory or a driver crash affects only one
 //! attempt. The kernel ends it together with its agent. `crate::runner` is the agent's side.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufRead, Write};
 use std::panic::{self, AssertUnwindSafe};
 use std::path::Path;
@@ -15,16 +16,22 @@ use std::{fs, thread};
 
 use fleetune_compute::{EngineError, memory, threads};
 use fleetune_convert::merge;
+use fleetune_model::decode::Constraint;
+use fleetune_model::generate::TextCodec;
 use fleetune_model::write_quantized_base;
+use fleetune_serve::SchemaGrammars;
 use fleetune_shared::phase::PhaseLog;
 use fleetune_shared::progress;
 use fleetune_shared::{ByteSize, FailureKind, RewardRequest, Scores, TrainSummary, TrainerEvent};
 use fleetune_train::tasks::{EvalOptions, evaluate_with};
 use fleetune_train::{Observer, train};
 use nix::sys::signal::{SigSet, Signal};
+use serde_json::{Map, Value};
 
 use crate::isolation::isolate;
-use crate::order::{Order, OrderedWork, REQUEST_BYTES_MAX, SCORE, STOP, STOPPED, ScoresReply};
+use crate::order::{
+    Order, OrderedWork, REQUEST_BYTES_MAX, SCORE, STOP, STOPPED, Scored, ScoresReply, ScoresRequest,
+};
 use crate::rlimits::{exit_with_parent, set_limits};
 use crate::server::serve;
 
@@ -42,7 +49,14 @@ pub fn run_child(order_file: &Path) -> ExitCode {
     memory::pool_large_blocks();
     let stop = Arc::new(AtomicBool::new(false));
     let (to_observer, replies) = mpsc::channel();
-    let mut observer = StdoutObserver { stop: Arc::clone(&stop), replies, ended: false };
+    let mut observer = StdoutObserver {
+        stop: Arc::clone(&stop),
+        replies,
+        ended: false,
+        epoch: 0.0,
+        reward_metrics: BTreeMap::new(),
+        grammars: SchemaGrammars::default(),
+    };
     let order = match read(order_file) {
         Ok(order) => order,
         Err(message) => return observer.fail(FailureKind::Machine, message),
@@ -185,6 +199,9 @@ struct StdoutObserver {
     replies: mpsc::Receiver<ScoresReply>,
     /// `true` after the final event was written.
     ended: bool,
+    epoch: f64,
+    reward_metrics: BTreeMap<String, f64>,
+    grammars: SchemaGrammars,
 }
 
 impl StdoutObserver {
@@ -232,11 +249,20 @@ impl Observer for StdoutObserver {
         self.stop.load(Ordering::Relaxed)
     }
 
+    fn grammar(
+        &mut self,
+        schema: &Map<String, Value>,
+        codec: &TextCodec,
+        prompt: &[u32],
+    ) -> fleetune_compute::Result<Box<dyn Constraint>> {
+        self.grammars.get(schema, codec, prompt)
+    }
+
     fn external_rewards(
         &mut self,
         request: &RewardRequest,
     ) -> fleetune_compute::Result<Option<Vec<Scores>>> {
-        let json = serde_json::to_vec(request)
+        let json = serde_json::to_vec(&ScoresRequest { request, epoch: self.epoch })
             .map_err(|error| EngineError::internal(error.to_string()))?;
         if json.len() > REQUEST_BYTES_MAX {
             let [found, most] = [json.len(), REQUEST_BYTES_MAX].map(|bytes| ByteSize(bytes as u64));
@@ -252,6 +278,22 @@ impl Observer for StdoutObserver {
         }
         drop(json);
         // Another machine would not help with a reward that fails, so it counts as an input.
-        self.replies.recv().ok().transpose().map_err(EngineError::input)
+        let reply = self.replies.recv().ok().transpose().map_err(EngineError::input)?;
+        self.reward_metrics.clear();
+        Ok(reply.map(|reply| match reply {
+            Scored::Plain(scores) => scores,
+            Scored::WithMetrics { scores, metrics } => {
+                self.reward_metrics = metrics;
+                scores
+            }
+        }))
+    }
+
+    fn set_epoch(&mut self, epoch: f64) {
+        self.epoch = epoch;
+    }
+
+    fn reward_metrics(&self) -> BTreeMap<String, f64> {
+        self.reward_metrics.clone()
     }
 }

@@ -40,8 +40,8 @@ impl Start {
     /// Returns the kind of the job's result.
     pub(super) fn result_kind(&self) -> ArtifactKind {
         match &self.spec.work {
-            Work::Train { recipe } if recipe.method.makes_adapter() => ArtifactKind::Adapter,
-            Work::Train { .. } | Work::Merge(_) => ArtifactKind::Model,
+            Work::Train { recipe } => ArtifactKind::made_by(recipe),
+            Work::Merge(_) => ArtifactKind::Model,
             Work::Eval(_) | Work::Serve(_) => ArtifactKind::Report,
         }
     }

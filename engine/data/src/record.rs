@@ -12,10 +12,22 @@ impl Record {
         Self(format!("{prompt}\n{columns}").into_bytes())
     }
 
+    /// Adds a line with the row as its file has it.
+    pub(crate) fn add_original(&mut self, row: Map<String, Value>) {
+        self.0.extend(format!("\n{}", Value::from(row)).into_bytes());
+    }
+
     /// Returns the prompt and the columns. White space at the end is ignored.
     pub(crate) fn parse(&self) -> serde_json::Result<(Value, Map<String, Value>)> {
-        let line_end = self.0.iter().position(|byte| *byte == b'\n').unwrap_or_default();
-        let (prompt, columns) = self.0.split_at(line_end);
-        Ok((serde_json::from_slice(prompt)?, serde_json::from_slice(columns)?))
+        Ok((serde_json::from_slice(self.line(0))?, serde_json::from_slice(self.line(1))?))
+    }
+
+    /// Returns the row of [`Self::add_original`].
+    pub(crate) fn original(&self) -> serde_json::Result<Map<String, Value>> {
+        serde_json::from_slice(self.line(2))
+    }
+
+    fn line(&self, index: usize) -> &[u8] {
+        self.0.split(|byte| *byte == b'\n').nth(index).unwrap_or_default()
     }
 }

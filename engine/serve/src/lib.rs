@@ -9,14 +9,16 @@
 //! | module | content |
 //! |---|---|
 //! | `http` | routes, the key, connections. The fleet calls [`Server::answer`] without it |
-//! | `request` | fields of a request, checked. Pure |
+//! | `request` | requests of every route as one type, checked. Pure |
+//! | `admission` | what a request costs, and the shares of callers in places and memory |
 //! | `adapters` | names, loading, and the cache of resident adapters |
 //! | `prompt`, `chat_prompt` | a request as sequences of the decoder |
 //! | `decoding` | the thread that owns the decoder |
-//! | `text` | stop strings and grammars |
+//! | `text` | tokenizers and grammars |
 //! | `answer` | events of the decoder in OpenAI's shapes |
 
 mod adapters;
+mod admission;
 mod answer;
 mod chat_prompt;
 mod decoding;
@@ -26,15 +28,19 @@ mod http;
 mod metrics;
 mod prompt;
 mod request;
+mod schema_options;
 mod server;
 mod text;
+mod tokens;
+mod work_thread;
 
 pub use adapters::{AdapterFiles, AdapterSource, Catalog, Lookup};
 pub use error::ApiError;
 pub use fleetune_data::{
-    Function, Parsed, ReplyParser, ReplyParts as Reply, ReplyStart, ToolCall, ToolCallParser,
+    Function, Parsed, ReplyParser, ReplyParts as Reply, ReplyStart, StopMatcher, ToolCall,
+    ToolCallParser,
 };
 pub use http::{ApiKey, Site};
 pub use request::{BODY_BYTES_MAX, Route};
 pub use server::{QUEUE_DEFAULT, Server, ServerOptions};
-pub use text::StopMatcher;
+pub use text::SchemaGrammars;

@@ -8,8 +8,9 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use fleetune_model::Model;
-use fleetune_shared::{TrainOrder, TrainSummary, Weights};
+use fleetune_shared::{Artifact, TrainOrder, TrainSummary, Weights};
 
+use crate::kept_answers::KeptAnswers;
 use crate::report::{self, REPORT};
 use crate::result::{self, WEIGHTS};
 use crate::setup::Setup;
@@ -29,11 +30,13 @@ pub(super) fn save(
     setup: &Setup,
     model: &Model,
     summary: &TrainSummary,
+    answers: &KeptAnswers,
 ) -> Result<()> {
     let folder = empty_folder(&order.out)?;
     let adapter = setup.adapter.as_ref();
     result::save_weights(&folder, model, adapter, &order.model)?;
     report::save(&folder, summary)?;
+    answers.write(&folder)?;
     if !setup.recipe.evaluation.best.load_at_end {
         return Ok(());
     }
@@ -66,13 +69,14 @@ pub(super) fn take_from(checkpoint: &Path, out: &Path, best: u64) -> Result<()> 
 /// Returns the names that files may have in the folder, each with its name in a checkpoint.
 fn names(step: u64) -> impl Iterator<Item = (&'static str, String)> {
     let prefix = Weights::Best.file_prefix(step);
-    let of_result = WEIGHTS.into_iter().chain([REPORT]);
+    let of_result = WEIGHTS.into_iter().chain([REPORT, Artifact::EVAL_ANSWERS]);
     let of_result = of_result.map(move |name| (name, format!("{prefix}{name}")));
     of_result.chain([(TRAINABLES, TRAINABLES.to_owned())])
 }
 
-/// Restores the parameters of the best model.
-pub(super) fn restore(out: &Path, model: &mut Model) -> Result<()> {
+/// Restores the parameters and the answers of the best model.
+pub(super) fn restore(out: &Path, model: &mut Model, answers: &mut KeptAnswers) -> Result<()> {
+    answers.current = KeptAnswers::read(&folder_of(out))?.current;
     trained_values::read(&folder_of(out).join(TRAINABLES), model.trainables_mut())
 }
 
@@ -103,6 +107,6 @@ fn link_if_any(from: &Path, to: &Path) -> Result<()> {
 }
 
 /// Makes a hard link, or a copy where the file system has none.
-fn link(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn link(from: &Path, to: &Path) -> io::Result<()> {
     fs::hard_link(from, to).or_else(|_| fs::copy(from, to).map(drop))
 }

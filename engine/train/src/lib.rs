@@ -6,11 +6,13 @@
 //!                 data      objective: forward and backward passes        report.json
 //!                 model     clip, update, evaluate
 //!                             └─▶ metrics.jsonl, observer, checkpoint
+//!   TrainOrder with `task: generate` ─▶ generation ─▶ rows
 //!   EvalOrder ─▶ tasks ─▶ results.json
 //!   any order ─▶ preflight: the same set-up, without weights
 //! ```
 
 mod adapter_source;
+mod answering;
 pub mod bench;
 mod best;
 pub mod checkpoint;
@@ -18,7 +20,9 @@ mod compat;
 mod dataset_steps;
 mod ends;
 mod evaluate;
+mod generation;
 pub mod host_memory;
+mod kept_answers;
 mod largest_batch;
 mod metrics;
 pub mod objective;

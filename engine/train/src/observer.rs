@@ -1,6 +1,11 @@
 //! Observer interface of training runs.
 
+use std::collections::BTreeMap;
+
+use fleetune_model::decode::Constraint;
+use fleetune_model::generate::TextCodec;
 use fleetune_shared::{RewardRequest, Scores, TrainerEvent};
+use serde_json::{Map, Value};
 
 use crate::{EngineError, Result};
 
@@ -15,7 +20,7 @@ pub trait Observer {
         false
     }
 
-    /// Scores answers with each `command` and `http` of the recipe's `rewards`, in their order. The
+    /// Scores answers with each external one of the recipe's `rewards`, in their order. The
     /// engine itself starts no program and opens no connection.
     ///
     /// Returns `None` if a stop was requested meanwhile.
@@ -23,7 +28,29 @@ pub trait Observer {
     /// # Errors
     /// Any error ends the run, after a checkpoint of its last step.
     fn external_rewards(&mut self, _request: &RewardRequest) -> Result<Option<Vec<Scores>>> {
-        Err(EngineError::input("rewards: `command` and `http` are not available here"))
+        Err(EngineError::input("rewards: `python`, `command` and `http` are not available here"))
+    }
+
+    /// Returns the rule by which the answer to `prompt` follows the recipe's `response_format`. The
+    /// engine itself compiles no grammar.
+    ///
+    /// # Errors
+    /// If the JSON Schema cannot be enforced.
+    fn grammar(
+        &mut self,
+        _schema: &Map<String, Value>,
+        _codec: &TextCodec,
+        _prompt: &[u32],
+    ) -> Result<Box<dyn Constraint>> {
+        Err(EngineError::input("`response_format` is not available here"))
+    }
+
+    /// Notes the completed epochs for the next call of [`Self::external_rewards`].
+    fn set_epoch(&mut self, _epoch: f64) {}
+
+    /// Returns the metrics that the rewards have logged in the last such call.
+    fn reward_metrics(&self) -> BTreeMap<String, f64> {
+        BTreeMap::new()
     }
 
     /// Returns the tokens of one answer to each of `prompts`, like TRL's `rollout_func`, or `None` to

@@ -29,4 +29,5 @@ pub use self::job::{evaluate, evaluate_with};
 pub use self::options::EvalOptions;
 pub use self::read::TaskSet;
 pub use self::report::Report;
+pub(crate) use self::rewards::Rewards;
 pub use self::scores::Scores;

@@ -17,7 +17,7 @@ use crate::reading::Reading;
 use crate::{BasicError, Result};
 
 /// Version of the tokenisation. It must increase whenever the same files produce other rows.
-const VERSION: u32 = 6;
+const VERSION: u32 = 8;
 /// Size limit of the folder. The least recently used files are removed first.
 const FOLDER_BYTES_MAX: u64 = 32 << 30;
 
@@ -42,6 +42,9 @@ pub(crate) fn key(
     hasher.update(text.as_bytes());
     if reading.is_prompts() {
         hasher.update(b" prompts");
+    }
+    if settings.generates {
+        hasher.update(b" with their rows");
     }
     if let Some(tokenizer) = tokenizer {
         hasher.update(&tokenizer.fingerprint()?.0);

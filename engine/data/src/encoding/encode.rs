@@ -131,6 +131,21 @@ impl Encoder {
         others.into_iter().filter_map(|other| other.or_else(|| chats.next())).collect()
     }
 
+    /// Removes the special tokens and the white space that end a sample.
+    pub(crate) fn without_end(&self, mut sample: EncodedSample) -> Result<EncodedSample> {
+        let Row { input_ids, labels } = &mut sample.row;
+        while let Some(&id) = input_ids.last()
+            && (self.tokenizer.is_special(id)
+                || self.eos_id == Ok(id)
+                || self.tokenizer.token_bytes(id)?.trim_ascii().is_empty())
+        {
+            input_ids.pop();
+            labels.pop();
+        }
+        sample.remarks.push(Remark::Unended);
+        Ok(sample)
+    }
+
     /// Tokenises a rendered conversation. Only its template writes BOS and EOS.
     fn chat(&self, rendered: Rendered) -> Result<EncodedSample> {
         let Rendered { guarded, spans, lost, unread, spelled } = rendered;

@@ -62,6 +62,7 @@ impl Example {
         let is_preference = matches!(line, Some(Line::Pair(_) | Line::Labelled(..)));
         let sample = match line {
             None | Some(Line::Prompt(_)) => Err("an empty answer"),
+            Some(Line::Unended(_)) => Err("an answer that was cut off"),
             Some(Line::Labelled(_, false)) => Err("an undesirable completion"),
             Some(Line::One(sample) | Line::Labelled(sample, true)) => Ok(sample),
             Some(Line::Pair(pair)) => {

@@ -21,6 +21,8 @@ pub(crate) enum Remark {
     Seam,
     /// The chat template writes no special token after the last message.
     WithoutEnd,
+    /// A generated answer was cut off.
+    Unended,
 }
 
 /// For each kind of remark the first one, its place, and the number of rows.
@@ -64,6 +66,10 @@ impl Remarks {
                 Remark::WithoutEnd => (
                     "the conversation ends without a special token, so the model does not learn to stop there".into(),
                     "end the last turn with {{ eos_token }} in the chat template",
+                ),
+                Remark::Unended => (
+                    "`finish_reason` is length, so the answer is learned without an end".into(),
+                    "generate with a higher `max_completion_length` for whole answers",
                 ),
                 Remark::Seam => (
                     "the prompt ends in other tokens before its answer than when it is asked".into(),

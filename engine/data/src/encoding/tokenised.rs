@@ -56,6 +56,7 @@ impl Pending {
 /// Kind of a line, apart from its samples.
 enum Kind {
     One,
+    Unended,
     Pair,
     Labelled(bool),
     Prompt(Record, Option<Remark>),
@@ -67,6 +68,10 @@ fn tokenised(lines: Placed<Line>, encoder: Option<&Encoder>) -> Placed<Tokenised
         Line::One(sample) => {
             samples.push(sample);
             Kind::One
+        }
+        Line::Unended(sample) => {
+            samples.push(sample);
+            Kind::Unended
         }
         Line::Pair(pair) => {
             samples.extend(*pair);
@@ -91,7 +96,8 @@ fn tokenised(lines: Placed<Line>, encoder: Option<&Encoder>) -> Placed<Tokenised
     .into_iter();
     let line = |(place, kind): (String, Result<Kind>)| {
         let line = kind.and_then(|kind| {
-            line_of(kind, &mut encoded).map_err(|why| BasicError::input(format!("{place}: {why}")))
+            line_of(kind, encoder, &mut encoded)
+                .map_err(|why| BasicError::input(format!("{place}: {why}")))
         });
         progress::advance();
         (place, line)
@@ -102,11 +108,17 @@ fn tokenised(lines: Placed<Line>, encoder: Option<&Encoder>) -> Placed<Tokenised
 /// Takes all samples of one line, also if one of them is an error.
 fn line_of(
     kind: Kind,
+    encoder: Option<&Encoder>,
     encoded: &mut impl Iterator<Item = Result<EncodedSample>>,
 ) -> Result<Tokenised> {
     let mut record = None;
     let (samples, verdict) = match kind {
         Kind::One => ([encoded.next(), None], None),
+        Kind::Unended => {
+            let unended =
+                |one: Result<_>| encoder.into_iter().try_fold(one?, |one, it| it.without_end(one));
+            ([encoded.next().map(unended), None], None)
+        }
         Kind::Pair => ([encoded.next(), encoded.next()].map(|one| one.map(answer)), None),
         Kind::Labelled(verdict) => ([encoded.next().map(answer), None], Some(verdict)),
         Kind::Prompt(own, remark) => {

@@ -6,7 +6,6 @@ use serde_json::{Map, Value};
 use super::prompts::{self, PromptLine};
 use super::{Line, Parser, Standard, cells, chats, detect, inherited};
 use crate::chat::conversation::{Message, Role};
-use crate::column_names::{is_spelling_of, written_name};
 use crate::values::is_blank;
 
 /// Groups of columns that are absent if all their cells are empty, since one table can hold rows
@@ -70,10 +69,8 @@ impl Parser {
         if format.is_none() {
             let is_written = self.is_for_rewards && standard.row.contains_key("prompt");
             self.asks_questions = !is_written && !standard.row.contains_key("instruction");
-            read_number_as_question(&mut standard.row);
-            if !self.is_for_rewards && !rewarded.iter().any(|it| is_spelling_of(it, "context")) {
-                read_context_as_input(&mut standard.row);
-            }
+            let keeps_context = self.is_for_rewards || prompts::is_rewarded_context(rewarded);
+            prompts::complete_question(&mut standard.row, keeps_context);
         }
         let mut line = None;
         if let Some(format) = format {
@@ -195,26 +192,6 @@ fn unknown_columns(row: &Map<String, Value>) -> String {
          format, such as `messages`; a recipe's `dataset_columns` names others",
         Vec::from_iter(row.keys().map(String::as_str)).join("`, `")
     )
-}
-
-fn read_number_as_question(row: &mut Map<String, Value>) {
-    for name in ["question", "prompt"] {
-        if let Some(cell @ Value::Number(_)) = row.get_mut(name) {
-            *cell = cell.to_string().into();
-        }
-    }
-}
-
-/// Makes the `context` of a `question` its input, as `fleetune init` does.
-fn read_context_as_input(row: &mut Map<String, Value>) {
-    let context = written_name(row, "context").cloned();
-    let has_question = row.contains_key("question") && !row.contains_key("prompt");
-    if let Some(name) = context.filter(|name| has_question && row[name].is_string())
-        && row.get("input").is_none_or(is_blank)
-    {
-        let context = row.shift_remove(&name).unwrap_or_default();
-        row.insert("input".into(), context);
-    }
 }
 
 fn text_of(cell: &Value) -> Option<String> {

@@ -7,6 +7,7 @@ use fleetune_spec::recipe::{DataFormat, DataSettings, RowLayout};
 use serde_json::{Map, Value, json};
 
 use super::columns::{Columns, names};
+use super::generated::Ending;
 use super::templates::{Part, Templates};
 use super::{cells, labels};
 use crate::chat::template::RowText;
@@ -27,6 +28,8 @@ pub(super) struct Filled {
     pub(super) answer: Option<RowText>,
     /// Column of a single label, with the label's name.
     pub(super) label: Option<(String, Value)>,
+    /// Present if the answer is a generated one, which goes before any other of the row.
+    pub(super) generated: Option<Ending>,
 }
 
 impl Filled {
@@ -63,7 +66,7 @@ impl Filled {
         {
             text.clear();
         }
-        Ok(Self { prompt, answer, label })
+        Ok(Self { prompt, answer, label, generated: None })
     }
 
     /// Returns a warning if the prompt reads the label that is its answer.
@@ -138,6 +141,9 @@ impl Filled {
     ) -> Option<Value> {
         let rendered = self.answer.as_ref().map(|answer| answer.text.as_str().into());
         let mut answer = rendered.or_else(|| self.label.as_ref().map(|(_, name)| name.clone()));
+        if self.generated.is_some() {
+            answer = row.shift_remove("completion");
+        }
         for name in ["output", "completion", "answer"] {
             match row.shift_remove(name) {
                 cell if answer.is_none() => answer = cell,

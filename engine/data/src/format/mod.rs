@@ -11,6 +11,7 @@ mod chats;
 mod columns;
 mod detect;
 mod filled;
+mod generated;
 mod inherited;
 mod labels;
 mod names;
@@ -25,7 +26,7 @@ mod tokenized;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use fleetune_spec::recipe::{DataFormat, DataSettings};
+use fleetune_spec::recipe::{DataFormat, DataSettings, RowLayout};
 use serde_json::{Map, Value};
 
 pub(super) use self::absent::AbsentColumns;
@@ -33,6 +34,7 @@ pub(super) use self::asked::Asked;
 use self::columns::Columns;
 pub use self::detect::{format_with_preferences, question_and_answer};
 use self::filled::Filled;
+use self::generated::Ending;
 pub use self::names::fold_column_names;
 pub(super) use self::prompts::{PromptLine, answered, has_given_tokens};
 pub(super) use self::sample::Sample;
@@ -44,12 +46,15 @@ use crate::BasicError;
 use crate::chat::media;
 use crate::chat::tokenizer::Tokenizer;
 pub use crate::literal::{parse_literal, split_literal};
+use crate::values::is_blank;
 
 /// Content of one line of a file.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Line {
     /// One training example.
     One(Sample),
+    /// An example whose answer was cut off, and so has no end.
+    Unended(Sample),
     /// A chosen and a rejected completion, each with its prompt.
     Pair(Box<[Sample; 2]>),
     /// A completion with its prompt, and whether it is desirable.
@@ -80,6 +85,8 @@ pub(super) struct Parser {
     pub(super) kept_columns: BTreeSet<String>,
     /// Warnings about the prompts of the rows so far.
     pub(super) warnings: BTreeSet<String>,
+    /// Number of rows so far whose prompt is an empty text.
+    empty_prompts: u64,
 }
 
 /// A row whose columns have the standard names.
@@ -118,6 +125,7 @@ impl Parser {
             format: settings.format,
             kept_columns: BTreeSet::new(),
             warnings: BTreeSet::new(),
+            empty_prompts: 0,
         })
     }
 
@@ -136,6 +144,17 @@ impl Parser {
     /// Returns how the rows so far have asked.
     pub(super) fn styles(&self) -> Styles {
         self.shaper.styles
+    }
+
+    /// Returns a warning if some of the `rows` that were read ask nothing.
+    pub(super) fn empty_prompts_warning(&self, rows: u64) -> Option<String> {
+        let empty = self.empty_prompts;
+        (empty > 0).then(|| {
+            format!(
+                "warning: {empty} of {rows} rows have an empty prompt, so their answers are learned \
+                 without a question; fill it, or name its column in `prompt_template`"
+            )
+        })
     }
 
     /// Parses a row, and passes the names of the columns that nothing reads to `unread`. Returns
@@ -164,12 +183,20 @@ impl Parser {
     /// Names the labels of a row, and renders its templates. `reads_text` says whether bare text
     /// is a complete row.
     fn fill(&mut self, row: &mut Map<String, Value>, reads_text: bool) -> Result<Filled, String> {
-        if let Some(layout) = self.settings.inherited.take() {
+        // The layout of an earlier stage would take the input's answer for the generated one.
+        let generated = Ending::of(row).filter(|_| reads_text && self.rules == RowRules::Current);
+        if let Some(layout) = self.settings.inherited.take().filter(|_| generated.is_none()) {
             self.settings =
                 inherited::fitted(row, &self.settings, &layout, &self.templates, reads_text);
             self.warnings.extend(self.template_warning(row, reads_text));
         }
-        let filled = Filled::of(row, &self.settings, &self.templates)?;
+        let mut filled = Filled::of(row, &self.settings, &self.templates)?;
+        let names_answer =
+            RowLayout::ANSWERS.iter().any(|it| self.settings.names.columns.contains_key(*it));
+        let makes_answer = filled.answer.is_some()
+            || filled.label.is_some()
+            || (filled.prompt.is_some() && names_answer);
+        filled.generated = generated.filter(|_| !makes_answer);
         self.warnings.extend(filled.leak_warning());
         Ok(filled)
     }
@@ -230,7 +257,7 @@ impl Parser {
                 let [chosen, rejected] = *pair;
                 Line::Pair(Box::new([shaped(chosen)?, shaped(rejected)?]))
             }
-            prompt @ Line::Prompt(_) => prompt,
+            other @ (Line::Unended(_) | Line::Prompt(_)) => other,
         };
         if is_checked {
             if matches!(&line, Line::One(sample) if has_empty_answer(sample, &self.settings)) {
@@ -238,8 +265,25 @@ impl Parser {
             }
             refuse_media(&row, &columns)?;
         }
-        columns.unread().filter(|name| !filled.reads(name, &self.settings)).for_each(unread);
-        Ok(Some(line))
+        self.empty_prompts += u64::from(has_empty_prompt(&columns));
+        let others = columns.unread().filter(|name| !filled.reads(name, &self.settings));
+        match line {
+            Line::One(sample) if filled.generated.is_some() => {
+                others
+                    .filter(|name| !generated::is_covered(name, &row[*name], &sample))
+                    .for_each(unread);
+                Ok(match filled.generated {
+                    None | Some(Ending::Whole) => Some(Line::One(sample)),
+                    Some(Ending::CutInText) => Some(Line::Unended(sample)),
+                    // A chat template would close the reasoning.
+                    Some(Ending::CutBeforeText) => None,
+                })
+            }
+            line => {
+                others.for_each(unread);
+                Ok(Some(line))
+            }
+        }
     }
 
     /// Gives messages the standard names.
@@ -318,6 +362,13 @@ impl Parser {
             }
         }
     }
+}
+
+/// Returns whether the prompt was read from text columns, and all of them are empty.
+fn has_empty_prompt(columns: &Columns<'_>) -> bool {
+    let names = ["prompt", "instruction", "question", "input"].into_iter();
+    let mut read = names.filter(|name| columns.was_read(name)).peekable();
+    read.peek().is_some() && read.all(|name| columns.peek(name).is_none_or(is_blank))
 }
 
 /// Refuses media in the columns that the format did not read, and beside the content of messages.

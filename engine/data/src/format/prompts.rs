@@ -43,21 +43,35 @@ impl Parser {
         mut written: Map<String, Value>,
         mut unread: impl FnMut(&str),
     ) -> Result<Line, String> {
+        let original = self.given.generates.then(|| written.clone());
         let filled = self.fill(&mut written, false)?;
-        let Standard { row, placed, .. } = self.standard(written.clone(), &filled, &mut |_| {})?;
+        let Standard { mut row, placed, .. } =
+            self.standard(written.clone(), &filled, &mut |_| {})?;
         if let Some(format) = placed {
             self.format = format;
         } else if matches!(self.format, DataFormat::Auto | DataFormat::Kto) {
             self.format = DataFormat::Auto;
             self.format = format_of(&row, &self.settings.text_field, DataFormat::Auto)?;
         }
+        if self.given.generates {
+            // As in an evaluation, a text is a user's question, unless the recipe names a format of text.
+            let is_text =
+                matches!(self.given.format, DataFormat::PromptCompletion | DataFormat::Text);
+            self.asks_questions = !is_text && !row.contains_key("instruction");
+            let rewarded =
+                self.given.inherited.as_ref().and_then(|it| it.reward_columns.as_deref());
+            complete_question(&mut row, is_rewarded_context(rewarded.unwrap_or_default()));
+        }
         let is_question = self.format == DataFormat::Alpaca && !row.contains_key("instruction");
-        let line = self.prompt_line(written, row, &filled, &mut |name| {
+        let mut line = self.prompt_line(written, row, &filled, &mut |name| {
             if is_question && is_spelling_of(name, "context") {
                 unread(name);
             }
-        });
-        Ok(Line::Prompt(Box::new(line?)))
+        })?;
+        if let Some(original) = original {
+            line.record.add_original(original);
+        }
+        Ok(Line::Prompt(Box::new(line)))
     }
 
     /// Parses a `row` with standard names in the format of the file, which has it as `written`.
@@ -174,6 +188,35 @@ impl Parser {
             return Err(format!("`{name}` is empty; leave the row out"));
         }
         Ok(Row { input_ids: ids, labels: Vec::new() })
+    }
+}
+
+/// Returns whether `context` is among the columns that only the rewards of a model's training read.
+pub(super) fn is_rewarded_context(reward_columns: &[String]) -> bool {
+    reward_columns.iter().any(|name| is_spelling_of(name, "context"))
+}
+
+/// Makes text of a question that is a number, and adds its `context` unless the row `keeps_context`.
+pub(super) fn complete_question(row: &mut Map<String, Value>, keeps_context: bool) {
+    for name in ["question", "prompt"] {
+        if let Some(cell @ Value::Number(_)) = row.get_mut(name) {
+            *cell = cell.to_string().into();
+        }
+    }
+    if !keeps_context {
+        read_context_as_input(row);
+    }
+}
+
+/// Makes the `context` of a `question` its input, as `fleetune init` does.
+fn read_context_as_input(row: &mut Map<String, Value>) {
+    let context = written_name(row, "context").cloned();
+    let has_question = row.contains_key("question") && !row.contains_key("prompt");
+    if let Some(name) = context.filter(|name| has_question && row[name].is_string())
+        && row.get("input").is_none_or(is_blank)
+    {
+        let context = row.shift_remove(&name).unwrap_or_default();
+        row.insert("input".into(), context);
     }
 }
 

@@ -77,19 +77,31 @@ impl Prompts {
     /// If it cannot be read back.
     pub fn get(&self, i: usize) -> Result<Prompt> {
         let (row, record) = self.rows.with_record(i)?;
-        let (prompt, mut columns) = record.parse().map_err(|why| {
-            BasicError::machine(format!("the stored prompt {} cannot be read back: {why}", i + 1))
-        })?;
+        let (prompt, mut columns) = record.parse().map_err(unreadable(i))?;
         for name in self.rows.columns.iter() {
             columns.entry(name.as_str()).or_insert(Value::Null);
         }
         Ok(Prompt { input_ids: row.input_ids, prompt, columns })
     }
 
+    /// Reads the row of prompt `i` as its file has it.
+    ///
+    /// # Errors
+    /// If it cannot be read back. Only `task: generate` stores it.
+    pub fn original(&self, i: usize) -> Result<Map<String, Value>> {
+        self.rows.with_record(i)?.1.original().map_err(unreadable(i))
+    }
+
     /// Returns a hash that identifies the tokens, the columns and their order.
     #[must_use]
     pub fn hash(&self) -> BlobHash {
         self.rows.hash()
+    }
+}
+
+fn unreadable(i: usize) -> impl Fn(serde_json::Error) -> BasicError {
+    move |why| {
+        BasicError::machine(format!("the stored prompt {} cannot be read back: {why}", i + 1))
     }
 }
 

@@ -1,24 +1,33 @@
-//! Requests of the completions and chat routes, parsed and checked. Nothing here needs a tokenizer.
+//! Requests of all routes as one type, parsed and checked. Nothing here needs a tokenizer.
 
 mod chat;
 mod completion;
 mod fields;
+mod responses;
 mod sampling;
+mod score;
+mod token_query;
+mod tools;
 
 use std::sync::Arc;
 
-use axum::http::StatusCode;
+use fleetune_data::PromptEnd;
 use fleetune_model::decode::Sampling;
+use fleetune_spec::Endpoint;
+use fleetune_spec::recipe::response_schema;
 use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 pub(crate) use chat::Chat;
 pub(crate) use completion::{Completion, Prompt};
 pub(crate) use fields::Fields;
 pub(crate) use sampling::default_sampling;
+pub(crate) use score::Scoring;
+pub(crate) use token_query::TokenQuery;
 
 use self::fields::wrong;
 use crate::error::ApiError;
+use crate::schema_options::set_strictness;
 
 /// Size of the largest body of a request.
 pub const BODY_BYTES_MAX: usize = 4 << 20;
@@ -31,7 +40,7 @@ const COMPLETION_TOKENS_DEFAULT: usize = 16;
 
 /// Fields of OpenAI and of other servers that would change the answer, each with what to do
 /// instead.
-const UNSUPPORTED: [(&str, &str); 18] = [
+const UNSUPPORTED: &[(&str, &str)] = &[
     ("suffix", "put the model's tokens for filling in the middle into `prompt`"),
     ("functions", "use `tools`"),
     ("function_call", "use `tool_choice`"),
@@ -48,6 +57,21 @@ const UNSUPPORTED: [(&str, &str); 18] = [
     ("guided_grammar", "use `response_format`"),
     ("grammar", "use `response_format`"),
     ("json_schema", "use `response_format`"),
+    ("regex", "use `response_format`"),
+    ("ebnf", "use `response_format`"),
+    ("structural_tag", "use `tools` with `strict`"),
+    ("documents", "put them into a message, or into `chat_template_kwargs`"),
+    ("web_search_options", "the server runs no tools"),
+    ("prompt_embeds", "use `prompt`"),
+    ("return_tokens_as_token_ids", "use `return_token_ids`"),
+    ("logits_processors", "use `logit_bias`"),
+    ("stop_regex", "use `stop`"),
+    ("thinking_token_budget", "use `reasoning_effort`"),
+    ("mirostat", "use `top_p` or `min_p`"),
+    ("xtc_probability", "use `top_p` or `min_p`"),
+    ("dry_multiplier", "use `repetition_penalty`"),
+    ("no_repeat_ngram_size", "use `repetition_penalty`"),
+    ("adapter_id", "name the adapter as `model`"),
     ("lora", "name the adapter as `model`"),
     ("lora_path", "name the adapter as `model`"),
 ];
@@ -72,6 +96,8 @@ pub(crate) enum Input {
 pub(crate) struct ApiRequest {
     pub(crate) model: Option<String>,
     pub(crate) input: Input,
+    /// Question to the tokenizer, in place of generating.
+    pub(crate) query: Option<TokenQuery>,
     /// Choices for each prompt.
     pub(crate) n: usize,
     pub(crate) sampling: Sampling,
@@ -84,6 +110,8 @@ pub(crate) struct ApiRequest {
     pub(crate) schema: Option<Map<String, Value>>,
     /// Only requests with the same salt share prefixes in the KV cache.
     pub(crate) cache_salt: Option<String>,
+    /// The client's name for its end user, who gets a share of the caller's places.
+    pub(crate) user: Option<String>,
     pub(crate) format: Format,
     /// Names of the fields that were not read.
     pub(crate) ignored: Vec<String>,
@@ -93,6 +121,8 @@ pub(crate) struct ApiRequest {
 #[derive(Clone, Debug)]
 pub(crate) struct Format {
     pub(crate) route: Route,
+    /// Only on `/v1/responses`: members of the response that come from the request, as JSON.
+    pub(crate) repeated: Option<Arc<str>>,
     pub(crate) stream: Option<StreamOptions>,
     pub(crate) stop: Arc<[String]>,
     pub(crate) include_stop: bool,
@@ -104,6 +134,7 @@ pub(crate) struct Format {
     pub(crate) logprobs: Option<usize>,
     pub(crate) prompt_logprobs: Option<usize>,
     pub(crate) return_token_ids: bool,
+    pub(crate) scoring: Option<Scoring>,
 }
 
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
@@ -115,16 +146,35 @@ pub(crate) struct StreamOptions {
 impl ApiRequest {
     /// Parses a body. `fresh_seed` applies if it has no seed.
     pub(crate) fn parse(
-        route: Route,
+        endpoint: Endpoint,
         body: &[u8],
         defaults: &Sampling,
         fresh_seed: u64,
     ) -> Result<Self, ApiError> {
         let fields = &mut Fields::parse(body)?;
-        refuse_unsupported(fields)?;
+        let scoring = Scoring::read(endpoint, fields)?;
+        let is_responses = endpoint == Endpoint::Responses;
+        let repeated = is_responses.then(|| responses::translate(fields)).transpose()?;
+        let query = TokenQuery::read(endpoint, fields)?;
+        let has_turns = fields.has("messages") || fields.has("columns");
+        let route = match endpoint {
+            Endpoint::Chat | Endpoint::Responses => Route::ChatCompletions,
+            Endpoint::Tokenize if has_turns => Route::ChatCompletions,
+            _ if scoring.is_some_and(|it| it.is_chat) => Route::ChatCompletions,
+            _ => Route::Completions,
+        };
+        fields.refuse(UNSUPPORTED)?;
         let (input, max_tokens) = match route {
+            Route::Completions if scoring.is_some() => {
+                (Input::Completion(Completion::read(fields, "input")?), 0)
+            }
+            Route::ChatCompletions if scoring.is_some() => {
+                let chat = Chat::read(fields)?;
+                let end = scoring.and_then(|it| it.end).filter(|_| chat.end == PromptEnd::NewTurn);
+                (Input::Chat(Chat { end: end.unwrap_or(chat.end), ..chat }), 0)
+            }
             Route::Completions => {
-                (Input::Completion(Completion::read(fields)?), COMPLETION_TOKENS_DEFAULT)
+                (Input::Completion(Completion::read(fields, "prompt")?), COMPLETION_TOKENS_DEFAULT)
             }
             Route::ChatCompletions => (Input::Chat(Chat::read(fields)?), usize::MAX),
         };
@@ -134,7 +184,7 @@ impl ApiRequest {
         if let Some(best_of) = fields.value("best_of").filter(|best_of| *best_of != n) {
             return Err(wrong("best_of", &best_of, "the value of `n`"));
         }
-        let format = Format::read(route, fields)?;
+        let format = Format { scoring, ..Format::read(route, repeated, fields)? };
         if format.min_tokens > max_tokens {
             return Err(wrong("min_tokens", &format.min_tokens.into(), "at most `max_tokens`"));
         }
@@ -147,6 +197,7 @@ impl ApiRequest {
         Ok(Self {
             model: fields.take("model", "a name")?.filter(|name: &String| !name.is_empty()),
             input,
+            query,
             n,
             sampling: sampling::read(fields, defaults, fresh_seed)?,
             max_tokens,
@@ -154,8 +205,9 @@ impl ApiRequest {
             ignore_eos: fields.flag("ignore_eos")?.unwrap_or(false),
             truncate_prompt_tokens: fields
                 .within("truncate_prompt_tokens", 1..=u32::MAX as usize)?,
-            schema: schema(fields)?,
+            schema: schema(fields, format.schema_field())?,
             cache_salt: fields.take("cache_salt", "a text")?,
+            user: fields.value("user").map(|user| user.to_string()),
             format,
             ignored: fields.names().map(str::to_owned).collect(),
         })
@@ -170,18 +222,36 @@ impl ApiRequest {
     }
 }
 
-impl Route {
-    /// Returns the field that has the prompt.
-    pub(crate) fn prompt_field(self) -> &'static str {
-        match self {
-            Self::Completions => "prompt",
-            Self::ChatCompletions => "messages",
+impl From<Route> for Endpoint {
+    fn from(route: Route) -> Self {
+        match route {
+            Route::Completions => Self::Completions,
+            Route::ChatCompletions => Self::Chat,
         }
     }
 }
 
 impl Format {
-    fn read(route: Route, fields: &mut Fields) -> Result<Self, ApiError> {
+    /// Returns the field that has the prompt.
+    pub(crate) fn prompt_field(&self) -> &'static str {
+        match self.route {
+            Route::Completions if self.scoring.is_some() => "input",
+            Route::Completions => "prompt",
+            Route::ChatCompletions if self.repeated.is_some() => "input",
+            Route::ChatCompletions => "messages",
+        }
+    }
+
+    /// Returns the field that has the schema of the answer.
+    pub(crate) fn schema_field(&self) -> &'static str {
+        if self.repeated.is_some() { "text.format" } else { "response_format" }
+    }
+
+    fn read(
+        route: Route,
+        repeated: Option<Arc<str>>,
+        fields: &mut Fields,
+    ) -> Result<Self, ApiError> {
         let options = fields.take("stream_options", "an object with `include_usage`")?;
         let stream = (fields.flag("stream")? == Some(true)).then(|| options.unwrap_or_default());
         let prompt_logprobs = fields.within("prompt_logprobs", 0..=TOP_LOGPROBS_MAX)?;
@@ -209,6 +279,7 @@ impl Format {
         };
         Ok(Self {
             route,
+            repeated,
             stream,
             stop: stop_strings(fields)?.into(),
             include_stop: fields.flag("include_stop_str_in_output")?.unwrap_or(false),
@@ -217,23 +288,10 @@ impl Format {
             echo,
             logprobs,
             prompt_logprobs,
+            scoring: None,
             return_token_ids: fields.flag("return_token_ids")?.unwrap_or(false),
         })
     }
-}
-
-fn refuse_unsupported(fields: &mut Fields) -> Result<(), ApiError> {
-    // Clients send these values for a field that is not in use.
-    let unset = [json!(false), json!(""), json!([]), json!({})];
-    for (name, instead) in UNSUPPORTED {
-        if fields.value(name).is_some_and(|value| !unset.contains(&value)) {
-            let why = format!("`{name}` is not supported; {instead}");
-            return Err(
-                ApiError::new(StatusCode::BAD_REQUEST, "unsupported_parameter", why).param(name)
-            );
-        }
-    }
-    Ok(())
 }
 
 fn stop_strings(fields: &mut Fields) -> Result<Vec<String>, ApiError> {
@@ -250,15 +308,11 @@ fn stop_strings(fields: &mut Fields) -> Result<Vec<String>, ApiError> {
     }
 }
 
-fn schema(fields: &mut Fields) -> Result<Option<Map<String, Value>>, ApiError> {
-    let Some(format) = fields.value("response_format") else { return Ok(None) };
-    match (format["type"].as_str(), format["json_schema"]["schema"].as_object()) {
-        (Some("text"), _) => Ok(None),
-        (Some("json_object"), _) => Ok(Some(Map::from_iter([("type".into(), "object".into())]))),
-        (Some("json_schema"), Some(schema)) => Ok(Some(schema.clone())),
-        _ => {
-            let expected = "the `type` text, json_object, or json_schema with `json_schema.schema`";
-            Err(wrong("response_format", &format, expected))
-        }
+fn schema(fields: &mut Fields, name: &'static str) -> Result<Option<Map<String, Value>>, ApiError> {
+    let Some(format) = fields.value(name) else { return Ok(None) };
+    let mut schema = response_schema(&format).map_err(|expected| wrong(name, &format, expected))?;
+    if let Some(schema) = &mut schema {
+        set_strictness(schema, format["json_schema"]["strict"] == true);
     }
+    Ok(schema)
 }

@@ -1,11 +1,13 @@
-//! Text of answers: its stop strings and its grammar. `fleetune_data` reads its reasoning and its tool calls.
+//! Text of answers: its codec and its grammar. `fleetune_data` reads its reasoning, its stop strings and its tool calls.
 
 mod codec;
 mod grammar;
 mod lark;
-mod stop;
+mod metered;
+mod schema;
 
 pub(crate) use codec::Codec;
 pub(crate) use grammar::Grammar;
 pub(crate) use lark::Allowed;
-pub use stop::StopMatcher;
+pub(crate) use metered::Metered;
+pub use schema::SchemaGrammars;

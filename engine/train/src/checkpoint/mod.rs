@@ -24,7 +24,7 @@ pub use best_metric::{BestEval, BestMetric};
 pub(crate) use due::{Occasion, occasion};
 pub use folder::{latest, name_of, prune, write};
 pub(crate) use folder::{latest_by, remove, remove_after, write_with};
-pub(crate) use inputs::Inputs;
+pub(crate) use inputs::{Inputs, read_json};
 pub(crate) use manifest::verify_state;
 pub use manifest::{exists, verify};
 pub use state::{State, Totals};

@@ -102,14 +102,8 @@ impl Preflight {
     pub fn evaluation(&mut self, order: &EvalOrder, options: &EvalOptions) -> Result<Vec<String>> {
         let base = self.headers.base(&order.model, false)?;
         let how = order.quantization.unwrap_or(Quantization::AsStored { bfloat16: false });
-        let mut spec = base.spec.clone();
-        if let Some(folder) = &order.adapter {
-            let mut adapter = base.load(folder)?;
-            let fitted = base.expand_token_rows(&mut adapter).and_then(|()| adapter.fit(&spec));
-            spec = fitted.map_err(|error| error.at(folder.display()))?;
-            base.check_precision(&adapter, how, false)?;
-        }
-        base.check_reward_models(&options.reward_models, options.online(), how)?;
+        let spec = base.answering_with(order.adapter.as_deref(), how)?;
+        base.check_reward_models(&options.reward_models, options.recipe.as_ref(), how)?;
         let format = self.rows.format_of(&order.model)?;
         Candidate::check((format, &spec), order, options, self.rows.tasks_max(&order.data)?)
     }

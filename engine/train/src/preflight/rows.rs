@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use fleetune_data::{DataCheck, Extent, FormatFiles, Inspection, ModelFormat, PromptSets};
 use fleetune_shared::phase::Phase;
-use fleetune_shared::recipe::EvalStrategy;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::{FailureKind, ModelSpec, Recipe, TrainOrder};
 
@@ -41,7 +40,7 @@ pub(super) struct Rows {
 
 /// Data as a run has it.
 pub(super) struct Loaded {
-    format: Option<ModelFormat>,
+    pub(super) format: Option<ModelFormat>,
     pub(super) format_files: Arc<FormatFiles>,
     pub(super) data: TrainingData,
     pub(super) ends: Ends,
@@ -106,7 +105,14 @@ impl RowChecks {
         let key = (&rows.key, &recipe.evaluation.tasks, &recipe.evaluation.best.metric);
         let of_tasks = self.tasks.get(key, || {
             let (mut notes, _phase) = (Notes::default(), Phase::begin("checking tasks", 0));
-            setup::tasks(order, recipe, (spec, loaded.format.as_ref()), limit, &mut notes)?;
+            setup::tasks(
+                order,
+                recipe,
+                (spec, loaded.format.as_ref()),
+                &loaded.data,
+                limit,
+                &mut notes,
+            )?;
             Ok(notes)
         })?;
         notes.0.extend(of_tasks.0);
@@ -135,6 +141,9 @@ impl RowChecks {
         else {
             return Ok(None);
         };
+        if online.rewards.is_empty() {
+            return Ok(None);
+        }
         let format = rows.loaded.as_ref().ok().and_then(|loaded| loaded.format.as_ref());
         let (rewards, tokenizer) = (&online.rewards, format.map(ModelFormat::tokenizer));
         let tried = || RewardCheck::of_builtins(rewards, prompts, tokenizer, self.shown);
@@ -179,11 +188,8 @@ impl RowChecks {
 /// Checks that there are prompts for a generation and for an evaluation.
 fn check_prompts(data: &TrainingData, recipe: &Recipe) -> Result<()> {
     data.check_count(recipe)?;
-    let evaluates = recipe.evaluation.strategy != EvalStrategy::No || recipe.evaluation.on_start;
-    match (data, recipe.objective.online()) {
-        (TrainingData::Prompts(prompts), Some(online)) if evaluates => {
-            prompts.held_out.iter().try_for_each(|rows| check_held_out(&online.rewards, rows))
-        }
-        _ => Ok(()),
+    match data {
+        TrainingData::Prompts(prompts) => check_held_out(recipe, prompts),
+        TrainingData::Rows(_) => Ok(()),
     }
 }

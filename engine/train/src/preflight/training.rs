@@ -16,9 +16,10 @@ use super::outline::Outline;
 use super::rows::{RowChecks, Run};
 use crate::checkpoint::{self, Inputs, State};
 use crate::evaluate::check_metric;
+use crate::generation::Rows;
 use crate::objective_runner::ObjectiveRunner;
 use crate::resume::checkpoint_of;
-use crate::reward_check::RewardCheck;
+use crate::reward_check::{RewardCheck, dropout_warning};
 use crate::setup::base::hash_of_models;
 use crate::setup::method::{Planned, plan};
 use crate::setup::{TrainingData, fitted_recipe};
@@ -34,6 +35,9 @@ struct Findings {
     reward_warnings: Vec<String>,
     preview: Preview,
     outline: Outline,
+    /// Present for `task: generate`, whose outline has rows and no model.
+    generated: Option<Rows>,
+    is_partial: bool,
 }
 
 impl Checked {
@@ -60,7 +64,16 @@ impl Checked {
     /// # Errors
     /// If a file cannot be read or written.
     pub fn write_outline(&self, folder: &Path) -> Result<()> {
-        self.0.outline.write(folder)
+        match &self.0.generated {
+            Some(rows) => rows.write_outline(folder, self.0.is_partial),
+            None => self.0.outline.write(folder),
+        }
+    }
+
+    /// Returns the most tokens of a row that `task: generate` writes for the prompts that were read.
+    #[must_use]
+    pub fn generated_tokens_max(&self) -> Option<usize> {
+        self.0.generated.as_ref().map(Rows::tokens_max)
     }
 }
 
@@ -76,7 +89,10 @@ pub(super) fn check(
     let mut notes = Notes::default();
     let base = headers.base_of(order)?;
     let resumed = resumed(order, &mut notes)?;
-    let (spec, earlier) = (&base.spec, resumed.as_ref().map(|(_, state)| state));
+    let answering = order.init_adapter.as_deref().filter(|_| order.recipe.generates());
+    let vocab_size = base.answering_with(answering, order.recipe.quantization)?.vocab_size;
+    let spec = &ModelSpec { vocab_size, ..base.spec.clone() };
+    let earlier = resumed.as_ref().map(|(_, state)| state);
     let recipe = &fitted_recipe(order, spec, earlier, &mut notes)?;
     let check_resumable = |model: Option<_>, data: Option<_>| {
         let Some((folder, earlier)) = &resumed else { return Ok(()) };
@@ -89,7 +105,7 @@ pub(super) fn check(
     check_resumable(has_models.then(|| hash_of_models(order, spec)).transpose()?, None)?;
 
     notes.0.extend(head_warning(&order.model, spec)?);
-    let planned = plan(&base, order, recipe, &mut notes)?;
+    let planned = if recipe.generates() { None } else { plan(&base, order, recipe, &mut notes)? };
     if let Some(planned) = planned.as_ref().filter(|it| it.config.init_lora_weights.changes_base())
     {
         // A recipe can get its data type after this check.
@@ -97,7 +113,7 @@ pub(super) fn check(
         let typed = typed.map_err(|error| EngineError::input(error.to_string()))?;
         base.check_precision(&planned.adapter, typed.quantization, true)?;
     }
-    base.check_reward_models(&order.reward_models, recipe.objective.online(), recipe.quantization)?;
+    base.check_reward_models(&order.reward_models, Some(recipe), recipe.quantization)?;
     let mut adapters = order.reward_models.iter().chain(&order.init_adapter);
     if let Some((folder, earlier)) = &resumed
         && !adapters.any(|folder| base.weightless.contains(folder))
@@ -110,10 +126,10 @@ pub(super) fn check(
     let run = Run { order, recipe, spec, earlier };
     let rows = reader.check(run, &mut notes)?;
     let rewards = reader.rewards(run, &rows)?;
-    let warnings = rewards.iter().flat_map(RewardCheck::warnings);
+    let warnings = rewards.iter().flat_map(RewardCheck::warnings).chain(dropout_warning(recipe));
     let reward_warnings = Vec::from_iter(warnings.map(|warning| format!("warning: {warning}")));
     notes.0.extend_from_slice(&reward_warnings);
-    let (mut format, mut stop_ids) = Default::default();
+    let (mut format, mut stop_ids, mut generated) = Default::default();
     if let Ok(loaded) = &rows.loaded {
         check_resumable(None, earlier.filter(|_| !rows.is_partial).map(|_| loaded.data.hash()))?;
         if let TrainingData::Rows(sets) = &loaded.data
@@ -132,6 +148,9 @@ pub(super) fn check(
             };
             loaded.ends.check_learnable(cannot_learn, spec, &recipe.method, &mut notes)?;
         }
+        if recipe.generates() {
+            generated = Some(Rows::new(recipe, loaded.format.as_ref(), &loaded.data)?);
+        }
         (format, stop_ids) = (Arc::clone(&loaded.format_files), loaded.ends.ids());
     }
     let (base, adapter) = (order.model.clone(), planned.map(|planned| planned.config));
@@ -142,6 +161,8 @@ pub(super) fn check(
         reward_warnings,
         preview: rows.report.preview.clone(),
         outline,
+        generated,
+        is_partial: rows.is_partial,
     })))
 }
 

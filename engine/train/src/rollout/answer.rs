@@ -14,7 +14,7 @@ pub(super) struct Answer {
     pub(super) prompt: Vec<u32>,
     /// Its tokens, at least one, with the one that ended it.
     pub(super) tokens: Vec<u32>,
-    /// Whether its last token is a stop token.
+    /// Whether its last token is a stop token, or completes a stop string.
     pub(super) ended: bool,
     /// Whether the loss leaves it out.
     pub(super) masked: bool,

@@ -1,6 +1,6 @@
 //! Settings and rewards that all parts of a rollout read.
 
-use fleetune_data::{ModelFormat, Prompt, Reply, ScoredTexts};
+use fleetune_data::{ModelFormat, Prompt, Reply, ReplyReader, ScoredTexts};
 use fleetune_estimate::RunDecoders;
 use fleetune_model::Model;
 use fleetune_model::generate::TextCodec;
@@ -12,6 +12,11 @@ use super::passes::PassLimits;
 use crate::Result;
 use crate::scoring::Scorer;
 use crate::setup::{PromptData, Setup};
+
+pub(super) fn steps_per_epoch(prompts: &PromptData) -> u64 {
+    let settings = &prompts.online.generation;
+    (prompts.train.len() / settings.prompts()) as u64 * settings.steps()
+}
 
 /// The parts of a run that no step changes.
 pub(super) struct Context<'a> {
@@ -124,12 +129,17 @@ impl<'a> Context<'a> {
         remarks
     }
 
+    /// Returns the reader of an answer, unless the model has no tokenizer.
+    pub(super) fn reader(&self, prompt: &Prompt) -> Result<Option<ReplyReader<'_>>> {
+        let Some(codec) = &self.codec else { return Ok(None) };
+        let reader = codec.reader(&prompt.input_ids, &prompt.reply_context(&self.data)?)?;
+        Ok(Some(reader.with_stops(self.recipe.stop_strings().into(), true)))
+    }
+
     /// Reads an answer, and returns it with its row.
     pub(super) fn reward_input(&self, prompt: &Prompt, answer: &[u32]) -> Result<RewardInput> {
-        let reply = match &self.codec {
-            Some(codec) => {
-                codec.reader(&prompt.input_ids, &prompt.reply_context(&self.data)?)?.read(answer)?
-            }
+        let reply = match self.reader(prompt)? {
+            Some(reader) => reader.read(answer)?,
             None => Reply::plain(&self.text(answer)?),
         };
         let asked = match &prompt.prompt {

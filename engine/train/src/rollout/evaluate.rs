@@ -10,8 +10,9 @@ use super::companions::Companions;
 use super::context::Context;
 use super::prepare::fill_logps;
 use super::report::generation_metrics;
-use super::sample::{Draw, seed_of};
+use super::sample::Draw;
 use super::score::{Scored, sample_and_score};
+use crate::answering::seed_of;
 use crate::checkpoint::State;
 use crate::objective::{MetricAccumulator, kl_estimate};
 use crate::step_source::{Halt, Metrics};
@@ -47,9 +48,9 @@ pub(super) fn evaluate(
             companions.with_reference(model, fill).transpose()?;
             answers.iter().for_each(|answer| add_kl(context, answer, &mut kl));
         }
-        all.extend(found.into_iter().map(|Scored { answer, scores, reward, .. }| {
+        all.extend(found.into_iter().map(|Scored { answer, scores, reward, logged, .. }| {
             let answer = Answer { tokens: answer.tokens, ended: answer.ended, ..Answer::default() };
-            Scored { answer, scores, reward, input: Default::default() }
+            Scored { answer, scores, reward, logged, input: Default::default() }
         }));
         phase.advance();
     }
@@ -71,7 +72,7 @@ fn add_kl(context: &Context<'_>, answer: &Answer, metrics: &mut MetricAccumulato
     let estimator = match &context.online.algorithm {
         Algorithm::Grpo(_) => KlEstimator::K3,
         Algorithm::Ppo(ppo) => ppo.kl_estimator,
-        Algorithm::Rloo(_) | Algorithm::OnlineDpo(_) => KlEstimator::K1,
+        Algorithm::Rloo(_) | Algorithm::OnlineDpo(_) | Algorithm::Generate => KlEstimator::K1,
     };
     let each = answer.old.iter().zip(&answer.reference);
     let kl = each.map(|(logp, reference)| kl_estimate(estimator, *logp, *reference));

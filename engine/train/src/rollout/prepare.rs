@@ -23,7 +23,7 @@ pub(super) fn needs_pass(context: &Context<'_>, answer: &Answer) -> bool {
         Algorithm::Grpo(grpo) => {
             grpo.beta != 0.0 || context.has_entropy_bonus() || context.online.couples_rows()
         }
-        Algorithm::Rloo(_) => false,
+        Algorithm::Rloo(_) | Algorithm::Generate => false,
         Algorithm::OnlineDpo(_) | Algorithm::Ppo(_) => true,
     };
     !answer.masked && (whatever_advantage || answer.advantage != 0.0)
@@ -88,7 +88,7 @@ pub(super) fn prepare(
                 |model: &mut Model| fill_targets(context, ppo, model, &mut needed, observer);
             metrics = companions.with_value(model, targets).transpose()?.unwrap_or_default();
         }
-        Algorithm::Grpo(_) | Algorithm::OnlineDpo(_) => {}
+        Algorithm::Grpo(_) | Algorithm::OnlineDpo(_) | Algorithm::Generate => {}
     }
     Ok(metrics.means())
 }

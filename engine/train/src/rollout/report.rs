@@ -20,6 +20,10 @@ pub(super) fn generation_metrics(
     group: usize,
 ) -> Metrics {
     let mut metrics = reward_metrics(context.online, &by_reward(answers), &totals(answers), group);
+    for name in answers.iter().flat_map(|scored| scored.logged.keys()) {
+        let values = answers.iter().filter_map(|scored| scored.logged.get(name).copied());
+        metrics.entry(name.clone()).or_insert_with(|| Moments::of(values).mean);
+    }
     let answers = answers.iter().map(|scored| &scored.answer);
     for (name, only_ended) in [("length", false), ("terminated_length", true)] {
         let lengths =
@@ -36,7 +40,7 @@ pub(super) fn generation_metrics(
     metrics.extend(match context.online.algorithm {
         Algorithm::Ppo(_) => Some(("val/num_eos_tokens".into(), ended)),
         Algorithm::OnlineDpo(_) => Some(("val/contain_eos_token".into(), ended / all)),
-        Algorithm::Grpo(_) | Algorithm::Rloo(_) => None,
+        Algorithm::Grpo(_) | Algorithm::Rloo(_) | Algorithm::Generate => None,
     });
     metrics
 }

@@ -2,12 +2,13 @@
 
 use fleetune_data::Prompt;
 use fleetune_model::Model;
-use fleetune_model::decode::{Decoder, Event, Request, Sampling};
+use fleetune_model::decode::{Decoder, End, Request};
 use fleetune_shared::DecodeLimits;
 use fleetune_shared::phase::Phase;
 
 use super::answer::Answer;
 use super::context::Context;
+use crate::answering::{Answering, Decoded, sampling};
 use crate::step_source::Halt;
 use crate::{EngineError, Observer, Result};
 
@@ -15,12 +16,6 @@ use crate::{EngineError, Observer, Result};
 pub(super) struct Draw {
     pub(super) prompt: Prompt,
     pub(super) seed: u64,
-}
-
-/// Returns a seed that depends on all of `parts`.
-pub(super) fn seed_of(parts: [u64; 4]) -> u64 {
-    let hash = blake3::hash(parts.map(u64::to_le_bytes).as_flattened());
-    u64::from_le_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
 }
 
 /// Creates a decoder with its whole cache, for prompts of up to `prompt_tokens`.
@@ -63,7 +58,7 @@ pub(super) fn sample(
         None => decode(context, model, draws, &mut answers, observer)?,
     }
     for answer in &mut answers {
-        answer.ended = answer.tokens.last().is_some_and(|last| context.stop_ids.contains(last));
+        answer.ended |= answer.tokens.last().is_some_and(|last| context.stop_ids.contains(last));
     }
     Ok(answers)
 }
@@ -77,45 +72,33 @@ fn decode(
 ) -> Result<(), Halt> {
     let (settings, group) = (&context.online.generation, answers.len() / draws.len());
     let longest = draws.iter().map(|draw| draw.prompt.input_ids.len()).max().unwrap_or(0);
-    let mut decoder = decoder(context, model, longest)?;
+    let mut answering = Answering::new(decoder(context, model, longest)?);
     let phase = Phase::begin("sampling answers", answers.len() * settings.max_completion_length);
-    let request = |at: usize| {
-        let sampling = Sampling {
-            temperature: settings.temperature,
-            top_k: settings.top_k,
-            top_p: settings.top_p,
-            min_p: settings.min_p,
-            repetition_penalty: settings.repetition_penalty,
-            seed: draws[at / group].seed,
-            choice: (at % group) as u64,
-            ..Sampling::default()
-        };
-        Request {
-            prompt: draws[at / group].prompt.input_ids.clone(),
-            sampling,
-            max_new_tokens: settings.max_completion_length,
-            stop_ids: context.stop_ids.clone(),
-            for_training: true,
-            ..Request::default()
+    for Draw { prompt, seed } in draws {
+        for choice in 0..group {
+            let request = Request {
+                prompt: prompt.input_ids.clone(),
+                sampling: sampling(settings, *seed, choice),
+                max_new_tokens: settings.max_completion_length,
+                stop_ids: context.stop_ids.clone(),
+                for_training: true,
+                ..Request::default()
+            };
+            let has_stops = !context.recipe.stop_strings().is_empty();
+            answering.submit(
+                model,
+                request,
+                if has_stops { context.reader(prompt)? } else { None },
+            )?;
         }
-    };
-    decoder.run(model, (0..answers.len()).map(request), |events| {
-        for (at, event) in events {
-            let answer = &mut answers[at];
-            match event {
-                Event::Token(token) => {
-                    phase.advance();
-                    answer.tokens.push(token.id);
-                    answer.sampled_logps.extend(token.logprob.map(f64::from));
-                    answer.sampled_entropies.extend(token.entropy.map(f64::from));
-                }
-                Event::Finished(_) => {
-                    (answer.tokens.len()..settings.max_completion_length)
-                        .for_each(|_| phase.advance());
-                }
-                _ => {}
-            }
-        }
+    }
+    let decoded = answering.finish(model, |passed| {
+        (0..passed.tokens).for_each(|_| phase.advance());
         Halt::if_requested(observer)
-    })
+    })?;
+    for (answer, Decoded { ids, logps, entropies, end, .. }) in answers.iter_mut().zip(decoded) {
+        (answer.tokens, answer.ended) = (ids, end == End::Stop);
+        (answer.sampled_logps, answer.sampled_entropies) = (logps, entropies);
+    }
+    Ok(())
 }

@@ -17,7 +17,7 @@ use crate::resume::checkpoint_of;
 use crate::setup::Setup;
 use crate::{EngineError, Observer, Result};
 
-/// Runs a training order.
+/// Runs a training order, or one of `task: generate`.
 ///
 /// The observer receives all events except [`TrainerEvent::Failed`]. A failed run returns an error
 /// and leaves only checkpoints and metrics in the output folder. If a reward fails, the last
@@ -44,6 +44,9 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
     let _retain_blocks = RetainBlocks::begin();
     let resume = checkpoint_of(order, observer)?;
     let earlier = resume.as_deref().map(State::read).transpose()?;
+    if order.recipe.generates() {
+        return crate::generation::generate(order, ops, resume.as_deref().zip(earlier), observer);
+    }
     let (setup, model) = Setup::of(order, ops, earlier.as_ref(), observer)?;
     let mut run = open::open(order, &setup, model, resume.as_deref().zip(earlier), observer)?;
     match run.train(begun, observer) {

@@ -1,6 +1,8 @@
 //! Data of a run: rows to learn from, or prompts to answer.
 
-use fleetune_data::{DataStats, Datasets, Inspection, PromptSets, Prompts, RecipeData, RowRules};
+use fleetune_data::{
+    DataStats, Dataset, Datasets, Inspection, PromptSets, Prompts, RecipeData, RowRules,
+};
 use fleetune_shared::recipe::{Objective, Online, PromptStyle};
 use fleetune_shared::{BlobHash, Recipe, TrainerEvent};
 
@@ -55,7 +57,7 @@ impl TrainingData {
             return Ok(());
         };
         let (found, needed) = (prompts.train.len(), online.generation.prompts());
-        if found >= needed {
+        if found >= needed || recipe.generates() {
             return Ok(());
         }
         let key = match recipe.file().generation_batch_size {
@@ -66,6 +68,14 @@ impl TrainingData {
             "the data has {found} prompts to train on, and one generation takes {needed}; add prompts, \
              or lower `{key}`"
         )))
+    }
+
+    /// Returns the held-out rows, unless they are prompts.
+    pub(super) fn held_out_rows(&self) -> Option<&Dataset> {
+        match self {
+            Self::Rows(rows) => rows.held_out.as_ref(),
+            Self::Prompts(_) => None,
+        }
     }
 
     /// Returns the statistics of the training data.
@@ -101,7 +111,7 @@ impl TrainingData {
     }
 
     /// Logs the statistics and the notes of the data.
-    pub(super) fn describe(&self, recipe: &Recipe, observer: &mut dyn Observer) {
+    pub(crate) fn describe(&self, recipe: &Recipe, observer: &mut dyn Observer) {
         let mut log = |message| observer.event(TrainerEvent::Log { message });
         let DataStats { rows, tokens, supervised, longest, dropped, truncated, .. } = self.stats();
         let lost = format!("{dropped} dropped, {truncated} truncated");

@@ -195,7 +195,8 @@ impl Scores {
         let context_tokens = spec.max_position_embeddings;
         let limits =
             DecodeLimits { context_tokens, ..DecodeLimits::for_serving(spec, Device::Cpu) };
-        let measurement = Measurement { weights, codec, settings, limits, allocates_cache: false };
+        let measurement =
+            Measurement { weights, codec, settings, stops: &[], limits, allocates_cache: false };
         let answers = measurement.run(&tasks, self, &mut |_, _| Ok(()));
         Ok(answers.map_err(|halt| halt.into_error(0))?.pop().map(|it| it.response.reply.content))
     }

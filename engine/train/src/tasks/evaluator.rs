@@ -1,6 +1,6 @@
 //! Evaluation of stored weights: one loaded base, and any number of its adapters.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use fleetune_compute::memory::{self, MemoryLimit, RetainBlocks};
@@ -12,7 +12,9 @@ use fleetune_model::generate::{
     AdaptedModel, End, LoadedAdapter, Settings, TextCodec, decoding_backend, weights_warning,
 };
 use fleetune_model::{Model, adapter};
-use fleetune_shared::{ByteSize, Device, EvalOrder, ModelSpec, TrainerEvent, runtime_bytes};
+use fleetune_shared::{
+    BasicError, ByteSize, Device, EvalOrder, ModelSpec, TrainerEvent, runtime_bytes,
+};
 
 use super::encode::{Encoded, at};
 use super::measure::{Answered, Measurement};
@@ -22,7 +24,7 @@ use super::report::Report;
 use super::rewards::{Rewards, check_columns};
 use super::scores::Scores;
 use crate::step_source::Halt;
-use crate::{Observer, Result};
+use crate::{EngineError, Observer, Result};
 
 /// An adapter, or the base alone, with the tasks as it is asked them.
 #[derive(Debug)]
@@ -116,6 +118,7 @@ impl Candidate {
 /// Loaded base of an order.
 pub struct Evaluator<'a> {
     order: &'a EvalOrder,
+    options: &'a EvalOptions,
     model: Model,
     rewards: Option<Rewards<'a>>,
     pub(super) device_name: String,
@@ -140,7 +143,7 @@ impl<'a> Evaluator<'a> {
         let model = Model::load_for_decoding(&order.model, order.quantization, ops.clone())?;
         let rewards = Rewards::load(options, &model, &order.model)?;
         let memory = order.memory_bytes_limit;
-        Ok(Self { order, model, rewards, device_name, ops, memory, _limit: limit })
+        Ok(Self { order, options, model, rewards, device_name, ops, memory, _limit: limit })
     }
 
     /// Measures a candidate. `observer` gets notes and scores external rewards; `on_progress` gets the
@@ -155,6 +158,42 @@ impl<'a> Evaluator<'a> {
         observer: &mut dyn Observer,
         on_progress: &mut dyn FnMut(usize, usize),
     ) -> Result<Report> {
+        self.measure_with(candidate, true, observer, on_progress)
+    }
+
+    /// Measures the base for a comparison with `adapter`, which has given `report`. Returns `None` if
+    /// that has no metric, if the options skip the base, or with a warning if the base refuses a row.
+    ///
+    /// # Errors
+    /// As [`Self::measure`], except for those of the input.
+    pub fn measure_base(
+        &mut self,
+        (adapter, report): (&Path, &Report),
+        observer: &mut dyn Observer,
+        on_progress: &mut dyn FnMut(usize, usize),
+    ) -> Result<Option<Report>> {
+        if self.options.skips_base || report.values.is_empty() {
+            return Ok(None);
+        }
+        let both = Candidate::read_all(self.order, self.options, &[None, Some(adapter.into())]);
+        let base = both.map(|mut both| both.remove(0));
+        match base.and_then(|base| self.measure_with(base, false, observer, on_progress)) {
+            Err(EngineError::Basic(BasicError::Input(why))) => {
+                log(observer, [format!("warning: the base is not measured: {why}")]);
+                Ok(None)
+            }
+            report => report.map(Some),
+        }
+    }
+
+    /// Measures a candidate. The observer hears of it only if it `is_announced`.
+    fn measure_with(
+        &mut self,
+        candidate: Candidate,
+        is_announced: bool,
+        observer: &mut dyn Observer,
+        on_progress: &mut dyn FnMut(usize, usize),
+    ) -> Result<Report> {
         let (order, model) = (self.order, &self.model);
         let adapter = candidate.adapter.as_deref().map(adapter::load).transpose()?;
         let warning = weights_warning(&order.model, model.spec(), adapter.as_ref())?;
@@ -162,8 +201,10 @@ impl<'a> Evaluator<'a> {
         let weights = AdaptedModel { model, adapter: adapter.as_ref() };
         let (spec, max_new_tokens) = (weights.spec(), order.max_new_tokens);
         let (codec, tasks, notes) = candidate.encode(&spec, max_new_tokens)?;
-        log(observer, notes.into_iter().chain(warning.map(|text| format!("warning: {text}"))));
-        observer.event(TrainerEvent::Started { step: 0, steps_total: tasks.len() as u64 });
+        if is_announced {
+            log(observer, notes.into_iter().chain(warning.map(|text| format!("warning: {text}"))));
+            observer.event(TrainerEvent::Started { step: 0, steps_total: tasks.len() as u64 });
+        }
 
         let (answers, tokens) = Encoded::demand(&tasks, max_new_tokens);
         let sizing = EvalSizing::new(&spec, order.quantization, order.device, answers, tokens);
@@ -171,6 +212,7 @@ impl<'a> Evaluator<'a> {
             self.memory = take_free_memory(&*self.ops, sizing.useful())?;
         }
         let measurement = Measurement {
+            stops: self.options.recipe.as_ref().map_or(&[], |recipe| recipe.stop_strings()),
             weights,
             codec: &codec,
             settings: &Settings { max_new_tokens, ..Settings::default() },
@@ -184,14 +226,13 @@ impl<'a> Evaluator<'a> {
             Halt::if_requested(observer)
         });
         let answers = answers.map_err(|halt| halt.into_error(0))?;
-        log(observer, cut_off(&answers, max_new_tokens));
+        log(observer, cut_off(&answers, max_new_tokens).filter(|_| is_announced));
 
-        let mut report = Report::new(&scores, &tasks, &answers, &codec)?;
-        if let Some(rewards) = &mut self.rewards {
-            let found = rewards.score(&mut self.model, &codec, &tasks, &answers, observer);
-            report.add_rewards(&found.map_err(|halt| halt.into_error(0))?);
-        }
-        Ok(report)
+        let rewards = self.rewards.as_mut();
+        let rewards =
+            rewards.map(|it| it.score(&mut self.model, &codec, &tasks, &answers, observer));
+        let rewards = rewards.transpose().map_err(|halt| halt.into_error(0))?;
+        Report::new(&scores, &tasks, &answers, rewards.as_ref(), &codec)
     }
 }
 

@@ -3,18 +3,22 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use fleetune_data::ModelFormat;
+use fleetune_analysis::are_labels;
+use fleetune_data::{Markup, ModelFormat, Reply};
 use fleetune_estimate::RunDecoders;
 use fleetune_model::Model;
 use fleetune_model::generate::{AdaptedModel, Likelihood, Settings, TextCodec};
-use fleetune_shared::recipe::{Prompting, TASK_METRICS, eval_metric_name, is_task_metric};
+use fleetune_shared::recipe::{
+    Objective, Prompting, eval_metric_name, is_task_metric, task_metrics,
+};
 use fleetune_shared::{DecodeLimits, Estimate, ModelSpec, Recipe};
 
 use super::encode::{Encoded, at};
-use super::item::Item;
+use super::item::{Expected, Item, Texts};
 use super::measure::Measurement;
 use super::options::EvalOptions;
 use super::read::TaskSet;
+use super::report::{MACRO_F1, Report};
 use super::scores::Scores;
 use crate::step_source::{Halt, Metrics};
 use crate::{EngineError, Observer, Result};
@@ -53,8 +57,9 @@ fn require_metric<'a>(
             scores.count_answer(false);
         }
     }
-    let (measured, metric) = (metrics(&scores), eval_metric_name(&recipe.evaluation.best.metric));
-    if is_task_metric(&metric) && !measured.contains_key(&metric) {
+    let measured = metrics(&scores.values());
+    let metric = eval_metric_name(&recipe.evaluation.best.metric);
+    if is_task_metric(&metric) && !selects_by_labels(recipe) && !measured.contains_key(&metric) {
         return Err(EngineError::input(format!(
             "the rows of `eval_tasks` give `{}`, but not `{metric}`; choose one of these metrics, or add rows \
              with `choices` for accuracy, or with `answer` or `pattern` for exact match, which training rows give \
@@ -65,11 +70,51 @@ fn require_metric<'a>(
     Ok(())
 }
 
+/// Returns whether the loss of the tasks would be that of the held-out rows again, and selects nothing.
+fn repeats_eval_loss(recipe: &Recipe) -> bool {
+    let settings = &recipe.evaluation;
+    matches!(recipe.objective, Objective::Sft(_))
+        && settings.tasks.as_ref().is_some_and(|tasks| tasks.file().is_none())
+        && eval_metric_name(&settings.best.metric) != "eval_tasks_loss"
+}
+
+fn selects_by_labels(recipe: &Recipe) -> bool {
+    eval_metric_name(&recipe.evaluation.best.metric) == eval_metric_name(MACRO_F1)
+}
+
+/// Checks that the tasks expect labels, if the recipe's `metric_for_best_model` needs them.
+fn require_labels(tasks: &[Encoded], markup: Markup, recipe: &Recipe) -> Result<()> {
+    let of_reply = |task: &Encoded| match task.prompt.as_ref().and(task.item.expected.as_ref())? {
+        Expected::Message(message) => {
+            let reply = Reply::of_message(message, markup);
+            Some(if reply.tool_calls().is_empty() { reply.content } else { String::new() })
+        }
+        Expected::Pattern(_) => Some(String::new()),
+    };
+    let of_choice = |task: &Encoded| match task.item.texts.as_ref()? {
+        Texts::Choices { choices, answer, .. } => Some(choices[*answer].clone()),
+        Texts::Bare(_) | Texts::Example(_) => None,
+    };
+    let mut expected = Vec::from_iter(tasks.iter().filter_map(of_reply));
+    if expected.is_empty() {
+        expected.extend(tasks.iter().filter_map(of_choice));
+    }
+    if !selects_by_labels(recipe) || are_labels(expected.iter().map(String::as_str)) {
+        return Ok(());
+    }
+    Err(EngineError::input(format!(
+        "`eval_macro_f1` needs labels, which the {} expected answers that fit `eval_max_new_tokens` \
+         are not: 2 to 1,000 different short lines, with two rows for each on average; evaluate on \
+         more rows, or choose `eval_exact_match`",
+        expected.len()
+    )))
+}
+
 /// Returns scores by their names in a training run.
-fn metrics(scores: &Scores) -> Metrics {
-    let values = BTreeMap::from_iter(scores.values());
+fn metrics(values: &[(impl AsRef<str>, f64)]) -> Metrics {
+    let values = BTreeMap::from_iter(values.iter().map(|(name, value)| (name.as_ref(), *value)));
     let named = |(name, own): (&str, &str)| Some((name.to_owned(), *values.get(own)?));
-    TASK_METRICS.into_iter().filter_map(named).collect()
+    task_metrics().filter_map(named).collect()
 }
 
 /// Tasks of a run. They give the values of `fleetune eval` for the same weights.
@@ -97,13 +142,17 @@ impl TrainingTasks {
         let set = TaskSet::read(path, &format, &EvalOptions { limit, ..options_of(recipe) })?;
         set.check_graded().map_err(EngineError::input)?;
         let (codec, limits) = (TextCodec::of(format, spec)?, DecodeLimits::for_tasks(recipe));
-        let (tasks, notes) = Encoded::all(set, &codec, spec, max_new_tokens)?;
+        let (mut tasks, notes) = Encoded::all(set, &codec, spec, max_new_tokens)?;
         // Rows beyond the limit can give the metric.
         if limit != Some(tasks.len()) {
             require_metric(tasks.iter().map(|task| (&task.item, task.prompt.is_some())), recipe)?;
+            require_labels(&tasks, codec.markup(), recipe)?;
         }
         for task in &tasks {
             check_length(task, limits.context_tokens, max_new_tokens).map_err(at(&task.item))?;
+        }
+        if repeats_eval_loss(recipe) {
+            tasks.iter_mut().filter(|it| it.item.has_loss()).for_each(|it| it.item.texts = None);
         }
         let settings = Settings { max_new_tokens, ..Settings::default() };
         Ok((Self { tasks, codec, limits, settings, grown: None }, notes))
@@ -117,9 +166,14 @@ impl TrainingTasks {
         Self { limits, grown: is_larger.then(|| decoders.estimate(&limits)), ..self }
     }
 
-    /// Returns the metrics of the model.
-    pub(crate) fn evaluate(&self, model: &Model, observer: &dyn Observer) -> Result<Metrics, Halt> {
+    /// Returns the metrics of the model, and its answers as JSON lines.
+    pub(crate) fn evaluate(
+        &self,
+        model: &Model,
+        observer: &dyn Observer,
+    ) -> Result<(Metrics, String), Halt> {
         let measurement = Measurement {
+            stops: &[],
             weights: AdaptedModel { model, adapter: None },
             codec: &self.codec,
             settings: &self.settings,
@@ -127,8 +181,10 @@ impl TrainingTasks {
             allocates_cache: true,
         };
         let mut scores = Scores::default();
-        measurement.run(&self.tasks, &mut scores, &mut |_, _| Halt::if_requested(observer))?;
-        Ok(metrics(&scores))
+        let answers =
+            measurement.run(&self.tasks, &mut scores, &mut |_, _| Halt::if_requested(observer))?;
+        let report = Report::new(&scores, &self.tasks, &answers, None, &self.codec)?;
+        Ok((metrics(&report.values), report.lines))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use fleetune_compute::memory;
 use fleetune_data::ReplyContext;
-use fleetune_model::decode::{Decoder, End, Event};
+use fleetune_model::decode::Decoder;
 use fleetune_model::generate::{AdaptedModel, Response, Settings, TextCodec};
 use fleetune_shared::DecodeLimits;
 use fleetune_shared::phase::Phase;
@@ -12,6 +12,7 @@ use super::item::Expected;
 use super::scores::Scores;
 use super::verdict::Verdict;
 use crate::Result;
+use crate::answering::{Answering, Decoded};
 use crate::step_source::Halt;
 
 /// Generated answer to a task.
@@ -27,6 +28,8 @@ pub(super) struct Measurement<'a> {
     pub(super) weights: AdaptedModel<'a>,
     pub(super) codec: &'a TextCodec,
     pub(super) settings: &'a Settings,
+    /// Texts that end an answer.
+    pub(super) stops: &'a [String],
     pub(super) limits: DecodeLimits,
     /// Whether the KV cache is allocated at once, so that it needs no free memory later.
     pub(super) allocates_cache: bool,
@@ -67,44 +70,34 @@ impl Measurement<'_> {
         tasks: &[Encoded],
         advance: &mut dyn FnMut(usize) -> Result<(), Halt>,
     ) -> Result<Vec<Answered>, Halt> {
-        let (model, mut asked, mut requests) = (self.weights.model, Vec::new(), Vec::new());
-        for (index, Encoded { item, prompt, .. }) in tasks.iter().enumerate() {
-            let Some((question, prompt)) = item.question.as_ref().zip(prompt.as_ref()) else {
-                continue;
-            };
-            let request = self.weights.request(prompt.clone(), self.settings, self.codec);
-            request.check(model, &self.limits).map_err(at(item))?;
-            requests.push(request);
-            asked.push((index, question, prompt));
-        }
-        if requests.is_empty() {
+        let asked = Vec::from_iter(tasks.iter().enumerate().filter_map(|(index, task)| {
+            Some((index, &task.item, task.item.question.as_ref()?, task.prompt.as_ref()?))
+        }));
+        if asked.is_empty() {
             return Ok(Vec::new());
         }
+        let model = self.weights.model;
         let mut decoder = Decoder::new(model, self.limits)?;
         if self.allocates_cache {
             decoder.allocate_cache(model)?;
         }
-        let mut generated = vec![(Vec::new(), End::Length); requests.len()];
-        decoder.run(model, requests, |events| {
-            let mut finished = 0;
-            for (index, event) in events {
-                match event {
-                    Event::Token(token) => generated[index].0.push(token.id),
-                    Event::Finished(end) => (generated[index].1, finished) = (end, finished + 1),
-                    _ => {}
-                }
-            }
-            advance(finished)
-        })?;
-        let mut answers = Vec::with_capacity(asked.len());
-        for ((task, question, prompt), (ids, end)) in asked.into_iter().zip(generated) {
-            let expected = tasks[task].item.expected.as_ref();
-            let context = match expected {
+        let mut answering = Answering::new(decoder);
+        for &(_, item, question, prompt) in &asked {
+            let context = match &item.expected {
                 Some(Expected::Message(message)) => ReplyContext::of(question).expecting(message),
                 _ => ReplyContext::of(question),
             };
-            let reply = self.codec.reader(prompt, &context)?.read(&ids)?;
-            let verdict = expected.map(|it| Verdict::of(it, &reply, self.codec.markup()));
+            let request = self.weights.request(prompt.clone(), self.settings, self.codec);
+            let reader = self.codec.reader(prompt, &context)?.with_stops(self.stops.into(), true);
+            answering.submit(model, request, Some(reader)).map_err(at(item))?;
+        }
+        let decoded = answering.finish(model, |passed| advance(passed.answers))?;
+        let mut answers = Vec::with_capacity(asked.len());
+        for ((task, item, _, prompt), Decoded { ids, end, reply, .. }) in
+            asked.into_iter().zip(decoded)
+        {
+            let verdict =
+                item.expected.as_ref().map(|it| Verdict::of(it, &reply, self.codec.markup()));
             let response = Response::new(prompt.clone(), ids, end, reply);
             answers.push(Answered { task, response, verdict });
         }

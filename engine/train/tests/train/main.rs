@@ -9,6 +9,7 @@ mod experts;
 mod families;
 mod fp16;
 mod full_size;
+mod generation;
 mod gpus;
 mod interruption;
 mod memory_savers;

@@ -1,0 +1,19 @@
+//! `task: generate`: answers to the prompts of a data set, as a data set.
+//!
+//! ```text
+//!   prompts on disk ─▶ Answering ─▶ a batch, in order ─▶ rewards ─▶ keep ─▶ rows ─▶ parts
+//! ```
+//!
+//! The decoder works ahead of the batch that is written, so its passes stay full. A draw depends only on
+//! the seed, the prompt's index and the answer's number, and batches and parts have fixed bounds. So
+//! neither `max_num_seqs` nor an interruption changes a byte on the CPU. Steps count prompts.
+
+mod keep;
+mod output;
+mod parts;
+mod rows;
+mod run;
+mod tally;
+
+pub(crate) use self::rows::Rows;
+pub(crate) use self::run::generate;

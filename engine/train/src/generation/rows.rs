@@ -1,0 +1,192 @@
+//! Rows of the output: the columns of the input, the answer, and both in a format of training.
+
+use std::path::Path;
+
+use fleetune_data::{Extent, ModelFormat, Prompt, Prompts, Reply};
+use fleetune_model::generate::End;
+use fleetune_shared::recipe::{Keep, Online};
+use fleetune_shared::{FileName, Recipe};
+use indexmap::IndexMap;
+use serde_json::{Map, Value, json};
+
+use crate::scoring::Rewarded;
+use crate::setup::TrainingData;
+use crate::{EngineError, Result};
+
+type Row = Map<String, Value>;
+
+/// Columns that any answer may get.
+const WRITTEN: [&str; 5] =
+    ["completion", "finish_reason", "reasoning_content", "tool_calls", "messages"];
+
+/// Prompts of a run, and the way in which they become rows.
+#[derive(Clone, Debug)]
+pub(crate) struct Rows {
+    pub(super) prompts: Prompts,
+    pub(super) online: Online,
+    pub(super) keep: Keep,
+    renamed: IndexMap<String, String>,
+    /// Default system message. The rows leave it out, since a student has its own.
+    system: Option<String>,
+}
+
+impl Rows {
+    /// Checks that the output overwrites no column of the prompts in `data`.
+    pub(crate) fn new(
+        recipe: &Recipe,
+        format: Option<&ModelFormat>,
+        data: &TrainingData,
+    ) -> Result<Self> {
+        let (Some(format), TrainingData::Prompts(data)) = (format, data) else {
+            return Err(EngineError::input(
+                "`task: generate` writes text, and the model has no tokenizer",
+            ));
+        };
+        let rows = Self {
+            prompts: data.train.clone(),
+            online: data.online.clone(),
+            keep: recipe.file().keep.unwrap_or_default(),
+            renamed: recipe.file().rename_columns.clone().unwrap_or_default(),
+            system: format.prompting().system().map(str::to_owned),
+        };
+        // The first prompt has the names of the columns of all.
+        rows.unanswered(0, &rows.prompts.get(0)?)?;
+        Ok(rows)
+    }
+
+    /// Returns the most tokens of a prompt with its answer.
+    pub(crate) fn tokens_max(&self) -> usize {
+        self.prompts.stats.longest + self.online.generation.max_completion_length
+    }
+
+    /// Writes the rows with a stand-in for each answer. If only the first prompts were read, they
+    /// are repeated until a check of the file reads only its first rows too.
+    pub(crate) fn write_outline(&self, folder: &Path, is_partial: bool) -> Result<()> {
+        let answers = if self.keep == Keep::Best { 1 } else { self.online.generation.group };
+        let scores =
+            Rewarded { scores: vec![Some(0.0); self.online.rewards.len()], total: Some(0.0) };
+        let mut lines = String::new();
+        for index in 0..self.prompts.len() {
+            let prompt = self.prompts.get(index)?;
+            lines += &self
+                .line(index, &prompt, (&Reply::plain(" a"), End::Stop), &scores)?
+                .repeat(answers);
+        }
+        let path = folder.join(FileName::of_rows(0).as_str());
+        loop {
+            std::fs::write(&path, &lines).map_err(|e| EngineError::io(&path, e))?;
+            if !is_partial || Extent::FirstRows.rows_max([&path])?.is_some() {
+                return Ok(());
+            }
+            lines = lines.repeat(2);
+        }
+    }
+
+    /// Returns the line of an answer to the prompt with this index.
+    pub(super) fn line(
+        &self,
+        index: usize,
+        prompt: &Prompt,
+        (reply, end): (&Reply, End),
+        scores: &Rewarded,
+    ) -> Result<String> {
+        let (mut row, asked) = self.unanswered(index, prompt)?;
+        let mut parts = Row::new();
+        if !reply.reasoning.is_empty() {
+            parts.insert("reasoning_content".into(), json!(reply.reasoning));
+        }
+        if !reply.calls.is_empty() {
+            parts.insert("tool_calls".into(), reply.tool_calls().into());
+        }
+        let reason = match end {
+            End::Length => "length",
+            End::Stop if reply.calls.is_empty() => "stop",
+            End::Stop => "tool_calls",
+        };
+        row.insert("completion".into(), json!(reply.content));
+        row.insert("finish_reason".into(), json!(reason));
+        row.extend(parts.clone());
+        if !self.online.rewards.is_empty() {
+            let names = self.online.rewards.iter().map(|reward| reward.name.clone());
+            row.insert("reward".into(), json!(scores.total));
+            row.insert("rewards".into(), names.zip(scores.scores.iter().copied()).collect());
+        }
+        if let Value::Array(mut messages) = asked {
+            let begun = messages.pop_if(|last| last["role"] == "assistant");
+            let mut answer = begun.unwrap_or_else(|| json!({"role": "assistant"}));
+            answer["content"] =
+                json!(answer["content"].as_str().unwrap_or_default().to_owned() + &reply.content);
+            parts.into_iter().for_each(|(name, part)| answer[name] = part);
+            messages.push(answer);
+            row.insert("messages".into(), messages.into());
+        } else if !row.keys().any(|name| name.eq_ignore_ascii_case("prompt")) {
+            row.insert("prompt".into(), asked);
+        }
+        Ok(format!("{}\n", Value::from(row)))
+    }
+
+    /// Returns the columns of the input as the output names them, and the text or messages of the prompt.
+    fn unanswered(&self, index: usize, prompt: &Prompt) -> Result<(Row, Value)> {
+        let original = self.prompts.original(index)?;
+        self.check_names(&original, prompt)?;
+        let asked = self.without_system(prompt.prompt.clone(), &original);
+        let mut row = Row::from_iter(
+            original.iter().map(|(name, cell)| (self.name_of(name).into(), cell.clone())),
+        );
+        row.retain(|name, _| !name.eq_ignore_ascii_case("messages"));
+        if row.len() < original.len() {
+            // The conversation gets a new last answer. Its own has a column, as for rewards.
+            let moved = prompt
+                .columns
+                .iter()
+                .filter(|(name, cell)| !cell.is_null() && !original.contains_key(*name));
+            row.extend(moved.map(|(name, cell)| (self.name_of(name).into(), cell.clone())));
+        }
+        Ok((row, asked))
+    }
+
+    fn name_of<'a>(&'a self, column: &'a str) -> &'a str {
+        self.renamed.get(column).map_or(column, String::as_str)
+    }
+
+    fn check_names(&self, original: &Row, prompt: &Prompt) -> Result<()> {
+        if prompt.prompt.is_null() {
+            return Err(EngineError::input(
+                "`task: generate` needs prompts as text or messages, found token ids",
+            ));
+        }
+        let mut written = WRITTEN.to_vec();
+        written.extend((!prompt.prompt.is_array()).then_some("prompt"));
+        written.extend(["reward", "rewards"].iter().filter(|_| !self.online.rewards.is_empty()));
+        let columns = || original.keys().chain(prompt.columns.keys());
+        for column in columns() {
+            let name = self.name_of(column);
+            let is = |other: &&str| name.eq_ignore_ascii_case(other);
+            // Rewards get every column but the one that is the prompt.
+            let is_prompt = ["prompt", "messages"].iter().any(is)
+                && prompt.columns.get(column).is_none_or(Value::is_null);
+            let is_taken =
+                name != column && columns().any(|it| it != column && self.name_of(it) == name);
+            if is_taken || (written.iter().any(is) && !is_prompt) {
+                return Err(EngineError::input(format!(
+                    "the output would overwrite the column `{name}`; keep it under another name, as \
+                     in `rename_columns: {{{column}: old_{column}}}`"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn without_system(&self, mut asked: Value, original: &Row) -> Value {
+        let is_own = |text: &&str| json!(original).to_string().contains(&json!(text).to_string());
+        let Some(system) = self.system.as_deref().filter(|it| !is_own(it)) else { return asked };
+        match &mut asked {
+            Value::Array(all) => all.retain(|it| it["role"] != "system" || it["content"] != system),
+            Value::String(text) => {
+                *text = text.strip_prefix(&format!("{system}\n\n")).unwrap_or(text).into()
+            }
+            _ => {}
+        }
+        asked
+    }
+}

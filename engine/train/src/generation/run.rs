@@ -1,0 +1,180 @@
+//! Set-up of a run, and its way from prompts to scored answers.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use fleetune_compute::ops::Backend;
+use fleetune_model::decode::{Decoder, Request, ResidentAdapter};
+use fleetune_model::generate::{Response, TextCodec, weights_warning};
+use fleetune_model::{Model, ModelFingerprint, adapter};
+use fleetune_shared::phase::Phase;
+use fleetune_shared::recipe::{DataSettings, Quantization};
+use fleetune_shared::{
+    DecodeLimits, Device, ModelSpec, Recipe, TrainOrder, TrainSummary, TrainerEvent,
+};
+
+use super::output::Output;
+use super::rows::Rows;
+use crate::answering::{Answering, Decoded, sampling, seed_of};
+use crate::checkpoint::{Inputs, State};
+use crate::scoring::Rewarded;
+use crate::setup::base::hash_of_models;
+use crate::setup::{fitted_recipe, format};
+use crate::step_source::Halt;
+use crate::tasks::{EvalOptions, Rewards};
+use crate::{Observer, Result};
+
+/// Runs an order of `task: generate`. `resume` is a verified checkpoint with its state.
+pub(crate) fn generate(
+    order: &TrainOrder,
+    ops: Arc<dyn Backend>,
+    resume: Option<(&Path, State)>,
+    observer: &mut dyn Observer,
+) -> Result<TrainSummary> {
+    let (device, base) = (ops.device_name().to_owned(), ModelFingerprint::of(&order.model)?);
+    let (mut model, adapter) = load(order, ops, observer)?;
+    let vocab_size = adapter.as_ref().map_or(model.spec().vocab_size, |it| it.vocab_size());
+    let spec = &ModelSpec { vocab_size, ..model.spec().clone() };
+    let recipe = &fitted_recipe(order, spec, None, observer)?;
+    let tokenising = Phase::begin("tokenising rows", 0);
+    let (format, data) =
+        format::with_data(order, (recipe, spec), format::inherited, None, None, observer)?;
+    drop(tokenising);
+    let rows = &Rows::new(recipe, format.as_ref(), &data)?;
+    data.describe(recipe, observer);
+
+    let steps_total = rows.prompts.len() as u64;
+    let mut state =
+        State::new(recipe.file(), steps_total, hash_of_models(order, spec)?, data.hash());
+    let inputs = Inputs::of(order, Some(base.clone()))?;
+    if let Some((folder, earlier)) = &resume {
+        state.check_resumes(earlier, folder, Some(spec))?;
+        inputs
+            .check_resumes(order, (folder, &earlier.recipe), |then| Ok(base.is_identical(then)))?;
+        state.step = earlier.step;
+        let message = format!("resuming after {} of {steps_total} prompts", state.step);
+        observer.event(TrainerEvent::Log { message });
+    }
+    let codec = TextCodec::of(format.expect("`Rows::new` requires a format"), spec)?;
+    let settings = recipe.data.inheriting(codec.format().prompting());
+    let run = Run { recipe, rows, codec, settings, adapter };
+    let reward_models = order.reward_models.clone();
+    let options =
+        EvalOptions { recipe: Some(recipe.clone()), reward_models, ..EvalOptions::default() };
+    let mut rewards = Rewards::load(&options, &model, &order.model)?;
+    let limits = DecodeLimits::for_generation(&rows.online.generation, rows.tokens_max());
+    let mut decoder = Decoder::new(&model, limits)?;
+    // A growing cache would leave gaps on a GPU.
+    if order.device == Device::Cuda {
+        decoder.allocate_cache(&model)?;
+    }
+
+    observer.event(TrainerEvent::Started { step: state.step, steps_total });
+    let mut output = Output::open(order, rows, (state, inputs), resume.map(|it| it.0), device)?;
+    match run.answer((&mut model, rewards.as_mut()), Answering::new(decoder), &mut output, observer)
+    {
+        Ok(()) => output.finish(observer),
+        Err(Halt::Error(error)) => Err(error),
+        Err(halt) => output.save(observer).and(Err(halt.into_error(output.done() as u64))),
+    }
+}
+
+fn load(
+    order: &TrainOrder,
+    ops: Arc<dyn Backend>,
+    observer: &mut dyn Observer,
+) -> Result<(Model, Option<Arc<ResidentAdapter>>)> {
+    let how =
+        Some(order.recipe.quantization).filter(|it| !matches!(it, Quantization::AsStored { .. }));
+    let adapter = order.init_adapter.as_deref().map(adapter::load).transpose()?;
+    let model = Model::load_for_decoding(&order.model, how, ops)?;
+    if let Some(text) = weights_warning(&order.model, model.spec(), adapter.as_ref())? {
+        observer.event(TrainerEvent::Log { message: format!("warning: {text}") });
+    }
+    let adapter = adapter.map(|it| ResidentAdapter::new(&model, it).map(Arc::new)).transpose()?;
+    Ok((model, adapter))
+}
+
+/// The parts of a run that no answer changes.
+struct Run<'a> {
+    recipe: &'a Recipe,
+    rows: &'a Rows,
+    codec: TextCodec,
+    /// Settings by which the prompts were read, with those of the model's training.
+    settings: DataSettings,
+    adapter: Option<Arc<ResidentAdapter>>,
+}
+
+impl Run<'_> {
+    /// Answers the prompts that `output` lacks.
+    fn answer<'a>(
+        &'a self,
+        (model, mut rewards): (&mut Model, Option<&mut Rewards<'_>>),
+        mut answering: Answering<'a>,
+        output: &mut Output<'_>,
+        observer: &mut dyn Observer,
+    ) -> Result<(), Halt> {
+        let (prompts, settings) = (&self.rows.prompts, &self.rows.online.generation);
+        let mut unasked = output.done()..prompts.len();
+        while output.done() < prompts.len() {
+            let count = settings.prompts().min(prompts.len() - output.done());
+            let Some(decoded) = answering.take(count * settings.group) else {
+                Halt::if_requested(observer)?;
+                while answering.unfinished() < settings.wave
+                    && let Some(index) = unasked.next()
+                {
+                    self.ask(index, model, &mut answering, observer)?;
+                }
+                answering.pass(model)?;
+                continue;
+            };
+            let (mut asked, mut responses) = (Vec::new(), Vec::new());
+            for (at, Decoded { ids, end, reply, .. }) in decoded.into_iter().enumerate() {
+                let prompt = prompts.get(output.done() + at / settings.group)?;
+                responses.push(Response::new(prompt.input_ids.clone(), ids, end, reply));
+                asked.push(prompt);
+            }
+            let answers = Vec::from_iter(asked.into_iter().zip(&responses));
+            let scores = match &mut rewards {
+                Some(rewards) => rewards.score_batch(model, &self.codec, &answers, observer)?,
+                None => {
+                    answers.iter().map(|_| Rewarded { scores: Vec::new(), total: None }).collect()
+                }
+            };
+            output.add(&answers, &scores, observer)?;
+        }
+        Ok(())
+    }
+
+    /// Queues the answers to the prompt with this index.
+    fn ask<'a>(
+        &'a self,
+        index: usize,
+        model: &Model,
+        answering: &mut Answering<'a>,
+        observer: &mut dyn Observer,
+    ) -> Result<()> {
+        let (prompt, settings) = (self.rows.prompts.get(index)?, &self.rows.online.generation);
+        let (context, ids) = (prompt.reply_context(&self.settings)?, &prompt.input_ids);
+        let (seed, schema) =
+            (seed_of([self.recipe.seed, 0, 0, index as u64]), self.recipe.response_schema());
+        for choice in 0..settings.group {
+            let request = Request {
+                prompt: ids.clone(),
+                adapter: self.adapter.clone(),
+                sampling: sampling(settings, seed, choice),
+                max_new_tokens: settings.max_completion_length,
+                stop_ids: self.codec.stop_ids().to_vec(),
+                constraint: schema
+                    .as_ref()
+                    .map(|it| observer.grammar(it, &self.codec, ids))
+                    .transpose()?,
+                ..Request::default()
+            };
+            let reader = self.codec.reader(ids, &context)?;
+            let reader = reader.with_stops(self.recipe.stop_strings().into(), true);
+            answering.submit(model, request, Some(reader))?;
+        }
+        Ok(())
+    }
+}

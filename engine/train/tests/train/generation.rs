@@ -1,0 +1,259 @@
+//! `task: generate`: its answers, its rows, and their independence of batches and interruptions.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use fleetune_shared::{EvalOrder, FileName};
+use fleetune_train::checkpoint;
+use fleetune_train::preflight::Preflight;
+use fleetune_train::tasks::{EvalOptions, evaluate_with};
+use serde_json::{Value, json};
+
+use super::{Scenario, Watch, fixture};
+
+fn demo() -> PathBuf {
+    fixture("../../cli/assets/demo/model")
+}
+
+/// Returns a run on `rows`, with `task: generate` unless `keys` name another.
+fn scenario(model: &Path, rows: &[Value], keys: &Value) -> Scenario {
+    let mut all = json!({"task": "generate", "dataset_format": null, "train_sampling_strategy": null, "max_length": null});
+    all.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
+    let mut run = Scenario::new(model, Path::new(""), all);
+    let path = run.out.path().join("rows.jsonl");
+    fs::write(&path, Vec::from_iter(rows.iter().map(Value::to_string)).join("\n")).unwrap();
+    run.order.data = path.into();
+    run
+}
+
+fn written(run: &Scenario) -> String {
+    run.run().0.unwrap();
+    let parts = (0..3).map(FileName::of_rows).filter(|part| run.has(part.as_str()));
+    String::from_utf8(parts.flat_map(|part| run.bytes(part.as_str())).collect()).unwrap()
+}
+
+fn answers(run: &Scenario) -> Vec<Value> {
+    written(run).lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+/// Returns the text of a row as SFT with these keys reads it, with the learned part in brackets.
+fn learned(row: &Value, mut keys: Value) -> String {
+    keys["task"] = json!("sft");
+    let run = scenario(&demo(), std::slice::from_ref(row), &keys);
+    let checked = Preflight::default().training(&run.order).unwrap();
+    let segments = checked.preview().unwrap().sequences[0][0].segments.iter();
+    segments
+        .map(|it| if it.supervised { format!("[{}]", it.text) } else { it.text.clone() })
+        .collect()
+}
+
+#[test]
+fn greedy_answers_are_those_of_transformers_and_peft() {
+    // Each token is one character, so that texts stand for the ids of the fixture.
+    let letter = |id: u64| char::from_u32(0x4e00 + id as u32).unwrap();
+    let (folder, tiny) = (tempfile::tempdir().unwrap(), fixture("models/tiny-llama"));
+    let read = |path| serde_json::from_slice::<Value>(&fs::read(path).unwrap()).unwrap();
+    let (config, reference) = (read(tiny.join("config.json")), read(fixture("serving/serve.json")));
+    let vocab: Value =
+        (0..config["vocab_size"].as_u64().unwrap()).map(|id| (letter(id), id)).collect();
+    let tokenizer = json!({"decoder": {"type": "Fuse"}, "model": {"type": "BPE", "vocab": vocab, "merges": []}});
+    fs::write(folder.path().join("tokenizer.json"), tokenizer.to_string()).unwrap();
+    for name in ["config.json", "model.safetensors"] {
+        fs::copy(tiny.join(name), folder.path().join(name)).unwrap();
+    }
+    let cases = reference["cases"].as_array().unwrap();
+    for cases in cases.chunk_by(|a, b| a["adapter"] == b["adapter"]) {
+        let rows = Vec::from_iter(cases.iter().map(|case| {
+            let prompt = case["prompt"].as_array().unwrap().iter().filter_map(Value::as_u64);
+            let ids = case["tokens"].as_array().unwrap().iter().filter_map(|it| it["id"].as_u64());
+            let ids = ids.take_while(|id| config["eos_token_id"] != *id);
+            json!({"prompt": String::from_iter(prompt.map(letter)), "expected": String::from_iter(ids.map(letter))})
+        }));
+        let adapter = cases[0]["adapter"].as_str();
+        let mut run = scenario(
+            folder.path(),
+            &rows,
+            &json!({"max_completion_length": 24, "init_adapter": adapter}),
+        );
+        run.order.init_adapter = adapter.map(|name| {
+            let plain = fixture(&format!("merge/{name}.adapter"));
+            if plain.exists() { plain } else { fixture("adapters").join(name) }
+        });
+        let found = answers(&run);
+        assert_eq!(found.len(), rows.len());
+        found.iter().for_each(|row| assert_eq!(row["completion"], row["expected"], "{adapter:?}"));
+    }
+}
+
+#[test]
+fn neither_the_batch_nor_a_stop_changes_a_byte_or_a_complete_part() {
+    let rows =
+        Vec::from_iter((0..1150).map(|id| json!({"id": id, "prompt": (id % 50).to_string()})));
+    let with = |sequences: u64| {
+        let keys = json!({"max_num_seqs": sequences, "temperature": 1, "max_completion_length": 3, "stop": ["e"], "dataset_format": "prompt_completion"});
+        scenario(&fixture("imports/model"), &rows, &keys)
+    };
+    let (whole, mut stopped) = (with(64), with(7));
+    let expected = written(&whole);
+    assert!(expected.contains(r#"e","finish_reason":"stop""#) && expected.contains("length"));
+    assert!(
+        (0..).zip(expected.lines()).all(|(id, line)| line.starts_with(&format!("{{\"id\":{id},")))
+    );
+    stopped.order.resume_from = Some(stopped.order.out.clone());
+    for prompts in [64, 1056] {
+        stopped.run_until(Some(prompts)).0.unwrap_err();
+    }
+    assert_eq!(written(&stopped), expected);
+    for prompts in [64, 1056] {
+        checkpoint::verify(&stopped.order.out.join(checkpoint::name_of(prompts))).unwrap();
+    }
+    assert_eq!(stopped.bytes("checkpoint-1056/rows-00000.jsonl"), whole.bytes("rows-00000.jsonl"));
+    let totals = |run: &Scenario| {
+        let report: Value = serde_json::from_slice(&run.bytes("report.json")).unwrap();
+        ["rows", "tokens", "results"].map(|key| report[key].clone())
+    };
+    assert_eq!(totals(&stopped), totals(&whole));
+
+    fs::write(&stopped.order.data.sets[0][0], rows[0].to_string()).unwrap();
+    assert!(stopped.refusal().contains("cannot be resumed: the data"));
+}
+
+#[test]
+fn rows_of_each_layout_keep_their_columns_and_teach_the_answer() {
+    let (question, answer) = ("What colour is snow?", "Snow is white.");
+    let user = json!({"role": "user", "content": question});
+    let asked = format!("<|im_start|>user\n{question}<|im_end|>\n<|im_start|>assistant\n");
+    let (taught, none) = (format!("{asked}[{answer}<|im_end|>]\n"), json!({}));
+    let template = json!({"prompt_template": "What colour is {{ thing }}?"});
+    for (row, keys) in [
+        (json!({"id": 7, "prompt": question}), &none),
+        (json!({"Question": question, "answer": "old"}), &none),
+        (json!({"instruction": question, "output": "old"}), &none),
+        (json!({"text": question, "label": 1}), &none),
+        (json!({"prompt": [user]}), &none),
+        (json!({"conversations": [{"from": "human", "value": question}]}), &none),
+        (json!({"query": question}), &json!({"dataset_columns": {"instruction": "query"}})),
+        (json!({"thing": "snow", "output": "old"}), &template),
+    ] {
+        let found = answers(&scenario(&demo(), std::slice::from_ref(&row), keys)).remove(0);
+        assert!(
+            row.as_object().unwrap().iter().all(|(name, cell)| found[name] == *cell),
+            "{found}"
+        );
+        assert_eq!([&found["completion"], &found["finish_reason"]], [answer, "stop"], "{row}");
+        for keys in [&none, keys] {
+            assert_eq!(learned(&found, keys.clone()), taught, "{found} with {keys}");
+        }
+    }
+    let one = |row: Value, keys: Value| answers(&scenario(&demo(), &[row], &keys)).remove(0);
+    let found =
+        one(json!({"messages": [user, {"role": "assistant", "content": "old"}]}), json!({}));
+    assert_eq!((&found["answer"], learned(&found, json!({}))), (&json!("old"), taught));
+
+    let cut = one(
+        json!({"prompt": question}),
+        json!({"max_completion_length": 2, "system_prompt": "Hi."}),
+    );
+    assert_eq!(
+        learned(&cut, json!({})),
+        format!("{asked}[{}]", cut["completion"].as_str().unwrap())
+    );
+    let plain = json!({"prompt": "Snow", "completion": " is", "finish_reason": "length"});
+    assert_eq!(learned(&plain, json!({})), "Snow[ is]");
+}
+
+#[test]
+fn reasoning_has_its_own_column() {
+    let template = "{% for m in messages %}<|im_start|>{{ m.role }}\n{% if m.reasoning_content %}<think>\
+        {{ m.reasoning_content }}</think>{% endif %}{{ m.content }}<|im_end|>\n{% endfor %}\
+        {% if add_generation_prompt %}<|im_start|>assistant\n<think>{% endif %}";
+    let keys = json!({"chat_template": template, "max_completion_length": 2});
+    let found = answers(&scenario(&demo(), &[json!({"prompt": "What colour is snow?"})], &keys));
+    let (row, reasoning) = (&found[0], found[0]["reasoning_content"].as_str().unwrap());
+    assert_eq!([&row["completion"], &row["messages"][1]["reasoning_content"]], ["", reasoning]);
+    let student = scenario(&demo(), &found, &json!({"task": "sft"}));
+    assert!(student.refusal().contains("1 with an empty answer"));
+}
+
+#[test]
+fn no_column_is_overwritten() {
+    let rows = [json!({"prompt": "Hi", "id": 1}), json!({"prompt": "Hi", "Completion": "old"})];
+    let run = |names| scenario(&demo(), &rows, &json!({"rename_columns": names}));
+    for names in [json!({}), json!({"Completion": "id"}), json!({"Completion": "finish_reason"})] {
+        let run = run(names);
+        assert!(run.refusal().contains("would overwrite the column"));
+        assert_eq!(
+            Preflight::default().training(&run.order).unwrap_err().to_string(),
+            run.refusal()
+        );
+    }
+    assert_eq!(answers(&run(json!({"Completion": "reference"})))[1]["reference"], "old");
+}
+
+#[test]
+fn the_best_answers_are_among_all() {
+    let rows = Vec::from_iter((0..6).map(|id| json!({"id": id, "prompt": "Who?"})));
+    let run = |keep: &str, least: Option<f64>| {
+        let keys = json!({"num_generations": 3, "temperature": 3, "max_completion_length": 3,
+            "rewards": [{"regex": "o"}], "keep": keep, "min_reward": least});
+        scenario(&demo(), &rows, &keys)
+    };
+    let (all, is_good) = (answers(&run("all", None)), |row: &&Value| row["reward"] == 1.0);
+    assert_eq!(all.len(), 18);
+    assert!(
+        all.iter().all(|row| is_good(&row) == row["completion"].as_str().unwrap().contains('o'))
+    );
+    let good = Vec::from_iter(all.iter().filter(is_good).cloned());
+    assert!((1..18).contains(&good.len()));
+    assert_eq!(answers(&run("all", Some(1.0))), good);
+    let best = answers(&run("best", None));
+    assert_eq!(best.len(), 6);
+    for (best, group) in best.iter().zip(all.chunks(3)) {
+        assert!(group.contains(best) && is_good(&best) == group.iter().any(|row| is_good(&row)));
+    }
+    assert!(run("best", Some(2.0)).refusal().contains("none of the 18 answers"));
+}
+
+#[test]
+fn a_reward_model_scores_between_passes_and_changes_no_answer() {
+    let pair = json!({"instruction": "Who?", "chosen": "Ann.", "rejected": "No."});
+    let judge = scenario(
+        &demo(),
+        &[pair],
+        &json!({"task": "reward", "max_steps": 2, "learning_rate": 0.1}),
+    );
+    judge.run().0.unwrap();
+    let rows = vec![json!({"prompt": "Who?"}); 6];
+    let mut keys = json!({"temperature": 2, "max_completion_length": 12, "generation_batch_size": 1, "max_num_seqs": 3});
+    let plain = answers(&scenario(&demo(), &rows, &keys));
+    keys["rewards"] = json!([{"model": "judge"}]);
+    let mut run = scenario(&demo(), &rows, &keys);
+    run.order.reward_models.push(judge.order.out.clone());
+    let scored = answers(&run);
+    assert!(scored.iter().map(|it| &it["completion"]).eq(plain.iter().map(|it| &it["completion"])));
+    assert!(scored.iter().any(|row| row["reward"] != scored[0]["reward"]));
+}
+
+#[test]
+fn a_stop_string_ends_generated_trained_and_evaluated_answers_alike() {
+    let rows = [json!({"question": "What colour is snow?"})];
+    let mut keys = json!({"stop": ["w i"], "rewards": [{"regex": "^Snow i$"}], "temperature": 0.01,
+        "num_generations": 2, "max_completion_length": 16});
+    let generated = scenario(&demo(), &rows, &keys);
+    assert_eq!(answers(&generated)[0]["completion"], "Snow i");
+    (keys["task"], keys["max_steps"], keys["per_device_train_batch_size"]) =
+        (json!("grpo"), json!(1), json!(2));
+    let trained = scenario(&demo(), &rows, &keys);
+    let [of_rows, of_step] = [&generated, &trained].map(|run| run.steps().remove(0).extra);
+    assert_eq!([of_step["reward"], of_step["completions/clipped_ratio"]], [1.0, 0.0]);
+    assert!(of_rows.iter().all(|(name, value)| of_step[name] == *value), "{of_rows:?}");
+
+    let order = json!({"model": demo(), "data": trained.order.data.sets[0][0], "max_new_tokens": 16, "out": trained.out.path()});
+    let (order, mut options) =
+        (serde_json::from_value::<EvalOrder>(order).unwrap(), EvalOptions::default());
+    options.recipe = Some(trained.order.recipe.clone());
+    assert_eq!(
+        evaluate_with(&order, &options, &mut Watch::default()).unwrap().results["reward"],
+        1.0
+    );
+}
