@@ -254,8 +254,10 @@ mod tests {
         let keys = "max_prompt_length: 9\nshuffle_dataset: true\ntemperature: 0.5\nreport_to: none";
         let found = read(&format!("{MINIMAL}task: dpo\n{keys}")).unwrap();
         assert_eq!(found.recipe, RecipeFile::read(&format!("{MINIMAL}task: dpo")).unwrap());
-        let found = read(&format!("{MINIMAL}task: grpo\n{keys}")).unwrap();
-        assert_eq!((found.recipe.temperature, found.ignored.len()), (Some(0.5), 1));
+        for task in ["grpo", "generate"] {
+            let found = read(&format!("{MINIMAL}task: {task}\n{keys}")).unwrap();
+            assert_eq!((found.recipe.temperature, found.ignored.len()), (Some(0.5), 1));
+        }
     }
 
     #[test]

@@ -62,14 +62,16 @@ const TRL_SCRIPT_KEYS: [&str; 7] = [
     "trust_remote_code",
 ];
 
-/// Returns whether a key of a file is one of recipes. Without rewards, keys such as `temperature` and
+/// Returns whether a key of a file is one of recipes. Unless it samples, keys such as `temperature` and
 /// `max_prompt_length` keep the meaning that they have in other tools.
 pub(super) fn is_recipe_key(config: &Map<String, Value>, key: &str) -> bool {
-    let has_rewards = || {
+    let samples = || {
         config.contains_key("rewards")
-            || config.get("task").is_some_and(online_keys::is_online_task)
+            || config
+                .get("task")
+                .is_some_and(|task| task == "generate" || online_keys::is_online_task(task))
     };
-    RecipeFile::is_key(key) && (!online_keys::is_setting(key) || has_rewards())
+    RecipeFile::is_key(key) && (!online_keys::is_setting(key) || samples())
 }
 
 /// Returns whether a key asks for an adapter.

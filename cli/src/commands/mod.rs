@@ -6,6 +6,7 @@ mod cli;
 pub(crate) mod habits;
 mod help;
 mod inference;
+mod local_run;
 mod operate;
 mod options;
 mod remove;
@@ -91,7 +92,7 @@ pub(crate) enum Command {
     MergeModels(results::merge_models::MergeModels),
     /// Write a model or an adapter as a GGUF file
     Export(results::export::Export),
-    /// Generate an answer to a prompt
+    /// Answer a prompt, or all rows of a data set
     Generate(inference::generate::Generate),
     /// Chat with a model, with one adapter or several
     Chat(inference::chat::Chat),
@@ -99,6 +100,8 @@ pub(crate) enum Command {
     Serve(inference::serve::Serve),
     /// Measure a model and its adapters on rows of your own
     Eval(inference::eval::Eval),
+    /// List the wrong answers of an evaluation, with scores by class and confusions
+    Answers(inference::eval::ListAnswers),
     /// Measure the speed of whole training steps
     Bench(tools::bench::Bench),
     /// Compare every operation of the engine with its reference, and time it
@@ -202,6 +205,7 @@ pub(crate) fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Generate(verb) => verb.run(context),
         Command::Chat(verb) => verb.run(context),
         Command::Serve(verb) => verb.run(context),
+        Command::Answers(verb) => block_on(verb.run(context)),
         Command::Eval(verb) => verb.run(context),
         Command::Bench(verb) => verb.run(context),
         Command::Selftest(verb) => verb.run(context),

@@ -123,7 +123,10 @@ pub(crate) fn format_metrics(metrics: &StepMetrics) -> String {
     let evaluated = format_evaluation(metrics).map_or_else(String::new, |text| format!("  {text}"));
     let measured = match RewardProgress::of([metrics]) {
         Some(progress) => format!("reward {:.4}  {}", progress.reward, kl_and_length(&progress)),
-        None => format!("loss {:.4}  ", metrics.loss),
+        None => match metrics.extra.get("completions/mean_length") {
+            Some(tokens) => format!("{tokens:.0} tok/answer  "),
+            None => format!("loss {:.4}  ", metrics.loss),
+        },
     };
     format!("{measured}{:.0} tok/s{evaluated}", metrics.tokens_per_second)
 }

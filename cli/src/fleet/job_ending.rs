@@ -24,6 +24,10 @@ pub(crate) fn describe_cancelled(job: &JobView) -> Option<String> {
 pub(crate) fn describe_stopped(job: &JobView, asked: Option<Weights>) -> String {
     let id = job.id;
     match (job.phase, &job.stop, job.summary.as_ref().zip(job.artifact.as_ref())) {
+        (JobPhase::Succeeded, Some(_), Some((summary, _))) if job.kind == "generate" => format!(
+            "job {id} has stopped after {} prompts; its result has {} rows",
+            summary.steps, summary.rows
+        ),
         (JobPhase::Succeeded, Some(stop), Some((summary, result))) => {
             let instead = asked.filter(|asked| *asked != stop.weights);
             let instead =
@@ -43,7 +47,8 @@ pub(crate) fn describe_stopped(job: &JobView, asked: Option<Weights>) -> String 
             format!("job {id} has ended ({}){resume}", phase.as_str())
         }
         _ => {
-            format!("job {id} saves its weights and stops; `fleetune job wait {id}` waits for that")
+            let kept = if job.kind == "generate" { "rows" } else { "weights" };
+            format!("job {id} saves its {kept} and stops; `fleetune job wait {id}` waits for that")
         }
     }
 }

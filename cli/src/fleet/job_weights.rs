@@ -126,6 +126,7 @@ fn missing(job: &JobView, choice: Option<Weights>) -> Failure {
     let id = job.id;
     let lacks = |message: String, hint: &str| Failure::new("not_found", message).hint(hint);
     match (&job.artifact, &job.checkpoint, choice) {
+        _ if job.kind == "generate" && job.artifact.is_none() => no_result(job, " and no rows"),
         (Some(result), _, Some(choice)) => lacks(
             format!("job {id} has ended, and kept no {choice} weights beside its result"),
             match choice {

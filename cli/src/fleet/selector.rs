@@ -165,6 +165,23 @@ impl Selector {
         Ok((found.one(client).await?, choice.or(flag)))
     }
 
+    /// Asks the coordinator for generated rows: a result, or else those of a checkpoint. Only jobs of
+    /// `task: generate` count as the last job.
+    pub(crate) async fn rows(&self, client: &Client) -> Result<JobWeights, Failure> {
+        let id = self.select(client, |job| job.kind == "generate").await?.one(client).await?;
+        let kind = client.job(id).await?.kind;
+        if kind != "generate" {
+            return Err(Failure::new(
+                "not_found",
+                format!("job {id} is of kind {kind}, and has no rows"),
+            )
+            .hint(format!(
+                "`fleetune generate --model job:{id} --data ROWS` lets a result answer some"
+            )));
+        }
+        JobWeights::of(client, id, None).await
+    }
+
     /// Asks the coordinator for the files of the model or adapter.
     pub(crate) async fn weights(
         &self,
@@ -173,6 +190,12 @@ impl Selector {
     ) -> Result<JobWeights, Failure> {
         let (id, choice) = self.resolve_model(client, flag).await?;
         let weights = JobWeights::of(client, id, choice).await?;
+        if weights.job.kind == "generate" {
+            let message = format!("job {id} generates rows, and has no model or adapter");
+            return Err(Failure::new("not_found", message).hint(format!(
+                "`dataset_name: job:{id}` trains on them, and `fleetune generate --job {id} --out FILE` fetches them"
+            )));
+        }
         if weights.artifact.kind == ArtifactKind::Report {
             let message = format!("job {id} is an evaluation, and has no model or adapter");
             return Err(Failure::new("not_found", message).hint("name the job that it evaluated"));

@@ -1,7 +1,7 @@
 //! Adapters: the list of the fleet's results, and the details of one adapter.
 
 use fleetune_shared::peft::{Lint, Reader};
-use fleetune_shared::recipe::{PeftType, TargetModules};
+use fleetune_shared::recipe::{PeftType, Prompting, TargetModules};
 use fleetune_shared::view::JobSummary;
 use fleetune_shared::{AdapterConfig, ArtifactKind, ByteSize, Lineage};
 use serde_json::{Value, json};
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::jobs::{number, short_name};
 use super::measure::MeasureColumns;
 use super::table::Field;
-use super::{Colour, Show, Style, Table, iso, local_time, sanitize_line, shortened};
+use super::{Colour, Show, Style, Table, iso, local_time, sanitize_line, shortened, yaml_line};
 
 /// Results of succeeded jobs.
 pub(crate) struct AdapterList<'a>(pub(crate) &'a [JobSummary]);
@@ -39,7 +39,7 @@ impl Show for AdapterList<'_> {
             let mut row = vec![
                 job.id.to_string().into(),
                 shortened(&sanitize_line(&job.name), 28).into(),
-                kind(artifact.kind).into(),
+                if job.kind == "generate" { "rows" } else { kind(artifact.kind) }.into(),
                 artifact.step.to_string().into(),
             ];
             row.extend(measures.values(job).map(|value| Field::from(number(value, 4))));
@@ -102,6 +102,7 @@ pub(crate) struct AdapterCard {
     pub(crate) config: AdapterConfig,
     pub(crate) bytes: ByteSize,
     pub(crate) lineage: Option<Lineage>,
+    pub(crate) prompting: Prompting,
     /// Compatibility problems with other programs.
     pub(crate) lints: Vec<Lint>,
 }
@@ -124,6 +125,10 @@ impl Show for AdapterCard {
             sanitize_line(config.base_model_name_or_path.as_deref().unwrap_or("not named")),
         );
         line("size", self.bytes.to_string());
+        let prompting = json!(self.prompting);
+        for (at, (key, value)) in prompting.as_object().into_iter().flatten().enumerate() {
+            line(if at == 0 { "prompt" } else { "" }, yaml_line(key, value));
+        }
         if let Some(lineage) = &self.lineage {
             let list = |hashes: &[fleetune_shared::BlobHash]| {
                 hashes.iter().map(fleetune_shared::BlobHash::short).collect::<Vec<_>>().join(" ")
@@ -160,6 +165,7 @@ impl Show for AdapterCard {
             "config": self.config.to_json(),
             "bytes": self.bytes,
             "lineage": self.lineage,
+            "prompt_format": self.prompting,
             "lints": self.lints,
         })
     }

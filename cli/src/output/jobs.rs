@@ -33,7 +33,7 @@ impl<'a> JobList<'a> {
         for job in self.jobs {
             // `sweep show` has the keys of trials.
             let about = Some(about(job)).filter(|about| !about.is_empty() && job.sweep.is_none());
-            for remark in about.into_iter().chain(reason(job, self.now_ms)) {
+            for remark in about.into_iter().chain(reason(job, self.now_ms)).chain(annotation(job)) {
                 groups.entry(remark).or_default().push(job.id);
             }
         }
@@ -50,7 +50,7 @@ impl<'a> JobList<'a> {
 
 /// Returns the progress in steps, such as `40/120`, or the known part of it.
 pub(super) fn steps(job: &JobSummary) -> String {
-    if job.kind != "train" {
+    if !matches!(&*job.kind, "train" | "generate") {
         return "–".into();
     }
     match (job.steps, job.steps_total) {
@@ -72,6 +72,18 @@ pub(super) fn gpu_hours(gpu_ms: u64) -> String {
 /// Returns the keys that a sweep or `--set` gave a job, such as `r=8 seed=1`.
 pub(crate) fn keys(job: &JobSummary) -> String {
     job.sweep_keys.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" ")
+}
+
+pub(super) fn tags(job: &JobSummary) -> String {
+    Vec::from_iter(job.annotation.tags.iter().map(String::as_str)).join(", ")
+}
+
+/// Returns the tags and the start of the note, such as `[baseline, v2] fewer rows`.
+fn annotation(job: &JobSummary) -> Option<String> {
+    let note = shortened(&sanitize_line(&job.annotation.note), 60);
+    let text =
+        if job.annotation.tags.is_empty() { note } else { format!("[{}] {note}", tags(job)) };
+    (!text.is_empty()).then(|| text.trim_end().into())
 }
 
 /// Returns the values that a job has measured on held-out rows or tasks, with their names.
@@ -117,11 +129,13 @@ fn about(job: &JobSummary) -> String {
 }
 
 fn remark(job: &JobSummary, now_ms: u64) -> String {
-    match (about(job), reason(job, now_ms)) {
+    let remark = match (about(job), reason(job, now_ms)) {
         (about, None) => about,
         (about, Some(reason)) if about.is_empty() || job.sweep.is_some() => reason,
         (about, Some(reason)) => format!("{about}; {reason}"),
-    }
+    };
+    let parts = [remark].into_iter().filter(|it| !it.is_empty()).chain(annotation(job));
+    Vec::from_iter(parts).join("; ")
 }
 
 /// Converts a job to JSON as in lists.

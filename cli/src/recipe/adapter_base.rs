@@ -60,6 +60,18 @@ pub(crate) fn base_path(context: &Context, adapter: &Path) -> Result<PathBuf, Fa
     Ok(BaseModel::of(context, None, Some(adapter))?.path)
 }
 
+/// Returns whether a name on the command line is that of an adapter. Unless it `asks_hub`, which
+/// downloads the weights, a name of the hub counts as a model.
+pub(crate) async fn names_adapter(
+    context: &Context,
+    name: &str,
+    asks_hub: bool,
+) -> Result<bool, Failure> {
+    let here = Path::new("");
+    let is_known = asks_hub || result_in(here, name)?.is_some() || is_there(&path_in(here, name));
+    Ok(is_known && Named::find(context, here, name, ModelFiles::Either).await?.is_adapter())
+}
+
 /// Gives a recipe without a model the base of its `init_adapter`, and returns `files` of that base.
 /// `folder` is the recipe's.
 pub(super) async fn inherit_base(

@@ -6,15 +6,17 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
 use fleetune_data::{
-    DataFolder, LocalFolder, Request, RowFiles, Selection, Subset, Wanted, is_data_file,
-    joined_with, released_files, select_with, temporary_slices,
+    ClassNames, DataFolder, LocalFolder, Request, RowFiles, Selection, Subset, Wanted, class_names,
+    is_data_file, joined_with, released_files, select_with, temporary_slices,
 };
 use fleetune_hub::{HubError, Kind, Name, Snapshot};
-use fleetune_shared::recipe::HeldOut;
+use fleetune_shared::recipe::{EvalTasks, HeldOut};
 use fleetune_shared::{DataFiles, Recipe};
 
 use super::folders::{cache_folder, is_there, path_in};
+use super::names::{fetch_weights, result_in};
 use crate::Failure;
+use crate::context::Context;
 use crate::hub::with_hub;
 use crate::output::{Output, sanitize_line};
 
@@ -31,6 +33,10 @@ pub(crate) struct DataSets {
     base: PathBuf,
     output: Output,
     found: Mutex<HashMap<Key, Selection>>,
+    /// Commits of the sets that were found on the hub.
+    commits: Mutex<HashMap<String, String>>,
+    /// Folders with the rows of jobs and stages, by the names in the recipe.
+    pub(super) generated: HashMap<String, PathBuf>,
 }
 
 /// Split of a data set that is meant for evaluation.
@@ -64,7 +70,33 @@ impl DataFolder for HubFolder<'_, '_> {
 
 impl DataSets {
     pub(crate) fn new(base: &Path, output: Output) -> Self {
-        Self { base: base.to_owned(), output, found: Mutex::default() }
+        Self {
+            base: base.to_owned(),
+            output,
+            found: Mutex::default(),
+            commits: Mutex::default(),
+            generated: HashMap::new(),
+        }
+    }
+
+    /// Downloads the rows of a job, if `name` refers to one.
+    pub(crate) async fn fetch(&mut self, context: &Context, name: &str) -> Result<(), Failure> {
+        let (name, _) = self.own_split(name);
+        let Some(job) = result_in(&self.base, name)? else { return Ok(()) };
+        let client = context.client()?;
+        let rows = job.rows(&client).await?;
+        if rows.of_checkpoint().is_some() {
+            let id = rows.job.id;
+            return Err(Failure::new(
+                "refused",
+                format!("job {id} has answered only some of its rows"),
+            )
+            .hint(format!(
+                "wait for it, or fetch those with `fleetune generate --job {id} --out FILE`"
+            )));
+        }
+        self.generated.insert(name.into(), fetch_weights(&client, rows, &self.output).await?);
+        Ok(())
     }
 
     /// Returns all data files of a recipe. With `resumes`, also those that a release would have read.
@@ -90,9 +122,8 @@ impl DataSets {
             }
         }
         files.released_sets = released.filter(|released| *released != files.sets);
-        let tasks = recipe.evaluation.tasks.as_ref();
-        files.tasks =
-            tasks.map(|tasks| self.held_out(tasks.path.as_ref(), encoding)).transpose()?;
+        let tasks = recipe.evaluation.tasks.as_ref().and_then(EvalTasks::file);
+        files.tasks = tasks.map(|tasks| self.held_out(tasks.as_ref(), encoding)).transpose()?;
         let HeldOut::Sets(names) = &settings.held_out else { return Ok(files) };
         for name in names {
             let (name, split) = self.own_split(name);
@@ -142,22 +173,57 @@ impl DataSets {
         reader.into_notes().iter().for_each(|note| self.output.note(&sanitize_line(note)));
     }
 
-    /// Returns the split for evaluation of a recipe's only data set, if it has one that is not
-    /// trained on.
-    pub(crate) fn held_out_split(&self, recipe: &Recipe) -> Result<Option<HeldOutSplit>, Failure> {
+    /// Returns the validation split of a recipe's only data set, if it has one that is not trained
+    /// on. A test split is none, because choosing weights by it would bias its score.
+    pub(crate) fn validation_split(
+        &self,
+        recipe: &Recipe,
+    ) -> Result<Option<HeldOutSplit>, Failure> {
         let [name] = recipe.data.paths.as_slice() else { return Ok(None) };
         let (set, split) = self.own_split(name);
         let training = split.unwrap_or(&recipe.data.split).to_owned();
         let config = recipe.data.config.as_deref();
         let encoding = recipe.data.encoding.as_deref();
         let trained = self.find(set, config, Wanted::Split(training.clone()), encoding)?;
-        if trained.left_out.is_empty() {
+        if trained.left_out.iter().all(|file| is_for_tests(file)) {
             return Ok(None);
         }
         let Selection { files, split, chosen, lacks_held_out, .. } =
             self.find(set, config, Wanted::HeldOut { training }, encoding)?;
         let is_apart = !lacks_held_out && chosen.iter().all(|file| !trained.chosen.contains(file));
-        Ok(is_apart.then(|| HeldOutSplit { set: set.to_owned(), name: split, files }))
+        let is_usable = is_apart && !is_for_tests(&split);
+        Ok(is_usable.then(|| HeldOutSplit { set: set.to_owned(), name: split, files }))
+    }
+
+    /// Returns the names that a recipe's first data set has for its numbered classes.
+    pub(crate) fn class_names(&self, recipe: &Recipe) -> Result<ClassNames, Failure> {
+        let (data, config) = (&recipe.data, recipe.data.config.as_deref());
+        let (set, split) = self.own_split(&data.paths[0]);
+        let wanted = Wanted::Split(split.unwrap_or(&data.split).to_owned());
+        let chosen = self.find(set, config, wanted, data.encoding.as_deref())?.chosen;
+        let Some(file) = chosen.first() else { return Ok(ClassNames::new()) };
+        match self.place(set) {
+            Place::Here(path) => {
+                Ok(class_names(&mut LocalFolder::open(&path)?, file, config, set)?)
+            }
+            Place::Hub(id, within) => {
+                let read = |snapshot: &mut Snapshot<'_>| {
+                    class_names(
+                        &mut Subset::new(HubFolder(snapshot), &within, set)?,
+                        file,
+                        config,
+                        set,
+                    )
+                };
+                with_hub(&self.output, |hub, shown| hub.read(&id, shown, read))
+            }
+        }
+    }
+
+    /// Returns the name of a set without its split, and its commit if it was found on the hub.
+    pub(super) fn commit<'a>(&self, name: &'a str) -> (&'a str, Option<String>) {
+        let (set, _) = self.own_split(name);
+        (set, self.commits.lock().unwrap_or_else(PoisonError::into_inner).get(set).cloned())
     }
 
     /// Cuts `NAME#SPLIT` in two, unless a file has that whole name.
@@ -172,6 +238,9 @@ impl DataSets {
     }
 
     fn place(&self, name: &str) -> Place {
+        if let Some(folder) = self.generated.get(name) {
+            return Place::Here(folder.join("rows-*.jsonl"));
+        }
         let path = path_in(&self.base, name);
         if let Some((name, within)) = Name::parse_url(name) {
             return Place::Hub(name, within.to_owned());
@@ -208,6 +277,8 @@ impl DataSets {
         let (selection, is_named) = match self.place(name) {
             Place::Hub(id, within) => {
                 let read = |snapshot: &mut Snapshot<'_>| {
+                    let mut commits = self.commits.lock().unwrap_or_else(PoisonError::into_inner);
+                    commits.insert(name.into(), snapshot.commit().into());
                     select_with(
                         &mut reader,
                         &mut Subset::new(HubFolder(snapshot), &within, name)?,
@@ -227,7 +298,8 @@ impl DataSets {
         };
         selection.files.iter().try_for_each(|path| require_file(path))?;
         // The first note lists the chosen files.
-        let notes = notes(name, &selection).skip(usize::from(is_named));
+        let notes = notes(name, &selection)
+            .skip(usize::from(is_named || self.generated.contains_key(name)));
         notes.for_each(|note| self.output.note(&sanitize_line(&note)));
         self.show_notes(reader);
         found.insert(key, selection.clone());
@@ -262,6 +334,13 @@ impl DataSets {
         }
         Ok(Some(sets))
     }
+}
+
+/// Returns whether the name of a split or of its file has the word "test".
+fn is_for_tests(name: &str) -> bool {
+    name.to_lowercase()
+        .split(|c: char| !c.is_alphabetic())
+        .any(|it| ["test", "testing"].contains(&it))
 }
 
 fn slices_folder() -> PathBuf {

@@ -9,6 +9,7 @@
 mod adapter_base;
 mod base_files;
 mod changes;
+mod commits;
 mod data;
 mod disk;
 mod folders;
@@ -24,12 +25,12 @@ mod stored;
 mod text;
 mod uploads;
 
-pub(crate) use adapter_base::{BaseModel, base_path};
+pub(crate) use adapter_base::{BaseModel, base_path, names_adapter};
 pub(crate) use base_files::{is_fetched, is_weights, result_folder};
 pub(crate) use changes::{Changes, SetArgs, keys_of, sets_text};
-pub(crate) use data::DataSets;
+pub(crate) use data::{DataSets, HeldOutSplit};
 pub(crate) use disk::RecipeOnDisk;
-pub(crate) use folders::absolute_name;
+pub(crate) use folders::{absolute_name, cache_folder};
 pub(crate) use hub_model::ModelSource;
 pub(crate) use inputs::{InputFile, Origin};
 pub(crate) use names::{
@@ -37,7 +38,7 @@ pub(crate) use names::{
 };
 pub(crate) use pinned::pin_references;
 pub(crate) use resolved::ResolvedRecipe;
-pub(crate) use reward_models::{AS_ADAPTER, ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};
+pub(crate) use reward_models::{ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};
 pub(crate) use stored::recipe_of;
 pub(crate) use text::RecipeText;
 pub(crate) use uploads::Uploads;

@@ -3,7 +3,7 @@
 //! A job stores the reference as it was written, so its source is found by the hashes of its inputs.
 
 use fleetune_proto::Client;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::{OneOrMany, RecipeFile};
 use fleetune_shared::view::{JobFilter, JobView};
 use fleetune_shared::{Artifact, InputSlot, JobId, JobLookup, JobRef, RewardModelName};
 use serde_json::Value;
@@ -21,6 +21,14 @@ pub(crate) async fn pin_references(
     let mut names = Vec::new();
     names.extend(file.model_name_or_path.as_mut().map(|name| (InputSlot::Model, name)));
     names.extend(file.init_adapter.as_mut().map(|name| (InputSlot::Adapter, name)));
+    for (sets, is_held_out) in [(&mut file.dataset_name, false), (&mut file.eval_dataset, true)] {
+        let sets = sets.iter_mut().flat_map(|sets| match sets {
+            OneOrMany::One(name) => std::slice::from_mut(name),
+            OneOrMany::Many(names) => names,
+        });
+        let slot = |set| if is_held_out { InputSlot::HeldOut } else { InputSlot::Training(set) };
+        names.extend((0..).map(slot).zip(sets));
+    }
     for reward in file.rewards.iter_mut().flatten() {
         if let Some(Value::String(name)) = reward.get_mut("model") {
             names.push((InputSlot::RewardModel(RewardModelName(name).folder()), name));

@@ -1,16 +1,23 @@
 //! A recipe fitted to its model, with its memory estimate and input files.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use fleetune_estimate::Sizer;
-use fleetune_shared::recipe::{HeldOut, Online, RecipeFile};
+use fleetune_rewards::PythonFile;
+use fleetune_shared::recipe::reward::Target;
+use fleetune_shared::recipe::{Generation, HeldOut, Online, RecipeFile};
 use fleetune_shared::{
     ByteSize, DataFiles, Device, Estimate, Input, InputRole, InputSlot, JobSpec, ModelSpec, Recipe,
-    TrainOrder,
+    TrainOrder, reward_targets,
 };
 use fleetune_train::TrainedPart;
 
+use super::base_files::is_weights;
+use super::commits::Commits;
 use super::disk::Filler;
+use super::folders::cache_folder;
+use super::known_hashes::KnownHashes;
 use super::reward_models::Policy;
 use super::{InputFile, ModelSource, RecipeOnDisk, Uploads};
 use crate::Failure;
@@ -28,10 +35,13 @@ pub(crate) struct ResolvedRecipe {
     reward_models: Vec<(String, PathBuf)>,
     pub(crate) spec: ModelSpec,
     template: Option<PathBuf>,
+    /// Folder of the recipe.
+    folder: PathBuf,
     /// Slots whose files come from this machine.
     local_slots: Vec<InputSlot>,
     /// Inputs of an earlier job.
     kept: Vec<Input>,
+    commits: Commits,
 }
 
 impl ResolvedRecipe {
@@ -41,20 +51,26 @@ impl ResolvedRecipe {
         let (model, spec) = disk.model(&recipe)?;
         let recipe = recipe.fit_model(&spec)?;
         recipe.check_supported()?;
+        recipe.response_schema().iter().try_for_each(fleetune_serve::SchemaGrammars::check)?;
         let mut local_slots = recipe.input_slots();
         local_slots.retain(|slot| disk.filler(slot) == Filler::Disk);
         let rewards = recipe.objective.online().into_iter().flat_map(Online::reward_models);
         let run = Self {
-            data: local_data(disk, &recipe, &local_slots)?,
+            data: local_data(disk, &recipe)?,
+            commits: Commits::of(disk, &recipe, &local_slots),
             init_adapter: recipe.init_adapter.as_ref().map(|path| disk.resolve(path)),
             template: recipe.data.chat_template_path.as_ref().map(|path| disk.resolve(path)),
             reward_models: rewards.map(|it| (it.to_owned(), disk.resolve(it))).collect(),
+            folder: disk.folder.clone(),
             kept: disk.earlier.iter().flat_map(|(derived, _)| derived.kept.clone()).collect(),
             recipe,
             model,
             spec,
             local_slots,
         };
+        for slot in run.local_slots.iter().filter(|it| matches!(it, InputSlot::RewardFile(_))) {
+            run.local_files(slot)?;
+        }
         if !run.keeps_inputs() {
             run.check_reward_models(disk)?;
         }
@@ -74,6 +90,28 @@ impl ResolvedRecipe {
         };
         let mut local = self.reward_models.iter().filter(|it| !disk.provided.contains_key(&it.0));
         local.try_for_each(|(name, folder)| disk.reward_models.check(name, folder, &policy))
+    }
+
+    /// Returns a warning if `command` rewards name files of this machine, which a job leaves here.
+    pub(crate) fn files_left_behind(&self) -> Option<String> {
+        let mut names = BTreeSet::new();
+        for target in reward_targets(&self.recipe.objective.online()?.rewards) {
+            let Target::Command(words) = target else { continue };
+            for (at, word) in words.iter().enumerate() {
+                let is_installed = at == 0 && (word.starts_with('/') || !word.contains('/'));
+                let python = PythonFile::all_in(&words[at..=at], &self.folder).pop();
+                let other =
+                    || (!is_installed && self.folder.join(word).is_file()).then(|| word.clone());
+                names.extend(python.map(|it| it.tag()).or_else(other));
+            }
+        }
+        (!names.is_empty()).then(|| {
+            format!(
+                "a `command` reward runs the agent's own files, not your {}; the job's log has the \
+                 hashes of its Python files. `python: FILE.py:FUNCTION` sends yours with the job",
+                Vec::from_iter(names).join(", ")
+            )
+        })
     }
 
     /// Returns whether an earlier job fills a slot. There is then no order for this machine.
@@ -103,6 +141,12 @@ impl ResolvedRecipe {
 
     /// Says what the run will train. The preflight refuses an adapter that does not fit.
     pub(crate) fn describe(&self, knows_dtype: bool) -> String {
+        if let Some(online) = self.recipe.objective.online().filter(|_| self.recipe.generates()) {
+            let Generation { group, max_completion_length, temperature, .. } = online.generation;
+            return format!(
+                "answers to each prompt: {group}, of at most {max_completion_length} tokens, at temperature {temperature}"
+            );
+        }
         match TrainedPart::of(&self.recipe, &self.spec, self.init_adapter.as_deref()) {
             Ok(part) => trained_part(&self.recipe, &self.spec, &part, knows_dtype),
             Err(error) => {
@@ -176,23 +220,41 @@ impl ResolvedRecipe {
                 let model = self.reward_models.iter().find(|(own, _)| own == name);
                 InputFile::of_reward_model(name, &named(model.map(|(_, folder)| folder)))
             }
+            InputSlot::RewardFile(name) => Ok(vec![InputFile::of_reward_file(name, &self.folder)?]),
             InputSlot::EvalOptions => Ok(Vec::new()),
         }
     }
 
+    /// Returns the inputs of a run on this machine, with their real hashes. A base that is named by a
+    /// commit needs no other identity, so its weights are left out.
+    pub(crate) fn hashed_inputs(&self) -> Result<Vec<Input>, Failure> {
+        let (known, mut inputs) = (KnownHashes(cache_folder("hashes").ok()), Vec::new());
+        for file in self.inputs()? {
+            let mut input = file.input();
+            if file.role == InputRole::Model
+                && self.model.commit.is_some()
+                && is_weights(&input.file)
+            {
+                continue;
+            }
+            let hashed = known.hash(&file.path, std::time::SystemTime::now(), |_| ());
+            (input.file.blob, _) = hashed.map_err(|error| Failure::io(&file.path, &error))?;
+            inputs.push(input);
+        }
+        Ok(self.commits.recorded_in(inputs))
+    }
+
     /// Builds the job to submit, and adds its files to `uploads`.
     pub(crate) fn job(&self, uploads: &mut Uploads) -> Result<JobSpec, Failure> {
-        let inputs = uploads.add(self.inputs()?);
+        let inputs = self.commits.recorded_in(uploads.add(self.inputs()?));
         Ok(JobSpec::training(self.recipe.file().clone(), inputs, self.spec.clone())?)
     }
 }
 
-/// Finds the rows and tasks of `slots`.
-fn local_data(
-    disk: &RecipeOnDisk,
-    recipe: &Recipe,
-    slots: &[InputSlot],
-) -> Result<DataFiles, Failure> {
+/// Finds the rows and tasks that no earlier job has. Those of a stage are its outline.
+fn local_data(disk: &RecipeOnDisk, recipe: &Recipe) -> Result<DataFiles, Failure> {
+    let mut slots = recipe.input_slots();
+    slots.retain(|slot| disk.filler(slot) != Filler::EarlierJob);
     let mut wanted = recipe.clone();
     wanted.data.paths.retain(|_| slots.contains(&InputSlot::Training(0)));
     wanted.evaluation.tasks.take_if(|_| !slots.contains(&InputSlot::Tasks));

@@ -1,5 +1,8 @@
 //! `fleetune generate`.
 
+mod out_file;
+mod rows;
+
 use std::path::PathBuf;
 
 use clap::Args;
@@ -7,6 +10,7 @@ use fleetune_data::{Conversation, ModelFormat, Question, RowReader};
 use fleetune_model::generate::{ConversationCache, Generator, Settings};
 use serde_json::{Map, json};
 
+use self::rows::RowArgs;
 use super::printer::{ReplyPrinter, warn_of};
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
@@ -15,52 +19,58 @@ use crate::context::Context;
 use crate::output::{Mode, Output, sanitize};
 use crate::recipe::{BaseModel, adapter_path};
 
-/// Generates an answer to a prompt, with or without an adapter. Decoding is greedy unless a
-/// temperature is given.
+/// Generates an answer to a prompt, or to each row of a data set, with or without an adapter.
+/// Decoding is greedy unless a temperature is given.
 #[derive(Debug, Args)]
 pub(crate) struct Generate {
     /// A model folder, a GGUF file, a model of the Hugging Face hub such as Qwen/Qwen2.5-0.5B, or
     /// a job such as job:12. An adapter stands for its base with it [default: the base of --adapter]
-    #[arg(long, value_name = "PATH", required_unless_present = "adapter")]
+    #[arg(long, value_name = "PATH", required_unless_present_any = ["adapter", "recipe", "job"])]
     model: Option<PathBuf>,
     /// An adapter's folder, or a job such as job:last or job:12@best
     #[arg(long, value_name = "DIR")]
     adapter: Option<PathBuf>,
     #[command(flatten)]
     format: PromptArgs,
-    /// Device that computes
-    #[arg(long, default_value = "cpu")]
-    device: DeviceArg,
-    /// Maximum number of tokens to generate
-    #[arg(long, default_value_t = 256)]
-    max_new_tokens: usize,
-    /// Sampling temperature; 0 always selects the most likely token
-    #[arg(long, default_value_t = 0.0)]
-    temperature: f64,
+    /// Device that computes [default: cpu; auto for a data set]
+    #[arg(long)]
+    device: Option<DeviceArg>,
+    /// Maximum number of tokens to generate [default: 256]
+    #[arg(long)]
+    max_new_tokens: Option<usize>,
+    /// Sampling temperature; 0 always selects the most likely token [default: 0]
+    #[arg(long)]
+    temperature: Option<f64>,
     /// Sample only from the most likely tokens that together have this probability
     #[arg(long)]
     top_p: Option<f64>,
     /// Sample only from this number of the most likely tokens
     #[arg(long)]
     top_k: Option<usize>,
-    /// Random seed for sampling
-    #[arg(long, default_value_t = 42)]
-    seed: u64,
+    /// Random seed for sampling [default: 42]
+    #[arg(long)]
+    seed: Option<u64>,
     /// A column of a row, which is asked as the rows of training were; may be given several times
     #[arg(long = "column", value_name = "NAME=VALUE", value_parser = parse_column, conflicts_with = "prompt")]
     columns: Vec<(String, String)>,
     /// The prompt
-    #[arg(required_unless_present = "columns")]
+    #[arg(required_unless_present_any = ["columns", "rows"])]
     prompt: Vec<String>,
+    #[command(flatten, next_help_heading = "For a data set")]
+    rows: RowArgs,
 }
 
 impl Generate {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
-        let output = &context.output;
         let settings = self.settings()?;
+        if self.prompt.is_empty() && self.columns.is_empty() {
+            return self.answer_rows(context);
+        }
+        self.rows.refuse_for_one_prompt()?;
+        let output = &context.output;
         let base = BaseModel::of(context, self.model.as_deref(), self.adapter.as_deref())?;
         let adapter = base.adapter.map(|name| adapter_path(context, &name)).transpose()?;
-        let device = self.device.resolve(output);
+        let device = self.device.unwrap_or(DeviceArg::Cpu).resolve(output);
         let generator = Generator::load_on(device, &base.path, adapter.as_deref())?
             .with_prompting(self.format.prompting())?;
         warn_of(&generator, self.columns.is_empty(), output);
@@ -100,8 +110,9 @@ impl Generate {
         let refuse = |key: &str, found: f64, expected: &str| {
             Err(Failure::usage(&format!("--{key} is {found}, expected {expected}")))
         };
-        if !(0.0..=100.0).contains(&self.temperature) {
-            return refuse("temperature", self.temperature, "0 to 100");
+        let temperature = self.temperature.unwrap_or(0.0);
+        if !(0.0..=100.0).contains(&temperature) {
+            return refuse("temperature", temperature, "0 to 100");
         }
         if let Some(p) = self.top_p.filter(|p| !(*p > 0.0 && *p <= 1.0)) {
             return refuse("top-p", p, "above 0, at most 1");
@@ -110,11 +121,11 @@ impl Generate {
             return refuse("top-k", 0.0, "at least 1");
         }
         Ok(Settings {
-            max_new_tokens: self.max_new_tokens,
-            temperature: self.temperature,
+            max_new_tokens: self.max_new_tokens.unwrap_or(256),
+            temperature,
             top_p: self.top_p,
             top_k: self.top_k,
-            seed: self.seed,
+            seed: self.seed.unwrap_or(42),
             ..Settings::default()
         })
     }

@@ -4,36 +4,77 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use clap::Args;
+use clap::{Args, ValueEnum};
+use fleetune_data::is_data_file;
 use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::context::Context;
 use crate::output::{Show, Style};
 
-/// Names and contents of the recipe and its data.
-const FILES: [(&str, &str); 2] = [
-    ("captain.yaml", include_str!("../../../assets/example/captain.yaml")),
-    ("captain.jsonl", include_str!("../../../assets/example/captain.jsonl")),
-];
+/// Embeds files, each with its name.
+macro_rules! files {
+    ($($name:literal),+) => {
+        &[$(($name, include_str!(concat!("../../../assets/example/", $name)))),+]
+    };
+}
 
-/// Writes a recipe and 200 rows of data that teach a small model to answer like a ship's captain.
+/// Writes the data and recipes of the manual's examples.
 #[derive(Debug, Args)]
 pub(crate) struct Example {
-    /// Folder for captain.yaml and captain.jsonl [default: the current one]
+    /// Folder for the files [default: the current one]
     #[arg(value_name = "DIR")]
     folder: Option<PathBuf>,
+    /// The example
+    #[arg(long, value_enum, default_value = "captain")]
+    name: Name,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Name {
+    /// A recipe and 200 rows that teach a small model to answer like a ship's captain
+    Captain,
+    /// Messages to a shop with ten intents, model-written and model-labelled
+    Intents,
+    /// Data for the recipe of each method, and recipes that learn from rewards
+    Methods,
+    /// Pipelines for distillation and rejection sampling
+    Distill,
+}
+
+impl Name {
+    fn files(self) -> &'static [(&'static str, &'static str)] {
+        match self {
+            Self::Captain => files!["captain.yaml", "captain.jsonl"],
+            Self::Intents => files!["intents/train.csv", "intents/test.csv", "intents/README.md"],
+            Self::Distill => {
+                files!["distill.yaml", "things.csv", "things_test.csv", "rejection.yaml"]
+            }
+            Self::Methods => files![
+                "json.yaml",
+                "captain_json.jsonl",
+                "captain.jsonl",
+                "captain_labels.jsonl",
+                "captain_pairs.jsonl",
+                "captain_questions.jsonl",
+                "pipeline.yaml",
+                "sft.yaml",
+                "reward.yaml",
+                "ppo.yaml"
+            ],
+        }
+    }
 }
 
 impl Example {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
-        context.output.show(&write(&self.folder.unwrap_or_default())?)
+        context.output.show(&write(self.name, &self.folder.unwrap_or_default())?)
     }
 }
 
 /// Writes the files. Writes none if one of them exists with other content.
-fn write(folder: &Path) -> Result<Written, Failure> {
-    let files = FILES.map(|(name, text)| (folder.join(name), text));
+fn write(name: Name, folder: &Path) -> Result<Written, Failure> {
+    let files = Vec::from_iter(name.files().iter().map(|(name, text)| (folder.join(name), text)));
     for (path, text) in &files {
         match fs::read(path) {
             Ok(found) if found != text.as_bytes() => {
@@ -47,31 +88,34 @@ fn write(folder: &Path) -> Result<Written, Failure> {
             _ => {}
         }
     }
-    fs::create_dir_all(folder).map_err(|error| Failure::io(folder, &error))?;
     for (path, text) in &files {
+        let folder = path.parent().unwrap_or(folder);
+        fs::create_dir_all(folder).map_err(|error| Failure::io(folder, &error))?;
         fs::write(path, text).map_err(|error| Failure::io(path, &error))?;
     }
-    let [(recipe, _), (data, _)] = files;
-    Ok(Written { recipe, data })
+    Ok(Written(files.iter().map(|(path, _)| path.display().to_string()).collect()))
 }
 
+/// Paths of the files. The main recipe, if there is one, and its data come first.
 #[derive(Debug)]
-struct Written {
-    recipe: PathBuf,
-    data: PathBuf,
-}
+struct Written(Vec<String>);
 
 impl Show for Written {
     fn table(&self, _style: Style) -> String {
-        format!("wrote the recipe {} and its data {}", self.recipe.display(), self.data.display())
+        match &self.0[..] {
+            [recipe, data] => format!("wrote the recipe {recipe} and its data {data}"),
+            files => format!("wrote {}", files.join(", ")),
+        }
     }
 
     fn json(&self) -> Value {
-        json!({"recipe": self.recipe.to_string_lossy(), "data": self.data.to_string_lossy()})
+        let data = self.0.iter().find(|path| is_data_file(path));
+        let recipe = self.0.first().filter(|path| !is_data_file(path));
+        json!({"recipe": recipe, "data": data, "files": self.0})
     }
 
     fn quiet(&self) -> String {
-        self.recipe.display().to_string()
+        self.0[0].clone()
     }
 }
 
@@ -80,17 +124,30 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_example_has_the_files_that_its_recipes_name() {
+        for files in Name::value_variants().iter().map(|name| name.files()) {
+            let recipes = files.iter().filter(|(name, _)| name.contains(".yaml"));
+            let words = recipes.flat_map(|(_, text)| text.split([' ', ',', '}', '\n']));
+            for word in words.filter(|word| word.contains(".yaml") || is_data_file(word)) {
+                assert!(files.iter().any(|(name, _)| *name == word), "{word}");
+            }
+        }
+    }
+
+    #[test]
     fn the_example_can_be_written_twice_but_replaces_no_edit() {
         let home = tempfile::tempdir().unwrap();
         let folder = home.path().join("new");
-        write(&folder).unwrap();
-        let Written { recipe, data } = write(&folder).unwrap();
+        write(Name::Captain, &folder).unwrap();
+        let written = write(Name::Captain, &folder).unwrap().json();
+        let [recipe, data] =
+            ["recipe", "data"].map(|it| PathBuf::from(written[it].as_str().unwrap()));
         assert!(fs::read_to_string(&recipe).unwrap().contains("dataset_name: captain.jsonl "));
         assert_eq!(fs::read_to_string(&data).unwrap().lines().count(), 200);
 
         fs::remove_file(&recipe).unwrap();
         fs::write(&data, "mine").unwrap();
-        assert!(write(&folder).is_err());
+        assert!(write(Name::Captain, &folder).is_err());
         assert_eq!(fs::read_to_string(&data).unwrap(), "mine");
         assert!(!recipe.exists());
     }

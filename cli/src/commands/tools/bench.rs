@@ -69,6 +69,11 @@ impl Bench {
         };
         let disk = RecipeOnDisk::in_memory(self.recipe(&data, &context.output)?);
         let recipe = disk.recipe()?;
+        if recipe.generates() {
+            return Err(Failure::usage(
+                "bench measures training, and `task: generate` trains nothing",
+            ));
+        }
         let online = recipe.objective.online();
         if online.is_some_and(|online| online.rewards.iter().any(|it| it.external().is_some())) {
             return Err(Failure::usage(

@@ -1,24 +1,22 @@
 //! `fleetune train`.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Instant;
 
 use clap::Args;
-use fleetune_agent::{TrainerOutcome, train_locally_with};
+use fleetune_card::ModelCard;
 use fleetune_shared::{
-    BestEvaluation, ResultScores, Samples, StepMetrics, TrainOrder, TrainSummary, TrainerEvent,
+    BestEvaluation, ResultScores, Samples, StepMetrics, TrainOrder, TrainSummary,
 };
 use serde_json::{Value, json};
 
 use crate::Failure;
+use crate::commands::local_run::Watcher;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::earlier::EarlierArgs;
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{format_evaluation, format_metrics, shutdown_signal};
 use crate::hub::ModelFiles;
-use crate::output::{Output, Progress, SamplePacer, Show, Style, sanitize, seconds};
+use crate::model_card::{add_card, card_of_folder};
+use crate::output::{Show, Style, seconds};
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs};
 
 /// Trains a recipe on this machine, without a fleet. Ctrl-C writes a checkpoint and stops.
@@ -50,6 +48,10 @@ impl Train {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let mut disk = RecipeOnDisk::read(&self.recipe)?;
         disk.change(&self.set.changes()?, &context.output)?;
+        if disk.file.generates() && self.preview.is_none() {
+            return Err(Failure::usage("`task: generate` trains nothing")
+                .hint("`fleetune generate --recipe FILE --out FILE` runs it"));
+        }
         let files = if self.preview.is_some() { ModelFiles::Tokenizer } else { ModelFiles::All };
         block_on_to_the_end(disk.fetch(context, files))?;
         let resume_from =
@@ -84,14 +86,28 @@ impl Train {
         let order = TrainOrder { resume_from, ..planned.order(out.clone(), device)? };
         let mut watcher = Watcher::new(&context.output, &order.recipe.name);
         let loads_best = order.recipe.evaluation.best.load_at_end;
-        let summary = self.earlier.write_folder(&out, &context.output, || {
-            watcher.follow(order, &disk.folder).inspect(|_| watcher.progress.clear())
-        })?;
+        // The files are hashed while the trainer starts, since they may change during a long run.
+        let recipe = planned.recipe.clone();
+        let hashing =
+            (!recipe.generates()).then(|| std::thread::spawn(move || planned.hashed_inputs()));
+        let summary = self
+            .earlier
+            .write_folder(&out, &context.output, || watcher.follow(order, &disk.folder))?;
+        let steps = evaluated_steps(&out)?;
+        let scores = ResultScores::of(&summary, loads_best, None).with_steps(&steps);
+        if let Some(hashing) = hashing {
+            let inputs = hashing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            let card = inputs.and_then(|inputs| {
+                let card =
+                    ModelCard::of_training(&recipe, &inputs).with_scores(scores.clone(), &steps);
+                card_of_folder(&out, card, recipe.method.makes_adapter())
+            });
+            add_card(&out, card, &context.output);
+        }
         context.output.show(&Trained {
             out: &out,
             summary: &summary,
-            scores: ResultScores::of(&summary, loads_best, None)
-                .with_steps(&evaluated_steps(&out)?),
+            scores,
             samples: watcher.samples.take(),
         })
     }
@@ -102,105 +118,9 @@ fn evaluated_steps(out: &Path) -> Result<Vec<StepMetrics>, Failure> {
     let path = out.join("metrics.jsonl");
     let text = std::fs::read_to_string(&path)
         .map_err(|error| Failure::new("io", format!("{}: {error}", path.display())))?;
-    let evaluated = text.lines().filter(|line| line.contains("\"eval_"));
+    let evaluated = text.lines().filter(|line| line.contains("eval_"));
     // A value that is not finite is written as `null`, and its step gives no scores.
     Ok(evaluated.filter_map(|line| serde_json::from_str(line).ok()).collect())
-}
-
-/// Shows the progress of a run and stops it on Ctrl-C.
-struct Watcher {
-    progress: Progress,
-    output: Output,
-    total: u64,
-    pacer: SamplePacer,
-    /// Latest sample answers.
-    samples: Option<Samples>,
-}
-
-impl Watcher {
-    fn new(output: &Output, name: &str) -> Self {
-        let (progress, pacer) = (Progress::steps(output, name), SamplePacer::default());
-        Self { progress, output: *output, total: 0, pacer, samples: None }
-    }
-
-    /// Trains in a child process, because input files may be untrusted and a crash must not end
-    /// this process. The programs of rewards run in `recipe_folder`.
-    fn follow(&mut self, order: TrainOrder, recipe_folder: &Path) -> Result<TrainSummary, Failure> {
-        let start = |error: std::io::Error| Failure::new("io", format!("the trainer: {error}"));
-        let program = std::env::current_exe().map_err(start)?;
-        let interrupted = Arc::new(AtomicBool::new(false));
-        let flag = Arc::clone(&interrupted);
-        let stop = async move {
-            shutdown_signal().await;
-            flag.store(true, Ordering::Relaxed);
-        };
-        let ending = block_on_to_the_end(async {
-            let mut on_event = |event| {
-                self.event(event);
-                if interrupted.swap(false, Ordering::Relaxed) {
-                    self.progress.note("stopping after a checkpoint; Ctrl-C again ends at once");
-                }
-            };
-            let training = train_locally_with(&program, order, recipe_folder, stop, &mut on_event);
-            tokio::select! {
-                ending = training => ending.map_err(start),
-                () = twice_interrupted() => Err(Failure::Interrupted(None)),
-            }
-        })?;
-        match ending {
-            // A run on this machine has no order to pause.
-            TrainerOutcome::Finished(summary) | TrainerOutcome::Paused { summary, .. } => {
-                Ok(*summary)
-            }
-            TrainerOutcome::Stopped => Err(Failure::Interrupted(Some(
-                "stopped after a checkpoint; --resume latest continues".into(),
-            ))),
-            TrainerOutcome::Failed { kind, message } => Err(Failure::from_trainer(kind, message)),
-        }
-    }
-
-    fn event(&mut self, event: TrainerEvent) {
-        match event {
-            TrainerEvent::Log { message } => self.progress.note(&sanitize(&message)),
-            TrainerEvent::Started { step, steps_total } => {
-                self.total = steps_total;
-                self.progress.at(step, steps_total, "");
-            }
-            TrainerEvent::Step(metrics) => {
-                if let Some(text) = format_evaluation(&metrics) {
-                    self.progress.note(&format!("step {}: {text}", metrics.step));
-                }
-                self.progress.at(metrics.step, self.total, &format_metrics(&metrics));
-            }
-            TrainerEvent::Samples { step, answers } => {
-                let samples = self.samples.insert(Samples { step, answers });
-                let style = self.output.style_notes();
-                if let Some(text) = self.pacer.text(samples, style, Instant::now()) {
-                    self.progress.note(&text);
-                }
-            }
-            TrainerEvent::Checkpoint { step, folder } => {
-                if self.output.is_watched() {
-                    self.progress.note(&format!("checkpoint of step {step} in {folder}"));
-                }
-            }
-            TrainerEvent::Progress { .. }
-            | TrainerEvent::Peak { .. }
-            | TrainerEvent::Paused { .. }
-            | TrainerEvent::Finished { .. }
-            | TrainerEvent::Failed { .. } => {}
-        }
-    }
-}
-
-/// Returns after the second Ctrl-C. SIGHUP does not count, because a closed terminal may send
-/// several.
-async fn twice_interrupted() {
-    for _ in 0..2 {
-        if tokio::signal::ctrl_c().await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    }
 }
 
 /// Result of a local training run.

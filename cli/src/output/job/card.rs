@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_scheduler::calibration::DtypeKind;
+use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::view::{JobPhase, JobSummary, JobView};
 use fleetune_shared::{
     Device, Recipe, ResultScores, RewardProgress, TrainSummary, Weights, job_ranges,
@@ -24,6 +25,7 @@ pub(crate) struct JobCard<'a> {
     scores: Option<ResultScores>,
     losses: &'a [f64],
     history: Option<&'a JobHistory>,
+    pub(crate) evaluates: Option<Evaluated>,
     /// Curve as a chart in text.
     pub(crate) chart: Vec<String>,
 }
@@ -38,7 +40,15 @@ fn fact(name: &str, text: impl Into<Option<String>>) -> (String, String) {
 impl<'a> JobCard<'a> {
     pub(crate) fn new(job: &'a JobView, losses: &'a [f64]) -> Self {
         let scores = job.result_scores();
-        Self { job, summary: job.into(), scores, losses, history: None, chart: Vec::new() }
+        Self {
+            job,
+            summary: job.into(),
+            scores,
+            losses,
+            history: None,
+            evaluates: None,
+            chart: Vec::new(),
+        }
     }
 
     pub(crate) fn of(job: &'a JobView, history: &'a JobHistory) -> Self {
@@ -71,6 +81,7 @@ impl<'a> JobCard<'a> {
         let stop = job.stop.as_ref().map(|stop| {
             let weights = if stop.weights == Weights::Best { "best" } else { "latest" };
             let kept = match &job.artifact {
+                _ if job.kind == "generate" => String::new(),
                 Some(result) => format!("; kept the {weights} weights, of step {}", result.step),
                 None if job.phase.is_final() => String::new(),
                 None => format!("; keeps the {weights} weights"),
@@ -94,9 +105,28 @@ impl<'a> JobCard<'a> {
             fact("user", sanitize_line(&job.user)),
             fact("sweep", job.sweep.as_deref().map(sanitize_line)),
             fact("set", keys),
+            fact("tags", sanitize_line(&jobs::tags(&self.summary))),
+            fact("note", sanitize_line(&job.annotation.note)),
             fact("priority", (job.priority != 0).then(|| job.priority.to_string())),
             fact("serves", (job.kind == "serve").then(|| serves.to_owned())),
+            fact("evaluates", self.evaluates.as_ref().map(|it| sanitize_line(&it.to_string()))),
             fact("resumes", job.resumed_from.map(|earlier| format!("job {earlier}"))),
+        ]
+    }
+
+    /// Returns what a job of `task: generate` answers, and how far it is.
+    fn generation(&self) -> Facts {
+        let summary = &self.summary;
+        vec![
+            fact("model", summary.model_name.as_deref().map(sanitize_line)),
+            fact("data", sanitize_line(&summary.data_names.join(", "))),
+            fact("prompts", jobs::steps(summary)),
+            fact(
+                "time left",
+                summary.expected_end_ms.map(|end| format!("about {}", since(now_ms(), end))),
+            ),
+            fact("speed", summary.tokens_per_second.map(|it| format!("{it:.0} tokens/s"))),
+            fact("rows", self.job.summary.as_ref().map(|it| it.rows.to_string())),
         ]
     }
 
@@ -236,7 +266,10 @@ impl<'a> JobCard<'a> {
     /// Returns the stored files, with the commands that download them.
     fn files(&self) -> Facts {
         let job = self.job;
-        let pull = |option: &str| format!("`fleetune adapters pull {}{option} --out DIR`", job.id);
+        let pull = |option: &str| match &*job.kind {
+            "generate" => format!("`fleetune generate --job {} --out FILE`", job.id),
+            _ => format!("`fleetune adapters pull {}{option} --out DIR`", job.id),
+        };
         let result = job.artifact.as_ref().map(|result| {
             let files = counted(result.files.len() as u64, "file");
             format!("{files}, {}; {}", result.bytes(), pull(""))
@@ -279,7 +312,11 @@ impl Show for JobCard<'_> {
         let title = style.paint(Colour::Strong, &format!("job {}", job.id));
         let phase = style.paint(phase_colour(job.phase), phase_word(&self.summary));
         let mut lines = vec![format!("{title} {}  {phase}", sanitize_line(&job.name))];
-        let training = (job.kind == "train").then(|| self.training(style));
+        let training = match &*job.kind {
+            "train" => Some(self.training(style)),
+            "generate" => Some(self.generation()),
+            _ => None,
+        };
         let totals = job.summary.as_ref().map(|summary| self.totals(summary));
         let facts = [Some(self.state()), training, totals, Some(self.costs()), Some(self.files())];
         for (name, text) in facts.into_iter().flatten().flatten() {
@@ -304,6 +341,9 @@ impl Show for JobCard<'_> {
     fn json(&self) -> Value {
         let mut value = json::details(self.job);
         json::fill(&mut value, jobs::json(&self.summary));
+        if let Some(evaluates) = &self.evaluates {
+            value["evaluates"] = json!(evaluates);
+        }
         value["losses"] = json!(self.losses);
         if let Some(scores) = &self.scores {
             value["scores"] = json!(scores);

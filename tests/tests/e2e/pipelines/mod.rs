@@ -1,6 +1,7 @@
 //! Pipelines of training runs, sweeps, merges and evaluations.
 
 mod clones;
+mod generation;
 mod reward_models;
 
 use std::fs;

@@ -203,6 +203,7 @@ pub(crate) fn describe(sizer: &Sizer, old: Option<&OldRuntime>, recipe: &Recipe)
         Some(online) => {
             let answer = online.generation.max_completion_length;
             let tokens = format!("{answer} tokens to prompts of {}", length - answer);
+            let rows = if recipe.generates() { online.generation.wave } else { rows };
             (rows * online.algorithm.answers_per_row(), "answer", tokens)
         }
     };

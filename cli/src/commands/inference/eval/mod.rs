@@ -2,8 +2,10 @@
 
 mod answers;
 mod job;
+mod list;
 mod local;
 mod results;
+mod stored;
 
 use std::path::{Path, PathBuf};
 
@@ -14,6 +16,7 @@ use fleetune_train::tasks::EvalOptions;
 
 use self::answers::AnswersFile;
 pub(crate) use self::job::data_files;
+pub(crate) use self::list::ListAnswers;
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::prompt::PromptArgs;
@@ -39,7 +42,7 @@ pub(crate) struct Eval {
     #[arg(long, value_name = "NAME", required_unless_present_any = ["job", "adapters"])]
     model: Option<PathBuf>,
     /// Evaluate the result or the checkpoint of this job, as a job of the fleet
-    #[arg(long, value_name = "JOB", conflicts_with_all = ["model", "adapters", "limit"])]
+    #[arg(long, value_name = "JOB", conflicts_with_all = ["model", "adapters"])]
     job: Option<Selector>,
     /// With --job: best or latest [default: the result, or else the latest weights]
     #[arg(long, value_name = "WHICH", value_parser = parse_weights, conflicts_with_all = ["model", "adapters"])]
@@ -52,7 +55,7 @@ pub(crate) struct Eval {
     /// [default split: validation, or else test]
     #[arg(long, value_name = "NAME")]
     data: PathBuf,
-    /// Use only the first rows; not with --job
+    /// Use only the first rows
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
     /// Encoding of a CSV file, such as shift_jis [default: the recipe's, or else detected]
@@ -66,9 +69,13 @@ pub(crate) struct Eval {
     /// Maximum number of tokens in a generated answer [default: the recipe's, or else 64]
     #[arg(long)]
     max_new_tokens: Option<usize>,
-    /// Write each prompt, reply and verdict to this file, as lines of JSON
+    /// Write each prompt, reply and verdict to this file, as lines of JSON [default without --job:
+    /// a file in the cache folder]
     #[arg(long, value_name = "FILE")]
     answers: Option<PathBuf>,
+    /// Do not measure the base beside an adapter, which halves the time
+    #[arg(long)]
+    no_base: bool,
     /// Device that computes
     #[arg(long, default_value = "cpu", conflicts_with = "job")]
     device: DeviceArg,
@@ -98,16 +105,18 @@ impl Eval {
     fn plan(&self, context: &Context) -> Result<Plan, Failure> {
         if self.job.is_some() && self.answers.is_some() && !self.send.waits() {
             return Err(Failure::usage("with --job, --answers needs --wait")
-                .hint("`fleetune adapters pull` fetches the answers of an evaluation later"));
+                .hint("`fleetune answers JOB` shows the answers of an evaluation later"));
         }
         let (mut options, recipe_folder) = match &self.recipe {
             Some(path) => self.read_recipe(context, path)?,
             None => Default::default(),
         };
         options.encoding = self.encoding.clone().or(options.encoding);
-        let data = DataSets::new(Path::new(""), context.output)
-            .held_out(&self.data, options.encoding.as_deref())?;
+        let mut sets = DataSets::new(Path::new(""), context.output);
+        block_on_to_the_end(sets.fetch(context, &self.data.to_string_lossy()))?;
+        let data = sets.held_out(&self.data, options.encoding.as_deref())?;
         (options.prompting, options.limit) = (self.format.prompting(), self.limit);
+        options.skips_base = self.no_base;
         let max_new_tokens = self.max_new_tokens.or(options.max_new_tokens());
         let max_new_tokens = max_new_tokens.unwrap_or(MAX_NEW_TOKENS);
         let answers = self.answers.as_ref().map(|it| AnswersFile::begin(it, &data)).transpose()?;
@@ -127,6 +136,7 @@ impl Eval {
         disk.file.notify = None;
         let mut options = EvalOptions::default();
         options.encoding.clone_from(&disk.file.dataset_encoding);
+        options.reward_folder.clone_from(&disk.folder);
         let recipe = options.recipe.insert(disk.recipe()?);
         options.template = recipe.data.chat_template_path.as_ref().map(|path| disk.resolve(path));
         if self.job.is_some() {

@@ -24,10 +24,10 @@ pub(super) struct PipelineFile {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct StageFile {
-    /// Recipe to train.
-    pub(super) recipe: Option<PathBuf>,
+    /// Recipe to run.
+    pub(super) recipe: Option<RecipeSource>,
     /// Recipe whose `sweep` to run.
-    pub(super) sweep: Option<PathBuf>,
+    pub(super) sweep: Option<RecipeSource>,
     /// Stage whose adapter is merged into its base.
     pub(super) merge: Option<String>,
     /// Rows on which to evaluate.
@@ -47,14 +47,22 @@ pub(super) struct StageFile {
     needs: Option<OneOrMany>,
 }
 
+/// Recipe of a stage.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(untagged, expecting = "expected the path of a recipe, or its keys")]
+pub(super) enum RecipeSource {
+    File(PathBuf),
+    Keys(Map<String, Value>),
+}
+
 impl StageFile {
     /// Returns the stages that must succeed first.
     pub(super) fn needs(&self) -> Vec<String> {
         self.needs.as_ref().map_or_else(Vec::new, OneOrMany::to_vec)
     }
 
-    /// Returns the file of the recipe that the stage trains or sweeps.
-    pub(super) fn recipe_path(&self) -> Option<&PathBuf> {
+    /// Returns the recipe that the stage runs or sweeps.
+    pub(super) fn recipe_source(&self) -> Option<&RecipeSource> {
         self.recipe.as_ref().or(self.sweep.as_ref())
     }
 
@@ -95,7 +103,9 @@ fn split_stage(pair: &str) -> (Option<&str>, &str) {
 fn is_text(path: &[&str], value: &Value) -> bool {
     match path {
         ["name"] | ["stages", _, "recipe" | "sweep" | "merge" | "eval" | "of" | "needs"] => true,
-        ["stages", _, "set", key, within @ ..] => sets_text(key, within, value),
+        ["stages", _, "set" | "recipe" | "sweep", key, within @ ..] => {
+            sets_text(key, within, value)
+        }
         _ => false,
     }
 }
@@ -116,7 +126,7 @@ impl PipelineFile {
             let own = pairs.iter().filter(|(of, _)| of.is_none_or(|of| of == name.as_str()));
             Changes::parse(own.map(|(_, pair)| *pair)).map(|changes| stage.changes = changes)
         })?;
-        let trained = self.stages.iter().filter(|(_, stage)| stage.recipe_path().is_some());
+        let trained = self.stages.iter().filter(|(_, stage)| stage.recipe_source().is_some());
         let names: Vec<&str> = trained.map(|(name, _)| name.as_str()).collect();
         match pairs.iter().filter_map(|(of, _)| *of).find(|of| !names.contains(of)) {
             Some(stage) => Err(Failure::usage(&format!(

@@ -5,16 +5,16 @@ use std::collections::{BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
 
 use fleetune_scheduler::sweep::Values;
-use fleetune_shared::recipe::Online;
+use fleetune_shared::recipe::{Online, OverLength, RecipeFile};
 use fleetune_shared::{
-    ArtifactKind, Device, EvalOrder, EvalSpec, InputRole, JobSpec, MergeOnto, MergeOrder,
-    MergeSpec, PipelineSpec, StageNeed, StageSpec, StageWork, Work,
+    ArtifactKind, Device, EvalOrder, EvalSpec, FileName, InputRole, JobRef, JobSpec, MergeOnto,
+    MergeOrder, MergeSpec, PipelineSpec, StageNeed, StageSpec, StageWork, Work,
 };
 use fleetune_train::preflight::Checked;
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 
 use super::base::Base;
-use super::file::{PipelineFile, StageFile, refused, sorted};
+use super::file::{PipelineFile, RecipeSource, StageFile, refused, sorted};
 use super::references::references;
 use super::stage::{PlannedStage, StageResult};
 use crate::Failure;
@@ -39,8 +39,8 @@ pub(super) async fn plan(
 ) -> Result<PipelineSpec, Failure> {
     let mut read = Vec::new();
     for (name, stage) in &file.stages {
-        let recipe = match stage.recipe_path() {
-            Some(path) => Some(read_recipe(&file.folder.join(path), name, stage, &context.output)?),
+        let recipe = match stage.recipe_source() {
+            Some(source) => Some(read_recipe(&file.folder, source, name, stage, &context.output)?),
             None => None,
         };
         read.push((name.clone(), (stage.clone(), recipe)));
@@ -103,12 +103,22 @@ fn of_stage(name: &str, earlier: &[PlannedStage], mut failure: Failure) -> Failu
 }
 
 fn read_recipe(
-    path: &Path,
+    folder: &Path,
+    source: &RecipeSource,
     name: &str,
     stage: &StageFile,
     output: &Output,
 ) -> Result<RecipeOnDisk, Failure> {
-    let mut disk = RecipeOnDisk::read(path)?;
+    let mut disk = match source {
+        RecipeSource::File(path) => RecipeOnDisk::read(&folder.join(path))?,
+        RecipeSource::Keys(keys) => {
+            let file = RecipeFile::read(&serde_json::json!(keys).to_string());
+            RecipeOnDisk::in_folder(
+                folder.to_owned(),
+                file.map_err(|it| of_stage(name, &[], it.into()))?,
+            )
+        }
+    };
     let set = Changes::of_keys(&format!("`set` of stage `{name}`"), &stage.set)?;
     disk.file = set.apply(&disk.file)?.announced(output);
     disk.change(&stage.changes, output)?;
@@ -199,6 +209,21 @@ impl<'a> Planner<'a, '_> {
         Ok(())
     }
 
+    /// Warns if generated rows may be too long for a run, which would fail only after them.
+    fn warn_of_long_rows(&self, run: &ResolvedRecipe, parents: &[&PlannedStage]) {
+        let (data, tokens) =
+            (&run.recipe.data, parents.iter().filter_map(|it| it.result.row_tokens).max());
+        if let Some(tokens) =
+            tokens.filter(|it| *it > data.max_length && data.over_length == OverLength::Error)
+        {
+            self.warn(&format!(
+                "a generated row can have about {tokens} tokens, and `max_length` is {}; raise it, \
+                 or set `over_length: drop`",
+                data.max_length
+            ));
+        }
+    }
+
     fn warn(&self, text: &str) {
         self.output.note(&sanitize_line(&format!("warning: stage `{}`: {text}", self.name)));
     }
@@ -226,7 +251,7 @@ impl<'a> Planner<'a, '_> {
         parents: &[&PlannedStage],
     ) -> Result<(StageWork, StageResult), Failure> {
         let (model, scratch) = (self.provider(InputRole::Model), self.scratch);
-        let (mut first, mut outlines) = (None, Vec::new());
+        let (mut first, mut outlines, mut row_tokens) = (None, Vec::new(), None);
         let (mut seen, mut compared) = (HashSet::new(), HashSet::new());
         let mut visit = |values: &Values,
                          run: ResolvedRecipe,
@@ -239,6 +264,7 @@ impl<'a> Planner<'a, '_> {
                 let folder = new_folder(scratch)?;
                 checked.write_outline(&folder)?;
                 outlines.push(folder);
+                row_tokens = row_tokens.max(checked.generated_tokens_max());
             }
             first.get_or_insert(run);
             Ok(())
@@ -256,9 +282,19 @@ impl<'a> Planner<'a, '_> {
             parent.map(|it| it.result.prompting.clone()).unwrap_or_default()
         });
         let prompting = run.prompting(of_adapter.over(&of_model))?;
-        let makes_adapter = run.recipe.method.makes_adapter();
-        let kind = if makes_adapter { ArtifactKind::Adapter } else { ArtifactKind::Model };
-        Ok((work, StageResult { base: Base::of(run, model), kind, prompting, outlines }))
+        self.warn_of_long_rows(run, parents);
+        if run.recipe.generates() && outlines.is_empty() {
+            // Without checks, a later stage only needs to find a file.
+            let folder = new_folder(scratch)?;
+            std::fs::write(folder.join(FileName::of_rows(0).as_str()), "{}\n")
+                .map_err(|error| Failure::io(&folder, &error))?;
+            outlines.push(folder);
+        }
+        let kind = ArtifactKind::made_by(&run.recipe);
+        Ok((
+            work,
+            StageResult { base: Base::of(run, model), kind, prompting, outlines, row_tokens },
+        ))
     }
 
     fn merge_or_evaluation(
@@ -267,7 +303,17 @@ impl<'a> Planner<'a, '_> {
     ) -> Result<(StageWork, StageResult), Failure> {
         let stage = self.stage;
         let name = stage.merge.as_deref().or(stage.of.as_deref()).unwrap_or_default();
-        let parent = &self.find(name)?.1.result;
+        let parent = self.find(name)?.1;
+        if parent.generates() {
+            return Err(refused(format!("`{name}` generates rows, and has no weights")));
+        }
+        if stage.eval.as_ref().is_some_and(|rows| JobRef::stage(&rows.to_string_lossy()).is_some())
+        {
+            return Err(refused(
+                "`eval` takes no rows of a stage; `eval_dataset` of a recipe does".into(),
+            ));
+        }
+        let parent = &parent.result;
         let base = parent.base.clone();
         match parent.kind {
             ArtifactKind::Adapter => {
@@ -303,7 +349,10 @@ impl<'a> Planner<'a, '_> {
         let inputs = self.submitter.uploads.add(files);
         let spec = Box::new(JobSpec::new(String::new(), work, inputs, base.spec.clone()));
         let prompting = parent.prompting.clone();
-        Ok((StageWork::Job { spec }, StageResult { base, kind, prompting, outlines }))
+        Ok((
+            StageWork::Job { spec },
+            StageResult { base, kind, prompting, outlines, row_tokens: None },
+        ))
     }
 
     /// Checks the merge of an adapter, and returns the outlines of the merged model.
@@ -386,6 +435,7 @@ fn require_one_base(
 ) -> Result<(), Failure> {
     for name in run.recipe.objective.online().into_iter().flat_map(Online::reward_models) {
         if let Some(parent) = parents.iter().find(|stage| stage.spec.result_name() == name)
+            && parent.result.kind == ArtifactKind::Adapter
             && compared.insert((name.to_owned(), run.model.path.clone()))
             && parent.result.base.differs_from(&Base::of(run, model))?
         {

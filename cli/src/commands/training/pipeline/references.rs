@@ -1,5 +1,7 @@
 //! Results of other stages that a recipe uses.
 
+use std::collections::BTreeSet;
+
 use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::{InputRole, JobRef};
 
@@ -12,7 +14,9 @@ pub(super) fn references(recipe: &RecipeFile) -> Vec<(String, InputRole)> {
     let rewards = RewardModels::names(recipe);
     let rewards = rewards.iter().map(|name| (name, InputRole::Reward));
     let stage = |(name, role): (&String, InputRole)| Some((JobRef::stage(name)?.to_owned(), role));
-    model.chain(adapter).chain(rewards).filter_map(stage).collect()
+    let sets = BTreeSet::from_iter(recipe.data_sets().into_iter().map(|(_, name)| name));
+    let sets = sets.iter().map(|name| (name, InputRole::Data));
+    model.chain(adapter).chain(rewards).chain(sets).filter_map(stage).collect()
 }
 
 #[cfg(test)]

@@ -1,0 +1,92 @@
+//! The file of `--out`, which appears only when it is complete.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use fleetune_shared::FileName;
+
+use crate::Failure;
+use crate::commands::options::earlier::EarlierArgs;
+use crate::output::Output;
+
+/// Output file, and a hidden folder beside it that only this command uses.
+pub(super) struct OutFile {
+    path: PathBuf,
+    /// Holds the parts and the checkpoints.
+    pub(super) work: PathBuf,
+    _lock: File,
+}
+
+impl OutFile {
+    /// Checks that `named` can be written, and locks its folder for work.
+    pub(super) fn open(named: &Path) -> Result<Self, Failure> {
+        let refuse = |why: &str| Failure::usage(&format!("--out {}: {why}", named.display()));
+        let io = |error| Failure::io(named, &error);
+        let is_file = named.is_file()
+            && !named.starts_with("/dev/fd")
+            && named.parent() != Some("/dev".as_ref());
+        // A link stays one.
+        let path = if is_file && named.is_symlink() {
+            named.canonicalize().map_err(io)?
+        } else {
+            named.to_owned()
+        };
+        let is_folder = named.to_string_lossy().ends_with('/');
+        let Some(name) = path.file_name().filter(|_| is_file || !(is_folder || named.exists()))
+        else {
+            return Err(refuse("expected a regular file, such as answers.jsonl"));
+        };
+        let kind = path.extension().unwrap_or_default().to_ascii_lowercase();
+        if ["csv", "tsv", "parquet", "arrow", "xlsx", "gz", "zst"].iter().any(|it| kind == *it) {
+            return Err(refuse("rows are written as JSON Lines; end the name with .jsonl"));
+        }
+        let work = path.with_file_name(format!(".{}.partial", name.display()));
+        let lock = fs::create_dir_all(&work).and_then(|()| File::open(&work)).map_err(io)?;
+        // Some network file systems have no locks.
+        if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+            return Err(refuse("another command is writing it"));
+        }
+        Ok(Self { path, work, _lock: lock })
+    }
+
+    /// Joins the parts in `folder` into the file.
+    pub(super) fn write(
+        &self,
+        folder: &Path,
+        earlier: EarlierArgs,
+        output: &Output,
+    ) -> Result<(), Failure> {
+        let (whole, io) = (self.work.join("whole"), |error| Failure::io(&self.path, &error));
+        join(folder, &whole).map_err(io)?;
+        earlier.write_file(&self.path, output, || fs::rename(&whole, &self.path).map_err(io))
+    }
+
+    /// Removes the folder for work.
+    pub(super) fn discard_work(self) -> Result<(), Failure> {
+        fs::remove_dir_all(&self.work).map_err(|error| Failure::io(&self.work, &error))
+    }
+}
+
+impl Drop for OutFile {
+    fn drop(&mut self) {
+        // Only a checkpoint is of use to a later command.
+        if matches!(fleetune_train::resumed_recipe(Some(&self.work)), Ok(None)) {
+            let _ = fs::remove_dir_all(&self.work);
+        }
+    }
+}
+
+fn join(folder: &Path, whole: &Path) -> io::Result<()> {
+    let mut parts = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let name = FileName::try_from(entry?.file_name().to_string_lossy().into_owned());
+        parts.extend(name.into_iter().filter(FileName::is_rows));
+    }
+    parts.sort();
+    let mut file = File::create(whole)?;
+    for part in parts {
+        io::copy(&mut File::open(folder.join(part.as_str()))?, &mut file)?;
+    }
+    file.sync_all()
+}

@@ -1,0 +1,256 @@
+//! Answers to a data set. The flags become a recipe of `task: generate`, which runs here or as a job.
+
+use std::path::{Path, PathBuf};
+
+use clap::{ArgGroup, Args};
+use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::{Device, JobId, JobSpec, Submission, TrainOrder, TrainSummary};
+use fleetune_train::preflight::Preflight;
+use serde_json::{Map, Value, json};
+
+use super::Generate;
+use super::out_file::OutFile;
+use crate::Failure;
+use crate::commands::local_run::Watcher;
+use crate::commands::options::device::DeviceArg;
+use crate::commands::options::earlier::EarlierArgs;
+use crate::commands::options::overwrite;
+use crate::commands::submission::{Submitter, TrainingArgs, require_success};
+use crate::context::{Context, block_on_to_the_end};
+use crate::fleet::{JobWeights, Selector, follow};
+use crate::hub::ModelFiles;
+use crate::output::{Show, Style, sanitize_line, seconds};
+use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe, SetArgs, fetch_weights, names_adapter};
+
+#[derive(Debug, Args)]
+#[command(group(
+    ArgGroup::new("rows").args(["data", "recipe", "job"]).multiple(true)
+        .conflicts_with_all(["prompt", "columns", "prompt_style"])
+))]
+pub(super) struct RowArgs {
+    /// The rows to answer: a file, a data set of a folder or of the hub, or job:N; NAME#SPLIT names a
+    /// split or a slice
+    #[arg(long, value_name = "NAME")]
+    data: Option<String>,
+    /// File for the rows with their answers, as JSON Lines. An interrupted command continues when it is
+    /// repeated
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+    #[command(flatten)]
+    earlier: EarlierArgs,
+    /// Take the keys of this recipe, such as its rewards; flags replace them
+    #[arg(long, value_name = "FILE")]
+    recipe: Option<PathBuf>,
+    #[command(flatten)]
+    set: SetArgs,
+    /// Run as a job of the fleet; with --out, wait for it and fetch its rows
+    #[arg(long, conflicts_with = "device")]
+    fleet: bool,
+    /// Fetch the rows that this job has generated
+    #[arg(long, value_name = "JOB", conflicts_with_all = [
+        "data", "recipe", "set", "fleet", "model", "adapter", "device", "system",
+        "chat_template_kwargs", "max_new_tokens", "temperature", "top_p", "top_k", "seed",
+    ])]
+    job: Option<Selector>,
+    #[command(flatten, next_help_heading = "With --fleet")]
+    args: TrainingArgs,
+}
+
+impl RowArgs {
+    /// Refuses the flags that a single prompt would ignore.
+    pub(super) fn refuse_for_one_prompt(&self) -> Result<(), Failure> {
+        if self.out.is_some() || self.fleet || !self.set.changes()?.is_empty() {
+            return Err(Failure::usage(
+                "--out, --set and --fleet need --data in place of a prompt",
+            ));
+        }
+        self.refuse_without_fleet()
+    }
+
+    fn refuse_without_fleet(&self) -> Result<(), Failure> {
+        let send = &self.args.send;
+        send.refuse_without("--fleet")?;
+        if self.args.places() || send.waits() || send.priority.is_some() {
+            return Err(Failure::usage("--gpu, --label, --priority and --wait need --fleet"));
+        }
+        Ok(())
+    }
+
+    /// Returns the run of a recipe, unless its output would replace its rows.
+    fn resolve(&self, disk: &RecipeOnDisk) -> Result<ResolvedRecipe, Failure> {
+        let run = ResolvedRecipe::new(disk, disk.recipe()?)?;
+        // The rows of a slice are a copy.
+        let sliced = run.recipe.data.paths.iter().filter_map(|name| name.rsplit_once('#'));
+        let sliced = Vec::from_iter(sliced.map(|(name, _)| disk.resolve(name)));
+        if let Some(out) = &self.out {
+            let inputs =
+                run.data.iter().chain(&sliced).chain(&self.recipe).chain([&run.model.path]);
+            overwrite::refuse("--out", out, inputs.map(PathBuf::as_path))?;
+        }
+        Ok(run)
+    }
+
+    /// Downloads the rows of a job, also those that it has so far.
+    async fn fetch(
+        &self,
+        context: &Context,
+        rows: JobWeights,
+        file: &OutFile,
+        out: &Path,
+    ) -> Result<(), Failure> {
+        let (output, id) = (&context.output, rows.job.id);
+        if rows.of_checkpoint().is_some() {
+            let (phase, done) = (rows.job.phase.as_str(), rows.artifact.step);
+            output.note(&format!(
+                "warning: job {id} is {phase}; its checkpoint has the rows of {done} prompts"
+            ));
+        }
+        let summary = rows.job.summary.clone();
+        file.write(&fetch_weights(&context.client()?, rows, output).await?, self.earlier, output)?;
+        output.show(&Generated { out, job: Some(id), summary })
+    }
+}
+
+impl Generate {
+    pub(super) fn answer_rows(&self, context: &Context) -> Result<(), Failure> {
+        let rows = &self.rows;
+        if rows.fleet {
+            return block_on_to_the_end(Box::pin(self.submit(context)));
+        }
+        rows.refuse_without_fleet()?;
+        let out = rows.out.as_deref().ok_or_else(|| Failure::usage("--out is missing"))?;
+        let file = OutFile::open(out)?;
+        let Some(job) = &rows.job else { return self.run_here(context, file, out) };
+        block_on_to_the_end(Box::pin(async {
+            rows.fetch(context, job.rows(&context.client()?).await?, &file, out).await
+        }))
+    }
+
+    fn run_here(&self, context: &Context, file: OutFile, out: &Path) -> Result<(), Failure> {
+        let output = &context.output;
+        let disk = block_on_to_the_end(Box::pin(self.recipe(context, ModelFiles::All)))?;
+        let (run, device) =
+            (self.rows.resolve(&disk)?, self.device.unwrap_or(DeviceArg::Auto).resolve(output));
+        let begun = fleetune_train::resumed_recipe(Some(&file.work))?;
+        let run = match &begun {
+            Some(begun) => run.resuming(begun)?,
+            None => run.for_device(device)?,
+        };
+        let checked = Preflight::default().training(&run.order(file.work.clone(), Device::Cpu)?)?;
+        checked.reward_warnings().iter().for_each(|it| output.note(&sanitize_line(it)));
+        drop(checked);
+        run.announce(output);
+        let order = TrainOrder {
+            resume_from: Some(file.work.clone()),
+            ..run.order(file.work.clone(), device)?
+        };
+        let summary =
+            Watcher::new(output, "prompts").follow(order, &disk.folder).map_err(|failure| {
+                match begun {
+                    Some(_) => {
+                        failure.hint(format!("to begin anew, remove {}", file.work.display()))
+                    }
+                    None => failure,
+                }
+            })?;
+        file.write(&file.work, self.rows.earlier, output)?;
+        file.discard_work()?;
+        output.show(&Generated { out, job: None, summary: Some(summary) })
+    }
+
+    async fn submit(&self, context: &Context) -> Result<(), Failure> {
+        let (rows, output) = (&self.rows, &context.output);
+        let run = rows.resolve(&self.recipe(context, ModelFiles::ListedWeights).await?)?;
+        run.announce(output);
+        let (send, sweep_keys) = (&rows.args.send, rows.set.changes()?.listed());
+        let mut submitter = Submitter::new(send, output);
+        let submission =
+            Submission::Jobs(vec![JobSpec { sweep_keys, ..submitter.training(&run)? }]);
+        let client = context.client()?;
+        let Some(out) = rows.out.as_deref().filter(|_| !send.dry_run) else {
+            return submitter.finish(&client, submission).await;
+        };
+        let file = OutFile::open(out)?;
+        let id = submitter.send(&client, submission).await?.ids()[0];
+        output.note(&format!(
+            "queued as job {id}; `fleetune generate --job {id} --out FILE` also fetches its rows"
+        ));
+        require_success(&follow(&client, id, send.follow_mode(), output).await?.0)?;
+        rows.fetch(context, JobWeights::of(&client, id, None).await?, &file, out).await
+    }
+
+    /// Returns the recipe with the flags as its keys, after downloading `files` of its model.
+    async fn recipe(&self, context: &Context, files: ModelFiles) -> Result<RecipeOnDisk, Failure> {
+        let rows = &self.rows;
+        let [mut model, mut adapter] =
+            [&self.model, &self.adapter].map(|it| Some(it.as_ref()?.to_string_lossy()));
+        if let (Some(name), None) = (&model, &adapter)
+            && names_adapter(context, name, !rows.fleet).await?
+        {
+            adapter = model.take();
+        }
+        let prompting = self.format.prompting();
+        let flags = [
+            ("task", json!("generate")),
+            ("model_name_or_path", json!(model)),
+            ("init_adapter", json!(adapter)),
+            ("dataset_name", json!(rows.data)),
+            ("system_prompt", json!(prompting.system_prompt)),
+            (
+                "chat_template_kwargs",
+                json!(Some(prompting.chat_template_kwargs).filter(|it| !it.is_empty())),
+            ),
+            ("max_completion_length", json!(self.max_new_tokens)),
+            ("temperature", json!(self.temperature)),
+            ("top_p", json!(self.top_p)),
+            ("top_k", json!(self.top_k)),
+            ("seed", json!(self.seed)),
+        ];
+        let given = flags.into_iter().filter(|(_, value)| !value.is_null());
+        let keys = Map::from_iter(given.map(|(key, value)| (key.to_owned(), value)));
+        let mut disk = match &rows.recipe {
+            Some(path) => RecipeOnDisk::read(path)?,
+            None => RecipeOnDisk::in_memory(RecipeFile {
+                name: Some("answers".into()),
+                ..RecipeFile::default()
+            }),
+        };
+        disk.change(&Changes::of_keys("flags", &keys)?.then(rows.set.changes()?), &context.output)?;
+        rows.args.apply(&mut disk.file);
+        Box::pin(disk.fetch(context, files)).await?;
+        Ok(disk)
+    }
+}
+
+/// Result of the command.
+struct Generated<'a> {
+    out: &'a Path,
+    job: Option<JobId>,
+    /// `None` for the rows of a checkpoint.
+    summary: Option<TrainSummary>,
+}
+
+impl Show for Generated<'_> {
+    fn table(&self, _style: Style) -> String {
+        let Some(all @ TrainSummary { rows, steps, tokens_per_second, .. }) = &self.summary else {
+            return self.quiet();
+        };
+        let reward = all
+            .results
+            .get("reward")
+            .map(|it| format!(", mean reward {it:.4}"))
+            .unwrap_or_default();
+        let (took, out) = (seconds(all.seconds), self.quiet());
+        format!(
+            "{rows} rows for {steps} prompts in {took}, {tokens_per_second:.0} tokens/s{reward}\n{out}"
+        )
+    }
+
+    fn json(&self) -> Value {
+        json!({"path": self.out, "job": self.job, "summary": self.summary})
+    }
+
+    fn quiet(&self) -> String {
+        self.out.display().to_string()
+    }
+}

@@ -1,0 +1,117 @@
+//! Runs of a recipe on this machine, for `train` and `generate`.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use fleetune_agent::{TrainerOutcome, train_locally_with};
+use fleetune_shared::{Samples, TrainOrder, TrainSummary, TrainerEvent};
+
+use crate::Failure;
+use crate::context::block_on_to_the_end;
+use crate::fleet::{format_evaluation, format_metrics, shutdown_signal};
+use crate::output::{Output, Progress, SamplePacer, sanitize};
+
+/// Shows the progress of a run and stops it on Ctrl-C.
+pub(super) struct Watcher {
+    progress: Progress,
+    output: Output,
+    total: u64,
+    pacer: SamplePacer,
+    /// Latest sample answers.
+    pub(super) samples: Option<Samples>,
+}
+
+impl Watcher {
+    pub(super) fn new(output: &Output, name: &str) -> Self {
+        let (progress, pacer) = (Progress::steps(output, name), SamplePacer::default());
+        Self { progress, output: *output, total: 0, pacer, samples: None }
+    }
+
+    /// Trains in a child process, because input files may be untrusted and a crash must not end
+    /// this process. The programs of rewards run in `recipe_folder`.
+    pub(super) fn follow(
+        &mut self,
+        order: TrainOrder,
+        recipe_folder: &Path,
+    ) -> Result<TrainSummary, Failure> {
+        let start = |error: std::io::Error| Failure::new("io", format!("the trainer: {error}"));
+        let resumed_by =
+            if order.recipe.generates() { "the same command" } else { "--resume latest" };
+        let program = std::env::current_exe().map_err(start)?;
+        let interrupted = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&interrupted);
+        let stop = async move {
+            shutdown_signal().await;
+            flag.store(true, Ordering::Relaxed);
+        };
+        let ending = block_on_to_the_end(async {
+            let mut on_event = |event| {
+                self.event(event);
+                if interrupted.swap(false, Ordering::Relaxed) {
+                    self.progress.note("stopping after a checkpoint; Ctrl-C again ends at once");
+                }
+            };
+            let training = train_locally_with(&program, order, recipe_folder, stop, &mut on_event);
+            tokio::select! {
+                ending = training => ending.map_err(start),
+                () = twice_interrupted() => Err(Failure::Interrupted(None)),
+            }
+        })?;
+        match ending {
+            // A run on this machine has no order to pause.
+            TrainerOutcome::Finished(summary) | TrainerOutcome::Paused { summary, .. } => {
+                self.progress.clear();
+                Ok(*summary)
+            }
+            TrainerOutcome::Stopped => Err(Failure::Interrupted(Some(format!(
+                "stopped after a checkpoint; {resumed_by} continues"
+            )))),
+            TrainerOutcome::Failed { kind, message } => Err(Failure::from_trainer(kind, message)),
+        }
+    }
+
+    fn event(&mut self, event: TrainerEvent) {
+        match event {
+            TrainerEvent::Log { message } => self.progress.note(&sanitize(&message)),
+            TrainerEvent::Started { step, steps_total } => {
+                self.total = steps_total;
+                self.progress.at(step, steps_total, "");
+            }
+            TrainerEvent::Step(metrics) => {
+                if let Some(text) = format_evaluation(&metrics) {
+                    self.progress.note(&format!("step {}: {text}", metrics.step));
+                }
+                self.progress.at(metrics.step, self.total, &format_metrics(&metrics));
+            }
+            TrainerEvent::Samples { step, answers } => {
+                let samples = self.samples.insert(Samples { step, answers });
+                let style = self.output.style_notes();
+                if let Some(text) = self.pacer.text(samples, style, Instant::now()) {
+                    self.progress.note(&text);
+                }
+            }
+            TrainerEvent::Checkpoint { step, folder } => {
+                if self.output.is_watched() {
+                    self.progress.note(&format!("checkpoint of step {step} in {folder}"));
+                }
+            }
+            TrainerEvent::Progress { .. }
+            | TrainerEvent::Peak { .. }
+            | TrainerEvent::Paused { .. }
+            | TrainerEvent::Finished { .. }
+            | TrainerEvent::Failed { .. } => {}
+        }
+    }
+}
+
+/// Returns after the second Ctrl-C. SIGHUP does not count, because a closed terminal may send
+/// several.
+async fn twice_interrupted() {
+    for _ in 0..2 {
+        if tokio::signal::ctrl_c().await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! Answers to data sets: on this machine, as jobs, and as stages.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use fleetune_tests::{Sandbox, demo_asset, wait_until};
+use serde_json::{Value, json};
+
+use super::stage;
+use crate::PROGRAM;
+use crate::small_model::small_model;
+
+/// Reward whose scores depend on the request. At the row `gate`, it runs the file `fault` once.
+const SCORE: &str = r#"cd "$(dirname "$0")"
+while read -r line; do
+    case $line in *'"gate"'*) if [ -e fault ]; then mv fault ran; . ./ran; fi;; esac
+    n=$(printf %s "$line" | cksum | cut -d ' ' -f 1)
+    echo "{\"rewards\": [$((n % 7)), 3, $((n / 7 % 7)), 3]}"
+done"#;
+
+const RECIPE: &str = "task: generate
+model_name_or_path: demo
+dataset_name: rows.csv
+num_generations: 2
+generation_batch_size: 4
+keep: best
+max_completion_length: 8
+temperature: 2
+save_steps: 2
+";
+
+/// Fleet of one agent, in a folder with two models and a recipe.
+struct Desk(Sandbox);
+
+impl Desk {
+    fn new() -> Self {
+        let mut desk = Self(Sandbox::new(PROGRAM));
+        let folder = desk.0.folder().to_owned();
+        symlink(demo_asset("model"), folder.join("demo")).unwrap();
+        symlink(small_model(), folder.join("small")).unwrap();
+        let script = folder.join("score.sh").display().to_string();
+        desk.write("score.sh", SCORE);
+        desk.write(
+            "rows.csv",
+            "id,prompt\n1,Who?\n2,How?\n3,Why?\n4,When?\ngate,What?\n6,Where?\n",
+        );
+        desk.write("best.yaml", &format!("{RECIPE}rewards: [{{command: [sh, {script}]}}]"));
+        let allowed = format!("sh {script}");
+        desk.0.start_agent_with(
+            "one",
+            &["--vram", "1GiB", "--allow-reward-command", &allowed],
+            &[],
+        );
+        desk
+    }
+
+    fn write(&self, name: &str, text: &str) {
+        fs::write(self.0.folder().join(name), text).unwrap();
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.0.folder().join(name)).expect(name)
+    }
+
+    #[track_caller]
+    fn run(&self, line: &str) -> Value {
+        let done =
+            self.0.cli(&Vec::from_iter(["--output=json"].into_iter().chain(line.split(' '))));
+        assert!(done.status.success(), "{line}: {done:?}");
+        serde_json::from_slice(&done.stdout).expect(line)
+    }
+
+    /// Checks whether a command succeeds, and that it says `part`.
+    #[track_caller]
+    fn says(&self, line: &str, succeeds: bool, part: &str) {
+        let done = self.0.cli(&Vec::from_iter(line.split(' ')));
+        let text = String::from_utf8_lossy(&done.stderr) + String::from_utf8_lossy(&done.stdout);
+        assert!(done.status.success() == succeeds && text.contains(part), "{line}: {text}");
+    }
+
+    fn rows_of(&self, job: &str) -> String {
+        self.run(&format!("generate --job {job} --out fetched.jsonl --overwrite"));
+        self.read("fetched.jsonl")
+    }
+
+    /// Submits job `id`, and waits until its reward hangs after four prompts.
+    fn hang(&self, id: u64, line: &str) {
+        self.write("fault", "exec sleep 3600");
+        self.run(line);
+        self.0.job_when(id, "to save four prompts", |job| job.checkpoint_step == Some(4));
+        wait_until("the reward to hang", || !self.0.folder().join("fault").exists());
+    }
+}
+
+#[test]
+fn generated_rows_are_the_same_here_and_in_a_killed_or_stopped_job() {
+    let desk = Desk::new();
+    desk.run("generate --recipe best.yaml --out whole.jsonl");
+    let whole = desk.read("whole.jsonl");
+    assert_eq!(whole.lines().count(), 6);
+
+    let local = "generate --recipe best.yaml --out out.jsonl";
+    desk.write("out.jsonl", "mine");
+    desk.write("fault", "echo nonsense");
+    desk.says(local, false, "nonsense");
+    assert_eq!(desk.read("out.jsonl"), "mine");
+    desk.says(&format!("{local} --seed 1"), false, "remove .out.jsonl.partial");
+    desk.says(&format!("{local} --set max_num_seqs=1"), true, "resuming after 4 of 6 prompts");
+    assert_eq!([desk.read("out.jsonl"), desk.read(".earlier/1/out.jsonl")], [&whole, "mine"]);
+    assert!(!desk.0.folder().join(".out.jsonl.partial").exists());
+
+    desk.hang(1, "generate --recipe best.yaml --fleet");
+    let first = desk.rows_of("1");
+    assert!(first.lines().eq(whole.lines().take(4)));
+    desk.says("generate --model demo --data job:1 --fleet", false, "only some of its rows");
+    assert!(desk.0.kill_trainer());
+    assert_eq!(desk.0.wait_job(1)["attempt"], 2);
+    desk.says("job logs 1", true, "resuming after 4 of 6 prompts");
+    assert_eq!(desk.rows_of("last"), whole);
+
+    desk.hang(2, "job clone 1 --set max_num_seqs=3");
+    desk.run("job stop 2");
+    assert_eq!(desk.0.wait_job(2)["summary"]["rows"], 4);
+    assert_eq!(desk.rows_of("2"), first);
+    desk.run("job resume 2 --wait");
+    assert_eq!(desk.rows_of("3"), whole);
+
+    let schema = json!({"type": "json_schema", "json_schema": {"schema": {"enum": ["up"]}}});
+    desk.run(&format!("generate --model demo --data rows.csv --fleet --out up.jsonl --set response_format={schema}"));
+    assert_eq!(desk.read("up.jsonl").matches(r#""completion":"\"up\"""#).count(), 6);
+    let unknown = schema.to_string().replace("enum", "type");
+    for (line, why) in [
+        ("generate --model job:1 Hi", "job 1 generates rows"),
+        ("merge --job 1", "job 1 generates rows"),
+        ("eval --job 1 --data rows.csv", "job 1 generates rows"),
+        ("chat --fleet --model 1", "generate"),
+        ("adapters pull last --out pulled", "fleetune submit"),
+        ("generate --model demo --data job:1 --fleet", "would overwrite the column `completion`"),
+        ("generate --model demo --data whole.jsonl --out whole.jsonl", "needs that file"),
+        (&format!("submit best.yaml --set response_format={unknown}"), "cannot be enforced"),
+        ("train best.yaml --out trained", "generate --recipe"),
+    ] {
+        desk.says(line, false, why);
+    }
+}
+
+#[test]
+fn the_examples_of_distillation_and_rejection_sampling_train_on_generated_rows() {
+    let desk = Desk::new();
+    desk.run("example --name distill");
+    desk.write("things.csv", "question\nWhat colour is snow?\nWhat is the capital of Italy?\nHi\n");
+    desk.write("things_test.csv", "question,pattern\nWhat colour is snow?,white\n");
+    let set = "--set model_name_or_path=demo --set student:max_steps=2";
+    let distill = format!("pipeline distill.yaml {set} --set student:model_name_or_path=small");
+    desk.says(
+        &format!("{distill} --dry-run --set student:max_length=40"),
+        true,
+        "a generated row can have",
+    );
+    desk.run(&format!("{distill} --dry-run --skip-check"));
+    for (key, why) in
+        [("init_adapter=job:teacher", "has rows and no weights"), ("task=dpo", "chosen")]
+    {
+        desk.says(&format!("{distill} --set student:{key}"), false, why);
+    }
+    assert_eq!(desk.run(&format!("{distill} --wait"))["phase"], "succeeded");
+    let student = desk.0.show(2);
+    assert_eq!(student["summary"]["rows"], 3);
+
+    // The same recipe outside its pipeline.
+    let recipe = String::from_utf8(desk.0.cli(&["job", "clone", "2", "--print"]).stdout).unwrap();
+    assert!(recipe.contains("job:1"), "{recipe}");
+    desk.write("student.yaml", &recipe);
+    let alone = desk.run("submit student.yaml --wait");
+    assert_eq!(alone["summary"]["loss_last"], student["summary"]["loss_last"]);
+    desk.says("submit student.yaml --set dataset_name=job:2", false, "has no rows");
+
+    desk.write("more.csv", "instruction,output\nHi,Hello\n");
+    let mixed = r#"--set student:dataset_name=[more.csv,"job:teacher"] --set student:eval_dataset=job:teacher"#;
+    let again = desk.run(&format!("{distill} {mixed} --wait"));
+    assert_eq!(stage(&again, "teacher")["phase"], "reused");
+    assert_eq!(desk.0.show(5)["summary"]["rows"], 4);
+
+    let template = "--set student:prompt_template=Q:{{question}}";
+    desk.run(&format!("pipeline rejection.yaml {set} {template} --wait"));
+    let kept = desk.rows_of("last");
+    assert!(kept.lines().all(|line| line.contains(r#""reward":1.0"#)), "{kept}");
+    assert_eq!(desk.0.show(8)["summary"]["rows"], kept.lines().count());
+
+    // A result is asked as it was trained.
+    let asked = "generate --model job:last --max-new-tokens 8";
+    desk.run(&format!("{asked} --data things.csv#train[2:] --fleet --out own.jsonl"));
+    let row: Value = serde_json::from_str(&desk.read("own.jsonl")).unwrap();
+    assert_eq!(row["messages"][0]["content"], "Q:Hi");
+    assert_eq!(row["completion"], desk.run(&format!("{asked} --column question=Hi"))["answer"]);
+}
