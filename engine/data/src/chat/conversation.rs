@@ -63,6 +63,8 @@ pub struct Message {
     pub role: Role,
     /// `true` if an assistant turn is trained on. A row can exclude single turns.
     pub(crate) learned: bool,
+    /// Place in the row or request, from 1, once messages may have moved; 0 for an added one.
+    pub(crate) number: Option<usize>,
     /// The whole message object as the template receives it.
     pub(crate) value: Map<String, Value>,
 }
@@ -74,7 +76,12 @@ impl Message {
         let mut value = Map::new();
         value.insert("role".into(), role.name().into());
         value.insert("content".into(), content.into().into());
-        Self { role, learned: true, value }
+        Self { role, learned: true, number: None, value }
+    }
+
+    /// Returns a system message that is not part of the row or request.
+    pub(crate) fn added(text: impl Into<String>) -> Self {
+        Self { number: Some(0), ..Self::new(Role::System, text) }
     }
 
     /// Parses one object of a `messages` list.
@@ -125,7 +132,7 @@ impl Message {
         }
         // The template receives one name for each role.
         object.insert("role".into(), role.name().into());
-        Ok(Self { role, learned: learned.unwrap_or(true), value: object })
+        Ok(Self { role, learned: learned.unwrap_or(true), number: None, value: object })
     }
 
     /// Iterates over the keys that a chat template may ignore.
@@ -276,6 +283,17 @@ impl Conversation {
             schema::drop_foreign_nulls(&mut message.value, &tools);
         }
         self.tools = Some(tools);
+    }
+
+    /// Records the places of the messages, before they are joined or split.
+    pub(crate) fn keep_numbers(&mut self) {
+        let own = self.messages.iter_mut().filter(|message| message.number.is_none());
+        own.zip(1..).for_each(|(message, number)| message.number = Some(number));
+    }
+
+    /// Returns the number by which errors name the message at an index.
+    pub(crate) fn number(&self, index: usize) -> usize {
+        self.messages[index].number.unwrap_or(index + 1)
     }
 
     /// Returns the indices of the assistant's messages.

@@ -75,7 +75,7 @@ impl Conversation {
     /// Adds the system message and the variables for which the conversation has none of its own.
     pub(crate) fn add_defaults(&mut self, prompting: &Prompting) {
         if let Some(system) = prompting.system().filter(|_| self.system_text().is_none()) {
-            self.messages.insert(0, Message::new(Role::System, system));
+            self.messages.insert(0, Message::added(system));
         }
         for (name, value) in prompting.chat_template_kwargs.iter().filter(|it| !it.1.is_null()) {
             self.arguments.entry(name).or_insert_with(|| value.clone());
@@ -86,6 +86,12 @@ impl Conversation {
     pub(crate) fn system_text(&self) -> Option<&str> {
         let first = self.messages.first().filter(|first| first.role == Role::System)?;
         Some(first.content().unwrap_or_default())
+    }
+
+    /// Returns whether a model without a chat template gets all of it: one message after the system's, and no tools.
+    #[must_use]
+    pub fn is_one_text(&self) -> bool {
+        self.tools.is_none() && self.messages.len() <= 1 + usize::from(self.system_text().is_some())
     }
 
     /// Returns whether the first `turns` messages are one question without tools.

@@ -70,8 +70,9 @@ fn tool_calls_are_supervised_and_tool_results_are_not() {
 #[test]
 fn content_dropped_by_a_template_is_reported() {
     let plain = "{% for m in messages %}{{ '<|im_start|>' + m.role + '\n' + m.content + '<|im_end|>' }}{% endfor %}";
-    // For a template that does not even name them, tools and calls become text.
-    let bench = Bench::with_template(&format!("{{# tools, tool_calls #}}{plain}"));
+    // For a template that never writes them, tools and calls become text.
+    let rarely = "{% set all = [tools, messages] | string %}{{ all if 'of_the_probe' in all }}";
+    let bench = Bench::with_template(&format!("{plain}{rarely}"));
     let refused = |value: Value| bench.load(row(value), "").unwrap_err().to_string();
     let [_, mut tools, _] = tool_rows();
     let error = refused(tools.clone());

@@ -96,7 +96,8 @@ fn messages_are_guarded_and_get_the_variables_of_the_template() {
     assert_eq!(prompt.input_ids.iter().filter(|id| **id == end).count(), 1);
     let row = json!({"prompt": [user("Why?")], "tools": [{"name": "weather"}]});
     assert!(text_of(&bench, &one(&bench, &row, "")).contains(r#"{"name":"weather"}"#));
-    let bench = Bench::with_template(&format!("{{# tools #}}{TURNS}"));
+    let described = "{{ tools if tools and tools[0].function.description }}";
+    let bench = Bench::with_template(&format!("{described}{TURNS}"));
     let error = load(&bench, "rows.jsonl", &row.to_string(), "").unwrap_err().to_string();
     assert!(error.contains("line 1") && error.contains("drops the tool `weather`"), "{error}");
 }

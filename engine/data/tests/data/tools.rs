@@ -111,3 +111,60 @@ fn a_template_of_gemma_4_that_drops_reasoning_gets_the_current_one_named() {
         json!({"messages": [user("a"), {"role": "assistant", "content": "b", "thinking": "Hm."}]});
     assert!(encode(&bench, &row, "").unwrap_err().contains("the current `chat_template.jinja`"));
 }
+
+/// Returns templates with the habits of published ones, whose licences keep them out of the fixtures.
+fn habits() -> Vec<FamilyTemplate> {
+    let refuses = |rule: &str| format!("{{{{ raise_exception('no') if {rule} }}}}");
+    let (text, calls) = ("{{ m.content or '' }}", "{{ tools or '' }}{{ m.tool_calls }}");
+    let ids =
+        "([m.tool_call_id] if m.role == 'tool' else (m.tool_calls or []) | map(attribute='id'))";
+    let mistral = refuses(&format!("{ids} | map('length') | reject('eq', 9) | list"))
+        + "{{ messages[0].content if loop.last and m.role == 'user' }}\
+           {{ m.content if m.role != 'system' }}";
+    let turns = [
+        ("phi-4-mini", format!("{text}{{{{ m.tools }}}}")),
+        ("gemma-2", refuses("m.role == 'system'") + text),
+        ("gemma-3", refuses("not loop.first and m.role == loop.previtem.role") + text),
+        ("llama-3", refuses("m.tool_calls and m.tool_calls | length > 1") + text + calls),
+        ("deepseek-r1", "{{ m.tool_calls if m.content is none else m.content }}".into()),
+        ("mistral-7b", mistral + calls),
+    ];
+    let family = |(name, turn): (&str, String)| FamilyTemplate {
+        name: name.into(),
+        source: format!("{{% for m in messages %}}{turn}{{{{ eos_token }}}}{{% endfor %}}"),
+        ..FamilyTemplate::like_lfm2()
+    };
+    turns.map(family).into()
+}
+
+#[test]
+fn every_part_of_an_agent_s_conversation_reaches_the_prompt_and_the_row() {
+    let call = |city: &str| json!({"id": city, "type": "function", "function": {"name": "weather", "arguments": {"city": city}}});
+    let result = |city, text| json!({"role": "tool", "tool_call_id": city, "content": text});
+    let system = |text| json!({"role": "system", "content": text});
+    let function = json!({"name": "weather", "description": "Looks it up.", "parameters": {"type": "object", "properties": {}}});
+    for family in FamilyTemplate::published().into_iter().chain(habits()) {
+        for text in [Value::Null, "I look.".into()] {
+            let mut messages = vec![
+                user("Go."),
+                json!({"role": "assistant", "content": text, "tool_calls": [call("Oslo"), call("Rome")]}),
+                result("Rome", "sunny"),
+                result("Oslo", "rainy"),
+                assistant("Done."),
+            ];
+            let mut parts = vec!["Looks it up.", "Go.", "Oslo", "Rome", "sunny", "rainy"];
+            if family.name != "gemma-2" {
+                messages.splice(..0, [system("Be brief. /no_think"), system("Be kind.")]);
+                parts.extend(["Be brief.", "Be kind."]);
+            }
+            let row = json!({"messages": messages, "tools": [{"type": "function", "function": function}]});
+            let bench = bench(&family);
+            let trained = encode(&bench, &row, "assistant_only_loss: false").expect(&family.name).0;
+            for text in [served(&bench, &row, messages.len() - 1), trained] {
+                assert!(parts.iter().all(|part| text.contains(part)), "{text}");
+                let is_split = ["llama-3", "gptoss"].contains(&family.name.as_str());
+                assert!(!is_split || text.find("rainy") < text.find("Rome"), "{text}");
+            }
+        }
+    }
+}

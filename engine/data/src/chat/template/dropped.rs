@@ -8,6 +8,7 @@ use crate::chat::conversation::{Conversation, Message, Role};
 
 /// Checks that `written` has the text and the calls of each of the assistant's `turns`, in order.
 pub(super) fn check_answers(
+    conversation: &Conversation,
     escaped: &EscapedConversation,
     turns: &[usize],
     written: &str,
@@ -18,9 +19,9 @@ pub(super) fn check_answers(
         let called = escaped.calls[*i].iter().all(|part| occurs(rest, part));
         let Some(at) = rest.find(content).filter(|_| called) else {
             return Err(format!(
-                "drops what the assistant {} in message {}; use a template that renders it",
+                "drops what the assistant {} in message {}; use a template that renders it, or leave it out",
                 if called { "says" } else { "calls" },
-                i + 1
+                conversation.number(*i)
             ));
         };
         rest = &rest[at + content.len()..];
@@ -37,7 +38,7 @@ pub(super) fn check_rest(
 ) -> Result<(), String> {
     let tools = conversation.tools.iter().filter_map(|tools| tools.as_array()).flatten();
     let mut names = tools.filter_map(|tool| tool["function"]["name"].as_str());
-    if let Some(name) = names.find(|name| !text.contains(name)) {
+    if let Some(name) = names.find(|name| !occurs(text, name)) {
         return Err(format!(
             "drops the tool `{name}`; use a template that renders `tools`, such as `chat_template: qwen`, or \
              leave that column out"
@@ -53,7 +54,7 @@ pub(super) fn check_rest(
         };
         return Err(format!(
             "drops the reasoning of message {}; use a template that renders it{example}, or leave it out",
-            escaped.reasoning.len()
+            conversation.number(escaped.len() - 1)
         ));
     }
     match first_missing_message(conversation, escaped, text) {
@@ -61,7 +62,7 @@ pub(super) fn check_rest(
         Some(i) => Err(format!(
             "drops what the {} says in message {}; use a template that renders it, or leave the message out",
             conversation.messages[i].role.name(),
-            i + 1
+            conversation.number(i)
         )),
     }
 }

@@ -75,6 +75,7 @@ impl EscapedConversation {
             }
             let (thought, reply) = reshape::reasoning_and_reply(&object);
             escaped.reasoning.push(thought.trim().to_owned());
+            let reply = if is_answer || traits.is_released { reply } else { unswitched(reply) };
             escaped.contents.push(reply.trim().to_owned());
             escaped.calls.push(called(&object["tool_calls"]));
             if is_answer {
@@ -115,6 +116,13 @@ impl EscapedConversation {
 
     pub(super) fn len(&self) -> usize {
         self.messages.len()
+    }
+
+    /// Removes from [`Self::contents`] the text that a prompt leaves to the next turn.
+    pub(super) fn forget_postponed_text(&mut self) {
+        if let Some((i, Some(_))) = self.calls_alone.last() {
+            self.contents[*i].clear();
+        }
     }
 
     /// Returns the template's variables for the first `count` messages.
@@ -161,6 +169,13 @@ impl EscapedConversation {
         }
         (text, spans)
     }
+}
+
+/// Returns the longest part of a text without the switches that templates such as SmolLM3's read and remove.
+fn unswitched(text: &str) -> &str {
+    ["/think", "/no_think", "/system_override"].iter().fold(text, |text, switch| {
+        text.split(switch).max_by_key(|part| part.len()).unwrap_or_default()
+    })
 }
 
 fn called(calls: &serde_json::Value) -> Vec<String> {

@@ -26,7 +26,7 @@ pub enum CallSyntax {
     Xml,
     /// `call:f{a:<|"|>text<|"|>}` of Gemma 4.
     Gemma,
-    /// `[TOOL_CALLS]f[ARGS]{…}`.
+    /// `[TOOL_CALLS]f[ARGS]{…}`, or a JSON list of calls after the first mark.
     Mistral,
     /// `[f(a=1), g()]` of LFM2.
     Lfm,
@@ -89,7 +89,7 @@ impl Markup {
         let signs: [(&[&str], _); 7] = [
             (&["<|channel|>", "<|message|>"], Harmony),
             (&Gemma.pair(), Gemma),
-            (&["[TOOL_CALLS]", "[ARGS]"], Mistral),
+            (&["[TOOL_CALLS]"], Mistral),
             (&["<function=", "<parameter="], Xml),
             (&Olmo.pair(), Olmo),
             (&Lfm.pair(), Lfm),

@@ -5,7 +5,7 @@
 //!                                                   └─▶ renderer: text, spans ─▶ dropped (checks)
 //! ```
 //!
-//! The `traits` of a template, among them its `markup`, say how messages are passed (`tools`, `reshape`) and turns located.
+//! The `traits` of a template, among them its `markup`, say how messages are passed (`tools`, `turns`, `reshape`) and turns located.
 //! All of this runs on the threads of the `sandbox`.
 
 mod dropped;
@@ -27,6 +27,7 @@ mod stripped;
 mod tags;
 mod tools;
 mod traits;
+mod turns;
 
 use std::io;
 use std::ops::Range;
@@ -158,6 +159,12 @@ impl ChatTemplate {
         self.for_tools.as_ref().unwrap_or(&self.renderer).traits.tools.is_bare
     }
 
+    /// Returns whether calls are one JSON list after `[TOOL_CALLS]`, as Mistral 7B's.
+    #[must_use]
+    pub fn has_listed_calls(&self) -> bool {
+        self.for_tools.as_ref().unwrap_or(&self.renderer).traits.tools.lists_calls
+    }
+
     /// Returns whether `tool_calls` reach the prompt as text of their message, because the template ignores them.
     #[must_use]
     pub fn writes_calls_as_text(&self) -> bool {
@@ -173,7 +180,7 @@ impl ChatTemplate {
     /// Returns the token ids of a prompt: the conversation and the opening of the assistant's turn.
     ///
     /// # Errors
-    /// A conversation that the template refuses, by line.
+    /// A conversation that the template refuses, or of which it drops a part.
     pub fn prompt(&self, conversation: &Conversation, tokenizer: &Tokenizer) -> Result<Vec<u32>> {
         self.prompt_until(conversation, tokenizer, PromptEnd::NewTurn)
     }
@@ -181,7 +188,7 @@ impl ChatTemplate {
     /// Returns the token ids of a prompt that ends at `end`.
     ///
     /// # Errors
-    /// A conversation that the template refuses, by line.
+    /// A conversation that the template refuses, or of which it drops a part.
     pub fn prompt_until(
         &self,
         conversation: &Conversation,
@@ -196,7 +203,7 @@ impl ChatTemplate {
     /// in messages cannot be told from those of the template in it.
     ///
     /// # Errors
-    /// A conversation that the template refuses, by line.
+    /// A conversation that the template refuses, or of which it drops a part.
     pub fn prompt_text(&self, conversation: &Conversation) -> Result<String> {
         Ok(self.render_prompt(conversation, Arc::default(), PromptEnd::NewTurn)?.text)
     }
@@ -209,9 +216,9 @@ impl ChatTemplate {
     ) -> Result<Guarded> {
         let renderer = self.renderer_for(conversation);
         let (own, mut conversation) = (Arc::clone(renderer), conversation.clone());
-        own.traits.fit_tools(&mut conversation);
-        let guarded = self.sandbox.run(move || own.prompt(&conversation, &specials, end));
-        guarded.map_err(|why| renderer.program.refuse(why))?
+        own.traits.fit(&mut conversation);
+        let rendered = self.sandbox.run(move || own.checked_prompt(&conversation, &specials, end));
+        Ok(rendered.map_err(|why| renderer.program.refuse(why))??.guarded)
     }
 
     /// Returns the special token that ends an assistant's turn, found by rendering a short conversation.

@@ -75,15 +75,19 @@ impl Renderer {
         specials: &Specials,
         how: Rendering,
     ) -> Result<Rendered> {
-        let added = self.traits.fit_tools(&mut conversation);
-        let mut rendered = match how {
-            Rendering::Whole => self.text(&conversation, specials),
-            Rendering::SpansFrom(from) => self.spans(&conversation, specials, from + added),
-            Rendering::Unchecked => self.unchecked(&conversation, specials),
-            Rendering::Prompt => self.checked_prompt(&conversation, specials),
-        }?;
-        rendered.lost.iter_mut().for_each(|number| *number -= added);
-        Ok(rendered)
+        if let Rendering::SpansFrom(from) = how {
+            conversation.messages.iter_mut().take(from).for_each(|it| it.learned = false);
+        }
+        self.traits.fit(&mut conversation);
+        let conversation = &conversation;
+        match how {
+            Rendering::Whole => self.text(conversation, specials),
+            Rendering::SpansFrom(_) => self.spans(conversation, specials, 0),
+            Rendering::Unchecked => self.unchecked(conversation, specials),
+            Rendering::Prompt => {
+                self.checked_prompt(conversation, specials, PromptEnd::of_row(conversation))
+            }
+        }
     }
 
     /// Renders the conversation as a prompt.
@@ -109,13 +113,30 @@ impl Renderer {
         Ok(Guarded { text, pairs: escaped.pairs })
     }
 
-    /// Renders the conversation as a prompt that continues a last message of the assistant.
+    /// Renders the conversation as a prompt that has all of it.
     ///
     /// # Errors
     /// A conversation that the template refuses, or of which it drops a part.
-    fn checked_prompt(&self, conversation: &Conversation, specials: &Specials) -> Result<Rendered> {
-        let guarded = self.prompt(conversation, specials, PromptEnd::of_row(conversation))?;
-        let escaped = EscapedConversation::new(conversation, specials, self.traits);
+    pub(super) fn checked_prompt(
+        &self,
+        conversation: &Conversation,
+        specials: &Specials,
+        end: PromptEnd,
+    ) -> Result<Rendered> {
+        let guarded = self.prompt(conversation, specials, end)?;
+        let mut escaped = EscapedConversation::new(conversation, specials, self.traits);
+        if !self.traits.is_released {
+            escaped.forget_postponed_text();
+            // The template decides about the reasoning of a turn that has ended.
+            if let Some(last) = escaped.reasoning.last_mut()
+                && end != PromptEnd::InLastMessage
+            {
+                last.clear();
+            }
+            let turns: Vec<usize> = conversation.assistant_turns().collect();
+            dropped::check_answers(conversation, &escaped, &turns, &guarded.text)
+                .map_err(|why| self.program.refuse(why))?;
+        }
         dropped::check_rest(conversation, &escaped, self.traits.markup, &guarded.text)
             .map_err(|why| self.program.refuse(why))?;
         let unread = dropped::unread(conversation, &escaped, &self.source, &guarded.text);
@@ -135,7 +156,7 @@ impl Renderer {
         let (text, _) = self.render(&escaped, escaped.len(), false)?;
         let refuse = |why| self.program.refuse(why);
         let turns: Vec<usize> = conversation.assistant_turns().collect();
-        dropped::check_answers(&escaped, &turns, &text).map_err(refuse)?;
+        dropped::check_answers(conversation, &escaped, &turns, &text).map_err(refuse)?;
         dropped::check_rest(conversation, &escaped, self.traits.markup, &text).map_err(refuse)?;
         let unread = dropped::unread(conversation, &escaped, &self.source, &text);
         let guarded = Guarded { text, pairs: escaped.pairs };
@@ -174,13 +195,13 @@ impl Renderer {
                 "message {}, by the assistant, cannot be located: {why}; give a template with {{% generation %}} \
                  blocks as `chat_template_path`, use conversations with one reply, or set \
                  `assistant_only_loss: false`",
-                i + 1
+                conversation.number(*i)
             )));
         }
-        let lost: Vec<usize> = lost.into_iter().map(|(i, _)| i + 1).collect();
-        let found: Vec<usize> = wanted.into_iter().filter(|i| !lost.contains(&(i + 1))).collect();
+        let found = Vec::from_iter(wanted.into_iter().filter(|i| lost.iter().all(|it| it.0 != *i)));
+        let lost = lost.into_iter().map(|(i, _)| conversation.number(i)).collect();
         let written: String = spans.iter().map(|span| &text[span.clone()]).collect();
-        dropped::check_answers(&escaped, &found, &written).map_err(refuse)?;
+        dropped::check_answers(conversation, &escaped, &found, &written).map_err(refuse)?;
         let unread = dropped::unread(conversation, &escaped, &self.source, &text);
         let guarded = Guarded { text, pairs: escaped.pairs };
         Ok(Rendered { guarded, spans: Some(spans), lost, unread, spelled: escaped.spelled })

@@ -1,7 +1,7 @@
 //! Tools, calls and results in the form that a template takes. Many templates, such as SmolLM2's, drop `tools` and
 //! `tool_calls`. For them, both are written into the text of the messages, in the Hermes format.
 
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 use super::markup::{CallSyntax, Markup};
 use super::reshape::{append_calls, functions};
@@ -17,34 +17,35 @@ impl TemplateTraits {
         Markup { calls: if is_own { self.markup.calls } else { CallSyntax::Json }, ..self.markup }
     }
 
-    /// Writes into the messages what the template would drop or refuse. Returns the number of messages that it added
-    /// at the start.
-    pub(super) fn fit_tools(self, conversation: &mut Conversation) -> usize {
+    /// Rewrites what the template would drop or refuse.
+    pub(super) fn fit(self, conversation: &mut Conversation) {
         if self.is_released {
-            return 0;
+            return;
         }
+        conversation.keep_numbers();
         if self.markup.calls == CallSyntax::Harmony {
             fit_harmony(conversation);
         }
-        conversation.messages.iter_mut().for_each(|message| self.fit_message(message));
-        let Some(tools) = conversation.tools.take_if(|_| !self.tools.reads_tools) else { return 0 };
-        let whole = match conversation.system_text() {
-            Some(system) if describes(system, &tools) => return 0,
-            Some(system) => format!("{system}\n\n{}", description(&tools)),
-            None => {
-                conversation.messages.insert(0, Message::new(Role::System, description(&tools)));
-                return 1;
-            }
-        };
-        conversation.messages[0].value.insert("content".into(), whole.into());
-        0
+        self.turns.join_systems(&mut conversation.messages);
+        let had_system = conversation.system_text().is_some();
+        if let Some(tools) = conversation.tools.take_if(|_| !self.tools.reads_tools) {
+            describe(conversation, &tools);
+        }
+        let messages = &mut conversation.messages;
+        if self.tools.needs_short_ids {
+            shorten_ids(messages);
+        }
+        self.turns.split_calls(messages);
+        messages.iter_mut().for_each(|message| self.fit_message(message));
+        self.turns.move_system(messages, !had_system);
+        self.turns.join_results(messages);
     }
 
     fn fit_message(self, message: &mut Message) {
         let text = message.content().unwrap_or_default();
         let content = if let Some(calls) = message.value.get("tool_calls") {
             let mut text = text.to_owned();
-            if !self.tools.reads_calls {
+            if !self.tools.reads_calls || (self.tools.needs_null && !text.is_empty()) {
                 append_calls(&mut text, calls, CallSyntax::Json, self.floats());
             }
             // Clients and data sets have null or an empty text beside a call.
@@ -59,6 +60,40 @@ impl TemplateTraits {
             return;
         };
         message.value.insert("content".into(), content);
+    }
+}
+
+/// Describes the tools at the end of the system message.
+fn describe(conversation: &mut Conversation, tools: &Value) {
+    match conversation.system_text() {
+        Some(system) if describes(system, tools) => {}
+        Some(system) => {
+            let whole = format!("{system}\n\n{}", description(tools));
+            conversation.messages[0].value.insert("content".into(), whole.into());
+        }
+        None => conversation.messages.insert(0, Message::added(description(tools))),
+    }
+}
+
+/// Gives calls and results ids of nine characters. Those without an id belong together by their order.
+fn shorten_ids(messages: &mut [Message]) {
+    const LENGTH: usize = 9;
+    let shorten = |owner: &mut Map<String, Value>, key: &str, count: &mut usize| {
+        *count += 1;
+        let id = owner.get(key).and_then(Value::as_str).map_or(format!("#{count}"), str::to_owned);
+        if id.len() != LENGTH || !id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+            owner.insert(key.into(), blake3::hash(id.as_bytes()).to_hex()[..LENGTH].into());
+        }
+    };
+    let (mut calls, mut results) = (0, 0);
+    for message in messages {
+        if message.role == Role::Tool {
+            shorten(&mut message.value, "tool_call_id", &mut results);
+        }
+        let own = message.value.get_mut("tool_calls").and_then(Value::as_array_mut);
+        for call in own.into_iter().flatten().filter_map(Value::as_object_mut) {
+            shorten(call, "id", &mut calls);
+        }
     }
 }
 

@@ -34,6 +34,7 @@ pub(super) struct TemplateTraits {
     /// Writes an empty `<think>` block into a last answer that has no reasoning.
     pub(super) adds_empty_thought: bool,
     pub(super) tools: ToolTraits,
+    pub(super) turns: TurnTraits,
     /// Renders rows as the releases up to db33312 did, for their checkpoints.
     pub(super) is_released: bool,
 }
@@ -49,6 +50,33 @@ pub(super) struct ToolTraits {
     pub(super) needs_null: bool,
     /// Has no tags around calls in JSON, as Llama 3's.
     pub(super) is_bare: bool,
+    /// Writes one JSON list after `[TOOL_CALLS]`, as Mistral 7B's.
+    pub(super) lists_calls: bool,
+    /// Takes only ids of nine characters, as Mistral 7B's.
+    pub(super) needs_short_ids: bool,
+}
+
+/// Orders of messages that a template drops or refuses; see [`super::turns`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct TurnTraits {
+    pub(super) system: SystemPlace,
+    /// Takes a system message only as the first message.
+    pub(super) takes_one_system: bool,
+    /// Takes one call in a message, as those of Llama 3 and gpt-oss.
+    pub(super) takes_one_call: bool,
+    /// Takes no two user messages in a row.
+    pub(super) alternates: bool,
+}
+
+/// Place at which a template writes the system message.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum SystemPlace {
+    /// One that every conversation has.
+    #[default]
+    Fixed,
+    /// A question that is the last message, as in Mistral 7B's.
+    ClosingQuestion,
+    Nowhere,
 }
 
 impl TemplateTraits {
