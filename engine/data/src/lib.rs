@@ -30,7 +30,7 @@ pub use chat::model_format::{FormatFiles, ModelFormat};
 pub use chat::question::Question;
 pub use chat::reply::{
     Characters, Function, Parsed, Reply, ReplyContext, ReplyParser, ReplyParts, ReplyReader,
-    ReplyStart, ToolCall, ToolCallParser,
+    ReplyStart, StopMatcher, ToolCall, ToolCallParser,
 };
 pub use chat::template::{CallSyntax, ChatTemplate, Markup, PromptEnd, ReasoningMarks};
 pub use chat::tokenizer::{
@@ -58,9 +58,9 @@ pub use sets::preview::{
 pub use sets::prompts::{Prompt, PromptSets, Prompts};
 pub use sets::scored::ScoredTexts;
 pub use sources::{
-    DataFolder, LocalFolder, Request, Selection, SplitSpec, Subset, Wanted, files_of,
-    files_of_split, is_data_file, joined, joined_with, released_files, select, select_with,
-    temporary_slices,
+    ClassNames, DataFolder, LocalFolder, Request, Selection, SplitSpec, Subset, Wanted,
+    class_names, files_of, files_of_split, is_data_file, joined, joined_with, released_files,
+    select, select_with, temporary_slices,
 };
 pub use steps::loader::{Cursor, Loader, epoch_order};
 pub use steps::prefetch::{Prefetcher, Step};

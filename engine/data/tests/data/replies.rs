@@ -137,3 +137,21 @@ fn any_tokens_stream_to_the_whole_reply() {
         TestRunner::new(seeded(64)).run(&answers, check).unwrap();
     }
 }
+
+#[test]
+fn a_stop_string_cuts_every_form_of_an_answer_but_not_its_reasoning() {
+    let harmony =
+        "<|channel|>analysis<|message|>a\n\nb<|end|><|start|>assistant<|channel|>final<|message|>4";
+    for (family, said) in [("qwen3", "<think>a\n\nb</think>\n\n4"), ("gptoss", harmony)] {
+        let asked = Asked::new(family);
+        let ids =
+            |end| asked.bench.tokenizer.encode_with_specials(&format!("{said}{end}")).unwrap();
+        for (keeps, end) in [(false, ""), (true, "\n\n")] {
+            let reader = asked.reader().with_stops(["\n\n".to_owned()].into(), keeps);
+            assert_eq!(
+                reader.read(&ids("\n\nMore")).unwrap(),
+                asked.reader().read(&ids(end)).unwrap()
+            );
+        }
+    }
+}

@@ -5,7 +5,7 @@
 //!                                   └─▶ harmony ─────────────────┘
 //! ```
 //!
-//! [`ReplyReader`] joins the steps. The server has its stop strings between the first two.
+//! [`ReplyReader`] joins the steps. Stop strings apply after the reasoning.
 
 mod characters;
 mod context;
@@ -16,6 +16,7 @@ mod parser;
 mod parts;
 mod reader;
 mod reasoning;
+mod stop;
 mod syntax;
 mod tool_calls;
 mod whole;
@@ -26,5 +27,6 @@ pub use function::Function;
 pub use parser::{ReplyParser, ReplyStart};
 pub use parts::{ReplyParts, ToolCall};
 pub use reader::ReplyReader;
+pub use stop::StopMatcher;
 pub use tool_calls::{Parsed, ToolCallParser};
 pub use whole::Reply;

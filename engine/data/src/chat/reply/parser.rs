@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::function::Function;
 use super::harmony::{self, HarmonyParser};
 use super::reasoning::{ReasoningParser, Stage};
+use super::stop::{Stop, Stops};
 use super::{Parsed, ReplyParts, ToolCallParser};
 use crate::Result;
 use crate::chat::template::{CallSyntax, Markup, ReasoningMarks};
@@ -56,7 +57,13 @@ impl ReplyStart {
 
 /// Takes an answer apart as it arrives. The result does not depend on how the answer is divided.
 #[derive(Debug)]
-pub struct ReplyParser(Parsers);
+pub struct ReplyParser {
+    parsers: Parsers,
+    markup: Markup,
+    /// Stop strings with a mark of reasoning, which no text after the reasoning would have.
+    stops_at_marks: Stops,
+    stops: Stops,
+}
 
 #[derive(Debug)]
 enum Parsers {
@@ -68,8 +75,10 @@ impl ReplyParser {
     /// Creates a parser that finds calls of `functions`.
     #[must_use]
     pub fn new(markup: Markup, start: ReplyStart, functions: Arc<[Function]>) -> Self {
+        let (stops_at_marks, stops) = (Stops::default(), Stops::default());
+        let with = |parsers| Self { parsers, markup, stops_at_marks, stops };
         if markup.calls == CallSyntax::Harmony {
-            return Self(Parsers::Harmony(HarmonyParser::new(
+            return with(Parsers::Harmony(HarmonyParser::new(
                 functions,
                 start != ReplyStart::Beginning,
             )));
@@ -81,7 +90,26 @@ impl ReplyParser {
         };
         let reasoning = markup.reasoning.map(|marks| ReasoningParser::new(marks.pair(), stage));
         let calls = (!functions.is_empty()).then(|| ToolCallParser::of(markup.calls, functions));
-        Self(Parsers::Marked(reasoning, calls))
+        with(Parsers::Marked(reasoning, calls))
+    }
+
+    /// Ends the answer at the first of `stops` from here on, and `keeps` that in its text. Reasoning
+    /// is not searched, except for a stop string with one of its marks, such as `</think>`.
+    pub fn stop_at(&mut self, stops: Arc<[String]>, keeps: bool) {
+        let marks = Self::marks(self.markup, false);
+        let marked = stops.iter().filter(|stop| marks.iter().any(|mark| stop.contains(mark)));
+        self.stops_at_marks = Stops::new(marked.cloned().collect(), keeps);
+        self.stops = Stops::new(stops, keeps);
+    }
+
+    /// Returns the stop string that has ended the answer. Only [`Self::finish`] may follow then.
+    #[must_use]
+    pub fn stopped(&self) -> Option<&str> {
+        self.stop().map(|stop| stop.string.as_str())
+    }
+
+    pub(super) fn stop(&self) -> Option<&Stop> {
+        self.stops.found.as_ref().or(self.stops_at_marks.found.as_ref())
     }
 
     /// Returns the tokens that a parser of `markup` must see, although vocabularies mark them as special.
@@ -115,14 +143,19 @@ impl ReplyParser {
     }
 
     fn read(&mut self, part: &str, is_last: bool) -> ReplyParts {
-        let (reasoning, calls) = match &mut self.0 {
-            Parsers::Harmony(parser) => return parser.push(part, is_last),
+        let part = self.stops_at_marks.push(part.to_owned(), is_last);
+        let (reasoning, calls) = match &mut self.parsers {
+            Parsers::Harmony(parser) => {
+                let parts = parser.push(&part, is_last);
+                return ReplyParts { content: self.stops.push(parts.content, is_last), ..parts };
+            }
             Parsers::Marked(reasoning, calls) => (reasoning, calls),
         };
         let (reasoning, content) = match reasoning {
-            Some(parser) => parser.push(part, is_last),
-            None => (String::new(), part.to_owned()),
+            Some(parser) => parser.push(&part, is_last),
+            None => (String::new(), part),
         };
+        let content = self.stops.push(content, is_last);
         let Some(parser) = calls else {
             return ReplyParts { reasoning, content, calls: Vec::new() };
         };

@@ -1,5 +1,7 @@
 //! From the tokens of an answer to its parts, as they arrive or all at once.
 
+use std::sync::Arc;
+
 use super::characters::Characters;
 use super::context::ReplyContext;
 use super::parser::{ReplyParser, ReplyStart};
@@ -58,6 +60,19 @@ impl<'a> ReplyReader<'a> {
         })
     }
 
+    /// Returns the reader with stop strings; see [`ReplyParser::stop_at`].
+    #[must_use]
+    pub fn with_stops(mut self, stops: Arc<[String]>, keeps: bool) -> Self {
+        self.parser.stop_at(stops, keeps);
+        self
+    }
+
+    /// Returns the stop string that has ended the answer. Later tokens are ignored.
+    #[must_use]
+    pub fn stopped(&self) -> Option<&str> {
+        self.parser.stopped()
+    }
+
     /// Reads all tokens of the answer.
     ///
     /// # Errors
@@ -74,7 +89,7 @@ impl<'a> ReplyReader<'a> {
     /// # Errors
     /// A token that cannot be decoded.
     pub fn push(&mut self, id: u32) -> Result<ReplyParts> {
-        if self.stop_ids.contains(&id) {
+        if self.stop_ids.contains(&id) || self.stopped().is_some() {
             return Ok(ReplyParts::default());
         }
         self.ids.push(id);
@@ -108,7 +123,11 @@ impl<'a> ReplyReader<'a> {
     fn text(&self, marks: Vec<&'static str>) -> Result<String> {
         let mut characters = Characters::new(self.tokenizer, Some(marks), self.continues);
         let parts = self.ids.iter().map(|id| characters.push(self.tokenizer, *id));
-        Ok(parts.collect::<Result<String>>()? + &characters.finish())
+        let mut text = parts.collect::<Result<String>>()? + &characters.finish();
+        if let Some(end) = self.parser.stop().and_then(|stop| text.rfind(&stop.dropped)) {
+            text.truncate(end);
+        }
+        Ok(text)
     }
 
     /// Returns the text with its reasoning inside `<think>`, which stays open if the model left it so.

@@ -2,7 +2,7 @@
 //!
 //! - Between two marks, anywhere, such as `<tool_call>{"name": …, "arguments": {…}}</tool_call>`.
 //!   [`syntax`] reads the notations inside.
-//! - Mistral: `[TOOL_CALLS]name[ARGS]{…}`, which ends with its JSON.
+//! - Mistral: `[TOOL_CALLS]name[ARGS]{…}` or `[TOOL_CALLS][{"name": …}]`, which end with their JSON.
 //! - Llama 3: the whole answer is `{"name": …, "parameters": {…}}`, or several with `;` between.
 //!
 //! Anything that is not a valid call of a known function stays text.
@@ -101,6 +101,9 @@ impl ToolCallParser {
             let text = &self.held[inside..];
             let tagged = match self.syntax {
                 CallSyntax::Json => self.json_calls(text, is_last),
+                CallSyntax::Mistral if text.trim_start().starts_with('[') => {
+                    self.listed_calls(text, is_last)
+                }
                 CallSyntax::Mistral => self.open_ended_call(text, is_last),
                 _ => self.closed_calls(text, is_last),
             };
@@ -164,6 +167,19 @@ impl ToolCallParser {
             return Tagged::Unfinished;
         }
         calls(text.len()).map_or(Tagged::Text, |calls| Tagged::Calls(calls, 0))
+    }
+
+    /// Reads a JSON list of calls.
+    fn listed_calls(&self, text: &str, is_last: bool) -> Tagged {
+        if !is_last && !text.trim_end().ends_with(']') {
+            return Tagged::Unfinished;
+        }
+        match first_value(text) {
+            Ok((list, rest)) => syntax::json_calls(&list, &self.functions)
+                .map_or(Tagged::Text, |calls| Tagged::Calls(calls, rest.len())),
+            Err(error) if error.is_eof() && !is_last => Tagged::Unfinished,
+            Err(_) => Tagged::Text,
+        }
     }
 
     /// Reads a name, [`ARGUMENTS`] and a JSON object.

@@ -39,3 +39,41 @@ impl StopMatcher {
         std::mem::take(&mut self.held)
     }
 }
+
+/// Step of a parser that passes text on up to the first stop string.
+#[derive(Debug, Default)]
+pub(super) struct Stops {
+    matcher: Option<StopMatcher>,
+    keeps: bool,
+    pub(super) found: Option<Stop>,
+}
+
+#[derive(Debug)]
+pub(super) struct Stop {
+    pub(super) string: String,
+    /// End of the text that was not passed on.
+    pub(super) dropped: String,
+}
+
+impl Stops {
+    pub(super) fn new(stops: Arc<[String]>, keeps: bool) -> Self {
+        Self { matcher: (!stops.is_empty()).then(|| StopMatcher::new(stops)), keeps, found: None }
+    }
+
+    pub(super) fn push(&mut self, part: String, is_last: bool) -> String {
+        let Some(matcher) = &mut self.matcher else { return part };
+        if self.found.is_some() {
+            return String::new();
+        }
+        let mut all = format!("{}{part}", matcher.held);
+        match matcher.push(&part) {
+            (text, Some(stop)) => {
+                let dropped = all.split_off(text.len() + if self.keeps { stop.len() } else { 0 });
+                self.found = Some(Stop { string: stop.to_owned(), dropped });
+                all
+            }
+            (text, None) if is_last => text + &matcher.finish(),
+            (text, None) => text,
+        }
+    }
+}
