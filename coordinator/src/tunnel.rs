@@ -4,26 +4,39 @@
 //! credit limits to [`WINDOW_BYTES`].
 
 use std::collections::HashMap;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use fleetune_proto::serving::{PART_BYTES, WINDOW_BYTES};
 use fleetune_proto::v1::from_server::Message;
 use fleetune_proto::v1::{self, FromServer, ToServer, to_server};
+use fleetune_shared::{Attempt, Endpoint, JobId};
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tokio_stream::{Stream, StreamExt as _};
 use tonic::Status;
 
 /// Maximum number of messages that wait for an agent. Above that, its tunnel is closed.
 const MESSAGES_WAITING_MAX: usize = 4096;
+
+/// Message for an agent, with what counts its memory until it is sent.
+type Queued = (ToServer, Option<Arc<dyn Send + Sync>>);
+
+/// Messages for an agent.
+pub(crate) type Orders = Pin<Box<dyn Stream<Item = Result<ToServer, Status>> + Send>>;
 
 /// Tunnel to one attempt of a server.
 pub(crate) struct Tunnel(Mutex<Open>);
 
 struct Open {
     /// `None` after the tunnel was closed.
-    to_server: Option<mpsc::Sender<Result<ToServer, Status>>>,
+    to_server: Option<mpsc::Sender<Queued>>,
+    server: (JobId, Attempt),
     is_draining: bool,
+    /// Number of routes that the server has reported.
+    endpoints: u32,
     last_request: u64,
     answers: HashMap<u64, Pending>,
 }
@@ -45,18 +58,27 @@ impl std::fmt::Debug for Tunnel {
 
 impl Tunnel {
     /// Returns a tunnel, and the messages for its agent.
-    pub(crate) fn open() -> (Arc<Self>, mpsc::Receiver<Result<ToServer, Status>>) {
+    pub(crate) fn open(server: (JobId, Attempt), endpoints: u32) -> (Arc<Self>, Orders) {
         let (sender, receiver) = mpsc::channel(MESSAGES_WAITING_MAX);
         // The server may still send parts of the answers of an earlier tunnel.
         let last_request = uuid::Uuid::new_v4().as_u64_pair().0 >> 1;
         let (to_server, answers) = (Some(sender), HashMap::new());
-        let open = Open { to_server, is_draining: false, last_request, answers };
-        (Arc::new(Self(Mutex::new(open))), receiver)
+        let open = Open { to_server, server, is_draining: false, endpoints, last_request, answers };
+        let orders = ReceiverStream::new(receiver).map(|(message, _)| Ok(message));
+        (Arc::new(Self(Mutex::new(open))), Box::pin(orders))
+    }
+
+    pub(crate) fn server(&self) -> (JobId, Attempt) {
+        self.0.lock().server
     }
 
     pub(crate) fn takes_requests(&self) -> bool {
         let open = self.0.lock();
         open.to_server.is_some() && !open.is_draining
+    }
+
+    pub(crate) fn knows(&self, endpoint: Endpoint) -> bool {
+        endpoint.is_among(self.0.lock().endpoints)
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -100,8 +122,14 @@ impl Tunnel {
         is_expected
     }
 
-    /// Sends a request. `visit` is dropped when the server has nothing more to do for it.
-    pub(crate) fn ask(self: Arc<Self>, ask: v1::Ask, visit: Box<dyn Send>) -> Answer {
+    /// Sends a request. `visit` is dropped when the server has nothing more to do for it,
+    /// and `permit` when its body has left the queue, which may be after a hang-up.
+    pub(crate) fn ask(
+        self: Arc<Self>,
+        ask: v1::Ask,
+        visit: Box<dyn Send>,
+        permit: Arc<dyn Send + Sync>,
+    ) -> Answer {
         let (sender, messages) = mpsc::unbounded_channel();
         let mut open = self.0.lock();
         open.last_request += 1;
@@ -109,13 +137,16 @@ impl Tunnel {
         let pending = Pending { messages: sender, has_head: false, unread: 0, _visit: visit };
         open.answers.insert(request, pending);
         drop(open);
-        self.send(ToServer::of(request, to_server::Message::Ask(ask)));
+        self.queue((ToServer::of(request, to_server::Message::Ask(ask)), Some(permit)));
         Answer { tunnel: self, request, messages, uncredited: 0 }
     }
 
     fn send(&self, message: ToServer) {
-        let sent =
-            self.0.lock().to_server.as_ref().is_some_and(|to| to.try_send(Ok(message)).is_ok());
+        self.queue((message, None));
+    }
+
+    fn queue(&self, message: Queued) {
+        let sent = self.0.lock().to_server.as_ref().is_some_and(|to| to.try_send(message).is_ok());
         if !sent {
             self.close();
         }
@@ -139,7 +170,7 @@ pub(crate) struct Answer {
     uncredited: usize,
 }
 
-/// Reason why the client has got nothing of an answer.
+/// Reason why an answer is missing or incomplete.
 pub(crate) enum Unanswered {
     /// The tunnel has ended. Another server can answer.
     Lost,
@@ -171,15 +202,15 @@ impl Answer {
     pub(crate) fn poll_part(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<Result<Option<Vec<u8>>, String>> {
+    ) -> Poll<Result<Option<Vec<u8>>, Unanswered>> {
         Poll::Ready(match ready!(self.messages.poll_recv(context)) {
             Some(Message::Data(data)) => {
                 self.credit(data.len());
                 Ok(Some(data))
             }
             Some(Message::End(end)) if end.error.is_empty() => Ok(None),
-            Some(Message::End(end)) => Err(end.error),
-            _ => Err("the server was lost or had to leave its GPU; send the request again".into()),
+            Some(Message::End(end)) => Err(Unanswered::Failed(end.error)),
+            _ => Err(Unanswered::Lost),
         })
     }
 
@@ -206,4 +237,21 @@ pub(crate) struct Begun {
     pub(crate) first: Vec<u8>,
     /// `None` if `first` is the whole answer.
     pub(crate) rest: Option<Answer>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_without_the_table_keep_their_two_routes() {
+        let [old, new] = [0, Endpoint::ALL.len() as u32]
+            .map(|count| Tunnel::open((JobId(1), Attempt(1)), count).0);
+        for &endpoint in Endpoint::ALL {
+            let ask = v1::Ask::to(endpoint);
+            assert!(new.knows(endpoint) && ask.endpoint() == Some(endpoint));
+            let as_read = v1::Ask { path: String::new(), ..ask };
+            assert_eq!(old.knows(endpoint), as_read.endpoint() == Some(endpoint));
+        }
+    }
 }

@@ -1,5 +1,7 @@
 //! Flow control in the tunnel of a server (`serving.proto`), and constructors of its messages.
 
+use fleetune_shared::Endpoint;
+
 use crate::v1::{self, from_server, to_server};
 
 /// Bytes of one answer that a server may send before its client has read them.
@@ -7,6 +9,28 @@ pub const WINDOW_BYTES: usize = 256 << 10;
 
 /// Maximum size of one part of an answer, and the amount that one credit returns to the window.
 pub const PART_BYTES: usize = 64 << 10;
+
+impl v1::Ask {
+    /// Returns an empty request to a route.
+    #[must_use]
+    pub fn to(endpoint: Endpoint) -> Self {
+        Self {
+            is_chat: endpoint == Endpoint::Chat,
+            path: endpoint.path().into(),
+            ..Self::default()
+        }
+    }
+
+    /// Returns the route, unless only a later version has it.
+    #[must_use]
+    pub fn endpoint(&self) -> Option<Endpoint> {
+        match self.path.as_str() {
+            "" if self.is_chat => Some(Endpoint::Chat),
+            "" => Some(Endpoint::Completions),
+            path => Endpoint::at(path),
+        }
+    }
+}
 
 impl v1::FromServer {
     /// Returns a message about a request.

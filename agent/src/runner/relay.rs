@@ -5,8 +5,8 @@
 //!                                                  └─▶ adapters on disk, before their requests
 //! ```
 //!
-//! The coordinator limits the open requests, and its credit limits their answers. So neither
-//! direction needs a limit here.
+//! The coordinator limits the open requests, and its credit limits their answers. A request is passed on
+//! only when the socket has room, so one whose client hangs up before that leaves nothing behind.
 
 use std::collections::HashMap;
 use std::io;
@@ -20,6 +20,7 @@ use fleetune_proto::client::Client;
 use fleetune_proto::v1::serving_client::ServingClient;
 use fleetune_proto::v1::{self, FromServer, ToServer, from_server, to_server};
 use fleetune_proto::waiting::Waiting;
+use fleetune_shared::Endpoint;
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -32,7 +33,8 @@ use tracing::warn;
 use super::adapter_folders::{AdapterFolder, AdapterFolders};
 use super::{AttemptReporter, Control, release_requested};
 use crate::attempt::AttemptId;
-use crate::{frames, link};
+use crate::frames::{self, Outbox, Room};
+use crate::link;
 
 /// Pause before a tunnel is opened again.
 const PAUSE: Duration = Duration::from_millis(300);
@@ -52,7 +54,7 @@ pub(super) fn start(
     let (own, theirs) = std::os::unix::net::UnixStream::pair()?;
     own.set_nonblocking(true)?;
     let (reader, writer) = UnixStream::from_std(own)?.into_split();
-    let (to_server, unwritten) = mpsc::unbounded_channel();
+    let (to_server, unwritten) = Outbox::new();
     let (read, from_server) = mpsc::channel(MESSAGES_WAITING_MAX);
     let (adapters, mut released) = (Arc::new(adapters), control.clone());
     let (open, fetches) = (HashMap::new(), JoinSet::new());
@@ -83,8 +85,8 @@ enum Open {
     },
 }
 
-/// Number of a request, the request, and its adapter on disk.
-type Fetched = (u64, v1::Ask, Result<Option<Arc<AdapterFolder>>, String>);
+/// Number of a request, the request with its room, and its adapter on disk.
+type Fetched = (u64, v1::Ask, Room, Result<Option<Arc<AdapterFolder>>, String>);
 
 struct Relay {
     id: AttemptId,
@@ -92,7 +94,7 @@ struct Relay {
     waiting: Waiting,
     adapters: Arc<AdapterFolders>,
     control: watch::Receiver<Control>,
-    to_server: mpsc::UnboundedSender<ToServer>,
+    to_server: Outbox<ToServer>,
     from_server: mpsc::Receiver<FromServer>,
     open: HashMap<u64, Open>,
     fetches: JoinSet<Fetched>,
@@ -122,7 +124,8 @@ impl Relay {
     async fn tunnel(&mut self) -> Result<(), Status> {
         let (up, outbound) = mpsc::channel(MESSAGES_WAITING_MAX);
         let closed = || Status::unavailable("the coordinator closed the tunnel");
-        let hello = v1::TunnelHello { job: self.id.job.0, attempt: self.id.attempt.0 };
+        let endpoints = Endpoint::ALL.len() as u32;
+        let hello = v1::TunnelHello { job: self.id.job.0, attempt: self.id.attempt.0, endpoints };
         up.send(FromServer::of(0, from_server::Message::Hello(hello)))
             .await
             .map_err(|_| closed())?;
@@ -162,18 +165,19 @@ impl Relay {
         let request = order.request;
         match order.message {
             Some(to_server::Message::Ask(ask)) => {
-                let adapters = Arc::clone(&self.adapters);
+                let (adapters, outbox) = (Arc::clone(&self.adapters), self.to_server.clone());
                 let fetch = self.fetches.spawn(async move {
                     let folder = match &ask.adapter {
                         Some(adapter) => Box::pin(adapters.provide(adapter)).await.map(Some),
                         None => Ok(None),
                     };
-                    (request, ask, folder)
+                    let room = outbox.room(ask.body.len()).await;
+                    (request, ask, room, folder)
                 });
                 self.open.insert(request, Open::Fetching(fetch));
             }
             Some(to_server::Message::HangUp(_)) => self.hang_up(request),
-            Some(to_server::Message::Credit(_)) => _ = self.to_server.send(order),
+            Some(to_server::Message::Credit(_)) => self.to_server.send(order, None),
             None => {}
         }
     }
@@ -181,18 +185,18 @@ impl Relay {
     fn hang_up(&mut self, request: u64) {
         match self.open.remove(&request) {
             Some(Open::Fetching(fetch)) => fetch.abort(),
-            Some(Open::Asked { .. }) => _ = self.to_server.send(ToServer::hang_up(request)),
+            Some(Open::Asked { .. }) => self.to_server.send(ToServer::hang_up(request), None),
             None => {}
         }
     }
 
     /// Passes a request on. Returns its end if its adapter is missing.
-    fn on_fetched(&mut self, (request, ask, folder): Fetched) -> Option<FromServer> {
+    fn on_fetched(&mut self, (request, ask, room, folder): Fetched) -> Option<FromServer> {
         self.open.remove(&request)?;
         match folder {
             Ok(folder) => {
                 self.open.insert(request, Open::Asked { _adapter: folder });
-                let _ = self.to_server.send(ToServer::of(request, to_server::Message::Ask(ask)));
+                self.to_server.send(ToServer::of(request, to_server::Message::Ask(ask)), room);
                 None
             }
             Err(error) => {

@@ -73,8 +73,10 @@ async fn pass(
     let protocol = Protocol::of(parts.uri.path(), pattern);
     let rule = match (rule, pattern) {
         (Some(rule), _) => rule,
-        (None, Some(_)) => return protocol.no_route(StatusCode::METHOD_NOT_ALLOWED),
-        (None, None) => return protocol.no_route(StatusCode::NOT_FOUND),
+        (None, Some(_)) => {
+            return protocol.no_route(StatusCode::METHOD_NOT_ALLOWED, parts.uri.path());
+        }
+        (None, None) => return protocol.no_route(StatusCode::NOT_FOUND, parts.uri.path()),
     };
     let remote = parts.extensions.get::<Remote>().filter(|_| rule.open != Open::All);
     let _pending = remote.map(Remote::await_answer);

@@ -3,6 +3,7 @@
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
+use fleetune_shared::Endpoint;
 use http_body::Frame;
 use tonic::Status;
 
@@ -29,7 +30,7 @@ impl Protocol {
     pub(super) fn of(path: &str, pattern: Option<&str>) -> Self {
         match pattern.unwrap_or(path) {
             _ if path.starts_with(GRPC_PREFIX) => Self::Grpc,
-            route if route.starts_with(serving::PREFIX) => Self::OpenAi,
+            route if serving::is_path(route) => Self::OpenAi,
             route if hub_api::is_path(route) => Self::Hub,
             _ => Self::Web,
         }
@@ -54,14 +55,16 @@ impl Protocol {
     }
 
     /// Returns the reply for a path or a method without a rule.
-    pub(super) fn no_route(self, status: StatusCode) -> Response {
+    pub(super) fn no_route(self, status: StatusCode, path: &str) -> Response {
         match self {
             Self::Grpc => Status::unimplemented("").into_http::<Body>(),
             Self::Web => status.into_response(),
+            Self::OpenAi if status == StatusCode::METHOD_NOT_ALLOWED => {
+                let why = "the route takes another method: POST if it has a body, else GET";
+                ApiError::new(status, "unknown_route", why).into_response()
+            }
             Self::OpenAi => {
-                let expected =
-                    "expected GET /v1/models, POST /v1/completions or POST /v1/chat/completions";
-                ApiError::new(status, "unknown_route", expected).into_response()
+                ApiError::new(status, "unknown_route", Endpoint::missing(path)).into_response()
             }
             Self::Hub => {
                 let expected = "this endpoint is a fleet and not the public hub; it lists and \

@@ -4,6 +4,7 @@
 //! request's body, so handlers check it with [`Caller`](crate::requests::Caller).
 
 use axum::http::Method;
+use fleetune_shared::Endpoint;
 use fleetune_shared::Role::{self, Admin, Submitter, Viewer};
 
 /// Callers that may use a route.
@@ -62,6 +63,7 @@ const SUBMIT: Rule = change(Submitter, "submit", "submit jobs");
 const CANCEL: Rule = change(Submitter, "cancel", "cancel jobs").named();
 const STOP: Rule = change(Submitter, "stop", "stop jobs").named();
 const RESUME: Rule = change(Submitter, "resume", "resume jobs").named();
+const ANNOTATE: Rule = change(Submitter, "annotate", "change tags and notes").named();
 const CHANGE_SWEEP: Rule = change(Submitter, "change sweep", "change sweeps").named();
 const READ_JOB: Rule = Rule { verb: "read jobs", ..read("read job").named() };
 
@@ -82,6 +84,8 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Accounting/GetUsage" => read("see usage"),
 
         "Admission/Check" => allow(Open::Users(Submitter), "check submissions"),
+        "Admission/Submit" => SUBMIT,
+        "Annotations/Change" => ANNOTATE,
 
         "Agents/Session" => allow(Open::Agents, "connect as an agent"),
         "Serving/Tunnel" => allow(Open::Agents, "run servers"),
@@ -151,6 +155,10 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
 /// Returns the rule of an HTTP route. `pattern` is its path as the router has it.
 pub(super) fn http(method: &Method, pattern: &str) -> Option<Rule> {
     Some(match (method.as_str(), pattern) {
+        // No change, so that the handler ends when its client hangs up.
+        (method, _) if Endpoint::at(pattern).is_some_and(|it| it.method() == method) => {
+            allow(Open::Users(Submitter), "use models")
+        }
         ("GET" | "HEAD", _) => match pattern {
             "/"
             | "/jobs"
@@ -162,6 +170,7 @@ pub(super) fn http(method: &Method, pattern: &str) -> Option<Rule> {
             | "/new"
             | "/sign-in"
             | "/assets/{version}/{name}" => allow(Open::All, "load a page").without_leader(),
+            "/health" => allow(Open::All, "check health"),
             "/metrics" => read("read metrics"),
             "/api/fleet" | "/events/fleet" => read("see the fleet"),
             "/api/jobs" => read("list jobs"),
@@ -175,20 +184,21 @@ pub(super) fn http(method: &Method, pattern: &str) -> Option<Rule> {
             | "/api/models/{owner}/{repo}/tree/{revision}/{*path}"
             | "/{owner}/{repo}/resolve/{revision}/{*path}" => read("download models"),
             "/api/sweeps" | "/api/sweeps/{name}" => read("see sweeps"),
-            "/api/jobs/{id}" | "/api/jobs/{id}/files/{*name}" | "/events/jobs/{id}" => READ_JOB,
+            "/api/jobs/{id}"
+            | "/api/jobs/{id}/analysis"
+            | "/api/jobs/{id}/answers"
+            | "/api/jobs/{id}/files/{*name}"
+            | "/events/jobs/{id}" => READ_JOB,
             _ => return None,
         },
         ("POST", "/api/login") => allow(Open::All, "log in"),
         ("POST", "/api/logout") => allow(Open::All, "log out"),
-        // No change, so that the handler ends when its client hangs up.
-        ("POST", "/v1/completions" | "/v1/chat/completions") => {
-            allow(Open::Users(Submitter), "use models")
-        }
         ("POST", "/api/plan") => read("plan jobs"),
         ("POST", "/api/jobs" | "/api/answers") => SUBMIT,
         ("POST", "/api/jobs/{id}/cancel") => CANCEL,
         ("POST", "/api/jobs/{id}/stop") => STOP,
         ("POST", "/api/jobs/{id}/resume") => RESUME,
+        ("POST", "/api/jobs/{id}/annotation") => ANNOTATE,
         ("POST", "/api/sweeps/{name}") => CHANGE_SWEEP,
         _ => return None,
     })

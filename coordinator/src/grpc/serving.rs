@@ -8,11 +8,10 @@ use fleetune_scheduler::state::State;
 use fleetune_shared::{AgentName, Attempt, JobId};
 use tonic::{Request, Response, Status, Streaming};
 
-use super::Stream;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::requests::{Caller, Identity};
-use crate::tunnel::Tunnel;
+use crate::tunnel::{Orders, Tunnel};
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -20,7 +19,7 @@ pub(super) struct Serving(pub(super) Arc<Coordinator>);
 
 #[tonic::async_trait]
 impl serving_server::Serving for Serving {
-    type TunnelStream = Stream<v1::ToServer>;
+    type TunnelStream = Orders;
 
     async fn tunnel(
         &self,
@@ -44,7 +43,7 @@ impl serving_server::Serving for Serving {
             let why = format!("job {job}: attempt {attempt} is no live server of this agent");
             return Err(Error::Superseded(why).into());
         }
-        let (tunnel, to_server) = Tunnel::open();
+        let (tunnel, to_server) = Tunnel::open((job, attempt), hello.endpoints);
         coordinator.servers.attach(job, Arc::clone(&tunnel));
         tokio::spawn(async move {
             loop {
@@ -61,7 +60,7 @@ impl serving_server::Serving for Serving {
                 }
             }
         });
-        Ok(Response::new(Stream::new(to_server)))
+        Ok(Response::new(to_server))
     }
 }
 

@@ -4,6 +4,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use fleetune_scheduler::serving::NameError;
+use fleetune_shared::Endpoint;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
@@ -26,6 +27,16 @@ impl ApiError {
     /// Returns the error of a request that may succeed when a server is ready.
     pub(super) fn unavailable(message: impl Into<String>) -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "server_unavailable", message)
+    }
+
+    /// Returns the error for a route that the server of a model lacks.
+    pub(super) fn outdated_agent(endpoint: Endpoint) -> Self {
+        let why = format!(
+            "the agent that serves this model is too old for {}; upgrade it (`fleetune agents` \
+             lists the agents)",
+            endpoint.path()
+        );
+        Self::new(StatusCode::UNPROCESSABLE_ENTITY, "outdated_agent", why)
     }
 
     /// Names the field of the request that is at fault.

@@ -13,6 +13,7 @@ mod quota;
 mod reply;
 mod routes;
 mod start;
+mod suspects;
 
 pub(crate) use api_error::ApiError;
-pub(crate) use routes::{PREFIX, router};
+pub(crate) use routes::{is_path, router};

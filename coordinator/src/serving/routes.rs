@@ -14,7 +14,7 @@ use axum::{Extension, Json, Router};
 use fleetune_proto::v1;
 use fleetune_scheduler::serving::{self, NameError, Target};
 use fleetune_scheduler::state::Job;
-use fleetune_shared::ByteSize;
+use fleetune_shared::{ByteSize, Endpoint};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
@@ -22,16 +22,14 @@ use tokio::time::timeout;
 use super::api_error::ApiError;
 use super::quota::{Permit, Quota};
 use super::reply::reply;
+use super::suspects::Suspects;
 use crate::coordinator::Coordinator;
 use crate::requests::Caller;
 use crate::tunnel::Unanswered;
 
-/// Start of the paths of all these routes.
-pub(crate) const PREFIX: &str = "/v1/";
-
 const BODY_BYTES_MAX: usize = 4 << 20;
 const BODY_WITHIN: Duration = Duration::from_secs(60);
-/// Maximum number of servers that get one request, which may be what ends them.
+/// Maximum number of servers that get one request. `suspects` lets fewer of them fail.
 const SERVERS_MAX: usize = 3;
 const LISTED_MODELS_MAX: usize = 10_000;
 
@@ -39,17 +37,29 @@ const LISTED_MODELS_MAX: usize = 10_000;
 struct Api {
     coordinator: Arc<Coordinator>,
     quota: Quota,
+    suspects: Arc<Suspects>,
+}
+
+/// Returns whether a path or a pattern belongs to these routes.
+pub(crate) fn is_path(route: &str) -> bool {
+    route.starts_with("/v1/") || Endpoint::at(route).is_some()
 }
 
 /// Returns OpenAI's routes.
 pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
-    Router::new()
+    let mut router = Router::new();
+    for &endpoint in Endpoint::ALL {
+        let ask = move |api, caller, name, body| complete(api, caller, endpoint, name, body);
+        let ask = if endpoint.method() == "GET" { get(ask) } else { post(ask) };
+        router = endpoint.patterns().iter().fold(router, |all, at| all.route(at, ask.clone()));
+    }
+    router
+        // The gate answers 503 while there is no leader.
+        .route("/health", get(async || Json(json!({"status": "ok"}))))
         .route("/v1/models", get(models))
         .route("/v1/models/{*id}", get(model))
-        .route("/v1/completions", post(|api, caller, body| complete(api, caller, body, false)))
-        .route("/v1/chat/completions", post(|api, caller, body| complete(api, caller, body, true)))
         .layer(middleware::from_fn(add_headers))
-        .with_state(Api { coordinator, quota: Quota::default() })
+        .with_state(Api { coordinator, quota: Quota::default(), suspects: Arc::default() })
 }
 
 /// Repeats or creates the id of a request, and keeps browsers from guessing a type.
@@ -100,12 +110,17 @@ fn card(id: &str, job: &Job) -> Value {
 async fn complete(
     State(api): State<Api>,
     Extension(caller): Extension<Caller>,
+    endpoint: Endpoint,
+    addressed: Result<Option<Path<String>>, PathRejection>,
     body: Body,
-    is_chat: bool,
 ) -> Result<Response, ApiError> {
     let coordinator = &api.coordinator;
     let (body, permit) = read_body(&api.quota, &caller, body).await?;
-    let name = model_of(&body)?;
+    let addressed = addressed.map_err(|_| NameError::Unknown)?.map(|Path(name)| name);
+    let body = endpoint.body_for(addressed.as_deref(), body.into()).map_err(|why| {
+        ApiError::new(StatusCode::BAD_REQUEST, "invalid_value", why).about("model")
+    })?;
+    let name = addressed.map_or_else(|| model_of(&body), Ok)?;
     let resolve = || {
         coordinator.state(|state| -> Result<Target, ApiError> {
             let target = serving::resolve(state, &caller, &name)?;
@@ -115,22 +130,39 @@ async fn complete(
         })
     };
     let mut target = resolve()?;
-    // Otherwise the number of cached tokens would tell a user what others have asked.
+    // Otherwise the number of cached tokens would tell a user what others have asked. A server
+    // also shares its places by this number.
     let salt = blake3::hash(caller.to_string().as_bytes());
     let cache_salt = u64::from_le_bytes(std::array::from_fn(|at| salt.as_bytes()[at]));
+    let (record, permit) = (api.suspects.record(&salt, endpoint.path(), &body), Arc::new(permit));
+    let is_suspect = || coordinator.state(|state| record.check(state));
     for _ in 0..SERVERS_MAX {
-        let (tunnel, visit) = coordinator.reach_server(&caller, &target).await?;
+        is_suspect()?;
+        // The state tells how a server has ended by the time that the next one is ready.
+        let (mut reached, mut turn) = (coordinator.reach_server(&caller, &target).await, None);
+        if is_suspect()? && reached.is_ok() {
+            turn = record.turn().await;
+            reached = coordinator.reach_server(&caller, &target).await;
+            is_suspect()?;
+        }
+        let (tunnel, visit) = reached?;
+        let sent = record.sent(tunnel.server(), turn);
+        if !tunnel.knows(endpoint) {
+            return Err(ApiError::outdated_agent(endpoint));
+        }
         // A running job may have replaced its checkpoint while the server started.
         target = Some(resolve()?).filter(|now| now.base == target.base).unwrap_or(target);
         let adapter = target.adapter.clone().map(Into::into);
-        let ask = v1::Ask { is_chat, body: body.to_vec(), adapter, cache_salt };
-        match tunnel.ask(ask, visit).begin().await {
-            Ok(answer) => return Ok(reply(answer, permit)),
+        let ask = v1::Ask { body: body.clone(), adapter, cache_salt, ..v1::Ask::to(endpoint) };
+        match tunnel.ask(ask, visit, permit.clone()).begin().await {
+            Ok(answer) => return Ok(reply(answer, permit, sent)),
             Err(Unanswered::Failed(why)) if resolve()? == target => {
                 return Err(ApiError::unavailable(why));
             }
-            Err(Unanswered::Failed(_) | Unanswered::Lost) => target = resolve()?,
+            Err(Unanswered::Failed(_)) => {}
+            Err(Unanswered::Lost) => sent.lose(),
         }
+        target = resolve()?;
     }
     Err(ApiError::unavailable(format!("{SERVERS_MAX} servers ended before they had answered")))
 }
@@ -167,7 +199,10 @@ fn model_of(body: &[u8]) -> Result<String, ApiError> {
         model: String,
     }
     serde_json::from_slice(body).map(|Named { model }| model).map_err(|error| {
-        let message = format!("expected JSON with a model such as \"job:12\": {error}");
+        let message = format!(
+            "expected JSON with a model such as \"job:12\", or a path that begins with \
+             /models/job:12: {error}"
+        );
         let invalid = ApiError::new(StatusCode::BAD_REQUEST, "invalid_value", message);
         if error.is_data() { invalid.about("model") } else { invalid }
     })

@@ -12,11 +12,13 @@ const COLUMNS: &str = "columns";
 /// Returns the tokens of the prompt, and the place in the answer at which it ends.
 pub(crate) fn chat_prompt(
     chat: &mut Chat,
+    field: &'static str,
     codec: &Codec,
     context_tokens: usize,
 ) -> Result<(Vec<u32>, ReplyStart), ApiError> {
     let (text, tokenizer) = (&codec.text, codec.text.tokenizer());
-    let field = if chat.columns.is_some() { COLUMNS } else { "messages" };
+    let field = if chat.columns.is_some() { COLUMNS } else { field };
+    let tools = &chat.tools.described;
     // An empty item has no text to count, but can become a message.
     let (count, things) = match &chat.columns {
         Some(row) => (row.values().map(items).sum(), "items in lists"),
@@ -28,16 +30,21 @@ pub(crate) fn chat_prompt(
     }
     let mut all = String::new();
     let values = chat.columns.iter().chain([&chat.arguments]).flat_map(Map::values);
-    values.chain(&chat.messages).chain(&chat.tools).for_each(|value| append_texts(value, &mut all));
+    values.chain(&chat.messages).chain(tools).for_each(|value| append_texts(value, &mut all));
     text.check_length(&all).map_err(|error| ApiError::too_long(field, error))?;
     let arguments = std::mem::take(&mut chat.arguments);
     let question = match &chat.columns {
-        Some(row) => of_row(row, &chat.tools, arguments, codec)?,
-        None => Conversation::read(&chat.messages, &chat.tools, arguments)
+        Some(row) => of_row(row, tools, arguments, codec)?,
+        None => Conversation::read(&chat.messages, tools, arguments)
             .map(Question::Chat)
             .map_err(|why| ApiError::invalid(field, why))?,
     };
     let ids = match &question {
+        Question::Chat(all) if text.template().is_none() && !all.is_one_text() => {
+            let why = "the model has no chat template, so it takes one message and no tools; \
+                       use /v1/completions";
+            return Err(ApiError::invalid(field, why));
+        }
         Question::Chat(conversation) => {
             if chat.columns.is_some() && chat.end == PromptEnd::NewTurn {
                 chat.end = PromptEnd::of_row(conversation);

@@ -39,6 +39,12 @@ impl ApiError {
         Self::new(StatusCode::BAD_REQUEST, "invalid_value", message).param(param)
     }
 
+    /// A field asks for something that this server does not do.
+    pub(crate) fn unsupported(param: &'static str, what: &str, instead: &str) -> Self {
+        let why = format!("{what} is not supported; {instead}");
+        Self::new(StatusCode::BAD_REQUEST, "unsupported_parameter", why).param(param)
+    }
+
     /// A prompt does not fit the context.
     pub(crate) fn too_long(param: &'static str, message: impl Display) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "context_length_exceeded", message).param(param)
@@ -152,5 +158,12 @@ pub(crate) fn quoted(text: &str) -> String {
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
 ) -> Result<T, ApiError> {
+    // Each thread has a stack and a heap, which count towards the limit of memory.
+    static THREADS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(4);
+    let turn = THREADS.acquire().await.map_err(ApiError::internal)?;
+    let work = move || {
+        let _turn = turn;
+        work()
+    };
     tokio::task::spawn_blocking(work).await.map_err(ApiError::internal)?
 }

@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use fleetune_data::{ChatTemplate, Function, Markup, PromptEnd, ReplyStart};
 use fleetune_model::Model;
-use fleetune_model::decode::{Constraint, Request, ResidentAdapter, Sampling};
+use fleetune_model::decode::{Request, ResidentAdapter, Sampling};
 use fleetune_spec::DecodeLimits;
 use serde_json::{Map, Value};
 
+use crate::admission::{Admission, Lease};
 use crate::chat_prompt::chat_prompt;
 use crate::error::ApiError;
 use crate::request::{ApiRequest, Completion, Input, Prompt};
-use crate::text::{Allowed, Codec, Grammar};
+use crate::text::{Allowed, Codec, Grammar, Metered};
 
 /// Model that answers a request.
 pub(crate) struct Target<'a> {
@@ -20,6 +21,9 @@ pub(crate) struct Target<'a> {
     pub(crate) codec: &'a Codec,
     pub(crate) adapter: Option<&'a Arc<ResidentAdapter>>,
     pub(crate) cache_salt: u64,
+    /// Memory of the request, whose caller also pays for its grammar.
+    pub(crate) memory: &'a Lease,
+    pub(crate) admission: &'a Admission,
 }
 
 /// Prompt as tokens.
@@ -45,6 +49,10 @@ pub(crate) struct Plan {
     pub(crate) several_calls: bool,
     /// Whether the answer consists of calls, so that any other text is a call that was cut off.
     pub(crate) must_call: bool,
+    /// Whether calls follow their schemas also in free text.
+    is_strict: bool,
+    /// Names of the functions that stand for custom tools.
+    pub(crate) custom: Vec<String>,
     /// Whether the answer continues a text, so that a space at its start is part of it.
     pub(crate) continues: bool,
 }
@@ -61,30 +69,38 @@ pub(crate) fn plan(
             (completion_prompts(completion, codec)?, ReplyStart::Text, None)
         }
         Input::Chat(chat) => {
-            let (ids, start) = chat_prompt(chat, codec, target.limits.context_tokens)?;
+            let (ids, start) = chat_prompt(
+                chat,
+                request.format.prompt_field(),
+                codec,
+                target.limits.context_tokens,
+            )?;
             (vec![Tokenised { ids, text: None, added: 0 }], start, Some(&*chat))
         }
     };
     let mut stop_ids = request.stop_token_ids;
     stop_ids.extend(codec.text.stop_ids().iter().filter(|_| !request.ignore_eos));
-    let functions = chat.iter().flat_map(|chat| &chat.functions);
+    let functions = chat.iter().flat_map(|chat| &chat.tools.functions);
     let mut plan = Plan {
         prompts,
         stop_ids,
         markup: chat.map(|_| codec.text.markup()).unwrap_or_default(),
         start,
         functions: functions.cloned().collect(),
-        several_calls: chat.is_some_and(|chat| chat.several_calls),
-        must_call: chat.is_some_and(|chat| chat.must_call),
+        several_calls: chat.is_some_and(|chat| chat.tools.several_calls),
+        must_call: chat.is_some_and(|chat| chat.tools.must_call),
+        is_strict: chat.is_some_and(|it| it.tools.is_strict && !it.tools.functions.is_empty()),
+        custom: chat.map(|chat| chat.tools.custom.clone()).unwrap_or_default(),
         continues: chat.is_none_or(|chat| chat.end == PromptEnd::InLastMessage),
     };
-    let (format, field) = (&request.format, request.format.route.prompt_field());
+    let (format, field) = (&request.format, request.format.prompt_field());
     for prompt in &mut plan.prompts {
         prompt.keep_last(request.truncate_prompt_tokens.unwrap_or(usize::MAX));
         check_length(prompt.ids.len(), request.max_tokens, target.limits, field)?;
     }
     check_biases(&request.sampling, target)?;
-    let grammar = grammar(codec, request.schema.as_ref(), &plan)?;
+    let grammar = grammar(target, request.schema.as_ref(), format.schema_field(), &plan)?;
+    let mut grammars = Metered::all(grammar, plan.prompts.len() * request.n, target.memory)?;
     let mut sequences = Vec::with_capacity(plan.prompts.len() * request.n);
     for prompt in &plan.prompts {
         for choice in 0..request.n as u64 {
@@ -100,7 +116,7 @@ pub(crate) fn plan(
                     .prompt_logprobs
                     .max(format.logprobs.filter(|_| format.echo)),
                 for_training: false,
-                constraint: grammar.clone().map(|it| Box::new(it) as Box<dyn Constraint>),
+                constraint: grammars.pop(),
                 cache_salt: salt(target.cache_salt, request.cache_salt.as_deref()),
             };
             sequence
@@ -113,6 +129,21 @@ pub(crate) fn plan(
 }
 
 impl Tokenised {
+    /// Tokenises a completion's prompt of any length.
+    pub(crate) fn of(prompt: Prompt, adds_bos: bool, codec: &Codec) -> Result<Self, ApiError> {
+        let text = match prompt {
+            Prompt::Ids(ids) => return Ok(Self { ids, text: None, added: 0 }),
+            Prompt::Text(text) => text,
+        };
+        let tokenizer = codec.text.tokenizer();
+        let ids = tokenizer.encode_with_specials(&text);
+        let ids = ids.map_err(|error| ApiError::of_engine("prompt", error))?;
+        // A client that applies the chat template by itself has written BOS already.
+        let prefix = tokenizer.prefix_ids();
+        let prefix = if adds_bos && !ids.starts_with(prefix) { prefix } else { &[] };
+        Ok(Self { ids: [prefix, &ids].concat(), text: Some(text), added: prefix.len() })
+    }
+
     fn keep_last(&mut self, tokens: usize) {
         if self.ids.len() > tokens {
             self.ids.drain(..self.ids.len() - tokens);
@@ -122,18 +153,11 @@ impl Tokenised {
 }
 
 fn completion_prompts(input: &mut Completion, codec: &Codec) -> Result<Vec<Tokenised>, ApiError> {
-    let tokenizer = codec.text.tokenizer();
-    let prefix = if input.add_special_tokens { tokenizer.prefix_ids() } else { &[] };
-    let tokenise = |prompt| match prompt {
-        Prompt::Ids(ids) => Ok(Tokenised { ids, text: None, added: 0 }),
-        Prompt::Text(text) => {
-            codec.text.check_length(&text).map_err(|error| ApiError::too_long("prompt", error))?;
-            let ids = tokenizer.encode_with_specials(&text);
-            let ids = ids.map_err(|error| ApiError::of_engine("prompt", error))?;
-            // A client that applies the chat template by itself has written BOS already.
-            let prefix = if ids.starts_with(prefix) { &[] } else { prefix };
-            Ok(Tokenised { ids: [prefix, &ids].concat(), text: Some(text), added: prefix.len() })
+    let tokenise = |prompt| {
+        if let Prompt::Text(text) = &prompt {
+            codec.text.check_length(text).map_err(|error| ApiError::too_long("prompt", error))?;
         }
+        Tokenised::of(prompt, input.add_special_tokens, codec)
     };
     input.prompts.drain(..).map(tokenise).collect()
 }
@@ -170,21 +194,28 @@ fn check_biases(sampling: &Sampling, target: &Target<'_>) -> Result<(), ApiError
 /// Returns the grammar of a request. With a schema and optional tools, an answer either follows the
 /// schema or calls a tool.
 fn grammar(
-    codec: &Codec,
+    Target { codec, admission, .. }: &Target<'_>,
     schema: Option<&Map<String, Value>>,
+    schema_field: &'static str,
     plan: &Plan,
 ) -> Result<Option<Grammar>, ApiError> {
     let Plan { must_call, several_calls, markup, start, .. } = *plan;
-    if !must_call && schema.is_none() {
+    if !must_call && !plan.is_strict && schema.is_none() {
         return Ok(None);
     }
-    let (schema, is_bare) = (
-        schema.filter(|_| !must_call),
-        codec.text.template().is_some_and(ChatTemplate::has_bare_calls),
-    );
-    let allowed =
-        Allowed { schema, functions: &plan.functions, several_calls, is_bare, markup, start };
-    let field = if must_call { "tools" } else { "response_format" };
+    let (schema, template) = (schema.filter(|_| !must_call), codec.text.template());
+    admission.check_schemas(plan.functions.iter().map(|it| &it.parameters).chain(schema))?;
+    let allowed = Allowed {
+        schema,
+        functions: &plan.functions,
+        several_calls,
+        has_free_text: !must_call && schema.is_none(),
+        is_bare: template.is_some_and(ChatTemplate::has_bare_calls),
+        is_list: template.is_some_and(ChatTemplate::has_listed_calls),
+        markup,
+        start,
+    };
+    let field = if schema.is_some() { schema_field } else { "tools" };
     let grammar = Grammar::compile(codec.grammars()?, allowed);
     let refuse = |why| ApiError::invalid(field, format!("a JSON Schema cannot be enforced: {why}"));
     grammar.map(Some).map_err(refuse)

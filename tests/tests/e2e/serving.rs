@@ -46,7 +46,7 @@ impl Api {
         Self::new(format!("{}/v1", sandbox.url()), "unused", TlsConfig::default())
     }
 
-    fn get(&self, path: &str) -> (u16, Value) {
+    pub(crate) fn get(&self, path: &str) -> (u16, Value) {
         let request = self.agent.get(format!("{}{path}", self.url));
         read(request.header("authorization", &self.authorization).call().unwrap())
     }
@@ -174,6 +174,13 @@ fn one_server_answers_for_all_adapters_of_a_base_as_generate_does() {
     let answers = thread::scope(|scope| {
         names.map(|name| scope.spawn(|| api.answer(name))).map(|it| it.join().unwrap())
     });
+    let own = Api::new(format!("{}/models/{lora}", sandbox.url()), "unused", TlsConfig::default());
+    let input = json!({"input": QUESTION, "temperature": 0, "max_output_tokens": 8});
+    let response = read(own.send("/v1/responses", &input)).1;
+    assert_eq!(response["output"][0]["content"][0]["text"], answers[0], "{response}");
+    let tokens = read(own.send("/tokenize", &json!({"prompt": QUESTION}))).1;
+    assert_eq!(read(own.send("/detokenize", &tokens)).1["prompt"], QUESTION);
+    assert!(own.get("/tokenizer_info").1["eos_token"].is_string());
     let with_adapter = |name| generated(&sandbox, &["--model", &base, "--adapter", name]);
     let plain = generated(&sandbox, &["--model", &base]);
     assert_eq!(answers[..3], [with_adapter(&lora), with_adapter(&dora), plain]);
@@ -225,6 +232,54 @@ fn one_server_answers_for_all_adapters_of_a_base_as_generate_does() {
     let id = servers(&sandbox)[0]["id"].to_string();
     let log = String::from_utf8(sandbox.cli(&["job", "logs", &id]).stdout).unwrap();
     assert!(log.contains("the server ends: no request for 1"), "{log}");
+}
+
+#[test]
+fn a_request_that_ends_servers_is_refused_and_one_that_loses_them_is_not() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("desk", "2GiB");
+    let (api, name) = (Api::of(&sandbox), train(&sandbox, "A ship.", &json!({"max_steps": 1})));
+    for fails in [false, true, true] {
+        let events = api.stream(&endless(&name));
+        if fails {
+            assert!(sandbox.kill_trainer());
+        } else {
+            sandbox.json(&["job", "cancel", &servers(&sandbox)[0]["id"].to_string()]).unwrap();
+        }
+        assert!(events.last().unwrap().contains("server_unavailable"));
+    }
+    assert_eq!(error(&read(api.send(CHAT, &endless(&name)))), (422, "request_ends_servers"));
+    api.answer(&name);
+}
+
+#[test]
+fn a_reward_model_and_its_merge_score_as_its_validation_did() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("desk", "2GiB");
+    let chat = |answer| json!([{"role": "user", "content": QUESTION}, {"role": "assistant", "content": answer}]);
+    let pair = json!({"chosen": chat("A ship."), "rejected": chat("The sea.")});
+    fs::write(sandbox.folder().join("pairs.jsonl"), format!("{pair}\n")).unwrap();
+    let keys = json!({
+        "task": "reward", "dataset_name": "pairs.jsonl", "eval_dataset": "pairs.jsonl",
+        "max_steps": 1, "learning_rate": 0.001,
+    });
+    train(&sandbox, "", &keys);
+    let loss = sandbox.show(1)["eval_loss"].as_f64().unwrap();
+    sandbox.json(&["merge", "--job", "1"]).unwrap();
+    assert_eq!(sandbox.wait_job(2)["phase"], "succeeded");
+    let api = Api::new(sandbox.url(), "unused", TlsConfig::default());
+    for model in ["job:1", "job:2"] {
+        let [chosen, rejected] = ["chosen", "rejected"].map(|side| {
+            let (_, reply) =
+                read(api.send("/pooling", &json!({"model": model, "messages": pair[side]})));
+            reply["data"][0]["data"][0].as_f64().unwrap_or_else(|| panic!("{reply}"))
+        });
+        assert!(
+            ((rejected - chosen).exp().ln_1p() - loss).abs() < 1e-4,
+            "{model}: {chosen} {rejected} {loss}"
+        );
+        assert_eq!(error(&Api::of(&sandbox).chat(model)), (400, "invalid_adapter"));
+    }
 }
 
 #[test]

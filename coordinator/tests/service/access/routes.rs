@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use fleetune_proto::tls::Proof;
 use fleetune_proto::v1;
-use fleetune_shared::{JobSpec, RequestId, Role};
+use fleetune_shared::{Endpoint, JobSpec, RequestId, Role};
 use prost::Message as _;
 
 use super::{KEY, Sender};
@@ -46,6 +46,8 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Accounting/ChangeLimits", none(), "a", true),
         ("Accounting/GetUsage", none(), USERS, false),
         ("Admission/Check", none(), "soa", false),
+        ("Admission/Submit", none(), "soa", true),
+        ("Annotations/Change", first(), "oa", true),
         ("Agents/Session", none(), "g", false),
         ("Serving/Tunnel", none(), "g", false),
         ("Backups/Take", none(), "a", true),
@@ -138,6 +140,8 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("GET /api/sweeps", none(), USERS, false),
         ("GET /api/sweeps/{name}", none(), USERS, false),
         ("GET /api/jobs/{id}", none(), READERS, false),
+        ("GET /api/jobs/{id}/analysis", none(), READERS, false),
+        ("GET /api/jobs/{id}/answers", none(), READERS, false),
         ("GET /api/jobs/{id}/files/{*name}", none(), READERS, false),
         ("GET /events/jobs/{id}", none(), READERS, false),
         ("GET /v1/models", none(), USERS, false),
@@ -149,12 +153,12 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("GET /api/models/{owner}/{repo}/tree/{revision}", none(), READERS, false),
         ("GET /api/models/{owner}/{repo}/tree/{revision}/{*path}", none(), READERS, false),
         ("GET /{owner}/{repo}/resolve/{revision}/{*path}", none(), READERS, false),
-        ("POST /v1/completions", none(), "soa", false),
-        ("POST /v1/chat/completions", none(), "soa", false),
+        ("GET /health", none(), ALL, false),
         ("POST /api/plan", new_job(), READERS, false),
         ("POST /api/jobs", new_job(), "oa", true),
         ("POST /api/answers", json(r#"{"jobs": [1], "question": "?"}"#), "oa", true),
         ("POST /api/jobs/{id}/cancel", none(), "oa", true),
+        ("POST /api/jobs/{id}/annotation", none(), "oa", true),
         ("POST /api/jobs/{id}/stop", none(), "oa", true),
         ("POST /api/jobs/{id}/resume", none(), "oa", true),
         ("POST /api/sweeps/{name}", json(r#"{"change": "pause"}"#), "oa", true),
@@ -191,7 +195,22 @@ fn declared() -> BTreeSet<String> {
             }
         }
     }
+    routes.extend(model_routes());
     routes
+}
+
+fn model_routes() -> impl Iterator<Item = String> {
+    Endpoint::ALL.iter().flat_map(|it| it.patterns().map(|path| format!("{} {path}", it.method())))
+}
+
+#[test]
+fn the_manual_has_every_http_route_and_no_other() {
+    let manual = include_str!("../../../../docs/reference/http-api.md");
+    let is_http = |route: &&str| route.split_once(" /").is_some_and(|it| !it.0.contains(' '));
+    let written: BTreeSet<_> = manual.split('`').skip(1).step_by(2).filter(is_http).collect();
+    // The manual names that prefix once for all its routes.
+    let routes = Vec::from_iter(declared().iter().map(|it| it.replace(" /models/{model}/", " /")));
+    assert_eq!(written, routes.iter().map(String::as_str).filter(is_http).collect());
 }
 
 #[tokio::test]
@@ -216,14 +235,16 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
     let pipeline = super::visibility::pipeline(&job);
     owner.start_pipeline(&RequestId("pipeline".into()), pipeline).await.unwrap();
 
-    let table = table(&job);
+    let of_models = Vec::from_iter(model_routes());
+    let mut table: Vec<(&str, _, _, _)> = table(&job);
+    table.extend(of_models.iter().map(|route| (route.as_str(), Vec::new(), "soa", false)));
     assert_eq!(table.iter().map(|row| row.0.to_owned()).collect::<BTreeSet<_>>(), declared());
     for (pattern, body, allowed, is_change) in table {
         let route = pattern.replace("{version}/{name}", "1/style.css").replace("{id}", "1");
         let route =
             route.replace("{name}", "sweep").replace("{*name}", "file").replace("{*id}", "base:1");
         let route = route.replace("{owner}/{repo}", "jobs/1").replace("{revision}", "main");
-        let route = route.replace("{*path}", "file");
+        let route = route.replace("{*path}", "file").replace("{model}", "job:1");
         let route = if route.contains("/events/") { route + "?step=0&lines=0" } else { route };
         let route = if route.contains("/api/compare") { route + "?jobs=1" } else { route };
         for (letter, sender) in ALL.chars().zip(&senders) {
@@ -235,7 +256,8 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
             // The models of others are unknown.
             let is_hidden = route.contains("base:1") && is_allowed && !READERS.contains(letter);
             // The job has no result yet.
-            let is_empty = pattern.contains("{repo}") && is_allowed;
+            let is_empty =
+                (pattern.contains("{repo}") || pattern.contains("{model}")) && is_allowed;
             assert!(
                 !is_unknown && [404, 405].contains(&reply.status) == (is_hidden || is_empty),
                 "{route} by {letter}"

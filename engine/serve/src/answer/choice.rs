@@ -1,5 +1,7 @@
 //! One choice: events of the decoder become reasoning, text, tool calls and a reason for the end.
 
+use std::sync::Arc;
+
 use fleetune_data::{Characters, ReplyParser, ReplyParts, ToolCall};
 use fleetune_model::decode::Token;
 use fleetune_model::generate::End;
@@ -8,12 +10,13 @@ use serde_json::Value;
 use crate::error::ApiError;
 use crate::prompt::{Plan, Tokenised};
 use crate::request::{Format, Route};
-use crate::text::{Codec, StopMatcher};
+use crate::text::Codec;
+use crate::tokens::Tokens;
 
 /// What all choices of a request have in common.
 #[derive(Clone, Copy)]
 pub(super) struct Setting<'a> {
-    pub(super) codec: &'a Codec,
+    pub(super) codec: &'a Arc<Codec>,
     pub(super) format: &'a Format,
     pub(super) plan: &'a Plan,
 }
@@ -26,9 +29,9 @@ pub(super) struct Piece {
     /// Calls with their indices.
     pub(super) calls: Vec<(usize, ToolCall)>,
     /// Tokens of an echoed prompt, each with the offset of its text in characters.
-    pub(super) echoed: Vec<(Token, usize)>,
+    pub(super) echoed: Tokens,
     /// Generated tokens with their offsets, which count the prompt too.
-    pub(super) tokens: Vec<(Token, usize)>,
+    pub(super) tokens: Tokens,
     pub(super) finish: Option<Finish>,
 }
 
@@ -44,14 +47,17 @@ pub(super) struct Choice {
     /// Index of its prompt.
     pub(super) prompt: usize,
     /// Log-probabilities of the prompt from its second token on, if they were asked for.
-    pub(super) prompt_tokens: Vec<Token>,
+    pub(super) prompt_tokens: Tokens,
+    /// Score of the prompt by a reward model.
+    pub(super) score: Option<f32>,
     pub(super) cached_tokens: usize,
     pub(super) generated_tokens: usize,
+    /// Tokens up to the last one of the reasoning.
+    pub(super) reasoning_tokens: usize,
     /// Set once the choice has ended.
     pub(super) finish_reason: Option<&'static str>,
     pub(super) piece: Piece,
     characters: Characters,
-    stops: StopMatcher,
     parser: ReplyParser,
     calls: usize,
     /// Characters of the prompt and the answer so far; `None` before the answer begins.
@@ -65,9 +71,11 @@ impl Choice {
         let marks = ReplyParser::marks(plan.markup, !plan.functions.is_empty());
         Self {
             prompt,
-            prompt_tokens: Vec::new(),
+            prompt_tokens: Tokens::default(),
+            score: None,
             cached_tokens: 0,
             generated_tokens: 0,
+            reasoning_tokens: 0,
             finish_reason: None,
             piece: Piece::default(),
             characters: Characters::new(
@@ -75,7 +83,6 @@ impl Choice {
                 format.skip_special_tokens.then_some(marks),
                 plan.continues,
             ),
-            stops: StopMatcher::new(format.stop.clone()),
             parser: ReplyParser::new(plan.markup, plan.start, plan.functions.clone()),
             calls: 0,
             offset: None,
@@ -84,18 +91,21 @@ impl Choice {
     }
 
     /// Adds a generated token. A stop string or the only permitted call ends the choice.
-    pub(super) fn push(&mut self, token: Token, setting: Setting<'_>) -> Result<(), ApiError> {
+    pub(super) fn push(&mut self, token: &Token, setting: Setting<'_>) -> Result<(), ApiError> {
         let Setting { codec, format, plan } = setting;
         let (id, offset) = (token.id, self.begin(setting)?);
+        if self.generated_tokens == format.min_tokens {
+            self.parser.stop_at(format.stop.clone(), format.include_stop);
+        }
         self.generated_tokens += 1;
-        self.piece.tokens.push((token, offset));
+        self.piece.tokens.push(token, offset);
         self.stop_id = plan.stop_ids.contains(&id).then_some(id);
         if self.stop_id.is_some() && !format.include_stop {
             return Ok(());
         }
         let text = self.characters.push(codec.text.tokenizer(), id).map_err(ApiError::internal)?;
         self.offset = Some(offset + text.chars().count());
-        self.scan(text, setting);
+        self.scan(&text, setting);
         Ok(())
     }
 
@@ -103,12 +113,10 @@ impl Choice {
     pub(super) fn end(&mut self, end: End, setting: Setting<'_>) -> Result<(), ApiError> {
         self.begin(setting)?;
         let rest = self.characters.finish();
-        self.scan(rest, setting);
+        self.scan(&rest, setting);
         if self.finish_reason.is_none() {
-            let held = self.stops.finish();
-            self.add_text(&held, setting);
             let of_client = self.stop_id.filter(|id| !setting.codec.text.stop_ids().contains(id));
-            self.finish(end, of_client.into(), setting);
+            self.finish(end, of_client, setting);
         }
         Ok(())
     }
@@ -125,34 +133,28 @@ impl Choice {
         let (text, offsets) = spell(prompt, codec)?;
         if format.echo {
             let first = Token { id: prompt.ids[0], logprob: None, top: Vec::new(), entropy: None };
-            let tokens = [first].into_iter().chain(self.prompt_tokens.iter().cloned());
+            let tokens =
+                [first].into_iter().chain(self.prompt_tokens.iter().map(|(token, _)| token));
             self.piece.echoed = tokens.zip(offsets).collect();
             self.piece.text.push_str(&text);
         }
         Ok(*self.offset.insert(text.chars().count()))
     }
 
-    /// Passes new text through the stop strings.
-    fn scan(&mut self, text: String, setting: Setting<'_>) {
-        let (mut text, stop) = match self.generated_tokens > setting.format.min_tokens {
-            true => self.stops.push(&text),
-            false => (text, None),
-        };
-        let stop = stop.map(str::to_owned);
-        text.extend(stop.as_deref().filter(|_| setting.format.include_stop));
-        self.add_text(&text, setting);
-        if stop.is_some() || (self.calls > 0 && !setting.plan.several_calls) {
-            self.finish(End::Stop, stop.into(), setting);
+    /// Passes new text through the parser.
+    fn scan(&mut self, text: &str, setting: Setting<'_>) {
+        let reply = self.parser.push(text);
+        self.add(reply, setting);
+        if self.parser.stopped().is_some() || (self.calls > 0 && !setting.plan.several_calls) {
+            self.finish(End::Stop, None, setting);
         }
     }
 
-    fn add_text(&mut self, text: &str, setting: Setting<'_>) {
-        let reply = self.parser.push(text);
-        self.add(reply, setting);
-    }
-
     fn add(&mut self, ReplyParts { reasoning, content, calls }: ReplyParts, setting: Setting<'_>) {
-        self.piece.reasoning.push_str(&reasoning);
+        if !reasoning.is_empty() {
+            self.reasoning_tokens = self.generated_tokens;
+            self.piece.reasoning.push_str(&reasoning);
+        }
         if !setting.plan.must_call {
             self.piece.text.push_str(&content);
         }
@@ -164,9 +166,13 @@ impl Choice {
         }
     }
 
-    fn finish(&mut self, end: End, stop: Value, setting: Setting<'_>) {
+    fn finish(&mut self, end: End, stop_id: Option<u32>, setting: Setting<'_>) {
         let rest = self.parser.finish();
         self.add(rest, setting);
+        let (end, stop) = match self.parser.stopped() {
+            Some(stop) => (End::Stop, stop.into()),
+            None => (end, stop_id.into()),
+        };
         let reason = match end {
             End::Length => "length",
             End::Stop if self.calls > 0 => "tool_calls",

@@ -7,6 +7,8 @@ use axum::http::{StatusCode, header};
 
 use crate::error::ApiError;
 
+const OPEN: [&str; 5] = ["/health", "/ping", "/version", "/load", "/metrics"];
+
 /// Hash of the key that clients send as `Authorization: Bearer KEY`. Comparing hashes takes the same
 /// time for any key.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -21,11 +23,11 @@ impl ApiKey {
     }
 }
 
-/// Checks a request. With a key, only the routes below `/v1` are closed.
+/// Checks a request. With a key, only the routes for monitoring stay open.
 pub(super) fn check(key: Option<ApiKey>, request: &Parts) -> Result<(), ApiError> {
     match key {
-        Some(key) if request.uri.path().starts_with("/v1") => require_key(key, request),
-        Some(_) => Ok(()),
+        Some(_) if OPEN.contains(&request.uri.path()) => Ok(()),
+        Some(key) => require_key(key, request),
         None => require_local(request),
     }
 }

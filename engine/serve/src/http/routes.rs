@@ -10,13 +10,15 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use fleetune_spec::Endpoint;
 use serde_json::{Value, json};
 use tokio_stream::StreamExt as _;
 
 use super::{Site, access};
 use crate::adapters::AdapterFiles;
+use crate::admission::cost::{BodySize, REQUEST_BYTES};
 use crate::error::{ApiError, quoted};
-use crate::request::{BODY_BYTES_MAX, Fields, Route};
+use crate::request::{BODY_BYTES_MAX, Fields};
 use crate::server::Server;
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
@@ -24,11 +26,22 @@ const REQUEST_ID_BYTES_MAX: usize = 128;
 const BODY_TIME_MAX: Duration = Duration::from_secs(60);
 /// Limit for the bodies of the routes that only name an adapter.
 const NAMING_BYTES_MAX: usize = 1 << 20;
+/// What hyper buffers of a connection: a part of the body, and 16 parts of the response.
+const BUFFER_BYTES: usize = 384 << 10;
+/// All clients have the same key.
+const CALLER: u64 = 0;
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 pub(super) fn router(site: Site) -> Router {
-    let generating = |route| post(move |State(site), body| generate(site, route, body));
-    Router::new()
+    let mut router = Router::new();
+    for &endpoint in Endpoint::ALL {
+        let handler = move |State(site), name, body| ask(site, endpoint, name, body);
+        let handler = if endpoint.method() == "GET" { get(handler) } else { post(handler) };
+        for pattern in endpoint.patterns() {
+            router = router.route(&pattern, handler.clone());
+        }
+    }
+    router
         .route("/health", get(health))
         .route("/ping", get(health).post(health))
         .route("/version", get(version))
@@ -36,8 +49,6 @@ pub(super) fn router(site: Site) -> Router {
         .route("/metrics", get(metrics))
         .route("/v1/models", get(models))
         .route("/v1/models/{*name}", get(model))
-        .route("/v1/completions", generating(Route::Completions))
-        .route("/v1/chat/completions", generating(Route::ChatCompletions))
         .route("/v1/load_lora_adapter", post(load_adapter))
         .route("/v1/unload_lora_adapter", post(unload_adapter))
         .fallback(unknown_route)
@@ -110,13 +121,22 @@ fn card(server: &Server, name: &str) -> Value {
     })
 }
 
-async fn generate(site: Site, route: Route, body: Body) -> Result<Response, ApiError> {
+async fn ask(
+    site: Site,
+    endpoint: Endpoint,
+    name: Result<Option<Path<String>>, PathRejection>,
+    body: Body,
+) -> Result<Response, ApiError> {
     let server = site.server()?;
     let response = async {
-        let admitted = server.admit(route, read(body, BODY_BYTES_MAX).await?).await?;
+        let name = name.map_err(|why| ApiError::invalid("model", why.body_text()))?.map(|it| it.0);
+        let body =
+            endpoint.body_for(name.as_deref(), read(server, body, BODY_BYTES_MAX).await?.into());
+        let body = body.map_err(|why| ApiError::invalid("model", why))?;
+        let admitted = server.admit(endpoint, body.into(), CALLER, BUFFER_BYTES).await?;
         let name = admitted.model().unwrap_or(server.name());
         let files = site.0.catalog.find(server.name(), name).await?;
-        server.run(admitted, files, 0).await
+        server.run(admitted, files).await
     };
     Ok(Box::pin(response).await.unwrap_or_else(|error| server.refuse(error)))
 }
@@ -124,7 +144,7 @@ async fn generate(site: Site, route: Route, body: Body) -> Result<Response, ApiE
 /// Makes an adapter resident before its first request.
 async fn load_adapter(State(site): State<Site>, body: Body) -> Result<String, ApiError> {
     let server = site.server()?;
-    let _place = server.take_places(1)?;
+    let _memory = server.admission().arrive(CALLER, NAMING_BYTES_MAX)?;
     let (name, files) = named_adapter(&site, body).await?;
     server.adapters().get(files, &name).await?;
     Ok(format!("Success: LoRA adapter '{name}' added successfully."))
@@ -139,10 +159,15 @@ async fn unload_adapter(State(site): State<Site>, body: Body) -> Result<String, 
 
 async fn named_adapter(site: &Site, body: Body) -> Result<(String, AdapterFiles), ApiError> {
     const NAME: &str = "lora_name";
-    let (name, path) = {
-        let mut fields = Fields::parse(&read(body, NAMING_BYTES_MAX).await?)?;
-        (fields.take::<String>(NAME, "a name")?, fields.take::<String>("lora_path", "a name")?)
+    let server = site.server()?;
+    let body = read(server, body, NAMING_BYTES_MAX).await?;
+    let (bytes, memory) =
+        (BodySize::of(&body).parsing(), server.admission().arrive(CALLER, body.len())?);
+    let parse = move || {
+        let (mut fields, _memory) = (Fields::parse(&body)?, memory);
+        Ok((fields.take::<String>(NAME, "a name")?, fields.take::<String>("lora_path", "a name")?))
     };
+    let (name, path) = server.admission().prepare(CALLER, (bytes, false), parse).await?;
     let name = name.ok_or_else(|| ApiError::invalid(NAME, "`lora_name` is missing"))?;
     if path.is_some_and(|path| path != name) {
         let why = "`lora_path` differs from `lora_name`; put the adapter into the server's folder of \
@@ -155,11 +180,7 @@ async fn named_adapter(site: &Site, body: Body) -> Result<(String, AdapterFiles)
 }
 
 async fn unknown_route(uri: Uri) -> ApiError {
-    let why = format!(
-        "there is no route {}; expected /v1/chat/completions, /v1/completions or /v1/models",
-        quoted(uri.path())
-    );
-    ApiError::new(StatusCode::NOT_FOUND, "unknown_route", why)
+    ApiError::new(StatusCode::NOT_FOUND, "unknown_route", Endpoint::missing(uri.path()))
 }
 
 async fn wrong_method(method: Method, uri: Uri) -> ApiError {
@@ -169,11 +190,12 @@ async fn wrong_method(method: Method, uri: Uri) -> ApiError {
 }
 
 /// Reads a body. One that announces more than `bytes_max` is refused unread.
-async fn read(body: Body, bytes_max: usize) -> Result<Bytes, ApiError> {
+async fn read(server: &Server, body: Body, bytes_max: usize) -> Result<Bytes, ApiError> {
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(ApiError::too_large(bytes_max));
     }
     let broken = |why: String| ApiError::new(StatusCode::BAD_REQUEST, "invalid_json", why);
+    let mut memory = server.admission().arrive(CALLER, REQUEST_BYTES)?;
     let collect = async {
         let (mut parts, mut bytes) = (body.into_data_stream(), Vec::new());
         while let Some(part) = parts.next().await {
@@ -181,8 +203,11 @@ async fn read(body: Body, bytes_max: usize) -> Result<Bytes, ApiError> {
             if bytes.len() + part.len() > bytes_max {
                 return Err(ApiError::too_large(bytes_max));
             }
+            // The buffer doubles as it grows, and so does that of the connection.
+            memory.grow_to(REQUEST_BYTES + 3 * (bytes.len() + part.len()))?;
             bytes.extend_from_slice(&part);
         }
+        bytes.shrink_to_fit();
         Ok(bytes.into())
     };
     tokio::time::timeout(BODY_TIME_MAX, collect).await.unwrap_or_else(|_| {

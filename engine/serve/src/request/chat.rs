@@ -1,13 +1,13 @@
 //! Fields of the chat route: messages and tools.
 
-use fleetune_data::{Function, PromptEnd};
+use fleetune_data::PromptEnd;
 use serde_json::{Map, Value};
 
-use super::fields::{Fields, found, missing, wrong};
-use crate::error::{ApiError, quoted};
+use super::fields::{Fields, found, missing};
+use super::tools::{Tools, mend_call};
+use crate::error::ApiError;
 
 const ROLES: [&str; 5] = ["system", "developer", "user", "assistant", "tool"];
-const TOOLS_MAX: usize = 128;
 
 /// Input of the chat route. Messages stay JSON until their length is checked.
 #[derive(Debug)]
@@ -15,12 +15,7 @@ pub(crate) struct Chat {
     pub(crate) messages: Vec<Value>,
     /// Row that is asked in place of `messages`.
     pub(crate) columns: Option<Map<String, Value>>,
-    /// Descriptions of all tools, as the chat template reads them.
-    pub(crate) tools: Vec<Value>,
-    /// Functions that the answer may call.
-    pub(crate) functions: Vec<Function>,
-    pub(crate) must_call: bool,
-    pub(crate) several_calls: bool,
+    pub(crate) tools: Tools,
     /// Further variables of the chat template.
     pub(crate) arguments: Map<String, Value>,
     pub(crate) end: PromptEnd,
@@ -38,20 +33,14 @@ impl Chat {
             }
             (messages, _) => messages.unwrap_or_default(),
         };
-        messages.iter_mut().enumerate().try_for_each(|(i, message)| check_message(i, message))?;
-        let tools = fields.take::<Vec<Value>>("tools", "a list of tools")?.unwrap_or_default();
-        if tools.len() > TOOLS_MAX {
-            let why = format!("`tools` has {} tools, expected at most {TOOLS_MAX}", tools.len());
-            return Err(ApiError::invalid("tools", why));
+        for (i, message) in messages.iter_mut().enumerate() {
+            mend_message(message)
+                .map_err(|why| ApiError::invalid("messages", format!("`messages[{i}]` {why}")))?;
         }
-        let functions = tools.iter().enumerate().map(|(i, tool)| function(i, tool));
         let mut chat = Self {
             messages,
             columns,
-            functions: functions.collect::<Result<_, _>>()?,
-            tools,
-            must_call: false,
-            several_calls: fields.flag("parallel_tool_calls")?.unwrap_or(true),
+            tools: Tools::read(fields)?,
             arguments: fields.take("chat_template_kwargs", "an object")?.unwrap_or_default(),
             end: prompt_end(fields)?,
         };
@@ -61,63 +50,30 @@ impl Chat {
             }
             chat.arguments.entry("reasoning_effort").or_insert(effort.into());
         }
-        if let Some(choice) = fields.value("tool_choice") {
-            chat.choose_tools(&choice)?;
-        }
         Ok(chat)
     }
-
-    fn choose_tools(&mut self, choice: &Value) -> Result<(), ApiError> {
-        const NAME: &str = "tool_choice";
-        match (choice.as_str(), choice["function"]["name"].as_str()) {
-            (Some("auto"), _) => {}
-            (Some("none"), _) => self.functions.clear(),
-            (Some("required"), _) if self.functions.is_empty() => {
-                return Err(ApiError::invalid(
-                    NAME,
-                    "`tool_choice` is `required`, but `tools` is empty",
-                ));
-            }
-            (Some("required"), _) => self.must_call = true,
-            (_, Some(name)) => {
-                self.functions.retain(|function| function.name == name);
-                if self.functions.is_empty() {
-                    let why = format!("`{NAME}` names {}, which is not in `tools`", quoted(name));
-                    return Err(ApiError::invalid(NAME, why));
-                }
-                (self.must_call, self.several_calls) = (true, false);
-            }
-            _ => return Err(wrong(NAME, choice, "none, auto, required or a function")),
-        }
-        Ok(())
-    }
 }
 
-fn function(index: usize, tool: &Value) -> Result<Function, ApiError> {
-    Function::of(&tool["function"]).ok_or_else(|| {
-        let why = format!(
-            "`tools[{index}]` is {}, expected a `function` with a `name` and a JSON Schema as \
-             `parameters`",
-            found(tool)
-        );
-        ApiError::invalid("tools", why)
-    })
-}
-
-/// Checks a message's role. Gives an assistant's message without content an empty one, because
-/// clients return an answer that ended in its reasoning so.
-fn check_message(index: usize, message: &mut Value) -> Result<(), ApiError> {
-    if !message["role"].as_str().is_some_and(|role| ROLES.contains(&role)) {
-        let why = format!(
-            "`messages[{index}]` has the role {}, expected one of {}",
-            found(&message["role"]),
-            ROLES.join(", ")
-        );
-        return Err(ApiError::invalid("messages", why));
+/// Checks a message's role, and rewrites the forms that only the API has. An assistant's refusal
+/// becomes its text, and an answer that ended in its reasoning has an empty one.
+pub(super) fn mend_message(message: &mut Value) -> Result<(), String> {
+    let role = &message["role"];
+    if !role.as_str().is_some_and(|role| ROLES.contains(&role)) {
+        return Err(format!("has the role {}, expected one of {}", found(role), ROLES.join(", ")));
     }
-    if message["role"] == "assistant" && message["content"].is_null() {
-        message["content"] = "".into();
+    if !message["function_call"].is_null() {
+        return Err("has `function_call`, which is not supported; use `tool_calls`".into());
     }
+    if role != "assistant" {
+        return Ok(());
+    }
+    if message["content"].is_null() || message["content"] == "" {
+        message["content"] = message["refusal"].as_str().unwrap_or_default().into();
+    }
+    let parts = message["content"].as_array_mut().into_iter().flatten();
+    parts.filter(|part| part["type"] == "refusal").for_each(|part| *part = part["refusal"].take());
+    let calls = message.get_mut("tool_calls").and_then(Value::as_array_mut);
+    calls.into_iter().flatten().for_each(mend_call);
     Ok(())
 }
 

@@ -21,13 +21,13 @@ pub(crate) enum Prompt {
 }
 
 impl Completion {
-    pub(super) fn read(fields: &mut Fields) -> Result<Self, ApiError> {
-        let value = fields.value("prompt").ok_or_else(|| missing("prompt"))?;
+    pub(super) fn read(fields: &mut Fields, name: &'static str) -> Result<Self, ApiError> {
+        let value = fields.value(name).ok_or_else(|| missing(name))?;
         let several = || value.as_array()?.iter().map(Prompt::read).collect();
         let prompts = Prompt::read(&value).map(|prompt| vec![prompt]).or_else(several);
         let expected = "a text, a list of token ids, or a list of these";
         Ok(Self {
-            prompts: prompts.ok_or_else(|| wrong("prompt", &value, expected))?,
+            prompts: prompts.ok_or_else(|| wrong(name, &value, expected))?,
             add_special_tokens: fields.flag("add_special_tokens")?.unwrap_or(true),
         })
     }

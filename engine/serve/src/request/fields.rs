@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 
 use axum::http::StatusCode;
 use serde::de::DeserializeOwned;
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 use crate::error::{ApiError, quoted};
 
@@ -25,6 +25,10 @@ impl Fields {
 
     pub(super) fn value(&mut self, name: &str) -> Option<Value> {
         self.0.swap_remove(name).filter(|value| !value.is_null())
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        !self.get(name).is_null()
     }
 
     /// Reads a field. `expected` describes `T`.
@@ -56,16 +60,26 @@ impl Fields {
         number.map(Some).ok_or_else(|| wrong(name, &value, &expected()))
     }
 
-    /// Reads a number above 0 and up to `max`.
-    pub(super) fn positive(
-        &mut self,
-        name: &'static str,
-        max: f64,
-    ) -> Result<Option<f64>, ApiError> {
-        let Some(value) = self.value(name) else { return Ok(None) };
-        let number = value.as_f64().filter(|number| *number > 0.0 && *number <= max);
-        let expected = || format!("a number above 0, at most {max}");
-        number.map(Some).ok_or_else(|| wrong(name, &value, &expected()))
+    /// Returns a field, and leaves it to be read.
+    pub(super) fn get(&self, name: &str) -> &Value {
+        self.0.get(name).unwrap_or(&Value::Null)
+    }
+
+    /// Replaces a field, if there is a value.
+    pub(super) fn set(&mut self, name: &str, value: Option<Value>) {
+        self.0.extend(value.map(|value| (name.to_owned(), value)));
+    }
+
+    /// Refuses the fields of a table, which has what to do instead.
+    pub(super) fn refuse(&mut self, table: &[(&'static str, &str)]) -> Result<(), ApiError> {
+        // Clients send these values for a field that is not in use.
+        let unset = [json!(false), json!(0), json!(0.0), json!(""), json!([]), json!({})];
+        for (name, instead) in table {
+            if self.value(name).is_some_and(|value| !unset.contains(&value)) {
+                return Err(ApiError::unsupported(name, &format!("`{name}`"), instead));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {

@@ -44,10 +44,12 @@ fn read_distribution(fields: &mut Fields, defaults: &Sampling) -> Result<Samplin
     // 0 and -1 turn the limit off.
     let top_k = fields.within("top_k", -1..=i64::from(u32::MAX))?;
     let top_k = top_k.map_or(defaults.top_k, |k| usize::try_from(k).ok().filter(|k| *k > 0));
+    // 0 keeps the most likely token.
+    let top_p = fields.within("top_p", 0.0..=1.0)?.map(|p: f64| p.max(1e-9));
     Ok(Sampling {
         temperature: fields.within("temperature", 0.0..=100.0)?.unwrap_or(defaults.temperature),
         top_k,
-        top_p: fields.positive("top_p", 1.0)?.or(defaults.top_p).filter(|p| *p < 1.0),
+        top_p: top_p.or(defaults.top_p).filter(|p| *p < 1.0),
         min_p: fields.within("min_p", 0.0..=1.0)?.or(defaults.min_p).filter(|p| *p > 0.0),
         repetition_penalty: fields
             .within("repetition_penalty", 0.01..=100.0)?

@@ -8,15 +8,18 @@ use fleetune_model::EngineError;
 use fleetune_model::decode::Constraint;
 use fleetune_model::generate::TextCodec;
 use llguidance::api::TopLevelGrammar;
+use llguidance::earley::Parser;
 use llguidance::toktrie::{ApproximateTokEnv, TokEnv, TokRxInfo, TokTrie};
 use llguidance::{Matcher, ParserFactory};
+use parking_lot::Mutex;
 
-use super::lark::{Allowed, with_short_gaps};
+use super::lark::Allowed;
 use crate::error::ApiError;
+use crate::schema_options::with_short_gaps;
 
-/// Position of one answer in its grammar.
+/// Position of one answer in its grammar, and a parser that shares its lexer and tells its size.
 #[derive(Clone)]
-pub(crate) struct Grammar(Matcher);
+pub(crate) struct Grammar(pub(super) Matcher, pub(super) Arc<Mutex<Parser>>);
 
 impl Grammar {
     /// Compiles the grammar of the `allowed` answers. Returns the reason if it is invalid or too large.
@@ -26,10 +29,12 @@ impl Grammar {
             (Some(schema), [], None) => TopLevelGrammar::from_json_schema(with_short_gaps(schema)),
             _ => TopLevelGrammar::from_lark(allowed.lark()),
         };
-        let mut matcher = Matcher::new(factory.create_parser(grammar));
+        let parser = factory.create_parser(grammar).map_err(|error| first_line(&error))?;
+        let probe = Arc::new(Mutex::new(parser.parser.clone()));
+        let mut matcher = Matcher::new(Ok(parser));
         // The first mask shows a grammar that no text satisfies, before the answer takes a place.
         matcher.compute_mask().map_err(|error| first_line(&error))?;
-        Ok(Self(matcher))
+        Ok(Self(matcher, probe))
     }
 }
 

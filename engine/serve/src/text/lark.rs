@@ -4,8 +4,11 @@
 use fleetune_data::{CallSyntax, Function, Markup, ReasoningMarks, ReplyStart};
 use serde_json::{Map, Value, json};
 
+use crate::schema_options::{OPTIONS, with_short_gaps};
+
+const ANY_TEXT: &str = "/(?s:.*)/";
 /// Keywords that say nothing about a value.
-const NOTES: [&str; 5] = ["description", "title", "default", "examples", "$schema"];
+const NOTES: [&str; 6] = ["description", "title", "default", "examples", "$schema", OPTIONS];
 /// Keywords of an object whose properties can be enforced one by one.
 const OF_OBJECTS: [&str; 4] = ["type", "properties", "required", "additionalProperties"];
 const DEFINITIONS: [&str; 2] = ["$defs", "definitions"];
@@ -20,6 +23,10 @@ pub(crate) struct Allowed<'a> {
     pub(crate) several_calls: bool,
     /// Whether calls in JSON have no tags, as Llama 3's.
     pub(crate) is_bare: bool,
+    /// Whether calls are one JSON list, as Mistral 7B's.
+    pub(crate) is_list: bool,
+    /// Whether any text may stand around the calls, or in their place.
+    pub(crate) has_free_text: bool,
     pub(crate) markup: Markup,
     pub(crate) start: ReplyStart,
 }
@@ -40,6 +47,12 @@ impl Allowed<'_> {
 
     pub(super) fn lark(&self) -> String {
         let mut rules = Rules::default();
+        let start = if self.has_free_text { self.free(&mut rules) } else { self.bound(&mut rules) };
+        format!("start: {start}\n{}\n", rules.0.join("\n"))
+    }
+
+    /// Returns an answer that follows the schema or consists of calls.
+    fn bound(&self, rules: &mut Rules) -> String {
         let reasoning = self.reasoning().map_or_else(String::new, |marks| {
             let [open, close] = marks.pair();
             let gap = if marks == ReasoningMarks::Think { r" /\n{1,2}/?" } else { "" };
@@ -57,56 +70,120 @@ impl Allowed<'_> {
             answers.push(format!("{header} {}", rules.json(schema)));
         }
         if !self.functions.is_empty() {
-            answers.push(self.calls(&mut rules));
+            answers.push(self.calls(rules));
         }
-        format!("start: {reasoning} ({})\n{}\n", answers.join(" | "), rules.0.join("\n"))
+        format!("{reasoning} ({})", answers.join(" | "))
     }
 
-    fn calls(&self, rules: &mut Rules) -> String {
-        let calls: Vec<_> = self.functions.iter().map(|it| self.call(it, rules)).collect();
-        let call = rules.add("", &calls.join(" | "));
-        let gap = match self.markup.calls {
-            // A call ends the answer.
-            CallSyntax::Harmony => return call,
-            CallSyntax::Json if self.is_bare => "; ",
-            CallSyntax::Json | CallSyntax::Xml | CallSyntax::Olmo => "\n",
-            CallSyntax::Lfm => ", ",
-            CallSyntax::Gemma | CallSyntax::Mistral => "",
+    /// Returns any text in which all that begins as a call is a valid one. A lazy rule ends the text where it matches.
+    fn free(&self, rules: &mut Rules) -> String {
+        let rest = rules.add("", ANY_TEXT);
+        if self.markup.calls == CallSyntax::Harmony {
+            return format!("{} | {rest}", self.addressed_calls(rules));
+        }
+        let reasoning = match (self.markup.reasoning.map(ReasoningMarks::pair), self.start) {
+            (Some([_, close]), ReplyStart::Reasoning) => rules.until(close),
+            (Some([open, close]), ReplyStart::Beginning) => {
+                let open = rules.add("[lazy]", &format!(r"/\s*/ {}", text(open)));
+                format!("({open} {})?", rules.until(close))
+            }
+            _ => String::new(),
         };
-        let more =
-            if self.several_calls { format!("({} {call})*", text(gap)) } else { String::new() };
-        let [open, close] = self.markup.calls.pair();
+        let opening = rules.until(self.markup.calls.pair()[0]);
+        let group = Self { is_bare: false, ..*self }.group(rules);
+        let mut answers = vec![format!("({opening} {group})* {rest}")];
+        if self.markup.calls == CallSyntax::Json {
+            answers.push(self.bare_calls(rules));
+        }
+        format!("{reasoning} ({})", answers.join(" | "))
+    }
+
+    /// Returns an answer of gpt-oss that ends with a message to a function.
+    fn addressed_calls(&self, rules: &mut Rules) -> String {
+        let mark = r"<\|(channel|constrain)\|>";
+        let header = format!(r"/((\s|{mark})([\sa-z]|{mark})*)?<\|message\|>/");
+        let call = |function: &Function| {
+            let to = text(&format!("to=functions.{}", function.name));
+            let head = rules.add("[lazy]", &format!("{ANY_TEXT} {to} {header}"));
+            format!("{head} {}", rules.json(&function.parameters))
+        };
+        self.functions.iter().map(call).collect::<Vec<_>>().join(" | ")
+    }
+
+    /// Returns calls without tags. An answer in JSON counts as one from a function's name or the key of arguments on.
+    fn bare_calls(&self, rules: &mut Rules) -> String {
+        const GAP: &str = r"\s{0,16}";
+        const KEY: &str = r#""(arguments|parameters)""#;
+        let start = format!(r#"/\s*\{{\s*("type"\s*:\s*"function"\s*,\s*)?{KEY}\s*:/"#);
+        let unnamed = rules.add("[lazy]", &start);
+        let call = |function: &Function| {
+            let name = text(&text(&function.name));
+            let named = rules.add("[lazy]", &format!(r#"/\s*\{{[^{{}}]*"name"\s*:\s*/ {name}"#));
+            let arguments = rules.json(&function.parameters);
+            format!(
+                r#"{named} /,{GAP}{KEY}: ?/ {arguments} | {unnamed} " "? {arguments} /,{GAP}"name": ?/ {name}"#
+            )
+        };
+        let first = self.functions.iter().map(call).collect::<Vec<_>>().join(" | ");
+        let more = self.more("; ", &Self { is_bare: true, ..*self }.group(rules));
+        format!(r"({first}) /{GAP}\}}/ {more}")
+    }
+
+    /// Returns the calls of an answer that has nothing else.
+    fn calls(&self, rules: &mut Rules) -> String {
+        let (open, group) = (text(self.markup.calls.pair()[0]), self.group(rules));
+        let marked = format!("{open} {group}");
+        let (first, gap) = match self.markup.calls {
+            // A call ends the answer.
+            CallSyntax::Harmony => return group,
+            CallSyntax::Lfm | CallSyntax::Olmo => return marked,
+            CallSyntax::Mistral if self.is_list => return marked,
+            CallSyntax::Json if self.is_bare => (group, "; "),
+            CallSyntax::Json | CallSyntax::Xml => (marked, "\n"),
+            CallSyntax::Gemma | CallSyntax::Mistral => (marked, ""),
+        };
+        format!("{first} {}", self.more(gap, &first))
+    }
+
+    /// Returns what follows an opening mark: one call, or all in a notation that lists them.
+    fn group(&self, rules: &mut Rules) -> String {
+        let calls: Vec<_> = self.functions.iter().map(|it| self.call(it, rules)).collect();
+        let (call, close) = (rules.add("", &calls.join(" | ")), text(self.markup.calls.pair()[1]));
+        let list = format!(r#""[" {call} {} "]""#, self.more(", ", &call));
         match self.markup.calls {
-            CallSyntax::Lfm => format!(
-                "{} {call} {more} {}",
-                text(&format!("{open}[")),
-                text(&format!("]{close}"))
-            ),
-            CallSyntax::Olmo => format!("{} {call} {more} {}", text(open), text(close)),
-            _ => format!("{call} {more}"),
+            CallSyntax::Lfm => format!("{list} {close}"),
+            CallSyntax::Mistral if self.is_list => format!(r#"" "? {list}"#),
+            CallSyntax::Olmo => format!("{call} {} {close}", self.more("\n", &call)),
+            _ => call,
         }
     }
 
-    /// Returns one call. Arguments are JSON where the model's notation cannot keep to their schema.
+    /// Returns the calls after the first.
+    fn more(&self, gap: &str, call: &str) -> String {
+        if self.several_calls { format!("({} {call})*", text(gap)) } else { String::new() }
+    }
+
+    /// Returns one call without its opening mark. Arguments are JSON where the model's notation cannot keep to their schema.
     fn call(&self, function: &Function, rules: &mut Rules) -> String {
         let (syntax, name) = (self.markup.calls, &function.name);
-        let [open, close] = syntax.pair();
+        let [_, close] = syntax.pair();
         let in_json = |key| format!("{{\"name\": {}, \"{key}\": ", json!(name));
         let own = rules.arguments(function, syntax);
         let (head, tail) = match (syntax, own.is_some()) {
             (CallSyntax::Json, _) if self.is_bare => (in_json("parameters"), "}".into()),
             (CallSyntax::Xml, true) => {
-                (format!("{open}\n<function={name}>\n"), format!("</function>\n{close}"))
+                (format!("\n<function={name}>\n"), format!("</function>\n{close}"))
             }
             (CallSyntax::Json | CallSyntax::Xml, _) => {
-                (format!("{open}\n{}", in_json("arguments")), format!("}}\n{close}"))
+                (format!("\n{}", in_json("arguments")), format!("}}\n{close}"))
             }
-            (CallSyntax::Gemma, true) => (format!("{open}call:{name}{{"), format!("}}{close}")),
-            (CallSyntax::Gemma, false) => (format!("{open}call:{name}"), close.into()),
+            (CallSyntax::Gemma, true) => (format!("call:{name}{{"), format!("}}{close}")),
+            (CallSyntax::Gemma, false) => (format!("call:{name}"), close.into()),
             (CallSyntax::Lfm | CallSyntax::Olmo, true) => (format!("{name}("), ")".into()),
             (CallSyntax::Lfm | CallSyntax::Olmo, false) => (format!("{name}(**"), ")".into()),
+            (CallSyntax::Mistral, _) if self.is_list => (in_json("arguments"), "}".into()),
             (CallSyntax::Mistral, _) => {
-                (format!("{open}{name}{}", CallSyntax::MISTRAL_ARGUMENTS), String::new())
+                (format!("{name}{}", CallSyntax::MISTRAL_ARGUMENTS), String::new())
             }
             (CallSyntax::Harmony, _) => {
                 // The model writes the first header, its template the second.
@@ -139,7 +216,7 @@ impl Rules {
 
     /// Adds a rule for any text up to and with the first `end`.
     fn until(&mut self, end: &str) -> String {
-        self.add("[lazy]", &format!("/(?s:.*)/ {}", text(end)))
+        self.add("[lazy]", &format!("{ANY_TEXT} {}", text(end)))
     }
 
     /// Returns the arguments one by one in the notation `syntax`, in the order of `properties`. Returns `None` if the
@@ -224,7 +301,7 @@ impl Rules {
             return None;
         }
         let mut schema = schema.clone();
-        for key in DEFINITIONS {
+        for key in DEFINITIONS.into_iter().chain([OPTIONS]) {
             schema.extend(function.parameters.get(key).map(|all| (key.to_owned(), all.clone())));
         }
         Some(format!("{} {} {}", text(&head), self.json(&schema), text(tail)))
@@ -248,13 +325,4 @@ fn refers_to_root(schema: &Value) -> bool {
 /// Returns a text as a literal.
 fn text(text: &str) -> String {
     json!(text).to_string()
-}
-
-/// Limits white space to a space or an indented line break. Without a limit, small models write it
-/// without end; without line breaks, models that indent are forced to unlikely tokens.
-pub(super) fn with_short_gaps(schema: &Map<String, Value>) -> Value {
-    let mut schema = schema.clone();
-    let options = json!({"whitespace_pattern": r"\x20|\n[\x20\t]{0,24}"});
-    schema.insert("x-guidance".into(), options);
-    schema.into()
 }

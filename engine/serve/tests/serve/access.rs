@@ -15,12 +15,20 @@ async fn send(lab: &Lab, path: &str, headers: &[(&'static str, &str)]) -> Reply 
 }
 
 #[tokio::test]
-async fn the_key_closes_everything_below_v1() {
+async fn the_key_closes_everything_but_monitoring() {
     let mut lab = Lab::new();
     lab.site = Site::new(Catalog::default(), ApiKey::new("secret"), "1.2.3");
     lab.get("/health").await.error(503, "unavailable");
     lab.site.open(lab.server.clone());
-    for path in [TEXT, "/v1/models", "/v1/models/tiny", "/v1/load_lora_adapter", "/v1/other"] {
+    for path in [
+        TEXT,
+        "/v1/models",
+        "/v1/models/tiny",
+        "/v1/load_lora_adapter",
+        "/v1/other",
+        "/tokenizer_info",
+        "/models/tiny/tokenize",
+    ] {
         send(&lab, path, &[]).await.error(401, "invalid_api_key");
         for wrong in ["Bearer secre", "Bearer ", "Basic secret", "secret"] {
             send(&lab, path, &[("authorization", wrong)]).await.error(401, "invalid_api_key");

@@ -227,11 +227,13 @@ async fn a_source_answers_for_its_names() {
 async fn an_adapter_brings_its_chat_template() {
     let lab = Lab::new();
     let template = "{% if messages | length > 1 %}{{ raise_exception('one only') }}{% endif %}a";
+    let messages = json!([{"role": "user", "content": "a"}]);
     for name in ["ann", "bob"] {
         lab.install(name, "ia3");
         fs::write(lab.folder(name).join("chat_template.jinja"), template).unwrap();
         assert_eq!(
-            lab.post(CHAT, chat(json!({"model": name}))).await.json()["usage"]["prompt_tokens"],
+            lab.post(CHAT, chat(json!({"model": name, "messages": messages}))).await.json()["usage"]
+                ["prompt_tokens"],
             1
         );
     }

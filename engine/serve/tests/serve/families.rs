@@ -1,6 +1,8 @@
 //! The chat route with the templates of published models. The model has random weights, so grammars and biases make it
 //! write their markup.
 
+use std::path::Path;
+
 use fleetune_data::Tokenizer;
 use fleetune_serve::ServerOptions;
 use fleetune_spec::DecodeLimits;
@@ -16,10 +18,55 @@ fn lab(family: &FamilyTemplate) -> (Lab, Tokenizer) {
 
 /// Starts such a server for a model that was trained with `prompting`.
 fn trained_lab(family: &FamilyTemplate, prompting: &Value) -> (Lab, Tokenizer) {
+    edited_lab(family, |model| {
+        std::fs::write(model.join("prompt_format.json"), prompting.to_string()).unwrap();
+    })
+}
+
+/// Starts such a server for a model that answers everything with these different texts, a token each. After any other
+/// token it begins again.
+pub(crate) fn scripted(family: &FamilyTemplate, script: &[&str]) -> Lab {
+    const WIDTH: usize = 64;
+    let edit = |model: &Path| {
+        let mut tokenizer = Tokenizer::load(model).unwrap();
+        let first = tokenizer.vocab_size();
+        tokenizer
+            .add_tokens(&Vec::from_iter(script.iter().copied().map(String::from)), &[])
+            .unwrap();
+        std::fs::write(model.join("tokenizer.json"), tokenizer.to_json().unwrap().to_string())
+            .unwrap();
+        let place = |id: usize| id.checked_sub(first).filter(|at| *at < script.len());
+        let end = tokenizer.eos().unwrap().id as usize;
+        let path = model.join("model.safetensors");
+        let mut file = std::fs::read(&path).unwrap();
+        let start = 8 + u64::from_le_bytes(file[..8].try_into().unwrap()) as usize;
+        let header: Map<String, Value> = serde_json::from_slice(&file[8..start]).unwrap();
+        for (name, tensor) in header.iter().filter(|(_, it)| it["dtype"] == "F32") {
+            let [from, to] =
+                [0, 1].map(|i| start + tensor["data_offsets"][i].as_u64().unwrap() as usize);
+            // Blocks add nothing, so the embedding of a token selects the next one.
+            for (i, number) in file[from..to].chunks_exact_mut(4).enumerate() {
+                let (id, column) = (i / WIDTH, i % WIDTH);
+                let is_one = match name.as_str() {
+                    "model.embed_tokens.weight" => column == place(id).map_or(0, |at| at + 1),
+                    "lm_head.weight" => {
+                        place(id) == Some(column) || (id, column) == (end, script.len())
+                    }
+                    other => other == "model.norm.weight",
+                };
+                number.copy_from_slice(&f32::from(is_one).to_le_bytes());
+            }
+        }
+        std::fs::write(path, file).unwrap();
+    };
+    edited_lab(family, edit).0
+}
+
+fn edited_lab(family: &FamilyTemplate, edit: impl FnOnce(&Path)) -> (Lab, Tokenizer) {
     let model = tempfile::tempdir().unwrap();
     copy_folder(&fixture("models/tiny-llama"), model.path());
     family.write_tokenizer(model.path());
-    std::fs::write(model.path().join("prompt_format.json"), prompting.to_string()).unwrap();
+    edit(model.path());
     let path = model.path().join("config.json");
     let mut config: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
     config["max_position_embeddings"] = 4096.into();
@@ -79,7 +126,7 @@ async fn check_required_calls(family: FamilyTemplate, mark: &str) {
 async fn required_calls_are_in_xml() {
     let mut family = FamilyTemplate::named("qwen3_5_think");
     // Its instructions would make the prompt a thousand tokens longer.
-    family.source.insert_str(0, "{% set tools = none %}");
+    family.source.insert_str(0, "{{ tools[0].function.name if tools }}{% set tools = none %}");
     check_required_calls(family, "<parameter=city>\n").await;
 }
 
@@ -93,6 +140,9 @@ async fn required_calls_are_in_python() {
 async fn required_calls_are_between_special_tokens() {
     check_required_calls(FamilyTemplate::named("gemma4_v10"), "call:f{city:<|\"|>").await;
     check_required_calls(FamilyTemplate::named("mistral_v13"), "[TOOL_CALLS]f[ARGS]{").await;
+    let mut listing = FamilyTemplate::named("mistral_v13");
+    listing.source = listing.source.replace("[ARGS]", "");
+    check_required_calls(listing, "[TOOL_CALLS] [{\"name\": \"f\"").await;
     check_required_calls(FamilyTemplate::named("gptoss"), "to=functions.f").await;
 }
 
@@ -225,6 +275,18 @@ async fn empty_turns_in_columns_are_counted_before_they_are_read() {
     let error =
         Lab::new().post(CHAT, json!({"columns": row})).await.error(400, "context_length_exceeded");
     assert!(error["message"].as_str().unwrap().contains("6000 items"), "{error}");
+}
+
+#[tokio::test]
+async fn without_a_template_only_one_message_is_taken() {
+    let remove = |model: &Path| std::fs::remove_file(model.join("chat_template.jinja")).unwrap();
+    let (lab, _) = edited_lab(&FamilyTemplate::like_lfm2(), remove);
+    lab.choice(CHAT, chat(json!({}))).await;
+    let two = json!({"messages": vec![json!({"role": "user", "content": "a"}); 2]});
+    for more in [two, json!({"tools": [{"function": {"name": "f"}}]})] {
+        let error = lab.post(CHAT, chat(more)).await.error(400, "invalid_value").to_string();
+        assert!(error.contains("no chat template"), "{error}");
+    }
 }
 
 #[tokio::test]

@@ -31,7 +31,7 @@ fn sampled(more: Value) -> Value {
 }
 
 fn format_of(schema: Value) -> Value {
-    json!({"response_format": {"type": "json_schema", "json_schema": {"name": "s", "schema": schema}}})
+    json!({"response_format": {"type": "json_schema", "json_schema": {"name": "s", "schema": schema, "strict": true}}})
 }
 
 /// Starts a server whose tokenizer is of SentencePiece's kind, as Llama 2's, with a template that
@@ -57,7 +57,8 @@ fn sentencepiece_lab() -> (Lab, Tokenizer) {
         {"type": "Strip", "content": " ", "start": 1, "stop": 0},
     ]});
     fs::write(path, file.to_string()).unwrap();
-    let template = "{% if tools %}{{ tools | length }}{% endif %}{{ messages[-1].content }}";
+    let template =
+        "{% for it in tools or [] %}{{ it.function.name }}{% endfor %}{{ messages[-1].content }}";
     fs::write(model.path().join("chat_template.jinja"), template).unwrap();
     let lab = Lab::with(ServerOptions { model: model.path().into(), ..options() });
     (lab, Tokenizer::load(model.path()).unwrap())

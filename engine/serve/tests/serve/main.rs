@@ -10,4 +10,7 @@ mod lab;
 mod limits;
 mod parsers;
 mod replies;
+mod routes;
+mod scores;
+mod tools;
 mod wire;

@@ -153,6 +153,8 @@ fn forms_that_only_models_write_are_read() {
         (Xml, "<tool_call><function=f><parameter=days>2", None),
         (Gemma, "<|tool_call>call:f{ days: 2 }<tool_call|>", Some(days())),
         (Gemma, &format!("<|tool_call>call:f{{more:{}}}<tool_call|>", "[".repeat(500)), None),
+        (Mistral, r#"[TOOL_CALLS] [{"name": "f", "arguments": {"days": 2}}]"#, Some(days())),
+        (Mistral, r#"[TOOL_CALLS][{"name": "g", "arguments": {}}]"#, None),
         (Mistral, "[TOOL_CALLS]g[ARGS]{}", None),
     ] {
         let parsed = parse(

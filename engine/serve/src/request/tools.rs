@@ -1,0 +1,155 @@
+//! Tools of a chat, and the calls that its answer may or must make.
+
+use fleetune_data::Function;
+use serde_json::{Value, json};
+
+use super::fields::{Fields, found, wrong};
+use crate::error::{ApiError, quoted};
+use crate::schema_options::set_strictness;
+
+const TOOLS_MAX: usize = 128;
+const CHOICE: &str = "tool_choice";
+
+/// Checked `tools`, `tool_choice` and `parallel_tool_calls`.
+#[derive(Debug, Default)]
+pub(crate) struct Tools {
+    /// Descriptions of all tools, as the chat template reads them.
+    pub(crate) described: Vec<Value>,
+    /// Functions that the answer may call.
+    pub(crate) functions: Vec<Function>,
+    /// Names of the custom tools. The model gets each as a function of the text `input`.
+    pub(crate) custom: Vec<String>,
+    pub(crate) must_call: bool,
+    /// Whether a grammar also enforces the calls that the model chooses to make.
+    pub(crate) is_strict: bool,
+    pub(crate) several_calls: bool,
+}
+
+impl Tools {
+    pub(super) fn read(fields: &mut Fields) -> Result<Self, ApiError> {
+        let given = fields.take::<Vec<Value>>("tools", "a list of tools")?.unwrap_or_default();
+        if given.len() > TOOLS_MAX {
+            let why = format!("`tools` has {} tools, expected at most {TOOLS_MAX}", given.len());
+            return Err(ApiError::invalid("tools", why));
+        }
+        let several_calls = fields.flag("parallel_tool_calls")?.unwrap_or(true);
+        let mut tools = Self { several_calls, ..Self::default() };
+        given.into_iter().try_for_each(|tool| tools.add(tool))?;
+        if let Some(choice) = fields.value(CHOICE) {
+            tools.choose(&choice)?;
+        }
+        Ok(tools)
+    }
+
+    fn add(&mut self, mut tool: Value) -> Result<(), ApiError> {
+        let place = format!("`tools[{}]`", self.described.len());
+        match tool["type"].as_str() {
+            None | Some("function") => {}
+            Some("custom") if tool["custom"]["format"]["type"] == "grammar" => {
+                let what = format!("the grammar of {place}");
+                return Err(ApiError::unsupported(
+                    "tools",
+                    &what,
+                    "use a function with a `pattern`",
+                ));
+            }
+            Some("custom") => {
+                self.custom.extend(tool["custom"]["name"].as_str().map(str::to_owned));
+                tool = as_function(&tool["custom"]);
+            }
+            Some(kind) => {
+                let what = format!("the type {} of {place}", quoted(kind));
+                let instead = "the server runs no tools, so give a `function`";
+                return Err(ApiError::unsupported("tools", &what, instead));
+            }
+        }
+        let mut function = Function::of(&tool["function"]).ok_or_else(|| {
+            let expected = "a `function` with a `name` and a JSON Schema as `parameters`";
+            ApiError::invalid("tools", format!("{place} is {}, expected {expected}", found(&tool)))
+        })?;
+        let is_strict = tool["function"]["strict"] == true;
+        set_strictness(&mut function.parameters, is_strict);
+        self.is_strict |= is_strict;
+        self.functions.push(function);
+        self.described.push(tool);
+        Ok(())
+    }
+
+    fn choose(&mut self, choice: &Value) -> Result<(), ApiError> {
+        let allowed = choice.get("allowed_tools").unwrap_or(choice);
+        let mode = match (name_of(choice), allowed["tools"].as_array()) {
+            (Some(_), _) => {
+                self.keep(std::slice::from_ref(choice))?;
+                self.several_calls = false;
+                Some("required")
+            }
+            (None, Some(tools)) => {
+                self.keep(tools)?;
+                allowed["mode"].as_str()
+            }
+            (None, None) => choice.as_str(),
+        };
+        match mode {
+            Some("auto") => {}
+            Some("none") => self.functions.clear(),
+            Some("required") if self.functions.is_empty() => {
+                let why = "`tool_choice` is `required`, but `tools` is empty";
+                return Err(ApiError::invalid(CHOICE, why));
+            }
+            Some("required") => self.must_call = true,
+            _ => {
+                let expected = "none, auto, required, a function or `allowed_tools` with a `mode`";
+                return Err(wrong(CHOICE, choice, expected));
+            }
+        }
+        Ok(())
+    }
+
+    /// Allows calls of these tools only. The prompt still has all.
+    fn keep(&mut self, tools: &[Value]) -> Result<(), ApiError> {
+        let names = |tool: &Value, function: &Function| name_of(tool) == Some(&function.name);
+        if let Some(tool) = tools.iter().find(|it| !self.functions.iter().any(|own| names(it, own)))
+        {
+            let name = name_of(tool).map_or_else(|| found(tool), quoted);
+            let why = format!("`{CHOICE}` names {name}, which is not in `tools`");
+            return Err(ApiError::invalid(CHOICE, why));
+        }
+        self.functions.retain(|function| tools.iter().any(|tool| names(tool, function)));
+        self.is_strict = true;
+        Ok(())
+    }
+}
+
+/// Returns the name in a reference to a tool, in the shape of either API.
+fn name_of(tool: &Value) -> Option<&str> {
+    tool.get("function").or(tool.get("custom")).unwrap_or(tool)["name"].as_str()
+}
+
+fn as_function(custom: &Value) -> Value {
+    let parameters = json!({
+        "type": "object",
+        "properties": {"input": {"type": "string"}},
+        "required": ["input"],
+        "additionalProperties": false,
+    });
+    json!({"type": "function", "function": {
+        "name": custom["name"],
+        "description": custom["description"],
+        "parameters": parameters,
+        "strict": true,
+    }})
+}
+
+/// Gives an earlier call the form that templates read: a function with an object of arguments.
+pub(super) fn mend_call(call: &mut Value) {
+    if let Some(custom) = call.get("custom").filter(|custom| custom.is_object()) {
+        let function = json!({"name": custom["name"], "arguments": {"input": custom["input"]}});
+        *call = json!({"id": call["id"], "type": "function", "function": function});
+    }
+    if let Some(function) = call.get_mut("function").filter(|function| function.is_object()) {
+        let arguments = &mut function["arguments"];
+        if arguments.is_null() || arguments.as_str().is_some_and(|text| text.trim().is_empty()) {
+            *arguments = json!({});
+        }
+    }
+}

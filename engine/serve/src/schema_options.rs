@@ -1,0 +1,31 @@
+//! Options that a JSON Schema carries to the compiler of grammars.
+
+use serde_json::{Map, Value};
+
+/// Keyword with the options of llguidance.
+pub(crate) const OPTIONS: &str = "x-guidance";
+
+/// Lets a schema that is not strict have keywords that cannot be enforced.
+pub(crate) fn set_strictness(schema: &mut Map<String, Value>, is_strict: bool) {
+    let mut options = options(schema, &["coerce_one_of"]);
+    options["lenient"] = (!is_strict).into();
+    schema.insert(OPTIONS.into(), options);
+}
+
+/// Returns an object with these switches of a schema.
+fn options(schema: &Map<String, Value>, names: &[&str]) -> Value {
+    names
+        .iter()
+        .map(|name| (*name, schema.get(OPTIONS).is_some_and(|it| it[name] == true)))
+        .collect()
+}
+
+/// Limits white space to a space or an indented line break. Without a limit, small models write it
+/// without end; without line breaks, models that indent are forced to unlikely tokens.
+pub(crate) fn with_short_gaps(schema: &Map<String, Value>) -> Value {
+    let mut schema = schema.clone();
+    let mut options = options(&schema, &["lenient", "coerce_one_of"]);
+    options["whitespace_pattern"] = r"\x20|\n[\x20\t]{0,24}".into();
+    schema.insert(OPTIONS.into(), options);
+    schema.into()
+}
