@@ -1,9 +1,9 @@
-"""Runs a coordinator with TLS and tokens under the official `openai` client.
+"""Runs a coordinator with TLS and tokens under the official `openai` client, pydantic-ai and lm-eval.
 
     python3 run_fleet.py WORK
 
 WORK is a new folder. A user trains an adapter and asks it with nothing but the variables of `fleetune env`.
-Exits 1 when a check of `with_openai.py` fails.
+Exits 1 when a check of `with_openai.py` or `with_frameworks.py` fails.
 """
 
 import json
@@ -23,7 +23,8 @@ def main(work: Path) -> None:
     recipe.write_text(json.dumps({"model_name_or_path": str(model), "dataset_name": str(rows), "max_steps": 2, "max_length": 128}))
     with secured_fleet(work) as user:
         run(PROGRAM, "submit", recipe, "--wait", env=user)
-        print(run(sys.executable, HERE / "with_openai.py", "job:1", env=fleetune(user, "env")), end="")
+        for script in ("with_openai.py", "with_frameworks.py"):
+            print(run(sys.executable, HERE / script, "job:1", env=fleetune(user, "env")), end="")
 
 
 if __name__ == "__main__":

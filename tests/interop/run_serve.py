@@ -1,9 +1,9 @@
-"""Runs `fleetune serve` under the official `openai` client.
+"""Runs `fleetune serve` under the official `openai` client, pydantic-ai and lm-eval.
 
     python3 run_serve.py PEFT WORK
 
-PEFT is the folder that `make_in_peft.py` wrote, WORK a new folder. Exits 1 when a check of `with_openai.py` fails, or
-log-probabilities differ from those of PEFT.
+PEFT is the folder that `make_in_peft.py` wrote, WORK a new folder. Exits 1 when a check of `with_openai.py` or `with_frameworks.py` fails, or
+log-probabilities or scores differ from those of PEFT.
 """
 
 import json
@@ -18,9 +18,12 @@ from pathlib import Path
 
 import numpy as np
 import openai
+import torch
 import with_openai
-from programs import SMOLLM2, SMOLLM2_COMMIT, TIMEOUT_SECONDS
+from peft import PeftModel
+from programs import SMOLLM2, SMOLLM2_COMMIT, TIMEOUT_SECONDS, run
 from safetensors.numpy import load_file
+from transformers import AutoModelForSequenceClassification, AutoTokenizer
 
 MODELS = Path(__file__).parent.parent / "fixtures/models"
 KEY = "key-of-the-test"
@@ -51,6 +54,25 @@ def check_kind(client: openai.OpenAI, folder: Path) -> None:
     assert difference < TOLERANCE, (folder.name, difference)
 
 
+def check_scores(whole: Path) -> None:
+    """Compares the scores of a reward adapter, and of the whole model that PEFT merges from it."""
+    base, judge = MODELS / "tiny-llama", MODELS.parent / "rl/reward_adapter"
+    tokenizer = AutoTokenizer.from_pretrained(base)
+    model = PeftModel.from_pretrained(AutoModelForSequenceClassification.from_pretrained(base, num_labels=1, dtype=torch.float32), judge)
+    text, messages = "A ship at sea. " * 20, [{"role": "user", "content": "Hello"}, {"role": "assistant", "content": "Good day."}]
+    inputs = [tokenizer(text, return_tensors="pt"), tokenizer.apply_chat_template(messages, return_tensors="pt", return_dict=True)]
+    expected = [model(input_ids=one["input_ids"]).logits.item() for one in inputs]
+    model.merge_and_unload().save_pretrained(whole)
+    tokenizer.save_pretrained(whole)
+    for name, arguments in [(judge.name, [base, "--adapters", judge.parent]), (whole.name, [whole])]:
+        with served(*arguments) as client:
+            url = str(client.base_url.join("/pooling"))
+            replies = [client.post(url, body={"model": name} | one, cast_to=object) for one in [{"input": text}, {"messages": messages}]]
+        difference = np.abs(np.array([reply["data"][0]["data"][0] for reply in replies]) - expected).max()
+        assert difference < TOLERANCE, (name, difference)
+        print(f"{name}: the scores of transformers within {difference:.1e}")
+
+
 def main(peft: Path, work: Path) -> None:
     work.mkdir()
     kinds = sorted(peft.iterdir())
@@ -61,7 +83,11 @@ def main(peft: Path, work: Path) -> None:
         with served(MODELS / base, "--adapters", work) as client, ThreadPoolExecutor(len(own)) as threads:
             list(threads.map(check_kind, [client] * len(own), own))
             print(f"{base}: {len(own)} kinds of adapters at once have PEFT's log-probabilities")
+            if not tied:
+                env = {"OPENAI_BASE_URL": str(client.base_url), "OPENAI_API_KEY": KEY}
+                print(run(sys.executable, Path(__file__).with_name("with_frameworks.py"), own[0].name, env=env), end="")
 
+    check_scores(work / "classifier")
     name = f"{SMOLLM2}@{SMOLLM2_COMMIT}"
     with served(name) as client:
         with_openai.check(client, name)

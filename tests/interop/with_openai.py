@@ -77,6 +77,25 @@ def check_grammars(client: openai.OpenAI, model: str) -> None:
     assert answer.choices[0].message.content is not None, answer
 
 
+def check_responses(client: openai.OpenAI, model: str) -> None:
+    responses = client.copy(_extra_kwargs={"_strict_response_validation": True}).responses
+    request: dict[str, Any] = {"model": model, "input": QUESTION, "temperature": 0}
+    chat = client.chat.completions.create(model=model, messages=QUESTION, temperature=0, max_tokens=4)
+    whole, events = responses.create(**request, max_output_tokens=4), list(responses.create(**request, max_output_tokens=4, stream=True))
+    streamed = "".join(event.delta for event in events if event.type == "response.output_text.delta")
+    assert whole.output_text == streamed == events[-1].response.output_text == chat.choices[0].message.content, (whole, events)
+    assert isinstance(responses.parse(**request, text_format=Forecast).output_parsed, Forecast)
+
+    with responses.stream(**request, tools=[openai.pydantic_function_tool(Forecast)], tool_choice={"type": "function", "name": "Forecast"}) as stream:
+        (call,) = stream.get_final_response().output
+    assert isinstance(call.parsed_arguments, Forecast), call
+    request["input"] = [*QUESTION, call, {"type": "function_call_output", "call_id": call.call_id, "output": "4 degrees"}]
+    assert responses.create(**request, max_output_tokens=1).usage.input_tokens > whole.usage.input_tokens
+
+    assert refusal(openai.BadRequestError, lambda: responses.create(**request, previous_response_id=whole.id)).param == "previous_response_id"
+    assert "nothing is stored" in refusal(openai.NotFoundError, lambda: responses.retrieve(whole.id)).message
+
+
 def check_errors(client: openai.OpenAI, model: str) -> None:
     def ask(asking: openai.OpenAI = client, **fields: Any) -> Callable[[], object]:
         return lambda: asking.chat.completions.create(**{"model": model, "messages": QUESTION, "max_tokens": 1} | fields)
@@ -90,9 +109,9 @@ def check_errors(client: openai.OpenAI, model: str) -> None:
 def check(client: openai.OpenAI, model: str) -> None:
     listed = [card.id for card in client.models.list()]
     assert model in listed and client.models.retrieve(model).id == model, listed
-    for part in (check_chat, check_completions, check_grammars, check_errors):
+    for part in (check_chat, check_completions, check_grammars, check_responses, check_errors):
         part(client, model)
-    print(f"openai {openai.__version__}, {model} at {client.base_url}: models, chat, completions, streams, schemas, tools, errors")
+    print(f"openai {openai.__version__}, {model} at {client.base_url}: models, chat, completions, responses, streams, schemas, tools, errors")
 
 
 if __name__ == "__main__":
