@@ -2,13 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_proto::Client;
-use fleetune_shared::JobId;
+use fleetune_proto::client::Remarks;
+use fleetune_proto::{Client, ClientError};
+use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::view::{JobFilter, JobSummary, JobView};
+use fleetune_shared::{JobId, SweepView};
 use serde_json::Value;
 
 use crate::Failure;
-use crate::output::{JobList, Mode, Output, Show, SweepTable, add_details, job_line};
+use crate::output::{JobList, Mode, Output, Show, SweepList, SweepTable, add_details, job_line};
 
 /// Prints a list of jobs.
 pub(crate) async fn show_jobs(
@@ -32,6 +34,33 @@ pub(crate) async fn show_sweep(
         return output.show(sweep);
     }
     output.json(sweep_json(client, sweep).await?)
+}
+
+/// Prints a list of sweeps.
+pub(crate) async fn show_sweeps(
+    client: &Client,
+    sweeps: Vec<SweepView>,
+    output: &Output,
+) -> Result<(), Failure> {
+    let mut idle = BTreeMap::new();
+    for sweep in sweeps.iter().filter(|it| output.mode == Mode::Table && it.best().is_some()) {
+        idle.insert(sweep.name.clone(), idle_keys(client, &sweep.name).await?);
+    }
+    output.show(&SweepList { sweeps, idle_keys: idle })
+}
+
+/// Returns the parameters of a sweep that have no effect. Lists of sweeps lack them.
+pub(crate) async fn idle_keys(client: &Client, sweep: &str) -> Result<Vec<String>, ClientError> {
+    let (sweep, remarks) = Remarks::collect(Box::pin(client.sweep(sweep))).await;
+    sweep.map(|_| remarks.idle_keys)
+}
+
+/// Returns the weights and the data of an evaluation job.
+pub(crate) async fn evaluated(
+    client: &Client,
+    job: &JobView,
+) -> Result<Option<Evaluated>, ClientError> {
+    Ok(if job.kind == "eval" { Evaluated::of(&client.job_spec(job.id).await?) } else { None })
 }
 
 /// Returns the JSON of a sweep with its jobs.

@@ -19,7 +19,9 @@ mod submission;
 mod sweep_name;
 mod user;
 
-pub(crate) use details::{listed_job, show_jobs, show_sweep, sweep_json};
+pub(crate) use details::{
+    evaluated, idle_keys, listed_job, show_jobs, show_sweep, show_sweeps, sweep_json,
+};
 pub(crate) use folders::{SERVICE_FOLDER, bytes_in, config_folder, data_folder};
 pub(crate) use follow::{
     FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics, format_step,
@@ -33,7 +35,9 @@ pub(crate) use local::{LocalAgent, LocalCoordinator, init_logging, init_service,
 pub(crate) use logins::{Logins, Origin, login_of, same_server};
 pub(crate) use preflight::PREFLIGHT;
 pub(crate) use pull::{best_job, pull};
-pub(crate) use pulled_folder::{PullRecord, PulledFolder, result_files};
+pub(crate) use pulled_folder::{
+    CARD_RECORD, PullRecord, PulledFolder, hash_of, if_present, result_files,
+};
 pub(crate) use selector::{Selected, Selector};
 pub(crate) use submission::{Submitted, dry_run, note_empty_fleet, submit};
 pub(crate) use sweep_name::{pipeline_name, sweep_jobs, sweep_name};

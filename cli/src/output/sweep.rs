@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_scheduler::sweep::idle_warning;
+use fleetune_scheduler::sweep::{best_values, effective_values, idle_warning};
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::view::{JobPhase, JobSummary};
 use fleetune_shared::{Device, JobId, SweepPhase, SweepView, TrialView};
@@ -123,7 +123,7 @@ impl SweepTable {
             lines.push(format!("importance for the best tenth: {}", parts.join(", ")));
         }
         if let Some((best, job)) = self.sweep.best().and_then(|best| Some((best, best.job?))) {
-            let values = best.values.iter().filter(|(key, _)| !self.idle_keys.contains(key));
+            let values = effective_values(best, &self.idle_keys).into_iter();
             let mut values: Vec<_> =
                 values.map(|(k, v)| sanitize_line(&format!("{k} {v}"))).collect();
             if values.is_empty() {
@@ -208,7 +208,11 @@ impl Show for SweepTable {
 }
 
 /// List of sweeps.
-pub(crate) struct SweepList(pub(crate) Vec<SweepView>);
+pub(crate) struct SweepList {
+    pub(crate) sweeps: Vec<SweepView>,
+    /// Parameters without an effect, by sweep.
+    pub(crate) idle_keys: BTreeMap<String, Vec<String>>,
+}
 
 impl Show for SweepList {
     fn table(&self, style: Style) -> String {
@@ -223,10 +227,11 @@ impl Show for SweepList {
             "?best values",
         ];
         let mut table = Table::new(style, &columns);
-        for sweep in &self.0 {
+        for sweep in &self.sweeps {
             let best = sweep.best();
             let value = best.and_then(|best| best.results.last()?.value);
-            let keys = best.iter().flat_map(|best| &best.values);
+            let idle = self.idle_keys.get(&sweep.name).map_or(&[][..], Vec::as_slice);
+            let keys = best_values(sweep, idle).into_iter();
             let keys: Vec<String> = keys.map(|(k, v)| format!("{k}={v}")).collect();
             let colour = match sweep.phase {
                 SweepPhase::Running => Colour::Active,
@@ -249,10 +254,10 @@ impl Show for SweepList {
     }
 
     fn json(&self) -> Value {
-        json!(self.0)
+        json!(self.sweeps)
     }
 
     fn quiet(&self) -> String {
-        self.0.iter().map(|sweep| sanitize_line(&sweep.name)).collect::<Vec<_>>().join("\n")
+        self.sweeps.iter().map(|sweep| sanitize_line(&sweep.name)).collect::<Vec<_>>().join("\n")
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::view::{Explanation, FleetView, JobSummary, JobView};
 use fleetune_shared::{AgentName, JobId, Samples, StepMetrics};
 use serde::{Deserialize, Serialize};
@@ -28,6 +29,10 @@ pub(super) enum Update {
     Samples(JobId, Samples),
     /// Reason why a job waits.
     Explained(JobId, Box<Explanation>),
+    /// Weights and data of an evaluation job.
+    Evaluates(JobId, Evaluated),
+    /// Parameters of a sweep that have no effect.
+    IdleKeys(String, Vec<String>),
     /// Jobs of a sweep.
     Trials(String, Vec<JobSummary>),
     /// Result of an action, or an error.

@@ -1,6 +1,6 @@
 //! Data of the live view: from the coordinator or a recording.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::messages::{Action, Subscriptions, Update};
 use super::{Feed, members};
 use crate::Failure;
-use crate::fleet::{describe_cancelled, describe_stopped};
+use crate::fleet::{describe_cancelled, describe_stopped, evaluated, idle_keys};
 use crate::output::{now_ms, sanitize_line};
 use crate::plot::{self, JobCurves};
 
@@ -164,7 +164,23 @@ async fn poll_fleet(client: &Client, first: FleetView, sender: &mpsc::Sender<Upd
     let mut ticks = tokio::time::interval(REFRESH);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks.tick().await;
-    while sender.send(update).await.is_ok() {
+    let mut known = HashSet::new();
+    loop {
+        if let Update::Fleet(fleet) = &update {
+            // A failed request is repeated after the next poll, which reports a lost connection.
+            for sweep in &fleet.sweeps {
+                let key = (sweep.name.clone(), sweep.submitted_ms);
+                if !known.contains(&key)
+                    && let Ok(keys) = idle_keys(client, &sweep.name).await
+                {
+                    known.insert(key);
+                    let _ = sender.send(Update::IdleKeys(sweep.name.clone(), keys)).await;
+                }
+            }
+        }
+        if sender.send(update).await.is_err() {
+            return;
+        }
         ticks.tick().await;
         update = match client.overview().await {
             Ok(fleet) => Update::Fleet(Box::new(fleet)),
@@ -233,7 +249,12 @@ async fn follow_job(client: Client, id: JobId, log: bool, sender: mpsc::Sender<U
     let mut watch = client.watch(id, log);
     while let Ok(Some(event)) = watch.next().await {
         let update = match event {
-            WatchEvent::Job(job) => Update::Job(job),
+            WatchEvent::Job(job) => {
+                if let Ok(Some(what)) = evaluated(&client, &job).await {
+                    let _ = sender.send(Update::Evaluates(id, what)).await;
+                }
+                Update::Job(job)
+            }
             WatchEvent::Metrics(metrics) => Update::Step(id, metrics),
             WatchEvent::Samples(samples) => Update::Samples(id, samples),
             WatchEvent::Log(line) => Update::Log(id, sanitize_line(&line.text)),

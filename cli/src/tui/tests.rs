@@ -118,6 +118,38 @@ fn enter_opens_the_job_with_its_curve() {
     assert_eq!(top.subscriptions().jobs.into_iter().collect::<Vec<_>>(), [(JobId(2), true)]);
 }
 
+#[test]
+fn a_job_that_does_not_train_shows_its_own_work() {
+    let mut top = top();
+    top.fleet.ended.retain(|job| job.phase == JobPhase::Succeeded);
+    let job = &mut top.fleet.ended[0];
+    (job.kind, job.steps) = ("generate".into(), Some(12));
+    assert!(drawn(&mut top, 120, 30).contains("12 prompts in"));
+    let job = &mut top.fleet.ended[0];
+    (job.kind, job.results) = ("eval".into(), [("exact_match".into(), 0.75)].into());
+    job.annotation.tags.insert("paper".into());
+    let id = job.id;
+    assert!(drawn(&mut top, 80, 24).contains("exact_match 0.7500"));
+    let what = serde_json::from_str(r#"{"job": 7, "data": ["test.csv"]}"#).unwrap();
+    top.apply_update(Update::Evaluates(id, what));
+    top.filter = "tag:paper".into();
+    top.key(KeyCode::Enter);
+    let screen = drawn(&mut top, 80, 24);
+    for text in ["evaluates job 7 on test.csv", "exact_match 0.7500", "[paper]"] {
+        assert!(screen.contains(text), "{screen}");
+    }
+}
+
+#[test]
+fn a_key_without_an_effect_is_not_among_a_sweeps_best_values() {
+    let mut top = top();
+    let sweep = top.fleet.sweeps[0].clone();
+    let best = format!("  r {}", sweep.best().unwrap().values["r"]);
+    assert!(drawn(&mut top, 120, 30).contains(&best));
+    top.apply_update(Update::IdleKeys(sweep.name, vec!["r".into()]));
+    assert!(!drawn(&mut top, 120, 30).contains(&best));
+}
+
 /// Returns a view whose first running job learns from rewards.
 fn top_with_rewards() -> Top {
     let (mut top, job) = (top(), rewards::job());

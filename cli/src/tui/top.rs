@@ -2,6 +2,7 @@
 
 use std::collections::{HashMap, VecDeque};
 
+use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::view::{AgentView, Explanation, FleetView, JobPhase, JobSummary, JobView};
 use fleetune_shared::{AgentName, JobId, Samples, StepMetrics, SweepView};
 use ratatui::crossterm::event::KeyCode;
@@ -124,6 +125,8 @@ pub(super) struct Top {
     pub(super) explained: HashMap<JobId, Explanation>,
     pub(super) log: HashMap<JobId, VecDeque<String>>,
     pub(super) samples: HashMap<JobId, Samples>,
+    pub(super) evaluates: HashMap<JobId, Evaluated>,
+    idle_keys: HashMap<String, Vec<String>>,
     pub(super) trials: Option<(String, Vec<JobSummary>)>,
     /// Whether a preview is on the screen. Set while drawing.
     pub(super) has_preview: bool,
@@ -154,6 +157,8 @@ impl Top {
             explained: HashMap::new(),
             log: HashMap::new(),
             samples: HashMap::new(),
+            evaluates: HashMap::new(),
+            idle_keys: HashMap::new(),
             trials: None,
             has_preview: false,
         }
@@ -181,8 +186,8 @@ impl Top {
         !self.user.is_empty() && job.user == self.user
     }
 
-    /// Whether a job passes the filter: `user:ann`, `gpu:3090`, a phase, a number, or a part of the
-    /// name.
+    /// Whether a job passes the filter: `user:ann`, `gpu:3090`, `tag:best`, a phase, a number, or a
+    /// part of the name.
     fn passes(&self, job: &JobSummary) -> bool {
         if self.own_only && !self.is_own(job) {
             return false;
@@ -193,6 +198,7 @@ impl Top {
         match filter.split_once(':') {
             _ if filter.is_empty() => true,
             Some(("user", user)) => has(&job.user, user),
+            Some(("tag", tag)) => job.annotation.tags.iter().any(|it| has(it, tag)),
             Some(("gpu", gpu)) => on(gpu) || self.gpu_of(job).is_some_and(|it| has(it, gpu)),
             _ => {
                 let sweep = job.sweep.as_ref().is_some_and(|sweep| has(sweep, &filter));
@@ -283,6 +289,11 @@ impl Top {
         let mut items = self.rows().items();
         let at = self.chosen(&items);
         (at < items.len()).then(|| items.swap_remove(at))
+    }
+
+    /// Returns the parameters of a sweep that have no effect.
+    pub(super) fn idle_keys(&self, sweep: &str) -> &[String] {
+        self.idle_keys.get(sweep).map_or(&[], Vec::as_slice)
     }
 
     /// Returns a job from the lists.
@@ -413,6 +424,8 @@ impl Top {
             Update::Fleet(fleet) => (self.fleet, self.has_fleet) = (*fleet, true),
             Update::Job(job) => _ = self.details.insert(job.id, *job),
             Update::Explained(id, why) => _ = self.explained.insert(id, *why),
+            Update::Evaluates(id, what) => _ = self.evaluates.insert(id, what),
+            Update::IdleKeys(name, keys) => _ = self.idle_keys.insert(name, keys),
             Update::Trials(name, jobs) => self.trials = Some((name, jobs)),
             Update::Samples(id, samples) => _ = self.samples.insert(id, samples),
             Update::LogBegins(id) => _ = self.log.remove(&id),

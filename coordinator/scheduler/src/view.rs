@@ -1,6 +1,7 @@
 //! Views of the state for clients.
 
 mod compat;
+mod evaluated;
 
 use std::collections::BTreeMap;
 
@@ -13,6 +14,8 @@ use crate::Liveness;
 use crate::calibration::Kind;
 use crate::explain::ExplainContext;
 use crate::state::{Agent, Failure, Job, Phase, State};
+
+pub use evaluated::Evaluated;
 
 // Names of release 7ebb097.
 #[doc(hidden)]
@@ -138,6 +141,7 @@ pub(crate) fn whole(context: &ExplainContext<'_>, job: &Job) -> JobView {
         device: job.device(),
 
         evaluations: context.state().lists().evaluations_of(job.id).collect(),
+        annotation: job.annotation.clone(),
     }
 }
 
@@ -195,6 +199,7 @@ pub(crate) fn summary(context: &ExplainContext<'_>, job: &Job) -> JobSummary {
         private: false,
         end_reason: None,
         results: BTreeMap::new(),
+        annotation: job.annotation.clone(),
     };
     if let Phase::Succeeded { summary: result, .. }
     | Phase::Paused { summary: result, .. }

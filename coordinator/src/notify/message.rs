@@ -1,5 +1,6 @@
 //! Texts of notifications.
 
+use fleetune_scheduler::sweep::effective_values;
 use fleetune_shared::recipe::keys::Fact;
 use fleetune_shared::view::{JobPhase, JobSummary, JobView};
 use fleetune_shared::{Device, RewardProgress, SweepPhase, SweepView};
@@ -93,13 +94,15 @@ fn rewards(progress: RewardProgress) -> String {
     format!(": reward {reward_first:.4} → {reward:.4}{}", held_out.unwrap_or_default())
 }
 
-pub(super) fn about_sweep(sweep: &SweepView) -> Message {
+pub(super) fn about_sweep(sweep: &SweepView, idle_keys: &[&str]) -> Message {
     let best = sweep.best().and_then(|best| {
         let value = best.results.last()?.value?;
-        let values = best.values.iter().filter(|(key, _)| !Fact::Secret.holds_for(key));
+        let values = effective_values(best, idle_keys);
+        let values = values.iter().filter(|(key, _)| !Fact::Secret.holds_for(key));
         let values = values.map(|(key, value)| format!("{key} {value}"));
         let values = values.collect::<Vec<_>>().join(", ");
-        Some(format!(": best {} {value:.4} with {values}", sweep.metric))
+        let with = if values.is_empty() { "" } else { " with " };
+        Some(format!(": best {} {value:.4}{with}{values}", sweep.metric))
     });
     let (name, phase) = (&sweep.name, sweep.phase.as_str());
     let verb = if sweep.phase == SweepPhase::Cancelled { "was" } else { "has" };

@@ -16,7 +16,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use fleetune_scheduler::state::{Job, Sweep};
-use fleetune_scheduler::sweep::view;
+use fleetune_scheduler::sweep::{idle_keys, view};
 use fleetune_shared::view::JobSummary;
 use fleetune_shared::{JobId, NotifyTarget, NotifyUrl, Work};
 
@@ -90,7 +90,7 @@ impl Notifier {
             let job = coordinator.job_view(id)?;
             let mut listed = JobSummary::from(&job);
             if let Some(scores) = job.result_scores() {
-                coordinator.journal.add_listed_scores(&mut listed, scores);
+                coordinator.journal.add_listed_scores(&mut listed, scores, true);
             }
             Some((about_job(&job, &listed), Some(id)))
         });
@@ -111,7 +111,7 @@ impl Notifier {
                 self.notify(own, &key_of(sweep), || {
                     let view = view::sweep(state, sweep, now_ms);
                     let job = view.ranked().into_iter().find_map(|index| view.trials[index].job);
-                    Some((about_sweep(&view), job))
+                    Some((about_sweep(&view, &idle_keys(&sweep.spec.recipe)), job))
                 });
             }
         });

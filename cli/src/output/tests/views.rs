@@ -91,6 +91,7 @@ fn job(id: u64, phase: JobPhase) -> JobView {
         checkpoint: None,
         stop: None,
         resumed_from: None,
+        annotation: Default::default(),
         gpu_ms: 0,
         device: None,
         evaluations: Vec::new(),
@@ -353,6 +354,10 @@ fn a_key_without_an_effect_has_no_best_value() {
         text.contains("best: job 3;") && text.contains("warning: `r` does not change"),
         "{text}"
     );
+    let mut list = crate::output::SweepList { sweeps: vec![table.sweep], idle_keys: [].into() };
+    assert!(list.table(Style::PLAIN).contains("r="));
+    list.idle_keys.insert(list.sweeps[0].name.clone(), table.idle_keys);
+    assert!(!list.table(Style::PLAIN).contains("r="));
 }
 
 /// Returns a sweep with a trial in every state.

@@ -31,7 +31,7 @@ pub(crate) fn draw(steps: &[StepMetrics], area: Rect, buffer: &mut Buffer) {
     let size = steps.len().div_ceil(columns).max(1);
     let mean = |points: &[(f64, f64)]| {
         let sum: f64 = points.iter().map(|point| point.1).sum();
-        (points[points.len() - 1].0, sum / points.len() as f64)
+        (points[0].0.midpoint(points[points.len() - 1].0), sum / points.len() as f64)
     };
     let measure = Measure::of(steps);
     let training = points(steps, |step| measure.training(step));

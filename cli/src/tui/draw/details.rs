@@ -9,10 +9,11 @@ use ratatui::text::{Line, Text};
 use ratatui::widgets::{Paragraph, Wrap};
 
 use super::job_status::{completed_fraction, failure_lines, progress_bar};
+use super::scores::results;
 use super::{GOOD, WARNING, at, curve, samples, short_time, thousands};
 use crate::output::{
     AgentList, ExplanationReport, SampleDetail, Show, Style as TextStyle, SweepTable, bar,
-    estimated_for, kl_and_length, phase_word, sanitize_line,
+    estimated_for, kl_and_length, phase_word, sanitize_line, wrapped,
 };
 use crate::tui::top::{Item, Top};
 
@@ -28,7 +29,11 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &Top, area: Rect, is_page: bool) 
             let sweep = top.fleet.sweeps.iter().find(|sweep| sweep.name == name);
             let jobs = top.trials.as_ref().filter(|(of, _)| *of == name);
             let jobs = jobs.map(|(_, jobs)| jobs.clone()).unwrap_or_default();
-            let text = sweep.map(|sweep| SweepTable::new(sweep.clone(), jobs).table(style));
+            let text = sweep.map(|sweep| {
+                let mut table = SweepTable::new(sweep.clone(), jobs);
+                table.idle_keys = top.idle_keys(&name).to_vec();
+                table.table(style)
+            });
             draw_text(frame, top, text.unwrap_or_default(), area);
         }
         Some(Item::Gpu(name)) => {
@@ -64,7 +69,7 @@ fn draw_job(frame: &mut Frame<'_>, top: &Top, job: &JobSummary, area: Rect, is_p
     let facts = facts(top, job, main.width);
     let height = facts.len() as u16;
     let steps = top.steps.get(&job.id).map(Vec::as_slice).unwrap_or_default();
-    let has_curve = steps.len() > 1;
+    let has_curve = steps.len() > 1 && job.kind == "train";
     let log = top.log.get(&job.id);
     let answers = samples::lines(top, job.id, SampleDetail::Brief, main.width);
     let answers_height = (answers.len() as u16).min(main.height / 3);
@@ -104,7 +109,7 @@ fn facts(top: &Top, job: &JobSummary, width: u16) -> Vec<Line<'static>> {
         JobPhase::Running if job.kind == "serve" => {
             lines.push("answers requests, and ends when it is idle".into());
         }
-        JobPhase::Running | JobPhase::Assigned => {
+        JobPhase::Running | JobPhase::Assigned if !matches!(&*job.kind, "eval" | "merge") => {
             let mut line = progress_bar(completed_fraction(job), 12);
             let left = job.expected_end_ms.map_or_else(String::new, |end| {
                 let left = short_time(end.saturating_sub(top.now_ms));
@@ -126,6 +131,14 @@ fn facts(top: &Top, job: &JobSummary, width: u16) -> Vec<Line<'static>> {
             lines.push(why.fg(WARNING).into());
         }
         _ => lines.push(phase_word(job).fg(GOOD).into()),
+    }
+    let evaluates = top.evaluates.get(&job.id).map(|what| format!("evaluates {what}"));
+    let tags = job.annotation.tags.iter().map(|tag| format!("[{tag}] "));
+    let annotation = tags.chain([job.annotation.note.clone()]).collect();
+    for text in evaluates.into_iter().chain([results(job), annotation]).filter(|it| !it.is_empty())
+    {
+        let parts = wrapped(&sanitize_line(&text), usize::from(width));
+        lines.extend(parts.into_iter().take(3).map(Line::from));
     }
     let number = |name: &str, value: Option<f64>| {
         value.map_or_else(String::new, |value| format!("{name} {value:.4}  "))

@@ -178,7 +178,7 @@ fn footer(top: &Top) -> Line<'static> {
         return Line::from(vec![question, kept.into(), "y".bold(), " confirms".into()]);
     }
     if top.edits_filter {
-        let keys = "  Enter keeps it, Esc clears it. Also user:ann, gpu:3090, failed, 418";
+        let keys = "  Enter keeps it, Esc clears it. Also user:ann, gpu:3090, tag:v2, failed, 418";
         return Line::from(vec![format!("/{}", top.filter).bold(), "█".into(), keys.dim()]);
     }
     if let Some(note) = top.note() {
@@ -243,7 +243,7 @@ fn draw_help(frame: &mut Frame<'_>, area: Rect) {
         "c           cancel it; only its last checkpoint stays",
         "w           save its curves as job-N.svg",
         "d, p        drain or pause the GPU's agent",
-        "/           filter: name, number, user:ann, gpu:3090",
+        "/           filter: name, number, user:ann, gpu:3090, tag:v2",
         "u           own jobs only",
         "s           order of running jobs",
         "q           quit",

@@ -1,5 +1,6 @@
 //! Overview: GPUs, running and waiting jobs, sweeps, and the latest results.
 
+use fleetune_scheduler::sweep::effective_values;
 use fleetune_shared::view::{AgentView, JobPhase, JobSummary};
 use fleetune_shared::{Device, SweepView, Throttle};
 use ratatui::Frame;
@@ -9,7 +10,7 @@ use ratatui::text::Line;
 use ratatui::widgets::{Paragraph, Wrap};
 
 use super::job_status::{completed_fraction, failure_kind, name_with_keys, progress_bar};
-use super::scores::{Scores, decline};
+use super::scores::{Scores, decline, results};
 use super::table::{self, Column, column};
 use super::{ACTIVE, BAD, GOOD, OTHERS, WARNING, at, clock, details, short_time, thousands};
 use crate::output::{
@@ -141,7 +142,9 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &mut Top, area: Rect) {
     table::draw(frame, inner(queued), &QUEUED, counts[2], at_row[2], |i| {
         waiting_job(top, &rows.queued[i])
     });
-    table::draw(frame, inner(sweeps), &SWEEPS, counts[3], at_row[3], |i| sweep(rows.sweeps[i]));
+    table::draw(frame, inner(sweeps), &SWEEPS, counts[3], at_row[3], |i| {
+        sweep(top, rows.sweeps[i])
+    });
     table::draw(frame, inner(failed), &FAILED, counts[4], at_row[4], |i| {
         failed_job(top, rows.failed[i])
     });
@@ -321,12 +324,12 @@ fn waiting_job(top: &Top, row: &Waiting<'_>) -> [Line<'static>; 6] {
     ]
 }
 
-fn sweep(sweep: &SweepView) -> [Line<'static>; 4] {
+fn sweep(top: &Top, sweep: &SweepView) -> [Line<'static>; 4] {
     let best = sweep.ranked().into_iter().next().map(|index| &sweep.trials[index]);
     let best = best.and_then(|best| Some((best, best.results.last()?.value?)));
     let text = best.map_or_else(Line::default, |(best, value)| {
-        let values =
-            best.values.iter().map(|(key, value)| sanitize_line(&format!("{key} {value}")));
+        let values = effective_values(best, top.idle_keys(&sweep.name));
+        let values = values.iter().map(|(key, value)| sanitize_line(&format!("{key} {value}")));
         let values = values.collect::<Vec<_>>().join(", ");
         Line::from(vec![format!("{value:.4}").fg(GOOD), format!("  {values}").into()])
     });
@@ -357,12 +360,15 @@ fn done_job(top: &Top, job: &JobSummary, scores: Scores) -> [Line<'static>; 5] {
     let [_, held_out, _] = scores.texts(job);
     let took = job.started_ms.zip(job.ended_ms).map(|(from, to)| short_time(to - from.min(to)));
     let agent = placement(job).map_or_else(String::new, |agent| format!(" on {agent}"));
-    let rest = format!(
-        "  {}{} steps in {}{agent}",
-        if job.stopped { "stopped after " } else { "" },
-        thousands(job.steps.unwrap_or(0)),
-        took.unwrap_or_default()
-    );
+    let steps = thousands(job.steps.unwrap_or(0));
+    let (held_out, work) = match job.kind.as_str() {
+        "train" => (held_out, format!("{steps} steps")),
+        "generate" => (held_out, format!("{steps} prompts")),
+        "eval" => (results(job), "evaluated".into()),
+        kind => (held_out, kind.into()),
+    };
+    let stopped = if job.stopped { "stopped after " } else { "" };
+    let rest = format!("  {stopped}{work} in {}{agent}", took.unwrap_or_default());
     [
         own(top, job, job.id.to_string()),
         own(top, job, name_with_keys(job)),

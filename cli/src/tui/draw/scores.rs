@@ -5,6 +5,7 @@ use ratatui::style::Stylize;
 use ratatui::text::Line;
 
 use super::WARNING;
+use crate::output::sanitize_line;
 
 /// Measures of the jobs in one table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +62,12 @@ impl Scores {
         };
         [training.into(), held_out, best.into()]
     }
+}
+
+/// Returns a job's scores on tasks, with their names.
+pub(super) fn results(job: &JobSummary) -> String {
+    let scores = job.results.iter().map(|(name, value)| format!("{name} {value:.4}"));
+    sanitize_line(&scores.collect::<Vec<_>>().join(", "))
 }
 
 /// Returns a number with as many of `digits` decimals as fit the width. Rewards have any scale.

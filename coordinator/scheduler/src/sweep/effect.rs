@@ -1,8 +1,10 @@
 //! Parameters of a sweep whose values all give the same weights.
 
+use std::collections::BTreeMap;
+
 use fleetune_shared::recipe::keys::{Key, Topic};
 use fleetune_shared::recipe::{RecipeFile, SweepValues};
-use fleetune_shared::{Recent, Recipe};
+use fleetune_shared::{Recent, Recipe, SweepView, TrialView};
 use serde_json::Value;
 
 use super::overlay;
@@ -30,6 +32,20 @@ pub fn idle_warning(key: &str) -> String {
         "`{key}` does not change what this recipe learns, so none of its values is the best; \
          remove it from `parameters`, or set the key that it depends on"
     )
+}
+
+/// Returns the values of the best trial, without those of the sweep's [`idle_keys`].
+#[must_use]
+pub fn best_values(sweep: &SweepView, idle: &[impl AsRef<str>]) -> BTreeMap<String, String> {
+    sweep.best().map(|best| effective_values(best, idle)).unwrap_or_default()
+}
+
+/// Returns the same of any trial.
+#[must_use]
+pub fn effective_values(trial: &TrialView, idle: &[impl AsRef<str>]) -> BTreeMap<String, String> {
+    let mut values = trial.values.clone();
+    values.retain(|key, _| idle.iter().all(|idle| idle.as_ref() != key));
+    values
 }
 
 fn find(file: &RecipeFile) -> Vec<&'static str> {

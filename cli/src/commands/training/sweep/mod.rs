@@ -24,11 +24,11 @@ use serde_json::{Value, json};
 use crate::Failure;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
 use crate::context::Context;
-use crate::fleet::{show_sweep, sweep_name};
+use crate::fleet::{show_sweep, show_sweeps, sweep_name};
 use crate::hub::ModelFiles;
 use crate::output::{
-    Output, Progress, Show, Style, SweepList, SweepTable, Table, phase_word, placement,
-    sanitize_line, sweep_keys,
+    Output, Progress, Show, Style, SweepTable, Table, phase_word, placement, sanitize_line,
+    sweep_keys,
 };
 use crate::plot::{self, TrialCurve};
 use crate::recipe::{RecipeOnDisk, RecipeText, SetArgs};
@@ -164,7 +164,7 @@ impl SweepAction {
             }
         }
         let (name, change) = match self {
-            Self::List => return output.show(&SweepList(client.sweeps().await?)),
+            Self::List => return show_sweeps(&client, client.sweeps().await?, output).await,
             Self::Show { name } => {
                 return show_sweep(&client, &table(&client, &name).await?, output).await;
             }
@@ -196,7 +196,7 @@ impl SweepAction {
             (SweepChange::Pause, _) => output.note("trials that are queued or running continue"),
             _ => {}
         }
-        output.show(&SweepList(vec![changed]))
+        show_sweeps(&client, vec![changed], output).await
     }
 }
 

@@ -8,7 +8,7 @@ use fleetune_shared::view::{JobPhase, JobView};
 use super::selection::JobArgs;
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::{Selector, listed_job};
+use crate::fleet::{Selector, evaluated, listed_job};
 use crate::output::{JobCard, JobHistory, Mode, Show as _};
 use crate::tui;
 
@@ -40,6 +40,11 @@ impl Show {
             let metrics = client.metrics(id).await?;
             let history = JobHistory::new(&metrics, samples_of(&client, &job).await?);
             let mut card = JobCard::of(&job, &history);
+            // Coordinators before version 0.3 do not know the request.
+            match evaluated(&client, &job).await {
+                Ok(found) => card.evaluates = found,
+                Err(error) => output.note(&format!("cannot tell what job {id} evaluates: {error}")),
+            }
             if (job.phase == JobPhase::Running || job.kind == "serve")
                 && let Some(listed) = listed_job(&client, id).await?
             {
