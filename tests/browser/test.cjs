@@ -6,15 +6,19 @@ const net = require("node:net");
 const os = require("node:os");
 const path = require("node:path");
 const puppeteer = require("puppeteer-core");
+const analysis = require("./analysis.cjs");
 
 const root = path.resolve(__dirname, "../..");
 const program = path.resolve(root, process.env.FLEETUNE_PROGRAM || "target/debug/fleetune");
 const axe = fs.readFileSync(require.resolve("axe-core/axe.min.js"), "utf8");
-/** Folder for pictures of all pages and of `fleetune top`. */
+/** Folder for the pictures of the documentation. */
 const pictures = process.argv[2] === "--pictures" ? path.resolve(process.argv[3]) : null;
+/** Folder for screenshots of all pages. */
+const screenshots = process.argv[2] === "--screenshots" ? path.resolve(process.argv[3]) : null;
 const folder = fs.mkdtempSync(path.join(os.tmpdir(), "fleetune-browser-"));
 const running = [];
 const failures = [];
+let port;
 
 const pause = (ms) => new Promise((done) => setTimeout(done, ms));
 const check = (name, passed, found = "") => {
@@ -34,11 +38,11 @@ async function wait(what, ask, seconds = 60) {
 const environment = (user) => {
   const home = path.join(folder, user);
   fs.mkdirSync(home, { recursive: true });
-  const { XDG_DATA_HOME, XDG_CONFIG_HOME, FLEETUNE_COORDINATOR, ...others } = process.env;
-  return { ...others, HOME: home };
+  const { XDG_DATA_HOME, XDG_CONFIG_HOME, ...others } = process.env;
+  return { ...others, HOME: home, FLEETUNE_COORDINATOR: `https://127.0.0.1:${port}` };
 };
 const fleetune = (args) =>
-  JSON.parse(execFileSync(program, ["--output", "json", ...args], { env: environment("admin"), encoding: "utf8", stdio: ["ignore", "pipe", "ignore"] }));
+  JSON.parse(execFileSync(program, ["--output", "json", ...args], { env: environment("admin"), encoding: "utf8", stdio: ["ignore", "pipe", "ignore"] }) || "null");
 function start(name, args) {
   const log = fs.openSync(path.join(folder, `${name}.log`), "a");
   const child = spawn(program, args, { env: environment(name), stdio: ["ignore", log, log] });
@@ -89,11 +93,11 @@ async function terminal(browser, name, columns, rows) {
   }).join("");
   const page = await browser.newPage();
   await page.setContent(`<pre style="display:inline-block;margin:0;padding:14px;background:#1e2127;font:13px/17px 'DejaVu Sans Mono',monospace">${html}</pre>`);
-  await (await page.$("pre")).screenshot({ path: path.join(pictures, "..", `${name}.webp`), type: "webp", quality: 80 });
+  await (await page.$("pre")).screenshot({ path: path.join(pictures, `${name}.webp`), type: "webp", quality: 80 });
 }
 
 async function main() {
-  const port = await freePort();
+  port = await freePort();
   const coordinator = start("admin", ["coordinator", "--listen", `0.0.0.0:${port}`]);
   const tries = () => { try { return fleetune(["agents"]); } catch { return null; } };
   await wait("the coordinator", tries);
@@ -107,14 +111,15 @@ async function main() {
   fleetune(["agent", "drain", "corner"]);
   const submit = (name, keys) => fleetune(["submit", recipe(name, keys)]).id;
   const done = submit(pictures ? "captain-short" : "<b>first</b>", { max_steps: 60, eval_steps: 10 });
-  const long = submit("captain", { max_steps: pictures ? 6000 : 200000, eval_steps: 100 });
+  const study = analysis.submit({ fleetune, recipe, folder, isPlain: Boolean(pictures) });
+  const long = submit("captain", { max_steps: pictures ? 12000 : 200000, eval_steps: 100 });
   const waiting = submit("captain-rank-64", { max_steps: 60, r: 64, gpu: "1080" });
   const prompts = path.join(folder, "prompts.jsonl");
   fs.writeFileSync(prompts, Array.from({ length: 12 }, (_, i) => `${JSON.stringify({ prompt: `<img src=x> ${i}` })}\n`).join(""));
   const rewarded = submit("short-answers", { task: "grpo", dataset_name: prompts, test_split_size: 2, max_steps: 8, eval_steps: 4, beta: 0.04, num_generations: 4, per_device_train_batch_size: 4, max_completion_length: 8, rewards: [{ expression: "-(completion | length)", name: "brevity" }] });
-  const { sweep } = fleetune(["sweep", recipe("rank-search", { max_steps: 30, sweep: { max_trials: 12, parameters: { learning_rate: { min: 1e-4, max: 1e-1, distribution: "log_uniform" }, r: [4, 16, 64] } } })]);
+  const { sweep } = fleetune(["sweep", recipe("captain-rate", { max_steps: 30, eval_steps: 5, sweep: { max_trials: pictures ? 24 : 12, parameters: { learning_rate: { min: 1e-4, max: 1e-1, distribution: "log_uniform" }, r: [4, 16, 64] } } })]);
 
-  const flags = ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync"];
+  const flags = ["--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking", "--disable-component-update", "--disable-sync", "--no-proxy-server", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"];
   if (process.getuid?.() === 0) flags.push("--no-sandbox");
   const browser = await puppeteer.launch({ executablePath: process.env.CHROMIUM, acceptInsecureCerts: true, args: flags });
   running.push(browser.process());
@@ -155,9 +160,9 @@ async function main() {
   await page.setViewport({ width: 1440, height: 900 });
   await signIn(page, tokens.admin);
   await page.goto(`${base}/jobs/${long}`);
-  await page.waitForSelector("#loss path.line");
-  const curve = () => page.$$eval("#loss path.line", (paths) => paths.at(-1).getAttribute("d") + paths[0].getAttribute("d"));
-  const step = () => page.$$eval("#figures dd", (figures) => figures[1].firstChild.data);
+  await page.waitForSelector("[data-chart=loss] path.line");
+  const curve = () => page.$$eval("[data-chart=loss] path.line", (paths) => paths.at(-1).getAttribute("d") + paths[0].getAttribute("d"));
+  const step = () => page.$$eval("#figures dt", (names) => names.find((name) => name.textContent === "Step").nextSibling.firstChild.data);
   const [curveBefore, stepBefore] = [await curve(), await step()];
   await wait("a longer curve", async () => await curve() !== curveBefore && await step() !== stepBefore, 30);
   check("a curve grows", true, `step ${stepBefore}, then ${await step()}`);
@@ -167,15 +172,32 @@ async function main() {
   await wait("the first job", () => fleetune(["job", "show", String(done)]).phase === "succeeded", 60);
   await wait("the job with rewards", () => fleetune(["job", "show", String(rewarded)]).phase === "succeeded", 60);
   const pages = { fleet: "/", jobs: "/jobs", "job-running": `/jobs/${long}`, "job-waiting": `/jobs/${waiting}`, "job-done": `/jobs/${done}`, sweeps: "/sweeps", sweep: `/sweeps/${sweep}`, compare: `/compare?sweep=${sweep}`, adapters: "/results", "new-job": `/new?from=${done}`, "sign-in": "/sign-in" };
-  if (!pictures) pages["job-rewards"] = `/jobs/${rewarded}`;
+  await analysis.evaluate({ fleetune, wait }, study);
+  Object.assign(pages, { "job-rewards": `/jobs/${rewarded}`, job: `/jobs/${study.good}`, evaluation: `/jobs/${study.evaluation}`, generation: `/jobs/${study.generation}`, differences: `/compare?jobs=${study.good},${study.weak},${study.twin}` });
+  const lastParts = { job: "#rows table", evaluation: "#rows table", differences: "#rows .difference", generation: "#outcome table" };
+  const visit = async (name) => {
+    await page.goto(base + pages[name]);
+    await page.waitForSelector(lastParts[name] ?? "h1");
+    await pause(150);
+  };
+  if (pictures) {
+    await page.emulateMediaFeatures([{ name: "prefers-color-scheme", value: "light" }]);
+    for (const [name, height] of [["fleet", 680], ["job", 1700]]) {
+      await page.setViewport({ width: 1440, height });
+      await visit(name);
+      await page.evaluate(() => $("details[open]")?.removeAttribute("open"));
+      await page.screenshot({ path: path.join(pictures, `web/${name}-light.webp`), type: "webp", quality: 80 });
+    }
+    await terminal(browser, "top", 160, 50);
+    fleetune(["sweep", "plot", sweep, "--out", path.join(pictures, "sweep.png")]);
+    return browser.close();
+  }
   const views = [[360, "light"], [768, "dark"], [1440, "light"], [1440, "dark"], [2560, "light"]];
-  if (pictures) views.push([360, "dark"]);
-  for (const [width, theme] of views) for (const [name, where] of Object.entries(pages)) {
+  for (const [width, theme] of views) for (const name of Object.keys(pages)) {
     await page.setViewport({ width, height: width === 360 ? 780 : 900 });
     await page.emulateMediaFeatures([{ name: "prefers-color-scheme", value: theme }]);
-    await page.goto(base + where);
-    await page.waitForSelector("h1");
-    await pause(150);
+    await visit(name);
+    if (screenshots) await page.screenshot({ path: path.join(screenshots, `${name}-${width}-${theme}.png`), fullPage: true });
     const over = await page.evaluate(() => document.documentElement.scrollWidth - document.documentElement.clientWidth);
     if (over > 0) check(`${name} fits ${width} pixels`, false, `${over} too wide`);
     if (width !== 360 && width !== 1440) continue;
@@ -187,17 +209,8 @@ async function main() {
       return result.violations.map((it) => `${it.id} at ${it.nodes[0].target}: ${it.nodes[0].failureSummary}`);
     });
     for (const violation of found) check(`${name}, ${width} pixels, ${theme}`, false, violation);
-    if (pictures) {
-      await pause(300);
-      await page.screenshot({ path: path.join(pictures, `${name}-${theme}${width === 360 ? "-phone" : ""}.webp`), fullPage: true, type: "webp", quality: 80 });
-    }
   }
   check("every page fits and passes axe", true, `${Object.keys(pages).length} pages`);
-  if (pictures) {
-    await terminal(browser, "top", 160, 50);
-    await terminal(browser, "top-80x24", 80, 24);
-    return browser.close();
-  }
   await page.setViewport({ width: 1440, height: 900 });
 
   await page.goto(`${base}/jobs/${done}`);
@@ -206,13 +219,17 @@ async function main() {
   const bytes = await page.evaluate(async () => (await (await fetch(document.querySelector("a[download]").href)).arrayBuffer()).byteLength);
   check("files can be downloaded", bytes > 100, `${bytes} bytes`);
 
+  const viewer = await open();
+  await signIn(viewer, tokens.viewer);
+  await analysis.test({ page, viewer, base, fleetune, check, wait, expectErrors: (text) => { expected = text; } }, { ...study, long });
+
   // Three jobs are chosen and compared, and one of them is stopped meanwhile.
   const day = [["=1+1", 3e-3, 40], ["<i>fast</i>", 1e-2, 40], ["endless", 1e-3, 200000]].map(([name, learning_rate, max_steps]) => submit(name, { learning_rate, max_steps, eval_steps: 10, save_steps: 10 }));
   await page.goto(`${base}/jobs`);
   for (const id of day) await (await page.waitForSelector(`.choose[value="${id}"]`)).click();
   await Promise.all([page.waitForNavigation(), page.click("#compare")]);
   const statuses = () => page.$$eval("#jobs .status", (cells) => cells.map((cell) => cell.textContent).sort().join());
-  await wait("three held-out curves", async () => (await page.$$("#overlay path.held")).length === 3 && await statuses() === "running,succeeded,succeeded", 120);
+  await wait("three held-out curves", async () => (await page.$$("[data-chart=loss] .held path.line")).length === 3 && await statuses() === "running,succeeded,succeeded", 120);
   const tab = await page.browserContext().newPage();
   await tab.goto(`${base}/jobs/${day[2]}`);
   await tab.locator("#stop").click();
@@ -224,12 +241,12 @@ async function main() {
   fleetune(["job", "cancel", String(resumed.id)]);
   await tab.close();
   await wait("the stopped job", async () => await statuses() === "stopped,succeeded,succeeded");
-  const strokes = await page.evaluate((ids) => ids.map((id) => $$(`#overlay path[data-id="${id}"]`).map((line) => getComputedStyle(line).stroke)), day);
+  const strokes = await page.evaluate((ids) => ids.map((id) => $$(`[data-chart=loss] [data-id="${id}"] path.line`).map((line) => getComputedStyle(line).stroke)), day);
   check("each job has two curves of one colour", strokes.every((it) => it.length === 2 && it[0] === it[1]) && new Set(strokes.flat()).size === 3, strokes.join(" "));
   const compared = fleetune(["compare", ...day.map(String)]), headings = await text(page, "#jobs thead");
   const ranked = await page.$$eval("#jobs tbody tr", (rows) => rows.map((row) => `${row.dataset.id} ${row.querySelector("b").textContent}`).join());
   check("the page has the table of the command", ranked === compared.jobs.map((job) => `${job.id} ${job.name}`).join() && compared.keys.join() === "learning_rate,max_steps" && compared.keys.every((key) => headings.includes(key)), ranked);
-  const training = () => page.$eval("#overlay path.training", (line) => line.getAttribute("d")), smoothed = await training();
+  const training = () => page.$eval("[data-chart=loss] .training path.line", (line) => line.getAttribute("d")), smoothed = await training();
   await page.focus("#smoothing");
   await page.keyboard.press("Home");
   check("smoothing can be turned off", await training() !== smoothed);
@@ -238,9 +255,9 @@ async function main() {
 
   // A job that learns from rewards shows them first, and its answers as text.
   await page.goto(`${base}/jobs/${rewarded}`);
-  await page.waitForSelector("#kl path.line");
+  await page.waitForSelector("[data-chart=kl] path.line");
   const figures = await page.$$eval("#figures dt", (names) => names.map((name) => name.textContent).join());
-  check("reward comes first", figures.startsWith("Reward,Held-out reward,KL,Answer length") && !/loss/i.test(figures) && await text(page, "#loss-title") === "Reward", figures);
+  check("reward comes first", figures.startsWith("Reward,Held-out reward,KL,Answer length") && !/loss/i.test(figures) && await text(page, "#leading h3") === "Reward", figures);
   const { answers: sent } = fleetune(["job", "show", String(rewarded)]).samples;
   const rewards = await page.$$eval("#samples td.n", (cells) => cells.map((cell) => Number(cell.textContent)));
   check("sample answers have their rewards", sent.length === 4 && rewards.join() === sent.map((it) => it.reward).join() && await text(page, "#samples tbody th") === sent[0].prompt, rewards.join());
@@ -309,8 +326,6 @@ async function main() {
 
   // A viewer cannot cancel; the admin can.
   expected = "403";
-  const viewer = await open();
-  await signIn(viewer, tokens.viewer);
   await viewer.goto(`${base}/`);
   await viewer.waitForSelector("h1");
   check("a viewer has no button for new jobs", await viewer.$('a[href="/new"]') === null);
@@ -318,7 +333,7 @@ async function main() {
   check("a viewer cannot cancel", refused === 403, refused);
   for (const where of ["/jobs", `/sweeps/${sweep}`]) {
     await viewer.goto(base + where);
-    await viewer.waitForSelector("td.chooses");
+    await viewer.waitForSelector(".chooses");
     check(`${where} offers a viewer no job of others`, await viewer.$('.choose, td a[href^="/jobs/"]') === null);
   }
   expected = null;
@@ -346,7 +361,7 @@ async function main() {
 }
 
 main()
-  .catch((error) => check(String(error.stack), false))
+  .catch((error) => check(String(error.stack), false, error.stdout))
   .finally(() => {
     for (const child of running) child?.kill("SIGKILL");
     if (failures.length === 0) fs.rmSync(folder, { recursive: true, force: true, maxRetries: 3 });

@@ -1,5 +1,5 @@
 //! Paged lists of jobs. The cost of a page depends on its length, not on the number of jobs.
-//! A filter by sweep or name visits the jobs of that sweep or name.
+//! A filter by sweep, name or tag visits the jobs that have it.
 //!
 //! The last steps of running jobs are not replicated: the caller adds them.
 
@@ -22,9 +22,20 @@ const PAGE_BYTES_MAX: usize = 8 << 20;
 /// Returns one page of the jobs that pass a filter, newest first.
 #[must_use]
 pub fn page(state: &State, liveness: &Liveness, filter: &JobFilter) -> JobPage {
+    page_for(state, liveness, filter, &|_| true)
+}
+
+/// Returns the same for a reader. Tags are private, so they match only jobs that it `can_read`.
+#[must_use]
+pub fn page_for(
+    state: &State,
+    liveness: &Liveness,
+    filter: &JobFilter,
+    can_read: &dyn Fn(&Job) -> bool,
+) -> JobPage {
     let limit = filter.limit.map_or(PAGE_JOBS_MAX, |limit| PAGE_JOBS_MAX.min(limit as usize));
     // One extra job shows whether there is another page.
-    let (ids, total) = newest(state, filter, limit + 1);
+    let (ids, total) = newest(&matching(state, filter, can_read), filter, limit + 1);
     let context = ExplainContext::new(state, liveness);
     let (mut jobs, mut bytes) = (Vec::new(), 0);
     for job in ids.iter().take(limit).filter_map(|id| state.job(*id)) {
@@ -73,6 +84,12 @@ pub fn queue(state: &State, liveness: &Liveness, limit: u32) -> JobPage {
     JobPage { jobs, total: state.in_phase(JobPhase::Queued).len() as u64, next: None }
 }
 
+/// Returns the tags of the jobs that a reader `can_read`, in order.
+pub fn tags(state: &State, can_read: impl Fn(JobId) -> bool) -> Vec<&str> {
+    let readable = state.lists().tags().filter(|(_, jobs)| jobs.iter().copied().any(&can_read));
+    readable.map(|(tag, _)| tag.as_str()).collect()
+}
+
 /// Returns the named jobs without the reason they wait. Unknown jobs are omitted.
 #[must_use]
 pub fn named(state: &State, liveness: &Liveness, ids: &BTreeSet<JobId>) -> Vec<JobSummary> {
@@ -82,8 +99,7 @@ pub fn named(state: &State, liveness: &Liveness, ids: &BTreeSet<JobId>) -> Vec<J
 }
 
 /// Returns the newest jobs of a page, and the number of jobs that pass the filter on all pages.
-fn newest(state: &State, filter: &JobFilter, count: usize) -> (Vec<JobId>, u64) {
-    let sets = matching(state, filter);
+fn newest(sets: &[OrdSet<JobId>], filter: &JobFilter, count: usize) -> (Vec<JobId>, u64) {
     let total = sets.iter().map(|jobs: &OrdSet<JobId>| jobs.len() as u64).sum();
     let end = filter.after.unwrap_or(JobId(u64::MAX));
     let older = sets.iter().flat_map(|jobs| jobs.range(..end).rev().take(count));
@@ -94,7 +110,11 @@ fn newest(state: &State, filter: &JobFilter, count: usize) -> (Vec<JobId>, u64) 
 }
 
 /// Returns the jobs that pass a filter, as disjoint sets.
-fn matching(state: &State, filter: &JobFilter) -> Vec<OrdSet<JobId>> {
+fn matching(
+    state: &State,
+    filter: &JobFilter,
+    can_read: &dyn Fn(&Job) -> bool,
+) -> Vec<OrdSet<JobId>> {
     let is_wanted = |phase: &JobPhase| {
         (filter.phases.is_empty() || filter.phases.contains(phase))
             && (!filter.results || *phase == JobPhase::Succeeded)
@@ -106,6 +126,7 @@ fn matching(state: &State, filter: &JobFilter) -> Vec<OrdSet<JobId>> {
             && (job.has_result() || !filter.results)
             && filter.name.as_ref().is_none_or(|name| job.spec.name == *name)
             && filter.user.as_ref().is_none_or(|user| job.spec.user == *user)
+            && (filter.tags.is_empty() || (job.annotation.has_tags(&filter.tags) && can_read(job)))
             && !(is_by_owner && job.spec.server().is_some())
     };
     let passing = |id: &JobId| state.job(*id).is_some_and(passes);
@@ -113,6 +134,9 @@ fn matching(state: &State, filter: &JobFilter) -> Vec<OrdSet<JobId>> {
     match (&filter.sweep, &filter.name) {
         (Some(sweep), _) => vec![state.in_sweep(sweep).into_iter().filter(passing).collect()],
         (None, Some(name)) => vec![state.lists().named(name).filter(passing).collect()],
+        (None, None) if !filter.tags.is_empty() => {
+            vec![state.lists().tagged(&filter.tags[0]).into_iter().filter(passing).collect()]
+        }
         (None, None) if is_by_owner => {
             let users = state.lists().of_users(filter.user.as_deref()).into_iter();
             let lists = users.flat_map(|jobs| phases().map(move |phase| (jobs, phase)));
@@ -136,5 +160,7 @@ fn bytes_of(job: &JobSummary) -> usize {
     let keys: usize = job.sweep_keys.iter().map(|(key, value)| key.len() + value.len()).sum();
     let files = |artifact: &Artifact| artifact.files.len() * FILE_BYTES;
     let message = job.failure.as_ref().map_or(0, |failure| failure.message.len());
-    200 + job.name.len() + keys + message + job.artifact.as_ref().map_or(0, files)
+    let tags: usize = job.annotation.tags.iter().map(String::len).sum();
+    let texts = job.name.len() + tags + job.annotation.note.len();
+    200 + texts + keys + message + job.artifact.as_ref().map_or(0, files)
 }

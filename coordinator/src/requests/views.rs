@@ -1,6 +1,6 @@
 //! Views of the fleet for one caller. Every list that leaves the coordinator comes from here.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -9,6 +9,7 @@ use fleetune_scheduler::state::compat::{listed_sweep, listed_sweeps};
 use fleetune_scheduler::state::{Refusal, State};
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::{Liveness, explain, list, pipeline, sweep, view};
+use fleetune_shared::recipe::eval_metric_name;
 use fleetune_shared::view::{
     AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary, JobView,
 };
@@ -92,7 +93,8 @@ impl<'a> Views<'a> {
 
     /// Returns one page of the jobs that match a filter.
     pub(crate) fn page(&self, filter: &JobFilter) -> JobPage {
-        let page = list::page(&self.state, &self.liveness, filter);
+        let page =
+            list::page_for(&self.state, &self.liveness, filter, &|job| self.caller.can_read(job));
         JobPage { jobs: self.listed(page.jobs), ..page }
     }
 
@@ -114,12 +116,33 @@ impl<'a> Views<'a> {
             let job = self.state.job(summary.id)?;
             self.coordinator.journal.add_listed_progress(&mut summary);
             if let Some(scores) = job.result_scores() {
-                self.coordinator.journal.add_listed_scores(&mut summary, scores);
+                self.coordinator.journal.add_listed_scores(
+                    &mut summary,
+                    scores,
+                    job.spec.measures_tasks(),
+                );
             }
             summary.expected_end_ms = expected_end_ms(job, summary.steps, now_ms);
             Some(if self.caller.can_read(job) { summary } else { public::summary(job, summary) })
         };
         jobs.into_iter().filter_map(visible).collect()
+    }
+
+    /// Returns the finite held-out metrics of a listed job that the caller may read. The scores of
+    /// an evaluation job get the prefix `eval_` too.
+    pub(crate) fn held_out(&self, listed: &JobSummary) -> BTreeMap<String, f64> {
+        let Some(job) = self.state.job(listed.id).filter(|job| self.caller.can_read(job)) else {
+            return BTreeMap::new();
+        };
+        let mut all = self.coordinator.journal.held_out(listed, job.result_scores());
+        all.extend(listed.results.iter().map(|(name, value)| (eval_metric_name(name), *value)));
+        all.retain(|name, value| name.starts_with("eval_") && value.is_finite());
+        all
+    }
+
+    /// Returns the tags of the jobs that the caller may read.
+    pub(crate) fn tags(&self) -> Vec<&str> {
+        list::tags(&self.state, |id| self.can_read(id))
     }
 
     /// Explains the current phase of a job.

@@ -8,25 +8,28 @@ use axum::body::Body;
 use axum::extract::{Path, Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use fleetune_scheduler::sweep::idle_warning;
+use fleetune_card::README;
+use fleetune_scheduler::sweep::{best_values, idle_warning};
 use fleetune_scheduler::time_left::expected_end_ms;
+use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
 use fleetune_shared::{
-    ArtifactFile, BlobHash, ByteSize, EvalSpec, FileName, Input, InputRole, JobId, JobSpec, Role,
-    StepMetrics, Submission, SweepChange, SweepView, Weights, Work, written_recipe,
+    ArtifactFile, ArtifactKind, BlobHash, ByteSize, EvalSpec, FileName, Input, InputRole, JobId,
+    JobSpec, Role, StepMetrics, Submission, SweepChange, SweepView, Weights, Work, written_recipe,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::task::spawn_blocking;
 use tokio_stream::StreamExt;
 
+use super::curves::{POINTS_MAX, Zoom, curves};
 use super::new_job::submit_all;
 use super::{Web, WebError};
 use crate::cluster;
 use crate::error::Error;
 use crate::journal::LogLine;
 use crate::requests::reference::one_job;
-use crate::requests::{Caller, Identity, Views, control, sweeps, views};
+use crate::requests::{Caller, Identity, Views, control, model_card, sweeps, views};
 
 type JsonReply = Result<Json<Value>, WebError>;
 
@@ -34,8 +37,6 @@ type JsonReply = Result<Json<Value>, WebError>;
 const QUEUE_SHOWN: u32 = 200;
 /// Maximum number of failed jobs in the overview.
 const FAILED_SHOWN: u32 = 10;
-/// Maximum number of points of a curve.
-pub(super) const POINTS_MAX: usize = 400;
 /// Maximum number of results that answer one question.
 const COMPARED_RESULTS_MAX: usize = 4;
 /// Maximum length of an answer.
@@ -88,31 +89,6 @@ pub(super) async fn fleet(
     Ok(Json(fleet))
 }
 
-#[derive(Deserialize)]
-pub(super) struct JobsQuery {
-    /// Jobs older than this one.
-    after: Option<u64>,
-    phase: Option<JobPhase>,
-    limit: Option<u32>,
-}
-
-pub(super) async fn jobs(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
-    Query(query): Query<JobsQuery>,
-) -> JsonReply {
-    let filter = JobFilter {
-        phases: query.phase.into_iter().collect(),
-        after: query.after.map(JobId),
-        limit: query.limit,
-        ..JobFilter::default()
-    };
-    let page = views::read(&web.coordinator, &caller, move |views| views.page(&filter)).await?;
-    Ok(Json(json!({
-        "jobs": page.jobs, "total": page.total, "next": page.next, "visitor": visitor(&caller),
-    })))
-}
-
 /// Returns the adapters and models of the visitor's jobs, and what their recipes call their inputs.
 pub(super) async fn results(
     State(web): State<Web>,
@@ -138,7 +114,7 @@ pub(super) async fn results(
 }
 
 /// Returns at most [`POINTS_MAX`] steps. Evaluations are kept. Losses and the metrics of answers
-/// are the mean of the steps between two points.
+/// are the mean of the steps between two points. Released programs read them; the page draws [`curves`].
 pub(super) fn downsample(steps: &[StepMetrics]) -> Vec<Value> {
     let size = steps.len().div_ceil(POINTS_MAX).max(1);
     let point = |steps: &[StepMetrics]| {
@@ -187,8 +163,10 @@ pub(super) fn progress(views: &Views<'_>, id: JobId) -> Value {
     let is_owner = job.as_ref().is_some_and(|job| views.caller.owns(&job.user));
     let earlier = job.as_ref().and_then(|job| job.resumed_from);
     let scores = job.as_ref().and_then(|job| job.result_scores());
+    let evaluators = job.iter().flat_map(|job| &job.evaluations).filter(|id| views.can_read(**id));
     json!({
         "job": job,
+        "evaluated_by": evaluators.collect::<Vec<_>>(),
         "scores": scores.map(|scores| coordinator.journal.complete_scores(id, scores)),
         "evaluation": coordinator.journal.last_evaluation(id),
         "is_owner": is_owner,
@@ -204,6 +182,7 @@ pub(super) async fn job(
     State(web): State<Web>,
     Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
+    Query(zoom): Query<Zoom>,
 ) -> JsonReply {
     web.coordinator.node.read_barrier().await?;
     let id = one_job(&web.coordinator, &caller, &id)?;
@@ -217,11 +196,17 @@ pub(super) async fn job(
         let mut found = progress(views, id);
         found["explanation"] = json!(why);
         let spec = coordinator.state(|state| state.job(id).map(|job| job.spec.to_spec()));
+        if let Some(evaluated) = spec.as_ref().and_then(Evaluated::of) {
+            found["evaluates"] = json!(evaluated);
+            found["evaluates"]["can_read"] =
+                evaluated.job.is_some_and(|it| views.can_read(it)).into();
+        }
         let written = spec.and_then(|it| Some(written_recipe(it.recipe()?.file(), &it.inputs)));
         found["written_recipe_json"] = json!(written.map(|file| json!(file).to_string()));
         found["log"] = json!(log);
         found["samples"] = json!(coordinator.journal.samples(id));
         found["log_lines"] = json!(count);
+        found["curves"] = json!(curves(&steps, zoom));
         found["steps"] = json!(downsample(&steps));
         found
     })
@@ -257,8 +242,16 @@ pub(super) async fn file(
     let id = one_job(&web.coordinator, &caller, &id)?;
     require(&web, &caller, id, "read its files")?;
     let view = views::read(&web.coordinator, &caller, move |views| views.job(id)).await?;
-    let artifact =
-        view.and_then(|view| if weights.is_some() { view.weights(weights) } else { view.artifact });
+    let artifact = view.as_ref().and_then(|view| {
+        if weights.is_some() { view.weights(weights) } else { view.artifact.clone() }
+    });
+    if let (README, Some(job), Some(weights)) = (name.as_str(), &view, &artifact)
+        && weights.kind != ArtifactKind::Report
+    {
+        let text = model_card::readme(&web.coordinator, &caller, job, weights).await?;
+        let attachment = format!("attachment; filename=\"{README}\"");
+        return Ok(([(header::CONTENT_DISPOSITION, attachment)], text).into_response());
+    }
     let mut files = artifact.into_iter().flat_map(|artifact| artifact.files);
     let file = files.find(|file| file.name.as_str() == name);
     let file = file.ok_or_else(|| Error::Invalid(format!("job {id} has no file `{name}`")))?;
@@ -319,10 +312,11 @@ pub(super) async fn ask(
     Ok(Json(json!({"ids": ids, "warnings": warnings})))
 }
 
-/// Returns a sweep with the job of its best trial.
-fn with_best(sweep: &SweepView) -> Value {
+/// Returns a sweep with the job and the values of its best trial.
+fn with_best(views: &Views<'_>, sweep: &SweepView) -> Value {
     let mut value = json!(sweep);
     value["best"] = json!(sweep.best().and_then(|best| best.job));
+    value["best_values"] = json!(best_values(sweep, &views.idle_keys(&sweep.name)));
     value
 }
 
@@ -330,8 +324,8 @@ pub(super) async fn sweeps(
     State(web): State<Web>,
     Extension(caller): Extension<Caller>,
 ) -> JsonReply {
-    let sweeps = views::read(&web.coordinator, &caller, |views| views.sweeps()).await?;
-    let sweeps: Vec<Value> = sweeps.iter().map(with_best).collect();
+    let all = |views: &Views<'_>| views.sweeps().iter().map(|it| with_best(views, it)).collect();
+    let sweeps: Vec<Value> = views::read(&web.coordinator, &caller, all).await?;
     Ok(Json(json!({"sweeps": sweeps, "visitor": visitor(&caller)})))
 }
 
@@ -356,7 +350,7 @@ pub(super) async fn sweep(
         let idle = views.idle_keys(&sweep.name);
         let warnings: Vec<_> = idle.iter().map(|key| idle_warning(key)).collect();
         Ok(json!({
-            "sweep": with_best(&sweep), "ranked": ranked, "jobs": jobs, "curves": curves,
+            "sweep": with_best(views, &sweep), "ranked": ranked, "jobs": jobs, "curves": curves,
             "idle_keys": idle, "warnings": warnings,
         }))
     })

@@ -6,13 +6,15 @@ use axum::extract::{Query, State};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use fleetune_scheduler::compare::{Comparison, Order, Run, to_csv};
+use fleetune_scheduler::compare::{Comparison, Order, Run, contest, to_csv};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::api::{POINTS_MAX, downsample, visitor};
+use super::api::{downsample, visitor};
+use super::curves::{self, POINTS_MAX, Zoom};
 use super::{Web, WebError};
 use crate::error::Error;
+use crate::requests::answers::test_differences;
 use crate::requests::comparison::{JOBS_MAX, Request, comparison};
 use crate::requests::reference::all_jobs;
 use crate::requests::{Caller, Views, views};
@@ -57,19 +59,25 @@ pub(super) async fn json(
     State(web): State<Web>,
     Extension(caller): Extension<Caller>,
     Query(query): Query<CompareQuery>,
+    Query(zoom): Query<Zoom>,
 ) -> Result<Json<Value>, WebError> {
-    let read = move |views: &Views<'_>| -> Result<Value, Error> {
+    let read = move |views: &Views<'_>| -> Result<_, Error> {
         let (comparison, runs) = comparison(views, &query.request(views)?)?;
         let first = comparison.jobs.iter().take(CURVES_MAX);
         let first = first.filter_map(|row| runs.iter().find(|run| run.job.id == row.id));
-        let curves: Vec<Value> = first.map(|run| curves(views, run, &comparison)).collect();
-        Ok(json!({"comparison": comparison, "curves": curves, "visitor": visitor(views.caller)}))
+        let curves: Vec<Value> = first.map(|run| curves(views, run, &comparison, zoom)).collect();
+        Ok((contest(&runs, &comparison), comparison, curves))
     };
-    Ok(Json(views::read(&web.coordinator, &caller, read).await??))
+    let (contest, mut comparison, curves) = views::read(&web.coordinator, &caller, read).await??;
+    let differences = test_differences(&web.coordinator, contest, &mut comparison).await;
+    Ok(Json(json!({
+        "comparison": comparison, "curves": curves, "differences": differences,
+        "visitor": visitor(&caller),
+    })))
 }
 
-/// Returns the training steps of a run, and the held-out curves that the page draws.
-fn curves(views: &Views<'_>, run: &Run, comparison: &Comparison) -> Value {
+/// Returns the `points` that the page draws of a run. Released programs read the other keys.
+fn curves(views: &Views<'_>, run: &Run, comparison: &Comparison, zoom: Zoom) -> Value {
     let thinned = |curve: BTreeMap<u64, f64>| {
         let points: Vec<(u64, f64)> = curve.into_iter().collect();
         let parts = points.chunks(points.len().div_ceil(POINTS_MAX).max(1));
@@ -80,8 +88,14 @@ fn curves(views: &Views<'_>, run: &Run, comparison: &Comparison) -> Value {
         .filter(|(name, _)| drawn.contains(&name.as_str()))
         .map(|(name, curve)| (name, thinned(curve)))
         .collect();
-    let steps = downsample(&views.coordinator.journal.steps(run.job.id));
-    json!({"id": run.job.id, "steps": steps, "held_out": held_out})
+    let steps = views.coordinator.journal.steps(run.job.id);
+    let (mut points, evaluated) = (curves::curves(&steps, zoom), run.held_out_curves());
+    points.retain(|name, _| matches!(*name, "loss" | "reward") || name.starts_with("eval_"));
+    // The totals remain if the file of steps is lost.
+    for (name, curve) in &evaluated {
+        points.entry(name).or_insert_with(|| curves::thinned(curve.clone(), zoom));
+    }
+    json!({"id": run.job.id, "points": points, "steps": downsample(&steps), "held_out": held_out})
 }
 
 /// Sends the table as a file.

@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::api::{self, downsample, require};
+use super::curves::{Zoom, curves};
 use super::{Web, WebError};
 use crate::error::Error;
 use crate::journal::LogLine;
@@ -119,6 +120,7 @@ pub(super) async fn job(
             let steps = follower.steps();
             if !steps.is_empty() {
                 events.push(event("steps", &json!(downsample(&steps))));
+                events.push(event("curves", &json!(curves(&steps, Zoom::default()))));
             }
             let lines = follower.lines();
             if !lines.is_empty() {

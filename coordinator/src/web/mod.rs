@@ -9,10 +9,13 @@
 //!
 //! Every route needs a rule in `gate/routes.rs`. A browser keeps its token as a cookie.
 
+mod analysis;
 mod api;
 mod compare;
 mod control;
+mod curves;
 mod events;
+mod job_list;
 mod metrics;
 mod new_job;
 mod pages;
@@ -52,11 +55,14 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/login", post(sign_in::login))
         .route("/api/logout", post(sign_in::logout))
         .route("/api/fleet", get(api::fleet))
-        .route("/api/jobs", get(api::jobs).post(new_job::submit))
+        .route("/api/jobs", get(job_list::jobs).post(new_job::submit))
         .route("/api/jobs/{id}", get(api::job))
+        .route("/api/jobs/{id}/analysis", get(analysis::analysis))
+        .route("/api/jobs/{id}/answers", get(analysis::answers))
         .route("/api/jobs/{id}/cancel", post(api::cancel))
         .route("/api/jobs/{id}/stop", post(control::stop))
         .route("/api/jobs/{id}/resume", post(control::resume))
+        .route("/api/jobs/{id}/annotation", post(control::annotate))
         .route("/api/jobs/{id}/files/{*name}", get(api::file))
         .route("/api/compare", get(compare::json))
         .route("/api/compare.csv", get(compare::csv))

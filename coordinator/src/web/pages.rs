@@ -29,10 +29,14 @@ macro_rules! assets {
     };
 }
 
-const ASSETS: [(&str, &str); 15] = assets![
+const ASSETS: [(&str, &str); 19] = assets![
     "style.css",
     "icon.svg",
     "common.js",
+    "scales.js",
+    "analysis.js",
+    "annotation.js",
+    "generated.js",
     "charts.js",
     "answers.js",
     "fleet.js",
@@ -74,6 +78,10 @@ fn page(title: &str, script: &str) -> String {
 <link rel="icon" href="{assets}/icon.svg">
 <link rel="stylesheet" href="{assets}/style.css">
 <script src="{assets}/common.js"></script>
+<script src="{assets}/scales.js" defer></script>
+<script src="{assets}/analysis.js" defer></script>
+<script src="{assets}/annotation.js" defer></script>
+<script src="{assets}/generated.js" defer></script>
 <script src="{assets}/charts.js" defer></script>
 <script src="{assets}/choice.js" defer></script>
 <script src="{assets}/answers.js" defer></script>

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::recipe::{Ranking, SweepGoal};
 use fleetune_shared::view::{JobPhase, JobView};
-use fleetune_shared::{BlobHash, Input, InputRole};
+use fleetune_shared::{BlobHash, Input, InputRole, InputSlot};
 
 use super::files::tagged;
 use super::report::{Measurement, Metric, MetricSource};
@@ -37,8 +37,13 @@ pub(super) fn measure(runs: &[Run]) -> (Vec<Metric>, Vec<BTreeMap<String, Measur
 /// Returns the direction in which a metric of a run improves.
 fn goal(run: &Run, name: &str) -> SweepGoal {
     let ranking = Ranking::of(run.recipe.file());
+    if ranking.metric == name { ranking.goal } else { usual_goal(name) }
+}
+
+/// Returns the direction in which a metric improves, unless a recipe says otherwise.
+#[must_use]
+pub fn usual_goal(name: &str) -> SweepGoal {
     match name {
-        _ if ranking.metric == name => ranking.goal,
         _ if name.ends_with("perplexity") || name.ends_with("kl") => SweepGoal::Minimize,
         _ => Ranking::by(name).goal,
     }
@@ -89,6 +94,15 @@ fn scores(run: &Run, data_names: &DataNames) -> Vec<(Metric, Measurement)> {
     scores
 }
 
+/// Returns the evaluation whose scores a run has for the file `data`.
+pub(super) fn evaluation_on<'a>(
+    run: &'a Run,
+    names: &DataNames,
+    data: &str,
+) -> Option<&'a JobView> {
+    scoring(run).filter(|evaluation| names[&contents(evaluation)] == data).last()
+}
+
 /// Iterates over the evaluations of the weights that an ended job has left: its result, or else its
 /// last checkpoint.
 fn scoring(run: &Run) -> impl Iterator<Item = &JobView> {
@@ -121,15 +135,18 @@ fn contents(evaluation: &JobView) -> Vec<BlobHash> {
 }
 
 /// Gives each content the name of its first file, and a hash if other contents have that name too.
-fn data_names(runs: &[Run]) -> DataNames {
+pub(super) fn data_names(runs: &[Run]) -> DataNames {
     let mut names = DataNames::new();
     for evaluation in runs.iter().flat_map(scoring) {
-        let name = || data(evaluation).map(|input| input.file.name.as_str()).collect::<Vec<_>>();
+        let rows = data(evaluation).filter(|input| matches!(input.slot(), InputSlot::Training(_)));
+        let name = || rows.map(|input| input.file.name.as_str()).collect::<Vec<_>>();
         names.entry(contents(evaluation)).or_insert_with(|| name().join("+"));
     }
     let unique = |(blobs, name): (&Vec<BlobHash>, &String)| {
         let is_shared = names.values().filter(|other| *other == name).count() > 1;
         let hash: String = blobs.iter().map(ToString::to_string).collect();
+        // Options, such as `--limit`, are files too, and may be the same for other rows.
+        let hash = if blobs.len() > 1 { blake3::hash(hash.as_bytes()).to_string() } else { hash };
         (blobs.clone(), if is_shared { tagged(name, &hash) } else { name.clone() })
     };
     names.iter().map(unique).collect()

@@ -6,6 +6,7 @@
 //!   held-out rows, tasks ─▶ warnings
 //! ```
 
+mod contest;
 mod csv;
 mod files;
 mod keys;
@@ -24,6 +25,8 @@ use std::collections::BTreeMap;
 use fleetune_shared::view::JobPhase;
 
 pub use self::csv::{csv_table, to_csv};
+pub use contest::{Contender, Contest, contest};
+pub use metrics::usual_goal;
 pub use order::UnknownColumn;
 pub use report::{Comparison, Measurement, Metric, MetricSource, Row, SeedGroup, Spread};
 pub use run::Run;

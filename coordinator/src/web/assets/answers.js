@@ -18,20 +18,15 @@ async function reply(request, waiting) {
 
 // Yields the first choice of each server-sent event.
 async function* choices(answer) {
-  const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
-  for (let unread = "", whole = false; ;) {
-    const { value, done } = await reader.read().catch(() => ({ done: true }));
-    if (done && whole) return;
-    if (done) throw new Error("the answer broke off; ask again");
-    const lines = (unread + value).split("\n");
-    unread = lines.pop();
-    for (const data of lines.filter((line) => line.startsWith("data:")).map((line) => line.slice(5).trim())) {
-      whole = data === "[DONE]";
-      const event = whole ? {} : JSON.parse(data);
-      if (event.error) throw new Error(event.error.message);
-      if (event.choices?.length) yield event.choices[0];
-    }
+  for await (const line of linesOf(answer)) {
+    if (!line.startsWith("data:")) continue;
+    const data = line.slice("data:".length).trim();
+    if (data === "[DONE]") return;
+    const event = JSON.parse(data);
+    if (event.error) throw new Error(event.error.message);
+    if (event.choices?.length) yield event.choices[0];
   }
+  throw new Error(BROKEN_OFF);
 }
 
 // Streams the answer of `model` into a column.

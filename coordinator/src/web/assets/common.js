@@ -14,17 +14,48 @@ const shown = (v) => v instanceof Html ? v.text : Array.isArray(v) ? v.map(shown
 const html = (parts, ...values) => new Html(parts.reduce((out, part, i) => out + shown(values[i - 1]) + part));
 // Shows `code` of a message in the font for code.
 const prose = (text) => String(text ?? "").split("`").map((part, i) => i % 2 ? html`<code>${part}</code>` : part);
+// Replaces the content of an element. Tables keep their position, and a control with an id the focus.
 const fill = (selector, content) => {
   const element = typeof selector === "string" ? $(selector) : selector;
+  const focus = element.contains(document.activeElement) && document.activeElement.id, lefts = $$(".scroll", element).map((box) => box.scrollLeft);
   element.innerHTML = shown(content);
+  $$(".scroll", element).forEach((box, i) => { if (lefts[i]) box.scrollLeft = lefts[i]; });
+  if (focus) document.getElementById(focus)?.focus({ preventScroll: true });
   return element;
 };
+// Control characters are shown by their numbers, so that none hides or reorders text.
+const visible = (text) => text.replace(/(?![\n\t])[\p{Cc}\p{Bidi_Control}]/gu, (c) => `\\u{${c.codePointAt(0).toString(16)}}`);
+const said = (text) => text?.trim() ? html`<p class="said">${visible(text)}</p>` : html`<p class="muted"><i>empty</i></p>`;
+const problem = (error) => html`<p class="bad" role="alert">${prose(error.message)}</p>`;
+const scrollTable = (label, head, body) => html`<div class="scroll" tabindex="0" role="region" aria-label="${label}"><table class="dense compared"><thead><tr>${head}</tr></thead><tbody>${body}</tbody></table></div>`;
+
+// The address holds the view, so that a link or a reload shows the same.
+const query = new URLSearchParams(location.search);
+const wholeNumber = (key) => /^\d{1,15}$/.test(query.get(key)) ? Number(query.get(key)) : null;
+// Sets keys of a query. A list repeats its key, and null removes it.
+function parameters(values, all = new URLSearchParams()) {
+  for (const [key, value] of Object.entries(values)) {
+    all.delete(key);
+    for (const one of [value ?? []].flat()) all.append(key, one);
+  }
+  return all;
+}
+const remember = (view) => history.replaceState(null, "", `${location.pathname}${`?${parameters(view, query)}`.replace(/\?$/, "").replaceAll("%2C", ",")}${location.hash}`);
+const remembered = (...keys) => Object.fromEntries(keys.map((key) => [key, query.getAll(key)]));
+const toggled = (list, item) => list.includes(item) ? list.filter((other) => other !== item) : [...list, item];
 
 // Numbers and times in words.
 const GiB = 2 ** 30, MINUTE = 60e3;
 let now = Date.now();
 const number = (n, digits = 0) => n.toLocaleString("en", { minimumFractionDigits: digits, maximumFractionDigits: digits });
 const loss = (n) => n === null || n === undefined ? "–" : number(n, 4);
+const measured = (n) => n && (Math.abs(n) < 1e-3 || Math.abs(n) >= 1e7) ? n.toExponential(2) : number(n, Math.abs(n) >= 1000 ? 0 : Math.abs(n) >= 100 ? 1 : 4);
+const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+const TITLES = { macro_f1: "Macro F1", kl: "KL", "completions/mean_length": "Answer length", "completions/clipped_ratio": "Share cut off", tokens_per_second: "Tokens/s", learning_rate: "Learning rate", grad_norm: "Gradient norm" };
+const metricTitle = (metric) => {
+  const name = metric.replace(/^eval_/, "");
+  return TITLES[name] ?? (name.includes("/") ? name : capital(name.replaceAll("_", " ")));
+};
 // Held-out loss of a job in a list, or its held-out reward.
 const heldOut = (job) => !job.rewards ? loss(job.eval_loss) : job.rewards.eval_reward === null ? "–" : `reward ${loss(job.rewards.eval_reward)}`;
 const heldOutHeading = (jobs) => jobs.some((job) => job.rewards) ? "Held-out loss or reward" : "Held-out loss";
@@ -42,6 +73,7 @@ const duration = (ms) => {
 const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB", { hour: "2-digit", minute: "2-digit" });
 const ago = (ms) => html`<time datetime="${new Date(ms).toISOString()}" title="${new Date(ms).toLocaleString("en-GB")}">${duration(now - ms)} ago</time>`;
 const bestTrial = ({ best, trials }) => best === null ? null : trials.find((trial) => trial.job === best);
+const bestValues = (sweep) => Object.entries(sweep.best_values).map(([key, value]) => `${key} ${value}`).join(", ");
 // A recipe as YAML.
 const yaml = (json) => Object.entries(JSON.parse(json)).map(([key, value]) => `${key}: ${typeof value === "string" && !/[:#{}[\],&*?|<>=!%@`'"\n]|^\s|\s$|^$/.test(value) && Number.isNaN(Number(value)) ? value : JSON.stringify(value)}`).join("\n");
 const sum = (estimate) => Object.values(estimate || {}).reduce((a, b) => a + b, 0);
@@ -70,6 +102,45 @@ async function api(path, body, options) {
   if (!answer.ok) throw new Error(data?.error?.message || `the coordinator answered ${answer.status}`);
   if (data?.now_ms) now = data.now_ms;
   return data;
+}
+
+// Yields the complete lines of a reply as they arrive.
+async function* linesOf(answer) {
+  const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+  try {
+    for (let unread = ""; ;) {
+      const { value, done } = await reader.read().catch(() => { throw new Error(BROKEN_OFF); });
+      if (done) return;
+      const lines = (unread + value).split("\n");
+      unread = lines.pop();
+      yield* lines;
+    }
+  } finally { reader.cancel().catch(() => { /* the connection has broken */ }); }
+}
+const BROKEN_OFF = "the answer broke off; ask again";
+
+// Returns a function that calls `load`. Calls during a request lead to one more, after a pause that spares the coordinator.
+function reloader(load, failed) {
+  let isLoading = false, isOutdated = false;
+  return async () => {
+    isOutdated = true;
+    if (isLoading) return;
+    isLoading = true;
+    while (isOutdated) {
+      isOutdated = false;
+      const begun = Date.now();
+      await load().catch(failed);
+      await new Promise((done) => setTimeout(done, Math.min(5000, 3 * (Date.now() - begun))));
+    }
+    isLoading = false;
+  };
+}
+
+// Buttons for the pages of a list. Each has the offset of its page as `data-offset`.
+function pager(name, offset, limit, total, count = limit) {
+  const button = (text, to, isThere) => html`<button id="${name}-${text.toLowerCase()}" ${isThere ? html`data-offset="${to}"` : html`aria-disabled="true"`}>${text}</button>`;
+  return (offset > 0 || total > count) && html`<p class="more actions">${button("Previous", Math.max(0, Math.min(offset, total) - limit), offset > 0)}${button("Next", offset + count, offset + count < total)}
+    ${offset < total && html`<span class="muted">${number(offset + 1)} to ${number(Math.min(total, offset + count))} of ${number(total)}</span>`}</p>`;
 }
 
 // Live updates. `handlers` has a function for each event. Three seconds without any event mean that the coordinator is gone.
@@ -159,9 +230,10 @@ const phaseOf = (job) => !(job.stopped || job.stop) || ["failed", "cancelled", "
 const setKeys = (job) => job.sweep ? "" : Object.entries(job.sweep_keys || {}).map(([key, value]) => `${key}=${value}`).join(" ");
 // Number and name of a job, as a link if the visitor may open it.
 function jobLink(job, href = `/jobs/${job.id}`) {
-  const text = html`<span>${job.id}</span> <b>${job.name}</b>${setKeys(job) && html` <span class="small">${setKeys(job)}</span>`}`;
+  const text = html`<span>${job.id}</span> <span class="name"><b>${job.name}</b>${setKeys(job) && html` <span class="small">${setKeys(job)}</span>`}</span>`;
   return job.private ? html`<span class="job">${text}</span>` : html`<a class="job" href="${href}">${text}</a>`;
 }
+const tagLinks = (tags = []) => tags.map((tag) => html`<a class="tag" href="/jobs?${parameters({ tag })}">${tag}</a> `);
 const gpuName = ({ name, device }) => `${name.replace("NVIDIA ", "").replace("GeForce ", "")}${device === "cpu" ? " (on CPU)" : ""}`;
 const placement = (job) => [job.agent, job.device === "cpu" && job.phase !== "queued" && "(CPU)"].filter(Boolean).join(" ");
 const estimatedFor = (device) => ({ cpu: "estimated for a CPU", cuda: "estimated for a GPU" })[device] || "estimated";

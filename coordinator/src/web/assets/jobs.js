@@ -1,39 +1,71 @@
-// Every job, newest first. Pages of 500 jobs are loaded; only the rows that are shown are in the page.
+// Every job. The coordinator filters and sorts all of them, and sends one page.
 "use strict";
-const query = new URLSearchParams(location.search);
 const PHASES = ["queued", "running", "paused", "succeeded", "failed", "cancelled", "pruned"];
-const PAGE = 500, colours = { failed: "bad", succeeded: "muted", cancelled: "muted", pruned: "muted", running: "good" };
-let all = [], next = null, total = 0, rows = 200;
+const PAGE = 100, colours = { failed: "bad", succeeded: "muted", cancelled: "muted", pruned: "muted", running: "good" };
+// Metrics that have a column until the visitor chooses others.
+const USUAL = ["eval_loss", "eval_reward", "eval_exact_match", "eval_acc", "eval_macro_f1"];
+const request = () => `/api/jobs?${parameters({ limit: PAGE, offset: wholeNumber("offset") ?? 0, ...remembered("find", "phase", "tag", "sort") })}`;
+const listed = (key) => (query.get(key) ?? "").split(",").filter(Boolean);
+let page;
 
-async function load() {
-  const phase = $("#phase")?.value ?? query.get("phase") ?? "";
-  const page = await api(`/api/jobs?limit=${PAGE}${phase && `&phase=${phase}`}${next ? `&after=${next}` : ""}`);
-  all = next ? [...all, ...page.jobs] : page.jobs;
-  ({ next, total } = page);
-  return page;
+const order = () => query.get("sort") || "-id";
+const sortKey = () => order().replace(/^-/, "");
+// Returns the columns. `first` is the order after the first click, which for a metric is best first.
+function columns() {
+  const names = query.has("columns") ? listed("columns") : USUAL.filter((name) => name in page.metrics);
+  const metric = (key) => ({ key, title: key, first: page.metrics[key] === "maximize" ? `-${key}` : key, isNumber: true, label: key, cell: (job) => key in job.metrics && measured(job.metrics[key]) });
+  return [{ key: "phase", title: "Phase", cell: (job) => html`<span class="${colours[job.phase]}">${phaseOf(job)}</span>` },
+    ...[...new Set([...names, ...sortKey() in page.metrics ? [sortKey()] : []])].map(metric),
+    { key: "steps", first: "-steps", title: "Steps", isNumber: true, label: "steps", cell: (job) => job.steps !== null && number(job.steps) },
+    { key: "user", title: "User", cell: (job) => job.user }, { key: "agent", title: "GPU", cell: placement },
+    { key: "ended_ms", first: "-ended_ms", title: "Ended", isNumber: true, cell: (job) => job.ended_ms && html`<span class="muted">${ago(job.ended_ms)}</span>` }];
 }
-function list() {
-  const words = $("#find").value.toLowerCase().split(/\s+/);
-  const found = all.filter((job) => words.every((word) => `${job.id} ${job.name} ${job.user} ${job.agent || ""} ${job.sweep || ""}`.toLowerCase().includes(word)));
-  $("#count").textContent = words.join("") ? `${many(found.length, "job")} of the last ${number(all.length)}` : many(total, "job");
-  $("#held-out").textContent = heldOutHeading(found);
-  $("#more").hidden = found.length <= rows && !next;
-  fill("tbody", found.length ? found.slice(0, rows).map((job) => html`<tr role="row"><td role="cell" class="chooses">${choiceBox(job)}${jobLink(job)}</td><td role="cell" class="inline ${colours[job.phase]}">${phaseOf(job)}</td><td role="cell" class="inline">${job.user}</td><td role="cell" class="inline">${placement(job)}</td>
-    <td role="cell" class="n inline">${heldOut(job)}</td><td role="cell" class="n muted inline">${job.ended_ms && ago(job.ended_ms)}</td></tr>`) : html`<tr><td colspan="6" class="muted">${all.length ? "No job matches." : "No job yet."}</td></tr>`);
+const NAMES = [{ key: "id", first: "-id", title: "Job" }, { key: "name", title: "Name" }];
+function heading(...some) {
+  const isDescending = order().startsWith("-");
+  const button = ({ key, title, first = key }) => html`<button class="sort" id="sort-${key}" data-sort="${key !== sortKey() ? first : isDescending ? key : `-${key}`}">${title}${key === sortKey() && html`<span aria-hidden="true">${isDescending ? "↓" : "↑"}</span>`}</button>`;
+  return html`<th role="columnheader" class="${some[0].isNumber && "n"}" ${some.some(({ key }) => key === sortKey()) && html`aria-sort="${isDescending ? "descending" : "ascending"}"`}>${some.map(button)}</th>`;
 }
-async function restart() { next = null; rows = 200; await load(); list(); }
+const tagButton = (tag, id) => html`<button class="tag" id="tag-${id}-${tag}" data-tag="${tag}" aria-pressed="${listed("tag").includes(tag)}">${tag}</button> `;
 
-start("Jobs", "/api/jobs?limit=0", async () => {
+function draw() {
+  const all = columns(), isFiltered = ["find", "phase", "tag"].some((key) => query.has(key));
+  // Here a trial shows its values, as a job outside a sweep does.
+  const row = (job) => html`<tr role="row" data-id="${job.id}"><td role="cell"><div class="labelled"><span class="chooses">${choiceBox(job)}${jobLink({ ...job, sweep: null })}</span>${job.tags.map((tag) => tagButton(tag, job.id))}</div>${job.note && html`<p class="brief muted small" title="${visible(job.note)}">${visible(job.note)}</p>`}</td>
+    ${all.map(({ isNumber, label, cell }) => html`<td role="cell" class="inline ${isNumber ? "n" : "nowrap"}" ${label && html`data-label="${label}"`}>${cell(job)}</td>`)}</tr>`;
+  $("#count").textContent = many(page.total, "job");
+  fill("#tags", [...new Set([...page.tags, ...listed("tag")])].sort().map((tag) => tagButton(tag, "all")));
+  fill("#metrics", [...new Set([...Object.keys(page.metrics), ...listed("columns")])].map((name) => html`<label class="pick"><input type="checkbox" id="column-${name}" value="${name}" ${all.some(({ key }) => key === name) && html`checked`} ${name === sortKey() && html`disabled`}> ${name}</label>`));
+  $("#columns").hidden = !$("#metrics input");
+  fill("#list", html`<div class="scroll"><table role="table" class="stack dense sortable"><thead><tr role="row">${heading(...NAMES)}${all.map((column) => heading(column))}</tr></thead><tbody>${page.jobs.map(row)}</tbody></table></div>
+    ${!page.total && html`<p class="empty">${isFiltered ? "No job matches." : "No job yet."}</p>`}${pager("jobs", wholeNumber("offset") ?? 0, PAGE, page.total)}`);
+}
+const reload = reloader(async () => {
+  const asked = request();
+  page = await api(asked);
+  if (asked === request()) draw();
+}, (error) => fill("#list", problem(error)));
+function change(view) {
+  remember({ offset: null, ...view });
+  reload();
+}
+
+start("Jobs", request(), (first) => {
   fill("#main", html`<div class="head"><div><h1>Jobs</h1></div></div>
-    <form class="filters" role="search"><label class="hidden" for="find">Find</label><input id="find" type="search" placeholder="Number, name, user or GPU" value="${query.get("find")}" autocomplete="off">
+    <div class="filters" role="search"><label class="hidden" for="find">Find</label><input id="find" type="search" placeholder="Name, tag, note, user or GPU" value="${query.get("find")}" autocomplete="off">
       <label class="hidden" for="phase">Phase</label><select id="phase"><option value="">Any phase</option>${PHASES.map((phase) => html`<option ${phase === query.get("phase") && html`selected`}>${phase}</option>`)}</select>
-      <span class="muted" id="count" role="status"></span><span id="choice"></span></form>
-    <table role="table" class="stack dense"><thead><tr role="row"><th role="columnheader">Job</th><th role="columnheader">Phase</th><th role="columnheader">User</th><th role="columnheader">GPU</th><th role="columnheader" class="n" id="held-out">Held-out loss</th><th role="columnheader" class="n">Ended</th></tr></thead><tbody></tbody></table>
-    <p class="more"><button id="more">Show more</button></p>`);
-  await restart();
+      <button id="columns" aria-expanded="false" aria-controls="metrics">Columns</button><span class="muted" id="count" role="status"></span><span id="choice"></span></div>
+    <div class="filters" id="metrics" role="group" aria-label="Columns" hidden></div><div class="filters" id="tags" role="group" aria-label="Filter by tag"></div><div id="list"></div>`);
+  page = first;
+  draw();
   drawChoice(html`<span class="muted">Choose jobs to compare them</span>`);
-  $("#find").oninput = () => { rows = 200; list(); };
-  $("#phase").onchange = restart;
-  $(".filters").onsubmit = (e) => e.preventDefault();
-  $("#more").onclick = async () => { rows += 200; if (rows > all.length && next) await load(); list(); };
+  $("#find").oninput = $("#phase").onchange = ({ target }) => change({ [target.id]: target.value || null });
+  $("#columns").onclick = () => $("#columns").setAttribute("aria-expanded", !$("#metrics").toggleAttribute("hidden"));
+  $("#metrics").onchange = () => { remember({ columns: $$("#metrics :checked").map((box) => box.value).join() }); draw(); };
+  $("#main").onclick = ({ target }) => {
+    const { sort, tag, offset } = target.closest("button")?.dataset ?? {};
+    if (sort) change({ sort });
+    if (tag) change({ tag: toggled(listed("tag"), tag).join() || null });
+    if (offset) { change({ offset }); scrollTo(0, 0); }
+  };
 });

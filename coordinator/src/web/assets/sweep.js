@@ -3,35 +3,33 @@
 const name = location.pathname.split("/").pop();
 const numeric = (text) => text !== undefined && text !== "" && !Number.isNaN(Number(text)) ? Number(text) : null;
 
-function draw({ sweep, ranked, jobs, curves, idle_keys, warnings }) {
+function draw({ sweep, ranked, jobs, curves, warnings }) {
   const rung = sweep.rungs.length - 1, last = (trial) => trial.results.at(-1);
   const order = ranked.map((index) => sweep.trials[index]), keys = [...new Set(sweep.trials.flatMap((trial) => Object.keys(trial.values)))].sort();
-  const best = bestTrial(sweep), bestValues = Object.entries(best?.values ?? {}).filter(([key]) => !idle_keys.includes(key));
+  const best = bestTrial(sweep);
   const byId = new Map(jobs.map((job) => [job.id, job])), jobOf = (trial) => byId.get(trial.job);
   const phase = (trial) => trial.excluded ? "excluded" : jobOf(trial) ? phaseOf(jobOf(trial)) : "";
   const count = (wanted) => sweep.trials.filter((trial) => phase(trial) === wanted).length;
   const value = (trial) => last(trial) ? last(trial).value === null ? "diverged" : loss(last(trial).value) : "–";
   const action = (change, text) => html`<button data-change="${change}">${text}</button>`;
   fill("#main", html`<div class="head"><div><h1>${sweep.name}${best && `: best ${sweep.metric} ${value(best)}`}</h1>
-      <p class="muted">${bestValues.length > 0 && `${bestValues.map(([key, v]) => `${key} ${v}`).join(", ")}. `}${sweep.trials.length} of ${sweep.trials_max} trials by ${sweep.strategy}: ${["succeeded", "stopped", "pruned", "running", "stopping", "paused", "queued", "failed", "excluded"].filter(count).map((p) => `${count(p)} ${p}`).join(", ")}. ${number(sweep.gpu_ms / 3.6e6, 2)} GPU-hours. Ranked by ${sweep.metric}, ${sweep.goal === "maximize" ? "higher" : "lower"} is better.</p>${sweep.note && html`<p class="warn">${sweep.note}</p>`}${warnings.map((text) => html`<p class="warn">${prose(text)}</p>`)}</div>
+      <p class="muted">${bestValues(sweep) && `${bestValues(sweep)}. `}${sweep.trials.length} of ${sweep.trials_max} trials by ${sweep.strategy}: ${["succeeded", "stopped", "pruned", "running", "stopping", "paused", "queued", "failed", "excluded"].filter(count).map((p) => `${count(p)} ${p}`).join(", ")}. ${number(sweep.gpu_ms / 3.6e6, 2)} GPU-hours. Ranked by ${sweep.metric}, ${sweep.goal === "maximize" ? "higher" : "lower"} is better.</p>${sweep.note && html`<p class="warn">${sweep.note}</p>`}${warnings.map((text) => html`<p class="warn">${prose(text)}</p>`)}</div>
       ${may() && ["running", "paused"].includes(sweep.phase) && html`<div class="actions">${sweep.phase === "running" ? action("pause", "Pause") : action("resume", "Resume")}<button class="danger" data-change="cancel">Cancel sweep</button></div>`}</div>
     <div class="side even"><section aria-labelledby="trials"><div class="title"><h2 id="trials">Trials</h2><span id="choice"></span></div><div class="scroll" tabindex="0" role="region" aria-label="Table of trials"><table class="dense"><thead><tr><th>Job</th><th class="n">${sweep.metric}</th>${rung > 0 && html`<th class="n">Seen</th>`}<th>Phase</th>${keys.map((key) => html`<th class="n">${key}</th>`)}</tr></thead>
       <tbody>${order.map((trial) => html`<tr data-id="${trial.job}"><td class="chooses">${choiceBox(jobOf(trial))}${jobOf(trial) && !jobOf(trial).private ? html`<a href="/jobs/${trial.job}">${trial.job}</a>` : html`<span>${trial.job ?? "–"}</span>`}</td><td class="n">${trial === best ? html`<b>${value(trial)}</b>` : value(trial)}</td>${rung > 0 && html`<td class="n">${last(trial) ? percent(sweep.rungs[last(trial).rung]) : "–"}</td>`}<td class="nowrap" title="${trial.excluded}">${phase(trial)}</td>${keys.map((key) => html`<td class="n">${trial.values[key]}</td>`)}</tr>`)}</tbody></table></div></section>
-    <div><section aria-labelledby="curves-title"><div class="title"><h2 id="curves-title">${sweep.metric} over steps</h2><span class="muted small">blue: the best quarter</span></div><div id="curves"></div></section>
-      <section aria-labelledby="parallel-title"><div class="title"><h2 id="parallel-title">Parameters of each trial</h2></div><div id="parallel"></div></section>
+    <div><section aria-labelledby="curves-title"><div class="title"><h2 id="curves-title">Curves</h2><span class="muted small">blue: the best quarter</span></div><div id="tools"></div><div id="curves"></div></section>
+      <section aria-labelledby="parallel-title"><div class="title"><h2 id="parallel-title">Parameters of each trial</h2></div><div id="parallel" class="chart"></div></section>
       ${sweep.importance.length > 0 && html`<section aria-labelledby="importance-title"><div class="title"><h2 id="importance-title">Importance</h2><span class="muted small">for the best tenth of the trials</span></div>
         <table><thead class="hidden"><tr><th>Parameter</th><th>Share</th><th>Percent</th></tr></thead><tbody>${sweep.importance.map(([key, part]) => html`<tr><th scope="row" class="nowrap">${key}</th><td class="wide">${meter(part)}</td><td class="n">${percent(part)}</td></tr>`)}</tbody></table></section>`}</div></div>`);
   drawChoice(jobs.some((job) => !job.private) && html`<a class="button" href="/compare?sweep=${encodeURIComponent(sweep.name)}">Compare all</a>`);
 
   const done = order.filter((trial) => !trial.excluded && last(trial) && last(trial).value !== null), good = new Set(done.slice(0, Math.ceil(done.length / 4)));
-  const kind = (trial) => trial === best ? "best" : good.has(trial) ? "good" : "dim", upward = [...done].reverse();
-  const points = (trial) => curves[trial.job] || [], all = done.flatMap(points);
-  if (all.length > 1) {
-    const values = all.map((p) => p[1]), low = Math.min(...values), high = within(values, .95), space = (high - low) * .05 || .1;
-    lineChart($("#curves"), () => ({ label: `${sweep.metric} of every trial over steps`, height: 240, x: [0, Math.max(...all.map((p) => p[0]))], y: [low - space, high + space], format: (v, tick, decimals) => number(v, tick ? decimals : 4),
-      series: upward.map((trial) => ({ id: trial.job, name: `best, job ${trial.job}`, quiet: trial !== best, kind: kind(trial), points: points(trial), dots: points(trial).length === 1 })) }));
-  }
-  if (done.length > 1) {
+  const kind = (trial) => trial === best ? "best" : good.has(trial) ? "fair" : "dim";
+  const charts = new Charts($("#tools"));
+  // The parameters follow the axis of the curves: its scale, and the trials that end within its range.
+  window.onresize = charts.ondraw = () => {
+    const [lowest, highest] = zoomedValues(sweep.metric) ?? [-Infinity, Infinity];
+    const upward = done.filter((trial) => lowest <= last(trial).value && last(trial).value <= highest).reverse();
     const axis = (key) => {
       const texts = upward.map((trial) => trial.values[key]), numbers = texts.map(numeric), different = [...new Set(texts.filter((t) => t !== undefined))];
       if (numbers.every((n, i) => n !== null || texts[i] === undefined)) {
@@ -40,8 +38,10 @@ function draw({ sweep, ranked, jobs, curves, idle_keys, warnings }) {
       }
       return { name: key, format: (v) => different[v], values: texts.map((t) => t === undefined ? null : different.indexOf(t)) };
     };
-    parallel($("#parallel"), [...keys.map(axis), { name: sweep.metric, format: (v) => number(v, 3), values: upward.map((trial) => last(trial).value) }], upward.map((trial) => ({ id: trial.job, kind: kind(trial) })));
-  }
+    parallel($("#parallel"), [...keys.map(axis), { name: sweep.metric, log: isLog(sweep.metric), format: (v) => number(v, 3), values: upward.map((trial) => last(trial).value) }], upward.map((trial) => ({ id: trial.job, kind: kind(trial) })));
+  };
+  const series = done.map((trial) => ({ id: trial.job, name: `best, job ${trial.job}`, quiet: trial !== best, kind: kind(trial), points: curves[trial.job], isHeldOut: true })).reverse();
+  charts.show($("#curves"), [{ name: sweep.metric, title: sweep.metric, isLarge: true, series }]);
   for (const button of $$("[data-change]")) button.onclick = () => {
     const change = async () => {
       try { await api(`/api/sweeps/${name}`, { change: button.dataset.change }); reload(); } catch (error) { button.textContent = error.message; }

@@ -1,8 +1,11 @@
 //! Access control on a coordinator with TLS and tokens.
 
+mod annotations;
+mod answers;
 mod compare;
 mod endings;
 mod hub_api;
+mod job_list;
 mod limits;
 mod new_job;
 mod nginx;

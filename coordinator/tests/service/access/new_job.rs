@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::Sender;
 use crate::rig::{Rig, spec, submit, sweep, variant};
 
-async fn send(user: &Sender, route: &str, body: &str) -> Value {
+pub(super) async fn send(user: &Sender, route: &str, body: &str) -> Value {
     serde_json::from_slice(&user.send(route, body.as_bytes(), &[]).await.rest().await).unwrap()
 }
 

@@ -1,4 +1,4 @@
-//! Indexes for lists of jobs by user, by name and by the job that they evaluate.
+//! Indexes for lists of jobs by user, by name, by tag and by the job that they evaluate.
 
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, Work};
@@ -12,6 +12,8 @@ pub(crate) struct ListIndex {
     users: OrdMap<String, UserJobs>,
     /// Names with their jobs. Most names have one job, for which a set of its own would be large.
     names: OrdSet<(String, JobId)>,
+    /// Jobs by tag.
+    tags: OrdMap<String, OrdSet<JobId>>,
     /// Evaluated jobs with their evaluations.
     evaluations: OrdSet<(JobId, JobId)>,
 }
@@ -41,6 +43,9 @@ impl UserJobs {
 impl ListIndex {
     pub(in crate::state) fn add(&mut self, job: &Job) {
         self.names.insert((job.spec.name.clone(), job.id));
+        for tag in &job.annotation.tags {
+            self.tags.entry(tag.clone()).or_default().insert(job.id);
+        }
         if let Some(evaluated) = evaluated_by(job) {
             self.evaluations.insert((evaluated, job.id));
         }
@@ -55,6 +60,9 @@ impl ListIndex {
 
     pub(in crate::state) fn remove(&mut self, job: &Job) {
         self.names.remove(&(job.spec.name.clone(), job.id));
+        for tag in &job.annotation.tags {
+            remove_from_set(&mut self.tags, tag, &job.id);
+        }
         if let Some(evaluated) = evaluated_by(job) {
             self.evaluations.remove(&(evaluated, job.id));
         }
@@ -78,6 +86,16 @@ impl ListIndex {
     pub(crate) fn named(&self, name: &str) -> impl Iterator<Item = JobId> {
         let range = (name.to_owned(), JobId(0))..=(name.to_owned(), JobId(u64::MAX));
         self.names.range(range).map(|(_, id)| *id)
+    }
+
+    /// Iterates over all tags with their jobs.
+    pub(crate) fn tags(&self) -> impl Iterator<Item = (&String, &OrdSet<JobId>)> {
+        self.tags.iter()
+    }
+
+    /// Returns the jobs with a tag.
+    pub(crate) fn tagged(&self, tag: &str) -> OrdSet<JobId> {
+        self.tags.get(tag).cloned().unwrap_or_default()
     }
 
     /// Iterates over the evaluations of a job's result, oldest first.

@@ -1,0 +1,21 @@
+// First rows that a generation job has written.
+"use strict";
+const GENERATED_ROWS = 10;
+
+// Reads no more of a JSONL file than its first rows.
+async function firstRows(href) {
+  const answer = await send(href);
+  if (!answer.ok) throw new Error(`the rows cannot be read: the coordinator answered ${answer.status}`);
+  const rows = [];
+  for await (const line of linesOf(answer)) if (rows.push(JSON.parse(line)) === GENERATED_ROWS) break;
+  return rows;
+}
+
+async function drawGenerated(section, id, href) {
+  const rows = await firstRows(href), keys = [...new Set(rows.flatMap(Object.keys))];
+  const text = (value) => typeof value === "string" ? value : JSON.stringify(value);
+  const message = (it) => html`<div class="turn"><span class="muted small">${text(it.role)}</span>${said(withCalls(text(it.content ?? ""), it.tool_calls))}</div>`;
+  const cell = (value) => value !== undefined && (Array.isArray(value) && value.every((it) => it?.role) ? value.map(message) : said(text(value)));
+  fill(section, html`<div class="title"><h2>First rows</h2><span class="muted small"><code>fleetune generate --job ${id} --out rows.jsonl</code> downloads all</span></div>
+    ${rows.length ? scrollTable("Generated rows", keys.map((key) => html`<th>${visible(key)}</th>`), rows.map((row) => html`<tr>${keys.map((key) => html`<td class="generated">${cell(row[key])}</td>`)}</tr>`)) : html`<p class="empty">The first file has no row.</p>`}`);
+}

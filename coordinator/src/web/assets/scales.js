@@ -1,0 +1,44 @@
+// Arithmetic of charts: axes, ticks and smoothing. A point is [step, value], or [step, value, lowest, highest] if it stands for several steps.
+"use strict";
+const extent = (values) => values.reduce(([low, high], value) => [Math.min(low, value), Math.max(high, value)], [Infinity, -Infinity]);
+
+// Returns at most `count` + 1 round numbers.
+function ticks(low, high, count) {
+  const raw = (high - low) / count || 1, power = 10 ** Math.floor(Math.log10(raw)), step = [1, 2, 5, 10].find((m) => m * power >= raw) * power;
+  const first = Math.ceil(low / step - 1e-9);
+  return Array.from({ length: count + 1 }, (_, i) => Number(((first + i) * step).toPrecision(12))).filter((tick) => tick <= high + step * 1e-9);
+}
+function logTicks(low, high, count) {
+  if (high / low < 8) return ticks(low, high, count);
+  const first = Math.floor(Math.log10(low)), decades = Math.log10(high) - Math.log10(low), stride = Math.ceil(decades / count);
+  const powers = Array.from({ length: decades + 2 }, (_, i) => first + i).filter((power) => power % stride === 0);
+  const factors = [[1, 2, 5], [1, 3]].find((some) => some.length * decades <= count + 1) ?? [1];
+  return powers.flatMap((power) => factors.map((factor) => Number(`${factor}e${power}`))).filter((tick) => low <= tick && tick <= high);
+}
+function tickLabels(values) {
+  const isExtreme = values.some((value) => value && (Math.abs(value) < 1e-3 || Math.abs(value) >= 1e6));
+  return values.map((value) => isExtreme && value ? value.toExponential() : value.toLocaleString("en", { maximumSignificantDigits: 12 }));
+}
+
+// Maps values to pixels with `at`, and back with `value`.
+function axisScale(range, [from, to], isLog) {
+  const [forth, back] = isLog ? [Math.log, Math.exp] : [Number, Number], [low, high] = range.map((end) => forth(end)), span = high - low || 1;
+  return { at: (value) => from + (forth(value) - low) / span * (to - from), value: (pixel) => back(low + (pixel - from) / (to - from) * span) };
+}
+
+// Returns a range with all values and a margin.
+function rangeOf(values, isLog) {
+  if (!values.length) return [isLog ? .1 : 0, 1];
+  if (isLog) return rangeOf(values.map(Math.log)).map(Math.exp);
+  const [low, high] = extent(values), space = (high - low) * .05 || Math.abs(high) * .1 || .1;
+  return [low - space, high + space];
+}
+
+// Replaces each value by the median of equally many neighbours on both sides, at most `reach`.
+// Unlike a mean, it gives only measured values, and leaves a curve that only falls or rises as it is.
+function smooth(points, reach) {
+  return points.map(([step], i) => {
+    const side = Math.min(reach, i, points.length - 1 - i);
+    return [step, points.slice(i - side, i + side + 1).map((point) => point[1]).sort((a, b) => a - b)[side]];
+  });
+}

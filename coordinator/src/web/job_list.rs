@@ -1,0 +1,160 @@
+//! List of jobs for the page: searched and sorted over all jobs, with their held-out metrics.
+//!
+//! Both read only what the caller sees of a job, so no order or count reveals a private value.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+
+use axum::extract::{Query, State};
+use axum::{Extension, Json};
+use fleetune_scheduler::compare::usual_goal;
+use fleetune_shared::JobId;
+use fleetune_shared::view::{JobFilter, JobPage, JobPhase, JobSummary};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::api::visitor;
+use super::{Web, WebError};
+use crate::error::Error;
+use crate::requests::{Caller, Views, views};
+
+/// Maximum number of jobs on a page of a search.
+const FOUND_MAX: u32 = 2_000;
+
+#[derive(Deserialize)]
+pub(super) struct JobsQuery {
+    /// Jobs older than this one.
+    after: Option<u64>,
+    phase: Option<JobPhase>,
+    limit: Option<u32>,
+    /// Tags, separated by commas.
+    #[serde(default)]
+    tag: String,
+    /// Words that must all occur in a job's texts.
+    #[serde(default)]
+    find: String,
+    /// Field or metric, after `-` for descending order.
+    #[serde(default)]
+    sort: String,
+    #[serde(default)]
+    offset: usize,
+}
+
+/// Value by which a job is sorted. Numbers are finite.
+#[derive(PartialEq, PartialOrd)]
+enum Key {
+    Number(f64),
+    Text(String),
+}
+
+type Field = fn(&JobSummary) -> Option<Key>;
+
+const FIELDS: [(&str, Field); 7] = [
+    ("id", |job| Some(Key::Number(job.id.0 as f64))),
+    ("name", |job| Some(Key::Text(job.name.to_lowercase()))),
+    ("phase", |job| Some(Key::Text(job.phase.as_str().into()))),
+    ("user", |job| Some(Key::Text(job.user.to_lowercase()))),
+    ("agent", |job| Some(Key::Text(job.agent.as_ref()?.as_str().to_lowercase()))),
+    ("steps", |job| Some(Key::Number(job.steps? as f64))),
+    ("ended_ms", |job| Some(Key::Number(job.ended_ms? as f64))),
+];
+
+/// Order of a list.
+struct Order<'a> {
+    name: &'a str,
+    /// `None` for a metric.
+    field: Option<Field>,
+    is_descending: bool,
+}
+
+impl<'a> Order<'a> {
+    fn parse(text: &'a str) -> Result<Self, Error> {
+        let text = if text.is_empty() { "-id" } else { text };
+        let name = text.strip_prefix('-').unwrap_or(text);
+        let field = FIELDS.iter().find(|(known, _)| *known == name).map(|(_, field)| *field);
+        if field.is_none() && !name.starts_with("eval_") {
+            let fields = FIELDS.map(|(name, _)| name).join(", ");
+            return Err(Error::Invalid(format!(
+                "`sort` is `{text}`, expected {fields} or a metric such as eval_loss"
+            )));
+        }
+        Ok(Self { name, field, is_descending: name != text })
+    }
+
+    fn key(&self, views: &Views<'_>, job: &JobSummary) -> Option<Key> {
+        match self.field {
+            Some(field) => field(job),
+            None => views.held_out(job).remove(self.name).map(Key::Number),
+        }
+    }
+
+    /// Puts jobs without a value last in both directions.
+    fn compare(&self, a: Option<&Key>, b: Option<&Key>) -> Ordering {
+        let order = if self.is_descending { b.partial_cmp(&a) } else { a.partial_cmp(&b) };
+        a.is_none().cmp(&b.is_none()).then(order.unwrap_or(Ordering::Equal))
+    }
+}
+
+/// Returns whether a job's texts have all of some words in lower case.
+fn has_words(job: &JobSummary, words: &str) -> bool {
+    let mut texts = vec![job.id.to_string(), job.name.clone(), job.user.clone()];
+    texts.extend(job.agent.iter().map(ToString::to_string));
+    let own = job.annotation.tags.iter().chain([&job.annotation.note]);
+    texts.extend(own.chain(&job.sweep).cloned());
+    texts.extend(job.sweep_keys.iter().map(|(key, value)| format!("{key}={value}")));
+    let text = texts.join(" ").to_lowercase();
+    words.split_whitespace().all(|word| text.contains(word))
+}
+
+fn page(views: &Views<'_>, query: &JobsQuery, order: &Order<'_>) -> JobPage {
+    let mut filter = JobFilter {
+        phases: query.phase.into_iter().collect(),
+        after: query.after.map(JobId),
+        tags: query.tag.split(',').filter(|tag| !tag.is_empty()).map(Into::into).collect(),
+        ..JobFilter::default()
+    };
+    if query.sort.is_empty() && query.find.is_empty() && query.offset == 0 {
+        return views.page(&JobFilter { limit: query.limit, ..filter });
+    }
+    let (words, mut found) = (query.find.to_lowercase(), Vec::new());
+    loop {
+        let JobPage { jobs, next, .. } = views.page(&filter);
+        let matching = jobs.iter().filter(|job| words.is_empty() || has_words(job, &words));
+        found.extend(matching.map(|job| (order.key(views, job), job.id)));
+        let Some(last) = next else { break };
+        filter.after = Some(last);
+    }
+    // Jobs with equal values stay newest first.
+    found.sort_by(|a, b| order.compare(a.0.as_ref(), b.0.as_ref()));
+    let limit = query.limit.unwrap_or(FOUND_MAX).min(FOUND_MAX) as usize;
+    let shown = found.iter().skip(query.offset).take(limit);
+    let places: BTreeMap<JobId, usize> = shown.map(|(_, id)| *id).zip(0..).collect();
+    let mut jobs = views.summaries(&places.keys().copied().collect());
+    jobs.sort_by_key(|job| places[&job.id]);
+    JobPage { jobs, total: found.len() as u64, next: None }
+}
+
+pub(super) async fn jobs(
+    State(web): State<Web>,
+    Extension(caller): Extension<Caller>,
+    Query(query): Query<JobsQuery>,
+) -> Result<Json<Value>, WebError> {
+    let read = move |views: &Views<'_>| -> Result<Value, Error> {
+        let order = Order::parse(&query.sort)?;
+        let JobPage { jobs, total, next } = page(views, &query, &order);
+        let with_goal = |name: &str| (name.to_owned(), usual_goal(name));
+        let mut goals = BTreeMap::from_iter(order.field.is_none().then(|| with_goal(order.name)));
+        let line = |job: &JobSummary| {
+            let (mut line, metrics) = (json!(job), views.held_out(job));
+            goals.extend(metrics.keys().map(|name| with_goal(name)));
+            line["metrics"] = json!(metrics);
+            line
+        };
+        let jobs: Vec<Value> = jobs.iter().map(line).collect();
+        Ok(json!({
+            "jobs": jobs, "total": total, "next": next, "metrics": goals, "tags": views.tags(),
+            "visitor": visitor(views.caller), "now_ms": views.coordinator.clock.now_ms(),
+        }))
+    };
+    Ok(Json(views::read(&web.coordinator, &caller, read).await??))
+}
