@@ -100,16 +100,17 @@ fn of_keys(runs: &[Run], keys: &[String], settings: &[Settings]) -> Vec<String> 
 /// Describes the held-out rows of a run, apart from the seed that draws them.
 fn held_out(run: &Run) -> Option<String> {
     let (data, inputs) = (&run.recipe.data, &run.job.inputs);
+    let sample = (data.held_out_rows_max, &data.stratify_by);
     Some(match &data.held_out {
         HeldOut::None => return None,
         HeldOut::Sets(_) => {
             let split = &run.recipe.file().eval_dataset_split;
-            format!("{:?}", (contents(inputs, SlotKind::HeldOut), split))
+            format!("{:?}", (contents(inputs, SlotKind::HeldOut), split, sample))
         }
         size => {
             format!(
                 "{:?}",
-                (contents(inputs, SlotKind::Training), &data.split, data.rows_max, size)
+                (contents(inputs, SlotKind::Training), &data.split, data.rows_max, size, sample)
             )
         }
     })

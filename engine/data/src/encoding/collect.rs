@@ -74,6 +74,8 @@ pub(crate) struct RowCollector<'a> {
     pub(crate) unread: Unread,
     pub(crate) remarks: Remarks,
     pub(crate) verdicts: Vec<bool>,
+    /// Indices of the dropped lines among all usable ones.
+    pub(crate) dropped: Vec<u64>,
     /// Unusable rows. `None` ends the reading at the first one.
     problems: Option<&'a mut Vec<String>>,
 }
@@ -144,6 +146,7 @@ impl<'a> RowCollector<'a> {
             unread,
             remarks,
             verdicts,
+            dropped: Vec::new(),
             problems,
         }
     }
@@ -185,7 +188,7 @@ impl<'a> RowCollector<'a> {
         for sample in line.samples {
             if sample.is_cut && sample.row.supervised() == 0 && !self.reading.is_prompts() {
                 // Its answer is far from the tokens that stay.
-                self.stats.dropped += 1;
+                self.drop_line();
                 return Ok(());
             }
             lost.extend(sample.lost);
@@ -194,7 +197,7 @@ impl<'a> RowCollector<'a> {
             rows.push(sample.row);
         }
         let Some(rows) = self.admit(rows, &mut remarks).map_err(|why| at(place, why))? else {
-            self.stats.dropped += 1;
+            self.drop_line();
             return Ok(());
         };
         self.lost.count(place, &lost);
@@ -203,6 +206,11 @@ impl<'a> RowCollector<'a> {
         self.verdicts.extend(line.verdict);
         rows.iter().try_for_each(|row| self.writer.push(row))?;
         line.record.map_or(Ok(()), |record| self.writer.push_record(record))
+    }
+
+    fn drop_line(&mut self) {
+        self.dropped.push(self.stats.rows + self.stats.dropped);
+        self.stats.dropped += 1;
     }
 
     /// Keeps, truncates, drops or refuses the rows of a line.

@@ -47,6 +47,24 @@ pub(crate) struct Note {
     /// Way in which the rows ask, if they show one.
     #[serde(default)]
     pub(crate) style: Option<PromptStyle>,
+    pub(crate) left_out: LeftOut,
+}
+
+/// Rows of the files that give no sequence, in ascending order.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct LeftOut {
+    /// Indices of those with an empty answer.
+    empty: Vec<u64>,
+    /// Indices of those that are too long, among the rows with an answer.
+    dropped: Vec<u64>,
+}
+
+impl LeftOut {
+    /// Returns the index of the sequence that a row of the files gives.
+    pub(crate) fn sequence_of(&self, row: u64) -> Option<usize> {
+        let without = |gone: &[u64], row: u64| Some(row - gone.binary_search(&row).err()? as u64);
+        without(&self.dropped, without(&self.empty, row)?).map(|index| index as usize)
+    }
 }
 
 /// Reads, renders and tokenises the files of all sets, or loads their rows from the folder `cache`
@@ -154,7 +172,7 @@ fn tokenise(
                     };
                     match line.transpose() {
                         None => {
-                            empty.add(place);
+                            empty.add(read - 1, place);
                             None
                         }
                         // Columns of no format are one problem of the file, not one of each row.
@@ -189,7 +207,7 @@ fn tokenise(
             _ => break,
         }
     }
-    let RowCollector { writer, stats, lost, unread, remarks, verdicts, .. } = collector;
+    let RowCollector { writer, stats, lost, unread, remarks, verdicts, dropped, .. } = collector;
     if let Some(scan) = scan.as_mut().filter(|_| cut_set.is_some()) {
         scan.is_partial = true;
         scan.is_inconclusive = stats.rows == 0 && ended.is_ok() && scan.problems.is_empty();
@@ -201,7 +219,7 @@ fn tokenise(
     }
     if stats.rows == 0 {
         let names: Vec<_> = sets.iter().flatten().map(|path| path.display().to_string()).collect();
-        let why = match (stats.dropped, empty.rows) {
+        let why = match (stats.dropped, empty.rows.len()) {
             (0, 0) => "); give more data".into(),
             (0, empty) => format!(", {empty} with an empty answer); is the right column read?"),
             (dropped, _) => {
@@ -210,7 +228,7 @@ fn tokenise(
         };
         return Err(at(&names.join(", "), format!("no row is left to train on ({read} read{why}")));
     }
-    let notes = [unread.note(), lost.note(), empty.note()]
+    let notes = [unread.note(), lost.note(), empty.note(), parser.empty_prompts_warning(read)]
         .into_iter()
         .flatten()
         .chain(reader.into_notes())
@@ -220,26 +238,26 @@ fn tokenise(
         .chain(parser.styles().notes(&settings.prompting()))
         .collect();
     let (style, columns) = (parser.styles().style(), parser.kept_columns);
-    let note = Note { stats, notes, sets: rows_of_sets, verdicts, columns, style };
+    let left_out = LeftOut { empty: empty.rows, dropped };
+    let note = Note { stats, notes, sets: rows_of_sets, verdicts, columns, style, left_out };
     Ok(Loaded { store: writer.finish(kept_as, &note)?, note })
 }
 
 /// Rows that are left out because an answer is empty.
 #[derive(Default)]
 struct EmptyAnswers {
-    rows: u64,
+    rows: Vec<u64>,
     first: Option<String>,
 }
 
 impl EmptyAnswers {
-    fn add(&mut self, place: String) {
-        self.rows += 1;
+    fn add(&mut self, row: u64, place: String) {
+        self.rows.push(row);
         self.first.get_or_insert(place);
     }
 
-    fn note(self) -> Option<String> {
-        let Self { rows, first } = self;
-        first
-            .map(|first| format!("rows with an empty answer are left out: {rows} (first: {first})"))
+    fn note(&self) -> Option<String> {
+        let (rows, first) = (self.rows.len(), self.first.as_ref()?);
+        Some(format!("rows with an empty answer are left out: {rows} (first: {first})"))
     }
 }

@@ -12,12 +12,23 @@ use serde_json::{Map, Value};
 use super::at;
 use super::budget::{Budget, check_length};
 use super::{FileRow, Next, Take, catch_panic, refusal, unsupported};
-use crate::Result;
 use crate::compat::RowRules;
+use crate::{BasicError, Result};
 
 /// Days from 1970 within which the `parquet` crate can print a date.
 const DAYS_MAX: u64 = 90_000_000;
 const MS_PER_DAY: u64 = 86_400_000;
+
+fn damaged(path: &Path, why: &str) -> BasicError {
+    refusal(path, format!("no sound Parquet file: {why}"))
+}
+
+pub(super) fn metadata(path: &Path, file: File, key: &str) -> Result<Option<String>> {
+    let reader =
+        catch_panic(|| SerializedFileReader::new(file)).map_err(|why| damaged(path, &why))?;
+    let mut pairs = reader.metadata().file_metadata().key_value_metadata().into_iter().flatten();
+    Ok(pairs.find(|pair| pair.key == key).and_then(|pair| pair.value.clone()))
+}
 
 pub(super) fn rows(
     path: &Path,
@@ -26,7 +37,7 @@ pub(super) fn rows(
     rules: RowRules,
     take: &mut Take<'_>,
 ) -> Result<Next> {
-    let damaged = |why: String| refusal(path, format!("no sound Parquet file: {why}"));
+    let damaged = |why: String| damaged(path, &why);
     let reader = catch_panic(|| SerializedFileReader::new(file)).map_err(damaged)?;
     for column in reader.metadata().row_groups().iter().flat_map(|group| group.columns()) {
         let mut budget = Budget::of(column.compressed_size().unsigned_abs().min(bytes));

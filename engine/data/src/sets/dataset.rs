@@ -2,6 +2,7 @@
 //! and truncated rows.
 
 use std::collections::BTreeSet;
+use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -9,7 +10,9 @@ use fleetune_spec::recipe::{
     DataFormat, DataSettings, PackingStrategy, PromptStyle, TruncationMode,
 };
 use fleetune_spec::{BlobHash, ModelSpec};
+use tempfile::NamedTempFile;
 
+use super::origin::Origin;
 use super::pack::{self, RowSegment};
 use super::sequences::Sequences;
 use crate::batch::{MicroBatch, Row};
@@ -38,6 +41,7 @@ pub struct Dataset {
     /// Names of the columns that any record has; empty unless the rows are prompts.
     pub(crate) columns: Arc<BTreeSet<String>>,
     style: Option<PromptStyle>,
+    origin: Arc<Origin>,
     pub stats: DataStats,
     /// Notes for the user about the rows, in whole sentences.
     pub notes: Vec<String>,
@@ -83,8 +87,8 @@ impl Dataset {
         reading: Reading,
     ) -> Result<(Self, Vec<u32>)> {
         let loaded = load::load(sets, settings, tokenizer, spec, cache, reading)?;
-        let sets = loaded.note.sets.clone();
-        Ok((Self::with_sequences(loaded, settings, spec, reading)?, sets))
+        let sizes = loaded.note.sets.clone();
+        Ok((Self::with_sequences(sets, loaded, settings, spec, reading)?, sizes))
     }
 
     /// Loads several sets without packing. Adds unusable rows to `scan` instead of ending at the
@@ -101,8 +105,8 @@ impl Dataset {
         scan: &mut Scan,
     ) -> Result<(Self, Vec<u32>)> {
         let loaded = load::check(sets, settings, tokenizer, spec, reading, scan)?;
-        let sets = loaded.note.sets.clone();
-        Ok((Self::with_sequences(loaded, settings, spec, reading)?, sets))
+        let sizes = loaded.note.sets.clone();
+        Ok((Self::with_sequences(sets, loaded, settings, spec, reading)?, sizes))
     }
 
     /// Packs the rows into bins if the settings require it.
@@ -129,6 +133,39 @@ impl Dataset {
         Ok(picked)
     }
 
+    /// Returns the class of each sequence of a dataset as it was loaded, if the settings stratify.
+    pub(super) fn classes(&self, settings: &DataSettings) -> Result<Option<Vec<usize>>> {
+        settings.stratify_by.as_ref().map(|name| self.origin.classes(name, self.len())).transpose()
+    }
+
+    /// Copies the rows that single examples were made of to a temporary file of JSON Lines in
+    /// `folder`. Leaves out those that `max_length` cuts, and also returns their number.
+    ///
+    /// # Errors
+    /// If no row is whole, or if the files cannot be read again or the copy written.
+    pub fn copy_whole_rows(
+        &self,
+        max_length: usize,
+        folder: &Path,
+    ) -> Result<(NamedTempFile, usize)> {
+        // A truncated row has exactly `max_length` tokens.
+        let tokens_max = max_length - usize::from(self.stats.truncated > 0);
+        let rows = self.sequences.segments().iter().map(|segment| segment.row as usize);
+        let (whole, cut): (BTreeSet<_>, BTreeSet<_>) =
+            rows.partition(|row| self.store.tokens_of(*row) <= tokens_max);
+        let Some(last) = whole.last() else {
+            let why = format!("no row fits `max_length` {max_length}; raise it");
+            return Err(BasicError::input(why));
+        };
+        let io = |error| BasicError::io(folder, error);
+        let mut file = BufWriter::new(NamedTempFile::new_in(folder).map_err(io)?);
+        self.origin.for_each_row(last + 1, |index, row| match whole.contains(&index) {
+            true => file.write_all(row.into_json_line().as_bytes()).map_err(io),
+            false => Ok(()),
+        })?;
+        Ok((file.into_inner().map_err(|error| io(error.into_error()))?, cut.len()))
+    }
+
     /// Creates a dataset from rows in memory, such as in a test.
     #[must_use]
     pub fn of(rows: &[Row]) -> Self {
@@ -144,18 +181,22 @@ impl Dataset {
             shares_prompts: false,
             columns: Arc::default(),
             style: None,
+            origin: Arc::default(),
             stats,
             notes: Vec::new(),
         }
     }
 
     fn with_sequences(
+        sets: &[Vec<PathBuf>],
         loaded: Loaded,
         settings: &DataSettings,
         spec: &ModelSpec,
         reading: Reading,
     ) -> Result<Self> {
-        let Loaded { store, note: Note { stats, notes, verdicts, columns, style, .. } } = loaded;
+        let Loaded { store, note: Note { stats, notes, verdicts, columns, style, left_out, .. } } =
+            loaded;
+        let origin = Origin { files: sets.concat(), encoding: settings.encoding.clone(), left_out };
         // Row indices and offsets in a row have 32 bits.
         if u32::try_from(store.len()).is_err() {
             let rows = store.len();
@@ -188,6 +229,7 @@ impl Dataset {
             shares_prompts,
             columns,
             style,
+            origin: Arc::new(origin),
             stats,
             notes,
         })

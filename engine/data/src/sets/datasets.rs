@@ -89,14 +89,25 @@ impl Datasets {
         let (all, sizes) = load(sets, &read)?;
         let (train, held) = match sizes {
             Some(sizes) => split(&all, sizes, settings, seed)?,
-            None => (all.clone(), Vec::new()),
+            None => {
+                // A check of the first rows finds a misspelled column too.
+                all.select(&[0])?.classes(settings)?;
+                (all.clone(), Vec::new())
+            }
         };
         let mut held_out = match &settings.held_out {
             HeldOut::Sets(_) => {
                 let read =
                     DataSettings { rows_max: None, packing: Packing(None), ..settings.clone() };
                 let sets = std::slice::from_ref(&files.held_out);
-                Some(load(sets, &read)?.0)
+                let (rows, sizes) = load(sets, &read)?;
+                Some(match settings.held_out_rows_max.filter(|_| sizes.is_some()) {
+                    Some(most) => {
+                        let (count, classes) = (most.min(rows.len()), rows.classes(settings)?);
+                        rows.select(&mixture::sample(rows.len(), count, classes.as_deref()))?
+                    }
+                    None => rows,
+                })
             }
             _ if held.is_empty() => None,
             _ => Some(all.select(&held)?),
@@ -109,6 +120,21 @@ impl Datasets {
         let train = train.pack(settings)?;
         Ok(Self { train, held_out })
     }
+}
+
+/// Removes the sequences that `test_split_size` draws from `sets`, which number those of `all`.
+pub(super) fn hold_out(
+    all: &Dataset,
+    sets: &mut [Vec<u32>],
+    settings: &DataSettings,
+    seed: u64,
+) -> Result<Vec<u32>> {
+    let classes = match settings.held_out {
+        HeldOut::None | HeldOut::Sets(_) => None,
+        HeldOut::Part(_) | HeldOut::Rows(_) => all.classes(settings)?,
+    };
+    let held = mixture::hold_out(sets, &settings.held_out, classes.as_deref(), seed);
+    held.map_err(|why| BasicError::input(format!("recipe: {why}")))
 }
 
 /// Returns the mixed training rows of sets with these `sizes`, and the sequences that are held out.
@@ -131,8 +157,7 @@ fn split(
             mixing.probabilities.len()
         )));
     }
-    let held = mixture::hold_out(&mut sets, &settings.held_out, seed);
-    let held = held.map_err(|why| BasicError::input(format!("recipe: {why}")))?;
+    let held = hold_out(all, &mut sets, settings, seed)?;
     let train = match &settings.mixing {
         None if held.is_empty() => all.clone(),
         None => all.select(&sets.concat())?,

@@ -34,10 +34,11 @@ fn held_out_rows(held_out: &HeldOut, rows: usize) -> Result<usize, String> {
 }
 
 /// Removes randomly selected sequences from all sets and returns them in their original order.
-/// `held_out` sets their number.
+/// `held_out` sets their number. With `classes`, one for each sequence, the draw is stratified.
 pub(crate) fn hold_out(
     sets: &mut [Vec<u32>],
     held_out: &HeldOut,
+    classes: Option<&[usize]>,
     seed: u64,
 ) -> Result<Vec<u32>, String> {
     let rows: usize = sets.iter().map(Vec::len).sum();
@@ -45,16 +46,9 @@ pub(crate) fn hold_out(
     if count == 0 {
         return Ok(Vec::new());
     }
-    // The first `count` elements of a Fisher–Yates shuffle.
-    let mut rng = rng(seed, HELD_OUT_STREAM);
-    let mut order: Vec<usize> = (0..rows).collect();
-    for i in 0..count {
-        let draw = u128::from(rng.next_u64()) * (rows - i) as u128;
-        order.swap(i, i + (draw >> 64) as usize);
-    }
     let mut taken = vec![false; rows];
-    for i in &order[..count] {
-        taken[*i] = true;
+    for i in draw(rows, count, classes.map(|classes| (classes, 1)), seed) {
+        taken[i] = true;
     }
     let mut taken = taken.into_iter();
     let mut out = Vec::with_capacity(count);
@@ -68,6 +62,46 @@ pub(crate) fn hold_out(
         });
     }
     Ok(out)
+}
+
+/// Returns `count` of `rows` sequences in their order. All runs get the same, whatever their seed.
+pub(crate) fn sample(rows: usize, count: usize, classes: Option<&[usize]>) -> Vec<u32> {
+    let mut drawn = draw(rows, count, classes.map(|classes| (classes, 0)), 0);
+    drawn.sort_unstable();
+    drawn.into_iter().map(|i| i as u32).collect()
+}
+
+/// Draws `count` of `rows` indices. `strata` has the class of each, and the number of rows that
+/// each class keeps while others can give one.
+fn draw(rows: usize, count: usize, strata: Option<(&[usize], usize)>, seed: u64) -> Vec<usize> {
+    // A Fisher–Yates shuffle, as far as it is needed.
+    let mut rng = rng(seed, HELD_OUT_STREAM);
+    let mut order: Vec<usize> = (0..rows).collect();
+    for i in 0..if strata.is_some() { rows } else { count } {
+        let draw = u128::from(rng.next_u64()) * (rows - i) as u128;
+        order.swap(i, i + (draw >> 64) as usize);
+    }
+    if let Some((classes, kept)) = strata {
+        order = stratified(&order, classes, kept);
+    }
+    order.truncate(count);
+    order
+}
+
+/// Reorders rows so that every beginning has the classes in proportion, by Sainte-Laguë's divisors.
+/// One row of each class goes first, and the last `kept` of each go last.
+fn stratified(order: &[usize], classes: &[usize], kept: usize) -> Vec<usize> {
+    let mut sizes = vec![0; classes.iter().max().map_or(0, |last| last + 1)];
+    classes.iter().for_each(|class| sizes[*class] += 1);
+    let mut seen = vec![0; sizes.len()];
+    let ranked = order.iter().map(|row| {
+        let (before, size) = (seen[classes[*row]], sizes[classes[*row]]);
+        seen[classes[*row]] += 1;
+        ((before + kept >= size, before > 0), (before as f64 + 0.5) / size as f64, *row)
+    });
+    let mut ranked: Vec<_> = ranked.collect();
+    ranked.sort_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
+    ranked.into_iter().map(|(.., row)| row).collect()
 }
 
 /// Samples randomly from the sets until one of them, or every one, is exhausted. This is
@@ -149,9 +183,27 @@ mod tests {
     fn draws_are_the_same_for_ever() {
         let out = mixed(&[9, 9], &[0.5, 0.5], StoppingStrategy::FirstExhausted, 42);
         let mut held = sets(&[6, 6]);
-        let out_of = hold_out(&mut held, &HeldOut::Rows(4), 42).unwrap();
+        let out_of = hold_out(&mut held, &HeldOut::Rows(4), None, 42).unwrap();
         assert_eq!(out, [9, 10, 11, 0, 12, 1, 2, 3, 4, 13, 14, 15, 5, 6, 7, 8]);
         assert_eq!(out_of, [1, 3, 6, 8]);
+    }
+
+    #[test]
+    fn classes_are_drawn_in_proportion_and_each_keeps_a_row() {
+        let classes = [vec![0; 600], vec![1; 300], vec![2; 2], vec![3]].concat();
+        let counts = |rows: &[u32]| {
+            [0, 1, 2, 3].map(|class| rows.iter().filter(|i| classes[**i as usize] == class).count())
+        };
+        let held = |count, seed| {
+            hold_out(&mut sets(&[903]), &HeldOut::Rows(count), Some(&classes), seed).unwrap()
+        };
+        for seed in 0..20 {
+            assert_eq!(counts(&held(2, seed)), [1, 1, 0, 0]);
+            assert_eq!(counts(&held(31, seed)), [20, 10, 1, 0]);
+            assert_eq!(counts(&held(899, seed)), [599, 299, 1, 0]);
+            assert_ne!(held(31, seed), held(31, seed + 1));
+        }
+        assert_eq!(counts(&sample(903, 32, Some(&classes))), [20, 10, 1, 1]);
     }
 
     #[test]
@@ -160,14 +212,14 @@ mod tests {
             [(HeldOut::Part(0.25), 3), (HeldOut::Rows(5), 5), (HeldOut::None, 0)]
         {
             let mut sets = sets(&[4, 8]);
-            let out = hold_out(&mut sets, &held_out, 3).unwrap();
+            let out = hold_out(&mut sets, &held_out, None, 3).unwrap();
             assert_eq!(out.len(), expected);
             assert!(out.is_sorted());
             let mut all = [out, sets[0].clone(), sets[1].clone()].concat();
             all.sort_unstable();
             assert_eq!(all, (0..12).collect::<Vec<_>>());
         }
-        let error = hold_out(&mut sets(&[4]), &HeldOut::Rows(4), 3).unwrap_err();
+        let error = hold_out(&mut sets(&[4]), &HeldOut::Rows(4), None, 3).unwrap_err();
         assert!(error.contains("holds out 4 of 4 rows"), "{error}");
     }
 }

@@ -4,6 +4,7 @@ pub(crate) mod dataset;
 pub(crate) mod datasets;
 pub(crate) mod inspection;
 pub(crate) mod mixture;
+mod origin;
 pub(crate) mod overlap;
 pub(crate) mod pack;
 pub(crate) mod preview;

@@ -7,8 +7,7 @@ use fleetune_spec::recipe::DataSettings;
 use fleetune_spec::{ModelSpec, TrainOrder};
 
 use super::dataset::Dataset;
-use super::datasets::Datasets;
-use super::mixture::hold_out;
+use super::datasets::{Datasets, hold_out};
 use super::overlap;
 use super::prompts::PromptSets;
 use crate::batch::{IGNORED, Row};
@@ -145,8 +144,7 @@ pub fn check_with_prompts(
         && (held_out.is_some() || rows_max.is_none() && check.problems.is_empty())
     {
         let mut trained = [(0..train.len() as u32).collect::<Vec<_>>()];
-        let held = hold_out(&mut trained, &settings.held_out, order.recipe.seed);
-        let held = held.map_err(BasicError::input)?;
+        let held = hold_out(train, &mut trained, &settings, order.recipe.seed)?;
         let held_out = held_out.clone().map_or_else(|| train.select(&held), Ok)?;
         check.preview.notes.extend(overlap::note(train, &trained[0], &held_out, reading)?);
     }

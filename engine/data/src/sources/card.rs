@@ -24,20 +24,39 @@ const KNOWN_KEYS: [&str; 9] = [
 
 /// Returns the `configs` of `.huggingface.yaml` or else of the card; none if neither has any.
 pub(super) fn configs<F: DataFolder>(folder: &mut F, title: &str) -> Result<Vec<Value>, F::Error> {
+    let Value::Array(configs) = section(folder, title, "configs")? else { return Ok(Vec::new()) };
+    // Old cards list the bare names of configurations.
+    Ok(configs.into_iter().filter(Value::is_object).collect())
+}
+
+/// Returns the `features` that the card declares for the configuration `wanted`, or null.
+pub(super) fn features<F: DataFolder>(
+    folder: &mut F,
+    title: &str,
+    wanted: Option<&str>,
+) -> Result<Value, F::Error> {
+    let default = choose(&configs(folder, title)?, None).ok().map(name_of);
+    let mut info = section(folder, title, "dataset_info")?;
+    if let Value::Array(all) = &info {
+        info = choose(all, wanted.or(default.as_deref())).cloned().unwrap_or_default();
+    }
+    Ok(info["features"].clone())
+}
+
+/// Returns a key of `.huggingface.yaml` or else of the card, or null.
+fn section<F: DataFolder>(folder: &mut F, title: &str, key: &str) -> Result<Value, F::Error> {
     for name in [".huggingface.yaml", "README.md"] {
         let Some(text) = text(folder, name)? else { continue };
         let yaml = if name == "README.md" { front_matter(&text) } else { text };
-        if yaml.contains("configs") {
+        if yaml.contains(key) {
             let invalid = |error| BasicError::input(format!("{title}: {name}: {error}"));
-            if let Value::Array(configs) =
-                read_values(&only_configs(&yaml)).map_err(invalid)?["configs"].take()
-            {
-                // Old cards list the bare names of configurations.
-                return Ok(configs.into_iter().filter(Value::is_object).collect());
+            let value = read_values(&only(key, &yaml)).map_err(invalid)?[key].clone();
+            if !value.is_null() {
+                return Ok(value);
             }
         }
     }
-    Ok(Vec::new())
+    Ok(Value::Null)
 }
 
 /// Returns the lines between the first two lines of `---`.
@@ -49,9 +68,10 @@ fn front_matter(text: &str) -> String {
     lines.take_while(|line| line.trim_end() != "---").flat_map(|line| [line, "\n"]).collect()
 }
 
-/// Cuts YAML down to its key `configs`, because `dataset_info` beside it can have megabytes.
-fn only_configs(yaml: &str) -> String {
-    let mut lines = yaml.lines().skip_while(|line| !line.starts_with("configs:"));
+/// Cuts YAML down to one key, because `dataset_info` can have megabytes.
+fn only(key: &str, yaml: &str) -> String {
+    let start = format!("{key}:");
+    let mut lines = yaml.lines().skip_while(|line| !line.starts_with(&start));
     let Some(first) = lines.next() else { return yaml.to_owned() };
     let rest = lines.take_while(|line| !line.starts_with(|c: char| c.is_alphabetic()));
     [first].into_iter().chain(rest).flat_map(|line| [line, "\n"]).collect()

@@ -7,6 +7,7 @@
 //! ```
 
 mod card;
+mod class_names;
 mod folder;
 mod formats;
 mod released;
@@ -19,6 +20,7 @@ mod subset;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+pub use class_names::{ClassNames, class_names};
 pub use folder::{DataFolder, LocalFolder};
 pub use formats::is_data_file;
 pub use released::released_files;

@@ -10,7 +10,7 @@ use fleetune_spec::progress;
 use super::split_spec::Part;
 use super::{DataFolder, Request};
 use crate::encoding::cache;
-use crate::rows::{FileRow, Next, PLACE_KEY, RowFiles};
+use crate::rows::{FileRow, Next, RowFiles};
 use crate::{BasicError, Result};
 
 /// Returns the name and the path of each file with rows of the slice. Files beyond a slice with a
@@ -95,10 +95,10 @@ fn write(
         |path: &PathBuf| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     for source in sources {
         let (full, name) = (source.to_string_lossy(), name_of(source));
-        reader.for_each_row(source, |FileRow { place, mut columns }| {
+        reader.for_each_row(source, |FileRow { place, columns }| {
             if range.contains(&row) {
-                columns.insert(PLACE_KEY.into(), place.replacen(&*full, &name, 1).into());
-                let line = format!("{}\n", serde_json::Value::Object(columns));
+                let place = place.replacen(&*full, &name, 1);
+                let line = FileRow { place, columns }.into_json_line();
                 hasher.update(line.as_bytes());
                 file.write_all(line.as_bytes()).map_err(io)?;
             }

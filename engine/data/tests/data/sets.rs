@@ -122,3 +122,52 @@ fn tokens_are_kept_for_the_next_run_and_never_mistaken() {
     load(&bench, &files, "").unwrap_err();
     assert_eq!(count(), 4);
 }
+
+#[test]
+fn held_out_sequences_lead_back_to_their_rows_past_those_that_are_left_out() {
+    let bench = Bench::new();
+    let row = |n: usize| {
+        let prompt = if n % 7 == 3 { "long ".repeat(99) } else { n.to_string() };
+        let completion = if n % 5 == 1 { "" } else { " a" };
+        format!("{}\n", json!({"prompt": prompt, "completion": completion, "kind": n / 10}))
+    };
+    let file = bench.file("0.jsonl", (0..60).map(row).collect::<String>());
+    let folder = tempfile::tempdir().unwrap();
+    let of = |path: &Path| DataFiles {
+        sets: vec![vec![path.into()]],
+        held_out: vec![path.into()],
+        cache: Some(folder.path().join("cache")),
+        ..DataFiles::default()
+    };
+    // The second loading comes from the cache.
+    for held in ["test_split_size: 6", "eval_dataset: e\nmax_eval_samples: 6"] {
+        let keys = format!("{held}\nmax_length: 32\nover_length: drop\nstratify_by_column: Kind");
+        let held_out = load(&bench, &of(&file), &keys).unwrap().held_out.unwrap();
+        let (copy, cut) = held_out.copy_whole_rows(32, folder.path()).unwrap();
+        assert_eq!(rows(&load(&bench, &of(copy.path()), "").unwrap().train), rows(&held_out));
+        let text = std::fs::read_to_string(copy.path()).unwrap();
+        assert!(
+            cut == 0 && (0..6).all(|kind| text.contains(&format!("\"kind\":{kind}"))),
+            "{text}"
+        );
+        let error = load(&bench, &of(&file), &format!("{keys}s")).unwrap_err().to_string();
+        assert!(error.contains("line 1: column `Kinds`, which `stratify_by_column`"), "{error}");
+    }
+    let keys = "eval_dataset: e\nmax_length: 32\nover_length: truncate\ntruncation_mode: keep_end";
+    let held_out = load(&bench, &of(&file), keys).unwrap().held_out.unwrap();
+    assert_eq!(held_out.copy_whole_rows(32, folder.path()).unwrap().1, 8);
+}
+
+#[test]
+fn empty_prompts_get_a_warning() {
+    let bench = Bench::new();
+    for (table, is_warned) in [
+        ("prompt,completion\n,a b c\n ,b c d\n", true),
+        ("instruction,input,output\n,,a\n,,b\n", true),
+        ("instruction,input,output\n,q,a\nq,,b\n", false),
+    ] {
+        let sets = vec![vec![bench.file("0.csv", table)]];
+        let rows = load(&bench, &DataFiles { sets, ..DataFiles::default() }, "").unwrap().train;
+        assert_eq!(rows.notes.concat().contains("2 of 2 rows have an empty prompt"), is_warned);
+    }
+}

@@ -69,7 +69,7 @@ impl Setup {
         let (format, data) =
             format::with_data(order, (&recipe, &spec), format::inherited, earlier, None, observer)?;
         data.check_count(&recipe)?;
-        let tasks = tasks(order, &recipe, (&spec, format.as_ref()), None, observer)?;
+        let tasks = tasks(order, &recipe, (&spec, format.as_ref()), &data, None, observer)?;
         let tasks =
             tasks.map(|it| it.fitted(&RunDecoders::new(&spec, &sized, order.device, memory)));
         drop(tokenising);
@@ -166,17 +166,34 @@ pub(crate) fn ends(
     }
 }
 
-/// Loads the recipe's `eval_tasks`, or the first `limit` of them.
+/// Loads the recipe's `eval_tasks` or its held-out rows as tasks, or the first `limit` of them.
 pub(crate) fn tasks(
     order: &TrainOrder,
     recipe: &Recipe,
     (spec, format): (&ModelSpec, Option<&ModelFormat>),
+    data: &TrainingData,
     limit: Option<usize>,
     observer: &mut dyn Observer,
 ) -> Result<Option<TrainingTasks>> {
     let Some(settings) = &recipe.evaluation.tasks else { return Ok(None) };
     let missing = || EngineError::input("the file of `eval_tasks` is not among the job's inputs");
-    let path = order.data.tasks.as_deref().ok_or_else(missing)?;
+    let copy;
+    let path = if settings.file().is_some() {
+        order.data.tasks.as_deref().ok_or_else(missing)?
+    } else {
+        // A check of the first rows holds none out.
+        let Some(rows) = data.held_out_rows() else { return Ok(None) };
+        let folder = if order.out.is_dir() { order.out.clone() } else { std::env::temp_dir() };
+        let (copied, cut) = rows
+            .copy_whole_rows(recipe.data.max_length, &folder)
+            .map_err(|error| error.at("`predict_with_generate`"))?;
+        if cut > 0 {
+            let message = format!("held-out rows that `max_length` cuts are not answered: {cut}");
+            observer.event(TrainerEvent::Log { message });
+        }
+        copy = copied;
+        copy.path()
+    };
     let resolve = || ModelFormat::resolve(&order.model, None, None);
     let format = format.cloned().map_or_else(resolve, Ok).map_err(|it| it.at("`eval_tasks`"))?;
     let (tasks, notes) =

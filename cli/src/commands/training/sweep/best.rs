@@ -2,7 +2,7 @@
 
 use clap::Args;
 use fleetune_scheduler::sweep::job_name;
-use fleetune_shared::recipe::keys::Topic;
+use fleetune_shared::recipe::keys::{Fact, Topic};
 use fleetune_shared::recipe::{OneOrMany, RecipeFile, SweepStrategy};
 use fleetune_shared::{DataFiles, Input, InputSlot, Submission, SweepView};
 use serde_json::json;
@@ -53,7 +53,7 @@ impl Best {
             });
         }
         if file.test_split_size.take().is_some() || joins {
-            file = file.without(|key| key.topic() == Topic::Evaluation);
+            file = file.without(|key| key.topic() == Topic::Evaluation || key.has(Fact::HoldsOut));
         }
         if !self.submit {
             self.args.send.refuse_without("--submit")?;
@@ -63,6 +63,7 @@ impl Best {
         }
         job.sweep_keys.clear();
         let mut submitter = Submitter::new(&self.args.send, output);
+        submitter.inherited.push(job.annotation.for_clone());
         let (spec, _) = submitter.derived(context, &job, &file, &changes, &self.args).await?;
         submitter.finish(&client, Submission::Jobs(vec![spec])).await
     }

@@ -136,10 +136,18 @@ pub struct Evaluation {
 /// Tasks that each evaluation measures.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EvalTasks {
-    /// Path of their file, as written in the recipe.
+    /// Path of their file, as written in the recipe; empty if there is [none](Self::file).
     pub path: String,
     /// Maximum number of tokens in a generated answer.
     pub max_new_tokens: usize,
+}
+
+impl EvalTasks {
+    /// Returns the path of their file, or `None` if the held-out rows are the tasks.
+    #[must_use]
+    pub fn file(&self) -> Option<&str> {
+        Some(self.path.as_str()).filter(|path| !path.is_empty())
+    }
 }
 
 /// Criterion for the best model.

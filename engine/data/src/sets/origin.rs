@@ -1,0 +1,63 @@
+//! Way back from the sequences of a dataset to the rows of its files, which are read again.
+
+use std::collections::HashMap;
+use std::path::PathBuf;
+
+use fleetune_spec::progress;
+
+use crate::column_names::written_name;
+use crate::encoding::load::LeftOut;
+use crate::rows::{FileRow, Next, RowFiles, at};
+use crate::{BasicError, Result};
+
+/// Files that a dataset was loaded from.
+#[derive(Debug, Default)]
+pub(super) struct Origin {
+    pub(super) files: Vec<PathBuf>,
+    pub(super) encoding: Option<String>,
+    pub(super) left_out: LeftOut,
+}
+
+impl Origin {
+    /// Passes the rows of the first `count` sequences to `take`, each after its sequence's index.
+    pub(super) fn for_each_row(
+        &self,
+        count: usize,
+        mut take: impl FnMut(usize, FileRow) -> Result<()>,
+    ) -> Result<()> {
+        let (mut reader, mut read) = (RowFiles::new(self.encoding.as_deref())?, 0);
+        for file in &self.files {
+            let next = reader.for_each_row(file, |row| {
+                progress::advance();
+                read += 1;
+                let Some(index) = self.left_out.sequence_of(read - 1) else { return Ok(Next::Row) };
+                take(index, row)?;
+                Ok(if index + 1 < count { Next::Row } else { Next::Stop })
+            })?;
+            if next == Next::Stop {
+                return Ok(());
+            }
+        }
+        Err(BasicError::machine("the data changed while it was read; start again"))
+    }
+
+    /// Numbers the values of a column, and returns the number for each of the first `count` sequences.
+    pub(super) fn classes(&self, column: &str, count: usize) -> Result<Vec<usize>> {
+        let (mut numbers, mut classes) = (HashMap::new(), Vec::with_capacity(count));
+        self.for_each_row(count, |_, FileRow { place, columns }| {
+            let Some(name) = written_name(&columns, column) else {
+                let found = Vec::from_iter(columns.keys().map(String::as_str)).join("`, `");
+                let why = format!(
+                    "column `{column}`, which `stratify_by_column` names, is missing; found `{found}`"
+                );
+                return Err(at(&place, why));
+            };
+            let cell = &columns[name];
+            let class = cell.as_str().map_or_else(|| cell.to_string(), |it| it.trim().to_owned());
+            let next = numbers.len();
+            classes.push(*numbers.entry(class).or_insert(next));
+            Ok(())
+        })?;
+        Ok(classes)
+    }
+}
