@@ -4,5 +4,6 @@ mod advice;
 mod cases;
 mod commands;
 mod lab;
+mod labels;
 mod matrix;
 mod mistakes;

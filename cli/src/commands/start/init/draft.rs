@@ -11,7 +11,17 @@ use crate::recipe::{Changes, keys_of};
 /// Keys in the order of the file; each list is a paragraph. All other keys follow.
 const PARAGRAPHS: [&[&str]; 5] = [
     &["name", "task", "model_name_or_path"],
-    &["dataset_name", "dataset_columns", "dataset_text_field", "max_length", "over_length"],
+    &[
+        "dataset_name",
+        "dataset_columns",
+        "dataset_text_field",
+        "system_prompt",
+        "prompt_template",
+        "completion_template",
+        "id2label",
+        "max_length",
+        "over_length",
+    ],
     &["r", "lora_alpha", "dtype", "compute_dtype", "load_in_4bit", "bnb_4bit_use_double_quant"],
     &[
         "learning_rate",
@@ -25,9 +35,14 @@ const PARAGRAPHS: [&[&str]; 5] = [
         "test_split_size",
         "eval_dataset",
         "eval_dataset_split",
+        "max_eval_samples",
+        "stratify_by_column",
         "eval_tasks",
+        "predict_with_generate",
+        "eval_max_new_tokens",
         "eval_steps",
         "per_device_eval_batch_size",
+        "metric_for_best_model",
         "load_best_model_at_end",
     ],
 ];

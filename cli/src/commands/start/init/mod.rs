@@ -1,15 +1,19 @@
 //! `fleetune init`.
 //!
 //! ```text
-//!   model, data ─▶ rows (task, columns, lengths, held-out rows) ─▶ fit (method, batch) ─▶ YAML
-//!                                                    target (GPUs) ──┘
+//!   data ─▶ table ─▶ columns ─▶ labels, held_out ─▶ rows (lengths) ─▶ fit (method, batch) ─▶ YAML
+//!                                               model, target (GPUs) ──┘
 //! ```
 
+mod columns;
 mod draft;
 mod fit;
+mod held_out;
+mod labels;
 mod rows;
 mod schedule;
 mod sweep;
+mod table;
 mod target;
 mod tasks;
 #[cfg(test)]
@@ -21,10 +25,11 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fleetune_shared::ByteSize;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::{RecipeFile, eval_metric_name, is_task_metric};
 use fleetune_train::preflight::Preflight;
 use serde_json::{Value, json};
 
+use self::columns::ColumnArgs;
 use self::draft::Draft;
 use self::target::Target;
 use crate::Failure;
@@ -60,6 +65,8 @@ pub(crate) struct Init {
     #[arg(long)]
     sweep: bool,
     #[command(flatten)]
+    columns: ColumnArgs,
+    #[command(flatten)]
     set: SetArgs,
 }
 
@@ -81,14 +88,14 @@ impl Init {
         if disk.file.task.unwrap_or_default().is_online() {
             let message = "init writes no recipe for a task that learns from rewards";
             return Err(Failure::usage(message)
-                .hint("start from a recipe of docs/how-to/teach-a-model-with-rewards.md"));
+                .hint("start from json.yaml of `fleetune example --name methods`"));
         }
         block_on_to_the_end(disk.fetch(context, ModelFiles::Tokenizer))?;
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
-        let rows = rows::describe(&mut draft, &mut disk, &planned, output)?;
-        let rows_per_step = schedule::rows_per_step(rows.trained);
+        let rows = rows::describe(&mut draft, &mut disk, &planned, &self.columns, output)?;
+        let rows_per_step = schedule::rows_per_step(rows.trained / schedule::pace(&rows));
         let fitted = fit::choose(&mut draft, &planned.spec, &target, &rows, rows_per_step)?;
-        schedule::describe(&mut draft, &rows)?;
+        schedule::describe(&mut draft, &rows, &planned.spec)?;
         if self.sweep {
             let rate = draft.recipe()?.schedule.learning_rate;
             sweep::describe(&mut draft, rate);
@@ -130,11 +137,18 @@ impl Init {
         draft.put("model_name_or_path", model, "");
         draft.put("dataset_name", data, "");
         // Placeholders, without which `--set eval_tasks=…` or `sweep.seed=…` would be refused.
-        if !draft.is_given(&rows::HELD_OUT_KEYS) {
+        if !draft.is_given(&held_out::KEYS) {
             draft.put("test_split_size", 1, "");
         }
         if self.sweep {
             sweep::describe(&mut draft, 1.0);
+        }
+        let given = draft.file()?;
+        let metric = eval_metric_name(&given.metric_for_best_model.unwrap_or_default());
+        if given.eval_tasks.is_none()
+            && (is_task_metric(&metric) || given.eval_max_new_tokens.is_some())
+        {
+            draft.put("predict_with_generate", true, "");
         }
         Ok(draft)
     }

@@ -3,15 +3,17 @@
 use std::path::PathBuf;
 
 use fleetune_data::{
-    DataCheck, Next, RowFiles, check_data, fold_column_names, format_with_preferences,
+    DataCheck, ModelFormat, Next, RowFiles, check_data, fold_column_names, format_with_preferences,
     question_and_answer,
 };
 use fleetune_shared::Device;
 use fleetune_shared::recipe::{DataFormat, OverLength, RecipeFile};
-use serde_json::{Map, Value, json};
+use serde_json::json;
 
+use super::columns::{ColumnArgs, Labelled};
 use super::draft::Draft;
-use super::tasks;
+use super::table::{Row, Table};
+use super::{held_out, labels, tasks};
 use crate::Failure;
 use crate::commands::check::data::unusable;
 use crate::output::{Output, Progress, sanitize_line, thousands};
@@ -21,14 +23,8 @@ use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
 const MEASURED_MAX: u64 = 5_000;
 /// Number of rows at which counting ends.
 const COUNTED_MAX: u64 = 1_000_000;
-/// Number of held-out rows above which evaluations would take much of the run.
-const HELD_OUT_MAX: u64 = 500;
 /// Unit of `max_length`, in tokens.
 const LENGTH_UNIT: u64 = 64;
-/// Usual names of a column with the class of a text.
-const LABELS: [&str; 6] = ["label", "labels", "category", "class", "sentiment", "target"];
-/// Keys by which the user chooses the held-out rows.
-pub(super) const HELD_OUT_KEYS: [&str; 2] = ["test_split_size", "eval_dataset"];
 
 /// Measurements of the training rows.
 #[derive(Debug)]
@@ -47,6 +43,8 @@ pub(super) struct Rows {
     pub(super) max_length: u64,
     /// Whether `eval_tasks` decides that value.
     pub(super) has_longer_tasks: bool,
+    /// Number of classes, if the answers are labels.
+    pub(super) classes: Option<usize>,
 }
 
 impl Rows {
@@ -77,46 +75,47 @@ pub(super) fn describe(
     draft: &mut Draft,
     disk: &mut RecipeOnDisk,
     planned: &ResolvedRecipe,
+    columns: &ColumnArgs,
     output: &Output,
 ) -> Result<Rows, Failure> {
     let files = planned.data.sets.concat();
     let mut reader = RowFiles::new(planned.recipe.data.encoding.as_deref())?;
-    let (first, count) = count(&mut reader, &files, COUNTED_MAX, output)?;
-    if let Some(label) = first.and_then(|first| describe_columns(draft, first)) {
-        output.note(&sanitize_line(&format!(
-            "warning: the rows are learned as plain text, without the column `{label}`; to learn it \
-             as the answer, add --set 'completion_template={{{{ {label} }}}}'"
-        )));
-    }
     let recipe = draft.recipe()?;
-    let count = recipe.data.rows_max.map_or(count, |most| count.min(most));
-    let mut trained = count;
-    if !draft.is_given(&HELD_OUT_KEYS) {
+    let most = recipe.data.rows_max.map_or(COUNTED_MAX, |most| most.min(COUNTED_MAX));
+    let table = survey(&mut reader, &files, most, output)?;
+    let (count, mut notes) = (table.rows, Vec::new());
+    let labelled = columns.choose(&table, recipe.file(), &mut notes)?;
+    if labelled.as_ref().is_none_or(|it| it.texts.is_none()) {
+        describe_columns(draft, table.first.clone());
+    }
+    if let Some(labelled) = &labelled {
+        notes.extend(describe_labels(draft, disk, planned, labelled, output)?);
+    }
+    let label = labelled.map(|it| it.label);
+    let (mut trained, mut held) = (count, None);
+    if !draft.is_given(&held_out::KEYS) {
         draft.remove("test_split_size");
-        if let Some(split) = disk.data.held_out_split(&recipe)? {
-            draft.put("eval_dataset", split.set, "");
-            let is_large =
-                self::count(&mut reader, &split.files, HELD_OUT_MAX + 1, output)?.1 > HELD_OUT_MAX;
-            let slice = if is_large { format!("[:{HELD_OUT_MAX}]") } else { String::new() };
-            draft.put("eval_dataset_split", split.name + &slice, "rows that are not trained on");
+        if let Some(split) = disk.data.validation_split(&recipe)? {
+            let most = held_out::rows_max(label);
+            let rows = survey(&mut reader, &split.files, most + 1, output)?.rows;
+            held = Some(held_out::of_split(draft, split, rows, most));
         } else if count > 1 {
-            let held_out = (count / 10).clamp(1, HELD_OUT_MAX);
-            trained -= held_out;
-            let of = if count < COUNTED_MAX {
-                format!(", of {}", thousands(count))
-            } else {
-                String::new()
-            };
-            draft.put("test_split_size", held_out, &format!("rows that are not trained on{of}"));
+            trained -=
+                *held.insert(held_out::of_training(draft, count, count < COUNTED_MAX, label));
         } else if count == 1 {
-            output.note("warning: the data has one row, so none is held out");
+            notes.push("warning: the data has one row, so none is held out".into());
         }
     }
-    reader.into_notes().iter().for_each(|note| output.note(note));
+    if let Some(label) = label {
+        labels::describe_metric(draft, label, held)?;
+    }
+    notes.iter().chain(&reader.into_notes()).for_each(|note| output.note(&sanitize_line(note)));
     let limit = planned.spec.max_position_embeddings as u64;
     let over_length = Some(OverLength::Truncate);
     disk.file = RecipeFile { max_length: Some(limit), over_length, ..draft.file()? };
-    let DataCheck { stats, lengths, .. } = measure(disk)?;
+    let DataCheck { stats, lengths, preview, .. } = measure(disk)?;
+    let warnings = preview.notes.iter().filter(|note| note.starts_with("warning:"));
+    warnings.for_each(|note| output.note(&sanitize_line(note)));
     let (longest, is_measured) = (stats.longest as u64, count <= MEASURED_MAX);
     let exceed_model = stats.truncated + stats.dropped > 0;
     let for_rows = max_length(&lengths, is_measured.then_some(longest)).min(limit);
@@ -129,7 +128,34 @@ pub(super) fn describe(
         longest,
         max_length,
         has_longer_tasks: max_length > for_rows,
+        classes: label.map(|it| it.counts.len()),
     })
+}
+
+/// Looks up the names of the classes and the model's chat template for [`labels::describe`].
+fn describe_labels(
+    draft: &mut Draft,
+    disk: &RecipeOnDisk,
+    planned: &ResolvedRecipe,
+    labelled: &Labelled<'_>,
+    output: &Output,
+) -> Result<Vec<String>, Failure> {
+    let mut stored = None;
+    if labelled.label.has_codes() && !draft.is_given(&["id2label"]) {
+        let names = disk.data.class_names(&planned.recipe).inspect_err(|_| {
+            output.note("the names of the classes cannot be read; --set 'id2label=[…]' gives them");
+        });
+        stored = names?.remove(&labelled.label.name);
+    }
+    let order = planned.order(PathBuf::new(), Device::Cpu)?;
+    let format = ModelFormat::resolve(
+        &order.model,
+        order.init_adapter.as_deref(),
+        Some(&order.recipe.data),
+    )?;
+    let is_chat = format.tokenizer().chat_template().is_some()
+        && order.recipe.data.format != DataFormat::PromptCompletion;
+    labels::describe(draft, labelled, stored.as_deref(), is_chat)
 }
 
 /// Returns a length for all rows but rare ones that are far longer than the rest. `lengths` are in
@@ -164,22 +190,20 @@ fn measure(disk: &RecipeOnDisk) -> Result<DataCheck, Failure> {
     Ok(checked)
 }
 
-type Row = Map<String, Value>;
-
-/// Returns the first row of some files, and their number of rows up to `most`.
-fn count(
+/// Surveys up to `most` rows of some files.
+fn survey(
     reader: &mut RowFiles,
     files: &[PathBuf],
     most: u64,
     output: &Output,
-) -> Result<(Option<Row>, u64), Failure> {
-    let (mut first, mut rows) = (None, 0);
+) -> Result<Table, Failure> {
+    let mut table = Table::default();
     let mut progress = None;
     for file in files {
         let next = reader.for_each_row(file, |row| {
-            first.get_or_insert(row.columns);
-            rows += 1;
-            if rows % 20_000 == 0 {
+            table.add(row.columns);
+            let rows = table.rows;
+            if rows.is_multiple_of(20_000) {
                 let begin = || Progress::steps(output, "counting rows");
                 progress.get_or_insert_with(begin).at(rows, most, "at most");
             }
@@ -189,15 +213,15 @@ fn count(
             break;
         }
     }
-    Ok((first, rows))
+    Ok(table)
 }
 
 /// Adds the task for the format of a row, or the names of its columns if it has no known format.
-/// Returns a column of labels that the recipe does not read.
-pub(super) fn describe_columns(draft: &mut Draft, mut row: Row) -> Option<String> {
-    let label = row.keys().find(|name| LABELS.contains(&&*name.to_lowercase())).cloned();
+pub(super) fn describe_columns(draft: &mut Draft, mut row: Row) {
     // The check of the data reports columns whose names cannot be told apart.
-    fold_column_names(&mut row).ok()?;
+    if fold_column_names(&mut row).is_err() {
+        return;
+    }
     let names_answer = draft.is_given(&["completion_template", "id2label"]);
     let is_named = names_answer
         || draft.is_given(&[
@@ -211,7 +235,6 @@ pub(super) fn describe_columns(draft: &mut Draft, mut row: Row) -> Option<String
         Some(DataFormat::Kto) if !names_answer => {
             draft.put("task", "kto", "the rows are labelled good or bad");
         }
-        Some(DataFormat::Text) if !is_named && !draft.is_given(&["init_adapter"]) => return label,
         None if !is_named => {
             if let Some((question, answer)) = question_and_answer(&row) {
                 let mut columns = json!({"instruction": question, "output": answer});
@@ -225,5 +248,4 @@ pub(super) fn describe_columns(draft: &mut Draft, mut row: Row) -> Option<String
         }
         _ => {}
     }
-    None
 }

@@ -1,5 +1,6 @@
 //! Keys that follow from the number of rows: length of the run, learning rate and evaluations.
 
+use fleetune_shared::ModelSpec;
 use fleetune_shared::recipe::{Duration, HeldOut};
 
 use super::draft::Draft;
@@ -10,6 +11,17 @@ use crate::Failure;
 const ONE_EPOCH_FROM: u64 = 10_000;
 /// Fewest evaluations of a run that has that many steps.
 const EVALUATIONS_MIN: u64 = 10;
+/// Fewest steps for labels, of which a row teaches only a token or two, and most epochs to get them.
+const LABEL_STEPS_MIN: u64 = 100;
+const LABEL_EPOCHS_MAX: u64 = 10;
+/// Hidden size below which an adapter's learning rate for labels rises in proportion, and its limit.
+const WIDE: usize = 3072;
+const RATE_FACTOR_MAX: usize = 5;
+
+/// Returns the factor by which steps are more frequent, and evaluations rarer, than usual.
+pub(super) fn pace(rows: &Rows) -> u64 {
+    if rows.classes.is_some() { 2 } else { 1 }
+}
 
 /// Returns the rows of an optimizer step, a power of two. Little data gets more and smaller steps.
 pub(super) fn rows_per_step(rows: u64) -> u64 {
@@ -23,15 +35,25 @@ pub(super) fn eval_steps(steps: u64) -> u64 {
     [5, 2].into_iter().map(|times| times * unit).find(|it| *it <= most).unwrap_or(unit)
 }
 
-pub(super) fn describe(draft: &mut Draft, rows: &Rows) -> Result<(), Failure> {
-    let epochs = if rows.trained < ONE_EPOCH_FROM { 3 } else { 1 };
+pub(super) fn describe(draft: &mut Draft, rows: &Rows, model: &ModelSpec) -> Result<(), Failure> {
+    let before = draft.recipe()?;
+    let rows_per_step = (before.batching.micro_batch * before.batching.accumulation) as u64;
+    let epoch_steps = rows.trained.div_ceil(rows_per_step).max(1);
+    let mut epochs = if rows.trained < ONE_EPOCH_FROM { 3 } else { 1 };
+    let mut rate = before.schedule.learning_rate;
+    if rows.classes.is_some() {
+        epochs = LABEL_STEPS_MIN.div_ceil(epoch_steps).clamp(epochs, LABEL_EPOCHS_MAX);
+        if before.method.makes_adapter() {
+            rate *= (WIDE / model.hidden_size).clamp(1, RATE_FACTOR_MAX) as f64;
+        }
+    }
     let proposes_epochs = !draft.is_given(&["max_steps"]);
     if proposes_epochs {
         draft.put("num_train_epochs", epochs, "");
     }
     let recipe = draft.recipe()?;
     // The default is a product, such as 0.00020000000000000004.
-    let rate = (recipe.schedule.learning_rate * 1e9).round() / 1e9;
+    let rate = (rate * 1e9).round() / 1e9;
     draft.put("learning_rate", rate, "the first key to vary");
     draft.put("lr_scheduler_type", "cosine", "");
     if !draft.is_given(&["warmup_steps"]) {
@@ -39,18 +61,19 @@ pub(super) fn describe(draft: &mut Draft, rows: &Rows) -> Result<(), Failure> {
     }
     let steps = match recipe.duration {
         Duration::Steps(steps) => steps,
-        Duration::Epochs(epochs) => {
-            let step = recipe.batching.micro_batch * recipe.batching.accumulation;
-            (rows.trained.div_ceil(step as u64) as f64 * epochs).ceil() as u64
-        }
+        Duration::Epochs(epochs) => (epoch_steps as f64 * epochs).ceil() as u64,
     };
     if proposes_epochs {
         let about = if rows.is_counted { "about" } else { "more than" };
         draft.put("num_train_epochs", epochs, &format!("{about} {steps} steps"));
     }
     if recipe.data.held_out != HeldOut::None {
-        draft.put("eval_steps", eval_steps(steps), "steps between points of the held-out curve");
-        draft.put("load_best_model_at_end", true, "keep the weights with the best held-out loss");
+        draft.put(
+            "eval_steps",
+            eval_steps(steps * pace(rows)),
+            "steps between points of the held-out curve",
+        );
+        draft.put("load_best_model_at_end", true, "keep the weights of the best evaluation");
     }
     Ok(())
 }

@@ -14,6 +14,9 @@ pub(super) fn fitting_length(
     mut length: u64,
     limit: u64,
 ) -> Result<u64, Failure> {
+    if disk.file.eval_tasks.is_none() {
+        return Ok(length);
+    }
     let mut preflight = Preflight::default();
     let mut check_with = |length| {
         disk.file.max_length = Some(length);
@@ -29,7 +32,7 @@ pub(super) fn fitting_length(
 
 /// Checks a recipe that has tasks as its trainer would.
 pub(super) fn check(disk: &RecipeOnDisk, preflight: &mut Preflight) -> Result<(), Failure> {
-    if disk.file.eval_tasks.is_some() {
+    if disk.recipe()?.evaluation.tasks.is_some() {
         let order =
             ResolvedRecipe::new(disk, disk.recipe()?)?.order(PathBuf::new(), Device::Cpu)?;
         preflight.without_weights(&order.model);

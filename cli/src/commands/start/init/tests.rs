@@ -30,10 +30,11 @@ fn written(gpus: Vec<Gpu>, tokens: u64, pairs: &[&str]) -> Result<String, Failur
         longest: tokens,
         max_length: tokens,
         has_longer_tasks: false,
+        classes: None,
     };
     let mut draft = draft(pairs);
     let fitted = fit::choose(&mut draft, &model, &target, &rows, 16)?;
-    schedule::describe(&mut draft, &rows)?;
+    schedule::describe(&mut draft, &rows, &model)?;
     let text = draft.yaml(&fitted.summary)?;
     let recipe = Recipe::read(&text)?.fit_model(&model)?;
     let need = fleetune_estimate::estimate_training(&model, &recipe, target.device()).total();
@@ -123,4 +124,90 @@ fn every_run_gets_a_curve() {
 fn a_path_is_one_word_of_the_next_commands() {
     let words = ["a/b.yaml", "it's $x.yaml", "-r.yaml"].map(|path| shell_word(Path::new(path)));
     assert_eq!(words, ["a/b.yaml", r"'it'\''s $x.yaml'", "./-r.yaml"]);
+}
+
+/// Surveys 40 rows. A column is `NAME:KIND`, of phrases, unique words, names, codes or fractions.
+fn table(columns: &str) -> table::Table {
+    let mut table = table::Table::default();
+    for n in 0..40 {
+        let cell = |kind: &str| match kind {
+            "p" => json!(format!("phrase {n}")),
+            "u" => json!(format!("u{n}")),
+            "n" => json!(["a", "b"][n / 20]),
+            "c" => json!(n / 20),
+            _ => json!(n as f64 / 8.0),
+        };
+        let columns = columns.split(' ').filter_map(|it| it.split_once(':'));
+        table.add(columns.map(|(name, kind)| (name.to_owned(), cell(kind))).collect());
+    }
+    table
+}
+
+#[test]
+fn names_and_values_tell_labels_from_texts() {
+    for (columns, flags, expected) in [
+        ("id:u text:p category:n", "", "category from `text`;"),
+        ("idx:c premise:p hypothesis:p explanation:p label:c", "", "from `premise`, `hypothesis`;"),
+        ("text:p label:c label_text:n", "", "label_text from `text`;"),
+        ("Body:p team:n split:n", "", "team from `Body`;"),
+        ("word:u id:u channel_id:c y:c", "", "y from `word`;"),
+        ("question:p answer:n", "", "answer as it is"),
+        ("text:p source:n", "", "no labels; []"),
+        ("source:p target:p", "", "no labels; []"),
+        ("prompt:p completion:n label:c", "", "no labels; []"),
+        ("text:p label:f genre:n", "", "without the column `label`"),
+        ("text:p team:n mood:n", "", "the classes in `team`, `mood` are not learned"),
+        ("instruction:p response:p category:n", "", "the classes in `category` are not learned"),
+        ("text:p intent:n topic:n", "", "which of the columns `intent`, `topic` has the labels"),
+        ("a:u b:u label:n", "", "which of the columns `a`, `b` has the text"),
+        ("text:p intent:n topic:n", "Topic", "topic from `text`;"),
+        ("a:u b:u label:n", "label b a", "label from `b`, `a`;"),
+        ("text:p label:n", "lable", "expected one of the columns `text`, `label`"),
+        ("text:p label:n", "label label", "--text-column `label` has the labels"),
+        ("text:p label:f", "label", "column `label` has no classes"),
+    ] {
+        let mut flags = flags.split_whitespace().map(str::to_owned);
+        let flags = ColumnArgs { label_column: flags.next(), text_column: flags.collect() };
+        let (table, mut notes) = (table(columns), Vec::new());
+        let found = match flags.choose(&table, &RecipeFile::default(), &mut notes) {
+            Ok(Some(columns::Labelled { label, texts: Some(texts) })) => {
+                format!("{} from {};", label.name, table::names(&texts))
+            }
+            Ok(Some(found)) => format!("{} as it is", found.label.name),
+            Ok(None) => format!("no labels; {notes:?}"),
+            Err(failure) => format!("{failure:?}"),
+        };
+        assert!(found.contains(expected), "{columns}: {found}");
+    }
+}
+
+#[test]
+fn the_classes_decide_the_held_out_rows_and_the_metric() {
+    for (sizes, rows, metric) in [
+        (vec![130; 77], 500, "exact_match"),
+        (vec![20; 77], 231, "exact_match"),
+        (vec![2; 77], 77, "exact_match"),
+        (vec![900, 99, 1], 100, "macro_f1"),
+        (vec![1, 1], 1, "exact_match"),
+    ] {
+        let (mut table, mut draft) = (table::Table::default(), draft(&[]));
+        for (class, size) in sizes.iter().enumerate() {
+            (0..*size).for_each(|_| table.add(table::Row::from_iter([("y".into(), json!(class))])));
+        }
+        let label = &table.columns[0];
+        assert_eq!(held_out::of_training(&mut draft, table.rows, true, Some(label)), rows);
+        labels::describe_metric(&mut draft, label, Some(rows)).unwrap();
+        assert_eq!(draft.recipe().unwrap().evaluation.best.metric, metric);
+    }
+}
+
+#[test]
+fn a_model_without_a_chat_template_gets_a_cue_for_its_answer() {
+    let (table, mut draft) = (table("e-mail:p not:p label:n"), draft(&[]));
+    let found = ColumnArgs::default().choose(&table, &RecipeFile::default(), &mut Vec::new());
+    labels::describe(&mut draft, &found.unwrap().unwrap(), None, false).unwrap();
+    let file = RecipeFile::read(&draft.yaml("").unwrap()).unwrap();
+    let prompt = "e-mail: {{ row[\"e-mail\"] }}\nnot: {{ row[\"not\"] }}\nAnswer:";
+    assert_eq!(file.prompt_template.unwrap(), prompt);
+    assert_eq!(file.completion_template.unwrap(), " {{ label }}");
 }

@@ -1,0 +1,43 @@
+//! Keys that choose the held-out rows: a sample of the validation split, or of the training rows.
+
+use super::draft::Draft;
+use super::table::Column;
+use crate::output::thousands;
+use crate::recipe::HeldOutSplit;
+
+/// Keys by which the user chooses the held-out rows.
+pub(super) const KEYS: [&str; 2] = ["test_split_size", "eval_dataset"];
+/// Number of held-out rows above which evaluations would take much of the run.
+const ROWS_MAX: u64 = 500;
+/// Held-out rows for an average class, if the data can spare them.
+const CLASS_ROWS: u64 = 3;
+
+/// Returns the most rows that are held out.
+pub(super) fn rows_max(label: Option<&Column>) -> u64 {
+    ROWS_MAX.max(label.map_or(0, |it| CLASS_ROWS * it.counts.len() as u64))
+}
+
+/// Holds out up to `most` of a split's `rows`, and returns their number.
+pub(super) fn of_split(draft: &mut Draft, split: HeldOutSplit, rows: u64, most: u64) -> u64 {
+    draft.put("eval_dataset", split.set, "");
+    draft.put("eval_dataset_split", split.name, "rows that are not trained on");
+    if rows > most {
+        draft.put("max_eval_samples", most, "a random sample of them");
+    }
+    rows.min(most)
+}
+
+/// Holds out a tenth of two or more `rows`, or more to cover all classes. Returns their number.
+pub(super) fn of_training(
+    draft: &mut Draft,
+    rows: u64,
+    is_counted: bool,
+    label: Option<&Column>,
+) -> u64 {
+    let classes = label.iter().flat_map(|it| it.sizes()).filter(|size| *size > 1).count() as u64;
+    let for_classes = (rows / 5).clamp(classes, CLASS_ROWS * classes);
+    let held_out = (rows / 10).max(for_classes).clamp(1, rows_max(label).min(rows / 2));
+    let of = if is_counted { format!(", of {}", thousands(rows)) } else { String::new() };
+    draft.put("test_split_size", held_out, &format!("rows that are not trained on{of}"));
+    held_out
+}

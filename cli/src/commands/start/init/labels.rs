@@ -1,0 +1,145 @@
+//! Keys for a table with labels: the prompt, the answer and the metric.
+
+use std::collections::BTreeSet;
+
+use fleetune_shared::recipe::HeldOut;
+use serde_json::{Map, Value, json};
+
+use super::columns::Labelled;
+use super::draft::Draft;
+use super::table::{Column, names};
+use crate::Failure;
+
+/// Longest list of labels in a prompt. Every row repeats it, so a longer one would take most of the run.
+const LIST_BYTES_MAX: usize = 240;
+/// Tokens of an answer beside its label: its end, and marks such as those of empty reasoning.
+const MARK_TOKENS: usize = 8;
+/// Ratio of the largest class to the median one from which accuracy hides the small ones.
+const IMBALANCE_MIN: u64 = 3;
+/// Code that `datasets` gives a row without a label, and its name in the recipe.
+const UNLABELLED: (&str, &str) = ("-1", "unlabelled");
+/// Number of rare classes that a warning names.
+const RARE_SHOWN: usize = 5;
+
+/// Adds the keys that make prompt and answer. `stored` has the dataset's names for numbers.
+/// Returns notes for the user.
+pub(super) fn describe(
+    draft: &mut Draft,
+    Labelled { label, texts }: &Labelled<'_>,
+    stored: Option<&[String]>,
+    has_chat_template: bool,
+) -> Result<Vec<String>, Failure> {
+    let mut answer = format!("{{{{ {} }}}}", variable(label));
+    let (code, unlabelled) = UNLABELLED;
+    if let Some(stored) = stored.filter(|_| label.has_codes() && !draft.is_given(&["id2label"])) {
+        let mut names = json!(stored);
+        if label.counts.contains_key(code) && !draft.is_given(&["completion_template"]) {
+            let pairs = stored.iter().enumerate().map(|(i, name)| (i.to_string(), json!(name)));
+            names = Value::Object(Map::from_iter(pairs.chain([(code.into(), unlabelled.into())])));
+            answer = format!("{{{{ {0} if {0} != '{unlabelled}' else '' }}}}", variable(label));
+        }
+        draft.put("id2label", names, "the dataset's names of its classes");
+    }
+    let mut notes = vec![match texts.as_deref() {
+        None | Some([]) => format!("`{}` has {} classes", label.name, label.counts.len()),
+        Some(texts) => format!(
+            "learning the {} classes of `{}` from {}; --label-column and --text-column choose others",
+            label.counts.len(),
+            label.name,
+            names(texts)
+        ),
+    }];
+    let classes = class_names(draft, label)?;
+    let has_names = !label.has_codes() || draft.file()?.id2label.is_some();
+    if !has_names {
+        notes.push("names are learned faster than codes; give them with --set 'id2label={0: NAME, 1: NAME}'".into());
+    }
+    notes.extend(rare_warning(label));
+    let Some(texts) = texts else {
+        if label.has_codes() {
+            draft.put("completion_template", answer, "the label as text");
+        }
+        return Ok(notes);
+    };
+    let list = Vec::from_iter(classes).join(", ");
+    let task = match has_names && list.len() <= LIST_BYTES_MAX {
+        true => format!("Answer with one of: {list}."),
+        false => format!("Answer with the {}.", label.name),
+    };
+    // The user's templates may ask for another answer than the bare label.
+    if !draft.is_given(&["prompt_template", "completion_template"]) {
+        draft.put("system_prompt", task, "");
+    }
+    let line = |column: &&Column| match texts.len() {
+        1 => format!("{{{{ {} }}}}", variable(column)),
+        _ => format!("{}: {{{{ {} }}}}", column.name.replace('{', "("), variable(column)),
+    };
+    let prompt = Vec::from_iter(texts.iter().map(line)).join("\n");
+    let (cue, space) = if has_chat_template { ("", "") } else { ("\nAnswer:", " ") };
+    draft.put("prompt_template", prompt + cue, "what the model reads of a row");
+    draft.put("completion_template", format!("{space}{answer}"), "what it learns to answer");
+    Ok(notes)
+}
+
+/// Adds the keys that draw the held-out rows by class, and choose the best weights by their answers.
+/// `held_out` is their number, unless the user has chosen them.
+pub(super) fn describe_metric(
+    draft: &mut Draft,
+    label: &Column,
+    held_out: Option<u64>,
+) -> Result<(), Failure> {
+    let data = draft.recipe()?.data;
+    match data.held_out {
+        HeldOut::None => return Ok(()),
+        HeldOut::Sets(_) if data.held_out_rows_max.is_none() => {}
+        _ => draft.put("stratify_by_column", label.name.as_str(), "drawn from every class"),
+    }
+    if draft.is_given(&["eval_tasks"]) || draft.file()?.predict_with_generate == Some(false) {
+        return Ok(());
+    }
+    draft.put("predict_with_generate", true, "answer the held-out rows");
+    if !draft.is_given(&["completion_template"]) {
+        // A token has at least one byte.
+        let longest = class_names(draft, label)?.iter().map(String::len).max().unwrap_or(0);
+        draft.put("eval_max_new_tokens", longest + MARK_TOKENS, "");
+    }
+    let sizes = label.sizes();
+    let (classes, median) = (sizes.len(), sizes[(sizes.len() - 1) / 2]);
+    let gives_f1 = median > 1 && held_out.is_some_and(|rows| rows >= 2 * classes as u64);
+    if gives_f1 && sizes[classes - 1] >= IMBALANCE_MIN * median {
+        draft.put("metric_for_best_model", "macro_f1", "small classes count as much as large ones");
+    } else {
+        draft.put("metric_for_best_model", "exact_match", "accuracy");
+    }
+    Ok(())
+}
+
+fn class_names(draft: &Draft, label: &Column) -> Result<BTreeSet<String>, Failure> {
+    let named = draft.recipe()?.data.id2label;
+    Ok(match named.filter(|names| !names.is_empty()) {
+        Some(names) => names.into_values().filter(|name| name != UNLABELLED.1).collect(),
+        None => label.counts.keys().cloned().collect(),
+    })
+}
+
+fn rare_warning(label: &Column) -> Option<String> {
+    let rare = label.counts.iter().filter(|(_, rows)| **rows == 1);
+    let rare = Vec::from_iter(rare.map(|(name, _)| name.as_str()));
+    let shown = rare[..rare.len().min(RARE_SHOWN)].join("`, `");
+    (!rare.is_empty()).then(|| {
+        format!(
+            "warning: classes with a single row: {} (`{shown}`); check their spelling, or add rows",
+            rare.len()
+        )
+    })
+}
+
+/// Returns the Jinja expression for a column.
+fn variable(Column { name, .. }: &Column) -> String {
+    const RESERVED: [&str; 12] =
+        ["true", "false", "none", "not", "and", "or", "in", "is", "if", "else", "self", "loop"];
+    let is_plain = name.starts_with(|c: char| c.is_ascii_alphabetic())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_')
+        && !RESERVED.contains(&&*name.to_lowercase());
+    if is_plain { name.clone() } else { format!("row[{}]", json!(name)) }
+}

@@ -1,0 +1,34 @@
+//! The recipe that `init` writes for labels, in a sweep, its best trial and clones.
+
+use super::lab::Lab;
+
+#[test]
+fn a_sorted_table_is_validated_on_all_its_classes() {
+    let mut lab = Lab::new();
+    lab.0.start_agent("one", "2GiB");
+    let rows = (0..30).map(|n| format!("{n},row {n},{}\n", ["a", "b", "c"][n / 10]));
+    let table = format!("id,text,category\n{}", rows.collect::<String>());
+    std::fs::create_dir(lab.path("set")).unwrap();
+    std::fs::write(lab.path("set/train.csv"), table).unwrap();
+    std::fs::write(lab.path("set/test.csv"), "never read").unwrap();
+    lab.run("init base set --sweep --set max_steps=2 --set sweep.max_trials=1").unwrap();
+    lab.run("sweep recipe.yaml --wait").unwrap();
+    assert_eq!(lab.run("sweep show last").unwrap()["metric"], "eval_exact_match");
+    let answers = lab.run("answers 1").unwrap();
+    let classes = answers["analysis"]["labels"]["classes"].as_array().unwrap();
+    assert_eq!(Vec::from_iter(classes.iter().map(|it| &it["support"])), [2, 2, 2]);
+    for line in [
+        "sweep best last --submit",
+        "job clone 1 --set seed=2",
+        "job clone 1 --set eval_dataset=set/train.csv",
+        "job clone 1 --set eval_tasks=set/train.csv",
+    ] {
+        lab.run(&format!("{line} --wait")).expect(line);
+    }
+    let row = |n| format!("{{\"question\": \"is {n} odd\", \"answer\": {}}}\n", n % 2);
+    std::fs::write(lab.path("odd.jsonl"), (0..20).map(row).collect::<String>()).unwrap();
+    let written = lab.run("init base odd.jsonl --out -").unwrap();
+    assert_eq!(written["recipe"]["metric_for_best_model"], "exact_match");
+    let error = lab.run("job clone 1 --set stratify_by_column=kind").unwrap_err();
+    assert!(error.contains("`kind`, which `stratify_by_column` names, is missing"), "{error}");
+}
