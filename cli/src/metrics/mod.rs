@@ -3,6 +3,7 @@
 mod records;
 mod tensorboard;
 mod wandb;
+mod wandb_live;
 
 use fleetune_shared::StepMetrics;
 use fleetune_shared::view::JobView;
@@ -10,6 +11,7 @@ use fleetune_shared::view::JobView;
 pub(crate) use records::{columns, record};
 pub(crate) use tensorboard::Events;
 pub(crate) use wandb::offline_run;
+pub(crate) use wandb_live::LiveRuns;
 
 /// Step with the time at which it was completed, in Unix milliseconds.
 pub(crate) type Timed<'a> = (u64, &'a StepMetrics);

@@ -6,11 +6,15 @@ use std::io::{self, Write};
 use std::path::Path;
 
 use crc::{CRC_32_ISCSI, Crc};
+use fleetune_shared::Annotation;
 use prost::Message;
 
 use super::{Timed, scalars};
 
 const CRC_32C: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
+const DT_STRING: i32 = 7;
+/// `plugin_data { plugin_name: "text" }`.
+const TEXT_METADATA: &[u8] = b"\x0a\x06\x0a\x04text";
 
 /// `tensorflow.Event`.
 #[derive(Clone, PartialEq, Message)]
@@ -41,6 +45,20 @@ struct Value {
     /// Member of a `oneof`, so a value of 0 has to be written too.
     #[prost(float, optional, tag = "2")]
     simple_value: Option<f32>,
+    #[prost(message, optional, tag = "8")]
+    tensor: Option<Text>,
+    /// An encoded `tensorflow.SummaryMetadata`.
+    #[prost(bytes, tag = "9")]
+    metadata: Vec<u8>,
+}
+
+/// `tensorflow.TensorProto` with one string.
+#[derive(Clone, PartialEq, Message)]
+struct Text {
+    #[prost(int32, tag = "1")]
+    dtype: i32,
+    #[prost(string, repeated, tag = "8")]
+    string_val: Vec<String>,
 }
 
 /// Event file that is being written.
@@ -48,6 +66,8 @@ pub(crate) struct Events {
     file: File,
     /// Last step in the file.
     step: u64,
+    /// Last tags and note in the file.
+    annotation: Annotation,
 }
 
 impl Events {
@@ -56,7 +76,8 @@ impl Events {
     pub(crate) fn create(folder: &Path, start_ms: u64) -> io::Result<Self> {
         fs::create_dir_all(folder)?;
         let path = folder.join(format!("events.out.tfevents.{}.fleetune", start_ms / 1000));
-        let mut events = Self { file: File::create(path)?, step: 0 };
+        let mut events =
+            Self { file: File::create(path)?, step: 0, annotation: Annotation::default() };
         let version = Some("brain.Event:2".to_owned());
         let wall_time = start_ms as f64 / 1e3;
         events.write(&Event { wall_time, step: 0, file_version: version, summary: None })?;
@@ -67,17 +88,36 @@ impl Events {
     pub(crate) fn append(&mut self, steps: &[Timed<'_>]) -> io::Result<()> {
         let known = steps.partition_point(|(_, metrics)| metrics.step <= self.step);
         for (at_ms, metrics) in &steps[known..] {
-            let value =
-                |(tag, value): (String, f64)| Value { tag, simple_value: Some(value as f32) };
-            self.write(&Event {
-                wall_time: *at_ms as f64 / 1e3,
-                step: metrics.step.cast_signed(),
-                file_version: None,
-                summary: Some(Summary { value: scalars(metrics).map(value).collect() }),
-            })?;
+            let value = |(tag, value): (String, f64)| Value {
+                tag,
+                simple_value: Some(value as f32),
+                ..Value::default()
+            };
+            self.write_values(*at_ms, metrics.step, scalars(metrics).map(value).collect())?;
         }
         self.step = steps.last().map_or(self.step, |(_, last)| last.step.max(self.step));
         Ok(())
+    }
+
+    /// Appends tags and note as texts, if they have changed.
+    pub(crate) fn annotate(&mut self, annotation: &Annotation, at_ms: u64) -> io::Result<()> {
+        if self.annotation == *annotation {
+            return Ok(());
+        }
+        self.annotation.clone_from(annotation);
+        let tags = Vec::from_iter(annotation.tags.iter().map(String::as_str)).join(", ");
+        let texts = [("tags", tags), ("note", annotation.note.clone())].map(|(tag, text)| Value {
+            tag: tag.into(),
+            simple_value: None,
+            tensor: Some(Text { dtype: DT_STRING, string_val: vec![text] }),
+            metadata: TEXT_METADATA.into(),
+        });
+        self.write_values(at_ms, self.step, texts.into())
+    }
+
+    fn write_values(&mut self, at_ms: u64, step: u64, value: Vec<Value>) -> io::Result<()> {
+        let (wall_time, summary) = (at_ms as f64 / 1e3, Some(Summary { value }));
+        self.write(&Event { wall_time, step: step.cast_signed(), file_version: None, summary })
     }
 
     fn write(&mut self, event: &Event) -> io::Result<()> {

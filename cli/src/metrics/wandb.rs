@@ -74,6 +74,10 @@ struct Run {
     run_group: String,
     #[prost(string, tag = "8")]
     display_name: String,
+    #[prost(string, tag = "9")]
+    notes: String,
+    #[prost(string, repeated, tag = "10")]
+    tags: Vec<String>,
     #[prost(message, optional, tag = "17")]
     start_time: Option<Time>,
 }
@@ -101,6 +105,16 @@ struct Exit {
     runtime: i32,
 }
 
+/// Returns the id of a job's run. The time tells the jobs of two fleets apart.
+pub(super) fn run_id(job: &JobView) -> String {
+    format!("job{}-{:x}", job.id, job.submitted_ms)
+}
+
+/// Returns the exit code of a job's run, if the job has ended.
+pub(super) fn exit_code(job: &JobView) -> Option<i32> {
+    job.phase.is_final().then(|| i32::from(job.phase != JobPhase::Succeeded))
+}
+
 /// Writes an offline run to `folder` and returns its path.
 pub(crate) fn offline_run(
     folder: &Path,
@@ -108,7 +122,7 @@ pub(crate) fn offline_run(
     steps: &[Timed<'_>],
 ) -> io::Result<PathBuf> {
     let start_ms = job.started_ms.unwrap_or(job.submitted_ms);
-    let id = format!("job{}-{:x}", job.id, job.submitted_ms);
+    let id = run_id(job);
     let start = Timestamp::from_millisecond(start_ms.cast_signed()).unwrap_or_default();
     let path = folder.join(format!("offline-run-{}-{id}", start.strftime("%Y%m%d_%H%M%S")));
     let records = records(job, &public_keys(&job.recipe_json)?, &id, start_ms, steps);
@@ -118,7 +132,7 @@ pub(crate) fn offline_run(
 }
 
 /// Returns the keys of a recipe without its secrets, such as the URLs of `notify`.
-fn public_keys(recipe_json: &str) -> serde_json::Result<Map<String, Value>> {
+pub(super) fn public_keys(recipe_json: &str) -> serde_json::Result<Map<String, Value>> {
     // Merges and evaluations have no recipe.
     if recipe_json.is_empty() {
         return Ok(Map::new());
@@ -148,6 +162,8 @@ fn records(
         config: Some(Config { update: config }),
         run_group: job.sweep.clone().unwrap_or_default(),
         display_name: job.name.clone(),
+        notes: job.annotation.note.clone(),
+        tags: job.annotation.tags.iter().cloned().collect(),
         start_time: Some(Time {
             seconds: (start_ms / 1000).cast_signed(),
             nanos: (start_ms % 1000) as i32 * 1_000_000,
@@ -168,8 +184,7 @@ fn records(
     };
     let mut records = vec![Kind::Run(run)];
     records.extend(steps.iter().map(history));
-    if let Some(ended_ms) = job.ended_ms {
-        let exit_code = i32::from(job.phase != JobPhase::Succeeded);
+    if let Some((ended_ms, exit_code)) = job.ended_ms.zip(exit_code(job)) {
         let runtime = (ended_ms.saturating_sub(start_ms) / 1000) as i32;
         records.push(Kind::Exit(Exit { exit_code, runtime }));
     }

@@ -1,5 +1,7 @@
 //! `fleetune job metrics`.
 
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -7,13 +9,14 @@ use clap::{Args, ValueEnum};
 use fleetune_proto::Client;
 use fleetune_proto::client::WatchEvent;
 use fleetune_scheduler::compare::csv_table;
-use fleetune_shared::JobId;
+use fleetune_shared::view::JobView;
+use fleetune_shared::{JobId, StepMetrics};
 use serde_json::{Value, json};
 
 use super::selection::JobArgs;
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::MultiJobWatch;
+use crate::fleet::{MultiJobWatch, sweep_jobs};
 use crate::metrics;
 use crate::output::{Output, now_ms};
 
@@ -30,13 +33,16 @@ pub(crate) struct Metrics {
     /// Add new steps until the jobs have ended
     #[arg(long, short)]
     follow: bool,
+    /// Python that has `wandb`, for --format wandb with --follow [default: python3]
+    #[arg(long, value_name = "FILE", requires = "follow")]
+    python: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum MetricsFormat {
     /// Event files for `tensorboard --logdir DIR`
     Tensorboard,
-    /// Offline runs for `wandb sync DIR/offline-run-*`
+    /// Offline runs for `wandb sync DIR/offline-run-*`; with --follow, live runs
     Wandb,
     /// A list with a record for each step, on stdout; with --follow, one record a line
     Json,
@@ -63,9 +69,10 @@ impl Metrics {
 
     /// Refuses options that the format cannot follow.
     fn check(&self) -> Result<(), Failure> {
-        let later = "leave out --follow, and run the command again when the job has ended";
         let (message, hint) = match self.format {
-            MetricsFormat::Wandb if self.follow => ("an offline run cannot be appended to", later),
+            format if self.python.is_some() && format != MetricsFormat::Wandb => {
+                ("--python is for Weights & Biases", "add --format wandb")
+            }
             MetricsFormat::Csv if self.follow => {
                 ("the columns of a CSV file are not known before a job ends", "use --format json")
             }
@@ -96,7 +103,7 @@ impl Metrics {
         output.raw(&String::from_utf8_lossy(&table))
     }
 
-    /// Writes a folder for each job.
+    /// Makes a run of each job.
     async fn write(
         &self,
         client: &Client,
@@ -104,43 +111,98 @@ impl Metrics {
         output: &Output,
     ) -> Result<(), Failure> {
         let out = self.out.as_deref().unwrap_or(Path::new("runs"));
-        let failed = |error: std::io::Error| Failure::io(out, &error);
-        let mut files: Vec<(JobId, Option<metrics::Events>)> =
-            ids.into_iter().map(|id| (id, None)).collect();
-        while !files.is_empty() {
-            let mut open = Vec::new();
-            for (id, events) in files {
+        let python = self.python.as_deref().unwrap_or(Path::new("python3"));
+        let mut runs = match self.format {
+            MetricsFormat::Wandb if self.follow => {
+                Runs::Live(Box::new(metrics::LiveRuns::start(python, out).await?))
+            }
+            MetricsFormat::Wandb => Runs::Offline,
+            _ => Runs::Tensorboard(BTreeMap::new()),
+        };
+        let mut sweep = self.jobs.sweep.clone().filter(|_| self.follow);
+        let (mut known, mut open) = (BTreeSet::from_iter(ids.iter().copied()), ids);
+        loop {
+            if let Some(name) = sweep.take() {
+                // A sweep that has ended before its trials are listed gets no further one.
+                let sweeps = client.sweeps().await?;
+                let (name, trials) = sweep_jobs(client, &name, output).await?;
+                open.extend(trials.iter().map(|job| job.id).filter(|id| known.insert(*id)));
+                sweep =
+                    sweeps.iter().any(|it| it.name == name && !it.phase.is_final()).then_some(name);
+            }
+            for id in std::mem::take(&mut open) {
                 let job = client.job(id).await?;
-                let steps = client.metrics(id).await?;
-                let steps = metrics::timed(&job, &steps, now_ms());
-                if self.format == MetricsFormat::Wandb {
-                    let path = metrics::offline_run(out, &job, &steps).map_err(failed)?;
-                    output.event(&path.display().to_string(), &json!({"path": path}))?;
-                    continue;
-                }
-                let mut events = match events {
-                    Some(events) => events,
-                    None => {
-                        let name = job.name.replace(|it: char| !it.is_alphanumeric(), "-");
-                        let folder = out.join(format!("{id}-{name}"));
-                        let start_ms = job.started_ms.unwrap_or(job.submitted_ms);
-                        let json = json!({"path": folder});
-                        output.event(&folder.display().to_string(), &json)?;
-                        metrics::Events::create(&folder, start_ms).map_err(failed)?
-                    }
-                };
-                events.append(&steps).map_err(failed)?;
                 if self.follow && !job.phase.is_final() {
-                    open.push((id, Some(events)));
+                    open.push(id);
+                    if job.started_ms.is_none() {
+                        continue;
+                    }
+                }
+                if let Some(run) = runs.update(out, &job, &client.metrics(id).await?).await? {
+                    output
+                        .event(run["url"].as_str().or(run["path"].as_str()).unwrap_or(""), &run)?;
                 }
             }
-            files = open;
-            if !files.is_empty() {
-                tokio::time::sleep(FOLLOW_EVERY).await;
+            if open.is_empty() && sweep.is_none() {
+                break;
             }
+            tokio::time::sleep(FOLLOW_EVERY).await;
+        }
+        if let Runs::Live(live) = runs {
+            live.finish().await?;
         }
         Ok(())
     }
+}
+
+/// Receiver of the jobs' steps.
+enum Runs {
+    Tensorboard(BTreeMap<JobId, metrics::Events>),
+    Offline,
+    Live(Box<metrics::LiveRuns>),
+}
+
+impl Runs {
+    /// Brings a job's run in `out` up to date. Returns the `path` of a new one, and its `url` if any.
+    async fn update(
+        &mut self,
+        out: &Path,
+        job: &JobView,
+        steps: &[StepMetrics],
+    ) -> Result<Option<Value>, Failure> {
+        let timed = metrics::timed(job, steps, now_ms());
+        let path = match self {
+            Self::Live(live) => return live.update(job, steps).await,
+            Self::Offline => metrics::offline_run(out, job, &timed).map(Some),
+            Self::Tensorboard(files) => append_events(files, out, job, &timed),
+        };
+        let path = path.map_err(|error| Failure::io(out, &error))?;
+        Ok(path.map(|path| json!({"path": path.to_string_lossy()})))
+    }
+}
+
+/// Extends a job's event file, and closes it if the job has ended. Returns the folder of a new one.
+fn append_events(
+    files: &mut BTreeMap<JobId, metrics::Events>,
+    out: &Path,
+    job: &JobView,
+    steps: &[metrics::Timed<'_>],
+) -> std::io::Result<Option<PathBuf>> {
+    let (events, folder) = match files.entry(job.id) {
+        Entry::Occupied(known) => (known.into_mut(), None),
+        Entry::Vacant(new) => {
+            let name = job.name.replace(|it: char| !it.is_alphanumeric(), "-");
+            let folder = out.join(format!("{}-{name}", job.id));
+            let start_ms = job.started_ms.unwrap_or(job.submitted_ms);
+            (new.insert(metrics::Events::create(&folder, start_ms)?), Some(folder))
+        }
+    };
+    events.annotate(&job.annotation, now_ms())?;
+    events.append(steps)?;
+    if job.phase.is_final() {
+        files.remove(&job.id);
+    }
+    Ok(folder)
 }
 
 /// Prints each step as a line of JSON until all jobs have ended.
