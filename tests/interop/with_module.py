@@ -22,10 +22,13 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+import datasets
 import fleetune
 import numpy
+import pandas
 from fleetune._program import parse_values
 from fleetune._records import with_nan
+from fleetune._tables import temporary_tables
 
 DEMO = Path(sys.argv[1])
 RECIPE = {"model_name_or_path": DEMO / "model", "dataset_name": DEMO / "data.jsonl", "max_length": 64, "max_steps": 1}
@@ -98,6 +101,55 @@ class Module(unittest.TestCase):
             lambda: job.generate({"question": "a=b"}, **flags),
         ):
             self.assertIn("has no result", self.error(call).message)
+
+    def test_all_kinds_of_tables_give_one_file(self) -> None:
+        rows = [{"a b": "é🦀", "n": 1, "x": 0.5, "chat": [{"ids": [1, 2]}]}, {"a b": None, "n": 2, "x": None, "chat": []}]
+        dataset = datasets.Dataset.from_list(rows)
+        frames = [dataset.to_pandas(), pandas.DataFrame(rows, index=[7, 3]).convert_dtypes(), dataset.data.table]
+        views = [dataset, dataset.with_format("pandas"), dataset.with_format("numpy"), dataset.to_iterable_dataset()]
+        with temporary_tables() as tables:
+            [name] = {tables.name(data, "it") for data in [rows, iter(rows), *frames, *views]}
+            self.assertEqual([json.loads(line) for line in Path(name).read_text().splitlines()], rows)
+            odd = [numpy.float32(0.1), numpy.bool_(True), pandas.NaT, numpy.datetime64("2020-01-02"), numpy.array([math.nan])]
+            self.assertEqual(Path(tables.name([{0: odd}], "it")).read_text(), '{"0": [0.1, true, null, "2020-01-02", [null]]}\n')
+        self.assertFalse(Path(name).exists())
+
+    def test_rows_stand_for_files(self) -> None:
+        frame = pandas.read_json(DEMO / "data.jsonl", lines=True)
+        job = FLEET.submit(RECIPE | {"dataset_name": [frame[4:], DEMO / "data.jsonl"]}, {"eval_dataset": frame[:4]}, tags="rows")
+        for made in job, job.clone({"seed": 1}), job.clone({"dataset_name": frame.to_dict("records")}):
+            made.cancel()
+        self.assertIn(job.id, [found["id"] for found in FLEET.jobs(tags=["rows"])])
+        for data, message in [
+            ([{"a": 1}, {"a": [b"x"]}], "`dataset_name`, row 1, column `a` is of type bytes"),
+            ([{"a": math.inf}], "expected a finite number"),
+            ([{"a": 1}, "b"], "row 1 is of type str"),
+            (frame[:0], "has no rows"),
+            (pandas.concat([frame, frame], axis=1), "two columns of one name"),
+            (datasets.DatasetDict(train=datasets.Dataset.from_list([])), "expected one split"),
+        ]:
+            self.assertRaisesRegex((TypeError, ValueError), message, FLEET.plan, RECIPE, {"dataset_name": data})
+
+    def test_init_finds_the_names_of_a_class_label(self) -> None:
+        columns = {"text": [f"row {n}" for n in range(600)], "label": [0] * 550 + [1] * 49 + [-1]}
+        dataset = datasets.Dataset.from_dict(columns).cast_column("label", datasets.ClassLabel(names=["no", "yes"]))
+        datasets.disable_progress_bars()
+        dataset.to_parquet("labels.parquet")
+        datasets.DatasetDict(train=dataset, validation=dataset, test=dataset).save_to_disk("saved")
+        Path("carded").mkdir()
+        for split in "train", "test":
+            dataset.to_csv(f"carded/{split}.csv")
+        feature = "{name: label, dtype: {class_label: {names: {'0': 'no', '1': 'yes'}}}}"
+        Path("carded/README.md").write_text(f"---\ndataset_info:\n  features:\n  - {feature}\n---\n")
+        of_training = {"test_split_size": 60}
+        for data, held_out in [
+            ("labels.parquet", of_training),
+            ("carded", of_training),
+            ("saved", {"eval_dataset_split": "validation", "max_eval_samples": 500}),
+        ]:
+            recipe = FLEET.run("init", DEMO / "model", data, "--out=-", "--vram=8GiB")["recipe"]
+            self.assertEqual(recipe["system_prompt"], "Answer with one of: no, yes.")
+            self.assertLessEqual((held_out | {"stratify_by_column": "label", "metric_for_best_model": "macro_f1"}).items(), recipe.items())
 
     def test_a_crash_is_an_error(self) -> None:
         with tempfile.TemporaryDirectory(dir=".") as folder:

@@ -9,18 +9,27 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Literal, Union
 
+from ._tables import Tables
+
 # The keys of a recipe, or the path of a file with them.
 Recipe = Union[Mapping[str, Any], str, "os.PathLike[str]"]
 # Weights of the best evaluation, or after the last saved step.
 Weights = Literal["best", "latest"]
 # Flags of the commands that queue jobs, without those that change what is printed.
-JOB_FLAGS = ("name", "priority", "user", "gpu", "label", "skip_check")
+JOB_FLAGS = ("name", "priority", "user", "gpu", "label", "tags", "note", "skip_check")
 
 
 def options(**values: object) -> list[str]:
-    """Returns `--name=value` for each value that is not None. A mapping becomes JSON."""
-    texts = {name.replace("_", "-"): to_json(value) if isinstance(value, Mapping) else value for name, value in values.items()}
-    return [f"--{name}={text}" for name, text in texts.items() if text is not None]
+    """Returns `--name=value` for each value but None and False. True gives the bare flag, a list repeats it, a mapping is JSON."""
+    words = []
+    for name, value in values.items():
+        flag = "--tag" if name == "tags" else "--" + name.replace("_", "-")
+        for item in value if isinstance(value, (list, tuple, set)) else [value]:
+            if item is True:
+                words.append(flag)
+            elif item is not None and item is not False:
+                words.append(f"{flag}={to_json(item) if isinstance(item, Mapping) else item}")
+    return words
 
 
 def timeout_option(seconds: float | None) -> list[str]:
@@ -40,24 +49,18 @@ def set_options(overrides: Mapping[str, Any] | None) -> list[str]:
     return words
 
 
-def job_options(overrides: Mapping[str, Any] | None, flags: Mapping[str, object]) -> list[str]:
-    """Returns the words for the changes and flags of a new job. A list repeats its flag."""
-    words = set_options(overrides)
-    for name, value in flags.items():
+def job_options(overrides: Mapping[str, Any] | None, flags: Mapping[str, object], tables: Tables) -> list[str]:
+    """Returns the words for the changes and flags of a new job."""
+    for name in flags:
         if name not in JOB_FLAGS:
             raise TypeError(f"unexpected keyword argument {name!r}; expected one of {', '.join(JOB_FLAGS)}")
-        if name == "skip_check":
-            words += ["--skip-check"] if value else []
-        else:
-            for item in value if isinstance(value, (list, tuple)) else [value]:
-                words += options(**{name: item})
-    return words
+    return set_options(tables.in_keys(overrides or {})) + options(**flags)
 
 
-def recipe_input(recipe: Recipe) -> tuple[str, bytes]:
+def recipe_input(recipe: Recipe, tables: Tables) -> tuple[str, bytes]:
     """Returns the word that names a recipe, and the command's standard input."""
     if isinstance(recipe, Mapping):
-        return "-", to_json(recipe).encode()
+        return "-", to_json(tables.in_keys(recipe)).encode()
     return str(absolute(recipe)), b""
 
 

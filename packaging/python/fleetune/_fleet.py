@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -11,6 +12,7 @@ from ._job import Job, job_of
 from ._program import Error, Program, find_program
 from ._records import Record, comparison_rows
 from ._sweep import Sweep
+from ._tables import Data, temporary_tables
 
 
 class Fleet:
@@ -38,19 +40,19 @@ class Fleet:
         """Uploads what the fleet lacks, and queues a job.
 
         `recipe` is a dict of recipe keys or the path of a file. `overrides` changes keys, as `--set` does.
-        Paths in a dict are relative to the current folder.
-        `flags` are `name`, `priority`, `user`, `gpu`, `label` and `skip_check`, as on the command line.
+        Paths in a dict are relative to the current folder. A list of dicts, a DataFrame or a Dataset can stand for a data file.
+        `flags` are `name`, `priority`, `user`, `gpu`, `label`, `tags`, `note` and `skip_check`, as on the command line.
         """
-        return job_of(self._send("submit", recipe, job_options(overrides, flags)), self._program)
+        return job_of(self._send("submit", recipe, overrides, flags), self._program)
 
     def plan(self, recipe: Recipe, overrides: Mapping[str, Any] | None = None, **flags: object) -> Record:
         """Returns the facts of `fleetune submit --dry-run`. Sends nothing, and raises the `Error` that `submit` would."""
-        plan: Record = self._send("submit", recipe, ["--dry-run", *job_options(overrides, flags)])
+        plan: Record = self._send("submit", recipe, overrides, flags, "--dry-run")
         return plan
 
     def submit_sweep(self, recipe: Recipe, overrides: Mapping[str, Any] | None = None, **flags: object) -> Sweep:
         """Starts the search that the recipe's key `sweep` describes. The arguments are those of `submit`."""
-        return Sweep(self._send("sweep", recipe, job_options(overrides, flags))["sweep"], self._program)
+        return Sweep(self._send("sweep", recipe, overrides, flags)["sweep"], self._program)
 
     def job(self, job: int | str) -> Job:
         """Returns an existing job by its number or name, or your newest for `last`."""
@@ -70,10 +72,11 @@ class Fleet:
         user: str | None = None,
         sweep: str | None = None,
         name: str | None = None,
+        tags: str | list[str] | None = None,
         limit: int | None = None,
     ) -> list[Record]:
         """Returns one record for each job that passes the filters of `fleetune jobs`, newest first."""
-        filters = options(phase=phase, user=user, sweep=sweep, name=name)
+        filters = options(phase=phase, user=user, sweep=sweep, name=name, tags=tags)
         jobs: list[Record] = self._program.value(["jobs", *filters, *(options(limit=limit) or ["--all"])])
         # The program applies the limit to each group of phases, and lists running jobs first.
         return sorted(jobs, key=lambda job: -job["id"])[:limit]
@@ -88,6 +91,14 @@ class Fleet:
             chosen = ["--", *(str(job.id if isinstance(job, Job) else job) for job in jobs)]
         return comparison_rows(self._program.value(["compare", *options(metric=metric), *chosen]))
 
+    def generate(self, model: Job | str | os.PathLike[str], data: Data, **flags: object) -> list[Record]:
+        """Returns the rows of `data` with the model's answers. `flags` are those of `fleetune generate`, such as `fleet=True`."""
+        name = f"job:{model.id}" if isinstance(model, Job) else os.fspath(model)
+        with temporary_tables() as tables:
+            out = tables.folder / "answers.jsonl"
+            self._program.values(["generate", *options(model=name, data=tables.name(data, "`data`"), out=out, **flags)])
+            return [json.loads(line) for line in out.read_bytes().splitlines()]
+
     def env(self) -> dict[str, str]:
         """Returns the variables of `fleetune env`, with which other libraries reach the fleet."""
         variables: dict[str, str] = self._program.value(["env"])
@@ -97,6 +108,7 @@ class Fleet:
         """Runs any other command that prints one JSON value, and returns it. The arguments are passed as they are."""
         return self._program.value([os.fspath(word) if isinstance(word, os.PathLike) else str(word) for word in arguments])
 
-    def _send(self, command: str, recipe: Recipe, words: list[str]) -> Any:
-        word, stdin = recipe_input(recipe)
-        return self._program.value([command, *words, word], stdin)
+    def _send(self, command: str, recipe: Recipe, overrides: Mapping[str, Any] | None, flags: Mapping[str, object], *more: str) -> Any:
+        with temporary_tables() as tables:
+            word, stdin = recipe_input(recipe, tables)
+            return self._program.value([command, *more, *job_options(overrides, flags, tables), word], stdin)

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 
 from ._arguments import (
     Recipe,
@@ -19,6 +20,7 @@ from ._arguments import (
 )
 from ._program import Program
 from ._records import Record, with_nan
+from ._tables import Data, temporary_tables
 
 
 @dataclass(frozen=True)
@@ -68,15 +70,15 @@ class Job:
 
     def resume(self, overrides: Mapping[str, Any] | None = None, **flags: object) -> Job:
         """Submits a job that continues from this one's checkpoint. The arguments are those of `Fleet.submit`."""
-        return job_of(self._run("job", "resume", *job_options(overrides, flags)), self._program)
+        return job_of(self._derive("resume", overrides, flags), self._program)
 
     def retry(self, overrides: Mapping[str, Any] | None = None, **flags: object) -> Job:
         """Submits a failed or cancelled job again, from its beginning. The arguments are those of `Fleet.submit`."""
-        return job_of(self._run("job", "retry", *job_options(overrides, flags))[0], self._program)
+        return job_of(self._derive("retry", overrides, flags)[0], self._program)
 
     def clone(self, overrides: Mapping[str, Any] | None = None, **flags: object) -> Job:
         """Submits the job's recipe again, with the keys of `overrides` changed. `flags` are those of `Fleet.submit`."""
-        return job_of(self._run("job", "clone", *job_options(overrides, flags)), self._program)
+        return job_of(self._derive("clone", overrides, flags), self._program)
 
     def pull(self, folder: str | os.PathLike[str], weights: Weights | None = None, *, overwrite: bool = False) -> Path:
         """Downloads the result, or with `weights` the checkpoint, and returns the folder's absolute path.
@@ -87,21 +89,50 @@ class Job:
         self._run("adapters", "pull", *options(out=path, weights=weights), *(["--overwrite"] if overwrite else []))
         return path
 
-    def evaluate(self, data: str | os.PathLike[str], recipe: Recipe | None = None, **flags: object) -> Record:
+    def evaluate(self, data: Data, recipe: Recipe | None = None, **flags: object) -> Record:
         """Measures the job's weights on `data` in the fleet, waits, and returns the metrics.
 
         `recipe` gives prompt keys and rewards. `flags` are those of `fleetune eval`, such as `max_new_tokens=32`.
         """
-        name, stdin = (None, b"") if recipe is None else recipe_input(recipe)
-        words = options(job=self.id, data=os.fspath(data), recipe=name, **flags)
-        metrics: Record = self._program.value(["eval", "--wait", *words], stdin)[0]
+        with temporary_tables() as tables:
+            name, stdin = (None, b"") if recipe is None else recipe_input(recipe, tables)
+            words = options(job=self.id, data=tables.name(data, "`data`"), recipe=name, **flags)
+            metrics: Record = self._program.value(["eval", "--wait", *words], stdin)[0]
         return metrics
+
+    def answers(self, verdict: str = "any", against: Job | int | str | None = None, **flags: object) -> list[Record]:
+        """Returns the answers of an evaluation, or those of a training to its held-out rows.
+
+        `verdict` is `wrong`, `right` or `any`. `against` keeps the rows on which another job, or `base`, disagrees.
+        `flags` are those of `fleetune answers`, such as `expected="refund"`.
+        """
+        other = against.id if isinstance(against, Job) else against
+        rows: list[Record] = self._run("answers", *options(verdict=verdict, against=other, **flags))["rows"]
+        return rows
+
+    def tag(self, *tags: str, remove: str | list[str] | None = None) -> None:
+        """Adds and removes tags."""
+        self._program.values(["job", "tag", *options(remove=remove), "--", str(self.id), *tags])
+
+    def note(self, text: str) -> None:
+        """Replaces the job's note. An empty text removes it."""
+        self._program.values(["job", "note", "--", str(self.id), text])
+
+    def report_to(self, tracker: Literal["wandb", "tensorboard"], folder: str | os.PathLike[str] = "runs") -> Record:
+        """Logs the job's steps until it has ended. Returns the `path` of the run, and for W&B its `url`."""
+        python = sys.executable if tracker == "wandb" else None
+        run: Record = self._run("job", "metrics", *options(format=tracker, follow=True, out=absolute(folder), python=python))
+        return run
 
     def generate(self, prompt: str | Mapping[str, object], **flags: object) -> Record:
         """Answers a prompt, or a row's columns, on this machine. `flags` are those of `fleetune generate`."""
         asked = ["--", prompt] if isinstance(prompt, str) else [f"--column={name}={cell}" for name, cell in prompt.items()]
         answer: Record = self._program.value(["generate", *options(model=f"job:{self.id}", **flags), *asked])
         return answer
+
+    def _derive(self, command: str, overrides: Mapping[str, Any] | None, flags: Mapping[str, object]) -> Any:
+        with temporary_tables() as tables:
+            return self._run("job", command, *job_options(overrides, flags, tables))
 
     def _run(self, *words: str) -> Any:
         return self._program.value([*words, str(self.id)])
