@@ -2,24 +2,22 @@
 
     python3 run_wheel.py WORK
 
-WORK is a new folder. Runs the code blocks of the Python how-to and the checks of `with_module.py` against a secured
-fleet, and then a service of the user. Exits 1 when one of them fails.
+WORK is a new folder. Runs the code blocks of the Python how-to and the checks of `with_module.py` and `with_trackers.py`
+against a secured fleet, and then the second tutorial and a service of the user. Exits 1 when one of them fails.
 """
 
 import re
-import shutil
 import subprocess
 import sys
-import sysconfig
-import venv
 from pathlib import Path
 
+import run_tutorial
 import user_service
-from programs import TIMEOUT_SECONDS, run
-from secured import PROGRAM, secured_fleet
+from installed import ROOT, install_wheel
+from programs import TIMEOUT_SECONDS
+from secured import secured_fleet
 
 HERE = Path(__file__).resolve().parent
-ROOT = HERE.parent.parent
 PAGE = ROOT / "docs/how-to/use-results-from-python.md"
 # The demo's tiny model takes the place of the page's.
 PAGE_MODEL = '"HuggingFaceTB/SmolLM2-135M-Instruct"'
@@ -31,6 +29,8 @@ assert list(steps["step"]) == list(range(1, facts["steps"] + 1)) and steps["loss
 assert 0 < steps["eval_loss"].count() < len(steps), steps
 assert list(table["learning_rate"]) == [1e-3, 3e-4] and table["eval_loss"][0] == facts["eval_loss"] < table["eval_loss"][1], table
 assert stopped["phase"] == "succeeded" and 10 <= stopped["steps"] < 10_000, stopped
+assert len(wrong) == 16 == len(small.answers()) and not small.answers("right") and scores["loss"] > 0, (wrong, scores)
+assert len(answered) == 1 and answered == fleet.generate(small, [{"instruction": "Name a colour."}], max_new_tokens=16, fleet=True)
 assert more.show()["phase"] == "cancelled"
 assert best.id == fleet.compare(sweep)[0]["job"] and best in sweep.jobs() and len(sweep.jobs()) == 2
 assert {step["job"] for step in sweep.metrics()} == {trial.id for trial in sweep.jobs()}
@@ -39,20 +39,6 @@ assert (folder / "adapter_model.safetensors").is_file()
 assert job.pull(folder, overwrite=True) == folder and not (folder / ".earlier").exists()
 assert any("lora_B" in name and weights.abs().max() > 0 for name, weights in model.named_parameters())
 """
-
-
-def install_wheel(work: Path) -> Path:
-    """Returns the folder of the programs of a new environment, which also sees the libraries of this one."""
-    run(ROOT / "scripts/package", "--binary", shutil.which(PROGRAM), "--only", "wheel", "--out", work / "package")
-    [wheel] = (work / "package").glob("fleetune-*-py3-none-manylinux_*_x86_64.whl")
-    # The space tests the quoting of paths.
-    folder = work / "new venv"
-    venv.create(folder, symlinks=True)
-    run(sys.executable, "-m", "pip", "--python", folder / "bin/python", "install", "--no-index", "--no-compile", wheel)
-    [packages] = folder.glob("lib/python*/site-packages")
-    assert (packages / "fleetune/py.typed").is_file()
-    (packages / "peers.pth").write_text(sysconfig.get_path("purelib"))
-    return folder / "bin"
 
 
 def page_code() -> str:
@@ -64,7 +50,7 @@ def page_code() -> str:
 def run_in_fleet(home: Path, *command: Path, with_agent: bool) -> None:
     home.mkdir()
     with secured_fleet(home, with_agent) as user:
-        env = user | {"PATH": "/usr/bin:/bin", "OMP_NUM_THREADS": "1", "USE_HUB_KERNELS": "0"}
+        env = user | {"PATH": "/usr/bin:/bin", "OMP_NUM_THREADS": "1", "USE_HUB_KERNELS": "0", "HF_HUB_DISABLE_TELEMETRY": "1"}
         subprocess.run(command, cwd=home, env=env, timeout=TIMEOUT_SECONDS, check=True)
 
 
@@ -74,6 +60,8 @@ def main(work: Path) -> None:
     (work / "page.py").write_text(page_code() + PAGE_CHECKS)
     run_in_fleet(work / "page", programs / "python", work / "page.py", with_agent=True)
     run_in_fleet(work / "module", programs / "python", HERE / "with_module.py", DEMO, with_agent=False)
+    run_in_fleet(work / "trackers", programs / "python", HERE / "with_trackers.py", DEMO, with_agent=True)
+    run_tutorial.check(programs, work / "tutorial", DEMO / "model")
     user_service.check(programs / "fleetune", work / "service home")
     print("the wheel runs the Python how-to and a service of the user")
 

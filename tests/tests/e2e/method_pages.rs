@@ -14,16 +14,11 @@ fn recipe(page: &str) -> Option<&str> {
     blocks.into_iter().find(|block| block.contains("model_name_or_path"))
 }
 
-/// Returns the recipe with a tiny model, two steps and absolute paths.
-fn shortened(recipe: &str, root: &Path) -> String {
-    let lines = recipe.lines().map(|line| {
-        if line.starts_with("model_name_or_path:") {
-            return format!("model_name_or_path: {}", fixture("models/tiny-llama").display());
-        }
-        match line.strip_prefix("dataset_name: ") {
-            Some(path) => format!("dataset_name: {}", root.join(path).display()),
-            None => line.to_owned(),
-        }
+/// Returns the recipe with a tiny model and two steps.
+fn shortened(recipe: &str) -> String {
+    let lines = recipe.lines().map(|line| match line.starts_with("model_name_or_path:") {
+        true => format!("model_name_or_path: {}", fixture("models/tiny-llama").display()),
+        false => line.to_owned(),
     });
     let kept = lines.filter(|line| !line.starts_with("num_train_epochs"));
     kept.chain(["max_steps: 2".into(), "over_length: truncate".into()])
@@ -35,6 +30,8 @@ fn shortened(recipe: &str, root: &Path) -> String {
 fn every_recipe_of_a_page_runs() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let sandbox = Sandbox::new(PROGRAM);
+    let folder = sandbox.folder().to_string_lossy();
+    assert!(sandbox.cli(&["example", "--name", "methods", &folder]).status.success());
     let mut failed = Vec::new();
     let mut ran = 0;
     for entry in fs::read_dir(root.join("docs/reference/methods")).expect("pages") {
@@ -43,7 +40,7 @@ fn every_recipe_of_a_page_runs() {
         let name = path.file_stem().expect("a name").to_string_lossy().into_owned();
         let Some(recipe) = recipe(&page) else { continue };
         let file = sandbox.folder().join(format!("{name}.yaml"));
-        fs::write(&file, shortened(recipe, &root)).expect("a recipe");
+        fs::write(&file, shortened(recipe)).expect("a recipe");
         let out = sandbox.folder().join(&name);
         let output =
             sandbox.cli(&["train", &file.to_string_lossy(), "--out", &out.to_string_lossy()]);

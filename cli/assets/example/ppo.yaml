@@ -2,7 +2,7 @@
 task: ppo
 model_name_or_path: HuggingFaceTB/SmolLM2-135M-Instruct
 init_adapter: job:sft
-dataset_name: ../../../tests/fixtures/captain_pairs.jsonl   # only the prompts are used
+dataset_name: captain_pairs.jsonl   # only the prompts are used
 rewards:
   - model: job:reward
 max_prompt_length: 64

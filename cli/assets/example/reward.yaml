@@ -2,7 +2,7 @@
 task: reward
 model_name_or_path: HuggingFaceTB/SmolLM2-135M-Instruct
 init_adapter: job:sft
-dataset_name: ../../../tests/fixtures/captain_pairs.jsonl
+dataset_name: captain_pairs.jsonl
 max_samples: 48
 max_length: 96
 center_rewards_coefficient: 0.1

@@ -1,8 +1,8 @@
-# SmolLM2 learns to answer in JSON. See docs/how-to/teach-a-model-with-rewards.md.
+# SmolLM2 learns to answer in JSON.
 name: json
 task: grpo
 model_name_or_path: HuggingFaceTB/SmolLM2-135M-Instruct
-dataset_name: ../../../tests/fixtures/captain_json.jsonl   # 200 prompts
+dataset_name: captain_json.jsonl   # 200 prompts
 rewards:
   - json: {schema: {type: object, required: [answer]}, partial: 0}
 num_generations: 8                # answers to each prompt
