@@ -80,7 +80,10 @@ fn a_command_cancels_no_job_that_has_the_number_of_a_lost_one() {
     let path = |name: &str| fleet.folder().join(name);
     let run = |user: &str, line: &str| {
         let mut command = command_at_home(PROGRAM, fleet.folder());
-        command.env("HOME", path(user)).env("FLEETUNE_COORDINATOR", fleet.url());
+        command
+            .env_remove("XDG_CONFIG_HOME")
+            .env("HOME", path(user))
+            .env("FLEETUNE_COORDINATOR", fleet.url());
         let output = command.args(line.split(' ')).output().unwrap();
         (output.status.success(), String::from_utf8_lossy(&output.stderr).contains("older copy"))
     };

@@ -12,6 +12,7 @@ fn the_demo_trains_stores_merges_answers_and_leaves_nothing_behind() {
     let output = command(PROGRAM)
         .arg("demo")
         .env("TMPDIR", folder.path())
+        .env_remove("XDG_CONFIG_HOME")
         .env("HOME", folder.path())
         .output()
         .expect("the program runs");

@@ -14,6 +14,7 @@ fn selftest(args: &[&str], variables: &[(&str, &str)]) -> Output {
         .args(["selftest", "--quick"])
         .args(args)
         .env("LD_LIBRARY_PATH", stand_in_driver().parent().unwrap())
+        .env_remove("XDG_CONFIG_HOME")
         .env("HOME", home.path())
         .envs(variables.iter().copied())
         .output()
