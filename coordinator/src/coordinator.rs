@@ -10,10 +10,11 @@ use fleetune_scheduler::state::{
 };
 use fleetune_scheduler::view;
 use fleetune_shared::view::JobView;
-use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, JobId, Offer, UserName};
+use fleetune_shared::{Annotation, ArtifactFile, BlobHash, ByteSize, JobId, Offer, UserName};
 use tokio::task::spawn_blocking;
 use tokio_util::sync::CancellationToken;
 
+use crate::answer_cache::AnswerCache;
 use crate::clock::Clock;
 use crate::copies::{Copies, Pinned};
 use crate::error::Error;
@@ -46,6 +47,7 @@ pub(crate) struct Coordinator {
     pub(crate) journal: Journal,
     pub(crate) sessions: Sessions,
     pub(crate) waits: Waits,
+    pub(crate) answers: AnswerCache,
     pub(crate) recent_checkpoints: RecentCheckpoints,
     pub(crate) servers: Arc<Servers>,
     pub(crate) watchers: Arc<Watchers>,
@@ -180,9 +182,10 @@ impl Coordinator {
         self: &Arc<Self>,
         files: Vec<ArtifactFile>,
         command: Command,
+        annotations: Vec<Annotation>,
     ) -> Result<Reply, Error> {
         let blobs = files.iter().map(|file| file.blob).collect();
-        let (_pinned, proposal) = self.prepare(files, command).await?;
+        let (_pinned, proposal) = self.prepare(files, command, annotations).await?;
         let reply = self.replicate(proposal).await?;
         // A refused job may be submitted again in another form.
         let is_refused = |outcome: &Submitted| matches!(outcome, Submitted::Refused(_));
@@ -197,8 +200,9 @@ impl Coordinator {
         self: &Arc<Self>,
         files: Vec<ArtifactFile>,
         command: Command,
+        annotations: Vec<Annotation>,
     ) -> Result<(), Error> {
-        let (_, proposal) = self.prepare(files, command).await?;
+        let (_, proposal) = self.prepare(files, command, annotations).await?;
         Ok(self.node.status().members.require_readable(self.node.id(), &proposal)?)
     }
 
@@ -206,10 +210,12 @@ impl Coordinator {
         self: &Arc<Self>,
         files: Vec<ArtifactFile>,
         command: Command,
+        annotations: Vec<Annotation>,
     ) -> Result<(Pinned, Proposal<Entry>), Error> {
         // The hint of each refused job is a search with the estimator.
         let decide = |coordinator: &Self| {
-            coordinator.require_space_on_majority().and_then(|()| coordinator.decide(command))
+            coordinator.require_space_on_majority()?;
+            encode(&coordinator.entry(command).annotated(annotations))
         };
         self.require_copies_after(files, decide).await
     }

@@ -11,6 +11,7 @@
 #![warn(missing_docs)]
 
 mod access;
+mod annotation;
 mod artifact;
 mod availability;
 pub mod compat;
@@ -43,6 +44,7 @@ pub mod view;
 mod weights;
 
 pub use access::{Role, UserName};
+pub use annotation::{Annotation, AnnotationChange, AnnotationError};
 pub use artifact::{
     Artifact, ArtifactFile, ArtifactKind, FileName, FileNameError, Input, InputRole, Lineage,
 };
@@ -77,7 +79,7 @@ pub use reward_permissions::{
 pub use samples::Samples;
 pub use selection::{JobSelection, Removal, job_ranges};
 pub use source::Source;
-pub use submission::{DryRun, JobPlan, Prospect, Submission};
+pub use submission::{AnnotatedSubmission, DryRun, JobPlan, Prospect, Submission};
 pub use sweep::{
     RungResult, SweepChange, SweepInputs, SweepPhase, SweepSpec, SweepView, TrialView,
 };

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::view::Explanation;
-use crate::{JobId, JobSpec, PipelineSpec, SweepSpec};
+use crate::{Annotation, JobId, JobSpec, PipelineSpec, SweepSpec};
 
 /// Work of one request.
 #[derive(Clone, Debug, PartialEq)]
@@ -23,6 +23,22 @@ pub enum Submission {
     Sweep(Box<SweepSpec>),
     /// Pipeline, whose stages the coordinator submits.
     Pipeline(Box<PipelineSpec>),
+}
+
+/// Work of one request, with the tags and notes of its jobs.
+#[derive(Clone, Debug, PartialEq)]
+pub struct AnnotatedSubmission {
+    /// The work.
+    pub submission: Submission,
+    /// None, one for all jobs, or one for each of [`Submission::Jobs`]. Without any, a resumption
+    /// has those of the job that it continues.
+    pub annotations: Vec<Annotation>,
+}
+
+impl From<Submission> for AnnotatedSubmission {
+    fn from(submission: Submission) -> Self {
+        Self { submission, annotations: Vec::new() }
+    }
 }
 
 /// Verdict on a valid submission that was only checked.

@@ -1,4 +1,4 @@
-//! Lists of jobs by user and name, also from a coordinator that ignores these filters.
+//! Lists of jobs by user, name and tag, also from a coordinator that ignores these filters.
 
 use fleetune_proto::Client;
 use fleetune_shared::view::{JobFilter, JobPage, JobSummary};
@@ -26,4 +26,5 @@ pub(crate) async fn matching_jobs(client: &Client, filter: JobFilter) -> Result<
 fn passes(filter: &JobFilter, job: &JobSummary) -> bool {
     filter.user.as_ref().is_none_or(|user| *user == job.user)
         && filter.name.as_ref().is_none_or(|name| *name == job.name)
+        && job.annotation.has_tags(&filter.tags)
 }

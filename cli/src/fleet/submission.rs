@@ -5,7 +5,10 @@ use std::time::Duration;
 use fleetune_proto::client::Outcome;
 use fleetune_proto::{Client, ClientError, ErrorCode};
 use fleetune_shared::view::{AgentView, Explanation, Verdict};
-use fleetune_shared::{DryRun, JobId, JobLimit, JobPlan, JobSpec, Prospect, RequestId, Submission};
+use fleetune_shared::{
+    AnnotatedSubmission, Annotation, DryRun, JobId, JobLimit, JobPlan, JobSpec, Prospect,
+    RequestId, Submission,
+};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -40,9 +43,23 @@ pub(crate) async fn note_empty_fleet(client: &Client, output: &Output) -> Option
 pub(crate) async fn submit(
     client: &Client,
     submission: Submission,
+    annotations: Vec<Annotation>,
 ) -> Result<Submitted, ClientError> {
     let request = RequestId(uuid::Uuid::new_v4().to_string());
     let mut submitted = Submitted::default();
+    if !annotations.is_empty() {
+        let names = match &submission {
+            Submission::Jobs(specs) => specs.iter().map(|spec| spec.name.clone()).collect(),
+            Submission::Resume { spec: Some(spec), .. } => vec![spec.name.clone()],
+            Submission::Resume { from, .. } => vec![client.job(*from).await?.name],
+            Submission::Sweep(_) | Submission::Pipeline(_) => Vec::new(),
+        };
+        let annotated = AnnotatedSubmission { submission, annotations };
+        let (outcomes, group) = client.submit_annotated(&request, annotated).await?;
+        names.iter().zip(outcomes).for_each(|(name, outcome)| submitted.add(name, outcome));
+        return Ok(Submitted { group, ..submitted });
+    }
+    // Coordinators of all releases have these methods.
     match submission {
         Submission::Jobs(specs) => {
             for (spec, outcome) in specs.iter().zip(client.submit(&request, &specs).await?) {
@@ -69,11 +86,13 @@ pub(crate) async fn submit(
 pub(crate) async fn dry_run(
     client: &Client,
     submission: &Submission,
+    annotations: Vec<Annotation>,
 ) -> Result<DryRun, ClientError> {
     let is_denied = |error: &ClientError| error.code == ErrorCode::Denied;
     let is_viewer =
         async || client.check(Submission::Jobs(Vec::new())).await.is_err_and(|it| is_denied(&it));
-    let why = match client.check(submission.clone()).await {
+    let annotated = AnnotatedSubmission { submission: submission.clone(), annotations };
+    let why = match client.check(annotated).await {
         Ok(Some(verdict)) => return Ok(verdict),
         Ok(None) => "it is of an earlier release".into(),
         Err(error) if is_denied(&error) && is_viewer().await => error.message,

@@ -1,13 +1,13 @@
-//! Messages of submissions, and the service for their dry runs.
+//! Messages of submissions, and the service for those with tags and for dry runs.
 
 use std::sync::Arc;
 
 use fleetune_proto::client::Remarks;
-use fleetune_proto::v1::check_submission_request::Submission as Message;
+use fleetune_proto::v1::submission_request::Submission as Message;
 use fleetune_proto::v1::submit_outcome::Outcome;
 use fleetune_proto::v1::{self, admission_server};
 use fleetune_scheduler::state::Submitted;
-use fleetune_shared::{RequestId, Submission};
+use fleetune_shared::{AnnotatedSubmission, RequestId};
 use tonic::{Request, Response, Status};
 
 use crate::coordinator::Coordinator;
@@ -23,13 +23,32 @@ pub(super) struct Admission(pub(super) Arc<Coordinator>);
 impl admission_server::Admission for Admission {
     async fn check(
         &self,
-        request: Request<v1::CheckSubmissionRequest>,
+        request: Request<v1::SubmissionRequest>,
     ) -> Result<Response<v1::DryRun>, Status> {
         let (caller, request) = Caller::of(request)?;
-        let missing = || Error::Invalid("a check without a submission".into());
-        let submission = convert(request.submission.ok_or_else(missing)?)?;
+        let submission = convert(request.submission.ok_or_else(missing)?, request.annotations)?;
         Ok(Response::new(submission::dry_run(&self.0, &caller, submission).await?.into()))
     }
+
+    async fn submit(
+        &self,
+        request: Request<v1::SubmissionRequest>,
+    ) -> Result<Response<v1::SubmissionReply>, Status> {
+        let (caller, v1::SubmissionRequest { submission, annotations }) = Caller::of(request)?;
+        let (message, mut reply) =
+            (submission.ok_or_else(missing)?, v1::SubmissionReply::default());
+        let remarks;
+        if matches!(message, Message::Sweep(_) | Message::Pipeline(_)) {
+            (reply.group, remarks) = start(&self.0, &caller, message, annotations).await?;
+        } else {
+            (reply.outcomes, remarks) = submit_jobs(&self.0, &caller, message, annotations).await?;
+        }
+        Ok(remarks.reply(reply))
+    }
+}
+
+fn missing() -> Error {
+    Error::Invalid("a request without a submission".into())
 }
 
 /// Submits jobs or a resumption.
@@ -37,8 +56,9 @@ pub(super) async fn submit_jobs(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     message: Message,
+    annotations: Vec<v1::Annotation>,
 ) -> Result<(Vec<v1::SubmitOutcome>, Remarks), Error> {
-    let (request, submission) = (announce(caller, &message)?, convert(message)?);
+    let (request, submission) = (announce(caller, &message)?, convert(message, annotations)?);
     let (outcomes, remarks) =
         submission::submit_jobs(coordinator, caller, request, submission).await?;
     let outcome = |submitted| match submitted {
@@ -54,8 +74,15 @@ pub(super) async fn start(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     message: Message,
+    annotations: Vec<v1::Annotation>,
 ) -> Result<(String, Remarks), Error> {
-    submission::start(coordinator, caller, announce(caller, &message)?, convert(message)?).await
+    submission::start(
+        coordinator,
+        caller,
+        announce(caller, &message)?,
+        convert(message, annotations)?,
+    )
+    .await
 }
 
 /// Names a submission for the audit log, which has invalid ones too, and returns its id.
@@ -71,7 +98,10 @@ fn announce(caller: &Caller, message: &Message) -> Result<RequestId, Error> {
     request_id_of(id.clone())
 }
 
-fn convert(message: Message) -> Result<Submission, Error> {
+fn convert(
+    message: Message,
+    annotations: Vec<v1::Annotation>,
+) -> Result<AnnotatedSubmission, Error> {
     if let Message::Jobs(v1::SubmitRequest { specs, .. }) = &message
         && !(1..=SPECS_PER_SUBMIT_MAX).contains(&specs.len())
     {
@@ -80,5 +110,6 @@ fn convert(message: Message) -> Result<Submission, Error> {
             specs.len()
         )));
     }
-    Ok(message.try_into()?)
+    let annotations = annotations.into_iter().map(Into::into).collect();
+    Ok(AnnotatedSubmission { submission: message.try_into()?, annotations })
 }

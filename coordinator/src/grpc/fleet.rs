@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fleetune_proto::client::Remarks;
-use fleetune_proto::v1::check_submission_request::Submission;
-use fleetune_proto::v1::{self, fleet_server};
+use fleetune_proto::v1::submission_request::Submission;
+use fleetune_proto::v1::{self, annotations_server, fleet_server};
 use fleetune_scheduler::state::{Command, Refusal};
 use fleetune_scheduler::{admit, view};
 use fleetune_shared::view::JobFilter;
-use fleetune_shared::{AgentName, JobId, JobSpec, Role};
+use fleetune_shared::{AgentName, AnnotationChange, JobId, JobSpec, Role};
 use tokio::sync::{Semaphore, mpsc};
 use tonic::{Request, Response, Status};
 
@@ -18,7 +18,7 @@ use super::{ANSWERS_WAITING_MAX, Stream, admission, control, removal, watch};
 use crate::compat;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::requests::control::{cancel, set_priority};
+use crate::requests::control::{annotate, cancel, set_priority};
 use crate::requests::{Caller, Identity, Views, once, owner_of, pipelines, sweeps, views};
 
 const WATCHERS_MAX: usize = 4096;
@@ -107,8 +107,13 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::SubmitRequest>,
     ) -> Result<Response<v1::SubmitReply>, Status> {
         let (caller, request) = Caller::of(request)?;
-        let (outcomes, remarks) =
-            admission::submit_jobs(&self.coordinator, &caller, Submission::Jobs(request)).await?;
+        let (outcomes, remarks) = admission::submit_jobs(
+            &self.coordinator,
+            &caller,
+            Submission::Jobs(request),
+            Vec::new(),
+        )
+        .await?;
         Ok(remarks.reply(v1::SubmitReply { outcomes }))
     }
 
@@ -190,8 +195,7 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::CompareRequest>,
     ) -> Result<Response<v1::CompareReply>, Status> {
         let (caller, request) = Caller::of(request)?;
-        let compare = move |views: &Views<'_>| super::compare::compare(views, request);
-        Ok(Response::new(self.read(&caller, compare).await??))
+        Ok(Response::new(super::compare::compare(&self.coordinator, &caller, request).await?))
     }
 
     async fn explain(
@@ -301,8 +305,13 @@ impl fleet_server::Fleet for Fleet {
         request: Request<v1::ResumeJobRequest>,
     ) -> Result<Response<v1::SubmitOutcome>, Status> {
         let (caller, request) = Caller::of(request)?;
-        let (mut outcomes, remarks) =
-            admission::submit_jobs(&self.coordinator, &caller, Submission::Resume(request)).await?;
+        let (mut outcomes, remarks) = admission::submit_jobs(
+            &self.coordinator,
+            &caller,
+            Submission::Resume(request),
+            Vec::new(),
+        )
+        .await?;
         let missing = || Error::Internal("a job has no outcome".into());
         Ok(remarks.reply(outcomes.pop().ok_or_else(missing)?))
     }
@@ -342,7 +351,8 @@ impl fleet_server::Fleet for Fleet {
     ) -> Result<Response<v1::SweepRequest>, Status> {
         let (caller, request) = Caller::of(request)?;
         let (sweep, remarks) =
-            admission::start(&self.coordinator, &caller, Submission::Sweep(request)).await?;
+            admission::start(&self.coordinator, &caller, Submission::Sweep(request), Vec::new())
+                .await?;
         Ok(remarks.reply(v1::SweepRequest { sweep }))
     }
 
@@ -384,7 +394,8 @@ impl fleet_server::Fleet for Fleet {
     ) -> Result<Response<v1::PipelineRequest>, Status> {
         let (caller, request) = Caller::of(request)?;
         let (pipeline, remarks) =
-            admission::start(&self.coordinator, &caller, Submission::Pipeline(request)).await?;
+            admission::start(&self.coordinator, &caller, Submission::Pipeline(request), Vec::new())
+                .await?;
         Ok(remarks.reply(v1::PipelineRequest { pipeline }))
     }
 
@@ -469,5 +480,18 @@ impl fleet_server::Fleet for Fleet {
         let (caller, request) = Caller::of(request)?;
         caller.set_subject(&request.agent);
         Ok(Response::new(removal::agent(&self.coordinator, &caller, request).await?))
+    }
+}
+
+#[tonic::async_trait]
+impl annotations_server::Annotations for Fleet {
+    async fn change(
+        &self,
+        request: Request<v1::ChangeAnnotationRequest>,
+    ) -> Result<Response<v1::Job>, Status> {
+        let (caller, v1::ChangeAnnotationRequest { job, add, remove, note }) = Caller::of(request)?;
+        let change = AnnotationChange { add, remove, note };
+        annotate(&self.coordinator, &caller, JobId(job), change).await?;
+        self.job(&caller, JobId(job)).await
     }
 }

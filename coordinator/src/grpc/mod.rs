@@ -28,6 +28,7 @@ use fleetune_proto::v1::access_server::AccessServer;
 use fleetune_proto::v1::accounting_server::AccountingServer;
 use fleetune_proto::v1::admission_server::AdmissionServer;
 use fleetune_proto::v1::agents_server::AgentsServer;
+use fleetune_proto::v1::annotations_server::AnnotationsServer;
 use fleetune_proto::v1::backup_times_server::BackupTimesServer;
 use fleetune_proto::v1::backups_server::BackupsServer;
 use fleetune_proto::v1::blobs_server::BlobsServer;
@@ -97,6 +98,7 @@ pub(crate) async fn serve(
         .add_service(StorageServer::new(replication::Replication(Arc::clone(&coordinator))))
         .add_service(fleet)
         .add_service(admission)
+        .add_service(AnnotationsServer::new(fleet::Fleet::new(Arc::clone(&coordinator))))
         .add_service(blobs)
         .add_service(HubServer::new(hub::Hub(Arc::clone(&coordinator))))
         .add_service(agents);

@@ -3,8 +3,8 @@
 use fleetune_scheduler::admit::{self, Admitted, Part};
 use fleetune_scheduler::state::{Command, Job, Phase, Refusal, State};
 use fleetune_shared::{
-    Artifact, ArtifactFile, Input, JobId, JobSpec, MergeSpec, PipelineSpec, RequestId, Role,
-    StageSpec, StageWork, Submission, SweepSpec, Work,
+    AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Input, JobId, JobSpec, MergeSpec,
+    PipelineSpec, RequestId, Role, StageSpec, StageWork, Submission, SweepSpec, Work,
 };
 
 use super::caller::Caller;
@@ -15,6 +15,7 @@ pub(super) struct Valid {
     pub(super) command: Command,
     /// Trials and stages; none for a command that has its jobs.
     pub(super) parts: Vec<Part>,
+    pub(super) annotations: Vec<Annotation>,
 }
 
 impl Valid {
@@ -22,9 +23,10 @@ impl Valid {
         state: &State,
         caller: &Caller,
         request: RequestId,
-        submission: Submission,
+        AnnotatedSubmission { submission, mut annotations }: AnnotatedSubmission,
         now_ms: u64,
     ) -> Result<Self, Error> {
+        check_annotations(&submission, &annotations)?;
         let job = |spec: JobSpec| {
             let spec = JobSpec { user: owner_of(caller, spec.user)?, ..spec };
             require_named(state, caller, &spec)?;
@@ -47,6 +49,9 @@ impl Valid {
                     }
                     None => continued(state, caller, earlier, priority)?,
                 });
+                if annotations.is_empty() {
+                    annotations.push(earlier.annotation.clone());
+                }
                 let (checkpoint, from) = (checkpoint_to_resume(earlier)?, Some(from));
                 (Command::Resume { request, spec, checkpoint, from, now_ms }, Vec::new())
             }
@@ -68,7 +73,7 @@ impl Valid {
                 (Command::StartPipeline { request, spec: Box::new(spec), now_ms }, parts)
             }
         };
-        Ok(Self { command, parts })
+        Ok(Self { command, parts, annotations })
     }
 
     /// Returns the jobs that the command itself queues.
@@ -102,6 +107,18 @@ impl Valid {
             }
         }
     }
+}
+
+fn check_annotations(submission: &Submission, annotations: &[Annotation]) -> Result<(), Error> {
+    let count = annotations.len();
+    if count > 1 && !matches!(submission, Submission::Jobs(specs) if specs.len() == count) {
+        let why = format!("{count} annotations, expected one for all jobs or one for each");
+        return Err(Error::Invalid(why));
+    }
+    annotations
+        .iter()
+        .try_for_each(Annotation::check)
+        .map_err(|why| Error::Invalid(why.to_string()))
 }
 
 /// Returns the job that continues `job` to its end, for the same owner. It is not admitted again:

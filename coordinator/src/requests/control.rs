@@ -2,7 +2,7 @@
 
 use fleetune_scheduler::state::{Command, Job, Refusal};
 use fleetune_shared::recipe::EvalStrategy;
-use fleetune_shared::{JobId, Weights};
+use fleetune_shared::{AnnotationChange, JobId, Weights};
 
 use super::caller::Caller;
 use super::once;
@@ -80,4 +80,16 @@ pub(crate) async fn set_priority(
     coordinator
         .state(|state| state.require_priority(&job.spec.user, priority, &format!("job {id}")))?;
     once::propose(coordinator, caller, Command::SetPriority { job: id, priority }).await
+}
+
+/// Changes the tags and the note of a job.
+pub(crate) async fn annotate(
+    coordinator: &Coordinator,
+    caller: &Caller,
+    id: JobId,
+    change: AnnotationChange,
+) -> Result<(), Error> {
+    own_job(coordinator, caller, id, "change its tags and note").await?;
+    change.check().map_err(|why| Error::Invalid(why.to_string()))?;
+    once::propose(coordinator, caller, Command::Annotate { job: id, change }).await
 }

@@ -46,6 +46,7 @@ pub(super) fn summary(job: &Job, mut summary: JobSummary) -> JobSummary {
         failure,
         waiting,
         // Private.
+        annotation,
         results,
         model_name,
         data_names,
@@ -59,7 +60,7 @@ pub(super) fn summary(job: &Job, mut summary: JobSummary) -> JobSummary {
         private,
     } = &mut summary;
     (*model_name, *data_names, *sweep_keys, *artifact, *lineage) = Default::default();
-    (*results, *loss, *eval_loss, *eval_loss_best, *rewards) = Default::default();
+    (*results, *loss, *eval_loss, *eval_loss_best, *rewards, *annotation) = Default::default();
     *private = true;
     if let Some(FailureView { kind: _, attempt: _, message }) = failure {
         *message = PRIVATE_MESSAGE.into();

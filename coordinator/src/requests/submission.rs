@@ -9,8 +9,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fleetune_proto::client::Remarks;
+use fleetune_scheduler::explain::awaited_permission;
 use fleetune_scheduler::state::{Reply, Submitted};
-use fleetune_shared::{Attempt, DryRun, JobId, RequestId, Submission};
+use fleetune_shared::{AnnotatedSubmission, Attempt, DryRun, JobId, RequestId, Submission};
 use tokio::task::spawn_blocking;
 
 use super::admission::Valid;
@@ -33,18 +34,21 @@ struct Checked {
     warnings: Vec<String>,
     /// Warnings about the files. They stay out of a job's log, to which its trainer writes its own.
     of_files: BTreeSet<String>,
+    /// Permission that each job, or else each part, waits for.
+    awaited: Vec<Option<String>>,
 }
 
 async fn check(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     request: RequestId,
-    submission: Submission,
+    submission: AnnotatedSubmission,
 ) -> Result<Checked, Error> {
-    if matches!(submission, Submission::Resume { .. }) {
+    if matches!(submission.submission, Submission::Resume { .. }) {
         coordinator.node.read_barrier().await?;
     }
-    let is_small = matches!(&submission, Submission::Jobs(jobs) if jobs.len() <= INLINE_JOBS_MAX);
+    let is_small =
+        matches!(&submission.submission, Submission::Jobs(jobs) if jobs.len() <= INLINE_JOBS_MAX);
     let (sender, now_ms) = (caller.clone(), coordinator.clock.now_ms());
     let admit = move |coordinator: &Coordinator| {
         coordinator.state(|state| {
@@ -53,7 +57,10 @@ async fn check(
             for part in valid.parts.iter().filter(|_| earlier.is_none()) {
                 warnings.extend(part.fit_warnings(state));
             }
-            Ok::<_, Error>(Checked { valid, earlier, warnings, of_files: BTreeSet::new() })
+            let of_job = |job| awaited_permission(state, job);
+            let of_parts = valid.parts.iter().map(|part| part.jobs.iter().find_map(of_job));
+            let awaited = valid.jobs().iter().map(of_job).chain(of_parts).collect();
+            Ok::<_, Error>(Checked { valid, earlier, warnings, of_files: BTreeSet::new(), awaited })
         })
     };
     let mut checked =
@@ -74,14 +81,14 @@ async fn check(
 pub(crate) async fn dry_run(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
-    submission: Submission,
+    submission: AnnotatedSubmission,
 ) -> Result<DryRun, Error> {
     // No real request has an empty id.
     let Checked { valid, warnings, of_files, .. } =
         check(coordinator, caller, RequestId(String::new()), submission).await?;
     let files = if caller.wants_preflight() { valid.files() } else { Vec::new() };
-    let (jobs, Valid { command, parts }) = (valid.jobs().to_vec(), valid);
-    coordinator.require_submittable(files, command).await?;
+    let (jobs, Valid { command, parts, annotations }) = (valid.jobs().to_vec(), valid);
+    coordinator.require_submittable(files, command, annotations).await?;
     let mut run = views::read(coordinator, caller, |views| views.dry_run(jobs, parts)).await?;
     run.warnings.extend(warnings.into_iter().chain(of_files));
     Ok(run)
@@ -91,17 +98,27 @@ async fn submit(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     request: RequestId,
-    submission: Submission,
+    submission: AnnotatedSubmission,
 ) -> Result<(Reply, Remarks), Error> {
-    let Checked { valid, earlier, warnings, of_files } =
+    let Checked { valid, earlier, warnings, of_files, awaited } =
         check(coordinator, caller, request, submission).await?;
     let resumed = valid.resumed().map(|(from, checkpoint)| (from, checkpoint.step));
     let reply = match earlier {
         Some(reply) => reply,
-        None => coordinator.submit(valid.files(), valid.command).await?,
+        None => coordinator.submit(valid.files(), valid.command, valid.annotations).await?,
     };
     let mut remarks = Remarks::default();
     remarks.warnings.extend(warnings.iter().cloned().chain(of_files));
+    remarks.warnings.extend(awaited.into_iter().enumerate().filter_map(|(index, why)| {
+        Some(match &reply {
+            Reply::Submitted(outcomes) => match outcomes.get(index)? {
+                Submitted::Accepted(id) => format!("job {id} waits: {}", why?),
+                Submitted::Refused(_) => return None,
+            },
+            Reply::Sweep(name) => format!("sweep {name} waits: {}", why?),
+            _ => format!("{} will wait: {}", valid.parts.get(index)?.subject, why?),
+        })
+    }));
     if let Reply::Submitted(outcomes) = &reply
         && (resumed.is_some() || !warnings.is_empty())
     {
@@ -134,9 +151,9 @@ pub(crate) async fn submit_jobs(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     request: RequestId,
-    submission: Submission,
+    submission: AnnotatedSubmission,
 ) -> Result<(Vec<Submitted>, Remarks), Error> {
-    let names = match &submission {
+    let names = match &submission.submission {
         Submission::Jobs(specs) => specs.iter().map(|spec| spec.name.clone()).collect(),
         Submission::Resume { from, .. } => vec![from.to_string()],
         Submission::Sweep(_) | Submission::Pipeline(_) => return Err(unexpected()),
@@ -156,7 +173,7 @@ pub(crate) async fn start(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
     request: RequestId,
-    submission: Submission,
+    submission: AnnotatedSubmission,
 ) -> Result<(String, Remarks), Error> {
     match submit(coordinator, caller, request, submission).await? {
         (Reply::Sweep(name) | Reply::Pipeline(name), remarks) => Ok((name, remarks)),

@@ -1,4 +1,4 @@
-//! JSON requests that stop and resume a job.
+//! JSON requests that stop, resume and annotate a job.
 
 use axum::body::Bytes;
 use axum::extract::{Path, State};
@@ -57,4 +57,14 @@ pub(super) async fn resume(
     let submission = Submission::Resume { from: JobId(id), spec: None, priority: None };
     let (ids, warnings) = submit_all(&web, &caller, request, submission).await?;
     Ok(Json(json!({"id": ids.first(), "warnings": warnings})))
+}
+
+pub(super) async fn annotate(
+    State(web): State<Web>,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<u64>,
+    body: Bytes,
+) -> Result<Json<Value>, WebError> {
+    control::annotate(&web.coordinator, &caller, JobId(id), options(&body)?).await?;
+    Ok(Json(web.coordinator.state(|state| json!(state.job(JobId(id)).map(|job| &job.annotation)))))
 }

@@ -5,7 +5,8 @@ use axum::{Extension, Json};
 use fleetune_scheduler::state::{Refusal, Submitted};
 use fleetune_shared::recipe::{RecipeError, RecipeFile};
 use fleetune_shared::{
-    Derived, InputSlot, JobId, JobSpec, Recipe, RequestId, Submission, Work, derive, written_recipe,
+    AnnotatedSubmission, Derived, InputSlot, JobId, JobSpec, Recipe, RequestId, Submission, Work,
+    derive, written_recipe,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -26,6 +27,10 @@ pub(super) struct NewJob {
     /// begin with the job's `recipe_json`, which never has that key.
     #[serde(default)]
     as_written: bool,
+    /// Tags in place of those of the earlier job.
+    tags: Option<Vec<String>>,
+    #[serde(default)]
+    note: String,
 }
 
 impl NewJob {
@@ -34,12 +39,18 @@ impl NewJob {
         &self,
         web: &Web,
         caller: &Caller,
-    ) -> Result<(Submission, Option<String>), Error> {
+    ) -> Result<(AnnotatedSubmission, Option<String>), Error> {
         let from = self.from;
-        let JobSpec { user, work, mut inputs, model, .. } = web.coordinator.state(|state| {
+        let (spec, mut annotation) = web.coordinator.state(|state| {
             caller.require_read(state, from, "use its model and data")?;
-            Ok::<_, Error>(state.job(from).ok_or(Refusal::UnknownJob(from))?.spec.to_spec())
+            let job = state.job(from).ok_or(Refusal::UnknownJob(from))?;
+            Ok::<_, Error>((job.spec.to_spec(), job.annotation.for_clone()))
         })?;
+        annotation.note.clone_from(&self.note);
+        if let Some(tags) = &self.tags {
+            annotation.tags = tags.iter().cloned().collect();
+        }
+        let JobSpec { user, work, mut inputs, model, .. } = spec;
         let invalid = |error: RecipeError| Error::Invalid(error.to_string());
         let mut file = RecipeFile::read(&self.recipe).map_err(invalid)?;
         let Work::Train { recipe: earlier } = work else {
@@ -62,7 +73,8 @@ impl NewJob {
         }
         let user = caller.user().map_or(user, ToString::to_string);
         let spec = JobSpec::training(recipe.into(), kept, model).map_err(invalid)?;
-        Ok((Submission::Jobs(vec![JobSpec { user, ..spec }]), warning))
+        let submission = Submission::Jobs(vec![JobSpec { user, ..spec }]);
+        Ok((AnnotatedSubmission { submission, annotations: vec![annotation] }, warning))
     }
 }
 
@@ -99,10 +111,10 @@ pub(super) async fn submit_all(
     web: &Web,
     caller: &Caller,
     request: RequestId,
-    submission: Submission,
+    submission: impl Into<AnnotatedSubmission>,
 ) -> Result<(Vec<JobId>, Vec<String>), Error> {
     let (outcomes, remarks) =
-        submission::submit_jobs(&web.coordinator, caller, request, submission).await?;
+        submission::submit_jobs(&web.coordinator, caller, request, submission.into()).await?;
     let id = |outcome| match outcome {
         Submitted::Accepted(id) => Ok(id),
         Submitted::Refused(why) => Err(Error::Invalid(why.summary)),

@@ -1,6 +1,6 @@
 //! Dry runs of submissions.
 
-use fleetune_shared::{DryRun, Submission};
+use fleetune_shared::{AnnotatedSubmission, DryRun};
 use tonic::{Code, Response};
 
 use super::{Client, ClientError, REPLY_BYTES_MAX};
@@ -12,8 +12,11 @@ impl Client {
     ///
     /// # Errors
     /// Those of the real submission. A refused job is no error.
-    pub async fn check(&self, submission: Submission) -> Result<Option<DryRun>, ClientError> {
-        let message = v1::CheckSubmissionRequest { submission: Some(submission.into()) };
+    pub async fn check(
+        &self,
+        submission: impl Into<AnnotatedSubmission>,
+    ) -> Result<Option<DryRun>, ClientError> {
+        let message = v1::SubmissionRequest::from(submission.into());
         let send = || async {
             let client = AdmissionClient::new(self.transport());
             match client.max_decoding_message_size(REPLY_BYTES_MAX).check(message.clone()).await {

@@ -14,6 +14,7 @@ mod accounting;
 mod address_book;
 mod addresses;
 mod admission;
+mod annotations;
 mod backup;
 mod blobs;
 mod blocking;

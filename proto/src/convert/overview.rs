@@ -45,7 +45,7 @@ convert_struct! {
     submitted_ms, started_ms, ended_ms, steps_total, latest, checkpoint_step, rewards, summary,
     artifact, lineage, failure, waiting, recipe_json, inputs, model as model_json, attempts,
     oom_retry, expected_start_ms, files_removed_ms, checkpoint, stop, resumed_from, gpu_ms, device,
-    evaluations,
+    evaluations, annotation: super::wire::or_default,
 }
 
 convert_struct! {

@@ -1,11 +1,34 @@
 //! Conversions of submissions and their dry runs.
 
-use fleetune_shared::{DryRun, JobId, JobPlan, JobSpec, Prospect, Submission};
+use fleetune_shared::{
+    AnnotatedSubmission, Annotation, DryRun, JobId, JobPlan, JobSpec, Prospect, Submission,
+};
 
-use super::{ConvertError, convert_enum, enumeration, list, required};
-use crate::v1::{self, check_submission_request::Submission as Message};
+use super::{ConvertError, convert_enum, enumeration, list, message_field, required};
+use crate::v1::{self, submission_request::Submission as Message};
 
 convert_enum!(Prospect, Prospect, Queued, AwaitsPermission, FitsNoGpu, AbovePriorityLimit);
+
+message_field!(Annotation, Annotation);
+
+impl From<Annotation> for v1::Annotation {
+    fn from(Annotation { tags, note, .. }: Annotation) -> Self {
+        Self { tags: tags.into_iter().collect(), note }
+    }
+}
+
+impl From<v1::Annotation> for Annotation {
+    fn from(v1::Annotation { tags, note }: v1::Annotation) -> Self {
+        Self::new(tags, note)
+    }
+}
+
+impl From<AnnotatedSubmission> for v1::SubmissionRequest {
+    fn from(AnnotatedSubmission { submission, annotations }: AnnotatedSubmission) -> Self {
+        let annotations = annotations.into_iter().map(Into::into).collect();
+        Self { submission: Some(submission.into()), annotations }
+    }
+}
 
 impl From<Submission> for Message {
     fn from(submission: Submission) -> Self {

@@ -128,6 +128,7 @@ fn job() -> JobView {
             reason: "stopped by ann".into(),
         }),
         resumed_from: Some(JobId(3)),
+        annotation: fleetune_shared::Annotation::new(["v2".into()], "note".into()),
         gpu_ms: 9,
         device: Some(Device::Cpu),
         evaluations: vec![JobId(8)],
@@ -272,6 +273,7 @@ fn views_survive_the_wire() {
         user: Some("ann".into()),
         name: Some("trial".into()),
         results: true,
+        tags: vec!["v2".into()],
     };
     assert_eq!(travelled::<v1::ListJobsRequest, _>(filter.clone()), filter);
     let history = HistoryView {

@@ -1,5 +1,6 @@
 //! Options that several commands share.
 
+pub(super) mod annotation;
 pub(super) mod device;
 pub(super) mod earlier;
 pub(super) mod length;

@@ -1,10 +1,11 @@
 //! Flags of the commands that submit.
 
 use clap::Args;
-use fleetune_shared::JobSpec;
 use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::{Annotation, AnnotationChange, JobSpec};
 
 use crate::Failure;
+use crate::commands::options::annotation::{parse_note, parse_tag};
 use crate::output::Output;
 use crate::recipe::Changes;
 
@@ -26,6 +27,13 @@ pub(crate) struct SendArgs {
     /// Name in lists [default: from the recipe, or the earlier job]
     #[arg(long)]
     pub(crate) name: Option<String>,
+    /// Tag for `jobs --tag`; may be given several times
+    #[arg(long = "tag", alias = "tags", value_name = "TAG")]
+    #[arg(value_delimiter = ',', value_parser = parse_tag)]
+    tags: Vec<String>,
+    /// Note on the work, which `job show` prints
+    #[arg(long, value_name = "TEXT", value_parser = parse_note)]
+    note: Option<String>,
     /// Priority; a higher one goes first [default: from the recipe, or the earlier job]
     #[arg(long, allow_negative_numbers = true)]
     pub(crate) priority: Option<i32>,
@@ -47,10 +55,27 @@ impl SendArgs {
             ("--dry-run", self.dry_run),
             ("--skip-check", self.skip_check),
             ("--name", self.name.is_some()),
+            ("--tag", !self.tags.is_empty()),
+            ("--note", self.note.is_some()),
             ("--user", self.user.is_some()),
         ];
         let given = flags.iter().find(|(_, is_given)| *is_given);
         given.map_or(Ok(()), |(flag, _)| Err(Failure::usage(&format!("{flag} needs {needed}"))))
+    }
+
+    /// Returns the tags and notes of a submission whose jobs have `inherited` these, if any.
+    pub(super) fn annotations(&self, inherited: &[Annotation]) -> Result<Vec<Annotation>, Failure> {
+        let change = AnnotationChange {
+            add: self.tags.clone(),
+            note: self.note.clone(),
+            remove: Vec::new(),
+        };
+        if change == AnnotationChange::default() && inherited.iter().all(Annotation::is_empty) {
+            return Ok(Vec::new());
+        }
+        let earlier = if inherited.is_empty() { &[Annotation::default()] } else { inherited };
+        let changed: Result<_, _> = earlier.iter().map(|it| it.changed(&change)).collect();
+        changed.map_err(|why| Failure::usage(&format!("--tag: {why}")))
     }
 
     /// Applies the flags to a job without a recipe.

@@ -7,7 +7,7 @@ use fleetune_proto::client::Remarks;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::view::{JobFilter, JobView};
-use fleetune_shared::{Device, JobId, JobSpec, Prospect, Submission, job_ranges};
+use fleetune_shared::{Annotation, Device, JobId, JobSpec, Submission, job_ranges};
 use fleetune_train::preflight::{Checked, Preflight};
 use tokio::time::timeout;
 
@@ -19,7 +19,7 @@ use crate::commands::check::data::Checker;
 use crate::context::Context;
 use crate::fleet::{Submitted, dry_run, note_empty_fleet, own_user, submit, warn_of_limits};
 use crate::hub::ModelFiles;
-use crate::output::{Output, limit_warning, sanitize_line};
+use crate::output::{Output, limit_warning};
 use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe, Uploads, keys_of, recipe_of};
 
 /// Maximum number of attempts to upload and submit. More than one is needed if the coordinator
@@ -44,14 +44,16 @@ enum Unchecked {
 /// Builder and sender of one submission.
 pub(crate) struct Submitter {
     pub(crate) uploads: Uploads,
+    /// Tags and note that each job has from an earlier one; empty for new work.
+    pub(crate) inherited: Vec<Annotation>,
     args: SendArgs,
     output: Output,
     checker: Checker,
     unchecked: Unchecked,
     /// Jobs whose inputs are used again.
     earlier: Vec<JobId>,
-    /// Whether a run has rewards that an agent's owner must allow.
-    needs_permission: bool,
+    /// Warnings that were given for an earlier trial or stage.
+    warned: BTreeSet<String>,
     /// Whether the coordinator chooses the data type of a run.
     lacks_dtype: bool,
 }
@@ -60,12 +62,13 @@ impl Submitter {
     pub(crate) fn new(args: &SendArgs, output: &Output) -> Self {
         Self {
             uploads: Uploads::default(),
+            inherited: Vec::new(),
             args: args.clone(),
             output: *output,
             checker: Checker::new(output),
             unchecked: Unchecked::Nothing,
             earlier: Vec::new(),
-            needs_permission: false,
+            warned: BTreeSet::new(),
             lacks_dtype: false,
         }
     }
@@ -77,8 +80,9 @@ impl Submitter {
 
     /// Checks a run. Returns `None` if that is skipped, or left to the coordinator.
     pub(crate) fn check(&mut self, run: &ResolvedRecipe) -> Result<Option<Checked>, Failure> {
-        let mut rewards = run.recipe.objective.online().into_iter().flat_map(|it| &it.rewards);
-        self.needs_permission |= rewards.any(|reward| reward.external().is_some());
+        if let Some(warning) = run.files_left_behind().filter(|it| self.warned.insert(it.clone())) {
+            self.checker.warn(&warning);
+        }
         self.lacks_dtype |= !run.recipe.file().names_dtype();
         if self.args.skip_check || run.keeps_inputs() {
             self.unchecked = Unchecked::All;
@@ -168,6 +172,7 @@ impl Submitter {
             self.output.note(&format!("warning: job {id} ({phase}) already continues job {from}"));
         }
         self.unchecked = Unchecked::All;
+        self.inherited.push(job.annotation.clone());
         let priority = self.args.priority.filter(|_| spec.is_none());
         Ok(Submission::Resume { from, spec: spec.map(Box::new), priority })
     }
@@ -205,9 +210,6 @@ impl Submitter {
         if let [(id, _)] = submitted.accepted[..] {
             warn_of_limits(client, id, output).await;
         }
-        if self.needs_permission {
-            Box::pin(note_permissions(client, &submission, &submitted, output)).await;
-        }
         Ok(submitted)
     }
 
@@ -218,11 +220,14 @@ impl Submitter {
     ) -> Result<Submitted, Failure> {
         let client = client.for_upload(&uuid::Uuid::new_v4().to_string());
         let client = if self.leaves_check() { client } else { client.without_preflight() };
+        let annotations = self.args.annotations(&self.inherited)?;
         let mut attempts_left = if self.uploads.is_empty() { 1 } else { UPLOADS_MAX };
         loop {
             attempts_left -= 1;
             let outcome = match self.uploads.send(&client, draft.clone(), &self.output).await {
-                Ok(submission) => submit(&client, submission).await.map_err(Failure::from),
+                Ok(submission) => {
+                    submit(&client, submission, annotations.clone()).await.map_err(Failure::from)
+                }
                 Err(failure) => Err(failure),
             };
             if attempts_left == 0 || !outcome.as_ref().is_err_and(is_not_stored) {
@@ -238,6 +243,7 @@ impl Submitter {
         submission: Submission,
     ) -> Result<Plans, Failure> {
         let (mut submission, output) = (self.with_user(client, submission), &self.output);
+        let annotations = self.args.annotations(&self.inherited)?;
         let mut lacks_weights = self.unchecked == Unchecked::Weights;
         // A coordinator that has described an earlier job is there, and has files to check.
         if self.earlier.is_empty()
@@ -259,7 +265,7 @@ impl Submitter {
         }
         let checks_there = self.leaves_check() && self.uploads.is_empty();
         let asked = if checks_there { client.clone() } else { client.without_preflight() };
-        let verdict = Box::pin(dry_run(&asked, &submission)).await;
+        let verdict = Box::pin(dry_run(&asked, &submission, annotations)).await;
         let mut verdict = verdict.map_err(|error| self.explained(error.into()))?;
         if self.leaves_check() && !checks_there && self.unchecked == Unchecked::All {
             let checked = Box::pin(copy::check(client, &submission, &self.uploads)).await;
@@ -341,31 +347,4 @@ async fn resumptions(client: &Client, job: &JobView) -> Result<Vec<JobView>, Fai
     }
     let later = client.readable_jobs(&Vec::from_iter(later)).await?;
     Ok(later.into_iter().filter(|other| other.resumed_from == Some(job.id)).collect())
-}
-
-/// Says which work waits until an agent allows its rewards. It is queued already, so an error is only
-/// a note.
-async fn note_permissions(
-    client: &Client,
-    submission: &Submission,
-    submitted: &Submitted,
-    output: &Output,
-) {
-    let note = |text: String| output.note(&sanitize_line(&text));
-    let jobs = match dry_run(&client.without_preflight(), submission).await {
-        Ok(verdict) => verdict.jobs.into_iter().enumerate(),
-        Err(error) => {
-            return note(format!("cannot tell whether an agent allows the rewards: {error}"));
-        }
-    };
-    for (index, job) in jobs.filter(|(_, job)| job.prospect == Prospect::AwaitsPermission) {
-        let why = job.plan.summary;
-        match (submission, submitted.accepted.get(index)) {
-            (Submission::Sweep(_), _) => {
-                return note(format!("sweep {} waits: {why}", submitted.group));
-            }
-            (_, Some((id, _))) => note(format!("job {id} waits: {why}")),
-            (_, None) => note(format!("{} will wait: {why}", job.name)),
-        }
-    }
 }

@@ -8,6 +8,7 @@ use fleetune_proto::Client;
 use fleetune_shared::view::{JobFilter, JobPage, JobPhase, JobSummary};
 
 use crate::Failure;
+use crate::commands::options::annotation::parse_tag;
 use crate::commands::options::length::Length;
 use crate::context::Context;
 use crate::fleet::{matching_jobs, show_jobs, sweep_name};
@@ -29,6 +30,10 @@ pub(crate) struct Jobs {
     /// Only jobs with this name
     #[arg(long)]
     name: Option<String>,
+    /// Only jobs with this tag; if given several times, with all of them
+    #[arg(long = "tag", alias = "tags", value_name = "TAG")]
+    #[arg(value_delimiter = ',', value_parser = parse_tag)]
+    tags: Vec<String>,
     /// Show the list again after every change, until Ctrl-C
     #[arg(long, short)]
     watch: bool,
@@ -141,9 +146,10 @@ impl Jobs {
             user: self.user.clone(),
             sweep: self.sweep.clone(),
             name: self.name.clone(),
+            tags: self.tags.clone(),
             ..JobFilter::default()
         };
-        let is_selection = self.sweep.is_some() || self.name.is_some();
+        let is_selection = self.sweep.is_some() || self.name.is_some() || !self.tags.is_empty();
         if !self.phase.is_empty() || self.length.all || is_selection {
             let phases: Vec<JobPhase> = self.phase.iter().map(|phase| (*phase).into()).collect();
             return vec![("", part(&phases, limit))];
@@ -194,6 +200,7 @@ mod tests {
             user: None,
             sweep: None,
             name: None,
+            tags: Vec::new(),
             length: Length { all, limit },
             phase: phase.to_vec(),
         };

@@ -3,7 +3,9 @@
 //! As with sweeps, the leader decides which stages begin (`crate::pipeline`), and the state stores
 //! the decisions.
 
-use fleetune_shared::{JobId, JobSpec, PipelinePhase, PipelineSpec, RequestId, SweepSpec};
+use fleetune_shared::{
+    Annotation, JobId, JobSpec, PipelinePhase, PipelineSpec, RequestId, SweepSpec,
+};
 use serde::{Deserialize, Serialize};
 
 use super::effect::{Outcome, done};
@@ -24,6 +26,9 @@ pub struct Pipeline {
     pub ended_ms: Option<u64>,
     /// State of each stage.
     pub stages: Vec<Stage>,
+    /// Tags and note with which each new job of a stage begins.
+    #[serde(default, skip_serializing_if = "Annotation::is_empty")]
+    pub annotation: Annotation,
 }
 
 /// State of a stage.
@@ -96,6 +101,7 @@ impl State {
         &mut self,
         request: RequestId,
         spec: PipelineSpec,
+        annotation: Annotation,
         now_ms: u64,
     ) -> Outcome {
         if let Some(known) = self.pipelines().find(|pipeline| pipeline.request == request) {
@@ -109,6 +115,7 @@ impl State {
             phase: PipelinePhase::Running,
             submitted_ms: now_ms,
             ended_ms: None,
+            annotation,
         };
         self.pipelines.insert(name.clone(), pipeline.into());
         Ok((Reply::Pipeline(name), vec![Effect::Replan]))
@@ -127,17 +134,18 @@ impl State {
             return Err(Refusal::pipeline(name, format!("has no waiting stage {}", index + 1)));
         }
         let request = RequestId(format!("{}/{index}", pipeline.request.0));
+        let annotation = pipeline.annotation.clone();
         let mut effects = vec![Effect::Replan];
         let stage = match refusal.map_or(start, |message| StageStart::Skip { message }) {
             StageStart::Reuse { stage } => stage,
             StageStart::Skip { message } => Stage::Skipped { message },
             StageStart::Job { spec } => {
-                let job = self.accept(*spec, None, now_ms);
+                let job = self.accept(*spec, None, annotation, now_ms);
                 effects.push(Effect::JobChanged(job));
                 Stage::Job { job, reused: false }
             }
             StageStart::Sweep { spec } => {
-                let (reply, _) = self.start_sweep(request, *spec, now_ms)?;
+                let (reply, _) = self.start_sweep(request, *spec, annotation, now_ms)?;
                 let Reply::Sweep(sweep) = reply else { return done(effects) };
                 Stage::Sweep { sweep, reused: false }
             }

@@ -6,8 +6,8 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::{
-    FailureKind, JobId, JobSpec, RequestId, RungResult, SweepChange, SweepPhase, SweepSpec,
-    TrainSummary,
+    Annotation, FailureKind, JobId, JobSpec, RequestId, RungResult, SweepChange, SweepPhase,
+    SweepSpec, TrainSummary,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -40,6 +40,9 @@ pub struct Sweep {
     pub gpu_ms: u64,
     /// Trials, in the order in which they began.
     pub trials: Vec<SweepTrial>,
+    /// Tags and note with which each trial begins.
+    #[serde(default, skip_serializing_if = "Annotation::is_empty")]
+    pub annotation: Annotation,
 }
 
 /// Trial of a sweep.
@@ -183,6 +186,7 @@ impl State {
         &mut self,
         request: RequestId,
         spec: SweepSpec,
+        annotation: Annotation,
         now_ms: u64,
     ) -> Outcome {
         if let Some(known) = self.sweeps().find(|sweep| sweep.request == request) {
@@ -201,6 +205,7 @@ impl State {
             trials_added: 0,
             gpu_ms: 0,
             trials: Vec::new(),
+            annotation,
         };
         self.sweeps.insert(name.clone(), sweep.into());
         Ok((Reply::Sweep(name), vec![Effect::Replan]))
@@ -227,7 +232,7 @@ impl State {
             (TrialStart::Job { until, .. }, Some(why)) => (None, until.rung, too_large(why)),
             (TrialStart::Job { spec, until }, None) => {
                 let trial = Some(TrialOf { number, until });
-                let id = self.accept(*spec, trial, now_ms);
+                let id = self.accept(*spec, trial, sweep.annotation.clone(), now_ms);
                 effects.push(Effect::JobChanged(id));
                 (Some(id), until.rung, None)
             }

@@ -101,6 +101,9 @@ fn play(fleet: &mut Fleet, event: Event) {
         Event::EndStops => fleet.end_stops(&Default::default()),
         Event::Priority(job, priority) => {
             fleet.apply(Command::SetPriority { job: JobId(job), priority });
+            let [add, remove] = [priority, priority + 1].map(|tag| vec![format!("p{tag}")]);
+            let change = fleetune_shared::AnnotationChange { add, remove, note: Some("n".into()) };
+            fleet.apply(Command::Annotate { job: JobId(job), change });
         }
         Event::Limit(limits) => fleet.limit(None, limits),
         Event::Wait(ms) => fleet.wait(ms),

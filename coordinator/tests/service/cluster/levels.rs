@@ -3,7 +3,10 @@
 use fleetune_proto::members::MemberId;
 use fleetune_proto::v1::{self, agent_message::Message, peers_client::PeersClient};
 use fleetune_scheduler::state::LEVEL;
-use fleetune_shared::{ByteSize, JobId, JobSpec, Offer, Recipe, RequestId, Submission, Work};
+use fleetune_shared::{
+    AnnotatedSubmission, Annotation, AnnotationChange, ByteSize, JobId, JobSpec, Offer, Recipe,
+    RequestId, Submission, Work,
+};
 
 use super::{Cluster, until};
 use crate::agent::{FakeAgent, offer, started};
@@ -121,5 +124,23 @@ async fn an_agent_joins_beside_an_old_member_and_names_its_machine_after_the_upg
             (logged.host_memory_bytes == host_memory_bytes).then_some(logged)
         });
         assert_eq!(logged.await.host_id, host_id);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tags_need_new_members_but_no_new_agent() {
+    let (cluster, third) = with_stopped_member().await;
+    let rig = &cluster.members[0];
+    let (client, submission) = (rig.client(), Submission::Jobs(vec![jobs(rig).await.0]));
+    let annotations = vec![Annotation::new(["a".into()], String::new())];
+    let (tagged, request) =
+        (AnnotatedSubmission { submission, annotations }, RequestId("r".into()));
+    let first = client.submit_annotated(&request, tagged.clone()).await.unwrap();
+    assert_eq!(client.submit_annotated(&request, tagged.clone()).await.unwrap(), first);
+    assert_eq!(FakeAgent::of_version(rig, "old", "0.1.0").await.started().await.job, 1);
+    announce(&cluster, third, 1).await;
+    let change = client.annotate(JobId(1), AnnotationChange::default()).await.unwrap_err();
+    for why in [client.check(tagged).await.unwrap_err().message, change.message] {
+        assert!(why.contains("annotat") && why.contains("upgrade or remove"), "{why}");
     }
 }

@@ -40,6 +40,7 @@ impl CloneJob {
         }
         let mut submitter = Submitter::new(&self.args.send, output);
         let (spec, run) = submitter.derived(context, &job, &earlier, &changes, &self.args).await?;
+        submitter.inherited.push(job.annotation.for_clone());
         let submission = Submission::Jobs(vec![spec]);
         if !self.args.send.dry_run {
             return submitter.finish(&client, submission).await;

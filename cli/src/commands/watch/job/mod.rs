@@ -1,5 +1,6 @@
 //! `fleetune job …`, with one file for each subcommand.
 
+mod annotate;
 mod cancel;
 mod change;
 mod clone;
@@ -47,6 +48,10 @@ pub(crate) enum Job {
     Clone(clone::CloneJob),
     /// Submit failed or cancelled jobs again
     Retry(retry::Retry),
+    /// Add tags to jobs, or remove some
+    Tag(annotate::Tag),
+    /// Replace the note of jobs
+    Note(annotate::Note),
     /// Let another user read a job with its log and files
     Share(share::Share),
     /// Explain for each GPU why a job waits
@@ -70,6 +75,8 @@ impl Job {
             Self::Cancel(cancel) => cancel.run(context).await,
             Self::Clone(clone) => Box::pin(clone.run(context)).await,
             Self::Retry(retry) => Box::pin(retry.run(context)).await,
+            Self::Tag(tag) => tag.run(context).await,
+            Self::Note(note) => note.run(context).await,
             Self::Share(share) => share.run(context).await,
             Self::Explain(explain) => explain.run(context).await,
             Self::Remove(remove) => remove.jobs(context).await,

@@ -36,6 +36,7 @@ impl Retry {
         let (changes, send) = (self.set.changes()?, &self.args.send);
         let (mut submitter, mut specs) = (Submitter::new(send, output), Vec::new());
         for job in &jobs {
+            submitter.inherited.push(job.annotation.clone());
             // The view of a training job is enough, and coordinators of all releases have it.
             specs.push(
                 if job.recipe_json.is_empty() && changes.is_empty() && !self.args.places() {

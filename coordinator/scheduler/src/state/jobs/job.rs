@@ -16,8 +16,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::{
-    AgentName, Artifact, ArtifactFile, Attempt, AttemptRecord, ByteSize, Device, Estimate,
-    FailureKind, GpuFamily, JobId, JobSpec, Lineage, Ratio, TrainSummary, UserName, Weights, Work,
+    AgentName, Annotation, Artifact, ArtifactFile, Attempt, AttemptRecord, ByteSize, Device,
+    Estimate, FailureKind, GpuFamily, JobId, JobSpec, Lineage, Ratio, TrainSummary, UserName,
+    Weights, Work,
 };
 use serde::{Deserialize, Serialize};
 
@@ -94,6 +95,9 @@ pub struct Job<S = StoredSpec> {
     /// Whether the job has ended and its checkpoint was kept. The releases deleted its files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub keeps_checkpoint: bool,
+    /// Tags and note.
+    #[serde(default, skip_serializing_if = "Annotation::is_empty")]
+    pub annotation: Annotation,
 }
 
 /// Request to end a job before its last step.

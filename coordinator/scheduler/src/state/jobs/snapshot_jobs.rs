@@ -118,6 +118,7 @@ impl<S> Job<S> {
             stop: self.stop,
             resumed_from: self.resumed_from,
             keeps_checkpoint: self.keeps_checkpoint,
+            annotation: self.annotation,
         }
     }
 }

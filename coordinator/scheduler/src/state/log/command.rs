@@ -4,9 +4,9 @@
 use std::collections::BTreeSet;
 
 use fleetune_shared::{
-    AgentName, Artifact, Attempt, ByteSize, FailureKind, JobId, JobSpec, LimitsChange, Offer, Peak,
-    PipelinePhase, PipelineSpec, RequestId, SweepChange, SweepSpec, TrainSummary, UserName,
-    Weights,
+    AgentName, AnnotationChange, Artifact, Attempt, ByteSize, FailureKind, JobId, JobSpec,
+    LimitsChange, Offer, Peak, PipelinePhase, PipelineSpec, RequestId, SweepChange, SweepSpec,
+    TrainSummary, UserName, Weights,
 };
 use serde::{Deserialize, Serialize};
 
@@ -74,6 +74,13 @@ pub enum Command {
         job: JobId,
         /// New priority.
         priority: i32,
+    },
+    /// Changes the tags and the note of a job in any phase.
+    Annotate {
+        /// ID of the job.
+        job: JobId,
+        /// The change.
+        change: AnnotationChange,
     },
     /// Lets a user read a job, or ends that.
     ShareJob {
@@ -324,6 +331,7 @@ macro_rules! time_of {
             Self::Offer { .. }
             | Self::ShareJob { .. }
             | Self::SetPriority { .. }
+            | Self::Annotate { .. }
             | Self::Limit { .. }
             | Self::Drain { .. }
             | Self::Pause { .. }

@@ -10,7 +10,9 @@
 //! checks what other entries can change: phases, attempts and reserved memory.
 
 use fleetune_shared::view::Explanation;
-use fleetune_shared::{AgentName, Attempt, BlobHash, ByteSize, GpuFamily, JobId, JobSpec};
+use fleetune_shared::{
+    AgentName, Annotation, Attempt, BlobHash, ByteSize, GpuFamily, JobId, JobSpec,
+};
 use fleetune_shared::{Estimate, FailureKind, Recipe, SweepChange, SweepPhase};
 use serde::{Deserialize, Serialize};
 
@@ -60,6 +62,9 @@ pub struct Entry {
     /// The leader's clocks. They replace the time of the command.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::state) clocks: Option<ClockReading>,
+    /// Tags and notes of a submission: one for all its jobs, or one for each.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(in crate::state) annotations: Vec<Annotation>,
 }
 
 /// Decision about an assignment.
@@ -109,6 +114,16 @@ impl Entry {
     #[must_use]
     pub fn is_timed(&self) -> bool {
         self.clocks.is_some()
+    }
+
+    /// Returns the entry of a submission with tags and notes. Empty ones leave its level as it is.
+    #[must_use]
+    pub fn annotated(self, annotations: Vec<Annotation>) -> Self {
+        if annotations.iter().all(Annotation::is_empty) {
+            self
+        } else {
+            Self { annotations, ..self }
+        }
     }
 
     /// Returns the lowest [`LEVEL`](crate::state::LEVEL) at which a member applies this entry correctly.
@@ -176,6 +191,7 @@ impl State {
             receipt: None,
             backup_ms: None,
             clocks: None,
+            annotations: Vec::new(),
         }
     }
 

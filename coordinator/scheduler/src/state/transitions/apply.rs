@@ -1,7 +1,9 @@
 //! Application of entries, and the transitions that create and end jobs.
 
 use fleetune_shared::view::Explanation;
-use fleetune_shared::{Artifact, AttemptEnd, JobId, JobSpec, RequestId, UserName};
+use fleetune_shared::{
+    Annotation, AnnotationChange, Artifact, AttemptEnd, JobId, JobSpec, RequestId, UserName,
+};
 
 use crate::state::accounting::usage::reservation_usage;
 use crate::state::effect::{Outcome, done};
@@ -71,14 +73,19 @@ impl State {
     }
 
     fn execute(&mut self, entry: Entry) -> Outcome {
-        let Entry { command, refusals, placement, consequences, keeps_pause, .. } = entry;
+        let Entry { command, refusals, placement, consequences, keeps_pause, annotations, .. } =
+            entry;
+        let annotation =
+            |at: usize| annotations.get(at).or(annotations.first()).cloned().unwrap_or_default();
         let refusal = refusals.first().map(|(_, why)| why.summary.clone());
         match command {
             Command::Submit { request, specs, now_ms } => {
-                Ok(self.submit(request, specs, None, refusals, now_ms))
+                let jobs = specs.into_iter().zip((0..).map(annotation)).collect();
+                Ok(self.submit(request, jobs, None, refusals, now_ms))
             }
             Command::Resume { request, spec, checkpoint, from, now_ms } => {
-                Ok(self.submit(request, vec![*spec], Some((&checkpoint, from)), refusals, now_ms))
+                let jobs = vec![(*spec, annotation(0))];
+                Ok(self.submit(request, jobs, Some((&checkpoint, from)), refusals, now_ms))
             }
             Command::Cancel { job, now_ms } => self.cancel(job, now_ms),
             Command::Stop { job, keep, reason, now_ms } => {
@@ -86,6 +93,7 @@ impl State {
             }
             Command::EndStop { job, result, now_ms } => self.end_stop(job, result, now_ms),
             Command::SetPriority { job, priority } => self.set_priority(job, priority),
+            Command::Annotate { job, change } => self.annotate(job, &change),
             Command::ShareJob { job, user, shared } => self.share_job(job, user, shared),
             Command::Join { agent, key_hash, instance, offer, active, version, now_ms } => {
                 let joined = self.join(agent.clone(), key_hash, instance, offer, &active, now_ms);
@@ -110,7 +118,7 @@ impl State {
                 self.access.apply(change, now_ms).and_then(|()| done(Vec::new()))
             }
             Command::StartSweep { request, spec, now_ms } => {
-                self.start_sweep(request, *spec, now_ms)
+                self.start_sweep(request, *spec, annotation(0), now_ms)
             }
             Command::BeginTrial { sweep, number, values, start, now_ms } => {
                 self.begin_trial(&sweep, number, values, start, refusal, now_ms)
@@ -123,7 +131,7 @@ impl State {
                 self.change_sweep(&sweep, change, keeps_pause, now_ms)
             }
             Command::StartPipeline { request, spec, now_ms } => {
-                self.start_pipeline(request, *spec, now_ms)
+                self.start_pipeline(request, *spec, annotation(0), now_ms)
             }
             Command::BeginStage { pipeline, stage, start, now_ms } => {
                 self.begin_stage(&pipeline, stage, start, refusal, now_ms)
@@ -142,7 +150,7 @@ impl State {
     fn submit(
         &mut self,
         request: RequestId,
-        specs: Vec<JobSpec>,
+        jobs: Vec<(JobSpec, Annotation)>,
         resumed: Option<(&Artifact, Option<JobId>)>,
         refusals: Vec<(usize, Explanation)>,
         now_ms: u64,
@@ -152,14 +160,14 @@ impl State {
         }
         let mut effects = vec![Effect::Replan];
         let mut refusals = refusals.into_iter().peekable();
-        let outcomes: Vec<_> = specs
+        let outcomes: Vec<_> = jobs
             .into_iter()
             .enumerate()
-            .map(|(position, spec)| {
+            .map(|(position, (spec, annotation))| {
                 if let Some((_, why)) = refusals.next_if(|(refused, _)| *refused == position) {
                     return Submitted::Refused(Box::new(why));
                 }
-                let id = self.accept(spec, None, now_ms);
+                let id = self.accept(spec, None, annotation, now_ms);
                 if let Some((checkpoint, from)) = resumed {
                     self.change(id, |job| {
                         (job.checkpoint, job.resumed_from) = (Some(checkpoint.clone()), from);
@@ -178,11 +186,12 @@ impl State {
         &mut self,
         spec: JobSpec,
         trial: Option<TrialOf>,
+        annotation: Annotation,
         now_ms: u64,
     ) -> JobId {
         self.next_job += 1;
         let id = JobId(self.next_job);
-        let mut job = Job { trial, ..Job::accepted(id, spec, now_ms) };
+        let mut job = Job { trial, annotation, ..Job::accepted(id, spec, now_ms) };
         job.caps = self.limits.caps(&job);
         self.index.add(&mut job);
         self.jobs.insert(id, job.into());
@@ -205,6 +214,14 @@ impl State {
             true => _ = job.readers.insert(user),
             false => _ = job.readers.remove(&user),
         });
+        done(vec![Effect::JobChanged(id)])
+    }
+
+    fn annotate(&mut self, id: JobId, change: &AnnotationChange) -> Outcome {
+        let changed = self.job(id).ok_or(Refusal::UnknownJob(id))?.annotation.changed(change);
+        let changed =
+            changed.map_err(|why| Refusal::Limit(format!("job {id} would have {why}")))?;
+        self.change(id, |job| job.annotation = changed);
         done(vec![Effect::JobChanged(id)])
     }
 

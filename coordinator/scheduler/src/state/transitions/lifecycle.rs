@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
-    AgentName, Artifact, ArtifactKind, Attempt, AttemptEnd, BlobHash, FailureKind, InputRole,
-    JobId, JobSpec, Lineage, Work,
+    AgentName, Annotation, Artifact, ArtifactKind, Attempt, AttemptEnd, BlobHash, FailureKind,
+    InputRole, JobId, JobSpec, Lineage, Work,
 };
 
 use crate::oom_retry::{OomRetry, RetryDecision};
@@ -41,6 +41,7 @@ impl Job {
             trial: None,
             stop: None,
             resumed_from: None,
+            annotation: Annotation::default(),
             keeps_checkpoint: false,
         }
     }
