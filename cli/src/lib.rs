@@ -12,6 +12,7 @@ mod failure;
 mod fleet;
 mod hub;
 mod metrics;
+mod model_card;
 mod output;
 mod plot;
 mod recipe;

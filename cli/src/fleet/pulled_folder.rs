@@ -12,13 +12,18 @@ use serde::{Deserialize, Serialize};
 use crate::Failure;
 
 const RECORD: &str = ".fleetune.json";
+/// File with the facts of the model card.
+pub(crate) const CARD_RECORD: &str = ".fleetune-card.json";
 /// Subfolder of a download, so that a failed one leaves the earlier result whole.
 const STAGING: &str = ".fleetune-pull";
 const WEIGHTS: [&str; 2] = ["adapter_model.safetensors", "model.safetensors"];
 /// Files of results besides the weights and their format.
-const COMPANIONS: [&str; 6] = [
+const COMPANIONS: [&str; 9] = [
     "adapter_config.json",
-    "answers.jsonl",
+    Artifact::ANSWERS,
+    Artifact::BASE_ANSWERS,
+    Artifact::BASE_RESULTS,
+    Artifact::EVAL_ANSWERS,
     "completions.jsonl",
     "config.json",
     "origin.json",
@@ -67,7 +72,7 @@ impl PullRecord {
     /// Reads the record in `folder`, if it has one and the adapter there is the recorded one.
     pub(crate) fn of_adapter(folder: &Path) -> Result<Option<Self>, Failure> {
         let Some(record) = Self::read(folder)? else { return Ok(None) };
-        let Some(found) = hash(&folder.join(WEIGHTS[0]))? else { return Ok(None) };
+        let Some(found) = hash_of(&folder.join(WEIGHTS[0]))? else { return Ok(None) };
         Ok(record.result.files.iter().any(|file| file.blob == found).then_some(record))
     }
 }
@@ -86,7 +91,8 @@ pub(crate) struct PulledFolder {
 
 impl PulledFolder {
     /// Files that describe a run, and differ between runs with equal results.
-    pub(crate) const RUN_FILES: [&str; 3] = [RECORD, "metrics.jsonl", "report.json"];
+    pub(crate) const RUN_FILES: [&str; 5] =
+        [RECORD, CARD_RECORD, fleetune_card::README, "metrics.jsonl", "report.json"];
 
     /// Compares `folder` with the files of `result`. Changes nothing.
     ///
@@ -96,7 +102,7 @@ impl PulledFolder {
     pub(crate) fn plan(folder: &Path, result: &Artifact) -> Result<Self, Failure> {
         let mut replaced = Vec::new();
         for file in &result.files {
-            if hash(&folder.join(file.name.as_str()))?.is_some_and(|found| found != file.blob) {
+            if hash_of(&folder.join(file.name.as_str()))?.is_some_and(|found| found != file.blob) {
                 replaced.push(file.name.to_string());
             }
         }
@@ -106,7 +112,7 @@ impl PulledFolder {
         let (mut removed, mut left) = (Vec::new(), Vec::new());
         if let Some(earlier) = &earlier {
             for file in earlier.result.files.iter().filter(|file| stays(&file.name.as_str())) {
-                let is_unchanged = hash(&folder.join(file.name.as_str()))? == Some(file.blob);
+                let is_unchanged = hash_of(&folder.join(file.name.as_str()))? == Some(file.blob);
                 let names = if is_unchanged { &mut removed } else { &mut left };
                 names.push(file.name.to_string());
             }
@@ -160,12 +166,13 @@ impl PulledFolder {
 }
 
 /// Returns the hash of a file, if it exists.
-fn hash(path: &Path) -> Result<Option<BlobHash>, Failure> {
+pub(crate) fn hash_of(path: &Path) -> Result<Option<BlobHash>, Failure> {
     let hash = |file| Ok(BlobHash(blake3::Hasher::new().update_reader(file)?.finalize().into()));
     if_present(path, File::open(path).and_then(hash))
 }
 
-fn if_present<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>, Failure> {
+/// Returns `None` for a file that does not exist.
+pub(crate) fn if_present<T>(path: &Path, result: io::Result<T>) -> Result<Option<T>, Failure> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         result => result.map(Some).map_err(|error| Failure::io(path, &error)),

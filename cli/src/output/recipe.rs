@@ -1,52 +1,10 @@
 //! Recipes as YAML.
 
+use fleetune_card::yaml_line;
 use fleetune_shared::JobId;
-use fleetune_shared::recipe::read_values;
 use serde_json::{Value, json};
 
-use super::{Show, Style, sanitize};
-
-/// Returns the line `key: value`, which reads as the same value and is safe for a terminal.
-pub(crate) fn yaml_line(key: &str, value: &Value) -> String {
-    format!("{}: {}", text(key), flow(value))
-}
-
-fn flow(value: &Value) -> String {
-    match value {
-        Value::String(own) => text(own),
-        Value::Array(items) => {
-            format!("[{}]", items.iter().map(flow).collect::<Vec<_>>().join(", "))
-        }
-        Value::Object(keys) => {
-            let keys: Vec<String> = keys.iter().map(|(key, value)| yaml_line(key, value)).collect();
-            format!("{{{}}}", keys.join(", "))
-        }
-        Value::Number(number) => {
-            let text = number.to_string();
-            text.strip_suffix(".0").unwrap_or(&text).to_owned()
-        }
-        Value::Null | Value::Bool(_) => value.to_string(),
-    }
-}
-
-/// Returns a text as it is if YAML reads it so, and else in quotation marks.
-fn text(own: &str) -> String {
-    let is_simple = own.starts_with(|c: char| c.is_ascii_alphabetic() || "./".contains(c))
-        && own.chars().all(|c| c.is_ascii_alphanumeric() || "-_./".contains(c));
-    if is_simple && read_values(&format!("key: {own}")).is_ok_and(|read| read["key"] == own) {
-        return own.to_owned();
-    }
-    let escaped = |c: char| {
-        let plain = c.to_string();
-        let is_special =
-            matches!(c, '\u{2028}' | '\u{2029}' | '\u{feff}' | '\u{fffe}' | '\u{ffff}');
-        match is_special || c.is_control() || sanitize(&plain) != plain {
-            true => format!("\\u{:04x}", u32::from(c)),
-            false => plain,
-        }
-    };
-    Value::from(own).to_string().chars().map(escaped).collect()
-}
+use super::{Show, Style};
 
 /// Recipe that comes from a job.
 pub(crate) struct JobRecipe {
@@ -72,10 +30,12 @@ impl Show for JobRecipe {
 
 #[cfg(test)]
 mod tests {
+    use fleetune_shared::recipe::read_values;
     use proptest::prelude::*;
     use proptest::test_runner::RngSeed;
 
     use super::*;
+    use crate::output::sanitize;
 
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]

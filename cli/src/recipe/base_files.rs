@@ -53,7 +53,7 @@ pub(super) async fn fetch_base(
     stored.sort_by_key(|file| !file.name.as_str().ends_with(".json"));
     let model = as_artifact(files);
     let folder = fetch_result(&context.client()?, &model, &context.output).await?;
-    Ok(ModelSource { path: model_in(folder, &model.files), weights: Vec::new(), stored })
+    Ok(ModelSource { stored, ..model_in(folder, &model.files).into() })
 }
 
 /// Returns whether a file has tensors in safetensors, or is their index.

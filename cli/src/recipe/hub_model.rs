@@ -26,6 +26,8 @@ pub(crate) struct ModelSource {
     pub(crate) weights: Vec<RemoteFile>,
     /// Weights that stay on the coordinator.
     pub(crate) stored: Vec<ArtifactFile>,
+    /// Commit of the hub that the files come from.
+    pub(crate) commit: Option<String>,
 }
 
 impl ModelSource {
@@ -58,7 +60,7 @@ pub(super) async fn download(
         let is_torn =
             is_partial && model.path.is_dir() && fleetune_model::has_weights(&model.path).is_err();
         let path = if is_torn { without_weights(&model)? } else { model.path };
-        return Ok(path.into());
+        return Ok(ModelSource { commit: Some(model.commit), ..path.into() });
     };
     // A coordinator that cannot be asked is reported by the command, after the recipe's own errors.
     let state = match context.client() {
@@ -75,12 +77,14 @@ pub(super) async fn download(
                 path: without_weights(&model)?,
                 weights: model.weights,
                 stored: Vec::new(),
+                commit: Some(model.commit),
             });
         }
         Some(HubFileState::Refused(why)) => note_detour(output, &why),
         Some(HubFileState::NoHub) | None => {}
     }
-    Ok(get(ModelFiles::All)?.path.into())
+    let model = get(ModelFiles::All)?;
+    Ok(ModelSource { commit: Some(model.commit), ..model.path.into() })
 }
 
 fn note_detour(output: &Output, why: &str) {

@@ -49,9 +49,17 @@ impl Uploads {
     pub(crate) async fn send(
         &self,
         client: &Client,
-        submission: Submission,
+        mut submission: Submission,
         output: &Output,
     ) -> Result<Submission, Failure> {
+        // An earlier coordinator may pass the records of commits to an agent as files of an adapter.
+        if inputs_of(&mut submission).into_iter().flatten().any(|input| input.is_commit_record())
+            && matches!(client.check(Submission::Jobs(Vec::new())).await, Ok(None))
+        {
+            for inputs in inputs_of(&mut submission) {
+                inputs.retain(|input| !input.is_commit_record());
+            }
+        }
         self.identified(submission, |file| store(client, file, output)).await
     }
 

@@ -57,5 +57,6 @@ pub(crate) fn memory_limit(agent: &Agent, spec: &JobSpec, reserved: ByteSize) ->
 /// template's name for an adapter.
 pub(crate) fn readable(agent: &Agent, mut spec: JobSpec) -> JobSpec {
     spec.inputs.retain(|input| agent.offer.trains_online || !input.is_template_record());
+    spec.inputs.retain(|input| !input.is_commit_record());
     spec
 }

@@ -7,11 +7,11 @@ use std::time::Duration;
 use axum::body::Body;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::{AppendHeaders, IntoResponse, Response};
-use fleetune_scheduler::repos::Commit;
 use fleetune_shared::BlobHash;
 use tokio::sync::Semaphore;
 use tokio_stream::StreamExt;
 
+use super::card::Described;
 use super::error::{COMMIT, HubApiError};
 use super::range::Part;
 use crate::coordinator::Coordinator;
@@ -36,7 +36,7 @@ impl Downloads {
     /// Answers GET or HEAD for a file of a commit.
     pub(super) async fn reply(
         &self,
-        commit: &Commit,
+        Described { commit, texts }: &Described,
         path: &str,
         method: &Method,
         request: &HeaderMap,
@@ -75,8 +75,11 @@ impl Downloads {
             (header::CONTENT_TYPE, "application/octet-stream".into()),
             (header::CONTENT_DISPOSITION, "attachment".into()),
         ];
-        let body =
-            if method == Method::GET { self.body(file.blob, range).await? } else { Body::empty() };
+        let body = match texts.get(path) {
+            _ if method != Method::GET => Body::empty(),
+            Some(text) => text.as_bytes()[range.start as usize..range.end as usize].to_vec().into(),
+            None => self.body(file.blob, range).await?,
+        };
         Ok((status, identity, content, AppendHeaders(place), body).into_response())
     }
 

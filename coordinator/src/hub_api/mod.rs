@@ -7,6 +7,7 @@
 //!
 //! No route redirects: clients would send their token to the other host.
 
+mod card;
 mod commits;
 mod download;
 mod error;

@@ -12,6 +12,7 @@ use fleetune_scheduler::state::{Job, Refusal};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use super::card::Described;
 use super::commits::{Commits, keep_on_others, read};
 use super::download::Downloads;
 use super::error::HubApiError;
@@ -64,18 +65,13 @@ struct Place {
 }
 
 impl Hub {
-    /// Finds the commit of a request, and passes it to `take` with its job.
-    async fn with_commit<T: Send + 'static>(
-        self: &Arc<Self>,
-        caller: Caller,
-        place: &Place,
-        take: impl FnOnce(&Job, Arc<Commit>) -> T + Send + 'static,
-    ) -> Reply<T> {
+    /// Finds the commit of a request, and its job.
+    async fn find(self: &Arc<Self>, caller: Caller, place: &Place) -> Reply<(Box<Job>, Described)> {
         let Place { owner, repo, revision, .. } = place;
         let (owner, name) = (owner.clone(), repo.clone());
         let revision = revision.as_deref().map_or(Revision::Main, Revision::from);
-        let hub = Arc::clone(self);
-        read(&self.coordinator, move |coordinator, state| {
+        let (hub, reader) = (Arc::clone(self), caller.clone());
+        let (job, commit) = read(&self.coordinator, move |coordinator, state| {
             let repo = repos::resolve(state, &caller, (&owner, &name), &revision)?;
             let commit = hub.commits.find(coordinator, state, &caller, (&repo, &revision))?;
             if commit.source == Source::Checkpoint {
@@ -83,9 +79,10 @@ impl Hub {
             }
             let job =
                 state.job(commit.job).ok_or(Error::Refused(Refusal::UnknownJob(commit.job)))?;
-            Ok(take(job, commit))
+            Reply::Ok((Box::new(job.clone()), commit))
         })
-        .await?
+        .await??;
+        Ok((job, Described::new(&self.coordinator, &reader, &commit, &place.path).await?))
     }
 }
 
@@ -125,7 +122,8 @@ async fn info(
     Path(place): Path<Place>,
 ) -> Reply {
     let id = format!("{}/{}", place.owner, place.repo);
-    hub.with_commit(caller, &place, move |job, commit| Json(listing::info(&id, job, &commit))).await
+    let (job, Described { commit, .. }) = hub.find(caller, &place).await?;
+    Ok(Json(listing::info(&id, &job, &commit)))
 }
 
 #[derive(Deserialize)]
@@ -140,7 +138,7 @@ async fn tree(
     Path(place): Path<Place>,
     Query(query): Query<TreeQuery>,
 ) -> Reply {
-    let commit = hub.with_commit(caller, &place, |_, commit| commit).await?;
+    let (_, Described { commit, .. }) = hub.find(caller, &place).await?;
     let is_recursive = matches!(query.recursive.as_str(), "true" | "True" | "1");
     let folder = place.path.trim_end_matches('/');
     let entries = commit.tree(folder, is_recursive);
@@ -155,6 +153,6 @@ async fn resolve(
     method: Method,
     headers: HeaderMap,
 ) -> Reply<Response> {
-    let commit = hub.with_commit(caller, &place, |_, commit| commit).await?;
+    let (_, commit) = hub.find(caller, &place).await?;
     hub.downloads.reply(&commit, &place.path, &method, &headers).await
 }

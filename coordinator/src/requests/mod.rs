@@ -2,10 +2,12 @@
 //! page both call it.
 
 mod admission;
+pub(crate) mod answers;
 mod caller;
 pub(crate) mod comparison;
 pub(crate) mod control;
 mod identity;
+pub(crate) mod model_card;
 pub(crate) mod once;
 pub(crate) mod pipelines;
 mod preflight;

@@ -168,6 +168,12 @@ impl Snapshot<'_> {
         &self.names
     }
 
+    /// Returns its commit.
+    #[must_use]
+    pub fn commit(&self) -> &str {
+        &self.commit
+    }
+
     pub(crate) fn has(&self, name: &str) -> bool {
         self.names.binary_search_by(|other| other.as_str().cmp(name)).is_ok()
     }

@@ -40,12 +40,16 @@ pub fn derive(
     }
     let mut kept = as_uploaded(inputs.to_vec());
     let belongs = |input: &Input, slot: &InputSlot| match slot {
+        _ if input.is_commit_record() => input.key_of_commit() == Some(slot.key()),
         InputSlot::Training(_) => input.slot().kind() == SlotKind::Training,
         _ => input.fills(slot),
     };
     let (filled, missing): (Vec<_>, _) =
         new.input_slots().into_iter().partition(|slot| match slot {
-            InputSlot::RewardModel(name) => RewardModelName(name).is_among(&kept),
+            InputSlot::RewardModel(name) => RewardModelName(name).is_ready(new, &kept),
+            InputSlot::RewardFile(_) => {
+                !is_named_anew(slot.key()) && kept.iter().any(|input| input.fills(slot))
+            }
             _ => !changed.contains(&slot.kind()) && kept.iter().any(|input| belongs(input, slot)),
         });
     kept.retain(|input| filled.iter().any(|slot| belongs(input, slot)));

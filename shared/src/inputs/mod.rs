@@ -6,6 +6,7 @@
 //!        └─ kept inputs, missing slots ◀──derive──┘
 //! ```
 
+mod commit;
 mod derive;
 mod record;
 mod slot;

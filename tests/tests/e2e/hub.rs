@@ -37,26 +37,37 @@ fn hub() -> FakeHub {
 }
 
 /// A user with a home folder and a hub.
-struct User {
-    hub: FakeHub,
+pub(crate) struct User {
+    pub(crate) hub: FakeHub,
     home: TempDir,
     variables: Vec<(&'static str, String)>,
 }
 
 impl User {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let hub = hub();
         let variables = vec![("HF_ENDPOINT", hub.url())];
         Self { hub, home: tempfile::tempdir().expect("a folder"), variables }
     }
 
-    fn write(&self, name: &str, content: impl AsRef<[u8]>) {
+    /// Sends the user's commands to a fleet.
+    pub(crate) fn of(fleet: &Sandbox) -> Self {
+        let mut user = Self::new();
+        user.variables.push(("FLEETUNE_COORDINATOR", fleet.url()));
+        user
+    }
+
+    pub(crate) fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.home.path().join(name)).expect(name)
+    }
+
+    pub(crate) fn write(&self, name: &str, content: impl AsRef<[u8]>) {
         let path = self.home.path().join(name);
         fs::create_dir_all(path.parent().expect("a folder")).expect("a folder");
         fs::write(path, content).expect("a file");
     }
 
-    fn recipe(&self, model: &str, keys: &str) {
+    pub(crate) fn recipe(&self, model: &str, keys: &str) {
         self.write("recipe.yaml", format!("model_name_or_path: {model}\nmax_steps: 2\n{keys}\n"));
     }
 
@@ -77,14 +88,14 @@ impl User {
     }
 
     /// Returns all that a command prints, and checks how it ends.
-    fn says(&self, line: &str, succeeds: bool) -> String {
+    pub(crate) fn says(&self, line: &str, succeeds: bool) -> String {
         let output = self.run(line);
         let text = String::from_utf8_lossy(&[output.stderr, output.stdout].concat()).into_owned();
         assert_eq!(output.status.success(), succeeds, "{line}\n{text}");
         text
     }
 
-    fn json(&self, line: &str) -> Value {
+    pub(crate) fn json(&self, line: &str) -> Value {
         let output = self.run(&format!("--output json {line}"));
         assert!(output.status.success(), "{line}\n{output:?}");
         serde_json::from_slice(&output.stdout).expect("JSON")

@@ -57,6 +57,12 @@ fn assert_opens_whole(release: &str, format: u32) -> Sandbox {
     assert_eq!(databases(&folder), ["raft".into(), format!("raft.format-{format}")]);
     assert!(folder.join("cluster.json").exists() && !folder.join("set-aside").exists());
     assert_eq!(fs::metadata(&folder).unwrap().permissions().mode() & 0o777, 0o700);
+    for result in sandbox.json(&["adapters"]).unwrap().as_array().unwrap() {
+        if result["artifact"]["kind"] == "adapter" {
+            let card = sandbox.json(&["adapters", "card", &result["job"].to_string()]).unwrap();
+            assert!(card["card"].as_str().unwrap().contains("## Recipe"), "{card}");
+        }
+    }
     sandbox
 }
 

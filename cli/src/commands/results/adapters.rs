@@ -8,6 +8,7 @@ use fleetune_shared::peft::Lint;
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{AdapterConfig, ArtifactKind, ByteSize, JobRef};
 
+use super::card::Card;
 use super::combine::Combine;
 use super::pull::Pull;
 use crate::Failure;
@@ -15,6 +16,7 @@ use crate::commands::options::length::Length;
 use crate::commands::remove::Remove;
 use crate::context::Context;
 use crate::fleet::Selector;
+use crate::model_card::card_of_job;
 use crate::output::{AdapterCard, AdapterList, Output, sanitize_line};
 use crate::recipe::{fetch_adapter, result_in};
 
@@ -29,16 +31,18 @@ pub(crate) struct Adapters {
 enum Action {
     /// List the results of jobs that succeeded, newest first
     List(Length),
-    /// Download a job's adapter or model, verify every file by its hash, and add the metrics and the
-    /// report. A job without a result gives the weights of its checkpoint
+    /// Download a job's adapter or model, verify every file by its hash, and add model card,
+    /// metrics and report. A job without a result gives the weights of its checkpoint
     Pull(Pull),
-    /// Show an adapter's rank, modules, size and origin, and its compatibility with PEFT, vLLM and
-    /// llama.cpp
+    /// Show an adapter's rank, modules, size, prompt and origin, and its compatibility with PEFT,
+    /// vLLM and llama.cpp
     Show {
         /// A job (7, last, job:NAME), a folder with adapter_config.json, or an adapter of the hub
         #[arg(value_name = "JOB|DIR")]
         what: String,
     },
+    /// Print the model card of a result, or give its base a public name
+    Card(Card),
     /// Combine adapters of one base model into one
     Combine(Combine),
     /// Remove results and all other stored files that only their jobs need; the jobs and their logs
@@ -67,6 +71,7 @@ impl Adapters {
                 Ok(())
             }
             Action::Pull(pull) => pull.run(context).await,
+            Action::Card(card) => card.run(context).await,
             Action::Combine(combine) => combine.run(context).await,
             Action::Remove(remove) => remove.files(context).await,
             Action::Show { what } => {
@@ -108,6 +113,7 @@ fn from_disk(folder: &Path) -> Result<AdapterCard, Failure> {
         config,
         bytes: ByteSize(bytes),
         lineage: None,
+        prompting: fleetune_data::saved_prompting(folder)?,
         lints,
     })
 }
@@ -120,7 +126,7 @@ async fn from_fleet(
     let weights = selector.weights(client, None).await?;
     let id = weights.job.id;
     weights.announce(output);
-    let (artifact, job) = (weights.files(), weights.job);
+    let (artifact, job) = (weights.files(), &weights.job);
     if artifact.kind != ArtifactKind::Adapter {
         let message = format!("job {id} made a whole model, not an adapter");
         return Err(Failure::new("refused", message)
@@ -139,6 +145,7 @@ async fn from_fleet(
         lints: config.lints(),
         config,
         bytes: artifact.bytes(),
-        lineage: job.lineage,
+        lineage: job.lineage.clone(),
+        prompting: card_of_job(client, &weights).await?.prompting().clone(),
     })
 }

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use crate::Failure;
 use crate::commands::options::earlier::EarlierArgs;
 use crate::context::Context;
+use crate::model_card::{add_card, card_of_adapter, card_of_merge};
 use crate::output::{Show, Style, seconds};
 use crate::recipe::fetch_adapter;
 
@@ -70,6 +71,7 @@ impl Combine {
         for name in &self.adapters {
             adapters.push(fetch_adapter(context, name).await?);
         }
+        let first = card_of_adapter(context, &self.adapters[0], &adapters[0]).await;
         let order = CombineOrder {
             adapters,
             combination: Combination {
@@ -85,6 +87,8 @@ impl Combine {
         };
         let summary =
             self.earlier.write_folder(&order.out, &context.output, || combine_adapters(&order))?;
+        let card = first.and_then(|first| card_of_merge(&order.out, first, true));
+        add_card(&order.out, card, &context.output);
         if let Some(warning) = fleetune_convert::merge::format_warning(&order.adapters)? {
             context.output.note(&crate::output::sanitize_line(&warning));
         }

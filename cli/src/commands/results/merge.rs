@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
+use fleetune_card::ModelCard;
 use fleetune_convert::merge::merge;
 use fleetune_shared::{
     ArtifactKind, JobSpec, MergeOnto, MergeOrder, MergeSpec, Submission, TrainSummary,
@@ -16,6 +17,7 @@ use crate::commands::options::earlier::EarlierArgs;
 use crate::commands::submission::{SendArgs, Submitter};
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{JobWeights, Selector, parse_weights};
+use crate::model_card::{add_card, card_of_adapter, card_of_merge};
 use crate::output::{Output, Show, Style, sanitize, seconds};
 use crate::recipe::{adapter_path, base_path, local_path};
 
@@ -95,17 +97,18 @@ impl Merge {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let onto = self.onto();
         match (self.base, self.adapter, self.out, self.job) {
-            (base, Some(adapter), Some(out), None) => {
+            (base, Some(name), Some(out), None) => {
                 self.send.refuse_without("--job")?;
                 let model = match base {
                     Some(base) => local_path(context, &base)?,
-                    None => base_path(context, &adapter)?,
+                    None => base_path(context, &name)?,
                 };
-                let adapter = adapter_path(context, &adapter)?;
+                let adapter = adapter_path(context, &name)?;
                 let other_base = self.allow_other_base;
                 run_locally(
                     context,
                     self.earlier,
+                    &name,
                     MergeOrder { model, adapter, out, onto, other_base },
                 )
             }
@@ -117,9 +120,21 @@ impl Merge {
     }
 }
 
-fn run_locally(context: &Context, earlier: EarlierArgs, order: MergeOrder) -> Result<(), Failure> {
+fn run_locally(
+    context: &Context,
+    earlier: EarlierArgs,
+    name: &Path,
+    order: MergeOrder,
+) -> Result<(), Failure> {
+    // The adapter's recipe and scores say nothing of another base.
+    let adapter = match order.other_base {
+        true => Ok(ModelCard::default()),
+        false => block_on_to_the_end(card_of_adapter(context, name, &order.adapter)),
+    };
     let write = || merge(&order, &mut LogObserver(&context.output));
     let summary = earlier.write_folder(&order.out, &context.output, write)?;
+    let card = adapter.and_then(|adapter| card_of_merge(&order.out, adapter, false));
+    add_card(&order.out, card, &context.output);
     context.output.show(&Merged { out: &order.out, summary: &summary })
 }
 

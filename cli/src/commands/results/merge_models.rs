@@ -12,6 +12,7 @@ use crate::Failure;
 use crate::commands::options::earlier::EarlierArgs;
 use crate::context::Context;
 use crate::hub::ModelFiles;
+use crate::model_card::{add_card, card_of_merge};
 use crate::output::{Show, Style, seconds};
 use crate::recipe::{RecipeText, named_path};
 
@@ -54,6 +55,7 @@ impl MergeModels {
             ModelMergeOrder { merge, seed: self.seed, out: self.out, compare: !self.no_compare };
         let write = || merge_models(&order, &mut LogObserver(&context.output));
         let summary = self.earlier.write_folder(&order.out, &context.output, write)?;
+        add_card(&order.out, card_of_merge(&order.out, Default::default(), false), &context.output);
         context.output.show(&Merged { order: &order, summary: &summary })
     }
 }

@@ -1,6 +1,7 @@
 //! Commands that fetch and convert results.
 
 pub(super) mod adapters;
+mod card;
 pub(super) mod combine;
 pub(super) mod export;
 pub(super) mod merge;

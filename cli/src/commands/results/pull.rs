@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use fleetune_proto::Client;
-use fleetune_shared::{JobRef, Weights};
+use fleetune_shared::{ArtifactKind, JobRef, Weights};
 use serde_json::{Value, json};
 
 use crate::Failure;
@@ -13,6 +13,7 @@ use crate::context::Context;
 use crate::fleet::{
     JobWeights, PullRecord, PulledFolder, Selector, base_files, parse_weights, pull,
 };
+use crate::model_card::{add_card, card_of_job};
 use crate::output::{Output, Show, Style, sanitize_line};
 
 #[derive(Debug, Args)]
@@ -51,6 +52,9 @@ impl Pull {
             folder.install(&PullRecord { job: id, result, base: base_files(&weights.job) })?;
             history.into_iter().try_for_each(|(name, content)| folder.describe(name, content))
         })?;
+        if weights.artifact.kind != ArtifactKind::Report {
+            add_card(&self.out, card_of_job(&client, &weights).await, output);
+        }
         output.show(&Pulled { out: self.out, weights, folder })
     }
 

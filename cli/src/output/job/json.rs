@@ -35,6 +35,8 @@ pub(super) fn details(job: &JobView) -> Value {
         let swept =
             job.sweep_keys.iter().map(|(key, text)| (key, typed_value(text, in_recipe(key))));
         map.insert("sweep_values".into(), json!(swept.collect::<BTreeMap<_, _>>()));
+        let files = job.inputs.iter().filter(|input| !input.is_commit_record());
+        map.insert("inputs".into(), json!(Vec::from_iter(files)));
         map.shift_remove("recipe_json");
         map.insert("recipe".into(), recipe);
         map.insert("vram_bytes_needed".into(), job.estimate.total().0.into());

@@ -193,6 +193,7 @@ fn adapters_in_the_fleet_and_one_in_full() {
         config: serde_json::from_str(config).unwrap(),
         bytes: fleetune_shared::ByteSize(5 << 20),
         lineage: Some(lineage()),
+        prompting: Default::default(),
         lints: vec![Lint { reader: Reader::Vllm, message: "DoRA is not supported".into() }],
     };
     assert_snapshot!("adapter_show", gpu.table(Style::PLAIN));

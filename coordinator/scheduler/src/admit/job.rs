@@ -34,19 +34,24 @@ pub(super) fn admit(
     mut spec: JobSpec,
     provided: &[InputSlot],
 ) -> Result<JobSpec, AdmitError> {
-    correct_template_record(&mut spec);
+    correct_records(&mut spec);
     let spec = fitted(state, subject, spec)?;
     check(subject, &spec, provided).map(|()| spec)
 }
 
-/// Corrects what released clients make of a template's record in a clone. They keep it beside another
-/// model or template, and those before db33312 send it back as a file of an adapter.
-fn correct_template_record(spec: &mut JobSpec) {
+/// Corrects what released clients make of records in a clone. They keep them beside another model,
+/// data set or template, and those before db33312 send them back as files of an adapter.
+fn correct_records(spec: &mut JobSpec) {
     let is_inline = spec.recipe().is_some_and(|recipe| recipe.data.chat_template.is_some());
     let templates = spec.inputs.iter().filter(|input| input.is_model_template() && !is_inline);
     let templates: HashSet<_> = templates.map(|input| input.file.blob).collect();
     spec.inputs.retain(|input| !input.is_template_record() || templates.contains(&input.file.blob));
-    for input in spec.inputs.iter_mut().filter(|input| input.is_template_record()) {
+    let files = spec.inputs.iter().filter(|input| !input.is_commit_record());
+    let files: HashSet<_> = files.map(|input| input.file.blob).collect();
+    spec.inputs.retain(|input| files.contains(&input.file.blob));
+    for input in
+        spec.inputs.iter_mut().filter(|it| it.is_template_record() || it.is_commit_record())
+    {
         input.role = InputRole::Reward;
     }
 }

@@ -157,7 +157,7 @@ async fn a_file_comes_whole_or_in_parts_and_never_as_a_page() {
     }
     let tree = ann.json("/api/models/jobs/1/tree/main?recursive=True&expand=False").await;
     let paths: Vec<_> = tree.as_array().unwrap().iter().map(|entry| &entry["path"]).collect();
-    assert_eq!(paths, ["extra", WEIGHTS, "extra/a.html"]);
+    assert_eq!(paths, ["extra", ".gitignore", "README.md", WEIGHTS, "extra/a.html"]);
     assert_eq!(ann.json("/api/models/jobs/1/tree/main/extra").await[0]["size"], 3);
 }
 
@@ -335,4 +335,21 @@ async fn a_download_and_its_commit_end_with_the_permission() {
     ann.client.share(JobId(1), &name, true).await.unwrap();
     assert!(reply.bytes().await.len() < bytes);
     assert!(bob.error(&path).await.starts_with("403 GatedRepo"));
+}
+
+#[tokio::test]
+async fn the_hub_and_the_page_have_the_card_for_readers_of_the_job() {
+    let mut lab = Lab::new().await;
+    lab.train("one").await;
+    let paths = ["/jobs/1/resolve/main/README.md", "/api/jobs/1/files/README.md"];
+    let card = lab.ann.text(paths[0]).await;
+    assert!(card.contains("base_model: [\"lab/base\"]") && card.contains("| 1.0000 |"), "{card}");
+    assert_eq!(lab.ann.json("/api/models/jobs/1").await["siblings"][1]["size"], card.len());
+    let mut part = lab.ann.send(&format!("GET {}", paths[0]), &[], &[("range", "bytes=4-")]).await;
+    assert_eq!(part.bytes().await, card.as_bytes()[4..]);
+    assert!(lab.ann.text(paths[1]).await.contains("| 1.0000 |"));
+    for path in paths {
+        assert_eq!(lab.bob.get(path).await.status, 403);
+    }
+    assert_eq!(lab.ann.get("/bases/1/resolve/main/README.md").await.status, 404);
 }

@@ -1,0 +1,87 @@
+//! `fleetune adapters card`.
+
+use std::fs;
+use std::path::Path;
+
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use fleetune_card::{ModelCard, Source};
+use serde_json::{Map, Value, json};
+
+use crate::Failure;
+use crate::context::Context;
+use crate::model_card::{card_of_job, read_card, save_card};
+use crate::output::{Show, Style, sanitize};
+use crate::recipe::result_in;
+
+#[derive(Debug, Args)]
+pub(crate) struct Card {
+    /// A job (7, last, job:7@best), or the folder of a result
+    #[arg(value_name = "JOB|DIR")]
+    what: String,
+    /// Write this name of the base into the folder's README.md and adapter_config.json, in place of
+    /// a local one
+    #[arg(long, value_name = "ORG/NAME", value_parser = NonEmptyStringValueParser::new())]
+    base_model: Option<String>,
+}
+
+impl Card {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let card = match result_in(Path::new(""), &self.what)? {
+            None => self.of_folder(context)?,
+            Some(_) if self.base_model.is_some() => {
+                return Err(Failure::usage("--base-model changes a folder, not a job")
+                    .hint("`fleetune adapters pull JOB --out DIR` writes one"));
+            }
+            Some(job) => {
+                let client = context.client()?;
+                card_of_job(&client, &job.weights(&client, None).await?).await?
+            }
+        };
+        context.output.show(&Text(card.markdown()))
+    }
+
+    fn of_folder(&self, context: &Context) -> Result<ModelCard, Failure> {
+        let folder = Path::new(&self.what);
+        let card = read_card(folder)?.ok_or_else(|| {
+            Failure::new(
+                "not_found",
+                format!("{}: has no weights with a card of Fleetune", self.what),
+            )
+            .hint("name a job, or a folder that `train`, `merge` or `adapters pull` has written")
+        })?;
+        let Some(base) = self.base_model.as_deref().map(Source::model) else { return Ok(card) };
+        if card.is_adapter() {
+            let path = folder.join("adapter_config.json");
+            rename_base(&path, &base).map_err(|error| Failure::io(&path, &error))?;
+        }
+        let card = card.with_base(base);
+        save_card(folder, card.clone(), &context.output).map(|()| card)
+    }
+}
+
+/// Changes two keys of an adapter's configuration, and leaves the others as they are.
+fn rename_base(path: &Path, base: &Source) -> std::io::Result<()> {
+    let mut keys: Map<String, Value> = serde_json::from_slice(&fs::read(path)?)?;
+    let (name, revision) = base.name_and_revision();
+    keys.insert("base_model_name_or_path".into(), name.into());
+    keys.insert("revision".into(), revision.into());
+    let new = path.with_file_name(".fleetune-config.tmp");
+    fs::write(&new, format!("{:#}\n", Value::Object(keys))).and_then(|()| fs::rename(&new, path))
+}
+
+struct Text(String);
+
+impl Show for Text {
+    fn table(&self, _style: Style) -> String {
+        self.quiet()
+    }
+
+    fn json(&self) -> Value {
+        json!({"card": self.0})
+    }
+
+    fn quiet(&self) -> String {
+        sanitize(self.0.trim_end())
+    }
+}

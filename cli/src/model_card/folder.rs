@@ -1,0 +1,97 @@
+//! The card in a result's folder. It replaces only a `README.md` that is still as Fleetune wrote it.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::Path;
+
+use fleetune_card::{GITIGNORE, IGNORED, ModelCard, README, is_path_of_machine};
+use fleetune_shared::BlobHash;
+use serde::{Deserialize, Serialize};
+
+use crate::Failure;
+use crate::fleet::{CARD_RECORD, hash_of, if_present};
+use crate::output::{Output, sanitize_line};
+
+const ADAPTER: &str = "adapter_model.safetensors";
+
+/// Content of [`CARD_RECORD`].
+#[derive(Serialize, Deserialize)]
+struct Record {
+    card: ModelCard,
+    /// Hash of the card's text.
+    readme: BlobHash,
+    /// Hash of the adapter in the folder, which another program may replace.
+    adapter: Option<BlobHash>,
+}
+
+impl Record {
+    fn read(folder: &Path) -> Result<Option<Self>, Failure> {
+        let path = folder.join(CARD_RECORD);
+        let text = if_present(&path, fs::read(&path))?;
+        text.map(|text| serde_json::from_slice(&text)).transpose().map_err(|error| {
+            Failure::new("input", format!("{}: {error}; remove this file", path.display()))
+        })
+    }
+}
+
+/// Returns the card that was written for the weights in a folder.
+pub(crate) fn read_card(folder: &Path) -> Result<Option<ModelCard>, Failure> {
+    let Some(record) = Record::read(folder)? else { return Ok(None) };
+    Ok((record.adapter == hash_of(&folder.join(ADAPTER))?).then_some(record.card))
+}
+
+/// Writes the card of a result that is complete. A failure is a warning, as the weights are usable.
+pub(crate) fn add_card(folder: &Path, card: Result<ModelCard, Failure>, output: &Output) {
+    let saved = ignore_private_files(folder).and(card).and_then(|it| save_card(folder, it, output));
+    if let Err(Failure::Error(why)) = saved {
+        output.note(&sanitize_line(&format!(
+            "warning: the model card is not written: {}",
+            why.message
+        )));
+    }
+}
+
+/// Writes a card, and says what to look at before the folder is published.
+pub(crate) fn save_card(folder: &Path, card: ModelCard, output: &Output) -> Result<(), Failure> {
+    let write = |name: &str, text: String| {
+        let path = folder.join(name);
+        fs::write(&path, text).map_err(|error| Failure::io(&path, &error))
+    };
+    let (text, shown) = (card.markdown(), sanitize_line(&folder.to_string_lossy()));
+    let readme = BlobHash(blake3::hash(text.as_bytes()).into());
+    let own = [None, Some(readme), Record::read(folder)?.map(|record| record.readme)];
+    if own.contains(&hash_of(&folder.join(README))?) {
+        write(README, text)?;
+    } else {
+        output.note(&format!(
+            "warning: {shown}/{README} has your text, so it stays as it is; \
+             `fleetune adapters card {shown}` prints the card of these weights"
+        ));
+    }
+    let record = Record { card, readme, adapter: hash_of(&folder.join(ADAPTER))? };
+    write(CARD_RECORD, serde_json::json!(record).to_string())?;
+    // PEFT and earlier releases find the base by this path, so only the user can replace it.
+    let names_path = |config: fleetune_shared::AdapterConfig| {
+        config.base_model_name_or_path.is_some_and(|it| is_path_of_machine(&it))
+    };
+    if record.card.is_adapter() && fleetune_model::adapter::config_of(folder).is_ok_and(names_path)
+    {
+        output.note(&format!(
+            "adapter_config.json has the path of its base; before you publish it, run \
+             `fleetune adapters card {shown} --base-model ORG/NAME`"
+        ));
+    }
+    Ok(())
+}
+
+/// Adds the rules to the folder's `.gitignore` once, so that the user may edit them.
+fn ignore_private_files(folder: &Path) -> Result<(), Failure> {
+    let path = folder.join(GITIGNORE);
+    let present = if_present(&path, fs::read(&path))?.unwrap_or_default();
+    if String::from_utf8_lossy(&present).lines().any(|line| IGNORED.lines().next() == Some(line)) {
+        return Ok(());
+    }
+    let gap = if present.is_empty() { "" } else { "\n" };
+    let file = File::options().create(true).append(true).open(&path);
+    file.and_then(|mut file| write!(file, "{gap}{IGNORED}")).map_err(|it| Failure::io(&path, &it))
+}

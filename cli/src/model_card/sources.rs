@@ -1,0 +1,97 @@
+//! Facts for cards, from the fleet and from folders.
+
+use std::fs;
+use std::path::Path;
+
+use fleetune_card::{Jobs, ModelCard, ResultFiles, Source};
+use fleetune_proto::Client;
+use fleetune_shared::view::JobView;
+use fleetune_shared::{ArtifactFile, JobId, StepMetrics};
+
+use super::folder::read_card;
+use crate::Failure;
+use crate::context::Context;
+use crate::fleet::{JobWeights, hash_of, if_present};
+use crate::recipe::result_in;
+
+struct Fleet<'a>(&'a Client);
+
+impl Jobs for Fleet<'_> {
+    type Error = Failure;
+
+    async fn readable(&self, ids: Vec<JobId>) -> Result<Vec<JobView>, Failure> {
+        Ok(self.0.readable_jobs(&ids).await?)
+    }
+
+    async fn steps(&self, id: JobId) -> Result<Vec<StepMetrics>, Failure> {
+        Ok(self.0.metrics(id).await?)
+    }
+
+    async fn read(&self, file: &ArtifactFile) -> Result<Vec<u8>, Failure> {
+        let folder = tempfile::tempdir().map_err(|it| Failure::io(&std::env::temp_dir(), &it))?;
+        let path = folder.path().join("file");
+        self.0.download(file.blob, file.bytes, &path, |_, _| {}).await?;
+        fs::read(&path).map_err(|error| Failure::io(&path, &error))
+    }
+}
+
+pub(crate) async fn card_of_job(
+    client: &Client,
+    weights: &JobWeights,
+) -> Result<ModelCard, Failure> {
+    Box::pin(ModelCard::of_job(&Fleet(client), &weights.job, &weights.artifact)).await
+}
+
+/// Returns what is known of the adapter `name`, whose files are in `folder`.
+pub(crate) async fn card_of_adapter(
+    context: &Context,
+    name: &Path,
+    folder: &Path,
+) -> Result<ModelCard, Failure> {
+    if let Some(job) = result_in(Path::new(""), &name.to_string_lossy())? {
+        let client = context.client()?;
+        let (weights, here) = (
+            job.weights(&client, None).await?,
+            hash_of(&folder.join("adapter_model.safetensors"))?,
+        );
+        // The name may stand for newer weights by now.
+        if weights.artifact.files.iter().any(|file| Some(file.blob) == here) {
+            return card_of_job(&client, &weights).await;
+        }
+    } else if let Some(card) = read_card(folder)? {
+        return Ok(card);
+    }
+    Ok(match fleetune_model::adapter::config_of(folder)?.base_model_name_or_path {
+        Some(base) if Path::new(&base).exists() => {
+            ModelCard::default().with_base(Source::path(&base))
+        }
+        Some(base) => ModelCard::default().with_base(Source::model(&base)),
+        None => ModelCard::default(),
+    })
+}
+
+/// Describes the merge in `folder`. `first` is the card of its first adapter.
+pub(crate) fn card_of_merge(
+    folder: &Path,
+    first: ModelCard,
+    is_adapter: bool,
+) -> Result<ModelCard, Failure> {
+    let path = folder.join("origin.json");
+    let card = fs::read(&path).and_then(|origin| Ok(ModelCard::of_merge(&origin, first)?));
+    card_of_folder(folder, card.map_err(|error| Failure::io(&path, &error))?, is_adapter)
+}
+
+/// Completes a card by the files of its result.
+pub(crate) fn card_of_folder(
+    folder: &Path,
+    card: ModelCard,
+    is_adapter: bool,
+) -> Result<ModelCard, Failure> {
+    let mut files = ResultFiles::default();
+    for (name, is_read) in ResultFiles::WANTED {
+        let path = folder.join(name);
+        let content = if is_read { fs::read(&path) } else { path.metadata().map(|_| Vec::new()) };
+        files.0.extend(if_present(&path, content)?.map(|content| (name, content)));
+    }
+    Ok(card.with_files(is_adapter, &files))
+}

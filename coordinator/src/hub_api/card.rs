@@ -1,0 +1,60 @@
+//! Files of a repository that no job stores: its model card, and `.gitignore`.
+//!
+//! They are no part of a commit's hash, so commits that users have pinned stay valid. Clients cache
+//! by that hash, and so this card leaves out the evaluations that a job gets later.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use fleetune_card::{GITIGNORE, IGNORED, README};
+use fleetune_scheduler::repos::{Commit, Source};
+use fleetune_scheduler::state::Refusal;
+use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize};
+
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::requests::{Caller, model_card, views};
+
+/// Commit with those files.
+pub(super) struct Described {
+    pub(super) commit: Commit,
+    /// Their contents by name.
+    pub(super) texts: BTreeMap<&'static str, String>,
+}
+
+impl Described {
+    /// Adds the files that a request for `path` needs; all for an empty one.
+    pub(super) async fn new(
+        coordinator: &Arc<Coordinator>,
+        caller: &Caller,
+        commit: &Commit,
+        path: &str,
+    ) -> Result<Self, Error> {
+        let mut described = Self { commit: commit.clone(), texts: BTreeMap::new() };
+        if commit.source == Source::Base || !["", README, GITIGNORE].contains(&path) {
+            return Ok(described);
+        }
+        let id = commit.job;
+        let job = views::read_again(coordinator, caller, move |views| views.job(id)).await?;
+        let mut job = job.ok_or(Refusal::UnknownJob(id))?;
+        job.evaluations.clear();
+        let is_adapter = commit.file("adapter_config.json").is_some();
+        let kind = if is_adapter { ArtifactKind::Adapter } else { ArtifactKind::Model };
+        let weights = Artifact { kind, step: 0, files: commit.files.clone() };
+        described.add(README, model_card::readme(coordinator, caller, &job, &weights).await?);
+        described.add(GITIGNORE, IGNORED.into());
+        Ok(described)
+    }
+
+    fn add(&mut self, name: &'static str, text: String) {
+        let files = &mut self.commit.files;
+        let Err(at) = files.binary_search_by(|file| file.name.as_str().cmp(name)) else { return };
+        let file = ArtifactFile {
+            name: name.to_owned().try_into().expect("both names are valid"),
+            blob: BlobHash(blake3::hash(text.as_bytes()).into()),
+            bytes: ByteSize(text.len() as u64),
+        };
+        files.insert(at, file);
+        self.texts.insert(name, text);
+    }
+}

@@ -1,0 +1,28 @@
+//! Model cards: the `README.md` with which a result explains itself. No IO.
+//!
+//! ```text
+//!   recipe, inputs, steps ──▶ training ─┐
+//!   origin.json ────────────▶ merge ────┼─▶ ModelCard ──▶ markdown ──▶ README.md
+//!   a fleet's job ──▶ either of them ───┘
+//! ```
+//!
+//! A [`ModelCard`] holds only what may be published: names pass `source`, and recipes `recipe`.
+#![warn(missing_docs)]
+
+mod card;
+mod job;
+mod markdown;
+mod merge;
+mod metadata;
+mod quoting;
+mod recipe;
+mod source;
+#[cfg(test)]
+mod tests;
+mod training;
+mod usage;
+
+pub use card::{GITIGNORE, IGNORED, ModelCard, README, ResultFiles};
+pub use job::Jobs;
+pub use quoting::yaml_line;
+pub use source::{Source, is_path_of_machine};

@@ -1,0 +1,60 @@
+//! Cards of merged models and combined adapters.
+
+use std::collections::BTreeMap;
+
+use fleetune_shared::BlobHash;
+use serde::Deserialize;
+use serde_json::{Map, Value};
+
+use crate::card::{HashedFile, ModelCard};
+use crate::source::Source;
+use crate::training::is_weights;
+
+/// Content of `origin.json`.
+#[derive(Deserialize)]
+struct Origin {
+    method: String,
+    parameters: Map<String, Value>,
+    parents: Vec<Parent>,
+}
+
+#[derive(Deserialize)]
+struct Parent {
+    role: String,
+    path: String,
+    files: BTreeMap<String, BlobHash>,
+}
+
+impl ModelCard {
+    /// Describes a merge by its `origin.json`, and by the card of its first adapter.
+    ///
+    /// # Errors
+    /// If `origin` has another form.
+    pub fn of_merge(origin: &[u8], adapter: Self) -> serde_json::Result<Self> {
+        let Origin { method, mut parameters, parents } = serde_json::from_slice(origin)?;
+        let models = Vec::from_iter(parents.iter().filter(|parent| parent.role != "adapter"));
+        // A combination has neither the recipe nor the scores of any of its adapters.
+        let mut card = if models.is_empty() {
+            Self { bases: adapter.bases, ..Self::default() }
+        } else {
+            adapter
+        };
+        if card.bases.is_empty() {
+            card.bases.extend(models.iter().map(|parent| Source::path(&parent.path)));
+        }
+        let listed = parameters.get_mut("models").and_then(Value::as_array_mut);
+        for path in listed.into_iter().flatten().filter_map(|model| model.get_mut("model")) {
+            *path = Source::path(path.as_str().unwrap_or_default()).name.into();
+        }
+        card.merge.insert("method".into(), method.into());
+        card.merge.extend(parameters.into_iter().filter(|(_, value)| !value.is_null()));
+        for Parent { role, files, .. } in parents {
+            for (name, hash) in files {
+                if is_weights(&name) && card.inputs.iter().all(|known| known.hash != hash) {
+                    card.inputs.push(HashedFile { role: role.clone(), name, hash });
+                }
+            }
+        }
+        Ok(card.after_merge())
+    }
+}

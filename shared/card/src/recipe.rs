@@ -1,0 +1,81 @@
+//! A recipe without secrets, local paths and the names of a fleet's machines.
+
+use std::collections::BTreeMap;
+
+use fleetune_shared::recipe::keys::{Fact, Topic};
+use fleetune_shared::recipe::reward::{Reward, Target};
+use fleetune_shared::{Input, Recipe, written_recipe};
+use serde_json::{Map, Value, json};
+
+use crate::source::Source;
+
+/// Keys of a recipe that decide its result.
+pub(crate) fn public_recipe(recipe: &Recipe, inputs: &[Input]) -> Map<String, Value> {
+    let mut keys = written_recipe(recipe.file(), inputs)
+        .values_of(|key| !key.schedules() && !key.has(Fact::Secret) && key.topic() != Topic::Sweep);
+    let (slots, mut names) = (recipe.input_slots(), PublicNames::default());
+    for (key, value) in keys.iter_mut().filter(|(key, _)| Fact::Path.holds_for(key)) {
+        let slot = slots.iter().find(|slot| slot.key() == key);
+        replace_texts(value, &mut |name| {
+            names.of(
+                name,
+                slot.map_or_else(|| Source::path(name), |it| Source::of_slot(it, name, inputs)),
+            )
+        });
+    }
+    match (keys.get_mut("rewards"), recipe.objective.online()) {
+        (Some(Value::Array(entries)), Some(online)) => {
+            for (entry, reward) in entries.iter_mut().zip(&online.rewards) {
+                if let Some((kind, value)) = stand_in(reward, &mut names) {
+                    *entry = json!({kind: value, "name": reward.name, "weight": reward.weight});
+                }
+            }
+        }
+        _ => _ = keys.shift_remove("rewards"),
+    }
+    keys
+}
+
+/// Returns the kind and the value that stand for a reward with a path, a command or an address.
+fn stand_in(reward: &Reward, names: &mut PublicNames) -> Option<(&'static str, Value)> {
+    if let Some(name) = reward.model() {
+        return Some(("model", names.of(name, Source::model(name)).into()));
+    }
+    Some(match &reward.external()?.target {
+        Target::Python(it) => {
+            ("python", format!("{}:{}", names.of(&it.file, Source::path(&it.file)), it.name).into())
+        }
+        Target::Command(_) => ("command", json!(["YOUR_COMMAND"])),
+        Target::Http(_) => ("http", "https://your-server.invalid/".into()),
+    })
+}
+
+/// Paths by their public names, which differ if the paths do.
+#[derive(Default)]
+struct PublicNames(BTreeMap<String, String>);
+
+impl PublicNames {
+    fn of(&mut self, written: &str, Source { name, repo }: Source) -> String {
+        if repo.is_some() {
+            return name;
+        }
+        // A pattern gets a folder, since it would match the other files too.
+        let mut number = usize::from(name.contains(['*', '?']));
+        loop {
+            let public = if number == 0 { name.clone() } else { format!("./{number}/{name}") };
+            if self.0.entry(public.clone()).or_insert_with(|| written.into()) == written {
+                return public;
+            }
+            number += 1;
+        }
+    }
+}
+
+fn replace_texts(value: &mut Value, replace: &mut dyn FnMut(&str) -> String) {
+    match value {
+        Value::String(text) => *text = replace(text),
+        Value::Array(items) => items.iter_mut().for_each(|it| replace_texts(it, replace)),
+        Value::Object(keys) => keys.values_mut().for_each(|it| replace_texts(it, replace)),
+        _ => {}
+    }
+}

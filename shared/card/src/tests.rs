@@ -1,0 +1,114 @@
+//! Cards of recipes with private and awkward content.
+
+use fleetune_shared::recipe::read_values;
+use fleetune_shared::{
+    ArtifactFile, BlobHash, ByteSize, Input, InputRole, Recipe, ResultScores, TrainSummary,
+};
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use serde_json::{Value, json};
+
+use crate::{ModelCard, ResultFiles, Source};
+
+fn card(recipe: &str, inputs: &[Input]) -> ModelCard {
+    ModelCard::of_training(&Recipe::read(recipe).unwrap(), inputs)
+        .with_files(true, &ResultFiles::default())
+}
+
+fn metadata(text: &str) -> Value {
+    json!(read_values(text[4..].split_once("\n---\n").unwrap().0).unwrap())
+}
+
+fn recipe_in(text: &str) -> &str {
+    let section = text.split_once("\n## Recipe\n").unwrap().1;
+    section.split_once("\n```yaml\n").unwrap().1.split_once("\n```\n").unwrap().0
+}
+
+#[test]
+fn nothing_private_is_left_and_the_recipe_is_valid() {
+    let recipe = "
+        model_name_or_path: /home/SECRET/base/
+        init_adapter: ~/SECRET/first
+        dataset_name: [SECRET/rows.csv, ../SECRET/rows.csv, /SECRET/*.csv]
+        eval_dataset: /SECRET/set#test
+        chat_template_path: SECRET/t.jinja
+        labels: [SECRET]
+        gpu: SECRET
+        notify: https://hooks.example/SECRET
+        task: grpo
+        rewards:
+        - json
+        - http: {url: 'https://SECRET.example/?key=SECRET'}
+        - {command: [/SECRET/judge, --key, SECRET], weight: 0.5}
+        - python: /SECRET/judge.py:is_polite
+        - model: /SECRET/judge";
+    let card = card(recipe, &[]);
+    let text = card.markdown();
+    assert!(!format!("{card:?}{text}").to_uppercase().contains("SECRET"), "{text}");
+    let again = Recipe::read(recipe_in(&text)).unwrap();
+    assert_eq!(again.data.paths, ["rows.csv", "./1/rows.csv", "./1/*.csv"]);
+    assert_eq!(again.objective.online().unwrap().rewards[2].weight, 0.5);
+    let expected = json!({"library_name": "peft", "pipeline_tag": "text-generation", "tags": ["fleetune", "grpo"]});
+    assert_eq!(metadata(&text), expected);
+}
+
+#[test]
+fn only_repositories_of_the_hub_are_linked() {
+    let named = |commit: Option<Option<&str>>| {
+        let record = |(role, name)| {
+            let file = ArtifactFile {
+                name: "f".to_owned().try_into().unwrap(),
+                blob: BlobHash([0; 32]),
+                bytes: ByteSize(1),
+            };
+            Input { role, file }.commit_record(name, commit?)
+        };
+        let names = [(InputRole::Model, "a/m@v1"), (InputRole::Data, "a/d#dev")];
+        let inputs = Vec::from_iter(names.into_iter().filter_map(record));
+        let text = card("model_name_or_path: a/m@v1\ndataset_name: a/d#dev", &inputs).markdown();
+        let (keys, recipe) = (metadata(&text), Recipe::read(recipe_in(&text)).unwrap());
+        json!([keys["base_model"][0], keys["datasets"][0], recipe.model, recipe.data.paths[0]])
+    };
+    assert_eq!(named(Some(Some("12fd"))), json!(["a/m", "a/d", "a/m@12fd", "a/d@12fd#dev"]));
+    assert_eq!(named(Some(None)), json!([null, null, "m@v1", "d#dev"]));
+    assert_eq!(named(None), json!(["a/m", "a/d", "a/m@v1", "a/d#dev"]));
+    assert_eq!(
+        Source::path("/home/ann/hub/models--a--m/snapshots/12fd/"),
+        Source::model("a/m@12fd")
+    );
+    let invalid = ModelCard::default().with_base(Source::model("a/m--x")).markdown();
+    assert_eq!(metadata(&invalid).get("base_model"), None);
+}
+
+#[test]
+fn a_merge_of_models_names_them_without_folders() {
+    let parent = |path| json!({"role": "model", "path": path, "files": {}});
+    let origin = json!({"method": "ties", "parameters": {"models": [{"model": "/SECRET/one"}]},
+        "parents": [parent("/SECRET/one"), parent("/SECRET/models--a--m/snapshots/12fd")]});
+    let text = ModelCard::of_merge(origin.to_string().as_bytes(), ModelCard::default())
+        .unwrap()
+        .markdown();
+    assert!(!text.contains("SECRET") && text.contains("A merge of `one`, `a/m@12fd`."), "{text}");
+    assert_eq!(metadata(&text)["base_model_relation"], "merge");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), cases: 64, ..Default::default() })]
+
+    #[test]
+    fn no_text_changes_the_structure(own in "(no|\n---\n|\n```\n|<b>|[`|\\\\\"#:\r\u{85}\u{2028}é]){1,6}") {
+        let text = |own: &str| {
+            let totals = TrainSummary { eval_loss_last: Some(0.5), ..TrainSummary::default() };
+            let mut card = card("model_name_or_path: m\ndataset_name: d", &[]).with_scores(ResultScores::of(&totals, false, None), &[]);
+            card.recipe.insert("system_prompt".into(), own.into());
+            card.prompting.system_prompt = Some(own.into());
+            [card.name, card.bases[0].name, card.evaluations[0].rows] = [own; 3].map(Into::into);
+            card.markdown()
+        };
+        let marks = |line: &str| line.starts_with(['#', '|', '`', 'A']).then(|| line.matches(['`', '|']).count());
+        let (plain, text) = (text("plain"), text(&own));
+        prop_assert!(text.lines().map(marks).eq(plain.lines().map(marks)), "{}", text);
+        prop_assert_eq!(&metadata(&text)["model-index"][0]["name"], &own);
+        prop_assert_eq!(&read_values(recipe_in(&text)).unwrap()["system_prompt"], &own);
+    }
+}

@@ -1,0 +1,67 @@
+//! Card of trained weights.
+
+use std::collections::BTreeMap;
+
+use fleetune_shared::{Input, InputSlot, Recipe, ResultScores, StepMetrics};
+
+use crate::card::{Evaluation, HashedFile, ModelCard};
+use crate::recipe::public_recipe;
+use crate::source::{Source, last_part};
+
+impl ModelCard {
+    /// Describes a training, without scores.
+    #[must_use]
+    pub fn of_training(recipe: &Recipe, inputs: &[Input]) -> Self {
+        let dataset = |name: &String| Source::of_slot(&InputSlot::Training(0), name, inputs).repo;
+        // With added tokens, the run reads a changed copy of the base.
+        let is_original =
+            |it: &&Input| it.slot() != InputSlot::Model || !recipe.file().adds_tokens();
+        Self {
+            name: last_part(&recipe.name).into(),
+            bases: vec![Source::of_slot(&InputSlot::Model, &recipe.model, inputs)],
+            datasets: recipe.data.paths.iter().filter_map(dataset).collect(),
+            recipe: public_recipe(recipe, inputs),
+            inputs: inputs.iter().filter(is_original).filter_map(hashed).collect(),
+            prompting: recipe.data.prompting(),
+            ..Self::default()
+        }
+    }
+
+    /// Adds the scores of the weights, beside those that `steps` have from before the training.
+    #[must_use]
+    pub fn with_scores(mut self, scores: ResultScores, steps: &[StepMetrics]) -> Self {
+        fn named(values: &BTreeMap<String, f64>, prefix: &str) -> BTreeMap<String, f64> {
+            values
+                .iter()
+                .filter_map(|(name, it)| Some((name.strip_prefix(prefix)?.into(), *it)))
+                .collect()
+        }
+        self.step = Some(scores.step);
+        let evaluation = Evaluation {
+            rows: "validation".into(),
+            result: named(&scores.with_steps(steps).metrics, "eval_"),
+            before: steps.iter().flat_map(|step| named(&step.extra, "initial_eval_")).collect(),
+            is_continued: self.recipe.contains_key("init_adapter"),
+        };
+        self.evaluations.extend(evaluation.finite());
+        self
+    }
+}
+
+pub(crate) fn is_weights(name: &str) -> bool {
+    matches!(name.rsplit('.').next(), Some("safetensors" | "gguf"))
+}
+
+/// Returns the line of an input, if it has rows or weights.
+pub(crate) fn hashed(input: &Input) -> Option<HashedFile> {
+    let name = last_part(input.file.name.as_str());
+    let role = match input.slot() {
+        InputSlot::Training(_) => "training",
+        InputSlot::HeldOut | InputSlot::Tasks => "validation",
+        InputSlot::Model if is_weights(name) => "base",
+        InputSlot::Adapter if is_weights(name) => "adapter",
+        InputSlot::RewardModel(_) if is_weights(name) => "reward model",
+        _ => return None,
+    };
+    Some(HashedFile { role: role.into(), name: name.into(), hash: input.file.blob })
+}

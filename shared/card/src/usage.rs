@@ -1,0 +1,65 @@
+//! Paragraphs on how to prompt and load a result.
+
+use fleetune_shared::recipe::PromptStyle;
+use serde_json::json;
+
+use crate::card::ModelCard;
+use crate::quoting::{quoted, yaml_block};
+
+pub(crate) fn usage(card: &ModelCard) -> Vec<String> {
+    let mut parts = vec!["## Use".into(), "In a folder with these files:".into()];
+    let has_template = card.prompting.layout.prompt_template.is_some();
+    if !card.scores_texts() {
+        let flag = if card.is_adapter() { "adapter" } else { "model" };
+        let question = if has_template { "--column NAME=VALUE" } else { "\"Your question\"" };
+        parts.push(format!("```sh\nfleetune generate --{flag} . {question}\n```"));
+    }
+    parts.extend(python(card).map(|lines| format!("```python\n{}\n```", lines.join("\n"))));
+    let template =
+        if has_template { "Fill `prompt_template` with the columns of a row. " } else { "" };
+    let style = match card.prompting.style {
+        Some(PromptStyle::Chat) => "Send the prompt as a user's message through the chat template.",
+        Some(PromptStyle::Plain) => "Send the prompt as plain text, without a chat template.",
+        Some(PromptStyle::Alpaca) => "Send the prompt in Alpaca's format, without a chat template.",
+        None => "Prompt it in the form of its training rows.",
+    };
+    parts.push(format!("{template}{style}"));
+    if let Some(keys) = json!(card.prompting).as_object().filter(|keys| !keys.is_empty()) {
+        parts.extend(["Training used this format:".into(), yaml_block(keys)]);
+    }
+    parts
+}
+
+/// Returns the program that loads the result; `None` if its base is unknown or a GGUF file.
+fn python(card: &ModelCard) -> Option<Vec<String>> {
+    let (class, labels) = match card.scores_texts() {
+        true => ("AutoModelForSequenceClassification", ", num_labels=1"),
+        false => (card.loading.class.as_deref().unwrap_or("AutoModelForCausalLM"), ""),
+    };
+    let here = quoted(".");
+    let mut base = here.clone();
+    if card.is_adapter() {
+        let (name, revision) = card.bases.first()?.name_and_revision();
+        if name.to_lowercase().strip_suffix(".gguf").is_some() {
+            return None;
+        }
+        base = quoted(name);
+        base.extend(revision.map(|it| format!(", revision={}", quoted(it))));
+    }
+    let tokenizer = if card.loading.has_tokenizer { &here } else { &base };
+    let if_adapter = |holds: bool, line: &str| (holds && card.is_adapter()).then(|| line.into());
+    let lines = [
+        if_adapter(true, "from peft import PeftModel"),
+        Some(format!("from transformers import {class}, AutoTokenizer\n")),
+        Some(format!("tokenizer = AutoTokenizer.from_pretrained({tokenizer})")),
+        if_adapter(
+            card.loading.has_template,
+            r#"tokenizer.chat_template = open("chat_template.jinja", encoding="utf-8").read()"#,
+        ),
+        Some(format!("model = {class}.from_pretrained({base}{labels})")),
+        if_adapter(card.adds_tokens(), "rows = model.get_input_embeddings().num_embeddings"),
+        if_adapter(card.adds_tokens(), "model.resize_token_embeddings(max(len(tokenizer), rows))"),
+        if_adapter(true, r#"model = PeftModel.from_pretrained(model, ".")"#),
+    ];
+    Some(lines.into_iter().flatten().collect())
+}

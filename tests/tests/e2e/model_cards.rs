@@ -1,0 +1,91 @@
+//! Model cards of local results and of a fleet's. `tests/interop/run_publish.py` uploads them.
+
+use fleetune_test_support::hub_files;
+use fleetune_tests::Sandbox;
+
+use crate::PROGRAM;
+use crate::hub::User;
+use crate::small_model::small_model;
+
+const KEYS: &str = "dataset_name: lab/talks\neval_dataset: lab/talks\neval_on_start: true\n\
+    eval_strategy: steps\neval_steps: 1\nlearning_rate: 1e-2";
+
+#[track_caller]
+fn assert_has(text: &str, parts: &[&str]) {
+    parts.iter().for_each(|part| assert!(text.contains(part), "`{part}` is not in:\n{text}"));
+}
+
+#[test]
+fn a_cards_recipe_trains_again_and_an_edited_card_stays() {
+    let user = User::new();
+    user.recipe("lab/tiny", &format!("{KEYS}\npush_to_hub: true"));
+    assert_has(&user.says("train recipe.yaml --out out", true), &["hf upload"]);
+    let card = user.read("out/README.md");
+    assert!(!card.contains("not measured"), "{card}");
+    assert_has(&card, &["datasets: [\"lab/talks\"]", "lab/tiny@", "lab/talks@", "| `loss` |"]);
+    let (_, recipe) = card.rsplit_once("```yaml\n").unwrap();
+    user.write("recipe.yaml", recipe.split_once("```").unwrap().0);
+    user.says("train recipe.yaml --out again", true);
+    assert_eq!(user.read("again/README.md"), card);
+
+    user.write("out/README.md", "mine");
+    let longer = |out| user.says(&format!("train recipe.yaml --set max_steps=3 --out {out}"), true);
+    assert_has(&longer("out --overwrite"), &["README.md has your text"]);
+    longer("again");
+    assert_eq!(
+        [user.read("out/README.md"), user.read("again/.earlier/1/README.md")],
+        ["mine", &card]
+    );
+    assert_eq!(user.says("adapters card out", true), user.read("again/README.md"));
+
+    user.write("merged/.gitignore", "mine");
+    user.says("merge --adapter out --out merged", true);
+    assert!(user.read("merged/.gitignore").starts_with("mine\n# Fleetune"));
+    let merged = user.read("merged/README.md");
+    assert_has(&merged, &["library_name: transformers", "before the merge", "max_steps: 3"]);
+    user.says("adapters combine out again --out both", true);
+    let both = user.read("both/README.md");
+    assert_has(&both, &["base_model: [\"lab/tiny\"]", "method: svd"]);
+    assert!(!merged.contains("model-index") && !both.contains("Scores"));
+}
+
+#[test]
+fn a_jobs_card_has_its_commit_and_the_scores_of_its_own_weights() {
+    let mut fleet = Sandbox::new(PROGRAM);
+    fleet.start_agent("desk", "2GiB");
+    let user = User::of(&fleet);
+    let base = format!("lab/tiny@{}", user.hub.put("lab/tiny", &hub_files(&small_model())));
+    let rows = "{\"prompt\": \"Hi\", \"completion\": \" you\"}\n";
+    user.write("private/rows/train.jsonl", rows);
+    user.recipe("lab/tiny", KEYS);
+    for line in [
+        "submit recipe.yaml --tag private --note private",
+        "job clone 1 --set dataset_name=private/rows",
+        "eval --job 2 --data private/rows/train.jsonl --tag later",
+        "merge --job 2 --tag later",
+    ] {
+        user.says(&format!("{line} --wait"), true);
+    }
+    assert_eq!(user.says("--output quiet jobs --tag later", true), "4\n3\n");
+    user.says("adapters pull 2 --out out", true);
+    let (card, loss) =
+        (user.read("out/README.md"), &fleet.show(2)["scores"]["metrics"]["eval_loss"]);
+    let (loss, hash) =
+        (format!("| {:.4} |\n", loss.as_f64().unwrap()), blake3::hash(rows.as_bytes()));
+    assert_has(&card, &[&base, &loss, &hash.to_hex(), "on `train.jsonl (1 row)`"]);
+    assert!(["private", "datasets:", "not measured"].iter().all(|it| !card.contains(it)), "{card}");
+    assert_has(&user.says("adapters card 4", true), &[&base, &loss, "before the merge"]);
+    for adapter in ["2", "out"] {
+        assert_has(&user.says(&format!("adapters show {adapter}"), true), &["style: plain"]);
+    }
+
+    user.says("job clone 1 --set max_steps=100000 --set save_steps=2 --note long", true);
+    fleet.wait_checkpoint(5);
+    user.says("job cancel 5", true);
+    for weights in ["best", "latest"] {
+        let step = &user.json(&format!("adapters pull job:5@{weights} --out out"))["step"];
+        assert_has(&user.read("out/README.md"), &[&format!("after step {step}."), "| `loss` |"]);
+    }
+    user.says("job resume 5 --tag more", true);
+    assert_has(&user.says("job show 6", true), &["more, private", "long"]);
+}
