@@ -1,0 +1,210 @@
+//! Index of an evaluation's answers. It takes 48 bytes a row, however long the texts are.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead};
+
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::labels::{Labels, TextId, Texts, hash, label_id};
+use crate::lines::Lines;
+use crate::statistics::Share;
+
+/// Number of models in one file whose names are kept.
+const ADAPTERS_MAX: usize = 100;
+
+/// Way in which a row is answered and judged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Kind {
+    /// A generated reply, which must equal the expected one, if there is any.
+    #[default]
+    Answer,
+    /// A generated reply, which must match a regular expression.
+    Pattern,
+    /// The most likely choice.
+    Choice,
+}
+
+/// Metric that counts right answers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Metric {
+    /// Of generated replies.
+    ExactMatch,
+    /// Of choices, by likelihood.
+    Acc,
+    /// Of choices, by likelihood per character.
+    AccNorm,
+}
+
+impl Metric {
+    /// All of them. The first that an evaluation has is its main one.
+    pub const ALL: &[Self] = &[Self::ExactMatch, Self::Acc, Self::AccNorm];
+
+    /// Returns its name in `fleetune eval`.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::ExactMatch => "exact_match",
+            Self::Acc => "acc",
+            Self::AccNorm => "acc_norm",
+        }
+    }
+}
+
+/// Summary of the answers of one model.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Analysis {
+    /// Number of answers, also those without a verdict.
+    pub rows: usize,
+    /// Main metric; `None` if no answer has a verdict.
+    pub metric: Option<Metric>,
+    /// Share of right answers by each metric.
+    pub scores: BTreeMap<Metric, Share>,
+    /// Scores by class, if the rows of the main metric expect labels.
+    pub labels: Option<Labels>,
+}
+
+/// Keys of a line that the analysis reads. Versions up to 0.3 wrote only `question` and `answer`.
+#[derive(Deserialize)]
+struct Record {
+    answer: String,
+    question: Option<String>,
+    expected: Option<String>,
+    correct: Option<bool>,
+    correct_norm: Option<bool>,
+    #[serde(default)]
+    kind: Kind,
+    row_hash: Option<String>,
+    adapter: Option<String>,
+    tool_calls: Option<Vec<Value>>,
+    expected_tool_calls: Option<IgnoredAny>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Row {
+    pub(crate) line: usize,
+    /// Length of its line.
+    pub(crate) bytes: u32,
+    /// Identity of the row of data, whatever prompt was made of it.
+    pub(crate) key: u64,
+    pub(crate) expected: TextId,
+    pub(crate) answer: TextId,
+    /// Hash of the whole answer with its calls.
+    pub(crate) reply: u64,
+    pub(crate) correct: Option<bool>,
+    correct_norm: Option<bool>,
+    is_choice: bool,
+}
+
+impl Row {
+    fn of(record: &Record, line: usize, bytes: usize) -> Self {
+        let calls = record.tool_calls.iter().flatten().map(Value::to_string);
+        Self {
+            line,
+            bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
+            key: hash((record.kind, record.row_hash.as_ref().or(record.question.as_ref()))),
+            expected: label_id(record.expected.as_deref().unwrap_or_default()),
+            answer: label_id(&record.answer),
+            reply: hash((record.answer.trim(), Vec::from_iter(calls))),
+            correct: record.correct,
+            correct_norm: record.correct_norm,
+            is_choice: record.kind == Kind::Choice,
+        }
+    }
+
+    pub(crate) fn verdict(&self, metric: Metric) -> Option<bool> {
+        match metric {
+            Metric::ExactMatch => self.correct.filter(|_| !self.is_choice),
+            Metric::Acc => self.correct.filter(|_| self.is_choice),
+            Metric::AccNorm => self.correct.and(self.correct_norm).filter(|_| self.is_choice),
+        }
+    }
+}
+
+/// Answers of one model.
+#[derive(Clone, Debug)]
+pub struct Answers {
+    pub(crate) rows: Vec<Row>,
+    analysis: Analysis,
+    adapters: Vec<String>,
+}
+
+impl Answers {
+    /// Reads JSON lines. Of several models in one file, it takes `adapter`, or else the first.
+    ///
+    /// # Errors
+    /// Those of `file`, and [`io::ErrorKind::InvalidData`] with the number of a damaged line.
+    pub fn read(file: impl BufRead, adapter: Option<&str>) -> io::Result<Self> {
+        let (mut lines, mut rows, mut adapters) = (Lines::new(file), Vec::new(), Vec::new());
+        let (mut of_replies, mut of_choices) = (Texts::default(), Texts::default());
+        while lines.advance()? {
+            let record: Record = lines.parse()?;
+            if let Some(name) = &record.adapter {
+                if adapters.len() < ADAPTERS_MAX && !adapters.contains(name) {
+                    adapters.push(name.clone());
+                }
+                if name != adapter.unwrap_or(&adapters[0]) {
+                    continue;
+                }
+            }
+            rows.push(Row::of(&record, lines.number, lines.text.len()));
+            let Some(is_right) = record.correct else { continue };
+            let texts = if record.kind == Kind::Choice { &mut of_choices } else { &mut of_replies };
+            let is_text = record.kind != Kind::Pattern && record.expected_tool_calls.is_none();
+            texts.expect(record.expected.as_deref().map(str::trim).filter(|_| is_text));
+            if !is_right {
+                texts.add_wrong(record.answer.trim());
+            }
+        }
+        rows.shrink_to_fit();
+        Ok(Self { analysis: analyse(&rows, &of_replies, &of_choices), rows, adapters })
+    }
+
+    /// Returns their summary.
+    #[must_use]
+    pub fn analysis(&self) -> &Analysis {
+        &self.analysis
+    }
+
+    /// Returns the names of the models in the file, if its lines have any.
+    #[must_use]
+    pub fn adapters(&self) -> &[String] {
+        &self.adapters
+    }
+
+    /// Pairs the answers to the same rows of data, in the order of `self`. Copies of a row pair in
+    /// their order.
+    pub(crate) fn pairs<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a Row, &'a Row)> {
+        let mut others = Vec::from_iter(&other.rows);
+        others.sort_by_key(|row| row.key);
+        let mut taken = vec![0; others.len()];
+        self.rows.iter().filter_map(move |row| {
+            let first = others.partition_point(|it| it.key < row.key);
+            let taken = taken.get_mut(first).filter(|_| others[first].key == row.key)?;
+            let partner = others.get(first + *taken).filter(|it| it.key == row.key)?;
+            *taken += 1;
+            Some((row, *partner))
+        })
+    }
+}
+
+fn analyse(rows: &[Row], of_replies: &Texts, of_choices: &Texts) -> Analysis {
+    let judged = |metric| {
+        rows.iter().filter_map(move |it| Some((it.expected, it.answer, it.verdict(metric)?)))
+    };
+    let share = |&metric: &Metric| {
+        let right = judged(metric).filter(|(.., is_right)| *is_right).count();
+        Some((metric, Share::of(right, judged(metric).count())?))
+    };
+    let scores = BTreeMap::from_iter(Metric::ALL.iter().filter_map(share));
+    let metric = scores.keys().next().copied();
+    let texts = if metric == Some(Metric::ExactMatch) { of_replies } else { of_choices };
+    let labels = metric.and_then(|metric| texts.score(judged(metric)));
+    Analysis { rows: rows.len(), metric, scores, labels }
+}

@@ -1,0 +1,196 @@
+//! Scores of a classifier, as scikit-learn computes them over the expected labels with
+//! `zero_division=0`.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+const CLASSES_MAX: usize = 1000;
+const LABEL_CHARS_MAX: usize = 100;
+/// Mean number of rows in a class below which answers are free text.
+const SUPPORT_MIN: usize = 2;
+/// Number of different wrong answers that are counted by their text, beside the labels.
+const STRAYS_MAX: usize = 10_000;
+/// Length of the lists of commonest mistakes.
+const COMMONEST: usize = 20;
+
+/// Scores of answers that are labels.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Labels {
+    /// Unweighted mean of the classes' F1.
+    pub macro_f1: f64,
+    /// Each expected label, lowest F1 first.
+    pub classes: Vec<Class>,
+    /// Commonest answers that are another label.
+    pub confusions: Vec<Confusion>,
+    /// Number of answers that no row expects.
+    pub no_label: usize,
+    /// Commonest of these answers.
+    pub no_label_answers: Vec<StrayAnswer>,
+}
+
+/// Scores of one label.
+#[derive(Clone, Debug, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Class {
+    /// Its text.
+    pub label: String,
+    /// Share of its answers that are right; 0 if it was never answered.
+    pub precision: f64,
+    /// Share of its rows that are answered right.
+    pub recall: f64,
+    /// Harmonic mean of both.
+    pub f1: f64,
+    /// Rows that expect it.
+    pub support: usize,
+}
+
+/// One label answered for another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Confusion {
+    /// The right label.
+    pub expected: String,
+    /// The answered label.
+    pub answer: String,
+    /// Number of rows.
+    pub count: usize,
+}
+
+/// Answer that is no label.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct StrayAnswer {
+    /// Its text; of a long one, the start.
+    pub answer: String,
+    /// Number of rows.
+    pub count: usize,
+}
+
+/// Returns whether the expected answers of all rows are labels: 2 to 1,000 short lines, with two
+/// rows for each on average.
+pub fn are_labels<'a>(expected: impl IntoIterator<Item = &'a str>) -> bool {
+    let mut texts = Texts::default();
+    expected.into_iter().for_each(|text| texts.expect(Some(text.trim())));
+    texts.are_labels()
+}
+
+/// Hash that stands for a text within this process.
+pub(crate) type TextId = u64;
+
+/// Returns the id of the part of a text that tells it from every label.
+pub(crate) fn label_id(text: &str) -> TextId {
+    hash(start_of(text.trim()))
+}
+
+pub(crate) fn hash(value: impl std::hash::Hash) -> u64 {
+    use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+    BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
+}
+
+fn start_of(text: &str) -> &str {
+    text.char_indices().nth(LABEL_CHARS_MAX + 1).map_or(text, |(end, _)| &text[..end])
+}
+
+/// Texts of labels and of wrong answers, in bounded memory.
+#[derive(Debug, Default)]
+pub(crate) struct Texts {
+    rows: usize,
+    has_free_text: bool,
+    labels: BTreeMap<TextId, String>,
+    wrong: BTreeMap<TextId, String>,
+}
+
+impl Texts {
+    /// Adds what a row expects; `None` for a pattern or calls of tools.
+    pub(crate) fn expect(&mut self, text: Option<&str>) {
+        let is_label =
+            |it: &&str| (1..=LABEL_CHARS_MAX).contains(&it.chars().count()) && !it.contains('\n');
+        self.rows += 1;
+        match text.filter(is_label).filter(|_| self.labels.len() <= CLASSES_MAX) {
+            Some(text) => _ = self.labels.entry(label_id(text)).or_insert_with(|| text.into()),
+            None => self.has_free_text = true,
+        }
+    }
+
+    pub(crate) fn add_wrong(&mut self, answer: &str) {
+        if !self.has_free_text && self.wrong.len() < STRAYS_MAX {
+            self.wrong.entry(label_id(answer)).or_insert_with(|| start_of(answer).into());
+        }
+    }
+
+    fn are_labels(&self) -> bool {
+        let most = CLASSES_MAX.min(self.rows / SUPPORT_MIN);
+        !self.has_free_text && (2..=most).contains(&self.labels.len())
+    }
+
+    /// Scores the rows that were added, each as its expected text, its answer and its verdict.
+    pub(crate) fn score(
+        &self,
+        rows: impl Iterator<Item = (TextId, TextId, bool)>,
+    ) -> Option<Labels> {
+        if !self.are_labels() {
+            return None;
+        }
+        let mut counts = BTreeMap::<&String, Counts>::new();
+        let (mut confused, mut strays, mut no_label) = (BTreeMap::new(), BTreeMap::new(), 0);
+        for (expected, answer, is_right) in rows {
+            let label = &self.labels[&expected];
+            let own = counts.entry(label).or_default();
+            own.support += 1;
+            // The expected text is wrong beside a call of a tool.
+            let other = self.labels.get(&answer).filter(|_| answer != expected);
+            if is_right {
+                own.right += 1;
+            } else if let Some(other) = other {
+                counts.entry(other).or_default().mistaken += 1;
+                *confused.entry((label, other)).or_default() += 1;
+            } else {
+                no_label += 1;
+                if let Some(text) = self.wrong.get(&answer) {
+                    *strays.entry(text).or_default() += 1;
+                }
+            }
+        }
+        let mut classes = Vec::from_iter(counts.into_iter().map(|(label, it)| it.class(label)));
+        classes.sort_by(|a, b| a.f1.total_cmp(&b.f1));
+        let confusions = commonest(confused).map(|((expected, answer), count)| Confusion {
+            expected: expected.clone(),
+            answer: answer.clone(),
+            count,
+        });
+        let strays = commonest(strays).map(|(it, count)| StrayAnswer { answer: it.clone(), count });
+        Some(Labels {
+            macro_f1: classes.iter().map(|class| class.f1).sum::<f64>() / classes.len() as f64,
+            classes,
+            confusions: confusions.collect(),
+            no_label,
+            no_label_answers: strays.collect(),
+        })
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+struct Counts {
+    support: usize,
+    right: usize,
+    /// Rows of other classes that got this label.
+    mistaken: usize,
+}
+
+impl Counts {
+    fn class(self, label: &str) -> Class {
+        let Self { support, right, mistaken } = self;
+        let share = |all: usize| right as f64 / all.max(1) as f64;
+        let (precision, f1) = (share(right + mistaken), 2.0 * share(right + mistaken + support));
+        Class { label: label.into(), precision, recall: share(support), f1, support }
+    }
+}
+
+fn commonest<K>(counts: BTreeMap<K, usize>) -> impl Iterator<Item = (K, usize)> {
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, count)| Reverse(*count));
+    counts.into_iter().take(COMMONEST)
+}

@@ -1,0 +1,22 @@
+//! Error analysis of an evaluation's answers, for the engine, the command line and the coordinator.
+//! It opens no file and reads no clock.
+//!
+//! ```text
+//!   JSON lines ─▶ Answers ─┬─▶ Analysis: shares with intervals, and Labels
+//!                          ├─▶ Difference from other Answers
+//!                          └─▶ Selection ─▶ Page of the lines themselves
+//! ```
+#![warn(missing_docs)]
+
+mod answers;
+mod difference;
+mod labels;
+mod lines;
+mod selection;
+mod statistics;
+
+pub use answers::{Analysis, Answers, Kind, Metric};
+pub use difference::{Difference, Discordant};
+pub use labels::{Class, Confusion, Labels, StrayAnswer, are_labels};
+pub use selection::{Filter, Page, Selection, Verdict};
+pub use statistics::Share;

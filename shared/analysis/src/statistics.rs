@@ -1,0 +1,59 @@
+//! Confidence intervals and exact tests for counts of right answers.
+
+use serde::Serialize;
+
+/// Quantile 0.975 of the standard normal distribution.
+const Z: f64 = 1.959_963_984_540_054;
+
+/// Share of right answers, with Wilson's 95 % score interval.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[non_exhaustive]
+pub struct Share {
+    /// Right answers.
+    pub right: usize,
+    /// All answers.
+    pub rows: usize,
+    /// Their quotient.
+    pub value: f64,
+    /// Lower end of the interval.
+    pub low: f64,
+    /// Upper end of the interval.
+    pub high: f64,
+}
+
+impl Share {
+    /// Returns `None` without rows.
+    pub(crate) fn of(right: usize, rows: usize) -> Option<Self> {
+        let n = rows as f64;
+        let low = |count: usize| {
+            let k = count as f64;
+            let half = Z * (k * (n - k) / n + Z * Z / 4.0).sqrt();
+            if count == 0 { 0.0 } else { (k + Z * Z / 2.0 - half) / (n + Z * Z) }
+        };
+        let (value, high) = (right as f64 / n, 1.0 - low(rows - right));
+        (rows > 0).then(|| Self { right, rows, value, low: low(right), high })
+    }
+}
+
+/// Returns the two-sided p-value of McNemar's exact test, from the rows that only one model gets right.
+pub(crate) fn mcnemar(only_first: usize, only_second: usize) -> f64 {
+    let rows = only_first + only_second;
+    let chance = |count| (ln_choose(rows, count) - rows as f64 * std::f64::consts::LN_2).exp();
+    (2.0 * (0..=only_first.min(only_second)).map(chance).sum::<f64>()).min(1.0)
+}
+
+/// Returns the two-sided p-value of Fisher's exact test.
+pub(crate) fn fisher(first: Share, second: Share) -> f64 {
+    let right = first.right + second.right;
+    let all = ln_choose(first.rows + second.rows, right);
+    let ln_chance = |own| ln_choose(first.rows, own) + ln_choose(second.rows, right - own) - all;
+    // The margin keeps a table that is exactly as likely, whatever the rounding.
+    let observed = ln_chance(first.right) + 1e-7;
+    let tables = (right.saturating_sub(second.rows)..=right.min(first.rows)).map(ln_chance);
+    tables.filter(|it| *it <= observed).map(f64::exp).sum::<f64>().min(1.0)
+}
+
+fn ln_choose(all: usize, chosen: usize) -> f64 {
+    let ln_factorial = |n: usize| libm::lgamma(n as f64 + 1.0);
+    ln_factorial(all) - ln_factorial(chosen) - ln_factorial(all - chosen)
+}
