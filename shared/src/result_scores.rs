@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::recipe::eval_metric_name;
+use crate::recipe::{eval_metric_name, is_task_metric};
 use crate::view::{JobPhase, JobSummary, JobView};
 use crate::{StepMetrics, TrainSummary, Weights};
 
@@ -87,6 +87,8 @@ impl JobSummary {
     /// Replaces the held-out values of the last evaluation with those of the result.
     pub fn set_scores(&mut self, scores: &ResultScores) {
         self.eval_loss = scores.loss();
+        let of_tasks = scores.metrics.iter().filter(|(name, _)| is_task_metric(name));
+        self.results.extend(of_tasks.map(|(name, value)| (name.clone(), *value)));
         self.eval_loss_best = self.eval_loss_best.into_iter().chain(scores.loss()).reduce(f64::min);
         if let Some(rewards) = &mut self.rewards {
             rewards.eval_reward = scores.reward();

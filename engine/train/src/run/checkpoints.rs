@@ -38,6 +38,7 @@ impl Run<'_> {
         checkpoint::write_with(out, &self.state, &self.inputs, |folder| {
             result::save_in_checkpoint(folder, self.order, self.setup, &self.model, step)?;
             report::save(folder, &summary)?;
+            self.answers.write(folder)?;
             if let Some(best) = self.state.best_metric.best {
                 best::add_to(folder, out, best.step, step)?;
             }
@@ -53,7 +54,7 @@ impl Run<'_> {
             return Ok(());
         }
         let _phase = Phase::begin("writing the best weights", 0);
-        best::save(self.order, self.setup, &self.model, &self.summary_so_far())
+        best::save(self.order, self.setup, &self.model, &self.summary_so_far(), &self.answers)
     }
 
     /// Ends the run early and returns its error. After a stop or a failed reward, the last completed

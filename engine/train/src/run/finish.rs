@@ -24,6 +24,7 @@ impl Run<'_> {
         let summary = report::publish(&order.out, |folder| {
             let _phase = Phase::begin("writing the result", 0);
             result::save(folder, order, setup, model)?;
+            self.answers.write(folder)?;
             Ok(summary)
         })?;
         best::remove(&order.out)?;
@@ -46,7 +47,7 @@ impl Run<'_> {
             ));
         }
         if settings.best.load_at_end && mark.step != step {
-            best::restore(&self.order.out, &mut self.model)?;
+            best::restore(&self.order.out, &mut self.model, &mut self.answers)?;
             log(format!(
                 "the result is the model after step {}, {name} {:.4}",
                 mark.step, mark.value

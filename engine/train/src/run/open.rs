@@ -10,6 +10,7 @@ use super::checkpoints::OPTIMIZER;
 use super::progress::{Run, Timing};
 use crate::checkpoint::{self, Inputs, State};
 use crate::dataset_steps::DatasetSteps;
+use crate::kept_answers::KeptAnswers;
 use crate::metrics::{METRICS, StepLog};
 use crate::optim::Optimizer;
 use crate::rollout::Rollouts;
@@ -70,6 +71,7 @@ pub(super) fn open<'a>(
         source,
         optimizer,
         log: StepLog::open(&order.out.join(METRICS), logged)?,
+        answers: folder.map(KeptAnswers::read).transpose()?.unwrap_or_default(),
         state,
         inputs,
         pause_step: order.pause_at.map(|part| pause_step(part, steps_total)),

@@ -6,6 +6,7 @@ use fleetune_model::Model;
 use fleetune_shared::TrainOrder;
 
 use crate::checkpoint::{Inputs, State};
+use crate::kept_answers::KeptAnswers;
 use crate::metrics::StepLog;
 use crate::optim::Optimizer;
 use crate::setup::Setup;
@@ -21,6 +22,7 @@ pub(super) struct Run<'a> {
     pub(super) state: State,
     pub(super) inputs: Inputs,
     pub(super) log: StepLog,
+    pub(super) answers: KeptAnswers,
     /// Step at which the run pauses.
     pub(super) pause_step: Option<u64>,
     /// Time of the last checkpoint, or of the start.

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use fleetune_compute::memory;
 use fleetune_model::Trainable;
-use fleetune_shared::recipe::eval_metric_name;
+use fleetune_shared::recipe::{EvalStrategy, eval_metric_name};
 use fleetune_shared::{RewardProgress, StepMetrics, TrainerEvent};
 
 use super::progress::Run;
@@ -28,6 +28,7 @@ impl Run<'_> {
         while self.has_next_step() {
             let (step_begun, learning_rate) = (Instant::now(), schedule.rate(self.state.step));
             let (step, grad_norm) = self.step(learning_rate, observer)?;
+            self.answers.current = String::new();
             let seconds = step_begun.elapsed().as_secs_f64();
             self.timing.seconds += seconds;
             self.timing.tokens += step.tokens as u64;
@@ -52,33 +53,44 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Evaluates the model before the first step, if the recipe requests it. Returns the metrics
-    /// as the first step reports them, such as `initial_eval_loss`.
+    /// Evaluates the model before the first step: on its tasks, and on held-out data if the recipe
+    /// requests it. Returns the metrics as the first step reports them, such as `initial_eval_loss`.
     fn evaluate_first(&mut self, observer: &mut dyn Observer) -> Result<Metrics, Halt> {
-        if self.setup.recipe.evaluation.on_start
-            && self.state.step == 0
-            && let Some(found) = self.measure(observer)?
-        {
-            let mut found = Vec::from_iter(found);
-            let chosen = eval_metric_name(&self.setup.recipe.evaluation.best.metric);
-            found.sort_by_key(|(name, _)| *name != chosen);
-            let parts: Vec<_> =
-                found.iter().map(|(name, value)| format!("{name} {value:.4}")).collect();
-            let message = format!("before the first step: {}", parts.join(", "));
-            observer.event(TrainerEvent::Log { message });
-            let finite = found.into_iter().filter(|(_, value)| value.is_finite());
-            return Ok(finite.map(|(name, value)| (format!("initial_{name}"), value)).collect());
+        let settings = &self.setup.recipe.evaluation;
+        let mut found = Vec::from_iter(match self.state.step {
+            0 if settings.on_start => self.measure(observer)?.unwrap_or_default(),
+            0 if settings.strategy != EvalStrategy::No => self.measure_tasks(observer)?,
+            _ => Metrics::new(),
+        });
+        if found.is_empty() {
+            return Ok(Metrics::new());
         }
-        Ok(Metrics::new())
+        self.answers.base = std::mem::take(&mut self.answers.current);
+        let chosen = eval_metric_name(&settings.best.metric);
+        found.sort_by_key(|(name, _)| *name != chosen);
+        let parts: Vec<_> =
+            found.iter().map(|(name, value)| format!("{name} {value:.4}")).collect();
+        let message = format!("before the first step: {}", parts.join(", "));
+        observer.event(TrainerEvent::Log { message });
+        let finite = found.into_iter().filter(|(_, value)| value.is_finite());
+        Ok(finite.map(|(name, value)| (format!("initial_{name}"), value)).collect())
     }
 
     /// Returns the metrics of the model on held-out data and tasks, or `None` without held-out data.
     fn measure(&mut self, observer: &mut dyn Observer) -> Result<Option<Metrics>, Halt> {
         let mut found = self.source.evaluate(&mut self.model, &self.state, observer)?;
-        if let Some((found, tasks)) = found.as_mut().zip(self.setup.tasks.as_ref()) {
-            found.extend(tasks.evaluate(&self.model, observer)?);
+        if let Some(found) = &mut found {
+            found.extend(self.measure_tasks(observer)?);
         }
         Ok(found)
+    }
+
+    /// Returns the metrics of the model on its tasks, if it has any, and keeps its answers.
+    fn measure_tasks(&mut self, observer: &dyn Observer) -> Result<Metrics, Halt> {
+        let Some(tasks) = &self.setup.tasks else { return Ok(Metrics::new()) };
+        let (metrics, answers) = tasks.evaluate(&self.model, observer)?;
+        self.answers.current = answers;
+        Ok(metrics)
     }
 
     /// Runs one optimizer step. Returns it with the norm of its gradients before clipping.

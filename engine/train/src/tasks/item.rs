@@ -31,6 +31,8 @@ pub(super) enum Expected {
 pub(super) struct Item {
     /// Location, such as `rows.csv: line 3`.
     pub(super) place: String,
+    /// Hash of the columns as the file has them, which pairs the answers of two models.
+    pub(super) hash: String,
     pub(super) texts: Option<Texts>,
     /// Present if an answer is generated.
     pub(super) question: Option<Question>,

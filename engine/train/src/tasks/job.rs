@@ -1,10 +1,11 @@
 //! Evaluation as a job, whose result is a folder.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Instant;
 
 use fleetune_compute::memory;
-use fleetune_shared::{EvalOrder, PeakSource, TrainSummary, TrainerEvent};
+use fleetune_shared::{Artifact, EvalOrder, PeakSource, TrainSummary, TrainerEvent};
 use serde_json::json;
 
 use super::evaluator::{Candidate, Evaluator};
@@ -17,7 +18,7 @@ use crate::{EngineError, Observer, Result};
 const RESULTS: &str = "results.json";
 
 /// Runs an evaluation order. Its result is a JSON file with the measured values, and a
-/// JSONL file with the generated answers.
+/// JSONL file with the answers. The base of an adapter gets two more.
 ///
 /// # Errors
 /// Any [`EngineError`]; [`EngineError::Stopped`] after the observer requested a stop.
@@ -38,18 +39,16 @@ pub fn evaluate_with(
     let adapters = std::slice::from_ref(&order.adapter);
     let candidate = Candidate::read_all(order, options, adapters)?.remove(0);
     let mut evaluator = Evaluator::load(order, options)?;
-    let Report { rows, values, answers } =
-        evaluator.measure(candidate, observer, &mut |_, _| {})?;
-    let results = BTreeMap::from_iter(values);
+    let report = evaluator.measure(candidate, observer, &mut |_, _| {})?;
+    let base = match &order.adapter {
+        Some(adapter) => evaluator.measure_base((adapter, &report), observer, &mut |_, _| {})?,
+        None => None,
+    };
     let summary = publish(&order.out, |folder| {
-        let write = |name: &str, text: String| {
-            let path = folder.join(name);
-            std::fs::write(&path, text).map_err(|error| EngineError::io(&path, error))
-        };
-        write(RESULTS, format!("{:#}", json!(results)))?;
-        if !answers.is_empty() {
-            write(Report::ANSWERS_FILE, answers.iter().map(|it| format!("{it}\n")).collect())?;
+        if let Some(base) = &base {
+            write(base, folder, [Artifact::BASE_RESULTS, Artifact::BASE_ANSWERS])?;
         }
+        let (rows, results) = (report.rows, write(&report, folder, [RESULTS, Artifact::ANSWERS])?);
         Ok(TrainSummary {
             device: evaluator.device_name.clone(),
             steps: rows as u64,
@@ -63,4 +62,15 @@ pub fn evaluate_with(
     })?;
     observer.event(TrainerEvent::Finished { summary: summary.clone() });
     Ok(summary)
+}
+
+/// Writes the metrics and any answers to the files `names`, and returns the metrics.
+fn write(report: &Report, folder: &Path, names: [&str; 2]) -> Result<BTreeMap<String, f64>> {
+    let results = BTreeMap::from_iter(report.values.clone());
+    let texts = [&format!("{:#}", json!(results)), &report.lines];
+    for (name, text) in names.into_iter().zip(texts).filter(|(_, text)| !text.is_empty()) {
+        let path = folder.join(name);
+        std::fs::write(&path, text).map_err(|error| EngineError::io(&path, error))?;
+    }
+    Ok(results)
 }

@@ -27,9 +27,15 @@ pub struct EvalOptions {
     /// PEFT folder of each `model` among the rewards, in their order.
     #[serde(skip)]
     pub reward_models: Vec<PathBuf>,
-    /// Number of the first rows that are measured; `None` for all.
+    /// Folder that the files of `python` rewards are relative to, on the user's machine.
     #[serde(skip)]
+    pub reward_folder: PathBuf,
+    /// Number of the first rows that are measured; `None` for all.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
+    /// Whether an adapter is measured without its base beside it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub skips_base: bool,
 }
 
 impl EvalOptions {
@@ -58,17 +64,19 @@ impl EvalOptions {
         Ok(options)
     }
 
-    /// Refuses rewards that need an owner's permission or more weights, since an evaluation job is
+    /// Refuses rewards that need an owner's program or host, or more weights, since an evaluation job is
     /// placed without regard to them.
     ///
     /// # Errors
     /// [`EngineError::input`] with the name of the reward.
     pub fn check_for_fleet(&self) -> Result<()> {
-        match self.rewards().iter().find(|it| !matches!(it.kind, RewardKind::Builtin(_))) {
+        let travels =
+            |it: &Reward| matches!(it.kind, RewardKind::Builtin(_)) || it.python().is_some();
+        match self.rewards().iter().find(|it| !travels(it)) {
             None => Ok(()),
             Some(reward) => Err(EngineError::input(format!(
-                "reward `{}`: an evaluation job takes only built-in rewards, no `command`, `http` or \
-                 `model`; evaluate on your machine, with `--adapter job:N` in place of `--job N`",
+                "reward `{}`: an evaluation job takes only built-in and `python` rewards; \
+                 evaluate on your machine, with `--adapter job:N` in place of `--job N`",
                 reward.name
             ))),
         }

@@ -19,6 +19,11 @@ pub struct TaskSet {
     pub(super) notes: Vec<String>,
 }
 
+fn hash_of(columns: &Row) -> String {
+    let sorted = serde_json::json!(BTreeMap::from_iter(columns));
+    format!("{:.16}", blake3::hash(sorted.to_string().as_bytes()).to_hex().as_str())
+}
+
 impl TaskSet {
     /// Reads a file for a model whose tokenizer is not at hand, to check it before a job is submitted.
     /// `trained` is the way in which the model was asked in training.
@@ -72,7 +77,7 @@ impl TaskSet {
             if let Some(why) = item.left_out() {
                 left_out.entry(why).or_insert((0, row.place)).0 += 1;
             } else if items.len() < limit {
-                items.push(Item { place: row.place, ..item });
+                items.push(Item { place: row.place, hash: hash_of(&row.columns), ..item });
             }
             Ok(if items.len() < limit { Next::Row } else { Next::Stop })
         })?;

@@ -9,10 +9,20 @@ use super::item::Texts;
 pub struct Scores {
     /// Negative log-likelihood of all texts in nats, and their tokens.
     texts: (f64, usize),
-    /// Rows, and how many were right by log-likelihood, and by log-likelihood per character.
-    choices: (usize, usize, usize),
+    /// Outcome of each row with choices, in their order.
+    pub(super) choices: Vec<Chosen>,
     /// Rows with a generated answer, and how many were right.
     answers: (usize, usize),
+}
+
+/// Most likely choice of a row.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Chosen {
+    pub(super) index: usize,
+    pub(super) log_likelihoods: Vec<f64>,
+    pub(super) is_correct: bool,
+    /// Verdict by the log-likelihood per character.
+    pub(super) is_correct_norm: bool,
 }
 
 impl Scores {
@@ -37,9 +47,13 @@ impl Scores {
                 let by_length: Vec<f64> = by_length
                     .map(|(sum, choice)| sum / choice.chars().count().max(1) as f64)
                     .collect();
-                self.choices.0 += 1;
-                self.choices.1 += usize::from(largest(&sums) == Some(*answer));
-                self.choices.2 += usize::from(largest(&by_length) == Some(*answer));
+                let index = largest(&sums).unwrap_or_default();
+                self.choices.push(Chosen {
+                    index,
+                    log_likelihoods: sums,
+                    is_correct: index == *answer,
+                    is_correct_norm: largest(&by_length) == Some(*answer),
+                });
             }
         }
     }
@@ -53,10 +67,12 @@ impl Scores {
             let loss = self.texts.0 / self.texts.1 as f64;
             values.extend([("loss", loss), ("perplexity", loss.exp())]);
         }
-        let (rows, right, right_by_length) = self.choices;
-        if rows > 0 {
-            let by_length = share(right_by_length, rows);
-            values.extend([("acc", share(right, rows)), ("acc_norm", by_length)]);
+        if !self.choices.is_empty() {
+            let by = |verdict: fn(&&Chosen) -> bool| {
+                share(self.choices.iter().filter(verdict).count(), self.choices.len())
+            };
+            values.push(("acc", by(|it| it.is_correct)));
+            values.push(("acc_norm", by(|it| it.is_correct_norm)));
         }
         if self.answers.0 > 0 {
             values.push(("exact_match", share(self.answers.1, self.answers.0)));

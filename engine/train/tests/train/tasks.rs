@@ -157,6 +157,7 @@ fn unusable_tasks_are_refused_before_the_first_step() {
             json!({"metric_for_best_model": "acc"}),
             "give `eval_tasks_loss`, but not `eval_acc`",
         ),
+        (CALM, json!({"metric_for_best_model": "macro_f1"}), "`eval_macro_f1` needs labels"),
         (
             r#"{"question": "Calm?", "answer": "Yes"}"#,
             json!({"eval_max_new_tokens": 96}),
@@ -200,6 +201,10 @@ fn reports(run: &Scenario, text: &str) -> (Vec<Report>, String) {
     (candidates.unwrap().into_iter().map(measure).collect(), notes.0)
 }
 
+fn answer(report: &Report, at: usize) -> Value {
+    serde_json::from_str(report.lines.lines().nth(at).unwrap()).unwrap()
+}
+
 fn metric(report: &Report, name: &str) -> Option<f64> {
     report.values.iter().find(|it| it.0 == name).map(|it| it.1)
 }
@@ -220,30 +225,33 @@ fn a_classifier_is_measured_on_rows_like_those_of_its_training() {
     for loss in [last.extra["eval_tasks_loss"], metric(&found[1], "loss").unwrap()] {
         assert!((loss - last.extra["eval_loss"]).abs() < 1e-5, "{loss} {last:?}");
     }
-    let [base, trained] = [0, 1].map(|at| &found[at].answers[0]);
+    let [base, trained] = [0, 1].map(|at| answer(&found[at], 0));
     assert!(base["correct"] == false && trained["correct"] == true, "{base} {trained}");
     assert!(trained["prompt"].as_str().unwrap().contains("Sort.") && trained["expected"] == "Yes");
     assert_eq!(base["prompt_token_ids"], trained["prompt_token_ids"]);
 
     let long = json!({"text": "Calm?", "category": "No, ".repeat(12)});
     let (found, notes) = reports(&run, &format!("{long}\n{row}"));
-    assert_eq!((metric(&found[1], "exact_match"), found[1].answers.len()), (Some(1.0), 1));
+    assert_eq!((metric(&found[1], "exact_match"), found[1].lines.lines().count()), (Some(1.0), 1));
     assert!(
-        found[1].answers[0]["row"] == 2 && notes.contains("no `exact_match`: 1 of 2"),
+        answer(&found[1], 0)["row"] == 2 && notes.contains("no `exact_match`: 1 of 2"),
         "{notes}"
     );
 
     let question = json!({"question": "Calm?", "context": "At sea.", "answer": "No", "id": 7});
     let (found, notes) = reports(&run, &format!("{row}\n{question}"));
     assert_eq!(metric(&found[1], "exact_match"), Some(0.0));
-    assert_eq!(found[1].answers[0]["question"], "Calm?\nAt sea.");
+    assert_eq!(answer(&found[1], 0)["question"], "Calm?\nAt sea.");
     assert!(notes.contains("only their loss: 1") && notes.contains("any prompt: `id`"), "{notes}");
 
     // More questions than a batch holds get the answers that they get alone.
     let ask = |at: usize| format!("{}\n", json!({"question": format!("{at}?").repeat(1 + at % 5)}));
     let (together, _) = reports(&run, &(0..40).map(ask).collect::<String>());
     for at in [3, 39] {
-        assert_eq!(reports(&run, &ask(at)).0[0].answers[0]["raw"], together[0].answers[at]["raw"]);
+        assert_eq!(
+            answer(&reports(&run, &ask(at)).0[0], 0)["raw"],
+            answer(&together[0], at)["raw"]
+        );
     }
 }
 
@@ -259,6 +267,41 @@ fn a_result_of_rewards_is_asked_as_its_rollouts_were() {
     run.steps();
     let begun = json!({"prompt": [{"role": "user", "content": "Calm?"}, {"role": "assistant", "content": "It is"}]});
     let (found, notes) = reports(&run, &format!("{plain}\n{begun}"));
-    assert!(found[1].answers[0]["question"] == "Calm?" && notes.contains("`context`"), "{notes}");
-    assert!(found[1].answers[1]["prompt"].as_str().unwrap().ends_with("assistant\nIt is"));
+    assert!(answer(&found[1], 0)["question"] == "Calm?" && notes.contains("`context`"), "{notes}");
+    assert!(answer(&found[1], 1)["prompt"].as_str().unwrap().ends_with("assistant\nIt is"));
+}
+
+#[test]
+fn a_result_keeps_the_answers_of_its_own_weights_and_of_its_base() {
+    let labelled = |it| format!("{}\n", json!({"question": "Calm?", "answer": it}));
+    let choice = json!({"question": "The sea is", "choices": ["dry", "wet"], "answer": 1});
+    let text = ["Yes", "Yes", "Yes", "No"].map(labelled).concat() + &choice.to_string();
+    let ((_rows, rows), (_tasks, tasks)) = (file("rows.jsonl", CALM), file("tasks.jsonl", &text));
+    // The worst weights are kept, which are those of an early step.
+    let keys = json!({
+        "eval_steps": 2, "max_steps": 5, "load_best_model_at_end": true, "greater_is_better": true,
+    });
+    let whole = learning_an_answer(&rows, &tasks, keys.clone());
+    let steps = whole.steps();
+    let (found, _) = reports(&whole, &text);
+    let files = ["base_answers.jsonl", "eval_answers.jsonl"];
+    for (name, report) in files.into_iter().zip(&found) {
+        let kept = String::from_utf8(whole.bytes(name)).unwrap();
+        let kept = Vec::from_iter(kept.lines().map(|it| it.parse::<Value>().unwrap()));
+        assert_eq!(kept[..4], [0, 1, 2, 3].map(|at| answer(report, at)), "{name}");
+        let likelihood = |of: &Value| of["log_likelihoods"][0].as_f64().unwrap();
+        assert!((likelihood(&kept[4]) - likelihood(&answer(report, 4))).abs() < 1e-3, "{name}");
+        assert!(kept[4]["expected"] == "wet" && kept[4]["correct"] == (kept[4]["answer"] == "wet"));
+    }
+    assert_eq!(Some(steps[0].extra["initial_eval_macro_f1"]), metric(&found[0], "macro_f1"));
+    assert_eq!(Some(steps[1].extra["eval_macro_f1"]), metric(&found[1], "macro_f1"));
+    for stop in [1, 2, 3, 4] {
+        let mut run = learning_an_answer(&rows, &tasks, keys.clone());
+        run.run_until(Some(stop)).0.unwrap_err();
+        assert_eq!(run.has(&format!("checkpoint-{stop}/eval_answers.jsonl")), stop % 2 == 0);
+        assert_eq!(run.has(&format!("checkpoint-{stop}/best-2.eval_answers.jsonl")), stop > 2);
+        run.order.resume_from = Some(run.order.out.clone());
+        run.steps();
+        assert_eq!(files.map(|it| run.bytes(it)), files.map(|it| whole.bytes(it)), "{stop}");
+    }
 }
