@@ -1,20 +1,30 @@
 //! Comparison of jobs.
 
+use std::sync::Arc;
+
 use fleetune_proto::v1;
-use fleetune_scheduler::compare::Order;
+use fleetune_scheduler::compare::{Order, contest};
 use fleetune_shared::JobId;
 
+use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::requests::Views;
+use crate::requests::answers::test_differences;
 use crate::requests::comparison::{Request, comparison};
+use crate::requests::{Caller, Views, views};
 
-pub(super) fn compare(
-    views: &Views<'_>,
+pub(super) async fn compare(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
     request: v1::CompareRequest,
 ) -> Result<v1::CompareReply, Error> {
     let v1::CompareRequest { jobs, sweeps, metric, sort } = request;
     let jobs = jobs.into_iter().map(JobId).collect();
-    let (found, _) = comparison(views, &Request { jobs, sweeps, order: Order { metric, sort } })?;
+    let request = Request { jobs, sweeps, order: Order { metric, sort } };
+    let read = move |views: &Views<'_>| {
+        comparison(views, &request).map(|(found, runs)| (contest(&runs, &found), found))
+    };
+    let (contest, mut found) = views::read(coordinator, caller, read).await??;
+    test_differences(coordinator, contest, &mut found).await;
     let json = serde_json::to_string(&found).map_err(|error| Error::Internal(error.to_string()))?;
     Ok(v1::CompareReply { comparison_json: json })
 }

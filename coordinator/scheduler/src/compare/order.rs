@@ -97,7 +97,7 @@ pub(super) fn sort(comparison: &mut Comparison, column: Option<&str>) -> Result<
     Ok(())
 }
 
-fn sort_by_metric(jobs: &mut [Row], metric: &Metric) {
+pub(super) fn sort_by_metric(jobs: &mut [Row], metric: &Metric) {
     let value = |row: &Row| Some(cost(metric.goal, row.metrics.get(&metric.name)?.value));
     jobs.sort_by(|a, b| by_number(value(a), value(b)));
 }

@@ -74,6 +74,12 @@ impl StoredSpec {
         self.common.spec.base()
     }
 
+    /// Returns whether it is a training whose evaluations measure tasks.
+    #[must_use]
+    pub fn measures_tasks(&self) -> bool {
+        self.common.spec.recipe().is_some_and(|recipe| recipe.evaluation.tasks.is_some())
+    }
+
     pub(crate) fn kind(&self) -> &'static str {
         self.common.spec.work.kind()
     }

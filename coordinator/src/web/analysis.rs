@@ -1,0 +1,105 @@
+//! Error analysis for the page: the scores of a job's answers, and lists of them.
+
+use axum::extract::{Path, Query, State};
+use axum::{Extension, Json};
+use fleetune_analysis::Filter;
+use fleetune_shared::{Artifact, ArtifactFile, JobId, Weights};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::api::require;
+use super::{Web, WebError};
+use crate::error::Error;
+use crate::requests::answers::{unreadable, with_answers};
+use crate::requests::reference::one_job;
+use crate::requests::{Caller, views};
+
+/// Default and maximum number of rows in a reply, and the size after which it ends early.
+const ROWS: usize = 50;
+const ROWS_MAX: usize = 200;
+const BYTES_MAX: usize = 2 << 20;
+
+#[derive(Deserialize)]
+pub(super) struct AnswersQuery {
+    /// Without it, the result or else the latest weights.
+    weights: Option<Weights>,
+    /// Another job, or `base`.
+    against: Option<String>,
+    #[serde(default)]
+    offset: usize,
+    limit: Option<usize>,
+}
+
+/// Returns a job that the visitor may read, with the files of its answers and of its base's.
+async fn files_of(
+    web: &Web,
+    caller: &Caller,
+    job: &str,
+    weights: Option<Weights>,
+) -> Result<(JobId, Option<ArtifactFile>, Option<ArtifactFile>), Error> {
+    web.coordinator.node.read_barrier().await?;
+    let id = one_job(&web.coordinator, caller, job)?;
+    require(web, caller, id, "see its answers")?;
+    let view = views::read_again(&web.coordinator, caller, move |views| views.job(id)).await?;
+    let Some(files) = view.and_then(|job| job.weights(weights)) else {
+        return Ok((id, None, None));
+    };
+    Ok((id, files.answers().cloned(), files.file(Artifact::BASE_ANSWERS).cloned()))
+}
+
+pub(super) async fn analysis(
+    State(web): State<Web>,
+    Extension(caller): Extension<Caller>,
+    Path(job): Path<String>,
+    Query(query): Query<AnswersQuery>,
+) -> Result<Json<Value>, WebError> {
+    let (id, own, base) = files_of(&web, &caller, &job, query.weights).await?;
+    let found = with_answers(&web.coordinator, move |files| {
+        let [own, base] = [own, base].map(|file| file.map(|it| files.index(&it)).transpose());
+        let (own, base) = (own?, base?);
+        let both = own.as_ref().zip(base.as_ref());
+        Ok(json!({
+            "job": id,
+            "analysis": own.as_ref().map(|it| it.analysis()),
+            "base": base.as_ref().map(|it| it.analysis()),
+            "difference": both.and_then(|(own, base)| own.difference(base, None)),
+        }))
+    });
+    Ok(Json(found.await?))
+}
+
+pub(super) async fn answers(
+    State(web): State<Web>,
+    Extension(caller): Extension<Caller>,
+    Path(job): Path<String>,
+    Query(query): Query<AnswersQuery>,
+    Query(filter): Query<Filter>,
+) -> Result<Json<Value>, WebError> {
+    let lacks = |id, whose| Error::Invalid(format!("job {id} has no answers{whose}"));
+    let (id, own, base) = files_of(&web, &caller, &job, query.weights).await?;
+    let other = match query.against.as_deref() {
+        None => None,
+        Some("base") => Some(base.ok_or_else(|| lacks(id, " of its base"))?),
+        Some(job) => {
+            let (id, file, _) = files_of(&web, &caller, job, None).await?;
+            Some(file.ok_or_else(|| lacks(id, ""))?)
+        }
+    };
+    let (own, limit) = (own.ok_or_else(|| lacks(id, ""))?, query.limit.unwrap_or(ROWS));
+    let found = with_answers(&web.coordinator, move |files| {
+        let (first, second) =
+            (files.index(&own)?, other.as_ref().map(|it| files.index(it)).transpose()?);
+        let part = first.select(&filter, second.as_deref()).part(
+            query.offset,
+            limit.min(ROWS_MAX),
+            BYTES_MAX,
+        );
+        let page = part.read(files.open(&own)?, other.map(|it| files.open(&it)).transpose()?);
+        let mut found = json!(page.map_err(|error| unreadable(&error))?);
+        if let Some(second) = second {
+            found["difference"] = json!(first.difference(&second, None));
+        }
+        Ok(found)
+    });
+    Ok(Json(found.await?))
+}

@@ -1,0 +1,60 @@
+//! The routes of answers: their pages, their rights, and files of every age and size.
+
+use fleetune_shared::{Artifact, ArtifactKind, Role};
+use serde_json::{Value, json};
+
+use super::{KEY, Sender};
+use crate::agent::{FakeAgent, finished, offer, started};
+use crate::rig::{GIB, Rig, artifact, spec, submit, upload};
+
+/// Returns several chunks of answers, of which every `period`th is wrong.
+fn lines(period: usize) -> String {
+    let line = |row: usize| {
+        let is_wrong = row.is_multiple_of(period);
+        let [expected, answer] = [row, row + usize::from(is_wrong)].map(|it| ["a", "b"][it % 2]);
+        let line = json!({"row": row, "row_hash": row.to_string(), "expected": expected,
+            "answer": answer, "correct": !is_wrong, "question": "<b>".repeat(200)});
+        format!("{line}\n")
+    };
+    (1..=3000).map(line).collect()
+}
+
+#[tokio::test]
+async fn answers_are_paged_and_compared_within_the_rights_of_their_jobs() {
+    let rig = Rig::start_secured().await;
+    let (admin, folder) = (rig.client(), rig.folder.path());
+    let ann = Sender::user(&rig, "ann", Role::Submitter).await;
+    let desk = Sender::agent(&rig, "desk", KEY).await.client;
+    let mut agent = FakeAgent::join_by(&desk, "desk", (KEY, 0), offer(GIB), &[]).await.unwrap();
+    let of_release = r#"{"question":"Calm?","answer":"Yes"}"#.to_owned();
+    for (text, job) in [lines(1000), lines(500), of_release, "{".into(), lines(7)].iter().zip(1..) {
+        let owner = if job == 5 { &admin } else { &ann.client };
+        submit(owner, &job.to_string(), spec(owner, folder, "job").await).await.unwrap();
+        agent.started().await;
+        agent.report(job, 1, started(30)).await;
+        let mut result = artifact(&admin, folder, ArtifactKind::Adapter, 30).await;
+        result.files.insert(0, upload(&admin, folder, Artifact::ANSWERS, text).await);
+        agent.report(job, 1, finished(result)).await;
+    }
+    let get = async |path: &str, status: u16| {
+        let mut reply = ann.send(&format!("GET /api/jobs/{path}"), &[], &[]).await;
+        let found: Value = serde_json::from_slice(&reply.rest().await).unwrap();
+        assert_eq!(reply.status, status, "{path}: {found}");
+        found
+    };
+    let found = get("1/analysis", 200).await;
+    let confusion = json!({"expected": "a", "answer": "b", "count": 3});
+    assert_eq!(found["analysis"]["labels"]["confusions"], json!([confusion]));
+    let found = get("1/answers?verdict=wrong&expected=a&offset=2", 200).await;
+    assert!(found["total"] == 3 && found["next"].is_null() && found["rows"][0]["row"] == 3000);
+    assert_eq!(get("1/answers?limit=999", 200).await["next"], 200);
+    let found = get("1/answers?against=2", 200).await;
+    assert!(found["total"] == 3 && found["rows"][2]["other"]["row"] == 2500, "{found}");
+    assert_eq!(found["difference"]["within_noise"], true);
+    assert_eq!(get("3/answers", 200).await["rows"][0]["answer"], "Yes");
+    assert!(get("4/analysis", 400).await.to_string().contains("line 1"));
+    get("1/answers?against=base", 400).await;
+    for path in ["5/analysis", "5/answers", "1/answers?against=5"] {
+        get(path, 403).await;
+    }
+}
