@@ -93,6 +93,60 @@ fn a_job_takes_the_options_of_a_local_evaluation() {
 }
 
 #[test]
+fn every_evaluation_keeps_its_answers_and_reports_its_base() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("desk", "1GiB");
+    let sandbox = &sandbox;
+    let row = |(text, label)| format!("{}\n", json!({"instruction": text, "output": label}));
+    write(sandbox, "rows.jsonl", row(("Calm?", "Yes")));
+    write(sandbox, "test.jsonl", row(("Calm?", "Yes")).repeat(6) + &row(("Calm?", "\u{1b}[2J")));
+    let recipe = json!({
+        "model_name_or_path": fixture("models/tiny-llama"), "dataset_name": "rows.jsonl",
+        "eval_dataset": "rows.jsonl", "eval_tasks": "test.jsonl", "eval_max_new_tokens": 8,
+        "eval_steps": 20, "max_steps": 40, "max_length": 96, "learning_rate": 1e-2,
+        "modules_to_save": ["lm_head"], "metric_for_best_model": "macro_f1",
+        "load_best_model_at_end": true,
+    });
+    write(sandbox, "sort.yaml", recipe.to_string());
+    run(sandbox, "submit sort.yaml");
+    run(sandbox, "job clone 1 --set max_steps=41");
+    let kept = run(sandbox, "job wait 1 2")[0]["results"].take();
+    assert!(kept["eval_exact_match"] == 6.0 / 7.0 && kept["eval_macro_f1"] == 6.0 / 13.0, "{kept}");
+    says(sandbox, "compare 1 2", 0, "eval_exact_match +0.0000 is within the noise");
+    says(sandbox, "answers 1 --against 2", 0, "disagreements: 0, among 7 common rows");
+    says(sandbox, "answers 1 --against base --verdict right", 0, "disagreements: 6");
+
+    let flags = "--data test.jsonl --max-new-tokens 8";
+    let trained = run(sandbox, "answers 1");
+    assert_eq!(trained["difference"]["paired"], json!({"only_first": 6, "only_second": 0}));
+    assert!(trained["total"] == 1 && trained["rows"][0]["expected"] == "\u{1b}[2J", "{trained}");
+    let in_fleet = run(sandbox, &format!("eval --job 1 --wait {flags}"));
+    assert!(in_fleet[1].is_null() && in_fleet[0]["base"]["exact_match"] == 0.0, "{in_fleet}");
+    assert_eq!(in_fleet[0]["difference"], trained["difference"]);
+    run(sandbox, "adapters pull 1 --out sorted");
+    let local = sandbox.cli(&words(&format!("eval --adapter sorted {flags}")));
+    let [table, notes] = [local.stdout, local.stderr].map(|it| String::from_utf8(it).unwrap());
+    assert!(table.contains(r"\u{1b}[2J") && !table.contains('\u{1b}'), "{table}");
+    assert!(table.contains("sorted against base: exact_match +0.8571 is beyond"), "{table}");
+    let cached = notes.trim_end().trim_end_matches('`').rsplit(' ').next().unwrap();
+    for source in ["last", "1@best", "sorted", cached] {
+        assert_eq!(run(sandbox, &format!("answers {source}"))["analysis"], trained["analysis"]);
+    }
+
+    for job in [1, 2] {
+        let found = run(sandbox, &format!("eval --job {job} --wait {flags} --limit 2 --no-base"));
+        assert!(found[0]["rows"] == 2 && found[0]["base"].is_null(), "{found}");
+    }
+    let columns = run(sandbox, "compare 1 2")["jobs"].take();
+    let of_second = columns.as_array().unwrap().iter().find(|it| it["id"] == 2).unwrap();
+    let mut columns = of_second["metrics"].as_object().unwrap().keys();
+    let column = columns.find(|it| it.starts_with("loss@test.jsonl#")).unwrap();
+    says(sandbox, &format!("compare 1 2 --metric {column}"), 0, "worse on 0 of 2 rows");
+    says(sandbox, "answers 3 --against 4", 0, "unpaired, 7 and 2 rows");
+    says(sandbox, "answers rows.jsonl", 1, "rows.jsonl: line 1: missing field `answer`");
+}
+
+#[test]
 fn a_table_is_read_in_the_named_encoding() {
     let sandbox = &Sandbox::new(PROGRAM);
     write(sandbox, "test.csv", b"question,answer\n\xE4\xE0,yes\n");

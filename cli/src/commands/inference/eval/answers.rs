@@ -1,7 +1,7 @@
 //! The file of `--answers`. It is begun before the work, and replaces an earlier one only when complete.
 
 use std::fs::{self, Permissions};
-use std::io::Write;
+use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -9,6 +9,11 @@ use serde_json::Value;
 use tempfile::NamedTempFile;
 
 use crate::Failure;
+use crate::recipe::cache_folder;
+
+/// Number of files in the cache folder, and the size of those before the newest.
+const CACHED_FILES: usize = 20;
+const CACHED_BYTES: u64 = 256 << 20;
 
 pub(super) struct AnswersFile {
     path: PathBuf,
@@ -34,19 +39,70 @@ impl AnswersFile {
         Ok(Self { partial: partial.map_err(|error| Failure::io(&path, &error))?, path })
     }
 
-    /// Adds the answers of one adapter.
-    pub(super) fn add(&mut self, adapter: &str, answers: Vec<Value>) -> Result<(), Failure> {
-        answers.into_iter().try_for_each(|mut answer| {
-            answer["adapter"] = adapter.into();
-            self.write(format!("{answer}\n").as_bytes())
-        })
+    /// Adds the JSON lines of one adapter, each with its name.
+    pub(super) fn add(&mut self, adapter: &str, lines: &str) -> Result<(), Failure> {
+        let end = format!(",\"adapter\":{}}}\n", Value::from(adapter));
+        self.write(lines.replace("}\n", &end).as_bytes())
     }
 
     pub(super) fn write(&mut self, lines: &[u8]) -> Result<(), Failure> {
         self.partial.write_all(lines).map_err(|error| Failure::io(&self.path, &error))
     }
 
-    pub(super) fn keep(self) -> Result<(), Failure> {
-        self.partial.persist(&self.path).map(drop).map_err(|it| Failure::io(&self.path, &it.error))
+    /// Completes the file, and returns its path.
+    pub(super) fn keep(self) -> Result<PathBuf, Failure> {
+        self.partial.persist(&self.path).map_err(|it| Failure::io(&self.path, &it.error))?;
+        Ok(self.path)
+    }
+
+    /// Begins a file in the cache folder that only this user reads, and removes the oldest there.
+    pub(super) fn begin_in_cache() -> Result<Self, Failure> {
+        let folder = cache_folder("answers")?;
+        let partial = make_room(&folder).and_then(|()| NamedTempFile::new_in(&folder));
+        let partial = partial.map_err(|error| Failure::io(&folder, &error))?;
+        let time = jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S");
+        Ok(Self { path: folder.join(format!("{time}-{}.jsonl", std::process::id())), partial })
+    }
+}
+
+fn make_room(folder: &Path) -> io::Result<()> {
+    fs::create_dir_all(folder)?;
+    // Another evaluation may remove the same files.
+    let describe = |entry: fs::DirEntry| {
+        let about = entry.metadata().ok().filter(fs::Metadata::is_file)?;
+        Some((about.modified().ok()?, about.len(), entry.path()))
+    };
+    let mut files = Vec::from_iter(fs::read_dir(folder)?.flatten().filter_map(describe));
+    files.sort_unstable();
+    let mut total = 0;
+    for ((_, bytes, path), count) in files.into_iter().rev().zip(1..) {
+        total += bytes;
+        if (count >= CACHED_FILES || total > CACHED_BYTES)
+            && let Err(error) = fs::remove_file(path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            return Err(error);
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_cache_keeps_the_newest_files_within_its_size() {
+        let folder = tempfile::tempdir().unwrap();
+        let oldest_after = |names: std::ops::Range<u32>, bytes| {
+            for name in names {
+                let file = fs::File::create(folder.path().join(name.to_string())).unwrap();
+                file.set_len(bytes).unwrap();
+            }
+            make_room(folder.path()).unwrap();
+            fs::read_dir(folder.path()).unwrap().map(|it| it.unwrap().file_name()).min().unwrap()
+        };
+        assert_eq!(oldest_after(10..40, 1), "21");
+        assert_eq!(oldest_after(40..42, CACHED_BYTES), "41");
     }
 }

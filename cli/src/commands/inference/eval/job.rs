@@ -1,18 +1,21 @@
 //! Evaluation as a job of the fleet.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use fleetune_data::{PROMPTING_FILE, saved_prompting};
 use fleetune_proto::Client;
 use fleetune_shared::recipe::Prompting;
+use fleetune_shared::recipe::reward::PythonFunction;
 use fleetune_shared::{
     Artifact, ArtifactKind, EvalSpec, InputRole, JobSpec, Recipe, Submission, Work,
 };
-use fleetune_train::tasks::{EvalOptions, Report, TaskSet};
+use fleetune_train::tasks::{EvalOptions, TaskSet};
 use serde_json::{Value, json};
 
-use super::results::Evaluated;
+use super::results::{Evaluated, Measured};
+use super::stored::{BASE, fetch, scratch};
 use super::{Eval, Plan};
 use crate::Failure;
 use crate::commands::submission::{Submitter, require_success};
@@ -32,7 +35,7 @@ impl Eval {
         let weights = selector.weights(&client, self.weights).await?;
         let id = weights.job.id;
         weights.announce(output);
-        let scratch = tempfile::tempdir().map_err(|it| Failure::io(&std::env::temp_dir(), &it))?;
+        let scratch = scratch()?;
         let (trained, format) = prompting_of(&client, &weights, scratch.path()).await?;
         let tasks = TaskSet::preview(&plan.data, &trained, &plan.options)?;
         for note in tasks.notes() {
@@ -64,18 +67,28 @@ impl Eval {
         let submitted = submitter.send(&client, submission).await?;
         let (job, _) = follow(&client, submitted.ids()[0], self.send.follow_mode(), output).await?;
         require_success(&job)?;
-        if let Some((mut file, result)) = plan.answers.zip(job.artifact) {
-            if let Some(path) =
-                fetch(&client, &result, Report::ANSWERS_FILE, scratch.path()).await?
-            {
-                file.write(&fs::read(&path).map_err(|error| Failure::io(&path, &error))?)?;
-            }
+        let stored = |name| contents(&client, job.artifact.as_ref(), name, scratch.path());
+        let lines = stored(Artifact::ANSWERS).await?;
+        if let Some(mut file) = plan.answers {
+            file.write(&lines)?;
             file.keep()?;
         }
         let (summary, mut evaluated) = (job.summary.unwrap_or_default(), Evaluated::new(&tasks));
+        let measured = |name: &str, values: BTreeMap<String, f64>, lines: &[u8]| {
+            Measured::new(name, summary.rows as usize, values.into_iter().collect(), lines)
+        };
         let name = checkpoint.map_or_else(|| format!("job:{id}"), |it| format!("job:{id}@{it}"));
-        evaluated.add(&name, summary.rows as usize, summary.results.into_iter().collect());
-        output.show(&evaluated)
+        evaluated.results.push(measured(&name, summary.results, &lines)?);
+        let of_base = stored(Artifact::BASE_RESULTS).await?;
+        if !of_base.is_empty() {
+            // A value that is not finite is stored as null.
+            let values: BTreeMap<String, Option<f64>> = serde_json::from_slice(&of_base)
+                .map_err(|error| Failure::io(Artifact::BASE_RESULTS.as_ref(), &error.into()))?;
+            let values = values.into_iter().filter_map(|(name, value)| Some((name, value?)));
+            let lines = stored(Artifact::BASE_ANSWERS).await?;
+            evaluated.base = Some(measured(BASE, values.collect(), &lines)?);
+        }
+        evaluated.show((!lines.is_empty()).then(|| job.id.to_string()), output)
     }
 }
 
@@ -86,7 +99,7 @@ async fn prompting_of(
     JobWeights { job, artifact, .. }: &JobWeights,
     scratch: &Path,
 ) -> Result<(Prompting, Option<InputFile>), Failure> {
-    let is_saved = fetch(client, artifact, PROMPTING_FILE, scratch).await?.is_some();
+    let is_saved = fetch(client, artifact.file(PROMPTING_FILE), scratch).await?.is_some();
     if is_saved || job.recipe_json.is_empty() {
         return Ok((saved_prompting(scratch)?, None));
     }
@@ -113,6 +126,9 @@ pub(crate) fn data_files(
         files.push(InputFile::new(InputRole::Data, path, Some(EvalOptions::TEMPLATE_FILE.into()))?);
     }
     files.push(InputFile::new(InputRole::Data, data.to_owned(), None)?);
+    for name in PythonFunction::files_of(options.rewards()) {
+        files.push(InputFile::of_reward_file(name, &options.reward_folder)?);
+    }
     Ok(files)
 }
 
@@ -121,17 +137,15 @@ fn written(role: InputRole, path: PathBuf, content: &Value) -> Result<InputFile,
     InputFile::new(role, path, None)
 }
 
-/// Downloads the file `name` into `folder`, if the artifact has it.
-async fn fetch(
+/// Returns the content of the file `name`, which is empty unless the result has it.
+async fn contents(
     client: &Client,
-    artifact: &Artifact,
+    result: Option<&Artifact>,
     name: &str,
-    folder: &Path,
-) -> Result<Option<PathBuf>, Failure> {
-    let Some(file) = artifact.files.iter().find(|file| file.name.as_str() == name) else {
-        return Ok(None);
-    };
-    let path = folder.join(name);
-    client.download(file.blob, file.bytes, &path, |_, _| {}).await?;
-    Ok(Some(path))
+    scratch: &Path,
+) -> Result<Vec<u8>, Failure> {
+    match fetch(client, result.and_then(|it| it.file(name)), scratch).await? {
+        Some(path) => fs::read(&path).map_err(|error| Failure::io(&path, &error)),
+        None => Ok(Vec::new()),
+    }
 }

@@ -1,35 +1,107 @@
 //! Metrics of the evaluated models, as they are shown.
 
+use std::io;
+
+use fleetune_analysis::{Answers, Page, Verdict};
 use fleetune_train::tasks::TaskSet;
 use serde_json::{Value, json};
 
-use crate::output::{Show, Style, Table};
+use super::stored::BASE;
+use crate::Failure;
+use crate::output::{ErrorAnalysis, Mode, Output, Show, Style, Table, sanitize_line};
+
+/// Numbers of wrong answers and of classes that are shown for each model.
+const WRONG_ANSWERS: usize = 5;
+const CLASSES: usize = 12;
 
 pub(super) struct Evaluated {
-    results: Vec<Measured>,
+    /// Models that the user named.
+    pub(super) results: Vec<Measured>,
+    /// Their base, unless it is among them. It has no entry of its own in the output for scripts.
+    pub(super) base: Option<Measured>,
     /// Metrics that quiet output passes over.
     secondary: Vec<&'static str>,
 }
 
-struct Measured {
+pub(super) struct Measured {
     adapter: String,
     rows: usize,
     values: Vec<(String, f64)>,
+    answers: Answers,
+    wrong: Page,
 }
 
 impl Measured {
+    /// Analyses the `lines` of a model's answers.
+    pub(super) fn new(
+        adapter: &str,
+        rows: usize,
+        values: Vec<(String, f64)>,
+        lines: &[u8],
+    ) -> Result<Self, Failure> {
+        let damaged = |why: io::Error| Failure::new("io", format!("answers of {adapter}: {why}"));
+        let answers = Answers::read(lines, None).map_err(damaged)?;
+        let wrong = answers.select(&Verdict::Wrong.into(), None).part(0, WRONG_ANSWERS, usize::MAX);
+        let wrong = wrong.read(lines, None).map_err(damaged)?;
+        Ok(Self { adapter: adapter.into(), rows, values, answers, wrong })
+    }
+
     fn get(&self, metric: &str) -> Option<f64> {
         self.values.iter().find(|(name, _)| name == metric).map(|(_, value)| *value)
+    }
+
+    fn has_verdicts(&self) -> bool {
+        self.answers.analysis().metric.is_some()
+    }
+
+    fn json(&self) -> Value {
+        let mut result = json!({"adapter": self.adapter, "rows": self.rows});
+        for (name, value) in &self.values {
+            result[name] = json!(value);
+        }
+        if self.has_verdicts() {
+            result["analysis"] = json!(self.answers.analysis());
+        }
+        result
     }
 }
 
 impl Evaluated {
     pub(super) fn new(tasks: &TaskSet) -> Self {
-        Self { results: Vec::new(), secondary: tasks.secondary_metrics() }
+        Self { results: Vec::new(), base: None, secondary: tasks.secondary_metrics() }
     }
 
-    pub(super) fn add(&mut self, adapter: &str, rows: usize, values: Vec<(String, f64)>) {
-        self.results.push(Measured { adapter: adapter.into(), rows, values });
+    /// Prints the results, and the `source` that keeps their answers.
+    pub(super) fn show(&self, source: Option<String>, output: &Output) -> Result<(), Failure> {
+        output.show(self)?;
+        if let Some(source) = source {
+            let gap = if output.mode == Mode::Table { "\n" } else { "" };
+            let source = sanitize_line(&shell_words::quote(&source));
+            output.note(&format!("{gap}the answers are kept: `fleetune answers {source}`"));
+        }
+        Ok(())
+    }
+
+    fn all(&self) -> impl Iterator<Item = &Measured> {
+        self.base.iter().chain(&self.results)
+    }
+
+    fn base_of(&self, result: &Measured) -> Option<&Measured> {
+        self.all().find(|it| it.adapter == BASE && result.adapter != BASE)
+    }
+
+    fn errors_of(&self, result: &Measured) -> ErrorAnalysis {
+        let base = self.base_of(result).map(|base| &base.answers);
+        ErrorAnalysis {
+            name: result.adapter.clone(),
+            analysis: result.answers.analysis().clone(),
+            base: base.map(|base| base.analysis().clone()),
+            against: BASE.into(),
+            difference: base.and_then(|base| result.answers.difference(base, None)),
+            page: result.wrong.clone(),
+            listed: "wrong answers",
+            classes_max: CLASSES,
+        }
     }
 
     /// Returns the metrics of all models, which differ if they read the rows differently.
@@ -47,26 +119,34 @@ impl Evaluated {
 impl Show for Evaluated {
     fn table(&self, style: Style) -> String {
         let names = self.metrics();
-        let headings: Vec<String> = names.iter().map(|name| format!(">{name}")).collect();
+        let headings: Vec<String> =
+            names.iter().map(|name| format!(">{}", sanitize_line(name).to_uppercase())).collect();
         let columns = std::iter::once("adapter").chain(headings.iter().map(String::as_str));
         let mut table = Table::new(style, &columns.collect::<Vec<_>>());
-        for result in &self.results {
+        for result in self.all() {
             let cell = |name| result.get(name).map_or_else(|| "–".into(), |it| format!("{it:.4}"));
             let cells = names.iter().map(|name| cell(name).into());
-            table.row_of(std::iter::once(result.adapter.as_str().into()).chain(cells).collect());
+            table.row_of(
+                std::iter::once(sanitize_line(&result.adapter).into()).chain(cells).collect(),
+            );
         }
         let mut rows = Vec::from_iter(self.results.iter().map(|result| result.rows.to_string()));
         rows.dedup();
-        format!("{}\n{} rows", table.text("nothing measured"), rows.join(" and "))
+        let metrics = format!("{}\n{} rows", table.text("nothing measured"), rows.join(" and "));
+        let is_shown =
+            |it: &&Measured| it.has_verdicts() && (it.adapter != BASE || self.results.len() == 1);
+        let errors = self.results.iter().filter(is_shown).map(|it| self.errors_of(it).table(style));
+        Vec::from_iter(std::iter::once(metrics).chain(errors)).join("\n\n")
     }
 
     fn json(&self) -> Value {
-        let one = |Measured { adapter, rows, values }: &Measured| {
-            let mut result = json!({"adapter": adapter, "rows": rows});
-            for (name, value) in values {
-                result[name] = json!(value);
+        let one = |result: &Measured| {
+            let mut value = result.json();
+            if let Some(base) = self.base_of(result) {
+                value["base"] = base.json();
+                value["difference"] = json!(result.answers.difference(&base.answers, None));
             }
-            result
+            value
         };
         self.results.iter().map(one).collect()
     }

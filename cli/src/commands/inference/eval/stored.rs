@@ -1,0 +1,153 @@
+//! Stored answers: in a file, in the folder of a result, or with a job.
+
+use std::fs::File;
+use std::io::BufReader;
+use std::path::{Path, PathBuf};
+
+use fleetune_analysis::Answers;
+use fleetune_proto::Client;
+use fleetune_shared::{Artifact, ArtifactFile, JobRef, Weights};
+
+use crate::Failure;
+use crate::context::Context;
+use crate::fleet::{JobWeights, Selector};
+
+/// Name of the model without an adapter.
+pub(super) const BASE: &str = "base";
+const WHO_KEEPS: &str = "`fleetune eval` keeps answers, and so does a training with `eval_tasks` or \
+                         `predict_with_generate`";
+
+/// Answers of one model, with their file.
+pub(super) struct Stored {
+    path: PathBuf,
+    pub(super) answers: Answers,
+}
+
+/// Answers of a model and of its base.
+pub(super) struct Source {
+    pub(super) name: String,
+    pub(super) own: Stored,
+    pub(super) base: Option<Stored>,
+}
+
+fn open(path: &Path) -> Result<BufReader<File>, Failure> {
+    File::open(path).map(BufReader::new).map_err(|error| Failure::io(path, &error))
+}
+
+impl Stored {
+    fn read(path: &Path, adapter: Option<&str>) -> Result<Self, Failure> {
+        let answers = Answers::read(open(path)?, adapter).map_err(|it| Failure::io(path, &it))?;
+        Ok(Self { path: path.into(), answers })
+    }
+
+    pub(super) fn open(&self) -> Result<BufReader<File>, Failure> {
+        open(&self.path)
+    }
+
+    /// Returns the answers of another model in the same file, if it has them.
+    pub(super) fn of_adapter(&self, name: &str) -> Result<Option<Self>, Failure> {
+        let is_there = self.answers.adapters().iter().any(|it| it == name);
+        is_there.then(|| Self::read(&self.path, Some(name))).transpose()
+    }
+}
+
+impl Source {
+    /// Finds the answers that `name` stands for. Those of a job are downloaded to `scratch`.
+    pub(super) async fn find(
+        context: &Context,
+        name: &str,
+        scratch: &Path,
+    ) -> Result<Self, Failure> {
+        let path = Path::new(name);
+        let is_path = path.symlink_metadata().is_ok() || name.ends_with(".jsonl");
+        if path.is_dir() {
+            return Self::of_folder(name);
+        } else if is_path {
+            return Self::of_file(name);
+        }
+        let reference =
+            name.parse::<JobRef>().map_err(|error| Failure::usage(&error.to_string()))?;
+        let (client, selector) = (context.client()?, Selector::of_job(reference));
+        let weights = match selector.reference.weights() {
+            Some(_) => selector.weights(&client, None).await?,
+            None => JobWeights::of(&client, selector.resolve_one(&client).await?, None).await?,
+        };
+        weights.announce(&context.output);
+        let own = fetch(&client, weights.artifact.answers(), scratch).await?;
+        let own = Stored::read(&own.ok_or_else(|| missing(&weights))?, None)?;
+        let base = fetch(&client, weights.artifact.file(Artifact::BASE_ANSWERS), scratch).await?;
+        let base = base.map(|path| Stored::read(&path, None)).transpose()?;
+        Ok(Self { name: format!("job:{}", weights.job.id), own, base })
+    }
+
+    fn of_folder(name: &str) -> Result<Self, Failure> {
+        let read = |file: &str| {
+            let path = Path::new(name).join(file);
+            let is_there = path.try_exists().map_err(|error| Failure::io(&path, &error))?;
+            is_there.then(|| Stored::read(&path, None)).transpose()
+        };
+        let own = [Artifact::EVAL_ANSWERS, Artifact::ANSWERS]
+            .into_iter()
+            .find_map(|it| read(it).transpose());
+        let missing = || {
+            Failure::new("not_found", format!("{name}: the folder has no answers")).hint(WHO_KEEPS)
+        };
+        Ok(Self {
+            name: name.into(),
+            own: own.ok_or_else(missing)??,
+            base: read(Artifact::BASE_ANSWERS)?,
+        })
+    }
+
+    /// Takes the first model of a file that is not the base.
+    fn of_file(name: &str) -> Result<Self, Failure> {
+        let own = Stored::read(Path::new(name), None)?;
+        let adapter = own.answers.adapters().iter().min_by_key(|it| *it == BASE).cloned();
+        Self { name: name.into(), own, base: None }.with_adapter(adapter.as_deref())
+    }
+
+    /// Changes to one of the models in a file.
+    pub(super) fn with_adapter(self, name: Option<&str>) -> Result<Self, Failure> {
+        let Some(name) = name else { return Ok(self) };
+        let own = self.own.of_adapter(name)?.ok_or_else(|| {
+            Failure::usage(&match self.own.answers.adapters() {
+                [] => "--adapter needs a file that `fleetune eval` wrote without --job".into(),
+                names => format!("--adapter is `{name}`, expected `{}`", names.join("` or `")),
+            })
+        })?;
+        let base = if name == BASE { None } else { own.of_adapter(BASE)? };
+        Ok(Self { name: name.into(), own, base })
+    }
+}
+
+fn missing(JobWeights { job, artifact, .. }: &JobWeights) -> Failure {
+    let id = job.id;
+    let why = artifact
+        .file(Artifact::BASE_ANSWERS)
+        .map(|_| format!(": its weights of step {} were not evaluated", artifact.step));
+    let has_best = job.weights(Some(Weights::Best)).is_some_and(|it| it.answers().is_some());
+    let hint = match job.evaluations.last() {
+        Some(last) => format!("`fleetune answers {last}` shows those of its last evaluation job"),
+        None if has_best => format!("`fleetune answers {id}@best` shows those of its best weights"),
+        None if why.is_some() => format!("`fleetune eval --job {id} --data FILE` evaluates them"),
+        None => WHO_KEEPS.into(),
+    };
+    Failure::new("not_found", format!("job {id} has no answers{}", why.unwrap_or_default()))
+        .hint(hint)
+}
+
+/// Downloads a file, if there is one, into `folder`.
+pub(super) async fn fetch(
+    client: &Client,
+    file: Option<&ArtifactFile>,
+    folder: &Path,
+) -> Result<Option<PathBuf>, Failure> {
+    let Some(file) = file else { return Ok(None) };
+    let path = folder.join(file.name.as_str());
+    client.download(file.blob, file.bytes, &path, |_, _| {}).await?;
+    Ok(Some(path))
+}
+
+pub(super) fn scratch() -> Result<tempfile::TempDir, Failure> {
+    tempfile::tempdir().map_err(|error| Failure::io(&std::env::temp_dir(), &error))
+}
