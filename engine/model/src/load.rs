@@ -23,6 +23,7 @@ use crate::parameters::Parameters;
 use crate::trainable::Parameter;
 use crate::weights::quantize;
 use crate::weights::slabs::{Storage, rows_of};
+use crate::weights::source::is_classifier;
 use crate::weights::unread::Joined;
 use crate::weights::weight_files::WeightFiles;
 
@@ -56,7 +57,32 @@ impl Model {
         how: Option<Quantization>,
         ops: Arc<dyn Backend>,
     ) -> Result<Self> {
-        let files = WeightFiles::open(path)?;
+        Self::for_decoding(&WeightFiles::open(path)?, how, &ops)
+    }
+
+    /// Loads a model as [`Self::load_for_decoding`] does, and also takes a whole reward model.
+    ///
+    /// # Errors
+    /// As [`Self::load_for_decoding`].
+    pub fn load_for_serving(
+        path: &Path,
+        how: Option<Quantization>,
+        ops: Arc<dyn Backend>,
+    ) -> Result<Self> {
+        if !is_classifier(path)? {
+            return Self::load_for_decoding(path, how, ops);
+        }
+        let (files, score) = WeightFiles::open_with_score(path)?;
+        let mut model = Self::for_decoding(&files, how, &ops)?;
+        model.add_score_head(Some(score), 0)?;
+        Ok(model)
+    }
+
+    fn for_decoding(
+        files: &WeightFiles,
+        how: Option<Quantization>,
+        ops: &Arc<dyn Backend>,
+    ) -> Result<Self> {
         let as_stored = Quantization::AsStored { bfloat16: ops.activations() == DType::BF16 };
         let weight = |module: &ModuleSpec, name: &str| {
             let is_table = module.role == ModuleRole::Table;
@@ -64,7 +90,7 @@ impl Model {
             let mapped = if maps { files.mapped(name)? } else { None };
             let weight = match mapped.filter(|_| ops.device().is_cpu()) {
                 Some(matrix) => Weight::Quantized(matrix),
-                None => quantize::read_tensor(&files, module, name, how.unwrap_or(as_stored))?,
+                None => quantize::read_tensor(files, module, name, how.unwrap_or(as_stored))?,
             };
             if is_table { Ok(weight) } else { ops.decoding().repack(ops.on_device(&weight)?) }
         };

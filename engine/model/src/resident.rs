@@ -3,12 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use fleetune_compute::quant::Weight;
-use fleetune_compute::tensor::{DType, Device};
+use fleetune_compute::tensor::{DType, Device, Tensor};
 
 use crate::adapter::set::AdapterSet;
 use crate::adapter::{Adapter, AdapterParts, Layer};
 use crate::base::{InitialLora, ModuleId};
 use crate::parameters::Weights;
+use crate::score::check_score;
 use crate::terms::{Terms, bytes};
 use crate::weights::source::HEAD;
 use crate::weights::stored::Stored;
@@ -20,6 +21,8 @@ pub struct ResidentAdapter {
     /// Unique in the process, so that cached keys are found only by the adapter that computed them.
     pub(crate) id: u64,
     pub(crate) terms: Terms,
+    /// Weight of a reward model's score, on the host.
+    pub(crate) score: Option<Vec<f32>>,
     vocab_size: usize,
 }
 
@@ -33,6 +36,22 @@ impl ResidentAdapter {
         Self::of(model, &model.detached(adapter)?)
     }
 
+    /// Prepares `adapter` as [`Self::new`] does, and also takes that of a reward model.
+    ///
+    /// # Errors
+    /// As [`Self::new`].
+    pub fn with_any_head(model: &Model, mut adapter: Adapter) -> Result<Self> {
+        let Some(score) = adapter.take_score() else { return Self::new(model, adapter) };
+        check_score(&score, model.spec())?;
+        Ok(Self { score: Some(on_host(&score)?), ..Self::new(model, adapter)? })
+    }
+
+    /// Returns whether it scores texts, with its own head or that of its base.
+    #[must_use]
+    pub fn has_score_head(&self) -> bool {
+        self.score.is_some()
+    }
+
     /// Prepares the present values of `set`.
     pub(crate) fn of(model: &Model, set: &AdapterSet) -> Result<Self> {
         static CREATED: AtomicU64 = AtomicU64::new(0);
@@ -44,6 +63,13 @@ impl ResidentAdapter {
         Ok(Self {
             id: CREATED.fetch_add(1, Ordering::Relaxed),
             terms: Terms::of(model.ops.as_ref(), base, set)?,
+            score: model
+                .parameters
+                .adapter
+                .score
+                .as_ref()
+                .map(|it| on_host(&it.value))
+                .transpose()?,
             vocab_size: Weights { base, adapter: Some(set) }.vocab_size(),
         })
     }
@@ -98,6 +124,10 @@ impl ResidentAdapter {
     pub fn vocab_size(&self) -> usize {
         self.vocab_size
     }
+}
+
+fn on_host(weight: &Tensor) -> Result<Vec<f32>> {
+    Ok(weight.to_device(&Device::Cpu)?.to_dtype(DType::F32)?.flatten_all()?.to_vec1()?)
 }
 
 impl Model {

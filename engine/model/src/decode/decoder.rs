@@ -7,11 +7,11 @@ use fleetune_compute::ops::sampling::Samples;
 use fleetune_spec::model_spec::Mixer;
 use fleetune_spec::{DecodeLimits, ModelSpec, RopeScaling};
 
-use super::answer::{Answer, Next};
+use super::answer::{Answer, Next, not_finite};
 use super::cache::PagedCache;
 use super::pass::Run;
-use super::queue::{Planned, Queue, SequenceId, Shape};
-use super::request::{Event, Request};
+use super::queue::{Owner, Planned, Queue, SequenceId, Shape};
+use super::request::{End, Event, Request};
 use super::slots::Slots;
 use crate::resident::ResidentAdapter;
 use crate::{EngineError, Model, Result};
@@ -47,6 +47,8 @@ pub struct Decoder {
     answers: BTreeMap<SequenceId, Answer>,
     /// The adapter that is attached to the model; usually empty.
     attached: ResidentAdapter,
+    /// Scores of the latest pass.
+    scores: BTreeMap<SequenceId, f32>,
     totals: Stats,
 }
 
@@ -82,6 +84,7 @@ impl Decoder {
             slots: Slots::default(),
             answers: BTreeMap::new(),
             attached: model.attached()?,
+            scores: BTreeMap::new(),
             totals: Stats::default(),
         })
     }
@@ -101,14 +104,28 @@ impl Decoder {
     ///
     /// # Errors
     /// As [`Request::check`].
-    pub fn submit(&mut self, model: &Model, mut request: Request) -> Result<SequenceId> {
+    pub fn submit(&mut self, model: &Model, request: Request) -> Result<SequenceId> {
+        self.submit_for(None, model, request)
+    }
+
+    /// Queues a request that an `owner` waits for. Owners share the passes, and their short prompts
+    /// overtake long ones.
+    ///
+    /// # Errors
+    /// As [`Request::check`].
+    pub fn submit_for(
+        &mut self,
+        owner: Option<Owner>,
+        model: &Model,
+        mut request: Request,
+    ) -> Result<SequenceId> {
         request.check(model, &self.limits)?;
         let prompt = std::mem::take(&mut request.prompt);
         let tokens = prompt.len();
         request.max_new_tokens = request.max_new_tokens.min(self.limits.context_tokens - tokens);
         let adapter = request.adapter.as_deref().unwrap_or(&self.attached).id;
         let shares = request.prompt_logprobs.is_none();
-        let id = self.queue.submit(prompt, (adapter, request.cache_salt), shares);
+        let id = self.queue.submit(prompt, (adapter, request.cache_salt), shares, owner);
         self.answers.insert(id, Answer::new(request, tokens));
         Ok(id)
     }
@@ -117,6 +134,13 @@ impl Decoder {
     pub fn cancel(&mut self, id: SequenceId) {
         self.queue.remove(id);
         self.answers.remove(&id);
+    }
+
+    /// Returns the score of a prompt that ended in the latest pass, if its model or adapter is a reward
+    /// model and its request asked for no tokens and no log-probabilities.
+    #[must_use]
+    pub fn score(&self, id: SequenceId) -> Option<f32> {
+        self.scores.get(&id).copied()
     }
 
     /// Returns whether all requests have ended.
@@ -170,6 +194,7 @@ impl Decoder {
     /// Runs one pass and returns its events. If the pass fails, so do all answers in it; the decoder
     /// stays usable.
     pub fn step(&mut self, model: &Model) -> Vec<(SequenceId, Event)> {
+        self.scores.clear();
         let plan = self.queue.plan();
         let mut events = self.start(&plan);
         match self.pass(model, &plan, &mut events) {
@@ -237,19 +262,24 @@ impl Decoder {
         let mut runs = Vec::with_capacity(plan.len());
         for ((Planned { id, positions }, adapter), slot) in plan.iter().zip(&adapters).zip(own) {
             let sequence = queue.get(*id);
+            let (adapter, request) = (adapter.as_deref().unwrap_or(attached), &answers[id].request);
+            let is_scored = adapter.has_score_head()
+                && request.max_new_tokens == 0
+                && request.prompt_logprobs.is_none();
+            let logits = answers[id].wanted(positions, sequence.tokens.len()).len();
             runs.push(Run {
                 text: &sequence.tokens[..positions.end],
                 slot,
                 position: positions.start,
                 length: sequence.tokens.len(),
                 blocks: &sequence.blocks,
-                adapter: adapter.as_deref().unwrap_or(attached),
-                logits: answers[id].wanted(positions, sequence.tokens.len()).len(),
+                adapter,
+                logits: if is_scored { 0 } else { logits },
             });
         }
         let tokens = |run: usize| &queue.get(plan[run].id).tokens;
         let (mut samples, mut places) = (Vec::new(), Vec::new());
-        model.decode(&runs, cache, limits.sequences, |logits, rows| {
+        let scores = model.decode(&runs, cache, limits.sequences, |logits, rows| {
             for (row, &(run, position)) in rows.iter().enumerate() {
                 if let Some(answer) = answers.get_mut(&plan[run].id) {
                     answer.prepare(tokens(run), position, (logits, row))?;
@@ -267,6 +297,14 @@ impl Decoder {
             if let (Ok(_), Some(answer)) = (&outcomes[run], answers.get_mut(&id)) {
                 let emit = &mut |event| events.push((id, event));
                 outcomes[run] = answer.take(tokens(run).len(), position, outcome, emit);
+            }
+        }
+        for (run, score) in scores {
+            if score.is_finite() {
+                self.scores.insert(plan[run].id, score);
+                outcomes[run] = Ok(Next::End(End::Length));
+            } else {
+                outcomes[run] = Err(not_finite(tokens(run).len()));
             }
         }
         self.totals.passes += 1;

@@ -21,7 +21,7 @@ pub(crate) mod sampling;
 mod slots;
 
 pub use decoder::{Decoder, Stats};
-pub use queue::SequenceId;
+pub use queue::{Owner, SequenceId};
 pub use request::{Constraint, End, Event, Request, Token};
 pub use sampling::Sampling;
 

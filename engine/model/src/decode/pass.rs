@@ -2,6 +2,7 @@
 
 use fleetune_compute::ops::{PagedSpan, StateSpan};
 use fleetune_compute::tensor::Tensor;
+use fleetune_compute::tensor::slices::view;
 
 use super::cache::PagedCache;
 use crate::batch::{Batch, DecodeContext};
@@ -37,13 +38,15 @@ impl Model {
     /// Computes `runs`, in which those of one adapter should be neighbours, and writes their keys,
     /// values and states to `cache`. Calls `each` with logits (`[rows, V]`, on the device) and the
     /// run and position of each row, in order. Logits exist for `rows_max` positions at a time.
+    ///
+    /// Returns the index and score of each run of a reward model that ends its sequence without logits.
     pub(crate) fn decode(
         &self,
         runs: &[Run<'_>],
         cache: &PagedCache,
         rows_max: usize,
         mut each: impl FnMut(&Tensor, &[(usize, usize)]) -> Result<()>,
-    ) -> Result<()> {
+    ) -> Result<Vec<(usize, f32)>> {
         let (mut spans, mut wanted, mut ids) = (Vec::new(), Vec::new(), Vec::new());
         for (number, run) in runs.iter().enumerate() {
             let rows = ids.len()..ids.len() + run.ids().len();
@@ -91,6 +94,16 @@ impl Model {
                 each(logits, &Vec::from_iter(places.by_ref().take(logits.dim(0)?)))?;
             }
         }
-        Ok(())
+        let mut scores = Vec::new();
+        for (number, (run, span)) in runs.iter().zip(&pass.spans).enumerate() {
+            let is_due = run.logits == 0 && run.text.len() == run.length;
+            let Some(weight) = run.adapter.score.as_ref().filter(|_| is_due) else { continue };
+            let batch = Batch::new(ops, base, [(1, &run.adapter.terms)].into_iter());
+            let normed = self.norm.decode(&batch, &ops.gather(&x, &[span.rows.end as u32 - 1])?)?;
+            let product = |(a, b): (&f32, &f32)| f64::from(*a) * f64::from(*b);
+            scores
+                .push((number, view(&normed)?.iter().zip(weight).map(product).sum::<f64>() as f32));
+        }
+        Ok(scores)
     }
 }

@@ -93,20 +93,23 @@ pub fn head_warning(path: &Path, spec: &ModelSpec) -> Result<Option<String>> {
 /// # Errors
 /// [`EngineError::input`] if it is one, and as [`spec_of`].
 pub fn refuse_classifier(path: &Path) -> Result<()> {
-    let Layout::Folder { config, .. } = Layout::of(path)? else { return Ok(()) };
+    if is_classifier(path)? { Err(whole_reward_model(path)) } else { Ok(()) }
+}
+
+/// Returns whether the configuration of a model is that of a whole reward model.
+pub(crate) fn is_classifier(path: &Path) -> Result<bool> {
+    let Layout::Folder { config, .. } = Layout::of(path)? else { return Ok(false) };
     // Other mistakes of the file are left to `spec_of`.
     let keys = read_config(&config, |text| Ok(serde_json::from_str::<serde_json::Value>(text)))?;
-    match keys.unwrap_or_default()["architectures"][0].as_str() {
-        Some(class) if class.ends_with("ForSequenceClassification") => {
-            Err(whole_reward_model(path))
-        }
-        _ => Ok(()),
-    }
+    let keys = keys.unwrap_or_default();
+    Ok(keys["architectures"][0]
+        .as_str()
+        .is_some_and(|it| it.ends_with("ForSequenceClassification")))
 }
 
 pub(super) fn whole_reward_model(path: &Path) -> EngineError {
-    let why = "is a whole reward model, which scores texts and writes none; name its base and its \
-               adapter, or load it in transformers";
+    let why = "is a whole reward model, which scores texts and writes none; name it under \
+               `rewards`, serve it, or name its base and its adapter";
     invalid_file(path, why)
 }
 

@@ -1,11 +1,14 @@
 //! Choice of the tokens of the next pass (continuous batching). Pure: no model and no clock.
 //!
-//! 1. Every running answer gets its next token. If blocks run out, the youngest gives up its own
-//!    and is computed again later.
+//! 1. Every running answer gets its next token. If blocks run out, the youngest answer of the owner
+//!    with the most gives up its own and is computed again later.
 //! 2. Prompts get the rest of the pass, in chunks.
-//! 3. Waiting requests enter within the token budget, those of the adapter with the fewest tokens served
-//!    first (virtual token counters, arXiv 2401.00588).
+//! 3. Waiting requests enter within the token budget: first those of the owner with the fewest
+//!    places, then with the fewest tokens served (virtual token counters, arXiv 2401.00588). One that
+//!    has waited for long takes the place of an owner with more.
+//! 4. Short prompts overtake long ones, and get up to half of the tokens for prompts.
 
+mod owners;
 mod sequence;
 #[cfg(test)]
 mod tests;
@@ -15,8 +18,13 @@ use std::ops::Range;
 
 use fleetune_spec::{DecodeLimits, KV_BLOCK_TOKENS};
 
-use self::sequence::Sequence;
+use self::owners::Holdings;
+pub use self::owners::Owner;
+use self::sequence::{Sequence, Turn};
 use super::blocks::BlockPool;
+
+/// Passes that a request waits for a place to become free. Taking one may cost a recomputation.
+const PATIENCE: u64 = 16;
 
 /// Number of a request in its decoder. Later requests have larger numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -40,7 +48,7 @@ pub(super) struct Planned {
     pub(super) positions: Range<usize>,
 }
 
-/// The sequences of one adapter.
+/// The sequences of one owner.
 #[derive(Debug, Default)]
 struct Group {
     /// Tokens of prompts plus twice the generated tokens.
@@ -55,7 +63,8 @@ enum Entry {
     Entered,
     /// A running sequence computes its next block.
     Later,
-    NoBlocks,
+    /// No place is free, or too few blocks.
+    NoRoom,
 }
 
 #[derive(Debug)]
@@ -66,7 +75,8 @@ pub(super) struct Queue {
     sequences: BTreeMap<SequenceId, Sequence>,
     /// In the order in which they entered.
     running: Vec<SequenceId>,
-    groups: BTreeMap<u64, Group>,
+    groups: BTreeMap<Owner, Group>,
+    passes: u64,
     submitted: u64,
     pub(super) preemptions: u64,
 }
@@ -75,27 +85,42 @@ impl Queue {
     pub(super) fn new(limits: DecodeLimits, shape: Shape) -> Self {
         let (sequences, running, groups) = Default::default();
         let pool = BlockPool::new(limits.cache_blocks());
-        Self { pool, limits, shape, sequences, running, groups, submitted: 0, preemptions: 0 }
+        Self {
+            pool,
+            limits,
+            shape,
+            sequences,
+            running,
+            groups,
+            passes: 0,
+            submitted: 0,
+            preemptions: 0,
+        }
     }
 
     /// Adds a prompt that is not empty and fits the context. Unless it `shares` blocks, all its
-    /// tokens are computed.
+    /// tokens are computed. Without an owner it is part of a batch, which its adapter owns.
     pub(super) fn submit(
         &mut self,
         prompt: Vec<u32>,
         (adapter, salt): (u64, u64),
         shares: bool,
+        owner: Option<Owner>,
     ) -> SequenceId {
         self.submitted += 1;
         let id = SequenceId(self.submitted);
         let long_rope = self.is_long(prompt.len());
         let shares = shares && !self.shape.recurrent;
-        let mut sequence = Sequence::new(prompt, (adapter, salt), self.shape.window, shares);
+        let may_overtake = owner.is_some();
+        let owner = owner.unwrap_or(Owner { caller: 0, client: adapter });
+        let turn =
+            Turn { owner, since: self.passes, may_overtake, has_overtaken: false, overtaken: 0 };
+        let mut sequence = Sequence::new(prompt, (adapter, salt), self.shape.window, shares, turn);
         sequence.name_blocks(long_rope);
         self.sequences.insert(id, sequence);
-        // An adapter gains no credit while it has no request.
+        // An owner gains no credit while it has no request.
         let served = self.groups.values().map(|group| group.served).min().unwrap_or(0);
-        let group = self.groups.entry(adapter).or_insert(Group { served, ..Group::default() });
+        let group = self.groups.entry(owner).or_insert(Group { served, ..Group::default() });
         group.waiting.push_back(id);
         group.sequences += 1;
         id
@@ -106,11 +131,11 @@ impl Queue {
         let Some(mut sequence) = self.sequences.remove(&id) else { return };
         sequence.release(&mut self.pool);
         self.running.retain(|other| *other != id);
-        let group = self.group(sequence.adapter);
+        let group = self.group(sequence.turn.owner);
         group.waiting.retain(|other| *other != id);
         group.sequences -= 1;
         if group.sequences == 0 {
-            self.groups.remove(&sequence.adapter);
+            self.groups.remove(&sequence.turn.owner);
         }
     }
 
@@ -131,25 +156,39 @@ impl Queue {
     /// Returns the tokens of the next pass, sorted by adapter, and allocates their blocks. It is
     /// empty only if the queue is.
     pub(super) fn plan(&mut self) -> Vec<Planned> {
+        self.passes += 1;
         let preemptions = self.preemptions;
         self.allocate_for_running();
         let pending: usize = self.running.iter().map(|id| self.get(*id).pending()).sum();
         if self.preemptions == preemptions || self.running.is_empty() {
             self.admit(self.limits.batch_tokens.saturating_sub(pending));
+            while self.overtake().is_some() {}
         }
-        let mut order = self.running.clone();
-        order.sort_by_key(|id| self.get(*id).pending() > 1);
-        let (mut plan, mut budget) = (Vec::new(), self.limits.batch_tokens);
-        for id in order {
-            let sequence = self.get(id);
-            let count = sequence.pending().min(budget);
-            budget -= count;
-            if count > 0 {
-                plan.push(Planned { id, positions: sequence.computed..sequence.computed + count });
-            }
-        }
+        let mut plan = self.divide();
         plan.sort_by_key(|planned| self.get(planned.id).adapter);
         plan
+    }
+
+    /// Divides the tokens of a pass among the running sequences.
+    fn divide(&self) -> Vec<Planned> {
+        let mut parts: Vec<_> = self.running.iter().map(|id| (*id, self.get(*id), 0)).collect();
+        parts.sort_by_key(|(_, sequence, _)| sequence.pending() > 1);
+        let answers = parts.partition_point(|(_, sequence, _)| sequence.pending() <= 1);
+        let mut budget = self.limits.batch_tokens;
+        let mut half = budget.saturating_sub(answers) / 2;
+        let mut short: Vec<_> =
+            parts[answers..].iter_mut().filter(|(_, it, _)| it.turn.has_overtaken).collect();
+        short.sort_by_key(|(_, sequence, _)| sequence.pending());
+        for (_, sequence, count) in short {
+            *count = sequence.pending().min(half);
+            (half, budget) = (half - *count, budget - *count);
+        }
+        let planned = |(id, sequence, count): (SequenceId, &Sequence, usize)| {
+            let more = (sequence.pending() - count).min(budget);
+            budget -= more;
+            Planned { id, positions: sequence.computed..sequence.computed + count + more }
+        };
+        parts.into_iter().map(planned).filter(|it| !it.positions.is_empty()).collect()
     }
 
     /// Notes that a pass computed the tokens of `planned`.
@@ -170,67 +209,127 @@ impl Queue {
             sequence.release(&mut self.pool);
         }
         sequence.name_blocks(long_rope);
-        let adapter = sequence.adapter;
-        self.group(adapter).served += 2;
+        let owner = sequence.turn.owner;
+        self.group(owner).served += 2;
     }
 
     fn is_long(&self, tokens: usize) -> bool {
         self.shape.short_rope_tokens.is_some_and(|short| tokens > short)
     }
 
-    fn group(&mut self, adapter: u64) -> &mut Group {
-        self.groups.entry(adapter).or_default()
+    fn group(&mut self, owner: Owner) -> &mut Group {
+        self.groups.entry(owner).or_default()
     }
 
-    /// Gives each running sequence the blocks for its tokens, the oldest first, at the cost of the
-    /// youngest.
+    fn holdings(&self) -> Holdings {
+        Holdings::count(self.running.iter().map(|id| self.get(*id).turn.owner))
+    }
+
+    /// Gives each running sequence the blocks for its tokens, the oldest first.
     fn allocate_for_running(&mut self) {
         let mut done = 0;
         while let Some(sequence) = self.running.get(done).and_then(|id| self.sequences.get_mut(id))
         {
             if sequence.allocate(&mut self.pool) {
                 done += 1;
-            } else {
-                self.preempt_youngest();
+            } else if let Some(at) = self.preempt(None) {
+                done -= usize::from(at < done);
             }
         }
     }
 
-    fn preempt_youngest(&mut self) {
-        let Some(id) = self.running.pop() else { return };
-        let Some(sequence) = self.sequences.get_mut(&id) else { return };
+    /// Lets the youngest sequence of the owner with the most places wait again; for a `taker`, only
+    /// if that evens the shares. Returns the index that it had among the running ones.
+    fn preempt(&mut self, taker: Option<Owner>) -> Option<usize> {
+        let held = self.holdings();
+        let owners = self.running.iter().map(|id| self.get(*id).turn.owner).enumerate();
+        let givers = owners.filter(|(_, it)| taker.is_none_or(|taker| held.evens(*it, taker)));
+        let (at, owner) = givers.max_by_key(|(at, owner)| (held.of(*owner), *at))?;
+        let id = self.running.remove(at);
+        let sequence = self.sequences.get_mut(&id)?;
         sequence.release(&mut self.pool);
-        let adapter = sequence.adapter;
-        self.group(adapter).waiting.push_front(id);
+        let turn = &mut sequence.turn;
+        (turn.since, turn.may_overtake, turn.has_overtaken) = (self.passes, false, false);
+        self.group(owner).waiting.push_front(id);
         self.preemptions += 1;
+        Some(at)
     }
 
-    /// Lets waiting sequences enter until they fill `budget` tokens of the pass.
+    /// Returns the waiting sequence whose turn it is.
+    fn next(&self, skipped: &BTreeSet<Owner>) -> Option<SequenceId> {
+        if self.running.len() == self.sequences.len() {
+            return None;
+        }
+        let held = self.holdings();
+        let groups = self.groups.iter().filter(|(owner, _)| !skipped.contains(*owner));
+        let first = groups.filter_map(|(owner, group)| {
+            let id = *group.waiting.front()?;
+            let takes_place = self.is_overdue(id) && held.owes(*owner);
+            Some((!takes_place, held.of(*owner), group.served, id))
+        });
+        Some(first.min()?.3)
+    }
+
+    fn is_overdue(&self, id: SequenceId) -> bool {
+        self.passes - self.get(id).turn.since > PATIENCE
+    }
+
+    /// Lets waiting sequences enter in turn until they fill `budget` tokens of the pass.
     fn admit(&mut self, mut budget: usize) {
         let mut later = BTreeSet::new();
-        while budget > 0 && self.running.len() < self.limits.sequences {
-            let groups = self.groups.iter().filter(|(adapter, _)| !later.contains(*adapter));
-            let first =
-                groups.filter_map(|(_, group)| Some((group.served, *group.waiting.front()?)));
-            let Some((_, id)) = first.min() else { return };
-            let adapter = self.get(id).adapter;
-            match self.enter(id) {
-                // Nobody overtakes, or a long prompt could wait for ever.
-                Entry::NoBlocks => return,
-                Entry::Later => drop(later.insert(adapter)),
-                Entry::Entered => {
-                    let pending = self.get(id).pending();
-                    budget = budget.saturating_sub(pending);
-                    let group = self.group(adapter);
-                    group.served += pending as u64;
-                    group.waiting.pop_front();
-                    self.running.push(id);
-                }
+        while let Some(id) = self.next(&later) {
+            let owner = self.get(id).turn.owner;
+            // Answers alone may fill small passes. They then have no place left either.
+            if budget == 0 && self.running.iter().any(|id| self.get(*id).pending() > 1) {
+                return;
+            }
+            let mut entry = if budget == 0 { Entry::NoRoom } else { self.enter(id) };
+            while matches!(entry, Entry::NoRoom)
+                && self.is_overdue(id)
+                && self.preempt(Some(owner)).is_some()
+            {
+                entry = self.enter(id);
+            }
+            match entry {
+                Entry::NoRoom => return,
+                Entry::Later => drop(later.insert(owner)),
+                Entry::Entered => budget = budget.saturating_sub(self.get(id).pending()),
             }
         }
+    }
+
+    /// Lets one prompt enter that has at most half of the tokens of each long one before it, if there
+    /// is such a prompt. The next in turn is overtaken once for each place at most.
+    fn overtake(&mut self) -> Option<()> {
+        let DecodeLimits { batch_tokens, sequences, .. } = self.limits;
+        let prompts = self.running.iter().map(|id| self.get(*id).pending()).filter(|it| *it > 1);
+        let (long, short): (Vec<_>, Vec<_>) = prompts.partition(|it| *it > batch_tokens / 2);
+        if self.running.len() >= sequences.min(batch_tokens)
+            || short.iter().sum::<usize>() >= batch_tokens / 2
+        {
+            return None;
+        }
+        let next = self.next(&BTreeSet::new())?;
+        let limit = long.into_iter().min().unwrap_or(self.get(next).tokens.len()) / 2;
+        let waiting = self.sequences.iter().filter(|(_, it)| it.turn.may_overtake);
+        let shortest = waiting.min_by_key(|(_, it)| it.tokens.len()).map(|(id, _)| *id);
+        let shortest = shortest.filter(|_| self.get(next).turn.overtaken < sequences);
+        let id = [next].into_iter().chain(shortest).find(|id| {
+            let sequence = self.get(*id);
+            let cached = || sequence.find_cached(&self.pool).0.end * KV_BLOCK_TOKENS;
+            sequence.turn.may_overtake
+                && sequence.tokens.len() - cached() <= limit
+                && matches!(self.enter(*id), Entry::Entered)
+        })?;
+        self.sequences.get_mut(&id)?.turn.has_overtaken = true;
+        self.sequences.get_mut(&next)?.turn.overtaken += usize::from(id != next);
+        Some(())
     }
 
     fn enter(&mut self, id: SequenceId) -> Entry {
+        if self.running.len() >= self.limits.sequences {
+            return Entry::NoRoom;
+        }
         let sequence = self.get(id);
         let (places, cached) = sequence.find_cached(&self.pool);
         if self.running.iter().any(|other| sequence.can_wait_for(self.get(*other), places.end)) {
@@ -240,11 +339,16 @@ impl Queue {
         let new = sequence.tokens.len().div_ceil(KV_BLOCK_TOKENS) - places.end;
         // One spare block for each running answer, so that entering causes no preemption at once.
         if revived + new + self.running.len() > self.pool.available() {
-            return Entry::NoBlocks;
+            return Entry::NoRoom;
         }
         if let Some(sequence) = self.sequences.get_mut(&id) {
             sequence.begin(&mut self.pool, (places, cached));
             sequence.allocate(&mut self.pool);
+            sequence.turn.may_overtake = false;
+            let group = self.groups.entry(sequence.turn.owner).or_default();
+            group.served += sequence.pending() as u64;
+            group.waiting.retain(|other| *other != id);
+            self.running.push(id);
         }
         Entry::Entered
     }

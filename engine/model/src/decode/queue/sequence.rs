@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use fleetune_spec::KV_BLOCK_TOKENS as BLOCK;
 
+use super::owners::Owner;
 use crate::decode::blocks::{BlockPool, Prefix};
 
 /// Entry of a block table for a block that the window has left behind.
@@ -15,7 +16,8 @@ pub(in crate::decode) struct Sequence {
     pub(in crate::decode) tokens: Vec<u32>,
     /// Block of every [`BLOCK`] tokens; empty while the sequence waits.
     pub(in crate::decode) blocks: Vec<u32>,
-    /// Identity of its adapter, which is the unit of fairness too.
+    pub(super) turn: Turn,
+    /// Identity of its adapter.
     pub(super) adapter: u64,
     /// It shares blocks only with sequences of the same salt.
     salt: u64,
@@ -31,17 +33,32 @@ pub(in crate::decode) struct Sequence {
     window: Option<usize>,
 }
 
+/// Standing of a sequence among the others.
+#[derive(Debug)]
+pub(super) struct Turn {
+    pub(super) owner: Owner,
+    /// Pass at which it last began to wait.
+    pub(super) since: u64,
+    /// Whether it may enter out of turn. In a batch, that would gain nothing.
+    pub(super) may_overtake: bool,
+    pub(super) has_overtaken: bool,
+    /// Number of sequences that entered while it was the next.
+    pub(super) overtaken: usize,
+}
+
 impl Sequence {
     pub(super) fn new(
         tokens: Vec<u32>,
         (adapter, salt): (u64, u64),
         window: Option<usize>,
         shares: bool,
+        turn: Turn,
     ) -> Self {
         let (blocks, prefixes) = Default::default();
         Self {
             tokens,
             blocks,
+            turn,
             adapter,
             salt,
             computed: 0,

@@ -29,9 +29,9 @@ fn pass(queue: &mut Queue) -> (Vec<Planned>, Vec<SequenceId>) {
 #[test]
 fn a_long_prompt_does_not_hold_up_running_answers() {
     let mut queue = queue(20, 10, 4, Shape::default());
-    let short = queue.submit(vec![1; 3], (0, 0), true);
+    let short = queue.submit(vec![1; 3], (0, 0), true, None);
     pass(&mut queue);
-    let long = queue.submit(vec![2; 20], (0, 0), true);
+    let long = queue.submit(vec![2; 20], (0, 0), true, None);
     for (own, other) in [(3..4, 0..9), (4..5, 9..18), (5..6, 18..20)] {
         queue.push(short, 7);
         let expected =
@@ -44,7 +44,7 @@ fn a_long_prompt_does_not_hold_up_running_answers() {
 fn choices_compute_their_prompt_once_and_other_adapters_do_not_share_it() {
     let mut queue = queue(40, 500, 8, Shape::default());
     let [first, second, other] =
-        [1, 1, 2].map(|adapter| queue.submit(vec![5; 70], (adapter, 0), true));
+        [1, 1, 2].map(|adapter| queue.submit(vec![5; 70], (adapter, 0), true, None));
     let whole = |id| Planned { id, positions: 0..70 };
     assert_eq!(pass(&mut queue).0, [whole(first), whole(other)]);
     [first, other].into_iter().for_each(|id| queue.push(id, 1));
@@ -56,12 +56,12 @@ fn choices_compute_their_prompt_once_and_other_adapters_do_not_share_it() {
 fn a_rare_adapter_waits_for_one_round_and_not_for_the_popular_ones() {
     let mut queue = queue(100, 64, 2, Shape::default());
     for number in 0..200 {
-        queue.submit(vec![number; 4], (u64::from(number % 2), 0), true);
+        queue.submit(vec![number; 4], (u64::from(number % 2), 0), true, None);
     }
     let mut rare = None;
     for round in 0..100 {
         if round == 50 {
-            rare = Some(queue.submit(vec![9; 4], (2, 0), true));
+            rare = Some(queue.submit(vec![9; 4], (2, 0), true, None));
         }
         for id in pass(&mut queue).1 {
             if Some(id) == rare {
@@ -77,7 +77,7 @@ fn a_rare_adapter_waits_for_one_round_and_not_for_the_popular_ones() {
 #[test]
 fn a_window_keeps_few_blocks_and_the_next_turn_continues_from_them() {
     let mut queue = queue(100, 64, 1, Shape { window: Some(20), ..Shape::default() });
-    let id = queue.submit(vec![1], (0, 0), true);
+    let id = queue.submit(vec![1], (0, 0), true, None);
     for token in 0..500 {
         pass(&mut queue);
         queue.push(id, token);
@@ -85,7 +85,7 @@ fn a_window_keeps_few_blocks_and_the_next_turn_continues_from_them() {
     assert_eq!(queue.pool.capacity(), 4);
     let tokens = queue.get(id).tokens.clone();
     queue.remove(id);
-    let id = queue.submit(tokens, (0, 0), true);
+    let id = queue.submit(tokens, (0, 0), true, None);
     assert_eq!(queue.plan(), [Planned { id, positions: 496..501 }]);
 }
 
@@ -105,7 +105,9 @@ fn every_token_reads_its_own_keys_and_no_block_is_lost() {
             if round < 300 && rng.random_bool(0.1) {
                 let length = rng.random_range(1..60);
                 let prompt = (0..length).map(|_| u32::from(rng.random_bool(0.02))).collect();
-                let id = queue.submit(prompt, (rng.random_range(0..2), 0), rng.random_bool(0.9));
+                let [caller, client, adapter] = [(); 3].map(|()| rng.random_range(0..2));
+                let owner = (seed % 5 > 0).then_some(Owner { caller, client });
+                let id = queue.submit(prompt, (adapter, 0), rng.random_bool(0.9), owner);
                 lengths.insert(id, length + rng.random_range(0..50));
             }
             if let Some(id) = lengths.keys().next().copied().filter(|_| rng.random_bool(0.01)) {
@@ -164,7 +166,7 @@ fn a_server_on_24_gib_decodes_64_long_answers_at_once() {
         let shape = Shape { recurrent: model.is_recurrent(), ..Shape::default() };
         let (mut queue, mut passes, mut fullest) = (Queue::new(limits, shape), 0, 0);
         for token in 0..64 {
-            queue.submit(vec![token; 768], (0, 0), true);
+            queue.submit(vec![token; 768], (0, 0), true, None);
         }
         while queue.counts() != (0, 0) {
             let ready = pass(&mut queue).1;
@@ -179,5 +181,57 @@ fn a_server_on_24_gib_decodes_64_long_answers_at_once() {
         eprintln!("{name}: {passes} passes with {limits:?}");
         assert!(passes < 400, "{name}");
         assert_eq!((fullest, queue.preemptions), (64, 0), "{name}");
+    }
+}
+
+fn ask(queue: &mut Queue, prompt: Vec<u32>, [caller, client]: [u64; 2]) -> SequenceId {
+    queue.submit(prompt, (0, 0), true, Some(Owner { caller, client }))
+}
+
+#[test]
+fn short_prompts_overtake_long_ones_in_full_passes_and_starve_none() {
+    // The second long prompt waits for blocks, and a short one arrives before each pass.
+    let mut queue = queue(100, 64, 8, Shape::default());
+    let mut long = Vec::from([1, 2].map(|token| ask(&mut queue, vec![token; 1280], [0, 0])));
+    for round in 0..2 * 2 * 1280 / 64 {
+        let short = ask(&mut queue, vec![3 + round; 30], [0, 0]);
+        let (plan, ready) = pass(&mut queue);
+        if round < 8 {
+            assert_eq!(ready, [short]);
+            assert_eq!(plan.iter().map(|it| it.positions.len()).sum::<usize>(), 64);
+        }
+        long.retain(|id| !ready.contains(id));
+        ready.into_iter().for_each(|id| queue.remove(id));
+    }
+    assert_eq!((long, queue.preemptions), (Vec::new(), 0));
+}
+
+#[test]
+fn the_next_turn_of_a_cached_chat_counts_as_short() {
+    let mut queue = queue(200, 64, 8, Shape::default());
+    queue.pool.grow(usize::MAX);
+    let first = ask(&mut queue, vec![1; 640], [1, 0]);
+    while pass(&mut queue).1.is_empty() {}
+    queue.remove(first);
+    ask(&mut queue, vec![2; 600], [0, 0]);
+    let second = ask(&mut queue, vec![1; 650], [1, 0]);
+    assert_eq!(pass(&mut queue).1, [second]);
+}
+
+#[test]
+fn endless_answers_leave_each_caller_its_share_however_many_clients_another_has() {
+    // Either the places or the tokens of a pass are the limit.
+    for (batch_tokens, sequences) in [(64, 8), (8, 64)] {
+        let mut queue = queue(1000, batch_tokens, sequences, Shape::default());
+        let mut join = |owners: [[u64; 2]; 8]| {
+            let ids = owners.map(|owner| ask(&mut queue, vec![1], owner));
+            for _ in 0..4 * PATIENCE {
+                pass(&mut queue).1.into_iter().for_each(|id| queue.push(id, 0));
+            }
+            ids.into_iter().filter(|id| queue.is_running(*id)).count()
+        };
+        let many = std::array::from_fn(|client| [0, client as u64]);
+        assert_eq!([join(many), join([[1, 0]; 8]), join([[1, 1]; 8])], [8, 4, 2]);
+        assert_eq!(queue.preemptions, 6);
     }
 }
