@@ -3,20 +3,39 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::task::{Context, Poll};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use fleetune_compute::memory::RetainBlocks;
-use fleetune_model::decode::{Decoder, Event, Request, SequenceId, Stats};
+use fleetune_model::decode::{Decoder, End, Event, Owner, Request, SequenceId, Stats, Token};
 use fleetune_model::{EngineError, Model};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use crate::adapters::Resident;
+use crate::admission::Lease;
 use crate::error::ApiError;
 use crate::faults::Faults;
 use crate::metrics::Metrics;
+use crate::tokens::{self, Tokens};
+
+/// Messages that a request may leave unread before its tokens are collected, which packs them.
+const UNREAD_MAX: usize = 128;
+
+/// [`Event`] of a choice, with a packed prompt and with the score of a reward model.
+pub(crate) enum News {
+    Started { cached_tokens: usize },
+    Prompt(Tokens),
+    Token(Token),
+    Finished(End, Option<f32>),
+    Failed(EngineError),
+}
+
+enum Message {
+    Tokens(Tokens),
+    Other(News),
+}
 
 /// Handle of the thread, which ends when the handle is dropped and no answer is under way.
 pub(crate) struct Decoding {
@@ -43,21 +62,28 @@ pub(crate) struct Submission {
     /// Keeps the adapter's room in the cache while the decoder uses it.
     pub(crate) adapter: Option<Arc<Resident>>,
     pub(crate) arrived: Instant,
-    /// Whether each event is sent at once. Otherwise all are sent at the end, which saves waking a
+    pub(crate) owner: Owner,
+    /// Memory of the choices, which the decoder uses until it notices a hang-up.
+    pub(crate) memory: Arc<Lease>,
+    /// Whether each token is sent at once. Otherwise all are sent at the end, which saves waking a
     /// thread after each pass.
     pub(crate) is_eager: bool,
 }
 
 struct Subscriber {
-    /// Unbounded, so that a slow client never delays a pass. An answer has at most one event for each
-    /// token of the context.
-    events: UnboundedSender<(usize, Event)>,
+    /// Unbounded, so that a slow client never delays a pass. Admission has counted the tokens.
+    events: UnboundedSender<(usize, Message)>,
+    unread: Arc<AtomicUsize>,
+    _memory: Arc<Lease>,
     cancelled: Arc<[AtomicBool]>,
 }
 
 /// Events of one request, each with the index of its choice. Dropping it cancels all choices.
 pub(crate) struct Events {
-    events: UnboundedReceiver<(usize, Event)>,
+    events: UnboundedReceiver<(usize, Message)>,
+    unread: Arc<AtomicUsize>,
+    /// Rest of the latest message.
+    tokens: (usize, tokens::Iter),
     cancelled: Arc<[AtomicBool]>,
     shared: Arc<Shared>,
 }
@@ -85,11 +111,23 @@ impl Decoding {
         let (sender, events) = unbounded_channel();
         let cancelled: Arc<[_]> =
             submission.requests.iter().map(|_| AtomicBool::new(false)).collect();
-        let subscriber = Arc::new(Subscriber { events: sender, cancelled: cancelled.clone() });
+        let unread = Arc::<AtomicUsize>::default();
+        let subscriber = Arc::new(Subscriber {
+            events: sender,
+            unread: unread.clone(),
+            _memory: submission.memory.clone(),
+            cancelled: cancelled.clone(),
+        });
         self.commands
             .send(Command::Submit(submission, subscriber))
             .map_err(|_| self.shared.why_ended())?;
-        Ok(Events { events, cancelled, shared: self.shared.clone() })
+        Ok(Events {
+            events,
+            unread,
+            tokens: Default::default(),
+            cancelled,
+            shared: self.shared.clone(),
+        })
     }
 
     pub(crate) fn stats(&self) -> Stats {
@@ -132,8 +170,20 @@ impl Events {
     pub(crate) fn poll(
         &mut self,
         context: &mut Context<'_>,
-    ) -> Poll<Result<(usize, Event), ApiError>> {
-        self.events.poll_recv(context).map(|event| event.ok_or_else(|| self.shared.why_ended()))
+    ) -> Poll<Result<(usize, News), ApiError>> {
+        loop {
+            if let Some((token, _)) = self.tokens.1.next() {
+                return Poll::Ready(Ok((self.tokens.0, News::Token(token))));
+            }
+            self.tokens = Default::default();
+            let (choice, message) =
+                ready!(self.events.poll_recv(context)).ok_or_else(|| self.shared.why_ended())?;
+            self.unread.fetch_sub(1, Relaxed);
+            match message {
+                Message::Tokens(tokens) => self.tokens = (choice, tokens.iter()),
+                Message::Other(news) => return Poll::Ready(Ok((choice, news))),
+            }
+        }
     }
 
     /// Ends one choice before the next pass.
@@ -169,26 +219,26 @@ impl Worker {
     }
 
     fn submit(&mut self, submission: Submission, subscriber: &Arc<Subscriber>) {
-        let Submission { requests, adapter, arrived, is_eager } = submission;
+        let Submission { requests, adapter, arrived, is_eager, owner, .. } = submission;
         for (choice, request) in requests.into_iter().enumerate() {
             let mut sequence = Sequence {
                 subscriber: subscriber.clone(),
                 choice,
                 is_eager,
-                held: Vec::new(),
+                held: Tokens::default(),
                 _adapter: adapter.clone(),
                 times: Times { arrived, started: None, tokens: None },
             };
-            match self.decoder.submit(&self.model, request) {
+            match self.decoder.submit_for(Some(owner), &self.model, request) {
                 Ok(id) => drop(self.sequences.insert(id, sequence)),
-                Err(error) => sequence.send(Event::Failed(error)),
+                Err(error) => sequence.send(Event::Failed(error), None),
             }
         }
     }
 
     fn cancel_unwanted(&mut self) {
         self.sequences.retain(|id, sequence| {
-            let Subscriber { events, cancelled } = &*sequence.subscriber;
+            let Subscriber { events, cancelled, .. } = &*sequence.subscriber;
             let is_complete = cancelled[sequence.choice].load(Relaxed);
             if is_complete {
                 sequence.times.end(&self.metrics);
@@ -220,8 +270,8 @@ impl Worker {
                 Event::Finished(_) => sequence.times.end(&self.metrics),
                 Event::Prompt(_) | Event::Failed(_) => {}
             }
-            let was_last = is_last(&event);
-            sequence.send(event);
+            let was_last = matches!(event, Event::Finished(_) | Event::Failed(_));
+            sequence.send(event, self.decoder.score(id));
             if was_last {
                 self.sequences.remove(&id);
             }
@@ -229,30 +279,38 @@ impl Worker {
     }
 }
 
-fn is_last(event: &Event) -> bool {
-    matches!(event, Event::Finished(_) | Event::Failed(_))
-}
-
 /// One choice in the decoder.
 struct Sequence {
     subscriber: Arc<Subscriber>,
     choice: usize,
     is_eager: bool,
-    /// Events that were not sent yet.
-    held: Vec<Event>,
+    /// Tokens that were not sent yet.
+    held: Tokens,
     _adapter: Option<Arc<Resident>>,
     times: Times,
 }
 
 impl Sequence {
-    fn send(&mut self, event: Event) {
-        let is_due = self.is_eager || is_last(&event);
-        self.held.push(event);
-        if is_due {
-            for event in self.held.drain(..) {
-                // A client that has gone is noticed before the next pass.
-                let _ = self.subscriber.events.send((self.choice, event));
+    fn send(&mut self, event: Event, score: Option<f32>) {
+        let Subscriber { events, unread, .. } = &*self.subscriber;
+        let news = match event {
+            Event::Started { cached_tokens } => Some(News::Started { cached_tokens }),
+            Event::Prompt(all) => Some(News::Prompt(all.into_iter().map(|it| (it, 0)).collect())),
+            Event::Finished(end) => Some(News::Finished(end, score)),
+            Event::Failed(error) => Some(News::Failed(error)),
+            Event::Token(token) => {
+                self.held.push(&token, 0);
+                if !self.is_eager || unread.load(Relaxed) >= UNREAD_MAX {
+                    return;
+                }
+                None
             }
+        };
+        let tokens = (!self.held.is_empty()).then(|| std::mem::take(&mut self.held));
+        for message in tokens.map(Message::Tokens).into_iter().chain(news.map(Message::Other)) {
+            unread.fetch_add(1, Relaxed);
+            // A client that has gone is noticed before the next pass.
+            let _ = events.send((self.choice, message));
         }
     }
 }

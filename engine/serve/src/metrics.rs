@@ -103,7 +103,7 @@ impl Metrics {
 
     /// Returns all metrics in the OpenMetrics text format. `in_flight` counts the answers that have a
     /// place, also those that have not reached the decoder.
-    pub(crate) fn encode(&self, stats: &Stats, in_flight: usize) -> String {
+    pub(crate) fn encode(&self, stats: &Stats, in_flight: usize, bytes: usize) -> String {
         let labels = [("model".into(), self.model.clone().into())];
         let mut all = Registry::with_prefix_and_labels("fleetune", labels.into_iter());
         let usage = stats.blocks_used as f64 / stats.blocks_total.max(1) as f64;
@@ -116,6 +116,7 @@ impl Metrics {
                 waiting as f64,
             ),
             ("kv_cache_usage_perc", "Share of the KV cache in use, from 0 to 1", usage),
+            ("request_bytes", "Host memory that open requests have reserved", bytes as f64),
         ] {
             all.register(name, help, ConstGauge::new(value));
         }

@@ -1,38 +1,40 @@
 //! The server without its network: one base, its adapters and the way of a request through them.
 
 use std::collections::HashSet;
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
 use axum::body::Bytes;
-use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use fleetune_compute::ops::Backend;
-use fleetune_model::decode::{Decoder, Sampling, Stats};
+use fleetune_model::decode::{Decoder, Owner, Sampling, Stats};
 use fleetune_model::generate::TextCodec;
-use fleetune_model::{EngineError, Model, head_warning};
-use fleetune_spec::DecodeLimits;
+use fleetune_model::{EngineError, Model, WholeRewardModel, head_warning};
 use fleetune_spec::recipe::Quantization;
+use fleetune_spec::{ByteSize, DecodeLimits, Endpoint};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::adapters::{AdapterCache, AdapterFiles, LoadThread, Loader, if_present};
-use crate::answer::{Answer, Frame, respond, unix_seconds};
+use crate::adapters::{AdapterCache, AdapterFiles, Loader, Resident, if_present};
+use crate::admission::cost::{self, BodySize};
+use crate::admission::{Admission, Budget, Ticket, take_more};
+use crate::answer::{Answer, Frame, ask_tokenizer, respond, respond_with, unix_seconds};
 use crate::decoding::{Decoding, Submission};
-use crate::error::{ApiError, blocking, quoted};
+use crate::error::{ApiError, quoted};
 use crate::faults::Faults;
 use crate::metrics::{AdapterLabel, Metrics};
-use crate::prompt::{Target, plan};
-use crate::request::{ApiRequest, BODY_BYTES_MAX, Route, default_sampling};
+use crate::prompt::{Plan, Target, plan};
+use crate::request::{ApiRequest, BODY_BYTES_MAX, Input, Route, TokenQuery, default_sampling};
 use crate::text::Codec;
+use crate::work_thread::{STACK_BYTES, WorkThread};
 
 /// Default of [`ServerOptions::queue`].
 pub const QUEUE_DEFAULT: usize = 256;
 
-/// Bytes of the bodies that are parsed and not yet tokenised. Parsed JSON can be 40 times as large.
-const PARSED_BYTES_MAX: usize = 2 * BODY_BYTES_MAX;
+/// Length of a `model`, which every chunk of a stream repeats.
+const NAME_BYTES_MAX: usize = 4096;
 /// Number of unknown fields that the log names.
 const IGNORED_NAMES_MAX: usize = 64;
 
@@ -49,7 +51,8 @@ pub struct ServerOptions {
     pub limits: DecodeLimits,
     /// Memory of all resident adapters.
     pub adapter_bytes: u64,
-    /// Answers that may wait, beyond the `limits.sequences` that run. Each choice is one answer.
+    /// Answers of one client that may wait, beyond the `limits.sequences` that run. Each choice is one
+    /// answer.
     pub queue: usize,
 }
 
@@ -61,31 +64,36 @@ struct Parts {
     name: String,
     started_unix_seconds: u64,
     model: Arc<Model>,
+    reward_model: Option<WholeRewardModel>,
     limits: DecodeLimits,
     codec: Arc<Codec>,
     sampling: Sampling,
     adapters: Arc<AdapterCache>,
     decoding: Decoding,
     metrics: Arc<Metrics>,
-    /// One permit for each answer from its arrival until it is written.
-    places: Arc<Semaphore>,
-    places_total: usize,
-    parsed_bytes: Arc<Semaphore>,
+    admission: Admission,
+    /// Names clients.
+    hasher: RandomState,
     /// Unknown fields that the log has named.
     ignored: Mutex<HashSet<String>>,
 }
 
-/// Valid request with its places in the queue.
+/// Valid request with its places in the queue. It waits for its adapter as text, which is small.
 pub(crate) struct Admitted {
-    request: ApiRequest,
+    query: Option<TokenQuery>,
+    endpoint: Endpoint,
+    body: Bytes,
+    model: Option<String>,
+    owner: Owner,
     arrived: Instant,
-    places: OwnedSemaphorePermit,
-    parsed_bytes: OwnedSemaphorePermit,
+    ticket: Ticket,
+    /// See [`Admission::prepare`].
+    planning: (usize, bool),
 }
 
 impl Admitted {
     pub(crate) fn model(&self) -> Option<&str> {
-        self.request.model.as_deref()
+        self.model.as_deref()
     }
 }
 
@@ -98,8 +106,11 @@ impl Server {
         let ServerOptions { model: path, name, ops, quantization, limits, adapter_bytes, queue } =
             options;
         let sampling = sampling_of(&path)?;
+        let reward_model = WholeRewardModel::read(&path)?;
+        reward_model.iter().try_for_each(|it| it.check_weights(&path))?;
+        let is_cpu = ops.device().is_cpu();
         let faults = Faults::of(ops.device());
-        let model = Arc::new(Model::load_for_decoding(&path, quantization, ops)?);
+        let model = Arc::new(Model::load_for_serving(&path, quantization, ops)?);
         faults.try_base(&model, limits)?;
         if let Some(warning) = head_warning(&path, model.spec())? {
             tracing::warn!("{warning}");
@@ -109,23 +120,28 @@ impl Server {
         // A cache that grows on demand would forget prefixes while it has room.
         decoder.allocate_cache(&model)?;
         let metrics = Arc::new(Metrics::new(&name));
-        let loader = LoadThread::start(Loader::new(model.clone(), path, codec.clone()));
-        let loader =
-            loader.map_err(|error| EngineError::machine(format!("starting a thread: {error}")))?;
-        let places_total = limits.sequences.saturating_add(queue).min(u32::MAX as usize);
+        let loader = WorkThread::start(
+            "adapters",
+            STACK_BYTES,
+            Loader::new(model.clone(), path, codec.clone()),
+        )?;
+        let budget = Budget::of_process(adapter_bytes, is_cpu)?;
+        if budget.adapters < adapter_bytes {
+            tracing::warn!("the limit of memory leaves {} for adapters", ByteSize(budget.adapters));
+        }
         Ok(Self(Arc::new(Parts {
             name,
             started_unix_seconds: unix_seconds(),
             decoding: Decoding::start(model.clone(), decoder, metrics.clone(), faults)?,
-            adapters: Arc::new(AdapterCache::new(loader, adapter_bytes, metrics.clone())),
+            adapters: Arc::new(AdapterCache::new(loader, budget.adapters, metrics.clone())),
+            reward_model,
             model,
             limits,
             codec,
             sampling,
             metrics,
-            places: Arc::new(Semaphore::new(places_total)),
-            places_total,
-            parsed_bytes: Arc::new(Semaphore::new(PARSED_BYTES_MAX)),
+            admission: Admission::new(budget, limits.sequences, queue)?,
+            hasher: RandomState::new(),
             ignored: Mutex::default(),
         })))
     }
@@ -145,6 +161,7 @@ impl Server {
 
     /// Answers as [`Self::answer`] does, and shares prefixes in the KV cache only among requests with
     /// the same `cache_salt`. With a salt for each user, none can tell what another has asked.
+    /// Each salt also has its own share of the server.
     pub async fn answer_salted(
         &self,
         cache_salt: u64,
@@ -152,8 +169,19 @@ impl Server {
         body: Bytes,
         adapter: Option<AdapterFiles>,
     ) -> Response {
+        self.answer_at(route.into(), cache_salt, body, adapter).await
+    }
+
+    /// Answers as [`Self::answer_salted`] does, at any route.
+    pub async fn answer_at(
+        &self,
+        endpoint: Endpoint,
+        cache_salt: u64,
+        body: Bytes,
+        adapter: Option<AdapterFiles>,
+    ) -> Response {
         let response =
-            async { self.run(self.admit(route, body).await?, adapter, cache_salt).await };
+            async { self.run(self.admit(endpoint, body, cache_salt, 0).await?, adapter).await };
         Box::pin(response).await.unwrap_or_else(|error| self.refuse(error))
     }
 
@@ -166,13 +194,13 @@ impl Server {
     /// Returns the number of answers that wait, run or are being written.
     #[must_use]
     pub fn in_flight(&self) -> usize {
-        self.0.places_total - self.0.places.available_permits()
+        self.0.admission.places.used()
     }
 
     /// Returns the metrics in the OpenMetrics text format.
     #[must_use]
     pub fn metrics(&self) -> String {
-        self.0.metrics.encode(&self.stats(), self.in_flight())
+        self.0.metrics.encode(&self.stats(), self.in_flight(), self.0.admission.memory.used())
     }
 
     /// Ends the decoder after its current pass. Unfinished and later answers get an error.
@@ -227,43 +255,56 @@ impl Server {
         error.into_response()
     }
 
-    /// Takes places in the queue, without waiting for them.
-    pub(crate) fn take_places(&self, count: usize) -> Result<OwnedSemaphorePermit, ApiError> {
-        let count = u32::try_from(count).unwrap_or(u32::MAX);
-        self.0.places.clone().try_acquire_many_owned(count).map_err(|_| {
-            let why = format!(
-                "{} answers are running or waiting already; try again later",
-                self.in_flight()
-            );
-            ApiError::new(StatusCode::TOO_MANY_REQUESTS, "queue_full", why)
-        })
+    pub(crate) fn admission(&self) -> &Admission {
+        &self.0.admission
     }
 
-    /// Checks a request, and takes a place for each of its choices.
-    pub(crate) async fn admit(&self, route: Route, body: Bytes) -> Result<Admitted, ApiError> {
+    /// Checks a request, and takes its places. Its connection buffers up to `buffer_bytes`.
+    pub(crate) async fn admit(
+        &self,
+        endpoint: Endpoint,
+        body: Bytes,
+        caller: u64,
+        buffer_bytes: usize,
+    ) -> Result<Admitted, ApiError> {
         let arrived = Instant::now();
         if body.len() > BODY_BYTES_MAX {
             return Err(ApiError::too_large(BODY_BYTES_MAX));
         }
-        let mut places = self.take_places(1)?;
-        let parsed_bytes = self.0.parsed_bytes.clone().acquire_many_owned(body.len() as u32).await;
-        let parsed_bytes = parsed_bytes.map_err(ApiError::internal)?;
-        let parts = self.0.clone();
-        // The permit moves along, because the work goes on if the client hangs up.
-        let parse = move || {
-            Ok((ApiRequest::parse(route, &body, &parts.sampling, fresh_seed())?, parsed_bytes))
+        let arrival = self.admission().arrive(caller, cost::REQUEST_BYTES + body.len())?;
+        let (parts, size) = (self.0.clone(), BodySize::of(&body));
+        let check = move || {
+            let request = ApiRequest::parse(endpoint, &body, &parts.sampling, 0)?;
+            parts.log_ignored(&request.ignored);
+            if let Some(name) = request.model.as_ref().filter(|it| it.len() > NAME_BYTES_MAX) {
+                return Err(ApiError::model_not_found(name, "the name is too long"));
+            }
+            let owner =
+                Owner { caller, client: parts.hasher.hash_one((&request.model, &request.user)) };
+            drop(arrival);
+            let ticket = parts.admission.ticket(
+                owner,
+                request.choices(),
+                size.kept(&request) + buffer_bytes,
+            )?;
+            let contexts =
+                [parts.limits.context_tokens, parts.model.spec().max_position_embeddings];
+            let has_tools =
+                matches!(&request.input, Input::Chat(chat) if !chat.tools.functions.is_empty());
+            let planning =
+                (size.planning(&request, contexts), has_tools || request.schema.is_some());
+            Ok(Admitted {
+                endpoint,
+                body,
+                model: request.model,
+                query: request.query,
+                owner,
+                arrived,
+                ticket,
+                planning,
+            })
         };
-        let (request, parsed_bytes) = blocking(parse).await?;
-        self.log_ignored(&request.ignored);
-        let (choices, total) = (request.choices(), self.0.places_total);
-        if choices > total {
-            let why = format!(
-                "the request has {choices} choices, the server takes {total} at a time; ask for fewer"
-            );
-            return Err(ApiError::invalid("n", why));
-        }
-        places.merge(self.take_places(choices - 1)?);
-        Ok(Admitted { request, arrived, places, parsed_bytes })
+        self.admission().prepare(caller, (size.parsing(), false), check).await
     }
 
     /// Loads the adapter, submits the choices and returns the response.
@@ -271,50 +312,112 @@ impl Server {
         &self,
         admitted: Admitted,
         files: Option<AdapterFiles>,
-        cache_salt: u64,
     ) -> Result<Response, ApiError> {
-        let Admitted { request, arrived, places, parsed_bytes } = admitted;
         let parts = self.0.clone();
-        let model = request.model.clone().unwrap_or_else(|| parts.name.clone());
         let (adapter, label) = match files {
             Some(files) => {
-                let name = model.strip_prefix(&format!("{}:", parts.name)).unwrap_or(&model);
-                (Some(parts.adapters.get(files, &model).await?), parts.metrics.label(name))
+                let model = admitted.model().unwrap_or(&parts.name);
+                let name = model.strip_prefix(&format!("{}:", parts.name)).unwrap_or(model);
+                (Some(parts.adapters.get(files, model).await?), parts.metrics.label(name))
             }
             None => (None, AdapterLabel::default()),
         };
-        let codec = adapter.as_ref().map_or(&parts.codec, |adapter| &adapter.codec).clone();
+        let (caller, planning) = (admitted.owner.caller, admitted.planning);
+        if let Some(query) = admitted.query {
+            let ask = move || parts.ask_tokenizer(query, admitted, adapter.as_deref());
+            return self.admission().prepare(caller, planning, ask).await;
+        }
+        let submit = move || parts.submit(admitted, adapter, label);
+        let (answer, ticket) = self.admission().prepare(caller, planning, submit).await?;
+        respond(answer, ticket).await
+    }
+}
+
+impl Parts {
+    fn ask_tokenizer(
+        &self,
+        query: TokenQuery,
+        admitted: Admitted,
+        adapter: Option<&Resident>,
+    ) -> Result<Response, ApiError> {
+        let input = ApiRequest::parse(admitted.endpoint, &admitted.body, &self.sampling, 0)?.input;
+        let codec = adapter.map_or(&self.codec, |adapter| &adapter.codec);
+        let (json, bytes) = ask_tokenizer(query, input, codec, self.limits.context_tokens)?;
+        let memory = take_more(&admitted.ticket.memory, "the answer", bytes, "send less")?;
+        respond_with(json, (admitted.ticket, memory))
+    }
+
+    /// Plans a request, takes the memory of its answer, and gives its choices to the decoder.
+    fn submit(
+        &self,
+        admitted: Admitted,
+        adapter: Option<Arc<Resident>>,
+        label: AdapterLabel,
+    ) -> Result<(Answer, Ticket), ApiError> {
+        let Admitted { endpoint, body, model, owner, arrived, ticket, .. } = admitted;
+        let request = ApiRequest::parse(endpoint, &body, &self.sampling, fresh_seed())?;
+        let model = model.unwrap_or_else(|| self.name.clone());
+        let codec = adapter.as_ref().map_or(&self.codec, |adapter| &adapter.codec).clone();
         let (format, n) = (request.format.clone(), request.n);
-        let submit = move || {
-            let target = Target {
-                model: &parts.model,
-                limits: &parts.limits,
-                codec: &codec,
-                adapter: adapter.as_ref().map(|resident| &resident.adapter),
-                cache_salt,
-            };
-            let (plan, requests) = plan(request, &target)?;
-            drop(parsed_bytes);
-            let may_end_early = !format.stop.is_empty() || !plan.functions.is_empty();
-            let is_eager = format.stream.is_some() || may_end_early;
-            let events =
-                parts.decoding.submit(Submission { requests, adapter, arrived, is_eager })?;
-            let frame =
-                Frame { model, codec, format, plan, n, metrics: parts.metrics.clone(), label };
-            Ok((Answer::new(frame, events), places))
+        let target = Target {
+            model: &self.model,
+            limits: &self.limits,
+            codec: &codec,
+            adapter: adapter.as_ref().map(|resident| &resident.adapter),
+            cache_salt: owner.caller,
+            memory: &ticket.memory,
+            admission: &self.admission,
         };
-        let (answer, places) = blocking(submit).await?;
-        respond(answer, places).await
+        check_head(&target, &model, format.scoring.is_some())?;
+        let (plan, mut requests) = plan(request, &target)?;
+        for request in &mut requests {
+            let room = self.limits.context_tokens - request.prompt.len();
+            request.max_new_tokens = request.max_new_tokens.min(room);
+            if let Some(whole) = &self.reward_model {
+                request.prompt.truncate(whole.scored(&request.prompt).len());
+            }
+        }
+        let echo = if format.echo { n * echo_bytes(&plan, &codec)? } else { 0 };
+        let (memory, tokens_max) =
+            self.admission.reserve(owner, &mut requests, cost::excess_text(echo, 0))?;
+        let (memory, metrics) = (Arc::new(memory), self.metrics.clone());
+        let may_end_early = !format.stop.is_empty() || !plan.functions.is_empty();
+        let is_eager = format.stream.is_some() || may_end_early;
+        let submission =
+            Submission { requests, adapter, arrived, owner, memory: memory.clone(), is_eager };
+        let events = self.decoding.submit(submission)?;
+        let frame = Frame { model, codec, format, plan, n, metrics, label, memory, tokens_max };
+        Ok((Answer::new(frame, events), ticket))
     }
 
     fn log_ignored(&self, names: &[String]) {
-        let mut logged = self.0.ignored.lock();
+        let mut logged = self.ignored.lock();
         for name in names.iter().take(IGNORED_NAMES_MAX).map(|name| quoted(name)) {
             if logged.len() < IGNORED_NAMES_MAX && logged.insert(name.clone()) {
                 tracing::info!("the field {name} of requests has no effect");
             }
         }
     }
+}
+
+/// Checks that a model scores or writes, as its request wants.
+fn check_head(target: &Target<'_>, name: &str, wants_scores: bool) -> Result<(), ApiError> {
+    let scores = target.adapter.map_or(target.model.has_score_head(), |it| it.has_score_head());
+    let why = match (scores, wants_scores) {
+        (true, false) => "it is a reward model, which scores texts and writes none; use /pooling",
+        (false, true) => "it has no `score` layer; train a reward model with `task: reward`",
+        _ => return Ok(()),
+    };
+    Err(ApiError::invalid_adapter(why).about(&quoted(name)))
+}
+
+/// Returns the length of the texts of all prompts.
+fn echo_bytes(plan: &Plan, codec: &Codec) -> Result<usize, ApiError> {
+    let lengths = plan.prompts.iter().map(|prompt| match &prompt.text {
+        Some(text) => Ok(text.len()),
+        None => prompt.ids.iter().map(|id| codec.bytes(*id).map(|it| it.len())).sum(),
+    });
+    lengths.sum()
 }
 
 /// Reads the defaults of sampling from a model's `generation_config.json`, if it has one.

@@ -15,11 +15,12 @@ use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use super::files::AdapterFiles;
-use super::load_thread::LoadThread;
+use super::loader::Loader;
 use super::lru::Lru;
 use crate::error::{ApiError, quoted};
 use crate::metrics::Metrics;
 use crate::text::Codec;
+use crate::work_thread::WorkThread;
 
 /// Unit of room, because a semaphore hands out at most `u32::MAX` at once.
 const UNIT_BYTES: u64 = 1 << 10;
@@ -47,7 +48,7 @@ impl Drop for Resident {
 type Loaded = Result<Arc<Resident>, ApiError>;
 
 pub(crate) struct AdapterCache {
-    loader: LoadThread,
+    loader: WorkThread<Loader>,
     metrics: Arc<Metrics>,
     units: u32,
     room: Arc<Semaphore>,
@@ -64,7 +65,7 @@ struct State {
 }
 
 impl AdapterCache {
-    pub(crate) fn new(loader: LoadThread, bytes: u64, metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(loader: WorkThread<Loader>, bytes: u64, metrics: Arc<Metrics>) -> Self {
         let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX);
         Self {
             loader,

@@ -57,7 +57,7 @@ impl Loader {
         adapter: Adapter,
         folder: &Path,
     ) -> Result<(ResidentAdapter, Arc<Codec>), ApiError> {
-        let adapter = ResidentAdapter::new(&self.model, adapter).map_err(refusal)?;
+        let adapter = ResidentAdapter::with_any_head(&self.model, adapter).map_err(refusal)?;
         let codec = self.codec(folder, adapter.vocab_size()).map_err(refusal)?;
         Ok((adapter, codec))
     }

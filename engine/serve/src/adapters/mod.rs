@@ -8,7 +8,6 @@
 mod cache;
 mod catalog;
 mod files;
-mod load_thread;
 mod loader;
 mod lru;
 
@@ -16,5 +15,4 @@ pub(crate) use cache::{AdapterCache, Resident};
 pub use catalog::{AdapterSource, Catalog, Lookup};
 pub use files::AdapterFiles;
 pub(crate) use files::if_present;
-pub(crate) use load_thread::LoadThread;
 pub(crate) use loader::Loader;

@@ -1,13 +1,16 @@
 //! Log-probabilities in the three shapes of the API.
 
 use std::fmt::Write as _;
+use std::sync::Arc;
 
 use fleetune_model::decode::Token;
 use serde_json::{Map, Value, json};
 
 use super::choice::Piece;
+use super::json::Json;
 use crate::error::ApiError;
 use crate::text::Codec;
+use crate::tokens::Tokens;
 
 /// OpenAI's value for a token that cannot occur. JSON has no infinity.
 const IMPOSSIBLE: f32 = -9999.0;
@@ -17,43 +20,47 @@ fn number(logprob: f32) -> Value {
 }
 
 /// Returns the shape of the chat route.
-pub(super) fn of_chat(piece: &Piece, codec: &Codec) -> Result<Value, ApiError> {
-    let entry = |id, logprob| {
+pub(super) fn of_chat(piece: &Piece, codec: &Arc<Codec>) -> Json {
+    let codec = codec.clone();
+    let entry = move |id, logprob| {
         let bytes = codec.bytes(id)?;
         Ok(json!({"token": token_text(&bytes), "logprob": number(logprob), "bytes": bytes}))
     };
-    let with_top = |(token, _): &(Token, usize)| {
+    let with_top = move |(token, _): (Token, usize)| {
         let mut own = entry(token.id, token.logprob.unwrap_or(IMPOSSIBLE))?;
         let top = token.top.iter().map(|(id, logprob)| entry(*id, *logprob));
         own["top_logprobs"] = top.collect::<Result<_, ApiError>>()?;
         Ok(own)
     };
-    let content: Value = piece.tokens.iter().map(with_top).collect::<Result<_, ApiError>>()?;
-    Ok(Map::from_iter([("content".to_owned(), content)]).into())
+    Json::from(json!({})).with("content", Json::list(piece.tokens.iter().map(with_top)))
 }
 
 /// Returns the shape of the completions route. A token is always among its `count` alternatives
 /// or added to them. The first token of a prompt has null.
-pub(super) fn of_completion(piece: &Piece, count: usize, codec: &Codec) -> Result<Value, ApiError> {
-    let text = |id| codec.bytes(id).map(|bytes| token_text(&bytes));
-    let mut columns = [const { Vec::new() }; 4];
-    for (token, offset) in piece.echoed.iter().chain(&piece.tokens) {
+pub(super) fn of_completion(piece: &Piece, count: usize, codec: &Arc<Codec>) -> Json {
+    let (codec, all) = (codec.clone(), || piece.echoed.iter().chain(piece.tokens.iter()));
+    let text = move |id| codec.bytes(id).map(|bytes| token_text(&bytes));
+    let texts = all().map(|(token, _)| token.id).map(text.clone());
+    let top = move |(token, _): (Token, usize)| {
         let mut top = Map::new();
-        for (id, logprob) in alternatives(token, count) {
+        for (id, logprob) in alternatives(&token, count) {
             top.entry(text(id)?).or_insert(number(logprob));
         }
-        let (own, top) = (token.logprob.map(number), token.logprob.map(|_| top));
-        let row: [Value; 4] = [text(token.id)?.into(), own.into(), top.into(), (*offset).into()];
-        columns.iter_mut().zip(row).for_each(|(column, value)| column.push(value));
-    }
-    let names = ["tokens", "token_logprobs", "top_logprobs", "text_offset"];
-    Ok(names.into_iter().zip(columns).collect())
+        Ok(Value::from(token.logprob.map(|_| top)))
+    };
+    let own = all().map(|(token, _)| Ok(Value::from(token.logprob.map(number))));
+    Json::from(json!({}))
+        .with("tokens", Json::list(texts.map(|text| text.map(Value::from))))
+        .with("token_logprobs", Json::list(own))
+        .with("top_logprobs", Json::list(all().map(top)))
+        .with("text_offset", Json::list(all().map(|(_, offset)| Ok(Value::from(offset)))))
 }
 
 /// Returns vLLM's `prompt_logprobs`, from the tokens after the first. A token that is not among its
 /// alternatives has no rank.
-pub(super) fn of_prompt(tokens: &[Token], count: usize, codec: &Codec) -> Result<Value, ApiError> {
-    let position = |token: &Token| {
+pub(super) fn of_prompt(tokens: &Tokens, count: usize, codec: &Arc<Codec>) -> Json {
+    let codec = codec.clone();
+    let position = move |(token, _): (Token, usize)| {
         let entry = |(id, logprob): (u32, f32)| {
             let rank = token.top.iter().position(|(other, _)| *other == id).map(|at| at + 1);
             let text = token_text(&codec.bytes(id)?);
@@ -62,9 +69,9 @@ pub(super) fn of_prompt(tokens: &[Token], count: usize, codec: &Codec) -> Result
                 json!({"logprob": number(logprob), "rank": rank, "decoded_token": text}),
             ))
         };
-        alternatives(token, count).map(entry).collect::<Result<Value, ApiError>>()
+        alternatives(&token, count).map(entry).collect::<Result<Value, ApiError>>()
     };
-    [Ok(Value::Null)].into_iter().chain(tokens.iter().map(position)).collect()
+    Json::list([Ok(Value::Null)].into_iter().chain(tokens.iter().map(position)))
 }
 
 /// Iterates over the `count` most likely tokens, and then the token itself.

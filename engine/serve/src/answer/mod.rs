@@ -1,21 +1,28 @@
 //! The response to a request, made from the events of its choices.
 
 mod choice;
+mod items;
+mod json;
 mod logprobs;
 mod response;
+mod scores;
 mod shapes;
+mod tokenizer;
 
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use fleetune_model::decode::Event;
+use fleetune_model::decode::End;
 use serde_json::{Value, json};
 
-pub(crate) use response::respond;
+pub(crate) use self::json::Json;
+pub(crate) use response::{respond, respond_with};
+pub(crate) use tokenizer::ask_tokenizer;
 
 use self::choice::{Choice, Setting};
-use crate::decoding::Events;
+use crate::admission::{Lease, cost, outgrown};
+use crate::decoding::{Events, News};
 use crate::error::ApiError;
 use crate::metrics::{AdapterLabel, Metrics};
 use crate::prompt::Plan;
@@ -33,6 +40,10 @@ pub(crate) struct Frame {
     pub(crate) n: usize,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) label: AdapterLabel,
+    /// Memory of the choices.
+    pub(crate) memory: Arc<Lease>,
+    /// Tokens of a choice for which that suffices, if the request allows more.
+    pub(crate) tokens_max: Option<usize>,
 }
 
 impl Frame {
@@ -48,6 +59,8 @@ pub(crate) struct Answer {
     created: u64,
     events: Events,
     choices: Vec<Choice>,
+    /// Bytes and tokens of all generated text, and the memory for unusually long tokens.
+    text: (usize, usize, Lease),
 }
 
 /// Returns the time in the unit of `created`.
@@ -65,11 +78,13 @@ impl Answer {
             (0..prompts.len() * frame.n).map(|i| Choice::new(i / frame.n, frame.setting()));
         let choices = choices.collect();
         let kind = match frame.format.route {
+            _ if frame.format.scoring.is_some() => "pool",
             Route::Completions => "cmpl",
             Route::ChatCompletions => "chatcmpl",
         };
         let id = format!("{kind}-{}", uuid::Uuid::new_v4().simple());
-        Self { frame, id, created: unix_seconds(), events, choices }
+        let text = (0, 0, frame.memory.for_growth());
+        Self { frame, id, created: unix_seconds(), events, choices, text }
     }
 
     fn is_complete(&self) -> bool {
@@ -85,11 +100,23 @@ impl Answer {
             return Poll::Ready(Ok(index));
         }
         match event {
-            Event::Started { cached_tokens } => choice.cached_tokens = cached_tokens,
-            Event::Prompt(tokens) => choice.prompt_tokens = tokens,
-            Event::Token(token) => choice.push(token, frame.setting())?,
-            Event::Finished(end) => choice.end(end, frame.setting())?,
-            Event::Failed(error) => return Poll::Ready(Err(ApiError::of_pass(error))),
+            News::Started { cached_tokens } => choice.cached_tokens = cached_tokens,
+            News::Prompt(tokens) => choice.prompt_tokens = tokens,
+            News::Token(token) => {
+                let (bytes, tokens, lease) = &mut self.text;
+                (*bytes, *tokens) = (*bytes + frame.codec.bytes(token.id)?.len(), *tokens + 1);
+                // Less than a page needs no lease.
+                lease.grow_to(cost::excess_text(*bytes, *tokens) & !4095)?;
+                choice.push(&token, frame.setting())?;
+            }
+            News::Finished(End::Length, _) if frame.tokens_max == Some(choice.generated_tokens) => {
+                return Poll::Ready(Err(outgrown(choice.generated_tokens)));
+            }
+            News::Finished(end, score) => {
+                choice.score = score;
+                choice.end(end, frame.setting())?;
+            }
+            News::Failed(error) => return Poll::Ready(Err(ApiError::of_pass(error))),
         }
         if let Some(reason) = choice.finish_reason {
             self.events.cancel(index);
@@ -99,33 +126,40 @@ impl Answer {
     }
 
     /// Returns the response of a complete answer.
-    fn whole(&self) -> Result<Value, ApiError> {
+    fn whole(self: &Arc<Self>) -> Json {
         let Frame { codec, format, plan, .. } = &self.frame;
-        let choice = |(index, choice)| shapes::whole(index, choice, self.frame.setting());
-        let mut whole = self
-            .with_choices(self.choices.iter().enumerate().map(choice).collect::<Result<_, _>>()?);
-        whole["usage"] = self.usage();
+        let (answer, scoring) = (self.clone(), format.scoring);
+        let choices = Json::list((0..self.choices.len()).map(move |index| {
+            let choice = &answer.choices[index];
+            Ok(match scoring {
+                Some(scoring) => scores::entry(index, choice.score, scoring).into(),
+                None => shapes::whole(index, choice, answer.frame.setting()),
+            })
+        }));
+        let name = if scoring.is_some() { "data" } else { "choices" };
+        let mut whole = self.head().with(name, choices).with("usage", self.usage());
         if format.route == Route::ChatCompletions {
             if let Some(count) = format.prompt_logprobs {
-                whole["prompt_logprobs"] =
-                    logprobs::of_prompt(&self.choices[0].prompt_tokens, count, codec)?;
+                let tokens = &self.choices[0].prompt_tokens;
+                whole = whole.with("prompt_logprobs", logprobs::of_prompt(tokens, count, codec));
             }
             if format.return_token_ids {
-                whole["prompt_token_ids"] = plan.prompts[0].ids.as_slice().into();
+                whole = whole.with("prompt_token_ids", Json::ids(plan.prompts[0].ids.clone()));
             }
         }
-        Ok(whole)
+        whole
     }
 
-    fn with_choices(&self, choices: Vec<Value>) -> Value {
+    /// Returns the fields before the choices.
+    fn head(&self) -> Json {
         let object = match (self.frame.format.route, self.frame.format.stream) {
+            _ if self.frame.format.scoring.is_some() => "list",
             (Route::Completions, _) => "text_completion",
             (Route::ChatCompletions, None) => "chat.completion",
             (Route::ChatCompletions, Some(_)) => "chat.completion.chunk",
         };
-        let mut all = json!({"id": self.id, "object": object, "created": self.created, "model": self.frame.model});
-        all["choices"] = choices.into();
-        all
+        json!({"id": self.id, "object": object, "created": self.created, "model": self.frame.model})
+            .into()
     }
 
     /// Returns the tokens so far. A prompt counts once, however many choices it has.

@@ -211,6 +211,7 @@ impl Lab {
             let stats = self.server.stats();
             (self.server.in_flight(), stats.running, stats.waiting, stats.blocks_used)
                 == (0, 0, 0, 0)
+                && self.metric("request_bytes", "") == 0.0
         })
         .await;
     }

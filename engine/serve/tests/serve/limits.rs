@@ -1,14 +1,14 @@
 //! Bad requests, a full queue, and clients that hang up or do not read.
 
 use axum::body::{Body, Bytes};
-use fleetune_serve::{BODY_BYTES_MAX, ServerOptions};
+use fleetune_serve::{BODY_BYTES_MAX, Route, ServerOptions};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 
-use crate::lab::{CHAT, Lab, Reply, TEXT, chat, options, request, text, until, with};
+use crate::lab::{CHAT, Lab, Reply, TEXT, chat, events, options, request, text, until, with};
 
 fn endless(more: Value) -> Value {
     text(with(json!({"max_tokens": 500, "ignore_eos": true, "logit_bias": {"100": 100}}), more))
@@ -21,7 +21,7 @@ async fn a_bad_field_is_named() {
         json!([{"role": "user", "content": [{"type": "image_url", "image_url": {"url": "x"}}]}]);
     let both = [
         ("temperature", json!("hot")),
-        ("top_p", json!(0)),
+        ("top_p", json!(-1)),
         ("top_k", json!(-2)),
         ("min_p", json!(2)),
         ("n", json!(0)),
@@ -118,6 +118,77 @@ async fn responses_that_nobody_reads_fill_the_queue_and_nothing_else() {
     lab.choice(TEXT, text(json!({"n": 2}))).await;
     Reply::of(stream).await.chunks();
     lab.until_idle().await;
+}
+
+#[tokio::test]
+async fn a_full_share_leaves_places_to_other_models_users_and_callers() {
+    let lab = Lab::new();
+    lab.install("run", "lora");
+    let _full = lab.open(TEXT, &text(json!({"n": 80, "stream": true}))).await;
+    lab.post(TEXT, text(json!({}))).await.error(429, "queue_full");
+    lab.choice(TEXT, text(json!({"model": "run"}))).await;
+    let mut open = Vec::new();
+    for user in 0..40 {
+        open.push(lab.open(TEXT, &text(json!({"user": user.to_string(), "stream": true}))).await);
+    }
+    assert_eq!([0, 39].map(|at| open[at].status().as_u16()), [200, 429]);
+    let body = text(json!({"n": 16})).to_string();
+    Reply::of(lab.server.answer_salted(7, Route::Completions, body.into(), None).await)
+        .await
+        .json();
+}
+
+#[tokio::test]
+async fn long_answers_come_in_short_parts_also_for_a_late_reader() {
+    let (lab, mut replies) = (Lab::new(), Vec::new());
+    for stream in [false, true] {
+        let more = json!({"prompt": vec![7; 200], "echo": true, "logprobs": 20, "stream": stream});
+        let before = lab.server.stats().generated_tokens;
+        let mut body = lab.open(TEXT, &endless(more)).await.into_body();
+        until("the answer has ended", || lab.server.stats().generated_tokens == before + 312).await;
+        let mut all = Vec::new();
+        while let Some(frame) = body.frame().await {
+            let part = frame.unwrap().into_data().unwrap();
+            assert!(part.len() < 20 << 10 && lab.metric("request_bytes", "") > 0.0);
+            all.extend(part);
+        }
+        replies.push(String::from_utf8(all).unwrap());
+    }
+    let top = |it: &Value| it["choices"][0]["logprobs"]["top_logprobs"].as_array().unwrap().clone();
+    let whole = top(&serde_json::from_str(&replies[0]).unwrap());
+    assert_eq!((whole.len(), whole), (512, events(&replies[1]).iter().flat_map(top).collect()));
+    lab.until_idle().await;
+}
+
+#[tokio::test]
+async fn schemas_that_would_exhaust_stack_or_heap_are_refused() {
+    let lab = Lab::new();
+    let chain = |count: usize, start: &str| {
+        let next = |at| json!({"$ref": format!("{start}d{}", at % count)});
+        let one = |at| json!({"$anchor": format!("d{at}"), "type": "array", "items": next(at + 1)});
+        let all: Value = (0..count).map(|at| (format!("d{at}"), one(at))).collect();
+        with(next(0), json!({"$defs": all}))
+    };
+    let wide = |count| {
+        let all: Value = (0..count).map(|at| (format!("f{at}"), true)).collect();
+        json!({"type": "object", "properties": all, "additionalProperties": false})
+    };
+    for (at, (schema, is_refused)) in [
+        (chain(250, "#/$defs/"), false),
+        (chain(3000, "#/%24defs/"), true),
+        (chain(3000, "#"), true),
+        (wide(10_000), false),
+        (wide(10_001), true),
+        (with(wide(3000), json!({"minProperties": 1})), true),
+        (json!({"pattern": r"\pL".repeat(100_000)}), true),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        let format = json!({"type": "json_schema", "json_schema": {"schema": schema}});
+        let reply = lab.post(TEXT, text(json!({"response_format": format, "max_tokens": 1}))).await;
+        assert_eq!(reply.status == 413, is_refused, "{at}: {}", reply.body);
+    }
 }
 
 #[tokio::test]

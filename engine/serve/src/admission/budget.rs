@@ -1,0 +1,64 @@
+//! Division of the host memory that a process has left after it has loaded its model.
+
+use std::path::Path;
+
+use fleetune_model::EngineError;
+
+/// Memory that requests get at most, because the machine has other work too.
+const REQUEST_BYTES_MAX: u64 = 8 << 30;
+/// Memory that requests get even if the cache of adapters must shrink for it.
+const REQUEST_BYTES_MIN: u64 = 768 << 20;
+
+/// Sizes in bytes. A sixth of the memory for requests is left for passes, threads and gaps.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Budget {
+    pub(crate) adapters: u64,
+    /// For all open requests and their answers.
+    pub(super) held: usize,
+    /// For parsing, tokenising and compiling one request.
+    pub(super) workspace: usize,
+}
+
+impl Budget {
+    /// Divides what `RLIMIT_DATA` leaves. `fleetune serve` and agents set that limit, at most to the
+    /// memory of the machine and of the control group.
+    pub(crate) fn of_process(adapters: u64, is_cpu: bool) -> Result<Self, EngineError> {
+        let number = |path: &str, key: &str| {
+            let text =
+                std::fs::read_to_string(path).map_err(|it| EngineError::io(Path::new(path), it))?;
+            let word = text.lines().find_map(|it| it.strip_prefix(key)?.split_whitespace().next());
+            Ok::<Option<u64>, EngineError>(word.and_then(|word| word.parse().ok()))
+        };
+        // The only other value is `unlimited`.
+        let limit = number("/proc/self/limits", "Max data size")?.unwrap_or(u64::MAX);
+        let used = number("/proc/self/status", "VmData:")?.unwrap_or(0) << 10;
+        Ok(Self::of(limit.saturating_sub(used), adapters, is_cpu))
+    }
+
+    fn of(room: u64, adapters: u64, is_cpu: bool) -> Self {
+        // The adapters of a GPU pass through the host one at a time.
+        let on_host = adapters.min(room - REQUEST_BYTES_MIN.min(room / 4 * 3));
+        let free = (room - on_host).min(REQUEST_BYTES_MAX) as usize;
+        Self {
+            adapters: if is_cpu { on_host } else { adapters },
+            held: free / 2,
+            workspace: free / 3,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn adapters_shrink_only_where_requests_would_have_too_little() {
+        let mib = |room, is_cpu| {
+            let budget = Budget::of(room, 2 << 30, is_cpu);
+            (budget.adapters >> 20, budget.held >> 20)
+        };
+        let on_cpu = [0, 1 << 30, 3 << 30, u64::MAX].map(|room| mib(room, true));
+        assert_eq!(on_cpu, [(0, 0), (256, 384), (2048, 512), (2048, 4096)]);
+        assert_eq!(mib(1 << 30, false), (2048, 384));
+    }
+}

@@ -1,0 +1,190 @@
+//! Admission of requests, by the places and the host memory that they take.
+//!
+//! ```text
+//!   body ──▶ check ──▶ wait for the adapter ──▶ plan ──▶ decode, write
+//!   lease    lane      ticket: places, body     lane     ticket: places, answers
+//! ```
+//!
+//! Parsed JSON and the tokenizer's tables can be a hundred times as large as a body. They exist only
+//! inside a lane, which takes one request at a time.
+
+mod budget;
+pub(crate) mod cost;
+mod schema_cost;
+mod shares;
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use fleetune_model::EngineError;
+use fleetune_model::decode::{Owner, Request};
+use fleetune_spec::ByteSize;
+use serde_json::{Map, Value};
+use tokio::sync::Mutex;
+
+pub(crate) use budget::Budget;
+pub(crate) use shares::Lease;
+
+use self::shares::{ARRIVING, Shares};
+use crate::error::ApiError;
+use crate::work_thread::{STACK_BYTES, WorkThread};
+
+/// Memory up to which work takes the lane that large requests do not hold up.
+const LIGHT_BYTES_MAX: usize = 32 << 20;
+const ASK_FOR_LESS: &str = "lower `n`, `max_tokens`, the number of prompts or of log-probabilities";
+
+pub(crate) struct Admission {
+    /// One for each choice, until the response is written.
+    pub(crate) places: Arc<Shares>,
+    pub(crate) memory: Arc<Shares>,
+    workspace: usize,
+    /// Answers that the decoder runs at a time.
+    sequences: usize,
+    light: Lane,
+    heavy: Lane,
+}
+
+/// What an admitted request holds.
+pub(crate) struct Ticket {
+    _places: Lease,
+    pub(crate) memory: Lease,
+}
+
+struct Lane {
+    thread: WorkThread<()>,
+    /// Locks by the hash of a caller. Each has one work at the thread, so callers take turns.
+    turns: [Arc<Mutex<()>>; 32],
+}
+
+impl Admission {
+    pub(crate) fn new(budget: Budget, sequences: usize, queue: usize) -> Result<Self, EngineError> {
+        let lane = |name, stack| {
+            WorkThread::start(name, stack, ())
+                .map(|thread| Lane { thread, turns: Default::default() })
+        };
+        Ok(Self {
+            places: Shares::new("queue", sequences.saturating_add(queue).min(u32::MAX as usize)),
+            memory: Shares::new("memory", budget.held / 16 * 9),
+            workspace: budget.workspace,
+            sequences,
+            light: lane("requests", STACK_BYTES)?,
+            heavy: lane("large requests", schema_cost::STACK_BYTES)?,
+        })
+    }
+
+    /// Takes memory for a request whose client is not known yet.
+    pub(crate) fn arrive(&self, caller: u64, bytes: usize) -> Result<Lease, ApiError> {
+        self.memory.take(Owner { caller, client: ARRIVING }, bytes)
+    }
+
+    /// Takes a place for each choice, and memory.
+    pub(crate) fn ticket(
+        &self,
+        owner: Owner,
+        choices: usize,
+        bytes: usize,
+    ) -> Result<Ticket, ApiError> {
+        let total = self.places.alone;
+        if choices > total {
+            let why = format!(
+                "the request has {choices} choices, the server takes {total} at a time; ask for fewer"
+            );
+            return Err(ApiError::invalid("n", why));
+        }
+        fits("the request", bytes, self.memory.alone, "send less")?;
+        Ok(Ticket {
+            _places: self.places.take(owner, choices)?,
+            memory: self.memory.take(owner, bytes)?,
+        })
+    }
+
+    /// Takes memory for the longest answers to `choices`, and for `besides` more bytes.
+    ///
+    /// Most answers stop long before their limit. If the longest would take most of a share, this
+    /// lowers the limit and returns it; an answer that reaches it must fail with [`outgrown`].
+    pub(crate) fn reserve(
+        &self,
+        owner: Owner,
+        choices: &mut [Request],
+        besides: usize,
+    ) -> Result<(Lease, Option<usize>), ApiError> {
+        let bytes = |tokens| besides + cost::answers(choices, tokens, self.sequences);
+        let certain = |it: &Request| match it.stop_ids.is_empty() {
+            true => it.max_new_tokens,
+            false => it.min_new_tokens.max(1).min(it.max_new_tokens),
+        };
+        let least = choices.iter().map(certain).max().unwrap_or(0);
+        let most = choices.iter().map(|it| it.max_new_tokens).max().unwrap_or(0);
+        // A quarter is left for the body and the grammar.
+        let (mut tokens, room) = (most, self.memory.alone / 4 * 3);
+        while tokens > least && bytes(tokens) > room {
+            tokens = least.max(tokens * 3 / 4);
+        }
+        fits("the answer", bytes(tokens), room, ASK_FOR_LESS)?;
+        let lease = self.memory.take(owner, bytes(tokens))?;
+        choices.iter_mut().for_each(|it| it.max_new_tokens = it.max_new_tokens.min(tokens));
+        Ok((lease, (tokens < most).then_some(tokens)))
+    }
+
+    /// Refuses schemas that would not compile within a lane.
+    pub(crate) fn check_schemas<'a>(
+        &self,
+        schemas: impl Iterator<Item = &'a Map<String, Value>>,
+    ) -> Result<(), ApiError> {
+        if schemas.map(schema_cost::compiling).fold(0, usize::saturating_add) <= self.workspace {
+            return Ok(());
+        }
+        Err(too_large(
+            "the JSON Schema is too large for the server's memory; give it fewer levels, \
+             properties or alternatives, or shorter patterns",
+        ))
+    }
+
+    /// Runs work that takes `bytes` while it runs, and an unknown amount more if it `compiles` a
+    /// grammar. Once begun, it goes on if the client hangs up.
+    pub(crate) async fn prepare<T: Send + 'static>(
+        &self,
+        caller: u64,
+        (bytes, compiles): (usize, bool),
+        work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
+    ) -> Result<T, ApiError> {
+        fits("reading the request", bytes, self.workspace, "send less text, or fewer values")?;
+        let lane = if compiles || bytes > LIGHT_BYTES_MAX { &self.heavy } else { &self.light };
+        let turn = lane.turns[caller as usize % lane.turns.len()].clone().lock_owned().await;
+        let work = move |(): &mut ()| {
+            let _turn = turn;
+            work()
+        };
+        lane.thread.run(work).await
+    }
+}
+
+/// Takes `bytes` for `what`, at the cost of the owner of a request's `memory`.
+pub(crate) fn take_more(
+    memory: &Lease,
+    what: &str,
+    bytes: usize,
+    remedy: &str,
+) -> Result<Lease, ApiError> {
+    fits(what, bytes, memory.shares.alone - memory.amount, remedy)?;
+    memory.shares.take(memory.owner, bytes)
+}
+
+/// Returns the error for an answer that has reached the limit of [`Admission::reserve`].
+pub(crate) fn outgrown(tokens: usize) -> ApiError {
+    too_large(&format!("the server has memory for {tokens} tokens of each choice; {ASK_FOR_LESS}"))
+}
+
+fn fits(what: &str, bytes: usize, most: usize, remedy: &str) -> Result<(), ApiError> {
+    if bytes <= most {
+        return Ok(());
+    }
+    let [bytes, most] = [bytes, most].map(|it| ByteSize(it as u64));
+    Err(too_large(&format!(
+        "{what} may take {bytes} of memory, the server allows {most}; {remedy}"
+    )))
+}
+
+fn too_large(why: &str) -> ApiError {
+    ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", why)
+}
