@@ -11,9 +11,9 @@ use fleetune_compute::memory::MemoryLimit;
 use fleetune_compute::{EngineError, Result, open_backend};
 use fleetune_proto::serving::{PART_BYTES, WINDOW_BYTES};
 use fleetune_proto::v1::{self, FromServer, ToServer, from_server, to_server};
-use fleetune_serve::{AdapterFiles, Route, Server, ServerOptions};
+use fleetune_serve::{AdapterFiles, Server, ServerOptions};
 use fleetune_shared::recipe::Quantization;
-use fleetune_shared::{ByteSize, TrainSummary, TrainerEvent, progress};
+use fleetune_shared::{ByteSize, Endpoint, TrainSummary, TrainerEvent, progress};
 use fleetune_train::Observer;
 use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, mpsc};
@@ -22,10 +22,10 @@ use tokio::time::timeout;
 use tokio_stream::StreamExt;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::frames;
+use crate::frames::{self, Outbox};
 use crate::order::ServeOrder;
 
-/// Answers that may wait for the decoder: as many as the coordinator admits requests.
+/// Answers of one client that may wait for the decoder.
 const QUEUE: usize = 1024;
 /// Time after which an answer that its client does not read is dropped.
 const UNREAD_MAX: Duration = Duration::from_secs(60);
@@ -51,8 +51,9 @@ pub(crate) fn serve(order: &ServeOrder, observer: &mut dyn Observer) -> Result<T
     let runtime = runtime.map_err(fault)?;
     let served = runtime.block_on(async {
         let (reader, writer) = socket().map_err(fault)?.into_split();
-        let (read, orders) = mpsc::channel(64);
-        let (answers, unwritten) = mpsc::unbounded_channel();
+        // A body counts towards the memory of requests only after it has left this channel.
+        let (read, orders) = mpsc::channel(2);
+        let (answers, unwritten) = Outbox::new();
         tokio::select! {
             read = frames::read_all(reader, read) => read.map_err(fault),
             // Writing fails only if the agent has closed the socket.
@@ -78,7 +79,7 @@ fn socket() -> io::Result<UnixStream> {
 async fn run(
     options: ServerOptions,
     mut orders: mpsc::Receiver<ToServer>,
-    answers: mpsc::UnboundedSender<FromServer>,
+    answers: Outbox<FromServer>,
     observer: &mut dyn Observer,
 ) -> Result<()> {
     let (limits, adapter_bytes) = (options.limits, ByteSize(options.adapter_bytes));
@@ -90,7 +91,7 @@ async fn run(
     );
     observer.event(TrainerEvent::Log { message });
     observer.event(TrainerEvent::Started { step: 0, steps_total: 0 });
-    let _ = answers.send(FromServer::default());
+    answers.send(FromServer::default(), None);
     let mut open = HashMap::<u64, (Arc<Semaphore>, AbortOnDropHandle<()>)>::new();
     let mut tick = tokio::time::interval(Duration::from_secs(1));
     loop {
@@ -134,7 +135,7 @@ struct Answer {
     request: u64,
     /// Bytes that may be sent.
     window: Arc<Semaphore>,
-    to: mpsc::UnboundedSender<FromServer>,
+    to: Outbox<FromServer>,
 }
 
 impl Answer {
@@ -142,17 +143,17 @@ impl Answer {
     async fn send(self, server: Server, ask: v1::Ask) {
         let parts = AbortOnDropHandle::new(tokio::spawn(self.clone().send_parts(server, ask)));
         let sent = parts.await.unwrap_or_else(|_| Err("a defect in the server".into()));
-        let _ = self.to.send(FromServer::end(self.request, sent.err().unwrap_or_default()));
+        self.to.send(FromServer::end(self.request, sent.err().unwrap_or_default()), None);
     }
 
     async fn send_parts(self, server: Server, ask: v1::Ask) -> Result<(), String> {
-        let send = |message| _ = self.to.send(FromServer::of(self.request, message));
-        let route = if ask.is_chat { Route::ChatCompletions } else { Route::Completions };
+        let send = |message, room| self.to.send(FromServer::of(self.request, message), room);
+        let endpoint = ask.endpoint().ok_or_else(|| Endpoint::missing(&ask.path))?;
         // The process runs in the attempt's folder.
         let folder = ask.adapter.as_ref().map(frames::adapter_folder);
         let adapter =
             folder.map(|folder| AdapterFiles { key: folder.display().to_string(), folder });
-        let response = server.answer_salted(ask.cache_salt, route, ask.body.into(), adapter).await;
+        let response = server.answer_at(endpoint, ask.cache_salt, ask.body.into(), adapter).await;
         // The process is ending. The coordinator gives an unanswered request to the next server.
         if response.status().is_server_error() && server.fault().is_some() {
             return std::future::pending().await;
@@ -160,7 +161,7 @@ impl Answer {
         let kind = response.headers().get(CONTENT_TYPE).map(|kind| kind.as_bytes());
         let is_stream = kind.is_some_and(|kind| kind.starts_with(b"text/event-stream"));
         let status = response.status().as_u16().into();
-        send(from_server::Message::Head(v1::Head { status, is_stream }));
+        send(from_server::Message::Head(v1::Head { status, is_stream }), None);
         let mut body = response.into_body().into_data_stream();
         while let Some(data) = body.next().await {
             for part in data.map_err(|error| error.to_string())?.chunks(PART_BYTES) {
@@ -169,7 +170,7 @@ impl Answer {
                     return Err(format!("the client read nothing for {} s", UNREAD_MAX.as_secs()));
                 };
                 permit.forget();
-                send(from_server::Message::Data(part.to_vec()));
+                send(from_server::Message::Data(part.to_vec()), self.to.room(part.len()).await);
             }
         }
         Ok(())

@@ -33,6 +33,7 @@ use std::time::{Duration, Instant};
 use fleetune_compute::gpu::Fault;
 use fleetune_proto::v1;
 use fleetune_proto::v1::report::Change;
+use fleetune_rewards::PythonSandbox;
 use fleetune_shared::{
     Artifact, ArtifactKind, Device, FailureKind, JobFolder, Peak, PeakSource, RewardPermissions,
     TrainSummary, TrainerEvent,
@@ -55,7 +56,7 @@ pub use outcome::TrainerOutcome;
 pub(crate) use outcome::{ExitContext, classify};
 pub(crate) use process::{Launch, Process, TrainerOutput, TrainerPids};
 pub(crate) use reporter::{Answer, AttemptMessage, Refused};
-pub(crate) use rewards::RewardSetup;
+pub(crate) use rewards::{RewardSetup, working_sandbox};
 pub(crate) use workspace::{WorkResult, Workspace};
 
 /// Resources shared by all attempts of an agent.
@@ -73,6 +74,7 @@ pub(crate) struct RunnerContext {
     pub(crate) allowed_rewards: RewardPermissions,
     /// Working folder of the rewards' programs.
     pub(crate) reward_folder: PathBuf,
+    pub(crate) reward_python: Option<PythonSandbox>,
 }
 
 /// Request of the session to an attempt.
@@ -230,12 +232,18 @@ impl Attempt {
 
     async fn train(&mut self, start: &Start, order: PathBuf) -> Stage {
         let rewards = start.spec.rewards();
+        let job = start.folder_in(&self.workspace);
         let launch = Launch {
             program: &self.context.program,
             order: &order,
             folder: self.workspace.root(),
             gpu_uuid: self.context.gpu_uuid.as_deref(),
-            rewards: Some(RewardSetup { rewards, folder: &self.context.reward_folder }),
+            rewards: Some(RewardSetup::Job {
+                job: Box::new(job.clone()),
+                folder: self.context.reward_folder.clone(),
+                sandbox: self.context.reward_python.clone(),
+                scratch: self.workspace.root().to_owned(),
+            }),
         };
         let relayed = start.spec.server().map(|server| {
             let (context, reporter) = (Arc::clone(&self.context), Arc::clone(&self.reporter));
@@ -267,14 +275,13 @@ impl Attempt {
         }
         info!("attempt {}: training, process {}", self.reporter.id, process.pid());
         let uploader = CheckpointUploader::new(Arc::clone(&self.reporter));
-        let job = start.folder_in(&self.workspace);
         let mut listener = TrainerListener {
             job: &job,
             reporter: &self.reporter,
             workspace: &self.workspace,
             uploader: &uploader,
             throttle: Throttle::new(Instant::now()),
-            exit_context: ExitContext::default(),
+            exit_context: ExitContext::new(start.spec.server().is_some()),
         };
         let silence_max = self.context.silence_max;
         let mut silence = Box::pin(tokio::time::sleep(silence_max));

@@ -19,10 +19,16 @@ pub(crate) struct ExitContext {
     pub(crate) memory_bytes_peak: Option<ByteSize>,
     /// Last lines of the output, for a crash without an error event.
     lines: VecDeque<String>,
+    /// Whether the process is a server, which has no recipe to change.
+    is_server: bool,
 }
 
 impl ExitContext {
     const LINES: usize = 8;
+
+    pub(crate) fn new(is_server: bool) -> Self {
+        Self { is_server, ..Self::default() }
+    }
 
     /// Stores events that describe the end of a run, and returns all others.
     pub(crate) fn event(&mut self, event: TrainerEvent) -> Option<TrainerEvent> {
@@ -94,26 +100,26 @@ pub(crate) fn classify(
     let signal = status.signal();
     let name = signal.and_then(|number| Signal::try_from(number).ok());
     let refused = exit_context.lines.iter().any(|line| line.contains("memory allocation of"));
+    let (who, remedy) = match exit_context.is_server {
+        true => ("server", "free host memory on this machine, or send fewer and shorter requests"),
+        false => (
+            "trainer",
+            "lower per_device_train_batch_size or max_length, or set gradient_checkpointing: true",
+        ),
+    };
     match name {
         Some(Signal::SIGKILL) if memory_ran_out() => failed(
             FailureKind::OutOfMemory,
-            "the machine ran out of memory and its kernel killed the trainer; lower \
-             per_device_train_batch_size or max_length, or set gradient_checkpointing: true"
-                .into(),
+            format!("the machine ran out of memory and its kernel killed the {who}; {remedy}"),
         ),
         Some(Signal::SIGABRT) if refused => failed(
             FailureKind::OutOfMemory,
-            "the trainer could not allocate memory; lower per_device_train_batch_size or \
-             max_length, or set gradient_checkpointing: true"
-                .into(),
+            format!("the {who} could not allocate memory; {remedy}"),
         ),
-        Some(name) => failed(FailureKind::Machine, format!("the trainer was ended by {name}")),
+        Some(name) => failed(FailureKind::Machine, format!("the {who} was ended by {name}")),
         None => {
             let how = signal.or_else(|| status.code()).unwrap_or_default();
-            failed(
-                FailureKind::Machine,
-                format!("the trainer ended with status {how} and no result"),
-            )
+            failed(FailureKind::Machine, format!("the {who} ended with status {how} and no result"))
         }
     }
 }
@@ -165,6 +171,13 @@ mod tests {
             kind(classify(ExitStatus::from_raw(6), ExitContext::default(), || false)),
             FailureKind::Machine
         );
+    }
+
+    #[test]
+    fn a_server_gets_no_advice_on_training() {
+        let said =
+            format!("{:?}", classify(ExitStatus::from_raw(9), ExitContext::new(true), || true));
+        assert!(said.contains("killed the server") && !said.contains("train"), "{said}");
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -14,19 +15,20 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use super::api_error::{ApiError, with_retry_after};
 use super::quota::Permit;
-use crate::tunnel::{Answer, Begun};
+use super::suspects::Sent;
+use crate::tunnel::{Answer, Begun, Unanswered};
 
 /// Interval of the comments in a stream, whose connection would be closed after a minute of silence.
 const COMMENT_EVERY: Duration = Duration::from_secs(20);
 
 /// Returns the reply with an answer. Its headers never come from an agent.
-pub(super) fn reply(answer: Begun, permit: Permit) -> Response {
+pub(super) fn reply(answer: Begun, permit: Arc<Permit>, sent: Sent) -> Response {
     let Begun { head: v1::Head { status, is_stream }, first, rest } = answer;
     let status = u16::try_from(status).ok().filter(|status| matches!(status, 200 | 400..600));
     let status = status.and_then(|it| it.try_into().ok()).unwrap_or(StatusCode::BAD_GATEWAY);
     let kind = if is_stream { "text/event-stream" } else { "application/json" };
     let body = match rest {
-        None => Body::from(first),
+        None => Bytes::from_owner(Part { data: first, _permit: permit }).into(),
         rest => {
             let (first, is_between_events) = (Some(first), false);
             let mut comments = interval_at(Instant::now() + COMMENT_EVERY, COMMENT_EVERY);
@@ -37,12 +39,25 @@ pub(super) fn reply(answer: Begun, permit: Permit) -> Response {
                 is_stream,
                 is_between_events,
                 comments,
-                _permit: permit,
+                permit,
+                sent,
             })
         }
     };
     let headers = [(header::CONTENT_TYPE, kind), (header::CACHE_CONTROL, "no-store")];
     with_retry_after((status, headers, body).into_response())
+}
+
+/// Part of a body, which counts for the quota until the connection has sent it.
+struct Part {
+    data: Vec<u8>,
+    _permit: Arc<Permit>,
+}
+
+impl AsRef<[u8]> for Part {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
 }
 
 /// Body that ends with an error event if its answer breaks off between events, and else fails.
@@ -53,7 +68,8 @@ struct AnswerBody {
     is_stream: bool,
     is_between_events: bool,
     comments: Interval,
-    _permit: Permit,
+    permit: Arc<Permit>,
+    sent: Sent,
 }
 
 impl http_body::Body for AnswerBody {
@@ -79,6 +95,13 @@ impl http_body::Body for AnswerBody {
         if !matches!(part, Ok(Some(_))) {
             self.rest = None;
         }
+        let part = part.map_err(|why| match why {
+            Unanswered::Failed(why) => why,
+            Unanswered::Lost => {
+                self.sent.lose();
+                "the server was lost or had to leave its GPU; send the request again".into()
+            }
+        });
         let data = match part {
             Ok(None) => return Poll::Ready(None),
             Ok(Some(data)) => data,
@@ -88,6 +111,7 @@ impl http_body::Body for AnswerBody {
             Err(why) => return Poll::Ready(Some(Err(io::Error::other(why)))),
         };
         self.is_between_events = self.is_stream && data.ends_with(b"\n\n");
-        Poll::Ready(Some(Ok(Frame::data(data.into()))))
+        let part = Part { data, _permit: Arc::clone(&self.permit) };
+        Poll::Ready(Some(Ok(Frame::data(Bytes::from_owner(part)))))
     }
 }

@@ -1,0 +1,110 @@
+//! Requests that were open when a server was lost. One of them may have ended it.
+//!
+//! Only a server that has failed counts, not one that was preempted or lost with its agent. After
+//! one failure its requests are repeated one at a time, so that the next failure singles one out.
+//! That one is refused, however often its client sends it.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use axum::http::StatusCode;
+use fleetune_scheduler::state::State;
+use fleetune_shared::{Attempt, AttemptEnd, JobId};
+use parking_lot::Mutex;
+use tokio::sync::OwnedMutexGuard;
+
+use super::api_error::ApiError;
+
+const FAILURES_MAX: usize = 2;
+/// Time for which a loss counts.
+const REMEMBERED: Duration = Duration::from_secs(600);
+/// Number of requests that are remembered: all open ones of several losses.
+const REQUESTS_MAX: usize = 8192;
+/// Time after which a repeated request stops waiting for the others.
+const TURN_WITHIN: Duration = Duration::from_secs(30);
+
+/// Times at which attempts of servers were lost.
+type Losses = HashMap<(JobId, Attempt), Instant>;
+
+#[derive(Default)]
+pub(super) struct Suspects {
+    losses: Mutex<HashMap<blake3::Hash, Losses>>,
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The requests of one caller with the same route and body.
+#[derive(Clone)]
+pub(super) struct Record {
+    suspects: Arc<Suspects>,
+    request: blake3::Hash,
+}
+
+/// Request at a server.
+pub(super) struct Sent {
+    record: Record,
+    server: (JobId, Attempt),
+    _turn: Option<OwnedMutexGuard<()>>,
+}
+
+impl Suspects {
+    pub(super) fn record(
+        self: &Arc<Self>,
+        caller: &blake3::Hash,
+        path: &str,
+        body: &[u8],
+    ) -> Record {
+        let mut hasher = blake3::Hasher::new_keyed(caller.as_bytes());
+        let request = hasher.update(path.as_bytes()).update(body).finalize();
+        Record { suspects: Arc::clone(self), request }
+    }
+}
+
+impl Record {
+    /// Returns whether a server has failed with this request, or an error if too many have.
+    pub(super) fn check(&self, state: &State) -> Result<bool, ApiError> {
+        let has_failed = |(job, attempt): (JobId, Attempt)| {
+            let mut attempts = state.job(job).into_iter().flat_map(|job| &job.attempts);
+            attempts.any(|it| {
+                it.attempt == attempt
+                    && matches!(it.end, AttemptEnd::Failed | AttemptEnd::OutOfMemory)
+            })
+        };
+        let all = self.suspects.losses.lock();
+        let own = all.get(&self.request).into_iter().flatten();
+        let failures = own.filter(|(it, at)| at.elapsed() < REMEMBERED && has_failed(**it)).count();
+        if failures < FAILURES_MAX {
+            return Ok(failures > 0);
+        }
+        let why = format!(
+            "{failures} servers have failed while they answered this request, so it is refused for up to \
+             {} minutes; ask for less, and tell an admin",
+            REMEMBERED.as_secs() / 60
+        );
+        // OpenAI's clients repeat a request after 408, 409, 429 and 5xx.
+        Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "request_ends_servers", why))
+    }
+
+    /// Waits until no other suspect is being answered, or for [`TURN_WITHIN`].
+    pub(super) async fn turn(&self) -> Option<OwnedMutexGuard<()>> {
+        tokio::time::timeout(TURN_WITHIN, Arc::clone(&self.suspects.turn).lock_owned()).await.ok()
+    }
+
+    pub(super) fn sent(&self, server: (JobId, Attempt), turn: Option<OwnedMutexGuard<()>>) -> Sent {
+        Sent { record: self.clone(), server, _turn: turn }
+    }
+}
+
+impl Sent {
+    /// Notes that the server was lost before the answer was complete.
+    pub(super) fn lose(&self) {
+        let (mut all, now) = (self.record.suspects.losses.lock(), Instant::now());
+        if all.len() >= REQUESTS_MAX {
+            let oldest = all.iter().min_by_key(|(_, own)| own.values().max()).map(|(it, _)| *it);
+            all.retain(|request, _| Some(*request) != oldest);
+        }
+        let own = all.entry(self.record.request).or_default();
+        own.retain(|_, at| now - *at < REMEMBERED);
+        own.insert(self.server, now);
+    }
+}
