@@ -13,6 +13,7 @@
 //! All acknowledged changes are in the log. Blobs and journals are separate files.
 //! Every member runs `replica`, and only the leader runs `dispatch` and the handlers of requests.
 
+mod answer_cache;
 mod audit;
 mod backup;
 mod clock;

@@ -11,7 +11,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Start", &["demo", "example", "up", "init", "import", "data", "estimate"]),
     ("Train", &["submit", "sweep", "pipeline", "train"]),
     ("Watch and compare", &["jobs", "job", "compare", "top"]),
-    ("Try and serve results", &["generate", "chat", "eval", "serve"]),
+    ("Try and serve results", &["generate", "chat", "eval", "answers", "serve"]),
     ("Fetch and convert results", &["adapters", "merge", "merge-models", "export"]),
     ("Use a shared fleet", &["login", "logout", "whoami", "env", "agents", "usage"]),
     ("Run a fleet", &["coordinator", "agent", "service", "token", "limits"]),

@@ -14,7 +14,7 @@ fn folder(variable: &str) -> Option<PathBuf> {
 
 /// Returns a folder for files that can be made or downloaded again, in `fleetune` below
 /// `XDG_CACHE_HOME` or `~/.cache`.
-pub(super) fn cache_folder(name: &str) -> Result<PathBuf, Failure> {
+pub(crate) fn cache_folder(name: &str) -> Result<PathBuf, Failure> {
     let base = folder("XDG_CACHE_HOME").or_else(|| Some(folder("HOME")?.join(".cache")));
     base.map(|base| base.join("fleetune").join(name)).ok_or_else(|| {
         Failure::new("io", "neither XDG_CACHE_HOME nor HOME is set").hint("set XDG_CACHE_HOME")

@@ -22,6 +22,7 @@ use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use crate::answer_cache::AnswerCache;
 use crate::clock::Clock;
 use crate::coordinator::Coordinator;
 use crate::copies::Copies;
@@ -255,6 +256,7 @@ async fn start(
         journal: Journal::new(&folder.join("jobs"), Limits::default()),
         sessions: Sessions::default(),
         waits: Waits::default(),
+        answers: AnswerCache::default(),
         recent_checkpoints: RecentCheckpoints::default(),
         servers: Servers::new(settings.server_idle, settings.server_wait),
         watchers: Arc::default(),
