@@ -103,7 +103,10 @@ fn play(fleet: &mut Fleet, event: Event) {
             fleet.apply(Command::SetPriority { job: JobId(job), priority });
             let [add, remove] = [priority, priority + 1].map(|tag| vec![format!("p{tag}")]);
             let change = fleetune_shared::AnnotationChange { add, remove, note: Some("n".into()) };
-            fleet.apply(Command::Annotate { job: JobId(job), change });
+            // Only a user changes the tags of an ended job, and this test expects none to change.
+            if fleet.state.job(JobId(job)).is_some_and(|job| !job.is_final()) {
+                fleet.apply(Command::Annotate { job: JobId(job), change });
+            }
         }
         Event::Limit(limits) => fleet.limit(None, limits),
         Event::Wait(ms) => fleet.wait(ms),
