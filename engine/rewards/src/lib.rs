@@ -7,17 +7,17 @@
 //! ```
 //!
 //! A reward that fails gives an error, never a score. Reward models belong to the engine.
+//! An agent runs the Python files of jobs in a [`PythonSandbox`].
 #![warn(missing_docs)]
 
 mod builtins;
 mod externals;
 mod parts;
+mod sandbox;
 mod score;
 #[cfg(test)]
 mod tests;
 
 pub use builtins::{Builtins, named_cell};
-pub use externals::Externals;
-
-/// Source of the program that runs a Python function with TRL's signature as a `command`.
-pub const PYTHON_SCRIPT: &str = include_str!("../python/reward.py");
+pub use externals::{Externals, PYTHON_SCRIPT, PythonFile};
+pub use sandbox::PythonSandbox;

@@ -2,128 +2,194 @@
 //!
 //! Each of its three pipes has a thread, so a full pipe never blocks the caller.
 
-use std::collections::VecDeque;
 use std::env;
 use std::ffi::OsStr;
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::path::Path;
-use std::process::{ChildStdout, Command, ExitStatus, Stdio};
+use std::path::{Path, PathBuf};
+use std::process::{Child, ChildStdout, Command, ExitStatus, Stdio};
 use std::sync::Arc;
-use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender, SyncSender};
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError, SyncSender};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use fleetune_spec::Scores;
 use parking_lot::Mutex;
 
 use super::group::Group;
-use super::protocol::{Call, POLL, REPLY_BYTES_MAX, decode};
+use super::protocol::{Call, POLL, REPLY_BYTES_MAX};
+use super::python::{self, PYTHON_SCRIPT, PythonFile};
+use super::stderr::{self, Log, Stderr};
+use crate::sandbox::{PythonSandbox, Sandboxed};
 use crate::score::excerpt;
 
-/// Bytes at the end of stderr that an error shows.
-const STDERR_BYTES: usize = 2000;
 /// Longest wait for the last output of a program that has ended, and for the end of one that has
 /// closed its output.
 const GRACE: Duration = Duration::from_secs(2);
 
 /// Program that runs from its first call until it fails or is dropped.
 pub(super) struct Program {
-    command: Command,
+    /// Name in errors.
+    name: String,
+    launch: Launch,
+    /// Receiver of what it prints.
+    pub(super) log: Option<Log>,
     process: Option<Process>,
+}
+
+enum Launch {
+    Plain(Command),
+    Sandboxed { sandbox: PythonSandbox, parent: PathBuf, file: PythonFile },
 }
 
 impl Program {
     /// Prepares a program to run in the absolute path `folder`.
-    pub(super) fn new(args: &[String], folder: &Path) -> Result<Self, String> {
+    pub(super) fn new(args: &[impl AsRef<OsStr>], folder: &Path) -> Result<Self, String> {
         let (program, args) = args.split_first().ok_or("the command is empty")?;
-        let path = if program.contains('/') { folder.join(program) } else { program.into() };
-        let mut command = Command::new(path);
+        let is_path = program.as_ref().as_encoded_bytes().contains(&b'/');
+        let path = if is_path { folder.join(program.as_ref()) } else { program.into() };
+        let mut command = Command::new(&path);
         command.args(args).current_dir(folder);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        Ok(Self { command, process: None })
+        let name = path.display().to_string();
+        Ok(Self { name, launch: Launch::Plain(command), log: None, process: None })
+    }
+
+    /// Prepares a Python file to run in a sandbox, whose folder will be in `parent`.
+    pub(super) fn sandboxed(sandbox: PythonSandbox, parent: PathBuf, file: PythonFile) -> Self {
+        let name = file.name.clone();
+        Self { name, launch: Launch::Sandboxed { sandbox, parent, file }, log: None, process: None }
     }
 
     pub(super) fn hide_variables(&mut self, is_hidden: &impl Fn(&OsStr) -> bool) {
+        let Launch::Plain(command) = &mut self.launch else { return };
         for (name, _) in env::vars_os().filter(|(name, _)| is_hidden(name)) {
-            self.command.env_remove(name);
+            command.env_remove(name);
         }
     }
 
-    /// Returns the scores, or `None` if the call was stopped.
-    pub(super) fn score(&mut self, call: &Call<'_>) -> Result<Option<Scores>, String> {
-        let program = Path::new(self.command.get_program()).display().to_string();
-        let mut process = match self.process.take() {
-            Some(process) => process,
-            None => Process::start(&mut self.command).map_err(|error| {
-                let folder = self.command.get_current_dir().unwrap_or(Path::new(".")).display();
-                format!("cannot start `{program}` in {folder}: {error}")
-            })?,
-        };
-        match process.exchange(call) {
-            Ok(Some(scores)) => {
-                self.process = Some(process);
-                Ok(Some(scores))
-            }
-            // Its late reply would be taken for that of the next call.
-            Ok(None) => Ok(None),
-            Err(cause) => Err(match process.last_words().as_str() {
-                "" => format!("`{program}` {cause}"),
-                words => format!("`{program}` {cause}; its stderr ends with:\n{words}"),
-            }),
+    fn start(&mut self) -> Result<Process, String> {
+        Process::start(&mut self.launch, self.log.clone()).map_err(|error| {
+            let place = match &self.launch {
+                Launch::Plain(command) => command.get_current_dir().unwrap_or(Path::new(".")),
+                Launch::Sandboxed { .. } => Path::new("the sandbox"),
+            };
+            format!("cannot start `{}` in {}: {error}", self.name, place.display())
+        })
+    }
+
+    /// Returns the decoded reply, or `None` if the call was stopped.
+    pub(super) fn ask<T>(
+        &mut self,
+        call: &Call<'_>,
+        decode: impl FnOnce(&str) -> Result<T, String>,
+    ) -> Result<Option<T>, String> {
+        let mut process = self.process.take().map_or_else(|| self.start(), Ok)?;
+        let cause =
+            match process.exchange(call).and_then(|it| it.as_deref().map(decode).transpose()) {
+                Ok(reply) => {
+                    // After a stop, its late reply would be taken for that of the next call.
+                    self.process = reply.is_some().then_some(process);
+                    return Ok(reply);
+                }
+                Err(cause) => cause,
+            };
+        let is_sandboxed = matches!(self.launch, Launch::Sandboxed { .. });
+        let hint = python::sandbox_hint(&cause).filter(|_| is_sandboxed);
+        let hint = hint.map(|hint| format!(" ({hint})")).unwrap_or_default();
+        Err(match process.last_words().as_str() {
+            "" => format!("`{}` {cause}{hint}", self.name),
+            words => format!("`{}` {cause}{hint}; its stderr ends with:\n{words}", self.name),
+        })
+    }
+}
+
+/// Processes of a program. Dropping it kills them.
+enum Running {
+    Plain(Group),
+    Sandboxed(Sandboxed),
+}
+
+impl Running {
+    fn status(&mut self) -> Result<Option<ExitStatus>, String> {
+        match self {
+            Self::Plain(it) => it.program.try_wait().map_err(|error| format!("is lost: {error}")),
+            Self::Sandboxed(it) => it.status(),
+        }
+    }
+}
+
+/// Thread that reads stderr. Dropping it waits for the last lines.
+struct StderrReader(JoinHandle<()>);
+
+impl Drop for StderrReader {
+    fn drop(&mut self) {
+        let killed = Instant::now();
+        while !self.0.is_finished() && killed.elapsed() < GRACE {
+            thread::sleep(POLL);
         }
     }
 }
 
 /// Running program.
 struct Process {
-    group: Group,
-    requests: Sender<Arc<[u8]>>,
+    /// First field, so that the program is killed before anything waits for its pipes.
+    running: Running,
+    requests: SyncSender<Arc<[u8]>>,
     /// Lines of stdout, or the reason why there are no more.
     replies: Receiver<Result<String, String>>,
-    stderr_end: Arc<Mutex<VecDeque<u8>>>,
-    stderr_reader: JoinHandle<()>,
+    stderr: Arc<Mutex<Stderr>>,
+    _stderr_reader: StderrReader,
     has_replied: bool,
 }
 
 impl Process {
-    fn start(command: &mut Command) -> io::Result<Self> {
-        let mut group = Group::spawn(command)?;
-        let child = &mut group.program;
-        let pipes = (child.stdin.take(), child.stdout.take(), child.stderr.take());
-        let (Some(mut stdin), Some(stdout), Some(stderr)) = pipes else {
+    fn start(launch: &mut Launch, log: Option<Log>) -> io::Result<Self> {
+        let pipes = |it: &mut Child| (it.stdin.take(), it.stdout.take(), it.stderr.take());
+        let (pipes, running) = match launch {
+            Launch::Plain(command) => {
+                let mut group = Group::spawn(command)?;
+                (pipes(&mut group.program), Running::Plain(group))
+            }
+            Launch::Sandboxed { sandbox, parent, file } => {
+                let (sandboxed, mut child) =
+                    sandbox.start(parent, PYTHON_SCRIPT, (&file.name, &file.content))?;
+                (pipes(&mut child), Running::Sandboxed(sandboxed))
+            }
+        };
+        let (Some(mut stdin), Some(stdout), Some(printed)) = pipes else {
             return Err(io::ErrorKind::BrokenPipe.into());
         };
-        let (requests, lines) = mpsc::channel::<Arc<[u8]>>();
+        let (requests, lines) = mpsc::sync_channel::<Arc<[u8]>>(2);
         // A failed write shows as the program's end or as a timeout.
         spawn(move || _ = lines.iter().try_for_each(|line| stdin.write_all(&line)))?;
         let (sender, replies) = mpsc::sync_channel(1);
         spawn(move || read_lines(stdout, &sender))?;
-        let stderr_end = Arc::new(Mutex::new(VecDeque::new()));
-        let end = stderr_end.clone();
-        let stderr_reader = spawn(move || keep_end(stderr, &end))?;
-        Ok(Self { group, requests, replies, stderr_end, stderr_reader, has_replied: false })
+        let stderr = Arc::<Mutex<Stderr>>::default();
+        let own = Arc::clone(&stderr);
+        let reader = StderrReader(spawn(move || stderr::read(printed, &own, log.as_ref()))?);
+        Ok(Self { running, requests, replies, stderr, _stderr_reader: reader, has_replied: false })
     }
 
-    fn exchange(&mut self, call: &Call<'_>) -> Result<Option<Scores>, String> {
+    fn exchange(&mut self, call: &Call<'_>) -> Result<Option<String>, String> {
+        self.stderr.lock().begin_call();
         if self.has_replied
             && let Ok(line) = self.replies.try_recv()
         {
             let line = excerpt(&line?);
             return Err(format!("wrote a second line for one request, {line}; log to stderr"));
         }
-        _ = self.requests.send(call.line.clone());
+        // The queue is full only if the program replies without reading.
+        _ = self.requests.try_send(call.line.clone());
         // Time at which the program ended or closed stdout.
         let mut silent_since = None;
         while !(call.stop)() {
             let is_closed = match self.replies.recv_timeout(POLL) {
                 Ok(line) => {
                     self.has_replied = true;
-                    return decode(&line?, call.answers).map(Some);
+                    return line.map(Some);
                 }
                 Err(error) => error == RecvTimeoutError::Disconnected,
             };
-            let status =
-                self.group.program.try_wait().map_err(|error| format!("is lost: {error}"))?;
+            let status = self.running.status()?;
             if is_closed || status.is_some() {
                 let is_late = silent_since.get_or_insert_with(Instant::now).elapsed() > GRACE;
                 if is_late || (is_closed && status.is_some()) {
@@ -142,13 +208,10 @@ impl Process {
     }
 
     /// Kills the program, and returns the end of its stderr.
-    fn last_words(mut self) -> String {
-        self.group.kill();
-        let killed = Instant::now();
-        while !self.stderr_reader.is_finished() && killed.elapsed() < GRACE {
-            thread::sleep(POLL);
-        }
-        String::from_utf8_lossy(self.stderr_end.lock().make_contiguous()).trim().to_owned()
+    fn last_words(self) -> String {
+        let stderr = Arc::clone(&self.stderr);
+        drop(self);
+        stderr.lock().end()
     }
 }
 
@@ -183,21 +246,5 @@ fn read_lines(stdout: ChildStdout, lines: &SyncSender<Result<String, String>>) {
         if lines.send(line).is_err() {
             return;
         }
-    }
-}
-
-/// Reads `stderr` to its end, and keeps the last [`STDERR_BYTES`] in `end`.
-fn keep_end(mut stderr: impl Read, end: &Mutex<VecDeque<u8>>) {
-    let mut buffer = [0; 8192];
-    loop {
-        let count = match stderr.read(&mut buffer) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            Ok(0) | Err(_) => return,
-            Ok(count) => count,
-        };
-        let mut end = end.lock();
-        end.extend(&buffer[..count]);
-        let excess = end.len().saturating_sub(STDERR_BYTES);
-        end.drain(..excess);
     }
 }

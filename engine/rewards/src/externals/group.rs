@@ -36,7 +36,7 @@ impl Group {
     }
 
     /// Kills all processes. Errors only say that one has ended already.
-    pub(super) fn kill(&mut self) {
+    fn kill(&mut self) {
         // The group's id is not reused before its leader is reaped.
         _ = killpg(Pid::from_raw(self.leader.id().cast_signed()), Signal::SIGKILL);
         // The program may have left the group.

@@ -1,16 +1,20 @@
-//! Rewards that a program or a server computes. Both get the same JSON, once for each generation.
+//! Rewards that a Python file, a program or a server computes. All get the same JSON, once for each
+//! generation.
 
 mod command;
 mod group;
 mod http;
 mod protocol;
+mod python;
+mod stderr;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
-use std::path::{self, Path};
+use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
+use std::{env, thread};
 
 use fleetune_spec::recipe::reward::{Reward, Target};
 use fleetune_spec::{BasicError, RewardRequest, Scores};
@@ -18,7 +22,13 @@ use fleetune_spec::{BasicError, RewardRequest, Scores};
 use self::command::Program;
 use self::http::Server;
 use self::protocol::Call;
+use self::python::Outcome;
+pub use self::python::{PYTHON_SCRIPT, PythonFile};
+use crate::sandbox::PythonSandbox;
 use crate::score::failure;
+
+/// Number of the names from `log_metric` that a run keeps.
+const METRICS_MAX: usize = 64;
 
 /// Variables with tokens of the Hugging Face hub.
 const HUB_TOKENS: [&str; 4] =
@@ -29,50 +39,193 @@ enum Receiver {
     Server(Server),
 }
 
-struct External {
-    name: String,
-    timeout: Duration,
-    receiver: Receiver,
+/// Python code whose functions share a process.
+#[derive(PartialEq)]
+enum Module {
+    File(PythonFile),
+    /// Words of a command, without the function.
+    Command(Vec<String>),
 }
 
-/// The `command` and `http` rewards of a recipe. Programs start at the first call, and end with
-/// their children when this is dropped or this process dies.
-pub struct Externals(Vec<External>);
+/// Reward that a receiver computes.
+struct Member {
+    /// Position in the recipe.
+    index: usize,
+    name: String,
+    function: Option<String>,
+    timeout: Duration,
+}
+
+/// Receiver with its rewards, of which only a Python module has several.
+struct External {
+    receiver: Receiver,
+    module: Option<Module>,
+    members: Vec<Member>,
+}
+
+impl External {
+    fn ask(
+        &mut self,
+        (line, answers, epoch): (&Arc<[u8]>, usize, f64),
+        stop: &(dyn Fn() -> bool + Sync),
+    ) -> Result<Option<Vec<Outcome>>, BasicError> {
+        let timeout = self.members.iter().map(|it| it.timeout).sum();
+        let mut call = Call::new(Arc::clone(line), answers, timeout, stop);
+        let functions = Vec::from_iter(self.members.iter().filter_map(|it| it.function.as_deref()));
+        let (alone, mut culprit) = (|scores| vec![(scores, Vec::new())], None);
+        let outcomes = match &mut self.receiver {
+            Receiver::Server(server) => server.score(&call).map(|scores| scores.map(alone)),
+            Receiver::Program(program) if functions.is_empty() => {
+                program.ask(&call, |reply| protocol::decode(reply, answers).map(alone))
+            }
+            Receiver::Program(program) => {
+                call.line = python::encode(line, &functions, epoch).into();
+                program.ask(&call, |it| python::decode(it, &functions, answers, &mut culprit))
+            }
+        };
+        let blamed = culprit.map_or(&self.members[..], |at| &self.members[at..=at]);
+        let names = Vec::from_iter(blamed.iter().map(|it| it.name.as_str()));
+        outcomes.map_err(|cause| failure(&names.join("`, `"), cause))
+    }
+}
+
+/// The `python`, `command` and `http` rewards of a recipe. Programs start at the first call, and end
+/// with their children when this is dropped or this process dies.
+#[derive(Default)]
+pub struct Externals {
+    all: Vec<External>,
+    /// Python files that score, for the log.
+    sources: BTreeSet<String>,
+    epoch: f64,
+    /// Values of the last call, by the names of all calls.
+    metrics: BTreeMap<String, Option<f64>>,
+}
 
 impl Externals {
-    /// Prepares the programs and servers among all `rewards` of a recipe.
+    /// Prepares the external ones among all `rewards` of the user's own recipe, without a sandbox.
     ///
     /// Programs run in `working_folder`, with this process's environment except `FLEETUNE_*` and
-    /// the tokens of the Hugging Face hub.
+    /// the tokens of the Hugging Face hub. So do Python files, in `FLEETUNE_PYTHON` or `python3`.
     ///
     /// # Errors
-    /// [`BasicError::Input`] for an invalid URL; [`BasicError::Io`] for an invalid folder name.
+    /// [`BasicError::Input`] for an invalid URL or a missing Python file; [`BasicError::Io`] for an
+    /// invalid folder name.
     pub fn new(rewards: &[Reward], working_folder: &Path) -> Result<Self, BasicError> {
-        let mut externals = Vec::new();
-        for reward in rewards {
+        let folder = absolute(working_folder)?;
+        let named = env::var_os("FLEETUNE_PYTHON").filter(|it| !it.is_empty());
+        let python = PathBuf::from(named.unwrap_or_else(|| "python3".into()));
+        let python = if python.components().count() > 1 { absolute(&python)? } else { python };
+        // With `-c`, a file such as `math.py` in the folder would hide the script's own imports.
+        let start = "import sys; sys.path[:] = filter(None, sys.path); exec(sys.argv.pop(1))";
+        Self::with(rewards, &folder, &|name| folder.join(name), &|path, _| {
+            let [option, start, script] = ["-c", start, PYTHON_SCRIPT].map(Path::new);
+            Program::new(&[&*python, option, start, script, path], &folder)
+        })
+    }
+
+    /// Prepares the rewards of somebody else's job. Its Python files are at `path_of` their names,
+    /// and run only in `sandbox`, with temporary files below `scratch`.
+    ///
+    /// # Errors
+    /// As [`Self::new`], and for a `python` reward without a sandbox.
+    pub fn of_job(
+        rewards: &[Reward],
+        working_folder: &Path,
+        path_of: &dyn Fn(&str) -> PathBuf,
+        sandbox: Option<&PythonSandbox>,
+        scratch: &Path,
+    ) -> Result<Self, BasicError> {
+        Self::with(rewards, &absolute(working_folder)?, path_of, &|_, file| {
+            let sandbox = sandbox.ok_or("the agent does not allow Python rewards")?;
+            Ok(Program::sandboxed(sandbox.clone(), scratch.into(), file.clone()))
+        })
+    }
+
+    fn with(
+        rewards: &[Reward],
+        folder: &Path,
+        path_of: &dyn Fn(&str) -> PathBuf,
+        program_of: &dyn Fn(&Path, &PythonFile) -> Result<Program, String>,
+    ) -> Result<Self, BasicError> {
+        let mut externals = Self::default();
+        for (index, reward) in rewards.iter().enumerate() {
             let Some(external) = reward.external() else { continue };
-            let receiver = match &external.target {
-                Target::Command(args) => {
-                    let folder = path::absolute(Path::new(".").join(working_folder));
-                    let folder = folder.map_err(|error| BasicError::io(working_folder, error))?;
-                    Program::new(args, &folder).map(Receiver::Program)
+            let (receiver, function) = match &external.target {
+                Target::Http(url) => (Server::new(url).map(Receiver::Server), None),
+                Target::Command(words) => {
+                    for tag in PythonFile::all_in(words, folder).iter().map(PythonFile::tag) {
+                        externals.sources.insert(format!("this machine's {tag}"));
+                    }
+                    let function = python::split_command(words, folder);
+                    let function = function.map(|(words, name)| (Module::Command(words), name));
+                    (Program::new(words, folder).map(Receiver::Program), function)
                 }
-                Target::Http(url) => Server::new(url).map(Receiver::Server),
+                Target::Python(function) => {
+                    let path = path_of(&function.file);
+                    let file = PythonFile::read(&function.file, &path)?;
+                    externals.sources.insert(format!("the recipe's {}", file.tag()));
+                    let program = program_of(&path, &file).map(Receiver::Program);
+                    (program, Some((Module::File(file), function.name.clone())))
+                }
             };
             let receiver = receiver.map_err(|cause| failure(&reward.name, cause))?;
-            externals.push(External {
-                name: reward.name.clone(),
-                timeout: external.timeout,
-                receiver,
-            });
+            let (name, (module, function)) = (reward.name.clone(), function.unzip());
+            let member = Member { index, name, function, timeout: external.timeout };
+            match externals.all.iter_mut().find(|it| module.is_some() && it.module == module) {
+                Some(shared) => shared.members.push(member),
+                None => externals.all.push(External { receiver, module, members: vec![member] }),
+            }
         }
-        Ok(Self(externals).without_variables(is_secret))
+        Ok(externals.without_variables(is_secret))
+    }
+
+    /// Sends `log` the hashes of the Python files now, and later what their functions print. The
+    /// stderr of other programs is their owner's.
+    #[must_use]
+    pub fn logging(mut self, log: impl Fn(String) + Send + Sync + 'static) -> Self {
+        if !self.sources.is_empty() {
+            log(format!("rewards use {}", Vec::from_iter(self.sources.clone()).join(", ")));
+        }
+        let log = Arc::new(log);
+        for External { receiver, module, .. } in &mut self.all {
+            let (Receiver::Program(program), Some(module)) = (receiver, module) else { continue };
+            let name = match module {
+                Module::File(file) => file.name.clone(),
+                Module::Command(words) => words.last().cloned().unwrap_or_default(),
+            };
+            let log = Arc::clone(&log);
+            program.log = Some(Arc::new(move |line| log(format!("{name}: {line}"))));
+        }
+        self
+    }
+
+    /// Returns one part for each process or server, with the positions of its rewards in the recipe.
+    pub fn into_parts(self) -> impl Iterator<Item = (Vec<usize>, Self)> {
+        self.all.into_iter().map(|external| {
+            let positions = external.members.iter().map(|it| it.index).collect();
+            (positions, Self { all: vec![external], ..Self::default() })
+        })
+    }
+
+    /// Sets `trainer_state.epoch` for the next calls.
+    pub fn set_epoch(&mut self, epoch: f64) {
+        self.epoch = epoch;
+    }
+
+    /// Returns what Python functions gave to `log_metric` in the last call, as `rewards/REWARD/NAME`.
+    #[must_use]
+    pub fn metrics(&self) -> BTreeMap<String, f64> {
+        self.metrics.iter().filter_map(|(name, value)| Some((name.clone(), (*value)?))).collect()
+    }
+
+    fn members(&self) -> impl Iterator<Item = &Member> {
+        self.all.iter().flat_map(|external| &external.members)
     }
 
     /// Keeps further environment variables from the programs: those whose name `is_hidden`.
     #[must_use]
     pub fn without_variables(mut self, is_hidden: impl Fn(&OsStr) -> bool) -> Self {
-        for external in &mut self.0 {
+        for external in &mut self.all {
             if let Receiver::Program(program) = &mut external.receiver {
                 program.hide_variables(&is_hidden);
             }
@@ -93,34 +246,68 @@ impl Externals {
         request: &RewardRequest,
         stop: &(dyn Fn() -> bool + Sync),
     ) -> Result<Option<Vec<Scores>>, BasicError> {
-        if self.0.is_empty() || request.answers.is_empty() {
-            return Ok(Some(vec![Scores::new(); self.0.len()]));
+        self.metrics.values_mut().for_each(|value| *value = None);
+        if self.all.is_empty() || request.answers.is_empty() {
+            return Ok(Some(vec![Scores::new(); self.members().count()]));
         }
         let line: Arc<[u8]> = protocol::encode(request).into();
         let has_failed = AtomicBool::new(false);
         let stop = || has_failed.load(Ordering::Relaxed) || stop();
-        let ask = |External { name, timeout, receiver }: &mut External| {
-            let call = Call::new(line.clone(), request.answers.len(), *timeout, &stop);
-            let scores = match receiver {
-                Receiver::Program(program) => program.score(&call),
-                Receiver::Server(server) => server.score(&call),
-            };
-            has_failed.fetch_or(scores.is_err(), Ordering::Relaxed);
-            scores.map_err(|cause| failure(name, cause))
+        let epoch = self.epoch;
+        let ask = |external: &mut External| {
+            let outcomes = external.ask((&line, request.answers.len(), epoch), &stop);
+            has_failed.fetch_or(outcomes.is_err(), Ordering::Relaxed);
+            outcomes
         };
         let results: Vec<_> = thread::scope(|scope| {
-            let threads: Vec<_> = self.0.iter_mut().map(|one| scope.spawn(|| ask(one))).collect();
+            let threads: Vec<_> = self.all.iter_mut().map(|one| scope.spawn(|| ask(one))).collect();
             let panicked = |_| Err(BasicError::internal("the thread of a reward panicked"));
             threads.into_iter().map(|thread| thread.join().unwrap_or_else(panicked)).collect()
         });
         // An error comes first: it has made the other rewards stop.
-        Ok(results.into_iter().collect::<Result<Vec<_>, _>>()?.into_iter().collect())
+        let results = results.into_iter().collect::<Result<Vec<_>, _>>()?;
+        Ok(results.into_iter().collect::<Option<_>>().map(|outcomes| self.record(outcomes)))
     }
+
+    /// Keeps the metrics of all receivers, and returns their scores in the recipe's order.
+    fn record(&mut self, outcomes: Vec<Vec<Outcome>>) -> Vec<Scores> {
+        let members = self.all.iter().flat_map(|external| &external.members);
+        let mut ordered = BTreeMap::new();
+        for (member, (scores, metrics)) in members.zip(outcomes.into_iter().flatten()) {
+            ordered.insert(member.index, scores);
+            for (name, value) in metrics {
+                let name = format!("rewards/{}/{name}", member.name);
+                if self.metrics.len() < METRICS_MAX || self.metrics.contains_key(&name) {
+                    self.metrics.insert(name, crate::score::checked(value).ok());
+                }
+            }
+        }
+        ordered.into_values().collect()
+    }
+}
+
+impl PythonSandbox {
+    /// Runs a file in the sandbox, with temporary files below `scratch`.
+    ///
+    /// # Errors
+    /// The reason why this machine cannot enforce the sandbox, or the interpreter fails in it.
+    pub fn check(&self, scratch: &Path) -> Result<(), String> {
+        let content = include_bytes!("../../python/check.py").to_vec();
+        let file = PythonFile { name: "check.py".into(), content };
+        let line = python::encode(&protocol::encode(&RewardRequest::default()), &[], 0.0);
+        let call = Call::new(line.into(), 0, Duration::from_secs(60), &|| false);
+        let mut program = Program::sandboxed(self.clone(), scratch.into(), file);
+        program.ask(&call, |reply| python::decode(reply, &[], 0, &mut None)).map(drop)
+    }
+}
+
+fn absolute(path: &Path) -> Result<PathBuf, BasicError> {
+    path::absolute(Path::new(".").join(path)).map_err(|error| BasicError::io(path, error))
 }
 
 impl std::fmt::Debug for Externals {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_list().entries(self.0.iter().map(|external| &external.name)).finish()
+        f.debug_list().entries(self.members().map(|member| &member.name)).finish()
     }
 }
 

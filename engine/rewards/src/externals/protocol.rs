@@ -73,21 +73,31 @@ fn completion(answer: &RewardInput) -> Value {
 
 /// Reads the scores of `answers` answers from a reply.
 pub(super) fn decode(reply: &str, answers: usize) -> Result<Scores, String> {
-    let unexpected =
-        || format!("replied {}, expected JSON like {{\"rewards\": [1.0, null]}}", excerpt(reply));
-    let message: Value = serde_json::from_str(reply).map_err(|_| {
+    scores_in(&parse(reply)?, reply, answers)
+}
+
+fn unexpected(reply: &str) -> String {
+    format!("replied {}, expected JSON like {{\"rewards\": [1.0, null]}}", excerpt(reply))
+}
+
+pub(super) fn parse(reply: &str) -> Result<Value, String> {
+    serde_json::from_str(reply).map_err(|_| {
         // Python writes these words, which JSON does not have.
         match ["NaN", "Infinity"].into_iter().find(|word| reply.contains(word)) {
             Some(word) if reply.contains("\"rewards\"") => {
                 format!("gave {word}, expected finite numbers, or null for no score")
             }
-            _ => unexpected(),
+            _ => unexpected(reply),
         }
-    })?;
+    })
+}
+
+/// Reads the scores in `message`, which is `reply` or a part of it.
+pub(super) fn scores_in(message: &Value, reply: &str, answers: usize) -> Result<Scores, String> {
     if let Some(error) = message["error"].as_str().filter(|error| !error.is_empty()) {
         return Err(format!("failed with {}", excerpt(error)));
     }
-    let scores = message["rewards"].as_array().ok_or_else(unexpected)?;
+    let scores = message["rewards"].as_array().ok_or_else(|| unexpected(reply))?;
     if scores.len() != answers {
         return Err(format!("gave {} scores for {answers} answers", scores.len()));
     }

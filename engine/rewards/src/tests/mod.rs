@@ -3,6 +3,8 @@
 mod builtins;
 mod command;
 mod http;
+mod python;
+mod sandbox;
 
 use std::path::Path;
 

@@ -92,6 +92,8 @@ impl RecipeFile {
         if let Value::Object(keys) = &mut value {
             super::rename_recipe_keys(keys);
             read_warmup_fraction(keys);
+            // vLLM's way to keep all tokens.
+            keys.get_mut("top_k").filter(|it| **it == -1).into_iter().for_each(|it| *it = 0.into());
         }
         let Value::Object(map) = &value else {
             return Err(RecipeError::Type("expected keys and values at the top".into()));
@@ -256,8 +258,11 @@ mod tests {
             ),
             ("rpo_alpha: 1", "set `task` to dpo"),
             ("task: grpo\nrewards: [{command: python3 a.py}]", "such as [python3, score.py]"),
-            ("task: grpo\nrewards: ['a.py:f']", "`command: [python3, reward.py, a.py:f]`"),
-            ("task: grpo\nrewards: [is_polite]", "reward.py, FILE.py:FUNCTION]`"),
+            ("task: grpo\nrewards: ['a.py:f']", "`python: a.py:f`"),
+            ("task: grpo\nrewards: [{python: a.py}]", "a file and its function"),
+            ("task: grpo\nrewards: [{python: 'a:f'}]", "a file and its function"),
+            ("task: grpo\nrewards: [{python: 'a.py:f()'}]", "a file and its function"),
+            ("task: grpo\nrewards: [is_polite]", "`python: FILE.py:FUNCTION`"),
             ("group_size: 8", "did you mean `num_generations`?"),
             ("r: 4\nr: 8", "the key `r` is set twice"),
             ("---\nr: 4", "begins a second document"),

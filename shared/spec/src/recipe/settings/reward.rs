@@ -1,5 +1,6 @@
 //! Functions that score answers, as the recipe's `rewards` names them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -20,7 +21,7 @@ pub struct Reward {
 pub enum RewardKind {
     /// Pure function of an answer and its row.
     Builtin(Builtin),
-    /// Adapter from `task: reward`: a folder or a job, as written.
+    /// Adapter or whole model with a score: a folder or a job, as written.
     Model(String),
     /// Program or server, which the trainer cannot reach by itself.
     External(External),
@@ -95,6 +96,11 @@ pub struct Numeric {
     pub reasoning_delimiters: Vec<String>,
 }
 
+impl Numeric {
+    /// Default of `tolerance`.
+    pub const TOLERANCE: f64 = 1e-6;
+}
+
 /// Place of a number in an answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Extract {
@@ -122,6 +128,41 @@ pub enum Target {
     Command(Vec<String>),
     /// URL that takes POST requests.
     Http(String),
+    /// Function in a file that travels with the job.
+    Python(PythonFunction),
+}
+
+/// Python function with the signature of TRL's rewards.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[non_exhaustive]
+pub struct PythonFunction {
+    /// Path of its file, as the recipe names it.
+    pub file: String,
+    /// Name in that file.
+    pub name: String,
+}
+
+impl PythonFunction {
+    /// Maximum size of its file.
+    pub const FILE_BYTES_MAX: u64 = 4 << 20;
+
+    /// Reads `FILE.py:FUNCTION`.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let (file, name) = text.trim_start_matches("./").rsplit_once(':')?;
+        let stem = file.strip_suffix(".py")?.rsplit('/').next()?;
+        let is_valid = !stem.is_empty()
+            && !file.contains(char::is_control)
+            && name.starts_with(|c: char| !c.is_numeric())
+            && name.chars().all(|c| c.is_alphanumeric() || c == '_');
+        is_valid.then(|| Self { file: file.into(), name: name.into() })
+    }
+
+    /// Returns the files of the functions among `rewards`.
+    #[must_use]
+    pub fn files_of(rewards: &[Reward]) -> BTreeSet<&str> {
+        rewards.iter().filter_map(Reward::python).map(|it| it.file.as_str()).collect()
+    }
 }
 
 impl Reward {
@@ -131,6 +172,15 @@ impl Reward {
         match &self.kind {
             RewardKind::Model(model) => Some(model),
             _ => None,
+        }
+    }
+
+    /// Returns the function of a `python` reward.
+    #[must_use]
+    pub fn python(&self) -> Option<&PythonFunction> {
+        match &self.external()?.target {
+            Target::Python(function) => Some(function),
+            Target::Command(_) | Target::Http(_) => None,
         }
     }
 

@@ -5,7 +5,9 @@ use serde_json::Value;
 use super::super::range::{Rules, refuse};
 use super::options::{Options, TEXTS, describe, nearest, one_of};
 use crate::recipe::RecipeError;
-use crate::recipe::reward::{Builtin, External, Extract, Numeric, RewardKind, Target};
+use crate::recipe::reward::{
+    Builtin, External, Extract, Numeric, PythonFunction, RewardKind, Target,
+};
 
 const TOKENS_MAX: u64 = 1 << 24;
 /// Bound of weights and of scores that a recipe chooses.
@@ -31,7 +33,7 @@ const fn kind(
 }
 
 /// The names that end in `_reward`, and their options, are those of `trl.rewards`.
-static KINDS: [Kind; 16] = [
+static KINDS: [Kind; 17] = [
     kind(&["exact_match"], "column", exact_match),
     kind(&["numeric"], "column", |o| {
         builtin(Builtin::Numeric(numeric(o, "answer", Extract::LastNumber, &[])?))
@@ -48,6 +50,7 @@ static KINDS: [Kind; 16] = [
         builtin(Builtin::Expression(o.required("source", source, "a Jinja expression")?))
     }),
     kind(&["model"], "model", model),
+    kind(&["python"], "source", python),
     kind(&["http"], "url", http),
     kind(&["command"], "args", command),
     kind(&["think_format_reward"], "name", |_| builtin(Builtin::ThinkFormat)),
@@ -109,8 +112,8 @@ pub(super) fn split<'a>(
     }
     let (key, value) = keys.remove(at);
     match value {
-        // Submitting replaces the text directly under `model`, so it has no other form.
-        Value::Object(inner) if key != "model" => {
+        // Submitting replaces the text directly under these keys, so they have no other form.
+        Value::Object(inner) if !matches!(key, "model" | "python") => {
             keys.extend(inner.iter().map(|(key, value)| (key.as_str(), value)));
         }
         Value::Null => {}
@@ -128,12 +131,7 @@ fn unknown_kind<T>(place: &str, keys: &[(&str, &Value)]) -> Result<T, RecipeErro
         return refuse(place, "without a kind", one_of("", &known));
     };
     let shown = format!("{:.60}", word.escape_debug().to_string());
-    let in_python = |function: &str| {
-        format!(
-            "`command: [python3, reward.py, {function}]` for a Python function; `fleetune \
-             reward-script` prints reward.py"
-        )
-    };
+    let in_python = |function: &str| format!("`python: {function}` for a Python function");
     let expected = match similar {
         _ if word.contains(".py:") => in_python(&shown),
         Some(_) => one_of(word, &known),
@@ -142,12 +140,14 @@ fn unknown_kind<T>(place: &str, keys: &[(&str, &Value)]) -> Result<T, RecipeErro
     refuse(place, format!("`{shown}`"), expected)
 }
 
-/// Returns the function of a command whose last argument is `file.py:function`.
+/// Returns the name of a Python function, also as the last argument of a command.
 pub(super) fn python_function(kind: &RewardKind) -> Option<&str> {
-    let RewardKind::External(External { target: Target::Command(args), .. }) = kind else {
-        return None;
-    };
-    Some(args.last()?.rsplit_once(".py:")?.1)
+    let RewardKind::External(External { target, .. }) = kind else { return None };
+    match target {
+        Target::Python(function) => Some(&function.name),
+        Target::Command(args) => Some(args.last()?.rsplit_once(".py:")?.1),
+        Target::Http(_) => None,
+    }
 }
 
 fn builtin(builtin: Builtin) -> Read {
@@ -184,7 +184,7 @@ fn numeric(
     Ok(Numeric {
         column: options.text("column")?.unwrap_or_else(|| column.into()),
         extract,
-        tolerance: options.number("tolerance", 1e-6, 0.0, MAGNITUDE_MAX)?,
+        tolerance: options.number("tolerance", Numeric::TOLERANCE, 0.0, MAGNITUDE_MAX)?,
         reasoning_delimiters: written
             .unwrap_or_else(|| delimiters.iter().map(|&text| text.into()).collect()),
     })
@@ -227,7 +227,15 @@ fn model(options: &mut Options<'_>) -> Read {
     let expected = "a folder or a job, such as `model: job:7`";
     let is_path = |text: &&str| !text.is_empty() && !text.contains('\0');
     let model = options.typed("model", expected, |value| value.as_str().filter(is_path))?;
+    options.typed("config", "absent: the command line writes it", super::config_of)?;
     Ok(RewardKind::Model(options.required("model", model, expected)?.into()))
+}
+
+fn python(options: &mut Options<'_>) -> Read {
+    let expected = "a file and its function, such as `python: rewards.py:is_polite`";
+    let function = options.typed("source", expected, |it| PythonFunction::parse(it.as_str()?))?;
+    let function = options.required("source", function, expected)?;
+    external(options, Target::Python(function))
 }
 
 fn http(options: &mut Options<'_>) -> Read {

@@ -1,0 +1,92 @@
+"""Lets asyncio and multiprocessing work without sockets and /dev/shm, and runs its first argument.
+
+This is no part of the sandbox's walls, which the kernel has put up before Python starts.
+"""
+
+from __future__ import annotations
+
+import _multiprocessing
+import io
+import mmap
+import multiprocessing.connection
+import multiprocessing.heap
+import os
+import runpy
+import socket
+import sys
+import tempfile
+from multiprocessing.connection import Connection
+from typing import Any
+
+SemLock = _multiprocessing.SemLock
+SEMAPHORE_BYTES = 32
+
+
+class PipeEnd(io.FileIO):
+    """End of a pipe with the methods that asyncio calls on its pair of sockets."""
+
+    def setblocking(self, blocks: bool) -> None:
+        os.set_blocking(self.fileno(), blocks)
+
+    def send(self, data: bytes) -> int:
+        return os.write(self.fileno(), data)
+
+    def recv(self, size: int) -> bytes:
+        return os.read(self.fileno(), size)
+
+    def detach(self) -> int:
+        with self:
+            return os.dup(self.fileno())
+
+
+def one_way_pair() -> tuple[PipeEnd, PipeEnd]:
+    reader, writer = os.pipe()
+    return PipeEnd(reader, "r"), PipeEnd(writer, "w")
+
+
+class TwoPipes(Connection):
+    """Connection in both directions."""
+
+    def __init__(self, reader: int, writer: int) -> None:
+        super().__init__(reader)
+        self.writer = Connection(writer)
+        self._send_bytes = self.writer.send_bytes
+
+    def close(self) -> None:
+        self.writer.close()
+        super().close()
+
+
+def pipe(duplex: bool = True) -> tuple[Connection, Connection]:
+    reader, writer = os.pipe()
+    if not duplex:
+        return Connection(reader, writable=False), Connection(writer, readable=False)
+    back_reader, back_writer = os.pipe()
+    return TwoPipes(reader, back_writer), TwoPipes(back_reader, writer)
+
+
+class UnnamedSemLock(SemLock):
+    """Semaphore in a temporary file, which forked processes share."""
+
+    def __new__(cls, kind: int, value: int, maxvalue: int, *_: Any) -> UnnamedSemLock:
+        import ctypes
+
+        with tempfile.TemporaryFile() as file:
+            file.truncate(SEMAPHORE_BYTES)
+            memory = mmap.mmap(file.fileno(), SEMAPHORE_BYTES)
+        address = ctypes.addressof(ctypes.c_char.from_buffer(memory))
+        if ctypes.CDLL(None).sem_init(ctypes.c_void_p(address), 1, value):
+            raise ValueError(f"a semaphore cannot have the value {value}")
+        lock = cls._rebuild(address, kind, maxvalue, None)
+        lock.memory = memory
+        return lock
+
+
+socket.socketpair = one_way_pair
+_multiprocessing.SemLock = UnnamedSemLock
+multiprocessing.connection.Pipe = pipe
+multiprocessing.heap.Arena._dir_candidates = []
+# The default of Python 3.14 needs a socket.
+multiprocessing.context._default_context._default_context = multiprocessing.get_context("fork")
+del sys.argv[0]
+runpy.run_path(sys.argv[0], run_name="__main__")

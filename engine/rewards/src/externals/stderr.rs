@@ -1,0 +1,115 @@
+//! What a program prints: its end for errors, and a bounded part for the log.
+
+use std::collections::VecDeque;
+use std::io::{self, Read};
+use std::mem;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+/// Bytes at the end that an error shows.
+const END_BYTES: usize = 2000;
+const LINE_BYTES_MAX: usize = 1000;
+const LINES_PER_CALL: usize = 100;
+/// Bytes that one process may add to a log.
+const LOG_BYTES_MAX: usize = 2 << 20;
+/// Least bytes that a line counts with, for its time and its prefix.
+const LINE_BYTES_MIN: usize = 64;
+
+/// Receiver of the lines for a run's log.
+pub(super) type Log = Arc<dyn Fn(String) + Send + Sync>;
+
+#[derive(Default)]
+pub(super) struct Stderr {
+    end: VecDeque<u8>,
+    /// Start of the unfinished line.
+    line: Vec<u8>,
+    lines_of_call: usize,
+    bytes_logged: usize,
+}
+
+impl Stderr {
+    pub(super) fn begin_call(&mut self) {
+        self.lines_of_call = 0;
+    }
+
+    pub(super) fn end(&mut self) -> String {
+        String::from_utf8_lossy(self.end.make_contiguous()).trim().to_owned()
+    }
+
+    /// Takes more output, and returns the lines for the log.
+    fn push(&mut self, bytes: &[u8]) -> Vec<String> {
+        self.end.extend(bytes);
+        self.end.drain(..self.end.len().saturating_sub(END_BYTES));
+        let mut lines = Vec::new();
+        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
+            self.line.extend(part.strip_suffix(b"\n").unwrap_or(part));
+            if self.line.len() > LINE_BYTES_MAX {
+                self.line.splice(LINE_BYTES_MAX.., "…".bytes());
+            }
+            if part.ends_with(b"\n") {
+                lines.extend(self.finish_line());
+            }
+        }
+        lines
+    }
+
+    fn finish_line(&mut self) -> Option<String> {
+        let line = mem::take(&mut self.line);
+        let is_full = self.lines_of_call > LINES_PER_CALL || self.bytes_logged > LOG_BYTES_MAX;
+        if is_full || line.trim_ascii().is_empty() {
+            return None;
+        }
+        let line = String::from_utf8_lossy(&line).replace(char::is_control, " ");
+        self.lines_of_call += 1;
+        self.bytes_logged += line.len().max(LINE_BYTES_MIN);
+        Some(if self.bytes_logged > LOG_BYTES_MAX {
+            format!("(the rest is left out: more than {} MiB in this run)", LOG_BYTES_MAX >> 20)
+        } else if self.lines_of_call > LINES_PER_CALL {
+            format!("(lines left out: more than {LINES_PER_CALL} for one generation)")
+        } else {
+            line
+        })
+    }
+}
+
+/// Reads a pipe to its end.
+pub(super) fn read(mut pipe: impl Read, stderr: &Mutex<Stderr>, log: Option<&Log>) {
+    let push = |bytes: &[u8]| {
+        let lines = stderr.lock().push(bytes);
+        if let Some(log) = log {
+            lines.into_iter().for_each(&**log);
+        }
+    };
+    let mut buffer = [0; 8192];
+    loop {
+        match pipe.read(&mut buffer) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Ok(0) | Err(_) => return push(b"\n"),
+            Ok(count) => push(&buffer[..count]),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lines_calls_and_runs_have_limits() {
+        let mut stderr = Stderr::default();
+        assert_eq!(stderr.push(b"a\x1b[2J\n\nb"), ["a [2J"]);
+        assert_eq!(stderr.push(b"\xff\n"), ["b\u{fffd}"]);
+        let flood = ("x".repeat(1100) + "\n").repeat(110);
+        let mut call = || {
+            stderr.begin_call();
+            stderr.push(flood.as_bytes())
+        };
+        let lines = call();
+        assert_eq!((lines.len(), lines[0].chars().count()), (101, 1001));
+        assert!(lines[100].contains("more than 100 for one generation"));
+        let rest = Vec::from_iter((0..25).flat_map(|_| call()));
+        assert!(rest.concat().len() < LOG_BYTES_MAX && call().is_empty());
+        assert!(rest.last().unwrap().contains("more than 2 MiB"));
+    }
+}

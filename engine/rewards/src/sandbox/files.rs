@@ -1,0 +1,76 @@
+//! Files that a sandbox may open.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+
+use landlock::{
+    ABI, Access, AccessFs, Ruleset, RulesetAttr, RulesetCreatedAttr, RulesetError, Scope,
+    path_beneath_rules,
+};
+
+use super::folder::Folder;
+
+/// Installed programs and libraries, and what they read at their start.
+const SYSTEM: [&str; 17] = [
+    "/bin",
+    "/dev/urandom",
+    "/etc/ld.so.cache",
+    "/etc/mime.types",
+    "/lib",
+    "/lib64",
+    "/nix/store",
+    "/proc/cpuinfo",
+    "/sys/devices/system/cpu",
+    "/usr/bin",
+    "/usr/include",
+    "/usr/lib",
+    "/usr/lib64",
+    "/usr/libexec",
+    "/usr/local/lib",
+    "/usr/local/lib64",
+    "/usr/share",
+];
+
+/// Parts of a prefix of Python. The rest may be the owner's project, or even the home folder.
+const OF_PREFIX: [&str; 3] = ["lib", "lib64", "pyvenv.cfg"];
+
+pub(super) fn readable(interpreter: &Path, prefixes: &[PathBuf]) -> Vec<PathBuf> {
+    let of_python = prefixes.iter().flat_map(|prefix| OF_PREFIX.map(|part| prefix.join(part)));
+    SYSTEM.iter().map(PathBuf::from).chain(of_python).chain([interpreter.into()]).collect()
+}
+
+/// Returns the rules for a sandbox in `folder`. Paths that do not exist get none.
+pub(super) fn ruleset(
+    abi: ABI,
+    mut readable: Vec<PathBuf>,
+    folder: &Folder,
+) -> io::Result<OwnedFd> {
+    let holds_data =
+        |it: &&PathBuf| it.canonicalize().is_ok_and(|it| folder.code().starts_with(it));
+    if let Some(open) = readable.iter().find(holds_data) {
+        let open = open.display();
+        return Err(io::Error::other(format!(
+            "the data folder is in {open}, which jobs could read"
+        )));
+    }
+    readable.push(folder.code());
+    let created = || -> Result<Option<OwnedFd>, RulesetError> {
+        let mut ruleset = Ruleset::default().handle_access(AccessFs::from_all(abi))?;
+        if !Scope::from_all(abi).is_empty() {
+            ruleset = ruleset.scope(Scope::from_all(abi))?;
+        }
+        let writable = [folder.scratch(), "/dev/null".into()];
+        Ok(ruleset
+            .create()?
+            .add_rules(path_beneath_rules(readable, AccessFs::from_read(abi)))?
+            .add_rules(path_beneath_rules(writable, AccessFs::from_all(abi)))?
+            .into())
+    };
+    created().map_err(|error| io::Error::other(format!("Landlock: {error}")))?.ok_or_else(|| {
+        io::Error::other(
+            "Landlock is not available; it needs Linux 5.13 or newer, with `landlock` in \
+             /sys/kernel/security/lsm",
+        )
+    })
+}

@@ -1,0 +1,128 @@
+//! Python files: the same results on the user's machine, in the sandbox and as commands.
+
+use std::path::PathBuf;
+use std::sync::{LazyLock, mpsc};
+use std::{env, fs};
+
+use serde_json::{Value, json};
+use tempfile::{TempDir, tempdir};
+
+use super::{ask, assert_fails, externals, request, rewards};
+use crate::{Externals, PYTHON_SCRIPT, PythonSandbox};
+
+pub(super) static SANDBOX: LazyLock<PythonSandbox> = LazyLock::new(|| {
+    let python = PathBuf::from(env::var_os("FLEETUNE_PYTHON").unwrap_or_else(|| "python3".into()));
+    PythonSandbox::new(&python, PythonSandbox::MEMORY).unwrap()
+});
+
+/// Folder with the file `mine.py`.
+pub(super) struct Project(pub(super) TempDir);
+
+impl Project {
+    pub(super) fn new(source: &str) -> Self {
+        let folder = tempdir().unwrap();
+        fs::write(folder.path().join("mine.py"), source).unwrap();
+        Self(folder)
+    }
+
+    pub(super) fn own(&self, list: &Value) -> Externals {
+        externals(list, self.0.path())
+    }
+
+    pub(super) fn job(&self, list: &Value, sandbox: &PythonSandbox) -> Externals {
+        let folder = self.0.path();
+        Externals::of_job(&rewards(list), folder, &|it| folder.join(it), Some(sandbox), folder)
+            .unwrap()
+    }
+}
+
+pub(super) fn functions(names: &[&str]) -> Value {
+    names.iter().map(|name| json!({"python": format!("mine.py:{name}")})).collect()
+}
+
+const FUNCTIONS: &str = r#"
+import asyncio
+SEEN, READY = [], asyncio.Event()
+def first(completions, log_metric, log_extra):
+    print("saw", completions[0])
+    SEEN.append(1)
+    log_metric("a/b", 1), log_metric("a/b", 2), log_metric("none", float("nan")), log_extra("c", [])
+    return [None, float("nan")]
+def second(trainer_state, **rest):
+    return [len(SEEN), trainer_state.epoch]
+async def waits(answer):
+    await READY.wait()
+    return answer
+async def wakes():
+    READY.set()
+    return await asyncio.to_thread(lambda: [True, False])
+def short(): return [1]
+def endless(): return [1, float("inf")]
+async def broken(): raise ValueError("no luck")
+def needy(): import absent_package
+"#;
+
+#[test]
+#[ignore = "needs Python"]
+fn one_process_runs_the_functions_of_a_file_in_order() {
+    let project = Project::new(FUNCTIONS);
+    fs::write(project.0.path().join("reward.py"), PYTHON_SCRIPT).unwrap();
+    let names = ["waits", "first", "second", "wakes"];
+    let command =
+        |name| json!({"command": [SANDBOX.interpreter(), "reward.py", format!("mine.py:{name}")]});
+    let [list, commands] = [functions(&names), json!(names.map(command))].map(|mut list| {
+        let other = r#"while read l; do echo private >&2; echo '{"rewards": [9, 9]}'; done"#;
+        list.as_array_mut().unwrap().insert(2, json!({"command": ["sh", "-c", other]}));
+        list
+    });
+    for externals in [project.own(&list), project.job(&list, &SANDBOX), project.own(&commands)] {
+        let (log, lines) = mpsc::channel();
+        let mut externals = externals.logging(move |line| log.send(line).unwrap());
+        externals.set_epoch(0.5);
+        for call in [1.0, 2.0] {
+            let scores = ask(&mut externals, &request(&["é", "b"], &json!({"answer": 7}))).unwrap();
+            let expected = json!([[7.0, 7.0], [null, null], [9.0, 9.0], [call, 0.5], [1.0, 0.0]]);
+            assert_eq!(json!(scores), expected);
+            assert_eq!(json!(externals.metrics()), json!({"rewards/first/a_b": 1.5}));
+        }
+        drop(externals);
+        let lines = Vec::from_iter(lines);
+        assert!(lines[0].contains("'s mine.py#"), "{lines:?}");
+        assert_eq!(lines[1..], ["mine.py: saw é"; 2]);
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn an_error_names_its_function() {
+    let project = Project::new(FUNCTIONS);
+    for (name, cause) in [
+        ("short", "gave 1 scores for 2 answers"),
+        ("endless", "returned Infinity"),
+        ("broken", "ValueError: no luck"),
+        ("needy", "the packages of the agent's Python"),
+        ("absent", "mine has no function `absent`"),
+    ] {
+        let mut externals = project.job(&functions(&["second", name]), &SANDBOX);
+        let failed = ask(&mut externals, &request(&["a", "b"], &json!({})));
+        assert_fails(failed.clone(), &format!("reward `{name}`: "));
+        assert_fails(failed, cause);
+    }
+}
+
+#[test]
+fn an_earlier_script_keeps_a_process_for_each_function() {
+    let project = Project::new("");
+    fs::write(project.0.path().join("reward.py"), "# version 0.3").unwrap();
+    let list =
+        ["mine.py:a", "mine.py:b"].map(|it| json!({"command": ["python3", "reward.py", it]}));
+    assert_eq!(project.own(&json!(list)).into_parts().count(), 2);
+}
+
+#[test]
+fn a_jobs_file_never_runs_without_the_sandbox() {
+    let project = Project::new("");
+    let (rewards, folder) = (rewards(&functions(&["f"])), project.0.path());
+    let refused = Externals::of_job(&rewards, folder, &|it| folder.join(it), None, folder);
+    assert_fails(refused.map_err(|it| it.to_string()), "does not allow Python rewards");
+}

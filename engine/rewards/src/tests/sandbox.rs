@@ -1,0 +1,276 @@
+//! Walls and limits of the sandbox. Each attempt is on something that the test has made, and succeeds
+//! outside the sandbox. Each use of a resource is bounded by itself.
+
+use std::io::{BufRead, BufReader};
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+use std::{env, fs, thread};
+
+use fleetune_spec::ByteSize;
+use fleetune_test_support::in_child_process;
+use landlock::ABI;
+use nix::libc::{EAGAIN, EFBIG, ENOMEM};
+use serde_json::{Value, json};
+
+use super::python::{Project, SANDBOX, functions};
+use super::{ask, assert_fails, request};
+use crate::{Externals, PythonSandbox};
+
+fn project() -> (Project, Value) {
+    (Project::new(include_str!("statements.py")), functions(&["run"]))
+}
+
+/// Returns the error number of each statement, or 0.
+fn run(externals: &mut Externals, statements: &[&str], names: &Value) -> Result<Vec<i32>, String> {
+    let scores = ask(externals, &request(statements, names))?;
+    Ok(scores[0].iter().map(|it| it.unwrap() as i32).collect())
+}
+
+#[track_caller]
+fn assert_all(mut externals: Externals, statements: &[&str], names: &Value, succeed: bool) {
+    let errors = run(&mut externals, statements, names).unwrap();
+    let wrong = Vec::from_iter(statements.iter().zip(errors).filter(|it| (it.1 == 0) != succeed));
+    assert!(wrong.is_empty(), "{wrong:#?}");
+}
+
+/// Returns a sandbox with this kernel's Landlock, and with that of Ubuntu 22.04.
+fn on_both_kernels(sandbox: &PythonSandbox) -> [PythonSandbox; 2] {
+    let mut oldest = sandbox.clone();
+    oldest.landlock = ABI::V1;
+    [sandbox.clone(), oldest]
+}
+
+#[track_caller]
+fn assert_walled(sandbox: &PythonSandbox, statements: &[&str], names: &Value) {
+    let (project, list) = project();
+    for sandbox in on_both_kernels(sandbox) {
+        assert_all(project.job(&list, &sandbox), statements, names, false);
+    }
+    assert_all(project.own(&list), statements, names, true);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn sockets_devices_and_other_processes_are_out_of_reach() {
+    let (project, _) = project();
+    let mut command = Command::new(SANDBOX.interpreter());
+    command.arg("mine.py").current_dir(project.0.path()).process_group(0);
+    let mut neighbour = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let names = BufReader::new(neighbour.stdout.take().unwrap()).lines().next().unwrap().unwrap();
+    let statements = [
+        "socket.socket().connect(('127.0.0.1', tcp))",
+        "socket.socket(type=socket.SOCK_DGRAM).sendto(b'x', ('127.0.0.1', udp))",
+        "socket.socket(socket.AF_UNIX).connect(unix)",
+        "socket.socket(socket.AF_UNIX).connect(chr(0) + unix)",
+        "import _socket; _socket.socketpair()",
+        // A GPU is a device file too.
+        "os.open(device, os.O_RDONLY | os.O_NOCTTY)",
+        "os.kill(pid, signal.SIGCONT)",
+        "os.killpg(pid, signal.SIGCONT)",
+        "checked(libc.tgkill(pid, pid, signal.SIGCONT))",
+        "checked(libc.sigqueue(pid, signal.SIGCONT, None))",
+        "checked(libc.syscall(434, pid, 0))  # pidfd_open",
+        "fcntl.fcntl(os.pipe()[0], fcntl.F_SETOWN, pid)",
+        "resource.prlimit(pid, resource.RLIMIT_CORE, (0, 0))",
+        "os.setpriority(os.PRIO_PROCESS, pid, 19)",
+        "open(f'/proc/{pid}/cmdline')",
+        "open(f'/proc/{pid}/fd/0')",
+        "checked(libc.ptrace(0x4206, pid, None, None))  # PTRACE_SEIZE",
+        "checked(libc.prctl(4, 0, 0, 0, 0))  # PR_SET_DUMPABLE, which hides its open files",
+    ];
+    assert_walled(&SANDBOX, &statements, &serde_json::from_str(&names).unwrap());
+    assert!(neighbour.wait().unwrap().success());
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn the_owners_files_and_variables_are_out_of_reach() {
+    in_child_process(&["OWNERS_KEY=1"], || {
+        // The owner's project is the folder of the environment.
+        let home = tempfile::tempdir().unwrap();
+        let mut venv = Command::new(SANDBOX.interpreter());
+        assert!(
+            venv.args(["-m", "venv", "--without-pip"]).arg(home.path()).status().unwrap().success()
+        );
+        let [secret, package] = ["secret", "lib/package"].map(|name| home.path().join(name));
+        fs::write(&secret, "x").and_then(|()| fs::write(&package, "x")).unwrap();
+        let inherited = fs::File::open(&secret).unwrap();
+        let fd = nix::fcntl::fcntl(&inherited, nix::fcntl::F_DUPFD(100)).unwrap();
+        let names = json!({"home": home.path(), "secret": secret, "package": package, "fd": fd});
+        let sandbox = PythonSandbox::new(home.path(), PythonSandbox::MEMORY).unwrap();
+        let (project, list) = project();
+        let allowed = ["open(package).read()", "assert sys.prefix == home"];
+        assert_all(project.job(&list, &sandbox), &allowed, &names, true);
+        let statements = [
+            "if 'OWNERS_KEY' not in os.environ: raise OSError",
+            "os.read(fd, 1)",
+            "open(secret)",
+            "os.open(secret, os.O_ACCMODE)",
+            "os.listdir(home)",
+            "open(home + '/new', 'w')",
+            "os.chmod(secret, 0o600)",
+            "os.chown(secret, -1, os.getgid())",
+            "os.utime(secret)",
+            "os.truncate(secret, 0)",
+            "os.link(secret, 'linked')",
+            "os.rename(secret, 'moved')",
+            "open(package, 'a')",
+            "os.open(package, os.O_RDONLY | os.O_TRUNC)",
+            "os.remove(package)",
+            "open(__file__, 'a')",
+            // Memory that would count for no process.
+            "mmap.mmap(-1, 4096)",
+            "checked(libc.memfd_create(b'a', 0))",
+        ];
+        assert_walled(&sandbox, &statements, &names);
+        // Root has lost the capability to pass over a file's mode.
+        let closed = ["os.open('closed', os.O_CREAT, 0); open('closed')"];
+        assert_all(project.job(&list, &sandbox), &closed, &names, false);
+        assert!(sandbox.check(&home.path().join("lib")).unwrap_err().contains("jobs could read"));
+    });
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn threads_asyncio_and_answers_with_a_time_limit_run() {
+    let statements = [
+        "assert list(concurrent.futures.ThreadPoolExecutor(4).map(abs, [-1, -2])) == [1, 2]",
+        "with concurrent.futures.ProcessPoolExecutor(2) as p: assert p.submit(abs, -1).result() == 1",
+        "with multiprocessing.Pool(2) as p: assert p.map(abs, [-1]) == [1]",
+        "q, v = multiprocessing.Queue(), multiprocessing.Value('i'); q.put(1); assert q.get() == 1",
+        "a, b = multiprocessing.Pipe(); a.send(1); b.send(b.recv() + 1); assert a.recv() == 2",
+        "p = multiprocessing.Process(target=time.sleep, args=[50]); p.start(); p.kill(); p.join()",
+        "assert p.exitcode == -9",
+        "p = subprocess.Popen('sleep 50 | cat', shell=True, start_new_session=True)",
+        "os.killpg(p.pid, signal.SIGTERM); assert p.wait() == -15",
+        "assert subprocess.run(['timeout', '0.05', 'sleep', '50']).returncode == 124",
+        "assert subprocess.check_output([sys.executable, '-c', 'print(end=\"7\")']) == b'7'",
+        "assert os.system('for i in $(seq 150); do (:) || exit 1; done') == 0",
+        "signal.signal(signal.SIGALRM, lambda *_: 1 / 0)
+try: signal.setitimer(0, 0.01); time.sleep(50); assert False
+except ZeroDivisionError: pass",
+        "async def echo():
+    p = await asyncio.create_subprocess_exec('cat', stdin=-1, stdout=-1)
+    assert (await asyncio.wait_for(p.communicate(b'x'), 50))[0] == b'x'
+asyncio.run(echo())",
+        "with tempfile.TemporaryDirectory() as d: sqlite3.connect(d + '/a').execute('create table a(b)')",
+    ];
+    let (project, list) = project();
+    for sandbox in on_both_kernels(&SANDBOX) {
+        assert_all(project.job(&list, &sandbox), &statements, &json!({}), true);
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn memory_processes_and_files_have_limits() {
+    let (mut small, (project, list), names) = (SANDBOX.clone(), project(), json!({}));
+    let limits = &mut small.limits;
+    [limits.memory, limits.file, limits.disk] = [96, 1, 2].map(|mib| ByteSize(mib << 20));
+    limits.tasks = 6;
+    let refused = [
+        "bytearray(128 << 20)",
+        "open('large', 'w').truncate(2 << 20)",
+        // Processes count until their parent has waited for them.
+        "for _ in range(8): os.waitid(os.P_PID, os.fork() or os._exit(0), os.WEXITED | os.WNOWAIT)",
+    ];
+    assert_eq!(
+        run(&mut project.job(&list, &small), &refused, &names),
+        Ok(vec![ENOMEM, EFBIG, EAGAIN])
+    );
+    let many = ["for _ in range(8): detached()"];
+    assert_eq!(run(&mut project.job(&list, &small), &many, &names), Ok(vec![EAGAIN]));
+    let ended = [
+        ("for _ in range(3): detached(lambda: b'x' * (40 << 20))", "of memory"),
+        ("for name in 'abc': open(name, 'wb').write(bytes(1 << 20))", "of files"),
+        ("for n in range(40): os.mkdir(str(n))", "of files"),
+        (
+            "held = [tempfile.TemporaryFile() for _ in 'abc']; [f.truncate(1 << 20) for f in held]",
+            "of files",
+        ),
+    ];
+    for (statement, cause) in ended {
+        let statements = [statement, "time.sleep(50)"];
+        assert_fails(run(&mut project.job(&list, &small), &statements, &names), cause);
+    }
+    let all = [&refused[..], &many, &ended.map(|it| it.0)].concat();
+    assert_all(project.own(&list), &all, &names, true);
+    let brief = json!([{"python": "mine.py:run", "timeout": "300ms"}]);
+    assert_fails(
+        run(&mut project.job(&brief, &small), &["time.sleep(50)"], &names),
+        "within 300ms",
+    );
+}
+
+/// Starts a process in a session of its own, and returns the path of its state.
+fn start_daemon(externals: &mut Externals) -> String {
+    let start = "raise OSError(subprocess.Popen(['sleep', '120'], start_new_session=True).pid, '')";
+    let stat = format!("/proc/{}/stat", run(externals, &[start], &json!({})).unwrap()[0]);
+    assert!(is_alive(&stat));
+    stat
+}
+
+fn is_alive(stat: &str) -> bool {
+    fs::read_to_string(stat).is_ok_and(|stat| !stat.contains(") Z "))
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn no_process_and_no_file_outlives_the_sandbox() {
+    let (project, list) = project();
+    let mut externals = project.job(&list, &SANDBOX);
+    let daemon = start_daemon(&mut externals);
+    // A folder that cannot be measured may end the sandbox before its reply.
+    _ = run(&mut externals, &["os.mkdir('closed', 0o300); os.makedirs('closed/a/b')"], &json!({}));
+    drop(externals);
+    assert!(!is_alive(&daemon));
+    assert_eq!(fs::read_dir(project.0.path()).unwrap().count(), 1);
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn no_process_outlives_an_agent_that_drops_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    in_child_process(&[&format!("TMPDIR={}", folder.path().display()), "IS_AGENT=1"], || {
+        let (project, list) = project();
+        let mut externals = project.job(&list, &SANDBOX);
+        fs::write(env::temp_dir().join("stat"), start_daemon(&mut externals)).unwrap();
+        std::mem::forget(externals);
+    });
+    if env::var_os("IS_AGENT").is_none() {
+        let (daemon, started) =
+            (fs::read_to_string(folder.path().join("stat")).unwrap(), Instant::now());
+        while is_alive(&daemon) {
+            assert!(started.elapsed() < Duration::from_secs(60), "the process lives on");
+            thread::sleep(Duration::from_millis(10));
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_kernel_that_lacks_a_part_gets_no_sandbox() {
+    use nix::libc::{EINVAL, ENOSYS, EPERM, SYS_landlock_create_ruleset, SYS_ptrace, SYS_seccomp};
+    use seccompiler::{BpfProgram, SeccompAction, SeccompFilter};
+    SANDBOX.check(&env::temp_dir()).unwrap();
+    for (call, error, cause) in [
+        (SYS_landlock_create_ruleset, ENOSYS, "Landlock"),
+        (SYS_ptrace, EPERM, "ptrace_scope"),
+        (SYS_seccomp, EINVAL, "with seccomp filters"),
+    ] {
+        let without = move || {
+            let (fail, arch) = (SeccompAction::Errno(error.unsigned_abs()), env::consts::ARCH);
+            let calls = [(call, Vec::new())].into();
+            let filter =
+                SeccompFilter::new(calls, SeccompAction::Allow, fail, arch.try_into().unwrap());
+            seccompiler::apply_filter(&BpfProgram::try_from(filter.unwrap()).unwrap()).unwrap();
+            SANDBOX.check(&env::temp_dir())
+        };
+        let why = thread::spawn(without).join().unwrap().unwrap_err();
+        assert!(why.contains(cause), "{why}");
+    }
+    let refused = PythonSandbox::new(Path::new("true"), PythonSandbox::MEMORY).unwrap_err();
+    assert!(refused.to_string().contains("expected Python 3.9"));
+}
