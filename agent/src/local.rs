@@ -59,7 +59,7 @@ pub async fn train_locally_with(
     order.write(file.path())?;
     let folder = std::env::current_dir()?;
     let reward_folder = folder.join(reward_folder);
-    let rewards = rewards.as_deref().map(|rewards| RewardSetup { rewards, folder: &reward_folder });
+    let rewards = rewards.map(|rewards| RewardSetup::Own { rewards, folder: reward_folder });
     let launch = Launch { program, order: file.path(), folder: &folder, gpu_uuid: None, rewards };
     finish(Process::start(&launch, &TrainerPids::default()).await?, stop, on_event).await
 }

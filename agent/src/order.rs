@@ -1,6 +1,7 @@
 //! Protocol between an agent and its trainer, in addition to `TrainerEvent`: the order file, the
 //! stop request and requests for rewards.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -130,14 +131,31 @@ pub(crate) struct ServeOrder {
 pub(crate) const STOP: &str = "stop";
 
 /// Start of a line on stdout that asks for the scores of the external rewards. The line ends with
-/// the length of a `RewardRequest` as JSON, in bytes, and these bytes follow it.
+/// the length of a [`ScoresRequest`] as JSON, in bytes, and these bytes follow it.
 pub(crate) const SCORE: &str = "score bytes=";
 
 /// Maximum length of such a request.
 pub(crate) const REQUEST_BYTES_MAX: usize = 256 << 20;
 
 /// Reply to it, as a line of JSON on stdin: the scores of each reward, or the cause of a failure.
-pub(crate) type ScoresReply = Result<Vec<Scores>, String>;
+pub(crate) type ScoresReply = Result<Scored, String>;
+
+/// Request for scores, with the completed epochs of a training.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct ScoresRequest<R> {
+    #[serde(flatten)]
+    pub(crate) request: R,
+    #[serde(default)]
+    pub(crate) epoch: f64,
+}
+
+/// Scores of each reward. An agent that runs on during an upgrade gives the plain form.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum Scored {
+    Plain(Vec<Scores>),
+    WithMetrics { scores: Vec<Scores>, metrics: BTreeMap<String, f64> },
+}
 
 /// Exit status of a trainer that stopped on request.
 pub(crate) const STOPPED: u8 = 3;

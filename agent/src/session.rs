@@ -21,7 +21,7 @@ use fleetune_proto::v1::coordinator_message::Message as Down;
 use fleetune_proto::v1::report::Change;
 use fleetune_proto::v1::{self, AckRefusal, AgentMessage, StopReason};
 use fleetune_proto::waiting::Waiting;
-use fleetune_shared::{Availability, ByteSize, FailureKind, Offer, reward_targets};
+use fleetune_shared::{Availability, ByteSize, FailureKind, Offer, RewardPermissions};
 use fleetune_train::host_memory;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{self, JoinError, JoinSet};
@@ -40,6 +40,7 @@ use crate::owner::{self, GpuStatus};
 use crate::probe::Probe;
 use crate::runner::{
     self, AttemptMessage, Control, Refused, Release, RunnerContext, Start, StartMode, TrainerPids,
+    working_sandbox,
 };
 use crate::share::Share;
 use crate::{AgentError, Settings};
@@ -91,6 +92,7 @@ pub(crate) async fn run(
         Some(share) => Some(Share::open(share, &client, Arc::clone(&cache), credentials).await?),
         None => None,
     };
+    let reward_python = working_sandbox(settings.reward_python, folder.root().into()).await;
     let context = Arc::new(RunnerContext {
         program: settings.program,
         silence_max: settings.silence_max,
@@ -100,7 +102,11 @@ pub(crate) async fn run(
         device: probe.device(),
         gpu_uuid: probe.gpu_uuid().map(str::to_owned),
         pids: pids.clone(),
-        allowed_rewards: settings.allowed_rewards,
+        allowed_rewards: RewardPermissions {
+            python: reward_python.is_some(),
+            ..settings.allowed_rewards
+        },
+        reward_python,
         reward_folder: settings.reward_folder,
     });
     let yield_within = settings.owner.yield_within;
@@ -374,7 +380,7 @@ impl Session {
         match read_start(start) {
             Ok(start) => {
                 // The coordinator may have placed the job by an earlier offer.
-                let targets = reward_targets(start.spec.rewards());
+                let targets = start.spec.reward_targets();
                 match self.context.allowed_rewards.missing_flags(&targets) {
                     None => self.spawn_attempt(id, StartMode::Start(Box::new(start))),
                     Some(flags) => {

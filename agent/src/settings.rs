@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use fleetune_proto::tls::Token;
+use fleetune_rewards::PythonSandbox;
 use fleetune_shared::{AgentName, ByteSize, RewardPermissions};
 
 use crate::gpu_choice::GpuSelection;
@@ -47,6 +48,8 @@ pub struct Settings {
     pub allowed_rewards: RewardPermissions,
     /// Working folder of these programs. Jobs must not be able to write to it.
     pub reward_folder: PathBuf,
+    /// Sandbox for the Python files of jobs. The agent allows them if, and only if, it works.
+    pub reward_python: Option<PythonSandbox>,
     /// Program that is started as `program trainer ORDER` for every attempt.
     pub program: PathBuf,
     /// Maximum time without progress. After it, a trainer counts as hung and is killed.
@@ -74,6 +77,7 @@ impl Settings {
             owner: OwnerPolicy::default(),
             allowed_rewards: RewardPermissions::default(),
             reward_folder: ".".into(),
+            reward_python: None,
             program: std::env::current_exe()?,
             silence_max: Duration::from_secs(15 * 60),
             stop_grace: Duration::from_secs(60),

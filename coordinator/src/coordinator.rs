@@ -87,9 +87,12 @@ impl Coordinator {
     }
 
     /// Returns an offer without what an older member cannot read. The agent's heartbeats repeat it.
-    pub(crate) fn loggable(&self, offer: Offer) -> Offer {
-        // Readings and `host_id` have the same level.
-        Offer { host_id: offer.host_id.filter(|_| self.reading().is_some()), ..offer }
+    pub(crate) fn loggable(&self, mut offer: Offer) -> Offer {
+        // Readings have the same level as these.
+        if self.reading().is_none() {
+            (offer.host_id, offer.allowed_rewards.python) = (None, false);
+        }
+        offer
     }
 
     /// Returns the local state, advanced to this moment.

@@ -68,6 +68,12 @@ impl JobFolder {
         self.inputs(InputRole::Adapter).next().map(|input| self.folder_of(input.role))
     }
 
+    /// Returns the Python file that the job's rewards call `path`.
+    #[must_use]
+    pub fn reward_file(&self, path: &str) -> PathBuf {
+        self.folder_of(InputRole::Reward).join(Input::name_of_reward_file(path))
+    }
+
     /// Returns the data files by data set.
     #[must_use]
     pub fn data(&self) -> DataFiles {

@@ -75,7 +75,7 @@ pub(crate) struct Launch<'a> {
     /// GPU that the trainer can see.
     pub(crate) gpu_uuid: Option<&'a str>,
     /// Rewards that the trainer can ask for.
-    pub(crate) rewards: Option<RewardSetup<'a>>,
+    pub(crate) rewards: Option<RewardSetup>,
 }
 
 /// Running trainer. Dropping it kills the process.
@@ -143,7 +143,14 @@ impl Process {
         if let Some(stdin) = child.stdin.take() {
             tokio::spawn(write_lines(input, stdin));
         }
-        let rewards = launch.rewards.map(|setup| RewardRelay::start(setup, to_stdin.clone()));
+        let to_log = sender.clone();
+        let log = move |message| {
+            let line = TrainerOutput::Event(Box::new(TrainerEvent::Log { message }));
+            // Nobody reads after the attempt has ended.
+            let _ = to_log.blocking_send(line);
+        };
+        let rewards =
+            launch.rewards.clone().map(|it| RewardRelay::start(it, to_stdin.clone(), log));
         let rewards = rewards.transpose()?.flatten();
         if let Some(stdout) = child.stdout.take() {
             let requests = rewards.as_ref().map(RewardRelay::requests);

@@ -1,4 +1,4 @@
-//! Relay of `command` and `http` rewards. A trainer can neither read the owner's programs nor open
+//! Relay of external rewards. A trainer can neither read the owner's programs nor open
 //! a connection, so its parent scores the answers.
 //!
 //! ```text
@@ -8,25 +8,78 @@
 //!
 //! A request holds only answers, so a trainer cannot choose a program or a URL.
 
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc as std_mpsc};
 use std::time::Instant;
 use std::{io, thread};
 
-use fleetune_rewards::Externals;
+use fleetune_rewards::{Externals, PythonSandbox};
 use fleetune_shared::recipe::reward::Reward;
-use fleetune_shared::{RewardRequest, Scores};
+use fleetune_shared::{InputRole, JobFolder, RewardRequest, Work};
+use fleetune_train::tasks::EvalOptions;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use tracing::{info, warn};
 
-use crate::order::ScoresReply;
+use crate::blocking::blocking;
+use crate::order::{Scored, ScoresReply, ScoresRequest};
 
-/// Rewards of a trainer's recipe, with the working folder of their programs.
-#[derive(Clone, Copy)]
-pub(crate) struct RewardSetup<'a> {
-    pub(crate) rewards: &'a [Reward],
-    pub(crate) folder: &'a Path,
+/// Maximum size of an evaluation's options, which the agent itself reads.
+const OPTIONS_BYTES_MAX: u64 = 1 << 20;
+
+/// Rewards of a trainer, with the working `folder` of their programs.
+#[derive(Clone)]
+pub(crate) enum RewardSetup {
+    /// Those of the user's own recipe.
+    Own { rewards: Vec<Reward>, folder: PathBuf },
+    /// Those of a job, whose Python files run in the sandbox, below `scratch`.
+    Job { job: Box<JobFolder>, folder: PathBuf, sandbox: Option<PythonSandbox>, scratch: PathBuf },
+}
+
+impl RewardSetup {
+    fn has_externals(&self) -> bool {
+        match self {
+            Self::Own { rewards, .. } => rewards.iter().any(|it| it.external().is_some()),
+            Self::Job { job, .. } => !job.spec().reward_targets().is_empty(),
+        }
+    }
+
+    fn externals(&self) -> Result<Externals, String> {
+        match self {
+            Self::Own { rewards, folder } => Externals::new(rewards, folder),
+            Self::Job { job, folder, sandbox, scratch } => {
+                let path_of = |name: &str| job.reward_file(name);
+                Externals::of_job(&rewards_of(job)?, folder, &path_of, sandbox.as_ref(), scratch)
+            }
+        }
+        .map_err(|error| error.to_string())
+    }
+}
+
+/// Returns the rewards of a job. Of an evaluation's, the session has allowed only Python files.
+fn rewards_of(job: &JobFolder) -> Result<Vec<Reward>, String> {
+    let Work::Eval(_) = job.spec().work else { return Ok(job.spec().rewards().to_vec()) };
+    let path = job.folder_of(InputRole::Data).join(EvalOptions::FILE);
+    let meta = path.metadata().map_err(|error| format!("{}: {error}", EvalOptions::FILE))?;
+    if meta.len() > OPTIONS_BYTES_MAX {
+        return Err("the recipe of an evaluation with Python rewards may have at most 1 MiB".into());
+    }
+    let options = EvalOptions::read(&path).map_err(|error| error.to_string())?;
+    Ok(options.rewards().iter().filter(|it| it.python().is_some()).cloned().collect())
+}
+
+/// Returns the owner's sandbox if this machine enforces it, and else says why not.
+pub(crate) async fn working_sandbox(
+    sandbox: Option<PythonSandbox>,
+    scratch: PathBuf,
+) -> Option<PythonSandbox> {
+    let sandbox = sandbox?;
+    blocking(move || sandbox.check(&scratch).map(|()| sandbox).map_err(io::Error::other))
+        .await
+        .inspect(|it| info!("Python rewards run in a sandbox, with {}", it.interpreter().display()))
+        .inspect_err(|why| warn!("Python rewards are not offered: {why}"))
+        .ok()
 }
 
 /// State that the relay shares with its thread.
@@ -49,19 +102,19 @@ impl RewardRelay {
     /// Starts the thread, which sends its replies to `stdin`. Returns `None` if the recipe has no
     /// external rewards.
     pub(super) fn start(
-        setup: RewardSetup<'_>,
+        setup: RewardSetup,
         stdin: mpsc::Sender<String>,
+        log: impl Fn(String) + Send + Sync + 'static,
     ) -> io::Result<Option<Self>> {
-        if setup.rewards.iter().all(|reward| reward.external().is_none()) {
+        if !setup.has_externals() {
             return Ok(None);
         }
-        let mut externals =
-            Externals::new(setup.rewards, setup.folder).map_err(|error| error.to_string());
         // A trainer waits for each reply.
         let (requests, inbox) = std_mpsc::sync_channel::<Vec<u8>>(1);
         let shared = Arc::<Shared>::default();
         let own = Arc::clone(&shared);
         let relay = move || {
+            let mut externals = setup.externals().map(|it| it.logging(log));
             let stop = || own.stop.load(Ordering::Relaxed);
             while let Some(request) = inbox.recv().ok().filter(|_| !stop()) {
                 own.scoring.store(true, Ordering::Relaxed);
@@ -116,9 +169,15 @@ fn score(
     externals: &mut Externals,
     json: Vec<u8>,
     stop: &(dyn Fn() -> bool + Sync),
-) -> Result<Option<Vec<Scores>>, String> {
-    let request: RewardRequest = serde_json::from_slice(&json)
+) -> Result<Option<Scored>, String> {
+    let ScoresRequest::<RewardRequest> { request, epoch } = serde_json::from_slice(&json)
         .map_err(|error| format!("the trainer's request for rewards: {error}"))?;
     drop(json);
-    externals.score(&request, stop).map_err(|error| error.to_string())
+    externals.set_epoch(epoch);
+    let scores = externals.score(&request, stop).map_err(|error| error.to_string())?;
+    let metrics = externals.metrics();
+    Ok(scores.map(|scores| match metrics.is_empty() {
+        true => Scored::Plain(scores),
+        false => Scored::WithMetrics { scores, metrics },
+    }))
 }

@@ -4,7 +4,8 @@
 //!   order.json              order for the trainer
 //!   trainer.pid             process ID and start time of the trainer
 //!   model/ data/ adapter/   inputs, links into the cache
-//!   reward-models/          inputs too, a folder for each
+//!   reward-models/          inputs too: a folder for each, and Python files
+//!   sandbox-*/              files of a running Python reward
 //!   adapters/               adapters that a server was asked for
 //!   quantize/               inputs and result of the process that quantises the base
 //!   checkpoint/             checkpoint to resume from

@@ -79,7 +79,8 @@ fn allowed_rewards(agent: &AgentView) -> Vec<String> {
     let commands = allowed.commands.iter().map(|command| format!("command {command}"));
     let hosts = allowed.hosts.iter().map(|host| format!("host {host}"));
     let line = |what: String| format!("{name}: allows the reward {}", sanitize_line(&what));
-    commands.chain(hosts).map(line).collect()
+    let python = allowed.python.then(|| "files of jobs, in its Python sandbox".into());
+    python.into_iter().chain(commands).chain(hosts).map(line).collect()
 }
 
 impl Show for AgentList<'_> {

@@ -33,7 +33,10 @@ impl RecipeOnDisk {
         let recipe = self.recipe()?;
         let derived = derive(earlier, &job.inputs, &recipe, |key| changes.touches(key));
         // A name of the earlier job may mean another file here.
-        for slot in derived.missing.iter().filter(|slot| !changes.touches(slot.key())) {
+        let is_implied = |slot: &&InputSlot| {
+            !changes.touches(slot.key()) || matches!(slot, InputSlot::RewardFile(_))
+        };
+        for slot in derived.missing.iter().filter(is_implied) {
             let what = match slot {
                 InputSlot::Model => {
                     let message = "the stored model has the tokens and the template of the earlier \

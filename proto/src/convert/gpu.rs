@@ -44,7 +44,7 @@ super::message_field!(Offer, Offer);
 
 impl From<Offer> for v1::Offer {
     fn from(offer: Offer) -> Self {
-        let RewardPermissions { commands, hosts } = offer.allowed_rewards;
+        let RewardPermissions { commands, hosts, python } = offer.allowed_rewards;
         Self {
             gpu: Some(offer.gpu.into()),
             vram_bytes_foreign: offer.vram_bytes_foreign.0,
@@ -59,6 +59,7 @@ impl From<Offer> for v1::Offer {
             trains_online: offer.trains_online,
             allowed_reward_commands: commands.into_iter().map(Into::into).collect(),
             allowed_reward_hosts: hosts.into_iter().map(Into::into).collect(),
+            allows_reward_python: python,
         }
     }
 }
@@ -85,6 +86,7 @@ impl TryFrom<v1::Offer> for Offer {
                 commands: permissions(&offer.allowed_reward_commands)
                     .field("allowed_reward_commands")?,
                 hosts: permissions(&offer.allowed_reward_hosts).field("allowed_reward_hosts")?,
+                python: offer.allows_reward_python,
             },
             availability: optional("availability", offer.availability)?.unwrap_or_default(),
         })

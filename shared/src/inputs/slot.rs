@@ -3,8 +3,17 @@
 use super::record::Record;
 use crate::{Input, InputRole, InputSlot, RewardModelName};
 
+/// Start of the names of the files of `python` rewards.
+const REWARD_FILES: &str = "python/";
+
 impl Input {
-    /// Returns its slot. That of a reward model has the model's folder instead of its name, so
+    /// Returns the name of the input with the Python file that a recipe's `rewards` call `path`.
+    #[must_use]
+    pub fn name_of_reward_file(path: &str) -> String {
+        format!("{REWARD_FILES}{}.py", RewardModelName(path).folder())
+    }
+
+    /// Returns its slot. That of a reward's model or file has a hash instead of the name, so
     /// compare with a recipe's slot by [`Self::fills`].
     #[must_use]
     pub fn slot(&self) -> InputSlot {
@@ -16,6 +25,9 @@ impl Input {
             }
             InputRole::Model => InputSlot::Model,
             InputRole::Adapter => InputSlot::Adapter,
+            InputRole::Reward if name.starts_with(REWARD_FILES) => {
+                InputSlot::RewardFile(name.into())
+            }
             InputRole::Reward => {
                 InputSlot::RewardModel(name.split_once('/').unwrap_or_default().0.into())
             }
@@ -29,6 +41,10 @@ impl Input {
             (InputSlot::RewardModel(folder), InputSlot::RewardModel(name)) => {
                 folder == RewardModelName(name).folder()
             }
+            (InputSlot::RewardFile(name), InputSlot::RewardFile(path)) => {
+                name == Self::name_of_reward_file(path)
+            }
+            (InputSlot::RewardFile(_), _) | (_, InputSlot::RewardFile(_)) => false,
             (own, _) => (own.kind(), own.set()) == (slot.kind(), slot.set()),
         }
     }

@@ -1,6 +1,6 @@
-//! Programs and hosts that an agent's owner allows as rewards.
+//! Programs, hosts and Python files that an agent's owner allows as rewards.
 //!
-//! The agent offers them, placement matches them with a job's `command` and `http` rewards, and the
+//! The agent offers them, placement matches them with a job's external rewards, and the
 //! agent checks again before it starts an attempt.
 
 use std::collections::BTreeSet;
@@ -12,7 +12,8 @@ use http::Uri;
 use http::uri::Authority;
 use serde::{Deserialize, Serialize};
 
-use crate::recipe::reward::{Reward, Target};
+use crate::recipe::reward::{PythonFunction, Reward, Target};
+use crate::{Input, InputSlot, JobSpec, Work};
 
 /// Last word of a command that stands for any further arguments.
 const WILDCARD: &str = "*";
@@ -31,6 +32,9 @@ pub struct RewardPermissions {
     pub commands: BTreeSet<AllowedCommand>,
     /// Values of `--allow-reward-host`.
     pub hosts: BTreeSet<AllowedHost>,
+    /// Whether `--allow-reward-python` is given, and its sandbox works.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub python: bool,
 }
 
 impl RewardPermissions {
@@ -40,7 +44,7 @@ impl RewardPermissions {
     /// Returns whether nothing is allowed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.commands.is_empty() && self.hosts.is_empty()
+        self.commands.is_empty() && self.hosts.is_empty() && !self.python
     }
 
     /// Returns whether the agent may run this program or call this URL.
@@ -48,6 +52,7 @@ impl RewardPermissions {
     pub fn allows(&self, target: &Target) -> bool {
         match target {
             Target::Command(words) => self.commands.iter().any(|command| command.allows(words)),
+            Target::Python(_) => self.python,
             Target::Http(url) => AllowedHost::of_url(url)
                 .is_some_and(|asked| self.hosts.iter().any(|host| host.allows(&asked))),
         }
@@ -69,6 +74,20 @@ pub fn reward_targets(rewards: &[Reward]) -> BTreeSet<Target> {
     rewards.iter().filter_map(Reward::external).map(|external| external.target.clone()).collect()
 }
 
+impl JobSpec {
+    /// Returns all that an agent's owner must allow for this job.
+    #[must_use]
+    pub fn reward_targets(&self) -> BTreeSet<Target> {
+        let mut targets = reward_targets(self.rewards());
+        // An evaluation has its rewards in a file, which placement cannot read.
+        let is_python = |input: &Input| matches!(input.slot(), InputSlot::RewardFile(_));
+        if matches!(self.work, Work::Eval(_)) && self.inputs.iter().any(is_python) {
+            targets.insert(Target::Python(PythonFunction::default()));
+        }
+        targets
+    }
+}
+
 /// Returns the flag that allows `target`.
 fn flag_for(target: &Target) -> String {
     match target {
@@ -76,6 +95,7 @@ fn flag_for(target: &Target) -> String {
             let command = AllowedCommand(words.clone()).to_string();
             format!("--allow-reward-command {}", quoted(&command))
         }
+        Target::Python(_) => "--allow-reward-python python3".into(),
         // The rest of a URL may hold a secret.
         Target::Http(url) => match AllowedHost::of_url(url) {
             Some(host) => format!("--allow-reward-host {}", quoted(&host.to_string())),

@@ -4,6 +4,7 @@ fn allowing(commands: &[&str], hosts: &[&str]) -> RewardPermissions {
     RewardPermissions {
         commands: commands.iter().map(|text| text.parse().unwrap()).collect(),
         hosts: hosts.iter().map(|text| text.parse().unwrap()).collect(),
+        python: false,
     }
 }
 

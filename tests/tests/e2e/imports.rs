@@ -113,8 +113,7 @@ fn a_config_for_grpo_trains_with_its_rewards_after_the_import() {
     fleetune(&["import", &config, "--out", &at("python.yaml")]);
     let recipe = fs::read_to_string(at("python.yaml")).expect("a recipe");
     let function = configs.join("local_rewards.py:is_short");
-    let command =
-        format!(",{}", json!({"command": ["python3", "reward.py", function], "weight": 2}));
+    let command = format!(",{}", json!({"python": function, "weight": 2}));
     assert!(recipe.contains(&command), "{recipe}");
 
     fs::write(at("builtins.yaml"), recipe.replace(&command, "")).expect("a recipe");

@@ -1,5 +1,7 @@
 //! Access to a coordinator with TLS, through real processes on this machine.
 
+mod python_rewards;
+
 use std::fs;
 use std::path::PathBuf;
 use std::process::{Command, Output};

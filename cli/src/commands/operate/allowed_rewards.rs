@@ -1,20 +1,30 @@
 //! Rewards that an owner allows: options of `fleetune agent` and `fleetune up`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fleetune_agent::Settings;
-use fleetune_shared::{AllowedCommand, AllowedHost, RewardPermissions};
+use fleetune_rewards::PythonSandbox;
+use fleetune_shared::{AllowedCommand, AllowedHost, ByteSize, RewardPermissions};
 
 use crate::Failure;
+
+pub(crate) const ALLOW_PYTHON: &str = "--allow-reward-python";
 
 /// Folders that the unit file of a service hides or replaces.
 const HIDDEN_FROM_SERVICES: [&str; 5] = ["/home", "/root", "/run/user", "/tmp", "/var/tmp"];
 
-/// Programs and hosts that jobs may use as rewards.
+/// Python files, programs and hosts that jobs may use as rewards.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Rewards")]
 pub(crate) struct AllowedRewardArgs {
+    /// Let jobs bring their own Python file as a reward, and run it in a sandbox with this
+    /// interpreter and its packages. The folder of a virtual or conda environment works too
+    #[arg(long = "allow-reward-python", value_name = "PYTHON")]
+    python: Option<PathBuf>,
+    /// Memory for all processes of such a file [default: 4GiB]
+    #[arg(long = "reward-python-memory", value_name = "SIZE", requires = "python")]
+    python_memory: Option<ByteSize>,
     /// Let jobs run this program, with exactly these arguments, as a `command` reward; a last word *
     /// allows any further ones. It runs as this user in the current folder, without a sandbox. May
     /// be given several times
@@ -30,11 +40,19 @@ impl AllowedRewardArgs {
     /// Adds the permissions to an agent's settings, with the current folder for the programs.
     pub(crate) fn apply(&self, settings: &mut Settings) -> Result<(), Failure> {
         settings.allowed_rewards = self.permissions()?;
+        settings.reward_python = self.sandbox()?;
         if !self.commands.is_empty() {
             settings.reward_folder =
                 std::env::current_dir().map_err(|error| Failure::io(Path::new("."), &error))?;
         }
         Ok(())
+    }
+
+    /// Finds the interpreter that the owner has named.
+    pub(crate) fn sandbox(&self) -> Result<Option<PythonSandbox>, Failure> {
+        let memory = self.python_memory.unwrap_or(PythonSandbox::MEMORY);
+        let found = self.python.as_ref().map(|name| PythonSandbox::new(name, memory)).transpose();
+        found.map_err(|why| Failure::usage(&format!("{ALLOW_PYTHON} {why}")))
     }
 
     pub(crate) fn permissions(&self) -> Result<RewardPermissions, Failure> {
@@ -47,6 +65,7 @@ impl AllowedRewardArgs {
         Ok(RewardPermissions {
             commands: self.commands.iter().cloned().collect(),
             hosts: self.hosts.iter().cloned().collect(),
+            python: self.python.is_some(),
         })
     }
 
@@ -54,11 +73,22 @@ impl AllowedRewardArgs {
     /// the folder of the installation, or in a hidden folder.
     pub(crate) fn check_for_service(&self, current: &Path) -> Result<(), Failure> {
         self.permissions()?;
+        let is_hidden = |path: &Path| HIDDEN_FROM_SERVICES.iter().any(|it| path.starts_with(it));
+        if let Some(python) = self.sandbox()? {
+            let mut parts = python.prefixes().iter().map(|it| &**it).chain([python.interpreter()]);
+            if let Some(part) = parts.find(|part| is_hidden(part)) {
+                return Err(Failure::usage(&format!(
+                    "{ALLOW_PYTHON} needs {}, but a service sees no home or temporary folder",
+                    part.display()
+                ))
+                .hint("make an environment with `/usr/bin/python3 -m venv /opt/rewards`"));
+            }
+        }
         let is_lost = |word: &&String| {
             // `FILE:FUNCTION` names a Python function.
             let path = Path::new(word.split(':').next().unwrap_or(word));
             let is_local = path.is_relative() && current.join(path).is_file();
-            is_local || HIDDEN_FROM_SERVICES.iter().any(|folder| path.starts_with(folder))
+            is_local || is_hidden(path)
         };
         match self.commands.iter().flat_map(AllowedCommand::words).find(is_lost) {
             None => Ok(()),
@@ -81,7 +111,12 @@ mod tests {
         std::fs::write(current.path().join("mine.py"), "").unwrap();
         let is_accepted = |command: &str, count| {
             let commands = vec![command.parse().unwrap(); count];
-            let args = AllowedRewardArgs { commands, hosts: Vec::new() };
+            let args = AllowedRewardArgs {
+                commands,
+                hosts: Vec::new(),
+                python: None,
+                python_memory: None,
+            };
             args.check_for_service(current.path()).is_ok()
         };
         assert!(is_accepted("python3 /opt/r/reward.py /opt/r/mine.py:score *", 1));

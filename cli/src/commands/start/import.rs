@@ -126,9 +126,10 @@ fn make_paths_absolute(recipe: &mut RecipeFile, folder: &Path) {
     }
 }
 
-/// Returns the folder of a reward model, or the `FILE.py:FUNCTION` of a command.
+/// Returns the folder of a reward model, or the `FILE.py:FUNCTION` of a reward.
 fn file_of_reward(reward: &mut Value) -> Option<&mut String> {
-    let place = if reward.get("model").is_some() { "/model" } else { "/command/2" };
+    let places = ["/model", "/python", "/command/2"];
+    let place = places.into_iter().find(|place| reward.pointer(place).is_some())?;
     match reward.pointer_mut(place)? {
         Value::String(name) => Some(name),
         _ => None,

@@ -11,7 +11,9 @@ use crate::context::Context;
     after_help = "Save it with `fleetune reward-script > reward.py`, and name it in a recipe:
 
   rewards:
-    - command: [python3, reward.py, my_rewards.py:function]"
+    - command: [python3, reward.py, my_rewards.py:function]
+
+`python: my_rewards.py:function` needs no script, and sends the file with the job."
 )]
 pub(crate) struct RewardScript {}
 

@@ -2,6 +2,7 @@
 
 use fleetune_shared::recipe::InputSlot;
 use fleetune_shared::recipe::keys::SlotKind;
+use fleetune_shared::recipe::reward::PythonFunction;
 use fleetune_shared::{Input, InputRole};
 
 /// Returns a hash of the contents of the files of one kind; `None` if there are none.
@@ -15,6 +16,13 @@ pub(super) fn contents(inputs: &[Input], kind: SlotKind) -> Option<String> {
 pub(super) fn reward_model(inputs: &[Input], name: &str) -> Option<String> {
     let slot = InputSlot::RewardModel(name.into());
     digest(inputs.iter().filter(|input| input.fills(&slot)))
+}
+
+/// Returns `FILE.py:FUNCTION` with a hash of the file's contents in place of its path.
+pub(super) fn reward_function(inputs: &[Input], written: &str) -> Option<String> {
+    let PythonFunction { file, name, .. } = PythonFunction::parse(written)?;
+    let slot = InputSlot::RewardFile(file);
+    Some(format!("{}:{name}", digest(inputs.iter().filter(|input| input.fills(&slot)))?))
 }
 
 /// Hashes the contents of files. Only data files have an order, and a division into sets.

@@ -62,6 +62,12 @@ fn setting(Side { written, recipe, inputs }: &Side, key: &Key) -> Setting {
     let shown = value.clone().unwrap_or_default();
     let contents = match (key.slots(), &mut value) {
         ([SlotKind::RewardModel], Some(Value::Array(rewards))) => {
+            for name in rewards.iter_mut().filter_map(|reward| reward.get_mut("python")) {
+                if let Some(hash) = name.as_str().and_then(|it| files::reward_function(inputs, it))
+                {
+                    *name = hash.into();
+                }
+            }
             for model in rewards.iter_mut().filter_map(|reward| reward.get_mut("model")) {
                 if let Some(hash) = model.as_str().and_then(|it| files::reward_model(inputs, it)) {
                     *model = hash.into();

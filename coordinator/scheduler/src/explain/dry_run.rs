@@ -47,6 +47,19 @@ pub fn dry_run(
     run
 }
 
+/// Returns why a job would wait until an agent's owner allows its rewards, if it would.
+#[must_use]
+pub fn awaited_permission(state: &State, spec: &JobSpec) -> Option<String> {
+    if spec.reward_targets().is_empty() || can_run(state, spec) {
+        return None;
+    }
+    let request = ResourceRequest::of(spec);
+    let mut verdicts = state.agents().zip(admission::verdicts(state, spec).gpus);
+    let (_, gpu) = verdicts
+        .find(|(agent, it)| request.is_capable(agent) && it.vram_bytes_needed <= it.gpu.usable())?;
+    Some(admission::large_enough(&gpu))
+}
+
 /// Returns one plan for each job of one submission.
 fn plans(state: &State, liveness: &Liveness, specs: Vec<JobSpec>, now_ms: u64) -> Vec<JobPlan> {
     // The clone shares all jobs with the state until one of them changes.

@@ -20,7 +20,7 @@ use crate::placement::Forecast;
 use crate::state::queue::admission;
 use crate::state::{Failure, Job, Phase, QueueOrder, ResourceRequest, State, effective_priority};
 
-pub use dry_run::{dry_run, plan};
+pub use dry_run::{awaited_permission, dry_run, plan};
 
 // Names of release 7ebb097.
 #[doc(hidden)]

@@ -108,7 +108,8 @@ async fn a_session_outlasts_an_offer_and_a_report_that_a_member_cannot_read() {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_joins_beside_an_old_member_and_names_its_machine_after_the_upgrade() {
     let (cluster, third) = with_stopped_member().await;
-    let (rig, offer) = (&cluster.members[0], Offer { host_id: Some(7), ..offer(GIB) });
+    let (rig, mut offer) = (&cluster.members[0], Offer { host_id: Some(7), ..offer(GIB) });
+    offer.allowed_rewards.python = true;
     announce(&cluster, third, 1).await;
     let (client, mut agent) = (rig.client(), FakeAgent::offering(rig, offer.clone()).await);
     submit(&client, "plain", jobs(rig).await.0).await.unwrap();
@@ -123,7 +124,8 @@ async fn an_agent_joins_beside_an_old_member_and_names_its_machine_after_the_upg
             let logged = client.agents().await.ok()?.pop()?.offer;
             (logged.host_memory_bytes == host_memory_bytes).then_some(logged)
         });
-        assert_eq!(logged.await.host_id, host_id);
+        let logged = logged.await;
+        assert_eq!((logged.host_id, logged.allowed_rewards.python), (host_id, level > 1));
     }
 }
 

@@ -9,6 +9,7 @@ use fleetune_agent::probe::DriverSurvey;
 use fleetune_agent::{Roster, free_bytes, try_isolation};
 use fleetune_proto::ErrorCode;
 use fleetune_proto::tls::Bundle;
+use fleetune_rewards::PythonSandbox;
 use fleetune_shared::{ByteSize, format_duration};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -150,4 +151,10 @@ async fn on_thread<T: Send + 'static>(
     thread::spawn(move || drop(sender.send(call())));
     let crashed = |_| Failure::new("internal", "the check has crashed");
     within(limit, async { answer.await.map_err(crashed)? }).await
+}
+
+/// Tries the sandbox for Python rewards, and returns its interpreter.
+pub(super) fn python(name: &Path) -> Result<String, String> {
+    let sandbox = PythonSandbox::new(name, PythonSandbox::MEMORY).map_err(|it| it.to_string())?;
+    sandbox.check(&std::env::temp_dir()).map(|()| sandbox.interpreter().display().to_string())
 }

@@ -115,3 +115,15 @@ fn bans(LocalAgent { name, banned_kernels, .. }: &LocalAgent) -> Finding {
     let remedy = "please report it with the file of `fleetune selftest --report FILE`";
     Check::Driver.found(Warning, message, remedy).about(format!("{name} on this machine"))
 }
+
+/// Judges a trial of the sandbox for Python rewards.
+pub(super) fn python(tried: Result<String, String>) -> Finding {
+    match tried {
+        Ok(python) => Check::Sandbox.ok(format!("Python rewards run in a sandbox, with {python}")),
+        Err(why) => Check::Sandbox.found(
+            Error,
+            format!("an agent would not offer Python rewards: {why}"),
+            "remove that cause, or allow single programs with --allow-reward-command",
+        ),
+    }
+}

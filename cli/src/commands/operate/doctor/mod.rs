@@ -18,6 +18,7 @@ mod secrets;
 #[cfg(test)]
 mod tests;
 
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -42,6 +43,9 @@ pub(crate) struct Doctor {
     // A member without a majority answers only after about 7 s.
     #[arg(long, value_name = "TIME", default_value = "15s", value_parser = positive_duration)]
     timeout: Duration,
+    /// Also try the sandbox for Python rewards with this interpreter, as an agent does at its start
+    #[arg(long, value_name = "PYTHON")]
+    allow_reward_python: Option<PathBuf>,
 }
 
 impl Doctor {
@@ -52,7 +56,8 @@ impl Doctor {
             Box::pin(gather::fleet(&observer, self.timeout))
         );
         let only_lends = !context.is_chosen && !machine.agents.is_empty();
-        let findings = [machine::judge(&machine), fleet::judge(&fleet, only_lends)].concat();
+        let mut findings = [machine::judge(&machine), fleet::judge(&fleet, only_lends)].concat();
+        findings.extend(self.allow_reward_python.map(|it| machine::python(gather::python(&it))));
         let secrets = Secrets::new(std::env::vars_os(), &context.coordinator);
         let report = Report::new(findings, &secrets);
         let shown = context.output.show(&report);

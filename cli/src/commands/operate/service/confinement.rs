@@ -42,6 +42,11 @@ SystemCallFilter=@system-service
 SystemCallFilter=seccomp landlock_create_ruleset landlock_add_rule landlock_restrict_self
 ";
 
+const TRACING: &str = "\
+# The agent traces the processes of Python rewards.
+SystemCallFilter=ptrace
+";
+
 /// Settings that an agent cannot have. It looks for the owner's programs in `/proc`, and
 /// `ProtectClock` closes all devices in older versions of systemd (systemd PR 25075).
 const WITHOUT_GPU: &str = "\
@@ -69,6 +74,7 @@ pub(super) fn confinement(unit: &Unit) -> String {
     let groups = [
         (is_system, SYSTEM),
         (is_system && !unit.runs_programs, SYSTEM_CALLS),
+        (is_system && !unit.runs_programs && unit.runs_python, TRACING),
         (is_system && !has_agent, WITHOUT_GPU),
         (has_agent, BACKGROUND),
         (is_system && has_agent, BESIDE_USERS),

@@ -154,6 +154,16 @@ fn reward_commands_of_a_user_keep_their_folder_and_search_path() {
 }
 
 #[test]
+#[ignore = "needs Python"]
+fn a_service_finds_its_interpreter_and_may_trace_it() {
+    assert!(text_for_user(Part::Up, "--allow-reward-python python3").contains("-python /"));
+    let with = text(&unit(Part::Agent, "--allow-reward-python /usr/bin/python3").unwrap());
+    assert!(with.contains("\nSystemCallFilter=ptrace\n") && with.contains("RestrictNamespaces"));
+    assert!(!text(&unit(Part::Agent, "").unwrap()).contains("ptrace"));
+    assert!(unit(Part::Agent, "--allow-reward-python /absent/python").is_err());
+}
+
+#[test]
 fn each_service_is_confined_as_far_as_its_work_allows() {
     let units = [
         text(&unit(Part::Coordinator, "").unwrap()),

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use super::options::{Options, Part, take_secrets, take_values};
 use super::scope::Scope;
 use crate::Failure;
-use crate::commands::operate::allowed_rewards::AllowedRewardArgs;
+use crate::commands::operate::allowed_rewards::{ALLOW_PYTHON, AllowedRewardArgs};
 
 /// Options of a coordinator that name private files, which the user of a system service could not
 /// read. Each has the name of a credential of systemd.
@@ -43,6 +43,8 @@ pub(super) struct Unit {
     pub(super) account: Account,
     /// Whether its owner allows reward commands.
     pub(super) runs_programs: bool,
+    /// Whether its owner allows Python rewards.
+    pub(super) runs_python: bool,
 }
 
 /// User of a service, with the settings that only such a service has.
@@ -76,12 +78,20 @@ impl Unit {
         let permissions =
             parsed.allowed_rewards().map(AllowedRewardArgs::permissions).transpose()?;
         let runs_programs = permissions.is_some_and(|it| !it.commands.is_empty());
+        let python =
+            parsed.allowed_rewards().map(AllowedRewardArgs::sandbox).transpose()?.flatten();
+        if let Some(python) = &python {
+            // A service has neither the current folder nor the active environment.
+            take_values(&mut options, ALLOW_PYTHON);
+            options.extend([ALLOW_PYTHON.into(), python.interpreter().display().to_string()]);
+        }
+        let runs_python = python.is_some();
         let account = match scope {
             Scope::System => Account::dynamic(&name, &parsed, &mut options, installer)?,
             Scope::User { .. } => Account::own(runs_programs, &mut options, installer)?,
         };
         let secret_path = scope.secret_path(&name);
-        Ok(Self { name, part, options, secrets, secret_path, account, runs_programs })
+        Ok(Self { name, part, options, secrets, secret_path, account, runs_programs, runs_python })
     }
 }
 

@@ -7,7 +7,6 @@ use fleetune_shared::recipe::reward::Target;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     AgentName, AttemptStats, BlobHash, ByteSize, Device, JobId, JobSpec, Offer, Requirements,
-    reward_targets,
 };
 use imbl::{OrdMap, OrdSet};
 
@@ -100,7 +99,7 @@ impl ResourceRequest {
             is_server,
             addition,
             is_online: !spec.rewards().is_empty(),
-            reward_targets: reward_targets(spec.rewards()),
+            reward_targets: spec.reward_targets(),
             needs: spec.estimates.iter().map(|(device, e)| (*device, e.total().0)).collect(),
             host,
             estimate_key: (!is_server && !offloads).then(|| EstimateKey::of(spec)),

@@ -108,6 +108,12 @@ fn layers_of_other_families_need_an_agent_that_passes_over_them() {
 }
 
 #[test]
+fn python_as_a_program_keeps_its_level() {
+    let is_new = |it| Addition::in_job(&job(&format!("task: grpo\nrewards: [{it}]"))).is_some();
+    assert_eq!(["{python: 'a.py:f'}", "{command: [python, a.py]}"].map(is_new), [true, false]);
+}
+
+#[test]
 fn an_inherited_prompt_format_needs_an_agent_that_reads_it() {
     for (role, name, agent) in [
         (InputRole::Model, "prompt_format.json", None),

@@ -64,6 +64,10 @@ impl Place {
         Self { path: format!("{}={word}", self.path), word: Some(word.into()), ..self.clone() }
     }
 
+    fn word_as_key(&self, word: &str) -> Self {
+        Self { path: self.word(word).path, ..self.key(word) }
+    }
+
     fn tagged(&self, tag: &str, word: &str) -> Self {
         Self { tags: format!("{}{tag:?}:{word:?},", self.tags), ..self.clone() }
     }
@@ -96,7 +100,9 @@ pub(super) fn read(files: &[File]) -> Schema {
     for (key, path, start, end) in WORDS {
         let texts = between(files, path, start, end);
         for word in texts.iter().flat_map(|text| text.split('"').skip(1)).filter(is_word) {
-            walk.add(format!("{key}={word}"), &[], Place::at(key).word(word));
+            // The kinds and options of rewards are keys, which both forms of pattern match.
+            let add = if key == "recipe.rewards" { Place::word_as_key } else { Place::word };
+            walk.add(format!("{key}={word}"), &[], add(&Place::at(key), word));
         }
     }
     for key in between(files, "own_keys", "\nhyperparameters! {", "}")[0].split_whitespace() {

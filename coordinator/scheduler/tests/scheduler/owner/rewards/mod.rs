@@ -19,6 +19,7 @@ fn allowing(gib: f64, commands: &[&str], hosts: &[&str]) -> Offer {
     let allowed_rewards = RewardPermissions {
         commands: commands.iter().map(|text| text.parse().unwrap()).collect(),
         hosts: hosts.iter().map(|text| text.parse().unwrap()).collect(),
+        python: false,
     };
     Offer { trains_online: true, allowed_rewards, ..offer(gib) }
 }

@@ -1,0 +1,122 @@
+//! A user's Python rewards on the agent of another user.
+
+use std::fs;
+
+use fleetune_tests::fixture;
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::Home;
+
+const FUNCTIONS: &str = r#"
+import asyncio, os
+LENGTHS = []
+def length(prompts, completions, log_metric, **rest):
+    print("system:", prompts[0][0]["content"])
+    log_metric("calls", 3)
+    LENGTHS[:] = [len(completion[0]["content"]) for completion in completions]
+    return LENGTHS
+def version(**rest):
+    return [VERSION for _ in LENGTHS]
+async def epoch(trainer_state):
+    await asyncio.sleep(0)
+    return [trainer_state.epoch for _ in LENGTHS]
+def partial(answer):
+    return [None, float("nan"), *answer[2:]]
+def reads(secret):
+    return [os.system(f"cat {secret[0]} 2> /dev/null") == 0] * len(LENGTHS)
+"#;
+
+#[test]
+#[ignore = "needs Python"]
+fn a_reward_file_travels_with_every_kind_of_job() {
+    let owner = Home::new();
+    let ann =
+        Home { address: owner.address.clone(), coordinator: None, folder: TempDir::new().unwrap() };
+    ann.json(&format!("login {} --token {}", ann.address, owner.token("--user ann")));
+    let said = |line: &str| {
+        let output = ann.run(line);
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let says = |line: &str, part: &str| {
+        let text = said(line);
+        assert!(text.contains(part), "{line}: no `{part}` in {text}");
+    };
+    let write = |name: &str, text: String| fs::write(ann.path(name), text).unwrap();
+    let edit = |version: u32| write("rl/mine.py", format!("VERSION = {version}{FUNCTIONS}"));
+    let version = |line: &str| {
+        let job = ann.json(&format!("{line} --wait"));
+        job["latest"]["rewards/version/mean"].as_f64().unwrap_or_else(|| panic!("{job:#}"))
+    };
+    fs::create_dir(ann.path("rl")).and_then(|()| fs::write(owner.path("secret"), "")).unwrap();
+    let row = |n| {
+        let prompt = json!([{"role": "user", "content": format!("Count to {n}")}]);
+        format!("{}\n", json!({"prompt": prompt, "answer": 5, "secret": owner.path("secret")}))
+    };
+    write("rl/rows.jsonl", (0..4).map(row).collect());
+    let names = ["length", "version", "epoch", "partial", "reads"];
+    let rewards = names.map(|name| json!({"python": format!("mine.py:{name}")}));
+    let mut recipe = json!({
+        "task": "generate", "model_name_or_path": fixture("models/tiny-llama"),
+        "dataset_name": "rows.jsonl", "system_prompt": "Be brief.", "rewards": rewards,
+        "num_generations": 4, "max_completion_length": 4, "max_length": 128,
+    });
+    write("rl/generate.json", recipe.to_string());
+    let training = json!({
+        "task": "grpo", "r": 4, "per_device_train_batch_size": 4, "gradient_accumulation_steps": 1,
+        "max_steps": 2,
+    });
+    recipe.as_object_mut().unwrap().extend(training.as_object().unwrap().clone());
+    write("rl/r.json", recipe.to_string());
+
+    says("submit rl/r.json", "reward file rl/mine.py: ");
+    edit(7);
+    says("data check rl/r.json", "mine.py: system: Be brief.");
+    let agent = owner.agent(&format!("--token {}", owner.token("--agent")));
+    says("submit rl/r.json", "job 1 waits: `desk` is large enough");
+    says("job explain 1", "--allow-reward-python");
+    drop(agent);
+    let agent = owner.agent("--allow-reward-python python3");
+    edit(8);
+    assert_eq!(version("submit rl/r.json"), 8.0);
+    ann.json("job wait 1");
+    let job = ann.json("job show 1");
+    let found = ["version/mean", "epoch/mean", "partial/mean", "reads/mean", "length/calls"]
+        .map(|name| &job["latest"][format!("rewards/{name}")]);
+    assert_eq!(json!(found), json!([7.0, 0.25, 5.0, 0.0, 3.0]), "{job:#}");
+    says("job logs 1", "mine.py: system: Be brief.");
+    says("compare 1 2", "the values of `rewards` differ");
+    assert_eq!(version("job clone 1"), 7.0);
+
+    let scores = |it: Value| json!([it[0]["rewards/version/mean"], it[0]["rewards/reads/mean"]]);
+    let eval = "eval --recipe rl/r.json --data rl/rows.jsonl";
+    assert_eq!(scores(ann.json(&format!("{eval} --job 1 --wait"))), json!([8.0, 0.0]));
+    // The user's own machine has no sandbox.
+    assert_eq!(scores(ann.json(&format!("{eval} --adapter job:1"))), json!([8.0, 1.0]));
+    ann.json("submit rl/generate.json --wait");
+    says("job logs last", "mine.py: system: Be brief.");
+
+    let last = || ann.json("job show last")["latest"]["rewards/version/mean"].clone();
+    write("rl/p.yaml", "stages: {rl: {recipe: r.json}}".into());
+    edit(9);
+    ann.json("pipeline rl/p.yaml --wait");
+    assert_eq!(last(), 9.0);
+    edit(10);
+    ann.json(
+        "sweep rl/r.json --wait --set eval_dataset=rl/rows.jsonl --set sweep.parameters.r=[2]",
+    );
+    assert_eq!(last(), 10.0);
+
+    write("rl/mine.py", "raise ValueError('no luck')".into());
+    says("submit rl/r.json --wait", "ValueError: no luck");
+    edit(11);
+    says("job retry last --wait", "ValueError: no luck");
+    let again = r#"rewards=[{"python":"rl/mine.py:length"},{"python":"rl/mine.py:version"}]"#;
+    assert_eq!(version(&format!("job clone last --set {again}")), 11.0);
+
+    drop(agent);
+    let _agent = owner.agent("");
+    says(&format!("{eval} --job 1"), "--allow-reward-python");
+    let command = r#"rewards=[{"command":["python3","reward.py","mine.py:length"]}]"#;
+    says(&format!("submit rl/r.json --set {command}"), "the agent's own files, not your mine.py#");
+}
