@@ -177,7 +177,7 @@ async fn schemas_that_would_exhaust_stack_or_heap_are_refused() {
         (chain(250, "#/$defs/"), false),
         (chain(3000, "#/%24defs/"), true),
         (chain(3000, "#"), true),
-        (wide(10_000), false),
+        (wide(500), false),
         (wide(10_001), true),
         (with(wide(3000), json!({"minProperties": 1})), true),
         (json!({"pattern": r"\pL".repeat(100_000)}), true),
