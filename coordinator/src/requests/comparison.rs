@@ -35,7 +35,8 @@ pub(crate) fn comparison(
             private.push(id);
             continue;
         };
-        let Some(recipe) = views.state().job(id).and_then(|job| job.spec.recipe()) else {
+        let recipe = views.state().job(id).and_then(|job| job.spec.recipe());
+        let Some(recipe) = recipe.filter(|it| !it.generates()) else {
             others.push(id);
             continue;
         };

@@ -131,6 +131,7 @@ fn generated_rows_are_the_same_here_and_in_a_killed_or_stopped_job() {
     let unknown = schema.to_string().replace("enum", "type");
     for (line, why) in [
         ("generate --model job:1 Hi", "job 1 generates rows"),
+        ("compare 1", "only training jobs"),
         ("merge --job 1", "job 1 generates rows"),
         ("eval --job 1 --data rows.csv", "job 1 generates rows"),
         ("chat --fleet --model 1", "generate"),
