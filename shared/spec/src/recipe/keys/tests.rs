@@ -94,7 +94,9 @@ fn a_row_says_which_settings_its_key_changes() {
                 assert!(has_same_rows || key.shapes_rows(), "`{name}` shapes rows: {case}");
                 let is_placed_alike = changed.requirements == base.requirements;
                 assert!(is_placed_alike || key.topic == Topic::Placement, "{name}");
-                let saves_alike = changed.checkpointing == base.checkpointing;
+                // Steps of `task: generate` are prompts, so `save_steps` has another default.
+                let saves_alike = changed.checkpointing == base.checkpointing
+                    || changed.generates() != base.generates();
                 assert!(saves_alike || key.topic == Topic::Checkpoints, "{name}");
                 let mut changes = Key::all().filter(|it| before.get(it.name) != after.get(it.name));
                 assert!(key.changes_weights() || !changes.any(Key::changes_weights), "{name}");
