@@ -37,6 +37,11 @@ pub(super) const ROWS: &[Case] = &[
         packing_strategy=bfd chat_template=zephyr chat_template_kwargs={"x":1} seed=7
         train_sampling_strategy=sequential assistant_only_loss=false label_smoothing_factor=0.1"#,
     ],
+    [
+        r#"dataset_name=labels.jsonl eval_dataset=labels.jsonl id2label=["a","b"]"#,
+        "max_eval_samples=2 stratify_by_column=label predict_with_generate=true \
+        eval_max_new_tokens=4",
+    ],
     ["dataset_name=labels.jsonl", "dataset_text_field=body dataset_format=text max_samples=4"],
     [
         "dataset_name=labels.jsonl",

@@ -8,10 +8,10 @@ fn a_sorted_table_is_validated_on_all_its_classes() {
     lab.0.start_agent("one", "2GiB");
     let rows = (0..30).map(|n| format!("{n},row {n},{}\n", ["a", "b", "c"][n / 10]));
     let table = format!("id,text,category\n{}", rows.collect::<String>());
-    std::fs::create_dir(lab.path("set")).unwrap();
-    std::fs::write(lab.path("set/train.csv"), table).unwrap();
-    std::fs::write(lab.path("set/test.csv"), "never read").unwrap();
-    lab.run("init base set --sweep --set max_steps=2 --set sweep.max_trials=1").unwrap();
+    std::fs::create_dir(lab.path("tags")).unwrap();
+    std::fs::write(lab.path("tags/train.csv"), table).unwrap();
+    std::fs::write(lab.path("tags/test.csv"), "never read").unwrap();
+    lab.run("init base tags --sweep --set max_steps=2 --set sweep.max_trials=1").unwrap();
     lab.run("sweep recipe.yaml --wait").unwrap();
     assert_eq!(lab.run("sweep show last").unwrap()["metric"], "eval_exact_match");
     let answers = lab.run("answers 1").unwrap();
@@ -20,8 +20,8 @@ fn a_sorted_table_is_validated_on_all_its_classes() {
     for line in [
         "sweep best last --submit",
         "job clone 1 --set seed=2",
-        "job clone 1 --set eval_dataset=set/train.csv",
-        "job clone 1 --set eval_tasks=set/train.csv",
+        "job clone 1 --set eval_dataset=tags/train.csv",
+        "job clone 1 --set eval_tasks=tags/train.csv",
     ] {
         lab.run(&format!("{line} --wait")).expect(line);
     }

@@ -12,7 +12,7 @@ use crate::Failure;
 
 /// Longest list of labels in a prompt. Every row repeats it, so a longer one would take most of the run.
 const LIST_BYTES_MAX: usize = 240;
-/// Tokens of an answer beside its label: its end, and marks such as those of empty reasoning.
+/// Fewest tokens of an answer beside its label: its end, and marks such as those of empty reasoning.
 const MARK_TOKENS: usize = 8;
 /// Ratio of the largest class to the median one from which accuracy hides the small ones.
 const IMBALANCE_MIN: u64 = 3;
@@ -98,11 +98,6 @@ pub(super) fn describe_metric(
         return Ok(());
     }
     draft.put("predict_with_generate", true, "answer the held-out rows");
-    if !draft.is_given(&["completion_template"]) {
-        // A token has at least one byte.
-        let longest = class_names(draft, label)?.iter().map(String::len).max().unwrap_or(0);
-        draft.put("eval_max_new_tokens", longest + MARK_TOKENS, "");
-    }
     let sizes = label.sizes();
     let (classes, median) = (sizes.len(), sizes[(sizes.len() - 1) / 2]);
     let gives_f1 = median > 1 && held_out.is_some_and(|rows| rows >= 2 * classes as u64);
@@ -110,6 +105,21 @@ pub(super) fn describe_metric(
         draft.put("metric_for_best_model", "macro_f1", "small classes count as much as large ones");
     } else {
         draft.put("metric_for_best_model", "exact_match", "accuracy");
+    }
+    Ok(())
+}
+
+/// Limits the answers to the held-out rows. An average row has `learned` tokens, which include what
+/// templates write around the label.
+pub(super) fn limit_answers(
+    draft: &mut Draft,
+    label: &Column,
+    learned: u64,
+) -> Result<(), Failure> {
+    if draft.file()?.predict_with_generate == Some(true) {
+        // A token has at least one byte.
+        let longest = class_names(draft, label)?.iter().map(String::len).max().unwrap_or(0);
+        draft.put("eval_max_new_tokens", longest + MARK_TOKENS.max(learned as usize), "");
     }
     Ok(())
 }

@@ -116,6 +116,9 @@ pub(super) fn describe(
     let DataCheck { stats, lengths, preview, .. } = measure(disk)?;
     let warnings = preview.notes.iter().filter(|note| note.starts_with("warning:"));
     warnings.for_each(|note| output.note(&sanitize_line(note)));
+    if let Some(label) = label {
+        labels::limit_answers(draft, label, stats.supervised.div_ceil(stats.rows.max(1)))?;
+    }
     let (longest, is_measured) = (stats.longest as u64, count <= MEASURED_MAX);
     let exceed_model = stats.truncated + stats.dropped > 0;
     let for_rows = max_length(&lengths, is_measured.then_some(longest)).min(limit);
