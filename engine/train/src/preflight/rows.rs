@@ -189,7 +189,9 @@ impl RowChecks {
 fn check_prompts(data: &TrainingData, recipe: &Recipe) -> Result<()> {
     data.check_count(recipe)?;
     match data {
-        TrainingData::Prompts(prompts) => check_held_out(recipe, prompts),
+        TrainingData::Prompts(prompts) => {
+            check_held_out(recipe, &prompts.online, prompts.held_out.as_ref())
+        }
         TrainingData::Rows(_) => Ok(()),
     }
 }

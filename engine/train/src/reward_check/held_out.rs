@@ -5,25 +5,28 @@ use std::collections::BTreeSet;
 use fleetune_data::{Markup, Prompts};
 use fleetune_rewards::Builtins;
 use fleetune_shared::Recipe;
-use fleetune_shared::recipe::EvalStrategy;
 use fleetune_shared::recipe::reward::Reward;
+use fleetune_shared::recipe::{EvalStrategy, Online};
 
 use super::answers::{compared_column, made_up};
 use super::{request, spread};
-use crate::setup::PromptData;
 use crate::step_source::Halt;
 use crate::{EngineError, Observer, Result};
 
 /// Returns the held-out prompts, if the run evaluates them.
-fn evaluated<'a>(recipe: &Recipe, prompts: &'a PromptData) -> Option<&'a Prompts> {
+fn evaluated<'a>(recipe: &Recipe, held_out: Option<&'a Prompts>) -> Option<&'a Prompts> {
     let evaluates = recipe.evaluation.strategy != EvalStrategy::No || recipe.evaluation.on_start;
-    prompts.held_out.as_ref().filter(|_| evaluates)
+    held_out.filter(|_| evaluates)
 }
 
 /// Refuses held-out prompts that cannot be scored, since all rewards compare with cells that they lack.
-pub(crate) fn check_held_out(recipe: &Recipe, prompts: &PromptData) -> Result<()> {
-    let rewards = &prompts.online.rewards;
-    let Some(prompts) = evaluated(recipe, prompts) else { return Ok(()) };
+pub(crate) fn check_held_out(
+    recipe: &Recipe,
+    online: &Online,
+    held_out: Option<&Prompts>,
+) -> Result<()> {
+    let rewards = &online.rewards;
+    let Some(prompts) = evaluated(recipe, held_out) else { return Ok(()) };
     let Some(columns) = rewards.iter().map(compared_column).collect::<Option<Vec<_>>>() else {
         return Ok(());
     };
@@ -45,18 +48,19 @@ pub(crate) fn check_held_out(recipe: &Recipe, prompts: &PromptData) -> Result<()
 /// Tries functions, programs and servers on a held-out prompt, if those prompts lack a column.
 pub(crate) fn try_held_out(
     recipe: &Recipe,
-    prompts: &PromptData,
+    online: &Online,
+    (train, held_out): (&Prompts, Option<&Prompts>),
     observer: &mut dyn Observer,
 ) -> Result<(), Halt> {
-    let rewards = &prompts.online.rewards;
+    let rewards = &online.rewards;
     let external = rewards.iter().find_map(Reward::external);
-    let Some(held_out) = external.and(evaluated(recipe, prompts)) else { return Ok(()) };
-    let lacking = Vec::from_iter(&filled_columns(&prompts.train)? - &filled_columns(held_out)?);
+    let Some(held_out) = external.and(evaluated(recipe, held_out)) else { return Ok(()) };
+    let lacking = Vec::from_iter(&filled_columns(train)? - &filled_columns(held_out)?);
     if lacking.is_empty() {
         return Ok(());
     }
     let sentence = &made_up(&held_out.get(0)?, rewards, None, Markup::default())?[1];
-    let request = request(std::iter::repeat_n(sentence, prompts.online.generation.group_eval));
+    let request = request(std::iter::repeat_n(sentence, online.generation.group_eval));
     let place = format!("the held-out rows have no `{}`", lacking.join("` and no `"));
     observer
         .external_rewards(&request)

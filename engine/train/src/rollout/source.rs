@@ -139,7 +139,8 @@ impl<'a> Rollouts<'a> {
 
 impl StepSource for Rollouts<'_> {
     fn begin(&mut self, model: &mut Model, observer: &mut dyn Observer) -> Result<(), Halt> {
-        try_held_out(self.context.recipe, self.context.prompts, observer)?;
+        let PromptData { online, train, held_out, .. } = self.context.prompts;
+        try_held_out(self.context.recipe, online, (train, held_out.as_ref()), observer)?;
         let tokens = probe_memory(&self.context, model, &mut self.companions)?;
         let mut trial = format!("dry run of the longest answers: {tokens} tokens in a pass");
         if memory::peak().0 > 0 {

@@ -238,7 +238,7 @@ fn skipping_groups_without_an_advantage_changes_no_gradient() {
     assert!((skipped.extra["entropy"] - computed.extra["entropy"]).abs() < 1e-4);
 
     let watch = tiny(json!({"rewards": [{"expression": "0.1"}]})).0.run().1;
-    assert!(watch.logged("the answers to each prompt have equal rewards"));
+    assert!(watch.logged("the compared answers had equal rewards"));
     let flat = watch.steps();
     assert!(flat.iter().all(|step| step.grad_norm == 0.0 && !step.extra.contains_key(DIFFERENCE)));
 }

@@ -150,7 +150,7 @@ fn a_whole_reward_model_scores_as_its_adapter_and_counts_in_the_estimate() {
     let [adapter, whole] =
         [train(&sandbox, "reward.yaml", "adapter"), sandbox.folder().join("whole")]
             .map(|path| path.display().to_string());
-    succeed(&sandbox, &["merge", "--adapter", &adapter, "--out", &whole, "--dtype", "f32"]);
+    succeed(&sandbox, &["merge", "--adapter", &adapter, "--out", &whole]);
     let job = |rewards| sandbox.wait_job(sandbox.submit(with_rewards(&sandbox, rewards).as_ref()));
     let [one, both] =
         ["[{model: adapter}]", "[{model: adapter, name: a}, {model: whole, name: b}]"].map(job);

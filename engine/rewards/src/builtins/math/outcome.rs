@@ -68,9 +68,11 @@ impl Outcome {
         let text = text.trim();
         let bare = without_fonts(text);
         let parts = || (depth < DEPTH_MAX).then(|| Self::of_parts(text, depth + 1))?;
-        Self::number(text).or_else(parts).unwrap_or_else(|| match bare == text || depth >= DEPTH_MAX {
-            true => Self::formula(text),
-            false => Self::of(&bare, depth + 1),
+        Self::number(text).or_else(parts).unwrap_or_else(|| {
+            match bare == text || depth >= DEPTH_MAX {
+                true => Self::formula(text),
+                false => Self::of(&bare, depth + 1),
+            }
         })
     }
 

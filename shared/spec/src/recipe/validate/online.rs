@@ -55,8 +55,7 @@ pub(super) fn online(
         whole_reward_models: whole_models(file),
         algorithm,
     };
-    let moves_their_base =
-        online.reference_sync.is_some() && online.reward_adapters() > 0;
+    let moves_their_base = online.reference_sync.is_some() && online.reward_adapters() > 0;
     let when = "with a reward model, which shares the weights of the reference";
     rules.absent(&[("sync_ref_model", moves_their_base)], when)?;
     Ok(online)
