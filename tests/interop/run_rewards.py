@@ -39,7 +39,7 @@ def main(folder: Path) -> None:
 
     def fleetune(*words: str) -> bytes:
         command = ["fleetune", *words, "--output", "json"]
-        return subprocess.run(command, cwd=folder, env=env, stdout=subprocess.PIPE, timeout=600).stdout
+        return subprocess.run(command, cwd=folder, env=env, stdout=subprocess.PIPE, timeout=600, check=False).stdout
 
     with subprocess.Popen(["fleetune", "up", *options], env=env) as fleet:
         try:

@@ -41,7 +41,7 @@ def load(place: str) -> ModuleType:
     module = importlib.util.module_from_spec(spec)
     sys.modules.setdefault(path.stem, module)
     # Cached bytecode would hide an edit within the same second.
-    exec(compile(path.read_bytes(), path, "exec", dont_inherit=True), vars(module))
+    exec(compile(path.read_bytes(), path, "exec", dont_inherit=True), vars(module))  # noqa: S102
     return module
 
 
@@ -68,7 +68,7 @@ class Call:
         """Ends the process on an error, with a reply that names the function."""
         try:
             yield
-        except (Exception, SystemExit) as error:
+        except (Exception, SystemExit) as error:  # noqa: BLE001
             frames = error.__traceback__
             while frames and frames.tb_frame.f_globals is globals():
                 frames = frames.tb_next

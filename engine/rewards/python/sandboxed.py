@@ -68,7 +68,7 @@ def pipe(duplex: bool = True) -> tuple[Connection, Connection]:
 class UnnamedSemLock(SemLock):
     """Semaphore in a temporary file, which forked processes share."""
 
-    def __new__(cls, kind: int, value: int, maxvalue: int, *_: Any) -> UnnamedSemLock:
+    def __new__(cls, kind: int, value: int, maxvalue: int, *_: Any) -> UnnamedSemLock:  # noqa: PYI034
         import ctypes
 
         with tempfile.TemporaryFile() as file:

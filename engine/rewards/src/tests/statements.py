@@ -1,4 +1,6 @@
 """Reward that executes each answer, and scores it with the number of its error, or 0."""
+# The statements use the imports, and `held` keeps resources open.
+# ruff: noqa: F401, F841, I001, S102
 
 import asyncio, concurrent.futures, ctypes, errno, fcntl, mmap, multiprocessing, os, resource
 import signal, socket, sqlite3, subprocess, sys, tempfile, threading, time

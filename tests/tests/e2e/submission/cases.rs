@@ -2,6 +2,14 @@
 
 pub(super) type Case = [&'static str; 2];
 
+/// A job that writes rows, which no sweep takes.
+pub(super) const GENERATION: Case = [
+    r#"task=generate dataset_name=prompts.jsonl num_generations=2 max_completion_length=8
+    rewards=["repetition"]"#,
+    r#"keep=best min_reward=-1 rename_columns={"prompt":"question"}
+    response_format={"type":"json_schema","json_schema":{"name":"a","schema":{"enum":[1,2]}}}"#,
+];
+
 /// Each key that names files is added, replaced or removed on its own.
 pub(super) const MODELS: &[Case] = &[
     ["", "model_name_or_path=other"],
@@ -112,7 +120,7 @@ pub(super) const TASKS: &[Case] = &[
     [
         GRPO,
         "reward_weights=[2] max_completion_length=2 \
-        max_prompt_length=20 temperature=0.8 top_p=0.9 top_k=50 min_p=0.001 repetition_penalty=1.1 \
+        max_prompt_length=20 temperature=0.8 top_p=0.9 top_k=50 min_p=0.001 stop=e repetition_penalty=1.1 \
         shuffle_dataset=false generation_batch_size=4 num_iterations=2 dynamic_sampling=true \
         max_resample_times=1 epsilon=0.1 epsilon_high=0.3 delta=2 scale_rewards=batch \
         importance_sampling_level=sequence multi_objective_aggregation=normalize_then_sum \

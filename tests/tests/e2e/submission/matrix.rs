@@ -8,14 +8,14 @@ use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::recipe::keys::{Fact, Key};
 use serde_json::{Map, Value, json};
 
-use super::cases::{Case, DATA, METHODS, MODELS, ROWS, TASKS};
+use super::cases::{Case, DATA, GENERATION, METHODS, MODELS, ROWS, TASKS};
 use super::lab::{Lab, keys, recipe, set};
 
 const SPLIT: &str = "test_split_size=2";
 
 #[test]
 fn every_key_has_a_case() {
-    let cases = [MODELS, DATA, ROWS, METHODS, TASKS].concat();
+    let cases = [MODELS, DATA, ROWS, METHODS, TASKS, &[GENERATION]].concat();
     let changed: BTreeSet<_> = cases.iter().flat_map(|it| keys(it[1])).map(|it| it.0).collect();
     let needed = Key::all().filter(|key| key.changes_weights() || !key.slots().is_empty());
     let missing: Vec<_> = needed.map(Key::name).filter(|it| !changed.contains(*it)).collect();
@@ -48,6 +48,27 @@ fn tasks() {
     lab.train("judge", "task=reward dataset_name=pairs.jsonl");
     lab.train("second-judge", "task=reward dataset_name=pairs.jsonl seed=1");
     check(lab, TASKS);
+}
+
+#[test]
+fn generation() {
+    let (mut lab, [before, change]) = (Lab::new(), GENERATION);
+    lab.0.start_agent("desk", "4GiB");
+    for (name, pairs) in [("before", before), ("after", &format!("{before} {change}"))] {
+        let file = json!(keys(&format!("model_name_or_path=base {pairs}")));
+        fs::write(lab.path(&format!("{name}.json")), file.to_string()).unwrap();
+    }
+    let rows = |line: &str| {
+        let id = lab.run(line).unwrap()["id"].as_u64().unwrap();
+        let job = lab.0.job_when(id, "to end", |job| job.phase.is_final());
+        let files = job.artifact.unwrap_or_else(|| panic!("{:?}", job.failure)).files;
+        files.iter().find(|it| it.name.as_str().starts_with("rows")).unwrap().blob
+    };
+    let [old, expected] = ["submit before.json", "submit after.json"].map(rows);
+    assert_ne!(old, expected);
+    for command in ["submit before.json", "job clone 1"] {
+        assert_eq!(rows(&format!("{command} {}", set(change))), expected, "{command}");
+    }
 }
 
 #[test]
