@@ -71,8 +71,7 @@ impl Read for BlobReader {
         while self.left > 0 && self.current.fill_buf()?.is_empty() {
             let chunk = Handle::current().block_on(self.chunks.next());
             let chunk = chunk.ok_or(io::ErrorKind::UnexpectedEof)?;
-            self.current =
-                Cursor::new(chunk.map_err(|it| io::Error::other(it.message()))?.bytes.into());
+            self.current = Cursor::new(chunk.map_err(|it| io::Error::other(it.message()))?.bytes);
         }
         self.current
             .read(buffer)

@@ -127,7 +127,7 @@ impl ResidentAdapter {
 }
 
 fn on_host(weight: &Tensor) -> Result<Vec<f32>> {
-    Ok(weight.to_device(&Device::Cpu)?.to_dtype(DType::F32)?.flatten_all()?.to_vec1()?)
+    weight.to_device(&Device::Cpu)?.to_dtype(DType::F32)?.flatten_all()?.to_vec1()
 }
 
 impl Model {

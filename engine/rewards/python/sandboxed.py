@@ -5,7 +5,7 @@ This is no part of the sandbox's walls, which the kernel has put up before Pytho
 
 from __future__ import annotations
 
-import _multiprocessing
+import _multiprocessing  # type: ignore[import-not-found]
 import io
 import mmap
 import multiprocessing.connection
@@ -65,7 +65,7 @@ def pipe(duplex: bool = True) -> tuple[Connection, Connection]:
     return TwoPipes(reader, back_writer), TwoPipes(back_reader, writer)
 
 
-class UnnamedSemLock(SemLock):
+class UnnamedSemLock(SemLock):  # type: ignore[valid-type, misc]
     """Semaphore in a temporary file, which forked processes share."""
 
     def __new__(cls, kind: int, value: int, maxvalue: int, *_: Any) -> UnnamedSemLock:  # noqa: PYI034
@@ -79,14 +79,14 @@ class UnnamedSemLock(SemLock):
             raise ValueError(f"a semaphore cannot have the value {value}")
         lock = cls._rebuild(address, kind, maxvalue, None)
         lock.memory = memory
-        return lock
+        return lock  # type: ignore[no-any-return]
 
 
-socket.socketpair = one_way_pair
+socket.socketpair = one_way_pair  # type: ignore[assignment]
 _multiprocessing.SemLock = UnnamedSemLock
 multiprocessing.connection.Pipe = pipe
-multiprocessing.heap.Arena._dir_candidates = []
+multiprocessing.heap.Arena._dir_candidates = []  # type: ignore[attr-defined]
 # The default of Python 3.14 needs a socket.
-multiprocessing.context._default_context._default_context = multiprocessing.get_context("fork")
+multiprocessing.context._default_context._default_context = multiprocessing.get_context("fork")  # type: ignore[attr-defined]
 del sys.argv[0]
 runpy.run_path(sys.argv[0], run_name="__main__")

@@ -34,6 +34,7 @@ const METRICS_MAX: usize = 64;
 const HUB_TOKENS: [&str; 4] =
     ["HF_TOKEN", "HF_TOKEN_PATH", "HUGGING_FACE_HUB_TOKEN", "HUGGINGFACE_HUB_TOKEN"];
 
+#[expect(clippy::large_enum_variant, reason = "a run has few")]
 enum Receiver {
     Program(Program),
     Server(Server),

@@ -54,7 +54,7 @@ impl BodySize {
                 (Some(_), _) => {}
                 (None, _) => {
                     (size.tree, text_start) =
-                        (size.tree + weight(byte), (*byte == b'"').then_some(at + 1))
+                        (size.tree + weight(byte), (*byte == b'"').then_some(at + 1));
                 }
             }
         }

@@ -111,7 +111,7 @@ impl<'a> Walk<'a> {
                 ("allOf", _) => parts.extend(each),
                 ("anyOf" | "oneOf", _) => parts.extend(each.reduce(Size::or)),
                 ("enum", _) => {
-                    parts.extend(items(value).map(|it| Size::leaf(plain(it))).reduce(Size::or))
+                    parts.extend(items(value).map(|it| Size::leaf(plain(it))).reduce(Size::or));
                 }
                 ("$ref", Value::String(to)) => parts.extend(self.target(to, is_joined, depth)),
                 ("properties" | "patternProperties", Value::Object(all)) => {
@@ -123,10 +123,10 @@ impl<'a> Walk<'a> {
                     );
                 }
                 ("items" | "prefixItems", Value::Array(all)) => {
-                    children.extend(all.iter().map(|it| (ANY, it)))
+                    children.extend(all.iter().map(|it| (ANY, it)));
                 }
                 ("items" | "additionalItems" | "additionalProperties", Value::Object(_)) => {
-                    children.push((ANY, value))
+                    children.push((ANY, value));
                 }
                 ("pattern", Value::String(it)) => own.bytes += pattern(it),
                 _ => own.bytes += plain(value) - NODE_BYTES,

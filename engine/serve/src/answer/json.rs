@@ -90,7 +90,7 @@ impl Writer {
             match step {
                 Step::Text(text) | Step::Json(Json::Text(text)) => part.extend(text.as_bytes()),
                 Step::Json(Json::Value(value)) => {
-                    serde_json::to_writer(&mut *part, &value).map_err(ApiError::internal)?
+                    serde_json::to_writer(&mut *part, &value).map_err(ApiError::internal)?;
                 }
                 Step::Json(Json::Object(fields)) => {
                     part.push(b'{');

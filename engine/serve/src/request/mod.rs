@@ -86,6 +86,7 @@ pub enum Route {
 }
 
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "a request has one")]
 pub(crate) enum Input {
     Completion(Completion),
     Chat(Chat),

@@ -183,7 +183,7 @@ impl Rows {
         match &mut asked {
             Value::Array(all) => all.retain(|it| it["role"] != "system" || it["content"] != system),
             Value::String(text) => {
-                *text = text.strip_prefix(&format!("{system}\n\n")).unwrap_or(text).into()
+                *text = text.strip_prefix(&format!("{system}\n\n")).unwrap_or(text).into();
             }
             _ => {}
         }

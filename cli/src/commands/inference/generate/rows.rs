@@ -122,7 +122,7 @@ impl Generate {
         let file = OutFile::open(out)?;
         let Some(job) = &rows.job else { return self.run_here(context, file, out) };
         block_on_to_the_end(Box::pin(async {
-            rows.fetch(context, job.rows(&context.client()?).await?, &file, out).await
+            Box::pin(rows.fetch(context, job.rows(&context.client()?).await?, &file, out)).await
         }))
     }
 
@@ -176,7 +176,7 @@ impl Generate {
             "queued as job {id}; `fleetune generate --job {id} --out FILE` also fetches its rows"
         ));
         require_success(&follow(&client, id, send.follow_mode(), output).await?.0)?;
-        rows.fetch(context, JobWeights::of(&client, id, None).await?, &file, out).await
+        Box::pin(rows.fetch(context, JobWeights::of(&client, id, None).await?, &file, out)).await
     }
 
     /// Returns the recipe with the flags as its keys, after downloading `files` of its model.
