@@ -209,6 +209,7 @@ fn agent() -> AgentView {
             allowed_rewards: fleetune_shared::RewardPermissions {
                 commands: ["python3 'my score.py' *".parse().unwrap()].into(),
                 hosts: ["[::1]:9000".parse().unwrap()].into(),
+                python: true,
             },
             ..Offer::of(gpu())
         },

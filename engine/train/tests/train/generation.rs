@@ -228,7 +228,7 @@ fn a_reward_model_scores_between_passes_and_changes_no_answer() {
     let plain = answers(&scenario(&demo(), &rows, &keys));
     keys["rewards"] = json!([{"model": "judge"}]);
     let mut run = scenario(&demo(), &rows, &keys);
-    run.order.reward_models.push(judge.order.out.clone());
+    run.order.reward_models.push(judge.order.out);
     let scored = answers(&run);
     assert!(scored.iter().map(|it| &it["completion"]).eq(plain.iter().map(|it| &it["completion"])));
     assert!(scored.iter().any(|row| row["reward"] != scored[0]["reward"]));
@@ -251,7 +251,7 @@ fn a_stop_string_ends_generated_trained_and_evaluated_answers_alike() {
     let order = json!({"model": demo(), "data": trained.order.data.sets[0][0], "max_new_tokens": 16, "out": trained.out.path()});
     let (order, mut options) =
         (serde_json::from_value::<EvalOrder>(order).unwrap(), EvalOptions::default());
-    options.recipe = Some(trained.order.recipe.clone());
+    options.recipe = Some(trained.order.recipe);
     assert_eq!(
         evaluate_with(&order, &options, &mut Watch::default()).unwrap().results["reward"],
         1.0
