@@ -13,25 +13,25 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 /// Maximum size of a message: a request's body with the list of its adapter's files.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 8 << 20;
 
-/// Messages that wait for a socket. Those with data first wait for [`Room`], so that a reader that
+/// Messages that wait for a socket. Those with data first wait for [`Permit`], so that a reader that
 /// stalls does not fill the writer's memory.
 #[derive(Clone)]
 pub(crate) struct Outbox<T> {
-    messages: mpsc::UnboundedSender<(T, Room)>,
+    messages: mpsc::UnboundedSender<(T, Permit)>,
     bytes: Arc<Semaphore>,
 }
 
 /// Bytes in an [`Outbox`].
-pub(crate) type Room = Option<OwnedSemaphorePermit>;
+pub(crate) type Permit = Option<OwnedSemaphorePermit>;
 
 impl<T> Outbox<T> {
     /// Returns an outbox, and its messages for [`write_all`].
-    pub(crate) fn new() -> (Self, mpsc::UnboundedReceiver<(T, Room)>) {
+    pub(crate) fn new() -> (Self, mpsc::UnboundedReceiver<(T, Permit)>) {
         let (messages, unwritten) = mpsc::unbounded_channel();
         (Self { messages, bytes: Arc::new(Semaphore::new(MESSAGE_BYTES_MAX)) }, unwritten)
     }
 
-    pub(crate) async fn room(&self, bytes: usize) -> Room {
+    pub(crate) async fn reserve(&self, bytes: usize) -> Permit {
         Arc::clone(&self.bytes)
             .acquire_many_owned(bytes.clamp(256, MESSAGE_BYTES_MAX) as u32)
             .await
@@ -39,8 +39,8 @@ impl<T> Outbox<T> {
     }
 
     /// Queues a message, unless the socket has closed.
-    pub(crate) fn send(&self, message: T, room: Room) {
-        let _ = self.messages.send((message, room));
+    pub(crate) fn send(&self, message: T, permit: Permit) {
+        let _ = self.messages.send((message, permit));
     }
 }
 
@@ -77,10 +77,10 @@ pub(crate) async fn read_all<T: Message + Default>(
 /// Writes messages until the socket or the channel closes.
 pub(crate) async fn write_all<T: Message>(
     socket: impl AsyncWrite + Unpin,
-    mut messages: mpsc::UnboundedReceiver<(T, Room)>,
+    mut messages: mpsc::UnboundedReceiver<(T, Permit)>,
 ) -> io::Result<()> {
     let mut socket = BufWriter::new(socket);
-    while let Some((message, _room)) = messages.recv().await {
+    while let Some((message, _permit)) = messages.recv().await {
         let frame = message.encode_to_vec();
         socket.write_u32(u32::try_from(frame.len()).map_err(io::Error::other)?).await?;
         socket.write_all(&frame).await?;

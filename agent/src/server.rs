@@ -147,7 +147,7 @@ impl Answer {
     }
 
     async fn send_parts(self, server: Server, ask: v1::Ask) -> Result<(), String> {
-        let send = |message, room| self.to.send(FromServer::of(self.request, message), room);
+        let send = |message, permit| self.to.send(FromServer::of(self.request, message), permit);
         let endpoint = ask.endpoint().ok_or_else(|| Endpoint::missing(&ask.path))?;
         // The process runs in the attempt's folder.
         let folder = ask.adapter.as_ref().map(frames::adapter_folder);
@@ -170,7 +170,7 @@ impl Answer {
                     return Err(format!("the client read nothing for {} s", UNREAD_MAX.as_secs()));
                 };
                 permit.forget();
-                send(from_server::Message::Data(part.to_vec()), self.to.room(part.len()).await);
+                send(from_server::Message::Data(part.to_vec()), self.to.reserve(part.len()).await);
             }
         }
         Ok(())

@@ -15,7 +15,7 @@ const READERS_MAX: usize = 2;
 pub(crate) struct AnswerCache {
     /// Last used first.
     indexes: Mutex<Vec<(BlobHash, Arc<Answers>)>>,
-    /// Turns of the requests that read answers, which bound their memory and their threads.
+    /// Permits of the requests that read answers, which bound their memory and their threads.
     pub(crate) turns: Arc<Semaphore>,
 }
 

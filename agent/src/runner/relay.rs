@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The coordinator limits the open requests, and its credit limits their answers. A request is passed on
-//! only when the socket has room, so one whose client hangs up before that leaves nothing behind.
+//! only when the socket can take it, so one whose client hangs up before that leaves nothing behind.
 
 use std::collections::HashMap;
 use std::io;
@@ -33,7 +33,7 @@ use tracing::warn;
 use super::adapter_folders::{AdapterFolder, AdapterFolders};
 use super::{AttemptReporter, Control, release_requested};
 use crate::attempt::AttemptId;
-use crate::frames::{self, Outbox, Room};
+use crate::frames::{self, Outbox, Permit};
 use crate::link;
 
 /// Pause before a tunnel is opened again.
@@ -85,8 +85,8 @@ enum Open {
     },
 }
 
-/// Number of a request, the request with its room, and its adapter on disk.
-type Fetched = (u64, v1::Ask, Room, Result<Option<Arc<AdapterFolder>>, String>);
+/// Number of a request, the request with its permit, and its adapter on disk.
+type Fetched = (u64, v1::Ask, Permit, Result<Option<Arc<AdapterFolder>>, String>);
 
 struct Relay {
     id: AttemptId,
@@ -171,8 +171,8 @@ impl Relay {
                         Some(adapter) => Box::pin(adapters.provide(adapter)).await.map(Some),
                         None => Ok(None),
                     };
-                    let room = outbox.room(ask.body.len()).await;
-                    (request, ask, room, folder)
+                    let permit = outbox.reserve(ask.body.len()).await;
+                    (request, ask, permit, folder)
                 });
                 self.open.insert(request, Open::Fetching(fetch));
             }
@@ -191,12 +191,12 @@ impl Relay {
     }
 
     /// Passes a request on. Returns its end if its adapter is missing.
-    fn on_fetched(&mut self, (request, ask, room, folder): Fetched) -> Option<FromServer> {
+    fn on_fetched(&mut self, (request, ask, permit, folder): Fetched) -> Option<FromServer> {
         self.open.remove(&request)?;
         match folder {
             Ok(folder) => {
                 self.open.insert(request, Open::Asked { _adapter: folder });
-                self.to_server.send(ToServer::of(request, to_server::Message::Ask(ask)), room);
+                self.to_server.send(ToServer::of(request, to_server::Message::Ask(ask)), permit);
                 None
             }
             Err(error) => {

@@ -58,14 +58,14 @@ impl AnswersFile {
     /// Begins a file in the cache folder that only this user reads, and removes the oldest there.
     pub(super) fn begin_in_cache() -> Result<Self, Failure> {
         let folder = cache_folder("answers")?;
-        let partial = make_room(&folder).and_then(|()| NamedTempFile::new_in(&folder));
+        let partial = prune(&folder).and_then(|()| NamedTempFile::new_in(&folder));
         let partial = partial.map_err(|error| Failure::io(&folder, &error))?;
         let time = jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S");
         Ok(Self { path: folder.join(format!("{time}-{}.jsonl", std::process::id())), partial })
     }
 }
 
-fn make_room(folder: &Path) -> io::Result<()> {
+fn prune(folder: &Path) -> io::Result<()> {
     fs::create_dir_all(folder)?;
     // Another evaluation may remove the same files.
     let describe = |entry: fs::DirEntry| {
@@ -99,7 +99,7 @@ mod tests {
                 let file = fs::File::create(folder.path().join(name.to_string())).unwrap();
                 file.set_len(bytes).unwrap();
             }
-            make_room(folder.path()).unwrap();
+            prune(folder.path()).unwrap();
             fs::read_dir(folder.path()).unwrap().map(|it| it.unwrap().file_name()).min().unwrap()
         };
         assert_eq!(oldest_after(10..40, 1), "21");
