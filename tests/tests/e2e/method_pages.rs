@@ -8,10 +8,10 @@ use fleetune_tests::{Sandbox, fixture};
 
 use crate::PROGRAM;
 
-/// Returns the recipe of a page: the YAML block that names a model.
-fn recipe(page: &str) -> Option<&str> {
+/// Returns the recipes of a page: the YAML blocks that name a model.
+fn recipes(page: &str) -> impl Iterator<Item = &str> {
     let blocks = page.split("```yaml\n").skip(1).filter_map(|rest| rest.split("```").next());
-    blocks.into_iter().find(|block| block.contains("model_name_or_path"))
+    blocks.filter(|block| block.contains("model_name_or_path"))
 }
 
 /// Returns the recipe with a tiny model and two steps.
@@ -37,19 +37,21 @@ fn every_recipe_of_a_page_runs() {
     for entry in fs::read_dir(root.join("docs/reference/methods")).expect("pages") {
         let path = entry.expect("a page").path();
         let page = fs::read_to_string(&path).expect("text");
-        let name = path.file_stem().expect("a name").to_string_lossy().into_owned();
-        let Some(recipe) = recipe(&page) else { continue };
-        let file = sandbox.folder().join(format!("{name}.yaml"));
-        fs::write(&file, shortened(recipe)).expect("a recipe");
-        let out = sandbox.folder().join(&name);
-        let output =
-            sandbox.cli(&["train", &file.to_string_lossy(), "--out", &out.to_string_lossy()]);
-        ran += 1;
-        if !output.status.success() || !out.join("report.json").is_file() {
-            failed.push(format!("{name}: {}", String::from_utf8_lossy(&output.stderr)));
+        let stem = path.file_stem().expect("a name").to_string_lossy();
+        for (index, recipe) in recipes(&page).enumerate() {
+            let name = format!("{stem}-{index}");
+            let file = sandbox.folder().join(format!("{name}.yaml"));
+            fs::write(&file, shortened(recipe)).expect("a recipe");
+            let out = sandbox.folder().join(&name);
+            let output =
+                sandbox.cli(&["train", &file.to_string_lossy(), "--out", &out.to_string_lossy()]);
+            ran += 1;
+            if !output.status.success() || !out.join("report.json").is_file() {
+                failed.push(format!("{name}: {}", String::from_utf8_lossy(&output.stderr)));
+            }
         }
     }
-    assert!(ran >= 10, "{ran} pages have a recipe");
+    assert!(ran >= 15, "the pages have {ran} recipes");
     assert!(failed.is_empty(), "{}", failed.join("\n"));
 }
 
