@@ -87,8 +87,8 @@ pub fn preflight_here(
             OrderedWork::Train(order) => {
                 let schema = order
                     .recipe
-                    .response_schema()
-                    .iter()
+                    .json_response_format()
+                    .into_iter()
                     .try_for_each(fleetune_serve::SchemaGrammars::check);
                 schema.and_then(|()| preflight.training(&order)).map(|it| it.notes().to_vec())
             }

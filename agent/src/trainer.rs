@@ -251,11 +251,11 @@ impl Observer for StdoutObserver {
 
     fn grammar(
         &mut self,
-        schema: &Map<String, Value>,
+        format: &Map<String, Value>,
         codec: &TextCodec,
         prompt: &[u32],
     ) -> fleetune_compute::Result<Box<dyn Constraint>> {
-        self.grammars.get(schema, codec, prompt)
+        self.grammars.get(format, codec, prompt)
     }
 
     fn external_rewards(

@@ -3,6 +3,8 @@
 use fleetune_shared::Weights;
 use fleetune_shared::view::{JobPhase, JobView};
 
+use crate::output::quantity;
+
 /// Describes the weights that a cancelled training keeps; `None` for any other job, and for one that
 /// has no weights because it never started.
 pub(crate) fn describe_cancelled(job: &JobView) -> Option<String> {
@@ -25,8 +27,9 @@ pub(crate) fn describe_stopped(job: &JobView, asked: Option<Weights>) -> String 
     let id = job.id;
     match (job.phase, &job.stop, job.summary.as_ref().zip(job.artifact.as_ref())) {
         (JobPhase::Succeeded, Some(_), Some((summary, _))) if job.kind == "generate" => format!(
-            "job {id} has stopped after {} prompts; its result has {} rows",
-            summary.steps, summary.rows
+            "job {id} has stopped after {}; its result has {}",
+            quantity(summary.steps, "prompt"),
+            quantity(summary.rows, "row")
         ),
         (JobPhase::Succeeded, Some(stop), Some((summary, result))) => {
             let instead = asked.filter(|asked| *asked != stop.weights);

@@ -69,7 +69,7 @@ pub(crate) use sparkline::sparkline;
 pub(crate) use style::{Colour, Style};
 pub(crate) use sweep::{SweepList, SweepTable};
 pub(crate) use table::{Field, Table};
-pub(crate) use text::{sanitize, sanitize_line, shortened, thousands, wrapped};
+pub(crate) use text::{quantity, sanitize, sanitize_line, shortened, thousands, wrapped};
 pub(crate) use time::{iso, local_time, now_ms, own_clock_ms, seconds, since};
 pub(crate) use trained::trained_part;
 pub(crate) use typed_value::typed_value;

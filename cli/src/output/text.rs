@@ -94,6 +94,11 @@ pub(crate) fn thousands(number: u64) -> String {
     text
 }
 
+/// Returns an exact number with its noun: `1 step`, `12,000 steps`.
+pub(crate) fn quantity(n: u64, noun: &str) -> String {
+    format!("{} {noun}{}", thousands(n), if n == 1 { "" } else { "s" })
+}
+
 /// Returns a rounded number with its noun: `1 file`, `98.3 k tokens`.
 pub(super) fn counted(n: u64, what: &str) -> String {
     let n_text = match n {

@@ -21,7 +21,7 @@ use super::known_hashes::KnownHashes;
 use super::reward_models::Policy;
 use super::{InputFile, ModelSource, RecipeOnDisk, Uploads};
 use crate::Failure;
-use crate::output::{Output, sanitize_line, trained_part};
+use crate::output::{Output, trained_part};
 
 /// A run that can start on this machine or be submitted. The paths of slots that an earlier job fills
 /// mean nothing.
@@ -51,7 +51,10 @@ impl ResolvedRecipe {
         let (model, spec) = disk.model(&recipe)?;
         let recipe = recipe.fit_model(&spec)?;
         recipe.check_supported()?;
-        recipe.response_schema().iter().try_for_each(fleetune_serve::SchemaGrammars::check)?;
+        recipe
+            .json_response_format()
+            .into_iter()
+            .try_for_each(fleetune_serve::SchemaGrammars::check)?;
         let mut local_slots = recipe.input_slots();
         local_slots.retain(|slot| disk.filler(slot) == Filler::Disk);
         let rewards = recipe.objective.online().into_iter().flat_map(Online::reward_models);
@@ -136,23 +139,20 @@ impl ResolvedRecipe {
 
     /// Prints what the run will train.
     pub(crate) fn announce(&self, output: &Output) {
-        output.note(&self.describe(true));
+        self.describe(true).iter().for_each(|text| output.note(text));
     }
 
-    /// Says what the run will train. The preflight refuses an adapter that does not fit.
-    pub(crate) fn describe(&self, knows_dtype: bool) -> String {
+    /// Says what the run will train. Returns `None` for an adapter that is unreadable or does not
+    /// fit, which the preflight and the trainer refuse with the reason.
+    pub(crate) fn describe(&self, knows_dtype: bool) -> Option<String> {
         if let Some(online) = self.recipe.objective.online().filter(|_| self.recipe.generates()) {
             let Generation { group, max_completion_length, temperature, .. } = online.generation;
-            return format!(
+            return Some(format!(
                 "answers to each prompt: {group}, of at most {max_completion_length} tokens, at temperature {temperature}"
-            );
+            ));
         }
-        match TrainedPart::of(&self.recipe, &self.spec, self.init_adapter.as_deref()) {
-            Ok(part) => trained_part(&self.recipe, &self.spec, &part, knows_dtype),
-            Err(error) => {
-                sanitize_line(&format!("warning: cannot count the trained parameters: {error}"))
-            }
-        }
+        let part = TrainedPart::of(&self.recipe, &self.spec, self.init_adapter.as_deref()).ok()?;
+        Some(trained_part(&self.recipe, &self.spec, &part, knows_dtype))
     }
 
     /// Estimates the memory of the run on `device`.

@@ -110,7 +110,7 @@ fn describe(job: &Job, result: Option<&StopResult>) -> String {
     let failure = failure.map(|it| format!("attempt {} has failed: {}\n", it.attempt, it.message));
     let end = match result {
         Some(StopResult { summary, .. }) if job.spec.recipe().is_some_and(|it| it.generates()) => {
-            format!("after {} prompts; its result has {} rows", summary.steps, summary.rows)
+            format!("after prompt {}; rows in its result: {}", summary.steps, summary.rows)
         }
         Some(StopResult { weights, artifact, summary, .. }) => format!(
             "after step {}; its result is the {weights} weights, of step {}",

@@ -1,9 +1,20 @@
 //! Options that a JSON Schema carries to the compiler of grammars.
 
+use fleetune_spec::recipe::response_schema;
 use serde_json::{Map, Value};
 
 /// Keyword with the options of llguidance.
 pub(crate) const OPTIONS: &str = "x-guidance";
+
+/// Returns the schema of a `response_format`, with its strictness; `None` for free text. An error
+/// describes the expected value.
+pub(crate) fn schema_of(format: &Value) -> Result<Option<Map<String, Value>>, &'static str> {
+    let mut schema = response_schema(format)?;
+    if let Some(schema) = &mut schema {
+        set_strictness(schema, format["json_schema"]["strict"] == true);
+    }
+    Ok(schema)
+}
 
 /// Lets a schema that is not strict have keywords that cannot be enforced.
 pub(crate) fn set_strictness(schema: &mut Map<String, Value>, is_strict: bool) {

@@ -38,7 +38,7 @@ pub trait Observer {
     /// If the JSON Schema cannot be enforced.
     fn grammar(
         &mut self,
-        _schema: &Map<String, Value>,
+        _format: &Map<String, Value>,
         _codec: &TextCodec,
         _prompt: &[u32],
     ) -> Result<Box<dyn Constraint>> {

@@ -79,7 +79,7 @@ async fn announce(context: &Context, run: &ResolvedRecipe) -> Result<ResolvedRec
     let requirements = &run.recipe.requirements;
     let device = agents.map(|all| requirements.device_among(all.iter().map(|it| &it.offer)));
     let expected = run.clone().for_device(device.unwrap_or(Device::Cuda))?;
-    output.note(&expected.describe(names_dtype || device.is_some()));
+    expected.describe(names_dtype || device.is_some()).iter().for_each(|text| output.note(text));
     Ok(expected)
 }
 

@@ -16,7 +16,7 @@ use crate::commands::options::earlier::EarlierArgs;
 use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
 use crate::model_card::{add_card, card_of_folder};
-use crate::output::{Show, Style, seconds};
+use crate::output::{Show, Style, quantity, seconds};
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs};
 
 /// Trains a recipe on this machine, without a fleet. Ctrl-C writes a checkpoint and stops.
@@ -145,8 +145,8 @@ impl Show for Trained<'_> {
         });
         let held_out: String = held_out.into_iter().chain(best).collect();
         format!(
-            "{} steps in {}, {name} {first:.4} → {last:.4}{held_out}, {:.0} tokens/s, {} at its peak\n{}",
-            s.steps,
+            "{} in {}, {name} {first:.4} → {last:.4}{held_out}, {:.0} tokens/s, {} at its peak\n{}",
+            quantity(s.steps, "step"),
             seconds(s.seconds),
             s.tokens_per_second,
             s.memory_bytes_peak,

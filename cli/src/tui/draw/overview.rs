@@ -14,7 +14,8 @@ use super::scores::{Scores, decline, results};
 use super::table::{self, Column, column};
 use super::{ACTIVE, BAD, GOOD, OTHERS, WARNING, at, clock, details, short_time, thousands};
 use crate::output::{
-    Measure, estimated_for, placement, sanitize_line, sparkline, unavailable_reason, wrapped,
+    Measure, estimated_for, placement, quantity, sanitize_line, sparkline, unavailable_reason,
+    wrapped,
 };
 use crate::tui::top::{Item, Rows, Top, Waiting};
 
@@ -360,10 +361,10 @@ fn done_job(top: &Top, job: &JobSummary, scores: Scores) -> [Line<'static>; 5] {
     let [_, held_out, _] = scores.texts(job);
     let took = job.started_ms.zip(job.ended_ms).map(|(from, to)| short_time(to - from.min(to)));
     let agent = placement(job).map_or_else(String::new, |agent| format!(" on {agent}"));
-    let steps = thousands(job.steps.unwrap_or(0));
+    let steps = job.steps.unwrap_or(0);
     let (held_out, work) = match job.kind.as_str() {
-        "train" => (held_out, format!("{steps} steps")),
-        "generate" => (held_out, format!("{steps} prompts")),
+        "train" => (held_out, quantity(steps, "step")),
+        "generate" => (held_out, quantity(steps, "prompt")),
         "eval" => (results(job), "evaluated".into()),
         kind => (held_out, kind.into()),
     };

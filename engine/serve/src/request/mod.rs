@@ -14,7 +14,6 @@ use std::sync::Arc;
 use fleetune_data::PromptEnd;
 use fleetune_model::decode::Sampling;
 use fleetune_spec::Endpoint;
-use fleetune_spec::recipe::response_schema;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -27,7 +26,7 @@ pub(crate) use token_query::TokenQuery;
 
 use self::fields::wrong;
 use crate::error::ApiError;
-use crate::schema_options::set_strictness;
+use crate::schema_options::schema_of;
 
 /// Size of the largest body of a request.
 pub const BODY_BYTES_MAX: usize = 4 << 20;
@@ -311,9 +310,5 @@ fn stop_strings(fields: &mut Fields) -> Result<Vec<String>, ApiError> {
 
 fn schema(fields: &mut Fields, name: &'static str) -> Result<Option<Map<String, Value>>, ApiError> {
     let Some(format) = fields.value(name) else { return Ok(None) };
-    let mut schema = response_schema(&format).map_err(|expected| wrong(name, &format, expected))?;
-    if let Some(schema) = &mut schema {
-        set_strictness(schema, format["json_schema"]["strict"] == true);
-    }
-    Ok(schema)
+    schema_of(&format).map_err(|expected| wrong(name, &format, expected))
 }

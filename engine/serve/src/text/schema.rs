@@ -10,29 +10,30 @@ use serde_json::{Map, Value};
 
 use super::grammar::{Grammar, parser_factory};
 use super::lark::Allowed;
+use crate::schema_options::schema_of;
 
 /// Grammars of one schema and one model, by the place at which an answer starts.
 #[derive(Default)]
 pub struct SchemaGrammars(Vec<(ReplyStart, Grammar)>);
 
 impl SchemaGrammars {
-    /// Checks a schema without a model.
+    /// Checks a `response_format` without a model.
     ///
     /// # Errors
     /// [`EngineError::input`] if it cannot be enforced.
-    pub fn check(schema: &Map<String, Value>) -> Result<()> {
+    pub fn check(format: &Map<String, Value>) -> Result<()> {
         let mut factory =
             ParserFactory::new_simple(&ApproximateTokEnv::single_byte_env()).map_err(refused)?;
-        compile(factory.quiet(), schema, Markup::default(), ReplyStart::Text).map(drop)
+        compile(factory.quiet(), format, Markup::default(), ReplyStart::Text).map(drop)
     }
 
-    /// Returns the grammar of the answer to `prompt`. Every call must have the same schema and codec.
+    /// Returns the grammar of the answer to `prompt`. Every call must have the same format and codec.
     ///
     /// # Errors
     /// As [`Self::check`].
     pub fn get(
         &mut self,
-        schema: &Map<String, Value>,
+        format: &Map<String, Value>,
         codec: &TextCodec,
         prompt: &[u32],
     ) -> Result<Box<dyn Constraint>> {
@@ -42,7 +43,7 @@ impl SchemaGrammars {
             return Ok(Box::new(known.clone()));
         }
         let grammar =
-            compile(&parser_factory(codec).map_err(refused)?, schema, codec.markup(), start)?;
+            compile(&parser_factory(codec).map_err(refused)?, format, codec.markup(), start)?;
         self.0.push((start, grammar.clone()));
         Ok(Box::new(grammar))
     }
@@ -50,12 +51,13 @@ impl SchemaGrammars {
 
 fn compile(
     factory: &ParserFactory,
-    schema: &Map<String, Value>,
+    format: &Map<String, Value>,
     markup: Markup,
     start: ReplyStart,
 ) -> Result<Grammar> {
+    let schema = schema_of(&format.clone().into()).map_err(refused)?;
     let allowed = Allowed {
-        schema: Some(schema),
+        schema: schema.as_ref(),
         functions: &[],
         several_calls: false,
         is_bare: false,

@@ -156,8 +156,8 @@ impl Run<'_> {
     ) -> Result<()> {
         let (prompt, settings) = (self.rows.prompts.get(index)?, &self.rows.online.generation);
         let (context, ids) = (prompt.reply_context(&self.settings)?, &prompt.input_ids);
-        let (seed, schema) =
-            (seed_of([self.recipe.seed, 0, 0, index as u64]), self.recipe.response_schema());
+        let seed = seed_of([self.recipe.seed, 0, 0, index as u64]);
+        let format = self.recipe.json_response_format();
         for choice in 0..settings.group {
             let request = Request {
                 prompt: ids.clone(),
@@ -165,10 +165,7 @@ impl Run<'_> {
                 sampling: sampling(settings, seed, choice),
                 max_new_tokens: settings.max_completion_length,
                 stop_ids: self.codec.stop_ids().to_vec(),
-                constraint: schema
-                    .as_ref()
-                    .map(|it| observer.grammar(it, &self.codec, ids))
-                    .transpose()?,
+                constraint: format.map(|it| observer.grammar(it, &self.codec, ids)).transpose()?,
                 ..Request::default()
             };
             let reader = self.codec.reader(ids, &context)?;

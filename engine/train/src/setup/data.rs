@@ -114,12 +114,13 @@ impl TrainingData {
     pub(crate) fn describe(&self, recipe: &Recipe, observer: &mut dyn Observer) {
         let mut log = |message| observer.event(TrainerEvent::Log { message });
         let DataStats { rows, tokens, supervised, longest, dropped, truncated, .. } = self.stats();
+        let plural = if rows == 1 { "" } else { "s" };
         let lost = format!("{dropped} dropped, {truncated} truncated");
         let (notes, of_held_out) = match self {
             Self::Rows(sets) => {
                 let Datasets { train, held_out } = &**sets;
                 log(format!(
-                    "{rows} rows, {tokens} tokens, {supervised} of them supervised, longest row {longest}; {lost}"
+                    "{rows} row{plural}, {tokens} tokens, {supervised} of them supervised, longest row {longest}; {lost}"
                 ));
                 if recipe.data.packing.0.is_some() {
                     let (sequences, space) = (train.len(), train.len() * recipe.data.max_length);
@@ -130,7 +131,9 @@ impl TrainingData {
                 (&train.notes, held_out.as_ref().map(|held_out| &held_out.notes))
             }
             Self::Prompts(prompts) => {
-                log(format!("{rows} prompts, {tokens} tokens, longest prompt {longest}; {lost}"));
+                log(format!(
+                    "{rows} prompt{plural}, {tokens} tokens, longest prompt {longest}; {lost}"
+                ));
                 (&prompts.train.notes, prompts.held_out.as_ref().map(|held_out| &held_out.notes))
             }
         };

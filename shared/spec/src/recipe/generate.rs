@@ -32,10 +32,10 @@ impl Recipe {
         self.file().generates()
     }
 
-    /// Returns the JSON Schema that answers follow, if there is one.
+    /// Returns the `response_format`, unless answers are free text.
     #[must_use]
-    pub fn response_schema(&self) -> Option<Map<String, Value>> {
-        // Validation has refused any other form.
-        response_schema(&self.file().response_format.clone()?.into()).unwrap_or_default()
+    pub fn json_response_format(&self) -> Option<&Map<String, Value>> {
+        let format = self.file().response_format.as_ref()?;
+        (format.get("type")? != "text").then_some(format)
     }
 }

@@ -19,7 +19,7 @@ use crate::commands::submission::{Submitter, TrainingArgs, require_success};
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{JobWeights, Selector, follow};
 use crate::hub::ModelFiles;
-use crate::output::{Show, Style, sanitize_line, seconds};
+use crate::output::{Show, Style, quantity, sanitize_line, seconds};
 use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe, SetArgs, fetch_weights, names_adapter};
 
 #[derive(Debug, Args)]
@@ -100,9 +100,9 @@ impl RowArgs {
     ) -> Result<(), Failure> {
         let (output, id) = (&context.output, rows.job.id);
         if rows.of_checkpoint().is_some() {
-            let (phase, done) = (rows.job.phase.as_str(), rows.artifact.step);
+            let (phase, done) = (rows.job.phase.as_str(), quantity(rows.artifact.step, "prompt"));
             output.note(&format!(
-                "warning: job {id} is {phase}; its checkpoint has the rows of {done} prompts"
+                "warning: job {id} is {phase}; its checkpoint has the rows of {done}"
             ));
         }
         let summary = rows.job.summary.clone();
@@ -240,10 +240,9 @@ impl Show for Generated<'_> {
             .get("reward")
             .map(|it| format!(", mean reward {it:.4}"))
             .unwrap_or_default();
+        let (rows, prompts) = (quantity(*rows, "row"), quantity(*steps, "prompt"));
         let (took, out) = (seconds(all.seconds), self.quiet());
-        format!(
-            "{rows} rows for {steps} prompts in {took}, {tokens_per_second:.0} tokens/s{reward}\n{out}"
-        )
+        format!("{rows} for {prompts} in {took}, {tokens_per_second:.0} tokens/s{reward}\n{out}")
     }
 
     fn json(&self) -> Value {

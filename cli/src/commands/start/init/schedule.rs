@@ -6,6 +6,7 @@ use fleetune_shared::recipe::{Duration, HeldOut};
 use super::draft::Draft;
 use super::rows::Rows;
 use crate::Failure;
+use crate::output::quantity;
 
 /// Number of rows from which one epoch is enough.
 const ONE_EPOCH_FROM: u64 = 10_000;
@@ -65,7 +66,7 @@ pub(super) fn describe(draft: &mut Draft, rows: &Rows, model: &ModelSpec) -> Res
     };
     if proposes_epochs {
         let about = if rows.is_counted { "about" } else { "more than" };
-        draft.put("num_train_epochs", epochs, &format!("{about} {steps} steps"));
+        draft.put("num_train_epochs", epochs, &format!("{about} {}", quantity(steps, "step")));
     }
     if recipe.data.held_out != HeldOut::None {
         draft.put(
