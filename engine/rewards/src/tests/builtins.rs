@@ -113,18 +113,25 @@ fn exact_match_compares_trimmed_text() {
     assert_sorts(&json!({"exact_match": {"extract": "(.*)$"}}), &json!("b"), &["a\nb"], &["b\na"]);
 }
 
-#[test]
-fn accuracy_reward_is_right_in_every_spelling_and_agrees_with_math_verify() {
-    let lines = include_str!("../../../../tests/fixtures/math_answers.jsonl").lines();
-    let agreed = lines.clone().filter(|line| {
+/// Asserts the true score of each pair, and counts those on which math-verify agrees, and all.
+fn agreement_with_math_verify(pairs: &str) -> (usize, usize) {
+    let agreed = pairs.lines().filter(|line| {
         let (answer, solution, is_right, theirs): (String, String, bool, bool) =
             serde_json::from_str(line).unwrap();
         let ours = score(&json!("accuracy_reward"), &[&answer], &json!({"solution": solution}));
         assert_eq!(ours, Ok(vec![Some(is_right.into())]), "{line}");
         is_right == theirs
     });
-    // math-verify tells a bold 357 from 357.0, and takes 2.7e-19 for 2.5e-19.
-    assert_eq!((agreed.count(), lines.count()), (564, 573));
+    (agreed.count(), pairs.lines().count())
+}
+
+#[test]
+fn accuracy_reward_is_right_in_every_spelling() {
+    // docs/reference/rewards.md lists the kinds of pairs that math-verify judges differently.
+    let families = include_str!("../../../../tests/fixtures/math_answers.jsonl");
+    assert_eq!(agreement_with_math_verify(families), (564, 573));
+    let table = include_str!("../../../../tests/fixtures/math_spellings.jsonl");
+    assert_eq!(agreement_with_math_verify(table), (230, 240));
 }
 
 #[test]
