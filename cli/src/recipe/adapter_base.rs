@@ -17,7 +17,7 @@ use super::names::{fetch_weights, path_of, result_in, source_of};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{JobWeights, PullRecord, base_files};
-use crate::output::sanitize_line;
+use crate::output::{Output, sanitize_line};
 
 /// Base model of a command.
 pub(crate) struct BaseModel {
@@ -89,6 +89,29 @@ pub(super) async fn inherit_base(
     let (name, base) = adapter.base(context, folder, files).await?;
     recipe.model_name_or_path = Some(name);
     Ok(Some(base))
+}
+
+/// Quantises the base of a `task: generate` as the recipe that `trained` its adapter did, unless
+/// `recipe` chooses a storage itself.
+pub(crate) fn inherit_quantization(recipe: &mut RecipeFile, trained: &RecipeFile, output: &Output) {
+    let has_chosen =
+        recipe.load_in_4bit.or(recipe.load_in_8bit).is_some() || recipe.compute_dtype.is_some();
+    if !recipe.generates() || has_chosen {
+        return;
+    }
+    let key = match (trained.load_in_4bit, trained.load_in_8bit) {
+        (Some(true), _) => "load_in_4bit",
+        (_, Some(true)) => "load_in_8bit",
+        _ => return,
+    };
+    recipe.load_in_4bit = trained.load_in_4bit;
+    recipe.load_in_8bit = trained.load_in_8bit;
+    recipe.bnb_4bit_quant_type = recipe.bnb_4bit_quant_type.or(trained.bnb_4bit_quant_type);
+    recipe.bnb_4bit_use_double_quant =
+        recipe.bnb_4bit_use_double_quant.or(trained.bnb_4bit_use_double_quant);
+    output.note(&format!(
+        "the base is quantised as in the adapter's training; `{key}: false` uses it as stored"
+    ));
 }
 
 /// Model or adapter that a name refers to.

@@ -9,9 +9,9 @@ use fleetune_import::{Expected, Imported, import};
 use fleetune_shared::recipe::{RecipeFile, read_values};
 use fleetune_shared::{Derived, InputSlot, ModelSpec, Recipe};
 
-use super::adapter_base::inherit_base;
+use super::adapter_base::{inherit_base, inherit_quantization};
 use super::folders::{is_there, path_in};
-use super::names::{source_of, whole_model, with_tokens};
+use super::names::{result_in, source_of, whole_model, with_tokens};
 use super::{Changes, DataSets, ModelSource, RecipeText, RewardModels};
 use crate::Failure;
 use crate::context::Context;
@@ -163,6 +163,12 @@ impl RecipeOnDisk {
             let has = |file| is_there(&adapter.path.join(file));
             if has("config.json") && !has("adapter_config.json") {
                 return Err(whole_model(&name));
+            }
+            if let Some(result) = result_in(&self.folder, &name)?.filter(|_| self.file.generates())
+            {
+                let job = Box::pin(result.weights(&context.client()?, None)).await?.job;
+                let trained = RecipeFile::read(&job.recipe_json)?;
+                inherit_quantization(&mut self.file, &trained, &context.output);
             }
             self.fetched.insert(name, adapter);
         }

@@ -25,7 +25,7 @@ mod stored;
 mod text;
 mod uploads;
 
-pub(crate) use adapter_base::{BaseModel, base_path, names_adapter};
+pub(crate) use adapter_base::{BaseModel, base_path, inherit_quantization, names_adapter};
 pub(crate) use base_files::{is_fetched, is_weights, result_folder};
 pub(crate) use changes::{Changes, SetArgs, keys_of, sets_text};
 pub(crate) use data::{DataSets, HeldOutSplit};

@@ -125,10 +125,11 @@ fn generated_rows_are_the_same_here_and_in_a_killed_or_stopped_job() {
     desk.run("job resume 2 --wait");
     assert_eq!(desk.rows_of("3"), whole);
 
-    let schema = json!({"type": "json_schema", "json_schema": {"schema": {"enum": ["up"]}}});
+    let schema = json!({"type": "json_schema", "json_schema": {"schema": {"enum": ["up"], "uniqueItems": true}}});
     desk.run(&format!("generate --model demo --data rows.csv --fleet --out up.jsonl --set response_format={schema}"));
     assert_eq!(desk.read("up.jsonl").matches(r#""completion":"\"up\"""#).count(), 6);
-    let unknown = schema.to_string().replace("enum", "type");
+    let mut strict = schema;
+    strict["json_schema"]["strict"] = json!(true);
     for (line, why) in [
         ("generate --model job:1 Hi", "job 1 generates rows"),
         ("compare 1", "only training jobs"),
@@ -138,7 +139,8 @@ fn generated_rows_are_the_same_here_and_in_a_killed_or_stopped_job() {
         ("adapters pull last --out pulled", "fleetune submit"),
         ("generate --model demo --data job:1 --fleet", "would overwrite the column `completion`"),
         ("generate --model demo --data whole.jsonl --out whole.jsonl", "needs that file"),
-        (&format!("submit best.yaml --set response_format={unknown}"), "cannot be enforced"),
+        (&format!("submit best.yaml --set response_format={strict}"), "cannot be enforced"),
+        ("generate --recipe best.yaml --out -", "expected a regular file"),
         ("train best.yaml --out trained", "generate --recipe"),
     ] {
         desk.says(line, false, why);
@@ -159,9 +161,11 @@ fn the_examples_of_distillation_and_rejection_sampling_train_on_generated_rows()
         "a generated row can have",
     );
     desk.run(&format!("{distill} --dry-run --skip-check"));
-    for (key, why) in
-        [("init_adapter=job:teacher", "has rows and no weights"), ("task=dpo", "chosen")]
-    {
+    for (key, why) in [
+        ("init_adapter=job:teacher", "has rows and no weights"),
+        ("task=dpo", "chosen"),
+        ("dataset_name=job:teacher#train[:2]", "passes on all its rows"),
+    ] {
         desk.says(&format!("{distill} --set student:{key}"), false, why);
     }
     assert_eq!(desk.run(&format!("{distill} --wait"))["phase"], "succeeded");
@@ -194,4 +198,38 @@ fn the_examples_of_distillation_and_rejection_sampling_train_on_generated_rows()
     let row: Value = serde_json::from_str(&desk.read("own.jsonl")).unwrap();
     assert_eq!(row["messages"][0]["content"], "Q:Hi");
     assert_eq!(row["completion"], desk.run(&format!("{asked} --column question=Hi"))["answer"]);
+}
+
+#[test]
+fn an_adapter_answers_on_the_quantised_base_of_its_training() {
+    let desk = Desk::new();
+    desk.write("taught.csv", "instruction,output\nHi,Hello\n");
+    let keys = "model_name_or_path: demo, max_length: 64";
+    let tune = format!("{keys}, max_steps: 1, load_in_4bit: true, bnb_4bit_quant_type: fp4");
+    let stages = format!(
+        "stages:
+  tuned: {{recipe: {{{tune}, dataset_name: taught.csv}}}}
+  rows: {{recipe: {{{keys}, task: generate, dataset_name: rows.csv, init_adapter: 'job:tuned'}}}}"
+    );
+    desk.write("stages.yaml", &stages);
+    desk.run("pipeline stages.yaml --wait");
+    let local = |flags: &str| {
+        let rows = "--data rows.csv --out own.jsonl --overwrite --set max_length=64";
+        desk.run(&format!("generate --model job:1 {rows}{flags}"));
+        desk.read("own.jsonl")
+    };
+    let quantised = local(" --set load_in_4bit=true --set bnb_4bit_quant_type=fp4");
+    assert_eq!(desk.rows_of("2"), quantised);
+    assert_eq!(local(""), quantised);
+    assert_ne!(local(" --set load_in_4bit=false"), quantised);
+
+    // Stages take slices of the rows of a job that has ended.
+    let stages = format!(
+        "stages:
+  tuned: {{recipe: {{{tune}, dataset_name: 'job:2#train[:2]'}}}}
+  score: {{eval: 'job:2#train[2:]', of: tuned, max_new_tokens: 2}}"
+    );
+    desk.write("stages.yaml", &stages);
+    assert_eq!(desk.run("pipeline stages.yaml --wait")["phase"], "succeeded");
+    assert_eq!(desk.0.show(3)["summary"]["rows"], 2);
 }

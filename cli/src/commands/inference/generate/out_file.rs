@@ -32,9 +32,9 @@ impl OutFile {
         } else {
             named.to_owned()
         };
-        let is_folder = named.to_string_lossy().ends_with('/');
-        let Some(name) = path.file_name().filter(|_| is_file || !(is_folder || named.exists()))
-        else {
+        let is_new = !named.exists() && !named.to_string_lossy().ends_with('/');
+        let is_usable = (is_file || is_new) && named != Path::new("-");
+        let Some(name) = path.file_name().filter(|_| is_usable) else {
             return Err(refuse("expected a regular file, such as answers.jsonl"));
         };
         let kind = path.extension().unwrap_or_default().to_ascii_lowercase();

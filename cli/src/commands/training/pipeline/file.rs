@@ -176,9 +176,14 @@ pub(super) fn sorted<T>(
             needs(stage).iter().all(|need| done.iter().any(|(name, _)| name == need))
         };
         let Some(next) = left.iter().position(is_ready) else {
-            let (name, stage) = &left[0];
-            let unknown = needs(stage).into_iter().find(|need| !names.contains(need));
-            return Err(refused(match unknown {
+            let unknown = |stage| needs(stage).into_iter().find(|need| !names.contains(need));
+            let misspelled = left.iter().find(|(_, stage)| unknown(stage).is_some());
+            let (name, stage) = misspelled.unwrap_or(&left[0]);
+            return Err(refused(match unknown(stage) {
+                Some(need) if need.contains('#') => format!(
+                    "stage `{name}` needs `{need}`, but a stage passes on all its rows; leave out the \
+                     part from `#`, and set `max_samples` or `test_split_size`"
+                ),
                 Some(need) if need.contains('@') => format!(
                     "stage `{name}` needs `{need}`, but a stage passes on only its result; leave out \
                      the part from `@`, and set `load_best_model_at_end` there for its best weights"
@@ -270,5 +275,6 @@ mod tests {
         );
         assert!(order(&[("a", &["b"]), ("b", &["a"])]).unwrap_err().contains("depends on itself"));
         assert!(order(&[("a", &["x"])]).unwrap_err().contains("needs `x`, expected one of `a`"));
+        assert!(order(&[("a", &["b"]), ("b", &["x"])]).unwrap_err().contains("`b` needs `x`"));
     }
 }

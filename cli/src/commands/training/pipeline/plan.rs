@@ -7,15 +7,15 @@ use std::path::{Path, PathBuf};
 use fleetune_scheduler::sweep::Values;
 use fleetune_shared::recipe::{Online, OverLength, RecipeFile};
 use fleetune_shared::{
-    ArtifactKind, Device, EvalOrder, EvalSpec, FileName, InputRole, JobRef, JobSpec, MergeOnto,
-    MergeOrder, MergeSpec, PipelineSpec, StageNeed, StageSpec, StageWork, Work,
+    ArtifactKind, Device, EvalOrder, EvalSpec, FileName, InputRole, JobSpec, MergeOnto, MergeOrder,
+    MergeSpec, PipelineSpec, StageNeed, StageSpec, StageWork, Work,
 };
 use fleetune_train::preflight::Checked;
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 
 use super::base::Base;
 use super::file::{PipelineFile, RecipeSource, StageFile, refused, sorted};
-use super::references::references;
+use super::references::{references, stage_of_rows};
 use super::stage::{PlannedStage, StageResult};
 use crate::Failure;
 use crate::commands::inference::eval::{MAX_NEW_TOKENS, data_files};
@@ -24,7 +24,9 @@ use crate::commands::training::sweep;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::{Output, sanitize_line};
-use crate::recipe::{Changes, DataSets, InputFile, ON_SAME_BASE, RecipeOnDisk, ResolvedRecipe};
+use crate::recipe::{
+    Changes, DataSets, InputFile, ON_SAME_BASE, RecipeOnDisk, ResolvedRecipe, inherit_quantization,
+};
 
 /// Maximum number of a sweep's trials whose results later stages are checked against.
 const OUTLINES_MAX: usize = 16;
@@ -50,7 +52,7 @@ pub(super) async fn plan(
         let named = [&stage.merge, &stage.of].into_iter().flatten().cloned();
         named.chain(used).chain(stage.needs()).collect::<Vec<_>>()
     };
-    let data = DataSets::new(&file.folder, context.output);
+    let mut data = DataSets::new(&file.folder, context.output);
     let mut planned: Vec<PlannedStage> = Vec::new();
     for (name, (stage, recipe)) in sorted(read, needs)? {
         let mut planner = Planner {
@@ -64,6 +66,10 @@ pub(super) async fn plan(
         };
         let work = async {
             stage.needs().iter().try_for_each(|name| planner.need(name, None).map(drop))?;
+            let rows = stage.eval.as_deref().map(Path::to_string_lossy);
+            if let Some(rows) = rows.filter(|it| stage_of_rows(it).is_none()) {
+                Box::pin(data.fetch(context, &rows)).await?;
+            }
             let Some(mut disk) = recipe else { return planner.merge_or_evaluation(&data) };
             args.apply(&mut disk.file);
             Box::pin(planner.training(context, disk)).await
@@ -169,6 +175,9 @@ impl<'a> Planner<'a, '_> {
             let parent = self.need(&name, Some(role))?;
             parent.require_role(role, &disk.file)?;
             disk.provided.insert(parent.spec.result_name(), parent.result.folder());
+            if let Some(trained) = parent.spec.recipe().filter(|_| role == InputRole::Adapter) {
+                inherit_quantization(&mut disk.file, trained, &self.output);
+            }
             parents.push(parent);
         }
         if self.provider(InputRole::Model).is_some() {
@@ -307,10 +316,12 @@ impl<'a> Planner<'a, '_> {
         if parent.generates() {
             return Err(refused(format!("`{name}` generates rows, and has no weights")));
         }
-        if stage.eval.as_ref().is_some_and(|rows| JobRef::stage(&rows.to_string_lossy()).is_some())
+        if stage.eval.as_ref().is_some_and(|rows| stage_of_rows(&rows.to_string_lossy()).is_some())
         {
             return Err(refused(
-                "`eval` takes no rows of a stage; `eval_dataset` of a recipe does".into(),
+                "`eval` takes no rows of a stage; make them the `eval_dataset` of the stage that \
+                 trains, with `predict_with_generate: true`"
+                    .into(),
             ));
         }
         let parent = &parent.result;

@@ -15,8 +15,15 @@ pub(super) fn references(recipe: &RecipeFile) -> Vec<(String, InputRole)> {
     let rewards = rewards.iter().map(|name| (name, InputRole::Reward));
     let stage = |(name, role): (&String, InputRole)| Some((JobRef::stage(name)?.to_owned(), role));
     let sets = BTreeSet::from_iter(recipe.data_sets().into_iter().map(|(_, name)| name));
-    let sets = sets.iter().map(|name| (name, InputRole::Data));
-    model.chain(adapter).chain(rewards).chain(sets).filter_map(stage).collect()
+    let sets = sets.iter().filter_map(|name| Some((stage_of_rows(name)?.into(), InputRole::Data)));
+    model.chain(adapter).chain(rewards).filter_map(stage).chain(sets).collect()
+}
+
+/// Returns the stage that the name of a data set refers to, with any `#SPLIT`. `job:7#SPLIT` is a
+/// job that exists.
+pub(super) fn stage_of_rows(name: &str) -> Option<&str> {
+    let set = name.rsplit_once('#').map_or(name, |(set, _)| set);
+    JobRef::stage(set).and(JobRef::stage(name))
 }
 
 #[cfg(test)]
