@@ -42,7 +42,7 @@ pub(super) fn check_slots(
         Work::Train { recipe } => {
             let mut slots = recipe.input_slots();
             let sets = sets_needed(recipe, inputs);
-            slots.retain(|slot| slot.set() < sets);
+            slots.retain(|slot| !is_set_beyond(slot, sets));
             match (slots.iter().find(|slot| lacks(slot)), unnamed(recipe, inputs, provided)) {
                 (Some(slot), _) => format!(
                     "lacks the files of {slot}; the command line uploads them with its recipe"
@@ -77,5 +77,10 @@ fn unnamed(recipe: &Recipe, inputs: &[Input], provided: &[InputSlot]) -> Option<
     if has_adapter && recipe.init_adapter.is_none() {
         return Some(InputSlot::Adapter);
     }
-    inputs.iter().map(Input::slot).find(|slot| slot.set() >= recipe.data.paths.len())
+    inputs.iter().map(Input::slot).find(|slot| is_set_beyond(slot, recipe.data.paths.len()))
+}
+
+/// Returns whether a slot is a training set after the first `sets`, of which a loop has none.
+fn is_set_beyond(slot: &InputSlot, sets: usize) -> bool {
+    slot.kind() == SlotKind::Training && slot.set() >= sets
 }
