@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::{BlobHash, ByteSize, JobId, Recipe};
+use crate::{BlobHash, ByteSize, JobId, Recipe, loop_commands};
 
 /// File name inside an artifact: one to four components joined by `/`. It cannot point outside the
 /// folder it is written to.
@@ -33,6 +33,18 @@ impl FileName {
         let name = self.0.rsplit('/').next().and_then(|it| it.strip_prefix("rows-"));
         let part = name.and_then(|it| it.strip_suffix(".jsonl"));
         part.is_some_and(|it| it.len() == 5 && it.bytes().all(|digit| digit.is_ascii_digit()))
+    }
+
+    /// Returns the number in a name from [`loop_commands::state_file`].
+    #[must_use]
+    pub fn sequence(&self) -> Option<u64> {
+        loop_commands::sequence_of_file(&self.0)
+    }
+
+    /// Returns whether only the loop that wrote the file reads it, such as a snapshot.
+    #[must_use]
+    pub fn is_session_state(&self) -> bool {
+        self.0.starts_with(loop_commands::FILE_PREFIX)
     }
 
     /// Returns the name as text.
@@ -148,6 +160,12 @@ impl Artifact {
     /// File with the metrics of the base in an evaluation job.
     pub const BASE_RESULTS: &str = "base_results.json";
 
+    /// Returns the number of the last command in a loop's checkpoint; 0 for any other artifact.
+    #[must_use]
+    pub fn sequence(&self) -> u64 {
+        self.files.iter().find_map(|file| file.name.sequence()).unwrap_or(0)
+    }
+
     /// Returns the file of this name.
     #[must_use]
     pub fn file(&self, name: &str) -> Option<&ArtifactFile> {
@@ -158,6 +176,13 @@ impl Artifact {
     #[must_use]
     pub fn answers(&self) -> Option<&ArtifactFile> {
         self.file(Self::EVAL_ANSWERS).or_else(|| self.file(Self::ANSWERS))
+    }
+
+    /// Iterates over the files that a later job gets. Kept answers are not among them, since they
+    /// quote rows that the readers of that job may have no right to see.
+    pub fn files_for_jobs(&self) -> impl Iterator<Item = &ArtifactFile> {
+        let private = [Self::EVAL_ANSWERS, Self::BASE_ANSWERS];
+        self.files.iter().filter(move |file| !private.contains(&file.name.as_str()))
     }
 
     /// Returns the total size of all files.
@@ -173,7 +198,7 @@ impl Artifact {
         let is_adapter = self.kind == ArtifactKind::Adapter;
         let role = if is_adapter { InputRole::Adapter } else { InputRole::Model };
         let base = made_from.iter().filter(|it| is_adapter && it.role == InputRole::Model).cloned();
-        base.chain(self.files.into_iter().map(|file| Input { role, file })).collect()
+        base.chain(self.files_for_jobs().map(|file| Input { role, file: file.clone() })).collect()
     }
 }
 

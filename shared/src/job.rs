@@ -168,6 +168,12 @@ impl JobSpec {
         }
     }
 
+    /// See [`RecipeFile::is_loop`].
+    #[must_use]
+    pub fn is_loop(&self) -> bool {
+        self.recipe().is_some_and(Recipe::is_loop)
+    }
+
     /// Returns the GPU requirements other than memory.
     #[must_use]
     pub fn requirements(&self) -> Option<&Requirements> {
@@ -218,7 +224,8 @@ impl JobSpec {
     /// Returns an upper bound of the compute work of `steps` steps, in 10⁶ parameters × tokens.
     #[must_use]
     pub fn work_of(&self, steps: u64) -> Option<u64> {
-        let Work::Train { recipe } = &self.work else { return None };
+        // A script decides the rows of a loop's step.
+        let recipe = self.recipe().filter(|recipe| !recipe.is_loop())?;
         let rows = recipe.batching.micro_batch as u64 * recipe.batching.accumulation as u64;
         let tokens = steps.saturating_mul(rows).saturating_mul(recipe.data.max_length as u64);
         Some((u128::from(tokens) * u128::from(self.model.parameters()) / 1_000_000) as u64)

@@ -12,7 +12,7 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
-use crate::{JobId, Weights};
+use crate::{JobId, SavedPath, SavedPathError, Weights};
 
 const JOB: &str = "job:";
 const SWEEP: &str = "sweep:";
@@ -65,6 +65,11 @@ impl FromStr for JobRef {
     type Err = JobRefError;
 
     fn from_str(text: &str) -> Result<Self, JobRefError> {
+        if text.starts_with(SavedPath::SCHEME) {
+            // A search that ignores `saved` must not find the job, whose result has other weights.
+            let target = JobLookup::Named(text.to_owned());
+            return Ok(Self { text: text.to_owned(), target, weights: None });
+        }
         let chosen = |it: Weights| Some((text.strip_suffix(&format!("@{it}"))?, Some(it)));
         let (rest, weights) =
             chosen(Weights::Best).or_else(|| chosen(Weights::Latest)).unwrap_or((text, None));
@@ -117,10 +122,17 @@ impl JobRef {
     /// Word for the caller's last job, sweep or pipeline.
     pub const LAST: &str = "last";
 
-    /// Parses a text that starts with `job:` or `sweep:`; `None` for any other.
+    /// Parses a text that starts with `job:`, `sweep:` or `tinker://`; `None` for any other.
     #[must_use]
     pub fn prefixed(text: &str) -> Option<Result<Self, JobRefError>> {
-        (text.starts_with(JOB) || text.starts_with(SWEEP)).then(|| text.parse())
+        let prefixes = [JOB, SWEEP, SavedPath::SCHEME];
+        prefixes.iter().any(|prefix| text.starts_with(prefix)).then(|| text.parse())
+    }
+
+    /// Returns the named checkpoint of a loop; `None` unless the text starts with `tinker://`.
+    #[must_use]
+    pub fn saved(&self) -> Option<Result<SavedPath, SavedPathError>> {
+        self.text.starts_with(SavedPath::SCHEME).then(|| self.text.parse())
     }
 
     /// Parses a text that may also be a path; `None` if it is one. A plain name always is, so that a

@@ -28,6 +28,8 @@ mod job_folder;
 mod job_ref;
 mod job_weights;
 mod limits;
+mod loop_start;
+mod loop_view;
 mod model_merge;
 mod pipeline;
 mod ratio;
@@ -35,6 +37,7 @@ mod result_scores;
 mod reward_model;
 mod reward_permissions;
 mod samples;
+mod saved;
 mod selection;
 mod source;
 mod submission;
@@ -63,6 +66,8 @@ pub use job::{EvalSpec, JobSpec, MergeSpec, ServeSpec, Work};
 pub use job_folder::JobFolder;
 pub use job_ref::{JobLookup, JobRef, JobRefError, LastSubmission, RefPrecedence};
 pub use limits::{JobLimit, LimitKind, Limits, LimitsChange, LimitsView, UserLimits};
+pub use loop_start::{LoopLora, LoopStart};
+pub use loop_view::LoopView;
 pub use model_merge::{
     MergeDtype, MergedModel, ModelMerge, ModelMergeError, ModelMergeMethod, Setting,
 };
@@ -77,6 +82,7 @@ pub use reward_permissions::{
     AllowedCommand, AllowedHost, PermissionError, RewardPermissions, reward_targets,
 };
 pub use samples::Samples;
+pub use saved::{SavedCheckpoint, SavedKind, SavedPath, SavedPathError};
 pub use selection::{JobSelection, Removal, job_ranges};
 pub use source::Source;
 pub use submission::{AnnotatedSubmission, DryRun, JobPlan, Prospect, Submission};

@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use crate::view::Explanation;
-use crate::{Annotation, JobId, JobSpec, PipelineSpec, SweepSpec};
+use crate::{Annotation, JobId, JobSpec, PipelineSpec, SavedPath, SweepSpec};
 
 /// Work of one request.
 #[derive(Clone, Debug, PartialEq)]
@@ -18,6 +18,13 @@ pub enum Submission {
         spec: Option<Box<JobSpec>>,
         /// Priority without `spec`; `None` for that of `from`.
         priority: Option<i32>,
+    },
+    /// Loop that continues from a named checkpoint, with its optimizer state.
+    ResumeSaved {
+        /// The checkpoint. Its job need not have ended.
+        path: SavedPath,
+        /// New job.
+        spec: Box<JobSpec>,
     },
     /// Sweep, whose trials the coordinator submits.
     Sweep(Box<SweepSpec>),

@@ -127,7 +127,7 @@ impl Artifact {
                 if *best_step.get_or_insert(step) == step {
                     best.push((name, file));
                 }
-            } else if !TRAINING_STATE.contains(&name) {
+            } else if !TRAINING_STATE.contains(&name) && !file.name.is_session_state() {
                 common.push((name, file));
             }
         }

@@ -5,6 +5,8 @@ use crate::metadata::metadata;
 use crate::quoting::{code, yaml_block};
 use crate::usage::usage;
 
+const LOOP_NOTE: &str = "A script under `fleetune loop` chose the data, the losses and the \
+    learning rates. These are the settings of its job.";
 const RECIPE_NOTE: &str = "Save this as `recipe.yaml` beside the files that it names, and run \
     `fleetune train recipe.yaml --out DIR`. Local files appear without their folders.";
 const REWARDS_NOTE: &str = "Commands and addresses of rewards are left out; fill in your own.";
@@ -27,7 +29,8 @@ impl ModelCard {
         }
         parts.extend(usage(self));
         if !self.recipe.is_empty() {
-            parts.extend(["## Recipe".into(), RECIPE_NOTE.into(), yaml_block(&self.recipe)]);
+            let note = if self.task() == Some("loop") { LOOP_NOTE } else { RECIPE_NOTE };
+            parts.extend(["## Recipe".into(), note.into(), yaml_block(&self.recipe)]);
             parts.extend(self.recipe.get("rewards").map(|_| REWARDS_NOTE.into()));
         }
         if self.merge.len() > 1 {

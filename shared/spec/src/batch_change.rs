@@ -52,7 +52,7 @@ impl BatchChange {
     /// the task has no rollouts.
     #[must_use]
     pub fn with_half_the_sequences(self, recipe: &Recipe) -> Option<Self> {
-        let now = self.max_num_seqs.unwrap_or(recipe.objective.online()?.generation.wave as u64);
+        let now = self.max_num_seqs.unwrap_or(recipe.max_num_seqs()? as u64);
         (now > 1).then_some(Self { max_num_seqs: Some(now.div_ceil(2)), ..self })
     }
 

@@ -11,6 +11,8 @@ use crate::{ModelSpec, Recipe};
 const STATE_BYTES_MAX: u64 = 1 << 30;
 /// Fewest sequences that a server gets by default.
 const SEQUENCES_MIN: usize = 4;
+/// Tokens in the cache of a loop for each answer under way.
+const LOOP_TOKENS_PER_SEQUENCE: usize = 128;
 
 /// Limits of a batched decoder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +72,16 @@ impl DecodeLimits {
         let all = sequences * (usual + 2 * KV_BLOCK_TOKENS);
         let batch_tokens = all.min(512).max(sequences);
         Self { context_tokens, cache_tokens: all.max(context_tokens), batch_tokens, sequences }
+    }
+
+    /// Returns the limits of `task: loop`. Sequences that exceed the cache wait for each other.
+    #[must_use]
+    pub fn for_loop(recipe: &Recipe) -> Self {
+        let context_tokens = recipe.data.max_length;
+        let sequences = recipe.max_num_seqs().unwrap_or(1);
+        let cache_tokens = (sequences * LOOP_TOKENS_PER_SEQUENCE).max(context_tokens);
+        let batch_tokens = cache_tokens.min(512).max(sequences);
+        Self { context_tokens, cache_tokens, batch_tokens, sequences }
     }
 
     /// Returns the number of blocks in the cache.

@@ -120,14 +120,15 @@ impl Recipe {
     #[must_use]
     pub fn balancing_weight(&self, model: &ModelSpec) -> Option<f64> {
         let weight = self.router_aux_loss_coef.or(declared_balancing_weight(model))?;
-        (weight > 0.0 && matches!(self.objective, Objective::Sft(_))).then_some(weight)
+        let is_sft = matches!(self.objective, Objective::Sft(_)) && !self.is_loop();
+        (weight > 0.0 && is_sft).then_some(weight)
     }
 
     /// Refuses a micro-batch or a rollout whose activations, in `blocks` blocks of width `width`, exceed the
     /// memory of any machine. Estimates of accepted recipes cannot overflow.
     pub fn check_activation_size(&self, blocks: u64, width: u64) -> Result<(), RecipeError> {
         let rows = self.batching.micro_batch as u128 * self.objective.completions_per_row() as u128;
-        let wave = self.objective.online().map_or(0, |online| online.generation.wave as u128);
+        let wave = self.max_num_seqs().unwrap_or(0) as u128;
         let key = if wave > rows { "max_num_seqs" } else { "per_device_train_batch_size" };
         let tokens = rows.max(wave) * self.data.max_length as u128;
         if tokens * u128::from(blocks) * u128::from(width) > ELEMENTS_MAX {

@@ -178,7 +178,7 @@ fn smaller_batches(recipe: &Recipe) -> impl Iterator<Item = Change> {
             steps_per_generation: generation.batch as u64 / rows,
         },
     };
-    let waves = halves(generation.map_or(1, |generation| generation.wave));
+    let waves = halves(recipe.max_num_seqs().unwrap_or(1));
     halves(batching.micro_batch).map(micro_batch).chain(waves.map(Change::Sequences))
 }
 

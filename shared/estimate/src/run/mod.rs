@@ -35,6 +35,8 @@ pub(crate) struct Run<'a> {
     online: Option<OnlineRun<'a>>,
     /// Memory while the model answers the rows of `eval_tasks`, if there are any.
     answering: Option<Estimate>,
+    /// Memory while a loop samples.
+    sampling: Option<Rollout>,
     /// All memory of `task: generate`, which has no other phase.
     generating: Option<Estimate>,
 }
@@ -50,9 +52,14 @@ impl<'a> Run<'a> {
     pub(crate) fn new(base: &'a Base<'a>, recipe: &'a Recipe, device: Device) -> Self {
         let mut policy = Training::new(base, Cow::Borrowed(recipe), device);
         let tasks = recipe.evaluation.tasks.as_ref();
-        if tasks.is_some() && device == Device::Cpu && recipe.objective.online().is_none() {
+        let decodes = tasks.is_some() || recipe.is_loop();
+        if decodes && device == Device::Cpu && recipe.objective.online().is_none() {
             // The tokenizer stays, to decode the answers.
             policy.always.runtime.0 += TOKENIZER * base.model.vocab_size as u64;
+        }
+        if recipe.is_loop() && device == Device::Cpu {
+            // The host holds the gradients from before a batch, or a snapshot that is being loaded.
+            policy.always.runtime.0 += F32 * policy.parameters();
         }
         let online = recipe.objective.online().map(|online| {
             let others = OtherModels::of(base, recipe, online, &policy);
@@ -67,7 +74,8 @@ impl<'a> Run<'a> {
             online.as_ref().zip(recipe.objective.online()).filter(|_| recipe.generates());
         let generating =
             generating.map(|(run, it)| generation(base, recipe, it, &run.others, device));
-        let run = Self { policy, online, answering: None, generating };
+        let sampling = recipe.is_loop().then(|| Rollout::of_loop(base, recipe, &policy));
+        let run = Self { policy, online, answering: None, sampling, generating };
         let answering =
             tasks.map(|_| run.with_decoder(base, recipe, &DecodeLimits::for_tasks(recipe)));
         Self { answering, ..run }
@@ -92,7 +100,8 @@ impl<'a> Run<'a> {
     }
 
     pub(crate) fn rollout(&self) -> Option<Rollout> {
-        self.online.as_ref().filter(|_| self.generating.is_none()).map(|online| online.rollout)
+        let online = self.online.as_ref().filter(|_| self.generating.is_none());
+        online.map(|online| online.rollout).or(self.sampling)
     }
 
     /// Returns the estimate while a decoder with these limits answers.

@@ -1,11 +1,12 @@
 //! Memory while the policy generates answers.
 
+use fleetune_shared::loop_commands::RESIDENT_SNAPSHOTS_MAX;
 use fleetune_shared::recipe::{Generation, Online};
 use fleetune_shared::{ByteSize, DecodeLimits, Estimate, ModelSpec, Recipe};
 
-use crate::serving;
 use crate::stored::Base;
 use crate::training::Training;
+use crate::{F32, serving};
 
 /// Tokens of a decoding pass, unless more answers are under way.
 const PASS_TOKENS: usize = 512;
@@ -50,6 +51,16 @@ impl Rollout {
         let prompt = recipe.data.max_length.saturating_sub(generation.max_completion_length);
         let limits = wave_limits(base.model, generation, prompt);
         Self::within(base, recipe, &limits, policy, always)
+    }
+
+    /// Estimates a loop that samples from its resident snapshots while it holds accumulated gradients.
+    pub(super) fn of_loop(base: &Base<'_>, recipe: &Recipe, policy: &Training<'_>) -> Self {
+        let snapshot = serving::number(recipe.quantization, policy.device()) * policy.parameters();
+        let mut always = policy.always;
+        always.gradients.0 += F32 * policy.parameters();
+        // `within` counts the first snapshot.
+        always.adapter.0 += snapshot * (RESIDENT_SNAPSHOTS_MAX as u64 - 1);
+        Self::within(base, recipe, &DecodeLimits::for_loop(recipe), policy, always)
     }
 
     /// Adds a decoder of these limits to the parts that exist `always`.

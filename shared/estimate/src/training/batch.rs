@@ -34,6 +34,8 @@ impl Batch {
         // The last position of an example has no label. A reward model has no logits.
         let labelled = match recipe.objective {
             Objective::Reward(_) => 0,
+            // The rows of a loop are shifted already.
+            _ if recipe.is_loop() => tokens,
             _ => tokens.saturating_sub(sequences),
         };
         Self { tokens, sequences, labelled, is_part: sequences < rows }

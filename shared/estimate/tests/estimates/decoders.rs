@@ -130,3 +130,35 @@ fn the_decoders_of_a_run_do_not_depend_on_where_it_keeps_activations() {
         assert_eq!(limits, [limits[0]; 4]);
     }
 }
+
+#[test]
+fn a_loop_needs_the_larger_of_a_pass_and_a_decoder_with_two_snapshots() {
+    let model = model("llama-3.1-8b");
+    let need = |keys: &str| {
+        let common =
+            "model_name_or_path: m\nr: 32\nmax_length: 2048\nload_in_4bit: true\ndtype: bfloat16";
+        let recipe = Recipe::read(&format!("{common}\n{keys}")).unwrap();
+        estimate_training(&model, &recipe, Device::Cuda)
+    };
+    let sft =
+        need("dataset_name: d\nper_device_train_batch_size: 1\ngradient_accumulation_steps: 2");
+    let training = need("task: loop\nmax_num_seqs: 1");
+    assert!(training.total().0.abs_diff(sft.total().0) < GIB / 100, "{training:?} {sft:?}");
+    assert!(need("task: loop").total().0 < 10 * GIB);
+
+    let sampling = need("task: loop\nmax_num_seqs: 512");
+    // The cache has 128 tokens for each answer, of 128 KiB each.
+    assert_eq!(sampling.activations.0 / GIB, 8);
+    // Adapter and gradients are f32, and each snapshot is bf16.
+    assert_eq!((sampling.adapter.0, sampling.gradients), (2 * sft.adapter.0, sft.adapter));
+}
+
+#[test]
+fn feed_forward_targets_are_told_from_those_of_any_mixer() {
+    for name in ["llama-3.1-8b", "qwen3.5-4b", "gemma-4-e4b"] {
+        let (mut mlp, mixer) = model(name).feed_forward_and_mixer_targets();
+        mlp.sort();
+        assert_eq!(mlp, ["down_proj", "gate_proj", "up_proj"], "{name}");
+        assert!(mixer.contains(&"q_proj".into()), "{name}");
+    }
+}

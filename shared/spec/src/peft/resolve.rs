@@ -38,6 +38,21 @@ pub(super) fn all_linear(model: &ModelSpec, kind: PeftType) -> Vec<String> {
     names
 }
 
+impl ModelSpec {
+    /// Divides the names that `all-linear` stands for in LoRA into those of feed-forward layers, and
+    /// those of attention and all other layers.
+    #[must_use]
+    pub fn feed_forward_and_mixer_targets(&self) -> (Vec<String>, Vec<String>) {
+        let modules = self.modules();
+        // Only GGUF names the layers of all families alike.
+        let is_feed_forward = |name: &String| {
+            FORMER_MODULES.iter().any(|(former, _)| former == name)
+                || modules.iter().any(|it| it.leaf == name && it.gguf.starts_with("ffn_"))
+        };
+        all_linear(self, PeftType::Lora).into_iter().partition(is_feed_forward)
+    }
+}
+
 fn push_new(names: &mut Vec<String>, name: String) {
     if !names.contains(&name) {
         names.push(name);

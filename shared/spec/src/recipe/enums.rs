@@ -90,6 +90,8 @@ pub enum FinetuningTask {
     Ppo,
     /// No training: the model answers the prompts, and the result is a data set.
     Generate,
+    /// LoRA whose rows, losses and optimizer steps come from a script; see `fleetune loop`.
+    Loop,
 }
 
 impl FinetuningTask {

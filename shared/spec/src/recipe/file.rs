@@ -98,7 +98,7 @@ pub struct RecipeFile {
     pub id2label: Option<LabelNames>,
     /// Maximum number of rows, from the first. Default: all.
     pub max_samples: Option<u64>,
-    /// Maximum row length in tokens. Default 1024, or the model's limit if that is smaller.
+    /// Maximum row length in tokens. Default 1024 (`loop`: 2048), or the model's limit if that is smaller.
     pub max_length: Option<u64>,
     /// Handling of longer rows. Default `error` (TRL truncates silently).
     pub over_length: Option<OverLength>,
@@ -492,6 +492,14 @@ pub struct RecipeFile {
     pub early_stopping_patience: Option<u64>,
     /// Minimum improvement that counts. Default 0.
     pub early_stopping_threshold: Option<f64>,
+
+    // ── loop ─────────────────────────────────────────────────────────────────────────────────────
+    /// Seconds without a command after which a loop frees its GPU. Default 120, at most 3600.
+    pub idle_seconds: Option<f64>,
+    /// Seconds without its gateway after which a loop ends with its last weights. Default 600.
+    pub disconnect_seconds: Option<f64>,
+    /// Texts that a script stores with its run and reads when it resumes; at most 16 KiB.
+    pub user_metadata: Option<IndexMap<String, String>>,
 
     // ── sweep ────────────────────────────────────────────────────────────────────────────────────
     /// Keys and values that `fleetune sweep` combines.

@@ -58,6 +58,7 @@ impl FinetuningTask {
     pub fn eval_metrics(self) -> &'static [&'static str] {
         match self {
             Self::Sft => &[EVAL_LOSS],
+            Self::Loop => &[],
             Self::Dpo | Self::Orpo | Self::Cpo | Self::Simpo => {
                 &[EVAL_LOSS, ACCURACIES, MARGINS, CHOSEN, REJECTED]
             }

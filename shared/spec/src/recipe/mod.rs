@@ -57,7 +57,7 @@ pub use settings::{
     AdaptiveEntropy, Algorithm, Generation, Grpo, GrpoLoss, Online, OnlineDpo, Ppo, ReferenceSync,
     Reporting, RewardScaling, Rloo,
 };
-pub use settings::{PromptStyle, Prompting, RowLayout};
+pub use settings::{LoopSettings, PromptStyle, Prompting, RowLayout};
 pub use slots::InputSlot;
 pub use spelling::stands_for_text;
 pub use sweep::{

@@ -91,6 +91,8 @@ pub enum Fact {
     Kept,
     /// Applies to `task: generate` too, as the keys of the queue, placement and checkpoints do.
     Generation,
+    /// Applies to `task: loop` in the same way.
+    Loop,
 }
 
 /// Row of the table of keys.
@@ -143,13 +145,11 @@ impl Key {
     /// Returns whether a recipe for `task` may set the key.
     #[must_use]
     pub fn belongs_to(&self, task: FinetuningTask) -> bool {
+        let is_of_any_job = self.schedules() || self.topic == Topic::Checkpoints;
         self.tasks.contains(&task)
             || match task {
-                FinetuningTask::Generate => {
-                    self.has(Fact::Generation)
-                        || self.schedules()
-                        || self.topic == Topic::Checkpoints
-                }
+                FinetuningTask::Generate => is_of_any_job || self.has(Fact::Generation),
+                FinetuningTask::Loop => is_of_any_job || self.has(Fact::Loop),
                 _ => self.tasks.is_empty(),
             }
     }

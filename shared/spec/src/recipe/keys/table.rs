@@ -52,10 +52,10 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         min_compute_capability: Placement;
         labels: Placement Text Names;
         anti_affinity: Placement Text;
-        task: Training Generation Rows Loss => it.file().task.unwrap_or_default();
-        model_name_or_path: Training Generation Rows Path,
+        task: Training Loop Generation Rows Loss => it.file().task.unwrap_or_default();
+        model_name_or_path: Training Loop Generation Rows Path,
             slots = &[Model], aliases = &["base_model"];
-        init_adapter: Training Generation Rows Path Kept, slots = &[Adapter];
+        init_adapter: Training Loop Generation Rows Path Kept, slots = &[Adapter];
 
         dataset_name: Training Generation Rows Path Split, slots = &[Training]
             => one_or_many(&it.data.paths);
@@ -83,7 +83,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         completion_template: Training Rows Loss Text, level = 2;
         id2label: Training Generation Rows Loss Text Names, level = 2 => it.data.id2label;
         max_samples: Training Generation Rows Split;
-        max_length: Training Generation Rows Loss, rivals = &["max_prompt_length"],
+        max_length: Training Loop Generation Rows Loss, rivals = &["max_prompt_length"],
             aliases = &["cutoff_len", "max_seq_length", "sequence_len"] => it.data.max_length;
         over_length: Training Generation Rows Loss => it.data.over_length;
         truncation_mode: Training Generation Rows Loss => it.truncation();
@@ -104,32 +104,32 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         unfrozen_parameters: Training Text;
         peft_type: Training Inherited
             => it.method.makes_adapter().then(|| it.file().peft_type.unwrap_or_default());
-        r: Training Inherited, aliases = &["lora_r", "lora_rank", "rank"] => it.lora()?.r;
-        lora_alpha: Training Inherited => it.lora()?.lora_alpha;
+        r: Training Loop Inherited, aliases = &["lora_r", "lora_rank", "rank"] => it.lora()?.r;
+        lora_alpha: Training Loop Inherited => it.lora()?.lora_alpha;
         lora_dropout: Training Inherited Live
             => it.lora().filter(|_| !it.objective.disables_dropout())?.dropout;
-        use_rslora: Training Inherited => it.lora()?.use_rslora;
+        use_rslora: Training Loop Inherited => it.lora()?.use_rslora;
         use_dora: Training Inherited => it.lora()?.use_dora;
         init_lora_weights: Training Text Words => it.lora_init();
-        target_modules: Training Inherited Text, aliases = &["lora_target_modules"]
+        target_modules: Training Loop Inherited Text, aliases = &["lora_target_modules"]
             => it.target_modules();
-        exclude_modules: Training Inherited Text;
-        target_parameters: Training Inherited Text => filled(&it.lora()?.target_parameters);
-        layers_to_transform: Training Inherited => it.lora()?.layers_to_transform;
-        rank_pattern: Training Inherited Text Patterns => filled(&it.lora()?.rank_pattern);
-        alpha_pattern: Training Inherited Text Patterns => filled(&it.lora()?.alpha_pattern);
+        exclude_modules: Training Loop Inherited Text;
+        target_parameters: Training Loop Inherited Text => filled(&it.lora()?.target_parameters);
+        layers_to_transform: Training Loop Inherited => it.lora()?.layers_to_transform;
+        rank_pattern: Training Loop Inherited Text Patterns => filled(&it.lora()?.rank_pattern);
+        alpha_pattern: Training Loop Inherited Text Patterns => filled(&it.lora()?.alpha_pattern);
         modules_to_save: Training Inherited Text, aliases = &["lora_modules_to_save"]
             => filled(&it.file().modules_to_save);
         bias: Training Inherited => it.lora()?.bias;
         lora_bias: Training Inherited => it.lora()?.lora_bias;
         feedforward_modules: Training Inherited Text;
-        dtype: Training Generation, aliases = &["torch_dtype"] => it.dtype();
-        compute_dtype: Training Generation, rivals = &["dtype"] => it.quantization.activations();
-        load_in_4bit: Training Generation, rivals = &["load_in_8bit"] => it.four_bit().is_some();
-        load_in_8bit: Training Generation, rivals = &["load_in_4bit"]
+        dtype: Training Loop Generation, aliases = &["torch_dtype"] => it.dtype();
+        compute_dtype: Training Loop Generation, rivals = &["dtype"] => it.quantization.activations();
+        load_in_4bit: Training Loop Generation, rivals = &["load_in_8bit"] => it.four_bit().is_some();
+        load_in_8bit: Training Loop Generation, rivals = &["load_in_4bit"]
             => matches!(it.quantization, Quantization::EightBit { .. });
-        bnb_4bit_quant_type: Training Generation => it.four_bit()?.kind;
-        bnb_4bit_use_double_quant: Training Generation, aliases = &["use_bnb_nested_quant"]
+        bnb_4bit_quant_type: Training Loop Generation => it.four_bit()?.kind;
+        bnb_4bit_use_double_quant: Training Loop Generation, aliases = &["use_bnb_nested_quant"]
             => it.four_bit()?.double;
 
         learning_rate: Training Unchecked Live, aliases = &["lr"] => it.schedule.learning_rate;
@@ -156,11 +156,11 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         adam_beta2: Training Unchecked Live => it.betas()?.beta2;
         adam_epsilon: Training Unchecked Live => it.adam()?.epsilon;
         max_grad_norm: Training Unchecked Live => it.clip.0.unwrap_or(0.0);
-        gradient_checkpointing: Training Speed => it.gradient_checkpointing;
-        activation_offloading: Training Speed, level = 2;
+        gradient_checkpointing: Training Loop Speed => it.gradient_checkpointing;
+        activation_offloading: Training Loop Speed, level = 2;
         neftune_noise_alpha: Training Unchecked Live => it.neftune_noise_alpha.unwrap_or(0.0);
         router_aux_loss_coef: Training => it.router_aux_loss_coef;
-        seed: Training Generation Rows Split => it.seed;
+        seed: Training Loop Generation Rows Split => it.seed;
 
         save_steps: Checkpoints => it.checkpointing.save_steps.unwrap_or(0);
         save_minutes: Checkpoints
@@ -241,7 +241,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
             => it.generation()?.max_completion_length;
         max_prompt_length: Training Generation Rows, rivals = &["max_length"]
             => it.data.max_length.checked_sub(it.generation()?.max_completion_length);
-        max_num_seqs: Training Generation Speed => it.generation()?.wave;
+        max_num_seqs: Training Loop Generation Speed => it.max_num_seqs();
         temperature: Training Generation Unchecked Sampling => it.generation()?.temperature;
         top_p: Training Generation Unchecked Sampling => it.generation()?.top_p.unwrap_or(1.0);
         top_k: Training Generation Sampling => it.generation()?.top_k.unwrap_or(0);
@@ -315,6 +315,12 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         min_reward: Training Unchecked, level = 2;
         response_format: Training Text, level = 2;
         rename_columns: Training Text Names, level = 2 => filled(&it.file().rename_columns);
+    }
+    [Loop] {
+        idle_seconds: Training Unchecked Speed, level = 2 => it.loop_settings()?.idle.as_secs_f64();
+        disconnect_seconds: Training Unchecked Speed, level = 2
+            => it.loop_settings()?.disconnect.as_secs_f64();
+        user_metadata: Reports Text Names Secret, level = 2;
     }
     [Ppo] {
         response_length: Training Rows Sampling,

@@ -9,7 +9,7 @@ use crate::recipe::spelling::{forms_at, words};
 use crate::recipe::{Recipe, RecipeFile, schema};
 
 /// Recipes such that each key has an effect in one of them.
-const BASES: [&str; 16] = [
+const BASES: [&str; 17] = [
     "",
     "dataset_probabilities: [1], over_length: truncate, packing: true, load_in_4bit: true",
     "eval_dataset: e, eval_tasks: t, early_stopping_patience: 9, optim: adamw_anyprecision",
@@ -26,14 +26,13 @@ const BASES: [&str; 16] = [
     "task: online_dpo, rewards: [json]",
     "task: ppo, rewards: [json]",
     "task: generate, rewards: [json], num_generations: 2",
+    "task: loop",
 ];
 
 fn file(keys: &str) -> RecipeFile {
-    RecipeFile::read(&format!(
-        "model_name_or_path: m\ndataset_name: d\n{}",
-        keys.replace(", ", "\n")
-    ))
-    .unwrap()
+    let data = if keys == "task: loop" { "" } else { "dataset_name: d" };
+    RecipeFile::read(&format!("model_name_or_path: m\n{data}\n{}", keys.replace(", ", "\n")))
+        .unwrap()
 }
 
 fn bases() -> [Recipe; BASES.len()] {

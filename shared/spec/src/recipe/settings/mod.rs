@@ -2,6 +2,7 @@
 
 use serde::{Serialize, Serializer};
 
+mod custom_loop;
 mod data;
 mod method;
 mod objective;
@@ -10,6 +11,7 @@ mod prompting;
 pub mod reward;
 mod training;
 
+pub use custom_loop::LoopSettings;
 pub use data::{DataNames, DataSettings, HeldOut, Mixing, Packing};
 pub use method::{FourBit, Freeze, Ia3, Lora, LoraInit, Method, Quantization, Targets};
 pub use objective::{
@@ -35,6 +37,7 @@ use crate::{NotifyUrl, Requirements};
 #[derive(Clone, Debug, PartialEq)]
 pub struct Recipe {
     pub(super) file: RecipeFile,
+    pub(super) loop_settings: Option<LoopSettings>,
     /// Display name.
     pub name: String,
     /// Priority; higher values run first.

@@ -10,7 +10,7 @@ use super::range::{Rules, SMALLEST, refuse};
 
 pub(super) fn data(rules: Rules, file: &RecipeFile) -> Result<DataSettings, RecipeError> {
     let paths = paths(rules, "dataset_name", file.dataset_name.as_ref())?;
-    if paths.is_empty() {
+    if paths.is_empty() && !file.is_loop() {
         return Err(RecipeError::Missing {
             key: "dataset_name",
             expected: "a JSON or JSONL file, or a list of them",
@@ -97,7 +97,8 @@ fn max_length(rules: Rules, file: &RecipeFile) -> Result<usize, RecipeError> {
     if file.task.unwrap_or_default().answers_prompts() {
         return generation::max_length(rules, file);
     }
-    rules.count("max_length", file.max_length, 1024, 2, 1 << 24)
+    let default = if file.is_loop() { 2048 } else { 1024 };
+    rules.count("max_length", file.max_length, default, 2, 1 << 24)
 }
 
 fn sampling(rules: Rules, file: &RecipeFile) -> Result<Sampling, RecipeError> {
@@ -229,7 +230,7 @@ fn layout(rules: Rules, file: &RecipeFile) -> Result<DataFormat, RecipeError> {
             rules.refuse("dataset_format", format_name(named), expected)?;
             return Ok(named);
         }
-        FinetuningTask::Sft => return Ok(named),
+        FinetuningTask::Sft | FinetuningTask::Loop => return Ok(named),
         task if task.answers_prompts() => return Ok(named),
         FinetuningTask::Kto => Kto,
         _ => Preference,

@@ -48,6 +48,10 @@ pub(super) fn max_length(rules: Rules, file: &RecipeFile) -> Result<usize, Recip
     }
 }
 
+pub(super) fn max_num_seqs(rules: Rules, file: &RecipeFile) -> Result<usize, RecipeError> {
+    rules.count("max_num_seqs", file.max_num_seqs, 64, 1, BATCH_MAX)
+}
+
 pub(super) fn generation(
     rules: Rules,
     file: &RecipeFile,
@@ -86,7 +90,7 @@ pub(super) fn generation(
             "up to 16 texts of 1 to 256 bytes",
         )?;
     }
-    let wave = rules.count("max_num_seqs", file.max_num_seqs, 64, 1, BATCH_MAX)?;
+    let wave = max_num_seqs(rules, file)?;
     let temperature = if file.generates() && file.temperature.unwrap_or(temperature) == 0.0 {
         let drawn = [
             ("num_generations", group > 1),

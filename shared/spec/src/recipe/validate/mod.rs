@@ -1,5 +1,6 @@
 //! Conversion of a [`RecipeFile`] to a [`Recipe`]: ranges, combinations and defaults.
 
+mod custom_loop;
 mod data;
 mod generation;
 mod losses;
@@ -66,6 +67,7 @@ fn validate(rules: Rules, file: RecipeFile) -> Result<Recipe, RecipeError> {
         seed: file.seed.unwrap_or(42),
         checkpointing: training::checkpointing(rules, &file)?,
         evaluation: training::evaluation(rules, &file, &data.held_out, &objective)?,
+        loop_settings: file.is_loop().then(|| custom_loop::settings(rules, &file)).transpose()?,
         objective,
         data,
         method,

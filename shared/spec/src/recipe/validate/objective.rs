@@ -41,7 +41,8 @@ pub(super) fn objective(
     let beta = |default| rules.number("beta", file.beta, default, SMALLEST, 1e3);
     let disable_dropout = file.disable_dropout.unwrap_or(true);
     Ok(match task {
-        Task::Sft => Objective::Sft(SupervisedFineTuning {
+        // A loop has the passes of SFT, and each of its commands names a loss.
+        Task::Sft | Task::Loop => Objective::Sft(SupervisedFineTuning {
             label_smoothing: rules.number(
                 "label_smoothing_factor",
                 file.label_smoothing_factor,

@@ -10,8 +10,10 @@ use super::super::{
 use super::range::{Rules, SMALLEST, refuse};
 
 pub(super) fn batching(rules: Rules, file: &RecipeFile) -> Result<Batching, RecipeError> {
-    // The reward models of `task: generate` read one answer at a time.
-    let rows = file.per_device_train_batch_size.or(file.generates().then_some(1));
+    // The reward models of `task: generate` read one answer at a time, and a pass of a loop holds
+    // `max_length` tokens.
+    let has_no_batches = file.generates() || file.is_loop();
+    let rows = file.per_device_train_batch_size.or(has_no_batches.then_some(1));
     let steps = file.gradient_accumulation_steps;
     Ok(Batching {
         micro_batch: rules.count("per_device_train_batch_size", rows, 8, 1, 65_536)?,

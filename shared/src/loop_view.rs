@@ -1,0 +1,50 @@
+//! A job of `task: loop`, as its gateway sees it.
+
+use std::collections::BTreeMap;
+
+use crate::recipe::RecipeFile;
+use crate::view::{JobPhase, JobView};
+use crate::{Attempt, SavedCheckpoint, SavedPath};
+
+/// State and settings of a loop.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LoopView {
+    /// Current phase; an idle loop is paused.
+    pub phase: JobPhase,
+    /// Current or last attempt.
+    pub attempt: Attempt,
+    /// Number of the last command in the stored checkpoint; 0 without one.
+    pub sequence: u64,
+    /// Reason why it takes no more commands, once it stops or has ended.
+    pub ending: Option<String>,
+    /// Name of the base model, as the script gave it.
+    pub base_model: String,
+    /// Owner of the job.
+    pub user: String,
+    /// Rank of the adapter.
+    pub rank: u64,
+    /// Maximum tokens of a row, and of a prompt with its answer.
+    pub max_length: u64,
+    /// Texts that the script stored with the run.
+    pub user_metadata: BTreeMap<String, String>,
+    /// Named checkpoints, oldest first. The reply to a change leaves them out.
+    pub saves: Vec<SavedCheckpoint>,
+}
+
+impl LoopView {
+    /// Returns a named checkpoint.
+    ///
+    /// # Errors
+    /// As [`SavedPath::find_in`].
+    pub fn saved(&self, path: &SavedPath) -> Result<&SavedCheckpoint, String> {
+        path.find_in(&self.saves)
+    }
+}
+
+impl JobView {
+    /// Returns whether its recipe has `task: loop`.
+    #[must_use]
+    pub fn is_loop(&self) -> bool {
+        RecipeFile::read(&self.recipe_json).is_ok_and(|file| file.is_loop())
+    }
+}
