@@ -10,9 +10,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "fleet",
         "blobs",
         "hub",
+        "loop_jobs",
         "replication",
         "agents",
         "serving",
+        "loops",
         "values",
     ]
     .map(|f| format!("proto/fleetune/v1/{f}.proto"));

@@ -19,6 +19,7 @@ use crate::clock::Clock;
 use crate::copies::{Copies, Pinned};
 use crate::error::Error;
 use crate::fleet_state::{self, FleetState};
+use crate::gateways::Gateways;
 use crate::hub::HubFiles;
 use crate::journal::Journal;
 use crate::peers::Peers;
@@ -49,6 +50,7 @@ pub(crate) struct Coordinator {
     pub(crate) waits: Waits,
     pub(crate) answers: AnswerCache,
     pub(crate) recent_checkpoints: RecentCheckpoints,
+    pub(crate) gateways: Gateways,
     pub(crate) servers: Arc<Servers>,
     pub(crate) watchers: Arc<Watchers>,
     pub(crate) disk: Disk,

@@ -25,6 +25,7 @@ mod dispatch;
 mod error;
 mod fleet_state;
 mod gate;
+mod gateways;
 mod grpc;
 mod history;
 mod hub;

@@ -148,6 +148,7 @@ impl Replica {
         tokio::spawn(async move {
             if coordinator.node.status().is_leading {
                 coordinator.remove_expired_results().await;
+                coordinator.remove_expired_saves().await;
                 coordinator.remove_old_servers().await;
             }
             coordinator.collect_garbage().await;

@@ -60,6 +60,16 @@ impl Coordinator {
         }
     }
 
+    /// Removes the named checkpoints of loops that have expired.
+    pub(crate) async fn remove_expired_saves(&self) {
+        let Some(reading) = self.reading() else { return };
+        for command in self.state(|state| state.at(&reading).expired_saves(self.clock.now_ms())) {
+            if let Err(error) = self.propose(&command).await {
+                return tracing::warn!(%error, "cannot remove expired checkpoints");
+            }
+        }
+    }
+
     /// Removes servers that ended long ago. They have no result, and no user who would remove them.
     pub(crate) async fn remove_old_servers(&self) {
         let Some(reading) = self.reading() else { return };

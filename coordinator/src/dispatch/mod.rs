@@ -50,6 +50,7 @@ impl Leader {
         coordinator.sessions.sync_clock(&coordinator.clock);
         coordinator.sessions.on_become_leader(&coordinator.clock);
         coordinator.servers.reset();
+        coordinator.gateways.reset();
         let mut notifier = Notifier::new(notify, &coordinator.folder);
         notifier.catch_up(&coordinator);
         let now = Instant::now();
@@ -99,6 +100,7 @@ impl Leader {
         // After this process was suspended or blocked by its disk, the silence of agents does not
         // count.
         if self.awake_at.elapsed() > coordinator.lease / 2 {
+            coordinator.gateways.reset();
             sessions.reset_liveness(clock);
         }
         // Agents cannot join while the log cannot be written, but their jobs continue.
@@ -112,6 +114,7 @@ impl Leader {
         if let Err(error) = self.record_time(now_ms).await {
             return tracing::warn!(%error, "the time did not reach the log");
         }
+        self.propose(&coordinator.state(|state| coordinator.gateways.stops(state, now_ms))).await;
         self.end_stopped_jobs(now_ms).await;
         self.propose(&coordinator.state(|state| pipeline::decide(state, now_ms))).await;
         self.propose(&coordinator.state(|state| sweep::decide(state, now_ms))).await;

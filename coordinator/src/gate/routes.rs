@@ -89,6 +89,8 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
 
         "Agents/Session" => allow(Open::Agents, "connect as an agent"),
         "Serving/Tunnel" => allow(Open::Agents, "run servers"),
+        // No change, so that its replies end with the caller's permission.
+        "Loops/Drive" => allow(Open::Users(Submitter), "drive loops"),
 
         // The handler has it audited.
         "Backups/Take" => allow(Open::Users(Admin), "back up"),
@@ -114,6 +116,18 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Replication/Read" | "Replication/ReadOutboard" => MEMBERS,
         "Replication/Release" | "Replication/Sweep" | "Replication/ScrubMember" => MEMBERS,
         "Replication/WatchFiles" | "Replication/ReadFiles" | "Replication/MergeFile" => MEMBERS,
+
+        "LoopJobs/Get" => READ_JOB,
+        "LoopJobs/Finish" => STOP,
+        "LoopJobs/NameCheckpoint" => {
+            change(Submitter, "save checkpoint", "save checkpoints").named()
+        }
+        "LoopJobs/ExpireCheckpoint" => {
+            change(Submitter, "set expiry", "change checkpoints").named()
+        }
+        "LoopJobs/DeleteCheckpoint" => {
+            change(Submitter, "delete checkpoint", "delete checkpoints").named()
+        }
 
         "Hub/Check" | "Hub/Fetch" => allow(Open::Users(Submitter), "fetch models"),
 

@@ -91,6 +91,7 @@ fn announce(caller: &Caller, message: &Message) -> Result<RequestId, Error> {
         Message::Jobs(it) => (&it.request_id, it.specs.iter().map(|it| &*it.name).collect()),
         Message::Sweep(it) => (&it.request_id, it.spec.iter().map(|it| &*it.name).collect()),
         Message::Pipeline(it) => (&it.request_id, it.spec.iter().map(|it| &*it.name).collect()),
+        Message::ResumeSaved(it) => (&it.request_id, vec![&*it.path]),
         // The gate has read the job's number.
         Message::Resume(it) => return request_id_of(it.request_id.clone()),
     };

@@ -12,6 +12,8 @@ mod compare;
 mod control;
 mod fleet;
 mod hub;
+mod loop_jobs;
+mod loops;
 mod peers;
 mod removal;
 mod replication;
@@ -35,6 +37,8 @@ use fleetune_proto::v1::blobs_server::BlobsServer;
 use fleetune_proto::v1::cluster_server::ClusterServer;
 use fleetune_proto::v1::fleet_server::FleetServer;
 use fleetune_proto::v1::hub_server::HubServer;
+use fleetune_proto::v1::loop_jobs_server::LoopJobsServer;
+use fleetune_proto::v1::loops_server::LoopsServer;
 use fleetune_proto::v1::peers_server::PeersServer;
 use fleetune_proto::v1::replication_server::ReplicationServer;
 use fleetune_proto::v1::serving_server::ServingServer;
@@ -55,6 +59,8 @@ const FLEET_REQUEST_BYTES_MAX: usize = 32 << 20;
 const RAFT_MESSAGE_BYTES_MAX: usize = 20 << 20;
 /// For a report that lists a checkpoint's files.
 const AGENT_MESSAGE_BYTES_MAX: usize = 4 << 20;
+/// For a part of a loop's request with its message header.
+const LOOP_MESSAGE_BYTES_MAX: usize = fleetune_proto::serving::PART_BYTES + 64;
 /// For a chunk with its message header.
 const BLOB_MESSAGE_BYTES_MAX: usize = CHUNK_BYTES_MAX + (64 << 10);
 
@@ -86,8 +92,11 @@ pub(crate) async fn serve(
         .max_decoding_message_size(RAFT_MESSAGE_BYTES_MAX);
     let copies = ReplicationServer::new(replication::Replication(Arc::clone(&coordinator)))
         .max_decoding_message_size(crate::replication::MESSAGE_BYTES_MAX);
+    let loops = LoopsServer::new(loops::Loops::new(Arc::clone(&coordinator)))
+        .max_decoding_message_size(LOOP_MESSAGE_BYTES_MAX);
     let routes = Routes::from(page.merge(crate::serving::router(Arc::clone(&coordinator))))
         .add_service(ServingServer::new(serving::Serving(Arc::clone(&coordinator))))
+        .add_service(loops)
         .add_service(access)
         .add_service(AccountingServer::new(accounting::Accounting(Arc::clone(&coordinator))))
         .add_service(ClusterServer::new(cluster::Cluster(Arc::clone(&coordinator))))
@@ -99,6 +108,7 @@ pub(crate) async fn serve(
         .add_service(fleet)
         .add_service(admission)
         .add_service(AnnotationsServer::new(fleet::Fleet::new(Arc::clone(&coordinator))))
+        .add_service(LoopJobsServer::new(loop_jobs::LoopJobs(Arc::clone(&coordinator))))
         .add_service(blobs)
         .add_service(HubServer::new(hub::Hub(Arc::clone(&coordinator))))
         .add_service(agents);

@@ -4,7 +4,8 @@ use fleetune_scheduler::admit::{self, Admitted, Part};
 use fleetune_scheduler::state::{Command, Job, Phase, Refusal, State};
 use fleetune_shared::{
     AnnotatedSubmission, Annotation, Artifact, ArtifactFile, Input, JobId, JobSpec, MergeSpec,
-    PipelineSpec, RequestId, Role, StageSpec, StageWork, Submission, SweepSpec, Work,
+    PipelineSpec, RequestId, Role, SavedKind, SavedPath, StageSpec, StageWork, Submission,
+    SweepSpec, Work,
 };
 
 use super::caller::Caller;
@@ -53,6 +54,11 @@ impl Valid {
                     annotations.push(earlier.annotation.clone());
                 }
                 let (checkpoint, from) = (checkpoint_to_resume(earlier)?, Some(from));
+                (Command::Resume { request, spec, checkpoint, from, now_ms }, Vec::new())
+            }
+            Submission::ResumeSaved { path, spec } => {
+                let checkpoint = saved_to_resume(state, caller, &path, &spec)?;
+                let (spec, from) = (Box::new(job(*spec)?), Some(path.job));
                 (Command::Resume { request, spec, checkpoint, from, now_ms }, Vec::new())
             }
             Submission::Sweep(spec) => {
@@ -136,10 +142,16 @@ fn continued(
 
 /// Returns the checkpoint from which a new job continues `job`, or why there is none.
 fn checkpoint_to_resume(job: &Job) -> Result<Artifact, Error> {
+    let id = job.id;
+    if job.spec.is_loop() {
+        return Err(Error::Invalid(format!(
+            "job {id} is a loop, which only a script resumes, from a checkpoint that \
+             `fleetune job show {id}` lists; `init_adapter: job:{id}` trains its adapter further"
+        )));
+    }
     if let Some(checkpoint) = job.resumable_checkpoint() {
         return Ok(checkpoint.clone());
     }
-    let id = job.id;
     let why = match &job.phase {
         _ if job.spec.recipe().is_none() => format!("its kind is {}", job.spec.work.kind()),
         phase if !job.is_final() => {
@@ -152,6 +164,26 @@ fn checkpoint_to_resume(job: &Job) -> Result<Artifact, Error> {
         _ => format!("none was kept when it ended; `fleetune job retry {id}` starts it again"),
     };
     Err(Error::Invalid(format!("job {id} has no checkpoint to resume: {why}")))
+}
+
+/// Returns the named checkpoint from which the loop `spec` continues.
+fn saved_to_resume(
+    state: &State,
+    caller: &Caller,
+    path: &SavedPath,
+    spec: &JobSpec,
+) -> Result<Artifact, Error> {
+    caller.require_read(state, path.job, "resume it")?;
+    let job = state.job(path.job).ok_or(Refusal::UnknownJob(path.job))?;
+    let saved = path.find_in(&job.saves).map_err(Error::Invalid)?;
+    if path.kind != SavedKind::Weights {
+        let why = format!("`{path}` has no optimizer state; only the kind `weights` has");
+        return Err(Error::Invalid(why));
+    }
+    if !spec.is_loop() {
+        return Err(Error::Invalid(format!("only a loop can resume from `{path}`")));
+    }
+    Ok(saved.artifact.clone())
 }
 
 /// Returns an error if a job names work of another user. It would get the lineage of a merged

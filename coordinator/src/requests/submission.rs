@@ -44,7 +44,7 @@ async fn check(
     request: RequestId,
     submission: AnnotatedSubmission,
 ) -> Result<Checked, Error> {
-    if matches!(submission.submission, Submission::Resume { .. }) {
+    if matches!(submission.submission, Submission::Resume { .. } | Submission::ResumeSaved { .. }) {
         coordinator.node.read_barrier().await?;
     }
     let is_small =
@@ -156,6 +156,7 @@ pub(crate) async fn submit_jobs(
     let names = match &submission.submission {
         Submission::Jobs(specs) => specs.iter().map(|spec| spec.name.clone()).collect(),
         Submission::Resume { from, .. } => vec![from.to_string()],
+        Submission::ResumeSaved { path, .. } => vec![path.to_string()],
         Submission::Sweep(_) | Submission::Pipeline(_) => return Err(unexpected()),
     };
     caller.set_subject(names.join(", "));

@@ -60,7 +60,7 @@ impl<'a> Views<'a> {
     }
 
     /// Returns the state, whose jobs the caller need not be allowed to read.
-    pub(super) fn state(&self) -> &State {
+    pub(crate) fn state(&self) -> &State {
         &self.state
     }
 

@@ -27,6 +27,7 @@ use crate::clock::Clock;
 use crate::coordinator::Coordinator;
 use crate::copies::Copies;
 use crate::fleet_state::own_profile;
+use crate::gateways::Gateways;
 use crate::hub::HubFiles;
 use crate::journal::{Journal, Limits};
 use crate::local_admin::{has_login, record_authority, remove_local_admin, write_login};
@@ -257,6 +258,7 @@ async fn start(
         sessions: Sessions::default(),
         waits: Waits::default(),
         answers: AnswerCache::default(),
+        gateways: Gateways::default(),
         recent_checkpoints: RecentCheckpoints::default(),
         servers: Servers::new(settings.server_idle, settings.server_wait),
         watchers: Arc::default(),

@@ -164,8 +164,11 @@ pub(super) fn progress(views: &Views<'_>, id: JobId) -> Value {
     let earlier = job.as_ref().and_then(|job| job.resumed_from);
     let scores = job.as_ref().and_then(|job| job.result_scores());
     let evaluators = job.iter().flat_map(|job| &job.evaluations).filter(|id| views.can_read(**id));
+    let saves = job.as_ref().and(views.state().job(id)).into_iter().flat_map(|job| &job.saves);
+    let saves = saves.map(|saved| json!({"path": saved.path, "step": saved.artifact.step}));
     json!({
         "job": job,
+        "saves": saves.collect::<Vec<_>>(),
         "evaluated_by": evaluators.collect::<Vec<_>>(),
         "scores": scores.map(|scores| coordinator.journal.complete_scores(id, scores)),
         "evaluation": coordinator.journal.last_evaluation(id),

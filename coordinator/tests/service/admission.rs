@@ -29,6 +29,9 @@ async fn error_of(client: &Client, submission: Submission) -> Option<String> {
         Submission::Resume { from, spec, .. } => {
             client.resume(request, from, spec.as_deref()).await.err()
         }
+        Submission::ResumeSaved { .. } => {
+            client.submit_annotated(request, submission.into()).await.err()
+        }
         Submission::Sweep(spec) => client.start_sweep(request, *spec).await.err(),
         Submission::Pipeline(spec) => client.start_pipeline(request, *spec).await.err(),
     };

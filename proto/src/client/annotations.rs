@@ -27,6 +27,7 @@ impl Client {
         if let Some(
             Message::Jobs(v1::SubmitRequest { request_id, .. })
             | Message::Resume(v1::ResumeJobRequest { request_id, .. })
+            | Message::ResumeSaved(v1::ResumeSavedRequest { request_id, .. })
             | Message::Sweep(v1::StartSweepRequest { request_id, .. })
             | Message::Pipeline(v1::StartPipelineRequest { request_id, .. }),
         ) = &mut message.submission

@@ -14,6 +14,7 @@ mod gpu;
 mod history;
 mod job;
 mod job_list;
+mod loop_jobs;
 mod metrics;
 mod oom_retry;
 mod overview;

@@ -4,7 +4,7 @@ use fleetune_shared::{
     AnnotatedSubmission, Annotation, DryRun, JobId, JobPlan, JobSpec, Prospect, Submission,
 };
 
-use super::{ConvertError, convert_enum, enumeration, list, message_field, required};
+use super::{ConvertError, checked, convert_enum, enumeration, list, message_field, required};
 use crate::v1::{self, submission_request::Submission as Message};
 
 convert_enum!(Prospect, Prospect, Queued, AwaitsPermission, FitsNoGpu, AbovePriorityLimit);
@@ -42,6 +42,10 @@ impl From<Submission> for Message {
                 let spec = spec.map(|spec| (*spec).into());
                 Self::Resume(v1::ResumeJobRequest { job: from.0, request_id, spec, priority })
             }
+            Submission::ResumeSaved { path, spec } => {
+                let (path, spec) = (path.into(), Some((*spec).into()));
+                Self::ResumeSaved(v1::ResumeSavedRequest { request_id, path, spec })
+            }
             Submission::Sweep(spec) => {
                 Self::Sweep(v1::StartSweepRequest { request_id, spec: Some((*spec).into()) })
             }
@@ -62,6 +66,10 @@ impl TryFrom<Message> for Submission {
             Message::Resume(v1::ResumeJobRequest { job, spec, priority, .. }) => {
                 let spec = spec.map(JobSpec::try_from).transpose()?.map(Box::new);
                 Self::Resume { from: JobId(job), spec, priority }
+            }
+            Message::ResumeSaved(v1::ResumeSavedRequest { path, spec, .. }) => {
+                let spec = Box::new(required("spec", spec)?);
+                Self::ResumeSaved { path: checked("path", path)?, spec }
             }
             Message::Sweep(request) => Self::Sweep(Box::new(required("spec", request.spec)?)),
             Message::Pipeline(request) => Self::Pipeline(Box::new(required("spec", request.spec)?)),

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::convert::Infallible;
 
-use fleetune_shared::{AgentName, Attempt, BlobHash, ByteSize, Day, FileName, JobId, Ratio};
+use fleetune_shared::{
+    AgentName, Attempt, BlobHash, ByteSize, Day, FileName, JobId, Ratio, SavedPath,
+};
 
 use super::error::{ConvertError, FieldError};
 
@@ -162,6 +164,7 @@ scalars! {
 
 convert_field!(AgentName, String, ConvertError, Into::into, name);
 convert_field!(FileName, String, ConvertError, Into::into, name);
+convert_field!(SavedPath, String, ConvertError, Into::into, name);
 convert_field!(BlobHash, Vec<u8>, ConvertError, |hash| hash.0.to_vec(), |bytes| {
     let wrong = |_| ConvertError::new(format!("has {} bytes, expected 32", bytes.len()));
     bytes.as_slice().try_into().map(Self).map_err(wrong)

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use fleetune_shared::recipe::RecipeError;
+use fleetune_shared::recipe::{LoopSettings, RecipeError};
 use fleetune_shared::{InputRole, InputSlot, JobSpec};
 
 use super::error::AdmitError;
@@ -74,6 +74,14 @@ fn fitted(state: &State, subject: &str, spec: JobSpec) -> Result<JobSpec, AdmitE
     }
     check_names(subject, &spec.inputs)?;
     state.with_defaults(spec).map_err(|error| invalid(subject, &error))
+}
+
+/// Refuses a loop as a trial or a stage, which no script would drive.
+pub(super) fn require_unattended(subject: &str, spec: &JobSpec) -> Result<(), AdmitError> {
+    if spec.is_loop() {
+        return Err(AdmitError::Invalid(format!("{subject}: {}", LoopSettings::NEEDS_SCRIPT)));
+    }
+    Ok(())
 }
 
 fn check_supported(subject: &str, spec: &JobSpec) -> Result<(), AdmitError> {

@@ -42,6 +42,7 @@ pub fn pipeline(state: &State, spec: PipelineSpec) -> Result<Admitted<PipelineSp
         };
         let work = match stage.work {
             StageWork::Job { spec } => {
+                job::require_unattended(&subject, &spec)?;
                 let spec = job::admit(state, &subject, *spec, &provided)?;
                 add(source.sized(state, &spec));
                 StageWork::Job { spec: Box::new(spec) }

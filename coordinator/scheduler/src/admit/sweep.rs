@@ -45,6 +45,7 @@ pub(super) fn admit(
     let check = |trial| {
         if checked.is_ok() {
             checked = job::check(subject, &trial, provided)
+                .and_then(|()| job::require_unattended(subject, &trial))
                 .map(|()| visit(state.offloaded_if_needed(trial)));
         }
     };

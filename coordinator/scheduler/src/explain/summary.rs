@@ -10,8 +10,12 @@ impl ExplainContext<'_> {
     /// Summarizes the current phase of a job in one line.
     pub(super) fn summary(&self, job: &Job, gpus: &[GpuVerdict], ahead: &[JobId]) -> String {
         if let Some(stop) = &job.stop {
-            let end = if job.is_final() { "before its last step" } else { "and saves its weights" };
-            return format!("was {} {end}", stop.reason);
+            let end = match job.is_final() {
+                false => " and saves its weights",
+                true if job.spec.is_loop() => "",
+                true => " before its last step",
+            };
+            return format!("was {}{end}", stop.reason);
         }
         match &job.phase {
             Phase::Queued => self.waiting_reason(job, gpus, ahead),
@@ -25,6 +29,9 @@ impl ExplainContext<'_> {
             Phase::Succeeded { agent, .. } => format!("succeeded on `{agent}`"),
             Phase::Failed => {
                 format!("failed: {}", job.failure.as_ref().map_or("", |f| f.message.as_str()))
+            }
+            Phase::Paused { .. } if job.spec.is_loop() => {
+                "idle without a GPU; the next command of its script queues it".into()
             }
             Phase::Paused { .. } => "paused until more trials of its sweep have results".into(),
             Phase::Pruned { .. } => {

@@ -45,7 +45,7 @@ pub use jobs::job::{
 pub use jobs::stop_result::StopResult;
 pub use jobs::stored_spec::StoredSpec;
 pub use level::{Addition, LEVEL};
-pub use log::command::{ActiveAttempt, Command, Report};
+pub use log::command::{ActiveAttempt, Command, LoopChange, Report};
 pub use log::entry::Entry;
 pub use log::receipts::Receipt;
 pub use log::uptime::ClockReading;

@@ -152,12 +152,13 @@ const HELD_OUT: f64 = 0.05;
 /// # Errors
 /// [`SweepError`] for an invalid sweep, and for trials that cannot be compared.
 pub fn prepare(file: &mut RecipeFile) -> Result<bool, SweepError> {
-    if file.generates() && file.sweep.is_some() {
-        let found = "is set where `task` is generate".into();
+    if (file.generates() || file.is_loop()) && file.sweep.is_some() {
+        let task = if file.is_loop() { "loop" } else { "generate" };
+        let found = format!("is set where `task` is {task}");
         return Err(SweepError::Setting {
             key: "parameters",
             found,
-            expected: "a task that trains",
+            expected: "a task that trains on a data set",
         });
     }
     let holds_out = !file.holds_out_rows() && file.eval_strategy != Some(EvalStrategy::No);

@@ -2,6 +2,7 @@
 
 mod control;
 mod faults;
+mod loops;
 mod memory;
 
 use crate::scenario::{

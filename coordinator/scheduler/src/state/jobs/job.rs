@@ -17,8 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::{
     AgentName, Annotation, Artifact, ArtifactFile, Attempt, AttemptRecord, ByteSize, Device,
-    Estimate, FailureKind, GpuFamily, JobId, JobSpec, Lineage, Ratio, TrainSummary, UserName,
-    Weights, Work,
+    Estimate, FailureKind, GpuFamily, JobId, JobSpec, Lineage, Ratio, SavedCheckpoint,
+    TrainSummary, UserName, Weights, Work,
 };
 use serde::{Deserialize, Serialize};
 
@@ -98,6 +98,9 @@ pub struct Job<S = StoredSpec> {
     /// Tags and note.
     #[serde(default, skip_serializing_if = "Annotation::is_empty")]
     pub annotation: Annotation,
+    /// Named checkpoints of a loop, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub saves: Vec<SavedCheckpoint>,
 }
 
 /// Request to end a job before its last step.
@@ -137,7 +140,7 @@ pub enum Phase {
     Assigned(Lease),
     /// The trainer is running.
     Running(Lease),
-    /// Trial that waits for the results of others. Its checkpoint is stored.
+    /// Trial that waits for the results of others, or idle loop. Its checkpoint is stored.
     Paused {
         /// Agent that ran it last.
         agent: AgentName,
@@ -224,7 +227,7 @@ pub struct Failure {
 }
 
 impl Job {
-    /// Returns the stored files of the job: its inputs, its result and its checkpoint. A server
+    /// Returns the stored files of the job: its inputs, its result and its checkpoints. A server
     /// keeps no file beyond its end.
     pub fn files(&self) -> impl Iterator<Item = &ArtifactFile> {
         let made = match &self.phase {
@@ -233,7 +236,8 @@ impl Job {
             _ => self.stored_checkpoint(),
         };
         let inputs = self.spec.inputs().iter().map(|input| &input.file);
-        let files = inputs.chain(made.into_iter().flat_map(|artifact| &artifact.files));
+        let made = made.into_iter().chain(self.saves.iter().map(|saved| &saved.artifact));
+        let files = inputs.chain(made.flat_map(|artifact| &artifact.files));
         let is_ended_server = self.spec.server().is_some() && self.is_final();
         files.filter(move |_| self.files_removed_ms.is_none() && !is_ended_server)
     }

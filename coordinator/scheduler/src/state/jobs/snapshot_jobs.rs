@@ -119,6 +119,7 @@ impl<S> Job<S> {
             resumed_from: self.resumed_from,
             keeps_checkpoint: self.keeps_checkpoint,
             annotation: self.annotation,
+            saves: self.saves,
         }
     }
 }

@@ -36,12 +36,15 @@ pub(super) const LEVELS: &[Level] = &[
         additions: &[
             "change.activation_offloading",
             "command.command=annotate",
+            "command.command=loop",
             "entry.annotations",
             "entry.clocks",
             "entry.backup_ms",
             "entry.keeps_pause",
             "jobs.*.annotation",
+            "jobs.*.saves",
             "jobs.annotation",
+            "jobs.saves",
             "offer.allowed_rewards.python",
             "offer.host_id",
             // As a word, it is also the program of many a `command`.
@@ -50,6 +53,7 @@ pub(super) const LEVELS: &[Level] = &[
             "recipe.metric_for_best_model=macro_f1",
             "recipe.rewards=config",
             "recipe.task=generate",
+            "recipe.task=loop",
             "pipelines.*.annotation",
             "snapshot.timeline",
             "snapshot.uptime",

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use fleetune_shared::{
     AgentName, AnnotationChange, Artifact, Attempt, ByteSize, FailureKind, JobId, JobSpec,
-    LimitsChange, Offer, Peak, PipelinePhase, PipelineSpec, RequestId, SweepChange, SweepSpec,
-    TrainSummary, UserName, Weights,
+    LimitsChange, Offer, Peak, PipelinePhase, PipelineSpec, RequestId, SavedPath, SweepChange,
+    SweepSpec, TrainSummary, UserName, Weights,
 };
 use serde::{Deserialize, Serialize};
 
@@ -81,6 +81,15 @@ pub enum Command {
         job: JobId,
         /// The change.
         change: AnnotationChange,
+    },
+    /// Changes a job of `task: loop`.
+    Loop {
+        /// ID of the job.
+        job: JobId,
+        /// The change.
+        change: LoopChange,
+        /// Time of the command.
+        now_ms: u64,
     },
     /// Lets a user read a job, or ends that.
     ShareJob {
@@ -311,6 +320,7 @@ macro_rules! time_of {
             | Self::Cancel { now_ms, .. }
             | Self::Stop { now_ms, .. }
             | Self::EndStop { now_ms, .. }
+            | Self::Loop { now_ms, .. }
             | Self::Join { now_ms, .. }
             | Self::AgentLost { now_ms, .. }
             | Self::Assign { now_ms, .. }
@@ -371,6 +381,40 @@ impl Command {
             _ => None,
         }
     }
+}
+
+/// Change of a loop or of its named checkpoints.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+#[non_exhaustive]
+pub enum LoopChange {
+    /// Queues an idle loop. Any other stays as it is.
+    Wake,
+    /// Keeps the stored checkpoint under a name.
+    Save {
+        /// The name.
+        path: SavedPath,
+        /// Number of the checkpoint's last command.
+        sequence: u64,
+        /// Time until it expires.
+        ttl_ms: Option<u64>,
+        /// Whether it may replace other weights.
+        overwrite: bool,
+    },
+    /// Changes the expiry of a named checkpoint.
+    SetExpiry {
+        /// The name.
+        path: SavedPath,
+        /// Time from now until it expires.
+        ttl_ms: Option<u64>,
+    },
+    /// Deletes a named checkpoint, if it exists.
+    Delete {
+        /// The name.
+        path: SavedPath,
+    },
+    /// Deletes the named checkpoints that have expired.
+    DeleteExpired,
 }
 
 /// Attempt that an agent has.

@@ -115,9 +115,9 @@ impl Job {
         end: AttemptEnd,
         measured: Measured,
     ) -> Option<(Key, Sample)> {
-        // The peak of a server follows its requests, and says nothing about other work.
+        // The peak of a server or a loop follows its requests, and says nothing about other work.
         // That of a run that offloads leaves out the large gaps between its tensors.
-        if self.spec.server().is_some() || self.offloads() {
+        if self.spec.server().is_some() || self.spec.is_loop() || self.offloads() {
             return None;
         }
         // Reservations in old logs have no basis, so their GPU family is unknown.

@@ -43,6 +43,8 @@ pub(crate) struct Index {
     pub(crate) models: ModelIndex,
     /// Jobs that wait for the result of their stop.
     pub(crate) stopping: OrdSet<JobId>,
+    /// Loops that have neither ended nor been asked to stop.
+    pub(crate) open_loops: OrdSet<JobId>,
     /// Servers, also those that have ended.
     pub(crate) servers: OrdSet<JobId>,
     /// Jobs by sweep.
@@ -220,6 +222,9 @@ impl Index {
         for record in &job.attempts {
             self.attempt_stats.entry(record.agent.clone()).or_default().add(record);
         }
+        if job.spec.is_loop() && !job.is_final() && job.stop.is_none() {
+            self.open_loops.insert(job.id);
+        }
         if job.awaits_stop_result() {
             self.stopping.insert(job.id);
         }
@@ -257,6 +262,7 @@ impl Index {
             }
         }
         self.stopping.remove(&job.id);
+        self.open_loops.remove(&job.id);
         if job.is_waiting() {
             let class = JobClass::of(job);
             let empty = self.classes.get_mut(&class).is_some_and(|jobs| {

@@ -94,6 +94,7 @@ impl State {
             Command::EndStop { job, result, now_ms } => self.end_stop(job, result, now_ms),
             Command::SetPriority { job, priority } => self.set_priority(job, priority),
             Command::Annotate { job, change } => self.annotate(job, &change),
+            Command::Loop { job, change, now_ms } => self.change_loop(job, change, now_ms),
             Command::ShareJob { job, user, shared } => self.share_job(job, user, shared),
             Command::Join { agent, key_hash, instance, offer, active, version, now_ms } => {
                 let joined = self.join(agent.clone(), key_hash, instance, offer, &active, now_ms);

@@ -154,7 +154,10 @@ impl State {
             Report::Finished { summary, .. } => {
                 if let Some(here) = here {
                     here.health = Health::default();
-                    here.record_speed(job.spec.model(), summary);
+                    // The pace of a loop depends on its script.
+                    if !job.spec.is_loop() {
+                        here.record_speed(job.spec.model(), summary);
+                    }
                 }
                 effects.extend([Effect::BlobsReleased(id), Effect::Replan]);
             }

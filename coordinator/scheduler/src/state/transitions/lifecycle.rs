@@ -43,6 +43,7 @@ impl Job {
             resumed_from: None,
             annotation: Annotation::default(),
             keeps_checkpoint: false,
+            saves: Vec::new(),
         }
     }
 
@@ -60,7 +61,7 @@ impl Job {
         let stop = self.stop.clone();
         match report {
             Report::Started { steps_total } => {
-                self.steps_total = Some(steps_total);
+                self.steps_total = (!self.spec.is_loop()).then_some(steps_total);
                 self.started_ms.get_or_insert(now_ms);
                 if let Phase::Assigned(lease) = &self.phase {
                     self.phase = Phase::Running(lease.clone());
@@ -127,9 +128,10 @@ impl Job {
         }
     }
 
-    /// Returns whether a checkpoint is newer than the last one.
+    /// Returns whether a checkpoint is newer than the last one. A loop can save several in one step.
     pub(in crate::state) fn is_progress(&self, checkpoint: &Artifact) -> bool {
-        self.checkpoint.as_ref().is_none_or(|old| old.step < checkpoint.step)
+        let position = |it: &Artifact| (it.step, it.sequence());
+        self.checkpoint.as_ref().is_none_or(|old| position(old) < position(checkpoint))
     }
 
     pub(in crate::state) fn end(&mut self, phase: Phase, now_ms: u64) {
@@ -137,6 +139,12 @@ impl Job {
         self.ended_ms = Some(now_ms);
         self.stop = None;
         self.keeps_checkpoint = self.checkpoint.is_some();
+        if let Some(checkpoint) = &mut self.checkpoint {
+            // Nothing reads the snapshots and gradients of a loop that has ended.
+            checkpoint
+                .files
+                .retain(|it| !it.name.is_session_state() || it.name.sequence().is_some());
+        }
     }
 
     pub(in crate::state) fn stop(&self, reason: StopReason) -> Vec<Effect> {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::recipe::reward::Reward;
-use fleetune_shared::recipe::{BestModel, CheckpointingLevel, Quantization};
+use fleetune_shared::recipe::{BestModel, CheckpointingLevel, LoopSettings, Quantization};
 use fleetune_shared::{
     Artifact, BlobHash, ByteSize, Device, Estimate, Input, JobId, ModelSpec, Recipe, Requirements,
     ServeSpec, Weights, Work,
@@ -78,6 +78,16 @@ impl StoredSpec {
     #[must_use]
     pub fn measures_tasks(&self) -> bool {
         self.common.spec.recipe().is_some_and(|recipe| recipe.evaluation.tasks.is_some())
+    }
+
+    /// See [`fleetune_shared::JobSpec::is_loop`].
+    #[must_use]
+    pub fn is_loop(&self) -> bool {
+        self.common.spec.is_loop()
+    }
+
+    pub(crate) fn loop_settings(&self) -> Option<LoopSettings> {
+        self.common.spec.recipe()?.loop_settings()
     }
 
     pub(crate) fn kind(&self) -> &'static str {

@@ -13,8 +13,12 @@ const WRAPPERS: &str = "Option Box Vec VecDeque Vector BTreeSet OrdSet CloneOnWr
 
 /// Types that are written as another one. `S` is the parameter of `Job`, and the names of
 /// hyperparameters are lines of their own.
-const WRITTEN_AS: [(&str, &str); 3] =
-    [("Recipe", "RecipeFile"), ("S", "JobSpec"), ("Hyperparameter", "String")];
+const WRITTEN_AS: [(&str, &str); 4] = [
+    ("SavedPath", "String"),
+    ("Recipe", "RecipeFile"),
+    ("S", "JobSpec"),
+    ("Hyperparameter", "String"),
+];
 
 /// Words that code reads from free text: their key, a part of the path of the source files, and the
 /// texts between which they are string literals.

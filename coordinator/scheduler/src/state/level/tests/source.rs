@@ -18,7 +18,8 @@ pub(super) fn files() -> Vec<File> {
     let mut paths: Vec<PathBuf> = FOLDERS.iter().map(|folder| root.join(folder)).collect();
     let mut files = Vec::new();
     while let Some(path) = paths.pop() {
-        if path.file_stem().is_some_and(|stem| stem == "tests") {
+        // The commands of a loop go to its trainer, and never into the log.
+        if path.file_stem().is_some_and(|stem| stem == "tests" || stem == "loop_commands") {
             continue;
         }
         if path.is_dir() {

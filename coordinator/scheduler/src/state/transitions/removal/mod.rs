@@ -138,7 +138,10 @@ impl State {
         let mut effects = Vec::new();
         for id in jobs {
             if self.jobs.contains_key(id) {
-                self.change(*id, |job| _ = job.files_removed_ms.get_or_insert(now_ms));
+                self.change(*id, |job| {
+                    job.files_removed_ms.get_or_insert(now_ms);
+                    job.saves.clear();
+                });
                 effects.extend([Effect::JobChanged(*id), Effect::Removed(*id)]);
             }
         }

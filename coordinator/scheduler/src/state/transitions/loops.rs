@@ -1,0 +1,152 @@
+//! Life cycle of a job of `task: loop`, and its named checkpoints.
+//!
+//! ```text
+//!   Queued ──▶ Running ──idle──▶ Paused ──Wake──▶ Queued
+//!   any phase ──its script finishes, or its gateway is gone──▶ `super::stop`
+//! ```
+
+use std::time::Duration;
+
+use fleetune_shared::{
+    Artifact, JobId, SavedCheckpoint, SavedKind, SavedPath, Weights, format_duration,
+};
+
+use crate::state::effect::{Outcome, done};
+use crate::state::{Command, Effect, Job, LoopChange, Phase, Refusal, State};
+
+/// Maximum number of named checkpoints of a job.
+const SAVES_MAX: usize = 1000;
+
+impl Job {
+    /// Returns the number of the last command in a loop's stored checkpoint; 0 without one.
+    #[must_use]
+    pub fn stored_sequence(&self) -> u64 {
+        self.checkpoint.as_ref().map_or(0, Artifact::sequence)
+    }
+
+    /// Returns why a loop takes no more commands; `None` while it does.
+    #[must_use]
+    pub fn loop_ending(&self) -> Option<String> {
+        let id = self.id;
+        Some(match (&self.stop, &self.phase, &self.failure) {
+            (Some(stop), ..) => format!("job {id} was {}", stop.reason),
+            _ if !self.is_final() => return None,
+            (_, Phase::Failed, Some(failure)) => {
+                format!("job {id} has failed: {}", failure.message)
+            }
+            (_, Phase::Cancelled, _) => format!("job {id} was cancelled"),
+            _ => format!("job {id} has ended"),
+        })
+    }
+
+    /// Returns the files that a name keeps of the stored checkpoint, which must end with `sequence`.
+    fn files_to_save(&self, path: &SavedPath, sequence: u64) -> Result<Artifact, String> {
+        let stored = self.stored_checkpoint().filter(|it| it.sequence() == sequence);
+        let mut checkpoint = stored.cloned().ok_or_else(|| {
+            format!("`{path}` is not saved: no stored checkpoint ends with command {sequence}")
+        })?;
+        checkpoint.files.retain(|file| !file.name.is_session_state());
+        let adapter = checkpoint.weights(Weights::Latest);
+        let adapter =
+            adapter.ok_or_else(|| format!("the checkpoint for `{path}` has no weights"))?;
+        Ok(if path.kind == SavedKind::Weights { checkpoint } else { adapter })
+    }
+}
+
+/// Adds a named checkpoint. Naming the same files again is no overwrite.
+fn insert(
+    saves: &mut Vec<SavedCheckpoint>,
+    new: SavedCheckpoint,
+    overwrite: bool,
+) -> Result<(), String> {
+    let path = &new.path;
+    if !overwrite && path.find_in(saves).is_ok_and(|old| old.artifact != new.artifact) {
+        return Err(format!("`{path}` exists; choose another name, overwrite it or delete it"));
+    }
+    saves.retain(|old| old.path != *path);
+    if saves.len() >= SAVES_MAX {
+        return Err(format!(
+            "`{path}` is not saved: a job keeps at most {SAVES_MAX} named checkpoints; delete some, \
+             or give them `ttl_seconds`"
+        ));
+    }
+    saves.push(new);
+    Ok(())
+}
+
+impl State {
+    /// Iterates over the loops that have neither ended nor been asked to stop.
+    pub fn open_loops(&self) -> impl Iterator<Item = &Job> {
+        self.index.open_loops.iter().filter_map(|id| self.job(*id))
+    }
+
+    /// Returns the commands that stop the loops whose gateways have been absent for too long.
+    pub fn abandoned_loops(
+        &self,
+        mut absent_for: impl FnMut(JobId) -> Duration,
+        now_ms: u64,
+    ) -> Vec<Command> {
+        let stop = |job: &Job| {
+            let limit = job.spec.loop_settings()?.disconnect;
+            (absent_for(job.id) > limit).then(|| {
+                let limit = format_duration(limit.as_millis() as u64);
+                let reason = format!("left by its gateway for {limit}");
+                Command::Stop { job: job.id, keep: None, reason, now_ms }
+            })
+        };
+        self.open_loops().filter_map(stop).collect()
+    }
+
+    /// Returns the commands that delete expired named checkpoints. Only [measured
+    /// time](Self::age_ms) counts.
+    #[must_use]
+    pub fn expired_saves(&self, now_ms: u64) -> Vec<Command> {
+        let has_expired = |job: &&Job| job.saves.iter().any(|saved| self.has_expired(saved));
+        let delete =
+            |job: &Job| Command::Loop { job: job.id, change: LoopChange::DeleteExpired, now_ms };
+        self.jobs().filter(has_expired).map(delete).collect()
+    }
+
+    fn has_expired(&self, saved: &SavedCheckpoint) -> bool {
+        saved.ttl_ms.is_some_and(|ttl_ms| self.age_ms(saved.saved_ms) > ttl_ms)
+    }
+
+    pub(in crate::state) fn change_loop(
+        &mut self,
+        id: JobId,
+        change: LoopChange,
+        now_ms: u64,
+    ) -> Outcome {
+        let job = self.job(id).ok_or(Refusal::UnknownJob(id))?;
+        let mut saves = job.saves.clone();
+        match change {
+            LoopChange::Wake => return self.wake(id),
+            LoopChange::Save { path, sequence, ttl_ms, overwrite } => {
+                let artifact = job.files_to_save(&path, sequence).map_err(Refusal::Limit)?;
+                let new = SavedCheckpoint { path, artifact, saved_ms: now_ms, ttl_ms };
+                saves.retain(|saved| !self.has_expired(saved));
+                insert(&mut saves, new, overwrite).map_err(Refusal::Limit)?;
+            }
+            LoopChange::SetExpiry { path, ttl_ms } => {
+                let age_ms = self.age_ms(path.find_in(&saves).map_err(Refusal::Limit)?.saved_ms);
+                for saved in saves.iter_mut().filter(|saved| saved.path == path) {
+                    saved.ttl_ms = ttl_ms.map(|ms| ms.saturating_add(age_ms));
+                }
+            }
+            LoopChange::Delete { path } => saves.retain(|saved| saved.path != path),
+            LoopChange::DeleteExpired => saves.retain(|saved| !self.has_expired(saved)),
+        }
+        self.change(id, |job| job.saves = saves);
+        done(vec![Effect::JobChanged(id), Effect::BlobsReleased(id)])
+    }
+
+    /// Queues an idle loop. One that was stopped or cancelled is not paused, and so stays as it is.
+    fn wake(&mut self, id: JobId) -> Outcome {
+        let is_idle = |job: &Job| job.spec.is_loop() && matches!(job.phase, Phase::Paused { .. });
+        if !self.job(id).is_some_and(is_idle) {
+            return done(Vec::new());
+        }
+        self.change(id, |job| job.phase = Phase::Queued);
+        done(vec![Effect::JobChanged(id), Effect::Replan])
+    }
+}
