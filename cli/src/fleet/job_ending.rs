@@ -11,6 +11,10 @@ pub(crate) fn describe_cancelled(job: &JobView) -> Option<String> {
     let id = job.id;
     match &job.checkpoint {
         _ if job.phase != JobPhase::Cancelled || job.kind != "train" => None,
+        Some(checkpoint) if job.is_loop() => Some(format!(
+            "job {id} keeps its checkpoint of step {}, for `fleetune adapters pull {id}`",
+            checkpoint.step
+        )),
         Some(checkpoint) => Some(format!(
             "job {id} keeps its checkpoint of step {}, for `fleetune job resume {id}` and \
              `fleetune adapters pull {id}`",
@@ -46,7 +50,7 @@ pub(crate) fn describe_stopped(job: &JobView, asked: Option<Weights>) -> String 
         }
         (phase, ..) if phase.is_final() => {
             let resume = format!("; `fleetune job resume {id}` continues from its checkpoint");
-            let resume = if job.checkpoint.is_some() { &resume } else { "" };
+            let resume = if job.checkpoint.is_some() && !job.is_loop() { &resume } else { "" };
             format!("job {id} has ended ({}){resume}", phase.as_str())
         }
         _ => {

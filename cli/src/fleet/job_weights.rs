@@ -2,7 +2,7 @@
 
 use fleetune_proto::Client;
 use fleetune_shared::view::JobView;
-use fleetune_shared::{Artifact, ArtifactFile, InputRole, JobId, Weights};
+use fleetune_shared::{Artifact, ArtifactFile, InputRole, JobId, SavedPath, Weights};
 
 use crate::Failure;
 use crate::output::{Output, local_time};
@@ -16,6 +16,8 @@ pub(crate) struct JobWeights {
     pub(crate) job: JobView,
     pub(crate) artifact: Artifact,
     pub(crate) choice: Option<Weights>,
+    /// Name under which a loop saved these weights.
+    pub(crate) saved: Option<SavedPath>,
 }
 
 impl JobWeights {
@@ -28,7 +30,35 @@ impl JobWeights {
     ) -> Result<Self, Failure> {
         let job = client.job(id).await?;
         let artifact = job.weights(choice).ok_or_else(|| missing(&job, choice))?;
-        Ok(Self { job, artifact, choice })
+        Ok(Self { job, artifact, choice, saved: None })
+    }
+
+    /// Asks for the weights of a loop's named checkpoint.
+    pub(crate) async fn of_saved(client: &Client, path: SavedPath) -> Result<Self, Failure> {
+        let view = client.loop_job(path.job).await?;
+        let found = view
+            .saved(&path)
+            .and_then(|saved| saved.weights().ok_or_else(|| format!("`{path}` has no weights")));
+        let artifact = found.map_err(|why| Failure::new("not_found", why))?;
+        Ok(Self { job: client.job(path.job).await?, artifact, choice: None, saved: Some(path) })
+    }
+
+    /// Says where in the job the weights come from; `None` for its result.
+    pub(crate) fn origin(&self) -> Option<String> {
+        let which = match &self.saved {
+            Some(path) => format!("its checkpoint `{}`", path.name),
+            None => format!("the {} weights of its checkpoint", self.of_checkpoint()?),
+        };
+        Some(format!("{which}, from step {}", self.artifact.step))
+    }
+
+    /// Returns the reference by which commands take these weights.
+    pub(crate) fn reference(&self) -> String {
+        match (&self.saved, self.of_checkpoint()) {
+            (Some(path), _) => path.to_string(),
+            (None, Some(choice)) => format!("job:{}@{choice}", self.job.id),
+            (None, None) => format!("job:{}", self.job.id),
+        }
     }
 
     /// Returns which weights of the checkpoint these are; `None` for the job's result.
@@ -52,12 +82,9 @@ impl JobWeights {
 
     /// Prints a note if the weights come from a checkpoint.
     pub(crate) fn announce(&self, output: &Output) {
-        let Some(choice) = self.of_checkpoint() else { return };
-        let (JobView { id, phase, .. }, step) = (&self.job, self.artifact.step);
-        output.note(&format!(
-            "job {id} ({}): using the {choice} weights of its checkpoint, from step {step}",
-            phase.as_str()
-        ));
+        let Some(origin) = self.origin() else { return };
+        let JobView { id, phase, .. } = &self.job;
+        output.note(&format!("job {id} ({}): using {origin}", phase.as_str()));
     }
 
     /// Changes to the job's newer weights after their download failed, since the coordinator deletes
@@ -72,7 +99,7 @@ impl JobWeights {
         replaced: &mut usize,
         output: &Output,
     ) -> Result<(), Failure> {
-        if self.of_checkpoint().is_none() {
+        if self.of_checkpoint().is_none() || self.saved.is_some() {
             return Err(failure);
         }
         let id = self.job.id;

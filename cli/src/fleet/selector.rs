@@ -182,14 +182,33 @@ impl Selector {
         JobWeights::of(client, id, None).await
     }
 
+    /// Asks the coordinator for a result of any kind, or for the weights of a checkpoint.
+    pub(crate) async fn files(
+        &self,
+        client: &Client,
+        flag: Option<Weights>,
+    ) -> Result<JobWeights, Failure> {
+        let Some(path) = self.reference.saved() else {
+            let (id, choice) = self.resolve_model(client, flag).await?;
+            return JobWeights::of(client, id, choice).await;
+        };
+        let path = path.map_err(|why| Failure::usage(&why.to_string()))?;
+        if flag.is_some() {
+            return Err(Failure::usage(&format!(
+                "`{path}` names its weights; leave out --weights"
+            )));
+        }
+        JobWeights::of_saved(client, path).await
+    }
+
     /// Asks the coordinator for the files of the model or adapter.
     pub(crate) async fn weights(
         &self,
         client: &Client,
         flag: Option<Weights>,
     ) -> Result<JobWeights, Failure> {
-        let (id, choice) = self.resolve_model(client, flag).await?;
-        let weights = JobWeights::of(client, id, choice).await?;
+        let weights = self.files(client, flag).await?;
+        let id = weights.job.id;
         if weights.job.kind == "generate" {
             let message = format!("job {id} generates rows, and has no model or adapter");
             return Err(Failure::new("not_found", message).hint(format!(

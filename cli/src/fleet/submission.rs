@@ -48,18 +48,9 @@ pub(crate) async fn submit(
     let request = RequestId(uuid::Uuid::new_v4().to_string());
     let mut submitted = Submitted::default();
     if !annotations.is_empty() {
-        let names = match &submission {
-            Submission::Jobs(specs) => specs.iter().map(|spec| spec.name.clone()).collect(),
-            Submission::Resume { spec: Some(spec), .. } => vec![spec.name.clone()],
-            Submission::Resume { from, .. } => vec![client.job(*from).await?.name],
-            Submission::Sweep(_) | Submission::Pipeline(_) => Vec::new(),
-        };
-        let annotated = AnnotatedSubmission { submission, annotations };
-        let (outcomes, group) = client.submit_annotated(&request, annotated).await?;
-        names.iter().zip(outcomes).for_each(|(name, outcome)| submitted.add(name, outcome));
-        return Ok(Submitted { group, ..submitted });
+        return submit_annotated(client, &request, submission, annotations).await;
     }
-    // Coordinators of all releases have these methods.
+    // Coordinators of all releases have the methods for jobs, sweeps and pipelines.
     match submission {
         Submission::Jobs(specs) => {
             for (spec, outcome) in specs.iter().zip(client.submit(&request, &specs).await?) {
@@ -73,12 +64,36 @@ pub(crate) async fn submit(
             let name = client.job(from).await?.name;
             submitted.add(&name, client.resume_with_priority(&request, from, priority).await?);
         }
+        Submission::ResumeSaved { .. } => {
+            return submit_annotated(client, &request, submission, annotations).await;
+        }
         Submission::Sweep(spec) => submitted.group = client.start_sweep(&request, *spec).await?,
         Submission::Pipeline(spec) => {
             submitted.group = client.start_pipeline(&request, *spec).await?;
         }
     }
     Ok(submitted)
+}
+
+async fn submit_annotated(
+    client: &Client,
+    request: &RequestId,
+    submission: Submission,
+    annotations: Vec<Annotation>,
+) -> Result<Submitted, ClientError> {
+    let mut submitted = Submitted::default();
+    let names = match &submission {
+        Submission::Jobs(specs) => specs.iter().map(|spec| spec.name.clone()).collect(),
+        Submission::Resume { spec: Some(spec), .. } | Submission::ResumeSaved { spec, .. } => {
+            vec![spec.name.clone()]
+        }
+        Submission::Resume { from, .. } => vec![client.job(*from).await?.name],
+        Submission::Sweep(_) | Submission::Pipeline(_) => Vec::new(),
+    };
+    let annotated = AnnotatedSubmission { submission, annotations };
+    let (outcomes, group) = client.submit_annotated(request, annotated).await?;
+    names.iter().zip(outcomes).for_each(|(name, outcome)| submitted.add(name, outcome));
+    Ok(Submitted { group, ..submitted })
 }
 
 /// Returns the coordinator's verdict on a submission. For a viewer, and if it is of an earlier

@@ -102,6 +102,7 @@ fn inputs_of(submission: &mut Submission) -> Vec<&mut Vec<Input>> {
     }
     match submission {
         Submission::Jobs(specs) => specs.iter_mut().map(|spec| &mut spec.inputs).collect(),
+        Submission::ResumeSaved { spec, .. } => vec![&mut spec.inputs],
         Submission::Resume { spec, .. } => spec.iter_mut().map(|spec| &mut spec.inputs).collect(),
         Submission::Sweep(sweep) => of_sweep(sweep),
         Submission::Pipeline(pipeline) => {

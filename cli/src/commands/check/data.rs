@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use fleetune_data::{DataCheck, DataStats, is_data_file, list_problems};
 use fleetune_rewards::Externals;
 use fleetune_shared::phase::PhaseLog;
-use fleetune_shared::recipe::{OneOrMany, RecipeFile};
+use fleetune_shared::recipe::{LoopSettings, OneOrMany, RecipeFile};
 use fleetune_shared::{Device, TrainOrder};
 use fleetune_train::preflight::{Checked, Preflight};
 use fleetune_train::reward_check::RewardCheck;
@@ -71,6 +71,9 @@ impl Check {
             None => RecipeOnDisk::read(&self.file)?,
         };
         disk.change(&self.set.changes()?, &context.output)?;
+        if disk.file.is_loop() {
+            return Err(Failure::usage(LoopSettings::NEEDS_SCRIPT));
+        }
         block_on_to_the_end(disk.fetch(context, ModelFiles::Tokenizer))?;
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
         let order = planned.order(PathBuf::new(), Device::Cpu)?;
@@ -81,6 +84,13 @@ impl Check {
                 context.output.note(&sanitize_line(&format!("warning: a run would fail: {error}")));
             }
             checker.preflight.without_weights(&order.model);
+        }
+        let names = order.recipe.objective.online().into_iter().flat_map(|it| it.reward_models());
+        for (name, folder) in names.zip(&order.reward_models) {
+            let is_downloaded = *folder != disk.folder.join(name);
+            if is_downloaded && fleetune_model::WholeRewardModel::read(folder)?.is_some() {
+                checker.preflight.without_weights(folder);
+            }
         }
         let (checked, mut rewards) = checker.preflight.all_rows(&order, self.rows)?;
         checker.said.extend(checked.preview.notes.iter().cloned());

@@ -18,7 +18,8 @@ use crate::output::{Output, Show, Style, sanitize_line};
 
 #[derive(Debug, Args)]
 pub(crate) struct Pull {
-    /// A job (7, last, a name), or a sweep for its best trial; `last` is a training or a merge
+    /// A job (7, last, a name), a sweep for its best trial, or a loop's tinker:// path; `last` is a
+    /// training or a merge
     #[arg(value_name = "JOB|SWEEP")]
     job: JobRef,
     /// Folder for the downloaded files
@@ -35,8 +36,8 @@ impl Pull {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
         let job = Selector::of_result(self.job.clone());
-        let (id, choice) = job.resolve_model(&client, self.weights).await?;
-        let mut weights = JobWeights::of(&client, id, choice).await?;
+        let mut weights = job.files(&client, self.weights).await?;
+        let id = weights.job.id;
         let mut replaced = 0;
         let folder = loop {
             let folder = PulledFolder::plan(&self.out, &weights.files())?;
@@ -111,10 +112,8 @@ struct Pulled {
 impl Show for Pulled {
     fn table(&self, _style: Style) -> String {
         let (job, result) = (&self.weights.job, self.weights.files());
-        let checkpoint = self.weights.of_checkpoint().map_or_else(String::new, |choice| {
-            let (phase, step) = (job.phase.as_str(), result.step);
-            format!(" ({phase}): the {choice} weights of its checkpoint, from step {step}")
-        });
+        let checkpoint = self.weights.origin().map(|it| format!(" ({}): {it}", job.phase.as_str()));
+        let checkpoint = checkpoint.unwrap_or_default();
         let (files, bytes, out) = (result.files.len(), result.bytes(), self.out.display());
         let (id, name) = (job.id, sanitize_line(&job.name));
         format!("job {id} {name}{checkpoint}: {files} files, {bytes}, verified, in {out}")

@@ -7,9 +7,11 @@
 
 mod args;
 mod copy;
+mod loop_job;
 mod report;
 mod submitter;
 
 pub(crate) use args::{SendArgs, TrainingArgs};
+pub(crate) use loop_job::submit_loop;
 pub(crate) use report::{Plans, StepLines, require_success};
 pub(crate) use submitter::Submitter;

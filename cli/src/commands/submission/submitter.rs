@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use fleetune_proto::client::Remarks;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::recipe::{LoopSettings, RecipeFile};
 use fleetune_shared::view::{JobFilter, JobView};
 use fleetune_shared::{Annotation, Device, JobId, JobSpec, Submission, job_ranges};
 use fleetune_train::preflight::{Checked, Preflight};
@@ -56,6 +56,8 @@ pub(crate) struct Submitter {
     warned: BTreeSet<String>,
     /// Whether the coordinator chooses the data type of a run.
     lacks_dtype: bool,
+    /// Whether a script will drive the job, as `task: loop` needs.
+    has_script: bool,
 }
 
 impl Submitter {
@@ -70,7 +72,13 @@ impl Submitter {
             earlier: Vec::new(),
             warned: BTreeSet::new(),
             lacks_dtype: false,
+            has_script: false,
         }
+    }
+
+    /// Creates the only submitter that accepts `task: loop`.
+    pub(super) fn for_script(args: &SendArgs, output: &Output) -> Self {
+        Self { has_script: true, ..Self::new(args, output) }
     }
 
     /// Returns the preflight of this machine, unless the user skips it.
@@ -80,6 +88,9 @@ impl Submitter {
 
     /// Checks a run. Returns `None` if that is skipped, or left to the coordinator.
     pub(crate) fn check(&mut self, run: &ResolvedRecipe) -> Result<Option<Checked>, Failure> {
+        if run.recipe.is_loop() && !self.has_script {
+            return Err(Failure::usage(LoopSettings::NEEDS_SCRIPT));
+        }
         if let Some(warning) = run.files_left_behind().filter(|it| self.warned.insert(it.clone())) {
             self.checker.warn(&warning);
         }
@@ -161,12 +172,7 @@ impl Submitter {
         spec: Option<JobSpec>,
     ) -> Result<Submission, Failure> {
         let from = job.id;
-        if let Some(recipe) = spec.as_ref().and_then(JobSpec::recipe) {
-            let checked = recipe.file().check_resumes(&recipe_of(job)?, Some(&job.model));
-            checked.map_err(|why| {
-                Failure::new("input", format!("checkpoint of job {from} cannot be resumed: {why}"))
-            })?;
-        }
+        spec.iter().try_for_each(|spec| check_resumes(job, spec))?;
         for other in resumptions(client, job).await? {
             let (id, phase) = (other.id, other.phase.as_str());
             self.output.note(&format!("warning: job {id} ({phase}) already continues job {from}"));
@@ -304,6 +310,7 @@ impl Submitter {
         match &mut submission {
             Submission::Jobs(specs) => specs.iter_mut().for_each(|spec| set(&mut spec.user)),
             Submission::Resume { spec, .. } => spec.iter_mut().for_each(|spec| set(&mut spec.user)),
+            Submission::ResumeSaved { spec, .. } => set(&mut spec.user),
             Submission::Sweep(spec) => set(&mut spec.user),
             Submission::Pipeline(spec) => set(&mut spec.user),
         }
@@ -320,6 +327,14 @@ impl Submitter {
         Failure::new("not_found", format!("the model or data of {of} {jobs} was removed"))
             .hint("`fleetune job clone JOB --print` prints a recipe for `fleetune submit`")
     }
+}
+
+/// Refuses a changed key that the checkpoints of `job` depend on.
+pub(super) fn check_resumes(job: &JobView, spec: &JobSpec) -> Result<(), Failure> {
+    let Some(recipe) = spec.recipe() else { return Ok(()) };
+    recipe.file().check_resumes(&recipe_of(job)?, Some(&job.model)).map_err(|why| {
+        Failure::new("input", format!("checkpoint of job {} cannot be resumed: {why}", job.id))
+    })
 }
 
 async fn answers(client: &Client) -> bool {

@@ -109,6 +109,9 @@ fn facts(top: &Top, job: &JobSummary, width: u16) -> Vec<Line<'static>> {
         JobPhase::Running if job.kind == "serve" => {
             lines.push("answers requests, and ends when it is idle".into());
         }
+        JobPhase::Running if job.kind == "train" && job.steps_total.is_none() => {
+            lines.push(format!("step {}, until its script ends", job.steps.unwrap_or(0)).into());
+        }
         JobPhase::Running | JobPhase::Assigned if !matches!(&*job.kind, "eval" | "merge") => {
             let mut line = progress_bar(completed_fraction(job), 12);
             let left = job.expected_end_ms.map_or_else(String::new, |end| {

@@ -37,8 +37,7 @@ pub(super) fn failure_lines(job: &JobSummary, width: u16) -> Vec<Line<'static>> 
 
 /// Returns the completed part of a job.
 pub(super) fn completed_fraction(job: &JobSummary) -> f64 {
-    let total = job.steps_total.unwrap_or(0).max(1);
-    job.steps.unwrap_or(0) as f64 / total as f64
+    job.steps_total.map_or(0.0, |total| job.steps.unwrap_or(0) as f64 / total.max(1) as f64)
 }
 
 pub(super) fn progress_bar(part: f64, width: usize) -> Vec<Span<'static>> {

@@ -295,6 +295,7 @@ fn running_job(top: &Top, job: &JobSummary, scores: Scores) -> [Line<'static>; 1
             _ if job.stopped => "stopping".fg(WARNING).into(),
             JobPhase::Assigned => "starts".fg(ACTIVE).into(),
             _ if is_server => "serves".fg(ACTIVE).into(),
+            _ if job.steps_total.is_none() => "runs".fg(ACTIVE).into(),
             _ => bar.into(),
         },
         if is_server { "–".into() } else { format!("{}/{}", steps.0, steps.1).into() },

@@ -148,7 +148,7 @@ impl Estimate {
 
     /// Completes the recipe and validates it.
     fn recipe_of(&self, mut disk: RecipeOnDisk, sizer: &Sizer) -> Result<Recipe, Failure> {
-        if self.model.is_some() {
+        if self.model.is_some() && !disk.file.is_loop() {
             disk.file.per_device_train_batch_size.get_or_insert(1);
             complete_online(&mut disk.file);
         }

@@ -40,6 +40,9 @@ impl Show {
             let metrics = client.metrics(id).await?;
             let history = JobHistory::new(&metrics, samples_of(&client, &job).await?);
             let mut card = JobCard::of(&job, &history);
+            if job.is_loop() {
+                card.saves = Some(client.loop_job(id).await?.saves);
+            }
             // Coordinators before version 0.3 do not know the request.
             match evaluated(&client, &job).await {
                 Ok(found) => card.evaluates = found,
