@@ -28,6 +28,7 @@ mod tags;
 mod tools;
 mod traits;
 mod turns;
+mod workers;
 
 use std::io;
 use std::ops::Range;

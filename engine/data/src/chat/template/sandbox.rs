@@ -8,16 +8,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-use rayon::{ThreadPool, ThreadPoolBuilder};
+use super::workers::{Worker, Workers};
 
-/// Enough for every template within the limits of [`super::limits`]; a test in [`super::program`] tries the worst.
-const STACK_BYTES: usize = 16 << 20;
-/// Stacks count towards the memory limit of a process, so their number is limited on machines with many cores.
-const THREADS_MAX: usize = 16;
-/// Longest time for one run of a template, as a number of slices. If the process is suspended, only one slice is lost.
-const SLICE: Duration = Duration::from_millis(100);
-const SLICES: u32 = 100;
+/// CPU time for one run of a template. Time in which a busy machine does not run it does not count.
+const CPU_TIME_MAX: Duration = Duration::from_secs(10);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
+const NO_THREAD: &str = "cannot run, because no thread can be started; free some memory";
 const ENDLESS: &str = "does not end; use another template";
 const FAILS: &str = "makes the template engine fail; use another template";
 
@@ -40,27 +37,23 @@ impl Watch {
     }
 }
 
-/// Thread pool for untrusted code.
+/// Runner of one source of untrusted code.
 #[derive(Debug)]
 pub(super) struct Sandbox {
-    threads: ThreadPool,
-    slices: u32,
+    workers: Arc<Workers>,
+    cpu_time_max: Duration,
     watch: Arc<Watch>,
 }
 
 impl Sandbox {
     pub(super) fn new() -> Result<Self, String> {
-        Self::with_time_limit(SLICES)
+        Self::with_time_limit(CPU_TIME_MAX)
     }
 
-    fn with_time_limit(slices: u32) -> Result<Self, String> {
-        let threads = ThreadPoolBuilder::new()
-            .num_threads(rayon::current_num_threads().min(THREADS_MAX))
-            .stack_size(STACK_BYTES)
-            .thread_name(|i| format!("template-{i}"))
-            .build()
-            .map_err(|e| format!("cannot start rendering threads: {e}"))?;
-        Ok(Self { threads, slices, watch: Arc::default() })
+    fn with_time_limit(cpu_time_max: Duration) -> Result<Self, String> {
+        let workers = Workers::shared();
+        workers.take().map_err(|e| format!("cannot start rendering threads: {e}"))?;
+        Ok(Self { workers, cpu_time_max, watch: Arc::default() })
     }
 
     /// Returns the watch with which work must run its untrusted code.
@@ -85,33 +78,40 @@ impl Sandbox {
         let count = works.len();
         let (send, results) = channel();
         let (running, ended) = channel();
+        let Ok(worker) = self.workers.take() else {
+            return repeat_with(|| Err(NO_THREAD)).take(count).collect();
+        };
         if !self.watch.stuck.load(Relaxed) {
-            self.threads.spawn(move || {
+            worker.spawn(move || {
                 for work in works {
                     // The receiver is gone if the time limit was exceeded.
                     let _ = send.send(catch_unwind(AssertUnwindSafe(work)).map_err(|_| FAILS));
                 }
                 drop(running);
             });
-            self.wait(&ended);
+            if !self.wait(&worker, &ended) {
+                self.watch.stuck.store(true, Relaxed);
+                worker.abandon();
+            }
         }
         results.try_iter().chain(repeat_with(|| Err(ENDLESS))).take(count).collect()
     }
 
-    /// Waits until the sender of `ended` is dropped, or until untrusted code has run for the time
-    /// limit without any run of it ending.
-    fn wait(&self, ended: &Receiver<()>) {
-        let Watch { begun, ended: runs_ended, stuck } = &*self.watch;
-        let (mut slices, mut before) = (0, runs_ended.load(Relaxed));
-        while ended.recv_timeout(SLICE) == Err(RecvTimeoutError::Timeout) {
-            let now = runs_ended.load(Relaxed);
-            slices = if now == before && begun.load(Relaxed) > now { slices + 1 } else { 0 };
-            before = now;
-            if slices == self.slices {
-                stuck.store(true, Relaxed);
-                return;
+    /// Waits until the sender of `ended` is dropped. Returns `false` if untrusted code reaches the
+    /// time limit first, without any run of it ending.
+    fn wait(&self, worker: &Worker, ended: &Receiver<()>) -> bool {
+        let (mut clock, mut progress_at, mut runs_before) = (Duration::ZERO, Duration::ZERO, None);
+        while ended.recv_timeout(CHECK_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+            // Without `/proc`, the time of waiting counts.
+            clock = worker.cpu_time().unwrap_or(clock + CHECK_INTERVAL);
+            let runs = self.watch.ended.load(Relaxed);
+            if runs_before != Some(runs) || self.watch.begun.load(Relaxed) == runs {
+                (progress_at, runs_before) = (clock, Some(runs));
+            } else if clock >= progress_at + self.cpu_time_max {
+                return false;
             }
         }
+        true
     }
 }
 
@@ -131,11 +131,21 @@ mod tests {
 
     #[test]
     fn endless_template_times_out_once() {
-        let sandbox = Sandbox::with_time_limit(1).unwrap();
+        let sandbox = Sandbox::with_time_limit(CHECK_INTERVAL).unwrap();
         let (end, wait) = channel::<()>();
         let watch = sandbox.watch();
-        assert_eq!(sandbox.run(move || watch.time(|| wait.recv().is_ok())), Err(ENDLESS));
+        let spin = move || while wait.try_recv() == Err(std::sync::mpsc::TryRecvError::Empty) {};
+        assert_eq!(sandbox.run(move || watch.time(spin)), Err(ENDLESS));
+        assert_eq!(Sandbox::new().unwrap().run(|| 7), Ok(7), "other templates still run");
         assert!(sandbox.run(|| 7).is_err(), "a second one would cost as much again");
         drop(end);
+    }
+
+    #[test]
+    fn time_off_the_cpu_does_not_count() {
+        let sandbox = Sandbox::with_time_limit(CHECK_INTERVAL).unwrap();
+        let watch = sandbox.watch();
+        let pause = || std::thread::sleep(4 * CHECK_INTERVAL);
+        assert_eq!(sandbox.run(move || watch.time(pause)), Ok(()));
     }
 }
