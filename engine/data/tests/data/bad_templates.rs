@@ -141,3 +141,20 @@ fn a_template_sees_the_text_it_expects() {
     assert_eq!(text, "11 <|im_end|> {\"role\": \"user\", \"content\": \" <|im_end|>\"}<|im_end|>");
     assert_eq!(ids.iter().filter(|id| **id == 2).count(), 1);
 }
+
+/// Falcon's template joins paragraphs. Only a text that is missing refuses a prompt.
+#[test]
+fn a_prompt_may_have_an_earlier_answer_with_other_white_space_or_escapes() {
+    let turns = [(Role::User, "Q"), (Role::Assistant, "One.\n\nTwo."), (Role::User, "R")];
+    let chat =
+        Conversation::new(turns.map(|(role, text)| Message::new(role, text)).into()).unwrap();
+    let prompt = |expression: &str| {
+        let source = ["{% for m in messages %}{{ ", expression, " }}|{% endfor %}"].concat();
+        let bench = Bench::with_template(&source);
+        ChatTemplate::of(&bench.tokenizer).unwrap().unwrap().prompt_text(&chat)
+    };
+    assert_eq!(prompt(r"m.content.replace('\n\n', '\n')").unwrap(), "Q|One.\nTwo.|R|");
+    assert_eq!(prompt("m.content | tojson").unwrap(), r#""Q"|"One.\n\nTwo."|"R"|"#);
+    let error = prompt("m.content.replace('Two', '')").unwrap_err().to_string();
+    assert!(error.contains("drops what the assistant says in message 2"), "{error}");
+}

@@ -6,25 +6,38 @@ use super::markup::{Markup, ReasoningMarks};
 use super::python;
 use crate::chat::conversation::{Conversation, Message, Role};
 
+/// Form in which a template must keep the text of an answer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fidelity {
+    /// Unchanged, because the model learns to write it.
+    Exact,
+    /// Also JSON-escaped or with other white space, as the text of other roles.
+    Loose,
+}
+
 /// Checks that `written` has the text and the calls of each of the assistant's `turns`, in order.
 pub(super) fn check_answers(
     conversation: &Conversation,
     escaped: &EscapedConversation,
     turns: &[usize],
     written: &str,
+    fidelity: Fidelity,
 ) -> Result<(), String> {
     let mut rest = written;
     for i in turns {
         let content = escaped.contents[*i].as_str();
         let called = escaped.calls[*i].iter().all(|part| occurs(rest, part));
-        let Some(at) = rest.find(content).filter(|_| called) else {
+        let end = rest.find(content).map(|at| at + content.len());
+        let end =
+            end.or_else(|| (fidelity == Fidelity::Loose && occurs(rest, content)).then_some(0));
+        let Some(end) = end.filter(|_| called) else {
             return Err(format!(
                 "drops what the assistant {} in message {}; use a template that renders it, or leave it out",
                 if called { "says" } else { "calls" },
                 conversation.number(*i)
             ));
         };
-        rest = &rest[at + content.len()..];
+        rest = &rest[end..];
     }
     Ok(())
 }

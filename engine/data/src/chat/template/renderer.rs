@@ -10,6 +10,7 @@ use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
+use super::dropped::Fidelity;
 use super::escaped::EscapedConversation;
 use super::markup::ReasoningMarks;
 use super::program::{Program, spell};
@@ -134,7 +135,7 @@ impl Renderer {
                 last.clear();
             }
             let turns: Vec<usize> = conversation.assistant_turns().collect();
-            dropped::check_answers(conversation, &escaped, &turns, &guarded.text)
+            dropped::check_answers(conversation, &escaped, &turns, &guarded.text, Fidelity::Loose)
                 .map_err(|why| self.program.refuse(why))?;
         }
         dropped::check_rest(conversation, &escaped, self.traits.markup, &guarded.text)
@@ -156,7 +157,8 @@ impl Renderer {
         let (text, _) = self.render(&escaped, escaped.len(), false)?;
         let refuse = |why| self.program.refuse(why);
         let turns: Vec<usize> = conversation.assistant_turns().collect();
-        dropped::check_answers(conversation, &escaped, &turns, &text).map_err(refuse)?;
+        dropped::check_answers(conversation, &escaped, &turns, &text, Fidelity::Exact)
+            .map_err(refuse)?;
         dropped::check_rest(conversation, &escaped, self.traits.markup, &text).map_err(refuse)?;
         let unread = dropped::unread(conversation, &escaped, &self.source, &text);
         let guarded = Guarded { text, pairs: escaped.pairs };
@@ -201,7 +203,8 @@ impl Renderer {
         let found = Vec::from_iter(wanted.into_iter().filter(|i| lost.iter().all(|it| it.0 != *i)));
         let lost = lost.into_iter().map(|(i, _)| conversation.number(i)).collect();
         let written: String = spans.iter().map(|span| &text[span.clone()]).collect();
-        dropped::check_answers(conversation, &escaped, &found, &written).map_err(refuse)?;
+        dropped::check_answers(conversation, &escaped, &found, &written, Fidelity::Exact)
+            .map_err(refuse)?;
         let unread = dropped::unread(conversation, &escaped, &self.source, &text);
         let guarded = Guarded { text, pairs: escaped.pairs };
         Ok(Rendered { guarded, spans: Some(spans), lost, unread, spelled: escaped.spelled })
