@@ -60,7 +60,7 @@ def check_scores(whole: Path) -> None:
     tokenizer = AutoTokenizer.from_pretrained(base)
     model = PeftModel.from_pretrained(AutoModelForSequenceClassification.from_pretrained(base, num_labels=1, dtype=torch.float32), judge)
     text, messages = "A ship at sea. " * 20, [{"role": "user", "content": "Hello"}, {"role": "assistant", "content": "Good day."}]
-    inputs = [tokenizer(text, return_tensors="pt"), tokenizer.apply_chat_template(messages, return_tensors="pt", return_dict=True)]
+    inputs = [tokenizer(text + tokenizer.eos_token, return_tensors="pt"), tokenizer.apply_chat_template(messages, return_tensors="pt", return_dict=True)]
     expected = [model(input_ids=one["input_ids"]).logits.item() for one in inputs]
     model.merge_and_unload().save_pretrained(whole)
     tokenizer.save_pretrained(whole)

@@ -8,7 +8,7 @@ use fleetune_model::decode::{Request, ResidentAdapter, Sampling};
 use fleetune_spec::DecodeLimits;
 use serde_json::{Map, Value};
 
-use crate::admission::{Admission, Lease};
+use crate::admission::Lease;
 use crate::chat_prompt::chat_prompt;
 use crate::error::ApiError;
 use crate::request::{ApiRequest, Completion, Input, Prompt};
@@ -23,7 +23,6 @@ pub(crate) struct Target<'a> {
     pub(crate) cache_salt: u64,
     /// Memory of the request, whose caller also pays for its grammar.
     pub(crate) memory: &'a Lease,
-    pub(crate) admission: &'a Admission,
 }
 
 /// Prompt as tokens.
@@ -49,8 +48,6 @@ pub(crate) struct Plan {
     pub(crate) several_calls: bool,
     /// Whether the answer consists of calls, so that any other text is a call that was cut off.
     pub(crate) must_call: bool,
-    /// Whether calls follow their schemas also in free text.
-    is_strict: bool,
     /// Names of the functions that stand for custom tools.
     pub(crate) custom: Vec<String>,
     /// Whether the answer continues a text, so that a space at its start is part of it.
@@ -63,10 +60,14 @@ pub(crate) fn plan(
     mut request: ApiRequest,
     target: &Target<'_>,
 ) -> Result<(Plan, Vec<Request>), ApiError> {
-    let codec = target.codec;
+    let (codec, has_grammar) = (target.codec, request.has_grammar());
     let (prompts, start, chat) = match &mut request.input {
         Input::Completion(completion) => {
-            (completion_prompts(completion, codec)?, ReplyStart::Text, None)
+            let mut prompts = completion_prompts(completion, codec)?;
+            if request.format.scoring.is_some() && completion.add_special_tokens {
+                prompts.iter_mut().try_for_each(|prompt| prompt.end_plain_text(target))?;
+            }
+            (prompts, ReplyStart::Text, None)
         }
         Input::Chat(chat) => {
             let (ids, start) = chat_prompt(
@@ -89,7 +90,6 @@ pub(crate) fn plan(
         functions: functions.cloned().collect(),
         several_calls: chat.is_some_and(|chat| chat.tools.several_calls),
         must_call: chat.is_some_and(|chat| chat.tools.must_call),
-        is_strict: chat.is_some_and(|it| it.tools.is_strict && !it.tools.functions.is_empty()),
         custom: chat.map(|chat| chat.tools.custom.clone()).unwrap_or_default(),
         continues: chat.is_none_or(|chat| chat.end == PromptEnd::InLastMessage),
     };
@@ -99,7 +99,8 @@ pub(crate) fn plan(
         check_length(prompt.ids.len(), request.max_tokens, target.limits, field)?;
     }
     check_biases(&request.sampling, target)?;
-    let grammar = grammar(target, request.schema.as_ref(), format.schema_field(), &plan)?;
+    let compile = || grammar(codec, request.schema.as_ref(), format.schema_field(), &plan);
+    let grammar = has_grammar.then(compile).transpose()?;
     let mut grammars = Metered::all(grammar, plan.prompts.len() * request.n, target.memory)?;
     let mut sequences = Vec::with_capacity(plan.prompts.len() * request.n);
     for prompt in &plan.prompts {
@@ -142,6 +143,19 @@ impl Tokenised {
         let prefix = tokenizer.prefix_ids();
         let prefix = if adds_bos && !ids.starts_with(prefix) { prefix } else { &[] };
         Ok(Self { ids: [prefix, &ids].concat(), text: Some(text), added: prefix.len() })
+    }
+
+    /// Appends EOS, at which a reward model was trained to score. Token ids, and a text that the
+    /// client has rendered with special tokens, stay as they are.
+    fn end_plain_text(&mut self, target: &Target<'_>) -> Result<(), ApiError> {
+        let (tokenizer, written) = (target.codec.text.tokenizer(), &self.ids[self.added..]);
+        let is_rendered = written.iter().any(|id| tokenizer.is_special(*id));
+        if self.text.is_some() && !written.is_empty() && !is_rendered {
+            let why = "the model has no EOS token to end a text; set `add_special_tokens` to false";
+            let end = tokenizer.eos_id(target.model.spec());
+            self.ids.push(end.map_err(|_| ApiError::invalid("input", why))?);
+        }
+        Ok(())
     }
 
     fn keep_last(&mut self, tokens: usize) {
@@ -194,17 +208,13 @@ fn check_biases(sampling: &Sampling, target: &Target<'_>) -> Result<(), ApiError
 /// Returns the grammar of a request. With a schema and optional tools, an answer either follows the
 /// schema or calls a tool.
 fn grammar(
-    Target { codec, admission, .. }: &Target<'_>,
+    codec: &Codec,
     schema: Option<&Map<String, Value>>,
     schema_field: &'static str,
     plan: &Plan,
-) -> Result<Option<Grammar>, ApiError> {
+) -> Result<Grammar, ApiError> {
     let Plan { must_call, several_calls, markup, start, .. } = *plan;
-    if !must_call && !plan.is_strict && schema.is_none() {
-        return Ok(None);
-    }
     let (schema, template) = (schema.filter(|_| !must_call), codec.text.template());
-    admission.check_schemas(plan.functions.iter().map(|it| &it.parameters).chain(schema))?;
     let allowed = Allowed {
         schema,
         functions: &plan.functions,
@@ -218,7 +228,7 @@ fn grammar(
     let field = if schema.is_some() { schema_field } else { "tools" };
     let grammar = Grammar::compile(codec.grammars()?, allowed);
     let refuse = |why| ApiError::invalid(field, format!("a JSON Schema cannot be enforced: {why}"));
-    grammar.map(Some).map_err(refuse)
+    grammar.map_err(refuse)
 }
 
 /// Combines the caller's salt with the client's, so that no client can select that of another caller.

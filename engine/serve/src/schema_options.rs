@@ -1,10 +1,23 @@
-//! Options that a JSON Schema carries to the compiler of grammars.
+//! Options and references that a JSON Schema carries to the compiler of grammars.
 
 use fleetune_spec::recipe::response_schema;
 use serde_json::{Map, Value};
 
 /// Keyword with the options of llguidance.
 pub(crate) const OPTIONS: &str = "x-guidance";
+pub(crate) const DEFINITIONS: [&str; 2] = ["$defs", "definitions"];
+
+/// Returns whether a schema has, at any depth, a `$ref` whose target `matches`.
+pub(crate) fn has_reference(schema: &Value, matches: &dyn Fn(&str) -> bool) -> bool {
+    let within = |inner| has_reference(inner, matches);
+    match schema {
+        Value::Object(keys) => {
+            schema["$ref"].as_str().is_some_and(matches) || keys.values().any(within)
+        }
+        Value::Array(items) => items.iter().any(within),
+        _ => false,
+    }
+}
 
 /// Returns the schema of a `response_format`, with its strictness; `None` for free text. An error
 /// describes the expected value.

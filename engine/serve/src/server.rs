@@ -19,14 +19,14 @@ use parking_lot::Mutex;
 
 use crate::adapters::{AdapterCache, AdapterFiles, Loader, Resident, if_present};
 use crate::admission::cost::{self, BodySize};
-use crate::admission::{Admission, Budget, Ticket, take_more};
+use crate::admission::{Admission, Budget, Effort, Lanes, Ticket, take_more};
 use crate::answer::{Answer, Frame, ask_tokenizer, respond, respond_with, unix_seconds};
 use crate::decoding::{Decoding, Submission};
 use crate::error::{ApiError, quoted};
 use crate::faults::Faults;
 use crate::metrics::{AdapterLabel, Metrics};
 use crate::prompt::{Plan, Target, plan};
-use crate::request::{ApiRequest, BODY_BYTES_MAX, Input, Route, TokenQuery, default_sampling};
+use crate::request::{ApiRequest, BODY_BYTES_MAX, Route, TokenQuery, default_sampling};
 use crate::text::Codec;
 use crate::work_thread::{STACK_BYTES, WorkThread};
 
@@ -87,8 +87,7 @@ pub(crate) struct Admitted {
     owner: Owner,
     arrived: Instant,
     ticket: Ticket,
-    /// See [`Admission::prepare`].
-    planning: (usize, bool),
+    planning: Effort,
 }
 
 impl Admitted {
@@ -125,22 +124,26 @@ impl Server {
             STACK_BYTES,
             Loader::new(model.clone(), path, codec.clone()),
         )?;
+        // The budget is what the stacks of these threads leave.
+        let lanes = Lanes::start()?;
         let budget = Budget::of_process(adapter_bytes, is_cpu)?;
         if budget.adapters < adapter_bytes {
             tracing::warn!("the limit of memory leaves {} for adapters", ByteSize(budget.adapters));
         }
+        let tokenizers = budget.tokenizers(codec.text.tokenizer().vocab_size());
+        let adapters = AdapterCache::new(loader, budget.adapters, tokenizers, metrics.clone());
         Ok(Self(Arc::new(Parts {
             name,
             started_unix_seconds: unix_seconds(),
             decoding: Decoding::start(model.clone(), decoder, metrics.clone(), faults)?,
-            adapters: Arc::new(AdapterCache::new(loader, budget.adapters, metrics.clone())),
+            adapters: Arc::new(adapters),
             reward_model,
             model,
             limits,
             codec,
             sampling,
             metrics,
-            admission: Admission::new(budget, limits.sequences, queue)?,
+            admission: Admission::new(budget, lanes, limits.sequences, queue),
             hasher: RandomState::new(),
             ignored: Mutex::default(),
         })))
@@ -289,10 +292,10 @@ impl Server {
             )?;
             let contexts =
                 [parts.limits.context_tokens, parts.model.spec().max_position_embeddings];
-            let has_tools =
-                matches!(&request.input, Input::Chat(chat) if !chat.tools.functions.is_empty());
-            let planning =
-                (size.planning(&request, contexts), has_tools || request.schema.is_some());
+            let planning = Effort {
+                text_bytes: size.planning(&request, contexts),
+                grammar_bytes: cost::grammar(&request),
+            };
             Ok(Admitted {
                 endpoint,
                 body,
@@ -304,7 +307,7 @@ impl Server {
                 planning,
             })
         };
-        self.admission().prepare(caller, (size.parsing(), false), check).await
+        self.admission().prepare(caller, Effort::of_text(size.parsing()), check).await
     }
 
     /// Loads the adapter, submits the choices and returns the response.
@@ -366,13 +369,12 @@ impl Parts {
             adapter: adapter.as_ref().map(|resident| &resident.adapter),
             cache_salt: owner.caller,
             memory: &ticket.memory,
-            admission: &self.admission,
         };
         check_head(&target, &model, format.scoring.is_some())?;
         let (plan, mut requests) = plan(request, &target)?;
         for request in &mut requests {
-            let room = self.limits.context_tokens - request.prompt.len();
-            request.max_new_tokens = request.max_new_tokens.min(room);
+            let tokens_left = self.limits.context_tokens - request.prompt.len();
+            request.max_new_tokens = request.max_new_tokens.min(tokens_left);
             if let Some(whole) = &self.reward_model {
                 request.prompt.truncate(whole.scored(&request.prompt).len());
             }

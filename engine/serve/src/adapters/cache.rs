@@ -1,6 +1,6 @@
-//! Resident adapters, within a limit of bytes.
+//! Resident adapters, within a limit of bytes and of tokenizers.
 //!
-//! An adapter owns its room and returns it when its last user drops it. Evicting only takes it off
+//! An adapter owns its reservation and returns it when its last user drops it. Evicting only takes it off
 //! the list, so answers under way keep it. If all adapters are in use, a load waits for the ones it
 //! evicted; new requests for these queue behind it, so that popular adapters cannot starve a rare one.
 
@@ -22,7 +22,7 @@ use crate::metrics::Metrics;
 use crate::text::Codec;
 use crate::work_thread::WorkThread;
 
-/// Unit of room, because a semaphore hands out at most `u32::MAX` at once.
+/// Unit of capacity, because a semaphore hands out at most `u32::MAX` at once.
 const UNIT_BYTES: u64 = 1 << 10;
 /// Loads of one adapter within [`THRASHING_TIME`] that show a cache smaller than the working set.
 const THRASHING_LOADS: usize = 3;
@@ -34,8 +34,8 @@ pub(crate) struct Resident {
     pub(crate) codec: Arc<Codec>,
     folder: PathBuf,
     metrics: Arc<Metrics>,
-    /// The last field, so that the memory is free before the room is.
-    room: OwnedSemaphorePermit,
+    /// The last field, so that the memory is free before the reservation is.
+    reservation: OwnedSemaphorePermit,
 }
 
 impl Drop for Resident {
@@ -51,9 +51,11 @@ pub(crate) struct AdapterCache {
     loader: WorkThread<Loader>,
     metrics: Arc<Metrics>,
     units: u32,
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
+    /// One permit for each codec with tables of its own.
+    tokenizers: Arc<Semaphore>,
     /// Held during a load. Loads take turns in the order of their requests, so that they take one
-    /// core from the passes at most, and only one adapter is in memory without room.
+    /// core from the passes at most, and only one adapter is in memory without a reservation.
     turn: tokio::sync::Mutex<RecentLoads>,
     state: Mutex<State>,
 }
@@ -64,14 +66,33 @@ struct State {
     loading: HashMap<String, watch::Sender<Option<Loaded>>>,
 }
 
+impl State {
+    /// Removes and returns the adapters of the least recently used tokenizer.
+    fn evict_oldest_tokenizer(&mut self) -> Vec<Arc<Resident>> {
+        let mut last_uses = HashMap::new();
+        for (adapter, used) in self.resident.uses().filter(|(it, _)| it.codec.has_own_tables) {
+            let last = last_uses.entry(Arc::as_ptr(&adapter.codec)).or_insert(used);
+            *last = used.max(*last);
+        }
+        let oldest = last_uses.into_iter().min_by_key(|(_, used)| *used).map(|(codec, _)| codec);
+        self.resident.remove_where(|adapter| Some(Arc::as_ptr(&adapter.codec)) == oldest)
+    }
+}
+
 impl AdapterCache {
-    pub(crate) fn new(loader: WorkThread<Loader>, bytes: u64, metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(
+        loader: WorkThread<Loader>,
+        bytes: u64,
+        tokenizers: usize,
+        metrics: Arc<Metrics>,
+    ) -> Self {
         let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX);
         Self {
             loader,
             metrics,
             units,
-            room: Arc::new(Semaphore::new(units as usize)),
+            capacity: Arc::new(Semaphore::new(units as usize)),
+            tokenizers: Arc::new(Semaphore::new(tokenizers)),
             turn: tokio::sync::Mutex::default(),
             state: Mutex::new(State { resident: Lru::new(), loading: HashMap::new() }),
         }
@@ -129,7 +150,7 @@ impl AdapterCache {
         }
         let mut state = self.state.lock();
         if let Ok(resident) = &loaded {
-            let units = resident.room.num_permits() as u64;
+            let units = resident.reservation.num_permits() as u64;
             state.resident.insert(files.key.clone(), resident.clone(), units);
         }
         if let Some(requests) = state.loading.remove(&files.key) {
@@ -138,27 +159,32 @@ impl AdapterCache {
     }
 
     async fn load(&self, files: &AdapterFiles) -> Loaded {
+        // An evicted adapter may have the codec that the new one needs.
+        let codecs =
+            Vec::from_iter(self.state.lock().resident.uses().map(|(it, _)| it.codec.clone()));
         // An earlier content of the folder is never asked for again.
         self.unload(&files.folder);
         let (folder, begun) = (files.folder.clone(), Instant::now());
         let (adapter, bytes) = self.loader.run(move |loader| loader.read(&folder)).await?;
         let reading = begun.elapsed();
-        let room = self.make_room(bytes).await?;
+        let reservation = self.reserve(bytes).await?;
         let (folder, begun) = (files.folder.clone(), Instant::now());
         let (adapter, codec) =
             self.loader.run(move |loader| loader.place(adapter, &folder)).await?;
         let (metrics, time) = (self.metrics.clone(), reading + begun.elapsed());
+        drop(codecs);
+        self.count_tokenizer(&codec).await?;
         tracing::debug!("loaded {}, {}, in {time:.1?}", files.folder.display(), ByteSize(bytes));
         metrics.adapter_loads.inc();
         metrics.adapter_load_seconds.observe(time.as_secs_f64());
         metrics.adapter_bytes.inc_by(adapter.bytes().cast_signed());
         metrics.adapters_resident.inc();
         let (adapter, folder) = (Arc::new(adapter), files.folder.clone());
-        Ok(Arc::new(Resident { adapter, codec, folder, metrics, room }))
+        Ok(Arc::new(Resident { adapter, codec, folder, metrics, reservation }))
     }
 
     /// Evicts adapters until `bytes` fit, and waits until their last answers have ended.
-    async fn make_room(&self, bytes: u64) -> Result<OwnedSemaphorePermit, ApiError> {
+    async fn reserve(&self, bytes: u64) -> Result<OwnedSemaphorePermit, ApiError> {
         let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).ok().filter(|it| *it <= self.units);
         let units = units.ok_or_else(|| {
             ApiError::invalid_adapter(format!(
@@ -171,7 +197,22 @@ impl AdapterCache {
         let evicted = self.state.lock().resident.shrink_to(u64::from(self.units - units), is_busy);
         self.metrics.adapter_evictions.inc_by(evicted.len() as u64);
         drop(evicted);
-        self.room.clone().acquire_many_owned(units).await.map_err(ApiError::internal)
+        self.capacity.clone().acquire_many_owned(units).await.map_err(ApiError::internal)
+    }
+
+    /// Gives a new tokenizer its permit. If none is free, evicts the adapters of the least recently
+    /// used tokenizer, and waits until their last answers have ended.
+    async fn count_tokenizer(&self, codec: &Codec) -> Result<(), ApiError> {
+        if !codec.has_own_tables || codec.permit.get().is_some() {
+            return Ok(());
+        }
+        if self.tokenizers.available_permits() == 0 {
+            let evicted = self.state.lock().evict_oldest_tokenizer();
+            self.metrics.adapter_evictions.inc_by(evicted.len() as u64);
+        }
+        let permit = self.tokenizers.clone().acquire_owned().await.map_err(ApiError::internal)?;
+        codec.permit.get_or_init(|| permit);
+        Ok(())
     }
 
     fn bytes(&self) -> ByteSize {

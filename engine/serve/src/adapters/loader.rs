@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use fleetune_data::FORMAT_FILES;
 use fleetune_model::adapter::{self, Adapter};
@@ -17,16 +17,14 @@ use super::files::if_present;
 use crate::error::ApiError;
 use crate::text::Codec;
 
-/// Number of codecs from which on those that no adapter uses are dropped.
-const CODECS_KEPT: usize = 8;
-
 pub(crate) struct Loader {
     model: Arc<Model>,
     model_path: PathBuf,
     /// Computed for the first adapter that knows its base.
     fingerprint: Option<ModelFingerprint>,
     base_codec: Arc<Codec>,
-    codecs: HashMap<CodecKey, Arc<Codec>>,
+    /// Codecs that adapters use.
+    codecs: HashMap<CodecKey, Weak<Codec>>,
 }
 
 /// Rows of an adapter's embedding, and the hashes of its [`FORMAT_FILES`].
@@ -74,16 +72,15 @@ impl Loader {
         let hashes = FORMAT_FILES.iter().map(|name| hash_of(&folder.join(name)));
         let key = (vocab_size, hashes.collect::<Result<_, _>>()?);
         let codecs = &mut self.codecs;
-        if let Some(codec) = codecs.get(&key) {
-            return Ok(codec.clone());
+        if let Some(codec) = codecs.get(&key).and_then(Weak::upgrade) {
+            return Ok(codec);
         }
         let of_base = || Ok(self.base_codec.text.tokenizer().clone());
         let text = TextCodec::of_folder(of_base, self.model.spec(), folder, vocab_size)?;
-        let codec = text.map_or_else(|| self.base_codec.clone(), |text| Arc::new(Codec::new(text)));
-        if codecs.len() >= CODECS_KEPT {
-            codecs.retain(|_, codec| Arc::strong_count(codec) > 1);
-        }
-        codecs.insert(key, codec.clone());
+        let Some(text) = text else { return Ok(self.base_codec.clone()) };
+        let codec = Arc::new(Codec::of_adapter(text, &self.base_codec));
+        codecs.retain(|_, codec| codec.strong_count() > 0);
+        codecs.insert(key, Arc::downgrade(&codec));
         Ok(codec)
     }
 }

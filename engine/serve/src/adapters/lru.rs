@@ -33,6 +33,11 @@ impl<V> Lru<V> {
         self.entries.insert(key, Entry { value, size, last_use: self.uses });
     }
 
+    /// Iterates over the values, each with a number that grows with the time of its last use.
+    pub(super) fn uses(&self) -> impl Iterator<Item = (&V, u64)> {
+        self.entries.values().map(|entry| (&entry.value, entry.last_use))
+    }
+
     pub(super) fn remove_where(&mut self, is_unwanted: impl Fn(&V) -> bool) -> Vec<V> {
         self.entries.extract_if(|_, it| is_unwanted(&it.value)).map(|(_, it)| it.value).collect()
     }

@@ -8,8 +8,14 @@ use fleetune_model::EngineError;
 const REQUEST_BYTES_MAX: u64 = 8 << 30;
 /// Memory that requests get even if the cache of adapters must shrink for it.
 const REQUEST_BYTES_MIN: u64 = 768 << 20;
+/// Estimated memory of one token in a tokenizer and in the trie for grammars.
+const TOKEN_BYTES: usize = 512;
+/// Limits of the number of resident tokenizers beside the base's.
+const TOKENIZERS_MIN: usize = 2;
+const TOKENIZERS_MAX: usize = 16;
 
-/// Sizes in bytes. A sixth of the memory for requests is left for passes, threads and gaps.
+/// Sizes in bytes. A sixth of the memory for requests is left for adapters' tokenizers, passes and
+/// fragmentation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Budget {
     pub(crate) adapters: u64,
@@ -35,10 +41,15 @@ impl Budget {
         Ok(Self::of(limit.saturating_sub(used), adapters, is_cpu))
     }
 
-    fn of(room: u64, adapters: u64, is_cpu: bool) -> Self {
+    /// Returns how many tokenizers of adapters may be resident: an eighth of the memory for requests.
+    pub(crate) fn tokenizers(self, vocab_size: usize) -> usize {
+        (self.held / 4 / (TOKEN_BYTES * vocab_size.max(1))).clamp(TOKENIZERS_MIN, TOKENIZERS_MAX)
+    }
+
+    fn of(available: u64, adapters: u64, is_cpu: bool) -> Self {
         // The adapters of a GPU pass through the host one at a time.
-        let on_host = adapters.min(room - REQUEST_BYTES_MIN.min(room / 4 * 3));
-        let free = (room - on_host).min(REQUEST_BYTES_MAX) as usize;
+        let on_host = adapters.min(available - REQUEST_BYTES_MIN.min(available / 4 * 3));
+        let free = (available - on_host).min(REQUEST_BYTES_MAX) as usize;
         Self {
             adapters: if is_cpu { on_host } else { adapters },
             held: free / 2,
@@ -53,11 +64,11 @@ mod tests {
 
     #[test]
     fn adapters_shrink_only_where_requests_would_have_too_little() {
-        let mib = |room, is_cpu| {
-            let budget = Budget::of(room, 2 << 30, is_cpu);
+        let mib = |available, is_cpu| {
+            let budget = Budget::of(available, 2 << 30, is_cpu);
             (budget.adapters >> 20, budget.held >> 20)
         };
-        let on_cpu = [0, 1 << 30, 3 << 30, u64::MAX].map(|room| mib(room, true));
+        let on_cpu = [0, 1 << 30, 3 << 30, u64::MAX].map(|available| mib(available, true));
         assert_eq!(on_cpu, [(0, 0), (256, 384), (2048, 512), (2048, 4096)]);
         assert_eq!(mib(1 << 30, false), (2048, 384));
     }

@@ -3,6 +3,7 @@
 use fleetune_model::decode::Request;
 use serde_json::Value;
 
+use super::schema_cost;
 use crate::request::{ApiRequest, Input};
 use crate::tokens::Tokens;
 
@@ -86,6 +87,16 @@ impl BodySize {
         let repeated = request.format.repeated.as_ref().map_or(0, |text| 4 * text.len());
         REQUEST_BYTES + repeated + 2 * if is_plain(request) { self.bytes } else { self.tree }
     }
+}
+
+/// Returns the peak while the grammar of a request is compiled; 0 if it has none.
+pub(crate) fn grammar(request: &ApiRequest) -> usize {
+    if !request.has_grammar() {
+        return 0;
+    }
+    let functions = request.tools().into_iter().flat_map(|tools| &tools.functions);
+    let calls = functions.map(|function| schema_cost::compiling_call(&function.parameters));
+    calls.chain(request.schema.iter().map(schema_cost::compiling)).fold(0, usize::saturating_add)
 }
 
 fn is_plain(request: &ApiRequest) -> bool {

@@ -10,27 +10,23 @@
 
 mod budget;
 pub(crate) mod cost;
+mod lanes;
 mod schema_cost;
 mod shares;
 
 use std::sync::Arc;
 
 use axum::http::StatusCode;
-use fleetune_model::EngineError;
 use fleetune_model::decode::{Owner, Request};
 use fleetune_spec::ByteSize;
-use serde_json::{Map, Value};
-use tokio::sync::Mutex;
 
 pub(crate) use budget::Budget;
+pub(crate) use lanes::{Effort, Lanes};
 pub(crate) use shares::Lease;
 
 use self::shares::{ARRIVING, Shares};
 use crate::error::ApiError;
-use crate::work_thread::{STACK_BYTES, WorkThread};
 
-/// Memory up to which work takes the lane that large requests do not hold up.
-const LIGHT_BYTES_MAX: usize = 32 << 20;
 const ASK_FOR_LESS: &str = "lower `n`, `max_tokens`, the number of prompts or of log-probabilities";
 
 pub(crate) struct Admission {
@@ -40,8 +36,7 @@ pub(crate) struct Admission {
     workspace: usize,
     /// Answers that the decoder runs at a time.
     sequences: usize,
-    light: Lane,
-    heavy: Lane,
+    lanes: Lanes,
 }
 
 /// What an admitted request holds.
@@ -50,26 +45,15 @@ pub(crate) struct Ticket {
     pub(crate) memory: Lease,
 }
 
-struct Lane {
-    thread: WorkThread<()>,
-    /// Locks by the hash of a caller. Each has one work at the thread, so callers take turns.
-    turns: [Arc<Mutex<()>>; 32],
-}
-
 impl Admission {
-    pub(crate) fn new(budget: Budget, sequences: usize, queue: usize) -> Result<Self, EngineError> {
-        let lane = |name, stack| {
-            WorkThread::start(name, stack, ())
-                .map(|thread| Lane { thread, turns: Default::default() })
-        };
-        Ok(Self {
+    pub(crate) fn new(budget: Budget, lanes: Lanes, sequences: usize, queue: usize) -> Self {
+        Self {
             places: Shares::new("queue", sequences.saturating_add(queue).min(u32::MAX as usize)),
             memory: Shares::new("memory", budget.held / 16 * 9),
             workspace: budget.workspace,
             sequences,
-            light: lane("requests", STACK_BYTES)?,
-            heavy: lane("large requests", schema_cost::STACK_BYTES)?,
-        })
+            lanes,
+        }
     }
 
     /// Takes memory for a request whose client is not known yet.
@@ -116,46 +100,36 @@ impl Admission {
         let least = choices.iter().map(certain).max().unwrap_or(0);
         let most = choices.iter().map(|it| it.max_new_tokens).max().unwrap_or(0);
         // A quarter is left for the body and the grammar.
-        let (mut tokens, room) = (most, self.memory.alone / 4 * 3);
-        while tokens > least && bytes(tokens) > room {
+        let (mut tokens, bytes_max) = (most, self.memory.alone / 4 * 3);
+        while tokens > least && bytes(tokens) > bytes_max {
             tokens = least.max(tokens * 3 / 4);
         }
-        fits("the answer", bytes(tokens), room, ASK_FOR_LESS)?;
+        fits("the answer", bytes(tokens), bytes_max, ASK_FOR_LESS)?;
         let lease = self.memory.take(owner, bytes(tokens))?;
         choices.iter_mut().for_each(|it| it.max_new_tokens = it.max_new_tokens.min(tokens));
         Ok((lease, (tokens < most).then_some(tokens)))
     }
 
-    /// Refuses schemas that would not compile within a lane.
-    pub(crate) fn check_schemas<'a>(
-        &self,
-        schemas: impl Iterator<Item = &'a Map<String, Value>>,
-    ) -> Result<(), ApiError> {
-        if schemas.map(schema_cost::compiling).fold(0, usize::saturating_add) <= self.workspace {
-            return Ok(());
-        }
-        Err(too_large(
-            "the JSON Schema is too large for the server's memory; give it fewer levels, \
-             properties or alternatives, or shorter patterns",
-        ))
-    }
-
-    /// Runs work that takes `bytes` while it runs, and an unknown amount more if it `compiles` a
-    /// grammar. Once begun, it goes on if the client hangs up.
+    /// Runs one step of a request, if its memory allows. Once begun, it goes on if the client hangs up.
     pub(crate) async fn prepare<T: Send + 'static>(
         &self,
         caller: u64,
-        (bytes, compiles): (usize, bool),
+        effort: Effort,
         work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
-        fits("reading the request", bytes, self.workspace, "send less text, or fewer values")?;
-        let lane = if compiles || bytes > LIGHT_BYTES_MAX { &self.heavy } else { &self.light };
-        let turn = lane.turns[caller as usize % lane.turns.len()].clone().lock_owned().await;
-        let work = move |(): &mut ()| {
-            let _turn = turn;
-            work()
-        };
-        lane.thread.run(work).await
+        fits(
+            "reading the request",
+            effort.text_bytes,
+            self.workspace,
+            "send less text, or fewer values",
+        )?;
+        if effort.grammar_bytes > self.workspace {
+            return Err(too_large(
+                "the JSON Schema is too large for the server's memory; give it fewer levels, \
+                 properties or alternatives, or shorter patterns",
+            ));
+        }
+        self.lanes.run(caller, effort, work).await
     }
 }
 

@@ -9,6 +9,8 @@ use std::collections::hash_map::Entry;
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value};
 
+use crate::schema_options::{DEFINITIONS, has_reference};
+
 const NODE_BYTES: f64 = 512.0;
 /// Memory of a letter in a name or a constant.
 const LETTER_BYTES: f64 = 4.0;
@@ -19,6 +21,11 @@ const PATTERN_BYTES: [usize; 2] = [256, 32 << 10];
 pub(super) const STACK_BYTES: usize = 32 << 20;
 const DEPTH_MAX: usize = 512;
 const PROPERTIES_MAX: usize = 10_000;
+/// Charge for each pair of alternatives under `oneOf`. It stands for the time in which llguidance
+/// compares them.
+const PAIR_BYTES: f64 = 64.0;
+/// Most places at which a grammar has the arguments of a call: with tags, without, and repeated.
+const CALL_COPIES: usize = 3;
 /// Limit of the time and memory of the estimate itself.
 const COPIED_MAX: usize = 1 << 20;
 /// Name for the children that apply to any property or item.
@@ -58,6 +65,12 @@ impl Size<'_> {
         self
     }
 
+    /// Adds the comparison of each alternative with the other `branches` of a `oneOf`.
+    fn exclusive(mut self, branches: usize) -> Self {
+        self.bytes += PAIR_BYTES * self.alternatives * branches as f64 / 2.0;
+        self
+    }
+
     fn or(mut self, other: Self) -> Self {
         self.bytes += other.bytes;
         self.alternatives += other.alternatives;
@@ -80,6 +93,19 @@ struct Walk<'a> {
     copied: usize,
 }
 
+/// Returns the memory for the `parameters` of a function. In a notation other than JSON, each
+/// property with a reference is compiled alone, with a copy of all definitions.
+pub(super) fn compiling_call(parameters: &Map<String, Value>) -> usize {
+    let properties = parameters.get("properties").and_then(Value::as_object);
+    let properties = properties.into_iter().flat_map(Map::values);
+    let referring = properties.filter(|schema| has_reference(schema, &|_| true)).count();
+    let definitions: f64 =
+        DEFINITIONS.iter().filter_map(|key| parameters.get(*key)).map(plain).sum();
+    let once = compiling(parameters).saturating_add(definitions as usize);
+    once.saturating_mul(referring.max(CALL_COPIES))
+}
+
+/// Returns the memory for one schema.
 pub(super) fn compiling(schema: &Map<String, Value>) -> usize {
     let root = &Value::Object(schema.clone());
     let mut named = HashMap::new();
@@ -109,7 +135,10 @@ impl<'a> Walk<'a> {
             let each = items(value).map(|it| self.size(it, is_joined, depth + 1));
             match (key.as_str(), value) {
                 ("allOf", _) => parts.extend(each),
-                ("anyOf" | "oneOf", _) => parts.extend(each.reduce(Size::or)),
+                ("anyOf", _) => parts.extend(each.reduce(Size::or)),
+                ("oneOf", _) => {
+                    parts.extend(each.reduce(Size::or).map(|all| all.exclusive(items(value).len())))
+                }
                 ("enum", _) => {
                     parts.extend(items(value).map(|it| Size::leaf(plain(it))).reduce(Size::or));
                 }
@@ -224,5 +253,25 @@ mod tests {
         assert!(used(json!({"$ref": "#/$defs/a"})) < 2);
         assert!(used(json!({"$ref": "#/$defs/a", "type": "object"})) > 100);
         assert_eq!(mib(json!({"items": {"$ref": "#", "type": "array"}})), 0);
+    }
+
+    #[test]
+    fn exclusive_alternatives_count_in_pairs() {
+        let all = Vec::from_iter((0..10_000).map(|number| json!({"const": number})));
+        let mib = |key: &str| compiling(json!({key: all}).as_object().unwrap()) >> 20;
+        assert!(mib("anyOf") < 20 && mib("oneOf") > 3000);
+    }
+
+    #[test]
+    fn each_argument_with_a_reference_copies_the_definitions() {
+        let mib = |property: Value| {
+            let properties: Value =
+                (0..200).map(|at| (format!("p{at}"), property.clone())).collect();
+            let definitions = json!({"a": {"description": "a".repeat(1 << 20)}});
+            let schema = json!({"properties": properties, "$defs": definitions});
+            compiling_call(schema.as_object().unwrap()) >> 20
+        };
+        assert!(mib(json!({"type": "integer"})) < 20);
+        assert!(mib(json!({"items": {"$ref": "#/$defs/a"}})) > 200);
     }
 }

@@ -16,6 +16,7 @@ use tokio_stream::StreamExt as _;
 
 use super::{Site, access};
 use crate::adapters::AdapterFiles;
+use crate::admission::Effort;
 use crate::admission::cost::{BodySize, REQUEST_BYTES};
 use crate::error::{ApiError, quoted};
 use crate::request::{BODY_BYTES_MAX, Fields};
@@ -167,7 +168,7 @@ async fn named_adapter(site: &Site, body: Body) -> Result<(String, AdapterFiles)
         let (mut fields, _memory) = (Fields::parse(&body)?, memory);
         Ok((fields.take::<String>(NAME, "a name")?, fields.take::<String>("lora_path", "a name")?))
     };
-    let (name, path) = server.admission().prepare(CALLER, (bytes, false), parse).await?;
+    let (name, path) = server.admission().prepare(CALLER, Effort::of_text(bytes), parse).await?;
     let name = name.ok_or_else(|| ApiError::invalid(NAME, "`lora_name` is missing"))?;
     if path.is_some_and(|path| path != name) {
         let why = "`lora_path` differs from `lora_name`; put the adapter into the server's folder of \

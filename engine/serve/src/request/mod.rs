@@ -25,6 +25,7 @@ pub(crate) use score::Scoring;
 pub(crate) use token_query::TokenQuery;
 
 use self::fields::wrong;
+use self::tools::Tools;
 use crate::error::ApiError;
 use crate::schema_options::schema_of;
 
@@ -211,6 +212,20 @@ impl ApiRequest {
             format,
             ignored: fields.names().map(str::to_owned).collect(),
         })
+    }
+
+    /// Returns the tools of a chat.
+    pub(crate) fn tools(&self) -> Option<&Tools> {
+        match &self.input {
+            Input::Chat(chat) => Some(&chat.tools),
+            Input::Completion(_) => None,
+        }
+    }
+
+    /// Returns whether a grammar constrains the answer.
+    pub(crate) fn has_grammar(&self) -> bool {
+        let enforces = |it: &Tools| it.must_call || (it.is_strict && !it.functions.is_empty());
+        self.query.is_none() && (self.schema.is_some() || self.tools().is_some_and(enforces))
     }
 
     /// Returns the number of choices in the response.

@@ -4,14 +4,13 @@
 use fleetune_data::{CallSyntax, Function, Markup, ReasoningMarks, ReplyStart};
 use serde_json::{Map, Value, json};
 
-use crate::schema_options::{OPTIONS, with_short_gaps};
+use crate::schema_options::{DEFINITIONS, OPTIONS, has_reference, with_short_gaps};
 
 const ANY_TEXT: &str = "/(?s:.*)/";
 /// Keywords that say nothing about a value.
 const NOTES: [&str; 6] = ["description", "title", "default", "examples", "$schema", OPTIONS];
 /// Keywords of an object whose properties can be enforced one by one.
 const OF_OBJECTS: [&str; 4] = ["type", "properties", "required", "additionalProperties"];
-const DEFINITIONS: [&str; 2] = ["$defs", "definitions"];
 /// Most properties that are enforced one by one.
 const PROPERTIES_MAX: usize = 256;
 
@@ -301,7 +300,8 @@ impl Rules {
             return None;
         }
         let mut schema = schema.clone();
-        for key in DEFINITIONS.into_iter().chain([OPTIONS]) {
+        let refers = has_reference(&schema.clone().into(), &|_| true);
+        for key in DEFINITIONS.into_iter().filter(|_| refers).chain([OPTIONS]) {
             schema.extend(function.parameters.get(key).map(|all| (key.to_owned(), all.clone())));
         }
         Some(format!("{} {} {}", text(&head), self.json(&schema), text(tail)))
@@ -312,14 +312,7 @@ impl Rules {
 fn refers_to_root(schema: &Value) -> bool {
     let is_definition =
         |target: &str| target.split('/').nth(1).is_some_and(|it| DEFINITIONS.contains(&it));
-    match schema {
-        Value::Object(keys) => {
-            schema["$ref"].as_str().is_some_and(|target| !is_definition(target))
-                || keys.values().any(refers_to_root)
-        }
-        Value::Array(items) => items.iter().any(refers_to_root),
-        _ => false,
-    }
+    has_reference(schema, &|target| !is_definition(target))
 }
 
 /// Returns a text as a literal.

@@ -259,3 +259,22 @@ async fn many_names_make_few_time_series() {
     assert_eq!(lab.metric("time_to_first_token_seconds_count", ""), 120.0);
     assert_eq!(lab.metric("request_errors_total", "model_not_found"), 120.0);
 }
+
+#[tokio::test]
+async fn only_adapters_with_a_vocabulary_of_their_own_count_towards_the_limit_of_tokenizers() {
+    for (file, resident) in [("chat_template.jinja", 17.0), ("tokenizer.json", 16.0)] {
+        let lab = Lab::new();
+        let content = fs::read_to_string(fixture("models/tiny-llama").join(file)).unwrap();
+        let answer = async |name: &str| {
+            lab.choice(TEXT, text(json!({"model": name, "max_tokens": 1}))).await
+        };
+        for number in 0..17 {
+            let name = number.to_string();
+            lab.install(&name, "same_a");
+            fs::write(lab.folder(&name).join(file), " ".repeat(number) + &content).unwrap();
+            assert_eq!(answer(&name).await, answer("0").await);
+        }
+        crate::lab::until(file, || lab.metric("adapters_resident", "") == resident).await;
+        assert_eq!(lab.metric("adapter_loads_total", ""), 17.0, "the one in use stays");
+    }
+}

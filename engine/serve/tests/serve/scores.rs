@@ -54,3 +54,20 @@ async fn a_model_either_scores_or_writes() {
         assert_eq!(lab.post("/pooling", body).await.error(400, code)["param"], param);
     }
 }
+
+#[tokio::test]
+async fn a_plain_text_is_scored_at_its_end_token_as_in_training() {
+    let lab = lab();
+    let score = async |more| {
+        lab.post("/pooling", with(json!({"model": "judge"}), more)).await.json()["data"].take()
+    };
+    let of_tokens = async |prompt: &str| {
+        let reply = lab.post("/tokenize", json!({"prompt": prompt})).await.json();
+        score(json!({"input": reply["tokens"]})).await
+    };
+    let (open, ended) = (of_tokens("Hello").await, of_tokens("Hello<|im_end|>").await);
+    assert_ne!(open, ended);
+    assert_eq!(score(json!({"input": "Hello"})).await, ended);
+    assert_eq!(score(json!({"input": "Hello<|im_end|>"})).await, ended);
+    assert_eq!(score(json!({"input": "Hello", "add_special_tokens": false})).await, open);
+}

@@ -282,6 +282,12 @@ impl Tokenizer {
         self.vocab_size == other.vocab_size && added.all(|id| self.token(id) == other.token(id))
     }
 
+    /// Returns whether both use the same copy of the vocabulary in memory.
+    #[must_use]
+    pub fn shares_vocabulary(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.inner, &other.inner)
+    }
+
     /// Returns a hash that identifies the tokenizer, its special tokens and its templates.
     pub(crate) fn fingerprint(&self) -> Result<BlobHash> {
         let text = self.inner.to_string(false).map_err(|e| to_error(&self.path, e))?;
