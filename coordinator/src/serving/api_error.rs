@@ -4,7 +4,6 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use fleetune_scheduler::serving::NameError;
-use fleetune_shared::Endpoint;
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
@@ -29,12 +28,11 @@ impl ApiError {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "server_unavailable", message)
     }
 
-    /// Returns the error for a route that the server of a model lacks.
-    pub(super) fn outdated_agent(endpoint: Endpoint) -> Self {
+    /// Returns the error for a feature that the server of a model lacks.
+    pub(super) fn outdated_agent(feature: &str) -> Self {
         let why = format!(
-            "the agent that serves this model is too old for {}; upgrade it (`fleetune agents` \
-             lists the agents)",
-            endpoint.path()
+            "the agent that serves this model is too old for {feature}; upgrade it, or move the \
+             server with `fleetune agent drain` (`fleetune agents` lists the versions)"
         );
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, "outdated_agent", why)
     }

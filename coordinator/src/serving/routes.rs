@@ -148,7 +148,11 @@ async fn complete(
         let (tunnel, visit) = reached?;
         let sent = record.sent(tunnel.server(), turn);
         if !tunnel.knows(endpoint) {
-            return Err(ApiError::outdated_agent(endpoint));
+            return Err(ApiError::outdated_agent(endpoint.path()));
+        }
+        let (server, _) = tunnel.server();
+        if coordinator.state(|state| target.is_too_new_for(state, server)) {
+            return Err(ApiError::outdated_agent("the adapter's prompt format"));
         }
         // A running job may have replaced its checkpoint while the server started.
         target = Some(resolve()?).filter(|now| now.base == target.base).unwrap_or(target);

@@ -3,7 +3,8 @@
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
     AgentName, Artifact, ArtifactKind, BlobHash, ByteSize, EvalSpec, Input, InputRole, JobId,
-    JobLookup, JobRef, JobSpec, MergeSpec, ModelSpec, RefPrecedence, Weights, Work,
+    JobLookup, JobRef, JobSpec, MergeSpec, ModelSpec, RefPrecedence, SavedCheckpoint, SavedPath,
+    Weights, Work,
 };
 use thiserror::Error;
 
@@ -90,6 +91,16 @@ impl Base {
 }
 
 impl Target {
+    /// Returns whether the agent of a server is too old to prompt the adapter as it was trained.
+    #[must_use]
+    pub fn is_too_new_for(&self, state: &State, server: JobId) -> bool {
+        let Some((server, adapter)) = state.job(server).zip(self.adapter.as_ref()) else {
+            return false;
+        };
+        let agent = server.lease().and_then(|lease| state.agent(&lease.agent));
+        agent.is_some_and(|agent| agent.ignores_format(server, adapter))
+    }
+
     /// Returns an upper bound of the adapter's memory in a server: its files in f32, if they are
     /// in bf16.
     #[must_use]
@@ -104,6 +115,9 @@ impl Target {
 /// # Errors
 /// [`NameError::Unknown`] for all that the reader may not read, whether it exists or not.
 pub fn resolve(state: &State, reader: &dyn Reader, name: &str) -> Result<Target, NameError> {
+    if let Ok(path) = name.parse() {
+        return saved_weights(state, reader, &path);
+    }
     let base = JobRef::of_base(name);
     let (is_base, precedence) = match base {
         Some(_) => (true, RefPrecedence::Job),
@@ -148,8 +162,9 @@ pub fn is_adapter_served_by(state: &State, agent: &AgentName, blob: BlobHash) ->
             adapter.kind == ArtifactKind::Adapter && adapter.files.iter().any(|it| it.blob == blob)
         };
         let choices = [None, Some(Weights::Best), Some(Weights::Latest)];
+        let chosen = choices.into_iter().filter_map(|choice| weights(state, job, choice));
         job.files().any(|file| file.blob == blob)
-            && choices.into_iter().filter_map(|choice| weights(state, job, choice)).any(is_part)
+            && chosen.chain(job.saves.iter().filter_map(SavedCheckpoint::weights)).any(is_part)
             && servers.iter().any(|server| Base::of_job(state, job).is_loaded_by(&server.spec))
     };
     !servers.is_empty() && state.jobs().rev().any(is_served)
@@ -178,6 +193,22 @@ pub(crate) fn weights(state: &State, job: &Job, choice: Option<Weights>) -> Opti
         _ => job.checkpoint_weights(choice.unwrap_or(Weights::Latest)),
     };
     weights.map(Artifact::without_report)
+}
+
+fn saved_weights(
+    state: &State,
+    reader: &dyn Reader,
+    path: &SavedPath,
+) -> Result<Target, NameError> {
+    let job = state.job(path.job).filter(|job| reader.may_read(job)).ok_or(NameError::Unknown)?;
+    let missing = |why| NameError::NoResult(job.id, why);
+    let weights = path.find_in(&job.saves).map_err(missing)?.weights();
+    let weights = weights.ok_or_else(|| missing(format!("`{path}` has no weights")))?;
+    Ok(Target {
+        job: job.id,
+        base: Base::of_job(state, job),
+        adapter: Some(weights.without_report()),
+    })
 }
 
 fn weights_of(state: &State, job: &Job, choice: Option<Weights>) -> Result<Target, NameError> {

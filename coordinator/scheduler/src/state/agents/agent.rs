@@ -1,7 +1,7 @@
 //! Stored data of an agent.
 
 use fleetune_shared::{
-    AgentName, Availability, ByteSize, Device, GpuFamily, ModelSpec, Offer, TrainSummary,
+    AgentName, Artifact, Availability, ByteSize, Device, GpuFamily, ModelSpec, Offer, TrainSummary,
 };
 use serde::{Deserialize, Serialize};
 
@@ -72,6 +72,16 @@ impl Agent {
     #[must_use]
     pub fn reads(&self, job: &Job) -> bool {
         self.unknown(job.addition()).is_none()
+    }
+
+    /// Returns whether its version would ignore the prompt format of an adapter in one of its servers.
+    pub(crate) fn ignores_format(&self, server: &Job, adapter: &Artifact) -> bool {
+        if has_levels(&self.version) {
+            return false;
+        }
+        let mut spec = server.spec.to_spec();
+        spec.inputs.extend(adapter.clone().as_inputs(&[]));
+        self.unknown(Addition::in_job(&spec)).is_some()
     }
 
     /// Returns the message for an attempt that ends because its version cannot read the job, or its

@@ -259,3 +259,18 @@ fn an_ended_server_keeps_no_file_teaches_no_correction_and_is_nobodys_last_job()
     let read: State = serde_json::from_slice(&serde_json::to_vec(&fleet.state).unwrap()).unwrap();
     assert_eq!(read, fleet.state);
 }
+
+#[test]
+fn an_old_agent_serves_no_adapter_whose_format_it_would_ignore() {
+    for (version, is_old) in [("0.3.0", true), ("0.4.0", false)] {
+        let mut fleet = Fleet::new();
+        fleet.version = version;
+        fleet.join_with("one", serving_gpu(24.0), &[]);
+        let mut target = fleet.target();
+        let server = fleet.serve(&target);
+        assert!(!target.is_too_new_for(&fleet.state, server));
+        let name = "prompt_format.json".to_owned().try_into().unwrap();
+        target.adapter.as_mut().unwrap().files.push(ArtifactFile { name, ..file(7, 1) });
+        assert_eq!(target.is_too_new_for(&fleet.state, server), is_old);
+    }
+}
