@@ -13,6 +13,7 @@ mod expression;
 mod fit_model;
 mod gguf;
 mod id;
+pub mod loop_commands;
 mod memory_plan;
 pub mod model_files;
 pub mod model_spec;
