@@ -13,7 +13,13 @@ pub(super) struct Labelled {
 
 impl Labelled {
     pub(super) fn of(batch: &MicroBatch) -> Self {
-        let labelled = batch.targets.iter().enumerate().filter(|(_, target)| **target != IGNORED);
+        Self::selected(batch, |_| true)
+    }
+
+    /// Returns those labelled positions that `is_selected` accepts.
+    pub(super) fn selected(batch: &MicroBatch, is_selected: impl Fn(usize) -> bool) -> Self {
+        let all = batch.targets.iter().enumerate();
+        let labelled = all.filter(|(row, target)| **target != IGNORED && is_selected(*row));
         let (rows, targets) = labelled.map(|(row, target)| (row as u32, *target as u32)).unzip();
         Self { rows, targets }
     }

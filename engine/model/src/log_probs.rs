@@ -88,4 +88,43 @@ impl Model {
         };
         self.forward_backward_with(batch, head, &mut |_| Ok(()))
     }
+
+    /// Adds the gradients of a loss that is a sum over single positions, so logits are computed once.
+    /// Returns the log-probability of each position's target in nats, `[tokens]`, or 0 where it has none.
+    ///
+    /// `trained`, `[tokens]`, marks the positions of the loss. `derivative` gets one of them and its
+    /// log-probability, and returns the derivative of the loss by that log-probability.
+    ///
+    /// # Errors
+    /// As [`Model::forward_backward`].
+    ///
+    /// # Panics
+    /// If `trained` is shorter than the batch.
+    pub fn forward_backward_tokens(
+        &mut self,
+        batch: &MicroBatch,
+        trained: &[bool],
+        derivative: impl Fn(usize, f64) -> f64,
+    ) -> Result<Vec<f64>> {
+        let in_loss = Labelled::selected(batch, |position| trained[position]);
+        let others = Labelled::selected(batch, |position| !trained[position]);
+        let head = |model: &mut Self, pass: &ForwardContext<'_>, x: &Tensor| {
+            let mut all = vec![0.0; trained.len()];
+            let [logps, _] = model.head_logps(model.parameters.weights(), x, &others, 1.0, None)?;
+            for (position, logp) in others.rows.iter().zip(logps) {
+                all[*position as usize] = logp;
+            }
+            let dx = model.head_backward(pass, x, &in_loss, |logits, targets, chunk| {
+                let logps = pass.ops.log_probs(logits, targets)?;
+                let mut dlogps = Vec::with_capacity(logps.len());
+                for (position, logp) in in_loss.rows[chunk].iter().zip(logps) {
+                    all[*position as usize] = logp;
+                    dlogps.push(derivative(*position as usize, logp));
+                }
+                pass.ops.log_probs_backward(logits, targets, &dlogps)
+            })?;
+            Ok((all, dx))
+        };
+        self.forward_backward_with(batch, head, &mut |_| Ok(()))
+    }
 }
