@@ -7,6 +7,7 @@
 //!                 model     clip, update, evaluate
 //!                             └─▶ metrics.jsonl, observer, checkpoint
 //!   TrainOrder with `task: generate` ─▶ generation ─▶ rows
+//!   TrainOrder with `task: loop`, commands ─▶ custom_loop ─▶ replies, checkpoints
 //!   EvalOrder ─▶ tasks ─▶ results.json
 //!   any order ─▶ preflight: the same set-up, without weights
 //! ```
@@ -17,6 +18,7 @@ pub mod bench;
 mod best;
 pub mod checkpoint;
 mod compat;
+mod custom_loop;
 mod dataset_steps;
 mod ends;
 mod evaluate;
@@ -45,6 +47,7 @@ mod trained;
 mod trained_values;
 pub mod unsupported;
 
+pub use custom_loop::{LoopCall, LoopCaller, run_loop};
 pub use fleetune_compute::{EngineError, Result};
 pub use observer::Observer;
 pub use report::publish;

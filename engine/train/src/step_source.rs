@@ -92,6 +92,9 @@ pub(crate) trait StepSource {
         observer: &mut dyn Observer,
     ) -> Result<Step, Halt>;
 
+    /// Logs its warnings when a run ends, pauses or stops after `step`.
+    fn log_end(&self, _step: u64, _observer: &mut dyn Observer) {}
+
     /// Returns the parameters that it trains besides the model's.
     fn trainables(&mut self) -> Vec<&mut Trainable> {
         Vec::new()

@@ -11,14 +11,19 @@ use crate::{EngineError, Result};
 
 /// Writes the values in f32, under the names of their tensors.
 pub(crate) fn write(path: &Path, trainables: &[&Trainable]) -> Result<()> {
-    let entry = |trainable: &&Trainable| TensorEntry {
-        name: trainable.name.clone(),
+    write_tensors(path, &Vec::from_iter(trainables.iter().map(|it| (it.name.as_str(), &it.value))))
+}
+
+/// Writes named tensors in f32.
+pub(crate) fn write_tensors(path: &Path, tensors: &[(&str, &Tensor)]) -> Result<()> {
+    let entry = |(name, tensor): &(&str, &Tensor)| TensorEntry {
+        name: (*name).to_owned(),
         dtype: Dtype::F32,
-        shape: trainable.value.dims().to_vec(),
+        shape: tensor.dims().to_vec(),
     };
-    let mut file = TensorFile::create(path, &Vec::from_iter(trainables.iter().map(entry)))?;
-    for trainable in trainables {
-        file.write_f32(&slices::view(&trainable.value.to_dtype(DType::F32)?)?)?;
+    let mut file = TensorFile::create(path, &Vec::from_iter(tensors.iter().map(entry)))?;
+    for (_, tensor) in tensors {
+        file.write_f32(&slices::view(&tensor.to_dtype(DType::F32)?)?)?;
     }
     file.finish()
 }
@@ -52,16 +57,22 @@ fn set<'a>(
 ) -> Result<()> {
     for trainable in trainables {
         let value = read(&trainable.name)?;
-        if value.dims() != trainable.value.dims() {
-            let (found, expected) = (value.dims(), trainable.value.dims());
-            return Err(EngineError::input(format!(
-                "{}: tensor `{}` is {found:?}, expected {expected:?}",
-                path.display(),
-                trainable.name
-            )));
-        }
+        check_shape(path, &value, trainable)?;
         let held = &trainable.value;
         trainable.value = value.to_dtype(held.dtype())?.to_device(&held.device())?;
     }
     Ok(())
+}
+
+/// Checks that a tensor from the file `path` has the shape of its trainable.
+pub(crate) fn check_shape(path: &Path, read: &Tensor, trainable: &Trainable) -> Result<()> {
+    let (found, expected) = (read.dims(), trainable.value.dims());
+    if found == expected {
+        return Ok(());
+    }
+    Err(EngineError::input(format!(
+        "{}: tensor `{}` is {found:?}, expected {expected:?}",
+        path.display(),
+        trainable.name
+    )))
 }

@@ -36,7 +36,18 @@ pub(crate) fn write_with(
     inputs: &Inputs,
     fill: impl FnOnce(&Path) -> Result<()>,
 ) -> Result<String> {
-    let name = name_of(state.step);
+    write_numbered(out, state.step, state, inputs, fill)
+}
+
+/// Writes like [`write_with`], with `number` in place of the step in the folder's name.
+pub(crate) fn write_numbered(
+    out: &Path,
+    number: u64,
+    state: &State,
+    inputs: &Inputs,
+    fill: impl FnOnce(&Path) -> Result<()>,
+) -> Result<String> {
+    let name = name_of(number);
     let (unfinished, old) = (out.join(format!(".{name}.tmp")), out.join(format!(".{name}.old")));
     for left_over in [&unfinished, &old] {
         if left_over.exists() {

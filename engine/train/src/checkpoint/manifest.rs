@@ -4,6 +4,7 @@
 use std::fs::{self, File};
 use std::path::Path;
 
+use fleetune_shared::loop_commands::FILE_PREFIX;
 use fleetune_shared::progress::ProgressReader;
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, FileName};
 
@@ -11,15 +12,21 @@ use crate::{EngineError, Result};
 
 const MANIFEST: &str = "manifest.json";
 
-/// Hashes every file of `folder` and writes `manifest.json`. All files are on disk when this
-/// returns.
-pub(super) fn write(folder: &Path, step: u64) -> Result<()> {
+/// Returns the sorted names of the files in `folder`.
+pub(crate) fn file_names(folder: &Path) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(folder).map_err(|e| EngineError::io(folder, e))? {
         let entry = entry.map_err(|e| EngineError::io(folder, e))?;
         names.push(entry.file_name().to_string_lossy().into_owned());
     }
     names.sort_unstable();
+    Ok(names)
+}
+
+/// Hashes every file of `folder` and writes `manifest.json`. All files are on disk when this
+/// returns.
+pub(super) fn write(folder: &Path, step: u64) -> Result<()> {
+    let names = file_names(folder)?;
     let mut files = Vec::with_capacity(names.len());
     for name in names {
         let path = folder.join(&name);
@@ -67,8 +74,12 @@ fn verify_where(folder: &Path, is_hashed: fn(&str) -> bool) -> Result<Artifact> 
         ))
     };
     let text = fs::read(folder.join(MANIFEST)).map_err(|e| torn(format!("{MANIFEST}: {e}")))?;
-    let artifact: Artifact =
+    let mut artifact: Artifact =
         serde_json::from_slice(&text).map_err(|e| torn(format!("{MANIFEST}: {e}")))?;
+    // A named save of a loop has none of the files of its session.
+    if !file_names(folder)?.iter().any(|name| name.starts_with(FILE_PREFIX)) {
+        artifact.files.retain(|file| !file.name.as_str().starts_with(FILE_PREFIX));
+    }
     for ArtifactFile { name, blob, bytes } in &artifact.files {
         let path = folder.join(name.as_str());
         let size = fs::metadata(&path).map_err(|e| torn(format!("{name}: {e}")))?.len();

@@ -5,6 +5,7 @@
 //!                         report.json, …           rest of a result, and the best weights
 //!                         optimizer.safetensors    moments and step count
 //!                         state.json               progress, recipe, hashes of all inputs
+//!                         loop.*                   last command, open gradients and snapshots of a loop
 //!                         manifest.json            BLAKE3 hash of every file, written last
 //! ```
 //!
@@ -18,13 +19,15 @@ mod due;
 mod folder;
 mod inputs;
 mod manifest;
+mod rotation;
 mod state;
 
 pub use best_metric::{BestEval, BestMetric};
 pub(crate) use due::{Occasion, occasion};
 pub use folder::{latest, name_of, prune, write};
-pub(crate) use folder::{latest_by, remove, remove_after, write_with};
+pub(crate) use folder::{latest_by, remove_after, write_numbered, write_with};
 pub(crate) use inputs::{Inputs, read_json};
-pub(crate) use manifest::verify_state;
 pub use manifest::{exists, verify};
+pub(crate) use manifest::{file_names, verify_state};
+pub(crate) use rotation::Rotation;
 pub use state::{State, Totals};

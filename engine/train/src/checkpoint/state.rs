@@ -85,6 +85,17 @@ impl State {
         }
     }
 
+    /// Adds a completed optimizer step with its mean loss, its tokens and those with a label.
+    pub(crate) fn count_step(&mut self, loss: f64, tokens: usize, supervised: usize) {
+        self.step += 1;
+        if self.step == 1 {
+            self.totals.loss_first = loss;
+        }
+        self.totals.loss_last = loss;
+        self.totals.tokens += tokens as u64;
+        self.totals.supervised_tokens += supervised as u64;
+    }
+
     /// Writes the state with the fields of `more`.
     pub(super) fn write(&self, folder: &Path, more: impl Serialize) -> Result<()> {
         #[derive(Serialize)]

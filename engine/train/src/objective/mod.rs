@@ -28,6 +28,7 @@ mod reward;
 mod rloo;
 mod sequence;
 mod statistics;
+mod token;
 
 pub use advantage::{group_advantages, has_spread, leave_one_out, reward_metrics, total_rewards};
 pub use answer::{Answer, PolicyLoss, StepSize};
@@ -43,3 +44,4 @@ pub use reward::reward;
 pub use rloo::rloo;
 pub use sequence::{CompletionLoss, Sequence};
 pub use statistics::Moments;
+pub(crate) use token::token_loss;

@@ -137,6 +137,11 @@ impl Optimizer {
         grad_norm(&*self.ops, grads)
     }
 
+    /// Replaces Adam's betas, epsilon and weight decay for the following steps.
+    pub(crate) fn set_adam(&mut self, adam: fleetune_shared::recipe::AdamW) {
+        self.settings.adam = adam;
+    }
+
     /// Starts a step. All calls of [`Self::update`] up to the next start belong to it. Gradients
     /// are first multiplied by `grad_factor`.
     pub fn begin(&mut self, learning_rate: f64, grad_factor: f64) {

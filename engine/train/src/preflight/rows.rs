@@ -192,6 +192,6 @@ fn check_prompts(data: &TrainingData, recipe: &Recipe) -> Result<()> {
         TrainingData::Prompts(prompts) => {
             check_held_out(recipe, &prompts.online, prompts.held_out.as_ref())
         }
-        TrainingData::Rows(_) => Ok(()),
+        TrainingData::Rows(_) | TrainingData::Commands => Ok(()),
     }
 }

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::objective::has_spread;
 
+/// Metric with the steps in a row that taught nothing. `job show` reports it.
+pub(super) const STEPS_WITHOUT_SIGNAL: &str = "steps_without_signal";
+
 /// Generations in a row that teach nothing before the first warning. Each doubling repeats it.
 const STRETCH: u64 = 8;
 /// Mean difference between a token's log-probabilities in sampling and in training, in nats, above
@@ -83,14 +86,15 @@ pub(super) struct Signal {
 }
 
 impl Signal {
-    /// Counts a generation, and returns whether its warnings are due.
-    pub(super) fn add(&mut self, judged: &Judged) -> bool {
-        self.generations += 1;
+    /// Counts generation `number`, from 1, and returns whether its warnings are due.
+    pub(super) fn add(&mut self, number: u64, judged: &Judged) -> bool {
+        // A checkpoint of version 0.3 has no counts, so its generations may have taught something.
+        self.has_varied.resize(judged.by_reward.len(), number > 1);
+        self.generations = number;
         match judged.obstacle() {
             Some(obstacle) => (self.idle, self.obstacle) = (self.idle + 1, obstacle),
             None => self.idle = 0,
         }
-        self.has_varied.resize(judged.by_reward.len(), false);
         for (has_varied, scores) in self.has_varied.iter_mut().zip(&judged.by_reward) {
             *has_varied |= judged.varies(scores);
         }
@@ -100,6 +104,12 @@ impl Signal {
     /// Returns whether there were generations, and none taught anything.
     fn is_absent(&self) -> bool {
         self.idle > 0 && self.idle == self.generations
+    }
+
+    /// Returns [`STEPS_WITHOUT_SIGNAL`] after `step`, if these are all steps or a long stretch.
+    pub(super) fn idle_steps(&self, step: u64, steps_per_generation: u64) -> Option<u64> {
+        let earlier_steps = self.generations.saturating_sub(self.idle) * steps_per_generation;
+        (self.is_absent() || self.idle >= STRETCH).then(|| step.saturating_sub(earlier_steps))
     }
 
     /// Returns what is wrong with the run so far.
@@ -158,18 +168,27 @@ mod tests {
             (EQUAL, false, "equal"),
         ] {
             let mut signal = Signal::default();
-            let due = Vec::from_iter((1..=40).filter(|_| signal.add(&judged(scores, is_cut))));
+            let due = Vec::from_iter((1..=40).filter(|n| signal.add(*n, &judged(scores, is_cut))));
             assert_eq!(due, [8, 16, 32]);
+            assert_eq!(signal.idle_steps(79, 2), Some(79));
             assert!(said(&signal).contains("learned nothing") && said(&signal).contains(reason));
         }
     }
 
     #[test]
+    fn generations_before_a_checkpoint_without_counts_are_not_judged() {
+        let mut signal = Signal::default();
+        signal.add(100, &judged(EQUAL, false));
+        assert_eq!((said(&signal), signal.idle_steps(100, 1)), (String::new(), None));
+    }
+
+    #[test]
     fn a_flat_reward_and_a_later_stretch_are_named() {
         let mut signal = Signal::default();
-        signal.add(&judged(VARIED, false));
+        signal.add(1, &judged(VARIED, false));
         assert!(said(&signal).starts_with("reward `b`"));
-        (0..8).for_each(|_| _ = signal.add(&judged(EQUAL, false)));
+        (2..=9).for_each(|n| _ = signal.add(n, &judged(EQUAL, false)));
+        assert_eq!(signal.idle_steps(18, 2), Some(16));
         assert!(said(&signal).starts_with("the last 8") && !said(&signal).contains("`a`"));
         assert_eq!([0.01, 0.1, 0.2].map(|it| signal.drift(it).is_some()), [false, true, false]);
     }

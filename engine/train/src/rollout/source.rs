@@ -20,7 +20,7 @@ use super::prepare::prepare;
 use super::probe::probe_memory;
 use super::report::{LoggedAnswer, described, samples};
 use super::score::{Scored, by_reward, totals};
-use super::signal::{Judged, Signal};
+use super::signal::{Judged, STEPS_WITHOUT_SIGNAL, Signal};
 use crate::checkpoint::State;
 use crate::metrics::StepLog;
 use crate::objective::{PolicyLoss, TRAINED_ENTROPY};
@@ -120,6 +120,9 @@ impl<'a> Rollouts<'a> {
     fn conclude(&self, loss: &PolicyLoss, step: u64, progress: &mut Progress) -> Metrics {
         let (mut metrics, settings) = (loss.metrics.means(), &self.context.online.generation);
         metrics.insert("num_tokens".into(), progress.num_tokens as f64);
+        if let Some(steps) = progress.signal.idle_steps(step, settings.steps()) {
+            metrics.insert(STEPS_WITHOUT_SIGNAL.into(), steps as f64);
+        }
         match &self.context.online.algorithm {
             Algorithm::Grpo(grpo) if self.context.has_entropy_bonus() => {
                 progress.entropy_bonus =
@@ -134,6 +137,12 @@ impl<'a> Rollouts<'a> {
             _ => {}
         }
         metrics
+    }
+}
+
+fn warn(observer: &mut dyn Observer, step: u64, warnings: impl IntoIterator<Item = String>) {
+    for warning in warnings {
+        observer.event(TrainerEvent::Log { message: format!("warning: step {step}: {warning}") });
     }
 }
 
@@ -184,14 +193,17 @@ impl StepSource for Rollouts<'_> {
             Progress { generation: None, signal: self.progress.signal.clone(), ..self.progress },
             Vec::new(),
         );
-        let (mut fresh, mut warns) = (None, step == state.steps_total);
+        let (mut fresh, mut warns) = (None, false);
         let generation = match &self.progress.generation {
             Some(generation) => generation,
             None => {
                 let sampled = self.generate(model, state, observer)?;
                 (cursor, progress.num_tokens) =
                     (sampled.cursor, progress.num_tokens + sampled.tokens);
-                warns |= progress.signal.add(&self.judged(&sampled.answers));
+                let number = step.div_ceil(self.context.online.generation.steps());
+                let is_due = progress.signal.add(number, &self.judged(&sampled.answers));
+                // The end of the run has its own warnings.
+                warns = is_due && step < state.steps_total;
                 let wanted = sampled.answers.iter().filter(|_| self.completions.is_some());
                 logged.extend(
                     wanted.map(|it| LoggedAnswer { step, answer: described(&self.context, it) }),
@@ -213,10 +225,7 @@ impl StepSource for Rollouts<'_> {
         metrics.retain(|_, value| value.is_finite());
         let drift = metrics.get(SAMPLING_DIFFERENCE).and_then(|it| progress.signal.drift(*it));
         let warnings = warns.then(|| progress.signal.warnings(&self.context.online.rewards));
-        for warning in warnings.into_iter().flatten().chain(drift) {
-            observer
-                .event(TrainerEvent::Log { message: format!("warning: step {step}: {warning}") });
-        }
+        warn(observer, step, warnings.into_iter().flatten().chain(drift));
 
         if let Some(log) = &mut self.completions {
             logged.iter().try_for_each(|line| log.append(line))?;
@@ -226,6 +235,10 @@ impl StepSource for Rollouts<'_> {
         self.progress = Progress { generation, ..progress };
         let epochs_done = step as f64 / steps_per_epoch(self.context.prompts) as f64;
         Ok(Step { loss: loss.loss, tokens, supervised, metrics, cursor, epochs_done })
+    }
+
+    fn log_end(&self, step: u64, observer: &mut dyn Observer) {
+        warn(observer, step, self.progress.signal.warnings(&self.context.online.rewards));
     }
 
     fn trainables(&mut self) -> Vec<&mut Trainable> {

@@ -1,7 +1,5 @@
 //! Checkpoints of a run in progress.
 
-use std::time::Instant;
-
 use fleetune_shared::phase::Phase;
 use fleetune_shared::{BasicError, TrainerEvent};
 
@@ -10,7 +8,7 @@ use crate::checkpoint::{self, Occasion};
 use crate::step_source::Halt;
 use crate::{EngineError, Observer, Result, best, report, result};
 
-pub(super) const OPTIMIZER: &str = "optimizer.safetensors";
+pub(crate) const OPTIMIZER: &str = "optimizer.safetensors";
 
 impl Run<'_> {
     /// Writes a checkpoint and deletes the oldest ones above the limit. Keeps the best checkpoint
@@ -18,17 +16,8 @@ impl Run<'_> {
     pub(super) fn save(&mut self, occasion: Occasion, observer: &mut dyn Observer) -> Result<()> {
         let folder = self.write_checkpoint()?;
         observer.event(TrainerEvent::Checkpoint { step: self.state.step, folder });
-        self.saved_at = Instant::now();
-        let timed_step = (occasion == Occasion::Time).then_some(self.state.step);
-        if let Some(replaced) = std::mem::replace(&mut self.timed_step, timed_step) {
-            checkpoint::remove(&self.order.out, replaced)?;
-        }
-        let limit = self.setup.recipe.checkpointing.save_total_limit;
-        checkpoint::prune(
-            &self.order.out,
-            limit + usize::from(timed_step.is_some()),
-            self.best_step(),
-        )
+        let best = self.best_step();
+        self.rotation.add(&self.order.out, self.state.step, occasion, best)
     }
 
     /// Writes a checkpoint and returns the name of its folder.

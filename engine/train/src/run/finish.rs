@@ -1,11 +1,11 @@
 //! End of a run: its summary, and its result or the checkpoint of its pause.
 
-use fleetune_compute::memory;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::eval_metric_name;
-use fleetune_shared::{BestEvaluation, PeakSource, TrainSummary, TrainerEvent};
+use fleetune_shared::{TrainSummary, TrainerEvent};
 
 use super::progress::Run;
+use super::summary::summary;
 use crate::checkpoint::State;
 use crate::{Observer, Result, best, report, result};
 
@@ -71,7 +71,6 @@ impl Run<'_> {
     fn summary(&self) -> TrainSummary {
         let Self { order, setup, model, source, state, timing, .. } = self;
         let (recipe, spec, plan) = (&setup.sized, model.spec(), &model.memory_plan);
-        let (State { totals, best_metric, .. }, stats) = (state, setup.data.stats());
         let mut measured_batch = (source.largest_batch())
             .and_then(|largest| largest.measured_batch(spec, recipe, order.device, plan));
         // With short rows, the answers to the tasks can be the peak.
@@ -82,36 +81,9 @@ impl Run<'_> {
             ran.estimate = answering;
         }
         TrainSummary {
-            device: setup.ops.device_name().to_owned(),
-            steps: state.step,
-            loss_first: totals.loss_first,
-            loss_last: totals.loss_last,
-            trainable_parameters: model.trainables().map(|t| t.value.elem_count() as u64).sum(),
-            tokens: totals.tokens,
-            supervised_tokens: totals.supervised_tokens,
-            rows: stats.rows,
-            rows_dropped: stats.dropped,
-            rows_truncated: stats.truncated,
-            seconds: timing.seconds,
-            tokens_per_second: timing.tokens as f64 / timing.seconds.max(1e-9),
-            seconds_to_first_step: timing.seconds_to_first_step,
             seconds_waited_for_data: source.waited().as_secs_f64(),
-            estimate: Some(fleetune_estimate::estimate_with_plan(spec, recipe, order.device, plan)),
-            memory_bytes_peak: memory::peak(),
-            peak_source: PeakSource::Trainer,
             measured_batch,
-            rewards: totals.rewards,
-            eval_loss_last: best_metric.eval_loss_last,
-            eval_metric: match recipe.evaluation.best.load_at_end {
-                true => best_metric.best.map(|best| best.value),
-                false => best_metric.metric_last,
-            },
-            best: best_metric.best.map(|mark| BestEvaluation {
-                step: mark.step,
-                metric: eval_metric_name(&recipe.evaluation.best.metric),
-                value: mark.value,
-            }),
-            ..TrainSummary::default()
+            ..summary(order, setup, model, state, *timing)
         }
     }
 }

@@ -4,18 +4,17 @@ mod checkpoints;
 mod finish;
 mod open;
 mod progress;
+mod start;
 mod step;
+mod summary;
 
-use std::time::Instant;
-
-use fleetune_compute::memory::{MemoryLimit, RetainBlocks};
-use fleetune_compute::open_backend;
 use fleetune_shared::{TrainOrder, TrainSummary};
 
-use crate::checkpoint::State;
-use crate::resume::checkpoint_of;
+pub(crate) use self::checkpoints::OPTIMIZER;
+pub(crate) use self::start::Start;
+pub(crate) use self::summary::{Timing, summary};
 use crate::setup::Setup;
-use crate::{EngineError, Observer, Result};
+use crate::{Observer, Result};
 
 /// Runs a training order, or one of `task: generate`.
 ///
@@ -31,25 +30,21 @@ use crate::{EngineError, Observer, Result};
 /// # Errors
 /// Any [`EngineError`]; [`EngineError::Stopped`] after the observer requested a stop.
 ///
+/// [`EngineError`]: crate::EngineError
+/// [`EngineError::Stopped`]: crate::EngineError::Stopped
 /// [`TrainerEvent::Failed`]: fleetune_shared::TrainerEvent::Failed
 /// [`TrainerEvent::Paused`]: fleetune_shared::TrainerEvent::Paused
 pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSummary> {
-    let begun = Instant::now();
-    std::fs::create_dir_all(&order.out).map_err(|e| EngineError::io(&order.out, e))?;
-    let ops = open_backend(order.device, 0, order.recipe.quantization.activations())?;
-    if let Some(limit) = order.memory_bytes_limit {
-        ops.reserve(limit.0)?;
-    }
-    let _bound = MemoryLimit::set(order.memory_bytes_limit, ops.counter());
-    let _retain_blocks = RetainBlocks::begin();
-    let resume = checkpoint_of(order, observer)?;
-    let earlier = resume.as_deref().map(State::read).transpose()?;
+    let start = Start::of(order, observer)?;
     if order.recipe.generates() {
-        return crate::generation::generate(order, ops, resume.as_deref().zip(earlier), observer);
+        let resume = start.checkpoint().zip(start.earlier().cloned());
+        return crate::generation::generate(order, start.ops.clone(), resume, observer);
     }
-    let (setup, model) = Setup::of(order, ops, earlier.as_ref(), observer)?;
-    let mut run = open::open(order, &setup, model, resume.as_deref().zip(earlier), observer)?;
-    match run.train(begun, observer) {
+    let (setup, model) = Setup::of(order, start.ops.clone(), start.earlier(), observer)?;
+    let mut run = open::open(order, &setup, model, &start, observer)?;
+    let trained = run.train(start.begun, observer);
+    run.source.log_end(run.state.step, observer);
+    match trained {
         Ok(()) => run.finish(observer),
         Err(halt) => Err(run.halt(halt, observer)),
     }

@@ -1,52 +1,39 @@
 //! Opening of a run: at its first step, or at a checkpoint.
 
 use std::path::Path;
-use std::time::Instant;
 
 use fleetune_model::Model;
 use fleetune_shared::{TrainOrder, TrainerEvent};
 
 use super::checkpoints::OPTIMIZER;
-use super::progress::{Run, Timing};
-use crate::checkpoint::{self, Inputs, State};
+use super::progress::Run;
+use super::start::Start;
+use super::summary::Timing;
+use crate::checkpoint::{self, Rotation, State};
 use crate::dataset_steps::DatasetSteps;
 use crate::kept_answers::KeptAnswers;
 use crate::metrics::{METRICS, StepLog};
-use crate::optim::Optimizer;
 use crate::rollout::Rollouts;
 use crate::setup::{Setup, TrainingData};
 use crate::step_source::StepSource;
-use crate::{Observer, Result, best, trained_values};
+use crate::{EngineError, Observer, Result, best};
 
-/// Returns a run that is ready for its next step. `resume` is a verified checkpoint with its state.
+/// Returns a run that is ready for its next step.
 pub(super) fn open<'a>(
     order: &'a TrainOrder,
     setup: &'a Setup,
     mut model: Model,
-    resume: Option<(&Path, State)>,
+    start: &Start,
     observer: &mut dyn Observer,
 ) -> Result<Run<'a>> {
     let recipe = &setup.recipe;
     let steps_total = match &setup.data {
         TrainingData::Rows(rows) => DatasetSteps::steps_total(recipe, &rows.train),
         TrainingData::Prompts(prompts) => Rollouts::steps_total(recipe, prompts),
+        TrainingData::Commands => 0,
     };
-    let mut state = State::new(recipe.file(), steps_total, setup.model_hash, setup.data.hash());
-    let inputs = Inputs::of(order, model.fingerprint.clone())?;
-    let folder = resume.as_ref().map(|(folder, _)| *folder);
-    if let Some((folder, earlier)) = resume {
-        state.check_resumes(&earlier, folder, Some(model.spec()))?;
-        inputs.check_resumes(order, (folder, &earlier.recipe), |then| {
-            Ok(model.fingerprint.as_ref().is_some_and(|now| now.is_identical(then)))
-        })?;
-        state = earlier;
-        match setup.adapter {
-            Some(_) => trained_values::read_adapter(folder, model.trainables_mut())?,
-            None => {
-                trained_values::read(&folder.join("model.safetensors"), model.trainables_mut())?;
-            }
-        }
-    }
+    let (state, inputs) = start.restore(order, setup, &mut model, steps_total)?;
+    let folder = start.checkpoint();
     let mut source: Box<dyn StepSource> = match &setup.data {
         TrainingData::Rows(rows) => {
             Box::new(DatasetSteps::open(order, recipe, rows, folder.map(|_| state.cursor))?)
@@ -54,11 +41,13 @@ pub(super) fn open<'a>(
         TrainingData::Prompts(prompts) => {
             Box::new(Rollouts::open(order, setup, prompts, &model, state.step, observer)?)
         }
+        TrainingData::Commands => {
+            return Err(EngineError::input("`task: loop` has no data; use `fleetune loop`"));
+        }
     };
-    let (ops, peak) = (setup.ops.clone(), recipe.schedule.learning_rate);
     let mut trainables = source.trainables();
     trainables.splice(0..0, model.trainables_mut());
-    let optimizer = Optimizer::new(ops, recipe.optim, peak, recipe.seed, &order.out, trainables)?;
+    let optimizer = setup.optimizer(order, trainables)?;
     // An interrupted run repeats the steps after this checkpoint.
     checkpoint::remove_after(&order.out, state.step)?;
     best::remove(&order.out)?;
@@ -75,8 +64,7 @@ pub(super) fn open<'a>(
         state,
         inputs,
         pause_step: order.pause_at.map(|part| pause_step(part, steps_total)),
-        saved_at: Instant::now(),
-        timed_step: None,
+        rotation: Rotation::new(recipe.checkpointing),
         timing: Timing::default(),
     };
     match folder {

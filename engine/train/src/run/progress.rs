@@ -1,11 +1,10 @@
 //! A training run in progress.
 
-use std::time::Instant;
-
 use fleetune_model::Model;
 use fleetune_shared::TrainOrder;
 
-use crate::checkpoint::{Inputs, State};
+use super::summary::Timing;
+use crate::checkpoint::{Inputs, Rotation, State};
 use crate::kept_answers::KeptAnswers;
 use crate::metrics::StepLog;
 use crate::optim::Optimizer;
@@ -25,22 +24,8 @@ pub(super) struct Run<'a> {
     pub(super) answers: KeptAnswers,
     /// Step at which the run pauses.
     pub(super) pause_step: Option<u64>,
-    /// Time of the last checkpoint, or of the start.
-    pub(super) saved_at: Instant,
-    /// Step of the last checkpoint, if only the time caused it.
-    pub(super) timed_step: Option<u64>,
+    pub(super) rotation: Rotation,
     pub(super) timing: Timing,
-}
-
-/// Steps of this process.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Timing {
-    /// Duration of all steps.
-    pub(super) seconds: f64,
-    /// Tokens that they processed.
-    pub(super) tokens: u64,
-    /// Time from the start of the run to the end of the first one.
-    pub(super) seconds_to_first_step: f64,
 }
 
 impl Run<'_> {

@@ -11,7 +11,7 @@ use super::progress::Run;
 use crate::evaluate::{EVAL_LOSS, is_due};
 use crate::optim::{Schedule, clip_factor};
 use crate::step_source::{Halt, Metrics, Step};
-use crate::{EngineError, Observer, Result, checkpoint};
+use crate::{EngineError, Observer, Result};
 
 impl Run<'_> {
     /// Runs all steps up to the end or the pause of a run that started at `begun`.
@@ -29,19 +29,13 @@ impl Run<'_> {
             let (step_begun, learning_rate) = (Instant::now(), schedule.rate(self.state.step));
             let (step, grad_norm) = self.step(learning_rate, observer)?;
             self.answers.current = String::new();
-            let seconds = step_begun.elapsed().as_secs_f64();
-            self.timing.seconds += seconds;
-            self.timing.tokens += step.tokens as u64;
-            if self.state.step == first + 1 {
-                self.timing.seconds_to_first_step = begun.elapsed().as_secs_f64();
-            }
             self.state.unevaluated = Some(StepMetrics {
                 step: self.state.step,
                 loss: step.loss,
                 grad_norm,
                 learning_rate,
                 supervised_tokens: step.supervised as u64,
-                tokens_per_second: step.tokens as f64 / seconds,
+                tokens_per_second: self.timing.count_step(step.tokens, step_begun, begun),
                 epoch: step.epochs_done,
                 extra: step.metrics.into_iter().chain(std::mem::take(&mut initial)).collect(),
             });
@@ -134,13 +128,8 @@ impl Run<'_> {
         source.updated(model, number)?;
         memory::check()?;
 
-        if number == 1 {
-            state.totals.loss_first = step.loss;
-        }
-        state.totals.loss_last = step.loss;
-        state.totals.tokens += step.tokens as u64;
-        state.totals.supervised_tokens += step.supervised as u64;
-        (state.step, state.cursor) = (number, step.cursor);
+        state.count_step(step.loss, step.tokens, step.supervised);
+        state.cursor = step.cursor;
         Ok((step, norm))
     }
 
@@ -156,9 +145,8 @@ impl Run<'_> {
         }
         self.log.append(&metrics)?;
         observer.event(TrainerEvent::Step(metrics));
-        let (settings, unsaved) = (self.setup.recipe.checkpointing, self.saved_at.elapsed());
         let kept = self.best_step() == Some(self.state.step);
-        if let Some(occasion) = checkpoint::occasion(settings, self.state.step, kept, unsaved) {
+        if let Some(occasion) = self.rotation.due(self.state.step, kept) {
             self.save(occasion, observer)?;
         }
         Ok(())

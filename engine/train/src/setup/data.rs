@@ -13,6 +13,8 @@ use crate::{EngineError, Observer, Result, compat};
 pub(crate) enum TrainingData {
     Rows(Box<Datasets>),
     Prompts(Box<PromptData>),
+    /// No data: a loop gets its rows with its commands.
+    Commands,
 }
 
 /// Prompts, with the settings of the task that answers them.
@@ -32,6 +34,9 @@ impl TrainingData {
         mut inspection: Option<&mut Inspection>,
         observer: &mut dyn Observer,
     ) -> Result<Self> {
+        if recipe.is_loop() {
+            return Ok(Self::Commands);
+        }
         let load = |rules: RowRules, _: &mut dyn Observer| {
             let inspection = inspection.as_deref_mut();
             if let Some(online) = recipe.objective.online().cloned() {
@@ -74,7 +79,7 @@ impl TrainingData {
     pub(super) fn held_out_rows(&self) -> Option<&Dataset> {
         match self {
             Self::Rows(rows) => rows.held_out.as_ref(),
-            Self::Prompts(_) => None,
+            Self::Prompts(_) | Self::Commands => None,
         }
     }
 
@@ -83,6 +88,7 @@ impl TrainingData {
         match self {
             Self::Rows(rows) => rows.train.stats,
             Self::Prompts(prompts) => prompts.train.stats,
+            Self::Commands => DataStats::default(),
         }
     }
 
@@ -91,13 +97,14 @@ impl TrainingData {
         match self {
             Self::Rows(rows) => rows.train.style(),
             Self::Prompts(prompts) => prompts.train.style(),
+            Self::Commands => None,
         }
     }
 
     /// Returns the columns that rewards get, if the rows are prompts.
     pub(super) fn reward_columns(&self) -> Option<Vec<String>> {
         match self {
-            Self::Rows(_) => None,
+            Self::Rows(_) | Self::Commands => None,
             Self::Prompts(prompts) => Some(prompts.train.column_names()),
         }
     }
@@ -107,6 +114,7 @@ impl TrainingData {
         match self {
             Self::Rows(rows) => rows.train.hash(),
             Self::Prompts(prompts) => prompts.train.hash(),
+            Self::Commands => BlobHash([0; 32]),
         }
     }
 
@@ -117,6 +125,7 @@ impl TrainingData {
         let plural = if rows == 1 { "" } else { "s" };
         let lost = format!("{dropped} dropped, {truncated} truncated");
         let (notes, of_held_out) = match self {
+            Self::Commands => return,
             Self::Rows(sets) => {
                 let Datasets { train, held_out } = &**sets;
                 log(format!(

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use fleetune_compute::ops::Backend;
 use fleetune_data::{FormatFiles, ModelFormat};
 use fleetune_estimate::RunDecoders;
-use fleetune_model::Model;
+use fleetune_model::{Model, Trainable};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::{
     AdapterConfig, BlobHash, ByteSize, Device, ModelSpec, Recipe, TrainOrder, TrainerEvent,
@@ -21,6 +21,7 @@ pub(crate) use self::data::{PromptData, TrainingData};
 use super::ends::Ends;
 use super::{Observer, compat, unsupported};
 use crate::checkpoint::State;
+use crate::optim::Optimizer;
 use crate::tasks::TrainingTasks;
 use crate::{EngineError, Result};
 
@@ -76,7 +77,7 @@ impl Setup {
         let ends = ends(order, &recipe, (&spec, format.as_ref()), &data, observer)?;
         let format_files = format::files(format.as_ref(), &recipe)?;
         // Rows are tokenised for good, and a tokenizer takes much memory.
-        let format = format.filter(|_| recipe.objective.online().is_some());
+        let format = format.filter(|_| recipe.max_num_seqs().is_some());
         data.describe(&recipe, observer);
         if let Some(message) = fleetune_model::head_warning(&order.model, &spec)? {
             observer.event(TrainerEvent::Log { message });
@@ -113,6 +114,16 @@ impl Setup {
             },
             model,
         ))
+    }
+
+    /// Creates the recipe's optimizer for `trainables`.
+    pub(super) fn optimizer<'a>(
+        &self,
+        order: &TrainOrder,
+        trainables: impl IntoIterator<Item = &'a mut Trainable>,
+    ) -> Result<Optimizer> {
+        let (recipe, peak) = (&self.recipe, self.recipe.schedule.learning_rate);
+        Optimizer::new(self.ops.clone(), recipe.optim, peak, recipe.seed, &order.out, trainables)
     }
 
     /// Loads the base of `model` again, as it was before training. With `unfrozen`, the tensors that
@@ -163,6 +174,7 @@ pub(crate) fn ends(
             Ends::of(&rows.train, tokenizer, &order.model, spec, recipe, observer)
         }
         TrainingData::Prompts(prompts) => Ends::of_prompts(&prompts.train, tokenizer, spec),
+        TrainingData::Commands => Ok(Ends::default()),
     }
 }
 

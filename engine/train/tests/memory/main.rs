@@ -1,5 +1,6 @@
 //! Measured memory of runs. The allocator counts the whole process, so each test starts its own.
 
+mod custom_loop;
 mod estimate;
 mod gpu;
 mod limits;

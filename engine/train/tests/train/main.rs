@@ -3,6 +3,7 @@
 
 mod bf16;
 mod curves;
+mod custom_loop;
 mod ends;
 mod evaluation;
 mod experts;

@@ -1,0 +1,76 @@
+//! Start of any order: its device, its memory limit, and the checkpoint that it resumes.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Instant;
+
+use fleetune_compute::memory::{MemoryLimit, RetainBlocks};
+use fleetune_compute::open_backend;
+use fleetune_compute::ops::Backend;
+use fleetune_model::Model;
+use fleetune_shared::TrainOrder;
+
+use crate::checkpoint::{Inputs, State};
+use crate::resume::checkpoint_of;
+use crate::setup::Setup;
+use crate::{EngineError, Observer, Result, result, trained_values};
+
+/// An order that has begun. Its memory limit holds until this is dropped.
+pub(crate) struct Start {
+    pub(crate) begun: Instant,
+    pub(crate) ops: Arc<dyn Backend>,
+    /// Verified checkpoint with its state.
+    resume: Option<(PathBuf, State)>,
+    _retain_blocks: RetainBlocks,
+    _limit: MemoryLimit,
+}
+
+impl Start {
+    /// Creates the output folder, opens the device and verifies the checkpoint.
+    pub(crate) fn of(order: &TrainOrder, observer: &mut dyn Observer) -> Result<Self> {
+        let begun = Instant::now();
+        std::fs::create_dir_all(&order.out).map_err(|e| EngineError::io(&order.out, e))?;
+        let ops = open_backend(order.device, 0, order.recipe.quantization.activations())?;
+        if let Some(limit) = order.memory_bytes_limit {
+            ops.reserve(limit.0)?;
+        }
+        let _limit = MemoryLimit::set(order.memory_bytes_limit, ops.counter());
+        let _retain_blocks = RetainBlocks::begin();
+        let folder = checkpoint_of(order, observer)?;
+        let earlier = folder.as_deref().map(State::read).transpose()?;
+        Ok(Self { begun, ops, resume: folder.zip(earlier), _retain_blocks, _limit })
+    }
+
+    /// Returns the folder of the checkpoint that the run resumes.
+    pub(crate) fn checkpoint(&self) -> Option<&Path> {
+        self.resume.as_ref().map(|(folder, _)| folder.as_path())
+    }
+
+    /// Returns the state of that checkpoint.
+    pub(crate) fn earlier(&self) -> Option<&State> {
+        self.resume.as_ref().map(|(_, state)| state)
+    }
+
+    /// Returns the first state of the run and the hashes of its inputs. A checkpoint must belong to this
+    /// run, and gives `model` its weights.
+    pub(crate) fn restore(
+        &self,
+        order: &TrainOrder,
+        setup: &Setup,
+        model: &mut Model,
+        steps_total: u64,
+    ) -> Result<(State, Inputs)> {
+        let new = State::new(setup.recipe.file(), steps_total, setup.model_hash, setup.data.hash());
+        let inputs = Inputs::of(order, model.fingerprint.clone())?;
+        let Some((folder, earlier)) = &self.resume else { return Ok((new, inputs)) };
+        new.check_resumes(earlier, folder, Some(model.spec()))?;
+        inputs.check_resumes(order, (folder, &earlier.recipe), |then| {
+            Ok(model.fingerprint.as_ref().is_some_and(|now| now.is_identical(then)))
+        })?;
+        match setup.adapter {
+            Some(_) => trained_values::read_adapter(folder, model.trainables_mut())?,
+            None => trained_values::read(&folder.join(result::MODEL), model.trainables_mut())?,
+        }
+        Ok((earlier.clone(), inputs))
+    }
+}
