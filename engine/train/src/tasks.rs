@@ -18,6 +18,7 @@ mod read;
 mod report;
 mod rewards;
 mod scores;
+mod survey;
 mod verdict;
 
 #[doc(hidden)]

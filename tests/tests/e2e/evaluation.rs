@@ -130,12 +130,15 @@ fn every_evaluation_keeps_its_answers_and_reports_its_base() {
     assert!(table.contains("sorted against base: exact_match +0.8571 is beyond"), "{table}");
     let cached = notes.trim_end().trim_end_matches('`').rsplit(' ').next().unwrap();
     for source in ["last", "1@best", "sorted", cached] {
-        assert_eq!(run(sandbox, &format!("answers {source}"))["analysis"], trained["analysis"]);
+        let found = run(sandbox, &format!("answers {source}"));
+        assert_eq!(found["analysis"], trained["analysis"], "{source}");
+        assert_eq!(found["difference"], trained["difference"], "{source}");
     }
 
-    for job in [1, 2] {
-        let found = run(sandbox, &format!("eval --job {job} --wait {flags} --limit 2 --no-base"));
-        assert!(found[0]["rows"] == 2 && found[0]["base"].is_null(), "{found}");
+    // The scores share a column, whether or not the base was measured.
+    for (job, flag) in [(1, " --no-base"), (2, "")] {
+        let found = run(sandbox, &format!("eval --job {job} --wait {flags} --limit 2{flag}"));
+        assert!(found[0]["rows"] == 2 && found[0]["base"].is_null() == (job == 1), "{found}");
     }
     let columns = run(sandbox, "compare 1 2")["jobs"].take();
     let of_second = columns.as_array().unwrap().iter().find(|it| it["id"] == 2).unwrap();
@@ -144,6 +147,45 @@ fn every_evaluation_keeps_its_answers_and_reports_its_base() {
     says(sandbox, &format!("compare 1 2 --metric {column}"), 0, "worse on 0 of 2 rows");
     says(sandbox, "answers 3 --against 4", 0, "unpaired, 7 and 2 rows");
     says(sandbox, "answers rows.jsonl", 1, "rows.jsonl: line 1: missing field `answer`");
+
+    run(sandbox, "merge --adapter sorted --out whole");
+    let flags = format!("{flags} --base {}", fixture("models/tiny-llama").display());
+    let whole = run(sandbox, &format!("eval --model whole {flags}"))[0].take();
+    assert!(whole["adapter"] == "whole" && whole["difference"] == trained["difference"], "{whole}");
+    says(sandbox, &format!("eval --model sorted {flags}"), 2, "one is an adapter");
+
+    // Readers of a later job do not get the rows that the answers quote.
+    let inputs = sandbox.show(3)["inputs"].to_string();
+    assert!(inputs.contains("adapter_config.json") && !inputs.contains("answers"), "{inputs}");
+}
+
+#[test]
+fn the_memory_of_a_job_does_not_grow_with_its_rows() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("desk", "1GiB");
+    let sandbox = &sandbox;
+    write(sandbox, "rows.jsonl", r#"{"prompt": "a", "completion": "b"}"#);
+    write_recipe(sandbox, "one.yaml", json!({}));
+    run(sandbox, "submit one.yaml --wait");
+    let rows = [
+        json!({"question": "a", "pattern": "^", "unread": "x".repeat(3000)}),
+        json!({"question": "b", "answer": "never"}),
+        json!({"question": "c", "choices": ["d", "d"], "answer": "A"}),
+    ];
+    let [few, many] = [(2, 200), (3, 500)].map(|(job, copies)| {
+        write(
+            sandbox,
+            "test.jsonl",
+            rows.each_ref().map(|it| format!("{it}\n")).concat().repeat(copies),
+        );
+        let line = "eval --job 1 --wait --no-base --data test.jsonl --max-new-tokens 1";
+        let found = run(sandbox, line)[0].take();
+        assert!(found["rows"] == 3 * copies && found["exact_match"] == 0.5 && found["acc"] == 1.0);
+        let wrong = run(sandbox, &format!("answers {job}"));
+        assert_eq!(wrong["rows"][copies - 1]["row"], 3 * copies - 1);
+        sandbox.show(job)["summary"]["memory_bytes_peak"].as_u64().unwrap()
+    });
+    assert!(many < few + (1 << 20), "{few} and {many} bytes");
 }
 
 #[test]

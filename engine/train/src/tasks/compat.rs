@@ -11,11 +11,10 @@ use serde_json::{Value, json};
 
 use super::cells::Row;
 use super::encode::Encoded;
-use super::in_training::check_set;
+use super::in_training::check_items;
 use super::item::{Expected, Item, ItemReader, Texts};
 use super::measure::Measurement;
-use super::options::EvalOptions;
-use super::read::TaskSet;
+use super::read::Source;
 use super::scores::Scores;
 use crate::Result;
 
@@ -130,9 +129,9 @@ impl Task {
 
 /// Reads a row by the standard names. Its example suits models with and without a chat template.
 fn read_item(row: &Row) -> Result<Item, String> {
-    let (prompting, mut row) = (&Prompting::default(), row.clone());
+    let (prompting, mut row) = (Prompting::default(), row.clone());
     fold_column_names(&mut row)?;
-    let rows = RowReader::new(prompting, true).map_err(|error| error.to_string())?;
+    let rows = RowReader::new(&prompting, true).map_err(|error| error.to_string())?;
     let mut item = ItemReader { rows, prompting, has_rewards: false }.read(&row)?;
     if let Some(Texts::Example(example)) = &mut item.texts
         && let Some(unfitted) = Example::read(&row)?
@@ -159,9 +158,13 @@ impl TaskFile {
     /// # Errors
     /// [`crate::EngineError::input`] with the line of an invalid row.
     pub fn read(path: &Path, limit: usize) -> Result<Self> {
-        let options = EvalOptions { limit: Some(limit), ..EvalOptions::default() };
-        let TaskSet { items, notes } = TaskSet::collect(path, &options, read_item)?;
-        let (places, tasks) = items.into_iter().map(|it| (it.place.clone(), Task::of(it))).unzip();
+        let source = Source { path: path.into(), encoding: None, limit };
+        let (mut places, mut tasks) = (Vec::new(), Vec::new());
+        let notes = source.for_each(read_item, |item| {
+            places.push(item.place.clone());
+            tasks.push(Task::of(item));
+            Ok(())
+        })?;
         Ok(Self { tasks, places, notes })
     }
 }
@@ -173,8 +176,8 @@ impl TaskFile {
 /// [`crate::EngineError::input`] with the row or the metric.
 pub fn check_metric(file: &TaskFile, recipe: &Recipe) -> Result<()> {
     let tasks = file.tasks.iter().zip(file.places.iter().cloned());
-    let items = tasks.map(|(task, place)| Item { place, ..task.item() }).collect();
-    check_set(&TaskSet { items, notes: Vec::new() }, recipe)
+    let items: Vec<_> = tasks.map(|(task, place)| Item { place, ..task.item() }).collect();
+    check_items(&items, recipe)
 }
 
 impl Scores {
@@ -190,14 +193,13 @@ impl Scores {
         settings: &Settings,
     ) -> Result<Option<String>> {
         let (weights, codec, spec) = (answerer.weights(), answerer.codec(), answerer.spec());
-        let set = TaskSet { items: vec![task.item()], notes: Vec::new() };
-        let (tasks, _) = Encoded::all(set, codec, spec, settings.max_new_tokens)?;
+        let tasks = [Encoded::new(task.item(), codec, spec, settings.max_new_tokens)?];
         let context_tokens = spec.max_position_embeddings;
         let limits =
             DecodeLimits { context_tokens, ..DecodeLimits::for_serving(spec, Device::Cpu) };
         let measurement =
             Measurement { weights, codec, settings, stops: &[], limits, allocates_cache: false };
-        let answers = measurement.run(&tasks, self, &mut |_, _| Ok(()));
+        let answers = measurement.run(&tasks, self, &mut |_| Ok(()));
         Ok(answers.map_err(|halt| halt.into_error(0))?.pop().map(|it| it.response.reply.content))
     }
 }

@@ -5,7 +5,6 @@ use fleetune_model::generate::{Likelihood, TextCodec};
 use fleetune_shared::ModelSpec;
 
 use super::item::{Item, Texts};
-use super::read::TaskSet;
 use crate::{EngineError, Result};
 
 /// Task with its tokens.
@@ -17,37 +16,50 @@ pub(super) struct Encoded {
     pub(super) prompt: Option<Vec<u32>>,
 }
 
-impl Encoded {
-    /// Returns the number of answers to `tasks`, and the tokens of the longest task.
-    pub(super) fn demand(tasks: &[Self], max_new_tokens: usize) -> (usize, usize) {
-        let tokens = tasks.iter().map(|task| task.tokens(max_new_tokens)).max();
-        (tasks.iter().filter(|task| task.prompt.is_some()).count(), tokens.unwrap_or(0))
+/// Totals of tokenised tasks.
+#[derive(Default)]
+pub(super) struct Workload {
+    rows: usize,
+    /// Number of generated answers.
+    pub(super) answers: usize,
+    /// Number of these and of the tasks with likelihoods, in which progress is counted.
+    pub(super) units: usize,
+    /// Tokens of the longest task with its answer.
+    pub(super) tokens_max: usize,
+    /// Number of rows whose answer is too long to generate, and the place of the first.
+    too_long: Option<(usize, String)>,
+}
+
+impl Workload {
+    pub(super) fn add(&mut self, task: &Encoded, max_new_tokens: usize) {
+        let answers = usize::from(task.prompt.is_some());
+        self.rows += 1;
+        self.answers += answers;
+        self.units += answers + usize::from(task.item.texts.is_some());
+        self.tokens_max = self.tokens_max.max(task.tokens(max_new_tokens));
+        if task.item.question.is_some() && task.prompt.is_none() {
+            self.too_long.get_or_insert_with(|| (0, task.item.place.clone())).0 += 1;
+        }
     }
 
-    /// Tokenises all tasks, and returns them with the notes for the user.
-    pub(super) fn all(
-        set: TaskSet,
+    /// Returns a note about the answers that are not generated.
+    pub(super) fn note(&self, max_new_tokens: usize) -> Option<String> {
+        let (count, first) = self.too_long.as_ref()?;
+        Some(format!(
+            "training rows with an answer of more than {max_new_tokens} tokens give their loss, but \
+             no `exact_match`: {count} of {} (first: {first}); allow more new tokens to generate them",
+            self.rows
+        ))
+    }
+}
+
+impl Encoded {
+    pub(super) fn new(
+        item: Item,
         codec: &TextCodec,
         spec: &ModelSpec,
         max_new_tokens: usize,
-    ) -> Result<(Vec<Self>, Vec<String>)> {
-        let TaskSet { items, mut notes } = set;
-        let encode = |item| Self::new(item, codec, spec, max_new_tokens);
-        let tasks = items.into_iter().map(encode).collect::<Result<Vec<_>>>()?;
-        let mut long = tasks.iter().filter(|it| it.item.question.is_some() && it.prompt.is_none());
-        if let Some(first) = long.next() {
-            notes.push(format!(
-                "training rows with an answer of more than {max_new_tokens} tokens give their loss, but \
-                 no `exact_match`: {} of {} (first: {}); allow more new tokens to generate them",
-                1 + long.count(),
-                tasks.len(),
-                first.item.place
-            ));
-        }
-        Ok((tasks, notes))
-    }
-
-    fn new(item: Item, codec: &TextCodec, spec: &ModelSpec, max_new_tokens: usize) -> Result<Self> {
+    ) -> Result<Self> {
         fleetune_shared::progress::advance();
         let rows = rows(&item, codec, spec).map_err(at(&item))?;
         let prompt = item.question.as_ref().map(|question| codec.prompt(question));
@@ -64,7 +76,7 @@ impl Encoded {
     }
 
     /// Returns the tokens of its longest sequence.
-    pub(super) fn tokens(&self, max_new_tokens: usize) -> usize {
+    fn tokens(&self, max_new_tokens: usize) -> usize {
         let answered = self.prompt.as_ref().map(|it| it.len().saturating_add(max_new_tokens));
         self.longest_row().max(answered.unwrap_or(0))
     }

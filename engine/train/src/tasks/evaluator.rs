@@ -1,6 +1,7 @@
 //! Evaluation of stored weights: one loaded base, and any number of its adapters.
 
-use std::path::{Path, PathBuf};
+use std::io::{Read, Seek, Write};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use fleetune_compute::memory::{self, MemoryLimit, RetainBlocks};
@@ -9,22 +10,27 @@ use fleetune_data::ModelFormat;
 use fleetune_estimate::EvalSizing;
 use fleetune_model::decode::Request;
 use fleetune_model::generate::{
-    AdaptedModel, End, LoadedAdapter, Settings, TextCodec, decoding_backend, weights_warning,
+    AdaptedModel, LoadedAdapter, Settings, TextCodec, decoding_backend, weights_warning,
 };
 use fleetune_model::{Model, adapter};
+use fleetune_shared::phase::Phase;
+use fleetune_shared::recipe::Prompting;
 use fleetune_shared::{
-    BasicError, ByteSize, Device, EvalOrder, ModelSpec, TrainerEvent, runtime_bytes,
+    BasicError, ByteSize, DecodeLimits, Device, EvalOrder, ModelSpec, TrainerEvent, runtime_bytes,
 };
 
-use super::encode::{Encoded, at};
-use super::measure::{Answered, Measurement};
+use super::encode::{Encoded, Workload, at};
+use super::measure::{Measurement, PHASE};
 use super::options::EvalOptions;
 use super::read::TaskSet;
-use super::report::Report;
+use super::report::{Recorder, Report};
 use super::rewards::{Rewards, check_columns};
-use super::scores::Scores;
 use crate::step_source::Halt;
 use crate::{EngineError, Observer, Result};
+
+/// Tasks in memory for each sequence of the decoder. Its batch drains at the end of each chunk, so
+/// smaller chunks are slower.
+const CHUNK_TASKS_PER_SEQUENCE: usize = 16;
 
 /// An adapter, or the base alone, with the tasks as it is asked them.
 #[derive(Debug)]
@@ -47,7 +53,7 @@ impl Candidate {
     ) -> Result<Vec<Self>> {
         let base = ModelFormat::resolve(&order.model, None, None)?;
         let all = Self::read_on(base, order, options, adapters)?;
-        all.iter().try_for_each(|it| check_columns(&it.tasks.items, options.rewards()))?;
+        all.iter().try_for_each(|it| check_columns(&it.tasks.survey, options.rewards()))?;
         Ok(all)
     }
 
@@ -64,28 +70,11 @@ impl Candidate {
         let adapters = std::slice::from_ref(&order.adapter);
         let candidate = Self::read_on(base, order, &options, adapters)?.remove(0);
         // Rows beyond the sample can have the column.
-        if sample != Some(candidate.tasks.items.len()) {
-            check_columns(&candidate.tasks.items, options.rewards())?;
+        if sample != Some(candidate.tasks.survey.rows) {
+            check_columns(&candidate.tasks.survey, options.rewards())?;
         }
-        candidate.encode(spec, order.max_new_tokens).map(|(.., notes)| notes)
-    }
-
-    /// Tokenises the tasks, which must fit the model's context. Also returns the notes for the user.
-    fn encode(
-        self,
-        spec: &ModelSpec,
-        max_new_tokens: usize,
-    ) -> Result<(TextCodec, Vec<Encoded>, Vec<String>)> {
-        let codec = TextCodec::of(self.format, spec)?;
-        let (tasks, notes) = Encoded::all(self.tasks, &codec, spec, max_new_tokens)?;
-        for Encoded { item, prompt, .. } in &tasks {
-            let Some(prompt) = prompt.clone() else { continue };
-            let request = Request { prompt, max_new_tokens, ..Request::default() };
-            request
-                .check_prompt(spec.max_position_embeddings, spec.vocab_size)
-                .map_err(at(item))?;
-        }
-        Ok((codec, tasks, notes))
+        let codec = TextCodec::of(candidate.format, spec)?;
+        check_lengths(&candidate.tasks, &codec, spec, order.max_new_tokens).map(|(_, notes)| notes)
     }
 
     fn read_on(
@@ -97,15 +86,22 @@ impl Candidate {
         let formats =
             adapters.iter().map(|it| it.as_ref().map(|it| base.of_adapter(it)).transpose());
         let formats = formats.collect::<Result<Vec<_>, _>>()?;
-        let mut shared = formats.iter().flatten().next().unwrap_or(&base).prompting().clone();
-        shared.style = None;
-        let base = base.with(shared);
+        let first = formats.iter().flatten().next().unwrap_or(&base).prompting().clone();
+        let base = asked_like(base, first);
         let read = |(adapter, own): (&Option<PathBuf>, Option<ModelFormat>)| {
-            let format = options.format(own.unwrap_or_else(|| base.clone()))?;
-            let tasks = TaskSet::read(&order.data, &format, options)?;
-            Ok(Self { adapter: adapter.clone(), format, tasks })
+            Self::read(adapter.clone(), own.unwrap_or_else(|| base.clone()), order, options)
         };
         adapters.iter().zip(formats).map(read).collect()
+    }
+
+    fn read(
+        adapter: Option<PathBuf>,
+        format: ModelFormat,
+        order: &EvalOrder,
+        options: &EvalOptions,
+    ) -> Result<Self> {
+        let format = options.format(format)?;
+        Ok(Self { adapter, tasks: TaskSet::read(&order.data, &format, options)?, format })
     }
 
     /// Returns its rows.
@@ -113,6 +109,45 @@ impl Candidate {
     pub fn tasks(&self) -> &TaskSet {
         &self.tasks
     }
+}
+
+/// Gives a base the layout, the system prompt and the variables of a result.
+fn asked_like(base: ModelFormat, mut result: Prompting) -> ModelFormat {
+    result.style = None;
+    base.with(result)
+}
+
+/// Checks that all tasks fit the model's context. Returns their totals, and the notes for the user.
+fn check_lengths(
+    tasks: &TaskSet,
+    codec: &TextCodec,
+    spec: &ModelSpec,
+    max_new_tokens: usize,
+) -> Result<(Workload, Vec<String>)> {
+    let mut workload = Workload::default();
+    tasks.for_each(|item| {
+        let task = Encoded::new(item, codec, spec, max_new_tokens)?;
+        workload.add(&task, max_new_tokens);
+        let Some(prompt) = task.prompt else { return Ok(()) };
+        let request = Request { prompt, max_new_tokens, ..Request::default() };
+        request
+            .check_prompt(spec.max_position_embeddings, spec.vocab_size)
+            .map_err(at(&task.item))?;
+        Ok(())
+    })?;
+    let notes = tasks.notes().iter().cloned().chain(workload.note(max_new_tokens)).collect();
+    Ok((workload, notes))
+}
+
+/// A candidate that is ready for its tasks.
+struct Prepared {
+    adapter: Option<LoadedAdapter>,
+    spec: ModelSpec,
+    codec: TextCodec,
+    tasks: TaskSet,
+    workload: Workload,
+    limits: DecodeLimits,
+    notes: Vec<String>,
 }
 
 /// Loaded base of an order.
@@ -146,8 +181,9 @@ impl<'a> Evaluator<'a> {
         Ok(Self { order, options, model, rewards, device_name, ops, memory, _limit: limit })
     }
 
-    /// Measures a candidate. `observer` gets notes and scores external rewards; `on_progress` gets the
-    /// units of work that are done, and their total.
+    /// Measures a candidate, and writes a JSON line for each answer to the empty `lines`. `observer`
+    /// gets notes and scores external rewards; `on_progress` gets the units of work that are done,
+    /// and their total.
     ///
     /// # Errors
     /// An adapter that does not fit, a row beyond the model's context, or a reward that fails;
@@ -155,29 +191,49 @@ impl<'a> Evaluator<'a> {
     pub fn measure(
         &mut self,
         candidate: Candidate,
+        lines: impl Read + Write + Seek,
         observer: &mut dyn Observer,
         on_progress: &mut dyn FnMut(usize, usize),
     ) -> Result<Report> {
-        self.measure_with(candidate, true, observer, on_progress)
+        let prepared = self.prepare(candidate)?;
+        log(observer, prepared.notes.clone());
+        observer.event(TrainerEvent::Started {
+            step: 0,
+            steps_total: prepared.tasks.survey.rows as u64,
+        });
+        let recorder = self.run(&prepared, lines, observer, on_progress)?;
+        if recorder.cut_off > 0 {
+            let (tokens, all) = (self.order.max_new_tokens, prepared.workload.answers);
+            let count = recorder.cut_off;
+            log(
+                observer,
+                [format!("answers that were cut off at {tokens} tokens: {count} of {all}")],
+            );
+        }
+        recorder.finish()
     }
 
-    /// Measures the base for a comparison with `adapter`, which has given `report`. Returns `None` if
-    /// that has no metric, if the options skip the base, or with a warning if the base refuses a row.
+    /// Measures the loaded model without an adapter, asked like the model that gave `result`. Returns
+    /// `None` if that has no metric, or with a warning if this model refuses a row.
     ///
     /// # Errors
     /// As [`Self::measure`], except for those of the input.
     pub fn measure_base(
         &mut self,
-        (adapter, report): (&Path, &Report),
+        result: &Report,
+        lines: impl Read + Write + Seek,
         observer: &mut dyn Observer,
         on_progress: &mut dyn FnMut(usize, usize),
     ) -> Result<Option<Report>> {
-        if self.options.skips_base || report.values.is_empty() {
+        if result.values.is_empty() {
             return Ok(None);
         }
-        let both = Candidate::read_all(self.order, self.options, &[None, Some(adapter.into())]);
-        let base = both.map(|mut both| both.remove(0));
-        match base.and_then(|base| self.measure_with(base, false, observer, on_progress)) {
+        let format = ModelFormat::resolve(&self.order.model, None, None)?;
+        let format = asked_like(format, result.prompting.clone());
+        let report = Candidate::read(None, format, self.order, self.options)
+            .and_then(|base| self.prepare(base))
+            .and_then(|base| self.run(&base, lines, observer, on_progress)?.finish());
+        match report {
             Err(EngineError::Basic(BasicError::Input(why))) => {
                 log(observer, [format!("warning: the base is not measured: {why}")]);
                 Ok(None)
@@ -186,53 +242,93 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// Measures a candidate. The observer hears of it only if it `is_announced`.
-    fn measure_with(
-        &mut self,
-        candidate: Candidate,
-        is_announced: bool,
-        observer: &mut dyn Observer,
-        on_progress: &mut dyn FnMut(usize, usize),
-    ) -> Result<Report> {
+    /// Loads a candidate's adapter, checks its tasks and sizes the decoder for them.
+    fn prepare(&mut self, Candidate { adapter, format, tasks }: Candidate) -> Result<Prepared> {
         let (order, model) = (self.order, &self.model);
-        let adapter = candidate.adapter.as_deref().map(adapter::load).transpose()?;
+        let adapter = adapter.as_deref().map(adapter::load).transpose()?;
         let warning = weights_warning(&order.model, model.spec(), adapter.as_ref())?;
         let adapter = adapter.map(|adapter| LoadedAdapter::new(model, adapter)).transpose()?;
-        let weights = AdaptedModel { model, adapter: adapter.as_ref() };
-        let (spec, max_new_tokens) = (weights.spec(), order.max_new_tokens);
-        let (codec, tasks, notes) = candidate.encode(&spec, max_new_tokens)?;
-        if is_announced {
-            log(observer, notes.into_iter().chain(warning.map(|text| format!("warning: {text}"))));
-            observer.event(TrainerEvent::Started { step: 0, steps_total: tasks.len() as u64 });
-        }
+        let spec = AdaptedModel { model, adapter: adapter.as_ref() }.spec();
+        let codec = TextCodec::of(format, &spec)?;
+        let (workload, mut notes) = check_lengths(&tasks, &codec, &spec, order.max_new_tokens)?;
+        notes.extend(warning.map(|text| format!("warning: {text}")));
 
-        let (answers, tokens) = Encoded::demand(&tasks, max_new_tokens);
+        let (answers, tokens) = (workload.answers, workload.tokens_max);
         let sizing = EvalSizing::new(&spec, order.quantization, order.device, answers, tokens);
         if self.memory.is_none() {
             self.memory = take_free_memory(&*self.ops, sizing.useful())?;
         }
+        let limits = sizing.limits(self.memory);
+        Ok(Prepared { adapter, spec, codec, tasks, workload, limits, notes })
+    }
+
+    /// Measures the tasks in chunks, so that memory does not grow with the file.
+    fn run<'p, F: Read + Write + Seek>(
+        &mut self,
+        prepared: &'p Prepared,
+        lines: F,
+        observer: &mut dyn Observer,
+        on_progress: &mut dyn FnMut(usize, usize),
+    ) -> Result<Recorder<'p, F>> {
+        let Prepared { spec, codec, tasks, workload, limits, .. } = prepared;
+        let _retain_blocks = RetainBlocks::begin();
+        let (phase, mut done) = (Phase::begin(PHASE, workload.units), 0);
+        let mut advance = |count: usize| {
+            (0..count).for_each(|_| phase.advance());
+            done += count;
+            on_progress(done, workload.units);
+        };
+        let reward_batch = self.options.online().map_or(1, |online| online.generation.batch);
+        let chunk_tasks =
+            (limits.sequences * CHUNK_TASKS_PER_SEQUENCE).next_multiple_of(reward_batch);
+        let mut recorder = Recorder::new(codec, lines);
+        let (mut chunk, mut read) = (Vec::new(), 0);
+        tasks.for_each(|item| {
+            chunk.push(Encoded::new(item, codec, spec, self.order.max_new_tokens)?);
+            read += 1;
+            if chunk.len() == chunk_tasks || read == tasks.survey.rows {
+                self.run_chunk(prepared, &chunk, &mut recorder, observer, &mut advance)
+                    .map_err(|halt| halt.into_error(0))?;
+                chunk.clear();
+            }
+            Ok(())
+        })?;
+        Ok(recorder)
+    }
+
+    fn run_chunk(
+        &mut self,
+        prepared: &Prepared,
+        chunk: &[Encoded],
+        recorder: &mut Recorder<'_, impl Read + Write + Seek>,
+        observer: &mut dyn Observer,
+        advance: &mut dyn FnMut(usize),
+    ) -> Result<(), Halt> {
+        let Prepared { adapter, codec, tasks, limits, .. } = prepared;
         let measurement = Measurement {
             stops: self.options.recipe.as_ref().map_or(&[], |recipe| recipe.stop_strings()),
-            weights,
-            codec: &codec,
-            settings: &Settings { max_new_tokens, ..Settings::default() },
-            limits: sizing.limits(self.memory),
+            weights: AdaptedModel { model: &self.model, adapter: adapter.as_ref() },
+            codec,
+            settings: &Settings {
+                max_new_tokens: self.order.max_new_tokens,
+                ..Settings::default()
+            },
+            limits: *limits,
             // A growing cache would leave gaps on a GPU.
-            allocates_cache: order.device == Device::Cuda,
+            allocates_cache: self.order.device == Device::Cuda,
         };
-        let (mut scores, _retain_blocks) = (Scores::default(), RetainBlocks::begin());
-        let answers = measurement.run(&tasks, &mut scores, &mut |done, total| {
-            on_progress(done, total);
+        let answers = measurement.run(chunk, &mut recorder.scores, &mut |count| {
+            advance(count);
             Halt::if_requested(observer)
-        });
-        let answers = answers.map_err(|halt| halt.into_error(0))?;
-        log(observer, cut_off(&answers, max_new_tokens).filter(|_| is_announced));
-
-        let rewards = self.rewards.as_mut();
-        let rewards =
-            rewards.map(|it| it.score(&mut self.model, &codec, &tasks, &answers, observer));
-        let rewards = rewards.transpose().map_err(|halt| halt.into_error(0))?;
-        Report::new(&scores, &tasks, &answers, rewards.as_ref(), &codec)
+        })?;
+        let rows = (chunk, &tasks.survey.columns);
+        let rewards = match &mut self.rewards {
+            Some(rewards) => {
+                Some(rewards.score(&mut self.model, codec, rows, &answers, observer)?)
+            }
+            None => None,
+        };
+        Ok(recorder.add(chunk, &answers, rewards.as_ref())?)
     }
 }
 
@@ -248,12 +344,4 @@ fn take_free_memory(ops: &dyn Backend, useful: ByteSize) -> Result<Option<ByteSi
 
 fn log(observer: &mut dyn Observer, messages: impl IntoIterator<Item = String>) {
     messages.into_iter().for_each(|message| observer.event(TrainerEvent::Log { message }));
-}
-
-/// Returns a note about the answers that did not end, unless they are right.
-fn cut_off(answers: &[Answered], max_new_tokens: usize) -> Option<String> {
-    let wrong = answers.iter().filter(|it| !it.verdict.as_ref().is_some_and(|it| it.is_correct));
-    let (count, all) = (wrong.filter(|it| it.response.end == End::Length).count(), answers.len());
-    (count > 0)
-        .then(|| format!("answers that were cut off at {max_new_tokens} tokens: {count} of {all}"))
 }

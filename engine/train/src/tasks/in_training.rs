@@ -1,6 +1,7 @@
 //! Tasks of a recipe's `eval_tasks`, measured on the weights that are being trained.
 
 use std::collections::BTreeMap;
+use std::io::Cursor;
 use std::path::Path;
 
 use fleetune_analysis::are_labels;
@@ -8,17 +9,18 @@ use fleetune_data::{Markup, ModelFormat, Reply};
 use fleetune_estimate::RunDecoders;
 use fleetune_model::Model;
 use fleetune_model::generate::{AdaptedModel, Likelihood, Settings, TextCodec};
+use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{
     Objective, Prompting, eval_metric_name, is_task_metric, task_metrics,
 };
 use fleetune_shared::{DecodeLimits, Estimate, ModelSpec, Recipe};
 
-use super::encode::{Encoded, at};
+use super::encode::{Encoded, Workload, at};
 use super::item::{Expected, Item, Texts};
-use super::measure::Measurement;
+use super::measure::{Measurement, PHASE};
 use super::options::EvalOptions;
 use super::read::TaskSet;
-use super::report::{MACRO_F1, Report};
+use super::report::{MACRO_F1, Recorder};
 use super::scores::Scores;
 use crate::step_source::{Halt, Metrics};
 use crate::{EngineError, Observer, Result};
@@ -30,12 +32,12 @@ use crate::{EngineError, Observer, Result};
 /// `metric_for_best_model`.
 pub fn check_tasks(path: &Path, recipe: &Recipe, prompting: &Prompting) -> Result<()> {
     let set = TaskSet::preview(path, prompting, &options_of(recipe))?;
-    check_set(&set, recipe)
+    check_items(&set.items()?, recipe)
 }
 
-pub(super) fn check_set(set: &TaskSet, recipe: &Recipe) -> Result<()> {
-    set.check_graded().map_err(EngineError::input)?;
-    require_metric(set.items.iter().map(|item| (item, item.question.is_some())), recipe)
+pub(super) fn check_items(items: &[Item], recipe: &Recipe) -> Result<()> {
+    items.iter().try_for_each(Item::check_graded).map_err(EngineError::input)?;
+    require_metric(items.iter().map(|item| (item, item.question.is_some())), recipe)
 }
 
 fn options_of(recipe: &Recipe) -> EvalOptions {
@@ -120,6 +122,7 @@ fn metrics(values: &[(impl AsRef<str>, f64)]) -> Metrics {
 /// Tasks of a run. They give the values of `fleetune eval` for the same weights.
 pub(crate) struct TrainingTasks {
     tasks: Vec<Encoded>,
+    workload: Workload,
     codec: TextCodec,
     limits: DecodeLimits,
     settings: Settings,
@@ -142,7 +145,8 @@ impl TrainingTasks {
         let set = TaskSet::read(path, &format, &EvalOptions { limit, ..options_of(recipe) })?;
         set.check_graded().map_err(EngineError::input)?;
         let (codec, limits) = (TextCodec::of(format, spec)?, DecodeLimits::for_tasks(recipe));
-        let (mut tasks, notes) = Encoded::all(set, &codec, spec, max_new_tokens)?;
+        let encode = |item| Encoded::new(item, &codec, spec, max_new_tokens);
+        let mut tasks = set.items()?.into_iter().map(encode).collect::<Result<Vec<_>>>()?;
         // Rows beyond the limit can give the metric.
         if limit != Some(tasks.len()) {
             require_metric(tasks.iter().map(|task| (&task.item, task.prompt.is_some())), recipe)?;
@@ -154,14 +158,16 @@ impl TrainingTasks {
         if repeats_eval_loss(recipe) {
             tasks.iter_mut().filter(|it| it.item.has_loss()).for_each(|it| it.item.texts = None);
         }
+        let mut workload = Workload::default();
+        tasks.iter().for_each(|task| workload.add(task, max_new_tokens));
+        let notes = set.notes().iter().cloned().chain(workload.note(max_new_tokens)).collect();
         let settings = Settings { max_new_tokens, ..Settings::default() };
-        Ok((Self { tasks, codec, limits, settings, grown: None }, notes))
+        Ok((Self { tasks, workload, codec, limits, settings, grown: None }, notes))
     }
 
     /// Sizes the decoder for the run's memory.
     pub(crate) fn fitted(self, decoders: &RunDecoders<'_>) -> Self {
-        let (answers, tokens) = Encoded::demand(&self.tasks, self.settings.max_new_tokens);
-        let limits = decoders.tasks(answers, tokens);
+        let limits = decoders.tasks(self.workload.answers, self.workload.tokens_max);
         let is_larger = limits.cache_tokens > self.limits.cache_tokens;
         Self { limits, grown: is_larger.then(|| decoders.estimate(&limits)), ..self }
     }
@@ -180,11 +186,15 @@ impl TrainingTasks {
             limits: self.limits,
             allocates_cache: true,
         };
-        let mut scores = Scores::default();
-        let answers =
-            measurement.run(&self.tasks, &mut scores, &mut |_, _| Halt::if_requested(observer))?;
-        let report = Report::new(&scores, &self.tasks, &answers, None, &self.codec)?;
-        Ok((metrics(&report.values), report.lines))
+        let phase = Phase::begin(PHASE, self.workload.units);
+        let mut lines = Vec::new();
+        let mut recorder = Recorder::new(&self.codec, Cursor::new(&mut lines));
+        let answers = measurement.run(&self.tasks, &mut recorder.scores, &mut |count| {
+            (0..count).for_each(|_| phase.advance());
+            Halt::if_requested(observer)
+        })?;
+        recorder.add(&self.tasks, &answers, None)?;
+        Ok((metrics(&recorder.finish()?.values), String::from_utf8_lossy(&lines).into_owned()))
     }
 }
 

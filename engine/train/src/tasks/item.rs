@@ -55,6 +55,18 @@ impl Item {
         }
     }
 
+    /// Checks that it gives a metric without rewards.
+    pub(super) fn check_graded(&self) -> Result<(), String> {
+        if self.texts.is_some() || self.expected.is_some() {
+            return Ok(());
+        }
+        Err(format!(
+            "{}: a question without `answer`, `choices` or `pattern` measures nothing; \
+             a row in the layout of training needs its label or answer",
+            self.place
+        ))
+    }
+
     pub(super) fn has_loss(&self) -> bool {
         matches!(self.texts, Some(Texts::Bare(_) | Texts::Example(_)))
     }
@@ -76,14 +88,15 @@ impl Item {
 }
 
 /// Reader of the rows for one model.
-pub(super) struct ItemReader<'a> {
+#[derive(Debug)]
+pub(super) struct ItemReader {
     pub(super) rows: RowReader,
-    pub(super) prompting: &'a Prompting,
+    pub(super) prompting: Prompting,
     /// Whether rewards score the answer to every prompt.
     pub(super) has_rewards: bool,
 }
 
-impl ItemReader<'_> {
+impl ItemReader {
     /// Selects what is measured by the columns of a row. An empty cell counts as a missing column, so
     /// one table can hold tasks of several kinds.
     pub(super) fn read(&self, written: &Row) -> Result<Item, String> {

@@ -1,6 +1,7 @@
 //! Evaluation as a job, whose result is a folder.
 
 use std::collections::BTreeMap;
+use std::fs::{self, File};
 use std::path::Path;
 use std::time::Instant;
 
@@ -10,7 +11,6 @@ use serde_json::json;
 
 use super::evaluator::{Candidate, Evaluator};
 use super::options::EvalOptions;
-use super::report::Report;
 use crate::report::publish;
 use crate::{EngineError, Observer, Result};
 
@@ -39,16 +39,23 @@ pub fn evaluate_with(
     let adapters = std::slice::from_ref(&order.adapter);
     let candidate = Candidate::read_all(order, options, adapters)?.remove(0);
     let mut evaluator = Evaluator::load(order, options)?;
-    let report = evaluator.measure(candidate, observer, &mut |_, _| {})?;
-    let base = match &order.adapter {
-        Some(adapter) => evaluator.measure_base((adapter, &report), observer, &mut |_, _| {})?,
-        None => None,
-    };
+    let has_base = order.adapter.as_deref().map_or(Ok(false), measures_base)?;
     let summary = publish(&order.out, |folder| {
-        if let Some(base) = &base {
-            write(base, folder, [Artifact::BASE_RESULTS, Artifact::BASE_ANSWERS])?;
+        let path = folder.join(Artifact::ANSWERS);
+        let report = evaluator.measure(candidate, create(&path)?, observer, &mut |_, _| {})?;
+        remove_unused(&path, true)?;
+        if has_base {
+            let path = folder.join(Artifact::BASE_ANSWERS);
+            let base = evaluator.measure_base(&report, create(&path)?, observer, &mut |_, _| {})?;
+            remove_unused(&path, base.is_some())?;
+            if let Some(base) = base {
+                // JSON has no infinity.
+                let finite = base.values.into_iter().filter(|(_, value)| value.is_finite());
+                write_metrics(&folder.join(Artifact::BASE_RESULTS), &finite.collect())?;
+            }
         }
-        let (rows, results) = (report.rows, write(&report, folder, [RESULTS, Artifact::ANSWERS])?);
+        let (rows, results) = (report.rows, BTreeMap::from_iter(report.values));
+        write_metrics(&folder.join(RESULTS), &results)?;
         Ok(TrainSummary {
             device: evaluator.device_name.clone(),
             steps: rows as u64,
@@ -64,13 +71,25 @@ pub fn evaluate_with(
     Ok(summary)
 }
 
-/// Writes the metrics and any answers to the files `names`, and returns the metrics.
-fn write(report: &Report, folder: &Path, names: [&str; 2]) -> Result<BTreeMap<String, f64>> {
-    let results = BTreeMap::from_iter(report.values.clone());
-    let texts = [&format!("{:#}", json!(results)), &report.lines];
-    for (name, text) in names.into_iter().zip(texts).filter(|(_, text)| !text.is_empty()) {
-        let path = folder.join(name);
-        std::fs::write(&path, text).map_err(|error| EngineError::io(&path, error))?;
+fn measures_base(adapter: &Path) -> Result<bool> {
+    let marker = adapter.join(EvalOptions::NO_BASE_FILE);
+    Ok(!marker.try_exists().map_err(|error| EngineError::io(&marker, error))?)
+}
+
+/// Creates a file for writing and reading.
+fn create(path: &Path) -> Result<File> {
+    File::create_new(path).map_err(|error| EngineError::io(path, error))
+}
+
+/// Removes a file of answers that is empty or incomplete.
+fn remove_unused(path: &Path, is_complete: bool) -> Result<()> {
+    let failed = |error| EngineError::io(path, error);
+    if !is_complete || path.metadata().map_err(failed)?.len() == 0 {
+        fs::remove_file(path).map_err(failed)?;
     }
-    Ok(results)
+    Ok(())
+}
+
+fn write_metrics(path: &Path, metrics: &BTreeMap<String, f64>) -> Result<()> {
+    fs::write(path, format!("{:#}", json!(metrics))).map_err(|error| EngineError::io(path, error))
 }

@@ -5,7 +5,6 @@ use fleetune_data::ReplyContext;
 use fleetune_model::decode::Decoder;
 use fleetune_model::generate::{AdaptedModel, Response, Settings, TextCodec};
 use fleetune_shared::DecodeLimits;
-use fleetune_shared::phase::Phase;
 
 use super::encode::{Encoded, at};
 use super::item::Expected;
@@ -14,6 +13,9 @@ use super::verdict::Verdict;
 use crate::Result;
 use crate::answering::{Answering, Decoded};
 use crate::step_source::Halt;
+
+/// Name of an evaluation in progress messages.
+pub(super) const PHASE: &str = "evaluating tasks";
 
 /// Generated answer to a task.
 pub(super) struct Answered {
@@ -36,27 +38,20 @@ pub(super) struct Measurement<'a> {
 }
 
 impl Measurement<'_> {
-    /// Adds `tasks` to `scores`, and returns their answers in order. After each pass, `on_pass` gets
-    /// the answers and likelihoods that are done, and their total.
+    /// Adds `tasks` to `scores`, and returns their answers in order. After each pass, `advance` gets
+    /// the number of answers and likelihoods that it completed.
     pub(super) fn run(
         &self,
         tasks: &[Encoded],
         scores: &mut Scores,
-        on_pass: &mut dyn FnMut(usize, usize) -> Result<(), Halt>,
+        advance: &mut dyn FnMut(usize) -> Result<(), Halt>,
     ) -> Result<Vec<Answered>, Halt> {
-        let scored = || tasks.iter().filter_map(|task| Some((task, task.item.texts.as_ref()?)));
-        let total = scored().count() + tasks.iter().filter(|task| task.prompt.is_some()).count();
-        let (phase, mut done) = (Phase::begin("evaluating tasks", total), 0);
-        let mut advance = |count: usize| {
-            (0..count).for_each(|_| phase.advance());
-            done += count;
-            on_pass(done, total)
-        };
-        let answers = self.answers(tasks, &mut advance)?;
+        let scored = tasks.iter().filter_map(|task| Some((task, task.item.texts.as_ref()?)));
+        let answers = self.answers(tasks, advance)?;
         for verdict in answers.iter().filter_map(|answer| answer.verdict.as_ref()) {
             scores.count_answer(verdict.is_correct);
         }
-        for (task, texts) in scored() {
+        for (task, texts) in scored {
             let found = task.rows.iter().map(|row| self.weights.log_likelihood(row));
             scores.count_texts(texts, &found.collect::<Result<Vec<_>>>().map_err(at(&task.item))?);
             memory::check()?;

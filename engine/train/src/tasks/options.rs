@@ -33,9 +33,6 @@ pub struct EvalOptions {
     /// Number of the first rows that are measured; `None` for all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub limit: Option<usize>,
-    /// Whether an adapter is measured without its base beside it.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub skips_base: bool,
 }
 
 impl EvalOptions {
@@ -43,6 +40,9 @@ impl EvalOptions {
     pub const FILE: &str = fleetune_shared::InputSlot::EVAL_OPTIONS_FILE;
     /// Name of [`Self::template`] among them.
     pub const TEMPLATE_FILE: &str = fleetune_shared::InputSlot::EVAL_TEMPLATE_FILE;
+    /// File in the adapter's folder for which a job does not measure the base. It is no option, since
+    /// scores are comparable only if their options are equal.
+    pub const NO_BASE_FILE: &str = "eval_no_base.json";
 
     /// Returns whether a data file of a job belongs to its options.
     #[must_use]

@@ -1,7 +1,7 @@
 //! Tasks from the rows of a file, which `fleetune_data` reads as it reads training data.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use fleetune_data::{BasicError, ModelFormat, Next, RowFiles, RowReader};
 use fleetune_shared::recipe::Prompting;
@@ -9,19 +9,65 @@ use fleetune_shared::recipe::Prompting;
 use super::cells::Row;
 use super::item::{Item, ItemReader};
 use super::options::EvalOptions;
+use super::survey::Survey;
 use crate::{EngineError, Result};
 
-/// The tasks of a file, as one model is asked them.
+/// File with the rows of an evaluation.
 #[derive(Debug)]
-pub struct TaskSet {
-    pub(super) items: Vec<Item>,
-    /// Notes for the user about rows and columns that are not measured.
-    pub(super) notes: Vec<String>,
+pub(super) struct Source {
+    pub(super) path: PathBuf,
+    pub(super) encoding: Option<String>,
+    /// Number of the first tasks that are read.
+    pub(super) limit: usize,
+}
+
+impl Source {
+    /// Reads each row with `read` and passes it to `take`. Returns notes about the rows that are
+    /// left out.
+    pub(super) fn for_each(
+        &self,
+        mut read: impl FnMut(&Row) -> Result<Item, String>,
+        mut take: impl FnMut(Item) -> Result<()>,
+    ) -> Result<Vec<String>> {
+        let (mut count, mut left_out, mut taken) = (0, BTreeMap::new(), Ok(()));
+        let mut files = RowFiles::new(self.encoding.as_deref())?;
+        files.for_each_row(&self.path, |row| {
+            let item = read(&row.columns);
+            let item = item.map_err(|why| BasicError::input(format!("{}: {why}", row.place)))?;
+            if let Some(why) = item.left_out() {
+                left_out.entry(why).or_insert((0, row.place)).0 += 1;
+            } else if count < self.limit {
+                count += 1;
+                taken = take(Item { place: row.place, hash: hash_of(&row.columns), ..item });
+            }
+            Ok(if count < self.limit && taken.is_ok() { Next::Row } else { Next::Stop })
+        })?;
+        taken?;
+        let note = |(why, (count, first))| {
+            format!("rows with {why} are left out: {count} (first: {first})")
+        };
+        let notes: Vec<String> = left_out.into_iter().map(note).chain(files.into_notes()).collect();
+        if count == 0 {
+            let notes: String = notes.iter().map(|note| format!("; {note}")).collect();
+            return Err(EngineError::input(format!("{}: has no rows{notes}", self.path.display())));
+        }
+        Ok(notes)
+    }
 }
 
 fn hash_of(columns: &Row) -> String {
     let sorted = serde_json::json!(BTreeMap::from_iter(columns));
     format!("{:.16}", blake3::hash(sorted.to_string().as_bytes()).to_hex().as_str())
+}
+
+/// The tasks of a file, as one model is asked them. Each pass over them reads the file again.
+#[derive(Debug)]
+pub struct TaskSet {
+    source: Source,
+    reader: ItemReader,
+    pub(super) survey: Survey,
+    /// Notes for the user about rows and columns that are not measured.
+    notes: Vec<String>,
 }
 
 impl TaskSet {
@@ -48,77 +94,51 @@ impl TaskSet {
     ) -> Result<Self> {
         let has_rewards = !options.rewards().is_empty();
         let rows = if has_rewards { rows.for_rewards() } else { rows };
-        let reader = ItemReader { rows, prompting, has_rewards };
-        let mut warnings = BTreeSet::new();
-        let mut set = Self::collect(path, options, |row| {
+        let reader = ItemReader { rows, prompting: prompting.clone(), has_rewards };
+        let limit = options.limit.unwrap_or(usize::MAX);
+        let source = Source { path: path.into(), encoding: options.encoding.clone(), limit };
+        let (mut warnings, mut survey) = (BTreeSet::new(), Survey::default());
+        let read = |row: &Row| {
             warnings.extend(reader.rows.warning(row));
             reader.read(row)
-        })?;
-        set.notes.extend(warnings);
-        if !has_rewards {
-            set.note_unread_columns();
-            set.keep_exact_match_for_questions();
-        }
-        Ok(set)
-    }
-
-    /// Reads each row with `read`, and counts those that are left out.
-    pub(super) fn collect(
-        path: &Path,
-        options: &EvalOptions,
-        mut read: impl FnMut(&Row) -> Result<Item, String>,
-    ) -> Result<Self> {
-        let (mut items, mut left_out) = (Vec::new(), BTreeMap::new());
-        let limit = options.limit.unwrap_or(usize::MAX);
-        let mut files = RowFiles::new(options.encoding.as_deref())?;
-        files.for_each_row(path, |row| {
-            let item = read(&row.columns);
-            let item = item.map_err(|why| BasicError::input(format!("{}: {why}", row.place)))?;
-            if let Some(why) = item.left_out() {
-                left_out.entry(why).or_insert((0, row.place)).0 += 1;
-            } else if items.len() < limit {
-                items.push(Item { place: row.place, hash: hash_of(&row.columns), ..item });
-            }
-            Ok(if items.len() < limit { Next::Row } else { Next::Stop })
-        })?;
-        let note = |(why, (count, first))| {
-            format!("rows with {why} are left out: {count} (first: {first})")
         };
-        let notes: Vec<String> = left_out.into_iter().map(note).chain(files.into_notes()).collect();
-        if items.is_empty() {
-            let notes: String = notes.iter().map(|note| format!("; {note}")).collect();
-            return Err(EngineError::input(format!("{}: has no rows{notes}", path.display())));
+        let mut notes = source.for_each(read, |item| {
+            survey.add(item);
+            Ok(())
+        })?;
+        notes.extend(warnings);
+        if !has_rewards {
+            notes.extend(survey.notes());
         }
-        Ok(Self { items, notes })
+        Ok(Self { source, reader, survey, notes })
     }
 
-    fn note_unread_columns(&mut self) {
-        let names = self.items.iter().flat_map(|item| &item.unread).map(String::as_str);
-        let names = Vec::from_iter(BTreeSet::from_iter(names)).join("`, `");
-        if !names.is_empty() {
-            self.notes.push(format!("columns of the tasks that are not in any prompt: `{names}`"));
+    /// Passes each task to `take`, in the order of the file.
+    pub(super) fn for_each(&self, mut take: impl FnMut(Item) -> Result<()>) -> Result<()> {
+        let mut rows = 0;
+        let count_and_take = |item| {
+            rows += 1;
+            take(self.survey.restrict(item))
+        };
+        self.source.for_each(|row| self.reader.read(row), count_and_take)?;
+        if rows != self.survey.rows {
+            return Err(EngineError::input(format!(
+                "{}: changed from {} to {rows} rows during the evaluation; run it again",
+                self.source.path.display(),
+                self.survey.rows
+            )));
         }
+        Ok(())
     }
 
-    /// Leaves training rows only their loss if they expect no answer, or if other rows do.
-    fn keep_exact_match_for_questions(&mut self) {
-        let (has_questions, mut count) = (self.has_graded_questions(), 0);
-        for item in self.items.iter_mut().filter(|item| item.is_training_row) {
-            if has_questions || item.expected.is_none() {
-                count += usize::from(item.expected.take().is_some());
-                item.question = None;
-            }
-        }
-        if count > 0 {
-            self.notes.push(format!(
-                "training rows that give only their loss: {count}; `exact_match` is that of the rows \
-                 with `answer` or `pattern`"
-            ));
-        }
-    }
-
-    fn has_graded_questions(&self) -> bool {
-        self.items.iter().any(|item| item.expected.is_some() && !item.is_training_row)
+    /// Reads all tasks into memory.
+    pub(super) fn items(&self) -> Result<Vec<Item>> {
+        let mut items = Vec::with_capacity(self.survey.rows);
+        self.for_each(|item| {
+            items.push(item);
+            Ok(())
+        })?;
+        Ok(items)
     }
 
     /// Returns the notes for the user about its rows.
@@ -131,11 +151,9 @@ impl TaskSet {
     /// graded questions.
     #[must_use]
     pub fn secondary_metrics(&self) -> Vec<&'static str> {
-        match self.has_graded_questions() {
+        match self.survey.has_graded_questions {
             false => vec!["exact_match"],
-            true if self.items.iter().any(|it| it.has_loss() && it.question.is_none()) => {
-                Vec::new()
-            }
+            true if self.survey.has_loss_rows => Vec::new(),
             true => vec!["loss", "perplexity"],
         }
     }
@@ -143,7 +161,7 @@ impl TaskSet {
     /// Returns the expected tokens of the longest task, without its generated answer.
     #[must_use]
     pub fn tokens_of_longest(&self) -> u32 {
-        self.items.iter().map(Item::tokens).max().unwrap_or(0)
+        self.survey.tokens_max
     }
 
     /// Checks that each row gives a metric without rewards.
@@ -151,12 +169,6 @@ impl TaskSet {
     /// # Errors
     /// A message with the first row that does not.
     pub fn check_graded(&self) -> Result<(), String> {
-        match self.items.iter().find(|item| item.texts.is_none() && item.expected.is_none()) {
-            None => Ok(()),
-            Some(Item { place, .. }) => Err(format!(
-                "{place}: a question without `answer`, `choices` or `pattern` measures nothing; \
-                 a row in the layout of training needs its label or answer"
-            )),
-        }
+        self.survey.ungraded.clone().map_or(Ok(()), Err)
     }
 }

@@ -1,8 +1,11 @@
 //! Result of an evaluation: its metrics, and a record of each answer.
 
+use std::io::{self, BufReader, Read, Seek, Write};
+
 use fleetune_analysis::{Answers, Kind};
 use fleetune_data::Question;
-use fleetune_model::generate::TextCodec;
+use fleetune_model::generate::{End, TextCodec};
+use fleetune_shared::recipe::Prompting;
 use serde_json::{Value, json};
 
 use super::encode::Encoded;
@@ -22,61 +25,112 @@ pub struct Report {
     pub rows: usize,
     /// Metrics by name.
     pub values: Vec<(String, f64)>,
-    /// JSON line for each generated answer and each choice, in the order of the rows.
-    pub lines: String,
+    /// Way in which the model was asked.
+    pub(super) prompting: Prompting,
 }
 
-impl Report {
-    pub(super) fn new(
-        scores: &Scores,
+/// Builder of a report. It writes a JSON line for each answer and each choice to `lines`, and keeps
+/// only totals.
+pub(super) struct Recorder<'a, F> {
+    pub(super) scores: Scores,
+    /// Number of answers that did not end and are not right.
+    pub(super) cut_off: usize,
+    rows: usize,
+    /// Name, sum and count of each reward metric.
+    rewards: Vec<(String, f64, usize)>,
+    codec: &'a TextCodec,
+    lines: F,
+}
+
+impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
+    pub(super) fn new(codec: &'a TextCodec, lines: F) -> Self {
+        Self { scores: Scores::default(), cut_off: 0, rows: 0, rewards: Vec::new(), codec, lines }
+    }
+
+    /// Records the next tasks, which [`Self::scores`] has counted.
+    pub(super) fn add(
+        &mut self,
         tasks: &[Encoded],
         answers: &[Answered],
         rewards: Option<&RewardScores>,
-        codec: &TextCodec,
-    ) -> Result<Self> {
-        let (mut generated, mut chosen) =
-            (answers.iter().enumerate().peekable(), scores.choices.iter());
-        let mut lines = String::new();
+    ) -> Result<()> {
+        let mut generated = answers.iter().enumerate().peekable();
+        let mut chosen = std::mem::take(&mut self.scores.chosen).into_iter();
         for (task, Encoded { item, .. }) in tasks.iter().enumerate() {
-            let mut add = |mut record: Value| {
-                record["row_hash"] = json!(item.hash);
-                lines += &format!("{record}\n");
-            };
+            self.rows += 1;
             if let Some((at, answer)) = generated.next_if(|(_, it)| it.task == task) {
-                let mut record = of_reply(item, answer, codec)?;
+                let is_right = answer.verdict.as_ref().is_some_and(|it| it.is_correct);
+                self.cut_off += usize::from(!is_right && answer.response.end == End::Length);
+                let mut record = of_reply(self.rows, item, answer, self.codec)?;
                 if let Some(RewardScores { totals, by_name, .. }) = rewards {
                     record["reward"] = json!(totals[at]);
                     record["rewards"] = by_name.iter().map(|(name, it)| (name, it[at])).collect();
                 }
-                add(record);
+                self.write(item, record)?;
             }
             if let Some(Texts::Choices { context, choices, answer }) = &item.texts
                 && let Some(Chosen { index, log_likelihoods, is_correct, is_correct_norm }) =
                     chosen.next()
             {
-                add(json!({
-                    "row": task + 1, "kind": Kind::Choice, "question": context,
-                    "correct": is_correct, "expected": choices[*answer], "answer": choices[*index],
+                let record = json!({
+                    "row": self.rows, "kind": Kind::Choice, "question": context,
+                    "correct": is_correct, "expected": choices[*answer], "answer": choices[index],
                     "prompt": context, "choices": choices, "log_likelihoods": log_likelihoods,
                     "correct_norm": is_correct_norm,
-                }));
+                });
+                self.write(item, record)?;
             }
         }
-        let answers = Answers::read(lines.as_bytes(), None)
-            .map_err(|error| EngineError::input(format!("the answers: {error}")))?;
+        if let Some(rewards) = rewards {
+            self.add_rewards(rewards);
+        }
+        Ok(())
+    }
+
+    fn write(&mut self, item: &Item, mut record: Value) -> Result<()> {
+        record["row_hash"] = json!(item.hash);
+        self.lines.write_all(format!("{record}\n").as_bytes()).map_err(storage_error)
+    }
+
+    /// Adds scores to the means of the rewards, which have TRL's names.
+    fn add_rewards(&mut self, found: &RewardScores) {
+        if self.rewards.is_empty() {
+            let each = found.by_name.iter().map(|(name, _)| format!("rewards/{name}/mean"));
+            let names = std::iter::once("reward".to_owned()).chain(each);
+            self.rewards = names.map(|name| (name, 0.0, 0)).collect();
+        }
+        let all = std::iter::once(&found.totals).chain(found.by_name.iter().map(|it| &it.1));
+        for ((_, sum, count), scores) in self.rewards.iter_mut().zip(all) {
+            for score in scores.iter().flatten() {
+                *sum += score;
+                *count += 1;
+            }
+        }
+    }
+
+    /// Returns the metrics of all recorded tasks.
+    pub(super) fn finish(mut self) -> Result<Report> {
+        self.lines.rewind().map_err(storage_error)?;
+        let answers = Answers::read(BufReader::new(self.lines), None).map_err(storage_error)?;
         let of_labels = answers.analysis().labels.as_ref().map(|it| (MACRO_F1, it.macro_f1));
-        let values = scores.values().into_iter().chain(of_labels);
+        let values = self.scores.values().into_iter().chain(of_labels);
         let values = values.map(|(name, value)| (name.to_owned(), value));
-        let values = values.chain(rewards.into_iter().flat_map(means)).collect();
-        Ok(Self { rows: tasks.len(), values, lines })
+        let rewards = self.rewards.into_iter().filter(|(.., count)| *count > 0);
+        let means = rewards.map(|(name, sum, count)| (name, sum / count as f64));
+        let prompting = self.codec.format().prompting().clone();
+        Ok(Report { rows: self.rows, values: values.chain(means).collect(), prompting })
     }
 }
 
-fn of_reply(item: &Item, answered: &Answered, codec: &TextCodec) -> Result<Value> {
+fn storage_error(error: io::Error) -> EngineError {
+    EngineError::io(std::path::Path::new(fleetune_shared::Artifact::ANSWERS), error)
+}
+
+fn of_reply(row: usize, item: &Item, answered: &Answered, codec: &TextCodec) -> Result<Value> {
     let (response, verdict) = (&answered.response, answered.verdict.as_ref());
     let is_pattern = matches!(item.expected, Some(Expected::Pattern(_)));
     let mut record = response.json_after([
-        ("row", json!(answered.task + 1)),
+        ("row", json!(row)),
         ("kind", json!(if is_pattern { Kind::Pattern } else { Kind::Answer })),
         ("question", json!(item.question.as_ref().map(Question::text))),
         ("correct", json!(verdict.map(|it| it.is_correct))),
@@ -87,13 +141,4 @@ fn of_reply(item: &Item, answered: &Answered, codec: &TextCodec) -> Result<Value
         record["expected_tool_calls"] = json!(calls);
     }
     Ok(record)
-}
-
-/// Iterates over the means of the rewards, by TRL's names.
-fn means(found: &RewardScores) -> impl Iterator<Item = (String, f64)> {
-    let each = found.by_name.iter().map(|(name, it)| (format!("rewards/{name}/mean"), it));
-    [("reward".to_owned(), &found.totals)].into_iter().chain(each).filter_map(|(name, scores)| {
-        let given = || scores.iter().flatten();
-        given().next().map(|_| (name, given().sum::<f64>() / given().count() as f64))
-    })
 }

@@ -16,6 +16,7 @@ use super::encode::{Encoded, at};
 use super::item::Item;
 use super::measure::Answered;
 use super::options::EvalOptions;
+use super::survey::Survey;
 use crate::reward_check::check_row;
 use crate::reward_model::{RewardModel, Scorable, check_folders};
 use crate::scoring::{Rewarded, Scorer, model_row};
@@ -30,19 +31,18 @@ pub(super) struct RewardScores {
 }
 
 /// Returns an item as rewards get it. Those of the columns `names` that it lacks are null.
-fn row_of(item: &Item, names: &BTreeSet<&String>) -> Prompt {
+fn row_of(item: &Item, names: &BTreeSet<String>) -> Prompt {
     let (prompt, mut columns) = (item.prompt.clone(), item.columns.clone());
     for name in names {
-        columns.entry(*name).or_insert(Value::Null);
+        columns.entry(name).or_insert(Value::Null);
     }
     Prompt { prompt, columns, ..Prompt::default() }
 }
 
 /// Tries the built-in rewards on the first question, so that a missing column costs no generation.
-pub(super) fn check_columns(items: &[Item], rewards: &[Reward]) -> Result<()> {
-    let Some(first) = items.iter().find(|item| item.question.is_some()) else { return Ok(()) };
-    let names = BTreeSet::from_iter(items.iter().flat_map(|item| item.columns.keys()));
-    check_row(&Builtins::new(rewards)?, rewards, &row_of(first, &names)).map_err(at(first))
+pub(super) fn check_columns(tasks: &Survey, rewards: &[Reward]) -> Result<()> {
+    let Some(first) = &tasks.first_question else { return Ok(()) };
+    check_row(&Builtins::new(rewards)?, rewards, &row_of(first, &tasks.columns)).map_err(at(first))
 }
 
 /// Rewards of a recipe, with their models.
@@ -79,15 +79,14 @@ impl<'a> Rewards<'a> {
         &mut self,
         model: &mut Model,
         codec: &TextCodec,
-        tasks: &[Encoded],
+        (tasks, columns): (&[Encoded], &BTreeSet<String>),
         answers: &[Answered],
         observer: &mut dyn Observer,
     ) -> Result<RewardScores, Halt> {
-        let names = BTreeSet::from_iter(tasks.iter().flat_map(|task| task.item.columns.keys()));
         let mut rewarded = Vec::with_capacity(answers.len());
         for batch in answers.chunks(self.online.generation.batch) {
             let with_row =
-                batch.iter().map(|it| (row_of(&tasks[it.task].item, &names), &it.response));
+                batch.iter().map(|it| (row_of(&tasks[it.task].item, columns), &it.response));
             rewarded.extend(self.score_batch(model, codec, &Vec::from_iter(with_row), observer)?);
         }
         let scores_of = |at: usize| rewarded.iter().map(|it| it.scores[at]).collect();

@@ -9,8 +9,10 @@ use super::item::Texts;
 pub struct Scores {
     /// Negative log-likelihood of all texts in nats, and their tokens.
     texts: (f64, usize),
-    /// Outcome of each row with choices, in their order.
-    pub(super) choices: Vec<Chosen>,
+    /// Rows with choices, and how many were right by `acc` and by `acc_norm`.
+    choices: (usize, usize, usize),
+    /// Outcomes of those rows that are not yet in a report, in their order.
+    pub(super) chosen: Vec<Chosen>,
     /// Rows with a generated answer, and how many were right.
     answers: (usize, usize),
 }
@@ -48,12 +50,16 @@ impl Scores {
                     .map(|(sum, choice)| sum / choice.chars().count().max(1) as f64)
                     .collect();
                 let index = largest(&sums).unwrap_or_default();
-                self.choices.push(Chosen {
+                let chosen = Chosen {
                     index,
                     log_likelihoods: sums,
                     is_correct: index == *answer,
                     is_correct_norm: largest(&by_length) == Some(*answer),
-                });
+                };
+                self.choices.0 += 1;
+                self.choices.1 += usize::from(chosen.is_correct);
+                self.choices.2 += usize::from(chosen.is_correct_norm);
+                self.chosen.push(chosen);
             }
         }
     }
@@ -67,12 +73,9 @@ impl Scores {
             let loss = self.texts.0 / self.texts.1 as f64;
             values.extend([("loss", loss), ("perplexity", loss.exp())]);
         }
-        if !self.choices.is_empty() {
-            let by = |verdict: fn(&&Chosen) -> bool| {
-                share(self.choices.iter().filter(verdict).count(), self.choices.len())
-            };
-            values.push(("acc", by(|it| it.is_correct)));
-            values.push(("acc_norm", by(|it| it.is_correct_norm)));
+        if self.choices.0 > 0 {
+            values.push(("acc", share(self.choices.1, self.choices.0)));
+            values.push(("acc_norm", share(self.choices.2, self.choices.0)));
         }
         if self.answers.0 > 0 {
             values.push(("exact_match", share(self.answers.1, self.answers.0)));

@@ -266,7 +266,14 @@ fn an_evaluation_fills_its_reservation_or_the_free_memory() {
             let options = EvalOptions::default();
             let mut evaluator = Evaluator::load(&order, &options).unwrap();
             for candidate in Candidate::read_all(&order, &options, &[None, None]).unwrap() {
-                evaluator.measure(candidate, &mut Watch::default(), &mut |_, _| {}).unwrap();
+                evaluator
+                    .measure(
+                        candidate,
+                        std::io::Cursor::new(Vec::new()),
+                        &mut Watch::default(),
+                        &mut |_, _| {},
+                    )
+                    .unwrap();
             }
             let percent = 100 * memory::peak().0 / limit.unwrap_or(MEMORY);
             assert!((75..=90).contains(&percent), "{percent} % of {limit:?}");

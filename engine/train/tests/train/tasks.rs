@@ -4,7 +4,7 @@ use fleetune_data::check_data;
 use fleetune_model::generate::{Generator, Settings};
 use fleetune_shared::{Device, EvalOrder, TrainerEvent};
 use fleetune_train::Observer;
-use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator, Report, Scores, TaskFile};
+use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator, Scores, TaskFile};
 use serde_json::{Value, json};
 
 use crate::{Scenario, fixture};
@@ -181,6 +181,12 @@ impl Observer for Notes {
     }
 }
 
+/// Metrics of a model, and the JSON lines of its answers.
+struct Report {
+    values: Vec<(String, f64)>,
+    lines: String,
+}
+
 /// Returns the reports of the base and of a run's result on the rows of `text`, and all notes.
 fn reports(run: &Scenario, text: &str) -> (Vec<Report>, String) {
     let (_folder, data) = file("tasks.jsonl", text);
@@ -197,7 +203,11 @@ fn reports(run: &Scenario, text: &str) -> (Vec<Report>, String) {
     let (options, mut notes) = (EvalOptions::default(), Notes::default());
     let candidates = Candidate::read_all(&order, &options, &[None, Some(run.order.out.clone())]);
     let mut evaluator = Evaluator::load(&order, &options).unwrap();
-    let measure = |candidate| evaluator.measure(candidate, &mut notes, &mut |_, _| {}).unwrap();
+    let measure = |candidate| {
+        let mut lines = std::io::Cursor::new(Vec::new());
+        let report = evaluator.measure(candidate, &mut lines, &mut notes, &mut |_, _| {}).unwrap();
+        Report { values: report.values, lines: String::from_utf8(lines.into_inner()).unwrap() }
+    };
     (candidates.unwrap().into_iter().map(measure).collect(), notes.0)
 }
 
@@ -303,5 +313,41 @@ fn a_result_keeps_the_answers_of_its_own_weights_and_of_its_base() {
         run.order.resume_from = Some(run.order.out.clone());
         run.steps();
         assert_eq!(files.map(|it| run.bytes(it)), files.map(|it| whole.bytes(it)), "{stop}");
+    }
+}
+
+#[test]
+fn a_resumed_run_answers_the_same_sample_of_held_out_rows() {
+    let row = |n: usize| {
+        let label = ["Yes", "No"][n / 8];
+        format!("{}\n", json!({"instruction": format!("{n}?"), "output": label}))
+    };
+    let (_rows, rows) = file("rows.jsonl", &(0..16).map(row).collect::<String>());
+    for (key, held_out) in [("test_split_size", None), ("max_eval_samples", Some("rows.jsonl"))] {
+        let scenario = || {
+            let keys = json!({
+                key: 4, "dataset_format": "auto", "max_length": 96, "max_steps": 4,
+                "eval_dataset": held_out, "stratify_by_column": "output", "eval_steps": 2,
+                "predict_with_generate": true, "eval_max_new_tokens": 8, "learning_rate": 1e-2,
+                "metric_for_best_model": "macro_f1", "load_best_model_at_end": true,
+            });
+            let mut run = Scenario::new(&fixture("models/tiny-llama"), &rows, keys);
+            run.order.data.held_out.extend(held_out.map(|_| rows.clone()));
+            run
+        };
+        let whole = scenario();
+        let last = whole.steps().pop().unwrap();
+        let answers = String::from_utf8(whole.bytes("eval_answers.jsonl")).unwrap();
+        let expecting = |label| answers.matches(&format!("\"expected\":\"{label}\"")).count();
+        assert_eq!(["Yes", "No"].map(expecting), [2, 2], "{key}");
+        for stop in [1, 2, 3] {
+            let mut run = scenario();
+            run.run_until(Some(stop)).0.unwrap_err();
+            run.order.resume_from = Some(run.order.out.clone());
+            assert_eq!(run.steps().pop().unwrap().extra["eval_loss"], last.extra["eval_loss"]);
+            for name in ["base_answers.jsonl", "eval_answers.jsonl", "adapter_model.safetensors"] {
+                assert!(run.bytes(name) == whole.bytes(name), "{key}, step {stop}: {name}");
+            }
+        }
     }
 }

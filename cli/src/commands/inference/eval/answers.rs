@@ -40,9 +40,9 @@ impl AnswersFile {
     }
 
     /// Adds the JSON lines of one adapter, each with its name.
-    pub(super) fn add(&mut self, adapter: &str, lines: &str) -> Result<(), Failure> {
+    pub(super) fn add(&mut self, adapter: &str, lines: &[u8]) -> Result<(), Failure> {
         let end = format!(",\"adapter\":{}}}\n", Value::from(adapter));
-        self.write(lines.replace("}\n", &end).as_bytes())
+        self.write(String::from_utf8_lossy(lines).replace("}\n", &end).as_bytes())
     }
 
     pub(super) fn write(&mut self, lines: &[u8]) -> Result<(), Failure> {

@@ -41,13 +41,24 @@ impl Eval {
         for note in tasks.notes() {
             output.note(&crate::output::sanitize_line(note));
         }
-        let files = Vec::from_iter(format.into_iter().chain(data_files(
+        let mut files = Vec::from_iter(format.into_iter().chain(data_files(
             &plan.data,
             &plan.options,
             scratch.path(),
         )?));
+        match (weights.artifact.kind == ArtifactKind::Adapter, self.no_base) {
+            (true, true) => {
+                let marker = scratch.path().join(EvalOptions::NO_BASE_FILE);
+                files.push(written(InputRole::Adapter, marker, &json!(true))?);
+            }
+            (false, false) => output.note(&format!(
+                "job {id} made a whole model, so its base is not measured; \
+                 `fleetune eval --model job:{id} --base NAME` measures both on this machine"
+            )),
+            _ => {}
+        }
 
-        let (job, checkpoint) = (&weights.job, weights.of_checkpoint());
+        let job = &weights.job;
         let mut inputs = weights.files().as_inputs(&job.inputs);
         let work = Work::Eval(EvalSpec {
             max_new_tokens: u32::try_from(plan.max_new_tokens).unwrap_or(u32::MAX),
@@ -77,16 +88,14 @@ impl Eval {
         let measured = |name: &str, values: BTreeMap<String, f64>, lines: &[u8]| {
             Measured::new(name, summary.rows as usize, values.into_iter().collect(), lines)
         };
-        let name = checkpoint.map_or_else(|| format!("job:{id}"), |it| format!("job:{id}@{it}"));
+        let name = weights.reference();
         evaluated.results.push(measured(&name, summary.results, &lines)?);
         let of_base = stored(Artifact::BASE_RESULTS).await?;
         if !of_base.is_empty() {
-            // A value that is not finite is stored as null.
-            let values: BTreeMap<String, Option<f64>> = serde_json::from_slice(&of_base)
+            let values = serde_json::from_slice(&of_base)
                 .map_err(|error| Failure::io(Artifact::BASE_RESULTS.as_ref(), &error.into()))?;
-            let values = values.into_iter().filter_map(|(name, value)| Some((name, value?)));
             let lines = stored(Artifact::BASE_ANSWERS).await?;
-            evaluated.base = Some(measured(BASE, values.collect(), &lines)?);
+            evaluated.base = Some(measured(BASE, values, &lines)?);
         }
         evaluated.show((!lines.is_empty()).then(|| job.id.to_string()), output)
     }

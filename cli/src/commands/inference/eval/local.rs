@@ -1,8 +1,10 @@
 //! Evaluation in this process.
 
 use std::cell::RefCell;
+use std::io::Cursor;
 use std::path::{Path, PathBuf};
 
+use fleetune_data::ModelFormat;
 use fleetune_rewards::Externals;
 use fleetune_shared::{EvalOrder, RewardRequest, Scores, TrainerEvent};
 use fleetune_train::Observer;
@@ -23,12 +25,18 @@ impl Eval {
         let first = self.adapters.iter().find(|name| *name != BASE).map(Path::new);
         let BaseModel { path: model, adapter, .. } =
             BaseModel::of(context, self.model.as_deref(), first)?;
+        let base_model = self.base_model(context, adapter.is_some())?;
         if self.adapters.is_empty() {
             self.adapters.push(adapter.map_or_else(|| BASE.into(), |it| it.display().to_string()));
         }
         let path = |name: &String| (name != BASE).then(|| adapter_path(context, Path::new(name)));
         let adapters = self.adapters.iter().map(|name| path(name).transpose());
         let adapters = adapters.collect::<Result<Vec<_>, _>>()?;
+        let names = match (&self.model, &base_model) {
+            (Some(name), Some(_)) if name == Path::new(BASE) => vec![format!("./{BASE}")],
+            (Some(name), Some(_)) => vec![name.display().to_string()],
+            _ => self.adapters.clone(),
+        };
         let order = EvalOrder {
             model,
             adapter: None,
@@ -50,56 +58,77 @@ impl Eval {
         let output = context.output;
         let externals = &mut Externals::new(options.rewards(), &recipe_folder)?
             .logging(move |line| output.note(&sanitize_line(&line)));
+        let base_order = base_model.map(|model| EvalOrder { model, ..order.clone() });
         let mut evaluator = Evaluator::load(&order, &options)?;
-        let mut reports = Vec::new();
-        for (name, candidate) in self.adapters.iter().zip(candidates) {
+        let (mut reports, mut all_lines) = (Vec::new(), Vec::new());
+        for (name, candidate) in names.iter().zip(candidates) {
             let about = if adapters.len() > 1 { format!(" ({name})") } else { String::new() };
+            let mut lines = Vec::new();
             let report = watched(&output, (name, about), externals, |watcher, shown| {
-                evaluator.measure(candidate, watcher, shown)
+                evaluator.measure(candidate, Cursor::new(&mut lines), watcher, shown)
             })?;
-            evaluated.results.push(measured(name, &report)?);
+            evaluated.results.push(measured(name, &report, &lines)?);
             reports.push(report);
+            all_lines.push((name.as_str(), lines));
         }
-        let kept = keep(answers, &self.adapters, &reports, &output)?;
-        if let Some(first) = adapters[0].as_deref().filter(|_| !adapters.contains(&None)) {
+        // The user's file has only the named models, and is complete even if the base fails.
+        let named_file = answers.map(|file| write_answers(file, &all_lines)).transpose()?;
+        if let Some(order) = &base_order {
+            drop(evaluator);
+            evaluator = Evaluator::load(order, &options)?;
+        }
+        if base_order.is_some() || !(self.no_base || adapters.contains(&None)) {
+            let mut lines = Vec::new();
             let base = watched(&output, (BASE, String::new()), externals, |watcher, shown| {
-                evaluator.measure_base((first, &reports[0]), watcher, shown)
+                evaluator.measure_base(&reports[0], Cursor::new(&mut lines), watcher, shown)
             })?;
-            evaluated.base = base.map(|report| measured(BASE, &report)).transpose()?;
+            if let Some(report) = base {
+                evaluated.base = Some(measured(BASE, &report, &lines)?);
+                all_lines.push((BASE, lines));
+            }
         }
+        let kept = match named_file {
+            Some(path) => Some(path),
+            None => keep_in_cache(&all_lines, &output)?,
+        };
         evaluated.show(kept.map(|path| path.display().to_string()), &output)
+    }
+
+    /// Returns the local path of `--base`, after a check that costs no evaluation.
+    fn base_model(&self, context: &Context, has_adapter: bool) -> Result<Option<PathBuf>, Failure> {
+        let Some(name) = &self.base else { return Ok(None) };
+        let base = BaseModel::of(context, Some(name), None)?;
+        if has_adapter || base.adapter.is_some() {
+            return Err(Failure::usage("--base compares two whole models, but one is an adapter")
+                .hint("an adapter is compared with its own base without this flag"));
+        }
+        ModelFormat::resolve(&base.path, None, None)?;
+        Ok(Some(base.path))
     }
 }
 
-fn measured(name: &str, report: &Report) -> Result<Measured, Failure> {
-    Measured::new(name, report.rows, report.values.clone(), report.lines.as_bytes())
+fn measured(name: &str, report: &Report, lines: &[u8]) -> Result<Measured, Failure> {
+    Measured::new(name, report.rows, report.values.clone(), lines)
 }
 
-/// Writes the answers to the user's file, or else to the cache folder. Returns the path.
-fn keep(
-    file: Option<AnswersFile>,
-    names: &[String],
-    reports: &[Report],
-    output: &Output,
-) -> Result<Option<PathBuf>, Failure> {
-    let write = |mut file: AnswersFile| {
-        names.iter().zip(reports).try_for_each(|(name, it)| file.add(name, &it.lines))?;
-        file.keep().map(Some)
-    };
-    match file {
-        Some(file) => write(file),
-        None if reports.iter().all(|it| it.lines.is_empty()) => Ok(None),
-        // A home folder that is full or read-only must not cost the scores.
-        None => match AnswersFile::begin_in_cache().and_then(write) {
-            Err(Failure::Error(why)) => {
-                let why = sanitize_line(&why.message);
-                output.note(&format!(
-                    "warning: the answers are not kept: {why}; give --answers FILE"
-                ));
-                Ok(None)
-            }
-            kept => kept,
-        },
+/// Writes the JSON lines of each named model, and returns the path.
+fn write_answers(mut file: AnswersFile, models: &[(&str, Vec<u8>)]) -> Result<PathBuf, Failure> {
+    models.iter().try_for_each(|(name, lines)| file.add(name, lines))?;
+    file.keep()
+}
+
+/// Writes any answers to the cache folder. If that is full or read-only, the scores are still shown.
+fn keep_in_cache(models: &[(&str, Vec<u8>)], output: &Output) -> Result<Option<PathBuf>, Failure> {
+    if models.iter().all(|(_, lines)| lines.is_empty()) {
+        return Ok(None);
+    }
+    match AnswersFile::begin_in_cache().and_then(|file| write_answers(file, models)) {
+        Err(Failure::Error(why)) => {
+            let why = sanitize_line(&why.message);
+            output.note(&format!("warning: the answers are not kept: {why}; give --answers FILE"));
+            Ok(None)
+        }
+        kept => kept.map(Some),
     }
 }
 

@@ -73,6 +73,9 @@ pub(crate) struct Eval {
     /// a file in the cache folder]
     #[arg(long, value_name = "FILE")]
     answers: Option<PathBuf>,
+    /// Also measure this model, as the base of a merged or fully tuned --model
+    #[arg(long, value_name = "NAME", conflicts_with_all = ["job", "adapters", "no_base"])]
+    base: Option<PathBuf>,
     /// Do not measure the base beside an adapter, which halves the time
     #[arg(long)]
     no_base: bool,
@@ -116,7 +119,6 @@ impl Eval {
         block_on_to_the_end(sets.fetch(context, &self.data.to_string_lossy()))?;
         let data = sets.held_out(&self.data, options.encoding.as_deref())?;
         (options.prompting, options.limit) = (self.format.prompting(), self.limit);
-        options.skips_base = self.no_base;
         let max_new_tokens = self.max_new_tokens.or(options.max_new_tokens());
         let max_new_tokens = max_new_tokens.unwrap_or(MAX_NEW_TOKENS);
         let answers = self.answers.as_ref().map(|it| AnswersFile::begin(it, &data)).transpose()?;

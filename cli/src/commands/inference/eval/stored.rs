@@ -14,7 +14,7 @@ use crate::fleet::{JobWeights, Selector};
 
 /// Name of the model without an adapter.
 pub(super) const BASE: &str = "base";
-const WHO_KEEPS: &str = "`fleetune eval` keeps answers, and so does a training with `eval_tasks` or \
+const NO_ANSWERS_HINT: &str = "`fleetune eval` keeps answers, and so does a training with `eval_tasks` or \
                          `predict_with_generate`";
 
 /// Answers of one model, with their file.
@@ -90,7 +90,8 @@ impl Source {
             .into_iter()
             .find_map(|it| read(it).transpose());
         let missing = || {
-            Failure::new("not_found", format!("{name}: the folder has no answers")).hint(WHO_KEEPS)
+            Failure::new("not_found", format!("{name}: the folder has no answers"))
+                .hint(NO_ANSWERS_HINT)
         };
         Ok(Self {
             name: name.into(),
@@ -130,7 +131,7 @@ fn missing(JobWeights { job, artifact, .. }: &JobWeights) -> Failure {
         Some(last) => format!("`fleetune answers {last}` shows those of its last evaluation job"),
         None if has_best => format!("`fleetune answers {id}@best` shows those of its best weights"),
         None if why.is_some() => format!("`fleetune eval --job {id} --data FILE` evaluates them"),
-        None => WHO_KEEPS.into(),
+        None => NO_ANSWERS_HINT.into(),
     };
     Failure::new("not_found", format!("job {id} has no answers{}", why.unwrap_or_default()))
         .hint(hint)
