@@ -4,9 +4,9 @@ use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::recipe::keys::{Fact, Key, Topic};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
-    ArtifactFile, DataFiles, EvalSpec, FileName, Input, InputRole, InputSlot, JobId, JobSpec,
-    MergeSpec, ModelSpec, PipelinePhase, PipelineSpec, PipelineView, Recipe, RewardModelName,
-    StagePhase, StageView, StageWork, SweepInputs, SweepPhase, SweepSpec, Work,
+    Artifact, ArtifactFile, DataFiles, EvalSpec, FileName, Input, InputRole, InputSlot, JobId,
+    JobSpec, MergeSpec, ModelSpec, PipelinePhase, PipelineSpec, PipelineView, Recipe,
+    RewardModelName, StagePhase, StageView, StageWork, SweepInputs, SweepPhase, SweepSpec, Work,
 };
 
 use crate::state::{Command, Job, Phase, Pipeline, Stage, StageStart, State};
@@ -180,13 +180,13 @@ fn as_data(file: &ArtifactFile, slot: &InputSlot, stage: u32) -> Option<Input> {
     Some(Input { role: InputRole::Data, file: ArtifactFile { name, ..file.clone() } })
 }
 
-/// Returns the files of a job's result.
+/// Returns the files that a later stage gets of a job's result.
 fn result_of(job: &Job) -> impl Iterator<Item = &ArtifactFile> {
     let artifact = match &job.phase {
         Phase::Succeeded { artifact, .. } => Some(artifact),
         _ => None,
     };
-    artifact.into_iter().flat_map(|artifact| &artifact.files)
+    artifact.into_iter().flat_map(Artifact::files_for_jobs)
 }
 
 /// Returns the keys that can change the weights, scores or files of a stage's result.
