@@ -175,7 +175,8 @@ impl RecipeOnDisk {
         for name in RewardModels::names(&self.file) {
             let filler = self.filler(&InputSlot::RewardModel(name.clone()));
             if filler == Filler::Disk {
-                let folder = RewardModels::fetch(context, &self.folder, &name).await?;
+                let folder =
+                    RewardModels::fetch_needed(context, &self.folder, &name, files).await?;
                 self.fetched.entry(name.clone()).or_insert_with(|| folder.into());
             }
             if filler != Filler::EarlierJob {

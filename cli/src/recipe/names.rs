@@ -22,6 +22,11 @@ pub(crate) fn result_in(folder: &Path, name: &str) -> Result<Option<Selector>, F
     Ok(found.transpose()?.map(Selector::of_result))
 }
 
+/// Returns the repository that a name stands for, unless it is a path from `folder`.
+pub(super) fn name_on_hub(folder: &Path, name: &str) -> Option<Name> {
+    Name::parse(Kind::Model, name).filter(|_| !is_there(&path_in(folder, name)))
+}
+
 /// Finds the model or adapter of a name in `folder`. Downloads one of the hub, or a job's result.
 pub(super) async fn source_of(
     context: &Context,
@@ -38,16 +43,15 @@ pub(super) async fn source_of(
         weights.announce(&context.output);
         // A checkpoint may be replaced before the new job holds its files.
         let is_final = weights.of_checkpoint().is_none();
-        if files == ModelFiles::ListedWeights
-            && is_final
-            && weights.artifact.kind == ArtifactKind::Model
-        {
+        let skips_weights =
+            files == ModelFiles::Configuration || (files == ModelFiles::ListedWeights && is_final);
+        if skips_weights && weights.artifact.kind == ArtifactKind::Model {
             return fetch_base(context, &weights.files().files, files).await;
         }
         return Ok(fetch_weights(&client, weights, &context.output).await?.into());
     }
     let path = path_in(folder, name);
-    if let Some(name) = Name::parse(Kind::Model, name).filter(|_| !is_there(&path)) {
+    if let Some(name) = name_on_hub(folder, name) {
         return hub_model::download(context, &name, files).await;
     }
     if name.starts_with("https://") || name.starts_with("http://") {

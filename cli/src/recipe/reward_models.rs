@@ -11,10 +11,10 @@ use fleetune_shared::RewardModelName;
 use fleetune_shared::recipe::{DataSettings, RecipeFile, SweepValues};
 use serde_json::Value;
 
-use super::names::source_of;
+use super::names::{name_on_hub, source_of};
 use crate::Failure;
 use crate::context::Context;
-use crate::hub::ModelFiles;
+use crate::hub::{ModelFiles, with_hub};
 use crate::output::{Output, sanitize_line};
 
 /// Remedy for a reward model of another base.
@@ -63,6 +63,24 @@ impl RewardModels {
         name: &str,
     ) -> Result<PathBuf, Failure> {
         Ok(source_of(context, folder, name, ModelFiles::Either).await?.path)
+    }
+
+    /// As [`Self::fetch`], but without the weights of a whole model if a command's `files` have none.
+    pub(super) async fn fetch_needed(
+        context: &Context,
+        folder: &Path,
+        name: &str,
+        files: ModelFiles,
+    ) -> Result<PathBuf, Failure> {
+        let is_hub_adapter = || match name_on_hub(folder, name) {
+            Some(name) => with_hub(&context.output, |hub, shown| hub.is_adapter(&name, shown)),
+            None => Ok(false),
+        };
+        if matches!(files, ModelFiles::Configuration | ModelFiles::Tokenizer) && !is_hub_adapter()?
+        {
+            return Ok(source_of(context, folder, name, files).await?.path);
+        }
+        Self::fetch(context, folder, name).await
     }
 
     /// Writes the configuration of a whole model beside its `name` in a recipe, for estimates.

@@ -74,8 +74,7 @@ impl Hub {
             };
             snapshot.is_partial = name.gguf.is_none()
                 && !matches!(files, ModelFiles::All | ModelFiles::Adapter | ModelFiles::Either);
-            let has_weights = snapshot.has(SINGLE) || snapshot.has(INDEX);
-            let is_adapter = !has_weights && snapshot.has(ADAPTER[0]);
+            let is_adapter = is_adapter(snapshot);
             model.present = match (&name.gguf, files) {
                 (Some(file), _) => {
                     model.path.push(file);
@@ -89,7 +88,7 @@ impl Hub {
                 }
                 (None, ModelFiles::Configuration) => vec![CONFIG.to_owned()],
                 (None, ModelFiles::Tokenizer) => described(snapshot, &[CONFIG]),
-                (None, _) if !has_weights => return Err(without(snapshot, SINGLE)),
+                (None, _) if !has_weights(snapshot) => return Err(without(snapshot, SINGLE)),
                 (None, _) => {
                     accept(&text(&snapshot.file(CONFIG)?)?)
                         .map_err(|why| HubError::invalid(format!("{}: {why}", name.repo)))?;
@@ -117,6 +116,25 @@ impl Hub {
             Ok(model)
         })
     }
+
+    /// Returns whether [`ModelFiles::Either`] would give an adapter. Downloads no file.
+    ///
+    /// # Errors
+    /// Those of [`Hub::read`].
+    pub fn is_adapter(&self, name: &Name, observer: &mut dyn Observer) -> Result<bool> {
+        self.read(name, observer, |snapshot| {
+            snapshot.is_partial = true;
+            Ok(name.gguf.is_none() && is_adapter(snapshot))
+        })
+    }
+}
+
+fn has_weights(snapshot: &Snapshot<'_>) -> bool {
+    snapshot.has(SINGLE) || snapshot.has(INDEX)
+}
+
+fn is_adapter(snapshot: &Snapshot<'_>) -> bool {
+    !has_weights(snapshot) && snapshot.has(ADAPTER[0])
 }
 
 /// Without the hub's listing, a file that is not cached may still exist. Refuses a model without

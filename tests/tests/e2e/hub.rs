@@ -103,6 +103,30 @@ impl User {
 }
 
 #[test]
+fn checks_download_no_weights_of_a_whole_reward_model() {
+    let user = User::new();
+    let base = fleetune_tests::fixture("models/tiny-llama");
+    let mut whole = hub_files(&base);
+    let config = String::from_utf8_lossy(&whole["config.json"]);
+    let config = config.replace("ForCausalLM", "ForSequenceClassification");
+    whole.insert("config.json".into(), config.into());
+    user.hub.put("lab/whole", &whole);
+    user.hub.put("lab/adapter", &hub_files(&fleetune_tests::fixture("rl/reward_adapter")));
+    user.write("rows.jsonl", "{\"prompt\": \"Count\"}\n".repeat(8));
+    let estimate = |name: &str| {
+        let keys = "task: grpo\ndataset_name: rows.jsonl\nmax_length: 64\nmax_completion_length: 4";
+        user.recipe(&base.to_string_lossy(), &format!("{keys}\nrewards: [{{model: {name}}}]"));
+        let estimate = user.json("estimate recipe.yaml");
+        user.says("data check recipe.yaml", true);
+        user.says("train recipe.yaml --preview 1", true);
+        estimate["estimate"]["weights"].as_u64().unwrap_or_else(|| panic!("{estimate:#}"))
+    };
+    let with_whole = estimate("lab/whole");
+    assert_eq!(user.hub.bytes_sent(WEIGHTS), 0);
+    assert!(with_whole > estimate("lab/adapter"));
+}
+
+#[test]
 fn a_model_on_the_hub_works_in_every_command() {
     let mut user = User::new();
     user.recipe("lab/tiny", "dataset_name: lab/talks\nsweep: {parameters: {r: [2, 4]}}");
