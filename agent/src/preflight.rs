@@ -5,8 +5,10 @@ use std::{fs, io};
 
 use fleetune_compute::EngineError;
 use fleetune_shared::{BasicError, ByteSize, Device, FailureKind, JobFolder, TrainerEvent};
-use fleetune_train::preflight::Preflight;
+use fleetune_train::preflight::{Preflight, warnings_among};
 use fleetune_train::tasks::EvalOptions;
+use serde::Deserialize;
+use serde_json::json;
 use tokio::task::spawn_blocking;
 
 use crate::order::{Order, OrderedWork};
@@ -17,8 +19,13 @@ const MEMORY_BYTES: ByteSize = ByteSize(800 << 20);
 /// Limits of the warnings that are taken from the child for one job.
 const WARNINGS_MAX: usize = 8;
 const WARNING_CHARS_MAX: usize = 600;
-/// Text between the index of a job and its warning, in the log of the child.
-const WARNS: &str = " warns: ";
+
+/// Warning that the child sends as the JSON text of a log event.
+#[derive(Deserialize)]
+struct JobWarning {
+    job_index: usize,
+    text: String,
+}
 
 /// Checks jobs whose inputs lie below `root`, in a child process of `program` (this binary). It
 /// reads no other files and reaches no network. Dropping the future kills it. Returns the warnings
@@ -49,8 +56,8 @@ pub async fn preflight_confined(
     let process = Process::start_without_secrets(&launch).await.map_err(failed)?;
     let keep = |event| {
         if let TrainerEvent::Log { message } = event
-            && let Some((index, text)) = message.split_once(WARNS)
-            && let Some(of_job) = index.parse().ok().and_then(|at: usize| warnings.get_mut(at))
+            && let Ok(JobWarning { job_index, text }) = serde_json::from_str(&message)
+            && let Some(of_job) = warnings.get_mut(job_index)
             && of_job.len() < WARNINGS_MAX
         {
             of_job.push(text.chars().take(WARNING_CHARS_MAX).collect());
@@ -69,7 +76,9 @@ pub async fn preflight_confined(
 
 /// Returns the event by which the child reports a warning of the job at `index`.
 pub(crate) fn warning_event(index: usize, text: &str) -> TrainerEvent {
-    TrainerEvent::Log { message: format!("{index}{WARNS}{text}") }
+    // The parent cuts long messages, which would break the JSON.
+    let text: String = text.chars().take(WARNING_CHARS_MAX).collect();
+    TrainerEvent::Log { message: json!({"job_index": index, "text": text}).to_string() }
 }
 
 /// Checks jobs in this process. `warn` gets each warning with the index of its job.
@@ -84,7 +93,7 @@ pub fn preflight_here(
 ) -> fleetune_compute::Result<()> {
     for (index, job) in jobs.iter().enumerate() {
         let checked = match OrderedWork::of(job, out.to_owned(), Device::Cpu, None) {
-            OrderedWork::Train(order) => {
+            OrderedWork::Train(order) | OrderedWork::Loop(order) => {
                 let schema = order
                     .recipe
                     .json_response_format()
@@ -108,7 +117,7 @@ pub fn preflight_here(
             }
             false => error,
         })?;
-        for text in notes.iter().filter_map(|note| note.strip_prefix("warning: ")) {
+        for text in warnings_among(&notes) {
             warn(index, job.with_user_names(text));
         }
     }

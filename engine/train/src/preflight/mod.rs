@@ -27,6 +27,7 @@ use fleetune_shared::{EvalOrder, MergeOrder, ModelSpec, TrainOrder};
 use self::headers::Headers;
 use self::memo::Memo;
 use self::notes::Notes;
+pub use self::notes::warnings_among;
 use self::outline::Outline;
 use self::rows::{RowChecks, Run};
 pub use self::training::Checked;

@@ -4,6 +4,13 @@ use fleetune_shared::TrainerEvent;
 
 use crate::Observer;
 
+/// Returns the warnings among the notes of a check, without their label.
+pub fn warnings_among<'a>(
+    notes: impl IntoIterator<Item = &'a String>,
+) -> impl Iterator<Item = &'a str> {
+    notes.into_iter().filter_map(|note| note.strip_prefix("warning: "))
+}
+
 /// Observer that keeps the lines of the log.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Notes(pub(super) Vec<String>);

@@ -411,7 +411,7 @@ impl<'a> Planner<'a, '_> {
             Ok(self.submitter.preflight().map(|it| it.evaluation(&order, &options)).transpose()?)
         }));
         let notes: BTreeSet<_> = self.fitting(checks)?.into_iter().flatten().flatten().collect();
-        notes.iter().filter_map(|it| it.strip_prefix("warning: ")).for_each(|it| self.warn(it));
+        fleetune_train::preflight::warnings_among(&notes).for_each(|it| self.warn(it));
         Ok(EvalSpec { max_new_tokens, task_tokens, ..EvalSpec::default() })
     }
 }
