@@ -6,7 +6,8 @@ use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::view::{JobPhase, JobSummary, JobView};
 use fleetune_shared::{
-    Device, Recipe, ResultScores, RewardProgress, TrainSummary, Weights, job_ranges,
+    Device, Recipe, ResultScores, RewardProgress, SavedCheckpoint, TrainSummary, Weights,
+    format_duration, job_ranges,
 };
 use serde_json::{Value, json};
 
@@ -26,6 +27,8 @@ pub(crate) struct JobCard<'a> {
     losses: &'a [f64],
     history: Option<&'a JobHistory>,
     pub(crate) evaluates: Option<Evaluated>,
+    /// Named checkpoints of a loop.
+    pub(crate) saves: Option<Vec<SavedCheckpoint>>,
     /// Curve as a chart in text.
     pub(crate) chart: Vec<String>,
 }
@@ -47,6 +50,7 @@ impl<'a> JobCard<'a> {
             losses,
             history: None,
             evaluates: None,
+            saves: None,
             chart: Vec::new(),
         }
     }
@@ -72,6 +76,9 @@ impl<'a> JobCard<'a> {
         let job = self.job;
         let waiting = match job.phase {
             JobPhase::Queued => job.waiting.as_deref(),
+            JobPhase::Paused if job.is_loop() => {
+                Some("without a GPU for the next command of its script")
+            }
             JobPhase::Assigned | JobPhase::Running => {
                 job.waiting.as_deref().and_then(|text| text.strip_prefix("waiting "))
             }
@@ -137,6 +144,11 @@ impl<'a> JobCard<'a> {
         let running = job.latest.as_ref().filter(|_| job.phase == JobPhase::Running);
         let dtype = recipe.as_ref().map(|it| DtypeKind::of(it.quantization).as_str().to_owned());
         let rate = recipe.map(|recipe| {
+            if recipe.is_loop() {
+                let last =
+                    job.latest.as_ref().map(|step| format!(", last {:.2e}", step.learning_rate));
+                return format!("set by its script{}", last.unwrap_or_default());
+            }
             let now = running.map(|step| format!(", now {:.2e}", step.learning_rate));
             format!("{:e}{}", recipe.schedule.learning_rate, now.unwrap_or_default())
         });
@@ -156,8 +168,20 @@ impl<'a> JobCard<'a> {
             Some(progress) => self.rewards(progress, style),
             None => self.losses(style),
         });
+        facts.push(fact("warning", self.missing_signal()));
         facts.push(fact("at the start", self.history.map(|history| initial(&history.initial))));
         facts
+    }
+
+    /// Returns a warning if the rewards of the last steps taught nothing.
+    fn missing_signal(&self) -> Option<String> {
+        let latest = self.job.latest.as_ref()?;
+        let steps = *latest.extra.get("steps_without_signal")? as u64;
+        let last = if steps < latest.step { "the last " } else { "" };
+        let (steps, id) = (counted(steps, "step"), self.job.id);
+        Some(format!(
+            "learned nothing from the rewards in {last}{steps}; see `fleetune job logs {id}`"
+        ))
     }
 
     fn losses(&self, style: Style) -> Facts {
@@ -282,15 +306,22 @@ impl<'a> JobCard<'a> {
         };
         let best = job.weights(Some(Weights::Best));
         let best = best.map(|it| format!("step {}; {}", it.step, pull(" --weights best")));
+        let saves = Vec::from_iter(self.saves.iter().flatten().map(saved_line));
         let evaluations = job_ranges(&job.evaluations);
         vec![
             fact("checkpoint", checkpoint),
             fact("best weights", best),
+            fact("saved", saves.join("\n")),
             fact("result", result),
             fact("evaluated by", (!evaluations.is_empty()).then(|| format!("job {evaluations}"))),
             fact("files", job.files_removed_ms.map(|ms| format!("removed {}", local_time(ms)))),
         ]
     }
+}
+
+fn saved_line(SavedCheckpoint { path, artifact, ttl_ms, .. }: &SavedCheckpoint) -> String {
+    let expiry = ttl_ms.map(|ms| format!(", kept for {}", format_duration(ms))).unwrap_or_default();
+    sanitize_line(&format!("{path}  step {}, {}{expiry}", artifact.step, artifact.bytes()))
 }
 
 /// Describes the results of `eval_on_start`; of the many of sampled answers, only the reward.
@@ -343,6 +374,9 @@ impl Show for JobCard<'_> {
         json::fill(&mut value, jobs::json(&self.summary));
         if let Some(evaluates) = &self.evaluates {
             value["evaluates"] = json!(evaluates);
+        }
+        if let Some(saves) = &self.saves {
+            value["saves"] = json!(saves);
         }
         value["losses"] = json!(self.losses);
         if let Some(scores) = &self.scores {

@@ -95,6 +95,16 @@ fn a_run_that_learns_nothing_says_so_at_its_end() {
 }
 
 #[test]
+fn a_run_that_learns_nothing_says_so_at_an_early_stop() {
+    let keys = "rewards: [{expression: '1'}]\nmax_steps: 7\neval_dataset: rows.jsonl\n\
+                eval_strategy: steps\neval_steps: 1\nearly_stopping_patience: 1";
+    let said = says(&folder(keys, ROWS), "train recipes/r.yaml --out o", true);
+    assert!(said.contains("ended early after step 2"), "{said}");
+    assert!(said.contains("warning: step 2: the model has learned nothing"), "{said}");
+}
+
+#[test]
+#[ignore = "needs Python"]
 fn held_out_rows_without_the_column_of_a_function_fail_before_the_first_step() {
     let folder = folder("rewards: [{python: 'f.py:f'}]\neval_dataset: e.jsonl", ROWS);
     let write = |name, text| fs::write(folder.path().join("recipes").join(name), text).unwrap();

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use fleetune_tests::fixture;
+use fleetune_tests::{fixture, wait_until};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -119,4 +119,60 @@ fn a_reward_file_travels_with_every_kind_of_job() {
     says(&format!("{eval} --job 1"), "--allow-reward-python");
     let command = r#"rewards=[{"command":["python3","reward.py","mine.py:length"]}]"#;
     says(&format!("submit rl/r.json --set {command}"), "the agent's own files, not your mine.py#");
+}
+
+/// Reward that runs the statement `SECOND` in the second call of its process. Only the last of three
+/// steps has scores that differ.
+const INTERRUPTED: &str = r"
+import itertools, time
+CALLS = itertools.count(1)
+def score(completion_ids, trainer_state):
+    if next(CALLS) == 2:
+        SECOND
+    return [sum(ids) * (trainer_state.global_step == 2) for ids in completion_ids]
+";
+
+#[test]
+#[ignore = "needs Python"]
+fn a_repaired_and_stopped_job_resumes_to_the_weights_of_an_undisturbed_one() {
+    let home = Home::new();
+    let token = home.token("--agent");
+    let _agent = home.agent(&format!("--token {token} --allow-reward-python python3"));
+    let said = |line: &str| {
+        let output = home.run(line);
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let says = |line: &str, part: &str| {
+        let text = said(line);
+        assert!(text.contains(part), "{line}: no `{part}` in {text}");
+    };
+    let write = |name: &str, text: String| fs::write(home.path(name), text).unwrap();
+    let edit = |statement: &str| write("mine.py", INTERRUPTED.replace("SECOND", statement));
+    let recipe = json!({
+        "task": "grpo", "model_name_or_path": fixture("models/tiny-llama"), "r": 4,
+        "dataset_name": "rows.jsonl", "rewards": [{"python": "mine.py:score", "timeout": "10m"}],
+        "max_completion_length": 4, "max_length": 64, "max_steps": 3,
+    });
+    write("r.json", recipe.to_string());
+    write("rows.jsonl", "{\"prompt\": \"Count\"}\n".repeat(8));
+
+    edit("raise ValueError('no luck')");
+    says("submit r.json --wait", "ValueError: no luck");
+    edit("print('asleep'); time.sleep(600)");
+    home.json("submit r.json --resume 1");
+    wait_until("the repaired function runs", || said("job logs 2").contains("mine.py: asleep"));
+    home.json("job stop 2 --wait");
+    says("job show 2", "learned nothing from the rewards in 2 steps");
+    says("job logs 2", "warning: step 2: the model has learned nothing");
+
+    fs::remove_file(home.path("mine.py")).unwrap();
+    home.json("job resume 2 --wait");
+    assert!(!said("job show 3").contains("learned nothing"));
+    edit("pass");
+    home.json(&format!("job clone 3 --wait --set rewards={}", recipe["rewards"]));
+    let [stopped, resumed, undisturbed] = [2, 3, 4].map(|job| {
+        home.json(&format!("adapters pull {job} --out pulled-{job}"));
+        fs::read(home.path(&format!("pulled-{job}/adapter_model.safetensors"))).unwrap()
+    });
+    assert!(resumed == undisturbed && resumed != stopped);
 }
