@@ -16,12 +16,12 @@ pub(crate) struct AnswerCache {
     /// Last used first.
     indexes: Mutex<Vec<(BlobHash, Arc<Answers>)>>,
     /// Permits of the requests that read answers, which bound their memory and their threads.
-    pub(crate) turns: Arc<Semaphore>,
+    pub(crate) permits: Arc<Semaphore>,
 }
 
 impl Default for AnswerCache {
     fn default() -> Self {
-        Self { indexes: Mutex::default(), turns: Arc::new(Semaphore::new(READERS_MAX)) }
+        Self { indexes: Mutex::default(), permits: Arc::new(Semaphore::new(READERS_MAX)) }
     }
 }
 

@@ -20,15 +20,15 @@ const FILE_BYTES_MAX: ByteSize = ByteSize(2 << 30);
 /// Access to files of answers on a thread that may block.
 pub(crate) struct AnswerFiles(Arc<Coordinator>);
 
-/// Runs `work` when it is its turn.
+/// Runs `work` on a blocking thread, once it has a permit.
 pub(crate) async fn with_answers<T: Send + 'static>(
     coordinator: &Arc<Coordinator>,
     work: impl FnOnce(&AnswerFiles) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
-    let turn = coordinator.answers.turns.clone().acquire_owned().await;
+    let permit = coordinator.answers.permits.clone().acquire_owned().await;
     let files = AnswerFiles(coordinator.clone());
     spawn_blocking(move || {
-        let _turn = turn;
+        let _permit = permit;
         work(&files)
     })
     .await?

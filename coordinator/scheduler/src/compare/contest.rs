@@ -1,5 +1,7 @@
 //! Choice of the stored answers by which the best jobs of a comparison are tested against each other.
 
+use std::collections::BTreeSet;
+
 use fleetune_analysis::Metric;
 use fleetune_shared::{ArtifactFile, JobId};
 
@@ -15,7 +17,7 @@ const CONTENDERS_MAX: usize = 8;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct Contest {
-    /// The ranking metric if it counts right answers, or else the nearest column that does.
+    /// The ranking metric, or else the nearest column that counts stored answers of two jobs.
     pub column: String,
     /// Metric of that column.
     pub metric: Metric,
@@ -44,11 +46,11 @@ pub fn contest(runs: &[Run], comparison: &Comparison) -> Option<Contest> {
         let metric = *Metric::ALL.iter().find(|it| it.name() == score)?;
         Some(((column != ranking, data != parts(&ranking.name).1), metric, &column.name))
     });
-    let (_, metric, column) = columns.min()?;
+    let nearest_first = BTreeSet::from_iter(columns);
     let (names, mut rows) = (data_names(runs), comparison.jobs.clone());
     rows.sort_by_key(|row| row.id);
     sort_by_metric(&mut rows, ranking);
-    let contender = |row: &Row| {
+    let contender = |row: &Row, column: &str| {
         let step = row.metrics.get(column)?.step;
         let run = runs.iter().find(|run| run.job.id == row.id)?;
         let keeper = match parts(column).1 {
@@ -60,8 +62,11 @@ pub fn contest(runs: &[Run], comparison: &Comparison) -> Option<Contest> {
             keeper.weights(None).filter(|it| keeper.artifact.is_some() || it.step == step)?;
         Some(Contender { job: row.id, answers_of: keeper.id, file: files.answers()?.clone() })
     };
-    let contenders = Vec::from_iter(rows.iter().filter_map(contender).take(CONTENDERS_MAX));
-    (contenders.len() > 1).then(|| Contest { column: column.clone(), metric, contenders })
+    nearest_first.into_iter().find_map(|(_, metric, column)| {
+        let contenders = rows.iter().filter_map(|row| contender(row, column));
+        let contenders = Vec::from_iter(contenders.take(CONTENDERS_MAX));
+        (contenders.len() > 1).then(|| Contest { column: column.clone(), metric, contenders })
+    })
 }
 
 /// Splits a column into its name in `fleetune eval`, and the data file of its evaluation jobs.

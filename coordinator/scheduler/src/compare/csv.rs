@@ -69,6 +69,8 @@ fn cells(comparison: &Comparison, row: &Row, group: Option<&SeedGroup>) -> Vec<(
             add("_std", json!(spread.and_then(|it| it.std)));
         }
     }
+    let tags = Vec::from_iter(row.annotation.tags.iter().map(String::as_str)).join(",");
+    cells.extend([("tags".into(), json!(tags)), ("note".into(), json!(row.annotation.note))]);
     cells
 }
 

@@ -92,5 +92,6 @@ fn row(
         device: job.device,
         values: keys.iter().cloned().zip(values).collect(),
         metrics,
+        annotation: job.annotation.clone(),
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{Device, JobId};
+use fleetune_shared::{Annotation, Device, JobId};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -79,6 +79,9 @@ pub struct Row {
     pub values: Map<String, Value>,
     /// Values of those of [`Comparison::metrics`] that were measured.
     pub metrics: BTreeMap<String, Measurement>,
+    /// Its tags and its note.
+    #[serde(flatten)]
+    pub annotation: Annotation,
 }
 
 /// Values of one metric in one job.

@@ -197,11 +197,14 @@ fn rows_are_sorted_by_any_column() {
 fn csv_has_a_row_for_each_job() {
     let mut runs = [run(1, json!({"r": 16}), &[-1.5]), run(2, json!({}), &[])];
     runs[0].job.name = "=A1,\"".into();
+    runs[0].job.annotation =
+        fleetune_shared::Annotation::new(["b".into(), "a".into()], "=1".into());
     let text = String::from_utf8(to_csv(&compared(&runs)).unwrap()).unwrap();
     let mut reader = ::csv::Reader::from_reader(text.as_bytes());
     let rows: Vec<BTreeMap<String, String>> = reader.deserialize().map(Result::unwrap).collect();
     let cells = ["name", "r", "eval_loss", "eval_loss_best_step"].map(|name| &*rows[0][name]);
     assert_eq!(cells, ["'=A1,\"", "16", "-1.5", "10"]);
+    assert_eq!([&rows[0]["tags"], &rows[0]["note"], &rows[1]["tags"]], ["a,b", "'=1", ""]);
     assert_eq!((&*rows[1]["job"], &*rows[1]["eval_loss"]), (&*JobId(2).to_string(), ""));
 }
 

@@ -22,7 +22,15 @@ pub(super) fn warnings(
     ranking: &Metric,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
-    if ranking.source == MetricSource::Training && runs.iter().all(|run| held_out(run).is_none()) {
+    if runs.iter().any(|run| run.recipe.is_loop()) {
+        warnings.push(
+            "the script of a loop chooses its rows and its loss, so losses may not be comparable; \
+             `fleetune eval --job JOB --data FILE` scores jobs on the same rows"
+                .to_owned(),
+        );
+    } else if ranking.source == MetricSource::Training
+        && runs.iter().all(|run| held_out(run).is_none())
+    {
         warnings.push(
             "no job holds out rows, so they are ranked by the loss of their last training batch; \
              set `eval_dataset` or `test_split_size`"
