@@ -100,3 +100,8 @@ impl MeasureColumns {
         self.0.iter().map(move |(_, value)| value(job))
     }
 }
+
+/// Returns the point with the middle value; of two, the upper one. `points` must not be empty.
+pub(crate) fn median(points: &[(f64, f64)]) -> (f64, f64) {
+    *points.to_vec().select_nth_unstable_by(points.len() / 2, |a, b| a.1.total_cmp(&b.1)).1
+}

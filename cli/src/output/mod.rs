@@ -59,7 +59,7 @@ pub(crate) use identity::{CredentialSource, Identity};
 pub(crate) use job::{JobCard, JobHistory, add_details};
 pub(crate) use jobs::{JobList, json as job_line, keys as sweep_keys, scores};
 pub(crate) use limits::{LimitList, limit_warning};
-pub(crate) use measure::{Measure, kl_and_length, points};
+pub(crate) use measure::{Measure, kl_and_length, median, points};
 pub(crate) use phase::{estimated_for, phase_word, placement};
 pub(crate) use recipe::JobRecipe;
 pub(crate) use removal::Removed;

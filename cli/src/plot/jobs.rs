@@ -7,7 +7,7 @@ use super::axis::Axis;
 use super::legend::{ENTRY_HEIGHT, Entry};
 use super::panel::{Panel, Region};
 use super::picture::{GREY, Marker, Picture, Point, Stroke, colour};
-use crate::output::{Measure, points, shortened};
+use crate::output::{Measure, median, points, shortened};
 
 /// Steps of a job.
 pub(crate) struct JobCurves {
@@ -106,7 +106,7 @@ fn legend<'a, I: Iterator<Item = &'a Curve>>(
     entries.extend((more > 0).then(|| plain(format!("and {more} more"))));
     entries.push(plain(String::new()));
     if radius_max(curves()) > 0 {
-        entries.push(Entry::line("training, moving average", training(GREY)));
+        entries.push(Entry::line("training, running median", training(GREY)));
         entries.push(Entry::line("training, each step", faint(GREY)));
     } else {
         entries.push(Entry::line("training", training(GREY)));
@@ -154,24 +154,24 @@ impl Chart {
     }
 }
 
-/// Returns the most steps on each side of a step that the moving averages of a chart include.
+/// Returns the most steps on each side of a step that the running medians of a chart include.
 fn radius_max<'a>(curves: impl Iterator<Item = &'a Curve>) -> usize {
     curves.filter(|it| !it.is_held_out).map(|it| it.points.len() / 20).max().unwrap_or(0)
 }
 
-/// Returns the centred moving average. Its window grows from the first step, where a loss falls
-/// fast, and is the same for short and long curves.
+/// Returns the centred running median. As on the web page, it has only measured values, and
+/// leaves a monotonic curve as it is. Its window is the same for short and long curves.
 fn smoothed(points: &[Point], radius_max: usize) -> Vec<Point> {
     let points: Vec<Point> = points.iter().copied().filter(|point| point.1.is_finite()).collect();
-    let average = |index: usize| {
-        let radius = radius_max.min(index).min(5 + index / 20);
-        let window = &points[index - radius..(index + radius + 1).min(points.len())];
-        (points[index].0, window.iter().map(|point| point.1).sum::<f64>() / window.len() as f64)
+    let smooth = |index: usize| {
+        let to_nearest_end = index.min(points.len() - 1 - index);
+        let radius = radius_max.min(to_nearest_end).min(5 + index / 20);
+        (points[index].0, median(&points[index - radius..=index + radius]).1)
     };
     // A chart has fewer pixels than a long run has steps.
     let stride = points.len().div_ceil(CHARTS_WIDTH as usize).max(1);
     let is_drawn = |index: &usize| index.is_multiple_of(stride) || index + 1 == points.len();
-    (0..points.len()).filter(is_drawn).map(average).collect()
+    (0..points.len()).filter(is_drawn).map(smooth).collect()
 }
 
 #[cfg(test)]
@@ -213,16 +213,17 @@ mod tests {
     }
 
     #[test]
-    fn equal_steps_of_a_short_and_a_long_job_are_smoothed_alike() {
+    fn smoothing_leaves_a_falling_curve_as_it_is() {
         let long: Vec<Point> = (1..=600).map(|n| (f64::from(n), 5.0 / f64::from(n))).collect();
-        assert_eq!(smoothed(&long[..60], 30)[..52], smoothed(&long, 30)[..52]);
+        assert_eq!(smoothed(&long, 30), long);
     }
 
     #[test]
-    fn smoothing_removes_noise_and_keeps_the_first_step() {
-        let noisy: Vec<Point> = (0..300).map(|n| (f64::from(n), f64::from(n % 2))).collect();
+    fn smoothing_removes_spikes_and_keeps_the_first_step() {
+        let noisy: Vec<Point> =
+            (0..300).map(|n| (f64::from(n), if n % 7 == 0 { 9.0 } else { 0.5 })).collect();
         let smooth = smoothed(&noisy, 15);
-        assert_eq!((smooth[0], smooth.len()), ((0.0, 0.0), 300));
-        assert!(smooth[10..].iter().all(|point| (point.1 - 0.5).abs() < 0.05));
+        assert_eq!((smooth[0], smooth.len()), ((0.0, 9.0), 300));
+        assert!(smooth[1..].iter().all(|point| (point.1 - 0.5).abs() < 1e-12));
     }
 }

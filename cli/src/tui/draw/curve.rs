@@ -9,7 +9,7 @@ use ratatui::text::Line;
 use ratatui::widgets::{Axis, Chart, Dataset, GraphType, LegendPosition, Widget};
 
 use super::{WARNING, thousands};
-use crate::output::{Measure, points};
+use crate::output::{Measure, median, points};
 
 /// Returns the curve as lines of text, without colours.
 pub(crate) fn lines(steps: &[StepMetrics], width: u16, height: u16) -> Vec<String> {
@@ -26,16 +26,12 @@ pub(crate) fn draw(steps: &[StepMetrics], area: Rect, buffer: &mut Buffer) {
     if area.height < 6 || steps.is_empty() {
         return;
     }
-    // The mean of the steps that share a column of dots.
+    // The median of the steps that share a column of dots. An odd number has a middle value.
     let columns = usize::from(area.width) * 2;
-    let size = steps.len().div_ceil(columns).max(1);
-    let mean = |points: &[(f64, f64)]| {
-        let sum: f64 = points.iter().map(|point| point.1).sum();
-        (points[0].0.midpoint(points[points.len() - 1].0), sum / points.len() as f64)
-    };
+    let size = steps.len().div_ceil(columns) | 1;
     let measure = Measure::of(steps);
     let training = points(steps, |step| measure.training(step));
-    let training: Vec<(f64, f64)> = training.chunks(size).map(mean).collect();
+    let training: Vec<(f64, f64)> = training.chunks(size).map(median).collect();
     let held_out = measure.held_out_curve(steps);
     // The first losses would press the rest of the curve flat.
     let (skipped, corner) = match measure {
