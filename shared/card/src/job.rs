@@ -110,7 +110,7 @@ async fn of_training<J: Jobs>(
     job: &JobView,
     weights: &[ArtifactFile],
 ) -> Result<ModelCard, J::Error> {
-    // In a recipe of a later version, nobody here knows which keys are private.
+    // The private keys of a later version's recipe are unknown.
     let Ok(recipe) = serde_json::from_str::<Recipe>(&job.recipe_json) else {
         return Ok(of_inputs(job));
     };
