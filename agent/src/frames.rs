@@ -2,12 +2,14 @@
 //! after its length, and the folders of adapters.
 
 use std::io;
+use std::os::fd::AsFd;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use fleetune_proto::v1;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
+use tokio::net::UnixStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 /// Maximum size of a message: a request's body with the list of its adapter's files.
@@ -50,6 +52,24 @@ pub(crate) fn adapter_folder(adapter: &v1::Artifact) -> PathBuf {
     PathBuf::from("adapters").join(&blake3::hash(&adapter.encode_to_vec()).to_hex()[..32])
 }
 
+/// Runs `serve` on the messages of the socket on stdin. Returns `None` if the agent closes it first.
+pub(crate) async fn serve_stdin<F: Future>(
+    serve: impl FnOnce(mpsc::Receiver<v1::ToServer>, Outbox<v1::FromServer>) -> F,
+) -> io::Result<Option<F::Output>> {
+    let socket = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
+    socket.set_nonblocking(true)?;
+    let (reader, writer) = UnixStream::from_std(socket)?.into_split();
+    // A body counts towards the memory of requests only after it has left this channel.
+    let (read, orders) = mpsc::channel(2);
+    let (answers, unwritten) = Outbox::new();
+    tokio::select! {
+        read = read_all(reader, read) => read.map(|()| None),
+        // Writing fails only if the agent has closed the socket.
+        _ = write_all(writer, unwritten) => Ok(None),
+        served = serve(orders, answers) => Ok(Some(served)),
+    }
+}
+
 /// Reads messages until the socket or the channel closes. An invalid message is an error.
 pub(crate) async fn read_all<T: Message + Default>(
     socket: impl AsyncRead + Unpin,
@@ -67,7 +87,10 @@ pub(crate) async fn read_all<T: Message + Default>(
             return Err(io::Error::other(message));
         }
         let mut frame = vec![0; bytes];
-        socket.read_exact(&mut frame).await?;
+        match socket.read_exact(&mut frame).await {
+            Err(error) if is_closed(&error) => return Ok(()),
+            read => read?,
+        };
         if messages.send(T::decode(&*frame)?).await.is_err() {
             return Ok(());
         }

@@ -26,6 +26,7 @@ mod history;
 mod isolation;
 mod link;
 mod local;
+mod loop_socket;
 mod membership;
 mod oom_kills;
 mod order;

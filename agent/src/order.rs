@@ -39,6 +39,8 @@ impl Order {
 #[serde(tag = "kind", rename_all = "snake_case")]
 pub(crate) enum OrderedWork {
     Train(Box<TrainOrder>),
+    /// Training that takes commands. Its stdin is a socket, like that of a server.
+    Loop(Box<TrainOrder>),
     Merge(MergeOrder),
     Eval {
         #[serde(flatten)]
@@ -72,7 +74,8 @@ impl OrderedWork {
         match &spec.work {
             Work::Train { recipe } => {
                 let order = job.train_order(recipe, out, device);
-                Self::Train(Box::new(TrainOrder { memory_bytes_limit, ..order }))
+                let order = Box::new(TrainOrder { memory_bytes_limit, ..order });
+                if recipe.is_loop() { Self::Loop(order) } else { Self::Train(order) }
             }
             Work::Eval(eval) => Self::Eval {
                 options: data.iter().find(|it| it.ends_with(EvalOptions::FILE)).cloned(),

@@ -1,8 +1,6 @@
 //! Server in a trainer's process: answers the requests that its agent relays (`crate::runner`).
 
 use std::collections::HashMap;
-use std::io;
-use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,7 +13,6 @@ use fleetune_serve::{AdapterFiles, Server, ServerOptions};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{ByteSize, Endpoint, TrainSummary, TrainerEvent, progress};
 use fleetune_train::Observer;
-use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -49,31 +46,16 @@ pub(crate) fn serve(order: &ServeOrder, observer: &mut dyn Observer) -> Result<T
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(fault)?;
-    let served = runtime.block_on(async {
-        let (reader, writer) = socket().map_err(fault)?.into_split();
-        // A body counts towards the memory of requests only after it has left this channel.
-        let (read, orders) = mpsc::channel(2);
-        let (answers, unwritten) = Outbox::new();
-        tokio::select! {
-            read = frames::read_all(reader, read) => read.map_err(fault),
-            // Writing fails only if the agent has closed the socket.
-            _ = frames::write_all(writer, unwritten) => Ok(()),
-            ran = run(options, orders, answers, observer) => ran,
-        }
-    });
+    let run = |orders, answers| run(options, orders, answers, observer);
+    let served = runtime.block_on(frames::serve_stdin(run));
     // The model may still be loading.
     runtime.shutdown_background();
-    served.and(Err(EngineError::Stopped { step: 0 }))
+    served.map_err(fault)?.transpose()?;
+    Err(EngineError::Stopped { step: 0 })
 }
 
 fn fault(error: impl std::fmt::Display) -> EngineError {
     EngineError::machine(format!("the server: {error}"))
-}
-
-fn socket() -> io::Result<UnixStream> {
-    let socket = std::os::unix::net::UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
-    socket.set_nonblocking(true)?;
-    UnixStream::from_std(socket)
 }
 
 async fn run(

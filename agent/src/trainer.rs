@@ -29,6 +29,7 @@ use nix::sys::signal::{SigSet, Signal};
 use serde_json::{Map, Value};
 
 use crate::isolation::isolate;
+use crate::loop_socket;
 use crate::order::{
     Order, OrderedWork, REQUEST_BYTES_MAX, SCORE, STOP, STOPPED, Scored, ScoresReply, ScoresRequest,
 };
@@ -78,9 +79,12 @@ pub fn run_child(order_file: &Path) -> ExitCode {
         Some(Err(message)) => return observer.fail(FailureKind::Machine, message),
     }
     thread::spawn(report_progress);
-    // A server reads stdin itself, and computes on a thread of its own.
-    if !matches!(order.work, OrderedWork::Serve(_)) {
+    // A server and a loop read stdin themselves.
+    if !matches!(order.work, OrderedWork::Serve(_) | OrderedWork::Loop(_)) {
         thread::spawn(move || listen(&stop, to_observer));
+    }
+    // A server computes on a thread of its own.
+    if !matches!(order.work, OrderedWork::Serve(_)) {
         threads::join_pool();
     }
     // The panic hook writes to stderr, which the agent adds to the job's log.
@@ -168,6 +172,7 @@ fn write_request(json: &[u8]) -> io::Result<()> {
 fn execute(order: &Order, observer: &mut StdoutObserver) -> fleetune_compute::Result<TrainSummary> {
     match &order.work {
         OrderedWork::Train(order) => train(order, observer),
+        OrderedWork::Loop(order) => loop_socket::run(order, Arc::clone(&observer.stop), observer),
         OrderedWork::Eval { order, options } => {
             let options = options.as_deref().map(EvalOptions::read).transpose()?;
             evaluate_with(order, &options.unwrap_or_default(), observer)

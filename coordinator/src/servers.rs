@@ -1,5 +1,5 @@
 //! Servers as the leader knows them: their use and their tunnels. `crate::serving` sends them
-//! requests, and the dispatcher ends them.
+//! requests, and the dispatcher ends them. The tunnels of loops are here too.
 
 use std::collections::HashMap;
 use std::sync::Arc;

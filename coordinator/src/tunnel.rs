@@ -179,6 +179,14 @@ pub(crate) enum Unanswered {
 }
 
 impl Answer {
+    /// Waits until the server has taken the request. [`Self::poll_part`] then reads the whole body.
+    pub(crate) async fn head(&mut self) -> Result<(), Unanswered> {
+        match self.messages.recv().await {
+            Some(Message::Head(_)) => Ok(()),
+            _ => Err(Unanswered::Lost),
+        }
+    }
+
     /// Waits for the first event of a stream, or for a whole answer unless it is long.
     pub(crate) async fn begin(mut self) -> Result<Begun, Unanswered> {
         let (mut head, mut first) = (v1::Head::default(), Vec::new());

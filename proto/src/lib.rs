@@ -13,6 +13,7 @@ mod connections;
 mod convert;
 pub mod health;
 mod login;
+pub mod loop_frames;
 pub mod members;
 pub mod serving;
 pub mod tls;

@@ -95,7 +95,7 @@ pub(super) async fn fetch(
         reporter.log(format!("{inputs} input files in place, {}", ByteSize(bytes))).await;
     }
     let mut work = OrderedWork::of(&job, workspace.out(), device, Some(start.vram_bytes_limit));
-    if let OrderedWork::Train(order) = &mut work {
+    if let OrderedWork::Train(order) | OrderedWork::Loop(order) = &mut work {
         order.data.cache = Some(cache.tokens());
         order.memory_bytes_budget = start.vram_bytes_budget.or(Some(start.vram_bytes_limit));
         order.pause_at = start.pause_at;

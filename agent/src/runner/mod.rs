@@ -10,7 +10,8 @@
 //!
 //! The session (`crate::session`) starts and stops attempts and sends their messages. [`process`]
 //! manages the trainer's process. A server is a trainer that never finishes; [`relay`] carries its
-//! requests. [`rewards`] runs the programs and servers that score a trainer's answers.
+//! requests, and those of a loop. [`rewards`] runs the programs and servers that score a trainer's
+//! answers.
 
 mod adapter_folders;
 mod fetch;
@@ -245,12 +246,12 @@ impl Attempt {
                 scratch: self.workspace.root().to_owned(),
             }),
         };
-        let relayed = start.spec.server().map(|server| {
+        let relayed = relay::Limits::of(&start.spec).map(|limits| {
             let (context, reporter) = (Arc::clone(&self.context), Arc::clone(&self.reporter));
             let root = self.workspace.root().to_owned();
-            let adapters = AdapterFolders::new(root, server.adapter_bytes, context, reporter);
+            let adapters = AdapterFolders::new(root, limits.adapter_bytes, context, reporter);
             let client = self.context.tunnels.clone();
-            relay::start(&self.reporter, client, adapters, self.control.clone())
+            relay::start(&self.reporter, client, adapters, limits.drain, self.control.clone())
         });
         let (stdin, _relay) = match relayed.transpose() {
             Ok(Some((socket, relay))) => (socket, Some(relay)),

@@ -1,4 +1,4 @@
-//! Relay of requests between the coordinator and a server, which has no network.
+//! Relay of requests between the coordinator and a server or a loop's trainer, which have no network.
 //!
 //! ```text
 //!   coordinator ◀══ tunnel, opened from here ══▶ relay ◀══ socket ══▶ server (`crate::server`)
@@ -20,7 +20,7 @@ use fleetune_proto::client::Client;
 use fleetune_proto::v1::serving_client::ServingClient;
 use fleetune_proto::v1::{self, FromServer, ToServer, from_server, to_server};
 use fleetune_proto::waiting::Waiting;
-use fleetune_shared::Endpoint;
+use fleetune_shared::{ByteSize, Endpoint, JobSpec};
 use tokio::net::UnixStream;
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -43,12 +43,32 @@ const DRAIN_MAX: Duration = Duration::from_secs(10);
 /// Messages that wait for the tunnel.
 const MESSAGES_WAITING_MAX: usize = 64;
 
+/// Limits of a job's relay.
+pub(super) struct Limits {
+    /// Memory for the adapters that requests name.
+    pub(super) adapter_bytes: ByteSize,
+    /// Longest time for open requests after a request to release the job.
+    pub(super) drain: Duration,
+}
+
+impl Limits {
+    /// Returns `None` for a job that takes no requests.
+    pub(super) fn of(spec: &JobSpec) -> Option<Self> {
+        if spec.is_loop() {
+            // Its gateway repeats open requests, and its checkpoint needs the time.
+            return Some(Self { adapter_bytes: ByteSize(0), drain: Duration::ZERO });
+        }
+        Some(Self { adapter_bytes: spec.server()?.adapter_bytes, drain: DRAIN_MAX })
+    }
+}
+
 /// Starts the relay of an attempt, and returns the server's stdin. The relay closes that after a
 /// request to release the job, when the open requests are answered.
 pub(super) fn start(
     reporter: &AttemptReporter,
     client: Client,
     adapters: AdapterFolders,
+    drain: Duration,
     control: watch::Receiver<Control>,
 ) -> io::Result<(Stdio, AbortOnDropHandle<()>)> {
     let (own, theirs) = std::os::unix::net::UnixStream::pair()?;
@@ -63,7 +83,7 @@ pub(super) fn start(
         Relay { id, client, waiting, adapters, control, to_server, from_server, open, fetches };
     let drained = async move {
         let deadline = release_requested(&mut released).await.deadline;
-        sleep(DRAIN_MAX.min(deadline.saturating_duration_since(Instant::now()) / 2)).await;
+        sleep(drain.min(deadline.saturating_duration_since(Instant::now()) / 2)).await;
     };
     let task = tokio::spawn(async move {
         tokio::select! {

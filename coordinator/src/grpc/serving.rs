@@ -1,4 +1,4 @@
-//! Tunnels that agents open for their servers.
+//! Tunnels that agents open for their servers and loops.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use crate::error::Error;
 use crate::requests::{Caller, Identity};
 use crate::tunnel::{Orders, Tunnel};
 
-const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) struct Serving(pub(super) Arc<Coordinator>);
 
@@ -64,8 +64,9 @@ impl serving_server::Serving for Serving {
     }
 }
 
-/// Returns the agent of a server's attempt, if that is the live one.
+/// Returns the agent of an attempt that takes requests, if that is the live one.
 fn agent_of(state: &State, job: JobId, attempt: Attempt) -> Option<&AgentName> {
-    let job = state.job(job).filter(|job| job.attempt == attempt && job.spec.server().is_some())?;
-    Some(&job.lease()?.agent)
+    let job = state.job(job).filter(|job| job.attempt == attempt)?;
+    let takes_requests = job.spec.server().is_some() || job.spec.is_loop();
+    takes_requests.then_some(&job.lease()?.agent)
 }

@@ -10,7 +10,7 @@ use crate::coordinator::Coordinator;
 use crate::error::Error;
 
 /// Returns a job that the caller may change. `action` completes "only … can".
-async fn own_job(
+pub(crate) async fn own_job(
     coordinator: &Coordinator,
     caller: &Caller,
     id: JobId,

@@ -16,4 +16,5 @@ mod start;
 mod suspects;
 
 pub(crate) use api_error::ApiError;
+pub(crate) use quota::Quota;
 pub(crate) use routes::{is_path, router};

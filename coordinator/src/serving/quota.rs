@@ -12,11 +12,11 @@ const BYTES_MAX: usize = 4 * CALLER_BYTES_MAX;
 
 /// Memory of open requests by caller.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Quota(Arc<Mutex<HashMap<String, usize>>>);
+pub(crate) struct Quota(Arc<Mutex<HashMap<String, usize>>>);
 
 /// Part of the quota, until it is dropped.
 #[derive(Debug)]
-pub(super) struct Permit {
+pub(crate) struct Permit {
     quota: Quota,
     caller: String,
     bytes: usize,
@@ -24,7 +24,7 @@ pub(super) struct Permit {
 
 impl Quota {
     /// Admits a request with a body of this size, unless its caller or all callers have too many.
-    pub(super) fn admit(&self, caller: String, body_bytes: usize) -> Option<Permit> {
+    pub(crate) fn admit(&self, caller: String, body_bytes: usize) -> Option<Permit> {
         let (mut open, bytes) = (self.0.lock(), body_bytes.max(WINDOW_BYTES));
         let own = open.get(&caller).copied().unwrap_or(0) + bytes;
         if own > CALLER_BYTES_MAX || open.values().sum::<usize>() + bytes > BYTES_MAX {
