@@ -1,0 +1,230 @@
+//! Task of a driver: keeps a stream open, and carries out what the journal decides.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::time::Duration;
+
+use fleetune_proto::client::{LoopEvent, LoopStream};
+use fleetune_proto::waiting::Waiting;
+use fleetune_proto::{Client, ClientError, ErrorCode};
+use fleetune_shared::loop_commands::{Reply, SNAPSHOTS_MAX};
+use fleetune_shared::{JobId, SavedPath};
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+
+use super::DriverError;
+use super::journal::{Action, Journal, Limits};
+use super::work::Work;
+
+const LIMITS: Limits = Limits { journal_bytes: 128 << 20, open_bytes: 8 << 20 };
+/// Shortest time from the start of a request that fails to the start of the next.
+const RETRY_EVERY: Duration = Duration::from_millis(300);
+/// Interval at which the reason for a wait is renewed.
+const NOTICE_EVERY: Duration = Duration::from_secs(1);
+
+type Sender<T> = oneshot::Sender<Result<T, DriverError>>;
+
+/// Receiver of the result of some work.
+pub(super) enum Ticket {
+    Reply(Sender<Reply>),
+    /// Gets the number of its command.
+    Sequence(Sender<u64>),
+    Saved(AfterSave, Sender<()>),
+}
+
+/// Use of a stored checkpoint.
+pub(super) enum AfterSave {
+    Name { path: SavedPath, ttl_seconds: Option<u64>, overwrite: bool },
+    Finish,
+}
+
+impl Ticket {
+    /// Passes on the id and the reply of a request, unless its sender has left.
+    fn complete(self, result: Result<(u64, Reply), DriverError>) {
+        match self {
+            Self::Reply(to) => _ = to.send(result.map(|(_, reply)| reply)),
+            Self::Sequence(to) => _ = to.send(result.map(|(id, _)| id)),
+            Self::Saved(_, to) => _ = to.send(result.map(drop)),
+        }
+    }
+}
+
+/// Reason why a stream is not used any longer.
+enum Break {
+    /// The job has a new attempt.
+    Outdated,
+    /// Another stream can continue.
+    Lost(String),
+    Ended(String),
+    /// All handles were dropped.
+    Abandoned,
+}
+
+impl From<ClientError> for Break {
+    fn from(error: ClientError) -> Self {
+        match (is_transient(&error), error.hint) {
+            (true, _) => Self::Lost(error.message),
+            (false, Some(hint)) => Self::Ended(format!("{}; {hint}", error.message)),
+            (false, None) => Self::Ended(error.message),
+        }
+    }
+}
+
+/// A stream that breaks inside a message is an internal error to gRPC.
+fn is_transient(error: &ClientError) -> bool {
+    matches!(error.code, ErrorCode::Unavailable | ErrorCode::Exhausted)
+        || (error.code == ErrorCode::Internal && error.hint.is_none())
+}
+
+pub(super) struct Task {
+    client: Client,
+    job: JobId,
+    work: mpsc::UnboundedReceiver<(Work, Ticket)>,
+    journal: Journal<Ticket>,
+    /// Reason why no trainer answers; `None` after a reply.
+    unreachable: Option<String>,
+    reason: watch::Sender<Option<String>>,
+    waiting: Waiting,
+}
+
+impl Task {
+    pub(super) fn new(
+        client: Client,
+        job: JobId,
+        work: mpsc::UnboundedReceiver<(Work, Ticket)>,
+        reason: watch::Sender<Option<String>>,
+    ) -> Self {
+        let (journal, waiting) = (Journal::new(LIMITS), client.waiting_for(format!("job {job}")));
+        Self { client, job, work, journal, unreachable: None, reason, waiting }
+    }
+
+    /// Drives the loop to its end, and then tells all work the reason.
+    pub(super) async fn run(mut self) {
+        let error = loop {
+            let begun = Instant::now();
+            let Err(cause) = Box::pin(self.use_stream()).await;
+            match cause {
+                Break::Outdated => {}
+                Break::Lost(why) if !self.work.is_closed() => self.pause(why, begun).await,
+                Break::Ended(why) => break DriverError::Ended(why),
+                Break::Lost(_) | Break::Abandoned => return,
+            }
+        };
+        self.tell(None);
+        self.journal.close().for_each(|ticket| ticket.complete(Err(error.clone())));
+        while let Some((_, ticket)) = self.work.recv().await {
+            ticket.complete(Err(error.clone()));
+        }
+    }
+
+    async fn pause(&mut self, why: String, begun: Instant) {
+        self.tell(Some(why.clone()));
+        self.unreachable = Some(why);
+        sleep_until(begun + RETRY_EVERY).await;
+    }
+
+    fn tell(&mut self, reason: Option<String>) {
+        match &reason {
+            Some(why) => self.waiting.failed(why),
+            None => self.waiting.end(),
+        }
+        self.reason.send_replace(reason);
+    }
+
+    async fn use_stream(&mut self) -> Result<Infallible, Break> {
+        self.journal.on_new_stream();
+        let mut stream = self.waiting.during(pin!(self.client.open_loop(self.job))).await?;
+        // The position comes first. It may show that no trainer is needed.
+        self.on_event(stream.next().await?)?;
+        let mut notices = interval(NOTICE_EVERY);
+        notices.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            self.act(&stream).await?;
+            self.unreachable.take_if(|_| !self.journal.needs_trainer());
+            self.tell(self.unreachable.clone().or_else(|| self.journal.delay().map(Into::into)));
+            tokio::select! {
+                event = stream.next() => self.on_event(event?)?,
+                work = self.work.recv() => {
+                    let (work, ticket) = work.ok_or(Break::Abandoned)?;
+                    self.journal.push(work, ticket);
+                }
+                _ = notices.tick() => {}
+            }
+        }
+    }
+
+    fn on_event(&mut self, event: LoopEvent) -> Result<(), Break> {
+        let job = self.job;
+        let ended = |why| Break::Ended(format!("job {job}: {why}"));
+        match event {
+            LoopEvent::Position { attempt, stored } => {
+                let is_outdated = self.journal.on_position(attempt, stored).map_err(ended)?;
+                if is_outdated {
+                    return Err(Break::Outdated);
+                }
+            }
+            LoopEvent::Waiting(why) => self.unreachable = Some(why),
+            LoopEvent::Reply(id, reply) => {
+                self.unreachable = None;
+                self.journal.on_reply(id, reply).map_err(ended)?;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn act(&mut self, stream: &LoopStream) -> Result<(), Break> {
+        while let Some(action) = self.journal.next_action() {
+            match action {
+                Action::Send(id, request) => stream.send(id, &request),
+                Action::Answer(ticket, _, Reply::Refused(why)) => {
+                    ticket.complete(Err(DriverError::Refused(why)));
+                }
+                Action::Answer(ticket, id, reply) => ticket.complete(Ok((id, reply))),
+                Action::Expired(ticket) => ticket.complete(Err(DriverError::Expired(format!(
+                    "these weights have expired: a loop keeps the {SNAPSHOTS_MAX} snapshots that \
+                     were last made or sampled; sample from a newer one"
+                )))),
+                Action::Stored(Ticket::Saved(after, done), sequence) => {
+                    let used = Box::pin(self.use_checkpoint(&after, sequence)).await;
+                    let _ = done.send(used.map_err(|error| DriverError::Refused(error.message)));
+                    if matches!(after, AfterSave::Finish) {
+                        return Err(Break::Ended(format!("job {} has finished", self.job)));
+                    }
+                }
+                Action::Stored(ticket, sequence) => ticket.complete(Ok((sequence, Reply::Done))),
+            }
+        }
+        Ok(())
+    }
+
+    /// Names the stored checkpoint or ends the job, however long the fleet is unavailable.
+    async fn use_checkpoint(
+        &mut self,
+        after: &AfterSave,
+        sequence: u64,
+    ) -> Result<(), ClientError> {
+        loop {
+            let (client, begun) = (&self.client, Instant::now());
+            let used = match after {
+                AfterSave::Name { path, ttl_seconds, overwrite } => {
+                    client.name_checkpoint(path, sequence, *ttl_seconds, *overwrite).await.map(drop)
+                }
+                AfterSave::Finish => end_job(client, self.job).await,
+            };
+            match used {
+                Err(error) if error.code == ErrorCode::Unavailable && !self.work.is_closed() => {
+                    self.pause(error.message, begun).await;
+                }
+                used => return used,
+            }
+        }
+    }
+}
+
+async fn end_job(client: &Client, job: JobId) -> Result<(), ClientError> {
+    client.finish_loop(job).await?;
+    let mut changes = client.watch_jobs(&[job]);
+    while changes.next().await?.is_some() {}
+    Ok(())
+}
