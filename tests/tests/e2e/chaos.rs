@@ -8,6 +8,7 @@ mod coordinators;
 mod disk;
 mod failover;
 mod host_faults;
+mod loops;
 mod machine;
 mod rounds;
 

@@ -14,6 +14,7 @@ mod gpu_faults;
 mod hub;
 mod imports;
 mod interop;
+mod loops;
 mod method_pages;
 mod model_cards;
 mod monitoring;

@@ -5,6 +5,7 @@
 
 mod control;
 mod limits;
+mod loops;
 mod rewards;
 
 use std::fs;

@@ -1,5 +1,6 @@
 //! Access to a coordinator with TLS, through real processes on this machine.
 
+mod loops;
 mod python_rewards;
 
 use std::fs;

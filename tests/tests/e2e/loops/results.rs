@@ -1,0 +1,43 @@
+//! The other commands with a loop, its result and its named checkpoints.
+
+use std::fs;
+
+use fleetune_tests::Sandbox;
+
+use super::script::Script;
+use crate::PROGRAM;
+
+const EARLY: &str = "tinker://1/weights/early";
+
+#[test]
+fn commands_take_the_weights_of_a_loop_and_refuse_to_run_it_again() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("desk", "1GiB");
+    sandbox.ask(async |client| Ok(Script::undisturbed(client).await));
+    let path = |name: &str| sandbox.folder().join(name).display().to_string();
+    let refused = |args: &[&str], expected: &str| {
+        let output = sandbox.cli(args);
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(!output.status.success() && said.contains(expected), "{args:?}: {said}");
+    };
+    assert_eq!(sandbox.show(1)["saves"][0]["path"], EARLY);
+
+    let [early, last] = [(EARLY, 1), ("1", 4)].map(|(name, step)| {
+        let out = path(&format!("step-{step}"));
+        assert_eq!(sandbox.json(&["adapters", "pull", name, "--out", &out]).unwrap()["step"], step);
+        assert!(fs::read_to_string(format!("{out}/README.md")).unwrap().contains("fleetune loop"));
+        fs::read(format!("{out}/adapter_model.safetensors")).unwrap()
+    });
+    assert_ne!(early, last);
+
+    let (recipe, out) = (path("loop.yaml"), path("out"));
+    fs::write(&recipe, format!("task: loop\ninit_adapter: {EARLY}")).unwrap();
+    for args in
+        [&["submit", &recipe][..], &["train", &recipe, "--out", &out], &["job", "clone", "1"]]
+    {
+        refused(args, "start it with `fleetune loop");
+    }
+    refused(&["job", "resume", "1"], "only a script resumes");
+    sandbox.ask(async |client| client.delete_checkpoint(&EARLY.parse().unwrap()).await);
+    refused(&["adapters", "pull", EARLY, "--out", &out], "was deleted");
+}
