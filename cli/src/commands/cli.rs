@@ -100,6 +100,7 @@ mod tests {
             "sweep plot tone --out tone.svg",
             "pipeline stages.yaml --wait",
             "pipeline show stages",
+            "loop --set max_length=512 --gpu 4000 -- python train.py --set x --output y",
             "job plot 3-5 --out loss.png",
             "eval --job last --data rows.jsonl --wait",
             "jobs --all --phase queued --phase running",

@@ -9,7 +9,7 @@ use crate::output::{Style, wrapped};
 /// Headings with their commands. Every other command is listed under [`OTHER`].
 const GROUPS: [(&str, &[&str]); 8] = [
     ("Start", &["demo", "example", "up", "init", "import", "data", "estimate"]),
-    ("Train", &["submit", "sweep", "pipeline", "train"]),
+    ("Train", &["submit", "sweep", "pipeline", "loop", "train"]),
     ("Watch and compare", &["jobs", "job", "compare", "top"]),
     ("Try and serve results", &["generate", "chat", "eval", "answers", "serve"]),
     ("Fetch and convert results", &["adapters", "merge", "merge-models", "export"]),

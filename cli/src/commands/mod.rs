@@ -68,6 +68,8 @@ pub(crate) enum Command {
     Sweep(training::sweep::Sweep),
     /// Run stages that use the results of each other, from one file
     Pipeline(training::pipeline::Pipeline),
+    /// Run your own training loop, written with Tinker's SDK, on the fleet
+    Loop(training::custom_loop::Loop),
     /// List jobs
     Jobs(watch::jobs::Jobs),
     /// Show, follow, change, repeat or remove jobs
@@ -124,6 +126,9 @@ impl Command {
     /// These files may be untrusted, so the command runs in a child process with resource limits.
     /// All other commands contact a fleet or start processes of their own.
     pub(crate) fn reads_files(&self) -> bool {
+        if let Self::Loop(verb) = self {
+            return verb.submits();
+        }
         matches!(
             self,
             Self::Init(_)
@@ -190,6 +195,7 @@ pub(crate) fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Submit(verb) => block_on_to_the_end(verb.run(context)),
         Command::Sweep(verb) => block_on_to_the_end(verb.run(context)),
         Command::Pipeline(verb) => block_on_to_the_end(Box::pin(verb.run(context))),
+        Command::Loop(verb) => block_on_to_the_end(Box::pin(verb.run(context))),
         Command::Jobs(verb) => block_on(verb.run(context)),
         Command::Job(verb @ watch::job::Job::Clone(_)) => block_on_to_the_end(verb.run(context)),
         Command::Job(verb) => block_on(verb.run(context)),

@@ -91,7 +91,7 @@ fn replace(folder: &Path, path: &Path, text: &str) -> std::io::Result<PathBuf> {
 }
 
 /// Names and values of environment variables.
-struct Variables(Vec<(&'static str, String)>);
+pub(crate) struct Variables(pub(crate) Vec<(&'static str, String)>);
 
 impl Show for Variables {
     fn table(&self, _style: Style) -> String {

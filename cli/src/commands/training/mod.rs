@@ -1,5 +1,6 @@
 //! Commands that train.
 
+pub(super) mod custom_loop;
 pub(super) mod pipeline;
 pub(super) mod submit;
 pub(super) mod sweep;

@@ -1,0 +1,65 @@
+//! State that all routes share.
+
+use std::sync::{Arc, Once};
+
+use axum::Json;
+use axum::extract::State;
+use serde_json::{Value, json};
+
+use crate::error::{Error, Result};
+use crate::jobs::{Job, Jobs};
+use crate::key::Key;
+use crate::results::{Output, Results};
+use crate::samplers::Samplers;
+
+/// Version of the SDK that `tests/interop` runs.
+pub(super) const SDK_TESTED: &str = "0.43.0";
+
+pub(super) type Shared = State<Arc<Service>>;
+pub(super) type JsonResult = Result<Json<Value>>;
+
+pub(crate) struct Service {
+    pub(crate) url: String,
+    pub(crate) key: Key,
+    pub(crate) jobs: Jobs,
+    pub(super) samplers: Samplers,
+    pub(super) results: Results,
+    pub(super) inflight_warning: Once,
+}
+
+impl Service {
+    pub(crate) fn new(url: String, jobs: Jobs) -> Self {
+        Self {
+            url,
+            key: Key::random(),
+            jobs,
+            samplers: Samplers::default(),
+            results: Results::default(),
+            inflight_warning: Once::new(),
+        }
+    }
+
+    /// Starts a request of a training client once, and returns the id of its future. `begin` must
+    /// pass its commands to the driver before it returns, which fixes their order.
+    pub(super) fn start_in_order<F>(
+        &self,
+        model_id: &str,
+        seq_id: u64,
+        bytes: usize,
+        begin: impl FnOnce(Arc<Job>) -> Result<F>,
+    ) -> JsonResult
+    where
+        F: Future<Output = Result<Output>> + Send + 'static,
+    {
+        let (id, job) = (format!("{model_id}:{seq_id}"), self.jobs.model(model_id)?);
+        self.results.start(&id, bytes, || {
+            job.advance_to(seq_id)?;
+            begin(job)
+        })?;
+        Ok(Json(json!({"request_id": id})))
+    }
+}
+
+pub(super) fn unexpected_reply() -> Error {
+    Error::refused("the trainer's reply does not match the request; use the fleet's version")
+}

@@ -1,0 +1,63 @@
+//! Start and end of a gateway.
+
+use std::io;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use axum::serve::ListenerExt;
+use fleetune_proto::Client;
+use tokio::net::TcpListener;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::jobs::{Ending, Host, Jobs};
+use crate::routes::{Service, router};
+
+/// Running gateway. It accepts connections until it is dropped.
+pub struct Gateway {
+    service: Arc<Service>,
+    _server: AbortOnDropHandle<io::Result<()>>,
+}
+
+impl Gateway {
+    /// Listens on a free port of loopback. Its jobs belong to the user of `client`.
+    ///
+    /// # Errors
+    /// No port can be opened.
+    pub async fn start(client: Client, host: impl Host + 'static) -> io::Result<Self> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        let url = format!("http://{}", listener.local_addr()?);
+        let service = Arc::new(Service::new(url, Jobs::new(client, Box::new(host))));
+        // It fails only if the connection has ended, which the first read shows.
+        let listener = listener.tap_io(|stream| drop(stream.set_nodelay(true)));
+        let server = axum::serve(listener, router(Arc::clone(&service))).into_future();
+        Ok(Self { service, _server: AbortOnDropHandle::new(tokio::spawn(server)) })
+    }
+
+    /// Returns the environment variables that direct the SDK to this gateway and nowhere else.
+    #[must_use]
+    pub fn variables(&self) -> Vec<(&'static str, String)> {
+        // Python prefers the lower-case name.
+        let names = ["no_proxy", "NO_PROXY"];
+        let exempt = names.into_iter().find_map(|name| std::env::var(name).ok());
+        vec![
+            ("TINKER_BASE_URL", self.service.url.clone()),
+            ("TINKER_API_KEY", self.service.key.text()),
+            ("TINKER_TELEMETRY", "0".into()),
+            ("no_proxy", with_loopback(&exempt.unwrap_or_default())),
+        ]
+    }
+
+    /// Makes the last weights of each training client its job's result, and waits for that.
+    pub async fn finish(self) -> Vec<Ending> {
+        self.service.jobs.finish_all().await
+    }
+}
+
+/// Adds loopback to a value of `no_proxy`. The SDK would otherwise send key and data to `http_proxy`.
+fn with_loopback(hosts: &str) -> String {
+    match hosts {
+        "" => Ipv4Addr::LOCALHOST.to_string(),
+        "*" => hosts.into(),
+        _ => format!("{hosts},{}", Ipv4Addr::LOCALHOST),
+    }
+}

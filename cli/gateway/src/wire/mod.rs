@@ -1,0 +1,10 @@
+//! Translation between Tinker's messages and our commands. No IO.
+//!
+//! A feature that the trainer lacks is refused by its name. Unknown fields are ignored.
+
+pub(crate) mod forward;
+pub(crate) mod model;
+pub(crate) mod protobuf;
+pub(crate) mod sample;
+#[cfg(test)]
+mod tests;
