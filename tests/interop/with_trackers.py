@@ -75,7 +75,7 @@ def check_a_job_that_repeats_steps() -> None:
             reached = len(job.metrics())
             job.tag("c", remove="a")
             job.note("--zwölf")
-            wait_until("the next attempt is further", lambda: len(job.metrics()) > reached + 10)
+            wait_until("the next attempt is further", lambda: logged_steps() > reached + 10)
             assert job.stop(keep="latest")["attempt"] == 2
         finally:
             job.cancel()

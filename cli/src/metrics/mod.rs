@@ -1,5 +1,6 @@
 //! Metrics of a job as records, and in the file formats of TensorBoard and Weights & Biases.
 
+mod feed;
 mod records;
 mod tensorboard;
 mod wandb;
@@ -8,6 +9,7 @@ mod wandb_live;
 use fleetune_shared::StepMetrics;
 use fleetune_shared::view::JobView;
 
+pub(crate) use feed::StepFeed;
 pub(crate) use records::{columns, record};
 pub(crate) use tensorboard::Events;
 pub(crate) use wandb::offline_run;

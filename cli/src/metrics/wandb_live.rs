@@ -59,7 +59,11 @@ impl LiveRuns {
     /// Waits until the process has uploaded the rest.
     pub(crate) async fn finish(mut self) -> Result<(), Failure> {
         drop(self.updates);
-        self.child.wait().await.map(drop).map_err(|error| failure(&self.python, &error))
+        let status = self.child.wait().await.map_err(|error| failure(&self.python, &error))?;
+        if status.success() {
+            return Ok(());
+        }
+        Err(failure(&self.python, &io::Error::other(format!("it ended with {status}"))))
     }
 
     async fn send(&mut self, job: &JobView, steps: &[StepMetrics]) -> io::Result<Value> {

@@ -121,6 +121,7 @@ impl Metrics {
         };
         let mut sweep = self.jobs.sweep.clone().filter(|_| self.follow);
         let (mut known, mut open) = (BTreeSet::from_iter(ids.iter().copied()), ids);
+        let mut feeds = BTreeMap::<JobId, metrics::StepFeed>::new();
         loop {
             if let Some(name) = sweep.take() {
                 // A sweep that has ended before its trials are listed gets no further one.
@@ -132,15 +133,20 @@ impl Metrics {
             }
             for id in std::mem::take(&mut open) {
                 let job = client.job(id).await?;
-                if self.follow && !job.phase.is_final() {
+                let is_followed = self.follow && !job.phase.is_final();
+                if is_followed {
                     open.push(id);
                     if job.started_ms.is_none() {
                         continue;
                     }
                 }
-                if let Some(run) = runs.update(out, &job, &client.metrics(id).await?).await? {
+                let steps = feeds.entry(id).or_default().poll(client, &job).await?;
+                if let Some(run) = runs.update(out, &job, steps).await? {
                     output
                         .event(run["url"].as_str().or(run["path"].as_str()).unwrap_or(""), &run)?;
+                }
+                if !is_followed {
+                    feeds.remove(&id);
                 }
             }
             if open.is_empty() && sweep.is_none() {
