@@ -32,3 +32,14 @@ fn a_sorted_table_is_validated_on_all_its_classes() {
     let error = lab.run("job clone 1 --set stratify_by_column=kind").unwrap_err();
     assert!(error.contains("`kind`, which `stratify_by_column` names, is missing"), "{error}");
 }
+
+#[test]
+fn a_partly_labelled_table_is_sized_by_its_labelled_rows() {
+    let lab = Lab::new();
+    let label = |n: usize| if n < 20 { ["a", "b", " a", "b "][n % 4] } else { "" };
+    let rows: String = (0..300).map(|n| format!("row {n},{}\n", label(n))).collect();
+    std::fs::write(lab.path("some.csv"), format!("text,label\n{rows}")).unwrap();
+    let recipe = &lab.run("init base some.csv --vram 8GiB --out -").unwrap()["recipe"];
+    assert_eq!(recipe["test_split_size"].as_f64(), Some(4.0));
+    assert_eq!(recipe["completion_template"], "{{ label | trim }}");
+}

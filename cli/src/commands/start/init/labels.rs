@@ -1,6 +1,6 @@
 //! Keys for a table with labels: the prompt, the answer and the metric.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::recipe::HeldOut;
 use serde_json::{Map, Value, json};
@@ -29,7 +29,8 @@ pub(super) fn describe(
     stored: Option<&[String]>,
     has_chat_template: bool,
 ) -> Result<Vec<String>, Failure> {
-    let mut answer = format!("{{{{ {} }}}}", variable(label));
+    let filter = if label.is_padded { " | trim" } else { "" };
+    let mut answer = format!("{{{{ {}{filter} }}}}", variable(label));
     let (code, unlabelled) = UNLABELLED;
     if let Some(stored) = stored.filter(|_| label.has_codes() && !draft.is_given(&["id2label"])) {
         let mut names = json!(stored);
@@ -55,6 +56,13 @@ pub(super) fn describe(
         notes.push("names are learned faster than codes; give them with --set 'id2label={0: NAME, 1: NAME}'".into());
     }
     notes.extend(rare_warning(label));
+    notes.extend(spelling_warning(&classes));
+    if label.counts.contains_key(&label.name) {
+        notes.push(format!(
+            "warning: `{}` is both the column's name and a class; if the table has no header, add one",
+            label.name
+        ));
+    }
     let Some(texts) = texts else {
         if label.has_codes() {
             draft.put("completion_template", answer, "the label as text");
@@ -124,11 +132,31 @@ pub(super) fn limit_answers(
     Ok(())
 }
 
+/// Returns the number of rows that have a label. Training leaves the others out.
+pub(super) fn labelled_rows(draft: &Draft, label: &Column) -> Result<u64, Failure> {
+    let (code, name) = UNLABELLED;
+    let names = draft.recipe()?.data.id2label.unwrap_or_default();
+    let is_mark = names.get(code).is_some_and(|it| it == name);
+    Ok(label.cells - label.counts.get(code).filter(|_| is_mark).unwrap_or(&0))
+}
+
 fn class_names(draft: &Draft, label: &Column) -> Result<BTreeSet<String>, Failure> {
     let named = draft.recipe()?.data.id2label;
     Ok(match named.filter(|names| !names.is_empty()) {
         Some(names) => names.into_values().filter(|name| name != UNLABELLED.1).collect(),
         None => label.counts.keys().cloned().collect(),
+    })
+}
+
+/// Returns a warning if two classes differ only in letter case, spaces, underscores or a full stop.
+fn spelling_warning(classes: &BTreeSet<String>) -> Option<String> {
+    let mut seen = BTreeMap::new();
+    classes.iter().find_map(|name| {
+        let folded = name.trim_end_matches('.').to_lowercase().replace(|c: char| c.is_whitespace() || c == '_', "");
+        let other = seen.insert(folded, name)?;
+        Some(format!(
+            "warning: `{other}` and `{name}` are learned as two classes; if they are one, spell them alike"
+        ))
     })
 }
 

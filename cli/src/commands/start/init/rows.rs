@@ -92,17 +92,21 @@ pub(super) fn describe(
         notes.extend(describe_labels(draft, disk, planned, labelled, output)?);
     }
     let label = labelled.map(|it| it.label);
-    let (mut trained, mut held) = (count, None);
+    let usable = label.map_or(Ok(count), |label| labels::labelled_rows(draft, label))?;
+    if usable < count {
+        notes.push(format!("rows without a label: {} of {count}", count - usable));
+    }
+    let (mut trained, mut held) = (usable, None);
     if !draft.is_given(&held_out::KEYS) {
         draft.remove("test_split_size");
         if let Some(split) = disk.data.validation_split(&recipe)? {
             let most = held_out::rows_max(label);
             let rows = survey(&mut reader, &split.files, most + 1, output)?.rows;
             held = Some(held_out::of_split(draft, split, rows, most));
-        } else if count > 1 {
+        } else if usable > 1 {
             trained -=
-                *held.insert(held_out::of_training(draft, count, count < COUNTED_MAX, label));
-        } else if count == 1 {
+                *held.insert(held_out::of_training(draft, usable, count < COUNTED_MAX, label));
+        } else if usable == 1 {
             notes.push("warning: the data has one row, so none is held out".into());
         }
     }

@@ -38,7 +38,9 @@ pub(super) struct Column {
     pub(super) counts: BTreeMap<String, u64>,
     /// Whether the values are too many, too long or nested to be classes.
     is_open: bool,
-    cells: u64,
+    /// Whether a cell begins or ends with white space, which `counts` leaves out.
+    pub(super) is_padded: bool,
+    pub(super) cells: u64,
     /// Number of cells with several words, or with letters of a script that may have no spaces.
     phrases: u64,
 }
@@ -84,6 +86,7 @@ impl Column {
             return;
         }
         self.cells += 1;
+        self.is_padded |= cell.as_str().is_some_and(|whole| whole != text);
         let is_phrase = text.contains(char::is_whitespace) || !text.is_ascii();
         self.phrases += u64::from(is_phrase && text.contains(char::is_alphabetic));
         if text.len() > VALUE_BYTES_MAX || self.counts.len() > VALUES_MAX {
@@ -99,7 +102,8 @@ impl Column {
     }
 
     fn is_named(&self, words: &str) -> bool {
-        let mut own = self.name.split(|c: char| !c.is_alphabetic());
+        let name = split_camel_case(&self.name);
+        let mut own = name.split(|c: char| !c.is_alphabetic());
         own.any(|own| words.split(' ').any(|word| word.eq_ignore_ascii_case(own)))
     }
 
@@ -147,6 +151,18 @@ impl Column {
         sizes.sort_unstable();
         sizes
     }
+}
+
+/// Puts a space before each capital that follows a small letter, as in `TicketID`.
+fn split_camel_case(name: &str) -> String {
+    let mut words = String::new();
+    for letter in name.chars() {
+        if letter.is_uppercase() && words.ends_with(char::is_lowercase) {
+            words.push(' ');
+        }
+        words.push(letter);
+    }
+    words
 }
 
 /// Lists the names of columns for a message.

@@ -151,6 +151,7 @@ fn names_and_values_tell_labels_from_texts() {
         ("text:p label:c label_text:n", "", "label_text from `text`;"),
         ("Body:p team:n split:n", "", "team from `Body`;"),
         ("word:u id:u channel_id:c y:c", "", "y from `word`;"),
+        ("Body:p ShopID:c IntentName:n LabelExplanation:p", "", "IntentName from `Body`;"),
         ("question:p answer:n", "", "answer as it is"),
         ("text:p source:n", "", "no labels; []"),
         ("source:p target:p", "", "no labels; []"),
@@ -210,4 +211,15 @@ fn a_model_without_a_chat_template_gets_a_cue_for_its_answer() {
     let prompt = "e-mail: {{ row[\"e-mail\"] }}\nnot: {{ row[\"not\"] }}\nAnswer:";
     assert_eq!(file.prompt_template.unwrap(), prompt);
     assert_eq!(file.completion_template.unwrap(), " {{ label }}");
+}
+
+#[test]
+fn two_spellings_of_a_class_get_a_warning() {
+    let mut table = table::Table::default();
+    for name in ["Lost card", "lost_card", "fee"].repeat(2) {
+        table.add(table::Row::from_iter([("label".into(), json!(name))]));
+    }
+    let labelled = columns::Labelled { label: &table.columns[0], texts: None };
+    let notes = labels::describe(&mut draft(&[]), &labelled, None, true).unwrap();
+    assert!(notes[1].contains("`Lost card` and `lost_card` are learned as two"), "{notes:?}");
 }
