@@ -28,7 +28,7 @@ import numpy
 import pandas
 from fleetune._program import parse_values
 from fleetune._records import with_nan
-from fleetune._tables import temporary_tables
+from fleetune._tables import cell_text, temporary_tables
 
 DEMO = Path(sys.argv[1])
 RECIPE = {"model_name_or_path": DEMO / "model", "dataset_name": DEMO / "data.jsonl", "max_length": 64, "max_steps": 1}
@@ -114,6 +114,15 @@ class Module(unittest.TestCase):
             self.assertEqual(Path(tables.name([{0: odd}], "it")).read_text(), '{"0": [0.1, true, null, "2020-01-02", [null]]}\n')
         self.assertFalse(Path(name).exists())
 
+    def test_a_missing_cell_of_a_prompt_is_empty(self) -> None:
+        cells = [None, math.nan, pandas.NA, "None", numpy.int64(3), ["é"]]
+        self.assertEqual([cell_text(cell, "it") for cell in cells], ["", "", "", "None", "3", '["é"]'])
+
+    def test_generate_takes_keys_of_a_recipe(self) -> None:
+        keys = {"prompt_template": "What colour is {{ thing }}?", "stop": [" is"]}
+        [row] = FLEET.generate(DEMO / "model", [{"thing": "snow"}], keys)
+        self.assertEqual(row["completion"], "Snow is")
+
     def test_rows_stand_for_files(self) -> None:
         frame = pandas.read_json(DEMO / "data.jsonl", lines=True)
         job = FLEET.submit(RECIPE | {"dataset_name": [frame[4:], DEMO / "data.jsonl"]}, {"eval_dataset": frame[:4]}, tags="rows")
@@ -141,7 +150,7 @@ class Module(unittest.TestCase):
             dataset.to_csv(f"carded/{split}.csv")
         feature = "{name: label, dtype: {class_label: {names: {'0': 'no', '1': 'yes'}}}}"
         Path("carded/README.md").write_text(f"---\ndataset_info:\n  features:\n  - {feature}\n---\n")
-        of_training = {"test_split_size": 60}
+        of_training = {"test_split_size": 59}
         for data, held_out in [
             ("labels.parquet", of_training),
             ("carded", of_training),

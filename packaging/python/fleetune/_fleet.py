@@ -7,7 +7,14 @@ import os
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from ._arguments import Recipe, absolute, job_options, options, recipe_input
+from ._arguments import (
+    Recipe,
+    absolute,
+    job_options,
+    options,
+    recipe_input,
+    set_options,
+)
 from ._job import Job, job_of
 from ._program import Error, Program, find_program
 from ._records import Record, comparison_rows
@@ -91,12 +98,19 @@ class Fleet:
             chosen = ["--", *(str(job.id if isinstance(job, Job) else job) for job in jobs)]
         return comparison_rows(self._program.value(["compare", *options(metric=metric), *chosen]))
 
-    def generate(self, model: Job | str | os.PathLike[str], data: Data, **flags: object) -> list[Record]:
-        """Returns the rows of `data` with the model's answers. `flags` are those of `fleetune generate`, such as `fleet=True`."""
+    def generate(
+        self, model: Job | str | os.PathLike[str], data: Data, overrides: Mapping[str, Any] | None = None, **flags: object
+    ) -> list[Record]:
+        """Returns the rows of `data` with the model's answers.
+
+        `overrides` has keys of `task: generate`, such as `response_format`.
+        `flags` are those of `fleetune generate`, such as `fleet=True`.
+        """
         name = f"job:{model.id}" if isinstance(model, Job) else os.fspath(model)
         with temporary_tables() as tables:
             out = tables.folder / "answers.jsonl"
-            self._program.values(["generate", *options(model=name, data=tables.name(data, "`data`"), out=out, **flags)])
+            words = options(model=name, data=tables.name(data, "`data`"), out=out, **flags)
+            self._program.values(["generate", *words, *set_options(overrides)])
             return [json.loads(line) for line in out.read_bytes().splitlines()]
 
     def env(self) -> dict[str, str]:

@@ -20,7 +20,7 @@ from ._arguments import (
 )
 from ._program import Program
 from ._records import Record, with_nan
-from ._tables import Data, temporary_tables
+from ._tables import Data, cell_text, temporary_tables
 
 
 @dataclass(frozen=True)
@@ -126,7 +126,10 @@ class Job:
 
     def generate(self, prompt: str | Mapping[str, object], **flags: object) -> Record:
         """Answers a prompt, or a row's columns, on this machine. `flags` are those of `fleetune generate`."""
-        asked = ["--", prompt] if isinstance(prompt, str) else [f"--column={name}={cell}" for name, cell in prompt.items()]
+        if isinstance(prompt, str):
+            asked = ["--", prompt]
+        else:
+            asked = [f"--column={name}=" + cell_text(value, f"column `{name}`") for name, value in prompt.items()]
         answer: Record = self._program.value(["generate", *options(model=f"job:{self.id}", **flags), *asked])
         return answer
 

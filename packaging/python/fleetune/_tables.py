@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Union
 
-# The name of a dataset, or its rows: dicts, a DataFrame, an Arrow table or a `datasets.Dataset`.
+# The name of a dataset, or its rows: dicts, a DataFrame of pandas or Polars, an Arrow table or a `datasets.Dataset`.
 Data = Union[str, "os.PathLike[str]", Iterable[Any]]
 # Recipe keys that name datasets.
 DATA_KEYS = ("dataset_name", "eval_dataset", "eval_tasks")
@@ -78,6 +78,8 @@ def rows_of(data: Any, what: str) -> Iterable[object]:
         if len(set(names)) < len(names):
             raise ValueError(f"{what} has two columns of one name: {names}")
         return (dict(zip(names, cells)) for cells in data.itertuples(index=False, name=None))
+    if hasattr(data, "iter_rows"):
+        return (dict(zip(data.columns, cells)) for cells in data.iter_rows())
     if hasattr(data, "to_batches"):
         return (row for batch in data.to_batches(1000) for row in batch.to_pylist())
     # In these formats, a row of a `datasets.Dataset` is a table.
@@ -93,6 +95,14 @@ def json_line(row: object, place: str) -> bytes:
         raise TypeError(f"{place} is of type {type(row).__name__}; expected a dict of columns")
     cells = {str(name): cell(value, f"{place}, column `{name}`") for name, value in row.items()}
     return json.dumps(cells).encode() + b"\n"
+
+
+def cell_text(value: object, place: str) -> str:
+    """Returns a cell as a CSV file has it: a missing value is empty, and a list or dict is JSON."""
+    plain = cell(value, place)
+    if isinstance(plain, (list, dict)):
+        return json.dumps(plain, ensure_ascii=False)
+    return "" if plain is None else str(plain)
 
 
 def cell(value: Any, place: str) -> object:
