@@ -91,7 +91,7 @@ impl Datasets {
             Some(sizes) => split(&all, sizes, settings, seed)?,
             None => {
                 // A check of the first rows finds a misspelled column too.
-                all.select(&[0])?.classes(settings)?;
+                strata(&all.select(&[0])?, settings)?;
                 (all.clone(), Vec::new())
             }
         };
@@ -122,6 +122,14 @@ impl Datasets {
     }
 }
 
+/// Returns the class of each training sequence, if `test_split_size` draws from them by class.
+fn strata(all: &Dataset, settings: &DataSettings) -> Result<Option<Vec<usize>>> {
+    match settings.held_out {
+        HeldOut::None | HeldOut::Sets(_) => Ok(None),
+        HeldOut::Part(_) | HeldOut::Rows(_) => all.classes(settings),
+    }
+}
+
 /// Removes the sequences that `test_split_size` draws from `sets`, which number those of `all`.
 pub(super) fn hold_out(
     all: &Dataset,
@@ -129,10 +137,7 @@ pub(super) fn hold_out(
     settings: &DataSettings,
     seed: u64,
 ) -> Result<Vec<u32>> {
-    let classes = match settings.held_out {
-        HeldOut::None | HeldOut::Sets(_) => None,
-        HeldOut::Part(_) | HeldOut::Rows(_) => all.classes(settings)?,
-    };
+    let classes = strata(all, settings)?;
     let held = mixture::hold_out(sets, &settings.held_out, classes.as_deref(), seed);
     held.map_err(|why| BasicError::input(format!("recipe: {why}")))
 }
