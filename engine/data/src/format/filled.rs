@@ -28,7 +28,7 @@ pub(super) struct Filled {
     pub(super) answer: Option<RowText>,
     /// Column of a single label, with the label's name.
     pub(super) label: Option<(String, Value)>,
-    /// Present if the answer is a generated one, which goes before any other of the row.
+    /// Present if the answer is the generated `completion`, bare or within a template.
     pub(super) generated: Option<Ending>,
 }
 
@@ -141,7 +141,7 @@ impl Filled {
     ) -> Option<Value> {
         let rendered = self.answer.as_ref().map(|answer| answer.text.as_str().into());
         let mut answer = rendered.or_else(|| self.label.as_ref().map(|(_, name)| name.clone()));
-        if self.generated.is_some() {
+        if self.generated.is_some() && self.answer.is_none() {
             answer = row.shift_remove("completion");
         }
         for name in ["output", "completion", "answer"] {

@@ -193,10 +193,12 @@ impl Parser {
         let mut filled = Filled::of(row, &self.settings, &self.templates)?;
         let names_answer =
             RowLayout::ANSWERS.iter().any(|it| self.settings.names.columns.contains_key(*it));
-        let makes_answer = filled.answer.is_some()
-            || filled.label.is_some()
-            || (filled.prompt.is_some() && names_answer);
-        filled.generated = generated.filter(|_| !makes_answer);
+        let has_other_answer = filled.label.is_some()
+            || match &filled.answer {
+                Some(answer) => !answer.columns.contains("completion"),
+                None => filled.prompt.is_some() && names_answer,
+            };
+        filled.generated = generated.filter(|_| !has_other_answer);
         self.warnings.extend(filled.leak_warning());
         Ok(filled)
     }

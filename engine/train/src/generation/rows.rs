@@ -1,5 +1,7 @@
 //! Rows of the output: the columns of the input, the answer, and both in a format of training.
 
+use std::fs::File;
+use std::io::Write;
 use std::path::Path;
 
 use fleetune_data::{Extent, ModelFormat, Prompt, Prompts, Reply};
@@ -59,8 +61,8 @@ impl Rows {
         self.prompts.stats.longest + self.online.generation.max_completion_length
     }
 
-    /// Writes the rows with a stand-in for each answer. If only the first prompts were read, they
-    /// are repeated until a check of the file reads only its first rows too.
+    /// Writes the rows with a stand-in for each answer. Ends when the file is so large that a check
+    /// reads only its first rows. If only the first prompts were read, repeats them up to that size.
     pub(crate) fn write_outline(&self, folder: &Path, is_partial: bool) -> Result<()> {
         let answers = if self.keep == Keep::Best { 1 } else { self.online.generation.group };
         let scores =
@@ -68,18 +70,19 @@ impl Rows {
         let mut lines = String::new();
         for index in 0..self.prompts.len() {
             let prompt = self.prompts.get(index)?;
-            lines += &self
-                .line(index, &prompt, (&Reply::plain(" a"), End::Stop), &scores)?
-                .repeat(answers);
+            lines += &self.line(index, &prompt, (&Reply::plain(" a"), End::Stop), &scores)?;
         }
         let path = folder.join(FileName::of_rows(0).as_str());
-        loop {
-            std::fs::write(&path, &lines).map_err(|e| EngineError::io(&path, e))?;
-            if !is_partial || Extent::FirstRows.rows_max([&path])?.is_some() {
-                return Ok(());
+        let io = |error| EngineError::io(&path, error);
+        let mut file = File::create(&path).map_err(io)?;
+        let copies_max = if is_partial { usize::MAX } else { answers };
+        for _ in 0..copies_max {
+            file.write_all(lines.as_bytes()).map_err(io)?;
+            if Extent::FirstRows.rows_max([&path])?.is_some() {
+                break;
             }
-            lines = lines.repeat(2);
         }
+        Ok(())
     }
 
     /// Returns the line of an answer to the prompt with this index.

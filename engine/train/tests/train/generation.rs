@@ -160,6 +160,21 @@ fn rows_of_each_layout_keep_their_columns_and_teach_the_answer() {
     );
     let plain = json!({"prompt": "Snow", "completion": " is", "finish_reason": "length"});
     assert_eq!(learned(&plain, json!({})), "Snow[ is]");
+    let template = json!({"completion_template": " really{{ completion }}"});
+    assert_eq!(learned(&plain, template), "Snow[ really is]");
+}
+
+#[test]
+fn the_outline_has_a_row_for_each_answer_up_to_a_fixed_size() {
+    let rows = vec![json!({"prompt": "Who?", "notes": "a".repeat(100_000)}); 2];
+    let outline_rows = |answers: u64| {
+        let run = scenario(&demo(), &rows, &json!({"num_generations": answers}));
+        let checked = Preflight::default().training(&run.order).unwrap();
+        checked.write_outline(run.out.path()).unwrap();
+        fs::read_to_string(run.out.path().join("rows-00000.jsonl")).unwrap().lines().count()
+    };
+    // 168 rows are just above 16 MiB.
+    assert_eq!([3, 1000].map(outline_rows), [6, 168]);
 }
 
 #[test]

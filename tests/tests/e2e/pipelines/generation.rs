@@ -205,16 +205,19 @@ fn an_adapter_answers_on_the_quantised_base_of_its_training() {
     let desk = Desk::new();
     desk.write("taught.csv", "instruction,output\nHi,Hello\n");
     let keys = "model_name_or_path: demo, max_length: 64";
+    // Greedy answers would be the same on both bases.
+    let draw = format!("{keys}, task: generate, temperature: 4");
     let tune = format!("{keys}, max_steps: 1, load_in_4bit: true, bnb_4bit_quant_type: fp4");
     let stages = format!(
         "stages:
   tuned: {{recipe: {{{tune}, dataset_name: taught.csv}}}}
-  rows: {{recipe: {{{keys}, task: generate, dataset_name: rows.csv, init_adapter: 'job:tuned'}}}}"
+  rows: {{recipe: {{{draw}, dataset_name: rows.csv, init_adapter: 'job:tuned'}}}}"
     );
     desk.write("stages.yaml", &stages);
     desk.run("pipeline stages.yaml --wait");
     let local = |flags: &str| {
-        let rows = "--data rows.csv --out own.jsonl --overwrite --set max_length=64";
+        let rows =
+            "--data rows.csv --out own.jsonl --overwrite --temperature 4 --set max_length=64";
         desk.run(&format!("generate --model job:1 {rows}{flags}"));
         desk.read("own.jsonl")
     };
@@ -224,12 +227,13 @@ fn an_adapter_answers_on_the_quantised_base_of_its_training() {
     assert_ne!(local(" --set load_in_4bit=false"), quantised);
 
     // Stages take slices of the rows of a job that has ended.
+    desk.run("generate --model demo --data rows.csv --fleet --wait");
     let stages = format!(
         "stages:
-  tuned: {{recipe: {{{tune}, dataset_name: 'job:2#train[:2]'}}}}
-  score: {{eval: 'job:2#train[2:]', of: tuned, max_new_tokens: 2}}"
+  tuned: {{recipe: {{{tune}, dataset_name: 'job:3#train[:2]'}}}}
+  score: {{eval: 'job:3#train[2:]', of: tuned, max_new_tokens: 2}}"
     );
     desk.write("stages.yaml", &stages);
     assert_eq!(desk.run("pipeline stages.yaml --wait")["phase"], "succeeded");
-    assert_eq!(desk.0.show(3)["summary"]["rows"], 2);
+    assert_eq!(desk.0.show(4)["summary"]["rows"], 2);
 }
