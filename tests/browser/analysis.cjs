@@ -176,6 +176,13 @@ async function test({ page, viewer, base, fleetune, check, wait, expectErrors },
   check("a reader sees answers, and cannot edit", !await viewer.$("#annotate, #origin a"));
   fleetune(["job", "share", String(good), "--with", "vic", "--undo"]);
   expectErrors(null);
+
+  // A job without a result has the answers of its checkpoint.
+  const cancelled = String(fleetune(["job", "clone", String(twin), "--set", "max_steps=100000", "--set", "save_steps=20"]).id);
+  await wait("a checkpoint with answers", () => fleetune(["job", "show", cancelled]).checkpoint_step, 120);
+  fleetune(["job", "cancel", cancelled]);
+  await visit(`/jobs/${cancelled}`, "#row-count");
+  check("a cancelled job lists its wrong answers", parseInt(await text("#row-count")) === answers(cancelled).total);
 }
 
 module.exports = { submit, evaluate, test };

@@ -8,6 +8,8 @@ const ENDED = ["succeeded", "failed", "cancelled", "pruned"];
 // The loss of a job that learns from rewards is near 0 and says little.
 const trains = () => data.job.kind === "train", generates = () => data.job.kind === "generate";
 const hasRewards = () => trains() && Boolean(JSON.parse(data.job.recipe_json).rewards);
+// Only a script starts or resumes a loop.
+const isLoop = () => trains() && JSON.parse(data.job.recipe_json).task === "loop";
 const lastPoint = (name) => curves[name]?.at(-1) ?? [];
 const lastStep = () => lastPoint("tokens_per_second")[0];
 
@@ -63,7 +65,9 @@ function files(title, artifact, weights) {
   return artifact && html`<section aria-labelledby="files${weights}"><div class="title"><h2 id="files${weights}">${title}</h2>${weights && html`<span class="muted small">step ${number(artifact.step)}</span>`}</div><table><thead class="hidden"><tr><th>File</th><th>Size</th></tr></thead><tbody>${artifact.files.map((file) => html`<tr><td><a href="${href(file)}" download>${file.name}</a></td><td class="n">${size(file.bytes)}</td></tr>`)}
     ${artifact.kind !== "report" && !artifact.files.some((file) => file.name === card.name) && html`<tr><td><a href="${href(card)}" download>${card.name}</a></td><td class="n muted">model card</td></tr>`}</tbody></table></section>`;
 }
-const downloads = () => [files("Result", data.job.artifact), !data.job.artifact && files("Checkpoint", data.weights.latest, "latest"), files("Best weights", data.weights.best, "best")];
+const saves = () => data.saves?.length > 0 && html`<section aria-labelledby="saves"><div class="title"><h2 id="saves">Named checkpoints</h2></div><table><thead class="hidden"><tr><th>Path</th><th>Step</th></tr></thead><tbody>
+  ${data.saves.map((saved) => html`<tr><td><code>${saved.path}</code></td><td class="n">step ${number(saved.step)}</td></tr>`)}</tbody></table></section>`;
+const downloads = () => [files("Result", data.job.artifact), !data.job.artifact && files("Checkpoint", data.weights.latest, "latest"), files("Best weights", data.weights.best, "best"), saves()];
 
 // Sends the request of a button. An error takes the place of its text.
 async function act(button, action, body = {}) {
@@ -97,10 +101,10 @@ function origin() {
   return others.length > 0 && html`Evaluated by ${others.map((other, i) => html`${i > 0 && ", "}${otherJob(other)}`)}.`;
 }
 async function drawResult(section) {
-  const { artifact, kind } = data.job, rows = generates() && artifact?.files.find((file) => file.name.startsWith("rows-"));
+  const { artifact, kind, phase } = data.job, rows = generates() && artifact?.files.find((file) => file.name.startsWith("rows-"));
   try {
     if (rows) await drawGenerated(section, id, fileAddress(rows.name));
-    else if (artifact && ["train", "eval"].includes(kind)) await drawAnalysis(section, id);
+    else if ((artifact || ENDED.includes(phase) && data.weights.latest) && ["train", "eval"].includes(kind)) await drawAnalysis(section, id);
   } catch (error) { fill(section, problem(error)); }
 }
 
@@ -111,7 +115,7 @@ function page() {
       ${setKeys(job) && html`<p><code>${setKeys(job)}</code></p>`}
       <p id="origin">${origin()}</p><div id="annotation"></div>
       ${trains() && job.stop && job.artifact && html`<p>The result has the ${job.stop.weights} weights, of step ${number(job.artifact.step)}: ${job.stop.reason}.</p>`}</div>
-      <div class="actions">${job.recipe_json && may() && html`<a class="button" href="/new?from=${job.id}">Copy as new job</a>`}${ended && owner && job.checkpoint && html`<button id="resume">Resume</button>`}${!ended && owner && job.recipe_json && job.started_ms && !job.stop && html`<button id="stop">Stop and keep</button>`}${!ended && owner && html`<button class="danger" id="cancel">Cancel job</button>`}</div></div>
+      <div class="actions">${job.recipe_json && may() && !isLoop() && html`<a class="button" href="/new?from=${job.id}">Copy as new job</a>`}${ended && owner && job.checkpoint && !isLoop() && html`<button id="resume">Resume</button>`}${!ended && owner && job.recipe_json && job.started_ms && !job.stop && html`<button id="stop">Stop and keep</button>`}${!ended && owner && html`<button class="danger" id="cancel">Cancel job</button>`}</div></div>
     ${job.phase === "failed" && html`<div class="reason" role="region" aria-label="Why it failed"><h2 class="bad">Failed</h2><p>${prose(job.failure?.message)}</p></div>`}
     ${job.phase === "queued" && html`<div class="reason wait"><h2>${explanation?.expected_start_ms ? `Starts in about ${duration(explanation.expected_start_ms - now)}` : "Waiting"}</h2><p>${prose(explanation?.summary)}</p>${explanation?.hint && html`<p><b>${prose(explanation.hint)}</b></p>`}</div>`}
     <dl class="figures" id="figures">${figures()}</dl>
@@ -192,7 +196,7 @@ start("Jobs", request(), (first) => {
       if (moved) data = { ...data, explanation: (await api(`/api/jobs/${id}`)).explanation };
       if (moved) page(); else fill("#figures", figures());
       if (data.job.note !== note || data.job.tags.join() !== tags.join()) drawAnnotation();
-      if (data.job.checkpoint_step !== checkpoint) fill("#downloads", downloads());
+      if (data.job.checkpoint_step !== checkpoint || isLoop()) fill("#downloads", downloads());
       title();
     },
   });
