@@ -72,6 +72,9 @@ impl Selector {
             }
         }
         Err(Failure::new("not_found", target.not_found()).hint(match target {
+            _ if self.reference.saved().is_some() => {
+                "this names a checkpoint; name its job by number"
+            }
             JobLookup::Last => "`fleetune submit RECIPE` sends one",
             JobLookup::Sweep(_) => "`fleetune sweep list` lists them",
             JobLookup::Named(name) if name.contains('@') => "weights are @best or @latest",

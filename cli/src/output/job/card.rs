@@ -249,7 +249,9 @@ impl<'a> JobCard<'a> {
                 fact("training", format!("{tokens} in {took} at {tokens_per_second:.0} tokens/s")),
                 fact(
                     "rows",
-                    format!("{rows} ({rows_dropped} dropped, {rows_truncated} truncated)"),
+                    (!self.job.is_loop()).then(|| {
+                        format!("{rows} ({rows_dropped} dropped, {rows_truncated} truncated)")
+                    }),
                 ),
                 fact("first step", format!("{first} after start")),
                 fact("trained", counted(summary.trainable_parameters, "parameter")),
