@@ -30,6 +30,12 @@ fn backward(token: u32) -> Command {
     Command::Forward { rows: vec![row], loss: Loss::CrossEntropy, backward: true }
 }
 
+/// Returns a sample of a snapshot, with the expected weights as its seed.
+fn sample_of((id, weights): (u64, u64)) -> Work {
+    let (snapshot, prompt) = (Some(id), vec![1]);
+    Work::Sample(Sample { snapshot, prompt, count: 1, seed: weights, ..Sample::default() })
+}
+
 /// Returns a reply that carries a hash.
 fn reply_with(hash: u64) -> Reply {
     Reply::Step { step: hash, grad_norm: None }
@@ -162,10 +168,7 @@ impl Simulation {
             (0, _) => Work::Save,
             (1..8, _) => Work::Command(Command::Snapshot { keep: Vec::new() }),
             (8..16, _) => Work::Command(STEP),
-            (16..28, Some(&(id, seed))) => {
-                let (snapshot, prompt) = (Some(id), vec![1]);
-                Work::Sample(Sample { snapshot, prompt, count: 1, seed, ..Sample::default() })
-            }
+            (16..28, Some(snapshot)) => sample_of(*snapshot),
             _ => Work::Command(backward(self.random.random_range(0..8))),
         }
     }
@@ -333,4 +336,17 @@ fn a_fleet_that_contradicts_the_journal_ends_the_loop() {
     assert!(journal.on_position(attempt, 3).unwrap_err().contains("another gateway"));
     let replayed = journal.on_reply(2, Reply::Refused("overflow".into()));
     assert!(replayed.unwrap_err().ends_with("had applied: overflow"));
+}
+
+#[test]
+fn a_sample_waits_for_its_snapshot_in_a_long_replay() {
+    let mut simulation = Simulation::new(0, LARGE);
+    (0..2 * COMMANDS_OPEN_MAX).for_each(|_| simulation.push(Work::Command(STEP)));
+    simulation.push(Work::Command(Command::Snapshot { keep: Vec::new() }));
+    simulation.settle();
+    simulation.start_attempt();
+    simulation.reconnect();
+    simulation.push(sample_of(simulation.snapshots[0]));
+    simulation.settle();
+    assert_eq!(simulation.trainer.unwrap().applied, 2 * COMMANDS_OPEN_MAX + 1);
 }
