@@ -33,7 +33,7 @@ impl Gateway {
         Ok(Self { service, _server: AbortOnDropHandle::new(tokio::spawn(server)) })
     }
 
-    /// Returns the environment variables that direct the SDK to this gateway and nowhere else.
+    /// Returns the environment variables that direct the SDK to this gateway.
     #[must_use]
     pub fn variables(&self) -> Vec<(&'static str, String)> {
         // Python prefers the lower-case name.

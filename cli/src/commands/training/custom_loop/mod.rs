@@ -102,7 +102,7 @@ async fn finish(gateway: Gateway, client: &Client, output: &Output) -> Result<()
             errors.push(error);
         } else if client.job(job).await?.phase == JobPhase::Succeeded {
             output.note(&format!(
-                "job {job} succeeded; `fleetune adapters pull {job}` fetches its weights"
+                "job {job} has ended; `fleetune adapters pull {job}` fetches its weights"
             ));
         } else {
             output.note(&format!("job {job} ended without a result"));
