@@ -42,12 +42,24 @@ def secured_fleet(home: Path, with_agent: bool = True) -> Iterator[dict[str, str
     with started(admin, PROGRAM, "coordinator", "--listen", f"0.0.0.0:{port}"):
         ask = [PROGRAM, "token", "list"]
         wait_until("the coordinator answers", lambda: subprocess.run(ask, env=admin, capture_output=True, check=False).returncode == 0)
-        join = fleetune(admin, "token", "create", "--agent")["token"]
         token = fleetune(admin, "token", "create", "--user", "ann", "--role", "submitter")["token"]
         user = admin | {"FLEETUNE_COORDINATOR": f"https://127.0.0.1:{port}", "FLEETUNE_TOKEN": token}
         if not with_agent:
             yield user
             return
-        with started(admin, PROGRAM, "agent", "--join", f"127.0.0.1:{port}", "--token", join, "--device", "cpu", "--vram", "2GiB"):
-            wait_until("the agent has joined", lambda: fleetune(admin, "agents"))
+        with cpu_agent(user):
             yield user
+
+
+def admin_of(user: dict[str, str]) -> dict[str, str]:
+    """Returns the environment of the admin, whose login is in the coordinator's folder."""
+    return {name: value for name, value in user.items() if name not in ("FLEETUNE_COORDINATOR", "FLEETUNE_TOKEN")}
+
+
+@contextmanager
+def cpu_agent(user: dict[str, str], *options: object, vram: str = "2GiB") -> Iterator[subprocess.Popen[bytes]]:
+    admin, address = admin_of(user), user["FLEETUNE_COORDINATOR"].removeprefix("https://")
+    token = fleetune(admin, "token", "create", "--agent")["token"]
+    with started(admin, PROGRAM, "agent", "--join", address, "--token", token, "--device", "cpu", "--vram", vram, *options) as process:
+        wait_until("the agent has joined", lambda: fleetune(admin, "agents"))
+        yield process
