@@ -22,7 +22,7 @@ use tokio::time::timeout;
 use super::api_error::ApiError;
 use super::quota::{Permit, Quota};
 use super::reply::reply;
-use super::suspects::Suspects;
+use super::suspects::{Suspects, TURN_WITHIN};
 use crate::coordinator::Coordinator;
 use crate::requests::Caller;
 use crate::tunnel::Unanswered;
@@ -141,7 +141,7 @@ async fn complete(
         // The state tells how a server has ended by the time that the next one is ready.
         let (mut reached, mut turn) = (coordinator.reach_server(&caller, &target).await, None);
         if is_suspect()? && reached.is_ok() {
-            turn = record.turn().await;
+            turn = Some(record.turn(TURN_WITHIN).await?);
             reached = coordinator.reach_server(&caller, &target).await;
             is_suspect()?;
         }

@@ -22,7 +22,7 @@ const REMEMBERED: Duration = Duration::from_secs(600);
 /// Number of requests that are remembered: all open ones of several losses.
 const REQUESTS_MAX: usize = 8192;
 /// Time after which a repeated request stops waiting for the others.
-const TURN_WITHIN: Duration = Duration::from_secs(30);
+pub(super) const TURN_WITHIN: Duration = Duration::from_secs(30);
 
 /// Times at which attempts of servers were lost.
 type Losses = HashMap<(JobId, Attempt), Instant>;
@@ -85,9 +85,15 @@ impl Record {
         Err(ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "request_ends_servers", why))
     }
 
-    /// Waits until no other suspect is being answered, or for [`TURN_WITHIN`].
-    pub(super) async fn turn(&self) -> Option<OwnedMutexGuard<()>> {
-        tokio::time::timeout(TURN_WITHIN, Arc::clone(&self.suspects.turn).lock_owned()).await.ok()
+    /// Waits until no other suspect is being answered.
+    ///
+    /// # Errors
+    ///
+    /// 503 after `within`: sent beside another suspect, it could be blamed for that one's failure.
+    pub(super) async fn turn(&self, within: Duration) -> Result<OwnedMutexGuard<()>, ApiError> {
+        let lock = Arc::clone(&self.suspects.turn).lock_owned();
+        let why = "the requests of a failed server are repeated one at a time; send this one again";
+        tokio::time::timeout(within, lock).await.map_err(|_| ApiError::unavailable(why.to_owned()))
     }
 
     pub(super) fn sent(&self, server: (JobId, Attempt), turn: Option<OwnedMutexGuard<()>>) -> Sent {
@@ -106,5 +112,21 @@ impl Sent {
         let own = all.entry(self.record.request).or_default();
         own.retain(|_, at| now - *at < REMEMBERED);
         own.insert(self.server, now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn two_suspects_are_never_sent_together() {
+        let (suspects, caller) = (Arc::new(Suspects::default()), blake3::hash(b"caller"));
+        let [first, second] = [b"1", b"2"].map(|body| suspects.record(&caller, "/", body));
+        let held = first.turn(TURN_WITHIN).await;
+        assert!(held.is_ok());
+        assert!(second.turn(Duration::ZERO).await.is_err());
+        drop(held);
+        assert!(second.turn(TURN_WITHIN).await.is_ok());
     }
 }
