@@ -79,7 +79,7 @@ async fn relay(
                 }
             }
             Some(to_server::Message::HangUp(_)) => {
-                drop(current.take_if(|it| it.request == request))
+                drop(current.take_if(|it| it.request == request));
             }
             None => {}
         }

@@ -54,15 +54,20 @@ impl From<ClientError> for Error {
             ErrorCode::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::BAD_REQUEST,
         };
-        match error.hint {
-            Some(hint) => Self::new(status, format!("{}; {hint}", error.message)),
-            None => Self::new(status, error.message),
-        }
+        Self::new(status, message_with_hint(error))
     }
 }
 
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
         (self.status, Json(json!({"detail": self.message}))).into_response()
+    }
+}
+
+/// Returns an error of the fleet as one message, since the SDK has no field for a hint.
+pub(crate) fn message_with_hint(error: ClientError) -> String {
+    match error.hint {
+        Some(hint) => format!("{}; {hint}", error.message),
+        None => error.message,
     }
 }

@@ -15,6 +15,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use super::DriverError;
 use super::journal::{Action, Journal, Limits};
 use super::work::Work;
+use crate::error::message_with_hint;
 
 const LIMITS: Limits = Limits { journal_bytes: 128 << 20, open_bytes: 8 << 20 };
 /// Shortest time from the start of a request that fails to the start of the next.
@@ -62,10 +63,10 @@ enum Break {
 
 impl From<ClientError> for Break {
     fn from(error: ClientError) -> Self {
-        match (is_transient(&error), error.hint) {
-            (true, _) => Self::Lost(error.message),
-            (false, Some(hint)) => Self::Ended(format!("{}; {hint}", error.message)),
-            (false, None) => Self::Ended(error.message),
+        if is_transient(&error) {
+            Self::Lost(error.message)
+        } else {
+            Self::Ended(message_with_hint(error))
         }
     }
 }
@@ -98,7 +99,7 @@ impl Task {
         Self { client, job, work, journal, unreachable: None, reason, waiting }
     }
 
-    /// Drives the loop to its end, and then tells all work the reason.
+    /// Drives the loop to its end, then fails all open and later requests with the reason.
     pub(super) async fn run(mut self) {
         let error = loop {
             let begun = Instant::now();
@@ -110,7 +111,7 @@ impl Task {
                 Break::Lost(_) | Break::Abandoned => return,
             }
         };
-        self.tell(None);
+        self.report_wait(None);
         self.journal.close().for_each(|ticket| ticket.complete(Err(error.clone())));
         while let Some((_, ticket)) = self.work.recv().await {
             ticket.complete(Err(error.clone()));
@@ -118,12 +119,12 @@ impl Task {
     }
 
     async fn pause(&mut self, why: String, begun: Instant) {
-        self.tell(Some(why.clone()));
+        self.report_wait(Some(why.clone()));
         self.unreachable = Some(why);
         sleep_until(begun + RETRY_EVERY).await;
     }
 
-    fn tell(&mut self, reason: Option<String>) {
+    fn report_wait(&mut self, reason: Option<String>) {
         match &reason {
             Some(why) => self.waiting.failed(why),
             None => self.waiting.end(),
@@ -141,7 +142,9 @@ impl Task {
         loop {
             self.act(&stream).await?;
             self.unreachable.take_if(|_| !self.journal.needs_trainer());
-            self.tell(self.unreachable.clone().or_else(|| self.journal.delay().map(Into::into)));
+            self.report_wait(
+                self.unreachable.clone().or_else(|| self.journal.delay().map(Into::into)),
+            );
             tokio::select! {
                 event = stream.next() => self.on_event(event?)?,
                 work = self.work.recv() => {
@@ -187,7 +190,8 @@ impl Task {
                 )))),
                 Action::Stored(Ticket::Saved(after, done), sequence) => {
                     let used = Box::pin(self.use_checkpoint(&after, sequence)).await;
-                    let _ = done.send(used.map_err(|error| DriverError::Refused(error.message)));
+                    let _ =
+                        done.send(used.map_err(message_with_hint).map_err(DriverError::Refused));
                     if matches!(after, AfterSave::Finish) {
                         return Err(Break::Ended(format!("job {} has finished", self.job)));
                     }

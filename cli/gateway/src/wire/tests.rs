@@ -56,7 +56,7 @@ fn a_refusal_names_the_part_of_the_batch() {
     refuses("the loss `dro`", |it| it.loss_fn = "dro".into());
     refuses("`clip_high_threshold`", |it| it.loss_fn = "importance_sampling".into());
     refuses("is a text", |it| {
-        it.loss_fn_config_v2 = [("clip_low_threshold".into(), Unread {})].into()
+        it.loss_fn_config_v2 = [("clip_low_threshold".into(), Unread {})].into();
     });
     refuses("extra heads", |it| it.head_losses = Some(Unread {}));
     refuses("images and audio", |it| it.data[0].model_input.push(Chunk::default()));

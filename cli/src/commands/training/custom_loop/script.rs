@@ -37,8 +37,8 @@ pub(super) async fn run(
             status = child.wait() => break status.map_err(failed)?,
             signal = signals.next() => signal,
         };
-        let has_arrived = signal == Signal::SIGINT && is_in_foreground();
-        if let Some(pid) = child.id().filter(|_| !has_arrived) {
+        let came_from_terminal = signal == Signal::SIGINT && is_in_foreground();
+        if let Some(pid) = child.id().filter(|_| !came_from_terminal) {
             // The script may have ended already.
             let _ = kill(Pid::from_raw(pid.cast_signed()), signal);
         }
