@@ -89,7 +89,7 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
 
         "Agents/Session" => allow(Open::Agents, "connect as an agent"),
         "Serving/Tunnel" => allow(Open::Agents, "run servers"),
-        // No change, so that its replies end with the caller's permission.
+        // Not a `change` rule, so that the stream ends when its caller loses the permission.
         "Loops/Drive" => allow(Open::Users(Submitter), "drive loops"),
 
         // The handler has it audited.

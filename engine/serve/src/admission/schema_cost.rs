@@ -137,7 +137,8 @@ impl<'a> Walk<'a> {
                 ("allOf", _) => parts.extend(each),
                 ("anyOf", _) => parts.extend(each.reduce(Size::or)),
                 ("oneOf", _) => {
-                    parts.extend(each.reduce(Size::or).map(|all| all.exclusive(items(value).len())))
+                    let branches = items(value).len();
+                    parts.extend(each.reduce(Size::or).map(|all| all.exclusive(branches)));
                 }
                 ("enum", _) => {
                     parts.extend(items(value).map(|it| Size::leaf(plain(it))).reduce(Size::or));

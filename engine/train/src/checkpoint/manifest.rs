@@ -78,7 +78,7 @@ fn verify_where(folder: &Path, is_hashed: fn(&str) -> bool) -> Result<Artifact> 
         serde_json::from_slice(&text).map_err(|e| torn(format!("{MANIFEST}: {e}")))?;
     // A named save of a loop has none of the files of its session.
     if !file_names(folder)?.iter().any(|name| name.starts_with(FILE_PREFIX)) {
-        artifact.files.retain(|file| !file.name.as_str().starts_with(FILE_PREFIX));
+        artifact.files.retain(|file| !file.name.is_session_state());
     }
     for ArtifactFile { name, blob, bytes } in &artifact.files {
         let path = folder.join(name.as_str());

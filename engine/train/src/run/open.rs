@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use fleetune_model::Model;
+use fleetune_shared::recipe::LoopSettings;
 use fleetune_shared::{TrainOrder, TrainerEvent};
 
 use super::checkpoints::OPTIMIZER;
@@ -42,7 +43,7 @@ pub(super) fn open<'a>(
             Box::new(Rollouts::open(order, setup, prompts, &model, state.step, observer)?)
         }
         TrainingData::Commands => {
-            return Err(EngineError::input("`task: loop` has no data; use `fleetune loop`"));
+            return Err(EngineError::input(LoopSettings::NEEDS_SCRIPT));
         }
     };
     let mut trainables = source.trainables();

@@ -40,7 +40,7 @@ impl EvalOptions {
     pub const FILE: &str = fleetune_shared::InputSlot::EVAL_OPTIONS_FILE;
     /// Name of [`Self::template`] among them.
     pub const TEMPLATE_FILE: &str = fleetune_shared::InputSlot::EVAL_TEMPLATE_FILE;
-    /// File in the adapter's folder for which a job does not measure the base. It is no option, since
+    /// Marker file in the adapter's folder that makes a job skip the base. It is not an option, since
     /// scores are comparable only if their options are equal.
     pub const NO_BASE_FILE: &str = "eval_no_base.json";
 
