@@ -123,6 +123,9 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
 }
 
 fn storage_error(error: io::Error) -> EngineError {
+    if error.kind() == io::ErrorKind::InvalidData {
+        return EngineError::input(format!("the answers: {error}"));
+    }
     EngineError::io(std::path::Path::new(fleetune_shared::Artifact::ANSWERS), error)
 }
 
