@@ -137,7 +137,8 @@ impl Layout {
             let hint = if any_with_extension(path, "gguf") {
                 "has no config.json; to use the GGUF file in it, name that file"
             } else if regular(&path.join("adapter_config.json"))? {
-                "has no config.json; it is an adapter, so name its base as the model"
+                "has no config.json; it is an adapter, so name its base as the model; in a recipe, \
+                 the adapter belongs in `init_adapter`"
             } else {
                 "has no config.json, expected a Hugging Face model folder"
             };

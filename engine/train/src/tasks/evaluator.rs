@@ -210,7 +210,13 @@ impl<'a> Evaluator<'a> {
                 [format!("answers that were cut off at {tokens} tokens: {count} of {all}")],
             );
         }
-        recorder.finish()
+        let report = recorder.finish()?;
+        if report.values.is_empty() && self.options.rewards().is_empty() {
+            let warning = "warning: no scores, because no row has an expected answer; name the \
+                           columns `question` and `answer`, or train with a `completion_template`";
+            log(observer, [warning.to_owned()]);
+        }
+        Ok(report)
     }
 
     /// Measures the loaded model without an adapter, asked like the model that gave `result`. Returns
