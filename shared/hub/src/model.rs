@@ -218,7 +218,9 @@ fn without(snapshot: &Snapshot<'_>, name: &str) -> HubError {
         let some = gguf[..gguf.len().min(8)].join(", ");
         error.hint(format!("name one of its GGUF files, as in {repo}/{first}: {some}"))
     } else if snapshot.has(ADAPTER[0]) {
-        error.hint("it is an adapter; name its base as the model, and it as the adapter")
+        error.hint(
+            "it is an adapter; name its base as the model, and it as the adapter (`init_adapter`)",
+        )
     } else {
         error.hint("weights in other formats cannot be read; look for a converted copy")
     }
