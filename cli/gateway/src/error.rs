@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use fleetune_proto::{ClientError, ErrorCode};
 use serde_json::json;
 
-use crate::driver::DriverError;
+use crate::driver::{DriverError, message_with_hint};
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
@@ -61,13 +61,5 @@ impl From<ClientError> for Error {
 impl IntoResponse for Error {
     fn into_response(self) -> Response {
         (self.status, Json(json!({"detail": self.message}))).into_response()
-    }
-}
-
-/// Returns an error of the fleet as one message, since the SDK has no field for a hint.
-pub(crate) fn message_with_hint(error: ClientError) -> String {
-    match error.hint {
-        Some(hint) => format!("{}; {hint}", error.message),
-        None => error.message,
     }
 }

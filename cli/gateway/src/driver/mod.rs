@@ -21,6 +21,7 @@ use fleetune_shared::{JobId, SavedPath};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 
+pub(crate) use task::message_with_hint;
 use task::{AfterSave, Task, Ticket};
 use work::Work;
 

@@ -15,7 +15,6 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use super::DriverError;
 use super::journal::{Action, Journal, Limits};
 use super::work::Work;
-use crate::error::message_with_hint;
 
 const LIMITS: Limits = Limits { journal_bytes: 128 << 20, open_bytes: 8 << 20 };
 /// Shortest time from the start of a request that fails to the start of the next.
@@ -231,4 +230,12 @@ async fn end_job(client: &Client, job: JobId) -> Result<(), ClientError> {
     let mut changes = client.watch_jobs(&[job]);
     while changes.next().await?.is_some() {}
     Ok(())
+}
+
+/// Returns an error of the fleet as one message, since the SDK has no field for a hint.
+pub(crate) fn message_with_hint(error: ClientError) -> String {
+    match error.hint {
+        Some(hint) => format!("{}; {hint}", error.message),
+        None => error.message,
+    }
 }
