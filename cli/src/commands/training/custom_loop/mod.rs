@@ -23,6 +23,7 @@ use submission::{ChildSubmitter, JOB_VARIABLE};
 
 /// Runs a script that uses Tinker's SDK. Each of its training clients is a job of the fleet.
 #[derive(Debug, Args)]
+#[allow(clippy::duplicated_attributes, reason = "each `mut_arg` names another argument")]
 #[command(mut_arg("wait", hidden), mut_arg("follow", hidden), mut_arg("dry_run", hidden))]
 pub(crate) struct Loop {
     /// The script, such as `python train.py`; without one, print the variables for a notebook and
