@@ -40,7 +40,8 @@ def secured_fleet(home: Path, with_agent: bool = True) -> Iterator[dict[str, str
     admin = {"PATH": os.environ["PATH"], "HOME": str(home.resolve()), "RUST_LOG": "warn"}
     port = free_port()
     with started(admin, PROGRAM, "coordinator", "--listen", f"0.0.0.0:{port}"):
-        ask = [PROGRAM, "token", "list"]
+        # Until the coordinator has written its login, a command without an address would go to the default port.
+        ask = [PROGRAM, "--coordinator", f"https://127.0.0.1:{port}", "token", "list"]
         wait_until("the coordinator answers", lambda: subprocess.run(ask, env=admin, capture_output=True, check=False).returncode == 0)
         token = fleetune(admin, "token", "create", "--user", "ann", "--role", "submitter")["token"]
         user = admin | {"FLEETUNE_COORDINATOR": f"https://127.0.0.1:{port}", "FLEETUNE_TOKEN": token}
