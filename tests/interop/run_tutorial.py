@@ -89,7 +89,7 @@ def check(programs: Path, work: Path, stand_in: Path | None) -> None:
     assert result >= base + (0.05 if stand_in else 0.4), (result, base)
     card = ModelCard.load(work / "classifier/README.md")
     assert card.data.library_name == "peft" and card.data.eval_results and "stratify_by_column" in card.text, card
-    assert str(work) not in str(card) and (stand_in or card.data.base_model == SMOLLM2), card
+    assert str(work) not in str(card) and (stand_in or card.data.base_model == [SMOLLM2]), card
     print(f"the tutorial's classifier has an accuracy of {result:.2f}, its base {base:.2f}")
 
 
