@@ -18,6 +18,9 @@ pub(super) const STREAMS: usize = 4;
 /// Steps of a tile between two prefetches.
 const UNROLLED: usize = 4;
 
+/// Rows of inputs in a tile with 16 lanes. With six, the 32 registers of AVX-512 spill.
+const WIDE_INPUTS: usize = 5;
+
 /// An element type of weights.
 pub(super) trait Stored: Copy {
     /// Rows of inputs in a tile: as many as 16 registers allow.
@@ -91,7 +94,8 @@ struct Prefetcher {
 pub(super) unsafe fn multiply<L: Lanes, N: Stored>(dots: &Dots<'_, N>, y: Grid<'_>) {
     let Dots { x, w, width, ref steps } = *dots;
     let (rows, outs, per_register) = (x.len() / width, w.len() / width, L::LANES / PARTIAL_SUMS);
-    let passes = rows.div_ceil(N::INPUTS).max(1);
+    let inputs = if L::LANES == 16 { WIDE_INPUTS } else { N::INPUTS };
+    let passes = rows.div_ceil(inputs).max(1);
     // Several passes over the same weights prefetch those of the next call.
     let ahead = if passes == 1 { per_register - 1 } else { steps.len() };
     let mut prefetcher = Prefetcher {
@@ -103,16 +107,18 @@ pub(super) unsafe fn multiply<L: Lanes, N: Stored>(dots: &Dots<'_, N>, y: Grid<'
         spacing: stream_rows(outs) * width * size_of::<N>(),
         pace: (UNROLLED * L::LANES * size_of::<N>()).div_ceil(passes),
     };
-    for row in (0..rows).step_by(N::INPUTS) {
+    for row in (0..rows).step_by(inputs) {
         for step in steps.clone().step_by(per_register) {
             let (x, y) = (&x[row * width..], y.part(row, 0));
             let tile = Tile { x, w, width, outs, steps: step..steps.end.min(step + per_register) };
             // SAFETY: `x` has as many rows as the tile, and the caller guarantees the rest.
             unsafe {
-                match N::INPUTS.min(rows - row) {
+                match inputs.min(rows - row) {
                     1 => tile.multiply::<L, 1>(y, &mut prefetcher),
                     2 => tile.multiply::<L, 2>(y, &mut prefetcher),
-                    _ => tile.multiply::<L, 3>(y, &mut prefetcher),
+                    3 => tile.multiply::<L, 3>(y, &mut prefetcher),
+                    4 => tile.multiply::<L, 4>(y, &mut prefetcher),
+                    _ => tile.multiply::<L, WIDE_INPUTS>(y, &mut prefetcher),
                 }
             }
         }
@@ -186,13 +192,17 @@ impl<N: Stored> Tile<'_, N> {
                 self.step::<L, ROWS>(&mut sums, &starts, at);
                 at += PARTIAL_SUMS;
             }
-            for (stream, sums) in sums.iter().enumerate() {
-                for (row, sum) in sums.iter().enumerate() {
-                    let totals = L::totals(*sum);
-                    for (part, total) in totals[..L::LANES / PARTIAL_SUMS].iter().enumerate() {
-                        let out = stream * spacing + steps.start + part;
-                        if part < steps.len() && out < outs {
-                            *y.at(row, out) = *total;
+            // A loop without branches is unrolled, which keeps the sums in registers.
+            let mut totals = [[[0.0; 2]; STREAMS]; ROWS];
+            for (row, totals) in totals.iter_mut().enumerate() {
+                *totals = L::totals([sums[0][row], sums[1][row], sums[2][row], sums[3][row]]);
+            }
+            for stream in 0..STREAMS {
+                for part in 0..L::LANES / PARTIAL_SUMS {
+                    let out = stream * spacing + steps.start + part;
+                    if part < steps.len() && out < outs {
+                        for (row, totals) in totals.iter().enumerate() {
+                            *y.at(row, out) = totals[stream][part];
                         }
                     }
                 }

@@ -40,7 +40,7 @@ pub(super) fn results(kernels: &Kernels) -> Vec<u32> {
     }
 
     // Every size of tile, with rows and columns left over.
-    for rows in [4, 11] {
+    for rows in [2, 3, 4, 11] {
         let mut y = [[0.0; ROWS * OUTS]; 3];
         let (x, w) = (&numbers[WIDTH..][..rows * OUTS], ..OUTS * OUTS);
         let m = &numbers[w];

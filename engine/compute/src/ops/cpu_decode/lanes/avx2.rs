@@ -51,10 +51,14 @@ impl Lanes for Avx2 {
             Self::load_f16(rows[0].add(at).cast())
         }
         fn load_repeated(from: *const f32) -> __m256 { Self::load(from) }
-        fn totals(sums: __m256) -> [f32; 2] {
-            let four = _mm_add_ps(_mm256_castps256_ps128(sums), _mm256_extractf128_ps::<1>(sums));
-            let two = _mm_add_ps(four, _mm_movehl_ps(four, four));
-            [_mm_cvtss_f32(_mm_add_ss(two, _mm_movehdup_ps(two))), 0.0]
+        fn totals(sums: [__m256; 4]) -> [[f32; 2]; 4] {
+            let [a, b, c, d] = sums;
+            let ab = _mm256_add_ps(_mm256_permute2f128_ps::<0x20>(a, b), _mm256_permute2f128_ps::<0x31>(a, b));
+            let cd = _mm256_add_ps(_mm256_permute2f128_ps::<0x20>(c, d), _mm256_permute2f128_ps::<0x31>(c, d));
+            let pairs = _mm256_add_ps(_mm256_shuffle_ps::<0x44>(ab, cd), _mm256_shuffle_ps::<0xee>(ab, cd));
+            let mut all = [0.0; 8];
+            Self::store(all.as_mut_ptr(), _mm256_add_ps(pairs, _mm256_movehdup_ps(pairs)));
+            [[all[0], 0.0], [all[4], 0.0], [all[2], 0.0], [all[6], 0.0]]
         }
 
         fn splat_word(word: u32) -> __m256i { _mm256_set1_epi32(word as i32) }

@@ -39,9 +39,14 @@ impl Lanes for Avx512 {
         fn load_repeated(from: *const f32) -> __m512 {
             _mm512_broadcast_f32x8(_mm256_loadu_ps(from))
         }
-        fn totals(sums: __m512) -> [f32; 2] {
-            let (first, second) = (_mm512_castps512_ps256(sums), _mm512_extractf32x8_ps::<1>(sums));
-            [Avx2::totals(first)[0], Avx2::totals(second)[0]]
+        fn totals(sums: [__m512; 4]) -> [[f32; 2]; 4] {
+            let [a, b, c, d] = sums;
+            let ab = _mm512_add_ps(_mm512_shuffle_f32x4::<0x88>(a, b), _mm512_shuffle_f32x4::<0xdd>(a, b));
+            let cd = _mm512_add_ps(_mm512_shuffle_f32x4::<0x88>(c, d), _mm512_shuffle_f32x4::<0xdd>(c, d));
+            let pairs = _mm512_add_ps(_mm512_shuffle_ps::<0x44>(ab, cd), _mm512_shuffle_ps::<0xee>(ab, cd));
+            let mut all = [0.0; 16];
+            Self::store(all.as_mut_ptr(), _mm512_add_ps(pairs, _mm512_movehdup_ps(pairs)));
+            [[all[0], all[4]], [all[8], all[12]], [all[2], all[6]], [all[10], all[14]]]
         }
 
         fn splat_word(word: u32) -> __m512i { _mm512_set1_epi32(word as i32) }

@@ -66,7 +66,8 @@ pub(crate) trait Lanes {
     /// Loads [`PARTIAL_SUMS`] elements, and repeats them to fill the register.
     unsafe fn load_repeated(from: *const f32) -> Self::Floats;
     /// Adds the partial sums of each row as `((0 + 4) + (2 + 6)) + ((1 + 5) + (3 + 7))`.
-    unsafe fn totals(sums: Self::Floats) -> [f32; 2];
+    /// Four registers share the shuffles.
+    unsafe fn totals(sums: [Self::Floats; 4]) -> [[f32; 2]; 4];
 
     unsafe fn splat_word(word: u32) -> Self::Words;
     unsafe fn load_words(from: *const u8) -> Self::Words;

@@ -61,7 +61,9 @@ impl Lanes for Portable {
             from_fn(|i| rows[i / PARTIAL_SUMS].add(at + i % PARTIAL_SUMS).read().to_f32_const())
         }
         fn load_repeated(from: *const f32) -> Floats { Self::load_rows([from; 2], 0) }
-        fn totals(sums: Floats) -> [f32; 2] { [total(&sums), total(&sums[PARTIAL_SUMS..])] }
+        fn totals(sums: [Floats; 4]) -> [[f32; 2]; 4] {
+            sums.map(|sums| [total(&sums), total(&sums[PARTIAL_SUMS..])])
+        }
 
         fn splat_word(word: u32) -> Words { [word; 16] }
         fn load_words(from: *const u8) -> Words {
