@@ -19,7 +19,7 @@ macro_rules! files {
     };
 }
 
-/// Writes the data and recipes of the manual's examples.
+/// Writes the data, recipes and scripts of the manual's examples.
 #[derive(Debug, Args)]
 pub(crate) struct Example {
     /// Folder for the files [default: the current one]
@@ -40,6 +40,8 @@ enum Name {
     Methods,
     /// Pipelines for distillation and rejection sampling
     Distill,
+    /// Scripts for `fleetune loop`: a custom loss, and a game over several turns
+    Loops,
 }
 
 impl Name {
@@ -50,6 +52,7 @@ impl Name {
             Self::Distill => {
                 files!["distill.yaml", "things.csv", "things_test.csv", "rejection.yaml"]
             }
+            Self::Loops => files!["custom_loss.py", "guessing_game.py"],
             Self::Methods => files![
                 "json.yaml",
                 "captain_json.jsonl",
@@ -100,17 +103,23 @@ fn write(name: Name, folder: &Path) -> Result<Written, Failure> {
 #[derive(Debug)]
 struct Written(Vec<String>);
 
+fn is_recipe(path: &str) -> bool {
+    path.ends_with(".yaml")
+}
+
 impl Show for Written {
     fn table(&self, _style: Style) -> String {
         match &self.0[..] {
-            [recipe, data] => format!("wrote the recipe {recipe} and its data {data}"),
+            [recipe, data] if is_recipe(recipe) => {
+                format!("wrote the recipe {recipe} and its data {data}")
+            }
             files => format!("wrote {}", files.join(", ")),
         }
     }
 
     fn json(&self) -> Value {
         let data = self.0.iter().find(|path| is_data_file(path));
-        let recipe = self.0.first().filter(|path| !is_data_file(path));
+        let recipe = self.0.first().filter(|path| is_recipe(path));
         json!({"recipe": recipe, "data": data, "files": self.0})
     }
 
@@ -126,12 +135,19 @@ mod tests {
     #[test]
     fn an_example_has_the_files_that_its_recipes_name() {
         for files in Name::value_variants().iter().map(|name| name.files()) {
-            let recipes = files.iter().filter(|(name, _)| name.contains(".yaml"));
+            let recipes = files.iter().filter(|(name, _)| is_recipe(name));
             let words = recipes.flat_map(|(_, text)| text.split([' ', ',', '}', '\n']));
             for word in words.filter(|word| word.contains(".yaml") || is_data_file(word)) {
                 assert!(files.iter().any(|(name, _)| *name == word), "{word}");
             }
         }
+    }
+
+    #[test]
+    fn a_script_is_neither_a_recipe_nor_data() {
+        let folder = tempfile::tempdir().unwrap();
+        let written = write(Name::Loops, folder.path()).unwrap().json();
+        assert_eq!([&written["recipe"], &written["data"]], [&Value::Null; 2]);
     }
 
     #[test]
