@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use crate::adapters::{AdapterCache, AdapterFiles, Loader, Resident, if_present};
 use crate::admission::cost::{self, BodySize};
-use crate::admission::{Admission, Budget, Effort, Lanes, Ticket, take_more};
+use crate::admission::{Admission, Budget, Effort, Ticket, Workers, take_more};
 use crate::answer::{Answer, Frame, ask_tokenizer, respond, respond_with, unix_seconds};
 use crate::decoding::{Decoding, Submission};
 use crate::error::{ApiError, quoted};
@@ -125,7 +125,7 @@ impl Server {
             Loader::new(model.clone(), path, codec.clone()),
         )?;
         // The budget is what the stacks of these threads leave.
-        let lanes = Lanes::start()?;
+        let workers = Workers::start()?;
         let budget = Budget::of_process(adapter_bytes, is_cpu)?;
         if budget.adapters < adapter_bytes {
             tracing::warn!("the limit of memory leaves {} for adapters", ByteSize(budget.adapters));
@@ -143,7 +143,7 @@ impl Server {
             codec,
             sampling,
             metrics,
-            admission: Admission::new(budget, lanes, limits.sequences, queue),
+            admission: Admission::new(budget, workers, limits.sequences, queue),
             hasher: RandomState::new(),
             ignored: Mutex::default(),
         })))

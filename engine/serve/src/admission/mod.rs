@@ -2,17 +2,17 @@
 //!
 //! ```text
 //!   body ──▶ check ──▶ wait for the adapter ──▶ plan ──▶ decode, write
-//!   lease    lane      ticket: places, body     lane     ticket: places, answers
+//!   lease    worker    ticket: places, body     worker   ticket: places, answers
 //! ```
 //!
 //! Parsed JSON and the tokenizer's tables can be a hundred times as large as a body. They exist only
-//! inside a lane, which takes one request at a time.
+//! on a worker thread, which takes one request at a time.
 
 mod budget;
 pub(crate) mod cost;
-mod lanes;
 mod schema_cost;
 mod shares;
+mod workers;
 
 use std::sync::Arc;
 
@@ -21,8 +21,8 @@ use fleetune_model::decode::{Owner, Request};
 use fleetune_spec::ByteSize;
 
 pub(crate) use budget::Budget;
-pub(crate) use lanes::{Effort, Lanes};
 pub(crate) use shares::Lease;
+pub(crate) use workers::{Effort, Workers};
 
 use self::shares::{ARRIVING, Shares};
 use crate::error::ApiError;
@@ -36,7 +36,7 @@ pub(crate) struct Admission {
     workspace: usize,
     /// Answers that the decoder runs at a time.
     sequences: usize,
-    lanes: Lanes,
+    workers: Workers,
 }
 
 /// What an admitted request holds.
@@ -46,13 +46,13 @@ pub(crate) struct Ticket {
 }
 
 impl Admission {
-    pub(crate) fn new(budget: Budget, lanes: Lanes, sequences: usize, queue: usize) -> Self {
+    pub(crate) fn new(budget: Budget, workers: Workers, sequences: usize, queue: usize) -> Self {
         Self {
             places: Shares::new("queue", sequences.saturating_add(queue).min(u32::MAX as usize)),
             memory: Shares::new("memory", budget.held / 16 * 9),
             workspace: budget.workspace,
             sequences,
-            lanes,
+            workers,
         }
     }
 
@@ -129,7 +129,7 @@ impl Admission {
                  properties or alternatives, or shorter patterns",
             ));
         }
-        self.lanes.run(caller, effort, work).await
+        self.workers.run(caller, effort, work).await
     }
 }
 

@@ -29,28 +29,28 @@ impl Effort {
     }
 }
 
-pub(crate) struct Lanes {
-    plain: Lane,
-    grammars: Lane,
-    large: Lane,
+pub(crate) struct Workers {
+    plain: Worker,
+    grammars: Worker,
+    large: Worker,
 }
 
-struct Lane {
+struct Worker {
     thread: WorkThread<()>,
     /// Locks by the hash of a caller. Each caller has one request at the thread, so they alternate.
     callers: [Arc<Mutex<()>>; 32],
 }
 
-impl Lanes {
+impl Workers {
     pub(crate) fn start() -> Result<Self, EngineError> {
-        let lane = |name, stack_bytes| {
+        let worker = |name, stack_bytes| {
             WorkThread::start(name, stack_bytes, ())
-                .map(|thread| Lane { thread, callers: Default::default() })
+                .map(|thread| Worker { thread, callers: Default::default() })
         };
         Ok(Self {
-            plain: lane("requests", STACK_BYTES)?,
-            grammars: lane("grammars", schema_cost::STACK_BYTES)?,
-            large: lane("large requests", schema_cost::STACK_BYTES)?,
+            plain: worker("requests", STACK_BYTES)?,
+            grammars: worker("grammars", schema_cost::STACK_BYTES)?,
+            large: worker("large requests", schema_cost::STACK_BYTES)?,
         })
     }
 
@@ -60,17 +60,18 @@ impl Lanes {
         effort: Effort,
         work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
-        let lane = match (effort.text_bytes, effort.grammar_bytes) {
+        let worker = match (effort.text_bytes, effort.grammar_bytes) {
             (..=SMALL_TEXT_BYTES, 0) => &self.plain,
             (..=SMALL_TEXT_BYTES, ..=SMALL_GRAMMAR_BYTES) => &self.grammars,
             _ => &self.large,
         };
-        let lock = lane.callers[caller as usize % lane.callers.len()].clone().lock_owned().await;
+        let lock =
+            worker.callers[caller as usize % worker.callers.len()].clone().lock_owned().await;
         let work = move |(): &mut ()| {
             let _lock = lock;
             work()
         };
-        lane.thread.run(work).await
+        worker.thread.run(work).await
     }
 }
 
@@ -82,17 +83,17 @@ mod tests {
 
     #[tokio::test]
     async fn a_large_schema_delays_no_small_request() {
-        let lanes = Lanes::start().unwrap();
+        let workers = Workers::start().unwrap();
         let effort = |grammar_bytes| Effort { text_bytes: 1000, grammar_bytes };
         let (release, released) = std::sync::mpsc::channel();
         let block = move || Ok(released.recv_timeout(Duration::from_secs(60)));
         let small = async {
             for grammar_bytes in [0, 100_000] {
-                lanes.run(0, effort(grammar_bytes), || Ok(())).await.unwrap();
+                workers.run(0, effort(grammar_bytes), || Ok(())).await.unwrap();
             }
             release.send(()).unwrap();
         };
-        let (large, ()) = tokio::join!(lanes.run(0, effort(100 << 20), block), small);
+        let (large, ()) = tokio::join!(workers.run(0, effort(100 << 20), block), small);
         assert_eq!(large, Ok(Ok(())));
     }
 }
