@@ -202,6 +202,9 @@ impl AdapterCache {
 
     /// Gives a new tokenizer its permit. If none is free, evicts the adapters of the least recently
     /// used tokenizer, and waits until their last answers have ended.
+    ///
+    /// The tokenizer is built first, so that a damaged one evicts no other. Loads run one at a time,
+    /// and `Budget::tokenizers` leaves memory for one without a permit.
     async fn count_tokenizer(&self, codec: &Codec) -> Result<(), ApiError> {
         if !codec.has_own_tables || codec.permit.get().is_some() {
             return Ok(());

@@ -41,9 +41,11 @@ impl Budget {
         Ok(Self::of(limit.saturating_sub(used), adapters, is_cpu))
     }
 
-    /// Returns how many tokenizers of adapters may be resident: an eighth of the memory for requests.
+    /// Returns how many tokenizers of adapters may be resident. They share an eighth of the memory
+    /// for requests with the one that is being loaded.
     pub(crate) fn tokenizers(self, vocab_size: usize) -> usize {
-        (self.held / 4 / (TOKEN_BYTES * vocab_size.max(1))).clamp(TOKENIZERS_MIN, TOKENIZERS_MAX)
+        let fitting = self.held / 4 / (TOKEN_BYTES * vocab_size.max(1));
+        fitting.saturating_sub(1).clamp(TOKENIZERS_MIN, TOKENIZERS_MAX)
     }
 
     fn of(available: u64, adapters: u64, is_cpu: bool) -> Self {
@@ -71,5 +73,11 @@ mod tests {
         let on_cpu = [0, 1 << 30, 3 << 30, u64::MAX].map(|available| mib(available, true));
         assert_eq!(on_cpu, [(0, 0), (256, 384), (2048, 512), (2048, 4096)]);
         assert_eq!(mib(1 << 30, false), (2048, 384));
+    }
+
+    #[test]
+    fn the_tokenizer_that_is_being_loaded_counts() {
+        // An eighth of 4 GiB holds eight tokenizers of 64 MiB.
+        assert_eq!(Budget::of(4 << 30, 0, true).tokenizers(128 << 10), 7);
     }
 }
