@@ -29,6 +29,7 @@ mod metrics;
 mod prompt;
 mod request;
 mod schema_options;
+mod schema_references;
 mod server;
 mod text;
 mod tokens;

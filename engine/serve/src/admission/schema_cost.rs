@@ -9,7 +9,7 @@ use std::collections::hash_map::Entry;
 use percent_encoding::percent_decode_str;
 use serde_json::{Map, Value};
 
-use crate::schema_options::{DEFINITIONS, has_reference};
+use crate::schema_references::{DEFINITIONS, SEPARATE_PROPERTIES_MAX, references, standalone};
 
 const NODE_BYTES: f64 = 512.0;
 /// Memory of a letter in a name or a constant.
@@ -28,6 +28,10 @@ const PAIR_BYTES: f64 = 64.0;
 const CALL_COPIES: usize = 3;
 /// Limit of the time and memory of the estimate itself.
 const COPIED_MAX: usize = 1 << 20;
+/// Limits of the cost up to which a function's properties are estimated one by one: as a multiple
+/// of its whole schema, and in bytes. Each further one counts as the whole, which takes no time.
+const MEASURED_COPIES_MAX: usize = 16;
+const MEASURED_BYTES_MAX: usize = 128 << 20;
 /// Name for the children that apply to any property or item.
 const ANY: &str = "";
 
@@ -94,15 +98,30 @@ struct Walk<'a> {
 }
 
 /// Returns the memory for the `parameters` of a function. In a notation other than JSON, each
-/// property with a reference is compiled alone, with a copy of all definitions.
+/// property is compiled alone, with a copy of the definitions that it reaches.
 pub(super) fn compiling_call(parameters: &Map<String, Value>) -> usize {
+    let whole = compiling_with_definitions(parameters);
     let properties = parameters.get("properties").and_then(Value::as_object);
+    let properties = properties.filter(|all| all.len() <= SEPARATE_PROPERTIES_MAX);
     let properties = properties.into_iter().flat_map(Map::values);
-    let referring = properties.filter(|schema| has_reference(schema, &|_| true)).count();
-    let definitions: f64 =
-        DEFINITIONS.iter().filter_map(|key| parameters.get(*key)).map(plain).sum();
-    let once = compiling(parameters).saturating_add(definitions as usize);
-    once.saturating_mul(referring.max(CALL_COPIES))
+    let referring = properties.filter(|schema| !references(schema).is_empty());
+    let measured_max = whole.saturating_mul(MEASURED_COPIES_MAX).min(MEASURED_BYTES_MAX);
+    let mut separate = whole;
+    for property in referring.filter_map(Value::as_object) {
+        let bytes = if separate < measured_max {
+            compiling_with_definitions(&standalone(property, parameters))
+        } else {
+            whole
+        };
+        separate = separate.saturating_add(bytes);
+    }
+    separate.max(whole.saturating_mul(CALL_COPIES))
+}
+
+/// Returns the memory for a schema and for the parsed text of its definitions.
+fn compiling_with_definitions(schema: &Map<String, Value>) -> usize {
+    let definitions: f64 = DEFINITIONS.iter().filter_map(|key| schema.get(*key)).map(plain).sum();
+    compiling(schema).saturating_add(definitions as usize)
 }
 
 /// Returns the memory for one schema.
@@ -274,5 +293,18 @@ mod tests {
         };
         assert!(mib(json!({"type": "integer"})) < 20);
         assert!(mib(json!({"items": {"$ref": "#/$defs/a"}})) > 200);
+    }
+
+    #[test]
+    fn an_argument_counts_only_the_definitions_that_it_reaches() {
+        for count in [100, SEPARATE_PROPERTIES_MAX + 1] {
+            let mut schema = json!({});
+            for name in (0..count).map(|at| format!("p{at}")) {
+                schema["properties"][&name] = json!({"$ref": format!("#/$defs/{name}")});
+                schema["$defs"][&name] = json!({"enum": Vec::from_iter(0..50)});
+            }
+            let schema = schema.as_object().unwrap();
+            assert_eq!(compiling_call(schema), CALL_COPIES * compiling_with_definitions(schema));
+        }
     }
 }

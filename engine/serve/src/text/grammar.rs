@@ -26,7 +26,9 @@ impl Grammar {
     pub(crate) fn compile(factory: &ParserFactory, allowed: Allowed<'_>) -> Result<Self, String> {
         let grammar = match (allowed.schema, allowed.functions, allowed.reasoning()) {
             // Errors of a schema alone do not quote a grammar that the client never wrote.
-            (Some(schema), [], None) => TopLevelGrammar::from_json_schema(with_short_gaps(schema)),
+            (Some(schema), [], None) => {
+                TopLevelGrammar::from_json_schema(with_short_gaps(schema, allowed.indent_levels()))
+            }
             _ => TopLevelGrammar::from_lark(allowed.lark()),
         };
         let parser = factory.create_parser(grammar).map_err(|error| first_line(&error))?;

@@ -4,15 +4,14 @@
 use fleetune_data::{CallSyntax, Function, Markup, ReasoningMarks, ReplyStart};
 use serde_json::{Map, Value, json};
 
-use crate::schema_options::{DEFINITIONS, OPTIONS, has_reference, with_short_gaps};
+use crate::schema_options::{OPTIONS, indent_levels, with_short_gaps};
+use crate::schema_references::{DEFINITIONS, SEPARATE_PROPERTIES_MAX, references, standalone};
 
 const ANY_TEXT: &str = "/(?s:.*)/";
 /// Keywords that say nothing about a value.
 const NOTES: [&str; 6] = ["description", "title", "default", "examples", "$schema", OPTIONS];
 /// Keywords of an object whose properties can be enforced one by one.
 const OF_OBJECTS: [&str; 4] = ["type", "properties", "required", "additionalProperties"];
-/// Most properties that are enforced one by one.
-const PROPERTIES_MAX: usize = 256;
 
 /// Answers that a grammar allows: those that follow `schema`, and calls of `functions`.
 #[derive(Clone, Copy, Debug)]
@@ -31,8 +30,10 @@ pub(crate) struct Allowed<'a> {
 }
 
 /// Rules of a grammar, named by their numbers.
-#[derive(Default)]
-struct Rules(Vec<String>);
+struct Rules {
+    lines: Vec<String>,
+    indent_levels: usize,
+}
 
 impl Allowed<'_> {
     /// Returns the marks of the reasoning that may come first. A model that would open `<think>` by itself answers at once.
@@ -44,10 +45,17 @@ impl Allowed<'_> {
         })
     }
 
+    /// Returns the indentation of the deepest schema. All share it, because llguidance has one rule
+    /// for white space at each position.
+    pub(super) fn indent_levels(&self) -> usize {
+        let parameters = self.functions.iter().map(|function| &function.parameters);
+        parameters.chain(self.schema).map(indent_levels).max().unwrap_or(0)
+    }
+
     pub(super) fn lark(&self) -> String {
-        let mut rules = Rules::default();
+        let mut rules = Rules { lines: Vec::new(), indent_levels: self.indent_levels() };
         let start = if self.has_free_text { self.free(&mut rules) } else { self.bound(&mut rules) };
-        format!("start: {start}\n{}\n", rules.0.join("\n"))
+        format!("start: {start}\n{}\n", rules.lines.join("\n"))
     }
 
     /// Returns an answer that follows the schema or consists of calls.
@@ -204,13 +212,13 @@ impl Allowed<'_> {
 impl Rules {
     /// Adds a rule, and returns its name.
     fn add(&mut self, options: &str, body: &str) -> String {
-        let name = format!("rule_{}", self.0.len());
-        self.0.push(format!("{name}{options}: {body}"));
+        let name = format!("rule_{}", self.lines.len());
+        self.lines.push(format!("{name}{options}: {body}"));
         name
     }
 
     fn json(&mut self, schema: &Map<String, Value>) -> String {
-        self.add("", &format!("%json {}", with_short_gaps(schema)))
+        self.add("", &format!("%json {}", with_short_gaps(schema, self.indent_levels)))
     }
 
     /// Adds a rule for any text up to and with the first `end`.
@@ -241,7 +249,7 @@ impl Rules {
             .map_or(root.contains_key("properties"), |it| *it == false);
         let is_plain = is_closed
             && root.keys().all(|key| is_known(key))
-            && properties.len() <= PROPERTIES_MAX
+            && properties.len() <= SEPARATE_PROPERTIES_MAX
             && properties.keys().all(is_word)
             && required
                 .iter()
@@ -299,11 +307,7 @@ impl Rules {
         if syntax == CallSyntax::Xml && function.takes_text(key) {
             return None;
         }
-        let mut schema = schema.clone();
-        let refers = has_reference(&schema.clone().into(), &|_| true);
-        for key in DEFINITIONS.into_iter().filter(|_| refers).chain([OPTIONS]) {
-            schema.extend(function.parameters.get(key).map(|all| (key.to_owned(), all.clone())));
-        }
+        let schema = standalone(schema, &function.parameters);
         Some(format!("{} {} {}", text(&head), self.json(&schema), text(tail)))
     }
 }
@@ -312,7 +316,7 @@ impl Rules {
 fn refers_to_root(schema: &Value) -> bool {
     let is_definition =
         |target: &str| target.split('/').nth(1).is_some_and(|it| DEFINITIONS.contains(&it));
-    has_reference(schema, &|target| !is_definition(target))
+    !references(schema).into_iter().all(is_definition)
 }
 
 /// Returns a text as a literal.

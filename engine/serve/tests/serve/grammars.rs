@@ -81,6 +81,26 @@ async fn answers_follow_a_schema_with_both_kinds_of_vocabulary() {
 }
 
 #[tokio::test]
+async fn a_model_that_prefers_white_space_indents_a_flat_object_by_one_level() {
+    let (lab, tokenizer) = sentencepiece_lab();
+    let tools = json!([{"type": "function", "function": {"name": "f", "parameters": schema()}}]);
+    let call = json!({"tools": tools, "tool_choice": "required", "parallel_tool_calls": false});
+    // The tokens of bytes follow eight words.
+    let id = |byte: u8| (8 + byte).to_string();
+    for grammar in [format_of(schema()), call] {
+        for (byte, expected) in [(b' ', 4), (b'\t', 1)] {
+            let bias = json!({id(b'\n'): 100, id(byte): 50});
+            let more = json!({"logit_bias": bias, "max_tokens": 150, "return_token_ids": true});
+            let choice = lab.choice(CHAT, chat(with(grammar.clone(), more))).await;
+            let ids: Vec<u32> = serde_json::from_value(choice["token_ids"].clone()).unwrap();
+            let text = tokenizer.decode(&ids).unwrap();
+            let indents = text.lines().map(|line| line.len() - line.trim_start().len());
+            assert_eq!(indents.max(), Some(expected), "{text:?}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn required_and_named_functions_are_called_in_both_formats() {
     let hostile = "a\"\nstart: /.*/ \\ é";
     let tools = json!([
