@@ -55,6 +55,11 @@ def warn_of_neighbours(own: ModuleType) -> None:
                 print(f"warning: it imports its neighbour `{name}`, which a job would lack")
 
 
+def end_line() -> None:
+    """Ends a line that the user's code has left open. Fleetune drops empty lines."""
+    print(file=sys.stderr, flush=True)
+
+
 class Call:
     """One function's part of a request."""
 
@@ -68,7 +73,9 @@ class Call:
         """Ends the process on an error, with a reply that names the function."""
         try:
             yield
+            end_line()
         except (Exception, SystemExit) as error:  # noqa: BLE001
+            end_line()
             frames = error.__traceback__
             while frames and frames.tb_frame.f_globals is globals():
                 frames = frames.tb_next
@@ -160,7 +167,6 @@ def main() -> None:
         for call in calls:
             call.start(module, offered)
         results = loop.run_until_complete(asyncio.gather(*(loop.create_task(it.finish()) for it in calls)))
-        sys.stderr.flush()
         reply = {"results": results} if "functions" in request else results[0]
         print(json.dumps(reply), file=replies, flush=True)
 

@@ -39,7 +39,12 @@ impl Stderr {
 
     /// Takes more output, and returns the lines for the log.
     fn push(&mut self, bytes: &[u8]) -> Vec<String> {
-        self.end.extend(bytes);
+        for &byte in bytes {
+            // Empty lines, of which `reward.py` prints some for each call, would displace the text.
+            if byte != b'\n' || self.end.back() != Some(&b'\n') {
+                self.end.push_back(byte);
+            }
+        }
         self.end.drain(..self.end.len().saturating_sub(END_BYTES));
         let mut lines = Vec::new();
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
@@ -111,5 +116,12 @@ mod tests {
         let rest = Vec::from_iter((0..25).flat_map(|_| call()));
         assert!(rest.concat().len() < LOG_BYTES_MAX && call().is_empty());
         assert!(rest.last().unwrap().contains("more than 2 MiB"));
+    }
+
+    #[test]
+    fn empty_lines_do_not_displace_the_end() {
+        let mut stderr = Stderr::default();
+        stderr.push(format!("a{}b", "\n".repeat(END_BYTES)).as_bytes());
+        assert_eq!(stderr.end(), "a\nb");
     }
 }

@@ -43,8 +43,9 @@ pub(super) fn functions(names: &[&str]) -> Value {
 const FUNCTIONS: &str = r#"
 import asyncio
 SEEN, READY = [], asyncio.Event()
+print(end="loaded")
 def first(completions, log_metric, log_extra):
-    print("saw", completions[0])
+    print("saw", completions[0], end="")
     SEEN.append(1)
     log_metric("a/b", 1), log_metric("a/b", 2), log_metric("none", float("nan")), log_extra("c", [])
     return [None, float("nan")]
@@ -54,11 +55,14 @@ async def waits(answer):
     await READY.wait()
     return answer
 async def wakes():
+    print(end="waking")
     READY.set()
     return await asyncio.to_thread(lambda: [True, False])
 def short(): return [1]
 def endless(): return [1, float("inf")]
-async def broken(): raise ValueError("no luck")
+async def broken():
+    print(end="trying")
+    raise ValueError("no luck")
 def needy(): import absent_package
 "#;
 
@@ -88,7 +92,8 @@ fn one_process_runs_the_functions_of_a_file_in_order() {
         drop(externals);
         let lines = Vec::from_iter(lines);
         assert!(lines[0].contains("'s mine.py#"), "{lines:?}");
-        assert_eq!(lines[1..], ["mine.py: saw é"; 2]);
+        let printed = ["loaded", "saw é", "waking", "saw é", "waking"];
+        assert_eq!(lines[1..], printed.map(|text| format!("mine.py: {text}")));
     }
 }
 
@@ -100,6 +105,7 @@ fn an_error_names_its_function() {
         ("short", "gave 1 scores for 2 answers"),
         ("endless", "returned Infinity"),
         ("broken", "ValueError: no luck"),
+        ("broken", "trying\nTraceback"),
         ("needy", "the packages of the agent's Python"),
         ("absent", "mine has no function `absent`"),
     ] {
