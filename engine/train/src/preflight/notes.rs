@@ -5,6 +5,9 @@ use fleetune_shared::TrainerEvent;
 use crate::Observer;
 
 /// Returns the warnings among the notes of a check, without their label.
+///
+/// Notes are plain strings in released types and in the trainer's events, so the label is their only
+/// mark. No other code reads it.
 pub fn warnings_among<'a>(
     notes: impl IntoIterator<Item = &'a String>,
 ) -> impl Iterator<Item = &'a str> {

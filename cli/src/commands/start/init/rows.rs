@@ -8,6 +8,7 @@ use fleetune_data::{
 };
 use fleetune_shared::Device;
 use fleetune_shared::recipe::{DataFormat, OverLength, RecipeFile};
+use fleetune_train::preflight::warnings_among;
 use serde_json::json;
 
 use super::columns::{ColumnArgs, Labelled};
@@ -118,8 +119,9 @@ pub(super) fn describe(
     let over_length = Some(OverLength::Truncate);
     disk.file = RecipeFile { max_length: Some(limit), over_length, ..draft.file()? };
     let DataCheck { stats, lengths, preview, .. } = measure(disk)?;
-    let warnings = preview.notes.iter().filter(|note| note.starts_with("warning:"));
-    warnings.for_each(|note| output.note(&sanitize_line(note)));
+    for warning in warnings_among(&preview.notes) {
+        output.note(&sanitize_line(&format!("warning: {warning}")));
+    }
     if let Some(label) = label {
         labels::limit_answers(draft, label, stats.supervised.div_ceil(stats.rows.max(1)))?;
     }
