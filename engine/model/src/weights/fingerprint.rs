@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Result;
 use crate::weights::origin::Origin;
+use crate::weights::tensor_file::little_endian_bytes;
 use crate::weights::weight_files::WeightFiles;
 
 /// Number of samples per matrix.
@@ -56,12 +57,7 @@ impl ModelFingerprint {
             let name = module.weight_name();
             let matrix = files.read(&name)?;
             let elements = slices::view(&matrix)?;
-            let mut bytes = Vec::new();
-            for chunk in elements.chunks(1 << 14) {
-                bytes.clear();
-                bytes.extend(chunk.iter().map(|number| number.to_le_bytes()));
-                hasher.update(bytes.as_flattened());
-            }
+            hasher.update(&little_endian_bytes(&elements));
             sample.extend(positions(elements.len()).map(|at| elements[at]));
             dtypes.insert(files.float_dtype(&name).map(|dtype| dtype.to_string()));
         }

@@ -3,6 +3,7 @@
 //! The header comes first, with the name and the position of every tensor. The data follows in the
 //! same order. Format: README of safetensors.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
@@ -31,6 +32,15 @@ impl TensorEntry {
 
 /// Elements converted to bytes at a time.
 const CHUNK: usize = 1 << 14;
+
+/// Returns the little-endian bytes of `values`, without a copy if the machine has that byte order.
+pub(super) fn little_endian_bytes(values: &[f32]) -> Cow<'_, [u8]> {
+    if cfg!(target_endian = "little") {
+        Cow::Borrowed(bytemuck::cast_slice(values))
+    } else {
+        values.iter().flat_map(|value| value.to_le_bytes()).collect()
+    }
+}
 
 /// A safetensors file that is being written.
 pub struct TensorFile {
@@ -106,7 +116,7 @@ impl TensorFile {
     /// # Errors
     /// [`EngineError::io`].
     pub fn write_f32(&mut self, values: &[f32]) -> Result<()> {
-        self.write_elements(values, f32::to_le_bytes)
+        values.chunks(CHUNK).try_for_each(|chunk| self.write(&little_endian_bytes(chunk)))
     }
 
     /// Writes the next elements, rounded to `dtype` if that is F16 or BF16.
