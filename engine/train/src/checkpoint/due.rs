@@ -24,7 +24,12 @@ pub(crate) fn occasion(
     if settings.save_steps.is_some_and(|every| is_best || step.is_multiple_of(every)) {
         return Some(Occasion::Regular);
     }
-    settings.save_after.filter(|after| unsaved >= *after).map(|_| Occasion::Time)
+    is_overdue(settings, unsaved).then_some(Occasion::Time)
+}
+
+/// Returns whether the time without a checkpoint has reached `save_minutes`.
+pub(super) fn is_overdue(settings: Checkpointing, unsaved: Duration) -> bool {
+    settings.save_after.is_some_and(|after| unsaved >= after)
 }
 
 #[cfg(test)]

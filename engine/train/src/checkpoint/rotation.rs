@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use fleetune_shared::recipe::Checkpointing;
 
-use super::due::{Occasion, occasion};
+use super::due::{Occasion, is_overdue, occasion};
 use super::folder::{prune, remove};
 use crate::Result;
 
@@ -26,6 +26,11 @@ impl Rotation {
     /// Returns the reason for a checkpoint after `step`, if there is one.
     pub(crate) fn due(&self, step: u64, is_best: bool) -> Option<Occasion> {
         occasion(self.settings, step, is_best, self.saved_at.elapsed())
+    }
+
+    /// Returns whether `save_minutes` have passed since the last checkpoint.
+    pub(crate) fn is_overdue(&self) -> bool {
+        is_overdue(self.settings, self.saved_at.elapsed())
     }
 
     /// Notes the new checkpoint `number` in `out`. Deletes the oldest ones above the limit, but not `best`.

@@ -140,7 +140,15 @@ impl<'a> Session<'a> {
 
     /// Runs one pass of the decoder, or else one command. Returns whether there was either.
     fn work(&mut self, observer: &mut dyn Observer) -> Result<bool, Halt> {
-        self.submit_samples()?;
+        // A script can sample for hours after its last step. A checkpoint frees the sampler, so new
+        // samples wait while the open ones end.
+        let must_save = self.has_unsaved_commands() && self.rotation.is_overdue();
+        if !must_save {
+            self.submit_samples()?;
+        } else if !self.sampler.as_ref().is_some_and(Sampler::is_busy) {
+            self.save(Occasion::Time, observer)?;
+            return Ok(true);
+        }
         if let Some(sampler) = self.sampler.as_mut().filter(|sampler| sampler.is_busy()) {
             sampler.pass(&self.learner.model)?;
             return Ok(true);
@@ -203,6 +211,10 @@ impl<'a> Session<'a> {
         }
     }
 
+    fn has_unsaved_commands(&self) -> bool {
+        self.inbox.applied().sequence > self.saved
+    }
+
     fn save(&mut self, occasion: Occasion, observer: &mut dyn Observer) -> Result<()> {
         let folder = self.write_checkpoint()?;
         observer.event(TrainerEvent::Checkpoint { step: self.learner.state.step, folder });
@@ -242,7 +254,7 @@ impl<'a> Session<'a> {
     /// Ends the run early and returns its error. After a stop, all applied commands have a checkpoint.
     pub(super) fn halt(mut self, halt: Halt, observer: &mut dyn Observer) -> EngineError {
         if matches!(halt, Halt::Stop)
-            && self.inbox.applied().sequence > self.saved
+            && self.has_unsaved_commands()
             && let Err(error) = self.save(Occasion::Regular, observer)
         {
             return error;

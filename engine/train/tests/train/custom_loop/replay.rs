@@ -114,3 +114,12 @@ fn checkpoints_follow_requests_save_steps_and_idleness() {
     assert_eq!(watch.events.last(), Some(&paused));
     assert!(idle.saved(WEIGHTS) == attempt.saved(WEIGHTS));
 }
+
+#[test]
+fn save_minutes_need_no_optimizer_step() {
+    let attempt = Attempt::new(&fixture("models/tiny-llama"), json!({"save_minutes": 1e-9}));
+    let requests = numbered([backward(rows(0)), forward(rows(0))]);
+    let (_, watch) = attempt.interrupted(&requests, usize::MAX);
+    let timed = TrainerEvent::Checkpoint { step: 0, folder: "checkpoint-1".into() };
+    assert!(watch.events.contains(&timed), "{:?}", watch.events);
+}
