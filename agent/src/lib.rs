@@ -41,6 +41,7 @@ mod server;
 mod session;
 mod settings;
 mod share;
+mod signals;
 mod supervisor;
 mod trainer;
 mod workstation;
@@ -59,7 +60,8 @@ pub use rlimits::create_private_files;
 pub use roster::Roster;
 pub use runner::TrainerOutcome;
 pub use settings::{Settings, ShareSettings};
-pub use supervisor::{ChildExit, Confined, confine, outlives_terminal};
+pub use signals::{ShutdownSignals, outlives_terminal};
+pub use supervisor::{ChildExit, Confined, confine, own_program};
 pub use trainer::run_child;
 pub use workstation::run;
 

@@ -8,7 +8,7 @@ use std::sync::{Arc, mpsc as std_mpsc};
 use std::{io, thread};
 
 use fleetune_compute::{EngineError, Result};
-use fleetune_proto::loop_frames::{BODY_BYTES_MAX, FrameReader, frame};
+use fleetune_proto::loop_frames::{FRAME_BYTES_MAX, FrameReader, frame};
 use fleetune_proto::serving::{PART_BYTES, WINDOW_BYTES};
 use fleetune_proto::v1::{self, FromServer, ToServer, from_server, to_server};
 use fleetune_shared::loop_commands::Reply;
@@ -141,8 +141,8 @@ struct Caller {
 impl LoopCaller for Caller {
     fn reply(self: Box<Self>, mut body: Vec<u8>) {
         // The gateway limits batches, so only samples can be this large.
-        if body.len() > BODY_BYTES_MAX {
-            let most = ByteSize(BODY_BYTES_MAX as u64);
+        if body.len() > FRAME_BYTES_MAX {
+            let most = ByteSize(FRAME_BYTES_MAX as u64);
             let why = format!("the reply exceeds {most}; ask for fewer samples in one request");
             body = Reply::Refused(why).encode();
         }

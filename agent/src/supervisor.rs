@@ -10,18 +10,18 @@
 //! `crate::trainer` does the same for jobs of a fleet. Both use the limits of `crate::rlimits`.
 
 use std::os::unix::process::ExitStatusExt;
+use std::path::PathBuf;
 use std::process::ExitStatus;
-use std::sync::LazyLock;
-use std::{env, fs, io, process};
+use std::{env, io, process};
 
 use fleetune_shared::ByteSize;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::Command;
-use tokio::signal::unix::{SignalKind, signal};
 
 use crate::oom_kills::OomKills;
 use crate::rlimits::{exit_with_parent, set_limits, thread_limit};
+use crate::signals::ShutdownSignals;
 
 /// Environment variable of the child that contains the process ID of its parent.
 const PARENT: &str = "FLEETUNE_CONFINED_BY";
@@ -69,11 +69,9 @@ pub fn confine() -> io::Result<Confined> {
 }
 
 async fn supervise() -> io::Result<ChildExit> {
-    let mut interrupts = signal(SignalKind::interrupt())?;
-    let mut terminations = signal(SignalKind::terminate())?;
-    let mut hangups = if outlives_terminal() { None } else { Some(signal(SignalKind::hangup())?) };
+    let mut signals = ShutdownSignals::catch()?;
     let oom_kills_before = OomKills::now();
-    let mut child = Command::new(env::current_exe()?)
+    let mut child = Command::new(own_program())
         .args(env::args_os().skip(1))
         .env(PARENT, process::id().to_string())
         .envs(thread_limit())
@@ -92,26 +90,18 @@ async fn supervise() -> io::Result<ChildExit> {
     let status = loop {
         tokio::select! {
             status = child.wait() => break status?,
-            Some(()) = interrupts.recv() => pass_on(Signal::SIGINT),
-            Some(()) = terminations.recv() => pass_on(Signal::SIGTERM),
-            Some(()) = async { hangups.as_mut()?.recv().await } => pass_on(Signal::SIGHUP),
+            signal = signals.next() => pass_on(signal),
         }
     };
     Ok(child_exit(status, oom_kills_before.has_increased()))
 }
 
-/// Returns whether this process was started with SIGHUP ignored, as by `nohup`. The result is
-/// stored, because a signal handler changes the process's state.
+/// Returns a path that starts this program, also if an upgrade has replaced its file.
 #[must_use]
-pub fn outlives_terminal() -> bool {
-    static IGNORED: LazyLock<bool> = LazyLock::new(|| {
-        let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-        let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-        // SIGHUP is signal 1, the lowest bit.
-        mask.is_some_and(|mask| mask & 1 != 0)
-    });
-    *IGNORED
+pub fn own_program() -> PathBuf {
+    // The file is preferred, because a process that starts from the link is named `exe`.
+    let file = env::current_exe().ok().filter(|file| file.exists());
+    file.unwrap_or_else(|| "/proc/self/exe".into())
 }
 
 /// Derives the result from the exit status. `memory_ran_out` is `true` if the kernel killed a

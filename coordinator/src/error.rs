@@ -124,6 +124,7 @@ impl Error {
             Self::Refused(refusal) => match refusal {
                 Refusal::UnknownJob(_)
                 | Refusal::UnknownAgent(_)
+                | Refusal::UnknownCheckpoint(_)
                 | Refusal::UnknownSweep(_)
                 | Refusal::UnknownPipeline(_) => Code::NotFound,
                 Refusal::NameTaken(_) => Code::AlreadyExists,

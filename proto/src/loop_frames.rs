@@ -4,12 +4,12 @@ use fleetune_shared::ByteSize;
 use prost::bytes::{Buf, Bytes, BytesMut};
 
 /// Maximum size of a request or a reply.
-pub const BODY_BYTES_MAX: usize = 320 << 20;
+pub const FRAME_BYTES_MAX: usize = 320 << 20;
 
 /// Size of a frame's id and length.
 const HEADER_BYTES: usize = 12;
 
-/// Returns the frame of a body of at most [`BODY_BYTES_MAX`].
+/// Returns the frame of a body of at most [`FRAME_BYTES_MAX`].
 #[must_use]
 pub fn frame(id: u64, body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(body.len()).unwrap_or(u32::MAX);
@@ -29,12 +29,12 @@ impl FrameReader {
     /// Takes the id and the body of the next frame, if it is complete.
     ///
     /// # Errors
-    /// As soon as a header announces more than [`BODY_BYTES_MAX`].
+    /// As soon as a header announces more than [`FRAME_BYTES_MAX`].
     pub fn pop(&mut self) -> Result<Option<(u64, Bytes)>, String> {
         let Some(mut header) = self.0.get(..HEADER_BYTES) else { return Ok(None) };
         let (id, length) = (header.get_u64(), header.get_u32() as usize);
-        if length > BODY_BYTES_MAX {
-            let [found, most] = [length, BODY_BYTES_MAX].map(|bytes| ByteSize(bytes as u64));
+        if length > FRAME_BYTES_MAX {
+            let [found, most] = [length, FRAME_BYTES_MAX].map(|bytes| ByteSize(bytes as u64));
             return Err(format!("a message of the loop has {found}, expected at most {most}"));
         }
         if self.0.len() < HEADER_BYTES + length {

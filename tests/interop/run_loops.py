@@ -177,6 +177,18 @@ def check_samplers_alone(service: tinker.ServiceClient, reference: Reference) ->
     assert len({tuple(future.result().sequences[0].tokens) for future in group}) > 100
 
 
+def check_base_sampler(user: dict[str, str], reference: Reference) -> None:
+    """A job that resumes a quantised run takes over no sampler of the unquantised base."""
+    with gateway(user, "max_length=64", "load_in_4bit=true"), tinker.ServiceClient() as service:
+        path = new_client(service).save_state("quantised").result().path
+        assert answer(service.create_sampling_client(base_model=MODEL).result()) != reference.base_answer
+    with session(user) as service:
+        base = service.create_sampling_client(base_model=MODEL).result()
+        before = answer(base)
+        service.create_training_client_from_state(path).result()
+        assert answer(base) == before == reference.base_answer
+
+
 def check_killed_agent(user: dict[str, str], agent: subprocess.Popen[bytes], stack: ExitStack, reference: Reference) -> None:
     with session(user) as service:
         client = new_client(service)
@@ -209,6 +221,16 @@ def check_returning_owner(user: dict[str, str], reference: Reference) -> None:
         run(PROGRAM, "agent", "resume", agent["name"], env=admin)
         step.result()
         assert exported(client)[WEIGHTS] == reference.weights
+
+
+def check_failed_script(user: dict[str, str], reference: Reference) -> None:
+    with session(user) as service:
+        client = new_client(service)
+        train(client, 1)
+        job = client.save_state("last").result().path.split("/")[2]
+        service.close("errored").result()
+    stopped = {str(row["id"]): row["stopped"] for row in fleetune(user, "jobs", "--all")}
+    assert stopped[job] and not stopped[reference.job], stopped
 
 
 def check_other_user(user: dict[str, str], reference: Reference) -> None:
@@ -280,6 +302,8 @@ def main(work: Path) -> None:
         for check in (check_lost_replies, check_refusals, check_resume, check_expired_snapshots, check_samplers_alone):
             with session(user) as service:
                 check(service, reference)
+        check_failed_script(user, reference)
+        check_base_sampler(user, reference)
         check_killed_agent(user, agent, stack, reference)
         check_returning_owner(user, reference)
         check_result(user, reference, work)

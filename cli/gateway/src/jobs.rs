@@ -5,13 +5,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use fleetune_proto::Client;
-use fleetune_shared::{JobId, LoopStart};
+use fleetune_shared::{JobId, LoopStart, LoopView};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::sync::RwLock;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::driver::Driver;
+use crate::driver::{Driver, DriverError, ScriptEnd};
 use crate::error::{Error, Result};
 
 /// Program that runs a gateway.
@@ -53,6 +54,8 @@ pub(crate) struct Job {
     model_id: Option<String>,
     /// Name of the base as the script gave it.
     pub(crate) base_model: String,
+    /// Whether it began with a named checkpoint, and so loads its base as that checkpoint's job did.
+    pub(crate) is_resumed: bool,
     pub(crate) rank: u64,
     pub(crate) driver: Driver,
     last_seq_id: Mutex<Option<u64>>,
@@ -82,12 +85,23 @@ pub(crate) struct Jobs {
     ending: Mutex<JoinSet<Option<Ending>>>,
     /// Cancelled when the gateway ends, which aborts submissions.
     closed: CancellationToken,
+    /// Cancelled when the ending jobs must no longer wait for GPUs.
+    pub(crate) interrupted: CancellationToken,
+    /// Held for reading until a new job is in `open` or `ending`.
+    starting: RwLock<()>,
 }
 
 impl Jobs {
     pub(crate) fn new(client: Client, host: Box<dyn Host>) -> Self {
-        let closed = CancellationToken::new();
-        Self { client, host, open: Mutex::default(), ending: Mutex::default(), closed }
+        Self {
+            client,
+            host,
+            open: Mutex::default(),
+            ending: Mutex::default(),
+            closed: CancellationToken::new(),
+            interrupted: CancellationToken::new(),
+            starting: RwLock::default(),
+        }
     }
 
     /// Submits a job. It does not wait for a GPU.
@@ -97,18 +111,19 @@ impl Jobs {
         model_id: Option<&str>,
         new: NewJob,
     ) -> Result<Arc<Job>> {
-        let submitted = self.closed.run_until_cancelled(self.host.submit(new)).await;
-        let submitted = submitted.unwrap_or_else(|| Err("the gateway has ended".into()));
-        let id = submitted.map_err(Error::refused)?;
-        let view = self.client.loop_job(id).await?;
+        let _starting = self.starting.read().await;
+        let is_resumed = matches!(new.start, LoopStart::Saved { .. });
+        let (driver, view) = self.submit(new).await?;
+        let id = driver.job();
         let verb = if model_id.is_some() { "trains" } else { "samples from" };
         self.host.note(&format!("job {id} {verb} {}", view.base_model));
         let job = Arc::new(Job {
             session: session.into(),
             model_id: model_id.map(str::to_owned),
             base_model: view.base_model,
+            is_resumed,
             rank: view.rank,
-            driver: Driver::start(&self.client, id),
+            driver,
             last_seq_id: Mutex::default(),
             named_snapshots: Mutex::default(),
         });
@@ -122,6 +137,19 @@ impl Jobs {
         }
         open.push(Arc::clone(&job));
         Ok(job)
+    }
+
+    /// Submits a job and reads its settings. If they cannot be read, the job is ended.
+    async fn submit(&self, new: NewJob) -> Result<(Driver, LoopView)> {
+        let submitted = self.closed.run_until_cancelled(self.host.submit(new)).await;
+        let submitted = submitted.unwrap_or_else(|| Err("the gateway has ended".into()));
+        let job = submitted.map_err(Error::refused)?;
+        let driver = Driver::start(&self.client, job);
+        let view = self.client.loop_job(job).await;
+        if view.is_err() {
+            self.finish(&driver, ScriptEnd::Failure, false);
+        }
+        Ok((driver, view?))
     }
 
     /// Returns the newest open job that matches.
@@ -148,26 +176,53 @@ impl Jobs {
     }
 
     /// Begins to end the jobs of a session.
-    pub(crate) fn finish_session(&self, session: &str) {
-        self.finish_where(|job| job.session == session);
+    pub(crate) fn finish_session(&self, session: &str, end: ScriptEnd) {
+        self.finish_where(end, |job| job.session == session);
     }
 
     /// Ends all jobs. Returns the ends of those that trained, also in earlier sessions.
-    pub(crate) async fn finish_all(&self) -> Vec<Ending> {
+    pub(crate) async fn finish_all(&self, end: ScriptEnd) -> Vec<Ending> {
         self.closed.cancel();
-        self.finish_where(|_| true);
+        drop(self.starting.write().await);
+        self.finish_where(end, |_| true);
         let tasks = std::mem::take(&mut *self.ending.lock());
         let mut endings: Vec<_> = tasks.join_all().await.into_iter().flatten().collect();
         endings.sort_by_key(|ending| ending.job);
         endings
     }
 
-    fn finish_where(&self, matches: impl Fn(&Job) -> bool) {
+    fn finish_where(&self, end: ScriptEnd, matches: impl Fn(&Job) -> bool) {
         for job in self.open.lock().extract_if(.., |job| matches(job)) {
-            self.ending.lock().spawn(async move {
-                let error = job.driver.finish().await.err().map(|error| error.to_string());
-                job.model_id.is_some().then(|| Ending { job: job.driver.job(), error })
-            });
+            self.finish(&job.driver, end, job.model_id.is_some());
         }
+    }
+
+    fn finish(&self, driver: &Driver, end: ScriptEnd, has_training_client: bool) {
+        let job = driver.job();
+        let finished = finish_job(driver.clone(), end, self.interrupted.clone());
+        self.ending.lock().spawn(async move {
+            let error = finished.await.err().map(|error| error.to_string());
+            has_training_client.then_some(Ending { job, error })
+        });
+    }
+}
+
+/// Ends a job. If it waits for a GPU when `interrupted` is cancelled, it ends as after a failure.
+async fn finish_job(
+    driver: Driver,
+    end: ScriptEnd,
+    interrupted: CancellationToken,
+) -> std::result::Result<(), DriverError> {
+    let mut finished = driver.finish(end);
+    if end == ScriptEnd::Failure {
+        return finished.await;
+    }
+    if let Some(outcome) = interrupted.run_until_cancelled(&mut finished).await {
+        return outcome;
+    }
+    let stopped = driver.finish(ScriptEnd::Failure);
+    match finished.await {
+        Err(DriverError::Ended(_)) => stopped.await,
+        outcome => outcome,
     }
 }

@@ -4,7 +4,7 @@
 //! their first sample.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use fleetune_shared::loop_commands::{Reply, Sample};
 use fleetune_shared::{LoopLora, LoopStart, SavedPath};
@@ -53,13 +53,21 @@ pub(crate) struct Stored {
     session: String,
     base_model: String,
     saved: Option<Saved>,
+    /// Resumed job of the session that answered the first sample of a base.
+    resumed_job: OnceLock<Option<Arc<Job>>>,
     /// It keeps an error too, so that a batch of samples submits once.
     own_job: OnceCell<Result<Loaded>>,
 }
 
 impl Stored {
     pub(crate) fn base(session: String, base_model: String) -> Self {
-        Self { session, base_model, saved: None, own_job: OnceCell::new() }
+        Self {
+            session,
+            base_model,
+            saved: None,
+            resumed_job: OnceLock::new(),
+            own_job: OnceCell::new(),
+        }
     }
 
     pub(crate) async fn saved(jobs: &Jobs, session: String, path: SavedPath) -> Result<Self> {
@@ -96,9 +104,21 @@ impl Stored {
     fn in_open_job(&self, jobs: &Jobs) -> Option<Loaded> {
         let (job, snapshot) = match &self.saved {
             Some(saved) => (jobs.by_id(saved.path.job)?, Some(saved.snapshot?)),
-            None => (jobs.find(|job| job.base_model == self.base_model)?, None),
+            None => (self.job_with_base(jobs)?, None),
         };
         Some(Loaded { job, snapshot })
+    }
+
+    /// Returns an open job with the same base as at the first sample. All new jobs load a base
+    /// alike, but a resumed one may have another quantisation, dtype or revision. A sampler therefore
+    /// uses a resumed job always or never.
+    fn job_with_base(&self, jobs: &Jobs) -> Option<Arc<Job>> {
+        let has_base = |job: &Job| job.base_model == self.base_model;
+        let resumed = self.resumed_job.get_or_init(|| {
+            let newest = jobs.find(|job| has_base(job) && job.session == self.session);
+            newest.filter(|job| job.is_resumed)
+        });
+        resumed.clone().or_else(|| jobs.find(|job| has_base(job) && !job.is_resumed))
     }
 
     async fn start_job(&self, jobs: &Jobs) -> Result<Loaded> {

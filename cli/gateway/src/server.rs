@@ -9,6 +9,7 @@ use fleetune_proto::Client;
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
+use crate::driver::ScriptEnd;
 use crate::jobs::{Ending, Host, Jobs};
 use crate::routes::{Service, router};
 
@@ -47,9 +48,14 @@ impl Gateway {
         ]
     }
 
+    /// Lets jobs that end, now or later, drop the steps and saves that wait for a GPU.
+    pub fn interrupt(&self) {
+        self.service.jobs.interrupted.cancel();
+    }
+
     /// Makes the last weights of each training client its job's result, and waits for that.
-    pub async fn finish(self) -> Vec<Ending> {
-        self.service.jobs.finish_all().await
+    pub async fn finish(&self, end: ScriptEnd) -> Vec<Ending> {
+        self.service.jobs.finish_all(end).await
     }
 }
 

@@ -39,7 +39,7 @@ impl Watcher {
         let start = |error: std::io::Error| Failure::new("io", format!("the trainer: {error}"));
         let resumed_by =
             if order.recipe.generates() { "the same command" } else { "--resume latest" };
-        let program = std::env::current_exe().map_err(start)?;
+        let program = fleetune_agent::own_program();
         let interrupted = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&interrupted);
         let stop = async move {

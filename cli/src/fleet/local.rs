@@ -3,11 +3,10 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
-use fleetune_agent::{AgentError, create_private_files, outlives_terminal};
+use fleetune_agent::{AgentError, ShutdownSignals, create_private_files};
 use fleetune_coordinator::{ServeError, Settings, serve_with};
 use fleetune_proto::Client;
 use fleetune_proto::tls::Token;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
@@ -129,16 +128,8 @@ impl LocalAgent {
 /// Waits until this process is asked to stop: by Ctrl-C, by SIGTERM, or by SIGHUP when its terminal
 /// closes.
 pub(crate) async fn shutdown_signal() {
-    tokio::select! {
-        () = received(SignalKind::interrupt()) => {}
-        () = received(SignalKind::terminate()) => {}
-        () = received(SignalKind::hangup()), if !outlives_terminal() => {}
-    }
-}
-
-async fn received(kind: SignalKind) {
-    match signal(kind) {
-        Ok(mut signal) => _ = signal.recv().await,
+    match ShutdownSignals::catch() {
+        Ok(mut signals) => _ = signals.next().await,
         Err(_) => std::future::pending().await,
     }
 }

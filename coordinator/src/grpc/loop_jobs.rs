@@ -32,9 +32,8 @@ impl loop_jobs_server::LoopJobs for LoopJobs {
 
     async fn finish(&self, request: Request<v1::LoopJobRequest>) -> Reply {
         let (caller, request) = Caller::of(request)?;
-        let (job, reason) = (JobId(request.job), "ended by its script".into());
-        let stop = Command::Stop { job, keep: None, reason, now_ms: self.0.clock.now_ms() };
-        self.propose(&caller, job, stop).await
+        let job = JobId(request.job);
+        self.propose(&caller, job, Command::finish_loop(job, self.0.clock.now_ms())).await
     }
 
     async fn name_checkpoint(&self, request: Request<v1::NameCheckpointRequest>) -> Reply {

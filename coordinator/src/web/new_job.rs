@@ -3,7 +3,7 @@
 use axum::extract::State;
 use axum::{Extension, Json};
 use fleetune_scheduler::state::{Refusal, Submitted};
-use fleetune_shared::recipe::{LoopSettings, RecipeError, RecipeFile};
+use fleetune_shared::recipe::{RecipeError, RecipeFile};
 use fleetune_shared::{
     AnnotatedSubmission, Derived, InputSlot, JobId, JobSpec, Recipe, RequestId, Submission, Work,
     derive, written_recipe,
@@ -63,9 +63,7 @@ impl NewJob {
         file.clone().into_stored().check_received().map_err(invalid)?;
         let warning = file.sweep.is_some().then(|| SWEEP_LEFT_OUT.to_owned());
         let recipe = Recipe::try_from(file).map_err(invalid)?;
-        if recipe.is_loop() {
-            return Err(Error::Invalid(LoopSettings::NEEDS_SCRIPT.into()));
-        }
+        recipe.file().require_standalone().map_err(|why| Error::Invalid(why.into()))?;
         let earlier = written_recipe(earlier.file(), &inputs);
         let Derived { kept, missing } = derive(&earlier, &inputs, &recipe, |_| false);
         if let Some(slot) = missing.first() {

@@ -113,7 +113,7 @@ impl Sizer {
 /// Checks a recipe as [`Recipe::fit_model`] does, as far as the sizes allow. Rows may be longer
 /// than the model's maximum: the runtime decides about them.
 fn fit_shape(mut recipe: Recipe, shape: &SizingSpec) -> Result<Recipe, RecipeError> {
-    if recipe.max_num_seqs().is_some() {
+    if recipe.samples_answers() {
         let task = serde_json::to_value(recipe.file().task).unwrap_or_default();
         return Err(RecipeError::Value {
             key: "task".into(),

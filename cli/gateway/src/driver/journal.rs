@@ -11,7 +11,7 @@ use fleetune_shared::Attempt;
 use fleetune_shared::loop_commands::{COMMANDS_OPEN_MAX, Command, Reply, Request, Sample};
 
 use super::snapshots::Snapshots;
-use super::work::{Work, command_bytes, sample_bytes};
+use super::work::{ScriptEnd, Work, command_bytes, sample_bytes};
 
 /// Id of the request for the trainer's position. The id of a command is its sequence number.
 const STATUS_ID: u64 = 0;
@@ -130,29 +130,43 @@ impl<T> Journal<T> {
                 self.last_sample += 1;
                 self.samples.insert(self.last_sample, (sample, ticket));
             }
-            Work::Finish => self.finish(ticket),
+            Work::Finish(end) => self.finish(end, ticket),
             Work::Command(_) | Work::Save => self.queue.push_back((work, ticket)),
         }
+    }
+
+    /// Accepts a snapshot of the weights of the last [`Action::Stored`], ahead of the queued work.
+    pub(super) fn snapshot_stored(&mut self, ticket: T) {
+        self.queue.push_front((Work::Command(Command::Snapshot { keep: Vec::new() }), ticket));
     }
 
     fn refuse(&mut self, ticket: T, why: String) {
         self.answers.push_back(Action::Answer(ticket, STATUS_ID, Reply::Refused(why)));
     }
 
-    fn finish(&mut self, ticket: T) {
+    fn finish(&mut self, end: ScriptEnd, ticket: T) {
         for (_, ticket) in std::mem::take(&mut self.samples).into_values() {
             self.refuse(ticket, "the loop has finished".into());
         }
-        if self.stream.sent.is_none() && !self.has_unstored_step(self.answered) {
+        let has_trainer = self.stream.sent.is_some();
+        if end == ScriptEnd::Failure && !has_trainer && !self.has_unstored_step(self.answered) {
             self.answers.push_back(Action::Stored(ticket, self.stored));
         } else {
-            self.queue.push_back((Work::Finish, ticket));
+            self.queue.push_back((Work::Finish(end), ticket));
         }
     }
 
     fn has_unstored_step(&self, up_to: u64) -> bool {
         let mut unstored = self.entries.range(self.stored + 1..);
         unstored.any(|(number, it)| *number <= up_to && matches!(it.command, Command::Step(_)))
+    }
+
+    /// Returns whether a step or a save would be lost if the loop ended now.
+    pub(super) fn has_unstored_work(&self) -> bool {
+        let is_lasting = |work: &Work| matches!(work, Work::Save | Work::Command(Command::Step(_)));
+        self.has_unstored_step(self.numbered)
+            || self.barrier.is_some()
+            || self.queue.iter().any(|(work, _)| is_lasting(work))
     }
 
     /// Returns the tickets of all open work, and frees the commands.
@@ -280,7 +294,7 @@ impl<T> Journal<T> {
                     }
                     self.append(command, Some(ticket));
                 }
-                Work::Finish if !self.has_unstored_step(self.numbered) => {
+                Work::Finish(_) if !self.has_unstored_step(self.numbered) => {
                     self.barrier = Some((0, ticket));
                 }
                 _ => {

@@ -22,7 +22,8 @@ use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub(crate) use task::message_with_hint;
-use task::{AfterSave, Task, Ticket};
+use task::{Naming, Task, Ticket};
+pub use work::ScriptEnd;
 use work::Work;
 
 /// Result of a request that is already queued. Dropping it cancels nothing.
@@ -92,14 +93,26 @@ impl Driver {
 
     /// Stores a checkpoint under a name. Later commands wait for its upload.
     pub fn save(&self, path: SavedPath, ttl_seconds: Option<u64>, overwrite: bool) -> Pending<()> {
-        let name = AfterSave::Name { path, ttl_seconds, overwrite };
-        self.request(Work::Save, |done| Ticket::Saved(name, done))
+        let naming = Naming { path, ttl_seconds, overwrite };
+        self.request(Work::Save, |done| Ticket::Save(naming, done))
     }
 
-    /// Ends the job with its last weights as the result, and drops open samples. A job without a GPU
-    /// waits for one only to replay optimizer steps that were answered.
-    pub fn finish(&self) -> Pending<()> {
-        self.request(Work::Finish, |done| Ticket::Saved(AfterSave::Finish, done))
+    /// Saves as [`Self::save`] does, then takes a snapshot of the same weights. A refused save takes
+    /// none, so no other snapshot expires.
+    pub fn save_with_snapshot(
+        &self,
+        path: SavedPath,
+        ttl_seconds: Option<u64>,
+        overwrite: bool,
+    ) -> Pending<u64> {
+        let naming = Naming { path, ttl_seconds, overwrite };
+        self.request(Work::Save, |done| Ticket::SaveWithSnapshot(naming, done))
+    }
+
+    /// Ends the job with its last weights as the result, and drops open samples. It is an error if
+    /// a step or a save is dropped.
+    pub fn finish(&self, end: ScriptEnd) -> Pending<()> {
+        self.request(Work::Finish(end), |done| Ticket::Finish(end, done))
     }
 
     fn request<T: Send + 'static>(

@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::journal::{Action, Journal, Limits};
-use super::work::Work;
+use super::work::{ScriptEnd, Work};
 
 const LARGE: Limits = Limits { journal_bytes: 1 << 20, open_bytes: 1 << 20 };
 const SMALL: Limits = Limits { journal_bytes: 4000, open_bytes: 1000 };
@@ -155,7 +155,7 @@ impl Simulation {
             Work::Command(Command::Snapshot { .. }) => Expected::Snapshot(weights),
             Work::Command(command) => Expected::Reply(self.reference.apply(command)),
             Work::Sample(sample) => Expected::Sample(sample.seed),
-            Work::Save | Work::Finish => Expected::Stored(weights),
+            Work::Save | Work::Finish(_) => Expected::Stored(weights),
         };
         self.open_tickets += 1;
         self.journal.push(work, expected);
@@ -298,8 +298,10 @@ fn faults_change_no_result_and_the_journal_stays_bounded() {
         }
         simulation.settle();
         simulation.disturb();
-        simulation.push(Work::Finish);
+        let end = if seed % 3 == 0 { ScriptEnd::Success } else { ScriptEnd::Failure };
+        simulation.push(Work::Finish(end));
         simulation.settle();
+        assert!(!simulation.journal.has_unstored_work());
     }
 }
 
@@ -311,16 +313,28 @@ fn an_idle_loop_is_saved_and_finished_without_a_gpu() {
     simulation.idle();
     simulation.reconnect();
     simulation.push(Work::Save);
-    simulation.push(Work::Finish);
+    simulation.push(Work::Finish(ScriptEnd::Success));
     assert_eq!((simulation.open_tickets, simulation.requests.len()), (0, 0));
 }
 
 #[test]
-fn a_loop_that_never_had_a_gpu_finishes_at_once() {
+fn a_successful_script_waits_for_a_gpu_to_run_its_unawaited_steps_and_saves() {
+    for work in [Work::Command(STEP), Work::Save] {
+        let mut simulation = Simulation::new(0, LARGE);
+        simulation.push(work);
+        simulation.push(Work::Finish(ScriptEnd::Success));
+        assert!(simulation.open_tickets == 2 && simulation.journal.has_unstored_work());
+        simulation.settle();
+        assert!(!simulation.journal.has_unstored_work());
+    }
+}
+
+#[test]
+fn a_failed_script_that_never_had_a_gpu_finishes_at_once() {
     let mut journal = Journal::new(LARGE);
     journal.push(Work::Command(STEP), "step");
     assert!(matches!(journal.next_action(), Some(Action::Send(_, Request::Status))));
-    journal.push(Work::Finish, "finish");
+    journal.push(Work::Finish(ScriptEnd::Failure), "finish");
     assert!(matches!(journal.next_action(), Some(Action::Stored("finish", 0))));
     assert_eq!(Vec::from_iter(journal.close()), ["step"]);
 }

@@ -14,7 +14,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::DriverError;
 use super::journal::{Action, Journal, Limits};
-use super::work::Work;
+use super::work::{ScriptEnd, Work};
 
 const LIMITS: Limits = Limits { journal_bytes: 128 << 20, open_bytes: 8 << 20 };
 /// Shortest time from the start of a request that fails to the start of the next.
@@ -29,13 +29,17 @@ pub(super) enum Ticket {
     Reply(Sender<Reply>),
     /// Gets the number of its command.
     Sequence(Sender<u64>),
-    Saved(AfterSave, Sender<()>),
+    Save(Naming, Sender<()>),
+    /// Gets the id of the snapshot.
+    SaveWithSnapshot(Naming, Sender<u64>),
+    Finish(ScriptEnd, Sender<()>),
 }
 
-/// Use of a stored checkpoint.
-pub(super) enum AfterSave {
-    Name { path: SavedPath, ttl_seconds: Option<u64>, overwrite: bool },
-    Finish,
+/// Name to give to a stored checkpoint.
+pub(super) struct Naming {
+    pub(super) path: SavedPath,
+    pub(super) ttl_seconds: Option<u64>,
+    pub(super) overwrite: bool,
 }
 
 impl Ticket {
@@ -43,8 +47,10 @@ impl Ticket {
     fn complete(self, result: Result<(u64, Reply), DriverError>) {
         match self {
             Self::Reply(to) => _ = to.send(result.map(|(_, reply)| reply)),
-            Self::Sequence(to) => _ = to.send(result.map(|(id, _)| id)),
-            Self::Saved(_, to) => _ = to.send(result.map(drop)),
+            Self::Sequence(to) | Self::SaveWithSnapshot(_, to) => {
+                _ = to.send(result.map(|(id, _)| id));
+            }
+            Self::Save(_, to) | Self::Finish(_, to) => _ = to.send(result.map(drop)),
         }
     }
 }
@@ -70,7 +76,8 @@ impl From<ClientError> for Break {
     }
 }
 
-/// A stream that breaks inside a message is an internal error to gRPC.
+/// Returns whether a retry may succeed. A stream that breaks inside a message is an internal error
+/// to gRPC.
 fn is_transient(error: &ClientError) -> bool {
     matches!(error.code, ErrorCode::Unavailable | ErrorCode::Exhausted)
         || (error.code == ErrorCode::Internal && error.hint.is_none())
@@ -187,46 +194,68 @@ impl Task {
                     "these weights have expired: a loop keeps the {SNAPSHOTS_MAX} snapshots that \
                      were last made or sampled; sample from a newer one"
                 )))),
-                Action::Stored(Ticket::Saved(after, done), sequence) => {
-                    let used = Box::pin(self.use_checkpoint(&after, sequence)).await;
-                    let _ =
-                        done.send(used.map_err(message_with_hint).map_err(DriverError::Refused));
-                    if matches!(after, AfterSave::Finish) {
-                        return Err(Break::Ended(format!("job {} has finished", self.job)));
-                    }
+                Action::Stored(ticket, sequence) => {
+                    Box::pin(self.on_stored(ticket, sequence)).await?;
                 }
-                Action::Stored(ticket, sequence) => ticket.complete(Ok((sequence, Reply::Done))),
             }
         }
         Ok(())
     }
 
-    /// Names the stored checkpoint or ends the job, however long the fleet is unavailable.
-    async fn use_checkpoint(
-        &mut self,
-        after: &AfterSave,
-        sequence: u64,
-    ) -> Result<(), ClientError> {
-        loop {
-            let (client, begun) = (&self.client, Instant::now());
-            let used = match after {
-                AfterSave::Name { path, ttl_seconds, overwrite } => {
-                    client.name_checkpoint(path, sequence, *ttl_seconds, *overwrite).await.map(drop)
-                }
-                AfterSave::Finish => end_job(client, self.job).await,
-            };
-            match used {
-                Err(error) if error.code == ErrorCode::Unavailable && !self.work.is_closed() => {
-                    self.pause(error.message, begun).await;
-                }
-                used => return used,
+    /// Completes a save or a finish.
+    async fn on_stored(&mut self, ticket: Ticket, sequence: u64) -> Result<(), Break> {
+        match ticket {
+            Ticket::Save(naming, done) => _ = done.send(self.name(&naming, sequence).await),
+            Ticket::SaveWithSnapshot(naming, done) => match self.name(&naming, sequence).await {
+                Ok(()) => self.journal.snapshot_stored(Ticket::Sequence(done)),
+                Err(error) => _ = done.send(Err(error)),
+            },
+            Ticket::Finish(end, done) => {
+                _ = done.send(self.finish(end).await);
+                return Err(Break::Ended(format!("job {} has finished", self.job)));
             }
+            Ticket::Reply(_) | Ticket::Sequence(_) => ticket.complete(Ok((sequence, Reply::Done))),
+        }
+        Ok(())
+    }
+
+    async fn name(&mut self, naming: &Naming, sequence: u64) -> Result<(), DriverError> {
+        let (client, Naming { path, ttl_seconds, overwrite }) = (self.client.clone(), naming);
+        self.retry(|| client.name_checkpoint(path, sequence, *ttl_seconds, *overwrite)).await
+    }
+
+    async fn finish(&mut self, end: ScriptEnd) -> Result<(), DriverError> {
+        let (client, job) = (self.client.clone(), self.job);
+        self.retry(|| end_job(&client, job, end)).await?;
+        if self.journal.has_unstored_work() {
+            return Err(DriverError::Ended(format!(
+                "job {job} has ended without the steps and saves that were waiting for a GPU"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Repeats a request for as long as its errors are transient.
+    async fn retry<T, F>(&mut self, request: impl Fn() -> F) -> Result<(), DriverError>
+    where
+        F: Future<Output = Result<T, ClientError>>,
+    {
+        loop {
+            let begun = Instant::now();
+            let Err(error) = request().await else { return Ok(()) };
+            if !is_transient(&error) || self.work.is_closed() {
+                return Err(DriverError::Refused(message_with_hint(error)));
+            }
+            self.pause(error.message, begun).await;
         }
     }
 }
 
-async fn end_job(client: &Client, job: JobId) -> Result<(), ClientError> {
-    client.finish_loop(job).await?;
+async fn end_job(client: &Client, job: JobId, end: ScriptEnd) -> Result<(), ClientError> {
+    match end {
+        ScriptEnd::Success => drop(client.finish_loop(job).await?),
+        ScriptEnd::Failure => drop(client.stop(job, None).await?),
+    }
     let mut changes = client.watch_jobs(&[job]);
     while changes.next().await?.is_some() {}
     Ok(())

@@ -3,6 +3,7 @@
 use axum::Json;
 use axum::extract::Path;
 use fleetune_shared::{JobId, SavedCheckpoint, SavedKind, SavedPath};
+use futures::{FutureExt, TryFutureExt};
 use jiff::Timestamp;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -79,14 +80,16 @@ pub(super) async fn save_for_sampler(
 fn save(service: &Service, request: &SaveRequest, kind: SavedKind) -> JsonResult {
     service.start_in_order(&request.model_id, request.seq_id, 0, |job| {
         let path = request.path(job.driver.job(), kind)?;
-        let saved = job.driver.save(path.clone(), request.ttl_seconds, request.overwrite);
+        let SaveRequest { ttl_seconds, overwrite, .. } = *request;
         // With a snapshot, a sampler of these weights needs no job of its own.
-        let snapshot = (kind == SavedKind::SamplerWeights).then(|| job.driver.snapshot());
+        let saved = if kind == SavedKind::SamplerWeights {
+            job.driver.save_with_snapshot(path.clone(), ttl_seconds, overwrite).map_ok(Some).boxed()
+        } else {
+            job.driver.save(path.clone(), ttl_seconds, overwrite).map_ok(|()| None).boxed()
+        };
         Ok(async move {
-            saved.await?;
-            if let Some(snapshot) = snapshot {
-                let id = snapshot.await?;
-                job.named_snapshots.lock().insert(path.to_string(), id);
+            if let Some(snapshot) = saved.await? {
+                job.named_snapshots.lock().insert(path.to_string(), snapshot);
             }
             Ok(Output::Json(json!({"path": path.to_string()})))
         })

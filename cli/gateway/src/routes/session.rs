@@ -14,6 +14,7 @@ use tokio::time::timeout;
 
 use super::body::Parsed;
 use super::service::{SDK_TESTED, Shared};
+use crate::driver::ScriptEnd;
 use crate::error::Error;
 use crate::results::Output;
 
@@ -54,10 +55,14 @@ pub(super) async fn create(Parsed(request): Parsed<CreateRequest>) -> Json<Value
 pub(super) async fn finish(
     service: Shared,
     Path(session): Path<String>,
-    _: Parsed<IgnoredAny>,
+    Parsed(request): Parsed<Value>,
 ) -> Json<Value> {
+    let end = match request["reason"]["type"].as_str() {
+        Some("errored" | "interrupted") => ScriptEnd::Failure,
+        _ => ScriptEnd::Success,
+    };
     service.samplers.finish_session(&session);
-    service.jobs.finish_session(&session);
+    service.jobs.finish_session(&session, end);
     Json(json!({}))
 }
 

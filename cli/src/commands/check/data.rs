@@ -1,7 +1,7 @@
 //! `fleetune data check`, and the same check before a recipe is submitted.
 
-use std::collections::HashSet;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, HashSet};
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use fleetune_data::{DataCheck, DataStats, is_data_file, list_problems};
 use fleetune_rewards::Externals;
 use fleetune_shared::phase::PhaseLog;
-use fleetune_shared::recipe::{LoopSettings, OneOrMany, RecipeFile};
+use fleetune_shared::recipe::{OneOrMany, RecipeFile};
 use fleetune_shared::{Device, TrainOrder};
 use fleetune_train::preflight::{Checked, Preflight};
 use fleetune_train::reward_check::RewardCheck;
@@ -71,9 +71,7 @@ impl Check {
             None => RecipeOnDisk::read(&self.file)?,
         };
         disk.change(&self.set.changes()?, &context.output)?;
-        if disk.file.is_loop() {
-            return Err(Failure::usage(LoopSettings::NEEDS_SCRIPT));
-        }
+        disk.file.require_standalone().map_err(Failure::usage)?;
         block_on_to_the_end(disk.fetch(context, ModelFiles::Tokenizer))?;
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
         let order = planned.order(PathBuf::new(), Device::Cpu)?;
@@ -134,6 +132,8 @@ pub(crate) struct Checker {
     pub(crate) preflight: Preflight,
     output: Output,
     said: HashSet<String>,
+    /// Temporary and cached folders, with the names that the user has for them.
+    folder_names: BTreeMap<PathBuf, String>,
     has_shown_rows: bool,
     /// Ends the thread that prints progress when it is dropped.
     _progress: Sender<()>,
@@ -148,8 +148,29 @@ impl Checker {
                 phases.lines(begun.elapsed()).iter().for_each(|line| output.note(line));
             }
         });
-        let (preflight, said) = Default::default();
-        Self { preflight, output, said, has_shown_rows: false, _progress: progress }
+        let (preflight, said, folder_names) = Default::default();
+        Self { preflight, output, said, folder_names, has_shown_rows: false, _progress: progress }
+    }
+
+    /// Registers a folder without weights that stands in for the model or result `name`.
+    pub(crate) fn add_outline(&mut self, folder: &Path, name: String) {
+        self.preflight.without_weights(folder);
+        self.folder_names.insert(folder.into(), name);
+    }
+
+    /// Returns a message with names in place of the folders of outlines.
+    pub(crate) fn with_names(&self, message: &str) -> String {
+        self.folder_names.iter().fold(message.into(), |text: String, (folder, name)| {
+            text.replace(&*folder.to_string_lossy(), name)
+        })
+    }
+
+    /// Replaces the folders of outlines in an error.
+    pub(crate) fn error_with_names(&self, mut failure: Failure) -> Failure {
+        if let Failure::Error(report) = &mut failure {
+            report.message = self.with_names(&report.message);
+        }
+        failure
     }
 
     /// Prints a warning of a check elsewhere, unless this one has printed it. Files may have other
@@ -165,9 +186,14 @@ impl Checker {
     }
 
     pub(crate) fn training(&mut self, order: &TrainOrder) -> Result<Checked, Failure> {
-        let (checked, output) = (self.preflight.training(order)?, self.output);
-        for note in checked.notes().iter().filter(|note| self.said.insert((*note).clone())) {
-            output.note(&sanitize_line(note));
+        let checked =
+            self.preflight.training(order).map_err(|it| self.error_with_names(it.into()))?;
+        let output = self.output;
+        for note in checked.notes() {
+            let note = self.with_names(note);
+            if self.said.insert(note.clone()) {
+                output.note(&sanitize_line(&note));
+            }
         }
         let is_first = !std::mem::replace(&mut self.has_shown_rows, true);
         if let Some(preview) = checked.preview().filter(|_| is_first && output.mode == Mode::Table)

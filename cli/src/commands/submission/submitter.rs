@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use fleetune_proto::client::Remarks;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::recipe::{LoopSettings, RecipeFile};
+use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::view::{JobFilter, JobView};
 use fleetune_shared::{Annotation, Device, JobId, JobSpec, Submission, job_ranges};
 use fleetune_train::preflight::{Checked, Preflight};
@@ -48,7 +48,7 @@ pub(crate) struct Submitter {
     pub(crate) inherited: Vec<Annotation>,
     args: SendArgs,
     output: Output,
-    checker: Checker,
+    pub(crate) checker: Checker,
     unchecked: Unchecked,
     /// Jobs whose inputs are used again.
     earlier: Vec<JobId>,
@@ -88,8 +88,8 @@ impl Submitter {
 
     /// Checks a run. Returns `None` if that is skipped, or left to the coordinator.
     pub(crate) fn check(&mut self, run: &ResolvedRecipe) -> Result<Option<Checked>, Failure> {
-        if run.recipe.is_loop() && !self.has_script {
-            return Err(Failure::usage(LoopSettings::NEEDS_SCRIPT));
+        if !self.has_script {
+            run.recipe.file().require_standalone().map_err(Failure::usage)?;
         }
         if let Some(warning) = run.files_left_behind().filter(|it| self.warned.insert(it.clone())) {
             self.checker.warn(&warning);
@@ -101,17 +101,9 @@ impl Submitter {
         }
         if run.model.has_weights_elsewhere() {
             self.unchecked = self.unchecked.max(Unchecked::Weights);
-            self.checker.preflight.without_weights(&run.model.path);
+            self.checker.add_outline(&run.model.path, run.recipe.model.clone());
         }
-        let mut checked = self.checker.training(&run.order(Default::default(), Device::Cpu)?);
-        if let Err(Failure::Error(report)) = &mut checked
-            && run.model.has_weights_elsewhere()
-        {
-            // Its folder is in a cache.
-            report.message =
-                report.message.replace(&*run.model.path.to_string_lossy(), &run.recipe.model);
-        }
-        checked.map(Some)
+        self.checker.training(&run.order(Default::default(), Device::Cpu)?).map(Some)
     }
 
     /// Checks a run, and returns its job.

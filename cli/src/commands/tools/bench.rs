@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use fleetune_compute::threads;
 use fleetune_shared::TrainerEvent;
-use fleetune_shared::recipe::{LoopSettings, RecipeFile};
+use fleetune_shared::recipe::RecipeFile;
 use fleetune_train::Observer;
 use fleetune_train::bench::{bench, synthetic_size, write_rows};
 use serde_json::{Map, Value, json};
@@ -68,9 +68,7 @@ impl Bench {
             None => synthetic.to_string_lossy().into_owned(),
         };
         let disk = RecipeOnDisk::in_memory(self.recipe(&data, &context.output)?);
-        if disk.file.is_loop() {
-            return Err(Failure::usage(LoopSettings::NEEDS_SCRIPT));
-        }
+        disk.file.require_standalone().map_err(Failure::usage)?;
         let recipe = disk.recipe()?;
         if recipe.generates() {
             return Err(Failure::usage(

@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fleetune_card::ModelCard;
-use fleetune_shared::recipe::LoopSettings;
 use fleetune_shared::{
     BestEvaluation, ResultScores, Samples, StepMetrics, TrainOrder, TrainSummary,
 };
@@ -49,9 +48,7 @@ impl Train {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let mut disk = RecipeOnDisk::read(&self.recipe)?;
         disk.change(&self.set.changes()?, &context.output)?;
-        if disk.file.is_loop() {
-            return Err(Failure::usage(LoopSettings::NEEDS_SCRIPT));
-        }
+        disk.file.require_standalone().map_err(Failure::usage)?;
         if disk.file.generates() && self.preview.is_none() {
             return Err(Failure::usage("`task: generate` trains nothing")
                 .hint("`fleetune generate --recipe FILE --out FILE` runs it"));

@@ -110,7 +110,7 @@ fn facts(top: &Top, job: &JobSummary, width: u16) -> Vec<Line<'static>> {
             lines.push("answers requests, and ends when it is idle".into());
         }
         JobPhase::Running if job.kind == "train" && job.steps_total.is_none() => {
-            lines.push(format!("step {}, until its script ends", job.steps.unwrap_or(0)).into());
+            lines.push(format!("step {}, no predicted end", job.steps.unwrap_or(0)).into());
         }
         JobPhase::Running | JobPhase::Assigned if !matches!(&*job.kind, "eval" | "merge") => {
             let mut line = progress_bar(completed_fraction(job), 12);

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use fleetune_shared::recipe::{LoopSettings, RecipeError};
+use fleetune_shared::recipe::RecipeError;
 use fleetune_shared::{InputRole, InputSlot, JobSpec};
 
 use super::error::AdmitError;
@@ -78,10 +78,9 @@ fn fitted(state: &State, subject: &str, spec: JobSpec) -> Result<JobSpec, AdmitE
 
 /// Refuses a loop as a trial or a stage, which no script would drive.
 pub(super) fn require_unattended(subject: &str, spec: &JobSpec) -> Result<(), AdmitError> {
-    if spec.is_loop() {
-        return Err(AdmitError::Invalid(format!("{subject}: {}", LoopSettings::NEEDS_SCRIPT)));
-    }
-    Ok(())
+    let Some(recipe) = spec.recipe() else { return Ok(()) };
+    let checked = recipe.file().require_standalone();
+    checked.map_err(|why| AdmitError::Invalid(format!("{subject}: {why}")))
 }
 
 fn check_supported(subject: &str, spec: &JobSpec) -> Result<(), AdmitError> {

@@ -68,6 +68,12 @@ pub enum Refusal {
     /// The request exceeds a limit of its user.
     #[error("{0}")]
     Limit(String),
+    /// The named checkpoint does not exist.
+    #[error("{0}")]
+    UnknownCheckpoint(String),
+    /// A checkpoint cannot be stored under the name.
+    #[error("{0}")]
+    Checkpoint(String),
     /// The sweep does not exist.
     #[error("no sweep is named `{0}`; `fleetune sweep list` lists those that exist")]
     UnknownSweep(String),

@@ -77,7 +77,7 @@ impl Setup {
         let ends = ends(order, &recipe, (&spec, format.as_ref()), &data, observer)?;
         let format_files = format::files(format.as_ref(), &recipe)?;
         // Rows are tokenised for good, and a tokenizer takes much memory.
-        let format = format.filter(|_| recipe.max_num_seqs().is_some());
+        let format = format.filter(|_| recipe.samples_answers());
         data.describe(&recipe, observer);
         if let Some(message) = fleetune_model::head_warning(&order.model, &spec)? {
             observer.event(TrainerEvent::Log { message });

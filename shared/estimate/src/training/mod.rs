@@ -92,7 +92,7 @@ impl<'a> Training<'a> {
             // The trial pass of a task that generates answers always has all gradients beside it.
             accumulates: recipe.batching.accumulation > 1
                 || batch.is_part
-                || recipe.max_num_seqs().is_some(),
+                || recipe.samples_answers(),
             always,
             buffers: pass.angles() + dequantizing(base, recipe.quantization, &pass),
             gaps_in_block: gaps_in_block(&pass),

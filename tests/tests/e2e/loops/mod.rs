@@ -6,12 +6,13 @@ pub(crate) mod script;
 
 use fleetune_gateway::driver::DriverError;
 use fleetune_proto::serving::WINDOW_BYTES;
+use fleetune_shared::SavedPath;
 use fleetune_shared::loop_commands::{Command, Loss, Reply};
 use fleetune_shared::view::JobPhase;
 use fleetune_tests::{Sandbox, wait_until};
 
 use crate::PROGRAM;
-use script::{Script, Transcript, answer, row, sample, weights};
+use script::{STEP, Script, Transcript, answer, row, sample, weights};
 
 fn fleet() -> Sandbox {
     let mut sandbox = Sandbox::new(PROGRAM);
@@ -76,9 +77,15 @@ fn large_and_many_requests_are_answered_until_the_job_is_cancelled() {
         assert!(reply.encode().len() > WINDOW_BYTES);
         let Reply::Forward { logprobs, .. } = reply else { panic!("{reply:?}") };
         assert!(logprobs.len() == 512 && logprobs.iter().all(|row| *row == logprobs[0]));
-        for _ in 0..3 {
-            answer(driver.snapshot()).await;
-        }
+        // The snapshot of a save precedes later commands, and a refused save takes none.
+        let path: SavedPath = "tinker://1/sampler_weights/a".parse().unwrap();
+        let save = || driver.save_with_snapshot(path.clone(), None, false);
+        let (before, saved, _) = (driver.snapshot(), save(), driver.send(STEP));
+        let samples = [answer(before).await, answer(saved).await].map(sample);
+        let [before, saved] = samples.map(|sample| driver.sample(sample));
+        assert_eq!(answer(before).await, answer(saved).await);
+        assert!(save().await.unwrap_err().to_string().contains("exists"));
+        answer(driver.snapshot()).await;
         assert!(matches!(driver.sample(sample(second)).await, Err(DriverError::Expired(_))));
         let expected = answer(driver.sample(sample(first))).await;
         for pending in many {

@@ -1,6 +1,6 @@
 //! A short loop in two halves, between which a test causes a fault.
 
-use fleetune_gateway::driver::{Driver, DriverError};
+use fleetune_gateway::driver::{Driver, DriverError, ScriptEnd};
 use fleetune_proto::Client;
 use fleetune_proto::client::Outcome;
 use fleetune_shared::loop_commands::{AdamStep, Command, Loss, Reply, Row, Sample, StopAt};
@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use crate::small_model::small_model;
 
 /// With `eps: 1`, a gradient that is counted twice changes the weights.
-const STEP: Command = Command::Step(AdamStep {
+pub(super) const STEP: Command = Command::Step(AdamStep {
     learning_rate: 0.05,
     beta1: 0.9,
     beta2: 0.95,
@@ -143,7 +143,7 @@ impl Script {
         let replies = self.train_on();
         async move {
             let replies = replies.await;
-            answer(self.driver.finish()).await;
+            answer(self.driver.finish(ScriptEnd::Success)).await;
             Transcript { replies, weights: weights(&self.client, self.driver.job()).await }
         }
     }

@@ -191,6 +191,6 @@ fn see_only(index: usize) -> Result<(), Failure> {
         return Ok(());
     }
     let failure = |error| Failure::new("io", format!("selecting GPU {index}: {error}"));
-    let mut again = Command::new(std::env::current_exe().map_err(failure)?);
+    let mut again = Command::new(fleetune_agent::own_program());
     Err(failure(again.args(std::env::args_os().skip(1)).envs(wanted).exec()))
 }

@@ -1,16 +1,17 @@
 //! `fleetune loop`.
 
 mod script;
-mod signals;
 mod submission;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::Args;
+use fleetune_agent::ShutdownSignals;
+use fleetune_gateway::driver::ScriptEnd;
 use fleetune_gateway::{Ending, Gateway};
 use fleetune_proto::Client;
-use fleetune_shared::view::JobPhase;
+use fleetune_shared::view::{JobPhase, JobView};
 
 use crate::Failure;
 use crate::commands::account::env::Variables;
@@ -18,7 +19,6 @@ use crate::commands::submission::TrainingArgs;
 use crate::context::Context;
 use crate::output::Output;
 use crate::recipe::SetArgs;
-use signals::Signals;
 use submission::{ChildSubmitter, JOB_VARIABLE};
 
 /// Runs a script that uses Tinker's SDK. Each of its training clients is a job of the fleet.
@@ -61,13 +61,18 @@ impl Loop {
         let (client, output) = (context.client()?, &context.output);
         client.who_am_i().await?;
         let failed = |error| Failure::new("io", format!("starting the gateway: {error}"));
-        let mut signals = Signals::catch().map_err(failed)?;
+        let mut signals = ShutdownSignals::catch().map_err(failed)?;
         let gateway =
             Gateway::start(client.clone(), ChildSubmitter(*output)).await.map_err(failed)?;
         let status = self.serve(gateway.variables(), &mut signals, output).await?;
+        let end = if status == 0 { ScriptEnd::Success } else { ScriptEnd::Failure };
+        // Without a script, only a signal ends the gateway.
+        if end == ScriptEnd::Failure || self.command.is_empty() {
+            gateway.interrupt();
+        }
         let finished = tokio::select! {
-            finished = finish(gateway, &client, output) => finished,
-            () = signals.repeated(output) => Err(Failure::Interrupted(Some(
+            finished = finish(&gateway, end, &client, output) => finished,
+            () = second_signal(&mut signals, &gateway, output) => Err(Failure::Interrupted(Some(
                 "the fleet ends the jobs after `disconnect_seconds`; `fleetune job stop` ends one now".into(),
             ))),
         };
@@ -82,7 +87,7 @@ impl Loop {
     async fn serve(
         &self,
         variables: Vec<(&'static str, String)>,
-        signals: &mut Signals,
+        signals: &mut ShutdownSignals,
         output: &Output,
     ) -> Result<u8, Failure> {
         if let Some((program, arguments)) = self.command.split_first() {
@@ -95,19 +100,68 @@ impl Loop {
     }
 }
 
+/// Waits for two signals. The first may be the one that ended the script.
+async fn second_signal(signals: &mut ShutdownSignals, gateway: &Gateway, output: &Output) {
+    signals.next().await;
+    gateway.interrupt();
+    output.note("storing the last weights; press Ctrl-C again to leave at once");
+    signals.next().await;
+}
+
 /// Ends the gateway's jobs, and says what became of each.
-async fn finish(gateway: Gateway, client: &Client, output: &Output) -> Result<(), Failure> {
+async fn finish(
+    gateway: &Gateway,
+    end: ScriptEnd,
+    client: &Client,
+    output: &Output,
+) -> Result<(), Failure> {
     let mut errors = Vec::new();
-    for Ending { job, error, .. } in gateway.finish().await {
-        if let Some(error) = error {
-            errors.push(error);
-        } else if client.job(job).await?.phase == JobPhase::Succeeded {
-            output.note(&format!(
-                "job {job} has ended; `fleetune adapters pull {job}` fetches its weights"
-            ));
-        } else {
-            output.note(&format!("job {job} ended without a result"));
+    for Ending { job, error, .. } in gateway.finish(end).await {
+        let described = match error {
+            Some(error) => Err(error),
+            None => describe_end(&client.job(job).await?),
+        };
+        match described {
+            Ok(note) => output.note(&note),
+            Err(error) => errors.push(error),
         }
     }
     if errors.is_empty() { Ok(()) } else { Err(Failure::new("job_failed", errors.join("; "))) }
+}
+
+/// Describes a job that has ended. It is an error if the job failed, or its steps gave no result.
+fn describe_end(job: &JobView) -> Result<String, String> {
+    let id = job.id;
+    let has_trained = job.started_ms.is_some() && job.checkpoint_step.is_some_and(|step| step > 0);
+    match job.phase {
+        JobPhase::Succeeded => {
+            let ended = if job.stop.is_some() { "was stopped" } else { "has ended" };
+            Ok(format!("job {id} {ended}; `fleetune adapters pull {id}` fetches its weights"))
+        }
+        JobPhase::Cancelled if !has_trained => {
+            Ok(format!("job {id} took no optimizer step, so it has no result"))
+        }
+        phase => Err(format!(
+            "job {id} has ended without a result ({}); see `fleetune job show {id}`",
+            phase.as_str()
+        )),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::tests::views::jobs;
+
+    #[test]
+    fn only_a_job_without_steps_may_end_without_a_result() {
+        let ends_well = |phase, checkpoint_step| {
+            let job = JobView { phase, checkpoint_step, started_ms: Some(1), ..jobs().remove(0) };
+            describe_end(&job).is_ok()
+        };
+        assert!(ends_well(JobPhase::Succeeded, Some(3)));
+        assert!(ends_well(JobPhase::Cancelled, Some(0)));
+        assert!(!ends_well(JobPhase::Cancelled, Some(3)));
+        assert!(!ends_well(JobPhase::Failed, None));
+    }
 }

@@ -6,11 +6,11 @@ use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 
+use fleetune_agent::ShutdownSignals;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::process::Command;
 
-use super::signals::Signals;
 use crate::Failure;
 
 // Exit statuses, as in a shell.
@@ -23,12 +23,14 @@ pub(super) async fn run(
     program: &OsStr,
     arguments: &[OsString],
     variables: Vec<(&str, String)>,
-    signals: &mut Signals,
+    signals: &mut ShutdownSignals,
 ) -> Result<u8, Failure> {
     let failed = |error: io::Error| {
         let is_missing = error.kind() == io::ErrorKind::NotFound;
         let status = if is_missing { NOT_FOUND } else { NOT_EXECUTABLE };
-        Failure::io(Path::new(program), &error).status(status)
+        Failure::io(Path::new(program), &error)
+            .hint("give the whole command, as in `fleetune loop -- python train.py`")
+            .status(status)
     };
     let mut child =
         Command::new(program).args(arguments).envs(variables).spawn().map_err(failed)?;

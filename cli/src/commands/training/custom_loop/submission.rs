@@ -52,7 +52,7 @@ impl Host for ChildSubmitter {
 }
 
 async fn start_child(job: &NewJob) -> io::Result<Outcome> {
-    let child = Command::new(env::current_exe()?)
+    let child = Command::new(fleetune_agent::own_program())
         .args(env::args_os().skip(1))
         .env(JOB_VARIABLE, serde_json::to_string(job)?)
         .stdin(Stdio::null())

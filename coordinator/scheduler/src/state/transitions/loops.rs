@@ -12,10 +12,27 @@ use fleetune_shared::{
 };
 
 use crate::state::effect::{Outcome, done};
-use crate::state::{Command, Effect, Job, LoopChange, Phase, Refusal, State};
+use crate::state::{Command, Effect, Job, LoopChange, Phase, Refusal, State, StopRequest};
 
 /// Maximum number of named checkpoints of a job.
 const SAVES_MAX: usize = 1000;
+/// Reason of the stop that is a loop's regular end. Logs contain it, so it must not change.
+const ENDED_BY_SCRIPT: &str = "ended by its script";
+
+impl Command {
+    /// Returns the command that ends a loop whose script has succeeded.
+    #[must_use]
+    pub fn finish_loop(job: JobId, now_ms: u64) -> Self {
+        Self::Stop { job, keep: None, reason: ENDED_BY_SCRIPT.into(), now_ms }
+    }
+}
+
+impl StopRequest {
+    /// Returns whether the job ends before its work is complete, and so is listed as stopped.
+    pub(super) fn is_early(&self) -> bool {
+        self.reason != ENDED_BY_SCRIPT
+    }
+}
 
 impl Job {
     /// Returns the number of the last command in a loop's stored checkpoint; 0 without one.
@@ -58,17 +75,18 @@ fn insert(
     saves: &mut Vec<SavedCheckpoint>,
     new: SavedCheckpoint,
     overwrite: bool,
-) -> Result<(), String> {
+) -> Result<(), Refusal> {
     let path = &new.path;
     if !overwrite && path.find_in(saves).is_ok_and(|old| old.artifact != new.artifact) {
-        return Err(format!("`{path}` exists; choose another name, overwrite it or delete it"));
+        let why = format!("`{path}` exists; choose another name, overwrite it or delete it");
+        return Err(Refusal::Checkpoint(why));
     }
     saves.retain(|old| old.path != *path);
     if saves.len() >= SAVES_MAX {
-        return Err(format!(
+        return Err(Refusal::Limit(format!(
             "`{path}` is not saved: a job keeps at most {SAVES_MAX} named checkpoints; delete some, \
              or give them `ttl_seconds`"
-        ));
+        )));
     }
     saves.push(new);
     Ok(())
@@ -122,13 +140,14 @@ impl State {
         match change {
             LoopChange::Wake => return self.wake(id),
             LoopChange::Save { path, sequence, ttl_ms, overwrite } => {
-                let artifact = job.files_to_save(&path, sequence).map_err(Refusal::Limit)?;
+                let artifact = job.files_to_save(&path, sequence).map_err(Refusal::Checkpoint)?;
                 let new = SavedCheckpoint { path, artifact, saved_ms: now_ms, ttl_ms };
                 saves.retain(|saved| !self.has_expired(saved));
-                insert(&mut saves, new, overwrite).map_err(Refusal::Limit)?;
+                insert(&mut saves, new, overwrite)?;
             }
             LoopChange::SetExpiry { path, ttl_ms } => {
-                let age_ms = self.age_ms(path.find_in(&saves).map_err(Refusal::Limit)?.saved_ms);
+                let found = path.find_in(&saves).map_err(Refusal::UnknownCheckpoint)?;
+                let age_ms = self.age_ms(found.saved_ms);
                 for saved in saves.iter_mut().filter(|saved| saved.path == path) {
                     saved.ttl_ms = ttl_ms.map(|ms| ms.saturating_add(age_ms));
                 }

@@ -99,7 +99,7 @@ impl State {
             let StopResult { weights, artifact, summary, work_hash } = *result;
             let (summary, lineage) = (Box::new(summary), job.lineage(work_hash));
             job.end(Phase::Succeeded { agent, artifact, summary, lineage }, now_ms);
-            job.stop = Some(StopRequest { keep: Some(weights), ..request });
+            job.stop = request.is_early().then_some(StopRequest { keep: Some(weights), ..request });
         });
         done(vec![Effect::JobChanged(id), Effect::Replan])
     }

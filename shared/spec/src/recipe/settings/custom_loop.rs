@@ -28,6 +28,14 @@ impl RecipeFile {
     pub fn is_loop(&self) -> bool {
         self.task == Some(FinetuningTask::Loop)
     }
+
+    /// Checks that the run can start without a script.
+    ///
+    /// # Errors
+    /// [`LoopSettings::NEEDS_SCRIPT`] for a loop.
+    pub fn require_standalone(&self) -> Result<(), &'static str> {
+        if self.is_loop() { Err(LoopSettings::NEEDS_SCRIPT) } else { Ok(()) }
+    }
 }
 
 impl Recipe {
@@ -41,6 +49,12 @@ impl Recipe {
     #[must_use]
     pub fn loop_settings(&self) -> Option<LoopSettings> {
         self.loop_settings
+    }
+
+    /// Returns whether the task samples answers from the model: in rollouts, or for a script.
+    #[must_use]
+    pub fn samples_answers(&self) -> bool {
+        self.max_num_seqs().is_some()
     }
 
     /// Returns the answers that are decoded at a time; `None` for a task that samples none.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use fleetune_scheduler::state::{Command, LoopChange, Report, State};
-use fleetune_shared::{Artifact, JobId, JobSpec, Limits, Recipe, TrainSummary, Work};
+use fleetune_shared::{Artifact, JobId, JobLimit, JobSpec, Limits, Recipe, TrainSummary, Work};
 
 use crate::scenario::{Fleet, checkpoint_with, needs, phase};
 
@@ -75,6 +75,8 @@ fn an_idle_loop_costs_nothing_and_waits_for_a_gpu_when_it_wakes() {
     change(&mut fleet, job, LoopChange::Wake).unwrap();
     fleet.settle();
     assert_eq!(phase(fleet.job(job)), "queued");
+    // A warning about the time limit would advise `job resume`, which refuses a loop.
+    assert!(matches!(fleet.explain(job).limits[..], [JobLimit::Time { expected_ms: None, .. }]));
     fleet.start(other);
     fleet.finish(other);
     fleet.settle();
@@ -111,6 +113,15 @@ fn a_loop_without_its_gateway_ends_with_its_last_weights() {
     fleet.end_stops(&TrainSummary::default());
     let view = fleetune_scheduler::view::job(&fleet.state, &fleet.liveness, fleet.job(job));
     assert_eq!(names(&view.artifact.unwrap()), ["adapter_config.json"]);
+    assert!(view.stop.is_some());
+}
+
+#[test]
+fn a_loop_that_its_script_ends_is_not_listed_as_stopped() {
+    let (mut fleet, job) = idle();
+    fleet.apply(Command::finish_loop(job, fleet.now_ms));
+    fleet.end_stops(&TrainSummary::default());
+    assert!(fleet.job(job).has_result() && fleet.job(job).stop.is_none());
 }
 
 #[test]
