@@ -20,6 +20,7 @@ import httpx
 import tinker
 import torch
 from gateway import gateway, only_loopback, rest_client
+from loop_examples import check_examples
 from loop_twin import MODEL, WEIGHTS, check_arithmetic, datum, exported
 from programs import TIMEOUT_SECONDS, run
 from secured import PROGRAM, admin_of, cpu_agent, fleetune, secured_fleet, wait_until
@@ -304,6 +305,7 @@ def main(work: Path) -> None:
                 check(service, reference)
         check_failed_script(user, reference)
         check_base_sampler(user, reference)
+        check_examples(user, work)
         check_killed_agent(user, agent, stack, reference)
         check_returning_owner(user, reference)
         check_result(user, reference, work)
