@@ -6,7 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crc::{CRC_32_ISO_HDLC, Crc};
-use fleetune_shared::recipe::keys::Fact;
+use fleetune_shared::recipe::remove_secrets;
 use fleetune_shared::view::{JobPhase, JobView};
 use jiff::Timestamp;
 use prost::{Message, Oneof};
@@ -139,34 +139,7 @@ pub(super) fn public_keys(recipe_json: &str) -> serde_json::Result<Map<String, V
     }
     let mut recipe: Map<String, Value> = serde_json::from_str(recipe_json)?;
     remove_secrets(&mut recipe);
-    let swept = recipe.get_mut("sweep").and_then(|sweep| sweep.get_mut("parameters"));
-    if let Some(Value::Object(parameters)) = swept {
-        remove_secrets(parameters);
-    }
     Ok(recipe)
-}
-
-fn remove_secrets(keys: &mut Map<String, Value>) {
-    keys.retain(|key, _| !Fact::Secret.holds_for(key));
-    if let Some(rewards) = keys.get_mut("rewards") {
-        hide_reward_targets(rewards);
-    }
-}
-
-/// Replaces the URLs and commands of rewards, which can contain passwords. A sweep nests them.
-fn hide_reward_targets(rewards: &mut Value) {
-    match rewards {
-        Value::Array(items) => items.iter_mut().for_each(hide_reward_targets),
-        Value::Object(keys) => {
-            for (key, value) in keys {
-                match key.as_str() {
-                    "http" | "command" => *value = "hidden".into(),
-                    _ => hide_reward_targets(value),
-                }
-            }
-        }
-        _ => {}
-    }
 }
 
 fn records(
@@ -270,19 +243,6 @@ mod tests {
         assert_eq!(file[BLOCK + 6], 3, "middle");
         assert_eq!(file[2 * BLOCK + 6], 4, "last");
         assert_eq!(file.len(), 7 + 70_000 + 3 * HEADER);
-    }
-
-    #[test]
-    fn urls_and_commands_of_rewards_are_hidden() {
-        let recipe = |url: &str, command: &str| {
-            let swept = serde_json::json!({"values": [[{"command": command, "weight": 2}]]});
-            serde_json::json!({
-                "rewards": [{"http": url}, {"regex": "a"}],
-                "sweep": {"parameters": {"rewards": swept}},
-            })
-        };
-        let secret = recipe("https://me:password@judge.invalid", "judge --key 1").to_string();
-        assert_eq!(Value::from(public_keys(&secret).unwrap()), recipe("hidden", "hidden"));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Texts of notifications.
 
 use fleetune_scheduler::sweep::effective_values;
-use fleetune_shared::recipe::keys::Fact;
+use fleetune_shared::recipe::remove_secrets;
 use fleetune_shared::view::{JobPhase, JobSummary, JobView};
 use fleetune_shared::{Device, RewardProgress, SweepPhase, SweepView};
 use serde::Serialize;
@@ -94,12 +94,22 @@ fn rewards(progress: RewardProgress) -> String {
     format!(": reward {reward_first:.4} → {reward:.4}{}", held_out.unwrap_or_default())
 }
 
+/// Returns a key and its value without secrets. A trial has lists as JSON text.
+fn public_setting(key: &str, text: &str) -> Option<String> {
+    let value = serde_json::from_str(text).map_or_else(|_| text.into(), Value::Array);
+    let mut keys = serde_json::Map::from_iter([(key.to_owned(), value)]);
+    remove_secrets(&mut keys);
+    Some(match keys.get(key)? {
+        Value::String(text) => format!("{key} {text}"),
+        list => format!("{key} {list}"),
+    })
+}
+
 pub(super) fn about_sweep(sweep: &SweepView, idle_keys: &[&str]) -> Message {
     let best = sweep.best().and_then(|best| {
         let value = best.results.last()?.value?;
         let values = effective_values(best, idle_keys);
-        let values = values.iter().filter(|(key, _)| !Fact::Secret.holds_for(key));
-        let values = values.map(|(key, value)| format!("{key} {value}"));
+        let values = values.iter().filter_map(|(key, value)| public_setting(key, value));
         let values = values.collect::<Vec<_>>().join(", ");
         let with = if values.is_empty() { "" } else { " with " };
         Some(format!(": best {} {value:.4}{with}{values}", sweep.metric))
@@ -117,6 +127,14 @@ mod tests {
 
     fn saying(text: &str) -> Value {
         json!(message("job", "1".into(), "a", "ada", "failed", text.into()))
+    }
+
+    #[test]
+    fn the_values_of_a_trial_have_no_secrets() {
+        assert_eq!(public_setting("r", "8").unwrap(), "r 8");
+        assert_eq!(public_setting("notify", "https://a.example"), None);
+        let rewards = public_setting("rewards", r#"[{"command":["judge","--key=1"]}]"#);
+        assert_eq!(rewards.unwrap(), r#"rewards [{"command":["YOUR_COMMAND"]}]"#);
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::recipe::keys::{Fact, Topic};
-use fleetune_shared::recipe::reward::{Reward, Target};
+use fleetune_shared::recipe::reward::Reward;
 use fleetune_shared::{Input, Recipe, written_recipe};
 use serde_json::{Map, Value, json};
 
@@ -12,7 +12,8 @@ use crate::source::Source;
 /// Keys of a recipe that decide its result.
 pub(crate) fn public_recipe(recipe: &Recipe, inputs: &[Input]) -> Map<String, Value> {
     let mut keys = written_recipe(recipe.file(), inputs)
-        .values_of(|key| !key.schedules() && !key.has(Fact::Secret) && key.topic() != Topic::Sweep);
+        .without_secrets()
+        .values_of(|key| !key.schedules() && key.topic() != Topic::Sweep);
     let (slots, mut names) = (recipe.input_slots(), PublicNames::default());
     for (key, value) in keys.iter_mut().filter(|(key, _)| Fact::Path.holds_for(key)) {
         let slot = slots.iter().find(|slot| slot.key() == key);
@@ -36,18 +37,14 @@ pub(crate) fn public_recipe(recipe: &Recipe, inputs: &[Input]) -> Map<String, Va
     keys
 }
 
-/// Returns the kind and the value that stand for a reward with a path, a command or an address.
+/// Returns the kind and the value that stand for a reward with a path.
 fn stand_in(reward: &Reward, names: &mut PublicNames) -> Option<(&'static str, Value)> {
     if let Some(name) = reward.model() {
         return Some(("model", names.of(name, Source::model(name)).into()));
     }
-    Some(match &reward.external()?.target {
-        Target::Python(it) => {
-            ("python", format!("{}:{}", names.of(&it.file, Source::path(&it.file)), it.name).into())
-        }
-        Target::Command(_) => ("command", json!(["YOUR_COMMAND"])),
-        Target::Http(_) => ("http", "https://your-server.invalid/".into()),
-    })
+    let function = reward.python()?;
+    let file = names.of(&function.file, Source::path(&function.file));
+    Some(("python", format!("{file}:{}", function.name).into()))
 }
 
 /// Paths by their public names, which differ if the paths do.

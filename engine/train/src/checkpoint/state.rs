@@ -41,7 +41,7 @@ pub struct State {
     /// starts with this evaluation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unevaluated: Option<StepMetrics>,
-    /// Recipe as the user wrote it, without the secret URLs of `notify`: people share checkpoints.
+    /// Recipe as the user wrote it, without its secrets: people share checkpoints.
     pub recipe: RecipeFile,
     /// Fingerprint of the base model.
     pub model: BlobHash,
@@ -192,12 +192,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_receivers_in_a_checkpoint_of_a_release_are_not_passed_on() {
+    fn a_checkpoint_of_a_release_resumes_and_passes_on_no_secret() {
         let folder = tempfile::tempdir().unwrap();
-        let recipe = RecipeFile::read("notify: https://chat.example/secret").unwrap();
+        let recipe = "
+            model_name_or_path: m
+            dataset_name: d
+            task: grpo
+            notify: https://chat.example/secret
+            rewards: [{http: 'https://a.example/secret'}]";
+        let recipe = RecipeFile::read(recipe).unwrap();
         let state = State::new(&recipe, 9, BlobHash([1; 32]), BlobHash([2; 32]));
-        State { recipe, ..state }.write(folder.path(), ()).unwrap();
-        assert_eq!(State::read(folder.path()).unwrap().recipe.notify, None);
+        State { recipe, ..state.clone() }.write(folder.path(), ()).unwrap();
+        let released = State::read(folder.path()).unwrap();
+        state.check_resumable(&released, folder.path()).unwrap();
+        assert!(!format!("{state:?}{released:?}").contains("secret"));
     }
 
     #[test]

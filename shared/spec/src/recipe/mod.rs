@@ -22,6 +22,7 @@ mod policy_enums;
 mod read;
 mod received;
 mod renamed;
+mod secrets;
 mod settings;
 pub(crate) mod slots;
 mod spelling;
@@ -46,6 +47,7 @@ pub use metric::{
 pub use policy_enums::{ImportanceSampling, Keep, KlEstimator, RewardAggregation};
 pub use read::{nearest_key, read_recipe_values, read_values, read_values_with, schema, synonym};
 pub use renamed::{RENAMED_KEY, rename_recipe_keys};
+pub use secrets::remove_secrets;
 pub use settings::reward;
 pub use settings::{
     AdamW, Batching, BestModel, Checkpointing, Clip, Cpo, CpoLoss, DataNames, DataSettings, Dpo,

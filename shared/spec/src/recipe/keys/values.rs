@@ -68,15 +68,6 @@ impl RecipeFile {
         Key::all().filter(|key| is_removed(key)).for_each(|key| (key.remove)(&mut self));
         self
     }
-
-    /// Returns the recipe as others may read it.
-    #[must_use]
-    pub fn without_secrets(mut self) -> Self {
-        if let Some(sweep) = &mut self.sweep {
-            sweep.parameters.retain(|name, _| !Fact::Secret.holds_for(name));
-        }
-        self.without(|key| key.has(Fact::Secret))
-    }
 }
 
 impl Recipe {

@@ -14,7 +14,7 @@ mod training;
 
 use range::Rules;
 pub(crate) use range::refuse;
-pub(super) use rewards::{is_extract_word, is_reward_text};
+pub(super) use rewards::{hide_reward_target, is_extract_word, is_reward_text};
 use serde::{Deserialize, Deserializer, de};
 
 use super::enums::{CheckpointingChoice, CheckpointingLevel};

@@ -145,9 +145,14 @@ pub(super) fn python_function(kind: &RewardKind) -> Option<&str> {
     let RewardKind::External(External { target, .. }) = kind else { return None };
     match target {
         Target::Python(function) => Some(&function.name),
-        Target::Command(args) => Some(args.last()?.rsplit_once(".py:")?.1),
+        Target::Command(args) => function_in(args.last()?),
         Target::Http(_) => None,
     }
+}
+
+/// Returns the function in an argument of the form `FILE.py:FUNCTION`.
+pub(super) fn function_in(argument: &str) -> Option<&str> {
+    Some(argument.rsplit_once(".py:")?.1)
 }
 
 fn builtin(builtin: Builtin) -> Read {

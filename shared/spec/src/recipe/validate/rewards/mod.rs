@@ -2,6 +2,7 @@
 
 mod kinds;
 mod options;
+mod placeholders;
 #[cfg(test)]
 mod tests;
 
@@ -12,6 +13,7 @@ use serde_json::Value;
 
 use self::kinds::MAGNITUDE_MAX;
 pub(in crate::recipe) use self::kinds::{is_extract_word, is_reward_text};
+pub(in crate::recipe) use self::placeholders::hide_reward_target;
 use super::range::Rules;
 use crate::ModelSpec;
 use crate::recipe::reward::Reward;
