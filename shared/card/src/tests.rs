@@ -53,6 +53,21 @@ fn nothing_private_is_left_and_the_recipe_is_valid() {
 }
 
 #[test]
+fn the_command_names_the_columns_of_the_prompt() {
+    let of_file = "--data your-rows.jsonl --out your-answers.jsonl";
+    for (template, arguments) in [
+        ("{{ a }}: {{b}} {{ a }}", r#"--column a="Your a" --column b="Your b""#),
+        ("{% for a in b %}{{ a }}{% endfor %}", of_file),
+        (r#"{{ a }} {{ row["$(b)"] }}"#, of_file),
+    ] {
+        let keys =
+            json!({"model_name_or_path": "m", "dataset_name": "d", "prompt_template": template});
+        let text = card(&keys.to_string(), &[]).markdown();
+        assert!(text.contains(&format!("generate --adapter . {arguments}\n")), "{text}");
+    }
+}
+
+#[test]
 fn only_repositories_of_the_hub_are_linked() {
     let named = |commit: Option<Option<&str>>| {
         let record = |(role, name)| {

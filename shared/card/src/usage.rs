@@ -1,5 +1,7 @@
 //! Paragraphs on how to prompt and load a result.
 
+use std::collections::BTreeSet;
+
 use fleetune_shared::recipe::PromptStyle;
 use serde_json::json;
 
@@ -8,10 +10,12 @@ use crate::quoting::{quoted, yaml_block};
 
 pub(crate) fn usage(card: &ModelCard) -> Vec<String> {
     let mut parts = vec!["## Use".into(), "In a folder with these files:".into()];
-    let has_template = card.prompting.layout.prompt_template.is_some();
+    let prompt_template =
+        card.prompting.layout.prompt_template.as_deref().filter(|it| !it.is_empty());
+    let has_template = prompt_template.is_some();
     if !card.scores_texts() {
         let flag = if card.is_adapter() { "adapter" } else { "model" };
-        let question = if has_template { "--column NAME=VALUE" } else { "\"Your question\"" };
+        let question = question_arguments(prompt_template);
         parts.push(format!("```sh\nfleetune generate --{flag} . {question}\n```"));
     }
     parts.extend(python(card).map(|lines| format!("```python\n{}\n```", lines.join("\n"))));
@@ -62,4 +66,29 @@ fn python(card: &ModelCard) -> Option<Vec<String>> {
         if_adapter(true, r#"model = PeftModel.from_pretrained(model, ".")"#),
     ];
     Some(lines.into_iter().flatten().collect())
+}
+
+/// Returns the arguments with which `fleetune generate` asks a model with this `prompt_template`.
+fn question_arguments(template: Option<&str>) -> String {
+    let Some(template) = template else { return "\"Your question\"".into() };
+    let flag = |name| format!("--column {name}=\"Your {name}\"");
+    match plain_columns(template) {
+        Some(names) => Vec::from_iter(names.into_iter().map(flag)).join(" "),
+        None => "--data your-rows.jsonl --out your-answers.jsonl".into(),
+    }
+}
+
+/// Returns the columns of a template whose tags all have the form `{{ name }}`. Any other would
+/// have to be compiled, which needs the engine's sandbox.
+fn plain_columns(template: &str) -> Option<BTreeSet<&str>> {
+    let is_column = |name: &&str| {
+        name.starts_with(char::is_alphabetic)
+            && name.chars().all(|c| c.is_alphanumeric() || c == '_')
+            && *name != "row"
+    };
+    let tags = template.split("{{").skip(1);
+    let names = tags.map(|tag| Some(tag.split_once("}}")?.0.trim()).filter(is_column));
+    let names = names.collect::<Option<BTreeSet<_>>>()?;
+    let has_other_tags = template.contains("{%") || template.contains("{#");
+    (!names.is_empty() && !has_other_tags).then_some(names)
 }
