@@ -74,8 +74,8 @@ pub(super) async fn plan(
             args.apply(&mut disk.file);
             Box::pin(planner.training(context, disk)).await
         };
-        let (mut work, result) =
-            Box::pin(work).await.map_err(|it| of_stage(&name, &planned, it))?;
+        let work = Box::pin(work).await;
+        let (mut work, result) = work.map_err(|it| planner.located(it))?;
         let title = format!("{}-{name}", file.name);
         match &mut work {
             StageWork::Job { spec } => {
@@ -85,8 +85,8 @@ pub(super) async fn plan(
             StageWork::Sweep { spec } => spec.name = title,
         }
         let spec = StageSpec { needs: planner.needs, name, work };
-        if let Some(preflight) = submitter.preflight() {
-            result.outlines.iter().for_each(|folder| preflight.without_weights(folder));
+        for folder in &result.outlines {
+            submitter.checker.add_outline(folder, spec.result_name());
         }
         planned.push(PlannedStage { spec, result });
     }
@@ -94,15 +94,9 @@ pub(super) async fn plan(
     Ok(PipelineSpec { name: file.name.clone(), user: String::new(), stages })
 }
 
-/// Names the stage in an error, and earlier stages in place of the folders of their outlines.
-fn of_stage(name: &str, earlier: &[PlannedStage], mut failure: Failure) -> Failure {
+/// Names the stage in an error.
+fn of_stage(name: &str, mut failure: Failure) -> Failure {
     if let Failure::Error(report) = &mut failure {
-        for PlannedStage { spec, result } in earlier {
-            for folder in &result.outlines {
-                report.message =
-                    report.message.replace(&*folder.to_string_lossy(), &spec.result_name());
-            }
-        }
         report.message.insert_str(0, &format!("stage `{name}`: "));
     }
     failure
@@ -121,7 +115,7 @@ fn read_recipe(
             let file = RecipeFile::read(&serde_json::json!(keys).to_string());
             RecipeOnDisk::in_folder(
                 folder.to_owned(),
-                file.map_err(|it| of_stage(name, &[], it.into()))?,
+                file.map_err(|it| of_stage(name, it.into()))?,
             )
         }
     };
@@ -233,7 +227,13 @@ impl<'a> Planner<'a, '_> {
         }
     }
 
+    /// Names the stage in an error, and earlier stages in place of the folders of their outlines.
+    fn located(&self, failure: Failure) -> Failure {
+        of_stage(self.name, self.submitter.checker.error_with_names(failure))
+    }
+
     fn warn(&self, text: &str) {
+        let text = self.submitter.checker.with_names(text);
         self.output.note(&sanitize_line(&format!("warning: stage `{}`: {text}", self.name)));
     }
 
@@ -245,7 +245,7 @@ impl<'a> Planner<'a, '_> {
             if passed.is_empty() {
                 return Err(misfit);
             }
-            if let Failure::Error(why) = of_stage(self.name, self.earlier, misfit) {
+            if let Failure::Error(why) = self.located(misfit) {
                 let text = "warning: the pipeline fails if certain trials win their sweep";
                 self.output.note(&sanitize_line(&format!("{text}: {}", why.message)));
             }
