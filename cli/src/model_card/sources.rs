@@ -3,16 +3,13 @@
 use std::fs;
 use std::path::Path;
 
-use fleetune_card::{Jobs, ModelCard, ResultFiles, Source};
+use fleetune_card::{Jobs, ModelCard, ResultFiles};
 use fleetune_proto::Client;
 use fleetune_shared::view::JobView;
 use fleetune_shared::{ArtifactFile, JobId, StepMetrics};
 
-use super::folder::read_card;
 use crate::Failure;
-use crate::context::Context;
-use crate::fleet::{JobWeights, hash_of, if_present};
-use crate::recipe::result_in;
+use crate::fleet::{JobWeights, if_present};
 
 struct Fleet<'a>(&'a Client);
 
@@ -40,34 +37,6 @@ pub(crate) async fn card_of_job(
     weights: &JobWeights,
 ) -> Result<ModelCard, Failure> {
     Box::pin(ModelCard::of_job(&Fleet(client), &weights.job, &weights.artifact)).await
-}
-
-/// Returns what is known of the adapter `name`, whose files are in `folder`.
-pub(crate) async fn card_of_adapter(
-    context: &Context,
-    name: &Path,
-    folder: &Path,
-) -> Result<ModelCard, Failure> {
-    if let Some(job) = result_in(Path::new(""), &name.to_string_lossy())? {
-        let client = context.client()?;
-        let (weights, here) = (
-            job.weights(&client, None).await?,
-            hash_of(&folder.join("adapter_model.safetensors"))?,
-        );
-        // The name may stand for newer weights by now.
-        if weights.artifact.files.iter().any(|file| Some(file.blob) == here) {
-            return card_of_job(&client, &weights).await;
-        }
-    } else if let Some(card) = read_card(folder)? {
-        return Ok(card);
-    }
-    Ok(match fleetune_model::adapter::config_of(folder)?.base_model_name_or_path {
-        Some(base) if Path::new(&base).exists() => {
-            ModelCard::default().with_base(Source::path(&base))
-        }
-        Some(base) => ModelCard::default().with_base(Source::model(&base)),
-        None => ModelCard::default(),
-    })
 }
 
 /// Describes the merge in `folder`. `first` is the card of its first adapter.

@@ -91,12 +91,16 @@ pub(super) async fn inherit_base(
     Ok(Some(base))
 }
 
-/// Quantises the base of a `task: generate` as the recipe that `trained` its adapter did, unless
-/// `recipe` chooses a storage itself.
-pub(crate) fn inherit_quantization(recipe: &mut RecipeFile, trained: &RecipeFile, output: &Output) {
+/// Returns whether a recipe is of `task: generate` and chooses no storage for its base.
+pub(super) fn inherits_quantization(recipe: &RecipeFile) -> bool {
     let has_chosen =
         recipe.load_in_4bit.or(recipe.load_in_8bit).is_some() || recipe.compute_dtype.is_some();
-    if !recipe.generates() || has_chosen {
+    recipe.generates() && !has_chosen
+}
+
+/// Quantises the base as the recipe that `trained` the adapter did, if [`inherits_quantization`].
+pub(crate) fn inherit_quantization(recipe: &mut RecipeFile, trained: &RecipeFile, output: &Output) {
+    if !inherits_quantization(recipe) {
         return;
     }
     let key = match (trained.load_in_4bit, trained.load_in_8bit) {

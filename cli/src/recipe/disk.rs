@@ -9,9 +9,10 @@ use fleetune_import::{Expected, Imported, import};
 use fleetune_shared::recipe::{RecipeFile, read_values};
 use fleetune_shared::{Derived, InputSlot, ModelSpec, Recipe};
 
-use super::adapter_base::{inherit_base, inherit_quantization};
+use super::adapter_base::{inherit_base, inherit_quantization, inherits_quantization};
+use super::adapter_origin::recipe_of_adapter;
 use super::folders::{is_there, path_in};
-use super::names::{result_in, source_of, whole_model, with_tokens};
+use super::names::{source_of, whole_model, with_tokens};
 use super::{Changes, DataSets, ModelSource, RecipeText, RewardModels};
 use crate::Failure;
 use crate::context::Context;
@@ -164,10 +165,10 @@ impl RecipeOnDisk {
             if has("config.json") && !has("adapter_config.json") {
                 return Err(whole_model(&name));
             }
-            if let Some(result) = result_in(&self.folder, &name)?.filter(|_| self.file.generates())
+            if inherits_quantization(&self.file)
+                && let Some(trained) =
+                    recipe_of_adapter(context, &self.folder, &name, &adapter.path).await?
             {
-                let job = Box::pin(result.weights(&context.client()?, None)).await?.job;
-                let trained = RecipeFile::read(&job.recipe_json)?;
                 inherit_quantization(&mut self.file, &trained, &context.output);
             }
             self.fetched.insert(name, adapter);

@@ -7,6 +7,7 @@
 //! ```
 
 mod adapter_base;
+mod adapter_origin;
 mod base_files;
 mod changes;
 mod commits;
@@ -26,6 +27,7 @@ mod text;
 mod uploads;
 
 pub(crate) use adapter_base::{BaseModel, base_path, inherit_quantization, names_adapter};
+pub(crate) use adapter_origin::card_of_adapter;
 pub(crate) use base_files::{is_fetched, is_weights, result_folder};
 pub(crate) use changes::{Changes, SetArgs, keys_of, sets_text};
 pub(crate) use data::{DataSets, HeldOutSplit};

@@ -141,6 +141,12 @@ impl ModelCard {
         Self { adapter_evaluations: self.evaluations, evaluations: Vec::new(), ..self }
     }
 
+    /// Returns the public keys of its recipe; none if that is unknown.
+    #[must_use]
+    pub fn recipe(&self) -> &Map<String, Value> {
+        &self.recipe
+    }
+
     /// Returns how the result was prompted in training.
     #[must_use]
     pub fn prompting(&self) -> &Prompting {

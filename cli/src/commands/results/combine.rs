@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use crate::Failure;
 use crate::commands::options::earlier::EarlierArgs;
 use crate::context::Context;
-use crate::model_card::{add_card, card_of_adapter, card_of_merge};
+use crate::model_card::{add_card, card_of_merge};
 use crate::output::{Show, Style, seconds};
-use crate::recipe::fetch_adapter;
+use crate::recipe::{card_of_adapter, fetch_adapter};
 
 #[derive(Debug, Args)]
 pub(crate) struct Combine {

@@ -17,9 +17,9 @@ use crate::commands::options::earlier::EarlierArgs;
 use crate::commands::submission::{SendArgs, Submitter};
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{JobWeights, Selector, parse_weights};
-use crate::model_card::{add_card, card_of_adapter, card_of_merge};
+use crate::model_card::{add_card, card_of_merge};
 use crate::output::{Output, Show, Style, sanitize, seconds};
-use crate::recipe::{adapter_path, base_path, local_path};
+use crate::recipe::{adapter_path, base_path, card_of_adapter, local_path};
 
 /// Merges an adapter into its base model and compares the merged model's logits with those of the
 /// base model with the adapter.

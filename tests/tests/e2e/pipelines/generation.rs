@@ -215,16 +215,19 @@ fn an_adapter_answers_on_the_quantised_base_of_its_training() {
     );
     desk.write("stages.yaml", &stages);
     desk.run("pipeline stages.yaml --wait");
-    let local = |flags: &str| {
+    let answers = |model: &str, flags: &str| {
         let rows =
             "--data rows.csv --out own.jsonl --overwrite --temperature 4 --set max_length=64";
-        desk.run(&format!("generate --model job:1 {rows}{flags}"));
+        desk.run(&format!("generate --model {model} {rows}{flags}"));
         desk.read("own.jsonl")
     };
+    let local = |flags| answers("job:1", flags);
     let quantised = local(" --set load_in_4bit=true --set bnb_4bit_quant_type=fp4");
     assert_eq!(desk.rows_of("2"), quantised);
     assert_eq!(local(""), quantised);
     assert_ne!(local(" --set load_in_4bit=false"), quantised);
+    desk.run("adapters pull 1 --out pulled");
+    assert_eq!(answers("pulled", ""), quantised);
 
     // Stages take slices of the rows of a job that has ended.
     desk.run("generate --model demo --data rows.csv --fleet --wait");
@@ -236,4 +239,15 @@ fn an_adapter_answers_on_the_quantised_base_of_its_training() {
     desk.write("stages.yaml", &stages);
     assert_eq!(desk.run("pipeline stages.yaml --wait")["phase"], "succeeded");
     assert_eq!(desk.0.show(4)["summary"]["rows"], 2);
+
+    // A note about the rows of a stage names the stage.
+    let stages = format!(
+        "stages:
+  rows: {{recipe: {{{draw}, dataset_name: rows.csv}}}}
+  tuned: {{recipe: {{{tune}, dataset_name: 'job:rows'}}}}"
+    );
+    desk.write("stages.yaml", &stages);
+    let notes = desk.0.cli(&["pipeline", "stages.yaml", "--dry-run"]).stderr;
+    let notes = String::from_utf8(notes).unwrap();
+    assert!(notes.contains("`id` (first seen in job:rows/rows-00000.jsonl"), "{notes}");
 }
