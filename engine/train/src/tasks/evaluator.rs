@@ -220,7 +220,7 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Measures the loaded model without an adapter, asked like the model that gave `result`. Returns
-    /// `None` if that has no metric, or with a warning if this model refuses a row.
+    /// `None` if that has no metric, or with a warning if it refuses a row or the rows have changed.
     ///
     /// # Errors
     /// As [`Self::measure`], except for those of the input.
@@ -237,6 +237,7 @@ impl<'a> Evaluator<'a> {
         let format = ModelFormat::resolve(&self.order.model, None, None)?;
         let format = asked_like(format, result.prompting.clone());
         let report = Candidate::read(None, format, self.order, self.options)
+            .and_then(|base| base.tasks.require_rows(result.digest).map(|()| base))
             .and_then(|base| self.prepare(base))
             .and_then(|base| self.run(&base, lines, observer, on_progress)?.finish());
         match report {

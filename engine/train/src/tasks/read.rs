@@ -60,7 +60,8 @@ fn hash_of(columns: &Row) -> String {
     format!("{:.16}", blake3::hash(sorted.to_string().as_bytes()).to_hex().as_str())
 }
 
-/// The tasks of a file, as one model is asked them. Each pass over them reads the file again.
+/// The tasks of a file, as one model is asked them. Each pass over them reads the file again, so
+/// that memory does not grow with it, and fails if a row has changed.
 #[derive(Debug)]
 pub struct TaskSet {
     source: Source,
@@ -115,20 +116,22 @@ impl TaskSet {
 
     /// Passes each task to `take`, in the order of the file.
     pub(super) fn for_each(&self, mut take: impl FnMut(Item) -> Result<()>) -> Result<()> {
-        let mut rows = 0;
-        let count_and_take = |item| {
-            rows += 1;
+        let mut digest = blake3::Hasher::new();
+        let hash_and_take = |item: Item| {
+            digest.update(item.hash.as_bytes());
             take(self.survey.restrict(item))
         };
-        self.source.for_each(|row| self.reader.read(row), count_and_take)?;
-        if rows != self.survey.rows {
-            return Err(EngineError::input(format!(
-                "{}: changed from {} to {rows} rows during the evaluation; run it again",
-                self.source.path.display(),
-                self.survey.rows
-            )));
+        self.source.for_each(|row| self.reader.read(row), hash_and_take)?;
+        self.require_rows(digest.finalize())
+    }
+
+    /// Returns an error unless its rows are those with the `digest` of another pass.
+    pub(super) fn require_rows(&self, digest: blake3::Hash) -> Result<()> {
+        if digest == self.survey.digest.finalize() {
+            return Ok(());
         }
-        Ok(())
+        let path = self.source.path.display();
+        Err(EngineError::input(format!("{path}: changed during the evaluation; run it again")))
     }
 
     /// Reads all tasks into memory.

@@ -27,6 +27,8 @@ pub struct Report {
     pub values: Vec<(String, f64)>,
     /// Way in which the model was asked.
     pub(super) prompting: Prompting,
+    /// Hash of the measured rows.
+    pub(super) digest: blake3::Hash,
 }
 
 /// Builder of a report. It writes a JSON line for each answer and each choice to `lines`, and keeps
@@ -36,6 +38,7 @@ pub(super) struct Recorder<'a, F> {
     /// Number of answers that did not end and are not right.
     pub(super) cut_off: usize,
     rows: usize,
+    digest: blake3::Hasher,
     /// Name, sum and count of each reward metric.
     rewards: Vec<(String, f64, usize)>,
     codec: &'a TextCodec,
@@ -44,7 +47,15 @@ pub(super) struct Recorder<'a, F> {
 
 impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
     pub(super) fn new(codec: &'a TextCodec, lines: F) -> Self {
-        Self { scores: Scores::default(), cut_off: 0, rows: 0, rewards: Vec::new(), codec, lines }
+        Self {
+            scores: Scores::default(),
+            cut_off: 0,
+            rows: 0,
+            digest: blake3::Hasher::new(),
+            rewards: Vec::new(),
+            codec,
+            lines,
+        }
     }
 
     /// Records the next tasks, which [`Self::scores`] has counted.
@@ -58,6 +69,7 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
         let mut chosen = std::mem::take(&mut self.scores.chosen).into_iter();
         for (task, Encoded { item, .. }) in tasks.iter().enumerate() {
             self.rows += 1;
+            self.digest.update(item.hash.as_bytes());
             if let Some((at, answer)) = generated.next_if(|(_, it)| it.task == task) {
                 let is_right = answer.verdict.as_ref().is_some_and(|it| it.is_correct);
                 self.cut_off += usize::from(!is_right && answer.response.end == End::Length);
@@ -118,7 +130,8 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
         let rewards = self.rewards.into_iter().filter(|(.., count)| *count > 0);
         let means = rewards.map(|(name, sum, count)| (name, sum / count as f64));
         let prompting = self.codec.format().prompting().clone();
-        Ok(Report { rows: self.rows, values: values.chain(means).collect(), prompting })
+        let digest = self.digest.finalize();
+        Ok(Report { rows: self.rows, values: values.chain(means).collect(), prompting, digest })
     }
 }
 

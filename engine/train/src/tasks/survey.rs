@@ -7,6 +7,8 @@ use super::item::Item;
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     pub(super) rows: usize,
+    /// Hash of the rows, in their order.
+    pub(super) digest: blake3::Hasher,
     /// Expected tokens of the longest task.
     pub(super) tokens_max: u32,
     /// Whether a row other than a training row expects an answer.
@@ -25,6 +27,7 @@ pub(super) struct Survey {
 impl Survey {
     pub(super) fn add(&mut self, item: Item) {
         self.rows += 1;
+        self.digest.update(item.hash.as_bytes());
         self.tokens_max = self.tokens_max.max(item.tokens());
         self.has_graded_questions |= item.expected.is_some() && !item.is_training_row;
         self.training_answers += usize::from(item.expected.is_some() && item.is_training_row);

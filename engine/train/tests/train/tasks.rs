@@ -187,11 +187,9 @@ struct Report {
     lines: String,
 }
 
-/// Returns the reports of the base and of a run's result on the rows of `text`, and all notes.
-fn reports(run: &Scenario, text: &str) -> (Vec<Report>, String) {
-    let (_folder, data) = file("tasks.jsonl", text);
-    let order = EvalOrder {
-        model: run.order.model.clone(),
+fn eval_order(model: std::path::PathBuf, data: std::path::PathBuf) -> EvalOrder {
+    EvalOrder {
+        model,
         adapter: None,
         data,
         max_new_tokens: 12,
@@ -199,7 +197,40 @@ fn reports(run: &Scenario, text: &str) -> (Vec<Report>, String) {
         device: Device::Cpu,
         quantization: None,
         memory_bytes_limit: None,
+    }
+}
+
+#[test]
+fn an_evaluation_reports_missing_scores_and_changed_rows() {
+    let (_folder, data) = file("tasks.jsonl", "");
+    let (order, options) = (eval_order(fixture("models/tiny-llama"), data), EvalOptions::default());
+    let mut evaluator = Evaluator::load(&order, &options).unwrap();
+    let lines = || std::io::Cursor::new(Vec::new());
+    let mut measure = |first_read: &str, later: &str| {
+        std::fs::write(&order.data, first_read).unwrap();
+        let candidate = Candidate::read_all(&order, &options, &[None]).unwrap().remove(0);
+        std::fs::write(&order.data, later).unwrap();
+        let mut notes = Notes::default();
+        (evaluator.measure(candidate, lines(), &mut notes, &mut |_, _| {}), notes.0)
     };
+    let (open, graded) = (r#"{"question": "a"}"#, r#"{"question": "a", "answer": "b"}"#);
+    let (report, notes) = measure(open, open);
+    assert!(report.unwrap().values.is_empty() && notes.contains("warning: no scores"), "{notes}");
+    let (report, notes) = measure(graded, graded);
+    assert!(!notes.contains("no scores"), "{notes}");
+
+    let changed = "tasks.jsonl: changed during the evaluation";
+    let error = measure(graded, &graded.replace('b', "c")).0.unwrap_err();
+    assert!(error.to_string().contains(changed), "{error}");
+    let mut notes = Notes::default();
+    let base = evaluator.measure_base(&report.unwrap(), lines(), &mut notes, &mut |_, _| {});
+    assert!(base.unwrap().is_none() && notes.0.contains(changed), "{}", notes.0);
+}
+
+/// Returns the reports of the base and of a run's result on the rows of `text`, and all notes.
+fn reports(run: &Scenario, text: &str) -> (Vec<Report>, String) {
+    let (_folder, data) = file("tasks.jsonl", text);
+    let order = eval_order(run.order.model.clone(), data);
     let (options, mut notes) = (EvalOptions::default(), Notes::default());
     let candidates = Candidate::read_all(&order, &options, &[None, Some(run.order.out.clone())]);
     let mut evaluator = Evaluator::load(&order, &options).unwrap();
