@@ -17,6 +17,8 @@ pub(crate) struct ErrorAnalysis {
     pub(crate) base: Option<Analysis>,
     /// Name of the model that `difference` compares with.
     pub(crate) against: String,
+    /// Scores of that model, unless it is the base.
+    pub(crate) other: Option<Analysis>,
     pub(crate) difference: Option<Difference>,
     #[serde(flatten)]
     pub(crate) page: Page,
@@ -43,7 +45,7 @@ fn number(value: f64) -> Field {
 impl ErrorAnalysis {
     fn scores(&self, style: Style) -> String {
         let mut table =
-            Table::new(style, &["model", "metric", ">score", ">right", "95 % INTERVAL"]);
+            Table::new(style, &["model", "metric", ">score", ">right", "95 % interval"]);
         let mut add = |name: &str, metric: &str, value: f64, share: Option<&Share>| {
             let texts = |it: &Share| {
                 [format!("{} of {}", it.right, it.rows), format!("{:.4} to {:.4}", it.low, it.high)]
@@ -58,7 +60,8 @@ impl ErrorAnalysis {
             ]);
         };
         let base = self.base.iter().map(|base| ("base", base));
-        for (name, analysis) in base.chain([(&*self.name, &self.analysis)]) {
+        let other = self.other.iter().map(|other| (&*self.against, other));
+        for (name, analysis) in base.chain(other).chain([(&*self.name, &self.analysis)]) {
             analysis.scores.iter().for_each(|(by, it)| add(name, by.name(), it.value, Some(it)));
             if let Some(labels) = &analysis.labels {
                 add(name, "macro_f1", labels.macro_f1, None);

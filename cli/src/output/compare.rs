@@ -252,6 +252,7 @@ mod tests {
             ["2", "stopped", "*1.2500", "1.0000@40", "45/120", "1.50", "3.162e-4", "8"]
         );
         assert!(few.contains("CPU 1.50"), "{few}");
+        assert!(comparison(&json!({"adam_beta1": 0.8})).table(style).contains("ADAM_BETA1"));
 
         let many = json!({"learning_rate": 0.01, "lr_scheduler_type": "cosine", "optim": "\u{1b}"});
         let many = comparison(&many).table(style);

@@ -66,10 +66,7 @@ impl Table {
         let column = |heading: &&str| {
             let omission_rank = heading.bytes().take_while(|byte| *byte == b'?').count();
             let heading = &heading[omission_rank..];
-            let name = heading.trim_start_matches('>');
-            // A unit in capitals would be another unit.
-            let name =
-                if name.contains(char::is_numeric) { name.into() } else { name.to_uppercase() };
+            let name = heading.trim_start_matches('>').to_uppercase();
             Column { name, right: heading.starts_with('>'), omission_rank }
         };
         Self { style, columns: columns.iter().map(column).collect(), rows: Vec::new() }

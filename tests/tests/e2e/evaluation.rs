@@ -146,6 +146,13 @@ fn every_evaluation_keeps_its_answers_and_reports_its_base() {
     let column = columns.find(|it| it.starts_with("loss@test.jsonl#")).unwrap();
     says(sandbox, &format!("compare 1 2 --metric {column}"), 0, "worse on 0 of 2 rows");
     says(sandbox, "answers 3 --against 4", 0, "unpaired, 7 and 2 rows");
+    let found = run(sandbox, "answers 3 --against 5");
+    assert_eq!(
+        [&found["name"], &found["against"]],
+        ["job:1 (evaluation 3)", "job:2 (evaluation 5)"]
+    );
+    assert_eq!(found["other"]["rows"], 2);
+    says(sandbox, "answers 3 --against 5", 0, "job:2 (evaluation 5)  exact_match");
     says(sandbox, "answers rows.jsonl", 1, "rows.jsonl: line 1: missing field `answer`");
 
     run(sandbox, "merge --adapter sorted --out whole");

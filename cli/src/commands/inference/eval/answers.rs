@@ -1,13 +1,14 @@
 //! The file of `--answers`. It is begun before the work, and replaces an earlier one only when complete.
 
 use std::fs::{self, Permissions};
-use std::io::{self, Write};
+use std::io::{self, BufRead, BufWriter, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 use tempfile::NamedTempFile;
 
+use super::results::Measured;
 use crate::Failure;
 use crate::recipe::cache_folder;
 
@@ -39,14 +40,24 @@ impl AnswersFile {
         Ok(Self { partial: partial.map_err(|error| Failure::io(&path, &error))?, path })
     }
 
-    /// Adds the JSON lines of one adapter, each with its name.
-    pub(super) fn add(&mut self, adapter: &str, lines: &[u8]) -> Result<(), Failure> {
-        let end = format!(",\"adapter\":{}}}\n", Value::from(adapter));
-        self.write(String::from_utf8_lossy(lines).replace("}\n", &end).as_bytes())
+    /// Adds the JSON lines of one model, each with its name.
+    pub(super) fn add(&mut self, model: &Measured) -> Result<(), Failure> {
+        let (name, mut file) = (Value::from(&*model.adapter), BufWriter::new(&mut self.partial));
+        let written = model.lines().and_then(|lines| {
+            for line in lines.lines() {
+                let line = line?;
+                let fields = line.strip_suffix('}').unwrap_or(&line);
+                writeln!(file, "{fields},\"adapter\":{name}}}")?;
+            }
+            file.flush()
+        });
+        written.map_err(|error| Failure::io(&self.path, &error))
     }
 
-    pub(super) fn write(&mut self, lines: &[u8]) -> Result<(), Failure> {
-        self.partial.write_all(lines).map_err(|error| Failure::io(&self.path, &error))
+    /// Adds JSON lines as they are.
+    pub(super) fn copy(&mut self, mut lines: &fs::File) -> Result<(), Failure> {
+        let copied = io::copy(&mut lines, &mut self.partial);
+        copied.map(drop).map_err(|error| Failure::io(&self.path, &error))
     }
 
     /// Completes the file, and returns its path.

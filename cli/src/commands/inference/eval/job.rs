@@ -1,7 +1,7 @@
 //! Evaluation as a job of the fleet.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
 use fleetune_data::{PROMPTING_FILE, saved_prompting};
@@ -15,7 +15,7 @@ use fleetune_train::tasks::{EvalOptions, TaskSet};
 use serde_json::{Value, json};
 
 use super::results::{Evaluated, Measured};
-use super::stored::{BASE, fetch, scratch};
+use super::stored::{BASE, fetch, scratch, scratch_file};
 use super::{Eval, Plan};
 use crate::Failure;
 use crate::commands::submission::{Submitter, require_success};
@@ -78,26 +78,25 @@ impl Eval {
         let submitted = submitter.send(&client, submission).await?;
         let (job, _) = follow(&client, submitted.ids()[0], self.send.follow_mode(), output).await?;
         require_success(&job)?;
-        let stored = |name| contents(&client, job.artifact.as_ref(), name, scratch.path());
-        let lines = stored(Artifact::ANSWERS).await?;
+        let stored = |name| download(&client, job.artifact.as_ref(), name, scratch.path());
+        let lines = stored(Artifact::ANSWERS).await?.map_or_else(scratch_file, Ok)?;
         if let Some(mut file) = plan.answers {
-            file.write(&lines)?;
+            file.copy(&lines)?;
             file.keep()?;
         }
         let (summary, mut evaluated) = (job.summary.unwrap_or_default(), Evaluated::new(&tasks));
-        let measured = |name: &str, values: BTreeMap<String, f64>, lines: &[u8]| {
+        let measured = |name: &str, values: BTreeMap<String, f64>, lines: File| {
             Measured::new(name, summary.rows as usize, values.into_iter().collect(), lines)
         };
         let name = weights.reference();
-        evaluated.results.push(measured(&name, summary.results, &lines)?);
-        let of_base = stored(Artifact::BASE_RESULTS).await?;
-        if !of_base.is_empty() {
-            let values = serde_json::from_slice(&of_base)
+        evaluated.results.push(measured(&name, summary.results, lines)?);
+        if let Some(of_base) = stored(Artifact::BASE_RESULTS).await? {
+            let values = serde_json::from_reader(of_base)
                 .map_err(|error| Failure::io(Artifact::BASE_RESULTS.as_ref(), &error.into()))?;
-            let lines = stored(Artifact::BASE_ANSWERS).await?;
-            evaluated.base = Some(measured(BASE, values, &lines)?);
+            let lines = stored(Artifact::BASE_ANSWERS).await?.map_or_else(scratch_file, Ok)?;
+            evaluated.base = Some(measured(BASE, values, lines)?);
         }
-        evaluated.show((!lines.is_empty()).then(|| job.id.to_string()), output)
+        evaluated.show(evaluated.results[0].has_answers().then(|| job.id.to_string()), output)
     }
 }
 
@@ -146,15 +145,13 @@ fn written(role: InputRole, path: PathBuf, content: &Value) -> Result<InputFile,
     InputFile::new(role, path, None)
 }
 
-/// Returns the content of the file `name`, which is empty unless the result has it.
-async fn contents(
+/// Downloads and opens the file `name`, if the result has it.
+async fn download(
     client: &Client,
     result: Option<&Artifact>,
     name: &str,
     scratch: &Path,
-) -> Result<Vec<u8>, Failure> {
-    match fetch(client, result.and_then(|it| it.file(name)), scratch).await? {
-        Some(path) => fs::read(&path).map_err(|error| Failure::io(&path, &error)),
-        None => Ok(Vec::new()),
-    }
+) -> Result<Option<File>, Failure> {
+    let path = fetch(client, result.and_then(|it| it.file(name)), scratch).await?;
+    path.map(|path| File::open(&path).map_err(|error| Failure::io(&path, &error))).transpose()
 }

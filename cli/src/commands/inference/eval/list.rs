@@ -49,7 +49,7 @@ impl ListAnswers {
         let (output, folders) = (&context.output, [scratch()?, scratch()?]);
         let source = Box::pin(Source::find(context, &self.source, folders[0].path())).await?;
         let Source { name, own, base } = source.with_adapter(self.adapter.as_deref())?;
-        let named = Box::pin(self.named_other(context, &own, folders[1].path())).await?;
+        let named = Box::pin(self.named_other(context, &name, &own, folders[1].path())).await?;
         let (against, compared) =
             named.as_ref().map_or((BASE, base.as_ref()), |it| (&it.0, Some(&it.1)));
         let no_base = || {
@@ -77,6 +77,7 @@ impl ListAnswers {
             analysis,
             base: base.as_ref().map(|it| it.answers.analysis().clone()),
             against: against.into(),
+            other: named.as_ref().map(|(_, it)| it.answers.analysis().clone()),
             difference: compared.and_then(|it| own.answers.difference(&it.answers, None)),
             page: page.map_err(|error| Failure::io(Path::new(&self.source), &error))?,
             listed: match filter.verdict {
@@ -102,13 +103,17 @@ impl ListAnswers {
     async fn named_other(
         &self,
         context: &Context,
+        own_name: &str,
         own: &Stored,
         scratch: &Path,
     ) -> Result<Option<(String, Stored)>, Failure> {
         let Some(name) = self.against.as_ref().filter(|it| *it != BASE) else { return Ok(None) };
-        match own.of_adapter(name)? {
-            Some(found) => Ok(Some((name.clone(), found))),
-            None => Source::find(context, name, scratch).await.map(|it| Some((it.name, it.own))),
+        if let Some(found) = own.of_adapter(name)? {
+            return Ok(Some((name.clone(), found)));
         }
+        let other = Source::find(context, name, scratch).await?;
+        // Two sources can use one name for different models.
+        let is_ambiguous = other.name == BASE || other.name == own_name;
+        Ok(Some((if is_ambiguous { name.clone() } else { other.name }, other.own)))
     }
 }

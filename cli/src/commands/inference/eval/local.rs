@@ -1,18 +1,18 @@
 //! Evaluation in this process.
 
 use std::cell::RefCell;
-use std::io::Cursor;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 
 use fleetune_data::ModelFormat;
 use fleetune_rewards::Externals;
-use fleetune_shared::{EvalOrder, RewardRequest, Scores, TrainerEvent};
-use fleetune_train::Observer;
+use fleetune_shared::{Artifact, BasicError, EvalOrder, RewardRequest, Scores, TrainerEvent};
 use fleetune_train::tasks::{Candidate, Evaluator, Report};
+use fleetune_train::{EngineError, Observer};
 
 use super::answers::AnswersFile;
 use super::results::{Evaluated, Measured};
-use super::stored::BASE;
+use super::stored::{BASE, scratch_file};
 use super::{Eval, Plan};
 use crate::Failure;
 use crate::context::Context;
@@ -60,36 +60,41 @@ impl Eval {
             .logging(move |line| output.note(&sanitize_line(&line)));
         let base_order = base_model.map(|model| EvalOrder { model, ..order.clone() });
         let mut evaluator = Evaluator::load(&order, &options)?;
-        let (mut reports, mut all_lines) = (Vec::new(), Vec::new());
+        let mut reports = Vec::new();
         for (name, candidate) in names.iter().zip(candidates) {
             let about = if adapters.len() > 1 { format!(" ({name})") } else { String::new() };
-            let mut lines = Vec::new();
+            let lines = scratch_file()?;
             let report = watched(&output, (name, about), externals, |watcher, shown| {
-                evaluator.measure(candidate, Cursor::new(&mut lines), watcher, shown)
+                evaluator.measure(candidate, &lines, watcher, shown)
             })?;
-            evaluated.results.push(measured(name, &report, &lines)?);
+            evaluated.results.push(measured(name, &report, lines)?);
             reports.push(report);
-            all_lines.push((name.as_str(), lines));
         }
         // The user's file has only the named models, and is complete even if the base fails.
-        let named_file = answers.map(|file| write_answers(file, &all_lines)).transpose()?;
+        let named_file =
+            answers.map(|file| write_answers(file, evaluated.results.iter())).transpose()?;
         if let Some(order) = &base_order {
             drop(evaluator);
             evaluator = Evaluator::load(order, &options)?;
         }
         if base_order.is_some() || !(self.no_base || adapters.contains(&None)) {
-            let mut lines = Vec::new();
+            let lines = scratch_file()?;
             let base = watched(&output, (BASE, String::new()), externals, |watcher, shown| {
-                evaluator.measure_base(&reports[0], Cursor::new(&mut lines), watcher, shown)
-            })?;
-            if let Some(report) = base {
-                evaluated.base = Some(measured(BASE, &report, &lines)?);
-                all_lines.push((BASE, lines));
-            }
+                evaluator.measure_base(&reports[0], &lines, watcher, shown)
+            });
+            evaluated.base = match base {
+                // A full disk must not cost the scores that are complete.
+                Err(why @ EngineError::Basic(BasicError::Io { .. })) => {
+                    let warning = format!("warning: the base is not measured: {why}");
+                    output.note(&sanitize_line(&warning));
+                    None
+                }
+                base => base?.map(|report| measured(BASE, &report, lines)).transpose()?,
+            };
         }
         let kept = match named_file {
             Some(path) => Some(path),
-            None => keep_in_cache(&all_lines, &output)?,
+            None => keep_in_cache(&evaluated, &output)?,
         };
         evaluated.show(kept.map(|path| path.display().to_string()), &output)
     }
@@ -107,19 +112,23 @@ impl Eval {
     }
 }
 
-fn measured(name: &str, report: &Report, lines: &[u8]) -> Result<Measured, Failure> {
+fn measured(name: &str, report: &Report, lines: File) -> Result<Measured, Failure> {
     Measured::new(name, report.rows, report.values.clone(), lines)
 }
 
 /// Writes the JSON lines of each named model, and returns the path.
-fn write_answers(mut file: AnswersFile, models: &[(&str, Vec<u8>)]) -> Result<PathBuf, Failure> {
-    models.iter().try_for_each(|(name, lines)| file.add(name, lines))?;
+fn write_answers<'a>(
+    mut file: AnswersFile,
+    mut models: impl Iterator<Item = &'a Measured>,
+) -> Result<PathBuf, Failure> {
+    models.try_for_each(|model| file.add(model))?;
     file.keep()
 }
 
 /// Writes any answers to the cache folder. If that is full or read-only, the scores are still shown.
-fn keep_in_cache(models: &[(&str, Vec<u8>)], output: &Output) -> Result<Option<PathBuf>, Failure> {
-    if models.iter().all(|(_, lines)| lines.is_empty()) {
+fn keep_in_cache(evaluated: &Evaluated, output: &Output) -> Result<Option<PathBuf>, Failure> {
+    let models = evaluated.results.iter().chain(&evaluated.base);
+    if !models.clone().any(Measured::has_answers) {
         return Ok(None);
     }
     match AnswersFile::begin_in_cache().and_then(|file| write_answers(file, models)) {
@@ -137,13 +146,21 @@ fn watched<T>(
     output: &Output,
     (name, about): (&str, String),
     externals: &mut Externals,
-    measure: impl FnOnce(&mut dyn Observer, &mut dyn FnMut(usize, usize)) -> T,
-) -> T {
+    measure: impl FnOnce(&mut dyn Observer, &mut dyn FnMut(usize, usize)) -> Result<T, EngineError>,
+) -> Result<T, EngineError> {
     let progress = &RefCell::new(Progress::steps(output, name));
     let shown = &mut |done, total| progress.borrow_mut().at(done as u64, total as u64, "");
     let found = measure(&mut Watcher { progress, about, externals }, shown);
     progress.borrow().clear();
-    found
+    found.map_err(|error| match error {
+        // The engine names the file of a job; here the answers are in a temporary one.
+        EngineError::Basic(BasicError::Io { path, source })
+            if path == Path::new(Artifact::ANSWERS) =>
+        {
+            EngineError::io(&std::env::temp_dir(), source)
+        }
+        other => other,
+    })
 }
 
 /// Shows the notes of one model's evaluation, and runs the user's own rewards.

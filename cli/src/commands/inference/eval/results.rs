@@ -1,6 +1,7 @@
 //! Metrics of the evaluated models, as they are shown.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Seek};
 
 use fleetune_analysis::{Answers, Page, Verdict};
 use fleetune_train::tasks::TaskSet;
@@ -24,11 +25,18 @@ pub(super) struct Evaluated {
 }
 
 pub(super) struct Measured {
-    adapter: String,
+    pub(super) adapter: String,
     rows: usize,
     values: Vec<(String, f64)>,
     answers: Answers,
     wrong: Page,
+    /// JSON lines of the answers, which may exceed the memory.
+    lines: File,
+}
+
+fn from_start(mut file: &File) -> io::Result<BufReader<&File>> {
+    file.rewind()?;
+    Ok(BufReader::new(file))
 }
 
 impl Measured {
@@ -37,13 +45,21 @@ impl Measured {
         adapter: &str,
         rows: usize,
         values: Vec<(String, f64)>,
-        lines: &[u8],
+        lines: File,
     ) -> Result<Self, Failure> {
         let damaged = |why: io::Error| Failure::new("io", format!("answers of {adapter}: {why}"));
-        let answers = Answers::read(lines, None).map_err(damaged)?;
+        let answers = from_start(&lines).and_then(|it| Answers::read(it, None)).map_err(damaged)?;
         let wrong = answers.select(&Verdict::Wrong.into(), None).part(0, WRONG_ANSWERS, usize::MAX);
-        let wrong = wrong.read(lines, None).map_err(damaged)?;
-        Ok(Self { adapter: adapter.into(), rows, values, answers, wrong })
+        let wrong = from_start(&lines).and_then(|it| wrong.read(it, None)).map_err(damaged)?;
+        Ok(Self { adapter: adapter.into(), rows, values, answers, wrong, lines })
+    }
+
+    pub(super) fn lines(&self) -> io::Result<impl BufRead> {
+        from_start(&self.lines)
+    }
+
+    pub(super) fn has_answers(&self) -> bool {
+        self.answers.analysis().rows > 0
     }
 
     fn get(&self, metric: &str) -> Option<f64> {
@@ -97,6 +113,7 @@ impl Evaluated {
             analysis: result.answers.analysis().clone(),
             base: base.map(|base| base.analysis().clone()),
             against: BASE.into(),
+            other: None,
             difference: base.and_then(|base| result.answers.difference(base, None)),
             page: result.wrong.clone(),
             listed: "wrong answers",
@@ -120,7 +137,7 @@ impl Show for Evaluated {
     fn table(&self, style: Style) -> String {
         let names = self.metrics();
         let headings: Vec<String> =
-            names.iter().map(|name| format!(">{}", sanitize_line(name).to_uppercase())).collect();
+            names.iter().map(|name| format!(">{}", sanitize_line(name))).collect();
         let columns = std::iter::once("adapter").chain(headings.iter().map(String::as_str));
         let mut table = Table::new(style, &columns.collect::<Vec<_>>());
         for result in self.all() {

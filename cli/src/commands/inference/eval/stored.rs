@@ -10,7 +10,7 @@ use fleetune_shared::{Artifact, ArtifactFile, JobRef, Weights};
 
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::{JobWeights, Selector};
+use crate::fleet::{JobWeights, Selector, evaluated};
 
 /// Name of the model without an adapter.
 pub(super) const BASE: &str = "base";
@@ -77,7 +77,11 @@ impl Source {
         let own = Stored::read(&own.ok_or_else(|| missing(&weights))?, None)?;
         let base = fetch(&client, weights.artifact.file(Artifact::BASE_ANSWERS), scratch).await?;
         let base = base.map(|path| Stored::read(&path, None)).transpose()?;
-        Ok(Self { name: format!("job:{}", weights.job.id), own, base })
+        let name = match evaluated(&client, &weights.job).await?.and_then(|it| it.job) {
+            Some(model) => format!("job:{model} (evaluation {})", weights.job.id),
+            None => weights.reference(),
+        };
+        Ok(Self { name, own, base })
     }
 
     fn of_folder(name: &str) -> Result<Self, Failure> {
@@ -151,4 +155,9 @@ pub(super) async fn fetch(
 
 pub(super) fn scratch() -> Result<tempfile::TempDir, Failure> {
     tempfile::tempdir().map_err(|error| Failure::io(&std::env::temp_dir(), &error))
+}
+
+/// Creates a file that the system removes when it is closed.
+pub(super) fn scratch_file() -> Result<File, Failure> {
+    tempfile::tempfile().map_err(|error| Failure::io(&std::env::temp_dir(), &error))
 }
