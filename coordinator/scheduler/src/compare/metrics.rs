@@ -59,11 +59,14 @@ pub(super) fn cost(goal: SweepGoal, value: f64) -> f64 {
 
 fn held_out(run: &Run) -> Vec<(Metric, Measurement)> {
     let result_step = run.result_step().unwrap_or(u64::MAX);
+    let chosen = run.best_step();
     let measured = |(name, curve): (String, BTreeMap<u64, f64>)| {
         let goal = goal(run, &name);
         let (&step, &value) = curve.range(..=result_step).next_back()?;
+        // The first of equal values wins, so the trainer's choice comes first.
+        let candidates = chosen.and_then(|it| curve.get_key_value(&it)).into_iter().chain(&curve);
         let (&best_step, &best) =
-            curve.iter().min_by(|a, b| cost(goal, *a.1).total_cmp(&cost(goal, *b.1)))?;
+            candidates.min_by(|a, b| cost(goal, *a.1).total_cmp(&cost(goal, *b.1)))?;
         let measurement = Measurement { value, step, best: Some(best), best_step: Some(best_step) };
         Some((Metric { name, goal, source: MetricSource::HeldOut }, measurement))
     };

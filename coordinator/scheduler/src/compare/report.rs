@@ -93,7 +93,7 @@ pub struct Measurement {
     pub step: u64,
     /// Best value of all evaluations; only for [`MetricSource::HeldOut`].
     pub best: Option<f64>,
-    /// First step with that value.
+    /// Step with that value: that of the best weights, or else the first.
     pub best_step: Option<u64>,
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::view::{JobPhase, JobView};
-use fleetune_shared::{Recipe, ResultScores, StepMetrics};
+use fleetune_shared::{Recipe, ResultScores, StepMetrics, Weights};
 
 /// Training job with everything that was measured on it.
 #[derive(Clone, Debug)]
@@ -35,6 +35,13 @@ impl Run {
             return Some(saved.step);
         }
         self.result_scores().map(|scores| scores.step).or(self.steps())
+    }
+
+    /// Returns the step of the weights that the trainer found best.
+    pub(super) fn best_step(&self) -> Option<u64> {
+        let reported = self.job.summary.as_ref().and_then(|totals| totals.best.as_ref());
+        let saved = || Some(self.job.weights(Some(Weights::Best))?.step);
+        reported.map(|best| best.step).or_else(saved)
     }
 
     fn result_scores(&self) -> Option<ResultScores> {

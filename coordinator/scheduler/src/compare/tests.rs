@@ -150,6 +150,16 @@ fn the_value_is_that_of_the_weights_in_the_result() {
 }
 
 #[test]
+fn of_equal_values_the_best_is_the_one_that_the_trainer_chose() {
+    for (step, expected) in [(30, 30), (10, 20)] {
+        let mut run = run(1, json!({}), &[3.0, 1.0, 1.0]);
+        let best = BestEvaluation { step, metric: "eval_macro_f1".into(), value: 1.0 };
+        run.job.summary.as_mut().unwrap().best = Some(best);
+        assert_eq!(compared(&[run]).jobs[0].metrics["eval_loss"].best_step, Some(expected));
+    }
+}
+
+#[test]
 fn a_mean_has_one_complete_job_of_each_seed() {
     let seeded = |id, seed: u64, loss| run(id, json!({"seed": seed}), &[loss]);
     let mut pruned = seeded(5, 4, 9.0);
