@@ -46,7 +46,8 @@ pub(crate) fn draw(steps: &[StepMetrics], area: Rect, buffer: &mut Buffer) {
     if low > high {
         return;
     }
-    let margin = ((high - low) * 0.05).max(1e-6);
+    let (low, high) = widened(low, high);
+    let margin = (high - low) * 0.05;
     let bounds = [if low < 0.0 { low - margin } else { (low - margin).max(0.0) }, high + margin];
     let last = steps[steps.len() - 1].step.max(1);
     let dataset = |data: &str, points, marker, style| {
@@ -77,4 +78,32 @@ pub(crate) fn draw(steps: &[StepMetrics], area: Rect, buffer: &mut Buffer) {
                 label(high),
             ]));
     chart.render(area, buffer);
+}
+
+/// Returns a range around a curve that is too flat for three different labels, and any other as it is.
+fn widened(low: f64, high: f64) -> (f64, f64) {
+    if high - low >= 1e-5 {
+        return (low, high);
+    }
+    let reach = (high.abs() * 0.1).max(0.1);
+    (if low < 0.0 { low - reach } else { (low - reach).max(0.0) }, high + reach)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_constant_curve_has_different_ticks() {
+        for (loss, expected) in [(2.0, [2.2, 2.0, 1.8]), (0.0, [0.1, 0.05, 0.0])] {
+            let step = |step| {
+                let keys = serde_json::json!({"step": step, "loss": loss, "grad_norm": 1, "epoch": 1,
+                    "learning_rate": 1, "supervised_tokens": 1, "tokens_per_second": 1});
+                serde_json::from_value::<StepMetrics>(keys).unwrap()
+            };
+            let lines = lines(&[1, 2, 3].map(step), 60, 12);
+            let tick = |line: &String| line.split_once('│')?.0.trim().parse::<f64>().ok();
+            assert_eq!(Vec::from_iter(lines.iter().filter_map(tick)), expected);
+        }
+    }
 }

@@ -30,7 +30,8 @@ function axisScale(range, [from, to], isLog) {
 function rangeOf(values, isLog) {
   if (!values.length) return [isLog ? .1 : 0, 1];
   if (isLog) return rangeOf(values.map(Math.log)).map(Math.exp);
-  const [low, high] = extent(values), space = (high - low) * .05 || Math.abs(high) * .1 || .1;
+  const [low, high] = extent(values), isFlat = high - low <= Math.abs(high) * 1e-9;
+  const space = isFlat ? Math.abs(high) * .1 || .1 : (high - low) * .05;
   return [low - space, high + space];
 }
 
