@@ -114,9 +114,9 @@ impl Show for Pulled {
         let (job, result) = (&self.weights.job, self.weights.files());
         let checkpoint = self.weights.origin().map(|it| format!(" ({}): {it}", job.phase.as_str()));
         let checkpoint = checkpoint.unwrap_or_default();
-        let (files, bytes, out) = (result.files.len(), result.bytes(), self.out.display());
+        let (bytes, out) = (result.bytes(), self.out.display());
         let (id, name) = (job.id, sanitize_line(&job.name));
-        format!("job {id} {name}{checkpoint}: {files} files, {bytes}, verified, in {out}")
+        format!("job {id} {name}{checkpoint}: {bytes}, verified, in {out}")
     }
 
     fn json(&self) -> Value {
