@@ -26,6 +26,11 @@ pub(crate) fn describe_cancelled(job: &JobView) -> Option<String> {
     }
 }
 
+/// Returns whether the job has run and has a checkpoint after a step, from which a result can be made.
+pub(crate) fn has_saved_step(job: &JobView) -> bool {
+    job.started_ms.is_some() && job.checkpoint_step.is_some_and(|step| step > 0)
+}
+
 /// Describes what has become of a job that was asked to stop and keep `asked`.
 pub(crate) fn describe_stopped(job: &JobView, asked: Option<Weights>) -> String {
     let id = job.id;
@@ -45,7 +50,7 @@ pub(crate) fn describe_stopped(job: &JobView, asked: Option<Weights>) -> String 
             )
         }
         (JobPhase::Succeeded, None, _) => format!("job {id} has already run to its end"),
-        (JobPhase::Cancelled, ..) if job.checkpoint_step.is_none_or(|step| step == 0) => {
+        (JobPhase::Cancelled, ..) if !has_saved_step(job) => {
             format!("job {id} has no saved step, so it is cancelled and has no result")
         }
         (phase, ..) if phase.is_final() => {

@@ -26,7 +26,7 @@ pub(crate) use folders::{SERVICE_FOLDER, bytes_in, config_folder, data_folder};
 pub(crate) use follow::{
     FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics, format_step,
 };
-pub(crate) use job_ending::{describe_cancelled, describe_stopped};
+pub(crate) use job_ending::{describe_cancelled, describe_stopped, has_saved_step};
 pub(crate) use job_weights::{JobWeights, base_files, parse_weights, result_of};
 pub(crate) use limits::warn_of_limits;
 pub(crate) use links::{FolderLink, coordinator_folder, local_folders, local_rosters};

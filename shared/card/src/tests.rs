@@ -68,6 +68,18 @@ fn the_command_names_the_columns_of_the_prompt() {
 }
 
 #[test]
+fn a_loop_claims_no_format_of_its_rows() {
+    let saved = br#"{"style": "chat", "assistant_only_loss": true}"#;
+    let files = ResultFiles([("prompt_format.json", saved.to_vec())].into());
+    let claims_format = |keys: &str| {
+        let card = card(&format!("model_name_or_path: m\n{keys}"), &[]).with_files(true, &files);
+        card.markdown().contains("assistant_only_loss")
+    };
+    assert!(claims_format("dataset_name: d"));
+    assert!(!claims_format("task: loop"));
+}
+
+#[test]
 fn only_repositories_of_the_hub_are_linked() {
     let named = |commit: Option<Option<&str>>| {
         let record = |(role, name)| {

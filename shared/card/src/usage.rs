@@ -19,6 +19,12 @@ pub(crate) fn usage(card: &ModelCard) -> Vec<String> {
         parts.push(format!("```sh\nfleetune generate --{flag} . {question}\n```"));
     }
     parts.extend(python(card).map(|lines| format!("```python\n{}\n```", lines.join("\n"))));
+    if card.task() == Some("loop") {
+        parts.push(
+            "A script chose the tokens of its training; prompt it as that script did.".into(),
+        );
+        return parts;
+    }
     let template =
         if has_template { "Fill `prompt_template` with the columns of a row. " } else { "" };
     let style = match card.prompting.style {

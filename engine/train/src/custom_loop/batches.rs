@@ -10,7 +10,7 @@ pub(super) fn check(rows: &[Row], max_length: usize, vocab_size: usize) -> Resul
         if tokens > max_length {
             return Err(format!(
                 "row {index} has {tokens} tokens, and `max_length` is {max_length}; shorten the row, \
-                 or raise `max_length`"
+                 or raise `max_length` if the model's context allows it"
             ));
         }
         for (name, ids) in [("token", &row.tokens), ("target", &row.targets)] {

@@ -105,7 +105,7 @@ impl<'a> Sampler<'a> {
         }
         Err(format!(
             "the prompt has {tokens} tokens, and `max_length` is {max_length} for prompt and answer; \
-             shorten the prompt, or raise `max_length`"
+             shorten the prompt, or raise `max_length` if the model's context allows it"
         ))
     }
 

@@ -17,14 +17,18 @@ use crate::Failure;
 use crate::commands::account::env::Variables;
 use crate::commands::submission::TrainingArgs;
 use crate::context::Context;
+use crate::fleet::has_saved_step;
 use crate::output::Output;
 use crate::recipe::SetArgs;
 use submission::{ChildSubmitter, JOB_VARIABLE};
+
+const SET_HELP: &str = "Set a key of each job to a YAML value, such as load_in_4bit=true or max_length=4096; may be given several times";
 
 /// Runs a script that uses Tinker's SDK. Each of its training clients is a job of the fleet.
 #[derive(Debug, Args)]
 #[allow(clippy::duplicated_attributes, reason = "each `mut_arg` names another argument")]
 #[command(mut_arg("wait", hidden), mut_arg("follow", hidden), mut_arg("dry_run", hidden))]
+#[command(mut_arg("set", |flag| flag.help(SET_HELP)))]
 pub(crate) struct Loop {
     /// The script, such as `python train.py`; without one, print the variables for a notebook and
     /// run until Ctrl-C
@@ -132,13 +136,12 @@ async fn finish(
 /// Describes a job that has ended. It is an error if the job failed, or its steps gave no result.
 fn describe_end(job: &JobView) -> Result<String, String> {
     let id = job.id;
-    let has_trained = job.started_ms.is_some() && job.checkpoint_step.is_some_and(|step| step > 0);
     match job.phase {
         JobPhase::Succeeded => {
             let ended = if job.stop.is_some() { "was stopped" } else { "has ended" };
             Ok(format!("job {id} {ended}; `fleetune adapters pull {id}` fetches its weights"))
         }
-        JobPhase::Cancelled if !has_trained => {
+        JobPhase::Cancelled if !has_saved_step(job) => {
             Ok(format!("job {id} took no optimizer step, so it has no result"))
         }
         phase => Err(format!(
