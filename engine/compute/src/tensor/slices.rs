@@ -208,3 +208,8 @@ pub fn first_non_finite_bf16(elements: &[bf16]) -> Option<usize> {
 pub fn upcast_bf16(to: &mut [f32], from: &[bf16]) {
     upcast(to, from);
 }
+
+/// Converts `from` to bf16, rounded to the nearest value.
+pub fn downcast_bf16(to: &mut [bf16], from: &[f32]) {
+    downcast(to, from);
+}

@@ -9,11 +9,10 @@ use fleetune_compute::quant::{
     QuantizedStorage, Weight,
 };
 use fleetune_compute::tensor::Tensor;
-use fleetune_compute::tensor::slices::{tensor, view};
-use half::bf16;
-use half::slice::HalfFloatSliceExt;
+use fleetune_compute::tensor::slices::{downcast_bf16, tensor, view};
 
 use crate::Result;
+use crate::weights::tensor_file::zeros_bf16;
 
 /// Elements that are in memory as f32 at a time.
 const SLAB_ELEMENTS: usize = 1 << 22;
@@ -77,9 +76,9 @@ impl Storage {
         let packed: Arc<dyn QuantizedStorage> = match self {
             Self::F32 => return Ok(Weight::F32(read(0..rows)?)),
             Self::Bf16 => {
-                let (mut all, mut end) = (vec![bf16::ZERO; count], 0);
+                let (mut all, mut end) = (zeros_bf16(count), 0);
                 each(&mut |slab| {
-                    all[end..][..slab.len()].convert_from_f32_slice(slab);
+                    downcast_bf16(&mut all[end..][..slab.len()], slab);
                     end += slab.len();
                 })?;
                 Arc::new(Bf16Tensor(tensor(all, &dims)?))

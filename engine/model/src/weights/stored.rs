@@ -65,10 +65,10 @@ impl<'a> Stored<'a> {
     pub(crate) fn write(&self, file: &mut TensorFile) -> Result<()> {
         match self {
             Self::Tensor(tensor) if tensor.dtype() == DType::BF16 => {
-                file.write_elements(&view_as::<bf16>(tensor)?, bf16::to_le_bytes)
+                file.write_bf16(&view_as(tensor)?)
             }
             Self::Tensor(tensor) => file.write_f32(&view(tensor)?),
-            Self::Bf16(elements, _) => file.write_elements(elements, bf16::to_le_bytes),
+            Self::Bf16(elements, _) => file.write_bf16(elements),
             Self::Unread(..) => self.for_each_f32(|part| file.write_floats(part, self.dtype())),
         }
     }

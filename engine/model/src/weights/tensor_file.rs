@@ -8,7 +8,10 @@ use std::fs::File;
 use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 
+use fleetune_compute::tensor::slices::downcast_bf16;
 use fleetune_spec::progress;
+use half::slice::HalfFloatSliceExt;
+use half::vec::HalfBitsVecExt;
 use half::{bf16, f16};
 use safetensors::tensor::{Dtype, Metadata, TensorInfo};
 use serde_json::Map;
@@ -40,6 +43,11 @@ pub(super) fn little_endian_bytes(values: &[f32]) -> Cow<'_, [u8]> {
     } else {
         values.iter().flat_map(|value| value.to_le_bytes()).collect()
     }
+}
+
+/// Allocates zeroed memory. `vec![bf16::ZERO; count]` would write each element.
+pub(super) fn zeros_bf16(count: usize) -> Vec<bf16> {
+    vec![0u16; count].reinterpret_into()
 }
 
 /// A safetensors file that is being written.
@@ -119,11 +127,24 @@ impl TensorFile {
         values.chunks(CHUNK).try_for_each(|chunk| self.write(&little_endian_bytes(chunk)))
     }
 
+    /// Writes the next bf16 elements.
+    pub(crate) fn write_bf16(&mut self, values: &[bf16]) -> Result<()> {
+        if cfg!(target_endian = "big") {
+            return self.write_elements(values, bf16::to_le_bytes);
+        }
+        let mut chunks = values.reinterpret_cast().chunks(CHUNK);
+        chunks.try_for_each(|bits| self.write(bytemuck::cast_slice(bits)))
+    }
+
     /// Writes the next elements, rounded to `dtype` if that is F16 or BF16.
     pub(crate) fn write_floats(&mut self, values: &[f32], dtype: Dtype) -> Result<()> {
         match dtype {
             Dtype::F16 => self.write_elements(values, |x| f16::from_f32(x).to_le_bytes()),
-            Dtype::BF16 => self.write_elements(values, |x| bf16::from_f32(x).to_le_bytes()),
+            Dtype::BF16 => values.chunks(CHUNK).try_for_each(|chunk| {
+                let mut rounded = zeros_bf16(chunk.len());
+                downcast_bf16(&mut rounded, chunk);
+                self.write_bf16(&rounded)
+            }),
             _ => self.write_f32(values),
         }
     }
