@@ -49,20 +49,20 @@ pub struct RecipeFile {
     pub init_adapter: Option<String>,
 
     // ── data ─────────────────────────────────────────────────────────────────────────────────────
-    /// Data set: a file, a folder, a pattern or a name on the Hugging Face hub, or a list of them.
+    /// Dataset: a file, a folder, a pattern or a name on the Hugging Face hub, or a list of them.
     /// Relative to the recipe. `NAME#SPLIT` gives one of them a split of its own.
     pub dataset_name: Option<OneOrMany>,
     /// Split to train on, with slices and sums as in `datasets`: `train[:10%]`, `train+test`.
     /// Default `train`.
     pub dataset_split: Option<String>,
-    /// Configuration of a data set, if its card has several.
+    /// Configuration of a dataset, if its card has several.
     pub dataset_config: Option<String>,
-    /// Weights for mixing the data sets of `dataset_name`. Without them the data sets are
+    /// Weights for mixing the datasets of `dataset_name`. Without them the datasets are
     /// concatenated.
     pub dataset_probabilities: Option<Vec<f64>>,
     /// Condition that ends the mixing. Default `first_exhausted`.
     pub stopping_strategy: Option<StoppingStrategy>,
-    /// Evaluation data set, in the form of `dataset_name`.
+    /// Evaluation dataset, in the form of `dataset_name`.
     pub eval_dataset: Option<OneOrMany>,
     /// Split of `eval_dataset`, in the form of `dataset_split`. Default `validation`, or else `test`.
     pub eval_dataset_split: Option<String>,
