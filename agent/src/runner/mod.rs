@@ -26,6 +26,7 @@ mod rewards;
 mod uploader;
 mod workspace;
 
+use std::io;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::Arc;
@@ -290,6 +291,8 @@ impl Attempt {
         let mut grace = Box::pin(tokio::time::sleep(Duration::MAX));
         let mut released: Option<Release> = None;
         let mut late = false;
+        // A loop's script may be waiting for the checkpoint. Other jobs go on to their next one.
+        let mut needs_checkpoints = start.spec.is_loop();
         let status = loop {
             tokio::select! {
                 next = process.next() => match next {
@@ -316,6 +319,11 @@ impl Attempt {
                     let message =
                         format!("the trainer made no progress for {seconds} s and was ended");
                     listener.exit_context.failed = Some((FailureKind::Hung, message));
+                }
+                why = uploader.failure(), if needs_checkpoints && released.is_none() => {
+                    needs_checkpoints = false;
+                    process.kill().await;
+                    listener.exit_context.failed = Some((FailureKind::Machine, why));
                 }
                 release = release_changed(&mut self.control, released.as_ref()) => {
                     grace.as_mut().reset(release.deadline.into());
@@ -474,7 +482,14 @@ impl TrainerListener<'_> {
                 let workspace = self.workspace.clone();
                 match blocking(move || workspace.stage_checkpoint(&folder)).await {
                     Ok(folder) => self.uploader.enqueue(PendingCheckpoint { step, folder }).await,
-                    Err(error) => self.log(format!("checkpoint {step}: {error}")).await,
+                    Err(error) => {
+                        let why = format!("checkpoint {step}: {error}");
+                        // The trainer removes a checkpoint only after it has written a newer one.
+                        if error.kind() != io::ErrorKind::NotFound {
+                            self.uploader.record_failure(why.clone());
+                        }
+                        self.log(why).await;
+                    }
                 }
             }
             TrainerEvent::Progress { .. }

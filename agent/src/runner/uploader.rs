@@ -38,6 +38,8 @@ impl PendingCheckpoint {
 struct Pending {
     waiting: Option<PendingCheckpoint>,
     uploading: bool,
+    /// Reason why the newest checkpoint was not delivered.
+    failure: Option<String>,
 }
 
 /// Uploader for the checkpoints of one attempt. Dropping it cancels the current upload.
@@ -57,10 +59,25 @@ impl CheckpointUploader {
     /// Queues a checkpoint. It replaces one that still waits.
     pub(super) async fn enqueue(&self, checkpoint: PendingCheckpoint) {
         let mut replaced = None;
-        self.pending.send_modify(|pending| replaced = pending.waiting.replace(checkpoint));
+        self.pending.send_modify(|pending| {
+            replaced = pending.waiting.replace(checkpoint);
+            pending.failure = None;
+        });
         if let Some(replaced) = replaced {
             replaced.remove().await;
         }
+    }
+
+    /// Records that the newest checkpoint could not be queued.
+    pub(super) fn record_failure(&self, why: String) {
+        self.pending.send_modify(|pending| pending.failure = Some(why));
+    }
+
+    /// Waits until the delivery of the newest checkpoint has failed, and returns the reason.
+    pub(super) async fn failure(&self) -> String {
+        let mut changes = self.pending.subscribe();
+        let failed = changes.wait_for(|pending| pending.failure.is_some()).await;
+        failed.expect("the uploader has the sender").failure.clone().unwrap_or_default()
     }
 
     /// Waits until no checkpoint is waiting or being uploaded.
@@ -84,24 +101,31 @@ async fn upload_pending(reporter: Arc<AttemptReporter>, pending: Arc<watch::Send
             pending.uploading = true;
         });
         if let Some(checkpoint) = next {
-            deliver(&reporter, &checkpoint).await;
+            if let Err(DeliveryError(why)) = deliver(&reporter, &checkpoint).await {
+                let why = format!("checkpoint {}: {why}", checkpoint.step);
+                reporter.log(why.clone()).await;
+                pending.send_modify(|pending| {
+                    if pending.waiting.is_none() {
+                        pending.failure = Some(why);
+                    }
+                });
+            }
             checkpoint.remove().await;
         }
         pending.send_modify(|pending| pending.uploading = false);
     }
 }
 
-async fn deliver(reporter: &AttemptReporter, checkpoint: &PendingCheckpoint) {
+async fn deliver(
+    reporter: &AttemptReporter,
+    checkpoint: &PendingCheckpoint,
+) -> Result<(), DeliveryError> {
     let report = |files| {
         let kind = ArtifactKind::Checkpoint;
         Change::Checkpoint(Artifact { kind, step: checkpoint.step, files }.into())
     };
-    let published = match files_of(&checkpoint.folder, FolderDepth::All) {
+    match files_of(&checkpoint.folder, FolderDepth::All) {
         Ok(names) => reporter.publish(&checkpoint.folder, &names, report).await,
         Err(error) => Err(DeliveryError(format!("{}: {error}", checkpoint.folder.display()))),
-    };
-    // The next checkpoint may succeed, and training needs one only after a failure.
-    if let Err(DeliveryError(why)) = published {
-        reporter.log(format!("checkpoint {}: {why}", checkpoint.step)).await;
     }
 }

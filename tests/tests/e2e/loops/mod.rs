@@ -4,6 +4,8 @@
 mod results;
 pub(crate) mod script;
 
+use std::fs;
+
 use fleetune_gateway::driver::DriverError;
 use fleetune_proto::serving::WINDOW_BYTES;
 use fleetune_shared::SavedPath;
@@ -42,6 +44,18 @@ fn an_agent_killed_between_backward_pass_and_step_changes_no_bit() {
     let end = script.end();
     sandbox.start_agent("desk", "1GiB");
     assert_undisturbed(&sandbox, end);
+    assert_eq!(sandbox.show(1)["attempt"], 2);
+}
+
+#[test]
+fn a_checkpoint_that_cannot_be_uploaded_is_made_again_by_another_attempt() {
+    let mut sandbox = fleet();
+    let script = begin(&sandbox, "idle_seconds: 3600");
+    let outgoing = format!("/proc/{}/cwd/outgoing", sandbox.trainers()[0]);
+    wait_until("the last upload to end", || fs::remove_dir(&outgoing).is_ok());
+    fs::write(&outgoing, "not a folder").unwrap();
+    sandbox.start_agent("rack", "1GiB");
+    assert_undisturbed(&sandbox, script.end());
     assert_eq!(sandbox.show(1)["attempt"], 2);
 }
 
