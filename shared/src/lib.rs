@@ -67,7 +67,7 @@ pub use job_folder::JobFolder;
 pub use job_ref::{JobLookup, JobRef, JobRefError, LastSubmission, RefPrecedence};
 pub use limits::{JobLimit, LimitKind, Limits, LimitsChange, LimitsView, UserLimits};
 pub use loop_start::{LoopLora, LoopStart};
-pub use loop_view::LoopView;
+pub use loop_view::{LoopView, ScriptEnd};
 pub use model_merge::{
     MergeDtype, MergedModel, ModelMerge, ModelMergeError, ModelMergeMethod, Setting,
 };

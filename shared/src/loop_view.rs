@@ -6,6 +6,15 @@ use crate::recipe::RecipeFile;
 use crate::view::{JobPhase, JobView};
 use crate::{Attempt, SavedCheckpoint, SavedPath};
 
+/// Outcome of a script, or of one of its sessions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ScriptEnd {
+    /// All its steps and saves take effect, even if they must wait for a GPU. The job succeeds.
+    Success,
+    /// An error or a signal. The job is stopped, and waits for a GPU only to replay answered steps.
+    Failure,
+}
+
 /// State and settings of a loop.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LoopView {

@@ -55,7 +55,7 @@ pub struct SavedPath {
 
 /// Reason why a text is no [`SavedPath`].
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{found:?} names no saved checkpoint, expected {expected}")]
+#[error("{found:?} cannot name a checkpoint, expected {expected}")]
 pub struct SavedPathError {
     found: String,
     expected: String,

@@ -6,6 +6,7 @@ import socket
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import IO
 from unittest.mock import patch
 
 import tinker
@@ -14,10 +15,10 @@ from secured import PROGRAM
 
 
 @contextmanager
-def gateway(user: dict[str, str], *settings: str) -> Iterator[None]:
+def gateway(user: dict[str, str], *settings: str, status: int = 0, log: IO[str] | None = None) -> Iterator[None]:
     """Create clients only within the block. The variables stay set after it, so the SDK never uses its default address."""
     command = [PROGRAM, "loop", "--json", *(f"--set={setting}" for setting in settings)]
-    with subprocess.Popen(command, env=user, stdout=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(command, env=user, stdout=subprocess.PIPE, stderr=log, text=True) as process:
         try:
             printed = ""
             for line in process.stdout:
@@ -29,7 +30,7 @@ def gateway(user: dict[str, str], *settings: str) -> Iterator[None]:
             os.environ.update(variables)
             yield
             process.terminate()
-            assert process.wait(TIMEOUT_SECONDS) == 0, process.stdout.read()
+            assert process.wait(TIMEOUT_SECONDS) == status, process.stdout.read()
         finally:
             process.kill()
 

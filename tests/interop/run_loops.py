@@ -234,6 +234,26 @@ def check_failed_script(user: dict[str, str], reference: Reference) -> None:
     assert stopped[job] and not stopped[reference.job], stopped
 
 
+def check_stopped_job(user: dict[str, str], reference: Reference, log_path: Path) -> None:
+    """A notebook goes on after `job stop`, and a failed call is shown even if nothing awaits it."""
+    with log_path.open("w") as log, gateway(user, "max_length=64", status=1, log=log), tinker.ServiceClient() as service:
+        client = new_client(service)
+        train(client, 1)
+        client.save_state("a/b")
+        saved = client.save_weights_for_sampler("one").result().path
+        train(client, 2)
+        job = saved.split("/")[2]
+        run(PROGRAM, "job", "stop", job, env=user)
+        run(PROGRAM, "job", "wait", job, env=user)
+        with refused("stopped by ann"):
+            backward(client, 3).result()
+        assert answer(service.create_sampling_client(saved).result()) == reference.answer
+        resumed = service.create_training_client_from_state_with_optimizer(f"tinker://{job}/weights/interrupted").result()
+        train(resumed, 3)
+        assert exported(resumed)[WEIGHTS] == reference.weights
+    assert f'warning: a call to job {job} has failed: "a/b" cannot name' in log_path.read_text()
+
+
 def check_other_user(user: dict[str, str], reference: Reference) -> None:
     token = fleetune(admin_of(user), "token", "create", "--user", "bob", "--role", "submitter")["token"]
     other_key = os.environ["TINKER_API_KEY"]
@@ -304,6 +324,7 @@ def main(work: Path) -> None:
             with session(user) as service:
                 check(service, reference)
         check_failed_script(user, reference)
+        check_stopped_job(user, reference, work / "gateway.log")
         check_base_sampler(user, reference)
         check_examples(user, work)
         check_killed_agent(user, agent, stack, reference)

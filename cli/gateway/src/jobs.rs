@@ -5,15 +5,18 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use fleetune_proto::Client;
-use fleetune_shared::{JobId, LoopStart, LoopView};
+use fleetune_shared::{JobId, LoopStart, LoopView, ScriptEnd};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::RwLock;
+use tokio::sync::{OwnedSemaphorePermit, RwLock, Semaphore};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::driver::{Driver, DriverError, ScriptEnd};
+use crate::driver::{Driver, DriverError};
 use crate::error::{Error, Result};
+
+/// Maximum number of open jobs. Each has a stream, of which a coordinator allows a user 128.
+const OPEN_JOBS_MAX: usize = 64;
 
 /// Program that runs a gateway.
 pub trait Host: Send + Sync {
@@ -35,6 +38,8 @@ pub struct NewJob {
     pub start: LoopStart,
     /// Labels that a later script can read back.
     pub user_metadata: BTreeMap<String, String>,
+    /// Whether it has no training client.
+    pub only_samples: bool,
 }
 
 /// End of a training client's job.
@@ -61,6 +66,7 @@ pub(crate) struct Job {
     last_seq_id: Mutex<Option<u64>>,
     /// Snapshots of the weights that were saved for sampling, by path.
     pub(crate) named_snapshots: Mutex<BTreeMap<String, u64>>,
+    slot: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 impl Job {
@@ -82,6 +88,8 @@ pub(crate) struct Jobs {
     pub(crate) host: Box<dyn Host>,
     /// Oldest first.
     open: Mutex<Vec<Arc<Job>>>,
+    /// One permit for each job that may be open.
+    slots: Arc<Semaphore>,
     ending: Mutex<JoinSet<Option<Ending>>>,
     /// Cancelled when the gateway ends, which aborts submissions.
     closed: CancellationToken,
@@ -97,6 +105,7 @@ impl Jobs {
             client,
             host,
             open: Mutex::default(),
+            slots: Arc::new(Semaphore::new(OPEN_JOBS_MAX)),
             ending: Mutex::default(),
             closed: CancellationToken::new(),
             interrupted: CancellationToken::new(),
@@ -111,6 +120,7 @@ impl Jobs {
         model_id: Option<&str>,
         new: NewJob,
     ) -> Result<Arc<Job>> {
+        let slot = self.take_slot()?;
         let _starting = self.starting.read().await;
         let is_resumed = matches!(new.start, LoopStart::Saved { .. });
         let (driver, view) = self.submit(new).await?;
@@ -126,6 +136,7 @@ impl Jobs {
             driver,
             last_seq_id: Mutex::default(),
             named_snapshots: Mutex::default(),
+            slot: Mutex::new(Some(slot)),
         });
         let mut open = self.open.lock();
         if let [other] = &open[..] {
@@ -137,6 +148,19 @@ impl Jobs {
         }
         open.push(Arc::clone(&job));
         Ok(job)
+    }
+
+    /// Counts a new job towards the limit. Jobs that the fleet has ended no longer count.
+    fn take_slot(&self) -> Result<OwnedSemaphorePermit> {
+        for job in self.open.lock().iter().filter(|job| job.driver.has_ended()) {
+            *job.slot.lock() = None;
+        }
+        Arc::clone(&self.slots).try_acquire_owned().map_err(|_| {
+            Error::refused(format!(
+                "a script can have at most {OPEN_JOBS_MAX} open jobs; close a `ServiceClient` or \
+                 cancel a job, then create this client again"
+            ))
+        })
     }
 
     /// Submits a job and reads its settings. If they cannot be read, the job is ended.
@@ -153,12 +177,18 @@ impl Jobs {
     }
 
     /// Returns the newest open job that matches.
-    pub(crate) fn find(&self, matches: impl Fn(&Job) -> bool) -> Option<Arc<Job>> {
+    fn find(&self, matches: impl Fn(&Job) -> bool) -> Option<Arc<Job>> {
         self.open.lock().iter().rfind(|job| matches(job)).cloned()
     }
 
+    /// Returns the newest open job that matches and still takes requests.
+    pub(crate) fn find_live(&self, matches: impl Fn(&Job) -> bool) -> Option<Arc<Job>> {
+        self.find(|job| matches(job) && !job.driver.has_ended())
+    }
+
+    /// Returns an open job if it still takes requests.
     pub(crate) fn by_id(&self, id: JobId) -> Option<Arc<Job>> {
-        self.find(|job| job.driver.job() == id)
+        self.find_live(|job| job.driver.job() == id)
     }
 
     /// Returns the job of a training client.
@@ -224,5 +254,43 @@ async fn finish_job(
     match finished.await {
         Err(DriverError::Ended(_)) => stopped.await,
         outcome => outcome,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt;
+
+    use super::*;
+
+    /// Host whose submissions never end.
+    struct Uploading;
+
+    impl Host for Uploading {
+        fn submit(
+            &self,
+            _: NewJob,
+        ) -> Pin<Box<dyn Future<Output = std::result::Result<JobId, String>> + Send>> {
+            Box::pin(std::future::pending())
+        }
+
+        fn note(&self, _: &str) {}
+    }
+
+    #[tokio::test]
+    async fn a_job_beyond_the_limit_is_refused_until_another_has_gone() {
+        let unused = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = Client::connect(&unused.local_addr().unwrap().to_string()).unwrap();
+        let jobs = Jobs::new(client, Box::new(Uploading));
+        let path = "tinker://1/weights/a".parse().unwrap();
+        let start = LoopStart::Saved { path, with_optimizer: false };
+        let new = NewJob { start, user_metadata: BTreeMap::new(), only_samples: true };
+        let begin = || Box::pin(jobs.start("session", None, new.clone()));
+        let mut open = Vec::from_iter((0..OPEN_JOBS_MAX).map(|_| begin()));
+        assert!(open.iter_mut().all(|job| job.now_or_never().is_none()));
+        let refusal = begin().now_or_never().unwrap().err().unwrap();
+        assert!(refusal.message.contains("at most 64 open jobs"), "{refusal:?}");
+        open.pop();
+        assert!(begin().now_or_never().is_none());
     }
 }

@@ -84,7 +84,16 @@ impl Stored {
         self.session == other.session
             && self.base_model == other.base_model
             && self.saved == other.saved
-            && !matches!(self.own_job.get(), Some(Err(_)))
+            && !self.has_lost_its_job()
+    }
+
+    /// Returns whether the job that it is bound to was refused or has ended.
+    fn has_lost_its_job(&self) -> bool {
+        match (self.own_job.get(), self.resumed_job.get()) {
+            (Some(Err(_)), _) => true,
+            (Some(Ok(Loaded { job, .. })), _) | (_, Some(Some(job))) => job.driver.has_ended(),
+            _ => false,
+        }
     }
 
     async fn sample(&self, jobs: &Jobs, sample: Sample) -> Result<Reply> {
@@ -115,10 +124,10 @@ impl Stored {
     fn job_with_base(&self, jobs: &Jobs) -> Option<Arc<Job>> {
         let has_base = |job: &Job| job.base_model == self.base_model;
         let resumed = self.resumed_job.get_or_init(|| {
-            let newest = jobs.find(|job| has_base(job) && job.session == self.session);
+            let newest = jobs.find_live(|job| has_base(job) && job.session == self.session);
             newest.filter(|job| job.is_resumed)
         });
-        resumed.clone().or_else(|| jobs.find(|job| has_base(job) && !job.is_resumed))
+        resumed.clone().or_else(|| jobs.find_live(|job| has_base(job) && !job.is_resumed))
     }
 
     async fn start_job(&self, jobs: &Jobs) -> Result<Loaded> {
@@ -126,7 +135,7 @@ impl Stored {
             Some(saved) => saved.start(jobs).await?,
             None => LoopStart::Base { model: self.base_model.clone(), lora: UNUSED_LORA },
         };
-        let new = NewJob { start, user_metadata: BTreeMap::new() };
+        let new = NewJob { start, user_metadata: BTreeMap::new(), only_samples: true };
         let job = jobs.start(&self.session, None, new).await?;
         let snapshot = if self.saved.is_some() { Some(job.driver.snapshot().await?) } else { None };
         Ok(Loaded { job, snapshot })

@@ -6,10 +6,10 @@ use std::sync::Arc;
 
 use axum::serve::ListenerExt;
 use fleetune_proto::Client;
+use fleetune_shared::ScriptEnd;
 use tokio::net::TcpListener;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::driver::ScriptEnd;
 use crate::jobs::{Ending, Host, Jobs};
 use crate::routes::{Service, router};
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use fleetune_proto::v1::{self, loop_jobs_server};
 use fleetune_scheduler::state::{Command, Job, LoopChange, Refusal, State};
 use fleetune_shared::recipe::Method;
-use fleetune_shared::{JobId, LoopView, SavedPath};
+use fleetune_shared::{JobId, LoopView, SavedPath, ScriptEnd};
 use tonic::{Request, Response, Status};
 
 use super::control::unless_ended;
@@ -30,10 +30,11 @@ impl loop_jobs_server::LoopJobs for LoopJobs {
         Ok(Response::new(view.into()))
     }
 
-    async fn finish(&self, request: Request<v1::LoopJobRequest>) -> Reply {
+    async fn finish(&self, request: Request<v1::FinishLoopRequest>) -> Reply {
         let (caller, request) = Caller::of(request)?;
         let job = JobId(request.job);
-        self.propose(&caller, job, Command::finish_loop(job, self.0.clock.now_ms())).await
+        let end = if request.script_failed { ScriptEnd::Failure } else { ScriptEnd::Success };
+        self.propose(&caller, job, Command::finish_loop(job, end, self.0.clock.now_ms())).await
     }
 
     async fn name_checkpoint(&self, request: Request<v1::NameCheckpointRequest>) -> Reply {

@@ -1,6 +1,6 @@
 //! Requests about jobs of `task: loop` and their named checkpoints.
 
-use fleetune_shared::{JobId, LoopView, SavedPath};
+use fleetune_shared::{JobId, LoopView, SavedPath, ScriptEnd};
 
 use super::transport::Transport;
 use super::{Client, ClientError, REPLY_BYTES_MAX};
@@ -21,8 +21,9 @@ impl Client {
     ///
     /// # Errors
     /// As [`Self::loop_job`].
-    pub async fn finish_loop(&self, job: JobId) -> Result<LoopView, ClientError> {
-        let message = || v1::LoopJobRequest { job: job.0 };
+    pub async fn finish_loop(&self, job: JobId, end: ScriptEnd) -> Result<LoopView, ClientError> {
+        let script_failed = end == ScriptEnd::Failure;
+        let message = || v1::FinishLoopRequest { job: job.0, script_failed };
         let send = || async { self.loop_jobs().finish(message()).await };
         Ok(self.call_with_retry(send).await?.try_into()?)
     }

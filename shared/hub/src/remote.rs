@@ -417,7 +417,7 @@ fn unknown_name(subject: &str, kind: Kind, host: &str) -> HubError {
     let message =
         format!("{subject}: neither a path here nor a {revision}{} on {host}", kind.noun());
     HubError::new(HubErrorKind::NotFound, message)
-        .hint("a path is relative to the recipe's folder; a name on the hub is org/name")
+        .hint("a path is relative to its recipe's folder, or else to the current one; a name on the hub is org/name")
 }
 
 /// Returns the error for an HTTP status.

@@ -7,11 +7,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use fleetune_shared::Attempt;
 use fleetune_shared::loop_commands::{COMMANDS_OPEN_MAX, Command, Reply, Request, Sample};
+use fleetune_shared::{Attempt, ScriptEnd};
 
 use super::snapshots::Snapshots;
-use super::work::{ScriptEnd, Work, command_bytes, sample_bytes};
+use super::work::{Work, command_bytes, sample_bytes};
 
 /// Id of the request for the trainer's position. The id of a command is its sequence number.
 const STATUS_ID: u64 = 0;

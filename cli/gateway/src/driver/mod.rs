@@ -17,13 +17,12 @@ use std::pin::Pin;
 
 use fleetune_proto::Client;
 use fleetune_shared::loop_commands::{Command, Reply, Sample};
-use fleetune_shared::{JobId, SavedPath};
+use fleetune_shared::{JobId, SavedPath, ScriptEnd};
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 
 pub(crate) use task::message_with_hint;
 use task::{Naming, Task, Ticket};
-pub use work::ScriptEnd;
 use work::Work;
 
 /// Result of a request that is already queued. Dropping it cancels nothing.
@@ -50,6 +49,7 @@ pub enum DriverError {
 pub struct Driver {
     job: JobId,
     to_task: mpsc::UnboundedSender<(Work, Ticket)>,
+    /// The task closes it when the loop ends.
     waiting: watch::Receiver<Option<String>>,
 }
 
@@ -73,6 +73,11 @@ impl Driver {
     #[must_use]
     pub fn waiting(&self) -> Option<String> {
         self.waiting.borrow().clone()
+    }
+
+    /// Returns whether the loop takes no more requests.
+    pub(crate) fn has_ended(&self) -> bool {
+        self.waiting.has_changed().is_err()
     }
 
     /// Runs a forward pass or an optimizer step.

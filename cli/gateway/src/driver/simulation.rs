@@ -3,15 +3,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use fleetune_shared::Attempt;
 use fleetune_shared::loop_commands::{
     AdamStep, COMMANDS_OPEN_MAX, Command, Loss, Reply, Request, Row, SNAPSHOTS_MAX, Sample,
 };
+use fleetune_shared::{Attempt, ScriptEnd};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use super::journal::{Action, Journal, Limits};
-use super::work::{ScriptEnd, Work};
+use super::work::Work;
 
 const LARGE: Limits = Limits { journal_bytes: 1 << 20, open_bytes: 1 << 20 };
 const SMALL: Limits = Limits { journal_bytes: 4000, open_bytes: 1000 };

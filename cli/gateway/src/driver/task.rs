@@ -8,13 +8,13 @@ use fleetune_proto::client::{LoopEvent, LoopStream};
 use fleetune_proto::waiting::Waiting;
 use fleetune_proto::{Client, ClientError, ErrorCode};
 use fleetune_shared::loop_commands::{Reply, SNAPSHOTS_MAX};
-use fleetune_shared::{JobId, SavedPath};
+use fleetune_shared::{JobId, SavedPath, ScriptEnd};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 
 use super::DriverError;
 use super::journal::{Action, Journal, Limits};
-use super::work::{ScriptEnd, Work};
+use super::work::Work;
 
 const LIMITS: Limits = Limits { journal_bytes: 128 << 20, open_bytes: 8 << 20 };
 /// Shortest time from the start of a request that fails to the start of the next.
@@ -118,6 +118,7 @@ impl Task {
             }
         };
         self.report_wait(None);
+        drop(self.reason);
         self.journal.close().for_each(|ticket| ticket.complete(Err(error.clone())));
         while let Some((_, ticket)) = self.work.recv().await {
             ticket.complete(Err(error.clone()));
@@ -252,10 +253,7 @@ impl Task {
 }
 
 async fn end_job(client: &Client, job: JobId, end: ScriptEnd) -> Result<(), ClientError> {
-    match end {
-        ScriptEnd::Success => drop(client.finish_loop(job).await?),
-        ScriptEnd::Failure => drop(client.stop(job, None).await?),
-    }
+    client.finish_loop(job, end).await?;
     let mut changes = client.watch_jobs(&[job]);
     while changes.next().await?.is_some() {}
     Ok(())

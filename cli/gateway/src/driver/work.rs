@@ -1,22 +1,13 @@
 //! Work that a driver accepts, and its size.
 
 use fleetune_proto::loop_frames::FRAME_BYTES_MAX;
-use fleetune_shared::ByteSize;
 use fleetune_shared::loop_commands::{Command, Row, Sample, StopAt};
+use fleetune_shared::{ByteSize, ScriptEnd};
 
 /// Maximum size of a request in memory. As JSON, a number of 4 bytes has fewer than 20.
 const REQUEST_BYTES_MAX: usize = FRAME_BYTES_MAX / 5;
 /// Size of a request without its lists.
 const OVERHEAD_BYTES: usize = 256;
-
-/// Outcome of a script, or of one of its sessions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ScriptEnd {
-    /// All its steps and saves take effect, even if they must wait for a GPU. The job succeeds.
-    Success,
-    /// An error or a signal. The job is stopped, and waits for a GPU only to replay answered steps.
-    Failure,
-}
 
 #[derive(Clone, Debug)]
 pub(super) enum Work {

@@ -77,7 +77,7 @@ pub(super) async fn save_for_sampler(
     })
 }
 
-fn save(service: &Service, request: &SaveRequest, kind: SavedKind) -> JsonResult {
+fn save(service: &Shared, request: &SaveRequest, kind: SavedKind) -> JsonResult {
     service.start_in_order(&request.model_id, request.seq_id, 0, |job| {
         let path = request.path(job.driver.job(), kind)?;
         let SaveRequest { ttl_seconds, overwrite, .. } = *request;

@@ -4,6 +4,9 @@ use std::sync::{Arc, Once};
 
 use axum::Json;
 use axum::extract::State;
+use fleetune_shared::JobId;
+use futures::TryFutureExt;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::error::{Error, Result};
@@ -25,6 +28,7 @@ pub(crate) struct Service {
     pub(super) samplers: Samplers,
     pub(super) results: Results,
     pub(super) inflight_warning: Once,
+    last_warning: Mutex<String>,
 }
 
 impl Service {
@@ -36,13 +40,16 @@ impl Service {
             samplers: Samplers::default(),
             results: Results::default(),
             inflight_warning: Once::new(),
+            last_warning: Mutex::default(),
         }
     }
 
     /// Starts a request of a training client once, and returns the id of its future. `begin` must
     /// pass its commands to the driver before it returns, which fixes their order.
+    ///
+    /// A failure is also shown to the user: the SDK raises it only if the script awaits the result.
     pub(super) fn start_in_order<F>(
-        &self,
+        self: &Arc<Self>,
         model_id: &str,
         seq_id: u64,
         bytes: usize,
@@ -53,10 +60,21 @@ impl Service {
     {
         let (id, job) = (format!("{model_id}:{seq_id}"), self.jobs.model(model_id)?);
         self.results.start(&id, bytes, || {
-            job.advance_to(seq_id)?;
-            begin(job)
+            let (service, job_id) = (Arc::clone(self), job.driver.job());
+            let work = job.advance_to(seq_id).and_then(|()| begin(job));
+            Ok(async { work?.await }.inspect_err(move |error| service.warn(job_id, error)))
         })?;
         Ok(Json(json!({"request_id": id})))
+    }
+
+    /// Shows the failure of a call, unless the last one was the same.
+    fn warn(&self, job: JobId, error: &Error) {
+        let line = format!("warning: a call to job {job} has failed: {}", error.message);
+        let mut last = self.last_warning.lock();
+        if *last != line {
+            self.jobs.host.note(&line);
+            *last = line;
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use axum::extract::Path;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
+use fleetune_shared::ScriptEnd;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
@@ -14,7 +15,6 @@ use tokio::time::timeout;
 
 use super::body::Parsed;
 use super::service::{SDK_TESTED, Shared};
-use crate::driver::ScriptEnd;
 use crate::error::Error;
 use crate::results::Output;
 

@@ -61,7 +61,7 @@ impl ModelRequest {
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
         let entries = self.user_metadata.iter().flatten();
         let user_metadata = entries.map(|(key, value)| (key.clone(), text(value))).collect();
-        Ok(NewJob { start, user_metadata })
+        Ok(NewJob { start, user_metadata, only_samples: false })
     }
 }
 

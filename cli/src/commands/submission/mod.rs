@@ -12,6 +12,6 @@ mod report;
 mod submitter;
 
 pub(crate) use args::{SendArgs, TrainingArgs};
-pub(crate) use loop_job::submit_loop;
+pub(crate) use loop_job::{check_loop_changes, submit_loop};
 pub(crate) use report::{Plans, StepLines, require_success};
 pub(crate) use submitter::Submitter;

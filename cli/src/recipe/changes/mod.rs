@@ -91,6 +91,12 @@ impl Changes {
         self
     }
 
+    /// Returns the changes of all other keys.
+    pub(crate) fn without(mut self, is_dropped: impl Fn(&str) -> bool) -> Self {
+        self.0.retain(|change| !is_dropped(&change.key));
+        self
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

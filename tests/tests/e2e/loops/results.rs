@@ -14,12 +14,20 @@ fn commands_take_the_weights_of_a_loop_and_refuse_to_run_it_again() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("desk", "1GiB");
     sandbox.ask(async |client| Ok(Script::undisturbed(client).await));
+    sandbox.kill_agent("desk");
     let path = |name: &str| sandbox.folder().join(name).display().to_string();
     let refused = |args: &[&str], expected: &str| {
         let output = sandbox.cli(args);
         let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(!output.status.success() && said.contains(expected), "{args:?}: {said}");
     };
+    // All that follows reads a restored backup.
+    let (backup, data) = (path("backup"), path("coordinator"));
+    sandbox.json(&["coordinator", "backup", &backup]).unwrap();
+    sandbox.kill_coordinator();
+    fs::remove_dir_all(&data).unwrap();
+    sandbox.json(&["coordinator", "restore", &backup, "--data-dir", &data]).unwrap();
+    sandbox.start_coordinator();
     assert_eq!(sandbox.show(1)["saves"][0]["path"], EARLY);
 
     let [early, last] = [(EARLY, 1), ("1", 4)].map(|(name, step)| {
@@ -37,6 +45,7 @@ fn commands_take_the_weights_of_a_loop_and_refuse_to_run_it_again() {
     {
         refused(args, "start it with `fleetune loop");
     }
+    refused(&["loop", "--set", "max_steps=3", "true"], "`max_steps` is set");
     refused(&["job", "resume", "1"], "only a script resumes");
     sandbox.ask(async |client| client.delete_checkpoint(&EARLY.parse().unwrap()).await);
     refused(&["adapters", "pull", EARLY, "--out", &out], "was deleted");

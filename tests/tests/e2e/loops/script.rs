@@ -1,12 +1,12 @@
 //! A short loop in two halves, between which a test causes a fault.
 
-use fleetune_gateway::driver::{Driver, DriverError, ScriptEnd};
+use fleetune_gateway::driver::{Driver, DriverError};
 use fleetune_proto::Client;
 use fleetune_proto::client::Outcome;
 use fleetune_shared::loop_commands::{AdamStep, Command, Loss, Reply, Row, Sample, StopAt};
 use fleetune_shared::{
     ArtifactFile, BlobHash, Input, InputRole, JobId, JobSpec, Recipe, RequestId, SavedKind,
-    SavedPath, Work,
+    SavedPath, ScriptEnd, Work,
 };
 use fleetune_tests::TIMEOUT;
 use tokio::time::timeout;

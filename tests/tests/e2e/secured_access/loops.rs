@@ -3,6 +3,7 @@
 use fleetune_gateway::driver::{Driver, DriverError};
 use fleetune_proto::tls::Token;
 use fleetune_proto::{Client, ErrorCode};
+use fleetune_shared::ScriptEnd;
 
 use super::Home;
 use crate::loops::script::{Script, sample};
@@ -29,7 +30,7 @@ async fn no_user_reaches_the_loop_or_the_snapshots_of_another() {
     ann.share(job, &"bob".parse().unwrap(), false).await.unwrap();
     let error = Driver::start(&bob, job).sample(sample(script.snapshots[0])).await.unwrap_err();
     assert!(error.to_string().contains("belongs to `ann`"), "{error}");
-    assert_eq!(bob.finish_loop(job).await.unwrap_err().code, ErrorCode::Denied);
+    assert_eq!(bob.finish_loop(job, ScriptEnd::Success).await.unwrap_err().code, ErrorCode::Denied);
     assert_eq!(bob.delete_checkpoint(&saved.path).await.unwrap_err().code, ErrorCode::Denied);
 
     // An open stream ends with its token.

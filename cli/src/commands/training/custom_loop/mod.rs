@@ -8,14 +8,14 @@ use std::process::ExitCode;
 
 use clap::Args;
 use fleetune_agent::ShutdownSignals;
-use fleetune_gateway::driver::ScriptEnd;
 use fleetune_gateway::{Ending, Gateway};
 use fleetune_proto::Client;
+use fleetune_shared::ScriptEnd;
 use fleetune_shared::view::{JobPhase, JobView};
 
 use crate::Failure;
 use crate::commands::account::env::Variables;
-use crate::commands::submission::TrainingArgs;
+use crate::commands::submission::{TrainingArgs, check_loop_changes};
 use crate::context::Context;
 use crate::fleet::has_saved_step;
 use crate::output::Output;
@@ -59,8 +59,9 @@ impl Loop {
                 .hint("`fleetune estimate` sizes a recipe with `task: loop`"));
         }
         let changes = self.set.changes()?;
+        check_loop_changes(&changes)?;
         if let Some(job) = &self.new_job {
-            return submission::run_child(context, job, &changes, &self.args).await;
+            return submission::run_child(context, job, changes, &self.args).await;
         }
         let (client, output) = (context.client()?, &context.output);
         client.who_am_i().await?;

@@ -71,12 +71,12 @@ async fn start_child(job: &NewJob) -> io::Result<Outcome> {
 pub(super) async fn run_child(
     context: &Context,
     job: &str,
-    changes: &Changes,
+    changes: Changes,
     args: &TrainingArgs,
 ) -> Result<(), Failure> {
-    let NewJob { start, user_metadata, .. } = serde_json::from_str(job)
+    let job = serde_json::from_str(job)
         .map_err(|error| Failure::usage(&format!("{JOB_VARIABLE}: {error}")))?;
-    let outcome = match Box::pin(submit_loop(context, start, user_metadata, changes, args)).await {
+    let outcome = match Box::pin(submit_loop(context, job, changes, args)).await {
         Ok(id) => json!({"job": id}),
         Err(Failure::Error(report)) => {
             if let Some(detail) = &report.detail {

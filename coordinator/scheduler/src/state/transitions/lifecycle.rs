@@ -135,6 +135,7 @@ impl Job {
     }
 
     pub(in crate::state) fn end(&mut self, phase: Phase, now_ms: u64) {
+        self.saves.extend(self.save_at_early_end(now_ms));
         self.phase = phase;
         self.ended_ms = Some(now_ms);
         self.stop = None;

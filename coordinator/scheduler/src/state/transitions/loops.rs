@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 use fleetune_shared::{
-    Artifact, JobId, SavedCheckpoint, SavedKind, SavedPath, Weights, format_duration,
+    Artifact, JobId, SavedCheckpoint, SavedKind, SavedPath, ScriptEnd, Weights, format_duration,
 };
 
 use crate::state::effect::{Outcome, done};
@@ -18,12 +18,18 @@ use crate::state::{Command, Effect, Job, LoopChange, Phase, Refusal, State, Stop
 const SAVES_MAX: usize = 1000;
 /// Reason of the stop that is a loop's regular end. Logs contain it, so it must not change.
 const ENDED_BY_SCRIPT: &str = "ended by its script";
+/// Name of the last checkpoint of a loop that has ended early.
+const INTERRUPTED: &str = "interrupted";
 
 impl Command {
-    /// Returns the command that ends a loop whose script has succeeded.
+    /// Returns the command that ends a loop whose script has ended.
     #[must_use]
-    pub fn finish_loop(job: JobId, now_ms: u64) -> Self {
-        Self::Stop { job, keep: None, reason: ENDED_BY_SCRIPT.into(), now_ms }
+    pub fn finish_loop(job: JobId, end: ScriptEnd, now_ms: u64) -> Self {
+        let reason = match end {
+            ScriptEnd::Success => ENDED_BY_SCRIPT,
+            ScriptEnd::Failure => "stopped by an error or a signal in its script",
+        };
+        Self::Stop { job, keep: None, reason: reason.into(), now_ms }
     }
 }
 
@@ -56,18 +62,36 @@ impl Job {
         })
     }
 
+    /// Returns the named checkpoint from which a script resumes a loop that ends now. `None` after
+    /// a regular end or no step, and if the script has used the name.
+    pub(in crate::state) fn save_at_early_end(&self, now_ms: u64) -> Option<SavedCheckpoint> {
+        if !self.spec.is_loop() || self.stop.as_ref().is_some_and(|stop| !stop.is_early()) {
+            return None;
+        }
+        let path = SavedPath::new(self.id, SavedKind::Weights, INTERRUPTED).expect("a valid name");
+        let checkpoint = self.checkpoint.as_ref().filter(|it| it.step > 0)?;
+        let artifact = without_session_state(checkpoint);
+        let is_free = self.saves.iter().all(|saved| saved.path != path);
+        is_free.then_some(SavedCheckpoint { path, artifact, saved_ms: now_ms, ttl_ms: None })
+    }
+
     /// Returns the files that a name keeps of the stored checkpoint, which must end with `sequence`.
     fn files_to_save(&self, path: &SavedPath, sequence: u64) -> Result<Artifact, String> {
         let stored = self.stored_checkpoint().filter(|it| it.sequence() == sequence);
-        let mut checkpoint = stored.cloned().ok_or_else(|| {
+        let checkpoint = stored.map(without_session_state).ok_or_else(|| {
             format!("`{path}` is not saved: no stored checkpoint ends with command {sequence}")
         })?;
-        checkpoint.files.retain(|file| !file.name.is_session_state());
         let adapter = checkpoint.weights(Weights::Latest);
         let adapter =
             adapter.ok_or_else(|| format!("the checkpoint for `{path}` has no weights"))?;
         Ok(if path.kind == SavedKind::Weights { checkpoint } else { adapter })
     }
+}
+
+fn without_session_state(checkpoint: &Artifact) -> Artifact {
+    let mut checkpoint = checkpoint.clone();
+    checkpoint.files.retain(|file| !file.name.is_session_state());
+    checkpoint
 }
 
 /// Adds a named checkpoint. Naming the same files again is no overwrite.

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
+use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::{Command, LoopChange, Report, State};
-use fleetune_shared::{Artifact, JobId, JobLimit, JobSpec, Limits, Recipe, TrainSummary, Work};
+use fleetune_shared::{
+    Artifact, JobId, JobLimit, JobSpec, Limits, Recipe, ScriptEnd, TrainSummary, Work,
+};
 
 use crate::scenario::{Fleet, checkpoint_with, needs, phase};
 
@@ -97,6 +100,7 @@ fn a_wake_undoes_neither_a_stop_nor_a_cancellation() {
         fleet.settle();
         fleet.end_stops(&TrainSummary::default());
         assert_eq!(phase(fleet.job(job)), expected);
+        assert!(names(&fleet.job(job).saves[0].artifact).contains(&"optimizer.safetensors"));
         assert!(fleet.job(job).files().all(|file| file.name.as_str() != "loop.snapshot"));
     }
 }
@@ -119,9 +123,45 @@ fn a_loop_without_its_gateway_ends_with_its_last_weights() {
 #[test]
 fn a_loop_that_its_script_ends_is_not_listed_as_stopped() {
     let (mut fleet, job) = idle();
-    fleet.apply(Command::finish_loop(job, fleet.now_ms));
+    fleet.apply(Command::finish_loop(job, ScriptEnd::Success, fleet.now_ms));
     fleet.end_stops(&TrainSummary::default());
     assert!(fleet.job(job).has_result() && fleet.job(job).stop.is_none());
+    assert_eq!(fleet.job(job).saves, []);
+}
+
+#[test]
+fn an_early_end_names_the_last_checkpoint_unless_the_script_has_used_the_name() {
+    for (is_name_used, step) in [(false, 2), (true, 1)] {
+        let (mut fleet, job) = running();
+        if is_name_used {
+            change(&mut fleet, job, save("weights/interrupted", 2, None, false)).unwrap();
+        }
+        fleet.apply(Command::finish_loop(job, ScriptEnd::Failure, fleet.now_ms));
+        store(&mut fleet, job, 2, 5);
+        fleet.release(job);
+        fleet.end_stops(&TrainSummary::default());
+        assert_eq!(fleet.explain(job).summary, "was stopped by an error or a signal in its script");
+        let [saved] = &fleet.job(job).saves[..] else { panic!("expected one save") };
+        assert_eq!(saved.path.to_string(), "tinker://1/weights/interrupted");
+        assert_eq!(saved.artifact.step, step);
+    }
+}
+
+#[test]
+fn a_preempted_loop_stays_open_and_continues_after_the_urgent_job() {
+    let (mut fleet, job) = running();
+    fleet.wait(Policy::RUN_MS_MIN);
+    let urgent = fleet.submit(JobSpec { priority: 9, ..needs(8.0) });
+    fleet.settle();
+    assert_eq!(fleet.job(job).lease().unwrap().preempted_by, Some(urgent));
+    store(&mut fleet, job, 2, 5);
+    fleet.release(job);
+    fleet.settle();
+    assert_eq!((fleet.place(urgent), fleet.job(job).loop_ending()), (Some("one"), None));
+    fleet.start(urgent);
+    fleet.finish(urgent);
+    fleet.settle();
+    assert_eq!((fleet.place(job), fleet.job(job).stored_sequence()), (Some("one"), 5));
 }
 
 #[test]
