@@ -32,7 +32,8 @@ async fn main() -> ExitCode {
         }
     };
     if let Some(jobs) = stored {
-        println!("{:#}", lists::measure(jobs));
+        // Its sandbox blocks on a runtime of its own.
+        println!("{:#}", tokio::task::block_in_place(|| lists::measure(jobs)));
         return ExitCode::SUCCESS;
     }
     if let Some(jobs) = waiting {
