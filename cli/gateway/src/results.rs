@@ -40,17 +40,12 @@ struct Table {
 }
 
 impl Results {
-    /// Calls `begin` and runs its future in the background, unless `id` repeats a request. An error of
-    /// either becomes the result. `bytes` is the size of the request.
+    /// Calls `begin` and runs its future in the background, unless `id` repeats a request.
+    /// `bytes` is the size of the request.
     ///
     /// # Errors
     /// Status 429 if too many requests are running.
-    pub(crate) fn start<F>(
-        &self,
-        id: &str,
-        bytes: usize,
-        begin: impl FnOnce() -> Result<F>,
-    ) -> Result<()>
+    pub(crate) fn start<F>(&self, id: &str, bytes: usize, begin: impl FnOnce() -> F) -> Result<()>
     where
         F: Future<Output = Result<Output>> + Send + 'static,
     {
@@ -69,7 +64,7 @@ impl Results {
         let work = begin();
         let (results, id) = (self.clone(), id.to_owned());
         tokio::spawn(async move {
-            let outcome = async { work?.await }.await;
+            let outcome = work.await;
             results.0.lock().complete(id, bytes, &outcome);
             sender.send_replace(Some(outcome));
         });
@@ -145,8 +140,8 @@ mod tests {
 
     use super::*;
 
-    fn number(value: u64) -> Result<Ready<Result<Output>>> {
-        Ok(ready(Ok(Output::Json(value.into()))))
+    fn number(value: u64) -> Ready<Result<Output>> {
+        ready(Ok(Output::Json(value.into())))
     }
 
     #[tokio::test]
@@ -176,7 +171,7 @@ mod tests {
         let (results, body) = (Results::default(), Bytes::from(vec![0; 1 << 20]));
         for id in 0..300 {
             let output = Output::Protobuf(body.clone());
-            results.start(&id.to_string(), 0, || Ok(ready(Ok(output)))).unwrap();
+            results.start(&id.to_string(), 0, || ready(Ok(output))).unwrap();
         }
         assert!(results.fetch("299").await.is_some());
         assert!(results.fetch("0").await.is_none());

@@ -58,6 +58,6 @@ pub(super) async fn sample(service: Shared, Parsed(request): Parsed<SampleReques
         };
         Ok(Output::Protobuf(output(&sequences, prompt_logprobs.as_deref(), last_n).into()))
     };
-    results.start(&id, bytes, || Ok(work))?;
+    results.start(&id, bytes, || work)?;
     Ok(Json(json!({"request_id": id, "sample_sequence_ids": sequence_ids})))
 }

@@ -62,7 +62,7 @@ impl Service {
         self.results.start(&id, bytes, || {
             let (service, job_id) = (Arc::clone(self), job.driver.job());
             let work = job.advance_to(seq_id).and_then(|()| begin(job));
-            Ok(async { work?.await }.inspect_err(move |error| service.warn(job_id, error)))
+            async { work?.await }.inspect_err(move |error| service.warn(job_id, error))
         })?;
         Ok(Json(json!({"request_id": id})))
     }

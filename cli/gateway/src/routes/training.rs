@@ -18,7 +18,7 @@ use crate::wire::protobuf::ForwardRequest;
 
 pub(super) async fn create(service: Shared, Parsed(request): Parsed<ModelRequest>) -> JsonResult {
     let id = request.model_id();
-    service.results.start(&id, 0, || Ok(submit(service.clone(), request)))?;
+    service.results.start(&id, 0, || submit(service.clone(), request))?;
     Ok(Json(json!({"request_id": id})))
 }
 
