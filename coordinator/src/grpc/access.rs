@@ -7,9 +7,8 @@ use fleetune_proto::tls::{AGENT_CERTIFICATE, TokenKind, hash_secret};
 use fleetune_proto::v1::{self, access_server, revoke_request::Who};
 use fleetune_scheduler::state::{AccessChange, Admission, Command};
 use fleetune_shared::{AgentName, Role, UserName};
-use tonic::{Request, Response, Status};
 
-use super::service::service;
+use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::requests::{Caller, Identity, Proof, admission_id, once};
@@ -44,43 +43,6 @@ impl Access {
     async fn change_once(&self, caller: &Caller, change: AccessChange) -> Result<(), Error> {
         let now_ms = self.coordinator.clock.now_ms();
         once::propose(&self.coordinator, caller, Command::Access { change, now_ms }).await
-    }
-
-    async fn enroll_agent(
-        &self,
-        caller: &Caller,
-        request: v1::EnrollRequest,
-    ) -> Result<v1::EnrollReply, Error> {
-        let security = self.security()?;
-        let v1::EnrollRequest { agent, key, token, public_key, token_hash: named_token } = request;
-        let agent = agent_name(agent)?;
-        caller.set_sender(format!("agent {agent}"), (!token.is_empty()).then_some("join"));
-        caller.set_subject(&agent);
-        if key.len() < 32 || public_key.len() != PUBLIC_KEY_BYTES {
-            return Err(Error::Invalid("the agent's key is invalid".into()));
-        }
-        let key_hash = hash_secret(&key);
-        if !token.is_empty() {
-            let (token_hash, renews_with_token) = (hash_secret(&token), !named_token.is_empty());
-            let admission = Admission { token_hash, renews_with_token };
-            let change = AccessChange::Admit { agent: agent.clone(), key_hash, admission };
-            // A stranger's request must not reach the log.
-            let tried =
-                Command::Access { change: change.clone(), now_ms: self.coordinator.clock.now_ms() };
-            self.coordinator.try_out(tried)?;
-            self.coordinator.change_access(change).await?;
-        }
-        let admission = self.coordinator.state(|state| {
-            let access = state.access();
-            let is_named = |it: &Admission| !it.renews_with_token || named_token == it.token_hash;
-            let is_admitted = access.key_of(&agent) == Some(&key_hash)
-                && access.admission_of(&agent).is_none_or(is_named);
-            is_admitted.then(|| admission_id(access, &agent)).ok_or_else(|| Error::revoked(&agent))
-        })?;
-        let (authority, now) = (&security.authority, SystemTime::now());
-        let chain = authority.certify_admission(&agent, admission.as_deref(), &public_key, now);
-        let chain = chain.map_err(|error| Error::Internal(error.to_string()))?;
-        Ok(v1::EnrollReply { chain, valid_ms: AGENT_CERTIFICATE.as_millis() as u64 })
     }
 
     pub(super) async fn create_token(
@@ -144,76 +106,88 @@ service!(access_server::Access for Access {
 });
 
 impl Access {
-    async fn enroll(
-        &self,
-        request: Request<v1::EnrollRequest>,
-    ) -> Result<Response<v1::EnrollReply>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        Ok(Response::new(self.enroll_agent(&caller, request).await?))
+    async fn enroll(&self, call: Call<v1::EnrollRequest>) -> Reply<v1::EnrollReply> {
+        let security = self.security()?;
+        let v1::EnrollRequest { agent, key, token, public_key, token_hash: named_token } =
+            call.request;
+        let agent = agent_name(agent)?;
+        call.caller.set_sender(format!("agent {agent}"), (!token.is_empty()).then_some("join"));
+        call.caller.set_subject(&agent);
+        if key.len() < 32 || public_key.len() != PUBLIC_KEY_BYTES {
+            return Err(Error::Invalid("the agent's key is invalid".into()));
+        }
+        let key_hash = hash_secret(&key);
+        if !token.is_empty() {
+            let (token_hash, renews_with_token) = (hash_secret(&token), !named_token.is_empty());
+            let admission = Admission { token_hash, renews_with_token };
+            let change = AccessChange::Admit { agent: agent.clone(), key_hash, admission };
+            // A stranger's request must not reach the log.
+            let tried =
+                Command::Access { change: change.clone(), now_ms: self.coordinator.clock.now_ms() };
+            self.coordinator.try_out(tried)?;
+            self.coordinator.change_access(change).await?;
+        }
+        let admission = self.coordinator.state(|state| {
+            let access = state.access();
+            let is_named = |it: &Admission| !it.renews_with_token || named_token == it.token_hash;
+            let is_admitted = access.key_of(&agent) == Some(&key_hash)
+                && access.admission_of(&agent).is_none_or(is_named);
+            is_admitted.then(|| admission_id(access, &agent)).ok_or_else(|| Error::revoked(&agent))
+        })?;
+        let (authority, now) = (&security.authority, SystemTime::now());
+        let chain = authority.certify_admission(&agent, admission.as_deref(), &public_key, now);
+        let chain = chain.map_err(|error| Error::Internal(error.to_string()))?;
+        Ok(v1::EnrollReply { chain, valid_ms: AGENT_CERTIFICATE.as_millis() as u64 })
     }
 
-    async fn check_agent(
-        &self,
-        request: Request<v1::CheckAgentRequest>,
-    ) -> Result<Response<v1::CheckAgentReply>, Status> {
-        let v1::CheckAgentRequest { agent, admission } = request.into_inner();
+    async fn check_agent(&self, call: Call<v1::CheckAgentRequest>) -> Reply<v1::CheckAgentReply> {
+        let v1::CheckAgentRequest { agent, admission } = call.request;
         let proof = Proof::Certificate { agent: agent_name(agent)?, admission };
         let admitted = self.coordinator.state(|state| proof.identify(state).is_ok());
-        Ok(Response::new(v1::CheckAgentReply { admitted }))
+        Ok(v1::CheckAgentReply { admitted })
     }
 
-    async fn ping(&self, _: Request<v1::PingRequest>) -> Result<Response<v1::PingReply>, Status> {
+    async fn ping(&self, _: Call<v1::PingRequest>) -> Reply<v1::PingReply> {
         let members = self.coordinator.node.status().members.iter().count() as u32;
         let recovered_from = self.coordinator.state(|state| state.recovered_from().to_vec());
-        Ok(Response::new(v1::PingReply {
-            cluster: self.coordinator.cluster.clone(),
-            recovered_from,
-            members,
-        }))
+        Ok(v1::PingReply { cluster: self.coordinator.cluster.clone(), recovered_from, members })
     }
 
-    async fn who_am_i(
-        &self,
-        request: Request<v1::WhoAmIRequest>,
-    ) -> Result<Response<v1::User>, Status> {
-        let (name, role) = match Caller::of(request)?.0.identity() {
+    async fn who_am_i(&self, call: Call<v1::WhoAmIRequest>) -> Reply<v1::User> {
+        let (name, role) = match call.caller.identity() {
             Identity::User { name, role } => (name.to_string(), *role),
             _ => (String::new(), Role::Admin),
         };
-        Ok(Response::new(v1::User { name, role: v1::Role::from(role).into() }))
+        Ok(v1::User { name, role: v1::Role::from(role).into() })
     }
 
     async fn create_join_token(
         &self,
-        request: Request<v1::CreateJoinTokenRequest>,
-    ) -> Result<Response<v1::TokenReply>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let valid = validity(request.valid_ms);
+        call: Call<v1::CreateJoinTokenRequest>,
+    ) -> Reply<v1::TokenReply> {
+        let valid = validity(call.request.valid_ms);
         let expires_ms = self.coordinator.clock.now_ms() + valid.as_millis() as u64;
-        let uses = request.uses.max(1);
-        caller.set_subject(format!("for {uses} within {} s", valid.as_secs()));
+        let uses = call.request.uses.max(1);
+        call.caller.set_subject(format!("for {uses} within {} s", valid.as_secs()));
         let add = |token_hash| AccessChange::AddJoinToken { token_hash, uses, expires_ms };
-        Ok(Response::new(self.create_token(&caller, TokenKind::Agent, valid, add).await?))
+        self.create_token(&call.caller, TokenKind::Agent, valid, add).await
     }
 
-    async fn create_user(
-        &self,
-        request: Request<v1::User>,
-    ) -> Result<Response<v1::TokenReply>, Status> {
-        let (caller, v1::User { name, role }) = Caller::of(request)?;
+    async fn create_user(&self, call: Call<v1::User>) -> Reply<v1::TokenReply> {
+        let v1::User { name, role } = call.request;
         let role = v1::Role::try_from(role).map_err(|_| Error::Invalid("unknown role".into()))?;
-        let (name, role) = (user_name(name)?, Role::try_from(role).map_err(Error::from)?);
-        caller.set_subject(format!("{name} as {role}"));
+        let (name, role) = (user_name(name)?, Role::try_from(role)?);
+        call.caller.set_subject(format!("{name} as {role}"));
         let set = |token_hash| AccessChange::SetUser { name, role, token_hash };
-        Ok(Response::new(self.create_token(&caller, TokenKind::User, Duration::ZERO, set).await?))
+        self.create_token(&call.caller, TokenKind::User, Duration::ZERO, set).await
     }
 
     async fn list_identities(
         &self,
-        _: Request<v1::ListIdentitiesRequest>,
-    ) -> Result<Response<v1::ListIdentitiesReply>, Status> {
+        _: Call<v1::ListIdentitiesRequest>,
+    ) -> Reply<v1::ListIdentitiesReply> {
         self.security()?;
-        Ok(Response::new(self.coordinator.state(|state| {
+        Ok(self.coordinator.state(|state| {
             let user = |(name, role): (&UserName, Role)| v1::User {
                 name: name.to_string(),
                 role: v1::Role::from(role).into(),
@@ -222,15 +196,12 @@ impl Access {
                 users: state.access().users().map(user).collect(),
                 agents: state.access().agents().map(ToString::to_string).collect(),
             }
-        })))
+        }))
     }
 
-    async fn revoke(
-        &self,
-        request: Request<v1::RevokeRequest>,
-    ) -> Result<Response<v1::RevokeReply>, Status> {
+    async fn revoke(&self, call: Call<v1::RevokeRequest>) -> Reply<v1::RevokeReply> {
         self.security()?;
-        let (caller, request) = Caller::of(request)?;
+        let Call { caller, request, .. } = call;
         match request.who.ok_or_else(|| Error::Invalid("no user or agent is named".into()))? {
             Who::User(name) => {
                 caller.set_subject(format!("user {name}"));
@@ -242,6 +213,6 @@ impl Access {
                 self.revoke_agent(&caller, agent_name(name)?).await?;
             }
         }
-        Ok(Response::new(v1::RevokeReply {}))
+        Ok(v1::RevokeReply {})
     }
 }

@@ -5,20 +5,18 @@ use std::sync::Arc;
 use fleetune_proto::v1::{self, accounting_server};
 use fleetune_scheduler::state::{Command, State};
 use fleetune_shared::{LimitKind, LimitsChange, Role, UsageFilter};
-use tonic::{Request, Response, Status};
 
-use super::service::service;
+use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;
-use crate::error::Error;
 use crate::requests::{Caller, once};
 
 pub(super) struct Accounting(pub(super) Arc<Coordinator>);
 
 impl Accounting {
-    async fn limits_for(&self, caller: &Caller) -> Result<Response<v1::FleetLimits>, Status> {
+    async fn limits_for(&self, caller: &Caller) -> Reply<v1::FleetLimits> {
         let mut limits = self.0.read_consistent(|it| it.state(State::limits)).await?;
         limits.users.retain(|row| caller.owns(&row.user));
-        Ok(Response::new(limits.into()))
+        Ok(limits.into())
     }
 }
 
@@ -45,30 +43,20 @@ service!(accounting_server::Accounting for Accounting {
 });
 
 impl Accounting {
-    async fn get_limits(
-        &self,
-        request: Request<v1::GetLimitsRequest>,
-    ) -> Result<Response<v1::FleetLimits>, Status> {
-        self.limits_for(&Caller::of(request)?.0).await
+    async fn get_limits(&self, call: Call<v1::GetLimitsRequest>) -> Reply<v1::FleetLimits> {
+        self.limits_for(&call.caller).await
     }
 
-    async fn change_limits(
-        &self,
-        request: Request<v1::ChangeLimitsRequest>,
-    ) -> Result<Response<v1::FleetLimits>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let change = LimitsChange::try_from(request).map_err(Error::from)?;
-        caller.set_subject(audit_subject(&change));
-        once::propose(&self.0, &caller, Command::Limit { change }).await?;
-        self.limits_for(&caller).await
+    async fn change_limits(&self, call: Call<v1::ChangeLimitsRequest>) -> Reply<v1::FleetLimits> {
+        let change = LimitsChange::try_from(call.request)?;
+        call.caller.set_subject(audit_subject(&change));
+        once::propose(&self.0, &call.caller, Command::Limit { change }).await?;
+        self.limits_for(&call.caller).await
     }
 
-    async fn get_usage(
-        &self,
-        request: Request<v1::UsageRequest>,
-    ) -> Result<Response<v1::UsageReport>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let mut filter = UsageFilter::try_from(request).map_err(Error::from)?;
+    async fn get_usage(&self, call: Call<v1::UsageRequest>) -> Reply<v1::UsageReport> {
+        let Call { caller, request, .. } = call;
+        let mut filter = UsageFilter::try_from(request)?;
         if !caller.is_admin() {
             filter.user = filter.user.or_else(|| caller.user().map(ToString::to_string));
             if !filter.user.as_ref().is_some_and(|user| caller.owns(user)) {
@@ -77,6 +65,6 @@ impl Accounting {
         }
         let report =
             move |it: &Coordinator| it.present_state().usage_report(filter, it.clock.now_ms());
-        Ok(Response::new(self.0.read_consistent(report).await?.into()))
+        Ok(self.0.read_consistent(report).await?.into())
     }
 }

@@ -8,9 +8,9 @@ use fleetune_proto::v1::submit_outcome::Outcome;
 use fleetune_proto::v1::{self, admission_server};
 use fleetune_scheduler::state::Submitted;
 use fleetune_shared::{AnnotatedSubmission, RequestId};
-use tonic::{Request, Response, Status};
+use tonic::Response;
 
-use super::service::service;
+use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::requests::Caller;
@@ -26,27 +26,25 @@ service!(admission_server::Admission for Admission {
 });
 
 impl Admission {
-    async fn check(
-        &self,
-        request: Request<v1::SubmissionRequest>,
-    ) -> Result<Response<v1::DryRun>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let submission = convert(request.submission.ok_or_else(missing)?, request.annotations)?;
-        Ok(Response::new(submission::dry_run(&self.0, &caller, submission).await?.into()))
+    async fn check(&self, call: Call<v1::SubmissionRequest>) -> Reply<v1::DryRun> {
+        let v1::SubmissionRequest { submission, annotations } = call.request;
+        let submission = convert(submission.ok_or_else(missing)?, annotations)?;
+        Ok(submission::dry_run(&self.0, &call.caller, submission).await?.into())
     }
 
     async fn submit(
         &self,
-        request: Request<v1::SubmissionRequest>,
-    ) -> Result<Response<v1::SubmissionReply>, Status> {
-        let (caller, v1::SubmissionRequest { submission, annotations }) = Caller::of(request)?;
+        call: Call<v1::SubmissionRequest>,
+    ) -> Reply<Response<v1::SubmissionReply>> {
+        let v1::SubmissionRequest { submission, annotations } = call.request;
         let (message, mut reply) =
             (submission.ok_or_else(missing)?, v1::SubmissionReply::default());
         let remarks;
         if matches!(message, Message::Sweep(_) | Message::Pipeline(_)) {
-            (reply.group, remarks) = start(&self.0, &caller, message, annotations).await?;
+            (reply.group, remarks) = start(&self.0, &call.caller, message, annotations).await?;
         } else {
-            (reply.outcomes, remarks) = submit_jobs(&self.0, &caller, message, annotations).await?;
+            (reply.outcomes, remarks) =
+                submit_jobs(&self.0, &call.caller, message, annotations).await?;
         }
         Ok(remarks.reply(reply))
     }
@@ -81,13 +79,8 @@ pub(super) async fn start(
     message: Message,
     annotations: Vec<v1::Annotation>,
 ) -> Result<(String, Remarks), Error> {
-    submission::start(
-        coordinator,
-        caller,
-        announce(caller, &message)?,
-        convert(message, annotations)?,
-    )
-    .await
+    let request = announce(caller, &message)?;
+    submission::start(coordinator, caller, request, convert(message, annotations)?).await
 }
 
 /// Names a submission for the audit log, which has invalid ones too, and returns its id.

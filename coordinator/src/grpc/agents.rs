@@ -12,18 +12,17 @@ use fleetune_proto::v1::{
 };
 use fleetune_scheduler::state::{ActiveAttempt, Command, HistoryPoint, Refusal, State};
 use fleetune_shared::{AgentName, Attempt, JobId, Offer};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Streaming;
 
 use super::Stream;
 use super::reports::Reports;
 use super::resent::ResentLines;
-use super::service::service;
+use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::history;
 use crate::journal::LogLine;
 use crate::raft::ProposeError;
-use crate::requests::Caller;
 use crate::sessions::Session;
 use crate::tasks::spawn;
 
@@ -33,20 +32,18 @@ const ACTIVE_ATTEMPTS_MAX: usize = 1000;
 /// Minimum change of the memory used by others that is written to the log.
 const FOREIGN_BYTES_CHANGE_MIN: u64 = 32 << 20;
 
-pub(super) struct Agents {
-    coordinator: Arc<Coordinator>,
-}
+pub(super) struct Agents(pub(super) Arc<Coordinator>);
+
+service!(agents_server::Agents for Agents {
+    session(Streaming<v1::AgentMessage>) -> Stream<v1::CoordinatorMessage> as SessionStream;
+});
 
 impl Agents {
-    pub(super) fn new(coordinator: Arc<Coordinator>) -> Self {
-        Self { coordinator }
-    }
-
-    async fn welcome(
+    async fn session(
         &self,
-        caller: &Caller,
-        mut stream: Streaming<v1::AgentMessage>,
-    ) -> Result<Stream<v1::CoordinatorMessage>, Error> {
+        call: Call<Streaming<v1::AgentMessage>>,
+    ) -> Reply<Stream<v1::CoordinatorMessage>> {
+        let Call { caller, request: mut stream, .. } = call;
         let first = tokio::time::timeout(HELLO_TIMEOUT, stream.message()).await;
         let first = match first {
             Ok(Ok(Some(v1::AgentMessage { message: Some(Incoming::Hello(hello)) }))) => Ok(hello),
@@ -54,7 +51,7 @@ impl Agents {
             Ok(Err(status)) => Err(Error::Invalid(format!("no hello arrived: {status}"))),
             Err(_) => Err(Error::TooSlow("no hello arrived in time".into())),
         };
-        let coordinator = &self.coordinator;
+        let coordinator = &self.0;
         coordinator.refuse_if_isolated()?;
         let offset = ClockOffset::default();
         let hello = Hello::read(first?, &offset, coordinator.clock.now_ms())?;
@@ -112,7 +109,7 @@ impl Agents {
 
     /// Returns whether an agent comes from another cluster, or from a state that this one has lost.
     async fn is_other_history(&self, hello: &Hello) -> Result<bool, Error> {
-        let coordinator = &self.coordinator;
+        let coordinator = &self.0;
         let is_same_cluster = hello.cluster_hash == coordinator.cluster_hash();
         match hello.point {
             Some(point) if is_same_cluster => {
@@ -133,12 +130,12 @@ impl Agents {
     /// process when a message from the other one arrives. Admits it when the other one was silent
     /// for a lease, for example after a power failure.
     async fn wait_for_name(&self, hello: &Hello) -> Result<(), Error> {
-        let Coordinator { sessions, clock, heartbeat, lease, stopping, .. } = &*self.coordinator;
+        let Coordinator { sessions, clock, heartbeat, lease, stopping, .. } = &*self.0;
         let lease_ms = lease.as_millis() as u64;
         // Messages that the other process sent before it ended may arrive late.
         let proof_at = Instant::now() + 2 * *heartbeat;
         loop {
-            let agent = self.coordinator.state(|state| state.agent(&hello.name).cloned());
+            let agent = self.0.state(|state| state.agent(&hello.name).cloned());
             let Some(agent) = agent.filter(|agent| agent.key_hash == hello.key_hash) else {
                 return Ok(());
             };
@@ -158,20 +155,6 @@ impl Agents {
                 () = stopping.cancelled() => return Err(Error::Stopping),
             }
         }
-    }
-}
-
-service!(agents_server::Agents for Agents {
-    session(Streaming<v1::AgentMessage>) -> Stream<v1::CoordinatorMessage> as SessionStream;
-});
-
-impl Agents {
-    async fn session(
-        &self,
-        request: Request<Streaming<v1::AgentMessage>>,
-    ) -> Result<Response<Stream<v1::CoordinatorMessage>>, Status> {
-        let (caller, stream) = Caller::of(request)?;
-        Ok(Response::new(self.welcome(&caller, stream).await?))
     }
 }
 

@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use fleetune_proto::v1::{self, backup_times_server, backups_server};
 use fleetune_scheduler::state::{Command, State};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use super::Stream;
-use super::service::service;
+use super::service::{Call, Reply, service};
 use crate::backup::{Holdings, send_backup};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::requests::Caller;
 
 pub(super) struct Backups(pub(super) Arc<Coordinator>);
 
@@ -22,16 +21,16 @@ service!(backups_server::Backups for Backups {
 impl Backups {
     async fn take(
         &self,
-        request: Request<Streaming<v1::BackupHoldings>>,
-    ) -> Result<Response<Stream<v1::BackupPart>>, Status> {
-        let (caller, mut messages) = Caller::of(request)?;
+        call: Call<Streaming<v1::BackupHoldings>>,
+    ) -> Result<Stream<v1::BackupPart>, Status> {
+        let mut messages = call.request;
         // The route is a read, so that it ends with its permission. An action gets it audited.
-        caller.set_sender(caller.to_string(), Some("back up"));
+        call.caller.set_sender(call.caller.to_string(), Some("back up"));
         let mut holdings = Holdings::default();
         while let Some(message) = messages.message().await? {
             holdings.add(message, &self.0.cluster)?;
         }
-        Ok(Response::new(Stream::new(send_backup(Arc::clone(&self.0), holdings).await?)))
+        Ok(Stream::new(send_backup(Arc::clone(&self.0), holdings).await?))
     }
 }
 
@@ -41,27 +40,21 @@ service!(backup_times_server::BackupTimes for Backups {
 });
 
 impl Backups {
-    async fn record(
-        &self,
-        request: Request<v1::CompleteBackup>,
-    ) -> Result<Response<v1::BackupTime>, Status> {
-        let v1::CompleteBackup { cluster, taken_ms } = request.into_inner();
+    async fn record(&self, call: Call<v1::CompleteBackup>) -> Reply<v1::BackupTime> {
+        let v1::CompleteBackup { cluster, taken_ms } = call.request;
         if cluster != self.0.cluster {
-            return Err(Error::Invalid("the backup is of another fleet".into()).into());
+            return Err(Error::Invalid("the backup is of another fleet".into()));
         }
         if self.0.reading().is_some() {
             let clock = Command::Clock { now_ms: self.0.clock.now_ms() };
             let entry = self.0.entry(clock).with_backup(taken_ms);
             self.0.propose_entry(&entry).await?;
         }
-        Ok(Response::new(time(&self.0)))
+        Ok(time(&self.0))
     }
 
-    async fn latest(
-        &self,
-        _: Request<v1::LatestBackupRequest>,
-    ) -> Result<Response<v1::BackupTime>, Status> {
-        Ok(Response::new(self.0.read_consistent(time).await?))
+    async fn latest(&self, _: Call<v1::LatestBackupRequest>) -> Reply<v1::BackupTime> {
+        self.0.read_consistent(time).await
     }
 }
 

@@ -7,9 +7,9 @@ use fleetune_proto::blob::{ChunkStream, read_hash};
 use fleetune_proto::v1::{self, blobs_server, put_part::Part};
 use fleetune_shared::BlobHash;
 use tokio::sync::Semaphore;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Streaming;
 
-use super::service::service;
+use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::requests::Caller;
@@ -36,8 +36,8 @@ impl Blobs {
         caller: &Caller,
         files: Vec<(BlobHash, u64)>,
     ) -> Result<(), Error> {
-        let (coordinator, user) = (Arc::clone(&self.coordinator), caller.user().cloned());
-        spawn_blocking(move || coordinator.count_uploads(user.as_ref(), &files)).await?
+        let user = caller.user().cloned();
+        self.coordinator.read_local(move |it| it.count_uploads(user.as_ref(), &files)).await?
     }
 
     /// Returns an error unless the caller may download a blob.
@@ -45,63 +45,8 @@ impl Blobs {
         if caller.is_admin() {
             return Ok(());
         }
-        let coordinator = Arc::clone(&self.coordinator);
-        let check = move || coordinator.state(|state| caller.require_blob(state, blob));
-        spawn_blocking(check).await?
-    }
-
-    async fn receive(
-        &self,
-        caller: &Caller,
-        mut parts: Streaming<v1::PutPart>,
-    ) -> Result<v1::PutReply, Error> {
-        let transfer = self.transfers.try_acquire().map_err(|_| Error::Busy)?;
-        let Some(Part::Header(header)) = next(&mut parts).await? else {
-            return Err(Error::Invalid("an upload begins with a header".into()));
-        };
-        self.coordinator.require_disk_space(header.bytes.saturating_sub(header.offset))?;
-        let hash = hash(&header.hash)?;
-        self.count_uploads(caller, vec![(hash, header.bytes)]).await?;
-        let store = self.coordinator.blobs.for_upload(&header.upload)?;
-        let begun = move || store.upload(hash, header.bytes, header.offset);
-        let Some(mut upload) = spawn_blocking(begun).await?? else {
-            return Ok(v1::PutReply {});
-        };
-        let shared = self.coordinator.share_upload(hash, header.bytes);
-        while let Some(part) = next(&mut parts).await? {
-            let Part::Chunk(chunk) = part else {
-                return Err(Error::Invalid("a second header within an upload".into()));
-            };
-            // Other uploads and the log use the same disk.
-            self.coordinator.require_disk_space(chunk.len() as u64)?;
-            upload = spawn_blocking(move || upload.append(&chunk).map(|()| upload)).await??;
-        }
-        spawn_blocking(move || upload.finish()).await??;
-        tracing::debug!(blob = %hash.short(), bytes = header.bytes, "stored");
-        drop((shared, transfer));
-        self.coordinator.copy_upload(&[(hash, header.bytes)]).await?;
-        Ok(v1::PutReply {})
-    }
-
-    /// Stores small blobs. The maximum message size limits their total size.
-    async fn receive_small(
-        &self,
-        caller: &Caller,
-        request: v1::PutSmallRequest,
-    ) -> Result<v1::PutReply, Error> {
-        let _transfer = self.transfers.try_acquire().map_err(|_| Error::Busy)?;
-        self.coordinator.require_disk_space(0)?;
-        let v1::PutSmallRequest { blobs, upload } = request;
-        let file = |blob: &v1::SmallBlob| Ok((hash(&blob.hash)?, blob.bytes.len() as u64));
-        let files: Vec<_> = blobs.iter().map(file).collect::<Result<_, Error>>()?;
-        self.count_uploads(caller, files.clone()).await?;
-        let store = self.coordinator.blobs.for_upload(&upload)?;
-        let put = move || -> Result<(), Error> {
-            blobs.iter().try_for_each(|blob| Ok(store.put(hash(&blob.hash)?, &blob.bytes)?))
-        };
-        spawn_blocking(put).await??;
-        self.coordinator.copy_upload(&files).await?;
-        Ok(v1::PutReply {})
+        let check = move |it: &Coordinator| it.state(|state| caller.require_blob(state, blob));
+        self.coordinator.read_local(check).await?
     }
 }
 
@@ -131,69 +76,89 @@ service!(blobs_server::Blobs for Blobs {
 });
 
 impl Blobs {
-    async fn stat(
-        &self,
-        request: Request<v1::StatRequest>,
-    ) -> Result<Response<v1::StatReply>, Status> {
-        let v1::StatRequest { hashes, upload } = request.into_inner();
+    async fn stat(&self, call: Call<v1::StatRequest>) -> Reply<v1::StatReply> {
+        let v1::StatRequest { hashes, upload } = call.request;
         if hashes.len() > STAT_HASHES_MAX {
             let found = hashes.len();
             let message = format!("{found} hashes asked for, expected at most {STAT_HASHES_MAX}");
-            return Err(Error::LimitExceeded(message).into());
+            return Err(Error::LimitExceeded(message));
         }
         let hashes = hashes.iter().map(|h| hash(h)).collect::<Result<Vec<_>, _>>()?;
-        let store = self.coordinator.blobs.for_upload(&upload).map_err(Error::from)?;
+        let store = self.coordinator.blobs.for_upload(&upload)?;
         let read = move || hashes.into_iter().map(|h| store.stat(h)).collect::<Result<Vec<_>, _>>();
-        let stats = spawn_blocking(read).await.map_err(Error::from)?.map_err(Error::from)?;
+        let stats = spawn_blocking(read).await??;
         let stats = stats.into_iter().map(|presence| match presence {
             Presence::Complete { bytes } => v1::BlobStat { complete: true, bytes_present: bytes },
             Presence::Partial { bytes } => v1::BlobStat { complete: false, bytes_present: bytes },
             Presence::Absent => v1::BlobStat { complete: false, bytes_present: 0 },
         });
-        Ok(Response::new(v1::StatReply { stats: stats.collect() }))
+        Ok(v1::StatReply { stats: stats.collect() })
     }
 
-    async fn put(
-        &self,
-        request: Request<Streaming<v1::PutPart>>,
-    ) -> Result<Response<v1::PutReply>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        Ok(Response::new(self.receive(&caller, request).await?))
+    async fn put(&self, call: Call<Streaming<v1::PutPart>>) -> Reply<v1::PutReply> {
+        let mut parts = call.request;
+        let transfer = self.transfers.try_acquire().map_err(|_| Error::Busy)?;
+        let Some(Part::Header(header)) = next(&mut parts).await? else {
+            return Err(Error::Invalid("an upload begins with a header".into()));
+        };
+        self.coordinator.require_disk_space(header.bytes.saturating_sub(header.offset))?;
+        let hash = hash(&header.hash)?;
+        self.count_uploads(&call.caller, vec![(hash, header.bytes)]).await?;
+        let store = self.coordinator.blobs.for_upload(&header.upload)?;
+        let begun = move || store.upload(hash, header.bytes, header.offset);
+        let Some(mut upload) = spawn_blocking(begun).await?? else {
+            return Ok(v1::PutReply {});
+        };
+        let shared = self.coordinator.share_upload(hash, header.bytes);
+        while let Some(part) = next(&mut parts).await? {
+            let Part::Chunk(chunk) = part else {
+                return Err(Error::Invalid("a second header within an upload".into()));
+            };
+            // Other uploads and the log use the same disk.
+            self.coordinator.require_disk_space(chunk.len() as u64)?;
+            upload = spawn_blocking(move || upload.append(&chunk).map(|()| upload)).await??;
+        }
+        spawn_blocking(move || upload.finish()).await??;
+        tracing::debug!(blob = %hash.short(), bytes = header.bytes, "stored");
+        drop((shared, transfer));
+        self.coordinator.copy_upload(&[(hash, header.bytes)]).await?;
+        Ok(v1::PutReply {})
     }
 
-    async fn put_small(
-        &self,
-        request: Request<v1::PutSmallRequest>,
-    ) -> Result<Response<v1::PutReply>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        Ok(Response::new(self.receive_small(&caller, request).await?))
+    /// Stores small blobs. The maximum message size limits their total size.
+    async fn put_small(&self, call: Call<v1::PutSmallRequest>) -> Reply<v1::PutReply> {
+        let _transfer = self.transfers.try_acquire().map_err(|_| Error::Busy)?;
+        self.coordinator.require_disk_space(0)?;
+        let v1::PutSmallRequest { blobs, upload } = call.request;
+        let file = |blob: &v1::SmallBlob| Ok((hash(&blob.hash)?, blob.bytes.len() as u64));
+        let files: Vec<_> = blobs.iter().map(file).collect::<Result<_, Error>>()?;
+        self.count_uploads(&call.caller, files.clone()).await?;
+        let store = self.coordinator.blobs.for_upload(&upload)?;
+        let put = move || -> Result<(), Error> {
+            blobs.iter().try_for_each(|blob| Ok(store.put(hash(&blob.hash)?, &blob.bytes)?))
+        };
+        spawn_blocking(put).await??;
+        self.coordinator.copy_upload(&files).await?;
+        Ok(v1::PutReply {})
     }
 
-    async fn outline(
-        &self,
-        request: Request<v1::OutboardRequest>,
-    ) -> Result<Response<v1::OutboardReply>, Status> {
-        self.outboard(request).await
+    async fn outline(&self, call: Call<v1::OutboardRequest>) -> Reply<v1::OutboardReply> {
+        self.outboard(call).await
     }
 
-    async fn outboard(
-        &self,
-        request: Request<v1::OutboardRequest>,
-    ) -> Result<Response<v1::OutboardReply>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let name = hash(&request.hash)?;
-        self.require_blob(caller, name).await?;
+    async fn outboard(&self, call: Call<v1::OutboardRequest>) -> Reply<v1::OutboardReply> {
+        let name = hash(&call.request.hash)?;
+        self.require_blob(call.caller, name).await?;
         let _transfer = self.transfers.try_acquire().map_err(|_| Error::Busy)?;
         let values = self.coordinator.read_outboard(name).await?;
-        Ok(Response::new(v1::OutboardReply { values }))
+        Ok(v1::OutboardReply { values })
     }
 
-    async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<ChunkStream>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let name = hash(&request.hash)?;
-        self.require_blob(caller, name).await?;
-        let v1::GetRequest { offset, length, .. } = request;
+    async fn get(&self, call: Call<v1::GetRequest>) -> Reply<ChunkStream> {
+        let name = hash(&call.request.hash)?;
+        self.require_blob(call.caller, name).await?;
+        let v1::GetRequest { offset, length, .. } = call.request;
         let transfer = Arc::clone(&self.transfers).try_acquire_owned().map_err(|_| Error::Busy)?;
-        Ok(Response::new(self.coordinator.read_blob(name, (offset, length), transfer).await?))
+        self.coordinator.read_blob(name, (offset, length), transfer).await
     }
 }

@@ -6,20 +6,62 @@ use fleetune_proto::members::MemberId;
 use fleetune_proto::tls::{TokenKind, hash_secret};
 use fleetune_proto::v1::{self, cluster_server};
 use fleetune_scheduler::state::{AccessChange, Command};
-use tonic::{Request, Response, Status};
 
 use super::access::{Access, validity};
-use super::service::service;
+use super::service::{Call, Reply, service};
 use crate::cluster;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::history;
-use crate::requests::Caller;
 
 pub(super) struct Cluster(pub(super) Arc<Coordinator>);
 
+/// Returns the member that a request names, and notes it for the audit log.
+fn named(call: &Call<v1::MemberRequest>) -> MemberId {
+    let member = MemberId(call.request.id);
+    call.caller.set_subject(member);
+    member
+}
+
+service!(cluster_server::Cluster for Cluster {
+    members(v1::MembersRequest) -> v1::MembersReply;
+    remove_member(v1::MemberRequest) -> v1::MemberReply;
+    transfer_leadership(v1::MemberRequest) -> v1::MemberReply;
+    create_member_token(v1::CreateJoinTokenRequest) -> v1::TokenReply;
+    join(v1::JoinClusterRequest) -> v1::JoinClusterReply;
+});
+
 impl Cluster {
-    async fn admit(&self, request: v1::JoinClusterRequest) -> Result<v1::JoinClusterReply, Error> {
+    async fn members(&self, _: Call<v1::MembersRequest>) -> Reply<v1::MembersReply> {
+        Ok(cluster::health(&self.0).into())
+    }
+
+    async fn remove_member(&self, call: Call<v1::MemberRequest>) -> Reply<v1::MemberReply> {
+        cluster::remove(&self.0, named(&call)).await?;
+        Ok(v1::MemberReply {})
+    }
+
+    async fn transfer_leadership(&self, call: Call<v1::MemberRequest>) -> Reply<v1::MemberReply> {
+        cluster::transfer(&self.0, named(&call)).await?;
+        Ok(v1::MemberReply {})
+    }
+
+    async fn create_member_token(
+        &self,
+        call: Call<v1::CreateJoinTokenRequest>,
+    ) -> Reply<v1::TokenReply> {
+        let valid = validity(call.request.valid_ms);
+        call.caller.set_subject(format!("within {} s", valid.as_secs()));
+        let expires_ms = self.0.clock.now_ms() + valid.as_millis() as u64;
+        let add = |token_hash| AccessChange::AddMemberToken { token_hash, expires_ms };
+        let access = Access::new(Arc::clone(&self.0));
+        access.create_token(&call.caller, TokenKind::Coordinator, valid, add).await
+    }
+
+    async fn join(&self, call: Call<v1::JoinClusterRequest>) -> Reply<v1::JoinClusterReply> {
+        let Call { caller, request, .. } = call;
+        caller.set_sender(format!("coordinator {}", MemberId(request.id)), Some("join"));
+        caller.set_subject(request.profile.as_ref().map_or("", |profile| &profile.address));
         let coordinator = &self.0;
         let v1::JoinClusterRequest { id, profile, token, reached_at, cluster, point } = request;
         coordinator.refuse_if_isolated()?;
@@ -60,68 +102,5 @@ impl Cluster {
         let (authority_certificate, authority_key) = authority.unwrap_or_default();
         let cluster = coordinator.cluster.clone();
         Ok(v1::JoinClusterReply { cluster, authority_certificate, authority_key })
-    }
-}
-
-/// Returns the member that a request names, and notes it for the audit log.
-fn named(request: Request<v1::MemberRequest>) -> Result<MemberId, Error> {
-    let (caller, v1::MemberRequest { id }) = Caller::of(request)?;
-    caller.set_subject(MemberId(id));
-    Ok(MemberId(id))
-}
-
-service!(cluster_server::Cluster for Cluster {
-    members(v1::MembersRequest) -> v1::MembersReply;
-    remove_member(v1::MemberRequest) -> v1::MemberReply;
-    transfer_leadership(v1::MemberRequest) -> v1::MemberReply;
-    create_member_token(v1::CreateJoinTokenRequest) -> v1::TokenReply;
-    join(v1::JoinClusterRequest) -> v1::JoinClusterReply;
-});
-
-impl Cluster {
-    async fn members(
-        &self,
-        _: Request<v1::MembersRequest>,
-    ) -> Result<Response<v1::MembersReply>, Status> {
-        Ok(Response::new(cluster::health(&self.0).into()))
-    }
-
-    async fn remove_member(
-        &self,
-        request: Request<v1::MemberRequest>,
-    ) -> Result<Response<v1::MemberReply>, Status> {
-        cluster::remove(&self.0, named(request)?).await?;
-        Ok(Response::new(v1::MemberReply {}))
-    }
-
-    async fn transfer_leadership(
-        &self,
-        request: Request<v1::MemberRequest>,
-    ) -> Result<Response<v1::MemberReply>, Status> {
-        cluster::transfer(&self.0, named(request)?).await?;
-        Ok(Response::new(v1::MemberReply {}))
-    }
-
-    async fn create_member_token(
-        &self,
-        request: Request<v1::CreateJoinTokenRequest>,
-    ) -> Result<Response<v1::TokenReply>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let valid = validity(request.valid_ms);
-        caller.set_subject(format!("within {} s", valid.as_secs()));
-        let expires_ms = self.0.clock.now_ms() + valid.as_millis() as u64;
-        let add = |token_hash| AccessChange::AddMemberToken { token_hash, expires_ms };
-        let access = Access::new(Arc::clone(&self.0));
-        Ok(Response::new(access.create_token(&caller, TokenKind::Coordinator, valid, add).await?))
-    }
-
-    async fn join(
-        &self,
-        request: Request<v1::JoinClusterRequest>,
-    ) -> Result<Response<v1::JoinClusterReply>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        caller.set_sender(format!("coordinator {}", MemberId(request.id)), Some("join"));
-        caller.set_subject(request.profile.as_ref().map_or("", |profile| &profile.address));
-        Ok(Response::new(self.admit(request).await?))
     }
 }

@@ -6,20 +6,20 @@ use std::sync::Arc;
 use fleetune_proto::client::Remarks;
 use fleetune_proto::v1::submission_request::Submission;
 use fleetune_proto::v1::{self, annotations_server, fleet_server};
-use fleetune_scheduler::state::{Command, Refusal};
+use fleetune_scheduler::state::{Command, Refusal, State};
 use fleetune_scheduler::{admit, view};
 use fleetune_shared::view::JobFilter;
-use fleetune_shared::{AgentName, AnnotationChange, JobId, JobSpec, Role};
+use fleetune_shared::{AgentName, AnnotationChange, JobId, JobSpec, Role, SweepChange, Weights};
 use tokio::sync::{Semaphore, mpsc};
-use tonic::{Request, Response, Status};
+use tonic::{Response, Status};
 
 use super::access::{agent_name, user_name};
-use super::service::service;
-use super::{ANSWERS_WAITING_MAX, Stream, admission, control, removal, watch};
+use super::service::{Call, Reply, service};
+use super::{ANSWERS_WAITING_MAX, Stream, admission, removal, watch};
 use crate::compat;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::requests::control::{annotate, cancel, set_priority};
+use crate::requests::control::{annotate, cancel, set_priority, stop, unless_ended};
 use crate::requests::{Caller, Identity, Views, once, owner_of, pipelines, sweeps, views};
 use crate::tasks::spawn;
 
@@ -46,9 +46,9 @@ impl Fleet {
 
     /// Returns the current view of a job, after the check of the caller's access has passed a read
     /// barrier.
-    async fn job(&self, caller: &Caller, id: JobId) -> Result<Response<v1::Job>, Status> {
+    async fn job(&self, caller: &Caller, id: JobId) -> Reply<v1::Job> {
         let view = views::read_again(&self.coordinator, caller, move |views| views.job(id)).await?;
-        Ok(Response::new(view.ok_or(Error::Refused(Refusal::UnknownJob(id)))?.into()))
+        Ok(view.ok_or(Error::Refused(Refusal::UnknownJob(id)))?.into())
     }
 
     /// Returns an error unless the job exists and the caller may read and change it.
@@ -81,19 +81,20 @@ impl Fleet {
     fn spawn_stream<T, F>(
         &self,
         task: impl FnOnce(Arc<Coordinator>, mpsc::Sender<Result<T, Status>>) -> F,
-    ) -> Result<Response<Stream<T>>, Status>
+    ) -> Reply<Stream<T>>
     where
         T: Send + 'static,
-        F: Future<Output = ()> + Send + 'static,
+        F: Future + Send + 'static,
     {
         let permit = Arc::clone(&self.watchers).try_acquire_owned().map_err(|_| Error::Busy)?;
         let (sender, receiver) = mpsc::channel(ANSWERS_WAITING_MAX);
         let task = task(Arc::clone(&self.coordinator), sender);
         spawn(async move {
             let _permit = permit;
+            // The client sees every error as the end of the stream.
             task.await;
         });
-        Ok(Response::new(Stream::new(receiver)))
+        Ok(Stream::new(receiver))
     }
 }
 
@@ -142,380 +143,266 @@ service!(fleet_server::Fleet for Fleet {
 });
 
 impl Fleet {
-    async fn submit(
-        &self,
-        request: Request<v1::SubmitRequest>,
-    ) -> Result<Response<v1::SubmitReply>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let (outcomes, remarks) = admission::submit_jobs(
-            &self.coordinator,
-            &caller,
-            Submission::Jobs(request),
-            Vec::new(),
-        )
-        .await?;
+    async fn submit(&self, call: Call<v1::SubmitRequest>) -> Reply<Response<v1::SubmitReply>> {
+        let message = Submission::Jobs(call.request);
+        let (outcomes, remarks) =
+            admission::submit_jobs(&self.coordinator, &call.caller, message, Vec::new()).await?;
         Ok(remarks.reply(v1::SubmitReply { outcomes }))
     }
 
-    async fn plan(
-        &self,
-        request: Request<v1::PlanRequest>,
-    ) -> Result<Response<v1::Explanation>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let spec = request.spec.ok_or_else(|| Error::Invalid("a plan without a job".into()))?;
-        let spec = JobSpec::try_from(spec).map_err(Error::from)?;
-        let spec = JobSpec { user: owner_of(&caller, spec.user)?, ..spec };
-        let spec = self.coordinator.state(|state| admit::job_without_inputs(state, spec));
-        let spec = spec.map_err(Error::from)?;
-        Ok(Response::new(self.read(&caller, |views| views.plan(spec)).await?.into()))
+    async fn plan(&self, call: Call<v1::PlanRequest>) -> Reply<v1::Explanation> {
+        let spec =
+            call.request.spec.ok_or_else(|| Error::Invalid("a plan without a job".into()))?;
+        let spec = JobSpec::try_from(spec)?;
+        let spec = JobSpec { user: owner_of(&call.caller, spec.user)?, ..spec };
+        let spec = self.coordinator.state(|state| admit::job_without_inputs(state, spec))?;
+        Ok(self.read(&call.caller, |views| views.plan(spec)).await?.into())
     }
 
-    async fn list_jobs(
-        &self,
-        request: Request<v1::ListJobsRequest>,
-    ) -> Result<Response<v1::ListJobsReply>, Status> {
-        let (caller, request) = Caller::of(request)?;
+    async fn list_jobs(&self, call: Call<v1::ListJobsRequest>) -> Reply<v1::ListJobsReply> {
+        let Call { caller, request, .. } = call;
         // Results are visible to their owner only.
         let own = request.own || (request.results && !caller.is_admin());
-        let filter = JobFilter::try_from(request).map_err(Error::from)?;
+        let filter = JobFilter::try_from(request)?;
         let user = caller.user().filter(|_| own).map(ToString::to_string).or(filter.user);
         let filter = JobFilter { user, ..filter };
-        Ok(Response::new(self.read(&caller, move |views| views.page(&filter)).await?.into()))
+        Ok(self.read(&caller, move |views| views.page(&filter)).await?.into())
     }
 
-    async fn queue(
-        &self,
-        request: Request<v1::QueueRequest>,
-    ) -> Result<Response<v1::ListJobsReply>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        Ok(Response::new(self.read(&caller, move |views| views.queue(request.limit)).await?.into()))
+    async fn queue(&self, call: Call<v1::QueueRequest>) -> Reply<v1::ListJobsReply> {
+        Ok(self.read(&call.caller, move |views| views.queue(call.request.limit)).await?.into())
     }
 
-    async fn list_agents(
-        &self,
-        request: Request<v1::ListAgentsRequest>,
-    ) -> Result<Response<v1::ListAgentsReply>, Status> {
-        let (caller, _) = Caller::of(request)?;
-        let agents = self.read(&caller, |views| views.agents()).await?;
-        Ok(Response::new(v1::ListAgentsReply {
-            agents: agents.into_iter().map(Into::into).collect(),
-        }))
+    async fn list_agents(&self, call: Call<v1::ListAgentsRequest>) -> Reply<v1::ListAgentsReply> {
+        let agents = self.read(&call.caller, |views| views.agents()).await?;
+        Ok(v1::ListAgentsReply { agents: agents.into_iter().map(Into::into).collect() })
     }
 
-    async fn overview(
-        &self,
-        request: Request<v1::OverviewRequest>,
-    ) -> Result<Response<v1::Overview>, Status> {
-        let (caller, _) = Caller::of(request)?;
-        Ok(Response::new(self.read(&caller, compat::overview).await?))
+    async fn overview(&self, call: Call<v1::OverviewRequest>) -> Reply<v1::Overview> {
+        self.read(&call.caller, compat::overview).await
     }
 
-    async fn get_job(&self, request: Request<v1::JobRequest>) -> Result<Response<v1::Job>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        self.require_read(&caller, JobId(request.job), "see its recipe and results").await?;
-        self.job(&caller, JobId(request.job)).await
+    async fn get_job(&self, call: Call<v1::JobRequest>) -> Reply<v1::Job> {
+        let id = JobId(call.request.job);
+        self.require_read(&call.caller, id, "see its recipe and results").await?;
+        self.job(&call.caller, id).await
     }
 
-    async fn get_jobs(
-        &self,
-        request: Request<v1::GetJobsRequest>,
-    ) -> Result<Response<v1::GetJobsReply>, Status> {
-        let (caller, request) = Caller::of(request)?;
+    async fn get_jobs(&self, call: Call<v1::GetJobsRequest>) -> Reply<v1::GetJobsReply> {
         let read = move |views: &Views<'_>| {
-            let mut ids = request.jobs.into_iter();
+            let mut ids = call.request.jobs.into_iter();
             let jobs =
                 views.whole_jobs(ids.by_ref().map(JobId)).into_iter().map(Into::into).collect();
             v1::GetJobsReply { jobs, remaining: ids.collect() }
         };
-        Ok(Response::new(self.read(&caller, read).await?))
+        self.read(&call.caller, read).await
     }
 
-    async fn compare(
-        &self,
-        request: Request<v1::CompareRequest>,
-    ) -> Result<Response<v1::CompareReply>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        Ok(Response::new(super::compare::compare(&self.coordinator, &caller, request).await?))
+    async fn compare(&self, call: Call<v1::CompareRequest>) -> Reply<v1::CompareReply> {
+        super::compare::compare(&self.coordinator, &call.caller, call.request).await
     }
 
-    async fn explain(
-        &self,
-        request: Request<v1::JobRequest>,
-    ) -> Result<Response<v1::Explanation>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let why = self.read(&caller, move |views| views.explain(JobId(request.job))).await?;
-        Ok(Response::new(why?.into()))
+    async fn explain(&self, call: Call<v1::JobRequest>) -> Reply<v1::Explanation> {
+        let id = JobId(call.request.job);
+        Ok(self.read(&call.caller, move |views| views.explain(id)).await??.into())
     }
 
-    async fn watch(
-        &self,
-        request: Request<v1::WatchRequest>,
-    ) -> Result<Response<Stream<v1::WatchEvent>>, Status> {
-        let (caller, v1::WatchRequest { job, logs }) = Caller::of(request)?;
-        self.require_read(&caller, JobId(job), "watch it").await?;
+    async fn watch(&self, call: Call<v1::WatchRequest>) -> Reply<Stream<v1::WatchEvent>> {
+        let v1::WatchRequest { job, logs } = call.request;
+        self.require_read(&call.caller, JobId(job), "watch it").await?;
         self.spawn_stream(|coordinator, sender| {
-            watch::job(coordinator, caller, JobId(job), logs, sender)
+            watch::job(coordinator, call.caller, JobId(job), logs, sender)
         })
     }
 
-    async fn watch_jobs(
-        &self,
-        request: Request<v1::WatchJobsRequest>,
-    ) -> Result<Response<Stream<v1::JobsChanged>>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let ids: BTreeSet<JobId> = request.jobs.into_iter().map(JobId).collect();
+    async fn watch_jobs(&self, call: Call<v1::WatchJobsRequest>) -> Reply<Stream<v1::JobsChanged>> {
+        let ids: BTreeSet<JobId> = call.request.jobs.into_iter().map(JobId).collect();
         if ids.len() > JOBS_PER_WATCH_MAX {
             let message = format!("{} jobs, expected at most {JOBS_PER_WATCH_MAX}", ids.len());
-            return Err(Error::LimitExceeded(message).into());
+            return Err(Error::LimitExceeded(message));
         }
-        self.coordinator.node.read_barrier().await.map_err(Error::from)?;
-        self.spawn_stream(|coordinator, sender| watch::jobs(coordinator, caller, ids, sender))
+        self.coordinator.node.read_barrier().await?;
+        self.spawn_stream(|coordinator, sender| watch::jobs(coordinator, call.caller, ids, sender))
     }
 
-    async fn metrics(
-        &self,
-        request: Request<v1::JobRequest>,
-    ) -> Result<Response<Stream<v1::StepMetrics>>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let id = JobId(request.job);
-        self.require_read(&caller, id, "read its metrics").await?;
+    async fn metrics(&self, call: Call<v1::JobRequest>) -> Reply<Stream<v1::StepMetrics>> {
+        let id = JobId(call.request.job);
+        self.require_read(&call.caller, id, "read its metrics").await?;
         self.spawn_stream(|coordinator, sender| watch::metrics(coordinator, id, sender))
     }
 
-    async fn get_job_spec(
-        &self,
-        request: Request<v1::JobRequest>,
-    ) -> Result<Response<v1::JobSpec>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let id = JobId(request.job);
-        self.require_read(&caller, id, "submit it again").await?;
+    async fn get_job_spec(&self, call: Call<v1::JobRequest>) -> Reply<v1::JobSpec> {
+        let id = JobId(call.request.job);
+        self.require_read(&call.caller, id, "submit it again").await?;
         let spec = self.coordinator.state(|state| state.job(id).map(|job| job.spec.clone()));
-        Ok(Response::new(spec.ok_or(Error::Refused(Refusal::UnknownJob(id)))?.into()))
+        Ok(spec.ok_or(Error::Refused(Refusal::UnknownJob(id)))?.into())
     }
 
-    async fn get_samples(
-        &self,
-        request: Request<v1::JobRequest>,
-    ) -> Result<Response<v1::GetSamplesReply>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let id = JobId(request.job);
-        self.require_read(&caller, id, "read its sample answers").await?;
+    async fn get_samples(&self, call: Call<v1::JobRequest>) -> Reply<v1::GetSamplesReply> {
+        let id = JobId(call.request.job);
+        self.require_read(&call.caller, id, "read its sample answers").await?;
         let samples =
-            self.read(&caller, move |views| views.coordinator.journal.samples(id)).await?;
-        Ok(Response::new(v1::GetSamplesReply { samples: samples.map(Into::into) }))
+            self.read(&call.caller, move |views| views.coordinator.journal.samples(id)).await?;
+        Ok(v1::GetSamplesReply { samples: samples.map(Into::into) })
     }
 
-    async fn logs(
-        &self,
-        request: Request<v1::LogsRequest>,
-    ) -> Result<Response<Stream<v1::LogLine>>, Status> {
-        let (caller, v1::LogsRequest { job, follow }) = Caller::of(request)?;
-        self.require_read(&caller, JobId(job), "read its log").await?;
+    async fn logs(&self, call: Call<v1::LogsRequest>) -> Reply<Stream<v1::LogLine>> {
+        let v1::LogsRequest { job, follow } = call.request;
+        self.require_read(&call.caller, JobId(job), "read its log").await?;
         self.spawn_stream(|coordinator, sender| {
             watch::logs(coordinator, JobId(job), follow, sender)
         })
     }
 
-    async fn cancel(&self, request: Request<v1::JobRequest>) -> Result<Response<v1::Job>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let id = JobId(request.job);
-        control::unless_ended(cancel(&self.coordinator, &caller, id).await)?;
-        self.job(&caller, id).await
+    async fn cancel(&self, call: Call<v1::JobRequest>) -> Reply<v1::Job> {
+        let id = JobId(call.request.job);
+        unless_ended(cancel(&self.coordinator, &call.caller, id).await)?;
+        self.job(&call.caller, id).await
     }
 
-    async fn stop_job(
-        &self,
-        request: Request<v1::StopJobRequest>,
-    ) -> Result<Response<v1::Job>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        control::stop(&self.coordinator, &caller, request).await?;
-        self.job(&caller, JobId(request.job)).await
+    async fn stop_job(&self, call: Call<v1::StopJobRequest>) -> Reply<v1::Job> {
+        let id = JobId(call.request.job);
+        let keep = call.request.keep.map(|_| Weights::try_from(call.request.keep())).transpose()?;
+        unless_ended(stop(&self.coordinator, &call.caller, id, keep).await)?;
+        self.job(&call.caller, id).await
     }
 
     async fn resume_job(
         &self,
-        request: Request<v1::ResumeJobRequest>,
-    ) -> Result<Response<v1::SubmitOutcome>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let (mut outcomes, remarks) = admission::submit_jobs(
-            &self.coordinator,
-            &caller,
-            Submission::Resume(request),
-            Vec::new(),
-        )
-        .await?;
+        call: Call<v1::ResumeJobRequest>,
+    ) -> Reply<Response<v1::SubmitOutcome>> {
+        let message = Submission::Resume(call.request);
+        let (mut outcomes, remarks) =
+            admission::submit_jobs(&self.coordinator, &call.caller, message, Vec::new()).await?;
         let missing = || Error::Internal("a job has no outcome".into());
         Ok(remarks.reply(outcomes.pop().ok_or_else(missing)?))
     }
 
-    async fn set_priority(
-        &self,
-        request: Request<v1::SetPriorityRequest>,
-    ) -> Result<Response<v1::Job>, Status> {
-        let (caller, v1::SetPriorityRequest { job, priority }) = Caller::of(request)?;
-        control::unless_ended(
-            set_priority(&self.coordinator, &caller, JobId(job), priority).await,
-        )?;
-        self.job(&caller, JobId(job)).await
+    async fn set_priority(&self, call: Call<v1::SetPriorityRequest>) -> Reply<v1::Job> {
+        let v1::SetPriorityRequest { job, priority } = call.request;
+        unless_ended(set_priority(&self.coordinator, &call.caller, JobId(job), priority).await)?;
+        self.job(&call.caller, JobId(job)).await
     }
 
     async fn collect_garbage(
         &self,
-        _: Request<v1::CollectGarbageRequest>,
-    ) -> Result<Response<v1::CollectGarbageReply>, Status> {
+        _: Call<v1::CollectGarbageRequest>,
+    ) -> Reply<v1::CollectGarbageReply> {
         let removed = self.coordinator.sweep_blobs(BTreeSet::new()).await? as u64;
         self.coordinator.start_sweeps();
-        Ok(Response::new(v1::CollectGarbageReply { removed }))
+        Ok(v1::CollectGarbageReply { removed })
     }
 
-    async fn share(&self, request: Request<v1::ShareRequest>) -> Result<Response<v1::Job>, Status> {
-        let (caller, v1::ShareRequest { job, user, undo }) = Caller::of(request)?;
-        caller.set_subject(undoable(&format!("{job} with {user}"), undo));
-        self.require_job(&caller, JobId(job), "share it").await?;
+    async fn share(&self, call: Call<v1::ShareRequest>) -> Reply<v1::Job> {
+        let v1::ShareRequest { job, user, undo } = call.request;
+        call.caller.set_subject(undoable(&format!("{job} with {user}"), undo));
+        self.require_job(&call.caller, JobId(job), "share it").await?;
         let command = Command::ShareJob { job: JobId(job), user: user_name(user)?, shared: !undo };
-        once::propose(&self.coordinator, &caller, command).await?;
-        self.job(&caller, JobId(job)).await
+        once::propose(&self.coordinator, &call.caller, command).await?;
+        self.job(&call.caller, JobId(job)).await
     }
 
     async fn start_sweep(
         &self,
-        request: Request<v1::StartSweepRequest>,
-    ) -> Result<Response<v1::SweepRequest>, Status> {
-        let (caller, request) = Caller::of(request)?;
+        call: Call<v1::StartSweepRequest>,
+    ) -> Reply<Response<v1::SweepRequest>> {
+        let message = Submission::Sweep(call.request);
         let (sweep, remarks) =
-            admission::start(&self.coordinator, &caller, Submission::Sweep(request), Vec::new())
-                .await?;
+            admission::start(&self.coordinator, &call.caller, message, Vec::new()).await?;
         Ok(remarks.reply(v1::SweepRequest { sweep }))
     }
 
-    async fn list_sweeps(
-        &self,
-        request: Request<v1::ListSweepsRequest>,
-    ) -> Result<Response<v1::ListSweepsReply>, Status> {
-        let (caller, _) = Caller::of(request)?;
-        let sweeps = self.read(&caller, |views| views.sweeps()).await?;
-        Ok(Response::new(v1::ListSweepsReply {
-            sweeps: sweeps.into_iter().map(Into::into).collect(),
-        }))
+    async fn list_sweeps(&self, call: Call<v1::ListSweepsRequest>) -> Reply<v1::ListSweepsReply> {
+        let sweeps = self.read(&call.caller, |views| views.sweeps()).await?;
+        Ok(v1::ListSweepsReply { sweeps: sweeps.into_iter().map(Into::into).collect() })
     }
 
-    async fn get_sweep(
-        &self,
-        request: Request<v1::SweepRequest>,
-    ) -> Result<Response<v1::Sweep>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let reply = self.read(&caller, move |views| {
+    async fn get_sweep(&self, call: Call<v1::SweepRequest>) -> Reply<Response<v1::Sweep>> {
+        let reply = self.read(&call.caller, move |views| {
             let mut remarks = Remarks::default();
-            remarks.idle_keys = views.idle_keys(&request.sweep);
-            views.sweep(&request.sweep).map(|sweep| {
+            remarks.idle_keys = views.idle_keys(&call.request.sweep);
+            views.sweep(&call.request.sweep).map(|sweep| {
                 remarks.awaits_resume =
                     sweeps::awaits_resume(views.coordinator, views.caller, &sweep);
                 remarks.reply(sweep.into())
             })
         });
-        Ok(reply.await??)
+        reply.await?
     }
 
-    async fn change_sweep(
-        &self,
-        request: Request<v1::ChangeSweepRequest>,
-    ) -> Result<Response<v1::Sweep>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        Ok(Response::new(sweeps::change(&self.coordinator, &caller, request).await?))
+    async fn change_sweep(&self, call: Call<v1::ChangeSweepRequest>) -> Reply<v1::Sweep> {
+        let v1::ChangeSweepRequest { sweep, change } = call.request;
+        let change = change.ok_or_else(|| Error::Invalid("a sweep without a change".into()))?;
+        let change = SweepChange::try_from(change)?;
+        Ok(sweeps::apply(&self.coordinator, &call.caller, sweep, change).await?.into())
     }
 
     async fn start_pipeline(
         &self,
-        request: Request<v1::StartPipelineRequest>,
-    ) -> Result<Response<v1::PipelineRequest>, Status> {
-        let (caller, request) = Caller::of(request)?;
+        call: Call<v1::StartPipelineRequest>,
+    ) -> Reply<Response<v1::PipelineRequest>> {
+        let message = Submission::Pipeline(call.request);
         let (pipeline, remarks) =
-            admission::start(&self.coordinator, &caller, Submission::Pipeline(request), Vec::new())
-                .await?;
+            admission::start(&self.coordinator, &call.caller, message, Vec::new()).await?;
         Ok(remarks.reply(v1::PipelineRequest { pipeline }))
     }
 
     async fn list_pipelines(
         &self,
-        request: Request<v1::ListPipelinesRequest>,
-    ) -> Result<Response<v1::ListPipelinesReply>, Status> {
-        let (caller, _) = Caller::of(request)?;
-        let pipelines = self.read(&caller, |views| views.pipelines()).await?;
+        call: Call<v1::ListPipelinesRequest>,
+    ) -> Reply<v1::ListPipelinesReply> {
+        let pipelines = self.read(&call.caller, |views| views.pipelines()).await?;
         let pipelines = pipelines.into_iter().map(Into::into).collect();
-        Ok(Response::new(v1::ListPipelinesReply { pipelines }))
+        Ok(v1::ListPipelinesReply { pipelines })
     }
 
-    async fn get_pipeline(
-        &self,
-        request: Request<v1::PipelineRequest>,
-    ) -> Result<Response<v1::Pipeline>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        let found = self.read(&caller, move |views| views.pipeline(&request.pipeline)).await?;
-        Ok(Response::new(found?.into()))
+    async fn get_pipeline(&self, call: Call<v1::PipelineRequest>) -> Reply<v1::Pipeline> {
+        let name = call.request.pipeline;
+        Ok(self.read(&call.caller, move |views| views.pipeline(&name)).await??.into())
     }
 
-    async fn cancel_pipeline(
-        &self,
-        request: Request<v1::PipelineRequest>,
-    ) -> Result<Response<v1::Pipeline>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        Ok(Response::new(pipelines::cancel(&self.coordinator, &caller, request.pipeline).await?))
+    async fn cancel_pipeline(&self, call: Call<v1::PipelineRequest>) -> Reply<v1::Pipeline> {
+        pipelines::cancel(&self.coordinator, &call.caller, call.request.pipeline).await
     }
 
-    async fn history(
-        &self,
-        _: Request<v1::HistoryRequest>,
-    ) -> Result<Response<v1::HistoryReply>, Status> {
+    async fn history(&self, _: Call<v1::HistoryRequest>) -> Reply<v1::HistoryReply> {
         let history = |coordinator: &Coordinator| coordinator.state(view::history);
-        Ok(Response::new(self.coordinator.read_consistent(history).await?.into()))
+        Ok(self.coordinator.read_consistent(history).await?.into())
     }
 
-    async fn drain(
-        &self,
-        request: Request<v1::DrainRequest>,
-    ) -> Result<Response<v1::Agent>, Status> {
-        let (caller, v1::DrainRequest { agent, draining }) = Caller::of(request)?;
-        caller.set_subject(undoable(&agent, !draining));
+    async fn drain(&self, call: Call<v1::DrainRequest>) -> Reply<v1::Agent> {
+        let v1::DrainRequest { agent, draining } = call.request;
+        call.caller.set_subject(undoable(&agent, !draining));
         let command = |agent| Command::Drain { agent, draining };
-        Ok(Response::new(self.update_agent(&caller, agent, command).await?))
+        self.update_agent(&call.caller, agent, command).await
     }
 
-    async fn pause(
-        &self,
-        request: Request<v1::PauseRequest>,
-    ) -> Result<Response<v1::Agent>, Status> {
-        let (caller, v1::PauseRequest { agent, paused }) = Caller::of(request)?;
-        caller.set_subject(undoable(&agent, !paused));
-        if !matches!(caller.identity(), Identity::Agent(own) if own.as_str() == agent) {
-            caller.require(Role::Admin, "pause other agents")?;
+    async fn pause(&self, call: Call<v1::PauseRequest>) -> Reply<v1::Agent> {
+        let v1::PauseRequest { agent, paused } = call.request;
+        call.caller.set_subject(undoable(&agent, !paused));
+        if !matches!(call.caller.identity(), Identity::Agent(own) if own.as_str() == agent) {
+            call.caller.require(Role::Admin, "pause other agents")?;
         }
         let command = |agent| Command::Pause { agent, paused };
-        Ok(Response::new(self.update_agent(&caller, agent, command).await?))
+        self.update_agent(&call.caller, agent, command).await
     }
 
-    async fn remove_jobs(
-        &self,
-        request: Request<v1::RemoveRequest>,
-    ) -> Result<Response<v1::RemoveReply>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        Ok(Response::new(removal::jobs(&self.coordinator, &caller, request).await?))
+    /// Removes jobs and all files that only they need.
+    async fn remove_jobs(&self, call: Call<v1::RemoveRequest>) -> Reply<v1::RemoveReply> {
+        let command = |jobs| Command::RemoveJobs { jobs };
+        removal::remove(&self.coordinator, call, State::removal, command).await
     }
 
-    async fn remove_files(
-        &self,
-        request: Request<v1::RemoveRequest>,
-    ) -> Result<Response<v1::RemoveReply>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        Ok(Response::new(removal::files(&self.coordinator, &caller, request).await?))
+    /// Removes the files that only these jobs need.
+    async fn remove_files(&self, call: Call<v1::RemoveRequest>) -> Reply<v1::RemoveReply> {
+        let now_ms = self.coordinator.clock.now_ms();
+        let command = |jobs| Command::RemoveFiles { jobs, now_ms };
+        removal::remove(&self.coordinator, call, State::removal_of_files, command).await
     }
 
-    async fn forget_agent(
-        &self,
-        request: Request<v1::AgentRequest>,
-    ) -> Result<Response<v1::ForgetAgentReply>, Status> {
-        let (caller, request) = Caller::of(request)?;
-        caller.set_subject(&request.agent);
-        Ok(Response::new(removal::agent(&self.coordinator, &caller, request).await?))
+    async fn forget_agent(&self, call: Call<v1::AgentRequest>) -> Reply<v1::ForgetAgentReply> {
+        call.caller.set_subject(&call.request.agent);
+        removal::agent(&self.coordinator, &call.caller, call.request).await
     }
 }
 
@@ -524,13 +411,10 @@ service!(annotations_server::Annotations for Fleet {
 });
 
 impl Fleet {
-    async fn change(
-        &self,
-        request: Request<v1::ChangeAnnotationRequest>,
-    ) -> Result<Response<v1::Job>, Status> {
-        let (caller, v1::ChangeAnnotationRequest { job, add, remove, note }) = Caller::of(request)?;
+    async fn change(&self, call: Call<v1::ChangeAnnotationRequest>) -> Reply<v1::Job> {
+        let v1::ChangeAnnotationRequest { job, add, remove, note } = call.request;
         let change = AnnotationChange { add, remove, note };
-        annotate(&self.coordinator, &caller, JobId(job), change).await?;
-        self.job(&caller, JobId(job)).await
+        annotate(&self.coordinator, &call.caller, JobId(job), change).await?;
+        self.job(&call.caller, JobId(job)).await
     }
 }

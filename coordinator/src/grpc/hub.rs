@@ -6,14 +6,12 @@ use std::time::Duration;
 use fleetune_hub::{Digest, Kind, RemoteFile, RepoId};
 use fleetune_proto::v1::{self, hub_reply::State, hub_server};
 use tokio::time::timeout;
-use tonic::{Request, Response, Status};
 
-use super::service::service;
+use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;
 use crate::copies::CopiedFile;
 use crate::error::Error;
 use crate::hub::HubFile;
-use crate::requests::Caller;
 use crate::tasks::spawn_blocking;
 
 /// Time that the hub has for a check, less than a client waits for a reply.
@@ -35,14 +33,14 @@ fn file_of(request: &v1::HubRequest) -> Result<RemoteFile, Error> {
 }
 
 /// Builds the reply; `None` stands for a coordinator without a hub.
-fn reply(file: Option<HubFile>) -> Response<v1::HubReply> {
+fn reply(file: Option<HubFile>) -> v1::HubReply {
     let state = match file {
         None => State::NoHub(v1::NoHub {}),
         Some(HubFile::Refused(why)) => State::Refusal(why),
         Some(HubFile::Coming { bytes_done }) => State::BytesDone(bytes_done),
         Some(HubFile::Stored(blob)) => State::Blob(blob.0.to_vec()),
     };
-    Response::new(v1::HubReply { state: Some(state) })
+    v1::HubReply { state: Some(state) }
 }
 
 service!(hub_server::Hub for Hub {
@@ -51,29 +49,22 @@ service!(hub_server::Hub for Hub {
 });
 
 impl Hub {
-    async fn check(
-        &self,
-        request: Request<v1::HubRequest>,
-    ) -> Result<Response<v1::HubReply>, Status> {
+    async fn check(&self, call: Call<v1::HubRequest>) -> Reply<v1::HubReply> {
         let Some(hub) = self.0.hub.clone() else { return Ok(reply(None)) };
-        let (file, store) = (file_of(request.get_ref())?, self.0.blobs.clone());
+        let (file, store) = (file_of(&call.request)?, self.0.blobs.clone());
         let state =
             match timeout(CHECK_WITHIN, spawn_blocking(move || hub.check(&file, &store))).await {
-                Ok(state) => state.map_err(Error::from)??,
+                Ok(state) => state??,
                 Err(_) => HubFile::Refused("its hub does not answer".into()),
             };
         Ok(reply(Some(state)))
     }
 
-    async fn fetch(
-        &self,
-        request: Request<v1::HubRequest>,
-    ) -> Result<Response<v1::HubReply>, Status> {
+    async fn fetch(&self, call: Call<v1::HubRequest>) -> Reply<v1::HubReply> {
         let Some(hub) = self.0.hub.clone() else { return Ok(reply(None)) };
-        let (caller, request) = Caller::of(request)?;
-        let (file, user) = (file_of(&request)?, caller.user().cloned());
+        let (file, user) = (file_of(&call.request)?, call.caller.user().cloned());
         let (note, bytes) = (CopiedFile::Hub(file.digest.as_str().into()), file.bytes);
-        let store = self.0.blobs.for_upload(&request.upload).map_err(Error::from)?;
+        let store = self.0.blobs.for_upload(&call.request.upload)?;
         let (coordinator, weak) = (Arc::clone(&self.0), Arc::downgrade(&self.0));
         let guard = move |bytes| match weak.upgrade() {
             Some(it) if !it.stopping.is_cancelled() => it.require_disk_space(bytes),
@@ -86,7 +77,7 @@ impl Hub {
             }
             Ok::<_, Error>(state)
         };
-        let state = spawn_blocking(fetch).await.map_err(Error::from)??;
+        let state = spawn_blocking(fetch).await??;
         if let HubFile::Stored(blob) = state {
             self.0.copies.changes.mark(&note);
             // The client asks again for as long as it takes, but not for a submission.

@@ -7,15 +7,12 @@ use fleetune_scheduler::state::{Command, Job, LoopChange, Refusal, State};
 use fleetune_shared::internal::HasKind;
 use fleetune_shared::recipe::Method;
 use fleetune_shared::{JobId, LoopView, SavedPath, ScriptEnd};
-use tonic::{Request, Response, Status};
 
-use super::control::unless_ended;
-use super::service::service;
+use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::requests::control::unless_ended;
 use crate::requests::{Caller, once};
-
-type Reply = Result<Response<v1::LoopJob>, Status>;
 
 pub(super) struct LoopJobs(pub(super) Arc<Coordinator>);
 
@@ -28,41 +25,43 @@ service!(loop_jobs_server::LoopJobs for LoopJobs {
 });
 
 impl LoopJobs {
-    async fn get(&self, request: Request<v1::LoopJobRequest>) -> Reply {
-        let (caller, request) = Caller::of(request)?;
-        self.0.node.read_barrier().await.map_err(Error::from)?;
+    async fn get(&self, call: Call<v1::LoopJobRequest>) -> Reply<v1::LoopJob> {
+        self.0.node.read_barrier().await?;
         let view = self.0.state(|state| {
-            caller.require_read(state, JobId(request.job), "read it")?;
-            let (job, view) = find(state, JobId(request.job))?;
+            call.caller.require_read(state, JobId(call.request.job), "read it")?;
+            let (job, view) = find(state, JobId(call.request.job))?;
             Ok::<_, Error>(LoopView { saves: job.saves.clone(), ..view })
         })?;
-        Ok(Response::new(view.into()))
+        Ok(view.into())
     }
 
-    async fn finish(&self, request: Request<v1::FinishLoopRequest>) -> Reply {
-        let (caller, request) = Caller::of(request)?;
-        let job = JobId(request.job);
-        let end = if request.script_failed { ScriptEnd::Failure } else { ScriptEnd::Success };
-        self.propose(&caller, job, Command::finish_loop(job, end, self.0.clock.now_ms())).await
+    async fn finish(&self, call: Call<v1::FinishLoopRequest>) -> Reply<v1::LoopJob> {
+        let job = JobId(call.request.job);
+        let end = if call.request.script_failed { ScriptEnd::Failure } else { ScriptEnd::Success };
+        self.propose(&call.caller, job, Command::finish_loop(job, end, self.0.clock.now_ms())).await
     }
 
-    async fn name_checkpoint(&self, request: Request<v1::NameCheckpointRequest>) -> Reply {
-        let (caller, request) = Caller::of(request)?;
-        let v1::NameCheckpointRequest { path, sequence, ttl_seconds, overwrite } = request;
+    async fn name_checkpoint(&self, call: Call<v1::NameCheckpointRequest>) -> Reply<v1::LoopJob> {
+        let v1::NameCheckpointRequest { path, sequence, ttl_seconds, overwrite } = call.request;
         let ttl_ms = to_ms(ttl_seconds);
-        self.change(&caller, &path, |path| LoopChange::Save { path, sequence, ttl_ms, overwrite })
+        let save = |path| LoopChange::Save { path, sequence, ttl_ms, overwrite };
+        self.change(&call.caller, &path, save).await
+    }
+
+    async fn expire_checkpoint(
+        &self,
+        call: Call<v1::ExpireCheckpointRequest>,
+    ) -> Reply<v1::LoopJob> {
+        let ttl_ms = to_ms(call.request.ttl_seconds);
+        self.change(&call.caller, &call.request.path, |path| LoopChange::SetExpiry { path, ttl_ms })
             .await
     }
 
-    async fn expire_checkpoint(&self, request: Request<v1::ExpireCheckpointRequest>) -> Reply {
-        let (caller, request) = Caller::of(request)?;
-        let ttl_ms = to_ms(request.ttl_seconds);
-        self.change(&caller, &request.path, |path| LoopChange::SetExpiry { path, ttl_ms }).await
-    }
-
-    async fn delete_checkpoint(&self, request: Request<v1::DeleteCheckpointRequest>) -> Reply {
-        let (caller, request) = Caller::of(request)?;
-        self.change(&caller, &request.path, |path| LoopChange::Delete { path }).await
+    async fn delete_checkpoint(
+        &self,
+        call: Call<v1::DeleteCheckpointRequest>,
+    ) -> Reply<v1::LoopJob> {
+        self.change(&call.caller, &call.request.path, |path| LoopChange::Delete { path }).await
     }
 }
 
@@ -73,22 +72,22 @@ impl LoopJobs {
         caller: &Caller,
         path: &str,
         change: impl FnOnce(SavedPath) -> LoopChange,
-    ) -> Reply {
+    ) -> Reply<v1::LoopJob> {
         let path = path.parse::<SavedPath>().map_err(|why| Error::Invalid(why.to_string()))?;
         let (job, now_ms) = (path.job, self.0.clock.now_ms());
         self.propose(caller, job, Command::Loop { job, change: change(path), now_ms }).await
     }
 
     /// Applies a command to a loop of the caller, and returns the loop.
-    async fn propose(&self, caller: &Caller, id: JobId, command: Command) -> Reply {
+    async fn propose(&self, caller: &Caller, id: JobId, command: Command) -> Reply<v1::LoopJob> {
         let own_loop = |state: &State| {
             caller.require_job(state, id, "change it")?;
             find(state, id).map(|(_, view)| view)
         };
-        self.0.node.read_barrier().await.map_err(Error::from)?;
+        self.0.node.read_barrier().await?;
         self.0.state(own_loop)?;
         unless_ended(once::propose(&self.0, caller, command).await)?;
-        Ok(Response::new(self.0.state(own_loop)?.into()))
+        Ok(self.0.state(own_loop)?.into())
     }
 }
 

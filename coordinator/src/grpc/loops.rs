@@ -12,10 +12,10 @@ use fleetune_scheduler::state::{Command, Job, LoopChange, Phase, Refusal};
 use fleetune_shared::JobId;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use super::Stream;
-use super::service::service;
+use super::service::{Call, Reply, service};
 use super::serving::HELLO_TIMEOUT;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
@@ -45,14 +45,11 @@ service!(loops_server::Loops for Loops {
 });
 
 impl Loops {
-    async fn drive(
-        &self,
-        request: Request<Streaming<v1::ToLoop>>,
-    ) -> Result<Response<Stream<v1::FromLoop>>, Status> {
-        let (caller, mut requests) = Caller::of(request)?;
+    async fn drive(&self, call: Call<Streaming<v1::ToLoop>>) -> Reply<Stream<v1::FromLoop>> {
+        let Call { caller, request: mut requests, .. } = call;
         let permit = self.quota.admit(caller.to_string(), 2 * WINDOW_BYTES).ok_or(Error::Busy)?;
         let Ok(Ok(Some(first))) = timeout(HELLO_TIMEOUT, requests.message()).await else {
-            return Err(Error::TooSlow("a loop's stream begins with its job".into()).into());
+            return Err(Error::TooSlow("a loop's stream begins with its job".into()));
         };
         let (coordinator, job) = (Arc::clone(&self.coordinator), JobId(first.job));
         let owned = control::own_job(&coordinator, &caller, job, "send it commands").await?;
@@ -61,7 +58,7 @@ impl Loops {
         let (to_gateway, messages) = mpsc::channel(MESSAGES_WAITING_MAX);
         let session = Session { coordinator, caller, job, to_gateway, permit: Arc::new(permit) };
         spawn(session.run(requests, settings.disconnect));
-        Ok(Response::new(messages.into()))
+        Ok(messages.into())
     }
 }
 

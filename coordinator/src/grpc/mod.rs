@@ -9,7 +9,6 @@ mod backups;
 mod blobs;
 mod cluster;
 mod compare;
-mod control;
 mod fleet;
 mod hub;
 mod loop_jobs;
@@ -87,7 +86,7 @@ pub(crate) async fn serve(
         .max_decoding_message_size(FLEET_REQUEST_BYTES_MAX);
     let blobs = BlobsServer::new(blobs::Blobs::new(Arc::clone(&coordinator)))
         .max_decoding_message_size(BLOB_MESSAGE_BYTES_MAX);
-    let agents = AgentsServer::new(agents::Agents::new(Arc::clone(&coordinator)))
+    let agents = AgentsServer::new(agents::Agents(Arc::clone(&coordinator)))
         .max_decoding_message_size(AGENT_MESSAGE_BYTES_MAX);
     let peers = PeersServer::new(peers::Peers::new(Arc::clone(&coordinator)))
         .max_decoding_message_size(RAFT_MESSAGE_BYTES_MAX);

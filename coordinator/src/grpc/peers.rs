@@ -4,15 +4,14 @@ use std::sync::Arc;
 
 use fleetune_proto::v1::{self, peers_server};
 use tokio::sync::{Mutex, mpsc};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use super::Stream;
-use super::service::service;
+use super::service::{Call, Reply, service};
 use crate::cluster::{self, REPORT_EVERY};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::peers::SENDER_ADDRESS;
-use crate::requests::Caller;
 use crate::tasks::spawn;
 
 pub(super) struct Peers {
@@ -67,12 +66,12 @@ service!(peers_server::Peers for Peers {
 impl Peers {
     async fn link(
         &self,
-        request: Request<Streaming<v1::RaftMessage>>,
-    ) -> Result<Response<Stream<v1::MemberReport>>, Status> {
-        let address = request.metadata().get(SENDER_ADDRESS).cloned();
-        let (caller, messages) = Caller::of(request)?;
-        let (from, coordinator) = (caller.member()?, Arc::clone(&self.coordinator));
-        if let Some(address) = address.as_ref().and_then(|address| address.to_str().ok()) {
+        call: Call<Streaming<v1::RaftMessage>>,
+    ) -> Reply<Stream<v1::MemberReport>> {
+        let address = call.metadata.get(SENDER_ADDRESS);
+        let messages = call.request;
+        let (from, coordinator) = (call.caller.member()?, Arc::clone(&self.coordinator));
+        if let Some(address) = address.and_then(|address| address.to_str().ok()) {
             coordinator.peers.hear(from, address);
         }
         let (reports, receiver) = mpsc::channel(2);
@@ -82,37 +81,34 @@ impl Peers {
                 let _ = reports.try_send(Err(status));
             }
         });
-        Ok(Response::new(Stream::new(receiver)))
+        Ok(Stream::new(receiver))
     }
 
     async fn snapshot_offset(
         &self,
-        request: Request<v1::SnapshotHeader>,
-    ) -> Result<Response<v1::SnapshotOffsetReply>, Status> {
+        call: Call<v1::SnapshotHeader>,
+    ) -> Result<v1::SnapshotOffsetReply, Status> {
         let _turn = self.snapshot.try_lock().map_err(|_| Error::Busy)?;
-        let offset = cluster::snapshot_offset(&self.coordinator, request.get_ref())?;
-        Ok(Response::new(v1::SnapshotOffsetReply { offset }))
+        let offset = cluster::snapshot_offset(&self.coordinator, &call.request)?;
+        Ok(v1::SnapshotOffsetReply { offset })
     }
 
     async fn put_snapshot(
         &self,
-        request: Request<Streaming<v1::SnapshotPart>>,
-    ) -> Result<Response<v1::MemberReply>, Status> {
+        call: Call<Streaming<v1::SnapshotPart>>,
+    ) -> Result<v1::MemberReply, Status> {
         let _turn = self.snapshot.try_lock().map_err(|_| Error::Busy)?;
-        let (caller, parts) = Caller::of(request)?;
-        cluster::receive_snapshot(&self.coordinator, caller.member()?, parts).await?;
-        Ok(Response::new(v1::MemberReply {}))
+        cluster::receive_snapshot(&self.coordinator, call.caller.member()?, call.request).await?;
+        Ok(v1::MemberReply {})
     }
 
-    async fn announce(
-        &self,
-        request: Request<v1::Announcement>,
-    ) -> Result<Response<v1::MemberReply>, Status> {
-        let (caller, v1::Announcement { profile, admin_token_hash }) = Caller::of(request)?;
+    async fn announce(&self, call: Call<v1::Announcement>) -> Reply<v1::MemberReply> {
+        let v1::Announcement { profile, admin_token_hash } = call.request;
         let admin = (!admin_token_hash.is_empty()).then(|| admin_token_hash.try_into());
         let admin = admin.transpose().map_err(|_| Error::Invalid("a hash has 32 bytes".into()))?;
         let profile = cluster::profile_of(profile);
-        cluster::accept_announcement(&self.coordinator, caller.member()?, profile, admin).await?;
-        Ok(Response::new(v1::MemberReply {}))
+        cluster::accept_announcement(&self.coordinator, call.caller.member()?, profile, admin)
+            .await?;
+        Ok(v1::MemberReply {})
     }
 }

@@ -8,44 +8,25 @@ use fleetune_proto::v1;
 use fleetune_scheduler::state::{Command, Refusal, State};
 use fleetune_shared::{JobId, JobSelection, Removal, job_ranges};
 
+use super::service::Call;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::raft::ProposeError;
 use crate::requests::{Caller, once};
-use crate::tasks::spawn_blocking;
 
 /// Time that a removal waits for space in the log after files were deleted from a full disk.
 const SPACE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Removes jobs and all files that only they need.
-pub(super) async fn jobs(
+/// Proposes `command` for the jobs that `plan` selects, unless the request is a dry run.
+pub(super) async fn remove(
     coordinator: &Arc<Coordinator>,
-    caller: &Caller,
-    request: v1::RemoveRequest,
-) -> Result<v1::RemoveReply, Error> {
-    remove(coordinator, caller, request, State::removal, |jobs| Command::RemoveJobs { jobs }).await
-}
-
-/// Removes the files that only these jobs need.
-pub(super) async fn files(
-    coordinator: &Arc<Coordinator>,
-    caller: &Caller,
-    request: v1::RemoveRequest,
-) -> Result<v1::RemoveReply, Error> {
-    let now_ms = coordinator.clock.now_ms();
-    let command = |jobs| Command::RemoveFiles { jobs, now_ms };
-    remove(coordinator, caller, request, State::removal_of_files, command).await
-}
-
-async fn remove(
-    coordinator: &Arc<Coordinator>,
-    caller: &Caller,
-    request: v1::RemoveRequest,
+    call: Call<v1::RemoveRequest>,
     plan: fn(&State, &JobSelection) -> Result<Removal, Refusal>,
     command: impl FnOnce(BTreeSet<JobId>) -> Command,
 ) -> Result<v1::RemoveReply, Error> {
-    let dry_run = request.dry_run;
-    let mut selection = JobSelection::try_from(request)?;
+    let caller = &call.caller;
+    let dry_run = call.request.dry_run;
+    let mut selection = JobSelection::try_from(call.request)?;
     caller.set_subject(job_ranges(&selection.jobs));
     coordinator.node.read_barrier().await?;
     let earlier = || once::receipt(coordinator, caller).and_then(|receipt| receipt.removal());
@@ -60,8 +41,7 @@ async fn remove(
         // Criteria select only the caller's own jobs.
         selection.user = caller.user().map(ToString::to_string);
     }
-    let reader = Arc::clone(coordinator);
-    let planned = spawn_blocking(move || reader.state(|state| plan(state, &selection)));
+    let planned = coordinator.read_local(move |it| it.state(|state| plan(state, &selection)));
     let removal = planned.await??;
     caller.set_subject(job_ranges(&removal.jobs) + if dry_run { " (dry run)" } else { "" });
     if !dry_run && !removal.jobs.is_empty() {

@@ -21,7 +21,6 @@ use crate::coordinator::Coordinator;
 use crate::copies::Pinned;
 use crate::error::Error;
 use crate::sessions::{Outgoing, Session};
-use crate::tasks::spawn_blocking;
 
 /// Time after which an agent that reads no replies is unresponsive.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -160,9 +159,8 @@ impl Handler {
         }
         if let Report::Finished { summary, .. } = &mut report {
             // Only the journal has the steps of all attempts.
-            let coordinator = Arc::clone(&self.coordinator);
-            let rewards = move || coordinator.journal.evaluations(job).rewards;
-            summary.rewards = spawn_blocking(rewards).await?;
+            summary.rewards =
+                self.coordinator.read_local(move |it| it.journal.evaluations(job).rewards).await?;
             // The state breaks ties between trials by this loss. It is corrected before it enters
             // the log, so that members of all versions rank alike.
             if self.coordinator.state(|state| state.job(job).is_some_and(is_ranked_by_best_tasks)) {

@@ -6,7 +6,30 @@
 
 use std::pin::Pin;
 
-use tonic::{Response, Status};
+use tonic::metadata::MetadataMap;
+use tonic::{Request, Response, Status};
+
+use crate::error::Error;
+use crate::requests::Caller;
+
+/// A request that has passed the gate.
+pub(super) struct Call<T> {
+    /// The sender, as the gate has identified it.
+    pub(super) caller: Caller,
+    pub(super) request: T,
+    pub(super) metadata: MetadataMap,
+}
+
+impl<T> Call<T> {
+    pub(super) fn of(request: Request<T>) -> Result<Self, Error> {
+        let (metadata, mut extensions, request) = request.into_parts();
+        let caller = extensions.remove();
+        let caller = caller.ok_or_else(|| Error::Internal("a request bypassed the gate".into()))?;
+        Ok(Self { caller, request, metadata })
+    }
+}
+
+pub(super) type Reply<T> = Result<T, Error>;
 
 pub(super) type ReplyFuture<'a, T> =
     Pin<Box<dyn Future<Output = Result<Response<T>, Status>> + Send + 'a>>;
@@ -14,7 +37,8 @@ pub(super) type ReplyFuture<'a, T> =
 /// Implements a service's trait by the type's own `async fn`s of the same names.
 ///
 /// A line is `method(Request) -> Reply;`. A stream of replies adds `as` and the name of the trait's
-/// associated type.
+/// associated type. A handler takes a [`Call`], and returns the message or a [`Response`] with it.
+/// Its error is an [`Error`], or a [`Status`] if it passes on that of another call.
 macro_rules! service {
     ($module:ident::$service:ident for $handlers:ty {
         $($method:ident($request:ty) -> $reply:ty $(as $stream:ident)?;)*
@@ -34,7 +58,10 @@ macro_rules! service {
                     handlers: &$handlers,
                     request: tonic::Request<$request>,
                 ) -> $crate::grpc::service::ReplyFuture<'_, $reply> {
-                    Box::pin(handlers.$method(request))
+                    Box::pin(async move {
+                        let call = $crate::grpc::service::Call::of(request)?;
+                        Ok(handlers.$method(call).await?.into())
+                    })
                 }
                 boxed(self, request)
             }

@@ -7,12 +7,12 @@ use fleetune_proto::v1::{self, from_server::Message, serving_server};
 use fleetune_scheduler::state::State;
 use fleetune_shared::internal::HasKind;
 use fleetune_shared::{AgentName, Attempt, JobId};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Streaming;
 
-use super::service::service;
+use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::requests::{Caller, Identity};
+use crate::requests::Identity;
 use crate::tasks::spawn;
 use crate::tunnel::{Orders, Tunnel};
 
@@ -25,15 +25,12 @@ service!(serving_server::Serving for Serving {
 });
 
 impl Serving {
-    async fn tunnel(
-        &self,
-        request: Request<Streaming<v1::FromServer>>,
-    ) -> Result<Response<Orders>, Status> {
-        let (caller, mut stream) = Caller::of(request)?;
+    async fn tunnel(&self, call: Call<Streaming<v1::FromServer>>) -> Reply<Orders> {
+        let Call { caller, request: mut stream, .. } = call;
         let first = tokio::time::timeout(HELLO_TIMEOUT, stream.message()).await;
         let Ok(Ok(Some(v1::FromServer { message: Some(Message::Hello(hello)), .. }))) = first
         else {
-            return Err(Error::Invalid("a tunnel begins with a hello".into()).into());
+            return Err(Error::Invalid("a tunnel begins with a hello".into()));
         };
         let (job, attempt) = (JobId(hello.job), Attempt(hello.attempt));
         let coordinator = Arc::clone(&self.0);
@@ -45,7 +42,7 @@ impl Serving {
         };
         if !coordinator.state(&is_live) {
             let why = format!("job {job}: attempt {attempt} is no live server of this agent");
-            return Err(Error::Superseded(why).into());
+            return Err(Error::Superseded(why));
         }
         let (tunnel, to_server) = Tunnel::open((job, attempt), hello.endpoints);
         coordinator.servers.attach(job, Arc::clone(&tunnel));
@@ -64,7 +61,7 @@ impl Serving {
                 }
             }
         });
-        Ok(Response::new(to_server))
+        Ok(to_server)
     }
 }
 

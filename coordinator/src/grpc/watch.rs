@@ -14,7 +14,7 @@ use tonic::Status;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::journal::{LogLine, Tail, TimelineEntry};
-use crate::requests::{Caller, Views};
+use crate::requests::{Caller, views};
 use crate::tasks::spawn_blocking;
 use crate::watchers::Subscription;
 
@@ -31,7 +31,7 @@ const STEPS_EVERY: Duration = Duration::from_secs(1);
 type Sender<T> = mpsc::Sender<Result<T, Status>>;
 
 /// The client is gone, or the stream is complete.
-struct StreamClosed;
+pub(super) struct StreamClosed;
 
 async fn send<T>(sender: &Sender<T>, what: Result<T, Status>) -> Result<(), StreamClosed> {
     sender.send_timeout(what, IDLE_MAX).await.map_err(|_| StreamClosed)
@@ -110,17 +110,6 @@ pub(super) async fn job(
     id: JobId,
     with_log: bool,
     sender: Sender<v1::WatchEvent>,
-) {
-    // The client sees every error as the end of the stream.
-    let _ = follow_job(coordinator, caller, id, with_log, &sender).await;
-}
-
-async fn follow_job(
-    coordinator: Arc<Coordinator>,
-    caller: Caller,
-    id: JobId,
-    with_log: bool,
-    sender: &Sender<v1::WatchEvent>,
 ) -> Result<(), StreamClosed> {
     let event = |event| v1::WatchEvent { event: Some(event) };
     let mut changes = JobChanges::of(&coordinator, id);
@@ -139,14 +128,13 @@ async fn follow_job(
             TimelineEntry::Log(line) => event(Event::Log(to_proto(line))),
             TimelineEntry::Step(metrics) => event(Event::Metrics(metrics.into())),
         };
-        timeline = send_remaining(timeline, |it| it.next(), sender, message).await?;
+        timeline = send_remaining(timeline, |it| it.next(), &sender, message).await?;
         if with_log {
-            let reading = Arc::clone(&coordinator);
-            let read = spawn_blocking(move || reading.journal.samples(id)).await;
+            let read = coordinator.read_local(move |it| it.journal.samples(id)).await;
             let samples = read.map_err(|_| StreamClosed)?;
             if let Some(new) = samples.filter(|samples| Some(samples) != samples_sent.as_ref()) {
                 samples_sent = Some(new.clone());
-                send(sender, Ok(event(Event::Samples(new.into())))).await?;
+                send(&sender, Ok(event(Event::Samples(new.into())))).await?;
             }
         }
         if let Some(view) = view {
@@ -155,37 +143,27 @@ async fn follow_job(
             let unmeasured = JobView { latest: None, rewards: None, ..view.clone() };
             if shown.as_ref() != Some(&unmeasured) {
                 shown = Some(unmeasured);
-                send(sender, Ok(event(Event::Job(view.into())))).await?;
+                send(&sender, Ok(event(Event::Job(view.into())))).await?;
             }
         }
         if phase.is_final() {
             return Ok(());
         }
         let at_most = if phase == JobPhase::Queued { POLL_INTERVAL } else { Duration::MAX };
-        changes.wait(sender, at_most).await?;
+        changes.wait(&sender, at_most).await?;
     }
 }
 
 async fn view_of(coordinator: &Arc<Coordinator>, caller: &Caller, id: JobId) -> Option<JobView> {
-    let (coordinator, caller) = (Arc::clone(coordinator), caller.clone());
-    spawn_blocking(move || Views::new(&coordinator, &caller).job(id)).await.ok()?
+    views::read_again(coordinator, caller, move |views| views.job(id)).await.ok()?
 }
 
 /// Sends several jobs, then those that have changed, until all have ended.
 pub(super) async fn jobs(
     coordinator: Arc<Coordinator>,
     caller: Caller,
-    ids: BTreeSet<JobId>,
-    sender: Sender<v1::JobsChanged>,
-) {
-    let _ = follow_jobs(coordinator, caller, ids, &sender).await;
-}
-
-async fn follow_jobs(
-    coordinator: Arc<Coordinator>,
-    caller: Caller,
     mut left: BTreeSet<JobId>,
-    sender: &Sender<v1::JobsChanged>,
+    sender: Sender<v1::JobsChanged>,
 ) -> Result<(), StreamClosed> {
     let changes = coordinator.watchers.subscribe(left.clone());
     let (mut changed, mut running) = (left.clone(), BTreeSet::new());
@@ -193,9 +171,10 @@ async fn follow_jobs(
     let mut steps_due = tokio::time::interval(STEPS_EVERY);
     steps_due.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let (looking, caller, ids) = (Arc::clone(&coordinator), caller.clone(), changed.clone());
-        let summaries = move || Views::new(&looking, &caller).summaries(&ids);
-        let mut jobs = spawn_blocking(summaries).await.map_err(|_| StreamClosed)?;
+        let ids = changed.clone();
+        let summaries =
+            views::read_again(&coordinator, &caller, move |views| views.summaries(&ids));
+        let mut jobs = summaries.await.map_err(|_| StreamClosed)?;
         let mut removed = changed;
         for job in &jobs {
             removed.remove(&job.id);
@@ -212,14 +191,14 @@ async fn follow_jobs(
         if !jobs.is_empty() || !removed.is_empty() {
             let jobs = jobs.into_iter().map(Into::into).collect();
             let removed = removed.iter().map(|id| id.0).collect();
-            send(sender, Ok(v1::JobsChanged { jobs, removed })).await?;
+            send(&sender, Ok(v1::JobsChanged { jobs, removed })).await?;
         }
         if left.is_empty() {
             return Ok(());
         }
         tokio::time::sleep(DEBOUNCE).await;
         tokio::select! {
-            over = stopped(&coordinator, sender) => return Err(over),
+            over = stopped(&coordinator, &sender) => return Err(over),
             () = changes.wait_for_change() => changed = changes.take(),
             _ = steps_due.tick(), if !running.is_empty() => changed = running.clone(),
         }
@@ -246,26 +225,17 @@ pub(super) async fn logs(
     id: JobId,
     follow: bool,
     sender: Sender<v1::LogLine>,
-) {
-    let _ = follow_log(coordinator, id, follow, &sender).await;
-}
-
-async fn follow_log(
-    coordinator: Arc<Coordinator>,
-    id: JobId,
-    follow: bool,
-    sender: &Sender<v1::LogLine>,
 ) -> Result<(), StreamClosed> {
     let mut changes = JobChanges::of(&coordinator, id);
     let mut log = coordinator.journal.log_tail(id);
     loop {
         changes.seen();
         let ended = coordinator.state(|state| state.job(id).is_none_or(|job| job.is_final()));
-        log = send_remaining(log, Tail::next, sender, to_proto).await?;
+        log = send_remaining(log, Tail::next, &sender, to_proto).await?;
         if ended || !follow {
             return Ok(());
         }
-        changes.wait(sender, Duration::MAX).await?;
+        changes.wait(&sender, Duration::MAX).await?;
     }
 }
 

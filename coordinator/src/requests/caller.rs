@@ -9,7 +9,6 @@ use fleetune_scheduler::serving::{Reader, is_adapter_served_by};
 use fleetune_scheduler::state::{Job, Refusal, State};
 use fleetune_shared::{AgentName, BlobHash, JobId, RequestId, Role, UserName};
 use parking_lot::Mutex;
-use tonic::Request;
 
 use super::identity::Identity;
 use crate::error::Error;
@@ -98,13 +97,6 @@ impl Caller {
     /// Returns the id for a submission whose body has none.
     pub(crate) fn request_id(&self) -> RequestId {
         RequestId(self.request_key().unwrap_or_else(|| uuid::Uuid::new_v4().to_string()))
-    }
-
-    /// Returns the caller that the gate has identified, and the message.
-    pub(crate) fn of<T>(request: Request<T>) -> Result<(Self, T), Error> {
-        let caller = request.extensions().get().cloned();
-        let caller = caller.ok_or_else(|| Error::Internal("a request bypassed the gate".into()))?;
-        Ok((caller, request.into_inner()))
     }
 
     pub(crate) fn identity(&self) -> &Identity {

@@ -25,6 +25,14 @@ pub(crate) async fn own_job(
     })
 }
 
+/// Accepts the refusal to change a job that has ended. The reply shows its phase.
+pub(crate) fn unless_ended(outcome: Result<(), Error>) -> Result<(), Error> {
+    match outcome {
+        Err(Error::Refused(Refusal::Ended { .. })) => Ok(()),
+        outcome => outcome,
+    }
+}
+
 /// Cancels a job that has not ended.
 pub(crate) async fn cancel(
     coordinator: &Coordinator,

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use fleetune_proto::v1;
 use fleetune_scheduler::state::{Command, Refusal};
 use fleetune_scheduler::sweep::check_extension;
 use fleetune_shared::{SweepChange, SweepPhase, SweepView, job_ranges};
@@ -13,17 +12,6 @@ use crate::coordinator::Coordinator;
 use crate::copies::Pinned;
 use crate::error::Error;
 use crate::paused_extensions::Extension;
-
-/// Changes a sweep and returns its new view.
-pub(crate) async fn change(
-    coordinator: &Arc<Coordinator>,
-    caller: &Caller,
-    request: v1::ChangeSweepRequest,
-) -> Result<v1::Sweep, Error> {
-    let v1::ChangeSweepRequest { sweep: name, change } = request;
-    let change = change.ok_or_else(|| Error::Invalid("a sweep without a change".into()))?;
-    Ok(apply(coordinator, caller, name, SweepChange::try_from(change)?).await?.into())
-}
 
 /// Applies a change to a sweep, if the caller may change it.
 pub(crate) async fn apply(
