@@ -1,18 +1,16 @@
 //! Error analysis for the page: the scores of a job's answers, and lists of them.
 
-use axum::extract::{Path, Query, State};
-use axum::{Extension, Json};
+use axum::Json;
+use axum::extract::{Path, Query};
 use fleetune_analysis::Filter;
 use fleetune_shared::{Artifact, ArtifactFile, JobId, Weights};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::api::require;
-use super::{Web, WebError};
+use super::{JsonReply, Visit};
 use crate::error::Error;
 use crate::requests::answers::{unreadable, with_answers};
-use crate::requests::reference::one_job;
-use crate::requests::{Caller, views};
+use crate::requests::views;
 
 /// Default and maximum number of rows in a reply, and the size after which it ends early.
 const ROWS: usize = 50;
@@ -32,15 +30,13 @@ pub(super) struct AnswersQuery {
 
 /// Returns a job that the visitor may read, with the files of its answers and of its base's.
 async fn files_of(
-    web: &Web,
-    caller: &Caller,
+    visit: &Visit,
     job: &str,
     weights: Option<Weights>,
 ) -> Result<(JobId, Option<ArtifactFile>, Option<ArtifactFile>), Error> {
-    web.coordinator.node.read_barrier().await?;
-    let id = one_job(&web.coordinator, caller, job)?;
-    require(web, caller, id, "see its answers")?;
-    let view = views::read_again(&web.coordinator, caller, move |views| views.job(id)).await?;
+    let id = visit.readable_job(job, "see its answers").await?;
+    let view =
+        views::read_again(&visit.coordinator, &visit.caller, move |views| views.job(id)).await?;
     let Some(files) = view.and_then(|job| job.weights(weights)) else {
         return Ok((id, None, None));
     };
@@ -48,13 +44,12 @@ async fn files_of(
 }
 
 pub(super) async fn analysis(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
+    visit: Visit,
     Path(job): Path<String>,
     Query(query): Query<AnswersQuery>,
-) -> Result<Json<Value>, WebError> {
-    let (id, own, base) = files_of(&web, &caller, &job, query.weights).await?;
-    let found = with_answers(&web.coordinator, move |files| {
+) -> JsonReply {
+    let (id, own, base) = files_of(&visit, &job, query.weights).await?;
+    let found = with_answers(&visit.coordinator, move |files| {
         let [own, base] = [own, base].map(|file| file.map(|it| files.index(&it)).transpose());
         let (own, base) = (own?, base?);
         let both = own.as_ref().zip(base.as_ref());
@@ -69,24 +64,23 @@ pub(super) async fn analysis(
 }
 
 pub(super) async fn answers(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
+    visit: Visit,
     Path(job): Path<String>,
     Query(query): Query<AnswersQuery>,
     Query(filter): Query<Filter>,
-) -> Result<Json<Value>, WebError> {
+) -> JsonReply {
     let lacks = |id, whose| Error::Invalid(format!("job {id} has no answers{whose}"));
-    let (id, own, base) = files_of(&web, &caller, &job, query.weights).await?;
+    let (id, own, base) = files_of(&visit, &job, query.weights).await?;
     let other = match query.against.as_deref() {
         None => None,
         Some("base") => Some(base.ok_or_else(|| lacks(id, " of its base"))?),
         Some(job) => {
-            let (id, file, _) = files_of(&web, &caller, job, None).await?;
+            let (id, file, _) = files_of(&visit, job, None).await?;
             Some(file.ok_or_else(|| lacks(id, ""))?)
         }
     };
     let (own, limit) = (own.ok_or_else(|| lacks(id, ""))?, query.limit.unwrap_or(ROWS));
-    let found = with_answers(&web.coordinator, move |files| {
+    let found = with_answers(&visit.coordinator, move |files| {
         let (first, second) =
             (files.index(&own)?, other.as_ref().map(|it| files.index(it)).transpose()?);
         let part = first.select(&filter, second.as_deref()).part(

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use axum::Extension;
 use axum::Json;
 use axum::body::Body;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, Query};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use fleetune_card::README;
@@ -23,15 +22,12 @@ use tokio_stream::StreamExt;
 
 use super::curves::{POINTS_MAX, Zoom, curves};
 use super::new_job::submit_all;
-use super::{Web, WebError};
+use super::{JsonReply, Visit, WebError};
 use crate::cluster;
 use crate::error::Error;
 use crate::journal::LogLine;
-use crate::requests::reference::one_job;
-use crate::requests::{Caller, Identity, Views, control, model_card, sweeps, views};
+use crate::requests::{Caller, Identity, Views, control, model_card, sweeps};
 use crate::tasks::spawn_blocking;
-
-type JsonReply = Result<Json<Value>, WebError>;
 
 /// Maximum number of waiting jobs in the overview.
 const QUEUE_SHOWN: u32 = 200;
@@ -79,24 +75,18 @@ pub(super) fn overview(views: &Views<'_>) -> Value {
     })
 }
 
-pub(super) async fn fleet(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
-) -> JsonReply {
-    let mut fleet = views::read(&web.coordinator, &caller, overview).await?;
-    fleet["visitor"] = visitor(&caller);
-    fleet["now_ms"] = web.coordinator.clock.now_ms().into();
+pub(super) async fn fleet(visit: Visit) -> JsonReply {
+    let mut fleet = visit.read(overview).await?;
+    fleet["visitor"] = visitor(&visit.caller);
+    fleet["now_ms"] = visit.coordinator.clock.now_ms().into();
     Ok(Json(fleet))
 }
 
 /// Returns the adapters and models of the visitor's jobs, and what their recipes call their inputs.
-pub(super) async fn results(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
-) -> JsonReply {
-    let user = caller.user().filter(|_| !caller.is_admin()).map(ToString::to_string);
+pub(super) async fn results(visit: Visit) -> JsonReply {
+    let user = visit.caller.user().filter(|_| !visit.caller.is_admin()).map(ToString::to_string);
     let filter = JobFilter { results: true, user, ..JobFilter::default() };
-    let mut found = views::read(&web.coordinator, &caller, move |views| {
+    let mut found = visit.read(move |views| {
         let page = views.page(&filter);
         let names = |job: &JobSummary| match &job.model_name {
             Some(model) => json!({"model": model, "data": job.data_names}),
@@ -109,7 +99,7 @@ pub(super) async fn results(
         json!({"jobs": page.jobs, "total": page.total, "names": names, "readable_parents": readable})
     })
     .await?;
-    found["visitor"] = visitor(&caller);
+    found["visitor"] = visitor(&visit.caller);
     Ok(Json(found))
 }
 
@@ -147,11 +137,6 @@ pub(super) fn downsample(steps: &[StepMetrics]) -> Vec<Value> {
     steps.chunks(size).map(point).collect()
 }
 
-/// Returns an error unless the visitor may read the job.
-pub(super) fn require(web: &Web, caller: &Caller, id: JobId, action: &str) -> Result<(), Error> {
-    web.coordinator.state(|state| caller.require_read(state, id, action))
-}
-
 /// Returns a job with the scores of its result, its latest evaluation and its expected end.
 pub(super) fn progress(views: &Views<'_>, id: JobId) -> Value {
     let coordinator = views.coordinator;
@@ -182,15 +167,12 @@ pub(super) fn progress(views: &Views<'_>, id: JobId) -> Value {
 }
 
 pub(super) async fn job(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
+    visit: Visit,
     Path(id): Path<String>,
     Query(zoom): Query<Zoom>,
 ) -> JsonReply {
-    web.coordinator.node.read_barrier().await?;
-    let id = one_job(&web.coordinator, &caller, &id)?;
-    require(&web, &caller, id, "see its recipe and results")?;
-    let mut found = views::read(&web.coordinator, &caller, move |views| {
+    let id = visit.readable_job(&id, "see its recipe and results").await?;
+    let read = move |views: &Views<'_>| {
         let (coordinator, why) = (views.coordinator, views.explain(id).ok());
         let mut log: Vec<LogLine> = coordinator.journal.log_tail(id).read_new().collect();
         let count = log.len();
@@ -212,19 +194,15 @@ pub(super) async fn job(
         found["curves"] = json!(curves(&steps, zoom));
         found["steps"] = json!(downsample(&steps));
         found
-    })
-    .await?;
-    found["visitor"] = visitor(&caller);
-    found["now_ms"] = web.coordinator.clock.now_ms().into();
+    };
+    let mut found = visit.read(read).await?;
+    found["visitor"] = visitor(&visit.caller);
+    found["now_ms"] = visit.coordinator.clock.now_ms().into();
     Ok(Json(found))
 }
 
-pub(super) async fn cancel(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
-    Path(id): Path<u64>,
-) -> JsonReply {
-    control::cancel(&web.coordinator, &caller, JobId(id)).await?;
+pub(super) async fn cancel(visit: Visit, Path(id): Path<u64>) -> JsonReply {
+    control::cancel(&visit.coordinator, &visit.caller, JobId(id)).await?;
     Ok(Json(json!({"cancelled": id})))
 }
 
@@ -236,29 +214,26 @@ pub(super) struct FileQuery {
 
 /// Sends a file of a job's result, or of the weights in its checkpoint.
 pub(super) async fn file(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
+    visit: Visit,
     Path((id, name)): Path<(String, String)>,
     Query(FileQuery { weights }): Query<FileQuery>,
 ) -> Result<Response, WebError> {
-    web.coordinator.node.read_barrier().await?;
-    let id = one_job(&web.coordinator, &caller, &id)?;
-    require(&web, &caller, id, "read its files")?;
-    let view = views::read(&web.coordinator, &caller, move |views| views.job(id)).await?;
+    let id = visit.readable_job(&id, "read its files").await?;
+    let view = visit.read(move |views| views.job(id)).await?;
     let artifact = view.as_ref().and_then(|view| {
         if weights.is_some() { view.weights(weights) } else { view.artifact.clone() }
     });
     if let (README, Some(job), Some(weights)) = (name.as_str(), &view, &artifact)
         && weights.kind != ArtifactKind::Report
     {
-        let text = model_card::readme(&web.coordinator, &caller, job, weights).await?;
+        let text = model_card::readme(&visit.coordinator, &visit.caller, job, weights).await?;
         let attachment = format!("attachment; filename=\"{README}\"");
         return Ok(([(header::CONTENT_DISPOSITION, attachment)], text).into_response());
     }
     let mut files = artifact.into_iter().flat_map(|artifact| artifact.files);
     let file = files.find(|file| file.name.as_str() == name);
     let file = file.ok_or_else(|| Error::Invalid(format!("job {id} has no file `{name}`")))?;
-    let chunks = web.coordinator.read_blob(file.blob, (0, 0), ()).await?;
+    let chunks = visit.coordinator.read_blob(file.blob, (0, 0), ()).await?;
     let body = chunks.map(|chunk| chunk.map(|chunk| chunk.bytes));
     let short = name.rsplit('/').next().unwrap_or_default().replace(['"', '\\'], "_");
     let headers = [
@@ -278,8 +253,7 @@ pub(super) struct Question {
 
 /// Submits a job for each answer, which is its file `answers.jsonl`.
 pub(super) async fn ask(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
+    visit: Visit,
     Json(Question { jobs, question }): Json<Question>,
 ) -> JsonReply {
     if !(1..=COMPARED_RESULTS_MAX).contains(&jobs.len()) {
@@ -291,12 +265,12 @@ pub(super) async fn ask(
     let name = FileName::try_from("question.jsonl".to_owned())
         .map_err(|error| Error::Internal(error.to_string()))?;
     let file = ArtifactFile { name, blob, bytes: ByteSize(row.len() as u64) };
-    let blobs = web.coordinator.blobs.clone();
+    let blobs = visit.coordinator.blobs.clone();
     spawn_blocking(move || blobs.put(blob, row.as_bytes())).await??;
     let mut specs = Vec::new();
     for id in jobs.into_iter().map(JobId) {
-        require(&web, &caller, id, "use its result")?;
-        let job = Views::new(&web.coordinator, &caller).job(id);
+        visit.require_read(id, "use its result")?;
+        let job = Views::new(&visit.coordinator, &visit.caller).job(id);
         let result = job.and_then(|job| Some((job.artifact?, job.name, job.inputs, job.model)));
         let (artifact, name, inputs, model) =
             result.ok_or_else(|| Error::Invalid(format!("job {id} has no result")))?;
@@ -311,7 +285,7 @@ pub(super) async fn ask(
         specs.push(JobSpec::new(name, work, inputs, model));
     }
     let (ids, warnings) =
-        submit_all(&web, &caller, caller.request_id(), Submission::Jobs(specs)).await?;
+        submit_all(&visit, visit.caller.request_id(), Submission::Jobs(specs)).await?;
     Ok(Json(json!({"ids": ids, "warnings": warnings})))
 }
 
@@ -323,21 +297,14 @@ fn with_best(views: &Views<'_>, sweep: &SweepView) -> Value {
     value
 }
 
-pub(super) async fn sweeps(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
-) -> JsonReply {
+pub(super) async fn sweeps(visit: Visit) -> JsonReply {
     let all = |views: &Views<'_>| views.sweeps().iter().map(|it| with_best(views, it)).collect();
-    let sweeps: Vec<Value> = views::read(&web.coordinator, &caller, all).await?;
-    Ok(Json(json!({"sweeps": sweeps, "visitor": visitor(&caller)})))
+    let sweeps: Vec<Value> = visit.read(all).await?;
+    Ok(Json(json!({"sweeps": sweeps, "visitor": visitor(&visit.caller)})))
 }
 
-pub(super) async fn sweep(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
-    Path(name): Path<String>,
-) -> JsonReply {
-    let mut found = views::read(&web.coordinator, &caller, move |views| -> Result<Value, Error> {
+pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
+    let read = move |views: &Views<'_>| -> Result<Value, Error> {
         let sweep = views.sweep(&name)?;
         let filter = JobFilter { sweep: Some(name), ..JobFilter::default() };
         let jobs = views.page(&filter).jobs;
@@ -356,17 +323,16 @@ pub(super) async fn sweep(
             "sweep": with_best(views, &sweep), "ranked": ranked, "jobs": jobs, "curves": curves,
             "idle_keys": idle, "warnings": warnings,
         }))
-    })
-    .await??;
-    found["visitor"] = visitor(&caller);
+    };
+    let mut found = visit.read(read).await??;
+    found["visitor"] = visitor(&visit.caller);
     Ok(Json(found))
 }
 
 pub(super) async fn change_sweep(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
+    visit: Visit,
     Path(name): Path<String>,
     Json(change): Json<SweepChange>,
 ) -> JsonReply {
-    Ok(Json(json!(sweeps::apply(&web.coordinator, &caller, name, change).await?)))
+    Ok(Json(json!(sweeps::apply(&visit.coordinator, &visit.caller, name, change).await?)))
 }

@@ -2,22 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use axum::extract::{Query, State};
+use axum::Json;
+use axum::extract::Query;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use axum::{Extension, Json};
 use fleetune_scheduler::compare::{Comparison, Order, Run, contest, to_csv};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::api::{downsample, visitor};
 use super::curves::{self, POINTS_MAX, Zoom};
-use super::{Web, WebError};
+use super::{JsonReply, Visit, WebError};
 use crate::error::Error;
+use crate::requests::Views;
 use crate::requests::answers::test_differences;
 use crate::requests::comparison::{JOBS_MAX, Request, comparison};
 use crate::requests::reference::all_jobs;
-use crate::requests::{Caller, Views, views};
 
 /// Number of jobs with curves, which is the number of the page's colours.
 const CURVES_MAX: usize = 8;
@@ -56,11 +56,10 @@ impl CompareQuery {
 
 /// Returns the comparison, with the curves of its first jobs.
 pub(super) async fn json(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
+    visit: Visit,
     Query(query): Query<CompareQuery>,
     Query(zoom): Query<Zoom>,
-) -> Result<Json<Value>, WebError> {
+) -> JsonReply {
     let read = move |views: &Views<'_>| -> Result<_, Error> {
         let (comparison, runs) = comparison(views, &query.request(views)?)?;
         let first = comparison.jobs.iter().take(CURVES_MAX);
@@ -68,11 +67,11 @@ pub(super) async fn json(
         let curves: Vec<Value> = first.map(|run| curves(views, run, &comparison, zoom)).collect();
         Ok((contest(&runs, &comparison), comparison, curves))
     };
-    let (contest, mut comparison, curves) = views::read(&web.coordinator, &caller, read).await??;
-    let differences = test_differences(&web.coordinator, contest, &mut comparison).await;
+    let (contest, mut comparison, curves) = visit.read(read).await??;
+    let differences = test_differences(&visit.coordinator, contest, &mut comparison).await;
     Ok(Json(json!({
         "comparison": comparison, "curves": curves, "differences": differences,
-        "visitor": visitor(&caller),
+        "visitor": visitor(&visit.caller),
     })))
 }
 
@@ -100,8 +99,7 @@ fn curves(views: &Views<'_>, run: &Run, comparison: &Comparison, zoom: Zoom) -> 
 
 /// Sends the table as a file.
 pub(super) async fn csv(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
+    visit: Visit,
     Query(query): Query<CompareQuery>,
 ) -> Result<Response, WebError> {
     let read = move |views: &Views<'_>| -> Result<Vec<u8>, Error> {
@@ -112,5 +110,5 @@ pub(super) async fn csv(
         (header::CONTENT_TYPE, "text/csv; charset=utf-8"),
         (header::CONTENT_DISPOSITION, "attachment; filename=\"comparison.csv\""),
     ];
-    Ok((headers, views::read(&web.coordinator, &caller, read).await??).into_response())
+    Ok((headers, visit.read(read).await??).into_response())
 }

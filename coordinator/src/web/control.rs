@@ -1,18 +1,18 @@
 //! JSON requests that stop, resume and annotate a job.
 
+use axum::Json;
 use axum::body::Bytes;
-use axum::extract::{Path, State};
-use axum::{Extension, Json};
+use axum::extract::Path;
 use fleetune_shared::{JobId, Submission, Weights};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::new_job::submit_all;
-use super::{Web, WebError};
+use super::{JsonReply, Visit};
 use crate::error::Error;
+use crate::requests::control;
 use crate::requests::submission::request_id_of;
-use crate::requests::{Caller, control};
 
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -35,36 +35,23 @@ fn options<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(body).map_err(|error| Error::Invalid(format!("the body: {error}")))
 }
 
-pub(super) async fn stop(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
-    Path(id): Path<u64>,
-    body: Bytes,
-) -> Result<Json<Value>, WebError> {
+pub(super) async fn stop(visit: Visit, Path(id): Path<u64>, body: Bytes) -> JsonReply {
     let Stop { keep } = options(&body)?;
-    control::stop(&web.coordinator, &caller, JobId(id), keep).await?;
+    control::stop(&visit.coordinator, &visit.caller, JobId(id), keep).await?;
     Ok(Json(json!({"stopped": id})))
 }
 
-pub(super) async fn resume(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
-    Path(id): Path<u64>,
-    body: Bytes,
-) -> Result<Json<Value>, WebError> {
+pub(super) async fn resume(visit: Visit, Path(id): Path<u64>, body: Bytes) -> JsonReply {
     let Resume { request } = options(&body)?;
-    let request = request.map_or_else(|| Ok(caller.request_id()), request_id_of)?;
+    let request = request.map_or_else(|| Ok(visit.caller.request_id()), request_id_of)?;
     let submission = Submission::Resume { from: JobId(id), spec: None, priority: None };
-    let (ids, warnings) = submit_all(&web, &caller, request, submission).await?;
+    let (ids, warnings) = submit_all(&visit, request, submission).await?;
     Ok(Json(json!({"id": ids.first(), "warnings": warnings})))
 }
 
-pub(super) async fn annotate(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
-    Path(id): Path<u64>,
-    body: Bytes,
-) -> Result<Json<Value>, WebError> {
-    control::annotate(&web.coordinator, &caller, JobId(id), options(&body)?).await?;
-    Ok(Json(web.coordinator.state(|state| json!(state.job(JobId(id)).map(|job| &job.annotation)))))
+pub(super) async fn annotate(visit: Visit, Path(id): Path<u64>, body: Bytes) -> JsonReply {
+    control::annotate(&visit.coordinator, &visit.caller, JobId(id), options(&body)?).await?;
+    Ok(Json(
+        visit.coordinator.state(|state| json!(state.job(JobId(id)).map(|job| &job.annotation))),
+    ))
 }

@@ -3,8 +3,7 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use axum::Extension;
-use axum::extract::{Path, Query, State};
+use axum::extract::{Path, Query};
 use axum::response::Sse;
 use axum::response::sse::Event;
 use fleetune_shared::{Samples, StepMetrics};
@@ -13,13 +12,12 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::api::{self, downsample, require};
+use super::api::{self, downsample};
 use super::curves::{Zoom, curves};
-use super::{Web, WebError};
+use super::{Visit, WebError};
 use crate::error::Error;
 use crate::journal::LogLine;
-use crate::requests::reference::one_job;
-use crate::requests::{Caller, Views, views};
+use crate::requests::Views;
 use crate::tasks::spawn;
 
 /// Interval between two events. A stream that is silent for longer is broken.
@@ -37,26 +35,25 @@ fn event(name: &str, data: &Value) -> Event {
 /// without any, a sign of life is sent. The stream ends when the browser leaves or `next` returns
 /// `None`.
 fn stream<S, F>(
-    web: &Web,
-    caller: Caller,
+    visit: Visit,
     mut state: S,
-    next: impl Fn(Web, Caller, S) -> F + Send + 'static,
+    next: impl Fn(Visit, S) -> F + Send + 'static,
 ) -> Result<Events, WebError>
 where
     S: Send + 'static,
     F: Future<Output = Option<(S, Vec<Event>)>> + Send,
 {
-    let permit = web.streams.clone().try_acquire_owned().map_err(|_| Error::Busy)?;
-    let (web, (sender, receiver)) = (web.clone(), mpsc::channel(WAITING_MAX));
+    let permit = visit.streams.clone().try_acquire_owned().map_err(|_| Error::Busy)?;
+    let (sender, receiver) = mpsc::channel(WAITING_MAX);
     spawn(async move {
         let _permit = permit;
         let mut ticks = tokio::time::interval(EVENT_INTERVAL);
         loop {
             tokio::select! {
-                () = web.coordinator.stopping.cancelled() => return,
+                () = visit.coordinator.stopping.cancelled() => return,
                 _ = ticks.tick() => {}
             }
-            let Some((after, mut events)) = next(web.clone(), caller.clone(), state).await else {
+            let Some((after, mut events)) = next(visit.clone(), state).await else {
                 return;
             };
             state = after;
@@ -74,17 +71,14 @@ where
 }
 
 /// Sends the state of the fleet after every change.
-pub(super) async fn fleet(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
-) -> Result<Events, WebError> {
-    stream(&web, caller, Value::Null, |web, caller, before| async move {
-        let now = views::read(&web.coordinator, &caller, api::overview).await.ok()?;
+pub(super) async fn fleet(visit: Visit) -> Result<Events, WebError> {
+    stream(visit, Value::Null, |visit, before| async move {
+        let now = visit.read(api::overview).await.ok()?;
         if now == before {
             return Some((before, Vec::new()));
         }
         let mut data = now.clone();
-        data["now_ms"] = web.coordinator.clock.now_ms().into();
+        data["now_ms"] = visit.coordinator.clock.now_ms().into();
         Some((now, vec![event("fleet", &data)]))
     })
 }
@@ -99,23 +93,20 @@ pub(super) struct After {
 
 /// Sends a job after every change, and its new steps, log lines and sample answers.
 pub(super) async fn job(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
+    visit: Visit,
     Path(id): Path<String>,
     Query(after): Query<After>,
 ) -> Result<Events, WebError> {
-    web.coordinator.node.read_barrier().await?;
-    let id = one_job(&web.coordinator, &caller, &id)?;
-    require(&web, &caller, id, "watch it")?;
+    let id = visit.readable_job(&id, "watch it").await?;
     let follower = Follower {
-        metrics: web.coordinator.journal.metrics_tail(id),
-        log: web.coordinator.journal.log_tail(id),
+        metrics: visit.coordinator.journal.metrics_tail(id),
+        log: visit.coordinator.journal.log_tail(id),
         skip_lines: after.lines,
         step: after.step,
         shown: Value::Null,
         samples: None,
     };
-    stream(&web, caller, follower, move |web, caller, mut follower| async move {
+    stream(visit, follower, move |visit, mut follower| async move {
         let next = move |views: &Views<'_>| {
             let mut events = Vec::new();
             let steps = follower.steps();
@@ -139,7 +130,7 @@ pub(super) async fn job(
             }
             (follower, events)
         };
-        views::read(&web.coordinator, &caller, next).await.ok()
+        visit.read(next).await.ok()
     })
 }
 

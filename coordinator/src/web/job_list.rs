@@ -5,8 +5,8 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use axum::extract::{Query, State};
-use axum::{Extension, Json};
+use axum::Json;
+use axum::extract::Query;
 use fleetune_scheduler::compare::usual_goal;
 use fleetune_shared::JobId;
 use fleetune_shared::view::{JobFilter, JobPage, JobPhase, JobSummary};
@@ -14,9 +14,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::api::visitor;
-use super::{Web, WebError};
+use super::{JsonReply, Visit};
 use crate::error::Error;
-use crate::requests::{Caller, Views, views};
+use crate::requests::Views;
 
 /// Maximum number of jobs on a page of a search.
 const FOUND_MAX: u32 = 2_000;
@@ -134,11 +134,7 @@ fn page(views: &Views<'_>, query: &JobsQuery, order: &Order<'_>) -> JobPage {
     JobPage { jobs, total: found.len() as u64, next: None }
 }
 
-pub(super) async fn jobs(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
-    Query(query): Query<JobsQuery>,
-) -> Result<Json<Value>, WebError> {
+pub(super) async fn jobs(visit: Visit, Query(query): Query<JobsQuery>) -> JsonReply {
     let read = move |views: &Views<'_>| -> Result<Value, Error> {
         let order = Order::parse(&query.sort)?;
         let JobPage { jobs, total, next } = page(views, &query, &order);
@@ -156,5 +152,5 @@ pub(super) async fn jobs(
             "visitor": visitor(views.caller), "now_ms": views.coordinator.clock.now_ms(),
         }))
     };
-    Ok(Json(views::read(&web.coordinator, &caller, read).await??))
+    Ok(Json(visit.read(read).await??))
 }

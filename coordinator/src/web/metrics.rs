@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-use axum::Extension;
-use axum::extract::State;
 use axum::http::header;
 use axum::response::IntoResponse;
 use fleetune_proto::health::{FleetHealth, MemberHealth, ProblemKind};
@@ -15,15 +13,12 @@ use prometheus_client::encoding::text::encode_registry;
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 
-use super::{Web, WebError};
+use super::{Visit, WebError};
 use crate::cluster;
-use crate::requests::{Caller, Views, views};
+use crate::requests::Views;
 
-pub(super) async fn metrics(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
-) -> Result<impl IntoResponse, WebError> {
-    let text = views::read(&web.coordinator, &caller, collect).await?.into_text();
+pub(super) async fn metrics(visit: Visit) -> Result<impl IntoResponse, WebError> {
+    let text = visit.read(collect).await?.into_text();
     Ok(([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text))
 }
 

@@ -23,17 +23,22 @@ mod sign_in;
 
 use std::sync::Arc;
 
-use axum::Router;
-use axum::extract::Request;
+use axum::extract::rejection::ExtensionRejection;
+use axum::extract::{FromRequestParts, Request};
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use axum::{Extension, Json, Router};
+use fleetune_shared::JobId;
 use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::requests::reference::one_job;
+use crate::requests::{Caller, Views, views};
 
 pub(crate) use sign_in::COOKIE;
 
@@ -46,6 +51,48 @@ struct Web {
     coordinator: Arc<Coordinator>,
     streams: Arc<Semaphore>,
 }
+
+/// The shared data, and the sender of one request.
+#[derive(Clone)]
+struct Visit {
+    coordinator: Arc<Coordinator>,
+    streams: Arc<Semaphore>,
+    caller: Caller,
+}
+
+impl FromRequestParts<Web> for Visit {
+    type Rejection = ExtensionRejection;
+
+    async fn from_request_parts(parts: &mut Parts, web: &Web) -> Result<Self, Self::Rejection> {
+        let Extension(caller) = Extension::from_request_parts(parts, web).await?;
+        let Web { coordinator, streams } = web.clone();
+        Ok(Self { coordinator, streams, caller })
+    }
+}
+
+impl Visit {
+    async fn read<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Views<'_>) -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        views::read(&self.coordinator, &self.caller, read).await
+    }
+
+    /// Returns an error unless the visitor may read the job.
+    fn require_read(&self, id: JobId, action: &str) -> Result<(), Error> {
+        self.coordinator.state(|state| self.caller.require_read(state, id, action))
+    }
+
+    /// Returns the job that `text` names, after a read barrier, if the visitor may read it.
+    async fn readable_job(&self, text: &str, action: &str) -> Result<JobId, Error> {
+        self.coordinator.node.read_barrier().await?;
+        let id = one_job(&self.coordinator, &self.caller, text)?;
+        self.require_read(id, action)?;
+        Ok(id)
+    }
+}
+
+type JsonReply = Result<Json<serde_json::Value>, WebError>;
 
 /// Returns the routes of the page.
 pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
@@ -119,5 +166,5 @@ pub(crate) fn error_response(status: Status) -> Response {
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     };
     let body = serde_json::json!({"error": {"message": status.message()}});
-    (code, axum::Extension(status), axum::Json(body)).into_response()
+    (code, Extension(status), Json(body)).into_response()
 }

@@ -1,7 +1,6 @@
 //! JSON requests that plan and submit a job with the files of an earlier one.
 
-use axum::extract::State;
-use axum::{Extension, Json};
+use axum::Json;
 use fleetune_scheduler::state::{Refusal, Submitted};
 use fleetune_shared::recipe::{RecipeError, RecipeFile};
 use fleetune_shared::{
@@ -9,11 +8,11 @@ use fleetune_shared::{
     derive, written_recipe,
 };
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{Web, WebError};
+use super::{JsonReply, Visit};
 use crate::error::Error;
-use crate::requests::{Caller, submission};
+use crate::requests::submission;
 
 const SWEEP_LEFT_OUT: &str =
     "this is one job, so the recipe's `sweep` is left out; `fleetune sweep` runs its trials";
@@ -35,14 +34,10 @@ pub(super) struct NewJob {
 
 impl NewJob {
     /// Returns the job, and a warning if a part of the recipe is left out.
-    fn submission(
-        &self,
-        web: &Web,
-        caller: &Caller,
-    ) -> Result<(AnnotatedSubmission, Option<String>), Error> {
+    fn submission(&self, visit: &Visit) -> Result<(AnnotatedSubmission, Option<String>), Error> {
         let from = self.from;
-        let (spec, mut annotation) = web.coordinator.state(|state| {
-            caller.require_read(state, from, "use its model and data")?;
+        let (spec, mut annotation) = visit.coordinator.state(|state| {
+            visit.caller.require_read(state, from, "use its model and data")?;
             let job = state.job(from).ok_or(Refusal::UnknownJob(from))?;
             Ok::<_, Error>((job.spec.to_spec(), job.annotation.for_clone()))
         })?;
@@ -72,7 +67,7 @@ impl NewJob {
                  `fleetune job clone {from} --set KEY=VALUE` or `fleetune submit` uploads them"
             )));
         }
-        let user = caller.user().map_or(user, ToString::to_string);
+        let user = visit.caller.user().map_or(user, ToString::to_string);
         let spec = JobSpec::training(recipe.into(), kept, model).map_err(invalid)?;
         let submission = Submission::Jobs(vec![JobSpec { user, ..spec }]);
         Ok((AnnotatedSubmission { submission, annotations: vec![annotation] }, warning))
@@ -80,13 +75,9 @@ impl NewJob {
 }
 
 /// Returns the verdict that [`submit`] would get now, and where the job would be placed.
-pub(super) async fn plan(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
-    Json(new): Json<NewJob>,
-) -> Result<Json<Value>, WebError> {
-    let (submission, warning) = new.submission(&web, &caller)?;
-    let mut run = submission::dry_run(&web.coordinator, &caller, submission).await?;
+pub(super) async fn plan(visit: Visit, Json(new): Json<NewJob>) -> JsonReply {
+    let (submission, warning) = new.submission(&visit)?;
+    let mut run = submission::dry_run(&visit.coordinator, &visit.caller, submission).await?;
     run.warnings.extend(warning);
     let job = run.jobs.first().ok_or_else(|| Error::Internal("a job has no plan".into()))?;
     let mut plan = json!(job.plan);
@@ -96,26 +87,22 @@ pub(super) async fn plan(
     Ok(Json(plan))
 }
 
-pub(super) async fn submit(
-    State(web): State<Web>,
-    Extension(caller): Extension<Caller>,
-    Json(new): Json<NewJob>,
-) -> Result<Json<Value>, WebError> {
-    let (submission, warning) = new.submission(&web, &caller)?;
-    let (ids, mut warnings) = submit_all(&web, &caller, caller.request_id(), submission).await?;
+pub(super) async fn submit(visit: Visit, Json(new): Json<NewJob>) -> JsonReply {
+    let (submission, warning) = new.submission(&visit)?;
+    let (ids, mut warnings) = submit_all(&visit, visit.caller.request_id(), submission).await?;
     warnings.extend(warning);
     Ok(Json(json!({"id": ids.first(), "warnings": warnings})))
 }
 
 /// Submits jobs and returns their ids and the warnings, or the first refusal.
 pub(super) async fn submit_all(
-    web: &Web,
-    caller: &Caller,
+    visit: &Visit,
     request: RequestId,
     submission: impl Into<AnnotatedSubmission>,
 ) -> Result<(Vec<JobId>, Vec<String>), Error> {
     let (outcomes, remarks) =
-        submission::submit_jobs(&web.coordinator, caller, request, submission.into()).await?;
+        submission::submit_jobs(&visit.coordinator, &visit.caller, request, submission.into())
+            .await?;
     let id = |outcome| match outcome {
         Submitted::Accepted(id) => Ok(id),
         Submitted::Refused(why) => Err(Error::Invalid(why.summary)),
