@@ -8,6 +8,7 @@
 //!   bodies of request and reply ─▶ guard: end when the identity or a used permission does
 //! ```
 
+mod cut;
 mod forward;
 mod headers;
 mod last_change;
