@@ -10,7 +10,6 @@ use fleetune_shared::{BlobHash, JobId};
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::tasks::spawn_blocking;
 
 /// Time for which a server is listed after its end.
 const SERVER_KEPT_MS: u64 = 24 * 3_600_000;
@@ -18,9 +17,8 @@ const SERVER_KEPT_MS: u64 = 24 * 3_600_000;
 impl Coordinator {
     /// Removes this member's files that no job needs. After a failure, the next call does.
     pub(crate) async fn collect_garbage(self: &Arc<Self>) {
-        let coordinator = Arc::clone(self);
-        let journals = spawn_blocking(move || coordinator.sweep_journals()).await;
-        match self.sweep_blobs(BTreeSet::new()).await.and(journals.map_err(Error::from)) {
+        let journals = self.read_local(Self::sweep_journals).await;
+        match self.sweep_blobs(BTreeSet::new()).await.and(journals) {
             Ok(()) => {}
             Err(error @ (Error::Propose(_) | Error::Unavailable(_))) => {
                 tracing::debug!(%error, "no leader has decided which blobs to remove");

@@ -14,7 +14,7 @@ use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::raft::ProposeError;
 use crate::requests::Caller;
-use crate::tasks::{spawn, spawn_blocking};
+use crate::tasks::spawn;
 
 /// Maximum number of remembered commits.
 const REMEMBERED_MAX: usize = 1024;
@@ -139,6 +139,5 @@ pub(super) async fn read<T: Send + 'static>(
         }
         tokio::time::sleep(ELECTION_POLL).await;
     }
-    let coordinator = Arc::clone(coordinator);
-    Ok(spawn_blocking(move || coordinator.state(|state| read(&coordinator, state))).await?)
+    coordinator.read_local(|it| it.state(|state| read(it, state))).await
 }

@@ -197,10 +197,7 @@ impl Coordinator {
             }
             scrub = self.verify_chunk(scrub, progress).await?;
         }
-        let check = || {
-            let coordinator = Arc::clone(self);
-            spawn_blocking(move || Inventory::default().check(&coordinator))
-        };
+        let check = || self.read_local(|it| Inventory::default().check(it));
         let tried = check().await?;
         repair(self, &tried).await;
         // Blobs that are needed only since then are on their way.

@@ -8,7 +8,6 @@ use super::access::{list, own_audit_files};
 use crate::coordinator::Coordinator;
 use crate::copies::{ChangedFiles, CopiedFile};
 use crate::error::Error;
-use crate::tasks::spawn_blocking;
 
 /// Time in which the changes of a file are collected for one transfer.
 pub(super) const INTERVAL: Duration = Duration::from_millis(100);
@@ -30,8 +29,7 @@ impl Feed {
         coordinator.copies.changes.subscribe(&changed);
         let feed =
             Self { coordinator: Arc::clone(coordinator), changed, counts: counts(coordinator) };
-        let coordinator = Arc::clone(coordinator);
-        let files = spawn_blocking(move || list(&coordinator)).await?;
+        let files = coordinator.read_local(list).await?;
         Ok((feed, files.map_err(unlisted)?))
     }
 
@@ -40,8 +38,7 @@ impl Feed {
         let mut files = std::mem::take(&mut *self.changed.lock());
         let (audited, notified) = std::mem::replace(&mut self.counts, counts(&self.coordinator));
         if audited != self.counts.0 {
-            let coordinator = Arc::clone(&self.coordinator);
-            let own = spawn_blocking(move || own_audit_files(&coordinator)).await?;
+            let own = self.coordinator.read_local(own_audit_files).await?;
             files.extend(own.map_err(unlisted)?);
         }
         files.extend((notified != self.counts.1).then_some(CopiedFile::Notified));
