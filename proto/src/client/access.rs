@@ -120,9 +120,8 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn who_am_i(&self) -> Result<(String, Role), ClientError> {
-        let reply = self
-            .call_with_retry(|| async { self.access().who_am_i(v1::WhoAmIRequest {}).await })
-            .await?;
+        let send = || async { self.access().who_am_i(v1::WhoAmIRequest {}).await };
+        let reply = self.call_with_retry(send).await?;
         let role = Role::try_from(reply.role())?;
         Ok((reply.name, role))
     }
@@ -150,9 +149,8 @@ impl Client {
     /// Any [`ClientError`].
     pub async fn create_user(&self, name: &UserName, role: Role) -> Result<Token, ClientError> {
         let message = v1::User { name: name.to_string(), role: v1::Role::from(role).into() };
-        let reply = self
-            .call_with_retry(|| async { self.access().create_user(message.clone()).await })
-            .await?;
+        let send = || async { self.access().create_user(message.clone()).await };
+        let reply = self.call_with_retry(send).await?;
         reply.token.parse().map_err(invalid)
     }
 
@@ -192,9 +190,8 @@ impl Client {
 
     async fn revoke(&self, who: Who) -> Result<(), ClientError> {
         let message = v1::RevokeRequest { who: Some(who) };
-        self.call_with_retry(|| async { self.access().revoke(message.clone()).await })
-            .await
-            .map(drop)
+        let send = || async { self.access().revoke(message.clone()).await };
+        self.call_with_retry(send).await.map(drop)
     }
 }
 

@@ -1,7 +1,6 @@
 //! Requests about limits and usage.
 
 use fleetune_shared::{LimitsChange, LimitsView, Role, UsageFilter, UsageReport};
-use tonic::{Code, Response, Status};
 
 use super::{Client, ClientError, ErrorCode, REPLY_BYTES_MAX, Transport};
 use crate::v1::{self, accounting_client::AccountingClient};
@@ -55,20 +54,6 @@ impl Client {
 
     fn accounting(&self) -> AccountingClient<Transport> {
         AccountingClient::new(self.transport()).max_decoding_message_size(REPLY_BYTES_MAX)
-    }
-
-    /// Sends an idempotent request. Returns `None` if the coordinator does not know it.
-    async fn call_if_known<T, F>(&self, send: impl Fn() -> F) -> Result<Option<T>, ClientError>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        let ask = || async {
-            match send().await {
-                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
-                answer => answer.map(|response| response.map(Some)),
-            }
-        };
-        self.call_with_retry(ask).await
     }
 
     fn lacks(&self, feature: &str) -> ClientError {

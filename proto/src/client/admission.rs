@@ -1,7 +1,6 @@
 //! Dry runs of submissions.
 
 use fleetune_shared::{AnnotatedSubmission, DryRun};
-use tonic::{Code, Response};
 
 use super::{Client, ClientError, REPLY_BYTES_MAX};
 use crate::v1::{self, admission_client::AdmissionClient};
@@ -19,11 +18,8 @@ impl Client {
         let message = v1::SubmissionRequest::from(submission.into());
         let send = || async {
             let client = AdmissionClient::new(self.transport());
-            match client.max_decoding_message_size(REPLY_BYTES_MAX).check(message.clone()).await {
-                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
-                reply => reply.map(|reply| reply.map(Some)),
-            }
+            client.max_decoding_message_size(REPLY_BYTES_MAX).check(message.clone()).await
         };
-        Ok(self.call_with_retry(send).await?.map(DryRun::try_from).transpose()?)
+        Ok(self.call_if_known(send).await?.map(DryRun::try_from).transpose()?)
     }
 }

@@ -1,6 +1,6 @@
 //! Transfer of a backup.
 
-use tonic::{Code, Response, Status, Streaming};
+use tonic::{Status, Streaming};
 
 use super::{Client, ClientError};
 use crate::v1::backup_times_client::BackupTimesClient;
@@ -25,14 +25,6 @@ pub enum LastBackup {
     At { taken_ms: u64 },
 }
 
-/// Replaces the refusal of a coordinator that records no backups by a reply which says so.
-fn or_unrecorded(status: Status) -> Result<Response<v1::BackupTime>, Status> {
-    match status.code() {
-        Code::Unimplemented => Ok(Response::new(v1::BackupTime::default())),
-        _ => Err(status),
-    }
-}
-
 impl Client {
     /// Returns the time of the last complete backup. Every role may ask.
     ///
@@ -40,10 +32,9 @@ impl Client {
     /// Any [`ClientError`].
     pub async fn last_backup(&self) -> Result<LastBackup, ClientError> {
         let send = || async {
-            let mut times = BackupTimesClient::new(self.transport());
-            times.latest(v1::LatestBackupRequest {}).await.or_else(or_unrecorded)
+            BackupTimesClient::new(self.transport()).latest(v1::LatestBackupRequest {}).await
         };
-        Ok(match self.call_with_retry(send).await? {
+        Ok(match self.call_if_known(send).await?.unwrap_or_default() {
             v1::BackupTime { taken_ms: Some(taken_ms), .. } => LastBackup::At { taken_ms },
             v1::BackupTime { is_recorded: true, .. } => LastBackup::Never,
             v1::BackupTime { .. } => LastBackup::Unknown,
@@ -55,11 +46,9 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn record_backup(&self, backup: &v1::CompleteBackup) -> Result<(), ClientError> {
-        let send = || async {
-            let mut times = BackupTimesClient::new(self.transport());
-            times.record(backup.clone()).await.or_else(or_unrecorded)
-        };
-        self.call_with_retry(send).await.map(drop)
+        let send =
+            || async { BackupTimesClient::new(self.transport()).record(backup.clone()).await };
+        self.call_if_known(send).await.map(drop)
     }
 
     /// Begins a backup for a folder that has these holdings.

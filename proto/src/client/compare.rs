@@ -1,7 +1,6 @@
 //! Comparison of jobs.
 
 use serde::de::DeserializeOwned;
-use tonic::{Code, Response};
 
 use super::{Client, ClientError, ErrorCode};
 use crate::v1;
@@ -16,13 +15,8 @@ impl Client {
         &self,
         request: &v1::CompareRequest,
     ) -> Result<T, ClientError> {
-        let send = || async {
-            match self.fleet().compare(request.clone()).await {
-                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(None)),
-                reply => reply.map(|reply| reply.map(Some)),
-            }
-        };
-        let reply = self.call_with_retry(send).await?.ok_or_else(|| {
+        let send = || async { self.fleet().compare(request.clone()).await };
+        let reply = self.call_if_known(send).await?.ok_or_else(|| {
             ClientError::new(ErrorCode::Refused, "the coordinator is too old to compare jobs")
                 .with_hint("upgrade the coordinator")
         })?;

@@ -60,9 +60,8 @@ impl Client {
     /// Any [`ClientError`]. A refusal is returned as an explanation.
     pub async fn plan(&self, spec: &JobSpec) -> Result<Explanation, ClientError> {
         let message = v1::PlanRequest { spec: Some(spec.clone().into()) };
-        let reply =
-            self.call_with_retry(|| async { self.fleet().plan(message.clone()).await }).await?;
-        Ok(reply.try_into()?)
+        let send = || async { self.fleet().plan(message.clone()).await };
+        Ok(self.call_with_retry(send).await?.try_into()?)
     }
 
     /// Returns one page of the jobs that match a filter, newest first.
@@ -71,10 +70,8 @@ impl Client {
     /// Any [`ClientError`].
     pub async fn job_page(&self, filter: &JobFilter) -> Result<JobPage, ClientError> {
         let message = v1::ListJobsRequest::from(filter.clone());
-        let reply = self
-            .call_with_retry(|| async { self.fleet().list_jobs(message.clone()).await })
-            .await?;
-        Ok(reply.try_into()?)
+        let send = || async { self.fleet().list_jobs(message.clone()).await };
+        Ok(self.call_with_retry(send).await?.try_into()?)
     }
 
     /// Returns all jobs that match a filter, or as many as its limit allows, newest first. Requests
@@ -106,15 +103,8 @@ impl Client {
         let mut found = Vec::new();
         let mut message = v1::GetJobsRequest { jobs: ids.iter().map(|id| id.0).collect() };
         while !message.jobs.is_empty() {
-            let send = || async {
-                match self.fleet().get_jobs(message.clone()).await {
-                    Err(status) if status.code() == tonic::Code::Unimplemented => {
-                        Ok(tonic::Response::new(v1::GetJobsReply::default()))
-                    }
-                    reply => reply,
-                }
-            };
-            let reply = self.call_with_retry(send).await?;
+            let send = || async { self.fleet().get_jobs(message.clone()).await };
+            let reply = self.call_if_known(send).await?.unwrap_or_default();
             for job in reply.jobs {
                 found.push(job.try_into()?);
             }
@@ -134,10 +124,8 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn queue(&self, limit: u32) -> Result<JobPage, ClientError> {
-        let reply = self
-            .call_with_retry(|| async { self.fleet().queue(v1::QueueRequest { limit }).await })
-            .await?;
-        Ok(reply.try_into()?)
+        let send = || async { self.fleet().queue(v1::QueueRequest { limit }).await };
+        Ok(self.call_with_retry(send).await?.try_into()?)
     }
 
     /// Returns all agents.
@@ -145,9 +133,8 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn agents(&self) -> Result<Vec<AgentView>, ClientError> {
-        let reply = self
-            .call_with_retry(|| async { self.fleet().list_agents(v1::ListAgentsRequest {}).await })
-            .await?;
+        let send = || async { self.fleet().list_agents(v1::ListAgentsRequest {}).await };
+        let reply = self.call_with_retry(send).await?;
         Ok(reply.agents.into_iter().map(AgentView::try_from).collect::<Result<_, _>>()?)
     }
 
@@ -200,10 +187,8 @@ impl Client {
     ) -> Result<String, ClientError> {
         let message =
             v1::StartSweepRequest { request_id: request.0.clone(), spec: Some(spec.into()) };
-        let reply = self
-            .call_with_retry(|| async { self.fleet().start_sweep(message.clone()).await })
-            .await?;
-        Ok(reply.sweep)
+        let send = || async { self.fleet().start_sweep(message.clone()).await };
+        Ok(self.call_with_retry(send).await?.sweep)
     }
 
     /// Returns all sweeps, newest first.
@@ -211,9 +196,8 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn sweeps(&self) -> Result<Vec<SweepView>, ClientError> {
-        let reply = self
-            .call_with_retry(|| async { self.fleet().list_sweeps(v1::ListSweepsRequest {}).await })
-            .await?;
+        let send = || async { self.fleet().list_sweeps(v1::ListSweepsRequest {}).await };
+        let reply = self.call_with_retry(send).await?;
         Ok(reply.sweeps.into_iter().map(SweepView::try_from).collect::<Result<_, _>>()?)
     }
 
@@ -223,10 +207,8 @@ impl Client {
     /// [`ErrorCode::NotFound`] and any other [`ClientError`].
     pub async fn sweep(&self, name: &str) -> Result<SweepView, ClientError> {
         let message = v1::SweepRequest { sweep: name.to_owned() };
-        let reply = self
-            .call_with_retry(|| async { self.fleet().get_sweep(message.clone()).await })
-            .await?;
-        Ok(reply.try_into()?)
+        let send = || async { self.fleet().get_sweep(message.clone()).await };
+        Ok(self.call_with_retry(send).await?.try_into()?)
     }
 
     /// Pauses, resumes, cancels or extends a sweep.
@@ -241,10 +223,8 @@ impl Client {
     ) -> Result<SweepView, ClientError> {
         let message =
             v1::ChangeSweepRequest { sweep: name.to_owned(), change: Some(change.into()) };
-        let reply = self
-            .call_with_retry(|| async { self.fleet().change_sweep(message.clone()).await })
-            .await?;
-        Ok(reply.try_into()?)
+        let send = || async { self.fleet().change_sweep(message.clone()).await };
+        Ok(self.call_with_retry(send).await?.try_into()?)
     }
 
     /// Submits a pipeline and returns its name. A retry with the same request id returns the same
@@ -279,10 +259,8 @@ impl Client {
     /// [`ErrorCode::NotFound`] and any other [`ClientError`].
     pub async fn pipeline(&self, name: &str) -> Result<PipelineView, ClientError> {
         let message = v1::PipelineRequest { pipeline: name.to_owned() };
-        let reply = self
-            .call_with_retry(|| async { self.fleet().get_pipeline(message.clone()).await })
-            .await?;
-        Ok(reply.try_into()?)
+        let send = || async { self.fleet().get_pipeline(message.clone()).await };
+        Ok(self.call_with_retry(send).await?.try_into()?)
     }
 
     /// Cancels a pipeline with its jobs and sweeps.
@@ -301,9 +279,8 @@ impl Client {
     /// # Errors
     /// [`ErrorCode::NotFound`] and any other [`ClientError`].
     pub async fn job(&self, id: JobId) -> Result<JobView, ClientError> {
-        let reply =
-            self.call_with_retry(|| async { self.fleet().get_job(request(id)).await }).await?;
-        Ok(reply.try_into()?)
+        let send = || async { self.fleet().get_job(request(id)).await };
+        Ok(self.call_with_retry(send).await?.try_into()?)
     }
 
     /// Returns a job as it was accepted, with its work and inputs.
@@ -329,9 +306,8 @@ impl Client {
     /// # Errors
     /// [`ErrorCode::NotFound`] and any other [`ClientError`].
     pub async fn explain(&self, id: JobId) -> Result<Explanation, ClientError> {
-        let reply =
-            self.call_with_retry(|| async { self.fleet().explain(request(id)).await }).await?;
-        Ok(reply.try_into()?)
+        let send = || async { self.fleet().explain(request(id)).await };
+        Ok(self.call_with_retry(send).await?.try_into()?)
     }
 
     /// Streams changes of a job until it has ended. The stream reconnects after a restart of the
@@ -388,9 +364,8 @@ impl Client {
     /// # Errors
     /// [`ErrorCode::NotFound`] and any other [`ClientError`].
     pub async fn cancel(&self, id: JobId) -> Result<JobView, ClientError> {
-        let reply =
-            self.call_with_retry(|| async { self.fleet().cancel(request(id)).await }).await?;
-        Ok(reply.try_into()?)
+        let send = || async { self.fleet().cancel(request(id)).await };
+        Ok(self.call_with_retry(send).await?.try_into()?)
     }
 
     /// Removes stored files that no job refers to, and returns their number.
@@ -413,9 +388,8 @@ impl Client {
         undo: bool,
     ) -> Result<JobView, ClientError> {
         let message = v1::ShareRequest { job: id.0, user: user.to_string(), undo };
-        let reply =
-            self.call_with_retry(|| async { self.fleet().share(message.clone()).await }).await?;
-        Ok(reply.try_into()?)
+        let send = || async { self.fleet().share(message.clone()).await };
+        Ok(self.call_with_retry(send).await?.try_into()?)
     }
 
     /// Removes jobs that have ended, with their logs and all stored files that no other job needs.
@@ -430,10 +404,8 @@ impl Client {
         dry_run: bool,
     ) -> Result<Removal, ClientError> {
         let message = v1::RemoveRequest { dry_run, ..selection.clone().into() };
-        let reply = self
-            .call_with_retry(|| async { self.fleet().remove_jobs(message.clone()).await })
-            .await?;
-        Ok(reply.into())
+        let send = || async { self.fleet().remove_jobs(message.clone()).await };
+        Ok(self.call_with_retry(send).await?.into())
     }
 
     /// Removes only the stored files of jobs that have ended. The jobs and their logs stay.
@@ -446,10 +418,8 @@ impl Client {
         dry_run: bool,
     ) -> Result<Removal, ClientError> {
         let message = v1::RemoveRequest { dry_run, ..selection.clone().into() };
-        let reply = self
-            .call_with_retry(|| async { self.fleet().remove_files(message.clone()).await })
-            .await?;
-        Ok(reply.into())
+        let send = || async { self.fleet().remove_files(message.clone()).await };
+        Ok(self.call_with_retry(send).await?.into())
     }
 
     /// Removes an agent that is not connected.
@@ -459,9 +429,8 @@ impl Client {
     /// [`ClientError`].
     pub async fn forget_agent(&self, agent: &AgentName) -> Result<(), ClientError> {
         let message = v1::AgentRequest { agent: agent.as_str().to_owned() };
-        self.call_with_retry(|| async { self.fleet().forget_agent(message.clone()).await })
-            .await
-            .map(drop)
+        let send = || async { self.fleet().forget_agent(message.clone()).await };
+        self.call_with_retry(send).await.map(drop)
     }
 
     /// Returns the accuracy of estimates, and the corrections learned from past attempts.
@@ -469,10 +438,8 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn history(&self) -> Result<HistoryView, ClientError> {
-        let reply = self
-            .call_with_retry(|| async { self.fleet().history(v1::HistoryRequest {}).await })
-            .await?;
-        Ok(reply.try_into()?)
+        let send = || async { self.fleet().history(v1::HistoryRequest {}).await };
+        Ok(self.call_with_retry(send).await?.try_into()?)
     }
 
     /// Starts or stops draining an agent. A draining agent finishes its jobs and gets no new ones.
@@ -481,9 +448,8 @@ impl Client {
     /// [`ErrorCode::NotFound`] and any other [`ClientError`].
     pub async fn drain(&self, agent: &AgentName, draining: bool) -> Result<AgentView, ClientError> {
         let message = v1::DrainRequest { agent: agent.as_str().to_owned(), draining };
-        let reply =
-            self.call_with_retry(|| async { self.fleet().drain(message.clone()).await }).await?;
-        Ok(reply.try_into()?)
+        let send = || async { self.fleet().drain(message.clone()).await };
+        Ok(self.call_with_retry(send).await?.try_into()?)
     }
 
     /// Pauses or resumes an agent. Jobs leave a paused agent at once, and it gets no new ones.
@@ -492,9 +458,8 @@ impl Client {
     /// [`ErrorCode::NotFound`] and any other [`ClientError`].
     pub async fn pause(&self, agent: &AgentName, paused: bool) -> Result<AgentView, ClientError> {
         let message = v1::PauseRequest { agent: agent.as_str().to_owned(), paused };
-        let reply =
-            self.call_with_retry(|| async { self.fleet().pause(message.clone()).await }).await?;
-        Ok(reply.try_into()?)
+        let send = || async { self.fleet().pause(message.clone()).await };
+        Ok(self.call_with_retry(send).await?.try_into()?)
     }
 }
 

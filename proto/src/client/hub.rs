@@ -1,7 +1,6 @@
 //! Files of models that the coordinator downloads from its hub.
 
 use fleetune_shared::BlobHash;
-use tonic::{Code, Response};
 
 use super::{Client, ClientError, ErrorCode};
 use crate::blob::read_hash;
@@ -47,15 +46,11 @@ impl Client {
         let message = v1::HubRequest { upload: self.upload.to_string(), ..file };
         let ask = || async {
             let (mut hub, message) = (HubClient::new(self.transport()), message.clone());
-            match if starts { hub.fetch(message).await } else { hub.check(message).await } {
-                Err(status) if status.code() == Code::Unimplemented => {
-                    Ok(Response::new(v1::HubReply { state: Some(State::NoHub(v1::NoHub {})) }))
-                }
-                answer => answer,
-            }
+            if starts { hub.fetch(message).await } else { hub.check(message).await }
         };
         let invalid = |why: String| ClientError::new(ErrorCode::Internal, why);
-        Ok(match self.call_with_retry(ask).await?.state {
+        let Some(reply) = self.call_if_known(ask).await? else { return Ok(HubFileState::NoHub) };
+        Ok(match reply.state {
             Some(State::NoHub(_)) => HubFileState::NoHub,
             Some(State::Refusal(why)) => HubFileState::Refused(why),
             Some(State::BytesDone(bytes_done)) => HubFileState::Coming { bytes_done },
