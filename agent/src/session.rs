@@ -44,7 +44,7 @@ use crate::probe::Probe;
 use crate::reservations::Reservations;
 use crate::roster::Roster;
 use crate::runner::{
-    self, AttemptMessage, Bans, Control, Refused, Release, RunnerContext, Start, StartMode,
+    self, AttemptMessage, Bans, Control, Refused, Release, RunnerContext, Start, StartMode, failed,
     working_sandbox,
 };
 use crate::share::Share;
@@ -404,10 +404,8 @@ impl Session {
                 }
             }
             Err(error) if error.forbidden => {
-                let kind = v1::FailureKind::from(FailureKind::Input).into();
                 let message = format!("agent {} refuses the job: {error}", self.name);
-                let failed = v1::Failed { kind, message, ..v1::Failed::default() };
-                self.report(id, Change::Failed(failed));
+                self.report(id, failed(FailureKind::Input, message));
             }
             // The coordinator has read it, so this agent is too old for it.
             Err(error) => {
@@ -454,6 +452,12 @@ impl Session {
         }
     }
 
+    fn release_all(&mut self, why: &str, within: Duration) {
+        for id in Vec::from_iter(self.attempts.keys().copied()) {
+            self.release(id, why, within);
+        }
+    }
+
     fn kill(&mut self, id: AttemptId, why: &str) {
         self.outbox.remove_attempt(id);
         if let Some(control) = self.attempts.get(&id) {
@@ -476,17 +480,8 @@ impl Session {
             && !dying
         {
             error!("attempt {id}: {error}");
-            let kind = v1::FailureKind::from(FailureKind::Machine).into();
             let message = format!("a defect in agent {}: {error}", self.name);
-            self.report(
-                id,
-                Change::Failed(v1::Failed {
-                    kind,
-                    message,
-                    memory_bytes_peak: None,
-                    peak_source: 0,
-                }),
-            );
+            self.report(id, failed(FailureKind::Machine, message));
         }
     }
 
@@ -541,10 +536,7 @@ impl Session {
         self.closing = Some(Instant::now() + self.stop_grace);
         // Withdraws the offer first, so that the returned jobs are not placed here again.
         self.send_heartbeat();
-        let active: Vec<_> = self.attempts.keys().copied().collect();
-        for id in active {
-            self.release(id, "the agent shuts down", self.stop_grace);
-        }
+        self.release_all("the agent shuts down", self.stop_grace);
     }
 
     // ── availability ──
@@ -565,10 +557,7 @@ impl Session {
         self.availability = availability;
         self.send_heartbeat();
         if let Some(why) = self.yield_reason() {
-            let active: Vec<_> = self.attempts.keys().copied().collect();
-            for id in active {
-                self.release(id, &why, self.yield_within);
-            }
+            self.release_all(&why, self.yield_within);
         }
     }
 }
@@ -583,11 +572,7 @@ async fn wait_for_capacity(link: Option<&Link>) -> bool {
 }
 
 fn released(message: &str) -> Change {
-    Change::Released(v1::Released {
-        message: message.into(),
-        memory_bytes_peak: None,
-        peak_source: 0,
-    })
+    Change::Released(v1::Released { message: message.into(), ..v1::Released::default() })
 }
 
 fn read_start(start: v1::Start) -> Result<Start, ConvertError> {

@@ -66,7 +66,7 @@ pub(crate) use lines::now_ms;
 pub use outcome::TrainerOutcome;
 pub(crate) use outcome::{ExitContext, classify};
 pub(crate) use process::{Launch, Process, TrainerOutput};
-pub(crate) use reporter::{Answer, AttemptMessage, Refused};
+pub(crate) use reporter::{Answer, AttemptMessage, Refused, failed};
 pub(crate) use rewards::{RewardSetup, working_sandbox};
 pub(crate) use workspace::{WorkResult, Workspace};
 

@@ -99,10 +99,8 @@ impl AttemptReporter {
     /// reported instead.
     pub(super) async fn report_end(&self, change: Change) {
         if let Err(Refused { reason, .. }) = self.report(change).await {
-            let kind = v1::FailureKind::from(FailureKind::Machine).into();
             let message = format!("the attempt ended, and its report was refused: {reason}");
-            let failed = v1::Failed { kind, message, memory_bytes_peak: None, peak_source: 0 };
-            let _ = self.report(Change::Failed(failed)).await;
+            let _ = self.report(failed(FailureKind::Machine, message)).await;
         }
     }
 
@@ -189,6 +187,12 @@ impl AttemptReporter {
         let named = names.iter().cloned().zip(uploaded);
         Ok(named.map(|(name, (blob, bytes))| ArtifactFile { name, blob, bytes }).collect())
     }
+}
+
+/// Returns the report of a failure without a measured peak of memory.
+pub(crate) fn failed(kind: FailureKind, message: String) -> Change {
+    let kind = v1::FailureKind::from(kind).into();
+    Change::Failed(v1::Failed { kind, message, ..v1::Failed::default() })
 }
 
 /// Returns whether to retry because the coordinator is unreachable or busy. Pauses first in this

@@ -143,17 +143,7 @@ fn start(files: &[(InputRole, &str, &[u8])], device: Device) -> Result<Start, Bo
     Ok(Start {
         vram_bytes_limit: ByteSize(estimate.total().0 + MARGIN_BYTES),
         vram_bytes_budget: None,
-        spec: JobSpec {
-            name: "trial".into(),
-            priority: 0,
-            user: String::new(),
-            sweep: None,
-            sweep_keys: Default::default(),
-            work,
-            inputs,
-            model,
-            estimates,
-        },
+        spec: JobSpec { estimates, ..JobSpec::new("trial".into(), work, inputs, model) },
         checkpoint: None,
         pause_at: None,
         sources: Vec::new(),
