@@ -65,13 +65,7 @@ pub enum EngineError {
     Gpu(#[from] DriverError),
     /// A tensor operation failed, because of a defect in this crate.
     #[error("tensor operation: {0}")]
-    Tensor(#[source] candle_core::Error),
-}
-
-impl From<candle_core::Error> for EngineError {
-    fn from(error: candle_core::Error) -> Self {
-        Self::Tensor(error)
-    }
+    Tensor(#[from] candle_core::Error),
 }
 
 impl EngineError {

@@ -176,9 +176,7 @@ impl GpuTensor {
     }
 
     pub(crate) fn copy(&self) -> Result<Self> {
-        let copy = Self::uninitialized(self.gpu(), self.layout.shape(), self.dtype)?;
-        copy.assign(self, 1.0)?;
-        Ok(copy)
+        self.scaled(self.dtype, 1.0)
     }
 
     pub(super) fn zeros_like(&self) -> Result<Self> {

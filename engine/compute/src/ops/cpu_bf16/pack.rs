@@ -8,6 +8,7 @@ use half::bf16;
 use rayon::prelude::*;
 
 use super::kernel::{COLUMNS, LANES};
+use crate::ops::cpu_decode::lanes;
 use crate::ops::transpose::{SIDE, deinterleave, interleave, transpose};
 use crate::tensor::element::Element;
 use crate::tensor::simd::simd_dispatch;
@@ -60,17 +61,9 @@ fn columns_of_panel<N: Element>(panel: &mut [bf16], w: &[N], depth: usize) {
 /// rows.
 #[inline(always)]
 fn prefetch<N>(elements: &[N], at: usize) {
-    #[cfg(target_arch = "x86_64")]
     if let Some(number) = elements.get(at) {
-        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        #[expect(unsafe_code, reason = "the instruction has no safe form")]
-        // SAFETY: a prefetch does not access memory.
-        unsafe {
-            _mm_prefetch::<_MM_HINT_T0>(std::ptr::from_ref(number).cast());
-        }
+        lanes::prefetch(std::ptr::from_ref(number).cast());
     }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = (elements, at);
 }
 
 simd_dispatch! {

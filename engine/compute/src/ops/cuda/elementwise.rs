@@ -140,11 +140,12 @@ pub(super) fn gated(
 pub(super) fn gated_backward(
     cuda: &Cuda,
     activation: Activation,
-    gate: &GpuTensor,
-    up: &GpuTensor,
-    dy: &GpuTensor,
+    [gate, up, dy]: [&Tensor; 3],
     in_place: bool,
 ) -> Result<(Tensor, Tensor)> {
+    let gate = gate.on_gpu()?;
+    let up = up.on_gpu()?;
+    let dy = dy.on_gpu()?;
     for tensor in [gate, up, dy] {
         require_tensor(tensor, gate.dims(), &FLOATS)?;
     }

@@ -366,14 +366,7 @@ impl Backend for Cuda {
         up: &Tensor,
         dy: &Tensor,
     ) -> Result<(Tensor, Tensor)> {
-        elementwise::gated_backward(
-            self,
-            activation,
-            gate.on_gpu()?,
-            up.on_gpu()?,
-            dy.on_gpu()?,
-            false,
-        )
+        elementwise::gated_backward(self, activation, [gate, up, dy], false)
     }
 
     fn gated_backward_in_place(
@@ -383,14 +376,7 @@ impl Backend for Cuda {
         up: &Tensor,
         dy: Tensor,
     ) -> Result<(Tensor, Tensor)> {
-        elementwise::gated_backward(
-            self,
-            activation,
-            gate.on_gpu()?,
-            up.on_gpu()?,
-            dy.on_gpu()?,
-            true,
-        )
+        elementwise::gated_backward(self, activation, [gate, up, &dy], true)
     }
 
     fn soft_cap(&self, x: &Tensor, cap: f64) -> Result<()> {
