@@ -137,17 +137,11 @@ pub(crate) fn chunk_hash(chunk: u64, bytes: &[u8]) -> ChainingValue {
 }
 
 /// Incremental hasher for a blob's hash and outboard.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct OutboardHasher {
     /// Chunk hashes of all previous chunks.
     values: Vec<ChainingValue>,
     chunk: Hasher,
-}
-
-impl Default for OutboardHasher {
-    fn default() -> Self {
-        Self { values: Vec::new(), chunk: Hasher::new() }
-    }
 }
 
 impl OutboardHasher {
