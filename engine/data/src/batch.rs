@@ -4,6 +4,8 @@ use std::ops::Range;
 
 use fleetune_spec::recipe::TruncationMode;
 
+use crate::tokens::Tokens;
+
 /// Label of a position that does not contribute to the loss, as in PyTorch's cross-entropy.
 pub const IGNORED: i64 = -100;
 
@@ -30,30 +32,9 @@ impl Row {
         self.labels.iter().skip(1).filter(|label| **label != IGNORED).count()
     }
 
-    /// Truncates the row to `max_length` tokens and keeps one end.
-    pub(super) fn truncate(&mut self, max_length: usize, mode: TruncationMode) {
-        let over = self.input_ids.len().saturating_sub(max_length);
-        if mode == TruncationMode::KeepEnd {
-            self.input_ids.drain(..over);
-            self.labels.drain(..over);
-        }
-        self.input_ids.truncate(max_length);
-        self.labels.truncate(max_length);
-    }
-
     /// Returns the number of tokens before the first labelled token.
     pub(super) fn prompt_len(&self) -> usize {
         self.labels.iter().take_while(|label| **label == IGNORED).count()
-    }
-
-    /// Returns the length of the prefix that `other` also begins with and that predicts no labelled
-    /// token in this row. At least one token remains after the prefix.
-    fn begins_with(&self, other: &Self) -> usize {
-        let tokens = self.input_ids.iter().zip(&other.input_ids);
-        let predicted = self.labels.iter().skip(1);
-        let same =
-            |((own, other), label): &((&u32, &u32), &i64)| own == other && **label == IGNORED;
-        tokens.zip(predicted).take_while(same).count()
     }
 
     /// Labels all tokens after the prompt: the whole completion, including text that the template
@@ -61,6 +42,31 @@ impl Row {
     pub(super) fn label_completion(&mut self) {
         let prompt = self.prompt_len();
         *self = Self::labelled(std::mem::take(&mut self.input_ids), |at| at >= prompt);
+    }
+}
+
+/// A row as the product carries it.
+pub type TokenRow = Tokens<Row>;
+
+impl TokenRow {
+    /// Returns the tokens without their labels.
+    pub(crate) fn view(&self) -> Tokens<&[u32]> {
+        self.map_ref(|row| &*row.input_ids)
+    }
+
+    /// Truncates the row to `max_length` tokens and keeps one end.
+    pub(crate) fn truncate(&mut self, max_length: usize, mode: TruncationMode) {
+        let all = self.view();
+        let kept = all.kept(max_length, mode);
+        let labels = self.labels[kept.clone()].to_vec();
+        *self = all.part(kept).map(|ids| Row { input_ids: ids.to_vec(), labels });
+    }
+
+    /// Returns the length of the prefix that `other` also begins with and that predicts no labelled
+    /// token in this row. At least one token remains after the prefix.
+    fn begins_with(&self, other: &Self) -> usize {
+        let unlabelled = self.labels.iter().skip(1).take_while(|label| **label == IGNORED);
+        self.view().common_prefix(&other.view()).min(unlabelled.count())
     }
 }
 
@@ -81,51 +87,6 @@ pub struct MicroBatch {
 }
 
 impl MicroBatch {
-    /// Concatenates rows and shifts their labels.
-    #[must_use]
-    pub fn of(rows: &[&Row]) -> Self {
-        let mut batch = Self::empty();
-        rows.iter().for_each(|row| batch.push(row, 0..0));
-        batch
-    }
-
-    /// Concatenates pairs of rows like [`Self::of`], and stores the common prompt of a pair only
-    /// once. The last prompt token is stored for both rows, because it predicts a different token
-    /// in each.
-    #[must_use]
-    pub fn from_pairs(rows: &[&Row]) -> Self {
-        Self::from_groups(rows.chunks(2))
-    }
-
-    /// Concatenates groups of any size like [`Self::from_pairs`]. The first row of a group stores its
-    /// prompt.
-    #[must_use]
-    pub fn from_groups<'a>(groups: impl IntoIterator<Item = &'a [&'a Row]>) -> Self {
-        let mut batch = Self::empty();
-        for group in groups {
-            let start = batch.input_ids.len();
-            for (at, row) in group.iter().enumerate() {
-                let shared = if at == 0 { 0 } else { row.begins_with(group[0]) };
-                batch.push(row, start..start + shared);
-            }
-        }
-        batch
-    }
-
-    fn empty() -> Self {
-        Self { cu_seqlens: vec![0], ..Self::default() }
-    }
-
-    /// Appends the tokens of `row` that follow its prefix. `prefix` is the position of the prefix
-    /// in the batch.
-    fn push(&mut self, row: &Row, prefix: Range<usize>) {
-        self.input_ids.extend(&row.input_ids[prefix.len()..]);
-        self.targets.extend(row.labels.iter().skip(prefix.len() + 1));
-        self.targets.push(IGNORED);
-        self.cu_seqlens.push(self.input_ids.len());
-        self.prefixes.push(prefix);
-    }
-
     /// Returns the number of positions with a target.
     #[must_use]
     pub fn supervised(&self) -> usize {
@@ -157,22 +118,6 @@ impl MicroBatch {
         self.cu_seqlens.windows(2).map(|ends| ends[0]..ends[1])
     }
 
-    /// Returns the first example of each pair, or the second if `offset` is 1.
-    #[must_use]
-    pub fn every_second(&self, offset: usize) -> Self {
-        let mut half = Self { sequences: self.sequences.clone(), ..Self::empty() };
-        let examples = self.examples().zip(&self.prefixes).skip(offset).step_by(2);
-        for (range, prefix) in examples {
-            half.input_ids.extend(&self.input_ids[prefix.clone()]);
-            half.targets.extend(std::iter::repeat_n(IGNORED, prefix.len()));
-            half.input_ids.extend(&self.input_ids[range.clone()]);
-            half.targets.extend(&self.targets[range]);
-            half.cu_seqlens.push(half.input_ids.len());
-            half.prefixes.push(0..0);
-        }
-        half
-    }
-
     /// Labels the prompt of the first example of each pair. Returns the number of prompt labels for
     /// each example.
     pub fn label_prompts(&mut self) -> Vec<usize> {
@@ -186,6 +131,75 @@ impl MicroBatch {
             }
         }
         prompts
+    }
+}
+
+/// A micro-batch as the product carries it.
+pub type TokenBatch = Tokens<MicroBatch>;
+
+impl TokenBatch {
+    /// Returns a batch without examples.
+    pub fn empty() -> Self {
+        MicroBatch { cu_seqlens: vec![0], ..MicroBatch::default() }.into()
+    }
+
+    /// Concatenates rows and shifts their labels.
+    pub fn of(rows: &[TokenRow]) -> Self {
+        let mut batch = Self::empty();
+        rows.iter().for_each(|row| batch.push_row(row, 0..0));
+        batch
+    }
+
+    /// Does the same as [`Self::of`], but only the first row of each group stores their common
+    /// prompt. Each row stores the last token of the prompt, which predicts a token of its own.
+    pub fn from_groups<'a>(groups: impl IntoIterator<Item = &'a [TokenRow]>) -> Self {
+        let mut batch = Self::empty();
+        for group in groups {
+            let start = batch.tokens_computed();
+            for (at, row) in group.iter().enumerate() {
+                let shared = if at == 0 { 0 } else { row.begins_with(&group[0]) };
+                batch.push_row(row, start..start + shared);
+            }
+        }
+        batch
+    }
+
+    /// Returns the tokens of all examples.
+    pub fn view(&self) -> Tokens<&[u32]> {
+        self.map_ref(|batch| &*batch.input_ids)
+    }
+
+    /// Appends an example: its own tokens, their targets, and the position of its prefix in the batch.
+    pub fn push(
+        &mut self,
+        tokens: &Tokens<impl AsRef<[u32]>>,
+        targets: impl Iterator<Item = i64>,
+        prefix: Range<usize>,
+    ) {
+        let batch = &mut self.held;
+        batch.input_ids.extend(tokens.ids());
+        batch.targets.extend(targets);
+        batch.cu_seqlens.push(batch.input_ids.len());
+        batch.prefixes.push(prefix);
+    }
+
+    /// Appends the tokens of `row` that follow its prefix.
+    fn push_row(&mut self, row: &TokenRow, prefix: Range<usize>) {
+        let targets = row.labels.iter().skip(prefix.len() + 1).copied().chain([IGNORED]);
+        self.push(&row.view().part(prefix.len()..row.input_ids.len()), targets, prefix);
+    }
+
+    /// Returns the first example of each pair, or the second if `offset` is 1.
+    pub fn every_second(&self, offset: usize) -> Self {
+        let all = self.view();
+        let mut half = Self::empty();
+        half.held.sequences.clone_from(&self.sequences);
+        for (own, prefix) in self.examples().zip(&self.prefixes).skip(offset).step_by(2) {
+            let tokens = Tokens::concat([all.part(prefix.clone()), all.part(own.clone())]);
+            let targets = prefix.clone().map(|_| IGNORED).chain(own.map(|at| self.targets[at]));
+            half.push(&tokens, targets, 0..0);
+        }
+        half
     }
 }
 

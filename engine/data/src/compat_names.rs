@@ -5,10 +5,15 @@ use fleetune_spec::ModelSpec;
 use fleetune_spec::recipe::Prompting;
 use serde_json::{Map, Value};
 
-use crate::encoding::text::{TextEncoder, Tokens};
+use crate::batch::{TokenBatch, TokenRow};
+use crate::encoding::text::TextEncoder;
+use crate::sets::dataset::batch_of;
+use crate::steps::loader::{longest_batch, next_batches, trial_batch};
+use crate::steps::prefetch::{TokenStep, prefetched_step};
+use crate::tokens::Tokens;
 use crate::{
-    AskedRow, Example, Loader, MicroBatch, Prefetcher, Question, Result, Row, RowReader, RowRules,
-    Tokenizer,
+    AskedRow, Dataset, Example, Loader, MicroBatch, Prefetcher, Question, Result, Row, RowReader,
+    RowRules, Step, Tokenizer,
 };
 
 impl AskedRow {
@@ -32,7 +37,9 @@ impl Example {
     /// # Errors
     /// If the row is left out, or the tokenizer or its chat template refuses it.
     pub fn encode(&self, tokenizer: &Tokenizer, spec: &ModelSpec) -> Result<Row> {
-        TextEncoder::new(tokenizer, spec, RowRules::Current)?.example(self, spec)
+        TextEncoder::new(tokenizer, spec, RowRules::Current)?
+            .example(self, spec)
+            .map(Tokens::into_holder)
     }
 }
 
@@ -42,26 +49,105 @@ impl Question {
     /// # Errors
     /// If the vocabulary cannot represent the text.
     pub fn text_ids(&self, tokenizer: &Tokenizer) -> Result<Vec<u32>> {
-        Ok(Tokens::of_text(self, true, tokenizer)?.into_ids())
+        Ok(Tokens::of_text(self, true, tokenizer)?.into_holder())
     }
 }
 
-#[doc(hidden)]
+impl Dataset {
+    /// Concatenates sequences to a micro-batch.
+    ///
+    /// # Errors
+    /// If rows cannot be read back.
+    pub fn micro_batch(&self, sequences: &[usize]) -> Result<MicroBatch> {
+        batch_of(self, sequences).map(Tokens::into_holder)
+    }
+}
+
+fn token_rows(rows: &[&Row]) -> Vec<TokenRow> {
+    rows.iter().map(|row| Row::clone(row).into()).collect()
+}
+
 impl MicroBatch {
+    /// Concatenates rows and shifts their labels.
+    #[must_use]
+    pub fn of(rows: &[&Row]) -> Self {
+        TokenBatch::of(&token_rows(rows)).into_holder()
+    }
+
+    /// Concatenates pairs of rows like [`Self::of`], and stores the common prompt of a pair only
+    /// once. The last prompt token is stored for both rows, because it predicts a different token
+    /// in each.
+    #[must_use]
+    pub fn from_pairs(rows: &[&Row]) -> Self {
+        Self::from_groups(rows.chunks(2))
+    }
+
+    /// Concatenates groups of any size like [`Self::from_pairs`]. The first row of a group stores its
+    /// prompt.
+    #[must_use]
+    pub fn from_groups<'a>(groups: impl IntoIterator<Item = &'a [&'a Row]>) -> Self {
+        let groups = Vec::from_iter(groups.into_iter().map(token_rows));
+        TokenBatch::from_groups(groups.iter().map(Vec::as_slice)).into_holder()
+    }
+
+    /// Returns the first example of each pair, or the second if `offset` is 1.
+    #[must_use]
+    pub fn every_second(&self, offset: usize) -> Self {
+        TokenBatch::from(self.clone()).every_second(offset).into_holder()
+    }
+
+    #[doc(hidden)]
     pub fn of_pairs(rows: &[&Row]) -> Self {
         Self::from_pairs(rows)
     }
 }
 
-#[doc(hidden)]
 impl Prefetcher {
+    /// Returns the next step.
+    ///
+    /// # Errors
+    /// If rows cannot be read back.
+    pub fn next_step(&mut self) -> Result<Step> {
+        let TokenStep { batches, cursor, epochs_done } = prefetched_step(self)?;
+        let batches = batches.into_iter().map(Tokens::into_holder).collect();
+        Ok(Step { batches, cursor, epochs_done })
+    }
+
+    #[doc(hidden)]
     pub fn begin(loader: Loader) -> Self {
         Self::spawn(loader)
     }
 }
 
-#[doc(hidden)]
 impl Loader {
+    /// Returns the micro-batches of one optimizer step, or their sub-batches. There is at least
+    /// one, and none is empty.
+    ///
+    /// # Errors
+    /// If rows cannot be read back.
+    pub fn next_step(&mut self) -> Result<Vec<MicroBatch>> {
+        Ok(next_batches(self)?.into_iter().map(Tokens::into_holder).collect())
+    }
+
+    /// Returns the largest micro-batch or sub-batch that any order can produce. If it fits in
+    /// memory, all later ones do.
+    ///
+    /// # Errors
+    /// If rows cannot be read back.
+    pub fn longest_step(&self) -> Result<MicroBatch> {
+        longest_batch(self).map(Tokens::into_holder)
+    }
+
+    /// Returns the batch of [`Self::longest_step`], or `None` if the next step has one of the same
+    /// size.
+    ///
+    /// # Errors
+    /// If rows cannot be read back.
+    pub fn trial_step(&self) -> Result<Option<MicroBatch>> {
+        Ok(trial_batch(self)?.map(Tokens::into_holder))
+    }
+
+    #[doc(hidden)]
     pub fn in_pieces(self, tokens: Option<usize>) -> Self {
         self.with_sub_batches(tokens)
     }

@@ -23,6 +23,7 @@ mod rows;
 mod sets;
 mod sources;
 mod steps;
+mod tokens;
 mod values;
 
 pub use batch::{IGNORED, MicroBatch, Row};

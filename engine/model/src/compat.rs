@@ -1,6 +1,7 @@
 //! Decoding of one sequence, step by step, as programs written for the releases call it.
 
 mod names;
+mod passes;
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::tensor;
@@ -79,7 +80,7 @@ impl Model {
         };
         let blocks = Vec::from_iter(0..blocks as u32);
         let run = Run {
-            text: &text,
+            text: text.as_slice().into(),
             slot: 0,
             position,
             length,

@@ -19,3 +19,14 @@ pub(crate) struct ForwardContext<'a> {
     /// Token of each row.
     pub(crate) ids: &'a [u32],
 }
+
+impl<'a> ForwardContext<'a> {
+    /// Returns the parameters that do not depend on a batch, which suffice for the head.
+    pub(crate) fn without_rows(
+        ops: &'a dyn Backend,
+        spec: &'a ModelSpec,
+        graph: &'a Graph,
+    ) -> Self {
+        Self { ops, spec, noise: None, graph, rotaries: Vec::new(), spans: Vec::new(), ids: &[] }
+    }
+}

@@ -1,11 +1,11 @@
 //! The whole model: loading, forward and backward passes over all blocks.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use fleetune_compute::ops::{Backend, Frequencies, Rotary, Routes, RowOp, RowValues, Span};
 use fleetune_compute::tensor::Tensor;
-use fleetune_data::MicroBatch;
+use fleetune_data::internal::{TokenBatch, Tokens};
+use fleetune_data::{IGNORED, MicroBatch};
 use fleetune_spec::model_spec::Rope;
 use fleetune_spec::model_spec::graph::Graph;
 use fleetune_spec::{MemoryPlan, ModelSpec};
@@ -55,6 +55,15 @@ pub struct Model {
     pub router_aux_loss_coef: Option<f64>,
     /// Identity of the loaded base model, if it was computed; saved with adapters.
     pub fingerprint: Option<ModelFingerprint>,
+}
+
+/// Tokens of one sequence that a pass computes.
+pub(crate) struct InputPart<'a> {
+    pub(crate) tokens: Tokens<&'a [u32]>,
+    /// Number of the sequence's tokens before them.
+    pub(crate) position: usize,
+    /// Tokens of the whole sequence so far, which select the frequencies of LongRoPE.
+    pub(crate) length: usize,
 }
 
 impl Model {
@@ -135,97 +144,36 @@ impl Model {
         Weights { adapter: weights.adapter.filter(|_| self.adapters), ..weights }
     }
 
-    /// Adds `grad_scale` · d(summed loss)/dθ to the gradients of all trainable parameters. Returns
-    /// the unscaled sum of the negative log-likelihood over the labelled positions of the batch, in
-    /// nats, plus the weighted load-balancing loss once per such position. A batch without labels returns 0 and leaves the gradients unchanged.
-    ///
-    /// # Errors
-    /// [`EngineError::input`] for ids outside the vocabulary; [`EngineError::OutOfMemory`] if a
-    /// memory limit is exceeded.
-    pub fn forward_backward(&mut self, batch: &MicroBatch, grad_scale: f64) -> Result<f64> {
-        self.forward_backward_each(batch, grad_scale, 0.0, &mut |_| Ok(()))
-    }
-
-    /// Runs [`Self::forward_backward`] with label smoothing, see [`Self::smoothed_loss`]. Calls
-    /// `each` with every trainable parameter as soon as its gradient is complete for this batch.
-    /// `each` may change the value and free the gradient, because the pass uses neither of them
-    /// again.
-    ///
-    /// # Errors
-    /// As [`Self::forward_backward`], and errors of `each`.
-    pub fn forward_backward_each(
-        &mut self,
-        batch: &MicroBatch,
-        grad_scale: f64,
-        smoothing: f64,
-        each: &mut dyn FnMut(&mut Trainable) -> Result<()>,
-    ) -> Result<f64> {
-        Ok(self.forward_backward_losses(batch, grad_scale, smoothing, each)?.0)
-    }
-
-    /// Runs [`Self::forward_backward_each`]. Also returns the load-balancing loss without its weight, if
-    /// the pass has one.
-    ///
-    /// # Errors
-    /// As [`Self::forward_backward_each`].
-    pub fn forward_backward_losses(
-        &mut self,
-        batch: &MicroBatch,
-        grad_scale: f64,
-        smoothing: f64,
-        each: &mut dyn FnMut(&mut Trainable) -> Result<()>,
-    ) -> Result<(f64, Option<f64>)> {
-        let labelled = Labelled::of(batch);
-        if batch.supervised() == 0 {
-            self.check(batch)?;
-            return Ok((0.0, None));
-        }
-        let mut losses = RowValues::<1>::new(&*self.ops, labelled.rows.len())?;
-        let head = |model: &mut Self, pass: &ForwardContext<'_>, x: &Tensor| {
-            let dx = model.head_backward(pass, x, &labelled, |logits, targets, _| {
-                let op = RowOp::CrossEntropyBackward { targets, smoothing, scale: grad_scale };
-                losses.push(pass.ops, 0, logits, op)
-            })?;
-            Ok((losses, dx))
-        };
-        let balancing = self.router_aux_loss_coef.map(|it| it * batch.supervised() as f64);
-        let (losses, load) =
-            self.train_pass(batch, balancing.map(|it| it * grad_scale), head, each)?;
-        // Read only now, so that a GPU has the whole pass queued while the host waits.
-        let loss = losses.sum()?;
-        Ok(balancing.map_or((loss, None), |weight| (loss + weight * load, Some(load))))
-    }
-
     /// Runs the forward pass through the blocks, calls `head` for a result and the gradient of the
     /// residual stream, and runs the backward pass, which adds to the gradients of trainable
-    /// parameters. `each` is called as in [`Self::forward_backward_each`].
+    /// parameters.
     pub(super) fn forward_backward_with<T>(
         &mut self,
-        batch: &MicroBatch,
+        batch: &TokenBatch,
         head: impl FnOnce(&mut Self, &ForwardContext<'_>, &Tensor) -> Result<(T, Tensor)>,
-        each: &mut dyn FnMut(&mut Trainable) -> Result<()>,
     ) -> Result<T> {
-        Ok(self.train_pass(batch, None, head, each)?.0)
+        Ok(self.train_pass(batch, None, head, &mut |_| Ok(()))?.0)
     }
 
     /// Runs [`Self::forward_backward_with`]. With `balancing`, the gradients also have the load-balancing
-    /// loss with this weight, and the second result is that loss without it.
+    /// loss with this weight, and the second result is that loss without it. `each` is called as in
+    /// [`Self::forward_backward_each`].
     fn train_pass<T>(
         &mut self,
-        batch: &MicroBatch,
+        batch: &TokenBatch,
         balancing: Option<f64>,
         head: impl FnOnce(&mut Self, &ForwardContext<'_>, &Tensor) -> Result<(T, Tensor)>,
         each: &mut dyn FnMut(&mut Trainable) -> Result<()>,
     ) -> Result<(T, f64)> {
         self.check(batch)?;
         let (ops, spec, graph) = (self.ops.clone(), self.spec.clone(), self.graph.clone());
-        let pass = self.forward_context(ops.as_ref(), (&spec, &graph), Some(batch));
+        let bare = ForwardContext::without_rows(ops.as_ref(), &spec, &graph);
+        let (pass, x) = self.begin(bare, self.parameters.weights(), batch)?;
         let pass = ForwardContext { noise: self.noise.filter(|_| !self.disable_dropout), ..pass };
         let wanted = graph.wanted(|id| self.parameters.trained(id));
         let (lowest, blocks, plan) =
             (graph.lowest_block(&wanted), graph.blocks.len(), self.memory_plan);
 
-        let x = self.embedded(self.parameters.weights(), &batch.input_ids)?;
         if let (Some(alpha), Some(noise)) = (self.neftune_noise_alpha, self.noise) {
             noise.on_embeddings(pass.ops, alpha, &x, &pass.spans)?;
         }
@@ -259,26 +207,6 @@ impl Model {
         Ok((loss, load))
     }
 
-    /// Returns the sum of the negative log-likelihood over the labelled positions of the batch, in
-    /// nats. Keeps no activations.
-    ///
-    /// # Errors
-    /// As [`Self::forward_backward`].
-    pub fn loss(&self, batch: &MicroBatch) -> Result<f64> {
-        self.smoothed_loss(batch, 0.0)
-    }
-
-    /// Returns [`Self::loss`] with label smoothing: the fraction `smoothing` of each label is
-    /// spread evenly over the vocabulary (arXiv 1512.00567, `LabelSmoother` of transformers).
-    ///
-    /// # Errors
-    /// As [`Self::forward_backward`].
-    pub fn smoothed_loss(&self, batch: &MicroBatch, smoothing: f64) -> Result<f64> {
-        self.check(batch)?;
-        let x = self.hidden(self.active(), batch)?;
-        self.head_loss(&x, &Labelled::of(batch), smoothing)
-    }
-
     /// Returns the logits of one sequence, `[tokens, V]`.
     ///
     /// # Errors
@@ -293,60 +221,71 @@ impl Model {
     /// # Errors
     /// As [`Self::logits`].
     pub fn packed_logits(&self, input_ids: &[u32], cu_seqlens: &[usize]) -> Result<Tensor> {
-        check_ids(input_ids, self.spec.vocab_size)?;
-        let batch = MicroBatch {
+        let batch = TokenBatch::from(MicroBatch {
             input_ids: input_ids.to_vec(),
+            targets: vec![IGNORED; input_ids.len()],
             cu_seqlens: cu_seqlens.to_vec(),
             prefixes: vec![0..0; cu_seqlens.len().saturating_sub(1)],
             ..MicroBatch::default()
-        };
+        });
+        self.check(&batch)?;
         self.head_logits(self.active(), &self.hidden(self.active(), &batch)?)
     }
 
-    /// Returns the scaled embeddings, `[ids, H]`: the input of the first block.
-    fn embedded(&self, weights: Weights<'_>, ids: &[u32]) -> Result<Tensor> {
-        scaled(embedding::forward(self.ops.as_ref(), weights, ids)?, self.spec.embedding_scale())
-    }
-
     /// Returns the residual stream before the final norm, `[tokens, H]`.
-    pub(super) fn hidden(&self, weights: Weights<'_>, batch: &MicroBatch) -> Result<Tensor> {
-        let pass = self.forward_context(self.ops.as_ref(), (&self.spec, &self.graph), Some(batch));
-        let mut tape = Tape::new(&pass, self.embedded(weights, &batch.input_ids)?);
+    pub(super) fn hidden(&self, weights: Weights<'_>, batch: &TokenBatch) -> Result<Tensor> {
+        let bare = ForwardContext::without_rows(self.ops.as_ref(), &self.spec, &self.graph);
+        let (pass, x) = self.begin(bare, weights, batch)?;
+        let mut tape = Tape::new(&pass, x);
         for block in 0..self.graph.blocks.len() {
             tape.forward(weights, block, None, &mut |_, _| Ok(()))?;
         }
         tape.output()
     }
 
-    /// Returns the parameters of a pass over `batch`; without one, of a pass through the head alone.
-    pub(super) fn forward_context<'a>(
+    /// Returns `pass` with the rows of a checked batch, and the input of the first block.
+    fn begin<'a>(
         &self,
-        ops: &'a dyn Backend,
-        (spec, graph): (&'a ModelSpec, &'a Graph),
-        batch: Option<&'a MicroBatch>,
-    ) -> ForwardContext<'a> {
-        let (spans, ids) = batch.map(|it| (spans(it), it.input_ids.as_slice())).unwrap_or_default();
-        let rotaries =
-            self.rotaries(spans.iter().map(|it| (it.key_offset()..it.keys(), it.keys())));
-        ForwardContext { ops, spec, noise: None, graph, rotaries, spans, ids }
+        pass: ForwardContext<'a>,
+        weights: Weights<'_>,
+        batch: &'a TokenBatch,
+    ) -> Result<(ForwardContext<'a>, Tensor)> {
+        let all = batch.view();
+        let mut parts = Vec::new();
+        let mut spans = Vec::new();
+        for (own, prefix) in batch.examples().zip(&batch.prefixes) {
+            let span = Span { prefix: prefix.clone(), ..Span::causal(own.clone()) };
+            parts.push(InputPart {
+                tokens: all.part(own),
+                position: span.key_offset(),
+                length: span.keys(),
+            });
+            spans.push(span);
+        }
+        let (x, rotaries) = self.input(&parts, |ids| embedding::forward(pass.ops, weights, ids))?;
+        Ok((ForwardContext { rotaries, spans, ids: &batch.input_ids, ..pass }, x))
     }
 
-    /// Returns the angles of each of the graph's rotary embeddings; `parts` are those of
-    /// [`Rotary::of_parts`].
-    pub(crate) fn rotaries(
+    /// Returns the input of the first block, `[T, H]`, and the angles of each of the graph's rotary
+    /// embeddings. Tokens enter every pass here, in training and in decoding. `embed` looks ids up in
+    /// the table of embeddings, as the adapters of the pass change it.
+    pub(crate) fn input(
         &self,
-        parts: impl Iterator<Item = (Range<usize>, usize)>,
-    ) -> Vec<Rotary> {
-        let tokens =
-            Vec::from_iter(parts.flat_map(|(all, length)| all.map(move |at| (at, length))));
+        parts: &[InputPart<'_>],
+        embed: impl FnOnce(&[u32]) -> Result<Tensor>,
+    ) -> Result<(Tensor, Vec<Rotary>)> {
         let rotary = |(frequencies, rope): (&Frequencies, &Rope)| {
-            let first_of_group = |&(position, length): &(usize, usize)| {
-                let first = position - position % rope.group_tokens;
-                (first..first + 1, length)
-            };
-            Rotary::of_parts(frequencies, tokens.iter().map(first_of_group))
+            let first_of_groups = parts.iter().flat_map(|part| {
+                (part.position..part.position + part.tokens.len()).map(move |position| {
+                    let first = position - position % rope.group_tokens;
+                    (first..first + 1, part.length)
+                })
+            });
+            Rotary::of_parts(frequencies, first_of_groups)
         };
-        self.frequencies.iter().zip(&self.graph.ropes).map(rotary).collect()
+        let rotaries = self.frequencies.iter().zip(&self.graph.ropes).map(rotary).collect();
+        let ids = Vec::from_iter(parts.iter().flat_map(|part| part.tokens.ids()).copied());
+        Ok((scaled(embed(&ids)?, self.spec.embedding_scale())?, rotaries))
     }
 
     pub(super) fn check(&self, batch: &MicroBatch) -> Result<()> {
@@ -369,8 +308,7 @@ pub(crate) fn check_batch(batch: &MicroBatch, vocab: usize) -> Result<()> {
         )));
     }
     check_ids(&batch.input_ids, vocab)?;
-    let bad =
-        |target: &&i64| **target != fleetune_data::IGNORED && !(0..vocab as i64).contains(*target);
+    let bad = |target: &&i64| **target != IGNORED && !(0..vocab as i64).contains(*target);
     match batch.targets.iter().find(bad) {
         None => Ok(()),
         Some(target) => Err(EngineError::input(format!(
@@ -395,12 +333,42 @@ pub(crate) fn check_ids(ids: &[u32], vocab: usize) -> Result<()> {
     }
 }
 
-/// Returns the attention span of each example.
-fn spans(batch: &MicroBatch) -> Vec<Span> {
-    let examples = batch.examples().zip(&batch.prefixes);
-    examples.map(|(own, prefix)| Span { prefix: prefix.clone(), ..Span::causal(own) }).collect()
-}
-
 pub(crate) fn scaled(x: Tensor, scale: f64) -> Result<Tensor> {
     if scale == 1.0 { Ok(x) } else { x * scale }
+}
+
+/// Computes [`Model::forward_backward_losses`].
+pub fn forward_backward_losses(
+    model: &mut Model,
+    batch: &TokenBatch,
+    grad_scale: f64,
+    smoothing: f64,
+    each: &mut dyn FnMut(&mut Trainable) -> Result<()>,
+) -> Result<(f64, Option<f64>)> {
+    let labelled = Labelled::of(batch);
+    if batch.supervised() == 0 {
+        model.check(batch)?;
+        return Ok((0.0, None));
+    }
+    let mut losses = RowValues::<1>::new(&*model.ops, labelled.rows.len())?;
+    let head = |model: &mut Model, pass: &ForwardContext<'_>, x: &Tensor| {
+        let dx = model.head_backward(pass, x, &labelled, |logits, targets, _| {
+            let op = RowOp::CrossEntropyBackward { targets, smoothing, scale: grad_scale };
+            losses.push(pass.ops, 0, logits, op)
+        })?;
+        Ok((losses, dx))
+    };
+    let balancing = model.router_aux_loss_coef.map(|it| it * batch.supervised() as f64);
+    let (losses, load) =
+        model.train_pass(batch, balancing.map(|it| it * grad_scale), head, each)?;
+    // Read only now, so that a GPU has the whole pass queued while the host waits.
+    let loss = losses.sum()?;
+    Ok(balancing.map_or((loss, None), |weight| (loss + weight * load, Some(load))))
+}
+
+/// Computes [`Model::smoothed_loss`].
+pub fn smoothed_loss(model: &Model, batch: &TokenBatch, smoothing: f64) -> Result<f64> {
+    model.check(batch)?;
+    let x = model.hidden(model.active(), batch)?;
+    model.head_loss(&x, &Labelled::of(batch), smoothing)
 }

@@ -37,7 +37,7 @@ impl Model {
 
     /// Computes the logits of rows of the residual stream: `[rows, V]` from `[rows, H]`.
     pub(super) fn head_logits(&self, weights: Weights<'_>, x: &Tensor) -> Result<Tensor> {
-        let pass = self.forward_context(self.ops.as_ref(), (&self.spec, &self.graph), None);
+        let pass = ForwardContext::without_rows(self.ops.as_ref(), &self.spec, &self.graph);
         let (normed, _) = self.norm.forward(pass.ops, weights, x)?;
         let (logits, _) = self.head.forward(&pass, weights, &normed, Output::F32)?;
         self.finish_logits(&logits)?;

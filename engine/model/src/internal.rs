@@ -1,5 +1,12 @@
 //! Items that only Fleetune's own crates share. They are not offered to other programs, and change
 //! in any version.
 
-pub use crate::generate::codec::encoder_of;
+pub use crate::decode::decoder::submit;
+pub use crate::decode::driver::{Allocation, Decoded, Driver};
+pub use crate::decoder::{forward_backward_losses, smoothed_loss};
+pub use crate::generate::adapted::log_likelihood;
+pub use crate::generate::codec::{encoder_of, prompt_tokens};
+pub use crate::log_probs::{forward_backward_logps, forward_backward_tokens, token_logps};
+pub use crate::policy::{forward_backward_policy, policy};
+pub use crate::score::{forward_backward_scored_at, last_tokens, scores_at};
 pub use crate::weights::noise_files::{noise_bytes, write_noise_adapter, write_noise_weights};

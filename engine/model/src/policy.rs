@@ -2,7 +2,7 @@
 
 use fleetune_compute::ops::RowOp;
 use fleetune_compute::tensor::Tensor;
-use fleetune_data::MicroBatch;
+use fleetune_data::internal::TokenBatch;
 
 use super::Model;
 use crate::Result;
@@ -29,66 +29,6 @@ pub struct PolicyGradient {
 }
 
 impl Model {
-    /// Returns log-probabilities and entropies of `softmax(logits / temperature)`. Keeps no
-    /// activations.
-    ///
-    /// # Errors
-    /// As [`Model::forward_backward`].
-    pub fn policy_tokens(&self, batch: &MicroBatch, temperature: f64) -> Result<PolicyTokens> {
-        self.policy(batch, temperature, true)
-    }
-
-    /// Returns the log-probabilities of [`Self::policy_tokens`] alone.
-    ///
-    /// # Errors
-    /// As [`Model::forward_backward`].
-    pub fn policy_logps(&self, batch: &MicroBatch, temperature: f64) -> Result<Vec<f64>> {
-        Ok(self.policy(batch, temperature, false)?.logps)
-    }
-
-    fn policy(
-        &self,
-        batch: &MicroBatch,
-        temperature: f64,
-        with_entropies: bool,
-    ) -> Result<PolicyTokens> {
-        self.check(batch)?;
-        let x = self.hidden(self.parameters.weights(), batch)?;
-        self.head_policy(&x, &Labelled::of(batch), temperature, with_entropies)
-    }
-
-    /// Passes [`Self::policy_tokens`] to `objective`, which returns its result and their gradient.
-    /// Adds the resulting gradients to those of all trainable parameters.
-    ///
-    /// # Errors
-    /// As [`Model::forward_backward`].
-    pub fn forward_backward_policy<T>(
-        &mut self,
-        batch: &MicroBatch,
-        temperature: f64,
-        objective: impl FnOnce(PolicyTokens) -> (T, PolicyGradient),
-    ) -> Result<T> {
-        let labelled = Labelled::of(batch);
-        let head = |model: &mut Self, pass: &ForwardContext<'_>, x: &Tensor| {
-            let (result, gradient) =
-                objective(model.head_policy(x, &labelled, temperature, true)?);
-            let [dlogps, dentropies] = [gradient.logps, gradient.entropies]
-                .map(|each| Vec::from_iter(each.into_iter().map(|it| it / temperature)));
-            let dx = model.head_backward(pass, x, &labelled, |logits, targets, at| {
-                divide(pass.ops, logits, temperature)?;
-                let Some(dentropies) = dentropies.get(at.clone()) else {
-                    return pass.ops.log_probs_backward(logits, targets, &dlogps[at]);
-                };
-                let of_entropies = logits.copy()?;
-                pass.ops.entropies_backward(&of_entropies, dentropies)?;
-                pass.ops.log_probs_backward(logits, targets, &dlogps[at])?;
-                pass.ops.add(logits, &of_entropies)
-            })?;
-            Ok((result, dx))
-        };
-        self.forward_backward_with(batch, head, &mut |_| Ok(()))
-    }
-
     fn head_policy(
         &self,
         x: &Tensor,
@@ -101,4 +41,43 @@ impl Model {
             self.head_logps(self.parameters.weights(), x, labelled, temperature, second)?;
         Ok(PolicyTokens { logps, entropies })
     }
+}
+
+/// Computes [`Model::policy_tokens`], or only its log-probabilities.
+pub fn policy(
+    model: &Model,
+    batch: &TokenBatch,
+    temperature: f64,
+    with_entropies: bool,
+) -> Result<PolicyTokens> {
+    model.check(batch)?;
+    let x = model.hidden(model.parameters.weights(), batch)?;
+    model.head_policy(&x, &Labelled::of(batch), temperature, with_entropies)
+}
+
+/// Computes [`Model::forward_backward_policy`].
+pub fn forward_backward_policy<T>(
+    model: &mut Model,
+    batch: &TokenBatch,
+    temperature: f64,
+    objective: impl FnOnce(PolicyTokens) -> (T, PolicyGradient),
+) -> Result<T> {
+    let labelled = Labelled::of(batch);
+    let head = |model: &mut Model, pass: &ForwardContext<'_>, x: &Tensor| {
+        let (result, gradient) = objective(model.head_policy(x, &labelled, temperature, true)?);
+        let [dlogps, dentropies] = [gradient.logps, gradient.entropies]
+            .map(|each| Vec::from_iter(each.into_iter().map(|it| it / temperature)));
+        let dx = model.head_backward(pass, x, &labelled, |logits, targets, at| {
+            divide(pass.ops, logits, temperature)?;
+            let Some(dentropies) = dentropies.get(at.clone()) else {
+                return pass.ops.log_probs_backward(logits, targets, &dlogps[at]);
+            };
+            let of_entropies = logits.copy()?;
+            pass.ops.entropies_backward(&of_entropies, dentropies)?;
+            pass.ops.log_probs_backward(logits, targets, &dlogps[at])?;
+            pass.ops.add(logits, &of_entropies)
+        })?;
+        Ok((result, dx))
+    };
+    model.forward_backward_with(batch, head)
 }

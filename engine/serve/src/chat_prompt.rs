@@ -1,6 +1,8 @@
 //! The prompt of a chat: its messages or its row, in the format that the model was trained with.
 
+use fleetune_data::internal::Tokens;
 use fleetune_data::{Conversation, PromptEnd, Question, ReplyStart};
+use fleetune_model::internal::prompt_tokens;
 use serde_json::{Map, Value};
 
 use crate::error::ApiError;
@@ -16,7 +18,7 @@ pub(crate) fn chat_prompt(
     field: &'static str,
     codec: &Codec,
     context_tokens: usize,
-) -> Result<(Vec<u32>, ReplyStart), ApiError> {
+) -> Result<(Tokens, ReplyStart), ApiError> {
     if let Some(documents) = chat.documents.take() {
         return with_documents(chat, documents, |chat| {
             chat_prompt(chat, field, codec, context_tokens)
@@ -45,21 +47,20 @@ pub(crate) fn chat_prompt(
             .map(Question::Chat)
             .map_err(|why| ApiError::invalid(field, why))?,
     };
-    let ids = match &question {
+    match &question {
         Question::Chat(all) if text.template().is_none() && !all.is_one_text() => {
             let why = "the model has no chat template, so it takes one message and no tools; \
                        use /v1/completions";
             return Err(ApiError::invalid(field, why));
         }
-        Question::Chat(conversation) => {
-            if chat.columns.is_some() && chat.end == PromptEnd::NewTurn {
-                chat.end = PromptEnd::of_row(conversation);
-            }
-            text.prompt_until(conversation, chat.end)
+        Question::Chat(conversation)
+            if chat.columns.is_some() && chat.end == PromptEnd::NewTurn =>
+        {
+            chat.end = PromptEnd::of_row(conversation);
         }
-        other => text.prompt(other),
-    };
-    let ids = ids.map_err(|error| {
+        _ => {}
+    }
+    let ids = prompt_tokens(text, question.clone(), Some(chat.end)).map_err(|error| {
         let error = ApiError::of_engine(field, error);
         // An adapter may share the template of another one, whose name must not show.
         let templates = tokenizer.chat_template().into_iter().chain(tokenizer.tool_template());

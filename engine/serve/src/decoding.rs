@@ -8,7 +8,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use fleetune_compute::memory::RetainBlocks;
+use fleetune_data::internal::Tokens;
 use fleetune_model::decode::{Decoder, End, Event, Owner, Request, SequenceId, Stats, Token};
+use fleetune_model::internal::submit;
 use fleetune_model::{EngineError, Model};
 use parking_lot::Mutex;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -18,7 +20,7 @@ use crate::admission::Lease;
 use crate::error::ApiError;
 use crate::faults::Faults;
 use crate::metrics::Metrics;
-use crate::tokens::{self, Tokens};
+use crate::tokens::{self, PackedTokens};
 
 /// Messages that a request may leave unread before its tokens are collected, which packs them.
 const UNREAD_MAX: usize = 128;
@@ -26,14 +28,14 @@ const UNREAD_MAX: usize = 128;
 /// [`Event`] of a choice, with a packed prompt and with the score of a reward model.
 pub(crate) enum News {
     Started { cached_tokens: usize },
-    Prompt(Tokens),
+    Prompt(PackedTokens),
     Token(Token),
     Finished(End, Option<f32>),
     Failed(EngineError),
 }
 
 enum Message {
-    Tokens(Tokens),
+    Tokens(PackedTokens),
     Other(News),
 }
 
@@ -58,7 +60,7 @@ enum Command {
 
 /// Choices of one request.
 pub(crate) struct Submission {
-    pub(crate) requests: Vec<Request>,
+    pub(crate) requests: Vec<Tokens<Request>>,
     /// Keeps the adapter's room in the cache while the decoder uses it.
     pub(crate) adapter: Option<Arc<Resident>>,
     pub(crate) arrived: Instant,
@@ -225,11 +227,11 @@ impl Worker {
                 subscriber: subscriber.clone(),
                 choice,
                 is_eager,
-                held: Tokens::default(),
+                held: PackedTokens::default(),
                 _adapter: adapter.clone(),
                 times: Times { arrived, started: None, tokens: None },
             };
-            match self.decoder.submit_for(Some(owner), &self.model, request) {
+            match submit(&mut self.decoder, Some(owner), &self.model, request) {
                 Ok(id) => drop(self.sequences.insert(id, sequence)),
                 Err(error) => sequence.send(Event::Failed(error), None),
             }
@@ -285,7 +287,7 @@ struct Sequence {
     choice: usize,
     is_eager: bool,
     /// Tokens that were not sent yet.
-    held: Tokens,
+    held: PackedTokens,
     _adapter: Option<Arc<Resident>>,
     times: Times,
 }

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use fleetune_data::internal::Tokens;
 use fleetune_data::{ChatTemplate, Function, Markup, PromptEnd, Question, ReplyStart};
-use fleetune_model::Model;
 use fleetune_model::decode::{Request, ResidentAdapter, Sampling};
 use fleetune_model::internal::encoder_of;
+use fleetune_model::{Model, WholeRewardModel};
 use fleetune_spec::DecodeLimits;
+use fleetune_spec::recipe::TruncationMode;
 use serde_json::{Map, Value};
 
 use crate::admission::Lease;
@@ -19,6 +20,8 @@ use crate::text::{Allowed, Codec, Grammar, Metered};
 /// Model that answers a request.
 pub(crate) struct Target<'a> {
     pub(crate) model: &'a Model,
+    /// Present if the base is a reward model.
+    pub(crate) reward_model: Option<&'a WholeRewardModel>,
     pub(crate) limits: &'a DecodeLimits,
     pub(crate) codec: &'a Codec,
     pub(crate) adapter: Option<&'a Arc<ResidentAdapter>>,
@@ -59,7 +62,7 @@ pub(crate) struct Plan {
 pub(crate) fn plan(
     mut request: ApiRequest,
     target: &Target<'_>,
-) -> Result<(Plan, Vec<Request>), ApiError> {
+) -> Result<(Plan, Vec<Tokens<Request>>), ApiError> {
     let (codec, has_grammar) = (target.codec, request.has_grammar());
     let (prompts, start, chat) = match &mut request.input {
         Input::Completion(completion) => {
@@ -70,13 +73,13 @@ pub(crate) fn plan(
             (prompts, ReplyStart::Text, None)
         }
         Input::Chat(chat) => {
-            let (ids, start) = chat_prompt(
+            let (tokens, start) = chat_prompt(
                 chat,
                 request.format.prompt_field(),
                 codec,
                 target.limits.context_tokens,
             )?;
-            (vec![Tokenised { tokens: ids.into(), text: None }], start, Some(&*chat))
+            (vec![Tokenised { tokens, text: None }], start, Some(&*chat))
         }
     };
     let mut stop_ids = request.stop_token_ids;
@@ -95,7 +98,8 @@ pub(crate) fn plan(
     };
     let (format, field) = (&request.format, request.format.prompt_field());
     for prompt in &mut plan.prompts {
-        if prompt.tokens.keep_last(request.truncate_prompt_tokens.unwrap_or(usize::MAX)) {
+        let tokens_max = request.truncate_prompt_tokens.unwrap_or(usize::MAX);
+        if prompt.tokens.truncate(tokens_max, TruncationMode::KeepEnd) {
             prompt.text = None;
         }
         check_length(prompt.tokens.ids().len(), request.max_tokens, target.limits, field)?;
@@ -106,12 +110,17 @@ pub(crate) fn plan(
     let mut grammars = Metered::all(grammar, plan.prompts.len() * request.n, target.memory)?;
     let mut sequences = Vec::with_capacity(plan.prompts.len() * request.n);
     for prompt in &plan.prompts {
+        let tokens_left = target.limits.context_tokens - prompt.tokens.len();
+        let mut tokens = prompt.tokens.clone();
+        if let Some(whole) = target.reward_model {
+            tokens.truncate(whole.scored(&tokens).len(), TruncationMode::KeepStart);
+        }
         for choice in 0..request.n as u64 {
-            let sequence = Request {
-                prompt: prompt.tokens.ids().into(),
+            let sequence = tokens.clone().map(|prompt| Request {
+                prompt,
                 adapter: target.adapter.cloned(),
                 sampling: Sampling { choice, ..request.sampling.clone() },
-                max_new_tokens: request.max_tokens.min(target.limits.context_tokens),
+                max_new_tokens: request.max_tokens.min(tokens_left),
                 min_new_tokens: format.min_tokens,
                 stop_ids: plan.stop_ids.clone(),
                 logprobs: format.logprobs,
@@ -121,7 +130,7 @@ pub(crate) fn plan(
                 for_training: false,
                 constraint: grammars.pop(),
                 cache_salt: salt(target.cache_salt, request.cache_salt.as_deref()),
-            };
+            });
             sequence
                 .check(target.model, target.limits)
                 .map_err(|e| ApiError::of_engine(field, e))?;

@@ -364,6 +364,7 @@ impl Parts {
         let (format, n) = (request.format.clone(), request.n);
         let target = Target {
             model: &self.model,
+            reward_model: self.reward_model.as_ref(),
             limits: &self.limits,
             codec: &codec,
             adapter: adapter.as_ref().map(|resident| &resident.adapter),
@@ -372,13 +373,6 @@ impl Parts {
         };
         check_head(&target, &model, format.scoring.is_some())?;
         let (plan, mut requests) = plan(request, &target)?;
-        for request in &mut requests {
-            let tokens_left = self.limits.context_tokens - request.prompt.len();
-            request.max_new_tokens = request.max_new_tokens.min(tokens_left);
-            if let Some(whole) = &self.reward_model {
-                request.prompt.truncate(whole.scored(&request.prompt).len());
-            }
-        }
         let echo = if format.echo { n * echo_bytes(&plan, &codec)? } else { 0 };
         let (memory, tokens_max) =
             self.admission.reserve(owner, &mut requests, cost::excess_text(echo, 0))?;

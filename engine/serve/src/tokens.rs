@@ -9,12 +9,12 @@ use fleetune_model::decode::Token;
 /// The words of a token are its id, its offset and the number of the words that follow: its
 /// log-probability, then id and log-probability of each alternative.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Tokens(Arc<Vec<u32>>);
+pub(crate) struct PackedTokens(Arc<Vec<u32>>);
 
-/// Iterator over [`Tokens`].
+/// Iterator over [`PackedTokens`].
 #[derive(Default)]
 pub(crate) struct Iter {
-    tokens: Tokens,
+    tokens: PackedTokens,
     at: usize,
 }
 
@@ -22,7 +22,7 @@ fn words(alternatives: Option<usize>) -> usize {
     3 + alternatives.map_or(0, |count| 1 + 2 * count)
 }
 
-impl Tokens {
+impl PackedTokens {
     /// Returns the memory of one token, with its part of the spare capacity.
     pub(crate) fn bytes_each(alternatives: Option<usize>) -> usize {
         (4 * words(alternatives) * 9).div_ceil(8)
@@ -50,7 +50,7 @@ impl Tokens {
     }
 }
 
-impl FromIterator<(Token, usize)> for Tokens {
+impl FromIterator<(Token, usize)> for PackedTokens {
     fn from_iter<I: IntoIterator<Item = (Token, usize)>>(tokens: I) -> Self {
         let mut all = Self::default();
         tokens.into_iter().for_each(|(token, offset)| all.push(&token, offset));

@@ -4,7 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use fleetune_compute::memory;
-use fleetune_data::{Cursor, Dataset, Datasets, Loader, MicroBatch, Prefetcher};
+use fleetune_data::internal::{TokenBatch, TokenStep, longest_batch, prefetched_step, trial_batch};
+use fleetune_data::{Cursor, Dataset, Datasets, Loader, Prefetcher};
 use fleetune_model::{DropoutState, Model, Trainable};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{Method, Objective};
@@ -31,7 +32,7 @@ pub(crate) struct DatasetSteps<'a> {
     stores_reference: bool,
     /// Longest micro-batch of the data, unless the first step has one of the same size, as with
     /// packed rows. That step then serves as the probe, except for the checks of a GPU.
-    trial: Option<MicroBatch>,
+    trial: Option<TokenBatch>,
     largest: LargestBatch,
 }
 
@@ -56,9 +57,9 @@ impl<'a> DatasetSteps<'a> {
         let piece = sub_batch_tokens(recipe, order.device);
         let mut loader = loader(recipe, &data.train).with_sub_batches(piece);
         let trial = match resumed {
-            _ if checks_gpu => Some(loader.longest_step()?),
+            _ if checks_gpu => Some(longest_batch(&loader)?),
             Some(_) => None,
-            None => loader.trial_step()?,
+            None => trial_batch(&loader)?,
         };
         resumed.map_or(Ok(()), |cursor| loader.seek(cursor))?;
         let evaluator = |rows| Evaluator::new(&recipe.evaluation, &recipe.objective, rows, piece);
@@ -153,8 +154,8 @@ impl StepSource for DatasetSteps<'_> {
         observer: &mut dyn Observer,
     ) -> Result<Step, Halt> {
         let step = state.step + 1;
-        let fleetune_data::Step { batches, cursor, epochs_done } = self.prefetcher.next_step()?;
-        let supervised: usize = batches.iter().map(MicroBatch::supervised).sum();
+        let TokenStep { batches, cursor, epochs_done } = prefetched_step(&mut self.prefetcher)?;
+        let supervised: usize = batches.iter().map(|batch| batch.supervised()).sum();
         if supervised == 0 {
             return Err(Halt::Error(EngineError::input(format!(
                 "step {step}: none of its rows has a supervised token, so there is nothing to learn"
@@ -174,7 +175,7 @@ impl StepSource for DatasetSteps<'_> {
             sum += loss;
             metrics.merge(extra);
         }
-        let tokens = batches.iter().map(MicroBatch::tokens).sum();
+        let tokens = batches.iter().map(|batch| batch.tokens()).sum();
         Ok(Step {
             loss: sum * scale,
             tokens,

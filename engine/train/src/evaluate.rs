@@ -1,7 +1,8 @@
 //! Evaluation of the model on held-out rows.
 
 use fleetune_compute::memory;
-use fleetune_data::{Dataset, Loader, MicroBatch};
+use fleetune_data::internal::{TokenBatch, longest_batch, next_batches};
+use fleetune_data::{Dataset, Loader};
 use fleetune_model::Model;
 use fleetune_shared::recipe::{
     Batching, EvalStrategy, Evaluation, Objective, Sampling, eval_metric_name, is_task_metric,
@@ -60,8 +61,8 @@ impl<'a> Evaluator<'a> {
     }
 
     /// Returns the largest micro-batch of an evaluation.
-    pub(super) fn longest(&self) -> Result<MicroBatch> {
-        Ok(self.rows.longest_step()?)
+    pub(super) fn longest(&self) -> Result<TokenBatch> {
+        Ok(longest_batch(&self.rows)?)
     }
 
     /// Evaluates the model on all rows and returns the metrics.
@@ -76,7 +77,7 @@ impl<'a> Evaluator<'a> {
     ) -> Result<Metrics, Halt> {
         let (mut loss, mut units, mut metrics) = (0.0, 0, MetricAccumulator::default());
         for _ in 0..self.rows.steps_per_epoch() {
-            for batch in self.rows.next_step()? {
+            for batch in next_batches(&mut self.rows)? {
                 let found = self.objective_runner.evaluate(model, &batch)?;
                 loss += found.loss;
                 metrics.merge(found.metrics);

@@ -4,14 +4,16 @@ use std::path::{Path, PathBuf};
 
 use fleetune_compute::memory;
 use fleetune_compute::tensor::Tensor;
-use fleetune_data::{MicroBatch, ModelFormat, Prompt, Row, ScoredTexts};
+use fleetune_data::internal::{TokenBatch, TokenRow};
+use fleetune_data::{ModelFormat, Prompt, ScoredTexts};
 use fleetune_model::adapter::Adapter;
+use fleetune_model::internal::{last_tokens, scores_at};
 use fleetune_model::{AdapterSlot, Model, WholeRewardModel, check_score};
 use fleetune_shared::recipe::Online;
 use fleetune_shared::{Recipe, RewardInput};
 
 use crate::adapter_source::{AdapterSource, LoadedBase};
-use crate::scoring::unlabelled;
+use crate::scoring::scored_row;
 use crate::step_source::Halt;
 use crate::{EngineError, Observer, Result};
 
@@ -37,7 +39,7 @@ pub(crate) struct Whole {
 pub(crate) struct Scorable<'a> {
     pub(crate) answers: &'a [RewardInput],
     /// Their rows in the policy's tokens.
-    pub(crate) batches: &'a [MicroBatch],
+    pub(crate) batches: &'a [TokenBatch],
 }
 
 impl RewardModel {
@@ -64,7 +66,7 @@ impl RewardModel {
         let mut own = Vec::new();
         if let Self::Whole(whole) = self {
             for answer in scorable.answers {
-                own.push(MicroBatch::of(&[&whole.row(answer).map_err(Halt::Reward)?]));
+                own.push(TokenBatch::of(&[whole.row(answer).map_err(Halt::Reward)?]));
             }
         }
         let mut scores = Vec::with_capacity(scorable.answers.len());
@@ -76,16 +78,17 @@ impl RewardModel {
     }
 
     /// Runs its largest pass, which for an adapter is `largest`.
-    pub(crate) fn probe(&mut self, base: &mut Model, largest: &MicroBatch) -> Result<()> {
+    pub(crate) fn probe(&mut self, base: &mut Model, largest: &TokenBatch) -> Result<()> {
         let Self::Whole(whole) = self else { return self.pass(base, largest).map(drop) };
-        let row = unlabelled(&vec![0; whole.max_length]);
-        self.pass(base, &MicroBatch::of(&[&row])).map(drop)
+        let row = scored_row(vec![0; whole.max_length].into(), whole.max_length);
+        self.pass(base, &TokenBatch::of(&[row])).map(drop)
     }
 
-    fn pass(&mut self, base: &mut Model, batch: &MicroBatch) -> Result<Vec<f64>> {
+    fn pass(&mut self, base: &mut Model, batch: &TokenBatch) -> Result<Vec<f64>> {
+        let rows = last_tokens(batch);
         let scores = match self {
-            Self::Adapter(slot) => base.with_slot(slot, |model| model.scores(batch))?,
-            Self::Whole(whole) => whole.model.scores(batch)?,
+            Self::Adapter(slot) => base.with_slot(slot, |model| scores_at(model, batch, &rows))?,
+            Self::Whole(whole) => scores_at(&whole.model, batch, &rows)?,
         };
         memory::check()?;
         Ok(scores)
@@ -93,12 +96,11 @@ impl RewardModel {
 }
 
 impl Whole {
-    fn row(&self, answer: &RewardInput) -> Result<Row> {
+    fn row(&self, answer: &RewardInput) -> Result<TokenRow> {
         let (prompt, columns) = (answer.prompt.clone(), answer.columns.clone());
         let ids = self.texts.own_ids(&Prompt { prompt, columns, ..Prompt::default() }, answer);
         let ids = ids.map_err(|error| EngineError::from(error).at("a whole reward model"))?;
-        let ids = self.config.scored(&ids);
-        Ok(unlabelled(&ids[ids.len().saturating_sub(self.max_length)..]))
+        Ok(scored_row(self.config.scored(&ids).to_vec().into(), self.max_length))
     }
 }
 

@@ -1,7 +1,9 @@
 //! Scores of answers by the rewards of a recipe, for rollouts and for the evaluator.
 
+use fleetune_data::internal::{TokenRow, Tokens};
 use fleetune_data::{IGNORED, Prompt, Row, ScoredTexts};
 use fleetune_rewards::Builtins;
+use fleetune_shared::recipe::TruncationMode;
 use fleetune_shared::recipe::reward::{Reward, RewardKind};
 use fleetune_shared::{RewardInput, RewardRequest, Scores};
 
@@ -74,14 +76,15 @@ pub(crate) fn model_row(
     prompt: &Prompt,
     answer: &RewardInput,
     max_length: usize,
-) -> Result<Row> {
-    let ids = texts.ids_of(prompt, answer)?;
-    // The text of an answer can take more tokens than the model wrote.
-    Ok(unlabelled(&ids[ids.len().saturating_sub(max_length)..]))
+) -> Result<TokenRow> {
+    Ok(scored_row(texts.ids_of(prompt, answer)?.into(), max_length))
 }
 
-pub(crate) fn unlabelled(ids: &[u32]) -> Row {
-    Row { input_ids: ids.to_vec(), labels: vec![IGNORED; ids.len()] }
+/// Returns a row without labels that keeps the end: the text of an answer can take more tokens than
+/// the model wrote.
+pub(crate) fn scored_row(mut tokens: Tokens, max_length: usize) -> TokenRow {
+    tokens.truncate(max_length, TruncationMode::KeepEnd);
+    tokens.map(|input_ids| Row { labels: vec![IGNORED; input_ids.len()], input_ids })
 }
 
 /// Largest size of a score, beyond which squares and gradients overflow.

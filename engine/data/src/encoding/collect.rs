@@ -13,7 +13,7 @@ use super::store::RowWriter;
 use super::tokenised::{Pending, Tokenised};
 use super::truncation::truncated;
 use crate::Result;
-use crate::batch::Row;
+use crate::batch::TokenRow;
 use crate::format::{Kind, Line};
 use crate::reading::Reading;
 use crate::rows::at;
@@ -51,7 +51,7 @@ impl DataStats {
     }
 
     /// Counts a line of a file that is kept. A line can have several rows.
-    pub(crate) fn count(&mut self, rows: &[Row]) {
+    pub(crate) fn count(&mut self, rows: &[TokenRow]) {
         self.rows += 1;
         for row in rows {
             self.tokens += row.input_ids.len() as u64;
@@ -220,9 +220,9 @@ impl<'a> RowCollector<'a> {
     /// Keeps, truncates, drops or refuses the rows of a line.
     fn admit(
         &mut self,
-        mut rows: Vec<Row>,
+        mut rows: Vec<TokenRow>,
         remarks: &mut Vec<Remark>,
-    ) -> Result<Option<Vec<Row>>, String> {
+    ) -> Result<Option<Vec<TokenRow>>, String> {
         let is_prompt = self.reading.is_prompts();
         if !is_prompt && rows.iter().any(|row| row.supervised() == 0) {
             return Err("nothing to learn: no token carries a label; \

@@ -8,9 +8,9 @@ use fleetune_spec::recipe::{DataSettings, OverLength, TruncationMode};
 
 use super::remarks::Remark;
 use super::seam;
-use super::text::{TextEncoder, Tokens};
+use super::text::TextEncoder;
 use super::truncation::kept_bytes;
-use crate::batch::Row;
+use crate::batch::{Row, TokenRow};
 use crate::chat::guard::{Guard, Guarded};
 use crate::chat::question::Question;
 use crate::chat::template::{PromptEnd, Rendered, Rendering};
@@ -18,6 +18,7 @@ use crate::chat::tokenizer::{Encoded, Tokenizer, WordCache};
 use crate::compat::RowRules;
 use crate::format::Sample;
 use crate::reading::Reading;
+use crate::tokens::Tokens;
 use crate::{BasicError, Result};
 
 /// Text of up to this size is always tokenised.
@@ -28,7 +29,7 @@ const WITHOUT_TEMPLATE: &str = "a conversation needs a chat template, and the mo
 /// Tokens of a sample, with what could not be used.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct EncodedSample {
-    pub(crate) row: Row,
+    pub(crate) row: TokenRow,
     /// `true` if text far beyond `max_length` was left out before it was tokenised.
     pub(crate) is_cut: bool,
     /// Assistant messages, counted from 1, that cannot be learned.
@@ -40,7 +41,7 @@ pub(crate) struct EncodedSample {
 
 impl From<Row> for EncodedSample {
     fn from(row: Row) -> Self {
-        Self { row, ..Self::default() }
+        Self { row: row.into(), ..Self::default() }
     }
 }
 
@@ -116,15 +117,15 @@ impl Encoder {
 
     /// Removes the special tokens and the white space that end a sample.
     pub(crate) fn without_end(&self, mut sample: EncodedSample) -> Result<EncodedSample> {
-        let Row { input_ids, labels } = &mut sample.row;
-        while let Some(&id) = input_ids.last()
+        let mut kept = sample.row.input_ids.len();
+        while let Some(&id) = sample.row.input_ids[..kept].last()
             && (self.shared.tokenizer.is_special(id)
                 || self.shared.eos_id().is_ok_and(|eos| eos == id)
                 || self.shared.tokenizer.token_bytes(id)?.trim_ascii().is_empty())
         {
-            input_ids.pop();
-            labels.pop();
+            kept -= 1;
         }
+        sample.row.truncate(kept, TruncationMode::KeepStart);
         sample.remarks.push(Remark::Unended);
         Ok(sample)
     }
@@ -157,7 +158,7 @@ impl Encoder {
         {
             remarks.push(Remark::WithoutEnd);
         }
-        let row = Row::labelled(part.encoded.ids, |at| mask[at]);
+        let row = Row::labelled(part.encoded.ids, |at| mask[at]).into();
         Ok(EncodedSample { row, is_cut: part.is_cut, lost, unread, remarks })
     }
 
@@ -206,8 +207,8 @@ impl Encoder {
         if is_plain && !is_cut && self.shared.template().is_some() {
             remark = Some(Remark::WithoutTemplate);
         }
-        let row = Row { input_ids: tokens.into_ids(), labels: Vec::new() };
-        Ok(EncodedSample { is_cut, remarks: Vec::from_iter(remark), ..row.into() })
+        let row = tokens.map(|input_ids| Row { input_ids, labels: Vec::new() });
+        Ok(EncodedSample { row, is_cut, remarks: Vec::from_iter(remark), ..Default::default() })
     }
 
     /// Tokenises text that is made of cells. Special tokens count only in a prompt that `is_rendered`.
@@ -254,7 +255,7 @@ impl Encoder {
         let tokens = Tokens::with_bos(encoded.ids, &self.shared.tokenizer);
         let mut mask = vec![answer.is_none(); tokens.added()];
         mask.extend(encoded.ranges.iter().map(|range| answer.is_none_or(|at| range.end > at)));
-        let mut ids = tokens.into_ids();
+        let mut ids = tokens.into_holder();
         let eos = self.shared.eos_id()?;
         if !(may_be_rendered && ids.last() == Some(&eos) && mask.last() == Some(&true)) {
             ids.push(eos);

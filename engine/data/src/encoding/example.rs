@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use super::encode::Encoder;
 use super::text::TextEncoder;
-use crate::batch::Row;
+use crate::batch::TokenRow;
 use crate::chat::question::Question;
 use crate::compat::RowRules;
 use crate::format::{Kind, Line, Parser, Purpose, Sample, format_with_preferences};
@@ -99,7 +99,7 @@ impl TextEncoder {
     /// Returns the row on which the loss of a column `text` is measured. A text with special tokens
     /// is rendered, and gets the tokens of training, unless training could not use it. Any other text
     /// gets no EOS.
-    pub fn bare_text(&self, text: &str, spec: &ModelSpec) -> Result<Row> {
+    pub fn bare_text(&self, text: &str, spec: &ModelSpec) -> Result<TokenRow> {
         if self.tokenizer.specials().occur_in(text) && self.eos_id().is_ok() {
             let line = Line { samples: vec![Sample::Plain(text.into())], kind: Kind::One };
             let example = Example::of(Some(line), &Map::new(), &RowLayout::default());
@@ -112,7 +112,7 @@ impl TextEncoder {
     }
 
     /// Returns what [`Example::encode`] does, without compiling the chat template again.
-    pub fn example(&self, example: &Example, spec: &ModelSpec) -> Result<Row> {
+    pub fn example(&self, example: &Example, spec: &ModelSpec) -> Result<TokenRow> {
         if let Some((columns, format)) = example.unfitted.as_deref() {
             let has_template = self.template().is_some();
             let fitted = Example::by_default(columns, *format, has_template, spec.vocab_size);
@@ -138,7 +138,7 @@ impl TextEncoder {
             return Err(BasicError::input(why));
         }
         if example.is_preference && row.supervised() > 0 {
-            row.label_completion();
+            row.held.label_completion();
         }
         Ok(row)
     }

@@ -9,26 +9,14 @@
 use fleetune_spec::ModelSpec;
 
 use super::remarks::Remark;
-use crate::batch::Row;
+use crate::batch::{Row, TokenRow};
 use crate::chat::guard::{Guard, Guarded};
 use crate::chat::question::Question;
 use crate::chat::template::{ChatTemplate, PromptEnd};
 use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
+use crate::tokens::Tokens;
 use crate::{BasicError, Result};
-
-/// Tokens at the start of a sequence.
-#[derive(Clone, Debug)]
-pub struct Tokens {
-    ids: Vec<u32>,
-    added: usize,
-}
-
-impl From<Vec<u32>> for Tokens {
-    fn from(ids: Vec<u32>) -> Self {
-        Self { ids, added: 0 }
-    }
-}
 
 impl Tokens {
     /// Tokenises [`Question::text`] without a chat template.
@@ -44,34 +32,17 @@ impl Tokens {
     pub(super) fn with_bos(ids: Vec<u32>, tokenizer: &Tokenizer) -> Self {
         let prefix = tokenizer.prefix_ids();
         let prefix = if ids.starts_with(prefix) { &[] } else { prefix };
-        Self { ids: [prefix, &ids].concat(), added: prefix.len() }
+        Self { held: [prefix, &ids].concat(), added: prefix.len() }
     }
 
     /// Returns whether the text has a special token, as one does that a chat template has rendered.
     pub(super) fn is_rendered(&self, tokenizer: &Tokenizer) -> bool {
-        self.ids[self.added..].iter().any(|id| tokenizer.is_special(*id))
-    }
-
-    pub fn ids(&self) -> &[u32] {
-        &self.ids
-    }
-
-    pub fn into_ids(self) -> Vec<u32> {
-        self.ids
+        self.held[self.added..].iter().any(|id| tokenizer.is_special(*id))
     }
 
     /// Returns the number of tokens at the start that are not part of the text.
     pub fn added(&self) -> usize {
         self.added
-    }
-
-    /// Keeps the last `count` tokens. Returns whether there were more.
-    pub fn keep_last(&mut self, count: usize) -> bool {
-        let removed = self.ids.drain(..self.ids.len().saturating_sub(count)).len();
-        if removed > 0 {
-            self.added = 0;
-        }
-        removed > 0
     }
 }
 
@@ -115,22 +86,22 @@ impl TextEncoder {
 
     /// Appends EOS, at which a reward model was trained to score, unless the text is empty or rendered.
     pub fn end_plain_text(&self, tokens: &mut Tokens) -> Result<()> {
-        if tokens.ids.len() > tokens.added && !tokens.is_rendered(&self.tokenizer) {
-            tokens.ids.push(self.eos_id()?);
+        if tokens.len() > tokens.added && !tokens.is_rendered(&self.tokenizer) {
+            tokens.push(self.eos_id()?);
         }
         Ok(())
     }
 
     /// Returns the row in which only `cell` after the text of `context` has labels. Both are tokenised
     /// together and get no EOS, as in lm-evaluation-harness.
-    pub fn continuation(&self, context: &Question, cell: &str) -> Result<Row> {
+    pub fn continuation(&self, context: &Question, cell: &str) -> Result<TokenRow> {
         let tokens = |prompt, cell| -> Result<_> {
             let (text, ..) = self.join(prompt, matches!(context, Question::Text(_)), cell);
             Ok(Tokens::with_bos(self.tokenizer.encode_guarded(&text)?.ids, &self.tokenizer))
         };
         // Spaces at the end of the context belong to the first token of the continuation.
-        let start = tokens(context.text().trim_end_matches(' '), "")?.ids.len();
-        Ok(Row::labelled(tokens(context.text(), cell)?.ids, |at| at >= start))
+        let start = tokens(context.text().trim_end_matches(' '), "")?.len();
+        Ok(tokens(context.text(), cell)?.map(|ids| Row::labelled(ids, |at| at >= start)))
     }
 
     /// Joins a prompt and a cell. Special tokens count only in a prompt that `is_rendered`. Returns the

@@ -91,7 +91,7 @@ fn prompt(mut encoded: EncodedSample, remark: Option<Remark>) -> Result<EncodedS
     if encoded.row.input_ids.is_empty() {
         return Err(BasicError::input("the prompt has no token; leave the row out"));
     }
-    encoded.row.labels = vec![IGNORED; encoded.row.input_ids.len()];
+    encoded.row.held.labels = vec![IGNORED; encoded.row.input_ids.len()];
     encoded.remarks.extend(remark);
     Ok(encoded)
 }
@@ -104,7 +104,7 @@ fn answer(encoded: Result<EncodedSample>) -> Result<EncodedSample> {
             "an answer has no supervised token; inspect it with `fleetune train --preview`",
         ));
     }
-    answer.row.label_completion();
+    answer.row.held.label_completion();
     // The last turn is always learned.
     answer.lost.clear();
     Ok(answer)

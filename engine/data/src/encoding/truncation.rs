@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use fleetune_spec::recipe::TruncationMode;
 
-use crate::batch::Row;
+use crate::batch::TokenRow;
 use crate::compat::RowRules;
 
 /// Returns the part of a text that is worth tokenising, if `bytes_max` bytes have more than
@@ -31,12 +31,12 @@ pub(crate) fn kept_bytes(
 /// Truncates the rows of one line: one example, or the answers of a preference with their prompt.
 /// Returns `None` if they would then teach nothing, or another preference.
 pub(crate) fn truncated(
-    rows: &[Row],
+    rows: &[TokenRow],
     is_preference: bool,
     max_length: usize,
     mode: TruncationMode,
     rules: RowRules,
-) -> Option<Vec<Row>> {
+) -> Option<Vec<TokenRow>> {
     let mut rows = rows.to_vec();
     if is_preference && mode == TruncationMode::KeepEnd && rules.is_since_third() {
         // Answers are compared whole and after the same prompt.

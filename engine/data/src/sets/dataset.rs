@@ -15,7 +15,7 @@ use tempfile::NamedTempFile;
 use super::origin::Origin;
 use super::pack::{self, RowSegment};
 use super::sequences::Sequences;
-use crate::batch::{MicroBatch, Row};
+use crate::batch::{Row, TokenBatch, TokenRow};
 use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
 use crate::encoding::collect::DataStats;
@@ -24,6 +24,7 @@ use crate::encoding::scan::Scan;
 use crate::encoding::store::RowStore;
 use crate::reading::Reading;
 use crate::record::Record;
+use crate::tokens::Tokens;
 use crate::{BasicError, Result};
 
 /// Sequences for training, at least one. The micro-batch size counts sequences. A sequence is one
@@ -127,7 +128,7 @@ impl Dataset {
         let DataStats { dropped, truncated, .. } = self.stats;
         picked.stats = DataStats { dropped, truncated, ..DataStats::default() };
         for i in 0..picked.len() {
-            let rows = picked.sequence(i)?;
+            let rows = picked.rows(i)?;
             picked.stats.count(&rows);
         }
         Ok(picked)
@@ -170,7 +171,7 @@ impl Dataset {
     #[must_use]
     pub fn of(rows: &[Row]) -> Self {
         let mut stats = DataStats::default();
-        rows.iter().for_each(|row| stats.count(std::slice::from_ref(row)));
+        rows.iter().for_each(|row| stats.count(&[row.clone().into()]));
         let store = RowStore::of(rows);
         let sequences = Sequences::single(segments(&store));
         Self {
@@ -332,7 +333,11 @@ impl Dataset {
     /// # Errors
     /// If rows cannot be read back.
     pub fn sequence(&self, i: usize) -> Result<Vec<Row>> {
-        let mut rows: Vec<Row> = self
+        Ok(self.rows(i)?.into_iter().map(Tokens::into_holder).collect())
+    }
+
+    pub(crate) fn rows(&self, i: usize) -> Result<Vec<TokenRow>> {
+        let mut rows: Vec<_> = self
             .sequences
             .get(i)
             .iter()
@@ -342,29 +347,14 @@ impl Dataset {
             let (own, other) =
                 (self.untruncated_row(i)?, self.untruncated_row(partner(i, group, self.len()))?);
             let (prompt, answer) = (own.prompt_len(), other.prompt_len());
-            let mut row = Row {
-                input_ids: [&own.input_ids[..prompt], &other.input_ids[answer..]].concat(),
-                labels: [&own.labels[..prompt], &other.labels[answer..]].concat(),
-            };
+            let labels = [&own.labels[..prompt], &other.labels[answer..]].concat();
+            let completion = answer..other.input_ids.len();
+            let ids = Tokens::concat([own.view().part(0..prompt), other.view().part(completion)]);
+            let mut row = ids.map(|input_ids| Row { input_ids, labels });
             row.truncate(max_length, truncation);
             rows.push(row);
         }
         Ok(rows)
-    }
-
-    /// Concatenates sequences to a micro-batch.
-    ///
-    /// # Errors
-    /// If rows cannot be read back.
-    pub fn micro_batch(&self, sequences: &[usize]) -> Result<MicroBatch> {
-        let mut rows = Vec::new();
-        for i in sequences {
-            rows.extend(self.sequence(*i)?);
-        }
-        let rows: Vec<&Row> = rows.iter().collect();
-        let batch =
-            if self.shares_prompts { MicroBatch::from_pairs(&rows) } else { MicroBatch::of(&rows) };
-        Ok(MicroBatch { sequences: sequences.to_vec(), ..batch })
     }
 
     /// Returns the number of tokens that are computed for sequence `i` in a micro-batch.
@@ -373,22 +363,22 @@ impl Dataset {
     /// If rows cannot be read back.
     pub fn tokens_computed_of(&self, i: usize) -> Result<usize> {
         if self.shares_prompts {
-            Ok(self.micro_batch(&[i])?.tokens_computed())
+            Ok(batch_of(self, &[i])?.tokens_computed())
         } else {
             Ok(self.tokens_of(i))
         }
     }
 
     /// Returns the tokens and the record of sequence `i` of rows that were read as prompts.
-    pub(crate) fn with_record(&self, i: usize) -> Result<(Row, Record)> {
+    pub(crate) fn with_record(&self, i: usize) -> Result<(TokenRow, Record)> {
         let prompt = self.sequences.get(i)[0];
         Ok((self.read(prompt)?, self.store.record(prompt.row as usize + 1)?))
     }
 
     /// Returns the first row of sequence `i` without truncation.
-    fn untruncated_row(&self, i: usize) -> Result<Row> {
+    fn untruncated_row(&self, i: usize) -> Result<TokenRow> {
         let row = self.sequences.get(i)[0].row as usize;
-        self.store.read(row, 0, self.store.tokens_of(row))
+        self.store.read(row, 0, self.store.tokens_of(row)).map(Tokens::from)
     }
 
     /// Returns all sequences in order.
@@ -406,9 +396,24 @@ impl Dataset {
         BlobHash(*hasher.finalize().as_bytes())
     }
 
-    fn read(&self, segment: RowSegment) -> Result<Row> {
-        self.store.read(segment.row as usize, segment.start as usize, segment.tokens as usize)
+    fn read(&self, RowSegment { row, start, tokens }: RowSegment) -> Result<TokenRow> {
+        self.store.read(row as usize, start as usize, tokens as usize).map(Tokens::from)
     }
+}
+
+/// Concatenates sequences to a micro-batch.
+pub fn batch_of(dataset: &Dataset, sequences: &[usize]) -> Result<TokenBatch> {
+    let mut rows = Vec::new();
+    for i in sequences {
+        rows.extend(dataset.rows(*i)?);
+    }
+    let mut batch = if dataset.shares_prompts {
+        TokenBatch::from_groups(rows.chunks(2))
+    } else {
+        TokenBatch::of(&rows)
+    };
+    batch.held.sequences = sequences.to_vec();
+    Ok(batch)
 }
 
 /// Returns the index of the sequence whose completion is added to sequence `i` of `len`.
@@ -429,7 +434,7 @@ fn segments(store: &RowStore) -> Vec<RowSegment> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::IGNORED;
+    use crate::{IGNORED, MicroBatch};
 
     /// Returns a row whose last `learned` tokens are labelled.
     fn row(first: u32, tokens: u32, learned: u32) -> Row {

@@ -35,10 +35,6 @@ pub(crate) fn note(
 }
 
 fn hash(dataset: &Dataset, sequence: usize) -> Result<blake3::Hash> {
-    let mut bytes = Vec::new();
-    for row in dataset.sequence(sequence)? {
-        bytes.extend(row.input_ids.len().to_le_bytes());
-        bytes.extend(row.input_ids.iter().flat_map(|id| id.to_le_bytes()));
-    }
-    Ok(blake3::hash(&bytes))
+    let rows = dataset.rows(sequence)?;
+    Ok(rows.iter().fold([0; 32], |before, row| row.view().hash_after(&before)).into())
 }

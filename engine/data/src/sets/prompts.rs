@@ -11,6 +11,7 @@ use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
 use crate::encoding::collect::DataStats;
 use crate::reading::{PromptLimit, Reading, limited};
+use crate::tokens::Tokens;
 use crate::{BasicError, Result};
 
 /// A prompt with the rest of its row.
@@ -76,12 +77,7 @@ impl Prompts {
     /// # Errors
     /// If it cannot be read back.
     pub fn get(&self, i: usize) -> Result<Prompt> {
-        let (row, record) = self.rows.with_record(i)?;
-        let (prompt, mut columns) = record.parse().map_err(unreadable(i))?;
-        for name in self.rows.columns.iter() {
-            columns.entry(name.as_str()).or_insert(Value::Null);
-        }
-        Ok(Prompt { input_ids: row.input_ids, prompt, columns })
+        prompt_at(self, i).map(Tokens::into_holder)
     }
 
     /// Reads the row of prompt `i` as its file has it.
@@ -97,6 +93,16 @@ impl Prompts {
     pub fn hash(&self) -> BlobHash {
         self.rows.hash()
     }
+}
+
+/// Reads prompt `i` for a model to answer.
+pub fn prompt_at(prompts: &Prompts, i: usize) -> Result<Tokens<Prompt>> {
+    let (row, record) = prompts.rows.with_record(i)?;
+    let (prompt, mut columns) = record.parse().map_err(unreadable(i))?;
+    for name in prompts.rows.columns.iter() {
+        columns.entry(name.as_str()).or_insert(Value::Null);
+    }
+    Ok(row.map(|row| Prompt { input_ids: row.input_ids, prompt, columns }))
 }
 
 fn unreadable(i: usize) -> impl Fn(serde_json::Error) -> BasicError {

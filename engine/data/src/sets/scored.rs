@@ -176,7 +176,7 @@ impl<'a> ScoredTexts<'a> {
         let Some((encoder, sample)) = self.encoder.as_ref().zip(sample) else {
             return Err(BasicError::input("it reads text, but the prompts are token ids"));
         };
-        let mut ids = encoder.encode_sample(sample)?.row.input_ids;
+        let mut ids = encoder.encode_sample(sample)?.row.into_holder().input_ids;
         // A text can spell a control token that has no row in the embedding.
         ids.retain(|id| (*id as usize) < self.vocab_size);
         Ok(ids)

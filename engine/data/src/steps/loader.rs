@@ -10,8 +10,9 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 
 use super::sub_batch;
-use crate::{BasicError, Result};
-use crate::{Dataset, MicroBatch};
+use crate::batch::TokenBatch;
+use crate::sets::dataset::batch_of;
+use crate::{BasicError, Dataset, Result};
 
 /// Position of a run in its data. A resumed run needs only this and the seed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -87,26 +88,6 @@ impl Loader {
         Ok(())
     }
 
-    /// Returns the micro-batches of one optimizer step, or their sub-batches. There is at least
-    /// one, and none is empty.
-    ///
-    /// # Errors
-    /// If rows cannot be read back.
-    pub fn next_step(&mut self) -> Result<Vec<MicroBatch>> {
-        let end = (self.cursor.position + self.step_rows()).min(self.order.len());
-        let batches = self
-            .sub_batches(&self.order[self.cursor.position..end])?
-            .into_iter()
-            .map(|sequences| self.data.micro_batch(sequences))
-            .collect::<Result<_>>()?;
-        self.cursor.position = end;
-        if end == self.order.len() {
-            self.cursor = Cursor { epoch: self.cursor.epoch + 1, position: 0 };
-            self.order = epoch_order(self.data.len(), self.sampling, self.seed, self.cursor.epoch);
-        }
-        Ok(batches)
-    }
-
     /// Returns the number of optimizer steps per epoch.
     #[must_use]
     pub fn steps_per_epoch(&self) -> u64 {
@@ -128,32 +109,6 @@ impl Loader {
     #[must_use]
     pub fn epochs_done(&self) -> f64 {
         self.cursor.epoch as f64 + self.cursor.position as f64 / self.data.len().max(1) as f64
-    }
-
-    /// Returns the largest micro-batch or sub-batch that any order can produce. If it fits in
-    /// memory, all later ones do.
-    ///
-    /// # Errors
-    /// If rows cannot be read back.
-    pub fn longest_step(&self) -> Result<MicroBatch> {
-        let (longest, _) = self.longest(&self.sizes()?);
-        self.data.micro_batch(&longest)
-    }
-
-    /// Returns the batch of [`Self::longest_step`], or `None` if the next step has one of the same
-    /// size.
-    ///
-    /// # Errors
-    /// If rows cannot be read back.
-    pub fn trial_step(&self) -> Result<Option<MicroBatch>> {
-        let sizes = self.sizes()?;
-        let (longest, tokens) = self.longest(&sizes);
-        let end = (self.cursor.position + self.step_rows()).min(self.order.len());
-        let next = self.sub_batches(&self.order[self.cursor.position..end])?;
-        if next.iter().any(|piece| piece.iter().map(|i| sizes[*i]).sum::<usize>() == tokens) {
-            return Ok(None);
-        }
-        self.data.micro_batch(&longest).map(Some)
     }
 
     /// Splits a step into micro-batches and these into sub-batches.
@@ -185,6 +140,41 @@ impl Loader {
     }
 }
 
+/// Returns the batches of [`Loader::next_step`].
+pub fn next_batches(loader: &mut Loader) -> Result<Vec<TokenBatch>> {
+    let end = (loader.cursor.position + loader.step_rows()).min(loader.order.len());
+    let batches = loader
+        .sub_batches(&loader.order[loader.cursor.position..end])?
+        .into_iter()
+        .map(|sequences| batch_of(&loader.data, sequences))
+        .collect::<Result<_>>()?;
+    loader.cursor.position = end;
+    if end == loader.order.len() {
+        loader.cursor = Cursor { epoch: loader.cursor.epoch + 1, position: 0 };
+        loader.order =
+            epoch_order(loader.data.len(), loader.sampling, loader.seed, loader.cursor.epoch);
+    }
+    Ok(batches)
+}
+
+/// Returns the batch of [`Loader::longest_step`].
+pub fn longest_batch(loader: &Loader) -> Result<TokenBatch> {
+    let (longest, _) = loader.longest(&loader.sizes()?);
+    batch_of(&loader.data, &longest)
+}
+
+/// Returns the batch of [`Loader::trial_step`].
+pub fn trial_batch(loader: &Loader) -> Result<Option<TokenBatch>> {
+    let sizes = loader.sizes()?;
+    let (longest, tokens) = loader.longest(&sizes);
+    let end = (loader.cursor.position + loader.step_rows()).min(loader.order.len());
+    let next = loader.sub_batches(&loader.order[loader.cursor.position..end])?;
+    if next.iter().any(|piece| piece.iter().map(|i| sizes[*i]).sum::<usize>() == tokens) {
+        return Ok(None);
+    }
+    batch_of(&loader.data, &longest).map(Some)
+}
+
 /// Returns the order of an epoch. Random order is a Fisher–Yates shuffle with ChaCha12 and one
 /// stream per epoch. It is implemented here because a resumed run needs the same order after an
 /// upgrade of `rand`.
@@ -207,7 +197,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::Row;
+    use crate::{MicroBatch, Row};
 
     /// Creates a dataset whose row `i` has `i + 2` tokens, all equal to `i`.
     fn dataset(rows: usize) -> Dataset {

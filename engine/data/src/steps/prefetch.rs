@@ -4,8 +4,9 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use crate::{BasicError, Result};
-use crate::{Cursor, Loader, MicroBatch};
+use super::loader::next_batches;
+use crate::batch::TokenBatch;
+use crate::{BasicError, Cursor, Loader, MicroBatch, Result};
 
 /// Number of prepared steps in the queue, in addition to the step that is computed.
 const QUEUED_STEPS: usize = 2;
@@ -21,11 +22,19 @@ pub struct Step {
     pub epochs_done: f64,
 }
 
+/// A [`Step`] as the product carries it.
+#[derive(Debug)]
+pub struct TokenStep {
+    pub batches: Vec<TokenBatch>,
+    pub cursor: Cursor,
+    pub epochs_done: f64,
+}
+
 /// A loader that prepares steps in advance.
 #[derive(Debug)]
 pub struct Prefetcher {
     /// Set to `None` on drop, which ends the thread.
-    steps: Option<Receiver<Result<Step>>>,
+    steps: Option<Receiver<Result<TokenStep>>>,
     thread: Option<JoinHandle<()>>,
     waited: Duration,
 }
@@ -37,7 +46,7 @@ impl Prefetcher {
         let (send, steps) = sync_channel(QUEUED_STEPS);
         let thread = thread::spawn(move || {
             loop {
-                let step = loader.next_step().map(|batches| Step {
+                let step = next_batches(&mut loader).map(|batches| TokenStep {
                     batches,
                     cursor: loader.cursor(),
                     epochs_done: loader.epochs_done(),
@@ -51,22 +60,19 @@ impl Prefetcher {
         Self { steps: Some(steps), thread: Some(thread), waited: Duration::ZERO }
     }
 
-    /// Returns the next step.
-    ///
-    /// # Errors
-    /// If rows cannot be read back.
-    pub fn next_step(&mut self) -> Result<Step> {
-        let begun = Instant::now();
-        let step = self.steps.as_ref().and_then(|steps| steps.recv().ok());
-        self.waited += begun.elapsed();
-        step.unwrap_or_else(|| Err(BasicError::internal("the thread that reads rows has ended")))
-    }
-
     /// Returns the total time that steps have waited for their data.
     #[must_use]
     pub fn waited(&self) -> Duration {
         self.waited
     }
+}
+
+/// Waits for the next step.
+pub fn prefetched_step(prefetcher: &mut Prefetcher) -> Result<TokenStep> {
+    let begun = Instant::now();
+    let step = prefetcher.steps.as_ref().and_then(|steps| steps.recv().ok());
+    prefetcher.waited += begun.elapsed();
+    step.unwrap_or_else(|| Err(BasicError::internal("the thread that reads rows has ended")))
 }
 
 impl Drop for Prefetcher {

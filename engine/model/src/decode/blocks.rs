@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use fleetune_data::internal::Tokens;
+
 /// Name of the content of a full block: its tokens, all tokens before them, and the adapter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Prefix([u8; 32]);
@@ -17,11 +19,9 @@ impl Prefix {
         Self(bytes)
     }
 
-    /// Returns the prefix that ends with the block of `tokens`. The hash is cryptographic, so a
-    /// prompt cannot be made to find the keys of another.
-    pub(super) fn followed_by(self, tokens: &[u32]) -> Self {
-        let bytes: Vec<u8> = tokens.iter().flat_map(|token| token.to_le_bytes()).collect();
-        Self(blake3::keyed_hash(&self.0, &bytes).into())
+    /// Returns the prefix that ends with the block of `tokens`.
+    pub(super) fn followed_by(self, tokens: &Tokens<impl AsRef<[u32]>>) -> Self {
+        Self(tokens.hash_after(&self.0))
     }
 }
 
@@ -146,7 +146,8 @@ mod tests {
     #[test]
     fn the_least_recently_used_prefix_is_forgotten_first() {
         let mut pool = BlockPool::new(3);
-        let prefixes = [1, 2, 3].map(|token| Prefix::root(0, 0, false).followed_by(&[token]));
+        let prefixes =
+            [1, 2, 3].map(|token| Prefix::root(0, 0, false).followed_by(&Tokens::from([token])));
         let blocks = prefixes.map(|prefix| {
             let block = pool.allocate().unwrap();
             pool.publish(block, prefix);
@@ -163,7 +164,9 @@ mod tests {
     #[test]
     fn adapters_and_earlier_tokens_are_part_of_a_prefix() {
         let of = |adapter, first| {
-            Prefix::root(adapter, 0, false).followed_by(&[first]).followed_by(&[9])
+            Prefix::root(adapter, 0, false)
+                .followed_by(&Tokens::from([first]))
+                .followed_by(&Tokens::from([9]))
         };
         assert_eq!(of(1, 5), of(1, 5));
         assert_ne!(of(1, 5), of(2, 5));

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_compute::memory;
 use fleetune_compute::ops::sampling::Samples;
+use fleetune_data::internal::Tokens;
 use fleetune_spec::model_spec::Mixer;
 use fleetune_spec::{DecodeLimits, ModelSpec, RopeScaling};
 
@@ -117,17 +118,9 @@ impl Decoder {
         &mut self,
         owner: Option<Owner>,
         model: &Model,
-        mut request: Request,
+        request: Request,
     ) -> Result<SequenceId> {
-        request.check(model, &self.limits)?;
-        let prompt = std::mem::take(&mut request.prompt);
-        let tokens = prompt.len();
-        request.max_new_tokens = request.max_new_tokens.min(self.limits.context_tokens - tokens);
-        let adapter = request.adapter.as_deref().unwrap_or(&self.attached).id;
-        let shares = request.prompt_logprobs.is_none();
-        let id = self.queue.submit(prompt, (adapter, request.cache_salt), shares, owner);
-        self.answers.insert(id, Answer::new(request, tokens));
-        Ok(id)
+        submit(self, owner, model, request.into())
     }
 
     /// Ends an answer without an event, and frees its blocks. Does nothing if it has ended.
@@ -268,7 +261,7 @@ impl Decoder {
                 && request.prompt_logprobs.is_none();
             let logits = answers[id].wanted(positions, sequence.tokens.len()).len();
             runs.push(Run {
-                text: &sequence.tokens[..positions.end],
+                text: sequence.tokens.part(0..positions.end),
                 slot,
                 position: positions.start,
                 length: sequence.tokens.len(),
@@ -310,6 +303,25 @@ impl Decoder {
         self.totals.passes += 1;
         Ok(outcomes)
     }
+}
+
+/// Queues a request, see [`Decoder::submit_for`].
+pub fn submit(
+    decoder: &mut Decoder,
+    owner: Option<Owner>,
+    model: &Model,
+    request: Tokens<Request>,
+) -> Result<SequenceId> {
+    request.check(model, &decoder.limits)?;
+    let prompt = request.map_ref(|request| request.prompt.clone());
+    let mut request = Request { prompt: Vec::new(), ..request.into_holder() };
+    let tokens = prompt.len();
+    request.max_new_tokens = request.max_new_tokens.min(decoder.limits.context_tokens - tokens);
+    let adapter = request.adapter.as_deref().unwrap_or(&decoder.attached).id;
+    let shares = request.prompt_logprobs.is_none();
+    let id = decoder.queue.submit(prompt, (adapter, request.cache_salt), shares, owner);
+    decoder.answers.insert(id, Answer::new(request, tokens));
+    Ok(id)
 }
 
 fn shape(spec: &ModelSpec) -> Shape {

@@ -8,12 +8,13 @@
 //!
 //! `queue` and `blocks` decide and know no model. On the CPU the tokens and log-probabilities of an
 //! answer are the same bit for bit in any batch, with any chunks, with or without shared blocks, and
-//! after a preemption.
+//! after a preemption. `driver` collects the events into answers.
 
 pub(crate) mod answer;
 mod blocks;
 pub(crate) mod cache;
-mod decoder;
+pub(crate) mod decoder;
+pub(crate) mod driver;
 pub(crate) mod pass;
 mod queue;
 mod request;

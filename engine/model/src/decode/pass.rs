@@ -3,10 +3,11 @@
 use fleetune_compute::ops::{PagedSpan, StateSpan};
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::view;
+use fleetune_data::internal::Tokens;
 
 use super::cache::PagedCache;
 use crate::batch::{Batch, DecodeContext};
-use crate::decoder::scaled;
+use crate::decoder::InputPart;
 use crate::graph::decode::hidden;
 use crate::resident::ResidentAdapter;
 use crate::{Model, Result};
@@ -14,7 +15,7 @@ use crate::{Model, Result};
 /// Tokens of one sequence in a pass.
 pub(crate) struct Run<'a> {
     /// Tokens of the sequence up to the last one of this pass.
-    pub(crate) text: &'a [u32],
+    pub(crate) text: Tokens<&'a [u32]>,
     /// Position of the first new one: the next token of an answer, or a chunk of a prompt.
     pub(crate) position: usize,
     /// Tokens of the whole sequence so far, which select the frequencies of LongRoPE.
@@ -29,8 +30,10 @@ pub(crate) struct Run<'a> {
 }
 
 impl Run<'_> {
-    fn ids(&self) -> &[u32] {
-        &self.text[self.position..]
+    /// Returns its new tokens.
+    fn part(&self) -> InputPart<'_> {
+        let tokens = self.text.part(self.position..self.text.len());
+        InputPart { tokens, position: self.position, length: self.length }
     }
 }
 
@@ -47,36 +50,35 @@ impl Model {
         rows_max: usize,
         mut each: impl FnMut(&Tensor, &[(usize, usize)]) -> Result<()>,
     ) -> Result<Vec<(usize, f32)>> {
-        let (mut spans, mut wanted, mut ids) = (Vec::new(), Vec::new(), Vec::new());
+        let mut spans = Vec::<PagedSpan<'_>>::new();
+        let mut wanted = Vec::new();
         for (number, run) in runs.iter().enumerate() {
-            let rows = ids.len()..ids.len() + run.ids().len();
+            let first = spans.last().map_or(0, |span| span.rows.end);
+            let rows = first..first + run.part().tokens.len();
             let last = rows.clone().zip(run.position..).skip(rows.len() - run.logits);
             wanted.extend(last.map(|(row, position)| (row as u32, number, position)));
             spans.push(PagedSpan { rows, position: run.position, blocks: run.blocks });
-            ids.extend(run.ids());
         }
         let (ops, base) = (self.ops.as_ref(), &self.parameters.base);
-        let parts = runs.iter().map(|it| (it.position..it.text.len(), it.length));
+        let terms = runs.iter().map(|run| (run.part().tokens.len(), &run.adapter.terms));
+        let batch = Batch::new(ops, base, terms);
+        let parts = Vec::from_iter(runs.iter().map(Run::part));
+        let (x, rotaries) = self.input(&parts, |ids| batch.embed(ids))?;
         let slot = |(span, run): (&PagedSpan<'_>, &Run<'_>)| StateSpan {
             rows: span.rows.clone(),
             slot: run.slot,
             starts: run.position == 0,
         };
         let pass = DecodeContext {
-            batch: Batch::new(
-                ops,
-                base,
-                runs.iter().map(|run| (run.ids().len(), &run.adapter.terms)),
-            ),
-            rotaries: self.rotaries(parts),
+            batch,
+            rotaries,
             slots: spans.iter().zip(runs).map(slot).collect(),
             spans,
-            texts: runs.iter().map(|run| run.text).collect(),
+            texts: runs.iter().map(|run| *run.text).collect(),
             keys: &cache.keys,
             index_keys: &cache.index_keys,
             states: &cache.states,
         };
-        let x = scaled(pass.batch.embed(&ids)?, self.spec.embedding_scale())?;
         let x = hidden(&pass, &self.graph, x)?;
 
         for wanted in wanted.chunks(rows_max) {

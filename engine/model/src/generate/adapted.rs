@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use fleetune_compute::open_backend;
 use fleetune_compute::ops::Backend;
-use fleetune_data::{MicroBatch, Row};
+use fleetune_data::Row;
+use fleetune_data::internal::{TokenBatch, TokenRow};
 use fleetune_spec::recipe::{Dtype, Quantization};
 use fleetune_spec::{Device, ModelSpec};
 
@@ -82,13 +83,19 @@ impl AdaptedModel<'_> {
     /// # Errors
     /// As [`Likelihood::check`], or a device error.
     pub fn log_likelihood(self, row: &Row) -> Result<Likelihood> {
-        Likelihood::check(row, self.model.spec())?;
-        let (active, batch) = (self.model.active(), MicroBatch::of(&[row]));
-        check_batch(&batch, self.vocab_size())?;
-        let adapter = self.adapter.map(|adapter| &adapter.set).or(active.adapter);
-        let logps = self.model.logps(Weights { adapter, ..active }, &batch, false)?.logps;
-        Ok(Likelihood { sum: logps.iter().sum(), tokens: logps.len() })
+        log_likelihood(self, &row.clone().into())
     }
+}
+
+/// Computes [`AdaptedModel::log_likelihood`].
+pub fn log_likelihood(weights: AdaptedModel<'_>, row: &TokenRow) -> Result<Likelihood> {
+    Likelihood::check(row, weights.model.spec())?;
+    let active = weights.model.active();
+    let batch = TokenBatch::of(std::slice::from_ref(row));
+    check_batch(&batch, weights.vocab_size())?;
+    let adapter = weights.adapter.map(|adapter| &adapter.set).or(active.adapter);
+    let logps = weights.model.logps(Weights { adapter, ..active }, &batch, false)?.logps;
+    Ok(Likelihood { sum: logps.iter().sum(), tokens: logps.len() })
 }
 
 impl Likelihood {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use fleetune_data::internal::TextEncoder;
+use fleetune_data::internal::{TextEncoder, Tokens};
 use fleetune_data::{
     Boundaries, ChatTemplate, Conversation, ModelFormat, PromptEnd, Question, RowRules, Tokenizer,
     format_files_in,
@@ -100,10 +100,7 @@ impl TextCodec {
     /// # Errors
     /// A conversation that the template refuses, and as [`Self::check_length`].
     pub fn prompt(&self, question: &Question) -> Result<Vec<u32>> {
-        match question {
-            Question::Chat(row) => self.prompt_until(row, PromptEnd::of_row(row)),
-            text => self.encode(text.clone(), PromptEnd::NewTurn),
-        }
+        Ok(prompt_tokens(self, question.clone(), None)?.into_holder())
     }
 
     /// Returns the [`Self::prompt`] of a conversation, up to `end`.
@@ -111,13 +108,7 @@ impl TextCodec {
     /// # Errors
     /// As [`Self::prompt`].
     pub fn prompt_until(&self, conversation: &Conversation, end: PromptEnd) -> Result<Vec<u32>> {
-        self.encode(Question::Chat(conversation.clone()), end)
-    }
-
-    fn encode(&self, question: Question, end: PromptEnd) -> Result<Vec<u32>> {
-        let question = question.shaped(self.format.prompting(), self.template().is_some());
-        self.check_length(question.text())?;
-        Ok(self.encoder.prompt(&question, end)?.into_ids())
+        Ok(prompt_tokens(self, Question::Chat(conversation.clone()), Some(end))?.into_holder())
     }
 
     /// Counts the tokens in the first parts of a text. Tokenising it as a whole would need a hundred
@@ -147,4 +138,19 @@ impl TextCodec {
 /// Returns the encoder of a codec. Its callers check the length of a text first.
 pub fn encoder_of(codec: &TextCodec) -> &TextEncoder {
     &codec.encoder
+}
+
+/// Returns the tokens of [`TextCodec::prompt`]. A conversation stops at `end`, if there is one.
+pub fn prompt_tokens(
+    codec: &TextCodec,
+    question: Question,
+    end: Option<PromptEnd>,
+) -> Result<Tokens> {
+    let end = match &question {
+        Question::Chat(row) => end.unwrap_or_else(|| PromptEnd::of_row(row)),
+        _ => PromptEnd::NewTurn,
+    };
+    let question = question.shaped(codec.format.prompting(), codec.template().is_some());
+    codec.check_length(question.text())?;
+    Ok(codec.encoder.prompt(&question, end)?)
 }

@@ -43,7 +43,7 @@ impl TextCodec {
     /// As [`Self::check_length`].
     pub fn continuation(&self, context: &str, text: &str) -> Result<Row> {
         self.check_length(&format!("{context}{text}"))?;
-        Ok(encoder_of(self).continuation(&Question::Literal(context.into()), text)?)
+        Ok(encoder_of(self).continuation(&Question::Literal(context.into()), text)?.into_holder())
     }
 }
 
@@ -118,7 +118,7 @@ impl Generator {
         mut on_text: impl FnMut(&str),
     ) -> Result<Answer> {
         let mut stream = TextStream::new(self.tokenizer());
-        let (ids, end) = self.decode(prompt, settings, memory, |id| {
+        let (ids, end) = self.decode(prompt.into(), settings, memory, |id| {
             stream.push(id)?.inspect(|text| on_text(text));
             Ok(())
         })?;

@@ -5,15 +5,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use fleetune_compute::memory::RetainBlocks;
 use fleetune_compute::ops::Backend;
+use fleetune_data::internal::Tokens;
 use fleetune_data::{ModelFormat, Question, ReplyContext, ReplyParts, Row, Tokenizer};
 use fleetune_spec::recipe::{Prompting, Quantization};
 use fleetune_spec::{DecodeLimits, Device, ModelSpec};
 
 use super::adapted::{AdaptedModel, Likelihood, LoadedAdapter, decoding_backend, weights_warning};
-use super::codec::TextCodec;
+use super::codec::{TextCodec, prompt_tokens};
 use super::response::Response;
 use super::sample::Settings;
-use crate::decode::{Decoder, End, Event};
+use crate::decode::End;
+use crate::decode::driver::{Allocation, Driver};
 use crate::{Model, Result, adapter};
 
 /// Loaded model with one adapter or none, which generates answers.
@@ -39,7 +41,7 @@ struct LoadedBase {
 #[derive(Debug, Default)]
 pub struct ConversationCache {
     /// Never locked: the mutex makes the cache `Sync`, which a decoder is not.
-    decoder: Mutex<Option<Decoder>>,
+    driver: Mutex<Option<Driver<()>>>,
 }
 
 impl Generator {
@@ -186,7 +188,7 @@ impl Generator {
         memory: &mut ConversationCache,
         mut on_parts: impl FnMut(&ReplyParts),
     ) -> Result<Response> {
-        let prompt = self.codec.prompt(question)?;
+        let prompt = prompt_tokens(&self.codec, question.clone(), None)?;
         let mut reader = self.codec.reader(&prompt, &ReplyContext::of(question))?;
         let (ids, end) = self.decode(prompt.clone(), settings, memory, |id| {
             on_parts(&reader.push(id)?);
@@ -194,37 +196,32 @@ impl Generator {
         })?;
         let (rest, reply) = reader.finish()?;
         on_parts(&rest);
-        Ok(Response::new(prompt, ids, end, reply))
+        Ok(Response::new(prompt.into_holder(), ids, end, reply))
     }
 
     pub(super) fn decode(
         &self,
-        prompt: Vec<u32>,
+        prompt: Tokens,
         settings: &Settings,
         memory: &mut ConversationCache,
         mut on_token: impl FnMut(u32) -> Result<()>,
     ) -> Result<(Vec<u32>, End)> {
         let (model, _retain_blocks) = (&self.base.model, RetainBlocks::begin());
-        let kept = memory.decoder.get_mut().unwrap_or_else(PoisonError::into_inner);
-        // After an error the decoder is dropped, with what it was computing.
-        let mut decoder = kept.take().map_or_else(|| Decoder::new(model, self.limits()), Ok)?;
-        let request = self.weights().request(prompt, settings, &self.codec);
-        let (mut ids, mut end) = (Vec::new(), End::Length);
-        decoder.run(model, [request], |events| -> Result<()> {
-            for (_, event) in events {
-                match event {
-                    Event::Token(token) => {
-                        ids.push(token.id);
-                        on_token(token.id)?;
-                    }
-                    Event::Finished(reason) => end = reason,
-                    _ => {}
-                }
+        let kept = memory.driver.get_mut().unwrap_or_else(PoisonError::into_inner);
+        // After an error the driver is dropped, with what it was computing.
+        let new = || Driver::new(model, self.limits(), Allocation::OnDemand);
+        let mut driver = kept.take().map_or_else(new, Ok)?;
+        let request = prompt.map(|ids| self.weights().request(ids, settings, &self.codec));
+        driver.submit(model, request, ())?;
+        let mut ended = None;
+        loop {
+            let on_end = |(), answer: Result<_>| answer.map(|answer| ended = Some(answer));
+            driver.pass(model, |(), id| on_token(id).map(|()| false), on_end)?;
+            if let Some(answer) = ended {
+                *kept = Some(driver);
+                return Ok((answer.ids, answer.end));
             }
-            Ok(())
-        })?;
-        *kept = Some(decoder);
-        Ok((ids, end))
+        }
     }
 
     /// Returns the limits for one answer at a time, as long as the model allows.

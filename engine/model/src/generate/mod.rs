@@ -1,10 +1,10 @@
 //! Answers as text.
 //!
 //! ```text
-//!   Question ─▶ TextCodec ─▶ ids ─▶ Decoder ─▶ id ─▶ ReplyReader ─▶ Response
+//!   Question ─▶ TextCodec ─▶ Tokens ─▶ Driver ─▶ id ─▶ ReplyReader ─▶ Response
 //! ```
 
-mod adapted;
+pub(crate) mod adapted;
 pub(crate) mod codec;
 mod compat;
 mod generator;

@@ -10,7 +10,8 @@ use fleetune_model::adapter::{self, Adapter, Layer};
 use fleetune_model::decode::{
     Constraint, Decoder, End, Event, Request, ResidentAdapter, Sampling, Stats, Token,
 };
-use fleetune_model::{EMBEDDING, HEAD, Model, Policy, Result, save_adapter};
+use fleetune_model::internal::{Allocation, Driver};
+use fleetune_model::{EMBEDDING, EngineError, HEAD, Model, Policy, Result, save_adapter};
 use fleetune_spec::recipe::{Dtype, FourBit, FourBitType, Quantization};
 use fleetune_spec::{AdapterConfig, DecodeLimits};
 use serde::Deserialize;
@@ -348,6 +349,48 @@ fn cancelled_answers_leave_no_block_and_no_adapter_behind() {
     }
     assert!(decoder.is_idle() && decoder.step(&model).is_empty());
     assert_eq!((decoder.stats().blocks_used, Arc::strong_count(&adapter)), (0, 1));
+}
+
+#[test]
+fn a_driver_ends_each_answer_by_itself_and_leaves_failures_to_its_caller() {
+    let model = load("tiny-llama");
+    let asked = || Request { prompt_logprobs: Some(0), ..request(prompt(5), None, 4) };
+    let start = || {
+        let mut driver = Driver::new(&model, ROOMY, Allocation::OnDemand).unwrap();
+        for name in ["whole", "stopped", "failing", "cancelled"] {
+            driver.submit(&model, asked().into(), name).unwrap();
+        }
+        driver.cancel(|name| *name == "cancelled");
+        driver
+    };
+    let on_token = |name: &mut &str, _| match *name {
+        "failing" => Err(EngineError::input("unreadable")),
+        name => Ok(name == "stopped"),
+    };
+
+    let mut driver = start();
+    let mut ended = BTreeMap::new();
+    let mut tokens = 0;
+    while driver.unfinished() > 0 {
+        let keep = |name, answer| {
+            ended.insert(name, answer);
+            Ok(())
+        };
+        tokens += driver.pass(&model, on_token, keep).unwrap();
+    }
+    assert_eq!((tokens, ended.len()), (6, 3));
+    assert!(ended["failing"].is_err());
+    let heard = alone(&model, asked());
+    let logps = |tokens: &[Token]| Vec::from_iter(tokens.iter().filter_map(|token| token.logprob));
+    for (name, count, end) in [("whole", 4, End::Length), ("stopped", 1, End::Stop)] {
+        let answer = ended[name].as_ref().unwrap();
+        assert_eq!((&answer.ids[..], answer.end), (&heard.ids()[..count], end));
+        assert_eq!(answer.logps, logps(&heard.tokens[..count]));
+        assert_eq!(answer.prompt_logps, Some(logps(&heard.prompt)));
+    }
+
+    let error = start().pass(&model, on_token, |_, answer| answer.map(drop)).unwrap_err();
+    assert!(error.to_string().contains("unreadable"), "{error}");
 }
 
 #[test]

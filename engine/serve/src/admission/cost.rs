@@ -1,11 +1,12 @@
 //! Estimates of the host memory that a request takes in each stage, in bytes. Pure.
 
+use fleetune_data::internal::Tokens;
 use fleetune_model::decode::Request;
 use serde_json::Value;
 
 use super::schema_cost;
 use crate::request::{ApiRequest, Input};
-use crate::tokens::Tokens;
+use crate::tokens::PackedTokens;
 
 /// Tasks, channels and the part of a response that is being written.
 pub(crate) const REQUEST_BYTES: usize = 96 << 10;
@@ -105,13 +106,13 @@ fn is_plain(request: &ApiRequest) -> bool {
 
 /// Returns the memory of choices whose client reads nothing until each has its last token, or
 /// `tokens_max` tokens. The decoder runs `at_once` of them.
-pub(super) fn answers(choices: &[Request], tokens_max: usize, at_once: usize) -> usize {
+pub(super) fn answers(choices: &[Tokens<Request>], tokens_max: usize, at_once: usize) -> usize {
     let (mut kept, mut running) = (0, Vec::new());
     for choice in choices {
-        let Request { prompt, sampling, .. } = choice;
+        let Request { prompt, sampling, .. } = &**choice;
         let new = choice.max_new_tokens.min(tokens_max);
-        let scored = choice.prompt_logprobs.map_or(0, |it| Tokens::bytes_each(Some(it)));
-        let written = new * Tokens::bytes_each(choice.logprobs);
+        let scored = choice.prompt_logprobs.map_or(0, |it| PackedTokens::bytes_each(Some(it)));
+        let written = new * PackedTokens::bytes_each(choice.logprobs);
         kept += CHOICE_BYTES + 8 * sampling.logit_bias.len() + prompt.len() * (12 + 2 * scored);
         kept += written + new * TEXT_COPIES * TOKEN_TEXT_BYTES;
         // The decoder has ids, names of blocks, counts for penalties, and unpacked log-probabilities.

@@ -17,6 +17,7 @@ mod workers;
 use std::sync::Arc;
 
 use axum::http::StatusCode;
+use fleetune_data::internal::Tokens;
 use fleetune_model::decode::{Owner, Request};
 use fleetune_spec::ByteSize;
 
@@ -89,11 +90,11 @@ impl Admission {
     pub(crate) fn reserve(
         &self,
         owner: Owner,
-        choices: &mut [Request],
+        choices: &mut [Tokens<Request>],
         besides: usize,
     ) -> Result<(Lease, Option<usize>), ApiError> {
         let bytes = |tokens| besides + cost::answers(choices, tokens, self.sequences);
-        let certain = |it: &Request| match it.stop_ids.is_empty() {
+        let certain = |it: &Tokens<Request>| match it.stop_ids.is_empty() {
             true => it.max_new_tokens,
             false => it.min_new_tokens.max(1).min(it.max_new_tokens),
         };
@@ -106,7 +107,9 @@ impl Admission {
         }
         fits("the answer", bytes(tokens), bytes_max, ASK_FOR_LESS)?;
         let lease = self.memory.take(owner, bytes(tokens))?;
-        choices.iter_mut().for_each(|it| it.max_new_tokens = it.max_new_tokens.min(tokens));
+        choices
+            .iter_mut()
+            .for_each(|it| it.holder_mut().max_new_tokens = it.max_new_tokens.min(tokens));
         Ok((lease, (tokens < most).then_some(tokens)))
     }
 

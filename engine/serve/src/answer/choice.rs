@@ -11,7 +11,7 @@ use crate::error::ApiError;
 use crate::prompt::{Plan, Tokenised};
 use crate::request::{Format, Route};
 use crate::text::Codec;
-use crate::tokens::Tokens;
+use crate::tokens::PackedTokens;
 
 /// What all choices of a request have in common.
 #[derive(Clone, Copy)]
@@ -29,9 +29,9 @@ pub(super) struct Piece {
     /// Calls with their indices.
     pub(super) calls: Vec<(usize, ToolCall)>,
     /// Tokens of an echoed prompt, each with the offset of its text in characters.
-    pub(super) echoed: Tokens,
+    pub(super) echoed: PackedTokens,
     /// Generated tokens with their offsets, which count the prompt too.
-    pub(super) tokens: Tokens,
+    pub(super) tokens: PackedTokens,
     pub(super) finish: Option<Finish>,
 }
 
@@ -47,7 +47,7 @@ pub(super) struct Choice {
     /// Index of its prompt.
     pub(super) prompt: usize,
     /// Log-probabilities of the prompt from its second token on, if they were asked for.
-    pub(super) prompt_tokens: Tokens,
+    pub(super) prompt_tokens: PackedTokens,
     /// Score of the prompt by a reward model.
     pub(super) score: Option<f32>,
     pub(super) cached_tokens: usize,
@@ -71,7 +71,7 @@ impl Choice {
         let marks = ReplyParser::marks(plan.markup, !plan.functions.is_empty());
         Self {
             prompt,
-            prompt_tokens: Tokens::default(),
+            prompt_tokens: PackedTokens::default(),
             score: None,
             cached_tokens: 0,
             generated_tokens: 0,

@@ -11,7 +11,7 @@ use super::json::Json;
 use crate::error::ApiError;
 use crate::request::Format;
 use crate::text::Codec;
-use crate::tokens::Tokens;
+use crate::tokens::PackedTokens;
 
 /// OpenAI's value for a token that cannot occur. JSON has no infinity.
 const IMPOSSIBLE: f32 = -9999.0;
@@ -69,7 +69,7 @@ pub(super) fn of_completion(
 
 /// Returns vLLM's `prompt_logprobs`, from the tokens after the first. A token that is not among its
 /// alternatives has no rank.
-pub(super) fn of_prompt(tokens: &Tokens, count: usize, codec: &Arc<Codec>) -> Json {
+pub(super) fn of_prompt(tokens: &PackedTokens, count: usize, codec: &Arc<Codec>) -> Json {
     let codec = codec.clone();
     let position = move |(token, _): (Token, usize)| {
         let entry = |(id, logprob): (u32, f32)| {

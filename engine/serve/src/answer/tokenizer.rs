@@ -17,14 +17,13 @@ pub(crate) fn ask_tokenizer(
     codec: &Codec,
     context_tokens: usize,
 ) -> Result<(Json, usize), ApiError> {
-    let ids = match input {
+    let tokens = match input {
         Input::Chat(mut chat) => chat_prompt(&mut chat, "messages", codec, context_tokens)?.0,
         Input::Completion(mut one) => {
-            Tokenised::of(one.prompts.swap_remove(0), one.add_special_tokens, codec)?
-                .tokens
-                .into_ids()
+            Tokenised::of(one.prompts.swap_remove(0), one.add_special_tokens, codec)?.tokens
         }
     };
+    let ids = tokens.into_holder();
     let tokenizer = codec.text.tokenizer();
     let answer = match query {
         TokenQuery::Tokenize { with_texts } => {

@@ -1,6 +1,6 @@
 //! Rows of a command as micro-batches.
 
-use fleetune_data::MicroBatch;
+use fleetune_data::internal::{TokenBatch, Tokens};
 use fleetune_shared::loop_commands::Row;
 
 /// Checks the rows against the recipe's `max_length` and the model's vocabulary.
@@ -42,13 +42,10 @@ pub(super) fn split(rows: &[Row], tokens_max: usize) -> Vec<&[Row]> {
 }
 
 /// Concatenates rows. Every position has a target, the last of a row too.
-pub(super) fn micro_batch(rows: &[Row]) -> MicroBatch {
-    let mut batch = MicroBatch { cu_seqlens: vec![0], ..MicroBatch::default() };
+pub(super) fn micro_batch(rows: &[Row]) -> TokenBatch {
+    let mut batch = TokenBatch::empty();
     for row in rows {
-        batch.input_ids.extend(&row.tokens);
-        batch.targets.extend(row.targets.iter().copied().map(i64::from));
-        batch.cu_seqlens.push(batch.input_ids.len());
-        batch.prefixes.push(0..0);
+        batch.push(&Tokens::from(&row.tokens), row.targets.iter().copied().map(i64::from), 0..0);
     }
     batch
 }

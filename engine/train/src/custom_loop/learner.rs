@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use fleetune_compute::memory;
-use fleetune_data::MicroBatch;
+use fleetune_model::internal::{forward_backward_tokens, token_logps};
 use fleetune_model::{Model, Policy};
 use fleetune_shared::loop_commands::{AdamStep, FILE_PREFIX, Loss, Reply, Row};
 use fleetune_shared::phase::Phase;
@@ -137,10 +137,10 @@ impl<'a> Learner<'a> {
     /// Checks the GPU with the largest pass of a batch. The loop's own weights may all be 0, so it takes 1.
     fn try_pass(&mut self, rows: &[Row]) -> Result<()> {
         let passes = batches::split(rows, self.pass_tokens()).into_iter().map(batches::micro_batch);
-        let Some(batch) = passes.max_by_key(MicroBatch::tokens_computed) else { return Ok(()) };
+        let Some(batch) = passes.max_by_key(|batch| batch.tokens_computed()) else { return Ok(()) };
         let trained = vec![true; batch.tokens_computed()];
         trial_pass::run(&mut self.model, |model, _| {
-            model.forward_backward_tokens(&batch, &trained, |_, _| 1.0).map(drop)
+            forward_backward_tokens(model, &batch, &trained, |_, _| 1.0).map(drop)
         })?;
         self.needs_trial = false;
         Ok(())
@@ -213,11 +213,11 @@ impl<'a> Learner<'a> {
         let weights = rows.iter().flat_map(|row| &row.weights);
         let trained = Vec::from_iter(weights.map(|weight| *weight != 0.0));
         if !backward || !trained.contains(&true) {
-            return Ok(self.model.token_logps(&batch, Policy::Learning, false)?.logps);
+            return Ok(token_logps(&self.model, &batch, Policy::Learning, false)?.logps);
         }
         let places = rows.iter().flat_map(|row| (0..row.tokens.len()).map(move |at| (row, at)));
         let places = Vec::from_iter(places);
-        self.model.forward_backward_tokens(&batch, &trained, |position, logp| {
+        forward_backward_tokens(&mut self.model, &batch, &trained, |position, logp| {
             let (row, at) = places[position];
             token_loss(loss, row, at, logp).1
         })

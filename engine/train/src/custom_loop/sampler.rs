@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fleetune_compute::memory;
 use fleetune_model::Model;
-use fleetune_model::decode::{Decoder, End, Event, Request, ResidentAdapter, Sampling, SequenceId};
+use fleetune_model::decode::{End, Request, ResidentAdapter, Sampling};
+use fleetune_model::internal::{Allocation, Decoded, Driver};
 use fleetune_shared::loop_commands::{RESIDENT_SNAPSHOTS_MAX, Reply, Sample, SampledSequence};
-use fleetune_shared::{DecodeLimits, Device, FailureKind, progress};
+use fleetune_shared::{DecodeLimits, FailureKind};
 
 use super::inbox::{LoopCaller, refuse};
 use super::snapshots::Snapshots;
@@ -33,32 +33,26 @@ struct OpenSequence<'a> {
 
 /// Decoder with its requests. Dropping it frees the KV cache and the loaded snapshots.
 pub(super) struct Sampler<'a> {
-    decoder: Decoder,
+    driver: Driver<OpenSequence<'a>>,
     limits: DecodeLimits,
     /// Snapshots on the device. Each sequence holds a reference to its own.
     resident: BTreeMap<u64, Arc<ResidentAdapter>>,
-    samples: BTreeMap<u64, OpenSample>,
-    sequences: BTreeMap<SequenceId, OpenSequence<'a>>,
+    samples: OpenSamples,
     submitted: u64,
 }
 
 impl<'a> Sampler<'a> {
-    pub(super) fn new(model: &mut Model, limits: DecodeLimits, device: Device) -> Result<Self> {
+    pub(super) fn new(model: &mut Model, limits: DecodeLimits) -> Result<Self> {
         // A request without a snapshot then gets the base, and the trained adapter is not copied.
         model.set_adapters(false);
-        let decoder = Decoder::new(model, limits);
+        let driver = Driver::new(model, limits, Allocation::AtOnceOnGpu);
         model.set_adapters(true);
-        let mut decoder = decoder?;
-        // A growing cache would leave gaps on a GPU.
-        if device == Device::Cuda {
-            decoder.allocate_cache(model)?;
-        }
-        let (resident, samples, sequences) = Default::default();
-        Ok(Self { decoder, limits, resident, samples, sequences, submitted: 0 })
+        let samples = OpenSamples(BTreeMap::new());
+        Ok(Self { driver: driver?, limits, resident: BTreeMap::new(), samples, submitted: 0 })
     }
 
     pub(super) fn is_busy(&self) -> bool {
-        !self.samples.is_empty()
+        self.driver.unfinished() > 0
     }
 
     /// Returns whether the decoder has a free place, and memory for the sample's snapshot.
@@ -68,7 +62,7 @@ impl<'a> Sampler<'a> {
                 || self.resident.len() < RESIDENT_SNAPSHOTS_MAX
                 || self.unused_snapshot().is_some()
         };
-        self.sequences.len() < self.limits.sequences && sample.snapshot.is_none_or(can_load)
+        self.driver.unfinished() < self.limits.sequences && sample.snapshot.is_none_or(can_load)
     }
 
     fn unused_snapshot(&self) -> Option<u64> {
@@ -93,8 +87,11 @@ impl<'a> Sampler<'a> {
         let sequences = vec![SampledSequence::default(); sample.count];
         let open =
             OpenSample { caller, sequences, prompt_logprobs: None, unfinished: sample.count };
-        self.samples.insert(key, open);
-        self.queue(key, &sample, model, snapshots, stops).or_else(|error| self.fail(key, error))
+        self.samples.0.insert(key, open);
+        self.queue(key, &sample, model, snapshots, stops)
+            .or_else(|error| self.samples.fail(key, error))?;
+        self.cancel_unwanted();
+        Ok(())
     }
 
     /// Checks that one token can follow the prompt. A prompt that is scored may fill the context.
@@ -134,8 +131,8 @@ impl<'a> Sampler<'a> {
                 prompt_logprobs: (sample.prompt_logprobs && choice == 0).then_some(0),
                 ..Request::default()
             };
-            let id = self.decoder.submit(model, request)?;
-            self.sequences.insert(id, OpenSequence { sample: key, choice, text_stop });
+            let open = OpenSequence { sample: key, choice, text_stop };
+            self.driver.submit(model, request.into(), open)?;
         }
         Ok(())
     }
@@ -161,56 +158,45 @@ impl<'a> Sampler<'a> {
 
     /// Runs one pass, and answers the requests that it completes.
     pub(super) fn pass(&mut self, model: &Model) -> Result<()> {
-        let abandoned = self.samples.iter().filter(|(_, open)| open.caller.has_left());
-        for key in Vec::from_iter(abandoned.map(|(key, _)| *key)) {
-            self.remove(key);
-        }
-        for (id, event) in self.decoder.step(model) {
-            // An earlier event of this pass can have ended the sequence.
-            let Some(key) = self.sequences.get(&id).map(|open| open.sample) else { continue };
-            self.on_event(id, event).or_else(|error| self.fail(key, error))?;
-        }
-        progress::advance();
-        memory::check()
-    }
-
-    fn on_event(&mut self, id: SequenceId, event: Event) -> Result<()> {
-        let Some(open) = self.sequences.get_mut(&id) else { return Ok(()) };
-        let Some(sample) = self.samples.get_mut(&open.sample) else { return Ok(()) };
-        match event {
-            Event::Started { .. } => {}
-            Event::Prompt(tokens) => {
-                sample.prompt_logprobs = tokens.iter().map(|token| token.logprob).collect();
-            }
-            Event::Token(token) => {
-                let sequence = &mut sample.sequences[open.choice];
-                sequence.tokens.push(token.id);
-                sequence.logprobs.extend(token.logprob);
-                if let Some(text_stop) = &mut open.text_stop
-                    && text_stop.push(token.id)?
-                {
-                    self.finish(id, End::Stop);
-                }
-            }
-            Event::Finished(end) => self.finish(id, end),
-            Event::Failed(error) => return Err(error),
-        }
+        self.samples.0.retain(|_, open| !open.caller.has_left());
+        self.cancel_unwanted();
+        let on_token = |open: &mut OpenSequence<'a>, id| {
+            open.text_stop.as_mut().map_or(Ok(false), |text_stop| text_stop.push(id))
+        };
+        self.driver.pass(model, on_token, |open, answer| self.samples.end(&open, answer))?;
+        self.cancel_unwanted();
         Ok(())
     }
 
-    /// Ends a sequence, and answers its request if it was the last one.
-    fn finish(&mut self, id: SequenceId, end: End) {
-        self.decoder.cancel(id);
-        let Some(open) = self.sequences.remove(&id) else { return };
-        let Some(sample) = self.samples.get_mut(&open.sample) else { return };
-        sample.sequences[open.choice].stopped = end == End::Stop;
+    /// Cancels the sequences of the requests that were refused or abandoned.
+    fn cancel_unwanted(&mut self) {
+        self.driver.cancel(|open| !self.samples.0.contains_key(&open.sample));
+    }
+}
+
+/// The requests that wait for a reply, by their keys.
+struct OpenSamples(BTreeMap<u64, OpenSample>);
+
+impl OpenSamples {
+    /// Takes a sequence that has ended, and answers its request if it was the last one.
+    fn end(&mut self, open: &OpenSequence<'_>, answer: Result<Decoded>) -> Result<()> {
+        // An earlier sequence of this pass can have failed.
+        let Some(sample) = self.0.get_mut(&open.sample) else { return Ok(()) };
+        let Decoded { ids, logps, prompt_logps, end, .. } = match answer {
+            Ok(answer) => answer,
+            Err(error) => return self.fail(open.sample, error),
+        };
+        sample.sequences[open.choice] =
+            SampledSequence { tokens: ids, logprobs: logps, stopped: end == End::Stop };
+        sample.prompt_logprobs = sample.prompt_logprobs.take().or(prompt_logps);
         sample.unfinished -= 1;
         if sample.unfinished == 0
-            && let Some(sample) = self.samples.remove(&open.sample)
+            && let Some(sample) = self.0.remove(&open.sample)
         {
             let OpenSample { caller, sequences, prompt_logprobs, .. } = sample;
             caller.reply(Reply::Sample { sequences, prompt_logprobs }.encode());
         }
+        Ok(())
     }
 
     /// Refuses a request if its input caused `error`. Any other error ends the run.
@@ -218,18 +204,9 @@ impl<'a> Sampler<'a> {
         if error.kind() != FailureKind::Input {
             return Err(error);
         }
-        if let Some(sample) = self.remove(key) {
+        if let Some(sample) = self.0.remove(&key) {
             refuse(sample.caller, error.to_string());
         }
         Ok(())
-    }
-
-    /// Removes a request and cancels its sequences.
-    fn remove(&mut self, key: u64) -> Option<OpenSample> {
-        for (id, _) in self.sequences.iter().filter(|(_, open)| open.sample == key) {
-            self.decoder.cancel(*id);
-        }
-        self.sequences.retain(|_, open| open.sample != key);
-        self.samples.remove(&key)
     }
 }

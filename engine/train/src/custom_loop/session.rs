@@ -178,7 +178,7 @@ impl<'a> Session<'a> {
                 Some(sampler) => sampler,
                 none => {
                     let limits = DecodeLimits::for_loop(&self.setup.recipe);
-                    none.insert(Sampler::new(model, limits, self.order.device)?)
+                    none.insert(Sampler::new(model, limits)?)
                 }
             };
             sampler.submit(call, model, &self.snapshots, &self.stops)?;

@@ -4,18 +4,18 @@ use std::path::Path;
 use std::sync::Arc;
 
 use fleetune_compute::ops::Backend;
-use fleetune_model::decode::{Decoder, Request, ResidentAdapter};
+use fleetune_data::internal::prompt_at;
+use fleetune_model::decode::{Request, ResidentAdapter};
 use fleetune_model::generate::{Response, TextCodec, weights_warning};
+use fleetune_model::internal::{Allocation, Decoded};
 use fleetune_model::{Model, ModelFingerprint, adapter};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{DataSettings, Quantization};
-use fleetune_shared::{
-    DecodeLimits, Device, ModelSpec, Recipe, TrainOrder, TrainSummary, TrainerEvent,
-};
+use fleetune_shared::{DecodeLimits, ModelSpec, Recipe, TrainOrder, TrainSummary, TrainerEvent};
 
 use super::output::Output;
 use super::rows::Rows;
-use crate::answering::{Answering, Decoded, sampling, seed_of};
+use crate::answering::{Answering, sampling, seed_of};
 use crate::checkpoint::{Inputs, State};
 use crate::scoring::Rewarded;
 use crate::setup::base::hash_of_models;
@@ -63,16 +63,11 @@ pub(crate) fn generate(
         EvalOptions { recipe: Some(recipe.clone()), reward_models, ..EvalOptions::default() };
     let mut rewards = Rewards::load(&options, &model, &order.model)?;
     let limits = DecodeLimits::for_generation(&rows.online.generation, rows.tokens_max());
-    let mut decoder = Decoder::new(&model, limits)?;
-    // A growing cache would leave gaps on a GPU.
-    if order.device == Device::Cuda {
-        decoder.allocate_cache(&model)?;
-    }
+    let answering = Answering::new(&model, limits, Allocation::AtOnceOnGpu)?;
 
     observer.event(TrainerEvent::Started { step: state.step, steps_total });
     let mut output = Output::open(order, rows, (state, inputs), resume.map(|it| it.0), device)?;
-    match run.answer((&mut model, rewards.as_mut()), Answering::new(decoder), &mut output, observer)
-    {
+    match run.answer((&mut model, rewards.as_mut()), answering, &mut output, observer) {
         Ok(()) => output.finish(observer),
         Err(Halt::Error(error)) => Err(error),
         Err(halt) => output.save(observer).and(Err(halt.into_error(output.done() as u64))),
@@ -129,7 +124,7 @@ impl Run<'_> {
                 continue;
             };
             let (mut asked, mut responses) = (Vec::new(), Vec::new());
-            for (at, Decoded { ids, end, reply, .. }) in decoded.into_iter().enumerate() {
+            for (at, (Decoded { ids, end, .. }, reply)) in decoded.into_iter().enumerate() {
                 let prompt = prompts.get(output.done() + at / settings.group)?;
                 responses.push(Response::new(prompt.input_ids.clone(), ids, end, reply));
                 asked.push(prompt);
@@ -154,20 +149,22 @@ impl Run<'_> {
         answering: &mut Answering<'a>,
         observer: &mut dyn Observer,
     ) -> Result<()> {
-        let (prompt, settings) = (self.rows.prompts.get(index)?, &self.rows.online.generation);
+        let prompt = prompt_at(&self.rows.prompts, index)?;
+        let settings = &self.rows.online.generation;
         let (context, ids) = (prompt.reply_context(&self.settings)?, &prompt.input_ids);
         let seed = seed_of([self.recipe.seed, 0, 0, index as u64]);
         let format = self.recipe.json_response_format();
         for choice in 0..settings.group {
-            let request = Request {
-                prompt: ids.clone(),
+            let constraint = format.map(|it| observer.grammar(it, &self.codec, ids)).transpose()?;
+            let request = prompt.map_ref(|prompt| Request {
+                prompt: prompt.input_ids.clone(),
                 adapter: self.adapter.clone(),
                 sampling: sampling(settings, seed, choice),
                 max_new_tokens: settings.max_completion_length,
                 stop_ids: self.codec.stop_ids().to_vec(),
-                constraint: format.map(|it| observer.grammar(it, &self.codec, ids)).transpose()?,
+                constraint,
                 ..Request::default()
-            };
+            });
             let reader = self.codec.reader(ids, &context)?;
             let reader = reader.with_stops(self.recipe.stop_strings().into(), true);
             answering.submit(model, request, Some(reader))?;

@@ -6,7 +6,9 @@
 use std::path::Path;
 
 use fleetune_compute::memory;
-use fleetune_data::{Dataset, MicroBatch};
+use fleetune_data::Dataset;
+use fleetune_data::internal::{TokenBatch, batch_of};
+use fleetune_model::internal::{forward_backward_logps, token_logps};
 use fleetune_model::{Model, Policy, TokenLogps};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{Cpo, Dpo, Kto, KtoLoss};
@@ -36,7 +38,7 @@ pub(crate) struct CompletionObjective<'a> {
 
 /// Examples of a micro-batch with all values that their loss needs.
 struct CompletionGroup {
-    batch: MicroBatch,
+    batch: TokenBatch,
     /// Number of labelled prompt tokens of each example.
     prompts: Vec<usize>,
     /// Reference log-probability of each example; empty for objectives without a reference.
@@ -75,8 +77,8 @@ impl<'a> CompletionObjective<'a> {
             if observer.stop_requested() {
                 return Err(EngineError::Stopped { step: 0 });
             }
-            let batch = self.data.micro_batch(chunk)?;
-            let tokens = model.token_logps(&batch, Policy::Learning, false)?;
+            let batch = batch_of(self.data, chunk)?;
+            let tokens = token_logps(model, &batch, Policy::Learning, false)?;
             rows.extend_from_slice(self.pairs(&batch, &tokens.logps).as_chunks::<2>().0);
             memory::check()?;
             phase.advance();
@@ -95,13 +97,13 @@ impl<'a> CompletionObjective<'a> {
     pub(super) fn forward_backward(
         &self,
         model: &mut Model,
-        batch: &MicroBatch,
+        batch: &TokenBatch,
         scale: f64,
     ) -> Result<MicroBatchResult> {
         let question = self.completion_group(model, batch)?;
         let collisions = self.uses_weighting();
         let CompletionLoss { loss, metrics, .. } =
-            model.forward_backward_logps(&question.batch, collisions, |tokens| {
+            forward_backward_logps(model, &question.batch, collisions, |tokens| {
                 let grades = self.loss(&question, &tokens);
                 let pulls = grades.gradient.iter().map(|pull| scale * pull).collect();
                 Ok((grades, pulls))
@@ -109,9 +111,9 @@ impl<'a> CompletionObjective<'a> {
         Ok(MicroBatchResult { loss, metrics })
     }
 
-    pub(super) fn evaluate(&self, model: &Model, batch: &MicroBatch) -> Result<MicroBatchResult> {
+    pub(super) fn evaluate(&self, model: &Model, batch: &TokenBatch) -> Result<MicroBatchResult> {
         let question = self.completion_group(model, batch)?;
-        let tokens = model.token_logps(&question.batch, Policy::Learning, self.uses_weighting())?;
+        let tokens = token_logps(model, &question.batch, Policy::Learning, self.uses_weighting())?;
         let CompletionLoss { loss, metrics, .. } = self.loss(&question, &tokens);
         Ok(MicroBatchResult { loss, metrics })
     }
@@ -120,7 +122,7 @@ impl<'a> CompletionObjective<'a> {
         matches!(&self.scoring, CompletionScoring::Dpo(dpo) if dpo.use_weighting)
     }
 
-    fn completion_group(&self, model: &Model, batch: &MicroBatch) -> Result<CompletionGroup> {
+    fn completion_group(&self, model: &Model, batch: &TokenBatch) -> Result<CompletionGroup> {
         let mut question = CompletionGroup {
             batch: batch.clone(),
             prompts: Vec::new(),
@@ -131,7 +133,7 @@ impl<'a> CompletionObjective<'a> {
             CompletionScoring::Dpo(_) => {
                 question.references = match &self.reference {
                     Reference::Base => {
-                        let tokens = model.token_logps(batch, Policy::Base, false)?;
+                        let tokens = token_logps(model, batch, Policy::Base, false)?;
                         self.pairs(batch, &tokens.logps)
                     }
                     Reference::Stored(rows) => {
@@ -144,23 +146,25 @@ impl<'a> CompletionObjective<'a> {
                 question.references = self.half_references(model, &question.batch, 0)?;
                 if kto.loss == KtoLoss::Kto {
                     let others = batch.every_second(1);
-                    let tokens = model.token_logps(&others, Policy::Learning, false)?;
+                    let tokens = token_logps(model, &others, Policy::Learning, false)?;
                     let references = self.half_references(model, &others, 1)?;
                     let drift = sums(&others, &tokens.logps).zip(references);
                     question.mismatched = drift.map(|(policy, base)| policy - base).collect();
                 }
             }
-            CompletionScoring::Orpo { .. } => question.prompts = question.batch.label_prompts(),
+            CompletionScoring::Orpo { .. } => {
+                question.prompts = question.batch.holder_mut().label_prompts();
+            }
             CompletionScoring::Cpo(_) => {}
         }
         Ok(question)
     }
 
     /// Returns the reference log-probabilities of one of the two examples of each sequence.
-    fn half_references(&self, model: &Model, half: &MicroBatch, which: usize) -> Result<Vec<f64>> {
+    fn half_references(&self, model: &Model, half: &TokenBatch, which: usize) -> Result<Vec<f64>> {
         match &self.reference {
             Reference::Base => {
-                let tokens = model.token_logps(half, Policy::Base, false)?;
+                let tokens = token_logps(model, half, Policy::Base, false)?;
                 Ok(sums(half, &tokens.logps).collect())
             }
             Reference::Stored(rows) => {
@@ -171,7 +175,7 @@ impl<'a> CompletionObjective<'a> {
 
     /// Returns the log-probabilities of both completions of each pair, with the token weights of
     /// the loss.
-    fn pairs(&self, batch: &MicroBatch, logps: &[f64]) -> Vec<f64> {
+    fn pairs(&self, batch: &TokenBatch, logps: &[f64]) -> Vec<f64> {
         let tail = match &self.scoring {
             CompletionScoring::Dpo(dpo) => dpo.ld_alpha.unwrap_or(1.0),
             _ => 1.0,
@@ -215,7 +219,7 @@ impl<'a> CompletionObjective<'a> {
 }
 
 /// Splits the values of labelled tokens by example. The slices are empty if `tokens` is empty.
-fn split_by_example<'t>(batch: &MicroBatch, tokens: &'t [f64]) -> impl Iterator<Item = &'t [f64]> {
+fn split_by_example<'t>(batch: &TokenBatch, tokens: &'t [f64]) -> impl Iterator<Item = &'t [f64]> {
     let mut at = 0;
     batch.supervised_each().map(move |labels| {
         let from = at;
@@ -224,7 +228,7 @@ fn split_by_example<'t>(batch: &MicroBatch, tokens: &'t [f64]) -> impl Iterator<
     })
 }
 
-fn sums(batch: &MicroBatch, logps: &[f64]) -> impl Iterator<Item = f64> {
+fn sums(batch: &TokenBatch, logps: &[f64]) -> impl Iterator<Item = f64> {
     split_by_example(batch, logps).map(|logps| logps.iter().sum())
 }
 

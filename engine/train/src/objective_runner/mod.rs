@@ -13,7 +13,9 @@ mod reward;
 use std::path::Path;
 use std::time::Instant;
 
-use fleetune_data::{Dataset, MicroBatch};
+use fleetune_data::Dataset;
+use fleetune_data::internal::TokenBatch;
+use fleetune_model::internal::{forward_backward_losses, smoothed_loss};
 use fleetune_model::{Model, Trainable};
 use fleetune_shared::TrainerEvent;
 use fleetune_shared::recipe::Objective;
@@ -62,7 +64,7 @@ impl<'a> ObjectiveRunner<'a> {
 
     /// Returns the number of units that the loss of `batch` is a sum over. A step divides once by
     /// the units of all its micro-batches.
-    pub(super) fn units(&self, batch: &MicroBatch) -> usize {
+    pub(super) fn units(&self, batch: &TokenBatch) -> usize {
         match self {
             Self::Text { .. } => batch.supervised(),
             Self::Completions(_) | Self::Reward(_) => batch.sequences.len(),
@@ -76,13 +78,13 @@ impl<'a> ObjectiveRunner<'a> {
     pub(super) fn forward_backward(
         &self,
         model: &mut Model,
-        batch: &MicroBatch,
+        batch: &TokenBatch,
         scale: f64,
         each: &mut dyn FnMut(&mut Trainable) -> Result<()>,
     ) -> Result<MicroBatchResult> {
         match self {
             Self::Text { smoothing } => {
-                let (loss, aux) = model.forward_backward_losses(batch, scale, *smoothing, each)?;
+                let (loss, aux) = forward_backward_losses(model, batch, scale, *smoothing, each)?;
                 let mut metrics = MetricAccumulator::default();
                 // It counts once for each labelled token, as in the loss.
                 metrics.add("aux_loss", std::iter::repeat_n(aux, batch.supervised()).flatten());
@@ -105,11 +107,11 @@ impl<'a> ObjectiveRunner<'a> {
     pub(super) fn evaluate(
         &self,
         model: &mut Model,
-        batch: &MicroBatch,
+        batch: &TokenBatch,
     ) -> Result<MicroBatchResult> {
         match self {
             Self::Text { smoothing } => {
-                let loss = model.smoothed_loss(batch, *smoothing)?;
+                let loss = smoothed_loss(model, batch, *smoothing)?;
                 Ok(MicroBatchResult { loss, metrics: MetricAccumulator::default() })
             }
             Self::Completions(answers) => answers.evaluate(model, batch),

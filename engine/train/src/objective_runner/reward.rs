@@ -1,8 +1,9 @@
 //! Reward modelling: trains the model to score the chosen completion of each pair above the
 //! rejected one.
 
-use fleetune_data::MicroBatch;
+use fleetune_data::internal::TokenBatch;
 use fleetune_model::Model;
+use fleetune_model::internal::{forward_backward_scored_at, last_tokens, scores_at};
 use fleetune_shared::recipe::RewardModelling;
 
 use super::MicroBatchResult;
@@ -23,11 +24,11 @@ impl RewardObjective {
     pub(super) fn forward_backward(
         &self,
         model: &mut Model,
-        batch: &MicroBatch,
+        batch: &TokenBatch,
         scale: f64,
     ) -> Result<MicroBatchResult> {
         let CompletionLoss { loss, metrics, .. } =
-            model.forward_backward_scored(batch, |scores| {
+            forward_backward_scored_at(model, batch, &last_tokens(batch), |scores| {
                 let grades = objective::reward(&self.settings, scores);
                 let pulls = grades.gradient.iter().map(|pull| scale * pull).collect();
                 Ok((grades, pulls))
@@ -35,9 +36,9 @@ impl RewardObjective {
         Ok(MicroBatchResult { loss, metrics })
     }
 
-    pub(super) fn evaluate(&self, model: &Model, batch: &MicroBatch) -> Result<MicroBatchResult> {
+    pub(super) fn evaluate(&self, model: &Model, batch: &TokenBatch) -> Result<MicroBatchResult> {
         let CompletionLoss { loss, metrics, .. } =
-            objective::reward(&self.settings, &model.scores(batch)?);
+            objective::reward(&self.settings, &scores_at(model, batch, &last_tokens(batch))?);
         Ok(MicroBatchResult { loss, metrics })
     }
 }

@@ -1,5 +1,6 @@
 //! Sampled answers, and what steps need of them.
 
+use fleetune_data::internal::{TokenRow, Tokens};
 use fleetune_data::{IGNORED, Row};
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,7 @@ use crate::step_source::Metrics;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Answer {
     /// Tokens of its prompt.
-    pub(super) prompt: Vec<u32>,
+    pub(super) prompt: Tokens,
     /// Its tokens, at least one, with the one that ended it.
     pub(super) tokens: Vec<u32>,
     /// Whether its last token is a stop token, or completes a stop string.
@@ -47,12 +48,12 @@ impl Answer {
     }
 
     /// Returns the prompt and the answer, which alone has labels.
-    pub(super) fn row(&self) -> Row {
+    pub(super) fn row(&self) -> TokenRow {
         let labels = self.tokens.iter().map(|id| i64::from(*id));
-        Row {
-            input_ids: [&self.prompt[..], &self.tokens].concat(),
-            labels: self.prompt.iter().map(|_| IGNORED).chain(labels).collect(),
-        }
+        let labels = self.prompt.iter().map(|_| IGNORED).chain(labels).collect();
+        let mut tokens = self.prompt.clone();
+        self.tokens.iter().for_each(|id| tokens.push(*id));
+        tokens.map(|input_ids| Row { input_ids, labels })
     }
 
     /// Returns it as losses see it, with the policy's present values.

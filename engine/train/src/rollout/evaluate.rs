@@ -1,6 +1,7 @@
 //! Rewards of answers to held-out prompts.
 
 use fleetune_data::Prompts;
+use fleetune_data::internal::prompt_at;
 use fleetune_model::Model;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{Algorithm, KlEstimator, eval_metric_name};
@@ -34,7 +35,7 @@ pub(super) fn evaluate(
     for chunk in chunks {
         let draw = |index: &usize| {
             let seed = seed_of([context.recipe.seed, 0, 0, *index as u64]);
-            Ok(Draw { prompt: prompts.get(*index)?, seed })
+            Ok(Draw { prompt: prompt_at(prompts, *index)?, seed })
         };
         let draws = chunk.iter().map(draw).collect::<Result<Vec<_>>>()?;
         let mut found =

@@ -1,5 +1,6 @@
 //! One generation: choice of its prompts, and replacement of groups that teach nothing.
 
+use fleetune_data::internal::prompt_at;
 use fleetune_data::{Cursor, epoch_order};
 use fleetune_model::Model;
 
@@ -42,7 +43,7 @@ impl PromptOrder {
         cursor.position += count;
         let draw = |index: &usize| {
             let seed = seed_of([recipe.seed, step, epoch, *index as u64]);
-            Ok(Draw { prompt: prompts.get(*index)?, seed })
+            Ok(Draw { prompt: prompt_at(prompts, *index)?, seed })
         };
         self.order[position..cursor.position].iter().map(draw).collect()
     }

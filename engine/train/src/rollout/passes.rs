@@ -1,6 +1,6 @@
 //! Division of answers into passes, and their layout in a pass.
 
-use fleetune_data::{MicroBatch, Row};
+use fleetune_data::internal::TokenBatch;
 
 use super::answer::Answer;
 
@@ -45,11 +45,10 @@ impl PassLimits {
     }
 
     /// Returns the answers with their prompts as one batch.
-    pub(super) fn batch(self, answers: &[&Answer]) -> MicroBatch {
+    pub(super) fn batch(self, answers: &[&Answer]) -> TokenBatch {
         let rows = |group: &[&Answer]| Vec::from_iter(group.iter().map(|answer| answer.row()));
-        let groups: Vec<Vec<Row>> = self.groups(answers).map(rows).collect();
-        let groups: Vec<Vec<&Row>> = groups.iter().map(Vec::from_iter).collect();
-        MicroBatch::from_groups(groups.iter().map(Vec::as_slice))
+        let groups = Vec::from_iter(self.groups(answers).map(rows));
+        TokenBatch::from_groups(groups.iter().map(Vec::as_slice))
     }
 }
 
@@ -69,7 +68,7 @@ pub(super) fn positions(answer: &Answer, longest: usize) -> usize {
 }
 
 /// Returns the rows of `batch` at which the [`positions`] of its answers are read.
-pub(super) fn value_rows(batch: &MicroBatch, answers: &[&Answer], longest: usize) -> Vec<u32> {
+pub(super) fn value_rows(batch: &TokenBatch, answers: &[&Answer], longest: usize) -> Vec<u32> {
     let rows = batch.examples().zip(answers).flat_map(|(own, answer)| {
         (own.end - answer.tokens.len() - 1..).take(positions(answer, longest))
     });
@@ -81,7 +80,7 @@ mod tests {
     use super::*;
 
     fn answer(prompt: u32, tokens: usize) -> Answer {
-        Answer { prompt: vec![prompt; 10], tokens: vec![7; tokens], ..Answer::default() }
+        Answer { prompt: vec![prompt; 10].into(), tokens: vec![7; tokens], ..Answer::default() }
     }
 
     #[test]

@@ -1,16 +1,18 @@
 //! Trial of the largest passes of a run, so that a long answer does not end it hours later.
 
 use fleetune_compute::memory;
-use fleetune_model::decode::{Event, Request};
+use fleetune_model::decode::Request;
+use fleetune_model::internal::{
+    Allocation, Driver, forward_backward_policy, forward_backward_scored_at, last_tokens,
+};
 use fleetune_model::{Model, PolicyGradient};
 use fleetune_shared::phase::Phase;
 
 use super::answer::Answer;
 use super::companions::Companions;
 use super::context::Context;
-use super::sample::decoder;
+use super::sample::limits;
 use super::score::scoring_batches;
-use crate::scoring::unlabelled;
 use crate::{Result, trial_pass};
 
 /// Runs the largest pass of sampling, scoring and training, with the longest prompt and answers of
@@ -29,27 +31,22 @@ pub(super) fn probe_memory(
     };
     let prompt = |number: usize| tokens(number, longest);
 
-    let mut decoder = decoder(context, model, longest)?;
+    let mut driver = Driver::new(model, limits(context, longest), Allocation::AtOnce)?;
     let filling = context.decoder.batch_tokens.div_ceil(longest);
     for number in 0..filling.min(settings.wave.div_ceil(settings.group)) {
-        decoder.submit(model, Request { prompt: prompt(number), ..Request::default() })?;
+        let request = Request { prompt: prompt(number), ..Request::default() };
+        driver.submit(model, request.into(), ())?;
     }
-    for (_, event) in decoder.step(model) {
-        if let Event::Failed(error) = event {
-            return Err(error);
-        }
-    }
-    memory::check()?;
-    drop(decoder);
+    driver.pass(model, |(), _| Ok(false), |(), answer| answer.map(drop))?;
+    drop(driver);
 
     let answer = |at: usize| Answer {
-        prompt: prompt(at / settings.group),
+        prompt: prompt(at / settings.group).into(),
         tokens: tokens(at, settings.max_completion_length),
         ..Answer::default()
     };
     let answers = Vec::from_iter((0..settings.step_answers).map(answer));
-    let rows =
-        answers.iter().take(context.limits.answers).map(|it| unlabelled(&it.row().input_ids));
+    let rows = answers.iter().take(context.limits.answers).map(Answer::row);
     for batch in scoring_batches(context, &Vec::from_iter(rows)).iter().take(1) {
         let (rewards, base) = companions.rewards(model);
         rewards.iter_mut().try_for_each(|reward| reward.probe(base, batch))?;
@@ -66,12 +63,15 @@ pub(super) fn probe_memory(
         for trainable in model.trainables_mut().chain(companions.trainables()) {
             trainable.gradient()?;
         }
-        model.forward_backward_policy(&batch, context.temperature(), |tokens| {
+        forward_backward_policy(model, &batch, context.temperature(), |tokens| {
             let entropies = if context.has_entropy_bonus() { tokens.entropies } else { Vec::new() };
             ((), PolicyGradient { logps: tokens.logps, entropies })
         })?;
-        let values =
-            |model: &mut Model| model.forward_backward_scored(&batch, |it| Ok(((), it.to_vec())));
+        let values = |model: &mut Model| {
+            forward_backward_scored_at(model, &batch, &last_tokens(&batch), |it| {
+                Ok(((), it.to_vec()))
+            })
+        };
         companions.with_value(model, values).transpose()?;
         memory::check()?;
         companions.trainables().try_for_each(|trainable| fingerprint.take_gradient(trainable))

@@ -1,38 +1,33 @@
 //! Sampling of answers with the batched decoder.
 
 use fleetune_data::Prompt;
+use fleetune_data::internal::Tokens;
 use fleetune_model::Model;
-use fleetune_model::decode::{Decoder, End, Request};
+use fleetune_model::decode::{End, Request};
+use fleetune_model::internal::Allocation;
 use fleetune_shared::DecodeLimits;
 use fleetune_shared::phase::Phase;
 
 use super::answer::Answer;
 use super::context::Context;
-use crate::answering::{Answering, Decoded, sampling};
+use crate::answering::{Answering, sampling};
 use crate::step_source::Halt;
 use crate::{EngineError, Observer, Result};
 
 /// Prompt with the seed of its answers.
 pub(super) struct Draw {
-    pub(super) prompt: Prompt,
+    pub(super) prompt: Tokens<Prompt>,
     pub(super) seed: u64,
 }
 
-/// Creates a decoder with its whole cache, for prompts of up to `prompt_tokens`.
-pub(super) fn decoder(
-    context: &Context<'_>,
-    model: &Model,
-    prompt_tokens: usize,
-) -> Result<Decoder> {
+/// Returns the limits of a decoder for prompts of up to `prompt_tokens`.
+pub(super) fn limits(context: &Context<'_>, prompt_tokens: usize) -> DecodeLimits {
     let (settings, largest) = (&context.online.generation, context.decoder);
-    let limits = DecodeLimits {
+    DecodeLimits {
         context_tokens: prompt_tokens + settings.max_completion_length,
         cache_tokens: largest.cache_tokens.min(settings.cache_tokens(prompt_tokens, false)),
         ..largest
-    };
-    let mut decoder = Decoder::new(model, limits)?;
-    decoder.allocate_cache(model)?;
-    Ok(decoder)
+    }
 }
 
 /// Returns `group` answers to each prompt. Their tokens do not depend on the other answers.
@@ -44,11 +39,11 @@ pub(super) fn sample(
     observer: &mut dyn Observer,
 ) -> Result<Vec<Answer>, Halt> {
     let of_prompt = |draw: &Draw| {
-        let prompt = draw.prompt.input_ids.clone();
+        let prompt = draw.prompt.map_ref(|prompt| prompt.input_ids.clone());
         std::iter::repeat_n(Answer { prompt, ..Answer::default() }, group)
     };
     let mut answers: Vec<Answer> = draws.iter().flat_map(of_prompt).collect();
-    match observer.answers(&Vec::from_iter(answers.iter().map(|answer| &*answer.prompt))) {
+    match observer.answers(&Vec::from_iter(answers.iter().map(|answer| answer.prompt.ids()))) {
         Some(given) if given.len() != answers.len() || given.iter().any(Vec::is_empty) => {
             let why =
                 format!("the observer must give {} answers that are not empty", answers.len());
@@ -72,18 +67,18 @@ fn decode(
 ) -> Result<(), Halt> {
     let (settings, group) = (&context.online.generation, answers.len() / draws.len());
     let longest = draws.iter().map(|draw| draw.prompt.input_ids.len()).max().unwrap_or(0);
-    let mut answering = Answering::new(decoder(context, model, longest)?);
+    let mut answering = Answering::new(model, limits(context, longest), Allocation::AtOnce)?;
     let phase = Phase::begin("sampling answers", answers.len() * settings.max_completion_length);
     for Draw { prompt, seed } in draws {
         for choice in 0..group {
-            let request = Request {
+            let request = prompt.map_ref(|prompt| Request {
                 prompt: prompt.input_ids.clone(),
                 sampling: sampling(settings, *seed, choice),
                 max_new_tokens: settings.max_completion_length,
                 stop_ids: context.stop_ids.clone(),
                 for_training: true,
                 ..Request::default()
-            };
+            });
             let has_stops = !context.recipe.stop_strings().is_empty();
             answering.submit(
                 model,
@@ -96,9 +91,11 @@ fn decode(
         (0..passed.tokens).for_each(|_| phase.advance());
         Halt::if_requested(observer)
     })?;
-    for (answer, Decoded { ids, logps, entropies, end, .. }) in answers.iter_mut().zip(decoded) {
-        (answer.tokens, answer.ended) = (ids, end == End::Stop);
-        (answer.sampled_logps, answer.sampled_entropies) = (logps, entropies);
+    for (answer, (decoded, _)) in answers.iter_mut().zip(decoded) {
+        answer.tokens = decoded.ids;
+        answer.ended = decoded.end == End::Stop;
+        answer.sampled_logps = decoded.logps.into_iter().map(f64::from).collect();
+        answer.sampled_entropies = decoded.entropies.into_iter().map(f64::from).collect();
     }
     Ok(())
 }

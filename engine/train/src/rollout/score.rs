@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use fleetune_data::{MicroBatch, Row};
+use fleetune_data::internal::{TokenBatch, TokenRow};
 use fleetune_model::Model;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::{RewardInput, RewardRequest, Scores};
@@ -91,9 +91,9 @@ pub(super) fn sample_and_score(
 }
 
 /// Splits rows into the passes of a reward model.
-pub(super) fn scoring_batches(context: &Context<'_>, rows: &[Row]) -> Vec<MicroBatch> {
+pub(super) fn scoring_batches(context: &Context<'_>, rows: &[TokenRow]) -> Vec<TokenBatch> {
     let longest = rows.iter().map(|row| row.input_ids.len()).max().unwrap_or(1);
     let count =
         (context.limits.tokens / longest.max(1)).clamp(1, context.recipe.batching.micro_batch);
-    rows.chunks(count).map(|rows| MicroBatch::of(&Vec::from_iter(rows))).collect()
+    rows.chunks(count).map(TokenBatch::of).collect()
 }

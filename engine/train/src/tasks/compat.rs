@@ -4,6 +4,7 @@ use std::path::Path;
 
 use fleetune_data::{Conversation, Example, Question, RowReader, fold_column_names};
 use fleetune_model::generate::{Generator, Settings};
+use fleetune_model::internal::Allocation;
 use fleetune_shared::recipe::Prompting;
 use fleetune_shared::{DecodeLimits, Device, Recipe};
 use regex::Regex;
@@ -197,8 +198,8 @@ impl Scores {
         let context_tokens = spec.max_position_embeddings;
         let limits =
             DecodeLimits { context_tokens, ..DecodeLimits::for_serving(spec, Device::Cpu) };
-        let measurement =
-            Measurement { weights, codec, settings, stops: &[], limits, allocates_cache: false };
+        let allocation = Allocation::OnDemand;
+        let measurement = Measurement { weights, codec, settings, stops: &[], limits, allocation };
         let answers = measurement.run(&tasks, self, &mut |_| Ok(()));
         Ok(answers.map_err(|halt| halt.into_error(0))?.pop().map(|it| it.response.reply.content))
     }

@@ -1,8 +1,9 @@
 //! Tasks as the tokens of one model.
 
-use fleetune_data::{IGNORED, Row};
+use fleetune_data::IGNORED;
+use fleetune_data::internal::{TokenRow, Tokens};
 use fleetune_model::generate::{Likelihood, TextCodec};
-use fleetune_model::internal::encoder_of;
+use fleetune_model::internal::{encoder_of, prompt_tokens};
 use fleetune_shared::ModelSpec;
 
 use super::item::{Item, Texts};
@@ -12,9 +13,9 @@ use crate::{EngineError, Result};
 pub(super) struct Encoded {
     pub(super) item: Item,
     /// Rows whose likelihoods are measured.
-    pub(super) rows: Vec<Row>,
+    pub(super) rows: Vec<TokenRow>,
     /// Tokens that its generated answer follows, if it has one.
-    pub(super) prompt: Option<Vec<u32>>,
+    pub(super) prompt: Option<Tokens>,
 }
 
 /// Totals of tokenised tasks.
@@ -63,7 +64,7 @@ impl Encoded {
     ) -> Result<Self> {
         fleetune_shared::progress::advance();
         let rows = rows(&item, codec, spec).map_err(at(&item))?;
-        let prompt = item.question.as_ref().map(|question| codec.prompt(question));
+        let prompt = item.question.clone().map(|question| prompt_tokens(codec, question, None));
         let mut prompt = prompt.transpose().map_err(at(&item))?;
         if let ([row], true) = (&rows[..], item.is_training_row) {
             let end = row.labels.iter().rposition(|label| *label != IGNORED).map_or(0, |it| it + 1);
@@ -88,7 +89,7 @@ pub(super) fn at(item: &Item) -> impl Fn(EngineError) -> EngineError {
     |error| if item.place.is_empty() { error } else { error.at(&item.place) }
 }
 
-fn rows(item: &Item, codec: &TextCodec, spec: &ModelSpec) -> Result<Vec<Row>> {
+fn rows(item: &Item, codec: &TextCodec, spec: &ModelSpec) -> Result<Vec<TokenRow>> {
     let encoder = encoder_of(codec);
     let rows = match &item.texts {
         None => Vec::new(),

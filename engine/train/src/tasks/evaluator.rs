@@ -12,6 +12,7 @@ use fleetune_model::decode::Request;
 use fleetune_model::generate::{
     AdaptedModel, LoadedAdapter, Settings, TextCodec, decoding_backend, weights_warning,
 };
+use fleetune_model::internal::Allocation;
 use fleetune_model::{Model, adapter};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::Prompting;
@@ -129,7 +130,8 @@ fn check_lengths(
         let task = Encoded::new(item, codec, spec, max_new_tokens)?;
         workload.add(&task, max_new_tokens);
         let Some(prompt) = task.prompt else { return Ok(()) };
-        let request = Request { prompt, max_new_tokens, ..Request::default() };
+        let request =
+            Request { prompt: prompt.into_holder(), max_new_tokens, ..Request::default() };
         request
             .check_prompt(spec.max_position_embeddings, spec.vocab_size)
             .map_err(at(&task.item))?;
@@ -321,8 +323,7 @@ impl<'a> Evaluator<'a> {
                 ..Settings::default()
             },
             limits: *limits,
-            // A growing cache would leave gaps on a GPU.
-            allocates_cache: self.order.device == Device::Cuda,
+            allocation: Allocation::AtOnceOnGpu,
         };
         let answers = measurement.run(chunk, &mut recorder.scores, &mut |count| {
             advance(count);

@@ -9,6 +9,7 @@ use fleetune_data::{Markup, ModelFormat, Reply};
 use fleetune_estimate::RunDecoders;
 use fleetune_model::Model;
 use fleetune_model::generate::{AdaptedModel, Likelihood, Settings, TextCodec};
+use fleetune_model::internal::Allocation;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{
     Objective, Prompting, eval_metric_name, is_task_metric, task_metrics,
@@ -184,7 +185,7 @@ impl TrainingTasks {
             codec: &self.codec,
             settings: &self.settings,
             limits: self.limits,
-            allocates_cache: true,
+            allocation: Allocation::AtOnce,
         };
         let phase = Phase::begin(PHASE, self.workload.units);
         let mut lines = Vec::new();
@@ -202,7 +203,7 @@ impl TrainingTasks {
 fn check_length(task: &Encoded, max_length: usize, max_new_tokens: usize) -> Result<()> {
     // The right answer of a training row fits `max_length` if the row does.
     let prompt = task.prompt.as_ref().filter(|_| !task.item.is_training_row);
-    let why = match (prompt.map(Vec::len), task.longest_row()) {
+    let why = match (prompt.map(|prompt| prompt.len()), task.longest_row()) {
         (Some(prompt), _) if prompt + max_new_tokens > max_length => format!(
             "a question of {prompt} tokens and an answer of {max_new_tokens} exceed `max_length` {max_length}; \
              raise it, or lower `eval_max_new_tokens`"

@@ -2,8 +2,8 @@
 
 use fleetune_compute::memory;
 use fleetune_data::ReplyContext;
-use fleetune_model::decode::Decoder;
 use fleetune_model::generate::{AdaptedModel, Response, Settings, TextCodec};
+use fleetune_model::internal::{Allocation, Decoded, log_likelihood};
 use fleetune_shared::DecodeLimits;
 
 use super::encode::{Encoded, at};
@@ -11,7 +11,7 @@ use super::item::Expected;
 use super::scores::Scores;
 use super::verdict::Verdict;
 use crate::Result;
-use crate::answering::{Answering, Decoded};
+use crate::answering::Answering;
 use crate::step_source::Halt;
 
 /// Name of an evaluation in progress messages.
@@ -33,8 +33,7 @@ pub(super) struct Measurement<'a> {
     /// Texts that end an answer.
     pub(super) stops: &'a [String],
     pub(super) limits: DecodeLimits,
-    /// Whether the KV cache is allocated at once, so that it needs no free memory later.
-    pub(super) allocates_cache: bool,
+    pub(super) allocation: Allocation,
 }
 
 impl Measurement<'_> {
@@ -52,7 +51,7 @@ impl Measurement<'_> {
             scores.count_answer(verdict.is_correct);
         }
         for (task, texts) in scored {
-            let found = task.rows.iter().map(|row| self.weights.log_likelihood(row));
+            let found = task.rows.iter().map(|row| log_likelihood(self.weights, row));
             scores.count_texts(texts, &found.collect::<Result<Vec<_>>>().map_err(at(&task.item))?);
             memory::check()?;
             advance(1)?;
@@ -72,28 +71,25 @@ impl Measurement<'_> {
             return Ok(Vec::new());
         }
         let model = self.weights.model;
-        let mut decoder = Decoder::new(model, self.limits)?;
-        if self.allocates_cache {
-            decoder.allocate_cache(model)?;
-        }
-        let mut answering = Answering::new(decoder);
+        let mut answering = Answering::new(model, self.limits, self.allocation)?;
         for &(_, item, question, prompt) in &asked {
             let context = match &item.expected {
                 Some(Expected::Message(message)) => ReplyContext::of(question).expecting(message),
                 _ => ReplyContext::of(question),
             };
-            let request = self.weights.request(prompt.clone(), self.settings, self.codec);
+            let request =
+                prompt.clone().map(|ids| self.weights.request(ids, self.settings, self.codec));
             let reader = self.codec.reader(prompt, &context)?.with_stops(self.stops.into(), true);
             answering.submit(model, request, Some(reader)).map_err(at(item))?;
         }
         let decoded = answering.finish(model, |passed| advance(passed.answers))?;
         let mut answers = Vec::with_capacity(asked.len());
-        for ((task, item, _, prompt), Decoded { ids, end, reply, .. }) in
+        for ((task, item, _, prompt), (Decoded { ids, end, .. }, reply)) in
             asked.into_iter().zip(decoded)
         {
             let verdict =
                 item.expected.as_ref().map(|it| Verdict::of(it, &reply, self.codec.markup()));
-            let response = Response::new(prompt.clone(), ids, end, reply);
+            let response = Response::new(prompt.to_vec(), ids, end, reply);
             answers.push(Answered { task, response, verdict });
         }
         Ok(answers)

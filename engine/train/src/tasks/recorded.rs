@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::path::Path;
 
+use fleetune_data::internal::Tokens;
 use fleetune_data::{
     Conversation, IGNORED, ModelFormat, Question, RecipeData, Row, RowReader, RowRules, ScoredTexts,
 };
@@ -143,7 +144,10 @@ impl Case<'_> {
         ] {
             let Ok(task) = task else { continue };
             if !task.rows.is_empty() {
-                uses.push((loss, Ok(shown_rows(&task.rows))));
+                uses.push((
+                    loss,
+                    Ok(shown_rows(&Vec::from_iter(task.rows.into_iter().map(Tokens::into_holder)))),
+                ));
             }
             uses.extend(task.prompt.map(|ids| (prompt, Ok(shown_ids(&ids)))));
         }

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
-use fleetune_data::{MicroBatch, Prompt, ScoredTexts};
+use fleetune_data::internal::TokenBatch;
+use fleetune_data::{Prompt, ScoredTexts};
 use fleetune_model::Model;
 use fleetune_model::generate::{End, Response, TextCodec};
 use fleetune_rewards::Builtins;
@@ -118,7 +119,7 @@ impl<'a> Rewards<'a> {
             if let Some(texts) = &texts {
                 let (prompt, columns) = (input.prompt.clone(), input.columns.clone());
                 let prompt = Prompt { input_ids: response.prompt.clone(), prompt, columns };
-                batches.push(MicroBatch::of(&[&model_row(texts, &prompt, &input, max_length)?]));
+                batches.push(TokenBatch::of(&[model_row(texts, &prompt, &input, max_length)?]));
             }
             request.answers.push(input);
         }

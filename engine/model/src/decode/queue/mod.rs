@@ -16,6 +16,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
+use fleetune_data::internal::Tokens;
 use fleetune_spec::{DecodeLimits, KV_BLOCK_TOKENS};
 
 use self::owners::Holdings;
@@ -102,7 +103,7 @@ impl Queue {
     /// tokens are computed. Without an owner it is part of a batch, which its adapter owns.
     pub(super) fn submit(
         &mut self,
-        prompt: Vec<u32>,
+        prompt: Tokens,
         (adapter, salt): (u64, u64),
         shares: bool,
         owner: Option<Owner>,

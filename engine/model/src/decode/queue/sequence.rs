@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use fleetune_data::internal::Tokens;
 use fleetune_spec::KV_BLOCK_TOKENS as BLOCK;
 
 use super::owners::Owner;
@@ -13,7 +14,7 @@ const BEHIND: u32 = u32::MAX;
 /// A prompt with the tokens generated so far.
 #[derive(Debug)]
 pub(in crate::decode) struct Sequence {
-    pub(in crate::decode) tokens: Vec<u32>,
+    pub(in crate::decode) tokens: Tokens,
     /// Block of every [`BLOCK`] tokens; empty while the sequence waits.
     pub(in crate::decode) blocks: Vec<u32>,
     pub(super) turn: Turn,
@@ -48,7 +49,7 @@ pub(super) struct Turn {
 
 impl Sequence {
     pub(super) fn new(
-        tokens: Vec<u32>,
+        tokens: Tokens,
         (adapter, salt): (u64, u64),
         window: Option<usize>,
         shares: bool,
@@ -80,10 +81,11 @@ impl Sequence {
             self.long_rope = long_rope;
             self.prefixes.clear();
         }
-        for tokens in self.tokens.chunks_exact(BLOCK).skip(self.prefixes.len()) {
+        for block in self.prefixes.len()..self.tokens.len() / BLOCK {
+            let tokens = self.tokens.part(block * BLOCK..(block + 1) * BLOCK);
             let before = self.prefixes.last().copied();
             let before = before.unwrap_or(Prefix::root(self.adapter, self.salt, long_rope));
-            self.prefixes.push(before.followed_by(tokens));
+            self.prefixes.push(before.followed_by(&tokens));
         }
     }
 

@@ -29,9 +29,9 @@ fn pass(queue: &mut Queue) -> (Vec<Planned>, Vec<SequenceId>) {
 #[test]
 fn a_long_prompt_does_not_hold_up_running_answers() {
     let mut queue = queue(20, 10, 4, Shape::default());
-    let short = queue.submit(vec![1; 3], (0, 0), true, None);
+    let short = queue.submit(vec![1; 3].into(), (0, 0), true, None);
     pass(&mut queue);
-    let long = queue.submit(vec![2; 20], (0, 0), true, None);
+    let long = queue.submit(vec![2; 20].into(), (0, 0), true, None);
     for (own, other) in [(3..4, 0..9), (4..5, 9..18), (5..6, 18..20)] {
         queue.push(short, 7);
         let expected =
@@ -44,7 +44,7 @@ fn a_long_prompt_does_not_hold_up_running_answers() {
 fn choices_compute_their_prompt_once_and_other_adapters_do_not_share_it() {
     let mut queue = queue(40, 500, 8, Shape::default());
     let [first, second, other] =
-        [1, 1, 2].map(|adapter| queue.submit(vec![5; 70], (adapter, 0), true, None));
+        [1, 1, 2].map(|adapter| queue.submit(vec![5; 70].into(), (adapter, 0), true, None));
     let whole = |id| Planned { id, positions: 0..70 };
     assert_eq!(pass(&mut queue).0, [whole(first), whole(other)]);
     [first, other].into_iter().for_each(|id| queue.push(id, 1));
@@ -56,12 +56,12 @@ fn choices_compute_their_prompt_once_and_other_adapters_do_not_share_it() {
 fn a_rare_adapter_waits_for_one_round_and_not_for_the_popular_ones() {
     let mut queue = queue(100, 64, 2, Shape::default());
     for number in 0..200 {
-        queue.submit(vec![number; 4], (u64::from(number % 2), 0), true, None);
+        queue.submit(vec![number; 4].into(), (u64::from(number % 2), 0), true, None);
     }
     let mut rare = None;
     for round in 0..100 {
         if round == 50 {
-            rare = Some(queue.submit(vec![9; 4], (2, 0), true, None));
+            rare = Some(queue.submit(vec![9; 4].into(), (2, 0), true, None));
         }
         for id in pass(&mut queue).1 {
             if Some(id) == rare {
@@ -77,7 +77,7 @@ fn a_rare_adapter_waits_for_one_round_and_not_for_the_popular_ones() {
 #[test]
 fn a_window_keeps_few_blocks_and_the_next_turn_continues_from_them() {
     let mut queue = queue(100, 64, 1, Shape { window: Some(20), ..Shape::default() });
-    let id = queue.submit(vec![1], (0, 0), true, None);
+    let id = queue.submit(vec![1].into(), (0, 0), true, None);
     for token in 0..500 {
         pass(&mut queue);
         queue.push(id, token);
@@ -104,10 +104,10 @@ fn every_token_reads_its_own_keys_and_no_block_is_lost() {
         for round in 0.. {
             if round < 300 && rng.random_bool(0.1) {
                 let length = rng.random_range(1..60);
-                let prompt = (0..length).map(|_| u32::from(rng.random_bool(0.02))).collect();
+                let prompt = Vec::from_iter((0..length).map(|_| u32::from(rng.random_bool(0.02))));
                 let [caller, client, adapter] = [(); 3].map(|()| rng.random_range(0..2));
                 let owner = (seed % 5 > 0).then_some(Owner { caller, client });
-                let id = queue.submit(prompt, (adapter, 0), rng.random_bool(0.9), owner);
+                let id = queue.submit(prompt.into(), (adapter, 0), rng.random_bool(0.9), owner);
                 lengths.insert(id, length + rng.random_range(0..50));
             }
             if let Some(id) = lengths.keys().next().copied().filter(|_| rng.random_bool(0.01)) {
@@ -166,7 +166,7 @@ fn a_server_on_24_gib_decodes_64_long_answers_at_once() {
         let shape = Shape { recurrent: model.is_recurrent(), ..Shape::default() };
         let (mut queue, mut passes, mut fullest) = (Queue::new(limits, shape), 0, 0);
         for token in 0..64 {
-            queue.submit(vec![token; 768], (0, 0), true, None);
+            queue.submit(vec![token; 768].into(), (0, 0), true, None);
         }
         while queue.counts() != (0, 0) {
             let ready = pass(&mut queue).1;
@@ -185,7 +185,7 @@ fn a_server_on_24_gib_decodes_64_long_answers_at_once() {
 }
 
 fn ask(queue: &mut Queue, prompt: Vec<u32>, [caller, client]: [u64; 2]) -> SequenceId {
-    queue.submit(prompt, (0, 0), true, Some(Owner { caller, client }))
+    queue.submit(prompt.into(), (0, 0), true, Some(Owner { caller, client }))
 }
 
 #[test]
