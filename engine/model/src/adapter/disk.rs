@@ -14,6 +14,7 @@ use super::parts::{Parts, check};
 use super::placeholder::placeholder;
 use super::token_rows::{self, TokenIds, TokenRows};
 use super::{Adapter, Layer, Towers};
+use crate::weights::files::invalid_file;
 use crate::weights::save::write_tensors;
 use crate::weights::shards::{Shards, metadata};
 use crate::{EngineError, Result};
@@ -255,8 +256,4 @@ fn read_keys(path: &Path) -> Result<Map<String, Value>> {
     }
     let text = std::fs::read_to_string(path).map_err(io)?;
     serde_json::from_str(&text).map_err(|error| invalid_file(path, &error.to_string()))
-}
-
-fn invalid_file(path: &Path, why: &str) -> EngineError {
-    EngineError::input(format!("{}: {why}", path.display()))
 }

@@ -110,3 +110,8 @@ pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<T> {
     let read = fs::read(path).and_then(|text| Ok(serde_json::from_slice(&text)?));
     read.map_err(|e| EngineError::io(path, e))
 }
+
+pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
+    let text = serde_json::to_vec(value).map_err(std::io::Error::other);
+    text.and_then(|text| fs::write(path, text)).map_err(|e| EngineError::io(path, e))
+}

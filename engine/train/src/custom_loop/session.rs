@@ -1,7 +1,6 @@
 //! The loop over requests, and its checkpoints.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
@@ -48,9 +47,7 @@ impl SessionState {
     }
 
     fn write(&self, folder: &Path) -> Result<()> {
-        let path = folder.join(state_file(self.applied.sequence));
-        let text = serde_json::to_vec(self).map_err(std::io::Error::other);
-        text.and_then(|text| fs::write(&path, text)).map_err(|e| EngineError::io(&path, e))
+        checkpoint::write_json(&folder.join(state_file(self.applied.sequence)), self)
     }
 }
 

@@ -20,13 +20,13 @@ use super::probe::probe_memory;
 use super::report::{LoggedAnswer, described, samples};
 use super::score::{Scored, by_reward, totals};
 use super::signal::{Judged, STEPS_WITHOUT_SIGNAL, Signal};
-use crate::checkpoint::State;
+use crate::checkpoint::{State, read_json, write_json};
 use crate::metrics::StepLog;
 use crate::objective::{PolicyLoss, TRAINED_ENTROPY};
 use crate::reward_check::try_held_out;
 use crate::setup::{PromptData, Setup};
 use crate::step_source::{GradientHook, Halt, Metrics, Step, StepSource};
-use crate::{EngineError, Observer, Result, trial_pass};
+use crate::{Observer, Result, trial_pass};
 
 const PROGRESS: &str = "rollout.json";
 const COMPLETIONS: &str = "completions.jsonl";
@@ -165,9 +165,7 @@ impl StepSource for Rollouts<'_> {
     }
 
     fn restore(&mut self, folder: &Path) -> Result<()> {
-        let path = folder.join(PROGRESS);
-        let read = std::fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?));
-        self.progress = read.map_err(|e| EngineError::io(&path, e))?;
+        self.progress = read_json(&folder.join(PROGRESS))?;
         if let Some(log) = &mut self.completions {
             log.restore(&folder.join(COMPLETIONS))?;
         }
@@ -175,9 +173,7 @@ impl StepSource for Rollouts<'_> {
     }
 
     fn save(&mut self, folder: &Path) -> Result<()> {
-        let path = folder.join(PROGRESS);
-        let text = serde_json::to_vec(&self.progress).map_err(std::io::Error::other);
-        text.and_then(|text| std::fs::write(&path, text)).map_err(|e| EngineError::io(&path, e))?;
+        write_json(&folder.join(PROGRESS), &self.progress)?;
         if let Some(log) = &self.completions {
             log.copy_to(&folder.join(COMPLETIONS))?;
         }
