@@ -37,6 +37,7 @@ mod usage;
 pub(crate) mod tests;
 
 use std::io::{IsTerminal, Write};
+use std::path::Path;
 use std::process::ExitCode;
 
 use clap::ValueEnum;
@@ -162,6 +163,33 @@ impl Output {
                 text => self.line(&text),
             },
         }
+    }
+
+    /// Prints a result that needs no type of its own. The arguments are as in [`Show`].
+    ///
+    /// `json` is called only in its mode, because JSON cannot hold a path that is not UTF-8.
+    pub(crate) fn result(
+        &self,
+        text: &str,
+        quiet: &str,
+        json: impl FnOnce() -> Value,
+    ) -> Result<(), Failure> {
+        match self.mode {
+            Mode::Table => self.line(text),
+            Mode::Json => self.json(json()),
+            Mode::Quiet if quiet.is_empty() => Ok(()),
+            Mode::Quiet => self.line(quiet),
+        }
+    }
+
+    /// Prints the result of a command that has written `path`, which is all that quiet mode prints.
+    pub(crate) fn wrote(
+        &self,
+        path: &Path,
+        text: &str,
+        json: impl FnOnce() -> Value,
+    ) -> Result<(), Failure> {
+        self.result(text, &path.display().to_string(), json)
     }
 
     /// Prints one JSON value.

@@ -6,13 +6,11 @@ use clap::Args;
 use fleetune_agent::create_private;
 use fleetune_proto::tls::{Token, TokenKind};
 use fleetune_proto::{Client, Login as StoredLogin};
-use fleetune_shared::Role;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::config_folder;
-use crate::output::{Show, Style};
 
 /// Logs in to a fleet. Later commands use its coordinator without further options.
 #[derive(Debug, Args)]
@@ -46,7 +44,9 @@ impl Login {
         let path = StoredLogin::path_in(&folder);
         let written = create_private(&folder).and_then(|()| login.write(&path));
         written.map_err(|error| Failure::io(&path, &error))?;
-        context.output.show(&LoggedIn { address: login.address, name, role })
+        let text = format!("logged in to {} as {name} ({role})", login.address);
+        let json = || json!({"coordinator": login.address, "user": name, "role": role});
+        context.output.result(&text, &name, json)
     }
 }
 
@@ -61,25 +61,5 @@ impl Logout {
             Err(error) => return Err(Failure::io(&path, &error)),
         }
         Ok(())
-    }
-}
-
-struct LoggedIn {
-    address: String,
-    name: String,
-    role: Role,
-}
-
-impl Show for LoggedIn {
-    fn table(&self, _style: Style) -> String {
-        format!("logged in to {} as {} ({})", self.address, self.name, self.role)
-    }
-
-    fn json(&self) -> Value {
-        json!({"coordinator": self.address, "user": self.name, "role": self.role})
-    }
-
-    fn quiet(&self) -> String {
-        self.name.clone()
     }
 }

@@ -12,7 +12,7 @@ use fleetune_proto::ErrorCode;
 use fleetune_proto::tls::{Token, TokenKind};
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, ByteSize};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::allowed_rewards::AllowedRewardArgs;
 use super::owner::OwnerArgs;
@@ -23,7 +23,7 @@ use crate::failure::REFUSED;
 use crate::fleet::{
     FolderLink, coordinator_folder, data_folder, init_service, local_rosters, shutdown_signal,
 };
-use crate::output::{AgentList, Show, Style};
+use crate::output::AgentList;
 
 /// Offers a GPU to a fleet until it is stopped: this machine's own, or a declared one, for which
 /// the CPU computes.
@@ -233,7 +233,14 @@ impl Agent {
                     Action::Resume { name } => pause(context, &name, false).await?,
                     Action::Forget { name } => {
                         context.client()?.forget_agent(&name).await?;
-                        return context.output.show(&Forgotten(name));
+                        let text = format!(
+                            "removed agent {name}; if it comes back, it joins as a new one"
+                        );
+                        return context.output.result(
+                            &text,
+                            name.as_str(),
+                            || json!({"agent": name}),
+                        );
                     }
                 };
                 context.output.show(&AgentList::new(&agents))
@@ -320,23 +327,6 @@ async fn pause(
         });
     }
     Ok(agents)
-}
-
-/// Result of removing an agent.
-struct Forgotten(AgentName);
-
-impl Show for Forgotten {
-    fn table(&self, _style: Style) -> String {
-        format!("removed agent {}; if it comes back, it joins as a new one", self.0)
-    }
-
-    fn json(&self) -> Value {
-        json!({"agent": self.0})
-    }
-
-    fn quiet(&self) -> String {
-        self.0.to_string()
-    }
 }
 
 /// Converts an agent's error for display.

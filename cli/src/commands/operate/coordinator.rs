@@ -10,7 +10,7 @@ use fleetune_hub::Access;
 use fleetune_proto::tls::{HostCertificate, HostName, Token, TokenKind};
 use fleetune_proto::uses_tls;
 use fleetune_shared::{ByteSize, NotifyTarget};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::backup::{Backup, Recover, Restore, Verify};
 use super::members;
@@ -22,7 +22,7 @@ use crate::fleet::{
     FolderLink, PREFLIGHT, SERVICE_FOLDER, bytes_in, data_folder, init_logging, init_service,
     shutdown_signal,
 };
-use crate::output::{Show, Style, Table};
+use crate::output::{Output, Table};
 
 /// Runs a coordinator until it is stopped. It keeps the queue, places jobs and stores adapters.
 ///
@@ -201,7 +201,7 @@ impl Action {
                         if !own.exists() && service.exists() { service.to_owned() } else { own }
                     })?,
                 };
-                context.output.show(&DiskUse::of(&folder)?)
+                show_disk_use(&folder, &context.output)
             }
             Self::Gc => block_on_to_the_end(async {
                 let removed = context.client()?.collect_garbage().await?;
@@ -271,43 +271,26 @@ const PARTS: [(&str, &str); 3] = [
     ("raft", "queue and history"),
 ];
 
-/// Disk space of a coordinator.
-struct DiskUse {
-    folder: PathBuf,
-    parts: Vec<(&'static str, &'static str, ByteSize)>,
-}
-
-impl DiskUse {
-    fn of(folder: &Path) -> Result<Self, Failure> {
-        // Also tells a missing folder from an empty one.
-        std::fs::read_dir(folder).map_err(|error| {
-            Failure::io(folder, &error).hint("--data-dir names the folder of the coordinator")
-        })?;
-        let part = |(name, what)| (name, what, ByteSize(bytes_in(&folder.join(name))));
-        Ok(Self { folder: folder.to_owned(), parts: PARTS.into_iter().map(part).collect() })
+/// Shows the disk space that each of the [`PARTS`] of a coordinator's folder takes.
+fn show_disk_use(folder: &Path, output: &Output) -> Result<(), Failure> {
+    // Also tells a missing folder from an empty one.
+    std::fs::read_dir(folder).map_err(|error| {
+        Failure::io(folder, &error).hint("--data-dir names the folder of the coordinator")
+    })?;
+    let mut table = Table::new(output.style(), &["folder", ">size", "contents"]);
+    let mut json = json!({});
+    let mut total = 0;
+    for (name, what) in PARTS {
+        let bytes = ByteSize(bytes_in(&folder.join(name)));
+        table.row([name.into(), bytes.to_string().into(), what.into()]);
+        json[name] = json!(bytes);
+        total += bytes.0;
     }
-}
-
-impl Show for DiskUse {
-    fn table(&self, style: Style) -> String {
-        let mut table = Table::new(style, &["folder", ">size", "contents"]);
-        for (name, what, bytes) in &self.parts {
-            table.row([(*name).into(), bytes.to_string().into(), (*what).into()]);
-        }
-        format!(
-            "{}\n\n{}\n`fleetune adapters remove --ended-before 30d` removes old results; \
-             --keep-results does it by itself",
-            self.folder.display(),
-            table.text("")
-        )
-    }
-
-    fn json(&self) -> Value {
-        let part = |(name, _, bytes): &(&str, &str, ByteSize)| ((*name).to_owned(), json!(bytes));
-        Value::Object(self.parts.iter().map(part).collect())
-    }
-
-    fn quiet(&self) -> String {
-        self.parts.iter().map(|(.., bytes)| bytes.0).sum::<u64>().to_string()
-    }
+    let text = format!(
+        "{}\n\n{}\n`fleetune adapters remove --ended-before 30d` removes old results; \
+         --keep-results does it by itself",
+        folder.display(),
+        table.text("")
+    );
+    output.result(&text, &total.to_string(), || json)
 }

@@ -70,32 +70,28 @@ impl Token {
                 let present = users.into_iter().find(|(user, _)| *user == name).map(|it| it.1);
                 let role = role.or(present).unwrap_or(Role::Submitter);
                 let token = client.create_user(&name, role).await?;
-                let address = addresses_for_others(&client);
                 context.output.note(&format!(
                     "{name} ({role}) runs this line once on each of their machines:"
                 ));
-                context.output.show(&Created { token, command: "login", address, valid: None })
+                show_token(context, &client, "login", &token, None)
             }
             Self::Create(Create { member: true, valid, .. }) => {
                 let (token, valid) = client.create_member_token(valid).await?;
-                let address = addresses_for_others(&client);
                 context.output.note(&format!(
                     "run this line on the machine of the new coordinator; it works once, within {}:",
                     seconds(valid.as_secs_f64())
                 ));
-                let (command, valid) = ("coordinator --listen 0.0.0.0:7070 --join", Some(valid));
-                context.output.show(&Created { token, command, address, valid })
+                let command = "coordinator --listen 0.0.0.0:7070 --join";
+                show_token(context, &client, command, &token, Some(valid))
             }
             Self::Create(Create { valid, uses, .. }) => {
                 let (token, valid) = client.create_join_token(uses, Some(valid)).await?;
-                let address = addresses_for_others(&client);
                 let count = if uses == 1 { "once".into() } else { format!("{uses} times") };
                 context.output.note(&format!(
                     "run this line on the machine with the GPU; it works {count}, within {}:",
                     seconds(valid.as_secs_f64())
                 ));
-                let valid = Some(valid);
-                context.output.show(&Created { token, command: "agent --join", address, valid })
+                show_token(context, &client, "agent --join", &token, Some(valid))
             }
             Self::List => context.output.show(&IdentityList(client.identities().await?)),
             Self::Revoke(Revoke { agent, user }) => {
@@ -151,36 +147,19 @@ fn own_address() -> Option<IpAddr> {
     routed().or_else(first)
 }
 
-struct Created {
-    token: Secret,
-    /// Command of `fleetune` that uses the token, before the address.
-    command: &'static str,
-    address: String,
+/// Prints a new token in the line that its receiver runs: `command`, the fleet's addresses and the token.
+fn show_token(
+    context: &Context,
+    client: &Client,
+    command: &str,
+    token: &Secret,
     valid: Option<Duration>,
-}
-
-impl Created {
-    fn line(&self) -> String {
-        format!("fleetune {} {} --token {}", self.command, self.address, self.token)
-    }
-}
-
-impl Show for Created {
-    fn table(&self, _style: Style) -> String {
-        self.line()
-    }
-
-    fn json(&self) -> Value {
-        json!({
-            "token": self.token.to_string(),
-            "command": self.line(),
-            "valid_seconds": self.valid.map(|valid| valid.as_secs()),
-        })
-    }
-
-    fn quiet(&self) -> String {
-        self.token.to_string()
-    }
+) -> Result<(), Failure> {
+    let token = token.to_string();
+    let line = format!("fleetune {command} {} --token {token}", addresses_for_others(client));
+    let seconds = valid.map(|valid| valid.as_secs());
+    let json = || json!({"token": token, "command": line, "valid_seconds": seconds});
+    context.output.result(&line, &token, json)
 }
 
 struct IdentityList(Identities);

@@ -11,7 +11,7 @@ use serde_json::{Map, Value, json};
 use crate::Failure;
 use crate::context::Context;
 use crate::model_card::{card_of_job, read_card, save_card};
-use crate::output::{Show, Style, sanitize};
+use crate::output::sanitize;
 use crate::recipe::result_in;
 
 #[derive(Debug, Args)]
@@ -38,7 +38,9 @@ impl Card {
                 card_of_job(&client, &job.weights(&client, None).await?).await?
             }
         };
-        context.output.show(&Text(card.markdown()))
+        let markdown = card.markdown();
+        let text = sanitize(markdown.trim_end());
+        context.output.result(&text, &text, || json!({"card": markdown}))
     }
 
     fn of_folder(&self, context: &Context) -> Result<ModelCard, Failure> {
@@ -68,20 +70,4 @@ fn rename_base(path: &Path, base: &Source) -> std::io::Result<()> {
     keys.insert("revision".into(), revision.into());
     let new = path.with_file_name(".fleetune-config.tmp");
     fs::write(&new, format!("{:#}\n", Value::Object(keys))).and_then(|()| fs::rename(&new, path))
-}
-
-struct Text(String);
-
-impl Show for Text {
-    fn table(&self, _style: Style) -> String {
-        self.quiet()
-    }
-
-    fn json(&self) -> Value {
-        json!({"card": self.0})
-    }
-
-    fn quiet(&self) -> String {
-        sanitize(self.0.trim_end())
-    }
 }

@@ -4,15 +4,15 @@ use std::path::PathBuf;
 
 use clap::Args;
 use fleetune_convert::merge::{
-    Combination, CombineMethod, CombineOrder, CombineSummary, MajoritySign, combine_adapters,
+    Combination, CombineMethod, CombineOrder, MajoritySign, combine_adapters,
 };
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::Failure;
 use crate::commands::options::earlier::EarlierArgs;
 use crate::context::Context;
 use crate::model_card::{add_card, card_of_merge};
-use crate::output::{Show, Style, seconds};
+use crate::output::seconds;
 use crate::recipe::{card_of_adapter, fetch_adapter};
 
 #[derive(Debug, Args)]
@@ -92,37 +92,17 @@ impl Combine {
         if let Some(warning) = fleetune_convert::merge::format_warning(&order.adapters)? {
             context.output.note(&crate::output::sanitize_line(&warning));
         }
-        context.output.show(&Combined { order: &order, summary: &summary })
-    }
-}
-
-/// Result of a combination.
-struct Combined<'a> {
-    order: &'a CombineOrder,
-    summary: &'a CombineSummary,
-}
-
-impl Show for Combined<'_> {
-    fn table(&self, _style: Style) -> String {
-        let (order, it) = (self.order, self.summary);
-        format!(
+        let text = format!(
             "combined {} adapters by {} into {}: rank {}, {} modules, in {}; differs from the weighted sum of their \
              changes by {:.1e} of its norm",
             order.adapters.len(),
             order.combination.method.name(),
             order.out.display(),
-            it.r,
-            it.modules,
-            seconds(it.seconds),
-            it.relative_change
-        )
-    }
-
-    fn json(&self) -> Value {
-        json!({"path": self.order.out, "summary": self.summary})
-    }
-
-    fn quiet(&self) -> String {
-        self.order.out.display().to_string()
+            summary.r,
+            summary.modules,
+            seconds(summary.seconds),
+            summary.relative_change
+        );
+        context.output.wrote(&order.out, &text, || json!({"path": order.out, "summary": summary}))
     }
 }

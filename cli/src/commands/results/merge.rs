@@ -6,11 +6,11 @@ use clap::{Args, ValueEnum};
 use fleetune_card::ModelCard;
 use fleetune_convert::merge::merge;
 use fleetune_shared::{
-    ArtifactKind, JobSpec, MergeOnto, MergeOrder, MergeSpec, Submission, TrainSummary,
-    TrainerEvent, Weights, Work,
+    ArtifactKind, JobSpec, MergeOnto, MergeOrder, MergeSpec, Submission, TrainerEvent, Weights,
+    Work,
 };
 use fleetune_train::Observer;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::Failure;
 use crate::commands::options::earlier::EarlierArgs;
@@ -18,7 +18,7 @@ use crate::commands::submission::{SendArgs, Submitter};
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{JobWeights, Selector, parse_weights};
 use crate::model_card::{add_card, card_of_merge};
-use crate::output::{Output, Show, Style, sanitize, seconds};
+use crate::output::{Output, sanitize, seconds};
 use crate::recipe::{adapter_path, base_path, card_of_adapter, local_path};
 
 /// Merges an adapter into its base model and compares the merged model's logits with those of the
@@ -135,7 +135,16 @@ fn run_locally(
     let summary = earlier.write_folder(&order.out, &context.output, write)?;
     let card = adapter.and_then(|adapter| card_of_merge(&order.out, adapter, false));
     add_card(&order.out, card, &context.output);
-    context.output.show(&Merged { out: &order.out, summary: &summary })
+    let checked = summary.merge_logit_difference.map_or_else(String::new, |difference| {
+        format!("; logits differ from base + adapter by at most {difference:.1e}")
+    });
+    let text = format!(
+        "merged into {} in {}, {} at its peak{checked}",
+        order.out.display(),
+        seconds(summary.seconds),
+        summary.memory_bytes_peak
+    );
+    context.output.wrote(&order.out, &text, || json!({"path": order.out, "summary": summary}))
 }
 
 /// Observer that prints the engine's log messages.
@@ -175,32 +184,4 @@ pub(crate) fn merge_of(weights: JobWeights) -> Result<JobSpec, Failure> {
     let work = Work::Merge(MergeSpec { adapter_of: Some(id) });
     let spec = JobSpec::new(name, work, artifact.as_inputs(&job.inputs), job.model);
     Ok(JobSpec { priority: job.priority, ..spec })
-}
-
-/// Result of a local merge.
-struct Merged<'a> {
-    out: &'a Path,
-    summary: &'a TrainSummary,
-}
-
-impl Show for Merged<'_> {
-    fn table(&self, _style: Style) -> String {
-        let checked = self.summary.merge_logit_difference.map_or_else(String::new, |difference| {
-            format!("; logits differ from base + adapter by at most {difference:.1e}")
-        });
-        format!(
-            "merged into {} in {}, {} at its peak{checked}",
-            self.out.display(),
-            seconds(self.summary.seconds),
-            self.summary.memory_bytes_peak
-        )
-    }
-
-    fn json(&self) -> Value {
-        json!({"path": self.out, "summary": self.summary})
-    }
-
-    fn quiet(&self) -> String {
-        self.out.display().to_string()
-    }
 }

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use fleetune_convert::merge::{ModelMergeOrder, ModelMergeSummary, merge_models};
+use fleetune_convert::merge::{ModelMergeOrder, merge_models};
 use fleetune_shared::ModelMerge;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::merge::LogObserver;
 use crate::Failure;
@@ -13,7 +13,7 @@ use crate::commands::options::earlier::EarlierArgs;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::model_card::{add_card, card_of_merge};
-use crate::output::{Show, Style, seconds};
+use crate::output::seconds;
 use crate::recipe::{RecipeText, named_path};
 
 /// Merges whole models as described in a merge file: linear, slerp, task_arithmetic, ties,
@@ -56,41 +56,20 @@ impl MergeModels {
         let write = || merge_models(&order, &mut LogObserver(&context.output));
         let summary = self.earlier.write_folder(&order.out, &context.output, write)?;
         add_card(&order.out, card_of_merge(&order.out, Default::default(), false), &context.output);
-        context.output.show(&Merged { order: &order, summary: &summary })
-    }
-}
-
-/// Result of a local merge.
-struct Merged<'a> {
-    order: &'a ModelMergeOrder,
-    summary: &'a ModelMergeSummary,
-}
-
-impl Show for Merged<'_> {
-    fn table(&self, _style: Style) -> String {
-        let it = self.summary;
-        let mut lines = vec![format!(
+        let mut text = format!(
             "merged {} tensors by {} into {} in {}, {} at its peak",
-            it.tensors,
-            self.order.merge.method.name(),
-            self.order.out.display(),
-            seconds(it.seconds),
-            it.memory_bytes_peak
-        )];
-        for moved in &it.logit_differences {
-            lines.push(format!(
-                "  logits differ from {} by at most {:.2e}",
+            summary.tensors,
+            order.merge.method.name(),
+            order.out.display(),
+            seconds(summary.seconds),
+            summary.memory_bytes_peak
+        );
+        for moved in &summary.logit_differences {
+            text += &format!(
+                "\n  logits differ from {} by at most {:.2e}",
                 moved.model, moved.difference
-            ));
+            );
         }
-        lines.join("\n")
-    }
-
-    fn json(&self) -> Value {
-        json!({"path": self.order.out, "summary": self.summary})
-    }
-
-    fn quiet(&self) -> String {
-        self.order.out.display().to_string()
+        context.output.wrote(&order.out, &text, || json!({"path": order.out, "summary": summary}))
     }
 }

@@ -5,10 +5,8 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use fleetune_card::ModelCard;
 use fleetune_shared::internal::HasKind;
-use fleetune_shared::{
-    BestEvaluation, ResultScores, Samples, StepMetrics, TrainOrder, TrainSummary,
-};
-use serde_json::{Value, json};
+use fleetune_shared::{BestEvaluation, ResultScores, StepMetrics, TrainOrder, TrainSummary};
+use serde_json::json;
 
 use crate::Failure;
 use crate::commands::local_run::Watcher;
@@ -17,7 +15,7 @@ use crate::commands::options::earlier::EarlierArgs;
 use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
 use crate::model_card::{add_card, card_of_folder};
-use crate::output::{Show, Style, quantity, seconds};
+use crate::output::{quantity, seconds};
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs};
 
 /// Trains a recipe on this machine, without a fleet. Ctrl-C writes a checkpoint and stops.
@@ -106,11 +104,13 @@ impl Train {
             });
             add_card(&out, card, &context.output);
         }
-        context.output.show(&Trained {
-            out: &out,
-            summary: &summary,
-            scores,
-            samples: watcher.samples.take(),
+        let text = format!("{}\n{}", describe(&summary, &scores), out.display());
+        context.output.wrote(&out, &text, || {
+            let mut value = json!({"path": out, "summary": summary, "scores": scores});
+            if let Some(samples) = &watcher.samples {
+                value["samples"] = json!(samples);
+            }
+            value
         })
     }
 }
@@ -125,46 +125,23 @@ fn evaluated_steps(out: &Path) -> Result<Vec<StepMetrics>, Failure> {
     Ok(evaluated.filter_map(|line| serde_json::from_str(line).ok()).collect())
 }
 
-/// Result of a local training run.
-struct Trained<'a> {
-    out: &'a Path,
-    summary: &'a TrainSummary,
-    scores: ResultScores,
-    samples: Option<Samples>,
-}
-
-impl Show for Trained<'_> {
-    fn table(&self, _style: Style) -> String {
-        let s = self.summary;
-        let (name, first, last, evaluated) = match s.rewards {
-            Some(it) => ("reward", it.reward_first, it.reward, self.scores.reward()),
-            None => ("loss", s.loss_first, s.loss_last, self.scores.loss()),
-        };
-        let held_out = evaluated.map(|value| format!(", held-out {value:.4}"));
-        let best = s.best.as_ref().map(|BestEvaluation { step, metric, value }| {
-            let kept = if *step == self.scores.step { "kept" } else { "not kept" };
-            format!(" (best {metric} {value:.4} after step {step}, {kept})")
-        });
-        let held_out: String = held_out.into_iter().chain(best).collect();
-        format!(
-            "{} in {}, {name} {first:.4} → {last:.4}{held_out}, {:.0} tokens/s, {} at its peak\n{}",
-            quantity(s.steps, "step"),
-            seconds(s.seconds),
-            s.tokens_per_second,
-            s.memory_bytes_peak,
-            self.out.display()
-        )
-    }
-
-    fn json(&self) -> Value {
-        let mut value = json!({"path": self.out, "summary": self.summary, "scores": self.scores});
-        if let Some(samples) = &self.samples {
-            value["samples"] = json!(samples);
-        }
-        value
-    }
-
-    fn quiet(&self) -> String {
-        self.out.display().to_string()
-    }
+/// Describes a finished training in one line.
+fn describe(s: &TrainSummary, scores: &ResultScores) -> String {
+    let (name, first, last, evaluated) = match s.rewards {
+        Some(it) => ("reward", it.reward_first, it.reward, scores.reward()),
+        None => ("loss", s.loss_first, s.loss_last, scores.loss()),
+    };
+    let held_out = evaluated.map(|value| format!(", held-out {value:.4}"));
+    let best = s.best.as_ref().map(|BestEvaluation { step, metric, value }| {
+        let kept = if *step == scores.step { "kept" } else { "not kept" };
+        format!(" (best {metric} {value:.4} after step {step}, {kept})")
+    });
+    let held_out: String = held_out.into_iter().chain(best).collect();
+    format!(
+        "{} in {}, {name} {first:.4} → {last:.4}{held_out}, {:.0} tokens/s, {} at its peak",
+        quantity(s.steps, "step"),
+        seconds(s.seconds),
+        s.tokens_per_second,
+        s.memory_bytes_peak,
+    )
 }

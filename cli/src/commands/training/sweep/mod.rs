@@ -146,7 +146,8 @@ impl Sweep {
             return wait_for(&client, &name, send.follow, output).await;
         }
         output.note(&format!("`fleetune sweep show {name}` compares its trials"));
-        output.show(&Started(&name))
+        let shown = sanitize_line(&name);
+        output.result(&format!("sweep {shown} has started"), &shown, || json!({"sweep": name}))
     }
 }
 
@@ -356,23 +357,6 @@ async fn plot(client: &Client, name: &str, out: &Path, output: &Output) -> Resul
     plot::write(&plot::sweep(sweep, &curves, is_pruned), out)?;
     output.note(&format!("wrote {}", out.display()));
     Ok(())
-}
-
-/// Name of a submitted sweep.
-struct Started<'a>(&'a str);
-
-impl Show for Started<'_> {
-    fn table(&self, _style: Style) -> String {
-        format!("sweep {} has started", sanitize_line(self.0))
-    }
-
-    fn json(&self) -> Value {
-        json!({"sweep": self.0})
-    }
-
-    fn quiet(&self) -> String {
-        sanitize_line(self.0)
-    }
 }
 
 /// Trials that do not depend on results, each with its model, for a dry run.
