@@ -70,9 +70,14 @@ impl Failure {
     }
 
     /// Appends the part of the work that the error is about, such as a trial.
-    pub(crate) fn within(mut self, part: &str) -> Self {
+    pub(crate) fn within(self, part: &str) -> Self {
+        self.reworded(|message| format!("{message} ({part})"))
+    }
+
+    /// Replaces the message of an error by what `change` makes of it.
+    pub(crate) fn reworded(mut self, change: impl FnOnce(&str) -> String) -> Self {
         if let Self::Error(report) = &mut self {
-            report.message += &format!(" ({part})");
+            report.message = change(&report.message);
         }
         self
     }

@@ -49,12 +49,9 @@ impl RecipeText {
         parse: impl FnOnce(&str) -> Result<T, E>,
     ) -> Result<T, Failure> {
         parse(&self.text).map_err(|error| {
-            let mut failure = self.explained(error.into());
-            if let Failure::Error(report) = &mut failure {
-                let rest = report.message.strip_prefix("recipe: ").unwrap_or(&report.message);
-                report.message = format!("{}: {rest}", self.title);
-            }
-            failure
+            self.explained(error.into()).reworded(|message| {
+                format!("{}: {}", self.title, message.strip_prefix("recipe: ").unwrap_or(message))
+            })
         })
     }
 

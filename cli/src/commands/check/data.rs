@@ -166,11 +166,8 @@ impl Checker {
     }
 
     /// Replaces the folders of outlines in an error.
-    pub(crate) fn error_with_names(&self, mut failure: Failure) -> Failure {
-        if let Failure::Error(report) = &mut failure {
-            report.message = self.with_names(&report.message);
-        }
-        failure
+    pub(crate) fn error_with_names(&self, failure: Failure) -> Failure {
+        failure.reworded(|message| self.with_names(message))
     }
 
     /// Prints a warning of a check elsewhere, unless this one has printed it. Files may have other

@@ -145,11 +145,7 @@ fn shown(text: &str) -> String {
 
 /// Converts an error, whose message then begins with the origin of the change.
 pub(super) fn refused(origin: &str, error: RecipeError) -> Failure {
-    let mut failure = Failure::from(error);
-    if let Failure::Error(report) = &mut failure {
-        report.message = report.message.replacen("recipe", origin, 1);
-    }
-    failure
+    Failure::from(error).reworded(|message| message.replacen("recipe", origin, 1))
 }
 
 /// Returns the recipe's name of a key, also for a synonym that takes the same values.

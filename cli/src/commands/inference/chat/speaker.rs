@@ -68,7 +68,7 @@ impl Base {
 /// Returns the job that a name stands for, and the name by its number, which coordinators of every
 /// release know. Fails if the job has no such model.
 pub(super) fn in_fleet(context: &Context, name: &str) -> Result<(JobId, String), Failure> {
-    let mut found = block_on_one_thread(async {
+    let found = block_on_one_thread(async {
         let client = context.client()?;
         if let Some(job) = JobRef::of_base(name) {
             let (id, _) = Selector::of_job(job).resolve_model(&client, None).await?;
@@ -78,10 +78,7 @@ pub(super) fn in_fleet(context: &Context, name: &str) -> Result<(JobId, String),
         let choice = weights.choice.map(|choice| format!("@{choice}")).unwrap_or_default();
         Ok((weights.job.id, format!("job:{}{choice}", weights.job.id)))
     });
-    if let Err(Failure::Error(report)) = &mut found {
-        report.message = format!("{name}: {}", report.message);
-    }
-    found
+    found.map_err(|failure| failure.reworded(|message| format!("{name}: {message}")))
 }
 
 impl Speaker {

@@ -96,11 +96,8 @@ pub(super) async fn plan(
 }
 
 /// Names the stage in an error.
-fn of_stage(name: &str, mut failure: Failure) -> Failure {
-    if let Failure::Error(report) = &mut failure {
-        report.message.insert_str(0, &format!("stage `{name}`: "));
-    }
-    failure
+fn of_stage(name: &str, failure: Failure) -> Failure {
+    failure.reworded(|message| format!("stage `{name}`: {message}"))
 }
 
 fn read_recipe(
