@@ -189,6 +189,14 @@ where
     build(tokio::runtime::Builder::new_current_thread())?.block_on(future)
 }
 
+/// Waits until it is time to ask the fleet again. Ctrl-C ends the wait with the note `farewell`.
+pub(crate) async fn until_next_poll(farewell: String) -> Result<(), Failure> {
+    tokio::select! {
+        () = tokio::time::sleep(Duration::from_millis(500)) => Ok(()),
+        _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted(Some(farewell))),
+    }
+}
+
 fn runtime() -> Result<Runtime, Failure> {
     build(tokio::runtime::Builder::new_multi_thread())
 }

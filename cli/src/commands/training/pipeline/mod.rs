@@ -8,7 +8,6 @@ mod report;
 mod stage;
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
@@ -16,7 +15,7 @@ use fleetune_shared::{PipelinePhase, StagePhase, Submission};
 
 use crate::Failure;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
-use crate::context::Context;
+use crate::context::{Context, until_next_poll};
 use crate::fleet::pipeline_name;
 use crate::output::{Output, sanitize_line};
 use file::PipelineFile;
@@ -55,9 +54,6 @@ enum PipelineAction {
         name: String,
     },
 }
-
-/// Polling interval for a pipeline.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Pipeline {
     pub(crate) async fn run(mut self, context: &Context) -> Result<(), Failure> {
@@ -127,13 +123,8 @@ async fn wait_for(
         if found.phase != PipelinePhase::Running {
             break found;
         }
-        tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-            _ = tokio::signal::ctrl_c() => {
-                let text = format!("the pipeline continues, see `fleetune pipeline show {name}`");
-                return Err(Failure::Interrupted(Some(text)));
-            }
-        }
+        until_next_poll(format!("the pipeline continues, see `fleetune pipeline show {name}`"))
+            .await?;
     };
     let phase = found.phase;
     output.show(&PipelineCard::fetch(client, found).await?)?;

@@ -5,7 +5,6 @@ mod submission;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use fleetune_estimate::estimate_training;
@@ -23,7 +22,7 @@ use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
-use crate::context::Context;
+use crate::context::{Context, until_next_poll};
 use crate::fleet::{is_foreign, show_sweep, show_sweeps, sweep_name};
 use crate::hub::ModelFiles;
 use crate::output::{
@@ -228,9 +227,6 @@ pub(crate) async fn table(client: &Client, name: &str) -> Result<SweepTable, Fai
     Ok(table)
 }
 
-/// Polling interval for a sweep.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
 /// Resumes a sweep that the caller has extended during its pause. Scripts for version 0.3.0, where
 /// that resumed it, would else wait for ever.
 pub(crate) async fn resume_if_extended(
@@ -285,14 +281,7 @@ pub(crate) async fn wait_for(
         was_paused = is_paused;
         let ended = trials.iter().filter(|it| !it.results.is_empty() || it.excluded.is_some());
         progress.at(ended.count() as u64, *trials_max, "trials with results");
-        tokio::select! {
-            () = tokio::time::sleep(POLL_INTERVAL) => {}
-            _ = tokio::signal::ctrl_c() => {
-                progress.clear();
-                let text = format!("the sweep continues, see `fleetune sweep show {name}`");
-                return Err(Failure::Interrupted(Some(text)));
-            }
-        }
+        until_next_poll(format!("the sweep continues, see `fleetune sweep show {name}`")).await?;
     };
     progress.clear();
     show_sweep(client, &found, output).await?;
