@@ -157,7 +157,7 @@ pub(crate) fn block_on<F>(future: F) -> Result<(), Failure>
 where
     F: Future<Output = Result<(), Failure>>,
 {
-    runtime()?.block_on(async {
+    block_on_to_the_end(async {
         // A command that downloads or reads files blocks this thread, and sees no signal.
         tokio::spawn(async {
             if tokio::signal::ctrl_c().await.is_ok() {
@@ -177,7 +177,7 @@ pub(crate) fn block_on_to_the_end<F, T>(future: F) -> Result<T, Failure>
 where
     F: Future<Output = Result<T, Failure>>,
 {
-    runtime()?.block_on(future)
+    build(tokio::runtime::Builder::new_multi_thread())?.block_on(future)
 }
 
 /// Like [`block_on_to_the_end`], but on the current thread. This avoids thread switches in a
@@ -195,10 +195,6 @@ pub(crate) async fn until_next_poll(farewell: String) -> Result<(), Failure> {
         () = tokio::time::sleep(Duration::from_millis(500)) => Ok(()),
         _ = tokio::signal::ctrl_c() => Err(Failure::Interrupted(Some(farewell))),
     }
-}
-
-fn runtime() -> Result<Runtime, Failure> {
-    build(tokio::runtime::Builder::new_multi_thread())
 }
 
 fn build(mut builder: tokio::runtime::Builder) -> Result<Runtime, Failure> {

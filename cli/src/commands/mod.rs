@@ -202,7 +202,7 @@ pub(crate) fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Compare(verb) => block_on(verb.run(context)),
         Command::Agents(verb) => block_on(verb.run(context)),
         Command::Top(verb) => block_on_to_the_end(verb.run(context)),
-        Command::Data(verb) => verb.run(context),
+        Command::Data(check::data::Data::Check(verb)) => verb.run(context),
         Command::Estimate(verb) => verb.run(context),
         Command::Adapters(verb) => block_on(verb.run(context)),
         Command::Merge(verb) => verb.run(context),

@@ -16,7 +16,7 @@ use crate::output::Style;
 use super::login_of;
 
 /// Service in a task that runs until it is stopped.
-struct Running<E> {
+pub(crate) struct Running<E> {
     what: &'static str,
     stop: Option<oneshot::Sender<()>>,
     task: JoinHandle<Result<(), E>>,
@@ -25,7 +25,7 @@ struct Running<E> {
 
 impl<E: std::fmt::Display> Running<E> {
     /// Waits until the service ends for any reason. Cancel-safe.
-    async fn ended(&mut self) -> Result<(), Failure> {
+    pub(crate) async fn ended(&mut self) -> Result<(), Failure> {
         if self.ended {
             return Ok(());
         }
@@ -38,7 +38,7 @@ impl<E: std::fmt::Display> Running<E> {
         }
     }
 
-    async fn stop(mut self) -> Result<(), Failure> {
+    pub(crate) async fn stop(mut self) -> Result<(), Failure> {
         drop(self.stop.take());
         self.ended().await
     }
@@ -107,21 +107,13 @@ impl LocalCoordinator {
 }
 
 /// An agent in this process. Its trainers are child processes.
-pub(crate) struct LocalAgent(Running<AgentError>);
+pub(crate) type LocalAgent = Running<AgentError>;
 
 impl LocalAgent {
     pub(crate) fn start(settings: fleetune_agent::Settings) -> Self {
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(Box::pin(fleetune_agent::run(settings, signalled(stopped))));
-        Self(Running { what: "agent", stop: Some(stop), task, ended: false })
-    }
-
-    pub(crate) async fn ended(&mut self) -> Result<(), Failure> {
-        self.0.ended().await
-    }
-
-    pub(crate) async fn stop(self) -> Result<(), Failure> {
-        self.0.stop().await
+        Self { what: "agent", stop: Some(stop), task, ended: false }
     }
 }
 

@@ -107,7 +107,7 @@ pub(super) struct Top {
     pub(super) has_fleet: bool,
     pub(super) members: Vec<MemberNote>,
     /// Time of the last answer of the coordinator.
-    last_update_ms: u64,
+    pub(super) last_update_ms: u64,
     pub(super) page: Page,
     cursor: Option<Item>,
     pub(super) filter: String,
@@ -168,11 +168,6 @@ impl Top {
     pub(super) fn lost(&self) -> Option<u64> {
         let silent = self.now_ms.saturating_sub(self.last_update_ms);
         (silent >= LOST_MS).then_some(silent / 1000)
-    }
-
-    /// Returns the time of the shown data.
-    pub(super) fn last_update_ms(&self) -> u64 {
-        self.last_update_ms
     }
 
     /// Returns the last note while it is new.

@@ -46,15 +46,8 @@ pub(crate) struct Check {
     rows: usize,
 }
 
-impl Data {
-    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
-        let Self::Check(check) = self;
-        check.run(context)
-    }
-}
-
 impl Check {
-    fn run(self, context: &Context) -> Result<(), Failure> {
+    pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let path = self.file.to_string_lossy().into_owned();
         let has_recipe = self.model.is_none();
         let mut disk = match self.model {

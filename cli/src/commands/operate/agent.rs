@@ -46,7 +46,7 @@ pub(crate) struct Agent {
     #[arg(long, value_name = "HOST:PORT", requires = "share", value_parser = host_and_port)]
     share_as: Option<String>,
     #[command(flatten)]
-    gpu: GpuArgs,
+    pub(crate) gpu: GpuArgs,
 }
 
 #[derive(Debug, Subcommand)]
@@ -82,7 +82,7 @@ pub(crate) struct GpuArgs {
     /// Name of the agent, unique in the fleet [default: the machine's name; a second agent with
     /// --data-dir adds that of its folder]
     #[arg(long)]
-    name: Option<AgentName>,
+    pub(crate) name: Option<AgentName>,
     /// Device to compute on
     #[arg(long, default_value = "auto")]
     device: DeviceArg,
@@ -211,16 +211,6 @@ fn own_name() -> AgentName {
 }
 
 impl Agent {
-    /// Returns the name given with `--name`.
-    pub(crate) fn name(&self) -> Option<&AgentName> {
-        self.gpu.name.as_ref()
-    }
-
-    /// Returns the rewards that the options allow.
-    pub(crate) fn allowed_rewards(&self) -> &AllowedRewardArgs {
-        &self.gpu.rewards
-    }
-
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         match self.other {
             Some(other) => block_on(async {

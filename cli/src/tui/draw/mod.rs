@@ -65,7 +65,7 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &mut Top) {
     if let Some(seconds) = lost {
         // The data below is old, so it loses its colours.
         frame.buffer_mut().set_style(head.union(body), Style::reset().dim());
-        let time = clock(top.last_update_ms());
+        let time = clock(top.last_update_ms);
         let text = format!(
             " NO ANSWER for {seconds} s from {}. Jobs continue. Below: state of {time}.",
             sanitize_line(&top.address)

@@ -80,7 +80,7 @@ impl Options {
 
     pub(super) fn agent_name(&self) -> Option<&AgentName> {
         match self {
-            Self::Agent(agent) => agent.name(),
+            Self::Agent(agent) => agent.gpu.name.as_ref(),
             Self::Coordinator(_) | Self::Up(_) => None,
         }
     }
@@ -88,7 +88,7 @@ impl Options {
     /// Returns `None` for a service without an agent.
     pub(super) fn allowed_rewards(&self) -> Option<&AllowedRewardArgs> {
         match self {
-            Self::Agent(agent) => Some(agent.allowed_rewards()),
+            Self::Agent(agent) => Some(&agent.gpu.rewards),
             Self::Up(up) => Some(&up.gpu.rewards),
             Self::Coordinator(_) => None,
         }

@@ -161,17 +161,6 @@ impl Selftest {
         })
     }
 
-    /// Returns the backends to test. Those of a GPU are unchecked, so that wrong results are listed.
-    fn backends(&self, gpu: Option<&Arc<Gpu>>) -> Result<Vec<NamedBackend>, Failure> {
-        let open = |(name, dtype, elements)| -> Result<NamedBackend, Failure> {
-            Ok(match gpu {
-                Some(gpu) => (name, Arc::new(Cuda::new(gpu.clone(), elements))),
-                None => (name, open_backend(Device::Cpu, 0, dtype)?),
-            })
-        };
-        self.dtypes(gpu.is_some()).map(open).collect()
-    }
-
     /// Compares and times all operations.
     fn compare(&self, gpu: Option<&Arc<Gpu>>) -> Result<SelftestReport, Failure> {
         let facts = gpu.map(facts).transpose()?;
@@ -180,17 +169,19 @@ impl Selftest {
             false => (Size::smollm2(), Duration::from_millis(self.time)),
         };
         let mut operations = Vec::new();
-        for (dtype, backend) in self.backends(gpu)? {
+        for (name, dtype, elements) in self.dtypes(gpu.is_some()) {
+            // That of a GPU is unchecked, so that wrong results are listed.
+            let backend: Arc<dyn Backend> = match gpu {
+                Some(gpu) => Arc::new(Cuda::new(gpu.clone(), elements)),
+                None => open_backend(Device::Cpu, 0, dtype)?,
+            };
             let mut reports = selftest::run(&*backend, &size, each)?;
             reports.extend(selftest::run_other_kernels(&*backend)?);
-            operations.push(Operations { dtype, reports });
+            operations.push(Operations { dtype: name, reports });
         }
         Ok(SelftestReport { gpu: facts, operations })
     }
 }
-
-/// A backend and the name of its dtype.
-type NamedBackend = (&'static str, Arc<dyn Backend>);
 
 /// Describes a GPU on which this process has allocated nothing yet.
 fn facts(gpu: &Arc<Gpu>) -> Result<GpuFacts, Failure> {
