@@ -19,6 +19,12 @@ pub(crate) fn bar(part: f64, width: usize) -> String {
     text
 }
 
+/// Returns the style of a progress bar with the given template of indicatif.
+fn style(template: &str) -> ProgressStyle {
+    let style = ProgressStyle::with_template(template);
+    style.unwrap_or_else(|_| ProgressStyle::default_bar()).progress_chars("█▉▊▋▌▍▎▏░")
+}
+
 /// Unit of the progress.
 #[derive(Clone, Copy)]
 enum Unit {
@@ -57,10 +63,7 @@ impl Progress {
         };
         let bar = output.is_watched().then(|| {
             let bar = ProgressBar::with_draw_target(Some(0), ProgressDrawTarget::stderr());
-            let style = ProgressStyle::with_template(template)
-                .unwrap_or_else(|_| ProgressStyle::default_bar())
-                .progress_chars("█▉▊▋▌▍▎▏░");
-            bar.set_style(style);
+            bar.set_style(style(template));
             bar.set_prefix(name.to_owned());
             bar
         });
@@ -111,10 +114,7 @@ impl Progress {
 
     /// Prints a note above the bar.
     pub(crate) fn note(&self, text: &str) {
-        match &self.bar {
-            Some(bar) => bar.suspend(|| self.output.note(text)),
-            None => self.output.note(text),
-        }
+        self.suspend(|| self.output.note(text));
     }
 
     /// Calls `print` while the bar is hidden.
@@ -157,10 +157,7 @@ impl Bars {
     pub(crate) fn at(&mut self, key: u64, name: &str, done: u64, total: u64, message: &str) {
         let bars = &self.bars;
         let (bar, quarters) = self.known.entry(key).or_insert_with(|| {
-            let style =
-                ProgressStyle::with_template("  {prefix} {bar:24.cyan} {pos:>4}/{len} {msg}")
-                    .unwrap_or_else(|_| ProgressStyle::default_bar())
-                    .progress_chars("█▉▊▋▌▍▎▏░");
+            let style = style("  {prefix} {bar:24.cyan} {pos:>4}/{len} {msg}");
             (bars.add(ProgressBar::new(0).with_style(style)), 0)
         });
         if self.watched {

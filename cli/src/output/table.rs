@@ -94,13 +94,8 @@ impl Table {
         } else {
             table.force_no_tty();
         }
-        match self.style.width {
-            Some(width) => {
-                table.set_width(width).set_content_arrangement(ContentArrangement::Dynamic);
-            }
-            None => {
-                table.set_content_arrangement(ContentArrangement::Disabled);
-            }
+        if let Some(width) = self.style.width {
+            table.set_width(width).set_content_arrangement(ContentArrangement::Dynamic);
         }
         let heading = |i: &usize| Cell::new(&self.columns[*i].name).add_attribute(Attribute::Dim);
         table.set_header(shown.iter().map(heading));

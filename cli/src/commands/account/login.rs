@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::config_folder;
+use crate::fleet::{config_folder, if_present};
 
 /// Logs in to a fleet. Later commands use its coordinator without further options.
 #[derive(Debug, Args)]
@@ -53,12 +53,9 @@ impl Login {
 impl Logout {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let path = StoredLogin::path_in(&config_folder()?);
-        match fs::remove_file(&path) {
-            Ok(()) => context.output.note("logged out"),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                context.output.note("there was no login");
-            }
-            Err(error) => return Err(Failure::io(&path, &error)),
+        match if_present(&path, fs::remove_file(&path))? {
+            Some(()) => context.output.note("logged out"),
+            None => context.output.note("there was no login"),
         }
         Ok(())
     }

@@ -1,7 +1,6 @@
 //! `fleetune example`.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
@@ -10,6 +9,7 @@ use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::context::Context;
+use crate::fleet::if_present;
 use crate::output::{Show, Style};
 
 /// Embeds files, each with its name.
@@ -79,16 +79,11 @@ impl Example {
 fn write(name: Name, folder: &Path) -> Result<Written, Failure> {
     let files = Vec::from_iter(name.files().iter().map(|(name, text)| (folder.join(name), text)));
     for (path, text) in &files {
-        match fs::read(path) {
-            Ok(found) if found != text.as_bytes() => {
-                let why = format!("{} exists and differs from the example", path.display());
-                return Err(Failure::new("refused", why)
-                    .hint("name another folder: `fleetune example DIR`"));
-            }
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(Failure::io(path, &error));
-            }
-            _ => {}
+        if if_present(path, fs::read(path))?.is_some_and(|found| found != text.as_bytes()) {
+            let why = format!("{} exists and differs from the example", path.display());
+            return Err(
+                Failure::new("refused", why).hint("name another folder: `fleetune example DIR`")
+            );
         }
     }
     for (path, text) in &files {

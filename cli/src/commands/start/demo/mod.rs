@@ -142,7 +142,8 @@ async fn run_steps(
     let count = client.sweep(&name).await?.trials_max as usize;
     let (jobs, explanations) = placed(cluster, count).await?;
     let ids: Vec<JobId> = jobs.iter().map(|job| job.id).collect();
-    narrator.show(&Placement { jobs: &jobs, explanations: &explanations })?;
+    let placement = Placement { jobs: &jobs, explanations: &explanations };
+    narrator.print(&indented(&placement.table(narrator.style())))?;
     let largest = jobs.iter().max_by_key(|job| job.vram_bytes_needed);
     if let Some(job) = largest {
         narrator.print(&format!("\n  Memory for the largest job, {}:", job.id))?;
@@ -240,7 +241,7 @@ struct Placement<'a> {
     explanations: &'a BTreeMap<JobId, Explanation>,
 }
 
-impl Show for Placement<'_> {
+impl Placement<'_> {
     fn table(&self, style: Style) -> String {
         let gpus = self.explanations.values().next().map(|e| &e.gpus[..]).unwrap_or_default();
         let mut columns = vec!["job".to_owned(), "sets".into(), ">needs".into()];
@@ -249,10 +250,8 @@ impl Show for Placement<'_> {
         let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
         let mut table = Table::new(style, &columns);
         for job in self.jobs {
-            let keys: Vec<String> = job.sweep_keys.values().cloned().collect();
-            let names: Vec<&str> = job.sweep_keys.keys().map(|key| short(key)).collect();
-            let sets: Vec<String> =
-                names.iter().zip(&keys).map(|(k, v)| format!("{k}={v}")).collect();
+            let sets = job.sweep_keys.iter().map(|(key, value)| format!("{}={value}", short(key)));
+            let sets: Vec<String> = sets.collect();
             let mut row = vec![
                 job.id.to_string().into(),
                 sanitize(&sets.join(" ")).into(),
@@ -274,14 +273,6 @@ impl Show for Placement<'_> {
             table.row_of(row);
         }
         table.text("")
-    }
-
-    fn json(&self) -> serde_json::Value {
-        json!(self.explanations)
-    }
-
-    fn quiet(&self) -> String {
-        String::new()
     }
 }
 

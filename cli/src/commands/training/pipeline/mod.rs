@@ -60,20 +60,19 @@ impl Pipeline {
         let output = &context.output;
         let Some(path) = self.file.filter(|_| self.action.is_none()) else {
             let client = context.client()?;
-            return match self.action {
-                Some(PipelineAction::List) => output.show(&PipelineList(client.pipelines().await?)),
+            let pipeline = match self.action {
+                Some(PipelineAction::List) => {
+                    return output.show(&PipelineList(client.pipelines().await?));
+                }
                 Some(PipelineAction::Show { name }) => {
-                    let name = pipeline_name(&client, &name, output).await?;
-                    output.show(&PipelineCard::fetch(&client, client.pipeline(&name).await?).await?)
+                    client.pipeline(&pipeline_name(&client, &name, output).await?).await?
                 }
                 Some(PipelineAction::Cancel { name }) => {
-                    let name = pipeline_name(&client, &name, output).await?;
-                    output.show(
-                        &PipelineCard::fetch(&client, client.cancel_pipeline(&name).await?).await?,
-                    )
+                    client.cancel_pipeline(&pipeline_name(&client, &name, output).await?).await?
                 }
-                None => Err(Failure::usage("a pipeline's file is missing")),
+                None => return Err(Failure::usage("a pipeline's file is missing")),
             };
+            return output.show(&PipelineCard::fetch(&client, pipeline).await?);
         };
         let mut file = PipelineFile::read(&path, &context.output)?;
         file.change(&self.set)?;
