@@ -34,9 +34,10 @@ pub(super) async fn until(
         cut_short(body, Ending::of(protocol), move |frame, context| match frame {
             // The connection to the leader broke. A client would not retry after a reset stream.
             Poll::Ready(Some(Err(_))) => Err(Error::from(ProposeError::NotLeader).into()),
-            Poll::Pending if let Poll::Ready(error) = gone.as_mut().poll(context) => {
-                Err(error.into())
-            }
+            Poll::Pending => match gone.as_mut().poll(context) {
+                Poll::Ready(error) => Err(error.into()),
+                Poll::Pending => Ok(()),
+            },
             _ => Ok(()),
         })
     })

@@ -121,7 +121,11 @@ fn check_token(join: &Join, bound: SocketAddr) -> Result<(), &'static str> {
 fn pending_id(path: &Path) -> std::io::Result<u64> {
     match fs::read_to_string(path) {
         // A shorter text was cut before its request was sent.
-        Ok(text) if let (16, Ok(MemberId(id))) = (text.len(), text.parse()) => return Ok(id),
+        Ok(text) if text.len() == 16 => {
+            if let Ok(MemberId(id)) = text.parse() {
+                return Ok(id);
+            }
+        }
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
         _ => {}
     }
