@@ -243,7 +243,8 @@ impl Coordinator {
         self.read_local(read).await
     }
 
-    /// Does the same without a read barrier, so the state may lack changes of other requests.
+    /// Runs blocking work on this member without a read barrier, so the state may lack changes of
+    /// other requests.
     pub(crate) async fn read_local<T: Send + 'static>(
         self: &Arc<Self>,
         read: impl FnOnce(&Self) -> T + Send + 'static,

@@ -118,7 +118,8 @@ impl Access {
         }
         let key_hash = hash_secret(&key);
         if !token.is_empty() {
-            let (token_hash, renews_with_token) = (hash_secret(&token), !named_token.is_empty());
+            let token_hash = hash_secret(&token);
+            let renews_with_token = !named_token.is_empty();
             let admission = Admission { token_hash, renews_with_token };
             let change = AccessChange::Admit { agent: agent.clone(), key_hash, admission };
             // A stranger's request must not reach the log.
@@ -134,7 +135,8 @@ impl Access {
                 && access.admission_of(&agent).is_none_or(is_named);
             is_admitted.then(|| admission_id(access, &agent)).ok_or_else(|| Error::revoked(&agent))
         })?;
-        let (authority, now) = (&security.authority, SystemTime::now());
+        let authority = &security.authority;
+        let now = SystemTime::now();
         let chain = authority.certify_admission(&agent, admission.as_deref(), &public_key, now);
         let chain = chain.map_err(|error| Error::Internal(error.to_string()))?;
         Ok(v1::EnrollReply { chain, valid_ms: AGENT_CERTIFICATE.as_millis() as u64 })
@@ -176,7 +178,8 @@ impl Access {
     async fn create_user(&self, call: Call<v1::User>) -> Reply<v1::TokenReply> {
         let v1::User { name, role } = call.request;
         let role = v1::Role::try_from(role).map_err(|_| Error::Invalid("unknown role".into()))?;
-        let (name, role) = (user_name(name)?, Role::try_from(role)?);
+        let name = user_name(name)?;
+        let role = Role::try_from(role)?;
         call.caller.set_subject(format!("{name} as {role}"));
         let set = |token_hash| AccessChange::SetUser { name, role, token_hash };
         self.create_token(&call.caller, TokenKind::User, Duration::ZERO, set).await

@@ -51,7 +51,8 @@ service!(hub_server::Hub for Hub {
 impl Hub {
     async fn check(&self, call: Call<v1::HubRequest>) -> Reply<v1::HubReply> {
         let Some(hub) = self.0.hub.clone() else { return Ok(reply(None)) };
-        let (file, store) = (file_of(&call.request)?, self.0.blobs.clone());
+        let file = file_of(&call.request)?;
+        let store = self.0.blobs.clone();
         let state =
             match timeout(CHECK_WITHIN, spawn_blocking(move || hub.check(&file, &store))).await {
                 Ok(state) => state??,
@@ -62,7 +63,8 @@ impl Hub {
 
     async fn fetch(&self, call: Call<v1::HubRequest>) -> Reply<v1::HubReply> {
         let Some(hub) = self.0.hub.clone() else { return Ok(reply(None)) };
-        let (file, user) = (file_of(&call.request)?, call.caller.user().cloned());
+        let file = file_of(&call.request)?;
+        let user = call.caller.user().cloned();
         let (note, bytes) = (CopiedFile::Hub(file.digest.as_str().into()), file.bytes);
         let store = self.0.blobs.for_upload(&call.request.upload)?;
         let (coordinator, weak) = (Arc::clone(&self.0), Arc::downgrade(&self.0));

@@ -70,7 +70,8 @@ impl Peers {
     ) -> Reply<Stream<v1::MemberReport>> {
         let address = call.metadata.get(SENDER_ADDRESS);
         let messages = call.request;
-        let (from, coordinator) = (call.caller.member()?, Arc::clone(&self.coordinator));
+        let from = call.caller.member()?;
+        let coordinator = Arc::clone(&self.coordinator);
         if let Some(address) = address.and_then(|address| address.to_str().ok()) {
             coordinator.peers.hear(from, address);
         }

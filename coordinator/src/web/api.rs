@@ -84,7 +84,8 @@ pub(super) async fn fleet(visit: Visit) -> JsonReply {
 
 /// Returns the adapters and models of the visitor's jobs, and what their recipes call their inputs.
 pub(super) async fn results(visit: Visit) -> JsonReply {
-    let user = visit.caller.user().filter(|_| !visit.caller.is_admin()).map(ToString::to_string);
+    let user =
+        if visit.caller.is_admin() { None } else { visit.caller.user().map(ToString::to_string) };
     let filter = JobFilter { results: true, user, ..JobFilter::default() };
     let mut found = visit.read(move |views| {
         let page = views.page(&filter);
