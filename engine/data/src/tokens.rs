@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 #[serde(transparent)]
 pub struct Tokens<T = Vec<u32>> {
     pub(crate) held: T,
+    /// Number of leading tokens that the encoder added to the text. `map`, `part` and a cut forget it.
     #[serde(skip)]
     pub(crate) added: usize,
 }
@@ -67,11 +68,7 @@ impl<T: AsRef<[u32]>> Tokens<T> {
 
     /// Returns the indices of the tokens that a truncation to `count` keeps.
     pub(crate) fn kept(&self, count: usize, mode: TruncationMode) -> Range<usize> {
-        let all = self.ids().len();
-        match mode {
-            TruncationMode::KeepStart => 0..count.min(all),
-            TruncationMode::KeepEnd => all.saturating_sub(count)..all,
-        }
+        kept(self.ids().len(), count, mode)
     }
 
     /// Returns for each token what tells it from any other.
@@ -88,6 +85,14 @@ impl<T: AsRef<[u32]>> Tokens<T> {
     /// no prompt can be made to pass for another.
     pub fn hash_after(&self, before: &[u8; 32]) -> [u8; 32] {
         blake3::keyed_hash(before, &Vec::from_iter(self.identities().flatten())).into()
+    }
+}
+
+/// Returns the indices among `all` tokens of text that a truncation to `count` keeps.
+pub(crate) fn kept(all: usize, count: usize, mode: TruncationMode) -> Range<usize> {
+    match mode {
+        TruncationMode::KeepStart => 0..count.min(all),
+        TruncationMode::KeepEnd => all.saturating_sub(count)..all,
     }
 }
 

@@ -219,7 +219,7 @@ impl Model {
     /// [`MicroBatch`].
     ///
     /// # Errors
-    /// As [`Self::logits`].
+    /// As [`Self::logits`], and an internal error unless `cu_seqlens` rises from 0 to the number of ids.
     pub fn packed_logits(&self, input_ids: &[u32], cu_seqlens: &[usize]) -> Result<Tensor> {
         let batch = TokenBatch::from(MicroBatch {
             input_ids: input_ids.to_vec(),

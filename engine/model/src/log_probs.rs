@@ -53,7 +53,7 @@ pub fn token_logps(
 ) -> Result<TokenLogps> {
     model.check(batch)?;
     let Parameters { base, adapter } = &model.parameters;
-    let adapter = Some(adapter).filter(|_| policy == Policy::Learning);
+    let adapter = if policy == Policy::Learning { Some(adapter) } else { None };
     model.logps(Weights { base, adapter }, batch, collisions)
 }
 

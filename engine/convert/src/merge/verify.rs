@@ -4,8 +4,10 @@ use std::path::Path;
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
-use fleetune_data::{MicroBatch, Row};
+use fleetune_data::Row;
+use fleetune_data::internal::TokenBatch;
 use fleetune_model::adapter::Adapter;
+use fleetune_model::internal::scores_at;
 use fleetune_model::{Model, WeightFiles, reference};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::{MERGE_PROMPT_TOKENS, MergeOnto, MergeOrder};
@@ -89,7 +91,7 @@ fn outputs(model: &Model, prompt: &[u32]) -> Result<Tensor> {
     }
     let row = Row { input_ids: prompt.to_vec(), labels: vec![0; prompt.len()] };
     let positions: Vec<u32> = (0..prompt.len() as u32).collect();
-    let scores = model.scores_at(&MicroBatch::of(&[&row]), &positions)?;
+    let scores = scores_at(model, &TokenBatch::of(&[row.into()]), &positions)?;
     slices::tensor(scores.into_iter().map(|score| score as f32).collect(), &[prompt.len(), 1])
 }
 

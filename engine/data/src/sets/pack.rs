@@ -27,9 +27,8 @@ impl RowSegment {
 
     /// Keeps at most `max_length` tokens at one end.
     pub(crate) fn truncated(self, max_length: usize, mode: TruncationMode) -> Self {
-        let tokens = self.tokens.min(u32::try_from(max_length).unwrap_or(u32::MAX));
-        let skipped = if mode == TruncationMode::KeepEnd { self.tokens - tokens } else { 0 };
-        Self { start: self.start + skipped, tokens, ..self }
+        let kept = crate::tokens::kept(self.tokens as usize, max_length, mode);
+        Self { start: self.start + kept.start as u32, tokens: kept.len() as u32, ..self }
     }
 
     /// Splits off at most `tokens` tokens from the start. Returns both parts.
