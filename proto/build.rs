@@ -10,6 +10,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "fleet",
         "blobs",
         "hub",
+        "job_views",
         "loop_jobs",
         "replication",
         "agents",

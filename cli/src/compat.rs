@@ -4,7 +4,7 @@ use clap::{Args, ValueEnum};
 use fleetune_estimate::compat::{Meter, Precision, Runtime, TorchVariant};
 use fleetune_shared::SweepView;
 use fleetune_shared::compat::{LISTED_SWEEP_METRIC, ROOT, SWEEP, add_old_keys};
-use fleetune_shared::view::JobSummary;
+use fleetune_shared::internal::JobLine;
 use serde_json::Value;
 
 /// Returns a command's JSON with the old name of each renamed key beside the new one.
@@ -15,7 +15,7 @@ pub(crate) fn with_old_keys(mut value: Value) -> Value {
 }
 
 /// Sorts the jobs of a sweep that release 7ebb097 submitted as it printed them: best first.
-pub(crate) fn sort_listed_jobs(sweep: &SweepView, jobs: &mut [&JobSummary]) {
+pub(crate) fn sort_listed_jobs(sweep: &SweepView, jobs: &mut [&JobLine]) {
     if sweep.metric == LISTED_SWEEP_METRIC {
         let ranked: Vec<_> = sweep.ranked().into_iter().map(|at| sweep.trials[at].job).collect();
         jobs.sort_by_cached_key(|job| ranked.iter().position(|id| *id == Some(job.id)));

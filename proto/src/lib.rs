@@ -12,6 +12,8 @@ mod compat;
 mod connections;
 mod convert;
 pub mod health;
+#[doc(hidden)]
+pub mod internal;
 mod login;
 pub mod loop_frames;
 pub mod members;

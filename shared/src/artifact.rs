@@ -8,6 +8,9 @@ use thiserror::Error;
 
 use crate::{BlobHash, ByteSize, JobId, Recipe, loop_commands};
 
+/// File with the metrics of an evaluation job.
+pub const RESULTS_FILE: &str = "results.json";
+
 /// File name inside an artifact: one to four components joined by `/`. It cannot point outside the
 /// folder it is written to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -5,7 +5,7 @@ use std::slice;
 
 use crate::inputs::commit_record;
 use crate::internal::{HasKind, JobInputs};
-use crate::view::{JobView, OomRetryKind, Verdict};
+use crate::view::{OomRetryKind, Verdict};
 use crate::{
     Accuracy, AttemptRecord, AttemptStats, Availability, ByteSize, Input, InputSlot, JobSpec,
     ModelMergeMethod, PeakSource, Ratio, Work,
@@ -92,13 +92,6 @@ impl Work {
 
 #[doc(hidden)]
 impl JobSpec {
-    pub fn is_loop(&self) -> bool {
-        self.kind().is_scripted()
-    }
-}
-
-#[doc(hidden)]
-impl JobView {
     pub fn is_loop(&self) -> bool {
         self.kind().is_scripted()
     }

@@ -2,4 +2,8 @@
 
 pub use fleetune_spec::internal::*;
 
+pub use crate::artifact::RESULTS_FILE;
+pub use crate::compat_view::ReleasedView;
 pub use crate::inputs::JobInputs;
+pub use crate::open_view::{JobDetails, JobExtras, JobLine, LinePage, Open, Overview};
+pub use crate::reward_permissions::reward_script_command;

@@ -210,10 +210,10 @@ impl JobSpec {
     /// may also lock memory there, which `fleetune_estimate::HostMemory` counts.
     #[must_use]
     pub fn host_bytes_needed(&self) -> ByteSize {
-        match self.work {
-            Work::Merge(_) => self.vram_bytes_needed(Device::Cpu).unwrap_or_default(),
-            Work::Train { .. } | Work::Eval(_) | Work::Serve(_) => ByteSize(0),
+        if self.kind().merges() {
+            return self.vram_bytes_needed(Device::Cpu).unwrap_or_default();
         }
+        ByteSize(0)
     }
 
     /// Returns the minimum memory of the job on `device`.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_spec::internal::HasKind;
+use fleetune_spec::internal::JobKind;
 use serde::Serialize;
 use serde_json::Value;
 
@@ -75,7 +75,7 @@ impl JobView {
     /// Returns the [scores in the totals](ResultScores::of) of a training job that has succeeded.
     #[must_use]
     pub fn result_scores(&self) -> Option<ResultScores> {
-        let has_result = self.kind().trains() && self.phase == JobPhase::Succeeded;
+        let has_result = JobKind::named(&self.kind).trains() && self.phase == JobPhase::Succeeded;
         let totals = self.summary.as_ref().filter(|_| has_result)?;
         // The recipe may have keys of a later version, which `Recipe` refuses.
         let recipe: Value = serde_json::from_str(&self.recipe_json).unwrap_or_default();

@@ -1,10 +1,11 @@
 //! Read-only views of jobs, agents and the fleet, for front ends.
 //!
 //! `scheduler` creates them from its state, `proto` transfers them and `cli` displays them.
+//! These types are closed; `open_view` adds the fields that jobs have got since.
 
 use std::collections::BTreeMap;
 
-use fleetune_spec::internal::HasKind;
+use fleetune_spec::internal::JobKind;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -273,7 +274,7 @@ impl JobSummary {
     /// Sets the metrics of the last reported step.
     pub fn set_latest(&mut self, latest: &StepMetrics) {
         self.steps = Some(latest.step);
-        self.loss = (!self.kind().makes_rows()).then_some(latest.loss);
+        self.loss = self.trained(latest.loss);
         self.tokens_per_second = Some(latest.tokens_per_second);
     }
 
@@ -282,15 +283,20 @@ impl JobSummary {
         self.vram_bytes_peak = Some(summary.memory_bytes_peak);
         self.results.clone_from(&summary.results);
         // A merge has no steps, and so no loss.
-        if self.kind().step().is_some() {
+        if JobKind::named(&self.kind).step().is_some() {
             self.steps = Some(summary.steps);
-            self.loss = self.kind().trains().then_some(summary.loss_last);
+            self.loss = self.trained(summary.loss_last);
             self.eval_loss = summary.eval_loss_last;
             let best = summary.best.as_ref().filter(|best| best.metric == "eval_loss");
             self.eval_loss_best = best.map(|best| best.value).or(summary.eval_loss_last);
             self.rewards = summary.rewards;
             self.tokens_per_second = Some(summary.tokens_per_second);
         }
+    }
+
+    /// Returns a reported loss if the job trains. Other kinds report a constant in its place.
+    fn trained(&self, loss: f64) -> Option<f64> {
+        JobKind::named(&self.kind).trains().then_some(loss)
     }
 }
 

@@ -41,7 +41,7 @@ const LOGGED_BYTES_MIN: u64 = 1 << 20;
 impl Start {
     /// Returns the trainer's reservation on a GPU, or `None` for a merge, which the CPU computes.
     pub(super) fn vram_bytes_on_gpu(&self) -> Option<ByteSize> {
-        if matches!(self.spec.work, Work::Merge(_)) { None } else { Some(self.vram_bytes_limit) }
+        if self.spec.kind().merges() { None } else { Some(self.vram_bytes_limit) }
     }
 
     /// Returns the kind of the job's result.
@@ -152,7 +152,9 @@ pub(super) async fn fetch(
 fn process_limit(work: &Work, model: &ModelSpec, device: Device, reserved: ByteSize) -> ByteSize {
     match (work, device) {
         // A merge has no reservation on a GPU, because the CPU computes it.
-        (Work::Merge(_), Device::Cuda) => host_memory::total().unwrap_or(ByteSize(u64::MAX)),
+        (_, Device::Cuda) if HasKind::kind(work).merges() => {
+            host_memory::total().unwrap_or(ByteSize(u64::MAX))
+        }
         // Page-locked memory may count as the process's data.
         (Work::Train { recipe }, _) => {
             let host = fleetune_estimate::estimate_host(model, recipe, device);

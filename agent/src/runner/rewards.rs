@@ -15,8 +15,9 @@ use std::time::Instant;
 use std::{io, thread};
 
 use fleetune_rewards::{Externals, PythonSandbox};
+use fleetune_shared::internal::HasKind;
 use fleetune_shared::recipe::reward::Reward;
-use fleetune_shared::{InputRole, JobFolder, RewardRequest, Work};
+use fleetune_shared::{InputRole, JobFolder, RewardRequest};
 use fleetune_train::tasks::EvalOptions;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
@@ -59,7 +60,9 @@ impl RewardSetup {
 
 /// Returns the rewards of a job. Of an evaluation's, the session has allowed only Python files.
 fn rewards_of(job: &JobFolder) -> Result<Vec<Reward>, String> {
-    let Work::Eval(_) = job.spec().work else { return Ok(job.spec().rewards().to_vec()) };
+    if !job.spec().kind().has_rewards_in_file() {
+        return Ok(job.spec().rewards().to_vec());
+    }
     let path = job.folder_of(InputRole::Data).join(EvalOptions::FILE);
     let meta = path.metadata().map_err(|error| format!("{}: {error}", EvalOptions::FILE))?;
     if meta.len() > OPTIONS_BYTES_MAX {

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use fleetune_proto::client::Remarks;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ClientError};
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::view::{JobFilter, JobSummary, JobView};
+use fleetune_shared::internal::{JobDetails, JobLine};
+use fleetune_shared::view::JobFilter;
 use fleetune_shared::{JobId, SweepView};
 use serde_json::Value;
 
@@ -16,7 +17,7 @@ use crate::output::{JobList, Mode, Output, Show, SweepList, SweepTable, add_deta
 /// Prints a list of jobs.
 pub(crate) async fn show_jobs(
     client: &Client,
-    jobs: &[JobSummary],
+    jobs: &[JobLine],
     output: &Output,
 ) -> Result<(), Failure> {
     if output.mode != Mode::Json {
@@ -59,7 +60,7 @@ pub(crate) async fn idle_keys(client: &Client, sweep: &str) -> Result<Vec<String
 /// Returns the weights and the data of an evaluation job.
 pub(crate) async fn evaluated(
     client: &Client,
-    job: &JobView,
+    job: &JobDetails,
 ) -> Result<Option<Evaluated>, ClientError> {
     let is_evaluation = job.kind().makes_scores();
     Ok(if is_evaluation { Evaluated::of(&client.job_spec(job.id).await?) } else { None })
@@ -83,19 +84,21 @@ pub(crate) async fn sweep_json(client: &Client, sweep: &SweepTable) -> Result<Va
 }
 
 /// Returns the line that a job has in lists; `None` if it was removed.
-pub(crate) async fn listed_job(client: &Client, id: JobId) -> Result<Option<JobSummary>, Failure> {
+pub(crate) async fn listed_job(client: &Client, id: JobId) -> Result<Option<JobLine>, Failure> {
     let after = Some(JobId(id.0.saturating_add(1)));
-    let page = client.jobs(JobFilter { after, limit: Some(1), ..JobFilter::default() }).await?;
+    let page =
+        client.views().jobs(JobFilter { after, limit: Some(1), ..JobFilter::default() }).await?;
     Ok(page.jobs.into_iter().find(|job| job.id == id))
 }
 
 async fn detailed(
     client: &Client,
-    jobs: Vec<&JobSummary>,
+    jobs: Vec<&JobLine>,
 ) -> Result<impl Iterator<Item = Value>, Failure> {
     let ids: Vec<JobId> = jobs.iter().map(|job| job.id).collect();
-    let details = client.readable_jobs(&ids).await?;
-    let details: BTreeMap<JobId, JobView> = details.into_iter().map(|job| (job.id, job)).collect();
+    let details = client.views().readable_jobs(&ids).await?;
+    let details: BTreeMap<JobId, JobDetails> =
+        details.into_iter().map(|job| (job.id, job)).collect();
     Ok(jobs.into_iter().map(move |job| {
         let mut line = job_line(job);
         if let Some(details) = details.get(&job.id) {

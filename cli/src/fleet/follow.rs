@@ -4,9 +4,10 @@ use std::borrow::Cow;
 use std::sync::LazyLock;
 use std::time::Instant;
 
-use fleetune_proto::client::WatchEvent;
+use fleetune_proto::internal::{JobEvent, ReadsJobs};
 use fleetune_proto::{Client, ClientError};
-use fleetune_shared::view::{JobPhase, JobView};
+use fleetune_shared::internal::JobDetails;
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Device, JobId, RewardProgress, StepMetrics, phase};
 use regex::Regex;
 use serde_json::json;
@@ -34,13 +35,13 @@ pub(crate) async fn follow(
     id: JobId,
     how: FollowMode,
     output: &Output,
-) -> Result<(JobView, JobHistory), Failure> {
-    let mut watch = client.watch(id, true);
+) -> Result<(JobDetails, JobHistory), Failure> {
+    let mut watch = client.views().watch(id, true);
     let mut progress = Progress::steps(output, &format!("job {id}"));
     // Without a terminal, progress is printed as lines, which would repeat the steps.
     let shows_progress = how == FollowMode::Progress || output.is_watched();
     let (mut history, mut pacer) = (JobHistory::default(), SamplePacer::default());
-    let mut job: Option<JobView> = None;
+    let mut job: Option<JobDetails> = None;
     loop {
         let next = tokio::select! {
             next = watch.next() => next?,
@@ -52,7 +53,7 @@ pub(crate) async fn follow(
         };
         match next {
             None => break,
-            Some(WatchEvent::Job(now)) => {
+            Some(JobEvent::Job(now)) => {
                 if let Some(text) = describe_change(job.as_ref(), &now) {
                     progress.note(&text);
                 }
@@ -66,7 +67,7 @@ pub(crate) async fn follow(
                 }
                 job = Some(*now);
             }
-            Some(WatchEvent::Metrics(metrics)) => {
+            Some(JobEvent::Metrics(metrics)) => {
                 history.push(&metrics);
                 if how == FollowMode::Everything {
                     let line = format_step(&metrics, job.as_ref().and_then(|j| j.steps_total));
@@ -81,7 +82,7 @@ pub(crate) async fn follow(
                     progress.at(metrics.step, total, &format_metrics(&metrics));
                 }
             }
-            Some(WatchEvent::Samples(samples)) => {
+            Some(JobEvent::Samples(samples)) => {
                 if how == FollowMode::Everything {
                     let text = pacer.text(&samples, output.style(), Instant::now());
                     if text.is_some() || output.mode == Mode::Json {
@@ -91,7 +92,7 @@ pub(crate) async fn follow(
                 }
                 history.samples = Some(samples);
             }
-            Some(WatchEvent::Log(line)) if how == FollowMode::Progress => {
+            Some(JobEvent::Log(line)) if how == FollowMode::Progress => {
                 let has_ended = job.as_ref().is_some_and(|job| job.phase.is_final());
                 if let Some(text) =
                     line.text.strip_prefix(phase::LINE_PREFIX).filter(|_| !has_ended)
@@ -99,7 +100,7 @@ pub(crate) async fn follow(
                     progress.note(&format!("job {id}: {}", sanitize_line(text)));
                 }
             }
-            Some(WatchEvent::Log(line)) => {
+            Some(JobEvent::Log(line)) => {
                 let json = json!({
                     "event": "log", "job": id, "attempt": line.attempt, "at": iso(line.at_ms),
                     "text": line.text,
@@ -111,7 +112,7 @@ pub(crate) async fn follow(
     progress.clear();
     match job {
         Some(job) => Ok((job, history)),
-        None => Ok((client.job(id).await?, history)),
+        None => Ok((client.views().job(id).await?, history)),
     }
 }
 
@@ -149,7 +150,7 @@ pub(crate) fn format_evaluation(metrics: &StepMetrics) -> Option<String> {
 }
 
 /// Describes a change of a job. Returns `None` if the change needs no message.
-fn describe_change(before: Option<&JobView>, now: &JobView) -> Option<String> {
+fn describe_change(before: Option<&JobDetails>, now: &JobDetails) -> Option<String> {
     let id = now.id;
     let moved = before.is_none_or(|b| b.phase != now.phase || b.attempt != now.attempt);
     match now.phase {
@@ -181,7 +182,7 @@ fn describe_change(before: Option<&JobView>, now: &JobView) -> Option<String> {
 }
 
 /// Returns why a job waits without the seconds of a countdown, which would repeat the message.
-fn without_seconds(job: &JobView) -> Option<Cow<'_, str>> {
+fn without_seconds(job: &JobDetails) -> Option<Cow<'_, str>> {
     static SECONDS: LazyLock<Regex> =
         LazyLock::new(|| Regex::new(r"\d+ s\b").expect("a valid pattern"));
     Some(SECONDS.replace_all(job.waiting.as_deref()?, ""))
@@ -189,7 +190,7 @@ fn without_seconds(job: &JobView) -> Option<Cow<'_, str>> {
 
 /// Events of several jobs.
 pub(crate) struct MultiJobWatch {
-    events: mpsc::Receiver<(JobId, Result<Option<WatchEvent>, ClientError>)>,
+    events: mpsc::Receiver<(JobId, Result<Option<JobEvent>, ClientError>)>,
     /// Tasks that watch the jobs; aborted on drop.
     _tasks: JoinSet<()>,
 }
@@ -199,7 +200,7 @@ impl MultiJobWatch {
         let (sender, events) = mpsc::channel(64);
         let mut tasks = JoinSet::new();
         for id in ids.iter().copied() {
-            let (mut watch, sender) = (client.watch(id, false), sender.clone());
+            let (mut watch, sender) = (client.views().watch(id, false), sender.clone());
             tasks.spawn(async move {
                 loop {
                     let event = watch.next().await;
@@ -214,7 +215,7 @@ impl MultiJobWatch {
     }
 
     /// Returns the next event of any job, or `None` after all jobs have ended. Cancel-safe.
-    pub(crate) async fn next(&mut self) -> Result<Option<(JobId, WatchEvent)>, Failure> {
+    pub(crate) async fn next(&mut self) -> Result<Option<(JobId, JobEvent)>, Failure> {
         while let Some((id, event)) = self.events.recv().await {
             if let Some(event) = event? {
                 return Ok(Some((id, event)));
@@ -231,11 +232,10 @@ mod tests {
 
     #[test]
     fn a_countdown_is_said_once() {
-        let waiting = |why: &str| JobView {
-            id: JobId(1),
-            phase: JobPhase::Queued,
-            waiting: Some(why.into()),
-            ..views::jobs().remove(0)
+        let waiting = |why: &str| {
+            let mut job = views::jobs().remove(0);
+            job.waiting = Some(why.into());
+            job
         };
         let first = waiting("available in 17 s");
         assert_eq!(describe_change(None, &first).unwrap(), "job 1 waits: available in 17 s");

@@ -1,14 +1,14 @@
 //! Messages about jobs that a command or the live view has ended early.
 
 use fleetune_shared::Weights;
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::view::{JobPhase, JobView};
+use fleetune_shared::internal::JobDetails;
+use fleetune_shared::view::JobPhase;
 
 use crate::output::quantity;
 
 /// Describes the weights that a cancelled training keeps; `None` for any other job, and for one that
 /// has no weights because it never started.
-pub(crate) fn describe_cancelled(job: &JobView) -> Option<String> {
+pub(crate) fn describe_cancelled(job: &JobDetails) -> Option<String> {
     let id = job.id;
     match &job.checkpoint {
         _ if job.phase != JobPhase::Cancelled || !job.kind().trains() => None,
@@ -28,12 +28,12 @@ pub(crate) fn describe_cancelled(job: &JobView) -> Option<String> {
 }
 
 /// Returns whether the job has run and has a checkpoint after a step, from which a result can be made.
-pub(crate) fn has_saved_step(job: &JobView) -> bool {
+pub(crate) fn has_saved_step(job: &JobDetails) -> bool {
     job.started_ms.is_some() && job.checkpoint_step.is_some_and(|step| step > 0)
 }
 
 /// Describes what has become of a job that was asked to stop and keep `asked`.
-pub(crate) fn describe_stopped(job: &JobView, asked: Option<Weights>) -> String {
+pub(crate) fn describe_stopped(job: &JobDetails, asked: Option<Weights>) -> String {
     let id = job.id;
     match (job.phase, &job.stop, job.summary.as_ref().zip(job.artifact.as_ref())) {
         (JobPhase::Succeeded, Some(_), Some((summary, _))) if job.kind().makes_rows() => format!(

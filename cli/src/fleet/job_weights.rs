@@ -1,8 +1,8 @@
 //! Weights of a job: its result, or those in its checkpoint.
 
 use fleetune_proto::Client;
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::view::JobView;
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::JobDetails;
 use fleetune_shared::{Artifact, ArtifactFile, InputRole, JobId, SavedPath, Weights};
 
 use crate::Failure;
@@ -12,9 +12,9 @@ use crate::output::{Output, local_time};
 const REPLACEMENTS_MAX: usize = 5;
 
 /// Result of a job, or weights from its checkpoint.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct JobWeights {
-    pub(crate) job: JobView,
+    pub(crate) job: JobDetails,
     pub(crate) artifact: Artifact,
     pub(crate) choice: Option<Weights>,
     /// Name under which a loop saved these weights.
@@ -29,7 +29,7 @@ impl JobWeights {
         id: JobId,
         choice: Option<Weights>,
     ) -> Result<Self, Failure> {
-        let job = client.job(id).await?;
+        let job = client.views().job(id).await?;
         let artifact = job.weights(choice).ok_or_else(|| missing(&job, choice))?;
         Ok(Self { job, artifact, choice, saved: None })
     }
@@ -41,7 +41,12 @@ impl JobWeights {
             .saved(&path)
             .and_then(|saved| saved.weights().ok_or_else(|| format!("`{path}` has no weights")));
         let artifact = found.map_err(|why| Failure::new("not_found", why))?;
-        Ok(Self { job: client.job(path.job).await?, artifact, choice: None, saved: Some(path) })
+        Ok(Self {
+            job: client.views().job(path.job).await?,
+            artifact,
+            choice: None,
+            saved: Some(path),
+        })
     }
 
     /// Says where in the job the weights come from; `None` for its result.
@@ -84,52 +89,57 @@ impl JobWeights {
     /// Prints a note if the weights come from a checkpoint.
     pub(crate) fn announce(&self, output: &Output) {
         let Some(origin) = self.origin() else { return };
-        let JobView { id, phase, .. } = &self.job;
-        output.note(&format!("job {id} ({}): using {origin}", phase.as_str()));
+        output.note(&format!("job {} ({}): using {origin}", self.job.id, self.job.phase.as_str()));
     }
 
-    /// Changes to the job's newer weights after their download failed, since the coordinator deletes
-    /// a checkpoint that another has replaced. `replaced` counts these changes.
+    /// Runs `fetch` on these weights, and after a failure on the job's newer ones, since the
+    /// coordinator deletes a checkpoint that another has replaced.
     ///
     /// # Errors
-    /// `failure` if the weights are the same, or have changed too often.
-    pub(crate) async fn follow_replacement(
+    /// That of `fetch` if the weights are the same, or have changed too often.
+    pub(crate) async fn download<T, F: Future<Output = Result<T, Failure>>>(
         &mut self,
         client: &Client,
-        failure: Failure,
-        replaced: &mut usize,
         output: &Output,
-    ) -> Result<(), Failure> {
-        if self.of_checkpoint().is_none() || self.saved.is_some() {
-            return Err(failure);
-        }
+        fetch: impl Fn(Self) -> F,
+    ) -> Result<T, Failure> {
         let id = self.job.id;
-        let newer = Self::of(client, id, self.choice).await?;
-        if newer.artifact == self.artifact {
-            return Err(failure);
-        }
-        if *replaced == REPLACEMENTS_MAX {
-            return Err(failure.hint(format!(
-                "job {id} replaces its checkpoints faster than they download; \
+        let mut replaced = 0;
+        loop {
+            let failure = match fetch(self.clone()).await {
+                Err(failure) if self.of_checkpoint().is_some() && self.saved.is_none() => failure,
+                outcome => return outcome,
+            };
+            let newer = Self::of(client, id, self.choice).await?;
+            if newer.artifact == self.artifact {
+                return Err(failure);
+            }
+            if replaced == REPLACEMENTS_MAX {
+                return Err(failure.hint(format!(
+                    "job {id} replaces its checkpoints faster than they download; \
                  `fleetune job wait {id}` waits for its result"
-            )));
+                )));
+            }
+            let step = newer.artifact.step;
+            output.note(&format!("job {id} has replaced its checkpoint; fetching step {step}"));
+            *self = newer;
+            replaced += 1;
         }
-        let step = newer.artifact.step;
-        output.note(&format!("job {id} has replaced its checkpoint; fetching step {step}"));
-        (*self, *replaced) = (newer, *replaced + 1);
-        Ok(())
     }
 }
 
 /// Returns a job and its published result.
-pub(crate) async fn result_of(client: &Client, id: JobId) -> Result<(JobView, Artifact), Failure> {
-    let job = client.job(id).await?;
+pub(crate) async fn result_of(
+    client: &Client,
+    id: JobId,
+) -> Result<(JobDetails, Artifact), Failure> {
+    let job = client.views().job(id).await?;
     let artifact = job.artifact.clone().ok_or_else(|| no_result(&job, ""))?;
     Ok((job, artifact))
 }
 
 /// Returns the files of the model that a job started from.
-pub(crate) fn base_files(job: &JobView) -> Vec<ArtifactFile> {
+pub(crate) fn base_files(job: &JobDetails) -> Vec<ArtifactFile> {
     let base = job.inputs.iter().filter(|input| input.role == InputRole::Model);
     base.map(|input| input.file.clone()).collect()
 }
@@ -140,7 +150,7 @@ pub(crate) fn parse_weights(text: &str) -> Result<Weights, String> {
     found.ok_or_else(|| "expected best or latest".to_owned())
 }
 
-fn no_result(job: &JobView, rest: &str) -> Failure {
+fn no_result(job: &JobDetails, rest: &str) -> Failure {
     let id = job.id;
     let message = match job.files_removed_ms {
         Some(at) => format!("the files of job {id} were removed {}", local_time(at)),
@@ -150,7 +160,7 @@ fn no_result(job: &JobView, rest: &str) -> Failure {
 }
 
 /// Returns the reason why a job lacks the chosen weights.
-fn missing(job: &JobView, choice: Option<Weights>) -> Failure {
+fn missing(job: &JobDetails, choice: Option<Weights>) -> Failure {
     let id = job.id;
     let lacks = |message: String, hint: &str| Failure::new("not_found", message).hint(hint);
     match (&job.artifact, &job.checkpoint, choice) {

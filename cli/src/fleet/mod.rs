@@ -36,7 +36,7 @@ pub(crate) use logins::{Logins, Origin, login_of, same_server};
 pub(crate) use preflight::PREFLIGHT;
 pub(crate) use pull::{best_job, pull};
 pub(crate) use pulled_folder::{
-    CARD_RECORD, PullRecord, PulledFolder, RESULTS, hash_of, if_present, result_files,
+    CARD_RECORD, PullRecord, PulledFolder, hash_of, if_present, result_files,
 };
 pub(crate) use selector::{Selected, Selector};
 pub(crate) use submission::{Submitted, dry_run, note_empty_fleet, submit};

@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use fleetune_data::FORMAT_FILES;
+use fleetune_shared::internal::RESULTS_FILE;
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, BlobHash, JobId};
 use serde::{Deserialize, Serialize};
 
@@ -14,8 +15,6 @@ use crate::Failure;
 const RECORD: &str = ".fleetune.json";
 /// File with the facts of the model card.
 pub(crate) const CARD_RECORD: &str = ".fleetune-card.json";
-/// File with the scores of an evaluation.
-pub(crate) const RESULTS: &str = "results.json";
 /// Subfolder of a download, so that a failed one leaves the earlier result whole.
 const STAGING: &str = ".fleetune-pull";
 const WEIGHTS: [&str; 2] = ["adapter_model.safetensors", "model.safetensors"];
@@ -29,7 +28,7 @@ const COMPANIONS: [&str; 9] = [
     "completions.jsonl",
     "config.json",
     "origin.json",
-    RESULTS,
+    RESULTS_FILE,
 ];
 
 /// Returns the names of the files in `folder` that belong to a result; none if it holds no result.
@@ -124,7 +123,7 @@ impl PulledFolder {
                 let is_unchanged = hash_of(&folder.join(file.name.as_str()))? == Some(file.blob);
                 // Scores that the user has changed beside weights are the user's own.
                 let is_users = earlier.result.kind != ArtifactKind::Report
-                    && [RESULTS, Artifact::ANSWERS].contains(&file.name.as_str());
+                    && [RESULTS_FILE, Artifact::ANSWERS].contains(&file.name.as_str());
                 if is_unchanged {
                     removed.push(file.name.to_string());
                 } else if !is_users {

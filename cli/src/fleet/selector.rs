@@ -3,9 +3,10 @@
 use std::collections::{HashMap, HashSet};
 use std::str::FromStr;
 
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::view::{JobFilter, JobSummary};
+use fleetune_shared::internal::JobLine;
+use fleetune_shared::view::JobFilter;
 use fleetune_shared::{
     ArtifactKind, JobId, JobLookup, JobRef, JobRefError, LastSubmission, RefPrecedence, StagePhase,
     SweepView, Weights,
@@ -30,14 +31,14 @@ pub(crate) struct Selector {
 pub(crate) enum Selected {
     /// Jobs, oldest first. One that is named by its number need not exist.
     Jobs(Vec<JobId>),
-    Last(Box<JobSummary>),
+    Last(Box<JobLine>),
     /// A name and the caller's jobs with it, newest first; at least one.
     Named(String, Vec<JobId>),
     Sweep(Box<SweepView>),
 }
 
 /// Test for the jobs that can be the last one.
-type Counts = fn(&JobSummary) -> bool;
+type Counts = fn(&JobLine) -> bool;
 
 impl FromStr for Selector {
     type Err = JobRefError;
@@ -178,7 +179,7 @@ impl Selector {
     /// `task: generate` count as the last job.
     pub(crate) async fn rows(&self, client: &Client) -> Result<JobWeights, Failure> {
         let id = self.select(client, |job| job.kind().makes_rows()).await?.one(client).await?;
-        let job = client.job(id).await?;
+        let job = client.views().job(id).await?;
         if !job.kind().makes_rows() {
             return Err(Failure::new(
                 "not_found",
@@ -288,7 +289,7 @@ async fn look_up(
             };
             // The page ends at the last number. If numbers are missing, it also contains jobs
             // before the first one.
-            let ids = client.jobs(filter).await?.jobs.into_iter().rev().map(|job| job.id);
+            let ids = client.views().jobs(filter).await?.jobs.into_iter().rev().map(|job| job.id);
             let ids: Vec<_> = ids.filter(|id| *id >= from).collect();
             (!ids.is_empty()).then_some(Selected::Jobs(ids))
         }
@@ -317,9 +318,9 @@ async fn look_up(
     })
 }
 
-async fn last(client: &Client, counts: Counts) -> Result<Option<JobSummary>, Failure> {
+async fn last(client: &Client, counts: Counts) -> Result<Option<JobLine>, Failure> {
     let mut filter = JobFilter { limit: Some(100), own: true, ..JobFilter::default() };
-    let mut page = client.jobs(filter.clone()).await?;
+    let mut page = client.views().jobs(filter.clone()).await?;
     let sweeps = client.sweeps().await?.into_iter();
     let mut sweeps: HashMap<_, _> = sweeps.map(|it| (it.name, it.submitted_ms)).collect();
     let mut stages = HashMap::new();
@@ -329,7 +330,7 @@ async fn last(client: &Client, counts: Counts) -> Result<Option<JobSummary>, Fai
             sweeps.extend(stage.sweep.map(|sweep| (sweep, pipeline.submitted_ms)));
         }
     }
-    let requested_ms = |job: &JobSummary| {
+    let requested_ms = |job: &JobLine| {
         let parent = stages.get(&job.id).or_else(|| sweeps.get(job.sweep.as_ref()?));
         parent.copied()
     };
@@ -343,6 +344,6 @@ async fn last(client: &Client, counts: Counts) -> Result<Option<JobSummary>, Fai
             return Ok(last.found());
         }
         filter.after = page.next;
-        page = client.jobs(filter.clone()).await?;
+        page = client.views().jobs(filter.clone()).await?;
     }
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use fleetune_proto::client::Outcome;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ClientError, ErrorCode};
 use fleetune_shared::view::{AgentView, Explanation, Verdict};
 use fleetune_shared::{
@@ -61,7 +62,7 @@ pub(crate) async fn submit(
             submitted.add(&spec.name, client.resume(&request, from, Some(&spec)).await?);
         }
         Submission::Resume { from, spec: None, priority } => {
-            let name = client.job(from).await?.name;
+            let name = client.views().job(from).await?.into_released().name;
             submitted.add(&name, client.resume_with_priority(&request, from, priority).await?);
         }
         Submission::ResumeSaved { .. } => {
@@ -87,7 +88,9 @@ async fn submit_annotated(
         Submission::Resume { spec: Some(spec), .. } | Submission::ResumeSaved { spec, .. } => {
             vec![spec.name.clone()]
         }
-        Submission::Resume { from, .. } => vec![client.job(*from).await?.name],
+        Submission::Resume { from, .. } => {
+            vec![client.views().job(*from).await?.into_released().name]
+        }
         Submission::Sweep(_) | Submission::Pipeline(_) => Vec::new(),
     };
     let annotated = AnnotatedSubmission { submission, annotations };

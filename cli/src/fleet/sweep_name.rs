@@ -1,7 +1,9 @@
 //! Selection of a sweep or a pipeline by its name, or as `last`.
 
 use fleetune_proto::Client;
-use fleetune_shared::view::{JobFilter, JobSummary};
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::JobLine;
+use fleetune_shared::view::JobFilter;
 use fleetune_shared::{JobLookup, JobRef};
 
 use super::user::own_user;
@@ -28,10 +30,10 @@ pub(crate) async fn sweep_jobs(
     client: &Client,
     name: &str,
     output: &Output,
-) -> Result<(String, Vec<JobSummary>), Failure> {
+) -> Result<(String, Vec<JobLine>), Failure> {
     let name = sweep_name(client, name, output).await?;
     let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
-    let mut jobs = client.jobs(filter).await?.jobs;
+    let mut jobs = client.views().jobs(filter).await?.jobs;
     // A sweep that a client submitted as a list of jobs is only a name on them.
     if jobs.is_empty() {
         client.sweep(&name).await?;
@@ -87,5 +89,5 @@ async fn caller(client: &Client) -> Result<Option<String>, Failure> {
         return Ok(Some(own_user()));
     }
     let own = JobFilter { limit: Some(1), own: true, ..JobFilter::default() };
-    Ok(client.jobs(own).await?.jobs.pop().map(|job| job.user))
+    Ok(client.views().jobs(own).await?.jobs.pop().map(|job| job.into_released().user))
 }

@@ -1,9 +1,10 @@
 //! Steps of a job that is polled. A running job's arrive on a stream, so a poll costs the
 //! coordinator the same at step 100,000 as at step 1.
 
-use fleetune_proto::client::WatchEvent;
+use fleetune_proto::internal::{JobEvent, ReadsJobs};
 use fleetune_proto::{Client, ClientError};
-use fleetune_shared::view::{JobPhase, JobView};
+use fleetune_shared::internal::JobDetails;
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, StepMetrics};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -25,7 +26,7 @@ impl StepFeed {
     pub(crate) async fn poll(
         &mut self,
         client: &Client,
-        job: &JobView,
+        job: &JobDetails,
     ) -> Result<&[StepMetrics], Failure> {
         if self.phase.replace(job.phase) != Some(job.phase) {
             self.stream = None;
@@ -53,11 +54,11 @@ struct Stream {
 impl Stream {
     fn open(client: &Client, id: JobId) -> Self {
         let (sender, steps) = mpsc::unbounded_channel();
-        let (mut watch, mut task) = (client.watch(id, false), JoinSet::new());
+        let (mut watch, mut task) = (client.views().watch(id, false), JoinSet::new());
         task.spawn(async move {
             while let Some(event) = watch.next().await.transpose() {
                 let step = match event {
-                    Ok(WatchEvent::Metrics(step)) => Ok(step),
+                    Ok(JobEvent::Metrics(step)) => Ok(step),
                     Ok(_) => continue,
                     Err(error) => Err(error),
                 };

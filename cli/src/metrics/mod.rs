@@ -7,8 +7,7 @@ mod wandb;
 mod wandb_live;
 
 use fleetune_shared::StepMetrics;
-use fleetune_shared::internal::JobKind;
-use fleetune_shared::view::JobView;
+use fleetune_shared::internal::{JobDetails, JobKind};
 
 pub(crate) use feed::StepFeed;
 pub(crate) use records::{columns, record};
@@ -37,7 +36,7 @@ fn scalars(kind: JobKind, metrics: &StepMetrics) -> impl Iterator<Item = (String
 }
 
 /// Adds times to steps. Jobs have no time for each step, so the steps are spread evenly over the run.
-pub(crate) fn timed<'a>(job: &JobView, steps: &'a [StepMetrics], now_ms: u64) -> Vec<Timed<'a>> {
+pub(crate) fn timed<'a>(job: &JobDetails, steps: &'a [StepMetrics], now_ms: u64) -> Vec<Timed<'a>> {
     let start = job.started_ms.unwrap_or(job.submitted_ms);
     let end = job.ended_ms.unwrap_or(now_ms).max(start);
     let count = steps.len().max(1) as u64;

@@ -6,9 +6,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use crc::{CRC_32_ISO_HDLC, Crc};
-use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::JobDetails;
 use fleetune_shared::recipe::remove_secrets;
-use fleetune_shared::view::{JobPhase, JobView};
+use fleetune_shared::view::JobPhase;
 use jiff::Timestamp;
 use prost::{Message, Oneof};
 use serde_json::{Map, Value};
@@ -107,19 +107,19 @@ struct Exit {
 }
 
 /// Returns the id of a job's run. The time tells the jobs of two fleets apart.
-pub(super) fn run_id(job: &JobView) -> String {
+pub(super) fn run_id(job: &JobDetails) -> String {
     format!("job{}-{:x}", job.id, job.submitted_ms)
 }
 
 /// Returns the exit code of a job's run, if the job has ended.
-pub(super) fn exit_code(job: &JobView) -> Option<i32> {
+pub(super) fn exit_code(job: &JobDetails) -> Option<i32> {
     job.phase.is_final().then(|| i32::from(job.phase != JobPhase::Succeeded))
 }
 
 /// Writes an offline run to `folder` and returns its path.
 pub(crate) fn offline_run(
     folder: &Path,
-    job: &JobView,
+    job: &JobDetails,
     steps: &[Timed<'_>],
 ) -> io::Result<PathBuf> {
     let start_ms = job.started_ms.unwrap_or(job.submitted_ms);
@@ -144,7 +144,7 @@ pub(super) fn public_keys(recipe_json: &str) -> serde_json::Result<Map<String, V
 }
 
 fn records(
-    job: &JobView,
+    job: &JobDetails,
     recipe: &Map<String, Value>,
     id: &str,
     start_ms: u64,

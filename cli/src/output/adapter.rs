@@ -1,9 +1,8 @@
 //! Adapters: the list of the fleet's results, and the details of one adapter.
 
-use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::JobLine;
 use fleetune_shared::peft::{Lint, Reader};
 use fleetune_shared::recipe::{PeftType, Prompting, TargetModules};
-use fleetune_shared::view::JobSummary;
 use fleetune_shared::{AdapterConfig, ArtifactKind, ByteSize, Lineage};
 use serde_json::{Value, json};
 
@@ -13,7 +12,7 @@ use super::table::Field;
 use super::{Colour, Show, Style, Table, iso, local_time, sanitize_line, shortened, yaml_line};
 
 /// Results of succeeded jobs.
-pub(crate) struct AdapterList<'a>(pub(crate) &'a [JobSummary]);
+pub(crate) struct AdapterList<'a>(pub(crate) &'a [JobLine]);
 
 fn kind(kind: ArtifactKind) -> &'static str {
     match kind {
@@ -56,7 +55,7 @@ impl Show for AdapterList<'_> {
     }
 
     fn json(&self) -> Value {
-        let one = |job: &JobSummary| {
+        let one = |job: &JobLine| {
             let mut value = json!({
                 "job": job.id,
                 "name": job.name,

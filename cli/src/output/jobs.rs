@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::view::{JobPhase, JobSummary};
+use fleetune_shared::internal::JobLine;
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, job_ranges};
 use serde_json::Value;
 
@@ -16,7 +16,7 @@ use super::{
 
 /// List of jobs.
 pub(crate) struct JobList<'a> {
-    pub(crate) jobs: &'a [JobSummary],
+    pub(crate) jobs: &'a [JobLine],
     pub(crate) now_ms: u64,
 }
 
@@ -24,7 +24,7 @@ pub(crate) struct JobList<'a> {
 const NARROW: u16 = 100;
 
 impl<'a> JobList<'a> {
-    pub(crate) fn new(jobs: &'a [JobSummary]) -> Self {
+    pub(crate) fn new(jobs: &'a [JobLine]) -> Self {
         Self { jobs, now_ms: time::now_ms() }
     }
 
@@ -50,7 +50,7 @@ impl<'a> JobList<'a> {
 }
 
 /// Returns the progress in steps, such as `40/120`, or the known part of it.
-pub(super) fn steps(job: &JobSummary) -> String {
+pub(super) fn steps(job: &JobLine) -> String {
     if job.kind().step().is_none() {
         return "–".into();
     }
@@ -71,16 +71,16 @@ pub(super) fn gpu_hours(gpu_ms: u64) -> String {
 }
 
 /// Returns the keys that a sweep or `--set` gave a job, such as `r=8 seed=1`.
-pub(crate) fn keys(job: &JobSummary) -> String {
+pub(crate) fn keys(job: &JobLine) -> String {
     job.sweep_keys.iter().map(|(k, v)| format!("{k}={v}")).collect::<Vec<_>>().join(" ")
 }
 
-pub(super) fn tags(job: &JobSummary) -> String {
+pub(super) fn tags(job: &JobLine) -> String {
     Vec::from_iter(job.annotation.tags.iter().map(String::as_str)).join(", ")
 }
 
 /// Returns the tags and the start of the note, such as `[baseline, v2] fewer rows`.
-fn annotation(job: &JobSummary) -> Option<String> {
+fn annotation(job: &JobLine) -> Option<String> {
     let note = shortened(&sanitize_line(&job.annotation.note), 60);
     let text =
         if job.annotation.tags.is_empty() { note } else { format!("[{}] {note}", tags(job)) };
@@ -88,7 +88,7 @@ fn annotation(job: &JobSummary) -> Option<String> {
 }
 
 /// Returns the values that a job has measured on held-out rows or tasks, with their names.
-pub(crate) fn scores(job: &JobSummary) -> String {
+pub(crate) fn scores(job: &JobLine) -> String {
     let held_out = match job.rewards {
         Some(rewards) => rewards.eval_reward.map(|reward| ("held-out reward", reward)),
         None => job.eval_loss.map(|loss| ("held-out loss", loss)),
@@ -105,7 +105,7 @@ pub(super) fn short_name(name: &str) -> String {
 }
 
 /// Returns why a job waits or failed, or why a server has ended.
-fn reason(job: &JobSummary, now_ms: u64) -> Option<String> {
+fn reason(job: &JobLine, now_ms: u64) -> Option<String> {
     match job.phase {
         JobPhase::Queued => job.waiting.as_ref().map(|waiting| match job.expected_start_ms {
             Some(ms) if ms > now_ms => format!("in {}: {waiting}", since(now_ms, ms)),
@@ -121,14 +121,14 @@ fn reason(job: &JobSummary, now_ms: u64) -> Option<String> {
 }
 
 /// Returns what tells a job from others of its name.
-fn about(job: &JobSummary) -> String {
+fn about(job: &JobLine) -> String {
     if job.kind().serves() && job.phase == JobPhase::Running {
         return "answers requests".into();
     }
     if job.kind().makes_scores() { scores(job) } else { keys(job) }
 }
 
-fn remark(job: &JobSummary, now_ms: u64) -> String {
+fn remark(job: &JobLine, now_ms: u64) -> String {
     let remark = match (about(job), reason(job, now_ms)) {
         (about, None) => about,
         (about, Some(reason)) if about.is_empty() || job.sweep.is_some() => reason,
@@ -139,7 +139,7 @@ fn remark(job: &JobSummary, now_ms: u64) -> String {
 }
 
 /// Converts a job to JSON as in lists.
-pub(crate) fn json(job: &JobSummary) -> Value {
+pub(crate) fn json(job: &JobLine) -> Value {
     time::with_times(serde_json::to_value(job).unwrap_or_default())
 }
 

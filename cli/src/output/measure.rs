@@ -1,6 +1,6 @@
 //! Main metric of a run: its loss, or its reward if it learns from rewards.
 
-use fleetune_shared::view::JobSummary;
+use fleetune_shared::internal::JobLine;
 use fleetune_shared::{RewardProgress, StepMetrics};
 
 /// Metric that tells whether a run learns.
@@ -72,7 +72,7 @@ pub(crate) fn kl_and_length(progress: &RewardProgress) -> String {
 }
 
 /// Heading and values of a column.
-type Column = (&'static str, fn(&JobSummary) -> Option<f64>);
+type Column = (&'static str, fn(&JobLine) -> Option<f64>);
 
 /// Columns of a table of jobs. Only those in which a job has a value are shown.
 pub(super) struct MeasureColumns(Vec<Column>);
@@ -86,7 +86,7 @@ impl MeasureColumns {
         (">held-out", |job| job.eval_loss.filter(|_| job.rewards.is_none())),
     ];
 
-    pub(super) fn of(jobs: &[JobSummary]) -> Self {
+    pub(super) fn of(jobs: &[JobLine]) -> Self {
         let is_used = |(_, value): &Column| jobs.iter().any(|job| value(job).is_some());
         let found: Vec<_> = Self::ALL.into_iter().filter(is_used).collect();
         Self(if found.is_empty() { vec![Self::LOSS] } else { found })
@@ -96,7 +96,7 @@ impl MeasureColumns {
         self.0.iter().map(|(heading, _)| *heading)
     }
 
-    pub(super) fn values(&self, job: &JobSummary) -> impl Iterator<Item = Option<f64>> {
+    pub(super) fn values(&self, job: &JobLine) -> impl Iterator<Item = Option<f64>> {
         self.0.iter().map(move |(_, value)| value(job))
     }
 }

@@ -1,12 +1,13 @@
 //! Phase and place of a job, in the same words for all views.
 
-use fleetune_shared::view::{JobPhase, JobSummary};
+use fleetune_shared::internal::JobLine;
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Device, Gpu};
 
 use super::{Colour, Field, sanitize_line, shortened};
 
 /// Returns the phase of a job, or that it ends before its last step.
-pub(crate) fn phase_word(job: &JobSummary) -> &'static str {
+pub(crate) fn phase_word(job: &JobLine) -> &'static str {
     match job.phase {
         JobPhase::Succeeded if job.stopped => "stopped",
         phase if job.stopped && !phase.is_final() => "stopping",
@@ -24,12 +25,12 @@ pub(super) fn phase_colour(phase: JobPhase) -> Colour {
     }
 }
 
-pub(super) fn phase_field(job: &JobSummary) -> Field {
+pub(super) fn phase_field(job: &JobLine) -> Field {
     Field::new(phase_word(job), phase_colour(job.phase))
 }
 
 /// Returns the agent of a job, and whether its CPU computes in place of a GPU.
-pub(crate) fn placement(job: &JobSummary) -> Option<String> {
+pub(crate) fn placement(job: &JobLine) -> Option<String> {
     match (&job.agent, job.device == Some(Device::Cpu)) {
         (Some(agent), true) => Some(format!("{agent} (CPU)")),
         (Some(agent), false) => Some(agent.to_string()),

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_scheduler::sweep::{best_values, effective_values, idle_warning};
+use fleetune_shared::internal::JobLine;
 use fleetune_shared::recipe::SweepGoal;
-use fleetune_shared::view::{JobPhase, JobSummary};
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Device, JobId, SweepPhase, SweepView, TrialView};
 use serde_json::{Value, json};
 
@@ -19,11 +20,11 @@ pub(crate) struct SweepTable {
     pub(crate) can_pull_best: bool,
     /// Parameters without an effect, which have no best value.
     pub(crate) idle_keys: Vec<String>,
-    jobs: BTreeMap<JobId, JobSummary>,
+    jobs: BTreeMap<JobId, JobLine>,
 }
 
 impl SweepTable {
-    pub(crate) fn new(sweep: SweepView, jobs: Vec<JobSummary>) -> Self {
+    pub(crate) fn new(sweep: SweepView, jobs: Vec<JobLine>) -> Self {
         Self {
             sweep,
             can_pull_best: true,
@@ -37,11 +38,11 @@ impl SweepTable {
     }
 
     /// Returns the jobs of the trials.
-    pub(crate) fn jobs(&self) -> impl Iterator<Item = &JobSummary> {
+    pub(crate) fn jobs(&self) -> impl Iterator<Item = &JobLine> {
         self.jobs.values()
     }
 
-    pub(crate) fn job(&self, trial: &TrialView) -> Option<&JobSummary> {
+    pub(crate) fn job(&self, trial: &TrialView) -> Option<&JobLine> {
         self.jobs.get(&trial.job?)
     }
 
@@ -67,8 +68,7 @@ impl SweepTable {
         let why = trial.excluded.as_ref().or(failure.map(|failure| &failure.message));
         let or_dash = |text: Option<String>| Field::from(text.unwrap_or_else(|| "–".into()));
         let why = why.map_or_else(String::new, |why| sanitize_line(why));
-        let score =
-            |job: &JobSummary| if has_rewards { Some(job.rewards?.reward) } else { job.loss };
+        let score = |job: &JobLine| if has_rewards { Some(job.rewards?.reward) } else { job.loss };
         vec![
             jobs::number(job.and_then(score), 4).into(),
             phase,

@@ -121,13 +121,9 @@ pub(crate) async fn fetch_weights(
     mut weights: JobWeights,
     output: &Output,
 ) -> Result<PathBuf, Failure> {
-    let mut replaced = 0;
-    loop {
-        match fetch_result(client, &weights.files(), output).await {
-            Err(why) => weights.follow_replacement(client, why, &mut replaced, output).await?,
-            fetched => return fetched,
-        }
-    }
+    let fetch =
+        |weights: JobWeights| async move { fetch_result(client, &weights.files(), output).await };
+    weights.download(client, output, fetch).await
 }
 
 /// Returns a copy of a model with the additional tokens of a recipe. It is made once, in the cache

@@ -3,8 +3,10 @@
 //! A job stores the reference as it was written, so its source is found by the hashes of its inputs.
 
 use fleetune_proto::Client;
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::JobDetails;
 use fleetune_shared::recipe::{OneOrMany, RecipeFile};
-use fleetune_shared::view::{JobFilter, JobView};
+use fleetune_shared::view::JobFilter;
 use fleetune_shared::{Artifact, InputSlot, JobId, JobLookup, JobRef, RewardModelName};
 use serde_json::Value;
 
@@ -14,7 +16,7 @@ use crate::output::{Output, sanitize_line};
 /// Makes the recipe of `job` name the results that it used by number, or warns where it cannot.
 pub(crate) async fn pin_references(
     client: &Client,
-    job: &JobView,
+    job: &JobDetails,
     file: &mut RecipeFile,
     output: &Output,
 ) -> Result<(), Failure> {
@@ -56,7 +58,7 @@ fn moves(name: &str) -> bool {
 /// Returns the newest job before `job` whose result has the files of its `slot`.
 async fn source(
     client: &Client,
-    job: &JobView,
+    job: &JobDetails,
     slot: &InputSlot,
 ) -> Result<Option<JobId>, Failure> {
     // The model's template may be the recipe's.
@@ -66,8 +68,10 @@ async fn source(
     };
     let mut after = used().next().map(|_| job.id);
     while after.is_some() {
-        let page =
-            client.job_page(&JobFilter { results: true, after, ..JobFilter::default() }).await?;
+        let page = client
+            .views()
+            .job_page(&JobFilter { results: true, after, ..JobFilter::default() })
+            .await?;
         if let Some(found) = page.jobs.iter().find(|it| it.artifact.as_ref().is_some_and(has_all)) {
             return Ok(Some(found.id));
         }

@@ -3,6 +3,7 @@
 //! Up to version 0.3.0, `module.function` became a command, and owners allowed that on their agents.
 
 use fleetune_shared::RewardPermissions;
+use fleetune_shared::internal::reward_script_command;
 use fleetune_shared::recipe::reward::Target;
 use serde_json::{Value, json};
 
@@ -13,7 +14,7 @@ pub(super) fn as_commands(rewards: &[Value], agents: &[RewardPermissions]) -> Op
     let mut commands = Vec::new();
     for entry in entries.iter_mut().filter_map(Value::as_object_mut) {
         let Some(function) = entry.shift_remove("python") else { continue };
-        let words = ["python3", "reward.py", function.as_str()?].map(str::to_owned);
+        let words = reward_script_command(function.as_str()?);
         entry.insert("command".into(), json!(words));
         commands.push(Target::Command(words.into()));
     }

@@ -1,7 +1,7 @@
 //! Recipes of earlier jobs, which keep the files that the coordinator stores.
 
+use fleetune_shared::internal::JobDetails;
 use fleetune_shared::recipe::RecipeFile;
-use fleetune_shared::view::JobView;
 use fleetune_shared::{InputSlot, derive, written_recipe};
 
 use super::{Changes, RecipeOnDisk};
@@ -9,7 +9,7 @@ use crate::Failure;
 use crate::output::{Output, sanitize_line};
 
 /// Returns the recipe with which a job trained, without the sweep of a trial.
-pub(crate) fn recipe_of(job: &JobView) -> Result<RecipeFile, Failure> {
+pub(crate) fn recipe_of(job: &JobDetails) -> Result<RecipeFile, Failure> {
     if job.recipe_json.is_empty() {
         let (id, kind) = (job.id, &job.kind);
         let message = format!("job {id} is of the kind `{kind}` and has no recipe");
@@ -25,7 +25,7 @@ impl RecipeOnDisk {
     /// Keeps the inputs of `job` that `changes` of its recipe `earlier` have not replaced.
     pub(crate) fn keep_inputs(
         &mut self,
-        job: &JobView,
+        job: &JobDetails,
         earlier: &RecipeFile,
         changes: &Changes,
         output: &Output,

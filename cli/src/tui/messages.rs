@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::view::{Explanation, FleetView, JobSummary, JobView};
+use fleetune_shared::internal::{JobDetails, JobLine, Overview};
+use fleetune_shared::view::Explanation;
 use fleetune_shared::{AgentName, JobId, Samples, StepMetrics};
 use serde::{Deserialize, Serialize};
 
@@ -14,13 +15,13 @@ use super::members::MemberNote;
 #[serde(rename_all = "snake_case")]
 pub(super) enum Update {
     /// State of the whole fleet.
-    Fleet(Box<FleetView>),
+    Fleet(Box<Overview>),
     /// State of the coordinators; empty for a single one without a problem.
     Members(Vec<MemberNote>),
     /// A step of a job.
     Step(JobId, StepMetrics),
     /// All details of a job.
-    Job(Box<JobView>),
+    Job(Box<JobDetails>),
     /// The log of a job follows from its beginning.
     LogBegins(JobId),
     /// A line of a job's log.
@@ -34,7 +35,7 @@ pub(super) enum Update {
     /// Parameters of a sweep that have no effect.
     IdleKeys(String, Vec<String>),
     /// Jobs of a sweep.
-    Trials(String, Vec<JobSummary>),
+    Trials(String, Vec<JobLine>),
     /// Result of an action, or an error.
     Note(String),
 }

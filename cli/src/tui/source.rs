@@ -6,9 +6,10 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use fleetune_proto::client::WatchEvent;
+use fleetune_proto::internal::{JobEvent, ReadsJobs};
 use fleetune_proto::{Client, ClientError};
-use fleetune_shared::view::{FleetView, JobFilter};
+use fleetune_shared::internal::Overview;
+use fleetune_shared::view::JobFilter;
 use fleetune_shared::{AgentName, JobId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -51,7 +52,7 @@ impl Source {
             }
             Feed::Live(client, record) => {
                 // Connection errors are printed before the live view takes over the terminal.
-                let first = client.overview().await?;
+                let first = client.views().overview().await?;
                 let file = match record {
                     Some(path) => Some(create(&path)?),
                     None => None,
@@ -90,14 +91,15 @@ impl Source {
             let message = match action {
                 Action::None | Action::Quit => return,
                 Action::Cancel(id) => {
-                    let cancelled = client.cancel(id).await;
+                    let cancelled = client.views().after(client.cancel(id)).await;
                     cancelled.map(|job| {
                         describe_cancelled(&job)
                             .unwrap_or_else(|| format!("job {id} is {}", job.phase.as_str()))
                     })
                 }
                 Action::Stop(id) => {
-                    client.stop(id, None).await.map(|job| describe_stopped(&job, None))
+                    let stopped = client.views().after(client.stop(id, None)).await;
+                    stopped.map(|job| describe_stopped(&job, None))
                 }
                 Action::Drain(name) => change(&client, &name, Change::Drain).await,
                 Action::Pause(name) => change(&client, &name, Change::Pause).await,
@@ -151,7 +153,7 @@ fn create(path: &Path) -> Result<File, Failure> {
 
 /// Polls the fleet and its coordinators. They are separate, because a member without a leader still
 /// tells which others it reaches.
-async fn poll(client: Client, first: FleetView, sender: mpsc::Sender<Update>, file: Option<File>) {
+async fn poll(client: Client, first: Overview, sender: mpsc::Sender<Update>, file: Option<File>) {
     let (polled, updates) = mpsc::channel(1);
     tokio::select! {
         _ = async { tokio::join!(poll_fleet(&client, first, &polled), poll_members(&client, &polled)) } => {}
@@ -159,7 +161,7 @@ async fn poll(client: Client, first: FleetView, sender: mpsc::Sender<Update>, fi
     }
 }
 
-async fn poll_fleet(client: &Client, first: FleetView, sender: &mpsc::Sender<Update>) {
+async fn poll_fleet(client: &Client, first: Overview, sender: &mpsc::Sender<Update>) {
     let mut update = Update::Fleet(Box::new(first));
     let mut ticks = tokio::time::interval(REFRESH);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -182,7 +184,7 @@ async fn poll_fleet(client: &Client, first: FleetView, sender: &mpsc::Sender<Upd
             return;
         }
         ticks.tick().await;
-        update = match client.overview().await {
+        update = match client.views().overview().await {
             Ok(fleet) => Update::Fleet(Box::new(fleet)),
             Err(error) => Update::Note(sanitize_line(&error.message)),
         };
@@ -246,18 +248,18 @@ async fn follow_job(client: Client, id: JobId, log: bool, sender: mpsc::Sender<U
     if sender.send(Update::LogBegins(id)).await.is_err() {
         return;
     }
-    let mut watch = client.watch(id, log);
+    let mut watch = client.views().watch(id, log);
     while let Ok(Some(event)) = watch.next().await {
         let update = match event {
-            WatchEvent::Job(job) => {
+            JobEvent::Job(job) => {
                 if let Ok(Some(what)) = evaluated(&client, &job).await {
                     let _ = sender.send(Update::Evaluates(id, what)).await;
                 }
                 Update::Job(job)
             }
-            WatchEvent::Metrics(metrics) => Update::Step(id, metrics),
-            WatchEvent::Samples(samples) => Update::Samples(id, samples),
-            WatchEvent::Log(line) => Update::Log(id, sanitize_line(&line.text)),
+            JobEvent::Metrics(metrics) => Update::Step(id, metrics),
+            JobEvent::Samples(samples) => Update::Samples(id, samples),
+            JobEvent::Log(line) => Update::Log(id, sanitize_line(&line.text)),
         };
         if sender.send(update).await.is_err() {
             return;
@@ -268,7 +270,7 @@ async fn follow_job(client: Client, id: JobId, log: bool, sender: mpsc::Sender<U
 async fn follow_sweep(client: Client, name: String, sender: mpsc::Sender<Update>) {
     loop {
         let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
-        if let Ok(page) = client.jobs(filter).await
+        if let Ok(page) = client.views().jobs(filter).await
             && sender.send(Update::Trials(name.clone(), page.jobs)).await.is_err()
         {
             return;

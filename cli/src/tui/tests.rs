@@ -1,7 +1,8 @@
 //! Rendered screens on terminals of several sizes.
 
 use fleetune_proto::members::{MemberId, MemberRole, MemberView, MembersView};
-use fleetune_shared::view::{FleetView, JobPhase, JobSummary};
+use fleetune_shared::internal::{JobKind, JobLine, Overview};
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, StepMetrics};
 use insta::assert_snapshot;
 use ratatui::Terminal;
@@ -14,11 +15,11 @@ use super::top::{Item, Page, Top};
 use crate::output::tests::rewards;
 use crate::output::tests::views::{self, NOW, agents, summaries};
 
-fn fleet() -> FleetView {
-    let jobs: Vec<JobSummary> = summaries();
+fn fleet() -> Overview {
+    let jobs: Vec<JobLine> = summaries();
     let (ended, jobs) = jobs.into_iter().partition(|job| job.phase.is_final());
     let sweeps = vec![views::sweep().sweep];
-    FleetView { agents: agents(), jobs, queued: 1, succeeded: 1, failed: 1, ended, sweeps }
+    Overview { agents: agents(), jobs, queued: 1, succeeded: 1, failed: 1, ended, sweeps }
 }
 
 fn top() -> Top {
@@ -123,10 +124,14 @@ fn a_job_that_does_not_train_shows_its_own_work() {
     let mut top = top();
     top.fleet.ended.retain(|job| job.phase == JobPhase::Succeeded);
     let job = &mut top.fleet.ended[0];
-    (job.kind, job.steps) = ("generate".into(), Some(12));
+    job.extras.job_kind = JobKind::Generate;
+    job.kind = "generate".into();
+    job.steps = Some(12);
     assert!(drawn(&mut top, 120, 30).contains("12 prompts in"));
     let job = &mut top.fleet.ended[0];
-    (job.kind, job.results) = ("eval".into(), [("exact_match".into(), 0.75)].into());
+    job.extras.job_kind = JobKind::Evaluate;
+    job.kind = "eval".into();
+    job.results = [("exact_match".into(), 0.75)].into();
     job.annotation.tags.insert("paper".into());
     let id = job.id;
     assert!(drawn(&mut top, 80, 24).contains("exact_match 0.7500"));
@@ -153,7 +158,7 @@ fn a_key_without_an_effect_is_not_among_a_sweeps_best_values() {
 /// Returns a view whose first running job learns from rewards.
 fn top_with_rewards() -> Top {
     let (mut top, job) = (top(), rewards::job());
-    top.fleet.jobs.insert(0, JobSummary::from(&job));
+    top.fleet.jobs.insert(0, JobLine::from(&job));
     rewards::steps().into_iter().for_each(|step| top.apply_update(Update::Step(job.id, step)));
     top.apply_update(Update::Samples(job.id, rewards::samples()));
     (1..9).for_each(|line| top.apply_update(Update::Log(job.id, format!("line {line}"))));
@@ -299,8 +304,13 @@ fn a_large_fleet_shows_both_agents_and_jobs() {
         })
         .collect();
     let phase = |i| if i < 450 { JobPhase::Running } else { JobPhase::Queued };
-    fleet.jobs =
-        (0..10_000).map(|i| JobSummary { id: JobId(i), phase: phase(i), ..job.clone() }).collect();
+    let numbered = |i| {
+        let mut job = job.clone();
+        job.id = JobId(i);
+        job.phase = phase(i);
+        job
+    };
+    fleet.jobs = (0..10_000).map(numbered).collect();
     let mut top = top();
     top.apply_update(Update::Fleet(Box::new(fleet)));
     let screen = drawn(&mut top, 160, 50);

@@ -3,7 +3,8 @@
 use std::collections::{HashMap, VecDeque};
 
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::view::{AgentView, Explanation, FleetView, JobPhase, JobSummary, JobView};
+use fleetune_shared::internal::{JobDetails, JobLine, Overview};
+use fleetune_shared::view::{AgentView, Explanation, JobPhase};
 use fleetune_shared::{AgentName, JobId, Samples, StepMetrics, SweepView};
 use ratatui::crossterm::event::KeyCode;
 
@@ -67,18 +68,18 @@ pub(super) enum Page {
 
 /// Waiting jobs in one row: several trials of a sweep, or a single job.
 pub(super) struct Waiting<'a> {
-    pub(super) first: &'a JobSummary,
+    pub(super) first: &'a JobLine,
     pub(super) count: usize,
 }
 
 /// Rows of each table, after filtering and sorting.
 pub(super) struct Rows<'a> {
     pub(super) gpus: Vec<&'a AgentView>,
-    pub(super) running: Vec<&'a JobSummary>,
+    pub(super) running: Vec<&'a JobLine>,
     pub(super) queued: Vec<Waiting<'a>>,
     pub(super) sweeps: Vec<&'a SweepView>,
-    pub(super) failed: Vec<&'a JobSummary>,
-    pub(super) done: Vec<&'a JobSummary>,
+    pub(super) failed: Vec<&'a JobLine>,
+    pub(super) done: Vec<&'a JobLine>,
 }
 
 impl Rows<'_> {
@@ -87,7 +88,7 @@ impl Rows<'_> {
         let gpus = self.gpus.iter().map(|agent| Item::Gpu(agent.name.clone()));
         let queued = self.queued.iter().map(|row| Item::Job(row.first.id));
         let sweeps = self.sweeps.iter().map(|sweep| Item::Sweep(sweep.name.clone()));
-        let job = |job: &&JobSummary| Item::Job(job.id);
+        let job = |job: &&JobLine| Item::Job(job.id);
         gpus.chain(self.running.iter().map(job))
             .chain(queued)
             .chain(sweeps)
@@ -102,7 +103,7 @@ pub(super) struct Top {
     /// Name of the user, whose jobs stand out.
     pub(super) user: String,
     pub(super) now_ms: u64,
-    pub(super) fleet: FleetView,
+    pub(super) fleet: Overview,
     /// `false` until the first view of the fleet has arrived.
     pub(super) has_fleet: bool,
     pub(super) members: Vec<MemberNote>,
@@ -121,13 +122,13 @@ pub(super) struct Top {
     /// Number of lines that a page was scrolled back.
     pub(super) scroll: usize,
     pub(super) steps: HashMap<JobId, Vec<StepMetrics>>,
-    pub(super) details: HashMap<JobId, JobView>,
+    pub(super) details: HashMap<JobId, JobDetails>,
     pub(super) explained: HashMap<JobId, Explanation>,
     pub(super) log: HashMap<JobId, VecDeque<String>>,
     pub(super) samples: HashMap<JobId, Samples>,
     pub(super) evaluates: HashMap<JobId, Evaluated>,
     idle_keys: HashMap<String, Vec<String>>,
-    pub(super) trials: Option<(String, Vec<JobSummary>)>,
+    pub(super) trials: Option<(String, Vec<JobLine>)>,
     /// Whether a preview is on the screen. Set while drawing.
     pub(super) has_preview: bool,
 }
@@ -138,7 +139,7 @@ impl Top {
             address,
             user,
             now_ms,
-            fleet: FleetView::default(),
+            fleet: Overview::default(),
             has_fleet: false,
             members: Vec::new(),
             last_update_ms: now_ms,
@@ -177,13 +178,13 @@ impl Top {
     }
 
     /// Whether a job belongs to the user.
-    pub(super) fn is_own(&self, job: &JobSummary) -> bool {
+    pub(super) fn is_own(&self, job: &JobLine) -> bool {
         !self.user.is_empty() && job.user == self.user
     }
 
     /// Whether a job passes the filter: `user:ann`, `gpu:3090`, `tag:best`, a phase, a number, or a
     /// part of the name.
-    fn passes(&self, job: &JobSummary) -> bool {
+    fn passes(&self, job: &JobLine) -> bool {
         if self.own_only && !self.is_own(job) {
             return false;
         }
@@ -207,7 +208,7 @@ impl Top {
         }
     }
 
-    fn gpu_of(&self, job: &JobSummary) -> Option<&str> {
+    fn gpu_of(&self, job: &JobLine) -> Option<&str> {
         let agent = self.fleet.agents.iter().find(|agent| Some(&agent.name) == job.agent.as_ref());
         agent.map(|agent| agent.offer.gpu.name.as_str())
     }
@@ -215,16 +216,16 @@ impl Top {
     pub(super) fn rows(&self) -> Rows<'_> {
         let jobs = || self.fleet.jobs.iter().filter(|job| self.passes(job));
         let is_placed =
-            |job: &&JobSummary| matches!(job.phase, JobPhase::Assigned | JobPhase::Running);
+            |job: &&JobLine| matches!(job.phase, JobPhase::Assigned | JobPhase::Running);
         let mut running: Vec<_> = jobs().filter(is_placed).collect();
         running.sort_by(|a, b| match self.sort {
             Sort::Own => {
-                let left = |job: &JobSummary| job.expected_end_ms.unwrap_or(u64::MAX);
+                let left = |job: &JobLine| job.expected_end_ms.unwrap_or(u64::MAX);
                 self.is_own(b).cmp(&self.is_own(a)).then(left(a).cmp(&left(b)))
             }
             Sort::Loss => {
-                let loss = |job: &JobSummary| job.eval_loss.or(job.loss).unwrap_or(f64::MAX);
-                let reward = |job: &JobSummary| {
+                let loss = |job: &JobLine| job.eval_loss.or(job.loss).unwrap_or(f64::MAX);
+                let reward = |job: &JobLine| {
                     job.rewards.map_or(f64::MIN, |it| it.eval_reward.unwrap_or(it.reward))
                 };
                 reward(b).total_cmp(&reward(a)).then(loss(a).total_cmp(&loss(b)))
@@ -292,7 +293,7 @@ impl Top {
     }
 
     /// Returns a job from the lists.
-    pub(super) fn summary(&self, id: JobId) -> Option<&JobSummary> {
+    pub(super) fn summary(&self, id: JobId) -> Option<&JobLine> {
         let trials = self.trials.iter().flat_map(|(_, jobs)| jobs);
         self.fleet.jobs.iter().chain(&self.fleet.ended).chain(trials).find(|job| job.id == id)
     }

@@ -5,7 +5,7 @@ mod migration;
 
 use fleetune_proto::v1;
 use fleetune_scheduler::state::Agent;
-use fleetune_shared::internal::{HasKind, JobInputs};
+use fleetune_shared::internal::{JobDetails, JobInputs};
 use fleetune_shared::view::{JobFilter, JobPhase, JobView};
 use fleetune_shared::{ByteSize, JobSpec, Work};
 
@@ -34,13 +34,13 @@ pub(crate) fn overview(views: &Views<'_>) -> v1::Overview {
 }
 
 /// The release refuses a whole list that has a phase which it does not know.
-fn with_old_phase(job: JobView) -> JobView {
+fn with_old_phase(job: JobDetails) -> JobView {
     let phase = match job.phase {
         JobPhase::Paused => JobPhase::Queued,
         JobPhase::Pruned => JobPhase::Cancelled,
         known => known,
     };
-    JobView { phase, ..job }
+    JobView { phase, ..job.into_released() }
 }
 
 /// Returns the memory limit of an attempt for which `reserved` is set aside. Agents of the releases

@@ -131,6 +131,10 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
 
         "Hub/Check" | "Hub/Fetch" => allow(Open::Users(Submitter), "fetch models"),
 
+        "JobViews/ListJobs" | "JobViews/Queue" | "JobViews/GetJobs" => read("list jobs"),
+        "JobViews/WatchJobs" => read("watch jobs"),
+        "JobViews/GetJob" | "JobViews/Watch" => READ_JOB,
+
         "Fleet/ListJobs" | "Fleet/Queue" | "Fleet/GetJobs" | "Fleet/Overview" => read("list jobs"),
         "Fleet/WatchJobs" => read("watch jobs"),
         "Fleet/Compare" => read("compare jobs"),

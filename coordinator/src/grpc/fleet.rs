@@ -4,13 +4,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use fleetune_proto::client::Remarks;
+use fleetune_proto::internal::Extended;
 use fleetune_proto::v1::submission_request::Submission;
-use fleetune_proto::v1::{self, annotations_server, fleet_server};
+use fleetune_proto::v1::{self, annotations_server, fleet_server, job_views_server};
 use fleetune_scheduler::state::{Command, Refusal, State};
 use fleetune_scheduler::{admit, view};
+use fleetune_shared::internal::JobDetails;
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{AgentName, AnnotationChange, JobId, JobSpec, Role, SweepChange, Weights};
 use tokio::sync::{Semaphore, mpsc};
+use tokio_stream::StreamExt;
+use tonic::codegen::BoxStream;
 use tonic::{Response, Status};
 
 use super::access::{agent_name, user_name};
@@ -46,9 +50,14 @@ impl Fleet {
 
     /// Returns the current view of a job, after the check of the caller's access has passed a read
     /// barrier.
-    async fn job(&self, caller: &Caller, id: JobId) -> Reply<v1::Job> {
+    async fn details(&self, caller: &Caller, id: JobId) -> Result<JobDetails, Error> {
         let view = views::read_again(&self.coordinator, caller, move |views| views.job(id)).await?;
-        Ok(view.ok_or(Error::Refused(Refusal::UnknownJob(id)))?.into())
+        view.ok_or(Error::Refused(Refusal::UnknownJob(id)))
+    }
+
+    /// Returns the reply to a change of a job, which has no extras.
+    async fn job(&self, caller: &Caller, id: JobId) -> Reply<v1::Job> {
+        Ok(self.details(caller, id).await?.into_released().into())
     }
 
     /// Returns an error unless the job exists and the caller may read and change it.
@@ -103,19 +112,33 @@ fn undoable(subject: &str, is_undone: bool) -> String {
     format!("{subject}{}", if is_undone { " (undo)" } else { "" })
 }
 
+/// Returns the function that converts every message of a stream.
+fn each<A: Send + 'static, B: 'static>(convert: fn(A) -> B) -> impl Fn(Stream<A>) -> BoxStream<B> {
+    move |stream| Box::pin(stream.map(move |message| message.map(convert)))
+}
+
+service!(job_views_server::JobViews for Fleet {
+    get_job(v1::JobRequest) -> v1::ExtendedReply => Extended::encode;
+    get_jobs(v1::GetJobsRequest) -> v1::ExtendedReply => Extended::encode;
+    list_jobs(v1::ListJobsRequest) -> v1::ExtendedReply => Extended::encode;
+    queue(v1::QueueRequest) -> v1::ExtendedReply => Extended::encode;
+    watch(v1::WatchRequest) -> BoxStream<v1::ExtendedReply> as WatchStream => each(Extended::encode);
+    watch_jobs(v1::WatchJobsRequest) -> BoxStream<v1::ExtendedReply> as WatchJobsStream => each(Extended::encode);
+});
+
 service!(fleet_server::Fleet for Fleet {
     submit(v1::SubmitRequest) -> v1::SubmitReply;
     plan(v1::PlanRequest) -> v1::Explanation;
-    list_jobs(v1::ListJobsRequest) -> v1::ListJobsReply;
-    queue(v1::QueueRequest) -> v1::ListJobsReply;
+    list_jobs(v1::ListJobsRequest) -> v1::ListJobsReply => Extended::into_released;
+    queue(v1::QueueRequest) -> v1::ListJobsReply => Extended::into_released;
     list_agents(v1::ListAgentsRequest) -> v1::ListAgentsReply;
     overview(v1::OverviewRequest) -> v1::Overview;
-    get_job(v1::JobRequest) -> v1::Job;
-    get_jobs(v1::GetJobsRequest) -> v1::GetJobsReply;
+    get_job(v1::JobRequest) -> v1::Job => Extended::into_released;
+    get_jobs(v1::GetJobsRequest) -> v1::GetJobsReply => Extended::into_released;
     compare(v1::CompareRequest) -> v1::CompareReply;
     explain(v1::JobRequest) -> v1::Explanation;
-    watch(v1::WatchRequest) -> Stream<v1::WatchEvent> as WatchStream;
-    watch_jobs(v1::WatchJobsRequest) -> Stream<v1::JobsChanged> as WatchJobsStream;
+    watch(v1::WatchRequest) -> BoxStream<v1::WatchEvent> as WatchStream => each(Extended::into_released);
+    watch_jobs(v1::WatchJobsRequest) -> BoxStream<v1::JobsChanged> as WatchJobsStream => each(Extended::into_released);
     metrics(v1::JobRequest) -> Stream<v1::StepMetrics> as MetricsStream;
     get_job_spec(v1::JobRequest) -> v1::JobSpec;
     get_samples(v1::JobRequest) -> v1::GetSamplesReply;
@@ -159,7 +182,7 @@ impl Fleet {
         Ok(self.read(&call.caller, |views| views.plan(spec)).await?.into())
     }
 
-    async fn list_jobs(&self, call: Call<v1::ListJobsRequest>) -> Reply<v1::ListJobsReply> {
+    async fn list_jobs(&self, call: Call<v1::ListJobsRequest>) -> Reply<Extended<v1::ListJobsReply>> {
         let Call { caller, request, .. } = call;
         // Results are visible to their owner only.
         let own = request.own || (request.results && !caller.is_admin());
@@ -169,7 +192,7 @@ impl Fleet {
         Ok(self.read(&caller, move |views| views.page(&filter)).await?.into())
     }
 
-    async fn queue(&self, call: Call<v1::QueueRequest>) -> Reply<v1::ListJobsReply> {
+    async fn queue(&self, call: Call<v1::QueueRequest>) -> Reply<Extended<v1::ListJobsReply>> {
         Ok(self.read(&call.caller, move |views| views.queue(call.request.limit)).await?.into())
     }
 
@@ -182,18 +205,17 @@ impl Fleet {
         self.read(&call.caller, compat::overview).await
     }
 
-    async fn get_job(&self, call: Call<v1::JobRequest>) -> Reply<v1::Job> {
+    async fn get_job(&self, call: Call<v1::JobRequest>) -> Reply<Extended<v1::Job>> {
         let id = JobId(call.request.job);
         self.require_read(&call.caller, id, "see its recipe and results").await?;
-        self.job(&call.caller, id).await
+        Ok(Extended::of_job(self.details(&call.caller, id).await?, |job: v1::Job| job))
     }
 
-    async fn get_jobs(&self, call: Call<v1::GetJobsRequest>) -> Reply<v1::GetJobsReply> {
+    async fn get_jobs(&self, call: Call<v1::GetJobsRequest>) -> Reply<Extended<v1::GetJobsReply>> {
         let read = move |views: &Views<'_>| {
             let mut ids = call.request.jobs.into_iter();
-            let jobs =
-                views.whole_jobs(ids.by_ref().map(JobId)).into_iter().map(Into::into).collect();
-            v1::GetJobsReply { jobs, remaining: ids.collect() }
+            let jobs = views.whole_jobs(ids.by_ref().map(JobId));
+            Extended::of_jobs(jobs, |jobs| v1::GetJobsReply { jobs, remaining: ids.collect() })
         };
         self.read(&call.caller, read).await
     }
@@ -207,7 +229,7 @@ impl Fleet {
         Ok(self.read(&call.caller, move |views| views.explain(id)).await??.into())
     }
 
-    async fn watch(&self, call: Call<v1::WatchRequest>) -> Reply<Stream<v1::WatchEvent>> {
+    async fn watch(&self, call: Call<v1::WatchRequest>) -> Reply<Stream<Extended<v1::WatchEvent>>> {
         let v1::WatchRequest { job, logs } = call.request;
         self.require_read(&call.caller, JobId(job), "watch it").await?;
         self.spawn_stream(|coordinator, sender| {
@@ -215,7 +237,7 @@ impl Fleet {
         })
     }
 
-    async fn watch_jobs(&self, call: Call<v1::WatchJobsRequest>) -> Reply<Stream<v1::JobsChanged>> {
+    async fn watch_jobs(&self, call: Call<v1::WatchJobsRequest>) -> Reply<Stream<Extended<v1::JobsChanged>>> {
         let ids: BTreeSet<JobId> = call.request.jobs.into_iter().map(JobId).collect();
         if ids.len() > JOBS_PER_WATCH_MAX {
             let message = format!("{} jobs, expected at most {JOBS_PER_WATCH_MAX}", ids.len());

@@ -37,6 +37,7 @@ use fleetune_proto::v1::blobs_server::BlobsServer;
 use fleetune_proto::v1::cluster_server::ClusterServer;
 use fleetune_proto::v1::fleet_server::FleetServer;
 use fleetune_proto::v1::hub_server::HubServer;
+use fleetune_proto::v1::job_views_server::JobViewsServer;
 use fleetune_proto::v1::loop_jobs_server::LoopJobsServer;
 use fleetune_proto::v1::loops_server::LoopsServer;
 use fleetune_proto::v1::peers_server::PeersServer;
@@ -80,7 +81,11 @@ pub(crate) async fn serve(
     let page = crate::web::router(Arc::clone(&coordinator))
         .merge(crate::hub_api::router(Arc::clone(&coordinator)));
     let access = AccessServer::new(access::Access::new(Arc::clone(&coordinator)));
-    let fleet = FleetServer::new(fleet::Fleet::new(Arc::clone(&coordinator)))
+    // These services share the limit of open streams.
+    let handlers = Arc::new(fleet::Fleet::new(Arc::clone(&coordinator)));
+    let views = JobViewsServer::from_arc(Arc::clone(&handlers))
+        .max_decoding_message_size(FLEET_REQUEST_BYTES_MAX);
+    let fleet = FleetServer::from_arc(Arc::clone(&handlers))
         .max_decoding_message_size(FLEET_REQUEST_BYTES_MAX);
     let admission = AdmissionServer::new(admission::Admission(Arc::clone(&coordinator)))
         .max_decoding_message_size(FLEET_REQUEST_BYTES_MAX);
@@ -106,8 +111,9 @@ pub(crate) async fn serve(
         .add_service(copies)
         .add_service(StorageServer::new(replication::Replication(Arc::clone(&coordinator))))
         .add_service(fleet)
+        .add_service(views)
         .add_service(admission)
-        .add_service(AnnotationsServer::new(fleet::Fleet::new(Arc::clone(&coordinator))))
+        .add_service(AnnotationsServer::from_arc(handlers))
         .add_service(LoopJobsServer::new(loop_jobs::LoopJobs(Arc::clone(&coordinator))))
         .add_service(blobs)
         .add_service(HubServer::new(hub::Hub(Arc::clone(&coordinator))))

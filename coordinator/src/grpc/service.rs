@@ -39,9 +39,10 @@ pub(super) type ReplyFuture<'a, T> =
 /// A line is `method(Request) -> Reply;`. A stream of replies adds `as` and the name of the trait's
 /// associated type. A handler takes a [`Call`], and returns the message or a [`Response`] with it.
 /// Its error is an [`Error`], or a [`Status`] if it passes on that of another call.
+/// `=> convert` makes the reply from what the handler returns.
 macro_rules! service {
     ($module:ident::$service:ident for $handlers:ty {
-        $($method:ident($request:ty) -> $reply:ty $(as $stream:ident)?;)*
+        $($method:ident($request:ty) -> $reply:ty $(as $stream:ident)? $(=> $convert:expr)?;)*
     }) => {
         impl $module::$service for $handlers {$(
             $(type $stream = $reply;)?
@@ -60,7 +61,9 @@ macro_rules! service {
                 ) -> $crate::grpc::service::ReplyFuture<'_, $reply> {
                     Box::pin(async move {
                         let call = $crate::grpc::service::Call::of(request)?;
-                        Ok(handlers.$method(call).await?.into())
+                        let reply = handlers.$method(call).await?;
+                        $(let reply = $convert(reply);)?
+                        Ok(reply.into())
                     })
                 }
                 boxed(self, request)

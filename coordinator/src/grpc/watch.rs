@@ -4,9 +4,11 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use fleetune_proto::internal::Extended;
 use fleetune_proto::v1::{self, watch_event::Event};
 use fleetune_shared::JobId;
-use fleetune_shared::view::{JobPhase, JobSummary, JobView};
+use fleetune_shared::internal::{JobDetails, JobLine};
+use fleetune_shared::view::JobPhase;
 use tokio::sync::{mpsc, watch};
 use tokio::time::MissedTickBehavior;
 use tonic::Status;
@@ -109,12 +111,12 @@ pub(super) async fn job(
     caller: Caller,
     id: JobId,
     with_log: bool,
-    sender: Sender<v1::WatchEvent>,
+    sender: Sender<Extended<v1::WatchEvent>>,
 ) -> Result<(), StreamClosed> {
     let event = |event| v1::WatchEvent { event: Some(event) };
     let mut changes = JobChanges::of(&coordinator, id);
     let mut timeline = coordinator.journal.timeline(id, with_log);
-    let mut shown: Option<JobView> = None;
+    let mut shown: Option<JobDetails> = None;
     let mut samples_sent = None;
     let mut phase = JobPhase::Queued;
     loop {
@@ -125,8 +127,8 @@ pub(super) async fn job(
             false => None,
         };
         let message = |entry| match entry {
-            TimelineEntry::Log(line) => event(Event::Log(to_proto(line))),
-            TimelineEntry::Step(metrics) => event(Event::Metrics(metrics.into())),
+            TimelineEntry::Log(line) => Extended::bare(event(Event::Log(to_proto(line)))),
+            TimelineEntry::Step(metrics) => Extended::bare(event(Event::Metrics(metrics.into()))),
         };
         timeline = send_remaining(timeline, |it| it.next(), &sender, message).await?;
         if with_log {
@@ -134,16 +136,18 @@ pub(super) async fn job(
             let samples = read.map_err(|_| StreamClosed)?;
             if let Some(new) = samples.filter(|samples| Some(samples) != samples_sent.as_ref()) {
                 samples_sent = Some(new.clone());
-                send(&sender, Ok(event(Event::Samples(new.into())))).await?;
+                send(&sender, Ok(Extended::bare(event(Event::Samples(new.into()))))).await?;
             }
         }
         if let Some(view) = view {
             phase = view.phase;
             // Metrics are separate events.
-            let unmeasured = JobView { latest: None, rewards: None, ..view.clone() };
+            let mut unmeasured = view.clone();
+            unmeasured.latest = None;
+            unmeasured.rewards = None;
             if shown.as_ref() != Some(&unmeasured) {
                 shown = Some(unmeasured);
-                send(&sender, Ok(event(Event::Job(view.into())))).await?;
+                send(&sender, Ok(Extended::of_job(view, |job| event(Event::Job(job))))).await?;
             }
         }
         if phase.is_final() {
@@ -154,7 +158,7 @@ pub(super) async fn job(
     }
 }
 
-async fn view_of(coordinator: &Arc<Coordinator>, caller: &Caller, id: JobId) -> Option<JobView> {
+async fn view_of(coordinator: &Arc<Coordinator>, caller: &Caller, id: JobId) -> Option<JobDetails> {
     views::read_again(coordinator, caller, move |views| views.job(id)).await.ok()?
 }
 
@@ -163,11 +167,11 @@ pub(super) async fn jobs(
     coordinator: Arc<Coordinator>,
     caller: Caller,
     mut left: BTreeSet<JobId>,
-    sender: Sender<v1::JobsChanged>,
+    sender: Sender<Extended<v1::JobsChanged>>,
 ) -> Result<(), StreamClosed> {
     let changes = coordinator.watchers.subscribe(left.clone());
     let (mut changed, mut running) = (left.clone(), BTreeSet::new());
-    let mut shown: HashMap<JobId, JobSummary> = HashMap::new();
+    let mut shown: HashMap<JobId, JobLine> = HashMap::new();
     let mut steps_due = tokio::time::interval(STEPS_EVERY);
     steps_due.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -189,9 +193,9 @@ pub(super) async fn jobs(
         }
         jobs.retain(|job| shown.insert(job.id, job.clone()).as_ref() != Some(job));
         if !jobs.is_empty() || !removed.is_empty() {
-            let jobs = jobs.into_iter().map(Into::into).collect();
             let removed = removed.iter().map(|id| id.0).collect();
-            send(&sender, Ok(v1::JobsChanged { jobs, removed })).await?;
+            let reply = Extended::of_jobs(jobs, |jobs| v1::JobsChanged { jobs, removed });
+            send(&sender, Ok(reply)).await?;
         }
         if left.is_empty() {
             return Ok(());

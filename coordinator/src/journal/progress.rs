@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 
-use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::JobLine;
 use fleetune_shared::view::{JobPhase, JobSummary};
 use fleetune_shared::{JobId, ResultScores, StepMetrics};
 
@@ -13,8 +13,8 @@ use super::{Evaluations, Journal};
 /// Values of a journal that a list shows. They are small enough to be kept for every ended job.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Progress {
-    /// Number, loss and tokens per second of the latest step.
-    latest: Option<(u64, f64, f64)>,
+    /// Latest step, without its extra metrics.
+    latest: Option<StepMetrics>,
     evaluations: Evaluations,
     /// Metrics of the last step with an evaluation.
     evaluated: BTreeMap<String, f64>,
@@ -24,7 +24,7 @@ pub(super) struct Progress {
 
 impl Progress {
     fn of_training(log_file: &mut JobLogFile) -> Self {
-        let latest = log_file.latest().map(|it| (it.step, it.loss, it.tokens_per_second));
+        let latest = log_file.latest().map(|it| StepMetrics { extra: BTreeMap::new(), ..*it });
         let evaluated = log_file.last_evaluation().map(|step| step.extra).unwrap_or_default();
         Self { latest, evaluated, evaluations: log_file.evaluations(), ..Self::default() }
     }
@@ -54,7 +54,7 @@ impl Journal {
     /// Returns the metrics of a training's result, or without one those of its last evaluation.
     pub(crate) fn held_out(
         &self,
-        job: &JobSummary,
+        job: &JobLine,
         scores: Option<ResultScores>,
     ) -> BTreeMap<String, f64> {
         match scores {
@@ -84,7 +84,7 @@ impl Journal {
     }
 
     /// Adds steps and losses to a job without totals, and the cause of its end to a server.
-    pub(crate) fn add_listed_progress(&self, job: &mut JobSummary) {
+    pub(crate) fn add_listed_progress(&self, job: &mut JobLine) {
         let has_begun = job.kind().step().is_some() && job.started_ms.is_some();
         let progress = match job.phase {
             JobPhase::Cancelled if job.kind().serves() => self.cached_progress(job.id, |_| {
@@ -100,10 +100,8 @@ impl Journal {
         };
         let Progress { latest, evaluations, end_reason, .. } = progress;
         job.end_reason = end_reason;
-        if let Some((step, loss, tokens_per_second)) = latest {
-            job.steps = Some(step);
-            job.loss = job.kind().trains().then_some(loss);
-            job.tokens_per_second = Some(tokens_per_second);
+        if let Some(latest) = latest {
+            job.set_latest(&latest);
             (job.eval_loss, job.eval_loss_best) = (evaluations.last, evaluations.best);
             job.rewards = evaluations.rewards;
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use fleetune_scheduler::compare::{Comparison, Order, Run, compare, name_jobs};
 use fleetune_scheduler::state::Refusal;
 use fleetune_shared::JobId;
-use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::{HasKind, Open};
 
 use super::views::Views;
 use crate::error::Error;
@@ -43,7 +43,9 @@ pub(crate) fn comparison(
         };
         let evaluated_steps = (views.coordinator.journal.evaluated_steps(id))
             .map_err(|error| Error::Unready(format!("reading the metrics of job {id}: {error}")))?;
-        let evaluations = job.evaluations.iter().filter_map(|id| views.job(*id)).collect();
+        let evaluations = job.evaluations.iter().filter_map(|id| views.job(*id));
+        let evaluations = evaluations.map(Open::into_released).collect();
+        let job = job.into_released();
         runs.push(Run { job, recipe: recipe.clone(), evaluated_steps, evaluations });
     }
     if runs.is_empty() {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use fleetune_card::{Jobs, ModelCard};
+use fleetune_shared::internal::Open;
 use fleetune_shared::view::JobView;
 use fleetune_shared::{Artifact, ArtifactFile, JobId, StepMetrics};
 use tokio_stream::StreamExt;
@@ -33,7 +34,9 @@ impl Jobs for Readable<'_> {
     type Error = Error;
 
     async fn readable(&self, ids: Vec<JobId>) -> Result<Vec<JobView>, Error> {
-        read_again(self.coordinator, self.caller, |views| views.whole_jobs(ids.into_iter())).await
+        let jobs =
+            read_again(self.coordinator, self.caller, |views| views.whole_jobs(ids.into_iter()));
+        Ok(jobs.await?.into_iter().map(Open::into_released).collect())
     }
 
     async fn steps(&self, id: JobId) -> Result<Vec<StepMetrics>, Error> {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_scheduler::state::{Job, Phase};
+use fleetune_shared::internal::{JobExtras, JobLine};
 use fleetune_shared::view::{Explanation, FailureView, GpuVerdict, JobSummary};
 use fleetune_shared::{Requirements, TrialView};
 
@@ -15,7 +16,11 @@ pub(super) const PRIVATE_MESSAGE: &str = "only its owner and admins see the mess
 const PRIVATE_REASON: &str = "waits for a GPU; only its owner and admins see why";
 
 /// Returns the summary of another user's job.
-pub(super) fn summary(job: &Job, mut summary: JobSummary) -> JobSummary {
+pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
+    let JobExtras {
+        // Public.
+        job_kind: _,
+    } = &mut summary.extras;
     let JobSummary {
         // Public.
         id: _,
@@ -58,7 +63,7 @@ pub(super) fn summary(job: &Job, mut summary: JobSummary) -> JobSummary {
         artifact,
         lineage,
         private,
-    } = &mut summary;
+    } = &mut *summary;
     (*model_name, *data_names, *sweep_keys, *artifact, *lineage) = Default::default();
     (*results, *loss, *eval_loss, *eval_loss_best, *rewards, *annotation) = Default::default();
     *private = true;

@@ -6,13 +6,12 @@ use std::time::Instant;
 
 use fleetune_scheduler::admit::Part;
 use fleetune_scheduler::state::compat::{listed_sweep, listed_sweeps};
-use fleetune_scheduler::state::{Refusal, State};
+use fleetune_scheduler::state::{Job, Refusal, State};
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::{Liveness, explain, list, pipeline, sweep, view};
+use fleetune_shared::internal::{HasKind, JobDetails, JobExtras, JobLine, LinePage, Open};
 use fleetune_shared::recipe::eval_metric_name;
-use fleetune_shared::view::{
-    AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary, JobView,
-};
+use fleetune_shared::view::{AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary};
 use fleetune_shared::{DryRun, JobId, JobSpec, PipelineView, SweepView, TrialView};
 
 use super::caller::Caller;
@@ -69,8 +68,13 @@ impl<'a> Views<'a> {
         self.state.job(id).is_some_and(|job| self.caller.can_read(job))
     }
 
+    /// Adds to a view of a job the fields that it lacks.
+    fn open<V>(&self, job: &Job, view: V) -> Open<V> {
+        Open::new(view, JobExtras { job_kind: job.spec.kind() })
+    }
+
     /// Returns a job with all details, if the caller may read it.
-    pub(crate) fn job(&self, id: JobId) -> Option<JobView> {
+    pub(crate) fn job(&self, id: JobId) -> Option<JobDetails> {
         let job = self.state.job(id).filter(|job| self.caller.can_read(job))?;
         let mut view = view::job(&self.state, &self.liveness, job);
         self.coordinator.journal.add_progress(&mut view);
@@ -78,42 +82,47 @@ impl<'a> Views<'a> {
             let waiting = self.coordinator.waits.of((id, view.attempt), Instant::now());
             view.waiting = waiting.or(view.waiting);
         }
-        Some(view)
+        Some(self.open(job, view))
     }
 
     /// Takes as many of `ids` as fit on a page, and returns those that the caller may read.
-    pub(crate) fn whole_jobs(&self, ids: impl Iterator<Item = JobId>) -> Vec<JobView> {
+    pub(crate) fn whole_jobs(&self, ids: impl Iterator<Item = JobId>) -> Vec<JobDetails> {
         let jobs = ids.filter_map(|id| self.state.job(id)).filter(|job| self.caller.can_read(job));
         let mut jobs = list::whole_page(&self.state, &self.liveness, jobs);
         for job in jobs.iter_mut().filter(|job| job.attempt.0 > 0) {
             self.coordinator.journal.add_progress(job);
         }
-        jobs
+        jobs.into_iter()
+            .filter_map(|view| Some(self.open(self.state.job(view.id)?, view)))
+            .collect()
     }
 
     /// Returns one page of the jobs that match a filter.
-    pub(crate) fn page(&self, filter: &JobFilter) -> JobPage {
-        let page =
-            list::page_for(&self.state, &self.liveness, filter, &|job| self.caller.can_read(job));
-        JobPage { jobs: self.listed(page.jobs), ..page }
+    pub(crate) fn page(&self, filter: &JobFilter) -> LinePage {
+        let can_read = |job: &Job| self.caller.can_read(job);
+        self.listed_page(list::page_for(&self.state, &self.liveness, filter, &can_read))
     }
 
     /// Returns the first jobs of the queue.
-    pub(crate) fn queue(&self, limit: u32) -> JobPage {
-        let page = list::queue(&self.state, &self.liveness, limit);
-        JobPage { jobs: self.listed(page.jobs), ..page }
+    pub(crate) fn queue(&self, limit: u32) -> LinePage {
+        self.listed_page(list::queue(&self.state, &self.liveness, limit))
+    }
+
+    fn listed_page(&self, JobPage { jobs, total, next }: JobPage) -> LinePage {
+        LinePage { jobs: self.listed(jobs), total, next }
     }
 
     /// Returns the summaries of the given jobs.
-    pub(crate) fn summaries(&self, ids: &BTreeSet<JobId>) -> Vec<JobSummary> {
+    pub(crate) fn summaries(&self, ids: &BTreeSet<JobId>) -> Vec<JobLine> {
         self.listed(list::named(&self.state, &self.liveness, ids))
     }
 
     /// Adds the progress that is not replicated, and reduces the jobs of others to their public part.
-    fn listed(&self, jobs: Vec<JobSummary>) -> Vec<JobSummary> {
+    fn listed(&self, jobs: Vec<JobSummary>) -> Vec<JobLine> {
         let now_ms = self.coordinator.clock.now_ms();
-        let visible = |mut summary: JobSummary| {
+        let visible = |summary: JobSummary| {
             let job = self.state.job(summary.id)?;
+            let mut summary = self.open(job, summary);
             self.coordinator.journal.add_listed_progress(&mut summary);
             if let Some(scores) = job.result_scores() {
                 self.coordinator.journal.add_listed_scores(
@@ -130,7 +139,7 @@ impl<'a> Views<'a> {
 
     /// Returns the finite held-out metrics of a listed job that the caller may read. The scores of
     /// an evaluation job get the prefix `eval_` too.
-    pub(crate) fn held_out(&self, listed: &JobSummary) -> BTreeMap<String, f64> {
+    pub(crate) fn held_out(&self, listed: &JobLine) -> BTreeMap<String, f64> {
         let Some(job) = self.state.job(listed.id).filter(|job| self.caller.can_read(job)) else {
             return BTreeMap::new();
         };

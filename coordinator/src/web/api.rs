@@ -11,7 +11,8 @@ use fleetune_card::README;
 use fleetune_scheduler::sweep::{best_values, idle_warning};
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
+use fleetune_shared::internal::JobLine;
+use fleetune_shared::view::{AgentView, JobFilter, JobPhase};
 use fleetune_shared::{
     ArtifactFile, ArtifactKind, BlobHash, ByteSize, EvalSpec, FileName, Input, InputRole, JobId,
     JobSpec, Role, StepMetrics, Submission, SweepChange, SweepView, Weights, Work, written_recipe,
@@ -89,7 +90,7 @@ pub(super) async fn results(visit: Visit) -> JsonReply {
     let filter = JobFilter { results: true, user, ..JobFilter::default() };
     let mut found = visit.read(move |views| {
         let page = views.page(&filter);
-        let names = |job: &JobSummary| match &job.model_name {
+        let names = |job: &JobLine| match &job.model_name {
             Some(model) => json!({"model": model, "data": job.data_names}),
             None => Value::Null,
         };
@@ -271,7 +272,7 @@ pub(super) async fn ask(
     let mut specs = Vec::new();
     for id in jobs.into_iter().map(JobId) {
         visit.require_read(id, "use its result")?;
-        let job = Views::new(&visit.coordinator, &visit.caller).job(id);
+        let job = Views::new(&visit.coordinator, &visit.caller).job(id).map(|job| job.into_released());
         let result = job.and_then(|job| Some((job.artifact?, job.name, job.inputs, job.model)));
         let (artifact, name, inputs, model) =
             result.ok_or_else(|| Error::Invalid(format!("job {id} has no result")))?;
@@ -309,7 +310,7 @@ pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
         let sweep = views.sweep(&name)?;
         let filter = JobFilter { sweep: Some(name), ..JobFilter::default() };
         let jobs = views.page(&filter).jobs;
-        let curve = |job: &JobSummary| {
+        let curve = |job: &JobLine| {
             let steps = views.coordinator.journal.steps(job.id);
             let value =
                 |step: &StepMetrics| Some(json!([step.step, *step.extra.get(&sweep.metric)?]));

@@ -9,7 +9,8 @@ use axum::Json;
 use axum::extract::Query;
 use fleetune_scheduler::compare::usual_goal;
 use fleetune_shared::JobId;
-use fleetune_shared::view::{JobFilter, JobPage, JobPhase, JobSummary};
+use fleetune_shared::internal::{JobLine, LinePage};
+use fleetune_shared::view::{JobFilter, JobPhase};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -47,7 +48,7 @@ enum Key {
     Text(String),
 }
 
-type Field = fn(&JobSummary) -> Option<Key>;
+type Field = fn(&JobLine) -> Option<Key>;
 
 const FIELDS: [(&str, Field); 7] = [
     ("id", |job| Some(Key::Number(job.id.0 as f64))),
@@ -81,7 +82,7 @@ impl<'a> Order<'a> {
         Ok(Self { name, field, is_descending: name != text })
     }
 
-    fn key(&self, views: &Views<'_>, job: &JobSummary) -> Option<Key> {
+    fn key(&self, views: &Views<'_>, job: &JobLine) -> Option<Key> {
         match self.field {
             Some(field) => field(job),
             None => views.held_out(job).remove(self.name).map(Key::Number),
@@ -96,7 +97,7 @@ impl<'a> Order<'a> {
 }
 
 /// Returns whether a job's texts have all of some words in lower case.
-fn has_words(job: &JobSummary, words: &str) -> bool {
+fn has_words(job: &JobLine, words: &str) -> bool {
     let mut texts = vec![job.id.to_string(), job.name.clone(), job.user.clone()];
     texts.extend(job.agent.iter().map(ToString::to_string));
     let own = job.annotation.tags.iter().chain([&job.annotation.note]);
@@ -106,7 +107,7 @@ fn has_words(job: &JobSummary, words: &str) -> bool {
     words.split_whitespace().all(|word| text.contains(word))
 }
 
-fn page(views: &Views<'_>, query: &JobsQuery, order: &Order<'_>) -> JobPage {
+fn page(views: &Views<'_>, query: &JobsQuery, order: &Order<'_>) -> LinePage {
     let mut filter = JobFilter {
         phases: query.phase.into_iter().collect(),
         after: query.after.map(JobId),
@@ -118,7 +119,7 @@ fn page(views: &Views<'_>, query: &JobsQuery, order: &Order<'_>) -> JobPage {
     }
     let (words, mut found) = (query.find.to_lowercase(), Vec::new());
     loop {
-        let JobPage { jobs, next, .. } = views.page(&filter);
+        let LinePage { jobs, next, .. } = views.page(&filter);
         let matching = jobs.iter().filter(|job| words.is_empty() || has_words(job, &words));
         found.extend(matching.map(|job| (order.key(views, job), job.id)));
         let Some(last) = next else { break };
@@ -131,16 +132,16 @@ fn page(views: &Views<'_>, query: &JobsQuery, order: &Order<'_>) -> JobPage {
     let places: BTreeMap<JobId, usize> = shown.map(|(_, id)| *id).zip(0..).collect();
     let mut jobs = views.summaries(&places.keys().copied().collect());
     jobs.sort_by_key(|job| places[&job.id]);
-    JobPage { jobs, total: found.len() as u64, next: None }
+    LinePage { jobs, total: found.len() as u64, next: None }
 }
 
 pub(super) async fn jobs(visit: Visit, Query(query): Query<JobsQuery>) -> JsonReply {
     let read = move |views: &Views<'_>| -> Result<Value, Error> {
         let order = Order::parse(&query.sort)?;
-        let JobPage { jobs, total, next } = page(views, &query, &order);
+        let LinePage { jobs, total, next } = page(views, &query, &order);
         let with_goal = |name: &str| (name.to_owned(), usual_goal(name));
         let mut goals = BTreeMap::from_iter(order.field.is_none().then(|| with_goal(order.name)));
-        let line = |job: &JobSummary| {
+        let line = |job: &JobLine| {
             let (mut line, metrics) = (json!(job), views.held_out(job));
             goals.extend(metrics.keys().map(|name| with_goal(name)));
             line["metrics"] = json!(metrics);

@@ -6,7 +6,8 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use fleetune_proto::health::{FleetHealth, MemberHealth, ProblemKind};
 use fleetune_proto::members::{MemberRole, MemberView};
-use fleetune_shared::view::{AgentView, JobFilter, JobPhase, JobSummary};
+use fleetune_shared::internal::JobLine;
+use fleetune_shared::view::{AgentView, JobFilter, JobPhase};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::encoding::text::encode_registry;
@@ -115,8 +116,8 @@ fn agent_metrics(gauges: &mut Gauges, agents: &[AgentView]) {
     gauges.add("gpu_power_watts", "Power draw of the GPU.", each(power));
 }
 
-fn job_metrics(gauges: &mut Gauges, jobs: &[JobSummary]) {
-    let labels = |job: &JobSummary| {
+fn job_metrics(gauges: &mut Gauges, jobs: &[JobLine]) {
+    let labels = |job: &JobLine| {
         let agent = job.agent.as_ref().map(ToString::to_string).unwrap_or_default();
         vec![
             // Prometheus has a label `job` of its own, and renames this one to `exported_job`.
@@ -127,19 +128,19 @@ fn job_metrics(gauges: &mut Gauges, jobs: &[JobSummary]) {
             ("agent", agent),
         ]
     };
-    let each = |value: fn(&JobSummary) -> Option<f64>| {
+    let each = |value: fn(&JobLine) -> Option<f64>| {
         jobs.iter().filter_map(move |job| Some((labels(job), value(job)?)))
     };
     gauges.add("job_steps", "Completed steps.", each(|job| job.steps.map(|it| it as f64)));
-    let total = |job: &JobSummary| job.steps_total.map(|it| it as f64);
+    let total = |job: &JobLine| job.steps_total.map(|it| it as f64);
     gauges.add("job_steps_total", "Steps of the whole run.", each(total));
     gauges.add("job_loss", "Training loss of the last step.", each(|job| job.loss));
     gauges.add("job_eval_loss", "Last loss on held-out rows.", each(|job| job.eval_loss));
-    let reward = |job: &JobSummary| Some(job.rewards?.reward);
+    let reward = |job: &JobLine| Some(job.rewards?.reward);
     gauges.add("job_reward", "Mean reward of the last step.", each(reward));
-    let held_out = |job: &JobSummary| job.rewards?.eval_reward;
+    let held_out = |job: &JobLine| job.rewards?.eval_reward;
     gauges.add("job_eval_reward", "Last mean reward on held-out prompts.", each(held_out));
-    let speed = |job: &JobSummary| job.tokens_per_second;
+    let speed = |job: &JobLine| job.tokens_per_second;
     gauges.add("job_tokens_per_second", "Throughput of the last step.", each(speed));
 }
 

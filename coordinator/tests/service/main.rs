@@ -7,6 +7,7 @@ mod backup;
 mod blobs;
 mod cluster;
 mod control;
+mod job_views;
 mod jobs;
 mod recovery;
 mod refusals;

@@ -1,8 +1,6 @@
 //! Requests about jobs and agents.
 
-use fleetune_shared::view::{
-    AgentView, Explanation, FleetView, HistoryView, JobFilter, JobPage, JobPhase, JobView,
-};
+use fleetune_shared::view::{AgentView, Explanation, HistoryView, JobView};
 use fleetune_shared::{
     AgentName, JobId, JobSelection, JobSpec, PipelineSpec, PipelineView, Removal, RequestId,
     Samples, StepMetrics, SweepChange, SweepSpec, SweepView, UserName,
@@ -10,13 +8,8 @@ use fleetune_shared::{
 use tonic::Status;
 
 use super::retry::RetryPolicy;
-use super::{Client, ClientError, ErrorCode, Logs, Watch, WatchJobs};
+use super::{Client, ClientError, ErrorCode, Logs};
 use crate::v1;
-
-/// Maximum number of jobs in an overview that have succeeded, and that have failed.
-const ENDED_SHOWN: u32 = 8;
-/// Maximum number of waiting jobs in an overview.
-const QUEUE_SHOWN: u32 = 100;
 
 /// Outcome of one submitted job.
 #[derive(Clone, Debug, PartialEq)]
@@ -64,70 +57,6 @@ impl Client {
         Ok(self.call_with_retry(send).await?.try_into()?)
     }
 
-    /// Returns one page of the jobs that match a filter, newest first.
-    ///
-    /// # Errors
-    /// Any [`ClientError`].
-    pub async fn job_page(&self, filter: &JobFilter) -> Result<JobPage, ClientError> {
-        let message = v1::ListJobsRequest::from(filter.clone());
-        let send = || async { self.fleet().list_jobs(message.clone()).await };
-        Ok(self.call_with_retry(send).await?.try_into()?)
-    }
-
-    /// Returns all jobs that match a filter, or as many as its limit allows, newest first. Requests
-    /// several pages if necessary.
-    ///
-    /// # Errors
-    /// Any [`ClientError`].
-    pub async fn jobs(&self, filter: JobFilter) -> Result<JobPage, ClientError> {
-        let mut all = self.job_page(&filter).await?;
-        while let Some(next) = all.next {
-            let left = filter.limit.map(|limit| limit.saturating_sub(all.jobs.len() as u32));
-            if left == Some(0) {
-                break;
-            }
-            let page = JobFilter { after: Some(next), limit: left, ..filter.clone() };
-            let page = self.job_page(&page).await?;
-            all.jobs.extend(page.jobs);
-            all.next = page.next;
-        }
-        Ok(all)
-    }
-
-    /// Returns those of the jobs that exist and that the caller may read. A coordinator of an earlier
-    /// release returns none.
-    ///
-    /// # Errors
-    /// Any [`ClientError`].
-    pub async fn readable_jobs(&self, ids: &[JobId]) -> Result<Vec<JobView>, ClientError> {
-        let mut found = Vec::new();
-        let mut message = v1::GetJobsRequest { jobs: ids.iter().map(|id| id.0).collect() };
-        while !message.jobs.is_empty() {
-            let send = || async { self.fleet().get_jobs(message.clone()).await };
-            let reply = self.call_if_known(send).await?.unwrap_or_default();
-            for job in reply.jobs {
-                found.push(job.try_into()?);
-            }
-            message.jobs = reply.remaining;
-        }
-        Ok(found)
-    }
-
-    /// Returns the last jobs in a phase, and the number of all of them.
-    async fn last(&self, phase: JobPhase) -> Result<JobPage, ClientError> {
-        let limit = Some(ENDED_SHOWN);
-        self.job_page(&JobFilter { phases: vec![phase], limit, ..JobFilter::default() }).await
-    }
-
-    /// Returns the first `limit` waiting jobs, in the order in which they will be placed.
-    ///
-    /// # Errors
-    /// Any [`ClientError`].
-    pub async fn queue(&self, limit: u32) -> Result<JobPage, ClientError> {
-        let send = || async { self.fleet().queue(v1::QueueRequest { limit }).await };
-        Ok(self.call_with_retry(send).await?.try_into()?)
-    }
-
     /// Returns all agents.
     ///
     /// # Errors
@@ -136,44 +65,6 @@ impl Client {
         let send = || async { self.fleet().list_agents(v1::ListAgentsRequest {}).await };
         let reply = self.call_with_retry(send).await?;
         Ok(reply.agents.into_iter().map(AgentView::try_from).collect::<Result<_, _>>()?)
-    }
-
-    /// Returns an overview: all agents, the jobs on GPUs, and the first jobs of the queue.
-    ///
-    /// # Errors
-    /// Any [`ClientError`].
-    pub async fn overview(&self) -> Result<FleetView, ClientError> {
-        let placed = JobFilter {
-            phases: vec![JobPhase::Assigned, JobPhase::Running],
-            ..JobFilter::default()
-        };
-        let (agents, placed, queue, succeeded, failed, mut sweeps) = tokio::try_join!(
-            self.agents(),
-            Box::pin(self.jobs(placed)),
-            Box::pin(self.queue(QUEUE_SHOWN)),
-            self.last(JobPhase::Succeeded),
-            self.last(JobPhase::Failed),
-            self.sweeps(),
-        )?;
-        let mut jobs = placed.jobs;
-        // A job that was placed between two of the requests is not listed twice.
-        let is_listed = |id| jobs.iter().any(|job| job.id == id);
-        let waiting: Vec<_> = queue.jobs.into_iter().filter(|job| !is_listed(job.id)).collect();
-        jobs.extend(waiting);
-        // Of the ended sweeps, only the newest is shown. It is the first one.
-        let mut has_ended = false;
-        sweeps.retain(|it| !it.phase.is_final() || !std::mem::replace(&mut has_ended, true));
-        let mut ended: Vec<_> = succeeded.jobs.into_iter().chain(failed.jobs).collect();
-        ended.sort_by_key(|job| std::cmp::Reverse(job.ended_ms));
-        Ok(FleetView {
-            agents,
-            jobs,
-            queued: queue.total,
-            succeeded: succeeded.total,
-            failed: failed.total,
-            ended,
-            sweeps,
-        })
     }
 
     /// Submits a sweep and returns its name. A retry with the same request id returns the same name.
@@ -274,15 +165,6 @@ impl Client {
         Ok(self.call_with_retry(call).await?.try_into()?)
     }
 
-    /// Returns a job.
-    ///
-    /// # Errors
-    /// [`ErrorCode::NotFound`] and any other [`ClientError`].
-    pub async fn job(&self, id: JobId) -> Result<JobView, ClientError> {
-        let send = || async { self.fleet().get_job(request(id)).await };
-        Ok(self.call_with_retry(send).await?.try_into()?)
-    }
-
     /// Returns a job as it was accepted, with its work and inputs.
     ///
     /// # Errors
@@ -308,20 +190,6 @@ impl Client {
     pub async fn explain(&self, id: JobId) -> Result<Explanation, ClientError> {
         let send = || async { self.fleet().explain(request(id)).await };
         Ok(self.call_with_retry(send).await?.try_into()?)
-    }
-
-    /// Streams changes of a job until it has ended. The stream reconnects after a restart of the
-    /// coordinator.
-    #[must_use]
-    pub fn watch(&self, id: JobId, logs: bool) -> Watch {
-        Watch::new(self.clone(), id, logs)
-    }
-
-    /// Streams changes of several jobs until they have ended. The stream reconnects after a restart
-    /// of the coordinator.
-    #[must_use]
-    pub fn watch_jobs(&self, ids: &[JobId]) -> WatchJobs {
-        WatchJobs::new(self.clone(), ids)
     }
 
     /// Returns the metrics of all steps so far, oldest first.

@@ -21,16 +21,19 @@ mod blocking;
 mod chat;
 mod cluster;
 mod compare;
+mod compat;
 mod connection;
 mod control;
 mod date;
 mod directory;
 mod download;
+mod either;
 mod error;
 #[cfg(test)]
 mod flaky;
 mod fleet;
 mod hub;
+pub(crate) mod job_views;
 mod last_change;
 mod line_position;
 mod loop_jobs;
@@ -42,8 +45,8 @@ mod scrub;
 mod search;
 mod transport;
 mod unreachable;
-mod watch;
-mod watch_jobs;
+pub(crate) mod watch;
+pub(crate) mod watch_jobs;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -57,6 +60,7 @@ use crate::tls::{Credentials, ServerKind};
 use crate::v1::access_client::AccessClient;
 use crate::v1::blobs_client::BlobsClient;
 use crate::v1::fleet_client::FleetClient;
+use crate::v1::job_views_client::JobViewsClient;
 use crate::waiting::{Notices, Waiting};
 use connection::Connector;
 use directory::Directory;
@@ -68,6 +72,7 @@ pub use addresses::{host_and_port, split_addresses, uses_tls};
 pub use backup::{BackupParts, LastBackup};
 pub use blobs::hash_file;
 pub use chat::ChatEvent;
+pub use compat::{Watch, WatchEvent, WatchJobs};
 pub use date::fleet_ahead_ms;
 pub use download::{BlobSources, Peer};
 pub use error::{ClientError, ErrorCode};
@@ -79,8 +84,7 @@ pub use loops::{LoopEvent, LoopStream};
 pub use remarks::Remarks;
 pub use transport::{REQUEST_ID_HEADER, SKIP_PREFLIGHT_HEADER, Transport};
 pub use unreachable::why_unreachable;
-pub use watch::{LogLine, Logs, Watch, WatchEvent};
-pub use watch_jobs::WatchJobs;
+pub use watch::{LogLine, Logs};
 
 // Names of release 7ebb097.
 #[doc(hidden)]
@@ -299,6 +303,10 @@ impl Client {
 
     fn fleet(&self) -> FleetClient<Transport> {
         FleetClient::new(self.transport()).max_decoding_message_size(REPLY_BYTES_MAX)
+    }
+
+    fn job_views(&self) -> JobViewsClient<Transport> {
+        JobViewsClient::new(self.transport()).max_decoding_message_size(REPLY_BYTES_MAX)
     }
 
     fn blobs(&self) -> BlobsClient<Transport> {

@@ -1,11 +1,13 @@
 //! Streams that reconnect after a restart or a change of the leader, and do not repeat events.
 
-use fleetune_shared::view::JobView;
+use fleetune_shared::internal::JobDetails;
 use fleetune_shared::{Attempt, JobId, Samples, StepMetrics};
 use tonic::{Status, Streaming};
 
+use super::either::{Replies, Reply, either};
 use super::retry::RetryPolicy;
 use super::{Client, ClientError, LinePosition};
+use crate::convert::extended::{Extended, opened};
 use crate::v1;
 
 /// Log line of a trainer.
@@ -26,9 +28,9 @@ impl From<v1::LogLine> for LogLine {
 
 /// Event of a job.
 #[derive(Clone, Debug, PartialEq)]
-pub enum WatchEvent {
+pub enum JobEvent {
     /// Current state of the job.
-    Job(Box<JobView>),
+    Job(Box<JobDetails>),
     /// Metrics of a completed step. Each step is reported once and in order.
     Metrics(StepMetrics),
     /// New log line.
@@ -47,15 +49,15 @@ struct ReportedState {
 
 /// Stream of a job's events until it has ended.
 #[derive(Debug)]
-pub struct Watch {
+pub struct JobWatch {
     client: Client,
     request: v1::WatchRequest,
-    stream: Option<Streaming<v1::WatchEvent>>,
+    stream: Option<Replies<v1::WatchEvent>>,
     reported: ReportedState,
     ended: bool,
 }
 
-impl Watch {
+impl JobWatch {
     pub(super) fn new(client: Client, id: JobId, logs: bool) -> Self {
         let request = v1::WatchRequest { job: id.0, logs };
         Self { client, request, stream: None, reported: ReportedState::default(), ended: false }
@@ -65,13 +67,13 @@ impl Watch {
     ///
     /// # Errors
     /// Any [`ClientError`], for example if the coordinator stays unavailable.
-    pub async fn next(&mut self) -> Result<Option<WatchEvent>, ClientError> {
+    pub async fn next(&mut self) -> Result<Option<JobEvent>, ClientError> {
         let mut retry = RetryPolicy::new();
         loop {
             match self.message().await {
                 Ok(Some(message)) => {
                     retry.reset();
-                    if let Some(event) = self.event(message)? {
+                    if let Some(event) = self.event(message.read()?)? {
                         return Ok(Some(event));
                     }
                 }
@@ -97,11 +99,17 @@ impl Watch {
         self.reported.lines.expect_repetitions();
     }
 
-    async fn message(&mut self) -> Result<Option<v1::WatchEvent>, Status> {
+    async fn message(&mut self) -> Result<Option<Reply<v1::WatchEvent>>, Status> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
             None => {
-                let stream = self.client.fleet().watch(self.request).await?.into_inner();
+                let client = &self.client;
+                let stream = either(
+                    client.job_views().watch(self.request),
+                    client.fleet().watch(self.request),
+                )
+                .await?
+                .into_inner();
                 self.client.note_answer();
                 self.stream.insert(stream)
             }
@@ -109,30 +117,30 @@ impl Watch {
         stream.message().await
     }
 
-    fn event(&mut self, message: v1::WatchEvent) -> Result<Option<WatchEvent>, ClientError> {
-        Ok(match message.event {
+    fn event(
+        &mut self,
+        message: Extended<v1::WatchEvent>,
+    ) -> Result<Option<JobEvent>, ClientError> {
+        Ok(match message.reply.event {
             Some(v1::watch_event::Event::Job(job)) => {
-                let job = JobView::try_from(job)?;
+                let job: JobDetails = opened(vec![job], message.extras)?.remove(0);
                 self.ended = job.phase.is_final();
-                Some(WatchEvent::Job(Box::new(job)))
+                Some(JobEvent::Job(Box::new(job)))
             }
             Some(v1::watch_event::Event::Metrics(metrics)) => {
                 let metrics = StepMetrics::try_from(metrics)?;
                 let new = metrics.step > self.reported.step;
                 self.reported.step = self.reported.step.max(metrics.step);
-                new.then_some(WatchEvent::Metrics(metrics))
+                new.then_some(JobEvent::Metrics(metrics))
             }
             Some(v1::watch_event::Event::Log(line)) => {
                 let line = LogLine::from(line);
-                self.reported
-                    .lines
-                    .advance(line.attempt, line.at_ms)
-                    .then_some(WatchEvent::Log(line))
+                self.reported.lines.advance(line.attempt, line.at_ms).then_some(JobEvent::Log(line))
             }
             Some(v1::watch_event::Event::Samples(samples)) => {
                 let samples = Samples::from(samples);
                 let before = self.reported.samples.replace(samples.clone());
-                (before != self.reported.samples).then_some(WatchEvent::Samples(samples))
+                (before != self.reported.samples).then_some(JobEvent::Samples(samples))
             }
             // Event type of a newer coordinator.
             None => None,

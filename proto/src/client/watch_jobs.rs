@@ -3,24 +3,26 @@
 use std::collections::BTreeSet;
 
 use fleetune_shared::JobId;
-use fleetune_shared::view::JobSummary;
-use tonic::{Status, Streaming};
+use fleetune_shared::internal::JobLine;
+use tonic::Status;
 
+use super::either::{Replies, Reply, either};
 use super::retry::RetryPolicy;
 use super::{Client, ClientError};
+use crate::convert::extended::{Extended, opened};
 use crate::v1;
 
 /// Changes of several jobs until all have ended.
 #[derive(Debug)]
-pub struct WatchJobs {
+pub struct LineWatch {
     client: Client,
     /// Jobs that are not known to have ended. They are requested again if the stream breaks.
     left: BTreeSet<JobId>,
     removed: BTreeSet<JobId>,
-    stream: Option<Streaming<v1::JobsChanged>>,
+    stream: Option<Replies<v1::JobsChanged>>,
 }
 
-impl WatchJobs {
+impl LineWatch {
     pub(super) fn new(client: Client, ids: &[JobId]) -> Self {
         Self { client, left: ids.iter().copied().collect(), removed: BTreeSet::new(), stream: None }
     }
@@ -36,13 +38,14 @@ impl WatchJobs {
     ///
     /// # Errors
     /// Any [`ClientError`], such as a coordinator that cannot be reached in time.
-    pub async fn next(&mut self) -> Result<Option<Vec<JobSummary>>, ClientError> {
+    pub async fn next(&mut self) -> Result<Option<Vec<JobLine>>, ClientError> {
         let mut retry = RetryPolicy::new();
         while !self.left.is_empty() {
             let status = match self.message().await {
-                Ok(Some(v1::JobsChanged { jobs, removed })) => {
-                    let jobs = jobs.into_iter().map(JobSummary::try_from);
-                    let jobs = jobs.collect::<Result<Vec<_>, _>>()?;
+                Ok(Some(reply)) => {
+                    let Extended { reply: v1::JobsChanged { jobs, removed }, extras } =
+                        reply.read()?;
+                    let jobs: Vec<JobLine> = opened(jobs, extras)?;
                     let ended = jobs.iter().filter(|job| job.phase.is_final()).map(|job| job.id);
                     self.removed.extend(removed.iter().copied().map(JobId));
                     for id in ended.chain(removed.into_iter().map(JobId)) {
@@ -60,13 +63,16 @@ impl WatchJobs {
         Ok(None)
     }
 
-    async fn message(&mut self) -> Result<Option<v1::JobsChanged>, Status> {
+    async fn message(&mut self) -> Result<Option<Reply<v1::JobsChanged>>, Status> {
         let stream = match &mut self.stream {
             Some(stream) => stream,
             None => {
                 let jobs = self.left.iter().map(|job| job.0).collect();
                 let request = v1::WatchJobsRequest { jobs };
-                let stream = self.client.fleet().watch_jobs(request).await?.into_inner();
+                let mut views = self.client.job_views();
+                let mut fleet = self.client.fleet();
+                let sent = either(views.watch_jobs(request.clone()), fleet.watch_jobs(request));
+                let stream = sent.await?.into_inner();
                 self.client.note_answer();
                 self.stream.insert(stream)
             }

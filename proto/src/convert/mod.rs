@@ -10,6 +10,7 @@ mod artifact;
 mod availability;
 mod error;
 mod estimate;
+pub(crate) mod extended;
 mod gpu;
 mod history;
 mod job;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::internal::{JobKind, JobLine};
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::view::{
     AgentHistory, AgentView, CalibrationView, Explanation, FailureView, GpuVerdict, HistoryView,
@@ -17,6 +18,7 @@ use fleetune_shared::{
 use prost::Message;
 
 use super::ConvertError;
+use super::extended::{Extended, opened};
 use crate::v1;
 
 /// Encodes and decodes a value as for a transfer.
@@ -430,4 +432,24 @@ fn a_shape_beyond_any_model_is_refused() {
     let json = v1::JobSpec { model_json: "{}".into(), ..spec().into() };
     let error = JobSpec::try_from(json).unwrap_err().to_string();
     assert!(error.starts_with("field `model_json` is not a model configuration"), "{error}");
+}
+
+#[test]
+fn later_extras_are_read_and_damaged_ones_refused() {
+    let read = |extras_json: &[&str]| -> Result<JobKind, ConvertError> {
+        let phase = v1::JobPhase::Queued.into();
+        let job = v1::JobSummary { kind: "train".into(), phase, ..Default::default() };
+        let reply = v1::JobsChanged { jobs: vec![job], removed: Vec::new() };
+        let extras_json = extras_json.iter().map(ToString::to_string).collect();
+        let message = v1::ExtendedReply { extras_json, ..Extended::bare(reply).encode() };
+        let Extended { reply, extras } = Extended::<v1::JobsChanged>::decode(&message)?;
+        let jobs: Vec<JobLine> = opened(reply.jobs, extras)?;
+        Ok(jobs[0].kind())
+    };
+    let of_loop = r#"{"job_kind": "loop", "key_of_a_later_version": 1}"#;
+    assert_eq!(read(&[of_loop]), Ok(JobKind::Loop));
+    assert_eq!(read(&[r#"{"job_kind": "of_a_later_version"}"#]), Ok(JobKind::Unknown));
+    for damaged in [&["{"][..], &["{}"], &[of_loop, of_loop]] {
+        assert_eq!(read(damaged).unwrap_err().field, "extras_json");
+    }
 }

@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::BlobHash;
+use fleetune_shared::internal::HasKind;
+use fleetune_shared::recipe::FinetuningTask;
 use fleetune_shared::recipe::Prompting;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -163,6 +165,12 @@ impl ModelCard {
     pub(crate) fn task(&self) -> Option<&str> {
         let task = self.recipe.get("task").and_then(Value::as_str).unwrap_or("sft");
         (!self.recipe.is_empty()).then_some(task)
+    }
+
+    /// Returns whether a script drove the training.
+    pub(crate) fn is_scripted(&self) -> bool {
+        let task = serde_json::from_value::<FinetuningTask>(self.task().into());
+        task.is_ok_and(|task| task.kind().is_scripted())
     }
 
     pub(crate) fn scores_texts(&self) -> bool {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::{HasKind, JobKind};
+use fleetune_shared::internal::JobKind;
 use fleetune_shared::view::JobView;
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, Input, InputRole, InputSlot, JobId, Recipe, ResultScores,
@@ -48,7 +48,7 @@ impl ModelCard {
         job: &JobView,
         weights: &Artifact,
     ) -> Result<Self, J::Error> {
-        let mut card = if job.kind() == JobKind::Merge {
+        let mut card = if JobKind::named(&job.kind).merges() {
             of_merge(jobs, job).await?
         } else {
             of_training(jobs, job, &weights.files).await?

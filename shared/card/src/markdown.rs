@@ -29,7 +29,7 @@ impl ModelCard {
         }
         parts.extend(usage(self));
         if !self.recipe.is_empty() {
-            let note = if self.task() == Some("loop") { LOOP_NOTE } else { RECIPE_NOTE };
+            let note = if self.is_scripted() { LOOP_NOTE } else { RECIPE_NOTE };
             parts.extend(["## Recipe".into(), note.into(), yaml_block(&self.recipe)]);
             parts.extend(self.recipe.get("rewards").map(|_| REWARDS_NOTE.into()));
         }

@@ -19,7 +19,7 @@ pub(crate) fn usage(card: &ModelCard) -> Vec<String> {
         parts.push(format!("```sh\nfleetune generate --{flag} . {question}\n```"));
     }
     parts.extend(python(card).map(|lines| format!("```python\n{}\n```", lines.join("\n"))));
-    if card.task() == Some("loop") {
+    if card.is_scripted() {
         parts.push(
             "A script chose the tokens of its training; prompt it as that script did.".into(),
         );

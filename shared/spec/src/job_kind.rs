@@ -3,10 +3,13 @@
 //! Released forms have no word for some kinds: a generation and a loop are stored as trainings, and a
 //! loop is also named as one. Only the implementations of [`HasKind`] tell them apart.
 
+use serde::{Deserialize, Serialize};
+
 use crate::recipe::{FinetuningTask, Recipe, RecipeFile};
 
-/// Kind of a job, or of a run on this machine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Kind of a job, or of a run on this machine. Its serialised form is `job_kind` in JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum JobKind {
     /// Training on a data set.
     Train,
@@ -15,16 +18,18 @@ pub enum JobKind {
     /// `task: loop`, whose rows, losses and optimizer steps come from a script.
     Loop,
     /// Evaluation of a model on tasks.
+    #[serde(rename = "eval")]
     Evaluate,
     /// Merge of an adapter into its base.
     Merge,
     /// Server of a base model and its adapters.
     Serve,
     /// Kind that a coordinator of a later version reports.
+    #[serde(other)]
     Unknown,
 }
 
-/// Recipe, job, or view of a job.
+/// Recipe or job.
 pub trait HasKind {
     /// Returns its kind.
     fn kind(&self) -> JobKind;
@@ -121,6 +126,21 @@ impl JobKind {
     /// Returns whether requests start it and keep it running. It counts as no user's job.
     pub fn serves(self) -> bool {
         self.facts().3 == Driver::Requests
+    }
+
+    /// Returns whether it passes once over its inputs, so that its peak is that of its whole estimate.
+    pub fn is_one_pass(self) -> bool {
+        self.facts().3 == Driver::Inputs
+    }
+
+    /// Returns whether it merges. The CPU computes that, also on an agent with a GPU.
+    pub fn merges(self) -> bool {
+        self.is_one_pass() && self.makes_weights()
+    }
+
+    /// Returns whether its rewards are in a file of options among its inputs, and not in a recipe.
+    pub fn has_rewards_in_file(self) -> bool {
+        self.makes_scores()
     }
 }
 

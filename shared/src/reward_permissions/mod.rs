@@ -8,12 +8,13 @@ use std::fmt;
 use std::net::Ipv6Addr;
 use std::str::FromStr;
 
+use fleetune_spec::internal::HasKind;
 use http::Uri;
 use http::uri::Authority;
 use serde::{Deserialize, Serialize};
 
 use crate::recipe::reward::{PythonFunction, Reward, Target};
-use crate::{Input, InputSlot, JobSpec, Work};
+use crate::{Input, InputSlot, JobSpec};
 
 /// Last word of a command that stands for any further arguments.
 const WILDCARD: &str = "*";
@@ -74,6 +75,12 @@ pub fn reward_targets(rewards: &[Reward]) -> BTreeSet<Target> {
     rewards.iter().filter_map(Reward::external).map(|external| external.target.clone()).collect()
 }
 
+/// Returns the command that calls `function`, such as `rewards:length`, through the script that
+/// `fleetune reward-script` prints.
+pub fn reward_script_command(function: &str) -> [String; 3] {
+    ["python3", "reward.py", function].map(str::to_owned)
+}
+
 impl JobSpec {
     /// Returns all that an agent's owner must allow for this job.
     #[must_use]
@@ -81,7 +88,7 @@ impl JobSpec {
         let mut targets = reward_targets(self.rewards());
         // An evaluation has its rewards in a file, which placement cannot read.
         let is_python = |input: &Input| matches!(input.slot(), InputSlot::RewardFile(_));
-        if matches!(self.work, Work::Eval(_)) && self.inputs.iter().any(is_python) {
+        if self.kind().has_rewards_in_file() && self.inputs.iter().any(is_python) {
             targets.insert(Target::Python(PythonFunction::default()));
         }
         targets

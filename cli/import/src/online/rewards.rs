@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use fleetune_shared::internal::reward_script_command;
 use serde_json::{Value, json};
 
 use crate::online_keys::REWARD_KEYS;
@@ -154,7 +155,7 @@ fn python(t: &mut Translation<'_>, name: &str) -> Option<Value> {
         "functions of packages run through reward.py: write it beside the recipe with `fleetune \
          reward-script > reward.py`; in a fleet, an agent needs `--allow-reward-command` for each",
     );
-    let mut entry = json!({"command": ["python3", "reward.py", target]});
+    let mut entry = json!({"command": reward_script_command(&target)});
     if function.is_ascii() && function.len() <= 64 {
         entry["name"] = function.into();
     }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::peft::Lint;
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{AdapterConfig, ArtifactKind, ByteSize, JobRef};
@@ -61,7 +62,7 @@ impl Adapters {
                     results: true,
                     ..JobFilter::default()
                 };
-                let page = context.client()?.jobs(stored).await?;
+                let page = context.client()?.views().jobs(stored).await?;
                 context.output.show(&AdapterList(&page.jobs))?;
                 let more = page.total.saturating_sub(page.jobs.len() as u64);
                 if more > 0 {

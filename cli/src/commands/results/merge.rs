@@ -182,6 +182,6 @@ pub(crate) fn merge_of(weights: JobWeights) -> Result<JobSpec, Failure> {
             .hint(format!("`fleetune adapters pull {id} --out DIR` fetches it")));
     }
     let work = Work::Merge(MergeSpec { adapter_of: Some(id) });
-    let spec = JobSpec::new(name, work, artifact.as_inputs(&job.inputs), job.model);
+    let spec = JobSpec::new(name, work, artifact.as_inputs(&job.inputs), job.model.clone());
     Ok(JobSpec { priority: job.priority, ..spec })
 }

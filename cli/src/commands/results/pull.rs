@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fleetune_proto::Client;
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::RESULTS_FILE;
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, JobId, JobRef, Weights};
 use serde_json::{Value, json};
 
@@ -11,7 +13,7 @@ use crate::Failure;
 use crate::commands::options::earlier::EarlierArgs;
 use crate::context::Context;
 use crate::fleet::{
-    JobWeights, PullRecord, PulledFolder, RESULTS, Selector, base_files, parse_weights, pull,
+    JobWeights, PullRecord, PulledFolder, Selector, base_files, parse_weights, pull,
 };
 use crate::model_card::{add_card, card_of_job};
 use crate::output::{Output, Show, Style, sanitize_line};
@@ -39,8 +41,7 @@ impl Pull {
         let mut weights = job.files(&client, self.weights).await?;
         let id = weights.job.id;
         let later = job.last_of_any_kind(&client).await?.filter(|last| *last != id);
-        let mut replaced = 0;
-        let (folder, result) = loop {
+        let fetch = async |weights: JobWeights| {
             let scores = match later {
                 Some(later) => scores_of(&client, later, &weights, &self.out, output).await?,
                 None => Vec::new(),
@@ -52,11 +53,10 @@ impl Pull {
             let result = with_scores(weights.files());
             let folder = PulledFolder::plan(&self.out, &result)?;
             let fetched = with_scores(weights.artifact.clone());
-            match pull(&client, &fetched, &folder.staging(), output).await {
-                Ok(_) => break (folder, result),
-                Err(why) => weights.follow_replacement(&client, why, &mut replaced, output).await?,
-            }
+            pull(&client, &fetched, &folder.staging(), output).await?;
+            Ok((folder, result))
         };
+        let (folder, result) = weights.download(&client, output, fetch).await?;
         let history = history(&client, &weights, &folder).await?;
         self.warn_of_changes(&weights, &folder, output);
         self.earlier.write_folder(&self.out, output, || {
@@ -94,8 +94,8 @@ async fn scores_of(
     out: &Path,
     output: &Output,
 ) -> Result<Vec<ArtifactFile>, Failure> {
-    let job = client.job(later).await?;
-    let Some(report) = job.artifact.filter(|it| it.file(RESULTS).is_some()) else {
+    let job = client.views().job(later).await?;
+    let Some(report) = job.artifact.as_ref().filter(|it| it.file(RESULTS_FILE).is_some()) else {
         return Ok(Vec::new());
     };
     let leave_out = |why: &str| {
@@ -108,13 +108,15 @@ async fn scores_of(
         return leave_out(&format!("job {later} has evaluated other weights"));
     }
     let mut files = Vec::new();
-    for name in [RESULTS, Artifact::ANSWERS] {
+    for name in [RESULTS_FILE, Artifact::ANSWERS] {
         if PullRecord::is_users(out, name)? {
             return leave_out(&format!("{} has its own {name}", out.display()));
         }
         files.extend(report.file(name).cloned());
     }
-    output.note(&format!("job {later} has evaluated these weights; its {RESULTS} comes with them"));
+    output.note(&format!(
+        "job {later} has evaluated these weights; its {RESULTS_FILE} comes with them"
+    ));
     Ok(files)
 }
 

@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 
 use fleetune_proto::Client;
-use fleetune_shared::view::{JobPhase, JobSummary, JobView};
+use fleetune_shared::internal::{JobDetails, JobLine};
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, JobPlan};
 use serde_json::{Value, json};
 
@@ -46,7 +47,7 @@ impl SendArgs {
 }
 
 /// Returns an error unless the job succeeded.
-pub(crate) fn require_success(job: &JobView) -> Result<(), Failure> {
+pub(crate) fn require_success(job: &JobDetails) -> Result<(), Failure> {
     let id = job.id;
     match job.phase {
         JobPhase::Succeeded => Ok(()),
@@ -66,7 +67,7 @@ pub(crate) struct StepLines(HashMap<JobId, u64>);
 
 impl StepLines {
     /// Prints the job's latest step as a note, if it is new.
-    pub(crate) fn note(&mut self, job: &JobSummary, output: &Output) {
+    pub(crate) fn note(&mut self, job: &JobLine, output: &Output) {
         let Some((step, loss)) = job.steps.zip(job.loss) else { return };
         if self.0.insert(job.id, step) != Some(step) {
             let of = job.steps_total.map_or_else(String::new, |total| format!("/{total}"));

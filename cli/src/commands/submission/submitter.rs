@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use fleetune_proto::client::Remarks;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
+use fleetune_shared::internal::JobDetails;
 use fleetune_shared::recipe::RecipeFile;
-use fleetune_shared::view::{JobFilter, JobView};
+use fleetune_shared::view::JobFilter;
 use fleetune_shared::{Annotation, Device, JobId, JobSpec, Submission, job_ranges};
 use fleetune_train::preflight::{Checked, Preflight};
 use tokio::time::timeout;
@@ -117,7 +119,7 @@ impl Submitter {
     pub(crate) async fn derived(
         &mut self,
         context: &Context,
-        job: &JobView,
+        job: &JobDetails,
         earlier: &RecipeFile,
         changes: &Changes,
         args: &TrainingArgs,
@@ -137,7 +139,7 @@ impl Submitter {
     pub(crate) async fn repeated(
         &mut self,
         context: &Context,
-        job: &JobView,
+        job: &JobDetails,
         changes: &Changes,
         args: &TrainingArgs,
     ) -> Result<JobSpec, Failure> {
@@ -160,7 +162,7 @@ impl Submitter {
     pub(crate) async fn resumption(
         &mut self,
         client: &Client,
-        job: &JobView,
+        job: &JobDetails,
         spec: Option<JobSpec>,
     ) -> Result<Submission, Failure> {
         let from = job.id;
@@ -322,7 +324,7 @@ impl Submitter {
 }
 
 /// Refuses a changed key that the checkpoints of `job` depend on.
-pub(super) fn check_resumes(job: &JobView, spec: &JobSpec) -> Result<(), Failure> {
+pub(super) fn check_resumes(job: &JobDetails, spec: &JobSpec) -> Result<(), Failure> {
     let Some(recipe) = spec.recipe() else { return Ok(()) };
     recipe.file().check_resumes(&recipe_of(job)?, Some(&job.model)).map_err(|why| {
         Failure::new("input", format!("checkpoint of job {} cannot be resumed: {why}", job.id))
@@ -343,15 +345,22 @@ fn is_not_stored(failure: &Failure) -> bool {
 }
 
 /// Returns the recent jobs that continue `job`.
-async fn resumptions(client: &Client, job: &JobView) -> Result<Vec<JobView>, Failure> {
+async fn resumptions(client: &Client, job: &JobDetails) -> Result<Vec<JobDetails>, Failure> {
     let mut later = BTreeSet::new();
     for (name, user) in [(Some(job.name.clone()), None), (None, Some(job.user.clone()))] {
         let filter =
             JobFilter { name, user, limit: Some(RESUMPTIONS_SEARCHED), ..JobFilter::default() };
         later.extend(
-            client.jobs(filter).await?.jobs.iter().map(|it| it.id).filter(|id| *id > job.id),
+            client
+                .views()
+                .jobs(filter)
+                .await?
+                .jobs
+                .iter()
+                .map(|it| it.id)
+                .filter(|id| *id > job.id),
         );
     }
-    let later = client.readable_jobs(&Vec::from_iter(later)).await?;
+    let later = client.views().readable_jobs(&Vec::from_iter(later)).await?;
     Ok(later.into_iter().filter(|other| other.resumed_from == Some(job.id)).collect())
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use fleetune_estimate::Fit;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::{ByteSize, Device, Estimate, JobSpec, Submission};
 use serde_json::{Value, json};
 
@@ -42,7 +43,7 @@ impl Submit {
         let mut resumed = None;
         if let Some(job) = &self.resume {
             let client = context.client()?;
-            let job = resumed.insert(client.job(job.resolve_one(&client).await?).await?);
+            let job = resumed.insert(client.views().job(job.resolve_one(&client).await?).await?);
             planned = planned.resuming(&recipe_of(job)?)?;
         }
         let expected = announce(context, &planned).await?;

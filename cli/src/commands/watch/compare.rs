@@ -6,7 +6,6 @@ use clap::Args;
 use fleetune_proto::Client;
 use fleetune_proto::v1::CompareRequest;
 use fleetune_scheduler::compare::{Comparison, to_csv};
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::{JobLookup, JobRef};
 
 use crate::Failure;

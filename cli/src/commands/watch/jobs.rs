@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use fleetune_proto::Client;
-use fleetune_shared::view::{JobFilter, JobPage, JobPhase, JobSummary};
+use fleetune_shared::internal::{JobLine, LinePage};
+use fleetune_shared::view::{JobFilter, JobPhase};
 
 use crate::Failure;
 use crate::commands::options::annotation::parse_tag;
@@ -109,7 +110,7 @@ impl Jobs {
         &self,
         client: &Client,
         context: &Context,
-    ) -> Result<(Vec<JobSummary>, Option<String>), Failure> {
+    ) -> Result<(Vec<JobLine>, Option<String>), Failure> {
         let (mut listed, mut left_out) = (BTreeMap::new(), Vec::new());
         for (what, filter) in self.groups(self.length.limit(context.output.mode)) {
             let page = self.page(client, filter).await?;
@@ -117,7 +118,7 @@ impl Jobs {
             // A job whose phase changes between two requests is listed once, with its latest state.
             listed.extend(page.jobs.into_iter().map(|job| (job.id, job)));
         }
-        let mut jobs: Vec<JobSummary> = listed.into_values().rev().collect();
+        let mut jobs: Vec<JobLine> = listed.into_values().rev().collect();
         if left_out.len() > 1 {
             jobs.sort_by_key(|job| phase_order(job.phase));
         }
@@ -125,7 +126,7 @@ impl Jobs {
     }
 
     /// Returns the jobs of a filter. To the coordinator, a stopped job has succeeded.
-    async fn page(&self, client: &Client, mut filter: JobFilter) -> Result<JobPage, Failure> {
+    async fn page(&self, client: &Client, mut filter: JobFilter) -> Result<LinePage, Failure> {
         if !self.phase.contains(&Phase::Stopped) || self.phase.contains(&Phase::Succeeded) {
             return matching_jobs(client, filter).await;
         }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{HasKind, JobKind};
-use fleetune_shared::view::{JobPhase, JobSummary, JobView};
+use fleetune_shared::internal::{HasKind, JobDetails, JobKind, JobLine};
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     Device, Recipe, ResultScores, RewardProgress, SavedCheckpoint, TrainSummary, Weights,
     format_duration, job_ranges,
@@ -22,8 +22,8 @@ use crate::output::{
 
 /// Job with the curve of its loss or reward.
 pub(crate) struct JobCard<'a> {
-    job: &'a JobView,
-    summary: JobSummary,
+    job: &'a JobDetails,
+    summary: JobLine,
     scores: Option<ResultScores>,
     losses: &'a [f64],
     history: Option<&'a JobHistory>,
@@ -42,7 +42,7 @@ fn fact(name: &str, text: impl Into<Option<String>>) -> (String, String) {
 }
 
 impl<'a> JobCard<'a> {
-    pub(crate) fn new(job: &'a JobView, losses: &'a [f64]) -> Self {
+    pub(crate) fn new(job: &'a JobDetails, losses: &'a [f64]) -> Self {
         let scores = job.result_scores();
         Self {
             job,
@@ -56,7 +56,7 @@ impl<'a> JobCard<'a> {
         }
     }
 
-    pub(crate) fn of(job: &'a JobView, history: &'a JobHistory) -> Self {
+    pub(crate) fn of(job: &'a JobDetails, history: &'a JobHistory) -> Self {
         let mut card = Self { history: Some(history), ..Self::new(job, &history.losses) };
         history.complete(&mut card.summary, job.summary.is_some());
         card.scores = card.scores.map(|scores| scores.with_steps(&history.evaluated));
@@ -67,9 +67,9 @@ impl<'a> JobCard<'a> {
     }
 
     /// Adds the facts that only the job's line in a list has.
-    pub(crate) fn add_listed(&mut self, listed: JobSummary) {
+    pub(crate) fn add_listed(&mut self, listed: JobLine) {
         self.summary.expected_end_ms = listed.expected_end_ms;
-        self.summary.end_reason = listed.end_reason;
+        self.summary.end_reason = listed.into_released().end_reason;
     }
 
     /// Returns what happens to the job, and whose it is.

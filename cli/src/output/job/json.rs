@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::Ratio;
-use fleetune_shared::internal::JobInputs;
-use fleetune_shared::view::{JobSummary, JobView};
+use fleetune_shared::internal::{JobDetails, JobInputs, JobLine};
 use serde_json::{Value, json};
 
 use crate::output::time::with_times;
@@ -12,7 +11,7 @@ use crate::output::typed_value;
 
 /// Adds all details of a job to the JSON of its line in a list. The line keeps its values, so a job
 /// that has changed since still matches the list's filter.
-pub(crate) fn add_details(line: &mut Value, job: &JobView) {
+pub(crate) fn add_details(line: &mut Value, job: &JobDetails) {
     fill(line, details(job));
 }
 
@@ -28,7 +27,7 @@ pub(super) fn fill(object: &mut Value, more: Value) {
 }
 
 /// Converts a job to JSON, with its recipe as an object.
-pub(super) fn details(job: &JobView) -> Value {
+pub(super) fn details(job: &JobDetails) -> Value {
     let mut value = with_times(serde_json::to_value(job).unwrap_or_default());
     if let Value::Object(map) = &mut value {
         let recipe: Value = serde_json::from_str(&job.recipe_json).unwrap_or_default();
@@ -47,7 +46,7 @@ pub(super) fn details(job: &JobView) -> Value {
             value["correction"] = record.correction.as_f64().into();
             value["error"] = record.error().map(Ratio::as_f64).into();
         }
-        map.insert("loss".into(), JobSummary::from(job).loss.into());
+        map.insert("loss".into(), JobLine::from(job).loss.into());
     }
     value
 }

@@ -1,13 +1,12 @@
 //! Memory of a job: estimated, reserved and measured.
 
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::view::JobView;
+use fleetune_shared::internal::JobDetails;
 use fleetune_shared::{PeakSource, Ratio};
 
 use crate::output::estimated_for;
 
 /// Returns a line for each figure that is known of the current or last attempt.
-pub(super) fn lines(job: &JobView) -> Vec<String> {
+pub(super) fn lines(job: &JobDetails) -> Vec<String> {
     let mut lines = vec![format!("{} {}", job.estimate.total(), estimated_for(job.device))];
     let record = job.attempts.last().filter(|record| record.attempt == job.attempt);
     if let Some(record) = record.filter(|record| record.vram_bytes_reserved.0 > 0) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::view::JobSummary;
+use fleetune_shared::internal::JobLine;
 use fleetune_shared::{Samples, StepMetrics};
 
 use crate::output::measure::{Measure, initial_metrics};
@@ -49,7 +49,7 @@ impl JobHistory {
     }
 
     /// Adds the losses on held-out rows to a job. Its totals, if it has them, describe its result.
-    pub(super) fn complete(&self, job: &mut JobSummary, has_totals: bool) {
+    pub(super) fn complete(&self, job: &mut JobLine, has_totals: bool) {
         let last = self.evaluation.as_ref().and_then(|(_, it)| it.get("eval_loss").copied());
         if !has_totals {
             job.eval_loss = last;

@@ -1,7 +1,7 @@
 //! Output for jobs that were evaluated, stopped, or computed by a CPU.
 
-use fleetune_shared::internal::{HasKind, JobKind};
-use fleetune_shared::view::{JobPhase, JobSummary, JobView};
+use fleetune_shared::internal::{JobDetails, JobKind, JobLine};
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{BestEvaluation, Device, JobId, StepMetrics, Stop, Weights};
 use insta::assert_snapshot;
 use serde_json::json;
@@ -18,20 +18,25 @@ fn steps() -> Vec<StepMetrics> {
     [(10, 2.0), (20, 1.25), (40, 1.5)].map(step).into()
 }
 
-fn on_cpu(job: JobView) -> JobView {
+fn on_cpu(mut job: JobDetails) -> JobDetails {
     let recipe = json!({
         "model_name_or_path": "org/small", "dataset_name": "data/tone.jsonl", "learning_rate": 3e-4,
     });
-    let (device, recipe_json) = (Some(Device::Cpu), recipe.to_string());
-    JobView { device, recipe_json, gpu_ms: 360_000, sweep: None, ..job }
+    job.device = Some(Device::Cpu);
+    job.recipe_json = recipe.to_string();
+    job.gpu_ms = 360_000;
+    job.sweep = None;
+    job
 }
 
 #[test]
 fn a_stopped_job_says_what_it_kept() {
     let stop = Some(Stop { weights: Weights::Best, reason: "stopped by ann".into() });
     let history = JobHistory::new(&steps(), None);
-    let card = |job: JobView| {
-        let job = JobView { stop: stop.clone(), resumed_from: Some(JobId(1)), ..on_cpu(job) };
+    let card = |job: JobDetails| {
+        let mut job = on_cpu(job);
+        job.stop.clone_from(&stop);
+        job.resumed_from = Some(JobId(1));
         JobCard::of(&job, &history).table(Style::PLAIN)
     };
     let cards: Vec<String> = views::jobs().drain(1..3).map(card).collect();
@@ -58,7 +63,7 @@ fn a_result_leads_with_the_scores_of_its_weights() {
 fn one_job_has_every_key_of_a_list() {
     let (job, history) = (on_cpu(views::jobs().remove(1)), JobHistory::new(&steps(), None));
     let shown = JobCard::of(&job, &history).json();
-    let listed = JobList::new(&[JobSummary::from(&job)]).json();
+    let listed = JobList::new(&[JobLine::from(&job)]).json();
     assert!(listed[0].as_object().unwrap().keys().all(|key| shown.get(key).is_some()));
     assert_eq!((&shown["eval_loss"], &shown["eval_loss_best"]), (&json!(1.5), &json!(1.25)));
     assert_eq!(shown["eval_metrics"], json!({"eval_acc": 0.5, "eval_loss": 1.5}));
@@ -71,14 +76,16 @@ fn one_job_has_every_key_of_a_list() {
 #[test]
 fn a_narrow_list_keeps_its_reasons() {
     let mut jobs = views::summaries();
-    jobs[1] = JobSummary {
-        eval_loss: Some(1.25),
-        expected_end_ms: Some(views::NOW + 90_000),
-        ..(&on_cpu(views::jobs().remove(1))).into()
-    };
-    let (kind, end_reason) = ("serve".into(), Some("job 1 waits for its GPU".into()));
-    let phase = JobPhase::Cancelled;
-    jobs.push(JobSummary { id: JobId(5), kind, phase, end_reason, ..jobs[3].clone() });
+    jobs[1] = (&on_cpu(views::jobs().remove(1))).into();
+    jobs[1].eval_loss = Some(1.25);
+    jobs[1].expected_end_ms = Some(views::NOW + 90_000);
+    let mut server = jobs[3].clone();
+    server.id = JobId(5);
+    server.extras.job_kind = JobKind::Serve;
+    server.kind = "serve".into();
+    server.phase = JobPhase::Cancelled;
+    server.end_reason = Some("job 1 waits for its GPU".into());
+    jobs.push(server);
     let list = JobList { jobs: &jobs, now_ms: views::NOW };
     let table = list.table(Style { colour: false, width: Some(80) });
     assert!(table.lines().all(|line| line.chars().count() <= 80), "{table}");
@@ -86,7 +93,7 @@ fn a_narrow_list_keeps_its_reasons() {
 }
 
 #[test]
-fn a_view_and_its_summary_have_the_kind_of_their_job() {
+fn the_kind_of_a_released_view_is_derived_and_then_kept() {
     let with_data = |task| json!({"task": task, "model_name_or_path": "m", "dataset_name": "d"});
     let of_loop = json!({"task": "loop", "model_name_or_path": "m", "key_of_a_later_version": 1});
     for (name, recipe, expected) in [
@@ -100,10 +107,31 @@ fn a_view_and_its_summary_have_the_kind_of_their_job() {
         ("serve", String::new(), JobKind::Serve),
         ("unknown", String::new(), JobKind::Unknown),
     ] {
-        let job = JobView { kind: name.into(), recipe_json: recipe, ..views::jobs().remove(0) };
+        let mut job = views::jobs().remove(0).into_released();
+        job.kind = name.into();
+        job.recipe_json = recipe;
+        // A recording of a release has no `job_kind`.
+        let job: JobDetails = serde_json::from_value(json!(job)).unwrap();
         assert_eq!(job.kind(), expected);
-        assert_eq!(JobSummary::from(&job).kind().name(), name);
+        let line = JobLine::from(&job);
+        assert_eq!(line.kind(), expected);
+        assert_eq!(serde_json::from_value::<JobLine>(json!(line)).unwrap(), line);
         assert_eq!(expected.name(), name);
         assert_eq!(job.is_loop(), expected == JobKind::Loop);
+    }
+}
+
+#[test]
+fn every_extra_is_printed_and_hides_no_released_key() {
+    let mut job = views::jobs().remove(2);
+    job.extras.job_kind = JobKind::Loop;
+    let line = JobLine::from(&job);
+    let shown = JobCard::new(&job, &[]).json();
+    let listed = JobList::new(std::slice::from_ref(&line)).json();
+    let released = [json!(*job), json!(*line)];
+    assert_eq!(shown["job_kind"], "loop");
+    for (key, value) in json!(job.extras).as_object().unwrap() {
+        assert_eq!([&shown[key], &listed[0][key]], [value, value], "{key}");
+        assert!(released.iter().all(|view| view.get(key).is_none()), "{key}");
     }
 }

@@ -5,8 +5,8 @@ pub(crate) mod rewards;
 pub(crate) mod views;
 
 use fleetune_estimate::{Change, EstimateInterval, Fit, Headroom};
+use fleetune_shared::internal::JobLine;
 use fleetune_shared::peft::{Lint, Reader};
-use fleetune_shared::view::JobSummary;
 use fleetune_shared::{ByteSize, view};
 use insta::assert_snapshot;
 use serde_json::Value;
@@ -227,7 +227,7 @@ fn a_remote_name_cannot_paint_the_screen() {
     let mut jobs = jobs();
     jobs[0].name = "x\u{1b}[2Jx".into();
     jobs[0].waiting = Some("\u{1b}]0;gotcha\u{7}".into());
-    let lines = [JobSummary::from(&jobs[0])];
+    let lines = [JobLine::from(&jobs[0])];
     let list = JobList { jobs: &lines, now_ms: views::NOW }.table(Style::PLAIN);
     let whole = JobCard::new(&jobs[0], &[]).table(Style::PLAIN);
     assert!(!list.contains('\u{1b}') && !whole.contains('\u{1b}'), "{list}\n{whole}");

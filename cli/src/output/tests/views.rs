@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::internal::{JobDetails, JobLine, ReleasedView};
 use fleetune_shared::recipe::{CheckpointingLevel, SweepGoal, SweepStrategy};
 use fleetune_shared::view::{
     AgentHistory, AgentView, CalibrationView, Explanation, FailureView, GpuVerdict, HistoryView,
-    JobPhase, JobSummary, JobView, OomRetryKind, OomRetryView, Verdict,
+    JobPhase, JobView, OomRetryKind, OomRetryView, Verdict,
 };
 use fleetune_shared::{
     Accuracy, Artifact, ArtifactFile, ArtifactKind, Attempt, AttemptEnd, AttemptRecord,
@@ -178,7 +179,7 @@ pub(crate) fn history() -> HistoryView {
 }
 
 /// Returns a queued, a running, a succeeded and a failed job.
-pub(crate) fn jobs() -> Vec<JobView> {
+pub(crate) fn jobs() -> Vec<JobDetails> {
     let queued = JobView {
         agent: None,
         attempt: Attempt(0),
@@ -250,12 +251,12 @@ pub(crate) fn jobs() -> Vec<JobView> {
         }),
         ..job(4, JobPhase::Failed)
     };
-    vec![queued, running, succeeded, failed]
+    [queued, running, succeeded, failed].map(JobView::with_derived_extras).into()
 }
 
 /// Returns the summaries of the same jobs.
-pub(crate) fn summaries() -> Vec<JobSummary> {
-    jobs().iter().map(JobSummary::from).collect()
+pub(crate) fn summaries() -> Vec<JobLine> {
+    jobs().iter().map(JobLine::from).collect()
 }
 
 pub(crate) fn agents() -> Vec<AgentView> {

@@ -1,7 +1,8 @@
 //! Progress and failure of a job, as the overview and the details show them.
 
 use fleetune_shared::FailureKind;
-use fleetune_shared::view::{JobPhase, JobSummary};
+use fleetune_shared::internal::JobLine;
+use fleetune_shared::view::JobPhase;
 use ratatui::style::Stylize;
 use ratatui::text::{Line, Span};
 
@@ -9,13 +10,13 @@ use super::{ACTIVE, BAD};
 use crate::output::{sanitize_line, sweep_keys, wrapped};
 
 /// Returns the name of a job, with the keys that `--set` gave it. Trials have names of their own.
-pub(super) fn name_with_keys(job: &JobSummary) -> String {
+pub(super) fn name_with_keys(job: &JobLine) -> String {
     let keys = if job.sweep.is_none() { sweep_keys(job) } else { String::new() };
     sanitize_line(&format!("{} {keys}", job.name))
 }
 
 /// Returns the kind of a failure in two or three words.
-pub(super) fn failure_kind(job: &JobSummary) -> &'static str {
+pub(super) fn failure_kind(job: &JobLine) -> &'static str {
     match job.failure.as_ref().and_then(|failure| failure.kind) {
         Some(FailureKind::Input) => "bad input",
         Some(FailureKind::OutOfMemory) => "out of memory",
@@ -29,14 +30,14 @@ pub(super) fn failure_kind(job: &JobSummary) -> &'static str {
 }
 
 /// Returns the kind and the whole message of a failure, in lines of at most `width` columns.
-pub(super) fn failure_lines(job: &JobSummary, width: u16) -> Vec<Line<'static>> {
+pub(super) fn failure_lines(job: &JobLine, width: u16) -> Vec<Line<'static>> {
     let why = job.failure.as_ref().map_or_else(String::new, |it| sanitize_line(&it.message));
     let lines = wrapped(&format!("{}: {why}", failure_kind(job)), usize::from(width));
     lines.into_iter().map(|line| Line::from(line).fg(BAD)).collect()
 }
 
 /// Returns the completed part of a job.
-pub(super) fn completed_fraction(job: &JobSummary) -> f64 {
+pub(super) fn completed_fraction(job: &JobLine) -> f64 {
     job.steps_total.map_or(0.0, |total| job.steps.unwrap_or(0) as f64 / total.max(1) as f64)
 }
 

@@ -10,7 +10,6 @@ mod scores;
 mod table;
 
 use fleetune_shared::Device;
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::AgentView;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;

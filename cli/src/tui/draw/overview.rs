@@ -1,8 +1,8 @@
 //! Overview: GPUs, running and waiting jobs, sweeps, and the latest results.
 
 use fleetune_scheduler::sweep::effective_values;
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::view::{AgentView, JobPhase, JobSummary};
+use fleetune_shared::internal::JobLine;
+use fleetune_shared::view::{AgentView, JobPhase};
 use fleetune_shared::{Device, SweepView, Throttle};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
@@ -273,11 +273,11 @@ fn what_runs(top: &Top, agent: &AgentView) -> Line<'static> {
 }
 
 /// Makes the text of own jobs bold.
-fn own(top: &Top, job: &JobSummary, text: String) -> Line<'static> {
+fn own(top: &Top, job: &JobLine, text: String) -> Line<'static> {
     if top.is_own(job) { text.bold().into() } else { text.into() }
 }
 
-fn running_job(top: &Top, job: &JobSummary, scores: Scores) -> [Line<'static>; 13] {
+fn running_job(top: &Top, job: &JobLine, scores: Scores) -> [Line<'static>; 13] {
     let part = completed_fraction(job);
     let mut bar = progress_bar(part, 8);
     bar.push(format!(" {:>3.0}%", part * 100.0).into());
@@ -344,11 +344,11 @@ fn sweep(top: &Top, sweep: &SweepView) -> [Line<'static>; 4] {
     ]
 }
 
-fn end_time(job: &JobSummary) -> Line<'static> {
+fn end_time(job: &JobLine) -> Line<'static> {
     job.ended_ms.map_or_else(String::new, |ms| clock(ms)[..5].to_owned()).into()
 }
 
-fn failed_job(top: &Top, job: &JobSummary) -> [Line<'static>; 5] {
+fn failed_job(top: &Top, job: &JobLine) -> [Line<'static>; 5] {
     let why = job.failure.as_ref().map_or_else(String::new, |it| sanitize_line(&it.message));
     [
         own(top, job, job.id.to_string()),
@@ -359,7 +359,7 @@ fn failed_job(top: &Top, job: &JobSummary) -> [Line<'static>; 5] {
     ]
 }
 
-fn done_job(top: &Top, job: &JobSummary, scores: Scores) -> [Line<'static>; 5] {
+fn done_job(top: &Top, job: &JobLine, scores: Scores) -> [Line<'static>; 5] {
     let [_, held_out, _] = scores.texts(job);
     let took = job.started_ms.zip(job.ended_ms).map(|(from, to)| short_time(to - from.min(to)));
     let agent = placement(job).map_or_else(String::new, |agent| format!(" on {agent}"));

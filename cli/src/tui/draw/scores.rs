@@ -1,6 +1,6 @@
 //! Losses or rewards of jobs in the tables of the overview.
 
-use fleetune_shared::view::JobSummary;
+use fleetune_shared::internal::JobLine;
 use ratatui::style::Stylize;
 use ratatui::text::Line;
 
@@ -17,7 +17,7 @@ pub(super) enum Scores {
 }
 
 impl Scores {
-    pub(super) fn of(jobs: &[&JobSummary]) -> Self {
+    pub(super) fn of(jobs: &[&JobLine]) -> Self {
         let has_loss = jobs.iter().any(|job| job.rewards.is_none() && job.loss.is_some());
         match (jobs.iter().any(|job| job.rewards.is_some()), has_loss) {
             (false, _) => Self::Losses,
@@ -40,7 +40,7 @@ impl Scores {
     }
 
     /// Returns the values of a job: in training, the last on held-out data, and the best of those.
-    pub(super) fn texts(self, job: &JobSummary) -> [String; 3] {
+    pub(super) fn texts(self, job: &JobLine) -> [String; 3] {
         let text = |value: f64| match job.rewards {
             None => format!("{value:.4}"),
             Some(_) if self == Self::Mixed => format!("R{:>6}", fitted(value, 6, 3)),
@@ -54,7 +54,7 @@ impl Scores {
     }
 
     /// Returns the values as cells. An arrow marks a held-out value that has become worse.
-    pub(super) fn cells(self, job: &JobSummary) -> [Line<'static>; 3] {
+    pub(super) fn cells(self, job: &JobLine) -> [Line<'static>; 3] {
         let [training, held_out, best] = self.texts(job);
         let held_out = match decline(job) {
             Some((arrow, _)) => format!("{arrow}{held_out}").fg(WARNING).into(),
@@ -65,7 +65,7 @@ impl Scores {
 }
 
 /// Returns a job's scores on tasks, with their names.
-pub(super) fn results(job: &JobSummary) -> String {
+pub(super) fn results(job: &JobLine) -> String {
     let scores = job.results.iter().map(|(name, value)| format!("{name} {value:.4}"));
     sanitize_line(&scores.collect::<Vec<_>>().join(", "))
 }
@@ -78,7 +78,7 @@ fn fitted(value: f64, width: usize, digits: usize) -> String {
 
 /// Returns an arrow and a description if the last evaluation was clearly worse than the best one.
 /// Rewards have a larger tolerance than losses, because sampled answers make them noisy.
-pub(super) fn decline(job: &JobSummary) -> Option<(char, &'static str)> {
+pub(super) fn decline(job: &JobLine) -> Option<(char, &'static str)> {
     match job.rewards {
         Some(rewards) => {
             let (last, best) = rewards.eval_reward.zip(rewards.eval_reward_best)?;

@@ -29,14 +29,16 @@ const said = (text) => text?.trim() ? html`<p class="said">${visible(text)}</p>`
 const problem = (error) => html`<p class="bad" role="alert">${prose(error.message)}</p>`;
 const scrollTable = (label, head, body) => html`<div class="scroll" tabindex="0" role="region" aria-label="${label}"><table class="dense compared"><thead><tr>${head}</tr></thead><tbody>${body}</tbody></table></div>`;
 
-// What follows from the kind of a job, as in `JobKind`. A loop has the kind `train`.
+// What follows from the kind of a job, as in `JobKind`.
 const KINDS = {
   train: { trains: true, step: "Step", hasAnswers: true },
+  loop: { trains: true, step: "Step", hasAnswers: true, isScripted: true },
   generate: { makesRows: true, step: "Prompts" },
   eval: { hasAnswers: true },
   serve: { serves: true },
 };
-const kindOf = (job) => KINDS[job?.kind] ?? {};
+// A leader of version 0.4.0 sends only `kind`, in which a loop is `train`.
+const kindOf = (job) => KINDS[job?.job_kind ?? job?.kind] ?? {};
 
 // The address holds the view, so that a link or a reload shows the same.
 const query = new URLSearchParams(location.search);

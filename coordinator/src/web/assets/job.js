@@ -8,8 +8,6 @@ const ENDED = ["succeeded", "failed", "cancelled", "pruned"];
 // The loss of a job that learns from rewards is near 0 and says little.
 const trains = () => kindOf(data.job).trains, generates = () => kindOf(data.job).makesRows;
 const hasRewards = () => trains() && Boolean(JSON.parse(data.job.recipe_json).rewards);
-// Only a script starts or resumes a loop.
-const isLoop = () => trains() && JSON.parse(data.job.recipe_json).task === "loop";
 const lastPoint = (name) => curves[name]?.at(-1) ?? [];
 const lastStep = () => lastPoint("tokens_per_second")[0];
 
@@ -115,7 +113,7 @@ function page() {
       ${setKeys(job) && html`<p><code>${setKeys(job)}</code></p>`}
       <p id="origin">${origin()}</p><div id="annotation"></div>
       ${trains() && job.stop && job.artifact && html`<p>The result has the ${job.stop.weights} weights, of step ${number(job.artifact.step)}: ${job.stop.reason}.</p>`}</div>
-      <div class="actions">${job.recipe_json && may() && !isLoop() && html`<a class="button" href="/new?from=${job.id}">Copy as new job</a>`}${ended && owner && job.checkpoint && !isLoop() && html`<button id="resume">Resume</button>`}${!ended && owner && job.recipe_json && job.started_ms && !job.stop && html`<button id="stop">Stop and keep</button>`}${!ended && owner && html`<button class="danger" id="cancel">Cancel job</button>`}</div></div>
+      <div class="actions">${job.recipe_json && may() && !kindOf(job).isScripted && html`<a class="button" href="/new?from=${job.id}">Copy as new job</a>`}${ended && owner && job.checkpoint && !kindOf(job).isScripted && html`<button id="resume">Resume</button>`}${!ended && owner && job.recipe_json && job.started_ms && !job.stop && html`<button id="stop">Stop and keep</button>`}${!ended && owner && html`<button class="danger" id="cancel">Cancel job</button>`}</div></div>
     ${job.phase === "failed" && html`<div class="reason" role="region" aria-label="Why it failed"><h2 class="bad">Failed</h2><p>${prose(job.failure?.message)}</p></div>`}
     ${job.phase === "queued" && html`<div class="reason wait"><h2>${explanation?.expected_start_ms ? `Starts in about ${duration(explanation.expected_start_ms - now)}` : "Waiting"}</h2><p>${prose(explanation?.summary)}</p>${explanation?.hint && html`<p><b>${prose(explanation.hint)}</b></p>`}</div>`}
     <dl class="figures" id="figures">${figures()}</dl>
@@ -196,7 +194,7 @@ start("Jobs", request(), (first) => {
       if (moved) data = { ...data, explanation: (await api(`/api/jobs/${id}`)).explanation };
       if (moved) page(); else fill("#figures", figures());
       if (data.job.note !== note || data.job.tags.join() !== tags.join()) drawAnnotation();
-      if (data.job.checkpoint_step !== checkpoint || isLoop()) fill("#downloads", downloads());
+      if (data.job.checkpoint_step !== checkpoint || kindOf(data.job).isScripted) fill("#downloads", downloads());
       title();
     },
   });

@@ -17,6 +17,7 @@ async fn streams(sender: &Sender) -> Vec<(&'static str, Reply)> {
     let mut replies = Vec::new();
     for (route, body) in [
         ("Fleet/Watch", v1::WatchRequest { job: 1, logs: true }.encode_to_vec()),
+        ("JobViews/Watch", v1::WatchRequest { job: 1, logs: true }.encode_to_vec()),
         ("Fleet/Logs", v1::LogsRequest { job: 1, follow: true }.encode_to_vec()),
         ("GET /events/jobs/1?step=0&lines=0", Vec::new()),
         ("Fleet/WatchJobs", v1::WatchJobsRequest { jobs: vec![1] }.encode_to_vec()),

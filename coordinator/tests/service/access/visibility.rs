@@ -118,6 +118,11 @@ async fn no_list_shows_values_losses_messages_or_hashes_to_others() {
         GET /api/sweeps/sweep";
     requests.extend(lists.split(',').map(|route| (route, Vec::new())));
     for (route, body) in requests {
+        if let Some(method @ ("Queue" | "ListJobs" | "GetJobs" | "WatchJobs")) =
+            route.strip_prefix("Fleet/")
+        {
+            assert_hidden(&vic, &admin, &format!("JobViews/{method}"), &body, &hash.0).await;
+        }
         assert_hidden(&vic, &admin, route, &body, &hash.0).await;
     }
 

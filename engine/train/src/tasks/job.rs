@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use fleetune_compute::memory;
+use fleetune_shared::internal::RESULTS_FILE;
 use fleetune_shared::{Artifact, EvalOrder, PeakSource, TrainSummary, TrainerEvent};
 use serde_json::json;
 
@@ -13,9 +14,6 @@ use super::evaluator::{Candidate, Evaluator};
 use super::options::EvalOptions;
 use crate::report::publish;
 use crate::{EngineError, Observer, Result};
-
-/// Name of the file with the results.
-const RESULTS: &str = "results.json";
 
 /// Runs an evaluation order. Its result is a JSON file with the measured values, and a
 /// JSONL file with the answers. The base of an adapter gets two more.
@@ -55,7 +53,7 @@ pub fn evaluate_with(
             }
         }
         let (rows, results) = (report.rows, BTreeMap::from_iter(report.values));
-        write_metrics(&folder.join(RESULTS), &results)?;
+        write_metrics(&folder.join(RESULTS_FILE), &results)?;
         Ok(TrainSummary {
             device: evaluator.device_name.clone(),
             steps: rows as u64,

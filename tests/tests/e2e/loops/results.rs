@@ -29,6 +29,9 @@ fn commands_take_the_weights_of_a_loop_and_refuse_to_run_it_again() {
     sandbox.json(&["coordinator", "restore", &backup, "--data-dir", &data]).unwrap();
     sandbox.start_coordinator();
     assert_eq!(sandbox.show(1)["saves"][0]["path"], EARLY);
+    for job in [&sandbox.show(1), &sandbox.json(&["jobs", "--all"]).unwrap()[0]] {
+        assert_eq!([&job["kind"], &job["job_kind"]], ["train", "loop"]);
+    }
 
     let [early, last] = [(EARLY, 1), ("1", 4)].map(|(name, step)| {
         let out = path(&format!("step-{step}"));

@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use fleetune_data::{Conversation, Message, Question, Role};
 use fleetune_model::generate::{ConversationCache, Generator, Settings};
 use fleetune_proto::client::{ChatEvent, ClientError};
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::recipe::Prompting;
 use fleetune_shared::{JobId, JobRef};
 use serde_json::{Map, Value, json};
@@ -72,7 +73,7 @@ pub(super) fn in_fleet(context: &Context, name: &str) -> Result<(JobId, String),
         let client = context.client()?;
         if let Some(job) = JobRef::of_base(name) {
             let (id, _) = Selector::of_job(job).resolve_model(&client, None).await?;
-            return Ok((client.job(id).await?.id, format!("base:{id}")));
+            return Ok((client.views().job(id).await?.id, format!("base:{id}")));
         }
         let weights = Selector::of_result(name.parse()?).weights(&client, None).await?;
         let choice = weights.choice.map(|choice| format!("@{choice}")).unwrap_or_default();

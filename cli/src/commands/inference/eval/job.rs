@@ -84,7 +84,8 @@ impl Eval {
             file.copy(&lines)?;
             file.keep()?;
         }
-        let (summary, mut evaluated) = (job.summary.unwrap_or_default(), Evaluated::new(&tasks));
+        let (summary, mut evaluated) =
+            (job.summary.clone().unwrap_or_default(), Evaluated::new(&tasks));
         let measured = |name: &str, values: BTreeMap<String, f64>, lines: File| {
             Measured::new(name, summary.rows as usize, values.into_iter().collect(), lines)
         };

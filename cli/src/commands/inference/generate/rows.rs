@@ -106,16 +106,14 @@ impl RowArgs {
             ));
         }
         let summary = rows.job.summary.clone();
-        let client = context.client()?;
-        let mut replaced = 0;
-        let parts = loop {
+        let client = &context.client()?;
+        let fetch = |rows: JobWeights| async move {
             let parts =
                 tempfile::tempdir_in(&file.work).map_err(|it| Failure::io(&file.work, &it))?;
-            match pull(&client, &rows.artifact, parts.path(), output).await {
-                Ok(_) => break parts,
-                Err(why) => rows.follow_replacement(&client, why, &mut replaced, output).await?,
-            }
+            pull(client, &rows.artifact, parts.path(), output).await?;
+            Ok(parts)
         };
+        let parts = rows.download(client, output, fetch).await?;
         file.write(parts.path(), self.earlier, output)?;
         output.show(&Generated { out, job: Some(id), summary })
     }

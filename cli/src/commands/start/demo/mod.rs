@@ -14,8 +14,9 @@ use std::time::Instant;
 use clap::Args;
 use fleetune_compute::GpuInfo;
 use fleetune_model::generate::Generator;
-use fleetune_proto::client::WatchEvent;
-use fleetune_shared::view::{Explanation, JobFilter, JobPhase, JobSummary, JobView};
+use fleetune_proto::internal::{JobEvent, ReadsJobs};
+use fleetune_shared::internal::{JobDetails, JobLine};
+use fleetune_shared::view::{Explanation, JobFilter, JobPhase};
 use fleetune_shared::{ByteSize, JobId, Submission};
 use serde_json::json;
 
@@ -156,7 +157,7 @@ async fn run_steps(
     if let Some(job) = jobs.iter().find(|job| job.phase != JobPhase::Succeeded) {
         crate::commands::submission::require_success(job)?;
     }
-    let jobs: Vec<JobSummary> = jobs.iter().map(JobSummary::from).collect();
+    let jobs: Vec<JobLine> = jobs.iter().map(JobLine::from).collect();
     let results = sweep::table(client, &name).await?;
     narrator.print("")?;
     narrator.show(&results)?;
@@ -214,12 +215,12 @@ async fn run_steps(
 async fn placed(
     cluster: &LocalCluster,
     count: usize,
-) -> Result<(Vec<JobSummary>, BTreeMap<JobId, Explanation>), Failure> {
+) -> Result<(Vec<JobLine>, BTreeMap<JobId, Explanation>), Failure> {
     let client = &cluster.client;
     let mut jobs = Vec::new();
     for _ in 0..100 {
         // The demo's fleet has no other jobs.
-        jobs = client.jobs(JobFilter::default()).await?.jobs;
+        jobs = client.views().jobs(JobFilter::default()).await?.jobs;
         jobs.reverse();
         if jobs.iter().filter(|job| job.agent.is_some()).count() == count {
             break;
@@ -237,7 +238,7 @@ async fn placed(
 
 /// Table of the GPUs that each job fits on, and of its placement.
 struct Placement<'a> {
-    jobs: &'a [JobSummary],
+    jobs: &'a [JobLine],
     explanations: &'a BTreeMap<JobId, Explanation>,
 }
 
@@ -290,20 +291,20 @@ async fn train(
     output: &Output,
     cluster: &LocalCluster,
     ids: &[JobId],
-) -> Result<Vec<JobView>, Failure> {
+) -> Result<Vec<JobDetails>, Failure> {
     let mut watch = MultiJobWatch::watch(&cluster.client, ids);
     let mut bars = Bars::new(output);
-    let mut jobs: BTreeMap<JobId, JobView> = BTreeMap::new();
+    let mut jobs: BTreeMap<JobId, JobDetails> = BTreeMap::new();
     while let Some((id, event)) = watch.next().await? {
         match event {
-            WatchEvent::Job(job) => {
+            JobEvent::Job(job) => {
                 let again = jobs.get(&id).is_some_and(|before| before.attempt < job.attempt);
                 if again && let Some(failure) = &job.failure {
                     bars.note(&format!("  job {id}: {}", sanitize(&failure.message)));
                 }
                 jobs.insert(id, *job);
             }
-            WatchEvent::Metrics(metrics) => {
+            JobEvent::Metrics(metrics) => {
                 let Some(job) = jobs.get_mut(&id) else { continue };
                 let agent = job.agent.as_ref().map_or("–", |agent| agent.as_str());
                 let name = format!("job {id} on {agent}");
@@ -311,7 +312,7 @@ async fn train(
                 bars.at(id.0, &name, metrics.step, total, &format_metrics(&metrics));
                 job.latest = Some(metrics);
             }
-            WatchEvent::Log(_) | WatchEvent::Samples(_) => {}
+            JobEvent::Log(_) | JobEvent::Samples(_) => {}
         }
     }
     bars.leave();

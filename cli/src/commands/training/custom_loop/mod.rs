@@ -10,8 +10,10 @@ use clap::Args;
 use fleetune_agent::ShutdownSignals;
 use fleetune_gateway::{Ending, Gateway};
 use fleetune_proto::Client;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::ScriptEnd;
-use fleetune_shared::view::{JobPhase, JobView};
+use fleetune_shared::internal::JobDetails;
+use fleetune_shared::view::JobPhase;
 
 use crate::Failure;
 use crate::commands::account::env::Variables;
@@ -124,7 +126,7 @@ async fn finish(
     for Ending { job, error, .. } in gateway.finish(end).await {
         let described = match error {
             Some(error) => Err(error),
-            None => describe_end(&client.job(job).await?),
+            None => describe_end(&client.views().job(job).await?),
         };
         match described {
             Ok(note) => output.note(&note),
@@ -135,7 +137,7 @@ async fn finish(
 }
 
 /// Describes a job that has ended. It is an error if the job failed, or its steps gave no result.
-fn describe_end(job: &JobView) -> Result<String, String> {
+fn describe_end(job: &JobDetails) -> Result<String, String> {
     let id = job.id;
     match job.phase {
         JobPhase::Succeeded => {
@@ -160,7 +162,10 @@ mod tests {
     #[test]
     fn only_a_job_without_steps_may_end_without_a_result() {
         let ends_well = |phase, checkpoint_step| {
-            let job = JobView { phase, checkpoint_step, started_ms: Some(1), ..jobs().remove(0) };
+            let mut job = jobs().remove(0);
+            job.phase = phase;
+            job.checkpoint_step = checkpoint_step;
+            job.started_ms = Some(1);
             describe_end(&job).is_ok()
         };
         assert!(ends_well(JobPhase::Succeeded, Some(3)));

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use fleetune_proto::Client;
-use fleetune_shared::view::JobSummary;
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::JobLine;
 use fleetune_shared::{JobId, PipelineView, StagePhase, StageView};
 use serde_json::{Value, json};
 
@@ -24,17 +25,17 @@ fn colour(phase: StagePhase) -> Colour {
 pub(super) struct PipelineCard {
     pipeline: PipelineView,
     /// Jobs of the stages that the user may read.
-    pub(super) jobs: BTreeMap<JobId, JobSummary>,
+    pub(super) jobs: BTreeMap<JobId, JobLine>,
 }
 
 impl PipelineCard {
     pub(super) async fn fetch(client: &Client, pipeline: PipelineView) -> Result<Self, Failure> {
         let ids: Vec<JobId> = pipeline.stages.iter().filter_map(|stage| stage.job).collect();
-        let jobs = client.readable_jobs(&ids).await?;
+        let jobs = client.views().readable_jobs(&ids).await?;
         Ok(Self { pipeline, jobs: jobs.iter().map(|job| (job.id, job.into())).collect() })
     }
 
-    fn job(&self, stage: &StageView) -> Option<&JobSummary> {
+    fn job(&self, stage: &StageView) -> Option<&JobLine> {
         self.jobs.get(&stage.job?)
     }
 }

@@ -10,10 +10,12 @@ use clap::{Args, Subcommand};
 use fleetune_estimate::estimate_training;
 use fleetune_import::read_sweep;
 use fleetune_proto::client::Remarks;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::sweep::{Trial, expand};
+use fleetune_shared::internal::JobLine;
 use fleetune_shared::recipe::SweepStrategy;
-use fleetune_shared::view::{JobFilter, JobPhase, JobSummary};
+use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
     Device, JobId, ModelSpec, StepMetrics, Submission, SweepChange, SweepPhase, SweepSpec,
     SweepView, TrialView,
@@ -217,12 +219,13 @@ pub(crate) async fn table(client: &Client, name: &str) -> Result<SweepTable, Fai
         sweep => sweep?,
     };
     let filter = JobFilter { sweep: Some(name.to_owned()), ..JobFilter::default() };
-    let mut table = SweepTable::new(sweep, client.jobs(filter.clone()).await?.jobs);
+    let mut table = SweepTable::new(sweep, client.views().jobs(filter.clone()).await?.jobs);
     table.idle_keys = remarks.idle_keys;
     if let Some(JobId(best)) = table.sweep.best().and_then(|best| best.job) {
         let stored =
             JobFilter { results: true, after: Some(JobId(best + 1)), limit: Some(1), ..filter };
-        table.can_pull_best = client.jobs(stored).await?.jobs.iter().any(|job| job.id.0 == best);
+        table.can_pull_best =
+            client.views().jobs(stored).await?.jobs.iter().any(|job| job.id.0 == best);
     }
     Ok(table)
 }
@@ -308,7 +311,7 @@ fn require_success(found: &SweepTable) -> Result<(), Failure> {
     Err(Failure::new("job_failed", message))
 }
 
-fn format_progress(job: &JobSummary) -> String {
+fn format_progress(job: &JobLine) -> String {
     let agent = placement(job).map_or_else(String::new, |agent| format!(" on {agent}"));
     format!("job {} ({}) {}{agent}", job.id, sanitize_line(&sweep_keys(job)), phase_word(job))
 }

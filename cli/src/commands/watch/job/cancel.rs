@@ -2,8 +2,8 @@
 
 use clap::Args;
 use fleetune_proto::ErrorCode;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::SweepChange;
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::JobPhase;
 
 use super::change::{change_each, note_ended};
@@ -35,7 +35,7 @@ impl Cancel {
             }
         }
         let cancel = async |id| {
-            let job = client.cancel(id).await?;
+            let job = client.views().after(client.cancel(id)).await?;
             if let Some(kept) = describe_cancelled(&job) {
                 output.note(&kept);
             }

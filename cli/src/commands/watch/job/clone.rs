@@ -1,6 +1,7 @@
 //! `fleetune job clone`.
 
 use clap::Args;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::Submission;
 use serde_json::{Value, json};
 
@@ -31,7 +32,7 @@ impl CloneJob {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (changes, output) = (self.set.changes()?, &context.output);
         let client = context.client()?;
-        let job = client.job(self.job.resolve_one(&client).await?).await?;
+        let job = client.views().job(self.job.resolve_one(&client).await?).await?;
         let mut earlier = recipe_of(&job)?;
         if self.print {
             pin_references(&client, &job, &mut earlier, output).await?;

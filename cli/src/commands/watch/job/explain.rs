@@ -2,6 +2,7 @@
 
 use clap::Args;
 use fleetune_proto::ErrorCode;
+use fleetune_proto::internal::ReadsJobs;
 
 use crate::Failure;
 use crate::context::Context;
@@ -21,7 +22,7 @@ impl Explain {
         let id = self.job.resolve_one(&client).await?;
         let why = client.explain(id).await?;
         // Every user may ask why a job waits, but not read all of its details.
-        let job = match client.job(id).await {
+        let job = match client.views().job(id).await {
             Err(error) if error.code == ErrorCode::Denied => None,
             job => Some(job?).filter(|job| !job.phase.is_final()),
         };

@@ -1,8 +1,9 @@
 //! `fleetune job logs`.
 
 use clap::Args;
-use fleetune_proto::client::WatchEvent;
-use fleetune_shared::view::{JobPhase, JobView};
+use fleetune_proto::internal::{JobEvent, ReadsJobs};
+use fleetune_shared::internal::JobDetails;
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Attempt, AttemptEnd, JobId};
 use serde_json::json;
 
@@ -32,11 +33,11 @@ impl Logs {
     pub(super) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
         let id = self.job.resolve_one(&client).await?;
-        let mut job = client.job(id).await?;
-        let mut watch = client.watch(id, true);
+        let mut job = client.views().job(id).await?;
+        let mut watch = client.views().watch(id, true);
         let mut printed: Option<Attempt> = None;
         // Prints the new ends of the attempts before `next`.
-        let mut print_ends = |job: &JobView, next: Attempt| {
+        let mut print_ends = |job: &JobDetails, next: Attempt| {
             for end in attempt_ends(job).filter(|end| end.attempt < next) {
                 if Some(end.attempt) > printed {
                     printed = Some(end.attempt);
@@ -48,22 +49,22 @@ impl Logs {
         // The coordinator sends the lines and steps so far, and then the job.
         while let Some(event) = watch.next().await? {
             match event {
-                WatchEvent::Log(line) => {
+                JobEvent::Log(line) => {
                     print_ends(&job, line.attempt)?;
                     let (attempt, at_ms, text) = (line.attempt, line.at_ms, line.text);
                     print(output, id, &Line { attempt, at_ms, text })?;
                 }
-                WatchEvent::Metrics(step) if output.mode == Mode::Table && !self.no_steps => {
+                JobEvent::Metrics(step) if output.mode == Mode::Table && !self.no_steps => {
                     output.line(&format_step(&step, job.steps_total))?;
                 }
-                WatchEvent::Job(now) => {
+                JobEvent::Job(now) => {
                     job = *now;
                     print_ends(&job, Attempt(u32::MAX))?;
                     if !self.follow {
                         break;
                     }
                 }
-                WatchEvent::Metrics(_) | WatchEvent::Samples(_) => {}
+                JobEvent::Metrics(_) | JobEvent::Samples(_) => {}
             }
         }
         if self.follow && job.phase != JobPhase::Failed {
@@ -88,7 +89,7 @@ fn print(output: &Output, job: JobId, line: &Line) -> Result<(), Failure> {
 
 /// Iterates over the attempts that failed or were interrupted, oldest first. Only the last of them
 /// has a message.
-fn attempt_ends(job: &JobView) -> impl Iterator<Item = Line> {
+fn attempt_ends(job: &JobDetails) -> impl Iterator<Item = Line> {
     let failure = job.failure.as_ref();
     let earlier =
         job.attempts.iter().filter(move |it| failure.is_none_or(|f| it.attempt < f.attempt));

@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use fleetune_proto::Client;
-use fleetune_proto::client::WatchEvent;
+use fleetune_proto::internal::{JobEvent, ReadsJobs};
 use fleetune_scheduler::compare::csv_table;
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::view::JobView;
+use fleetune_shared::internal::JobDetails;
 use fleetune_shared::{JobId, StepMetrics};
 use serde_json::{Value, json};
 
@@ -133,7 +132,7 @@ impl Metrics {
                     sweeps.iter().any(|it| it.name == name && !it.phase.is_final()).then_some(name);
             }
             for id in std::mem::take(&mut open) {
-                let job = client.job(id).await?;
+                let job = client.views().job(id).await?;
                 let is_followed = self.follow && !job.phase.is_final();
                 if is_followed {
                     open.push(id);
@@ -174,7 +173,7 @@ impl Runs {
     async fn update(
         &mut self,
         out: &Path,
-        job: &JobView,
+        job: &JobDetails,
         steps: &[StepMetrics],
     ) -> Result<Option<Value>, Failure> {
         let timed = metrics::timed(job, steps, now_ms());
@@ -192,7 +191,7 @@ impl Runs {
 fn append_events(
     files: &mut BTreeMap<JobId, metrics::Events>,
     out: &Path,
-    job: &JobView,
+    job: &JobDetails,
     steps: &[metrics::Timed<'_>],
 ) -> std::io::Result<Option<PathBuf>> {
     let (events, folder) = match files.entry(job.id) {
@@ -216,7 +215,7 @@ fn append_events(
 async fn follow_records(client: &Client, ids: &[JobId], output: &Output) -> Result<(), Failure> {
     let mut watch = MultiJobWatch::watch(client, ids);
     while let Some((id, event)) = watch.next().await? {
-        if let WatchEvent::Metrics(step) = event {
+        if let JobEvent::Metrics(step) = event {
             output.line(&metrics::record(id, &step).to_string())?;
         }
     }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use fleetune_proto::internal::ReadsJobs;
 
 use super::selection::JobArgs;
 use crate::Failure;
@@ -24,7 +25,7 @@ impl Plot {
         let client = context.client()?;
         let mut jobs = Vec::new();
         for id in self.jobs.all(&client, &context.output).await? {
-            let job = client.job(id).await?;
+            let job = client.views().job(id).await?;
             let steps = client.metrics(id).await?;
             if steps.is_empty() {
                 context.output.note(&format!("job {id} has no steps to plot"));

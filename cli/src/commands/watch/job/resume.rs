@@ -1,8 +1,10 @@
 //! `fleetune job resume`.
 
 use clap::Args;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::JobSpec;
-use fleetune_shared::view::{JobPhase, JobSummary};
+use fleetune_shared::internal::JobLine;
+use fleetune_shared::view::JobPhase;
 
 use super::change::change_each;
 use super::selection::JobArgs;
@@ -32,7 +34,7 @@ impl Resume {
         let (mut submitted, mut plans) = (Submitted::default(), Plans::default());
         let ids = self.jobs.own(&client, output, is_unfinished).await?;
         let resume = async |id| {
-            let job = client.job(id).await?;
+            let job = client.views().job(id).await?;
             let (mut submitter, mut spec) = (Submitter::new(send, output), None);
             if is_changed {
                 let changed = submitter.repeated(context, &job, &changes, &self.args).await?;
@@ -63,6 +65,6 @@ impl Resume {
 }
 
 /// Returns whether a trial has ended with a checkpoint, and not by the decision of its sweep.
-fn is_unfinished(trial: &JobSummary) -> bool {
+fn is_unfinished(trial: &JobLine) -> bool {
     matches!(trial.phase, JobPhase::Failed | JobPhase::Cancelled) && trial.checkpoint_step.is_some()
 }

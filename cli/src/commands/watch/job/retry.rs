@@ -1,9 +1,10 @@
 //! `fleetune job retry`.
 
 use clap::Args;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::view::{JobPhase, JobView};
+use fleetune_shared::internal::JobDetails;
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, JobSpec, Submission, job_ranges};
 use serde_json::{Value, json};
 
@@ -69,12 +70,12 @@ impl Retry {
     }
 
     /// Returns the selected jobs that can be retried, oldest first for a sweep.
-    async fn select(&self, client: &Client, output: &Output) -> Result<Vec<JobView>, Failure> {
+    async fn select(&self, client: &Client, output: &Output) -> Result<Vec<JobDetails>, Failure> {
         let ids = self.jobs.own(client, output, |trial| trial.phase == JobPhase::Failed).await?;
         let (mut jobs, mut others) = (Vec::new(), Vec::new());
         let is_single = ids.len() == 1;
         for id in ids {
-            let job = match client.job(id).await {
+            let job = match client.views().job(id).await {
                 Err(error) if error.code == ErrorCode::Denied && !is_single => {
                     others.push(id);
                     continue;

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use fleetune_proto::Client;
-use fleetune_shared::view::JobSummary;
+use fleetune_shared::internal::JobLine;
 use fleetune_shared::{JobId, JobLookup};
 
 use crate::Failure;
@@ -37,7 +37,7 @@ impl JobArgs {
         &self,
         client: &Client,
         output: &Output,
-        applies: fn(&JobSummary) -> bool,
+        applies: fn(&JobLine) -> bool,
     ) -> Result<Vec<JobId>, Failure> {
         let Some(name) = &self.sweep else {
             return Selector::resolve_own(&self.jobs, client).await;

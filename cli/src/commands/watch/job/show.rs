@@ -1,10 +1,11 @@
 //! `fleetune job show`.
 
 use clap::Args;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ClientError};
 use fleetune_shared::Samples;
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::view::{JobPhase, JobView};
+use fleetune_shared::internal::JobDetails;
+use fleetune_shared::view::JobPhase;
 
 use super::selection::JobArgs;
 use crate::Failure;
@@ -37,7 +38,7 @@ impl Show {
             ids.extend(Selector::resolve_all(&[selector], &client).await?);
         }
         for id in ids {
-            let job = client.job(id).await?;
+            let job = client.views().job(id).await?;
             let metrics = client.metrics(id).await?;
             let history = JobHistory::new(&metrics, samples_of(&client, &job).await?);
             let mut card = JobCard::of(&job, &history);
@@ -73,7 +74,7 @@ impl Show {
 
 /// Returns the latest sample answers of a job. Only a job with rewards in its recipe has any, and
 /// the coordinators of earlier releases do not know the request.
-async fn samples_of(client: &Client, job: &JobView) -> Result<Option<Samples>, ClientError> {
+async fn samples_of(client: &Client, job: &JobDetails) -> Result<Option<Samples>, ClientError> {
     let recipe = serde_json::from_str::<serde_json::Value>(&job.recipe_json);
     let has_rewards = recipe.is_ok_and(|recipe| recipe["rewards"].is_array());
     if has_rewards { client.samples(job.id).await } else { Ok(None) }

@@ -1,8 +1,10 @@
 //! `fleetune job stop`.
 
 use clap::{Args, ValueEnum};
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::Weights;
-use fleetune_shared::view::{JobPhase, JobSummary};
+use fleetune_shared::internal::JobLine;
+use fleetune_shared::view::JobPhase;
 
 use super::change::change_each;
 use super::selection::JobArgs;
@@ -39,17 +41,17 @@ impl Stop {
             Keep::Latest => Weights::Latest,
         });
         let ids = self.jobs.own(&client, output, |job| !job.phase.is_final()).await?;
-        let asked =
-            change_each(&self.jobs, &ids, output, async |id| client.stop(id, keep).await).await?;
+        let stop = async |id| client.views().after(client.stop(id, keep)).await;
+        let asked = change_each(&self.jobs, &ids, output, stop).await?;
         // A job without a trainer ends at once.
         let awaited = asked.iter().filter(|job| self.wait || job.phase == JobPhase::Queued);
         let awaited: Vec<_> = awaited.map(|job| job.id).collect();
         until_ended(&client, &awaited, output).await?;
         let mut jobs = Vec::new();
         for job in asked {
-            let job = client.job(job.id).await?;
+            let job = client.views().job(job.id).await?;
             output.note(&describe_stopped(&job, keep));
-            jobs.push(JobSummary::from(&job));
+            jobs.push(JobLine::from(&job));
         }
         if self.jobs.sweep.is_some() && !jobs.is_empty() {
             output.note("the sweep may begin further trials; `fleetune sweep cancel` ends it");

@@ -4,8 +4,10 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use clap::Args;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::view::{JobPhase, JobSummary};
+use fleetune_shared::internal::JobLine;
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, job_ranges};
 
 use crate::Failure;
@@ -71,8 +73,8 @@ pub(super) async fn until_ended(
     client: &Client,
     ids: &[JobId],
     output: &Output,
-) -> Result<Vec<JobSummary>, Failure> {
-    let mut watch = client.watch_jobs(ids);
+) -> Result<Vec<JobLine>, Failure> {
+    let mut watch = client.views().watch_jobs(ids);
     let mut progress = Progress::steps(output, "waiting");
     let mut jobs = HashMap::new();
     let outcome = loop {
@@ -98,7 +100,7 @@ pub(super) async fn until_ended(
         if has_ended {
             break Ok(ids.iter().filter_map(|id| jobs.remove(id)).collect());
         }
-        let ended = jobs.values().filter(|job: &&JobSummary| job.phase.is_final()).count();
+        let ended = jobs.values().filter(|job: &&JobLine| job.phase.is_final()).count();
         progress.at(ended as u64, ids.len() as u64, "jobs have ended");
     };
     progress.clear();
@@ -108,13 +110,13 @@ pub(super) async fn until_ended(
 /// Returns an error unless all jobs have succeeded: that of `submit --wait` if only one has not.
 pub(super) async fn require_all_succeeded(
     client: &Client,
-    jobs: &[JobSummary],
+    jobs: &[JobLine],
 ) -> Result<(), Failure> {
     let others = jobs.iter().filter(|job| job.phase != JobPhase::Succeeded);
     let others: Vec<_> = others.map(|job| job.id).collect();
     let subject = match others[..] {
         [] => return Ok(()),
-        [id] => match client.job(id).await {
+        [id] => match client.views().job(id).await {
             // Every user may wait for a job, but not read why it has failed.
             Err(error) if error.code == ErrorCode::Denied => "job",
             job => return require_success(&job?),

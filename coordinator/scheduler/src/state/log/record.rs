@@ -3,7 +3,7 @@
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::{
     AttemptEnd, AttemptRecord, ByteSize, Device, FailureKind, MeasuredBatch, Peak, Ratio,
-    TrainSummary, Work,
+    TrainSummary,
 };
 
 use crate::calibration::{EstimateKey, Key, Log2Bucket, Sample};
@@ -127,7 +127,7 @@ impl Job {
         let estimate_key = self.spec.estimate_key();
         let whole = match (end, self.spec.other_work(), measured.measured_batch) {
             _ if self.is_grown_evaluation(lease) => None,
-            (AttemptEnd::Finished, Some(Work::Merge(_) | Work::Eval(_)), _) => {
+            (AttemptEnd::Finished, ..) if self.spec.kind().is_one_pass() => {
                 Some((estimate_key, lease.basis.vram_bytes_estimated))
             }
             // The ratio applies to runs with rows of the measured length.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use fleetune_agent::OwnerPolicy;
 use fleetune_agent::owner::ActivityTriggers;
 use fleetune_proto::Client;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::{AgentName, Submission};
 use serde_json::{Value, json};
 
@@ -68,25 +69,26 @@ impl Job<'_> {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         let id = submitter.send(client, Submission::Jobs(vec![spec])).await?.ids()[0];
-        let mut job = client.job(id).await?;
+        let mut job = client.views().job(id).await?;
         while job.ended_ms.is_none() {
             // One answer before the first step, and the first ones after it.
             let wanted = if job.latest.is_some() { SAMPLES_MAX } else { 1 };
             if job.agent.is_some() && self.samples.len() < wanted {
                 let agents = client.agents().await?;
                 self.samples.push(json!({
-                    "step": job.latest.map(|metrics| metrics.step),
+                    "step": job.latest.as_ref().map(|metrics| metrics.step),
                     "memory_bytes_foreign": agents.first().map(|it| it.offer.vram_bytes_foreign.0),
                     "answers": self.machine.nvml_answers(),
                 }));
             }
             tokio::time::sleep(INTERVAL).await;
-            job = client.job(id).await?;
+            job = client.views().job(id).await?;
         }
         require_success(&job)?;
         let steps = client.metrics(id).await?;
         Ok(Training {
             summary: job
+                .into_released()
                 .summary
                 .ok_or_else(|| Failure::new("internal", "the job has no summary"))?,
             tokens_per_second: median(

@@ -1,0 +1,169 @@
+//! Requests for the open views of jobs. `compat` has the released forms, and documents the errors.
+
+use fleetune_shared::JobId;
+use fleetune_shared::internal::{JobDetails, LinePage, Overview};
+use fleetune_shared::view::{JobFilter, JobPhase, JobView};
+use tonic::{Code, Response};
+
+use super::either::{Reply, either};
+use super::watch::JobWatch;
+use super::watch_jobs::LineWatch;
+use super::{Client, ClientError};
+use crate::convert::extended::{Extended, opened};
+use crate::v1;
+
+/// Maximum number of jobs in an overview that have succeeded, and that have failed.
+const ENDED_SHOWN: u32 = 8;
+/// Maximum number of waiting jobs in an overview.
+const QUEUE_SHOWN: u32 = 100;
+
+/// Client that reads jobs with their extras.
+pub trait ReadsJobs {
+    /// Returns its requests for jobs.
+    fn views(&self) -> JobViews<'_>;
+}
+
+impl ReadsJobs for Client {
+    fn views(&self) -> JobViews<'_> {
+        JobViews(self)
+    }
+}
+
+/// Requests for jobs with their extras.
+#[derive(Clone, Copy, Debug)]
+pub struct JobViews<'a>(&'a Client);
+
+impl JobViews<'_> {
+    /// Returns a job.
+    pub async fn job(self, id: JobId) -> Result<JobDetails, ClientError> {
+        let message = v1::JobRequest { job: id.0 };
+        let send = || async {
+            either(self.0.job_views().get_job(message), self.0.fleet().get_job(message)).await
+        };
+        let Extended { reply, extras } = self.0.call_with_retry(send).await?.read()?;
+        Ok(opened(vec![reply], extras)?.remove(0))
+    }
+
+    /// Makes a change, such as [`Client::cancel`], and reads the job, since that reply has no extras.
+    pub async fn after(
+        self,
+        change: impl Future<Output = Result<JobView, ClientError>>,
+    ) -> Result<JobDetails, ClientError> {
+        let id = Box::pin(change).await?.id;
+        self.job(id).await
+    }
+
+    /// Returns those of the jobs that exist and that the caller may read.
+    pub async fn readable_jobs(self, ids: &[JobId]) -> Result<Vec<JobDetails>, ClientError> {
+        let mut found = Vec::new();
+        let mut message = v1::GetJobsRequest { jobs: ids.iter().map(|id| id.0).collect() };
+        while !message.jobs.is_empty() {
+            let send = || async {
+                let mut views = self.0.job_views();
+                let mut fleet = self.0.fleet();
+                match either(views.get_jobs(message.clone()), fleet.get_jobs(message.clone())).await
+                {
+                    Err(status) if status.code() == Code::Unimplemented => {
+                        Ok(Response::new(Reply::Released(v1::GetJobsReply::default())))
+                    }
+                    reply => reply,
+                }
+            };
+            let Extended { reply, extras } = self.0.call_with_retry(send).await?.read()?;
+            found.extend(opened(reply.jobs, extras)?);
+            message.jobs = reply.remaining;
+        }
+        Ok(found)
+    }
+
+    /// Returns one page of the jobs that match a filter, newest first.
+    pub async fn job_page(self, filter: &JobFilter) -> Result<LinePage, ClientError> {
+        let message = || v1::ListJobsRequest::from(filter.clone());
+        let send = || async {
+            either(self.0.job_views().list_jobs(message()), self.0.fleet().list_jobs(message()))
+                .await
+        };
+        page(self.0.call_with_retry(send).await?)
+    }
+
+    /// Returns all jobs that match a filter, or as many as its limit allows, newest first.
+    pub async fn jobs(self, filter: JobFilter) -> Result<LinePage, ClientError> {
+        let mut all = self.job_page(&filter).await?;
+        while let Some(next) = all.next {
+            let left = filter.limit.map(|limit| limit.saturating_sub(all.jobs.len() as u32));
+            if left == Some(0) {
+                break;
+            }
+            let page = JobFilter { after: Some(next), limit: left, ..filter.clone() };
+            let page = self.job_page(&page).await?;
+            all.jobs.extend(page.jobs);
+            all.next = page.next;
+        }
+        Ok(all)
+    }
+
+    /// Returns the last jobs in a phase, and the number of all of them.
+    async fn last(self, phase: JobPhase) -> Result<LinePage, ClientError> {
+        let limit = Some(ENDED_SHOWN);
+        self.job_page(&JobFilter { phases: vec![phase], limit, ..JobFilter::default() }).await
+    }
+
+    /// Returns the first `limit` waiting jobs, in the order in which they will be placed.
+    pub async fn queue(self, limit: u32) -> Result<LinePage, ClientError> {
+        let message = v1::QueueRequest { limit };
+        let send = || async {
+            either(self.0.job_views().queue(message), self.0.fleet().queue(message)).await
+        };
+        page(self.0.call_with_retry(send).await?)
+    }
+
+    /// Returns an overview: all agents, the jobs on GPUs, and the first jobs of the queue.
+    pub async fn overview(self) -> Result<Overview, ClientError> {
+        let placed = JobFilter {
+            phases: vec![JobPhase::Assigned, JobPhase::Running],
+            ..JobFilter::default()
+        };
+        let (agents, placed, queue, succeeded, failed, mut sweeps) = tokio::try_join!(
+            self.0.agents(),
+            Box::pin(self.jobs(placed)),
+            Box::pin(self.queue(QUEUE_SHOWN)),
+            self.last(JobPhase::Succeeded),
+            self.last(JobPhase::Failed),
+            self.0.sweeps(),
+        )?;
+        let mut jobs = placed.jobs;
+        // A job that was placed between two of the requests is not listed twice.
+        let is_listed = |id| jobs.iter().any(|job| job.id == id);
+        let waiting: Vec<_> = queue.jobs.into_iter().filter(|job| !is_listed(job.id)).collect();
+        jobs.extend(waiting);
+        // Of the ended sweeps, only the newest is shown. It is the first one.
+        let mut has_ended = false;
+        sweeps.retain(|it| !it.phase.is_final() || !std::mem::replace(&mut has_ended, true));
+        let mut ended: Vec<_> = succeeded.jobs.into_iter().chain(failed.jobs).collect();
+        ended.sort_by_key(|job| std::cmp::Reverse(job.ended_ms));
+        Ok(Overview {
+            agents,
+            jobs,
+            queued: queue.total,
+            succeeded: succeeded.total,
+            failed: failed.total,
+            ended,
+            sweeps,
+        })
+    }
+
+    /// Streams changes of a job until it has ended.
+    pub fn watch(self, id: JobId, logs: bool) -> JobWatch {
+        JobWatch::new(self.0.clone(), id, logs)
+    }
+
+    /// Streams changes of several jobs until they have ended.
+    pub fn watch_jobs(self, ids: &[JobId]) -> LineWatch {
+        LineWatch::new(self.0.clone(), ids)
+    }
+}
+
+fn page(reply: Reply<v1::ListJobsReply>) -> Result<LinePage, ClientError> {
+    let Extended { reply: v1::ListJobsReply { jobs, total, next }, extras } = reply.read()?;
+    Ok(LinePage { jobs: opened(jobs, extras)?, total, next: next.map(JobId) })
+}
