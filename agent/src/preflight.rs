@@ -4,8 +4,8 @@ use std::path::Path;
 use std::{fs, io};
 
 use fleetune_compute::EngineError;
-use fleetune_shared::{BasicError, ByteSize, Device, FailureKind, JobFolder, TrainerEvent};
-use fleetune_train::preflight::{Preflight, warnings_among};
+use fleetune_shared::{BasicError, ByteSize, Device, FailureKind, JobFolder, Notice, TrainerEvent};
+use fleetune_train::preflight::Preflight;
 use fleetune_train::tasks::EvalOptions;
 use serde::Deserialize;
 use serde_json::json;
@@ -99,11 +99,11 @@ pub fn preflight_here(
                     .json_response_format()
                     .into_iter()
                     .try_for_each(fleetune_serve::SchemaGrammars::check);
-                schema.and_then(|()| preflight.training(&order)).map(|it| it.notes().to_vec())
+                schema.and_then(|()| preflight.training(&order)).map(|it| it.notices().to_vec())
             }
             OrderedWork::Eval { order, options } => {
                 let options = options.as_deref().map(EvalOptions::read).transpose();
-                options.and_then(|it| preflight.evaluation(&order, &it.unwrap_or_default()))
+                options.and_then(|it| preflight.check_evaluation(&order, &it.unwrap_or_default()))
             }
             OrderedWork::Merge(order) => preflight.merge(&order).map(|()| Vec::new()),
             _ => Ok(Vec::new()),
@@ -117,7 +117,7 @@ pub fn preflight_here(
             }
             false => error,
         })?;
-        for text in warnings_among(&notes) {
+        for text in notes.iter().filter_map(Notice::as_warning) {
             warn(index, job.with_user_names(text));
         }
     }

@@ -83,7 +83,7 @@ pub(crate) const OLD_RUNTIMES: [OldRuntime; 3] = [
 ];
 
 /// Warning for each of [`OLD_RUNTIMES`].
-pub(crate) const RUNTIME_WARNING: &str = "warning: estimates for Axolotl, LitGPT and torchtune were 20 % off at \
+pub(crate) const RUNTIME_WARNING: &str = "estimates for Axolotl, LitGPT and torchtune were 20 % off at \
     the median and are not maintained; those of `--runtime hf` are 6 % off";
 
 #[cfg(test)]

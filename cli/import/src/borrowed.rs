@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use fleetune_shared::Notice;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::recipe::{RecipeError, synonym};
 use serde_json::{Map, Value, json};
@@ -52,7 +53,7 @@ pub(super) fn notes(ignored: &[String], warnings: &[String]) -> Vec<String> {
         ignored.join("`, `"),
         reporting_hint(ignored)
     );
-    let warnings = warnings.iter().map(|warning| format!("warning: {warning}"));
+    let warnings = warnings.iter().map(|warning| Notice::warning(warning).to_string());
     (!ignored.is_empty()).then_some(note).into_iter().chain(warnings).collect()
 }
 

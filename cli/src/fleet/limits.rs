@@ -9,7 +9,7 @@ use crate::output::{Output, limit_warning, sanitize_line};
 /// queued already, so an error is only a note.
 pub(crate) async fn warn_of_limits(client: &Client, job: JobId, output: &Output) {
     match warnings(client, job).await {
-        Ok(warnings) => warnings.iter().for_each(|it| output.note(&format!("warning: {it}"))),
+        Ok(warnings) => warnings.iter().for_each(|it| output.warn(it)),
         Err(error) => {
             output.note(&sanitize_line(&format!("cannot tell the limits of job {job}: {error}")));
         }

@@ -44,10 +44,7 @@ pub(crate) fn read_card(folder: &Path) -> Result<Option<ModelCard>, Failure> {
 pub(crate) fn add_card(folder: &Path, card: Result<ModelCard, Failure>, output: &Output) {
     let saved = ignore_private_files(folder).and(card).and_then(|it| save_card(folder, it, output));
     if let Err(Failure::Error(why)) = saved {
-        output.note(&sanitize_line(&format!(
-            "warning: the model card is not written: {}",
-            why.message
-        )));
+        output.warn(&sanitize_line(&format!("the model card is not written: {}", why.message)));
     }
 }
 
@@ -63,8 +60,8 @@ pub(crate) fn save_card(folder: &Path, card: ModelCard, output: &Output) -> Resu
     if own.contains(&hash_of(&folder.join(README))?) {
         write(README, text)?;
     } else {
-        output.note(&format!(
-            "warning: {shown}/{README} has your text, so it stays as it is; \
+        output.warn(&format!(
+            "{shown}/{README} has your text, so it stays as it is; \
              `fleetune adapters card {shown}` prints the card of these weights"
         ));
     }

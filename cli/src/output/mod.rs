@@ -41,6 +41,7 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use clap::ValueEnum;
+use fleetune_shared::Notice;
 use serde_json::Value;
 
 use crate::compat::with_old_keys;
@@ -254,6 +255,16 @@ impl Output {
         if self.mode != Mode::Quiet {
             let _ = writeln!(std::io::stderr().lock(), "{text}");
         }
+    }
+
+    /// Prints a warning to stderr.
+    pub(crate) fn warn(&self, text: &str) {
+        self.note(&Notice::warning(text).to_string());
+    }
+
+    /// Prints a notice to stderr, on one line and with control characters escaped.
+    pub(crate) fn notice(&self, notice: &Notice) {
+        self.note(&sanitize_line(&notice.to_string()));
     }
 
     /// Prints a note from a task that cannot hide a progress bar. The bar continues below it.

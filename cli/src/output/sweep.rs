@@ -6,7 +6,7 @@ use fleetune_scheduler::sweep::{best_values, effective_values, idle_warning};
 use fleetune_shared::internal::JobLine;
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{Device, JobId, SweepPhase, SweepView, TrialView};
+use fleetune_shared::{Device, JobId, Notice, SweepPhase, SweepView, TrialView};
 use serde_json::{Value, json};
 
 use super::phase::phase_field;
@@ -33,8 +33,8 @@ impl SweepTable {
         }
     }
 
-    pub(crate) fn warnings(&self) -> impl Iterator<Item = String> {
-        self.idle_keys.iter().map(|key| sanitize_line(&format!("warning: {}", idle_warning(key))))
+    pub(crate) fn warnings(&self) -> impl Iterator<Item = Notice> {
+        self.idle_keys.iter().map(|key| Notice::warning(sanitize_line(&idle_warning(key))))
     }
 
     /// Returns the jobs of the trials.
@@ -135,7 +135,7 @@ impl SweepTable {
             };
             lines.push(format!("best: {}; {result}", values.join(", ")));
         }
-        lines.extend(self.warnings());
+        lines.extend(self.warnings().map(|it| it.to_string()));
         lines
     }
 }

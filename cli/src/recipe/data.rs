@@ -11,7 +11,7 @@ use fleetune_data::{
 };
 use fleetune_hub::{HubError, Kind, Name, Snapshot};
 use fleetune_shared::recipe::{EvalTasks, HeldOut};
-use fleetune_shared::{DataFiles, Recipe};
+use fleetune_shared::{DataFiles, Notice, Recipe};
 
 use super::folders::{cache_folder, is_there, path_in};
 use super::names::{fetch_weights, result_in};
@@ -300,7 +300,7 @@ impl DataSets {
         // The first note lists the chosen files.
         let notes = notes(name, &selection)
             .skip(usize::from(is_named || self.generated.contains_key(name)));
-        notes.for_each(|note| self.output.note(&sanitize_line(&note)));
+        notes.for_each(|notice| self.output.notice(&notice));
         self.show_notes(reader);
         found.insert(key, selection.clone());
         Ok(selection)
@@ -360,7 +360,7 @@ fn require_file(path: &Path) -> Result<(), Failure> {
 }
 
 /// Returns the lines that tell the user which files are read.
-fn notes<'a>(name: &'a str, selection: &'a Selection) -> impl Iterator<Item = String> {
+fn notes<'a>(name: &'a str, selection: &'a Selection) -> impl Iterator<Item = Notice> {
     let list = |names: &[String]| {
         let more = names.len().saturating_sub(NAMES_SHOWN);
         let shown = names[..names.len() - more].join(", ");
@@ -370,7 +370,7 @@ fn notes<'a>(name: &'a str, selection: &'a Selection) -> impl Iterator<Item = St
     if !selection.left_out.is_empty() {
         line += &format!("; left out: {}", list(&selection.left_out));
     }
-    [line]
+    [Notice::note(line)]
         .into_iter()
-        .chain(selection.notes.iter().map(move |note| format!("warning: {name}: {note}")))
+        .chain(selection.notes.iter().map(move |note| Notice::warning(format!("{name}: {note}"))))
 }

@@ -120,14 +120,14 @@ impl RewardModels {
         } else if let Some(base) = &adapter.config().base_model_name_or_path
             && base != policy.name
         {
-            self.output.note(&sanitize_line(&format!(
-                "warning: reward model `{name}` was trained on `{base}`; the weights to compare it \
+            self.output.warn(&sanitize_line(&format!(
+                "reward model `{name}` was trained on `{base}`; the weights to compare it \
                  with are not on this machine, and the job fails if they differ"
             )));
         }
         if let Some(part) = other_format(folder, policy)? {
-            self.output.note(&sanitize_line(&format!(
-                "warning: reward model `{name}` was trained with another {part} than this run, in \
+            self.output.warn(&sanitize_line(&format!(
+                "reward model `{name}` was trained with another {part} than this run, in \
                  whose format it scores; train both with the same"
             )));
         }

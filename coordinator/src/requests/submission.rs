@@ -11,7 +11,7 @@ use std::sync::Arc;
 use fleetune_proto::client::Remarks;
 use fleetune_scheduler::explain::awaited_permission;
 use fleetune_scheduler::state::{Reply, Submitted};
-use fleetune_shared::{AnnotatedSubmission, Attempt, DryRun, JobId, RequestId, Submission};
+use fleetune_shared::{AnnotatedSubmission, Attempt, DryRun, JobId, Notice, RequestId, Submission};
 
 use super::admission::Valid;
 use super::caller::Caller;
@@ -135,8 +135,11 @@ fn begin_journals(
     resumed: Option<(JobId, u64)>,
     warnings: &[String],
 ) {
-    let line =
-        |it| LogLine { attempt: Attempt(0), at_ms: clock.now_ms(), text: format!("warning: {it}") };
+    let line = |it| LogLine {
+        attempt: Attempt(0),
+        at_ms: clock.now_ms(),
+        text: Notice::warning(it).to_string(),
+    };
     for outcome in outcomes {
         let Submitted::Accepted(id) = *outcome else { continue };
         if let Some((from, step)) = resumed {

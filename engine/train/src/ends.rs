@@ -9,7 +9,7 @@ use std::path::Path;
 use fleetune_data::{Boundaries, Dataset, Prompts, Tokenizer};
 use fleetune_model::missing_stop_tokens;
 use fleetune_shared::recipe::{Method, Objective};
-use fleetune_shared::{ModelSpec, Recipe, TrainerEvent};
+use fleetune_shared::{ModelSpec, Notice, Recipe};
 
 use crate::{Observer, Result};
 
@@ -42,7 +42,6 @@ impl Ends {
         if matches!(recipe.objective, Objective::Reward(_)) {
             return Ok(Self::default());
         }
-        let mut log = |message| observer.event(TrainerEvent::Log { message });
         let of_tokenizer = |tokenizer| Boundaries::of(tokenizer, spec).ends;
         let ends = tokenizer.map_or_else(|| spec.eos_token_ids.clone(), of_tokenizer);
         let (taught, others): (Vec<_>, Vec<_>) = ends
@@ -50,17 +49,17 @@ impl Ends {
             .map(|id| named(id, tokenizer))
             .partition(|(id, _)| dataset.teaches(*id));
         if let ([], Some((_, name))) = (&*taught, others.first()) {
-            log(format!(
-                "warning: no row is trained on {name}, so the model does not learn to stop; \
+            observer.notice(Notice::warning(format!(
+                "no row is trained on {name}, so the model does not learn to stop; \
                  end answers with it, and make `max_length` large enough for them"
-            ));
+            )));
         }
         for (id, name) in taught.iter().filter(|_| recipe.method.makes_adapter()) {
             if !missing_stop_tokens(base, &[*id])?.is_empty() {
-                log(format!(
+                observer.notice(Notice::note(format!(
                     "answers will end with {name}, which the base's configuration does not name as an end: merge the \
                      adapter, or give that token as a stop token to a server that loads the adapter beside the base"
-                ));
+                )));
             }
         }
         Ok(Self { taught, reserved: tokenizer.map(Tokenizer::added_ids).unwrap_or_default() })
@@ -102,12 +101,10 @@ impl Ends {
         };
         for (id, name) in &self.taught {
             if cannot_learn(*id, &self.reserved)? {
-                observer.event(TrainerEvent::Log {
-                    message: format!(
-                        "warning: answers end with {name}, which the base was never trained to write, and its head \
-                         is frozen, so the model may not learn to stop; {remedy}, or start from an instruction-tuned model"
-                    ),
-                });
+                observer.notice(Notice::warning(format!(
+                    "answers end with {name}, which the base was never trained to write, and its head \
+                     is frozen, so the model may not learn to stop; {remedy}, or start from an instruction-tuned model"
+                )));
             }
         }
         Ok(())

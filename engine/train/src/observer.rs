@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_model::decode::Constraint;
 use fleetune_model::generate::TextCodec;
-use fleetune_shared::{RewardRequest, Scores, TrainerEvent};
+use fleetune_shared::{Notice, RewardRequest, Scores, TrainerEvent};
 use serde_json::{Map, Value};
 
 use crate::{EngineError, Result};
@@ -13,6 +13,11 @@ use crate::{EngineError, Result};
 pub trait Observer {
     /// Handles an event.
     fn event(&mut self, event: TrainerEvent);
+
+    /// Handles a note or a warning. By default it is a line of the log.
+    fn notice(&mut self, notice: Notice) {
+        self.event(TrainerEvent::Log { message: notice.to_string() });
+    }
 
     /// Returns whether the run must stop. Called after every micro-batch; the run writes a
     /// checkpoint first.

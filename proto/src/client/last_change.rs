@@ -3,6 +3,7 @@
 
 use std::sync::Once;
 
+use fleetune_shared::Notice;
 use tonic::codegen::http::{HeaderMap, HeaderValue};
 
 use super::{AddressBook, Client};
@@ -27,9 +28,9 @@ pub(super) struct LastChange {
 impl LastChange {
     pub(super) fn note_reply(&self, headers: &HeaderMap) {
         if headers.contains_key(LOST_CHANGE_HEADER) {
-            let warning = "warning: the fleet was put back to an older copy and lacks your last \
+            let warning = "the fleet was put back to an older copy and lacks your last \
                 changes; the numbers of your lost jobs may now mean other jobs";
-            self.told.call_once(|| self.notices.say(warning.into()));
+            self.told.call_once(|| self.notices.say(Notice::warning(warning).to_string()));
         }
         if let Some(Ok(place)) = headers.get(LAST_CHANGE_HEADER).map(HeaderValue::to_str) {
             self.book.store_last_change(&self.address, place);

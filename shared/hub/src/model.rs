@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use fleetune_spec::Notice;
 use fleetune_spec::model_files::{TOKENIZER_CONFIG, companions};
 use serde::Deserialize;
 
@@ -152,7 +153,8 @@ fn check_unlisted(snapshot: &mut Snapshot<'_>) -> Result<()> {
             return Err(not_cached(snapshot.repo, name));
         }
         let repo = snapshot.repo;
-        snapshot.note(&format!("warning: {repo}: {name} is not downloaded, if the model has one"));
+        let text = format!("{repo}: {name} is not downloaded, if the model has one");
+        snapshot.note(&Notice::warning(text).to_string());
     }
     Ok(())
 }

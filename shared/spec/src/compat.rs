@@ -3,13 +3,27 @@
 use std::fmt::Display;
 use std::path::PathBuf;
 
+use crate::notice::{Notice, WARNING_LABEL};
+use crate::peft::TargetError;
 use crate::recipe::{
     Lora, MomentDtype, Objective, Optim, OptimName, Quantization, Recipe, RecipeFile, SweepStrategy,
 };
 use crate::{AdapterConfig, DataFiles, Device, MemoryPlan, MergeOnto, SavedActivations};
 
 #[doc(hidden)]
+impl Notice {
+    /// Reads an entry of a released list of notes, where the label is the only mark of a warning.
+    pub fn from_line(line: &str) -> Self {
+        line.strip_prefix(WARNING_LABEL).map_or_else(|| Self::note(line), Self::warning)
+    }
+}
+
+#[doc(hidden)]
 impl AdapterConfig {
+    pub fn remarks(&self, model: &crate::ModelSpec) -> Result<Vec<String>, TargetError> {
+        Ok(self.notices(model)?.iter().map(Notice::to_string).collect())
+    }
+
     pub fn saves_whole(&self, module: &str) -> bool {
         self.saves_module(module)
     }

@@ -20,6 +20,7 @@ pub mod loop_commands;
 mod memory_plan;
 pub mod model_files;
 pub mod model_spec;
+mod notice;
 mod notify;
 mod order;
 pub mod peft;
@@ -40,6 +41,7 @@ pub use memory_plan::{MemoryPlan, logits_chunk_rows, sub_batch_tokens};
 pub use model_spec::{
     LayerType, ModelSpec, ModelSpecError, NormPlacement, RopeScaling, StoredWeights,
 };
+pub use notice::Notice;
 pub use notify::{NotifyTarget, NotifyTargetError, NotifyUrl};
 pub use order::{DataFiles, EvalOrder, MergeOnto, MergeOrder, TrainOrder};
 pub use peft::AdapterConfig;

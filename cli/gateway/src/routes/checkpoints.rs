@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::extract::Path;
-use fleetune_shared::{JobId, SavedCheckpoint, SavedKind, SavedPath};
+use fleetune_shared::{JobId, Notice, SavedCheckpoint, SavedKind, SavedPath};
 use futures::{FutureExt, TryFutureExt};
 use jiff::Timestamp;
 use serde::Deserialize;
@@ -65,8 +65,9 @@ pub(super) async fn save_for_sampler(
         return save(&service, &request, SavedKind::SamplerWeights);
     }
     if request.kind.as_deref() == Some("inflight") {
-        let warning = "warning: an `inflight` sampler is a snapshot here; its weights never change";
-        service.inflight_warning.call_once(|| service.jobs.host.note(warning));
+        let warning = "an `inflight` sampler is a snapshot here; its weights never change";
+        let line = Notice::warning(warning).to_string();
+        service.inflight_warning.call_once(|| service.jobs.host.note(&line));
     }
     service.start_in_order(&request.model_id, request.seq_id, 0, |job| {
         let (model_id, snapshot) = (request.model_id.clone(), job.driver.snapshot());

@@ -4,7 +4,7 @@ use std::sync::{Arc, Once};
 
 use axum::Json;
 use axum::extract::State;
-use fleetune_shared::JobId;
+use fleetune_shared::{JobId, Notice};
 use futures::TryFutureExt;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -69,11 +69,11 @@ impl Service {
 
     /// Shows the failure of a call, unless the last one was the same.
     fn warn(&self, job: JobId, error: &Error) {
-        let line = format!("warning: a call to job {job} has failed: {}", error.message);
+        let text = format!("a call to job {job} has failed: {}", error.message);
         let mut last = self.last_warning.lock();
-        if *last != line {
-            self.jobs.host.note(&line);
-            *last = line;
+        if *last != text {
+            self.jobs.host.note(&Notice::warning(&text).to_string());
+            *last = text;
         }
     }
 }

@@ -64,7 +64,7 @@ async fn write_bundle(url: &str, token: &Token, context: &Context) -> Result<Pat
         Ok(()) => {}
         Err(error @ BundleError::Name(_)) => return Err(bundle_failure(error)),
         // Programs differ in what they accept of a certificate that the lab has brought.
-        Err(error) => context.output.note(&format!("warning: {error}")),
+        Err(error) => context.output.warn(&error.to_string()),
     }
     let folder = config_folder()?.join("bundles");
     let path = folder.join(format!("{}.pem", token.authority));

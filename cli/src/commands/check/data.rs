@@ -11,7 +11,7 @@ use fleetune_data::{DataCheck, DataStats, is_data_file, list_problems};
 use fleetune_rewards::Externals;
 use fleetune_shared::phase::PhaseLog;
 use fleetune_shared::recipe::{OneOrMany, RecipeFile};
-use fleetune_shared::{Device, TrainOrder};
+use fleetune_shared::{Device, Notice, TrainOrder};
 use fleetune_train::preflight::{Checked, Preflight};
 use fleetune_train::reward_check::RewardCheck;
 use serde_json::{Value, json};
@@ -72,7 +72,7 @@ impl Check {
         if let Err(error) = checker.preflight.weights(&order) {
             // Of a model of the hub, only the tokenizer was fetched.
             if has_recipe && order.model == disk.folder.join(&order.recipe.model) {
-                context.output.note(&sanitize_line(&format!("warning: a run would fail: {error}")));
+                context.output.warn(&sanitize_line(&format!("a run would fail: {error}")));
             }
             checker.preflight.without_weights(&order.model);
         }
@@ -86,7 +86,7 @@ impl Check {
         let (checked, mut rewards) = checker.preflight.all_rows(&order, self.rows)?;
         checker.said.extend(checked.preview.notes.iter().cloned());
         if let Some(rewards) = &mut rewards {
-            checker.said.extend(rewards.warnings().map(|warning| format!("warning: {warning}")));
+            checker.said.extend(rewards.warnings().map(|it| Notice::warning(it).to_string()));
             let all = planned.recipe.objective.online().map_or(&[][..], |it| &it.rewards);
             let output = context.output;
             let note = move |line: String| output.note(&sanitize_line(&line));
@@ -169,7 +169,7 @@ impl Checker {
         fn words(text: &str) -> impl Iterator<Item = &str> {
             text.split([' ', '`', '(']).filter_map(|word| word.rsplit('/').next())
         }
-        let text = format!("warning: {text}");
+        let text = Notice::warning(text).to_string();
         if !self.said.iter().any(|said| words(said).eq(words(&text))) {
             self.output.note(&sanitize_line(&text));
         }
@@ -179,8 +179,8 @@ impl Checker {
         let checked =
             self.preflight.training(order).map_err(|it| self.error_with_names(it.into()))?;
         let output = self.output;
-        for note in checked.notes() {
-            let note = self.with_names(note);
+        for notice in checked.notices() {
+            let note = self.with_names(&notice.to_string());
             if self.said.insert(note.clone()) {
                 output.note(&sanitize_line(&note));
             }

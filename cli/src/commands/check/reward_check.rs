@@ -1,5 +1,6 @@
 //! Scores of made-up answers as a table and as JSON.
 
+use fleetune_shared::Notice;
 use fleetune_train::reward_check::{MadeUp, Outcome, RewardCheck};
 use serde_json::{Map, Value, json};
 
@@ -34,7 +35,7 @@ pub(super) fn table(check: &RewardCheck, style: Style) -> String {
         fields.extend([number(sum(check, i)), described(answer)]);
         table.row_of(fields);
     }
-    let warnings = check.warnings().map(|it| format!("\nwarning: {}", sanitize_line(&it)));
+    let warnings = check.warnings().map(|it| format!("\n{}", Notice::warning(sanitize_line(&it))));
     table.text("") + &warnings.collect::<String>()
 }
 

@@ -101,7 +101,7 @@ impl Generate {
         let refused = |why| Failure::usage(&format!("--column: {why}"));
         let question = reader.question(&row).map_err(refused)?;
         for name in reader.unasked_columns(&row).map_err(refused)? {
-            output.note(&sanitize(&format!("warning: the column `{name}` is not in the prompt")));
+            output.warn(&sanitize(&format!("the column `{name}` is not in the prompt")));
         }
         Ok(question)
     }

@@ -55,7 +55,7 @@ impl<'a> ReplyPrinter<'a> {
 /// columns.
 pub(super) fn warn_of(generator: &Generator, is_bare: bool, output: &Output) {
     if let Some(warning) = generator.warning() {
-        output.note(&format!("warning: {}", sanitize(warning)));
+        output.warn(&sanitize(warning));
     }
     let template = generator.codec().format().prompting().layout.prompt_template.as_deref();
     if let Some(template) = template.filter(|it| is_bare && !it.is_empty()) {

@@ -7,7 +7,7 @@ use fleetune_coordinator::{
     BackupError, BackupProgress, BackupReport, BackupSummary, MissingFiles, RecoverOptions,
     RecoverReport, RestoreOptions, back_up, recover_with, restore, restore_isolated, verify_backup,
 };
-use fleetune_shared::JobId;
+use fleetune_shared::{JobId, Notice};
 use serde_json::{Value, json};
 
 use crate::Failure;
@@ -167,14 +167,16 @@ impl Recover {
                 .map_err(|error| Failure::new("coordinator", error.to_string()))?;
         let others = if removed.is_empty() { "none".into() } else { removed.join(", ") };
         let advice = match missing.files.is_empty() {
-            true => "start it as before, and check its jobs before you empty the data folder of another one".into(),
-            false => format!(
-                "warning: it lacks {missing}\n\
+            true => Notice::note(
+                "start it as before, and check its jobs before you empty the data folder of another one",
+            ),
+            false => Notice::warning(format!(
+                "it lacks {missing}\n\
                  keep the other data folders and all backups, which may have the only copies\n\
                  run `cp -rn FOLDER/blobs {}/` with each, start it as before, and check it with \
                  `fleetune coordinator scrub`",
                 self.data_dir.display()
-            ),
+            )),
         };
         let text = format!(
             "this coordinator is now the only one, with {jobs} jobs; removed: {others}\n\

@@ -81,5 +81,5 @@ fn warn_of_idle_driver(output: &Output) {
 /// Warns even with `--output quiet`, because the CPU may take days for the work.
 fn warn_of_cpu(output: &Output, why: &dyn Display) {
     let output = if output.mode == Mode::Quiet { Output::new(Mode::Table) } else { *output };
-    output.note(&format!("warning: the CPU computes, because the GPU cannot be used: {why}"));
+    output.warn(&format!("the CPU computes, because the GPU cannot be used: {why}"));
 }

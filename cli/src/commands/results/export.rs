@@ -79,7 +79,7 @@ impl Export {
                 .extend(self.earlier.write_file(out, &context.output, || modelfile.write())?);
         }
         for warning in &summary.warnings {
-            context.output.note(&format!("warning: {}", sanitize_line(warning)));
+            context.output.warn(&sanitize_line(warning));
         }
         context.output.show(&Exported { summary, modelfile: self.modelfile })
     }

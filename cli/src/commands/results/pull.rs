@@ -81,7 +81,7 @@ impl Pull {
             format!(" (job {}, step {})", earlier.job, earlier.result.step)
         });
         let (out, id, changes) = (self.out.display(), weights.job.id, changes.join(" and "));
-        output.note(&format!("warning: {out} holds another result{origin}; job {id} {changes}"));
+        output.warn(&format!("{out} holds another result{origin}; job {id} {changes}"));
     }
 }
 

@@ -56,7 +56,7 @@ impl Import {
         imported.notes().iter().for_each(|note| context.output.note(note));
         if self.allow_differences {
             for key in &imported.refused {
-                context.output.note(&format!("warning: left out: {key}"));
+                context.output.warn(&format!("left out: {key}"));
             }
         }
         checked?;

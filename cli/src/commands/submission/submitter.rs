@@ -169,7 +169,7 @@ impl Submitter {
         spec.iter().try_for_each(|spec| check_resumes(job, spec))?;
         for other in resumptions(client, job).await? {
             let (id, phase) = (other.id, other.phase.as_str());
-            self.output.note(&format!("warning: job {id} ({phase}) already continues job {from}"));
+            self.output.warn(&format!("job {id} ({phase}) already continues job {from}"));
         }
         self.unchecked = Unchecked::All;
         self.inherited.push(job.annotation.clone());

@@ -68,10 +68,10 @@ impl Train {
         let Some(out) = self.out else { return Err(Failure::usage("--out is missing")) };
         if matches!((out.canonicalize(), planned.model.path.canonicalize()), (Ok(out), Ok(base)) if out == base)
         {
-            context.output.note(
-                "warning: --out is the base's own folder, so the result replaces files of the base, \
+            context.output.warn(
+                "--out is the base's own folder, so the result replaces files of the base, \
                  such as its chat template; name another folder to keep the base as it is",
-);
+            );
         }
         // The rows of a resumed run may follow the rules of an earlier version.
         if begun.is_none() {

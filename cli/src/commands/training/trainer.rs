@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::path::PathBuf;
 
 use clap::Args;
-use fleetune_shared::TrainerEvent;
+use fleetune_shared::{Notice, TrainerEvent};
 
 use crate::Failure;
 
@@ -35,7 +35,7 @@ struct LogEvents;
 
 impl Write for LogEvents {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let message = format!("warning: {}", String::from_utf8_lossy(line).trim());
+        let message = Notice::warning(String::from_utf8_lossy(line).trim()).to_string();
         writeln!(io::stdout(), "{}", serde_json::to_string(&TrainerEvent::Log { message })?)?;
         Ok(line.len())
     }

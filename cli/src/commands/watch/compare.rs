@@ -76,7 +76,7 @@ impl Compare {
         // A script that takes the first id must also learn that jobs are missing from the ranking.
         let notes = Output::new(Mode::Table);
         for warning in warnings {
-            notes.note(&sanitize_line(&format!("warning: {warning}")));
+            notes.warn(&sanitize_line(&warning));
         }
         Ok(())
     }

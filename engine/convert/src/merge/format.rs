@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_data::{ChatTemplate, FORMAT_FILES, ModelFormat, Tokenizer};
 use fleetune_model::{copy_companion, join_templates};
+use fleetune_shared::Notice;
 
 use crate::{EngineError, Result};
 
@@ -36,14 +37,14 @@ pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
 pub(super) fn models_warning<'a>(
     kept: &Path,
     models: impl Iterator<Item = &'a Path>,
-) -> Option<String> {
+) -> Option<Notice> {
     let format = usable(kept)?;
     models.filter(|other| *other != kept).find_map(|other| {
         let part = usable(other)?.difference(&format)?;
         let (other, kept) = (other.display(), kept.display());
-        Some(format!(
-            "warning: {other} has another {part} than {kept}, whose format the result gets"
-        ))
+        Some(Notice::warning(format!(
+            "{other} has another {part} than {kept}, whose format the result gets"
+        )))
     })
 }
 
@@ -61,12 +62,13 @@ pub fn format_warning(inputs: &[PathBuf]) -> Result<Option<String>> {
         let kept = read(first.join(name))?;
         for other in others {
             if read(other.join(name))?.is_some_and(|own| Some(own) != kept) {
-                return Ok(Some(format!(
-                    "warning: {} has another {name} than {}, and the result does not get it; \
+                let text = format!(
+                    "{} has another {name} than {}, and the result does not get it; \
                      put first the one whose prompts you will use",
                     other.display(),
                     first.display()
-                )));
+                );
+                return Ok(Some(Notice::warning(text).to_string()));
             }
         }
     }

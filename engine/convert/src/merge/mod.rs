@@ -81,7 +81,7 @@ pub fn merge(order: &MergeOrder, observer: &mut dyn Observer) -> Result<TrainSum
         ));
     }
     log(format!("merging {} adapted layers", adapter.layers().count()));
-    towers.notes().for_each(&mut log);
+    towers.notes().for_each(|notice| log(notice.to_string()));
     let summary = publish(&order.out, |folder| {
         base::write(folder, &base, (&adapter, &towers, score.as_ref()), &spec, order)?;
         origin_of(order)?.save(folder)?;

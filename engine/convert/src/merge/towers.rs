@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use fleetune_compute::tensor::Tensor;
 use fleetune_model::WeightFiles;
 use fleetune_model::adapter::{Adapter, Layer, LoraLayer};
+use fleetune_shared::Notice;
 
 use super::layer::{into_bias, into_weight};
 use crate::{EngineError, Result};
@@ -65,17 +66,17 @@ impl TowerChanges {
     }
 
     /// Iterates over the lines for the log.
-    pub(super) fn notes(&self) -> impl Iterator<Item = String> {
+    pub(super) fn notes(&self) -> impl Iterator<Item = Notice> {
         let merged = (self.layers.len() + self.replaced.len() > 0).then(|| {
-            "merging the adapter's part for vision or audio too; the comparison of logits does not reach it".into()
+            Notice::note("merging the adapter's part for vision or audio too; the comparison of logits does not reach it")
         });
         let left_out = self.left_out.first().map(|name| {
-            format!(
-                "warning: the adapter's changes to {} tensors, such as `{}`, are left out, because no tower of this \
+            Notice::warning(format!(
+                "the adapter's changes to {} tensors, such as `{}`, are left out, because no tower of this \
                  base has them; to keep them, merge into the whole base with PEFT",
                 self.left_out.len(),
                 name.escape_debug()
-            )
+            ))
         });
         merged.into_iter().chain(left_out)
     }

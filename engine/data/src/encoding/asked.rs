@@ -106,7 +106,7 @@ impl RowReader {
     /// Returns a warning if a row is read without the `prompt_template` of training.
     #[must_use]
     pub fn warning(&self, row: &Map<String, Value>) -> Option<String> {
-        self.parser.template_warning(row, self.purpose)
+        self.parser.template_warning(row, self.purpose).map(|it| it.to_string())
     }
 
     /// Says which column of the training's prompt a row lacks, if it lacks one.

@@ -226,13 +226,15 @@ fn tokenise(
         };
         return Err(at(&names.join(", "), format!("no row is left to train on ({read} read{why}")));
     }
-    let notes = [unread.note(), lost.note(), empty.note(), parser.empty_prompts_warning(read)]
+    let absent = sets.iter().flatten().next().into_iter().flat_map(|first| absent.warnings(first));
+    let warnings = absent.chain(std::mem::take(&mut parser.warnings));
+    let notes = [unread.note(), lost.note(), empty.note()]
         .into_iter()
         .flatten()
+        .chain(parser.empty_prompts_warning(read).map(|it| it.to_string()))
         .chain(reader.into_notes())
         .chain(remarks.notes())
-        .chain(sets.iter().flatten().next().into_iter().flat_map(|first| absent.warnings(first)))
-        .chain(std::mem::take(&mut parser.warnings))
+        .chain(warnings.map(|it| it.to_string()))
         .chain(parser.styles().notes(&settings.prompting()))
         .collect();
     let (style, columns) = (parser.styles().style(), parser.kept_columns);

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use fleetune_spec::Notice;
 use fleetune_spec::recipe::DataSettings;
 use serde_json::{Map, Value};
 
@@ -23,12 +24,12 @@ impl<'a> AbsentColumns<'a> {
     }
 
     /// Returns a warning for each, for data that begins with the file `first`.
-    pub(crate) fn warnings(&self, first: &Path) -> impl Iterator<Item = String> {
+    pub(crate) fn warnings(&self, first: &Path) -> impl Iterator<Item = Notice> {
         self.0.iter().map(move |(key, name)| {
-            format!(
-                "warning: `{name}` in `{key}` has no effect on {}: no row that was read has that column",
+            Notice::warning(format!(
+                "`{name}` in `{key}` has no effect on {}: no row that was read has that column",
                 first.display()
-            )
+            ))
         })
     }
 }

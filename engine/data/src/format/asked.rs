@@ -1,5 +1,6 @@
 //! Single rows of any format, as a question and as an example. No task says which format to expect.
 
+use fleetune_spec::Notice;
 use fleetune_spec::recipe::DataFormat;
 use serde_json::{Map, Value};
 
@@ -75,17 +76,17 @@ impl Parser {
         &self,
         row: &Map<String, Value>,
         purpose: Purpose,
-    ) -> Option<String> {
+    ) -> Option<Notice> {
         let layout = self.given.inherited.as_ref()?;
         layout.prompt_template.as_ref().filter(|it| !it.is_empty())?;
         let fitted = inherited::fitted(row, &self.given, layout, &self.templates, purpose);
         fitted.prompt_template.is_none().then(|| {
             let name = self.missing_column(row).map(|name| format!("`{name}`"));
-            format!(
-                "warning: rows without the column {} are read without the model's `prompt_template` \
+            Notice::warning(format!(
+                "rows without the column {} are read without the model's `prompt_template` \
                  and names of labels; rename their columns to ask as in training",
                 name.as_deref().unwrap_or("of the label or answer")
-            )
+            ))
         })
     }
 

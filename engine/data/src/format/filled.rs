@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use fleetune_spec::Notice;
 use fleetune_spec::recipe::{DataFormat, DataSettings};
 use serde_json::{Map, Value, json};
 
@@ -63,11 +64,13 @@ impl Filled {
     }
 
     /// Returns a warning if the prompt reads the label that is its answer.
-    pub(super) fn leak_warning(&self) -> Option<String> {
+    pub(super) fn leak_warning(&self) -> Option<Notice> {
         let (column, _) = self.label.as_ref()?;
         let is_answer = self.answer.as_ref().is_none_or(|it| it.columns.contains(column));
         (is_answer && self.prompt.as_ref()?.columns.contains(column)).then(|| {
-            format!("warning: `prompt_template` reads the column `{column}`, which is the answer; leave it out")
+            Notice::warning(format!(
+                "`prompt_template` reads the column `{column}`, which is the answer; leave it out"
+            ))
         })
     }
 

@@ -28,6 +28,7 @@ use std::collections::BTreeSet;
 use std::mem::take;
 use std::sync::Arc;
 
+use fleetune_spec::Notice;
 use fleetune_spec::recipe::{DataFormat, DataSettings, RowLayout};
 use serde_json::{Map, Value};
 
@@ -93,7 +94,7 @@ pub(super) struct Parser {
     /// Names of the columns that prompts have kept.
     pub(super) kept_columns: BTreeSet<String>,
     /// Warnings about the prompts of the rows so far.
-    pub(super) warnings: BTreeSet<String>,
+    pub(super) warnings: BTreeSet<Notice>,
     /// Number of rows so far whose prompt is an empty text.
     empty_prompts: u64,
 }
@@ -168,13 +169,13 @@ impl Parser {
     }
 
     /// Returns a warning if some of the `rows` that were read ask nothing.
-    pub(super) fn empty_prompts_warning(&self, rows: u64) -> Option<String> {
+    pub(super) fn empty_prompts_warning(&self, rows: u64) -> Option<Notice> {
         let empty = self.empty_prompts;
         (empty > 0).then(|| {
-            format!(
-                "warning: {empty} of {rows} rows have an empty prompt, so their answers are learned \
+            Notice::warning(format!(
+                "{empty} of {rows} rows have an empty prompt, so their answers are learned \
                  without a question; fill it, or name its column in `prompt_template`"
-            )
+            ))
         })
     }
 

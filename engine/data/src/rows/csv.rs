@@ -7,6 +7,7 @@ use std::io::{self, BufRead};
 use std::ops::Range;
 use std::path::Path;
 
+use fleetune_spec::Notice;
 use serde_json::Value;
 
 use super::charset::ADVICE;
@@ -65,7 +66,7 @@ impl Dialect {
 
     /// Returns a warning for a cell such as `12.500` or `1,250` between semicolons, which
     /// spreadsheets write where the decimal sign is a comma.
-    pub(super) fn doubtful_number(&self, row: &FileRow) -> Option<String> {
+    pub(super) fn doubtful_number(&self, row: &FileRow) -> Option<Notice> {
         let is_doubtful = |cell: &&str| {
             let number = cell.trim_matches(|it: char| it.is_whitespace() || "-$€%".contains(it));
             let (whole, part) = number.split_once(['.', ',']).unwrap_or_default();
@@ -73,11 +74,11 @@ impl Dialect {
         };
         let cells = (self.delimiter == b';').then(|| row.columns.values())?;
         let cell = cells.filter_map(Value::as_str).find(is_doubtful)?;
-        Some(format!(
-            "warning: {}: in `{cell}`, rewards take a point for the decimal sign and a comma for \
+        Some(Notice::warning(format!(
+            "{}: in `{cell}`, rewards take a point for the decimal sign and a comma for \
              thousands, also in a table with semicolons; write numbers like 1234.5",
             row.place
-        ))
+        )))
     }
 
     /// Returns whether a file that could be plain text is a table.

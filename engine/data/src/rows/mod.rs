@@ -237,7 +237,7 @@ fn text_rows(
         _ => json::rows(path, reader, Lines::of(&head), take),
     };
     if let Some(doubt) = doubt {
-        files.note(doubt);
+        files.note(doubt.to_string());
     }
     next
 }

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_data::{Boundaries, ChatTemplate, Tokenizer};
-use fleetune_spec::ModelSpec;
+use fleetune_spec::{ModelSpec, Notice};
 use serde_json::{Value, json};
 
 use crate::Result;
@@ -32,7 +32,8 @@ pub fn stop_tokens_warning(path: &Path) -> Option<String> {
     let template =
         |tokenizer: Option<Tokenizer>| tokenizer.as_ref().map(ChatTemplate::of).transpose();
     let error = Tokenizer::load_if_any(path).and_then(template).err()?;
-    Some(format!("warning: the result may not know the token that ends its answers: {error}"))
+    let text = format!("the result may not know the token that ends its answers: {error}");
+    Some(Notice::warning(text).to_string())
 }
 
 /// Returns the tokens of `ends` that are missing in the configuration in `folder`.

@@ -11,7 +11,7 @@ use fleetune_model::internal::{Allocation, Decoded};
 use fleetune_model::{Model, ModelFingerprint, adapter};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{DataSettings, Quantization};
-use fleetune_shared::{DecodeLimits, ModelSpec, Recipe, TrainOrder, TrainSummary, TrainerEvent};
+use fleetune_shared::{DecodeLimits, ModelSpec, Notice, Recipe, TrainOrder, TrainSummary, TrainerEvent};
 
 use super::output::Output;
 use super::rows::Rows;
@@ -84,7 +84,7 @@ fn load(
     let adapter = order.init_adapter.as_deref().map(adapter::load).transpose()?;
     let model = Model::load_for_decoding(&order.model, how, ops)?;
     if let Some(text) = weights_warning(&order.model, model.spec(), adapter.as_ref())? {
-        observer.event(TrainerEvent::Log { message: format!("warning: {text}") });
+        observer.notice(Notice::warning(text));
     }
     let adapter = adapter.map(|it| ResidentAdapter::new(&model, it).map(Arc::new)).transpose()?;
     Ok((model, adapter))

@@ -8,6 +8,7 @@
 //!
 //! It starts no program and reaches no host.
 
+mod compat;
 mod headers;
 mod memo;
 mod notes;
@@ -22,12 +23,12 @@ use fleetune_data::{DataCheck, Extent, ModelFormat};
 use fleetune_model::{spec_of, stop_tokens_of, write_stop_tokens};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::recipe::keys::Key;
-use fleetune_shared::{EvalOrder, MergeOrder, ModelSpec, TrainOrder};
+use fleetune_shared::{EvalOrder, MergeOrder, ModelSpec, Notice, TrainOrder};
 
+pub use self::compat::warnings_among;
 use self::headers::Headers;
 use self::memo::Memo;
 use self::notes::Notes;
-pub use self::notes::warnings_among;
 use self::outline::Outline;
 use self::rows::{RowChecks, Run};
 pub use self::training::Checked;
@@ -100,7 +101,11 @@ impl Preflight {
     ///
     /// # Errors
     /// Those that [`evaluate_with`](crate::tasks::evaluate_with) has from the inputs alone.
-    pub fn evaluation(&mut self, order: &EvalOrder, options: &EvalOptions) -> Result<Vec<String>> {
+    pub fn check_evaluation(
+        &mut self,
+        order: &EvalOrder,
+        options: &EvalOptions,
+    ) -> Result<Vec<Notice>> {
         let base = self.headers.base(&order.model, false)?;
         let how = order.quantization.unwrap_or(Quantization::AsStored { bfloat16: false });
         let spec = base.answering_with(order.adapter.as_deref(), how)?;

@@ -1,27 +1,21 @@
 //! Log of a set-up.
 
-use fleetune_shared::TrainerEvent;
+use fleetune_shared::{Notice, TrainerEvent};
 
 use crate::Observer;
 
-/// Returns the warnings among the notes of a check, without their label.
-///
-/// Notes are plain strings in released types and in the trainer's events, so the label is their only
-/// mark. No other code reads it.
-pub fn warnings_among<'a>(
-    notes: impl IntoIterator<Item = &'a String>,
-) -> impl Iterator<Item = &'a str> {
-    notes.into_iter().filter_map(|note| note.strip_prefix("warning: "))
-}
-
-/// Observer that keeps the lines of the log.
+/// Observer that keeps the notices, and the other lines of the log as notes.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Notes(pub(super) Vec<String>);
+pub(super) struct Notes(pub(super) Vec<Notice>);
 
 impl Observer for Notes {
     fn event(&mut self, event: TrainerEvent) {
         if let TrainerEvent::Log { message } = event {
-            self.0.push(message);
+            self.notice(Notice::note(message));
         }
+    }
+
+    fn notice(&mut self, notice: Notice) {
+        self.0.push(notice);
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use fleetune_data::{DataCheck, Extent, FormatFiles, Inspection, ModelFormat, PromptSets};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::keys::Key;
-use fleetune_shared::{FailureKind, ModelSpec, Recipe, TrainOrder};
+use fleetune_shared::{FailureKind, ModelSpec, Notice, Recipe, TrainOrder};
 
 use super::memo::Memo;
 use super::notes::Notes;
@@ -91,12 +91,11 @@ impl RowChecks {
             rows = self.read(run, Extent::Bounded)?;
             doubt = self.doubt(run, &rows)?;
         }
-        notes.0.extend(rows.report.preview.notes.iter().cloned());
-        notes.0.extend(doubt.map(|why| format!("warning: in the first rows: {why}")));
+        notes.0.extend(rows.report.preview.notes.iter().map(|line| Notice::from_line(line)));
+        notes.0.extend(doubt.map(|why| Notice::warning(format!("in the first rows: {why}"))));
         if rows.is_partial {
-            notes
-                .0
-                .push("only the first rows were checked; `fleetune data check` reads all".into());
+            let text = "only the first rows were checked; `fleetune data check` reads all";
+            notes.0.push(Notice::note(text));
         }
         let Ok(loaded) = &rows.loaded else { return Ok(rows) };
         notes.0.extend(loaded.notes.0.iter().cloned());

@@ -8,7 +8,7 @@ use fleetune_model::{EMBEDDING, HEAD, head_warning, selected_tensors};
 use fleetune_shared::internal::HasKind;
 use fleetune_shared::model_spec::HEAD_MODULE;
 use fleetune_shared::recipe::{HeldOut, Method, Objective};
-use fleetune_shared::{Device, ModelSpec, TrainOrder};
+use fleetune_shared::{Device, ModelSpec, Notice, TrainOrder};
 
 use super::headers::Headers;
 use super::memo::Memo;
@@ -32,7 +32,9 @@ pub struct Checked(Arc<Findings>);
 
 #[derive(Debug)]
 struct Findings {
-    notes: Notes,
+    notices: Vec<Notice>,
+    /// The notices as text, which [`Checked::notes`] lends.
+    lines: Vec<String>,
     reward_warnings: Vec<String>,
     preview: Preview,
     outline: Outline,
@@ -44,8 +46,14 @@ struct Findings {
 impl Checked {
     /// Returns the notes and warnings for the user.
     #[must_use]
+    pub fn notices(&self) -> &[Notice] {
+        &self.0.notices
+    }
+
+    /// Returns [`Self::notices`] as labelled lines.
+    #[must_use]
     pub fn notes(&self) -> &[String] {
-        &self.0.notes.0
+        &self.0.lines
     }
 
     /// Returns those of the notes that are about rewards. The log of the run lacks them.
@@ -106,7 +114,7 @@ pub(super) fn check(
     let has_models = earlier.is_some() && !models.any(|folder| base.weightless.contains(folder));
     check_resumable(has_models.then(|| hash_of_models(order, spec)).transpose()?, None)?;
 
-    notes.0.extend(head_warning(&order.model, spec)?);
+    notes.0.extend(head_warning(&order.model, spec)?.map(Notice::note));
     let planned = if trains { plan(&base, order, recipe, &mut notes)? } else { None };
     if let Some(planned) = planned.as_ref().filter(|it| it.config.init_lora_weights.changes_base())
     {
@@ -129,7 +137,7 @@ pub(super) fn check(
     let rows = reader.check(run, &mut notes)?;
     let rewards = reader.rewards(run, &rows)?;
     let warnings = rewards.iter().flat_map(RewardCheck::warnings).chain(dropout_warning(recipe));
-    let reward_warnings = Vec::from_iter(warnings.map(|warning| format!("warning: {warning}")));
+    let reward_warnings = Vec::from_iter(warnings.map(Notice::warning));
     notes.0.extend_from_slice(&reward_warnings);
     let (mut format, mut stop_ids, mut generated) = Default::default();
     if let Ok(loaded) = &rows.loaded {
@@ -159,8 +167,9 @@ pub(super) fn check(
     let scores = matches!(recipe.objective, Objective::Reward(_));
     let outline = Outline { base, spec: spec.clone(), adapter, scores, format, stop_ids };
     Ok(Checked(Arc::new(Findings {
-        notes,
-        reward_warnings,
+        lines: notes.0.iter().map(Notice::to_string).collect(),
+        notices: notes.0,
+        reward_warnings: reward_warnings.iter().map(Notice::to_string).collect(),
         preview: rows.report.preview.clone(),
         outline,
         generated,

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use fleetune_model::{Model, Trainable};
 use fleetune_shared::recipe::{Algorithm, Duration};
-use fleetune_shared::{Recipe, TrainOrder, TrainerEvent};
+use fleetune_shared::{Notice, Recipe, TrainOrder, TrainerEvent};
 use serde::{Deserialize, Serialize};
 
 use super::answer::Generation;
@@ -141,7 +141,7 @@ impl<'a> Rollouts<'a> {
 
 fn warn(observer: &mut dyn Observer, step: u64, warnings: impl IntoIterator<Item = String>) {
     for warning in warnings {
-        observer.event(TrainerEvent::Log { message: format!("warning: step {step}: {warning}") });
+        observer.notice(Notice::warning(format!("step {step}: {warning}")));
     }
 }
 

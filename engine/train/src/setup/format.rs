@@ -2,7 +2,7 @@
 
 use fleetune_data::{FormatFiles, Inspection, ModelFormat, RecipeData};
 use fleetune_shared::recipe::{DataFormat, Objective, PromptStyle, Prompting};
-use fleetune_shared::{ModelSpec, Recipe, TrainOrder, TrainerEvent};
+use fleetune_shared::{ModelSpec, Notice, Recipe, TrainOrder};
 
 use super::data::TrainingData;
 use crate::checkpoint::State;
@@ -63,9 +63,8 @@ fn resolve(
     let own = inherited.and_then(|it| Ok(it.map(|it| it.with_recipe(&recipe.data)).transpose()?));
     let format = match own {
         Err(error) if !reads_text => {
-            let message =
-                format!("warning: only the configuration says which tokens end answers: {error}");
-            observer.event(TrainerEvent::Log { message });
+            let text = format!("only the configuration says which tokens end answers: {error}");
+            observer.notice(Notice::warning(text));
             None
         }
         format => format?,

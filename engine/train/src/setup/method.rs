@@ -7,7 +7,7 @@ use fleetune_model::adapter::Adapter;
 use fleetune_model::{Model, check_score, unfrozen_tensors, unmatched_patterns};
 use fleetune_shared::peft::UnmatchedName;
 use fleetune_shared::recipe::{Method, Objective, PeftType, Quantization, RecipeFile};
-use fleetune_shared::{AdapterConfig, ModelSpec, Recipe, TrainOrder, TrainerEvent};
+use fleetune_shared::{AdapterConfig, ModelSpec, Notice, Recipe, TrainOrder, TrainerEvent};
 
 use crate::adapter_source::{AdapterSource, LoadedBase};
 use crate::reward_model::SCORE;
@@ -64,7 +64,7 @@ pub(crate) fn plan(
     }
     let (adapter, score) = adapter(order, recipe, base, observer)?;
     if let Some(why) = base.base_mismatch(&adapter)? {
-        observer.event(TrainerEvent::Log { message: format!("warning: {why}") });
+        observer.notice(Notice::warning(why));
     }
     let mut config = AdapterConfig {
         base_model_name_or_path: Some(recipe.model.clone()),
@@ -94,7 +94,7 @@ pub(super) fn unfreeze(model: &mut Model, recipe: &Recipe) -> Result<()> {
 /// Warns of the names of modules and tensors that match nothing.
 fn warn_of_names(unmatched: Vec<UnmatchedName>, observer: &mut dyn Observer) {
     for name in unmatched {
-        observer.event(TrainerEvent::Log { message: format!("warning: {name}") });
+        observer.notice(Notice::warning(name));
     }
 }
 
@@ -105,12 +105,12 @@ fn adapter(
     base: &dyn AdapterSource,
     observer: &mut dyn Observer,
 ) -> Result<(Adapter, Option<Tensor>)> {
-    let (spec, mut log) = (base.spec(), |message| observer.event(TrainerEvent::Log { message }));
+    let spec = base.spec();
     let asked = AdapterConfig::of(&recipe.method, spec, &recipe.model)
         .ok_or_else(|| EngineError::internal("the recipe asks for no adapter"))?;
     let Some(folder) = &order.init_adapter else {
-        let remarks = asked.remarks(spec).map_err(|e| EngineError::input(format!("adapter: {e}")));
-        remarks?.into_iter().for_each(log);
+        let remarks = asked.notices(spec).map_err(|e| EngineError::input(format!("adapter: {e}")));
+        remarks?.into_iter().for_each(|notice| observer.notice(notice));
         let mut new = base.initialize(asked, recipe.seed)?;
         new.fit(spec)?;
         // Checkpoints and the result must be readable.
@@ -121,7 +121,8 @@ fn adapter(
     let named = |error: EngineError| error.at(format_args!("init_adapter {}", folder.display()));
     let mut adapter = base.load(folder)?;
     if adapter.has_token_rows() {
-        log("init_adapter has `trainable_token_indices`; this run trains their whole tables".into());
+        let text = "init_adapter has `trainable_token_indices`; this run trains their whole tables";
+        observer.notice(Notice::note(text));
         base.expand_token_rows(&mut adapter).map_err(named)?;
     }
     if !adapter.towers().is_empty() {
@@ -129,9 +130,9 @@ fn adapter(
             true => "the result loses them, unless you first convert it to plain LoRA with PEFT",
             false => "the result keeps them unchanged",
         };
-        log(format!(
+        observer.notice(Notice::note(format!(
             "init_adapter has tensors that are not trained, as for a vision tower; {fate}"
-        ));
+        )));
     }
     let score = match &recipe.objective {
         Objective::Reward(_) => adapter.take_score(),

@@ -14,7 +14,7 @@ use fleetune_estimate::RunDecoders;
 use fleetune_model::{Model, Trainable};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::{
-    AdapterConfig, BlobHash, ByteSize, Device, ModelSpec, Recipe, TrainOrder, TrainerEvent,
+    AdapterConfig, BlobHash, ByteSize, Device, ModelSpec, Notice, Recipe, TrainOrder, TrainerEvent,
 };
 
 pub(crate) use self::data::{PromptData, TrainingData};
@@ -210,6 +210,6 @@ pub(crate) fn tasks(
     let format = format.cloned().map_or_else(resolve, Ok).map_err(|it| it.at("`eval_tasks`"))?;
     let (tasks, notes) =
         TrainingTasks::load((path, limit), (recipe, settings.max_new_tokens), format, spec)?;
-    notes.into_iter().for_each(|message| observer.event(TrainerEvent::Log { message }));
+    notes.iter().for_each(|line| observer.notice(Notice::from_line(line)));
     Ok(Some(tasks))
 }

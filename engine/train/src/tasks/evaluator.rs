@@ -17,7 +17,8 @@ use fleetune_model::{Model, adapter};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::Prompting;
 use fleetune_shared::{
-    BasicError, ByteSize, DecodeLimits, Device, EvalOrder, ModelSpec, TrainerEvent, runtime_bytes,
+    BasicError, ByteSize, DecodeLimits, Device, EvalOrder, ModelSpec, Notice, TrainerEvent,
+    runtime_bytes,
 };
 
 use super::encode::{Encoded, Workload, at};
@@ -65,7 +66,7 @@ impl Candidate {
         order: &EvalOrder,
         options: &EvalOptions,
         sample: Option<usize>,
-    ) -> Result<Vec<String>> {
+    ) -> Result<Vec<Notice>> {
         let options =
             EvalOptions { limit: options.limit.into_iter().chain(sample).min(), ..options.clone() };
         let adapters = std::slice::from_ref(&order.adapter);
@@ -124,7 +125,7 @@ fn check_lengths(
     codec: &TextCodec,
     spec: &ModelSpec,
     max_new_tokens: usize,
-) -> Result<(Workload, Vec<String>)> {
+) -> Result<(Workload, Vec<Notice>)> {
     let mut workload = Workload::default();
     tasks.for_each(|item| {
         let task = Encoded::new(item, codec, spec, max_new_tokens)?;
@@ -137,7 +138,8 @@ fn check_lengths(
             .map_err(at(&task.item))?;
         Ok(())
     })?;
-    let notes = tasks.notes().iter().cloned().chain(workload.note(max_new_tokens)).collect();
+    let notes = tasks.notes().iter().map(|line| Notice::from_line(line));
+    let notes = notes.chain(workload.note(max_new_tokens).map(Notice::note)).collect();
     Ok((workload, notes))
 }
 
@@ -149,7 +151,7 @@ struct Prepared {
     tasks: TaskSet,
     workload: Workload,
     limits: DecodeLimits,
-    notes: Vec<String>,
+    notes: Vec<Notice>,
 }
 
 /// Loaded base of an order.
@@ -198,7 +200,7 @@ impl<'a> Evaluator<'a> {
         on_progress: &mut dyn FnMut(usize, usize),
     ) -> Result<Report> {
         let prepared = self.prepare(candidate)?;
-        log(observer, prepared.notes.clone());
+        prepared.notes.iter().for_each(|notice| observer.notice(notice.clone()));
         observer.event(TrainerEvent::Started {
             step: 0,
             steps_total: prepared.tasks.survey.rows as u64,
@@ -207,16 +209,14 @@ impl<'a> Evaluator<'a> {
         if recorder.cut_off > 0 {
             let (tokens, all) = (self.order.max_new_tokens, prepared.workload.answers);
             let count = recorder.cut_off;
-            log(
-                observer,
-                [format!("answers that were cut off at {tokens} tokens: {count} of {all}")],
-            );
+            let text = format!("answers that were cut off at {tokens} tokens: {count} of {all}");
+            observer.notice(Notice::note(text));
         }
         let report = recorder.finish()?;
         if report.values.is_empty() && self.options.rewards().is_empty() {
-            let warning = "warning: no scores, because no row has an expected answer; name the \
+            let warning = "no scores, because no row has an expected answer; name the \
                            columns `question` and `answer`, or train with a `completion_template`";
-            log(observer, [warning.to_owned()]);
+            observer.notice(Notice::warning(warning));
         }
         Ok(report)
     }
@@ -244,7 +244,7 @@ impl<'a> Evaluator<'a> {
             .and_then(|base| self.run(&base, lines, observer, on_progress)?.finish());
         match report {
             Err(EngineError::Basic(BasicError::Input(why))) => {
-                log(observer, [format!("warning: the base is not measured: {why}")]);
+                observer.notice(Notice::warning(format!("the base is not measured: {why}")));
                 Ok(None)
             }
             report => report.map(Some),
@@ -260,7 +260,7 @@ impl<'a> Evaluator<'a> {
         let spec = AdaptedModel { model, adapter: adapter.as_ref() }.spec();
         let codec = TextCodec::of(format, &spec)?;
         let (workload, mut notes) = check_lengths(&tasks, &codec, &spec, order.max_new_tokens)?;
-        notes.extend(warning.map(|text| format!("warning: {text}")));
+        notes.extend(warning.map(Notice::warning));
 
         let (answers, tokens) = (workload.answers, workload.tokens_max);
         let sizing = EvalSizing::new(&spec, order.quantization, order.device, answers, tokens);
@@ -348,8 +348,4 @@ fn take_free_memory(ops: &dyn Backend, useful: ByteSize) -> Result<Option<ByteSi
     let more = useful.0.saturating_sub(tensors).min(free.0);
     ops.preallocate(more)?;
     Ok(Some(ByteSize(tensors + more)))
-}
-
-fn log(observer: &mut dyn Observer, messages: impl IntoIterator<Item = String>) {
-    messages.into_iter().for_each(|message| observer.event(TrainerEvent::Log { message }));
 }

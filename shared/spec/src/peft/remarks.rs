@@ -4,9 +4,9 @@ use super::kinds::kind_of;
 use super::resolve::is_bypassed;
 use super::targets::ends_with;
 use super::{AdapterConfig, TargetError};
-use crate::ModelSpec;
 use crate::model_spec::{ModuleRole, ModuleSpec};
 use crate::recipe::{PeftType, TargetModules};
+use crate::{ModelSpec, Notice};
 
 /// Linear layers in the attention, MLPs and recurrent layers of any family. One list of
 /// `target_modules` often serves several families, so these names are no misspellings.
@@ -36,46 +36,44 @@ impl AdapterConfig {
     ///
     /// # Errors
     /// As [`Self::layout`].
-    pub fn remarks(&self, model: &ModelSpec) -> Result<Vec<String>, TargetError> {
+    pub fn notices(&self, model: &ModelSpec) -> Result<Vec<Notice>, TargetError> {
         let config = self.resolved(model)?;
         let (layout, mut remarks) = (config.layout(model)?, Vec::new());
         let (absent, modules) = (config.absent_targets(model), model.modules());
         if !absent.is_empty() {
-            remarks.push(format!(
-                "warning: `target_modules` has {}, but this model has no such linear layers; the other names apply",
+            remarks.push(Notice::warning(format!(
+                "`target_modules` has {}, but this model has no such linear layers; the other names apply",
                 absent.join(", ")
-            ));
+            )));
         }
         if self.peft_type != PeftType::Lora {
             return Ok(remarks);
         }
         let missed = config.missed_layers(model, &modules, !absent.is_empty());
         if !missed.is_empty() {
-            remarks.push(format!(
-                "warning: these layers get no adapter: {missed}; to adapt them, add them to `target_modules` or \
+            remarks.push(Notice::warning(format!(
+                "these layers get no adapter: {missed}; to adapt them, add them to `target_modules` or \
                  set it to `all-linear`"
-            ));
+            )));
         }
         let experts = paths(modules.iter().filter(|it| matches!(it.role, ModuleRole::Experts(_))));
         let adapts_experts = layout.modules.iter().any(|it| it.experts > 1);
         if !adapts_experts && !experts.is_empty() && !absent.is_empty() {
-            remarks.push(format!(
-                "warning: the experts get no adapter; to adapt them, set `target_parameters: [{experts}]`"
-            ));
+            remarks.push(Notice::warning(format!(
+                "the experts get no adapter; to adapt them, set `target_parameters: [{experts}]`"
+            )));
         }
         if adapts_experts && self.target_parameters.is_none() {
-            remarks.push(
+            remarks.push(Notice::note(
                 "every expert gets a pair of its own, as in PEFT; `target_modules: [q_proj, k_proj, v_proj, \
-                 o_proj]` needs less memory, and allows `lora_dropout`, DoRA, PiSSA and OLoRA"
-                    .into(),
-            );
+                 o_proj]` needs less memory, and allows `lora_dropout`, DoRA, PiSSA and OLoRA",
+            ));
         }
         if layout.modules.iter().any(|it| ends_with(&it.name, "per_layer_model_projection")) {
-            remarks.push(
+            remarks.push(Notice::note(
                 "this adapter must be merged before an export to GGUF; to export it alone, train with \
-                 `exclude_modules: [per_layer_model_projection]`"
-                    .into(),
-            );
+                 `exclude_modules: [per_layer_model_projection]`",
+            ));
         }
         Ok(remarks)
     }

@@ -101,7 +101,7 @@ impl Estimate {
         }
         let old = match self.runtime {
             Some(RuntimeArg::Old(old)) => {
-                context.output.note(RUNTIME_WARNING);
+                context.output.warn(RUNTIME_WARNING);
                 Some(old)
             }
             _ => None,

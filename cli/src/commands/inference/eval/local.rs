@@ -85,8 +85,7 @@ impl Eval {
             evaluated.base = match base {
                 // A full disk must not cost the scores that are complete.
                 Err(why @ EngineError::Basic(BasicError::Io { .. })) => {
-                    let warning = format!("warning: the base is not measured: {why}");
-                    output.note(&sanitize_line(&warning));
+                    output.warn(&sanitize_line(&format!("the base is not measured: {why}")));
                     None
                 }
                 base => base?.map(|report| measured(BASE, &report, lines)).transpose()?,
@@ -134,7 +133,7 @@ fn keep_in_cache(evaluated: &Evaluated, output: &Output) -> Result<Option<PathBu
     match AnswersFile::begin_in_cache().and_then(|file| write_answers(file, models)) {
         Err(Failure::Error(why)) => {
             let why = sanitize_line(&why.message);
-            output.note(&format!("warning: the answers are not kept: {why}; give --answers FILE"));
+            output.warn(&format!("the answers are not kept: {why}; give --answers FILE"));
             Ok(None)
         }
         kept => kept.map(Some),

@@ -101,9 +101,7 @@ impl RowArgs {
         let (output, id) = (&context.output, rows.job.id);
         if rows.of_checkpoint().is_some() {
             let (phase, done) = (rows.job.phase.as_str(), quantity(rows.artifact.step, "prompt"));
-            output.note(&format!(
-                "warning: job {id} is {phase}; its checkpoint has the rows of {done}"
-            ));
+            output.warn(&format!("job {id} is {phase}; its checkpoint has the rows of {done}"));
         }
         let summary = rows.job.summary.clone();
         let client = &context.client()?;

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use fleetune_data::{fold_column_names, format_with_preferences, question_and_answer};
+use fleetune_shared::Notice;
 use fleetune_shared::recipe::{DataFormat, FinetuningTask, RecipeFile};
 
 use super::table::{Column, Table, names};
@@ -32,7 +33,7 @@ impl ColumnArgs {
         &self,
         table: &'a Table,
         given: &RecipeFile,
-        notes: &mut Vec<String>,
+        notes: &mut Vec<Notice>,
     ) -> Result<Option<Labelled<'a>>, Failure> {
         let is_asked_for = self.label_column.is_some() || !self.text_column.is_empty();
         if given.task.unwrap_or_default() != FinetuningTask::Sft {
@@ -105,7 +106,7 @@ impl ColumnArgs {
         &self,
         table: &'a Table,
         plain_text: bool,
-        notes: &mut Vec<String>,
+        notes: &mut Vec<Notice>,
     ) -> Result<Option<&'a Column>, Failure> {
         let is_text = |it: &Column| it.name == "text" || self.text_column.contains(&it.name);
         let all = table.those(|it| it.has_classes() && !is_text(it) && table.columns.len() > 1);
@@ -124,20 +125,20 @@ impl ColumnArgs {
             [label] => return Ok(Some(label)),
             [_, _, ..] if !plain_text => return Err(unclear("labels", &found, "--label-column")),
             [_, _, ..] if !named.is_empty() => {
-                notes.push(format!(
-                    "warning: the rows are learned as plain text, since any of the columns {} may \
+                notes.push(Notice::warning(format!(
+                    "the rows are learned as plain text, since any of the columns {} may \
                      have the labels; --label-column NAME learns one",
                     names(&found)
-                ));
+                )));
                 return Ok(None);
             }
             _ => note_unread(&all, notes),
         }
         if let Some(Column { name, .. }) = named.first().filter(|_| plain_text) {
-            notes.push(format!(
-                "warning: the rows are learned as plain text, without the column `{name}`; to learn it \
+            notes.push(Notice::warning(format!(
+                "the rows are learned as plain text, without the column `{name}`; to learn it \
                  as the answer, add --set 'completion_template={{{{ {name} }}}}'"
-            ));
+            )));
         }
         Ok(None)
     }
@@ -178,11 +179,11 @@ fn unclear(what: &str, columns: &[&Column], flag: &str) -> Failure {
     Failure::new("input", message).hint(format!("name it with {flag} NAME"))
 }
 
-fn note_unread(columns: &[&Column], notes: &mut Vec<String>) {
+fn note_unread(columns: &[&Column], notes: &mut Vec<Notice>) {
     if columns.iter().any(|it| it.has_classes()) {
         let names = names(columns);
-        notes.push(format!(
-            "the classes in {names} are not learned; --label-column NAME learns them"
-        ));
+        let text =
+            format!("the classes in {names} are not learned; --label-column NAME learns them");
+        notes.push(Notice::note(text));
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fleetune_shared::Notice;
 use fleetune_shared::recipe::HeldOut;
 use serde_json::{Map, Value, json};
 
@@ -28,7 +29,7 @@ pub(super) fn describe(
     Labelled { label, texts }: &Labelled<'_>,
     stored: Option<&[String]>,
     has_chat_template: bool,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<Notice>, Failure> {
     let filter = if label.is_padded { " | trim" } else { "" };
     let mut answer = format!("{{{{ {}{filter} }}}}", variable(label));
     let (code, unlabelled) = UNLABELLED;
@@ -41,7 +42,7 @@ pub(super) fn describe(
         }
         draft.put("id2label", names, "the dataset's names of its classes");
     }
-    let mut notes = vec![match texts.as_deref() {
+    let mut notes = vec![Notice::note(match texts.as_deref() {
         None | Some([]) => format!("`{}` has {} classes", label.name, label.counts.len()),
         Some(texts) => format!(
             "learning the {} classes of `{}` from {}; --label-column and --text-column choose others",
@@ -49,19 +50,19 @@ pub(super) fn describe(
             label.name,
             names(texts)
         ),
-    }];
+    })];
     let classes = class_names(draft, label)?;
     let has_names = !label.has_codes() || draft.file()?.id2label.is_some();
     if !has_names {
-        notes.push("names are learned faster than codes; give them with --set 'id2label={0: NAME, 1: NAME}'".into());
+        notes.push(Notice::note("names are learned faster than codes; give them with --set 'id2label={0: NAME, 1: NAME}'"));
     }
     notes.extend(rare_warning(label));
     notes.extend(spelling_warning(&classes));
     if label.counts.contains_key(&label.name) {
-        notes.push(format!(
-            "warning: `{}` is both the column's name and a class; if the table has no header, add one",
+        notes.push(Notice::warning(format!(
+            "`{}` is both the column's name and a class; if the table has no header, add one",
             label.name
-        ));
+        )));
     }
     let Some(texts) = texts else {
         if label.has_codes() {
@@ -149,26 +150,29 @@ fn class_names(draft: &Draft, label: &Column) -> Result<BTreeSet<String>, Failur
 }
 
 /// Returns a warning if two classes differ only in letter case, spaces, underscores or a full stop.
-fn spelling_warning(classes: &BTreeSet<String>) -> Option<String> {
+fn spelling_warning(classes: &BTreeSet<String>) -> Option<Notice> {
     let mut seen = BTreeMap::new();
     classes.iter().find_map(|name| {
-        let folded = name.trim_end_matches('.').to_lowercase().replace(|c: char| c.is_whitespace() || c == '_', "");
+        let folded = name
+            .trim_end_matches('.')
+            .to_lowercase()
+            .replace(|c: char| c.is_whitespace() || c == '_', "");
         let other = seen.insert(folded, name)?;
-        Some(format!(
-            "warning: `{other}` and `{name}` are learned as two classes; if they are one, spell them alike"
-        ))
+        Some(Notice::warning(format!(
+            "`{other}` and `{name}` are learned as two classes; if they are one, spell them alike"
+        )))
     })
 }
 
-fn rare_warning(label: &Column) -> Option<String> {
+fn rare_warning(label: &Column) -> Option<Notice> {
     let rare = label.counts.iter().filter(|(_, rows)| **rows == 1);
     let rare = Vec::from_iter(rare.map(|(name, _)| name.as_str()));
     let shown = rare[..rare.len().min(RARE_SHOWN)].join("`, `");
     (!rare.is_empty()).then(|| {
-        format!(
-            "warning: classes with a single row: {} (`{shown}`); check their spelling, or add rows",
+        Notice::warning(format!(
+            "classes with a single row: {} (`{shown}`); check their spelling, or add rows",
             rare.len()
-        )
+        ))
     })
 }
 

@@ -6,9 +6,8 @@ use fleetune_data::{
     DataCheck, ModelFormat, Next, RowFiles, check_data, fold_column_names, format_with_preferences,
     question_and_answer,
 };
-use fleetune_shared::Device;
 use fleetune_shared::recipe::{DataFormat, OverLength, RecipeFile};
-use fleetune_train::preflight::warnings_among;
+use fleetune_shared::{Device, Notice};
 use serde_json::json;
 
 use super::columns::{ColumnArgs, Labelled};
@@ -17,7 +16,7 @@ use super::table::{Row, Table};
 use super::{held_out, labels, tasks};
 use crate::Failure;
 use crate::commands::check::data::unusable;
-use crate::output::{Output, Progress, sanitize_line, thousands};
+use crate::output::{Output, Progress, thousands};
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
 
 /// Number of rows that are tokenised to measure lengths.
@@ -95,7 +94,8 @@ pub(super) fn describe(
     let label = labelled.map(|it| it.label);
     let usable = label.map_or(Ok(count), |label| labels::labelled_rows(draft, label))?;
     if usable < count {
-        notes.push(format!("rows without a label: {} of {count}", count - usable));
+        let missing = count - usable;
+        notes.push(Notice::note(format!("rows without a label: {missing} of {count}")));
     }
     let (mut trained, mut held) = (usable, None);
     if !draft.is_given(&held_out::KEYS) {
@@ -108,20 +108,20 @@ pub(super) fn describe(
             trained -=
                 *held.insert(held_out::of_training(draft, usable, count < COUNTED_MAX, label));
         } else if usable == 1 {
-            notes.push("warning: the data has one row, so none is held out".into());
+            notes.push(Notice::warning("the data has one row, so none is held out"));
         }
     }
     if let Some(label) = label {
         labels::describe_metric(draft, label, held)?;
     }
-    notes.iter().chain(&reader.into_notes()).for_each(|note| output.note(&sanitize_line(note)));
+    notes.extend(reader.into_notes().iter().map(|line| Notice::from_line(line)));
+    notes.iter().for_each(|notice| output.notice(notice));
     let limit = planned.spec.max_position_embeddings as u64;
     let over_length = Some(OverLength::Truncate);
     disk.file = RecipeFile { max_length: Some(limit), over_length, ..draft.file()? };
     let DataCheck { stats, lengths, preview, .. } = measure(disk)?;
-    for warning in warnings_among(&preview.notes) {
-        output.note(&sanitize_line(&format!("warning: {warning}")));
-    }
+    let notices = preview.notes.iter().map(|line| Notice::from_line(line));
+    notices.filter(|it| it.as_warning().is_some()).for_each(|it| output.notice(&it));
     if let Some(label) = label {
         labels::limit_answers(draft, label, stats.supervised.div_ceil(stats.rows.max(1)))?;
     }
@@ -148,7 +148,7 @@ fn describe_labels(
     planned: &ResolvedRecipe,
     labelled: &Labelled<'_>,
     output: &Output,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<Notice>, Failure> {
     let mut stored = None;
     if labelled.label.has_codes() && !draft.is_given(&["id2label"]) {
         let names = disk.data.class_names(&planned.recipe).inspect_err(|_| {
@@ -183,7 +183,7 @@ pub(super) fn confirm(disk: &RecipeOnDisk, rows: &Rows, output: &Output) -> Resu
     let stats = measure(disk)?.stats;
     let (longer, read) = (stats.truncated + stats.dropped, stats.rows + stats.dropped);
     if longer > 0 {
-        output.note(&format!("warning: {longer} of {read} rows have more than {length} tokens"));
+        output.warn(&format!("{longer} of {read} rows have more than {length} tokens"));
     }
     Ok(())
 }

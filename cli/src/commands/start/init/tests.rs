@@ -226,5 +226,6 @@ fn two_spellings_of_a_class_get_a_warning() {
     }
     let labelled = columns::Labelled { label: &table.columns[0], texts: None };
     let notes = labels::describe(&mut draft(&[]), &labelled, None, true).unwrap();
-    assert!(notes[1].contains("`Lost card` and `lost_card` are learned as two"), "{notes:?}");
+    let warning = notes[1].as_warning().unwrap();
+    assert!(warning.contains("`Lost card` and `lost_card` are learned as two"), "{notes:?}");
 }

@@ -9,7 +9,7 @@ use fleetune_shared::internal::HasKind;
 use fleetune_shared::recipe::{Online, OverLength, RecipeFile};
 use fleetune_shared::{
     ArtifactKind, Device, EvalOrder, EvalSpec, FileName, InputRole, JobSpec, MergeOnto, MergeOrder,
-    MergeSpec, PipelineSpec, StageNeed, StageSpec, StageWork, Work,
+    MergeSpec, Notice, PipelineSpec, StageNeed, StageSpec, StageWork, Work,
 };
 use fleetune_train::preflight::Checked;
 use fleetune_train::tasks::{EvalOptions, TaskSet};
@@ -233,7 +233,7 @@ impl<'a> Planner<'a, '_> {
 
     fn warn(&self, text: &str) {
         let text = self.submitter.checker.with_names(text);
-        self.output.note(&sanitize_line(&format!("warning: stage `{}`: {text}", self.name)));
+        self.output.warn(&sanitize_line(&format!("stage `{}`: {text}", self.name)));
     }
 
     /// Takes a check for each trial that may win an earlier sweep, and returns those that passed.
@@ -245,8 +245,8 @@ impl<'a> Planner<'a, '_> {
                 return Err(misfit);
             }
             if let Failure::Error(why) = self.located(misfit) {
-                let text = "warning: the pipeline fails if certain trials win their sweep";
-                self.output.note(&sanitize_line(&format!("{text}: {}", why.message)));
+                let text = "the pipeline fails if certain trials win their sweep";
+                self.output.warn(&sanitize_line(&format!("{text}: {}", why.message)));
             }
         }
         passed.into_iter().collect()
@@ -407,10 +407,11 @@ impl<'a> Planner<'a, '_> {
                 quantization: None,
                 memory_bytes_limit: None,
             };
-            Ok(self.submitter.preflight().map(|it| it.evaluation(&order, &options)).transpose()?)
+            let preflight = self.submitter.preflight();
+            Ok(preflight.map(|it| it.check_evaluation(&order, &options)).transpose()?)
         }));
         let notes: BTreeSet<_> = self.fitting(checks)?.into_iter().flatten().flatten().collect();
-        fleetune_train::preflight::warnings_among(&notes).for_each(|it| self.warn(it));
+        notes.iter().filter_map(Notice::as_warning).for_each(|it| self.warn(it));
         Ok(EvalSpec { max_new_tokens, task_tokens, ..EvalSpec::default() })
     }
 }

@@ -126,13 +126,12 @@ impl Sweep {
         let spec = specify(&mut submitter, &disk, |_, _, verdict| verdict.map(drop))?;
         let submission = Submission::Sweep(Box::new(spec.clone()));
         if send.dry_run {
-            let note = |text: String| output.note(&sanitize_line(&text));
             match context.client() {
                 // Listing the trials needs no login.
-                Err(Failure::Error(why)) => note(format!("warning: {}", why.message)),
+                Err(Failure::Error(why)) => output.warn(&sanitize_line(&why.message)),
                 client => {
                     for job in submitter.dry_run(&client?, submission).await?.0 {
-                        note(format!("{}: {}", job.name, job.plan.summary));
+                        output.note(&sanitize_line(&format!("{}: {}", job.name, job.plan.summary)));
                     }
                 }
             }
@@ -174,7 +173,7 @@ impl SweepAction {
             }
             Self::Best(best) => {
                 let table = table(&client, &best.sweep).await?;
-                table.warnings().for_each(|warning| output.note(&warning));
+                table.warnings().for_each(|warning| output.notice(&warning));
                 return Box::pin(best.run(context, &table.sweep)).await;
             }
             Self::Plot { name, out } => return plot(&client, &name, &out, output).await,

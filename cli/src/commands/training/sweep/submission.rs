@@ -36,7 +36,7 @@ pub(crate) fn prepare_recipe(file: &mut RecipeFile, output: &Output) -> Result<(
              `eval_dataset` chooses others",
         );
     }
-    warnings(file).iter().for_each(|warning| output.note(&format!("warning: {warning}")));
+    warnings(file).iter().for_each(|warning| output.warn(warning));
     Ok(())
 }
 

@@ -176,7 +176,7 @@ pub fn merge_models(
     }
     let prompted_as = format_source(merge)?;
     let models = merge.models.iter().map(|model| Path::new(&model.path));
-    format::models_warning(Path::new(prompted_as), models).map(&mut log);
+    format::models_warning(Path::new(prompted_as), models).map(|it| it.to_string()).map(&mut log);
     let tensors = expected_tensors(&sources.spec).len();
     log(format!("merging {tensors} tensors of {} models", merge.models.len()));
     publish(&order.out, |folder| {

@@ -183,7 +183,7 @@ impl Report<'_> {
             output.note("this GPU has a display, which may freeze for moments");
         }
         if !machine.has_nvml {
-            output.note("warning: NVML has no answers about this GPU, so the report lacks them");
+            output.warn("NVML has no answers about this GPU, so the report lacks them");
         }
         init_logging("error");
         block_on_to_the_end(async {

@@ -1,0 +1,72 @@
+//! Notes and warnings for the user. Only this module writes the label of a warning.
+
+use std::fmt::{self, Display};
+
+/// Start of the line of a warning.
+pub(crate) const WARNING_LABEL: &str = "warning: ";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Severity {
+    Note,
+    Warning,
+}
+
+/// Message for the user that does not end the work. It is displayed with the label of its severity.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Notice {
+    severity: Severity,
+    text: String,
+}
+
+impl Notice {
+    /// Returns a notice that only informs. It has no label.
+    pub fn note(text: impl Display) -> Self {
+        Self { severity: Severity::Note, text: text.to_string() }
+    }
+
+    /// Returns a notice that the result may not be what the user meant.
+    pub fn warning(text: impl Display) -> Self {
+        Self { severity: Severity::Warning, text: text.to_string() }
+    }
+
+    /// Returns the text of a warning, without its label; `None` for a note.
+    #[must_use]
+    pub fn as_warning(&self) -> Option<&str> {
+        (self.severity == Severity::Warning).then_some(&self.text)
+    }
+}
+
+impl Display for Notice {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.severity {
+            Severity::Note => f.write_str(&self.text),
+            Severity::Warning => write!(f, "{WARNING_LABEL}{}", self.text),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_warning_has_a_label() {
+        assert_eq!(Notice::warning("few rows").to_string(), "warning: few rows");
+        assert_eq!(Notice::note("few rows").to_string(), "few rows");
+    }
+
+    #[test]
+    fn the_text_does_not_decide_the_severity() {
+        assert_eq!(Notice::note("warning: a file's name").as_warning(), None);
+        assert_eq!(Notice::warning("few rows").as_warning(), Some("few rows"));
+    }
+
+    #[test]
+    fn a_released_line_is_read_back() {
+        for text in ["", "few rows", "a warning: b", "two\nlines"] {
+            for notice in [Notice::note(text), Notice::warning(text)] {
+                assert_eq!(Notice::from_line(&notice.to_string()), notice);
+            }
+        }
+    }
+}
