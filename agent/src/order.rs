@@ -9,7 +9,7 @@ use fleetune_shared::internal::HasKind;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
     ByteSize, DecodeLimits, Device, EvalOrder, InputRole, JobFolder, MergeOnto, MergeOrder, Scores,
-    TrainOrder, Work,
+    TrainOrder, TrainerEvent, Work,
 };
 use fleetune_train::tasks::EvalOptions;
 use serde::{Deserialize, Serialize};
@@ -133,6 +133,16 @@ pub(crate) struct ServeOrder {
 /// Line on stdin that asks the trainer to write a checkpoint and exit. The end of stdin has the
 /// same meaning, because the agent has ended.
 pub(crate) const STOP: &str = "stop";
+
+/// Line on stdout with an event, and what that closed type has no room for.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct EventLine {
+    #[serde(flatten)]
+    pub(crate) event: TrainerEvent,
+    /// Whether a kernel that is banned on this GPU is the cause of a failure. Other events and the
+    /// trainers of the releases lack it.
+    pub(crate) needs_banned_kernel: Option<bool>,
+}
 
 /// Start of a line on stdout that lists kernels which the trainer has just banned, with commas.
 pub(crate) const BANNED: &str = "banned kernels=";

@@ -14,7 +14,8 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use fleetune_compute::internal::take_late_bans;
+use fleetune_compute::gpu::Fault;
+use fleetune_compute::internal::{latest_fault, take_late_bans};
 use fleetune_compute::{EngineError, memory, threads};
 use fleetune_convert::merge;
 use fleetune_model::decode::Constraint;
@@ -27,13 +28,14 @@ use fleetune_shared::{ByteSize, FailureKind, RewardRequest, Scores, TrainSummary
 use fleetune_train::tasks::{EvalOptions, evaluate_with};
 use fleetune_train::{Observer, train};
 use nix::sys::signal::{SigSet, Signal};
+use serde::Serialize;
 use serde_json::{Map, Value};
 
 use crate::isolation::isolate;
 use crate::loop_socket;
 use crate::order::{
-    BANNED, Order, OrderedWork, REQUEST_BYTES_MAX, SCORE, STOP, STOPPED, Scored, ScoresReply,
-    ScoresRequest,
+    BANNED, EventLine, Order, OrderedWork, REQUEST_BYTES_MAX, SCORE, STOP, STOPPED, Scored,
+    ScoresReply, ScoresRequest,
 };
 use crate::rlimits::{exit_with_parent, set_limits};
 use crate::server::serve;
@@ -156,7 +158,7 @@ fn report_progress() {
 }
 
 /// Writes an event as one line, after any new bans, so that those precede a failure. Lines of different threads are not mixed.
-fn write_event(event: &TrainerEvent) -> io::Result<()> {
+fn write_event(event: &impl Serialize) -> io::Result<()> {
     let line = serde_json::to_string(event)?;
     let mut stdout = io::stdout().lock();
     let bans = Vec::from_iter(take_late_bans());
@@ -237,7 +239,10 @@ impl StdoutObserver {
 
     fn fail(&mut self, kind: FailureKind, message: String) -> ExitCode {
         if !self.ended {
-            self.event(TrainerEvent::Failed { kind, message });
+            let event = TrainerEvent::Failed { kind, message };
+            let needs_banned_kernel = Some(latest_fault() == Some(Fault::Banned));
+            // The exit status remains if the agent no longer reads.
+            let _ = write_event(&EventLine { event, needs_banned_kernel });
         }
         ExitCode::FAILURE
     }

@@ -22,6 +22,7 @@ pub(crate) async fn finish(
             exit_context.event(*event).into_iter().for_each(&mut on_event);
         }
         TrainerOutput::Line(line) => exit_context.line(&line),
+        TrainerOutput::NeedsBannedKernel(message) => exit_context.fail_for_banned_kernel(message),
         // No trainer follows this one, and its log has a warning.
         TrainerOutput::Banned(_) => {}
     };

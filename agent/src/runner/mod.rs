@@ -35,7 +35,6 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use fleetune_compute::gpu::Fault;
 use fleetune_compute::internal::EARLIER_BANS;
 use fleetune_proto::v1;
 use fleetune_proto::v1::report::Change;
@@ -126,6 +125,7 @@ enum Stage {
     Delivering(Box<WorkResult>),
     Releasing(String),
     Failing(FailureKind, String),
+    NeedsBannedKernel(String),
     Ended,
 }
 
@@ -203,9 +203,7 @@ impl Attempt {
                     Stage::Ended
                 }
                 // Neither the job nor the machine has failed: the job avoids this agent.
-                Stage::Failing(FailureKind::Machine, message)
-                    if Fault::in_message(&message) == Some(Fault::Banned) =>
-                {
+                Stage::NeedsBannedKernel(message) => {
                     warn!("attempt {}: {message}", self.reporter.id);
                     self.reporter.report_end(Change::Unreadable(v1::Unreadable { message })).await;
                     Stage::Ended
@@ -374,6 +372,7 @@ impl Attempt {
         let own = exit_context.memory_bytes_peak.map(|bytes| (bytes, PeakSource::Trainer));
         let peak = own.or_else(|| Some((reservation.vram_bytes_peak()?, PeakSource::Driver)));
         self.peak = peak.map(|(bytes, source)| Peak { bytes, source });
+        let needs_banned_kernel = exit_context.needs_banned_kernel;
         let ending = match status {
             Ok(status) => classify(status, exit_context, || process.was_oom_killed()),
             Err(error) => {
@@ -412,7 +411,11 @@ impl Attempt {
                 if is_online || again.contains(&kind) {
                     uploader.flush().await;
                 }
-                Stage::Failing(kind, job.with_user_names(&message))
+                let message = job.with_user_names(&message);
+                if needs_banned_kernel && kind == FailureKind::Machine {
+                    return Stage::NeedsBannedKernel(message);
+                }
+                Stage::Failing(kind, message)
             }
         }
     }
@@ -481,6 +484,9 @@ impl TrainerListener<'_> {
             TrainerOutput::Line(line) => {
                 self.exit_context.line(&line);
                 self.log(line).await;
+            }
+            TrainerOutput::NeedsBannedKernel(message) => {
+                self.exit_context.fail_for_banned_kernel(message);
             }
             TrainerOutput::Banned(list) => self.bans.record(&list, self.reporter.id.job).await,
             TrainerOutput::Event(event) => {

@@ -15,6 +15,8 @@ pub(crate) struct ExitContext {
     /// Summary, and the folder of the checkpoint if the run has paused.
     finished: Option<(TrainSummary, Option<String>)>,
     pub(crate) failed: Option<(FailureKind, String)>,
+    /// Whether a kernel that is banned on this GPU is the cause of `failed`.
+    pub(crate) needs_banned_kernel: bool,
     /// Peak memory use, if the trainer reported it.
     pub(crate) memory_bytes_peak: Option<ByteSize>,
     /// Last lines of the output, for a crash without an error event.
@@ -44,6 +46,11 @@ impl ExitContext {
             other => return Some(other),
         }
         None
+    }
+
+    pub(crate) fn fail_for_banned_kernel(&mut self, message: String) {
+        self.needs_banned_kernel |= self.failed.is_none();
+        self.failed.get_or_insert((FailureKind::Machine, message));
     }
 
     pub(crate) fn line(&mut self, line: &str) {

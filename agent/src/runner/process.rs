@@ -7,7 +7,7 @@ use std::sync::{OnceLock, mpsc as std_mpsc};
 use std::time::Instant;
 use std::{io, thread};
 
-use fleetune_shared::TrainerEvent;
+use fleetune_shared::{FailureKind, TrainerEvent};
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, gettid};
 use tokio::io::AsyncWriteExt;
@@ -18,8 +18,9 @@ use tokio::task::spawn_blocking;
 
 use super::lines::{Lines, shortened};
 use super::rewards::{RewardRelay, RewardSetup};
+use crate::compat;
 use crate::oom_kills::OomKills;
-use crate::order::{BANNED, REQUEST_BYTES_MAX, SCORE, STOP};
+use crate::order::{BANNED, EventLine, REQUEST_BYTES_MAX, SCORE, STOP};
 use crate::rlimits::{THREADS, thread_limit};
 
 /// Output of a trainer.
@@ -29,6 +30,8 @@ pub(crate) enum TrainerOutput {
     Event(Box<TrainerEvent>),
     /// Kernels that it has banned, with commas.
     Banned(String),
+    /// Message of a failure whose cause is a kernel that is banned on this GPU.
+    NeedsBannedKernel(String),
     /// Any other line on stdout or stderr.
     Line(String),
 }
@@ -226,23 +229,30 @@ async fn read_stdout(
             let _ = requests.try_send(request);
             continue;
         }
-        let event = |event| TrainerOutput::Event(Box::new(event));
-        let read = match serde_json::from_str(&line) {
-            Ok(TrainerEvent::Log { message }) => {
-                event(TrainerEvent::Log { message: shortened(message) })
-            }
-            Ok(TrainerEvent::Failed { kind, message }) => {
-                event(TrainerEvent::Failed { kind, message: shortened(message) })
-            }
-            Ok(other) => event(other),
-            Err(_) => match line.strip_prefix(BANNED) {
-                Some(list) => TrainerOutput::Banned(list.into()),
-                None => TrainerOutput::Line(shortened(line)),
-            },
-        };
-        if output.send(read).await.is_err() {
+        if output.send(parse_line(line)).await.is_err() {
             break;
         }
+    }
+}
+
+/// Reads a line of a trainer's stdout that asks for no scores.
+fn parse_line(line: String) -> TrainerOutput {
+    let Ok(EventLine { mut event, needs_banned_kernel }) = serde_json::from_str(&line) else {
+        return match line.strip_prefix(BANNED) {
+            Some(list) => TrainerOutput::Banned(list.into()),
+            None => TrainerOutput::Line(shortened(line)),
+        };
+    };
+    if let TrainerEvent::Log { message } | TrainerEvent::Failed { message, .. } = &mut event {
+        *message = shortened(std::mem::take(message));
+    }
+    match event {
+        TrainerEvent::Failed { kind: FailureKind::Machine, message }
+            if needs_banned_kernel.unwrap_or_else(|| compat::needs_banned_kernel(&message)) =>
+        {
+            TrainerOutput::NeedsBannedKernel(message)
+        }
+        event => TrainerOutput::Event(Box::new(event)),
     }
 }
 
@@ -273,4 +283,26 @@ async fn spawn(mut command: Command) -> io::Result<Child> {
         return Err(io::Error::other("cannot create a thread to start trainers"));
     }
     spawned.await.map_err(io::Error::other)?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_words_of_a_failure_count_only_without_its_cause() {
+        let words = "this work needs the kernel `rope`, which is banned on this GPU";
+        let failed = |kind, message: &str| TrainerEvent::Failed { kind, message: message.into() };
+        let is_ban = |line| matches!(parse_line(line), TrainerOutput::NeedsBannedKernel(_));
+        for (message, cause) in [("other words", true), (words, false)] {
+            let event = failed(FailureKind::Machine, message);
+            let line = EventLine { event, needs_banned_kernel: Some(cause) };
+            let text = serde_json::to_string(&line).unwrap();
+            assert_eq!(serde_json::from_str::<TrainerEvent>(&text).unwrap(), line.event);
+            assert_eq!(is_ban(text), cause);
+        }
+        for (kind, expected) in [(FailureKind::Machine, true), (FailureKind::Input, false)] {
+            assert_eq!(is_ban(serde_json::to_string(&failed(kind, words)).unwrap()), expected);
+        }
+    }
 }

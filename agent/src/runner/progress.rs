@@ -39,6 +39,7 @@ pub(super) fn shows_progress(output: &TrainerOutput, units: &mut Option<u64>) ->
             TrainerEvent::Log { message } => !message.starts_with(phase::LINE_PREFIX),
             _ => true,
         },
+        TrainerOutput::NeedsBannedKernel(_) => true,
         // A trainer in an endless loop can also print lines.
         TrainerOutput::Line(_) | TrainerOutput::Banned(_) => false,
     }

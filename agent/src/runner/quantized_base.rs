@@ -109,6 +109,9 @@ impl<'a> QuantizedBase<'a> {
             }
             match output {
                 TrainerOutput::Line(line) => exit_context.line(&line),
+                TrainerOutput::NeedsBannedKernel(message) => {
+                    exit_context.fail_for_banned_kernel(message);
+                }
                 TrainerOutput::Banned(_) => {}
                 TrainerOutput::Event(event) => {
                     if let Some(TrainerEvent::Log { message }) = exit_context.event(*event) {

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
 use fleetune_compute::gpu::{Fault, Gpu};
+use fleetune_compute::internal::pending_fault;
 use fleetune_compute::tensor::Device;
 use fleetune_model::decode::{Decoder, Event, Request};
 use fleetune_model::{EngineError, Model};
@@ -40,11 +41,11 @@ impl Faults {
     }
 
     pub(crate) fn observe(&self, event: &Event) {
-        // The message of a request's own mistake may quote any words.
+        // A request may fail by its own mistake meanwhile.
         if let Event::Failed(error) = event
             && matches!(error, EngineError::Basic(BasicError::Machine(_)))
             && self.ends_at_ban.load(Relaxed)
-            && Fault::in_message(&error.to_string()) == Some(Fault::Banned)
+            && self.gpu.as_deref().and_then(pending_fault) == Some(Fault::Banned)
         {
             self.ban.get_or_init(|| error.to_string());
         }

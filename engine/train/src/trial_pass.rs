@@ -3,8 +3,8 @@
 
 use std::sync::Arc;
 
-use fleetune_compute::gpu::Gpu;
-use fleetune_compute::internal::{SPOILT, distrust, spot_checks_passed};
+use fleetune_compute::gpu::{Fault, Gpu};
+use fleetune_compute::internal::{distrust, handle_fault, spot_checks_passed};
 use fleetune_compute::memory;
 use fleetune_compute::ops::{Backend, Cuda};
 use fleetune_compute::tensor::{DType, Device};
@@ -99,10 +99,13 @@ pub(crate) fn run(
 }
 
 /// Runs `work` until no fast kernel spoils it. Each such failure has put a plain twin in a kernel's place.
-fn until_unspoilt<T>(mut work: impl FnMut() -> Result<T>) -> Result<T> {
+fn until_unspoilt<T>(
+    mut was_spoilt: impl FnMut() -> bool,
+    mut work: impl FnMut() -> Result<T>,
+) -> Result<T> {
     loop {
         match work() {
-            Err(error) if error.to_string().contains(SPOILT) => {}
+            Err(_) if was_spoilt() => {}
             outcome => return outcome,
         }
     }
@@ -116,7 +119,7 @@ pub(crate) fn rehearse<T>(
     mut work: impl FnMut(&mut Model) -> Result<T>,
 ) -> Result<T> {
     let Some(gpu) = checked_gpu(model) else { return work(model) };
-    let ops = Cuda::new(gpu, DType::F32);
+    let ops = Cuda::new(Arc::clone(&gpu), DType::F32);
     let mut are_zero = Vec::new();
     for Trainable { value, role, .. } in model.trainables() {
         let is_factor = matches!(role, Role::LoraB | Role::LoraEmbedding);
@@ -133,7 +136,8 @@ pub(crate) fn rehearse<T>(
         Result::<()>::Ok(())
     };
     fill(model, |at| STAND_IN_REACH * ((at * at % 1009) as f32 / 504.0 - 1.0))?;
-    let result = until_unspoilt(|| {
+    let was_spoilt = || handle_fault(&gpu, Fault::Spoilt);
+    let result = until_unspoilt(was_spoilt, || {
         model.clear_gradients();
         work(model)
     })?;
@@ -148,8 +152,10 @@ mod tests {
 
     #[test]
     fn only_spoilt_work_starts_again() {
-        let mut errors = [SPOILT, SPOILT, "a fault", "not reached"].into_iter();
+        let mut errors = ["spoilt", "spoilt", "a fault", "not reached"].into_iter();
+        let mut are_spoilt = [true, true, false].into_iter();
+        let was_spoilt = || are_spoilt.next().unwrap();
         let work = || Err::<(), _>(EngineError::machine(errors.next().unwrap()));
-        assert_eq!(until_unspoilt(work).unwrap_err().to_string(), "a fault");
+        assert_eq!(until_unspoilt(was_spoilt, work).unwrap_err().to_string(), "a fault");
     }
 }

@@ -1,9 +1,20 @@
-//! A function of release 1ada988.
+//! Functions of releases 1ada988 and da1a9e7.
 
 use std::path::Path;
 use std::process::Command;
 
 use super::Gpu;
+use super::fault::{BANNED_WORDS, Fault, LASTING_WORDS};
+
+#[doc(hidden)]
+impl Fault {
+    /// Returns the lasting fault or the ban that an error's message reports.
+    #[must_use]
+    pub fn in_message(message: &str) -> Option<Self> {
+        let known = [(Self::Lasting, LASTING_WORDS), (Self::Banned, BANNED_WORDS)];
+        known.into_iter().find_map(|(fault, words)| message.contains(words).then_some(fault))
+    }
+}
 
 /// Opens a GPU whose kernels run on the CPU, for tests in a clone of the repository. Returns `None`
 /// on a machine without a C++ compiler.

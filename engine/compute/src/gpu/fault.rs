@@ -1,8 +1,12 @@
-//! The two faults after which the same work cannot succeed on a GPU, and the remedies for errors of
-//! the driver.
+//! The faults that decide what becomes of work on a GPU, and the remedies for errors of the driver.
+//!
+//! [`EngineError`] is closed and has no room for a [`Fault`], so the GPU keeps that of its latest error.
 
 use std::ffi::c_int;
 
+use parking_lot::Mutex;
+
+use super::Gpu;
 use super::twins::BANNED_KERNELS;
 use crate::EngineError;
 
@@ -59,11 +63,12 @@ pub(super) fn remedy_at_opening(status: c_int) -> &'static str {
 
 /// Returns the remedy of a `CUresult` that [`lasts`].
 pub(super) fn remedy_of_lasting(status: c_int) -> String {
-    let words = Fault::Lasting.words();
     match status {
         // CUDA_ERROR_LAUNCH_TIMEOUT
-        702 => format!("{words}; a display's watchdog ended a kernel, so {SHORTER_KERNELS}"),
-        _ => words.into(),
+        702 => {
+            format!("{LASTING_WORDS}; a display's watchdog ended a kernel, so {SHORTER_KERNELS}")
+        }
+        _ => LASTING_WORDS.into(),
     }
 }
 
@@ -75,52 +80,73 @@ pub enum Fault {
     Lasting,
     /// The work needs a kernel that is banned on this GPU. Other work is not affected.
     Banned,
+    /// A wrong kernel has spoilt a result, and the same work can start again on its plain twin. Each such
+    /// fault bans another kernel, so a loop of retries ends.
+    Spoilt,
 }
 
-impl Fault {
-    /// Returns the fault that an error's message reports. Only the message reaches other processes.
-    #[must_use]
-    pub fn in_message(message: &str) -> Option<Self> {
-        [Self::Lasting, Self::Banned].into_iter().find(|fault| message.contains(fault.words()))
-    }
+/// Words of the message of a [`Fault::Lasting`]. Agents and programs of the releases look for them.
+pub(super) const LASTING_WORDS: &str = "only a new process can use the GPU again";
 
-    pub(super) fn words(self) -> &'static str {
-        match self {
-            Self::Lasting => "only a new process can use the GPU again",
-            Self::Banned => "which is banned on this GPU",
-        }
-    }
+/// Words of the message of a [`Fault::Banned`], likewise.
+pub(super) const BANNED_WORDS: &str = "which is banned on this GPU";
+
+/// A static, because a run that fails closes its GPU before its error is reported.
+static LATEST: Mutex<Option<Fault>> = Mutex::new(None);
+
+/// Returns the fault behind the latest error of a GPU, unless it was handled. [`Gpu::health`] has a
+/// lasting one.
+#[must_use]
+pub fn pending_fault(gpu: &Gpu) -> Option<Fault> {
+    *gpu.fault.lock()
+}
+
+/// Returns [`pending_fault`] in a process with one GPU, also after that is closed.
+#[must_use]
+pub fn latest_fault() -> Option<Fault> {
+    *LATEST.lock()
+}
+
+/// Returns whether `fault` is pending, and then forgets it. A caller that goes on after an error of a GPU
+/// must call it, or the fault passes for the cause of a later error.
+pub fn handle_fault(gpu: &Gpu, fault: Fault) -> bool {
+    LATEST.lock().take_if(|latest| *latest == fault);
+    gpu.fault.lock().take_if(|pending| *pending == fault).is_some()
+}
+
+/// Returns the error for a `fault`, which stays pending.
+fn raise(gpu: &Gpu, fault: Fault, message: String) -> EngineError {
+    *gpu.fault.lock() = Some(fault);
+    *LATEST.lock() = Some(fault);
+    EngineError::machine(message)
 }
 
 /// Returns the error for work that launches a banned kernel.
-pub(super) fn banned(kernel: &str, why: &str) -> EngineError {
-    EngineError::machine(format!(
-        "this work needs the kernel `{kernel}`, {} ({why}); use another GPU or `--device cpu`, and \
-         {PLEASE_REPORT}",
-        Fault::Banned.words()
-    ))
+pub(super) fn banned(gpu: &Gpu, kernel: &str, why: &str) -> EngineError {
+    let message = format!(
+        "this work needs the kernel `{kernel}`, {BANNED_WORDS} ({why}); use another GPU or \
+         `--device cpu`, and {PLEASE_REPORT}"
+    );
+    raise(gpu, Fault::Banned, message)
 }
 
-/// The words of an error after which the same work can start again on this GPU, on a plain twin. Each
-/// such error bans another kernel, so a loop of retries ends.
-pub const SPOILT: &str = "a wrong kernel has spoilt a result that was too large to keep";
-
-/// Returns that error with all `kernels` that are banned by now.
-pub(super) fn spoilt(kernels: &[String], why: &str) -> EngineError {
-    EngineError::machine(format!(
-        "{SPOILT} ({why}); a fleet tries again by itself, otherwise repeat the command with \
-         {BANNED_KERNELS}={}",
-        kernels.join(",")
-    ))
+/// Returns the error for a [`Fault::Spoilt`], with all kernels that are banned by now.
+pub(super) fn spoilt(gpu: &Gpu, why: &str) -> EngineError {
+    let message = format!(
+        "a wrong kernel has spoilt a result that was too large to keep ({why}); a fleet tries \
+         again by itself, otherwise repeat the command with {BANNED_KERNELS}={}",
+        Vec::from_iter(gpu.bans().into_keys()).join(",")
+    );
+    raise(gpu, Fault::Spoilt, message)
 }
 
 /// Returns the error for a pass whose results vary even with plain kernels.
-pub(super) fn unrepeatable(why: &str) -> EngineError {
-    EngineError::machine(format!(
-        "{why}, also with plain kernels; use another GPU or `--device cpu` for this work, {}, and \
-         {PLEASE_REPORT}",
-        Fault::Banned.words()
-    ))
+pub(super) fn unrepeatable(gpu: &Gpu, why: &str) -> EngineError {
+    let message = format!(
+        "{why}, also with plain kernels; use another GPU or `--device cpu` for this work, \
+         {BANNED_WORDS}, and {PLEASE_REPORT}"
+    );
+    raise(gpu, Fault::Banned, message)
 }
 
 /// The last words of a message about wrong results.

@@ -96,6 +96,8 @@ pub struct Gpu {
     account: Mutex<Option<Account>>,
     /// Kernels that are never launched, with the reasons.
     bans: Mutex<BTreeMap<String, String>>,
+    /// See [`fault::pending_fault`].
+    fault: Mutex<Option<Fault>>,
     ledger: Mutex<Ledger>,
     rehearses: AtomicBool,
     /// Path of the driver's library, if it is not the system's.
@@ -190,6 +192,7 @@ impl Gpu {
             reservation: OnceLock::new(),
             account: Mutex::default(),
             bans: Mutex::default(),
+            fault: Mutex::default(),
             ledger: Mutex::default(),
             rehearses: AtomicBool::new(false),
             library: library.map(Path::to_owned),
@@ -339,7 +342,7 @@ impl Gpu {
             return Ok(());
         }
         if let Some(why) = self.bans.lock().get(launch.kernel) {
-            return Err(fault::banned(launch.kernel, why));
+            return Err(fault::banned(self, launch.kernel, why));
         }
         spot_check::note_launch(launch.kernel);
         if let Some(account) = &mut *self.account.lock() {

@@ -15,6 +15,7 @@ use fleetune_basics::FailureKind;
 
 use super::blame::{Evidence, Verdict, alternatives, passes, suspects};
 use super::trial::Trial;
+use crate::gpu::fault::handle_fault;
 use crate::gpu::late_bans::EARLIER_BANS;
 use crate::gpu::twins::BANNED_KERNELS;
 use crate::gpu::{
@@ -154,6 +155,7 @@ fn traced<T>(gpu: &Gpu, work: impl FnOnce() -> T) -> (T, BTreeSet<&'static str>)
 /// Runs a trial. Fails for errors that say nothing about its results.
 fn observe(gpu: &Gpu, trial: &Trial<'_>, earlier: &[Evidence]) -> Result<Evidence> {
     let (outcome, kernels) = traced(gpu, &trial.measure);
+    let is_refused = handle_fault(gpu, Fault::Banned);
     gpu.synchronize().map_err(|error| {
         let fewest = kernels.iter().map(|it| passes(earlier, it)).min();
         let new = kernels.iter().copied().filter(|it| Some(passes(earlier, it)) == fewest);
@@ -161,9 +163,7 @@ fn observe(gpu: &Gpu, trial: &Trial<'_>, earlier: &[Evidence]) -> Result<Evidenc
     })?;
     let verdict = match outcome {
         Err(error) if error.kind() == FailureKind::OutOfMemory => return Err(error),
-        Err(error) if Fault::in_message(&error.to_string()) == Some(Fault::Banned) => {
-            Verdict::Refused
-        }
+        Err(_) if is_refused => Verdict::Refused,
         outcome => trial.report(outcome).failure().map_or(Verdict::Passed, Verdict::Failed),
     };
     Ok(Evidence { kernels, verdict })

@@ -6,7 +6,7 @@ use std::io::{BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use fleetune_compute::gpu::Fault;
+use fleetune_compute::internal::latest_gpu;
 use fleetune_data::Role;
 use fleetune_model::generate::{Generator, Settings};
 use fleetune_shared::recipe::Prompting;
@@ -101,8 +101,8 @@ impl ChatSession {
 }
 
 /// Returns whether every later answer of this process would fail too.
-fn lasts(failure: &Failure) -> bool {
-    matches!(failure, Failure::Error(report) if Fault::in_message(&report.message) == Some(Fault::Lasting))
+fn has_lasting_fault() -> bool {
+    latest_gpu().is_some_and(|gpu| gpu.health().is_err())
 }
 
 impl Chat {
@@ -168,7 +168,7 @@ impl Chat {
                         output.note(&format!("now answering: {}", speaker.name));
                         speakers = vec![speaker];
                     }
-                    Err(failure) if lasts(&failure) => return Err(failure),
+                    Err(failure) if has_lasting_fault() => return Err(failure),
                     Err(failure) => drop(output.fail(&failure)),
                 },
                 _ if word.starts_with('/') => {
@@ -183,7 +183,9 @@ impl Chat {
                         }
                         match speaker.answer(context, &line, &settings) {
                             // A person can ask again, or choose another adapter.
-                            Err(failure @ Failure::Error(_)) if is_terminal && !lasts(&failure) => {
+                            Err(failure @ Failure::Error(_))
+                                if is_terminal && !has_lasting_fault() =>
+                            {
                                 output.fail(&failure);
                             }
                             answered => answered?,

@@ -111,7 +111,7 @@ pub fn distrust(gpu: &Gpu) -> Result<()> {
     let why = format!("on {}, the same pass gave different results", gpu.name());
     let allowed = Vec::from_iter(fast_kernels().into_iter().filter(|kernel| gpu.allows(kernel)));
     if allowed.is_empty() {
-        return Err(fault::unrepeatable(&why));
+        return Err(fault::unrepeatable(gpu, &why));
     }
     allowed.iter().for_each(|kernel| gpu.ban(kernel, &why));
     tracing::warn!("{why}, so plain kernels replace all fast ones; {}", fault::PLEASE_REPORT);
@@ -144,7 +144,7 @@ impl Check<'_> {
     }
 
     /// Does the same for an operation that may read and write a contiguous array, which is kept on the
-    /// host. If that is too large, a failure is [`fault::SPOILT`].
+    /// host. If that is too large, a failure is [`fault::Fault::Spoilt`].
     pub(crate) fn allow_twins_over(&mut self, array: Option<&impl DeviceArray>) -> Result<()> {
         match array {
             None => self.allow_twins(),
@@ -214,7 +214,7 @@ impl Check<'_> {
     ///
     /// # Errors
     /// [`Fault::Banned`](super::Fault::Banned) for a wrong result that no twin can replace, and
-    /// [`fault::SPOILT`] if one can, but the operation cannot run again.
+    /// [`fault::Fault::Spoilt`] if one can, but the operation cannot run again.
     pub(crate) fn run<T>(
         &self,
         operation: impl Fn() -> Result<T>,
@@ -248,13 +248,13 @@ impl Check<'_> {
         suspects.iter().for_each(|kernel| gpu.ban_late(kernel, &why));
         let kernel = suspects.last().copied().unwrap_or(site.operation);
         if !has_twin(kernel) {
-            return Err(fault::banned(kernel, &why));
+            return Err(fault::banned(gpu, kernel, &why));
         }
         let bans = suspects.iter().map(|kernel| ((*kernel).to_owned(), why.clone())).collect();
         let bans = describe_bans(&bans).concat();
         tracing::warn!("{bans}; slower kernels take over, but {}", fault::PLEASE_REPORT);
         let Some((address, bytes)) = &self.original else {
-            return Err(fault::spoilt(&Vec::from_iter(self.gpu.bans().into_keys()), &why));
+            return Err(fault::spoilt(gpu, &why));
         };
         if !bytes.is_empty() {
             gpu.driver.upload(*address, bytes)?;

@@ -6,6 +6,7 @@ use std::sync::Once;
 use super::Cuda;
 use super::gemm::{shape, strides};
 use super::tiling::GemmLayout;
+use crate::gpu::fault::{Fault, handle_fault};
 use crate::gpu::{Cublas, Destination, DeviceArray, Matrix};
 use crate::tensor::{DType, GpuTensor, Tensor};
 use crate::{EngineError, Result};
@@ -33,6 +34,7 @@ impl Cuda {
                     Some(cublas)
                 }
                 Err(error) => {
+                    handle_fault(&self.gpu, Fault::Banned);
                     tracing::warn!("{} is not used: {error}", cublas.path.display());
                     None
                 }

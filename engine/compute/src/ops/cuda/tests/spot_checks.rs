@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::gpu::fault::SPOILT;
+use crate::gpu::fault::{handle_fault, latest_fault, pending_fault};
 use crate::gpu::late_bans::take_late_bans;
 use crate::gpu::{Fault, fast_kernels};
 
@@ -65,6 +65,7 @@ fn every_kernel_is_caught_and_a_fast_one_is_replaced() {
                     None => assert!(reports.iter().all(selftest::Report::passed), "{reports:?}"),
                     Some(error) => {
                         assert!(!fast.contains(kernel), "{kernel} has a twin: {error}");
+                        assert_eq!(pending_fault(&cuda.gpu), Some(Fault::Banned), "{error}");
                         assert_eq!(Fault::in_message(error), Some(Fault::Banned), "{error}");
                         assert!(error.contains("on stand-in on the CPU, "), "{error}");
                     }
@@ -96,7 +97,11 @@ fn work_can_start_again_after_a_sum_that_was_too_large_to_keep() {
             cuda.multiply(GemmLayout::Nt, (&ones, (&ones).into()), None, &sum, true).map(|()| sum)
         };
         let error = add_product(8200).unwrap_err().to_string();
-        assert!(error.contains(SPOILT) && error.ends_with("_BANNED_KERNELS=gemm_nt"), "{error}");
+        assert!(error.ends_with("_BANNED_KERNELS=gemm_nt"), "{error}");
+        assert!(!handle_fault(&cuda.gpu, Fault::Banned));
+        assert_eq!([pending_fault(&cuda.gpu), latest_fault()], [Some(Fault::Spoilt); 2]);
+        assert!(handle_fault(&cuda.gpu, Fault::Spoilt));
+        assert_eq!([pending_fault(&cuda.gpu), latest_fault()], [None; 2]);
         assert_eq!(Fault::in_message(&error), None, "the job must not avoid this GPU");
         assert_eq!(take_late_bans(), ["gemm_nt".to_owned()].into());
         let sum = Tensor::from(add_product(130).unwrap()).flatten_all().unwrap();
