@@ -134,7 +134,7 @@ pub(crate) struct ServeOrder {
 /// same meaning, because the agent has ended.
 pub(crate) const STOP: &str = "stop";
 
-/// Line on stdout with an event, and what that closed type has no room for.
+/// Line on stdout with an event, and what that closed type lacks.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct EventLine {
     #[serde(flatten)]

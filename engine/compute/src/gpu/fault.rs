@@ -1,6 +1,6 @@
 //! The faults that decide what becomes of work on a GPU, and the remedies for errors of the driver.
 //!
-//! [`EngineError`] is closed and has no room for a [`Fault`], so the GPU keeps that of its latest error.
+//! [`EngineError`] is closed and cannot hold a [`Fault`], so the GPU keeps that of its latest error.
 
 use std::ffi::c_int;
 
