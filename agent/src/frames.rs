@@ -7,13 +7,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use fleetune_proto::v1;
+use fleetune_shared::internal::REQUEST_BODY_BYTES_MAX;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::UnixStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 /// Maximum size of a message: a request's body with the list of its adapter's files.
-pub(crate) const MESSAGE_BYTES_MAX: usize = 8 << 20;
+pub(crate) const MESSAGE_BYTES_MAX: usize = REQUEST_BODY_BYTES_MAX + (4 << 20);
 
 /// Messages that wait for a socket. Those with data first wait for [`Permit`], so that a reader that
 /// stalls does not fill the writer's memory.

@@ -5,12 +5,10 @@ use std::io::{self, IsTerminal, Read};
 use std::path::{Path, PathBuf};
 
 use fleetune_data::decode_text;
+use fleetune_shared::internal::RECIPE_BYTES_MAX;
 use fleetune_shared::recipe::read_values;
 
 use crate::Failure;
-
-/// Maximum size of a text, which the parser of recipes has too.
-const BYTES_MAX: u64 = 1 << 20;
 
 /// Text with its origin.
 pub(crate) struct RecipeText {
@@ -87,8 +85,8 @@ impl RecipeText {
 
 fn read_limited(source: impl Read, title: &str) -> Result<(String, Option<String>), Failure> {
     let mut bytes = Vec::new();
-    let read = source.take(BYTES_MAX + 1).read_to_end(&mut bytes);
-    if read.map_err(|error| Failure::io(Path::new(title), &error))? as u64 > BYTES_MAX {
+    let read = source.take(RECIPE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
+    if read.map_err(|error| Failure::io(Path::new(title), &error))? > RECIPE_BYTES_MAX {
         let message = format!("{title}: is too long for a recipe, expected at most 1024 KiB");
         return Err(Failure::new("recipe", message));
     }
@@ -113,7 +111,7 @@ mod tests {
     fn an_endless_input_is_refused() {
         let refused = format!("{:?}", read_limited(io::repeat(b'#'), "input"));
         assert!(refused.contains("input: is too long"), "{refused}");
-        let longest = read_limited(io::repeat(b'#').take(BYTES_MAX), "input");
-        assert_eq!(longest.unwrap().0.len() as u64, BYTES_MAX);
+        let longest = read_limited(io::repeat(b'#').take(RECIPE_BYTES_MAX as u64), "input");
+        assert_eq!(longest.unwrap().0.len(), RECIPE_BYTES_MAX);
     }
 }

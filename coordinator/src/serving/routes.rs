@@ -14,6 +14,7 @@ use axum::{Extension, Json, Router};
 use fleetune_proto::v1;
 use fleetune_scheduler::serving::{self, NameError, Target};
 use fleetune_scheduler::state::Job;
+use fleetune_shared::internal::REQUEST_BODY_BYTES_MAX;
 use fleetune_shared::{ByteSize, Endpoint};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -27,7 +28,6 @@ use crate::coordinator::Coordinator;
 use crate::requests::Caller;
 use crate::tunnel::Unanswered;
 
-const BODY_BYTES_MAX: usize = 4 << 20;
 const BODY_WITHIN: Duration = Duration::from_secs(60);
 /// Maximum number of servers that get one request. `suspects` lets fewer of them fail.
 const SERVERS_MAX: usize = 3;
@@ -177,18 +177,18 @@ async fn read_body(
     body: Body,
 ) -> Result<(Bytes, Permit), ApiError> {
     let too_large = || {
-        let most = ByteSize(BODY_BYTES_MAX as u64);
+        let most = ByteSize(REQUEST_BODY_BYTES_MAX as u64);
         let message = format!("expected a complete body of at most {most}");
         ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", message)
     };
-    let bytes = body.size_hint().upper().unwrap_or(BODY_BYTES_MAX as u64);
-    let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= BODY_BYTES_MAX);
+    let bytes = body.size_hint().upper().unwrap_or(REQUEST_BODY_BYTES_MAX as u64);
+    let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= REQUEST_BODY_BYTES_MAX);
     let permit =
         quota.admit(caller.to_string(), bytes.ok_or_else(too_large)?).ok_or_else(|| {
             let message = "too many requests are open; send this one again when others have ended";
             ApiError::new(StatusCode::TOO_MANY_REQUESTS, "queue_full", message)
         })?;
-    let read = timeout(BODY_WITHIN, axum::body::to_bytes(body, BODY_BYTES_MAX)).await;
+    let read = timeout(BODY_WITHIN, axum::body::to_bytes(body, REQUEST_BODY_BYTES_MAX)).await;
     let read = read.map_err(|_| {
         let message = format!("the body did not arrive within {} s", BODY_WITHIN.as_secs());
         ApiError::new(StatusCode::REQUEST_TIMEOUT, "timeout", message)

@@ -1,5 +1,6 @@
 //! Limits of a server, from its flags and the memory of its GPU.
 
+use fleetune_shared::internal::SERVER_SEQUENCES_MIN;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{ByteSize, DecodeLimits, Device, ModelSpec};
 
@@ -7,9 +8,6 @@ use crate::decoder_sizes::{
     DecoderSizes, SEQUENCES_MAX, TYPICAL_TOKENS, filling_pass, whole_cache,
 };
 use crate::serving::estimate_serving;
-
-/// Fewest answers at a time to which recurrent states reduce a server.
-const SEQUENCES_MIN: usize = 4;
 
 /// What is given of a server. A limit of [`DecodeLimits`] that is `None` here is chosen.
 #[derive(Clone, Copy, Debug, Default)]
@@ -59,7 +57,7 @@ impl ServerSizing {
         let usual =
             DecodeLimits { cache_tokens: usual.cache_tokens.min(most.cache_tokens), ..usual };
         // Without states, fewer answers save almost nothing.
-        let sequences = if model.is_recurrent() { SEQUENCES_MIN } else { usual.sequences };
+        let sequences = if model.is_recurrent() { SERVER_SEQUENCES_MIN } else { usual.sequences };
         let least = self.over(DecodeLimits { sequences, ..usual });
         DecoderSizes { least, usual, most }.within(memory, |limits| self.need(model, limits))
     }

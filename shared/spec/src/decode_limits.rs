@@ -4,13 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use fleetune_basics::{Device, KV_BLOCK_TOKENS, Recurrence};
 
+use crate::limits::SERVER_SEQUENCES_MIN;
 use crate::recipe::Generation;
 use crate::{ModelSpec, Recipe};
 
 /// Bytes of recurrent states that a server holds by default.
 const STATE_BYTES_MAX: u64 = 1 << 30;
-/// Fewest sequences that a server gets by default.
-const SEQUENCES_MIN: usize = 4;
 /// Tokens in the cache of a loop for each answer under way.
 const LOOP_TOKENS_PER_SEQUENCE: usize = 128;
 
@@ -49,7 +48,7 @@ impl DecodeLimits {
             Device::Cuda => (512, 64),
         };
         let fitting = (STATE_BYTES_MAX / model.state_bytes().max(1)) as usize;
-        let sequences = fitting.clamp(SEQUENCES_MIN, sequences);
+        let sequences = fitting.clamp(SERVER_SEQUENCES_MIN, sequences);
         Self { context_tokens, cache_tokens: context_tokens.max(8192), batch_tokens, sequences }
     }
 

@@ -16,6 +16,7 @@ mod id;
 #[doc(hidden)]
 pub mod internal;
 mod job_kind;
+mod limits;
 pub mod loop_commands;
 mod memory_plan;
 pub mod model_files;

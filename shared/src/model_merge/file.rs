@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_spec::internal::RECIPE_BYTES_MAX;
 use serde::Deserialize;
 use serde_json::Value;
 use thiserror::Error;
@@ -13,9 +14,6 @@ use crate::recipe::wording::YamlWording;
 #[derive(Debug, Error, PartialEq)]
 #[error("merge file: {0}")]
 pub struct ModelMergeError(String);
-
-/// Maximum size of a merge file.
-const BYTES_MAX: usize = 1 << 20;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -44,7 +42,7 @@ impl ModelMerge {
     /// # Errors
     /// [`ModelMergeError`] with the key, the value found and the values allowed.
     pub fn read(text: &str) -> Result<Self, ModelMergeError> {
-        if text.len() > BYTES_MAX {
+        if text.len() > RECIPE_BYTES_MAX {
             return fail(format!("{} KiB of text, expected at most 1024", text.len() / 1024));
         }
         let value: Value = serde_saphyr::from_str(text)

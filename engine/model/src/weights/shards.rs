@@ -13,6 +13,7 @@ use std::sync::Arc;
 use fleetune_compute::quant::{QuantizedMatrix, QuantizedStorage};
 use fleetune_compute::tensor::slices::first_non_finite;
 use fleetune_compute::tensor::{Device, Tensor};
+use fleetune_spec::internal::SAFETENSORS_HEADER_BYTES_MAX;
 use rayon::prelude::*;
 use safetensors::tensor::Dtype;
 use serde::Deserialize;
@@ -26,7 +27,6 @@ use crate::{EngineError, Result};
 
 /// Key of the header that is not a tensor.
 const METADATA: &str = "__metadata__";
-const HEADER_BYTES_MAX: u64 = 100_000_000;
 /// Size of a chunk, a multiple of the size of every dtype.
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -276,7 +276,7 @@ fn described(path: &Path) -> Result<Described> {
     let mut length = [0; 8];
     file.read_exact(&mut length).map_err(io)?;
     let length = u64::from_le_bytes(length);
-    if length > HEADER_BYTES_MAX {
+    if length > SAFETENSORS_HEADER_BYTES_MAX {
         let mut head = length.to_le_bytes().to_vec();
         file.take(64).read_to_end(&mut head).map_err(io)?;
         fleetune_data::refuse_lfs_pointer(path, &head)?;

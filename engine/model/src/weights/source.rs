@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use fleetune_spec::internal::MODEL_CONFIG_BYTES_MAX;
 use fleetune_spec::model_spec::ModuleSpec;
 use fleetune_spec::{ModelSpec, ModelSpecError, StoredWeights};
 
@@ -11,9 +12,6 @@ use crate::weights::files::{Layout, Shard, invalid_file};
 use crate::weights::gguf::GgufFile;
 use crate::weights::modelopt::refuse_modelopt;
 use crate::{EngineError, Result};
-
-/// Maximum size of a configuration.
-const CONFIG_BYTES_MAX: u64 = 4 << 20;
 
 /// Token embedding.
 pub const EMBEDDING: &str = "model.embed_tokens.weight";
@@ -116,7 +114,7 @@ pub(super) fn whole_reward_model(path: &Path) -> EngineError {
 fn read_config<T>(config: &Path, parse: fn(&str) -> Result<T, ModelSpecError>) -> Result<T> {
     let io = |e| EngineError::io(config, e);
     let bytes = std::fs::metadata(config).map_err(io)?.len();
-    if bytes > CONFIG_BYTES_MAX {
+    if bytes > MODEL_CONFIG_BYTES_MAX {
         return Err(invalid_file(config, &format!("has {bytes} bytes, expected at most 4 MiB")));
     }
     let text = std::fs::read_to_string(config).map_err(io)?;

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use fleetune_data::PromptEnd;
 use fleetune_model::decode::Sampling;
 use fleetune_spec::Endpoint;
+use fleetune_spec::internal::{REQUEST_BODY_BYTES_MAX, STOP_BYTES_MAX, STOPS_MAX};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -31,11 +32,9 @@ use crate::error::ApiError;
 use crate::schema_options::schema_of;
 
 /// Size of the largest body of a request.
-pub const BODY_BYTES_MAX: usize = 4 << 20;
+pub const BODY_BYTES_MAX: usize = REQUEST_BODY_BYTES_MAX;
 const CHOICES_MAX: usize = 128;
 const TOP_LOGPROBS_MAX: usize = 20;
-const STOPS_MAX: usize = 64;
-const STOP_BYTES_MAX: usize = 1024;
 /// OpenAI's default of `max_tokens` for completions.
 const COMPLETION_TOKENS_DEFAULT: usize = 16;
 

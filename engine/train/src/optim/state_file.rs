@@ -5,12 +5,10 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use fleetune_shared::internal::SAFETENSORS_HEADER_BYTES_MAX;
 use safetensors::tensor::{Dtype, Metadata};
 
 use crate::{EngineError, Result};
-
-/// Largest header that is accepted.
-const HEADER_BYTES_MAX: u64 = 100_000_000;
 
 /// A safetensors file of flat arrays.
 pub(super) struct StateFile {
@@ -40,7 +38,7 @@ impl StateFile {
         let mut length = [0; 8];
         file.read_exact_at(&mut length, 0).map_err(io)?;
         let length = u64::from_le_bytes(length);
-        if length > HEADER_BYTES_MAX {
+        if length > SAFETENSORS_HEADER_BYTES_MAX {
             return Err(bad(format!("its header claims {length} bytes")));
         }
         let mut header = vec![0; length as usize];

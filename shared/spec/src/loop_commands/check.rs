@@ -4,11 +4,7 @@ use std::fmt::Debug;
 use std::ops::RangeInclusive;
 
 use super::request::{AdamStep, Command, Loss, Row, SAMPLES_MAX, SNAPSHOTS_MAX, Sample, StopAt};
-
-/// Most stop tokens or stop texts of a sample.
-const STOPS_MAX: usize = 64;
-/// Most bytes of a stop text.
-const STOP_BYTES_MAX: usize = 1024;
+use crate::limits::{STOP_BYTES_MAX, STOPS_MAX};
 
 fn within<T: PartialOrd + Debug>(
     name: &str,

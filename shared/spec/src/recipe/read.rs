@@ -8,9 +8,7 @@ use super::keys::Key;
 use super::spelling::{SCHEMA, fold_words, stands_for_text};
 use super::wording::{self, YamlWording};
 use super::{Recipe, RecipeFile, verbatim};
-
-/// Maximum size of a recipe.
-const BYTES_MAX: usize = 1 << 20;
+use crate::limits::RECIPE_BYTES_MAX;
 
 /// Reads keys and values from YAML or JSON, without checking them. JSON is also valid YAML, but a
 /// JSON parser gives clearer errors.
@@ -18,7 +16,7 @@ const BYTES_MAX: usize = 1 << 20;
 /// # Errors
 /// [`RecipeError::Syntax`].
 pub fn read_values(text: &str) -> Result<Value, RecipeError> {
-    if text.len() > BYTES_MAX {
+    if text.len() > RECIPE_BYTES_MAX {
         let kib = text.len() / 1024;
         return Err(RecipeError::Syntax(format!("{kib} KiB of text, expected at most 1024 KiB")));
     }

@@ -5,6 +5,7 @@ use std::path::Path;
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
 use fleetune_estimate::{Sizer, SizingSpec, TorchSetting, known_config, known_models};
+use fleetune_shared::internal::MODEL_CONFIG_BYTES_MAX;
 use fleetune_shared::{Device, ModelSpec, ModelSpecError};
 
 use crate::Failure;
@@ -42,9 +43,6 @@ pub(super) struct Model {
     shape: Result<SizingSpec, ModelSpecError>,
 }
 
-/// Maximum size of a `config.json`. A larger file is a mistake or an attack.
-const CONFIG_BYTES_MAX: u64 = 4 << 20;
-
 impl Model {
     /// Reads the model at `path`. If the path does not exist, looks up `name` in the list of known
     /// models.
@@ -62,7 +60,7 @@ impl Model {
         let text = if is_config {
             let io = |error| Failure::io(&config, &error);
             let bytes = std::fs::metadata(&config).map_err(io)?.len();
-            if bytes > CONFIG_BYTES_MAX {
+            if bytes > MODEL_CONFIG_BYTES_MAX {
                 let found =
                     format!("{}: has {bytes} bytes, expected at most 4 MiB", config.display());
                 return Err(Failure::new("input", found));

@@ -1,0 +1,16 @@
+//! Limits that several crates apply to the same input.
+
+/// Maximum size of the body of a request to a model, at a server and at the coordinator before it.
+pub const REQUEST_BODY_BYTES_MAX: usize = 4 << 20;
+/// Most stop tokens or stop texts of a request, or of a loop's sample.
+pub const STOPS_MAX: usize = 64;
+/// Most bytes of a stop text.
+pub const STOP_BYTES_MAX: usize = 1024;
+/// Fewest answers at a time to which recurrent states reduce a server.
+pub const SERVER_SEQUENCES_MIN: usize = 4;
+/// Maximum size of the text of a recipe, sweep, pipeline or merge.
+pub const RECIPE_BYTES_MAX: usize = 1 << 20;
+/// Maximum size of a model's `config.json`.
+pub const MODEL_CONFIG_BYTES_MAX: u64 = 4 << 20;
+/// Maximum size of the header of a safetensors file.
+pub const SAFETENSORS_HEADER_BYTES_MAX: u64 = 100_000_000;
