@@ -2,6 +2,7 @@
 
 use serde_json::{Map, Value};
 
+use super::content::Content;
 use super::{media, schema};
 use crate::values::abbreviate;
 
@@ -53,8 +54,6 @@ pub(crate) const REASONING_KEYS: [&str; 2] = ["reasoning_content", "thinking"];
 pub(crate) const THINK: [&str; 2] = ["<think>", "</think>"];
 /// Keys that every chat template reads, or that only link a call with its answer.
 const KNOWN_KEYS: [&str; 4] = ["role", "content", "tool_calls", "tool_call_id"];
-/// `type` of content parts that contain text, in OpenAI's APIs.
-const TEXT_PARTS: [&str; 3] = ["text", "input_text", "output_text"];
 
 /// One message. Keys other than `role` and `content`, such as `tool_calls`, are also passed to the
 /// template.
@@ -107,7 +106,7 @@ impl Message {
             None | Some(Value::Null) if object.contains_key("tool_calls") => {}
             None => return Err("has no `content`".into()),
             Some(content) => {
-                let (text, thought) = text_of(content, role)?;
+                let Content { thought, text } = Content::read(content, role == Role::Assistant)?;
                 object.insert("content".into(), text.into());
                 if !thought.is_empty() {
                     object.insert(REASONING_KEYS[0].into(), thought.into());
@@ -145,35 +144,17 @@ impl Message {
     pub(crate) fn content(&self) -> Option<&str> {
         self.value.get("content").and_then(Value::as_str)
     }
-}
 
-/// Reads the text and the reasoning of a message's `content`: a string, or a list of OpenAI's text parts and Mistral's
-/// `thinking` parts. Parts are joined without a separator, as by templates that read such lists.
-fn text_of(content: &Value, role: Role) -> Result<(String, String), String> {
-    let parts = match content {
-        Value::String(text) => return Ok((text.clone(), String::new())),
-        Value::Array(parts) => parts,
-        other => return Err(format!("has content {}, expected text", abbreviate(other))),
-    };
-    let (mut text, mut thought) = (String::new(), String::new());
-    for part in parts {
-        let kind = part["type"].as_str().unwrap_or(TEXT_PARTS[0]);
-        let medium = media::named(kind).or_else(|| media::key_of(part).map(|(_, kind)| kind));
-        match (medium, part.as_str().or_else(|| part["text"].as_str())) {
-            (None, Some(part)) if TEXT_PARTS.contains(&kind) => text.push_str(part),
-            (None, _) if kind == "thinking" && role == Role::Assistant => {
-                thought.push_str(&text_of(&part["thinking"], Role::User)?.0);
-            }
-            _ => {
-                return Err(format!(
-                    "has a part of `content` that is not text but {}; {}, so leave it out",
-                    medium.map_or_else(|| abbreviate(part), str::to_owned),
-                    media::ONLY_TEXT
-                ));
-            }
-        }
+    /// Returns `false` if its content is only white space.
+    pub(crate) fn says_something(&self) -> bool {
+        self.content().is_none_or(|text| !text.trim().is_empty())
     }
-    Ok((text, thought))
+
+    /// Puts texts before and after its content.
+    pub(crate) fn surround(&mut self, before: &str, after: &str) {
+        let text = [before, self.content().unwrap_or_default(), after].concat();
+        self.value.insert("content".into(), text.into());
+    }
 }
 
 /// Removes the [`TRAIN_FLAG_KEYS`], which templates must not see, and returns their value.

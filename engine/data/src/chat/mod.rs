@@ -2,6 +2,7 @@
 
 pub(crate) mod boundaries;
 pub(crate) mod builtin_templates;
+pub(crate) mod content;
 pub(crate) mod conversation;
 pub(crate) mod guard;
 pub(crate) mod media;

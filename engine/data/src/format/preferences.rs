@@ -227,8 +227,7 @@ fn chat(
     name: &str,
 ) -> Result<Sample, String> {
     let answer = chats::without_prompt(&prompt, answer);
-    let says = |m: &Message| m.content().is_none_or(|text| !text.trim().is_empty());
-    if !answer.iter().any(says) {
+    if !answer.iter().any(Message::says_something) {
         return Err(empty(name));
     }
     let completion_from = Some(prompt.len());

@@ -63,7 +63,7 @@ impl Parser {
         let sample = match prompt {
             _ if self.format == DataFormat::Tokenized => Sample::Tokens(self.tokens(&columns)?),
             Prompt::Text(text) if !text.trim().is_empty() => Sample::text(text.into_owned(), None),
-            Prompt::Messages(messages) if messages.iter().any(says_something) => {
+            Prompt::Messages(messages) if messages.iter().any(Message::says_something) => {
                 let is_chat = self.shaper.has_template || self.format != DataFormat::Alpaca;
                 Sample::Prompt(Question::Chat(texts::instructed(messages, &columns, is_chat)?))
             }
@@ -162,10 +162,6 @@ fn ids_column(columns: &Columns<'_>) -> &'static str {
     with_value.unwrap_or(if columns.has(IDS[0]) { IDS[0] } else { IDS[1] })
 }
 
-fn says_something(message: &Message) -> bool {
-    message.content().is_none_or(|text| !text.trim().is_empty())
-}
-
 /// Returns the format whose columns have the prompt: `preferred` if the row has those. Null columns
 /// count only if no format fits without them.
 pub(super) fn format_of(
@@ -242,10 +238,7 @@ pub(crate) fn answered(
     cells::parse_lists(&mut row, DataFormat::Messages);
     let mut messages = chats::turns(messages, "prompt")?;
     match messages.last_mut().filter(|last| last.role == Role::Assistant) {
-        Some(begun) => {
-            let whole = format!("{}{completion}", begun.content().unwrap_or_default());
-            begun.value.insert("content".into(), whole.into());
-        }
+        Some(begun) => begun.surround("", completion),
         None => messages.push(Message::new(Role::Assistant, completion)),
     }
     let mut conversation = chats::conversation(messages, &Columns::new(&row))?;

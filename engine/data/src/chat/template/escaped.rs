@@ -3,12 +3,12 @@
 use std::ops::Range;
 
 use minijinja::value::{Serde, Value};
-use serde_json::json;
 
 use super::generation::{CLOSE, OPEN};
 use super::markup::CallSyntax;
 use super::reshape;
 use super::traits::TemplateTraits;
+use crate::chat::content::Content;
 use crate::chat::conversation::{Conversation, Role, THINK};
 use crate::chat::guard::{Guard, Specials};
 
@@ -95,7 +95,7 @@ impl EscapedConversation {
                     text = text.replace(THINK[1], &format!("{hidden}{}", &THINK[1][1..]));
                 }
                 *content = if traits.reads_parts {
-                    json!([{"type": "text", "text": text}])
+                    Content { text, ..Content::default() }.into_parts()
                 } else {
                     text.into()
                 };

@@ -97,11 +97,10 @@ impl Renderer {
         end: PromptEnd,
     ) -> Result<Guarded> {
         let mut conversation = Cow::Borrowed(conversation);
-        if end == PromptEnd::InLastMessage {
-            let content = format!("{}{CONTINUATION}", conversation.last_text());
-            if let Some(last) = conversation.to_mut().messages.last_mut() {
-                last.value.insert("content".into(), content.into());
-            }
+        if end == PromptEnd::InLastMessage
+            && let Some(last) = conversation.to_mut().messages.last_mut()
+        {
+            last.surround("", CONTINUATION);
         }
         let escaped = EscapedConversation::new(&conversation, specials, self.traits);
         let (mut text, _) = self.render(&escaped, escaped.len(), end == PromptEnd::NewTurn)?;

@@ -7,6 +7,7 @@ use super::floats::Floats;
 use super::markup::CallSyntax;
 use super::python;
 use super::traits::{ReasoningPlace, TemplateTraits};
+use crate::chat::content::Content;
 use crate::chat::conversation::{REASONING_KEYS, THINK};
 
 /// Returns the reasoning and the reply of a message, not trimmed.
@@ -56,7 +57,7 @@ pub(super) fn fill_content(message: &mut Value, traits: TemplateTraits, keeps_re
     }
     message["content"] = match (traits.reasoning, thought) {
         (ReasoningPlace::Part, Some(thought)) => {
-            json!([{"type": "thinking", "thinking": thought}, {"type": "text", "text": text}])
+            Content { thought: thought.into(), text }.into_parts()
         }
         (ReasoningPlace::Text, Some(thought)) if keeps_reasoning && !text.contains(THINK[1]) => {
             format!("{}\n{}\n{}\n\n{text}", THINK[0], thought.trim(), THINK[1]).into()

@@ -67,10 +67,7 @@ impl TemplateTraits {
 fn describe(conversation: &mut Conversation, tools: &Value) {
     match conversation.system_text() {
         Some(system) if describes(system, tools) => {}
-        Some(system) => {
-            let whole = format!("{system}\n\n{}", description(tools));
-            conversation.messages[0].value.insert("content".into(), whole.into());
-        }
+        Some(_) => conversation.messages[0].surround("", &format!("\n\n{}", description(tools))),
         None => conversation.messages.insert(0, Message::added(description(tools))),
     }
 }

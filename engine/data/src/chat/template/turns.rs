@@ -26,8 +26,8 @@ impl TurnTraits {
             _ => None,
         };
         if let Some(to) = to.filter(|_| messages[0].role == Role::System) {
-            let text = joined(&messages[0], "\n\n", &messages[to]);
-            messages[to].value.insert("content".into(), text);
+            let system = format!("{}\n\n", messages[0].content().unwrap_or_default());
+            messages[to].surround(&system, "");
             messages.remove(0);
         }
     }
@@ -73,13 +73,8 @@ fn join(messages: &mut Vec<Message>, gap: &str, belongs: impl Fn(&Message, &Mess
     messages.dedup_by(|later, first| {
         let joins = belongs(first, later);
         if joins {
-            let text = joined(first, gap, later);
-            first.value.insert("content".into(), text);
+            first.surround("", &format!("{gap}{}", later.content().unwrap_or_default()));
         }
         joins
     });
-}
-
-fn joined(first: &Message, gap: &str, second: &Message) -> Value {
-    [first, second].map(|message| message.content().unwrap_or_default()).join(gap).into()
 }
