@@ -6,6 +6,7 @@
 //! ```
 
 mod batch;
+mod binary;
 mod chat;
 mod column_names;
 mod compat;

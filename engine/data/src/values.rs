@@ -2,8 +2,13 @@
 
 use serde_json::Value;
 
+use crate::binary;
+
 /// Formats a JSON value for an error message, shortened to 40 characters.
 pub(crate) fn abbreviate(value: &Value) -> String {
+    if binary::is_cell(value) {
+        return binary::NAME.into();
+    }
     let text = value.to_string();
     match text.char_indices().nth(40) {
         Some((at, _)) => format!("`{}…`", &text[..at]),
