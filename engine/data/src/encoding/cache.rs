@@ -5,15 +5,14 @@
 //! same bytes.
 
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::SystemTime;
 
+use fleetune_spec::BlobHash;
 use fleetune_spec::progress::ProgressReader;
 use fleetune_spec::recipe::DataSettings;
-use fleetune_spec::{BlobHash, ModelSpec};
 
-use crate::chat::tokenizer::Tokenizer;
-use crate::reading::Reading;
+use super::source::RowSource;
 use crate::{BasicError, Result};
 
 /// Version of the tokenisation. It must increase whenever the same files produce other rows.
@@ -21,14 +20,11 @@ const VERSION: u32 = 9;
 /// Size limit of the folder. The least recently used files are removed first.
 const FOLDER_BYTES_MAX: u64 = 32 << 30;
 
-/// Returns the name under which the tokenised rows of these files are stored.
-pub(crate) fn key(
-    sets: &[Vec<PathBuf>],
-    settings: &DataSettings,
-    tokenizer: Option<&Tokenizer>,
-    spec: &ModelSpec,
-    reading: Reading,
-) -> Result<BlobHash> {
+/// Returns the name under which the tokenised rows of a source are stored. Rows refer to nothing
+/// outside their files, so the content of these covers all cells.
+pub(crate) fn key(source: RowSource<'_>) -> Result<BlobHash> {
+    // Without `..`, a new field does not compile until it is in the key.
+    let RowSource { sets, settings, tokenizer, spec, reading } = source;
     let DataSettings { rows_max, max_length, over_length, truncation, .. } = settings;
     let DataSettings { packing, encoding, inherited, .. } = settings;
     let prompting = settings.prompting();

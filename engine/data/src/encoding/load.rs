@@ -1,21 +1,19 @@
 //! Conversion of files to stored rows, in blocks of a few hundred rows.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use fleetune_spec::ModelSpec;
-use fleetune_spec::recipe::{DataFormat, DataSettings, PromptStyle};
+use fleetune_spec::recipe::{DataFormat, PromptStyle};
 use serde::{Deserialize, Serialize};
 
 use super::cache;
 use super::collect::{DataStats, RowCollector};
 use super::encode::Encoder;
 use super::scan::{Extent, Scan};
+use super::source::RowSource;
 use super::store::{RowStore, RowWriter};
-use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
 use crate::format::{AbsentColumns, Parser};
-use crate::reading::Reading;
 use crate::rows::{self, FileRow, Next, RowFiles, at, bytes_of};
 use crate::{BasicError, Result};
 
@@ -69,25 +67,18 @@ impl LeftOut {
 
 /// Reads, renders and tokenises the files of all sets, or loads their rows from the folder `cache`
 /// if an earlier run stored them there. The cache holds only rows of the current rules.
-pub(crate) fn load(
-    sets: &[Vec<PathBuf>],
-    settings: &DataSettings,
-    tokenizer: Option<&Tokenizer>,
-    spec: &ModelSpec,
-    cache: Option<&Path>,
-    reading: Reading,
-) -> Result<Loaded> {
-    let Some(folder) = cache.filter(|_| reading.rules() == RowRules::Current) else {
-        return tokenise(sets, settings, tokenizer, spec, reading, None, None);
+pub(crate) fn load(source: RowSource<'_>, cache: Option<&Path>) -> Result<Loaded> {
+    let Some(folder) = cache.filter(|_| source.reading.rules() == RowRules::Current) else {
+        return tokenise(source, None, None);
     };
-    let key = cache::key(sets, settings, tokenizer, spec, reading)?;
+    let key = cache::key(source)?;
     let path = folder.join(key.to_string());
     if let Some((store, note)) = RowStore::open(&path) {
         cache::touch(&path);
         return Ok(Loaded { store, note });
     }
-    let loaded = tokenise(sets, settings, tokenizer, spec, reading, Some(&path), None)?;
-    if cache::key(sets, settings, tokenizer, spec, reading)? != key {
+    let loaded = tokenise(source, Some(&path), None)?;
+    if cache::key(source)? != key {
         let _ = std::fs::remove_file(&path);
         return Err(BasicError::machine("the data changed while it was read; start again"));
     }
@@ -100,26 +91,16 @@ pub(crate) fn load(
 ///
 /// # Errors
 /// If the first problem ends the reading, or if no row is usable.
-pub(crate) fn check(
-    sets: &[Vec<PathBuf>],
-    settings: &DataSettings,
-    tokenizer: Option<&Tokenizer>,
-    spec: &ModelSpec,
-    reading: Reading,
-    scan: &mut Scan,
-) -> Result<Loaded> {
-    tokenise(sets, settings, tokenizer, spec, reading, None, Some(scan))
+pub(crate) fn check(source: RowSource<'_>, scan: &mut Scan) -> Result<Loaded> {
+    tokenise(source, None, Some(scan))
 }
 
 fn tokenise(
-    sets: &[Vec<PathBuf>],
-    settings: &DataSettings,
-    tokenizer: Option<&Tokenizer>,
-    spec: &ModelSpec,
-    reading: Reading,
+    source: RowSource<'_>,
     kept_as: Option<&Path>,
     mut scan: Option<&mut Scan>,
 ) -> Result<Loaded> {
+    let RowSource { sets, settings, tokenizer, spec, reading } = source;
     let encoder = tokenizer.map(|t| Encoder::new(t, spec, settings, reading)).transpose()?;
     let encoder = encoder.as_ref();
     let has_template = encoder.is_some_and(|e| e.shared.template().is_some());

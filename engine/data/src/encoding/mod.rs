@@ -9,6 +9,7 @@ pub(crate) mod load;
 pub(crate) mod remarks;
 pub(crate) mod scan;
 mod seam;
+pub(crate) mod source;
 pub(crate) mod store;
 pub(crate) mod text;
 pub(crate) mod tokenised;

@@ -21,6 +21,7 @@ use crate::compat::RowRules;
 use crate::encoding::collect::DataStats;
 use crate::encoding::load::{self, Loaded, Note};
 use crate::encoding::scan::Scan;
+use crate::encoding::source::RowSource;
 use crate::encoding::store::RowStore;
 use crate::reading::Reading;
 use crate::record::Record;
@@ -72,24 +73,19 @@ impl Dataset {
         tokenizer: Option<&Tokenizer>,
         spec: &ModelSpec,
     ) -> Result<Self> {
-        let sets = [paths.to_vec()];
+        let sets = &[paths.to_vec()];
         let reading = Reading::Examples(RowRules::Current);
-        Self::load_sets(&sets, settings, tokenizer, spec, None, reading)?.0.pack(settings)
+        let source = RowSource { sets, settings, tokenizer, spec, reading };
+        Self::load_sets(source, None)?.0.pack(settings)
     }
 
     /// Loads several sets like [`Self::load`], one after the other and without packing. Also
     /// returns the number of sequences in each set.
     pub(crate) fn load_sets(
-        sets: &[Vec<PathBuf>],
-        settings: &DataSettings,
-        tokenizer: Option<&Tokenizer>,
-        spec: &ModelSpec,
+        source: RowSource<'_>,
         cache: Option<&Path>,
-        reading: Reading,
     ) -> Result<(Self, Vec<u32>)> {
-        let loaded = load::load(sets, settings, tokenizer, spec, cache, reading)?;
-        let sizes = loaded.note.sets.clone();
-        Ok((Self::with_sequences(sets, loaded, settings, spec, reading)?, sizes))
+        Self::with_sequences(source, load::load(source, cache)?)
     }
 
     /// Loads several sets without packing. Adds unusable rows to `scan` instead of ending at the
@@ -98,16 +94,10 @@ impl Dataset {
     /// # Errors
     /// If a file cannot be read, or if no row is usable.
     pub(crate) fn load_unpacked(
-        sets: &[Vec<PathBuf>],
-        settings: &DataSettings,
-        tokenizer: Option<&Tokenizer>,
-        spec: &ModelSpec,
-        reading: Reading,
+        source: RowSource<'_>,
         scan: &mut Scan,
     ) -> Result<(Self, Vec<u32>)> {
-        let loaded = load::check(sets, settings, tokenizer, spec, reading, scan)?;
-        let sizes = loaded.note.sets.clone();
-        Ok((Self::with_sequences(sets, loaded, settings, spec, reading)?, sizes))
+        Self::with_sequences(source, load::check(source, scan)?)
     }
 
     /// Packs the rows into bins if the settings require it.
@@ -188,16 +178,12 @@ impl Dataset {
         }
     }
 
-    fn with_sequences(
-        sets: &[Vec<PathBuf>],
-        loaded: Loaded,
-        settings: &DataSettings,
-        spec: &ModelSpec,
-        reading: Reading,
-    ) -> Result<Self> {
-        let Loaded { store, note: Note { stats, notes, verdicts, columns, style, left_out, .. } } =
-            loaded;
-        let origin = Origin { files: sets.concat(), encoding: settings.encoding.clone(), left_out };
+    fn with_sequences(source: RowSource<'_>, loaded: Loaded) -> Result<(Self, Vec<u32>)> {
+        let RowSource { settings, spec, reading, .. } = source;
+        let Loaded { store, note } = loaded;
+        let Note { stats, notes, sets, verdicts, columns, style, left_out } = note;
+        let origin =
+            Origin { files: source.sets.concat(), encoding: settings.encoding.clone(), left_out };
         // Row indices and offsets in a row have 32 bits.
         if u32::try_from(store.len()).is_err() {
             let rows = store.len();
@@ -217,23 +203,20 @@ impl Dataset {
             }
             _ => Sequences::single(rows),
         };
-        let (store, sequences, verdicts) =
-            (Arc::new(store), Arc::new(sequences), Arc::new(verdicts));
         let pairs = settings.format == DataFormat::Preference && !reading.is_prompts();
-        let shares_prompts = pairs && spec.shares_prefixes();
-        let columns = Arc::new(columns);
-        Ok(Self {
-            store,
-            sequences,
-            verdicts,
+        let dataset = Self {
+            store: Arc::new(store),
+            sequences: Arc::new(sequences),
+            verdicts: Arc::new(verdicts),
             mismatch: None,
-            shares_prompts,
-            columns,
+            shares_prompts: pairs && spec.shares_prefixes(),
+            columns: Arc::new(columns),
             style,
             origin: Arc::new(origin),
             stats,
             notes,
-        })
+        };
+        Ok((dataset, sets))
     }
 
     /// Adds to each sequence its prompt with the completion of another sequence, as TRL does for

@@ -9,6 +9,7 @@ use super::dataset::Dataset;
 use super::{mixture, overlap};
 use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
+use crate::encoding::source::RowSource;
 use crate::reading::Reading;
 use crate::{BasicError, Result};
 
@@ -64,8 +65,9 @@ impl Datasets {
         seed: u64,
     ) -> Result<Self> {
         let cache = files.cache.as_deref();
-        Self::assemble(reading, files, settings, seed, |sets, read| {
-            let (all, sizes) = Dataset::load_sets(sets, read, tokenizer, spec, cache, reading)?;
+        Self::assemble(reading, files, settings, seed, |sets, settings| {
+            let source = RowSource { sets, settings, tokenizer, spec, reading };
+            let (all, sizes) = Dataset::load_sets(source, cache)?;
             Ok((all, Some(sizes)))
         })
     }

@@ -13,6 +13,7 @@ use crate::chat::model_format::ModelFormat;
 use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
 use crate::encoding::scan::{Extent, Scan, list_problems};
+use crate::encoding::source::RowSource;
 use crate::reading::Reading;
 use crate::{BasicError, Result};
 
@@ -53,12 +54,14 @@ impl<'a> RecipeData<'a> {
         (found.scan.problems, found.sets, found.notes) = Default::default();
         found.tokenizer = format.map(|format| format.tokenizer().clone());
         found.are_prompts = reading.is_prompts();
-        let loaded = Datasets::assemble(reading, files, &settings, recipe.seed, |sets, read| {
-            let scan = &mut found.scan;
-            let (all, sizes) = Dataset::load_unpacked(sets, read, tokenizer, spec, reading, scan)?;
-            found.sets.push(all.clone());
-            Ok((all, (!scan.is_partial && scan.problems.is_empty()).then_some(sizes)))
-        });
+        let loaded =
+            Datasets::assemble(reading, files, &settings, recipe.seed, |sets, settings| {
+                let source = RowSource { sets, settings, tokenizer, spec, reading };
+                let scan = &mut found.scan;
+                let (all, sizes) = Dataset::load_unpacked(source, scan)?;
+                found.sets.push(all.clone());
+                Ok((all, (!scan.is_partial && scan.problems.is_empty()).then_some(sizes)))
+            });
         match loaded {
             Ok(_) | Err(BasicError::Input(_)) if !found.scan.problems.is_empty() => {
                 Err(BasicError::Input(list_problems(&found.scan.problems)))

@@ -16,6 +16,7 @@ use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
 use crate::encoding::collect::DataStats;
 use crate::encoding::scan::Scan;
+use crate::encoding::source::RowSource;
 use crate::reading::Reading;
 use crate::{BasicError, Result};
 
@@ -54,10 +55,11 @@ pub struct Preview {
 /// Those of [`Dataset::load`], and if rows other than prompts have no tokenizer to give their text.
 pub fn preview_rows(order: &TrainOrder, spec: &ModelSpec, count: u64) -> Result<Preview> {
     let (settings, tokenizer, reading) = open(order, spec, Some(count.max(1)))?;
-    let files = [order.data.sets.concat()];
-    let (rows, _) = Dataset::load_sets(&files, &settings, tokenizer.as_ref(), spec, None, reading)?;
-    let dataset = rows.pack(&settings)?;
-    let sequences = dataset.iter().map(|rows| previews(&rows?, tokenizer.as_ref()));
+    let sets = &[order.data.sets.concat()];
+    let tokenizer = tokenizer.as_ref();
+    let source = RowSource { sets, settings: &settings, tokenizer, spec, reading };
+    let dataset = Dataset::load_sets(source, None)?.0.pack(&settings)?;
+    let sequences = dataset.iter().map(|rows| previews(&rows?, tokenizer));
     Ok(Preview { sequences: sequences.collect::<Result<_>>()?, notes: dataset.notes })
 }
 
@@ -126,7 +128,8 @@ pub fn check_with_prompts(
     let mut scan = Scan::default();
     let mut load = |sets: &[Vec<PathBuf>], settings: &DataSettings| {
         let before = scan.problems.len();
-        match Dataset::load_unpacked(sets, settings, tokenizer.as_ref(), spec, reading, &mut scan) {
+        let source = RowSource { sets, settings, tokenizer: tokenizer.as_ref(), spec, reading };
+        match Dataset::load_unpacked(source, &mut scan) {
             // The problems say why no row is left.
             Err(BasicError::Input(_)) if scan.problems.len() > before => Ok(None),
             dataset => dataset.map(|(rows, _)| Some(rows)),

@@ -1,0 +1,22 @@
+//! Inputs of a tokenisation.
+
+use std::path::PathBuf;
+
+use fleetune_spec::ModelSpec;
+use fleetune_spec::recipe::DataSettings;
+
+use crate::chat::tokenizer::Tokenizer;
+use crate::reading::Reading;
+
+/// All that tokenised rows depend on. Loading reads nothing else, and the key of the cache covers
+/// every field.
+#[derive(Clone, Copy)]
+pub(crate) struct RowSource<'a> {
+    /// Files of each data set.
+    pub(crate) sets: &'a [Vec<PathBuf>],
+    pub(crate) settings: &'a DataSettings,
+    /// Rows of token ids need none.
+    pub(crate) tokenizer: Option<&'a Tokenizer>,
+    pub(crate) spec: &'a ModelSpec,
+    pub(crate) reading: Reading,
+}
