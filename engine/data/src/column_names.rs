@@ -1,12 +1,26 @@
 //! The columns that rows can have, with their traits, and the spellings of their names.
 
+use fleetune_spec::recipe::DataFormat::{
+    self, Alpaca, Preference, PromptCompletion, Sharegpt, Text, Tokenized,
+};
 use serde_json::{Map, Value};
 
-use self::Trait::{Answer, Grade, List, Messages, Optional, Prompt};
+use self::Trait::{
+    Adds, Answer, Asks, Grade, List, Lone, Messages, Optional, Prompt, Shows, System, Target,
+    Verdict,
+};
 
 /// Property of a column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Trait {
+    /// All columns that have it together show an example of this format.
+    Shows(DataFormat),
+    /// It alone shows a prompt of this format.
+    Asks(DataFormat),
+    /// It is a further cell of this format, and absent if all of them are empty.
+    Adds(DataFormat),
+    /// It belongs to no format of examples, and is absent if it is empty.
+    Lone,
     /// It is always a list, so a text in it is parsed.
     List,
     /// It can contain messages.
@@ -15,6 +29,12 @@ pub(crate) enum Trait {
     Prompt,
     /// It stays although `prompt_template` reads it.
     Answer,
+    /// Training learns it, and a prompt leaves it out. The first that a row has counts.
+    Target,
+    /// It says whether a completion is desirable.
+    Verdict,
+    /// It is a system prompt, as Axolotl, LLaMA-Factory and the OpenOrca data set name it.
+    System,
     /// It grades the answer to a question in an evaluation.
     Grade,
     /// A row can lack it although `dataset_columns` names it.
@@ -23,29 +43,32 @@ pub(crate) enum Trait {
 
 /// Columns that a row format or an evaluation reads.
 pub(crate) const COLUMNS: [(&str, &[Trait]); 30] = [
-    ("messages", &[Prompt, Messages, List]),
-    ("conversations", &[Prompt, Messages, List]),
-    ("prompt", &[Prompt, Messages]),
-    ("instruction", &[Prompt]),
-    ("question", &[Prompt]),
-    ("input", &[Prompt, Optional]),
-    ("text", &[]),
-    ("completion", &[Answer, Messages]),
-    ("chosen", &[Answer, Messages]),
-    ("rejected", &[Answer, Messages]),
-    ("output", &[Answer]),
-    ("label", &[Answer]),
-    ("kto_tag", &[Answer]),
-    ("answer", &[Answer, Grade]),
+    (
+        "messages",
+        &[Shows(DataFormat::Messages), Asks(DataFormat::Messages), Prompt, Messages, List],
+    ),
+    ("conversations", &[Shows(Sharegpt), Asks(Sharegpt), Prompt, Messages, List]),
+    ("prompt", &[Shows(PromptCompletion), Asks(PromptCompletion), Prompt, Messages]),
+    ("instruction", &[Shows(Alpaca), Asks(Alpaca), Prompt]),
+    ("question", &[Asks(Alpaca), Lone, Prompt]),
+    ("input", &[Adds(Alpaca), Prompt, Optional]),
+    ("text", &[Shows(Text)]),
+    ("chosen", &[Shows(Preference), Answer, Target, Messages]),
+    ("rejected", &[Shows(Preference), Answer, Messages]),
+    ("completion", &[Shows(PromptCompletion), Answer, Target, Messages]),
+    ("output", &[Shows(Alpaca), Answer, Target]),
+    ("label", &[Answer, Verdict]),
+    ("kto_tag", &[Answer, Verdict]),
+    ("answer", &[Lone, Answer, Grade]),
     ("choices", &[Grade]),
     ("pattern", &[Grade]),
     ("history", &[Messages, List, Optional]),
-    ("system", &[Optional]),
-    ("system_prompt", &[]),
+    ("system", &[System, Optional]),
+    ("system_prompt", &[System]),
     ("tools", &[Optional]),
     ("chat_template_kwargs", &[]),
-    ("input_ids", &[Prompt, List]),
-    ("prompt_ids", &[Prompt, List]),
+    ("prompt_ids", &[Asks(Tokenized), Prompt, List]),
+    ("input_ids", &[Shows(Tokenized), Asks(Tokenized), Prompt, List]),
     ("chosen_ids", &[Prompt, List]),
     ("rejected_ids", &[Prompt, List]),
     ("completion_ids", &[Prompt, List]),
@@ -55,9 +78,19 @@ pub(crate) const COLUMNS: [(&str, &[Trait]); 30] = [
     ("assistant_masks", &[List]),
 ];
 
+/// Usual names of a question and of its answer in data that has no known format.
+pub(crate) const QUESTIONS: [&str; 6] =
+    ["instruction", "question", "prompt", "query", "problem", "input"];
+pub(crate) const ANSWERS: [&str; 6] =
+    ["output", "answer", "response", "completion", "solution", "target"];
+/// Columns that show no format, and that often have the prompt.
+pub(crate) const USUAL_PROMPTS: [&str; 4] = ["problem", "query", "input", "task"];
+/// Name of the column that gets the last answer of a conversation, and its name if that is taken.
+pub(crate) const LAST_ANSWER: [&str; 2] = ["answer", "final_answer"];
+
 impl Trait {
     /// Returns the columns that have it.
-    pub(crate) fn columns(self) -> impl Iterator<Item = &'static str> {
+    pub(crate) fn columns(self) -> impl Iterator<Item = &'static str> + Clone {
         COLUMNS.iter().filter(move |(_, traits)| traits.contains(&self)).map(|(name, _)| *name)
     }
 

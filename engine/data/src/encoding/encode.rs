@@ -102,8 +102,8 @@ impl Encoder {
             Sample::Tokens(row) => Some(Ok(row.into())),
             Sample::Plain(text) => Some(self.text(Guarded { text, pairs: Vec::new() }, None, true)),
             Sample::Text { prompt, completion } => Some(self.completion(prompt, &completion)),
-            Sample::Literal { prompt, completion, is_rendered } => {
-                Some(self.literal(&prompt, &completion, is_rendered))
+            Sample::Literal { prompt, completion, is_written } => {
+                Some(self.literal(&prompt, &completion, is_written))
             }
         };
         let others: Vec<_> = samples.into_iter().map(unless_rendered).collect();
@@ -211,11 +211,11 @@ impl Encoder {
         Ok(EncodedSample { row, is_cut, remarks: Vec::from_iter(remark), ..Default::default() })
     }
 
-    /// Tokenises text that is made of cells. Special tokens count only in a prompt that `is_rendered`.
-    fn literal(&self, prompt: &str, completion: &str, is_rendered: bool) -> Result<EncodedSample> {
-        let (text, seam, remark) = self.shared.join(prompt, is_rendered, completion);
+    /// Tokenises text that is made of cells. Special tokens count only in a prompt that `is_written`.
+    fn literal(&self, prompt: &str, completion: &str, is_written: bool) -> Result<EncodedSample> {
+        let (text, seam, remark) = self.shared.join(prompt, is_written, completion);
         let answer = self.settings.completion_only_loss.then_some(seam);
-        let mut encoded = self.text(text, answer, is_rendered)?;
+        let mut encoded = self.text(text, answer, is_written)?;
         encoded.remarks.extend(remark);
         Ok(encoded)
     }

@@ -104,16 +104,16 @@ impl TextEncoder {
         Ok(tokens(context.text(), cell)?.map(|ids| Row::labelled(ids, |at| at >= start)))
     }
 
-    /// Joins a prompt and a cell. Special tokens count only in a prompt that `is_rendered`. Returns the
+    /// Joins a prompt and a cell. Special tokens count only in a prompt that `is_written`. Returns the
     /// text, the byte at which the cell begins, and a remark on a token that is spelled out.
     pub(super) fn join(
         &self,
         prompt: &str,
-        is_rendered: bool,
+        is_written: bool,
         cell: &str,
     ) -> (Guarded, usize, Option<Remark>) {
         let mut guard = Guard::new(self.tokenizer.specials(), &[prompt.into(), cell.into()]);
-        let mut text = if is_rendered { prompt.to_owned() } else { guard.escape(prompt) };
+        let mut text = if is_written { prompt.to_owned() } else { guard.escape(prompt) };
         let seam = text.len();
         text += &guard.escape(cell);
         let remark = guard.spelled.map(|token| Remark::Spelled(token.into()));

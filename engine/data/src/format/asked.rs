@@ -5,23 +5,10 @@ use fleetune_spec::recipe::DataFormat;
 use serde_json::{Map, Value};
 
 use super::purpose::{Purpose, reward_columns};
-use super::{Parser, Standard, cells, chats, detect, inherited, prompts};
+use super::{Parser, Standard, cells, chats, detect, inherited};
 use crate::chat::conversation::{Message, Role};
+use crate::column_names::Trait;
 use crate::values::is_blank;
-
-/// Groups of columns that are absent if all their cells are empty, since one table can hold rows
-/// of several formats.
-const GROUPS: [&[&str]; 9] = [
-    &["text"],
-    &["question"],
-    &["messages"],
-    &["conversations"],
-    &["input_ids"],
-    &["chosen", "rejected"],
-    &["prompt", "completion"],
-    &["instruction", "input", "output"],
-    &["answer"],
-];
 
 impl Parser {
     /// Makes `format` that of each single row that has its columns.
@@ -42,13 +29,9 @@ impl Parser {
         purpose: Purpose,
     ) -> (Option<DataFormat>, Option<DataFormat>) {
         let row = &mut standard.row;
-        for group in GROUPS {
-            if group.iter().all(|name| row.get(*name).is_none_or(is_blank)) {
-                row.retain(|name, _| !group.contains(&name.as_str()));
-            }
-        }
+        remove_empty_groups(row);
         let shown = |row: &Map<String, Value>, preferred| {
-            prompts::format_of(row, &self.settings.text_field, preferred).ok()
+            detect::format_of_prompt(row, &self.settings.text_field, preferred)
         };
         let mut rewarded = None;
         if purpose == Purpose::RewardedEvaluation || !reward_columns(&self.given).is_empty() {
@@ -101,10 +84,7 @@ impl Parser {
         let Standard { row, placed, .. } = standard;
         let text_field = &self.settings.text_field;
         let shown = detect::format_of(row, text_field);
-        let names_answer = placed.is_some()
-            || ["output", "completion"]
-                .iter()
-                .any(|it| self.settings.names.columns.contains_key(*it));
+        let names_answer = placed.is_some() || self.names_answer();
         let format = match detect::with_verdict(shown, row) {
             _ if placed.is_none() && detect::fits(preferred, row, text_field) => preferred,
             // `label` is no KTO label if the recipe names the answer.
@@ -131,6 +111,18 @@ impl Parser {
         turns.last().is_some_and(is_answer)
             || (!row.contains_key("answer") && turns.iter().any(is_answer))
     }
+}
+
+/// Removes the columns of each format whose cells are all empty, since one table can hold rows of
+/// several formats.
+fn remove_empty_groups(row: &mut Map<String, Value>) {
+    for format in detect::OF_EXAMPLES {
+        let group = Trait::Shows(format).columns().chain(Trait::Adds(format).columns());
+        if group.clone().all(|name| row.get(name).is_none_or(is_blank)) {
+            group.for_each(|name| drop(row.shift_remove(name)));
+        }
+    }
+    row.retain(|name, cell| !is_blank(cell) || !Trait::Lone.applies_to(name));
 }
 
 pub(super) fn unknown_columns(row: &Map<String, Value>) -> String {

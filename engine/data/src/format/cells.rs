@@ -26,7 +26,9 @@ pub(super) fn parse_lists(row: &mut Map<String, Value>, format: DataFormat) {
             "tools" | ARGUMENTS if serde_json::from_str::<serde::de::IgnoredAny>(text).is_err() => {
                 parse_literal(text).ok()
             }
-            "label" | "kto_tag" if format == DataFormat::Kto => truth(text).map(Value::Bool),
+            name if format == DataFormat::Kto && Trait::Verdict.applies_to(name) => {
+                truth(text).map(Value::Bool)
+            }
             _ => None,
         };
         if let Some(parsed) = parsed {

@@ -6,10 +6,9 @@ use serde_json::{Map, Value, json};
 use super::columns::{Columns, list, optional, text, text_if_any};
 use crate::chat::conversation::{Conversation, Message, Role};
 use crate::chat::schema;
+use crate::column_names::Trait;
 use crate::values::abbreviate;
 
-/// Columns of a system prompt, as named by Axolotl and LLaMA-Factory, and in the OpenOrca data set.
-const SYSTEM: [&str; 2] = ["system", "system_prompt"];
 /// Column with variables of the chat template.
 pub(super) const ARGUMENTS: &str = "chat_template_kwargs";
 /// Variables of chat templates that the trainer sets.
@@ -30,7 +29,7 @@ pub(crate) fn with_system(
     columns: &Columns<'_>,
     mut messages: Vec<Message>,
 ) -> Result<Vec<Message>, String> {
-    for name in SYSTEM {
+    for name in Trait::System.columns() {
         match messages.first().filter(|first| first.role == Role::System) {
             Some(first) => {
                 if columns.peek(name).and_then(Value::as_str) == first.content() {

@@ -1,49 +1,58 @@
 //! Recognition of a row format by the names of the columns.
 
-use fleetune_spec::recipe::DataFormat;
+use fleetune_spec::recipe::DataFormat::{
+    self, Alpaca, Messages, Preference, PromptCompletion, Sharegpt, Text, Tokenized,
+};
 use serde_json::{Map, Value};
 
 use super::columns::{Columns, names};
-use crate::column_names::is_spelling_of;
+use crate::column_names::{ANSWERS, QUESTIONS, Trait, is_spelling_of};
 use crate::values::truth_of;
 
-/// Usual names of a question and of its answer in data that has no known format.
-const QUESTIONS: [&str; 6] = ["instruction", "question", "prompt", "query", "problem", "input"];
-const ANSWERS: [&str; 6] = ["output", "answer", "response", "completion", "solution", "target"];
+/// Formats of examples. Of several whose columns a row has, the first counts.
+pub(super) const OF_EXAMPLES: [DataFormat; 7] =
+    [Preference, Tokenized, Messages, Sharegpt, PromptCompletion, Alpaca, Text];
+/// The same for prompts.
+const OF_PROMPTS: [DataFormat; 7] =
+    [Tokenized, Preference, PromptCompletion, Messages, Sharegpt, Alpaca, Text];
 
-/// Returns the format whose columns a row has, with [`DataFormat::Preference`] for a pair. Columns
-/// that are null count only if no format fits without them.
+/// Test of whether a row has a column.
+type Presence<'a> = &'a dyn Fn(&str) -> bool;
+
+/// Returns the format whose columns a row has, with [`DataFormat::Preference`] for a pair.
 pub(super) fn format_of(row: &Map<String, Value>, text_field: &str) -> Option<DataFormat> {
-    first_fitting(&formats(&[text_field]), row)
+    first_fitting(&OF_EXAMPLES, row, |format, has| shows(format, text_field, has))
+}
+
+/// Returns the format whose columns have the prompt: `preferred` if the row has those.
+pub(super) fn format_of_prompt(
+    row: &Map<String, Value>,
+    text_field: &str,
+    preferred: DataFormat,
+) -> Option<DataFormat> {
+    let mut formats = OF_PROMPTS;
+    formats.sort_by_key(|format| *format != preferred);
+    first_fitting(&formats, row, |format, has| {
+        Trait::Asks(format).columns().any(has) || shows(format, text_field, has)
+    })
 }
 
 /// Returns whether a row has the columns of a format of [`format_of`].
 pub(super) fn fits(format: DataFormat, row: &Map<String, Value>, text_field: &str) -> bool {
-    let has_all = |names: &[&str]| names.iter().all(|name| row.contains_key(*name));
-    formats(&[text_field]).iter().any(|(names, it)| *it == format && has_all(names))
+    OF_EXAMPLES.contains(&format) && shows(format, text_field, &|name| row.contains_key(name))
 }
 
-fn formats<'a>(text_field: &'a [&'a str]) -> [(&'a [&'a str], DataFormat); 7] {
-    [
-        (&["chosen", "rejected"], DataFormat::Preference),
-        (&["input_ids"], DataFormat::Tokenized),
-        (&["messages"], DataFormat::Messages),
-        (&["conversations"], DataFormat::Sharegpt),
-        (&["prompt", "completion"], DataFormat::PromptCompletion),
-        (&["instruction", "output"], DataFormat::Alpaca),
-        (text_field, DataFormat::Text),
-    ]
+fn shows(format: DataFormat, text_field: &str, has: Presence<'_>) -> bool {
+    if format == Text { has(text_field) } else { Trait::Shows(format).columns().all(has) }
 }
 
-/// Returns the first format whose columns all have a value, or else the first whose columns exist.
-pub(super) fn first_fitting(
-    formats: &[(&[&str], DataFormat)],
+/// Returns the first format that `fits`. Null columns count only if none fits without them.
+fn first_fitting(
+    formats: &[DataFormat],
     row: &Map<String, Value>,
+    fits: impl Fn(DataFormat, Presence<'_>) -> bool,
 ) -> Option<DataFormat> {
-    let first = |has: &dyn Fn(&str) -> bool| {
-        let found = formats.iter().find(|(names, _)| names.iter().all(|name| has(name)));
-        found.map(|(_, format)| *format)
-    };
+    let first = |has: Presence<'_>| formats.iter().copied().find(|format| fits(*format, has));
     first(&|name| row.get(name).is_some_and(|value| !value.is_null()))
         .or_else(|| first(&|name| row.contains_key(name)))
 }
@@ -60,14 +69,12 @@ pub(super) fn with_verdict(
     row: &Map<String, Value>,
 ) -> Option<DataFormat> {
     let is_verdict = |value: &Value| truth_of(value).is_some();
-    let has_verdict = ["label", "kto_tag"].iter().filter_map(|name| row.get(*name)).any(is_verdict);
+    let has_verdict = Trait::Verdict.columns().filter_map(|name| row.get(name)).any(is_verdict);
     match shown {
-        None if row.contains_key("chosen_ids") => Some(DataFormat::Preference),
+        None if row.contains_key("chosen_ids") => Some(Preference),
         None if row.contains_key("completion_ids") => Some(DataFormat::Kto),
         None if has_verdict && row.contains_key("completion") => Some(DataFormat::Kto),
-        kept @ (None | Some(DataFormat::Preference | DataFormat::Tokenized | DataFormat::Text)) => {
-            kept
-        }
+        kept @ (None | Some(Preference | Tokenized | Text)) => kept,
         Some(_) if has_verdict => Some(DataFormat::Kto),
         other => other,
     }

@@ -135,8 +135,8 @@ impl Filled {
         row: &mut Map<String, Value>,
         displaced: &mut dyn FnMut(&str),
     ) -> Option<Value> {
-        let rendered = self.answer.as_ref().map(|answer| answer.text.as_str().into());
-        let mut answer = rendered.or_else(|| self.label.as_ref().map(|(_, name)| name.clone()));
+        let templated = self.answer.as_ref().map(|answer| answer.text.as_str().into());
+        let mut answer = templated.or_else(|| self.label.as_ref().map(|(_, name)| name.clone()));
         if self.generated.is_some() && self.answer.is_none() {
             answer = row.shift_remove("completion");
         }

@@ -10,7 +10,7 @@ use serde_json::{Map, Value};
 use super::labels;
 use super::purpose::Purpose;
 use super::templates::{Part, Templates};
-use crate::column_names::written_name;
+use crate::column_names::{Trait, written_name};
 
 /// Returns the settings with the keys of `inherited` that fit a row.
 pub(super) fn fitted(
@@ -65,9 +65,9 @@ pub(super) fn missing_column(
 /// Returns whether a row has labels. Free text in a standard column of answers is none.
 fn has_labels(row: &Map<String, Value>, settings: &DataSettings, templates: &Templates) -> bool {
     let is_label = |column: &String| {
-        let standard = ["output", "completion", "answer", "chosen", "rejected"];
+        let mut standard = Trait::Answer.columns().filter(|name| !Trait::Verdict.applies_to(name));
         let may_be_text = settings.format == DataFormat::Preference
-            || standard.iter().any(|name| column.eq_ignore_ascii_case(name));
+            || standard.any(|name| column.eq_ignore_ascii_case(name));
         !may_be_text || labels::named(&row[column], settings).is_ok()
     };
     labels::are_named(settings)
@@ -89,9 +89,9 @@ fn is_standard(
     let Ok(prompt) = templates.render(Part::Prompt, row, settings) else { return false };
     let mut read = prompt.map(|prompt| prompt.columns).unwrap_or_default();
     read.extend(mapped.values().filter_map(|name| written_name(row, name)).cloned());
-    let has = |name: &&str| mapped.contains_key(*name) || written_name(row, name).is_some();
-    let prompts = RowLayout::PROMPTS.iter().chain(&["question"]);
-    let answers = ["output", "completion", "answer", "chosen", "choices", "pattern"];
+    let has = |name: &str| mapped.contains_key(name) || written_name(row, name).is_some();
+    let prompts = RowLayout::PROMPTS.into_iter().chain(Trait::Asks(DataFormat::Alpaca).columns());
+    let mut answers = Trait::Target.columns().chain(Trait::Grade.columns());
     prompts.filter_map(|name| written_name(row, name)).any(|name| !read.contains(name))
-        || (purpose.takes_bare_text(settings) && has(&"text") && !answers.iter().any(has))
+        || (purpose.takes_bare_text(settings) && has("text") && !answers.any(has))
 }

@@ -49,7 +49,7 @@ use crate::BasicError;
 use crate::chat::media;
 use crate::chat::question::Question;
 use crate::chat::tokenizer::Tokenizer;
-use crate::column_names::{Trait, is_spelling_of};
+use crate::column_names::{LAST_ANSWER, Trait, is_spelling_of};
 pub use crate::literal::{parse_literal, split_literal};
 use crate::record::Record;
 use crate::values::is_blank;
@@ -227,9 +227,9 @@ impl Parser {
         } else {
             // Only rewards need a free name for the last answer.
             if matches!(purpose, Purpose::Evaluation | Purpose::Request)
-                && prompts::LAST_ANSWER.iter().all(|it| written.contains_key(*it))
+                && LAST_ANSWER.iter().all(|it| written.contains_key(*it))
             {
-                written.shift_remove(prompts::LAST_ANSWER[1]);
+                written.shift_remove(LAST_ANSWER[1]);
             }
             self.prompt_line(written, row, &filled, is_question, &mut report)
         };
@@ -259,16 +259,19 @@ impl Parser {
             self.warnings.extend(self.template_warning(row, purpose));
         }
         let mut filled = Filled::of(row, &self.settings, &self.templates)?;
-        let names_answer =
-            RowLayout::ANSWERS.iter().any(|it| self.settings.names.columns.contains_key(*it));
         let has_other_answer = filled.label.is_some()
             || match &filled.answer {
                 Some(answer) => !answer.columns.contains("completion"),
-                None => filled.prompt.is_some() && names_answer,
+                None => filled.prompt.is_some() && self.names_answer(),
             };
         filled.generated = generated.filter(|_| !has_other_answer);
         self.warnings.extend(filled.leak_warning());
         Ok(filled)
+    }
+
+    /// Returns whether `dataset_columns` names the column of a single answer.
+    fn names_answer(&self) -> bool {
+        RowLayout::ANSWERS.iter().any(|it| self.settings.names.columns.contains_key(*it))
     }
 
     fn standard(
@@ -374,7 +377,7 @@ impl Parser {
         };
         Ok(match self.shaper.shaped(sample, origin, columns)? {
             Sample::Text { prompt, completion } if filled.answer.is_some() => {
-                Sample::Literal { prompt, completion, is_rendered: true }
+                Sample::Literal { prompt, completion, is_written: true }
             }
             sample => sample,
         })

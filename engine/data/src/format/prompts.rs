@@ -12,18 +12,12 @@ use super::{Kind, Line, Parser, Sample, Standard, cells, chats, detect, refuse_m
 use crate::batch::Row;
 use crate::chat::conversation::{Conversation, Message, Role};
 use crate::chat::question::Question;
-use crate::column_names::written_name;
+use crate::column_names::{LAST_ANSWER, Trait, USUAL_PROMPTS, written_name};
 use crate::record::Record;
 use crate::values::is_blank;
 
-/// Columns of token ids.
-const IDS: [&str; 2] = ["prompt_ids", "input_ids"];
-/// Columns in which the layouts of other tasks have their answer.
-const ANSWERS: [&str; 3] = ["chosen", "completion", "output"];
-/// Name of the column that gets the last answer of a conversation, and its name if that is taken.
-pub(super) const LAST_ANSWER: [&str; 2] = ["answer", "final_answer"];
-/// Columns that no format reads, and that often have the prompt.
-const USUAL_NAMES: [&str; 4] = ["problem", "query", "input", "task"];
+/// Trait of the columns with the token ids of a prompt.
+const IDS: Trait = Trait::Asks(DataFormat::Tokenized);
 /// Most names of columns that are remembered. Each row of a file can have others.
 const KEPT_NAMES_MAX: usize = 1024;
 
@@ -34,7 +28,9 @@ impl Parser {
             self.format = format;
         } else if matches!(self.format, DataFormat::Auto | DataFormat::Kto) {
             self.format = DataFormat::Auto;
-            self.format = format_of(&standard.row, &self.settings.text_field, DataFormat::Auto)?;
+            let shown =
+                detect::format_of_prompt(&standard.row, &self.settings.text_field, self.format);
+            self.format = shown.ok_or_else(|| unknown(&standard.row))?;
         }
         Ok(self.format)
     }
@@ -87,7 +83,7 @@ impl Parser {
         let answer_column = match (made.or(last_answer), &filled.label) {
             (Some(answer), _) => Some(add_answer(&mut written, answer)?),
             (None, Some((column, _))) => Some(column.clone()),
-            _ => ANSWERS.iter().find_map(|name| name_as_written(&written, name, settings)),
+            _ => Trait::Target.columns().find_map(|name| name_as_written(&written, name, settings)),
         };
         for name in written.keys() {
             if self.kept_columns.len() < KEPT_NAMES_MAX && !self.kept_columns.contains(name) {
@@ -158,39 +154,20 @@ impl Parser {
 }
 
 fn ids_column(columns: &Columns<'_>) -> &'static str {
-    let with_value = IDS.into_iter().find(|name| columns.peek(name).is_some());
-    with_value.unwrap_or(if columns.has(IDS[0]) { IDS[0] } else { IDS[1] })
+    let with_value = IDS.columns().find(|name| columns.peek(name).is_some());
+    with_value.or_else(|| IDS.columns().find(|name| columns.has(name))).unwrap_or("input_ids")
 }
 
-/// Returns the format whose columns have the prompt: `preferred` if the row has those. Null columns
-/// count only if no format fits without them.
-pub(super) fn format_of(
-    row: &Map<String, Value>,
-    text_field: &str,
-    preferred: DataFormat,
-) -> Result<DataFormat, String> {
-    let mut formats: [(&[&str], DataFormat); 9] = [
-        (&[IDS[0]], DataFormat::Tokenized),
-        (&[IDS[1]], DataFormat::Tokenized),
-        (&["chosen", "rejected"], DataFormat::Preference),
-        (&["prompt"], DataFormat::PromptCompletion),
-        (&["messages"], DataFormat::Messages),
-        (&["conversations"], DataFormat::Sharegpt),
-        (&["instruction"], DataFormat::Alpaca),
-        (&["question"], DataFormat::Alpaca),
-        (&[text_field], DataFormat::Text),
-    ];
-    formats.sort_by_key(|(_, format)| *format != preferred);
-    detect::first_fitting(&formats, row).ok_or_else(|| {
-        let usual = |name: &&str| row.keys().find(|key| key.eq_ignore_ascii_case(name));
-        let name = USUAL_NAMES.iter().find_map(usual).map_or("NAME", String::as_str);
-        format!(
-            "columns are {}, expected `prompt`, `messages`, `conversations`, `instruction`, \
-             `question` or `input_ids`; in the recipe, set `dataset_columns: {{instruction: {name}}}` \
-             for a user's message, or `{{prompt: {name}}}` for text without a chat template",
-            listed(&Columns::new(row))
-        )
-    })
+/// Says which columns were expected, and which recipe key makes the row's own column the prompt.
+fn unknown(row: &Map<String, Value>) -> String {
+    let usual = |name: &&str| row.keys().find(|key| key.eq_ignore_ascii_case(name));
+    let name = USUAL_PROMPTS.iter().find_map(usual).map_or("NAME", String::as_str);
+    format!(
+        "columns are {}, expected `prompt`, `messages`, `conversations`, `instruction`, \
+         `question` or `input_ids`; in the recipe, set `dataset_columns: {{instruction: {name}}}` \
+         for a user's message, or `{{prompt: {name}}}` for text without a chat template",
+        listed(&Columns::new(row))
+    )
 }
 
 /// Adds the last answer of a conversation to the columns: its text, or the message if it calls
@@ -213,11 +190,11 @@ fn add_answer(columns: &mut Map<String, Value>, answer: Message) -> Result<Strin
 
 /// Returns whether the kept `columns` of a prompt show that its tokens were given in the file.
 pub(crate) fn has_given_tokens(columns: &Map<String, Value>, settings: &DataSettings) -> bool {
-    let has = |name: &&str| {
+    let has = |name: &str| {
         name_as_written(columns, name, settings).is_some_and(|name| !is_blank(&columns[&name]))
     };
     matches!(settings.format, DataFormat::Auto | DataFormat::Kto | DataFormat::Tokenized)
-        && IDS.iter().any(has)
+        && IDS.columns().any(has)
 }
 
 /// Returns the conversation of a prompt's `messages` and kept `columns`, followed by `completion`.

@@ -16,8 +16,8 @@ pub(crate) enum Sample {
     /// A text and its continuation. Both can contain special tokens.
     Text { prompt: String, completion: String },
     /// A text and its continuation that are made of cells, so special tokens are spelled out. They
-    /// count in a prompt that `is_rendered`.
-    Literal { prompt: String, completion: String, is_rendered: bool },
+    /// count in a prompt that `is_written`, which stands so in its file.
+    Literal { prompt: String, completion: String, is_written: bool },
     /// A text that can contain special tokens.
     Plain(String),
     /// Tokens from another program.

@@ -30,7 +30,8 @@ pub(crate) struct Styles {
     chat: u64,
     plain: u64,
     alpaca: u64,
-    rendered: u64,
+    /// Texts that are asked as they are.
+    verbatim: u64,
     /// Samples that have no place for a system message.
     without_system: u64,
 }
@@ -40,7 +41,7 @@ impl Styles {
     pub(crate) fn style(self) -> Option<PromptStyle> {
         match self {
             Self { chat: 1.., .. } => Some(PromptStyle::Chat),
-            Self { plain, alpaca, rendered, .. } if plain.max(alpaca) <= rendered => None,
+            Self { plain, alpaca, verbatim, .. } if plain.max(alpaca) <= verbatim => None,
             Self { plain, alpaca, .. } if plain > alpaca => Some(PromptStyle::Plain),
             _ => Some(PromptStyle::Alpaca),
         }
@@ -64,7 +65,7 @@ pub(super) struct Shaper {
     pub(super) prompting: Prompting,
     /// `true` if a chat template can render conversations.
     pub(super) has_template: bool,
-    /// Tokens that show a prompt to be rendered beforehand.
+    /// Tokens that show a prompt to be rendered: a chat template has made it beforehand.
     pub(super) specials: Arc<Specials>,
     pub(super) styles: Styles,
 }
@@ -115,7 +116,7 @@ impl Shaper {
         let is_message =
             self.prompting.system().is_some() || (origin == Origin::Question && !is_plain);
         if is_rendered || prompt.is_empty() || origin == Origin::Shared {
-            self.styles.rendered += 1;
+            self.styles.verbatim += 1;
             self.styles.without_system += 1;
             return Ok(Sample::text(prompt, completion));
         }
@@ -176,7 +177,7 @@ impl Shaper {
             answer if (origin, style) == (Origin::Instruction, PromptStyle::Alpaca) => {
                 Sample::text(prompt, answer)
             }
-            Some(completion) => Sample::Literal { prompt, completion, is_rendered: false },
+            Some(completion) => Sample::Literal { prompt, completion, is_written: false },
             None => Sample::Prompt(Question::Literal(prompt)),
         }
     }

@@ -155,7 +155,7 @@ impl<'a> ScoredTexts<'a> {
         Ok(Some(match &prompt.prompt {
             Value::String(text) if self.is_made_of_cells() => {
                 let (prompt, completion) = (text.clone(), completion.to_owned());
-                Sample::Literal { prompt, completion, is_rendered: false }
+                Sample::Literal { prompt, completion, is_written: false }
             }
             Value::String(text) => {
                 Sample::Text { prompt: text.clone(), completion: completion.to_owned() }
