@@ -33,12 +33,7 @@ pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), ImportError> {
             t.set("assistant_only_loss", false);
         }
     }
-    match t.take_number("val_size") {
-        Some(1.0) => t.refuse_because("val_size", &json!(1), "that is all rows"),
-        Some(size) if size >= 1.0 => t.set("test_split_size", size as u64),
-        Some(size) if size > 0.0 => t.set("test_split_size", size),
-        _ => {}
-    }
+    t.move_held_out_size("val_size");
     let is_pure = t.take_flag("pure_bf16");
     let is_mixed = t.take_flag("bf16") | t.take_flag("fp16");
     if is_mixed && is_full {

@@ -184,6 +184,16 @@ impl<'a> Translation<'a> {
         }
     }
 
+    /// Translates a number of held-out rows, or their share.
+    pub(super) fn move_held_out_size(&mut self, from: &str) {
+        match self.take_number(from) {
+            Some(1.0) => self.refuse_because(from, &json!(1), "that is all rows"),
+            Some(rows) if rows > 1.0 => self.set("test_split_size", rows as u64),
+            Some(share) if share > 0.0 => self.set("test_split_size", share),
+            _ => {}
+        }
+    }
+
     /// Translates an optimizer's name.
     pub(super) fn move_optimizer(&mut self, from: &str) {
         let Some(name) = self.take_text(from) else { return };

@@ -1,8 +1,10 @@
 //! Released functions that only call their successors. They are apart from `compat`, which the
 //! modules of these types import.
 
+use std::path::Path;
+
 use fleetune_spec::ModelSpec;
-use fleetune_spec::recipe::Prompting;
+use fleetune_spec::recipe::{DataSettings, Prompting};
 use serde_json::{Map, Value};
 
 use crate::batch::{TokenBatch, TokenRow};
@@ -12,7 +14,7 @@ use crate::steps::loader::{longest_batch, next_batches, trial_batch};
 use crate::steps::prefetch::{TokenStep, prefetched_step};
 use crate::tokens::Tokens;
 use crate::{
-    AskedRow, Dataset, Example, Loader, MicroBatch, Prefetcher, Question, Result, Row, RowReader,
+    AskedRow, Dataset, Example, Loader, MicroBatch, ModelFormat, Prefetcher, Question, Result, Row, RowReader,
     RowRules, Step, Tokenizer,
 };
 
@@ -65,6 +67,17 @@ impl Dataset {
 
 fn token_rows(rows: &[&Row]) -> Vec<TokenRow> {
     rows.iter().map(|row| Row::clone(row).into()).collect()
+}
+
+impl Tokenizer {
+    /// Loads the tokenizer that a recipe's rows need, with the chat template of the recipe. Returns
+    /// `None` if the rows are already tokenised or the model has no tokenizer.
+    ///
+    /// # Errors
+    /// Those of [`Self::load`] and [`Self::use_chat_template`].
+    pub fn for_rows(model_path: &Path, settings: &DataSettings) -> Result<Option<Self>> {
+        Ok(ModelFormat::for_rows(model_path, None, settings)?.map(|it| it.tokenizer().clone()))
+    }
 }
 
 impl MicroBatch {

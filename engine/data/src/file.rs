@@ -18,7 +18,12 @@ pub fn refuse_lfs_pointer(path: &Path, head: &[u8]) -> Result<()> {
         return Ok(());
     }
     let why = "a pointer of Git LFS instead of the file; run `git lfs pull`";
-    Err(BasicError::input(why).at(path.display()))
+    Err(refusal(path, why))
+}
+
+/// Returns the error of a file whose content is wrong.
+pub(crate) fn refusal(path: &Path, why: impl std::fmt::Display) -> BasicError {
+    BasicError::input(format!("{}: {why}", path.display()))
 }
 
 /// Opens a regular file and returns its size. A folder, device or FIFO is refused before it is
@@ -27,10 +32,7 @@ pub(crate) fn open(path: &Path) -> Result<(File, u64)> {
     let metadata = std::fs::metadata(path).map_err(|e| BasicError::io(path, e))?;
     if !metadata.is_file() {
         let found = if metadata.is_dir() { "a folder" } else { "a device or pipe" };
-        return Err(BasicError::input(format!(
-            "{}: found {found}, expected a file",
-            path.display()
-        )));
+        return Err(refusal(path, format!("found {found}, expected a file")));
     }
     let file = File::open(path).map_err(|e| BasicError::io(path, e))?;
     Ok((file, metadata.len()))
@@ -42,19 +44,12 @@ pub(crate) fn text(path: &Path, bytes_max: u64) -> Result<String> {
     let mut bytes = Vec::new();
     file.take(bytes_max + 1).read_to_end(&mut bytes).map_err(|e| BasicError::io(path, e))?;
     if bytes.len() as u64 > bytes_max {
-        return Err(BasicError::input(format!(
-            "{}: larger than {} MiB",
-            path.display(),
-            bytes_max >> 20
-        )));
+        return Err(refusal(path, format!("larger than {} MiB", bytes_max >> 20)));
     }
     refuse_lfs_pointer(path, &bytes)?;
     String::from_utf8(bytes).map_err(|e| {
-        BasicError::input(format!(
-            "{}: byte {} is not UTF-8; save the file as UTF-8",
-            path.display(),
-            e.utf8_error().valid_up_to()
-        ))
+        let byte = e.utf8_error().valid_up_to();
+        refusal(path, format!("byte {byte} is not UTF-8; save the file as UTF-8"))
     })
 }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use fleetune_spec::{GgufError, GgufHeader};
 
+use crate::file::{refusal, refuse_lfs_pointer};
 use crate::{BasicError, Result};
 
 /// Reads the header of the GGUF file at `path`, in chunks of increasing size.
@@ -21,11 +22,11 @@ pub fn gguf_header(path: &Path) -> Result<GgufHeader> {
         file.seek(SeekFrom::Start(0)).map_err(io)?;
         let mut bytes = Vec::new();
         Read::by_ref(&mut file).take(want).read_to_end(&mut bytes).map_err(io)?;
-        crate::file::refuse_lfs_pointer(path, &bytes)?;
+        refuse_lfs_pointer(path, &bytes)?;
         match GgufHeader::parse(&bytes, file_bytes) {
             Err(GgufError::Truncated(_)) if want < file_bytes => want *= 4,
             parsed => {
-                return parsed.map_err(|e| BasicError::input(format!("{}: {e}", path.display())));
+                return parsed.map_err(|e| refusal(path, e));
             }
         }
     }

@@ -17,12 +17,16 @@ pub fn parse_literal(text: &str) -> Result<Value, String> {
 /// Parses the value at the start of a text like [`parse_literal`], and returns the text after it.
 #[must_use]
 pub fn split_literal(text: &str) -> Option<(Value, &str)> {
-    let mut values = serde_json::Deserializer::from_str(text).into_iter();
-    if let Some(Ok(value)) = values.next() {
-        return Some((value, &text[values.byte_offset()..]));
-    }
     let mut parser = Parser { rest: text };
-    Some((parser.value(0).ok()?, parser.rest))
+    first_value(text).ok().or_else(|| Some((parser.value(0).ok()?, parser.rest)))
+}
+
+/// Returns the JSON value at the start of a text, and the text after it.
+pub(crate) fn first_value(text: &str) -> serde_json::Result<(Value, &str)> {
+    let mut values = serde_json::Deserializer::from_str(text).into_iter();
+    // A text of white space has no value; parsing it as a whole gives the error for that.
+    let value = values.next().unwrap_or_else(|| serde_json::from_str(text))?;
+    Ok((value, &text[values.byte_offset()..]))
 }
 
 fn python(text: &str) -> Result<Value, String> {

@@ -1,5 +1,6 @@
 //! Tests and short forms of JSON values.
 
+use fleetune_spec::internal::abridged;
 use serde_json::Value;
 
 use crate::binary;
@@ -9,11 +10,7 @@ pub(crate) fn abbreviate(value: &Value) -> String {
     if binary::is_cell(value) {
         return binary::NAME.into();
     }
-    let text = value.to_string();
-    match text.char_indices().nth(40) {
-        Some((at, _)) => format!("`{}…`", &text[..at]),
-        None => format!("`{text}`"),
-    }
+    format!("`{}`", abridged(&value.to_string(), 40))
 }
 
 /// Returns whether a value is null or only white space.

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 
 use fleetune_spec::BasicError;
+use fleetune_spec::internal::abridged;
 
 /// Largest magnitude of a score. Weighted sums of such scores are finite in `f32`.
 const MAGNITUDE_MAX: f64 = 1e30;
@@ -24,10 +25,5 @@ pub(crate) fn failure(name: &str, cause: impl Display) -> BasicError {
 
 /// Returns the start of a foreign text, in one line and in quotation marks.
 pub(crate) fn excerpt(text: &str) -> String {
-    let text = text.trim();
-    match text.char_indices().nth(200) {
-        Some((end, _)) => format!("`{}…`", &text[..end]),
-        None => format!("`{text}`"),
-    }
-    .replace('\n', " ")
+    format!("`{}`", abridged(text.trim(), 200)).replace('\n', " ")
 }

@@ -1,4 +1,5 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
+pub use crate::abridge::abridged;
 pub use crate::job_kind::{HasKind, JobKind};
 pub use crate::limits::*;

@@ -2,6 +2,7 @@
 //! values and their readers, without IO and without a clock. It also exports all of `fleetune_basics`.
 #![warn(missing_docs)]
 
+mod abridge;
 mod answers;
 mod batch_change;
 #[expect(hidden_glob_reexports, reason = "`compat` of `basics` is for this crate only")]

@@ -42,12 +42,7 @@ pub(super) fn translate(t: &mut Translation<'_>) {
     if t.take_flag("sample_packing") {
         t.set("packing", true);
     }
-    match t.take_number("val_set_size") {
-        Some(share) if share > 1.0 => t.set("test_split_size", share as u64),
-        Some(1.0) => t.refuse_because("val_set_size", &json!(1), "that is all rows"),
-        Some(share) if share > 0.0 => t.set("test_split_size", share),
-        _ => {}
-    }
+    t.move_held_out_size("val_set_size");
     precision(t);
     t.move_optimizer("optimizer");
     schedule::translate(t, &sets);

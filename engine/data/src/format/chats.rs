@@ -170,10 +170,9 @@ pub(super) fn object(value: &Value) -> Result<Map<String, Value>, String> {
     }
 }
 
-/// Parses ShareGPT's columns with the common names of the roles.
-pub(super) fn sharegpt(columns: &Columns<'_>) -> Result<Conversation, String> {
-    let messages = turns(list(columns, "conversations")?, "conversations")?;
-    conversation(with_system(columns, messages)?, columns)
+/// Reads the column `name` with [`turn`], after the system prompt of the row.
+pub(super) fn dialogue(columns: &Columns<'_>, name: &str) -> Result<Vec<Message>, String> {
+    with_system(columns, turns(list(columns, name)?, name)?)
 }
 
 /// Reads a list of messages with [`turn`].

@@ -421,7 +421,8 @@ impl Parser {
                 Ok(Sample::Chat { conversation, completion_from: None })
             }
             DataFormat::Sharegpt => {
-                let conversation = chats::sharegpt(columns)?;
+                let conversation =
+                    chats::conversation(chats::dialogue(columns, "conversations")?, columns)?;
                 Ok(Sample::Chat { conversation, completion_from: None })
             }
             DataFormat::PromptCompletion => texts::prompt_completion(columns),

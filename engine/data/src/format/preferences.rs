@@ -130,8 +130,7 @@ pub(super) fn prompt<'a>(columns: &Columns<'a>) -> Result<Prompt<'a>, String> {
     }
     for name in ["conversations", "messages"] {
         if optional(columns, name).is_some() {
-            let messages = chats::turns(list(columns, name)?, name)?;
-            return Ok(Prompt::Messages(chats::with_system(columns, messages)?));
+            return chats::dialogue(columns, name).map(Prompt::Messages);
         }
     }
     for name in ["instruction", "question"] {

@@ -96,10 +96,7 @@ impl Parser {
 
     /// Returns the prompt, and the column that has it and nothing else, if there is one.
     fn prompt<'a>(&self, columns: &Columns<'a>) -> Result<(Option<&str>, Prompt<'a>), String> {
-        let turns = |name| -> Result<_, String> {
-            let messages = chats::turns(list(columns, name)?, name)?;
-            Ok((Some(name), Prompt::Messages(chats::with_system(columns, messages)?)))
-        };
+        let turns = |name| Ok((Some(name), Prompt::Messages(chats::dialogue(columns, name)?)));
         match self.format {
             DataFormat::Messages => turns("messages"),
             DataFormat::Sharegpt => turns("conversations"),

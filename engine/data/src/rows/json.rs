@@ -116,12 +116,8 @@ fn array(path: &Path, reader: impl Read, first_line: u64, take: &mut Take<'_>) -
         (Some(stopped), _) => stopped,
         (None, Ok(())) => Ok(Next::Row),
         (None, Err(e)) if e.io_error_kind() == Some(std::io::ErrorKind::FileTooLarge) => {
-            Err(BasicError::input(format!(
-                "{}: row {}: longer than {} MiB",
-                path.display(),
-                outcome.rows + 1,
-                ROW_BYTES_MAX >> 20
-            )))
+            let limit = ROW_BYTES_MAX >> 20;
+            Err(refusal(path, format!("row {}: longer than {limit} MiB", outcome.rows + 1)))
         }
         (None, Err(e)) if e.is_io() => Err(unreadable(path, e.into())),
         (None, Err(e)) => Err(BasicError::input(format!(

@@ -35,6 +35,7 @@ use self::charset::Survey;
 pub use self::decode::decode_text;
 use self::lines::Lines;
 use crate::compat::RowRules;
+use crate::file::refusal;
 use crate::values::is_blank;
 use crate::{BasicError, Result, file};
 
@@ -310,10 +311,6 @@ fn catch_panic<T, E: ToString>(read: impl FnOnce() -> Result<T, E>) -> Result<T,
 /// Returns the next bytes of the file without consuming them.
 fn peek<'r>(reader: &'r mut impl BufRead, path: &Path) -> Result<&'r [u8]> {
     reader.fill_buf().map_err(|e| unreadable(path, e))
-}
-
-fn refusal(path: &Path, why: impl std::fmt::Display) -> BasicError {
-    BasicError::input(format!("{}: {why}", path.display()))
 }
 
 /// Converts an error of reading, decompressing or decoding a file.

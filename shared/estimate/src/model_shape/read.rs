@@ -1,6 +1,7 @@
 //! Reader of `config.json` for architectures that the engine cannot train, which use different key names.
 
 use fleetune_shared::ModelSpecError;
+use fleetune_shared::internal::abridged;
 use fleetune_shared::model_spec::{CONFIG, object};
 use serde_json::{Map, Value};
 
@@ -156,7 +157,7 @@ impl Sizes<'_> {
                 place: CONFIG,
                 why: format!("{name} {size} is beyond any known model, expected at most {most}"),
             }),
-            _ => Err(invalid(name.into(), format!("is {}", abridged(value)))),
+            _ => Err(invalid(name.into(), format!("is {}", abridged(&value.to_string(), 40)))),
         }
     }
 
@@ -182,12 +183,4 @@ impl Sizes<'_> {
 
 fn invalid(key: String, found: String) -> ModelSpecError {
     ModelSpecError::Key { place: CONFIG, key, found, expected: "a positive whole number" }
-}
-
-fn abridged(value: &Value) -> String {
-    let text = value.to_string();
-    match text.char_indices().nth(40) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text,
-    }
 }

@@ -8,6 +8,7 @@ use super::keys::Key;
 use super::spelling::{SCHEMA, fold_words, stands_for_text};
 use super::wording::{self, YamlWording};
 use super::{Recipe, RecipeFile, verbatim};
+use crate::abridge::abridged;
 use crate::limits::RECIPE_BYTES_MAX;
 
 /// Reads keys and values from YAML or JSON, without checking them. JSON is also valid YAML, but a
@@ -143,7 +144,7 @@ fn mistyped(map: &Map<String, Value>, whole: &serde_json::Error) -> RecipeError 
         };
         let error = read(value.clone()).err()?;
         let why = wording::mistyped(value, &error, |other| read(other).is_ok());
-        Some(format!("`{key}` is {}: {why}", abridged(value)))
+        Some(format!("`{key}` is {}: {why}", abridged(&value.to_string(), 60)))
     };
     RecipeError::Type(map.iter().find_map(alone).unwrap_or_else(|| whole.to_string()))
 }
@@ -190,14 +191,6 @@ pub fn nearest_key(key: &str) -> Option<String> {
         .max_by(|a, b| a.0.total_cmp(&b.0))
         .filter(|(similarity, _)| *similarity > 0.75)
         .map(|(_, known)| known.to_owned())
-}
-
-fn abridged(value: &Value) -> String {
-    let text = value.to_string();
-    match text.char_indices().nth(60) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text,
-    }
 }
 
 #[cfg(test)]

@@ -9,12 +9,13 @@
 
 use std::sync::Arc;
 
-use serde_json::{Deserializer, Map, Value};
+use serde_json::{Map, Value};
 
 use super::function::Function;
 use super::held::partial_mark;
 use super::{ToolCall, syntax};
 use crate::chat::template::CallSyntax;
+use crate::literal::first_value;
 
 const ARGUMENTS: &str = CallSyntax::MISTRAL_ARGUMENTS;
 /// Most closing marks that are tried as the end of a call. The earlier ones are then inside its texts.
@@ -212,12 +213,4 @@ enum Tagged {
     Calls(Vec<ToolCall>, usize),
     Text,
     Unfinished,
-}
-
-/// Returns the JSON value at the start of a text, and the text after it.
-fn first_value(text: &str) -> serde_json::Result<(Value, &str)> {
-    let mut values = Deserializer::from_str(text).into_iter();
-    // A text of white space has no value; parsing it as a whole gives the error for that.
-    let value = values.next().unwrap_or_else(|| serde_json::from_str(text))?;
-    Ok((value, &text[values.byte_offset()..]))
 }

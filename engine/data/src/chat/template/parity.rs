@@ -144,7 +144,7 @@ fn turns_are_located_where_the_generation_tag_would_put_them() {
             let conversation = bench.conversation(name);
             let tokenizer = bench.tokenizer(plain);
             let spans = |template: &str| {
-                bench.template(template).spans(&conversation, tokenizer.specials(), 0)
+                bench.template(template).spans(&conversation, tokenizer.specials())
             };
             let (ours, theirs) = (spans(plain).unwrap(), spans(marked).unwrap());
             assert_eq!(ours.guarded, theirs.guarded);
@@ -165,7 +165,7 @@ fn a_template_that_rewrites_history_is_found_out() {
     let bench = Bench::new();
     let spans = |name: &str| {
         let (conversation, tokenizer) = (bench.conversation(name), bench.tokenizer("qwen3"));
-        bench.template("qwen3").spans(&conversation, tokenizer.specials(), 0)
+        bench.template("qwen3").spans(&conversation, tokenizer.specials())
     };
     let one = spans("single").unwrap();
     assert_eq!(
@@ -213,9 +213,8 @@ fn built_in_templates_render_as_their_families_do() {
         }
         for name in ["single", "system", "multi", "unicode", "whitespace", "code"] {
             let conversation = bench.conversation(name);
-            let ours = template.spans(&conversation, tokenizer.specials(), 0).unwrap();
-            let theirs =
-                bench.template(marked).spans(&conversation, tokenizer.specials(), 0).unwrap();
+            let ours = template.spans(&conversation, tokenizer.specials()).unwrap();
+            let theirs = bench.template(marked).spans(&conversation, tokenizer.specials()).unwrap();
             assert_eq!(spans_of(&ours).len(), spans_of(&theirs).len());
             for (ours, theirs) in spans_of(&ours).iter().zip(spans_of(&theirs)) {
                 assert!(ours.start == theirs.start && ours.end >= theirs.end, "{name}");
@@ -261,7 +260,7 @@ fn built_in_templates_without_a_reference_render_as_documented() {
     ] {
         let source = crate::chat::builtin_templates::named(name).unwrap();
         let template = compile(source, &names);
-        let rendered = template.spans(&conversation, tokenizer.specials(), 0).unwrap();
+        let rendered = template.spans(&conversation, tokenizer.specials()).unwrap();
         assert_eq!(rendered.guarded.unescaped(), expected);
         let spans: Vec<_> =
             spans_of(&rendered).iter().map(|s| &rendered.guarded.text[s.clone()]).collect();

@@ -83,7 +83,7 @@ impl Renderer {
         let conversation = &conversation;
         match how {
             Rendering::Whole => self.text(conversation, specials),
-            Rendering::SpansFrom(_) => self.spans(conversation, specials, 0),
+            Rendering::SpansFrom(_) => self.spans(conversation, specials),
             Rendering::Unchecked => self.unchecked(conversation, specials),
             Rendering::Prompt(end) => self.checked_prompt(conversation, specials, end),
         }
@@ -162,8 +162,7 @@ impl Renderer {
         Ok(Rendered { guarded, spans: None, lost: Vec::new(), unread, spelled: escaped.spelled })
     }
 
-    /// Renders the whole conversation and locates its assistant turns from message `from` on, except those that the row
-    /// excludes from learning.
+    /// Renders the whole conversation and locates its assistant turns, except those that are not learned.
     ///
     /// # Errors
     /// A conversation that the template refuses, or of which it drops a part, or none of whose turns can be located.
@@ -171,16 +170,13 @@ impl Renderer {
         &self,
         conversation: &Conversation,
         specials: &Specials,
-        from: usize,
     ) -> Result<Rendered> {
         let escaped = EscapedConversation::new(conversation, specials, self.traits);
         let (mut text, marked) = self.trained_text(conversation, &escaped)?;
         let refuse = |why| self.program.refuse(why);
         dropped::check_rest(conversation, &escaped, self.traits.markup, &text).map_err(refuse)?;
-        let wanted: Vec<usize> = conversation
-            .assistant_turns()
-            .filter(|i| *i >= from && conversation.messages[*i].learned)
-            .collect();
+        let wanted: Vec<usize> =
+            conversation.assistant_turns().filter(|i| conversation.messages[*i].learned).collect();
         let (spans, lost) = if self.program.marks_generation {
             let turns: Vec<usize> = conversation.assistant_turns().collect();
             self.marked(&escaped, &text, &turns, &wanted, marked)?

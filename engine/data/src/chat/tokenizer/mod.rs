@@ -27,7 +27,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleetune_spec::recipe::{DataFormat, DataSettings, Prompting};
+use fleetune_spec::recipe::{DataSettings, Prompting};
 use fleetune_spec::{BlobHash, ModelSpec};
 use tokenizers::{
     AddedToken, Encoding, Model as _, OffsetType, PreTokenizedString, PreTokenizer as _,
@@ -105,20 +105,9 @@ impl Tokenizer {
     /// # Errors
     /// Those of [`Self::load`].
     pub fn load_if_any(model_path: &Path) -> Result<Option<Self>> {
-        if is_missing(model_path) { Ok(None) } else { Self::load(model_path).map(Some) }
-    }
-
-    /// Loads the tokenizer that a recipe's rows need, with the chat template of the recipe. Returns
-    /// `None` if the rows are already tokenised or the model has no tokenizer.
-    ///
-    /// # Errors
-    /// Those of [`Self::load`] and [`Self::use_chat_template`].
-    pub fn for_rows(model_path: &Path, settings: &DataSettings) -> Result<Option<Self>> {
-        if settings.format == DataFormat::Tokenized || is_missing(model_path) {
-            return Ok(None);
-        }
-        let mut tokenizer = Self::load(model_path)?;
-        tokenizer.use_template_of(settings).map(|()| Some(tokenizer))
+        let is_missing = model_path.is_dir()
+            && matches!(model_path.join(files::VOCABULARY).try_exists(), Ok(false));
+        if is_missing { Ok(None) } else { Self::load(model_path).map(Some) }
     }
 
     /// Replaces the chat template with the recipe's, if that names one.
@@ -512,10 +501,6 @@ impl Tokenizer {
         let added = self.inner.get_added_vocabulary();
         added.get_added_tokens_decoder().get(&id).is_some_and(|token| token.special)
     }
-}
-
-fn is_missing(model_path: &Path) -> bool {
-    model_path.is_dir() && matches!(model_path.join(files::VOCABULARY).try_exists(), Ok(false))
 }
 
 /// Splits the parts of a text between added tokens into words, and those into tokens.
