@@ -55,8 +55,8 @@ impl Tokenizer {
 
 pub(super) fn load(path: &Path) -> Result<Tokenizer> {
     let metadata = Metadata { values: gguf_header(path)?.metadata, path };
-    let tokens = metadata.texts("tokenizer.ggml.tokens")?;
-    let kinds = metadata.numbers("tokenizer.ggml.token_type")?;
+    let tokens = metadata.list("tokenizer.ggml.tokens", "strings", GgufValue::as_str)?;
+    let kinds = metadata.list("tokenizer.ggml.token_type", "integers", GgufValue::as_u64)?;
     let mut inner = match metadata.text("tokenizer.ggml.model")? {
         "gpt2" => byte_level(&metadata, &tokens)?,
         "llama" => sentence_piece(&metadata, &tokens, &kinds)?,
@@ -79,7 +79,7 @@ fn ids(tokens: &[&str]) -> Vocab {
 
 fn byte_level(metadata: &Metadata<'_>, tokens: &[&str]) -> Result<tokenizers::Tokenizer> {
     let path = metadata.path;
-    let merges = metadata.texts("tokenizer.ggml.merges")?;
+    let merges = metadata.list("tokenizer.ggml.merges", "strings", GgufValue::as_str)?;
     let merges = merges
         .into_iter()
         .map(|merge| {
@@ -117,7 +117,7 @@ fn sentence_piece(
 ) -> Result<tokenizers::Tokenizer> {
     let path = metadata.path;
     let wrong = |e| to_error(path, e);
-    let scores = metadata.scores("tokenizer.ggml.scores")?;
+    let scores = metadata.list("tokenizer.ggml.scores", "numbers", GgufValue::as_f64)?;
     if scores.len() != tokens.len() {
         let why = format!("has {} numbers, expected {}, one per token", scores.len(), tokens.len());
         return Err(metadata.bad("tokenizer.ggml.scores", &why));
@@ -240,23 +240,21 @@ impl PreTokenizerKind {
     }
 
     fn pre_tokenizer(self) -> tokenizers::Result<PreTokenizerWrapper> {
-        let split = |regex: &str| {
-            let pattern = SplitPattern::Regex(regex.to_owned());
-            Split::new(pattern, SplitDelimiterBehavior::Isolated, false)
-        };
         let words = ByteLevel::new(false, true, true);
-        let bytes = ByteLevel::new(false, true, false);
-        Ok(match self {
-            Self::Gpt2 => words.into(),
-            Self::SmolLm => Sequence::new(vec![Digits::new(true).into(), words.into()]).into(),
-            Self::Llama3 | Self::Dbrx => {
-                Sequence::new(vec![split(LLAMA3)?.into(), bytes.into()]).into()
+        let regex = match self {
+            Self::Gpt2 => return Ok(words.into()),
+            Self::SmolLm => {
+                return Ok(Sequence::new(vec![Digits::new(true).into(), words.into()]).into());
             }
-            Self::Qwen2 => Sequence::new(vec![split(QWEN2)?.into(), bytes.into()]).into(),
-            Self::Qwen35 => Sequence::new(vec![split(QWEN35)?.into(), bytes.into()]).into(),
-            Self::Gpt4o => Sequence::new(vec![split(GPT4O)?.into(), bytes.into()]).into(),
-            Self::Tekken => Sequence::new(vec![split(TEKKEN)?.into(), bytes.into()]).into(),
-        })
+            Self::Llama3 | Self::Dbrx => LLAMA3,
+            Self::Qwen2 => QWEN2,
+            Self::Qwen35 => QWEN35,
+            Self::Gpt4o => GPT4O,
+            Self::Tekken => TEKKEN,
+        };
+        let pattern = SplitPattern::Regex(regex.to_owned());
+        let split = Split::new(pattern, SplitDelimiterBehavior::Isolated, false)?;
+        Ok(Sequence::new(vec![split.into(), ByteLevel::new(false, true, false).into()]).into())
     }
 }
 
@@ -282,26 +280,18 @@ impl Metadata<'_> {
         value.ok_or_else(|| self.bad(key, "is missing, expected a string"))
     }
 
-    fn list(&self, key: &str) -> Result<&[GgufValue]> {
-        match self.values.get(key) {
-            Some(GgufValue::Array(items)) => Ok(items),
-            _ => Err(self.bad(key, "is missing, expected a list")),
-        }
-    }
-
-    fn texts(&self, key: &str) -> Result<Vec<&str>> {
-        let texts = self.list(key)?.iter().map(GgufValue::as_str).collect::<Option<Vec<_>>>();
-        texts.ok_or_else(|| self.bad(key, "contains values that are not strings"))
-    }
-
-    fn scores(&self, key: &str) -> Result<Vec<f64>> {
-        let numbers = self.list(key)?.iter().map(GgufValue::as_f64).collect::<Option<Vec<_>>>();
-        numbers.ok_or_else(|| self.bad(key, "contains values that are not numbers"))
-    }
-
-    fn numbers(&self, key: &str) -> Result<Vec<u64>> {
-        let numbers = self.list(key)?.iter().map(GgufValue::as_u64).collect::<Option<Vec<_>>>();
-        numbers.ok_or_else(|| self.bad(key, "contains values that are not integers"))
+    /// Returns a list whose items `read` accepts. `kind` names them.
+    fn list<'m, T>(
+        &'m self,
+        key: &str,
+        kind: &str,
+        read: fn(&'m GgufValue) -> Option<T>,
+    ) -> Result<Vec<T>> {
+        let Some(GgufValue::Array(items)) = self.values.get(key) else {
+            return Err(self.bad(key, "is missing, expected a list"));
+        };
+        let items: Option<_> = items.iter().map(read).collect();
+        items.ok_or_else(|| self.bad(key, &format!("contains values that are not {kind}")))
     }
 }
 
