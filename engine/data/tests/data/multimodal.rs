@@ -2,8 +2,8 @@
 
 use std::fs;
 
-use fleetune_data::Tokenizer;
-use serde_json::{Value, json};
+use fleetune_data::{ChatTemplate, Conversation, Tokenizer};
+use serde_json::{Map, Value, json};
 
 use crate::bench::{Bench, fixtures};
 
@@ -17,6 +17,31 @@ fn the_template_is_found_in_the_files_of_a_processor() {
         let path = folder.path().join(name);
         fs::write(&path, json!({"chat_template": name}).to_string()).unwrap();
         assert_eq!(Tokenizer::load(folder.path()).unwrap().chat_template(), Some((name, &*path)));
+    }
+}
+
+/// The template is SmolVLM's as TRL 1.20 has it, by Hugging Face under the Apache License 2.0. It
+/// writes nothing of a `content` that is a string. The text is what `apply_chat_template` of
+/// transformers 5.27 makes of the parts.
+#[test]
+fn a_template_that_reads_only_parts_gets_them() {
+    let mut tokenizer = Bench::new().tokenizer;
+    tokenizer.use_chat_template(&fixtures().join("smolvlm.jinja")).unwrap();
+    let template = ChatTemplate::of(&tokenizer).unwrap().unwrap();
+    let parts = |texts: [&str; 2]| json!(texts.map(|text| json!({"type": "text", "text": text})));
+    for [system, question] in [
+        [parts(["Be ", "brief."]), parts(["How many ", "legs?"])],
+        [json!("Be brief."), json!("How many legs?")],
+    ] {
+        let messages = [
+            json!({"role": "system", "content": system}),
+            json!({"role": "user", "content": question}),
+        ];
+        let conversation = Conversation::read(&messages, &[], Map::new()).unwrap();
+        assert_eq!(
+            template.prompt_text(&conversation).unwrap(),
+            "<|im_start|>System: Be brief.<end_of_utterance>\nUser: How many legs?<end_of_utterance>\nAssistant:"
+        );
     }
 }
 
