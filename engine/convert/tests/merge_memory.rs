@@ -31,7 +31,8 @@ fn train_and_merge_smollm2() {
     let folder = tempfile::tempdir().unwrap();
     let data = folder.path().join("rows.jsonl");
     std::fs::write(&data, "{\"text\": \"The capital of France is Paris.\"}\n").unwrap();
-    let recipe = "model_name_or_path: base\ndataset_name: rows.jsonl\nmax_length: 32\nmax_steps: 1";
+    let recipe = "model_name_or_path: base\ndataset_name: rows.jsonl\nmax_length: 32\nmax_steps: 1\n\
+                  layers_to_transform: [27, 28, 29]";
     let order = TrainOrder {
         recipe: Recipe::read(recipe).unwrap(),
         model: model.clone(),
@@ -60,13 +61,13 @@ fn train_and_merge_smollm2() {
     assert!(order.out.join("tokenizer.json").exists());
 }
 
-/// Merges five models of 26 MB each, whose largest tensor has 8 MB.
+/// Merges five models of 9 MB each, whose embedding and head have 4 MiB each.
 #[test]
 fn models_are_merged_in_four_tensors() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
-    let config = r#"{"model_type":"llama","hidden_size":256,"intermediate_size":512,"num_hidden_layers":3,
-        "num_attention_heads":4,"vocab_size":4096,"max_position_embeddings":64,"rms_norm_eps":1e-5}"#;
+    let config = r#"{"model_type":"llama","hidden_size":64,"intermediate_size":64,"num_hidden_layers":3,
+        "num_attention_heads":4,"vocab_size":16384,"max_position_embeddings":64,"rms_norm_eps":1e-5}"#;
     for index in 0..5 {
         let path = folder.join(format!("model-{index}"));
         std::fs::create_dir(&path).unwrap();
@@ -74,7 +75,7 @@ fn models_are_merged_in_four_tensors() {
         let model = Model::random(&path, index).unwrap();
         fleetune_model::save(&path, &model, &path).unwrap();
     }
-    let largest = 4096 * 256 * 4;
+    let largest = 16_384 * 64 * 4;
     for method in ["linear", "slerp", "task_arithmetic", "ties", "dare_ties"] {
         let path = |index: usize| folder.join(format!("model-{index}")).display().to_string();
         let parameters = match method {
