@@ -62,9 +62,12 @@ pub(crate) fn gguf(dtype: GgmlDType, more: &[(&str, Tensor)], architecture: &str
         };
         let dtype = if shape.len() == 1 { GgmlDType::F32 } else { dtype };
         // Rows are quantized independently, so their order does not change their values.
-        let stored = QTensor::quantize(&value, dtype).unwrap().dequantize(&Device::Cpu).unwrap();
-        let order = heads.map_or(value.clone(), |heads| permuted(&value, heads));
-        tensors.push((format!("{name}.weight"), QTensor::quantize(&order, dtype).unwrap()));
+        let mut packed = QTensor::quantize(&value, dtype).unwrap();
+        let stored = packed.dequantize(&Device::Cpu).unwrap();
+        if let Some(heads) = heads {
+            packed = QTensor::quantize(&permuted(&value, heads), dtype).unwrap();
+        }
+        tensors.push((format!("{name}.weight"), packed));
         expected.push((format!("{hf}.weight"), stored));
     }
     for (name, value) in more {

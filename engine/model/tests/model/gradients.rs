@@ -35,14 +35,22 @@ pub(crate) fn noise_like(seed: u64, like: &dyn Host, size: f64) -> Tensor {
 /// Some labels are missing, and the others fill more than one logits chunk. No token is the padding
 /// token, because the embedding of that token gets no gradient.
 pub(crate) fn examples_of(vocab: usize) -> MicroBatch {
-    let row = |seed: u64, len: usize| {
+    rows_of(vocab, &LONG_ROW)
+}
+
+const LONG_ROW: [usize; 3] = [9, 230, 2];
+/// As many tokens and labels, for cases that differ outside attention, whose cost is quadratic.
+const SHORT_ROWS: [usize; 6] = [9, 55, 55, 60, 60, 2];
+
+fn rows_of(vocab: usize, lengths: &[usize]) -> MicroBatch {
+    let row = |(seed, &len): (u64, &usize)| {
         let token = |x: f64| 1 + ((x + 0.5) * (vocab - 1) as f64) as u32;
         let input_ids: Vec<u32> = noise(seed, len).into_iter().map(token).collect();
         let label = |(i, id): (usize, &u32)| if i % 5 < 2 { IGNORED } else { i64::from(*id) };
         let labels = input_ids.iter().enumerate().map(label).collect();
         Row { input_ids, labels }
     };
-    batch(&[row(1, 9), row(2, 230), row(3, 2)])
+    batch(&Vec::from_iter((1..).zip(lengths).map(row)))
 }
 
 pub(crate) fn examples() -> MicroBatch {
@@ -117,8 +125,8 @@ const PLAIN_ROPE: [&str; 11] = [
     "tiny-phi3",
 ];
 
-fn assert_gradients(model: &mut Model, oracle: &Oracle) {
-    let batch = examples_of(model.spec().vocab_size);
+fn assert_gradients(model: &mut Model, oracle: &Oracle, lengths: &[usize]) {
+    let batch = rows_of(model.spec().vocab_size, lengths);
     let (expected_loss, expected) = oracle.gradients(&batch);
     let loss = model.forward_backward(&batch, 0.25).unwrap();
     assert!((loss / expected_loss - 1.0).abs() < 1e-5, "loss {loss}, expected {expected_loss}");
@@ -139,7 +147,7 @@ fn full_gradients_are_those_of_autograd() {
         let mut model = Model::load(&fixture(&format!("models/{name}"))).unwrap();
         model.train_full();
         let oracle = Oracle::of(&model, None);
-        assert_gradients(&mut model, &oracle);
+        assert_gradients(&mut model, &oracle, &LONG_ROW);
         assert_eq!(model.trainables_mut().count(), oracle.values.len());
     }
 }
@@ -150,7 +158,7 @@ fn adapter_gradients_of_every_block_are_those_of_autograd() {
         let config = lora(&[]);
         let mut model = adapted(name, &config);
         let oracle = Oracle::of(&model, Some(&config));
-        assert_gradients(&mut model, &oracle);
+        assert_gradients(&mut model, &oracle, &LONG_ROW);
     }
 }
 
@@ -160,7 +168,7 @@ fn fused_layer_can_be_trained_alone() {
         let config = lora(&[target]);
         let mut model = adapted("tiny-phi3", &config);
         let oracle = Oracle::of(&model, Some(&config));
-        assert_gradients(&mut model, &oracle);
+        assert_gradients(&mut model, &oracle, &SHORT_ROWS);
         assert_eq!(model.trainables_mut().count(), 4);
     }
 }
@@ -170,7 +178,7 @@ fn biases_get_gradients() {
     let (mut model, _) = biased();
     let oracle = Oracle::of(&model, None);
     assert_eq!(oracle.values.keys().filter(|name| name.ends_with(".bias")).count(), 14);
-    assert_gradients(&mut model, &oracle);
+    assert_gradients(&mut model, &oracle, &SHORT_ROWS);
 }
 
 #[test]
@@ -187,7 +195,7 @@ fn adapter_gradients_match_autograd_for_all_targets() {
         let config = lora(targets);
         let mut model = adapted("tiny-llama", &config);
         let oracle = Oracle::of(&model, Some(&config));
-        assert_gradients(&mut model, &oracle);
+        assert_gradients(&mut model, &oracle, &SHORT_ROWS);
     }
 }
 
@@ -249,7 +257,7 @@ fn gradients_of_every_kind_of_adapter_are_those_of_autograd() {
         let mut model = Model::load(base.path()).unwrap();
         attach(&mut model, &config);
         let oracle = Oracle::of(&model, Some(&config));
-        assert_gradients(&mut model, &oracle);
+        assert_gradients(&mut model, &oracle, &SHORT_ROWS);
         assert!(model.trainables().all(|t| t.name.starts_with("base_model.model.")));
     }
 }
@@ -270,7 +278,7 @@ fn gradients_with_a_tied_head_match_autograd() {
     for config in configs {
         let mut model = adapted("tiny-llama-tied", &config);
         let oracle = Oracle::of(&model, Some(&config));
-        assert_gradients(&mut model, &oracle);
+        assert_gradients(&mut model, &oracle, &SHORT_ROWS);
     }
 }
 

@@ -1,7 +1,8 @@
 //! Reference implementation of the model from basic candle operations in f64, with gradients from
 //! candle's autograd.
 //!
-//! It is slow, and shares only the weights with the engine.
+//! It is slow, and shares only the weights with the engine. Its softmax subtracts no maximum, which
+//! f64 does not need for the tiny models.
 
 use crate::Host;
 use std::collections::BTreeMap;
@@ -62,19 +63,16 @@ impl Oracle {
         let mut sum = Tensor::zeros((), DType::F64, &Device::Cpu)?;
         for pair in batch.cu_seqlens.windows(2) {
             let tokens = pair[0]..pair[1];
-            let logits = self.logits(&batch.input_ids[tokens.clone()])?;
-            let shifted = logits.broadcast_sub(&logits.max_keepdim(D::Minus1)?.detach())?;
-            let lse = shifted.exp()?.sum_keepdim(D::Minus1)?.log()?;
-            let log_p = shifted.broadcast_sub(&lse)?;
-            // One product for all tokens: the gradient of each slice would be as large as `log_p`.
-            let mut one_hot = vec![0.0f64; log_p.elem_count()];
-            for (row, target) in one_hot.chunks_mut(log_p.dim(1)?).zip(&batch.targets[tokens]) {
-                if *target != IGNORED {
-                    row[*target as usize] = 1.0;
-                }
+            let labelled = (0u32..).zip(&batch.targets[tokens.clone()]);
+            let (rows, targets): (Vec<u32>, Vec<i64>) =
+                labelled.filter(|(_, target)| **target != IGNORED).map(|(i, id)| (i, *id)).unzip();
+            if rows.is_empty() {
+                continue;
             }
-            let one_hot = Tensor::from_vec(one_hot, log_p.shape(), &Device::Cpu)?;
-            sum = (sum - (log_p * one_hot)?.sum_all()?)?;
+            let rows = Tensor::new(rows, &Device::Cpu)?;
+            let logits = self.logits(&batch.input_ids[tokens])?.index_select(&rows, 0)?;
+            let chosen = logits.gather(&Tensor::new(targets, &Device::Cpu)?.unsqueeze(1)?, 1)?;
+            sum = (sum + (row_sums(&logits.exp()?)?.log()? - chosen)?.sum_all()?)?;
         }
         Ok(sum)
     }
@@ -229,10 +227,9 @@ impl Oracle {
             let q = turned(q.narrow(1, h * d, d)?, "q_norm")?;
             let k = turned(k.narrow(1, h / group * d, d)?, "k_norm")?;
             let v = v.narrow(1, h / group * d, d)?;
-            let scores = capped((q.matmul(&k.t()?)? / scale)?, self.spec.attn_logit_softcapping)?;
-            let scores = (scores + &mask)?;
-            let p = scores.broadcast_sub(&scores.max_keepdim(D::Minus1)?.detach())?.exp()?;
-            p.broadcast_div(&p.sum_keepdim(D::Minus1)?)?.matmul(&v)
+            let scores = capped((q / scale)?.matmul(&k.t()?)?, self.spec.attn_logit_softcapping)?;
+            let weights = (scores + &mask)?.exp()?;
+            weights.matmul(&v)?.broadcast_div(&row_sums(&weights)?)
         };
         let heads: Vec<Tensor> =
             (0..self.spec.num_attention_heads).map(head).collect::<Result<_>>()?;
@@ -257,6 +254,11 @@ impl Oracle {
         let turned_high = ((&high * &cos)? + (&low * &sin)?)?;
         Tensor::cat(&[turned_low, turned_high], 1)
     }
+}
+
+/// Returns `[rows, 1]`. Of candle's operations, only products are optimised in dev builds.
+fn row_sums(x: &Tensor) -> Result<Tensor> {
+    x.matmul(&Tensor::ones((x.dim(1)?, 1), DType::F64, &Device::Cpu)?)
 }
 
 fn capped(x: Tensor, cap: Option<f64>) -> Result<Tensor> {
