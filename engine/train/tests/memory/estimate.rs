@@ -25,6 +25,8 @@ use fleetune_train::bench::{synthetic_size, write_rows};
 use fleetune_train::{Observer, train};
 use serde_json::{Value, json};
 
+use crate::llama::write_llama;
+
 struct SilentObserver;
 
 impl Observer for SilentObserver {
@@ -237,14 +239,17 @@ fn device() -> Device {
     }
 }
 
-/// Creates a model of SmolLM2's width with random weights.
+/// Creates a model of SmolLM2's width.
 fn few_layers(folder: &Path) -> PathBuf {
     let config = json!({
         "model_type": "llama", "hidden_size": 576, "intermediate_size": 1536, "num_hidden_layers": 5,
         "num_attention_heads": 9, "num_key_value_heads": 3, "vocab_size": 8192,
         "max_position_embeddings": 2048, "rms_norm_eps": 1e-5, "tie_word_embeddings": true,
     });
-    random_model(folder.join("model"), &config)
+    let path = folder.join("model");
+    std::fs::create_dir(&path).unwrap();
+    write_llama(&path, &config);
+    path
 }
 
 /// Creates a model of about 10 million parameters with random weights.
@@ -255,10 +260,6 @@ fn family(path: PathBuf, keys: &str) -> PathBuf {
     });
     let Value::Object(keys) = serde_json::from_str(keys).unwrap() else { panic!("{keys}") };
     config.as_object_mut().unwrap().extend(keys);
-    random_model(path, &config)
-}
-
-fn random_model(path: PathBuf, config: &Value) -> PathBuf {
     std::fs::create_dir(&path).unwrap();
     std::fs::write(path.join("config.json"), config.to_string()).unwrap();
     save(&path, &Model::random(&path, 1).unwrap(), &path).unwrap();

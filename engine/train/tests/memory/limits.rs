@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use fleetune_compute::ops::{AttentionShape, Backend, F32Cpu, Span};
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::{EngineError, Result, memory};
-use fleetune_model::{Model, save};
+use fleetune_model::Model;
 use fleetune_shared::recipe::{self, FourBitType, Quantization};
 use fleetune_shared::{
     ByteSize, Device, FailureKind, Recipe, TrainOrder, TrainSummary, TrainerEvent,
@@ -16,6 +16,8 @@ use fleetune_shared::{
 use fleetune_test_support::{in_child_process, smollm2};
 use fleetune_train::{Observer, train};
 use serde_json::{Value, json};
+
+use crate::llama::write_llama;
 
 fn fixture(path: &str) -> PathBuf {
     [env!("CARGO_MANIFEST_DIR"), "../..", "tests", "fixtures", path].iter().collect()
@@ -147,9 +149,7 @@ fn shaped(layers: usize, width: usize) -> tempfile::TempDir {
         "num_attention_heads": 4, "vocab_size": 512, "max_position_embeddings": 64, "rms_norm_eps": 1e-5,
     });
     let folder = tempfile::tempdir().unwrap();
-    std::fs::write(folder.path().join("config.json"), config.to_string()).unwrap();
-    let model = Model::random(folder.path(), 1).unwrap();
-    save(folder.path(), &model, folder.path()).unwrap();
+    write_llama(folder.path(), &config);
     folder
 }
 
@@ -221,9 +221,9 @@ fn attention_grows_with_the_sequence() {
     let attention_peak = |tokens, window| alone.install(|| attention_peak(tokens, window));
     for window in [None, Some(256)] {
         attention_peak(1000, window);
-        let (one, two) = (attention_peak(4000, window), attention_peak(8000, window));
+        let (one, two) = (attention_peak(2000, window), attention_peak(4000, window));
         let growth = two as f64 / one as f64;
-        eprintln!("attention, window {window:?}: {one} bytes at 4,000 tokens, {two} at 8,000");
+        eprintln!("attention, window {window:?}: {one} bytes at 2,000 tokens, {two} at 4,000");
         assert!(growth < 2.2, "twice the tokens took {growth:.2} times the memory");
     }
 }

@@ -4,6 +4,7 @@ mod custom_loop;
 mod estimate;
 mod gpu;
 mod limits;
+mod llama;
 
 use fleetune_compute::memory::TrackingAllocator;
 
