@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use fleetune_proto::internal::{JobEvent, ReadsJobs};
 use fleetune_proto::{Client, ClientError};
-use fleetune_shared::internal::Overview;
+use fleetune_shared::internal::{Overview, ReleasedView};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{AgentName, JobId};
 use serde::{Deserialize, Serialize};
@@ -91,14 +91,14 @@ impl Source {
             let message = match action {
                 Action::None | Action::Quit => return,
                 Action::Cancel(id) => {
-                    let cancelled = client.views().after(client.cancel(id)).await;
+                    let cancelled = client.cancel(id).await.map(ReleasedView::with_derived_extras);
                     cancelled.map(|job| {
                         describe_cancelled(&job)
                             .unwrap_or_else(|| format!("job {id} is {}", job.phase.as_str()))
                     })
                 }
                 Action::Stop(id) => {
-                    let stopped = client.views().after(client.stop(id, None)).await;
+                    let stopped = client.stop(id, None).await.map(ReleasedView::with_derived_extras);
                     stopped.map(|job| describe_stopped(&job, None))
                 }
                 Action::Drain(name) => change(&client, &name, Change::Drain).await,

@@ -131,17 +131,14 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
 
         "Hub/Check" | "Hub/Fetch" => allow(Open::Users(Submitter), "fetch models"),
 
-        "JobViews/ListJobs" | "JobViews/Queue" | "JobViews/GetJobs" => read("list jobs"),
-        "JobViews/WatchJobs" => read("watch jobs"),
-        "JobViews/GetJob" | "JobViews/Watch" => READ_JOB,
-
-        "Fleet/ListJobs" | "Fleet/Queue" | "Fleet/GetJobs" | "Fleet/Overview" => read("list jobs"),
-        "Fleet/WatchJobs" => read("watch jobs"),
+        "Fleet/ListJobs" | "Fleet/Queue" | "Fleet/GetJobs" | "Fleet/Overview"
+        | "JobViews/ListJobs" | "JobViews/Queue" | "JobViews/GetJobs" => read("list jobs"),
+        "Fleet/WatchJobs" | "JobViews/WatchJobs" => read("watch jobs"),
         "Fleet/Compare" => read("compare jobs"),
         "Fleet/Plan" => read("plan jobs"),
         "Fleet/Explain" => read("explain jobs").named(),
         "Fleet/GetJob" | "Fleet/Watch" | "Fleet/Metrics" | "Fleet/Logs" => READ_JOB,
-        "Fleet/GetSamples" | "Fleet/GetJobSpec" => READ_JOB,
+        "Fleet/GetSamples" | "Fleet/GetJobSpec" | "JobViews/GetJob" | "JobViews/Watch" => READ_JOB,
         "Fleet/ListAgents" => read("list agents"),
         "Fleet/History" => read("read the history"),
         "Fleet/ListSweeps" | "Fleet/GetSweep" => read("see sweeps"),

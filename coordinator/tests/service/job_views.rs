@@ -2,10 +2,12 @@
 
 use axum::body::Body;
 use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use fleetune_proto::internal::{JobEvent, ReadsJobs};
 use fleetune_proto::v1::fleet_client::FleetClient;
 use fleetune_proto::{Client, v1};
-use fleetune_shared::internal::{JobDetails, JobKind, JobLine};
+use fleetune_shared::internal::{JobDetails, JobKind, JobLine, ReleasedView};
 use fleetune_shared::view::{JobFilter, JobPhase, JobSummary, JobView};
 use fleetune_shared::{InputRole, JobId, Recipe, Work};
 use http_body_util::BodyExt;
@@ -46,13 +48,13 @@ async fn every_view(client: &Client, id: JobId) -> (Vec<JobDetails>, Vec<JobLine
 }
 
 /// Returns a client of a proxy that lacks the service `JobViews`, as a released coordinator does.
-fn without_job_views(rig: &Rig) -> Client {
+fn without_job_views(rig: &Rig, unknown: fn() -> Response) -> Client {
     let channel = rig.client().channel();
     let pass_on = move |request: Request| {
         let channel = channel.clone();
         async move {
             if request.uri().path().starts_with("/fleetune.v1.JobViews/") {
-                return Status::unimplemented("").into_http::<Body>();
+                return unknown();
             }
             channel.oneshot(request.map(tonic::body::Body::new)).await.unwrap().map(Body::new)
         }
@@ -82,7 +84,7 @@ async fn the_stated_kind_reaches_the_client_and_the_page() {
         let job = page.pointer(pointer).unwrap();
         assert_eq!([&job["kind"], &job["job_kind"]], ["train", "loop"], "{path}");
     }
-    let cancelled = client.views().after(client.cancel(id)).await.unwrap();
+    let cancelled = client.cancel(id).await.unwrap().with_derived_extras();
     assert_eq!((cancelled.phase, cancelled.kind()), (JobPhase::Cancelled, JobKind::Loop));
     rig.stop().await;
 }
@@ -91,9 +93,14 @@ async fn the_stated_kind_reaches_the_client_and_the_page() {
 async fn without_the_new_routes_the_kind_is_derived() {
     let rig = Rig::start().await;
     let id = waiting_loop(&rig).await;
-    let (details, lines) = Box::pin(every_view(&without_job_views(&rig), id)).await;
-    assert_eq!(Vec::from_iter(details.iter().map(JobDetails::kind)), [JobKind::Loop; 3]);
-    assert_eq!(Vec::from_iter(lines.iter().map(JobLine::kind)), [JobKind::Train; 4]);
+    // Version 0.2.0 answers an unknown service with a bare 404, and the others with a status.
+    let answers: [fn() -> Response; 2] =
+        [|| Status::unimplemented("").into_http(), || StatusCode::NOT_FOUND.into_response()];
+    for unknown in answers {
+        let (details, lines) = Box::pin(every_view(&without_job_views(&rig, unknown), id)).await;
+        assert_eq!(Vec::from_iter(details.iter().map(JobDetails::kind)), [JobKind::Loop; 3]);
+        assert_eq!(Vec::from_iter(lines.iter().map(JobLine::kind)), [JobKind::Train; 4]);
+    }
     rig.stop().await;
 }
 

@@ -2,7 +2,7 @@
 
 use fleetune_shared::JobId;
 use fleetune_shared::internal::{JobDetails, LinePage, Overview};
-use fleetune_shared::view::{JobFilter, JobPhase, JobView};
+use fleetune_shared::view::{JobFilter, JobPhase};
 use tonic::{Code, Response};
 
 use super::either::{Reply, either};
@@ -42,15 +42,6 @@ impl JobViews<'_> {
         };
         let Extended { reply, extras } = self.0.call_with_retry(send).await?.read()?;
         Ok(opened(vec![reply], extras)?.remove(0))
-    }
-
-    /// Makes a change, such as [`Client::cancel`], and reads the job, since that reply has no extras.
-    pub async fn after(
-        self,
-        change: impl Future<Output = Result<JobView, ClientError>>,
-    ) -> Result<JobDetails, ClientError> {
-        let id = Box::pin(change).await?.id;
-        self.job(id).await
     }
 
     /// Returns those of the jobs that exist and that the caller may read.

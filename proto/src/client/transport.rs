@@ -55,11 +55,16 @@ impl Service<http::Request<Body>> for Transport {
             request.headers_mut().insert(LAST_CHANGE_HEADER, last.known.clone());
         }
         let (router, last_change) = (Arc::clone(&self.router), self.last_change.clone());
+        let is_grpc = request.uri().path().starts_with("/fleetune.v1.");
         Box::pin(async move {
             let route = router.route().await?;
             let sent = route.lost.run_until_cancelled(route.connection.send(request)).await;
             let response = sent.ok_or_else(|| silent(&route))??;
             router.note_reply(&route, response.headers());
+            // So 0.2.0 answers an unknown service. tonic would tell only at a stream's first message.
+            if is_grpc && response.status() == http::StatusCode::NOT_FOUND {
+                return Err(Status::unimplemented("HTTP status 404"));
+            }
             super::date::note_reply(response.headers());
             last_change.iter().for_each(|last| last.note_reply(response.headers()));
             let lost = Box::pin(route.lost.clone().cancelled_owned());

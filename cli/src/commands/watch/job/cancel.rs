@@ -2,7 +2,7 @@
 
 use clap::Args;
 use fleetune_proto::ErrorCode;
-use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::ReleasedView;
 use fleetune_shared::SweepChange;
 use fleetune_shared::view::JobPhase;
 
@@ -35,7 +35,7 @@ impl Cancel {
             }
         }
         let cancel = async |id| {
-            let job = client.views().after(client.cancel(id)).await?;
+            let job = client.cancel(id).await?.with_derived_extras();
             if let Some(kept) = describe_cancelled(&job) {
                 output.note(&kept);
             }

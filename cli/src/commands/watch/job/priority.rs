@@ -1,7 +1,7 @@
 //! `fleetune job priority`.
 
 use clap::Args;
-use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::ReleasedView;
 
 use super::change::{change_each, note_ended};
 use super::selection::JobArgs;
@@ -34,7 +34,7 @@ impl Priority {
         let args = JobArgs { jobs, sweep: self.sweep };
         let (client, output) = (context.client()?, &context.output);
         let ids = args.own(&client, output, |job| !job.phase.is_final()).await?;
-        let change = async |id| client.views().after(client.set_priority(id, priority)).await;
+        let change = async |id| client.set_priority(id, priority).await.map(ReleasedView::with_derived_extras);
         let jobs = change_each(&args, &ids, output, change).await?;
         note_ended("not changed", jobs.iter().filter(|job| job.phase.is_final()), output);
         for job in jobs.iter().filter(|job| !job.phase.is_final()) {

@@ -1,7 +1,7 @@
 //! `fleetune job share`.
 
 use clap::Args;
-use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::ReleasedView;
 use fleetune_shared::UserName;
 
 use super::change::change_each;
@@ -32,7 +32,7 @@ impl Share {
                 Selector::resolve_checked(&self.jobs.jobs, &client, Selected::refuse_sweep).await?
             }
         };
-        let change = async |id| client.views().after(client.share(id, &self.with, self.undo)).await;
+        let change = async |id| client.share(id, &self.with, self.undo).await.map(ReleasedView::with_derived_extras);
         let shared = change_each(&self.jobs, &ids, &context.output, change).await?;
         if !client.is_identified() {
             context.output.note("this coordinator has no logins: all users can read all jobs");

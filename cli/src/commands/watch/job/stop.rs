@@ -3,7 +3,7 @@
 use clap::{Args, ValueEnum};
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::Weights;
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::internal::{JobLine, ReleasedView};
 use fleetune_shared::view::JobPhase;
 
 use super::change::change_each;
@@ -41,7 +41,7 @@ impl Stop {
             Keep::Latest => Weights::Latest,
         });
         let ids = self.jobs.own(&client, output, |job| !job.phase.is_final()).await?;
-        let stop = async |id| client.views().after(client.stop(id, keep)).await;
+        let stop = async |id| client.stop(id, keep).await.map(ReleasedView::with_derived_extras);
         let asked = change_each(&self.jobs, &ids, output, stop).await?;
         // A job without a trainer ends at once.
         let awaited = asked.iter().filter(|job| self.wait || job.phase == JobPhase::Queued);
