@@ -6,7 +6,6 @@
 //! ```
 
 mod batch;
-mod binary;
 mod chat;
 mod column_names;
 mod compat;

@@ -3,13 +3,8 @@
 use fleetune_spec::internal::abridged;
 use serde_json::Value;
 
-use crate::binary;
-
 /// Formats a JSON value for an error message, shortened to 40 characters.
 pub(crate) fn abbreviate(value: &Value) -> String {
-    if binary::is_cell(value) {
-        return binary::NAME.into();
-    }
     format!("`{}`", abridged(&value.to_string(), 40))
 }
 

@@ -18,8 +18,7 @@ use serde_json::{Map, Value};
 use super::at;
 use super::budget::{Budget, check_text_bytes};
 use super::{FileRow, Next, Take, catch_panic, json, peek, refusal, unsupported};
-use crate::compat::RowRules;
-use crate::{BasicError, Result, binary};
+use crate::{BasicError, Result};
 
 /// First bytes of a Feather file.
 const FEATHER: &[u8] = b"ARROW1\0\0";
@@ -34,7 +33,6 @@ pub(super) fn rows(
     path: &Path,
     mut file: BufReader<File>,
     bytes: u64,
-    rules: RowRules,
     take: &mut Take<'_>,
 ) -> Result<Next> {
     let damaged = |why: String| refusal(path, format!("no sound Arrow file: {why}"));
@@ -62,9 +60,7 @@ pub(super) fn rows(
         for index in 0..batch.num_rows() {
             number += 1;
             let place = format!("{}: row {number}", path.display());
-            let columns = catch_panic(|| {
-                RowCells { rules, text_bytes: 0 }.object(fields, batch.columns(), index)
-            });
+            let columns = catch_panic(|| object(fields, batch.columns(), index, &mut 0));
             let columns = columns.map_err(|why| at(&place, why))?;
             budget.spend_on(&columns).map_err(|why| refusal(path, why))?;
             if take(Ok(FileRow { place, columns }))? == Next::Stop {
@@ -150,98 +146,71 @@ fn invalid() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "a message is damaged")
 }
 
-/// Converter of the cells of one row.
-struct RowCells {
-    rules: RowRules,
-    /// Length of the row so far.
-    text_bytes: usize,
+fn object(
+    fields: &Fields,
+    arrays: &[ArrayRef],
+    index: usize,
+    text_bytes: &mut usize,
+) -> Result<Map<String, Value>, String> {
+    let columns = fields.iter().zip(arrays);
+    columns.map(|(f, array)| Ok((f.name().clone(), value(f, array, index, text_bytes)?))).collect()
 }
 
-impl RowCells {
-    fn count(&mut self, bytes: usize) -> Result<(), String> {
-        self.text_bytes += bytes;
-        check_text_bytes(self.text_bytes)
+/// Converts the element `i` of an array, and adds its length to `text_bytes`, the length of the row.
+fn value(
+    field: &Field,
+    array: &dyn Array,
+    i: usize,
+    text_bytes: &mut usize,
+) -> Result<Value, String> {
+    *text_bytes += 2;
+    check_text_bytes(*text_bytes)?;
+    if array.is_null(i) {
+        return Ok(Value::Null);
     }
-
-    fn object(
-        &mut self,
-        fields: &Fields,
-        arrays: &[ArrayRef],
-        i: usize,
-    ) -> Result<Map<String, Value>, String> {
-        let columns = fields.iter().zip(arrays);
-        columns.map(|(f, array)| Ok((f.name().clone(), self.value(f, array, i)?))).collect()
-    }
-
-    fn list(&mut self, item: &Field, items: &dyn Array) -> Result<Value, String> {
-        (0..items.len()).map(|i| self.value(item, items, i)).collect()
-    }
-
-    fn text(&mut self, field: &Field, text: &str) -> Result<Value, String> {
-        self.count(text.len())?;
+    let mut text = |text: &str| {
+        *text_bytes += text.len();
+        check_text_bytes(*text_bytes)?;
         let is_json = field.extension_type_name() == Some("arrow.json");
-        Ok(if is_json { json::stored(text) } else { text.into() })
-    }
-
-    /// Converts the element `i` of an array.
-    fn value(&mut self, field: &Field, array: &dyn Array, i: usize) -> Result<Value, String> {
-        self.count(2)?;
-        if array.is_null(i) {
-            return Ok(Value::Null);
+        Ok::<Value, String>(if is_json { json::stored(text) } else { text.into() })
+    };
+    let list = |item: &Field, items: ArrayRef, text_bytes: &mut usize| {
+        (0..items.len()).map(|i| value(item, &items, i, text_bytes)).collect::<Result<Value, _>>()
+    };
+    Ok(match array.data_type() {
+        DataType::Null => Value::Null,
+        DataType::Boolean => array.as_boolean().value(i).into(),
+        DataType::Int8 => array.as_primitive::<Int8Type>().value(i).into(),
+        DataType::Int16 => array.as_primitive::<Int16Type>().value(i).into(),
+        DataType::Int32 => array.as_primitive::<Int32Type>().value(i).into(),
+        DataType::Int64 => array.as_primitive::<Int64Type>().value(i).into(),
+        DataType::UInt8 => array.as_primitive::<UInt8Type>().value(i).into(),
+        DataType::UInt16 => array.as_primitive::<UInt16Type>().value(i).into(),
+        DataType::UInt32 => array.as_primitive::<UInt32Type>().value(i).into(),
+        DataType::UInt64 => array.as_primitive::<UInt64Type>().value(i).into(),
+        DataType::Float16 => array.as_primitive::<Float16Type>().value(i).to_f64().into(),
+        DataType::Float32 => f64::from(array.as_primitive::<Float32Type>().value(i)).into(),
+        DataType::Float64 => array.as_primitive::<Float64Type>().value(i).into(),
+        DataType::Utf8 => text(array.as_string::<i32>().value(i))?,
+        DataType::LargeUtf8 => text(array.as_string::<i64>().value(i))?,
+        DataType::Utf8View => text(array.as_string_view().value(i))?,
+        DataType::List(item) => list(item, array.as_list::<i32>().value(i), text_bytes)?,
+        DataType::LargeList(item) => list(item, array.as_list::<i64>().value(i), text_bytes)?,
+        DataType::FixedSizeList(item, _) => {
+            list(item, array.as_fixed_size_list().value(i), text_bytes)?
         }
-        if self.rules == RowRules::Current
-            && let Some(bytes) = bytes_at(array, i)
-        {
-            let cell = binary::cell(bytes);
-            self.count(cell.as_str().map_or(0, str::len))?;
-            return Ok(cell);
+        // The schema gives each object the keys of all others, with null values.
+        DataType::Struct(fields) => {
+            let mut object = object(fields, array.as_struct().columns(), i, text_bytes)?;
+            object.retain(|_, value| !value.is_null());
+            object.into()
         }
-        Ok(match array.data_type() {
-            DataType::Null => Value::Null,
-            DataType::Boolean => array.as_boolean().value(i).into(),
-            DataType::Int8 => array.as_primitive::<Int8Type>().value(i).into(),
-            DataType::Int16 => array.as_primitive::<Int16Type>().value(i).into(),
-            DataType::Int32 => array.as_primitive::<Int32Type>().value(i).into(),
-            DataType::Int64 => array.as_primitive::<Int64Type>().value(i).into(),
-            DataType::UInt8 => array.as_primitive::<UInt8Type>().value(i).into(),
-            DataType::UInt16 => array.as_primitive::<UInt16Type>().value(i).into(),
-            DataType::UInt32 => array.as_primitive::<UInt32Type>().value(i).into(),
-            DataType::UInt64 => array.as_primitive::<UInt64Type>().value(i).into(),
-            DataType::Float16 => array.as_primitive::<Float16Type>().value(i).to_f64().into(),
-            DataType::Float32 => f64::from(array.as_primitive::<Float32Type>().value(i)).into(),
-            DataType::Float64 => array.as_primitive::<Float64Type>().value(i).into(),
-            DataType::Utf8 => self.text(field, array.as_string::<i32>().value(i))?,
-            DataType::LargeUtf8 => self.text(field, array.as_string::<i64>().value(i))?,
-            DataType::Utf8View => self.text(field, array.as_string_view().value(i))?,
-            DataType::List(item) => self.list(item, &array.as_list::<i32>().value(i))?,
-            DataType::LargeList(item) => self.list(item, &array.as_list::<i64>().value(i))?,
-            DataType::FixedSizeList(item, _) => {
-                self.list(item, &array.as_fixed_size_list().value(i))?
-            }
-            // The schema gives each object the keys of all others, with null values.
-            DataType::Struct(fields) => {
-                let mut object = self.object(fields, array.as_struct().columns(), i)?;
-                object.retain(|_, value| !value.is_null());
-                object.into()
-            }
-            _ => downcast_dictionary_array!(
-                array => match array.key(i) {
-                    Some(key) => self.value(field, array.values(), key)?,
-                    None => Value::Null,
-                },
-                other => unsupported(other)
-            ),
-        })
-    }
-}
-
-/// Returns the element `i` of an array of bytes; `None` for other arrays.
-fn bytes_at(array: &dyn Array, i: usize) -> Option<&[u8]> {
-    Some(match array.data_type() {
-        DataType::Binary => array.as_binary::<i32>().value(i),
-        DataType::LargeBinary => array.as_binary::<i64>().value(i),
-        DataType::BinaryView => array.as_binary_view().value(i),
-        DataType::FixedSizeBinary(_) => array.as_fixed_size_binary().value(i),
-        _ => return None,
+        _ => downcast_dictionary_array!(
+            array => match array.key(i) {
+                Some(key) => value(field, array.values(), key, text_bytes)?,
+                None => Value::Null,
+            },
+            other => unsupported(other)
+        ),
     })
 }

@@ -182,7 +182,7 @@ pub(crate) fn read(
             parquet::rows(path, packed.into_inner(), bytes, rules, take)
         }
         [b'P', b'K', 3, 4, ..] => workbook::rows(path, packed, bytes, take),
-        head if arrow::begins(head) => arrow::rows(path, packed, bytes, rules, take),
+        head if arrow::begins(head) => arrow::rows(path, packed, bytes, take),
         _ => text_rows(files, path, decompress::reader(packed, path)?, rules, take),
     }
 }

@@ -13,7 +13,7 @@ use super::at;
 use super::budget::{Budget, check_length};
 use super::{FileRow, Next, Take, catch_panic, refusal, unsupported};
 use crate::compat::RowRules;
-use crate::{BasicError, Result, binary};
+use crate::{BasicError, Result};
 
 /// Days from 1970 within which the `parquet` crate can print a date.
 const DAYS_MAX: u64 = 90_000_000;
@@ -51,7 +51,7 @@ pub(super) fn rows(
     let mut rows = catch_panic(|| reader.get_row_iter(None)).map_err(damaged)?;
     for number in 1_u64.. {
         let place = format!("{}: row {number}", path.display());
-        let next = || rows.next().transpose().map(|row| row.map(|row| object(&row, schema, rules)));
+        let next = || rows.next().transpose().map(|row| row.map(|row| object(&row, schema)));
         let Some(mut columns) = catch_panic(next).map_err(|why| at(&place, why))? else { break };
         budget.spend_on(&columns).map_err(|why| refusal(path, why))?;
         if rules.is_since_third() {
@@ -66,9 +66,9 @@ pub(super) fn rows(
     Ok(Next::Row)
 }
 
-fn object(row: &Row, group: Option<&Type>, rules: RowRules) -> Map<String, Value> {
+fn object(row: &Row, group: Option<&Type>) -> Map<String, Value> {
     let fields = row.get_column_iter().enumerate();
-    fields.map(|(i, (name, field))| (name.clone(), value(field, child(group, i), rules))).collect()
+    fields.map(|(i, (name, field))| (name.clone(), value(field, child(group, i)))).collect()
 }
 
 fn child(group: Option<&Type>, index: usize) -> Option<&Type> {
@@ -76,7 +76,7 @@ fn child(group: Option<&Type>, index: usize) -> Option<&Type> {
 }
 
 /// Converts a field. Its type `of` says whether a text is JSON.
-fn value(field: &Field, of: Option<&Type>, rules: RowRules) -> Value {
+fn value(field: &Field, of: Option<&Type>) -> Value {
     let is = |converted| of.is_some_and(|of| of.get_basic_info().converted_type() == converted);
     let date = |days: u64| {
         if days < DAYS_MAX { field.to_string().into() } else { unsupported("date") }
@@ -97,24 +97,24 @@ fn value(field: &Field, of: Option<&Type>, rules: RowRules) -> Value {
         Field::Double(x) => (*x).into(),
         Field::Str(text) if is(ConvertedType::JSON) => super::json::stored(text),
         Field::Str(text) => text.as_str().into(),
-        Field::Bytes(bytes) if rules == RowRules::Current => binary::cell(bytes.data()),
+        // Old writers do not mark bytes as text.
         Field::Bytes(bytes) => String::from_utf8_lossy(bytes.data()).into(),
         // The schema gives each object the keys of all others, with null values.
         Field::Group(row) => {
-            let mut object = object(row, of, rules);
+            let mut object = object(row, of);
             object.retain(|_, value| !value.is_null());
             object.into()
         }
         Field::ListInternal(list) => {
             // A list is a group with a repeated group of one element; old writers repeat a field.
             let element = if is(ConvertedType::LIST) { child(child(of, 0), 0) } else { of };
-            list.elements().iter().map(|field| value(field, element, rules)).collect()
+            list.elements().iter().map(|field| value(field, element)).collect()
         }
         Field::MapInternal(map) => {
             let entry = |(key, field): &(Field, Field)| {
-                let key = value(key, None, rules);
+                let key = value(key, None);
                 let name = key.as_str().map_or_else(|| key.to_string(), str::to_owned);
-                (name, value(field, child(child(of, 0), 1), rules))
+                (name, value(field, child(child(of, 0), 1)))
             };
             map.entries().iter().map(entry).collect::<Map<_, _>>().into()
         }

@@ -6,7 +6,7 @@ use fleetune_data::{Datasets, Next, RowRules, for_each_row, parse_literal};
 use fleetune_spec::Recipe;
 use serde_json::{Value, json};
 
-use crate::bench::{Bench, settings, spec};
+use crate::bench::{Bench, spec};
 use crate::forms;
 
 fn saved(name: &str) -> PathBuf {
@@ -35,62 +35,6 @@ fn chats_of_pandas_pyarrow_and_datasets_train_as_their_twin() {
     for name in names {
         assert_eq!(bench.preview_file(saved(name), ""), twin, "{name}");
     }
-}
-
-#[test]
-fn bytes_reach_a_prompt_only_as_utf8() {
-    let bench = Bench::new();
-    let twin = bench.preview(r#"{"instruction": "Zoë? a.png", "output": "Yes."}"#, "");
-    let cells = read(&saved("binary.parquet")).unwrap();
-    for name in [".parquet", ".feather", "-large_binary.feather", "-binary_view.feather"] {
-        let path = saved(&format!("binary{name}"));
-        assert_eq!(read(&path).unwrap(), cells, "{name}");
-        // A slice is such a copy.
-        let copy = bench.file("copy.jsonl", cells[0].1.to_string());
-        for path in [path, copy] {
-            let keys = "prompt_template: '{{ question }} {{ scan.path }}'";
-            assert_eq!(bench.preview_file(path.clone(), keys), twin, "{name}");
-            for (keys, expected) in [
-                ("dataset_columns: {instruction: note, output: answer}", "column `note` is"),
-                ("prompt_template: '{{ note }}'", "`prompt_template`: writes"),
-                ("prompt_template: '{{ digest | upper }}'", "`prompt_template`: writes"),
-                ("completion_template: '{{ scan | tojson }}'", "`completion_template`: writes"),
-            ] {
-                let error = bench.load_files(std::slice::from_ref(&path), keys).unwrap_err();
-                let expected = format!(" 1: {expected} binary data that is not UTF-8");
-                assert!(error.to_string().contains(&expected), "{name}: {error}");
-            }
-        }
-    }
-}
-
-#[test]
-fn bytes_within_a_message_are_refused_where_a_template_writes_them() {
-    let bench = Bench::new();
-    let note = read(&saved("binary.parquet")).unwrap()[0].1["note"].clone();
-    let row = |answer: Value| json!({"messages": [{"role": "user", "content": "Q"}, answer]});
-    let call = json!({"function": {"name": "f", "arguments": {"a": note}}});
-    for answer in [
-        json!({"role": "assistant", "content": note}),
-        json!({"role": "assistant", "content": [{"type": "text", "text": "A"}, note]}),
-        json!({"role": "assistant", "tool_calls": [call]}),
-    ] {
-        let error = bench.refusal(row(answer).to_string(), "");
-        assert!(error.contains("binary data that is not UTF-8"), "{error}");
-    }
-    let unread = row(json!({"role": "assistant", "content": "A", "id": note}));
-    let notes = bench.load(unread.to_string(), "").unwrap().notes;
-    assert!(notes[0].contains("not in any prompt: `messages[].id`"), "{notes:?}");
-}
-
-#[test]
-fn a_resumed_run_keeps_the_text_that_a_release_made_of_bytes() {
-    let bench = Bench::new();
-    let settings = settings("dataset_columns: {prompt: note, completion: answer}");
-    let files = saved("binary.parquet").into();
-    let tokenizer = Some(&bench.tokenizer);
-    let sets = Datasets::load_by(RowRules::Third, &files, &settings, tokenizer, &spec(), 0);
-    assert_eq!(bench.shown(&sets.unwrap().train), ["Zo\u{FFFD}[Yes.<|im_end|>]"]);
 }
 
 #[test]

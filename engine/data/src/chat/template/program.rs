@@ -13,7 +13,7 @@ use minijinja::{AutoEscape, Environment, Error, ErrorKind, State};
 use super::floats::Floats;
 use super::sandbox::Watch;
 use super::{generation, limits, python};
-use crate::{BasicError, Result, binary};
+use crate::{BasicError, Result};
 
 /// Maximum size of the text that a template writes for one conversation.
 const OUTPUT_BYTES_MAX: usize = 8 << 20;
@@ -49,18 +49,13 @@ impl Program {
 
     /// Renders the template with a context.
     pub(super) fn render(&self, context: Value) -> Result<String> {
-        let text = self.watch.time(|| render(&self.env, context)).map_err(|stop| match stop {
+        self.watch.time(|| render(&self.env, context)).map_err(|stop| match stop {
             Stop::TooLong => self.refuse(format!(
                 "writes more than {} MiB for one conversation; it repeats itself, use another template",
                 OUTPUT_BYTES_MAX >> 20
             )),
             Stop::Fault(error) => to_error(&self.place, &error),
-        })?;
-        if binary::is_printed_in(&text) {
-            let advice = "store that cell as text, or leave it out";
-            return Err(self.refuse(format!("writes {}; {advice}", binary::NAME)));
-        }
-        Ok(text)
+        })
     }
 
     pub(super) fn environment_mut(&mut self) -> &mut Environment<'static> {
