@@ -20,7 +20,7 @@ pub use process::Process;
 pub use sandbox::Sandbox;
 pub use stalling_line::StallingLine;
 pub use trainers::FrozenTrainer;
-pub use wait::{TIMEOUT, wait_for, wait_until};
+pub use wait::{TIMEOUT, wait_for, wait_for_end, wait_until};
 pub use webhook::{json_server, webhook};
 
 /// Returns the path of a file or folder in `tests/fixtures`.

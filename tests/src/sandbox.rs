@@ -24,7 +24,9 @@ use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::trainers::trainers_under;
-use crate::{FrozenTrainer, Process, command, reserved_address, wait_for, wait_until};
+use crate::{
+    FrozenTrainer, Process, command, reserved_address, wait_for, wait_for_end, wait_until,
+};
 
 /// Runtime of the clients of all sandboxes.
 static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {
@@ -223,8 +225,16 @@ impl Sandbox {
     /// Waits until a job has ended, and returns the output of `job show`.
     #[must_use]
     pub fn wait_job(&self, job: u64) -> Value {
-        self.job_when(job, "to end", |job| job.phase.is_final());
+        self.ended_job(job);
         self.show(job)
+    }
+
+    /// Waits until a job has ended, and returns it.
+    pub fn ended_job(&self, id: u64) -> JobView {
+        wait_for_end(&format!("job {id}"), || {
+            let job = self.ask(async |client| client.job(JobId(id)).await);
+            job.phase.is_final().then_some(job)
+        })
     }
 
     /// Returns the output of `job show`.

@@ -8,7 +8,7 @@ use std::fs;
 use std::path::Path;
 
 use fleetune_shared::PipelinePhase;
-use fleetune_tests::{Sandbox, demo_asset, wait_until};
+use fleetune_tests::{Sandbox, demo_asset, wait_for_end};
 use serde_json::{Value, json};
 
 use crate::PROGRAM;
@@ -58,8 +58,9 @@ fn run(sandbox: &Sandbox, flags: &[&str]) -> Value {
     let started = sandbox.json(&[&["pipeline", "pipeline.yaml"], flags].concat());
     let started = started.expect("a pipeline");
     let name = started["name"].as_str().expect("a name").to_owned();
-    wait_until("the pipeline to end", || {
-        sandbox.ask(async |client| client.pipeline(&name).await).phase != PipelinePhase::Running
+    wait_for_end("the pipeline", || {
+        let pipeline = sandbox.ask(async |client| client.pipeline(&name).await);
+        (pipeline.phase != PipelinePhase::Running).then_some(())
     });
     sandbox.json(&["pipeline", "show", &name]).expect("the pipeline")
 }

@@ -60,7 +60,7 @@ fn generation() {
     }
     let rows = |line: &str| {
         let id = lab.run(line).unwrap()["id"].as_u64().unwrap();
-        let job = lab.0.job_when(id, "to end", |job| job.phase.is_final());
+        let job = lab.0.ended_job(id);
         let files = job.artifact.unwrap_or_else(|| panic!("{:?}", job.failure)).files;
         files.iter().find(|it| it.name.as_str().starts_with("rows")).unwrap().blob
     };
@@ -102,7 +102,7 @@ struct Trained {
 }
 
 fn trained(lab: &Lab, id: u64) -> Trained {
-    let job = lab.0.job_when(id, "to end", |job| job.phase.is_final());
+    let job = lab.0.ended_job(id);
     let result = job.artifact.unwrap_or_else(|| panic!("{}: {:?}", job.recipe_json, job.failure));
     let weights = result.files.iter().filter(|it| it.name.as_str().ends_with(".safetensors"));
     let last = job.latest.unwrap().extra;

@@ -126,7 +126,7 @@ fn an_unchecked_job_fails_with_the_users_file_and_is_not_queued_again() {
     lab.run("submit run.json --wait").unwrap();
     assert_refused("eval", lab.run("eval --job 1 --data long.jsonl"), "long.jsonl");
     assert_eq!(lab.run("job clone 1 --set task=dpo --skip-check").unwrap()["id"], 2);
-    let failure = lab.0.job_when(2, "to end", |job| job.phase.is_final()).failure.unwrap();
+    let failure = lab.0.ended_job(2).failure.unwrap();
     assert!(failure.message.starts_with("rows.jsonl"), "{}", failure.message);
     refuse(&lab, "job retry 2", "rows.jsonl");
     let sent = lab.0.ask(async |client| {
