@@ -27,6 +27,14 @@ pub const MISTRAL_7B: Shape = shape("7B", [4096, 14_336, 32, 32, 8, 32_000], fal
 pub const LLAMA_2_13B: Shape = shape("13B", [5120, 13_824, 40, 40, 40, 32_000], false);
 
 impl Shape {
+    /// Returns the shape with the same tensors in another number of layers, under another name.
+    #[must_use]
+    pub const fn with_layers(mut self, name: &'static str, layers: usize) -> Self {
+        self.name = name;
+        self.sizes[2] = layers;
+        self
+    }
+
     #[must_use]
     pub fn vocab_size(self) -> usize {
         self.sizes[5]

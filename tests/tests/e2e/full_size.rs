@@ -1,4 +1,4 @@
-//! Models of real shapes through a coordinator and agents, on GPUs that allocate but do not compute.
+//! Models of real widths through a coordinator and agents, on GPUs that allocate but do not compute.
 //! `benches/full_size.rs` does the same with up to 13B parameters.
 
 use std::fs;
@@ -7,10 +7,17 @@ use std::path::{Path, PathBuf};
 
 use fleetune_stub_nvml::GpuAnswer;
 use fleetune_tests::Process;
-use fleetune_tests::lab::{Lab, QWEN2_5_0_5B, SMOLLM2_135M, peak_and_reserved, qlora};
+use fleetune_tests::lab::{Lab, QWEN2_5_0_5B, SMOLLM2_135M, Shape, peak_and_reserved, qlora};
 use serde_json::{Value, json};
 
 use crate::PROGRAM;
+
+/// Has more than the 32 MiB from which an agent caches the quantised base.
+const TWO_LAYERS: Shape = SMOLLM2_135M.with_layers("two-layers", 2);
+/// Has enough activations for a reservation to depend mostly on the length of rows.
+pub(crate) const EIGHT_LAYERS: Shape = SMOLLM2_135M.with_layers("eight-layers", 8);
+/// Has more than the 512 MiB from which an agent uses the coordinator's file.
+const LARGE: Shape = QWEN2_5_0_5B.with_layers("large", 9);
 
 fn lab() -> Lab {
     let mut lab = Lab::new(PROGRAM);
@@ -34,15 +41,15 @@ fn large_blobs(folder: &Path) -> Vec<PathBuf> {
 fn calibration_learns_the_need_and_not_the_reservation() {
     let lab = lab();
     let keys = |rows: u64| json!({"per_device_train_batch_size": rows, "gradient_checkpointing": false, "max_steps": 1});
-    let full = lab.recipe("full", SMOLLM2_135M, 256, &keys(32));
+    let full = lab.recipe("full", EIGHT_LAYERS, 256, &keys(32));
     let mut short = keys(4);
     short["max_length"] = 2048.into();
-    let short = lab.recipe("short", SMOLLM2_135M, 256, &short);
+    let short = lab.recipe("short", EIGHT_LAYERS, 256, &short);
     let [before, _, after] =
         [&full, &short, &full].map(|recipe| peak_and_reserved(&lab.run(recipe))[1]);
     assert!(after < before + before / 5, "{after} after {before}");
 
-    let equal = lab.recipe("equal", SMOLLM2_135M, 512, &keys(8));
+    let equal = lab.recipe("equal", EIGHT_LAYERS, 512, &keys(8));
     for _ in 0..9 {
         let job = lab.run(&equal);
         assert_eq!(job["recipe"]["dtype"], "bfloat16");
@@ -53,7 +60,7 @@ fn calibration_learns_the_need_and_not_the_reservation() {
 #[ignore = "needs a C++ compiler"]
 fn a_pipeline_evaluates_on_the_gpu_with_the_quantisation_of_its_training() {
     let lab = lab();
-    let [sft, dpo, merge, eval] = lab.run_pipeline(SMOLLM2_135M).try_into().unwrap();
+    let [sft, dpo, merge, eval] = lab.run_pipeline(TWO_LAYERS).try_into().unwrap();
     assert!(!log_of(&lab, &sft).contains("the quantised base is in the cache"));
     assert!(log_of(&lab, &dpo).contains("the quantised base is in the cache"));
     assert_eq!(peak_and_reserved(&merge)[1], 0);
@@ -65,7 +72,7 @@ fn a_pipeline_evaluates_on_the_gpu_with_the_quantisation_of_its_training() {
 #[ignore = "needs a C++ compiler"]
 fn an_agent_uses_the_file_of_a_coordinator_on_its_disk() {
     let lab = lab();
-    let _ = lab.run(&lab.recipe("lora", QWEN2_5_0_5B, 64, &json!({})));
+    let _ = lab.run(&lab.recipe("lora", LARGE, 64, &json!({})));
     assert_eq!(large_blobs(&lab.fleet.folder().join("desk")), [] as [PathBuf; 0]);
     let [stored] = large_blobs(&lab.fleet.folder().join("coordinator")).try_into().unwrap();
     assert_eq!(stored.metadata().unwrap().mode() & 0o222, 0);
@@ -75,7 +82,7 @@ fn an_agent_uses_the_file_of_a_coordinator_on_its_disk() {
 #[ignore = "needs a C++ compiler"]
 fn a_damaged_quantised_base_is_computed_again() {
     let lab = lab();
-    let recipe = lab.recipe("qlora", SMOLLM2_135M, 64, &qlora(&json!({})));
+    let recipe = lab.recipe("qlora", TWO_LAYERS, 64, &qlora(&json!({})));
     let _ = lab.run(&recipe);
     let blobs = large_blobs(&lab.fleet.folder().join("desk"));
     let base = blobs.iter().min_by_key(|blob| blob.metadata().unwrap().len()).unwrap();
@@ -126,7 +133,7 @@ fn a_workstation_has_an_agent_for_each_visible_gpu() {
     assert_eq!(names(lab.fleet.json(&["agents"]).unwrap()), ["box-1", "box-2"]);
 
     // The GPU with tensor cores gets the first job. The other finds the base in the common cache.
-    let recipe = lab.recipe("qlora", SMOLLM2_135M, 64, &qlora(&json!({})));
+    let recipe = lab.recipe("qlora", TWO_LAYERS, 64, &qlora(&json!({})));
     assert_eq!(lab.run(&recipe)["attempts"][0]["agent"], "box-2");
     assert_eq!(names(lab.fleet.json(&["agent", "pause", "box"]).unwrap()), ["box-1", "box-2"]);
     assert_eq!(names(lab.fleet.json(&["agent", "resume", "box-1"]).unwrap()), ["box-1"]);

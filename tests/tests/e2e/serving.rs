@@ -13,7 +13,7 @@ use std::{env, fs, thread};
 
 use fleetune_shared::view::JobPhase;
 use fleetune_stub_nvml::{ANSWERS, Answers, GpuAnswer, Stub};
-use fleetune_tests::lab::{Lab, SMOLLM2_135M, peak_and_reserved, qlora};
+use fleetune_tests::lab::{Lab, peak_and_reserved, qlora};
 use fleetune_tests::{
     Process, Sandbox, TIMEOUT, command_at_home, reserved_address, wait_for, wait_until,
 };
@@ -23,6 +23,7 @@ use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, Body};
 
 use crate::PROGRAM;
+use crate::full_size::EIGHT_LAYERS;
 use crate::small_model::small_model;
 
 const CHAT: &str = "/chat/completions";
@@ -318,7 +319,7 @@ fn a_server_moves_when_the_owner_returns() {
 fn a_server_on_a_gpu_stays_within_its_reservation() {
     let mut lab = Lab::new(PROGRAM);
     lab.add_gpu("desk", GpuAnswer::rtx_3080());
-    let trained = lab.run(&lab.recipe("nf4", SMOLLM2_135M, 16, &qlora(&json!({}))));
+    let trained = lab.run(&lab.recipe("nf4", EIGHT_LAYERS, 16, &qlora(&json!({}))));
     let body =
         json!({"model": "job:1", "prompt": vec![5; 600], "max_tokens": 2, "ignore_eos": true});
     let (status, reply) = read(Api::of(&lab.fleet).send("/completions", &body));

@@ -11,7 +11,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use fleetune_shared::SweepPhase;
-use fleetune_tests::{Sandbox, demo_asset, wait_until};
+use fleetune_tests::{Sandbox, demo_asset, wait_for_end, wait_until};
 use serde_json::Value;
 
 use crate::PROGRAM;
@@ -26,7 +26,7 @@ fn recipe(sandbox: &Sandbox) -> PathBuf {
         "name: rates\nmodel_name_or_path: {}\ndataset_name: {}\neval_dataset: {}\nmax_steps: 27\n\
          max_length: 64\nsweep:\n  max_trials: 12\n  parameters:\n    \
          learning_rate: {{min: 1e-4, max: 1e-1, distribution: log_uniform}}\n    r: [4, 8]\n    \
-         per_device_train_batch_size: [4, 16]\n",
+         per_device_train_batch_size: [2, 4]\n",
         small_model().display(),
         demo_asset("data.jsonl").display(),
         demo_asset("held_out.jsonl").display()
@@ -42,8 +42,9 @@ fn start(sandbox: &Sandbox) -> String {
 }
 
 fn ended(sandbox: &Sandbox, name: &str) -> Value {
-    wait_until("the sweep to end", || {
-        sandbox.ask(async |client| client.sweep(name).await).phase == SweepPhase::Ended
+    wait_for_end("the sweep", || {
+        let sweep = sandbox.ask(async |client| client.sweep(name).await);
+        (sweep.phase == SweepPhase::Ended).then_some(())
     });
     sandbox.json(&["sweep", "show", name]).expect("the sweep")
 }

@@ -1,5 +1,6 @@
 //! Every form of a reference in every kind of command and route, and results that must survive.
 
+use std::collections::HashMap;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -33,6 +34,11 @@ fn ids(jobs: &Value) -> Vec<u64> {
     ids
 }
 
+/// Returns a value for each job that the forms name.
+fn by_job<T>(value: impl Fn(u64) -> T) -> HashMap<u64, T> {
+    [1, 2, 4].map(|id| (id, value(id))).into()
+}
+
 #[test]
 fn every_form_names_the_same_job_in_every_command_and_route() {
     let lab = Lab::new();
@@ -50,6 +56,8 @@ fn every_form_names_the_same_job_in_every_command_and_route() {
         (4, "last job:last tone job:tone"),
     ];
     let forms = forms.iter().flat_map(|(id, forms)| forms.split(' ').map(|form| (*id, form)));
+    let recipe = |job: &str| lab.run(&format!("job clone {job} --print"), 0, "");
+    let recipes = by_job(|id| recipe(&id.to_string()));
     for (id, form) in forms.clone() {
         assert_eq!(lab.json(&format!("job show {form}"))["id"], id, "{form}");
         assert_eq!(get(&lab, &format!("/api/jobs/{form}"))["job"]["id"], id, "{form}");
@@ -59,8 +67,7 @@ fn every_form_names_the_same_job_in_every_command_and_route() {
             ids(&get(&lab, &format!("/api/compare?jobs={form}"))["comparison"]["jobs"]),
             all
         );
-        let recipe = |job: &str| lab.run(&format!("job clone {job} --print"), 0, "");
-        assert_eq!(recipe(form), recipe(&id.to_string()), "{form}");
+        assert_eq!(recipe(form), recipes[&id], "{form}");
     }
 
     // An evaluation is the last job now, but has no weights.
@@ -70,10 +77,12 @@ fn every_form_names_the_same_job_in_every_command_and_route() {
         lab.json(&format!("export {name} --gguf a.gguf --overwrite"));
         read(&lab, "a.gguf")
     };
+    let exports = by_job(|id| exported(&format!("job:{id}")));
+    let results = by_job(|id| lab.0.show(id));
     let has_adapter_of = |command: &str, id: u64| {
         let new = lab.json(command)["id"].as_u64().unwrap();
-        let (inputs, result) = (lab.0.show(new)["inputs"].to_string(), lab.0.show(id));
-        let files = result["artifact"]["files"].as_array().unwrap();
+        let inputs = lab.0.show(new)["inputs"].to_string();
+        let files = results[&id]["artifact"]["files"].as_array().unwrap();
         let weights = files.iter().find(|it| it["name"] == "adapter_model.safetensors").unwrap();
         assert!(inputs.contains(weights["blob"].as_str().unwrap()), "{command}");
         lab.json(&format!("job cancel {new}"));
@@ -91,7 +100,7 @@ fn every_form_names_the_same_job_in_every_command_and_route() {
             lab.run(&format!("export {form} --gguf a.gguf"), 1, form);
             continue;
         }
-        assert!(exported(form) == exported(&format!("job:{id}")), "{form}");
+        assert!(exported(form) == exports[&id], "{form}");
         lab.run(&format!("generate --adapter {form} --max-new-tokens 1 Hi"), 0, "");
         has_adapter_of(&format!("submit tone.yaml --set r=null --set init_adapter={form}"), id);
     }
