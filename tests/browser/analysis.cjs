@@ -106,7 +106,6 @@ async function test({ page, viewer, base, fleetune, check, wait, expectErrors },
   await page.touchscreen.touchEnd();
   await wait("a zoom by touch", () => address("to"));
   for (const odd of ["from=9&to=3&y.loss=a,b&smoothing=-1&offset=999", "from=999999&log=loss&y.loss=-1,1"]) await visit(`/jobs/${good}?${odd}`, "#row-count");
-  await wait("a long curve", () => fleetune(["job", "show", String(long)]).steps > 400);
   await visit(`/jobs/${long}`, `${LOSS} .band`);
   await page.type("#to", "200\n");
   await wait("the single steps of a zoom", () => page.evaluate(() => curves.loss[199][0] === 200));

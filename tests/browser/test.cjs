@@ -26,11 +26,13 @@ const check = (name, passed, found = "") => {
   if (!passed) failures.push(name);
 };
 
-/** Waits until `ask` returns something true. */
+/** Waits until `ask` returns something true. The pauses grow, because `ask` often starts a process. */
 async function wait(what, ask, seconds = 60) {
-  for (const end = Date.now() + 1000 * seconds; Date.now() < end; await pause(100)) {
+  const begun = Date.now();
+  while (Date.now() - begun < 1000 * seconds) {
     const answer = await ask();
     if (answer) return answer;
+    await pause(Math.min(100 + (Date.now() - begun) / 8, 1000));
   }
   throw new Error(`waited ${seconds} s for ${what}`);
 }
@@ -39,7 +41,8 @@ const environment = (user) => {
   const home = path.join(folder, user);
   fs.mkdirSync(home, { recursive: true });
   const { XDG_DATA_HOME, XDG_CONFIG_HOME, ...others } = process.env;
-  return { ...others, HOME: home, FLEETUNE_COORDINATOR: `https://127.0.0.1:${port}` };
+  // The models are so small that further threads would only spin.
+  return { ...others, HOME: home, RAYON_NUM_THREADS: "1", FLEETUNE_COORDINATOR: `https://127.0.0.1:${port}` };
 };
 const fleetune = (args) =>
   JSON.parse(execFileSync(program, ["--output", "json", ...args], { env: environment("admin"), encoding: "utf8", stdio: ["ignore", "pipe", "ignore"] }) || "null");
@@ -48,6 +51,18 @@ function start(name, args) {
   const child = spawn(program, args, { env: environment(name), stdio: ["ignore", log, log] });
   running.push(child);
   return child;
+}
+/** Sends a signal to all trainers of this fleet. */
+function signalTrainers(signal) {
+  for (const pid of fs.readdirSync("/proc").filter((name) => /^\d+$/.test(name))) {
+    try {
+      const [, verb, order] = fs.readFileSync(`/proc/${pid}/cmdline`, "utf8").split("\0");
+      if (verb === "trainer" && order.startsWith(`${folder}/`)) process.kill(Number(pid), signal);
+    } catch (error) {
+      // The process has ended meanwhile.
+      if (!["ENOENT", "ESRCH"].includes(error.code)) throw error;
+    }
+  }
 }
 const freePort = () => new Promise((done) => {
   const server = net.createServer().listen(0, "127.0.0.1", () => {
@@ -192,6 +207,9 @@ async function main() {
     fleetune(["sweep", "plot", sweep, "--out", path.join(pictures, "sweep.png")]);
     return browser.close();
   }
+  // Only the endless job trains now. It would take a core until it is cancelled.
+  await wait("a long curve", () => fleetune(["job", "show", String(long)]).steps > 400, 120);
+  signalTrainers("SIGSTOP");
   const views = [[360, "light"], [768, "dark"], [1440, "light"], [1440, "dark"], [2560, "light"]];
   for (const [width, theme] of views) for (const name of Object.keys(pages)) {
     await page.setViewport({ width, height: width === 360 ? 780 : 900 });
@@ -337,6 +355,7 @@ async function main() {
     check(`${where} offers a viewer no job of others`, await viewer.$('.choose, td a[href^="/jobs/"]') === null);
   }
   expected = null;
+  signalTrainers("SIGCONT");
   await page.goto(`${base}/jobs/${long}`);
   await (await page.waitForSelector("#cancel")).click();
   await page.click('dialog [value="yes"]');

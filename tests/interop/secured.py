@@ -28,10 +28,12 @@ def fleetune(env: dict[str, str], *arguments: object) -> Any:
 
 
 def wait_until(what: str, holds: Callable[[], object]) -> None:
-    deadline = time.monotonic() + TIMEOUT_SECONDS
+    """Asks at growing intervals, because `holds` often starts a process."""
+    begun = time.monotonic()
     while not holds():
-        assert time.monotonic() < deadline, f"gave up waiting until {what}"
-        time.sleep(0.05)
+        waited = time.monotonic() - begun
+        assert waited < TIMEOUT_SECONDS, f"gave up waiting until {what}"
+        time.sleep(min(0.05 + waited / 8, 0.5))
 
 
 @contextmanager
