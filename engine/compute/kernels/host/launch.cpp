@@ -14,7 +14,8 @@
 Index threadIdx, blockIdx, blockDim, gridDim;
 
 // Saves the registers that a function must preserve and the top of the stack, and continues on another stack. The
-// functions of the C library for this purpose take ten times as long.
+// functions of the C library for this purpose take ten times as long. It ends with a jump, because the CPU would predict
+// that a `ret` continues on the old stack.
 extern "C" void switch_stack(void** from, void* to);
 
 #if defined(__x86_64__)
@@ -22,7 +23,7 @@ constexpr int SAVED = 6;
 asm(".text\n.globl switch_stack\n.hidden switch_stack\nswitch_stack:\n"
     "push %rbp\npush %rbx\npush %r12\npush %r13\npush %r14\npush %r15\n"
     "mov %rsp, (%rdi)\nmov %rsi, %rsp\n"
-    "pop %r15\npop %r14\npop %r13\npop %r12\npop %rbx\npop %rbp\nret\n");
+    "pop %r15\npop %r14\npop %r13\npop %r12\npop %rbx\npop %rbp\npop %rax\njmp *%rax\n");
 #else
 #error "the stand-in driver needs a switch of stacks for this processor"
 #endif
@@ -32,10 +33,10 @@ namespace {
 constexpr std::size_t STACK = 64 * 1024;
 constexpr unsigned WARP = 32;
 
-enum class State { Ready, AtBarrier, AtOperation, Done };
+enum class State { AtBarrier, AtOperation, Done };
 
 struct Thread {
-    std::unique_ptr<char[]> stack = std::make_unique<char[]>(STACK);
+    std::unique_ptr<char[]> stack{new char[STACK]};  // Not initialised, so that unused pages cost nothing.
     void* top;  // Of the stack while the thread waits.
     State state = State::Done;
     WarpOperation operation;
@@ -49,7 +50,11 @@ bool independent;
 const char* problem;
 std::vector<unsigned char> shared;
 
-// Returns to the scheduler until all threads this thread waits for have arrived.
+// Every second block runs in reverse order, to detect kernels that depend on the order.
+bool is_reversed() { return blockIdx.x % 2 != 0; }
+
+// Continues with the next lane of the warp, or with the scheduler after the last one. Returns when all threads that this
+// thread waits for have arrived.
 void wait(State state) {
     if (independent) {
         problem = "a kernel whose threads were declared independent waits";
@@ -57,7 +62,9 @@ void wait(State state) {
     }
     Thread& self = threads[threadIdx.x];
     self.state = state;
-    switch_stack(&self.top, scheduler);
+    if (threadIdx.x % WARP == (is_reversed() ? 0 : WARP - 1)) return switch_stack(&self.top, scheduler);
+    threadIdx.x += is_reversed() ? -1 : 1;
+    switch_stack(&self.top, threads[threadIdx.x].top);
 }
 
 // The main function of a thread: runs the kernel for each block.
@@ -84,21 +91,12 @@ bool all(unsigned from, unsigned to, State state) {
     return true;
 }
 
-void release(unsigned from, unsigned to) {
-    for (unsigned t = from; t < to; t++) threads[t].state = State::Ready;
-}
-
 // Runs a warp until it waits for other warps or has ended.
 void run_warp(unsigned warp) {
     unsigned from = warp * WARP, to = from + WARP;
     for (;;) {
-        for (unsigned turn = 0; turn < WARP; turn++) {
-            // Every second block runs in reverse order, to detect kernels that depend on the order.
-            unsigned t = blockIdx.x % 2 == 0 ? from + turn : to - 1 - turn;
-            if (threads[t].state != State::Ready) continue;
-            threadIdx = {t, 0, 0};
-            switch_stack(&scheduler, threads[t].top);
-        }
+        threadIdx = {is_reversed() ? to - 1 : from, 0, 0};
+        switch_stack(&scheduler, threads[threadIdx.x].top);
         if (!all(from, to, State::AtOperation)) return;
         void* arguments[WARP];
         for (unsigned lane = 0; lane < WARP; lane++) {
@@ -109,19 +107,15 @@ void run_warp(unsigned warp) {
             }
         }
         threads[from].operation(arguments);
-        release(from, to);
     }
 }
 
 void run_block() {
     unsigned count = blockDim.x, warps = count / WARP;
-    release(0, count);
     while (problem == nullptr) {
-        for (unsigned turn = 0; turn < warps; turn++) run_warp(blockIdx.x % 2 == 0 ? turn : warps - 1 - turn);
+        for (unsigned turn = 0; turn < warps; turn++) run_warp(is_reversed() ? warps - 1 - turn : turn);
         if (all(0, count, State::Done)) return;
-        if (all(0, count, State::AtBarrier)) {
-            release(0, count);
-        } else if (problem == nullptr) {
+        if (problem == nullptr && !all(0, count, State::AtBarrier)) {
             problem = "threads of a block wait for each other without end: not all of them reach a barrier or a shuffle";
         }
     }

@@ -12,6 +12,7 @@ struct LoadMatrices {
     template <bool TRANSPOSED> static void run(void* const* all) {
         auto row_of = [&](unsigned lane) { return static_cast<LoadMatrices*>(all[lane])->row; };
         for (unsigned lane = 0; lane < 32; lane++) {
+#pragma GCC unroll 4
             for (unsigned i = 0; i < 4; i++) {
                 unsigned r = lane / 4, c = lane % 4 * 2;
                 unsigned low = TRANSPOSED ? row_of(8 * i + c)[r] : row_of(8 * i + r)[c];
@@ -61,22 +62,27 @@ struct Mma {
         float a[16][16], b[16][8];
         for (unsigned lane = 0; lane < 32; lane++) {
             const Mma& own = *static_cast<Mma*>(all[lane]);
+#pragma GCC unroll 2
             for (unsigned half = 0; half < 2; half++) {
                 unsigned shift = 16 * half, row = lane / 4, column = lane % 4 * 2 + half;
+#pragma GCC unroll 4
                 for (unsigned i = 0; i < 4; i++) {
                     a[row + i % 2 * 8][column + i / 2 * 8] = factor_value(own.a[i] >> shift);
                 }
+#pragma GCC unroll 2
                 for (unsigned i = 0; i < 2; i++) b[column + i * 8][row] = factor_value(own.b[i] >> shift);
             }
         }
         float d[16][8] = {};
         for (unsigned i = 0; i < 16; i++) {
+#pragma GCC unroll 16
             for (unsigned k = 0; k < 16; k++) {
                 for (unsigned j = 0; j < 8; j++) d[i][j] += a[i][k] * b[k][j];
             }
         }
         for (unsigned lane = 0; lane < 32; lane++) {
             float* to = static_cast<Mma*>(all[lane])->d;
+#pragma GCC unroll 4
             for (unsigned i = 0; i < 4; i++) to[i] += d[lane / 4 + i / 2 * 8][lane % 4 * 2 + i % 2];
         }
     }
