@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_spec::internal::HasKind;
+use fleetune_spec::internal::{HasKind, RecipeKeys};
 use serde::{Deserialize, Serialize};
 
+use crate::internal::stored_form;
 use crate::recipe::reward::Reward;
-use crate::recipe::{Duration, Quantization, RecipeError, RecipeFile};
+use crate::recipe::{Duration, Quantization, RecipeError};
 use crate::{
     BlobHash, ByteSize, DecodeLimits, Device, Estimate, Input, InputRole, JobId, ModelSpec, Recipe,
-    Requirements, RewardModelName, stored_form,
+    Requirements, RewardModelName,
 };
 
 /// Merge of an adapter into its base model. The adapter is uploaded or comes from a finished job.
@@ -113,6 +114,21 @@ pub struct JobSpec {
     pub estimates: BTreeMap<Device, Estimate>,
 }
 
+/// Creates the job that trains a recipe as written, from inputs as [`stored_form`] takes them.
+///
+/// # Errors
+/// If the recipe is invalid or does not fit `model`, and as [`stored_form`].
+pub fn training_job(
+    written: RecipeKeys,
+    inputs: Vec<Input>,
+    model: ModelSpec,
+) -> Result<JobSpec, RecipeError> {
+    // The template's key has rules that the stored recipe cannot break.
+    let (stored, inputs) = stored_form(Recipe::try_from(written)?.into(), inputs)?;
+    let recipe = Box::new(Recipe::try_from(stored)?.fit_model(&model)?);
+    Ok(JobSpec::new(recipe.name.clone(), Work::Train { recipe }, inputs, model))
+}
+
 impl JobSpec {
     /// Creates a job with the priority of its recipe, and without a user, a sweep and estimates.
     #[must_use]
@@ -120,21 +136,6 @@ impl JobSpec {
         let priority = if let Work::Train { recipe } = &work { recipe.priority } else { 0 };
         let (user, sweep, sweep_keys, estimates) = Default::default();
         Self { name, priority, user, sweep, sweep_keys, work, inputs, model, estimates }
-    }
-
-    /// Creates the job that trains a recipe as written, from inputs as [`stored_form`] takes them.
-    ///
-    /// # Errors
-    /// If the recipe is invalid or does not fit `model`, and as [`stored_form`].
-    pub fn training(
-        written: RecipeFile,
-        inputs: Vec<Input>,
-        model: ModelSpec,
-    ) -> Result<Self, RecipeError> {
-        // The template's key has rules that the stored recipe cannot break.
-        let (stored, inputs) = stored_form(Recipe::try_from(written)?.into(), inputs)?;
-        let recipe = Box::new(Recipe::try_from(stored)?.fit_model(&model)?);
-        Ok(Self::new(recipe.name.clone(), Work::Train { recipe }, inputs, model))
     }
 
     /// Returns the settings of a server; `None` for other work.

@@ -17,6 +17,7 @@ mod availability;
 pub mod compat;
 mod compat_names;
 mod compat_view;
+mod compat_recipe;
 mod estimate;
 mod event;
 mod gpu;
@@ -57,6 +58,7 @@ pub use artifact::{
     Artifact, ArtifactFile, ArtifactKind, FileName, FileNameError, Input, InputRole, Lineage,
 };
 pub use availability::{Availability, OwnerActivity, format_duration};
+pub use compat_recipe::{derive, stored_form, written_recipe};
 pub use estimate::{Estimate, EstimatePart, MERGE_PROMPT_TOKENS};
 pub use event::{BestEvaluation, RewardProgress, StepMetrics, TrainSummary, TrainerEvent};
 pub use fleetune_spec::*;
@@ -66,7 +68,7 @@ pub use gpu_time::{Day, UsageFilter, UsageReport, UsageRow};
 pub use history::{
     Accuracy, AttemptEnd, AttemptRecord, AttemptStats, MeasuredBatch, Peak, PeakSource, quantile,
 };
-pub use inputs::{Derived, derive, stored_form, written_recipe};
+pub use inputs::Derived;
 pub use job::{EvalSpec, JobSpec, MergeSpec, ServeSpec, Work};
 pub use job_folder::JobFolder;
 pub use job_ref::{JobLookup, JobRef, JobRefError, LastSubmission, RefPrecedence};

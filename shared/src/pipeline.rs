@@ -1,9 +1,10 @@
 //! Submitted pipelines, and views of them.
 
+use fleetune_spec::internal::{HasKeys, RecipeKeys};
 use serde::{Deserialize, Serialize};
 
-use crate::recipe::RecipeFile;
-use crate::{ArtifactFile, InputRole, InputSlot, JobId, JobSpec, Recipe, SweepSpec};
+use crate::internal::recipe_of_sweep;
+use crate::{ArtifactFile, InputRole, InputSlot, JobId, JobSpec, SweepSpec};
 
 /// Jobs and sweeps that use the results of each other.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -27,6 +28,15 @@ pub struct StageSpec {
     pub work: StageWork,
 }
 
+/// Returns the recipe of a stage, unless it merges or evaluates.
+#[must_use]
+pub fn recipe_of_stage(stage: &StageSpec) -> Option<RecipeKeys> {
+    match &stage.work {
+        StageWork::Job { spec } => spec.recipe().map(|recipe| recipe.keys().clone()),
+        StageWork::Sweep { spec } => Some(recipe_of_sweep(spec)),
+    }
+}
+
 impl StageSpec {
     /// Returns the name by which the recipes of later stages refer to its result.
     #[must_use]
@@ -34,20 +44,11 @@ impl StageSpec {
         format!("job:{}", self.name)
     }
 
-    /// Returns its recipe, unless it merges or evaluates.
-    #[must_use]
-    pub fn recipe(&self) -> Option<&RecipeFile> {
-        match &self.work {
-            StageWork::Job { spec } => spec.recipe().map(Recipe::file),
-            StageWork::Sweep { spec } => Some(&spec.recipe),
-        }
-    }
-
     /// Returns the slots that get the rows of an `earlier` stage: those for which its recipe names
     /// that stage, or else the first data set.
     #[must_use]
     pub fn slots_with_rows_of(&self, earlier: &Self) -> Vec<InputSlot> {
-        let sets = self.recipe().into_iter().flat_map(RecipeFile::data_sets);
+        let sets = recipe_of_stage(self).into_iter().flat_map(|recipe| recipe.data_sets());
         let named = sets.filter(|(_, name)| *name == earlier.result_name());
         let mut slots = Vec::from_iter(named.map(|(slot, _)| slot));
         slots.dedup();

@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use fleetune_spec::internal::RecipeKeys;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -17,7 +18,7 @@ pub struct SweepSpec {
     /// User for fair-share scheduling; empty if unknown.
     #[serde(default)]
     pub user: String,
-    /// Recipe with its `sweep`.
+    /// Recipe with its `sweep`. A key that came after version 0.4.0 is a parameter with one value.
     #[serde(deserialize_with = "RecipeFile::deserialize_nested")]
     pub recipe: RecipeFile,
     /// Input files. A sweep over keys that name files has an entry for each combination of them.
@@ -25,6 +26,12 @@ pub struct SweepSpec {
     /// Device that decides the data type of trials without one. The coordinator sets it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dtype_for: Option<crate::Device>,
+}
+
+/// Returns the recipe of a sweep with all its keys. [`RecipeKeys::to_released`] is the inverse.
+#[must_use]
+pub fn recipe_of_sweep(spec: &SweepSpec) -> RecipeKeys {
+    RecipeKeys::from_released(&spec.recipe)
 }
 
 /// Input files of the trials with certain values.

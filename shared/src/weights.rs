@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use fleetune_spec::internal::HasKind;
+use fleetune_spec::internal::{HasKeys, HasKind};
 use serde::{Deserialize, Serialize};
 
 use crate::recipe::Method;
@@ -169,7 +169,7 @@ fn trains_result_as_is(recipe: &Recipe) -> bool {
         Method::Ia3(_) => true,
         Method::Full | Method::Freeze(_) => false,
     };
-    let file = recipe.file();
+    let file = recipe.keys();
     let has_template = file.chat_template.is_some() || file.chat_template_path.is_some();
     fits_base && !has_template && !file.adds_tokens() && file.init_adapter.is_none()
 }

@@ -179,10 +179,11 @@ fn other(t: &mut Translation<'_>, key: String, value: Value) {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::recipe::RecipeFile;
 
-    use super::super::{Expected, Imported, import};
+    use super::super::Expected;
+    use super::super::internal::{Imported, import};
     use super::*;
+    use fleetune_shared::internal::RecipeKeys;
 
     const MINIMAL: &str = "model_name_or_path: m\ndataset_name: d\n";
 
@@ -195,7 +196,7 @@ mod tests {
     fn no_key_of_another_tool_changes_more_than_its_counterpart() {
         let keys = Tool::OTHERS.into_iter().flat_map(Tool::table).map(|(key, _)| key);
         let keys: std::collections::BTreeSet<_> =
-            keys.filter(|key| !RecipeFile::is_key(key)).collect();
+            keys.filter(|key| !RecipeKeys::is_key(key)).collect();
         let mut accepted = 0;
         for own in [
             "",
@@ -205,7 +206,7 @@ mod tests {
             "task: dpo\npeft_type: IA3",
             "name: a\nuse_peft: false",
         ] {
-            let before = json!(RecipeFile::read(&format!("{MINIMAL}{own}")).unwrap());
+            let before = json!(RecipeKeys::read(&format!("{MINIMAL}{own}")).unwrap());
             let values =
                 [json!(true), json!(false), json!(4), json!("full"), json!("lora"), json!("dpo")];
             // Only the value of a key with a counterpart is interpreted.
@@ -245,7 +246,7 @@ mod tests {
                     cutoff_len: 64\ntemplate: llama3\nstage: sft\nrun_name: '12'\nsave_strategy: 'no'";
         let own = "dtype: bfloat16\nr: 4\nmax_length: 64\nchat_template: llama-3\nname: '12'\nsave_steps: 0";
         let found = read(&format!("{MINIMAL}{keys}")).unwrap();
-        assert_eq!(found.recipe, RecipeFile::read(&format!("{MINIMAL}{own}")).unwrap());
+        assert_eq!(found.recipe, RecipeKeys::read(&format!("{MINIMAL}{own}")).unwrap());
         assert_eq!(found.ignored, ["stage", "report_to", "output_dir", "logging_steps"]);
         assert!(Key::all().flat_map(Key::aliases).all(|key| synonym(key).is_some()));
     }
@@ -254,7 +255,7 @@ mod tests {
     fn keys_of_sampling_are_left_out_unless_the_task_samples() {
         let keys = "max_prompt_length: 9\nshuffle_dataset: true\ntemperature: 0.5\nreport_to: none";
         let found = read(&format!("{MINIMAL}task: dpo\n{keys}")).unwrap();
-        assert_eq!(found.recipe, RecipeFile::read(&format!("{MINIMAL}task: dpo")).unwrap());
+        assert_eq!(found.recipe, RecipeKeys::read(&format!("{MINIMAL}task: dpo")).unwrap());
         for task in ["grpo", "generate"] {
             let found = read(&format!("{MINIMAL}task: {task}\n{keys}")).unwrap();
             assert_eq!((found.recipe.temperature, found.ignored.len()), (Some(0.5), 1));
@@ -267,7 +268,7 @@ mod tests {
                     {min_p: 0.1, top_k: -1, stop: ['</a>'], include_stop_str_in_output: true, n: 2}";
         let found = read(&format!("{MINIMAL}task: grpo\n{keys}")).unwrap();
         let own = "task: grpo\nmin_p: 0.1\ntop_k: 0\nstop: ['</a>']";
-        assert_eq!(found.recipe, RecipeFile::read(&format!("{MINIMAL}{own}")).unwrap());
+        assert_eq!(found.recipe, RecipeKeys::read(&format!("{MINIMAL}{own}")).unwrap());
         assert_eq!(found.refused, ["`vllm_sampling_params.n: 2`"]);
     }
 

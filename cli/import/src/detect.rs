@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::{Key, Topic};
 use serde_json::{Map, Value};
 
@@ -71,7 +71,7 @@ pub(super) fn is_recipe_key(config: &Map<String, Value>, key: &str) -> bool {
                 .get("task")
                 .is_some_and(|task| task == "generate" || online_keys::is_online_task(task))
     };
-    RecipeFile::is_key(key) && (!online_keys::is_setting(key) || samples())
+    RecipeKeys::is_key(key) && (!online_keys::is_setting(key) || samples())
 }
 
 /// Returns whether a key asks for an adapter.

@@ -61,7 +61,8 @@ pub(super) fn settle(t: &mut Translation<'_>) {
 
 #[cfg(test)]
 mod tests {
-    use crate::{Expected, import};
+    use crate::Expected;
+    use crate::internal::import;
 
     #[test]
     fn every_tool_can_ask_for_offloading() {

@@ -1,8 +1,9 @@
 //! Last step of a translation. Other tools pass over keys that have no effect beside the others, such
 //! as `eval_steps` without held-out rows; a recipe refuses them.
 
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key};
-use fleetune_shared::recipe::{FinetuningTask, RecipeFile, SurplusKey};
+use fleetune_shared::recipe::{FinetuningTask, SurplusKey};
 use serde_json::{Value, json};
 
 use super::detect::FLEET_KEYS;
@@ -67,8 +68,8 @@ fn is_of_preferences(key: &str) -> bool {
 
 /// Returns the first key that a recipe expects to be absent, with the condition.
 fn surplus(t: &Translation<'_>) -> Option<SurplusKey> {
-    let file = RecipeFile::from_value(Value::Object(t.recipe.clone())).ok()?;
-    RecipeFile { sweep: None, ..file }.surplus_key().filter(|it| t.recipe.contains_key(&it.key))
+    let file = RecipeKeys::from_value(Value::Object(t.recipe.clone())).ok()?;
+    RecipeKeys { sweep: None, ..file }.surplus_key().filter(|it| t.recipe.contains_key(&it.key))
 }
 
 /// Translates numbers of steps below 1, which transformers takes for shares of the run.
@@ -91,7 +92,7 @@ fn shares(t: &mut Translation<'_>) {
 /// Refuses values that the recipe's key does not have, such as the name of another schedule.
 fn types(t: &mut Translation<'_>) {
     for (key, value) in std::mem::take(&mut t.recipe) {
-        let is_read = |value: &Value| RecipeFile::from_value(json!({key.as_str(): value})).is_ok();
+        let is_read = |value: &Value| RecipeKeys::from_value(json!({key.as_str(): value})).is_ok();
         let parsed = value.as_str().and_then(|text| serde_json::from_str(text).ok());
         if is_read(&value) || FLEET_KEYS.contains(&key.as_str()) {
             t.set(&key, value);

@@ -1,12 +1,14 @@
 //! Whole configs and the recipes that they become.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::read_values;
 
 use serde_json::Map;
 
+use super::internal::{Imported, import};
 use super::*;
 
 /// Keys that do not change the weights of the result.
@@ -29,7 +31,7 @@ pub(super) fn configs() -> PathBuf {
 }
 
 /// Values of a recipe that differ from the defaults.
-fn values(recipe: &RecipeFile) -> Map<String, Value> {
+fn values(recipe: &RecipeKeys) -> Map<String, Value> {
     let Value::Object(mut values) = serde_json::to_value(recipe).unwrap() else { panic!() };
     values.retain(|key, _| !WITHOUT_EFFECT.contains(&key.as_str()));
     let defaults = json!({
@@ -55,11 +57,11 @@ fn configs_of_other_tools_become_the_recipes_that_were_written_for_them() {
         let text = fs::read_to_string(&path).unwrap();
         let imported = import(&text, &configs(), Expected::Any).unwrap().expect(stem);
         let more = "\nname: a\ngpu: A\nsweep: {parameters: {seed: [1, 2]}}";
-        let RecipeFile { name, gpu, sweep, .. } = RecipeFile::read(more).unwrap();
+        let RecipeKeys { name, gpu, sweep, .. } = RecipeKeys::read(more).unwrap();
         let swept = import(&(text + more), &configs(), Expected::Any).unwrap().unwrap();
-        assert_eq!(swept.recipe, RecipeFile { name, gpu, sweep, ..imported.recipe.clone() });
+        assert_eq!(swept.recipe, RecipeKeys { name, gpu, sweep, ..imported.recipe.clone() });
         let expected = fs::read_to_string(configs().join(format!("{stem}.recipe.yaml")));
-        let expected = RecipeFile::read(&expected.unwrap()).unwrap();
+        let expected = RecipeKeys::read(&expected.unwrap()).unwrap();
         let (found, expected) = (values(&imported.recipe), values(&expected));
         let keys = found.keys().chain(expected.keys());
         let differing = keys.filter(|key| found.get(*key) != expected.get(*key));

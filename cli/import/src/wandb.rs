@@ -1,6 +1,7 @@
 //! Translation of W&B's sweep configurations to the `sweep` section of a recipe.
 
-use fleetune_shared::recipe::{RecipeFile, SweepFile, read_values_with, stands_for_text, synonym};
+use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::{SweepFile, read_values_with, stands_for_text, synonym};
 use serde_json::{Map, Value, json};
 
 use super::normalize_number;
@@ -57,7 +58,7 @@ fn refused(message: impl std::fmt::Display) -> ImportError {
 
 /// Reads a `sweep` section.
 fn section_of(section: Value) -> Result<SweepFile, ImportError> {
-    let recipe = RecipeFile::from_value(json!({"sweep": section}))?;
+    let recipe = RecipeKeys::from_value(json!({"sweep": section}))?;
     recipe.sweep.ok_or_else(|| refused("it is empty"))
 }
 

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::Key;
 
 use crate::Failure;
@@ -140,7 +140,7 @@ pub(crate) fn explain(line: &Command, args: &[OsString], error: &clap::Error) ->
 
 /// Returns whether `--set` with this key changes a recipe. It ignores some keys of other tools.
 fn has_effect(key: &str, value: &str) -> bool {
-    let changed = || Changes::parse([&*format!("{key}={value}")])?.apply(&RecipeFile::default());
+    let changed = || Changes::parse([&*format!("{key}={value}")])?.apply(&RecipeKeys::default());
     key.split('.').next().and_then(Key::spelled).is_some()
         || changed().is_ok_and(|it| !keys_of(&it.announced(&Output::new(Mode::Quiet))).is_empty())
 }

@@ -1,7 +1,7 @@
 //! `fleetune bench`: duration and memory of whole training steps.
 
 use fleetune_shared::ByteSize;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_train::bench::Bench;
 use serde_json::{Value, json};
 
@@ -9,7 +9,7 @@ use super::{Colour, Show, Style, sanitize_line};
 
 /// Benchmark result with its recipe.
 pub(crate) struct BenchResult<'a> {
-    pub(crate) recipe: &'a RecipeFile,
+    pub(crate) recipe: &'a RecipeKeys,
     pub(crate) found: &'a Bench,
 }
 
@@ -116,7 +116,7 @@ mod tests {
     #[test]
     fn bench_result_prints_in_every_mode() {
         let recipe =
-            RecipeFile { model_name_or_path: Some("model.gguf".into()), ..RecipeFile::default() };
+            RecipeKeys { model_name_or_path: Some("model.gguf".into()), ..RecipeKeys::default() };
         let found = found();
         let benched = BenchResult { recipe: &recipe, found: &found };
         insta::assert_snapshot!(benched.table(Style::PLAIN), @r"

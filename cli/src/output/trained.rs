@@ -1,5 +1,6 @@
 //! Line that says what a run will train.
 
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::{Method, PeftType, Quantization};
 use fleetune_shared::{ModelSpec, Recipe};
 use fleetune_train::TrainedPart;
@@ -27,7 +28,7 @@ pub(crate) fn trained_part(
         Quantization::AsStored { .. } if spec.stored.is_some() => " on a quantised base",
         Quantization::AsStored { .. } | Quantization::Float32 | Quantization::Bfloat16 => "",
     };
-    let task = json!(recipe.file().task.unwrap_or_default());
+    let task = json!(recipe.keys().task.unwrap_or_default());
     let dtype = json!(recipe.quantization.activations());
     let [task, dtype] = [&task, &dtype].map(|word| word.as_str().unwrap_or_default());
     let dtype = if knows_dtype { dtype } else { "the fleet's data type" };

@@ -7,8 +7,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_hub::ModelFiles;
 use fleetune_model::adapter;
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::{HasKind, RecipeKeys};
 use fleetune_shared::{ArtifactFile, ArtifactKind};
 
 use super::base_files::{fetch_base, local_copy};
@@ -78,7 +77,7 @@ pub(crate) async fn names_adapter(
 pub(super) async fn inherit_base(
     context: &Context,
     folder: &Path,
-    recipe: &mut RecipeFile,
+    recipe: &mut RecipeKeys,
     files: ModelFiles,
 ) -> Result<Option<ModelSource>, Failure> {
     let has_model =
@@ -93,14 +92,14 @@ pub(super) async fn inherit_base(
 }
 
 /// Returns whether a recipe is of `task: generate` and chooses no storage for its base.
-pub(super) fn inherits_quantization(recipe: &RecipeFile) -> bool {
+pub(super) fn inherits_quantization(recipe: &RecipeKeys) -> bool {
     let has_chosen =
         recipe.load_in_4bit.or(recipe.load_in_8bit).is_some() || recipe.compute_dtype.is_some();
     recipe.kind().makes_rows() && !has_chosen
 }
 
 /// Quantises the base as the recipe that `trained` the adapter did, if [`inherits_quantization`].
-pub(crate) fn inherit_quantization(recipe: &mut RecipeFile, trained: &RecipeFile, output: &Output) {
+pub(crate) fn inherit_quantization(recipe: &mut RecipeKeys, trained: &RecipeKeys, output: &Output) {
     if !inherits_quantization(recipe) {
         return;
     }
@@ -170,7 +169,7 @@ impl Named {
         let (name, base) = match self {
             Self::Local(adapter) => base_of_folder(context, folder, adapter, files).await?,
             Self::Job(weights) if self.is_adapter() => {
-                let name = RecipeFile::read(&weights.job.recipe_json)?.model_name_or_path;
+                let name = RecipeKeys::read(&weights.job.recipe_json)?.model_name_or_path;
                 let name = name.unwrap_or_default();
                 let (known, places) = (base_files(&weights.job), [path_in(folder, &name)]);
                 let base = stored_base(context, &known, &name, &places, files).await?;

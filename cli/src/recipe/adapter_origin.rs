@@ -3,8 +3,9 @@
 use std::path::Path;
 
 use fleetune_card::{ModelCard, Source};
-use fleetune_shared::recipe::RecipeFile;
-use fleetune_train::checkpoint::{self, State};
+use fleetune_shared::internal::RecipeKeys;
+use fleetune_train::checkpoint;
+use fleetune_train::internal::State;
 use serde_json::json;
 
 use super::names::result_in;
@@ -48,13 +49,13 @@ pub(super) async fn recipe_of_adapter(
     recipe_folder: &Path,
     name: &str,
     folder: &Path,
-) -> Result<Option<RecipeFile>, Failure> {
+) -> Result<Option<RecipeKeys>, Failure> {
     if let Some(result) = result_in(recipe_folder, name)? {
         let job = Box::pin(result.weights(&context.client()?, None)).await?.job;
-        return Ok(Some(RecipeFile::read(&job.recipe_json)?));
+        return Ok(Some(RecipeKeys::read(&job.recipe_json)?));
     }
     if let Some(card) = read_card(folder)? {
-        return RecipeFile::read(&json!(card.recipe()).to_string()).map(Some).map_err(|why| {
+        return RecipeKeys::read(&json!(card.recipe()).to_string()).map(Some).map_err(|why| {
             Failure::new("input", format!("{name}: the recipe of its model card: {why}"))
                 .hint("set `load_in_4bit` to true or false, so that it is not needed")
         });

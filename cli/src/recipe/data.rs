@@ -10,6 +10,7 @@ use fleetune_data::{
     is_data_file, joined_with, released_files, select_with, temporary_slices,
 };
 use fleetune_hub::{HubError, Kind, Name, Snapshot};
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::{EvalTasks, HeldOut};
 use fleetune_shared::{DataFiles, Notice, Recipe};
 
@@ -127,7 +128,7 @@ impl DataSets {
         let HeldOut::Sets(names) = &settings.held_out else { return Ok(files) };
         for name in names {
             let (name, split) = self.own_split(name);
-            let wanted = match split.or(recipe.file().eval_dataset_split.as_deref()) {
+            let wanted = match split.or(recipe.keys().eval_dataset_split.as_deref()) {
                 Some(split) => Wanted::Split(split.to_owned()),
                 None => {
                     let mut sets = settings.paths.iter().map(|set| self.own_split(set));

@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use fleetune_data::Tokenizer;
-use fleetune_import::{Expected, Imported, Tool, import};
-use fleetune_shared::recipe::{RecipeFile, read_values};
+use fleetune_import::internal::{Imported, import};
+use fleetune_import::{Expected, Tool};
+use fleetune_shared::internal::{HasKeys, RecipeKeys};
+use fleetune_shared::recipe::read_values;
 use fleetune_shared::{Derived, InputSlot, ModelSpec, Recipe};
 use tokio::time::timeout;
 
@@ -30,7 +32,7 @@ const PERMISSIONS_WITHIN: Duration = Duration::from_secs(5);
 pub(crate) struct RecipeOnDisk {
     /// Folder that paths are relative to; empty for the current one.
     pub(crate) folder: PathBuf,
-    pub(crate) file: RecipeFile,
+    pub(crate) file: RecipeKeys,
     /// Present if the file has keys of another tool.
     imported: Option<Imported>,
     /// Note on the encoding of the file.
@@ -75,7 +77,7 @@ impl RecipeOnDisk {
                 source.parse(|_| imported.require_all()).map_err(explained)?;
                 imported.recipe.clone()
             }
-            None => source.parse(RecipeFile::read).map_err(explained)?,
+            None => source.parse(RecipeKeys::read).map_err(explained)?,
         };
         let RecipeText { note, folder, stem, .. } = source;
         if file.name.is_none() {
@@ -84,7 +86,7 @@ impl RecipeOnDisk {
         Ok(Self { note, ..Self::new(folder, file, imported) })
     }
 
-    fn new(folder: PathBuf, file: RecipeFile, imported: Option<Imported>) -> Self {
+    fn new(folder: PathBuf, file: RecipeKeys, imported: Option<Imported>) -> Self {
         let data = DataSets::new(&folder, Output::new(Mode::Quiet));
         let reward_models = RewardModels::new(Output::new(Mode::Quiet));
         Self {
@@ -104,12 +106,12 @@ impl RecipeOnDisk {
 
     /// Wraps a recipe that was created in this process. Its paths are relative to the current
     /// folder.
-    pub(crate) fn in_memory(file: RecipeFile) -> Self {
+    pub(crate) fn in_memory(file: RecipeKeys) -> Self {
         Self::in_folder(PathBuf::new(), file)
     }
 
     /// Wraps a recipe that is a part of another file in `folder`.
-    pub(crate) fn in_folder(folder: PathBuf, file: RecipeFile) -> Self {
+    pub(crate) fn in_folder(folder: PathBuf, file: RecipeKeys) -> Self {
         Self::new(folder, file, None)
     }
 
@@ -153,7 +155,7 @@ impl RecipeOnDisk {
 
     /// Validates the recipe without its sweep.
     pub(crate) fn recipe(&self) -> Result<Recipe, Failure> {
-        Ok(Recipe::try_from(RecipeFile { sweep: None, ..self.file.clone() })?)
+        Ok(Recipe::try_from(RecipeKeys { sweep: None, ..self.file.clone() })?)
     }
 
     /// Downloads the models, initial adapters and reward models, also those of a sweep, if they are
@@ -247,7 +249,7 @@ impl RecipeOnDisk {
 
     /// Returns the model of a run, with its added tokens, and its configuration.
     pub(super) fn model(&self, recipe: &Recipe) -> Result<(ModelSource, ModelSpec), Failure> {
-        let (mut model, file) = (self.source(&recipe.model), recipe.file());
+        let (mut model, file) = (self.source(&recipe.model), recipe.keys());
         match (self.filler(&InputSlot::Model), &self.earlier) {
             (Filler::EarlierJob, Some((_, spec))) => {
                 return Ok((ModelSource::default(), spec.clone()));
@@ -280,7 +282,7 @@ impl RecipeOnDisk {
 
 /// Refuses tokens that the model of a stage lacks, since they are added before an upload.
 fn require_tokens(model: &Path, recipe: &Recipe) -> Result<(), Failure> {
-    let [plain, special] = [&recipe.file().add_tokens, &recipe.file().add_special_tokens]
+    let [plain, special] = [&recipe.keys().add_tokens, &recipe.keys().add_special_tokens]
         .map(|tokens| tokens.as_deref().unwrap_or_default());
     let mut tokenizer = Tokenizer::load(model)?;
     let before = tokenizer.added_ids().len();

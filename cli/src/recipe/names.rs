@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_hub::{Kind, ModelFiles, Name};
 use fleetune_proto::Client;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::{ArtifactKind, JobRef};
 
 use super::base_files::{fetch_base, fetch_result};
@@ -130,7 +130,7 @@ pub(crate) async fn fetch_weights(
 /// folder.
 pub(super) fn with_tokens(
     model: &Path,
-    recipe: &RecipeFile,
+    recipe: &RecipeKeys,
     output: &Output,
 ) -> Result<PathBuf, Failure> {
     let [plain, special] = [&recipe.add_tokens, &recipe.add_special_tokens]

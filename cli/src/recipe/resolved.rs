@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use fleetune_estimate::Sizer;
 use fleetune_rewards::PythonFile;
-use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::{HasKeys, HasKind, RecipeKeys, training_job};
 use fleetune_shared::recipe::reward::Target;
-use fleetune_shared::recipe::{Generation, HeldOut, Online, RecipeFile};
+use fleetune_shared::recipe::{Generation, HeldOut, Online};
 use fleetune_shared::{
     ByteSize, DataFiles, Device, Estimate, Input, InputRole, InputSlot, JobSpec, ModelSpec, Recipe,
     TrainOrder, reward_targets,
@@ -129,12 +129,12 @@ impl ResolvedRecipe {
     }
 
     /// Gives a recipe without a data type that of the run which it resumes.
-    pub(crate) fn resuming(self, begun: &RecipeFile) -> Result<Self, Failure> {
+    pub(crate) fn resuming(self, begun: &RecipeKeys) -> Result<Self, Failure> {
         let (dtype, compute_dtype) = (begun.dtype, begun.compute_dtype);
-        if self.recipe.file().names_dtype() {
+        if self.recipe.keys().names_dtype() {
             return Ok(self);
         }
-        let file = RecipeFile { dtype, compute_dtype, ..self.recipe.file().clone() };
+        let file = RecipeKeys { dtype, compute_dtype, ..self.recipe.keys().clone() };
         Ok(Self { recipe: Recipe::try_from(file)?.fit_model(&self.spec)?, ..self })
     }
 
@@ -179,7 +179,7 @@ impl ResolvedRecipe {
         let mut recipe = self.recipe.clone();
         if let Some(template) = &self.template {
             let chat_template_path = Some(template.to_string_lossy().into_owned());
-            let file = RecipeFile { chat_template_path, ..recipe.file().clone() };
+            let file = RecipeKeys { chat_template_path, ..recipe.keys().clone() };
             recipe = Recipe::try_from(file)?.fit_model(&self.spec)?;
         }
         Ok(TrainOrder {
@@ -250,7 +250,7 @@ impl ResolvedRecipe {
     /// Builds the job to submit, and adds its files to `uploads`.
     pub(crate) fn job(&self, uploads: &mut Uploads) -> Result<JobSpec, Failure> {
         let inputs = self.commits.recorded_in(uploads.add(self.inputs()?));
-        Ok(JobSpec::training(self.recipe.file().clone(), inputs, self.spec.clone())?)
+        Ok(training_job(self.recipe.keys().clone(), inputs, self.spec.clone())?)
     }
 }
 

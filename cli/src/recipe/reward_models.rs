@@ -8,7 +8,8 @@ use std::sync::{Mutex, PoisonError};
 use fleetune_data::{ModelFormat, format_files_in};
 use fleetune_model::{EngineError, WholeRewardModel, adapter, has_weights};
 use fleetune_shared::RewardModelName;
-use fleetune_shared::recipe::{DataSettings, RecipeFile, SweepValues};
+use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::{DataSettings, SweepValues};
 use serde_json::Value;
 
 use super::names::{name_on_hub, source_of};
@@ -50,7 +51,7 @@ impl RewardModels {
     }
 
     /// Returns the names of the reward models of a recipe and of its sweep.
-    pub(crate) fn names(file: &RecipeFile) -> BTreeSet<String> {
+    pub(crate) fn names(file: &RecipeKeys) -> BTreeSet<String> {
         let swept = file.swept("rewards").and_then(|values| values.choices()).into_iter().flatten();
         let lists = swept.filter_map(Value::as_array).chain(&file.rewards);
         lists.flat_map(|list| RewardModelName::all_in(list)).map(|name| name.0.to_owned()).collect()
@@ -85,7 +86,7 @@ impl RewardModels {
 
     /// Writes the configuration of a whole model beside its `name` in a recipe, for estimates.
     pub(super) fn describe(
-        file: &mut RecipeFile,
+        file: &mut RecipeKeys,
         name: &str,
         folder: &Path,
     ) -> Result<(), Failure> {

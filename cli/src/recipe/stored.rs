@@ -1,23 +1,22 @@
 //! Recipes of earlier jobs, which keep the files that the coordinator stores.
 
-use fleetune_shared::internal::JobDetails;
-use fleetune_shared::recipe::RecipeFile;
-use fleetune_shared::{InputSlot, derive, written_recipe};
+use fleetune_shared::internal::{JobDetails, RecipeKeys, derive, written_recipe};
+use fleetune_shared::InputSlot;
 
 use super::{Changes, RecipeOnDisk};
 use crate::Failure;
 use crate::output::{Output, sanitize_line};
 
 /// Returns the recipe with which a job trained, without the sweep of a trial.
-pub(crate) fn recipe_of(job: &JobDetails) -> Result<RecipeFile, Failure> {
+pub(crate) fn recipe_of(job: &JobDetails) -> Result<RecipeKeys, Failure> {
     if job.recipe_json.is_empty() {
         let (id, kind) = (job.id, &job.kind);
         let message = format!("job {id} is of the kind `{kind}` and has no recipe");
         return Err(Failure::new("refused", message).hint("name a job that trains"));
     }
-    Ok(RecipeFile {
+    Ok(RecipeKeys {
         sweep: None,
-        ..written_recipe(&RecipeFile::read(&job.recipe_json)?, &job.inputs)
+        ..written_recipe(&RecipeKeys::read(&job.recipe_json)?, &job.inputs)
     })
 }
 
@@ -26,7 +25,7 @@ impl RecipeOnDisk {
     pub(crate) fn keep_inputs(
         &mut self,
         job: &JobDetails,
-        earlier: &RecipeFile,
+        earlier: &RecipeKeys,
         changes: &Changes,
         output: &Output,
     ) -> Result<(), Failure> {

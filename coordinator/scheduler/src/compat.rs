@@ -1,5 +1,6 @@
 //! Functions under their names of earlier releases.
 
+use fleetune_shared::internal::HasKind;
 use fleetune_shared::{AgentName, ByteSize, GpuFamily, JobId, JobSpec};
 
 use crate::Liveness;

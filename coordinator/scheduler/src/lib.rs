@@ -22,6 +22,8 @@ pub mod calibration;
 pub mod compare;
 mod compat;
 pub mod explain;
+#[doc(hidden)]
+pub mod internal;
 pub mod list;
 mod liveness;
 pub mod oom_retry;

@@ -1,6 +1,6 @@
 //! Decisions of the leader about pipelines, and views of them.
 
-use fleetune_shared::internal::{HasKind, JobInputs};
+use fleetune_shared::internal::{HasKind, JobInputs, RecipeKeys, recipe_of_stage, recipe_of_sweep};
 use fleetune_shared::recipe::keys::{Fact, Key, Topic};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
@@ -124,7 +124,9 @@ fn start(state: &State, pipeline: &PipelineSpec, stages: &[Stage], index: usize)
         let (_, job, _) = outcome(state, &stages[need.stage as usize]);
         let Some((job, role)) = job.and_then(|job| state.job(job)).zip(need.role) else { continue };
         let source = &pipeline.stages[need.stage as usize];
-        if role == InputRole::Data && source.recipe().is_some_and(|it| it.kind().makes_rows()) {
+        if role == InputRole::Data
+            && recipe_of_stage(source).is_some_and(|it| it.kind().makes_rows())
+        {
             for slot in stage.slots_with_rows_of(source) {
                 inputs.extend(result_of(job).filter_map(|file| as_data(file, &slot, need.stage)));
             }
@@ -230,13 +232,16 @@ fn known_sweep(state: &State, spec: &SweepSpec) -> Option<String> {
         files: JobInputs(&it.files).files().cloned().collect(),
         ..it.clone()
     };
+    let recipe = recipe_of_sweep(spec);
+    // A key without an effect in the recipe may have one in a trial.
+    let has_same_keys =
+        |known: RecipeKeys| !keys_of_result().any(|key| known.differs_in(&recipe, key));
     let is_same = |known: &&crate::state::Sweep| {
         known.phase == SweepPhase::Ended
             && known.spec.user == spec.user
             && known.spec.inputs.iter().map(read).eq(spec.inputs.iter().map(read))
             && known.spec.dtype_for == spec.dtype_for
-            // A key without an effect in the recipe may have one in a trial.
-            && !keys_of_result().any(|key| key.is_rewritten(&known.spec.recipe, &spec.recipe))
+            && has_same_keys(recipe_of_sweep(&known.spec))
             && !known.trials.iter().any(|trial| was_stopped(trial.job))
             && state.best_trial(known).and_then(|job| state.job(job)).is_some_and(Job::has_result)
     };

@@ -5,6 +5,7 @@ mod evaluated;
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::{
     AgentHistory, AgentView, CalibrationView, FailureView, HistoryView, JobSummary, JobView,
 };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use fleetune_proto::v1::{self, loop_jobs_server};
 use fleetune_scheduler::state::{Command, Job, LoopChange, Refusal, State};
-use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::{HasKeys, HasKind};
 use fleetune_shared::recipe::Method;
 use fleetune_shared::{JobId, LoopView, SavedPath, ScriptEnd};
 
@@ -111,7 +111,7 @@ fn find(state: &State, id: JobId) -> Result<(&Job, LoopView), Error> {
         user: job.spec.user.clone(),
         rank: lora.r as u64,
         max_length: recipe.data.max_length as u64,
-        user_metadata: recipe.file().user_metadata.clone().into_iter().flatten().collect(),
+        user_metadata: recipe.keys().user_metadata.clone().into_iter().flatten().collect(),
         saves: Vec::new(),
     };
     Ok((job, view))

@@ -15,8 +15,10 @@ use std::collections::HashSet;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use fleetune_scheduler::internal::sweep::idle_keys;
 use fleetune_scheduler::state::{Job, Sweep};
-use fleetune_scheduler::sweep::{idle_keys, view};
+use fleetune_scheduler::sweep::view;
+use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::view::JobSummary;
 use fleetune_shared::{JobId, NotifyTarget, NotifyUrl, Work};
 
@@ -106,12 +108,12 @@ impl Notifier {
         coordinator.state(|state| {
             for sweep in state.sweeps().filter(|it| it.ended_ms.is_some_and(|at| at >= since_ms)) {
                 // A sweep that an earlier release accepted may name a program.
-                let own = sweep.spec.recipe.notify_url().unwrap_or_default();
+                let own = recipe_of_sweep(&sweep.spec).notify_url().unwrap_or_default();
                 let own = own.filter(|_| !state.access().is_revoked(&sweep.spec.user));
                 self.notify(own, &key_of(sweep), || {
                     let view = view::sweep(state, sweep, now_ms);
                     let job = view.ranked().into_iter().find_map(|index| view.trials[index].job);
-                    Some((about_sweep(&view, &idle_keys(&sweep.spec.recipe)), job))
+                    Some((about_sweep(&view, &idle_keys(&recipe_of_sweep(&sweep.spec))), job))
                 });
             }
         });

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::{Artifact, BasicError, JobSpec};
 use serde_json::json;
@@ -122,7 +123,7 @@ async fn check(
 /// Returns a hash that jobs share if their checks have the same outcome.
 fn fingerprint(spec: &JobSpec, checkpoint: Option<&Artifact>) -> blake3::Hash {
     let work = match (spec.recipe(), checkpoint) {
-        (Some(recipe), None) => json!(recipe.file().values_of(Key::affects_check)),
+        (Some(recipe), None) => json!(recipe.keys().values_of(Key::affects_check)),
         _ => json!(spec.work),
     };
     blake3::hash(json!([work, spec.inputs, checkpoint]).to_string().as_bytes())

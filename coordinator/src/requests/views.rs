@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use fleetune_scheduler::admit::Part;
+use fleetune_scheduler::internal::sweep::idle_keys;
 use fleetune_scheduler::state::compat::{listed_sweep, listed_sweeps};
 use fleetune_scheduler::state::{Job, Refusal, State};
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::{Liveness, explain, list, pipeline, sweep, view};
-use fleetune_shared::internal::{HasKind, JobDetails, JobExtras, JobLine, LinePage, Open};
+use fleetune_shared::internal::{HasKind, JobDetails, JobExtras, JobLine, LinePage, Open, recipe_of_sweep};
 use fleetune_shared::recipe::eval_metric_name;
 use fleetune_shared::view::{AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary};
 use fleetune_shared::{DryRun, JobId, JobSpec, PipelineView, SweepView, TrialView};
@@ -204,7 +205,10 @@ impl<'a> Views<'a> {
     /// Returns the parameters of the caller's sweep that have no effect.
     pub(crate) fn idle_keys(&self, name: &str) -> Vec<String> {
         let own = self.state.sweep(name).filter(|it| self.caller.owns(&it.spec.user));
-        own.into_iter().flat_map(|it| sweep::idle_keys(&it.spec.recipe)).map(Into::into).collect()
+        own.into_iter()
+            .flat_map(|it| idle_keys(&recipe_of_sweep(&it.spec)))
+            .map(Into::into)
+            .collect()
     }
 
     fn visible_sweep(&self, mut sweep: SweepView) -> SweepView {

@@ -11,11 +11,11 @@ use fleetune_card::README;
 use fleetune_scheduler::sweep::{best_values, idle_warning};
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::internal::{JobLine, HasKeys, written_recipe};
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase};
 use fleetune_shared::{
     ArtifactFile, ArtifactKind, BlobHash, ByteSize, EvalSpec, FileName, Input, InputRole, JobId,
-    JobSpec, Role, StepMetrics, Submission, SweepChange, SweepView, Weights, Work, written_recipe,
+    JobSpec, Role, StepMetrics, Submission, SweepChange, SweepView, Weights, Work,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -188,7 +188,7 @@ pub(super) async fn job(
             found["evaluates"]["can_read"] =
                 evaluated.job.is_some_and(|it| views.can_read(it)).into();
         }
-        let written = spec.and_then(|it| Some(written_recipe(it.recipe()?.file(), &it.inputs)));
+        let written = spec.and_then(|it| Some(written_recipe(it.recipe()?.keys(), &it.inputs)));
         found["written_recipe_json"] = json!(written.map(|file| json!(file).to_string()));
         found["log"] = json!(log);
         found["samples"] = json!(coordinator.journal.samples(id));

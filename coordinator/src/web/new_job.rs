@@ -2,10 +2,10 @@
 
 use axum::Json;
 use fleetune_scheduler::state::{Refusal, Submitted};
-use fleetune_shared::recipe::{RecipeError, RecipeFile};
+use fleetune_shared::internal::{HasKeys, RecipeKeys, derive, training_job, written_recipe};
+use fleetune_shared::recipe::RecipeError;
 use fleetune_shared::{
     AnnotatedSubmission, Derived, InputSlot, JobId, JobSpec, Recipe, RequestId, Submission, Work,
-    derive, written_recipe,
 };
 use serde::Deserialize;
 use serde_json::json;
@@ -47,7 +47,7 @@ impl NewJob {
         }
         let JobSpec { user, work, mut inputs, model, .. } = spec;
         let invalid = |error: RecipeError| Error::Invalid(error.to_string());
-        let mut file = RecipeFile::read(&self.recipe).map_err(invalid)?;
+        let mut file = RecipeKeys::read(&self.recipe).map_err(invalid)?;
         let Work::Train { recipe: earlier } = work else {
             return Err(Error::Invalid(format!("job {from} trained no model")));
         };
@@ -58,8 +58,8 @@ impl NewJob {
         file.clone().into_stored().check_received().map_err(invalid)?;
         let warning = file.sweep.is_some().then(|| SWEEP_LEFT_OUT.to_owned());
         let recipe = Recipe::try_from(file).map_err(invalid)?;
-        recipe.file().require_standalone().map_err(|why| Error::Invalid(why.into()))?;
-        let earlier = written_recipe(earlier.file(), &inputs);
+        recipe.keys().require_standalone().map_err(|why| Error::Invalid(why.into()))?;
+        let earlier = written_recipe(earlier.keys(), &inputs);
         let Derived { kept, missing } = derive(&earlier, &inputs, &recipe, |_| false);
         if let Some(slot) = missing.first() {
             return Err(Error::Invalid(format!(
@@ -68,7 +68,7 @@ impl NewJob {
             )));
         }
         let user = visit.caller.user().map_or(user, ToString::to_string);
-        let spec = JobSpec::training(recipe.into(), kept, model).map_err(invalid)?;
+        let spec = training_job(recipe.into(), kept, model).map_err(invalid)?;
         let submission = Submission::Jobs(vec![JobSpec { user, ..spec }]);
         Ok((AnnotatedSubmission { submission, annotations: vec![annotation] }, warning))
     }

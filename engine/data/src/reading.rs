@@ -1,5 +1,6 @@
 //! Use of the rows of files: examples to learn, or prompts for the model to answer.
 
+use fleetune_spec::internal::HasKeys;
 use fleetune_spec::recipe::{DataSettings, Packing};
 use fleetune_spec::{ModelSpec, Recipe};
 
@@ -38,7 +39,7 @@ impl Reading {
             return (Self::Examples(rules), recipe.data.clone());
         };
         let (length, answer) = (recipe.data.max_length, online.generation.max_completion_length);
-        let limit = match recipe.file().max_length {
+        let limit = match recipe.keys().max_length {
             _ if length == spec.max_position_embeddings => PromptLimit::Context(answer),
             Some(_) => PromptLimit::Length(answer),
             None => PromptLimit::Own,

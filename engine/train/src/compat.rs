@@ -1,11 +1,12 @@
 //! Resuming from checkpoints of the releases. A run ends by the rules that it began with.
 
-mod names;
+pub(crate) mod names;
 
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::{BlobHash, FailureKind, Recipe, TrainerEvent};
 use indexmap::IndexMap;
 
-use crate::checkpoint::State;
+use crate::checkpoint::state::State;
 use crate::{EngineError, Observer, Result};
 
 /// Returns the recipe with the checkpoint's patterns, if those are its own in sorted order.
@@ -15,7 +16,7 @@ pub(crate) fn recipe(
     observer: &mut dyn Observer,
 ) -> Result<Recipe> {
     let Some(State { recipe: then, .. }) = earlier else { return Ok(recipe.clone()) };
-    let mut file = recipe.file().clone();
+    let mut file = recipe.keys().clone();
     let ranks = sort_as(file.rank_pattern.as_mut(), then.rank_pattern.as_ref());
     let alphas = sort_as(file.alpha_pattern.as_mut(), then.alpha_pattern.as_ref());
     if !ranks && !alphas {

@@ -11,7 +11,7 @@ use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{Method, Objective};
 use fleetune_shared::{Recipe, TrainOrder, sub_batch_tokens};
 
-use crate::checkpoint::State;
+use crate::checkpoint::state::State;
 use crate::evaluate::Evaluator;
 use crate::largest_batch::LargestBatch;
 use crate::objective::MetricAccumulator;

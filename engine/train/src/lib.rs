@@ -24,6 +24,8 @@ mod ends;
 mod evaluate;
 mod generation;
 pub mod host_memory;
+#[doc(hidden)]
+pub mod internal;
 mod kept_answers;
 mod largest_batch;
 mod metrics;
@@ -49,10 +51,10 @@ mod transfer;
 mod trial_pass;
 pub mod unsupported;
 
+pub use compat::names::resumed_recipe;
 pub use custom_loop::{LoopCall, LoopCaller, run_loop};
 pub use fleetune_compute::{EngineError, Result};
 pub use observer::Observer;
 pub use report::publish;
-pub use resume::resumed_recipe;
 pub use run::train;
 pub use trained::TrainedPart;

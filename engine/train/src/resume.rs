@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::{Artifact, TrainOrder, TrainerEvent};
 
 use super::Observer;
@@ -53,8 +53,8 @@ fn find(
 ///
 /// # Errors
 /// As [`train`](crate::train), for a checkpoint that cannot be read.
-pub fn resumed_recipe(from: Option<&Path>) -> Result<Option<RecipeFile>> {
+pub fn resumed_recipe(from: Option<&Path>) -> Result<Option<RecipeKeys>> {
     let Some(from) = from else { return Ok(None) };
     let folder = find(from, checkpoint::verify_state, &mut |_| ())?;
-    folder.map(|folder| Ok(checkpoint::State::read(&folder)?.recipe)).transpose()
+    folder.map(|folder| Ok(checkpoint::state::State::read(&folder)?.recipe)).transpose()
 }

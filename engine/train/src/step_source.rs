@@ -7,7 +7,7 @@ use std::time::Duration;
 use fleetune_data::{BasicError, Cursor};
 use fleetune_model::{Model, Trainable};
 
-use crate::checkpoint::State;
+use crate::checkpoint::state::State;
 use crate::largest_batch::LargestBatch;
 use crate::{EngineError, Observer, Result};
 

@@ -1,6 +1,7 @@
 //! Conversions of sweeps.
 
-use fleetune_shared::recipe::{RecipeFile, SweepGoal, SweepStrategy};
+use fleetune_shared::internal::{RecipeKeys, recipe_of_sweep};
+use fleetune_shared::recipe::{SweepGoal, SweepStrategy};
 use fleetune_shared::{
     RungResult, SweepChange, SweepInputs, SweepPhase, SweepSpec, SweepView, TrialView,
 };
@@ -15,9 +16,9 @@ super::convert_enum!(SweepStrategy, SweepStrategy, Grid, Random, Asha, Hyperband
 impl From<SweepSpec> for v1::SweepSpec {
     fn from(spec: SweepSpec) -> Self {
         Self {
+            recipe_json: serde_json::to_string(&recipe_of_sweep(&spec)).unwrap_or_default(),
             name: spec.name,
             user: Some(spec.user).filter(|user| !user.is_empty()),
-            recipe_json: serde_json::to_string(&spec.recipe).unwrap_or_default(),
             inputs: spec.inputs.into_iter().map(Into::into).collect(),
         }
     }
@@ -27,12 +28,12 @@ impl TryFrom<v1::SweepSpec> for SweepSpec {
     type Error = ConvertError;
     fn try_from(spec: v1::SweepSpec) -> Result<Self, ConvertError> {
         let refused = |error| format!("is refused: {error}");
-        let recipe = RecipeFile::read(&spec.recipe_json)
+        let recipe = RecipeKeys::read(&spec.recipe_json)
             .map_err(|error| ConvertError::new(refused(error)))
             .and_then(|recipe| {
                 let checked = recipe.check_received();
                 checked.map_err(|error| ConvertError::forbidden(refused(error)))?;
-                Ok(recipe)
+                recipe.to_released().map_err(|error| ConvertError::new(refused(error)))
             });
         Ok(Self {
             name: text("name", spec.name)?,

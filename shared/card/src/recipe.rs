@@ -2,16 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::internal::{HasKeys, written_recipe};
 use fleetune_shared::recipe::keys::{Fact, Topic};
 use fleetune_shared::recipe::reward::Reward;
-use fleetune_shared::{Input, Recipe, written_recipe};
+use fleetune_shared::{Input, Recipe};
 use serde_json::{Map, Value, json};
 
 use crate::source::Source;
 
 /// Keys of a recipe that decide its result.
 pub(crate) fn public_recipe(recipe: &Recipe, inputs: &[Input]) -> Map<String, Value> {
-    let mut keys = written_recipe(recipe.file(), inputs)
+    let mut keys = written_recipe(recipe.keys(), inputs)
         .without_secrets()
         .values_of(|key| !key.schedules() && key.topic() != Topic::Sweep);
     let (slots, mut names) = (recipe.input_slots(), PublicNames::default());

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::{Input, InputSlot, Recipe, ResultScores, StepMetrics};
 
 use crate::card::{Evaluation, HashedFile, ModelCard};
@@ -15,7 +16,7 @@ impl ModelCard {
         let dataset = |name: &String| Source::of_slot(&InputSlot::Training(0), name, inputs).repo;
         // With added tokens, the run reads a changed copy of the base.
         let is_original =
-            |it: &&Input| it.slot() != InputSlot::Model || !recipe.file().adds_tokens();
+            |it: &&Input| it.slot() != InputSlot::Model || !recipe.keys().adds_tokens();
         Self {
             name: last_part(&recipe.name).into(),
             bases: vec![Source::of_slot(&InputSlot::Model, &recipe.model, inputs)],

@@ -1,5 +1,6 @@
 //! Memory estimates for different runtimes.
 
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::{Method, RecipeError, Targets};
 use fleetune_shared::{ByteSize, Device, MemoryPlan, ModelSpec, Recipe};
 
@@ -114,7 +115,7 @@ impl Sizer {
 /// than the model's maximum: the runtime decides about them.
 fn fit_shape(mut recipe: Recipe, shape: &SizingSpec) -> Result<Recipe, RecipeError> {
     if recipe.samples_answers() {
-        let task = serde_json::to_value(recipe.file().task).unwrap_or_default();
+        let task = serde_json::to_value(recipe.keys().task).unwrap_or_default();
         return Err(RecipeError::Value {
             key: "task".into(),
             found: format!("`{}`", task.as_str().unwrap_or_default()),
@@ -135,7 +136,7 @@ fn fit_shape(mut recipe: Recipe, shape: &SizingSpec) -> Result<Recipe, RecipeErr
             expected: "names of linear layers, such as q_proj, or all-linear".into(),
         });
     }
-    if recipe.file().max_length.is_none()
+    if recipe.keys().max_length.is_none()
         && let Some(limit) = shape.max_position_embeddings
     {
         let limit = usize::try_from(limit).unwrap_or(usize::MAX);

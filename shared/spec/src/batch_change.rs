@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::internal::HasKeys;
 use crate::recipe::{CheckpointingChoice, CheckpointingLevel, EvalStrategy, RecipeError};
 use crate::{Device, Recipe};
 
@@ -81,7 +82,7 @@ impl BatchChange {
     /// If the recipe does not allow the change, such as several micro-batches under
     /// `optimizer_in_backward`.
     pub fn of(self, recipe: &Recipe) -> Result<Recipe, RecipeError> {
-        let mut file = recipe.file().clone();
+        let mut file = recipe.keys().clone();
         if (self.micro_batch, self.accumulation)
             != (recipe.batching.micro_batch as u64, recipe.batching.accumulation as u64)
         {
@@ -166,7 +167,7 @@ mod tests {
         assert_eq!(BatchChange::none(&asked).of(&asked).unwrap(), asked);
         let half = BatchChange::none(&asked).halved().unwrap().of(&asked).unwrap();
         assert_eq!((half.batching.micro_batch, half.batching.accumulation), (2, 2));
-        assert_eq!(half.file().per_device_eval_batch_size, None);
+        assert_eq!(half.keys().per_device_eval_batch_size, None);
         let evaluated = recipe("per_device_train_batch_size: 4\ntest_split_size: 0.1");
         let half = BatchChange::none(&evaluated).halved().unwrap().of(&evaluated).unwrap();
         assert_eq!(half.evaluation.micro_batch, 2);

@@ -5,8 +5,9 @@ use std::path::PathBuf;
 
 use crate::notice::{Notice, WARNING_LABEL};
 use crate::peft::TargetError;
+use crate::internal::HasKind;
 use crate::recipe::{
-    Lora, MomentDtype, Objective, Optim, OptimName, Quantization, Recipe, RecipeFile, SweepStrategy,
+    Lora, MomentDtype, Objective, Optim, OptimName, Quantization, Recipe, SweepStrategy,
 };
 use crate::{AdapterConfig, DataFiles, Device, MemoryPlan, MergeOnto, SavedActivations};
 
@@ -93,24 +94,13 @@ impl Quantization {
 }
 
 #[doc(hidden)]
-impl RecipeFile {
+impl Recipe {
     pub fn generates(&self) -> bool {
         self.kind().makes_rows()
     }
 
     pub fn is_loop(&self) -> bool {
         self.kind().is_scripted()
-    }
-}
-
-#[doc(hidden)]
-impl Recipe {
-    pub fn generates(&self) -> bool {
-        self.file().generates()
-    }
-
-    pub fn is_loop(&self) -> bool {
-        self.file().is_loop()
     }
 }
 

@@ -5,10 +5,11 @@
 
 use fleetune_basics::Device;
 
-use crate::recipe::{Dtype, Method, Quantization, Recipe, RecipeError, RecipeFile};
+use crate::internal::{HasKeys, RecipeKeys};
+use crate::recipe::{Dtype, Method, Quantization, Recipe, RecipeError};
 use crate::{GpuOffer, ModelSpec, Requirements};
 
-impl RecipeFile {
+impl RecipeKeys {
     /// Returns whether the recipe sets its data type.
     #[must_use]
     pub fn names_dtype(&self) -> bool {
@@ -30,13 +31,13 @@ impl Recipe {
         let needs_f32 = matches!(&self.method, Method::Lora(lora) if lora.init.changes_base());
         let is_quantised =
             matches!(self.quantization, Quantization::AsStored { .. }) && model.stored.is_some();
-        let (file, bf16) = (self.file().clone(), Some(Dtype::Bfloat16));
+        let (file, bf16) = (self.keys().clone(), Some(Dtype::Bfloat16));
         let file = match (needs_f32, is_quantised, device) {
             _ if file.names_dtype() => return self.fit_model(model),
-            (true, true, _) => RecipeFile { dtype: Some(Dtype::Float32), ..file },
+            (true, true, _) => RecipeKeys { dtype: Some(Dtype::Float32), ..file },
             (true, false, _) | (false, _, Device::Cpu) => return self.fit_model(model),
-            (false, true, Device::Cuda) => RecipeFile { compute_dtype: bf16, ..file },
-            (false, false, Device::Cuda) => RecipeFile { dtype: bf16, ..file },
+            (false, true, Device::Cuda) => RecipeKeys { compute_dtype: bf16, ..file },
+            (false, false, Device::Cuda) => RecipeKeys { dtype: bf16, ..file },
         };
         Self::try_from(file)?.fit_model(model)
     }
@@ -76,7 +77,7 @@ mod tests {
     fn a_gpu_computes_in_bf16_unless_the_recipe_or_its_method_needs_f32() {
         for keys in ["", "use_peft: false", "load_in_4bit: true", "load_in_8bit: true"] {
             assert!(chosen(keys, None, Device::Cuda).quantization.computes_in_bf16(), "{keys}");
-            assert!(!chosen(keys, None, Device::Cpu).file().names_dtype(), "{keys}");
+            assert!(!chosen(keys, None, Device::Cpu).keys().names_dtype(), "{keys}");
         }
         for keys in ["dtype: float32", "compute_dtype: float32", "init_lora_weights: pissa"] {
             assert!(!chosen(keys, None, Device::Cuda).quantization.computes_in_bf16(), "{keys}");

@@ -1,5 +1,6 @@
 //! Checks of a recipe that depend on its model.
 
+use crate::internal::{HasKeys, HasKind};
 use crate::peft::{AdapterConfig, TargetError};
 use crate::recipe::{Method, Objective, Quantization, Recipe, RecipeError, TargetModules, refuse};
 use crate::{ModelSpec, Recent};
@@ -39,7 +40,7 @@ impl Recipe {
     /// `max_length` that the model does not support.
     pub fn fit_model(mut self, model: &ModelSpec) -> Result<Self, RecipeError> {
         if let Method::Lora(lora) = &self.method
-            && self.file().kind().trains()
+            && self.keys().kind().trains()
             && lora.r > model.hidden_size
         {
             let expected = format!("at most the model's hidden_size, {}", model.hidden_size);
@@ -59,14 +60,14 @@ impl Recipe {
         }
         let limit = model.max_position_embeddings;
         if self.data.max_length > limit {
-            if self.file().max_length.is_some() {
+            if self.keys().max_length.is_some() {
                 let expected = format!("at most the model's max_position_embeddings, {limit}");
                 return refuse("max_length", self.data.max_length, expected);
             }
             self.data.max_length = limit;
         }
-        if self.file().kind().makes_rows()
-            && self.file().max_completion_length.is_none()
+        if self.keys().kind().makes_rows()
+            && self.keys().max_completion_length.is_none()
             && let Objective::Online(online) = &mut self.objective
         {
             let tokens = &mut online.generation.max_completion_length;
@@ -97,7 +98,7 @@ impl Recipe {
     /// [effective values](Self::effective). Checks nothing.
     #[must_use]
     pub fn as_run_on(mut self, model: &ModelSpec) -> Self {
-        if self.file().max_length.is_none() {
+        if self.keys().max_length.is_none() {
             self.data.max_length = self.data.max_length.min(model.max_position_embeddings);
         }
         self.router_aux_loss_coef = Some(self.balancing_weight(model).unwrap_or(0.0));
@@ -112,7 +113,7 @@ impl Recipe {
     /// lacks.
     #[must_use]
     pub fn has_absent_targets(&self, model: &ModelSpec) -> bool {
-        matches!(self.file().target_modules, Some(TargetModules::Names(_)))
+        matches!(self.keys().target_modules, Some(TargetModules::Names(_)))
             && adapter_fits(&self.method, model) == Ok(true)
     }
 
@@ -121,7 +122,7 @@ impl Recipe {
     pub fn balancing_weight(&self, model: &ModelSpec) -> Option<f64> {
         let weight = self.router_aux_loss_coef.or(declared_balancing_weight(model))?;
         let is_sft =
-            matches!(self.objective, Objective::Sft(_)) && !self.file().kind().is_scripted();
+            matches!(self.objective, Objective::Sft(_)) && !self.keys().kind().is_scripted();
         (weight > 0.0 && is_sft).then_some(weight)
     }
 

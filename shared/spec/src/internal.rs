@@ -3,3 +3,4 @@
 pub use crate::abridge::abridged;
 pub use crate::job_kind::{HasKind, JobKind};
 pub use crate::limits::*;
+pub use crate::recipe::file::{HasKeys, RecipeKeys};

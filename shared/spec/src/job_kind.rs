@@ -5,8 +5,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::recipe::{FinetuningTask, Recipe, RecipeFile};
-
 /// Kind of a job, or of a run on this machine. Its serialised form is `job_kind` in JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -141,36 +139,5 @@ impl JobKind {
     /// Returns whether its rewards are in a file of options among its inputs, and not in a recipe.
     pub fn has_rewards_in_file(self) -> bool {
         self.makes_scores()
-    }
-}
-
-impl RecipeFile {
-    /// Returns [`HasKind::kind`] to the modules of `recipe`, which this one imports.
-    pub(crate) fn kind(&self) -> JobKind {
-        self.task.unwrap_or_default().kind()
-    }
-}
-
-impl HasKind for FinetuningTask {
-    fn kind(&self) -> JobKind {
-        match self {
-            Self::Sft | Self::Reward => JobKind::Train,
-            Self::Dpo | Self::Kto | Self::Orpo | Self::Cpo | Self::Simpo => JobKind::Train,
-            Self::Grpo | Self::Rloo | Self::OnlineDpo | Self::Ppo => JobKind::Train,
-            Self::Generate => JobKind::Generate,
-            Self::Loop => JobKind::Loop,
-        }
-    }
-}
-
-impl HasKind for RecipeFile {
-    fn kind(&self) -> JobKind {
-        Self::kind(self)
-    }
-}
-
-impl HasKind for Recipe {
-    fn kind(&self) -> JobKind {
-        self.file().kind()
     }
 }

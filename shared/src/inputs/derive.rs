@@ -1,9 +1,10 @@
 //! The inputs that a changed recipe takes from an earlier job.
 
+use fleetune_spec::internal::{HasKeys, RecipeKeys};
+
 use super::commit;
 use super::record::Record;
 use super::template::as_uploaded;
-use crate::recipe::RecipeFile;
 use crate::recipe::keys::{Key, SlotKind};
 use crate::{Input, InputSlot, Recipe, RewardModelName};
 
@@ -23,13 +24,13 @@ pub struct Derived {
 /// changed. A reward model is kept as long as its name is.
 #[must_use]
 pub fn derive(
-    earlier: &RecipeFile,
+    earlier: &RecipeKeys,
     inputs: &[Input],
     new: &Recipe,
     is_named_anew: impl Fn(&str) -> bool,
 ) -> Derived {
     let names_files = |key: &Key| !key.slots().is_empty();
-    let (before, after) = (earlier.values_of(names_files), new.file().values_of(names_files));
+    let (before, after) = (earlier.values_of(names_files), new.keys().values_of(names_files));
     let is_changed = |name: &str| before.get(name) != after.get(name) || is_named_anew(name);
     let keys = before.keys().chain(after.keys()).filter(|name| is_changed(name));
     let mut changed: Vec<SlotKind> =

@@ -3,9 +3,11 @@
 //! A trainer opens no path of a received recipe. The template therefore takes the place of the
 //! model's own, and lies beside an `init_adapter`, which would otherwise pass on its own.
 
+use fleetune_spec::internal::RecipeKeys;
+
 use super::job_inputs::JobInputs;
 use super::record::Record;
-use crate::recipe::{RecipeError, RecipeFile};
+use crate::recipe::RecipeError;
 use crate::{ArtifactFile, FileName, Input, InputRole, InputSlot};
 
 const MODEL_TEMPLATE: &str = "chat_template.jinja";
@@ -21,10 +23,10 @@ impl Input {
 
 /// Returns a job's recipe as its user wrote it. Jobs of earlier releases lack the template's name.
 #[must_use]
-pub fn written_recipe(stored: &RecipeFile, inputs: &[Input]) -> RecipeFile {
+pub fn written_recipe(stored: &RecipeKeys, inputs: &[Input]) -> RecipeKeys {
     let chat_template_path =
         JobInputs(inputs).template_name().or_else(|| stored.chat_template_path.clone());
-    RecipeFile { chat_template_path, ..stored.clone() }
+    RecipeKeys { chat_template_path, ..stored.clone() }
 }
 
 /// Returns the recipe and the inputs that a job stores; the inverse of [`written_recipe`].
@@ -35,9 +37,9 @@ pub fn written_recipe(stored: &RecipeFile, inputs: &[Input]) -> RecipeFile {
 /// # Errors
 /// If the recipe's template is not among the inputs, or the model is one GGUF file.
 pub fn stored_form(
-    written: RecipeFile,
+    written: RecipeKeys,
     inputs: Vec<Input>,
-) -> Result<(RecipeFile, Vec<Input>), RecipeError> {
+) -> Result<(RecipeKeys, Vec<Input>), RecipeError> {
     let path = written.chat_template_path.clone();
     let mut inputs = if path.is_some() { as_uploaded(inputs) } else { inputs };
     // Reward models keep their order, which is that of their names.

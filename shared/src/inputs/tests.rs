@@ -1,7 +1,8 @@
+use fleetune_spec::internal::{HasKeys, RecipeKeys};
+
 use super::record::Record;
 use super::*;
 use crate::InputRole::{Adapter, Data, Model, Reward};
-use crate::recipe::RecipeFile;
 use crate::{ArtifactFile, BlobHash, ByteSize, Input, InputRole, InputSlot, Recipe};
 
 const TEMPLATE: &str = "chat_template_path: ../t.jinja";
@@ -24,8 +25,8 @@ fn names(inputs: &[Input]) -> Vec<(InputRole, &str)> {
     inputs.iter().map(|input| (input.role, input.file.name.as_str())).collect()
 }
 
-fn written(keys: &str) -> RecipeFile {
-    RecipeFile::read(&format!("model_name_or_path: m\ndataset_name: d.jsonl\n{keys}")).unwrap()
+fn written(keys: &str) -> RecipeKeys {
+    RecipeKeys::read(&format!("model_name_or_path: m\ndataset_name: d.jsonl\n{keys}")).unwrap()
 }
 
 /// Derives the recipe with `new` keys from the job with `earlier` keys and these uploads.
@@ -86,7 +87,7 @@ fn a_changed_key_makes_its_slots_missing() {
         assert_eq!(derived("", &[MODEL, ROWS], keys), Derived { kept, missing }, "{keys}");
     }
     let same = Recipe::try_from(written("")).unwrap();
-    let again = derive(same.file(), &files(&[MODEL, ROWS]), &same, |key| key == "dataset_name");
+    let again = derive(same.keys(), &files(&[MODEL, ROWS]), &same, |key| key == "dataset_name");
     assert_eq!(again.missing, [InputSlot::Training(0)]);
 }
 

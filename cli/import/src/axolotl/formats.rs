@@ -117,7 +117,8 @@ mod tests {
     use fleetune_shared::Recipe;
 
     use super::*;
-    use crate::{Expected, import};
+    use crate::Expected;
+    use crate::internal::import;
 
     /// Reads a row by a `type`.
     fn read(kind: &Value, row: &Value) -> AskedRow {

@@ -3,13 +3,14 @@
 use std::fs;
 
 use fleetune_rewards::Builtins;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::{Recipe, RewardInput, RewardRequest};
 use serde_json::{Value, json};
 
+use crate::Expected;
+use crate::internal::{Imported, import};
 use crate::online_keys::trl_rule;
 use crate::tests::{assert_refused, assert_values, changed, configs};
-use crate::{Expected, Imported, import};
 
 const GRPO: &str =
     "model_name_or_path: m; dataset_name: lab/a; reward_funcs: [think_format_reward]";
@@ -67,7 +68,7 @@ fn every_field_of_trls_configs_is_translated_or_named() {
                 read(&config, Expected::Trl(task))
             });
             let is_dropped = matches!(trl_rule(&field), Some(("ignore" | "warn" | "refuse", _)));
-            assert!(!(is_dropped && RecipeFile::is_key(&field)), "{field}");
+            assert!(!(is_dropped && RecipeKeys::is_key(&field)), "{field}");
         }
     }
 }

@@ -9,8 +9,9 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use fleetune_data::{DataCheck, DataStats, is_data_file, list_problems};
 use fleetune_rewards::Externals;
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::phase::PhaseLog;
-use fleetune_shared::recipe::{OneOrMany, RecipeFile};
+use fleetune_shared::recipe::OneOrMany;
 use fleetune_shared::{Device, Notice, TrainOrder};
 use fleetune_train::preflight::{Checked, Preflight};
 use fleetune_train::reward_check::RewardCheck;
@@ -51,10 +52,10 @@ impl Check {
         let path = self.file.to_string_lossy().into_owned();
         let has_recipe = self.model.is_none();
         let mut disk = match self.model {
-            Some(model) => RecipeOnDisk::in_memory(RecipeFile {
+            Some(model) => RecipeOnDisk::in_memory(RecipeKeys {
                 model_name_or_path: Some(model),
                 dataset_name: Some(OneOrMany::One(path)),
-                ..RecipeFile::default()
+                ..RecipeKeys::default()
             }),
             // A recipe can be JSON too.
             None if is_data_file(&path) && !path.ends_with(".json") => {

@@ -1,7 +1,8 @@
 //! Training methods and objectives on the command line.
 
 use clap::ValueEnum;
-use fleetune_shared::recipe::{FinetuningTask, RecipeFile};
+use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::FinetuningTask;
 use serde_json::{Value, json};
 
 /// Training method or objective that stands for several recipe keys.
@@ -55,7 +56,7 @@ impl Method {
 
 /// Adds what a task that generates answers needs, unless `file` has it: a reward that takes no memory and
 /// differs between answers, and steps of whole groups.
-pub(crate) fn complete_online(file: &mut RecipeFile) {
+pub(crate) fn complete_online(file: &mut RecipeKeys) {
     let task = file.task.unwrap_or_default();
     if task.is_online() {
         file.rewards.get_or_insert_with(|| vec![json!({"expression": "completion | length"})]);

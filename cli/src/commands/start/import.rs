@@ -5,9 +5,11 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
-use fleetune_import::{Expected, Imported, TRL_TASKS, import, normalize_number};
+use fleetune_import::internal::{Imported, import};
+use fleetune_import::{Expected, TRL_TASKS, normalize_number};
 use fleetune_shared::ModelSpec;
-use fleetune_shared::recipe::{OneOrMany, RecipeFile, read_values};
+use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::{OneOrMany, read_values};
 use serde_json::{Value, json};
 
 use crate::Failure;
@@ -103,7 +105,7 @@ fn folder_of(file: &Path) -> Result<PathBuf, Failure> {
 }
 
 /// Makes those names absolute that lead into `folder`, and so are no names of the hub.
-fn make_paths_absolute(recipe: &mut RecipeFile, folder: &Path) {
+fn make_paths_absolute(recipe: &mut RecipeKeys, folder: &Path) {
     let files = [
         &mut recipe.model_name_or_path,
         &mut recipe.init_adapter,

@@ -1,7 +1,7 @@
 //! Flags of the commands that submit.
 
 use clap::Args;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::{Annotation, AnnotationChange, JobSpec};
 
 use crate::Failure;
@@ -105,7 +105,7 @@ impl TrainingArgs {
     }
 
     /// Sets the keys that have flags.
-    pub(crate) fn apply(&self, file: &mut RecipeFile) {
+    pub(crate) fn apply(&self, file: &mut RecipeKeys) {
         file.name = self.send.name.clone().or(file.name.take());
         file.priority = self.send.priority.or(file.priority);
         file.gpu = self.gpu.clone().or(file.gpu.take());
@@ -117,10 +117,10 @@ impl TrainingArgs {
     /// Returns the recipe of an earlier job after `changes` and the flags.
     pub(crate) fn changed(
         &self,
-        earlier: &RecipeFile,
+        earlier: &RecipeKeys,
         changes: &Changes,
         output: &Output,
-    ) -> Result<RecipeFile, Failure> {
+    ) -> Result<RecipeKeys, Failure> {
         if changes.touches("sweep") {
             return Err(Failure::usage("--set sweep: a clone is one job")
                 .hint("`fleetune job clone JOB --print` writes the recipe for `fleetune sweep`"));

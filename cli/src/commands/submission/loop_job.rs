@@ -1,8 +1,9 @@
 //! Submission of the job that a script's training client stands for.
 
 use fleetune_gateway::NewJob;
+use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::FinetuningTask;
 use fleetune_shared::recipe::keys::Fact;
-use fleetune_shared::recipe::{FinetuningTask, RecipeFile};
 use fleetune_shared::{JobId, JobSpec, LoopLora, LoopStart, Recipe, Submission};
 use serde_json::{Map, Value, json};
 
@@ -19,7 +20,7 @@ const LORA_ALPHA: f64 = 32.0;
 
 /// Refuses changes that no job of a script can have, so that the script need not start.
 pub(crate) fn check_loop_changes(changes: &Changes) -> Result<(), Failure> {
-    let check = |file: RecipeFile| {
+    let check = |file: RecipeKeys| {
         let changed = changes.apply(&file)?.file;
         if changed.task != file.task {
             return Err(Failure::usage("--set task: the task of a script is always `loop`"));
@@ -33,16 +34,16 @@ pub(crate) fn check_loop_changes(changes: &Changes) -> Result<(), Failure> {
     };
     let plain = loop_on("the script's base".into());
     // A job that loads a checkpoint can inherit 4 bits, which allows more keys.
-    let quantized = RecipeFile { load_in_4bit: Some(true), ..plain.clone() };
+    let quantized = RecipeKeys { load_in_4bit: Some(true), ..plain.clone() };
     check(quantized).or_else(|_| check(plain))
 }
 
-fn loop_on(model: String) -> RecipeFile {
-    RecipeFile {
+fn loop_on(model: String) -> RecipeKeys {
+    RecipeKeys {
         name: Some("loop".into()),
         task: Some(FinetuningTask::Loop),
         model_name_or_path: Some(model),
-        ..RecipeFile::default()
+        ..RecipeKeys::default()
     }
 }
 
@@ -107,7 +108,7 @@ async fn new_adapter(
 ) -> Result<ResolvedRecipe, Failure> {
     // An adapter that `--set` names has its own scale and targets.
     let is_new = !changes.touches("init_adapter");
-    let file = RecipeFile {
+    let file = RecipeKeys {
         r: Some(lora.rank),
         lora_alpha: is_new.then_some(LORA_ALPHA),
         seed: lora.seed,
@@ -149,9 +150,9 @@ mod tests {
 
     #[test]
     fn a_job_that_only_samples_keeps_its_adapter_and_notifies_nobody() {
-        let expected = RecipeFile { r: Some(1), load_in_4bit: Some(true), ..loop_on("m".into()) };
+        let expected = RecipeKeys { r: Some(1), load_in_4bit: Some(true), ..loop_on("m".into()) };
         let notify = Some("https://example.org".into());
-        let earlier = RecipeFile { notify, load_in_4bit: None, ..expected.clone() };
+        let earlier = RecipeKeys { notify, load_in_4bit: None, ..expected.clone() };
         let changes = for_sampling(changes("init_adapter=job:7 rank=8 load_in_4bit=true")).unwrap();
         assert_eq!(changes.apply(&earlier).unwrap().file, expected);
     }

@@ -6,8 +6,7 @@ use std::time::Duration;
 use fleetune_proto::client::Remarks;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::JobDetails;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::{JobDetails, HasKeys, RecipeKeys};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{Annotation, Device, JobId, JobSpec, Submission, job_ranges};
 use fleetune_train::preflight::{Checked, Preflight};
@@ -91,12 +90,12 @@ impl Submitter {
     /// Checks a run. Returns `None` if that is skipped, or left to the coordinator.
     pub(crate) fn check(&mut self, run: &ResolvedRecipe) -> Result<Option<Checked>, Failure> {
         if !self.has_script {
-            run.recipe.file().require_standalone().map_err(Failure::usage)?;
+            run.recipe.keys().require_standalone().map_err(Failure::usage)?;
         }
         if let Some(warning) = run.files_left_behind().filter(|it| self.warned.insert(it.clone())) {
             self.checker.warn(&warning);
         }
-        self.lacks_dtype |= !run.recipe.file().names_dtype();
+        self.lacks_dtype |= !run.recipe.keys().names_dtype();
         if self.args.skip_check || run.keeps_inputs() {
             self.unchecked = Unchecked::All;
             return Ok(None);
@@ -120,7 +119,7 @@ impl Submitter {
         &mut self,
         context: &Context,
         job: &JobDetails,
-        earlier: &RecipeFile,
+        earlier: &RecipeKeys,
         changes: &Changes,
         args: &TrainingArgs,
     ) -> Result<(JobSpec, ResolvedRecipe), Failure> {
@@ -326,7 +325,7 @@ impl Submitter {
 /// Refuses a changed key that the checkpoints of `job` depend on.
 pub(super) fn check_resumes(job: &JobDetails, spec: &JobSpec) -> Result<(), Failure> {
     let Some(recipe) = spec.recipe() else { return Ok(()) };
-    recipe.file().check_resumes(&recipe_of(job)?, Some(&job.model)).map_err(|why| {
+    recipe.keys().check_resumes(&recipe_of(job)?, Some(&job.model)).map_err(|why| {
         Failure::new("input", format!("checkpoint of job {} cannot be resumed: {why}", job.id))
     })
 }

@@ -5,8 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use fleetune_compute::threads;
 use fleetune_shared::TrainerEvent;
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::{HasKeys, HasKind, RecipeKeys};
 use fleetune_train::Observer;
 use fleetune_train::bench::{bench, synthetic_size, write_rows};
 use serde_json::{Map, Value, json};
@@ -98,11 +97,11 @@ impl Bench {
         threads::join_pool();
         let found = bench(&order, self.warm, context.begun, &mut watcher)?;
         watcher.progress.clear();
-        context.output.show(&BenchResult { recipe: order.recipe.file(), found: &found })
+        context.output.show(&BenchResult { recipe: order.recipe.keys(), found: &found })
     }
 
     /// Builds the recipe that the flags describe.
-    fn recipe(&self, data: &str, output: &Output) -> Result<RecipeFile, Failure> {
+    fn recipe(&self, data: &str, output: &Output) -> Result<RecipeKeys, Failure> {
         let mut keys = Map::new();
         let mut set = |more: Value| {
             if let Value::Object(more) = more {
@@ -126,7 +125,7 @@ impl Bench {
             set(json!({"dtype": dtype}));
         }
         set(self.method.keys());
-        let file = RecipeFile::from_value(Value::Object(keys))?;
+        let file = RecipeKeys::from_value(Value::Object(keys))?;
         let mut file = self.set.changes()?.apply(&file)?.announced(output);
         complete_online(&mut file);
         let names_length = file.max_new_tokens.or(file.response_length).is_some();
@@ -187,7 +186,7 @@ mod tests {
         );
         let recipe = recipe.unwrap();
         assert!(matches!(recipe.quantization, Quantization::FourBit(four) if four.double));
-        let file = recipe.file();
+        let file = recipe.keys();
         assert_eq!((file.max_length, file.per_device_train_batch_size), (Some(256), Some(2)));
         assert_eq!((file.max_steps, file.packing), (Some(5), Some(true)));
         assert_eq!((file.r, file.lora_alpha), (Some(4), Some(16.0)), "--set has the last word");

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use fleetune_estimate::Fit;
 use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::{ByteSize, Device, Estimate, JobSpec, Submission};
 use serde_json::{Value, json};
 
@@ -72,7 +73,7 @@ impl Submit {
 /// Prints what a run will train. Returns it with the data type that the coordinator is expected to
 /// give it, or with that of a GPU if none answers.
 async fn announce(context: &Context, run: &ResolvedRecipe) -> Result<ResolvedRecipe, Failure> {
-    let (output, names_dtype) = (&context.output, run.recipe.file().names_dtype());
+    let (output, names_dtype) = (&context.output, run.recipe.keys().names_dtype());
     let agents = match context.client() {
         Ok(client) if !names_dtype => note_empty_fleet(&client, output).await,
         // A missing login is reported after the recipe's own errors.

@@ -59,7 +59,7 @@ impl Train {
                 "latest" => out,
                 _ => PathBuf::from(from),
             });
-        let begun = fleetune_train::resumed_recipe(resume_from.as_deref())?;
+        let begun = fleetune_train::internal::resumed_recipe(resume_from.as_deref())?;
         disk.resumes = begun.is_some();
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
         if let Some(rows) = self.preview {

@@ -3,10 +3,9 @@
 use std::path::PathBuf;
 
 use fleetune_import::{Borrowed, normalize_number};
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key};
-use fleetune_shared::recipe::{
-    RecipeError, RecipeFile, nearest_key, read_values_with, stands_for_text,
-};
+use fleetune_shared::recipe::{RecipeError, nearest_key, read_values_with, stands_for_text};
 use serde_json::{Map, Value, json};
 
 use super::paths;
@@ -135,7 +134,7 @@ impl Change {
     }
 
     fn read(&self, value: &Value) -> Result<(), RecipeError> {
-        RecipeFile::from_value(json!({self.key.as_str(): value})).map(drop)
+        RecipeKeys::from_value(json!({self.key.as_str(): value})).map(drop)
     }
 }
 

@@ -1,12 +1,12 @@
 //! Keys of a recipe that give way to a change, because they would override or contradict it.
 
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key};
 use serde_json::{Map, Value};
 
 /// Removes from `keys`, the changed form of `before`, what the changes displace. Returns those keys.
 pub(super) fn remove(
-    before: &RecipeFile,
+    before: &RecipeKeys,
     keys: &mut Map<String, Value>,
     is_changed: impl Fn(&str) -> bool,
 ) -> Vec<String> {
@@ -24,7 +24,7 @@ pub(super) fn remove(
         !is_changed(key) && !Fact::Kept.holds_for(key) && Some(key) != mistake.as_ref()
     };
     loop {
-        let file = RecipeFile::from_value(Value::Object(keys.clone())).ok();
+        let file = RecipeKeys::from_value(Value::Object(keys.clone())).ok();
         match file.and_then(surplus).filter(gives_way) {
             Some(key) if keys.shift_remove(&key).is_some() => removed.push(key),
             _ => return removed,
@@ -33,6 +33,6 @@ pub(super) fn remove(
 }
 
 /// Returns the first key that validation expects to be absent.
-fn surplus(file: RecipeFile) -> Option<String> {
-    RecipeFile { sweep: None, ..file }.surplus_key()?.key.split('.').next().map(str::to_owned)
+fn surplus(file: RecipeKeys) -> Option<String> {
+    RecipeKeys { sweep: None, ..file }.surplus_key()?.key.split('.').next().map(str::to_owned)
 }

@@ -13,7 +13,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 use clap::Args;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key, Topic};
 use serde_json::{Map, Value};
 
@@ -44,7 +44,7 @@ pub(crate) struct Changes(Vec<Change>);
 /// Recipe after changes.
 #[derive(Debug)]
 pub(crate) struct Changed {
-    pub(crate) file: RecipeFile,
+    pub(crate) file: RecipeKeys,
     /// Keys that the changes displaced.
     left_out: Vec<String>,
     /// Notes on keys of other tools.
@@ -53,7 +53,7 @@ pub(crate) struct Changed {
 
 impl Changed {
     /// Returns the recipe with steps of whole groups, and prints how it differs from the written one.
-    pub(crate) fn announced(mut self, output: &Output) -> RecipeFile {
+    pub(crate) fn announced(mut self, output: &Output) -> RecipeKeys {
         self.notes.iter().for_each(|note| output.note(note));
         if !self.left_out.is_empty() {
             let keys = self.left_out.join("`, `");
@@ -121,19 +121,19 @@ impl Changes {
     }
 
     /// Applies the changes. Checks the types of their values, and leaves the rest to validation.
-    pub(crate) fn apply(&self, file: &RecipeFile) -> Result<Changed, Failure> {
+    pub(crate) fn apply(&self, file: &RecipeKeys) -> Result<Changed, Failure> {
         if self.0.is_empty() {
             return Ok(Changed { file: file.clone(), left_out: Vec::new(), notes: Vec::new() });
         }
         let mut keys = keys_of(file);
         let (mut own, borrowed): (Vec<_>, Vec<_>) =
-            self.0.iter().cloned().partition(|change| RecipeFile::is_key(&change.key));
+            self.0.iter().cloned().partition(|change| RecipeKeys::is_key(&change.key));
         own.iter().try_for_each(|change| change.apply(&mut keys))?;
         let mut notes = Vec::new();
         for change in borrowed {
             let (mut meant, its_notes) = change.borrowed(&keys)?;
             // As in a file, a key of recipes wins against that of another tool.
-            meant.retain(|change| !(RecipeFile::is_key(&change.key) && self.touches(&change.key)));
+            meant.retain(|change| !(RecipeKeys::is_key(&change.key) && self.touches(&change.key)));
             meant.iter().try_for_each(|change| change.apply(&mut keys))?;
             own.extend(meant);
             notes.extend(its_notes);
@@ -148,12 +148,12 @@ impl Changes {
             }
         }
         let left_out = displaced::remove(file, &mut keys, |key| own.iter().any(|it| it.key == key));
-        Ok(Changed { file: RecipeFile::from_value(Value::Object(keys))?, left_out, notes })
+        Ok(Changed { file: RecipeKeys::from_value(Value::Object(keys))?, left_out, notes })
     }
 }
 
 /// Returns the keys that a recipe sets.
-pub(crate) fn keys_of(file: &RecipeFile) -> Map<String, Value> {
+pub(crate) fn keys_of(file: &RecipeKeys) -> Map<String, Value> {
     match serde_json::to_value(file) {
         Ok(Value::Object(keys)) => keys,
         _ => unreachable!("a recipe is a struct of JSON values"),

@@ -7,7 +7,7 @@ use super::*;
 const MINIMAL: &str = "model_name_or_path: m\ndataset_name: d\n";
 
 fn apply(keys: &str, changes: Result<Changes, Failure>) -> Result<Changed, String> {
-    let file = RecipeFile::read(&format!("{MINIMAL}{keys}")).unwrap();
+    let file = RecipeKeys::read(&format!("{MINIMAL}{keys}")).unwrap();
     changes.and_then(|changes| changes.apply(&file)).map_err(|failure| match failure {
         Failure::Error(report) => report.message,
         other => panic!("{other:?}"),
@@ -71,7 +71,8 @@ fn a_key_of_another_tool_means_what_it_means_in_a_file() {
         ("use_vllm=true", true),
     ] {
         let text = format!("{MINIMAL}r: 4\n{}", pair.replace('=', ": "));
-        let in_file = fleetune_import::import(&text, "".as_ref(), fleetune_import::Expected::Any);
+        let in_file =
+            fleetune_import::internal::import(&text, "".as_ref(), fleetune_import::Expected::Any);
         let in_file = in_file.ok().flatten().map(|it| (it.notes(), it.recipe));
         assert_eq!(in_file.is_some(), is_accepted, "{pair}");
         assert_eq!(changed("r: 4", &[pair]).ok().map(|it| (it.notes, it.file)), in_file, "{pair}");

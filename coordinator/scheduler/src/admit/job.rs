@@ -1,6 +1,6 @@
 //! Admission of one job, alone or as a stage.
 
-use fleetune_shared::internal::{HasKind, JobInputs};
+use fleetune_shared::internal::{HasKeys, HasKind, JobInputs};
 use fleetune_shared::recipe::RecipeError;
 use fleetune_shared::{InputSlot, JobSpec};
 
@@ -62,7 +62,7 @@ fn fitted(state: &State, subject: &str, spec: JobSpec) -> Result<JobSpec, AdmitE
 /// Refuses a loop as a trial or a stage, which no script would drive.
 pub(super) fn require_unattended(subject: &str, spec: &JobSpec) -> Result<(), AdmitError> {
     let Some(recipe) = spec.recipe() else { return Ok(()) };
-    let checked = recipe.file().require_standalone();
+    let checked = recipe.keys().require_standalone();
     checked.map_err(|why| AdmitError::Invalid(format!("{subject}: {why}")))
 }
 

@@ -1,5 +1,6 @@
 //! Admission of a pipeline.
 
+use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
     InputRole, InputSlot, JobSpec, PipelineSpec, StageNeed, StageSpec, StageWork, Work,
@@ -105,7 +106,7 @@ impl Trained {
 fn require_result(subject: &str, need: StageNeed, earlier: &[StageSpec]) -> Result<(), AdmitError> {
     if let Some(StageSpec { name, work: StageWork::Sweep { spec }, .. }) =
         earlier.get(need.stage as usize)
-        && let Some(why) = why_unranked(&spec.recipe)
+        && let Some(why) = why_unranked(&recipe_of_sweep(spec))
     {
         return Err(AdmitError::Invalid(format!(
             "{subject} needs the best trial of `{name}`: {why}"

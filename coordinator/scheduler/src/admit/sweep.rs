@@ -1,5 +1,6 @@
 //! Admission of a sweep, alone or as a stage.
 
+use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::recipe::keys::{Key, SlotKind};
 use fleetune_shared::{Device, InputSlot, JobSpec, SweepInputs, SweepSpec};
 use serde_json::Value;
@@ -9,7 +10,8 @@ use super::inputs::check_names;
 use super::job;
 use super::part::{Admitted, KEPT_BYTES_MAX, Part};
 use crate::state::{State, Values};
-use crate::sweep::{jobs_to_check, with_values};
+use crate::sweep::jobs_to_check;
+use crate::sweep::trials::with_values;
 
 /// Maximum number of input files of all trials.
 const INPUTS_MAX: usize = 10_000;
@@ -38,7 +40,7 @@ pub(super) fn admit(
     spec.inputs.iter().try_for_each(|inputs| check_names(subject, &inputs.files))?;
     let invalid = |why| AdmitError::Invalid(format!("{subject}: {why}"));
     // The error of the whole sweep says more than that of its first trial.
-    let first = with_values(&spec.recipe, &Values::new());
+    let first = with_values(&recipe_of_sweep(&spec), &Values::new());
     let device = first.as_ref().ok().map(|first| state.default_device(&first.requirements));
     spec.dtype_for = device.filter(|device| *device != Device::Cpu);
     let mut checked = Ok(());
@@ -57,12 +59,13 @@ pub(super) fn admit(
 
 /// Returns an error if a trial would get the files of another value than its own.
 fn check_varied_files(spec: &SweepSpec, provided: &[InputSlot]) -> Result<(), String> {
+    let recipe = recipe_of_sweep(spec);
     // Reward models are found by their names, so the check of each trial covers them.
     for key in Key::all().filter(|key| !matches!(key.slots(), [] | [SlotKind::RewardModel])) {
         let name = key.name();
-        let Some(choices) = spec.recipe.swept(name).and_then(|it| it.choices()) else { continue };
+        let Some(choices) = recipe.swept(name).and_then(|it| it.choices()) else { continue };
         let is_provided = provided.iter().any(|slot| key.slots().contains(&slot.kind()));
-        let written = key.written(&spec.recipe).unwrap_or_default();
+        let written = recipe.written(key).unwrap_or_default();
         let has_files = |choice: &Value| {
             let is_for_it = |inputs: &&SweepInputs| inputs.values.get(name) == Some(choice);
             // A trial takes the first entry that fits.

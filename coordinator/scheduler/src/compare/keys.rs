@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::JobInputs;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::{HasKeys, JobInputs, RecipeKeys, written_recipe};
 use fleetune_shared::recipe::keys::{Fact, Key, SlotKind};
-use fleetune_shared::{Input, Recipe, written_recipe};
+use fleetune_shared::{Input, Recipe};
 use serde_json::Value;
 
 use super::files;
@@ -25,7 +24,7 @@ pub(super) type Settings = Vec<Setting>;
 
 /// Run in the form in which its keys are compared.
 struct Side {
-    written: RecipeFile,
+    written: RecipeKeys,
     recipe: Recipe,
     inputs: Vec<Input>,
 }
@@ -37,12 +36,12 @@ pub(super) fn differences(runs: &[Run]) -> (Vec<String>, Vec<Settings>) {
         runs.iter().any(|run| JobInputs(&run.job.inputs).template_name().is_some());
     let is_compared = |input: &&Input| !(names_template && input.is_model_template());
     let side = |Run { recipe, job, .. }: &Run| Side {
-        written: written_recipe(recipe.file(), &job.inputs),
+        written: written_recipe(recipe.keys(), &job.inputs),
         recipe: recipe.clone().as_run_on(&job.model),
         inputs: job.inputs.iter().filter(is_compared).cloned().collect(),
     };
     let sides: Vec<Side> = runs.iter().map(side).collect();
-    let is_written = |key: &&Key| sides.iter().any(|side| key.written(&side.written).is_some());
+    let is_written = |key: &&Key| sides.iter().any(|side| side.written.written(key).is_some());
     let mut compared: Vec<_> =
         Key::all().filter(|key| !key.schedules()).filter(is_written).collect();
     compared.sort_by_key(|key| key.name());
@@ -60,7 +59,7 @@ pub(super) fn differences(runs: &[Run]) -> (Vec<String>, Vec<Settings>) {
 
 fn setting(Side { written, recipe, inputs }: &Side, key: &Key) -> Setting {
     let is_path = key.has(Fact::Path);
-    let mut value = if is_path { key.written(written) } else { key.effective(recipe) };
+    let mut value = if is_path { written.written(key) } else { key.effective(recipe) };
     let shown = value.clone().unwrap_or_default();
     let contents = match (key.slots(), &mut value) {
         ([SlotKind::RewardModel], Some(Value::Array(rewards))) => {

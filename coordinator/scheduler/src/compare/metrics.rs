@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::{Ranking, SweepGoal};
 use fleetune_shared::view::{JobPhase, JobView};
 use fleetune_shared::{BlobHash, Input, InputRole, InputSlot};
@@ -36,7 +37,7 @@ pub(super) fn measure(runs: &[Run]) -> (Vec<Metric>, Vec<BTreeMap<String, Measur
 
 /// Returns the direction in which a metric of a run improves.
 fn goal(run: &Run, name: &str) -> SweepGoal {
-    let ranking = Ranking::of(run.recipe.file());
+    let ranking = run.recipe.keys().ranking();
     if ranking.metric == name { ranking.goal } else { usual_goal(name) }
 }
 

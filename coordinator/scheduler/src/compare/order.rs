@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::{Ranking, eval_metric_name};
 use serde_json::Value;
 use thiserror::Error;
@@ -44,7 +45,7 @@ pub(super) fn ranking(
 
 fn usual(runs: &[Run]) -> Metric {
     let mut counts: Vec<(Ranking, usize)> = Vec::new();
-    let rankings = runs.iter().map(|run| Ranking::of(run.recipe.file()));
+    let rankings = runs.iter().map(|run| run.recipe.keys().ranking());
     for ranking in rankings.filter(|ranking| ranking.metric.starts_with("eval_")) {
         match counts.iter_mut().find(|(known, _)| *known == ranking) {
             Some((_, count)) => *count += 1,

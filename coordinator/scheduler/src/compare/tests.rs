@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::view::{JobPhase, JobView};
 use fleetune_shared::{
     ArtifactFile, BestEvaluation, BlobHash, ByteSize, Estimate, Input, InputRole, JobId, ModelSpec,
@@ -96,10 +97,10 @@ fn a_template_is_not_taken_for_another_model() {
     let [mut plain, mut other] = [1, 2].map(|id| run(id, json!({}), &[]));
     let model = ["config.json", "model.safetensors", "chat_template.jinja"];
     plain.job.inputs.extend(model.map(|name| of_model(name, 3)));
-    let mut written = other.recipe.file().clone();
+    let mut written = other.recipe.keys().clone();
     written.chat_template_path = Some("own.jinja".into());
     let uploaded = [plain.job.inputs.clone(), vec![of_model("recipe_template.jinja", 4)]].concat();
-    other.job.inputs = fleetune_shared::stored_form(written, uploaded).unwrap().1;
+    other.job.inputs = fleetune_shared::internal::stored_form(written, uploaded).unwrap().1;
     let found = compared(&[plain, other]);
     assert_eq!(json!(found.jobs[1].values), json!({"chat_template_path": "own.jinja"}));
 }

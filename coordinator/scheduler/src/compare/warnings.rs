@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::{HasKeys, HasKind};
 use fleetune_shared::recipe::keys::{Fact, SlotKind};
 use fleetune_shared::recipe::{HeldOut, OverLength};
 use fleetune_shared::{InputRole, JobId};
@@ -53,7 +53,7 @@ pub(super) fn warnings(
         );
     }
     let tasks =
-        split(runs, |run| Some(format!("{:?}", run.recipe.file().task.unwrap_or_default())));
+        split(runs, |run| Some(format!("{:?}", run.recipe.keys().task.unwrap_or_default())));
     match tasks {
         Some(sets) => {
             warnings.push(format!("the tasks differ ({sets}), so losses are not comparable"));
@@ -113,7 +113,7 @@ fn held_out(run: &Run) -> Option<String> {
     Some(match &data.held_out {
         HeldOut::None => return None,
         HeldOut::Sets(_) => {
-            let split = &run.recipe.file().eval_dataset_split;
+            let split = &run.recipe.keys().eval_dataset_split;
             format!("{:?}", (contents(inputs, SlotKind::HeldOut), split, sample))
         }
         size => {

@@ -1,6 +1,7 @@
 //! Phase of a job in one line.
 
 use fleetune_shared::JobId;
+use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::GpuVerdict;
 
 use super::ExplainContext;

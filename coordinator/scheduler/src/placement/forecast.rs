@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 
+use fleetune_shared::internal::HasKind;
 use fleetune_shared::{AgentName, JobId};
 
 use super::capacity::{GpuCapacity, Placement, PlacementState};

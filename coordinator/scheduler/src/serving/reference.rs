@@ -1,5 +1,6 @@
 //! Jobs of the state that a [`JobRef`] stands for, on the routes of servers, the hub and the page.
 
+use fleetune_shared::internal::HasKind;
 use fleetune_shared::{JobId, JobLookup, JobRef, LastSubmission, RefPrecedence, Weights};
 
 use crate::state::{Job, Stage, State, Sweep};

@@ -1,5 +1,6 @@
 //! Names of models in requests, and the base and adapter that each stands for.
 
+use fleetune_shared::internal::HasKind;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
     AgentName, Artifact, ArtifactKind, BlobHash, ByteSize, EvalSpec, Input, InputRole, JobId,

@@ -2,9 +2,10 @@
 //! [`Search::of_recipe`].
 
 use fleetune_shared::Recipe;
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key};
 use fleetune_shared::recipe::{
-    EvalStrategy, Ranking, RecipeError, RecipeFile, SweepFile, SweepStrategy, SweepValues,
+    EvalStrategy, Ranking, RecipeError, SweepFile, SweepStrategy, SweepValues,
 };
 use serde_json::Value;
 
@@ -17,9 +18,9 @@ use crate::state::Values;
 ///
 /// # Errors
 /// [`SweepError`] with the first invalid key.
-pub fn check(file: &RecipeFile) -> Result<(), SweepError> {
+pub fn check(file: &RecipeKeys) -> Result<(), SweepError> {
     let sweep = file.sweep.as_ref().ok_or(SweepError::Missing)?;
-    let search = Search::of_recipe(file)?;
+    let search = Search::of_keys(file)?;
     check_received(file.clone())?;
     check_ranking(file, sweep, &search)?;
     let budget = sweep.budget;
@@ -30,16 +31,16 @@ pub fn check(file: &RecipeFile) -> Result<(), SweepError> {
     check_conditions(sweep)
 }
 
-fn check_received(file: RecipeFile) -> Result<(), RecipeError> {
+fn check_received(file: RecipeKeys) -> Result<(), RecipeError> {
     file.into_stored().check_received()
 }
 
-fn check_ranking(file: &RecipeFile, sweep: &SweepFile, search: &Search) -> Result<(), SweepError> {
+fn check_ranking(file: &RecipeKeys, sweep: &SweepFile, search: &Search) -> Result<(), SweepError> {
     if let Some(key) = first_swept(file, Fact::Ranks) {
         let (found, expected) = ("changes how trials are ranked".into(), "it outside `parameters`");
         return Err(SweepError::Values { key: key.into(), found, expected });
     }
-    let found = Ranking::requested(file).metric;
+    let found = file.requested_ranking().metric;
     if !file.can_measure(&found) {
         let mut measured = file.eval_metrics();
         measured.extend(file.has_rewards().then_some("eval_rewards/NAME/mean"));
@@ -80,7 +81,7 @@ fn metric_key(sweep: &SweepFile) -> &'static str {
 }
 
 /// Checks each listed value in the first trial, because a later trial may draw it.
-fn check_values(file: &RecipeFile, sweep: &SweepFile, search: &Search) -> Result<(), RecipeError> {
+fn check_values(file: &RecipeKeys, sweep: &SweepFile, search: &Search) -> Result<(), RecipeError> {
     let base = overlay(&file.for_trials(), &search.values(0, &[], Vec::new).unwrap_or_default())?;
     // Only a validated recipe has the names of its rewards.
     let check_metric = |trial: &Result<Recipe, RecipeError>| match trial {
@@ -137,22 +138,22 @@ fn check_conditions(sweep: &SweepFile) -> Result<(), SweepError> {
     Ok(())
 }
 
-fn first_swept(file: &RecipeFile, fact: Fact) -> Option<&'static str> {
+fn first_swept(file: &RecipeKeys, fact: Fact) -> Option<&'static str> {
     Key::with(fact).map(Key::name).find(|key| file.swept(key).is_some())
 }
 
 /// Returns a swept key that changes the loss by which the trials are ranked.
-fn loss_key(file: &RecipeFile) -> Option<&'static str> {
-    first_swept(file, Fact::Loss).filter(|_| Ranking::requested(file).metric == "eval_loss")
+fn loss_key(file: &RecipeKeys) -> Option<&'static str> {
+    first_swept(file, Fact::Loss).filter(|_| file.requested_ranking().metric == "eval_loss")
 }
 
 /// Returns a swept key that changes the sum of rewards by which the trials are ranked.
-fn reward_key(file: &RecipeFile) -> Option<&'static str> {
-    first_swept(file, Fact::RewardSum).filter(|_| Ranking::requested(file).metric == "eval_reward")
+fn reward_key(file: &RecipeKeys) -> Option<&'static str> {
+    first_swept(file, Fact::RewardSum).filter(|_| file.requested_ranking().metric == "eval_reward")
 }
 
 /// Returns why a valid sweep will have no best trial, if so.
-pub(crate) fn why_unranked(file: &RecipeFile) -> Option<&'static str> {
+pub(crate) fn why_unranked(file: &RecipeKeys) -> Option<&'static str> {
     let is_off =
         file.eval_strategy == Some(EvalStrategy::No) && file.swept("eval_strategy").is_none();
     is_off.then_some(
@@ -162,7 +163,7 @@ pub(crate) fn why_unranked(file: &RecipeFile) -> Option<&'static str> {
 
 /// Returns the likely mistakes of a valid sweep.
 #[must_use]
-pub fn warnings(file: &RecipeFile) -> Vec<String> {
+pub fn warnings(file: &RecipeKeys) -> Vec<String> {
     let mut warnings = Vec::from_iter(why_unranked(file).map(String::from));
     for (key, values) in file.sweep.iter().flat_map(|sweep| &sweep.parameters) {
         if let SweepValues::Range(range) = values
@@ -178,7 +179,7 @@ pub fn warnings(file: &RecipeFile) -> Vec<String> {
             ));
         }
     }
-    let ranking = Ranking::of(file);
+    let ranking = file.ranking();
     if ranking != Ranking::by(&ranking.metric) {
         warnings.push(format!(
             "`goal` or `greater_is_better` reverses the usual direction of `{}`",

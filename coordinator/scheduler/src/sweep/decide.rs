@@ -1,6 +1,7 @@
 //! Decisions of the leader about the sweeps of the fleet.
 
 use fleetune_shared::SweepPhase;
+use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::view::JobPhase;
 
@@ -26,7 +27,7 @@ pub fn decide(state: &State, now_ms: u64) -> Vec<Command> {
 fn decide_one(state: &State, sweep: &Sweep, now_ms: u64) -> Vec<Command> {
     let name = || sweep.spec.name.clone();
     let end = |note| vec![Command::EndSweep { sweep: name(), note, now_ms }];
-    let search = match Search::of_recipe(&sweep.spec.recipe) {
+    let search = match Search::of_keys(&recipe_of_sweep(&sweep.spec)) {
         Ok(search) => search,
         Err(error) => return end(Some(error.to_string())),
     };

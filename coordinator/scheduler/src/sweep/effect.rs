@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::internal::{HasKeys, RecipeKeys};
+use fleetune_shared::recipe::SweepValues;
 use fleetune_shared::recipe::keys::{Key, Topic};
-use fleetune_shared::recipe::{RecipeFile, SweepValues};
 use fleetune_shared::{Recent, Recipe, SweepView, TrialView};
 use serde_json::Value;
 
@@ -16,12 +17,12 @@ const TRIED_MAX: usize = 64;
 
 thread_local! {
     /// Results for the latest sweeps, whose views are polled.
-    static FOUND: Recent<RecipeFile, Vec<&'static str>, 4> = Recent::default();
+    static FOUND: Recent<RecipeKeys, Vec<&'static str>, 4> = Recent::default();
 }
 
 /// Returns the swept keys that have no effect on the weights beside the recipe's other keys.
 #[must_use]
-pub fn idle_keys(file: &RecipeFile) -> Vec<&'static str> {
+pub fn idle_keys(file: &RecipeKeys) -> Vec<&'static str> {
     FOUND.with(|found| found.get(|known| known == file, || (file.clone(), find(file))))
 }
 
@@ -48,8 +49,8 @@ pub fn effective_values(trial: &TrialView, idle: &[impl AsRef<str>]) -> BTreeMap
     values
 }
 
-fn find(file: &RecipeFile) -> Vec<&'static str> {
-    let (Some(sweep), Ok(search)) = (&file.sweep, Search::of_recipe(file)) else {
+fn find(file: &RecipeKeys) -> Vec<&'static str> {
+    let (Some(sweep), Ok(search)) = (&file.sweep, Search::of_keys(file)) else {
         return Vec::new();
     };
     // A key may need a value of another one, as `sgd_momentum` needs `optim: sgd`.
@@ -98,19 +99,19 @@ fn learn_differently(swept: &Key, a: &Recipe, b: &Recipe) -> bool {
     // A fraction in `warmup_steps` is read as another key.
     swept.changes_weights()
         && (selects || swept.topic() != Topic::Evaluation)
-        && Key::all().any(|key| key.is_rewritten(a.file(), b.file()) && key.differs(a, b))
+        && Key::all().any(|key| a.keys().differs_in(b.keys(), key) && key.differs(a, b))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{check, warnings};
+    use super::super::check::{check, warnings};
     use super::*;
 
-    fn file(keys: &str, strategy: &str, parameters: &str) -> RecipeFile {
+    fn file(keys: &str, strategy: &str, parameters: &str) -> RecipeKeys {
         let sweep =
             format!("{{strategy: {strategy}, max_trials: 2, parameters: {{{parameters}}}}}");
         let data = "model_name_or_path: m\ndataset_name: d\neval_dataset: e";
-        RecipeFile::read(&format!("{data}\n{keys}\nsweep: {sweep}")).unwrap()
+        RecipeKeys::read(&format!("{data}\n{keys}\nsweep: {sweep}")).unwrap()
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Check of a request for more trials, before the leader proposes it.
 
 use fleetune_shared::SweepPhase;
+use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::recipe::SweepStrategy;
 
 use super::TRIALS_MAX;
@@ -32,7 +33,8 @@ fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), S
     if sweep.spec.inputs.is_empty() {
         return never("it was submitted as a list of jobs");
     }
-    let search = Search::of_recipe(&sweep.spec.recipe).map_err(|error| error.to_string())?;
+    let search =
+        Search::of_keys(&recipe_of_sweep(&sweep.spec)).map_err(|error| error.to_string())?;
     if let Some(why) = invalid(sweep).or_else(|| spent(state, sweep, search.budget?, now_ms)) {
         return never(&why);
     }

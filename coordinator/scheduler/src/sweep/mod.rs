@@ -9,9 +9,10 @@
 //! All of them are pure functions. Random numbers depend only on the sweep's seed, the trial and the
 //! purpose.
 
-mod check;
+pub(crate) mod check;
+mod compat;
 mod decide;
-mod effect;
+pub(crate) mod effect;
 mod extension;
 pub mod halving;
 pub mod importance;
@@ -25,29 +26,28 @@ pub mod space;
 mod stratified;
 #[cfg(test)]
 mod tests;
-mod to_check;
+pub(crate) mod to_check;
 pub mod tpe;
 mod trial_job;
+pub(crate) mod trials;
 pub mod view;
 
 use std::collections::BTreeMap;
 
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::{HasKind, JobKind};
-use fleetune_shared::recipe::{
-    EvalStrategy, RecipeError, RecipeFile, SweepFile, SweepStrategy, SweepValues,
-};
+use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::{RecipeError, SweepFile, SweepStrategy};
 use serde_json::Value;
 use thiserror::Error;
 
 pub(crate) use check::why_unranked;
-pub use check::{check, warnings};
+pub use compat::{check, expand, idle_keys, prepare, trials_to_check, warnings, with_values};
 pub use decide::decide;
-pub use effect::{best_values, effective_values, idle_keys, idle_warning};
+pub use effect::{best_values, effective_values, idle_warning};
 pub use extension::check_extension;
 pub use search::Search;
+pub use to_check::check_spec;
 pub(crate) use to_check::jobs_to_check;
-pub use to_check::{check_spec, trials_to_check};
 
 pub use crate::state::Values;
 
@@ -144,64 +144,8 @@ impl SweepError {
     }
 }
 
-/// Part of the rows that is held out if the recipe has no evaluation data.
-const HELD_OUT: f64 = 0.05;
-
-/// Prepares a recipe for a sweep whose trials are compared by their evaluations. Returns `true` if
-/// rows had to be held out for them.
-///
-/// # Errors
-/// [`SweepError`] for an invalid sweep, and for trials that cannot be compared.
-pub fn prepare(file: &mut RecipeFile) -> Result<bool, SweepError> {
-    if file.kind() != JobKind::Train && file.sweep.is_some() {
-        let task = if file.kind().is_scripted() { "loop" } else { file.kind().name() };
-        let found = format!("is set where `task` is {task}");
-        return Err(SweepError::Setting {
-            key: "parameters",
-            found,
-            expected: "a task that trains on a data set",
-        });
-    }
-    let holds_out = !file.holds_out_rows() && file.eval_strategy != Some(EvalStrategy::No);
-    if holds_out {
-        file.test_split_size = Some(HELD_OUT);
-    }
-    check(file)?;
-    // By default, each trial would be measured on as many answers as it trains on.
-    file.num_generations_eval = file.num_generations_eval.or(largest_swept_group(file));
-    Ok(holds_out)
-}
-
-fn largest_swept_group(file: &RecipeFile) -> Option<u64> {
-    match file.swept("num_generations")? {
-        SweepValues::Range(range) => Some(range.max as u64),
-        listed => listed.choices()?.iter().filter_map(Value::as_u64).max(),
-    }
-}
-
-/// Returns the trials of a sweep, as far as they do not depend on results.
-///
-/// # Errors
-/// [`SweepError`]; the first invalid trial is named with its values.
-pub fn expand(file: &RecipeFile) -> Result<Vec<Trial>, SweepError> {
-    let search = Search::of_recipe(file)?;
-    let values = search.next_values(&[], search.trials_max);
-    (0..).zip(values).map(|(number, values)| trial(file, number, values)).collect()
-}
-
-/// Returns the recipe with some values of its sweep, and otherwise those of the first trial.
-///
-/// # Errors
-/// [`SweepError`] if the recipe is invalid with these values.
-pub fn with_values(file: &RecipeFile, values: &Values) -> Result<Recipe, SweepError> {
-    let search = Search::of_recipe(file)?;
-    let mut all = search.values(0, &[], Vec::new).unwrap_or_default();
-    all.extend(values.clone());
-    trial(file, 0, all).map(|trial| trial.recipe)
-}
-
 /// Returns a trial. `number` counts from 0.
-fn trial(file: &RecipeFile, number: u64, values: Values) -> Result<Trial, SweepError> {
+fn trial(file: &RecipeKeys, number: u64, values: Values) -> Result<Trial, SweepError> {
     let keys = display_values(&values);
     let recipe = recipe(file, number, &values).map_err(|source| SweepError::Trial {
         trial: number + 1,
@@ -211,11 +155,11 @@ fn trial(file: &RecipeFile, number: u64, values: Values) -> Result<Trial, SweepE
     Ok(Trial { recipe, keys, values })
 }
 
-fn recipe(file: &RecipeFile, number: u64, values: &Values) -> Result<Recipe, RecipeError> {
+fn recipe(file: &RecipeKeys, number: u64, values: &Values) -> Result<Recipe, RecipeError> {
     let sweep = file.sweep.as_ref();
     let name = job_name(file.name.as_deref().unwrap_or("sweep"), &(number + 1).to_string());
     let is_population = |sweep: &&SweepFile| sweep.strategy == Some(SweepStrategy::Pbt);
-    let base = RecipeFile {
+    let base = RecipeKeys {
         // Tells the trainer which keys may change when the trial resumes.
         // Older agents cannot read `stratified`, and no trainer needs it.
         sweep: sweep.filter(is_population).map(|it| SweepFile { stratified: None, ..it.clone() }),
@@ -233,12 +177,12 @@ pub fn job_name(sweep: &str, suffix: &str) -> String {
 }
 
 /// Returns a recipe with some keys replaced.
-fn overlay(base: &RecipeFile, values: &Values) -> Result<RecipeFile, RecipeError> {
+fn overlay(base: &RecipeKeys, values: &Values) -> Result<RecipeKeys, RecipeError> {
     let mut value = serde_json::to_value(base).map_err(|e| RecipeError::Type(e.to_string()))?;
     if let Value::Object(map) = &mut value {
         map.extend(values.iter().map(|(k, v)| (k.clone(), v.clone())));
     }
-    RecipeFile::from_value(value)
+    RecipeKeys::from_value(value)
 }
 
 /// Returns values as they are shown to users.

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::Fact;
 use fleetune_shared::recipe::{
-    Ranking, RecipeFile, SweepBudget, SweepFile, SweepGoal, SweepSampler, SweepStrategy,
-    SweepValues,
+    Ranking, SweepBudget, SweepFile, SweepGoal, SweepSampler, SweepStrategy, SweepValues,
 };
 use serde_json::{Value, json};
 
@@ -67,8 +67,8 @@ impl Search {
     ///
     /// # Errors
     /// [`SweepError`] with the first invalid key.
-    pub fn of_recipe(file: &RecipeFile) -> Result<Self, SweepError> {
-        Self::ranked(file.sweep.as_ref().ok_or(SweepError::Missing)?, Ranking::of(file))
+    pub(crate) fn of_keys(file: &RecipeKeys) -> Result<Self, SweepError> {
+        Self::ranked(file.sweep.as_ref().ok_or(SweepError::Missing)?, file.ranking())
     }
 
     /// Validates a `sweep` section on its own. See [`Search::of_recipe`].
@@ -76,8 +76,8 @@ impl Search {
     /// # Errors
     /// [`SweepError`] with the first invalid key.
     pub fn of(sweep: &SweepFile) -> Result<Self, SweepError> {
-        let file = RecipeFile { sweep: Some(sweep.clone()), ..RecipeFile::default() };
-        Self::ranked(sweep, Ranking::requested(&file))
+        let file = RecipeKeys { sweep: Some(sweep.clone()), ..RecipeKeys::default() };
+        Self::ranked(sweep, file.requested_ranking())
     }
 
     fn ranked(sweep: &SweepFile, Ranking { metric, goal }: Ranking) -> Result<Self, SweepError> {
@@ -483,7 +483,7 @@ fn domain(key: &str, values: &SweepValues, strategy: SweepStrategy) -> Result<Do
 
 /// Whether a recipe key takes whole numbers only.
 fn takes_integers(key: &str) -> bool {
-    let takes = |value: Value| RecipeFile::from_value(json!({key: value})).is_ok();
+    let takes = |value: Value| RecipeKeys::from_value(json!({key: value})).is_ok();
     takes(json!(2)) && !takes(json!(2.5))
 }
 
@@ -493,7 +493,7 @@ mod tests {
 
     fn search(text: &str) -> Search {
         let recipe = format!("model_name_or_path: m\ndataset_name: d\nsweep: {text}");
-        Search::of(&RecipeFile::read(&recipe).unwrap().sweep.unwrap()).unwrap()
+        Search::of(&RecipeKeys::read(&recipe).unwrap().sweep.unwrap()).unwrap()
     }
 
     fn first(search: &Search, count: u64) -> Vec<Values> {

@@ -2,21 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::{RecipeKeys, recipe_of_sweep};
 use fleetune_shared::recipe::keys::{Key, Topic};
 use fleetune_shared::{JobSpec, SweepSpec};
 use serde_json::json;
 
+use super::check::check;
 use super::search::Search;
-use super::{SweepError, Trial, Values, check, trial, trial_job};
+use super::{SweepError, Trial, Values, trial, trial_job};
 
 /// Returns the trials of [`expand`](super::expand), then one for each choice and each end of a
 /// range that they lack, because a later trial may draw it.
 ///
 /// # Errors
 /// [`SweepError`]; the first invalid trial is named with its values.
-pub fn trials_to_check(file: &RecipeFile) -> Result<Vec<Trial>, SweepError> {
-    build_all(&Search::of_recipe(file)?, |number, values| trial(file, number, values.clone()))
+pub fn trials_to_check(file: &RecipeKeys) -> Result<Vec<Trial>, SweepError> {
+    build_all(&Search::of_keys(file)?, |number, values| trial(file, number, values.clone()))
 }
 
 /// Checks a submitted sweep, and visits the jobs of [`trials_to_check`], from the first trial's.
@@ -29,7 +30,8 @@ pub(crate) fn jobs_to_check(
     spec: &SweepSpec,
     mut visit: impl FnMut(JobSpec),
 ) -> Result<(), String> {
-    let search = check(&spec.recipe).and_then(|()| Search::of_recipe(&spec.recipe));
+    let file = recipe_of_sweep(spec);
+    let search = check(&file).and_then(|()| Search::of_keys(&file));
     let search = search.map_err(|error| error.to_string())?;
     let affects = |key: &Key| key.affects_check() || key.topic() == Topic::Placement;
     let mut seen = BTreeSet::new();

@@ -1,6 +1,6 @@
 //! The job of a trial, for all strategies.
 
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::{RecipeKeys, recipe_of_sweep};
 use fleetune_shared::{InputSlot, JobSpec, Recipe, SweepInputs, SweepSpec, Work};
 
 use super::search::Search;
@@ -14,7 +14,8 @@ pub(super) fn fitted<'a>(
     values: &Values,
 ) -> Result<(Recipe, &'a SweepInputs), String> {
     let inputs = sweep.inputs_of(values).ok_or("no input files were uploaded for it")?;
-    let file = RecipeFile { name: Some(sweep.name.clone()), ..sweep.recipe.clone() }.into_stored();
+    let file =
+        RecipeKeys { name: Some(sweep.name.clone()), ..recipe_of_sweep(sweep) }.into_stored();
     let mut keys = values.clone();
     keys.remove(InputSlot::Template.key());
     let recipe = recipe(&file, number, &keys).map_err(|error| error.to_string())?;

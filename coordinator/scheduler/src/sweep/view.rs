@@ -1,5 +1,6 @@
 //! Views of sweeps for clients.
 
+use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::recipe::{Ranking, SweepStrategy};
 use fleetune_shared::{SweepView, TrialView};
 
@@ -16,8 +17,9 @@ const RESULTS_MIN: usize = 30;
 /// Returns the view of a sweep.
 #[must_use]
 pub fn sweep(state: &State, sweep: &Sweep, now_ms: u64) -> SweepView {
-    let search = Search::of_recipe(&sweep.spec.recipe).ok();
-    let Ranking { metric, goal } = Ranking::of(&sweep.spec.recipe);
+    let recipe = recipe_of_sweep(&sweep.spec);
+    let search = Search::of_keys(&recipe).ok();
+    let Ranking { metric, goal } = recipe.ranking();
     let last_rung = search.as_ref().map_or(0, |search| search.rungs.len() as u32 - 1);
     let results = |trial: &SweepTrial| {
         let mut results = trial.results.clone();

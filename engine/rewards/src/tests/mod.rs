@@ -8,8 +8,8 @@ mod sandbox;
 
 use std::path::Path;
 
+use fleetune_spec::internal::RecipeKeys;
 use fleetune_spec::recipe::Objective;
-use fleetune_spec::recipe::RecipeFile;
 use fleetune_spec::recipe::reward::Reward;
 use fleetune_spec::{Recipe, RewardInput, RewardRequest, Scores};
 use serde_json::{Value, json};
@@ -20,7 +20,7 @@ use crate::Externals;
 fn rewards(list: &Value) -> Vec<Reward> {
     let keys =
         json!({"task": "grpo", "model_name_or_path": "m", "dataset_name": "d", "rewards": list});
-    let recipe = Recipe::try_from(RecipeFile::from_value(keys).unwrap()).unwrap();
+    let recipe = Recipe::try_from(RecipeKeys::from_value(keys).unwrap()).unwrap();
     let Objective::Online(online) = recipe.objective else { panic!("GRPO is online") };
     online.rewards
 }

@@ -21,15 +21,11 @@ pub fn name_of(step: u64) -> String {
 /// Writes a checkpoint into `out` and returns its folder name.
 ///
 /// `fill` writes the weights and the optimizer state into the given folder. This function adds the
-/// run state and the manifest. The folder gets its final name only after all its files are on disk.
+/// run state with its inputs, and the manifest. The folder gets its final name only after all its
+/// files are on disk.
 ///
 /// # Errors
 /// [`EngineError::io`], or the error of `fill`. Older checkpoints stay unchanged in both cases.
-pub fn write(out: &Path, state: &State, fill: impl FnOnce(&Path) -> Result<()>) -> Result<String> {
-    write_with(out, state, &Inputs::default(), fill)
-}
-
-/// Writes like [`write()`], and records the run's inputs in the state.
 pub(crate) fn write_with(
     out: &Path,
     state: &State,
@@ -151,7 +147,7 @@ mod tests {
     }
 
     fn write_step(out: &Path, step: u64) -> PathBuf {
-        let name = write(out, &test_state(step), |folder| {
+        let name = write_with(out, &test_state(step), &Inputs::default(), |folder| {
             fs::write(folder.join("weights"), vec![step as u8; 1000]).unwrap();
             Ok(())
         });
@@ -186,8 +182,9 @@ mod tests {
     fn a_checkpoint_that_failed_leaves_the_old_ones() {
         let out = tempfile::tempdir().unwrap();
         let one = write_step(out.path(), 1);
-        let failed =
-            write(out.path(), &test_state(2), |_| Err(EngineError::input("the disk is full")));
+        let failed = write_with(out.path(), &test_state(2), &Inputs::default(), |_| {
+            Err(EngineError::input("the disk is full"))
+        });
         assert!(failed.is_err());
         assert_eq!(newest(out.path()).unwrap(), Some(one));
         write_step(out.path(), 2);

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use fleetune_model::ModelFingerprint;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use fleetune_shared::recipe::keys::{Key, Topic};
 use fleetune_shared::{BlobHash, InputSlot, TrainOrder};
 use serde::de::DeserializeOwned;
@@ -53,7 +53,7 @@ impl Inputs {
     pub(crate) fn check_resumes(
         &self,
         order: &TrainOrder,
-        (folder, earlier): (&Path, &RecipeFile),
+        (folder, earlier): (&Path, &RecipeKeys),
         is_base: impl FnOnce(&ModelFingerprint) -> Result<bool>,
     ) -> Result<()> {
         let then: Self = read_json(&folder.join(STATE))?;
@@ -67,8 +67,8 @@ impl Inputs {
                 key.topic() == Topic::Evaluation && order.recipe.evaluation.selects_result();
             if let Some(then) = then.files.get(name) {
                 require_same(folder, &format!("the content of `{name}`"), *then, *now)?;
-            } else if selects_result && key.is_rewritten(earlier, order.recipe.file()) {
-                let then = key.written(earlier).unwrap_or_default();
+            } else if selects_result && earlier.differs_in(order.recipe.keys(), key) {
+                let then = earlier.written(key).unwrap_or_default();
                 let why = format!(
                     "`{name}` was {then}, and the checkpoint has no hash of these rows, which \
                      select the result; name them as before"

@@ -15,19 +15,21 @@
 //! are deleted only afterwards. Incomplete checkpoints are refused.
 
 mod best_metric;
+mod compat;
 mod due;
 mod folder;
 mod inputs;
 mod manifest;
 mod rotation;
-mod state;
+pub(crate) mod state;
 
 pub use best_metric::{BestEval, BestMetric};
+pub use compat::{State, write};
 pub(crate) use due::{Occasion, occasion};
-pub use folder::{latest, name_of, prune, write};
+pub use folder::{latest, name_of, prune};
 pub(crate) use folder::{latest_by, remove_after, write_numbered, write_with};
 pub(crate) use inputs::{Inputs, read_json, write_json};
 pub use manifest::{exists, verify};
 pub(crate) use manifest::{file_names, verify_state};
 pub(crate) use rotation::Rotation;
-pub use state::{State, Totals};
+pub use state::Totals;

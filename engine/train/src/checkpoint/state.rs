@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use fleetune_data::Cursor;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::{BlobHash, ModelSpec, RewardProgress, StepMetrics};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -17,10 +17,13 @@ pub(super) const REMEDY: &str = "resume with what the run began with, or begin a
 /// Format version. It changes when older checkpoints cannot be resumed exactly.
 const FORMAT: u32 = 1;
 
+/// State with all keys of its recipe.
+pub type State = StateOf<RecipeKeys>;
+
 /// Content of `state.json`. It has no random number state, because all random numbers depend only
-/// on seed and cursor.
+/// on seed and cursor. Its fields are released; a new fact goes beside them, as the inputs do.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct State {
+pub struct StateOf<R> {
     /// Format version of the checkpoint.
     pub format: u32,
     /// Engine version, for information only.
@@ -42,7 +45,7 @@ pub struct State {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unevaluated: Option<StepMetrics>,
     /// Recipe as the user wrote it, without its secrets: people share checkpoints.
-    pub recipe: RecipeFile,
+    pub recipe: R,
     /// Fingerprint of the base model.
     pub model: BlobHash,
     /// BLAKE3 hash of all rows.
@@ -68,7 +71,7 @@ pub struct Totals {
 impl State {
     /// Returns the state of a run before its first step.
     #[must_use]
-    pub fn new(recipe: &RecipeFile, steps_total: u64, model: BlobHash, data: BlobHash) -> Self {
+    pub fn new(recipe: &RecipeKeys, steps_total: u64, model: BlobHash, data: BlobHash) -> Self {
         let recipe = recipe.clone().without_secrets();
         Self {
             format: FORMAT,
@@ -131,15 +134,11 @@ impl State {
         Ok(Self { recipe: state.recipe.without_secrets(), ..state })
     }
 
-    /// Checks that the run `self` can continue from the state `earlier`, read from `folder`.
+    /// Checks that the run `self` can continue from the state `earlier`, read from `folder`, with the
+    /// defaults of `model`.
     ///
     /// # Errors
     /// [`EngineError::input`] naming the first difference, with both values.
-    pub fn check_resumable(&self, earlier: &Self, folder: &Path) -> Result<()> {
-        self.check_resumes(earlier, folder, None)
-    }
-
-    /// Checks like [`Self::check_resumable`], with the defaults of `model`.
     pub(crate) fn check_resumes(
         &self,
         earlier: &Self,
@@ -177,12 +176,12 @@ pub(super) fn require_same(folder: &Path, what: &str, then: BlobHash, now: BlobH
 /// Returns a state at `step` for tests of this module.
 #[cfg(test)]
 pub(super) fn test_state(step: u64) -> State {
-    let recipe = RecipeFile {
+    let recipe = RecipeKeys {
         model_name_or_path: Some("base".into()),
         dataset_name: Some(fleetune_shared::recipe::OneOrMany::One("rows".into())),
         per_device_train_batch_size: Some(8),
         learning_rate: Some(1e-3),
-        ..RecipeFile::default()
+        ..RecipeKeys::default()
     };
     State { step, ..State::new(&recipe, 100, BlobHash([1; 32]), BlobHash([2; 32])) }
 }
@@ -200,11 +199,11 @@ mod tests {
             task: grpo
             notify: https://chat.example/secret
             rewards: [{http: 'https://a.example/secret'}]";
-        let recipe = RecipeFile::read(recipe).unwrap();
+        let recipe = RecipeKeys::read(recipe).unwrap();
         let state = State::new(&recipe, 9, BlobHash([1; 32]), BlobHash([2; 32]));
         State { recipe, ..state.clone() }.write(folder.path(), ()).unwrap();
         let released = State::read(folder.path()).unwrap();
-        state.check_resumable(&released, folder.path()).unwrap();
+        state.check_resumes(&released, folder.path(), None).unwrap();
         assert!(!format!("{state:?}{released:?}").contains("secret"));
     }
 
@@ -230,7 +229,10 @@ mod tests {
         let refused = |change: fn(&mut State)| {
             let mut now = test_state(0);
             change(&mut now);
-            now.check_resumable(&earlier, folder).err().map(|e| e.to_string()).unwrap_or_default()
+            now.check_resumes(&earlier, folder, None)
+                .err()
+                .map(|e| e.to_string())
+                .unwrap_or_default()
         };
         assert_eq!(refused(|now| now.recipe.name = Some("again".into())), "");
         assert_eq!(refused(|now| now.recipe.save_steps = Some(5)), "");
@@ -255,7 +257,7 @@ mod tests {
             state.recipe.rank_pattern = patterns(keys);
             state
         };
-        let reordered = ordered(["a", "b"]).check_resumable(&ordered(["b", "a"]), folder);
+        let reordered = ordered(["a", "b"]).check_resumes(&ordered(["b", "a"]), folder, None);
         assert!(reordered.unwrap_err().to_string().contains("`rank_pattern` was {\"b\""));
         assert!(refused(|now| now.model = BlobHash([9; 32])).contains("the base model was"));
         assert!(refused(|now| now.data = BlobHash([9; 32])).contains("the data was"));

@@ -1,11 +1,11 @@
-//! Functions under their names of release 7ebb097.
+//! Functions under their names and types of earlier releases.
 
 use std::path::Path;
 
-use fleetune_shared::recipe::Evaluation;
+use fleetune_shared::recipe::{Evaluation, RecipeFile};
 
-use crate::Result;
 use crate::checkpoint::{BestMetric, State};
+use crate::{EngineError, Result, internal};
 
 #[doc(hidden)]
 impl BestMetric {
@@ -23,4 +23,13 @@ impl State {
     pub fn continues(&self, earlier: &Self, folder: &Path) -> Result<()> {
         self.check_resumable(earlier, folder)
     }
+}
+
+/// Returns the recipe with which a run began, if `from` is a checkpoint or holds one.
+///
+/// # Errors
+/// If the checkpoint cannot be read, or its recipe has a key that [`RecipeFile`] lacks.
+pub fn resumed_recipe(from: Option<&Path>) -> Result<Option<RecipeFile>> {
+    let recipe = internal::resumed_recipe(from)?.map(|keys| keys.to_released());
+    recipe.transpose().map_err(|error| EngineError::input(error.to_string()))
 }

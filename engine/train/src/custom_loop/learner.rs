@@ -13,7 +13,7 @@ use fleetune_shared::{StepMetrics, TrainOrder, TrainSummary, TrainerEvent, sub_b
 use serde::{Deserialize, Serialize};
 
 use super::{batches, gradients};
-use crate::checkpoint::State;
+use crate::checkpoint::state::State;
 use crate::metrics::{METRICS, StepLog};
 use crate::objective::token_loss;
 use crate::optim::{Optimizer, clip_factor};

@@ -7,6 +7,7 @@ use std::time::Instant;
 use fleetune_compute::memory;
 use fleetune_data::Prompt;
 use fleetune_model::generate::{End, Response};
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::{PeakSource, StepMetrics, TrainOrder, TrainSummary, TrainerEvent};
 use serde_json::json;
 
@@ -14,7 +15,8 @@ use super::keep::kept;
 use super::parts::Parts;
 use super::rows::Rows;
 use super::tally::Tally;
-use crate::checkpoint::{self, Inputs, State};
+use crate::checkpoint::state::State;
+use crate::checkpoint::{self, Inputs};
 use crate::scoring::Rewarded;
 use crate::{EngineError, Observer, Result, report};
 
@@ -74,7 +76,7 @@ impl<'a> Output<'a> {
                 .zip(scores)
                 .map(|((_, it), scores)| (scores.total, it.end == End::Stop));
             let kept =
-                kept(&Vec::from_iter(ranks), self.rows.keep, self.order.recipe.file().min_reward);
+                kept(&Vec::from_iter(ranks), self.rows.keep, self.order.recipe.keys().min_reward);
             for (at, ((prompt, response), scores)) in answers.iter().zip(scores).enumerate() {
                 let is_kept = kept.contains(&at);
                 batch.count(response, scores.total, is_kept);

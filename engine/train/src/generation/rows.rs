@@ -6,6 +6,7 @@ use std::path::Path;
 
 use fleetune_data::{Extent, ModelFormat, Prompt, Prompts, Reply};
 use fleetune_model::generate::End;
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::{Keep, Online};
 use fleetune_shared::{FileName, Recipe};
 use indexmap::IndexMap;
@@ -47,8 +48,8 @@ impl Rows {
         let rows = Self {
             prompts: data.train.clone(),
             online: data.online.clone(),
-            keep: recipe.file().keep.unwrap_or_default(),
-            renamed: recipe.file().rename_columns.clone().unwrap_or_default(),
+            keep: recipe.keys().keep.unwrap_or_default(),
+            renamed: recipe.keys().rename_columns.clone().unwrap_or_default(),
             system: format.prompting().system().map(str::to_owned),
         };
         // The first prompt has the names of the columns of all.

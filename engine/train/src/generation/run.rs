@@ -9,6 +9,7 @@ use fleetune_model::decode::{Request, ResidentAdapter};
 use fleetune_model::generate::{Response, TextCodec, weights_warning};
 use fleetune_model::internal::{Allocation, Decoded};
 use fleetune_model::{Model, ModelFingerprint, adapter};
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{DataSettings, Quantization};
 use fleetune_shared::{DecodeLimits, ModelSpec, Notice, Recipe, TrainOrder, TrainSummary, TrainerEvent};
@@ -16,7 +17,8 @@ use fleetune_shared::{DecodeLimits, ModelSpec, Notice, Recipe, TrainOrder, Train
 use super::output::Output;
 use super::rows::Rows;
 use crate::answering::{Answering, sampling, seed_of};
-use crate::checkpoint::{Inputs, State};
+use crate::checkpoint::Inputs;
+use crate::checkpoint::state::State;
 use crate::scoring::Rewarded;
 use crate::setup::base::hash_of_models;
 use crate::setup::{fitted_recipe, format};
@@ -45,7 +47,7 @@ pub(crate) fn generate(
 
     let steps_total = rows.prompts.len() as u64;
     let mut state =
-        State::new(recipe.file(), steps_total, hash_of_models(order, spec)?, data.hash());
+        State::new(recipe.keys(), steps_total, hash_of_models(order, spec)?, data.hash());
     let inputs = Inputs::of(order, Some(base.clone()))?;
     if let Some((folder, earlier)) = &resume {
         state.check_resumes(earlier, folder, Some(spec))?;

@@ -21,6 +21,7 @@ use std::sync::Arc;
 
 use fleetune_data::{DataCheck, Extent, ModelFormat};
 use fleetune_model::{spec_of, stop_tokens_of, write_stop_tokens};
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::{EvalOrder, MergeOrder, ModelSpec, Notice, TrainOrder};
@@ -69,7 +70,7 @@ impl Preflight {
         let TrainOrder { recipe, model, data, init_adapter, reward_models, resume_from, .. } =
             order;
         let counts = |key: &Key| key.affects_check() || resume_from.is_some();
-        let values = recipe.file().values_of(counts);
+        let values = recipe.keys().values_of(counts);
         self.accepted.get((model, data, init_adapter, reward_models, resume_from, values), || {
             training::check(order, &mut self.headers, &mut self.rows, &mut self.untrained)
         })

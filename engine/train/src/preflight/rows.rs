@@ -4,13 +4,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use fleetune_data::{DataCheck, Extent, FormatFiles, Inspection, ModelFormat, PromptSets};
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::{FailureKind, ModelSpec, Notice, Recipe, TrainOrder};
 
 use super::memo::Memo;
 use super::notes::Notes;
-use crate::checkpoint::State;
+use crate::checkpoint::state::State;
 use crate::ends::Ends;
 use crate::reward_check::{RewardCheck, check_held_out};
 use crate::setup::{self, TrainingData, format};
@@ -155,7 +156,7 @@ impl RowChecks {
         let files = (&order.model, &order.init_adapter, &order.data, earlier.map(|it| it.data));
         // Otherwise the seed only chooses the held-out rows.
         let seed = (recipe.data.mixing.is_some() || earlier.is_some()).then_some(recipe.seed);
-        let values = recipe.file().values_of(|key: &Key| key.shapes_rows() && key.name() != "seed");
+        let values = recipe.keys().values_of(|key: &Key| key.shapes_rows() && key.name() != "seed");
         let key = format!("{:?}", (files, values, seed, recipe.method.makes_adapter(), extent));
         self.rows.get(key.clone(), || {
             let (mut notes, _phase) = (Notes::default(), Phase::begin("checking rows", 0));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use fleetune_data::Preview;
 use fleetune_model::{EMBEDDING, HEAD, head_warning, selected_tensors};
-use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::{HasKeys, HasKind};
 use fleetune_shared::model_spec::HEAD_MODULE;
 use fleetune_shared::recipe::{HeldOut, Method, Objective};
 use fleetune_shared::{Device, ModelSpec, Notice, TrainOrder};
@@ -15,7 +15,8 @@ use super::memo::Memo;
 use super::notes::Notes;
 use super::outline::Outline;
 use super::rows::{RowChecks, Run};
-use crate::checkpoint::{self, Inputs, State};
+use crate::checkpoint::state::State;
+use crate::checkpoint::{self, Inputs};
 use crate::evaluate::check_metric;
 use crate::generation::Rows;
 use crate::objective_runner::ObjectiveRunner;
@@ -107,7 +108,7 @@ pub(super) fn check(
     let check_resumable = |model: Option<_>, data: Option<_>| {
         let Some((folder, earlier)) = &resumed else { return Ok(()) };
         let (model, data) = (model.unwrap_or(earlier.model), data.unwrap_or(earlier.data));
-        let now = State::new(recipe.file(), earlier.steps_total, model, data);
+        let now = State::new(recipe.keys(), earlier.steps_total, model, data);
         now.check_resumes(earlier, folder, Some(spec))
     };
     let mut models = order.reward_models.iter().chain([&order.model]);

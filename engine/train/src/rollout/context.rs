@@ -4,6 +4,7 @@ use fleetune_data::{ModelFormat, Prompt, Reply, ReplyReader, ScoredTexts};
 use fleetune_estimate::RunDecoders;
 use fleetune_model::Model;
 use fleetune_model::generate::TextCodec;
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::{Algorithm, DataSettings, Online};
 use fleetune_shared::{DecodeLimits, Recipe, RewardInput, TrainOrder, sub_batch_tokens};
 use serde_json::Value;
@@ -90,7 +91,7 @@ impl<'a> Context<'a> {
 
     /// Returns lines for the log about what surprises people in such a run.
     pub(super) fn remarks(&self) -> Vec<String> {
-        let (Online { algorithm, generation, .. }, file) = (self.online, self.recipe.file());
+        let (Online { algorithm, generation, .. }, file) = (self.online, self.recipe.keys());
         let mut remarks = vec![format!(
             "a generation has {} answers to {} prompts, of at most {} tokens, and serves {} of the steps",
             generation.batch,

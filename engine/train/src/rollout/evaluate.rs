@@ -14,7 +14,7 @@ use super::report::generation_metrics;
 use super::sample::Draw;
 use super::score::{Scored, sample_and_score};
 use crate::answering::seed_of;
-use crate::checkpoint::State;
+use crate::checkpoint::state::State;
 use crate::objective::{MetricAccumulator, kl_estimate};
 use crate::step_source::{Halt, Metrics};
 use crate::{EngineError, Observer, Result};

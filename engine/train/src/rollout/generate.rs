@@ -10,7 +10,7 @@ use super::report::generation_metrics;
 use super::sample::Draw;
 use super::score::{Scored, sample_and_score, totals};
 use crate::answering::seed_of;
-use crate::checkpoint::State;
+use crate::checkpoint::state::State;
 use crate::objective::has_spread;
 use crate::step_source::{Halt, Metrics};
 use crate::{Observer, Result};

@@ -11,7 +11,7 @@ use super::answer::Answer;
 use super::companions::Companions;
 use super::context::{Context, steps_per_epoch};
 use super::sample::{Draw, sample};
-use crate::checkpoint::State;
+use crate::checkpoint::state::State;
 use crate::reward_model::Scorable;
 use crate::scoring::{Rewarded, model_row};
 use crate::step_source::{Halt, Metrics};

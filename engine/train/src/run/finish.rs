@@ -6,7 +6,7 @@ use fleetune_shared::{TrainSummary, TrainerEvent};
 
 use super::progress::Run;
 use super::summary::summary;
-use crate::checkpoint::State;
+use crate::checkpoint::state::State;
 use crate::{Observer, Result, best, report, result};
 
 impl Run<'_> {

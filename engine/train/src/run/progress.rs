@@ -4,7 +4,8 @@ use fleetune_model::Model;
 use fleetune_shared::TrainOrder;
 
 use super::summary::Timing;
-use crate::checkpoint::{Inputs, Rotation, State};
+use crate::checkpoint::state::State;
+use crate::checkpoint::{Inputs, Rotation};
 use crate::kept_answers::KeptAnswers;
 use crate::metrics::StepLog;
 use crate::optim::Optimizer;

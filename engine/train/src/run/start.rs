@@ -9,8 +9,10 @@ use fleetune_compute::open_backend;
 use fleetune_compute::ops::Backend;
 use fleetune_model::Model;
 use fleetune_shared::TrainOrder;
+use fleetune_shared::internal::HasKeys;
 
-use crate::checkpoint::{Inputs, State};
+use crate::checkpoint::Inputs;
+use crate::checkpoint::state::State;
 use crate::resume::checkpoint_of;
 use crate::setup::Setup;
 use crate::{EngineError, Observer, Result, result, trained_values};
@@ -60,7 +62,7 @@ impl Start {
         model: &mut Model,
         steps_total: u64,
     ) -> Result<(State, Inputs)> {
-        let new = State::new(setup.recipe.file(), steps_total, setup.model_hash, setup.data.hash());
+        let new = State::new(setup.recipe.keys(), steps_total, setup.model_hash, setup.data.hash());
         let inputs = Inputs::of(order, model.fingerprint.clone())?;
         let Some((folder, earlier)) = &self.resume else { return Ok((new, inputs)) };
         new.check_resumes(earlier, folder, Some(model.spec()))?;

@@ -7,7 +7,7 @@ use fleetune_model::Model;
 use fleetune_shared::recipe::eval_metric_name;
 use fleetune_shared::{BestEvaluation, PeakSource, TrainOrder, TrainSummary};
 
-use crate::checkpoint::State;
+use crate::checkpoint::state::State;
 use crate::setup::Setup;
 
 /// Steps of this process.

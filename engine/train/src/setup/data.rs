@@ -3,11 +3,11 @@
 use fleetune_data::{
     DataStats, Dataset, Datasets, Inspection, PromptSets, Prompts, RecipeData, RowRules,
 };
-use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::{HasKeys, HasKind};
 use fleetune_shared::recipe::{Objective, Online, PromptStyle};
 use fleetune_shared::{BlobHash, Recipe, TrainerEvent};
 
-use crate::checkpoint::State;
+use crate::checkpoint::state::State;
 use crate::{EngineError, Observer, Result, compat};
 
 /// Training and held-out data.
@@ -66,7 +66,7 @@ impl TrainingData {
         if found >= needed || !recipe.kind().trains() {
             return Ok(());
         }
-        let key = match recipe.file().generation_batch_size {
+        let key = match recipe.keys().generation_batch_size {
             Some(_) => "generation_batch_size",
             None => "per_device_train_batch_size",
         };

@@ -1,11 +1,12 @@
 //! Format of a run, with the data that it gives.
 
 use fleetune_data::{FormatFiles, Inspection, ModelFormat, RecipeData};
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::{DataFormat, Objective, PromptStyle, Prompting};
 use fleetune_shared::{ModelSpec, Notice, Recipe, TrainOrder};
 
 use super::data::TrainingData;
-use crate::checkpoint::State;
+use crate::checkpoint::state::State;
 use crate::{EngineError, Observer, Result, compat};
 
 /// Returns the format that a run inherits from its base and its `init_adapter`.
@@ -70,7 +71,7 @@ fn resolve(
         format => format?,
     };
     if let Some((format, adapter)) = format.as_ref().zip(adapter)
-        && recipe.file().adds_tokens()
+        && recipe.keys().adds_tokens()
         && !format
             .tokenizer()
             .has_tokens_of(ModelFormat::resolve(&order.model, None, None)?.tokenizer())
@@ -86,6 +87,6 @@ fn resolve(
 
 /// Returns the files that keep the format in every checkpoint and in the result.
 pub(crate) fn files(format: Option<&ModelFormat>, recipe: &Recipe) -> Result<FormatFiles> {
-    let files = format.map(|format| format.files(recipe.file().adds_tokens()));
+    let files = format.map(|format| format.files(recipe.keys().adds_tokens()));
     Ok(files.transpose()?.unwrap_or_default())
 }

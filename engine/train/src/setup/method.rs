@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use fleetune_compute::tensor::Tensor;
 use fleetune_model::adapter::Adapter;
 use fleetune_model::{Model, check_score, unfrozen_tensors, unmatched_patterns};
+use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use fleetune_shared::peft::UnmatchedName;
-use fleetune_shared::recipe::{Method, Objective, PeftType, Quantization, RecipeFile};
+use fleetune_shared::recipe::{Method, Objective, PeftType, Quantization};
 use fleetune_shared::{AdapterConfig, ModelSpec, Notice, Recipe, TrainOrder, TrainerEvent};
 
 use crate::adapter_source::{AdapterSource, LoadedBase};
@@ -149,7 +150,7 @@ fn adapter(
         )));
     }
     let asked = asked.resolved(spec).map_err(|e| EngineError::input(e.to_string()))?;
-    let file = recipe.file();
+    let file = recipe.keys();
     if let Some((key, asked, found)) = difference(file, &asked, adapter.config(), spec)? {
         return Err(EngineError::input(format!(
             "init_adapter {}: its `{key}` is {found}, the recipe's is {asked}; leave the key out of the recipe to \
@@ -167,7 +168,7 @@ fn adapter(
 /// Returns the first key for which the recipe and the adapter differ, with the recipe's and the
 /// adapter's value.
 fn difference(
-    file: &RecipeFile,
+    file: &RecipeKeys,
     asked: &AdapterConfig,
     found: &AdapterConfig,
     spec: &ModelSpec,

@@ -20,7 +20,7 @@ use fleetune_shared::{
 pub(crate) use self::data::{PromptData, TrainingData};
 use super::ends::Ends;
 use super::{Observer, compat, unsupported};
-use crate::checkpoint::State;
+use crate::checkpoint::state::State;
 use crate::optim::Optimizer;
 use crate::tasks::TrainingTasks;
 use crate::{EngineError, Result};

@@ -10,6 +10,7 @@ use fleetune_estimate::RunDecoders;
 use fleetune_model::Model;
 use fleetune_model::generate::{AdaptedModel, Likelihood, Settings, TextCodec};
 use fleetune_model::internal::Allocation;
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{
     Objective, Prompting, eval_metric_name, is_task_metric, task_metrics,
@@ -42,7 +43,7 @@ pub(super) fn check_items(items: &[Item], recipe: &Recipe) -> Result<()> {
 }
 
 fn options_of(recipe: &Recipe) -> EvalOptions {
-    EvalOptions { encoding: recipe.file().dataset_encoding.clone(), ..EvalOptions::default() }
+    EvalOptions { encoding: recipe.keys().dataset_encoding.clone(), ..EvalOptions::default() }
 }
 
 /// Checks that items give the recipe's `metric_for_best_model`, if that is a metric of tasks. Each

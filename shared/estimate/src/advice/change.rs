@@ -1,7 +1,8 @@
 //! Changes to a recipe that save memory.
 
 use fleetune_shared::Recipe;
-use fleetune_shared::recipe::{CheckpointingChoice, OptimName, RecipeFile};
+use fleetune_shared::internal::{HasKeys, RecipeKeys};
+use fleetune_shared::recipe::{CheckpointingChoice, OptimName};
 use serde::{Deserialize, Serialize};
 
 use crate::Sizer;
@@ -59,7 +60,7 @@ pub enum CompletionKey {
 }
 
 impl CompletionKey {
-    pub(super) fn of(file: &RecipeFile) -> Self {
+    pub(super) fn of(file: &RecipeKeys) -> Self {
         match (file.max_new_tokens, file.response_length) {
             (Some(_), _) => Self::MaxNewTokens,
             (_, Some(_)) => Self::ResponseLength,
@@ -97,7 +98,7 @@ impl Change {
         }
     }
 
-    pub(super) fn apply_to(self, mut file: RecipeFile) -> RecipeFile {
+    pub(super) fn apply_to(self, mut file: RecipeKeys) -> RecipeKeys {
         match self {
             Self::GradientCheckpointing => {
                 file.gradient_checkpointing = Some(CheckpointingChoice::Switch(true));
@@ -141,11 +142,11 @@ impl Change {
 pub fn changed(sizer: &Sizer, recipe: &Recipe, changes: &[Change]) -> Option<Recipe> {
     prepared(
         sizer,
-        changes.iter().fold(recipe.file().clone(), |file, change| change.apply_to(file)),
+        changes.iter().fold(recipe.keys().clone(), |file, change| change.apply_to(file)),
     )
 }
 
-pub(super) fn prepared(sizer: &Sizer, file: RecipeFile) -> Option<Recipe> {
-    let recipe = Recipe::try_from(RecipeFile { sweep: None, ..file }).ok()?;
+pub(super) fn prepared(sizer: &Sizer, file: RecipeKeys) -> Option<Recipe> {
+    let recipe = Recipe::try_from(RecipeKeys { sweep: None, ..file }).ok()?;
     sizer.prepare(recipe).ok()
 }

@@ -1,6 +1,6 @@
 //! The longest rows and the largest micro-batch that fit.
 
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use fleetune_shared::{ByteSize, Recipe};
 
 use super::change::prepared;
@@ -9,7 +9,7 @@ use crate::bisect::largest;
 use crate::compat::TorchVariant;
 
 /// Returns the estimate of a recipe file in bytes, or `None` if the recipe is not valid.
-fn need(sizer: &Sizer, variant: TorchVariant, file: RecipeFile) -> Option<ByteSize> {
+fn need(sizer: &Sizer, variant: TorchVariant, file: RecipeKeys) -> Option<ByteSize> {
     Some(sizer.size_as(variant, &prepared(sizer, file)?).total())
 }
 
@@ -35,8 +35,8 @@ pub(crate) fn longest_length_as(
 ) -> Option<u64> {
     let most = sizer.length_max().unwrap_or(LENGTH_MAX).min(LENGTH_MAX);
     let fits = |length| {
-        let file = recipe.file().clone();
-        let file = RecipeFile { max_length: Some(length), max_prompt_length: None, ..file };
+        let file = recipe.keys().clone();
+        let file = RecipeKeys { max_length: Some(length), max_prompt_length: None, ..file };
         need(sizer, variant, file).is_some_and(|need| need <= space)
     };
     if fits(most) {
@@ -66,12 +66,12 @@ pub(crate) fn most_rows_as(
         .online()
         .map_or(1, |online| (online.generation.group / online.algorithm.answers_per_row()) as u64);
     let fits = |rows: u64| {
-        let file = RecipeFile {
+        let file = RecipeKeys {
             per_device_train_batch_size: Some(rows),
             gradient_accumulation_steps: (rows < group).then(|| group / rows),
             generation_batch_size: None,
             steps_per_generation: None,
-            ..recipe.file().clone()
+            ..recipe.keys().clone()
         };
         need(sizer, variant, file).is_some_and(|need| need <= space)
     };

@@ -1,6 +1,7 @@
 //! Search for the cheapest changes that make a recipe fit.
 
-use fleetune_shared::recipe::{CheckpointingLevel, OptimName, Quantization, RecipeFile};
+use fleetune_shared::internal::{HasKeys, RecipeKeys};
+use fleetune_shared::recipe::{CheckpointingLevel, OptimName, Quantization};
 use fleetune_shared::{ByteSize, Recipe};
 
 use super::change::{Change, CompletionKey, prepared};
@@ -23,7 +24,7 @@ pub fn changes_to_fit(
     need: &dyn Fn(&Recipe) -> ByteSize,
 ) -> Option<Vec<Change>> {
     let search = Search { sizer, need, space };
-    let file = recipe.file();
+    let file = recipe.keys();
     let (savers, lengths) = (savers(sizer, recipe), Vec::from_iter(lengths(recipe)));
     let offloads = |changes: &Vec<Change>| changes.contains(&Change::ActivationOffloading);
     search
@@ -34,7 +35,7 @@ pub fn changes_to_fit(
         })
         // With `auto` the run offloads by itself, so rows need only be short enough for that.
         .or_else(|| {
-            let mut made = search.single(&lengths, sizer.offloaded_by_auto(recipe)?.file())?;
+            let mut made = search.single(&lengths, sizer.offloaded_by_auto(recipe)?.keys())?;
             made.insert(0, Change::ActivationOffloading);
             Some(search.only_needed(made, file)).filter(offloads)
         })
@@ -51,22 +52,22 @@ struct Search<'a> {
 
 impl Search<'_> {
     /// Returns the memory of a recipe file, or the maximum value if the recipe is not valid.
-    fn need(&self, file: RecipeFile) -> ByteSize {
+    fn need(&self, file: RecipeKeys) -> ByteSize {
         prepared(self.sizer, file).map_or(ByteSize(u64::MAX), |recipe| (self.need)(&recipe))
     }
 
-    fn fits(&self, file: RecipeFile) -> bool {
+    fn fits(&self, file: RecipeKeys) -> bool {
         self.need(file) <= self.space
     }
 
     /// Returns the first of `changes` that is enough by itself.
-    fn single(&self, changes: &[Change], file: &RecipeFile) -> Option<Vec<Change>> {
+    fn single(&self, changes: &[Change], file: &RecipeKeys) -> Option<Vec<Change>> {
         let mut changes = changes.iter().map(|change| self.smallest_change(*change, file));
         changes.find(|change| self.fits(change.apply_to(file.clone()))).map(|change| vec![change])
     }
 
     /// Combines changes until they are enough. A later change replaces an earlier one of the same kind.
-    fn combined(&self, mut unused: Vec<Change>, file: &RecipeFile) -> Option<Vec<Change>> {
+    fn combined(&self, mut unused: Vec<Change>, file: &RecipeKeys) -> Option<Vec<Change>> {
         let mut made: Vec<Change> = Vec::new();
         let (mut changed, mut before) = (file.clone(), self.need(file.clone()));
         while before > self.space {
@@ -86,7 +87,7 @@ impl Search<'_> {
 
     /// For a change of a length, returns the greatest length up to its own that fits, or else the shortest.
     /// Returns other changes as they are, whether they fit or not.
-    fn smallest_change(&self, change: Change, file: &RecipeFile) -> Change {
+    fn smallest_change(&self, change: Change, file: &RecipeKeys) -> Change {
         let shortened = |most: u64, taken: u64, change: &dyn Fn(u64) -> Change| {
             let length = |steps| change((taken + steps) * LENGTH_STEP);
             let fits = |steps| self.fits(length(steps).apply_to(file.clone()));
@@ -109,7 +110,7 @@ impl Search<'_> {
     }
 
     /// Removes changes that are not needed, the most expensive first.
-    fn only_needed(&self, mut made: Vec<Change>, file: &RecipeFile) -> Vec<Change> {
+    fn only_needed(&self, mut made: Vec<Change>, file: &RecipeKeys) -> Vec<Change> {
         for at in (0..made.len()).rev() {
             let others = made.iter().enumerate().filter(|(other, _)| *other != at);
             if self.fits(others.fold(file.clone(), |file, (_, change)| change.apply_to(file))) {
@@ -169,7 +170,7 @@ fn smaller_batches(recipe: &Recipe) -> impl Iterator<Item = Change> {
     let batching = recipe.batching;
     let step = (batching.micro_batch * batching.accumulation) as u64;
     let generation = recipe.objective.online().map(|online| online.generation);
-    let counted = generation.filter(|_| recipe.file().steps_per_generation.is_some());
+    let counted = generation.filter(|_| recipe.keys().steps_per_generation.is_some());
     let micro_batch = move |rows| match counted {
         None => Change::MicroBatch { rows, accumulation: step / rows },
         Some(generation) => Change::MicroBatchOfGeneration {
@@ -184,7 +185,7 @@ fn smaller_batches(recipe: &Recipe) -> impl Iterator<Item = Change> {
 
 /// Returns the lengths that can be shortened, with their present values.
 fn lengths(recipe: &Recipe) -> impl Iterator<Item = Change> {
-    let (file, row) = (recipe.file(), recipe.data.max_length as u64);
+    let (file, row) = (recipe.keys(), recipe.data.max_length as u64);
     let answer = recipe.objective.online().map(|it| it.generation.max_completion_length as u64);
     let of_answer =
         answer.map(|tokens| (tokens, Change::CompletionLength(CompletionKey::of(file), tokens)));

@@ -1,10 +1,14 @@
 //! Recipes as written: all keys are optional except two, and only their types are checked.
+//!
+//! The product works with [`RecipeKeys`], which grows. [`RecipeFile`] is released, and keeps the keys
+//! that it has. `docs/contributing/keys.md` says how to add a key.
 
 use indexmap::IndexMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, de};
 use serde_json::{Map, Value};
 
+use super::declare::with_released_type;
 use super::enums::{
     CheckpointingChoice, DataFormat, Dtype, EvalStrategy, FDivergence, FinetuningTask, FourBitType,
     LabelNames, LoraBias, OneOrMany, OneOrManyLayers, OptimName, OverLength, PackingStrategy,
@@ -14,12 +18,13 @@ use super::enums::{
 use super::policy_enums::{ImportanceSampling, Keep, KlEstimator, RewardAggregation};
 use super::sweep::SweepFile;
 
+with_released_type! {
 /// Recipe file with one field per key. Unknown keys are refused.
 #[serde_with::skip_serializing_none]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 #[schemars(title = "Fleetune recipe")]
-pub struct RecipeFile {
+pub struct RecipeKeys {
     // ── general ──────────────────────────────────────────────────────────────────────────────────
     /// Name for display. Default: the name of the recipe file.
     pub name: Option<String>,
@@ -505,20 +510,28 @@ pub struct RecipeFile {
     /// Keys and values that `fleetune sweep` combines.
     pub sweep: Option<SweepFile>,
 }
+pub struct RecipeFile;
+}
 
-impl RecipeFile {
+/// Value that was made of a recipe as written.
+pub trait HasKeys {
+    /// Returns the recipe as written.
+    fn keys(&self) -> &RecipeKeys;
+}
+
+impl RecipeKeys {
     /// Deserialises a recipe inside another value. The derived code is large; with a JSON value in
     /// between it is compiled once instead of for every deserialiser in every crate.
     ///
     /// # Errors
     /// If the value is no recipe.
-    pub fn deserialize_nested<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+    pub(super) fn deserialize_nested<'de, D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
         #[inline(never)]
-        fn from_json(mut value: Value) -> serde_json::Result<RecipeFile> {
+        fn from_json(mut value: Value) -> serde_json::Result<RecipeKeys> {
             if let Value::Object(keys) = &mut value {
                 super::rename_recipe_keys(keys);
             }
-            RecipeFile::deserialize(&value)
+            RecipeKeys::deserialize(&value)
         }
         from_json(Value::deserialize(from)?).map_err(de::Error::custom)
     }

@@ -3,6 +3,7 @@
 use serde_json::{Map, Value};
 
 use super::Recipe;
+use crate::internal::HasKeys;
 
 /// Returns the JSON Schema of OpenAI's `response_format`; `None` for free text.
 ///
@@ -21,7 +22,7 @@ impl Recipe {
     /// Returns the `response_format`, unless answers are free text.
     #[must_use]
     pub fn json_response_format(&self) -> Option<&Map<String, Value>> {
-        let format = self.file().response_format.as_ref()?;
+        let format = self.keys().response_format.as_ref()?;
         (format.get("type")? != "text").then_some(format)
     }
 }

@@ -3,7 +3,7 @@
 use serde::Deserialize;
 
 use super::enums::FinetuningTask;
-use super::file::RecipeFile;
+use super::file::RecipeKeys;
 use super::settings::{BestModel, Evaluation};
 use super::sweep::{SweepGoal, SweepValues};
 
@@ -104,19 +104,25 @@ impl Ranking {
     pub fn by(metric: &str) -> Self {
         Self { metric: metric.into(), goal: goal(greater_is_better(metric) && metric != REJECTED) }
     }
+}
 
+fn goal(greater_is_better: bool) -> SweepGoal {
+    if greater_is_better { SweepGoal::Maximize } else { SweepGoal::Minimize }
+}
+
+impl RecipeKeys {
     /// Returns the ranking that a recipe asks for. The keys of its `sweep` take precedence over
     /// `metric_for_best_model` and `greater_is_better`.
     #[must_use]
-    pub fn requested(file: &RecipeFile) -> Self {
-        let sweep = file.sweep.as_ref();
+    pub fn requested_ranking(&self) -> Ranking {
+        let sweep = self.sweep.as_ref();
         let own = eval_metric_name(
-            file.metric_for_best_model.as_deref().unwrap_or(file.default_metric()),
+            self.metric_for_best_model.as_deref().unwrap_or(self.default_metric()),
         );
         let metric = sweep.and_then(|sweep| sweep.metric.as_deref()).unwrap_or(&own);
-        let usual = Self::by(&eval_metric_name(metric));
-        let own_goal = file.greater_is_better.filter(|_| usual.metric == own).map(goal);
-        Self {
+        let usual = Ranking::by(&eval_metric_name(metric));
+        let own_goal = self.greater_is_better.filter(|_| usual.metric == own).map(goal);
+        Ranking {
             goal: sweep.and_then(|sweep| sweep.goal).or(own_goal).unwrap_or(usual.goal),
             ..usual
         }
@@ -125,23 +131,17 @@ impl Ranking {
     /// Returns the ranking of the values that trials report. A stored sweep may ask for a metric
     /// that its trials do not measure; they report their loss.
     #[must_use]
-    pub fn of(file: &RecipeFile) -> Self {
-        let requested = Self::requested(file);
-        if !file.holds_out_rows() {
-            Self::by("loss")
-        } else if file.can_measure(&requested.metric) {
+    pub fn ranking(&self) -> Ranking {
+        let requested = self.requested_ranking();
+        if !self.holds_out_rows() {
+            Ranking::by("loss")
+        } else if self.can_measure(&requested.metric) {
             requested
         } else {
-            Self::by(file.default_metric())
+            Ranking::by(self.default_metric())
         }
     }
-}
 
-fn goal(greater_is_better: bool) -> SweepGoal {
-    if greater_is_better { SweepGoal::Maximize } else { SweepGoal::Minimize }
-}
-
-impl RecipeFile {
     /// Returns the default of `metric_for_best_model`.
     #[must_use]
     pub fn default_metric(&self) -> &'static str {
@@ -194,10 +194,10 @@ impl RecipeFile {
     }
 
     /// Returns the recipe without its sweep, with the keys that make a trainer report and select by
-    /// [`Ranking::of`]. It adds no key whose default is right, so that checkpoints still match.
+    /// [`Self::ranking`]. It adds no key whose default is right, so that checkpoints still match.
     #[must_use]
     pub fn for_trials(&self) -> Self {
-        let Ranking { metric, goal } = Ranking::of(self);
+        let Ranking { metric, goal } = self.ranking();
         let mut file = self.clone();
         let Some(sweep) = file.sweep.take() else { return file };
         let greater = goal == SweepGoal::Maximize;
@@ -219,9 +219,9 @@ mod tests {
     use super::*;
     use crate::Recipe;
 
-    fn file(keys: &str, sweep: &str) -> RecipeFile {
+    fn file(keys: &str, sweep: &str) -> RecipeKeys {
         let base = "model_name_or_path: m\ndataset_name: d\neval_dataset: e";
-        RecipeFile::read(&format!("{base}\n{keys}\nsweep: {{{sweep} parameters: {{r: [1]}}}}"))
+        RecipeKeys::read(&format!("{base}\n{keys}\nsweep: {{{sweep} parameters: {{r: [1]}}}}"))
             .unwrap()
     }
 
@@ -250,11 +250,7 @@ mod tests {
             ("", "metric: bleu, goal: maximize,", EVAL_LOSS, Minimize),
         ] {
             let file = file(&format!("task: dpo\n{keys}"), sweep);
-            assert_eq!(
-                Ranking::of(&file),
-                Ranking { metric: metric.into(), goal },
-                "{keys} {sweep}"
-            );
+            assert_eq!(file.ranking(), Ranking { metric: metric.into(), goal }, "{keys} {sweep}");
             let best = Recipe::try_from(file.for_trials()).unwrap().evaluation.best;
             assert_eq!(eval_metric_name(&best.metric), metric, "{keys} {sweep}");
             assert_eq!(best.greater_is_better, goal == Maximize, "{keys} {sweep}");
@@ -273,7 +269,7 @@ mod tests {
             ("metric_for_best_model: eval_rewards/short/mean", "", SHORT),
         ] {
             let file = file(&format!("{GRPO}\n{key}"), sweep);
-            assert_eq!(Ranking::of(&file), Ranking { metric: metric.into(), goal: Maximize });
+            assert_eq!(file.ranking(), Ranking { metric: metric.into(), goal: Maximize });
             let best = Recipe::try_from(file.for_trials()).unwrap().evaluation.best;
             assert_eq!(eval_metric_name(&best.metric), metric);
             assert!(best.greater_is_better, "{key} {sweep}");
@@ -299,7 +295,7 @@ mod tests {
             ("metric: tasks_loss,", "eval_tasks_loss", Minimize),
         ] {
             let with_tasks = file("eval_tasks: questions.jsonl", sweep);
-            assert_eq!(Ranking::of(&with_tasks), Ranking { metric: metric.into(), goal });
+            assert_eq!(with_tasks.ranking(), Ranking { metric: metric.into(), goal });
             let best = Recipe::try_from(with_tasks.for_trials()).unwrap().evaluation.best;
             assert_eq!(best.greater_is_better, goal == Maximize);
             assert!(!file("", sweep).can_measure(metric));
@@ -310,8 +306,8 @@ mod tests {
 
     #[test]
     fn training_loss_is_not_called_held_out_loss() {
-        let file = RecipeFile { eval_dataset: None, ..file("", "metric: loss,") };
-        assert_eq!(Ranking::of(&file), Ranking { metric: "loss".into(), goal: Minimize });
+        let file = RecipeKeys { eval_dataset: None, ..file("", "metric: loss,") };
+        assert_eq!(file.ranking(), Ranking { metric: "loss".into(), goal: Minimize });
     }
 
     #[test]
@@ -320,8 +316,8 @@ mod tests {
             let file = file(&format!("task: {task}\nmetric_for_best_model: {metric}"), "");
             let error = Recipe::try_from(file.clone()).unwrap_err().to_string();
             assert!(error.contains(&format!("is {metric:?}, expected `eval_loss`")), "{error}");
-            assert!(Recipe::accepted(file.clone()).is_ok());
-            assert!(Recipe::try_from(RecipeFile { eval_dataset: None, ..file }).is_ok());
+            assert!(file.clone().into_accepted().is_ok());
+            assert!(Recipe::try_from(RecipeKeys { eval_dataset: None, ..file }).is_ok());
         }
     }
 }

@@ -1,21 +1,24 @@
 //! Recipes: training configurations written by users.
 //!
 //! ```text
-//!   text (YAML or JSON) ──read──▶ RecipeFile ──validate──▶ Recipe
-//!                       unknown keys            values and
-//!                       refused by name         combinations
+//!   text (YAML or JSON) ──read──▶ keys as written ──validate──▶ Recipe
+//!                       unknown keys                 values and
+//!                       refused by name              combinations
 //! ```
 //!
-//! [`RecipeFile`] has one field per key. [`Recipe`] is validated. A recipe is sent as its file, and
-//! the receiver validates it again. Key names and defaults are those of transformers'
-//! `TrainingArguments`, TRL's `SFTConfig` and PEFT's `LoraConfig`. Fields that differ on purpose
-//! say so.
+//! [`RecipeFile`] has one field for each key of version 0.4.0. [`Recipe`] is validated, and has later
+//! keys too. A recipe is sent as written, and the receiver validates it again. Key names and
+//! defaults are those of transformers' `TrainingArguments`, TRL's `SFTConfig` and PEFT's
+//! `LoraConfig`. Fields that differ on purpose say so.
 
+mod compat;
+mod declare;
 mod enums;
 mod error;
-mod file;
+pub(crate) mod file;
 mod generate;
 pub mod keys;
+mod kind;
 mod metric;
 mod offloading;
 mod policy_enums;
@@ -40,6 +43,7 @@ pub use enums::{
 };
 pub use error::{RecipeError, advice};
 pub use file::RecipeFile;
+pub(crate) use file::{HasKeys, RecipeKeys};
 pub use generate::response_schema;
 pub use metric::{
     Ranking, TASK_METRICS, eval_metric_name, is_task_metric, reward_of_metric, task_metrics,

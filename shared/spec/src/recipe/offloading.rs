@@ -3,13 +3,14 @@
 use fleetune_basics::Device;
 
 use super::{CheckpointingChoice, CheckpointingLevel, Recipe};
+use crate::internal::{HasKeys, HasKind};
 use crate::{ModelSpec, StoredWeights};
 
 impl Recipe {
     /// Returns whether a run on `device` keeps the inputs of recomputed blocks in host memory.
     #[must_use]
     pub fn offloads(&self, device: Device) -> bool {
-        device == Device::Cuda && self.file().activation_offloading == Some(true)
+        device == Device::Cuda && self.keys().activation_offloading == Some(true)
     }
 
     /// Returns whether it also keeps the embedding there: a frozen matrix of floats, of which a pass reads
@@ -25,7 +26,7 @@ impl Recipe {
     /// Returns whether offloading is left to try on `device`: the recipe neither has nor forbids it.
     #[must_use]
     pub fn may_offload(&self, device: Device) -> bool {
-        let file = self.file();
+        let file = self.keys();
         device == Device::Cuda && file.activation_offloading.is_none() && file.kind().trains()
     }
 
@@ -41,10 +42,10 @@ impl Recipe {
     #[must_use]
     pub fn with_offloading(&self, offloads: bool) -> Self {
         let mut recipe = self.clone();
-        recipe.file.activation_offloading = Some(offloads);
+        recipe.keys.activation_offloading = Some(offloads);
         if self.gradient_checkpointing != CheckpointingLevel::Auto {
             recipe.gradient_checkpointing = CheckpointingLevel::Block;
-            recipe.file.gradient_checkpointing = Some(CheckpointingChoice::Switch(true));
+            recipe.keys.gradient_checkpointing = Some(CheckpointingChoice::Switch(true));
         }
         recipe
     }

@@ -7,7 +7,7 @@ use super::error::{RecipeError, advice};
 use super::keys::Key;
 use super::spelling::{SCHEMA, fold_words, stands_for_text};
 use super::wording::{self, YamlWording};
-use super::{Recipe, RecipeFile, verbatim};
+use super::{Recipe, RecipeKeys, verbatim};
 use crate::abridge::abridged;
 use crate::limits::RECIPE_BYTES_MAX;
 
@@ -55,7 +55,7 @@ pub fn read_recipe_values(text: &str) -> Result<Value, RecipeError> {
     Ok(values)
 }
 
-impl RecipeFile {
+impl RecipeKeys {
     /// Returns whether the recipe adds tokens to the model's vocabulary.
     #[must_use]
     pub fn adds_tokens(&self) -> bool {
@@ -140,7 +140,7 @@ fn mistyped(map: &Map<String, Value>, whole: &serde_json::Error) -> RecipeError 
         let read = |value: Value| {
             let mut one = Map::from_iter([(key.clone(), value)]);
             read_warmup_fraction(&mut one);
-            RecipeFile::deserialize(&Value::Object(one))
+            RecipeKeys::deserialize(&Value::Object(one))
         };
         let error = read(value.clone()).err()?;
         let why = wording::mistyped(value, &error, |other| read(other).is_ok());
@@ -155,11 +155,11 @@ impl Recipe {
     /// # Errors
     /// Any [`RecipeError`].
     pub fn read(text: &str) -> Result<Self, RecipeError> {
-        RecipeFile::read(text)?.try_into()
+        RecipeKeys::read(text)?.try_into()
     }
 }
 
-/// Returns the JSON Schema of [`RecipeFile`], for editors.
+/// Returns the JSON Schema of recipe files, for editors.
 #[must_use]
 pub fn schema() -> Value {
     SCHEMA.clone()

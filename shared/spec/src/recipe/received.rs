@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::keys::Fact;
-use super::{Recipe, RecipeError, RecipeFile};
+use super::{Recipe, RecipeError, RecipeKeys};
 use crate::ModelSpec;
 
 impl Recipe {
@@ -14,7 +14,7 @@ impl Recipe {
     /// # Errors
     /// [`RecipeError::Value`] with the key.
     pub fn check_received(&self) -> Result<(), RecipeError> {
-        self.file.check_received()
+        self.keys.check_received()
     }
 
     /// Returns whether a run on this model is small enough that its memory estimate cannot overflow.
@@ -26,7 +26,7 @@ impl Recipe {
     }
 }
 
-impl RecipeFile {
+impl RecipeKeys {
     /// Refuses the same values as [`Recipe::check_received`], also within its `sweep`.
     ///
     /// # Errors

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::RecipeFile;
+use super::RecipeKeys;
 use super::keys::Fact;
 use super::validate::hide_reward_target;
 
@@ -33,7 +33,7 @@ fn hide_targets(rewards: &mut Value) {
     }
 }
 
-impl RecipeFile {
+impl RecipeKeys {
     /// Returns the recipe after [`remove_secrets`]. It is still valid, and resumes the same runs.
     #[must_use]
     pub fn without_secrets(mut self) -> Self {

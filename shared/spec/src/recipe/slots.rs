@@ -5,7 +5,7 @@ use std::fmt;
 
 use super::keys::SlotKind;
 use super::reward::PythonFunction;
-use super::{HeldOut, OneOrMany, Online, Recipe, RecipeFile};
+use super::{HeldOut, OneOrMany, Online, Recipe, RecipeKeys};
 
 /// Folders of held-out rows and of tasks in the names of data files.
 pub(crate) const HELD_OUT: &str = "eval";
@@ -128,7 +128,7 @@ impl Recipe {
     }
 }
 
-impl RecipeFile {
+impl RecipeKeys {
     /// Returns the data sets of `dataset_name` and `eval_dataset`, each with its slot.
     #[must_use]
     pub fn data_sets(&self) -> Vec<(InputSlot, String)> {

@@ -8,11 +8,11 @@ use std::sync::LazyLock;
 use schemars::schema_for;
 use serde_json::Value;
 
-use super::file::RecipeFile;
+use super::file::RecipeKeys;
 use super::keys::Fact;
 use super::validate::{is_extract_word, is_reward_text};
 
-pub(super) static SCHEMA: LazyLock<Value> = LazyLock::new(|| schema_for!(RecipeFile).to_value());
+pub(super) static SCHEMA: LazyLock<Value> = LazyLock::new(|| schema_for!(RecipeKeys).to_value());
 
 /// Returns whether a number or a truth value stands for text in a recipe. `path` has the keys that
 /// lead to it, without positions in lists.
@@ -132,8 +132,8 @@ fn listed(value: &Value) -> &[Value] {
 mod tests {
     use super::*;
 
-    fn read(text: &str) -> RecipeFile {
-        RecipeFile::read(text).unwrap_or_else(|error| panic!("{text}: {error}"))
+    fn read(text: &str) -> RecipeKeys {
+        RecipeKeys::read(text).unwrap_or_else(|error| panic!("{text}: {error}"))
     }
 
     #[test]
@@ -188,7 +188,7 @@ mod tests {
         assert_eq!(read("{\"name\":1.10,\"gpu\":3090}"), read("name: '1.10'\ngpu: '3090'"));
         assert_eq!(read("id2label: [No, yes]"), read("id2label: ['No', 'yes']"));
         for text in ["system_prompt: false", "gpu: 1"] {
-            assert!(RecipeFile::read(text).unwrap_err().to_string().contains("expected text"));
+            assert!(RecipeKeys::read(text).unwrap_err().to_string().contains("expected text"));
         }
     }
 }

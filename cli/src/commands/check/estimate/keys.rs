@@ -1,7 +1,7 @@
 //! Flags that set keys of a recipe.
 
 use clap::{Args, ValueEnum};
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::RecipeKeys;
 use serde_json::{Value, json};
 
 use crate::Failure;
@@ -129,7 +129,7 @@ impl Keys {
             put(json!({"dtype": dtype}));
         }
         keys.retain(|_, value| !value.is_null());
-        disk.file = RecipeFile::from_value(Value::Object(keys))?;
+        disk.file = RecipeKeys::from_value(Value::Object(keys))?;
         disk.change(&self.set.changes()?, output)
     }
 }

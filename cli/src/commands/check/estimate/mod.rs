@@ -11,8 +11,8 @@ use std::path::{Path, PathBuf};
 use clap::{ArgGroup, Args, ValueEnum};
 use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting};
 use fleetune_scheduler::calibration::DtypeKind;
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::recipe::{Dtype, OneOrMany, RecipeFile};
+use fleetune_shared::internal::{HasKind, RecipeKeys};
+use fleetune_shared::recipe::{Dtype, OneOrMany};
 use fleetune_shared::{ByteSize, Device, Recipe};
 
 pub(crate) use self::gpus::{gpu, known_gpu, known_gpus, nominal_memory};
@@ -135,11 +135,11 @@ impl Estimate {
             return Ok((disk, model));
         };
         let title: String = name.chars().filter(|c| !c.is_control()).take(100).collect();
-        let file = RecipeFile {
+        let file = RecipeKeys {
             name: Some(title),
             model_name_or_path: Some(name.clone()),
             dataset_name: Some(OneOrMany::One("-".into())),
-            ..RecipeFile::default()
+            ..RecipeKeys::default()
         };
         let path = named_path(context, Path::new(""), name.as_ref(), ModelFiles::Configuration)?;
         let mut disk = RecipeOnDisk::in_memory(file);

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::{Device, JobId, JobSpec, Submission, TrainOrder, TrainSummary};
 use fleetune_train::preflight::Preflight;
 use serde_json::{Map, Value, json};
@@ -137,7 +137,7 @@ impl Generate {
         let disk = block_on_to_the_end(Box::pin(self.recipe(context, ModelFiles::All)))?;
         let (run, device) =
             (self.rows.resolve(&disk)?, self.device.unwrap_or(DeviceArg::Auto).resolve(output));
-        let begun = fleetune_train::resumed_recipe(Some(&file.work))?;
+        let begun = fleetune_train::internal::resumed_recipe(Some(&file.work))?;
         let run = match &begun {
             Some(begun) => run.resuming(begun)?,
             None => run.for_device(device)?,
@@ -216,9 +216,9 @@ impl Generate {
         let keys = Map::from_iter(given.map(|(key, value)| (key.to_owned(), value)));
         let mut disk = match &rows.recipe {
             Some(path) => RecipeOnDisk::read(path)?,
-            None => RecipeOnDisk::in_memory(RecipeFile {
+            None => RecipeOnDisk::in_memory(RecipeKeys {
                 name: Some("answers".into()),
-                ..RecipeFile::default()
+                ..RecipeKeys::default()
             }),
         };
         disk.change(&Changes::of_keys("flags", &keys)?.then(rows.set.changes()?), &context.output)?;

@@ -3,7 +3,8 @@
 use clap::Args;
 use fleetune_data::{fold_column_names, format_with_preferences, question_and_answer};
 use fleetune_shared::Notice;
-use fleetune_shared::recipe::{DataFormat, FinetuningTask, RecipeFile};
+use fleetune_shared::recipe::{DataFormat, FinetuningTask};
+use fleetune_shared::internal::RecipeKeys;
 
 use super::table::{Column, Table, names};
 use crate::Failure;
@@ -32,7 +33,7 @@ impl ColumnArgs {
     pub(super) fn choose<'a>(
         &self,
         table: &'a Table,
-        given: &RecipeFile,
+        given: &RecipeKeys,
         notes: &mut Vec<Notice>,
     ) -> Result<Option<Labelled<'a>>, Failure> {
         let is_asked_for = self.label_column.is_some() || !self.text_column.is_empty();

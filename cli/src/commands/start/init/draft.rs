@@ -1,7 +1,7 @@
 //! Recipe in the making: keys with comments, below the user's changes.
 
 use fleetune_shared::Recipe;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::RecipeKeys;
 use serde_json::{Map, Value};
 
 use crate::Failure;
@@ -78,18 +78,18 @@ impl Draft {
         keys.iter().any(|key| self.changes.touches(key))
     }
 
-    pub(super) fn file(&self) -> Result<RecipeFile, Failure> {
-        let proposed = RecipeFile::from_value(Value::Object(self.keys.clone()))?;
+    pub(super) fn written(&self) -> Result<RecipeKeys, Failure> {
+        let proposed = RecipeKeys::from_value(Value::Object(self.keys.clone()))?;
         Ok(self.changes.apply(&proposed)?.file)
     }
 
     pub(super) fn recipe(&self) -> Result<Recipe, Failure> {
-        Ok(Recipe::try_from(RecipeFile { sweep: None, ..self.file()? })?)
+        Ok(Recipe::try_from(RecipeKeys { sweep: None, ..self.written()? })?)
     }
 
     /// Returns the recipe as YAML below the comment `title`, without a newline at the end.
     pub(super) fn yaml(&self, title: &str) -> Result<String, Failure> {
-        let mut keys = keys_of(&self.file()?);
+        let mut keys = keys_of(&self.written()?);
         let sweep = keys.shift_remove("sweep");
         let line = |key: &str, value: &Value| {
             let text = yaml_line(key, value);

@@ -1,6 +1,7 @@
 //! Choice of the method, the row length and the micro-batch by the memory estimate.
 
 use fleetune_estimate::{EstimateInterval, Headroom, Sizer};
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::{FinetuningTask, HeldOut, Quantization};
 use fleetune_shared::{ByteSize, Device, Gpu, ModelSpec, Recipe};
 
@@ -60,7 +61,7 @@ pub(super) fn choose(
     draft.put("r", rank, "rank of the LoRA adapter");
     draft.put("lora_alpha", 2 * rank, "");
     // KTO compares each row with the others of its micro-batch.
-    let batch_min = if draft.file()?.task == Some(FinetuningTask::Kto) { 2 } else { 1 };
+    let batch_min = if draft.written()?.task == Some(FinetuningTask::Kto) { 2 } else { 1 };
     let search = Search { draft, model, target, rows_per_step, batch_min };
     let halved = |length: &u64| (*length > LENGTH_MIN).then(|| (length / 2).max(LENGTH_MIN));
     let lengths: Vec<u64> = std::iter::successors(Some(rows.max_length), halved).collect();
@@ -136,8 +137,8 @@ impl Search<'_> {
         }
         let device = self.target.device();
         let recipe = draft.recipe()?.with_default_dtype(self.model, device)?;
-        if !before.file().names_dtype() {
-            let chosen = keys_of(recipe.file()).into_iter();
+        if !before.keys().names_dtype() {
+            let chosen = keys_of(recipe.keys()).into_iter();
             for (key, value) in
                 chosen.filter(|(key, _)| ["dtype", "compute_dtype"].contains(&&key[..]))
             {
@@ -162,7 +163,7 @@ fn method_name(recipe: &Recipe) -> &'static str {
     match recipe.quantization {
         _ if !recipe.method.makes_adapter() => "Fine-tuning without an adapter",
         Quantization::FourBit(_) => "QLoRA",
-        _ if recipe.file().peft_type.is_some() => "The adapter",
+        _ if recipe.keys().peft_type.is_some() => "The adapter",
         _ => "LoRA",
     }
 }

@@ -52,7 +52,7 @@ pub(super) fn describe(
         ),
     })];
     let classes = class_names(draft, label)?;
-    let has_names = !label.has_codes() || draft.file()?.id2label.is_some();
+    let has_names = !label.has_codes() || draft.written()?.id2label.is_some();
     if !has_names {
         notes.push(Notice::note("names are learned faster than codes; give them with --set 'id2label={0: NAME, 1: NAME}'"));
     }
@@ -103,7 +103,7 @@ pub(super) fn describe_metric(
         HeldOut::Sets(_) if data.held_out_rows_max.is_none() => {}
         _ => draft.put("stratify_by_column", label.name.as_str(), "drawn from every class"),
     }
-    if draft.is_given(&["eval_tasks"]) || draft.file()?.predict_with_generate == Some(false) {
+    if draft.is_given(&["eval_tasks"]) || draft.written()?.predict_with_generate == Some(false) {
         return Ok(());
     }
     draft.put("predict_with_generate", true, "answer the held-out rows");
@@ -125,7 +125,7 @@ pub(super) fn limit_answers(
     label: &Column,
     learned: u64,
 ) -> Result<(), Failure> {
-    if draft.file()?.predict_with_generate == Some(true) {
+    if draft.written()?.predict_with_generate == Some(true) {
         // A token has at least one byte.
         let longest = class_names(draft, label)?.iter().map(String::len).max().unwrap_or(0);
         draft.put("eval_max_new_tokens", longest + MARK_TOKENS.max(learned as usize), "");

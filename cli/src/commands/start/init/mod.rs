@@ -25,7 +25,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fleetune_shared::ByteSize;
-use fleetune_shared::recipe::{RecipeFile, eval_metric_name, is_task_metric};
+use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::{eval_metric_name, is_task_metric};
 use fleetune_train::preflight::Preflight;
 use serde_json::{Value, json};
 
@@ -84,7 +85,7 @@ impl Init {
         }
         let mut draft = self.draft(out)?;
         let target = Target::find(context, self.gpu.as_deref(), self.vram)?;
-        let mut disk = RecipeOnDisk::in_memory(draft.file()?);
+        let mut disk = RecipeOnDisk::in_memory(draft.written()?);
         if disk.file.task.unwrap_or_default().is_online() {
             let message = "init writes no recipe for a task that learns from rewards";
             return Err(Failure::usage(message)
@@ -99,10 +100,10 @@ impl Init {
         if self.sweep {
             let rate = draft.recipe()?.schedule.learning_rate;
             sweep::describe(&mut draft, rate);
-            let checked = fleetune_scheduler::sweep::check(&draft.file()?);
+            let checked = fleetune_scheduler::internal::sweep::check(&draft.written()?);
             checked.map_err(|error| Failure::new("recipe", error.to_string()))?;
         }
-        disk.file = draft.file()?;
+        disk.file = draft.written()?;
         rows::confirm(&disk, &rows, output)?;
         tasks::check(&disk, &mut Preflight::default())?;
         let text = draft.yaml(&fitted.summary)?;
@@ -143,7 +144,7 @@ impl Init {
         if self.sweep {
             sweep::describe(&mut draft, 1.0);
         }
-        let given = draft.file()?;
+        let given = draft.written()?;
         let metric = eval_metric_name(&given.metric_for_best_model.unwrap_or_default());
         if given.eval_tasks.is_none()
             && (is_task_metric(&metric) || given.eval_max_new_tokens.is_some())
@@ -173,7 +174,7 @@ fn exists(out: &Path) -> Failure {
 struct Written<'a> {
     out: Option<&'a Path>,
     text: String,
-    recipe: RecipeFile,
+    recipe: RecipeKeys,
     fitted: fit::Fitted,
     is_for_fleet: bool,
 }

@@ -6,8 +6,9 @@ use fleetune_data::{
     DataCheck, ModelFormat, Next, RowFiles, check_data, fold_column_names, format_with_preferences,
     question_and_answer,
 };
-use fleetune_shared::recipe::{DataFormat, OverLength, RecipeFile};
+use fleetune_shared::recipe::{DataFormat, OverLength};
 use fleetune_shared::{Device, Notice};
+use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use serde_json::json;
 
 use super::columns::{ColumnArgs, Labelled};
@@ -84,7 +85,7 @@ pub(super) fn describe(
     let most = recipe.data.rows_max.map_or(COUNTED_MAX, |most| most.min(COUNTED_MAX));
     let table = survey(&mut reader, &files, most, output)?;
     let (count, mut notes) = (table.rows, Vec::new());
-    let labelled = columns.choose(&table, recipe.file(), &mut notes)?;
+    let labelled = columns.choose(&table, recipe.keys(), &mut notes)?;
     if labelled.as_ref().is_none_or(|it| it.texts.is_none()) {
         describe_columns(draft, table.first.clone());
     }
@@ -118,7 +119,7 @@ pub(super) fn describe(
     notes.iter().for_each(|notice| output.notice(notice));
     let limit = planned.spec.max_position_embeddings as u64;
     let over_length = Some(OverLength::Truncate);
-    disk.file = RecipeFile { max_length: Some(limit), over_length, ..draft.file()? };
+    disk.file = RecipeKeys { max_length: Some(limit), over_length, ..draft.written()? };
     let DataCheck { stats, lengths, preview, .. } = measure(disk)?;
     let notices = preview.notes.iter().map(|line| Notice::from_line(line));
     notices.filter(|it| it.as_warning().is_some()).for_each(|it| output.notice(&it));

@@ -52,7 +52,7 @@ fn the_base_is_quantised_only_if_most_gpus_need_that() {
         (&[10, 24, 10, 2], true, "3 of the fleet's 4 GPUs, from GPU (10.00 GiB) up"),
     ] {
         let text = written(gpus(gib), 1024, &[]).unwrap();
-        let file = RecipeFile::read(&text).unwrap();
+        let file = RecipeKeys::read(&text).unwrap();
         assert_eq!(file.load_in_4bit.is_some(), is_quantised, "{text}");
         assert!(text.contains(fits) && file.names_dtype(), "{text}");
         let step = file.per_device_train_batch_size.unwrap()
@@ -63,7 +63,7 @@ fn the_base_is_quantised_only_if_most_gpus_need_that() {
 
 #[test]
 fn rows_are_shortened_last_and_a_model_that_cannot_fit_is_refused() {
-    let file = RecipeFile::read(&written(gpus(&[10]), 32_768, &[]).unwrap()).unwrap();
+    let file = RecipeKeys::read(&written(gpus(&[10]), 32_768, &[]).unwrap()).unwrap();
     assert!(file.max_length < Some(32_768) && file.over_length.is_some(), "{file:?}");
     let refused = format!("{:?}", written(gpus(&[4]), 1024, &[]));
     assert!(refused.contains("does not fit GPU (4.00 GiB): QLoRA with rows of 256"), "{refused}");
@@ -81,7 +81,7 @@ fn a_cpu_counts_only_in_a_fleet_without_gpus() {
 #[test]
 fn keys_that_the_user_sets_stay_and_the_others_follow_them() {
     let pairs = ["per_device_train_batch_size=2", "max_steps=500", "task=orpo", "seed=1"];
-    let file = RecipeFile::read(&written(gpus(&[24]), 512, &pairs).unwrap()).unwrap();
+    let file = RecipeKeys::read(&written(gpus(&[24]), 512, &pairs).unwrap()).unwrap();
     assert_eq!((file.gradient_accumulation_steps, file.num_train_epochs), (Some(8), None));
     assert_eq!((file.eval_steps, file.learning_rate, file.seed), (Some(50), Some(1e-5), Some(1)));
 }
@@ -102,7 +102,7 @@ fn the_first_row_decides_task_and_columns() {
     ] {
         let mut draft = draft(&[]);
         describe_columns(&mut draft, row.as_object().unwrap().clone());
-        assert_eq!(json!(draft.file().unwrap())[key], expected, "{row}");
+        assert_eq!(json!(draft.written().unwrap())[key], expected, "{row}");
     }
 }
 
@@ -175,7 +175,7 @@ fn names_and_values_tell_labels_from_texts() {
         let mut flags = flags.split_whitespace().map(str::to_owned);
         let flags = ColumnArgs { label_column: flags.next(), text_column: flags.collect() };
         let (table, mut notes) = (table(columns), Vec::new());
-        let found = match flags.choose(&table, &RecipeFile::default(), &mut notes) {
+        let found = match flags.choose(&table, &RecipeKeys::default(), &mut notes) {
             Ok(Some(columns::Labelled { label, texts: Some(texts) })) => {
                 format!("{} from {};", label.name, table::names(&texts))
             }
@@ -210,9 +210,9 @@ fn the_classes_decide_the_held_out_rows_and_the_metric() {
 #[test]
 fn a_model_without_a_chat_template_gets_a_cue_for_its_answer() {
     let (table, mut draft) = (table("e-mail:p not:p label:n"), draft(&[]));
-    let found = ColumnArgs::default().choose(&table, &RecipeFile::default(), &mut Vec::new());
+    let found = ColumnArgs::default().choose(&table, &RecipeKeys::default(), &mut Vec::new());
     labels::describe(&mut draft, &found.unwrap().unwrap(), None, false).unwrap();
-    let file = RecipeFile::read(&draft.yaml("").unwrap()).unwrap();
+    let file = RecipeKeys::read(&draft.yaml("").unwrap()).unwrap();
     let prompt = "e-mail: {{ row[\"e-mail\"] }}\nnot: {{ row[\"not\"] }}\nAnswer:";
     assert_eq!(file.prompt_template.unwrap(), prompt);
     assert_eq!(file.completion_template.unwrap(), " {{ label }}");

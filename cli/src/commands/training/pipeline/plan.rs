@@ -5,8 +5,8 @@ use std::collections::{BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
 
 use fleetune_scheduler::sweep::Values;
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::recipe::{Online, OverLength, RecipeFile};
+use fleetune_shared::internal::{HasKind, RecipeKeys, recipe_of_stage};
+use fleetune_shared::recipe::{Online, OverLength};
 use fleetune_shared::{
     ArtifactKind, Device, EvalOrder, EvalSpec, FileName, InputRole, JobSpec, MergeOnto, MergeOrder,
     MergeSpec, Notice, PipelineSpec, StageNeed, StageSpec, StageWork, Work,
@@ -110,7 +110,7 @@ fn read_recipe(
     let mut disk = match source {
         RecipeSource::File(path) => RecipeOnDisk::read(&folder.join(path))?,
         RecipeSource::Keys(keys) => {
-            let file = RecipeFile::read(&serde_json::json!(keys).to_string());
+            let file = RecipeKeys::read(&serde_json::json!(keys).to_string());
             RecipeOnDisk::in_folder(
                 folder.to_owned(),
                 file.map_err(|it| of_stage(name, it.into()))?,
@@ -167,8 +167,10 @@ impl<'a> Planner<'a, '_> {
             let parent = self.need(&name, Some(role))?;
             parent.require_role(role, &disk.file)?;
             disk.provided.insert(parent.spec.result_name(), parent.result.folder());
-            if let Some(trained) = parent.spec.recipe().filter(|_| role == InputRole::Adapter) {
-                inherit_quantization(&mut disk.file, trained, &self.output);
+            if role == InputRole::Adapter
+                && let Some(trained) = recipe_of_stage(&parent.spec)
+            {
+                inherit_quantization(&mut disk.file, &trained, &self.output);
             }
             parents.push(parent);
         }

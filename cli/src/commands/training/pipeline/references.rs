@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::{InputRole, JobRef};
 
 use crate::recipe::RewardModels;
 
 /// Returns the stages whose results a recipe uses. Numbers and `last` are jobs that exist.
-pub(super) fn references(recipe: &RecipeFile) -> Vec<(String, InputRole)> {
+pub(super) fn references(recipe: &RecipeKeys) -> Vec<(String, InputRole)> {
     let model = recipe.model_name_or_path.iter().map(|name| (name, InputRole::Model));
     let adapter = recipe.init_adapter.iter().map(|name| (name, InputRole::Adapter));
     let rewards = RewardModels::names(recipe);
@@ -32,7 +32,7 @@ mod tests {
 
     #[test]
     fn each_stage_with_a_reward_model_is_needed_once_also_by_a_sweep() {
-        let recipe = RecipeFile::read(
+        let recipe = RecipeKeys::read(
             "model_name_or_path: base\ninit_adapter: job:sft\n\
              rewards: [{model: 'job:a'}, {model: 'job:7'}, {model: 'job:last'}, {model: here}]\n\
              sweep: {parameters: {rewards: [[{model: 'job:a'}], [{model: 'job:b'}]]}}",

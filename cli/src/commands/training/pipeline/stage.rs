@@ -2,17 +2,15 @@
 
 use std::path::PathBuf;
 
-use fleetune_shared::internal::HasKind;
-use fleetune_shared::recipe::{FinetuningTask, Prompting, RecipeFile};
+use fleetune_shared::internal::{HasKind, RecipeKeys, recipe_of_stage};
+use fleetune_shared::recipe::keys::{Fact, Key};
+use fleetune_shared::recipe::{FinetuningTask, Prompting};
 use fleetune_shared::{ArtifactKind, InputRole, InputSlot, JobRef, StageSpec};
 
 use super::base::Base;
 use super::file::refused;
 use crate::Failure;
 use crate::recipe::WITH_TASK_REWARD;
-
-/// Keys that decide the base or the kind of a result.
-const BASE_KEYS: [&str; 4] = ["model_name_or_path", "add_tokens", "add_special_tokens", "use_peft"];
 
 pub(super) struct PlannedStage {
     pub(super) spec: StageSpec,
@@ -42,9 +40,9 @@ impl StageResult {
 impl PlannedStage {
     /// Returns an error unless the base and the kind of its result are known now.
     pub(super) fn require_known_result(&self) -> Result<(), Failure> {
-        let swept = BASE_KEYS
-            .iter()
-            .find(|key| self.spec.recipe().is_some_and(|it| it.swept(key).is_some()));
+        let swept = recipe_of_stage(&self.spec).and_then(|recipe| {
+            Key::with(Fact::Base).map(Key::name).find(|key| recipe.swept(key).is_some())
+        });
         swept.map_or(Ok(()), |key| {
             Err(refused(format!(
                 "stage `{}` sweeps `{key}`, so no stage can use its result; run that sweep first",
@@ -54,7 +52,7 @@ impl PlannedStage {
     }
 
     /// Returns an error unless the recipe `user` can take its result in this role.
-    pub(super) fn require_role(&self, role: InputRole, user: &RecipeFile) -> Result<(), Failure> {
+    pub(super) fn require_role(&self, role: InputRole, user: &RecipeKeys) -> Result<(), Failure> {
         let (key, expected) = match role {
             InputRole::Reward => return self.require_reward_model(),
             InputRole::Adapter => (InputSlot::Adapter.key(), ArtifactKind::Adapter),
@@ -75,10 +73,10 @@ impl PlannedStage {
     }
 
     pub(super) fn makes_rows(&self) -> bool {
-        self.spec.recipe().is_some_and(|recipe| recipe.kind().makes_rows())
+        recipe_of_stage(&self.spec).is_some_and(|recipe| recipe.kind().makes_rows())
     }
 
-    fn require_rows(&self, user: &RecipeFile) -> Result<(), Failure> {
+    fn require_rows(&self, user: &RecipeKeys) -> Result<(), Failure> {
         let (name, sets) = (self.spec.result_name(), user.data_sets());
         let held_out =
             || sets.iter().filter(|(slot, _)| *slot == InputSlot::HeldOut).map(|it| &it.1);
@@ -97,7 +95,8 @@ impl PlannedStage {
     }
 
     fn require_reward_model(&self) -> Result<(), Failure> {
-        let task = self.spec.recipe().and_then(|it| it.task.filter(|_| it.swept("task").is_none()));
+        let task = recipe_of_stage(&self.spec)
+            .and_then(|it| it.task.filter(|_| it.swept("task").is_none()));
         // A merged model has no recipe; its configuration says whether it scores.
         let whole = fleetune_model::WholeRewardModel::read(&self.result.folder())?;
         if whole.is_some() || task == Some(FinetuningTask::Reward) {

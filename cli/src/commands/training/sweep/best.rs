@@ -2,8 +2,9 @@
 
 use clap::Args;
 use fleetune_scheduler::sweep::job_name;
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Topic};
-use fleetune_shared::recipe::{OneOrMany, RecipeFile, SweepStrategy};
+use fleetune_shared::recipe::{OneOrMany, SweepStrategy};
 use fleetune_shared::{DataFiles, Input, InputSlot, Submission, SweepView};
 use serde_json::json;
 
@@ -40,7 +41,7 @@ impl Best {
             output
                 .note("these are the trial's last values; earlier generations may have had others");
         }
-        let mut file = RecipeFile { name: Some(job_name(&sweep.name, "best")), ..recipe_of(&job)? };
+        let mut file = RecipeKeys { name: Some(job_name(&sweep.name, "best")), ..recipe_of(&job)? };
         let joins = self.submit && file.eval_dataset.is_some();
         if joins {
             output.note(match join_eval_dataset(&mut file, &mut job.inputs)? {
@@ -70,7 +71,7 @@ impl Best {
 }
 
 /// Makes `eval_dataset` the last training set. Returns whether that adds any file.
-fn join_eval_dataset(file: &mut RecipeFile, inputs: &mut Vec<Input>) -> Result<bool, Failure> {
+fn join_eval_dataset(file: &mut RecipeKeys, inputs: &mut Vec<Input>) -> Result<bool, Failure> {
     let mut held_out: Vec<_> =
         inputs.extract_if(.., |it| it.slot() == InputSlot::HeldOut).collect();
     let is_trained = |held: &Input| {

@@ -12,8 +12,9 @@ use fleetune_import::read_sweep;
 use fleetune_proto::client::Remarks;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_scheduler::sweep::{Trial, expand};
-use fleetune_shared::internal::JobLine;
+use fleetune_scheduler::sweep::Trial;
+use fleetune_shared::internal::{JobLine, recipe_of_sweep};
+use fleetune_scheduler::internal::sweep::expand;
 use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
@@ -360,7 +361,7 @@ impl<'a> Trials<'a> {
             let model = &sweep.inputs_of(&trial.values).ok_or_else(lacks)?.model;
             Ok((Trial { recipe: trial.recipe.fit_model(model)?, ..trial }, model))
         };
-        expand(&sweep.recipe)
+        expand(&recipe_of_sweep(sweep))
             .map_err(refused)?
             .into_iter()
             .map(fitted)

@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use fleetune_scheduler::sweep::{
-    SweepError, Trial, Values, prepare, trials_to_check, warnings, with_values,
-};
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_scheduler::internal::sweep::{prepare, trials_to_check, warnings, with_values};
+use fleetune_scheduler::sweep::{SweepError, Trial, Values};
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::{SweepInputs, SweepSpec};
 use fleetune_train::preflight::Checked;
@@ -17,7 +16,7 @@ use crate::output::{Output, sanitize_line};
 use crate::recipe::{Changes, RecipeOnDisk, ResolvedRecipe};
 
 /// Takes the keys that `--set` gives one value out of the search.
-pub(crate) fn fix_changed_keys(file: &mut RecipeFile, changes: &Changes, output: &Output) {
+pub(crate) fn fix_changed_keys(file: &mut RecipeKeys, changes: &Changes, output: &Output) {
     let Some(sweep) = &mut file.sweep else { return };
     let (fixed, swept): (BTreeMap<_, _>, _) = std::mem::take(&mut sweep.parameters)
         .into_iter()
@@ -29,7 +28,7 @@ pub(crate) fn fix_changed_keys(file: &mut RecipeFile, changes: &Changes, output:
 }
 
 /// Checks a sweep, holds out rows for it if necessary, and prints its likely mistakes.
-pub(crate) fn prepare_recipe(file: &mut RecipeFile, output: &Output) -> Result<(), SweepError> {
+pub(crate) fn prepare_recipe(file: &mut RecipeKeys, output: &Output) -> Result<(), SweepError> {
     if prepare(file)? {
         output.note(
             "5 % of the rows are held out to compare the trials; `test_split_size` or \
@@ -73,14 +72,14 @@ pub(crate) fn specify(
     let mut inputs = Vec::new();
     for values in file_values(&disk.file)? {
         // A key whose condition does not hold has the value of the recipe.
-        let written = |key: &Key| (key.name().to_owned(), key.written(&disk.file).into());
+        let written = |key: &Key| (key.name().to_owned(), disk.file.written(key).into());
         let all = Key::all().filter(|key| names_files(key)).map(written).chain(values.clone());
         let recipe = with_values(&disk.file, &all.collect()).map_err(refused)?;
         let job = ResolvedRecipe::new(disk, recipe)?.job(&mut submitter.uploads)?;
         inputs.push(SweepInputs { values, files: job.inputs, model: job.model });
     }
     let name = disk.file.name.clone().unwrap_or_else(|| "sweep".into());
-    let recipe = disk.file.clone().into_stored();
+    let recipe = disk.file.clone().into_stored().to_released()?;
     Ok(SweepSpec { name, user: String::new(), recipe, inputs, dtype_for: None })
 }
 
@@ -96,7 +95,7 @@ fn names_files(key: &Key) -> bool {
 
 /// Returns every combination of the swept keys that name files. One that lacks a conditional key
 /// follows those that have it, because a trial takes the first that fits.
-fn file_values(file: &RecipeFile) -> Result<Vec<Values>, Failure> {
+fn file_values(file: &RecipeKeys) -> Result<Vec<Values>, Failure> {
     let parameters = file.sweep.iter().flat_map(|sweep| &sweep.parameters);
     let mut combinations = vec![Values::new()];
     for (key, values) in parameters.filter(|(key, _)| Key::named(key).is_some_and(names_files)) {

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use fleetune_shared::compat::Release;
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::{BlobHash, RequestId};
 use serde_json::{Map, Value};
 
@@ -57,7 +58,7 @@ fn decide(state: &State, command: Command) -> Entry {
         && let Some(hash) = entry.consequences.as_mut().and_then(|it| it.work_hash.as_mut())
     {
         // Only a name, in which quotes are escaped, and a priority come before this key.
-        let keys = usize::from(recipe.file().gpu.is_some());
+        let keys = usize::from(recipe.keys().gpu.is_some());
         let text = recipe.canonical_json().replacen(r#""gpu":"#, r#""card":"#, keys);
         *hash = BlobHash(*blake3::hash(text.as_bytes()).as_bytes());
     }

@@ -15,6 +15,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fleetune_shared::internal::HasKind;
 use fleetune_shared::{
     AgentName, Annotation, Artifact, ArtifactFile, Attempt, AttemptRecord, ByteSize, Device,
     Estimate, FailureKind, GpuFamily, JobId, JobSpec, Lineage, Ratio, SavedCheckpoint,

@@ -1,5 +1,6 @@
 //! Indexes for lists of jobs by user, by name, by tag and by the job that they evaluate.
 
+use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, Work};
 use imbl::{OrdMap, OrdSet};

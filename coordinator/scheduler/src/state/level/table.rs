@@ -3,6 +3,7 @@
 use std::sync::LazyLock;
 
 use fleetune_shared::JobSpec;
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::keys::Key;
 
 /// Everything that a version reads beyond the previous level.
@@ -91,7 +92,7 @@ pub(super) const FOR_AGENTS: &[AgentRule] = &[
         level: 2,
         name: "recipe.inputs=generated rows",
         applies: |job| {
-            let sets = job.recipe().map(|it| it.file().data_sets()).unwrap_or_default();
+            let sets = job.recipe().map(|it| it.keys().data_sets()).unwrap_or_default();
             sets.iter().any(|(_, name)| name.starts_with("job:"))
         },
     },

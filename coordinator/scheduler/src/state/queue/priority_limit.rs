@@ -3,7 +3,8 @@
 //! Trials and stages that begin after a limit was lowered are not refused: they are capped, as
 //! jobs that already wait are.
 
-use fleetune_shared::recipe::{RecipeFile, SweepValues};
+use fleetune_shared::internal::{RecipeKeys, recipe_of_sweep};
+use fleetune_shared::recipe::SweepValues;
 use fleetune_shared::view::Explanation;
 use fleetune_shared::{JobLimit, JobSpec, PipelineSpec, StageWork, SweepSpec};
 use serde_json::Value;
@@ -57,7 +58,7 @@ impl State {
     /// As [`Self::require_priority`].
     pub fn require_sweep_priority(&self, sweep: &SweepSpec) -> Result<(), Refusal> {
         let work = format!("sweep `{}`", sweep.name);
-        self.require_priority(&sweep.user, highest_priority(&sweep.recipe), &work)
+        self.require_priority(&sweep.user, highest_priority(&recipe_of_sweep(sweep)), &work)
     }
 
     /// Checks the priorities of all stages of a pipeline.
@@ -68,7 +69,7 @@ impl State {
         pipeline.stages.iter().try_for_each(|stage| {
             let priority = match &stage.work {
                 StageWork::Job { spec } => spec.priority,
-                StageWork::Sweep { spec } => highest_priority(&spec.recipe),
+                StageWork::Sweep { spec } => highest_priority(&recipe_of_sweep(spec)),
             };
             self.require_priority(&pipeline.user, priority, &format!("stage `{}`", stage.name))
         })
@@ -92,7 +93,7 @@ impl State {
 }
 
 /// Returns the highest priority that a trial of a recipe's sweep can have.
-fn highest_priority(recipe: &RecipeFile) -> i32 {
+fn highest_priority(recipe: &RecipeKeys) -> i32 {
     let fixed = recipe.priority.unwrap_or(0);
     let Some(values) = recipe.swept("priority") else { return fixed };
     let swept = match values {

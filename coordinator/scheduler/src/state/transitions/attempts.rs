@@ -1,5 +1,6 @@
 //! Transitions of attempts: assignment, preemption and reports.
 
+use fleetune_shared::internal::HasKind;
 use fleetune_shared::{AgentName, Attempt, ByteSize, FailureKind, JobId};
 
 use crate::oom_retry::RetryDecision;

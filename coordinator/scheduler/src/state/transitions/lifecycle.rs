@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     AgentName, Annotation, Artifact, ArtifactKind, Attempt, AttemptEnd, BlobHash, FailureKind,

@@ -7,6 +7,7 @@
 
 use std::time::Duration;
 
+use fleetune_shared::internal::HasKind;
 use fleetune_shared::{
     Artifact, JobId, SavedCheckpoint, SavedKind, SavedPath, ScriptEnd, Weights, format_duration,
 };

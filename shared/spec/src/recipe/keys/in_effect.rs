@@ -3,6 +3,7 @@
 use serde::Serialize;
 use serde_json::{Value, json};
 
+use crate::internal::HasKeys;
 use crate::recipe::{
     AdamW, Algorithm, Cpo, CpoLoss, Dpo, DpoLoss, Dtype, Duration, EvalStrategy, Evaluation,
     FourBit, Generation, Grpo, GrpoLoss, Kto, KtoLoss, Lora, LoraInit, Method, MomentDtype,
@@ -63,7 +64,7 @@ impl Run<'_> {
     pub(super) fn target_modules(&self) -> Option<Value> {
         match self.lora().map(|lora| &lora.target_modules) {
             Some(Targets::AllLinear) => value(&"all-linear"),
-            _ => value(&self.file().target_modules),
+            _ => value(&self.keys().target_modules),
         }
     }
 

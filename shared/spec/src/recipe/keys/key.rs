@@ -2,7 +2,8 @@
 
 use serde_json::Value;
 
-use crate::recipe::{FinetuningTask, Recipe, RecipeFile};
+use crate::internal::HasKeys;
+use crate::recipe::{FinetuningTask, Recipe, RecipeKeys};
 
 /// Kind of files that a run reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -93,6 +94,8 @@ pub enum Fact {
     Generation,
     /// Applies to `task: loop` in the same way.
     Loop,
+    /// Decides the base of the result, or whether the result is an adapter.
+    Base,
 }
 
 /// Row of the table of keys.
@@ -104,8 +107,8 @@ pub struct Key {
     /// Tasks that have the key; empty for all that train.
     pub(crate) tasks: &'static [FinetuningTask],
     pub(super) options: Options,
-    pub(super) written: fn(&RecipeFile) -> Option<Value>,
-    pub(super) remove: fn(&mut RecipeFile),
+    pub(super) written: fn(&RecipeKeys) -> Option<Value>,
+    pub(super) remove: fn(&mut RecipeKeys),
     /// Reader of the value in effect; `None` if that is the written one.
     pub(super) in_effect: Option<fn(&Recipe) -> Option<Value>>,
 }
@@ -203,24 +206,18 @@ impl Key {
         matches!(self.topic, Topic::Queue | Topic::Placement)
     }
 
-    /// Returns the value that a recipe writes out.
-    #[must_use]
-    pub fn written(&self, file: &RecipeFile) -> Option<Value> {
-        (self.written)(file)
-    }
-
     /// Returns the value that a run uses, written or not. Returns `None` if the key is switched
     /// off, has no effect beside the others, or is left to an input.
     #[must_use]
     pub fn effective(&self, recipe: &Recipe) -> Option<Value> {
-        let file = recipe.file();
+        let file = recipe.keys();
         let is_inherited = self.has(Fact::Inherited) && recipe.init_adapter.is_some();
         if !self.belongs_to(file.task.unwrap_or_default())
-            || (is_inherited && self.written(file).is_none())
+            || (is_inherited && file.written(self).is_none())
         {
             return None;
         }
-        self.in_effect.map_or_else(|| self.written(file), |read| read(recipe))
+        self.in_effect.map_or_else(|| file.written(self), |read| read(recipe))
     }
 
     /// Returns a text that is equal for two values with the same meaning.
@@ -237,11 +234,5 @@ impl Key {
     #[must_use]
     pub fn differs(&self, a: &Recipe, b: &Recipe) -> bool {
         self.identity(self.effective(a)) != self.identity(self.effective(b))
-    }
-
-    /// Returns whether two recipes write different values, or only one of them writes any.
-    #[must_use]
-    pub fn is_rewritten(&self, a: &RecipeFile, b: &RecipeFile) -> bool {
-        self.identity(self.written(a)) != self.identity(self.written(b))
     }
 }

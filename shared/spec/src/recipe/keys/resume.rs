@@ -6,7 +6,7 @@ use thiserror::Error;
 use super::key::{Fact, Key};
 use crate::ModelSpec;
 use crate::recipe::reward::{Builtin, Reward, RewardKind};
-use crate::recipe::{Recipe, RecipeFile, SweepStrategy};
+use crate::recipe::{Recipe, RecipeKeys, SweepStrategy};
 
 /// Key that a resumed run must not change, with its values as JSON or `absent`.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct ChangedKey {
     pub now: String,
 }
 
-impl RecipeFile {
+impl RecipeKeys {
     /// Checks that this recipe may continue from a checkpoint of `earlier`. Files may have moved;
     /// the trainer compares their contents. With `model`, its defaults may be written out too.
     ///
@@ -45,20 +45,20 @@ impl RecipeFile {
         let is_population =
             self.sweep.as_ref().is_some_and(|sweep| sweep.strategy == Some(SweepStrategy::Pbt));
         let has_moved = |key: &Key| {
-            let is_in_both = || key.written(earlier).and(key.written(self)).is_some();
+            let is_in_both = || earlier.written(key).and(self.written(key)).is_some();
             // A job has the file of an opened path among its inputs, and not the key.
             key.has(Fact::Path) && (key.has(Fact::Opened) || is_in_both())
         };
         let is_free = |key: &Key| {
             !key.changes_weights()
-                || !key.is_rewritten(earlier, self)
+                || !earlier.differs_in(self, key)
                 || has_moved(key)
                 || (is_population && self.swept(key.name).is_some())
                 || runs.as_ref().is_some_and(|(then, now)| has_same_effect(key, then, now))
         };
         let Some(key) = Key::all().find(|key| !is_free(key)) else { return Ok(()) };
         let show = |file: &Self, run: Option<&Recipe>| {
-            let value = key.written(file).or_else(|| key.effective(run?));
+            let value = file.written(key).or_else(|| key.effective(run?));
             value.as_ref().map_or("absent".into(), Value::to_string)
         };
         let (then, now) = runs.as_ref().map(|(then, now)| (then, now)).unzip();

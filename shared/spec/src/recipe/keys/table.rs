@@ -12,6 +12,7 @@
 use super::in_effect::{Run, filled, one_or_many, value};
 use super::key::SlotKind::{Adapter, HeldOut, Model, RewardModel, Tasks, Template, Training};
 use super::key::{Fact, Key, Options, Topic};
+use crate::internal::HasKeys;
 use crate::recipe::{
     CpoLoss, DpoLoss, EvalStrategy, FDivergence, FinetuningTask, GrpoLoss, OptimName, Quantization,
     Sampling, eval_metric_name,
@@ -52,8 +53,8 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         min_compute_capability: Placement;
         labels: Placement Text Names;
         anti_affinity: Placement Text;
-        task: Training Loop Generation Rows Loss => it.file().task.unwrap_or_default();
-        model_name_or_path: Training Loop Generation Rows Path,
+        task: Training Loop Generation Rows Loss => it.keys().task.unwrap_or_default();
+        model_name_or_path: Training Loop Generation Rows Path Base,
             slots = &[Model], aliases = &["base_model"];
         init_adapter: Training Loop Generation Rows Path Kept, slots = &[Adapter];
 
@@ -92,18 +93,19 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         chat_template: Training Generation Rows Loss Text, rivals = &["chat_template_path"];
         chat_template_path: Training Generation Rows Loss Path Opened, slots = &[Template],
             rivals = &["chat_template"];
-        add_tokens: Training Rows Loss Text Names, slots = &[Model] => filled(&it.file().add_tokens);
-        add_special_tokens: Training Rows Loss Text, slots = &[Model]
-            => filled(&it.file().add_special_tokens);
+        add_tokens: Training Rows Loss Text Names Base, slots = &[Model]
+            => filled(&it.keys().add_tokens);
+        add_special_tokens: Training Rows Loss Text Base, slots = &[Model]
+            => filled(&it.keys().add_special_tokens);
         chat_template_kwargs: Training Generation Rows Loss Text
             => filled(&it.data.template_arguments);
         train_sampling_strategy: Training Rows, rivals = &["shuffle_dataset"] => it.data.sampling;
 
-        use_peft: Training Rows => it.method.makes_adapter();
+        use_peft: Training Rows Base => it.method.makes_adapter();
         freeze_trainable_layers: Training;
         unfrozen_parameters: Training Text;
         peft_type: Training Inherited
-            => it.method.makes_adapter().then(|| it.file().peft_type.unwrap_or_default());
+            => it.method.makes_adapter().then(|| it.keys().peft_type.unwrap_or_default());
         r: Training Loop Inherited, aliases = &["lora_r", "lora_rank", "rank"] => it.lora()?.r;
         lora_alpha: Training Loop Inherited => it.lora()?.lora_alpha;
         lora_dropout: Training Inherited Live
@@ -119,7 +121,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         rank_pattern: Training Loop Inherited Text Patterns => filled(&it.lora()?.rank_pattern);
         alpha_pattern: Training Loop Inherited Text Patterns => filled(&it.lora()?.alpha_pattern);
         modules_to_save: Training Inherited Text, aliases = &["lora_modules_to_save"]
-            => filled(&it.file().modules_to_save);
+            => filled(&it.keys().modules_to_save);
         bias: Training Inherited => it.lora()?.bias;
         lora_bias: Training Inherited => it.lora()?.lora_bias;
         feedforward_modules: Training Inherited Text;
@@ -174,7 +176,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         eval_tasks: Evaluation Rows Path TaskScores, slots = &[Tasks],
             rivals = &["predict_with_generate"];
         predict_with_generate: Evaluation Rows TaskScores, rivals = &["eval_tasks"], level = 2
-            => it.file().predict_with_generate.filter(|is_set| *is_set);
+            => it.keys().predict_with_generate.filter(|is_set| *is_set);
         eval_max_new_tokens: Evaluation Rows TaskScores
             => it.evaluation.tasks.as_ref()?.max_new_tokens;
         per_device_eval_batch_size: Evaluation Speed, aliases = &["eval_batch_size"]
@@ -311,10 +313,10 @@ pub(super) static KEYS: &[Key] = rows! { |it|
             => it.online()?.missing_eos_penalty;
     }
     [Generate] {
-        keep: Training Unchecked, level = 2 => it.file().keep.unwrap_or_default();
+        keep: Training Unchecked, level = 2 => it.keys().keep.unwrap_or_default();
         min_reward: Training Unchecked, level = 2;
         response_format: Training Text, level = 2;
-        rename_columns: Training Text Names, level = 2 => filled(&it.file().rename_columns);
+        rename_columns: Training Text Names, level = 2 => filled(&it.keys().rename_columns);
     }
     [Loop] {
         idle_seconds: Training Unchecked Speed, level = 2 => it.loop_settings()?.idle.as_secs_f64();

@@ -5,8 +5,9 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::internal::{HasKeys, HasKind};
 use crate::recipe::spelling::{forms_at, words};
-use crate::recipe::{Recipe, RecipeFile, schema};
+use crate::recipe::{Recipe, RecipeKeys, schema};
 
 /// Recipes such that each key has an effect in one of them.
 const BASES: [&str; 17] = [
@@ -29,9 +30,9 @@ const BASES: [&str; 17] = [
     "task: loop",
 ];
 
-fn file(keys: &str) -> RecipeFile {
+fn file(keys: &str) -> RecipeKeys {
     let data = if keys == "task: loop" { "" } else { "dataset_name: d" };
-    RecipeFile::read(&format!("model_name_or_path: m\n{data}\n{}", keys.replace(", ", "\n")))
+    RecipeKeys::read(&format!("model_name_or_path: m\n{data}\n{}", keys.replace(", ", "\n")))
         .unwrap()
 }
 
@@ -46,14 +47,14 @@ fn samples(key: &Key) -> Vec<Value> {
         {"prompt": "a"}, {"role": "a"}, {"user": "a"}, {"parameters": {}}, {"type": "json_object"}]);
     let words = forms_at(&[key.name]).into_iter().flat_map(words).map(Value::from);
     let is_read =
-        |value: &Value| serde_json::from_value::<RecipeFile>(json!({key.name: value})).is_ok();
+        |value: &Value| serde_json::from_value::<RecipeKeys>(json!({key.name: value})).is_ok();
     any.as_array().unwrap().iter().cloned().chain(words).filter(is_read).collect()
 }
 
 fn with(base: &Recipe, key: &Key, value: &Value) -> Option<Recipe> {
     let mut keys = json!(base);
     keys[key.name] = value.clone();
-    Recipe::try_from(serde_json::from_value::<RecipeFile>(keys).expect(key.name)).ok()
+    Recipe::try_from(serde_json::from_value::<RecipeKeys>(keys).expect(key.name)).ok()
 }
 
 #[test]
@@ -95,7 +96,7 @@ fn a_row_says_which_settings_its_key_changes() {
                 assert!(is_placed_alike || key.topic == Topic::Placement, "{name}");
                 // Steps of `task: generate` are prompts, so `save_steps` has another default.
                 let saves_alike = changed.checkpointing == base.checkpointing
-                    || changed.file().kind().step() != base.file().kind().step();
+                    || changed.keys().kind().step() != base.keys().kind().step();
                 assert!(saves_alike || key.topic == Topic::Checkpoints, "{name}");
                 let mut changes = Key::all().filter(|it| before.get(it.name) != after.get(it.name));
                 assert!(key.changes_weights() || !changes.any(Key::changes_weights), "{name}");
@@ -113,7 +114,7 @@ fn a_value_in_effect_can_be_written_out() {
             // Validation refuses some keys beside others.
             let Some(written) = with(&base, Key::named(name).unwrap(), value) else { continue };
             assert_eq!(written.effective(), values, "{name}");
-            assert_eq!(written.file().check_resumes(base.file(), None), Ok(()));
+            assert_eq!(written.keys().check_resumes(base.keys(), None), Ok(()));
         }
     }
 }

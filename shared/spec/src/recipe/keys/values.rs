@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::key::{Fact, Key};
 use super::table::KEYS;
-use crate::recipe::{RENAMED_KEY, Recipe, RecipeFile};
+use crate::recipe::{RENAMED_KEY, Recipe, RecipeKeys};
 
 /// Index of the table, because a coordinator reads a thousand recipes per second.
 static BY_NAME: LazyLock<HashMap<&str, &Key>> =
@@ -55,11 +55,23 @@ fn values(read: impl Fn(&Key) -> Option<Value>) -> Map<String, Value> {
     Key::all().filter_map(|key| read(key).map(|value| (key.name.to_owned(), value))).collect()
 }
 
-impl RecipeFile {
+impl RecipeKeys {
+    /// Returns the value that the recipe writes out for a key.
+    #[must_use]
+    pub fn written(&self, key: &Key) -> Option<Value> {
+        (key.written)(self)
+    }
+
+    /// Returns whether two recipes write different values of a key, or only one of them writes any.
+    #[must_use]
+    pub fn differs_in(&self, other: &Self, key: &Key) -> bool {
+        key.identity(self.written(key)) != key.identity(other.written(key))
+    }
+
     /// Returns the written values of some keys, in the order of the table.
     #[must_use]
     pub fn values_of(&self, is_wanted: impl Fn(&Key) -> bool) -> Map<String, Value> {
-        values(|key| if is_wanted(key) { key.written(self) } else { None })
+        values(|key| if is_wanted(key) { self.written(key) } else { None })
     }
 
     /// Returns the recipe without some keys. Its sweep keeps its parameters.

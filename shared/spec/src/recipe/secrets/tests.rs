@@ -9,9 +9,9 @@ const REWARDS: &str = "[
     {json: {schema: {properties: {command: {type: string}}}}}]";
 
 /// Returns a recipe with more `keys`, before and after its secrets are removed.
-fn cleaned(keys: &str) -> (RecipeFile, RecipeFile) {
+fn cleaned(keys: &str) -> (RecipeKeys, RecipeKeys) {
     let base = "model_name_or_path: m\ndataset_name: d\ntask: grpo\nnotify: 'http://a/SECRET'";
-    let file = RecipeFile::read(&format!("{base}\n{keys}")).unwrap();
+    let file = RecipeKeys::read(&format!("{base}\n{keys}")).unwrap();
     let (public, mut values) = (file.clone().without_secrets(), json!(file));
     remove_secrets(values.as_object_mut().unwrap());
     assert_eq!(values, json!(public));

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use super::super::RecipeFile;
+use super::super::RecipeKeys;
 use super::Recipe;
+use crate::internal::HasKind;
 
 /// Settings that only a loop has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +23,7 @@ impl LoopSettings {
     pub const NEEDS_SCRIPT: &str = "`task: loop` takes its steps from a script; start it with `fleetune loop -- python SCRIPT`";
 }
 
-impl RecipeFile {
+impl RecipeKeys {
     /// Checks that the run can start without a script.
     ///
     /// # Errors

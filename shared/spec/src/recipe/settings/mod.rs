@@ -2,6 +2,7 @@
 
 use serde::{Serialize, Serializer};
 
+mod compat;
 mod custom_loop;
 mod data;
 mod method;
@@ -27,16 +28,17 @@ pub use training::{
     Evaluation, MomentDtype, Optim, Schedule, Warmup,
 };
 
-use super::RecipeFile;
 use super::enums::CheckpointingLevel;
+use super::{HasKeys, RecipeKeys};
 use crate::{NotifyUrl, Requirements};
 
-/// Validated recipe. It can only be created from a [`RecipeFile`], so its values are always
+/// Validated recipe. It can only be created from the keys of a file, so its values are always
 /// consistent. [`Recipe::fit_model`] checks what depends on the model, such as module names and
 /// lengths.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Recipe {
-    pub(super) file: RecipeFile,
+    pub(super) keys: RecipeKeys,
+    pub(super) released: compat::ReleasedCopy,
     pub(super) loop_settings: Option<LoopSettings>,
     /// Display name.
     pub name: String,
@@ -82,29 +84,29 @@ pub struct Recipe {
     pub evaluation: Evaluation,
 }
 
-impl Recipe {
-    /// Returns the recipe as written.
-    #[must_use]
-    pub fn file(&self) -> &RecipeFile {
-        &self.file
+impl HasKeys for Recipe {
+    fn keys(&self) -> &RecipeKeys {
+        &self.keys
     }
+}
 
+impl Recipe {
     /// Returns the recipe as one line of JSON with keys in a fixed order. Its hash is part of the
     /// lineage.
     #[must_use]
     pub fn canonical_json(&self) -> String {
-        serde_json::to_string(&self.file).unwrap_or_default()
+        serde_json::to_string(&self.keys).unwrap_or_default()
     }
 }
 
 impl Serialize for Recipe {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        self.file.serialize(serializer)
+        self.keys.serialize(serializer)
     }
 }
 
-impl From<Recipe> for RecipeFile {
+impl From<Recipe> for RecipeKeys {
     fn from(recipe: Recipe) -> Self {
-        recipe.file
+        recipe.keys
     }
 }

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use super::super::{LoopSettings, RecipeError, RecipeFile};
+use super::super::{LoopSettings, RecipeError, RecipeKeys};
 use super::generation::max_num_seqs;
 use super::range::Rules;
 
 const HOUR_SECONDS: f64 = 3600.0;
 const METADATA_BYTES_MAX: usize = 16 << 10;
 
-pub(super) fn settings(rules: Rules, file: &RecipeFile) -> Result<LoopSettings, RecipeError> {
+pub(super) fn settings(rules: Rules, file: &RecipeKeys) -> Result<LoopSettings, RecipeError> {
     let metadata = file.user_metadata.iter().flatten();
     let bytes: usize = metadata.map(|(key, value)| key.len() + value.len()).sum();
     if bytes > METADATA_BYTES_MAX {

@@ -3,12 +3,13 @@
 use super::super::enums::{FinetuningTask, LabelNames, OneOrMany, Sampling, TruncationMode};
 use super::super::{
     DataFormat, DataNames, DataSettings, HeldOut, Mixing, Packing, PromptStyle, RecipeError,
-    RecipeFile,
+    RecipeKeys,
 };
 use super::generation;
 use super::range::{Rules, SMALLEST, refuse};
+use crate::internal::HasKind;
 
-pub(super) fn data(rules: Rules, file: &RecipeFile) -> Result<DataSettings, RecipeError> {
+pub(super) fn data(rules: Rules, file: &RecipeKeys) -> Result<DataSettings, RecipeError> {
     let paths = paths(rules, "dataset_name", file.dataset_name.as_ref())?;
     if paths.is_empty() && !file.kind().is_scripted() {
         return Err(RecipeError::Missing {
@@ -73,7 +74,7 @@ fn is_written(template: Option<&String>) -> bool {
 }
 
 /// Refuses templates and labels that the format of the rows has no place for.
-fn check_row_templates(rules: Rules, file: &RecipeFile) -> Result<(), RecipeError> {
+fn check_row_templates(rules: Rules, file: &RecipeKeys) -> Result<(), RecipeError> {
     let labels = file.id2label.as_ref().map(LabelNames::by_code).unwrap_or_default();
     if let Some((code, _)) = labels.iter().find(|(_, name)| name.trim().is_empty()) {
         rules.refuse("id2label", format!("empty for `{code}`"), "a name for each label")?;
@@ -93,7 +94,7 @@ fn check_row_templates(rules: Rules, file: &RecipeFile) -> Result<(), RecipeErro
     }
 }
 
-fn max_length(rules: Rules, file: &RecipeFile) -> Result<usize, RecipeError> {
+fn max_length(rules: Rules, file: &RecipeKeys) -> Result<usize, RecipeError> {
     if file.task.unwrap_or_default().answers_prompts() {
         return generation::max_length(rules, file);
     }
@@ -101,7 +102,7 @@ fn max_length(rules: Rules, file: &RecipeFile) -> Result<usize, RecipeError> {
     rules.count("max_length", file.max_length, default, 2, 1 << 24)
 }
 
-fn sampling(rules: Rules, file: &RecipeFile) -> Result<Sampling, RecipeError> {
+fn sampling(rules: Rules, file: &RecipeKeys) -> Result<Sampling, RecipeError> {
     let Some(shuffles) = file.shuffle_dataset else {
         return Ok(file.train_sampling_strategy.unwrap_or_default());
     };
@@ -143,7 +144,7 @@ const COLUMNS: [&str; 15] = [
 const MESSAGE_KEYS: [&str; 4] = ["role", "content", "tool_calls", "reasoning_content"];
 const ROLES: [&str; 4] = ["system", "user", "assistant", "tool"];
 
-fn names(rules: Rules, file: &RecipeFile) -> Result<DataNames, RecipeError> {
+fn names(rules: Rules, file: &RecipeKeys) -> Result<DataNames, RecipeError> {
     let columns = file.dataset_columns.clone().unwrap_or_default();
     known_names(rules, "dataset_columns", columns.keys(), &COLUMNS)?;
     let message_keys = file.message_property_mappings.clone().unwrap_or_default();
@@ -169,7 +170,7 @@ fn known_names<'a>(
     }
 }
 
-fn mixing(rules: Rules, file: &RecipeFile, sets: usize) -> Result<Option<Mixing>, RecipeError> {
+fn mixing(rules: Rules, file: &RecipeKeys, sets: usize) -> Result<Option<Mixing>, RecipeError> {
     let Some(weights) = &file.dataset_probabilities else {
         let key = [("stopping_strategy", file.stopping_strategy.is_some())];
         rules.absent(&key, "where `dataset_probabilities` is absent")?;
@@ -189,7 +190,7 @@ fn mixing(rules: Rules, file: &RecipeFile, sets: usize) -> Result<Option<Mixing>
     }))
 }
 
-fn held_out(rules: Rules, file: &RecipeFile) -> Result<HeldOut, RecipeError> {
+fn held_out(rules: Rules, file: &RecipeKeys) -> Result<HeldOut, RecipeError> {
     let sets = paths(rules, "eval_dataset", file.eval_dataset.as_ref())?;
     let split = rules.path("eval_dataset_split", file.eval_dataset_split.as_ref())?;
     let is_sampled = file.max_eval_samples.is_some();
@@ -221,7 +222,7 @@ fn held_out(rules: Rules, file: &RecipeFile) -> Result<HeldOut, RecipeError> {
 }
 
 /// Returns the format of the rows. Preference tuning determines it by the task.
-fn layout(rules: Rules, file: &RecipeFile) -> Result<DataFormat, RecipeError> {
+fn layout(rules: Rules, file: &RecipeKeys) -> Result<DataFormat, RecipeError> {
     use DataFormat::{Kto, Preference};
     let named = file.dataset_format.unwrap_or_default();
     let needed = match file.task.unwrap_or_default() {
@@ -253,7 +254,7 @@ fn format_name(format: DataFormat) -> &'static str {
     }
 }
 
-fn packing(rules: Rules, file: &RecipeFile) -> Result<Packing, RecipeError> {
+fn packing(rules: Rules, file: &RecipeKeys) -> Result<Packing, RecipeError> {
     let task = file.task.unwrap_or_default();
     let packs = file.packing.unwrap_or(false);
     rules.absent(&[("packing", packs && task != FinetuningTask::Sft)], "unless `task` is sft")?;

@@ -1,8 +1,9 @@
 //! Validation of keys about the sampling of answers.
 
 use super::super::enums::{FinetuningTask as Task, OneOrMany};
-use super::super::{Batching, Generation, Keep, Recipe, RecipeError, RecipeFile, response_schema};
+use super::super::{Batching, Generation, Keep, Recipe, RecipeError, RecipeKeys, response_schema};
 use super::range::{Rules, SMALLEST, refuse};
+use crate::internal::{HasKeys, HasKind};
 
 /// Most answers of a generation.
 const BATCH_MAX: u64 = 65_536;
@@ -11,7 +12,7 @@ const SCORED_TOGETHER: usize = 32;
 /// Most tokens of a prompt or an answer.
 const TOKENS_MAX: u64 = 1 << 23;
 
-fn max_completion_length(rules: Rules, file: &RecipeFile) -> Result<usize, RecipeError> {
+fn max_completion_length(rules: Rules, file: &RecipeKeys) -> Result<usize, RecipeError> {
     const KEY: &str = "max_completion_length";
     let (other, its_value, default) = match file.task.unwrap_or_default() {
         Task::OnlineDpo => ("max_new_tokens", file.max_new_tokens, 64),
@@ -27,7 +28,7 @@ fn max_completion_length(rules: Rules, file: &RecipeFile) -> Result<usize, Recip
 }
 
 /// Returns the most tokens of a prompt with its answer.
-pub(super) fn max_length(rules: Rules, file: &RecipeFile) -> Result<usize, RecipeError> {
+pub(super) fn max_length(rules: Rules, file: &RecipeKeys) -> Result<usize, RecipeError> {
     let answer = max_completion_length(rules, file)?;
     if file.max_length.is_none() {
         let prompt = if file.kind().makes_rows() { 2048 } else { 512 };
@@ -48,13 +49,13 @@ pub(super) fn max_length(rules: Rules, file: &RecipeFile) -> Result<usize, Recip
     }
 }
 
-pub(super) fn max_num_seqs(rules: Rules, file: &RecipeFile) -> Result<usize, RecipeError> {
+pub(super) fn max_num_seqs(rules: Rules, file: &RecipeKeys) -> Result<usize, RecipeError> {
     rules.count("max_num_seqs", file.max_num_seqs, 64, 1, BATCH_MAX)
 }
 
 pub(super) fn generation(
     rules: Rules,
-    file: &RecipeFile,
+    file: &RecipeKeys,
     batching: Batching,
 ) -> Result<Generation, RecipeError> {
     let task = file.task.unwrap_or_default();
@@ -131,7 +132,7 @@ impl Recipe {
     /// Returns the texts that end a sampled answer.
     #[must_use]
     pub fn stop_strings(&self) -> &[String] {
-        match &self.file().stop {
+        match &self.keys().stop {
             Some(OneOrMany::One(text)) => std::slice::from_ref(text),
             Some(OneOrMany::Many(texts)) => texts,
             None => &[],
@@ -139,7 +140,7 @@ impl Recipe {
     }
 }
 
-impl RecipeFile {
+impl RecipeKeys {
     /// Raises `gradient_accumulation_steps` if a step has fewer answers than one prompt gets, and
     /// returns its new value. The memory of a pass stays the same.
     pub fn fill_group(&mut self) -> Option<u64> {
@@ -164,14 +165,14 @@ impl RecipeFile {
     }
 }
 
-fn default_group(file: &RecipeFile) -> u64 {
+fn default_group(file: &RecipeKeys) -> u64 {
     if file.task == Some(Task::Rloo) { 2 } else { 8 }
 }
 
 /// Returns the answers of a generation.
 fn batch(
     rules: Rules,
-    file: &RecipeFile,
+    file: &RecipeKeys,
     batching: Batching,
     step_answers: usize,
     group: usize,
@@ -209,7 +210,7 @@ fn batch(
 }
 
 /// Checks the keys that decide what `task: generate` writes.
-pub(super) fn check_output(rules: Rules, file: &RecipeFile) -> Result<(), RecipeError> {
+pub(super) fn check_output(rules: Rules, file: &RecipeKeys) -> Result<(), RecipeError> {
     let best = ("keep", file.keep == Some(Keep::Best));
     if file.rewards.is_none() {
         let scored = [

@@ -1,11 +1,11 @@
 //! Validation of `loss_type`.
 
 use super::super::enums::OneOrMany;
-use super::super::{RecipeError, RecipeFile};
+use super::super::{RecipeError, RecipeKeys};
 use super::range::refuse;
 
 /// Returns the single loss that the recipe names, or the first of `all` by default.
-pub(super) fn one_loss<T: Copy>(file: &RecipeFile, all: &[(&str, T)]) -> Result<T, RecipeError> {
+pub(super) fn one_loss<T: Copy>(file: &RecipeKeys, all: &[(&str, T)]) -> Result<T, RecipeError> {
     match &file.loss_type {
         None => Ok(all[0].1),
         Some(OneOrMany::One(name)) => loss(name, all),

@@ -2,12 +2,12 @@
 
 use super::super::enums::{Dtype, OneOrManyLayers, PeftType, SwitchOrWord, TargetModules};
 use super::super::{
-    FourBit, Freeze, Ia3, Lora, LoraInit, Method, Quantization, RecipeError, RecipeFile, Targets,
+    FourBit, Freeze, Ia3, Lora, LoraInit, Method, Quantization, RecipeError, RecipeKeys, Targets,
 };
 use super::range::{Rules, SMALLEST, refuse};
 use crate::expression::Expression;
 
-pub(super) fn method(rules: Rules, file: &RecipeFile) -> Result<Method, RecipeError> {
+pub(super) fn method(rules: Rules, file: &RecipeKeys) -> Result<Method, RecipeError> {
     let ia3 = file.peft_type == Some(PeftType::Ia3);
     let full = !file.use_peft.unwrap_or(true);
     let only_lora = [
@@ -63,7 +63,7 @@ pub(super) fn method(rules: Rules, file: &RecipeFile) -> Result<Method, RecipeEr
 
 /// Returns the modules that are trained in full: those of the recipe, and embedding and head if
 /// tokens are added.
-fn modules_to_save(rules: Rules, file: &RecipeFile) -> Result<Vec<String>, RecipeError> {
+fn modules_to_save(rules: Rules, file: &RecipeKeys) -> Result<Vec<String>, RecipeError> {
     let mut modules = names(rules, "modules_to_save", file.modules_to_save.as_ref())?;
     if file.adds_tokens() {
         for table in ["embed_tokens", "lm_head"] {
@@ -75,7 +75,7 @@ fn modules_to_save(rules: Rules, file: &RecipeFile) -> Result<Vec<String>, Recip
     Ok(modules)
 }
 
-fn freeze(rules: Rules, file: &RecipeFile) -> Result<Method, RecipeError> {
+fn freeze(rules: Rules, file: &RecipeKeys) -> Result<Method, RecipeError> {
     let patterns = names(rules, "unfrozen_parameters", file.unfrozen_parameters.as_ref())?;
     for pattern in &patterns {
         regex(rules, "unfrozen_parameters", pattern)?;
@@ -92,7 +92,7 @@ fn freeze(rules: Rules, file: &RecipeFile) -> Result<Method, RecipeError> {
     }
 }
 
-fn lora(rules: Rules, file: &RecipeFile) -> Result<Lora, RecipeError> {
+fn lora(rules: Rules, file: &RecipeKeys) -> Result<Lora, RecipeError> {
     let rank_pattern = file.rank_pattern.clone().unwrap_or_default();
     for (module, r) in &rank_pattern {
         rules.count(&format!("rank_pattern.{module}"), Some(*r), 1, 1, 65_536)?;
@@ -188,7 +188,7 @@ fn regex(rules: Rules, key: &'static str, pattern: &str) -> Result<(), RecipeErr
 
 pub(super) fn quantization(
     rules: Rules,
-    file: &RecipeFile,
+    file: &RecipeKeys,
     method: &Method,
 ) -> Result<Quantization, RecipeError> {
     let (four, eight) = (file.load_in_4bit == Some(true), file.load_in_8bit == Some(true));

@@ -1,4 +1,4 @@
-//! Conversion of a [`RecipeFile`] to a [`Recipe`]: ranges, combinations and defaults.
+//! Conversion of a [`RecipeKeys`] to a [`Recipe`]: ranges, combinations and defaults.
 
 mod custom_loop;
 mod data;
@@ -18,10 +18,11 @@ pub(super) use rewards::{hide_reward_target, is_extract_word, is_reward_text};
 use serde::{Deserialize, Deserializer, de};
 
 use super::enums::{CheckpointingChoice, CheckpointingLevel};
-use super::{Recipe, RecipeError, RecipeFile};
+use super::{Recipe, RecipeError, RecipeKeys};
 use crate::NotifyUrl;
+use crate::internal::HasKind;
 
-fn validate(rules: Rules, file: RecipeFile) -> Result<Recipe, RecipeError> {
+fn validate(rules: Rules, file: RecipeKeys) -> Result<Recipe, RecipeError> {
     let model = rules.path("model_name_or_path", file.model_name_or_path.as_ref())?.ok_or(
         RecipeError::Missing {
             key: "model_name_or_path",
@@ -75,12 +76,13 @@ fn validate(rules: Rules, file: RecipeFile) -> Result<Recipe, RecipeError> {
         objective,
         data,
         method,
-        file,
+        keys: file,
+        released: Default::default(),
     };
     Ok(recipe)
 }
 
-fn checkpointing_level(rules: Rules, file: &RecipeFile) -> Result<CheckpointingLevel, RecipeError> {
+fn checkpointing_level(rules: Rules, file: &RecipeKeys) -> Result<CheckpointingLevel, RecipeError> {
     let level = match file.gradient_checkpointing {
         // No activations are kept, so a retry has no higher level to try.
         None if !file.kind().trains() => CheckpointingLevel::Block,
@@ -108,7 +110,7 @@ pub struct SurplusKey {
     pub expected: String,
 }
 
-impl RecipeFile {
+impl RecipeKeys {
     /// Returns the first fault of the recipe, if that is a key which it must leave out.
     #[must_use]
     pub fn surplus_key(&self) -> Option<SurplusKey> {
@@ -136,7 +138,7 @@ impl RecipeFile {
     }
 }
 
-fn name(rules: Rules, file: &RecipeFile) -> Result<String, RecipeError> {
+fn name(rules: Rules, file: &RecipeKeys) -> Result<String, RecipeError> {
     let name = file.name.clone().unwrap_or_else(|| "job".into());
     if name.trim().is_empty() || name.chars().count() > 100 || name.chars().any(char::is_control) {
         rules.refuse("name", format!("{name:?}"), "1 to 100 printable characters")?;
@@ -144,38 +146,38 @@ fn name(rules: Rules, file: &RecipeFile) -> Result<String, RecipeError> {
     Ok(name)
 }
 
-impl TryFrom<RecipeFile> for Recipe {
+impl TryFrom<RecipeKeys> for Recipe {
     type Error = RecipeError;
-    fn try_from(file: RecipeFile) -> Result<Self, RecipeError> {
+    fn try_from(file: RecipeKeys) -> Result<Self, RecipeError> {
         validate(Rules::Enforced, file)
     }
 }
 
-impl Recipe {
+impl RecipeKeys {
     /// Converts a recipe that some version has accepted. Ranges and combinations are not checked
     /// again, so that a stricter rule never makes a log or a checkpoint unreadable.
     ///
     /// # Errors
     /// If a value has no meaning in this version, such as the name of an unknown loss.
-    pub fn accepted(file: RecipeFile) -> Result<Self, RecipeError> {
-        validate(Rules::Waived, file)
+    pub fn into_accepted(self) -> Result<Recipe, RecipeError> {
+        validate(Rules::Waived, self)
     }
 }
 
 /// Decodes a stored recipe as [`Recipe::accepted`] does. Input of users needs [`Recipe::read`].
 impl<'de> Deserialize<'de> for Recipe {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        Self::accepted(RecipeFile::deserialize_nested(from)?).map_err(de::Error::custom)
+        RecipeKeys::deserialize_nested(from)?.into_accepted().map_err(de::Error::custom)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::EvalStrategy;
     use super::super::{
         Batching, Clip, CpoLoss, DpoLoss, Duration, FourBit, FourBitType, Objective, Quantization,
         Targets,
     };
+    use super::super::{EvalStrategy, HasKeys};
     use super::*;
     use crate::ModelSpec;
     use crate::recipe::Method;
@@ -306,7 +308,7 @@ mod tests {
             ("use_peft: false\nr: 4", Some("r")),
             ("optim_args: momentum_dtype=bfloat16", Some("optim_args")),
         ] {
-            let file = RecipeFile::read(&format!("model_name_or_path: m\ndataset_name: d\n{keys}"));
+            let file = RecipeKeys::read(&format!("model_name_or_path: m\ndataset_name: d\n{keys}"));
             assert_eq!(file.unwrap().surplus_key().map(|it| it.key).as_deref(), expected, "{keys}");
         }
     }
@@ -371,7 +373,7 @@ mod tests {
             let text = format!(r#"{{"model_name_or_path":"m","dataset_name":"d",{keys}}}"#);
             assert!(Recipe::read(&text).is_err(), "{keys}");
             let stored: Recipe = serde_json::from_str(&text).unwrap();
-            assert_eq!(*stored.file(), RecipeFile::read(&text).unwrap());
+            assert_eq!(*stored.keys(), RecipeKeys::read(&text).unwrap());
             assert_eq!(stored.notify, None);
         }
     }

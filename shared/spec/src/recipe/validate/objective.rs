@@ -3,7 +3,7 @@
 use super::super::enums::{FinetuningTask as Task, OneOrMany};
 use super::super::keys::Key;
 use super::super::{
-    Batching, Cpo, CpoLoss, Dpo, DpoLoss, Kto, KtoLoss, Objective, RecipeError, RecipeFile,
+    Batching, Cpo, CpoLoss, Dpo, DpoLoss, Kto, KtoLoss, Objective, RecipeError, RecipeKeys,
     RewardModelling, SupervisedFineTuning,
 };
 use super::losses::{loss, one_loss};
@@ -11,9 +11,9 @@ use super::online;
 use super::range::{Rules, SMALLEST};
 
 /// Refuses the first key that only other tasks have.
-fn check_keys_of_task(rules: Rules, file: &RecipeFile) -> Result<(), RecipeError> {
+fn check_keys_of_task(rules: Rules, file: &RecipeKeys) -> Result<(), RecipeError> {
     let task = file.task.unwrap_or_default();
-    let foreign = Key::all().find(|key| !key.belongs_to(task) && key.written(file).is_some());
+    let foreign = Key::all().find(|key| !key.belongs_to(task) && file.written(key).is_some());
     // Every task may switch this loss off.
     let balances = task != Task::Sft && file.router_aux_loss_coef.is_some_and(|it| it != 0.0);
     let Some(name) = foreign.map(Key::name).or(balances.then_some("router_aux_loss_coef")) else {
@@ -33,7 +33,7 @@ fn check_keys_of_task(rules: Rules, file: &RecipeFile) -> Result<(), RecipeError
 
 pub(super) fn objective(
     rules: Rules,
-    file: &RecipeFile,
+    file: &RecipeKeys,
     batching: Batching,
 ) -> Result<Objective, RecipeError> {
     let task = file.task.unwrap_or_default();
@@ -109,7 +109,7 @@ pub(super) fn objective(
 
 fn dpo(
     rules: Rules,
-    file: &RecipeFile,
+    file: &RecipeKeys,
     beta: f64,
     disable_dropout: bool,
 ) -> Result<Dpo, RecipeError> {

@@ -3,7 +3,7 @@
 use super::super::enums::{FinetuningTask as Task, SwitchOrWord};
 use super::super::{
     AdaptiveEntropy, Algorithm, Batching, Grpo, GrpoLoss, Online, OnlineDpo, Ppo, RecipeError,
-    RecipeFile, ReferenceSync, Reporting, RewardScaling, Rloo,
+    RecipeKeys, ReferenceSync, Reporting, RewardScaling, Rloo,
 };
 use super::generation::{check_output, generation};
 use super::losses::one_loss;
@@ -12,7 +12,7 @@ use super::rewards::{rewards, whole_models};
 
 pub(super) fn online(
     rules: Rules,
-    file: &RecipeFile,
+    file: &RecipeKeys,
     batching: Batching,
 ) -> Result<Online, RecipeError> {
     let task = file.task.unwrap_or_default();
@@ -63,7 +63,7 @@ pub(super) fn online(
 
 fn reference_sync(
     rules: Rules,
-    file: &RecipeFile,
+    file: &RecipeKeys,
     algorithm: &Algorithm,
 ) -> Result<Option<ReferenceSync>, RecipeError> {
     let (alpha, steps) = (file.ref_model_mixup_alpha, file.ref_model_sync_steps);
@@ -81,7 +81,7 @@ fn reference_sync(
     }))
 }
 
-fn grpo(rules: Rules, file: &RecipeFile) -> Result<Grpo, RecipeError> {
+fn grpo(rules: Rules, file: &RecipeKeys) -> Result<Grpo, RecipeError> {
     let number = |key, value, default| rules.number(key, value, default, 0.0, 1e3);
     let positive = |key, value, default| rules.number(key, value, default, SMALLEST, 1e3);
     let optional = |key, value: Option<f64>| value.map(|_| number(key, value, 0.0)).transpose();
@@ -129,7 +129,7 @@ fn grpo(rules: Rules, file: &RecipeFile) -> Result<Grpo, RecipeError> {
     })
 }
 
-fn scaling(file: &RecipeFile) -> Result<RewardScaling, RecipeError> {
+fn scaling(file: &RecipeKeys) -> Result<RewardScaling, RecipeError> {
     match &file.scale_rewards {
         None | Some(SwitchOrWord::Switch(true)) => Ok(RewardScaling::Group),
         Some(SwitchOrWord::Switch(false)) => Ok(RewardScaling::None),
@@ -142,7 +142,7 @@ fn scaling(file: &RecipeFile) -> Result<RewardScaling, RecipeError> {
     }
 }
 
-fn rloo(rules: Rules, file: &RecipeFile) -> Result<Rloo, RecipeError> {
+fn rloo(rules: Rules, file: &RecipeKeys) -> Result<Rloo, RecipeError> {
     let epsilon = rules.number("epsilon", file.epsilon, 0.2, 0.0, 1e3)?;
     Ok(Rloo {
         beta: rules.number("beta", file.beta, 0.05, 0.0, 1e3)?,
@@ -163,7 +163,7 @@ fn rloo(rules: Rules, file: &RecipeFile) -> Result<Rloo, RecipeError> {
     })
 }
 
-fn ppo(rules: Rules, file: &RecipeFile) -> Result<Ppo, RecipeError> {
+fn ppo(rules: Rules, file: &RecipeKeys) -> Result<Ppo, RecipeError> {
     let number = |key, value, default| rules.number(key, value, default, 0.0, 1e3);
     Ok(Ppo {
         kl_coef: number("kl_coef", file.kl_coef, 0.05)?,

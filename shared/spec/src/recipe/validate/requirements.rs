@@ -1,12 +1,12 @@
 //! Validation of the requirements that a job has for its GPU.
 
-use super::super::{RecipeError, RecipeFile};
+use super::super::{RecipeError, RecipeKeys};
 use super::range::Rules;
 use crate::Requirements;
 
 const LABEL_CHARS_MAX: usize = 63;
 
-pub(super) fn requirements(rules: Rules, file: &RecipeFile) -> Result<Requirements, RecipeError> {
+pub(super) fn requirements(rules: Rules, file: &RecipeKeys) -> Result<Requirements, RecipeError> {
     let labels = file.labels.iter().flatten();
     Ok(Requirements {
         min_compute_capability: file

@@ -4,12 +4,13 @@ use super::super::enums::{EvalStrategy, FinetuningTask, OptimName, ScheduleArgs,
 use super::super::metric::{eval_metric_name, greater_is_better, task_metrics};
 use super::super::{
     AdamW, Batching, BestModel, Checkpointing, Clip, Duration, EarlyStopping, EvalTasks,
-    Evaluation, HeldOut, Method, MomentDtype, Objective, Optim, RecipeError, RecipeFile, Schedule,
+    Evaluation, HeldOut, Method, MomentDtype, Objective, Optim, RecipeError, RecipeKeys, Schedule,
     Warmup,
 };
 use super::range::{Rules, SMALLEST, refuse};
+use crate::internal::HasKind;
 
-pub(super) fn batching(rules: Rules, file: &RecipeFile) -> Result<Batching, RecipeError> {
+pub(super) fn batching(rules: Rules, file: &RecipeKeys) -> Result<Batching, RecipeError> {
     // The reward models of `task: generate` read one answer at a time, and a pass of a loop holds
     // `max_length` tokens.
     let has_no_batches = !file.kind().trains() || file.kind().is_scripted();
@@ -23,7 +24,7 @@ pub(super) fn batching(rules: Rules, file: &RecipeFile) -> Result<Batching, Reci
 
 pub(super) fn duration(
     rules: Rules,
-    file: &RecipeFile,
+    file: &RecipeKeys,
     objective: &Objective,
 ) -> Result<Duration, RecipeError> {
     if let (Some(episodes), Some(online)) = (file.total_episodes, objective.online()) {
@@ -51,7 +52,7 @@ pub(super) fn duration(
 
 /// Returns the default learning rate: that of TRL for whole models, and ten times as much for
 /// adapters, as TRL's guide recommends.
-fn rate(file: &RecipeFile, method: &Method) -> f64 {
+fn rate(file: &RecipeKeys, method: &Method) -> f64 {
     let whole = match file.task.unwrap_or_default() {
         FinetuningTask::Sft => 2e-5,
         FinetuningTask::Reward => 1e-5,
@@ -64,7 +65,7 @@ fn rate(file: &RecipeFile, method: &Method) -> f64 {
 
 pub(super) fn schedule(
     rules: Rules,
-    file: &RecipeFile,
+    file: &RecipeKeys,
     method: &Method,
 ) -> Result<Schedule, RecipeError> {
     let default = rate(file, method);
@@ -141,7 +142,7 @@ fn check_args(rules: Rules, name: ScheduleName, args: &ScheduleArgs) -> Result<(
     }
 }
 
-pub(super) fn optim(rules: Rules, file: &RecipeFile) -> Result<Optim, RecipeError> {
+pub(super) fn optim(rules: Rules, file: &RecipeKeys) -> Result<Optim, RecipeError> {
     let in_backward = file.optimizer_in_backward.unwrap_or(false);
     if in_backward {
         let several = file.gradient_accumulation_steps.is_some_and(|n| n > 1);
@@ -216,12 +217,12 @@ fn moments(
     Ok(moments)
 }
 
-pub(super) fn clip(rules: Rules, file: &RecipeFile) -> Result<Clip, RecipeError> {
+pub(super) fn clip(rules: Rules, file: &RecipeKeys) -> Result<Clip, RecipeError> {
     let norm = rules.number("max_grad_norm", file.max_grad_norm, 1.0, 0.0, 1e9)?;
     Ok(Clip(Some(norm).filter(|norm| *norm > 0.0)))
 }
 
-pub(super) fn checkpointing(rules: Rules, file: &RecipeFile) -> Result<Checkpointing, RecipeError> {
+pub(super) fn checkpointing(rules: Rules, file: &RecipeKeys) -> Result<Checkpointing, RecipeError> {
     let default_steps = if file.kind().makes_rows() { 4096 } else { 500 };
     let steps = rules.count("save_steps", file.save_steps, default_steps, 0, 1 << 40)? as u64;
     let default_minutes = if steps > 0 { 10.0 } else { 0.0 };
@@ -235,7 +236,7 @@ pub(super) fn checkpointing(rules: Rules, file: &RecipeFile) -> Result<Checkpoin
 
 fn eval_tasks(
     rules: Rules,
-    file: &RecipeFile,
+    file: &RecipeKeys,
     objective: &Objective,
 ) -> Result<Option<EvalTasks>, RecipeError> {
     let path = rules.path("eval_tasks", file.eval_tasks.as_ref())?;
@@ -260,7 +261,7 @@ fn eval_tasks(
 
 pub(super) fn evaluation(
     rules: Rules,
-    file: &RecipeFile,
+    file: &RecipeKeys,
     held_out: &HeldOut,
     objective: &Objective,
 ) -> Result<Evaluation, RecipeError> {

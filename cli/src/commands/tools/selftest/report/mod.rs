@@ -265,7 +265,7 @@ impl Report<'_> {
                 // The coordinator and the agent each store the model.
                 bench.require_disk(2)?;
                 let job = Job { planned, machine, samples: &mut self.nvml_in_job };
-                let mut ended = job.run(scratch.path(), &self.context.output).await?;
+                let mut ended = Box::pin(job.run(scratch.path(), &self.context.output)).await?;
                 let alone = self.outcomes.figures_of(&format!("train/{}", subject.name));
                 ended.tokens_per_second_predicted =
                     alone.and_then(|figures| figures["tokens_per_second_predicted"].as_f64());

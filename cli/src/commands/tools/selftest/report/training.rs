@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use fleetune_compute::internal::{start_profile, take_profile};
 use fleetune_compute::{EngineError, threads};
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::{Device, TrainerEvent};
 use fleetune_train::{Observer, train};
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
 
 /// Returns the run that the keys of a recipe describe on a GPU.
 pub(super) fn resolve(keys: Value) -> Result<ResolvedRecipe, Failure> {
-    let disk = RecipeOnDisk::in_memory(RecipeFile::from_value(keys)?);
+    let disk = RecipeOnDisk::in_memory(RecipeKeys::from_value(keys)?);
     ResolvedRecipe::new(&disk, disk.recipe()?)?.for_device(Device::Cuda)
 }
 

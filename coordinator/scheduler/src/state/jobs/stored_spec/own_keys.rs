@@ -2,7 +2,7 @@
 //! placement do not depend on their exact values.
 
 use fleetune_shared::Recipe;
-use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use serde::{Deserialize, Serialize};
 
 /// Value of a hyperparameter in a common recipe.
@@ -20,7 +20,7 @@ macro_rules! hyperparameters {
         impl Hyperparameter {
             const ALL: &[Self] = &[$(Self::$key),*];
 
-            fn of(self, file: &mut RecipeFile) -> &mut Option<f64> {
+            fn of(self, file: &mut RecipeKeys) -> &mut Option<f64> {
                 match self {
                     $(Self::$key => &mut file.$key),*
                 }
@@ -57,7 +57,7 @@ pub(crate) struct OwnKeys {
 impl OwnKeys {
     /// Takes the own values out of a recipe, and leaves the common recipe.
     pub(crate) fn take_from(recipe: &mut Recipe) -> Self {
-        let mut file = recipe.file().clone();
+        let mut file = recipe.keys().clone();
         let take = |key: &Hyperparameter| {
             // 0 and 1 switch features off, such as dropout or `top_p`, which can change the memory.
             let value = key.of(&mut file).as_mut().filter(|it| **it > 0.0 && **it != 1.0)?;
@@ -71,14 +71,14 @@ impl OwnKeys {
             warmup_steps: file.warmup_steps.take(),
         };
         // A recipe that has no meaning with placeholders stays whole.
-        let Ok(common) = Recipe::accepted(file) else { return Self::default() };
+        let Ok(common) = file.into_accepted() else { return Self::default() };
         *recipe = common;
         own
     }
 
     /// Returns the recipe from which [`Self::take_from`] made `self` and `common`.
     pub(super) fn join(&self, common: &Recipe) -> Recipe {
-        let mut file = common.file().clone();
+        let mut file = common.keys().clone();
         for (key, value) in &self.hyperparameters {
             *key.of(&mut file) = Some(*value);
         }
@@ -86,7 +86,7 @@ impl OwnKeys {
         file.priority = self.priority.or(file.priority);
         file.seed = self.seed.or(file.seed);
         file.warmup_steps = self.warmup_steps.or(file.warmup_steps);
-        Recipe::accepted(file).expect("the same keys were a recipe before")
+        file.into_accepted().expect("the same keys were a recipe before")
     }
 }
 
@@ -113,13 +113,13 @@ mod tests {
         let offline = ["optim: sgd", "task: dpo", "task: kto", "task: cpo"].map(str::to_owned);
         for keys in online.iter().chain(&offline) {
             let text = format!("model_name_or_path: m\ndataset_name: d\n{keys}");
-            let file = Recipe::read(&text).unwrap().file().clone();
+            let file = Recipe::read(&text).unwrap().keys().clone();
             let (name, priority, seed) = (Some("n".to_owned()), Some(2), Some(7));
-            let file = RecipeFile { name, priority, seed, warmup_steps: Some(3), ..file };
+            let file = RecipeKeys { name, priority, seed, warmup_steps: Some(3), ..file };
             for (key, value) in Hyperparameter::ALL.iter().flat_map(|k| [(k, 0.0), (k, 0.01)]) {
                 let mut file = file.clone();
                 *key.of(&mut file) = Some(value);
-                let recipe = Recipe::accepted(file).unwrap();
+                let recipe = file.into_accepted().unwrap();
                 let mut common = recipe.clone();
                 let own = OwnKeys::take_from(&mut common);
                 assert_eq!(own.hyperparameters.len(), usize::from(value > 0.0), "{keys}: {key:?}");

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::{HasKind, JobKind};
+use fleetune_shared::internal::{HasKeys, HasKind, JobKind};
 use fleetune_shared::recipe::reward::Reward;
 use fleetune_shared::recipe::{BestModel, CheckpointingLevel, LoopSettings, Quantization};
 use fleetune_shared::{
@@ -29,7 +29,7 @@ impl<'a> SharedRecipe<'a> {
     }
 
     pub(crate) fn adds_tokens(self) -> bool {
-        self.0.file().adds_tokens()
+        self.0.keys().adds_tokens()
     }
 
     pub(crate) fn quantization(self) -> Quantization {
@@ -52,7 +52,7 @@ impl<'a> SharedRecipe<'a> {
 
 impl HasKind for StoredSpec {
     fn kind(&self) -> JobKind {
-        Self::kind(self)
+        self.common.spec.kind()
     }
 }
 
@@ -89,10 +89,6 @@ impl StoredSpec {
 
     pub(crate) fn loop_settings(&self) -> Option<LoopSettings> {
         self.common.spec.recipe()?.loop_settings()
-    }
-
-    pub(crate) fn kind(&self) -> JobKind {
-        self.common.spec.kind()
     }
 
     pub(crate) fn inputs(&self) -> &[Input] {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::recipe::Ranking;
+use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{ArtifactFile, JobId, PipelinePhase, RungResult, StageSpec};
 
@@ -38,7 +38,7 @@ impl State {
 
     /// Returns the job of the best complete trial.
     pub(crate) fn best_trial(&self, sweep: &Sweep) -> Option<JobId> {
-        let goal = Ranking::of(&sweep.spec.recipe).goal;
+        let goal = recipe_of_sweep(&sweep.spec).ranking().goal;
         let result = |trial: &SweepTrial| Some((trial.job?, self.final_result(trial)?));
         sweep.trials.iter().filter_map(result).min_by(|a, b| a.1.compare(&b.1, goal)).map(|it| it.0)
     }

@@ -17,12 +17,12 @@ pub(in crate::recipe) use self::placeholders::hide_reward_target;
 use super::range::Rules;
 use crate::ModelSpec;
 use crate::recipe::reward::Reward;
-use crate::recipe::{RecipeError, RecipeFile};
+use crate::recipe::{RecipeError, RecipeKeys};
 
 const REWARDS_MAX: usize = 32;
 const NAME_CHARS_MAX: usize = 64;
 
-pub(super) fn rewards(rules: Rules, file: &RecipeFile) -> Result<Vec<Reward>, RecipeError> {
+pub(super) fn rewards(rules: Rules, file: &RecipeKeys) -> Result<Vec<Reward>, RecipeError> {
     let entries = file.rewards.as_deref().filter(|entries| !entries.is_empty());
     let expected = "a list of functions that score answers";
     let entries = entries.ok_or(RecipeError::Missing { key: "rewards", expected })?;
@@ -68,7 +68,7 @@ fn reward(rules: Rules, index: usize, entry: &Value) -> Result<Reward, RecipeErr
 }
 
 /// Returns the `config` of each reward model that has one.
-pub(super) fn whole_models(file: &RecipeFile) -> BTreeMap<String, ModelSpec> {
+pub(super) fn whole_models(file: &RecipeKeys) -> BTreeMap<String, ModelSpec> {
     let whole = |it: &Value| Some((it["model"].as_str()?.into(), config_of(it.get("config")?)?));
     file.rewards.iter().flatten().filter_map(whole).collect()
 }

@@ -4,7 +4,7 @@ use super::*;
 use crate::recipe::reward::{Builtin, External, RewardKind, Target};
 
 fn read_under(rules: Rules, list: &str) -> Result<Vec<Reward>, RecipeError> {
-    rewards(rules, &RecipeFile::read(&format!("rewards: {list}"))?)
+    rewards(rules, &RecipeKeys::read(&format!("rewards: {list}"))?)
 }
 
 fn read(list: &str) -> Vec<Reward> {

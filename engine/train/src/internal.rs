@@ -1,0 +1,4 @@
+//! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
+
+pub use crate::checkpoint::state::State;
+pub use crate::resume::resumed_recipe;
