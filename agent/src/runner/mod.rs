@@ -340,6 +340,7 @@ impl Attempt {
                     needs_checkpoints = false;
                     process.kill().await;
                     listener.exit_context.failed = Some((FailureKind::Machine, why));
+                    listener.exit_context.needs_banned_kernel = false;
                 }
                 release = release_changed(&mut self.control, released.as_ref()) => {
                     grace.as_mut().reset(release.deadline.into());

@@ -5,8 +5,8 @@
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::internal::{JobDetails, RecipeKeys};
-use fleetune_shared::view::JobFilter;
 use fleetune_shared::recipe::keys::{Fact, Key, SlotKind};
+use fleetune_shared::view::JobFilter;
 use fleetune_shared::{Artifact, InputSlot, JobId, JobLookup, JobRef, RewardModelName};
 use serde_json::Value;
 

@@ -1,7 +1,7 @@
 //! Recipes of earlier jobs, which keep the files that the coordinator stores.
 
-use fleetune_shared::internal::{JobDetails, RecipeKeys, derive, written_recipe};
 use fleetune_shared::InputSlot;
+use fleetune_shared::internal::{JobDetails, RecipeKeys, derive, written_recipe};
 
 use super::{Changes, RecipeOnDisk};
 use crate::Failure;

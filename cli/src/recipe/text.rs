@@ -87,7 +87,8 @@ fn read_limited(source: impl Read, title: &str) -> Result<(String, Option<String
     let mut bytes = Vec::new();
     let read = source.take(RECIPE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes);
     if read.map_err(|error| Failure::io(Path::new(title), &error))? > RECIPE_BYTES_MAX {
-        let message = format!("{title}: is too long for a recipe, expected at most 1024 KiB");
+        let limit = RECIPE_BYTES_MAX >> 10;
+        let message = format!("{title}: is too long for a recipe, expected at most {limit} KiB");
         return Err(Failure::new("recipe", message));
     }
     decode_text(&bytes, title).map_err(|error| Failure::new("recipe", error.to_string()))

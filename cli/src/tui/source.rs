@@ -98,7 +98,8 @@ impl Source {
                     })
                 }
                 Action::Stop(id) => {
-                    let stopped = client.stop(id, None).await.map(ReleasedView::with_derived_extras);
+                    let stopped =
+                        client.stop(id, None).await.map(ReleasedView::with_derived_extras);
                     stopped.map(|job| describe_stopped(&job, None))
                 }
                 Action::Drain(name) => change(&client, &name, Change::Drain).await,

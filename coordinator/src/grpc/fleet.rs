@@ -182,7 +182,10 @@ impl Fleet {
         Ok(self.read(&call.caller, |views| views.plan(spec)).await?.into())
     }
 
-    async fn list_jobs(&self, call: Call<v1::ListJobsRequest>) -> Reply<Extended<v1::ListJobsReply>> {
+    async fn list_jobs(
+        &self,
+        call: Call<v1::ListJobsRequest>,
+    ) -> Reply<Extended<v1::ListJobsReply>> {
         let Call { caller, request, .. } = call;
         // Results are visible to their owner only.
         let own = request.own || (request.results && !caller.is_admin());
@@ -237,7 +240,10 @@ impl Fleet {
         })
     }
 
-    async fn watch_jobs(&self, call: Call<v1::WatchJobsRequest>) -> Reply<Stream<Extended<v1::JobsChanged>>> {
+    async fn watch_jobs(
+        &self,
+        call: Call<v1::WatchJobsRequest>,
+    ) -> Reply<Stream<Extended<v1::JobsChanged>>> {
         let ids: BTreeSet<JobId> = call.request.jobs.into_iter().map(JobId).collect();
         if ids.len() > JOBS_PER_WATCH_MAX {
             let message = format!("{} jobs, expected at most {JOBS_PER_WATCH_MAX}", ids.len());

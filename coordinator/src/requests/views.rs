@@ -10,7 +10,9 @@ use fleetune_scheduler::state::compat::{listed_sweep, listed_sweeps};
 use fleetune_scheduler::state::{Job, Refusal, State};
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::{Liveness, explain, list, pipeline, sweep, view};
-use fleetune_shared::internal::{HasKind, JobDetails, JobExtras, JobLine, LinePage, Open, recipe_of_sweep};
+use fleetune_shared::internal::{
+    HasKind, JobDetails, JobExtras, JobLine, LinePage, Open, recipe_of_sweep,
+};
 use fleetune_shared::recipe::eval_metric_name;
 use fleetune_shared::view::{AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary};
 use fleetune_shared::{DryRun, JobId, JobSpec, PipelineView, SweepView, TrialView};

@@ -11,7 +11,7 @@ use fleetune_card::README;
 use fleetune_scheduler::sweep::{best_values, idle_warning};
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{JobLine, HasKeys, written_recipe};
+use fleetune_shared::internal::{HasKeys, JobLine, written_recipe};
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase};
 use fleetune_shared::{
     ArtifactFile, ArtifactKind, BlobHash, ByteSize, EvalSpec, FileName, Input, InputRole, JobId,
@@ -272,7 +272,8 @@ pub(super) async fn ask(
     let mut specs = Vec::new();
     for id in jobs.into_iter().map(JobId) {
         visit.require_read(id, "use its result")?;
-        let job = Views::new(&visit.coordinator, &visit.caller).job(id).map(|job| job.into_released());
+        let job =
+            Views::new(&visit.coordinator, &visit.caller).job(id).map(|job| job.into_released());
         let result = job.and_then(|job| Some((job.artifact?, job.name, job.inputs, job.model)));
         let (artifact, name, inputs, model) =
             result.ok_or_else(|| Error::Invalid(format!("job {id} has no result")))?;

@@ -14,8 +14,8 @@ use crate::steps::loader::{longest_batch, next_batches, trial_batch};
 use crate::steps::prefetch::{TokenStep, prefetched_step};
 use crate::tokens::Tokens;
 use crate::{
-    AskedRow, Dataset, Example, Loader, MicroBatch, ModelFormat, Prefetcher, Question, Result, Row, RowReader,
-    RowRules, Step, Tokenizer,
+    AskedRow, Dataset, Example, Loader, MicroBatch, ModelFormat, Prefetcher, Question, Result, Row,
+    RowReader, RowRules, Step, Tokenizer,
 };
 
 impl AskedRow {

@@ -3,9 +3,9 @@
 use std::fmt::Display;
 use std::path::PathBuf;
 
+use crate::internal::HasKind;
 use crate::notice::{Notice, WARNING_LABEL};
 use crate::peft::TargetError;
-use crate::internal::HasKind;
 use crate::recipe::{
     Lora, MomentDtype, Objective, Optim, OptimName, Quantization, Recipe, SweepStrategy,
 };

@@ -3,4 +3,5 @@
 pub use crate::abridge::abridged;
 pub use crate::job_kind::{HasKind, JobKind};
 pub use crate::limits::*;
+pub use crate::notice::WARNING_LABEL;
 pub use crate::recipe::file::{HasKeys, RecipeKeys};

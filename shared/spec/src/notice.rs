@@ -3,7 +3,7 @@
 use std::fmt::{self, Display};
 
 /// Start of the line of a warning.
-pub(crate) const WARNING_LABEL: &str = "warning: ";
+pub const WARNING_LABEL: &str = "warning: ";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Severity {

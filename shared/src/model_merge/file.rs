@@ -43,7 +43,8 @@ impl ModelMerge {
     /// [`ModelMergeError`] with the key, the value found and the values allowed.
     pub fn read(text: &str) -> Result<Self, ModelMergeError> {
         if text.len() > RECIPE_BYTES_MAX {
-            return fail(format!("{} KiB of text, expected at most 1024", text.len() / 1024));
+            let limit = RECIPE_BYTES_MAX / 1024;
+            return fail(format!("{} KiB of text, expected at most {limit}", text.len() / 1024));
         }
         let value: Value = serde_saphyr::from_str(text)
             .map_err(|e| e.render_with_formatter(&YamlWording))

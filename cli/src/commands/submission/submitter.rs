@@ -6,7 +6,7 @@ use std::time::Duration;
 use fleetune_proto::client::Remarks;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::{JobDetails, HasKeys, RecipeKeys};
+use fleetune_shared::internal::{HasKeys, JobDetails, RecipeKeys};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{Annotation, Device, JobId, JobSpec, Submission, job_ranges};
 use fleetune_train::preflight::{Checked, Preflight};

@@ -81,7 +81,8 @@ pub fn merge(order: &MergeOrder, observer: &mut dyn Observer) -> Result<TrainSum
         ));
     }
     log(format!("merging {} adapted layers", adapter.layers().count()));
-    towers.notes().for_each(|notice| log(notice.to_string()));
+    towers.notes().for_each(|notice| observer.notice(notice));
+    let mut log = |message| observer.event(TrainerEvent::Log { message });
     let summary = publish(&order.out, |folder| {
         base::write(folder, &base, (&adapter, &towers, score.as_ref()), &spec, order)?;
         origin_of(order)?.save(folder)?;

@@ -115,7 +115,11 @@ fn read_config<T>(config: &Path, parse: fn(&str) -> Result<T, ModelSpecError>) -
     let io = |e| EngineError::io(config, e);
     let bytes = std::fs::metadata(config).map_err(io)?.len();
     if bytes > MODEL_CONFIG_BYTES_MAX {
-        return Err(invalid_file(config, &format!("has {bytes} bytes, expected at most 4 MiB")));
+        let limit = MODEL_CONFIG_BYTES_MAX >> 20;
+        return Err(invalid_file(
+            config,
+            &format!("has {bytes} bytes, expected at most {limit} MiB"),
+        ));
     }
     let text = std::fs::read_to_string(config).map_err(io)?;
     parse(&text).map_err(|e| invalid_file(config.parent().unwrap_or(config), &e.to_string()))

@@ -6,6 +6,9 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
+use fleetune_compute::gpu::Fault;
+use fleetune_compute::internal::handle_fault;
+use fleetune_compute::tensor::Device;
 use fleetune_data::FORMAT_FILES;
 use fleetune_model::adapter::{self, Adapter};
 use fleetune_model::decode::ResidentAdapter;
@@ -55,7 +58,12 @@ impl Loader {
         adapter: Adapter,
         folder: &Path,
     ) -> Result<(ResidentAdapter, Arc<Codec>), ApiError> {
-        let adapter = ResidentAdapter::with_any_head(&self.model, adapter).map_err(refusal)?;
+        let adapter = ResidentAdapter::with_any_head(&self.model, adapter);
+        // A banned kernel fails only this request, so it must not pass for the cause of a later error.
+        if let (Err(_), Device::Gpu(gpu)) = (&adapter, self.model.ops.device()) {
+            handle_fault(&gpu, Fault::Banned);
+        }
+        let adapter = adapter.map_err(refusal)?;
         let codec = self.codec(folder, adapter.vocab_size()).map_err(refusal)?;
         Ok((adapter, codec))
     }

@@ -12,7 +12,9 @@ use fleetune_model::{Model, ModelFingerprint, adapter};
 use fleetune_shared::internal::HasKeys;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{DataSettings, Quantization};
-use fleetune_shared::{DecodeLimits, ModelSpec, Notice, Recipe, TrainOrder, TrainSummary, TrainerEvent};
+use fleetune_shared::{
+    DecodeLimits, ModelSpec, Notice, Recipe, TrainOrder, TrainSummary, TrainerEvent,
+};
 
 use super::output::Output;
 use super::rows::Rows;

@@ -1,5 +1,6 @@
 //! Notices as the labelled lines that release da1a9e7 returned.
 
+use fleetune_shared::internal::WARNING_LABEL;
 use fleetune_shared::{EvalOrder, Notice};
 
 use super::Preflight;
@@ -10,7 +11,7 @@ use crate::tasks::EvalOptions;
 pub fn warnings_among<'a>(
     notes: impl IntoIterator<Item = &'a String>,
 ) -> impl Iterator<Item = &'a str> {
-    notes.into_iter().filter_map(|note| note.strip_prefix("warning: "))
+    notes.into_iter().filter_map(|note| note.strip_prefix(WARNING_LABEL))
 }
 
 #[doc(hidden)]

@@ -5,7 +5,7 @@ use fleetune_data::{
 };
 use fleetune_shared::internal::{HasKeys, HasKind};
 use fleetune_shared::recipe::{Objective, Online, PromptStyle};
-use fleetune_shared::{BlobHash, Recipe, TrainerEvent};
+use fleetune_shared::{BlobHash, Notice, Recipe, TrainerEvent};
 
 use crate::checkpoint::state::State;
 use crate::{EngineError, Observer, Result, compat};
@@ -149,6 +149,6 @@ impl TrainingData {
         };
         // Rows held out of one set have the notes of the rows that stay.
         let of_held_out = of_held_out.into_iter().flatten().filter(|note| !notes.contains(note));
-        notes.iter().chain(of_held_out).cloned().for_each(log);
+        notes.iter().chain(of_held_out).for_each(|line| observer.notice(Notice::from_line(line)));
     }
 }

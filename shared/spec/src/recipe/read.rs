@@ -19,7 +19,10 @@ use crate::limits::RECIPE_BYTES_MAX;
 pub fn read_values(text: &str) -> Result<Value, RecipeError> {
     if text.len() > RECIPE_BYTES_MAX {
         let kib = text.len() / 1024;
-        return Err(RecipeError::Syntax(format!("{kib} KiB of text, expected at most 1024 KiB")));
+        let limit = RECIPE_BYTES_MAX / 1024;
+        return Err(RecipeError::Syntax(format!(
+            "{kib} KiB of text, expected at most {limit} KiB"
+        )));
     }
     let text = text.strip_prefix('\u{FEFF}').unwrap_or(text);
     if text.trim_start().starts_with('{') {

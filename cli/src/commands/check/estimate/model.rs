@@ -61,8 +61,11 @@ impl Model {
             let io = |error| Failure::io(&config, &error);
             let bytes = std::fs::metadata(&config).map_err(io)?.len();
             if bytes > MODEL_CONFIG_BYTES_MAX {
-                let found =
-                    format!("{}: has {bytes} bytes, expected at most 4 MiB", config.display());
+                let limit = MODEL_CONFIG_BYTES_MAX >> 20;
+                let found = format!(
+                    "{}: has {bytes} bytes, expected at most {limit} MiB",
+                    config.display()
+                );
                 return Err(Failure::new("input", found));
             }
             std::fs::read_to_string(&config).map_err(io)?

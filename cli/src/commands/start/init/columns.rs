@@ -3,8 +3,8 @@
 use clap::Args;
 use fleetune_data::{fold_column_names, format_with_preferences, question_and_answer};
 use fleetune_shared::Notice;
-use fleetune_shared::recipe::{DataFormat, FinetuningTask};
 use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::recipe::{DataFormat, FinetuningTask};
 
 use super::table::{Column, Table, names};
 use crate::Failure;

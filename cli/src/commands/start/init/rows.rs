@@ -6,9 +6,9 @@ use fleetune_data::{
     DataCheck, ModelFormat, Next, RowFiles, check_data, fold_column_names, format_with_preferences,
     question_and_answer,
 };
+use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use fleetune_shared::recipe::{DataFormat, OverLength};
 use fleetune_shared::{Device, Notice};
-use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use serde_json::json;
 
 use super::columns::{ColumnArgs, Labelled};

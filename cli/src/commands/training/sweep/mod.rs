@@ -12,9 +12,9 @@ use fleetune_import::read_sweep;
 use fleetune_proto::client::Remarks;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
+use fleetune_scheduler::internal::sweep::expand;
 use fleetune_scheduler::sweep::Trial;
 use fleetune_shared::internal::{JobLine, recipe_of_sweep};
-use fleetune_scheduler::internal::sweep::expand;
 use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{

@@ -1,8 +1,8 @@
 //! `fleetune job tag` and `fleetune job note`.
 
 use clap::Args;
-use fleetune_shared::internal::ReleasedView;
 use fleetune_shared::AnnotationChange;
+use fleetune_shared::internal::ReleasedView;
 
 use super::change::change_each;
 use super::selection::JobArgs;
@@ -74,6 +74,7 @@ async fn apply(context: &Context, jobs: &JobArgs, change: AnnotationChange) -> R
     change.check().map_err(|why| Failure::usage(&why.to_string()))?;
     let (client, output) = (context.client()?, &context.output);
     let ids = jobs.own(&client, output, |_| true).await?;
-    let annotate = async |id| client.annotate(id, change.clone()).await.map(ReleasedView::with_derived_extras);
+    let annotate =
+        async |id| client.annotate(id, change.clone()).await.map(ReleasedView::with_derived_extras);
     show_jobs(&client, &change_each(jobs, &ids, output, annotate).await?, output).await
 }

@@ -2,8 +2,8 @@
 
 use clap::Args;
 use fleetune_proto::ErrorCode;
-use fleetune_shared::internal::ReleasedView;
 use fleetune_shared::SweepChange;
+use fleetune_shared::internal::ReleasedView;
 use fleetune_shared::view::JobPhase;
 
 use super::change::{change_each, note_ended};

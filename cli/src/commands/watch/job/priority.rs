@@ -34,7 +34,9 @@ impl Priority {
         let args = JobArgs { jobs, sweep: self.sweep };
         let (client, output) = (context.client()?, &context.output);
         let ids = args.own(&client, output, |job| !job.phase.is_final()).await?;
-        let change = async |id| client.set_priority(id, priority).await.map(ReleasedView::with_derived_extras);
+        let change = async |id| {
+            client.set_priority(id, priority).await.map(ReleasedView::with_derived_extras)
+        };
         let jobs = change_each(&args, &ids, output, change).await?;
         note_ended("not changed", jobs.iter().filter(|job| job.phase.is_final()), output);
         for job in jobs.iter().filter(|job| !job.phase.is_final()) {

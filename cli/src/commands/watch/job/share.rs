@@ -1,8 +1,8 @@
 //! `fleetune job share`.
 
 use clap::Args;
-use fleetune_shared::internal::ReleasedView;
 use fleetune_shared::UserName;
+use fleetune_shared::internal::ReleasedView;
 
 use super::change::change_each;
 use super::selection::JobArgs;
@@ -32,7 +32,9 @@ impl Share {
                 Selector::resolve_checked(&self.jobs.jobs, &client, Selected::refuse_sweep).await?
             }
         };
-        let change = async |id| client.share(id, &self.with, self.undo).await.map(ReleasedView::with_derived_extras);
+        let change = async |id| {
+            client.share(id, &self.with, self.undo).await.map(ReleasedView::with_derived_extras)
+        };
         let shared = change_each(&self.jobs, &ids, &context.output, change).await?;
         if !client.is_identified() {
             context.output.note("this coordinator has no logins: all users can read all jobs");

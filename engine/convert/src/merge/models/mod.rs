@@ -176,7 +176,10 @@ pub fn merge_models(
     }
     let prompted_as = format_source(merge)?;
     let models = merge.models.iter().map(|model| Path::new(&model.path));
-    format::models_warning(Path::new(prompted_as), models).map(|it| it.to_string()).map(&mut log);
+    if let Some(warning) = format::models_warning(Path::new(prompted_as), models) {
+        observer.notice(warning);
+    }
+    let mut log = |message| observer.event(TrainerEvent::Log { message });
     let tensors = expected_tensors(&sources.spec).len();
     log(format!("merging {tensors} tensors of {} models", merge.models.len()));
     publish(&order.out, |folder| {
