@@ -16,7 +16,7 @@ use super::source::RowSource;
 use crate::{BasicError, Result};
 
 /// Version of the tokenisation. It must increase whenever the same files produce other rows.
-const VERSION: u32 = 8;
+const VERSION: u32 = 9;
 /// Size limit of the folder. The least recently used files are removed first.
 const FOLDER_BYTES_MAX: u64 = 32 << 30;
 

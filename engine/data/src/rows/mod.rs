@@ -179,7 +179,7 @@ pub(crate) fn read(
     match peek(&mut packed, path)? {
         [] => Err(refusal(path, "the file is empty, expected rows of JSON, CSV or Parquet")),
         [b'P', b'A', b'R', b'1', ..] => {
-            parquet::rows(path, packed.into_inner(), bytes, rules, take)
+            parquet::rows(files, path, packed.into_inner(), bytes, rules, take)
         }
         [b'P', b'K', 3, 4, ..] => workbook::rows(path, packed, bytes, take),
         head if arrow::begins(head) => arrow::rows(path, packed, bytes, take),

@@ -1,8 +1,10 @@
 //! Parquet files, read record by record.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::Path;
 
+use fleetune_spec::Notice;
 use parquet::basic::ConvertedType;
 use parquet::file::reader::{FileReader, SerializedFileReader};
 use parquet::record::{Field, Row};
@@ -11,7 +13,7 @@ use serde_json::{Map, Value};
 
 use super::at;
 use super::budget::{Budget, check_length};
-use super::{FileRow, Next, Take, catch_panic, refusal, unsupported};
+use super::{FileRow, Next, RowFiles, Take, catch_panic, refusal, unsupported};
 use crate::compat::RowRules;
 use crate::{BasicError, Result};
 
@@ -31,6 +33,7 @@ pub(super) fn metadata(path: &Path, file: File, key: &str) -> Result<Option<Stri
 }
 
 pub(super) fn rows(
+    files: &mut RowFiles,
     path: &Path,
     file: File,
     bytes: u64,
@@ -49,10 +52,22 @@ pub(super) fn rows(
         Some(reader.metadata().file_metadata().schema()).filter(|_| rules.is_since_third());
     let mut budget = Budget::of(bytes);
     let mut rows = catch_panic(|| reader.get_row_iter(None)).map_err(damaged)?;
+    let mut binary = BTreeSet::new();
     for number in 1_u64.. {
         let place = format!("{}: row {number}", path.display());
-        let next = || rows.next().transpose().map(|row| row.map(|row| object(&row, schema)));
-        let Some(mut columns) = catch_panic(next).map_err(|why| at(&place, why))? else { break };
+        let next = || rows.next().transpose().map(|row| row.map(|it| (object(&it, schema), it)));
+        let Some((mut columns, row)) = catch_panic(next).map_err(|why| at(&place, why))? else {
+            break;
+        };
+        for (name, field) in row.get_column_iter() {
+            if is_binary(field) && binary.insert(name.clone()) {
+                let text = format!(
+                    "{place}: column `{name}` has bytes that are not UTF-8; where it is used as \
+                     text, they become `�`"
+                );
+                files.note(Notice::warning(text).to_string());
+            }
+        }
         budget.spend_on(&columns).map_err(|why| refusal(path, why))?;
         if rules.is_since_third() {
             check_length(&columns).map_err(|why| at(&place, why))?;
@@ -64,6 +79,18 @@ pub(super) fn rows(
         }
     }
     Ok(Next::Row)
+}
+
+/// Returns whether a field has bytes that [`value`] replaces. It must go on doing so, because slices,
+/// splits and the data hashes of checkpoints cover the text.
+fn is_binary(field: &Field) -> bool {
+    match field {
+        Field::Bytes(bytes) => str::from_utf8(bytes.data()).is_err(),
+        Field::Group(row) => row.get_column_iter().any(|(_, field)| is_binary(field)),
+        Field::ListInternal(list) => list.elements().iter().any(is_binary),
+        Field::MapInternal(map) => map.entries().iter().any(|(_, field)| is_binary(field)),
+        _ => false,
+    }
 }
 
 fn object(row: &Row, group: Option<&Type>) -> Map<String, Value> {

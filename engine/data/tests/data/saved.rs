@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_data::{Datasets, Next, RowRules, for_each_row, parse_literal};
+use fleetune_data::{Datasets, Next, RowFiles, RowRules, for_each_row, parse_literal};
 use fleetune_spec::Recipe;
 use serde_json::{Value, json};
 
@@ -22,6 +22,23 @@ fn read(path: &Path) -> Result<Vec<(String, Value)>, String> {
         Ok(Next::Row)
     });
     read.map(|_| found).map_err(|error| error.to_string().replace(&name, ""))
+}
+
+#[test]
+fn bytes_of_parquet_that_are_no_text_get_a_warning() {
+    let path = saved("binary.parquet");
+    let row = &read(&path).unwrap()[0].1;
+    assert_eq!([&row["question"], &row["note"]], ["Zoë?", "Zo\u{FFFD}"]);
+    let mut files = RowFiles::default();
+    files.for_each_row(&path, |_| Ok(Next::Row)).unwrap();
+    let warning = |name| {
+        format!(
+            "warning: {}: row 1: column `{name}` has bytes that are not UTF-8; where it is used as \
+             text, they become `�`",
+            path.display()
+        )
+    };
+    assert_eq!(files.into_notes(), ["note", "scan", "digest"].map(warning));
 }
 
 #[test]
