@@ -5,7 +5,7 @@
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::internal::{JobDetails, RecipeKeys};
-use fleetune_shared::recipe::keys::{Fact, Key, SlotKind};
+use fleetune_shared::recipe::OneOrMany;
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{Artifact, InputSlot, JobId, JobLookup, JobRef, RewardModelName};
 use serde_json::Value;
@@ -20,15 +20,21 @@ pub(crate) async fn pin_references(
     file: &mut RecipeKeys,
     output: &Output,
 ) -> Result<(), Failure> {
-    let mut keys = file.values_of(|_| true);
     let mut names = Vec::new();
-    for (key, value) in &mut keys {
-        let Some(key) = Key::named(key) else { continue };
-        let values = match value {
-            Value::Array(values) => values.as_mut_slice(),
-            value => std::slice::from_mut(value),
-        };
-        names.extend((0..).zip(values).filter_map(|(index, value)| reference(key, index, value)));
+    names.extend(file.model_name_or_path.as_mut().map(|name| (InputSlot::Model, name)));
+    names.extend(file.init_adapter.as_mut().map(|name| (InputSlot::Adapter, name)));
+    for (sets, is_held_out) in [(&mut file.dataset_name, false), (&mut file.eval_dataset, true)] {
+        let sets = sets.iter_mut().flat_map(|sets| match sets {
+            OneOrMany::One(name) => std::slice::from_mut(name),
+            OneOrMany::Many(names) => names,
+        });
+        let slot = |set| if is_held_out { InputSlot::HeldOut } else { InputSlot::Training(set) };
+        names.extend((0..).map(slot).zip(sets));
+    }
+    for reward in file.rewards.iter_mut().flatten() {
+        if let Some(Value::String(name)) = reward.get_mut("model") {
+            names.push((InputSlot::RewardModel(RewardModelName(name).folder()), name));
+        }
     }
     names.retain(|(_, name)| moves(name));
     for (slot, name) in names {
@@ -41,29 +47,7 @@ pub(crate) async fn pin_references(
             ))),
         }
     }
-    *file = RecipeKeys::from_value(Value::Object(keys))?;
     Ok(())
-}
-
-/// Returns the name in a key's value at `index` and its slot, if the result of a job can fill that.
-fn reference<'a>(
-    key: &Key,
-    index: usize,
-    value: &'a mut Value,
-) -> Option<(InputSlot, &'a mut String)> {
-    let slot = match key.slots().first()? {
-        SlotKind::RewardModel => {
-            let Value::String(name) = value.get_mut("model")? else { return None };
-            return Some((InputSlot::RewardModel(RewardModelName(name).folder()), name));
-        }
-        SlotKind::Model => InputSlot::Model,
-        SlotKind::Adapter => InputSlot::Adapter,
-        SlotKind::Training => InputSlot::Training(index),
-        SlotKind::HeldOut => InputSlot::HeldOut,
-        SlotKind::Template | SlotKind::Tasks => return None,
-    };
-    let Value::String(name) = value else { return None };
-    key.has(Fact::Path).then_some((slot, name))
 }
 
 fn moves(name: &str) -> bool {

@@ -107,7 +107,8 @@ impl Server {
         let sampling = sampling_of(&path)?;
         let reward_model = WholeRewardModel::read(&path)?;
         reward_model.iter().try_for_each(|it| it.check_weights(&path))?;
-        let is_cpu = ops.device().is_cpu();
+        let device = ops.device();
+        let is_cpu = device.is_cpu();
         let faults = Faults::of(ops.device());
         let model = Arc::new(Model::load_for_serving(&path, quantization, ops)?);
         faults.try_base(&model, limits)?;
@@ -122,7 +123,7 @@ impl Server {
         let loader = WorkThread::start(
             "adapters",
             STACK_BYTES,
-            Loader::new(model.clone(), path, codec.clone()),
+            Loader::new(model.clone(), device, path, codec.clone()),
         )?;
         // The budget is what the stacks of these threads leave.
         let workers = Workers::start()?;

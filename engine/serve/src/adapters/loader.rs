@@ -22,6 +22,7 @@ use crate::text::Codec;
 
 pub(crate) struct Loader {
     model: Arc<Model>,
+    device: Device,
     model_path: PathBuf,
     /// Computed for the first adapter that knows its base.
     fingerprint: Option<ModelFingerprint>,
@@ -34,8 +35,13 @@ pub(crate) struct Loader {
 type CodecKey = (usize, Vec<Option<blake3::Hash>>);
 
 impl Loader {
-    pub(crate) fn new(model: Arc<Model>, model_path: PathBuf, base_codec: Arc<Codec>) -> Self {
-        Self { model, model_path, fingerprint: None, base_codec, codecs: HashMap::new() }
+    pub(crate) fn new(
+        model: Arc<Model>,
+        device: Device,
+        model_path: PathBuf,
+        base_codec: Arc<Codec>,
+    ) -> Self {
+        Self { model, device, model_path, fingerprint: None, base_codec, codecs: HashMap::new() }
     }
 
     /// Reads an adapter into host memory. Returns it with the bytes that it will hold when placed.
@@ -60,8 +66,8 @@ impl Loader {
     ) -> Result<(ResidentAdapter, Arc<Codec>), ApiError> {
         let adapter = ResidentAdapter::with_any_head(&self.model, adapter);
         // A banned kernel fails only this request, so it must not pass for the cause of a later error.
-        if let (Err(_), Device::Gpu(gpu)) = (&adapter, self.model.ops.device()) {
-            handle_fault(&gpu, Fault::Banned);
+        if let (Err(_), Device::Gpu(gpu)) = (&adapter, &self.device) {
+            handle_fault(gpu, Fault::Banned);
         }
         let adapter = adapter.map_err(refusal)?;
         let codec = self.codec(folder, adapter.vocab_size()).map_err(refusal)?;

@@ -23,6 +23,7 @@ pub type State = StateOf<RecipeKeys>;
 /// Content of `state.json`. It has no random number state, because all random numbers depend only
 /// on seed and cursor. Its fields are released; a new fact goes beside them, as the inputs do.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename = "State")]
 pub struct StateOf<R> {
     /// Format version of the checkpoint.
     pub format: u32,

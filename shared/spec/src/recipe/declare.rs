@@ -45,6 +45,11 @@ macro_rules! with_released_type {
                 )*}
             }
 
+            /// Takes the keys that it lacks from `other`.
+            pub(super) fn or(self, other: Self) -> Self {
+                Self {$($key: self.$key.or(other.$key),)*}
+            }
+
             /// Copies the keys that the released type can hold, and names the others that are set.
             pub(super) fn narrowed(&self) -> ($released, Vec<&'static str>) {
                 let released = $released {$(
@@ -99,5 +104,7 @@ mod tests {
         let open = Open::widened(&released);
         assert_eq!(json!(open).to_string(), json!(released).to_string());
         assert_eq!(open.narrowed(), (released, vec![]));
+        let later = Open { new: Some("a".into()), wider: Some(256), ..Open::default() };
+        assert_eq!(json!(later.or(open)), keys);
     }
 }

@@ -20,10 +20,9 @@ impl RecipeKeys {
         let mut keys = Self::widened(file);
         let fixed = keys.sweep.as_mut().map(|sweep| take_fixed(&mut sweep.parameters, is_later));
         let Some(fixed) = fixed.filter(|fixed| !fixed.is_empty()) else { return keys };
-        let mut all = keys.values_of(|_| true);
-        all.extend(fixed);
-        // JSON has no infinite numbers. As parameters, the keys mean the same.
-        Self::deserialize(&Value::Object(all)).unwrap_or_else(|_| Self::widened(file))
+        // Each is valid alone, but two may be names of one key. As parameters, they mean the same.
+        Self::deserialize(&Value::Object(fixed))
+            .map_or_else(|_| Self::widened(file), |it| it.or(keys))
     }
 
     /// Converts to the released type, with the same meaning.

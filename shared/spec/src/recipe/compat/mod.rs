@@ -77,7 +77,7 @@ impl RecipeFile {
         RecipeKeys::from_released(self).check_resumes(&RecipeKeys::from_released(earlier), model)
     }
 
-    /// See [`RecipeKeys::for_trials`]. Later keys go with the sweep, whose parameters they are.
+    /// See [`RecipeKeys::for_trials`]. Leaves out the keys that came after version 0.4.0.
     pub fn for_trials(&self) -> Self {
         RecipeKeys::from_released(self).for_trials().to_released_lossy()
     }
