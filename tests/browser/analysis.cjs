@@ -108,7 +108,7 @@ async function test({ page, viewer, base, fleetune, check, wait, expectErrors },
   for (const odd of ["from=9&to=3&y.loss=a,b&smoothing=-1&offset=999", "from=999999&log=loss&y.loss=-1,1"]) await visit(`/jobs/${good}?${odd}`, "#row-count");
   await visit(`/jobs/${long}`, `${LOSS} .band`);
   await page.type("#to", "200\n");
-  await wait("the single steps of a zoom", () => page.evaluate(() => curves.loss[199][0] === 200));
+  await wait("the single steps of a zoom", () => page.evaluate(() => curves.loss[199]?.[0] === 200));
   await visit(`/sweeps/${scored}`, "#curves .dot");
   check("a sweep's chart has its winner", await page.$$eval("#curves .dot", (dots) => dots.every((dot) => dot.cy.baseVal.value > 0 && dot.cy.baseVal.value < dot.ownerSVGElement.height.baseVal.value)));
   await visit("/sweeps", "tbody");
