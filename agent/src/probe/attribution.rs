@@ -99,7 +99,8 @@ impl Attribution {
     /// Adds new trainers, and forgets those that ended long enough ago.
     fn track(&mut self, running: &Trainers, listed: &Processes, now_ms: u64) {
         for (key, &trainer) in running {
-            let (older, ids) = (self.listed.clone(), BTreeSet::new());
+            let older = self.listed.clone();
+            let ids = BTreeSet::new();
             let new = TrackedTrainer { trainer, ended_ms: None, older, ids };
             self.trainers.entry(*key).or_insert(new).trainer = trainer;
         }

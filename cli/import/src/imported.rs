@@ -80,7 +80,7 @@ impl Imported {
     /// Lowers `max_length` to the positions that the model has, which other tools do not check.
     pub fn limit_length(&mut self, model: &ModelSpec) {
         let limit = model.max_position_embeddings as u64;
-        let length = self.recipe.max_length.filter(|_| self.tool != Tool::Fleetune);
+        let length = if self.tool == Tool::Fleetune { None } else { self.recipe.max_length };
         if let Some(length) = length.filter(|length| *length > limit) {
             self.recipe.max_length = Some(limit);
             self.warnings.push(format!(
@@ -124,7 +124,8 @@ impl Imported {
         if self.refused.is_empty() {
             return Ok(());
         }
-        let (tool, keys) = (self.tool.name(), self.refused.join("; "));
+        let tool = self.tool.name();
+        let keys = self.refused.join("; ");
         let message = format!("this config of {tool} has keys without a counterpart: {keys}");
         Err(ImportError::config(message).hint(
             "the result would differ; `fleetune import FILE --allow-differences` leaves them out",

@@ -200,7 +200,8 @@ impl MultiJobWatch {
         let (sender, events) = mpsc::channel(64);
         let mut tasks = JoinSet::new();
         for id in ids.iter().copied() {
-            let (mut watch, sender) = (client.views().watch(id, false), sender.clone());
+            let mut watch = client.views().watch(id, false);
+            let sender = sender.clone();
             tasks.spawn(async move {
                 loop {
                     let event = watch.next().await;

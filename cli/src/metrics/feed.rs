@@ -54,7 +54,8 @@ struct Stream {
 impl Stream {
     fn open(client: &Client, id: JobId) -> Self {
         let (sender, steps) = mpsc::unbounded_channel();
-        let (mut watch, mut task) = (client.views().watch(id, false), JoinSet::new());
+        let mut watch = client.views().watch(id, false);
+        let mut task = JoinSet::new();
         task.spawn(async move {
             while let Some(event) = watch.next().await.transpose() {
                 let step = match event {

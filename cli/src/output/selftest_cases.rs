@@ -51,7 +51,8 @@ impl Outcome {
     }
 
     fn remark(&self) -> String {
-        let (figures, reason) = (&self.figures, self.reason.as_deref().unwrap_or_default());
+        let figures = &self.figures;
+        let reason = self.reason.as_deref().unwrap_or_default();
         let number = |value: &Value| value.as_f64().unwrap_or(f64::NAN);
         match self.status {
             Status::Skipped => format!("skipped: {}", sanitize_line(reason)),

@@ -249,7 +249,8 @@ impl RecipeOnDisk {
 
     /// Returns the model of a run, with its added tokens, and its configuration.
     pub(super) fn model(&self, recipe: &Recipe) -> Result<(ModelSource, ModelSpec), Failure> {
-        let (mut model, file) = (self.source(&recipe.model), recipe.keys());
+        let mut model = self.source(&recipe.model);
+        let file = recipe.keys();
         match (self.filler(&InputSlot::Model), &self.earlier) {
             (Filler::EarlierJob, Some((_, spec))) => {
                 return Ok((ModelSource::default(), spec.clone()));

@@ -129,7 +129,8 @@ impl StepSource for DatasetSteps<'_> {
             memory::check()?;
         }
         let Some(longest) = longest else { return Ok(()) };
-        let (rows, tokens) = (longest.cu_seqlens.len() - 1, longest.tokens_computed());
+        let rows = longest.cu_seqlens.len() - 1;
+        let tokens = longest.tokens_computed();
         let tried = format!("dry run of the longest micro-batch: {rows} rows, {tokens} tokens");
         trial_pass::report(model, tried, observer);
         Ok(())

@@ -31,7 +31,8 @@ impl Recipe {
         let needs_f32 = matches!(&self.method, Method::Lora(lora) if lora.init.changes_base());
         let is_quantised =
             matches!(self.quantization, Quantization::AsStored { .. }) && model.stored.is_some();
-        let (file, bf16) = (self.keys().clone(), Some(Dtype::Bfloat16));
+        let file = self.keys().clone();
+        let bf16 = Some(Dtype::Bfloat16);
         let file = match (needs_f32, is_quantised, device) {
             _ if file.names_dtype() => return self.fit_model(model),
             (true, true, _) => RecipeKeys { dtype: Some(Dtype::Float32), ..file },

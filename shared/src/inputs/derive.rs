@@ -30,7 +30,8 @@ pub fn derive(
     is_named_anew: impl Fn(&str) -> bool,
 ) -> Derived {
     let names_files = |key: &Key| !key.slots().is_empty();
-    let (before, after) = (earlier.values_of(names_files), new.keys().values_of(names_files));
+    let before = earlier.values_of(names_files);
+    let after = new.keys().values_of(names_files);
     let is_changed = |name: &str| before.get(name) != after.get(name) || is_named_anew(name);
     let keys = before.keys().chain(after.keys()).filter(|name| is_changed(name));
     let mut changed: Vec<SlotKind> =

@@ -64,10 +64,12 @@ fn every_command_names_the_remedy_for_a_broken_driver() {
 #[test]
 #[ignore = "needs a C++ compiler"]
 fn a_number_in_cuda_visible_devices_is_one_card_for_all_commands() {
-    let (folder, mut lab) = (project(), Lab::new(PROGRAM));
+    let folder = project();
+    let mut lab = Lab::new(PROGRAM);
     let gpus = [GpuAnswer::rtx_3080(), GpuAnswer::rtx_3090()];
     let names = format!("{},{}", gpus[0].name, gpus[1].name);
-    let (slow, total) = (gpus[0].name.clone(), gpus[0].total);
+    let slow = gpus[0].name.clone();
+    let total = gpus[0].total;
     let known = gpus.into_iter().enumerate().map(|(index, gpu)| GpuAnswer {
         uuid: format!("GPU-00000000-0000-0000-0000-00000000000{index}"),
         ..gpu

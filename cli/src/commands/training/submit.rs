@@ -73,7 +73,8 @@ impl Submit {
 /// Prints what a run will train. Returns it with the data type that the coordinator is expected to
 /// give it, or with that of a GPU if none answers.
 async fn announce(context: &Context, run: &ResolvedRecipe) -> Result<ResolvedRecipe, Failure> {
-    let (output, names_dtype) = (&context.output, run.recipe.keys().names_dtype());
+    let output = &context.output;
+    let names_dtype = run.recipe.keys().names_dtype();
     let agents = match context.client() {
         Ok(client) if !names_dtype => note_empty_fleet(&client, output).await,
         // A missing login is reported after the recipe's own errors.

@@ -144,12 +144,20 @@ fn first_swept(file: &RecipeKeys, fact: Fact) -> Option<&'static str> {
 
 /// Returns a swept key that changes the loss by which the trials are ranked.
 fn loss_key(file: &RecipeKeys) -> Option<&'static str> {
-    first_swept(file, Fact::Loss).filter(|_| file.requested_ranking().metric == "eval_loss")
+    if file.requested_ranking().metric == "eval_loss" {
+        first_swept(file, Fact::Loss)
+    } else {
+        None
+    }
 }
 
 /// Returns a swept key that changes the sum of rewards by which the trials are ranked.
 fn reward_key(file: &RecipeKeys) -> Option<&'static str> {
-    first_swept(file, Fact::RewardSum).filter(|_| file.requested_ranking().metric == "eval_reward")
+    if file.requested_ranking().metric == "eval_reward" {
+        first_swept(file, Fact::RewardSum)
+    } else {
+        None
+    }
 }
 
 /// Returns why a valid sweep will have no best trial, if so.

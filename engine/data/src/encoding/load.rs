@@ -68,7 +68,8 @@ impl LeftOut {
 /// Reads, renders and tokenises the files of all sets, or loads their rows from the folder `cache`
 /// if an earlier run stored them there. The cache holds only rows of the current rules.
 pub(crate) fn load(source: RowSource<'_>, cache: Option<&Path>) -> Result<Loaded> {
-    let Some(folder) = cache.filter(|_| source.reading.rules() == RowRules::Current) else {
+    let cache = if source.reading.rules() == RowRules::Current { cache } else { None };
+    let Some(folder) = cache else {
         return tokenise(source, None, None);
     };
     let key = cache::key(source)?;

@@ -219,7 +219,8 @@ mod tests {
                 let mean = |of: fn(f32) -> f32| {
                     values.iter().map(|x| of(*x)).sum::<f32>() / values.len() as f32
                 };
-                let (centre, deviation) = (mean(|x| x), mean(|x| x * x).sqrt());
+                let centre = mean(|x| x);
+                let deviation = mean(|x| x * x).sqrt();
                 assert!(centre.abs() < 1e-3, "{family} {}: {centre}", module.name);
                 assert!(
                     (0.015..0.03).contains(&deviation),

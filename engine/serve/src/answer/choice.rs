@@ -187,7 +187,9 @@ impl Choice {
 /// Returns the text of a prompt, and the offset of each token in it in characters.
 fn spell(prompt: &Tokenised, codec: &Codec) -> Result<(String, Vec<usize>), ApiError> {
     let mut characters = Characters::new(codec.text.tokenizer(), None, false);
-    let (mut text, mut offsets, mut offset) = (String::new(), vec![0; prompt.tokens.added()], 0);
+    let mut text = String::new();
+    let mut offsets = vec![0; prompt.tokens.added()];
+    let mut offset = 0;
     for id in &prompt.tokens.ids()[prompt.tokens.added()..] {
         offsets.push(offset);
         let part = characters.push(codec.text.tokenizer(), *id).map_err(ApiError::internal)?;

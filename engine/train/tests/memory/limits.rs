@@ -221,7 +221,8 @@ fn attention_grows_with_the_sequence() {
     let attention_peak = |tokens, window| alone.install(|| attention_peak(tokens, window));
     for window in [None, Some(256)] {
         attention_peak(1000, window);
-        let (one, two) = (attention_peak(2000, window), attention_peak(4000, window));
+        let one = attention_peak(2000, window);
+        let two = attention_peak(4000, window);
         let growth = two as f64 / one as f64;
         eprintln!("attention, window {window:?}: {one} bytes at 2,000 tokens, {two} at 4,000");
         assert!(growth < 2.2, "twice the tokens took {growth:.2} times the memory");

@@ -170,7 +170,7 @@ fn smaller_batches(recipe: &Recipe) -> impl Iterator<Item = Change> {
     let batching = recipe.batching;
     let step = (batching.micro_batch * batching.accumulation) as u64;
     let generation = recipe.objective.online().map(|online| online.generation);
-    let counted = generation.filter(|_| recipe.keys().steps_per_generation.is_some());
+    let counted = if recipe.keys().steps_per_generation.is_some() { generation } else { None };
     let micro_batch = move |rows| match counted {
         None => Change::MicroBatch { rows, accumulation: step / rows },
         Some(generation) => Change::MicroBatchOfGeneration {
@@ -185,7 +185,8 @@ fn smaller_batches(recipe: &Recipe) -> impl Iterator<Item = Change> {
 
 /// Returns the lengths that can be shortened, with their present values.
 fn lengths(recipe: &Recipe) -> impl Iterator<Item = Change> {
-    let (file, row) = (recipe.keys(), recipe.data.max_length as u64);
+    let file = recipe.keys();
+    let row = recipe.data.max_length as u64;
     let answer = recipe.objective.online().map(|it| it.generation.max_completion_length as u64);
     let of_answer =
         answer.map(|tokens| (tokens, Change::CompletionLength(CompletionKey::of(file), tokens)));

@@ -121,7 +121,7 @@ impl RecipeKeys {
         );
         let metric = sweep.and_then(|sweep| sweep.metric.as_deref()).unwrap_or(&own);
         let usual = Ranking::by(&eval_metric_name(metric));
-        let own_goal = self.greater_is_better.filter(|_| usual.metric == own).map(goal);
+        let own_goal = if usual.metric == own { self.greater_is_better.map(goal) } else { None };
         Ranking {
             goal: sweep.and_then(|sweep| sweep.goal).or(own_goal).unwrap_or(usual.goal),
             ..usual

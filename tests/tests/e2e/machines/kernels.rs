@@ -99,7 +99,8 @@ impl Fleet {
     /// Writes a model with just enough weights for the agent to quantise it in a process of its own.
     fn wide_model(&self) -> PathBuf {
         const WIDTH: usize = 22_016;
-        let (small, folder) = (small_model(), self.0.folder().join("wide"));
+        let small = small_model();
+        let folder = self.0.folder().join("wide");
         fs::create_dir(&folder).unwrap();
         for name in ["config.json", "tokenizer.json", "tokenizer_config.json"] {
             fs::copy(small.join(name), folder.join(name)).unwrap();

@@ -96,7 +96,7 @@ impl PlannedStage {
 
     fn require_reward_model(&self) -> Result<(), Failure> {
         let task = recipe_of_stage(&self.spec)
-            .and_then(|it| it.task.filter(|_| it.swept("task").is_none()));
+            .and_then(|it| if it.swept("task").is_none() { it.task } else { None });
         // A merged model has no recipe; its configuration says whether it scores.
         let whole = fleetune_model::WholeRewardModel::read(&self.result.folder())?;
         if whole.is_some() || task == Some(FinetuningTask::Reward) {

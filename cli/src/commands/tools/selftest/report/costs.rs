@@ -24,8 +24,11 @@ pub(super) fn measure(sizes: Products) -> Result<Value> {
     let ops = open_backend(Device::Cuda, 0, Dtype::Bfloat16)?;
     let gpu = figures::gpu()?;
     let one = || Tensor::zeros(1, DType::F32, &ops.device());
-    let (sum, term) = (one()?, one()?);
-    let (mut queued, mut finished, mut awaited) = (Vec::new(), Vec::new(), Vec::new());
+    let sum = one()?;
+    let term = one()?;
+    let mut queued = Vec::new();
+    let mut finished = Vec::new();
+    let mut awaited = Vec::new();
     let each = |begun: Instant| begun.elapsed().as_secs_f64() / f64::from(LAUNCHES);
     for _ in 0..ROUNDS {
         let begun = Instant::now();
@@ -65,8 +68,10 @@ fn products(ops: &dyn Backend, gpu: &Gpu, tokens: usize, shape: [usize; 2]) -> R
     };
     let elements = Arc::new(Bf16::encode(&noise(outputs * inputs)));
     let weight = ops.on_device(&Weight::Quantized(QuantizedMatrix::new(elements, inputs)))?;
-    let (x, dy) = (matrix(tokens, inputs, DType::BF16)?, matrix(tokens, outputs, DType::BF16)?);
-    let (c, m) = (matrix(tokens, RANK, DType::BF16)?, matrix(outputs, RANK, DType::F32)?);
+    let x = matrix(tokens, inputs, DType::BF16)?;
+    let dy = matrix(tokens, outputs, DType::BF16)?;
+    let c = matrix(tokens, RANK, DType::BF16)?;
+    let m = matrix(outputs, RANK, DType::F32)?;
     let low = LowRank { c: &c, m: &m, scale: 2.0 };
     let kinds: [(&str, &dyn Fn() -> Result<Tensor>); 3] = [
         ("forward", &|| ops.linear(&x, &weight, None, Output::New)),
