@@ -24,6 +24,7 @@ mod released_csv;
 mod table;
 mod workbook;
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Cursor, ErrorKind, Read};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
@@ -92,6 +93,8 @@ pub fn for_each_row(path: &Path, take: impl FnMut(FileRow) -> Result<Next>) -> R
 pub struct RowFiles {
     named: Option<&'static Encoding>,
     notes: Vec<String>,
+    /// Columns with bytes that are no text. Each gets one warning, however many shards have it.
+    binary_columns: BTreeSet<String>,
 }
 
 impl RowFiles {
@@ -100,7 +103,7 @@ impl RowFiles {
     /// # Errors
     /// If no supported encoding has that name.
     pub fn new(encoding: Option<&str>) -> Result<Self> {
-        Ok(Self { named: encoding.map(charset::named).transpose()?, notes: Vec::new() })
+        Ok(Self { named: encoding.map(charset::named).transpose()?, ..Self::default() })
     }
 
     /// Reads a file like [`for_each_row`].

@@ -1,6 +1,5 @@
 //! Parquet files, read record by record.
 
-use std::collections::BTreeSet;
 use std::fs::File;
 use std::path::Path;
 
@@ -52,7 +51,6 @@ pub(super) fn rows(
         Some(reader.metadata().file_metadata().schema()).filter(|_| rules.is_since_third());
     let mut budget = Budget::of(bytes);
     let mut rows = catch_panic(|| reader.get_row_iter(None)).map_err(damaged)?;
-    let mut binary = BTreeSet::new();
     for number in 1_u64.. {
         let place = format!("{}: row {number}", path.display());
         let next = || rows.next().transpose().map(|row| row.map(|it| (object(&it, schema), it)));
@@ -60,7 +58,7 @@ pub(super) fn rows(
             break;
         };
         for (name, field) in row.get_column_iter() {
-            if is_binary(field) && binary.insert(name.clone()) {
+            if is_binary(field) && files.binary_columns.insert(name.clone()) {
                 let text = format!(
                     "{place}: column `{name}` has bytes that are not UTF-8; where it is used as \
                      text, they become `�`"

@@ -30,7 +30,10 @@ fn bytes_of_parquet_that_are_no_text_get_a_warning() {
     let row = &read(&path).unwrap()[0].1;
     assert_eq!([&row["question"], &row["note"]], ["Zoë?", "Zo\u{FFFD}"]);
     let mut files = RowFiles::default();
+    let bench = Bench::new();
+    let shard = bench.file("shard.parquet", std::fs::read(&path).unwrap());
     files.for_each_row(&path, |_| Ok(Next::Row)).unwrap();
+    files.for_each_row(&shard, |_| Ok(Next::Row)).unwrap();
     let warning = |name| {
         format!(
             "warning: {}: row 1: column `{name}` has bytes that are not UTF-8; where it is used as \
