@@ -116,6 +116,11 @@ impl JobKind {
         self.facts().3 == Driver::Recipe
     }
 
+    /// Returns whether runs of it can be the trials of a sweep.
+    pub fn can_be_swept(self) -> bool {
+        self.trains() && self.resumes()
+    }
+
     /// Returns whether a script drives it. It then has no data set and no total of steps.
     pub fn is_scripted(self) -> bool {
         self.facts().3 == Driver::Script

@@ -1,9 +1,9 @@
 //! The recipe of a sweep, made ready, and the trials that it stands for.
 
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::{HasKind, JobKind, RecipeKeys};
+use fleetune_shared::internal::{HasKind, RecipeKeys};
 use fleetune_shared::recipe::{EvalStrategy, SweepValues};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::check::check;
 use super::{Search, SweepError, Trial, Values, trial};
@@ -17,9 +17,9 @@ const HELD_OUT: f64 = 0.05;
 /// # Errors
 /// [`SweepError`] for an invalid sweep, and for trials that cannot be compared.
 pub fn prepare(file: &mut RecipeKeys) -> Result<bool, SweepError> {
-    if file.kind() != JobKind::Train && file.sweep.is_some() {
-        let task = if file.kind().is_scripted() { "loop" } else { file.kind().name() };
-        let found = format!("is set where `task` is {task}");
+    if !file.kind().can_be_swept() && file.sweep.is_some() {
+        let task = json!(file.task);
+        let found = format!("is set where `task` is {}", task.as_str().unwrap_or_default());
         return Err(SweepError::Setting {
             key: "parameters",
             found,
