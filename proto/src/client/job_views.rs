@@ -3,7 +3,6 @@
 use fleetune_shared::JobId;
 use fleetune_shared::internal::{JobDetails, LinePage, Overview};
 use fleetune_shared::view::{JobFilter, JobPhase};
-use tonic::{Code, Response};
 
 use super::either::{Reply, either};
 use super::watch::JobWatch;
@@ -52,15 +51,10 @@ impl JobViews<'_> {
             let send = || async {
                 let mut views = self.0.job_views();
                 let mut fleet = self.0.fleet();
-                match either(views.get_jobs(message.clone()), fleet.get_jobs(message.clone())).await
-                {
-                    Err(status) if status.code() == Code::Unimplemented => {
-                        Ok(Response::new(Reply::Released(v1::GetJobsReply::default())))
-                    }
-                    reply => reply,
-                }
+                either(views.get_jobs(message.clone()), fleet.get_jobs(message.clone())).await
             };
-            let Extended { reply, extras } = self.0.call_with_retry(send).await?.read()?;
+            let Some(reply) = self.0.call_if_known(send).await? else { break };
+            let Extended { reply, extras } = reply.read()?;
             found.extend(opened(reply.jobs, extras)?);
             message.jobs = reply.remaining;
         }

@@ -61,7 +61,8 @@ impl Service<http::Request<Body>> for Transport {
             let sent = route.lost.run_until_cancelled(route.connection.send(request)).await;
             let response = sent.ok_or_else(|| silent(&route))??;
             router.note_reply(&route, response.headers());
-            // So 0.2.0 answers an unknown service. tonic would tell only at a stream's first message.
+            // Version 0.2.0 answers an unknown service with a bare 404, which tonic would report
+            // only at a stream's first message.
             if is_grpc && response.status() == http::StatusCode::NOT_FOUND {
                 return Err(Status::unimplemented("HTTP status 404"));
             }
