@@ -38,27 +38,27 @@ impl<R> ImportedAs<R> {
 impl Imported {
     /// Lowers `max_length` to the positions that the model has, which other tools do not check.
     pub fn limit_length(&mut self, model: &ModelSpec) {
-        let mut limited = self.widened();
+        let mut limited = self.with_all_keys();
         limited.limit_length(model);
         *self = limited.with_recipe(limited.recipe.to_released_lossy());
     }
 
     /// Validates the recipe as the commands that train do.
     pub fn validate(&self, model: Option<&ModelSpec>) -> Result<(), ImportError> {
-        self.widened().validate(model)
+        self.with_all_keys().validate(model)
     }
 
     /// Returns lines for the user: the warnings and the number of ignored keys.
     pub fn notes(&self) -> Vec<String> {
-        self.widened().notes()
+        self.with_all_keys().notes()
     }
 
     /// Returns an error that names all keys without a counterpart.
     pub fn require_all(&self) -> Result<(), ImportError> {
-        self.widened().require_all()
+        self.with_all_keys().require_all()
     }
 
-    fn widened(&self) -> imported::Imported {
+    fn with_all_keys(&self) -> imported::Imported {
         self.with_recipe(RecipeKeys::from_released(&self.recipe))
     }
 }

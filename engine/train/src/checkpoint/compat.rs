@@ -56,10 +56,10 @@ impl State {
     /// # Errors
     /// [`EngineError::input`] naming the first difference, with both values.
     pub fn check_resumable(&self, earlier: &Self, folder: &Path) -> Result<()> {
-        self.widened().check_resumes(&earlier.widened(), folder, None)
+        self.with_all_keys().check_resumes(&earlier.with_all_keys(), folder, None)
     }
 
-    fn widened(&self) -> state::State {
+    fn with_all_keys(&self) -> state::State {
         self.with_recipe(RecipeKeys::from_released(&self.recipe))
     }
 }
@@ -70,5 +70,5 @@ impl State {
 /// # Errors
 /// [`EngineError::io`], or the error of `fill`. Older checkpoints stay unchanged in both cases.
 pub fn write(out: &Path, state: &State, fill: impl FnOnce(&Path) -> Result<()>) -> Result<String> {
-    write_with(out, &state.widened(), &Inputs::default(), fill)
+    write_with(out, &state.with_all_keys(), &Inputs::default(), fill)
 }

@@ -38,7 +38,7 @@ macro_rules! with_released_type {
 
         impl $open {
             /// Copies all keys of the released type.
-            pub(super) fn widened(released: &$released) -> Self {
+            pub(super) fn copy_of(released: &$released) -> Self {
                 Self {$(
                     $($key: None, #[cfg(any())] #[since $since])?
                     $key: released.$key.clone().map(Into::into),
@@ -51,12 +51,12 @@ macro_rules! with_released_type {
             }
 
             /// Copies the keys that the released type can hold, and names the others that are set.
-            pub(super) fn narrowed(&self) -> ($released, Vec<&'static str>) {
+            pub(super) fn released_part(&self) -> ($released, Vec<&'static str>) {
                 let released = $released {$(
                     $(#[cfg(any())] #[since $since])?
                     $key: self.$key.clone().and_then(|value| value.try_into().ok()),
                 )*};
-                let kept = Self::widened(&released);
+                let kept = Self::copy_of(&released);
                 let keys = [$((stringify!($key), self.$key.is_some() && kept.$key.is_none())),*];
                 (released, keys.iter().filter(|(_, is_lost)| *is_lost).map(|it| it.0).collect())
             }
@@ -97,13 +97,16 @@ mod tests {
         let keys = json!({"old": 1, "new": "a", "wider": 256});
         let open: Open = from_value(keys.clone()).unwrap();
         assert_eq!(json!(open), keys);
-        assert_eq!(open.narrowed(), (Released { old: Some(1), wider: None }, vec!["new", "wider"]));
+        assert_eq!(
+            open.released_part(),
+            (Released { old: Some(1), wider: None }, vec!["new", "wider"])
+        );
         assert!(from_value::<Released>(json!({"new": "a"})).is_err());
 
         let released: Released = from_value(json!({"first": 1, "wider": 255})).unwrap();
-        let open = Open::widened(&released);
+        let open = Open::copy_of(&released);
         assert_eq!(json!(open).to_string(), json!(released).to_string());
-        assert_eq!(open.narrowed(), (released, vec![]));
+        assert_eq!(open.released_part(), (released, vec![]));
         let later = Open { new: Some("a".into()), wider: Some(256), ..Open::default() };
         assert_eq!(json!(later.or(open)), keys);
     }

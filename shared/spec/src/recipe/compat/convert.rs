@@ -2,7 +2,7 @@
 //!
 //! A key is *later* if the released type lacks it, or lacks its word. The released type holds such a
 //! key only in a sweep, as the parameter `KEY: {values: [VALUE]}`, which gives all trials that value.
-//! Sweeps need this, because the released commands and pipelines that carry them have that type.
+//! Sweeps need this, because the released commands and pipelines that hold them have that type.
 
 use std::collections::BTreeMap;
 
@@ -17,12 +17,12 @@ impl RecipeKeys {
     /// Converts the released type; the inverse of [`Self::to_released`].
     #[must_use]
     pub fn from_released(file: &RecipeFile) -> Self {
-        let mut keys = Self::widened(file);
+        let mut keys = Self::copy_of(file);
         let fixed = keys.sweep.as_mut().map(|sweep| take_fixed(&mut sweep.parameters, is_later));
         let Some(fixed) = fixed.filter(|fixed| !fixed.is_empty()) else { return keys };
         // Each is valid alone, but two may be names of one key. As parameters, they mean the same.
         Self::deserialize(&Value::Object(fixed))
-            .map_or_else(|_| Self::widened(file), |it| it.or(keys))
+            .map_or_else(|_| Self::copy_of(file), |it| it.or(keys))
     }
 
     /// Converts to the released type, with the same meaning.
@@ -30,7 +30,7 @@ impl RecipeKeys {
     /// # Errors
     /// If it has a later key and no sweep, or its sweep gives a later key other values under `when`.
     pub fn to_released(&self) -> Result<RecipeFile, RecipeError> {
-        let (mut file, later) = self.narrowed();
+        let (mut file, later) = self.released_part();
         let later = self.values_of(|key| later.contains(&key.name()));
         if let Some(sweep) = &mut file.sweep {
             fix(&mut sweep.parameters, later, is_later)?;
@@ -43,12 +43,13 @@ impl RecipeKeys {
     /// Converts like [`Self::to_released`], or else leaves the later keys out.
     #[must_use]
     pub fn to_released_lossy(&self) -> RecipeFile {
-        self.to_released().unwrap_or_else(|_| self.narrowed().0)
+        self.to_released().unwrap_or_else(|_| self.released_part().0)
     }
 }
 
 fn is_later(key: &str, value: &Value) -> bool {
-    RecipeKeys::deserialize(&json!({key: value})).is_ok_and(|keys| !keys.narrowed().1.is_empty())
+    RecipeKeys::deserialize(&json!({key: value}))
+        .is_ok_and(|keys| !keys.released_part().1.is_empty())
 }
 
 /// Adds the `later` keys to a sweep. One that the sweep sets in every trial has no effect, and is
