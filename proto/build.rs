@@ -11,6 +11,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "blobs",
         "hub",
         "job_views",
+        "json",
         "judges",
         "loop_jobs",
         "replication",

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::state::{
     AccessChange, ClockReading, Command, Entry, Job, Phase, Reply, State, Submitted,
 };
@@ -109,6 +110,16 @@ impl Coordinator {
         let silent_ms = command.may_lose().and_then(|it| self.sessions.silence_ms(it, &self.clock));
         let entry = self.state(|state| state.decide(command));
         entry.timed(self.reading().map(|it| it.of_agent(silent_ms, BTreeMap::new())))
+    }
+
+    /// Returns the entry of an operation that stands alone.
+    pub(crate) fn operation_entry(&self, operation: Operation) -> Entry {
+        operation.beside(self.entry(Command::Clock { now_ms: self.clock.now_ms() }))
+    }
+
+    /// Returns whether every member reads operations. Until then, the log refuses them.
+    pub(crate) fn logs_operations(&self) -> bool {
+        self.is_alone() || self.node.status().members.level() >= Operation::LEVEL
     }
 
     /// Returns the refusal that a command would get, without writing to the log.

@@ -5,6 +5,7 @@ pub use crate::client::judges::{grade_as_user, grade_for_job, job_of_model};
 pub use crate::client::watch::{JobEvent, JobWatch};
 pub use crate::client::watch_jobs::LineWatch;
 pub use crate::convert::extended::Extended;
+pub use crate::convert::json::{from_json, to_json};
 
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {

@@ -4,7 +4,8 @@
 //! again with the same id. The log records the id with the change, and so every later leader knows it.
 
 use fleetune_proto::tls::{Token, TokenKind};
-use fleetune_scheduler::state::{Command, Receipt};
+use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::state::{Command, Entry, Receipt};
 use fleetune_shared::Removal;
 
 use super::caller::Caller;
@@ -34,14 +35,31 @@ pub(crate) async fn propose_removal(
     command: Command,
     removal: Option<Removal>,
 ) -> Result<(), Error> {
+    propose_entry(coordinator, caller, coordinator.entry(command), removal).await
+}
+
+/// Replicates the operation of a request, as [`propose`] does a command.
+pub(crate) async fn operate(
+    coordinator: &Coordinator,
+    caller: &Caller,
+    operation: Operation,
+) -> Result<(), Error> {
+    propose_entry(coordinator, caller, coordinator.operation_entry(operation), None).await
+}
+
+async fn propose_entry(
+    coordinator: &Coordinator,
+    caller: &Caller,
+    entry: Entry,
+    removal: Option<Removal>,
+) -> Result<(), Error> {
     if caller.knows_lost_change {
         let why = "the fleet has lost your last change, so this one is not made; check your jobs \
             with `fleetune jobs --all`, and then repeat the command";
         return Err(Error::Invalid(why.into()));
     }
     let receipt = caller.request_key().map(|key| Receipt::new(key, removal));
-    let entry = coordinator.entry(command).once(receipt);
-    coordinator.propose_entry(&entry).await.map(drop)
+    coordinator.propose_entry(&entry.once(receipt)).await.map(drop)
 }
 
 /// Returns a new token. All attempts of a request get the same one, on any member: its secret is a

@@ -15,6 +15,7 @@ mod gpu;
 mod history;
 mod job;
 mod job_list;
+pub(crate) mod json;
 mod loop_jobs;
 mod metrics;
 mod oom_retry;

@@ -68,6 +68,7 @@ pub(super) const LEVELS: &[Level] = &[
     Level {
         version: "0.5.0",
         additions: &[
+            "entry.operation",
             "recipe.keep=pairs",
             "recipe.rewards=bleu",
             "recipe.rewards=chrf",

@@ -17,6 +17,7 @@ use fleetune_shared::{
 use fleetune_shared::{Estimate, FailureKind, Recipe, SweepChange, SweepPhase};
 use serde::{Deserialize, Serialize};
 
+use super::operation::Operation;
 use super::receipts::Receipt;
 use super::record::{Measured, end_of};
 use super::uptime::ClockReading;
@@ -66,6 +67,9 @@ pub struct Entry {
     /// Tags and notes of a submission: one for all its jobs, or one for each.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(in crate::state) annotations: Vec<Annotation>,
+    /// Change that the closed [`Command`] cannot express.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::state) operation: Option<Operation>,
 }
 
 /// Decision about an assignment.
@@ -193,6 +197,7 @@ impl State {
             backup_ms: None,
             clocks: None,
             annotations: Vec::new(),
+            operation: None,
         }
     }
 

@@ -3,6 +3,7 @@
 pub(super) mod clock;
 pub(super) mod command;
 pub(super) mod entry;
+pub(crate) mod operation;
 pub(crate) mod receipts;
 pub(super) mod record;
 pub(super) mod repetition;

@@ -63,9 +63,13 @@ impl State {
     }
 
     /// Applies an entry after the clock was advanced.
-    pub(in crate::state) fn transition(&mut self, entry: Entry) -> Outcome {
+    pub(in crate::state) fn transition(&mut self, mut entry: Entry) -> Outcome {
         let keeps_checkpoints = entry.keeps_checkpoints;
-        let (reply, effects) = self.execute(entry)?;
+        let operation = entry.operation.take();
+        let (reply, mut effects) = self.execute(entry)?;
+        if let Some(operation) = operation {
+            effects.extend(self.operate(operation)?.1);
+        }
         if !keeps_checkpoints {
             self.discard_checkpoints(&effects);
         }

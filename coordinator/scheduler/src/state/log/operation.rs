@@ -1,0 +1,34 @@
+//! Changes of the state that came after version 0.4.0, whose [`Command`](super::command::Command)
+//! is closed. An entry has one beside its command: beside `Clock` if it stands alone.
+
+use serde::{Deserialize, Serialize};
+
+use super::entry::Entry;
+use crate::state::State;
+use crate::state::effect::Outcome;
+
+/// Change of the replicated state. Variants are only ever added, each with a level.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum Operation {
+}
+
+impl Operation {
+    /// Lowest level at which members read an entry with an operation.
+    pub const LEVEL: u32 = 3;
+
+    /// Returns the entry of a command with this operation, which is applied after the command.
+    /// Beside any command but `Clock`, an operation must be one that is never refused.
+    #[must_use]
+    pub fn beside(self, entry: Entry) -> Entry {
+        Entry { operation: Some(self), ..entry }
+    }
+}
+
+impl State {
+    /// Applies an operation at the state's time. A refused one changes nothing.
+    pub(in crate::state) fn operate(&mut self, operation: Operation) -> Outcome {
+        match operation {
+        }
+    }
+}
