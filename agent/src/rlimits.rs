@@ -24,9 +24,20 @@ pub(crate) const THREADS: &str = "RAYON_NUM_THREADS";
 /// Without it, candle counts the machine's cores for every GEMM, and starts a spinning thread for
 /// each of them, even if Slurm or a container allows only a few.
 pub(crate) fn thread_limit() -> Option<(&'static str, String)> {
-    static CORES: LazyLock<usize> =
-        LazyLock::new(|| thread::available_parallelism().map_or(1, usize::from));
+    static CORES: LazyLock<usize> = LazyLock::new(|| {
+        let usable = thread::available_parallelism().map_or(1, usize::from);
+        cores(usable, env::var("SLURM_CPUS_ON_NODE").ok().as_deref())
+    });
     env::var_os(THREADS).is_none().then(|| (THREADS, CORES.to_string()))
+}
+
+/// Returns the `usable` cores, or those that Slurm has `allocated` if they are fewer: without a task
+/// plugin, Slurm does not bind a job to its cores.
+fn cores(usable: usize, allocated: Option<&str>) -> usize {
+    match allocated.map(str::parse::<usize>) {
+        Some(Ok(count @ 1..)) => usable.min(count),
+        _ => usable,
+    }
 }
 
 /// Makes the kernel end this process when its parent ends. Returns an error if the parent has
@@ -60,4 +71,15 @@ pub(crate) fn set_limits(limit: ByteSize) -> Result<(), String> {
     let (_, allowed) = getrlimit(Resource::RLIMIT_DATA).map_err(fail)?;
     let bytes = host_memory::total().map_or(asked, |host| asked.min(host.0)).min(allowed);
     setrlimit(Resource::RLIMIT_DATA, bytes, bytes).map_err(fail)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn slurm_only_lowers_the_count_of_cores() {
+        let allocated = [None, Some("4"), Some("128"), Some("0"), Some("")];
+        assert_eq!(allocated.map(|it| cores(64, it)), [64, 4, 64, 64, 64]);
+    }
 }

@@ -17,11 +17,17 @@ type Limit = (u64, Option<PathBuf>);
 
 static LIMIT: LazyLock<Option<Limit>> = LazyLock::new(|| least(read, Path::new("/sys/fs/cgroup")));
 
-/// Returns the machine's memory, or the limit of this process's control group if that is lower, as
-/// in a container or under Slurm. `None` if the system reports neither.
+/// Bytes of this process's Slurm allocation, if they are below [`LIMIT`].
+static ALLOCATED: LazyLock<Option<u64>> = LazyLock::new(|| {
+    let allocated = allocated_by_slurm(|name| env::var(name).ok());
+    allocated.filter(|bytes| LIMIT.as_ref().is_none_or(|(limit, _)| bytes < limit))
+});
+
+/// Returns the least of the machine's memory, the limits of this process's control group and its
+/// parents, and the memory of its Slurm allocation. `None` if the system reports none of them.
 #[must_use]
 pub fn total() -> Option<ByteSize> {
-    LIMIT.as_ref().map(|(bytes, _)| ByteSize(*bytes))
+    ALLOCATED.or_else(|| LIMIT.as_ref().map(|(bytes, _)| *bytes)).map(ByteSize)
 }
 
 /// Returns a number that processes have in common if they share [`total`]. It has 48 bits, so that
@@ -31,7 +37,11 @@ pub fn id() -> Option<u64> {
     let boot = read(Path::new("/proc/sys/kernel/random/boot_id"))?;
     // Each container sees its group under the same path.
     let group = LIMIT.as_ref()?.1.as_ref().map(fs::metadata).transpose().ok()?;
-    let hash = blake3::hash(format!("{boot} {}", group.map_or(0, |it| it.ino())).as_bytes());
+    let mut place = format!("{boot} {}", group.map_or(0, |it| it.ino()));
+    if let (Some(_), Ok(job)) = (*ALLOCATED, env::var("SLURM_JOB_ID")) {
+        place = format!("{place} {job}");
+    }
+    let hash = blake3::hash(place.as_bytes());
     Some(u64::from_le_bytes(*hash.as_bytes().first_chunk()?) >> 16)
 }
 
@@ -94,6 +104,22 @@ fn least(read: impl Fn(&Path) -> Option<String>, groups: &Path) -> Option<Limit>
     Path::new(group).ancestors().filter_map(limit).chain(physical).min()
 }
 
+/// Returns the bytes that Slurm has allocated on this node, from the output variables of sbatch(1).
+///
+/// Without its cgroup plugin, Slurm sets no limit in the kernel. It writes sizes as plain numbers of
+/// MiB, and 0 grants the whole node. A job that another one has submitted may also inherit that
+/// one's variables, so the least counts.
+fn allocated_by_slurm(variable: impl Fn(&str) -> Option<String>) -> Option<u64> {
+    let number = |name: &str| variable(name)?.parse::<u64>().ok().filter(|number| *number > 0);
+    let product = |size: &str, count: &str| number(size)?.checked_mul(number(count)?);
+    let sizes = [
+        number("SLURM_MEM_PER_NODE"),
+        product("SLURM_MEM_PER_CPU", "SLURM_CPUS_ON_NODE"),
+        product("SLURM_MEM_PER_GPU", "SLURM_GPUS_ON_NODE"),
+    ];
+    sizes.into_iter().flatten().min()?.checked_mul(1 << 20)
+}
+
 /// Returns the relative path of a controller's group, from lines `ID:CONTROLLERS:/PATH` (cgroups(7)).
 fn group_of<'a>(memberships: &'a str, controller: &str) -> Option<&'a str> {
     memberships.lines().find_map(|line| {
@@ -112,6 +138,26 @@ mod tests {
             lockable(declared.map(ByteSize), Some(ByteSize(32)), Some(ByteSize(10))).unwrap().0
         };
         assert_eq!([None, Some(4), Some(24), Some(64)].map(of), [10, 4, 10, 64]);
+    }
+
+    #[test]
+    fn slurm_allocates_by_node_cpu_or_gpu() {
+        for (variables, gib) in [
+            ("", None),
+            ("MEM_PER_NODE=4096 CPUS_ON_NODE=4", Some(4_u64)),
+            ("MEM_PER_NODE=0", None),
+            ("MEM_PER_NODE= MEM_PER_CPU=1024 CPUS_ON_NODE=6", Some(6)),
+            ("MEM_PER_GPU=3072 GPUS_ON_NODE=2 CPUS_ON_NODE=4", Some(6)),
+            ("MEM_PER_NODE=32768 MEM_PER_CPU=1024 CPUS_ON_NODE=2", Some(2)),
+            ("MEM_PER_CPU=1024", None),
+        ] {
+            let variable = |name: &str| {
+                let mut pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
+                let (_, value) = pairs.find(|(key, _)| name == format!("SLURM_{key}"))?;
+                Some(value.to_owned())
+            };
+            assert_eq!(allocated_by_slurm(variable), gib.map(|gib| gib << 30), "{variables}");
+        }
     }
 
     #[test]

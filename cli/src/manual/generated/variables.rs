@@ -41,6 +41,17 @@ const TABLE: &[Row] = &[
         "The number of threads that compute on the CPU. The default is all cores that the \
          process may use.",
     ),
+    Variables(
+        &[
+            "SLURM_MEM_PER_NODE",
+            "SLURM_MEM_PER_CPU",
+            "SLURM_MEM_PER_GPU",
+            "SLURM_CPUS_ON_NODE",
+            "SLURM_GPUS_ON_NODE",
+        ],
+        "Slurm sets them. An agent offers no more host memory, and its trainers start no more \
+         threads, than the allocation has.",
+    ),
     Heading("GPUs"),
     Variables(
         &["CUDA_VISIBLE_DEVICES"],
