@@ -174,8 +174,15 @@ fn copies(view: &MembersView) -> Vec<Finding> {
 fn agents(agents: &[AgentView], now_ms: u64) -> Vec<Finding> {
     // Workstations and Slurm nodes come and go, so a single absent agent is no problem.
     let connected = agents.iter().filter(|agent| agent.connected).count();
+    let takes_work =
+        |it: &AgentView| it.connected && !it.draining && it.offer.availability.is_available();
     let count = match connected {
         0 => Agents.found(Warning, "none is connected", "start `fleetune agent --join ADDRESS`"),
+        _ if !agents.iter().any(takes_work) => {
+            let message =
+                format!("{connected} of {} connected, but none takes new jobs", agents.len());
+            Agents.found(Warning, message, "`fleetune agents` says why for each")
+        }
         _ => Agents.ok(format!("{connected} of {} connected", agents.len())),
     };
     let fault = |agent: &AgentView| {

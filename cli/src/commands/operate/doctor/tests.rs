@@ -106,10 +106,18 @@ fn each_fault_of_a_fleet_gives_its_own_finding() {
         (|it| it.agents = Err(failure()), "Agents Error"),
         (|it| agent(it).connected = false, "Agents Warning"),
         (|it| agent(it).version = "0.3.0".into(), "Versions Warning"),
-        (|it| agent(it).offer.availability = Availability::Paused, ""),
+        (|it| agent(it).offer.availability = Availability::Paused, "Agents Warning"),
+        (|it| agent(it).draining = true, "Agents Warning"),
+        (
+            |it| {
+                let drained = AgentView { draining: true, ..agent(it).clone() };
+                it.agents.as_mut().unwrap().push(drained);
+            },
+            "",
+        ),
         (
             |it| agent(it).offer.availability = Availability::DriverError { xid: 79 },
-            "Agents Warning",
+            "Agents Warning, Agents Warning",
         ),
         (|it| it.backup = Ok(LastBackup::At { taken_ms: NOW_MS - 9 * DAY_MS }), "Backup Warning"),
         (|it| it.backup = Ok(LastBackup::Never), "Backup Warning"),
