@@ -53,6 +53,7 @@ mod serving;
 mod sessions;
 mod settings;
 mod tasks;
+mod temporary;
 mod tls;
 mod tunnel;
 mod uploads;

@@ -150,6 +150,7 @@ impl Replica {
                 coordinator.remove_expired_results().await;
                 coordinator.remove_expired_saves().await;
                 coordinator.remove_old_servers().await;
+                coordinator.expire_temporary_agents().await;
             }
             coordinator.collect_garbage().await;
         });

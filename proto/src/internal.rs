@@ -1,5 +1,6 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
+pub use crate::allocation::{Departure, allocation_of, set_allocation};
 pub use crate::client::job_views::{JobViews, ReadsJobs};
 pub use crate::client::judges::{grade_as_user, grade_for_job, job_of_model};
 pub use crate::client::watch::{JobEvent, JobWatch};

@@ -6,6 +6,7 @@
 //!                                                          invalid fields are refused by name
 //! ```
 
+mod allocation;
 pub mod blob;
 pub mod client;
 mod compat;

@@ -14,6 +14,12 @@ pub mod sweep {
     pub use crate::sweep::trials::{expand, prepare, with_values};
 }
 
+/// The leader's decisions about temporary agents.
+pub mod temporary {
+    pub use crate::state::agents::temporary::TemporaryChange;
+    pub use crate::state::transitions::temporary::{beside_join, expiry, replacement};
+}
+
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {
     pub use crate::admit::inputs::INPUTS_PER_JOB_MAX;
@@ -26,6 +32,7 @@ pub mod limits {
     pub use crate::repos::list::PAGE_RESULTS_MAX;
     pub use crate::state::access::AGENTS_PER_KEY_MAX;
     pub use crate::state::accounting::ledger::SUMS_MAX;
+    pub use crate::state::agents::temporary::RECENT_GPUS_MAX;
     pub use crate::state::jobs::faults::RETRY_MS;
     pub use crate::state::jobs::faults::SERVED_MS_MIN;
     pub use crate::state::log::receipts::JOBS_MAX as RECEIPT_JOBS_MAX;
@@ -33,6 +40,9 @@ pub mod limits {
     pub use crate::state::log::replies::JOBS_MAX as REPLY_JOBS_MAX;
     pub use crate::state::log::replies::REQUESTS_MAX as REPLIES_MAX;
     pub use crate::state::transitions::loops::SAVES_MAX;
+    pub use crate::state::transitions::temporary::DORMANT_NAMES_MAX;
+    pub use crate::state::transitions::temporary::GONE_AGENTS_MAX;
+    pub use crate::state::transitions::temporary::TEMPORARY_KEPT_MS;
     pub use crate::sweep::TRIALS_MAX;
     pub use crate::sweep::limits::INVALID_MIN;
 }

@@ -68,12 +68,15 @@ pub fn agent(state: &State, liveness: &Liveness, agent: &Agent) -> AgentView {
 }
 
 fn agent_at(state: &State, liveness: &Liveness, agent: &Agent, now_ms: u64) -> AgentView {
-    let availability = agent.availability(now_ms).clone();
     let connected = liveness.is_online(agent);
+    // Faults, a pause and a drain end with an allocation.
+    let has_ended = !connected && state.is_temporary(&agent.name);
+    let availability =
+        if has_ended { Default::default() } else { agent.availability(now_ms).clone() };
     AgentView {
         name: agent.name.clone(),
         connected,
-        draining: agent.draining,
+        draining: agent.draining && !has_ended,
         version: agent.version.clone(),
         offer: Offer {
             availability,

@@ -121,12 +121,16 @@ impl Access {
             let token_hash = hash_secret(&token);
             let renews_with_token = !named_token.is_empty();
             let admission = Admission { token_hash, renews_with_token };
-            let change = AccessChange::Admit { agent: agent.clone(), key_hash, admission };
-            // A stranger's request must not reach the log.
-            let tried =
-                Command::Access { change: change.clone(), now_ms: self.coordinator.clock.now_ms() };
-            self.coordinator.try_out(tried)?;
-            self.coordinator.change_access(change).await?;
+            if !self.coordinator.replace_temporary(&agent, key_hash, Some(admission)).await? {
+                let change = AccessChange::Admit { agent: agent.clone(), key_hash, admission };
+                // A stranger's request must not reach the log.
+                let tried = Command::Access {
+                    change: change.clone(),
+                    now_ms: self.coordinator.clock.now_ms(),
+                };
+                self.coordinator.try_out(tried)?;
+                self.coordinator.change_access(change).await?;
+            }
         }
         let admission = self.coordinator.state(|state| {
             let access = state.access();

@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use fleetune_proto::health::clock_difference;
+use fleetune_proto::internal::{Departure, allocation_of};
 use fleetune_proto::v1::{
     self, agent_message::Message as Incoming, agents_server, coordinator_message::Message,
 };
+use fleetune_scheduler::internal::temporary::beside_join;
 use fleetune_scheduler::state::{ActiveAttempt, Command, HistoryPoint, Refusal, State};
 use fleetune_shared::{AgentName, Attempt, JobId, Offer};
 use tonic::Streaming;
@@ -43,7 +45,8 @@ impl Agents {
         &self,
         call: Call<Streaming<v1::AgentMessage>>,
     ) -> Reply<Stream<v1::CoordinatorMessage>> {
-        let Call { caller, request: mut stream, .. } = call;
+        let Call { caller, request: mut stream, metadata } = call;
+        let allocation = allocation_of(&metadata).map_err(Error::Invalid)?;
         let first = tokio::time::timeout(HELLO_TIMEOUT, stream.message()).await;
         let first = match first {
             Ok(Ok(Some(v1::AgentMessage { message: Some(Incoming::Hello(hello)) }))) => Ok(hello),
@@ -57,7 +60,9 @@ impl Agents {
         let hello = Hello::read(first?, &offset, coordinator.clock.now_ms())?;
         coordinator.node.read_barrier().await?;
         coordinator.state(|state| caller.require_agent(state, &hello.name, &hello.key_hash))?;
-        if !coordinator.state(|state| state.may_join(&hello.name, &hello.key_hash)) {
+        if !coordinator.state(|state| state.may_join(&hello.name, &hello.key_hash))
+            && !coordinator.replace_temporary(&hello.name, hello.key_hash, None).await?
+        {
             return Err(Refusal::NameTaken(hello.name).into());
         }
         self.wait_for_name(&hello).await?;
@@ -90,18 +95,30 @@ impl Agents {
             now_ms: coordinator.clock.now_ms(),
         };
         let reading = coordinator.reading().map(|it| it.of_agent(silent_ms, hello.ran_ms));
-        let join = coordinator.state(|state| state.decide(join)).timed(reading);
+        let mut join = coordinator.state(|state| state.decide(join)).timed(reading);
+        if coordinator.logs_operations()
+            && let Some(operation) =
+                coordinator.state(|state| beside_join(state, &session.agent, allocation))
+        {
+            join = operation.beside(join);
+        }
         if let Err(error) = coordinator.propose_entry(&join).await {
             coordinator.sessions.close(&session);
             return Err(error);
         }
         let reports = Reports::new(Arc::clone(coordinator), &session);
+        let temporary_since_ms = coordinator.state(|state| {
+            let agent = state.agent(&session.agent)?;
+            state.is_temporary(&agent.name).then_some(agent.joined_ms)
+        });
         let task = SessionTask {
             coordinator: Arc::clone(coordinator),
             session,
             reports,
             offset,
             resent: Default::default(),
+            temporary_since_ms,
+            reported_at: Instant::now(),
         };
         spawn(task.run(stream));
         Ok(Stream::new(receiver))
@@ -244,6 +261,10 @@ struct SessionTask {
     reports: Reports,
     offset: ClockOffset,
     resent: ResentLines,
+    /// Time at which the agent has joined, if it is temporary.
+    temporary_since_ms: Option<u64>,
+    /// Time of its hello or its last report.
+    reported_at: Instant,
 }
 
 impl SessionTask {
@@ -262,22 +283,50 @@ impl SessionTask {
                     if let Err(error) = self.on_message(message).await {
                         break Err(error);
                     }
+                    if self.is_unwanted() {
+                        match self.depart().await {
+                            Ok(Some(Departure::Refused)) => {}
+                            ended => break ended,
+                        }
+                    }
                 }
                 // A message of a newer agent version.
                 Ok(Some(_)) => {}
-                Ok(None) | Err(_) => break Ok(()),
+                Ok(None) => break self.depart().await,
+                Err(_) => break Ok(None),
             }
         };
         self.coordinator.sessions.close(&self.session);
         let agent = &self.session.agent;
         match ended {
-            Ok(()) => tracing::info!(%agent, "the agent closed its session"),
+            Ok(None) => tracing::info!(%agent, "the agent closed its session"),
+            Ok(Some(departure)) => {
+                tracing::info!(%agent, ?departure, "the session of a temporary agent ends");
+                let _ = self.session.sender.try_send(Err(departure.status()));
+            }
             Err(error) => {
                 tracing::info!(%agent, %error, "the coordinator closes the session");
                 // The agent may have stopped reading.
                 let _ = self.session.sender.try_send(Err(error.into()));
             }
         }
+    }
+
+    /// Returns whether the agent is temporary, drained or paused, and has no job. It first gets
+    /// time to repeat a report whose acknowledgement was lost.
+    fn is_unwanted(&self) -> bool {
+        self.temporary_since_ms.is_some()
+            && self.reported_at.elapsed() >= 2 * self.coordinator.heartbeat
+            && self.coordinator.state(|state| {
+                let agent = state.agent(&self.session.agent);
+                agent.is_some_and(|it| (it.draining || it.paused) && it.allocations.jobs() == 0)
+            })
+    }
+
+    /// Decides whether the agent leaves; `None` for a permanent one.
+    async fn depart(&self) -> Result<Option<Departure>, Error> {
+        let Some(joined_ms) = self.temporary_since_ms else { return Ok(None) };
+        self.coordinator.depart(&self.session.agent, joined_ms).await.map(Some)
     }
 
     async fn on_message(&mut self, message: Incoming) -> Result<(), Error> {
@@ -296,6 +345,7 @@ impl SessionTask {
             }
             Incoming::Report(report) => {
                 self.reports.take(report).await?;
+                self.reported_at = Instant::now();
                 // Writing to the log can take long. That time does not count as silence.
                 sessions.record_contact(&self.session, clock);
                 Ok(())

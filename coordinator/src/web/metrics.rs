@@ -66,7 +66,9 @@ impl Collector for Gauges {
 }
 
 fn collect(views: &Views<'_>) -> Gauges {
-    let agents = views.agents();
+    let mut agents = views.agents();
+    // A temporary agent that is gone is not down.
+    agents.retain(|agent| agent.connected || !views.state().is_temporary(&agent.name));
     let running = views.page(&JobFilter {
         phases: vec![JobPhase::Running, JobPhase::Assigned],
         ..JobFilter::default()

@@ -96,8 +96,5 @@ fn plans(state: &State, liveness: &Liveness, specs: Vec<JobSpec>, now_ms: u64) -
 fn can_run(state: &State, spec: &JobSpec) -> bool {
     let request = ResourceRequest::of(spec);
     state.agents().next().is_none()
-        || state.agents().any(|agent| {
-            let need = state.need(&request, agent.family);
-            need.is_some_and(|need| need <= agent.offer.gpu.usable()) && request.suits(agent)
-        })
+        || state.known_gpus().any(|agent| state.can_hold(&request, agent) && request.suits(agent))
 }

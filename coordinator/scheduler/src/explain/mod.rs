@@ -225,10 +225,17 @@ impl<'a> ExplainContext<'a> {
         if let Some(gpu) = some(Verdict::Draining).next() {
             return format!("`{}` is large enough but takes no new jobs", gpu.agent);
         }
+        let request = ResourceRequest::for_job(job);
+        if let Some(agent) = self.state.awaited_gpu(&request) {
+            let gpu = &agent.offer.gpu;
+            return format!(
+                "waits for an agent with a GPU like the one that `{}` had ({}, {})",
+                agent.name, gpu.name, gpu.vram_bytes_total
+            );
+        }
         if let Some(gpu) = some(Verdict::Disconnected).next() {
             return format!("`{}` is large enough but is not connected", gpu.agent);
         }
-        let request = ResourceRequest::for_job(job);
         let hindered = |gpu: &&GpuVerdict| {
             let agent = self.state.agent(&gpu.agent);
             let cannot = |agent| {

@@ -124,6 +124,17 @@ struct JoinToken {
     used_by: BTreeSet<AgentName>,
 }
 
+impl JoinToken {
+    /// Completes "the join token" for one that has no use left.
+    fn spent_by(&self) -> String {
+        let users: Vec<_> = self.used_by.iter().map(|agent| format!("`{agent}`")).collect();
+        match users.len() {
+            1..=AGENTS_PER_KEY_MAX => format!("was already used by agent {}", users.join(", ")),
+            _ => "was already used as often as its --uses allow".into(),
+        }
+    }
+}
+
 /// Token with which one coordinator can join.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct MemberToken {
@@ -286,9 +297,7 @@ impl Access {
             siblings => siblings >= AGENTS_PER_KEY_MAX,
         };
         if is_spent {
-            let users = token.used_by.iter().map(|agent| format!("`{agent}`"));
-            let users = users.collect::<Vec<_>>().join(", ");
-            return refused(format!("was already used by agent {users}"));
+            return refused(token.spent_by());
         }
         if token.expires_ms <= now_ms {
             return refused("has expired".into());
@@ -299,6 +308,22 @@ impl Access {
         token.used_by.insert(agent.clone());
         self.agents.insert(agent, key_hash);
         Ok(())
+    }
+
+    /// Ends the admission of an agent, and removes its name from the join tokens. The last agent of a
+    /// key gives its use back to the token `refunded`, and to no other.
+    pub(super) fn release(&mut self, agent: &AgentName, refunded: Option<&SecretHash>) {
+        let key = self.agents.get(agent);
+        for token in &mut self.join_tokens {
+            let is_sibling = |other: &AgentName| key.is_some() && self.agents.get(other) == key;
+            if token.used_by.remove(agent)
+                && !token.used_by.iter().any(is_sibling)
+                && refunded != Some(&token.hash)
+            {
+                token.uses = token.uses.saturating_sub(1);
+            }
+        }
+        self.forget(agent);
     }
 
     /// Ends the admission of an agent.

@@ -8,7 +8,7 @@
 
 pub(crate) mod access;
 pub(crate) mod accounting;
-mod agents;
+pub(crate) mod agents;
 mod clone_on_write;
 pub mod compat;
 mod duration;
@@ -57,6 +57,7 @@ pub use sweep::{Exclusion, Sweep, SweepTrial, TrialCopy, TrialStart, Values};
 
 use accounting::ledger::Ledger;
 use accounting::limits::FleetLimits;
+use agents::temporary::TemporaryAgents;
 use clone_on_write::CloneOnWrite;
 use history::Timeline;
 use jobs::list_index::ListIndex;
@@ -119,6 +120,9 @@ pub struct State {
     /// Epochs that the state has come through, and its last backup.
     #[serde(skip_serializing_if = "Timeline::is_empty")]
     timeline: Timeline,
+    /// Names of temporary agents, and the GPUs that they had lately.
+    #[serde(skip_serializing_if = "TemporaryAgents::is_empty")]
+    temporary_agents: CloneOnWrite<TemporaryAgents>,
     /// Derived data, rebuilt when a snapshot is read.
     #[serde(skip)]
     index: Index,
@@ -158,6 +162,8 @@ struct Snapshot {
     timeline: Timeline,
     #[serde(default)]
     uptime: Uptime,
+    #[serde(default)]
+    temporary_agents: TemporaryAgents,
 }
 
 impl From<Snapshot> for State {
@@ -181,6 +187,7 @@ impl From<Snapshot> for State {
             receipts,
             uptime,
             timeline,
+            temporary_agents,
         } = stored;
         let ledger = ledger.unwrap_or_else(|| Ledger::of(jobs.iter().map(|job| &**job)));
         let mut index = Index::default();
@@ -222,6 +229,7 @@ impl From<Snapshot> for State {
             receipts,
             uptime,
             timeline,
+            temporary_agents: temporary_agents.restored().into(),
             index,
         }
     }

@@ -16,4 +16,5 @@ mod policies;
 mod scenario;
 mod sources;
 mod sweep;
+mod temporary;
 mod upgrade;

@@ -13,7 +13,7 @@ use fleetune_shared::{
 use proptest::prelude::*;
 
 /// Returns a job whose memory is estimated from its recipe.
-fn trains(keys: &str) -> JobSpec {
+pub(crate) fn trains(keys: &str) -> JobSpec {
     let work = Work::Train { recipe: Box::new(recipe(&format!("max_length: 256\n{keys}"))) };
     let estimates = fleetune_estimate::estimate_work(&work, &model());
     JobSpec { work, estimates, ..needs(0.0) }

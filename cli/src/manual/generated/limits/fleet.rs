@@ -186,6 +186,16 @@ fn machines() -> Table {
     Table::new("Machines")
         .row("coordinators of a fleet", count(coordinator::MEMBERS_MAX))
         .row("agents of one workstation", count(scheduler::AGENTS_PER_KEY_MAX))
+        .row(
+            "the time for which a temporary agent that is gone is listed, and its GPUs count",
+            time(Duration::from_millis(scheduler::TEMPORARY_KEPT_MS)),
+        )
+        .row("listed temporary agents that are gone", count(scheduler::GONE_AGENTS_MAX))
+        .row("GPUs of temporary agents that work can wait for", count(scheduler::RECENT_GPUS_MAX))
+        .row(
+            "temporary names that stay admitted after that time",
+            count(scheduler::DORMANT_NAMES_MAX),
+        )
         .row("the time for which a join token is valid", time(coordinator::JOIN_WITHIN_MAX))
 }
 

@@ -69,6 +69,7 @@ pub(super) const LEVELS: &[Level] = &[
         version: "0.5.0",
         additions: &[
             "entry.operation",
+            "snapshot.temporary_agents",
             "recipe.keep=pairs",
             "recipe.rewards=bleu",
             "recipe.rewards=chrf",

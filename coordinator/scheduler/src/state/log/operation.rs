@@ -5,12 +5,15 @@ use serde::{Deserialize, Serialize};
 
 use super::entry::Entry;
 use crate::state::State;
+use crate::state::agents::temporary::TemporaryChange;
 use crate::state::effect::Outcome;
 
 /// Change of the replicated state. Variants are only ever added, each with a level.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Operation {
+    /// Change of the temporary agents.
+    Temporary(TemporaryChange),
 }
 
 impl Operation {
@@ -29,6 +32,7 @@ impl State {
     /// Applies an operation at the state's time. A refused one changes nothing.
     pub(in crate::state) fn operate(&mut self, operation: Operation) -> Outcome {
         match operation {
+            Operation::Temporary(change) => self.change_temporary(change),
         }
     }
 }

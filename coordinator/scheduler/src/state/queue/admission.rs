@@ -31,7 +31,8 @@ pub(crate) fn verdicts(state: &State, spec: &JobSpec) -> Explanation {
     let request = ResourceRequest::of(spec);
     let check_gpu = |agent| verdict(state, agent, &request, None, AgentStatus::Accepting);
     let gpus: Vec<_> = state.agents().map(check_gpu).collect();
-    let never = !gpus.is_empty() && gpus.iter().all(never_fits);
+    let never =
+        !gpus.is_empty() && gpus.iter().all(never_fits) && state.awaited_gpu(&request).is_none();
     let hindered = state.agents().zip(&gpus).find(|(agent, gpu)| {
         (request.unknown_to(agent).is_some() || request.lacks_host_memory(agent).is_some())
             && gpu.vram_bytes_needed <= gpu.gpu.usable()

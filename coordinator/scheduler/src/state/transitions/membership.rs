@@ -129,7 +129,9 @@ impl State {
 
     pub(in crate::state) fn leave(&mut self, name: &AgentName, now_ms: u64) -> Outcome {
         let agent = self.agents.get_mut(name).ok_or_else(|| Refusal::UnknownAgent(name.clone()))?;
-        agent.present = false;
+        if std::mem::take(&mut agent.present) {
+            self.end_allocation(name);
+        }
         let lost: Vec<_> = self.jobs_on(name).map(|job| job.id).collect();
         self.record_agent_loss(name, &lost, "stopped responding while a job ran", now_ms);
         let mut effects = vec![Effect::Replan];

@@ -7,3 +7,4 @@ pub(crate) mod loops;
 pub(super) mod membership;
 pub(super) mod removal;
 pub(super) mod stop;
+pub(crate) mod temporary;

@@ -149,8 +149,13 @@ impl State {
     }
 
     pub(in crate::state) fn forget_agent(&mut self, name: &AgentName, now_ms: u64) -> Outcome {
-        let left = self.remove_agent(name, now_ms)?;
+        let left = match self.agent(name) {
+            // Its admission and its GPUs outlast its place in the list.
+            None if self.is_temporary(name) => done(Vec::new())?,
+            _ => self.remove_agent(name, now_ms)?,
+        };
         self.access.forget(name);
+        self.temporary_agents.forget(name);
         Ok(left)
     }
 }

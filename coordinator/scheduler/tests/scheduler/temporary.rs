@@ -1,0 +1,269 @@
+//! Temporary agents: their names carry nothing over, and their GPUs count for a while.
+
+use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::limits::{DORMANT_NAMES_MAX, GONE_AGENTS_MAX, TEMPORARY_KEPT_MS};
+use fleetune_scheduler::internal::temporary::{TemporaryChange, beside_join, expiry, replacement};
+use fleetune_scheduler::state::{
+    AccessChange, Admission, ClockReading, Command, Entry, Health, Refusal, State, Submitted,
+};
+use fleetune_shared::{Device, JobId, RequestId};
+
+use crate::oom_retry::{runs_out, trains};
+use crate::scenario::{Fleet, GIB, is_queued, name, needs, offer};
+use crate::sweep::spec;
+
+const HOUR: u64 = 3_600_000;
+
+fn timed_fleet() -> Fleet {
+    let mut fleet = Fleet::new();
+    (fleet.now_ms, fleet.stopwatch) = (20_000 * 24 * HOUR, Some((1, 0)));
+    fleet.apply(Command::Clock { now_ms: fleet.now_ms });
+    fleet
+}
+
+fn entry(fleet: &Fleet, command: Command) -> Entry {
+    let reading = fleet.stopwatch.map(|(id, ms)| ClockReading::new(id, ms, fleet.now_ms));
+    fleet.state.decide(command).timed(reading)
+}
+
+fn operate(fleet: &mut Fleet, operation: Operation) -> Result<(), Refusal> {
+    let entry = operation.beside(entry(fleet, Command::Clock { now_ms: fleet.now_ms }));
+    fleet.state.apply_entry(entry).reply.map(drop)
+}
+
+/// Lets an agent join as the leader does.
+fn join(fleet: &mut Fleet, agent: &str, gib: f64, allocation: Option<u64>) {
+    fleet.wait(1);
+    fleet.liveness.connected.insert(name(agent));
+    let command = Command::Join {
+        agent: name(agent),
+        key_hash: fleet.state.access().key_of(&name(agent)).copied().unwrap_or_default(),
+        instance: 1,
+        offer: offer(gib),
+        active: Vec::new(),
+        version: fleet.version.into(),
+        now_ms: fleet.now_ms,
+    };
+    let mut entry = entry(fleet, command);
+    if let Some(operation) = beside_join(&fleet.state, &name(agent), allocation) {
+        entry = operation.beside(entry);
+    }
+    fleet.state.apply_entry(entry).reply.unwrap();
+    fleet.settle();
+}
+
+fn leave(fleet: &mut Fleet, agent: &str) -> Result<(), Refusal> {
+    let joined_ms = fleet.state.agent(&name(agent)).unwrap().joined_ms;
+    operate(fleet, Operation::Temporary(TemporaryChange::Leave { agent: name(agent), joined_ms }))?;
+    fleet.disconnect(agent);
+    Ok(())
+}
+
+/// Runs an allocation that gets no job.
+fn lend(fleet: &mut Fleet, agent: &str, gib: f64) {
+    let allocation = fleet.now_ms;
+    join(fleet, agent, gib, Some(allocation));
+    leave(fleet, agent).unwrap();
+}
+
+fn expire_after(fleet: &mut Fleet, ms: u64) {
+    fleet.wait(ms);
+    fleet.apply(Command::Clock { now_ms: fleet.now_ms });
+    if let Some(operation) = expiry(&fleet.state) {
+        operate(fleet, operation).unwrap();
+    }
+    assert_eq!(expiry(&fleet.state), None);
+    let read: State = serde_json::from_slice(&serde_json::to_vec(&fleet.state).unwrap()).unwrap();
+    assert_eq!(read, fleet.state);
+}
+
+fn accepts(fleet: &Fleet, gib: f64) -> bool {
+    let mut state = fleet.state.clone();
+    let request = RequestId("probe".into());
+    let submit = Command::Submit { request, specs: vec![needs(gib)], now_ms: fleet.now_ms };
+    state.apply(submit).reply.unwrap();
+    state.last_job() > fleet.state.last_job()
+}
+
+fn add_token(fleet: &mut Fleet, token: u8, uses: u32) {
+    let expires_ms = fleet.now_ms + 30 * 24 * HOUR;
+    let change = AccessChange::AddJoinToken { token_hash: [token; 32], uses, expires_ms };
+    fleet.apply(Command::Access { change, now_ms: fleet.now_ms }).reply.unwrap();
+}
+
+/// Admits an agent as the leader does.
+fn enroll(fleet: &mut Fleet, agent: &str, key: u16, token: u8) -> Result<(), Refusal> {
+    let mut key_hash = [0; 32];
+    key_hash[..2].copy_from_slice(&key.to_le_bytes());
+    let admission = Admission { token_hash: [token; 32], renews_with_token: true };
+    if let Some(operation) = replacement(&fleet.state, &name(agent), key_hash, Some(admission)) {
+        return operate(fleet, operation);
+    }
+    let change = AccessChange::Admit { agent: name(agent), key_hash, admission };
+    fleet.apply(Command::Access { change, now_ms: fleet.now_ms }).reply.map(drop)
+}
+
+#[test]
+fn only_a_new_allocation_forgets_drain_pause_and_faults() {
+    for (first, second, forgets) in [
+        (Some(1), Some(2), true),
+        (None, Some(2), true),
+        (Some(1), Some(1), false),
+        (None, None, false),
+    ] {
+        let mut fleet = timed_fleet();
+        join(&mut fleet, "a", 10.0, first);
+        let job = fleet.submit(needs(6.0));
+        fleet.settle();
+        fleet.start(job);
+        fleet.fault(job, "disk full");
+        fleet.apply(Command::Drain { agent: name("a"), draining: true });
+        fleet.apply(Command::Pause { agent: name("a"), paused: true });
+        join(&mut fleet, "a", 10.0, second);
+        let agent = fleet.state.agent(&name("a")).unwrap();
+        let is_healthy = agent.health == Health::default();
+        let found = [!agent.draining, !agent.paused, is_healthy, fleet.job(job).avoids.is_empty()];
+        assert_eq!(found, [forgets; 4], "{first:?}, then {second:?}");
+    }
+}
+
+#[test]
+fn an_agent_cannot_leave_with_an_assignment_and_gets_none_afterwards() {
+    let mut fleet = timed_fleet();
+    join(&mut fleet, "a", 10.0, Some(1));
+    let first = fleet.submit(needs(6.0));
+    fleet.settle();
+    assert_eq!(leave(&mut fleet, "a"), Err(Refusal::Connected(name("a"))));
+    fleet.start(first);
+    fleet.finish(first);
+    leave(&mut fleet, "a").unwrap();
+    fleet.liveness.connected.insert(name("a"));
+    let second = fleet.submit(needs(6.0));
+    fleet.settle();
+    assert!(is_queued(fleet.job(second)));
+}
+
+#[test]
+fn a_job_waits_for_the_gpu_of_an_earlier_allocation() {
+    let mut fleet = timed_fleet();
+    join(&mut fleet, "a", 24.0, Some(1));
+    let assigned = fleet.submit(needs(20.0));
+    fleet.settle();
+    join(&mut fleet, "a", 8.0, Some(2));
+    assert!(is_queued(fleet.job(assigned)));
+    let job = fleet.submit(needs(20.0));
+    let why = fleet.explain(job).summary;
+    assert!(why.contains("a GPU like the one that `a` had (24 GiB GPU"), "{why}");
+    assert!(matches!(fleet.try_submit(needs(30.0)), Submitted::Refused(_)));
+    join(&mut fleet, "b", 24.0, Some(3));
+    assert_eq!(fleet.place(assigned), Some("b"));
+}
+
+#[test]
+fn a_sweep_loses_no_trial_to_a_small_gpu() {
+    let mut fleet = timed_fleet();
+    lend(&mut fleet, "a", 80.0);
+    join(&mut fleet, "a", 0.1, Some(1));
+    let (request, spec) = (RequestId("s".into()), Box::new(spec("{parameters: {r: [4, 8]}}")));
+    fleet.apply(Command::StartSweep { request, spec, now_ms: fleet.now_ms }).reply.unwrap();
+    fleet.settle();
+    assert!(is_queued(fleet.job(JobId(1))));
+    join(&mut fleet, "a", 80.0, Some(2));
+    assert_eq!(fleet.place(JobId(1)), Some("a"));
+}
+
+#[test]
+fn an_oom_retry_waits_for_the_gpu_of_an_earlier_allocation() {
+    let asked = trains("per_device_train_batch_size: 1\ngradient_checkpointing: block");
+    let gib = asked.vram_bytes_needed(Device::Cpu).unwrap().0 as f64 / GIB as f64;
+    let mut fleet = timed_fleet();
+    lend(&mut fleet, "a", 10.0 * gib);
+    join(&mut fleet, "a", 1.1 * gib, Some(1));
+    let job = fleet.submit(asked);
+    fleet.settle();
+    while fleet.place(job).is_some() {
+        runs_out(&mut fleet, job, 1);
+    }
+    assert!(is_queued(fleet.job(job)) && !fleet.job(job).attempts.is_empty());
+}
+
+#[test]
+fn an_earlier_gpu_counts_until_it_is_forgotten_or_expires() {
+    let ends: [fn(&mut Fleet); 3] = [
+        |fleet| expire_after(fleet, 2 * HOUR),
+        |fleet| _ = fleet.apply(Command::Forget { agent: name("a"), now_ms: fleet.now_ms }),
+        |fleet| join(fleet, "a", 8.0, None),
+    ];
+    for end in ends {
+        let mut fleet = timed_fleet();
+        join(&mut fleet, "desk", 8.0, None);
+        lend(&mut fleet, "a", 24.0);
+        expire_after(&mut fleet, TEMPORARY_KEPT_MS - HOUR);
+        lend(&mut fleet, "a", 8.0);
+        assert!(accepts(&fleet, 20.0));
+        end(&mut fleet);
+        assert!(!accepts(&fleet, 20.0));
+    }
+}
+
+#[test]
+fn a_step_of_the_date_expires_nothing() {
+    let mut fleet = timed_fleet();
+    lend(&mut fleet, "a", 24.0);
+    fleet.now_ms += 3 * TEMPORARY_KEPT_MS;
+    expire_after(&mut fleet, HOUR);
+    assert!(fleet.state.agent(&name("a")).is_some());
+    expire_after(&mut fleet, TEMPORARY_KEPT_MS);
+    assert!(fleet.state.agent(&name("a")).is_none() && !fleet.state.is_temporary(&name("a")));
+}
+
+#[test]
+fn only_the_same_token_takes_a_temporary_name_that_is_gone() {
+    let mut fleet = timed_fleet();
+    add_token(&mut fleet, 1, 2);
+    add_token(&mut fleet, 2, 9);
+    for (agent, key, allocation) in [("pod", 1, Some(1)), ("desk", 2, None)] {
+        enroll(&mut fleet, agent, key, 1).unwrap();
+        join(&mut fleet, agent, 8.0, allocation);
+    }
+    assert_eq!(enroll(&mut fleet, "pod", 3, 1), Err(Refusal::Connected(name("pod"))));
+    for agent in ["pod", "desk"] {
+        fleet.apply(Command::AgentLost { agent: name(agent), now_ms: fleet.now_ms });
+        assert_eq!(enroll(&mut fleet, agent, 3, 2), Err(Refusal::NameTaken(name(agent))));
+    }
+    for key in [3, 4] {
+        enroll(&mut fleet, "pod", key, 1).expect("a replacement needs no further use");
+        lend(&mut fleet, "pod", 8.0);
+    }
+    assert!(enroll(&mut fleet, "desk", 5, 1).is_err() && enroll(&mut fleet, "new", 5, 1).is_err());
+    expire_after(&mut fleet, TEMPORARY_KEPT_MS + HOUR);
+    assert!(fleet.state.access().key_of(&name("pod")).is_some());
+    assert!(matches!(enroll(&mut fleet, "pod", 6, 7), Err(Refusal::JoinToken(_))));
+    enroll(&mut fleet, "pod", 6, 2).expect("a dormant name is free");
+    assert!(enroll(&mut fleet, "new", 7, 1).is_err(), "the first token got no use back");
+    assert_eq!(enroll(&mut fleet, "desk", 8, 2), Err(Refusal::NameTaken(name("desk"))));
+}
+
+#[test]
+fn pods_with_fresh_names_displace_no_reused_name_and_no_large_gpu() {
+    let mut fleet = timed_fleet();
+    let pods = DORMANT_NAMES_MAX as u16 + 5;
+    add_token(&mut fleet, 1, u32::from(pods) + 2);
+    for (agent, key, gib) in [("large", 1_000, 24.0), ("slurm", 1_001, 8.0)] {
+        enroll(&mut fleet, agent, key, 1).unwrap();
+        lend(&mut fleet, agent, gib);
+    }
+    lend(&mut fleet, "slurm", 8.0);
+    for pod in 0..pods {
+        enroll(&mut fleet, &format!("pod-{pod}"), pod, 1).unwrap();
+        lend(&mut fleet, &format!("pod-{pod}"), 8.0);
+    }
+    expire_after(&mut fleet, HOUR);
+    assert_eq!(fleet.state.agents().count(), GONE_AGENTS_MAX);
+    assert!(fleet.state.agent(&name("large")).is_none() && accepts(&fleet, 20.0));
+    expire_after(&mut fleet, TEMPORARY_KEPT_MS);
+    assert_eq!(fleet.state.agents().count(), 0);
+    assert_eq!(fleet.state.access().agents().count(), DORMANT_NAMES_MAX);
+    assert!(fleet.state.access().key_of(&name("slurm")).is_some());
+    assert!(enroll(&mut fleet, "more", 2_000, 1).is_err(), "expiry gives no use back");
+}

@@ -1,0 +1,67 @@
+//! Temporary agents: their departure, their replacement by a new key, and their expiry.
+//!
+//! While a member is too old for operations, the fleet takes them for permanent agents.
+
+use fleetune_proto::internal::Departure;
+use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::temporary::{TemporaryChange, expiry, replacement};
+use fleetune_scheduler::state::{Admission, Refusal, SecretHash};
+use fleetune_shared::AgentName;
+
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+
+impl Coordinator {
+    /// Lets a temporary agent leave unless it has a job. `joined_ms` identifies its session.
+    pub(crate) async fn depart(
+        &self,
+        agent: &AgentName,
+        joined_ms: u64,
+    ) -> Result<Departure, Error> {
+        let leave = TemporaryChange::Leave { agent: agent.clone(), joined_ms };
+        match self.propose_entry(&self.operation_entry(Operation::Temporary(leave))).await {
+            Ok(_) => Ok(Departure::Granted),
+            Err(Error::Refused(Refusal::Connected(_))) => Ok(Departure::Refused),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Gives a temporary name to a new key, if that may take it. Returns whether it has.
+    ///
+    /// # Errors
+    /// [`Error::Unavailable`] until the old agent is gone, so that the new one tries again.
+    pub(crate) async fn replace_temporary(
+        &self,
+        agent: &AgentName,
+        key_hash: SecretHash,
+        admission: Option<Admission>,
+    ) -> Result<bool, Error> {
+        let operation = replacement(&self.present_state(), agent, key_hash, admission);
+        let (Some(operation), true) = (operation, self.logs_operations()) else { return Ok(false) };
+        let entry = self.operation_entry(operation);
+        // A stranger's request must not reach the log.
+        let tried = self.state(|state| state.clone().apply_entry(entry.clone()).reply.map(drop));
+        let replaced = match tried {
+            Ok(()) => self.propose_entry(&entry).await.map(|_| true),
+            Err(refusal) => Err(Error::Refused(refusal)),
+        };
+        replaced.map_err(|error| match error {
+            Error::Refused(Refusal::Connected(old)) => Error::Unavailable(format!(
+                "another temporary agent is still connected as `{old}`; this one takes its name \
+                 when it is gone"
+            )),
+            error => error,
+        })
+    }
+
+    /// Forgets the temporary agents and GPUs that have been gone for long.
+    pub(crate) async fn expire_temporary_agents(&self) {
+        if !self.logs_operations() {
+            return;
+        }
+        let Some(operation) = expiry(&self.present_state()) else { return };
+        if let Err(error) = self.propose_entry(&self.operation_entry(operation)).await {
+            tracing::warn!(%error, "cannot forget temporary agents that are gone");
+        }
+    }
+}
