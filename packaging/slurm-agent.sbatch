@@ -2,14 +2,18 @@
 # Lends the GPU of a Slurm allocation to a fleet.
 # `fleetune docs set-up#slurm` says how to submit it. Its arguments go to `fleetune agent`.
 # Each task is an agent slurm-USER-N, with the next free N if a running agent has that of the task.
+# It ends after 5 minutes without a job, or after the time in FLEETUNE_EXIT_AFTER_IDLE or --exit-after-idle.
 # It uses the GPU in CUDA_VISIBLE_DEVICES, and logs to slurm-JOBID_TASK.out.
 # Models stay in fleetune-NAME below FLEETUNE_SCRATCH, SLURM_TMPDIR, TMPDIR or /tmp, whichever is set
 # first. That folder is kept for the next allocation, and can be deleted when its agent has ended.
 #SBATCH --job-name=fleetune-agent
 #SBATCH --gres=gpu:1
 #SBATCH --cpus-per-task=4
+# Slurm refuses --mem-per-cpu and --mem-per-gpu beside this line; delete it to use them.
 #SBATCH --mem=32G
 #SBATCH --time=08:00:00
+# A requeued task keeps its earlier log.
+#SBATCH --open-mode=append
 # Two minutes before the end: enough to write a checkpoint and upload it.
 #SBATCH --signal=B:TERM@120
 
@@ -55,4 +59,5 @@ if [ -r ~/.fleetune-join-token ]; then
     export FLEETUNE_JOIN_TOKEN
 fi
 # The agent replaces the shell, so it gets Slurm's signal.
-exec fleetune agent --join "$FLEETUNE_JOIN" --name "$name" --data-dir "$folder" "$@"
+exec fleetune agent --join "$FLEETUNE_JOIN" --name "$name" --data-dir "$folder" \
+    --exit-after-idle "${FLEETUNE_EXIT_AFTER_IDLE:-5m}" "$@"

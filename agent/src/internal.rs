@@ -1,5 +1,6 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
+pub use crate::allocation::Allocation;
 pub use crate::child_failure::failure_of;
 pub use crate::fleet_models::FleetModels;
 pub use crate::gpu_choice::{as_cuda_counts, cuda_gpus};
@@ -10,6 +11,7 @@ pub use crate::probe::settings::device_of;
 pub use crate::roster::computes_on_cpu;
 pub use crate::runner::trial::{Trial, TrialError};
 pub use crate::trial_gpus::{CudaDriver, TrialGpu};
+pub use crate::workstation::run_in;
 
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {

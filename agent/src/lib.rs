@@ -14,6 +14,7 @@
 //! The command line calls all three from one binary. [`confine`] applies a trainer's resource
 //! limits to any other command.
 
+mod allocation;
 mod attempt;
 mod blocking;
 mod cache;

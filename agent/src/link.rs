@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 use fleetune_proto::client::{Client, why_unreachable};
+use fleetune_proto::internal::{Departure, set_allocation};
 use fleetune_proto::v1::agents_client::AgentsClient;
 use fleetune_proto::v1::coordinator_message::Message;
 use fleetune_proto::v1::{AgentMessage, CoordinatorMessage};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status};
+use tonic::{Code, Request, Status};
 
 /// Event of the connection.
 #[derive(Debug)]
@@ -28,6 +29,8 @@ pub(crate) enum LinkEvent {
     Lost(String),
     /// The coordinator refused this agent permanently.
     Refused(String),
+    /// The coordinator ended the session of a temporary agent. A new one will be opened.
+    Ended(Departure),
 }
 
 /// Maximum size of a message. A job specification with its inputs can exceed tonic's default.
@@ -46,17 +49,26 @@ const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
     .without_max_times()
     .with_jitter();
 
-/// Keeps a connection open until the receiver of `events` is dropped.
-pub(crate) async fn maintain(client: Client, events: mpsc::Sender<LinkEvent>) {
+/// Keeps a connection open until the receiver of `events` is dropped. A temporary agent has an
+/// `allocation`.
+pub(crate) async fn maintain(
+    client: Client,
+    allocation: Option<u64>,
+    events: mpsc::Sender<LinkEvent>,
+) {
     let mut pauses = BACKOFF.build();
     loop {
         let mut welcomed = false;
-        let Err(status) = run_connection(&client, &events, &mut welcomed).await else { return };
+        let Err(status) = run_connection(&client, allocation, &events, &mut welcomed).await else {
+            return;
+        };
         client.note_failure(&status);
         if welcomed {
             pauses = BACKOFF.build();
         }
-        let event = if !welcomed && is_final(&status) {
+        let event = if let Some(departure) = Departure::of(&status) {
+            LinkEvent::Ended(departure)
+        } else if !welcomed && is_final(&status) {
             LinkEvent::Refused(status.message().to_owned())
         } else if welcomed && !is_answer(&status) {
             // The reasons of `describe` are those of a wrong address.
@@ -74,6 +86,7 @@ pub(crate) async fn maintain(client: Client, events: mpsc::Sender<LinkEvent>) {
 /// Runs one connection until it ends. Returns `Ok` if the receiver of `events` was dropped.
 async fn run_connection(
     client: &Client,
+    allocation: Option<u64>,
     events: &mpsc::Sender<LinkEvent>,
     welcomed: &mut bool,
 ) -> Result<(), Status> {
@@ -83,7 +96,11 @@ async fn run_connection(
     }
     let mut agents =
         AgentsClient::new(client.transport()).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    let call = agents.session(ReceiverStream::new(outbound));
+    let mut request = Request::new(ReceiverStream::new(outbound));
+    if let Some(allocation) = allocation {
+        set_allocation(request.metadata_mut(), allocation);
+    }
+    let call = agents.session(request);
     let mut inbound = answered(events, call).await?.into_inner();
     let mut next = answered(events, inbound.message()).await?;
     loop {

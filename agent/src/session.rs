@@ -9,7 +9,7 @@
 //!
 //! One task owns all the state. Other tasks send messages to it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::future::pending;
 use std::io;
 use std::path::PathBuf;
@@ -18,11 +18,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant as StdInstant};
 
 use fleetune_proto::ConvertError;
+use fleetune_proto::internal::Departure;
 use fleetune_proto::v1::agent_message::Message as Up;
 use fleetune_proto::v1::coordinator_message::Message as Down;
 use fleetune_proto::v1::report::Change;
 use fleetune_proto::v1::{self, AckRefusal, AgentMessage, StopReason};
 use fleetune_proto::waiting::Waiting;
+use fleetune_shared::internal::HasKind;
 use fleetune_shared::{Availability, ByteSize, FailureKind, Offer, RewardPermissions};
 use fleetune_train::host_memory;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -31,6 +33,7 @@ use tokio::time::{Instant, sleep_until};
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{error, info, warn};
 
+use crate::allocation::{Allocation, over};
 use crate::attempt::AttemptId;
 use crate::cache::Cache;
 use crate::compile_cache::CompileCache;
@@ -50,6 +53,9 @@ use crate::runner::{
 use crate::share::Share;
 use crate::{AgentError, Settings};
 
+/// Time for which an idle temporary agent waits for the coordinator to let it leave.
+const DEPARTURE_WITHIN: Duration = Duration::from_secs(10);
+
 /// Everything that one agent needs to start.
 pub(crate) struct Member {
     pub(crate) settings: Settings,
@@ -61,6 +67,8 @@ pub(crate) struct Member {
     /// Whether an agent of this machine has joined the coordinator with a token before.
     pub(crate) has_joined: bool,
     pub(crate) cache: Arc<Cache>,
+    /// Absent for a permanent agent.
+    pub(crate) allocation: Option<Arc<Allocation>>,
 }
 
 /// Lends one GPU until `shutdown` resolves; see [`crate::run`].
@@ -68,13 +76,21 @@ pub(crate) async fn run(
     member: Member,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), AgentError> {
-    let Member { settings, folder, root, probe, key, has_joined, cache } = member;
+    let Member { settings, folder, root, probe, key, has_joined, cache, allocation } = member;
+    if let Some(allocation) = &allocation {
+        // The check of the GPU can take minutes.
+        allocation.restart(StdInstant::now());
+    }
     // Checked first, because a join token works only once.
     let zone = owner::time_zone(&settings.owner)?;
     let mut shutdown = std::pin::pin!(shutdown);
     let membership = tokio::select! {
         membership = Membership::open(&settings, folder.root(), &key, has_joined) => membership?,
         () = &mut shutdown => return Ok(()),
+        () = over(allocation.as_deref()) => {
+            warn!("agent {} ends: it was not admitted within --exit-after-idle", settings.name);
+            return Ok(());
+        }
     };
     let credentials = membership.as_ref().map(Membership::credentials);
     let proof = credentials.as_ref().map(|credentials| credentials.borrow().clone());
@@ -150,16 +166,22 @@ pub(crate) async fn run(
         unreachable: Waiting::logged("a connection").at_once(),
         heartbeat: Duration::from_secs(1),
         closing: None,
+        allocation: allocation.clone(),
+        servers: BTreeSet::new(),
+        leaving: None,
     };
     for id in leftovers {
         session.spawn_attempt(id, StartMode::Result);
     }
     let address = client.addresses().join(", ");
     info!("agent {} joins {address}", session.name);
-    let _link = AbortOnDropHandle::new(tokio::spawn(link::maintain(client, events)));
-    Box::pin(session.event_loop(inbox, link_events, shutdown))
-        .await
-        .map_err(|why| AgentError::Refused { address, why })
+    let link = link::maintain(client, allocation.as_ref().map(|it| it.id), events);
+    let _link = AbortOnDropHandle::new(tokio::spawn(link));
+    let ended = Box::pin(session.event_loop(inbox, link_events, shutdown)).await;
+    if let Some(allocation) = &allocation {
+        allocation.record(settings.name.as_str(), false, StdInstant::now());
+    }
+    ended.map_err(|why| AgentError::Refused { address, why })
 }
 
 /// Open connection to the coordinator.
@@ -201,6 +223,12 @@ struct Session {
     heartbeat: Duration,
     /// Time at which the agent ends, even if attempts are still running.
     closing: Option<Instant>,
+    /// Absent for a permanent agent.
+    allocation: Option<Arc<Allocation>>,
+    /// Attempts that are servers.
+    servers: BTreeSet<AttemptId>,
+    /// After it has asked to leave: the time at which it does so without an answer.
+    leaving: Option<StdInstant>,
 }
 
 impl Session {
@@ -217,6 +245,8 @@ impl Session {
                     LinkEvent::Opened(sender) => self.on_connected(sender),
                     LinkEvent::Received(message) => self.on_message(*message),
                     LinkEvent::Silent => self.warn_unreachable(link::NO_REPLY),
+                    LinkEvent::Lost(_) if self.leaving.is_some() => self.shut_down(),
+                    LinkEvent::Ended(departure) => self.on_departure(departure),
                     LinkEvent::Lost(why) => self.on_disconnected(&why),
                     LinkEvent::Refused(why) => return Err(why),
                 },
@@ -231,13 +261,14 @@ impl Session {
                 () = &mut shutdown, if self.closing.is_none() => self.shut_down(),
                 () = sleep_until(self.closing.unwrap_or_else(Instant::now)), if self.closing.is_some() => break,
             }
+            self.leave_if_idle();
         }
         Ok(())
     }
 
     fn is_done(&self) -> bool {
         // Without a connection, jobs cannot be returned. Finished results stay on disk.
-        let reachable = self.link.as_ref().is_some_and(|link| link.welcomed);
+        let reachable = self.is_connected();
         let working = !self.context.reservations.trainers().is_empty();
         self.closing.is_some() && (self.attempts.is_empty() || (!reachable && !working))
     }
@@ -258,6 +289,10 @@ impl Session {
     }
 
     // ── the connection ──
+
+    fn is_connected(&self) -> bool {
+        self.link.as_ref().is_some_and(|link| link.welcomed)
+    }
 
     fn on_connected(&mut self, sender: mpsc::Sender<AgentMessage>) {
         let active = self.attempts.iter().filter(|(_, control)| *control.borrow() != Control::Kill);
@@ -294,7 +329,7 @@ impl Session {
 
     /// Tells the user why there is no connection.
     fn warn_unreachable(&mut self, why: &str) {
-        if !self.link.as_ref().is_some_and(|link| link.welcomed) {
+        if !self.is_connected() {
             let addresses = self.context.client.addresses().join(", ");
             self.unreachable.failed(&format!("cannot reach the coordinator at {addresses}: {why}"));
         }
@@ -327,6 +362,9 @@ impl Session {
         match message {
             Down::Welcome(welcome) => {
                 self.unreachable.end();
+                if let Some(allocation) = &self.allocation {
+                    allocation.connect(StdInstant::now());
+                }
                 info!("agent {} is connected", self.name);
                 self.heartbeat = Duration::from_millis(welcome.heartbeat_ms.clamp(50, 60_000));
                 self.history.on_welcome(&welcome, self.attempts.keys().copied().collect());
@@ -395,7 +433,12 @@ impl Session {
                 // The coordinator may have placed the job by an earlier offer.
                 let targets = start.spec.reward_targets();
                 match self.context.allowed_rewards.missing_flags(&targets) {
-                    None => self.spawn_attempt(id, StartMode::Start(Box::new(start))),
+                    None => {
+                        if start.spec.kind().serves() {
+                            self.servers.insert(id);
+                        }
+                        self.spawn_attempt(id, StartMode::Start(Box::new(start)));
+                    }
                     Some(flags) => {
                         let why = format!("the job's rewards need {flags} on the agent");
                         warn!("attempt {id}: {why}");
@@ -474,6 +517,7 @@ impl Session {
         };
         let Some(id) = self.ids.remove(&task) else { return };
         self.run_times.remove(&id);
+        self.servers.remove(&id);
         let dying =
             self.attempts.remove(&id).is_some_and(|control| *control.borrow() == Control::Kill);
         if let Err(error) = ended
@@ -537,6 +581,55 @@ impl Session {
         // Withdraws the offer first, so that the returned jobs are not placed here again.
         self.send_heartbeat();
         self.release_all("the agent shuts down", self.stop_grace);
+    }
+
+    // ── the end of an allocation ──
+
+    /// Returns whether the agent has work. An attempt lasts until its result is delivered.
+    fn is_busy(&self) -> bool {
+        if self.is_connected() {
+            return !self.attempts.is_empty() || !self.outbox.is_empty();
+        }
+        // Requests reach a server only through the coordinator, which also ends an idle one.
+        self.attempts.keys().any(|id| !self.servers.contains(id))
+    }
+
+    fn leave_if_idle(&mut self) {
+        let (Some(allocation), None) = (&self.allocation, self.closing) else { return };
+        let now = StdInstant::now();
+        allocation.record(&self.name, self.is_busy(), now);
+        match self.leaving {
+            // An assignment has crossed the request.
+            Some(_) if !self.attempts.is_empty() => {
+                allocation.restart(now);
+                self.leaving = None;
+            }
+            Some(deadline) if now >= deadline => self.shut_down(),
+            None if allocation.is_over(now) => {
+                info!("agent {} has had no work for the time of --exit-after-idle", self.name);
+                if self.is_connected() {
+                    // The end of its stream asks the coordinator.
+                    (self.link, self.leaving) = (None, Some(now + DEPARTURE_WITHIN));
+                } else {
+                    self.shut_down();
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn on_departure(&mut self, departure: Departure) {
+        self.link = None;
+        self.outbox.on_disconnected(StdInstant::now());
+        let has_asked = self.leaving.take().is_some();
+        if departure == Departure::Granted && self.attempts.is_empty() {
+            if !has_asked {
+                info!("agent {} is drained or paused, and has no job", self.name);
+            }
+            self.shut_down();
+        } else if let Some(allocation) = &self.allocation {
+            allocation.restart(StdInstant::now());
+        }
     }
 
     // ── availability ──

@@ -10,6 +10,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, error, info_span, warn};
 
+use crate::allocation::Allocation;
 use crate::cache::Cache;
 use crate::compile_cache::CompileCache;
 use crate::folder::DataFolder;
@@ -32,6 +33,19 @@ pub async fn run(
     settings: Settings,
     shutdown: impl Future<Output = ()> + Send,
 ) -> Result<(), AgentError> {
+    Box::pin(run_in(None, settings, shutdown)).await
+}
+
+/// Does what [`run`] does. In an allocation the agents are temporary, and also end by themselves.
+///
+/// # Errors
+/// As [`run`].
+pub async fn run_in(
+    allocation: Option<Allocation>,
+    settings: Settings,
+    shutdown: impl Future<Output = ()> + Send,
+) -> Result<(), AgentError> {
+    let allocation = allocation.map(Arc::new);
     let root = DataFolder::open(&settings.data_dir)?;
     let key = root.key()?;
     let coordinator = settings.coordinator_dir.as_deref();
@@ -51,6 +65,7 @@ pub async fn run(
             key,
             has_joined,
             cache,
+            allocation,
         };
         return Box::pin(session::run(member, shutdown)).await;
     };
@@ -73,6 +88,7 @@ pub async fn run(
             key: key.clone(),
             has_joined,
             cache: Arc::clone(&cache),
+            allocation: allocation.clone(),
         });
     }
     Roster::of(&settings, members.iter().map(|it| (&it.settings, &it.probe))).write(root.root())?;

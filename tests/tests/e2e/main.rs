@@ -38,6 +38,7 @@ mod small_model;
 mod submission;
 mod sweeps;
 mod tags;
+mod temporary;
 mod threads;
 mod unreachable;
 mod wrong_kernels;

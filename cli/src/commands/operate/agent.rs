@@ -2,9 +2,10 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use fleetune_agent::internal::{as_cuda_counts, cuda_gpus, device_of};
+use fleetune_agent::internal::{Allocation, as_cuda_counts, cuda_gpus, device_of, run_in};
 use fleetune_agent::{
     AgentError, GpuChoice, GpuSelection, GpuSettings, Settings, ShareSettings, VISIBLE_DEVICES,
 };
@@ -18,6 +19,7 @@ use super::allowed_rewards::AllowedRewardArgs;
 use super::owner::OwnerArgs;
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
+use crate::commands::remove::positive_duration;
 use crate::context::{Context, block_on, block_on_one_thread};
 use crate::failure::REFUSED;
 use crate::fleet::{
@@ -27,8 +29,8 @@ use crate::output::AgentList;
 
 /// Offer this machine's GPU to a fleet; pause, resume, drain or forget an agent.
 ///
-/// An agent runs until it is stopped. It offers this machine's own GPU, or a declared one, for
-/// which the CPU computes.
+/// An agent runs until it is stopped, unless it has --exit-after-idle. It offers this machine's own
+/// GPU, or a declared one, for which the CPU computes.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Agent {
@@ -52,8 +54,31 @@ pub(crate) struct Agent {
     /// A forwarded port needs it, for example.
     #[arg(long, value_name = "HOST:PORT", requires = "share", value_parser = host_and_port)]
     share_as: Option<String>,
+    /// Make the agent temporary, and end it after this time without a job, such as 5m or `never`
+    ///
+    /// This is for a Slurm allocation or a pod. The time also counts while no coordinator answers.
+    /// With several GPUs, it counts once all are idle. The exit status is 0.
+    ///
+    /// Also with `never`, the agent ends when it is drained or paused and has no job, and the next
+    /// agent with its name inherits nothing; see `fleetune docs scheduling-and-quotas#temporary-agents`.
+    /// If the flag is given several times, the last one counts.
+    #[arg(long, value_name = "TIME", env = "FLEETUNE_EXIT_AFTER_IDLE", hide_env_values = true)]
+    #[arg(value_parser = idle_limit, overrides_with = "exit_after_idle")]
+    exit_after_idle: Option<IdleLimit>,
     #[command(flatten)]
     pub(crate) gpu: GpuArgs,
+}
+
+/// Time after which an idle agent ends; `None` for never.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct IdleLimit(Option<Duration>);
+
+fn idle_limit(text: &str) -> Result<IdleLimit, String> {
+    if text == "never" {
+        return Ok(IdleLimit(None));
+    }
+    let time = positive_duration(text).map_err(|expected| format!("{expected}, or `never`"))?;
+    Ok(IdleLimit(Some(time)))
 }
 
 #[derive(Debug, Subcommand)]
@@ -277,8 +302,9 @@ impl Agent {
                 let _link = FolderLink::of_agent(&settings.name, &settings.data_dir);
                 settings.share =
                     self.share.map(|listen| ShareSettings { listen, advertised: self.share_as });
+                let allocation = self.exit_after_idle.map(|limit| Allocation::new(limit.0));
                 block_on_one_thread(async {
-                    Box::pin(fleetune_agent::run(settings, shutdown_signal()))
+                    Box::pin(run_in(allocation, settings, shutdown_signal()))
                         .await
                         .map_err(to_failure)
                 })
@@ -352,5 +378,25 @@ pub(crate) fn to_failure(error: AgentError) -> Failure {
     match error {
         AgentError::Refused { .. } | AgentError::NoToken(_) => failure.status(REFUSED),
         _ => failure,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::FromArgMatches;
+
+    use super::*;
+
+    #[test]
+    fn the_last_idle_limit_counts() {
+        let last = |value: &str| {
+            let line = ["agent", "--exit-after-idle", "5m", "--exit-after-idle", value];
+            let matches =
+                Agent::augment_args(clap::Command::new("agent")).try_get_matches_from(line);
+            Agent::from_arg_matches(&matches.ok()?).ok()?.exit_after_idle
+        };
+        assert_eq!(last("2s"), Some(IdleLimit(Some(Duration::from_secs(2)))));
+        assert_eq!(last("never"), Some(IdleLimit(None)));
+        assert_eq!([last("0s"), last("soon")], [None, None]);
     }
 }
