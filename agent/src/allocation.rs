@@ -12,7 +12,7 @@ use uuid::Uuid;
 /// Least time in which an agent tries to reach a coordinator after its start.
 const CONNECT_WITHIN_MIN: Duration = Duration::from_secs(15);
 
-/// What makes the agents of a process temporary.
+/// Identity and idle time of a process whose agents are temporary.
 #[derive(Debug)]
 pub struct Allocation {
     /// Random number by which the coordinator tells it from the last one under the same name.

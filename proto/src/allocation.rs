@@ -1,4 +1,4 @@
-//! What the session of a temporary agent adds to the closed messages, as metadata.
+//! Metadata of the session of a temporary agent, which the closed messages cannot hold.
 //!
 //! ```text
 //!   agent                                   coordinator

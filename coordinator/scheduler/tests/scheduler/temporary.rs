@@ -1,4 +1,4 @@
-//! Temporary agents: their names carry nothing over, and their GPUs count for a while.
+//! Temporary agents: the next allocation inherits nothing, and earlier GPUs count for a while.
 
 use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::limits::{DORMANT_NAMES_MAX, GONE_AGENTS_MAX, TEMPORARY_KEPT_MS};

@@ -19,14 +19,14 @@ pub const RECENT_GPUS_MAX: usize = 128;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum TemporaryChange {
-    /// Beside a `Join`: the agent is temporary.
+    /// Marks the agent of the entry's `Join` as temporary.
     Begin {
         /// Name of the agent.
         agent: AgentName,
         /// Random number of the agent's process.
         allocation: u64,
     },
-    /// Beside a `Join`: the name belongs to a permanent agent from now on.
+    /// Marks the agent of the entry's `Join` as permanent.
     Settle {
         /// Name of the agent.
         agent: AgentName,
