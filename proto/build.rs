@@ -7,6 +7,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "admission",
         "backup",
         "cluster",
+        "disk_use",
         "fleet",
         "blobs",
         "hub",

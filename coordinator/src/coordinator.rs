@@ -31,6 +31,7 @@ use crate::recent_checkpoints::RecentCheckpoints;
 use crate::security::Security;
 use crate::servers::Servers;
 use crate::sessions::Sessions;
+use crate::storage_rules::StorageRules;
 use crate::tasks::spawn_blocking;
 use crate::uploads::PendingUploads;
 use crate::waits::Waits;
@@ -73,6 +74,10 @@ pub(crate) struct Coordinator {
     pub(crate) lease: Duration,
     pub(crate) blob_age_min: Duration,
     pub(crate) keep_results: Option<Duration>,
+    pub(crate) rules: StorageRules,
+    /// A removal holds it alone from its plan to its entry, and a change of tags shares it. So a tag
+    /// that was acknowledged before a removal's entry protects its job.
+    pub(crate) removal_turn: tokio::sync::RwLock<()>,
     /// Cancelled when the process stops.
     pub(crate) stopping: CancellationToken,
 }

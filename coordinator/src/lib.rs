@@ -52,6 +52,7 @@ mod servers;
 mod serving;
 mod sessions;
 mod settings;
+mod storage_rules;
 mod tasks;
 mod temporary;
 mod tls;

@@ -19,6 +19,7 @@ use tonic::{Request, Status};
 use crate::clock::RemoteClock;
 use crate::error::Error;
 use crate::raft::{Members, Network, Outgoing};
+use crate::storage_rules::MemberRules;
 
 /// Header with the id of the sending member. With TLS, its certificate counts instead.
 pub(crate) const SENDER: &str = "fleetune-member";
@@ -59,6 +60,8 @@ pub(crate) struct Link {
     snapshots: mpsc::Sender<(u64, Vec<u8>)>,
     pub(crate) report: Mutex<v1::MemberReport>,
     pub(crate) clock: RemoteClock,
+    /// Rules of the member when the link was opened; `None` up to version 0.4.0.
+    pub(crate) rules: Option<MemberRules>,
 }
 
 impl Link {
@@ -68,12 +71,13 @@ impl Link {
         messages: mpsc::Sender<Vec<u8>>,
         snapshots: mpsc::Sender<(u64, Vec<u8>)>,
         report: v1::MemberReport,
+        rules: Option<MemberRules>,
     ) -> Result<Self, Error> {
         let channels = (0..=CONNECTIONS).map(|_| connect()).collect::<Result<_, _>>()?;
         let clock = RemoteClock::default();
         clock.record(report.clock_ms);
         let (lost, used, report) = (CancellationToken::new(), AtomicUsize::new(0), report.into());
-        Ok(Self { lost, channels, used, messages, snapshots, report, clock })
+        Ok(Self { lost, channels, used, messages, snapshots, report, clock, rules })
     }
 
     /// Returns one of the channels, in turn. None of them delays raft's messages.

@@ -4,17 +4,55 @@
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
+use std::time::Duration;
 
+use fleetune_scheduler::internal::{KeptTags, Operation};
 use fleetune_scheduler::state::{Command, Job};
 use fleetune_shared::{BlobHash, JobId};
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::storage_rules::MemberRules;
 
 /// Time for which a server is listed after its end.
 const SERVER_KEPT_MS: u64 = 24 * 3_600_000;
 
 impl Coordinator {
+    /// Returns the rules of this member or of a linked one.
+    pub(crate) fn rules_of(&self, member: u64) -> Option<MemberRules> {
+        if member != self.node.id() {
+            return self.peers.link(member)?.rules.clone();
+        }
+        // A disk that does not tell its size does not tell its free space either.
+        let bytes_total = self.disk.bytes_total().unwrap_or(0);
+        Some(MemberRules {
+            keep_tags: self.rules.keep_tags.clone(),
+            disk_bytes_free_min: self.rules.disk_warning.bytes_free_min(bytes_total),
+        })
+    }
+
+    /// Returns the tags that protect jobs: those of all members, also of those that are down.
+    pub(crate) fn kept_tags(&self) -> KeptTags {
+        let members = self.node.status().members;
+        let tags = |member| self.rules_of(member).map(|rules| rules.keep_tags);
+        let reported = members.iter().map(|(member, _)| (member, tags(member))).collect();
+        self.state(|state| KeptTags::of(state).updated(reported))
+    }
+
+    /// Writes those tags to the log if they have changed.
+    pub(crate) async fn record_kept_tags(&self) {
+        let kept = self.kept_tags();
+        let is_recorded = self.state(|state| *KeptTags::of(state) == kept);
+        if is_recorded || !self.logs_operations() || self.node.is_full() {
+            return;
+        }
+        let entry = self.operation_entry(Operation::KeepTags(kept.clone()));
+        match self.propose_entry(&entry).await {
+            Ok(_) => tracing::info!(tags = ?kept.tags(), "keeps the jobs with these tags"),
+            Err(error) => tracing::warn!(%error, "the tags to keep did not reach the log"),
+        }
+    }
+
     /// Removes this member's files that no job needs. After a failure, the next call does.
     pub(crate) async fn collect_garbage(self: &Arc<Self>) {
         let journals = self.read_local(Self::sweep_journals).await;
@@ -41,13 +79,23 @@ impl Coordinator {
         self.state(|state| state.files_needed(removed).map(|file| file.blob).collect())
     }
 
-    /// Removes the files of jobs that ended longer ago than the retention time. Files that another
-    /// job, a sweep or a pipeline needs stay.
+    /// Removes the files of jobs that ended longer ago than their retention time, unless a tag
+    /// protects them. Files that another job, a sweep or a pipeline needs stay.
     pub(crate) async fn remove_expired_results(&self) {
-        let Some((keep, reading)) = self.keep_results.zip(self.reading()) else { return };
+        let ms = |keep: Duration| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
+        let (results_ms, pruned_ms) = (self.keep_results.map(ms), self.rules.keep_pruned.map(ms));
+        if self.is_isolated || results_ms.or(pruned_ms).is_none() {
+            return;
+        }
+        let _turn = self.removal_turn.write().await;
+        // A new leader may not have applied the tags that its predecessor has acknowledged.
+        if let Err(error) = self.node.read_barrier().await {
+            return tracing::debug!(%error, "no leader can decide which files have expired");
+        }
+        let Some(reading) = self.reading() else { return };
         let now_ms = self.clock.now_ms();
-        let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
-        let jobs = self.state(|state| state.at(&reading).unneeded_for(keep_ms));
+        let kept = self.kept_tags();
+        let jobs = self.state(|state| kept.expired(&state.at(&reading), results_ms, pruned_ms));
         if jobs.is_empty() {
             return;
         }

@@ -39,12 +39,21 @@ pub enum ProblemKind {
     Forked,
     /// A cause that another version has reported.
     Other,
+    /// Its disk has little space left, but enough to work.
+    Filling,
 }
 
 impl ProblemKind {
     /// All kinds that this version reports.
-    pub const ALL: &[Self] =
-        &[Self::Silent, Self::Disk, Self::Clock, Self::Behind, Self::Version, Self::Forked];
+    pub const ALL: &[Self] = &[
+        Self::Silent,
+        Self::Disk,
+        Self::Clock,
+        Self::Behind,
+        Self::Version,
+        Self::Forked,
+        Self::Filling,
+    ];
 
     /// Returns the name in JSON, gRPC and metrics.
     #[must_use]
@@ -57,6 +66,7 @@ impl ProblemKind {
             Self::Version => "version",
             Self::Forked => "forked",
             Self::Other => "other",
+            Self::Filling => "filling",
         }
     }
 
@@ -74,6 +84,9 @@ impl ProblemKind {
                  see `fleetune docs high-availability#resolve-two-histories`"
             }
             Self::Other => "read its log",
+            Self::Filling => {
+                "free space there; `fleetune coordinator du --by-user` shows what Fleetune stores"
+            }
         }
     }
 }

@@ -1,18 +1,22 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
 pub use crate::allocation::{Departure, allocation_of, set_allocation};
+pub use crate::client::disk_use::stored_bytes;
 pub use crate::client::job_views::{JobViews, ReadsJobs};
 pub use crate::client::judges::{grade_as_user, grade_for_job, job_of_model};
 pub use crate::client::watch::{JobEvent, JobWatch};
 pub use crate::client::watch_jobs::LineWatch;
 pub use crate::convert::extended::Extended;
 pub use crate::convert::json::{from_json, to_json};
+pub use crate::disk_warning::DiskWarning;
 
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {
     pub use crate::connections::HANDSHAKE_WITHIN;
     pub use crate::connections::PEER_DIVISOR;
     pub use crate::connections::SILENCE_MAX;
+    pub use crate::disk_warning::WARNING_BYTES_MAX;
+    pub use crate::disk_warning::WARNING_PERCENT;
     pub use crate::tls::authority::HANDSHAKE as TLS_HANDSHAKE_WITHIN;
     pub use crate::tls::host_certificate::FILE_BYTES_MAX as TLS_FILE_BYTES_MAX;
 }

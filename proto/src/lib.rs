@@ -12,6 +12,7 @@ pub mod client;
 mod compat;
 mod connections;
 mod convert;
+mod disk_warning;
 pub mod health;
 #[doc(hidden)]
 pub mod internal;

@@ -14,6 +14,7 @@ pub use crate::open_view::{ChosenBy, JobDetails, JobExtras, JobLine, LinePage, O
 pub use crate::pinned_model::pinned_model;
 pub use crate::pipeline::recipe_of_stage;
 pub use crate::reward_permissions::reward_script_command;
+pub use crate::stored_bytes::{StoredBytes, StoredKind};
 pub use crate::sweep::recipe_of_sweep;
 
 /// Limits that users meet. The manual's page of limits must show each.

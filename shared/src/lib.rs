@@ -47,6 +47,7 @@ mod samples;
 mod saved;
 mod selection;
 mod source;
+mod stored_bytes;
 mod submission;
 mod sweep;
 mod telemetry;

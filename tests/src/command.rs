@@ -22,6 +22,8 @@ pub fn command(program: impl AsRef<OsStr>) -> Command {
     command.env("FLEETUNE_COORDINATOR", unreachable_url());
     // Tests read the default log, and use tokens of their own.
     command.env_remove("FLEETUNE_LOG").env_remove("FLEETUNE_TOKEN");
+    // No test depends on how full this machine's disk is.
+    command.env("FLEETUNE_WARN_DISK_BELOW", "0B");
     // Logins and remembered fleets of the person who runs the tests stay out of them.
     command.env("XDG_CONFIG_HOME", &*CONFIG_HOME);
     // Tests run side by side, so further threads would only spin. Benchmarks keep all cores.

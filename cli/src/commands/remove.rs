@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use fleetune_proto::Client;
+use fleetune_proto::client::Remarks;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobSelection, PipelinePhase, job_ranges};
 use jiff::{Span, SpanRelativeTo, Timestamp};
@@ -18,7 +19,7 @@ use crate::output::{Output, Removed, now_ms, own_clock_ms, sanitize_line};
 #[derive(Debug, Args)]
 pub(crate) struct Remove {
     /// Jobs: 7, 3-5, last, a name, name:007
-    #[arg(value_name = "JOB", required_unless_present_any = ["sweep", "ended_before", "failed"])]
+    #[arg(value_name = "JOB", required_unless_present_any = ["sweep", "ended_before", "failed", "pruned"])]
     jobs: Vec<Selector>,
     /// Only jobs of this sweep
     #[arg(long, value_name = "NAME")]
@@ -30,6 +31,11 @@ pub(crate) struct Remove {
     /// Only jobs that failed or were cancelled
     #[arg(long)]
     failed: bool,
+    /// Only trials that their sweep has pruned; with --failed, both kinds of jobs
+    ///
+    /// `job resume` cannot continue them afterwards.
+    #[arg(long)]
+    pruned: bool,
     /// Show what would be removed and how much space it would free; remove nothing
     #[arg(long)]
     dry_run: bool,
@@ -56,10 +62,17 @@ impl Remove {
             selection.ended_before_ms =
                 Some(cutoff(time, now_ms).map_err(|why| Failure::usage(&why))?);
         }
-        let removal = match jobs_stay {
-            true => client.remove_files(&selection, dry_run).await?,
-            false => client.remove_jobs(&selection, dry_run).await?,
+        let request = async {
+            match jobs_stay {
+                true => client.remove_files(&selection, dry_run).await,
+                false => client.remove_jobs(&selection, dry_run).await,
+            }
         };
+        let (removal, remarks) = Remarks::collect(Box::pin(request)).await;
+        let removal = removal?;
+        for remark in &remarks.warnings {
+            output.note(&sanitize_line(remark));
+        }
         let skipped = job_ranges(selection.jobs.difference(&removal.jobs));
         if !skipped.is_empty() {
             output.note(&format!(
@@ -75,11 +88,13 @@ impl Remove {
             Some(name) => Some(sweep_jobs(client, name, output).await?.0),
             None => None,
         };
-        let phases = if self.failed {
-            BTreeSet::from([JobPhase::Failed, JobPhase::Cancelled])
-        } else {
-            BTreeSet::new()
-        };
+        let mut phases = BTreeSet::new();
+        if self.failed {
+            phases.extend([JobPhase::Failed, JobPhase::Cancelled]);
+        }
+        if self.pruned {
+            phases.insert(JobPhase::Pruned);
+        }
         Ok(JobSelection { jobs, sweep, phases, ..JobSelection::default() })
     }
 }

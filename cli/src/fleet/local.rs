@@ -4,7 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use fleetune_agent::{AgentError, ShutdownSignals, create_private_files};
-use fleetune_coordinator::{ServeError, Settings, serve_with};
+use fleetune_coordinator::internal::{StorageRules, serve_with_rules};
+use fleetune_coordinator::{ServeError, Settings};
 use fleetune_proto::Client;
 use fleetune_proto::tls::Token;
 use tokio::sync::oneshot;
@@ -59,13 +60,22 @@ pub(crate) struct LocalCoordinator {
 impl LocalCoordinator {
     /// Starts a coordinator and waits until it accepts requests.
     pub(crate) async fn start(settings: Settings) -> Result<Self, Failure> {
+        Self::start_with(settings, StorageRules::default()).await
+    }
+
+    /// Does the same with rules for the stored files.
+    pub(crate) async fn start_with(
+        settings: Settings,
+        rules: StorageRules,
+    ) -> Result<Self, Failure> {
         let folder = settings.data_dir.clone();
         let (stop, stopped) = oneshot::channel();
         let (up, ready) = oneshot::channel();
         let ready_sender = move |address| {
             let _ = up.send(address);
         };
-        let serving = serve_with(settings, super::PREFLIGHT, ready_sender, signalled(stopped));
+        let serving =
+            serve_with_rules(settings, rules, super::PREFLIGHT, ready_sender, signalled(stopped));
         let task = tokio::spawn(Box::pin(serving));
         let mut running = Running { what: "coordinator", stop: Some(stop), task, ended: false };
         match ready.await {

@@ -4,7 +4,9 @@ pub use crate::compare::contest::{ScoreContest, score_contest};
 pub use crate::compare::csv::inert;
 pub use crate::compare::direction::Directions;
 pub use crate::serving::judges::{judge_warning, reason_not_to_wait};
+pub use crate::state::kept_tags::KeptTags;
 pub use crate::state::log::operation::Operation;
+pub use crate::stored::stored_bytes;
 
 /// Checks and trials of a sweep's recipe.
 pub mod sweep {

@@ -33,6 +33,7 @@ pub mod repos;
 pub mod serving;
 mod sources;
 pub mod state;
+mod stored;
 pub mod sweep;
 pub mod time_left;
 pub mod view;

@@ -21,6 +21,7 @@ use crate::coordinator::Coordinator;
 use crate::error::REMOVED;
 use crate::peers::Link;
 use crate::raft::SnapshotOutcome;
+use crate::storage_rules::MemberRules;
 use crate::tasks::spawn;
 
 /// Time between two reports of a member.
@@ -94,10 +95,14 @@ async fn run_link(coordinator: &Coordinator, id: u64, address: &str) -> Result<I
     let waiting = ReceiverStream::new(waiting).map(|encoded| v1::RaftMessage { encoded });
     let mut client = PeersClient::new(connect()?);
     let opened = timeout(SILENCE_MAX, client.link(waiting)).await.map_err(|_| silent())?;
-    let mut reports = opened?.into_inner();
+    let opened = opened?;
+    let rules = MemberRules::read(opened.metadata())
+        .map_err(|why| Status::internal(format!("its rules for storage are unreadable: {why}")))?;
+    let mut reports = opened.into_inner();
 
     let (snapshots, mut asked) = mpsc::channel(1);
-    let link = Arc::new(Link::new(connect, messages, snapshots, next(&mut reports).await?)?);
+    let report = next(&mut reports).await?;
+    let link = Arc::new(Link::new(connect, messages, snapshots, report, rules)?);
     peers.open(id, Arc::clone(&link));
     tracing::info!(member = %MemberId(id), address, "linked");
     let listen = async {

@@ -20,6 +20,8 @@ pub(super) struct Facts {
     /// Its clock minus that of the member that judges.
     pub(super) clock_ahead_ms: Option<i64>,
     pub(super) level: u32,
+    /// Free space below which its disk is filling.
+    pub(super) disk_bytes_free_min: u64,
 }
 
 /// Adds the problems of the members that answer. `now_ms` is the clock of the one that judges.
@@ -53,7 +55,7 @@ pub(super) fn judge(
             |lag| Problem::new(ProblemKind::Behind, &format!("it lacks {lag} log entries"), false);
         let older = "it runs an older version; new recipe keys and --keep-results wait for it";
         let problems = [
-            disk(&facts.report, bytes_needed[&member.id]),
+            disk(&facts.report, bytes_needed[&member.id]).or_else(|| filling(facts)),
             verdict.clock_ahead_ms.and_then(|ms| clock(ms, is_date_agreed)),
             member.lag.filter(|lag| *lag > LAG_MAX).map(behind),
             (facts.level < level).then(|| Problem::new(ProblemKind::Version, older, false)),
@@ -107,6 +109,12 @@ fn disk(report: &v1::MemberReport, bytes_needed: u64) -> Option<Problem> {
     Some(Problem::new(ProblemKind::Disk, &message, true))
 }
 
+fn filling(facts: &Facts) -> Option<Problem> {
+    let free = facts.report.disk_bytes_free.filter(|free| *free < facts.disk_bytes_free_min)?;
+    let message = format!("its disk is filling up, with {} left", ByteSize(free));
+    Some(Problem::new(ProblemKind::Filling, &message, false))
+}
+
 fn clock(ahead_ms: i64, is_date_agreed: bool) -> Option<Problem> {
     let message = format!("its clock is {} the fleet's", clock_difference(ahead_ms)?);
     let disables = is_date_agreed && ahead_ms.unsigned_abs() > CLOCK_WRONG_MS;
@@ -157,6 +165,16 @@ mod tests {
         assert_eq!(outcome(&[10, 40, 60].map(free)), (vec![1, 2, 3], None, 0));
         assert!(!judged(&[900, 900, 40].map(free)).is_out_of_space());
         assert!(judged(&[900, 40].map(free)).is_out_of_space());
+    }
+
+    #[test]
+    fn a_filling_disk_is_named_and_still_works() {
+        let warned = |mib| Facts { disk_bytes_free_min: 200 << 20, ..free(mib) };
+        assert_eq!(outcome(&[199, 199, 200].map(warned)), (vec![1, 2], None, 1));
+        assert!(!judged(&[100, 100, 100].map(warned)).is_out_of_space());
+        let fleet = judged(&[100, 40, 900].map(warned));
+        let kinds = fleet.problems().map(|(_, it)| it.kind);
+        assert!(kinds.eq([ProblemKind::Filling, ProblemKind::Disk]));
     }
 
     #[test]

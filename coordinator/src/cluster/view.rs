@@ -42,7 +42,9 @@ pub(crate) fn health(coordinator: &Coordinator) -> FleetHealth {
             true => (own_report(coordinator), Some(0)),
             false => (peers.report(id)?, peers.link(id)?.clock.ahead_ms()),
         };
-        Some((MemberId(id), Facts { report, clock_ahead_ms, level: member.profile.level }))
+        let disk_bytes_free_min = coordinator.rules_of(id).map_or(0, |it| it.disk_bytes_free_min);
+        let level = member.profile.level;
+        Some((MemberId(id), Facts { report, clock_ahead_ms, level, disk_bytes_free_min }))
     });
     let facts: BTreeMap<_, _> = facts.collect();
     let report = |id| facts.get(&MemberId(id)).map(|it| it.report);

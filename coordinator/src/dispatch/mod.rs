@@ -84,6 +84,10 @@ impl Leader {
         if std::mem::take(&mut self.replan) {
             self.reconcile().await;
         }
+        if self.tend {
+            self.notifier.check_disks(&self.coordinator, &cluster::health(&self.coordinator));
+            self.coordinator.record_kept_tags().await;
+        }
         if std::mem::take(&mut self.tend)
             && let Err(error) = cluster::tend(&self.coordinator).await
         {

@@ -113,6 +113,7 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Peers/Link" | "Peers/SnapshotOffset" | "Peers/PutSnapshot" | "Peers/Announce" => MEMBERS,
 
         "Storage/Scrub" => change(Admin, "scrub", "scrub files"),
+        "DiskUse/Get" => read("see stored bytes"),
         "Replication/Hold" | "Replication/Find" | "Replication/Missing" => MEMBERS,
         "Replication/Read" | "Replication/ReadOutboard" => MEMBERS,
         "Replication/Release" | "Replication/Sweep" | "Replication/ScrubMember" => MEMBERS,

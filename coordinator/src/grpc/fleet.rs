@@ -416,13 +416,16 @@ impl Fleet {
     }
 
     /// Removes jobs and all files that only they need.
-    async fn remove_jobs(&self, call: Call<v1::RemoveRequest>) -> Reply<v1::RemoveReply> {
+    async fn remove_jobs(&self, call: Call<v1::RemoveRequest>) -> Reply<Response<v1::RemoveReply>> {
         let command = |jobs| Command::RemoveJobs { jobs };
         removal::remove(&self.coordinator, call, State::removal, command).await
     }
 
     /// Removes the files that only these jobs need.
-    async fn remove_files(&self, call: Call<v1::RemoveRequest>) -> Reply<v1::RemoveReply> {
+    async fn remove_files(
+        &self,
+        call: Call<v1::RemoveRequest>,
+    ) -> Reply<Response<v1::RemoveReply>> {
         let now_ms = self.coordinator.clock.now_ms();
         let command = |jobs| Command::RemoveFiles { jobs, now_ms };
         removal::remove(&self.coordinator, call, State::removal_of_files, command).await

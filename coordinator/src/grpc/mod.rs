@@ -9,6 +9,7 @@ mod backups;
 mod blobs;
 mod cluster;
 mod compare;
+mod disk_use;
 mod fleet;
 mod hub;
 mod judges;
@@ -36,6 +37,7 @@ use fleetune_proto::v1::backup_times_server::BackupTimesServer;
 use fleetune_proto::v1::backups_server::BackupsServer;
 use fleetune_proto::v1::blobs_server::BlobsServer;
 use fleetune_proto::v1::cluster_server::ClusterServer;
+use fleetune_proto::v1::disk_use_server::DiskUseServer;
 use fleetune_proto::v1::fleet_server::FleetServer;
 use fleetune_proto::v1::hub_server::HubServer;
 use fleetune_proto::v1::job_views_server::JobViewsServer;
@@ -113,6 +115,7 @@ pub(crate) async fn serve(
         .add_service(ClusterServer::new(cluster::Cluster(Arc::clone(&coordinator))))
         .add_service(BackupTimesServer::new(backups::Backups(Arc::clone(&coordinator))))
         .add_service(BackupsServer::new(backups::Backups(Arc::clone(&coordinator))))
+        .add_service(DiskUseServer::new(disk_use::DiskUse(Arc::clone(&coordinator))))
         .add_service(peers)
         .add_service(copies)
         .add_service(StorageServer::new(replication::Replication(Arc::clone(&coordinator))))

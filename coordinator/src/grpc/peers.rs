@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use fleetune_proto::v1::{self, peers_server};
 use tokio::sync::{Mutex, mpsc};
-use tonic::{Status, Streaming};
+use tonic::{Response, Status, Streaming};
 
 use super::Stream;
 use super::service::{Call, Reply, service};
@@ -67,7 +67,7 @@ impl Peers {
     async fn link(
         &self,
         call: Call<Streaming<v1::RaftMessage>>,
-    ) -> Reply<Stream<v1::MemberReport>> {
+    ) -> Reply<Response<Stream<v1::MemberReport>>> {
         let address = call.metadata.get(SENDER_ADDRESS);
         let messages = call.request;
         let from = call.caller.member()?;
@@ -82,7 +82,11 @@ impl Peers {
                 let _ = reports.try_send(Err(status));
             }
         });
-        Ok(Stream::new(receiver))
+        let mut response = Response::new(Stream::new(receiver));
+        if let Some(rules) = self.coordinator.rules_of(self.coordinator.node.id()) {
+            rules.write(response.metadata_mut());
+        }
+        Ok(response)
     }
 
     async fn snapshot_offset(

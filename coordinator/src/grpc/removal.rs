@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use fleetune_proto::client::Remarks;
 use fleetune_proto::v1;
 use fleetune_scheduler::state::{Command, Refusal, State};
 use fleetune_shared::{JobId, JobSelection, Removal, job_ranges};
+use tonic::Response;
 
 use super::service::Call;
 use crate::coordinator::Coordinator;
@@ -17,21 +19,23 @@ use crate::requests::{Caller, once};
 /// Time that a removal waits for space in the log after files were deleted from a full disk.
 const SPACE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Proposes `command` for the jobs that `plan` selects, unless the request is a dry run.
+/// Proposes `command` for the jobs that `plan` selects, unless the request is a dry run. A remark
+/// names the jobs that stay because of a tag.
 pub(super) async fn remove(
     coordinator: &Arc<Coordinator>,
     call: Call<v1::RemoveRequest>,
     plan: fn(&State, &JobSelection) -> Result<Removal, Refusal>,
     command: impl FnOnce(BTreeSet<JobId>) -> Command,
-) -> Result<v1::RemoveReply, Error> {
+) -> Result<Response<v1::RemoveReply>, Error> {
     let caller = &call.caller;
     let dry_run = call.request.dry_run;
     let mut selection = JobSelection::try_from(call.request)?;
     caller.set_subject(job_ranges(&selection.jobs));
+    let _turn = coordinator.removal_turn.write().await;
     coordinator.node.read_barrier().await?;
     let earlier = || once::receipt(coordinator, caller).and_then(|receipt| receipt.removal());
     if let Some(removal) = earlier() {
-        return Ok(removal.into());
+        return Ok(Response::new(removal.into()));
     }
     if !caller.is_admin() {
         coordinator.state(|state| {
@@ -41,8 +45,18 @@ pub(super) async fn remove(
         // Criteria select only the caller's own jobs.
         selection.user = caller.user().map(ToString::to_string);
     }
-    let planned = coordinator.read_local(move |it| it.state(|state| plan(state, &selection)));
-    let removal = planned.await??;
+    let tags = coordinator.kept_tags();
+    let planned = coordinator.read_local(move |it| {
+        it.state(|state| tags.spare(state, &selection, plan(state, &selection)?))
+    });
+    let (removal, kept) = planned.await??;
+    let mut remarks = Remarks::default();
+    if !kept.is_empty() {
+        let text = format!("jobs with a tag of --keep-tag stay: {}", job_ranges(&kept));
+        // Clients up to version 0.4.0 show no remark of a removal.
+        tracing::info!(%caller, dry_run, "{text}");
+        remarks.warnings.push(text);
+    }
     caller.set_subject(job_ranges(&removal.jobs) + if dry_run { " (dry run)" } else { "" });
     if !dry_run && !removal.jobs.is_empty() {
         let command = command(removal.jobs.clone());
@@ -56,7 +70,7 @@ pub(super) async fn remove(
         propose_once_there_is_space(coordinator, caller, &command, &removal).await?;
     }
     // Another attempt of this request may have been first.
-    Ok(earlier().unwrap_or(removal).into())
+    Ok(remarks.reply(earlier().unwrap_or(removal).into()))
 }
 
 /// Proposes a command, with retries on a full disk, because the log detects free space only after a

@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use fleetune_blobs::AtomicFile;
 use fleetune_shared::view::JobView;
-use fleetune_shared::{Attempt, JobId, StepMetrics};
+use fleetune_shared::{Attempt, ByteSize, JobId, StepMetrics};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -201,6 +201,11 @@ impl Journal {
                 _ => {}
             }
         }
+    }
+
+    /// Returns the job and the size of every file. One that disappears meanwhile is left out.
+    pub(crate) fn file_sizes(&self) -> impl Iterator<Item = (JobId, ByteSize)> {
+        self.files().filter_map(|(job, _, file)| Some((job, ByteSize(file.metadata().ok()?.len()))))
     }
 
     /// Returns every file: the job's number, the rest of the file name, and the directory entry.

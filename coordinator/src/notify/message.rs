@@ -1,5 +1,7 @@
 //! Texts of notifications.
 
+use fleetune_proto::health::Problem;
+use fleetune_proto::members::MemberView;
 use fleetune_scheduler::sweep::effective_values;
 use fleetune_shared::recipe::remove_secrets;
 use fleetune_shared::view::{JobPhase, JobSummary, JobView};
@@ -86,6 +88,13 @@ pub(super) fn about_job(job: &JobView, listed: &JobSummary) -> Message {
     let cpu = if job.device == Some(Device::Cpu) { " (a CPU stood in for the GPU)" } else { "" };
     let text = format!("job {} {} {end}{cpu}", job.id, job.name);
     message("job", job.id.to_string(), &job.name, &job.user, job.phase.as_str(), text)
+}
+
+/// Describes the problem of a coordinator's disk.
+pub(super) fn about_disk(member: &MemberView, problem: &Problem) -> Message {
+    let name = member.name();
+    let text = format!("coordinator {name}: {problem}; {}", problem.kind.remedy());
+    message("disk", member.id.to_string(), &name, "", problem.kind.as_str(), text)
 }
 
 fn rewards(progress: RewardProgress) -> String {

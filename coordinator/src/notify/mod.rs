@@ -7,6 +7,7 @@
 //! ```
 
 mod delivery;
+mod disks;
 pub(crate) mod message;
 pub(crate) mod outbox;
 mod transport;

@@ -190,6 +190,10 @@ fn checkpoint_to_resume(job: &Job) -> Result<Artifact, Error> {
         Phase::Succeeded { .. } if job.stop.is_none() => {
             format!("it has run to its end; `init_adapter: job:{id}` trains its adapter further")
         }
+        Phase::Pruned { .. } if job.files_removed_ms.is_some() => format!(
+            "it was pruned, and its files were removed by a user or by the coordinator's \
+             --keep-pruned or --keep-results; `fleetune job clone {id}` starts it again"
+        ),
         _ if job.files_removed_ms.is_some() => "its files were removed".into(),
         _ => format!("none was kept when it ended; `fleetune job retry {id}` starts it again"),
     };

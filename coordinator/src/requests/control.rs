@@ -101,5 +101,6 @@ pub(crate) async fn annotate(
 ) -> Result<(), Error> {
     own_job(coordinator, caller, id, "change its tags and note").await?;
     change.check().map_err(|why| Error::Invalid(why.to_string()))?;
+    let _turn = coordinator.removal_turn.read().await;
     once::propose(coordinator, caller, Command::Annotate { job: id, change }).await
 }

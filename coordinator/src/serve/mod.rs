@@ -42,6 +42,7 @@ use crate::replica::Replica;
 use crate::security::Security;
 use crate::servers::Servers;
 use crate::sessions::Sessions;
+use crate::storage_rules::StorageRules;
 use crate::tasks::spawn;
 use crate::uploads::PendingUploads;
 use crate::waits::Waits;
@@ -72,7 +73,8 @@ pub async fn serve(
     ready: impl FnOnce(SocketAddr),
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
-    Box::pin(run(settings, None, ready, shutdown)).await.map_err(ServeError)
+    let rules = StorageRules::default();
+    Box::pin(run(settings, rules, None, ready, shutdown)).await.map_err(ServeError)
 }
 
 /// Runs a coordinator that checks the files of submissions with `preflight`. [`serve`] reads none.
@@ -85,11 +87,26 @@ pub async fn serve_with(
     ready: impl FnOnce(SocketAddr),
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
-    Box::pin(run(settings, Some(preflight), ready, shutdown)).await.map_err(ServeError)
+    serve_with_rules(settings, StorageRules::default(), preflight, ready, shutdown).await
+}
+
+/// Does the same as [`serve_with`], with rules for the stored files.
+///
+/// # Errors
+/// As [`serve`].
+pub async fn serve_with_rules(
+    settings: Settings,
+    rules: StorageRules,
+    preflight: PreflightRunner,
+    ready: impl FnOnce(SocketAddr),
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), ServeError> {
+    Box::pin(run(settings, rules, Some(preflight), ready, shutdown)).await.map_err(ServeError)
 }
 
 async fn run(
     settings: Settings,
+    rules: StorageRules,
     preflight: Option<PreflightRunner>,
     ready: impl FnOnce(SocketAddr),
     shutdown: impl Future<Output = ()>,
@@ -117,7 +134,7 @@ async fn run(
     };
     let cluster = &log.identity().cluster;
     let lost = Mark::read(folder).filter(|mark| !mark.is_known_to(cluster, log.last()));
-    let (coordinator, mut ended, events) = start(&settings, preflight, address, log).await?;
+    let (coordinator, mut ended, events) = start(&settings, rules, preflight, address, log).await?;
     let is_alone = coordinator.is_alone();
     let admin = match prepare(&coordinator, &settings, address, lost).await {
         Ok(admin) => admin,
@@ -219,6 +236,7 @@ fn spawn_tasks(
 /// Opens the other parts of the data folder, and starts the raft node.
 async fn start(
     settings: &Settings,
+    rules: StorageRules,
     preflight: Option<PreflightRunner>,
     address: SocketAddr,
     log: Log<Database>,
@@ -276,7 +294,9 @@ async fn start(
         heartbeat: settings.heartbeat,
         lease: settings.lease,
         blob_age_min: settings.blob_age_min,
-        keep_results: settings.keep_results.filter(|_| !is_isolated),
+        keep_results: settings.keep_results,
+        rules,
+        removal_turn: tokio::sync::RwLock::default(),
         stopping: CancellationToken::new(),
     };
     Ok((Arc::new(coordinator), ended, events))

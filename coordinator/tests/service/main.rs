@@ -14,3 +14,4 @@ mod refusals;
 mod removal;
 mod rewards;
 mod rig;
+mod storage;

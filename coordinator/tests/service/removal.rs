@@ -10,7 +10,7 @@ use fleetune_shared::{Artifact, ArtifactKind, BlobHash, ByteSize, JobId, JobSele
 use crate::agent::{FakeAgent, checkpoint, finished, started};
 use crate::rig::{GIB, Rig, artifact, spec, submit, upload};
 
-fn only(job: JobId) -> JobSelection {
+pub(crate) fn only(job: JobId) -> JobSelection {
     JobSelection { jobs: [job].into(), ..JobSelection::default() }
 }
 
@@ -30,7 +30,12 @@ pub(crate) async fn disappears(path: &Path) {
 }
 
 /// Trains a job on the fake agent until it has succeeded.
-async fn train(rig: &Rig, agent: &mut FakeAgent, spec: JobSpec, step: u64) -> (JobId, Artifact) {
+pub(crate) async fn train(
+    rig: &Rig,
+    agent: &mut FakeAgent,
+    spec: JobSpec,
+    step: u64,
+) -> (JobId, Artifact) {
     let (client, folder) = (rig.client(), rig.folder.path());
     let id = submit(&client, &spec.name.clone(), spec).await.unwrap();
     agent.started().await;

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use fleetune_coordinator::{PreflightRunner, ServeError, Settings, serve_with};
+use fleetune_coordinator::internal::{StorageRules, serve_with_rules};
+use fleetune_coordinator::{PreflightRunner, ServeError, Settings};
 use fleetune_proto::client::Outcome;
 use fleetune_proto::{Client, ClientError, Login};
 use fleetune_shared::recipe::RecipeFile;
@@ -71,7 +72,16 @@ impl Rig {
     /// Returns the folder with the error if the coordinator does not start.
     pub(crate) async fn try_start(
         folder: TempDir,
+        settings: Settings,
+    ) -> Result<Self, (TempDir, String)> {
+        Self::try_start_with(folder, settings, StorageRules::default()).await
+    }
+
+    /// Does the same with rules for the stored files. A restart does not keep them.
+    pub(crate) async fn try_start_with(
+        folder: TempDir,
         mut settings: Settings,
+        rules: StorageRules,
     ) -> Result<Self, (TempDir, String)> {
         // No other test may get the port while this coordinator is stopped.
         if settings.listen.port() == 0 {
@@ -79,8 +89,9 @@ impl Rig {
         }
         let (ready, address) = oneshot::channel();
         let (stop, stopped) = oneshot::channel::<()>();
-        let task = tokio::spawn(serve_with(
+        let task = tokio::spawn(serve_with_rules(
             settings.clone(),
+            rules,
             PREFLIGHT,
             move |address| ready.send(address).unwrap(),
             async {

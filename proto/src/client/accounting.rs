@@ -56,7 +56,7 @@ impl Client {
         AccountingClient::new(self.transport()).max_decoding_message_size(REPLY_BYTES_MAX)
     }
 
-    fn lacks(&self, feature: &str) -> ClientError {
+    pub(super) fn lacks(&self, feature: &str) -> ClientError {
         let message = format!("the coordinator at {} is too old for {feature}", self.address());
         ClientError::new(ErrorCode::Refused, message).with_hint("upgrade the coordinator")
     }

@@ -26,6 +26,7 @@ mod connection;
 mod control;
 mod date;
 mod directory;
+pub(crate) mod disk_use;
 mod download;
 mod either;
 mod error;

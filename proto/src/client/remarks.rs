@@ -23,7 +23,7 @@ tokio::task_local! {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Remarks {
-    /// Sentences for the user about a submission.
+    /// Sentences for the user about a submission or a removal.
     pub warnings: Vec<String>,
     /// Parameters of a sweep whose values all give the same weights.
     pub idle_keys: Vec<String>,

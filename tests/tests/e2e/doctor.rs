@@ -112,7 +112,8 @@ fn every_role_gets_a_diagnosis_without_secrets() {
     );
     first.has("sandbox", "ok", "agent-desk: a trainer");
     assert!(first.status == 0 && first.quiet.ends_with("backup\n"), "{first:?}");
-    assert_eq!(doctor(home, "", "--strict").status, 1);
+    let strict = doctor(home, "", "--strict --warn-disk-below 100000TiB");
+    assert_eq!(strict.has("disks", "warning", "--cache-size").status, 1);
     admin("coordinator backup copy");
     for role in ["viewer", "submitter", "admin"] {
         let token = admin(&format!("token create --user a-{role} --role {role}"));

@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use fleetune_coordinator::{Join, LISTEN_DEFAULT, ServeError, Settings, TlsSettings, serve_with};
+use fleetune_coordinator::internal::{StorageRules, serve_with_rules};
+use fleetune_coordinator::{Join, LISTEN_DEFAULT, ServeError, Settings, TlsSettings};
 use fleetune_hub::Access;
+use fleetune_proto::internal::stored_bytes;
 use fleetune_proto::tls::{HostCertificate, HostName, Token, TokenKind};
 use fleetune_proto::uses_tls;
 use fleetune_shared::{ByteSize, NotifyTarget};
@@ -15,6 +17,8 @@ use serde_json::json;
 use super::backup::{Backup, Recover, Restore, Verify};
 use super::members;
 use crate::Failure;
+use crate::commands::options::annotation::parse_tag;
+use crate::commands::options::disk::DiskArgs;
 use crate::commands::remove::positive_duration;
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::failure::REFUSED;
@@ -22,7 +26,7 @@ use crate::fleet::{
     FolderLink, PREFLIGHT, SERVICE_FOLDER, bytes_in, data_folder, init_logging, init_service,
     shutdown_signal,
 };
-use crate::output::{Output, Table};
+use crate::output::{Output, StoredTable, Table};
 
 /// Run a coordinator.
 ///
@@ -53,6 +57,17 @@ enum Action {
         /// Folder of the coordinator
         #[arg(long, value_name = "DIR")]
         data_dir: Option<PathBuf>,
+        /// Ask the running fleet for its stored bytes by user and kind, from any machine
+        ///
+        /// An admin sees all users, and each file counts once: for the first column that has it,
+        /// and there for the user of the oldest job. Other users see all files of their own jobs.
+        /// So `pruned` is what `adapters remove --pruned` frees at least, unless a tag protects
+        /// some trials.
+        ///
+        /// `models` also has adapters to start from and the files of rewards. `uploads` are inputs
+        /// of trials and stages that have not begun.
+        #[arg(long, conflicts_with = "data_dir")]
+        by_user: bool,
     },
     /// Remove stored files that no job refers to, which otherwise happens every ten minutes
     Gc,
@@ -137,11 +152,34 @@ pub(crate) struct CoordinatorArgs {
     /// the stages of a pipeline, the age counts from the end of the sweep or pipeline.
     #[arg(long, value_name = "AGE", value_parser = positive_duration)]
     pub(crate) keep_results: Option<Duration>,
+    /// Remove the checkpoints of pruned trials this long after the end of their sweep, such as 7d
+    /// [default: keep them as long as results]
+    ///
+    /// It also removes those of earlier sweeps, and counts time as --keep-results does. Logs,
+    /// metrics and ranks stay. `job resume` of such a trial is refused, and so is `sweep extend` if
+    /// only pruned trials had one of the sweep's models or data files.
+    #[arg(long, value_name = "AGE", env = "FLEETUNE_KEEP_PRUNED", value_parser = positive_duration)]
+    keep_pruned: Option<Duration>,
+    /// Never remove a job with this tag, or its files; may be given several times
+    ///
+    /// The job keeps its result or checkpoint, its base model, the adapter that it began from and
+    /// its data. --keep-results, --keep-pruned and removals by age, sweep or phase pass over it,
+    /// and a removal that names it is refused. A loop's named checkpoints still expire as its
+    /// script has asked. The variable has tags with commas.
+    ///
+    /// A tag of any one coordinator holds for the fleet, also while that coordinator is down, once
+    /// all run version 0.5.0 or later. It ends when the coordinator starts without it or is removed.
+    #[arg(long = "keep-tag", value_name = "TAG", env = "FLEETUNE_KEEP_TAG")]
+    #[arg(value_delimiter = ',', value_parser = parse_tag)]
+    keep_tags: Vec<String>,
+    #[command(flatten)]
+    disk: DiskArgs,
     /// Send a notification when a job or sweep ends; may be given several times
     ///
     /// A target is the URL of a webhook (Slack, Mattermost, Discord), a topic of ntfy
     /// (`ntfy:https://…`), or the path of a program that gets JSON on stdin. The variable has one
-    /// target on each line.
+    /// target on each line. Webhooks and topics also hear of a coordinator's filling disk, once in
+    /// each week, with `disk` as the `kind` in JSON.
     ///
     /// For a system service, `service install` keeps these values in `/etc/fleetune`, in a file
     /// that only root can read. Elsewhere, use `FLEETUNE_NOTIFY` to keep the URLs off the command
@@ -192,6 +230,14 @@ impl CoordinatorArgs {
         })
     }
 
+    pub(crate) fn rules(&self) -> StorageRules {
+        StorageRules {
+            keep_pruned: self.keep_pruned,
+            keep_tags: self.keep_tags.iter().cloned().collect(),
+            disk_warning: self.disk.warning(),
+        }
+    }
+
     /// Returns the fleet to join. The variable of the token may be meant for an agent.
     pub(crate) fn join(&self) -> Result<Option<Join>, Failure> {
         let token = self.token.clone();
@@ -240,7 +286,10 @@ impl Action {
             init_logging("warn");
         }
         match self {
-            Self::Du { data_dir } => {
+            Self::Du { by_user: true, .. } => block_on(async {
+                context.output.show(&StoredTable(stored_bytes(&context.client()?).await?))
+            }),
+            Self::Du { data_dir, by_user: false } => {
                 let service = Path::new(SERVICE_FOLDER);
                 let folder = match data_dir {
                     Some(folder) => folder,
@@ -279,6 +328,7 @@ impl Coordinator {
             None => data_folder("coordinator")?,
         };
         let settings = self.args.settings(folder)?;
+        let rules = self.args.rules();
         let _link = FolderLink::of_coordinator(&settings);
         let output = &context.output;
         let ready = |address: SocketAddr| {
@@ -294,7 +344,9 @@ impl Coordinator {
             }
         };
         block_on_to_the_end(async {
-            serve_with(settings, PREFLIGHT, ready, shutdown_signal()).await.map_err(to_failure)
+            serve_with_rules(settings, rules, PREFLIGHT, ready, shutdown_signal())
+                .await
+                .map_err(to_failure)
         })
     }
 }
@@ -323,7 +375,8 @@ const PARTS: [(&str, &str); 3] = [
 fn show_disk_use(folder: &Path, output: &Output) -> Result<(), Failure> {
     // Also tells a missing folder from an empty one.
     std::fs::read_dir(folder).map_err(|error| {
-        Failure::io(folder, &error).hint("--data-dir names the folder of the coordinator")
+        Failure::io(folder, &error)
+            .hint("--data-dir names the folder of the coordinator; --by-user asks a running fleet")
     })?;
     let mut table = Table::new(output.style(), &["folder", ">size", "contents"]);
     let mut json = json!({});
@@ -336,7 +389,7 @@ fn show_disk_use(folder: &Path, output: &Output) -> Result<(), Failure> {
     }
     let text = format!(
         "{}\n\n{}\n`fleetune adapters remove --ended-before 30d` removes old results; \
-         --keep-results does it by itself",
+         --keep-results does it by itself\n--by-user shows the bytes of each user and kind",
         folder.display(),
         table.text("")
     );

@@ -36,10 +36,11 @@ impl Up {
             gpu.data_dir = Some(of("agent")?);
         }
         let settings = self.coordinator.settings(of("coordinator")?)?;
+        let rules = self.coordinator.rules();
         let folder = settings.data_dir.clone();
         let _link = FolderLink::of_coordinator(&settings);
         block_on_to_the_end(async {
-            let mut coordinator = LocalCoordinator::start(settings).await?;
+            let mut coordinator = LocalCoordinator::start_with(settings, rules).await?;
             let address = coordinator.address();
             context.output.note(&format!(
                 "coordinator at {address}, also for a browser, with this machine's GPU; Ctrl-C stops both"

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::peft::Lint;
-use fleetune_shared::view::JobFilter;
+use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{AdapterConfig, ArtifactKind, ByteSize, JobRef};
 
 use super::card::Card;
@@ -18,7 +18,7 @@ use crate::commands::remove::Remove;
 use crate::context::Context;
 use crate::fleet::Selector;
 use crate::model_card::card_of_job;
-use crate::output::{AdapterCard, AdapterList, Output, sanitize_line};
+use crate::output::{AdapterCard, AdapterList, Output, PrunedList, sanitize_line};
 use crate::recipe::{fetch_adapter, result_in};
 
 /// List, download, inspect, combine and remove adapters.
@@ -35,7 +35,13 @@ enum Action {
     /// List the results of jobs that succeeded, newest first
     ///
     /// The result of a `generate` job is listed as `rows`, and `adapters remove` removes it.
-    List(Length),
+    List {
+        #[command(flatten)]
+        length: Length,
+        /// List the checkpoints that pruned trials hold instead
+        #[arg(long)]
+        pruned: bool,
+    },
     Pull(Pull),
     /// Show an adapter's rank, modules, size, prompt and origin, and its compatibility with PEFT,
     /// vLLM and llama.cpp
@@ -53,7 +59,7 @@ enum Action {
     /// checkpoints of jobs without a result. Jobs that wait or run cannot be removed. The best
     /// trial of an unfinished sweep stays, and so do the results of a running pipeline's stages,
     /// also reused ones: `--ended-before` leaves them out, and naming them by number or by sweep is
-    /// refused.
+    /// refused. Jobs with a tag of the coordinator's `--keep-tag` stay too.
     Remove(Remove),
 }
 
@@ -61,8 +67,9 @@ const CONFIG: &str = "adapter_config.json";
 
 impl Adapters {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        match self.what.unwrap_or(Action::List(Length::default())) {
-            Action::List(length) => {
+        match self.what.unwrap_or(Action::List { length: Length::default(), pruned: false }) {
+            Action::List { length, pruned: true } => Box::pin(list_pruned(context, length)).await,
+            Action::List { length, pruned: false } => {
                 let stored = JobFilter {
                     limit: length.limit(context.output.mode),
                     results: true,
@@ -94,6 +101,21 @@ impl Adapters {
             }
         }
     }
+}
+
+/// Lists the stored checkpoints of the newest pruned trials that the user may read.
+async fn list_pruned(context: &Context, length: Length) -> Result<(), Failure> {
+    let (client, output) = (context.client()?, &context.output);
+    let limit = length.limit(output.mode);
+    let filter = JobFilter { phases: vec![JobPhase::Pruned], limit, ..JobFilter::default() };
+    let page = client.views().jobs(filter).await?;
+    let ids: Vec<_> = page.jobs.iter().map(|job| job.id).collect();
+    output.show(&PrunedList(client.views().readable_jobs(&ids).await?))?;
+    let more = page.total.saturating_sub(ids.len() as u64);
+    if more > 0 {
+        output.note(&format!("{more} older pruned trials may hold more; `--all` lists them"));
+    }
+    Ok(())
 }
 
 fn parse(place: &str, text: &str) -> Result<AdapterConfig, Failure> {

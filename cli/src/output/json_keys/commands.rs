@@ -263,8 +263,8 @@ pub(super) const MEMBERS: &str = "\
     may be `null`.
 - `members.problems.kind`, `members.problems.message`, `members.problems.disables`: Each of
     [its problems](../operate/high-availability.md#problems-of-a-coordinator), and whether that
-    keeps it from leading. The kinds are `silent`, `disk`, `clock`, `behind`, `version` and
-    `forked`.
+    keeps it from leading. The kinds are `silent`, `disk`, `clock`, `behind`, `version`,
+    `forked` and `filling`.
 - `members.problem`: The problem that disables it, or `null`.";
 
 pub(super) const SCRUB: &str = "\

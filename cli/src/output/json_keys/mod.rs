@@ -55,6 +55,8 @@ pub(crate) const JSON_SECTIONS: &[&str] = &[
     commands::PULLED,
     commands::MERGED,
     removal::JSON_KEYS,
+    super::stored::BYTES_KEYS,
+    super::stored::PRUNED_KEYS,
     agents::JSON_KEYS,
     values::AVAILABILITY,
     limits::JSON_KEYS,

@@ -15,6 +15,7 @@ mod duration;
 mod effect;
 mod history;
 pub(crate) mod jobs;
+pub(crate) mod kept_tags;
 mod level;
 pub(crate) mod log;
 mod pipeline;
@@ -61,6 +62,7 @@ use agents::temporary::TemporaryAgents;
 use clone_on_write::CloneOnWrite;
 use history::Timeline;
 use jobs::list_index::ListIndex;
+use kept_tags::KeptTags;
 use log::receipts::Receipts;
 use log::replies::Replies;
 use log::uptime::Uptime;
@@ -109,6 +111,9 @@ pub struct State {
     fenced: OrdMap<AgentName, Vec<ActiveAttempt>>,
     /// Limits of users.
     limits: FleetLimits,
+    /// Tags that protect jobs from removal.
+    #[serde(skip_serializing_if = "KeptTags::is_empty")]
+    kept_tags: KeptTags,
     /// Time on GPUs of ended attempts.
     ledger: Ledger,
     /// Receipts of the latest other requests.
@@ -155,6 +160,8 @@ struct Snapshot {
     fenced: OrdMap<AgentName, Vec<ActiveAttempt>>,
     #[serde(default)]
     limits: FleetLimits,
+    #[serde(default)]
+    kept_tags: KeptTags,
     ledger: Option<Ledger>,
     #[serde(default)]
     receipts: Receipts,
@@ -183,6 +190,7 @@ impl From<Snapshot> for State {
             pipelines,
             fenced,
             limits,
+            kept_tags,
             ledger,
             receipts,
             uptime,
@@ -225,6 +233,7 @@ impl From<Snapshot> for State {
                 .collect(),
             fenced,
             limits,
+            kept_tags,
             ledger,
             receipts,
             uptime,

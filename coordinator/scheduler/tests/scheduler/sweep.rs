@@ -1,6 +1,7 @@
 //! Sweeps: expansion into trials, and whole sweeps on a simulated fleet.
 
 mod draws;
+mod storage;
 
 use crate::scenario::{Fleet, artifact, checkpoint_with, model, name};
 use fleetune_scheduler::state::{Command, Refusal, Reply, Report, State, SweepTrial};

@@ -39,6 +39,7 @@ function coordinatorWarnings({ members, blobs_under_replicated: blobs }) {
   const away = members.filter((member) => !member.reachable).length;
   const warnings = [away > 0 && `${away} of ${members.length} coordinators ${away === 1 ? "is" : "are"} unreachable.`,
     ...members.filter((m) => m.reachable && m.problem).map((m) => `Coordinator ${m.address.split("://")[1] ?? m.id}: ${m.problem}.`),
+    ...members.flatMap((m) => (m.problems ?? []).filter((it) => it.kind === "filling").map((it) => `Coordinator ${m.address.split("://")[1] ?? m.id}: ${it.message}.`)),
     blobs > 0 && `${many(blobs, "stored file")} ${members.length > 1 ? `${blobs === 1 ? "has" : "have"} too few copies` : `${blobs === 1 ? "is" : "are"} lost`}.`].filter(Boolean);
   return warnings.length > 0 && html`<p class="bad">${warnings.join(" ")}</p>`;
 }

@@ -72,6 +72,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Peers/PutSnapshot", none(), "", false),
         ("Peers/Announce", none(), "", false),
         ("Storage/Scrub", none(), "a", true),
+        ("DiskUse/Get", none(), USERS, false),
         ("Replication/Hold", none(), "", false),
         ("Replication/Find", none(), "", false),
         ("Replication/Read", none(), "", false),

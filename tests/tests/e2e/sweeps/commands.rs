@@ -210,6 +210,12 @@ fn results_of_a_sweep_are_used_until_they_are_removed() {
 
     lab.run("adapters remove --sweep typo", 1, "no sweep is named `typo`");
     lab.run("job remove 1 --failed", 0, "skipped 1");
+    lab.run("adapters remove --pruned", 0, "nothing to remove");
+    assert_eq!(lab.json("adapters list --pruned"), json!([]));
+    let stored = lab.json("coordinator du --by-user");
+    for kind in ["results", "models", "data", "logs"] {
+        assert!(stored["kinds"][kind].as_u64() > Some(0), "{stored:#}");
+    }
     lab.json("adapters remove 1-4");
     wait_until("the files to go", || lab.blob(&job["inputs"][0]).is_none());
     lab.run("sweep show s", 0, "its result was removed");

@@ -91,6 +91,15 @@ fn sweep_has_the_same_winner_despite_kills() {
     let steps: u64 = jobs.iter().filter_map(|job| job["steps"].as_u64()).sum();
     assert!(steps < 12 * 27 / 2, "{steps} steps");
 
+    let pruned = || sandbox.json(&["adapters", "list", "--pruned"]).expect("a list");
+    let (held, removed) =
+        (pruned(), sandbox.json(&["adapters", "remove", "--pruned"]).expect("jobs"));
+    assert_eq!(
+        held[0]["job"],
+        *removed["jobs"].as_array().and_then(|it| it.last()).expect("a job")
+    );
+    assert_eq!(pruned(), serde_json::json!([]));
+
     let best = sandbox.json(&["sweep", "best", &name, "--submit"]).expect("a job");
     let job = sandbox.wait_job(best["id"].as_u64().expect("an id"));
     assert_eq!(job["phase"], "succeeded", "{job:#}");

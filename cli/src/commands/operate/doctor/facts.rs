@@ -8,6 +8,7 @@ use fleetune_agent::internal::CudaDriver;
 use fleetune_agent::probe::DriverSurvey;
 use fleetune_proto::client::LastBackup;
 use fleetune_proto::health::FleetHealth;
+use fleetune_shared::internal::StoredBytes;
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, ByteSize, Role};
 
@@ -28,6 +29,8 @@ pub(super) struct Machine {
     pub(super) disks: Vec<(PathBuf, Fact<ByteSize>)>,
     /// Those of the folders that belong to an agent.
     pub(super) agent_folders: Vec<PathBuf>,
+    /// Those of the agents' folders whose disk is filling up.
+    pub(super) filling: Vec<PathBuf>,
     /// The folder of `--data-dir`.
     pub(super) named_folder: Option<PathBuf>,
     /// Folders with files of a lost history, and their sizes.
@@ -58,6 +61,8 @@ pub(super) struct Fleet {
     pub(super) certificate: Option<Fact<()>>,
     pub(super) agents: Fact<Vec<AgentView>>,
     pub(super) backup: Fact<LastBackup>,
+    /// Stored bytes that the user may see; `None` unless a coordinator's disk has a problem.
+    pub(super) stored: Option<Fact<StoredBytes>>,
 }
 
 /// Reason why nothing is known about the fleet.

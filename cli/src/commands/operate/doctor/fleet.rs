@@ -5,6 +5,7 @@ use std::ops::RangeInclusive;
 use fleetune_proto::client::LastBackup;
 use fleetune_proto::health::{FleetHealth, Problem, ProblemKind, clock_difference};
 use fleetune_proto::members::{MemberView, MembersView};
+use fleetune_shared::internal::{StoredBytes, StoredKind};
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{Availability, ByteSize};
 
@@ -55,6 +56,10 @@ fn answers(fleet: &Fleet) -> Vec<Finding> {
         Ok(health) => members(health, &fleet.asked_ms),
         Err(failure) => vec![Coordinators.failed(Unchecked, failure, UPGRADE)],
     };
+    findings.extend(fleet.stored.as_ref().and_then(|stored| match stored {
+        Ok(stored) => largest_kinds(stored),
+        Err(failure) => Some(Disks.failed(Unchecked, failure, TRY_AGAIN).about("stored files")),
+    }));
     findings.push(match &fleet.user {
         Ok(Some((user, role))) => Login.ok(format!("{user} ({role}) at {address}")),
         Ok(None) => Login.ok(format!("{address} needs none")),
@@ -105,7 +110,7 @@ fn members(health: &FleetHealth, asked_ms: &RangeInclusive<u64>) -> Vec<Finding>
     for (member, verdict) in health.members() {
         let mut add = |finding: Finding| findings.push(finding.about(name(member)));
         match verdict.disk_bytes_free {
-            _ if verdict.problems.iter().any(|it| it.kind == ProblemKind::Disk) => {}
+            _ if verdict.problems.iter().any(|it| check_of(it.kind) == Disks) => {}
             Some(free) => add(Disks.ok(format!("{} free", ByteSize(free)))),
             None => add(Disks.blocked("no report")),
         }
@@ -121,13 +126,46 @@ fn name(member: &MemberView) -> String {
     format!("coordinator {}", member.name())
 }
 
-fn problem((member, problem): (&MemberView, &Problem)) -> Finding {
-    let check = match problem.kind {
-        ProblemKind::Disk => Disks,
+/// Names what would free the most on a coordinator's disk; `None` without stored files.
+fn largest_kinds(stored: &StoredBytes) -> Option<Finding> {
+    let mut kinds = Vec::from_iter(stored.kinds());
+    kinds.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
+    let remedy = match kinds.first()?.0 {
+        StoredKind::Pruned => {
+            "`fleetune adapters remove --pruned` removes the checkpoints of pruned trials, and \
+             the coordinator's --keep-pruned 7d does it by itself"
+        }
+        StoredKind::Checkpoints => {
+            "`fleetune adapters remove --failed` removes those of failed and cancelled jobs"
+        }
+        StoredKind::Logs => {
+            "`fleetune job remove --ended-before 90d` removes old jobs with their logs"
+        }
+        _ => {
+            "`fleetune adapters remove --ended-before 90d` removes old results with their models \
+             and data; see `fleetune docs monitor#free-disk-space`"
+        }
+    };
+    let sizes =
+        Vec::from_iter(kinds.iter().map(|(kind, bytes)| format!("{} {bytes}", kind.as_str())));
+    Some(Disks.found(
+        Warning,
+        format!("stored for the jobs that you control: {}", sizes.join(", ")),
+        remedy,
+    ))
+}
+
+fn check_of(kind: ProblemKind) -> Check {
+    match kind {
+        ProblemKind::Disk | ProblemKind::Filling => Disks,
         ProblemKind::Clock => Clocks,
         ProblemKind::Version => Versions,
         _ => Coordinators,
-    };
+    }
+}
+
+fn problem((member, problem): (&MemberView, &Problem)) -> Finding {
+    let check = check_of(problem.kind);
     let status = if problem.disables { Error } else { Warning };
     check.found(status, &problem.message, problem.kind.remedy()).about(name(member))
 }

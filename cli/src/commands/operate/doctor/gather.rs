@@ -9,9 +9,12 @@ use fleetune_agent::internal::{CudaDriver, computes_on_cpu};
 use fleetune_agent::probe::DriverSurvey;
 use fleetune_agent::{Roster, free_bytes};
 use fleetune_proto::ErrorCode;
+use fleetune_proto::health::{FleetHealth, ProblemKind};
+use fleetune_proto::internal::{DiskWarning, stored_bytes};
 use fleetune_proto::tls::Bundle;
 use fleetune_rewards::PythonSandbox;
 use fleetune_shared::{ByteSize, format_duration};
+use nix::sys::statvfs::statvfs;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
@@ -27,7 +30,11 @@ use crate::output::own_clock_ms;
 const DRIVER_WITHIN: Duration = Duration::from_secs(30);
 
 /// `data_dir` is the folder of an agent that need not run.
-pub(super) async fn machine(limit: Duration, data_dir: Option<&Path>) -> Machine {
+pub(super) async fn machine(
+    limit: Duration,
+    data_dir: Option<&Path>,
+    warning: DiskWarning,
+) -> Machine {
     let broken = |why: String| Failure::new("machine", why);
     let release = Path::new("/proc/sys/kernel/osrelease");
     let survey = move || DriverSurvey::take().map_err(|error| broken(error.to_string()));
@@ -37,6 +44,7 @@ pub(super) async fn machine(limit: Duration, data_dir: Option<&Path>) -> Machine
         cuda: on_thread(DRIVER_WITHIN.max(limit), || Ok(CudaDriver::open()?)).await,
         disks: Vec::new(),
         agent_folders: Vec::new(),
+        filling: Vec::new(),
         named_folder: None,
         set_aside: BTreeMap::new(),
         agents: Vec::new(),
@@ -74,6 +82,10 @@ pub(super) async fn machine(limit: Duration, data_dir: Option<&Path>) -> Machine
         }
         if inspected.as_ref().is_ok_and(|it| is_named || it.roster.is_some()) {
             machine.agent_folders.push(path.clone());
+            if inspected.as_ref().is_ok_and(|it| it.free.0 < warning.bytes_free_min(it.bytes_total))
+            {
+                machine.filling.push(path.clone());
+            }
         }
         machine.set_aside.extend(inspected.iter().flat_map(|it| it.set_aside.clone()));
         machine.disks.push((path, inspected.map(|it| it.free)));
@@ -85,6 +97,8 @@ pub(super) async fn machine(limit: Duration, data_dir: Option<&Path>) -> Machine
 
 struct Folder {
     free: ByteSize,
+    /// Size of its disk.
+    bytes_total: u64,
     roster: Option<Roster>,
     set_aside: Vec<(PathBuf, ByteSize)>,
 }
@@ -96,6 +110,9 @@ fn inspect(folder: &Path) -> Fact<Folder> {
         _ => free_bytes(folder),
     };
     let free = free.map_err(|error| Failure::new("io", error.to_string()))?;
+    let disk = statvfs(folder.ancestors().find(|it| it.exists()).unwrap_or(folder))
+        .map_err(|error| Failure::new("io", error.to_string()))?;
+    let bytes_total = disk.blocks() as u64 * disk.fragment_size() as u64;
     let roster = Roster::read(folder).map_err(to_failure)?;
     let kept = |folder: &Path| {
         let path = folder.join("set-aside").canonicalize().ok()?;
@@ -104,7 +121,7 @@ fn inspect(folder: &Path) -> Fact<Folder> {
     };
     let set_aside =
         roster.iter().flat_map(Roster::folders).chain([folder]).filter_map(kept).collect();
-    Ok(Folder { free: ByteSize(free), roster, set_aside })
+    Ok(Folder { free: ByteSize(free), bytes_total, roster, set_aside })
 }
 
 pub(super) async fn fleet(context: &Context, limit: Duration) -> Result<Fleet, NoFleet> {
@@ -132,7 +149,12 @@ pub(super) async fn fleet(context: &Context, limit: Duration) -> Result<Fleet, N
         let verify = async { Bundle::fetch(&address, authority).await?.verify(&address).await };
         Some(within(limit, async { verify.await.map_err(bundle_failure) }).await)
     };
-    let (user, agents, backup, certificate) = tokio::join!(
+    let lacks_space = health.as_ref().is_ok_and(has_disk_problem);
+    // The coordinator looks at the files of all jobs for this.
+    let stored =
+        async { if lacks_space { Some(within(limit, stored_bytes(&client)).await) } else { None } };
+    let (stored, user, agents, backup, certificate) = tokio::join!(
+        Box::pin(stored),
         within(limit, client.identity()),
         within(limit, client.agents()),
         within(limit, client.last_backup()),
@@ -141,9 +163,13 @@ pub(super) async fn fleet(context: &Context, limit: Duration) -> Result<Fleet, N
     match (health, user) {
         (Err(_), Err(failure)) => Err(no_fleet(failure)),
         (health, user) => {
-            Ok(Fleet { address, health, asked_ms, user, certificate, agents, backup })
+            Ok(Fleet { address, health, asked_ms, user, certificate, agents, backup, stored })
         }
     }
+}
+
+fn has_disk_problem(health: &FleetHealth) -> bool {
+    health.problems().any(|(_, it)| matches!(it.kind, ProblemKind::Disk | ProblemKind::Filling))
 }
 
 fn has_code(failure: &Failure, code: &str) -> bool {

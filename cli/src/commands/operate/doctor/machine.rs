@@ -95,12 +95,18 @@ fn cuda(machine: &Machine) -> Finding {
 
 fn disk((folder, free): &(PathBuf, Fact<ByteSize>), machine: &Machine) -> Finding {
     let finding = match free {
-        Ok(free) if free.0 >= FREE_BYTES_MIN => Check::Disks.ok(format!("{free} free")),
-        Ok(free) => Check::Disks.found(
+        Ok(free) if free.0 < FREE_BYTES_MIN => Check::Disks.found(
             Error,
             format!("only {free} free"),
             "free space there; see `fleetune docs monitor#free-disk-space`",
         ),
+        Ok(free) if machine.filling.contains(folder) => Check::Disks.found(
+            Warning,
+            format!("the disk is filling up, with {free} left"),
+            "free space there, or give the agent a smaller --cache-size; \
+             see `fleetune docs monitor#on-an-agent`",
+        ),
+        Ok(free) => Check::Disks.ok(format!("{free} free")),
         Err(failure) => {
             let status =
                 if machine.named_folder.as_ref() == Some(folder) { Error } else { Unchecked };

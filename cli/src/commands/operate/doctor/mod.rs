@@ -26,6 +26,7 @@ use std::time::Duration;
 use clap::Args;
 
 use crate::Failure;
+use crate::commands::options::disk::DiskArgs;
 use crate::commands::remove::positive_duration;
 use crate::context::Context;
 use crate::secrets::Secrets;
@@ -57,8 +58,9 @@ use report::Report;
 /// - `agents`: no connected agent, a GPU that is lost, hot or in backoff, and an agent on this
 ///   machine whose certificate is refused.
 ///
-/// - `disks`: less than 64 MiB free on a coordinator or in a data folder on this machine, and files
-///   in `set-aside/` of such a folder.
+/// - `disks`: a disk that is filling up on a coordinator or on an agent of this machine, with what
+///   would free the most; less than 64 MiB free on a coordinator or in a data folder on this
+///   machine; and files in `set-aside/` of such a folder.
 ///
 /// - `clocks`: a coordinator or this machine that is more than 2 s off.
 ///
@@ -89,13 +91,15 @@ pub(crate) struct Doctor {
     /// Also try the sandbox for Python rewards with this interpreter, as an agent does at its start
     #[arg(long, value_name = "PYTHON")]
     allow_reward_python: Option<PathBuf>,
+    #[command(flatten)]
+    disk: DiskArgs,
 }
 
 impl Doctor {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let observer = context.observer();
         let (machine, fleet) = tokio::join!(
-            Box::pin(gather::machine(self.timeout, self.data_dir.as_deref())),
+            Box::pin(gather::machine(self.timeout, self.data_dir.as_deref(), self.disk.warning())),
             Box::pin(gather::fleet(&observer, self.timeout))
         );
         let only_lends = !context.is_chosen && !machine.agents.is_empty();

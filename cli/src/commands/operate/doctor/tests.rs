@@ -5,6 +5,7 @@ use fleetune_agent::probe::{DriverSurvey, ProbeError};
 use fleetune_proto::client::LastBackup;
 use fleetune_proto::health::{FREE_BYTES_MIN, FleetHealth, Problem, ProblemKind};
 use fleetune_proto::members::{MemberId, MemberRole, MemberView, MembersView};
+use fleetune_shared::internal::{StoredBytes, StoredKind};
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{Availability, ByteSize};
 use proptest::prelude::*;
@@ -53,6 +54,7 @@ fn healthy() -> Fleet {
         certificate: Some(Ok(())),
         agents: Ok(vec![AgentView { version: VERSION.into(), ..views::agents().remove(0) }]),
         backup: Ok(LastBackup::At { taken_ms: NOW_MS - 7 * DAY_MS }),
+        stored: None,
     }
 }
 
@@ -88,6 +90,7 @@ fn each_fault_of_a_fleet_gives_its_own_finding() {
             "Coordinators Warning, Coordinators Error",
         ),
         (|it| report(it, ProblemKind::Disk, true), "Disks Error"),
+        (|it| report(it, ProblemKind::Filling, false), "Disks Warning"),
         (|it| report(it, ProblemKind::Clock, false), "Clocks Warning"),
         (|it| report(it, ProblemKind::Version, false), "Versions Warning"),
         (|it| report(it, ProblemKind::Forked, true), "Coordinators Error"),
@@ -178,6 +181,7 @@ fn each_fault_of_a_machine_gives_its_own_finding() {
             "Driver Error",
         ),
         (|it| it.disks[0].1 = Ok(ByteSize(FREE_BYTES_MIN - 1)), "Disks Error"),
+        (|it| it.filling.push("/data".into()), "Disks Warning"),
         (|it| it.disks[0].1 = Err(failure()), "Disks Unchecked"),
         (
             |it| {
@@ -206,6 +210,7 @@ fn each_fault_of_a_machine_gives_its_own_finding() {
             driver: Ok(None),
             cuda: Ok(CudaDriver::Open(Vec::new())),
             agent_folders: Vec::new(),
+            filling: Vec::new(),
             named_folder: None,
             disks: vec![("/data".into(), Ok(ByteSize(FREE_BYTES_MIN)))],
             set_aside: [].into(),
@@ -215,6 +220,17 @@ fn each_fault_of_a_machine_gives_its_own_finding() {
         fault(&mut facts);
         assert_eq!(summary(&machine::judge(&facts)), *expected);
     }
+}
+
+#[test]
+fn a_filling_disk_is_told_with_what_frees_the_most() {
+    let mut stored = StoredBytes::default();
+    stored.add("ann", StoredKind::Results, ByteSize(1 << 30));
+    stored.add("ann", StoredKind::Pruned, ByteSize(6 << 30));
+    let findings = fleet::judge(&Ok(Fleet { stored: Some(Ok(stored)), ..healthy() }), false);
+    let found = findings.iter().find(|it| it.status == Status::Warning).unwrap();
+    assert!(found.message.ends_with("pruned 6.00 GiB, results 1.00 GiB"), "{found:?}");
+    assert!(found.remedy.as_ref().unwrap().contains("--keep-pruned"), "{found:?}");
 }
 
 #[test]

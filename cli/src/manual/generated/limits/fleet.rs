@@ -183,6 +183,8 @@ fn notifications() -> Table {
 }
 
 fn machines() -> Table {
+    let free =
+        format!("{} % of the disk, at most {}", proto::WARNING_PERCENT, proto::WARNING_BYTES_MAX);
     Table::new("Machines")
         .row("coordinators of a fleet", count(coordinator::MEMBERS_MAX))
         .row("agents of one workstation", count(scheduler::AGENTS_PER_KEY_MAX))
@@ -196,6 +198,7 @@ fn machines() -> Table {
             "temporary names that stay admitted after that time",
             count(scheduler::DORMANT_NAMES_MAX),
         )
+        .row("free space below which a disk gets a warning, without `--warn-disk-below`", free)
         .row("the time for which a join token is valid", time(coordinator::JOIN_WITHIN_MAX))
 }
 

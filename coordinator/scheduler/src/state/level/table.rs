@@ -70,6 +70,7 @@ pub(super) const LEVELS: &[Level] = &[
         additions: &[
             "entry.operation",
             "snapshot.temporary_agents",
+            "snapshot.kept_tags",
             "recipe.keep=pairs",
             "recipe.rewards=bleu",
             "recipe.rewards=chrf",

@@ -7,6 +7,7 @@ use super::entry::Entry;
 use crate::state::State;
 use crate::state::agents::temporary::TemporaryChange;
 use crate::state::effect::Outcome;
+use crate::state::kept_tags::KeptTags;
 
 /// Change of the replicated state. Variants are only ever added, each with a level.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -14,6 +15,8 @@ use crate::state::effect::Outcome;
 pub enum Operation {
     /// Change of the temporary agents.
     Temporary(TemporaryChange),
+    /// Replaces the tags that protect jobs from removal.
+    KeepTags(KeptTags),
 }
 
 impl Operation {
@@ -33,6 +36,7 @@ impl State {
     pub(in crate::state) fn operate(&mut self, operation: Operation) -> Outcome {
         match operation {
             Operation::Temporary(change) => self.change_temporary(change),
+            Operation::KeepTags(tags) => self.keep_tags(tags),
         }
     }
 }

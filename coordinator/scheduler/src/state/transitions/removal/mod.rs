@@ -1,6 +1,7 @@
 //! Removal of jobs, their files, and disconnected agents.
 
 mod in_use;
+mod kept;
 
 use std::collections::{BTreeMap, BTreeSet};
 

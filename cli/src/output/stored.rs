@@ -1,0 +1,152 @@
+//! Stored bytes by user and kind, and the checkpoints of pruned trials.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use fleetune_shared::internal::{JobDetails, StoredBytes, StoredKind};
+use fleetune_shared::{Artifact, ByteSize};
+use serde_json::{Value, json};
+
+use super::{Field, Show, Style, Table, iso, local_time, sanitize_line, shortened};
+
+type Kinds = BTreeMap<StoredKind, ByteSize>;
+
+fn total(kinds: &Kinds) -> ByteSize {
+    ByteSize(kinds.values().map(|bytes| bytes.0).fold(0, u64::saturating_add))
+}
+
+/// Stored bytes by user and kind.
+pub(crate) struct StoredTable(pub(crate) StoredBytes);
+
+impl StoredTable {
+    /// Returns the users, the one with the most bytes first.
+    fn users(&self) -> Vec<(&String, &Kinds)> {
+        let mut users: Vec<_> = self.0.users.iter().collect();
+        users.sort_by_key(|(_, kinds)| Reverse(total(kinds)));
+        users
+    }
+}
+
+impl Show for StoredTable {
+    fn table(&self, style: Style) -> String {
+        let all = self.0.kinds();
+        let headings: Vec<String> = all.keys().map(|kind| format!(">{}", kind.as_str())).collect();
+        let mut columns = vec!["user", ">total"];
+        columns.extend(headings.iter().map(String::as_str));
+        let mut table = Table::new(style, &columns);
+        let mut add = |name: String, kinds: &Kinds| {
+            let mut row = vec![Field::from(name), Field::from(total(kinds).to_string())];
+            let sizes = all.keys().map(|kind| kinds.get(kind).copied().unwrap_or_default());
+            row.extend(sizes.map(|bytes| Field::from(bytes.to_string())));
+            table.row_of(row);
+        };
+        for (user, kinds) in self.users() {
+            add(if user.is_empty() { "–".into() } else { sanitize_line(user) }, kinds);
+        }
+        if self.0.users.len() > 1 {
+            add("all users".into(), &all);
+        }
+        let rule = "a shared file counts once: in its first column, for the user of its oldest job";
+        if all.is_empty() {
+            table.text("no files")
+        } else {
+            format!("{}\n\n{rule}", table.text(""))
+        }
+    }
+
+    fn json(&self) -> Value {
+        let users: Vec<Value> = self
+            .users()
+            .into_iter()
+            .map(|(user, kinds)| json!({"user": user, "bytes": total(kinds), "kinds": kinds}))
+            .collect();
+        let kinds = self.0.kinds();
+        json!({"bytes": total(&kinds), "kinds": kinds, "users": users})
+    }
+
+    fn quiet(&self) -> String {
+        total(&self.0.kinds()).0.to_string()
+    }
+}
+
+/// Pruned trials. Those without a stored checkpoint are not shown.
+pub(crate) struct PrunedList(pub(crate) Vec<JobDetails>);
+
+impl PrunedList {
+    fn stored(&self) -> impl Iterator<Item = (&JobDetails, &Artifact)> {
+        self.0.iter().filter_map(|job| Some((job, job.checkpoint.as_ref()?)))
+    }
+}
+
+impl Show for PrunedList {
+    fn table(&self, style: Style) -> String {
+        let mut table = Table::new(style, &["job", "name", "?>step", ">size", "??ended"]);
+        for (job, checkpoint) in self.stored() {
+            table.row([
+                job.id.to_string().into(),
+                shortened(&sanitize_line(&job.name), 28).into(),
+                checkpoint.step.to_string().into(),
+                checkpoint.bytes().to_string().into(),
+                job.ended_ms.map_or_else(String::new, local_time).into(),
+            ]);
+        }
+        table.text("no checkpoints of pruned trials")
+    }
+
+    fn json(&self) -> Value {
+        let one = |(job, checkpoint): (&JobDetails, &Artifact)| {
+            json!({
+                "job": job.id,
+                "name": job.name,
+                "step": checkpoint.step,
+                "bytes": checkpoint.bytes(),
+                "ended": job.ended_ms.map(iso),
+            })
+        };
+        self.stored().map(one).collect()
+    }
+
+    fn quiet(&self) -> String {
+        self.stored().map(|(job, _)| job.id.to_string()).collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// Section of [the JSON reference](super::json_keys).
+pub(super) const BYTES_KEYS: &str = "\
+### Stored bytes
+
+`coordinator du --by-user` prints one object.
+
+- `bytes`: The size of all files.
+- `kinds`: The bytes of those among `results`, `models`, `data`, `uploads`, `checkpoints`, `pruned`
+    and `logs` that have files.
+- `users.user`, `users.bytes`, `users.kinds`: The same for each user, the largest first.";
+
+/// Section of [the JSON reference](super::json_keys).
+pub(super) const PRUNED_KEYS: &str = "\
+### Checkpoints of pruned trials
+
+`adapters list --pruned` prints a list.
+
+- `job`, `name`, `ended`: The trial's job, and the time at which it was pruned.
+- `step`, `bytes`: The step and the size of its checkpoint.";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_largest_user_is_first_and_the_sums_agree() {
+        let mut stored = StoredBytes::default();
+        stored.add("ann", StoredKind::Results, ByteSize(1));
+        stored.add("bob", StoredKind::Results, ByteSize(2));
+        stored.add("bob", StoredKind::Pruned, ByteSize(4));
+        let stored = StoredTable(stored);
+        let json = stored.json();
+        assert_eq!(json["kinds"], json!({"results": 3, "pruned": 4}));
+        assert_eq!((&json["bytes"], &json["users"][0]["user"]), (&json!(7), &json!("bob")));
+        let table = stored.table(Style::PLAIN);
+        let last: Vec<_> = table.lines().nth(3).unwrap().split_whitespace().collect();
+        assert_eq!(last.join(" "), "all users 7 B 3 B 4 B");
+    }
+}
