@@ -1,5 +1,6 @@
 //! Translation of W&B's sweep configurations to the `sweep` section of a recipe.
 
+use fleetune_shared::Notice;
 use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::{SweepFile, read_values_with, stands_for_text, synonym};
 use serde_json::{Map, Value, json};
@@ -23,6 +24,9 @@ const IGNORED: [&str; 10] = [
 
 /// Keys that only W&B's files have, or whose values have another form there.
 const OWN_KEYS: [&str; 5] = ["early_terminate", "method", "program", "project", "run_cap"];
+
+/// Largest bound of `log_uniform` that is a plausible exponent; it gives about 160,000.
+const EXPONENT_MAX: f64 = 12.0;
 
 /// Reads a `sweep` section from a file of its own, in the form of a recipe or of W&B. Returns it with
 /// notes for the user.
@@ -117,7 +121,7 @@ fn translated(
     };
     let mut found = Map::new();
     for (name, parameter) in parameters {
-        let (key, values) = translate_parameter(&name, parameter)?;
+        let (key, values) = translate_parameter(&name, parameter, notes)?;
         found.insert(key, values);
     }
     sweep.insert("parameters".into(), Value::Object(found));
@@ -129,7 +133,11 @@ fn translated(
 }
 
 /// Returns the recipe's key of a parameter, and its values.
-fn translate_parameter(name: &str, parameter: Value) -> Result<(String, Value), ImportError> {
+fn translate_parameter(
+    name: &str,
+    parameter: Value,
+    notes: &mut Vec<String>,
+) -> Result<(String, Value), ImportError> {
     let bad = |found: &str| refused(format!("parameter `{name}` {found}"));
     let key = synonym(name).unwrap_or_else(|| name.to_owned());
     let Value::Object(mut parameter) = parameter else {
@@ -154,6 +162,19 @@ fn translate_parameter(name: &str, parameter: Value) -> Result<(String, Value), 
         return Ok((key, values.into_iter().map(normalize_number).collect()));
     }
     let whole = |value: &Option<Value>| value.as_ref().is_some_and(|value| value.is_i64());
+    let bounds = [&min, &max].map(|bound| bound.as_ref().and_then(super::number));
+    if let ("log_uniform", [Some(low), Some(high)]) = (distribution.as_str(), bounds)
+        && low > 0.0
+        && (high <= 1.0 || high > EXPONENT_MAX)
+    {
+        let text = format!(
+            "W&B's `log_uniform` takes exponents, so `{name}` goes from {:.4e} to {:.4e}; \
+             `log_uniform_values` takes {low} and {high} as values",
+            low.exp(),
+            high.exp()
+        );
+        notes.push(Notice::warning(text).to_string());
+    }
     let (distribution, min, max, step) = match distribution.as_str() {
         "" if whole(&min) && whole(&max) => ("int_uniform", min, max, None),
         "" | "uniform" => ("uniform", min, max, None),
@@ -180,6 +201,22 @@ mod tests {
     use fleetune_shared::recipe::{SweepDistribution, SweepStrategy, SweepValues};
 
     use super::*;
+
+    #[test]
+    fn exponents_that_look_like_values_get_a_warning() {
+        for (distribution, min, max, is_warned) in [
+            ("log_uniform", 0.0001, 0.01, true),
+            ("log_uniform", 16.0, 256.0, true),
+            ("log_uniform", -9.2, -4.6, false),
+            ("log_uniform", 1.0, 4.0, false),
+            ("log_uniform_values", 0.0001, 0.01, false),
+        ] {
+            let range = format!("{{distribution: {distribution}, min: {min}, max: {max}}}");
+            let (_, notes) =
+                read_sweep(&format!("method: random\nparameters: {{lr: {range}}}")).unwrap();
+            assert_eq!(notes.concat().contains("`log_uniform_values`"), is_warned, "{range}");
+        }
+    }
 
     #[test]
     fn a_sweep_of_wandb_is_translated() {

@@ -194,6 +194,16 @@ pub fn warnings(file: &RecipeKeys) -> Vec<String> {
             ));
         }
     }
+    let highest_rate = file.swept("learning_rate").and_then(|values| match values {
+        SweepValues::Range(range) => Some(range.max),
+        listed => listed.choices()?.iter().filter_map(Value::as_f64).reduce(f64::max),
+    });
+    if let Some(rate) = highest_rate.filter(|rate| *rate > 1.0) {
+        warnings.push(format!(
+            "`learning_rate` goes up to {rate:.4}, and training seldom survives a rate above 1; \
+             usual ones are 1e-5 to 1e-3"
+        ));
+    }
     let ranking = file.ranking();
     if ranking != Ranking::by(&ranking.metric) {
         warnings.push(format!(
