@@ -18,6 +18,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "replication",
         "agents",
         "serving",
+        "sweep_control",
         "loops",
         "values",
     ]

@@ -206,9 +206,10 @@ impl Coordinator {
         files: Vec<ArtifactFile>,
         command: Command,
         annotations: Vec<Annotation>,
+        operation: Option<Operation>,
     ) -> Result<Reply, Error> {
         let blobs = files.iter().map(|file| file.blob).collect();
-        let (_pinned, proposal) = self.prepare(files, command, annotations).await?;
+        let (_pinned, proposal) = self.prepare(files, command, annotations, operation).await?;
         let reply = self.replicate(proposal).await?;
         // A refused job may be submitted again in another form.
         let is_refused = |outcome: &Submitted| matches!(outcome, Submitted::Refused(_));
@@ -225,7 +226,7 @@ impl Coordinator {
         command: Command,
         annotations: Vec<Annotation>,
     ) -> Result<(), Error> {
-        let (_, proposal) = self.prepare(files, command, annotations).await?;
+        let (_, proposal) = self.prepare(files, command, annotations, None).await?;
         Ok(self.node.status().members.require_readable(self.node.id(), &proposal)?)
     }
 
@@ -234,11 +235,16 @@ impl Coordinator {
         files: Vec<ArtifactFile>,
         command: Command,
         annotations: Vec<Annotation>,
+        operation: Option<Operation>,
     ) -> Result<(Pinned, Proposal<Entry>), Error> {
         // The hint of each refused job is a search with the estimator.
         let decide = |coordinator: &Self| {
             coordinator.require_space_on_majority()?;
-            encode(&coordinator.entry(command).annotated(annotations))
+            let entry = coordinator.entry(command).annotated(annotations);
+            encode(&match operation {
+                Some(operation) => operation.beside(entry),
+                None => entry,
+            })
         };
         self.require_copies_after(files, decide).await
     }

@@ -50,6 +50,7 @@ mod source;
 mod stored_bytes;
 mod submission;
 mod sweep;
+mod sweep_control;
 mod telemetry;
 pub mod view;
 mod weights;

@@ -182,6 +182,6 @@ pub struct StageView {
     pub job: Option<JobId>,
     /// Its sweep.
     pub sweep: Option<String>,
-    /// Reason for a failure, or for a stage that was skipped.
+    /// Reason for a failure or for a stage that was skipped, and the trials that its sweep lost.
     pub message: Option<String>,
 }

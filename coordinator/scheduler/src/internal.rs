@@ -22,6 +22,16 @@ pub mod temporary {
     pub use crate::state::transitions::temporary::{beside_join, expiry, replacement};
 }
 
+/// Changes and repairs of a sweep, and its lost trials.
+pub mod sweep_control {
+    pub use crate::state::sweep_control::{
+        SweepOperation, TrialFilling, count_repairs, repeated_trials,
+    };
+    pub use crate::sweep::control::{
+        RetryCandidates, fill, losses, retry, retry_candidates, set_concurrency, set_priority,
+    };
+}
+
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {
     pub use crate::admit::inputs::INPUTS_PER_JOB_MAX;

@@ -30,6 +30,7 @@ pub mod oom_retry;
 pub mod pipeline;
 pub mod placement;
 pub mod repos;
+mod same_result;
 pub mod serving;
 mod sources;
 pub mod state;

@@ -1,15 +1,16 @@
 //! Decisions of the leader about pipelines, and views of them.
 
 use fleetune_shared::internal::{HasKind, JobInputs, RecipeKeys, recipe_of_stage, recipe_of_sweep};
-use fleetune_shared::recipe::keys::{Fact, Key, Topic};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     Artifact, ArtifactFile, DataFiles, EvalSpec, FileName, Input, InputRole, InputSlot, JobId,
-    JobSpec, MergeSpec, ModelSpec, PipelinePhase, PipelineSpec, PipelineView, Recipe,
-    RewardModelName, StagePhase, StageView, StageWork, SweepInputs, SweepPhase, SweepSpec, Work,
+    JobSpec, MergeSpec, PipelinePhase, PipelineSpec, PipelineView, RewardModelName, StagePhase,
+    StageView, StageWork, SweepInputs, SweepPhase, SweepSpec, Work,
 };
 
+use crate::same_result::{changed_keys, keys_of_result};
 use crate::state::{Command, Job, Phase, Pipeline, Stage, StageStart, State};
+use crate::sweep::control::losses;
 
 /// Returns the commands that begin stages and end pipelines.
 #[must_use]
@@ -191,18 +192,6 @@ fn result_of(job: &Job) -> impl Iterator<Item = &ArtifactFile> {
     artifact.into_iter().flat_map(Artifact::files_for_jobs)
 }
 
-/// Returns the keys that can change the weights, scores or files of a stage's result.
-fn keys_of_result() -> impl Iterator<Item = &'static Key> {
-    Key::all().filter(|key| {
-        !key.schedules() && key.topic() != Topic::Checkpoints && !key.has(Fact::Speed)
-    })
-}
-
-fn has_same_result(a: &Recipe, b: &Recipe, model: &ModelSpec) -> bool {
-    let [a, b] = [a, b].map(|recipe| recipe.clone().as_run_on(model));
-    !keys_of_result().any(|key| key.differs(&a, &b))
-}
-
 /// Returns a job of the same user with the same work and inputs, whose complete result is stored.
 fn known_job(state: &State, spec: &JobSpec) -> Option<JobId> {
     let is_same = |job: &&Job| {
@@ -211,7 +200,7 @@ fn known_job(state: &State, spec: &JobSpec) -> Option<JobId> {
             && JobInputs(job.spec.inputs()).files().eq(JobInputs(&spec.inputs).files())
             && match (&job.spec.to_work(), &spec.work) {
                 (Work::Train { recipe: a }, Work::Train { recipe: b }) => {
-                    has_same_result(a, b, &spec.model)
+                    changed_keys(a, b, &spec.model).next().is_none()
                 }
                 // The inputs say what is evaluated.
                 (Work::Eval(a), Work::Eval(b)) => EvalSpec { result_of: b.result_of, ..*a } == *b,
@@ -232,7 +221,15 @@ fn known_sweep(state: &State, spec: &SweepSpec) -> Option<String> {
         files: JobInputs(&it.files).files().cloned().collect(),
         ..it.clone()
     };
-    let recipe = recipe_of_sweep(spec);
+    // `sweep concurrency` changes the stored recipe.
+    let searched = |spec: &SweepSpec| {
+        let mut recipe = recipe_of_sweep(spec);
+        if let Some(section) = &mut recipe.sweep {
+            section.max_concurrent = None;
+        }
+        recipe
+    };
+    let recipe = searched(spec);
     // A key without an effect in the recipe may have one in a trial.
     let has_same_keys =
         |known: RecipeKeys| !keys_of_result().any(|key| known.differs_in(&recipe, key));
@@ -241,18 +238,42 @@ fn known_sweep(state: &State, spec: &SweepSpec) -> Option<String> {
             && known.spec.user == spec.user
             && known.spec.inputs.iter().map(read).eq(spec.inputs.iter().map(read))
             && known.spec.dtype_for == spec.dtype_for
-            && has_same_keys(recipe_of_sweep(&known.spec))
+            && has_same_keys(searched(&known.spec))
             && !known.trials.iter().any(|trial| was_stopped(trial.job))
             && state.best_trial(known).and_then(|job| state.job(job)).is_some_and(Job::has_result)
     };
     state.sweeps().find(is_same).map(|sweep| sweep.spec.name.clone())
 }
 
+/// Returns the [`outcome`] of a stage as its pipeline found it, with the trials that a sweep has lost.
+fn shown_outcome(
+    state: &State,
+    pipeline: &Pipeline,
+    stage: &Stage,
+) -> (StagePhase, Option<JobId>, Option<String>) {
+    let Stage::Sweep { sweep, reused } = stage else { return outcome(state, stage) };
+    let ((phase, job, why), remark) = match state.best_before_repair(sweep, &pipeline.spec.name) {
+        None => {
+            let lost = state.sweep(sweep).and_then(|it| losses(state, it).message);
+            (outcome(state, stage), lost)
+        }
+        Some(best) => {
+            let found = match *best {
+                Some(job) => outcome(state, &Stage::Job { job, reused: *reused }),
+                None => (StagePhase::Failed, None, Some("its sweep had no complete trial".into())),
+            };
+            let remark = "trials were repeated after the pipeline's end; a new run uses them";
+            (found, Some(remark.to_owned()))
+        }
+    };
+    (phase, job, why.into_iter().chain(remark).reduce(|why, remark| format!("{why}; {remark}")))
+}
+
 /// Returns the view of a pipeline.
 #[must_use]
 pub fn view(state: &State, pipeline: &Pipeline, _now_ms: u64) -> PipelineView {
     let stages = pipeline.spec.stages.iter().zip(&pipeline.stages).map(|(spec, stage)| {
-        let (mut phase, job, message) = outcome(state, stage);
+        let (mut phase, job, message) = shown_outcome(state, pipeline, stage);
         // A later removal of its result does not undo the success of a stage.
         if let Stage::Job { reused, .. } | Stage::Sweep { reused, .. } = stage
             && pipeline.phase == PipelinePhase::Succeeded

@@ -270,8 +270,8 @@ The reply has `id` and `warnings`.",
             routes: &["POST /api/sweeps/{name}"],
             rule: CHANGE_SWEEP,
             text: "\
-The body has `change`, which is `pause`, `resume`, `cancel`, or `extend` with a number of
-`trials`.
+The body has `change`, which is `pause`, `resume`, `cancel`, or `retry`.
+It may also be `extend` or `concurrency` with a number of `trials`, or `priority` with `priority`.
 The reply is the sweep.",
         },
         RouteRow {

@@ -131,6 +131,9 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
             change(Submitter, "delete checkpoint", "delete checkpoints").named()
         }
 
+        "SweepControl/Adjust" => Rule { is_named: false, ..CHANGE_SWEEP },
+        "SweepControl/Losses" => read("see sweeps"),
+
         "Hub/Check" | "Hub/Fetch" => allow(Open::Users(Submitter), "fetch models"),
 
         "Fleet/ListJobs" | "Fleet/Queue" | "Fleet/GetJobs" | "Fleet/Overview"

@@ -22,6 +22,7 @@ mod reports;
 mod resent;
 mod service;
 mod serving;
+mod sweep_control;
 mod watch;
 
 use std::sync::Arc;
@@ -48,6 +49,7 @@ use fleetune_proto::v1::peers_server::PeersServer;
 use fleetune_proto::v1::replication_server::ReplicationServer;
 use fleetune_proto::v1::serving_server::ServingServer;
 use fleetune_proto::v1::storage_server::StorageServer;
+use fleetune_proto::v1::sweep_control_server::SweepControlServer;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::service::Routes;
@@ -122,6 +124,7 @@ pub(crate) async fn serve(
         .add_service(fleet)
         .add_service(views)
         .add_service(admission)
+        .add_service(SweepControlServer::new(sweep_control::SweepControl(Arc::clone(&coordinator))))
         .add_service(AnnotationsServer::from_arc(handlers))
         .add_service(LoopJobsServer::new(loop_jobs::LoopJobs(Arc::clone(&coordinator))))
         .add_service(blobs)

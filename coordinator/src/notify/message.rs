@@ -114,7 +114,7 @@ fn public_setting(key: &str, text: &str) -> Option<String> {
     })
 }
 
-pub(super) fn about_sweep(sweep: &SweepView, idle_keys: &[&str]) -> Message {
+pub(super) fn about_sweep(sweep: &SweepView, idle_keys: &[&str], lost: Option<String>) -> Message {
     let best = sweep.best().and_then(|best| {
         let value = best.results.last()?.value?;
         let values = effective_values(best, idle_keys);
@@ -126,7 +126,8 @@ pub(super) fn about_sweep(sweep: &SweepView, idle_keys: &[&str]) -> Message {
     let (name, phase) = (&sweep.name, sweep.phase.as_str());
     let verb = if sweep.phase == SweepPhase::Cancelled { "was" } else { "has" };
     let best = best.unwrap_or_else(|| ": no trial is complete".into());
-    let text = format!("sweep {name} {verb} {phase}{best}");
+    let lost = lost.map_or_else(String::new, |lost| format!("; {lost}"));
+    let text = format!("sweep {name} {verb} {phase}{best}{lost}");
     message("sweep", name.clone(), name, &sweep.user, phase, text)
 }
 

@@ -17,7 +17,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use fleetune_scheduler::internal::sweep::idle_keys;
-use fleetune_scheduler::state::{Job, Sweep};
+use fleetune_scheduler::internal::sweep_control::{count_repairs, losses};
+use fleetune_scheduler::state::{Job, State, Sweep};
 use fleetune_scheduler::sweep::view;
 use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::view::JobSummary;
@@ -69,7 +70,7 @@ impl Notifier {
         coordinator.state(|state| {
             for sweep in state.sweeps().filter(|sweep| sweep.phase.is_final()) {
                 if self.done.remove(&format!("sweep {}", sweep.spec.name)) {
-                    self.done.insert(key_of(sweep));
+                    self.done.insert(key_of(state, sweep));
                 }
             }
         });
@@ -111,10 +112,11 @@ impl Notifier {
                 // A sweep that an earlier release accepted may name a program.
                 let own = recipe_of_sweep(&sweep.spec).notify_url().unwrap_or_default();
                 let own = own.filter(|_| !state.access().is_revoked(&sweep.spec.user));
-                self.notify(own, &key_of(sweep), || {
+                self.notify(own, &key_of(state, sweep), || {
                     let view = view::sweep(state, sweep, now_ms);
                     let job = view.ranked().into_iter().find_map(|index| view.trials[index].job);
-                    Some((about_sweep(&view, &idle_keys(&recipe_of_sweep(&sweep.spec))), job))
+                    let lost = losses(state, sweep).message;
+                    Some((about_sweep(&view, &idle_keys(&recipe_of_sweep(&sweep.spec)), lost), job))
                 });
             }
         });
@@ -150,6 +152,10 @@ impl Notifier {
 }
 
 /// Identifies an end of a sweep. An extended sweep ends again, and a removed one frees its name.
-fn key_of(sweep: &Sweep) -> String {
-    format!("sweep {} {:?} +{}", sweep.spec.name, sweep.request.0, sweep.trials_added)
+fn key_of(state: &State, sweep: &Sweep) -> String {
+    let key = format!("sweep {} {:?} +{}", sweep.spec.name, sweep.request.0, sweep.trials_added);
+    match count_repairs(state, &sweep.spec.name) {
+        0 => key,
+        count => format!("{key} repair {count}"),
+    }
 }

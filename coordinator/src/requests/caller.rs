@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use axum::http::request::Parts;
 use fleetune_proto::client::{REQUEST_ID_HEADER, SKIP_PREFLIGHT_HEADER};
+use fleetune_proto::internal::RETRIED_HEADER;
 use fleetune_scheduler::serving::{Reader, is_adapter_served_by};
 use fleetune_scheduler::state::{Job, Refusal, State};
 use fleetune_shared::{AgentName, BlobHash, JobId, RequestId, Role, UserName};
@@ -21,6 +22,8 @@ pub(crate) struct Caller {
     /// Hash of the sender, the path and the id of a request that has one.
     request: Option<blake3::Hash>,
     wants_preflight: bool,
+    /// Text of the header that names the jobs that a submission retries.
+    retried: String,
     /// Whether the sender has made a change that the fleet has lost.
     pub(crate) knows_lost_change: bool,
 }
@@ -64,6 +67,7 @@ impl Caller {
             notes: Arc::default(),
             request: None,
             wants_preflight: true,
+            retried: String::new(),
             knows_lost_change: false,
         }
     }
@@ -74,8 +78,24 @@ impl Caller {
         let scope = || format!("{self}\n{}\n", request.uri.path());
         let wants_preflight =
             request.headers.get(SKIP_PREFLIGHT_HEADER).is_none_or(|value| value != "true");
+        let retried = request.headers.get(RETRIED_HEADER);
+        let retried =
+            retried.map_or_else(String::new, |it| String::from_utf8_lossy(it.as_bytes()).into());
         let request = id.map(|id| blake3::hash(&[scope().as_bytes(), id.as_bytes()].concat()));
-        Self { request, wants_preflight, ..self.clone() }
+        Self { request, wants_preflight, retried, ..self.clone() }
+    }
+
+    /// Returns the earlier job of each job of a submission; none unless it retries jobs.
+    pub(crate) fn retried_jobs(&self) -> Result<Vec<JobId>, Error> {
+        let job = |text: &str| {
+            let invalid = |_| {
+                Error::Invalid(format!(
+                    "`{RETRIED_HEADER}` has `{text:.40}`, expected numbers of jobs"
+                ))
+            };
+            text.parse::<u64>().map(JobId).map_err(invalid)
+        };
+        self.retried.split_terminator(',').map(job).collect()
     }
 
     /// Returns whether the files of the caller's jobs are to be checked. Skipping that harms only

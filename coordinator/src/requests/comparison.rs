@@ -70,7 +70,8 @@ pub(crate) fn comparison(
     Ok((comparison, runs))
 }
 
-/// Returns the requested jobs, and a warning for each sweep whose name a later one asked for too.
+/// Returns the requested jobs, and warnings about sweeps that lost trials or whose name a later one
+/// asked for too.
 fn select(views: &Views<'_>, request: &Request) -> Result<(BTreeSet<JobId>, Vec<String>), Error> {
     let (mut ids, mut warnings) = (BTreeSet::from_iter(request.jobs.iter().copied()), Vec::new());
     let state = views.state();
@@ -80,6 +81,7 @@ fn select(views: &Views<'_>, request: &Request) -> Result<(BTreeSet<JobId>, Vec<
             return Err(Refusal::UnknownSweep(name.clone()).into());
         }
         ids.extend(trials);
+        warnings.extend(views.trial_losses(name).unwrap_or_default().warnings(name));
         let later = (2..).map(|number| format!("{name}-{number}"));
         if let Some(newest) = later.take_while(|name| state.sweep(name).is_some()).last() {
             warnings.push(format!(

@@ -14,6 +14,7 @@ pub(crate) mod preflight;
 mod public;
 pub(crate) mod reference;
 pub(crate) mod submission;
+pub(crate) mod sweep_control;
 pub(crate) mod sweeps;
 pub(crate) mod views;
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use fleetune_proto::client::Remarks;
 use fleetune_scheduler::explain::awaited_permission;
+use fleetune_scheduler::internal::{Operation, sweep_control};
 use fleetune_scheduler::state::{Reply, Submitted};
 use fleetune_shared::{AnnotatedSubmission, Attempt, DryRun, JobId, Notice, RequestId, Submission};
 
@@ -36,6 +37,8 @@ struct Checked {
     of_files: BTreeSet<String>,
     /// Permission that each job, or else each part, waits for.
     awaited: Vec<Option<String>>,
+    /// Decision about the jobs that repeat trials.
+    filling: Option<Operation>,
 }
 
 async fn check(
@@ -61,7 +64,11 @@ async fn check(
             let of_job = |job| awaited_permission(state, job);
             let of_parts = valid.parts.iter().map(|part| part.jobs.iter().find_map(of_job));
             let awaited = valid.jobs().iter().map(of_job).chain(of_parts).collect();
-            Ok::<_, Error>(Checked { valid, earlier, warnings, of_files: BTreeSet::new(), awaited })
+            let may_fill = |user: &str| sender.owns(user) && coordinator.logs_operations();
+            let filling =
+                sweep_control::fill(state, &valid.command, &sender.retried_jobs()?, may_fill);
+            let of_files = BTreeSet::new();
+            Ok::<_, Error>(Checked { valid, earlier, warnings, of_files, awaited, filling })
         })
     };
     let mut checked =
@@ -101,12 +108,14 @@ async fn submit(
     request: RequestId,
     submission: AnnotatedSubmission,
 ) -> Result<(Reply, Remarks), Error> {
-    let Checked { valid, earlier, warnings, of_files, awaited } =
+    let Checked { valid, earlier, warnings, of_files, awaited, filling } =
         check(coordinator, caller, request, submission).await?;
     let resumed = valid.resumed().map(|(from, checkpoint)| (from, checkpoint.step));
     let reply = match earlier {
         Some(reply) => reply,
-        None => coordinator.submit(valid.files(), valid.command, valid.annotations).await?,
+        None => {
+            coordinator.submit(valid.files(), valid.command, valid.annotations, filling).await?
+        }
     };
     let mut remarks = Remarks::default();
     remarks.warnings.extend(warnings.iter().cloned().chain(of_files));

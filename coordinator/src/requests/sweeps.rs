@@ -20,20 +20,7 @@ pub(crate) async fn apply(
     name: String,
     change: SweepChange,
 ) -> Result<SweepView, Error> {
-    caller.set_subject(&name);
-    let view = || {
-        let name = name.clone();
-        views::read(coordinator, caller, move |views| views.sweep(&name))
-    };
-    let SweepView { user, trials, phase, .. } = view().await??;
-    caller.require_own(&user, &format!("sweep `{name}`"), "change it")?;
-    if coordinator.state(|state| state.sweep(&name).is_none()) {
-        let jobs = job_ranges(trials.iter().filter_map(|trial| trial.job.as_ref()));
-        let why = format!(
-            "was submitted as a list of jobs and cannot be changed; `fleetune job cancel {jobs}` ends them"
-        );
-        return Err(Refusal::Sweep { sweep: name, why }.into());
-    }
+    let phase = require_changeable(coordinator, caller, &name).await?;
     let _pinned = match (change, once::receipt(coordinator, caller)) {
         (SweepChange::Extend { trials }, None) => {
             Some(require_extensible(coordinator, &name, trials).await?)
@@ -48,7 +35,28 @@ pub(crate) async fn apply(
     if phase == SweepPhase::Paused && matches!(change, SweepChange::Extend { .. }) {
         coordinator.paused_extensions.record(name.clone(), extension);
     }
-    view().await?
+    views::read(coordinator, caller, move |views| views.sweep(&name)).await?
+}
+
+/// Returns the phase of a sweep that the coordinator runs and the caller may change.
+pub(super) async fn require_changeable(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    name: &str,
+) -> Result<SweepPhase, Error> {
+    caller.set_subject(name);
+    let sweep = name.to_owned();
+    let SweepView { user, trials, phase, .. } =
+        views::read(coordinator, caller, move |views| views.sweep(&sweep)).await??;
+    caller.require_own(&user, &format!("sweep `{name}`"), "change it")?;
+    if coordinator.state(|state| state.sweep(name).is_none()) {
+        let jobs = job_ranges(trials.iter().filter_map(|trial| trial.job.as_ref()));
+        let why = format!(
+            "was submitted as a list of jobs and cannot be changed; `fleetune job cancel {jobs}` ends them"
+        );
+        return Err(Refusal::Sweep { sweep: name.to_owned(), why }.into());
+    }
+    Ok(phase)
 }
 
 /// Returns whether the caller has extended a sweep during its present pause.

@@ -11,7 +11,7 @@ use fleetune_card::README;
 use fleetune_scheduler::sweep::{best_values, idle_warning};
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{HasKeys, JobLine, written_recipe};
+use fleetune_shared::internal::{HasKeys, JobLine, SweepAdjustment, written_recipe};
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase};
 use fleetune_shared::{
     ArtifactFile, ArtifactKind, BlobHash, ByteSize, EvalSpec, FileName, Input, InputRole, JobId,
@@ -27,7 +27,7 @@ use super::{JsonReply, Visit, WebError};
 use crate::cluster;
 use crate::error::Error;
 use crate::journal::LogLine;
-use crate::requests::{Caller, Identity, Views, control, model_card, sweeps};
+use crate::requests::{Caller, Identity, Views, control, model_card, sweep_control, sweeps};
 use crate::tasks::spawn_blocking;
 
 /// Maximum number of waiting jobs in the overview.
@@ -323,7 +323,8 @@ pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
         let curves: BTreeMap<String, Vec<Value>> = readable.map(curve).collect();
         let ranked = sweep.ranked();
         let idle = views.idle_keys(&sweep.name);
-        let warnings: Vec<_> = idle.iter().map(|key| idle_warning(key)).collect();
+        let mut warnings: Vec<_> = idle.iter().map(|key| idle_warning(key)).collect();
+        warnings.extend(views.trial_losses(&sweep.name).unwrap_or_default().warnings(&sweep.name));
         Ok(json!({
             "sweep": with_best(views, &sweep), "ranked": ranked, "jobs": jobs, "curves": curves,
             "idle_keys": idle, "warnings": warnings,
@@ -334,10 +335,28 @@ pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
     Ok(Json(found))
 }
 
+#[derive(Deserialize)]
+#[serde(
+    untagged,
+    expecting = "expected `change` with `pause`, `resume`, `cancel`, `retry`, `extend` or `concurrency` and `trials`, or `priority` and `priority`"
+)]
+pub(super) enum AnySweepChange {
+    Change(SweepChange),
+    Adjustment(SweepAdjustment),
+}
+
 pub(super) async fn change_sweep(
     visit: Visit,
     Path(name): Path<String>,
-    Json(change): Json<SweepChange>,
+    Json(change): Json<AnySweepChange>,
 ) -> JsonReply {
-    Ok(Json(json!(sweeps::apply(&visit.coordinator, &visit.caller, name, change).await?)))
+    let (coordinator, caller) = (&visit.coordinator, &visit.caller);
+    let sweep = match change {
+        AnySweepChange::Change(change) => sweeps::apply(coordinator, caller, name, change).await?,
+        AnySweepChange::Adjustment(adjustment) => {
+            sweep_control::adjust(coordinator, caller, &name, adjustment).await?;
+            visit.read(move |views| views.sweep(&name)).await??
+        }
+    };
+    Ok(Json(json!(sweep)))
 }

@@ -20,7 +20,12 @@ pub const REQUEST_ID_HEADER: &str = "idempotency-key";
 /// Header of a submission whose files the coordinator need not check.
 pub const SKIP_PREFLIGHT_HEADER: &str = "fleetune-skip-preflight";
 
+/// Header of a submission with the numbers of the jobs that its jobs retry, separated by commas.
+pub const RETRIED_HEADER: &str = "fleetune-retried-jobs";
+
 tokio::task_local! {
+    /// Value of [`RETRIED_HEADER`] for the request that is being polled.
+    pub(super) static RETRIED: String;
     /// Id of the request whose attempt is being polled.
     pub(super) static REQUEST_ID: Uuid;
 }
@@ -46,6 +51,9 @@ impl Service<http::Request<Body>> for Transport {
     fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
         if let Ok(Ok(id)) = REQUEST_ID.try_with(|id| id.to_string().try_into()) {
             request.headers_mut().insert(REQUEST_ID_HEADER, id);
+        }
+        if let Ok(Ok(jobs)) = RETRIED.try_with(|jobs| http::HeaderValue::from_str(jobs)) {
+            request.headers_mut().insert(RETRIED_HEADER, jobs);
         }
         if self.skips_preflight {
             let value = http::HeaderValue::from_static("true");

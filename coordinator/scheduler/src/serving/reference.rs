@@ -3,6 +3,7 @@
 use fleetune_shared::internal::HasKind;
 use fleetune_shared::{JobId, JobLookup, JobRef, LastSubmission, RefPrecedence, Weights};
 
+use crate::state::sweep_control::repeated_trials;
 use crate::state::{Job, Stage, State, Sweep};
 
 /// Rights of the sender of a request.
@@ -78,6 +79,16 @@ pub(crate) fn last_job<'a>(
     counts: fn(&Job) -> bool,
 ) -> Option<&'a Job> {
     let parent_ms = |job: &Job| {
+        // A retry is a submission of its own, also if it fills a trial.
+        if job
+            .spec
+            .sweep
+            .iter()
+            .flat_map(|it| repeated_trials(state, it))
+            .any(|it| it.job == job.id)
+        {
+            return None;
+        }
         let has_job = |stage: &Stage| match stage {
             Stage::Job { job: id, reused: false } => *id == job.id,
             Stage::Sweep { sweep, reused: false } => job.spec.sweep.as_ref() == Some(sweep),

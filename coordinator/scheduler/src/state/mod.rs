@@ -21,6 +21,7 @@ pub(crate) mod log;
 mod pipeline;
 pub(crate) mod queue;
 mod sweep;
+pub(crate) mod sweep_control;
 pub(crate) mod transitions;
 
 use std::collections::BTreeMap;
@@ -67,6 +68,7 @@ use log::receipts::Receipts;
 use log::replies::Replies;
 use log::uptime::Uptime;
 use queue::index::{Index, JobClass};
+use sweep_control::SweepRepairs;
 
 use crate::calibration::{EstimateCalibration, ThroughputStats};
 
@@ -104,6 +106,9 @@ pub struct State {
     access: CloneOnWrite<Access>,
     /// Sweeps by name.
     sweeps: OrdMap<String, CloneOnWrite<Sweep>>,
+    /// Repeated trials, by sweep.
+    #[serde(skip_serializing_if = "OrdMap::is_empty")]
+    repairs: OrdMap<String, SweepRepairs>,
     /// Pipelines by name.
     pipelines: OrdMap<String, CloneOnWrite<Pipeline>>,
     /// Attempts that an agent had when it joined, and that were not the current ones. After a
@@ -155,6 +160,8 @@ struct Snapshot {
     #[serde(default)]
     sweeps: BTreeMap<String, Sweep>,
     #[serde(default)]
+    repairs: OrdMap<String, SweepRepairs>,
+    #[serde(default)]
     pipelines: BTreeMap<String, Pipeline>,
     #[serde(default)]
     fenced: OrdMap<AgentName, Vec<ActiveAttempt>>,
@@ -187,6 +194,7 @@ impl From<Snapshot> for State {
             speeds,
             access,
             sweeps,
+            repairs,
             pipelines,
             fenced,
             limits,
@@ -227,6 +235,7 @@ impl From<Snapshot> for State {
                 .into_iter()
                 .map(|(name, sweep)| (name, CloneOnWrite::from(sweep)))
                 .collect(),
+            repairs,
             pipelines: pipelines
                 .into_iter()
                 .map(|(name, it)| (name, CloneOnWrite::from(it)))

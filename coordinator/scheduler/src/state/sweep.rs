@@ -104,6 +104,7 @@ pub struct TrialCopy {
 pub(super) struct TrialUpdate {
     sweep: String,
     number: u64,
+    job: JobId,
     update: Update,
 }
 
@@ -158,7 +159,7 @@ impl TrialUpdate {
             Phase::Cancelled => excluded(None, "cancelled by a user"),
             Phase::Queued | Phase::Assigned(_) | Phase::Running(_) | Phase::Pruned { .. } => None,
         };
-        Some(Self { sweep, number, update: update? })
+        Some(Self { sweep, number, job: job.id, update: update? })
     }
 }
 
@@ -221,7 +222,8 @@ impl State {
         now_ms: u64,
     ) -> Outcome {
         let sweep = self.running_sweep(name)?;
-        if number != sweep.trials.len() as u64 {
+        let is_repeated = sweep.trials.get(number as usize).is_some_and(SweepTrial::awaits_job);
+        if number != sweep.trials.len() as u64 && !is_repeated {
             return Err(Refusal::sweep(name, format!("has {} trials", sweep.trials.len())));
         }
         let mut effects = vec![Effect::Replan];
@@ -239,7 +241,11 @@ impl State {
         };
         let trial = SweepTrial { values, job, rung, results: Vec::new(), excluded, pruned: false };
         if let Some(sweep) = self.sweeps.get_mut(name) {
-            sweep.trials.push(trial);
+            if is_repeated {
+                sweep.trials[number as usize] = trial;
+            } else {
+                sweep.trials.push(trial);
+            }
         }
         done(effects)
     }
@@ -284,6 +290,9 @@ impl State {
     /// Ends a sweep. Paused trials do not continue.
     pub(super) fn end_sweep(&mut self, name: &str, note: Option<String>, now_ms: u64) -> Outcome {
         let sweep = self.running_sweep(name)?;
+        if self.is_under_repair(sweep) {
+            return Err(Refusal::sweep(name, "repeats a trial".into()));
+        }
         let jobs: Vec<JobId> = sweep.trials.iter().filter_map(|trial| trial.job).collect();
         let mut effects = Vec::new();
         for id in jobs {
@@ -356,11 +365,16 @@ impl State {
     }
 
     /// Applies an update to its trial. Only the first result of a rung counts.
-    pub(super) fn update_trial(&mut self, TrialUpdate { sweep, number, update }: TrialUpdate) {
+    pub(super) fn update_trial(&mut self, TrialUpdate { sweep, number, job, update }: TrialUpdate) {
+        let is_repaired = self.repairs.contains_key(&sweep);
         let sweep = self.sweeps.get_mut(&sweep);
         let Some(trial) = sweep.and_then(|sweep| sweep.trials.get_mut(number as usize)) else {
             return;
         };
+        // An earlier job of a repeated trial still changes, by a tag or the removal of its files.
+        if is_repaired && trial.job != Some(job) {
+            return;
+        }
         match update {
             Update::Result(result) => {
                 if trial.results.last().is_none_or(|last| last.rung < result.rung) {
@@ -380,6 +394,7 @@ impl State {
         let is_over = self.sweep(name).is_some_and(|sweep| sweep.phase.is_final());
         if is_over && self.in_sweep(name).is_empty() {
             self.sweeps.remove(name);
+            self.repairs.remove(name);
         }
     }
 }

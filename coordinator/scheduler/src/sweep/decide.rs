@@ -7,7 +7,7 @@ use fleetune_shared::view::JobPhase;
 
 use super::halving::{Next, Rung, SuccessiveHalving};
 use super::limits::{invalid, spent, trials_left};
-use super::population::next_generation;
+use super::population::{has_evolved, next_generation};
 use super::ranks::Ranks;
 use super::search::Search;
 use super::tpe::Outcome;
@@ -33,10 +33,14 @@ fn decide_one(state: &State, sweep: &Sweep, now_ms: u64) -> Vec<Command> {
     };
     let active: Vec<&Job> =
         sweep.trials.iter().filter_map(|trial| active_job(state, trial)).collect();
+    let slots = free_slots(state, &search, &active);
+    // No rung is complete before the repeated trials have begun.
+    if sweep.trials.iter().any(SweepTrial::awaits_job) {
+        return begin_again(state, sweep, &search, slots, now_ms);
+    }
     if let Some(note) = invalid(sweep) {
         return if active.is_empty() { end(Some(note)) } else { Vec::new() };
     }
-    let slots = free_slots(state, &search, &active);
     let is_population = search.strategy == SweepStrategy::Pbt;
     // Most rounds end here, before a plan copies the values of all trials.
     if slots == 0 && !active.is_empty() && !is_population {
@@ -45,8 +49,7 @@ fn decide_one(state: &State, sweep: &Sweep, now_ms: u64) -> Vec<Command> {
     let mut plan = Plan::new(state, sweep, &search, now_ms);
     let mut commands = Vec::new();
     // Changed values free combinations, but a new trial could not catch up with the population.
-    let has_evolved = sweep.trials.iter().any(|trial| trial.rung > 0);
-    if is_population && (has_evolved || !plan.begins() || plan.draw().is_none()) {
+    if is_population && (has_evolved(sweep) || !plan.begins() || plan.draw().is_none()) {
         if plan.note.is_none() {
             commands = next_generation(state, sweep, &search, slots, now_ms);
         }
@@ -63,6 +66,30 @@ fn decide_one(state: &State, sweep: &Sweep, now_ms: u64) -> Vec<Command> {
         });
     }
     if commands.is_empty() && active.is_empty() { end(plan.note) } else { commands }
+}
+
+/// Returns the commands that begin the trials of `sweep retry`, at most `limit`.
+fn begin_again(
+    state: &State,
+    sweep: &Sweep,
+    search: &Search,
+    limit: usize,
+    now_ms: u64,
+) -> Vec<Command> {
+    // A trial that cannot catch up with its population runs to its end alone.
+    let is_late = search.strategy == SweepStrategy::Pbt && has_evolved(sweep);
+    let begin = |(number, trial): (u64, &SweepTrial)| {
+        let rung = if is_late { search.rungs.len() - 1 } else { search.first_rung(number) };
+        let values = trial.values.clone();
+        let start = start(state, sweep, number, &values, target_rung(search, rung));
+        Command::BeginTrial { sweep: sweep.spec.name.clone(), number, values, start, now_ms }
+    };
+    (0..)
+        .zip(&sweep.trials)
+        .filter(|(_, trial)| trial.awaits_job())
+        .take(limit)
+        .map(begin)
+        .collect()
 }
 
 /// Returns the job of a trial that is queued or on a GPU.
@@ -169,10 +196,10 @@ impl<'a> Plan<'a> {
 
     /// Adds the state of a trial to its bracket.
     fn enter(&mut self, number: u64, trial: &SweepTrial) {
-        if trial.excluded.is_some() || trial.pruned {
+        let first = self.search.first_rung(number);
+        if trial.excluded.is_some() || trial.pruned || trial.skips_rung(first) {
             return;
         }
-        let first = self.search.first_rung(number);
         let job = trial.job.and_then(|job| self.state.job(job));
         let is_active = active_job(self.state, trial).is_some();
         let is_paused = job.is_some_and(|job| job.phase.kind() == JobPhase::Paused);

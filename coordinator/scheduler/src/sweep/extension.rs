@@ -6,6 +6,7 @@ use fleetune_shared::recipe::SweepStrategy;
 
 use super::TRIALS_MAX;
 use super::limits::{invalid, spent, trials_left};
+use super::population::has_evolved;
 use super::search::Search;
 use crate::state::{Refusal, Stage, State, Sweep, Values};
 
@@ -38,7 +39,7 @@ fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), S
     if let Some(why) = invalid(sweep).or_else(|| spent(state, sweep, search.budget?, now_ms)) {
         return never(&why);
     }
-    if search.strategy == SweepStrategy::Pbt && sweep.trials.iter().any(|trial| trial.rung > 0) {
+    if search.strategy == SweepStrategy::Pbt && has_evolved(sweep) {
         return never("a population cannot grow after its first generation");
     }
     let is_this = |stage: &Stage| matches!(stage, Stage::Sweep { sweep: name, .. } if *name == sweep.spec.name);

@@ -11,6 +11,7 @@
 
 pub(crate) mod check;
 mod compat;
+pub(crate) mod control;
 mod decide;
 pub(crate) mod effect;
 mod extension;

@@ -64,5 +64,10 @@ pub(super) fn next_generation(
 /// Returns whether a trial takes part in the next generation.
 fn survives(state: &State, trial: &SweepTrial) -> bool {
     let job = trial.job.and_then(|job| state.job(job));
-    trial.excluded.is_none() && job.is_some_and(|job| !job.is_final())
+    trial.excluded.is_none() && !trial.skips_rung(0) && job.is_some_and(|job| !job.is_final())
+}
+
+/// Returns whether a population has left its first generation.
+pub(super) fn has_evolved(sweep: &Sweep) -> bool {
+    sweep.trials.iter().any(|trial| trial.rung > 0 && !trial.skips_rung(0))
 }

@@ -1,5 +1,6 @@
 //! Sweeps: expansion into trials, and whole sweeps on a simulated fleet.
 
+mod control;
 mod draws;
 mod storage;
 

@@ -33,6 +33,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
     let resume =
         v1::ResumeJobRequest { job: 1, request_id: "resume".into(), spec: None, priority: None };
     let json = |text: &str| text.as_bytes().to_vec();
+    let in_json = |text: &str| v1::Json { text: text.into() }.encode_to_vec();
     let new_job = || json(r#"{"from": 1, "recipe": ""}"#);
     vec![
         ("Access/Enroll", none(), ALL, false),
@@ -89,6 +90,13 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("LoopJobs/NameCheckpoint", named("tinker://1/weights/a"), "oa", true),
         ("LoopJobs/ExpireCheckpoint", named("tinker://1/weights/a"), "oa", true),
         ("LoopJobs/DeleteCheckpoint", named("tinker://1/weights/a"), "oa", true),
+        (
+            "SweepControl/Adjust",
+            in_json(r#"{"sweep": "sweep", "adjustment": {"change": "retry"}}"#),
+            "oa",
+            true,
+        ),
+        ("SweepControl/Losses", in_json(r#""sweep""#), USERS, false),
         ("Hub/Check", none(), "soa", false),
         ("Hub/Fetch", none(), "soa", false),
         ("JobViews/ListJobs", none(), USERS, false),

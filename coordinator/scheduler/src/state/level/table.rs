@@ -91,6 +91,7 @@ pub(super) const LEVELS: &[Level] = &[
             "recipe.rewards.scale",
             // As a word, it may also be a column or a name.
             "recipe.rewards.files",
+            "snapshot.repairs",
             // Older agents would take it for the rows.
             "spec.inputs=eval_scorers.json",
         ],

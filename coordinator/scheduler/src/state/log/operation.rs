@@ -8,6 +8,7 @@ use crate::state::State;
 use crate::state::agents::temporary::TemporaryChange;
 use crate::state::effect::Outcome;
 use crate::state::kept_tags::KeptTags;
+use crate::state::sweep_control::SweepOperation;
 
 /// Change of the replicated state. Variants are only ever added, each with a level.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -17,6 +18,8 @@ pub enum Operation {
     Temporary(TemporaryChange),
     /// Replaces the tags that protect jobs from removal.
     KeepTags(KeptTags),
+    /// Changes or repairs a sweep.
+    SweepControl(SweepOperation),
 }
 
 impl Operation {
@@ -37,6 +40,7 @@ impl State {
         match operation {
             Operation::Temporary(change) => self.change_temporary(change),
             Operation::KeepTags(tags) => self.keep_tags(tags),
+            Operation::SweepControl(operation) => self.control_sweep(operation),
         }
     }
 }

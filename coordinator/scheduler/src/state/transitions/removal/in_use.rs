@@ -62,7 +62,10 @@ impl State {
             let name = &pipeline.spec.name;
             let jobs = pipeline.stages.iter().filter_map(|stage| match stage {
                 Stage::Job { job, .. } => Some(*job),
-                Stage::Sweep { sweep, .. } => self.best_trial(self.sweep(sweep)?),
+                Stage::Sweep { sweep, .. } => match self.best_before_repair(sweep, name) {
+                    Some(best) => *best,
+                    None => self.best_trial(self.sweep(sweep)?),
+                },
                 Stage::Waiting | Stage::Skipped { .. } => None,
             });
             used.extend(jobs.map(|job| (job, Refusal::pipeline(name, why(job, "pipeline", name)))));

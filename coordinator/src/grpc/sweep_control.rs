@@ -1,0 +1,31 @@
+//! Service that changes and repairs sweeps.
+
+use std::sync::Arc;
+
+use fleetune_proto::internal::{from_json, to_json};
+use fleetune_proto::v1::{self, sweep_control_server};
+use fleetune_shared::internal::AdjustmentRequest;
+
+use super::service::{Call, Reply, service};
+use crate::coordinator::Coordinator;
+use crate::requests::{sweep_control, views};
+
+pub(super) struct SweepControl(pub(super) Arc<Coordinator>);
+
+service!(sweep_control_server::SweepControl for SweepControl {
+    adjust(v1::Json) -> v1::Json;
+    losses(v1::Json) -> v1::Json;
+});
+
+impl SweepControl {
+    async fn adjust(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
+        let AdjustmentRequest { sweep, adjustment } = from_json(&call.request)?;
+        Ok(to_json(&sweep_control::adjust(&self.0, &call.caller, &sweep, adjustment).await?))
+    }
+
+    async fn losses(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
+        let name: String = from_json(&call.request)?;
+        let losses = views::read(&self.0, &call.caller, move |views| views.trial_losses(&name));
+        Ok(to_json(&losses.await?))
+    }
+}

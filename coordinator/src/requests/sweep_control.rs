@@ -1,0 +1,119 @@
+//! Requests that set the priority or the concurrency of a sweep, or repeat its lost trials.
+
+use std::sync::Arc;
+
+use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::sweep_control::{self as control, RetryCandidates};
+use fleetune_scheduler::state::{Refusal, State, Sweep};
+use fleetune_shared::Submission;
+use fleetune_shared::internal::{AdjustmentReply, SweepAdjustment, TrialLosses};
+
+use super::caller::Caller;
+use super::views::Views;
+use super::{once, submission, sweeps};
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+
+impl Views<'_> {
+    /// Returns the losses of a sweep that the coordinator runs. Other users get only their number,
+    /// because a reason may quote a recipe or a row.
+    pub(crate) fn trial_losses(&self, name: &str) -> Option<TrialLosses> {
+        let sweep = self.state().sweep(name)?;
+        let mut losses = control::losses(self.state(), sweep);
+        if !self.caller.owns(&sweep.spec.user) {
+            let lost = losses.lost;
+            losses.message = (lost > 0).then(|| format!("{lost} of its trials could not run"));
+            losses.repeats.clear();
+        }
+        Some(losses)
+    }
+}
+
+/// Applies an adjustment to a sweep, if the caller may change it.
+pub(crate) async fn adjust(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    name: &str,
+    adjustment: SweepAdjustment,
+) -> Result<AdjustmentReply, Error> {
+    sweeps::require_changeable(coordinator, caller, name).await?;
+    if once::receipt(coordinator, caller).is_some() {
+        return Ok(AdjustmentReply::default());
+    }
+    let operation: Operation = match adjustment {
+        SweepAdjustment::Priority { priority } => {
+            caller.set_subject(format!("{name} to priority {priority}"));
+            coordinator.state(|state| control::set_priority(state, find(state, name)?, priority))?
+        }
+        SweepAdjustment::Concurrency { trials } => {
+            caller.set_subject(format!("{name} to {trials} trials at once"));
+            coordinator.state(|state| control::set_concurrency(find(state, name)?, trials))?
+        }
+        SweepAdjustment::Retry => return Box::pin(retry(coordinator, caller, name)).await,
+    };
+    once::operate(coordinator, caller, operation).await?;
+    Ok(AdjustmentReply::default())
+}
+
+fn find<'a>(state: &'a State, name: &str) -> Result<&'a Sweep, Refusal> {
+    state.sweep(name).ok_or_else(|| Refusal::UnknownSweep(name.to_owned()))
+}
+
+/// Lets the failed and cancelled trials whose jobs pass the checks of a submission begin again.
+async fn retry(
+    coordinator: &Arc<Coordinator>,
+    caller: &Caller,
+    name: &str,
+) -> Result<AdjustmentReply, Error> {
+    let refused = |why: &str| {
+        let why = format!("cannot repeat its trials: {why}");
+        Error::from(Refusal::Sweep { sweep: name.to_owned(), why })
+    };
+    let sweep = name.to_owned();
+    let candidates = move |coordinator: &Coordinator| {
+        let now_ms = coordinator.clock.now_ms();
+        coordinator.state(|state| control::retry_candidates(state, find(state, &sweep)?, now_ms))
+    };
+    let RetryCandidates { wanted, trials } = coordinator.read_local(candidates).await??;
+    let (mut numbers, mut specs, mut left_out) = (Vec::new(), Vec::new(), Vec::new());
+    for (number, spec) in trials {
+        match spec {
+            Ok(spec) => {
+                numbers.push(number);
+                specs.push(spec);
+            }
+            Err(why) => left_out.push(format!("trial {}: {why}", number + 1)),
+        }
+    }
+    if specs.is_empty() {
+        return Err(refused(&left_out[0]));
+    }
+    let files = specs.iter().flat_map(|spec| &spec.inputs).map(|it| it.file.clone()).collect();
+    let _pinned = match coordinator.require_copies(files).await {
+        Err(Error::Unready(_)) => return Err(refused("its model or data was removed")),
+        found => found?,
+    };
+    let verdict = submission::dry_run(coordinator, caller, Submission::Jobs(specs).into()).await?;
+    let mut repeated = Vec::new();
+    for (number, job) in numbers.into_iter().zip(verdict.jobs) {
+        if job.prospect.is_refusal() {
+            left_out.push(job.plan.summary);
+        } else if repeated.len() < wanted {
+            repeated.push(number);
+        }
+    }
+    let mut reply = AdjustmentReply { repeated: repeated.len() as u64, warnings: verdict.warnings };
+    if repeated.len() < wanted {
+        let why = left_out.first().map_or("", String::as_str);
+        if repeated.is_empty() {
+            return Err(refused(why));
+        }
+        let missing = wanted - repeated.len();
+        reply.warnings.push(format!("{missing} of {wanted} trials still cannot run: {why}"));
+    }
+    caller.set_subject(format!("{name}, to repeat {} trials", repeated.len()));
+    let operation = coordinator
+        .state(|state| find(state, name).map(|sweep| control::retry(state, sweep, repeated)))?;
+    once::operate(coordinator, caller, operation).await?;
+    Ok(reply)
+}

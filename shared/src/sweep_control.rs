@@ -1,0 +1,148 @@
+//! Changes of a sweep that came after version 0.4.0, and the rule for its lost trials.
+
+use serde::{Deserialize, Serialize};
+
+use crate::recipe::SweepStrategy;
+use crate::view::JobPhase;
+use crate::{JobId, SweepPhase, SweepView, TrialView};
+
+/// Change of a sweep that the closed [`SweepChange`](crate::SweepChange) cannot express.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "change", rename_all = "snake_case")]
+pub enum SweepAdjustment {
+    /// Set the priority of the trials that have not ended, and of all later ones.
+    Priority {
+        /// New priority.
+        priority: i32,
+    },
+    /// Set `max_concurrent`.
+    Concurrency {
+        /// Most trials that are queued or run at once.
+        trials: u64,
+    },
+    /// Begin failed and cancelled trials again.
+    Retry,
+}
+
+/// Request of `SweepControl/Adjust`.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct AdjustmentRequest {
+    /// Name of the sweep.
+    pub sweep: String,
+    /// Its change.
+    pub adjustment: SweepAdjustment,
+}
+
+/// Reply of `SweepControl/Adjust`. It is empty for a request that arrives again.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct AdjustmentReply {
+    /// Number of trials that begin again.
+    pub repeated: u64,
+    /// Sentences for the user, such as why a trial is left out.
+    pub warnings: Vec<String>,
+}
+
+/// Job that retries or resumes the job of a trial.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RepeatedTrial {
+    /// The new job.
+    pub job: JobId,
+    /// Number of the trial, from 0.
+    pub trial: u64,
+    /// Reason why the job does not fill the trial; `None` if it does.
+    pub obstacle: Option<String>,
+}
+
+impl RepeatedTrial {
+    /// Returns the warning about a job that does not fill its trial.
+    #[must_use]
+    pub fn warning(&self, sweep: &str) -> Option<String> {
+        let (job, trial) = (self.job, self.trial + 1);
+        let why = self.obstacle.as_ref()?;
+        Some(format!("job {job} repeats trial {trial} of `{sweep}`, but is not ranked: {why}"))
+    }
+}
+
+/// Reason why a trial leaves its place among the results of a sweep empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TrialGap {
+    /// Its job failed, or it got none.
+    Failed,
+    /// A user cancelled it.
+    Cancelled,
+}
+
+impl TrialGap {
+    /// Returns the gap of a trial whose job has this phase; `None` if the trial counts. Pruned and
+    /// diverged trials do, and so does one that succeeded without an evaluation.
+    #[must_use]
+    pub fn of(trial: &TrialView, phase: Option<JobPhase>) -> Option<Self> {
+        trial.excluded.as_ref()?;
+        match phase {
+            None | Some(JobPhase::Failed) => Some(Self::Failed),
+            Some(JobPhase::Cancelled) => Some(Self::Cancelled),
+            Some(_) => None,
+        }
+    }
+
+    /// Returns how many of the `gaps`, one for each trial, no other trial has made up for. Nothing
+    /// replaces a combination of a grid.
+    #[must_use]
+    pub fn count_open(sweep: &SweepView, gaps: &[Option<Self>]) -> usize {
+        let count = gaps.iter().flatten().count();
+        if sweep.strategy == SweepStrategy::Grid {
+            return count;
+        }
+        count.min((sweep.trials_max as usize).saturating_sub(gaps.len() - count))
+    }
+}
+
+/// Trials that a sweep has lost, and the jobs that repeat trials. Reply of `SweepControl/Losses`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrialLosses {
+    /// Number of results that the sweep lacks because of failures.
+    pub lost: u64,
+    /// That number with a reason and the remedy; `None` if it is 0.
+    pub message: Option<String>,
+    /// Jobs that repeat trials, oldest first.
+    pub repeats: Vec<RepeatedTrial>,
+}
+
+impl TrialLosses {
+    /// Decides how many trials are lost, from the gap of each. A sweep with any is no success.
+    #[must_use]
+    pub fn of(sweep: &SweepView, gaps: &[Option<TrialGap>]) -> Self {
+        let failed = sweep.trials.iter().zip(gaps).filter(|it| *it.1 == Some(TrialGap::Failed));
+        let reasons: Vec<&str> =
+            failed.filter_map(|(trial, _)| trial.excluded.as_deref()).collect();
+        let is_grid = sweep.strategy == SweepStrategy::Grid;
+        // A sweep that has results ends early only if its budget is spent.
+        let is_spent = sweep.note.is_some() && sweep.trials.iter().any(|it| !it.results.is_empty());
+        let is_due = match sweep.phase {
+            SweepPhase::Cancelled => false,
+            // Draws may still be replaced.
+            SweepPhase::Running | SweepPhase::Paused => is_grid,
+            SweepPhase::Ended => is_grid || !is_spent,
+        };
+        let lost = reasons.len().min(TrialGap::count_open(sweep, gaps)) as u64;
+        if !is_due || lost == 0 {
+            return Self::default();
+        }
+        let (name, asked) = (&sweep.name, sweep.trials_max);
+        let what = if is_grid { "combinations" } else { "trials" };
+        let which = if reasons.iter().all(|it| *it == reasons[0]) { "" } else { "the first: " };
+        let why = reasons[0].lines().next().unwrap_or_default();
+        let message = format!(
+            "{lost} of {asked} {what} could not run ({which}{why}); `fleetune sweep retry {name}` \
+             repeats them"
+        );
+        Self { lost, message: Some(message), repeats: Vec::new() }
+    }
+
+    /// Returns the sentences that belong beside the ranking of the sweep with this name.
+    #[must_use]
+    pub fn warnings(&self, sweep: &str) -> Vec<String> {
+        let unranked = self.repeats.iter().filter_map(|it| it.warning(sweep));
+        self.message.iter().cloned().chain(unranked).collect()
+    }
+}
