@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_scheduler::sweep::{best_values, effective_values, idle_warning};
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::internal::{JobLine, TrialLosses};
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Device, JobId, Notice, SweepPhase, SweepView, TrialView};
@@ -20,6 +20,7 @@ pub(crate) struct SweepTable {
     pub(crate) can_pull_best: bool,
     /// Parameters without an effect, which have no best value.
     pub(crate) idle_keys: Vec<String>,
+    pub(crate) losses: TrialLosses,
     jobs: BTreeMap<JobId, JobLine>,
 }
 
@@ -29,12 +30,15 @@ impl SweepTable {
             sweep,
             can_pull_best: true,
             idle_keys: Vec::new(),
+            losses: TrialLosses::default(),
             jobs: jobs.into_iter().map(|job| (job.id, job)).collect(),
         }
     }
 
     pub(crate) fn warnings(&self) -> impl Iterator<Item = Notice> {
-        self.idle_keys.iter().map(|key| Notice::warning(sanitize_line(&idle_warning(key))))
+        let idle = self.idle_keys.iter().map(|key| idle_warning(key));
+        let all = idle.chain(self.losses.warnings(&self.sweep.name));
+        all.map(|text| Notice::warning(sanitize_line(&text)))
     }
 
     /// Returns the jobs of the trials.
@@ -63,6 +67,7 @@ impl SweepTable {
         let phase = match (job, &trial.excluded) {
             (Some(job), _) => phase_field(job),
             (None, Some(_)) => Field::new("excluded", Colour::Bad),
+            (None, None) if trial.job.is_none() => "not begun".into(),
             (None, None) => "removed".into(),
         };
         let time = job.and_then(|job| job.started_ms.zip(job.ended_ms));
@@ -203,6 +208,9 @@ impl Show for SweepTable {
 
     fn json(&self) -> Value {
         let mut value = json!(self.sweep);
+        value["lost_trials"] = json!(self.losses.lost);
+        let unranked = self.losses.repeats.iter().filter(|it| it.obstacle.is_some());
+        value["unranked_jobs"] = unranked.map(|it| it.job.0).collect();
         value["best"] = json!(self.sweep.best().and_then(|best| best.job));
         value["idle_keys"] = json!(self.idle_keys);
         for (json, trial) in
@@ -284,6 +292,7 @@ pub(super) const JSON_KEYS: &str = "\
 
 `sweep show` prints one sweep.
 A list of sweeps has no `best`, `idle_keys`, `typed_values` or `jobs`.
+Nor has it `lost_trials` or `unranked_jobs`.
 
 - `name`, `user`: The sweep and its owner.
 - `phase`, `note`: `running`, `paused`, `ended` or `cancelled`, and why it ended early.
@@ -299,6 +308,8 @@ A list of sweeps has no `best`, `idle_keys`, `typed_values` or `jobs`.
     `eval_tasks`.
 - `trials.excluded`: Why the trial does not count.
 - `best`: The job of the best complete trial.
+- `lost_trials`: The number of results that it lacks because trials failed.
+- `unranked_jobs`: Jobs that retry or resume a trial without filling it.
 - `importance`: Pairs of a key and its share of the importance.
 - `idle_keys`: The parameters that have no effect.
 - `jobs`: [The jobs](#jobs) of the trials.";

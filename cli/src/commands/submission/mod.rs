@@ -7,11 +7,13 @@
 
 mod args;
 mod copy;
+mod ending;
 mod loop_job;
 mod report;
 mod submitter;
 
 pub(crate) use args::{SendArgs, TrainingArgs};
+pub(crate) use ending::{require_all_succeeded, until_ended};
 pub(crate) use loop_job::{check_loop_changes, submit_loop};
 pub(crate) use report::{Plans, StepLines, require_success};
 pub(crate) use submitter::Submitter;

@@ -164,7 +164,9 @@ name and these keys.
 - `analysis`: [Its error analysis](#error-analysis).
 - `base`, `difference`: For an adapter, such an object for its base, and
     [the difference](#difference-between-two-models) from it.
-- `contrasts`: For an adapter, [the tests](#test-of-a-score) against its base.";
+- `contrasts`: For an adapter, [the tests](#test-of-a-score) against its base.
+- `job`, `sweep_keys`, `evaluation`, `phase`: With `--sweep` or a range, in place of the last four
+    keys: the evaluated job and its values, and the job of its evaluation with its phase.";
 
 pub(super) const COMPLETION: &str = "\
 ### Saved completions

@@ -1,6 +1,7 @@
 //! Sweeps on a fleet of three GPUs of different size, while processes are killed.
 
 mod commands;
+mod control;
 mod references;
 mod requests;
 mod rewards;

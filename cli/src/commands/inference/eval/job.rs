@@ -24,6 +24,7 @@ use crate::Failure;
 use crate::commands::submission::{Submitter, require_success};
 use crate::context::Context;
 use crate::fleet::{JobWeights, Selector, follow};
+use crate::output::Output;
 use crate::recipe::{InputFile, pinned_scorers, recipe_of};
 
 impl Eval {
@@ -36,71 +37,12 @@ impl Eval {
     ) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
         let weights = selector.weights(&client, self.weights).await?;
-        let id = weights.job.id;
         weights.announce(output);
-        let training = training_of(&client, &weights.job).await?;
-        if !self.names_scorers() {
-            let title = format!("job {}", training.id);
-            let source = (title.as_str(), scoring_of(&client, &training, output).await?);
-            let others = self.inherit_scorers(&mut plan, source, Scorer::travels, output);
-            // The job may be shared with the user, and its judge not.
-            let usable = pinned_scorers(context, own_scorers(&plan.options)).await?;
-            set_scorers(&mut plan.options, usable);
-            if !others.is_empty() {
-                output.note(&crate::output::sanitize_line(&format!(
-                    "an evaluation job runs no `command` and asks no `http`, so it leaves out {}; \
-                     `fleetune eval --adapter job:{id} --recipe FILE` uses them on this machine",
-                    names_of(&others)
-                )));
-            }
-        }
         let scratch = scratch()?;
-        let (trained, format) = prompting_of(&client, &weights, scratch.path()).await?;
-        let tasks = TaskSet::preview(&plan.data, &trained, &plan.options)?;
-        for note in tasks.notes() {
-            output.note(&crate::output::sanitize_line(note));
-        }
-        if let Some(notice) = limit_notice(&tasks)? {
-            output.notice(&notice);
-        }
-        let mut files = Vec::from_iter(format.into_iter().chain(data_files(
-            &plan.data,
-            &plan.options,
-            scratch.path(),
-        )?));
-        match (weights.artifact.kind == ArtifactKind::Adapter, self.no_base) {
-            (true, true) => {
-                let marker = scratch.path().join(EvalOptions::NO_BASE_FILE);
-                files.push(written(InputRole::Adapter, marker, &json!(true))?);
-            }
-            (false, false) => output.note(&format!(
-                "job {id} made a whole model, so its base is not measured; \
-                 `fleetune eval --model job:{id} --base NAME` measures both on this machine"
-            )),
-            _ => {}
-        }
-
-        let job = &weights.job;
-        let mut inputs = weights.files().as_inputs(&job.inputs);
         let mut submitter = Submitter::new(&self.send, output);
-        if self.names_scorers() {
-            files.extend(submitter.python_inputs(&plan.options)?);
-        } else {
-            for file in python_files(plan.options.eval_scorers()) {
-                let slot = InputSlot::RewardFile(file.into());
-                inputs.extend(training.inputs.iter().filter(|it| it.fills(&slot)).cloned());
-            }
-        }
-        let work = Work::Eval(EvalSpec {
-            max_new_tokens: u32::try_from(plan.max_new_tokens).unwrap_or(u32::MAX),
-            task_tokens: Some(tasks.tokens_of_longest()),
-            result_of: Some(id),
-            quantization: None,
-        });
-        inputs.extend(submitter.uploads.add(files));
-        let spec =
-            JobSpec::new(weights.name_of_work("evaluation"), work, inputs, job.model.clone());
-        let spec = submitter.stored_work(JobSpec { priority: job.priority, ..spec }, id);
+        let job =
+            self.evaluation(context, &weights, &mut plan, &mut submitter, scratch.path(), output);
+        let (spec, tasks) = Box::pin(job).await?;
         let submission = Submission::Jobs(vec![spec]);
         if self.send.dry_run || !self.send.waits() {
             return submitter.finish(&client, submission).await;
@@ -129,6 +71,81 @@ impl Eval {
             evaluated.base = Some(measured(BASE, values, lines)?);
         }
         evaluated.show(evaluated.results[0].has_answers().then(|| job.id.to_string()), output)
+    }
+
+    /// Returns the job that evaluates some weights, and a preview of its rows. Its files are in
+    /// `scratch` until it is submitted.
+    pub(super) async fn evaluation(
+        &self,
+        context: &Context,
+        weights: &JobWeights,
+        plan: &mut Plan,
+        submitter: &mut Submitter,
+        scratch: &Path,
+        output: &Output,
+    ) -> Result<(JobSpec, TaskSet), Failure> {
+        let (client, id) = (context.client()?, weights.job.id);
+        let training = training_of(&client, &weights.job).await?;
+        if !self.names_scorers() {
+            let title = format!("job {}", training.id);
+            let source = (title.as_str(), scoring_of(&client, &training, output).await?);
+            let others = self.inherit_scorers(plan, source, Scorer::travels, output);
+            // The job may be shared with the user, and its judge not.
+            let usable = pinned_scorers(context, own_scorers(&plan.options)).await?;
+            set_scorers(&mut plan.options, usable);
+            if !others.is_empty() {
+                output.note(&crate::output::sanitize_line(&format!(
+                    "an evaluation job runs no `command` and asks no `http`, so it leaves out {}; \
+                     `fleetune eval --adapter job:{id} --recipe FILE` uses them on this machine",
+                    names_of(&others)
+                )));
+            }
+        }
+        let (trained, format) = prompting_of(&client, weights, scratch).await?;
+        let tasks = TaskSet::preview(&plan.data, &trained, &plan.options)?;
+        for note in tasks.notes() {
+            output.note(&crate::output::sanitize_line(note));
+        }
+        if let Some(notice) = limit_notice(&tasks)? {
+            output.notice(&notice);
+        }
+        let mut files = Vec::from_iter(format.into_iter().chain(data_files(
+            &plan.data,
+            &plan.options,
+            scratch,
+        )?));
+        match (weights.artifact.kind == ArtifactKind::Adapter, self.no_base) {
+            (true, true) => {
+                let marker = scratch.join(EvalOptions::NO_BASE_FILE);
+                files.push(written(InputRole::Adapter, marker, &json!(true))?);
+            }
+            (false, false) => output.note(&format!(
+                "job {id} made a whole model, so its base is not measured; \
+                 `fleetune eval --model job:{id} --base NAME` measures both on this machine"
+            )),
+            _ => {}
+        }
+
+        let job = &weights.job;
+        let mut inputs = weights.files().as_inputs(&job.inputs);
+        if self.names_scorers() {
+            files.extend(submitter.python_inputs(&plan.options)?);
+        } else {
+            for file in python_files(plan.options.eval_scorers()) {
+                let slot = InputSlot::RewardFile(file.into());
+                inputs.extend(training.inputs.iter().filter(|it| it.fills(&slot)).cloned());
+            }
+        }
+        let work = Work::Eval(EvalSpec {
+            max_new_tokens: u32::try_from(plan.max_new_tokens).unwrap_or(u32::MAX),
+            task_tokens: Some(tasks.tokens_of_longest()),
+            result_of: Some(id),
+            quantization: None,
+        });
+        inputs.extend(submitter.uploads.add(files));
+        let spec =
+            JobSpec::new(weights.name_of_work("evaluation"), work, inputs, job.model.clone());
+        Ok((submitter.stored_work(JobSpec { priority: job.priority, ..spec }, id), tasks))
     }
 }
 

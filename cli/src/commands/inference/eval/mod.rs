@@ -6,6 +6,7 @@ mod list;
 mod local;
 mod results;
 mod scorers;
+mod several;
 mod stored;
 
 use std::num::NonZeroUsize;
@@ -13,8 +14,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use fleetune_scheduler::internal::Directions;
-use fleetune_shared::Weights;
 use fleetune_shared::internal::{HasScorers, Scorer};
+use fleetune_shared::{JobLookup, Weights};
 use fleetune_train::internal::{file_options, set_scorers};
 use fleetune_train::tasks::EvalOptions;
 
@@ -48,11 +49,22 @@ pub(crate) const MAX_NEW_TOKENS: usize = 64;
 pub(crate) struct Eval {
     /// A model folder, a GGUF file, a model of the Hugging Face hub, or job:N. An adapter stands for
     /// its base with it [default: the base of the first adapter]
-    #[arg(long, value_name = "NAME", required_unless_present_any = ["job", "adapters"])]
+    #[arg(long, value_name = "NAME", required_unless_present_any = ["job", "sweep", "adapters"])]
     model: Option<PathBuf>,
     /// Evaluate the result or the checkpoint of this job, as a job of the fleet
+    ///
+    /// A range such as 2-4 evaluates each of its jobs, and with --wait prints one table.
     #[arg(long, value_name = "JOB", conflicts_with_all = ["model", "adapters"])]
     job: Option<Selector>,
+    /// Evaluate each complete trial of this sweep as with --job; --wait prints one table, in the
+    /// order of the sweep's ranking
+    #[arg(long, value_name = "NAME")]
+    #[arg(conflicts_with_all = ["job", "model", "adapters", "base", "device", "answers"])]
+    sweep: Option<String>,
+    /// With --sweep: only this many of its best trials
+    #[arg(long, value_name = "COUNT", requires = "sweep")]
+    #[arg(conflicts_with_all = ["job", "model", "adapters"])]
+    best: Option<NonZeroUsize>,
     /// With --job: best or latest [default: the result, or else the latest weights]
     #[arg(long, value_name = "WHICH", value_parser = parse_weights, conflicts_with_all = ["model", "adapters"])]
     weights: Option<Weights>,
@@ -135,10 +147,34 @@ struct Plan {
     directions: Directions,
 }
 
+impl Plan {
+    /// Returns a copy for one of several jobs, each of which may bring its own scorers.
+    fn without_answers(&self) -> Self {
+        Self {
+            data: self.data.clone(),
+            options: self.options.clone(),
+            max_new_tokens: self.max_new_tokens,
+            recipe_folder: self.recipe_folder.clone(),
+            answers: None,
+            directions: self.directions.clone(),
+        }
+    }
+}
+
 impl Eval {
     pub(crate) fn run(mut self, context: &Context) -> Result<(), Failure> {
         let plan = self.plan(context)?;
+        if let Some(name) = &self.sweep {
+            return block_on_to_the_end(Box::pin(self.run_on_sweep(context, name, plan)));
+        }
+        let is_range = |job: &Selector| {
+            matches!(job.reference.target(), JobLookup::Range(..))
+                && job.reference.weights().is_none()
+        };
         match self.job.take() {
+            Some(jobs) if is_range(&jobs) => {
+                block_on_to_the_end(Box::pin(self.run_on_range(context, jobs, plan)))
+            }
             Some(job) => block_on_to_the_end(Box::pin(self.run_in_fleet(context, job, plan))),
             None => self.send.refuse_without("--job").and_then(|()| self.run_here(context, plan)),
         }
@@ -161,7 +197,7 @@ impl Eval {
             scorers = block_on_to_the_end(pinned_scorers(context, &named))?;
         }
         set_scorers(&mut options, scorers);
-        if self.job.is_some() {
+        if self.is_for_fleet() {
             options.check_for_fleet()?;
         }
         options.encoding = self.encoding.clone().or(options.encoding);
@@ -175,6 +211,10 @@ impl Eval {
         let max_new_tokens = max_new_tokens.unwrap_or(MAX_NEW_TOKENS);
         let answers = self.answers.as_ref().map(|it| AnswersFile::begin(it, &data)).transpose()?;
         Ok(Plan { data, options, max_new_tokens, recipe_folder, answers, directions })
+    }
+
+    fn is_for_fleet(&self) -> bool {
+        self.job.is_some() || self.sweep.is_some()
     }
 
     /// Returns whether the command line says which scorers apply.
@@ -229,7 +269,7 @@ impl Eval {
             options.recipe = Some(scorers::without_scorers(&recipe)?);
         }
         // No reward model is downloaded for a job that would refuse it.
-        if self.job.is_some() {
+        if self.is_for_fleet() {
             options.check_for_fleet()?;
         }
         let fetch = |name| block_on_to_the_end(RewardModels::fetch(context, &disk.folder, name));

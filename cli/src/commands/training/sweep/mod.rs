@@ -1,6 +1,7 @@
 //! `fleetune sweep`.
 
 mod best;
+mod control;
 mod submission;
 
 use std::collections::BTreeMap;
@@ -14,8 +15,7 @@ use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::internal::sweep::expand;
 use fleetune_scheduler::sweep::Trial;
-use fleetune_shared::internal::{JobLine, recipe_of_sweep};
-use fleetune_shared::recipe::SweepStrategy;
+use fleetune_shared::internal::{JobLine, SweepAdjustment, recipe_of_sweep};
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
     Device, JobId, ModelSpec, StepMetrics, Submission, SweepChange, SweepPhase, SweepSpec,
@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use crate::Failure;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
 use crate::context::{Context, until_next_poll};
-use crate::fleet::{is_foreign, show_sweep, show_sweeps, sweep_name};
+use crate::fleet::{is_foreign, losses_of, show_sweep, show_sweeps, sweep_name};
 use crate::hub::ModelFiles;
 use crate::output::{
     Output, Progress, Show, Style, SweepTable, Table, phase_word, placement, sanitize_line,
@@ -48,9 +48,9 @@ use submission::{listed, refused};
 /// range. A trial that fits no GPU only gets a warning, because an agent may join before it begins.
 /// A recipe with `task: generate` is refused.
 ///
-/// With --wait, the exit status is 1 if the sweep was cancelled, if no trial is complete, or if a
-/// combination of a grid could not run. A diverged or cancelled trial alone does not change the
-/// status.
+/// With --wait, the exit status is 1 if the sweep was cancelled, if no trial is complete, or if it
+/// lacks results because trials failed or fitted no GPU. A trial that diverged, was pruned or
+/// cancelled, or was replaced by another draw does not change the status.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct Sweep {
@@ -111,6 +111,38 @@ enum SweepAction {
         /// Number of additional trials
         #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1000))]
         trials: u64,
+    },
+    /// Set the priority of the trials that have not ended, and of all later ones
+    Priority {
+        /// The sweep's name, or last
+        name: String,
+        /// The new priority; a higher one goes first and may preempt running jobs
+        #[arg(allow_negative_numbers = true)]
+        priority: i32,
+    },
+    /// Set how many trials may run at once; those that run are not stopped
+    Concurrency {
+        /// The sweep's name, or last
+        name: String,
+        /// The new `max_concurrent`
+        #[arg(value_parser = clap::value_parser!(u64).range(1..))]
+        trials: u64,
+    },
+    /// Begin failed and cancelled trials again, also after the sweep has ended
+    ///
+    /// It includes trials that fitted no GPU, if one fits now. It repeats only as many as the sweep
+    /// lacks, because other draws may have replaced them. They begin in the sweep's own turns, and
+    /// `asha` and `hyperband` may prune them. Under `pbt`, a trial that has missed a generation
+    /// trains alone, with its last values.
+    ///
+    /// The command is refused if the sweep was cancelled, its budget is spent, its model or data was
+    /// removed, or a running pipeline uses its result. A pipeline that has ended keeps its results.
+    Retry {
+        /// The sweep's name, or last
+        name: String,
+        /// Wait until the sweep has ended, with the exit status of `sweep --wait`
+        #[arg(long)]
+        wait: bool,
     },
     Best(Box<Best>),
     /// Plot learning curves, parameters and results
@@ -186,6 +218,9 @@ impl SweepAction {
             | Self::Resume { name }
             | Self::Cancel { name }
             | Self::Extend { name, .. }
+            | Self::Priority { name, .. }
+            | Self::Concurrency { name, .. }
+            | Self::Retry { name, .. }
             | Self::Plot { name, .. } => {
                 *name = sweep_name(&client, name, output).await?;
             }
@@ -201,6 +236,22 @@ impl SweepAction {
                 return Box::pin(best.run(context, &table.sweep)).await;
             }
             Self::Plot { name, out } => return plot(&client, &name, &out, output).await,
+            Self::Priority { name, priority } => {
+                let adjustment = SweepAdjustment::Priority { priority };
+                return control::adjust_and_show(&client, &name, adjustment, output).await;
+            }
+            Self::Concurrency { name, trials } => {
+                let adjustment = SweepAdjustment::Concurrency { trials };
+                return control::adjust_and_show(&client, &name, adjustment, output).await;
+            }
+            Self::Retry { name, wait: false } => {
+                return control::adjust_and_show(&client, &name, SweepAdjustment::Retry, output)
+                    .await;
+            }
+            Self::Retry { name, wait: true } => {
+                control::adjust(&client, &name, SweepAdjustment::Retry, output).await?;
+                return Box::pin(wait_for(&client, &name, false, output)).await;
+            }
             Self::Pause { name } => (name, SweepChange::Pause),
             Self::Resume { name } => (name, SweepChange::Resume),
             Self::Cancel { name } => (name, SweepChange::Cancel),
@@ -244,6 +295,7 @@ pub(crate) async fn table(client: &Client, name: &str) -> Result<SweepTable, Fai
     let filter = JobFilter { sweep: Some(name.to_owned()), ..JobFilter::default() };
     let mut table = SweepTable::new(sweep, client.views().jobs(filter.clone()).await?.jobs);
     table.idle_keys = remarks.idle_keys;
+    table.losses = Box::pin(losses_of(client, &table)).await?;
     if let Some(JobId(best)) = table.sweep.best().and_then(|best| best.job) {
         let stored =
             JobFilter { results: true, after: Some(JobId(best + 1)), limit: Some(1), ..filter };
@@ -314,22 +366,14 @@ pub(crate) async fn wait_for(
     require_success(&found)
 }
 
-/// Returns an error if a sweep was cancelled, has no complete trial, or could not run a combination
-/// of its grid. Divergence is a result, and other strategies replace the trials that cannot run.
-fn require_success(found: &SweepTable) -> Result<(), Failure> {
-    let sweep = &found.sweep;
-    let could_not_run = |trial: &&TrialView| {
-        trial.excluded.is_some() && found.job(trial).is_none_or(|job| job.phase == JobPhase::Failed)
-    };
-    let missing = sweep.trials.iter().filter(could_not_run).count();
-    let message = if sweep.phase == SweepPhase::Cancelled {
-        "the sweep was cancelled".into()
-    } else if sweep.best().is_none() {
-        "no trial of the sweep is complete".into()
-    } else if sweep.strategy == SweepStrategy::Grid && missing > 0 {
-        format!("{missing} of {} combinations could not run", sweep.trials.len())
-    } else {
-        return Ok(());
+/// Returns an error if a sweep was cancelled, has no complete trial, or has lost trials.
+fn require_success(SweepTable { sweep, losses, .. }: &SweepTable) -> Result<(), Failure> {
+    let message = match (losses.message.as_deref().map(sanitize_line), sweep.best()) {
+        _ if sweep.phase == SweepPhase::Cancelled => "the sweep was cancelled".into(),
+        (None, None) => "no trial of the sweep is complete".into(),
+        (Some(lost), None) => format!("no trial of the sweep is complete: {lost}"),
+        (Some(lost), Some(_)) => lost,
+        (None, Some(_)) => return Ok(()),
     };
     Err(Failure::new("job_failed", message))
 }

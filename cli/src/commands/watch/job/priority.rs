@@ -8,6 +8,7 @@ use super::selection::JobArgs;
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::show_jobs;
+use crate::output::sanitize_line;
 
 /// Change the priority of jobs that have not ended.
 ///
@@ -20,7 +21,7 @@ pub(crate) struct Priority {
     // The parser takes no optional list before a required argument.
     #[arg(required = true, value_name = "JOB|PRIORITY", allow_negative_numbers = true)]
     words: Vec<String>,
-    /// The trials that this sweep has now, or the `last` one
+    /// The trials that this sweep has now, or the `last` one; `sweep priority` also sets later ones
     #[arg(long, value_name = "NAME")]
     sweep: Option<String>,
 }
@@ -36,6 +37,11 @@ impl Priority {
         let jobs = self.words.iter().map(|word| word.parse()).collect::<Result<_, _>>()?;
         let args = JobArgs { jobs, sweep: self.sweep };
         let (client, output) = (context.client()?, &context.output);
+        if let Some(name) = &args.sweep {
+            output.note(&sanitize_line(&format!(
+                "later trials keep the sweep's priority; `fleetune sweep priority {name} {priority}` sets that too"
+            )));
+        }
         let ids = args.own(&client, output, |job| !job.phase.is_final()).await?;
         let change = async |id| {
             client.set_priority(id, priority).await.map(ReleasedView::with_derived_extras)

@@ -12,12 +12,13 @@ use super::wait::wait_and_show;
 use crate::Failure;
 use crate::commands::submission::{Plans, Submitter, TrainingArgs};
 use crate::context::Context;
-use crate::fleet::Submitted;
+use crate::fleet::{Submitted, note_repeated_trials};
 use crate::recipe::SetArgs;
 
 /// Continue stopped, cancelled, failed or pruned jobs from their checkpoints, as new jobs.
 ///
-/// The new job belongs to the same user, is in no sweep, and has the earlier steps in its curves.
+/// The new job belongs to the same user, and has the earlier steps in its curves. It fills a failed
+/// or cancelled trial as with `job retry`, and is otherwise in no sweep.
 /// Resuming a job twice makes another job, with a warning. With --sweep, it resumes that sweep's
 /// failed and cancelled trials.
 ///
@@ -44,7 +45,7 @@ impl Resume {
         let is_changed =
             !changes.is_empty() || self.args.places() || send.name.is_some() || send.user.is_some();
         let (mut submitted, mut plans) = (Submitted::default(), Plans::default());
-        let ids = self.jobs.own(&client, output, is_unfinished).await?;
+        let ids = self.jobs.own_unrepeated(&client, output, is_unfinished).await?;
         let resume = async |id| {
             let job = client.views().job(id).await?;
             let (mut submitter, mut spec) = (Submitter::new(send, output), None);
@@ -57,7 +58,11 @@ impl Resume {
                 plans.0.extend(submitter.dry_run(&client, submission).await?.0);
                 return Ok(job);
             }
-            submitted.accepted.extend(submitter.send(&client, submission).await?.accepted);
+            let sent = submitter.send(&client, submission).await?;
+            let new = sent.ids();
+            submitted.accepted.extend(sent.accepted);
+            Box::pin(note_repeated_trials(&client, std::slice::from_ref(&job), &new, output))
+                .await?;
             if let Some(((new, _), step)) = submitted.accepted.last().zip(job.checkpoint_step) {
                 output.note(&format!("job {new} continues job {id} after step {step}"));
             }

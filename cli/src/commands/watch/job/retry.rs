@@ -1,7 +1,7 @@
 //! `fleetune job retry`.
 
 use clap::Args;
-use fleetune_proto::internal::ReadsJobs;
+use fleetune_proto::internal::{ReadsJobs, as_retries};
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::internal::JobDetails;
 use fleetune_shared::view::JobPhase;
@@ -13,6 +13,7 @@ use super::wait::wait_and_show;
 use crate::Failure;
 use crate::commands::submission::{Submitter, TrainingArgs};
 use crate::context::Context;
+use crate::fleet::note_repeated_trials;
 use crate::output::{Output, Show, Style, sanitize_line};
 use crate::recipe::SetArgs;
 
@@ -20,7 +21,12 @@ use crate::recipe::SetArgs;
 ///
 /// Each failed or cancelled training, merge or evaluation becomes a new job that starts from the
 /// beginning. Other jobs are left out. --set changes the recipe of a training. With --sweep, it
-/// retries only that sweep's failed trials, and the new jobs are not trials of the sweep.
+/// retries only that sweep's failed trials.
+///
+/// The retry of a failed or cancelled trial fills that trial, also after the sweep has ended. It is
+/// never pruned, and under `pbt` it trains alone. It may have another name, priority, GPU or a key
+/// that only changes the speed. After any other change, for a cancelled sweep, or while a pipeline
+/// uses the sweep's result, it is a job of its own, and a warning says so.
 #[derive(Debug, Args)]
 pub(crate) struct Retry {
     #[command(flatten)]
@@ -55,10 +61,16 @@ impl Retry {
                 },
             );
         }
-        if send.dry_run || send.follow {
+        if send.dry_run {
             return submitter.finish(&client, Submission::Jobs(specs)).await;
         }
-        let submitted = submitter.send(&client, Submission::Jobs(specs)).await?;
+        let earlier: Vec<JobId> = jobs.iter().map(|job| job.id).collect();
+        let sending = Box::pin(submitter.send(&client, Submission::Jobs(specs)));
+        let submitted = as_retries(&earlier, sending).await?;
+        Box::pin(note_repeated_trials(&client, &jobs, &submitted.ids(), output)).await?;
+        if send.follow {
+            return send.report(&client, &submitted, output).await;
+        }
         let resumable: Vec<_> = jobs.iter().filter(|job| job.checkpoint.is_some()).collect();
         if !resumable.is_empty() {
             let ids = job_ranges(resumable.iter().map(|job| &job.id));
@@ -69,12 +81,15 @@ impl Retry {
         if send.waits() {
             return wait_and_show(&client, &submitted.ids(), output).await;
         }
-        output.show(&Retried(jobs.iter().map(|job| job.id).zip(submitted.accepted).collect()))
+        output.show(&Retried(earlier.into_iter().zip(submitted.accepted).collect()))
     }
 
     /// Returns the selected jobs that can be retried, oldest first for a sweep.
     async fn select(&self, client: &Client, output: &Output) -> Result<Vec<JobDetails>, Failure> {
-        let ids = self.jobs.own(client, output, |trial| trial.phase == JobPhase::Failed).await?;
+        let ids = self
+            .jobs
+            .own_unrepeated(client, output, |trial| trial.phase == JobPhase::Failed)
+            .await?;
         let (mut jobs, mut others) = (Vec::new(), Vec::new());
         let is_single = ids.len() == 1;
         for id in ids {

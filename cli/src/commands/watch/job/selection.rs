@@ -6,7 +6,7 @@ use fleetune_shared::internal::JobLine;
 use fleetune_shared::{JobId, JobLookup};
 
 use crate::Failure;
-use crate::fleet::{Selector, sweep_jobs};
+use crate::fleet::{Selector, sweep_jobs, sweep_name};
 use crate::output::Output;
 
 #[derive(Debug, Args)]
@@ -46,6 +46,23 @@ impl JobArgs {
         let ids: Vec<_> = trials.into_iter().filter(applies).map(|job| job.id).collect();
         if ids.is_empty() {
             output.note("the sweep has no trial that this command applies to");
+        }
+        Ok(ids)
+    }
+
+    /// Returns the jobs to retry or resume. Of a sweep, it leaves out those whose trials have been
+    /// repeated since.
+    pub(super) async fn own_unrepeated(
+        &self,
+        client: &Client,
+        output: &Output,
+        applies: fn(&JobLine) -> bool,
+    ) -> Result<Vec<JobId>, Failure> {
+        let mut ids = self.own(client, output, applies).await?;
+        if let Some(name) = &self.sweep {
+            let name = sweep_name(client, name, &output.silent()).await?;
+            let trials = client.sweep(&name).await?.trials;
+            ids.retain(|id| trials.iter().any(|trial| trial.job == Some(*id)));
         }
         Ok(ids)
     }

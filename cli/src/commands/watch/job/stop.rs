@@ -8,8 +8,8 @@ use fleetune_shared::view::JobPhase;
 
 use super::change::change_each;
 use super::selection::JobArgs;
-use super::wait::{require_all_succeeded, until_ended};
 use crate::Failure;
+use crate::commands::submission::{require_all_succeeded, until_ended};
 use crate::context::Context;
 use crate::fleet::{describe_stopped, show_jobs};
 

@@ -1,0 +1,56 @@
+//! Lost trials of a sweep, and the jobs that repeat them.
+
+use std::collections::BTreeMap;
+
+use fleetune_proto::Client;
+use fleetune_proto::internal::trial_losses;
+use fleetune_shared::internal::{JobDetails, TrialGap, TrialLosses};
+use fleetune_shared::{JobId, TrialView, job_ranges};
+
+use crate::Failure;
+use crate::output::{Output, SweepTable, sanitize_line};
+
+/// Returns the losses of a sweep. They follow from its jobs if the coordinator does not know them.
+pub(crate) async fn losses_of(client: &Client, table: &SweepTable) -> Result<TrialLosses, Failure> {
+    let from_jobs = || {
+        let gap = |trial: &TrialView| TrialGap::of(trial, table.job(trial).map(|job| job.phase));
+        TrialLosses::of(&table.sweep, &Vec::from_iter(table.sweep.trials.iter().map(gap)))
+    };
+    Ok(trial_losses(client, &table.sweep.name).await?.unwrap_or_else(from_jobs))
+}
+
+/// Says of each new job that repeats a trial whether it fills it. `new` has one for each of `earlier`.
+pub(crate) async fn note_repeated_trials(
+    client: &Client,
+    earlier: &[JobDetails],
+    new: &[JobId],
+    output: &Output,
+) -> Result<(), Failure> {
+    let mut by_sweep: BTreeMap<&str, Vec<JobId>> = BTreeMap::new();
+    for (job, id) in earlier.iter().zip(new) {
+        if let Some(sweep) = &job.sweep {
+            by_sweep.entry(sweep.as_str()).or_default().push(*id);
+        }
+    }
+    for (sweep, mut ids) in by_sweep {
+        let losses = trial_losses(client, sweep).await?.unwrap_or_default();
+        for repeat in losses.repeats {
+            let Some(index) = ids.iter().position(|id| *id == repeat.job) else { continue };
+            let (id, trial) = (ids.remove(index), repeat.trial + 1);
+            match repeat.warning(sweep) {
+                Some(warning) => output.warn(&sanitize_line(&warning)),
+                None => output.note(&sanitize_line(&format!(
+                    "job {id} fills trial {trial} of `{sweep}`, and runs to its end"
+                ))),
+            }
+        }
+        if !ids.is_empty() {
+            output.warn(&sanitize_line(&format!(
+                "`{sweep}` does not rank job {}: only its owner fills its trials, and only if all \
+                 coordinators are newer than version 0.4.0",
+                job_ranges(&ids)
+            )));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,48 @@
+//! A sweep is changed, repaired and tested.
+
+use fleetune_tests::demo_asset;
+use serde_json::{Value, json};
+
+use super::commands::Lab;
+
+fn column(rows: &Value, key: &str) -> Value {
+    rows.as_array().unwrap().iter().map(|row| row[key].clone()).collect()
+}
+
+#[test]
+fn a_sweep_is_changed_repaired_and_tested() {
+    let lab = Lab::new();
+    let sweep = json!({"max_concurrent": 1, "parameters": {"learning_rate": [1e-3, 1e-4]}});
+    lab.recipe("s", &json!({"max_steps": 1, "sweep": sweep}));
+    lab.json("agent pause desk");
+    lab.json("sweep s.yaml");
+    lab.0.wait_submitted(1);
+    lab.run("job priority --sweep s 1", 0, "`fleetune sweep priority s 1`");
+    lab.json("sweep priority s 5");
+    assert_eq!(lab.json("job show 1")["priority"], 5);
+    lab.run("sweep concurrency s 2", 0, "`max_concurrent` is 2");
+    lab.json("job cancel 1");
+    lab.0.wait_submitted(2);
+    assert_eq!(lab.json("job cancel 2")[0]["priority"], 5);
+    lab.run("job wait --sweep s", 1, "no trial of the sweep is complete");
+
+    lab.run("job retry 1 --set r=4", 0, "is not ranked: it has another");
+    lab.json("job cancel 3");
+    lab.json("agent resume desk");
+    lab.run("job retry 1 --wait", 0, "job 4 fills trial 1 of `s`");
+    let sweep = lab.json("sweep retry s --wait");
+    assert_eq!(column(&sweep["trials"], "job"), json!([4, 5]));
+    assert_eq!((&sweep["lost_trials"], &sweep["unranked_jobs"]), (&json!(0), &json!([3])));
+    lab.run("sweep retry s", 1, "lacks no result");
+    lab.run("compare s", 0, "job 3 repeats trial 1");
+
+    let rows = std::fs::read_to_string(demo_asset("held_out.jsonl")).unwrap();
+    lab.write("test.jsonl", rows.lines().next().unwrap());
+    let flags = "--data test.jsonl --max-new-tokens 1 --no-base --wait";
+    let best = lab.json(&format!("eval --sweep s --best 1 {flags}"));
+    assert_eq!(column(&best, "job"), json!([sweep["best"]]));
+    let both = lab.json(&format!("eval --job 4-5 {flags}"));
+    assert_eq!(column(&both, "evaluation"), json!([7, 8]));
+    assert_eq!(both[1]["sweep_keys"], json!({"learning_rate": "0.0001"}));
+    assert!(both[0]["loss"].is_number() && both[1]["loss"].is_number(), "{both:#}");
+}
