@@ -3,6 +3,9 @@
 pub use fleetune_spec::internal::limits as spec_limits;
 pub use fleetune_spec::internal::*;
 
+pub use crate::agent_history::{
+    AgentHistoryQuery, AgentIncident, AgentPeriod, AgentTime, IncidentKind, MachineHistory,
+};
 pub use crate::artifact::{RESULTS_FILE, TRAINED_PROMPTS_FILE};
 pub use crate::compat::renamed::{RENAMED_KEYS, RENAMED_VALUES};
 pub use crate::compat_view::ReleasedView;

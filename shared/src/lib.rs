@@ -11,6 +11,7 @@
 #![warn(missing_docs)]
 
 mod access;
+mod agent_history;
 mod annotation;
 mod artifact;
 mod availability;

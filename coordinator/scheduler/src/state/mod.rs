@@ -8,6 +8,7 @@
 
 pub(crate) mod access;
 pub(crate) mod accounting;
+pub(crate) mod agent_records;
 pub(crate) mod agents;
 mod clone_on_write;
 pub mod compat;
@@ -60,6 +61,7 @@ pub use sweep::{Exclusion, Sweep, SweepTrial, TrialCopy, TrialStart, Values};
 use accounting::ledger::Ledger;
 use accounting::limits::FleetLimits;
 use agents::temporary::TemporaryAgents;
+use agent_records::AgentRecords;
 use clone_on_write::CloneOnWrite;
 use history::Timeline;
 use jobs::list_index::ListIndex;
@@ -121,6 +123,9 @@ pub struct State {
     kept_tags: KeptTags,
     /// Time on GPUs of ended attempts.
     ledger: Ledger,
+    /// Hours and incidents of each agent.
+    #[serde(skip_serializing_if = "AgentRecords::is_empty")]
+    agent_records: AgentRecords,
     /// Receipts of the latest other requests.
     #[serde(skip_serializing_if = "Receipts::is_empty")]
     receipts: Receipts,
@@ -171,6 +176,8 @@ struct Snapshot {
     kept_tags: KeptTags,
     ledger: Option<Ledger>,
     #[serde(default)]
+    agent_records: AgentRecords,
+    #[serde(default)]
     receipts: Receipts,
     #[serde(default)]
     timeline: Timeline,
@@ -200,6 +207,7 @@ impl From<Snapshot> for State {
             limits,
             kept_tags,
             ledger,
+            agent_records,
             receipts,
             uptime,
             timeline,
@@ -244,6 +252,7 @@ impl From<Snapshot> for State {
             limits,
             kept_tags,
             ledger,
+            agent_records,
             receipts,
             uptime,
             timeline,

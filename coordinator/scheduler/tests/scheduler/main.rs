@@ -1,5 +1,6 @@
 //! Tests of the scheduler through its public interface, on scripted fleets.
 
+mod agent_history;
 mod calibration;
 mod clocks;
 mod compat;

@@ -96,17 +96,32 @@ impl Ledger {
     /// Follows a clock that was set. Days keep their dates, unless the clock returns from a step
     /// forward: the days in between then move back with it.
     pub(in crate::state) fn follow_clock(&mut self, before_ms: u64, now_ms: u64) {
-        let (before, today) = (Day::of(before_ms).0, Day::of(now_ms).0);
         if now_ms > before_ms {
-            self.set_forward_on = Some(before);
-        } else if let Some(first) =
-            self.set_forward_on.filter(|day| (*day..before).contains(&today))
-        {
+            self.set_forward_on = Some(Day::of(before_ms).0);
+        } else if let Some(moved) = self.way_back(before_ms, now_ms) {
             for ((day, account), ms) in std::mem::take(&mut self.sums) {
-                let moved = day.saturating_sub(before - today).clamp(first, today);
-                self.add_to(Day(if day > today { moved } else { day }), account, ms);
+                self.add_to(Day(moved(day)), account, ms);
             }
         }
+    }
+
+    /// Returns the new number of each day, if a step returns from a step forward.
+    pub(in crate::state) fn way_back(
+        &self,
+        before_ms: u64,
+        now_ms: u64,
+    ) -> Option<impl Fn(u32) -> u32 + use<>> {
+        let (before, today) = (Day::of(before_ms).0, Day::of(now_ms).0);
+        let first = self.set_forward_on.filter(|day| (*day..before).contains(&today))?;
+        Some(
+            move |day: u32| {
+                if day > today {
+                    day.saturating_sub(before - today).clamp(first, today)
+                } else {
+                    day
+                }
+            },
+        )
     }
 }
 

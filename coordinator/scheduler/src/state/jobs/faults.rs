@@ -140,7 +140,7 @@ impl Health {
 }
 
 /// Returns the first line of an error, shortened for a table.
-fn shorten_error(error: &str) -> String {
+pub(in crate::state) fn shorten_error(error: &str) -> String {
     let plain = |line: &str| {
         let line = line.trim().chars().filter(|c| !c.is_control());
         line.take(ERROR_CHARS_MAX).collect::<String>()

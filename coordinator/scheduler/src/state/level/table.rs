@@ -71,6 +71,7 @@ pub(super) const LEVELS: &[Level] = &[
             "entry.operation",
             "snapshot.temporary_agents",
             "snapshot.kept_tags",
+            "snapshot.agent_records",
             "recipe.keep=pairs",
             "recipe.rewards=bleu",
             "recipe.rewards=chrf",

@@ -41,11 +41,16 @@ impl State {
     pub fn needs_reading(&self, reading: &ClockReading) -> bool {
         let is_idle = self.least_urgent_reserved().is_none();
         let ms_max = if is_idle { UNRECORDED_IDLE_MS_MAX } else { UNRECORDED_MS_MAX };
-        // A fleet without jobs has nothing to time.
-        let advance =
-            self.uptime.advance_to(self.clock_ms, reading).filter(|_| !self.jobs.is_empty());
+        // A fleet without jobs and histories has nothing to time.
+        if self.jobs.is_empty() && !self.has_records() {
+            return false;
+        }
+        let advance = self.uptime.advance_to(self.clock_ms, reading);
         advance.is_some_and(|Advance { measured_ms, date_ms, is_gap }| {
-            is_gap || measured_ms != date_ms || measured_ms - self.clock_ms >= ms_max
+            is_gap
+                || measured_ms != date_ms
+                || measured_ms - self.clock_ms >= ms_max
+                || self.has_stale_records(date_ms)
         })
     }
 
@@ -83,6 +88,7 @@ impl State {
 
     /// Keeps the run times of attempts and the validity of tokens across a step of the date.
     fn skip(&mut self, Advance { measured_ms, date_ms, is_gap }: Advance) -> Vec<JobId> {
+        self.skip_in_records(measured_ms, date_ms);
         // A gap counts against tokens, which is the safe side, until the date is set back.
         if !is_gap || date_ms < measured_ms {
             let (uptime, passed_ms) = (&self.uptime, measured_ms - self.clock_ms);

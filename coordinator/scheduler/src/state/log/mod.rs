@@ -6,6 +6,7 @@ pub(super) mod entry;
 pub(crate) mod operation;
 pub(crate) mod receipts;
 pub(super) mod record;
+pub(crate) mod record_change;
 pub(super) mod repetition;
 pub(crate) mod replies;
 mod run_time;

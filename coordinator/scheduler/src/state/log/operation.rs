@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::entry::Entry;
+use super::record_change::RecordChange;
 use crate::state::State;
 use crate::state::agents::temporary::TemporaryChange;
 use crate::state::effect::Outcome;
@@ -20,6 +21,8 @@ pub enum Operation {
     KeepTags(KeptTags),
     /// Changes or repairs a sweep.
     SweepControl(SweepOperation),
+    /// Begins the histories of agents, or notes a notification about some.
+    AgentRecords(RecordChange),
 }
 
 impl Operation {
@@ -41,6 +44,7 @@ impl State {
             Operation::Temporary(change) => self.change_temporary(change),
             Operation::KeepTags(tags) => self.keep_tags(tags),
             Operation::SweepControl(operation) => self.control_sweep(operation),
+            Operation::AgentRecords(change) => self.change_records(change),
         }
     }
 }

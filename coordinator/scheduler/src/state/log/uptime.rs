@@ -26,7 +26,7 @@ pub struct ClockReading {
     date_ms: u64,
     /// Silence of the entry's agent, if this leader has heard it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) silent_ms: Option<u64>,
+    pub(in crate::state) silent_ms: Option<u64>,
     /// Run times that the entry's agent has measured.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) ran_ms: BTreeMap<JobId, u64>,

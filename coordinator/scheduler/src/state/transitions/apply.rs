@@ -23,7 +23,11 @@ impl State {
     }
 
     /// Applies an entry of the log. A refused entry changes nothing but the time.
-    pub fn apply_entry(&mut self, mut entry: Entry) -> Applied {
+    pub fn apply_entry(&mut self, entry: Entry) -> Applied {
+        self.with_records(entry, Self::apply_timed)
+    }
+
+    fn apply_timed(&mut self, mut entry: Entry) -> Applied {
         let Some(reading) = entry.clocks.take() else { return self.apply_untimed(entry) };
         let mut moved = self.read_clock(&reading);
         entry.command.set_now_ms(self.clock_ms);

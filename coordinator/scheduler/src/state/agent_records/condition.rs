@@ -1,0 +1,41 @@
+//! The one condition in which an agent is at each moment.
+
+use fleetune_shared::Availability;
+use serde::{Deserialize, Serialize};
+
+use crate::state::{Agent, State};
+
+/// See the fields of [`fleetune_shared::internal::AgentTime`]. Snapshots store times in this order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum AgentCondition {
+    Jobs,
+    Booked,
+    Idle,
+    Owner,
+    Drained,
+    Faulty,
+    Offline,
+}
+
+impl State {
+    /// Returns the condition of an agent. Jobs come before any reason to leave the GPU, because
+    /// usage counts them until they have left.
+    pub(super) fn condition(&self, agent: &Agent, now_ms: u64) -> AgentCondition {
+        let is_booked = false;
+        match agent.availability(now_ms) {
+            _ if !agent.present => AgentCondition::Offline,
+            _ if agent.allocations.jobs() > 0 => AgentCondition::Jobs,
+            _ if is_booked => AgentCondition::Booked,
+            Availability::Owner { .. } | Availability::OffHours { .. } | Availability::Paused => {
+                AgentCondition::Owner
+            }
+            Availability::TooHot { .. }
+            | Availability::DriverError { .. }
+            | Availability::GpuLost { .. }
+            | Availability::Backoff { .. } => AgentCondition::Faulty,
+            Availability::Available if agent.draining => AgentCondition::Drained,
+            Availability::Available => AgentCondition::Idle,
+        }
+    }
+}

@@ -1,0 +1,31 @@
+//! Operations on the histories of agents; see `crate::state::agent_records`.
+
+use fleetune_shared::AgentName;
+use serde::{Deserialize, Serialize};
+
+/// Operation of the leader on the histories of agents.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum RecordChange {
+    /// Begins the histories of all agents.
+    Begin,
+    /// Notes a notification, so that no leader repeats it.
+    Notified {
+        /// The agents that it names.
+        agents: Vec<AgentName>,
+        /// What it says of them.
+        standing: AgentStanding,
+    },
+}
+
+/// What a notification says of an agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AgentStanding {
+    /// It is connected and has no fault.
+    Well,
+    /// It stopped responding without having been stopped.
+    Gone,
+    /// Its driver has an error, or it is in backoff.
+    Faulty,
+}
