@@ -37,6 +37,7 @@ pub(crate) enum LinkEvent {
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
 
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Reason for a missing connection if nothing comes back.
 pub(crate) const NO_REPLY: &str = "it accepts connections but does not answer";
 /// Time without an answer after which a warning is logged.
@@ -81,6 +82,13 @@ pub(crate) async fn maintain(
         }
         sleep(pauses.next().unwrap_or_default()).await;
     }
+}
+
+/// Waits a short time for the end of a connection whose sender was dropped. The coordinator ends it
+/// after it has read all messages.
+pub(crate) async fn closed(mut events: mpsc::Receiver<LinkEvent>) {
+    let lost = async { while let Some(LinkEvent::Received(_)) = events.recv().await {} };
+    let _ = timeout(CLOSE_TIMEOUT, lost).await;
 }
 
 /// Runs one connection until it ends. Returns `Ok` if the receiver of `events` was dropped.

@@ -263,6 +263,10 @@ impl Session {
             }
             self.leave_if_idle();
         }
+        // The last heartbeat tells the coordinator that this agent was stopped and has not failed.
+        if self.link.take().is_some_and(|link| link.welcomed) {
+            link::closed(link_events).await;
+        }
         Ok(())
     }
 
