@@ -5,6 +5,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "access",
         "accounting",
         "admission",
+        "agent_histories",
         "backup",
         "cluster",
         "disk_use",

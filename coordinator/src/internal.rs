@@ -21,6 +21,7 @@ pub mod limits {
     pub use crate::journal::LINE_BYTES_MAX;
     pub use crate::journal::LOG_BYTES_MAX;
     pub use crate::journal::METRICS_BYTES_MAX;
+    pub use crate::notify::agent_watch::GRACE_LEASES as NOTIFY_GRACE_LEASES;
     pub use crate::notify::message::TEXT_BYTES_MAX as NOTIFY_BYTES_MAX;
     pub use crate::notify::outbox::ATTEMPTS_MAX as RECEIVERS_MAX;
     pub use crate::notify::outbox::ATTEMPTS_PER_USER_MAX as RECEIVERS_PER_USER_MAX;

@@ -14,6 +14,7 @@ mod stops;
 use std::sync::Arc;
 use std::time::Instant;
 
+use fleetune_scheduler::internal::{Operation, RecordChange, needs_records};
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::serving::Ending;
 use fleetune_scheduler::state::{Command, Effect, Job};
@@ -124,6 +125,9 @@ impl Leader {
         self.propose(&coordinator.state(|state| pipeline::decide(state, now_ms))).await;
         self.propose(&coordinator.state(|state| sweep::decide(state, now_ms))).await;
         self.notifier.check_sweeps(&coordinator);
+        if let Err(error) = self.watch_agents().await {
+            tracing::warn!(%error, "the history of agents did not reach the log");
+        }
         self.place(Policy { lease_ms }, now_ms).await;
         self.end_servers(Policy { lease_ms }, now_ms).await;
         if self.repeated_at.elapsed() >= coordinator.lease {
@@ -143,6 +147,19 @@ impl Leader {
             coordinator.propose(&Command::Clock { now_ms }).await?;
         }
         Ok(())
+    }
+
+    /// Begins the histories of agents, and sends the notifications about them that are due.
+    async fn watch_agents(&mut self) -> Result<(), Error> {
+        let coordinator = &self.coordinator;
+        if !coordinator.logs_operations() {
+            return Ok(());
+        }
+        if coordinator.state(needs_records) {
+            let entry = coordinator.operation_entry(Operation::AgentRecords(RecordChange::Begin));
+            coordinator.propose_entry(&entry).await?;
+        }
+        self.notifier.check_agents(coordinator).await
     }
 
     async fn place(&self, policy: Policy, now_ms: u64) {

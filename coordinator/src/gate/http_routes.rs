@@ -79,6 +79,19 @@ The reply has `agents`, the jobs that are `running`, `queued` and `failed`, `que
 `coordinators`.",
         },
         RouteRow {
+            heading: "History of an agent",
+            routes: &["GET /api/agents/{agent}/history"],
+            rule: read("see the history of agents"),
+            text: "\
+The query takes `since_ms`, a time in the first day, and `by_week=true`.
+The reply has `now_ms` and `history`, with `agent`, `known_since_ms`, `since_ms`, `total`, `periods`,
+`incidents` and `lacks_incidents`.
+A period has `start_ms`, `days` and `time`.
+`time` and `total` have `jobs_ms`, `booked_ms`, `idle_ms`, `owner_ms`, `drained_ms`, `faulty_ms` and
+`offline_ms`.
+An [incident](json.md#history-of-agents) has `at_ms`, `kind`, `message` and `jobs`.",
+        },
+        RouteRow {
             heading: "List jobs",
             routes: &["GET /api/jobs"],
             rule: read("list jobs"),

@@ -4,6 +4,7 @@
 pub(crate) mod access;
 mod accounting;
 pub(crate) mod admission;
+mod agent_histories;
 mod agents;
 mod backups;
 mod blobs;
@@ -32,6 +33,7 @@ use fleetune_proto::tls::Acceptor;
 use fleetune_proto::v1::access_server::AccessServer;
 use fleetune_proto::v1::accounting_server::AccountingServer;
 use fleetune_proto::v1::admission_server::AdmissionServer;
+use fleetune_proto::v1::agent_histories_server::AgentHistoriesServer;
 use fleetune_proto::v1::agents_server::AgentsServer;
 use fleetune_proto::v1::annotations_server::AnnotationsServer;
 use fleetune_proto::v1::backup_times_server::BackupTimesServer;
@@ -125,6 +127,9 @@ pub(crate) async fn serve(
         .add_service(views)
         .add_service(admission)
         .add_service(SweepControlServer::new(sweep_control::SweepControl(Arc::clone(&coordinator))))
+        .add_service(AgentHistoriesServer::new(agent_histories::AgentHistories(Arc::clone(
+            &coordinator,
+        ))))
         .add_service(AnnotationsServer::from_arc(handlers))
         .add_service(LoopJobsServer::new(loop_jobs::LoopJobs(Arc::clone(&coordinator))))
         .add_service(blobs)

@@ -2,6 +2,7 @@
 
 use fleetune_proto::health::Problem;
 use fleetune_proto::members::MemberView;
+use fleetune_scheduler::internal::{AgentNews, AgentStanding};
 use fleetune_scheduler::sweep::effective_values;
 use fleetune_shared::recipe::remove_secrets;
 use fleetune_shared::view::{JobPhase, JobSummary, JobView};
@@ -22,9 +23,9 @@ pub(super) struct Message {
     pub(super) content: String,
     /// Tells Discord that `content` calls nobody.
     allowed_mentions: Value,
-    /// `job` or `sweep`.
+    /// `job`, `sweep` or `agent`.
     kind: &'static str,
-    /// Number of the job or name of the sweep.
+    /// Number of the job, name of the sweep, or names of the agents with commas.
     id: String,
     name: String,
     pub(super) user: String,
@@ -131,6 +132,30 @@ pub(super) fn about_sweep(sweep: &SweepView, idle_keys: &[&str], lost: Option<St
     message("sweep", name.clone(), name, &sweep.user, phase, text)
 }
 
+/// Describes agents with the same standing. The message has all keys of one about a job, and a
+/// `phase` that no job or sweep has.
+pub(super) fn about_agents(standing: AgentStanding, news: &[AgentNews]) -> Message {
+    let (phase, of_one, of_several) = match standing {
+        AgentStanding::Gone => ("disappeared", "has disappeared", "have disappeared"),
+        AgentStanding::Faulty => ("faulty", "is faulty", "are faulty"),
+        AgentStanding::Well => ("back", "is back", "are back"),
+    };
+    let names: Vec<_> = news.iter().map(|it| it.agent.as_str()).collect();
+    let mut parts = vec![match names[..] {
+        [name] => format!("agent {name} {of_one}"),
+        _ => format!("{} agents {of_several}: {}", names.len(), names.join(", ")),
+    }];
+    let jobs: Vec<_> = news.iter().flat_map(|it| &it.jobs).map(ToString::to_string).collect();
+    if !jobs.is_empty() {
+        let noun = if jobs.len() == 1 { "job" } else { "jobs" };
+        parts.push(format!("{noun} {} went back to the queue", jobs.join(", ")));
+    }
+    let fault = |it: &AgentNews| Some(format!("{}: {}", it.agent, it.fault.as_ref()?));
+    parts.extend(news.iter().filter_map(fault));
+    let id = names.join(",");
+    message("agent", id.clone(), &id, "", phase, parts.join("; "))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -145,6 +170,27 @@ mod tests {
         assert_eq!(public_setting("notify", "https://a.example"), None);
         let rewards = public_setting("rewards", r#"[{"command":["judge","--key=1"]}]"#);
         assert_eq!(rewards.unwrap(), r#"rewards [{"command":["YOUR_COMMAND"]}]"#);
+    }
+
+    #[test]
+    fn a_message_about_agents_has_the_keys_of_one_about_a_job() {
+        let standing = AgentStanding::Gone;
+        let gone = |name: &str, job| AgentNews {
+            agent: name.parse().unwrap(),
+            notified: AgentStanding::Well,
+            standing,
+            fault: None,
+            jobs: vec![fleetune_shared::JobId(job)],
+        };
+        let sent = json!(about_agents(standing, &[gone("a", 3), gone("b", 5)]));
+        assert_eq!(
+            sent["text"],
+            "2 agents have disappeared: a, b; jobs 3, 5 went back to the queue"
+        );
+        assert!(sent.as_object().unwrap().keys().eq(saying("").as_object().unwrap().keys()));
+        let sent = json!(about_agents(standing, &[gone("a", 3)]));
+        assert_eq!(sent["text"], "agent a has disappeared; job 3 went back to the queue");
+        assert_eq!([&sent["kind"], &sent["id"], &sent["phase"]], ["agent", "a", "disappeared"]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Notifications about jobs and sweeps that have ended.
+//! Notifications about jobs and sweeps that have ended, and about agents that fail.
 //!
 //! ```text
 //!   ended job or sweep ──▶ Notifier ──▶ queue of each receiver ──▶ webhook, ntfy topic, program
@@ -6,29 +6,34 @@
 //!                                         └──▶ the job's log, after a failure
 //! ```
 
+pub(crate) mod agent_watch;
 mod delivery;
 mod disks;
 pub(crate) mod message;
 pub(crate) mod outbox;
 mod transport;
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::io::ErrorKind;
 use std::path::Path;
+use std::time::Instant;
 
 use fleetune_scheduler::internal::sweep::idle_keys;
 use fleetune_scheduler::internal::sweep_control::{count_repairs, losses};
 use fleetune_scheduler::state::{Job, State, Sweep};
+use fleetune_scheduler::internal::{Operation, RecordChange, agent_news};
 use fleetune_scheduler::sweep::view;
 use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::view::JobSummary;
 use fleetune_shared::{JobId, NotifyTarget, NotifyUrl, Work};
 
 use crate::coordinator::Coordinator;
+use crate::error::Error;
 use crate::journal::LogLine;
+use agent_watch::AgentWatch;
 use delivery::{Deliveries, Delivery};
 pub(crate) use delivery::{edit_records, records_written};
-use message::{Message, about_job, about_sweep};
+use message::{Message, about_agents, about_job, about_sweep};
 use outbox::Receiver;
 
 /// Time after the end of a job in which a notification is still of use.
@@ -41,6 +46,7 @@ pub(crate) struct Notifier {
     /// Jobs and sweeps that need no notification any more, for all receivers or for one.
     done: HashSet<String>,
     deliveries: Deliveries,
+    agents: AgentWatch,
 }
 
 impl Notifier {
@@ -54,7 +60,12 @@ impl Notifier {
             String::new()
         });
         let deliveries = Deliveries::start(path);
-        Self { targets, done: known.lines().map(str::to_owned).collect(), deliveries }
+        Self {
+            targets,
+            done: known.lines().map(str::to_owned).collect(),
+            deliveries,
+            agents: AgentWatch::default(),
+        }
     }
 
     /// Notifies about jobs that ended just before the coordinator did.
@@ -125,6 +136,33 @@ impl Notifier {
                 coordinator.journal.log(job, &LogLine { attempt, at_ms: now_ms, text });
             }
         }
+    }
+
+    /// Notifies about agents that have disappeared, are faulty or are back. The log gets the message
+    /// first, so that no leader repeats it. Programs get none: those written for a release may take
+    /// every input for a job or sweep that has ended.
+    pub(crate) async fn check_agents(&mut self, coordinator: &Coordinator) -> Result<(), Error> {
+        let is_url = |target: &&NotifyTarget| !matches!(target, NotifyTarget::Program(_));
+        let targets: BTreeMap<_, _> =
+            self.targets.iter().filter(is_url).map(|it| (it.to_string(), it.clone())).collect();
+        if coordinator.is_isolated || targets.is_empty() {
+            return Ok(());
+        }
+        let now_ms = coordinator.clock.now_ms();
+        let news = coordinator.state(|state| agent_news(state, now_ms));
+        let due = self.agents.due(news, coordinator.lease, Instant::now());
+        let Some(standing) = due.first().map(|news| news.standing) else { return Ok(()) };
+        let agents = due.iter().map(|news| news.agent.clone()).collect();
+        let notified = Operation::AgentRecords(RecordChange::Notified { agents, standing });
+        coordinator.propose_entry(&coordinator.operation_entry(notified)).await?;
+        self.agents.record(&due, Instant::now());
+        let message = about_agents(standing, &due);
+        for (address, target) in targets {
+            let record = format!("agents at {now_ms}");
+            let delivery = Delivery { record, job: None, target, message: message.clone() };
+            self.deliveries.push(Receiver { user: None, address }, delivery);
+        }
+        Ok(())
     }
 
     /// Queues a message for each receiver that has not had it. `message` also returns the job whose

@@ -2,6 +2,7 @@
 //! page both call it.
 
 mod admission;
+pub(crate) mod agent_histories;
 pub(crate) mod answers;
 mod caller;
 pub(crate) mod comparison;

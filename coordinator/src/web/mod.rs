@@ -9,6 +9,7 @@
 //!
 //! Every route needs a rule in `gate/routes.rs`. A browser keeps its token as a cookie.
 
+mod agent_history;
 pub(crate) mod analysis;
 pub(crate) mod api;
 pub(crate) mod compare;
@@ -102,6 +103,7 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/login", post(sign_in::login))
         .route("/api/logout", post(sign_in::logout))
         .route("/api/fleet", get(api::fleet))
+        .route("/api/agents/{agent}/history", get(agent_history::history))
         .route("/api/jobs", get(job_list::jobs).post(new_job::submit))
         .route("/api/jobs/{id}", get(api::job))
         .route("/api/jobs/{id}/analysis", get(analysis::analysis))

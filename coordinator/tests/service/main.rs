@@ -3,6 +3,7 @@
 mod access;
 mod admission;
 mod agent;
+mod agent_history;
 mod backup;
 mod blobs;
 mod cluster;

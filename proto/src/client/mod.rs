@@ -14,6 +14,7 @@ mod accounting;
 mod address_book;
 mod addresses;
 mod admission;
+pub(crate) mod agent_histories;
 mod annotations;
 mod backup;
 mod blobs;

@@ -50,6 +50,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Admission/Check", none(), "soa", false),
         ("Admission/Submit", none(), "soa", true),
         ("Annotations/Change", first(), "oa", true),
+        ("AgentHistories/Get", none(), USERS, false),
         ("Agents/Session", none(), "g", false),
         ("Serving/Tunnel", none(), "g", false),
         ("Judges/Grade", none(), "g", false),
@@ -155,6 +156,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("POST /api/logout", none(), ALL, false),
         ("GET /metrics", none(), USERS, false),
         ("GET /api/fleet", none(), USERS, false),
+        ("GET /api/agents/{agent}/history", none(), USERS, false),
         ("GET /events/fleet", none(), USERS, false),
         ("GET /api/jobs", none(), USERS, false),
         ("GET /api/compare", none(), READERS, false),
@@ -270,6 +272,7 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
             route.replace("{name}", "sweep").replace("{*name}", "file").replace("{*id}", "base:1");
         let route = route.replace("{owner}/{repo}", "jobs/1").replace("{revision}", "main");
         let route = route.replace("{*path}", "file").replace("{model}", "job:1");
+        let route = route.replace("{agent}", "desk");
         let route = if route.contains("/events/") { route + "?step=0&lines=0" } else { route };
         let route = if route.contains("/api/compare") { route + "?jobs=1" } else { route };
         for (letter, sender) in ALL.chars().zip(&senders) {
@@ -280,9 +283,9 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
             let is_unknown = reply.headers.get("grpc-status").is_some_and(|code| code == "12");
             // The models of others are unknown.
             let is_hidden = route.contains("base:1") && is_allowed && !READERS.contains(letter);
-            // The job has no result yet.
-            let is_empty =
-                (pattern.contains("{repo}") || pattern.contains("{model}")) && is_allowed;
+            // The job has no result yet, and the agent has not joined.
+            let is_empty = ["{repo}", "{model}", "{agent}"].iter().any(|it| pattern.contains(it))
+                && is_allowed;
             assert!(
                 !is_unknown && [404, 405].contains(&reply.status) == (is_hidden || is_empty),
                 "{route} by {letter}"

@@ -112,6 +112,8 @@ async fn no_list_shows_values_losses_messages_or_hashes_to_others() {
         ("Fleet/Explain", v1::JobRequest { job: 3 }.encode_to_vec()),
         ("Fleet/GetSweep", named("sweep")),
         ("Fleet/GetPipeline", named("pipeline")),
+        ("AgentHistories/Get", v1::Json { text: "{}".into() }.encode_to_vec()),
+        ("GET /api/agents/desk/history?since_ms=1&by_week=true", Vec::new()),
     ];
     let lists = "Fleet/ListJobs,Fleet/Overview,Fleet/ListAgents,Fleet/ListSweeps,Fleet/ListPipelines,\
         GET /metrics,GET /api/fleet,GET /events/fleet,GET /api/jobs,GET /api/results,GET /api/sweeps,\
