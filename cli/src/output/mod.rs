@@ -2,6 +2,7 @@
 //! bare ids; everything else is written to stderr.
 
 mod adapter;
+mod agent_history;
 mod agents;
 mod analysis;
 mod answer_rows;
@@ -57,6 +58,7 @@ use crate::failure::Failure;
 
 pub(crate) use adapter::AdapterCard;
 pub(crate) use adapter::AdapterList;
+pub(crate) use agent_history::{AgentCard, AgentHours};
 pub(crate) use agents::{AgentList, unavailable_reason};
 pub(crate) use analysis::ErrorAnalysis;
 pub(crate) use answers::{Answer, Answers};

@@ -62,13 +62,13 @@ pub(crate) struct UsageTables<'a> {
     pub(crate) by: Option<UsageGroup>,
 }
 
-fn date(day: Day) -> String {
+pub(super) fn date(day: Day) -> String {
     let time = iso(day.start_ms());
     time.split_once('T').map_or_else(|| time.clone(), |(date, _)| date.into())
 }
 
 /// Formats hours with two decimals, and a short time so that it differs from none.
-fn hours_text(hours: f64) -> String {
+pub(super) fn hours_text(hours: f64) -> String {
     if hours > 0.0 && hours < 0.005 { "<0.01".into() } else { format!("{hours:.2}") }
 }
 

@@ -15,6 +15,7 @@ use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, ByteSize};
 use serde_json::json;
 
+use super::agent_history::{ListHours, ShowAgent};
 use super::allowed_rewards::AllowedRewardArgs;
 use super::owner::OwnerArgs;
 use crate::Failure;
@@ -27,7 +28,7 @@ use crate::fleet::{
 };
 use crate::output::AgentList;
 
-/// Offer this machine's GPU to a fleet; pause, resume, drain or forget an agent.
+/// Offer this machine's GPU to a fleet; show, pause, drain or forget an agent.
 ///
 /// An agent runs until it is stopped, unless it has --exit-after-idle. It offers this machine's own
 /// GPU, or a declared one, for which the CPU computes.
@@ -83,6 +84,20 @@ fn idle_limit(text: &str) -> Result<IdleLimit, String> {
 
 #[derive(Debug, Subcommand)]
 enum Action {
+    /// Show an agent, its hours by day, and its faults and disappearances
+    ///
+    /// OFFERED is the sum of JOBS, BOOKED and IDLE. OWNER is the time in which the owner was active
+    /// or had paused the agent, and that outside --available. FAULTY is the time with a GPU error,
+    /// above the temperature limit, or in backoff after machine faults.
+    ///
+    /// JOBS equals the hours of `fleetune usage`, except that jobs which share the GPU count once,
+    /// and that time in which no coordinator ran does not count.
+    Show(ShowAgent),
+    /// List the hours of all agents: offered, used, idle, taken by the owner, faulty and offline
+    ///
+    /// The columns are those of `agent show`. The history of an agent is removed when the agent is
+    /// forgotten.
+    History(ListHours),
     /// Have an agent's jobs write checkpoints and stop at once; it gets no jobs until it is resumed
     ///
     /// The jobs then move to other agents. Admins and the user who runs the agent may pause it.
@@ -267,6 +282,8 @@ impl Agent {
         match self.other {
             Some(other) => block_on(async {
                 let agents = match other {
+                    Action::Show(show) => return show.run(context).await,
+                    Action::History(list) => return list.run(context).await,
                     Action::Drain { name, undo } => {
                         let drain = async { Ok(context.client()?.drain(&name, !undo).await?) };
                         vec![drain.await.or_else(|why| Err(explain_drain(context, &name, why)?))?]

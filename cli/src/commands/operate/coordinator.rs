@@ -176,6 +176,10 @@ pub(crate) struct CoordinatorArgs {
     disk: DiskArgs,
     /// Send a notification when a job or sweep ends; may be given several times
     ///
+    /// Webhooks and topics also hear of agents that disappear, become faulty or are back. Such JSON
+    /// has the `kind` agent, the names with commas as `id`, and the `phase` disappeared, faulty or
+    /// back.
+    ///
     /// A target is the URL of a webhook (Slack, Mattermost, Discord), a topic of ntfy
     /// (`ntfy:https://…`), or the path of a program that gets JSON on stdin. The variable has one
     /// target on each line. Webhooks and topics also hear of a coordinator's filling disk, once in

@@ -1,6 +1,7 @@
 //! Commands that run a fleet.
 
 pub(super) mod agent;
+mod agent_history;
 pub(super) mod allowed_rewards;
 pub(super) mod backup;
 pub(super) mod coordinator;

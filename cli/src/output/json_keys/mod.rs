@@ -59,6 +59,7 @@ pub(crate) const JSON_SECTIONS: &[&str] = &[
     super::stored::PRUNED_KEYS,
     agents::JSON_KEYS,
     values::AVAILABILITY,
+    super::agent_history::JSON_KEYS,
     limits::JSON_KEYS,
     usage::JSON_KEYS,
     identity::JSON_KEYS,

@@ -226,6 +226,26 @@ fn agents() {
 }
 
 #[test]
+fn history_of_agents() {
+    use crate::output::{AgentCard, AgentHours, Style};
+
+    let time = json!({"jobs_ms": 3_600_000, "booked_ms": 0, "idle_ms": 1_800_000, "owner_ms": 0,
+        "drained_ms": 0, "faulty_ms": 0, "offline_ms": 1});
+    let history = json!({"agent": "desk", "known_since_ms": 1, "since_ms": 0, "total": time,
+        "periods": [{"start_ms": 0, "days": 7, "time": time}], "lacks_incidents": true,
+        "incidents": [{"at_ms": 1, "kind": "of_a_later_version", "message": "", "jobs": [3]}]});
+    let histories = [from_value(history).unwrap()];
+    let card = AgentCard { now: &AgentList::new(&[]), history: &histories[0] };
+    assert_describes(&["History of agents"], &card.json());
+    let words = |text: String| text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let hours = "1.50 1.00 – 0.50 – – – <0.01";
+    assert!(words(card.table(Style::PLAIN)).contains(&format!("week of 1970-01-01 {hours}")));
+    assert!(
+        words(AgentHours(&histories).table(Style::PLAIN)).contains(&format!("desk {hours} 1+"))
+    );
+}
+
+#[test]
 fn users_and_their_limits() {
     let limits = LimitsView { users: vec![UserLimits::default()], ..LimitsView::default() };
     assert_describes(&["Limits and usage"], &LimitList(&limits).json());

@@ -54,4 +54,7 @@ fn a_limited_user_waits_for_a_gpu_and_keeps_the_weights_at_the_time_limit() {
     assert_eq!((&usage["users"][0]["user"], &usage["machines"]), (&json!("ann"), &json!([row])));
     json_of(&sandbox, "job remove 1");
     assert_eq!(json_of(&sandbox, "usage")["users"], usage["users"]);
+    let desk = json_of(&sandbox, "agent show desk");
+    assert_eq!((&desk["hours"]["jobs"], &desk["now"]["name"]), (&json!(hours), &json!("desk")));
+    assert_eq!(json_of(&sandbox, "agent history")[0]["hours"]["jobs"], hours);
 }

@@ -106,6 +106,12 @@ fn results() -> Table {
             "sums by day, agent and user in `fleetune usage`; the oldest days go first",
             count(scheduler::SUMS_MAX),
         )
+        .row(
+            "latest days of an agent's history that stay single days",
+            count(scheduler::AGENT_DAYS_MIN),
+        )
+        .row("weeks of its history before them", count(scheduler::AGENT_WEEKS_MAX))
+        .row("its latest faults and disappearances", count(scheduler::AGENT_INCIDENTS_MAX))
         .note("The checkpoints and the result of a `generate` job share its complete files.")
 }
 
@@ -176,6 +182,10 @@ fn notifications() -> Table {
         .row("those of one user", count(coordinator::RECEIVERS_PER_USER_MAX))
         .row("pauses before the retries of a message", pauses(coordinator::NOTIFY_DELAYS))
         .row("a longer pause that `Retry-After` asks for", time(coordinator::NOTIFY_PAUSE_MAX))
+        .row(
+            "the time for which an agent must be gone, faulty or back before a message",
+            time(fleetune_coordinator::Settings::new("").lease * coordinator::NOTIFY_GRACE_LEASES),
+        )
         .note(
             "A message is not retried if its receiver refuses or redirects it, as with status \
              `404` or `301`.",
