@@ -90,7 +90,7 @@ pub enum IncidentKind {
 pub struct AgentIncident {
     /// Time in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// What happened.
+    /// Kind of the incident.
     pub kind: IncidentKind,
     /// One line. That of a machine fault is as private as its job.
     pub message: String,

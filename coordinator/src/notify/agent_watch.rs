@@ -1,6 +1,6 @@
 //! Choice of the moment at which news of agents is sent. No IO and no clock.
 //!
-//! News must last before it is sent, so a restart or an election causes none. Agents that change
+//! A change must last before it is sent, so a restart or an election causes none. Agents that change
 //! together share a message, as after a failure of the coordinator's network. An agent that keeps
 //! failing must be back for longer each time.
 
@@ -17,7 +17,7 @@ const DOUBLINGS_MAX: u32 = 8;
 /// Number of grace times without a message after which an agent's earlier ones are forgotten.
 const QUIET_GRACES: u32 = 720;
 
-/// What one leader has seen and sent.
+/// Observations and messages of one leader.
 #[derive(Default)]
 pub(super) struct AgentWatch {
     /// Unsent news, and since when it is true.

@@ -60,7 +60,7 @@ struct AgentRecord {
     calendar: AgentCalendar,
     /// Oldest first.
     incidents: Vec<AgentIncident>,
-    /// What the last notification said.
+    /// Standing in the last notification.
     notified: AgentStanding,
 }
 

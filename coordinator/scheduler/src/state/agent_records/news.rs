@@ -13,9 +13,9 @@ use crate::state::{Agent, State};
 pub struct AgentNews {
     /// Name of the agent.
     pub agent: AgentName,
-    /// What the last notification said.
+    /// Standing in the last notification.
     pub notified: AgentStanding,
-    /// What is true now.
+    /// Present standing.
     pub standing: AgentStanding,
     /// Description of its fault, if it is faulty.
     pub fault: Option<String>,

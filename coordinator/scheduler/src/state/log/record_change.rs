@@ -13,12 +13,12 @@ pub enum RecordChange {
     Notified {
         /// The agents that it names.
         agents: Vec<AgentName>,
-        /// What it says of them.
+        /// Their standing in it.
         standing: AgentStanding,
     },
 }
 
-/// What a notification says of an agent.
+/// State of an agent in a notification.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AgentStanding {
