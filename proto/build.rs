@@ -9,6 +9,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "backup",
         "cluster",
         "disk_use",
+        "demand",
         "fleet",
         "blobs",
         "hub",

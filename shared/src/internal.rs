@@ -9,6 +9,7 @@ pub use crate::agent_history::{
 pub use crate::artifact::{RESULTS_FILE, TRAINED_PROMPTS_FILE};
 pub use crate::compat::renamed::{RENAMED_KEYS, RENAMED_VALUES};
 pub use crate::compat_view::ReleasedView;
+pub use crate::demand::{Demand, GpuKind};
 pub use crate::inputs::{
     JobInputs, derive, name_of_python_part, python_part, python_parts, stored_form, written_recipe,
 };

@@ -19,6 +19,7 @@ pub mod compat;
 mod compat_names;
 mod compat_recipe;
 mod compat_view;
+mod demand;
 mod estimate;
 mod event;
 mod gpu;

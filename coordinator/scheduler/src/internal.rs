@@ -3,6 +3,7 @@
 pub use crate::compare::contest::{ScoreContest, score_contest};
 pub use crate::compare::csv::inert;
 pub use crate::compare::direction::Directions;
+pub use crate::demand::demand;
 pub use crate::serving::judges::{judge_warning, reason_not_to_wait};
 pub use crate::state::kept_tags::KeptTags;
 pub use crate::state::agent_records::needs_records;
@@ -42,6 +43,9 @@ pub mod limits {
     pub use crate::admit::part::KEPT_BYTES_MAX as CHECKED_TRIALS_BYTES_MAX;
     pub use crate::admit::pipeline::STAGES_MAX;
     pub use crate::admit::sweep::INPUTS_MAX as INPUTS_PER_SWEEP_MAX;
+    pub use crate::demand::GPUS_MAX as DEMAND_GPUS_MAX;
+    pub use crate::demand::TRIALS_MAX as DEMAND_TRIALS_MAX;
+    pub use crate::demand::TRIALS_PER_SWEEP_MAX as DEMAND_TRIALS_PER_SWEEP_MAX;
     pub use crate::placement::forecast::EVENTS_MAX;
     pub use crate::placement::forecast::JOB_VISITS_MAX;
     pub use crate::repos::find::EARLIER_JOBS_MAX;

@@ -9,6 +9,7 @@
 //!   State + name, use ──▶ serving                             servers to use, start and end
 //!   State + name, revision ──▶ repos                          files for the hub's clients
 //!   State + Liveness ──▶ view, list, explain                  views for clients
+//!   State + Liveness + kind of GPU ──▶ demand                 work for further GPUs
 //!   views + metrics ──▶ compare                               tables of training jobs
 //!   State + Liveness + job ──▶ sources                        agents that share the job's inputs
 //! ```
@@ -21,6 +22,7 @@ pub mod admit;
 pub mod calibration;
 pub mod compare;
 mod compat;
+mod demand;
 pub mod explain;
 #[doc(hidden)]
 pub mod internal;

@@ -135,6 +135,8 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "SweepControl/Adjust" => Rule { is_named: false, ..CHANGE_SWEEP },
         "SweepControl/Losses" => read("see sweeps"),
 
+        "Demands/Get" => read("see the demand"),
+
         "Hub/Check" | "Hub/Fetch" => allow(Open::Users(Submitter), "fetch models"),
 
         "Fleet/ListJobs" | "Fleet/Queue" | "Fleet/GetJobs" | "Fleet/Overview"

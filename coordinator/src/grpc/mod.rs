@@ -11,6 +11,7 @@ mod blobs;
 mod cluster;
 mod compare;
 mod disk_use;
+mod demand;
 mod fleet;
 mod hub;
 mod judges;
@@ -41,6 +42,7 @@ use fleetune_proto::v1::backups_server::BackupsServer;
 use fleetune_proto::v1::blobs_server::BlobsServer;
 use fleetune_proto::v1::cluster_server::ClusterServer;
 use fleetune_proto::v1::disk_use_server::DiskUseServer;
+use fleetune_proto::v1::demands_server::DemandsServer;
 use fleetune_proto::v1::fleet_server::FleetServer;
 use fleetune_proto::v1::hub_server::HubServer;
 use fleetune_proto::v1::job_views_server::JobViewsServer;
@@ -117,6 +119,7 @@ pub(crate) async fn serve(
         .add_service(access)
         .add_service(AccountingServer::new(accounting::Accounting(Arc::clone(&coordinator))))
         .add_service(ClusterServer::new(cluster::Cluster(Arc::clone(&coordinator))))
+        .add_service(DemandsServer::new(demand::Demands(Arc::clone(&coordinator))))
         .add_service(BackupTimesServer::new(backups::Backups(Arc::clone(&coordinator))))
         .add_service(BackupsServer::new(backups::Backups(Arc::clone(&coordinator))))
         .add_service(DiskUseServer::new(disk_use::DiskUse(Arc::clone(&coordinator))))

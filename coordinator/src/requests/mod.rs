@@ -7,6 +7,7 @@ pub(crate) mod answers;
 mod caller;
 pub(crate) mod comparison;
 pub(crate) mod control;
+mod demand;
 mod identity;
 pub(crate) mod model_card;
 pub(crate) mod once;

@@ -6,7 +6,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use fleetune_proto::health::{FleetHealth, MemberHealth, ProblemKind};
 use fleetune_proto::members::{MemberRole, MemberView};
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::internal::{GpuKind, JobLine};
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -84,6 +84,9 @@ fn collect(views: &Views<'_>) -> Gauges {
     gauges.add("jobs", "Jobs by phase.", JobPhase::ALL.map(count));
     let help = "Time since the submission of the oldest waiting job.";
     gauges.add("queue_age_seconds", help, [(Vec::new(), waiting)]);
+    let demand = f64::from(views.demand(&GpuKind::default()).gpus);
+    let help = "Further GPUs that would get work now, if they were large enough for any job.";
+    gauges.add("demand_gpus", help, [(Vec::new(), demand)]);
     agent_metrics(&mut gauges, &agents);
     job_metrics(&mut gauges, &running.jobs);
     member_metrics(&mut gauges, &cluster::health(views.coordinator));

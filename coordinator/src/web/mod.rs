@@ -15,6 +15,7 @@ pub(crate) mod api;
 pub(crate) mod compare;
 mod control;
 pub(crate) mod curves;
+mod demand;
 mod events;
 pub(crate) mod job_list;
 mod metrics;
@@ -115,6 +116,7 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/jobs/{id}/files/{*name}", get(api::file))
         .route("/api/compare", get(compare::json))
         .route("/api/compare.csv", get(compare::csv))
+        .route("/api/demand", get(demand::demand))
         .route("/api/plan", post(new_job::plan))
         .route("/api/sweeps", get(api::sweeps))
         .route("/api/sweeps/{name}", get(api::sweep).post(api::change_sweep))

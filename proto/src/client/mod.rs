@@ -26,6 +26,7 @@ mod compat;
 mod connection;
 mod control;
 mod date;
+pub(crate) mod demand;
 mod directory;
 pub(crate) mod disk_use;
 mod download;

@@ -67,6 +67,11 @@ pub fn plan(state: &State, liveness: &Liveness, policy: Policy, now_ms: u64) -> 
     commands
 }
 
+/// Returns the assignments and preemptions of a plan, without its other commands.
+pub(crate) fn assignments_now(state: &State, liveness: &Liveness, now_ms: u64) -> Vec<Command> {
+    assignments(state, &agents(state, liveness), now_ms)
+}
+
 /// Returns all agents and whether each is connected. Both lists are sorted, so no lookup is needed.
 fn agents<'a>(state: &'a State, liveness: &Liveness) -> Vec<(&'a Agent, bool)> {
     let mut connected = liveness.connected.iter().peekable();

@@ -21,10 +21,20 @@ use crate::state::{Command, Job, State, Sweep, SweepTrial, TrialRung, TrialStart
 #[must_use]
 pub fn decide(state: &State, now_ms: u64) -> Vec<Command> {
     let running = state.sweeps().filter(|sweep| sweep.phase == SweepPhase::Running);
-    running.flat_map(|sweep| decide_one(state, sweep, now_ms)).collect()
+    running.flat_map(|sweep| decide_one(state, sweep, None, now_ms)).collect()
 }
 
-fn decide_one(state: &State, sweep: &Sweep, now_ms: u64) -> Vec<Command> {
+/// Returns the commands for a running sweep if `most` further GPUs were idle.
+pub(crate) fn startable_trials(
+    state: &State,
+    sweep: &Sweep,
+    most: usize,
+    now_ms: u64,
+) -> Vec<Command> {
+    decide_one(state, sweep, Some(most), now_ms)
+}
+
+fn decide_one(state: &State, sweep: &Sweep, idle_gpus: Option<usize>, now_ms: u64) -> Vec<Command> {
     let name = || sweep.spec.name.clone();
     let end = |note| vec![Command::EndSweep { sweep: name(), note, now_ms }];
     let search = match Search::of_keys(&recipe_of_sweep(&sweep.spec)) {
@@ -33,7 +43,7 @@ fn decide_one(state: &State, sweep: &Sweep, now_ms: u64) -> Vec<Command> {
     };
     let active: Vec<&Job> =
         sweep.trials.iter().filter_map(|trial| active_job(state, trial)).collect();
-    let slots = free_slots(state, &search, &active);
+    let slots = free_slots(state, &search, &active, idle_gpus);
     // No rung is complete before the repeated trials have begun.
     if sweep.trials.iter().any(SweepTrial::awaits_job) {
         return begin_again(state, sweep, &search, slots, now_ms);
@@ -102,8 +112,8 @@ fn is_active(job: &Job) -> bool {
     matches!(job.phase.kind(), JobPhase::Queued | JobPhase::Assigned | JobPhase::Running)
 }
 
-/// Returns how many trials may be queued now.
-fn free_slots(state: &State, search: &Search, active: &[&Job]) -> usize {
+/// Returns how many trials may be queued now: for `idle_gpus`, or else for the fleet's own GPUs.
+fn free_slots(state: &State, search: &Search, active: &[&Job], idle_gpus: Option<usize>) -> usize {
     let agents: Vec<_> = state.agents().filter(|agent| agent.is_schedulable()).collect();
     let waiting: Vec<&&Job> =
         active.iter().filter(|job| job.phase.kind() == JobPhase::Queued).collect();
@@ -129,7 +139,7 @@ fn free_slots(state: &State, search: &Search, active: &[&Job]) -> usize {
         true => ahead.min(agents.len().max(1).saturating_sub(waiting.len())),
         false => ahead.saturating_sub(waiting.len()),
     };
-    ahead.min(concurrent.saturating_sub(active.len()))
+    idle_gpus.unwrap_or(ahead).min(concurrent.saturating_sub(active.len()))
 }
 
 /// Returns the job of a new trial, or the reason why it cannot begin.

@@ -44,6 +44,7 @@ use thiserror::Error;
 pub(crate) use check::why_unranked;
 pub use compat::{check, expand, idle_keys, prepare, trials_to_check, warnings, with_values};
 pub use decide::decide;
+pub(crate) use decide::startable_trials;
 pub use effect::{best_values, effective_values, idle_warning};
 pub use extension::check_extension;
 pub use search::Search;

@@ -4,6 +4,7 @@ mod agent_history;
 mod calibration;
 mod clocks;
 mod compat;
+mod demand;
 mod forecast;
 mod hardware;
 mod host_memory;
