@@ -7,3 +7,23 @@ pub(crate) const KEY_PARTS_MAX: usize = 8;
 /// Time for which `fleetune serve` reuses the coordinator's answer to a name. `job:last`, a
 /// checkpoint and a sweep's best change.
 pub(crate) const ANSWER_LIFE: Duration = Duration::from_secs(2);
+
+/// Submissions of the autoscaler in an hour, for each allocation of its maximum.
+pub(crate) const AUTOSCALE_SUBMISSIONS_PER_HOUR: u32 = 10;
+/// Maximum number of its allocations that have not got work yet. After a failure it is one.
+pub(crate) const AUTOSCALE_STARTING_MAX: u32 = 8;
+/// Run time after which an allocation is a success if it has got work, and else a failure.
+pub(crate) const AUTOSCALE_PROOF_TIME: Duration = Duration::from_secs(600);
+/// Pauses after failures in a row. The last one repeats.
+pub(crate) const AUTOSCALE_PAUSES: [Duration; 4] = [
+    Duration::from_secs(5),
+    Duration::from_secs(20),
+    Duration::from_secs(120),
+    Duration::from_secs(600),
+];
+/// Failed submissions or allocations in a row that stop the autoscaler.
+pub(crate) const AUTOSCALE_FAILURES_MAX: u32 = 5;
+/// Rounds in a row without an answer of the fleet or of Slurm that end its process.
+pub(crate) const AUTOSCALE_OUTAGES_MAX: u32 = 10;
+/// Time in which a command of Slurm must end.
+pub(crate) const AUTOSCALE_COMMAND_TIME: Duration = Duration::from_secs(60);

@@ -15,7 +15,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ("Try and serve results", &["generate", "chat", "eval", "answers", "serve"]),
     ("Fetch and convert results", &["adapters", "merge", "merge-models", "export"]),
     ("Use a shared fleet", &["login", "logout", "whoami", "env", "agents", "usage"]),
-    ("Run a fleet", &["coordinator", "agent", "service", "token", "limits"]),
+    ("Run a fleet", &["coordinator", "agent", "service", "token", "limits", "demand", "autoscale"]),
     ("Tools", &["doctor", "bench", "selftest", "schema", "reward-script", "completions"]),
 ];
 const OTHER: &str = "Other";

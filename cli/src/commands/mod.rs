@@ -36,6 +36,9 @@ pub(crate) enum Command {
     Up(operate::up::Up),
     #[command(subcommand)]
     Service(operate::service::Service),
+    Demand(operate::demand::Demand),
+    #[command(subcommand)]
+    Autoscale(operate::autoscale::Autoscale),
     Doctor(operate::doctor::Doctor),
     Login(account::login::Login),
     Logout(account::login::Logout),
@@ -142,6 +145,8 @@ pub(crate) fn run(command: Command, context: &Context) -> Result<(), Failure> {
         Command::Coordinator(verb) => verb.run(context),
         Command::Agent(verb) => verb.run(context),
         Command::Service(verb) => verb.run(context),
+        Command::Demand(verb) => block_on(verb.run(context)),
+        Command::Autoscale(verb) => block_on(verb.run(context)),
         Command::Doctor(verb) => block_on(verb.run(context)),
         Command::Login(verb) => block_on(verb.run(context)),
         Command::Logout(verb) => verb.run(context),

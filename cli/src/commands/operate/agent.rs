@@ -248,7 +248,7 @@ fn first_visible_gpu(settings: &Settings) -> Result<GpuChoice, Failure> {
 }
 
 /// Trims and validates a label.
-fn label(text: &str) -> Result<String, String> {
+pub(super) fn label(text: &str) -> Result<String, String> {
     let trimmed = text.trim();
     let fits = (1..=63).contains(&trimmed.chars().count());
     if fits && !trimmed.chars().any(char::is_control) {

@@ -210,7 +210,10 @@ const TABLE: &[Row] = &[
         "The address of a release, from which `install.sh` downloads the archive if it is not \
          beside the script.",
     ),
-    Variables(&["FLEETUNE_JOIN"], "The coordinator that the agents of `slurm-agent.sbatch` join."),
+    Variables(
+        &["FLEETUNE_JOIN"],
+        "The coordinator that the agents of `slurm-agent.sbatch` and `fleetune autoscale` join.",
+    ),
     Variables(
         &["FLEETUNE_SCRATCH", "SLURM_TMPDIR"],
         "The folder on a node below which such an agent keeps its data. The first of these two, \

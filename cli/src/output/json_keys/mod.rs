@@ -60,6 +60,8 @@ pub(crate) const JSON_SECTIONS: &[&str] = &[
     agents::JSON_KEYS,
     values::AVAILABILITY,
     super::agent_history::JSON_KEYS,
+    super::demand::JSON_KEYS,
+    super::demand::ROUND_KEYS,
     limits::JSON_KEYS,
     usage::JSON_KEYS,
     identity::JSON_KEYS,

@@ -246,6 +246,13 @@ fn history_of_agents() {
 }
 
 #[test]
+fn demand_and_autoscaling() {
+    let round = crate::output::ScalingRound::default();
+    assert_describes(&["Demand"], &crate::output::DemandTable(round.demand).json());
+    assert_describes(&["Autoscaling"], &round.json(0));
+}
+
+#[test]
 fn users_and_their_limits() {
     let limits = LimitsView { users: vec![UserLimits::default()], ..LimitsView::default() };
     assert_describes(&["Limits and usage"], &LimitList(&limits).json());

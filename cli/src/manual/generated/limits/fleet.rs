@@ -12,6 +12,7 @@ use fleetune_shared::internal::limits as shared;
 use fleetune_train::internal::limits as train;
 
 use super::table::{Table, count, of, pauses, size, time};
+use crate::limits as cli;
 
 pub(super) fn tables() -> Vec<Table> {
     vec![
@@ -23,6 +24,7 @@ pub(super) fn tables() -> Vec<Table> {
         retries(),
         notifications(),
         machines(),
+        autoscaling(),
         connections(),
         web(),
     ]
@@ -210,6 +212,26 @@ fn machines() -> Table {
         )
         .row("free space below which a disk gets a warning, without `--warn-disk-below`", free)
         .row("the time for which a join token is valid", time(coordinator::JOIN_WITHIN_MAX))
+}
+
+fn autoscaling() -> Table {
+    let trials = format!(
+        "{} of a sweep, and an equal part of {} for each running sweep",
+        count(scheduler::DEMAND_TRIALS_PER_SWEEP_MAX),
+        count(scheduler::DEMAND_TRIALS_MAX)
+    );
+    let hourly = of(cli::AUTOSCALE_SUBMISSIONS_PER_HOUR, "times `--max`");
+    let starting = format!("{}, or one after a failure", count(cli::AUTOSCALE_STARTING_MAX));
+    Table::new("Autoscaling")
+        .row("GPUs in the demand", count(scheduler::DEMAND_GPUS_MAX))
+        .row("new trials that the demand counts", trials)
+        .row("submissions of `autoscale` in an hour", hourly)
+        .row("its allocations that have not got work yet", starting)
+        .row("the run time in which an allocation must get work", time(cli::AUTOSCALE_PROOF_TIME))
+        .row("the time for a command of Slurm", time(cli::AUTOSCALE_COMMAND_TIME))
+        .row("pauses after failures in a row", pauses(cli::AUTOSCALE_PAUSES))
+        .row("failures in a row that stop it until `--reset`", count(cli::AUTOSCALE_FAILURES_MAX))
+        .row("unanswered rounds in a row that end its process", count(cli::AUTOSCALE_OUTAGES_MAX))
 }
 
 fn connections() -> Table {

@@ -1,0 +1,267 @@
+//! `fleetune autoscale`.
+//!
+//! ```text
+//!   fleet: demand, agents ─┐                      ┌─▶ sbatch, scancel
+//!   squeue ─▶ slurm_text ──┴─▶ scaler ─▶ policy ──┴─▶ memory in the folder
+//! ```
+
+mod folder;
+mod policy;
+mod scaler;
+mod slurm;
+mod slurm_text;
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, FromArgMatches, Subcommand};
+use fleetune_agent::internal::device_of;
+use fleetune_agent::{GpuChoice, GpuSettings};
+use fleetune_shared::ByteSize;
+use fleetune_shared::internal::GpuKind;
+
+use super::agent::Agent;
+use super::allowed_rewards::AllowedRewardArgs;
+use super::demand::GpuKindArgs;
+use crate::Failure;
+use crate::commands::options::device::DeviceArg;
+use crate::commands::remove::positive_duration;
+use crate::context::Context;
+use crate::fleet::data_folder;
+use folder::Folder;
+use policy::Streak;
+use scaler::Scaler;
+use slurm::Slurm;
+use slurm_text::{directives, is_option, refusal};
+
+const SCRIPT: &str = include_str!("../../../../../packaging/slurm-agent.sbatch");
+
+/// Start agents on a cluster while work waits for them.
+#[derive(Debug, Subcommand)]
+pub(crate) enum Autoscale {
+    Slurm(AutoscaleSlurm),
+}
+
+/// Submit Slurm allocations while work waits for GPUs.
+///
+/// Run it on a login node; a viewer's login is enough. Each round asks for `fleetune demand` and
+/// submits the allocations that are missing, each with one agent. It cancels its pending
+/// allocations when no work is left. Running ones end by themselves when their agents are idle.
+///
+/// An allocation fails if it ends with an error, or if its agent is not seen with a job while work
+/// waits. Submissions then pause, and go on one at a time. After several failures in a row the
+/// command exits with status 1, and does so until it gets --reset. Nothing is submitted while the
+/// coordinator or `squeue` does not answer. `fleetune docs limits#autoscaling` has the numbers.
+///
+/// Allocations run this program, and get this environment without any user's token. They join the
+/// address in `FLEETUNE_JOIN`, or else the coordinator that this command asks. The state is in
+/// `~/.local/share/fleetune/autoscale-NAME`, which only one copy can use at a time.
+#[derive(Debug, Args)]
+pub(crate) struct AutoscaleSlurm {
+    /// Maximum number of allocations, pending and running together
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    max: u32,
+    #[command(flatten)]
+    gpu: GpuKindArgs,
+    /// Run one round and exit, as from cron
+    ///
+    /// Rounds must be more frequent than an agent's --exit-after-idle, or they miss its work.
+    #[arg(long)]
+    once: bool,
+    /// Time between rounds
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = positive_duration, conflicts_with = "once")]
+    every: Duration,
+    /// Show what one round would do, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Options for sbatch, such as "--partition=gpu --time=4:00:00"; may be given several times
+    #[arg(long, value_name = "OPTIONS", allow_hyphen_values = true)]
+    sbatch: Vec<String>,
+    /// Batch script to submit in place of the built-in one
+    ///
+    /// It must pass its arguments to `fleetune agent`, which must exit when it is idle. Start from
+    /// `packaging/slurm-agent.sbatch` in the repository.
+    #[arg(long, value_name = "FILE")]
+    script: Option<PathBuf>,
+    /// Name of this autoscaler; each fleet and each kind of GPU needs its own
+    ///
+    /// An allocation's job name is fleetune-NAME and a random suffix. Its agent has that as a label.
+    #[arg(long, default_value = "auto", value_parser = name)]
+    name: String,
+    /// Forget earlier failures, and go on
+    #[arg(long)]
+    reset: bool,
+    /// Arguments of `fleetune agent`; the demand follows their GPU, labels and allowed rewards
+    #[arg(last = true, value_name = "AGENT_ARGUMENTS")]
+    agent: Vec<String>,
+}
+
+fn name(text: &str) -> Result<String, String> {
+    let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+    if is_plain && (1..=32).contains(&text.len()) {
+        Ok(text.to_owned())
+    } else {
+        Err("expected 1 to 32 letters, digits, `-` or `_`".into())
+    }
+}
+
+impl Autoscale {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let Self::Slurm(command) = self;
+        let kind = command.gpu.applied_to(kind_of_agent(&command.agent)?);
+        let options = sbatch_options(&command.sbatch)?;
+        let script = command.script()?;
+        let client = context.client()?;
+        let join = std::env::var("FLEETUNE_JOIN").ok().filter(|address| !address.is_empty());
+        let join = join.unwrap_or_else(|| context.coordinator.clone());
+        if ["127.0.0.1:", "localhost:", "[::1]:"].iter().any(|host| join.contains(host)) {
+            context.output.warn(&format!("other nodes cannot join {join}; set FLEETUNE_JOIN"));
+        }
+
+        let folder = Folder(data_folder(&format!("autoscale-{}", command.name))?);
+        let _lock = if command.dry_run { None } else { Some(folder.lock()?) };
+        let mut memory = folder.read()?;
+        if command.reset {
+            (memory.failures, memory.outages) = (Streak::default(), Streak::default());
+        }
+        let purpose = serde_json::json!([join, kind]).to_string();
+        if memory.has_allocations() && memory.purpose != purpose {
+            context.output.warn(
+                "earlier allocations of this --name were for another fleet or kind of GPU; give \
+                 each autoscaler its own name",
+            );
+        }
+        memory.purpose = purpose;
+
+        let mut path = folder.programs().into_os_string();
+        path.push(":");
+        path.push(std::env::var_os("PATH").unwrap_or_else(|| "/usr/bin:/bin".into()));
+        let labels = command.gpu.labels.iter().map(|label| format!("--label={label}"));
+        let slurm = Slurm {
+            prefix: format!("fleetune-{}-", command.name),
+            options,
+            script: folder.script(),
+            agent_arguments: labels.chain(command.agent.iter().cloned()).collect(),
+            variables: vec![("PATH", path), ("FLEETUNE_JOIN", OsString::from(join))],
+        };
+        let folder = if command.dry_run {
+            let line = shell_words::join(slurm.sbatch_arguments(&slurm.new_name()));
+            context.output.note(&format!("a submission would be: sbatch {line}"));
+            None
+        } else {
+            folder.install(&script)?;
+            folder.write(&memory)?;
+            Some(folder)
+        };
+        let interval = if command.once || command.dry_run { None } else { Some(command.every) };
+        let output = context.output;
+        let scaler = Scaler { output, client, kind, max: command.max, slurm, memory, folder };
+        Box::pin(scaler.run(interval)).await
+    }
+}
+
+impl AutoscaleSlurm {
+    /// Returns the content of the batch script.
+    fn script(&self) -> Result<Vec<u8>, Failure> {
+        let Some(path) = &self.script else { return Ok(SCRIPT.into()) };
+        let script = std::fs::read(path).map_err(|error| Failure::io(path, &error))?;
+        let refused = directives(&String::from_utf8_lossy(&script)).find_map(refusal);
+        match refused {
+            Some(why) => Err(Failure::usage(&format!("{}: {why}", path.display()))),
+            None => Ok(script),
+        }
+    }
+}
+
+/// Splits the values of `--sbatch` into words, and checks them.
+fn sbatch_options(texts: &[String]) -> Result<Vec<String>, Failure> {
+    let mut options = Vec::new();
+    for text in texts {
+        let invalid = |why: &str| Failure::usage(&format!("--sbatch `{text}`: {why}"));
+        let words = shell_words::split(text).map_err(|error| invalid(&error.to_string()))?;
+        if let Some(why) = words.iter().find_map(|word| refusal(word)) {
+            return Err(invalid(&why));
+        }
+        if words.iter().any(|word| is_option(word, "--export")) {
+            return Err(invalid("allocations get this command's environment; set variables there"));
+        }
+        if words.iter().any(|word| is_option(word, "--job-name") || word.starts_with("-J")) {
+            return Err(invalid("allocations are found by their job names; use --name"));
+        }
+        if !words.first().is_some_and(|word| word.starts_with('-')) {
+            return Err(invalid("expected options such as --partition=gpu"));
+        }
+        options.extend(words);
+    }
+    Ok(options)
+}
+
+/// Checks the arguments of the agents, and returns what they say about their GPUs.
+fn kind_of_agent(arguments: &[String]) -> Result<GpuKind, Failure> {
+    let invalid = |error: clap::Error| {
+        let text = error.to_string();
+        let why = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
+        Failure::usage(&format!("the agent's arguments after `--`: {why}"))
+            .hint("`fleetune agent --help` lists them")
+    };
+    let line = Agent::augment_args(clap::Command::new("agent").no_binary_name(true));
+    let matches = line.try_get_matches_from(arguments).map_err(invalid)?;
+    let is_given = |id: &&str| matches.contains_id(id);
+    if matches.subcommand().is_some() || ["join", "name", "data_dir"].iter().any(is_given) {
+        return Err(Failure::usage(
+            "the agent's arguments after `--` cannot have a command, --join, --name or --data-dir",
+        )
+        .hint("the batch script sets these; FLEETUNE_JOIN gives it another address"));
+    }
+    let gpu = GpuSettings {
+        device: matches.get_one::<DeviceArg>("device").copied().unwrap_or(DeviceArg::Auto).into(),
+        vram: matches.get_one::<ByteSize>("vram").copied(),
+        name: matches.get_one::<String>("gpu_name").cloned(),
+        gpu: GpuChoice::default(),
+        max_jobs: None,
+        labels: matches.get_many::<String>("labels").into_iter().flatten().cloned().collect(),
+    };
+    let rewards = AllowedRewardArgs::from_arg_matches(&matches).map_err(invalid)?;
+    Ok(GpuKind {
+        vram_bytes: gpu.vram,
+        device: device_of(&gpu),
+        name: gpu.name.unwrap_or_default(),
+        compute_capability: None,
+        labels: gpu.labels,
+        allowed_rewards: rewards.permissions()?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_shared::Device;
+
+    use super::*;
+
+    fn words(line: &str) -> Vec<String> {
+        shell_words::split(line).unwrap()
+    }
+
+    #[test]
+    fn the_demand_follows_the_arguments_of_the_agent() {
+        assert_eq!(kind_of_agent(&[]).unwrap(), GpuKind::default());
+        let line = "--vram 2GiB --label night --allow-reward-python python3";
+        let kind = kind_of_agent(&words(line)).unwrap();
+        assert_eq!((kind.vram_bytes, kind.device), (Some(ByteSize(2 << 30)), Device::Cpu));
+        assert!(kind.labels.contains("night") && kind.allowed_rewards.python);
+        for line in ["--vran 2GiB", "--vram 2", "--name same", "--join a:1", "drain desk"] {
+            assert!(kind_of_agent(&words(line)).is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn options_of_sbatch_are_split_and_checked() {
+        let options = sbatch_options(&words(r#""-p gpu --comment='a b'" --exclusive"#)).unwrap();
+        assert_eq!(options, ["-p", "gpu", "--comment=a b", "--exclusive"]);
+        for text in ["--array=1-4", "--export=NONE", "-J mine", "partition=gpu", "-p 'gpu"] {
+            assert!(sbatch_options(&[text.to_owned()]).is_err(), "{text}");
+        }
+        assert_eq!(directives(SCRIPT).find_map(refusal), None);
+    }
+}

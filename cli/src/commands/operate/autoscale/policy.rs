@@ -1,0 +1,337 @@
+//! Decisions of the autoscaler, without IO: how many allocations to submit, and which to cancel.
+//!
+//! The batch system's list says which allocations exist. An allocation's agent has the allocation's
+//! name as a label, so the fleet says whether it has joined and got work. One that never does is a
+//! failure. After a failure, allocations are submitted one at a time and after growing pauses, until
+//! one has worked or too many have failed.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::{
+    AUTOSCALE_FAILURES_MAX, AUTOSCALE_PAUSES, AUTOSCALE_PROOF_TIME, AUTOSCALE_STARTING_MAX,
+    AUTOSCALE_SUBMISSIONS_PER_HOUR,
+};
+
+const HOUR_MS: u64 = 3_600_000;
+/// Time for which a submission without a clear answer counts as an allocation, though it is not listed.
+const DOUBT_MS: u64 = 120_000;
+
+/// Phase of an allocation. Those that are further from their end come first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Phase {
+    Running,
+    Pending,
+    /// It still holds its GPU.
+    Ending,
+    Failed,
+    Ended,
+}
+
+impl Phase {
+    fn is_live(self) -> bool {
+        self <= Self::Ending
+    }
+}
+
+/// Allocation in the batch system's list. The tasks of an array share a name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Listing {
+    pub(super) id: String,
+    pub(super) name: String,
+    pub(super) phase: Phase,
+    /// The batch system's word for why it is pending.
+    pub(super) reason: String,
+}
+
+/// The fleet and the batch system at one time.
+pub(super) struct Observation {
+    pub(super) now_ms: u64,
+    /// Further GPUs that would get work.
+    pub(super) demand: u32,
+    pub(super) listings: Vec<Listing>,
+    /// Labels of the connected agents, and whether an agent with each has a job.
+    pub(super) busy_by_label: BTreeMap<String, bool>,
+}
+
+/// The batch system's answer to a submission.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Answer {
+    Accepted {
+        id: String,
+        cluster: Option<String>,
+    },
+    Refused(String),
+    /// The allocation may exist.
+    Unclear(String),
+}
+
+/// Reason why demand leads to fewer submissions than it needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Hold {
+    Stopped,
+    Pause {
+        until_ms: u64,
+    },
+    Maximum,
+    HourlyLimit,
+    /// Earlier allocations must get work first.
+    Starting,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Decision {
+    pub(super) submit: u32,
+    /// Names of pending allocations.
+    pub(super) cancel: BTreeSet<String>,
+    pub(super) hold: Option<Hold>,
+    /// Descriptions of the allocations that have just turned out as failures.
+    pub(super) failures: Vec<String>,
+}
+
+/// Failures in a row.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Streak {
+    pub(super) count: u32,
+    last_ms: u64,
+    pub(super) message: String,
+}
+
+impl Streak {
+    pub(super) fn add(&mut self, message: String, now_ms: u64) {
+        *self = Self { count: self.count.saturating_add(1), last_ms: now_ms, message };
+    }
+
+    /// Returns the end of the pause after the last failure, if it lasts. A clock that was set back
+    /// ends it.
+    pub(super) fn paused_until_ms(&self, now_ms: u64) -> Option<u64> {
+        let pause = AUTOSCALE_PAUSES.iter().take(self.count as usize).next_back()?;
+        let until_ms = self.last_ms.saturating_add(pause.as_millis() as u64);
+        (self.last_ms..until_ms).contains(&now_ms).then_some(until_ms)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+struct Allocation {
+    /// Absent until the batch system names it.
+    id: Option<String>,
+    cluster: Option<String>,
+    submitted_ms: u64,
+    /// [`Memory::generation`] at its submission.
+    generation: u64,
+    running_since_ms: Option<u64>,
+    has_joined: bool,
+    has_worked: bool,
+    is_cancelled: bool,
+    /// Whether it has counted as a success or a failure.
+    is_judged: bool,
+}
+
+impl Allocation {
+    /// Returns whether it is still open if the allocation will get work.
+    fn is_starting(&self) -> bool {
+        !self.has_worked && !self.is_judged
+    }
+
+    /// Returns whether it has succeeded, or how it has failed; `None` while neither is known. One
+    /// that gets no work while there is none has not failed.
+    fn verdict(&self, phase: Phase, seen: &Observation) -> Option<Result<(), &'static str>> {
+        let ran_ms = self.running_since_ms.map_or(0, |ms| seen.now_ms.saturating_sub(ms));
+        let is_due = !phase.is_live() || u128::from(ran_ms) >= AUTOSCALE_PROOF_TIME.as_millis();
+        if self.is_judged || !is_due {
+            None
+        } else if phase == Phase::Failed {
+            Some(Err("has failed"))
+        } else if self.has_worked {
+            Some(Ok(()))
+        } else if seen.demand == 0 || self.is_cancelled {
+            None
+        } else if self.has_joined {
+            Some(Err("took none of the waiting work; its GPU or host memory may be too small"))
+        } else {
+            Some(Err("was never seen in the fleet"))
+        }
+    }
+}
+
+/// All that the autoscaler keeps between rounds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Memory {
+    /// Description of the fleet and the GPUs that the allocations are for.
+    pub(super) purpose: String,
+    /// Allocations that have not ended, by name.
+    allocations: BTreeMap<String, Allocation>,
+    /// Times of the submissions of the last hour.
+    submissions_ms: Vec<u64>,
+    /// Failed submissions and allocations.
+    pub(super) failures: Streak,
+    /// Number of counted failures ever. Allocations that were submitted between two of them fail as one.
+    generation: u64,
+    /// Rounds in which the fleet or the batch system did not answer.
+    pub(super) outages: Streak,
+}
+
+impl Memory {
+    pub(super) fn is_stopped(&self) -> bool {
+        self.failures.count >= AUTOSCALE_FAILURES_MAX
+    }
+
+    pub(super) fn has_allocations(&self) -> bool {
+        !self.allocations.is_empty()
+    }
+
+    /// Returns the other clusters that have allocations.
+    pub(super) fn clusters(&self) -> BTreeSet<&str> {
+        self.allocations.values().filter_map(|it| it.cluster.as_deref()).collect()
+    }
+
+    pub(super) fn cluster_of(&self, name: &str) -> Option<&str> {
+        self.allocations.get(name)?.cluster.as_deref()
+    }
+
+    /// Records a submission before it is made, so that a crash cannot hide it.
+    pub(super) fn begin_submission(&mut self, name: &str, now_ms: u64) {
+        self.submissions_ms.push(now_ms);
+        let allocation =
+            Allocation { submitted_ms: now_ms, generation: self.generation, ..Default::default() };
+        self.allocations.insert(name.to_owned(), allocation);
+    }
+
+    /// Records the answer to a submission. Returns the message if it has failed.
+    pub(super) fn end_submission(
+        &mut self,
+        name: &str,
+        answer: Answer,
+        now_ms: u64,
+    ) -> Option<String> {
+        let message = match answer {
+            Answer::Accepted { id, cluster } => {
+                let allocation = self.allocations.get_mut(name)?;
+                (allocation.id, allocation.cluster) = (Some(id), cluster);
+                return None;
+            }
+            Answer::Refused(message) => {
+                self.allocations.remove(name);
+                message
+            }
+            Answer::Unclear(message) => message,
+        };
+        self.fail(message.clone(), now_ms);
+        Some(message)
+    }
+
+    fn fail(&mut self, message: String, now_ms: u64) {
+        self.failures.add(message, now_ms);
+        self.generation += 1;
+    }
+
+    /// Takes note of an observation, and decides what keeps at most `max` allocations busy.
+    pub(super) fn decide(&mut self, seen: &Observation, max: u32) -> Decision {
+        let now_ms = seen.now_ms;
+        // The clock may have been set back.
+        self.submissions_ms.iter_mut().for_each(|ms| *ms = now_ms.min(*ms));
+        self.submissions_ms.retain(|ms| now_ms - ms < HOUR_MS);
+        let mut decision = Decision { failures: self.observe(seen), ..Decision::default() };
+        if seen.demand == 0 {
+            for listing in seen.listings.iter().filter(|it| it.phase == Phase::Pending) {
+                self.allocations.entry(listing.name.clone()).or_default().is_cancelled = true;
+                decision.cancel.insert(listing.name.clone());
+            }
+            return decision;
+        }
+
+        let unlisted = self.allocations.values().filter(|it| it.id.is_none()).count();
+        let live = unlisted + seen.listings.iter().filter(|it| it.phase.is_live()).count();
+        // The demand leaves out what connected agents are about to take, but knows no others.
+        let is_coming = |listing: &&Listing| match self.allocations.get(&listing.name) {
+            Some(it) if listing.phase == Phase::Running => {
+                let is_away = !seen.busy_by_label.contains_key(&listing.name);
+                it.is_starting() || (it.has_worked && is_away)
+            }
+            _ => listing.phase == Phase::Pending,
+        };
+        let coming = unlisted + seen.listings.iter().filter(is_coming).count();
+        let starting = self.allocations.values().filter(|it| it.is_starting()).count();
+        let starting_max = if self.failures.count == 0 { AUTOSCALE_STARTING_MAX } else { 1 };
+        let hourly_max = max.saturating_mul(AUTOSCALE_SUBMISSIONS_PER_HOUR);
+        let left = |most: u32, used: usize| most.saturating_sub(used as u32);
+        let mut bounds = Vec::new();
+        if self.is_stopped() {
+            bounds.push((0, Hold::Stopped));
+        }
+        if let Some(until_ms) = self.failures.paused_until_ms(now_ms) {
+            bounds.push((0, Hold::Pause { until_ms }));
+        }
+        bounds.extend([
+            (left(max, live), Hold::Maximum),
+            (left(hourly_max, self.submissions_ms.len()), Hold::HourlyLimit),
+            (left(starting_max, starting), Hold::Starting),
+        ]);
+        decision.submit = left(seen.demand, coming);
+        for (most, hold) in bounds {
+            if most < decision.submit {
+                (decision.submit, decision.hold) = (most, Some(hold));
+            }
+        }
+        decision
+    }
+
+    /// Updates and judges the allocations, and forgets those that have ended. Returns new failures.
+    fn observe(&mut self, seen: &Observation) -> Vec<String> {
+        let now_ms = seen.now_ms;
+        // A lost state file does not hide allocations.
+        for listing in seen.listings.iter().filter(|it| it.phase.is_live()) {
+            let found = Allocation { generation: self.generation, ..Allocation::default() };
+            self.allocations.entry(listing.name.clone()).or_insert(found);
+        }
+        let mut failures = Vec::new();
+        for (name, mut allocation) in std::mem::take(&mut self.allocations) {
+            let listing =
+                seen.listings.iter().filter(|it| it.name == name).min_by_key(|it| it.phase);
+            allocation.id = listing.map(|it| it.id.clone()).or(allocation.id.take());
+            let Some(id) = allocation.id.clone() else {
+                if now_ms.abs_diff(allocation.submitted_ms) < DOUBT_MS {
+                    self.allocations.insert(name, allocation);
+                }
+                continue;
+            };
+            let phase = listing.map_or(Phase::Ended, |it| it.phase);
+            match phase {
+                Phase::Running => {
+                    allocation.running_since_ms.get_or_insert(now_ms);
+                    allocation.is_cancelled = false;
+                }
+                Phase::Pending => allocation.running_since_ms = None,
+                Phase::Ending | Phase::Failed | Phase::Ended => {}
+            }
+            if let Some(&is_busy) = seen.busy_by_label.get(&name) {
+                allocation.has_joined = true;
+                allocation.has_worked |= is_busy;
+            }
+            let verdict = allocation.verdict(phase, seen);
+            allocation.is_judged |= verdict.is_some();
+            match verdict {
+                Some(Ok(())) => self.failures = Streak::default(),
+                Some(Err(how)) => {
+                    let message = format!("allocation {id} {how}");
+                    if allocation.generation == self.generation {
+                        self.fail(message.clone(), now_ms);
+                    }
+                    failures.push(message);
+                }
+                None => {}
+            }
+            if phase.is_live() {
+                self.allocations.insert(name, allocation);
+            }
+        }
+        failures
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,204 @@
+//! The policy against a simulated batch system.
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+
+use super::*;
+
+const MINUTE_MS: u64 = 60_000;
+
+/// Outcome of a submission.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fate {
+    Works,
+    StaysPending,
+    FailsAtOnce,
+    /// It ends, and is never listed.
+    Vanishes,
+    NeverJoins,
+    TakesNoWork,
+    DiesAtWork,
+    Refused,
+    /// The submission hangs, but makes an allocation that is listed a minute later.
+    Hangs,
+}
+
+const FATES: [Fate; 9] = [
+    Fate::Works,
+    Fate::StaysPending,
+    Fate::FailsAtOnce,
+    Fate::Vanishes,
+    Fate::NeverJoins,
+    Fate::TakesNoWork,
+    Fate::DiesAtWork,
+    Fate::Refused,
+    Fate::Hangs,
+];
+
+struct Job {
+    name: String,
+    fate: Fate,
+    submitted_ms: u64,
+    is_cancelled: bool,
+}
+
+impl Job {
+    /// Returns its phase, and whether its agent is busy if it is connected.
+    fn at(&self, now_ms: u64) -> (Phase, Option<bool>) {
+        match (self.fate, (now_ms - self.submitted_ms) / MINUTE_MS) {
+            _ if self.is_cancelled => (Phase::Ended, None),
+            (Fate::FailsAtOnce, _) | (Fate::DiesAtWork, 3..) => (Phase::Failed, None),
+            (Fate::Refused | Fate::Vanishes, _) => (Phase::Ended, None),
+            (Fate::StaysPending | Fate::Hangs, _) | (_, 0) => (Phase::Pending, None),
+            (Fate::NeverJoins, _) | (_, 1) => (Phase::Running, None),
+            (Fate::TakesNoWork, 2..7) => (Phase::Running, Some(false)),
+            (Fate::Works | Fate::DiesAtWork, 2..30) => (Phase::Running, Some(true)),
+            _ => (Phase::Ended, None),
+        }
+    }
+
+    fn is_listed(&self, now_ms: u64) -> bool {
+        match self.fate {
+            Fate::Refused | Fate::Vanishes => false,
+            Fate::Hangs => now_ms >= self.submitted_ms + MINUTE_MS,
+            _ => true,
+        }
+    }
+}
+
+#[derive(Default)]
+struct Site {
+    memory: Memory,
+    jobs: Vec<Job>,
+    now_ms: u64,
+}
+
+impl Site {
+    /// Runs a round after some seconds, with `work` for so many GPUs in all.
+    fn round(&mut self, seconds: u64, work: u32, max: u32, fate: Fate) -> Decision {
+        self.now_ms += seconds * 1000;
+        let now_ms = self.now_ms;
+        let listing = |job: &Job| Listing {
+            id: job.name.clone(),
+            name: job.name.clone(),
+            phase: job.at(now_ms).0,
+            reason: String::new(),
+        };
+        let agents = self.jobs.iter().filter_map(|it| Some((it.name.clone(), it.at(now_ms).1?)));
+        let busy_by_label: BTreeMap<String, bool> = agents.collect();
+        let busy = busy_by_label.values().filter(|is_busy| **is_busy).count() as u32;
+        let listings = self.jobs.iter().filter(|it| it.is_listed(now_ms)).map(listing).collect();
+        let seen =
+            Observation { now_ms, demand: work.saturating_sub(busy), listings, busy_by_label };
+        let decision = self.memory.decide(&seen, max);
+        for job in self.jobs.iter_mut().filter(|job| decision.cancel.contains(&job.name)) {
+            assert_eq!(job.at(now_ms).0, Phase::Pending);
+            job.is_cancelled = true;
+        }
+        for _ in 0..decision.submit {
+            let name = self.jobs.len().to_string();
+            self.memory.begin_submission(&name, now_ms);
+            let answer = match fate {
+                Fate::Refused => Answer::Refused("no such partition".into()),
+                Fate::Hangs => Answer::Unclear("no answer".into()),
+                _ => Answer::Accepted { id: name.clone(), cluster: None },
+            };
+            let failure = self.memory.end_submission(&name, answer, now_ms);
+            self.jobs.push(Job { name, fate, submitted_ms: now_ms, is_cancelled: false });
+            if failure.is_some() {
+                break;
+            }
+        }
+        decision
+    }
+
+    fn live(&self) -> u32 {
+        self.jobs.iter().filter(|job| job.at(self.now_ms).0.is_live()).count() as u32
+    }
+}
+
+#[test]
+fn allocations_that_are_on_their_way_are_not_submitted_again() {
+    let mut site = Site::default();
+    for _ in 0..100 {
+        site.round(10, 3, 8, Fate::Works);
+    }
+    assert_eq!((site.jobs.len(), site.live(), site.memory.failures.count), (3, 3, 0));
+    let more = site.round(10, 20, 8, Fate::Works);
+    assert_eq!((more.submit, more.hold), (5, Some(Hold::Maximum)));
+}
+
+#[test]
+fn only_pending_allocations_are_cancelled_and_that_is_no_failure() {
+    let mut site = Site::default();
+    site.round(1, 1, 3, Fate::Works);
+    site.round(180, 3, 3, Fate::StaysPending);
+    assert!(site.round(1, 2, 3, Fate::Works).cancel.is_empty());
+    assert_eq!(Vec::from_iter(site.round(1, 1, 3, Fate::Works).cancel), ["1", "2"]);
+    assert_eq!(site.round(1, 3, 3, Fate::Works), Decision { submit: 2, ..Decision::default() });
+}
+
+#[test]
+fn every_kind_of_failure_stops_it_after_a_few_submissions() {
+    use Fate::{DiesAtWork, FailsAtOnce, NeverJoins, Refused, TakesNoWork, Vanishes};
+    for fate in [FailsAtOnce, Vanishes, NeverJoins, TakesNoWork, DiesAtWork, Refused] {
+        let mut site = Site::default();
+        for _ in 0..400 {
+            site.round(30, 3, 20, fate);
+            // Each run from cron reads the memory anew.
+            site.memory = serde_json::from_value(serde_json::json!(site.memory)).unwrap();
+        }
+        assert_eq!(site.round(30, 3, 20, fate).hold, Some(Hold::Stopped), "{fate:?}");
+        assert!(site.jobs.len() <= 12, "{fate:?}: {}", site.jobs.len());
+    }
+}
+
+#[test]
+fn one_bad_allocation_is_replaced_within_seconds_and_then_forgotten() {
+    let mut site = Site::default();
+    site.round(1, 1, 3, Fate::FailsAtOnce);
+    let paused = site.round(1, 3, 3, Fate::Works);
+    assert_eq!((paused.submit, paused.failures), (0, vec!["allocation 0 has failed".to_owned()]));
+    let probe = site.round(5, 3, 3, Fate::Works);
+    assert_eq!((probe.submit, probe.hold), (1, Some(Hold::Starting)));
+    for _ in 0..15 {
+        site.round(60, 3, 3, Fate::Works);
+    }
+    assert_eq!((site.live(), site.memory.failures.count), (3, 0));
+}
+
+#[test]
+fn a_lost_state_file_does_not_raise_the_maximum() {
+    let mut site = Site::default();
+    site.round(1, 9, 2, Fate::StaysPending);
+    site.memory = Memory::default();
+    assert_eq!(site.round(1, 9, 2, Fate::Works).submit, 0);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 64,
+        rng_seed: RngSeed::Fixed(71),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn it_stays_below_the_maximum_and_the_hourly_limit_whatever_fails(
+        max in 1..5_u32,
+        fates in prop::collection::vec(0..FATES.len(), 1..4),
+        rounds in prop::collection::vec((0..90_u64, 0..8_u32, any::<bool>()), 200),
+    ) {
+        let mut site = Site::default();
+        for (number, (seconds, work, resets)) in rounds.into_iter().enumerate() {
+            if resets {
+                site.memory.failures = Streak::default();
+            }
+            let decision = site.round(seconds, work, max, FATES[fates[number % fates.len()]]);
+            prop_assert!(decision.submit <= work);
+            prop_assert!(site.live() <= max);
+            let recent = site.jobs.iter().filter(|job| site.now_ms - job.submitted_ms < HOUR_MS);
+            prop_assert!(recent.count() as u32 <= max * AUTOSCALE_SUBMISSIONS_PER_HOUR);
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! Output of Slurm's commands, and the options of `sbatch` that the autoscaler cannot allow.
+//!
+//! The formats and states are those of the manual pages `squeue(1)` and `sbatch(1)`.
+
+use super::policy::{Answer, Listing, Phase};
+
+/// Format for `squeue`. Fields without a width are never cut. The name is last, as it may hold `|`.
+pub(super) const FORMAT: &str = "--format=%i|%T|%r|%j";
+/// Heading that `squeue` prints for it. It tells an empty list from a program that printed something else.
+const HEADING: &str = "JOBID|STATE|REASON|NAME";
+/// Number of hexadecimal digits at the end of an allocation's name.
+pub(super) const SUFFIX_DIGITS: usize = 8;
+
+/// Long and short name of each refused option, and the reason.
+const REFUSED: [(&str, Option<&str>, &str); 3] = [
+    ("--array", Some("-a"), "each submission must be one allocation, so that --max holds"),
+    ("--wait", Some("-W"), "`sbatch` must return at once"),
+    ("--wrap", None, "the allocation must run the script"),
+];
+
+/// Returns the allocations in the output of `squeue` whose names are `prefix` and a suffix.
+pub(super) fn listings(output: &str, prefix: &str) -> Result<Vec<Listing>, String> {
+    if !output.lines().any(|line| line.trim() == HEADING) {
+        let first = output.lines().next().unwrap_or_default();
+        return Err(format!("`squeue` printed `{first}`, expected the heading {HEADING}"));
+    }
+    let is_own = |name: &str| {
+        name.strip_prefix(prefix).is_some_and(|suffix| {
+            suffix.len() == SUFFIX_DIGITS && suffix.bytes().all(|byte| byte.is_ascii_hexdigit())
+        })
+    };
+    let mut listings = Vec::new();
+    for line in output.lines().map(str::trim) {
+        // Other lines are jobs of the user, names of clusters, or the site's messages.
+        let Some((start, name)) = line.rsplit_once('|').filter(|(_, name)| is_own(name)) else {
+            continue;
+        };
+        let [id, state, reason] = start.splitn(3, '|').collect::<Vec<_>>()[..] else {
+            return Err(format!("`squeue` printed `{line}`, expected {HEADING}"));
+        };
+        let (id, name, reason) = (id.to_owned(), name.to_owned(), reason.to_owned());
+        listings.push(Listing { id, name, phase: phase(state), reason });
+    }
+    Ok(listings)
+}
+
+/// Returns the phase of a state. One that a later version adds counts as running, so that the
+/// allocation counts towards the maximum and is never cancelled.
+fn phase(state: &str) -> Phase {
+    match state {
+        "PENDING" | "REQUEUED" | "REQUEUE_FED" | "REQUEUE_HOLD" | "RESV_DEL_HOLD"
+        | "SPECIAL_EXIT" => Phase::Pending,
+        "COMPLETING" | "STAGE_OUT" => Phase::Ending,
+        "BOOT_FAIL" | "FAILED" | "NODE_FAIL" | "OUT_OF_MEMORY" => Phase::Failed,
+        "CANCELLED" | "COMPLETED" | "DEADLINE" | "PREEMPTED" | "REVOKED" | "TIMEOUT" => {
+            Phase::Ended
+        }
+        _ => Phase::Running,
+    }
+}
+
+/// Reads the output of a successful `sbatch --parsable`: `ID` or `ID;CLUSTER`, on a line of its own.
+pub(super) fn answer(output: &str) -> Answer {
+    let accepted = |line: &str| {
+        let mut parts = line.trim().splitn(2, ';');
+        let id: u64 = parts.next()?.parse().ok()?;
+        let cluster = parts.next().filter(|name| !name.is_empty()).map(str::to_owned);
+        Some(Answer::Accepted { id: id.to_string(), cluster })
+    };
+    output.lines().rev().find_map(accepted).unwrap_or_else(|| {
+        Answer::Unclear(format!("`sbatch` printed `{}`, expected a job's number", output.trim()))
+    })
+}
+
+/// Returns whether a word is a long option, also abbreviated or with a value.
+pub(super) fn is_option(word: &str, long: &str) -> bool {
+    let name = word.split('=').next().unwrap_or(word);
+    name.len() > 3 && long.starts_with(name)
+}
+
+/// Returns why the autoscaler cannot submit with this word among the options.
+pub(super) fn refusal(word: &str) -> Option<String> {
+    let (long, _, why) = REFUSED.iter().find(|(long, short, _)| {
+        is_option(word, long) || short.is_some_and(|short| word.starts_with(short))
+    })?;
+    Some(format!("`{long}` is not possible: {why}"))
+}
+
+/// Returns the words of a script's `#SBATCH` lines, which end at its first command.
+pub(super) fn directives(script: &str) -> impl Iterator<Item = &str> {
+    let lines = script.lines().map(str::trim);
+    let head = lines.take_while(|line| line.is_empty() || line.starts_with('#'));
+    let options = head.filter_map(|line| line.strip_prefix("#SBATCH")?.split(" #").next());
+    options.flat_map(str::split_whitespace)
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    const PREFIX: &str = "fleetune-auto-";
+
+    fn phases(output: &str) -> Vec<(String, Phase)> {
+        listings(output, PREFIX).unwrap().into_iter().map(|it| (it.id, it.phase)).collect()
+    }
+
+    #[test]
+    fn own_allocations_are_found_in_the_output_of_slurm_22_05() {
+        let output = "\
+JOBID|STATE|REASON|NAME
+2|CANCELLED|Resources|fleetune-auto-0000000b
+3|PENDING|BeginTime|fleetune-auto-0000000c
+1|COMPLETING|None|fleetune-auto-0000000a
+4_1|PENDING|JobHeldUser|my|other job
+4_2|PENDING|JobHeldUser|my|other job
+";
+        let expected = [("2", Phase::Ended), ("3", Phase::Pending), ("1", Phase::Ending)];
+        assert_eq!(phases(output), expected.map(|(id, phase)| (id.to_owned(), phase)));
+        assert!(phases("JOBID|STATE|REASON|NAME\n").is_empty());
+    }
+
+    #[test]
+    fn clusters_arrays_and_new_states_count_and_other_names_do_not() {
+        let output = "\
+CLUSTER: north
+JOBID|STATE|REASON|NAME
+7_1|A_NEW_STATE|None|fleetune-auto-0123abcd
+7_2|PENDING|ReqNodeNotAvail, UnavailableNodes:n[1-2]|fleetune-auto-0123abcd
+8|RUNNING|None|fleetune-agent
+9|RUNNING|None|fleetune-large-0123abcd
+10|RUNNING|None|fleetune-auto-notes
+";
+        let expected = [("7_1", Phase::Running), ("7_2", Phase::Pending)];
+        assert_eq!(phases(output), expected.map(|(id, phase)| (id.to_owned(), phase)));
+    }
+
+    #[test]
+    fn other_output_is_no_empty_list() {
+        for output in [
+            "",
+            "JOBID PARTITION NAME USER ST\n1 test fleetune ann R\n",
+            "JOBID|STATE|REASON|NAME\nRUNNING|fleetune-auto-0123abcd\n",
+        ] {
+            assert!(listings(output, PREFIX).is_err(), "{output}");
+        }
+    }
+
+    #[test]
+    fn an_answer_has_a_number_and_may_have_a_cluster() {
+        let accepted = |cluster: Option<&str>| Answer::Accepted {
+            id: "12".into(),
+            cluster: cluster.map(str::to_owned),
+        };
+        assert_eq!(answer("12\n"), accepted(None));
+        assert_eq!(answer("3 hours are left in your account\n12;north\n"), accepted(Some("north")));
+        assert!(matches!(answer(""), Answer::Unclear(_)));
+    }
+
+    #[test]
+    fn arrays_and_waits_are_refused_in_any_spelling() {
+        for word in ["--array=1-8", "--arr", "-a1-8", "-a", "--wait", "-W", "--wrap=true"] {
+            assert!(refusal(word).is_some(), "{word}");
+        }
+        for word in ["--account=lab", "-A", "--wait-all-nodes=1", "-w", "gpu", "--"] {
+            assert_eq!(refusal(word), None, "{word}");
+        }
+        let script = "#!/bin/sh\n##SBATCH -a 1\n\n#SBATCH -p gpu # no -a\nrun\n#SBATCH -a 2\n";
+        assert_eq!(Vec::from_iter(directives(script)), ["-p", "gpu"]);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            cases: 64,
+            rng_seed: RngSeed::Fixed(71),
+            failure_persistence: None,
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn no_name_of_another_job_hides_an_allocation(name in "[a-c|;é \n-]{0,30}") {
+            let own = "2|RUNNING|None|fleetune-auto-0123abcd";
+            let output = format!("{HEADING}\n1|RUNNING|None|{name}\n{own}\n");
+            prop_assert_eq!(phases(&output), vec![("2".to_owned(), Phase::Running)]);
+        }
+    }
+}

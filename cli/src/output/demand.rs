@@ -1,0 +1,108 @@
+//! Demand for further GPUs, and what an autoscaler does about it.
+
+use fleetune_shared::internal::Demand;
+use serde_json::{Value, json};
+
+use super::{Show, Style, Table, iso, local_time, quantity, sanitize_line, thousands};
+
+pub(crate) struct DemandTable(pub(crate) Demand);
+
+impl Show for DemandTable {
+    fn table(&self, style: Style) -> String {
+        let Demand { gpus, jobs, new_trials, left_out, capped } = self.0;
+        let mut table = Table::new(style, &[">gpus", ">jobs", ">new trials", ">left out"]);
+        table.row([gpus, jobs, new_trials, left_out].map(|count| thousands(count.into()).into()));
+        let mut lines = vec![table.text("")];
+        if capped {
+            lines.push("the count has stopped at its limit; there may be more work".into());
+        }
+        if left_out > 0 {
+            lines.push(
+                "jobs are left out if they need another GPU, or a limit or a retry delay holds them"
+                    .into(),
+            );
+        }
+        lines.join("\n")
+    }
+
+    fn json(&self) -> Value {
+        json!(self.0)
+    }
+
+    fn quiet(&self) -> String {
+        self.0.gpus.to_string()
+    }
+}
+
+/// Observations and actions of one round of an autoscaler.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ScalingRound {
+    pub(crate) demand: Demand,
+    pub(crate) running: u32,
+    pub(crate) pending: u32,
+    pub(crate) submitted: u32,
+    pub(crate) cancelled: u32,
+    /// Why allocations are pending, or why no more are submitted.
+    pub(crate) notes: Vec<String>,
+    pub(crate) dry_run: bool,
+}
+
+impl ScalingRound {
+    pub(crate) fn line(&self, now_ms: u64) -> String {
+        let Self { demand, running, pending, .. } = self;
+        let wanted = quantity(demand.gpus.into(), "more GPU");
+        let mut parts = vec![format!("work for {wanted}; {running} running, {pending} pending")];
+        let (submit, cancel) = if self.dry_run {
+            ("would submit", "would cancel")
+        } else {
+            ("submitted", "cancelled")
+        };
+        for (verb, count) in [(submit, self.submitted), (cancel, self.cancelled)] {
+            if count > 0 {
+                parts.push(format!("{verb} {}", quantity(count.into(), "allocation")));
+            }
+        }
+        if demand.left_out > 0 {
+            let jobs = quantity(demand.left_out.into(), "queued job");
+            parts.push(format!("{jobs} could not start on such a GPU"));
+        }
+        parts.extend(self.notes.iter().map(|note| sanitize_line(note)));
+        format!("{}  {}", local_time(now_ms), parts.join("; "))
+    }
+
+    pub(crate) fn json(&self, now_ms: u64) -> Value {
+        json!({
+            "time": iso(now_ms),
+            "demand": self.demand,
+            "running": self.running,
+            "pending": self.pending,
+            "submitted": self.submitted,
+            "cancelled": self.cancelled,
+            "notes": self.notes,
+            "dry_run": self.dry_run,
+        })
+    }
+}
+
+pub(super) const JSON_KEYS: &str = "\
+### Demand
+
+`demand` prints one object.
+
+- `gpus`: The number of further GPUs that would get work now, one for each job and new trial.
+- `jobs`: The queued jobs among that work.
+- `new_trials`: The trials among it that their sweeps have not queued yet.
+- `left_out`: The queued jobs that would still wait.
+- `capped`: Whether the count has stopped at [its limit](limits.md#autoscaling).";
+
+pub(super) const ROUND_KEYS: &str = "\
+### Autoscaling
+
+`autoscale` prints one line for each round that differs from the previous one.
+
+- `time`: The time of the round.
+- `demand`: The fleet's [demand](#demand).
+- `running`, `pending`: The number of its allocations before the round.
+- `submitted`, `cancelled`: The number of allocations that the round has submitted and cancelled.
+- `notes`: Why allocations are pending, or why no more are submitted.
+- `dry_run`: Whether it has only pretended to submit and cancel.";
