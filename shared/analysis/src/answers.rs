@@ -173,6 +173,8 @@ pub struct Answers {
     adapters: Vec<String>,
     /// Scores of the scorers, then those of the rewards.
     pub(crate) columns: Vec<Column>,
+    /// Number of the columns that are those of scorers.
+    scorers: usize,
     pub(crate) baselines: BTreeMap<String, Vec<Baseline>>,
     /// Value and interval of each score, once they are asked for.
     pub(crate) estimates: Vec<OnceLock<Estimate>>,
@@ -181,6 +183,14 @@ pub struct Answers {
 /// Returns about how much memory `answers` take.
 pub fn index_bytes(answers: &Answers) -> usize {
     size_of_val(&*answers.rows) + answers.columns.iter().map(Column::bytes).sum::<usize>()
+}
+
+/// Returns the metrics of the scorers and those of the rewards, without their intervals. One that
+/// scored no row is left out.
+pub fn scored_values(answers: &Answers) -> [Vec<(String, f64)>; 2] {
+    let (of_scorers, of_rewards) = answers.columns.split_at(answers.scorers);
+    let named = |it: &Column| Some((it.name.clone(), it.value()?));
+    [of_scorers, of_rewards].map(|columns| columns.iter().filter_map(named).collect())
 }
 
 impl Answers {
@@ -216,14 +226,16 @@ impl Answers {
         let analysis = analyse(&rows, &of_replies, &of_choices);
         let Scored { of_scorers, of_totals, of_rewards, baselines } = scored;
         let as_metric = |it: Column| Column { name: format!("rewards/{}/mean", it.name), ..it };
-        let mut columns = Vec::from_iter(of_scorers.into_scored().chain(of_totals.into_scored()));
+        let mut columns = Vec::from_iter(of_scorers.into_scored());
+        let scorers = columns.len();
+        columns.extend(of_totals.into_scored());
         columns.extend(of_rewards.into_scored().map(as_metric));
         // The last is for macro F1.
         let estimates = vec![OnceLock::new(); columns.len() + analysis.scores.len() + 1];
         let classifier = analysis.labels.as_ref().zip(analysis.metric.map(Metric::name));
         let baselines =
             baselines.finish(classifier, [Metric::Acc, Metric::AccNorm].map(Metric::name));
-        Ok(Self { rows, analysis, adapters, columns, baselines, estimates })
+        Ok(Self { rows, analysis, adapters, columns, scorers, baselines, estimates })
     }
 
     /// Returns their summary.

@@ -38,7 +38,8 @@ impl Column {
         let rows = self.values.len();
         match &self.counts {
             Some(table) => table.totals(0..rows).value(),
-            None => (rows > 0).then(|| self.values.iter().sum::<f64>() / rows as f64),
+            // Adding 0 turns -0, which a penalty can give, into 0.
+            None => (rows > 0).then(|| 0.0 + self.values.iter().sum::<f64>() / rows as f64),
         }
     }
 

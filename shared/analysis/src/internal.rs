@@ -1,6 +1,6 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
-pub use crate::answers::index_bytes;
+pub use crate::answers::{index_bytes, scored_values};
 pub use crate::baseline::{Baseline, COMMONEST_ANSWER, COPIED_QUESTION};
 pub use crate::contrast::{Contrast, PairedRows};
 pub use crate::labels::MACRO_F1;

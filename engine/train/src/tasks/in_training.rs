@@ -5,6 +5,7 @@ use std::io::Cursor;
 use std::path::Path;
 
 use fleetune_analysis::are_labels;
+use fleetune_analysis::internal::MACRO_F1;
 use fleetune_data::internal::PromptId;
 use fleetune_data::{Markup, ModelFormat, Reply};
 use fleetune_estimate::RunDecoders;
@@ -25,7 +26,7 @@ use super::measure::{Measurement, PHASE};
 use super::options::EvalOptions;
 use super::read::TaskSet;
 use super::references::check_references;
-use super::report::{MACRO_F1, Recorder};
+use super::report::Recorder;
 use super::scorers::{Scorers, unmeasured_warning};
 use super::scores::Scores;
 use crate::step_source::{Halt, Metrics};

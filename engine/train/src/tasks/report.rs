@@ -2,7 +2,7 @@
 
 use std::io::{self, BufReader, Read, Seek, Write};
 
-use fleetune_analysis::internal::CountTable;
+use fleetune_analysis::internal::{MACRO_F1, scored_values};
 use fleetune_analysis::{Answers, Kind};
 use fleetune_data::Question;
 use fleetune_model::generate::{End, TextCodec};
@@ -18,8 +18,6 @@ use super::scorers::Scored;
 use super::scores::{Chosen, Scores};
 use crate::{EngineError, Result};
 
-pub(super) const MACRO_F1: &str = "macro_f1";
-
 /// Result of one model.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
@@ -34,51 +32,6 @@ pub struct Report {
     pub(super) digest: blake3::Hash,
 }
 
-/// Totals of each metric over the rows with a score.
-#[derive(Default)]
-struct Means(Vec<Mean>);
-
-#[derive(Default)]
-struct Mean {
-    name: String,
-    sum: f64,
-    rows: usize,
-    /// Counts of these rows, if their sum gives the metric instead of the mean.
-    table: Option<CountTable>,
-}
-
-impl Means {
-    fn add(&mut self, name: &str, scores: &[Option<f64>]) -> &mut Mean {
-        let at = self.0.iter().position(|it| it.name == name).unwrap_or(self.0.len());
-        if at == self.0.len() {
-            self.0.push(Mean { name: name.to_owned(), ..Mean::default() });
-        }
-        let mean = &mut self.0[at];
-        for score in scores.iter().flatten() {
-            mean.sum += score;
-            mean.rows += 1;
-        }
-        mean
-    }
-
-    fn add_scored(&mut self, Scored { name, scores, counts }: &Scored) -> Result<()> {
-        let mean = self.add(name, scores);
-        for counts in counts.iter().flatten() {
-            let pushed = mean.table.get_or_insert_default().push(counts);
-            pushed.map_err(|why| EngineError::input(format!("scorer `{name}`: {why}")))?;
-        }
-        Ok(())
-    }
-
-    /// Leaves out the metrics without any score.
-    fn into_values(self) -> impl Iterator<Item = (String, f64)> {
-        self.0.into_iter().filter(|it| it.rows > 0).map(|Mean { name, sum, rows, table }| {
-            let of_counts = table.and_then(|table| table.totals(0..rows).value());
-            (name, of_counts.unwrap_or(sum / rows as f64))
-        })
-    }
-}
-
 /// Builder of a report. It writes a JSON line for each answer and each choice to `lines`, and keeps
 /// only totals.
 pub(super) struct Recorder<'a, F> {
@@ -87,9 +40,6 @@ pub(super) struct Recorder<'a, F> {
     pub(super) cut_off: usize,
     rows: usize,
     digest: blake3::Hasher,
-    of_scorers: Means,
-    /// Means of the rewards, which have TRL's names.
-    of_rewards: Means,
     baselines: &'a Baselines,
     codec: &'a TextCodec,
     lines: F,
@@ -102,8 +52,6 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
             cut_off: 0,
             rows: 0,
             digest: blake3::Hasher::new(),
-            of_scorers: Means::default(),
-            of_rewards: Means::default(),
             baselines,
             codec,
             lines,
@@ -157,15 +105,6 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
                 self.write(item, record)?;
             }
         }
-        for scored in scores {
-            self.of_scorers.add_scored(scored)?;
-        }
-        if let Some(RewardScores { totals, by_name }) = rewards {
-            self.of_rewards.add("reward", totals);
-            for (name, scores) in by_name {
-                self.of_rewards.add(&format!("rewards/{name}/mean"), scores);
-            }
-        }
         Ok(())
     }
 
@@ -179,14 +118,14 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
         self.lines.rewind().map_err(storage_error)?;
         let answers = Answers::read(BufReader::new(self.lines), None).map_err(storage_error)?;
         let of_labels = answers.analysis().labels.as_ref().map(|it| (MACRO_F1, it.macro_f1));
-        let mut values = Vec::from_iter(self.of_scorers.into_values());
+        let [mut values, of_rewards] = scored_values(&answers);
         for (name, value) in self.scores.values().into_iter().chain(of_labels) {
             // `exact_match` can be among the scorers.
             if values.iter().all(|(own, _)| own != name) {
                 values.push((name.to_owned(), value));
             }
         }
-        values.extend(self.of_rewards.into_values());
+        values.extend(of_rewards);
         let prompting = self.codec.format().prompting().clone();
         let digest = self.digest.finalize();
         Ok(Report { rows: self.rows, values, prompting, digest })

@@ -1,7 +1,7 @@
 //! Intervals, tests and baselines of any score against SciPy (`explained.py`), and marked rows.
 
 use fleetune_analysis::internal::{
-    Contrast, Marks, RowOrder, RowScore, Score, Span, Summary, TextMetric,
+    Contrast, Marks, RowOrder, RowScore, Score, Span, Summary, TextMetric, scored_values,
 };
 use fleetune_analysis::{Answers, Filter};
 use serde_json::{Value, json};
@@ -149,6 +149,16 @@ fn baselines_come_from_the_evaluator_or_from_the_choices() {
     let rows = [["a", "b", "b"], ["c", "d", "d"], ["e", "f", "e"], ["g", "h", "h"]];
     let found = baselines(lines(rows.map(choice)));
     assert_eq!(found, json!([{"name": "commonest_choice", "value": 0.75}]));
+}
+
+#[test]
+fn the_values_of_scorers_are_apart_from_those_of_rewards() {
+    let line = r#"{"answer": "", "scores": {"reward": 0.5, "none": null, "a": 1}, "reward": 2,
+        "rewards": {"length": -0.0}}"#;
+    assert_eq!(
+        format!("{:?}", scored_values(&read(&line.replace('\n', "")))),
+        r#"[[("reward", 0.5), ("a", 1.0)], [("reward", 2.0), ("rewards/length/mean", 0.0)]]"#
+    );
 }
 
 #[test]
