@@ -126,7 +126,8 @@ pub(super) async fn answers(
         let theirs = second.as_deref().map(|it| named(it, metric)).transpose()?.flatten();
         let selection = match named(&first, metric)? {
             Some(score) => {
-                score.select(&filter, directions.order(&score, query.order), theirs.as_ref())
+                let is_higher_better = directions.is_higher_better(&score);
+                score.select(&filter, query.order, is_higher_better, theirs.as_ref())
             }
             None => first.select(&filter, second.as_deref()),
         };

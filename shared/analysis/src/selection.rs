@@ -2,7 +2,6 @@
 
 use std::io::{self, BufRead};
 
-use fleetune_spec::recipe::{Ranking, SweepGoal};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -47,7 +46,7 @@ impl From<Verdict> for Filter {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RowOrder {
-    /// Lowest first, or highest first if the name of the score ends in `loss`.
+    /// From the worse end of the score.
     #[default]
     Worst,
     /// The reverse.
@@ -113,8 +112,13 @@ impl<'a> Score<'a> {
     /// or 1, only the worst or the best remain.
     ///
     /// With `other`, the rows whose scores differ remain, with the largest difference first.
-    pub fn select(&self, filter: &Filter, order: RowOrder, other: Option<&Self>) -> Selection<'a> {
-        let is_higher_better = Ranking::by(self.name()).goal == SweepGoal::Maximize;
+    pub fn select(
+        &self,
+        filter: &Filter,
+        order: RowOrder,
+        is_higher_better: bool,
+        other: Option<&Self>,
+    ) -> Selection<'a> {
         let is_lowest_first = is_higher_better == (order == RowOrder::Worst);
         let passed_over = self.is_binary().then_some(f64::from(is_lowest_first));
         let key = |(row, partner): (&Row, Option<&Row>)| {

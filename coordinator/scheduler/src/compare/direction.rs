@@ -1,6 +1,6 @@
 //! Which end of a score is the better one. A file of answers does not say so, but a recipe can.
 
-use fleetune_analysis::internal::{RowOrder, Score};
+use fleetune_analysis::internal::Score;
 use fleetune_shared::Recipe;
 use fleetune_shared::recipe::{Ranking, SweepGoal, eval_metric_name};
 
@@ -34,30 +34,14 @@ impl Directions {
             {
                 *is_higher_better
             }
-            _ => is_higher_better_by_name(score),
+            _ => Ranking::by(score.name()).goal == SweepGoal::Maximize,
         }
     }
-
-    /// Returns the order with which [`Score::select`], which knows only names, lists the `wanted`
-    /// rows first.
-    #[must_use]
-    pub fn order(&self, score: &Score<'_>, wanted: RowOrder) -> RowOrder {
-        if self.is_higher_better(score) == is_higher_better_by_name(score) {
-            return wanted;
-        }
-        match wanted {
-            RowOrder::Worst => RowOrder::Best,
-            RowOrder::Best => RowOrder::Worst,
-        }
-    }
-}
-
-fn is_higher_better_by_name(score: &Score<'_>) -> bool {
-    Ranking::by(score.name()).goal == SweepGoal::Maximize
 }
 
 #[cfg(test)]
 mod tests {
+    use fleetune_analysis::internal::RowOrder;
     use fleetune_analysis::{Answers, Filter};
     use serde_json::json;
 
@@ -66,14 +50,18 @@ mod tests {
     #[test]
     fn the_worst_rows_follow_the_direction_of_the_recipe() {
         let line = |value: f64| {
-            format!("{}\n", json!({"answer": "", "scores": {"chrf": value, "rougeL": value}}))
+            format!(
+                "{}\n",
+                json!({"answer": "", "scores": {"chrf": value, "rougeL": value, "own_loss": value}})
+            )
         };
         let file = [0.25, 0.75].map(line).concat();
         let answers = Answers::read(file.as_bytes(), None).unwrap();
         let worst = |directions: &Directions, name: &str| {
             let score = Score::named(&answers, name).unwrap();
-            let order = directions.order(&score, RowOrder::Worst);
-            let page = score.select(&Filter::default(), order, None).read(file.as_bytes(), None);
+            let is_higher_better = directions.is_higher_better(&score);
+            let rows = score.select(&Filter::default(), RowOrder::Worst, is_higher_better, None);
+            let page = rows.read(file.as_bytes(), None);
             page.unwrap().rows[0]["row"].clone()
         };
         let keys = "model_name_or_path: m\ndataset_name: d\ntest_split_size: 8\n\
@@ -82,5 +70,6 @@ mod tests {
         assert_eq!(worst(&stated, "chrf"), 2);
         assert_eq!(worst(&stated, "rougeL"), 1);
         assert_eq!(worst(&Directions::default(), "chrf"), 1);
+        assert_eq!(worst(&Directions::default(), "own_loss"), 2);
     }
 }

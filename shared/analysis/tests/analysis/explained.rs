@@ -167,7 +167,7 @@ fn rows_are_listed_by_their_score() {
         let (first, second) = (read(&own), other.as_deref().map(read));
         let partner = second.as_ref().map(|it| Score::named(it, name).unwrap());
         let score = Score::named(&first, name).unwrap();
-        let selection = score.select(&Filter::default(), order, partner.as_ref());
+        let selection = score.select(&Filter::default(), order, name != "loss", partner.as_ref());
         let page = selection.read(own.as_bytes(), other.as_deref().map(str::as_bytes)).unwrap();
         assert_eq!(page.total, page.rows.len());
         page.rows.iter().map(|it| it["row"].to_string()).collect::<String>()

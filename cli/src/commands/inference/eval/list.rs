@@ -94,7 +94,8 @@ impl ListAnswers {
                     |error: UnknownScore| Failure::usage(&format!("--against {against}: {error}"));
                 score.select(
                     &filter,
-                    directions.order(&score, order),
+                    order,
+                    directions.is_higher_better(&score),
                     theirs.map_err(lacks)?.as_ref(),
                 )
             }

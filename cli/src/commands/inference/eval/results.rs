@@ -63,7 +63,8 @@ impl Measured {
         let answers = from_start(&lines).and_then(|it| Answers::read(it, None)).map_err(damaged)?;
         let wrong = match ranking(&answers) {
             Some(score) => {
-                score.select(&Filter::default(), directions.order(&score, RowOrder::Worst), None)
+                let is_higher_better = directions.is_higher_better(&score);
+                score.select(&Filter::default(), RowOrder::Worst, is_higher_better, None)
             }
             None => answers.select(&Verdict::Wrong.into(), None),
         };
