@@ -3,9 +3,11 @@
 use serde::Serialize;
 
 use crate::answers::Answers;
-use crate::difference::{SIGNIFICANCE, finding};
 use crate::score::Score;
 use crate::statistics::{Estimate, fisher, mcnemar};
+
+/// P-value from which a difference is within the noise.
+const SIGNIFICANCE: f64 = 0.05;
 
 /// Difference between the scores of two models.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -109,4 +111,13 @@ impl Contrast {
         let within_noise = p_value.map(|it| it >= SIGNIFICANCE);
         Self { metric, first, second, change, paired, test, p_value, within_noise, text }
     }
+}
+
+/// Puts the result of a test into words. `basis` names its rows.
+fn finding(metric: &str, change: f64, basis: &str, p_value: f64) -> String {
+    format!(
+        "{metric} {change:+.4} is {} the noise ({basis}, p {})",
+        if p_value >= SIGNIFICANCE { "within" } else { "beyond" },
+        if p_value < 0.001 { "< 0.001".into() } else { format!("= {p_value:.3}") }
+    )
 }
