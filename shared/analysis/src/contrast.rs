@@ -14,6 +14,8 @@ const SIGNIFICANCE: f64 = 0.05;
 pub struct Contrast {
     /// Name of the score.
     pub metric: String,
+    /// Whether it follows from the verdicts of rows, and not from a scorer or reward.
+    pub of_verdicts: bool,
     /// Score of the first model.
     pub first: Estimate,
     /// Score of the second model.
@@ -92,9 +94,9 @@ impl Contrast {
             },
             (None, None) => Err("the models answered different rows"),
         };
+        let of_verdicts = own.is_of_verdicts();
         // The file does not say which end of a scorer's scale is the better one.
-        let [up, down] =
-            if own.is_of_verdicts() { ["better", "worse"] } else { ["higher", "lower"] };
+        let [up, down] = if of_verdicts { ["better", "worse"] } else { ["higher", "lower"] };
         let basis = match paired {
             Some(_) => {
                 let among = if has_all_scored { "" } else { " that are scored for both" };
@@ -109,7 +111,18 @@ impl Contrast {
         };
         let (test, p_value) = outcome.ok().unzip();
         let within_noise = p_value.map(|it| it >= SIGNIFICANCE);
-        Self { metric, first, second, change, paired, test, p_value, within_noise, text }
+        Self {
+            metric,
+            of_verdicts,
+            first,
+            second,
+            change,
+            paired,
+            test,
+            p_value,
+            within_noise,
+            text,
+        }
     }
 }
 

@@ -113,7 +113,7 @@ pub(super) const DIFFERENCE: &str = "\
 pub(super) const CONTRAST: &str = "\
 ### Test of a score
 
-- `metric`: The compared score.
+- `metric`, `of_verdicts`: The compared score, and whether it follows from `correct`.
 - `first`, `second`: Its `value`, `rows`, `right`, `low` and `high` for each model, as in
     `analysis.metrics`.
 - `change`: The first value less the second, on the paired rows if there are any.

@@ -1,15 +1,14 @@
 // Error analysis of a job, and the rows on which two jobs disagree. Every figure and verdict is the coordinator's.
 "use strict";
 const ANSWERS_PAGE = 20, CLASSES_SHOWN = 8, LABELS_SHOWN = 20, LABEL_CHARS = 30;
-const OF_VERDICTS = ["exact_match", "acc", "acc_norm", "macro_f1"];
 const share = (part) => `${number(100 * part, 1)} %`;
 const noiseVerdict = ({ within_noise }) => html`<b class="verdict ${within_noise !== false && "warn"}">${within_noise === null ? "Not tested" : within_noise ? "Within the noise" : "Beyond the noise"}</b>`;
 const differenceLine = (contrast) => html`<p class="difference ${contrast.within_noise !== false && "warn"}">${visible(contrast.text)}.</p>`;
 
 // Scores with their intervals on one scale. `rows` have a `title` and a `score`, which for a baseline has only a `value`.
-function scoreTable(metric, rows) {
+function scoreTable(metric, isOfVerdicts, rows) {
   // A scorer's 1 need not mean right: it may be graded, or count errors.
-  const isShare = OF_VERDICTS.includes(metric) && Number.isInteger(rows[0].score.right), figure = isShare ? share : loss, name = visible(metricTitle(metric));
+  const isShare = isOfVerdicts && Number.isInteger(rows[0].score.right), figure = isShare ? share : loss, name = visible(metricTitle(metric));
   const ends = rows.flatMap(({ score }) => [score.low ?? score.value, score.high ?? score.value]), least = Math.min(0, ...ends), place = (value) => 100 * (value - least) / (Math.max(1, ...ends) - least);
   const bar = ({ low, value, high }) => html`<svg class="interval" aria-hidden="true"><line class="grid" x2="100%" y1="50%" y2="50%"/><rect x="${place(low ?? value)}%" width="${place(high ?? value) - place(low ?? value)}%" y="25%" height="50%" rx="3"/><circle cx="${place(value)}%" cy="50%" r="5"/></svg>`;
   const count = ({ right, rows }) => rows && (Number.isInteger(right) ? `${number(right)} of ${number(rows)}${isShare ? "" : " score 1"}` : many(rows, "row"));
@@ -70,7 +69,7 @@ async function drawAnalysis(section, job) {
   const isRanked = () => score() && ![analysis.metric, "macro_f1"].includes(score().name) && (against() ? Boolean(inBase(score())) : verdict() !== "any");
   const listing = () => isRanked() ? { metric: score().name, order: verdict() === "right" ? "best" : "worst" } : { verdict: verdict() };
   fill(section, html`<div class="title"><h2>${score() ? "Error analysis" : "Answers"}</h2><span class="muted small">${many(analysis.rows, "row")}</span></div>
-    ${metrics.map((it) => scoreTable(it.name, sides(it)))}<div id="contrasts"></div>${metrics.map(labelSetTable)}<div id="labels"></div><div id="rows"></div>`);
+    ${metrics.map((it) => scoreTable(it.name, it.of_verdicts, sides(it)))}<div id="contrasts"></div>${metrics.map(labelSetTable)}<div id="labels"></div><div id="rows"></div>`);
   const drawLabels = () => fill("#labels", analysis.labels && (metrics.some((it) => it.label_sets) ? html`<p class="muted small">The score macro_f1 takes each whole set of labels for one class.</p>` : labelTables(analysis.labels, base?.labels)));
   const reload = reloader(async () => {
     const page = await answersOf(job, { ...listing(), against: against(), ...remembered("expected", "answered") });
@@ -98,12 +97,12 @@ async function drawAnalysis(section, job) {
 // Fills `section` with the `contrasts` of a comparison, and the rows on which the chosen pair disagrees.
 function drawDifferences(section, differences, nameOf) {
   if (!differences.length) return fill(section, "");
-  const pair = () => differences.find(({ jobs }) => jobs[1] === wholeNumber("against")) ?? differences[0], [{ jobs: [best], first, metric, column }] = differences;
+  const pair = () => differences.find(({ jobs }) => jobs[1] === wholeNumber("against")) ?? differences[0], [{ jobs: [best], first, metric, of_verdicts, column }] = differences;
   // A scorer orders the rows by their difference, and verdicts can be filtered.
-  const isScored = !OF_VERDICTS.includes(metric);
+  const isScored = !of_verdicts;
   const title = (id, verdict) => html`<a href="/jobs/${id}">${nameOf(id)}</a> ${verdict}`;
   fill(section, html`<div class="title"><h2>Differences from job ${best}</h2><span class="muted small">${column}</span></div>
-    ${scoreTable(metric, [{ title: title(best), score: first }, ...differences.map((it) => ({ title: title(it.jobs[1], noiseVerdict(it)), score: it.second }))])}
+    ${scoreTable(metric, of_verdicts, [{ title: title(best), score: first }, ...differences.map((it) => ({ title: title(it.jobs[1], noiseVerdict(it)), score: it.second }))])}
     <div class="filters more"><h3>Rows on which ${best} disagrees with</h3><select id="against" aria-label="Other job">${options(differences.map(({ jobs }) => [jobs[1], nameOf(jobs[1])]), pair().jobs[1])}</select>
       ${!isScored && html`<select id="verdict" aria-label="Rows to list">${options([["any", "All"], ["right", `${best} is right`], ["wrong", `${best} is wrong`]], query.get("verdict"))}</select>`}<span class="muted" id="row-count" role="status"></span></div><div id="rows"></div>`);
   const reload = reloader(async () => {

@@ -75,6 +75,7 @@ fn finding_a_rare_class_is_beyond_the_noise_in_macro_f1_alone() {
     let expected = "n".repeat(190) + &"y".repeat(10);
     let finds = read(&file(&expected, &("y".repeat(6) + &expected[6..])));
     let tests = Contrast::usual(&finds, &read(&file(&expected, &"n".repeat(200))), "exact_match");
+    assert!(tests.iter().all(|it| it.of_verdicts));
     let found = Vec::from_iter(tests.iter().map(|it| (&*it.metric, it.within_noise)));
     assert_eq!(found, [("exact_match", Some(true)), ("macro_f1", Some(false))]);
 }
@@ -108,6 +109,7 @@ fn scores_with_counts_are_those_of_the_corpus() {
     let first = sets([(&["a", "b"], &["a", "b"]), (&["c"], &["c"]), (&["a"], &["b"])]);
     let second = sets([(&["c"], &["a", "b"]), (&[], &["c"]), (&["a"], &["b"])]);
     let found = Contrast::named(&first, &second, "own").unwrap();
+    assert!(!found.of_verdicts);
     assert_eq!((found.first.value, found.change, found.p_value), (0.75, 0.75, Some(0.5)));
     let table = Summary::of(&first).metrics.remove(0).label_sets.unwrap();
     assert_eq!(Vec::from_iter(table.classes.iter().map(|it| it.support)), [1, 2, 1]);
