@@ -1,10 +1,12 @@
 //! Classes of characters, and the splitting into words that all scripts share.
 
+use std::sync::LazyLock;
+
 use icu_normalizer::ComposingNormalizerBorrowed;
 use unicode_general_category::get_general_category;
 
 /// Major class of a character's general category in Unicode.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Category {
     Letter,
     Mark,
@@ -16,6 +18,13 @@ pub(crate) enum Category {
 
 impl Category {
     pub(crate) fn of(c: char) -> Self {
+        // Unicode's tables are slow in a build without optimisation.
+        static ASCII: LazyLock<[Category; 128]> =
+            LazyLock::new(|| std::array::from_fn(|at| Category::in_unicode(char::from(at as u8))));
+        if c.is_ascii() { ASCII[c as usize] } else { Self::in_unicode(c) }
+    }
+
+    fn in_unicode(c: char) -> Self {
         match get_general_category(c).abbreviation().as_bytes()[0] {
             b'L' => Self::Letter,
             b'M' => Self::Mark,
@@ -127,5 +136,17 @@ impl Words {
     fn start(&mut self, word: LastWord) {
         self.list.push(String::new());
         self.last = word;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_table_of_ascii_agrees_with_unicode() {
+        for c in '\0'..='\u{100}' {
+            assert_eq!(Category::of(c), Category::in_unicode(c), "{c:?}");
+        }
     }
 }
