@@ -121,6 +121,15 @@ pub struct External {
     pub timeout: Duration,
 }
 
+impl External {
+    pub(super) fn python(&self) -> Option<&PythonFunction> {
+        match &self.target {
+            Target::Python(function) => Some(function),
+            Target::Command(_) | Target::Http(_) => None,
+        }
+    }
+}
+
 /// Receiver of the answers of an [`External`] reward.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Target {
@@ -180,10 +189,7 @@ impl Reward {
     /// Returns the function of a `python` reward.
     #[must_use]
     pub fn python(&self) -> Option<&PythonFunction> {
-        match &self.external()?.target {
-            Target::Python(function) => Some(function),
-            Target::Command(_) | Target::Http(_) => None,
-        }
+        self.external()?.python()
     }
 
     /// Returns the program or server, if this is one.

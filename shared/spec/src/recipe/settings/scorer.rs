@@ -152,10 +152,7 @@ impl Scorer {
     /// Returns the function of a `python` entry.
     #[must_use]
     pub fn python(&self) -> Option<&PythonFunction> {
-        match &self.external()?.target {
-            Target::Python(function) => Some(function),
-            Target::Command(_) | Target::Http(_) => None,
-        }
+        self.external()?.python()
     }
 
     /// Returns whether it needs no code, host or weights besides Fleetune's own.
