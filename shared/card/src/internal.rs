@@ -5,4 +5,4 @@ pub use crate::figures::{figure, is_pair_count, kept};
 pub use crate::job::ancestry;
 pub use crate::merge::parents;
 pub use crate::reference::{Content, Link, Reference, references};
-pub use crate::stages::earlier_scorers;
+pub use crate::stages::{earlier_scorers, weights_among};

@@ -163,15 +163,19 @@ impl<'a> Chain<'a> {
     }
 }
 
+/// Returns the one of a stage's `inputs` whose weights it continues: the adapter, or else the model.
+pub fn weights_among<T>(inputs: &[T], has_role: impl Fn(&T, InputRole) -> bool) -> Option<&T> {
+    let of = |role: InputRole| inputs.iter().find(|&input| has_role(input, role));
+    of(InputRole::Adapter).or_else(|| of(InputRole::Model))
+}
+
 /// Returns the name and the `scorers` of the nearest stage that has any, among those that the
 /// weights of `result` come from.
 #[must_use]
 pub fn earlier_scorers(result: &ModelCard) -> Option<(&str, &[Value])> {
     let mut card = result;
     for _ in &result.stages {
-        let links = &card.links;
-        let of = |role: InputRole| links.iter().find(|link| link.role == role);
-        let link = of(InputRole::Adapter).or_else(|| of(InputRole::Model))?;
+        let link = weights_among(&card.links, |link, role| link.role == role)?;
         card = &result.stages.iter().find(|stage| stage.content == link.content)?.card;
         if let Some(Value::Array(entries)) = card.recipe.get("scorers")
             && !entries.is_empty()

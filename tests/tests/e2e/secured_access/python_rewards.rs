@@ -182,7 +182,8 @@ fn a_python_scorer_measures_an_sft_job_and_its_later_evaluations() {
     });
     write("more.yaml", json!({"stages": stages}).to_string());
     let said = String::from_utf8(home.run("pipeline more.yaml --dry-run").stderr).unwrap();
-    assert!(said.contains("does not measure `size`, `json` of stage `sft`"), "{said}");
+    assert!(said.contains("stage `sft` are not measured"), "{said}");
+    assert!(said.contains("`scorers` for `size`, `json`"), "{said}");
 
     let sweep = home.json("sweep r.json --wait --set sweep.parameters.r=[2]");
     assert_eq!([&sweep["metric"], &sweep["goal"]], ["eval_size", "maximize"], "{sweep:#}");

@@ -22,7 +22,9 @@ use fleetune_train::tasks::EvalOptions;
 use self::answers::AnswersFile;
 pub(crate) use self::job::data_files;
 pub(crate) use self::list::ListAnswers;
-pub(crate) use self::scorers::{Scoring, names_of, of_flags as scorers_of_flags};
+pub(crate) use self::scorers::{
+    Scoring, earlier_scorers_warning, names_of, of_flags as scorers_of_flags,
+};
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::prompt::PromptArgs;

@@ -109,12 +109,17 @@ pub(super) async fn scoring_of(
 /// Names the flags for the scorers of an earlier stage, given a card that has none of its own.
 fn warn_of_earlier_scorers(card: &ModelCard, output: &Output) {
     if let Some((stage, entries)) = earlier_scorers(card) {
-        output.warn(&sanitize_line(&format!(
-            "the scorers of the earlier stage `{stage}` are not measured, because the last \
-             training has no `scorers`; add `{}`",
-            Vec::from_iter(entries.iter().map(flag_of)).join(" ")
-        )));
+        let flags = Vec::from_iter(entries.iter().map(flag_of)).join(" ");
+        output.warn(&sanitize_line(&earlier_scorers_warning(stage, &format!("add `{flags}`"))));
     }
+}
+
+/// Returns the warning that an evaluation leaves out the scorers of an earlier `stage`.
+pub(crate) fn earlier_scorers_warning(stage: &str, remedy: &str) -> String {
+    format!(
+        "the scorers of the earlier stage `{stage}` are not measured, because the last training \
+         has no `scorers`; {remedy}"
+    )
 }
 
 /// Returns the flag for a scorer on a card, which hides commands and addresses.

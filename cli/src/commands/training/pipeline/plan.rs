@@ -4,6 +4,7 @@
 use std::collections::{BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
 
+use fleetune_card::internal::weights_among;
 use fleetune_data::internal::FileOptions;
 use fleetune_scheduler::sweep::Values;
 use fleetune_shared::internal::{
@@ -23,7 +24,9 @@ use super::file::{PipelineFile, RecipeSource, StageFile, refused, sorted};
 use super::references::{references, stage_of_judge, stage_of_rows};
 use super::stage::{PlannedStage, StageResult};
 use crate::Failure;
-use crate::commands::inference::eval::{MAX_NEW_TOKENS, Scoring, data_files, names_of};
+use crate::commands::inference::eval::{
+    MAX_NEW_TOKENS, Scoring, data_files, earlier_scorers_warning, names_of,
+};
 use crate::commands::submission::{Submitter, TrainingArgs};
 use crate::commands::training::sweep;
 use crate::context::Context;
@@ -421,8 +424,7 @@ impl<'a> Planner<'a, '_> {
     fn scored_ancestor(&self) -> Option<&'a PlannedStage> {
         let earlier = self.earlier;
         let parent = |needs: &[StageNeed]| -> Option<&'a PlannedStage> {
-            let of = |role: InputRole| needs.iter().find(|need| need.role == Some(role));
-            let need = of(InputRole::Adapter).or_else(|| of(InputRole::Model))?;
+            let need = weights_among(needs, |need, role| need.role == Some(role))?;
             earlier.get(need.stage as usize)
         };
         std::iter::successors(parent(&self.needs), |stage| parent(&stage.spec.needs))
@@ -438,12 +440,9 @@ impl<'a> Planner<'a, '_> {
         } else if trained.scorers.scorers().is_empty()
             && let Some(scored) = self.scored_ancestor()
         {
-            self.warn(&format!(
-                "it does not measure {} of stage `{}`, because the last training before it has no \
-                 `scorers`; give this stage `scorers`",
-                names_of(scored.result.scoring.scorers.scorers()),
-                scored.spec.name
-            ));
+            let names = names_of(scored.result.scoring.scorers.scorers());
+            let remedy = format!("give this stage `scorers` for {names}");
+            self.warn(&earlier_scorers_warning(&scored.spec.name, &remedy));
         }
         let others = scoring.scorers.retain(Scorer::travels);
         if !others.is_empty() {
