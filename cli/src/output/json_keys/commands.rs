@@ -191,7 +191,7 @@ A line of `answers.jsonl` or of `eval --answers` has these keys.
 - `score_counts`: For each `bleu`, `chrf` or `label_f1` that scored the row, its counts by name.
     Their sums give [the score of the file](scores.md#counts).
 - `references`: For each built-in text metric with a `column`, the list of texts or labels that
-    it compared with, by its name.
+    it compared with, by its name, unless that has only `expected`.
 - `baselines`: With built-in text metrics, the `scores` and `score_counts` that the trivial replies
     `copied_question` and `commonest_answer` get.
 - `reward`, `rewards`: With rewards, their weighted sum and each score by name.

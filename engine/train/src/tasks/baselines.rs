@@ -52,7 +52,8 @@ impl Baselines {
     }
 
     /// Adds `baselines` to the saved completion of `item`, if a scorer has a reference for it.
-    /// Those from a scorer's own `column` are saved as `references`.
+    /// Those from a scorer's own `column` are saved as `references`, unless they only repeat
+    /// the record's `expected`.
     pub(super) fn add_to(&self, record: &mut Value, item: &Item) -> Result<()> {
         if self.scorers.is_empty() {
             return Ok(());
@@ -65,10 +66,14 @@ impl Baselines {
             (COPIED_QUESTION, item.question.as_ref().map(Question::text)),
             (COMMONEST_ANSWER, self.commonest.as_deref()),
         ];
+        let shown = record["expected"].as_str().map(|it| it.trim().to_owned());
         for (name, score) in &self.scorers {
             let references = References::of(score, &columns, &expected).map_err(failed)?;
-            if let (Some(_), Some(references)) = (&score.column, &references) {
-                record["references"][name] = json!(references.texts());
+            if score.column.is_some()
+                && let Some(texts) = references.as_ref().map(References::texts)
+                && !matches!(texts[..], [only] if Some(only.trim()) == shown.as_deref())
+            {
+                record["references"][name] = json!(texts);
             }
             for (baseline, reply) in replies {
                 let Some((references, reply)) = references.as_ref().zip(reply) else { continue };

@@ -46,8 +46,9 @@ fn evaluated(answers: &[Value], scorers: &[Value]) -> Result<(Value, Vec<Value>)
 #[test]
 fn the_references_of_a_column_are_saved() {
     let scorers = [json!("chrf"), json!({"rougeL": {"column": "gold"}})];
-    let (_, lines) = evaluated(&[json!("White.")], &scorers).unwrap();
+    let (_, lines) = evaluated(&[json!("White."), json!("Icy.")], &scorers).unwrap();
     assert_eq!(lines[0]["references"], json!({"rougeL": ["Icy."]}));
+    assert!(lines[1]["expected"] == "Icy." && lines[1].get("references").is_none());
 }
 
 #[test]
