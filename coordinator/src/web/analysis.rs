@@ -1,5 +1,7 @@
 //! Error analysis for the page: the scores of a job's answers, and lists of them.
 
+use std::ops::ControlFlow;
+
 use axum::Json;
 use axum::extract::{Path, Query};
 use fleetune_analysis::internal::{Marks, RowOrder, Score, Summary};
@@ -54,10 +56,17 @@ async fn files_of(
     Ok((id, files.answers().cloned(), files.file(Artifact::BASE_ANSWERS).cloned()))
 }
 
-/// Returns the directions of the scores in a job's answers.
-fn directions_of(visit: &Visit, id: JobId) -> Directions {
-    let spec = visit.coordinator.state(|state| state.job(id).map(|job| job.spec.to_spec()));
-    spec.and_then(|it| it.recipe().map(Directions::of)).unwrap_or_default()
+/// Returns the directions of the training behind a job's answers, if the visitor may read it.
+fn directions_of(visit: &Visit, mut id: JobId) -> Directions {
+    visit.coordinator.state(|state| {
+        while let Some(job) = state.job(id).filter(|job| visit.caller.can_read(job)) {
+            match Directions::of_job(id, &job.spec.to_spec().work) {
+                ControlFlow::Break(directions) => return directions,
+                ControlFlow::Continue(earlier) => id = earlier,
+            }
+        }
+        Directions::default()
+    })
 }
 
 fn named<'a>(answers: &'a Answers, metric: Option<&str>) -> Result<Option<Score<'a>>, Error> {

@@ -1,8 +1,10 @@
 //! Which end of a score is the better one. A file of answers does not say so, but a recipe can.
 
+use std::ops::ControlFlow;
+
 use fleetune_analysis::internal::Score;
-use fleetune_shared::Recipe;
 use fleetune_shared::recipe::{Ranking, SweepGoal, eval_metric_name};
+use fleetune_shared::{JobId, Recipe, Work};
 
 /// Directions of the scores of a model's answers. By default, each follows from its name.
 #[derive(Clone, Debug, Default)]
@@ -17,6 +19,22 @@ impl Directions {
     pub fn of(recipe: &Recipe) -> Self {
         let best = &recipe.evaluation.best;
         Self { stated: Some((eval_metric_name(&best.metric), best.greater_is_better)) }
+    }
+
+    /// Returns those of the job `id`, or the earlier job that has them: the one that it evaluates
+    /// or merges. The caller goes on there if the user may read that, and else takes the default.
+    pub fn of_job(id: JobId, work: &Work) -> ControlFlow<Self, JobId> {
+        let source = match work {
+            Work::Train { recipe } => return ControlFlow::Break(Self::of(recipe)),
+            Work::Eval(evaluation) => evaluation.result_of,
+            Work::Merge(merge) => merge.adapter_of,
+            Work::Serve(_) => None,
+        };
+        // A client can name any number, and only earlier ones make no circle.
+        match source {
+            Some(source) if source < id => ControlFlow::Continue(source),
+            _ => ControlFlow::Break(Self::default()),
+        }
     }
 
     /// Returns those of a training with this ranking.
@@ -43,9 +61,20 @@ impl Directions {
 mod tests {
     use fleetune_analysis::internal::RowOrder;
     use fleetune_analysis::{Answers, Filter};
+    use fleetune_shared::{EvalSpec, MergeSpec};
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn evaluations_and_merges_lead_to_an_earlier_job() {
+        let result_of = Some(JobId(4));
+        let evaluation = Work::Eval(EvalSpec { result_of, ..EvalSpec::default() });
+        for work in [evaluation, Work::Merge(MergeSpec { adapter_of: result_of })] {
+            assert_eq!(Directions::of_job(JobId(5), &work).continue_value(), result_of);
+            assert!(Directions::of_job(JobId(4), &work).is_break());
+        }
+    }
 
     #[test]
     fn the_worst_rows_follow_the_direction_of_the_recipe() {

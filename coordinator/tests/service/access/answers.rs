@@ -1,6 +1,6 @@
 //! The routes of answers: their pages, their rights, and files of every age and size.
 
-use fleetune_shared::{Artifact, ArtifactKind, Role};
+use fleetune_shared::{Artifact, ArtifactKind, EvalSpec, JobId, Recipe, Role, Work};
 use serde_json::{Value, json};
 
 use super::{KEY, Sender};
@@ -62,5 +62,41 @@ async fn answers_are_paged_and_compared_within_the_rights_of_their_jobs() {
     get("1/answers?against=base", 400).await;
     for path in ["5/analysis", "5/answers", "1/answers?against=5"] {
         get(path, 403).await;
+    }
+}
+
+#[tokio::test]
+async fn an_evaluation_has_the_direction_of_its_training() {
+    let rig = Rig::start_secured().await;
+    let (admin, folder) = (rig.client(), rig.folder.path());
+    let ann = Sender::user(&rig, "ann", Role::Submitter).await;
+    let desk = Sender::agent(&rig, "desk", KEY).await.client;
+    let mut agent = FakeAgent::join_by(&desk, "desk", (KEY, 0), offer(GIB), &[]).await.unwrap();
+    let keys = "model_name_or_path: base\ndataset_name: rows.jsonl\nr: 4\nmax_steps: 30\n\
+                max_length: 64\nper_device_train_batch_size: 1\ntest_split_size: 1\n\
+                metric_for_best_model: loss\ngreater_is_better: true";
+    let evaluation = EvalSpec {
+        max_new_tokens: 8,
+        task_tokens: Some(8),
+        result_of: Some(JobId(1)),
+        quantization: None,
+    };
+    let works = [
+        (Work::Train { recipe: Box::new(Recipe::read(keys).unwrap()) }, ArtifactKind::Adapter),
+        (Work::Eval(evaluation), ArtifactKind::Report),
+    ];
+    let text = r#"{"answer": "", "scores": {"loss": 0.5, "other_loss": 0.5}}"#;
+    for ((work, kind), job) in works.into_iter().zip(1..) {
+        let mut submitted = spec(&ann.client, folder, "job").await;
+        submitted.work = work;
+        submit(&ann.client, &job.to_string(), submitted).await.unwrap();
+        agent.started().await;
+        agent.report(job, 1, started(30)).await;
+        let mut result = artifact(&admin, folder, kind, 30).await;
+        result.files.insert(0, upload(&admin, folder, Artifact::ANSWERS, text).await);
+        agent.report(job, 1, finished(result)).await;
+        let mut reply = ann.send(&format!("GET /api/jobs/{job}/analysis"), &[], &[]).await;
+        let found: Value = serde_json::from_slice(&reply.rest().await).unwrap();
+        assert_eq!(found["lower_is_better"], json!(["other_loss"]), "{found}");
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::BufReader;
+use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use fleetune_analysis::Answers;
@@ -11,7 +12,7 @@ use fleetune_proto::internal::ReadsJobs;
 use fleetune_scheduler::internal::Directions;
 use fleetune_shared::{Artifact, ArtifactFile, JobId, JobRef, Weights};
 
-use super::scorers::{directions_on, training_of};
+use super::scorers::directions_on;
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::{JobWeights, Selector, evaluated};
@@ -93,7 +94,7 @@ impl Source {
             None => weights.reference(),
         };
         let directions = if own.has_scorers() {
-            directions_of(&client, model.unwrap_or(weights.job.id)).await?
+            directions_of(&client, weights.job.id).await?
         } else {
             Directions::default()
         };
@@ -141,13 +142,16 @@ impl Source {
     }
 }
 
-/// Returns the directions of the training behind a job's weights, if the user may read it.
-async fn directions_of(client: &Client, model: JobId) -> Result<Directions, Failure> {
-    let Some(job) = client.views().readable_jobs(&[model]).await?.pop() else {
-        return Ok(Directions::default());
-    };
-    let spec = client.job_spec(training_of(client, &job).await?.id).await?;
-    Ok(spec.recipe().map(Directions::of).unwrap_or_default())
+/// Returns the directions of the training behind a job's answers, if the user may read it.
+async fn directions_of(client: &Client, mut id: JobId) -> Result<Directions, Failure> {
+    while !client.views().readable_jobs(&[id]).await?.is_empty() {
+        let spec = client.job_spec(id).await?;
+        match Directions::of_job(id, &spec.work) {
+            ControlFlow::Break(directions) => return Ok(directions),
+            ControlFlow::Continue(earlier) => id = earlier,
+        }
+    }
+    Ok(Directions::default())
 }
 
 fn missing(JobWeights { job, artifact, .. }: &JobWeights) -> Failure {
