@@ -13,6 +13,7 @@ use fleetune_spec::progress::ProgressReader;
 use fleetune_spec::recipe::DataSettings;
 
 use super::source::RowSource;
+use crate::rows::options::FileOptions;
 use crate::{BasicError, Result};
 
 /// Version of the tokenisation. It must increase whenever the same files produce other rows, or
@@ -25,9 +26,10 @@ const FOLDER_BYTES_MAX: u64 = 32 << 30;
 /// outside their files, so the content of these covers all cells.
 pub(crate) fn key(source: RowSource<'_>) -> Result<BlobHash> {
     // Without `..`, a new field does not compile until it is in the key.
-    let RowSource { sets, settings, tokenizer, spec, reading, quoting } = source;
+    let RowSource { sets, settings, tokenizer, spec, reading, options } = source;
+    let FileOptions { encoding, quoting } = options;
     let DataSettings { rows_max, max_length, over_length, truncation, .. } = settings;
-    let DataSettings { packing, encoding, inherited, .. } = settings;
+    let DataSettings { packing, inherited, .. } = settings;
     let prompting = settings.prompting();
     let mut hasher = blake3::Hasher::new();
     let splits = packing.splits();

@@ -20,12 +20,5 @@ pub(crate) struct RowSource<'a> {
     pub(crate) tokenizer: Option<&'a Tokenizer>,
     pub(crate) spec: &'a ModelSpec,
     pub(crate) reading: Reading,
-    /// The recipe's `dataset_quoting`.
-    pub(crate) quoting: Option<bool>,
-}
-
-impl RowSource<'_> {
-    pub(crate) fn file_options(&self) -> FileOptions {
-        FileOptions { encoding: self.settings.encoding.clone(), quoting: self.quoting }
-    }
+    pub(crate) options: &'a FileOptions,
 }

@@ -1,6 +1,8 @@
 //! Options that say how files are written.
 
-use fleetune_spec::internal::RecipeKeys;
+use fleetune_spec::Recipe;
+use fleetune_spec::internal::{HasKeys, RecipeKeys};
+use fleetune_spec::recipe::DataSettings;
 
 use super::RowFiles;
 use crate::Result;
@@ -19,6 +21,16 @@ impl FileOptions {
     #[must_use]
     pub fn of(keys: &RecipeKeys) -> Self {
         Self { encoding: keys.dataset_encoding.clone(), quoting: keys.dataset_quoting }
+    }
+
+    /// Returns those that the released `settings` can hold.
+    pub(crate) fn of_settings(settings: &DataSettings) -> Self {
+        Self { encoding: settings.encoding.clone(), quoting: None }
+    }
+
+    /// Returns those of a validated recipe, whose `data` a program may have changed.
+    pub(crate) fn of_recipe(recipe: &Recipe) -> Self {
+        Self { encoding: recipe.data.encoding.clone(), ..Self::of(recipe.keys()) }
     }
 
     /// Returns a reader that applies them.

@@ -29,6 +29,7 @@ use crate::encoding::unmasked::UnmaskedRows;
 use crate::format::Taught;
 use crate::reading::Reading;
 use crate::record::Record;
+use crate::rows::options::FileOptions;
 use crate::tokens::Tokens;
 use crate::{BasicError, Result};
 
@@ -103,7 +104,8 @@ impl Dataset {
     ) -> Result<Self> {
         let sets = &[paths.to_vec()];
         let reading = Reading::Examples(RowRules::Current);
-        let source = RowSource { sets, settings, tokenizer, spec, reading, quoting: None };
+        let options = &FileOptions::of_settings(settings);
+        let source = RowSource { sets, settings, tokenizer, spec, reading, options };
         Self::load_sets(source, None)?.0.pack(settings)
     }
 
@@ -253,7 +255,7 @@ impl Dataset {
             shortened,
         } = note;
         let origin =
-            Origin { files: source.sets.concat(), options: source.file_options(), left_out };
+            Origin { files: source.sets.concat(), options: source.options.clone(), left_out };
         if store.len() > ROWS_MAX {
             let rows = store.len();
             return Err(BasicError::input(format!(

@@ -13,6 +13,7 @@ use crate::class_codes::{Recoding, layout_of};
 use crate::compat::RowRules;
 use crate::encoding::source::RowSource;
 use crate::reading::{Reading, of_held_out};
+use crate::rows::options::FileOptions;
 use crate::sources::{recoded, temporary_slices};
 use crate::{BasicError, Result};
 
@@ -55,24 +56,22 @@ impl Datasets {
         spec: &ModelSpec,
         seed: u64,
     ) -> Result<Self> {
-        let reading = (Reading::Examples(rules), None);
-        Self::read(reading, Split::ByPrompts, files, settings, tokenizer, spec, seed)
+        let reading = Reading::Examples(rules);
+        let options = &FileOptions::of_settings(settings);
+        let source = RowSource { sets: &files.sets, settings, tokenizer, spec, reading, options };
+        Self::read(source, Split::ByPrompts, files, seed)
     }
 
-    /// Loads the files like [`Self::load`], as examples or as prompts, and with `dataset_quoting`.
+    /// Loads the files like [`Self::load`]. Each part of them takes the place of the sets of `source`.
     pub(crate) fn read(
-        (reading, quoting): (Reading, Option<bool>),
+        source: RowSource<'_>,
         split: Split,
         files: &DataFiles,
-        settings: &DataSettings,
-        tokenizer: Option<&Tokenizer>,
-        spec: &ModelSpec,
         seed: u64,
     ) -> Result<Self> {
         let cache = files.cache.as_deref();
-        Self::assemble(reading, split, files, settings, seed, |sets, settings| {
-            let source = RowSource { sets, settings, tokenizer, spec, reading, quoting };
-            let (all, sizes) = Dataset::load_sets(source, cache)?;
+        Self::assemble(source.reading, split, files, source.settings, seed, |sets, settings| {
+            let (all, sizes) = Dataset::load_sets(RowSource { sets, settings, ..source }, cache)?;
             Ok((all, Some(sizes)))
         })
     }

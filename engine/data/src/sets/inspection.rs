@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use fleetune_spec::internal::{HasKeys, prompting_of_recipe};
+use fleetune_spec::internal::prompting_of_recipe;
 use fleetune_spec::recipe::DataFormat;
 use fleetune_spec::{DataFiles, ModelSpec, Recipe};
 
@@ -18,6 +18,7 @@ use crate::compat::RowRules;
 use crate::encoding::scan::{Extent, Scan, list_problems};
 use crate::encoding::source::RowSource;
 use crate::reading::Reading;
+use crate::rows::options::FileOptions;
 use crate::{BasicError, Result};
 
 /// All that decides the rows of a run.
@@ -59,7 +60,9 @@ impl<'a> RecipeData<'a> {
         let settings = prompting.map(|it| own.inheriting(&it)).unwrap_or(own);
         let has_text = reading.is_prompts() || settings.format != DataFormat::Tokenized;
         let tokenizer = format.map(ModelFormat::tokenizer).filter(|_| has_text);
-        let quoting = recipe.keys().dataset_quoting;
+        let options = &FileOptions::of_recipe(recipe);
+        let source =
+            RowSource { sets: &files.sets, settings: &settings, tokenizer, spec, reading, options };
         let with_warning = |mut sets: Datasets| {
             sets.train.notes.extend(sets.train.unmasked.warning(recipe));
             sets.train.notes.extend(sets.train.taught.limit_warning().map(|it| it.to_string()));
@@ -71,23 +74,14 @@ impl<'a> RecipeData<'a> {
             sets
         };
         let Some(found) = inspection else {
-            return Datasets::read(
-                (reading, quoting),
-                split,
-                files,
-                &settings,
-                tokenizer,
-                spec,
-                recipe.seed,
-            )
-            .map(with_warning);
+            return Datasets::read(source, split, files, recipe.seed).map(with_warning);
         };
         (found.scan.problems, found.sets, found.notes) = Default::default();
         found.tokenizer = format.map(|format| format.tokenizer().clone());
         found.are_prompts = reading.is_prompts();
         let loaded =
             Datasets::assemble(reading, split, files, &settings, recipe.seed, |sets, settings| {
-                let source = RowSource { sets, settings, tokenizer, spec, reading, quoting };
+                let source = RowSource { sets, settings, ..source };
                 let scan = &mut found.scan;
                 let (all, sizes) = Dataset::load_unpacked(source, scan)?;
                 found.sets.push(all.clone());

@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use fleetune_spec::internal::{HasKeys, prompting_of_recipe};
+use fleetune_spec::internal::prompting_of_recipe;
 use fleetune_spec::recipe::DataSettings;
 use fleetune_spec::{ModelSpec, TrainOrder};
 
@@ -20,6 +20,7 @@ use crate::encoding::collect::DataStats;
 use crate::encoding::scan::Scan;
 use crate::encoding::source::RowSource;
 use crate::reading::{Reading, of_held_out};
+use crate::rows::options::FileOptions;
 use crate::{BasicError, Result};
 
 /// A contiguous part of a row.
@@ -57,10 +58,10 @@ pub struct Preview {
 /// Those of [`Dataset::load`], and if rows other than prompts have no tokenizer to give their text.
 pub fn preview_rows(order: &TrainOrder, spec: &ModelSpec, count: u64) -> Result<Preview> {
     let (settings, tokenizer, reading) = open(order, spec, Some(count.max(1)))?;
-    let quoting = order.recipe.keys().dataset_quoting;
+    let options = &FileOptions::of_recipe(&order.recipe);
     let sets = &[order.data.sets.concat()];
     let tokenizer = tokenizer.as_ref();
-    let source = RowSource { sets, settings: &settings, tokenizer, spec, reading, quoting };
+    let source = RowSource { sets, settings: &settings, tokenizer, spec, reading, options };
     let mut dataset = Dataset::load_sets(source, None)?.0.pack(&settings)?;
     dataset.notes.extend(dataset.unmasked.warning(&order.recipe));
     let sequences = dataset.iter().map(|rows| previews(&rows?, tokenizer));
@@ -180,12 +181,12 @@ fn check_sets(
     shown: usize,
 ) -> Result<(DataCheck, Option<Datasets>)> {
     let (settings, tokenizer, reading) = open(order, spec, rows_max)?;
-    let quoting = order.recipe.keys().dataset_quoting;
+    let options = &FileOptions::of_recipe(&order.recipe);
     let mut scan = Scan::default();
     let mut load = |sets: &[Vec<PathBuf>], settings: &DataSettings| {
         let before = scan.problems.len();
         let source =
-            RowSource { sets, settings, tokenizer: tokenizer.as_ref(), spec, reading, quoting };
+            RowSource { sets, settings, tokenizer: tokenizer.as_ref(), spec, reading, options };
         match Dataset::load_unpacked(source, &mut scan) {
             // The problems say why no row is left.
             Err(BasicError::Input(_)) if scan.problems.len() > before => Ok(None),

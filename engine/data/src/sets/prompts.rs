@@ -14,7 +14,9 @@ use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
 use crate::encoding::collect::DataStats;
 use crate::encoding::expected_columns::reply_in;
+use crate::encoding::source::RowSource;
 use crate::reading::{PromptLimit, Reading, limited};
+use crate::rows::options::FileOptions;
 use crate::rows::spellings::Spellings;
 use crate::tokens::Tokens;
 use crate::{BasicError, Result};
@@ -188,10 +190,11 @@ impl PromptSets {
         spec: &ModelSpec,
         seed: u64,
     ) -> Result<Self> {
-        let settings = limited(settings, prompt_tokens_max);
+        let settings = &limited(settings, prompt_tokens_max);
         let reading = Reading::Prompts(rules, PromptLimit::Own);
-        Datasets::read((reading, None), Split::ByPrompts, files, &settings, tokenizer, spec, seed)
-            .map(Self::of)
+        let options = &FileOptions::of_settings(settings);
+        let source = RowSource { sets: &files.sets, settings, tokenizer, spec, reading, options };
+        Datasets::read(source, Split::ByPrompts, files, seed).map(Self::of)
     }
 
     /// Wraps sets that were read as [`Reading::Prompts`].
