@@ -4,7 +4,7 @@ pub use crate::builtins::builtins_of;
 pub use crate::externals::judge::{ModelReply, ServedModels};
 pub use crate::externals::judge_prompt::with_expected;
 pub use crate::externals::project::PythonProject;
-pub use crate::externals::{job_externals, own_externals, with_models};
+pub use crate::externals::{job_externals, own_externals, with_models, with_shown_log};
 pub use crate::sandbox::parts::Parts;
 pub use crate::text_scores::{References, text_scores};
 

@@ -33,6 +33,8 @@ pub(super) struct Program {
     launch: Launch,
     /// Receiver of what it prints.
     pub(super) log: Option<Log>,
+    /// Whether the reader of its errors has just seen that log.
+    pub(super) is_log_shown: bool,
     process: Option<Process>,
 }
 
@@ -51,7 +53,13 @@ impl Program {
         command.args(args).current_dir(folder);
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let name = path.display().to_string();
-        Ok(Self { name, launch: Launch::Plain(command), log: None, process: None })
+        Ok(Self {
+            name,
+            launch: Launch::Plain(command),
+            log: None,
+            is_log_shown: false,
+            process: None,
+        })
     }
 
     /// Prepares a Python file to run in a sandbox, whose folder will be in `parent`.
@@ -63,7 +71,7 @@ impl Program {
     ) -> Self {
         let name = file.name.clone();
         let launch = Launch::Sandboxed { sandbox, parent, file, parts };
-        Self { name, launch, log: None, process: None }
+        Self { name, launch, log: None, is_log_shown: false, process: None }
     }
 
     pub(super) fn hide_variables(&mut self, is_hidden: &impl Fn(&OsStr) -> bool) {
@@ -102,7 +110,7 @@ impl Program {
         let is_sandboxed = matches!(self.launch, Launch::Sandboxed { .. });
         let hint = python::sandbox_hint(&cause).filter(|_| is_sandboxed);
         let hint = hint.map(|hint| format!(" ({hint})")).unwrap_or_default();
-        Err(match process.last_words().as_str() {
+        Err(match process.last_words(self.is_log_shown).as_str() {
             "" => format!("`{}` {cause}{hint}", self.name),
             words => format!("`{}` {cause}{hint}; its stderr ends with:\n{words}", self.name),
         })
@@ -214,11 +222,12 @@ impl Process {
         Ok(None)
     }
 
-    /// Kills the program, and returns the end of its stderr.
-    fn last_words(self) -> String {
+    /// Kills the program, and returns the end of its stderr, unless a shown log has all of it.
+    fn last_words(self, is_log_shown: bool) -> String {
         let stderr = Arc::clone(&self.stderr);
         drop(self);
-        stderr.lock().end()
+        let mut stderr = stderr.lock();
+        if is_log_shown && !stderr.is_log_full() { String::new() } else { stderr.end() }
     }
 }
 

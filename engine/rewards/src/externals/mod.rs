@@ -357,6 +357,17 @@ pub fn with_models(mut externals: Externals, models: Option<&Arc<dyn ServedModel
     externals
 }
 
+/// Keeps the errors of `externals` from repeating what [`Externals::logging`] has shown.
+#[must_use]
+pub fn with_shown_log(mut externals: Externals) -> Externals {
+    for external in &mut externals.all {
+        if let Receiver::Program(program) = &mut external.receiver {
+            program.is_log_shown = program.log.is_some();
+        }
+    }
+    externals
+}
+
 impl PythonSandbox {
     /// Runs a file in the sandbox, with temporary files below `scratch`.
     ///

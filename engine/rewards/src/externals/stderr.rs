@@ -39,6 +39,11 @@ impl Stderr {
         String::from_utf8_lossy(self.end.make_contiguous()).trim().to_owned()
     }
 
+    /// Returns whether further lines are left out of the log.
+    pub(super) fn is_log_full(&self) -> bool {
+        self.lines_of_call > LINES_PER_CALL || self.bytes_logged > LOG_BYTES_MAX
+    }
+
     /// Takes more output, and returns the lines for the log.
     fn push(&mut self, bytes: &[u8]) -> Vec<String> {
         for &byte in bytes {
@@ -63,8 +68,7 @@ impl Stderr {
 
     fn finish_line(&mut self) -> Option<String> {
         let line = mem::take(&mut self.line);
-        let is_full = self.lines_of_call > LINES_PER_CALL || self.bytes_logged > LOG_BYTES_MAX;
-        if is_full || line.trim_ascii().is_empty() {
+        if self.is_log_full() || line.trim_ascii().is_empty() {
             return None;
         }
         let line = String::from_utf8_lossy(&line).replace(char::is_control, " ");

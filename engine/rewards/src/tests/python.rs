@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use tempfile::{TempDir, tempdir};
 
 use super::{ask, assert_fails, externals, request, rewards};
+use crate::internal::with_shown_log;
 use crate::{Externals, PYTHON_SCRIPT, PythonSandbox};
 
 pub(super) static SANDBOX: LazyLock<PythonSandbox> = LazyLock::new(|| {
@@ -113,6 +114,22 @@ fn an_error_names_its_function() {
         let failed = ask(&mut externals, &request(&["a", "b"], &json!({})));
         assert_fails(failed.clone(), &format!("reward `{name}`: "));
         assert_fails(failed, cause);
+    }
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_traceback_is_in_the_shown_log_or_in_the_error() {
+    for (printed, is_logged) in [(1, true), (200, false)] {
+        let source = format!("def broken(**_):\n    print('a\\n' * {printed})\n    1 / 0\n");
+        let project = Project::new(&source);
+        let (log, lines) = mpsc::channel();
+        let externals = project.own(&functions(&["broken"]));
+        let mut externals = with_shown_log(externals.logging(move |line| log.send(line).unwrap()));
+        let error = ask(&mut externals, &request(&["a"], &json!({}))).unwrap_err();
+        assert!(error.contains("line 3: ZeroDivisionError"), "{error}");
+        assert_eq!(lines.try_iter().any(|it| it.contains("Traceback")), is_logged);
+        assert_eq!(error.contains("Traceback"), !is_logged, "{error}");
     }
 }
 

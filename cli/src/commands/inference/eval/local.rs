@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_data::ModelFormat;
 use fleetune_rewards::Externals;
-use fleetune_rewards::internal::{own_externals, with_models};
+use fleetune_rewards::internal::{own_externals, with_models, with_shown_log};
 use fleetune_shared::internal::{HasScorers, Scorer};
 use fleetune_shared::{Artifact, BasicError, EvalOrder, RewardRequest, Scores, TrainerEvent};
 use fleetune_train::internal::limit_notice;
@@ -20,7 +20,7 @@ use super::stored::{BASE, scratch_file};
 use super::{Eval, Plan, Scoring, names_of};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::output::{Output, Progress, sanitize_line};
+use crate::output::{Mode, Output, Progress, sanitize_line};
 use crate::recipe::{BaseModel, adapter_path, result_in, served_models};
 
 impl Eval {
@@ -73,9 +73,12 @@ impl Eval {
         let output = context.output;
         let models = served_models(context, options.all_scorers())?;
         let prepare = |scorers: &[Scorer]| {
-            let externals = own_externals(scorers, &recipe_folder);
-            let externals = externals.map(|it| with_models(it, models.as_ref()));
-            externals.map(|it| it.logging(move |line| output.note(&sanitize_line(&line))))
+            own_externals(scorers, &recipe_folder).map(|externals| {
+                let externals = with_models(externals, models.as_ref())
+                    .logging(move |line| output.note(&sanitize_line(&line)));
+                // A script reads only the error.
+                if output.mode == Mode::Table { with_shown_log(externals) } else { externals }
+            })
         };
         let (rewards, scorers) = (options.reward_scorers(), options.eval_scorers());
         let externals = &mut Programs { rewards: prepare(rewards)?, scorers: prepare(scorers)? };
