@@ -174,7 +174,11 @@ impl ErrorAnalysis {
 
     fn rows(&self, style: Style) -> String {
         let Page { total, common, rows, .. } = &self.page;
-        let among = common.map(|rows| format!(", among {rows} common rows")).unwrap_or_default();
+        let among = match common {
+            None => String::new(),
+            Some(1) => ", among 1 common row".into(),
+            Some(rows) => format!(", among {rows} common rows"),
+        };
         let shown = if rows.len() < *total {
             format!("the first {} of ", rows.len())
         } else {

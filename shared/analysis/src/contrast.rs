@@ -99,8 +99,13 @@ impl Contrast {
         let [up, down] = if of_verdicts { ["better", "worse"] } else { ["higher", "lower"] };
         let basis = match paired {
             Some(_) => {
-                let among = if has_all_scored { "" } else { " that are scored for both" };
-                format!("{up} on {higher} and {down} on {lower} of {rows} rows{among}")
+                let (noun, verb) = if rows == 1 { ("row", "is") } else { ("rows", "are") };
+                let among = if has_all_scored {
+                    String::new()
+                } else {
+                    format!(" that {verb} scored for both")
+                };
+                format!("{up} on {higher} and {down} on {lower} of {rows} {noun}{among}")
             }
             None => format!("unpaired, {} and {} rows", first.rows, second.rows),
         };

@@ -213,6 +213,10 @@ fn a_folder_is_scored_as_in_its_training() {
     says(sandbox, "train recipe.yaml --out tuned", 0, "eval_rougeL");
     let line = "eval --adapter tuned --data test.jsonl --no-base --answers said.jsonl";
     says(sandbox, line, 0, "scoring as the training of tuned does, with `rougeL`");
+    says(sandbox, line, 0, "\n1 row\n");
+    for part in ["of 1 row, p", "among 1 common row\n"] {
+        says(sandbox, "answers said.jsonl --against said.jsonl", 0, part);
+    }
     for line in [line, "answers tuned"] {
         says(sandbox, line, 0, "taking lower as better");
     }

@@ -55,6 +55,7 @@ pub fn limit_notice(tasks: &TaskSet) -> Result<Option<Notice>> {
     }
     let remedy = format!("`--sample {limit}` draws rows at random");
     Ok(Some(match most_skewed(&answers, rows) {
+        None if limit == 1 => Notice::note(format!("only the first row is measured; {remedy}")),
         None => Notice::note(format!("only the first {limit} rows are measured; {remedy}")),
         Some((answer, Count { first, all })) => Notice::warning(format!(
             "the first {limit} rows are no sample of the file, which may be sorted: {first} of them \

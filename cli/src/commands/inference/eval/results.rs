@@ -192,7 +192,9 @@ impl Show for Evaluated {
         }
         let mut rows = Vec::from_iter(self.results.iter().map(|result| result.rows.to_string()));
         rows.dedup();
-        let metrics = format!("{}\n{} rows", table.text("nothing measured"), rows.join(" and "));
+        let rows = rows.join(" and ");
+        let noun = if rows == "1" { "row" } else { "rows" };
+        let metrics = format!("{}\n{rows} {noun}", table.text("nothing measured"));
         let is_shown =
             |it: &&Measured| it.has_scores() && (it.adapter != BASE || self.results.len() == 1);
         let errors = self.results.iter().filter(is_shown).map(|it| self.errors_of(it).table(style));
