@@ -5,13 +5,13 @@ pub use crate::compare::csv::inert;
 pub use crate::compare::direction::Directions;
 pub use crate::demand::demand;
 pub use crate::serving::judges::{judge_warning, reason_not_to_wait};
-pub use crate::state::kept_tags::KeptTags;
 pub use crate::state::agent_records::needs_records;
 pub use crate::state::agent_records::news::{AgentNews, agent_news};
 pub use crate::state::agent_records::report::agent_histories;
+pub use crate::state::kept_tags::KeptTags;
 pub use crate::state::log::operation::Operation;
-pub use crate::stored::stored_bytes;
 pub use crate::state::log::record_change::{AgentStanding, RecordChange};
+pub use crate::stored::stored_bytes;
 
 /// Checks and trials of a sweep's recipe.
 pub mod sweep {
@@ -52,10 +52,10 @@ pub mod limits {
     pub use crate::repos::list::PAGE_RESULTS_MAX;
     pub use crate::state::access::AGENTS_PER_KEY_MAX;
     pub use crate::state::accounting::ledger::SUMS_MAX;
-    pub use crate::state::agents::temporary::RECENT_GPUS_MAX;
     pub use crate::state::agent_records::calendar::DAYS_MIN as AGENT_DAYS_MIN;
     pub use crate::state::agent_records::calendar::WEEKS_MAX as AGENT_WEEKS_MAX;
     pub use crate::state::agent_records::incidents::INCIDENTS_MAX as AGENT_INCIDENTS_MAX;
+    pub use crate::state::agents::temporary::RECENT_GPUS_MAX;
     pub use crate::state::jobs::faults::RETRY_MS;
     pub use crate::state::jobs::faults::SERVED_MS_MIN;
     pub use crate::state::log::receipts::JOBS_MAX as RECEIPT_JOBS_MAX;

@@ -20,8 +20,8 @@ use std::time::Instant;
 
 use fleetune_scheduler::internal::sweep::idle_keys;
 use fleetune_scheduler::internal::sweep_control::{count_repairs, losses};
-use fleetune_scheduler::state::{Job, State, Sweep};
 use fleetune_scheduler::internal::{Operation, RecordChange, agent_news};
+use fleetune_scheduler::state::{Job, State, Sweep};
 use fleetune_scheduler::sweep::view;
 use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::view::JobSummary;

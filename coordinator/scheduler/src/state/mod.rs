@@ -60,8 +60,8 @@ pub use sweep::{Exclusion, Sweep, SweepTrial, TrialCopy, TrialStart, Values};
 
 use accounting::ledger::Ledger;
 use accounting::limits::FleetLimits;
-use agents::temporary::TemporaryAgents;
 use agent_records::AgentRecords;
+use agents::temporary::TemporaryAgents;
 use clone_on_write::CloneOnWrite;
 use history::Timeline;
 use jobs::list_index::ListIndex;

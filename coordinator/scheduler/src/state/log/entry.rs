@@ -139,6 +139,15 @@ impl Entry {
     }
 }
 
+impl Operation {
+    /// Returns the entry of a command with this operation, which is applied after the command.
+    /// Beside any command but `Clock`, an operation must be one that is never refused.
+    #[must_use]
+    pub fn beside(self, entry: Entry) -> Entry {
+        Entry { operation: Some(self), ..entry }
+    }
+}
+
 impl State {
     /// Decides everything about a command that needs an estimate or a retry rule. Only the leader
     /// calls it; the result goes into the log.

@@ -3,7 +3,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::entry::Entry;
 use super::record_change::RecordChange;
 use crate::state::State;
 use crate::state::agents::temporary::TemporaryChange;
@@ -28,13 +27,6 @@ pub enum Operation {
 impl Operation {
     /// Lowest level at which members read an entry with an operation.
     pub const LEVEL: u32 = 3;
-
-    /// Returns the entry of a command with this operation, which is applied after the command.
-    /// Beside any command but `Clock`, an operation must be one that is never refused.
-    #[must_use]
-    pub fn beside(self, entry: Entry) -> Entry {
-        Entry { operation: Some(self), ..entry }
-    }
 }
 
 impl State {
