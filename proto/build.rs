@@ -11,6 +11,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "disk_use",
         "demand",
         "fleet",
+        "fleet_views",
         "blobs",
         "hub",
         "job_views",

@@ -14,15 +14,18 @@ pub use crate::inputs::{
     JobInputs, derive, name_of_python_part, python_part, python_parts, stored_form, written_recipe,
 };
 pub use crate::job::training_job;
-pub use crate::open_view::{ChosenBy, JobDetails, JobExtras, JobLine, LinePage, Open, Overview};
+pub use crate::open_view::{
+    AgentDetails, AgentExtras, ChosenBy, JobDetails, JobExtras, JobLine, LinePage, Open, Overview,
+    PipelineDetails, PipelineExtras, SweepDetails, SweepExtras, SweepLine, SweepSummary,
+    TrialCounts,
+};
 pub use crate::pinned_model::pinned_model;
 pub use crate::pipeline::recipe_of_stage;
 pub use crate::reward_permissions::reward_script_command;
 pub use crate::stored_bytes::{StoredBytes, StoredKind};
 pub use crate::sweep::recipe_of_sweep;
-pub use crate::sweep_control::{
-    AdjustmentReply, AdjustmentRequest, RepeatedTrial, SweepAdjustment, TrialGap, TrialLosses,
-};
+pub use crate::sweep_control::{AdjustmentReply, AdjustmentRequest, RepeatedTrial, SweepAdjustment, TrialGap, TrialLosses};
+pub use crate::view_query::{Candidates, FoundName, GroupFilter, GroupKind, GroupPage, GroupPosition, Importances, LastQuery, NameQuery, PipelineQuery, SweepQuery};
 
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {

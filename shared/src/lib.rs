@@ -55,6 +55,7 @@ mod sweep;
 mod sweep_control;
 mod telemetry;
 pub mod view;
+mod view_query;
 mod weights;
 
 pub use access::{Role, UserName};

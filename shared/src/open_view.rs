@@ -1,16 +1,19 @@
-//! Views of jobs that can grow: a released view, and the fields that came after it.
+//! Views that can grow: a released view, and the fields that came after it.
 //!
 //! The coordinator, its page and the command line work with these. In JSON, both parts are one object.
 //! `docs/contributing/compatibility.md` says how to add a field.
 
+use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 
 use fleetune_spec::internal::JobKind;
-use serde::{Deserialize, Serialize};
+use serde::de::{DeserializeOwned, Error as _};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::Value;
 
-use crate::recipe::eval_metric_name;
+use crate::recipe::{SweepGoal, SweepStrategy, eval_metric_name};
 use crate::view::{AgentView, JobSummary, JobView};
-use crate::{JobId, ResultScores, SweepView, TrainSummary};
+use crate::{JobId, PipelineView, ResultScores, SweepPhase, SweepView, TrainSummary};
 
 /// Fields of a job that its released views lack. The coordinator states them.
 ///
@@ -45,30 +48,100 @@ impl ChosenBy {
     }
 }
 
-/// Released view of a job with its extras. It dereferences to the view.
+/// Fields of a sweep that its released view lacks. An older coordinator leaves the defaults.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SweepExtras {
+    /// Trials by state.
+    pub trial_counts: Option<TrialCounts>,
+    /// Parameters that have no effect.
+    pub idle_keys: Vec<String>,
+    /// Value of the metric for the best complete trial.
+    pub best_value: Option<f64>,
+    /// Values of that trial, without those of `idle_keys`.
+    pub best_values: BTreeMap<String, String>,
+}
+
+/// Numbers of a sweep's trials. Each trial counts once.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TrialCounts {
+    /// Trials that have run to the end or diverged.
+    pub done: u64,
+    /// Trials on a GPU.
+    pub running: u64,
+    /// Trials that are queued, paused at a rung, or not yet created.
+    pub waiting: u64,
+    /// Trials that were ended because others were better.
+    pub pruned: u64,
+    /// Excluded trials, which have no rank.
+    pub lost: u64,
+}
+
+/// Fields of an agent that its released view lacks. An older coordinator leaves the defaults.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AgentExtras {}
+
+/// Fields of a pipeline that its released view lacks. An older coordinator leaves the defaults.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PipelineExtras {}
+
+/// Fields of a [`SweepView`] that lists show. Its size does not grow with the trials.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SweepSummary {
+    /// Name.
+    pub name: String,
+    /// Owner; empty if unknown.
+    pub user: String,
+    /// Phase.
+    pub phase: SweepPhase,
+    /// Time of the submission.
+    pub submitted_ms: u64,
+    /// Time of the end.
+    pub ended_ms: Option<u64>,
+    /// Search strategy.
+    pub strategy: SweepStrategy,
+    /// Metric by which trials are ranked.
+    pub metric: String,
+    /// Whether small or large values of the metric are better.
+    pub goal: SweepGoal,
+    /// Number of trials that were created.
+    pub trials_begun: u64,
+    /// Maximum number of trials.
+    pub trials_max: u64,
+    /// Time for which trials had a GPU, in milliseconds.
+    pub gpu_ms: u64,
+}
+
+/// Released view with its extras. It dereferences to the view.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-pub struct Open<V> {
+pub struct Open<V, X = JobExtras> {
     #[serde(flatten)]
     view: V,
     /// Fields that the view lacks.
     #[serde(flatten)]
-    pub extras: JobExtras,
+    pub extras: X,
 }
 
 /// Job with all details.
 pub type JobDetails = Open<JobView>;
 /// Job as lists have it.
 pub type JobLine = Open<JobSummary>;
+/// Sweep with its trials.
+pub type SweepDetails = Open<SweepView, SweepExtras>;
+/// Sweep as lists have it.
+pub type SweepLine = Open<SweepSummary, SweepExtras>;
+/// Agent with all details.
+pub type AgentDetails = Open<AgentView, AgentExtras>;
+/// Pipeline with its stages.
+pub type PipelineDetails = Open<PipelineView, PipelineExtras>;
 
-impl<V> Open<V> {
-    /// Joins a view with the extras of the same job.
-    pub fn new(view: V, extras: JobExtras) -> Self {
+impl<V, X> Open<V, X> {
+    /// Joins a view with its extras.
+    pub fn new(view: V, extras: X) -> Self {
         Self { view, extras }
-    }
-
-    /// Returns the kind of the job.
-    pub fn kind(&self) -> JobKind {
-        self.extras.job_kind
     }
 
     /// Drops the extras, for a released function, type or route.
@@ -77,7 +150,21 @@ impl<V> Open<V> {
     }
 }
 
-impl<V> Deref for Open<V> {
+impl<V, X: Default> Open<V, X> {
+    /// Opens a view whose extras nobody has stated.
+    pub fn bare(view: V) -> Self {
+        Self::new(view, X::default())
+    }
+}
+
+impl<V> Open<V> {
+    /// Returns the kind of the job.
+    pub fn kind(&self) -> JobKind {
+        self.extras.job_kind
+    }
+}
+
+impl<V, X> Deref for Open<V, X> {
     type Target = V;
 
     fn deref(&self) -> &V {
@@ -85,15 +172,44 @@ impl<V> Deref for Open<V> {
     }
 }
 
-impl<V> DerefMut for Open<V> {
+impl<V, X> DerefMut for Open<V, X> {
     fn deref_mut(&mut self) -> &mut V {
         &mut self.view
+    }
+}
+
+/// The extras of a job have no default; `compat_view` reads those.
+impl<'de, V: DeserializeOwned, X: DeserializeOwned + Default> Deserialize<'de> for Open<V, X> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let json = Value::deserialize(from)?;
+        let view = V::deserialize(&json).map_err(D::Error::custom)?;
+        Ok(Self::new(view, X::deserialize(&json).map_err(D::Error::custom)?))
     }
 }
 
 impl From<&JobDetails> for JobLine {
     fn from(job: &JobDetails) -> Self {
         Self::new(JobSummary::from(&job.view), job.extras.clone())
+    }
+}
+
+impl From<SweepDetails> for SweepLine {
+    fn from(sweep: SweepDetails) -> Self {
+        let Open { view, extras } = sweep;
+        let summary = SweepSummary {
+            name: view.name,
+            user: view.user,
+            phase: view.phase,
+            submitted_ms: view.submitted_ms,
+            ended_ms: view.ended_ms,
+            strategy: view.strategy,
+            metric: view.metric,
+            goal: view.goal,
+            trials_begun: view.trials.len() as u64,
+            trials_max: view.trials_max,
+            gpu_ms: view.gpu_ms,
+        };
+        Self::new(summary, extras)
     }
 }
 
@@ -112,7 +228,7 @@ pub struct LinePage {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Overview {
     /// All agents.
-    pub agents: Vec<AgentView>,
+    pub agents: Vec<AgentDetails>,
     /// Jobs on GPUs, newest first, then the first waiting jobs in the order of their placement.
     pub jobs: Vec<JobLine>,
     /// Number of all waiting jobs.
@@ -123,8 +239,43 @@ pub struct Overview {
     pub failed: u64,
     /// Last jobs that have succeeded or failed, newest first.
     pub ended: Vec<JobLine>,
-    /// Sweeps that run, and the last one that has ended.
-    pub sweeps: Vec<SweepView>,
+    /// Sweeps that have not ended, and the last one that has, newest first. They may lack their
+    /// importances.
+    pub sweeps: Vec<SweepDetails>,
+    /// Pipelines that have not ended, newest first.
+    #[serde(default)]
+    pub pipelines: Vec<PipelineDetails>,
+}
+
+impl Overview {
+    /// Maximum number of jobs that have succeeded, and that have failed.
+    pub const ENDED_SHOWN: u32 = 8;
+    /// Maximum number of waiting jobs.
+    pub const QUEUE_SHOWN: u32 = 100;
+
+    /// Returns an overview that has only jobs: those on GPUs, and the first pages of three lists.
+    #[must_use]
+    pub fn of_jobs(
+        mut jobs: Vec<JobLine>,
+        queue: LinePage,
+        succeeded: LinePage,
+        failed: LinePage,
+    ) -> Self {
+        // A job that was placed between two requests is not listed twice.
+        let is_listed = |id| jobs.iter().any(|job| job.id == id);
+        let waiting: Vec<_> = queue.jobs.into_iter().filter(|job| !is_listed(job.id)).collect();
+        jobs.extend(waiting);
+        let mut ended: Vec<_> = succeeded.jobs.into_iter().chain(failed.jobs).collect();
+        ended.sort_by_key(|job| std::cmp::Reverse(job.ended_ms));
+        Self {
+            jobs,
+            queued: queue.total,
+            succeeded: succeeded.total,
+            failed: failed.total,
+            ended,
+            ..Self::default()
+        }
+    }
 }
 
 #[cfg(test)]

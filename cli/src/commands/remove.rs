@@ -6,8 +6,10 @@ use std::time::Duration;
 use clap::Args;
 use fleetune_proto::Client;
 use fleetune_proto::client::Remarks;
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::GroupFilter;
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{JobSelection, PipelinePhase, job_ranges};
+use fleetune_shared::{JobSelection, job_ranges};
 use jiff::{Span, SpanRelativeTo, Timestamp};
 
 use crate::Failure;
@@ -101,10 +103,10 @@ impl Remove {
 
 /// Names the sweeps and pipelines whose results a selection by age leaves out.
 async fn note_unfinished(client: &Client, output: &Output) -> Result<(), Failure> {
-    let sweeps = client.sweeps().await?.into_iter().filter(|it| !it.phase.is_final());
-    let pipelines =
-        client.pipelines().await?.into_iter().filter(|it| it.phase == PipelinePhase::Running);
-    let names: Vec<_> = sweeps.map(|it| it.name).chain(pipelines.map(|it| it.name)).collect();
+    let unfinished = GroupFilter { unfinished: true, ..GroupFilter::default() };
+    let sweeps = client.views().sweeps(&unfinished).await?.map(|it| it.into_released().name);
+    let pipelines = client.views().pipelines(&unfinished).await?.map(|it| it.into_released().name);
+    let names = [sweeps.groups, pipelines.groups].concat();
     if !names.is_empty() {
         let names = sanitize_line(&names.join(", "));
         output

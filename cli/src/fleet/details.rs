@@ -2,14 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_proto::client::Remarks;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ClientError};
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{JobDetails, JobLine};
+use fleetune_shared::internal::{
+    GroupFilter, GroupPage, Importances, JobDetails, JobLine, SweepDetails, SweepLine,
+};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{JobId, SweepView};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::Failure;
 use crate::output::{JobList, Mode, Output, Show, SweepList, SweepTable, add_details, job_line};
@@ -38,23 +39,45 @@ pub(crate) async fn show_sweep(
     output.json(sweep_json(client, sweep).await?)
 }
 
-/// Prints a list of sweeps.
-pub(crate) async fn show_sweeps(
+/// Prints the newest sweeps. Only JSON has their trials, which released scripts read.
+pub(crate) async fn list_sweeps(
     client: &Client,
-    sweeps: Vec<SweepView>,
+    limit: Option<u32>,
     output: &Output,
 ) -> Result<(), Failure> {
-    let mut idle = BTreeMap::new();
-    for sweep in sweeps.iter().filter(|it| output.mode == Mode::Table && it.best().is_some()) {
-        idle.insert(sweep.name.clone(), idle_keys(client, &sweep.name).await?);
+    let filter = GroupFilter { limit, ..GroupFilter::default() };
+    if output.mode == Mode::Json {
+        return output.json(json!(client.views().whole_sweeps(&filter).await?.groups));
     }
-    output.show(&SweepList { sweeps, idle_keys: idle })
+    let page = client.views().sweeps(&filter).await?;
+    output.show(&SweepList(&page.groups))?;
+    note_omitted(&page, output);
+    Ok(())
 }
 
-/// Returns the parameters of a sweep that have no effect. Lists of sweeps lack them.
-pub(crate) async fn idle_keys(client: &Client, sweep: &str) -> Result<Vec<String>, ClientError> {
-    let (sweep, remarks) = Remarks::collect(Box::pin(client.sweep(sweep))).await;
-    sweep.map(|_| remarks.idle_keys)
+/// Says if a list of sweeps or pipelines leaves out the older ones.
+pub(crate) fn note_omitted<T>(page: &GroupPage<T>, output: &Output) {
+    if page.next.is_some() {
+        let (count, total) = (page.groups.len(), page.total);
+        output.note(&format!("these are the newest {count} of {total}; --all lists all"));
+    }
+}
+
+/// Prints sweeps from replies to changes, which have no extras, as a list.
+pub(crate) async fn show_sweeps(
+    client: &Client,
+    changed: Vec<SweepView>,
+    output: &Output,
+) -> Result<(), Failure> {
+    let mut sweeps = Vec::new();
+    for view in changed {
+        let extras = client.views().sweep(&view.name, Importances::Omitted).await?.extras;
+        sweeps.push(SweepDetails::new(view, extras));
+    }
+    if output.mode == Mode::Json {
+        return output.json(json!(sweeps));
+    }
+    output.show(&SweepList(&Vec::from_iter(sweeps.into_iter().map(SweepLine::from))))
 }
 
 /// Returns the weights and the data of an evaluation job.

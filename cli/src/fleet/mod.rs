@@ -22,7 +22,8 @@ mod sweep_name;
 mod user;
 
 pub(crate) use details::{
-    evaluated, idle_keys, listed_job, show_jobs, show_sweep, show_sweeps, sweep_json,
+    evaluated, list_sweeps, listed_job, note_omitted, show_jobs, show_sweep, show_sweeps,
+    sweep_json,
 };
 pub(crate) use folders::{SERVICE_FOLDER, bytes_in, config_folder, data_folder};
 pub(crate) use follow::{

@@ -1,15 +1,14 @@
-//! Jobs that a [`JobRef`] stands for, found in the lists of a coordinator of any release.
+//! Jobs that a [`JobRef`] stands for, with a coordinator of any release.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::str::FromStr;
 
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::internal::{Candidates, Importances, JobLine};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{
-    ArtifactKind, JobId, JobLookup, JobRef, JobRefError, LastSubmission, RefPrecedence, StagePhase,
-    SweepView, Weights,
+    ArtifactKind, JobId, JobLookup, JobRef, JobRefError, RefPrecedence, SweepView, Weights,
 };
 
 use super::job_weights::JobWeights;
@@ -37,9 +36,6 @@ pub(crate) enum Selected {
     Sweep(Box<SweepView>),
 }
 
-/// Test for the jobs that can be the last one.
-type Counts = fn(&JobLine) -> bool;
-
 impl FromStr for Selector {
     type Err = JobRefError;
     fn from_str(text: &str) -> Result<Self, JobRefError> {
@@ -62,14 +58,14 @@ impl Selector {
     async fn find(
         &self,
         client: &Client,
-        counts: Counts,
+        among: Candidates,
     ) -> Result<(Selected, Option<Weights>), Failure> {
         let (text, target) = (self.reference.to_string(), self.reference.target());
         if let (JobLookup::Number(id), true) = (target, text.starts_with('0')) {
             notes().note(&format!("`{text}` is job {id}; a job of this name is `name:{text}`"));
         }
         for (lookup, weights) in self.reference.lookups(self.precedence) {
-            if let Some(found) = Box::pin(look_up(client, lookup, counts)).await? {
+            if let Some(found) = Box::pin(look_up(client, lookup, among)).await? {
                 return Ok((found, weights));
             }
         }
@@ -91,9 +87,9 @@ impl Selector {
     pub(crate) async fn select(
         &self,
         client: &Client,
-        counts: Counts,
+        among: Candidates,
     ) -> Result<Selected, Failure> {
-        match self.find(client, counts).await? {
+        match self.find(client, among).await? {
             (found, None) => Ok(found),
             (_, Some(weights)) => {
                 let message = format!("`{}` names weights, expected a job", self.reference);
@@ -107,12 +103,12 @@ impl Selector {
         if *self.reference.target() != JobLookup::Last {
             return Ok(None);
         }
-        Ok(Box::pin(last(client, |_| true)).await?.map(|job| job.id))
+        Ok(client.views().last_job(Candidates::All).await?.map(|job| job.id))
     }
 
     /// Returns the number of the selected job. Fails if several are selected.
     pub(crate) async fn resolve_one(&self, client: &Client) -> Result<JobId, Failure> {
-        let found = self.select(client, |_| true).await?;
+        let found = self.select(client, Candidates::All).await?;
         let Selected::Sweep(sweep) = &found else { return found.one(client).await };
         // This points out a later sweep of the same name.
         sweep_name(client, &sweep.name, &notes()).await?;
@@ -154,7 +150,7 @@ impl Selector {
     ) -> Result<Vec<JobId>, Failure> {
         let (mut jobs, mut seen) = (Vec::new(), HashSet::new());
         for selector in selectors {
-            let found = selector.select(client, |_| true).await?;
+            let found = selector.select(client, Candidates::All).await?;
             check(&found)?;
             jobs.extend(found.jobs(client).await?.into_iter().filter(|id| seen.insert(*id)));
         }
@@ -168,7 +164,7 @@ impl Selector {
         client: &Client,
         flag: Option<Weights>,
     ) -> Result<(JobId, Option<Weights>), Failure> {
-        let (found, choice) = self.find(client, |job| job.kind().makes_weights()).await?;
+        let (found, choice) = self.find(client, Candidates::Models).await?;
         if let Some((named, given)) = choice.zip(flag).filter(|(a, b)| a != b) {
             return Err(Failure::usage(&format!("@{named} contradicts --weights {given}")));
         }
@@ -178,7 +174,7 @@ impl Selector {
     /// Asks the coordinator for generated rows: a result, or else those of a checkpoint. Only jobs of
     /// `task: generate` count as the last job.
     pub(crate) async fn rows(&self, client: &Client) -> Result<JobWeights, Failure> {
-        let id = self.select(client, |job| job.kind().makes_rows()).await?.one(client).await?;
+        let id = self.select(client, Candidates::Generations).await?.one(client).await?;
         let job = client.views().job(id).await?;
         if !job.kind().makes_rows() {
             return Err(Failure::new(
@@ -277,7 +273,7 @@ fn notes() -> Output {
 async fn look_up(
     client: &Client,
     lookup: JobLookup,
-    counts: Counts,
+    among: Candidates,
 ) -> Result<Option<Selected>, Failure> {
     Ok(match lookup {
         JobLookup::Number(id) => Some(Selected::Jobs(vec![id])),
@@ -293,7 +289,9 @@ async fn look_up(
             let ids: Vec<_> = ids.filter(|id| *id >= from).collect();
             (!ids.is_empty()).then_some(Selected::Jobs(ids))
         }
-        JobLookup::Last => last(client, counts).await?.map(|job| Selected::Last(job.into())),
+        JobLookup::Last => {
+            client.views().last_job(among).await?.map(|job| Selected::Last(job.into()))
+        }
         JobLookup::Named(name) => {
             let filter = JobFilter {
                 name: Some(name.clone()),
@@ -310,40 +308,10 @@ async fn look_up(
             if name == JobRef::LAST {
                 name = sweep_name(client, &name, &notes()).await?;
             }
-            match client.sweep(&name).await {
+            match client.views().sweep(&name, Importances::Omitted).await {
                 Err(error) if error.code == ErrorCode::NotFound => None,
-                sweep => Some(Selected::Sweep(sweep?.into())),
+                sweep => Some(Selected::Sweep(sweep?.into_released().into())),
             }
         }
     })
-}
-
-async fn last(client: &Client, counts: Counts) -> Result<Option<JobLine>, Failure> {
-    let mut filter = JobFilter { limit: Some(100), own: true, ..JobFilter::default() };
-    let mut page = client.views().jobs(filter.clone()).await?;
-    let sweeps = client.sweeps().await?.into_iter();
-    let mut sweeps: HashMap<_, _> = sweeps.map(|it| (it.name, it.submitted_ms)).collect();
-    let mut stages = HashMap::new();
-    for pipeline in client.pipelines().await? {
-        for stage in pipeline.stages.into_iter().filter(|it| it.phase != StagePhase::Reused) {
-            stages.extend(stage.job.map(|job| (job, pipeline.submitted_ms)));
-            sweeps.extend(stage.sweep.map(|sweep| (sweep, pipeline.submitted_ms)));
-        }
-    }
-    let requested_ms = |job: &JobLine| {
-        let parent = stages.get(&job.id).or_else(|| sweeps.get(job.sweep.as_ref()?));
-        parent.copied()
-    };
-    let mut last = LastSubmission::default();
-    loop {
-        let is_settled = page.jobs.into_iter().filter(counts).any(|job| {
-            let (created_ms, parent_ms) = (job.submitted_ms, requested_ms(&job));
-            last.settles(job, created_ms, parent_ms)
-        });
-        if is_settled || page.next.is_none() {
-            return Ok(last.found());
-        }
-        filter.after = page.next;
-        page = client.views().jobs(filter.clone()).await?;
-    }
 }

@@ -2,7 +2,7 @@
 
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::internal::{GroupKind, Importances, JobLine, NameQuery};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{JobLookup, JobRef};
 
@@ -16,13 +16,17 @@ pub(crate) async fn sweep_name(
     name: &str,
     output: &Output,
 ) -> Result<String, Failure> {
-    let all = client.sweeps().await?.into_iter().map(|it| (it.name, it.user));
-    let (all, reference) = (all.collect::<Vec<_>>(), name.parse::<JobRef>());
-    let name = match reference.as_ref().map(|it| (it.target(), it.weights())) {
-        Ok((JobLookup::Sweep(rest), None)) if all.iter().all(|(known, _)| known != name) => rest,
-        _ => name,
-    };
-    resolve(client, "sweep", &all, name, output).await
+    let kind = GroupKind::Sweep;
+    if let Some(found) = find(client, kind, name, output).await? {
+        return Ok(found);
+    }
+    let reference = name.parse::<JobRef>();
+    match reference.as_ref().map(|it| (it.target(), it.weights())) {
+        Ok((JobLookup::Sweep(rest), None)) => {
+            find(client, kind, rest, output).await?.map_or_else(|| unknown(kind, rest), Ok)
+        }
+        _ => unknown(kind, name),
+    }
 }
 
 /// As [`sweep_name`], with the sweep's jobs, oldest first. Refuses an unknown sweep.
@@ -36,7 +40,7 @@ pub(crate) async fn sweep_jobs(
     let mut jobs = client.views().jobs(filter).await?.jobs;
     // A sweep that a client submitted as a list of jobs is only a name on them.
     if jobs.is_empty() {
-        client.sweep(&name).await?;
+        client.views().sweep(&name, Importances::Omitted).await?;
     }
     jobs.reverse();
     Ok((name, jobs))
@@ -48,46 +52,37 @@ pub(crate) async fn pipeline_name(
     name: &str,
     output: &Output,
 ) -> Result<String, Failure> {
-    let all = client.pipelines().await?.into_iter().map(|it| (it.name, it.user));
-    resolve(client, "pipeline", &all.collect::<Vec<_>>(), name, output).await
+    let kind = GroupKind::Pipeline;
+    find(client, kind, name, output).await?.map_or_else(|| unknown(kind, name), Ok)
 }
 
-/// Replaces `last`, and points out a later submission under the same name. `all` has names and
-/// owners, newest first.
-async fn resolve(
+/// Asks the coordinator for a name or for `last`, and points out a later submission under the same
+/// name.
+async fn find(
     client: &Client,
-    kind: &str,
-    all: &[(String, String)],
+    kind: GroupKind,
     name: &str,
     output: &Output,
-) -> Result<String, Failure> {
-    if let Some(index) = all.iter().position(|(known, _)| known == name) {
-        if let Some((newer, _)) = all[..index].iter().find(|(other, _)| is_numbered(other, name)) {
-            output.note(&sanitize_line(&format!(
-                "this is the first {kind} named `{name}`; the newest is `{newer}`"
-            )));
-        }
-    } else if name == JobRef::LAST {
-        let user = caller(client).await?;
-        let own = all.iter().find(|(_, owner)| Some(owner) == user.as_ref());
-        return own.map(|(name, _)| name.clone()).ok_or_else(|| {
-            Failure::new("not_found", format!("no {kind} of yours has begun"))
-                .hint(format!("`fleetune {kind} list` lists all by name"))
-        });
+) -> Result<Option<String>, Failure> {
+    // Without logins, the coordinator does not know the caller.
+    let user = (!client.is_identified()).then(own_user);
+    let query = NameQuery { kind, name: name.to_owned(), user };
+    let Some(found) = client.views().find_name(&query).await? else { return Ok(None) };
+    if let Some(newer) = found.newer {
+        let kind = kind.as_str();
+        output.note(&sanitize_line(&format!(
+            "this is the first {kind} named `{name}`; the newest is `{newer}`"
+        )));
     }
-    Ok(name.to_owned())
+    Ok(Some(found.name))
 }
 
-/// Returns whether `other` is `name` with the number that the coordinator appends to a taken name.
-fn is_numbered(other: &str, name: &str) -> bool {
-    other.rsplit_once('-').is_some_and(|(start, end)| start == name && end.parse::<u64>().is_ok())
-}
-
-/// Returns the caller's name. A token does not hold it, but the jobs of its user do.
-async fn caller(client: &Client) -> Result<Option<String>, Failure> {
-    if !client.is_identified() {
-        return Ok(Some(own_user()));
+/// Refuses `last` if it means nothing. The request that uses any other unknown name reports it.
+fn unknown(kind: GroupKind, name: &str) -> Result<String, Failure> {
+    if name != JobRef::LAST {
+        return Ok(name.to_owned());
     }
-    let own = JobFilter { limit: Some(1), own: true, ..JobFilter::default() };
-    Ok(client.views().jobs(own).await?.jobs.pop().map(|job| job.into_released().user))
+    let kind = kind.as_str();
+    Err(Failure::new("not_found", format!("no {kind} of yours has begun"))
+        .hint(format!("`fleetune {kind} list` lists all by name")))
 }

@@ -1,6 +1,7 @@
 //! `fleetune agents`: all GPUs with their reserved memory.
 
 use fleetune_shared::Availability;
+use fleetune_shared::internal::AgentDetails;
 use fleetune_shared::view::AgentView;
 use serde_json::Value;
 
@@ -11,19 +12,19 @@ use super::{Colour, Show, Style, Table, history, sanitize_line, time};
 
 /// List of agents.
 pub(crate) struct AgentList<'a> {
-    pub(crate) agents: &'a [AgentView],
+    pub(crate) agents: &'a [AgentDetails],
     /// Current time, to which other times are relative.
     pub(crate) now_ms: u64,
 }
 
 impl<'a> AgentList<'a> {
-    pub(crate) fn new(agents: &'a [AgentView]) -> Self {
+    pub(crate) fn new(agents: &'a [AgentDetails]) -> Self {
         Self { agents, now_ms: time::now_ms() }
     }
 }
 
 /// Returns the state of an agent as a word.
-fn state(agent: &AgentView) -> (&'static str, Colour) {
+fn state(agent: &AgentDetails) -> (&'static str, Colour) {
     let availability = &agent.offer.availability;
     match availability {
         _ if !agent.connected => ("away", Colour::Bad),
@@ -39,7 +40,7 @@ fn state(agent: &AgentView) -> (&'static str, Colour) {
 
 /// Returns the part of the GPU's memory that is reserved or used by others, from 0 to 1. Returns 0
 /// for a disconnected agent.
-fn used(agent: &AgentView) -> f64 {
+fn used(agent: &AgentDetails) -> f64 {
     if !agent.connected {
         return 0.0;
     }
@@ -48,7 +49,7 @@ fn used(agent: &AgentView) -> f64 {
 }
 
 /// Returns the telemetry that the driver reports: `97 %, 61 °C, 220 W, slowed by heat`.
-fn format_telemetry(agent: &AgentView) -> String {
+fn format_telemetry(agent: &AgentDetails) -> String {
     let Some(now) = agent.telemetry.as_ref().filter(|_| agent.connected) else {
         return "–".into();
     };
@@ -68,13 +69,13 @@ pub(crate) fn unavailable_reason(agent: &AgentView, now_ms: u64) -> Option<Strin
 }
 
 /// Returns the memory that is available for a new job, or a dash if the GPU is unavailable.
-fn open(agent: &AgentView) -> String {
+fn open(agent: &AgentDetails) -> String {
     let is_available = agent.offer.availability.is_available();
     if is_available { agent.vram_bytes_available.to_string() } else { "–".into() }
 }
 
 /// Returns a line for each program and host that an agent allows as a reward.
-fn allowed_rewards(agent: &AgentView) -> Vec<String> {
+fn allowed_rewards(agent: &AgentDetails) -> Vec<String> {
     let (name, allowed) = (&agent.name, &agent.offer.allowed_rewards);
     let commands = allowed.commands.iter().map(|command| format!("command {command}"));
     let hosts = allowed.hosts.iter().map(|host| format!("host {host}"));
@@ -123,7 +124,7 @@ impl Show for AgentList<'_> {
             table.row_of(fields);
         }
         let text = table.text("no agents; `fleetune agent --join ADDRESS` adds one");
-        let unavailable = |agent: &AgentView| {
+        let unavailable = |agent: &AgentDetails| {
             Some(format!("{}: {}", agent.name, unavailable_reason(agent, self.now_ms)?))
         };
         let mut notes: Vec<String> = self.agents.iter().filter_map(unavailable).collect();
@@ -132,7 +133,7 @@ impl Show for AgentList<'_> {
     }
 
     fn json(&self) -> Value {
-        let one = |agent: &AgentView| {
+        let one = |agent: &AgentDetails| {
             let mut value = serde_json::to_value(agent).unwrap_or_default();
             value["accuracy"] = history::accuracy(&agent.accuracy);
             value

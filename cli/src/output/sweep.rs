@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_scheduler::sweep::{best_values, effective_values, idle_warning};
-use fleetune_shared::internal::{JobLine, TrialLosses};
+use fleetune_scheduler::sweep::{effective_values, idle_warning};
+use fleetune_shared::internal::{JobLine, TrialLosses, SweepDetails, SweepLine, TrialCounts};
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Device, JobId, Notice, SweepPhase, SweepView, TrialView};
@@ -15,28 +15,29 @@ use super::{Colour, Show, Style, Table, jobs, placement, sanitize_line, seconds,
 
 /// Sweep with the jobs of its trials.
 pub(crate) struct SweepTable {
-    pub(crate) sweep: SweepView,
+    pub(crate) sweep: SweepDetails,
     /// `false` if the result of the best trial is known to be out of the user's reach.
     pub(crate) can_pull_best: bool,
-    /// Parameters without an effect, which have no best value.
-    pub(crate) idle_keys: Vec<String>,
     pub(crate) losses: TrialLosses,
     jobs: BTreeMap<JobId, JobLine>,
 }
 
 impl SweepTable {
-    pub(crate) fn new(sweep: SweepView, jobs: Vec<JobLine>) -> Self {
+    pub(crate) fn new(sweep: SweepDetails, jobs: Vec<JobLine>) -> Self {
         Self {
             sweep,
             can_pull_best: true,
-            idle_keys: Vec::new(),
             losses: TrialLosses::default(),
             jobs: jobs.into_iter().map(|job| (job.id, job)).collect(),
         }
     }
 
     pub(crate) fn warnings(&self) -> impl Iterator<Item = Notice> {
-        let idle = self.idle_keys.iter().map(|key| idle_warning(key));
+        let idle = self.sweep
+            .extras
+            .idle_keys
+            .iter()
+            .map(|key| idle_warning(key));
         let all = idle.chain(self.losses.warnings(&self.sweep.name));
         all.map(|text| Notice::warning(sanitize_line(&text)))
     }
@@ -92,7 +93,7 @@ impl SweepTable {
 
     /// Returns what is known of the whole sweep, in a few lines.
     fn summary(&self) -> Vec<String> {
-        let SweepView { name, user, phase, trials, trials_max, metric, goal, .. } = &self.sweep;
+        let SweepView { name, user, phase, trials, trials_max, metric, goal, .. } = &*self.sweep;
         let has_result = |trial: &&TrialView| trial.excluded.is_none() && !trial.results.is_empty();
         let count = trials.iter().filter(has_result).count();
         let better = match goal {
@@ -137,7 +138,7 @@ impl SweepTable {
             lines.push(format!("importance for the best tenth: {}", parts.join(", ")));
         }
         if let Some((best, job)) = self.sweep.best().and_then(|best| Some((best, best.job?))) {
-            let values = effective_values(best, &self.idle_keys).into_iter();
+            let values = effective_values(best, &self.sweep.extras.idle_keys).into_iter();
             let mut values: Vec<_> =
                 values.map(|(k, v)| sanitize_line(&format!("{k} {v}"))).collect();
             if values.is_empty() {
@@ -212,7 +213,6 @@ impl Show for SweepTable {
         let unranked = self.losses.repeats.iter().filter(|it| it.obstacle.is_some());
         value["unranked_jobs"] = unranked.map(|it| it.job.0).collect();
         value["best"] = json!(self.sweep.best().and_then(|best| best.job));
-        value["idle_keys"] = json!(self.idle_keys);
         for (json, trial) in
             value["trials"].as_array_mut().into_iter().flatten().zip(&self.sweep.trials)
         {
@@ -232,30 +232,32 @@ impl Show for SweepTable {
 }
 
 /// List of sweeps.
-pub(crate) struct SweepList {
-    pub(crate) sweeps: Vec<SweepView>,
-    /// Parameters without an effect, by sweep.
-    pub(crate) idle_keys: BTreeMap<String, Vec<String>>,
-}
+pub(crate) struct SweepList<'a>(pub(crate) &'a [SweepLine]);
 
-impl Show for SweepList {
+impl Show for SweepList<'_> {
     fn table(&self, style: Style) -> String {
         let columns = [
             "name",
             "?user",
             "phase",
             "?strategy",
-            ">trials",
+            "?>trials",
+            ">done",
+            ">running",
+            ">waiting",
+            "??>pruned",
+            "?>lost",
             ">best",
             "?>GPU-hours",
             "?best values",
         ];
         let mut table = Table::new(style, &columns);
-        for sweep in &self.sweeps {
-            let best = sweep.best();
-            let value = best.and_then(|best| best.results.last()?.value);
-            let idle = self.idle_keys.get(&sweep.name).map_or(&[][..], Vec::as_slice);
-            let keys = best_values(sweep, idle).into_iter();
+        for sweep in self.0 {
+            let count = |of: fn(TrialCounts) -> u64| {
+                let count = sweep.extras.trial_counts.map(of);
+                Field::from(count.map_or_else(|| "–".to_owned(), |count| count.to_string()))
+            };
+            let keys = sweep.extras.best_values.iter();
             let keys: Vec<String> = keys.map(|(k, v)| format!("{k}={v}")).collect();
             let colour = match sweep.phase {
                 SweepPhase::Running => Colour::Active,
@@ -268,8 +270,13 @@ impl Show for SweepList {
                 sanitize_line(&sweep.user).into(),
                 Field::new(sweep.phase.as_str(), colour),
                 format!("{:?}", sweep.strategy).to_lowercase().into(),
-                format!("{}/{}", sweep.trials.len(), sweep.trials_max).into(),
-                jobs::number(value, 4).into(),
+                format!("{}/{}", sweep.trials_begun, sweep.trials_max).into(),
+                count(|it| it.done),
+                count(|it| it.running),
+                count(|it| it.waiting),
+                count(|it| it.pruned),
+                count(|it| it.lost),
+                jobs::number(sweep.extras.best_value, 4).into(),
                 format!("{:.2}", sweep.gpu_ms as f64 / 3.6e6).into(),
                 sanitize_line(&keys.join(" ")).into(),
             ]);
@@ -278,11 +285,11 @@ impl Show for SweepList {
     }
 
     fn json(&self) -> Value {
-        json!(self.sweeps)
+        json!(self.0)
     }
 
     fn quiet(&self) -> String {
-        self.sweeps.iter().map(|sweep| sanitize_line(&sweep.name)).collect::<Vec<_>>().join("\n")
+        self.0.iter().map(|sweep| sanitize_line(&sweep.name)).collect::<Vec<_>>().join("\n")
     }
 }
 
@@ -291,7 +298,7 @@ pub(super) const JSON_KEYS: &str = "\
 ## Sweeps and pipelines
 
 `sweep show` prints one sweep.
-A list of sweeps has no `best`, `idle_keys`, `typed_values` or `jobs`.
+A list of sweeps has no `best`, `typed_values` or `jobs`.
 Nor has it `lost_trials` or `unranked_jobs`.
 
 - `name`, `user`: The sweep and its owner.
@@ -310,6 +317,13 @@ Nor has it `lost_trials` or `unranked_jobs`.
 - `best`: The job of the best complete trial.
 - `lost_trials`: The number of results that it lacks because trials failed.
 - `unranked_jobs`: Jobs that retry or resume a trial without filling it.
+- `best_value`, `best_values`: Its value of the metric, and its parameters that have an effect.
+- `trial_counts.done`, `trial_counts.running`: The numbers of trials that are complete or have
+    diverged, and that have a GPU.
+    `trial_counts` is `null` with a coordinator of version 0.4.0 or earlier.
+- `trial_counts.waiting`: The trials that are queued, paused at a rung, or not yet created.
+- `trial_counts.pruned`, `trial_counts.lost`: Those that were ended because others were better, and
+    those that are excluded.
 - `importance`: Pairs of a key and its share of the importance.
 - `idle_keys`: The parameters that have no effect.
 - `jobs`: [The jobs](#jobs) of the trials.";

@@ -237,7 +237,7 @@ mod tests {
             excluded: None,
         };
         let trials = [0, 1, 2].into_iter().zip(values).map(trial).collect();
-        SweepView { trials, rungs: vec![0.25, 0.5, 1.0], ..views::sweep().sweep }
+        SweepView { trials, rungs: vec![0.25, 0.5, 1.0], ..views::sweep().sweep.into_released() }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{JobDetails, JobLine, Overview};
+use fleetune_shared::internal::{JobDetails, JobLine, Overview, SweepDetails};
 use fleetune_shared::view::Explanation;
 use fleetune_shared::{AgentName, JobId, Samples, StepMetrics};
 use serde::{Deserialize, Serialize};
@@ -32,7 +32,9 @@ pub(super) enum Update {
     Explained(JobId, Box<Explanation>),
     /// Weights and data of an evaluation job.
     Evaluates(JobId, Evaluated),
-    /// Parameters of a sweep that have no effect.
+    /// All details of a sweep.
+    Sweep(Box<SweepDetails>),
+    /// Parameters of a sweep that have no effect. Only recordings of version 0.4.0 have it.
     IdleKeys(String, Vec<String>),
     /// Jobs of a sweep.
     Trials(String, Vec<JobLine>),

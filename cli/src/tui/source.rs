@@ -1,6 +1,6 @@
 //! Data of the live view: from the coordinator or a recording.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use fleetune_proto::internal::{JobEvent, ReadsJobs};
 use fleetune_proto::{Client, ClientError};
-use fleetune_shared::internal::{Overview, ReleasedView};
+use fleetune_shared::internal::{Importances, Overview, ReleasedView};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{AgentName, JobId};
 use serde::{Deserialize, Serialize};
@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::messages::{Action, Subscriptions, Update};
 use super::{Feed, members};
 use crate::Failure;
-use crate::fleet::{describe_cancelled, describe_stopped, evaluated, idle_keys};
+use crate::fleet::{describe_cancelled, describe_stopped, evaluated};
 use crate::output::{now_ms, sanitize_line};
 use crate::plot::{self, JobCurves};
 
@@ -167,20 +167,7 @@ async fn poll_fleet(client: &Client, first: Overview, sender: &mpsc::Sender<Upda
     let mut ticks = tokio::time::interval(REFRESH);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     ticks.tick().await;
-    let mut known = HashSet::new();
     loop {
-        if let Update::Fleet(fleet) = &update {
-            // A failed request is repeated after the next poll, which reports a lost connection.
-            for sweep in &fleet.sweeps {
-                let key = (sweep.name.clone(), sweep.submitted_ms);
-                if !known.contains(&key)
-                    && let Ok(keys) = idle_keys(client, &sweep.name).await
-                {
-                    known.insert(key);
-                    let _ = sender.send(Update::IdleKeys(sweep.name.clone(), keys)).await;
-                }
-            }
-        }
         if sender.send(update).await.is_err() {
             return;
         }
@@ -270,6 +257,9 @@ async fn follow_job(client: Client, id: JobId, log: bool, sender: mpsc::Sender<U
 
 async fn follow_sweep(client: Client, name: String, sender: mpsc::Sender<Update>) {
     loop {
+        if let Ok(sweep) = client.views().sweep(&name, Importances::Computed).await {
+            let _ = sender.send(Update::Sweep(Box::new(sweep))).await;
+        }
         let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
         if let Ok(page) = client.views().jobs(filter).await
             && sender.send(Update::Trials(name.clone(), page.jobs)).await.is_err()

@@ -19,7 +19,17 @@ fn fleet() -> Overview {
     let jobs: Vec<JobLine> = summaries();
     let (ended, jobs) = jobs.into_iter().partition(|job| job.phase.is_final());
     let sweeps = vec![views::sweep().sweep];
-    Overview { agents: agents(), jobs, queued: 1, succeeded: 1, failed: 1, ended, sweeps }
+    let agents = views::opened(agents());
+    Overview {
+        agents,
+        jobs,
+        queued: 1,
+        succeeded: 1,
+        failed: 1,
+        ended,
+        sweeps,
+        ..Overview::default()
+    }
 }
 
 fn top() -> Top {
@@ -151,8 +161,19 @@ fn a_key_without_an_effect_is_not_among_a_sweeps_best_values() {
     let sweep = top.fleet.sweeps[0].clone();
     let best = format!("  r {}", sweep.best().unwrap().values["r"]);
     assert!(drawn(&mut top, 120, 30).contains(&best));
-    top.apply_update(Update::IdleKeys(sweep.name, vec!["r".into()]));
+    top.apply_update(Update::IdleKeys(sweep.into_released().name, vec!["r".into()]));
     assert!(!drawn(&mut top, 120, 30).contains(&best));
+}
+
+#[test]
+fn a_recording_keeps_the_extras_and_one_without_them_plays() {
+    let mut recorded = serde_json::json!(fleet());
+    assert_eq!(serde_json::from_value::<Overview>(recorded.clone()).unwrap(), fleet());
+    recorded.as_object_mut().unwrap().remove("pipelines").unwrap();
+    recorded["sweeps"] = serde_json::json!([views::sweep().sweep.into_released()]);
+    let older: Overview = serde_json::from_value(recorded).unwrap();
+    assert_eq!(older.sweeps[0].extras.trial_counts, None);
+    assert_eq!(older.sweeps[0].trials, fleet().sweeps[0].trials);
 }
 
 /// Returns a view whose first running job learns from rewards.
@@ -302,6 +323,7 @@ fn a_large_fleet_shows_both_agents_and_jobs() {
             name: format!("pc-{i}").parse().unwrap(),
             ..agent.clone()
         })
+        .map(fleetune_shared::internal::AgentDetails::bare)
         .collect();
     let phase = |i| if i < 450 { JobPhase::Running } else { JobPhase::Queued };
     let numbered = |i| {

@@ -3,9 +3,9 @@
 use std::collections::{HashMap, VecDeque};
 
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{JobDetails, JobLine, Overview};
-use fleetune_shared::view::{AgentView, Explanation, JobPhase};
-use fleetune_shared::{AgentName, JobId, Samples, StepMetrics, SweepView};
+use fleetune_shared::internal::{AgentDetails, JobDetails, JobLine, Overview, SweepDetails};
+use fleetune_shared::view::{Explanation, JobPhase};
+use fleetune_shared::{AgentName, JobId, Samples, StepMetrics};
 use ratatui::crossterm::event::KeyCode;
 
 use super::members::MemberNote;
@@ -74,10 +74,10 @@ pub(super) struct Waiting<'a> {
 
 /// Rows of each table, after filtering and sorting.
 pub(super) struct Rows<'a> {
-    pub(super) gpus: Vec<&'a AgentView>,
+    pub(super) gpus: Vec<&'a AgentDetails>,
     pub(super) running: Vec<&'a JobLine>,
     pub(super) queued: Vec<Waiting<'a>>,
-    pub(super) sweeps: Vec<&'a SweepView>,
+    pub(super) sweeps: Vec<&'a SweepDetails>,
     pub(super) failed: Vec<&'a JobLine>,
     pub(super) done: Vec<&'a JobLine>,
 }
@@ -127,6 +127,9 @@ pub(super) struct Top {
     pub(super) log: HashMap<JobId, VecDeque<String>>,
     pub(super) samples: HashMap<JobId, Samples>,
     pub(super) evaluates: HashMap<JobId, Evaluated>,
+    /// Selected sweep with its importances, which the overview lacks.
+    pub(super) sweep: Option<Box<SweepDetails>>,
+    /// Parameters without an effect by sweep, from a recording that has them beside its overviews.
     idle_keys: HashMap<String, Vec<String>>,
     pub(super) trials: Option<(String, Vec<JobLine>)>,
     /// Whether a preview is on the screen. Set while drawing.
@@ -159,6 +162,7 @@ impl Top {
             log: HashMap::new(),
             samples: HashMap::new(),
             evaluates: HashMap::new(),
+            sweep: None,
             idle_keys: HashMap::new(),
             trials: None,
             has_preview: false,
@@ -245,7 +249,7 @@ impl Top {
             ended.filter(|job| job.phase == phase).collect()
         };
         let is_filtered = self.own_only || !self.filter.is_empty();
-        let uses = |agent: &&AgentView| {
+        let uses = |agent: &&AgentDetails| {
             let part = self.filter.to_lowercase();
             let part = part.strip_prefix("gpu:").unwrap_or(&part).to_owned();
             let named = [agent.name.as_str(), agent.offer.gpu.name.as_str()];
@@ -253,7 +257,7 @@ impl Top {
                 || running.iter().any(|job| job.agent.as_ref() == Some(&agent.name))
                 || (!part.is_empty() && named.iter().any(|it| it.to_lowercase().contains(&part)))
         };
-        let sweep = |sweep: &&SweepView| {
+        let sweep = |sweep: &&SweepDetails| {
             let part = self.filter.to_lowercase();
             let part = part.strip_prefix("user:").unwrap_or(&part).to_owned();
             (!self.own_only || sweep.user == self.user)
@@ -288,8 +292,8 @@ impl Top {
     }
 
     /// Returns the parameters of a sweep that have no effect.
-    pub(super) fn idle_keys(&self, sweep: &str) -> &[String] {
-        self.idle_keys.get(sweep).map_or(&[], Vec::as_slice)
+    pub(super) fn idle_keys<'a>(&'a self, sweep: &'a SweepDetails) -> &'a [String] {
+        self.idle_keys.get(&sweep.name).unwrap_or(&sweep.extras.idle_keys)
     }
 
     /// Returns a job from the lists.
@@ -422,6 +426,7 @@ impl Top {
             Update::Explained(id, why) => _ = self.explained.insert(id, *why),
             Update::Evaluates(id, what) => _ = self.evaluates.insert(id, what),
             Update::IdleKeys(name, keys) => _ = self.idle_keys.insert(name, keys),
+            Update::Sweep(sweep) => self.sweep = Some(sweep),
             Update::Trials(name, jobs) => self.trials = Some((name, jobs)),
             Update::Samples(id, samples) => _ = self.samples.insert(id, samples),
             Update::LogBegins(id) => _ = self.log.remove(&id),

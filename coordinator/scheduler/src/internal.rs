@@ -13,10 +13,16 @@ pub use crate::state::log::operation::Operation;
 pub use crate::state::log::record_change::{AgentStanding, RecordChange};
 pub use crate::stored::stored_bytes;
 
+/// Lists and names of sweeps and pipelines.
+pub mod groups {
+    pub use crate::groups::{find, last_job, page, recent_sweeps, sweeps_ended_since};
+}
+
 /// Checks and trials of a sweep's recipe.
 pub mod sweep {
     pub use crate::sweep::check::{check, warnings};
     pub use crate::sweep::effect::idle_keys;
+    pub use crate::sweep::progress::{trial_counts, view_with};
     pub use crate::sweep::to_check::trials_to_check;
     pub use crate::sweep::trials::{expand, prepare, with_values};
 }

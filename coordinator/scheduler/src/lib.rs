@@ -24,6 +24,7 @@ pub mod compare;
 mod compat;
 mod demand;
 pub mod explain;
+mod groups;
 #[doc(hidden)]
 pub mod internal;
 pub mod list;

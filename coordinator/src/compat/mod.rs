@@ -30,7 +30,8 @@ pub(crate) fn overview(views: &Views<'_>) -> v1::Overview {
     while ids.peek().is_some() {
         jobs.extend(views.whole_jobs(ids.by_ref()).into_iter().map(with_old_phase).map(Into::into));
     }
-    v1::Overview { agents: views.agents().into_iter().map(Into::into).collect(), jobs }
+    let agents = views.agents().into_iter().map(|agent| agent.into_released().into()).collect();
+    v1::Overview { agents, jobs }
 }
 
 /// The release refuses a whole list that has a phase which it does not know.

@@ -187,7 +187,9 @@ The reply has the `jobs` with a stored result: yours, or all for an admin.",
             routes: &["GET /api/sweeps"],
             rule: read("see sweeps"),
             text: "\
-The reply has [`sweeps`](json.md#sweeps-and-pipelines), each with `best` and `best_values`.",
+The reply has [`sweeps`](json.md#sweeps-and-pipelines), newest first, each with `best`.
+With `limit`, it is one page of sweeps that have `trials_begun` in place of their trials, and has
+`total` and `next`; give `next` as `after` for the next page.",
         },
         RouteRow {
             heading: "Read a sweep",

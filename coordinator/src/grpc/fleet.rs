@@ -9,7 +9,7 @@ use fleetune_proto::v1::submission_request::Submission;
 use fleetune_proto::v1::{self, annotations_server, fleet_server, job_views_server};
 use fleetune_scheduler::state::{Command, Refusal, State};
 use fleetune_scheduler::{admit, view};
-use fleetune_shared::internal::JobDetails;
+use fleetune_shared::internal::{GroupKind, JobDetails};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{AgentName, AnnotationChange, JobId, JobSpec, Role, SweepChange, Weights};
 use tokio::sync::{Semaphore, mpsc};
@@ -83,7 +83,7 @@ impl Fleet {
         once::propose(&self.coordinator, caller, command(name.clone())).await?;
         let agents = self.read(caller, |views| views.agents()).await?;
         let agent = agents.into_iter().find(|agent| agent.name == name);
-        Ok(agent.ok_or(Refusal::UnknownAgent(name))?.into())
+        Ok(agent.ok_or(Refusal::UnknownAgent(name))?.into_released().into())
     }
 
     /// Starts a task that sends a stream. Returns an error if too many streams are open.
@@ -201,7 +201,8 @@ impl Fleet {
 
     async fn list_agents(&self, call: Call<v1::ListAgentsRequest>) -> Reply<v1::ListAgentsReply> {
         let agents = self.read(&call.caller, |views| views.agents()).await?;
-        Ok(v1::ListAgentsReply { agents: agents.into_iter().map(Into::into).collect() })
+        let agents = agents.into_iter().map(|agent| agent.into_released().into()).collect();
+        Ok(v1::ListAgentsReply { agents })
     }
 
     async fn overview(&self, call: Call<v1::OverviewRequest>) -> Reply<v1::Overview> {
@@ -341,7 +342,9 @@ impl Fleet {
     }
 
     async fn list_sweeps(&self, call: Call<v1::ListSweepsRequest>) -> Reply<v1::ListSweepsReply> {
-        let sweeps = self.read(&call.caller, |views| views.sweeps()).await?;
+        let all =
+            |views: &Views<'_>| views.all(GroupKind::Sweep, |name| views.released_sweep(name));
+        let sweeps = self.read(&call.caller, all).await??;
         Ok(v1::ListSweepsReply { sweeps: sweeps.into_iter().map(Into::into).collect() })
     }
 
@@ -349,7 +352,7 @@ impl Fleet {
         let reply = self.read(&call.caller, move |views| {
             let mut remarks = Remarks::default();
             remarks.idle_keys = views.idle_keys(&call.request.sweep);
-            views.sweep(&call.request.sweep).map(|sweep| {
+            views.released_sweep(&call.request.sweep).map(|sweep| {
                 remarks.awaits_resume =
                     sweeps::awaits_resume(views.coordinator, views.caller, &sweep);
                 remarks.reply(sweep.into())
@@ -362,7 +365,10 @@ impl Fleet {
         let v1::ChangeSweepRequest { sweep, change } = call.request;
         let change = change.ok_or_else(|| Error::Invalid("a sweep without a change".into()))?;
         let change = SweepChange::try_from(change)?;
-        Ok(sweeps::apply(&self.coordinator, &call.caller, sweep, change).await?.into())
+        Ok(sweeps::apply(&self.coordinator, &call.caller, sweep, change)
+            .await?
+            .into_released()
+            .into())
     }
 
     async fn start_pipeline(
@@ -379,14 +385,19 @@ impl Fleet {
         &self,
         call: Call<v1::ListPipelinesRequest>,
     ) -> Reply<v1::ListPipelinesReply> {
-        let pipelines = self.read(&call.caller, |views| views.pipelines()).await?;
-        let pipelines = pipelines.into_iter().map(Into::into).collect();
+        let all = |views: &Views<'_>| views.all(GroupKind::Pipeline, |name| views.pipeline(name));
+        let pipelines = self.read(&call.caller, all).await??;
+        let pipelines = pipelines.into_iter().map(|it| it.into_released().into()).collect();
         Ok(v1::ListPipelinesReply { pipelines })
     }
 
     async fn get_pipeline(&self, call: Call<v1::PipelineRequest>) -> Reply<v1::Pipeline> {
         let name = call.request.pipeline;
-        Ok(self.read(&call.caller, move |views| views.pipeline(&name)).await??.into())
+        Ok(self
+            .read(&call.caller, move |views| views.pipeline(&name))
+            .await??
+            .into_released()
+            .into())
     }
 
     async fn cancel_pipeline(&self, call: Call<v1::PipelineRequest>) -> Reply<v1::Pipeline> {

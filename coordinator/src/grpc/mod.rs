@@ -13,6 +13,7 @@ mod compare;
 mod demand;
 mod disk_use;
 mod fleet;
+mod fleet_views;
 mod hub;
 mod judges;
 mod loop_jobs;
@@ -44,6 +45,7 @@ use fleetune_proto::v1::cluster_server::ClusterServer;
 use fleetune_proto::v1::demands_server::DemandsServer;
 use fleetune_proto::v1::disk_use_server::DiskUseServer;
 use fleetune_proto::v1::fleet_server::FleetServer;
+use fleetune_proto::v1::fleet_views_server::FleetViewsServer;
 use fleetune_proto::v1::hub_server::HubServer;
 use fleetune_proto::v1::job_views_server::JobViewsServer;
 use fleetune_proto::v1::judges_server::JudgesServer;
@@ -128,6 +130,7 @@ pub(crate) async fn serve(
         .add_service(StorageServer::new(replication::Replication(Arc::clone(&coordinator))))
         .add_service(fleet)
         .add_service(views)
+        .add_service(FleetViewsServer::new(fleet_views::FleetViews(Arc::clone(&coordinator))))
         .add_service(admission)
         .add_service(SweepControlServer::new(sweep_control::SweepControl(Arc::clone(&coordinator))))
         .add_service(AgentHistoriesServer::new(agent_histories::AgentHistories(Arc::clone(

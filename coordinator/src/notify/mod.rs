@@ -18,12 +18,12 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Instant;
 
-use fleetune_scheduler::internal::sweep::idle_keys;
+use fleetune_scheduler::internal::sweep::{idle_keys, view_with};
 use fleetune_scheduler::internal::sweep_control::{count_repairs, losses};
 use fleetune_scheduler::internal::{Operation, RecordChange, agent_news};
 use fleetune_scheduler::state::{Job, State, Sweep};
-use fleetune_scheduler::sweep::view;
-use fleetune_shared::internal::recipe_of_sweep;
+use fleetune_shared::internal::{recipe_of_sweep, Importances};
+use fleetune_scheduler::internal::groups::sweeps_ended_since;
 use fleetune_shared::view::JobSummary;
 use fleetune_shared::{JobId, NotifyTarget, NotifyUrl, Work};
 
@@ -119,12 +119,12 @@ impl Notifier {
         let now_ms = coordinator.clock.now_ms();
         let since_ms = now_ms.saturating_sub(AGE_MS_MAX);
         coordinator.state(|state| {
-            for sweep in state.sweeps().filter(|it| it.ended_ms.is_some_and(|at| at >= since_ms)) {
+            for sweep in sweeps_ended_since(state, since_ms) {
                 // A sweep that an earlier release accepted may name a program.
                 let own = recipe_of_sweep(&sweep.spec).notify_url().unwrap_or_default();
                 let own = own.filter(|_| !state.access().is_revoked(&sweep.spec.user));
                 self.notify(own, &key_of(state, sweep), || {
-                    let view = view::sweep(state, sweep, now_ms);
+                    let view = view_with(state, &sweep.spec.name, Importances::Omitted, now_ms)?;
                     let job = view.ranked().into_iter().find_map(|index| view.trials[index].job);
                     let lost = losses(state, sweep).message;
                     Some((about_sweep(&view, &idle_keys(&recipe_of_sweep(&sweep.spec)), lost), job))

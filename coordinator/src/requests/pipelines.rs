@@ -22,10 +22,10 @@ pub(crate) async fn cancel(
         let name = name.clone();
         views::read(coordinator, caller, move |views| views.pipeline(&name))
     };
-    let user = view().await??.user;
+    let user = view().await??.into_released().user;
     caller.require_own(&user, &format!("pipeline `{name}`"), "cancel it")?;
     let (phase, now_ms) = (PipelinePhase::Cancelled, coordinator.clock.now_ms());
     let command = Command::EndPipeline { pipeline: name.clone(), phase, now_ms };
     once::propose(coordinator, caller, command).await?;
-    Ok(view().await??.into())
+    Ok(view().await??.into_released().into())
 }

@@ -6,9 +6,12 @@
 use std::collections::BTreeMap;
 
 use fleetune_scheduler::state::{Job, Phase};
-use fleetune_shared::internal::{HasScorers, JobExtras, JobLine};
+use fleetune_shared::internal::{
+    AgentDetails, AgentExtras, HasScorers, JobExtras, JobLine, PipelineDetails, PipelineExtras,
+    SweepDetails, SweepExtras,
+};
 use fleetune_shared::view::{Explanation, FailureView, GpuVerdict, JobSummary};
-use fleetune_shared::{Requirements, TrialView};
+use fleetune_shared::{Requirements, SweepView, TrialView};
 
 /// Text in place of an error message, which may quote a recipe or a row.
 pub(super) const PRIVATE_MESSAGE: &str = "only its owner and admins see the message";
@@ -108,8 +111,54 @@ pub(super) fn explanation(job: &Job, why: Explanation) -> Explanation {
     }
 }
 
+/// Returns an agent as users who are not admins see it.
+pub(super) fn agent(mut agent: AgentDetails) -> AgentDetails {
+    let AgentExtras {} = &mut agent.extras;
+    // Any user who knows the hash of a file can name it in a job.
+    agent.offer.blobs_cached.clear();
+    agent
+}
+
+/// Returns the pipeline of another user.
+pub(super) fn pipeline(mut pipeline: PipelineDetails) -> PipelineDetails {
+    let PipelineExtras {} = &mut pipeline.extras;
+    for stage in &mut pipeline.stages {
+        stage.message = stage.message.take().map(|_| PRIVATE_MESSAGE.into());
+        // The job of a sweep's stage is its best trial.
+        stage.job = stage.job.filter(|_| stage.sweep.is_none());
+    }
+    pipeline
+}
+
+/// Returns the sweep of another user, who may have shared its trials.
+pub(super) fn sweep(
+    mut sweep: SweepDetails,
+    is_shared: impl Fn(&TrialView) -> bool,
+) -> SweepDetails {
+    // All or none: the best of some trials would pass for the best of the sweep.
+    let shows_results = sweep.trials.iter().all(is_shared);
+    let SweepExtras {
+        // Public.
+        trial_counts: _,
+        // Shown with the results.
+        best_value,
+        best_values,
+        // Private.
+        idle_keys,
+    } = &mut sweep.extras;
+    idle_keys.clear();
+    if !shows_results {
+        *best_value = None;
+        best_values.clear();
+        sweep.trials = sweep.trials.iter().map(trial).collect();
+    }
+    sweep.note = Some(SweepView::PRIVATE_NOTE.into());
+    sweep.importance.clear();
+    sweep
+}
+
 /// Returns the trial of another user: only its job, and whether it counts.
-pub(super) fn trial(trial: &TrialView) -> TrialView {
+fn trial(trial: &TrialView) -> TrialView {
     TrialView {
         job: trial.job,
         excluded: trial.excluded.as_ref().map(|_| PRIVATE_MESSAGE.into()),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use fleetune_scheduler::state::{Command, Refusal};
 use fleetune_scheduler::sweep::check_extension;
+use fleetune_shared::internal::{Importances, SweepDetails};
 use fleetune_shared::{SweepChange, SweepPhase, SweepView, job_ranges};
 
 use super::caller::Caller;
@@ -19,7 +20,7 @@ pub(crate) async fn apply(
     caller: &Caller,
     name: String,
     change: SweepChange,
-) -> Result<SweepView, Error> {
+) -> Result<SweepDetails, Error> {
     let phase = require_changeable(coordinator, caller, &name).await?;
     let _pinned = match (change, once::receipt(coordinator, caller)) {
         (SweepChange::Extend { trials }, None) => {
@@ -35,7 +36,7 @@ pub(crate) async fn apply(
     if phase == SweepPhase::Paused && matches!(change, SweepChange::Extend { .. }) {
         coordinator.paused_extensions.record(name.clone(), extension);
     }
-    views::read(coordinator, caller, move |views| views.sweep(&name)).await?
+    views::read(coordinator, caller, move |views| views.sweep(&name, Importances::Computed)).await?
 }
 
 /// Returns the phase of a sweep that the coordinator runs and the caller may change.
@@ -47,7 +48,7 @@ pub(super) async fn require_changeable(
     caller.set_subject(name);
     let sweep = name.to_owned();
     let SweepView { user, trials, phase, .. } =
-        views::read(coordinator, caller, move |views| views.sweep(&sweep)).await??;
+        views::read(coordinator, caller, move |views| views.sweep(&sweep, Importances::Omitted)).await??.into_released();
     caller.require_own(&user, &format!("sweep `{name}`"), "change it")?;
     if coordinator.state(|state| state.sweep(name).is_none()) {
         let jobs = job_ranges(trials.iter().filter_map(|trial| trial.job.as_ref()));

@@ -5,22 +5,29 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use fleetune_scheduler::admit::Part;
-use fleetune_scheduler::internal::sweep::idle_keys;
-use fleetune_scheduler::state::compat::{listed_sweep, listed_sweeps};
+use fleetune_scheduler::internal::groups;
+use fleetune_scheduler::internal::sweep::{idle_keys, trial_counts, view_with};
 use fleetune_scheduler::state::{Job, Phase, Refusal, State};
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::{Liveness, explain, list, pipeline, sweep, view};
 use fleetune_shared::internal::{
-    ChosenBy, HasKind, JobDetails, JobExtras, JobLine, LinePage, Open, recipe_of_sweep,
+    AgentDetails, AgentExtras, Candidates, ChosenBy, GroupFilter, GroupKind, GroupPage, HasKind,
+    Importances, JobDetails, JobExtras, JobLine, LinePage, Open, Overview, PipelineDetails,
+    PipelineExtras, SweepDetails, SweepExtras, SweepLine, recipe_of_sweep,
 };
 use fleetune_shared::recipe::eval_metric_name;
 use fleetune_shared::view::{AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary};
 use fleetune_shared::{DryRun, JobId, JobSpec, PipelineView, SweepView, TrialView};
 
 use super::caller::Caller;
-use super::public::{self, PRIVATE_MESSAGE};
+use super::public;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+
+/// Maximum number of sweeps or pipelines on a page.
+const PAGE_GROUPS_MAX: usize = 200;
+/// The same for sweeps with their trials.
+const PAGE_WHOLE_SWEEPS_MAX: usize = 20;
 
 /// The fleet at one moment, as a caller may see it.
 pub(crate) struct Views<'a> {
@@ -180,34 +187,122 @@ impl<'a> Views<'a> {
         explain::dry_run(&self.state, &self.liveness, jobs, parts, self.coordinator.clock.now_ms())
     }
 
-    /// Returns the views of all agents.
-    pub(crate) fn agents(&self) -> Vec<AgentView> {
-        let mut telemetry = self.coordinator.sessions.telemetry();
-        let mut agents = view::agents(&self.state, &self.liveness);
-        for agent in &mut agents {
-            agent.telemetry = telemetry.remove(&agent.name);
-            // Any user who knows the hash of a file can name it in a job.
-            agent.offer.blobs_cached.retain(|_| self.caller.is_admin());
-        }
-        agents
+    /// Returns the newest job of the caller's last submission.
+    pub(crate) fn last_job(&self, among: Candidates) -> Option<JobLine> {
+        let id = groups::last_job(&self.state, self.caller, among)?;
+        self.summaries(&BTreeSet::from([id])).pop()
     }
 
-    /// Returns the views of all sweeps, newest first.
-    pub(crate) fn sweeps(&self) -> Vec<SweepView> {
+    /// Returns what `top` shows. Its cost does not grow with the work that has ended.
+    pub(crate) fn overview(&self) -> Overview {
+        let last = |phase: JobPhase| {
+            let limit = Some(Overview::ENDED_SHOWN);
+            self.page(&JobFilter { phases: vec![phase], limit, ..JobFilter::default() })
+        };
+        let phases = vec![JobPhase::Assigned, JobPhase::Running];
+        let mut on_gpus = JobFilter { phases, ..JobFilter::default() };
+        let mut placed = Vec::new();
+        loop {
+            let page = self.page(&on_gpus);
+            placed.extend(page.jobs);
+            on_gpus.after = page.next;
+            if page.next.is_none() {
+                break;
+            }
+        }
+        let queue = self.queue(Overview::QUEUE_SHOWN);
+        let sweeps = groups::recent_sweeps(&self.state).into_iter();
+        let unfinished = GroupFilter { unfinished: true, ..GroupFilter::default() };
+        let pipelines = groups::page(&self.state, GroupKind::Pipeline, &unfinished, usize::MAX);
+        Overview {
+            agents: self.agents(),
+            sweeps: sweeps.flat_map(|name| self.sweep(name, Importances::Omitted)).collect(),
+            pipelines: pipelines.groups.iter().flat_map(|name| self.pipeline(name)).collect(),
+            ..Overview::of_jobs(placed, queue, last(JobPhase::Succeeded), last(JobPhase::Failed))
+        }
+    }
+
+    /// Adds to the view of an agent the fields that it lacks.
+    fn open_agent(&self, view: AgentView) -> AgentDetails {
+        Open::new(view, AgentExtras {})
+    }
+
+    /// Returns the views of all agents.
+    pub(crate) fn agents(&self) -> Vec<AgentDetails> {
+        let mut telemetry = self.coordinator.sessions.telemetry();
+        let visible = |mut agent: AgentView| {
+            agent.telemetry = telemetry.remove(&agent.name);
+            let agent = self.open_agent(agent);
+            if self.caller.is_admin() { agent } else { public::agent(agent) }
+        };
+        view::agents(&self.state, &self.liveness).into_iter().map(visible).collect()
+    }
+
+    /// Returns one page of a list of sweeps or pipelines, with the view of each name.
+    fn group_page<T>(
+        &self,
+        kind: GroupKind,
+        filter: &GroupFilter,
+        page_max: usize,
+        view: impl Fn(&str) -> Result<T, Error>,
+    ) -> Result<GroupPage<T>, Error> {
+        let names = groups::page(&self.state, kind, filter, page_max);
+        let groups = names.groups.iter().map(|name| view(name)).collect::<Result<_, _>>()?;
+        Ok(GroupPage { groups, total: names.total, next: names.next })
+    }
+
+    /// Adds to the view of a sweep the fields that it lacks.
+    fn open_sweep(&self, view: SweepView) -> SweepDetails {
         let now_ms = self.coordinator.clock.now_ms();
-        let run = self.state.sweeps().map(|it| sweep::view::sweep(&self.state, it, now_ms));
-        let mut sweeps: Vec<_> =
-            run.chain(listed_sweeps(&self.state)).map(|it| self.visible_sweep(it)).collect();
-        sweeps.sort_by(|a, b| b.submitted_ms.cmp(&a.submitted_ms).then(b.name.cmp(&a.name)));
-        sweeps
+        let idle_keys = self.idle_keys(&view.name);
+        let extras = SweepExtras {
+            trial_counts: Some(trial_counts(&self.state, &view, now_ms)),
+            best_value: view.best().and_then(|best| best.results.last()?.value),
+            best_values: sweep::best_values(&view, &idle_keys),
+            idle_keys,
+        };
+        Open::new(view, extras)
     }
 
     /// Returns the view of a sweep.
-    pub(crate) fn sweep(&self, name: &str) -> Result<SweepView, Error> {
-        let now_ms = self.coordinator.clock.now_ms();
-        let run = self.state.sweep(name).map(|it| sweep::view::sweep(&self.state, it, now_ms));
-        let found = run.or_else(|| listed_sweep(&self.state, name));
-        Ok(self.visible_sweep(found.ok_or_else(|| Refusal::UnknownSweep(name.to_owned()))?))
+    pub(crate) fn sweep(
+        &self,
+        name: &str,
+        importances: Importances,
+    ) -> Result<SweepDetails, Error> {
+        Ok(self.visible_sweep(self.open_sweep(self.stored_sweep(name, importances)?)))
+    }
+
+    /// Returns the same for a released route, without the cost of the extras.
+    pub(crate) fn released_sweep(&self, name: &str) -> Result<SweepView, Error> {
+        let view = self.stored_sweep(name, Importances::Computed)?;
+        Ok(self.visible_sweep(Open::bare(view)).into_released())
+    }
+
+    /// Returns one page of sweeps, without their trials.
+    pub(crate) fn sweeps(&self, filter: &GroupFilter) -> Result<GroupPage<SweepLine>, Error> {
+        self.group_page(GroupKind::Sweep, filter, PAGE_GROUPS_MAX, |name| {
+            self.sweep(name, Importances::Omitted).map(SweepLine::from)
+        })
+    }
+
+    /// Returns one page of sweeps with their trials and importances.
+    pub(crate) fn whole_sweeps(
+        &self,
+        filter: &GroupFilter,
+    ) -> Result<GroupPage<SweepDetails>, Error> {
+        self.group_page(GroupKind::Sweep, filter, PAGE_WHOLE_SWEEPS_MAX, |name| {
+            self.sweep(name, Importances::Computed)
+        })
+    }
+
+    /// Returns the views of all sweeps or pipelines, newest first, for a released route.
+    pub(crate) fn all<T>(
+        &self,
+        kind: GroupKind,
+        view: impl Fn(&str) -> Result<T, Error>,
+    ) -> Result<Vec<T>, Error> {
+        Ok(self.group_page(kind, &GroupFilter::default(), usize::MAX, view)?.groups)
     }
 
     /// Returns the parameters of the caller's sweep that have no effect.
@@ -219,39 +314,38 @@ impl<'a> Views<'a> {
             .collect()
     }
 
-    fn visible_sweep(&self, mut sweep: SweepView) -> SweepView {
-        let is_own = self.caller.owns(&sweep.user);
-        let is_shared = |trial: &TrialView| trial.job.is_some_and(|id| self.can_read(id));
-        // All or none: the best of some trials would pass for the best of the sweep.
-        if !is_own && !sweep.trials.iter().all(is_shared) {
-            sweep.trials = sweep.trials.iter().map(public::trial).collect();
-        }
-        if !is_own {
-            (sweep.note, sweep.importance) = (Some(SweepView::PRIVATE_NOTE.into()), Vec::new());
-        }
-        sweep
+    /// Returns the view of a sweep as its owner sees it.
+    fn stored_sweep(&self, name: &str, importances: Importances) -> Result<SweepView, Error> {
+        let found = view_with(&self.state, name, importances, self.coordinator.clock.now_ms());
+        Ok(found.ok_or_else(|| Refusal::UnknownSweep(name.to_owned()))?)
     }
 
-    /// Returns the views of all pipelines, newest first.
-    pub(crate) fn pipelines(&self) -> Vec<PipelineView> {
-        let names = self.state.pipelines().map(|pipeline| &pipeline.spec.name);
-        let mut pipelines: Vec<_> = names.flat_map(|name| self.pipeline(name)).collect();
-        pipelines.sort_by(|a, b| b.submitted_ms.cmp(&a.submitted_ms).then(b.name.cmp(&a.name)));
-        pipelines
+    fn visible_sweep(&self, sweep: SweepDetails) -> SweepDetails {
+        if self.caller.owns(&sweep.user) {
+            return sweep;
+        }
+        public::sweep(sweep, |trial: &TrialView| trial.job.is_some_and(|id| self.can_read(id)))
+    }
+
+    /// Adds to the view of a pipeline the fields that it lacks.
+    fn open_pipeline(&self, view: PipelineView) -> PipelineDetails {
+        Open::new(view, PipelineExtras {})
+    }
+
+    /// Returns one page of pipelines.
+    pub(crate) fn pipelines(
+        &self,
+        filter: &GroupFilter,
+    ) -> Result<GroupPage<PipelineDetails>, Error> {
+        self.group_page(GroupKind::Pipeline, filter, PAGE_GROUPS_MAX, |name| self.pipeline(name))
     }
 
     /// Returns the view of a pipeline.
-    pub(crate) fn pipeline(&self, name: &str) -> Result<PipelineView, Error> {
+    pub(crate) fn pipeline(&self, name: &str) -> Result<PipelineDetails, Error> {
         let found =
             self.state.pipeline(name).ok_or_else(|| Refusal::UnknownPipeline(name.into()))?;
-        let mut view = pipeline::view(&self.state, found, self.coordinator.clock.now_ms());
-        if !self.caller.owns(&view.user) {
-            for stage in &mut view.stages {
-                stage.message = stage.message.take().map(|_| PRIVATE_MESSAGE.into());
-                // The job of a sweep's stage is its best trial.
-                stage.job = stage.job.filter(|_| stage.sweep.is_none());
-            }
-        }
-        Ok(view)
+        let view = pipeline::view(&self.state, found, self.coordinator.clock.now_ms());
+        let view = self.open_pipeline(view);
+        Ok(if self.caller.owns(&view.user) { view } else { public::pipeline(view) })
     }
 }

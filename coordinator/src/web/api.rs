@@ -8,14 +8,14 @@ use axum::extract::{Path, Query};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use fleetune_card::README;
-use fleetune_scheduler::sweep::{best_values, idle_warning};
+use fleetune_scheduler::sweep::idle_warning;
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{HasKeys, JobLine, SweepAdjustment, written_recipe};
-use fleetune_shared::view::{AgentView, JobFilter, JobPhase};
+use fleetune_shared::internal::{HasKeys, JobLine, SweepAdjustment, written_recipe, AgentDetails, GroupFilter, GroupKind, GroupPosition, Importances, SweepDetails};
+use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
     ArtifactFile, ArtifactKind, BlobHash, ByteSize, EvalSpec, FileName, Input, InputRole, JobId,
-    JobSpec, Role, StepMetrics, Submission, SweepChange, SweepView, Weights, Work,
+    JobSpec, Role, StepMetrics, Submission, SweepChange, Weights, Work,
 };
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -60,7 +60,7 @@ pub(super) fn overview(views: &Views<'_>) -> Value {
     let queue = views.queue(QUEUE_SHOWN);
     let failed = page(&[JobPhase::Failed], Some(FAILED_SHOWN));
     let now_ms = views.coordinator.clock.now_ms();
-    let agent = |agent: AgentView| {
+    let agent = |agent: AgentDetails| {
         let unavailable = agent.offer.availability.reason(now_ms);
         let mut value = json!(agent);
         value["unavailable"] = json!(unavailable);
@@ -294,23 +294,51 @@ pub(super) async fn ask(
     Ok(Json(json!({"ids": ids, "warnings": warnings})))
 }
 
-/// Returns a sweep with the job and the values of its best trial.
-fn with_best(views: &Views<'_>, sweep: &SweepView) -> Value {
+/// Returns a sweep with the job of its best trial.
+fn with_best(sweep: &SweepDetails) -> Value {
     let mut value = json!(sweep);
     value["best"] = json!(sweep.best().and_then(|best| best.job));
-    value["best_values"] = json!(best_values(sweep, &views.idle_keys(&sweep.name)));
     value
 }
 
-pub(super) async fn sweeps(visit: Visit) -> JsonReply {
-    let all = |views: &Views<'_>| views.sweeps().iter().map(|it| with_best(views, it)).collect();
-    let sweeps: Vec<Value> = visit.read(all).await?;
-    Ok(Json(json!({"sweeps": sweeps, "visitor": visitor(&visit.caller)})))
+#[derive(Deserialize)]
+pub(super) struct SweepsQuery {
+    limit: Option<u32>,
+    /// `next` of the previous page.
+    after: Option<String>,
+}
+
+/// Reads the position of a sweep from `TIME:NAME`.
+fn position(text: &str) -> Result<GroupPosition, Error> {
+    let parts = text.split_once(':');
+    let found = parts.and_then(|(ms, name)| Some((ms.parse::<u64>().ok()?, name.to_owned())));
+    found.ok_or_else(|| Error::Invalid(format!("`after` is `{text}`, expected `next` of a page")))
+}
+
+/// Returns a page of sweeps without their trials. Without a query, it returns all with their
+/// trials, which released programs read.
+pub(super) async fn sweeps(visit: Visit, Query(query): Query<SweepsQuery>) -> JsonReply {
+    let after = query.after.as_deref().map(position).transpose()?;
+    let filter = GroupFilter { after, limit: query.limit, ..GroupFilter::default() };
+    let read = move |views: &Views<'_>| -> Result<Value, Error> {
+        if filter == GroupFilter::default() {
+            let all = views.all(GroupKind::Sweep, |name| {
+                Ok(with_best(&views.sweep(name, Importances::Computed)?))
+            })?;
+            return Ok(json!({"sweeps": all}));
+        }
+        let page = views.sweeps(&filter)?;
+        let next = page.next.map(|(ms, name)| format!("{ms}:{name}"));
+        Ok(json!({"sweeps": page.groups, "total": page.total, "next": next}))
+    };
+    let mut found = visit.read(read).await??;
+    found["visitor"] = visitor(&visit.caller);
+    Ok(Json(found))
 }
 
 pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
     let read = move |views: &Views<'_>| -> Result<Value, Error> {
-        let sweep = views.sweep(&name)?;
+        let sweep = views.sweep(&name, Importances::Computed)?;
         let filter = JobFilter { sweep: Some(name), ..JobFilter::default() };
         let jobs = views.page(&filter).jobs;
         let curve = |job: &JobLine| {
@@ -322,11 +350,11 @@ pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
         let readable = jobs.iter().filter(|job| views.can_read(job.id));
         let curves: BTreeMap<String, Vec<Value>> = readable.map(curve).collect();
         let ranked = sweep.ranked();
-        let idle = views.idle_keys(&sweep.name);
+        let idle = &sweep.extras.idle_keys;
         let mut warnings: Vec<_> = idle.iter().map(|key| idle_warning(key)).collect();
         warnings.extend(views.trial_losses(&sweep.name).unwrap_or_default().warnings(&sweep.name));
         Ok(json!({
-            "sweep": with_best(views, &sweep), "ranked": ranked, "jobs": jobs, "curves": curves,
+            "sweep": with_best(&sweep), "ranked": ranked, "jobs": jobs, "curves": curves,
             "idle_keys": idle, "warnings": warnings,
         }))
     };
@@ -355,7 +383,7 @@ pub(super) async fn change_sweep(
         AnySweepChange::Change(change) => sweeps::apply(coordinator, caller, name, change).await?,
         AnySweepChange::Adjustment(adjustment) => {
             sweep_control::adjust(coordinator, caller, &name, adjustment).await?;
-            visit.read(move |views| views.sweep(&name)).await??
+            visit.read(move |views| views.sweep(&name, Importances::Computed)).await??
         }
     };
     Ok(Json(json!(sweep)))

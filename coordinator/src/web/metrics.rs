@@ -6,7 +6,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use fleetune_proto::health::{FleetHealth, MemberHealth, ProblemKind};
 use fleetune_proto::members::{MemberRole, MemberView};
-use fleetune_shared::internal::{GpuKind, JobLine};
+use fleetune_shared::internal::{GpuKind, JobLine, AgentDetails};
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -93,8 +93,8 @@ fn collect(views: &Views<'_>) -> Gauges {
     gauges
 }
 
-fn agent_metrics(gauges: &mut Gauges, agents: &[AgentView]) {
-    let labels = |agent: &AgentView| {
+fn agent_metrics(gauges: &mut Gauges, agents: &[AgentDetails]) {
+    let labels = |agent: &AgentDetails| {
         vec![("agent", agent.name.to_string()), ("gpu", agent.offer.gpu.name.clone())]
     };
     let each = |value: fn(&AgentView) -> Option<f64>| {

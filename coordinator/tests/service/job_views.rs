@@ -47,13 +47,14 @@ async fn every_view(client: &Client, id: JobId) -> (Vec<JobDetails>, Vec<JobLine
     (details, lines)
 }
 
-/// Returns a client of a proxy that lacks the service `JobViews`, as a released coordinator does.
-fn without_job_views(rig: &Rig, unknown: fn() -> Response) -> Client {
+/// Returns a client of a proxy that lacks the services of open views, as a released coordinator
+/// does.
+pub(crate) fn without_job_views(rig: &Rig, unknown: fn() -> Response) -> Client {
     let channel = rig.client().channel();
     let pass_on = move |request: Request| {
         let channel = channel.clone();
         async move {
-            if request.uri().path().starts_with("/fleetune.v1.JobViews/") {
+            if request.uri().path().contains("Views/") {
                 return unknown();
             }
             channel.oneshot(request.map(tonic::body::Body::new)).await.unwrap().map(Body::new)

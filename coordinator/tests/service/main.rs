@@ -8,6 +8,7 @@ mod backup;
 mod blobs;
 mod cluster;
 mod control;
+mod fleet_views;
 mod job_views;
 mod jobs;
 mod recovery;

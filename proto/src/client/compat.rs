@@ -6,13 +6,14 @@ use fleetune_shared::internal::{LinePage, Open, Overview};
 use fleetune_shared::view::{FleetView, JobFilter, JobPage, JobSummary, JobView};
 use fleetune_shared::{JobId, Samples, StepMetrics};
 
+use super::fleet_views_compat::released_overview;
 use super::job_views::ReadsJobs;
 use super::watch::{JobEvent, JobWatch, LogLine};
 use super::watch_jobs::LineWatch;
 use super::{Client, ClientError};
 
-fn released<V>(jobs: Vec<Open<V>>) -> Vec<V> {
-    jobs.into_iter().map(Open::into_released).collect()
+fn released<V, X>(views: Vec<Open<V, X>>) -> Vec<V> {
+    views.into_iter().map(Open::into_released).collect()
 }
 
 fn released_page(LinePage { jobs, total, next }: LinePage) -> JobPage {
@@ -67,10 +68,17 @@ impl Client {
     /// # Errors
     /// Any [`ClientError`].
     pub async fn overview(&self) -> Result<FleetView, ClientError> {
-        let Overview { agents, jobs, queued, succeeded, failed, ended, sweeps } =
-            self.views().overview().await?;
-        let jobs = released(jobs);
-        Ok(FleetView { agents, jobs, queued, succeeded, failed, ended: released(ended), sweeps })
+        let Overview { agents, jobs, queued, succeeded, failed, ended, sweeps, .. } =
+            Box::pin(released_overview(self.views())).await?;
+        Ok(FleetView {
+            agents: released(agents),
+            jobs: released(jobs),
+            queued,
+            succeeded,
+            failed,
+            ended: released(ended),
+            sweeps: released(sweeps),
+        })
     }
 
     /// Streams changes of a job until it has ended. The stream reconnects after a restart of the

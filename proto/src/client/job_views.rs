@@ -1,8 +1,8 @@
 //! Requests for the open views of jobs. `compat` has the released forms, and documents the errors.
 
 use fleetune_shared::JobId;
-use fleetune_shared::internal::{JobDetails, LinePage, Overview};
-use fleetune_shared::view::{JobFilter, JobPhase};
+use fleetune_shared::internal::{JobDetails, LinePage};
+use fleetune_shared::view::JobFilter;
 
 use super::either::{Reply, either};
 use super::watch::JobWatch;
@@ -11,14 +11,9 @@ use super::{Client, ClientError};
 use crate::convert::extended::{Extended, opened};
 use crate::v1;
 
-/// Maximum number of jobs in an overview that have succeeded, and that have failed.
-const ENDED_SHOWN: u32 = 8;
-/// Maximum number of waiting jobs in an overview.
-const QUEUE_SHOWN: u32 = 100;
-
 /// Client that reads jobs with their extras.
 pub trait ReadsJobs {
-    /// Returns its requests for jobs.
+    /// Returns its requests for open views.
     fn views(&self) -> JobViews<'_>;
 }
 
@@ -28,9 +23,9 @@ impl ReadsJobs for Client {
     }
 }
 
-/// Requests for jobs with their extras.
+/// Requests for jobs, sweeps, pipelines and agents with their extras.
 #[derive(Clone, Copy, Debug)]
-pub struct JobViews<'a>(&'a Client);
+pub struct JobViews<'a>(pub(super) &'a Client);
 
 impl JobViews<'_> {
     /// Returns a job.
@@ -87,12 +82,6 @@ impl JobViews<'_> {
         Ok(all)
     }
 
-    /// Returns the last jobs in a phase, and the number of all of them.
-    async fn last(self, phase: JobPhase) -> Result<LinePage, ClientError> {
-        let limit = Some(ENDED_SHOWN);
-        self.job_page(&JobFilter { phases: vec![phase], limit, ..JobFilter::default() }).await
-    }
-
     /// Returns the first `limit` waiting jobs, in the order in which they will be placed.
     pub async fn queue(self, limit: u32) -> Result<LinePage, ClientError> {
         let message = v1::QueueRequest { limit };
@@ -100,41 +89,6 @@ impl JobViews<'_> {
             either(self.0.job_views().queue(message), self.0.fleet().queue(message)).await
         };
         page(self.0.call_with_retry(send).await?)
-    }
-
-    /// Returns an overview: all agents, the jobs on GPUs, and the first jobs of the queue.
-    pub async fn overview(self) -> Result<Overview, ClientError> {
-        let placed = JobFilter {
-            phases: vec![JobPhase::Assigned, JobPhase::Running],
-            ..JobFilter::default()
-        };
-        let (agents, placed, queue, succeeded, failed, mut sweeps) = tokio::try_join!(
-            self.0.agents(),
-            Box::pin(self.jobs(placed)),
-            Box::pin(self.queue(QUEUE_SHOWN)),
-            self.last(JobPhase::Succeeded),
-            self.last(JobPhase::Failed),
-            self.0.sweeps(),
-        )?;
-        let mut jobs = placed.jobs;
-        // A job that was placed between two of the requests is not listed twice.
-        let is_listed = |id| jobs.iter().any(|job| job.id == id);
-        let waiting: Vec<_> = queue.jobs.into_iter().filter(|job| !is_listed(job.id)).collect();
-        jobs.extend(waiting);
-        // Of the ended sweeps, only the newest is shown. It is the first one.
-        let mut has_ended = false;
-        sweeps.retain(|it| !it.phase.is_final() || !std::mem::replace(&mut has_ended, true));
-        let mut ended: Vec<_> = succeeded.jobs.into_iter().chain(failed.jobs).collect();
-        ended.sort_by_key(|job| std::cmp::Reverse(job.ended_ms));
-        Ok(Overview {
-            agents,
-            jobs,
-            queued: queue.total,
-            succeeded: succeeded.total,
-            failed: failed.total,
-            ended,
-            sweeps,
-        })
     }
 
     /// Streams changes of a job until it has ended.

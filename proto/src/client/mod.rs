@@ -35,6 +35,8 @@ mod error;
 #[cfg(test)]
 mod flaky;
 mod fleet;
+mod fleet_views;
+mod fleet_views_compat;
 mod hub;
 pub(crate) mod job_views;
 pub(crate) mod judges;

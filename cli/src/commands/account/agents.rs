@@ -1,6 +1,7 @@
 //! `fleetune agents`.
 
 use clap::Args;
+use fleetune_proto::internal::ReadsJobs;
 
 use crate::Failure;
 use crate::context::Context;
@@ -15,7 +16,7 @@ pub(crate) struct Agents {}
 
 impl Agents {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
-        let agents = context.client()?.agents().await?;
+        let agents = context.client()?.views().agents().await?;
         context.output.show(&AgentList::new(&agents))
     }
 }

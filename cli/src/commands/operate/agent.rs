@@ -11,6 +11,7 @@ use fleetune_agent::{
 };
 use fleetune_proto::ErrorCode;
 use fleetune_proto::tls::{Token, TokenKind};
+use fleetune_shared::internal::AgentDetails;
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, ByteSize};
 use serde_json::json;
@@ -302,6 +303,8 @@ impl Agent {
                         );
                     }
                 };
+                // Replies to changes have no extras, and an agent's certificate lists no agents.
+                let agents = Vec::from_iter(agents.into_iter().map(AgentDetails::bare));
                 context.output.show(&AgentList::new(&agents))
             }),
             None => {

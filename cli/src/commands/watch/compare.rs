@@ -6,6 +6,7 @@ use clap::Args;
 use fleetune_proto::Client;
 use fleetune_proto::v1::CompareRequest;
 use fleetune_scheduler::compare::{Comparison, to_csv};
+use fleetune_shared::internal::Candidates;
 use fleetune_shared::{JobLookup, JobRef};
 use serde::Deserialize;
 
@@ -138,7 +139,7 @@ impl Compare {
         for job in &self.jobs {
             let is_name = job.plain_name().is_some() && job.weights().is_none();
             let read = if is_single && is_name { Selector::of_result } else { Selector::of_job };
-            match read(job.clone()).select(client, |job| job.kind().trains()).await? {
+            match read(job.clone()).select(client, Candidates::Trainings).await? {
                 Selected::Jobs(ids) | Selected::Named(_, ids) => {
                     request.jobs.extend(ids.iter().map(|id| id.0));
                 }

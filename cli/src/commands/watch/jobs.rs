@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use fleetune_proto::Client;
-use fleetune_shared::internal::{JobLine, LinePage};
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::{Importances, JobLine, LinePage};
 use fleetune_shared::view::{JobFilter, JobPhase};
 
 use crate::Failure;
@@ -88,7 +89,7 @@ impl Jobs {
         let (jobs, note) = self.list(&client, context).await?;
         if let Some(sweep) = self.sweep.as_ref().filter(|_| jobs.is_empty()) {
             // An unknown sweep is an error, not an empty list.
-            client.sweep(sweep).await?;
+            client.views().sweep(sweep, Importances::Omitted).await?;
         }
         show_jobs(&client, &jobs, &context.output).await?;
         if let Some(note) = note {

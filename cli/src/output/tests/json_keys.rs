@@ -213,7 +213,7 @@ fn analyses() {
 
 #[test]
 fn agents() {
-    let mut agents = views::closed_agents();
+    let mut agents = views::opened(views::closed_agents());
     let offer = &mut agents[0].offer;
     offer.host_memory_bytes = Some(ByteSize(1));
     offer.host_id = Some(1);

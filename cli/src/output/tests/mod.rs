@@ -57,7 +57,7 @@ fn a_job_whole() {
 
 #[test]
 fn agents_table_shows_reservations() {
-    let agents = agents();
+    let agents = views::opened(agents());
     let list = |agents| AgentList { agents, now_ms: views::NOW };
     assert_snapshot!("agents_table", list(&agents).table(Style::PLAIN));
     assert_snapshot!("agents_json", pretty(&list(&agents[..1]).json()));
@@ -65,7 +65,7 @@ fn agents_table_shows_reservations() {
 
 #[test]
 fn agents_table_shows_versions_that_differ() {
-    let mut agents = agents();
+    let mut agents = views::opened(agents());
     agents[1].version = "0.4.0".into();
     agents[2].version.clear();
     let table = AgentList { agents: &agents[..3], now_ms: views::NOW }.table(Style::PLAIN);
@@ -75,7 +75,7 @@ fn agents_table_shows_versions_that_differ() {
 
 #[test]
 fn agents_table_shows_owner_activity() {
-    let agents = closed_agents();
+    let agents = views::opened(closed_agents());
     let list = |agents| AgentList { agents, now_ms: views::NOW };
     assert_snapshot!("agents_closed_table", list(&agents).table(Style::PLAIN));
     assert_snapshot!(

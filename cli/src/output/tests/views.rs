@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::{JobDetails, JobLine, ReleasedView};
+use fleetune_shared::internal::{
+    AgentDetails, JobDetails, JobLine, ReleasedView, SweepDetails, SweepExtras, SweepLine,
+    TrialCounts,
+};
 use fleetune_shared::recipe::{CheckpointingLevel, SweepGoal, SweepStrategy};
 use fleetune_shared::view::{
     AgentHistory, AgentView, CalibrationView, Explanation, FailureView, GpuVerdict, HistoryView,
@@ -15,7 +18,7 @@ use fleetune_shared::{
     StepMetrics, SweepPhase, SweepView, Telemetry, Throttle, TrainSummary, TrialView,
 };
 
-use crate::output::{Show, Style, SweepTable};
+use crate::output::{Show, Style, SweepList, SweepTable};
 
 /// Time of the snapshots, 2026-03-01T10:30:00Z.
 pub(crate) const NOW: u64 = 1_772_361_000_000;
@@ -276,6 +279,11 @@ pub(crate) fn agents() -> Vec<AgentView> {
     vec![agent("bench-3", 10, 8, vec![JobId(2)]), agent("bench-4", 24, 0, Vec::new()), away]
 }
 
+/// Returns agents with the default extras.
+pub(crate) fn opened(agents: Vec<AgentView>) -> Vec<AgentDetails> {
+    agents.into_iter().map(AgentDetails::bare).collect()
+}
+
 /// Returns an agent for each reason to be unavailable.
 pub(crate) fn closed_agents() -> Vec<AgentView> {
     let programs = |available_at_ms| {
@@ -349,16 +357,23 @@ pub(crate) fn explanation() -> Explanation {
 #[test]
 fn a_key_without_an_effect_has_no_best_value() {
     let mut table = sweep();
-    table.idle_keys.push("r".into());
+    table.sweep.extras.idle_keys.push("r".into());
     let text = table.table(Style::PLAIN);
     assert!(
         text.contains("best: job 3;") && text.contains("warning: `r` does not change"),
         "{text}"
     );
-    let mut list = crate::output::SweepList { sweeps: vec![table.sweep], idle_keys: [].into() };
-    assert!(list.table(Style::PLAIN).contains("r="));
-    list.idle_keys.insert(list.sweeps[0].name.clone(), table.idle_keys);
-    assert!(!list.table(Style::PLAIN).contains("r="));
+}
+
+#[test]
+fn a_list_of_sweeps_counts_trials_unless_the_coordinator_is_older() {
+    let cells = |sweep: SweepDetails| {
+        let text = SweepList(&[SweepLine::from(sweep)]).table(Style::PLAIN);
+        Vec::from_iter(text.lines().nth(1).unwrap().split_whitespace().skip(4)).join(" ")
+    };
+    assert_eq!(cells(sweep().sweep), "5/24 2 1 21 0 1 1.5000 1.50 r=32");
+    let older = cells(SweepDetails::bare(sweep().sweep.into_released()));
+    assert!(older.starts_with("5/24 – – – – – "), "{older}");
 }
 
 /// Returns a sweep with a trial in every state.
@@ -393,5 +408,11 @@ pub(crate) fn sweep() -> SweepTable {
         ],
         importance: vec![("r".into(), 1.0)],
     };
-    SweepTable::new(view, summaries())
+    let extras = SweepExtras {
+        trial_counts: Some(TrialCounts { done: 2, running: 1, waiting: 21, pruned: 0, lost: 1 }),
+        best_value: Some(1.5),
+        best_values: view.trials[2].values.clone(),
+        ..SweepExtras::default()
+    };
+    SweepTable::new(SweepDetails::new(view, extras), summaries())
 }

@@ -27,12 +27,13 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &Top, area: Rect, is_page: bool) 
             None => frame.render_widget("the job was removed", area),
         },
         Some(Item::Sweep(name)) => {
-            let sweep = top.fleet.sweeps.iter().find(|sweep| sweep.name == name);
+            let mut known = top.sweep.as_deref().into_iter().chain(&top.fleet.sweeps);
+            let sweep = known.find(|sweep| sweep.name == name);
             let jobs = top.trials.as_ref().filter(|(of, _)| *of == name);
             let jobs = jobs.map(|(_, jobs)| jobs.clone()).unwrap_or_default();
             let text = sweep.map(|sweep| {
                 let mut table = SweepTable::new(sweep.clone(), jobs);
-                table.idle_keys = top.idle_keys(&name).to_vec();
+                table.sweep.extras.idle_keys = top.idle_keys(sweep).to_vec();
                 table.table(style)
             });
             draw_text(frame, top, text.unwrap_or_default(), area);

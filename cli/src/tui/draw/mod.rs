@@ -10,7 +10,7 @@ mod scores;
 mod table;
 
 use fleetune_shared::Device;
-use fleetune_shared::view::AgentView;
+use fleetune_shared::internal::AgentDetails;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use ratatui::Frame;
@@ -122,7 +122,7 @@ fn draw_heading(frame: &mut Frame<'_>, top: &Top, area: Rect) {
             if idle > 0 {
                 spans.push(format!(", {idle} free").fg(GOOD));
             }
-            let is_cpu = |agent: &&AgentView| agent.offer.gpu.device == Device::Cpu;
+            let is_cpu = |agent: &&AgentDetails| agent.offer.gpu.device == Device::Cpu;
             match fleet.agents.iter().filter(is_cpu).count() {
                 0 => {}
                 1 => spans.push(" (1 is a CPU)".fg(WARNING)),

@@ -1,9 +1,9 @@
 //! Overview: GPUs, running and waiting jobs, sweeps, and the latest results.
 
 use fleetune_scheduler::sweep::effective_values;
-use fleetune_shared::internal::JobLine;
-use fleetune_shared::view::{AgentView, JobPhase};
-use fleetune_shared::{Device, SweepView, Throttle};
+use fleetune_shared::internal::{AgentDetails, JobLine, SweepDetails};
+use fleetune_shared::view::JobPhase;
+use fleetune_shared::{Device, Throttle};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::style::{Color, Stylize};
@@ -194,7 +194,7 @@ fn heights(counts: [usize; 6], gap: u16, available: u16) -> [u16; 6] {
 }
 
 /// Whether a new job could use the GPU now.
-pub(super) fn is_free(agent: &AgentView) -> bool {
+pub(super) fn is_free(agent: &AgentDetails) -> bool {
     agent.connected
         && !agent.draining
         && agent.jobs.is_empty()
@@ -206,7 +206,7 @@ fn gib(bytes: u64) -> f64 {
 }
 
 /// Returns a memory bar: reserved, used by others, and free.
-fn memory(agent: &AgentView, width: usize) -> Line<'static> {
+fn memory(agent: &AgentDetails, width: usize) -> Line<'static> {
     let total = agent.offer.gpu.vram_bytes_total.0.max(1) as f64;
     let cells = |bytes: u64| (bytes as f64 / total * width as f64).round() as usize;
     if !agent.connected {
@@ -221,7 +221,7 @@ fn memory(agent: &AgentView, width: usize) -> Line<'static> {
     ])
 }
 
-fn gpu(top: &Top, agent: &AgentView) -> [Line<'static>; 9] {
+fn gpu(top: &Top, agent: &AgentDetails) -> [Line<'static>; 9] {
     let telemetry = agent.telemetry.as_ref().filter(|_| agent.connected);
     let is_hot = telemetry.is_some_and(|it| it.throttled.contains(&Throttle::Heat));
     let or_dash = |text: Option<String>| Line::from(text.unwrap_or_else(|| "–".into()));
@@ -255,7 +255,7 @@ fn gpu(top: &Top, agent: &AgentView) -> [Line<'static>; 9] {
 }
 
 /// Returns the jobs of a GPU, or why it has none.
-fn what_runs(top: &Top, agent: &AgentView) -> Line<'static> {
+fn what_runs(top: &Top, agent: &AgentDetails) -> Line<'static> {
     if !agent.connected {
         return "away".fg(BAD).into();
     }
@@ -327,11 +327,11 @@ fn waiting_job(top: &Top, row: &Waiting<'_>) -> [Line<'static>; 6] {
     ]
 }
 
-fn sweep(top: &Top, sweep: &SweepView) -> [Line<'static>; 4] {
+fn sweep(top: &Top, sweep: &SweepDetails) -> [Line<'static>; 4] {
     let best = sweep.ranked().into_iter().next().map(|index| &sweep.trials[index]);
     let best = best.and_then(|best| Some((best, best.results.last()?.value?)));
     let text = best.map_or_else(Line::default, |(best, value)| {
-        let values = effective_values(best, top.idle_keys(&sweep.name));
+        let values = effective_values(best, top.idle_keys(sweep));
         let values = values.iter().map(|(key, value)| sanitize_line(&format!("{key} {value}")));
         let values = values.collect::<Vec<_>>().join(", ");
         Line::from(vec![format!("{value:.4}").fg(GOOD), format!("  {values}").into()])

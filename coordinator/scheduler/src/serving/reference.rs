@@ -1,10 +1,10 @@
 //! Jobs of the state that a [`JobRef`] stands for, on the routes of servers, the hub and the page.
 
-use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::{GroupKind, HasKind};
 use fleetune_shared::{JobId, JobLookup, JobRef, LastSubmission, RefPrecedence, Weights};
 
 use crate::state::sweep_control::repeated_trials;
-use crate::state::{Job, Stage, State, Sweep};
+use crate::state::{Job, State, Sweep};
 
 /// Rights of the sender of a request.
 pub trait Reader {
@@ -67,8 +67,8 @@ pub(crate) fn named_sweep<'a>(
     reader: &dyn Reader,
     name: &str,
 ) -> Option<&'a Sweep> {
-    let own = state.sweeps().filter(|sweep| is_own(reader, &sweep.spec.user));
-    let newest = || own.max_by_key(|sweep| sweep.submitted_ms);
+    let newest =
+        || state.groups(GroupKind::Sweep).newest_of(reader.name()).find_map(|it| state.sweep(it));
     state.sweep(name).or_else(|| (name == JobRef::LAST).then(newest)?)
 }
 
@@ -76,27 +76,12 @@ pub(crate) fn named_sweep<'a>(
 pub(crate) fn last_job<'a>(
     state: &'a State,
     reader: &dyn Reader,
-    counts: fn(&Job) -> bool,
+    counts: impl Fn(&Job) -> bool,
 ) -> Option<&'a Job> {
+    // A retry is a submission of its own, also if it fills a trial.
     let parent_ms = |job: &Job| {
-        // A retry is a submission of its own, also if it fills a trial.
-        if job
-            .spec
-            .sweep
-            .iter()
-            .flat_map(|it| repeated_trials(state, it))
-            .any(|it| it.job == job.id)
-        {
-            return None;
-        }
-        let has_job = |stage: &Stage| match stage {
-            Stage::Job { job: id, reused: false } => *id == job.id,
-            Stage::Sweep { sweep, reused: false } => job.spec.sweep.as_ref() == Some(sweep),
-            _ => false,
-        };
-        let pipeline = state.pipelines().find(|pipeline| pipeline.stages.iter().any(has_job));
-        let sweep = || Some(state.sweep(job.spec.sweep.as_ref()?)?.submitted_ms);
-        pipeline.map(|pipeline| pipeline.submitted_ms).or_else(sweep)
+        let mut repeats = job.spec.sweep.iter().flat_map(|it| repeated_trials(state, it));
+        if repeats.any(|it| it.job == job.id) { None } else { state.group_submitted_ms(job) }
     };
     let mut last = LastSubmission::default();
     for job in state.newest_jobs_of(reader.name()).filter(|job| !job.spec.kind().serves()) {

@@ -14,6 +14,7 @@ mod clone_on_write;
 pub mod compat;
 mod duration;
 mod effect;
+mod group_index;
 mod history;
 pub(crate) mod jobs;
 pub(crate) mod kept_tags;
@@ -259,6 +260,7 @@ impl From<Snapshot> for State {
             temporary_agents: temporary_agents.restored().into(),
             index,
         }
+        .with_indexed_groups()
     }
 }
 

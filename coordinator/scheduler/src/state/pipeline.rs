@@ -104,8 +104,8 @@ impl State {
         annotation: Annotation,
         now_ms: u64,
     ) -> Outcome {
-        if let Some(known) = self.pipelines().find(|pipeline| pipeline.request == request) {
-            return Ok((Reply::Pipeline(known.spec.name.clone()), Vec::new()));
+        if let Some(known) = self.index.pipeline_groups.submitted_by(&request) {
+            return Ok((Reply::Pipeline(known), Vec::new()));
         }
         let name = free_name(&spec.name, |name| self.pipelines.contains_key(name));
         let pipeline = Pipeline {
@@ -118,6 +118,7 @@ impl State {
             annotation,
         };
         self.pipelines.insert(name.clone(), pipeline.into());
+        self.index_pipeline(&name);
         Ok((Reply::Pipeline(name), vec![Effect::Replan]))
     }
 
@@ -153,6 +154,7 @@ impl State {
         if let Some(pipeline) = self.pipelines.get_mut(name) {
             pipeline.stages[index as usize] = stage;
         }
+        self.index_pipeline(name);
         done(effects)
     }
 
@@ -183,6 +185,7 @@ impl State {
         if let Some(pipeline) = self.pipelines.get_mut(name) {
             (pipeline.phase, pipeline.ended_ms) = (phase, Some(now_ms));
         }
+        self.index_pipeline(name);
         done(effects)
     }
 

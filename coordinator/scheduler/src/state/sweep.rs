@@ -190,8 +190,8 @@ impl State {
         annotation: Annotation,
         now_ms: u64,
     ) -> Outcome {
-        if let Some(known) = self.sweeps().find(|sweep| sweep.request == request) {
-            return Ok((Reply::Sweep(known.spec.name.clone()), Vec::new()));
+        if let Some(known) = self.index.sweep_groups.submitted_by(&request) {
+            return Ok((Reply::Sweep(known), Vec::new()));
         }
         let name = free_name(&spec.name, |name| {
             self.sweeps.contains_key(name) || !self.in_sweep(name).is_empty()
@@ -209,6 +209,7 @@ impl State {
             annotation,
         };
         self.sweeps.insert(name.clone(), sweep.into());
+        self.index_sweep(&name);
         Ok((Reply::Sweep(name), vec![Effect::Replan]))
     }
 
@@ -312,6 +313,7 @@ impl State {
             sweep.note = note;
             sweep.ended_ms = Some(now_ms);
         }
+        self.index_sweep(name);
         done(effects)
     }
 
@@ -345,6 +347,7 @@ impl State {
                 }
                 (sweep.phase, sweep.ended_ms) = (SweepPhase::Cancelled, Some(now_ms));
                 let jobs: Vec<_> = sweep.trials.iter().filter_map(|trial| trial.job).collect();
+                self.index_sweep(name);
                 let mut effects = Vec::new();
                 for id in jobs {
                     // Trials that have ended stay as they are.
@@ -353,6 +356,7 @@ impl State {
                 return done(effects);
             }
         }
+        self.index_sweep(name);
         done(vec![Effect::Replan])
     }
 
@@ -396,5 +400,6 @@ impl State {
             self.sweeps.remove(name);
             self.repairs.remove(name);
         }
+        self.index_sweep(name);
     }
 }

@@ -20,7 +20,7 @@ use crate::state::{Command, Job, State, Sweep, SweepTrial, TrialRung, TrialStart
 /// their values depend on results, only one waits, unless it is too large for an idle GPU.
 #[must_use]
 pub fn decide(state: &State, now_ms: u64) -> Vec<Command> {
-    let running = state.sweeps().filter(|sweep| sweep.phase == SweepPhase::Running);
+    let running = state.unfinished_sweeps().filter(|sweep| sweep.phase == SweepPhase::Running);
     running.flat_map(|sweep| decide_one(state, sweep, None, now_ms)).collect()
 }
 

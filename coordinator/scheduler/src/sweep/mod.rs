@@ -20,6 +20,7 @@ pub mod importance;
 pub(crate) mod limits;
 mod normal;
 mod population;
+pub(crate) mod progress;
 pub mod random;
 mod ranks;
 mod search;

@@ -171,6 +171,11 @@ impl Search {
         Ok(search)
     }
 
+    /// Returns the number of combinations, if the strategy is a grid.
+    pub(super) fn grid_size(&self) -> Option<u64> {
+        (self.strategy == SweepStrategy::Grid).then_some(self.grid.len() as u64)
+    }
+
     /// Whether the values of new trials depend on earlier results.
     #[must_use]
     pub fn is_adaptive(&self) -> bool {

@@ -17,6 +17,14 @@ const RESULTS_MIN: usize = 30;
 /// Returns the view of a sweep.
 #[must_use]
 pub fn sweep(state: &State, sweep: &Sweep, now_ms: u64) -> SweepView {
+    let mut view = without_importances(state, sweep, now_ms);
+    if let Ok(search) = Search::of_keys(&recipe_of_sweep(&sweep.spec)) {
+        view.importance = importance(sweep, &search);
+    }
+    view
+}
+
+pub(super) fn without_importances(state: &State, sweep: &Sweep, now_ms: u64) -> SweepView {
     let recipe = recipe_of_sweep(&sweep.spec);
     let search = Search::of_keys(&recipe).ok();
     let Ranking { metric, goal } = recipe.ranking();
@@ -52,7 +60,7 @@ pub fn sweep(state: &State, sweep: &Sweep, now_ms: u64) -> SweepView {
         rungs: search.as_ref().map_or_else(Vec::new, |search| search.rungs.clone()),
         gpu_ms: state.gpu_ms(sweep, now_ms),
         trials: sweep.trials.iter().map(trial).collect(),
-        importance: search.map_or_else(Vec::new, |search| importance(sweep, &search)),
+        importance: Vec::new(),
     }
 }
 

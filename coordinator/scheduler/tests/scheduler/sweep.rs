@@ -3,6 +3,7 @@
 mod control;
 mod draws;
 mod storage;
+mod progress;
 
 use crate::scenario::{Fleet, artifact, checkpoint_with, model, name};
 use fleetune_scheduler::state::{Command, Refusal, Reply, Report, State, SweepTrial};

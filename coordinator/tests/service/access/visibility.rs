@@ -101,7 +101,15 @@ async fn no_list_shows_values_losses_messages_or_hashes_to_others() {
 
     let all: Vec<u64> = (1..=7).collect();
     let named = |name: &str| v1::AgentRequest { agent: name.into() }.encode_to_vec();
+    let json = |text: &str| v1::Json { text: text.into() }.encode_to_vec();
     let mut requests = vec![
+        ("FleetViews/Overview", json("null")),
+        ("FleetViews/ListAgents", json("null")),
+        ("FleetViews/ListSweeps", json("{}")),
+        ("FleetViews/ListWholeSweeps", json("{}")),
+        ("FleetViews/GetSweep", json(r#"{"name": "sweep", "importances": "computed"}"#)),
+        ("FleetViews/ListPipelines", json("{}")),
+        ("FleetViews/GetPipeline", json(r#"{"name": "pipeline"}"#)),
         ("Fleet/Queue", v1::QueueRequest { limit: 9 }.encode_to_vec()),
         (
             "Fleet/ListJobs",

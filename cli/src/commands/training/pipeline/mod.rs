@@ -11,12 +11,15 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::GroupFilter;
 use fleetune_shared::{PipelinePhase, StagePhase, Submission};
 
 use crate::Failure;
+use crate::commands::options::length::Length;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
 use crate::context::{Context, until_next_poll};
-use crate::fleet::pipeline_name;
+use crate::fleet::{note_omitted, pipeline_name};
 use crate::output::{Output, sanitize_line};
 use file::PipelineFile;
 use report::{PipelineCard, PipelineList};
@@ -64,8 +67,11 @@ pub(crate) struct Pipeline {
 
 #[derive(Debug, Subcommand)]
 enum PipelineAction {
-    /// List all pipelines, newest first
-    List,
+    /// List pipelines, newest first
+    List {
+        #[command(flatten)]
+        length: Length,
+    },
     /// Show the stages of a pipeline
     Show {
         /// The pipeline's name, or last
@@ -83,18 +89,27 @@ impl Pipeline {
         let output = &context.output;
         let Some(path) = self.file.filter(|_| self.action.is_none()) else {
             let client = context.client()?;
-            let pipeline = match self.action {
-                Some(PipelineAction::List) => {
-                    return output.show(&PipelineList(client.pipelines().await?));
+            let name = match self.action {
+                Some(PipelineAction::List { length }) => {
+                    let limit = length.limit(output.mode);
+                    let filter = GroupFilter { limit, ..GroupFilter::default() };
+                    let page = client.views().pipelines(&filter).await?;
+                    output.show(&PipelineList(&page.groups))?;
+                    note_omitted(&page, output);
+                    return Ok(());
                 }
                 Some(PipelineAction::Show { name }) => {
-                    client.pipeline(&pipeline_name(&client, &name, output).await?).await?
+                    pipeline_name(&client, &name, output).await?
                 }
                 Some(PipelineAction::Cancel { name }) => {
-                    client.cancel_pipeline(&pipeline_name(&client, &name, output).await?).await?
+                    client
+                        .cancel_pipeline(&pipeline_name(&client, &name, output).await?)
+                        .await?
+                        .name
                 }
                 None => return Err(Failure::usage("a pipeline's file is missing")),
             };
+            let pipeline = client.views().pipeline(&name).await?;
             return PipelineCard::fetch(&client, pipeline).await?.show(&client, output).await;
         };
         let mut file = PipelineFile::read(&path, &context.output)?;
@@ -115,7 +130,7 @@ impl Pipeline {
             return wait_for(&client, &name, send.follow, output).await;
         }
         output.note(&format!("`fleetune pipeline show {name}` shows its stages"));
-        output.show(&PipelineCard::fetch(&client, client.pipeline(&name).await?).await?)
+        output.show(&PipelineCard::fetch(&client, client.views().pipeline(&name).await?).await?)
     }
 }
 
@@ -129,7 +144,7 @@ async fn wait_for(
     let mut phases: Vec<StagePhase> = Vec::new();
     let mut steps = StepLines::default();
     let found = loop {
-        let found = client.pipeline(name).await?;
+        let found = client.views().pipeline(name).await?;
         if follows {
             let card = PipelineCard::fetch(client, found.clone()).await?;
             card.jobs.values().for_each(|job| steps.note(job, output));

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use fleetune_card::internal::kept;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ClientError};
-use fleetune_shared::internal::{JobDetails, JobLine};
-use fleetune_shared::{JobId, Notice, PipelineView, StagePhase, StageView};
+use fleetune_shared::internal::{JobDetails, JobLine, PipelineDetails};
+use fleetune_shared::{JobId, Notice, StagePhase, StageView};
 use serde_json::{Value, json};
 
 use crate::Failure;
@@ -27,14 +27,14 @@ fn colour(phase: StagePhase) -> Colour {
 
 /// Stages of a pipeline.
 pub(super) struct PipelineCard {
-    pipeline: PipelineView,
+    pipeline: PipelineDetails,
     /// Jobs of the stages that the user may read.
     pub(super) jobs: BTreeMap<JobId, JobLine>,
     details: Vec<JobDetails>,
 }
 
 impl PipelineCard {
-    pub(super) async fn fetch(client: &Client, pipeline: PipelineView) -> Result<Self, Failure> {
+    pub(super) async fn fetch(client: &Client, pipeline: PipelineDetails) -> Result<Self, Failure> {
         let ids: Vec<JobId> = pipeline.stages.iter().filter_map(|stage| stage.job).collect();
         let details = client.views().readable_jobs(&ids).await?;
         let jobs = details.iter().map(|job| (job.id, job.into())).collect();
@@ -128,12 +128,12 @@ impl Show for PipelineCard {
 }
 
 /// List of pipelines.
-pub(super) struct PipelineList(pub(super) Vec<PipelineView>);
+pub(super) struct PipelineList<'a>(pub(super) &'a [PipelineDetails]);
 
-impl Show for PipelineList {
+impl Show for PipelineList<'_> {
     fn table(&self, style: Style) -> String {
         let mut table = Table::new(style, &["name", "?user", "phase", ">stages", "?now"]);
-        for pipeline in &self.0 {
+        for pipeline in self.0 {
             let done = |phase| matches!(phase, StagePhase::Succeeded | StagePhase::Reused);
             let done = pipeline.stages.iter().filter(|stage| done(stage.phase)).count();
             let running = pipeline.stages.iter().filter(|it| it.phase == StagePhase::Running);

@@ -15,7 +15,7 @@ use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::internal::sweep::expand;
 use fleetune_scheduler::sweep::Trial;
-use fleetune_shared::internal::{JobLine, SweepAdjustment, recipe_of_sweep};
+use fleetune_shared::internal::{JobLine, SweepAdjustment, recipe_of_sweep, GroupFilter, Importances};
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
     Device, JobId, ModelSpec, StepMetrics, Submission, SweepChange, SweepPhase, SweepSpec,
@@ -24,9 +24,10 @@ use fleetune_shared::{
 use serde_json::{Value, json};
 
 use crate::Failure;
+use crate::commands::options::length::Length;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
 use crate::context::{Context, until_next_poll};
-use crate::fleet::{is_foreign, losses_of, show_sweep, show_sweeps, sweep_name};
+use crate::fleet::{is_foreign, losses_of, show_sweep, show_sweeps, sweep_name, list_sweeps};
 use crate::hub::ModelFiles;
 use crate::output::{
     Output, Progress, Show, Style, SweepTable, Table, phase_word, placement, sanitize_line,
@@ -73,8 +74,11 @@ pub(crate) struct Sweep {
 
 #[derive(Debug, Subcommand)]
 enum SweepAction {
-    /// List all sweeps, newest first
-    List,
+    /// List sweeps, newest first
+    List {
+        #[command(flatten)]
+        length: Length,
+    },
     /// Show a sweep's trials, best first
     Show {
         /// The sweep's name, or last
@@ -211,7 +215,7 @@ impl SweepAction {
     async fn run(mut self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
         match &mut self {
-            Self::List => {}
+            Self::List { .. } => {}
             Self::Best(best) => best.sweep = sweep_name(&client, &best.sweep, output).await?,
             Self::Show { name }
             | Self::Pause { name }
@@ -226,12 +230,14 @@ impl SweepAction {
             }
         }
         let (name, change) = match self {
-            Self::List => return show_sweeps(&client, client.sweeps().await?, output).await,
+            Self::List { length } => {
+                return list_sweeps(&client, length.limit(output.mode), output).await;
+            }
             Self::Show { name } => {
                 return show_sweep(&client, &table(&client, &name).await?, output).await;
             }
             Self::Best(best) => {
-                let table = table(&client, &best.sweep).await?;
+                let table = table_with(&client, &best.sweep, Importances::Omitted).await?;
                 table.warnings().for_each(|warning| output.notice(&warning));
                 return Box::pin(best.run(context, &table.sweep)).await;
             }
@@ -257,7 +263,7 @@ impl SweepAction {
             Self::Cancel { name } => (name, SweepChange::Cancel),
             Self::Extend { name, trials } => (name, SweepChange::Extend { trials }),
         };
-        let before = client.sweep(&name).await?.phase;
+        let before = client.views().sweep(&name, Importances::Omitted).await?.phase;
         let changed = client.change_sweep(&name, change).await?;
         match (change, before) {
             (SweepChange::Extend { .. }, _) if changed.phase == SweepPhase::Paused => output.note(
@@ -278,12 +284,24 @@ impl SweepAction {
     }
 }
 
+/// Maximum number of sweeps that the error for an unknown name suggests.
+const SUGGESTED_MAX: u32 = 10;
+
 /// Returns a sweep with its jobs.
 pub(crate) async fn table(client: &Client, name: &str) -> Result<SweepTable, Failure> {
-    let (sweep, remarks) = Remarks::collect(Box::pin(client.sweep(name))).await;
-    let sweep = match sweep {
+    Box::pin(table_with(client, name, Importances::Computed)).await
+}
+
+async fn table_with(
+    client: &Client,
+    name: &str,
+    importances: Importances,
+) -> Result<SweepTable, Failure> {
+    let sweep = match client.views().sweep(name, importances).await {
         Err(error) if error.code == ErrorCode::NotFound => {
-            let names: Vec<String> = client.sweeps().await?.into_iter().map(|it| it.name).collect();
+            let latest = GroupFilter { limit: Some(SUGGESTED_MAX), ..GroupFilter::default() };
+            let names =
+                client.views().sweeps(&latest).await?.map(|it| it.into_released().name).groups;
             let failure = Failure::new("not_found", format!("no sweep is named `{name}`"));
             return Err(match names.as_slice() {
                 [] => failure.hint("`fleetune sweep RECIPE` starts one"),
@@ -294,7 +312,6 @@ pub(crate) async fn table(client: &Client, name: &str) -> Result<SweepTable, Fai
     };
     let filter = JobFilter { sweep: Some(name.to_owned()), ..JobFilter::default() };
     let mut table = SweepTable::new(sweep, client.views().jobs(filter.clone()).await?.jobs);
-    table.idle_keys = remarks.idle_keys;
     table.losses = Box::pin(losses_of(client, &table)).await?;
     if let Some(JobId(best)) = table.sweep.best().and_then(|best| best.job) {
         let stored =
@@ -338,7 +355,7 @@ pub(crate) async fn wait_for(
     let mut steps = StepLines::default();
     let mut was_paused = false;
     let found = loop {
-        let found = table(client, name).await?;
+        let found = table_with(client, name, Importances::Omitted).await?;
         for job in found.jobs() {
             if follows {
                 progress.suspend(|| steps.note(job, output));
@@ -347,9 +364,9 @@ pub(crate) async fn wait_for(
                 progress.suspend(|| output.note(&format_progress(job)));
             }
         }
-        let SweepView { trials, trials_max, phase, .. } = &found.sweep;
+        let SweepView { trials, trials_max, phase, .. } = &*found.sweep;
         if phase.is_final() {
-            break found;
+            break table(client, name).await?;
         }
         let is_paused = *phase == SweepPhase::Paused;
         if is_paused && !was_paused {
@@ -388,7 +405,7 @@ const CURVES_MAX: usize = 100;
 
 /// Plots a sweep.
 async fn plot(client: &Client, name: &str, out: &Path, output: &Output) -> Result<(), Failure> {
-    let table = table(client, name).await?;
+    let table = table_with(client, name, Importances::Omitted).await?;
     let sweep = &table.sweep;
     let mut curves = Vec::new();
     for trial in sweep.ranked().into_iter().take(CURVES_MAX) {

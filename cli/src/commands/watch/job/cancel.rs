@@ -2,8 +2,9 @@
 
 use clap::Args;
 use fleetune_proto::ErrorCode;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::SweepChange;
-use fleetune_shared::internal::ReleasedView;
+use fleetune_shared::internal::{Importances, ReleasedView};
 use fleetune_shared::view::JobPhase;
 
 use super::change::{change_each, note_ended};
@@ -27,7 +28,8 @@ impl Cancel {
         let (client, output) = (context.client()?, &context.output);
         let ids = self.jobs.own(&client, output, |job| !job.phase.is_final()).await?;
         if let Some(name) = &self.jobs.sweep {
-            let sweep = client.sweep(&sweep_name(&client, name, output).await?).await?;
+            let name = sweep_name(&client, name, output).await?;
+            let sweep = client.views().sweep(&name, Importances::Omitted).await?;
             // New trials would take the places of the cancelled ones.
             if !sweep.phase.is_final() {
                 match client.change_sweep(&sweep.name, SweepChange::Cancel).await {

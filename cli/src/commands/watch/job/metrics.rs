@@ -9,7 +9,7 @@ use clap::{Args, ValueEnum};
 use fleetune_proto::Client;
 use fleetune_proto::internal::{JobEvent, ReadsJobs};
 use fleetune_scheduler::compare::csv_table;
-use fleetune_shared::internal::JobDetails;
+use fleetune_shared::internal::{GroupFilter, JobDetails};
 use fleetune_shared::{JobId, StepMetrics};
 use serde_json::{Value, json};
 
@@ -136,11 +136,11 @@ impl Metrics {
         loop {
             if let Some(name) = sweep.take() {
                 // A sweep that has ended before its trials are listed gets no further one.
-                let sweeps = client.sweeps().await?;
+                let filter = GroupFilter { unfinished: true, ..GroupFilter::default() };
+                let unfinished = client.views().sweeps(&filter).await?.groups;
                 let (name, trials) = sweep_jobs(client, &name, output).await?;
                 open.extend(trials.iter().map(|job| job.id).filter(|id| known.insert(*id)));
-                sweep =
-                    sweeps.iter().any(|it| it.name == name && !it.phase.is_final()).then_some(name);
+                sweep = unfinished.iter().any(|it| it.name == name).then_some(name);
             }
             for id in std::mem::take(&mut open) {
                 let job = client.views().job(id).await?;

@@ -29,12 +29,10 @@ impl State {
                 jobs(request).map(Reply::Submitted)
             }
             Command::StartSweep { request, .. } => {
-                let sweep = self.sweeps().find(|sweep| sweep.request == *request)?;
-                Some(Reply::Sweep(sweep.spec.name.clone()))
+                self.index.sweep_groups.submitted_by(request).map(Reply::Sweep)
             }
             Command::StartPipeline { request, .. } => {
-                let pipeline = self.pipelines().find(|pipeline| pipeline.request == *request)?;
-                Some(Reply::Pipeline(pipeline.spec.name.clone()))
+                self.index.pipeline_groups.submitted_by(request).map(Reply::Pipeline)
             }
             _ => None,
         }

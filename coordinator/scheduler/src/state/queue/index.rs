@@ -14,6 +14,7 @@ use imbl::{OrdMap, OrdSet};
 use crate::calibration::EstimateKey;
 use crate::state::accounting::limits::LimitIndex;
 use crate::state::accounting::usage::CurrentUsage;
+use crate::state::group_index::{GroupIndex, StagePart};
 use crate::state::jobs::host_need::HostNeed;
 use crate::state::jobs::list_index::{ListIndex, remove_from_set};
 use crate::state::jobs::models::ModelIndex;
@@ -50,6 +51,14 @@ pub(crate) struct Index {
     pub(crate) servers: OrdSet<JobId>,
     /// Jobs by sweep.
     pub(crate) sweeps: OrdMap<String, OrdSet<JobId>>,
+    /// Jobs that have not ended, by sweep.
+    pub(crate) unfinished_trials: OrdMap<String, OrdSet<JobId>>,
+    /// Sweeps by time, user, phase and request.
+    pub(crate) sweep_groups: GroupIndex,
+    /// Pipelines in the same orders.
+    pub(crate) pipeline_groups: GroupIndex,
+    /// Jobs and sweeps of stages, with the names of their pipelines.
+    pub(crate) stage_parts: OrdSet<(StagePart, String)>,
     /// Jobs by user, name and evaluated job.
     pub(crate) lists: ListIndex,
     /// Statistics of ended attempts, by agent.
@@ -219,6 +228,9 @@ impl Index {
         }
         if let Some(sweep) = &job.spec.sweep {
             self.sweeps.entry(sweep.clone()).or_default().insert(job.id);
+            if !job.is_final() {
+                self.unfinished_trials.entry(sweep.clone()).or_default().insert(job.id);
+            }
         }
         for record in &job.attempts {
             self.attempt_stats.entry(record.agent.clone()).or_default().add(record);
@@ -252,6 +264,7 @@ impl Index {
         self.servers.remove(&job.id);
         if let Some(sweep) = &job.spec.sweep {
             remove_from_set(&mut self.sweeps, sweep, &job.id);
+            remove_from_set(&mut self.unfinished_trials, sweep, &job.id);
         }
         for record in &job.attempts {
             let empty = self.attempt_stats.get_mut(&record.agent).is_some_and(|stats| {

@@ -204,6 +204,7 @@ impl State {
         job.caps = self.limits.caps(&job);
         self.index.add(&mut job);
         self.jobs.insert(id, job.into());
+        self.index_sweep_of(id);
         id
     }
 
@@ -276,6 +277,7 @@ impl State {
                     self.ledger.add(&job, None);
                     self.index.add(&mut job);
                     self.jobs.insert(id, job.into());
+                    self.index_sweep_of(id);
                 }
             }
             effects.push(Effect::JobChanged(id));
@@ -288,6 +290,7 @@ impl State {
     pub(in crate::state) fn change(&mut self, id: JobId, change: impl FnOnce(&mut Job)) {
         let Some(job) = self.jobs.get_mut(&id) else { return };
         self.index.remove(job);
+        let former_sweep = job.spec.sweep.clone();
         let before = job.lease().cloned();
         if let Some(agent) = before.as_ref().and_then(|lease| self.agents.get_mut(&lease.agent)) {
             agent.allocations.remove(job);
@@ -326,5 +329,10 @@ impl State {
         if let Some(update) = update {
             self.update_trial(update);
         }
+        // An import replaces the whole job.
+        if let Some(name) = former_sweep {
+            self.index_sweep(&name);
+        }
+        self.index_sweep_of(id);
     }
 }

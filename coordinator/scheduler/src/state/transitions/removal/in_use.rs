@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{ArtifactFile, JobId, PipelinePhase, RungResult, StageSpec};
+use fleetune_shared::{ArtifactFile, JobId, RungResult, StageSpec};
 
-use crate::state::{Job, Pipeline, Refusal, Stage, State, Sweep, SweepTrial};
+use crate::state::{Job, Refusal, Stage, State, Sweep, SweepTrial};
 
 impl State {
     /// Returns the files that must stay stored once the jobs in `removed` are gone. A shared file
@@ -18,14 +18,10 @@ impl State {
 
     /// Returns the uploaded files of trials and stages that may begin later.
     pub fn files_of_unfinished_work(&self) -> impl Iterator<Item = &ArtifactFile> {
-        let sweeps = self.sweeps().filter(|sweep| !sweep.phase.is_final());
+        let sweeps = self.unfinished_sweeps();
         let inputs = sweeps.flat_map(|sweep| &sweep.spec.inputs).flat_map(|it| &it.files);
         let stages = self.running_pipelines().flat_map(|it| &it.spec.stages);
         inputs.map(|input| &input.file).chain(stages.flat_map(StageSpec::files))
-    }
-
-    pub(crate) fn running_pipelines(&self) -> impl Iterator<Item = &Pipeline> {
-        self.pipelines().filter(|pipeline| pipeline.phase == PipelinePhase::Running)
     }
 
     /// Returns the result of a trial whose run is complete. Its job may have been removed since.

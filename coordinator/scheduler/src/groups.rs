@@ -1,0 +1,66 @@
+//! Lists and names of sweeps and pipelines. Their cost does not depend on how many are stored.
+
+use fleetune_shared::internal::{
+    Candidates, FoundName, GroupFilter, GroupKind, GroupPage, GroupPosition, HasKind, NameQuery,
+};
+use fleetune_shared::{JobId, JobRef};
+
+use crate::serving::{self, Reader};
+use crate::state::{State, Sweep};
+
+/// Returns the names on one page of a list, newest first: at most `page_max`.
+#[must_use]
+pub fn page(
+    state: &State,
+    kind: GroupKind,
+    filter: &GroupFilter,
+    page_max: usize,
+) -> GroupPage<String> {
+    let index = state.groups(kind);
+    let matching = if filter.unfinished { &index.unfinished } else { &index.all };
+    let limit = filter.limit.map_or(page_max, |limit| page_max.min(limit as usize));
+    let end = filter.after.clone().unwrap_or((u64::MAX, String::new()));
+    let mut older = matching.range(..end).rev();
+    let listed: Vec<&GroupPosition> = older.by_ref().take(limit).collect();
+    let next = older.next().and(listed.last().copied()).cloned();
+    let groups = listed.into_iter().map(|(_, name)| name.clone()).collect();
+    GroupPage { groups, total: matching.len() as u64, next }
+}
+
+/// Returns the names of the sweeps that have not ended and of the last that has, newest first.
+#[must_use]
+pub fn recent_sweeps(state: &State) -> Vec<&str> {
+    let index = state.groups(GroupKind::Sweep);
+    let mut recent = Vec::from_iter(index.unfinished.iter().chain(index.last_ended()));
+    recent.sort_unstable();
+    recent.into_iter().rev().map(|(_, name)| name.as_str()).collect()
+}
+
+/// Iterates over the sweeps that have ended at this time or later.
+pub fn sweeps_ended_since(state: &State, since_ms: u64) -> impl Iterator<Item = &Sweep> {
+    state.groups(GroupKind::Sweep).ended_since(since_ms).filter_map(|name| state.sweep(name))
+}
+
+/// Returns the group with a name, or else the reader's newest for `last`.
+#[must_use]
+pub fn find(state: &State, reader: &dyn Reader, query: &NameQuery) -> Option<FoundName> {
+    let index = state.groups(query.kind);
+    if let Some(submitted_ms) = index.submitted_ms(&query.name) {
+        let repeats = index.starting_with(format!("{}-", query.name));
+        let newest = repeats.filter(|(_, name)| query.is_repeated_by(name)).max();
+        let newer = newest.filter(|(newest_ms, _)| *newest_ms >= submitted_ms);
+        let newer = newer.map(|(_, name)| name.to_owned());
+        return Some(FoundName { name: query.name.clone(), newer });
+    }
+    if query.name != JobRef::LAST {
+        return None;
+    }
+    let name = index.newest_of(reader.name().or(query.user.as_deref())).next()?;
+    Some(FoundName { name: name.to_owned(), newer: None })
+}
+
+/// Returns the newest job of the reader's last submission.
+#[must_use]
+pub fn last_job(state: &State, reader: &dyn Reader, among: Candidates) -> Option<JobId> {
+    serving::last_job(state, reader, |job| among.include(job.spec.kind())).map(|job| job.id)
+}

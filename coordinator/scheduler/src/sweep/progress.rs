@@ -1,0 +1,68 @@
+//! Progress of a sweep, as lists and overviews show it.
+
+use fleetune_shared::SweepView;
+use fleetune_shared::internal::{Importances, TrialCounts, recipe_of_sweep};
+use fleetune_shared::recipe::SweepStrategy;
+use fleetune_shared::view::JobPhase;
+
+use super::limits::{invalid, spent, trials_left};
+use super::search::Search;
+use super::view;
+use crate::state::compat::listed_sweep;
+use crate::state::{State, Sweep};
+
+/// Returns the view of the sweep with a name, also of one that is only a name on jobs.
+#[must_use]
+pub fn view_with(
+    state: &State,
+    name: &str,
+    importances: Importances,
+    now_ms: u64,
+) -> Option<SweepView> {
+    let Some(sweep) = state.sweep(name) else { return listed_sweep(state, name) };
+    Some(match importances {
+        Importances::Computed => view::sweep(state, sweep, now_ms),
+        Importances::Omitted => view::without_importances(state, sweep, now_ms),
+    })
+}
+
+/// Counts the trials of a view by their states.
+#[must_use]
+pub fn trial_counts(state: &State, view: &SweepView, now_ms: u64) -> TrialCounts {
+    let sweep = state.sweep(&view.name);
+    let waiting = sweep.map_or(0, |sweep| trials_to_create(state, sweep, now_ms));
+    let mut counts = TrialCounts { waiting, ..TrialCounts::default() };
+    for (number, trial) in view.trials.iter().enumerate() {
+        let is_pruned = sweep.and_then(|it| it.trials.get(number)).is_some_and(|it| it.pruned);
+        let phase = trial.job.and_then(|id| state.job(id)).map(|job| job.phase.kind());
+        let count = match phase {
+            _ if trial.excluded.is_some() => &mut counts.lost,
+            _ if is_pruned => &mut counts.pruned,
+            Some(JobPhase::Assigned | JobPhase::Running) => &mut counts.running,
+            Some(JobPhase::Queued | JobPhase::Paused) => &mut counts.waiting,
+            _ => &mut counts.done,
+        };
+        *count += 1;
+    }
+    counts
+}
+
+/// Returns how many more trials a sweep will create, unless its budget or its values run out, or
+/// more are lost.
+fn trials_to_create(state: &State, sweep: &Sweep, now_ms: u64) -> u64 {
+    if sweep.phase.is_final() || invalid(sweep).is_some() {
+        return 0;
+    }
+    let Ok(search) = Search::of_keys(&recipe_of_sweep(&sweep.spec)) else { return 0 };
+    let has_evolved =
+        search.strategy == SweepStrategy::Pbt && sweep.trials.iter().any(|trial| trial.rung > 0);
+    let is_spent = search.budget.is_some_and(|it| spent(state, sweep, it, now_ms).is_some());
+    if has_evolved || is_spent {
+        return 0;
+    }
+    let trials_max = search.trials_max.saturating_add(sweep.trials_added);
+    let wanted = trials_left(state, sweep, trials_max);
+    // A grid replaces a lost trial only while it has untried combinations.
+    let untried = search.grid_size().map(|all| all.saturating_sub(sweep.trials.len() as u64));
+    wanted.min(untried.unwrap_or(u64::MAX))
+}

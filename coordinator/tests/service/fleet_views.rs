@@ -1,0 +1,134 @@
+//! Lists, names and the overview: their replies, their sizes, and the same from released routes.
+
+use axum::extract::Request;
+use fleetune_proto::internal::{ReadsJobs, to_json};
+use fleetune_proto::v1::fleet_views_client::FleetViewsClient;
+use fleetune_proto::{Client, v1};
+use fleetune_shared::internal::{
+    Candidates, GroupFilter, GroupKind, Importances, LastQuery, NameQuery, Open, TrialCounts,
+};
+use fleetune_shared::{JobId, JobSpec, PipelineSpec, RequestId, StageSpec, StageWork, SweepChange};
+use http_body_util::BodyExt;
+use serde_json::Value;
+use tonic::Status;
+use tower::ServiceExt;
+
+use crate::job_views::without_job_views;
+use crate::rig::{Rig, spec, submit, sweep};
+
+/// Submits and cancels a job whose sweep is only a name on it.
+async fn ended_sweep(client: &Client, job: &JobSpec, name: &str) -> JobId {
+    let trial = JobSpec { sweep: Some(name.into()), ..job.clone() };
+    let id = submit(client, name, trial).await.unwrap();
+    client.cancel(id).await.unwrap();
+    id
+}
+
+fn named(name: &str) -> NameQuery {
+    NameQuery { kind: GroupKind::Sweep, name: name.into(), user: None }
+}
+
+async fn get(client: &Client, path: &str) -> Value {
+    let request = Request::get(path).body(tonic::body::Body::empty()).unwrap();
+    let body = client.channel().oneshot(request).await.unwrap().into_body();
+    serde_json::from_slice(&body.collect().await.unwrap().to_bytes()).unwrap()
+}
+
+/// Returns the bytes of the replies behind `top`, `last`, a name and the first page of a list.
+async fn reply_bytes(client: &Client) -> [usize; 4] {
+    let mut views = FleetViewsClient::new(client.transport());
+    let first = GroupFilter { limit: Some(2), ..GroupFilter::default() };
+    [
+        views.overview(v1::Json::default()).await,
+        views.last_job(to_json(&LastQuery { among: Candidates::All })).await,
+        views.find_name(to_json(&named("last"))).await,
+        views.list_sweeps(to_json(&first)).await,
+    ]
+    .map(|reply| reply.unwrap().into_inner().text.len())
+}
+
+#[tokio::test]
+async fn replies_do_not_grow_with_stored_sweeps_and_lists_have_all_of_them() {
+    let rig = Rig::start().await;
+    let client = rig.client();
+    let job = spec(&client, rig.folder.path(), "job").await;
+    let mut sizes = Vec::new();
+    for numbers in [10..13, 13..35] {
+        for number in numbers {
+            Box::pin(ended_sweep(&client, &job, &format!("s{number}"))).await;
+        }
+        sizes.push(Box::pin(reply_bytes(&client)).await);
+    }
+    // Only numbers get a digit more.
+    assert!(sizes[0].iter().zip(&sizes[1]).all(|(few, many)| *many <= few + 8), "{sizes:?}");
+
+    // Whole sweeps take two pages.
+    let all = client.views().whole_sweeps(&GroupFilter::default()).await.unwrap();
+    assert_eq!((all.groups.len(), all.total), (25, 25));
+    assert_eq!(all.map(Open::into_released).groups, client.sweeps().await.unwrap());
+
+    let released = get(&client, "/api/sweeps").await;
+    assert_eq!(released["sweeps"][24]["trials"][0]["job"], 1);
+    let first = get(&client, "/api/sweeps?limit=24").await;
+    assert_eq!(first["sweeps"][0].get("trials"), None);
+    assert_eq!(first["sweeps"][0]["trial_counts"]["lost"], 1);
+    let path = format!("/api/sweeps?limit=24&after={}", first["next"].as_str().unwrap());
+    let second = get(&client, &path).await;
+    assert_eq!(second["sweeps"][0]["name"], "s10");
+    assert_eq!(second["next"], Value::Null);
+    rig.stop().await;
+}
+
+#[tokio::test]
+async fn names_lists_and_the_overview_are_the_same_from_released_routes() {
+    let rig = Rig::start().await;
+    let client = rig.client();
+    let job = JobSpec { user: "ann".into(), ..spec(&client, rig.folder.path(), "job").await };
+    for name in ["a", "a-2", "a-x"] {
+        Box::pin(ended_sweep(&client, &job, name)).await;
+    }
+    let older = without_job_views(&rig, || Status::unimplemented("").into_http());
+    for client in [&client, &older] {
+        let find = async |query: NameQuery| {
+            let found = Box::pin(client.views().find_name(&query)).await.unwrap();
+            found.map(|it| (it.name, it.newer))
+        };
+        let last_of = |user: &str| NameQuery { user: Some(user.into()), ..named("last") };
+        assert_eq!(find(named("a")).await, Some(("a".into(), Some("a-2".into()))));
+        assert_eq!(find(named("b")).await, None);
+        assert_eq!(find(last_of("ann")).await, Some(("a-x".into(), None)));
+        assert_eq!(find(last_of("bob")).await, None);
+        let last = client.views().last_job(Candidates::Models).await.unwrap();
+        assert_eq!(last.map(|job| job.id), Some(JobId(3)));
+        assert_eq!(client.views().last_job(Candidates::Generations).await.unwrap(), None);
+    }
+
+    let grid = sweep(&job, "test_split_size: 0.1\nsweep: {parameters: {r: [2, 4, 8]}}");
+    let name = client.start_sweep(&RequestId("grid".into()), grid).await.unwrap();
+    let work = StageWork::Job { spec: Box::new(job.clone()) };
+    let stages = vec![StageSpec { name: "stage".into(), needs: Vec::new(), work }];
+    let pipeline = PipelineSpec { name: "steps".into(), user: String::new(), stages };
+    client.start_pipeline(&RequestId("steps".into()), pipeline).await.unwrap();
+    for client in [&client, &older] {
+        let overview = Box::pin(client.views().overview()).await.unwrap();
+        assert_eq!(Vec::from_iter(overview.sweeps.iter().map(|it| &*it.name)), ["sweep", "a-x"]);
+        assert_eq!(Vec::from_iter(overview.pipelines.iter().map(|it| &*it.name)), ["steps"]);
+        let filter = GroupFilter { limit: Some(2), ..GroupFilter::default() };
+        let page = client.views().sweeps(&filter).await.unwrap();
+        let rest = GroupFilter { after: page.next, ..GroupFilter::default() };
+        let rest = client.views().sweeps(&rest).await.unwrap().map(|it| it.into_released().name);
+        assert_eq!(rest.groups, ["a-2", "a"]);
+        assert_eq!((rest.total, rest.next), (4, None));
+    }
+    let stated = client.views().sweep(&name, Importances::Omitted).await.unwrap();
+    let waiting = TrialCounts { waiting: 3, ..TrialCounts::default() };
+    assert_eq!(stated.extras.trial_counts, Some(waiting));
+    let derived = older.views().sweep(&name, Importances::Omitted).await.unwrap();
+    assert_eq!(derived.extras.trial_counts, None);
+
+    client.change_sweep(&name, SweepChange::Cancel).await.unwrap();
+    client.cancel_pipeline("steps").await.unwrap();
+    let overview = Box::pin(client.views().overview()).await.unwrap();
+    assert_eq!((overview.sweeps.len(), overview.pipelines.len()), (1, 0));
+    rig.stop().await;
+}

@@ -1,0 +1,169 @@
+//! Requests to the service `FleetViews`. `fleet_views_compat` answers them if the coordinator lacks it.
+
+use fleetune_shared::internal::{
+    AgentDetails, Candidates, FoundName, GroupFilter, GroupPage, Importances, JobLine, LastQuery,
+    NameQuery, Open, Overview, PipelineDetails, PipelineQuery, SweepDetails, SweepLine, SweepQuery,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tonic::{Response, Status};
+
+use super::fleet_views_compat as compat;
+use super::job_views::JobViews;
+use super::transport::Transport;
+use super::{ClientError, REPLY_BYTES_MAX};
+use crate::convert::json::{from_json, to_json};
+use crate::v1;
+use crate::v1::fleet_views_client::FleetViewsClient;
+
+#[derive(Clone, Copy)]
+enum Method {
+    Overview,
+    ListAgents,
+    ListSweeps,
+    ListWholeSweeps,
+    GetSweep,
+    ListPipelines,
+    GetPipeline,
+    FindName,
+    LastJob,
+}
+
+async fn send(
+    transport: Transport,
+    method: Method,
+    request: v1::Json,
+) -> Result<Response<v1::Json>, Status> {
+    let mut views = FleetViewsClient::new(transport).max_decoding_message_size(REPLY_BYTES_MAX);
+    match method {
+        Method::Overview => views.overview(request).await,
+        Method::ListAgents => views.list_agents(request).await,
+        Method::ListSweeps => views.list_sweeps(request).await,
+        Method::ListWholeSweeps => views.list_whole_sweeps(request).await,
+        Method::GetSweep => views.get_sweep(request).await,
+        Method::ListPipelines => views.list_pipelines(request).await,
+        Method::GetPipeline => views.get_pipeline(request).await,
+        Method::FindName => views.find_name(request).await,
+        Method::LastJob => views.last_job(request).await,
+    }
+}
+
+impl JobViews<'_> {
+    /// Returns the reply of a method; `None` if the coordinator lacks it.
+    async fn ask<T: DeserializeOwned>(
+        self,
+        method: Method,
+        request: &impl Serialize,
+    ) -> Result<Option<T>, ClientError> {
+        let request = to_json(request);
+        let call = || Box::pin(send(self.0.transport(), method, request.clone()));
+        let Some(reply) = self.0.call_if_known(call).await? else { return Ok(None) };
+        Ok(Some(from_json(&reply)?))
+    }
+
+    /// Requests pages until the list has ended or has reached the filter's limit.
+    async fn list<T: DeserializeOwned>(
+        self,
+        method: Method,
+        filter: &GroupFilter,
+    ) -> Result<Option<GroupPage<T>>, ClientError> {
+        let mut rest = filter.clone();
+        let mut groups = Vec::new();
+        loop {
+            let Some(page) = self.ask::<GroupPage<T>>(method, &rest).await? else {
+                return Ok(None);
+            };
+            groups.extend(page.groups);
+            rest.limit = filter.limit.map(|limit| limit.saturating_sub(groups.len() as u32));
+            if page.next.is_none() || rest.limit == Some(0) {
+                return Ok(Some(GroupPage { groups, total: page.total, next: page.next }));
+            }
+            rest.after = page.next;
+        }
+    }
+
+    /// Returns the state of the fleet at one moment.
+    pub async fn overview(self) -> Result<Overview, ClientError> {
+        match self.ask(Method::Overview, &()).await? {
+            Some(overview) => Ok(overview),
+            None => Box::pin(compat::overview(self)).await,
+        }
+    }
+
+    /// Returns all agents.
+    pub async fn agents(self) -> Result<Vec<AgentDetails>, ClientError> {
+        match self.ask(Method::ListAgents, &()).await? {
+            Some(agents) => Ok(agents),
+            None => Ok(self.0.agents().await?.into_iter().map(Open::bare).collect()),
+        }
+    }
+
+    /// Returns the sweeps that match a filter, without their trials.
+    pub async fn sweeps(self, filter: &GroupFilter) -> Result<GroupPage<SweepLine>, ClientError> {
+        match self.list(Method::ListSweeps, filter).await? {
+            Some(page) => Ok(page),
+            None => Ok(Box::pin(compat::sweeps(self.0, filter)).await?.map(SweepLine::from)),
+        }
+    }
+
+    /// Returns the same with their trials and importances.
+    pub async fn whole_sweeps(
+        self,
+        filter: &GroupFilter,
+    ) -> Result<GroupPage<SweepDetails>, ClientError> {
+        match self.list(Method::ListWholeSweeps, filter).await? {
+            Some(page) => Ok(page),
+            None => Box::pin(compat::sweeps(self.0, filter)).await,
+        }
+    }
+
+    /// Returns a sweep.
+    pub async fn sweep(
+        self,
+        name: &str,
+        importances: Importances,
+    ) -> Result<SweepDetails, ClientError> {
+        let query = SweepQuery { name: name.to_owned(), importances };
+        match self.ask(Method::GetSweep, &query).await? {
+            Some(sweep) => Ok(sweep),
+            None => Box::pin(compat::sweep(self.0, name)).await,
+        }
+    }
+
+    /// Returns the pipelines that match a filter.
+    pub async fn pipelines(
+        self,
+        filter: &GroupFilter,
+    ) -> Result<GroupPage<PipelineDetails>, ClientError> {
+        match self.list(Method::ListPipelines, filter).await? {
+            Some(page) => Ok(page),
+            None => Box::pin(compat::pipelines(self.0, filter)).await,
+        }
+    }
+
+    /// Returns a pipeline.
+    pub async fn pipeline(self, name: &str) -> Result<PipelineDetails, ClientError> {
+        let query = PipelineQuery { name: name.to_owned() };
+        match self.ask(Method::GetPipeline, &query).await? {
+            Some(pipeline) => Ok(pipeline),
+            None => Ok(Open::bare(self.0.pipeline(name).await?)),
+        }
+    }
+
+    /// Returns the sweep or pipeline that a user means; `None` if there is none.
+    pub async fn find_name(self, query: &NameQuery) -> Result<Option<FoundName>, ClientError> {
+        match self.ask::<Option<FoundName>>(Method::FindName, query).await? {
+            Some(found) => Ok(found),
+            None => Box::pin(compat::find_name(self, query)).await,
+        }
+    }
+
+    /// Returns the newest job of the caller's last submission.
+    pub async fn last_job(self, among: Candidates) -> Result<Option<JobLine>, ClientError> {
+        let query = LastQuery { among };
+        match self.ask::<Option<JobLine>>(Method::LastJob, &query).await? {
+            Some(found) => Ok(found),
+            None => Box::pin(compat::last_job(self, among)).await,
+        }
+    }
+}
