@@ -7,7 +7,8 @@
 //! cargo bench --workspace --bench fleet -- --waiting 52000 [--program FILE]
 //! ```
 //!
-//! With `--stored`, it times `fleetune jobs` and `fleetune compare` instead, and prints JSON.
+//! With `--stored`, it times `top`, lists and `compare` instead, with that many jobs and with a
+//! tenth of them, and prints JSON.
 //! With `--waiting`, it measures the memory of a coordinator with that many waiting jobs.
 #![expect(clippy::print_stdout, reason = "a bench prints what it measured")]
 
@@ -82,7 +83,7 @@ fn read() -> Result<(Setup, bool, Option<usize>, Option<usize>), String> {
             "--submitters" => setup.submitters = number()?,
             "--sweep" => setup.sweep = number()?,
             "--idle" => setup.idle = Duration::from_secs(number()? as u64),
-            "--stored" => stored = Some(number()?.max(lists::FEW)),
+            "--stored" => stored = Some(number()?.max(lists::MANY_MIN)),
             "--waiting" => waiting = Some(number()?),
             "--json" => json = true,
             // cargo passes this flag to every benchmark.

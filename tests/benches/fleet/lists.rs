@@ -1,4 +1,5 @@
-//! Duration of whole commands that list and compare jobs, with few and with many stored jobs.
+//! Duration of whole commands that list and compare jobs, and of one refresh of `top`,
+//! with few and with many stored jobs.
 //!
 //! One job is trained. Copies of its record fill the folders of two coordinators, which import them
 //! as they do after the loss of a database. A submitter then runs each command against both, in turns.
@@ -8,15 +9,18 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_proto::tls::Token;
+use fleetune_proto::{Client, Login};
 use fleetune_tests::{Process, Sandbox, fixture, reserved_address, wait_for};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
-/// Number of jobs of the small fleet.
-pub(crate) const FEW: usize = 500;
+/// Minimum number of jobs of the large fleet. The small one has a tenth of its jobs.
+pub(crate) const MANY_MIN: usize = 1000;
 /// Number of runs of each command in each fleet.
-const ROUNDS: usize = 50;
+const ROUNDS: usize = 25;
 /// Jobs belong to sweeps of this size, and the sweeps to the users in turn.
 const SWEEP_JOBS: usize = 50;
 const USERS: usize = 5;
@@ -25,7 +29,13 @@ const LARGE_SWEEP: std::ops::RangeInclusive<usize> = 1001..=2000;
 /// Time for the import of all stored jobs.
 const PATIENCE: Duration = Duration::from_secs(1800);
 
-const COMMANDS: [&str; 7] = [
+/// Stands for the request that `top` sends each second, on an open connection.
+const TOP: &str = "top";
+
+const COMMANDS: [&str; 10] = [
+    TOP,
+    "job show last",
+    "sweep list --limit 2",
     "jobs",
     "jobs --user user-1",
     "jobs --sweep sweep-0",
@@ -35,10 +45,10 @@ const COMMANDS: [&str; 7] = [
     "compare sweep-0",
 ];
 
-/// Measures all commands with [`FEW`] and with `many` jobs.
+/// Measures all commands with `many` jobs, and with a tenth of them.
 pub(crate) fn measure(many: usize) -> Value {
     let (record, metrics) = trained_job();
-    let fleets = [FEW, many].map(|jobs| Fleet::start(&record, &metrics, jobs));
+    let fleets = [many / 10, many].map(|jobs| Fleet::start(&record, &metrics, jobs));
     let row = |command: &&str| {
         let [few, many] = time(fleets.each_ref(), command);
         let ratio = many["median_ms"].as_f64().zip(few["median_ms"].as_f64()).map(|(a, b)| a / b);
@@ -47,7 +57,7 @@ pub(crate) fn measure(many: usize) -> Value {
     let commands: Vec<Value> = COMMANDS.iter().map(row).collect();
     let large = (many >= *LARGE_SWEEP.end()).then(|| time([&fleets[1]], "compare large --csv"));
     json!({
-        "jobs_few": FEW, "jobs_many": many, "rounds": ROUNDS, "commands": commands,
+        "jobs_few": many / 10, "jobs_many": many, "rounds": ROUNDS, "commands": commands,
         "compare_1000_trials": large.map(|[times]| times),
     })
 }
@@ -60,13 +70,8 @@ fn time<const N: usize>(fleets: [&Fleet; N], command: &str) -> [Value; N] {
     for _ in 0..ROUNDS {
         for (fleet, times) in fleets.iter().zip(&mut times) {
             let begun = Instant::now();
-            let output = fleet.run("user", command);
+            fleet.perform(command);
             times.push(begun.elapsed());
-            assert!(output.status.success(), "{command}: {output:?}");
-            assert!(
-                output.stdout.split(|byte| *byte == b'\n').count() > 2,
-                "{command}: {output:?}"
-            );
         }
     }
     std::array::from_fn(|i| {
@@ -126,6 +131,8 @@ fn fill(folder: &Path, record: &Value, metrics: &[u8], jobs: usize) {
 struct Fleet {
     coordinator: Process,
     folder: TempDir,
+    /// Connection with that login.
+    client: Option<Client>,
 }
 
 impl Fleet {
@@ -139,7 +146,7 @@ impl Fleet {
         command.args(["coordinator", "--listen", &address.replace("127.0.0.1", "0.0.0.0")]);
         command.arg("--data-dir").arg(&data);
         let coordinator = Process::spawn(&mut command, log);
-        let (fleet, begun) = (Self { coordinator, folder }, Instant::now());
+        let (mut fleet, begun) = (Self { coordinator, folder, client: None }, Instant::now());
         while !fleet.coordinator.output().contains("finished jobs were imported")
             || !fleet.run("admin", &format!("job show {jobs}")).status.success()
         {
@@ -153,7 +160,24 @@ impl Fleet {
         let token = created["token"].as_str().expect("a token");
         let login = fleet.run("user", &format!("login {address} --token {token}"));
         assert!(login.status.success(), "{login:?}");
+        let token: Token = token.parse().expect("a token");
+        let login = Login::for_server(address.parse().expect("an address"), token);
+        let client = Client::connect_with(&login.address, login.credentials());
+        fleet.client = Some(client.expect("a client"));
         fleet
+    }
+
+    /// Does what one row of the results measures, and checks that it has shown jobs.
+    fn perform(&self, command: &str) {
+        if command == TOP {
+            let views = self.client.as_ref().expect("a login").views();
+            let overview = tokio::runtime::Handle::current().block_on(Box::pin(views.overview()));
+            assert!(!overview.expect("an overview").ended.is_empty());
+            return;
+        }
+        let output = self.run("user", command);
+        assert!(output.status.success(), "{command}: {output:?}");
+        assert!(output.stdout.split(|byte| *byte == b'\n').count() > 2, "{command}: {output:?}");
     }
 
     fn run(&self, home: &str, line: &str) -> Output {
