@@ -1,7 +1,7 @@
 //! Indexes that avoid a scan of all sweeps or pipelines, which are both *groups* of jobs.
 //!
-//! Whatever adds or removes a group, or changes its phase, calls [`State::index_sweep`] or
-//! [`State::index_pipeline`] afterwards.
+//! Call [`State::index_sweep`] or [`State::index_pipeline`] after adding or removing a group, and
+//! after changing its phase.
 
 use std::ops::Bound;
 
