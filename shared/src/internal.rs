@@ -24,8 +24,13 @@ pub use crate::pipeline::recipe_of_stage;
 pub use crate::reward_permissions::reward_script_command;
 pub use crate::stored_bytes::{StoredBytes, StoredKind};
 pub use crate::sweep::recipe_of_sweep;
-pub use crate::sweep_control::{AdjustmentReply, AdjustmentRequest, RepeatedTrial, SweepAdjustment, TrialGap, TrialLosses};
-pub use crate::view_query::{Candidates, FoundName, GroupFilter, GroupKind, GroupPage, GroupPosition, Importances, LastQuery, NameQuery, PipelineQuery, SweepQuery};
+pub use crate::sweep_control::{
+    AdjustmentReply, AdjustmentRequest, RepeatedTrial, SweepAdjustment, TrialGap, TrialLosses,
+};
+pub use crate::view_query::{
+    Candidates, FoundName, GroupFilter, GroupKind, GroupPage, GroupPosition, Importances,
+    LastQuery, NameQuery, PipelineQuery, SweepQuery,
+};
 
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_scheduler::sweep::{effective_values, idle_warning};
-use fleetune_shared::internal::{JobLine, TrialLosses, SweepDetails, SweepLine, TrialCounts};
+use fleetune_shared::internal::{JobLine, SweepDetails, SweepLine, TrialCounts, TrialLosses};
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Device, JobId, Notice, SweepPhase, SweepView, TrialView};
@@ -33,11 +33,7 @@ impl SweepTable {
     }
 
     pub(crate) fn warnings(&self) -> impl Iterator<Item = Notice> {
-        let idle = self.sweep
-            .extras
-            .idle_keys
-            .iter()
-            .map(|key| idle_warning(key));
+        let idle = self.sweep.extras.idle_keys.iter().map(|key| idle_warning(key));
         let all = idle.chain(self.losses.warnings(&self.sweep.name));
         all.map(|text| Notice::warning(sanitize_line(&text)))
     }

@@ -18,12 +18,12 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Instant;
 
+use fleetune_scheduler::internal::groups::sweeps_ended_since;
 use fleetune_scheduler::internal::sweep::{idle_keys, view_with};
 use fleetune_scheduler::internal::sweep_control::{count_repairs, losses};
 use fleetune_scheduler::internal::{Operation, RecordChange, agent_news};
 use fleetune_scheduler::state::{Job, State, Sweep};
-use fleetune_shared::internal::{recipe_of_sweep, Importances};
-use fleetune_scheduler::internal::groups::sweeps_ended_since;
+use fleetune_shared::internal::{Importances, recipe_of_sweep};
 use fleetune_shared::view::JobSummary;
 use fleetune_shared::{JobId, NotifyTarget, NotifyUrl, Work};
 

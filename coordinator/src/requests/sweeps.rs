@@ -48,7 +48,9 @@ pub(super) async fn require_changeable(
     caller.set_subject(name);
     let sweep = name.to_owned();
     let SweepView { user, trials, phase, .. } =
-        views::read(coordinator, caller, move |views| views.sweep(&sweep, Importances::Omitted)).await??.into_released();
+        views::read(coordinator, caller, move |views| views.sweep(&sweep, Importances::Omitted))
+            .await??
+            .into_released();
     caller.require_own(&user, &format!("sweep `{name}`"), "change it")?;
     if coordinator.state(|state| state.sweep(name).is_none()) {
         let jobs = job_ranges(trials.iter().filter_map(|trial| trial.job.as_ref()));

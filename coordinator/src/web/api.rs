@@ -11,7 +11,10 @@ use fleetune_card::README;
 use fleetune_scheduler::sweep::idle_warning;
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{HasKeys, JobLine, SweepAdjustment, written_recipe, AgentDetails, GroupFilter, GroupKind, GroupPosition, Importances, SweepDetails};
+use fleetune_shared::internal::{
+    AgentDetails, GroupFilter, GroupKind, GroupPosition, HasKeys, Importances, JobLine,
+    SweepAdjustment, SweepDetails, written_recipe,
+};
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
     ArtifactFile, ArtifactKind, BlobHash, ByteSize, EvalSpec, FileName, Input, InputRole, JobId,

@@ -236,6 +236,7 @@ impl State {
         if has_ended && let Some(sweep) = self.sweeps.get_mut(name) {
             (sweep.phase, sweep.note, sweep.ended_ms) = (SweepPhase::Running, None, None);
         }
+        self.index_sweep(name);
         Ok(())
     }
 

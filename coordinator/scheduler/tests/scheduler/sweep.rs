@@ -2,8 +2,8 @@
 
 mod control;
 mod draws;
-mod storage;
 mod progress;
+mod storage;
 
 use crate::scenario::{Fleet, artifact, checkpoint_with, model, name};
 use fleetune_scheduler::state::{Command, Refusal, Reply, Report, State, SweepTrial};

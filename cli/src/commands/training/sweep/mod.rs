@@ -15,7 +15,9 @@ use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_scheduler::internal::sweep::expand;
 use fleetune_scheduler::sweep::Trial;
-use fleetune_shared::internal::{JobLine, SweepAdjustment, recipe_of_sweep, GroupFilter, Importances};
+use fleetune_shared::internal::{
+    GroupFilter, Importances, JobLine, SweepAdjustment, recipe_of_sweep,
+};
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
     Device, JobId, ModelSpec, StepMetrics, Submission, SweepChange, SweepPhase, SweepSpec,
@@ -27,7 +29,7 @@ use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
 use crate::context::{Context, until_next_poll};
-use crate::fleet::{is_foreign, losses_of, show_sweep, show_sweeps, sweep_name, list_sweeps};
+use crate::fleet::{is_foreign, list_sweeps, losses_of, show_sweep, show_sweeps, sweep_name};
 use crate::hub::ModelFiles;
 use crate::output::{
     Output, Progress, Show, Style, SweepTable, Table, phase_word, placement, sanitize_line,
