@@ -13,6 +13,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "fleet",
         "fleet_views",
         "blobs",
+        "bookings",
         "hub",
         "job_views",
         "json",

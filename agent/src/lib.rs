@@ -32,6 +32,7 @@ pub mod internal;
 mod isolation;
 mod link;
 mod local;
+mod location;
 mod loop_socket;
 mod membership;
 mod oom_kills;

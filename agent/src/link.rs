@@ -11,6 +11,7 @@ use fleetune_proto::internal::{Departure, set_allocation};
 use fleetune_proto::v1::agents_client::AgentsClient;
 use fleetune_proto::v1::coordinator_message::Message;
 use fleetune_proto::v1::{AgentMessage, CoordinatorMessage};
+use fleetune_shared::internal::GpuLocation;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -55,12 +56,13 @@ const BACKOFF: ExponentialBuilder = ExponentialBuilder::new()
 pub(crate) async fn maintain(
     client: Client,
     allocation: Option<u64>,
+    location: Option<GpuLocation>,
     events: mpsc::Sender<LinkEvent>,
 ) {
     let mut pauses = BACKOFF.build();
     loop {
         let mut welcomed = false;
-        let Err(status) = run_connection(&client, allocation, &events, &mut welcomed).await else {
+        let Err(status) = run_connection(&client, allocation, location.as_ref(), &events, &mut welcomed).await else {
             return;
         };
         client.note_failure(&status);
@@ -95,6 +97,7 @@ pub(crate) async fn closed(mut events: mpsc::Receiver<LinkEvent>) {
 async fn run_connection(
     client: &Client,
     allocation: Option<u64>,
+    location: Option<&GpuLocation>,
     events: &mpsc::Sender<LinkEvent>,
     welcomed: &mut bool,
 ) -> Result<(), Status> {
@@ -107,6 +110,9 @@ async fn run_connection(
     let mut request = Request::new(ReceiverStream::new(outbound));
     if let Some(allocation) = allocation {
         set_allocation(request.metadata_mut(), allocation);
+    }
+    if let Some(location) = location {
+        fleetune_proto::internal::set_gpu_location(request.metadata_mut(), location);
     }
     let call = agents.session(request);
     let mut inbound = answered(events, call).await?.into_inner();

@@ -40,6 +40,7 @@ use crate::compile_cache::CompileCache;
 use crate::folder::DataFolder;
 use crate::history::History;
 use crate::link::{self, LinkEvent};
+use crate::location::location_of;
 use crate::membership::{Membership, connect};
 use crate::outbox::Outbox;
 use crate::owner::{self, GpuStatus};
@@ -139,6 +140,7 @@ pub(crate) async fn run(
         reward_folder: settings.reward_folder,
     });
     let yield_within = settings.owner.yield_within;
+    let location = location_of(&probe);
     let (gpu, _watch) = owner::watch(probe, settings.owner, zone, reservations).await;
     let availability = gpu.borrow().offer.availability.clone();
     let (to_session, inbox) = mpsc::channel(1024);
@@ -175,7 +177,7 @@ pub(crate) async fn run(
     }
     let address = client.addresses().join(", ");
     info!("agent {} joins {address}", session.name);
-    let link = link::maintain(client, allocation.as_ref().map(|it| it.id), events);
+    let link = link::maintain(client, allocation.as_ref().map(|it| it.id), location, events);
     let _link = AbortOnDropHandle::new(tokio::spawn(link));
     let ended = Box::pin(session.event_loop(inbox, link_events, shutdown)).await;
     if let Some(allocation) = &allocation {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use fleetune_proto::v1;
 use fleetune_scheduler::Liveness;
+use fleetune_shared::internal::GpuLocation;
 use fleetune_shared::{AgentName, Telemetry};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
@@ -30,6 +31,8 @@ struct Open {
     /// Shared with readers. Cloned if it changes while a reader uses it.
     liveness: Arc<Liveness>,
     sessions: HashMap<AgentName, SessionHandle>,
+    /// Places of bookable GPUs, from the latest session of each agent.
+    locations: HashMap<AgentName, GpuLocation>,
     opened: u64,
 }
 
@@ -97,6 +100,21 @@ impl Sessions {
     pub(crate) fn silence_ms(&self, agent: &AgentName, clock: &Clock) -> Option<u64> {
         let open = self.lock();
         Some(clock.now_ms().saturating_sub(*open.liveness.last_contact_ms.get(agent)?))
+    }
+
+    /// Stores the place of an agent's GPU. A booking can start as soon as the session is open, so
+    /// this comes first.
+    pub(crate) fn record_location(&self, agent: &AgentName, location: Option<GpuLocation>) {
+        let mut open = self.lock();
+        match location {
+            Some(location) => open.locations.insert(agent.clone(), location),
+            None => open.locations.remove(agent),
+        };
+    }
+
+    /// Returns the place of a bookable GPU, if its agent has reported it.
+    pub(crate) fn location(&self, agent: &AgentName) -> Option<GpuLocation> {
+        self.lock().locations.get(agent).cloned()
     }
 
     /// Stores the telemetry of an agent's GPU.

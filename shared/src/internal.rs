@@ -7,6 +7,9 @@ pub use crate::agent_history::{
     AgentHistoryQuery, AgentIncident, AgentPeriod, AgentTime, IncidentKind, MachineHistory,
 };
 pub use crate::artifact::{RESULTS_FILE, TRAINED_PROMPTS_FILE};
+pub use crate::booking::{
+    BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest, BookingView, GpuLocation,
+};
 pub use crate::compat::renamed::{RENAMED_KEYS, RENAMED_VALUES};
 pub use crate::compat_view::ReleasedView;
 pub use crate::demand::{Demand, GpuKind};

@@ -15,6 +15,7 @@ mod agent_history;
 mod annotation;
 mod artifact;
 mod availability;
+mod booking;
 pub mod compat;
 mod compat_names;
 mod compat_recipe;

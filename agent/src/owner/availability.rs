@@ -5,6 +5,9 @@
 //! because its measurement lags behind the end of our own jobs. The GPU becomes available again
 //! after `idle_after` without activity. Memory that may still join the [baseline](super::baseline)
 //! keeps the GPU unavailable only until it has joined or is free.
+//!
+//! On a bookable GPU, programs and load may be those of the user who has booked it. Off hours and
+//! input end a booking, so they are reported in their place.
 
 use fleetune_shared::{Availability, OwnerActivity};
 use jiff::ZonedDateTime;
@@ -57,6 +60,8 @@ impl ClockReading {
 #[derive(Debug)]
 pub(super) struct AvailabilityPolicy {
     policy: OwnerPolicy,
+    /// Whether the owner allows bookings.
+    pub(super) is_bookable: bool,
     baseline: Option<Baseline>,
     /// Last activity of the owner and its time. All times in this struct are of the monotonic clock.
     activity: Option<(OwnerActivity, u64)>,
@@ -72,6 +77,7 @@ impl AvailabilityPolicy {
     pub(super) fn new(policy: OwnerPolicy) -> Self {
         Self {
             policy,
+            is_bookable: false,
             baseline: None,
             activity: None,
             loaded_since_ms: None,
@@ -93,6 +99,7 @@ impl AvailabilityPolicy {
                 // Reasons for which jobs must leave come before those that let running jobs finish.
                 let reasons = [
                     self.check_temperature(snapshot, now_ms),
+                    if self.is_bookable { self.off_hours(&now.wall) } else { None },
                     self.check_owner(now),
                     self.off_hours(&now.wall),
                     provisional,
@@ -126,7 +133,12 @@ impl AvailabilityPolicy {
         };
         let load = self.policy.triggers.load.and(load);
         if let Some(activity) = programs.or(load) {
-            self.activity = Some((activity, now_ms));
+            let is_at_desk = self.is_bookable
+                && self.policy.triggers.input
+                && input_ago_ms
+                    .is_some_and(|ms| u128::from(ms) < self.policy.idle_after.as_millis());
+            self.activity =
+                Some((if is_at_desk { OwnerActivity::Input } else { activity }, now_ms));
         } else if let Some(ago_ms) = input_ago_ms.filter(|_| self.policy.triggers.input)
             && let at_ms = now_ms.saturating_sub(ago_ms)
             && self.activity.as_ref().is_none_or(|(_, last)| *last < at_ms)

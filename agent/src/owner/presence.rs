@@ -25,13 +25,20 @@ pub(super) struct InputMonitor {
     counts: BTreeMap<PathBuf, u64>,
     /// Time of the last change of a counter, by the monotonic clock.
     moved_ms: Option<u64>,
+    /// Whether pseudo-terminals count, such as those of SSH.
+    counts_remote: bool,
 }
 
 impl InputMonitor {
     /// Creates a monitor for the machine whose files are under `root`. This is `/`, except in
     /// tests.
     pub(super) fn of(root: impl Into<PathBuf>) -> Self {
-        Self { root: root.into(), counts: BTreeMap::new(), moved_ms: None }
+        Self { root: root.into(), counts: BTreeMap::new(), moved_ms: None, counts_remote: true }
+    }
+
+    /// Leaves out the terminals that a user who has booked the GPU may type in.
+    pub(super) fn only_at_the_desk(self) -> Self {
+        Self { counts_remote: false, ..self }
     }
 
     /// Returns whether any input can be monitored.
@@ -65,7 +72,7 @@ impl InputMonitor {
         };
         let remote = entries(&self.root.join("dev/pts")).filter(|path| numbered(path, ""));
         let local = entries(&self.root.join("dev")).filter(|path| numbered(path, "tty"));
-        remote.chain(local).collect()
+        if self.counts_remote { remote.chain(local).collect() } else { local.collect() }
     }
 
     fn counters(&self) -> BTreeMap<PathBuf, u64> {

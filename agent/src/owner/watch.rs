@@ -47,7 +47,10 @@ struct GpuWatcher {
 
 impl GpuWatcher {
     fn new(probe: Probe, policy: OwnerPolicy, zone: TimeZone, reservations: Reservations) -> Self {
-        let presence = policy.triggers.input.then(|| InputMonitor::of("/"));
+        let mut presence = policy.triggers.input.then(|| InputMonitor::of("/"));
+        if probe.is_bookable() {
+            presence = presence.map(InputMonitor::only_at_the_desk);
+        }
         if policy.triggers != ActivityTriggers::OFF
             && let Some((blind_spot, remedy)) = probe.blind_spot()
         {
@@ -58,7 +61,8 @@ impl GpuWatcher {
                 "no keyboard, mouse or terminal can be monitored: only programs and load are detected"
             );
         }
-        let monitor = AvailabilityPolicy::new(policy);
+        let mut monitor = AvailabilityPolicy::new(policy);
+        monitor.is_bookable = probe.is_bookable();
         Self { probe, presence, monitor, reservations, started: Instant::now(), zone }
     }
 

@@ -284,6 +284,11 @@ impl Probe {
         self.cuda_name.as_deref()
     }
 
+    /// Returns whether the owner allows bookings of the GPU.
+    pub(crate) fn is_bookable(&self) -> bool {
+        self.labels.contains(fleetune_shared::internal::BOOKABLE_LABEL)
+    }
+
     /// Returns why the agent can miss its owner on this GPU, with the remedy.
     pub(crate) fn blind_spot(&self) -> Option<(&'static str, &'static str)> {
         self.driver.as_ref().and_then(|_| blind_spot::blind_spot(Path::new("/")))

@@ -8,12 +8,13 @@ use crate::habits::with_aliases;
 use crate::output::{Style, wrapped};
 
 /// Headings with their commands. Every other command is listed under [`OTHER`].
-const GROUPS: [(&str, &[&str]); 8] = [
+const GROUPS: [(&str, &[&str]); 9] = [
     ("Start", &["demo", "docs", "example", "up", "init", "import", "data", "estimate"]),
     ("Train", &["submit", "sweep", "pipeline", "loop", "train"]),
     ("Watch and compare", &["jobs", "job", "compare", "top"]),
     ("Try and serve results", &["generate", "chat", "eval", "answers", "serve"]),
     ("Fetch and convert results", &["adapters", "merge", "merge-models", "export"]),
+    ("Book a GPU for other work", &["book", "bookings", "booking"]),
     ("Use a shared fleet", &["login", "logout", "whoami", "env", "agents", "usage"]),
     ("Run a fleet", &["coordinator", "agent", "service", "token", "limits", "demand", "autoscale"]),
     ("Tools", &["doctor", "bench", "selftest", "schema", "reward-script", "completions"]),

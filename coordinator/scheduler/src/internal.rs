@@ -18,6 +18,17 @@ pub mod groups {
     pub use crate::groups::{find, last_job, page, recent_sweeps, sweeps_ended_since};
 }
 
+/// Bookings of whole GPUs.
+pub mod bookings {
+    pub use crate::explain::bookings::booking_views;
+    pub use crate::placement::bookings::plan_bookings;
+    pub use crate::state::bookings::booking::{
+        Booking, BookingChange, BookingEnding, BookingGrant,
+    };
+    pub use crate::state::bookings::invariants::check_bookings;
+    pub use crate::state::bookings::rules::admit_booking;
+}
+
 /// Checks and trials of a sweep's recipe.
 pub mod sweep {
     pub use crate::sweep::check::{check, warnings};
@@ -62,6 +73,9 @@ pub mod limits {
     pub use crate::state::agent_records::calendar::WEEKS_MAX as AGENT_WEEKS_MAX;
     pub use crate::state::agent_records::incidents::INCIDENTS_MAX as AGENT_INCIDENTS_MAX;
     pub use crate::state::agents::temporary::RECENT_GPUS_MAX;
+    pub use crate::state::bookings::ENDED_BOOKINGS_MAX;
+    pub use crate::state::bookings::rules::BOOKING_MS_MAX;
+    pub use crate::state::bookings::rules::WAITING_BOOKINGS_MAX;
     pub use crate::state::jobs::faults::RETRY_MS;
     pub use crate::state::jobs::faults::SERVED_MS_MIN;
     pub use crate::state::log::receipts::JOBS_MAX as RECEIPT_JOBS_MAX;

@@ -8,6 +8,7 @@
 //!
 //! All changes during one planning round are handled by the next one.
 
+mod bookings;
 mod effects;
 mod stops;
 
@@ -128,6 +129,8 @@ impl Leader {
         if let Err(error) = self.watch_agents().await {
             tracing::warn!(%error, "the history of agents did not reach the log");
         }
+        bookings::advance(&coordinator, now_ms).await;
+        self.notifier.check_bookings(&coordinator);
         self.place(Policy { lease_ms }, now_ms).await;
         self.end_servers(Policy { lease_ms }, now_ms).await;
         if self.repeated_at.elapsed() >= coordinator.lease {

@@ -176,6 +176,14 @@ its `jobs` and its `column`; `differences` has those of right answers.
 The second route returns the table as CSV.",
         },
         RouteRow {
+            heading: "List bookings",
+            routes: &["GET /api/bookings"],
+            rule: read("see bookings"),
+            text: "\
+The reply has the active and waiting [`bookings`](json.md#bookings), and the latest 50 `ended` ones.
+Times are in milliseconds, under keys that end with `_ms`, and `location` has `host` and `device`.",
+        },
+        RouteRow {
             heading: "List results",
             routes: &["GET /api/results"],
             rule: read("list results"),

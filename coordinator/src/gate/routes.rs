@@ -106,6 +106,10 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
             allow(Open::AgentsAnd(Viewer), "download files")
         }
 
+        "Bookings/Book" => change(Submitter, "book", "book GPUs"),
+        "Bookings/End" => change(Submitter, "end booking", "end bookings"),
+        "Bookings/List" | "Bookings/Get" => read("see bookings"),
+
         "Cluster/Members" => read("list coordinators").without_leader(),
         "Cluster/RemoveMember" => change(Admin, "remove coordinator", "remove coordinators"),
         "Cluster/TransferLeadership" => change(Admin, "transfer leadership", "change the leader"),

@@ -71,6 +71,8 @@ impl Agents {
             tracing::warn!(agent = %hello.name, "its clock is {difference} this coordinator's");
         }
         let silent_ms = coordinator.sessions.silence_ms(&hello.name, &coordinator.clock);
+        let location = fleetune_proto::internal::gpu_location_of(&metadata);
+        coordinator.sessions.record_location(&hello.name, location.map_err(Error::Invalid)?);
         // The session must be open before the join is in the log, because effects of the join are
         // sent to it.
         let (session, receiver) = coordinator.sessions.open(&hello.name, &coordinator.clock);

@@ -8,6 +8,7 @@ mod agent_histories;
 mod agents;
 mod backups;
 mod blobs;
+mod bookings;
 mod cluster;
 mod compare;
 mod demand;
@@ -41,6 +42,7 @@ use fleetune_proto::v1::annotations_server::AnnotationsServer;
 use fleetune_proto::v1::backup_times_server::BackupTimesServer;
 use fleetune_proto::v1::backups_server::BackupsServer;
 use fleetune_proto::v1::blobs_server::BlobsServer;
+use fleetune_proto::v1::bookings_server::BookingsServer;
 use fleetune_proto::v1::cluster_server::ClusterServer;
 use fleetune_proto::v1::demands_server::DemandsServer;
 use fleetune_proto::v1::disk_use_server::DiskUseServer;
@@ -139,6 +141,7 @@ pub(crate) async fn serve(
         .add_service(AnnotationsServer::from_arc(handlers))
         .add_service(LoopJobsServer::new(loop_jobs::LoopJobs(Arc::clone(&coordinator))))
         .add_service(blobs)
+        .add_service(BookingsServer::new(bookings::Bookings(Arc::clone(&coordinator))))
         .add_service(HubServer::new(hub::Hub(Arc::clone(&coordinator))))
         .add_service(agents);
     let routes = Routes::from(crate::gate::protect(routes.into_axum_router(), coordinator));

@@ -23,7 +23,7 @@ pub(super) struct Message {
     pub(super) content: String,
     /// Tells Discord that `content` calls nobody.
     allowed_mentions: Value,
-    /// `job`, `sweep` or `agent`.
+    /// `job`, `sweep`, `agent`, `booking` or `disk`.
     kind: &'static str,
     /// Number of the job, name of the sweep, or names of the agents with commas.
     id: String,
@@ -32,7 +32,7 @@ pub(super) struct Message {
     phase: String,
 }
 
-fn message(
+pub(super) fn message(
     kind: &'static str,
     id: String,
     name: &str,

@@ -7,6 +7,7 @@
 //! ```
 
 pub(crate) mod agent_watch;
+mod bookings;
 mod delivery;
 mod disks;
 pub(crate) mod message;

@@ -6,10 +6,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_scheduler::state::{Job, Phase};
-use fleetune_shared::internal::{
-    AgentDetails, AgentExtras, HasScorers, JobExtras, JobLine, PipelineDetails, PipelineExtras,
-    SweepDetails, SweepExtras,
-};
+use fleetune_shared::internal::{AgentDetails, AgentExtras, HasScorers, JobExtras, JobLine, PipelineDetails, PipelineExtras, SweepDetails, SweepExtras, BookingView};
 use fleetune_shared::view::{Explanation, FailureView, GpuVerdict, JobSummary};
 use fleetune_shared::{Requirements, SweepView, TrialView};
 
@@ -80,6 +77,33 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
         *waiting = Some(PRIVATE_REASON.into());
     }
     summary
+}
+
+/// Returns the booking of another user.
+pub(super) fn booking(mut view: BookingView) -> BookingView {
+    let BookingView {
+        // Public.
+        id: _,
+        user: _,
+        phase: _,
+        priority: _,
+        duration_ms: _,
+        requested_ms: _,
+        waiting: _,
+        expected_start_ms: _,
+        started_ms: _,
+        end_ms: _,
+        end_reason: _,
+        agent: _,
+        gpu: _,
+        vram_bytes: _,
+        // Private.
+        location,
+        note,
+        private,
+    } = &mut view;
+    (*location, *note, *private) = (None, String::new(), true);
+    view
 }
 
 /// Returns whether the reason why a job waits may quote its recipe or the error of an attempt.

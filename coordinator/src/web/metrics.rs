@@ -6,7 +6,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use fleetune_proto::health::{FleetHealth, MemberHealth, ProblemKind};
 use fleetune_proto::members::{MemberRole, MemberView};
-use fleetune_shared::internal::{AgentDetails, GpuKind, JobLine};
+use fleetune_shared::internal::{AgentDetails, GpuKind, JobLine, BookingPhase};
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::DescriptorEncoder;
@@ -87,6 +87,12 @@ fn collect(views: &Views<'_>) -> Gauges {
     let demand = f64::from(views.demand(&GpuKind::default()).gpus);
     let help = "Further GPUs that would get work now, if they were large enough for any job.";
     gauges.add("demand_gpus", help, [(Vec::new(), demand)]);
+    let bookings = |phase: BookingPhase| {
+        let found = views.state().all_bookings().filter(|booking| booking.phase() == phase);
+        (vec![("phase", phase.as_str().to_owned())], found.count() as f64)
+    };
+    let help = "Bookings by phase; of the ended ones, those that are kept.";
+    gauges.add("bookings", help, BookingPhase::ALL.map(bookings));
     agent_metrics(&mut gauges, &agents);
     job_metrics(&mut gauges, &running.jobs);
     member_metrics(&mut gauges, &cluster::health(views.coordinator));

@@ -12,6 +12,7 @@
 mod agent_history;
 pub(crate) mod analysis;
 pub(crate) mod api;
+mod bookings;
 pub(crate) mod compare;
 mod control;
 pub(crate) mod curves;
@@ -114,6 +115,7 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/jobs/{id}/resume", post(control::resume))
         .route("/api/jobs/{id}/annotation", post(control::annotate))
         .route("/api/jobs/{id}/files/{*name}", get(api::file))
+        .route("/api/bookings", get(bookings::list))
         .route("/api/compare", get(compare::json))
         .route("/api/compare.csv", get(compare::csv))
         .route("/api/demand", get(demand::demand))

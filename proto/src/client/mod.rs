@@ -19,6 +19,7 @@ mod annotations;
 mod backup;
 mod blobs;
 mod blocking;
+pub(crate) mod bookings;
 mod chat;
 mod cluster;
 mod compare;

@@ -12,6 +12,7 @@ mod error;
 mod estimate;
 pub(crate) mod extended;
 mod gpu;
+pub(crate) mod gpu_location;
 mod history;
 mod job;
 mod job_list;

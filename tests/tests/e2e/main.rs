@@ -2,6 +2,7 @@
 
 mod backups;
 mod bad_inputs;
+mod bookings;
 mod cache;
 mod chaos;
 mod demo;

@@ -260,3 +260,18 @@ fn zero_idle_time_is_allowed() {
     assert!(!day.after(0, &gpu(&[(7, "blender", 6000)])).is_available());
     assert_eq!(day.after(1, &gpu(&[])), Availability::Available);
 }
+
+#[test]
+fn on_a_bookable_gpu_load_hides_neither_input_nor_off_hours() {
+    let mut day = Day::new(|policy| {
+        policy.triggers.input = true;
+        policy.hours = Some("Mon-Fri 08:00-13:00".parse().unwrap());
+    });
+    day.monitor.is_bookable = true;
+    let busy = GpuSnapshot { load_percent: Some(90), ..GpuSnapshot::default() };
+    let by = |activity| Availability::Owner { activity, available_at_ms: None };
+    day.after(1, &busy);
+    assert_eq!(day.after(5, &busy), by(OwnerActivity::Load { percent: 90 }));
+    assert_eq!(day.after_with(1, Ok(busy.clone()), Some(0)), by(OwnerActivity::Input));
+    assert!(matches!(day.after(3600, &busy), Availability::OffHours { .. }));
+}

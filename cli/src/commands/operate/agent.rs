@@ -165,6 +165,8 @@ pub(crate) struct GpuArgs {
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..), alias = "max-jobs-per-card")]
     max_jobs_per_gpu: Option<u32>,
     /// Label that recipes can require in `labels`; may be given several times
+    ///
+    /// The label `bookable` lets users book the GPU for their own programs, with `fleetune book`.
     #[arg(long = "label", value_name = "WORD", value_parser = label)]
     labels: Vec<String>,
     /// Maximum disk space for cached models and data, such as 100GiB [default: half of the free

@@ -64,6 +64,7 @@ pub(crate) const JSON_SECTIONS: &[&str] = &[
     super::demand::ROUND_KEYS,
     limits::JSON_KEYS,
     usage::JSON_KEYS,
+    super::bookings::JSON_KEYS,
     identity::JSON_KEYS,
     commands::TOKENS,
     commands::MEMBERS,

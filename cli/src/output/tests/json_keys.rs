@@ -123,6 +123,21 @@ fn parts_of_jobs() {
 }
 
 #[test]
+fn bookings() {
+    let booking: fleetune_shared::internal::BookingView = from_value(json!({
+        "id": 3, "user": "ann", "phase": "active", "priority": 0, "duration_ms": 1, "note": "",
+        "requested_ms": 1, "private": false, "location": {"host": "desk", "device": "GPU-12ab"},
+    }))
+    .unwrap();
+    assert_describes(&["Bookings"], &crate::output::BookingCard(&booking).json());
+    let style = crate::output::Style::of(&std::io::stdout());
+    let text = crate::output::BookingCard(&booking).table(style);
+    assert!(
+        text.contains("Log in to desk") && text.contains("export CUDA_VISIBLE_DEVICES=GPU-12ab")
+    );
+}
+
+#[test]
 fn explanations() {
     let mut why = views::explanation();
     why.limits = vec![

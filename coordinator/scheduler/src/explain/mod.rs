@@ -1,6 +1,7 @@
 //! Reasons why a job waits or was refused: the numbers of every GPU, and the smallest change that
 //! would help.
 
+pub(crate) mod bookings;
 mod compat;
 mod dry_run;
 mod hint;
@@ -177,6 +178,9 @@ impl<'a> ExplainContext<'a> {
                 "attempt {attempt} failed on `{agent}`, tried again in {wait}: {error}"
             );
         }
+        if let Some(reason) = self.held_reason(job, gpus) {
+            return reason;
+        }
         if some(Verdict::Fits).next().is_some() {
             let goes = || self.forecast().borrow().starts_now(job.id, self.now_ms());
             return match ahead {
@@ -215,7 +219,7 @@ impl<'a> ExplainContext<'a> {
             let why = gpu.reason.as_deref().unwrap_or_default();
             let agent = self.state.agent(&gpu.agent);
             let remedy = match agent.map(|agent| agent.availability(self.now_ms())) {
-                Some(Availability::Owner { .. }) => {
+                Some(Availability::Owner { .. }) if self.state.booking_on(&gpu.agent).is_none() => {
                     "; if you are its owner, restart `up` or the agent with --owner-first off"
                 }
                 _ => "",

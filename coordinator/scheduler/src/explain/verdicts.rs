@@ -32,7 +32,8 @@ impl ExplainContext<'_> {
 
     /// Returns why an agent accepts no jobs now; `None` if it accepts them.
     pub(super) fn unavailable_reason(&self, agent: &Agent) -> Option<String> {
-        agent.availability(self.now_ms()).reason(self.now_ms())
+        let by_owner = || agent.availability(self.now_ms()).reason(self.now_ms());
+        self.booked_reason(&agent.name).or_else(by_owner)
     }
 
     /// Returns why an available agent does not accept this job for now. `elsewhere` is `true` if
@@ -66,6 +67,7 @@ impl ExplainContext<'_> {
                     && request.suits(agent)
                     && request.avoids_until(&agent.name, now_ms).is_none()
                     && agent.accepts_jobs(now_ms)
+                    && self.state.booking_on(&agent.name).is_none()
                     && self.liveness.is_connected(&agent.name)
             })
     }

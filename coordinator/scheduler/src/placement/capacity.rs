@@ -1,6 +1,8 @@
 //! Memory and slots of the fleet's GPUs while a plan is made, now and after running jobs end. A
 //! forecast advances the same data from one time to the next.
 
+pub(super) mod whole_gpus;
+
 use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -36,6 +38,8 @@ pub(super) struct PlacementState<'a> {
     changes: BTreeSet<(u64, usize)>,
     /// GPUs with new jobs or backfill reservations in this round.
     touched: Vec<usize>,
+    /// GPUs that can be booked; empty while no booking waits.
+    bookable: Vec<usize>,
 }
 
 /// Memory and slots of a GPU. Backfill reservations scan all GPUs, so the fields they read first
@@ -56,6 +60,10 @@ pub(super) struct GpuCapacity<'a> {
     vram_bytes_later: u64,
     slots_later: u32,
     backfill: Backfill,
+    /// Memory for jobs while the GPU is available, without that of other programs.
+    vram_bytes_usable: u64,
+    /// Whether a booking waits for the end of its jobs in this round.
+    pub(super) is_held: bool,
 }
 
 /// State of backfill reservations on a GPU.
@@ -113,13 +121,13 @@ impl<'a> PlacementState<'a> {
         }
         let (mut places, mut families) = (BTreeMap::new(), Vec::new());
         let mut capacities = Vec::new();
-        if !smallest_needs.is_empty() {
+        if !smallest_needs.is_empty() || state.has_waiting_bookings() {
             capacities.extend(offered.map(|(agent, available_at_ms)| {
                 let place = *places.entry(agent.family).or_insert_with(|| {
                     families.push(agent.family);
                     families.len() - 1
                 });
-                GpuCapacity::new(agent, place, available_at_ms)
+                GpuCapacity::new(state, agent, place, available_at_ms)
             }));
         }
         let need_min = |family: &GpuFamily| {
@@ -134,6 +142,7 @@ impl<'a> PlacementState<'a> {
         let mut fleet = Self {
             state,
             now_ms,
+            bookable: whole_gpus::bookable(state, &capacities),
             capacities,
             families,
             hosts: Hosts::for_requests(state, state.resource_requests()),
@@ -499,7 +508,10 @@ impl<'a> PlacementState<'a> {
 }
 
 impl<'a> GpuCapacity<'a> {
-    fn new(agent: &'a Agent, family: usize, available_at_ms: Option<u64>) -> Self {
+    fn new(state: &State, agent: &'a Agent, family: usize, available_at_ms: Option<u64>) -> Self {
+        // The programs on a booked GPU are expected to end with the booking.
+        let is_booked = available_at_ms.is_some() && state.booking_on(&agent.name).is_some();
+        let usable = if is_booked { agent.offer.gpu.usable() } else { agent.offer.usable() };
         let allocations = Cow::Borrowed(&agent.allocations);
         let backfill = Backfill::No;
         let (vram_bytes_now, slots_now, vram_bytes_later, slots_later) = (0, 0, 0, 0);
@@ -513,6 +525,8 @@ impl<'a> GpuCapacity<'a> {
             vram_bytes_later,
             slots_later,
             backfill,
+            vram_bytes_usable: usable.0,
+            is_held: false,
         };
         if available_at_ms.is_some() {
             if agent.owner_availability().evicts_jobs() {
@@ -530,8 +544,9 @@ impl<'a> GpuCapacity<'a> {
     /// Removes the backfill reservations.
     fn clear_backfill(&mut self) {
         self.backfill = Backfill::No;
+        self.is_held = false;
         if self.available_at_ms.is_none() {
-            self.vram_bytes_later = self.agent.offer.usable().0;
+            self.vram_bytes_later = self.vram_bytes_usable;
             self.slots_later = self.agent.jobs_max();
         }
     }
@@ -560,8 +575,7 @@ impl<'a> GpuCapacity<'a> {
 
     /// Recomputes the memory and slots available now.
     fn recompute_available(&mut self) {
-        self.vram_bytes_now =
-            self.agent.offer.usable().0.saturating_sub(self.allocations.vram_bytes);
+        self.vram_bytes_now = self.vram_bytes_usable.saturating_sub(self.allocations.vram_bytes);
         self.slots_now = self.agent.jobs_max().saturating_sub(self.allocations.jobs());
     }
 

@@ -8,16 +8,18 @@
 //! similar jobs ([`State::ms_expected`]). A job without either counts as endless, so no expected
 //! start depends on its end. The forecast ignores unpredictable events: new jobs, later
 //! preemptions, and owners who need their GPU. A job with a time limit ends there at the latest.
+//! A booking keeps its GPU for its whole time.
 
 use std::collections::{BTreeSet, HashMap};
 
-use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::{BookingId, HasKind};
 use fleetune_shared::{AgentName, JobId};
 
 use super::capacity::{GpuCapacity, Placement, PlacementState};
 use super::preemption::Preemptions;
 use super::{Decision, Policy, agents, round};
 use crate::Liveness;
+use crate::state::bookings::booking::Booking;
 use crate::state::{FairShareQueue, FairShareUsage, Job, Reservation, ResourceRequest, State};
 
 /// Maximum number of simulated times. At each one a job ends or a GPU becomes available.
@@ -65,8 +67,23 @@ pub struct Forecast<'a> {
     /// Expected ends of jobs on GPUs outside of the simulation, if their user has a limit of GPUs.
     outside_ends: BTreeSet<(u64, JobId)>,
     starts: HashMap<JobId, (u64, usize)>,
+    booking_starts: HashMap<BookingId, u64>,
+    /// Active bookings of the users in `shares`.
+    booked: BTreeSet<BookedSpan>,
+    /// GPUs that bookings hold or get at the start of the simulation.
+    claims: HashMap<AgentName, BookingId>,
     endless: usize,
     moments: usize,
+}
+
+/// Time for which a user has a whole GPU. Spans are sorted by their end.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct BookedSpan {
+    end_ms: u64,
+    booking: BookingId,
+    user: usize,
+    since_ms: u64,
+    vram_bytes: u64,
 }
 
 impl<'a> Forecast<'a> {
@@ -76,9 +93,14 @@ impl<'a> Forecast<'a> {
         let agents = agents(state, liveness);
         let offered =
             agents.iter().filter(|(agent, connected)| *connected && agent.is_schedulable());
-        let offered = offered.filter_map(|(agent, _)| match agent.availability(now_ms) {
-            open if open.is_available() => Some((*agent, None)),
-            unavailable => Some((*agent, Some(unavailable.available_at_ms()?))),
+        let offered = offered.filter_map(|(agent, _)| {
+            if let Some(booking) = state.booking_on(&agent.name) {
+                return Some((*agent, state.booking_end_ms(booking)));
+            }
+            match agent.availability(now_ms) {
+                open if open.is_available() => Some((*agent, None)),
+                unavailable => Some((*agent, Some(unavailable.available_at_ms()?))),
+            }
         });
         let mut fleet = PlacementState::new(state, offered, now_ms);
         let fair_share = FairShareQueue::new(state, now_ms);
@@ -97,9 +119,15 @@ impl<'a> Forecast<'a> {
             fleet,
             fair_share,
             starts: HashMap::new(),
+            booking_starts: HashMap::new(),
+            booked: BTreeSet::new(),
+            claims: HashMap::new(),
             endless,
             moments: 0,
         };
+        for (booking, grant) in state.grants() {
+            forecast.track_booking(booking, grant.since_ms, grant.gpu.vram_bytes_total.0);
+        }
         // Preempted jobs count as ended. After that, further jobs may be preempted.
         for _ in 0..=Policy::BACKFILL_RESERVATIONS_MAX {
             leaving.extend(forecast.run_rounds(|| Preemptions::new(state, now_ms)));
@@ -142,24 +170,43 @@ impl<'a> Forecast<'a> {
 
     /// Advances until a job has started or a limit is reached.
     fn simulate_until(&mut self, job: JobId) -> Option<(u64, usize)> {
+        self.simulate_while(|forecast| !forecast.starts.contains_key(&job));
+        self.starts.get(&job).copied()
+    }
+
+    /// Returns the expected start of a waiting booking, if known.
+    pub(crate) fn booking_start_ms(&mut self, booking: BookingId) -> Option<u64> {
+        self.simulate_while(|forecast| !forecast.booking_starts.contains_key(&booking));
+        self.booking_starts.get(&booking).copied()
+    }
+
+    /// Returns the waiting booking that holds an agent's GPU now, or is about to get it.
+    pub(crate) fn claimant(&self, agent: &AgentName) -> Option<BookingId> {
+        self.claims.get(agent).copied()
+    }
+
+    fn simulate_while(&mut self, waits: impl Fn(&Self) -> bool) {
         let state = self.state;
-        while !self.starts.contains_key(&job)
+        while waits(self)
             && self.moments < EVENTS_MAX
             && self.fair_share.taken < JOB_VISITS_MAX
+            && let Some(ms) = self.change_ms()
         {
-            let ms = self.change_ms()?;
             self.moments += 1;
             self.advance_to(ms, Vec::new());
             self.run_rounds(|| Preemptions::disable(state, ms));
         }
-        self.starts.get(&job).copied()
     }
 
     /// Returns the time of the next change: a job ends, a GPU becomes available, or a failed job
     /// may be retried.
     fn change_ms(&self) -> Option<u64> {
         let outside = self.outside_ends.first().map(|(ms, _)| *ms);
-        [self.fleet.change_ms(), self.fair_share.change_ms(), outside].into_iter().flatten().min()
+        let booked = self.booked.first().map(|span| span.end_ms);
+        [self.fleet.change_ms(), self.fair_share.change_ms(), outside, booked]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Returns the number of the user towards whose limit of GPUs a job counts.
@@ -188,6 +235,11 @@ impl<'a> Forecast<'a> {
             self.outside_ends.remove(&(ms, job));
             self.release_gpu(job);
         }
+        while let Some(span) = self.booked.first().copied().filter(|it| it.end_ms <= now_ms) {
+            self.booked.remove(&span);
+            self.shares[span.user].end(span.vram_bytes, span.since_ms, now_ms);
+            self.fair_share.release_gpu(span.user);
+        }
         self.fair_share.start_round(now_ms, self.shares.iter().map(|share| share.at(now_ms)));
     }
 
@@ -203,10 +255,20 @@ impl<'a> Forecast<'a> {
                     self.start_job(*job, placement, vram_bytes.0);
                 }
             }
-            if placements.is_empty() {
+            let bookings_before = self.booking_starts.len();
+            for decision in &decisions {
+                let Decision::Book { booking, agent, claim } = decision else { continue };
+                if self.moments == 0 {
+                    self.claims.insert(agent.clone(), *booking);
+                }
+                if claim.starts {
+                    self.start_booking(*booking, claim.capacity);
+                }
+            }
+            if placements.is_empty() && self.booking_starts.len() == bookings_before {
                 let victims = |decision| match decision {
                     Decision::Wait { victims, .. } => victims,
-                    Decision::Place { .. } => Vec::new(),
+                    Decision::Place { .. } | Decision::Book { .. } => Vec::new(),
                 };
                 return decisions.into_iter().flat_map(victims).collect();
             }
@@ -237,6 +299,25 @@ impl<'a> Forecast<'a> {
             anti_affinity: job.spec.anti_affinity().map(str::to_owned),
         };
         self.fleet.add_job(placement, reservation);
+    }
+
+    fn start_booking(&mut self, id: BookingId, capacity: usize) {
+        let state = self.state;
+        let Some(booking) = state.booking(id) else { return };
+        let vram_bytes = self.fleet.capacities()[capacity].agent.offer.gpu.vram_bytes_total.0;
+        self.booking_starts.insert(id, self.now_ms);
+        self.fleet.add_booking(capacity, self.now_ms.saturating_add(state.booking_ms(booking)));
+        if let Some(number) = self.numbers.get(booking.asked.user.as_str()) {
+            self.shares[*number].begin(vram_bytes, self.now_ms);
+        }
+        self.track_booking(booking, self.now_ms, vram_bytes);
+    }
+
+    /// Notes when an active booking stops counting for its user.
+    fn track_booking(&mut self, booking: &Booking, since_ms: u64, vram_bytes: u64) {
+        let Some(&user) = self.numbers.get(booking.asked.user.as_str()) else { return };
+        let end_ms = since_ms.saturating_add(self.state.booking_ms(booking));
+        self.booked.insert(BookedSpan { end_ms, booking: booking.id, user, since_ms, vram_bytes });
     }
 
     fn end_job(&mut self, job: JobId) -> Option<Reservation> {

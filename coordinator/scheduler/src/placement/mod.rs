@@ -13,11 +13,15 @@
 //! A job beyond its user's limit of GPUs is passed over: it gets no backfill reservation and
 //! preempts nothing. A backfill reservation counts towards that limit.
 //!
+//! A booking takes its turn among the jobs. It gets a GPU without jobs, or else holds one as a
+//! backfill reservation does. It preempts nothing, and a booked GPU gets no job.
+//!
 //! A job that locks host memory also needs that much free on the machine, beside the jobs of all its agents.
 //!
 //! A job with `gradient_checkpointing: auto` adapts to its reservation, so it is placed by its
 //! minimum. After all jobs are placed, they get the remaining unreserved memory in the same order.
 
+pub(crate) mod bookings;
 mod capacity;
 mod downgrade;
 pub(crate) mod forecast;
@@ -25,10 +29,12 @@ mod hosts;
 mod preemption;
 mod time_limit;
 
+use fleetune_shared::internal::BookingId;
 use fleetune_shared::{AgentName, ByteSize, JobId};
 
 use crate::Liveness;
-use crate::state::{Agent, Command, FairShareQueue, State};
+use crate::state::{Agent, Command, FairShareQueue, State, Turn};
+use capacity::whole_gpus::Claim;
 use capacity::{Placement, PlacementState};
 use preemption::Preemptions;
 
@@ -104,16 +110,21 @@ fn expired_agents(
     gone.into_iter().map(|agent| Command::AgentLost { agent, now_ms }).collect()
 }
 
-fn assignments(state: &State, agents: &[(&Agent, bool)], now_ms: u64) -> Vec<Command> {
-    let offered =
-        agents.iter().filter(|(agent, connected)| *connected && agent.accepts_jobs(now_ms));
+/// Returns the decisions of one round on the GPUs that are open now.
+fn decisions(state: &State, agents: &[(&Agent, bool)], now_ms: u64) -> Vec<Decision> {
+    let offered = agents.iter().filter(|(agent, connected)| {
+        *connected && agent.accepts_jobs(now_ms) && state.booking_on(&agent.name).is_none()
+    });
     let mut fleet = PlacementState::new(state, offered.map(|(agent, _)| (*agent, None)), now_ms);
     let mut preemptions = Preemptions::new(state, now_ms);
-    if is_settled(&fleet, &preemptions) {
+    if is_settled(&fleet, &preemptions) && !state.has_waiting_bookings() {
         return Vec::new();
     }
     let mut fair_share = FairShareQueue::new(state, now_ms);
-    let (decisions, _) = round(state, &mut fleet, &mut fair_share, &mut preemptions);
+    round(state, &mut fleet, &mut fair_share, &mut preemptions).0
+}
+
+fn assignments(state: &State, agents: &[(&Agent, bool)], now_ms: u64) -> Vec<Command> {
     let commands = |decision| match decision {
         Decision::Place { job, agent, vram_bytes } => {
             vec![Command::Assign { job, agent, vram_bytes, now_ms }]
@@ -121,11 +132,12 @@ fn assignments(state: &State, agents: &[(&Agent, bool)], now_ms: u64) -> Vec<Com
         Decision::Wait { job: waiting, victims, .. } => {
             victims.into_iter().map(|job| Command::Preempt { job, waiting, now_ms }).collect()
         }
+        Decision::Book { .. } => Vec::new(),
     };
-    decisions.into_iter().flat_map(commands).collect()
+    decisions(state, agents, now_ms).into_iter().flat_map(commands).collect()
 }
 
-/// Decision of a plan about a job.
+/// Decision of a plan about a job or a booking.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Decision {
     /// Place the job.
@@ -136,6 +148,8 @@ enum Decision {
         /// Less urgent jobs to preempt.
         victims: Vec<JobId>,
     },
+    /// Start the booking, or hold a GPU for it.
+    Book { booking: BookingId, agent: AgentName, claim: Claim },
 }
 
 /// Returns whether the plan can add no more commands.
@@ -153,9 +167,24 @@ fn round<'a>(
 ) -> (Vec<Decision>, Vec<(usize, Placement)>) {
     let mut decisions = Vec::new();
     let (mut backfill_reservations, mut placements) = (0, Vec::new());
-    while !is_settled(fleet, preemptions)
-        && let Some(queued) = fair_share.next()
+    while (!is_settled(fleet, preemptions) || fair_share.has_bookings())
+        && let Some(turn) = fair_share.next()
     {
+        let queued = match turn {
+            Turn::Job(queued) => queued,
+            Turn::Booking(queued) => {
+                let Some(claim) = fleet.claim(queued.booking) else { continue };
+                let agent = fleet.capacities()[claim.capacity].agent;
+                if claim.starts {
+                    fair_share.book(&queued, agent.offer.gpu.vram_bytes_total.0);
+                } else {
+                    fair_share.hold(&queued);
+                }
+                let booking = queued.booking.id;
+                decisions.push(Decision::Book { booking, agent: agent.name.clone(), claim });
+                continue;
+            }
+        };
         let Some(job) = state.job(queued.job) else { continue };
         let request = &queued.class.request;
         if let Some(placement) = fleet.find_best_fit(request, job) {
@@ -165,7 +194,7 @@ fn round<'a>(
             placements.push((decisions.len(), placement));
             decisions.push(Decision::Place { job: job.id, agent, vram_bytes });
         } else if backfill_reservations == Policy::BACKFILL_RESERVATIONS_MAX {
-            if fleet.is_full() {
+            if fleet.is_full() && !fair_share.has_bookings() {
                 break;
             }
             // A request that fits nowhere now fits nowhere later in this plan: its other jobs are

@@ -64,6 +64,7 @@ impl<'a> Preemptions<'a> {
             .enumerate()
             .filter(|(number, _)| !avoided.contains(number))
             .map(|(_, capacity)| capacity)
+            .filter(|capacity| !capacity.is_held)
             .filter(|capacity| !self.preempted_agents.contains(&capacity.agent.name))
             .filter_map(|capacity| {
                 Some((capacity, self.victims(&fleet.hosts, capacity, request, job)?))

@@ -55,6 +55,7 @@ impl fmt::Display for Ending {
 /// A server leaves its GPU to a waiting job in a pause of its requests. Without a pause it leaves
 /// after both its attempt and the wait have lasted [`Policy::RUN_MS_MIN`]. The judge of a running
 /// job does not, because that job would wait for it on its own GPU.
+/// A booking preempts nothing, so a server leaves for it only in a pause.
 #[must_use]
 pub fn ending(
     state: &State,
@@ -79,8 +80,12 @@ pub fn ending(
             };
             let waiting = || blocked_jobs(state, lease, now_ms).into_iter().find(is_due);
             idle(idle_ms).or_else(|| {
-                let job = waiting()?;
-                (!judges_running_job(state, server)).then_some(Ending::Yield(job.id))
+                let for_booking = || {
+                    let is_awaited = state.is_awaited_by_booking(state.agent(&lease.agent)?);
+                    (is_awaited && idle_ms >= PAUSE_MS).then_some(Ending::Idle(PAUSE_MS))
+                };
+                let ending = waiting().map(|job| Ending::Yield(job.id)).or_else(for_booking)?;
+                (!judges_running_job(state, server)).then_some(ending)
             })
         }
         _ => None,

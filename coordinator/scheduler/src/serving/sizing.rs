@@ -196,6 +196,7 @@ fn open_gpus<'a>(
 ) -> Vec<OpenGpu<'a>> {
     let request = ResourceRequest::of(spec);
     let open = state.agents().filter(|it| liveness.is_online(it) && it.accepts_jobs(now_ms));
+    let open = open.filter(|it| state.booking_on(&it.name).is_none());
     let verdict = |agent| admission::verdict(state, agent, &request, None, AgentStatus::Accepting);
     open.map(|agent| (agent, verdict(agent))).collect()
 }

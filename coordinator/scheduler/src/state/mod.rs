@@ -10,6 +10,7 @@ pub(crate) mod access;
 pub(crate) mod accounting;
 pub(crate) mod agent_records;
 pub(crate) mod agents;
+pub(crate) mod bookings;
 mod clone_on_write;
 pub mod compat;
 mod duration;
@@ -55,7 +56,7 @@ pub use log::receipts::Receipt;
 pub use log::uptime::ClockReading;
 pub use pipeline::{Pipeline, Stage, StageStart};
 pub use queue::fair_share::effective_priority;
-pub(crate) use queue::fair_share::{FairShareQueue, QueueOrder};
+pub(crate) use queue::fair_share::{FairShareQueue, QueueOrder, Turn};
 pub(crate) use queue::index::ResourceRequest;
 pub use sweep::{Exclusion, Sweep, SweepTrial, TrialCopy, TrialStart, Values};
 
@@ -63,6 +64,7 @@ use accounting::ledger::Ledger;
 use accounting::limits::FleetLimits;
 use agent_records::AgentRecords;
 use agents::temporary::TemporaryAgents;
+use bookings::Bookings;
 use clone_on_write::CloneOnWrite;
 use history::Timeline;
 use jobs::list_index::ListIndex;
@@ -127,6 +129,9 @@ pub struct State {
     /// Hours and incidents of each agent.
     #[serde(skip_serializing_if = "AgentRecords::is_empty")]
     agent_records: AgentRecords,
+    /// Bookings of whole GPUs.
+    #[serde(skip_serializing_if = "Bookings::is_empty")]
+    bookings: Bookings,
     /// Receipts of the latest other requests.
     #[serde(skip_serializing_if = "Receipts::is_empty")]
     receipts: Receipts,
@@ -179,6 +184,8 @@ struct Snapshot {
     #[serde(default)]
     agent_records: AgentRecords,
     #[serde(default)]
+    bookings: Bookings,
+    #[serde(default)]
     receipts: Receipts,
     #[serde(default)]
     timeline: Timeline,
@@ -209,6 +216,7 @@ impl From<Snapshot> for State {
             kept_tags,
             ledger,
             agent_records,
+            bookings,
             receipts,
             uptime,
             timeline,
@@ -254,6 +262,7 @@ impl From<Snapshot> for State {
             kept_tags,
             ledger,
             agent_records,
+            bookings,
             receipts,
             uptime,
             timeline,
@@ -334,10 +343,11 @@ impl State {
     /// Returns the accrued and current usage of a user.
     pub(crate) fn share(&self, user: &str) -> FairShareUsage {
         let usage = self.usages.get(user).copied().unwrap_or_default();
-        FairShareUsage {
-            usage,
-            current: self.index.current_usage.get(user).copied().unwrap_or_default(),
+        let mut current = self.index.current_usage.get(user).copied().unwrap_or_default();
+        for grant in self.grants_of(user) {
+            current.add(grant.gpu.vram_bytes_total.0, grant.since_ms);
         }
+        FairShareUsage { usage, current }
     }
 
     /// Returns the jobs in a phase.

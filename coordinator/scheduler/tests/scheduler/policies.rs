@@ -1,5 +1,6 @@
 //! Order of jobs, anti-affinity and preemption.
 
+mod bookings;
 mod limits;
 mod repos;
 mod servers;

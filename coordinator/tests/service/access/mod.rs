@@ -2,6 +2,7 @@
 
 mod annotations;
 mod answers;
+mod bookings;
 mod compare;
 mod endings;
 mod hub_api;

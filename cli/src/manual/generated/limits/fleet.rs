@@ -21,6 +21,7 @@ pub(super) fn tables() -> Vec<Table> {
         jobs(),
         results(),
         tags(),
+        bookings(),
         retries(),
         notifications(),
         machines(),
@@ -84,6 +85,13 @@ fn jobs() -> Table {
         .row("scores of a sample", count(Samples::REWARDS_MAX))
         .row("the name of such a score", of(Samples::NAME_CHARS_MAX, "characters"))
         .note("What exceeds these limits is dropped, and the job continues.")
+}
+
+fn bookings() -> Table {
+    Table::new("Bookings")
+        .row("the duration of a booking", time(Duration::from_millis(scheduler::BOOKING_MS_MAX)))
+        .row("waiting bookings of a user", count(scheduler::WAITING_BOOKINGS_MAX))
+        .row("ended bookings that are kept", count(scheduler::ENDED_BOOKINGS_MAX))
 }
 
 fn results() -> Table {

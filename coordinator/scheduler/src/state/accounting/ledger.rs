@@ -58,11 +58,16 @@ impl Ledger {
     pub(in crate::state) fn add(&mut self, job: &Job, known: Option<Attempt>) {
         for record in job.attempts.iter().filter(|record| Some(record.attempt) > known) {
             let account = Account::of(job, &record.agent, record.family.device);
-            for (day, ms) in days_of(record.started_ms, record.ended_ms) {
-                self.add_to(day, account.clone(), ms);
-            }
-            self.drop_oldest_days(SUMS_MAX);
+            self.add_span(&account, record.started_ms, record.ended_ms);
         }
+    }
+
+    /// Adds the time of one attempt or booking.
+    pub(in crate::state) fn add_span(&mut self, account: &Account, from_ms: u64, to_ms: u64) {
+        for (day, ms) in days_of(from_ms, to_ms) {
+            self.add_to(day, account.clone(), ms);
+        }
+        self.drop_oldest_days(SUMS_MAX);
     }
 
     fn add_to(&mut self, day: Day, account: Account, ms: u64) {

@@ -134,6 +134,7 @@ impl State {
     #[must_use]
     pub fn limits(&self) -> LimitsView {
         let names = self.limits.users.keys().chain(self.index.limited.on_gpus.keys());
+        let names = names.chain(self.grants().map(|(booking, _)| &booking.asked.user));
         let row = |user: &String| UserLimits {
             user: user.clone(),
             own: self.limits.own(user),
@@ -143,10 +144,17 @@ impl State {
         LimitsView { default: self.limits.default, users }
     }
 
-    /// Returns the number of a user's jobs on GPUs. Each counts as one GPU, also if it shares one.
+    /// Returns the number of a user's active bookings and jobs on GPUs. Each counts as one GPU, also
+    /// if it shares one.
     #[must_use]
     pub fn gpus_in_use(&self, user: &str) -> u32 {
-        self.index.limited.on_gpus.get(user).map_or(0, |jobs| jobs.len() as u32)
+        let jobs = self.index.limited.on_gpus.get(user).map_or(0, OrdSet::len);
+        (jobs + self.grants_of(user).count()) as u32
+    }
+
+    /// Returns whether a user has all GPUs that the limit allows.
+    pub(crate) fn is_user_at_gpu_limit(&self, user: &str) -> bool {
+        self.limits_of(user).gpus_max.is_some_and(|max| self.gpus_in_use(user) >= max)
     }
 
     /// Returns the jobs that count towards a user's limit of GPUs.
@@ -156,7 +164,7 @@ impl State {
 
     /// Returns whether a job must wait because its user has all GPUs that the limit allows.
     pub(crate) fn is_at_gpu_limit(&self, spec: &StoredSpec) -> bool {
-        self.limits.of_job(spec).gpus_max.is_some_and(|max| self.gpus_in_use(&spec.user) >= max)
+        spec.server().is_none() && self.is_user_at_gpu_limit(&spec.user)
     }
 
     /// Returns the jobs that have reached their time limit and were not asked to stop yet.

@@ -30,6 +30,10 @@ impl State {
             let account = Account::of(job, &lease.agent, lease.basis.family.device);
             days_of(lease.since_ms, state.clock_ms).for_each(|(day, ms)| add(day, &account, ms));
         }
+        for (booking, grant) in state.grants() {
+            let account = grant.account(&booking.asked.user);
+            days_of(grant.since_ms, state.clock_ms).for_each(|(day, ms)| add(day, &account, ms));
+        }
         let row = |((user, machine, device), gpu_ms)| UsageRow { user, machine, device, gpu_ms };
         UsageReport {
             since,

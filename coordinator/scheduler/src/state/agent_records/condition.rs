@@ -22,7 +22,7 @@ impl State {
     /// Returns the condition of an agent. Jobs come before any reason to leave the GPU, because
     /// usage counts them until they have left.
     pub(super) fn condition(&self, agent: &Agent, now_ms: u64) -> AgentCondition {
-        let is_booked = false;
+        let is_booked = self.booking_on(&agent.name).is_some();
         match agent.availability(now_ms) {
             _ if !agent.present => AgentCondition::Offline,
             _ if agent.allocations.jobs() > 0 => AgentCondition::Jobs,

@@ -86,6 +86,7 @@ pub(super) const LEVELS: &[Level] = &[
             "recipe.rewards=tokenize",
             "recipe.rewards=use_stemmer",
             "recipe.rewards=word_order",
+            "snapshot.bookings",
             // As words, they may also be the names of older rewards.
             "recipe.rewards.judge",
             "recipe.rewards.rubric",

@@ -39,10 +39,10 @@ impl State {
     /// Returns whether the log must get a reading before the next plan.
     #[must_use]
     pub fn needs_reading(&self, reading: &ClockReading) -> bool {
-        let is_idle = self.least_urgent_reserved().is_none();
+        let is_idle = self.least_urgent_reserved().is_none() && !self.bookings.has_active();
         let ms_max = if is_idle { UNRECORDED_IDLE_MS_MAX } else { UNRECORDED_MS_MAX };
-        // A fleet without jobs and histories has nothing to time.
-        if self.jobs.is_empty() && !self.has_records() {
+        // A fleet without jobs, bookings and histories has nothing to time.
+        if self.jobs.is_empty() && self.bookings.is_empty() && !self.has_records() {
             return false;
         }
         let advance = self.uptime.advance_to(self.clock_ms, reading);
@@ -86,7 +86,7 @@ impl State {
         moved
     }
 
-    /// Keeps the run times of attempts and the validity of tokens across a step of the date.
+    /// Keeps the run times of attempts and bookings, and the validity of tokens across a step of the date.
     fn skip(&mut self, Advance { measured_ms, date_ms, is_gap }: Advance) -> Vec<JobId> {
         self.skip_in_records(measured_ms, date_ms);
         // A gap counts against tokens, which is the safe side, until the date is set back.
@@ -108,10 +108,12 @@ impl State {
         if measured_ms > 0 && measured_ms.abs_diff(date_ms) >= DAY_MS {
             self.ledger.follow_clock(measured_ms, date_ms);
         }
+        let booked = self.bookings.elapsed_ms(measured_ms);
         let moved = match was_set(measured_ms, date_ms) {
             true => self.move_times(measured_ms, date_ms),
             false => starts.iter().map(|(job, _)| *job).collect(),
         };
+        self.bookings.restore_elapsed(booked, date_ms);
         for (job, from_ms) in starts {
             let ran = MeasuredSpan { from_ms, to_ms: measured_ms.max(from_ms) };
             self.change(job, |job| job.charge_from(date_ms.saturating_sub(ran.ms())));
@@ -147,6 +149,7 @@ impl State {
             Some(_) => ms,
             None => ms.saturating_add(now_ms - before_ms),
         };
+        self.bookings.move_times(moved);
         let live: Vec<_> = self.jobs().filter(|job| !job.is_final()).map(|job| job.id).collect();
         for job in &live {
             self.change(*job, |job| job.move_times(moved));

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::record_change::RecordChange;
 use crate::state::State;
 use crate::state::agents::temporary::TemporaryChange;
+use crate::state::bookings::booking::BookingChange;
 use crate::state::effect::Outcome;
 use crate::state::kept_tags::KeptTags;
 use crate::state::sweep_control::SweepOperation;
@@ -22,6 +23,8 @@ pub enum Operation {
     SweepControl(SweepOperation),
     /// Begins the histories of agents, or notes a notification about some.
     AgentRecords(RecordChange),
+    /// Changes the bookings.
+    Booking(BookingChange),
 }
 
 impl Operation {
@@ -37,6 +40,7 @@ impl State {
             Operation::KeepTags(tags) => self.keep_tags(tags),
             Operation::SweepControl(operation) => self.control_sweep(operation),
             Operation::AgentRecords(change) => self.change_records(change),
+            Operation::Booking(change) => self.change_bookings(change),
         }
     }
 }

@@ -3,6 +3,7 @@
 //! Jobs are sorted by level first: their priority, plus one for each day of waiting, so that every
 //! job starts eventually. Within a level, users with less usage go first. Jobs of one user with the
 //! same priority are sorted by age. Jobs beyond their user's limit of GPUs are left out.
+//! Waiting bookings take their turns among the jobs by the same rules.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -14,6 +15,7 @@ use imbl::shared_ptr::DefaultSharedPtr;
 use super::index::JobClass;
 use crate::state::State;
 use crate::state::accounting::usage::CurrentUsage;
+use crate::state::bookings::booking::Booking;
 
 /// Waiting time that raises the level by one.
 const AGING_MS: u64 = 24 * 3_600_000;
@@ -35,6 +37,9 @@ pub(crate) struct FairShareQueue<'a> {
     heap: BinaryHeap<Reverse<UserKey>>,
     users: Vec<User<'a>>,
     classes: Vec<Queue<'a>>,
+    bookings: Vec<WaitingBooking<'a>>,
+    /// Bookings that may still get their turn in this round.
+    bookings_left: usize,
     /// User of the last job, who returns to the heap before the next one.
     last: Option<usize>,
     /// Times at which failed jobs may be retried, or avoided agents may be used again.
@@ -67,7 +72,11 @@ impl<'a> User<'a> {
 
     /// Returns whether the user's limit of GPUs allows another job of a class.
     fn may_place(&self, class: &JobClass) -> bool {
-        class.request.is_server || self.gpus_left > self.gpus_awaited
+        class.request.is_server || self.has_gpu_left()
+    }
+
+    fn has_gpu_left(&self) -> bool {
+        self.gpus_left > self.gpus_awaited
     }
 }
 
@@ -84,21 +93,52 @@ struct Queue<'a> {
     ahead: Option<Iter<'a>>,
 }
 
+struct WaitingBooking<'a> {
+    booking: &'a Booking,
+    priority: i32,
+    user: usize,
+    has_started: bool,
+}
+
+/// Order of arrival: the number of a job with 0, or that of the last job before a booking with the
+/// booking's number.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Arrival(JobId, u64);
+
+/// Index of a job class or of a booking.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Claimant {
+    Class(usize),
+    Booking(usize),
+}
+
 /// Sort key of users.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct UserKey {
     level: Reverse<i64>,
     usage: u64,
-    job: JobId,
+    arrival: Arrival,
     user: usize,
 }
 
-/// Sort key of the job classes of one user.
+/// Sort key of the job classes and bookings of one user.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct JobClassKey {
     level: Reverse<i64>,
-    job: JobId,
-    class: usize,
+    arrival: Arrival,
+    claimant: Claimant,
+}
+
+/// Job or booking whose turn it is.
+pub(crate) enum Turn<'a> {
+    Job(QueuedJob<'a>),
+    Booking(QueuedBooking<'a>),
+}
+
+/// Next booking of the queue.
+pub(crate) struct QueuedBooking<'a> {
+    pub(crate) booking: &'a Booking,
+    number: usize,
 }
 
 /// Next job of the queue.
@@ -112,23 +152,42 @@ impl<'a> FairShareQueue<'a> {
     pub(crate) fn new(state: &'a State, now_ms: u64) -> Self {
         let mut numbers: HashMap<&str, usize> = HashMap::new();
         let mut users: Vec<User<'a>> = Vec::new();
+        let mut number_of = |name: &'a str| {
+            *numbers.entry(name).or_insert_with(|| {
+                users.push(User::new(state, name, now_ms));
+                users.len() - 1
+            })
+        };
         let mut classes = Vec::with_capacity(state.index.classes.len());
         for (class, jobs) in &state.index.classes {
-            let user = *numbers.entry(&class.user).or_insert_with(|| {
-                users.push(User::new(state, &class.user, now_ms));
-                users.len() - 1
-            });
+            let user = number_of(class.user.as_str());
             let mut rest = jobs.iter();
             classes.push(Queue { class, user, first: rest.next(), rest, ahead: None });
         }
+        let mut bookings = Vec::new();
+        for booking in state.waiting_bookings() {
+            let user = number_of(booking.asked.user.as_str());
+            let priority = state.booking_priority(booking);
+            bookings.push(WaitingBooking { booking, priority, user, has_started: false });
+        }
         let heap = BinaryHeap::with_capacity(users.len());
         let retries = state.index.classes.keys().flat_map(JobClass::changes_ms).collect();
-        let mut fair_share = Self { now_ms, heap, users, classes, last: None, retries, taken: 0 };
+        let mut fair_share = Self {
+            now_ms,
+            heap,
+            users,
+            classes,
+            bookings,
+            bookings_left: 0,
+            last: None,
+            retries,
+            taken: 0,
+        };
         fair_share.begin();
         fair_share
     }
 
-    /// Returns the users with waiting jobs, in the order that [`Self::start_round`] expects.
+    /// Returns the users with waiting jobs or bookings, in the order that [`Self::start_round`] expects.
     pub(crate) fn users(&self) -> impl Iterator<Item = &'a str> {
         self.users.iter().map(|user| user.name)
     }
@@ -164,9 +223,15 @@ impl<'a> FairShareQueue<'a> {
     /// Returns the remaining jobs of this round, assuming that each one is placed.
     fn place_all(&mut self) -> Vec<JobId> {
         let mut jobs = Vec::new();
-        while let Some(queued) = self.next() {
-            jobs.push(queued.job);
-            self.place(&queued, queued.class.request.needs.first().map_or(0, |(_, bytes)| *bytes));
+        while let Some(turn) = self.next() {
+            match turn {
+                Turn::Job(queued) => {
+                    jobs.push(queued.job);
+                    let needs = &queued.class.request.needs;
+                    self.place(&queued, needs.first().map_or(0, |(_, bytes)| *bytes));
+                }
+                Turn::Booking(queued) => self.book(&queued, queued.booking.asked.vram_bytes.0),
+            }
         }
         jobs
     }
@@ -182,19 +247,60 @@ impl<'a> FairShareQueue<'a> {
             self.classes[number].ahead = None;
             self.push(number, self.classes[number].first);
         }
+        self.bookings_left = 0;
+        for (number, waiting) in self.bookings.iter().enumerate() {
+            let user = &mut self.users[waiting.user];
+            if waiting.has_started || !user.has_gpu_left() {
+                continue;
+            }
+            let Booking { id, after_job, requested_ms, .. } = waiting.booking;
+            user.classes.push(Reverse(JobClassKey {
+                level: Reverse(effective_priority(waiting.priority, *requested_ms, self.now_ms)),
+                arrival: Arrival(*after_job, id.0),
+                claimant: Claimant::Booking(number),
+            }));
+            self.bookings_left += 1;
+        }
         (0..self.users.len()).for_each(|user| self.restore_skipped(user));
     }
 
-    /// Returns the next job. Its job class pauses until the job is placed or passed over.
-    pub(crate) fn next(&mut self) -> Option<QueuedJob<'a>> {
+    /// Returns whether a booking may still get its turn in this round.
+    pub(crate) fn has_bookings(&self) -> bool {
+        self.bookings_left > 0
+    }
+
+    /// Returns the next job or booking. A job's class pauses until the job is placed or passed over.
+    pub(crate) fn next(&mut self) -> Option<Turn<'a>> {
         if let Some(user) = self.last.take() {
             self.restore_skipped(user);
         }
         let Reverse(UserKey { user, .. }) = self.heap.pop()?;
-        let Reverse(JobClassKey { job, class: number, .. }) = self.users[user].classes.pop()?;
+        let Reverse(JobClassKey { arrival, claimant, .. }) = self.users[user].classes.pop()?;
         self.last = Some(user);
         self.taken += 1;
-        Some(QueuedJob { job, class: self.classes[number].class, number })
+        Some(match claimant {
+            Claimant::Class(number) => {
+                Turn::Job(QueuedJob { job: arrival.0, class: self.classes[number].class, number })
+            }
+            Claimant::Booking(number) => {
+                self.bookings_left -= 1;
+                Turn::Booking(QueuedBooking { booking: self.bookings[number].booking, number })
+            }
+        })
+    }
+
+    /// Records that the booking has got a GPU with this memory.
+    pub(crate) fn book(&mut self, queued: &QueuedBooking<'a>, vram_bytes: u64) {
+        let waiting = &mut self.bookings[queued.number];
+        waiting.has_started = true;
+        let user = &mut self.users[waiting.user];
+        user.usage += CurrentUsage::initial_usage(vram_bytes);
+        user.gpus_left -= 1;
+    }
+
+    /// Records that the booking holds a GPU until its jobs have ended.
+    pub(crate) fn hold(&mut self, queued: &QueuedBooking<'a>) {
+        self.users[self.bookings[queued.number].user].gpus_awaited += 1;
     }
 
     /// Records that the job was placed. Its user's usage grows, and its job class continues.
@@ -224,19 +330,31 @@ impl<'a> FairShareQueue<'a> {
             return;
         }
         let level = Reverse(effective_priority(class.priority, *submitted_ms, self.now_ms));
-        self.users[*user].classes.push(Reverse(JobClassKey { level, job: *job, class: number }));
+        let key =
+            JobClassKey { level, arrival: Arrival(*job, 0), claimant: Claimant::Class(number) };
+        self.users[*user].classes.push(Reverse(key));
     }
 
     /// Returns a user to the heap if some job classes continue.
     fn restore_skipped(&mut self, user: usize) {
         let own = &mut self.users[user];
-        while own.classes.peek().is_some_and(|key| !own.may_place(self.classes[key.0.class].class))
-        {
+        while let Some(claimant) = own.classes.peek().map(|key| key.0.claimant) {
+            match claimant {
+                Claimant::Class(number) if own.may_place(self.classes[number].class) => break,
+                Claimant::Class(_) => {}
+                Claimant::Booking(_) if own.has_gpu_left() => break,
+                Claimant::Booking(_) => self.bookings_left -= 1,
+            }
             own.classes.pop();
         }
         let User { usage, classes, .. } = own;
-        if let Some(Reverse(JobClassKey { level, job, .. })) = classes.peek() {
-            self.heap.push(Reverse(UserKey { level: *level, usage: *usage, job: *job, user }));
+        if let Some(Reverse(JobClassKey { level, arrival, .. })) = classes.peek() {
+            self.heap.push(Reverse(UserKey {
+                level: *level,
+                usage: *usage,
+                arrival: *arrival,
+                user,
+            }));
         }
     }
 }

@@ -21,6 +21,9 @@ impl State {
         if !agent.is_schedulable() || !agent.owner_availability().is_available() {
             return Err(refuse("the agent takes no new jobs".into()));
         }
+        if self.booking_on(&name).is_some() {
+            return Err(refuse("the GPU is booked".into()));
+        }
         let job = self.jobs.get(&id).ok_or(Refusal::UnknownJob(id))?;
         let Some(placement) = placement.filter(|it| it.joined_ms == agent.joined_ms) else {
             let unmet = job.spec.requirements().and_then(|asked| asked.unmet(&agent.offer));

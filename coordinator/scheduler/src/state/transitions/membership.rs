@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use fleetune_shared::{AgentName, GpuFamily, JobId, Offer};
 
+use crate::state::bookings::booking::BookingEnding;
 use crate::state::effect::{Outcome, done};
 use crate::state::{
     ActiveAttempt, Agent, Allocations, Effect, Health, Job, Phase, Refusal, SecretHash, State,
@@ -134,6 +135,7 @@ impl State {
         }
         let lost: Vec<_> = self.jobs_on(name).map(|job| job.id).collect();
         self.record_agent_loss(name, &lost, "stopped responding while a job ran", now_ms);
+        self.end_booking_on(name, BookingEnding::AgentLost);
         let mut effects = vec![Effect::Replan];
         for id in lost {
             self.change(id, |job| {
@@ -169,6 +171,7 @@ impl State {
         }
         let mut effects = vec![Effect::Replan];
         if paused {
+            self.end_booking_on(name, BookingEnding::Paused);
             for job in self.jobs_on(name) {
                 effects.extend(job.stop(StopReason::Owner));
                 effects.push(Effect::JobChanged(job.id));

@@ -1,0 +1,161 @@
+//! Bookings of whole GPUs.
+
+use fleetune_shared::format_duration;
+use fleetune_shared::internal::{BookingPhase, BookingView};
+use serde_json::{Value, json};
+
+use super::limits::user_label;
+use super::{Show, Style, Table, iso, local_time, sanitize_line};
+
+/// One booking, with what its user has to do.
+pub(crate) struct BookingCard<'a>(pub(crate) &'a BookingView);
+
+/// Table of bookings.
+pub(crate) struct BookingList<'a>(pub(crate) &'a [BookingView]);
+
+/// Returns the agent of a booking; empty before its start.
+fn agent(booking: &BookingView) -> String {
+    booking.agent.as_ref().map(ToString::to_string).unwrap_or_default()
+}
+
+/// Returns why a booking waits or has ended; empty for an active one.
+fn reason(booking: &BookingView) -> String {
+    sanitize_line(booking.waiting.as_deref().or(booking.end_reason.as_deref()).unwrap_or_default())
+}
+
+impl BookingCard<'_> {
+    /// Returns the next steps of the booking's user.
+    fn advice(&self) -> Vec<String> {
+        let BookingView { id, phase, location, started_ms, .. } = self.0;
+        match phase {
+            BookingPhase::Waiting => {
+                vec![format!("`fleetune booking show {id}` names the machine once it has started.")]
+            }
+            BookingPhase::Active => {
+                let mut lines = match location.as_ref().map(|it| (&it.host, &it.device)) {
+                    Some((host, Some(device))) => vec![
+                        format!(
+                            "Log in to {host} with your own account, and run your programs after:"
+                        ),
+                        format!("  export CUDA_VISIBLE_DEVICES={device}"),
+                    ],
+                    Some((host, None)) => vec![format!(
+                        "Log in to {host} with your own account. Its CPU stands in for this GPU."
+                    )],
+                    None => vec![
+                        "The agent has not reported its machine and device; ask its owner."
+                            .to_owned(),
+                    ],
+                };
+                lines.push(format!(
+                    "Fleetune kills nothing: stop your programs by the end. `fleetune booking end {id}` ends it sooner."
+                ));
+                lines
+            }
+            BookingPhase::Ended if started_ms.is_some() => {
+                vec!["Fleetune kills nothing: stop the programs that still use the GPU.".to_owned()]
+            }
+            BookingPhase::Ended => Vec::new(),
+        }
+    }
+}
+
+impl Show for BookingCard<'_> {
+    fn table(&self, _: Style) -> String {
+        let it = self.0;
+        let gpu =
+            it.gpu.as_ref().zip(it.vram_bytes).map(|(name, bytes)| format!("{name}, {bytes}"));
+        let time = |ms: Option<u64>| ms.map(local_time).unwrap_or_default();
+        let fields = [
+            ("user", user_label(&it.user)),
+            ("duration", format_duration(it.duration_ms)),
+            ("reason", reason(it)),
+            ("expected", time(it.expected_start_ms)),
+            ("agent", agent(it)),
+            ("GPU", sanitize_line(&gpu.unwrap_or_default())),
+            ("start", time(it.started_ms)),
+            ("end", time(it.end_ms)),
+            ("note", sanitize_line(&it.note)),
+        ];
+        let mut lines = vec![format!("booking {}: {}", it.id, it.phase.as_str())];
+        let fields = fields.iter().filter(|(_, text)| !text.is_empty());
+        lines.extend(fields.map(|(name, text)| format!("  {name:<10}{text}")));
+        if !it.private {
+            lines.extend(self.advice().into_iter().map(|line| sanitize_line(&line)));
+        }
+        lines.join("\n")
+    }
+
+    fn json(&self) -> Value {
+        let it = self.0;
+        json!({
+            "id": it.id,
+            "user": it.user,
+            "phase": it.phase,
+            "priority": it.priority,
+            "hours": it.duration_ms as f64 / 3.6e6,
+            "requested": iso(it.requested_ms),
+            "waiting": it.waiting,
+            "expected_start": it.expected_start_ms.map(iso),
+            "started": it.started_ms.map(iso),
+            "end": it.end_ms.map(iso),
+            "end_reason": it.end_reason,
+            "agent": it.agent,
+            "gpu": it.gpu,
+            "vram_bytes": it.vram_bytes,
+            "host": it.location.as_ref().map(|place| &place.host),
+            "device": it.location.as_ref().map(|place| &place.device),
+            "note": it.note,
+            "private": it.private,
+        })
+    }
+
+    fn quiet(&self) -> String {
+        self.0.id.to_string()
+    }
+}
+
+impl Show for BookingList<'_> {
+    fn table(&self, style: Style) -> String {
+        let columns = [">id", "user", "phase", "agent", ">duration", "?end", "??note", "?reason"];
+        let mut table = Table::new(style, &columns);
+        for booking in self.0 {
+            table.row([
+                booking.id.to_string().into(),
+                user_label(&booking.user).into(),
+                booking.phase.as_str().into(),
+                agent(booking).into(),
+                format_duration(booking.duration_ms).into(),
+                booking.end_ms.map(local_time).unwrap_or_default().into(),
+                sanitize_line(&booking.note).into(),
+                reason(booking).into(),
+            ]);
+        }
+        table.text("no bookings; `fleetune book 2h` books a GPU")
+    }
+
+    fn json(&self) -> Value {
+        self.0.iter().map(|booking| BookingCard(booking).json()).collect()
+    }
+
+    fn quiet(&self) -> String {
+        Vec::from_iter(self.0.iter().map(|booking| booking.id.to_string())).join("\n")
+    }
+}
+
+/// Section of [the JSON reference](super::json_keys).
+pub(super) const JSON_KEYS: &str = "\
+## Bookings
+
+`book`, `booking show` and `booking end` print one object, and `bookings` a list of them.
+
+- `id`, `user`, `priority`, `hours`, `requested`: Its number, and who asked for what and when.
+- `phase`: `waiting`, `active` or `ended`.
+- `waiting`, `expected_start`: Why it waits, and the forecast of its start.
+- `started`, `end`: Its start, and the time at which it will end or has ended.
+- `end_reason`: Why it has ended.
+- `agent`, `gpu`, `vram_bytes`: The agent, and the name and memory of its GPU.
+- `host`, `device`: The machine, and the value for `CUDA_VISIBLE_DEVICES`. A declared GPU has no
+    device.
+- `note`: Its user's note.
+- `private`: Whether it is another user's, so that `host`, `device` and `note` are empty.";

@@ -1,0 +1,37 @@
+//! Starts and ends of bookings, which the commands of [`super::plan`] cannot express.
+
+use fleetune_shared::AgentName;
+use fleetune_shared::internal::GpuLocation;
+
+use super::{Decision, agents, decisions};
+use crate::Liveness;
+use crate::state::State;
+use crate::state::bookings::booking::{Booking, BookingChange};
+
+/// Returns the changes of bookings that the leader should propose next: the ends that are due, or
+/// else the starts. [`super::plan`] makes the same round, and so leaves their GPUs free.
+#[must_use]
+pub fn plan_bookings(
+    state: &State,
+    liveness: &Liveness,
+    now_ms: u64,
+    location_of: impl Fn(&AgentName) -> Option<GpuLocation>,
+) -> Vec<BookingChange> {
+    if state.clock_was_set(now_ms) {
+        return Vec::new();
+    }
+    let end = |booking: &Booking| {
+        Some(BookingChange::End { booking: booking.id, ending: state.due_ending(booking, now_ms)? })
+    };
+    let ends: Vec<_> = state.open_bookings().filter_map(end).collect();
+    if !ends.is_empty() || !state.has_waiting_bookings() {
+        return ends;
+    }
+    let start = |decision| match decision {
+        Decision::Book { booking, agent, claim } if claim.starts => {
+            Some(BookingChange::Start { booking, location: location_of(&agent), agent })
+        }
+        _ => None,
+    };
+    decisions(state, &agents(state, liveness), now_ms).into_iter().filter_map(start).collect()
+}

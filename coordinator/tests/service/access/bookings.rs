@@ -1,0 +1,55 @@
+//! Bookings on a fleet with logins.
+
+use std::time::Duration;
+
+use fleetune_proto::ErrorCode;
+use fleetune_proto::client::REQUEST_ID_HEADER;
+use fleetune_proto::internal::{Bookings, to_json};
+use fleetune_shared::internal::{BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest};
+use fleetune_shared::{Offer, Role};
+use prost::Message as _;
+
+use super::{KEY, Sender};
+use crate::agent::{FakeAgent, offer};
+use crate::rig::{GIB, Rig};
+
+#[tokio::test]
+async fn a_booking_is_made_once_and_belongs_to_its_user() {
+    let rig = Rig::start_secured().await;
+    let ann = Sender::user(&rig, "ann", Role::Submitter).await;
+    let bob = Sender::user(&rig, "bob", Role::Submitter).await;
+    let request =
+        BookingRequest { duration_ms: 3_600_000, note: "secret".into(), ..Default::default() };
+    let refused = Bookings(&ann.client).book(&request).await.unwrap_err();
+    assert!(refused.message.contains("--label bookable"), "{}", refused.message);
+
+    let desk = Sender::agent(&rig, "desk", KEY).await;
+    let bookable = Offer { labels: [BOOKABLE_LABEL.to_owned()].into(), ..offer(GIB) };
+    let _agent = FakeAgent::join_by(&desk.client, "desk", (KEY, 0), bookable, &[]).await.unwrap();
+    while rig.client().agents().await.unwrap().is_empty() {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    let body = to_json(&request).encode_to_vec();
+    for _ in 0..2 {
+        ann.send("Bookings/Book", &body, &[(REQUEST_ID_HEADER, "again")]).await.rest().await;
+    }
+    let for_ann = BookingRequest { user: "ann".into(), ..request };
+    assert_eq!(Bookings(&bob.client).book(&for_ann).await.unwrap_err().code, ErrorCode::Denied);
+
+    let seen = Bookings(&bob.client).list(true).await.unwrap();
+    let [other] = &seen[..] else { panic!("{seen:?}") };
+    assert_eq!((other.user.as_str(), other.note.as_str(), other.private), ("ann", "", true));
+    let page = bob.send("GET /api/bookings", &[], &[]).await.rest().await;
+    let page = String::from_utf8(page).unwrap();
+    assert!(page.contains("ann") && !page.contains("secret"), "{page}");
+    assert_eq!(Bookings(&ann.client).get(other.id).await.unwrap().note, "secret");
+
+    assert_eq!(Bookings(&bob.client).end(other.id).await.unwrap_err().code, ErrorCode::Denied);
+    assert_eq!(Bookings(&ann.client).end(other.id).await.unwrap().phase, BookingPhase::Ended);
+    let again = Bookings(&rig.client()).end(other.id).await.unwrap();
+    assert_eq!(again.end_reason.as_deref(), Some("ended by ann"));
+    assert_eq!(
+        Bookings(&ann.client).get(BookingId(2)).await.unwrap_err().code,
+        ErrorCode::NotFound
+    );
+}
