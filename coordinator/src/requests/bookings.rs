@@ -5,7 +5,6 @@ use fleetune_scheduler::internal::bookings::{
     Booking, BookingChange, BookingEnding, admit_booking, booking_views,
 };
 use fleetune_scheduler::state::State;
-use fleetune_shared::UserName;
 use fleetune_shared::internal::{BookingId, BookingRequest, BookingView};
 
 use super::admission::owner_of;
@@ -24,10 +23,7 @@ pub(crate) async fn book(
     caller: &Caller,
     asked: BookingRequest,
 ) -> Result<BookingId, Error> {
-    let asked = BookingRequest { user: owner_of(caller, asked.user.clone())?, ..asked };
-    if !asked.user.is_empty() {
-        asked.user.parse::<UserName>().map_err(|why| Error::Invalid(why.to_string()))?;
-    }
+    let asked = BookingRequest { user: owner_of(caller, asked.user)?, ..asked };
     let request_id = caller.request_id();
     let made = || coordinator.state(|state| Some(state.booking_of_request(&request_id)?.id));
     coordinator.node.read_barrier().await?;

@@ -1,6 +1,6 @@
 //! A booking, with real processes.
 
-use fleetune_tests::{Sandbox, webhook};
+use fleetune_tests::{Sandbox, TIMEOUT, webhook};
 use serde_json::json;
 
 use crate::PROGRAM;
@@ -9,11 +9,10 @@ use crate::PROGRAM;
 fn a_booking_names_its_machine_and_ends_when_the_owner_pauses_the_agent() {
     let mut fleet = Sandbox::new(PROGRAM);
     let (url, messages) = webhook(200);
-    fleet.kill_coordinator();
     fleet.start_coordinator_with(&["--notify", &url], &[]);
     fleet.start_agent_with("desk", &["--vram", "1GiB", "--label", "bookable"], &[]);
     let json = |line: &str| fleet.json(&Vec::from_iter(line.split(' '))).expect(line);
-    let message = || messages.recv_timeout(std::time::Duration::from_secs(120)).unwrap();
+    let message = || messages.recv_timeout(TIMEOUT).unwrap();
 
     let refused = fleet.cli(&["book", "1h", "--vram", "2GiB"]);
     assert!(

@@ -16,7 +16,7 @@ use crate::output::{UsageGroup, UsageTables, now_ms};
 /// An attempt counts from its placement to its end, also if it fails or still runs, and in full if
 /// it shares a GPU. ON CPU is the part in which a CPU computed for a declared GPU. A multi-GPU
 /// machine is one machine, and servers are the row `(servers)`. Days are in UTC, and their sums
-/// stay when jobs are removed.
+/// stay when jobs are removed. A booking counts from its start to its end.
 #[derive(Debug, Args)]
 pub(crate) struct Usage {
     /// First day: a date such as 2026-03-01, or an age such as 7d

@@ -23,7 +23,7 @@ pub(super) fn bookable(state: &State, capacities: &[GpuCapacity<'_>]) -> Vec<usi
 impl PlacementState<'_> {
     /// Gives a booking an idle GPU: of the fastest tier, the one with the least memory. Without one,
     /// holds the GPU that is expected to be idle first; later jobs then use it only if they end
-    /// before that. Returns `None` if each suitable GPU is unavailable or promised.
+    /// before that. Returns `None` if each suitable GPU is unavailable or reserved.
     pub(in crate::placement) fn claim(&mut self, booking: &Booking) -> Option<Claim> {
         let suits = |number: &usize| {
             let capacity = &self.capacities[*number];
@@ -62,7 +62,7 @@ impl PlacementState<'_> {
 
 impl GpuCapacity<'_> {
     /// Returns when the GPU is expected to have no jobs; `None` if that is unknown, as it is after
-    /// this round has promised it to a job.
+    /// this round has reserved it for a job.
     fn idle_ms(&self, now_ms: u64) -> Option<u64> {
         if self.slots_later < self.agent.jobs_max() {
             return None;

@@ -15,7 +15,7 @@ pub struct Booking {
     pub id: BookingId,
     /// Id that all attempts of its request share.
     pub request_id: RequestId,
-    /// What its user has asked for.
+    /// The request of its user.
     pub asked: BookingRequest,
     /// Highest number of a job at the time of the request, which gives its age among jobs.
     pub after_job: JobId,

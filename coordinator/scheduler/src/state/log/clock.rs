@@ -86,7 +86,8 @@ impl State {
         moved
     }
 
-    /// Keeps the run times of attempts and bookings, and the validity of tokens across a step of the date.
+    /// Keeps the run times of attempts and bookings, and the validity of tokens, across a step of
+    /// the date.
     fn skip(&mut self, Advance { measured_ms, date_ms, is_gap }: Advance) -> Vec<JobId> {
         self.skip_in_records(measured_ms, date_ms);
         // A gap counts against tokens, which is the safe side, until the date is set back.
