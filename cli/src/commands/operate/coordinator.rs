@@ -174,7 +174,8 @@ pub(crate) struct CoordinatorArgs {
     keep_tags: Vec<String>,
     #[command(flatten)]
     disk: DiskArgs,
-    /// Send a notification when a job or sweep ends; may be given several times
+    /// Send a notification when a job or sweep ends, or a booking starts or ends; may be given
+    /// several times
     ///
     /// Webhooks and topics also hear of agents that disappear, become faulty or are back. Such JSON
     /// has the `kind` agent, the names with commas as `id`, and the `phase` disappeared, faulty or

@@ -168,7 +168,7 @@ fn round<'a>(
     let mut decisions = Vec::new();
     let (mut backfill_reservations, mut placements) = (0, Vec::new());
     while (!is_settled(fleet, preemptions) || fair_share.has_bookings())
-        && let Some(turn) = fair_share.next()
+        && let Some(turn) = fair_share.next_turn()
     {
         let queued = match turn {
             Turn::Job(queued) => queued,

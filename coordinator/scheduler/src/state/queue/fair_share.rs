@@ -223,15 +223,9 @@ impl<'a> FairShareQueue<'a> {
     /// Returns the remaining jobs of this round, assuming that each one is placed.
     fn place_all(&mut self) -> Vec<JobId> {
         let mut jobs = Vec::new();
-        while let Some(turn) = self.next() {
-            match turn {
-                Turn::Job(queued) => {
-                    jobs.push(queued.job);
-                    let needs = &queued.class.request.needs;
-                    self.place(&queued, needs.first().map_or(0, |(_, bytes)| *bytes));
-                }
-                Turn::Booking(queued) => self.book(&queued, queued.booking.asked.vram_bytes.0),
-            }
+        while let Some(queued) = self.next() {
+            jobs.push(queued.job);
+            self.place(&queued, queued.class.request.needs.first().map_or(0, |(_, bytes)| *bytes));
         }
         jobs
     }
@@ -269,8 +263,18 @@ impl<'a> FairShareQueue<'a> {
         self.bookings_left > 0
     }
 
+    /// Returns the next job, assuming that each booking before it gets a GPU.
+    pub(crate) fn next(&mut self) -> Option<QueuedJob<'a>> {
+        loop {
+            match self.next_turn()? {
+                Turn::Job(queued) => return Some(queued),
+                Turn::Booking(queued) => self.book(&queued, queued.booking.asked.vram_bytes.0),
+            }
+        }
+    }
+
     /// Returns the next job or booking. A job's class pauses until the job is placed or passed over.
-    pub(crate) fn next(&mut self) -> Option<Turn<'a>> {
+    pub(crate) fn next_turn(&mut self) -> Option<Turn<'a>> {
         if let Some(user) = self.last.take() {
             self.restore_skipped(user);
         }
