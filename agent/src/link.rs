@@ -62,7 +62,9 @@ pub(crate) async fn maintain(
     let mut pauses = BACKOFF.build();
     loop {
         let mut welcomed = false;
-        let Err(status) = run_connection(&client, allocation, location.as_ref(), &events, &mut welcomed).await else {
+        let Err(status) =
+            run_connection(&client, allocation, location.as_ref(), &events, &mut welcomed).await
+        else {
             return;
         };
         client.note_failure(&status);

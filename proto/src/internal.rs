@@ -2,9 +2,9 @@
 
 pub use crate::allocation::{Departure, allocation_of, set_allocation};
 pub use crate::client::agent_histories::agent_histories;
+pub use crate::client::bookings::Bookings;
 pub use crate::client::demand::demand;
 pub use crate::client::disk_use::stored_bytes;
-pub use crate::client::bookings::Bookings;
 pub use crate::client::job_views::{JobViews, ReadsJobs};
 pub use crate::client::judges::{grade_as_user, grade_for_job, job_of_model};
 pub use crate::client::sweep_control::{adjust_sweep, as_retries, trial_losses};

@@ -6,7 +6,10 @@
 use std::collections::BTreeMap;
 
 use fleetune_scheduler::state::{Job, Phase};
-use fleetune_shared::internal::{AgentDetails, AgentExtras, HasScorers, JobExtras, JobLine, PipelineDetails, PipelineExtras, SweepDetails, SweepExtras, BookingView};
+use fleetune_shared::internal::{
+    AgentDetails, AgentExtras, BookingView, HasScorers, JobExtras, JobLine, PipelineDetails,
+    PipelineExtras, SweepDetails, SweepExtras,
+};
 use fleetune_shared::view::{Explanation, FailureView, GpuVerdict, JobSummary};
 use fleetune_shared::{Requirements, SweepView, TrialView};
 
