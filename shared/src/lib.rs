@@ -23,6 +23,7 @@ mod compat_view;
 mod demand;
 mod estimate;
 mod event;
+mod expected_end;
 mod gpu;
 mod gpu_family;
 mod gpu_time;

@@ -11,6 +11,8 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
+use crate::booking::BookingView;
+use crate::expected_end::ExpectedEnd;
 use crate::recipe::{SweepGoal, SweepStrategy, eval_metric_name};
 use crate::view::{AgentView, JobSummary, JobView};
 use crate::{JobId, PipelineView, ResultScores, SweepPhase, SweepView, TrainSummary};
@@ -54,6 +56,8 @@ impl ChosenBy {
 pub struct SweepExtras {
     /// Trials by state.
     pub trial_counts: Option<TrialCounts>,
+    /// `None` if it has ended, is paused, or nothing is known about its speed.
+    pub expected_end: Option<ExpectedEnd>,
     /// Parameters that have no effect.
     pub idle_keys: Vec<String>,
     /// Value of the metric for the best complete trial.
@@ -81,12 +85,20 @@ pub struct TrialCounts {
 /// Fields of an agent that its released view lacks. An older coordinator leaves the defaults.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct AgentExtras {}
+pub struct AgentExtras {
+    /// Whether it ends when it is idle, as in an allocation of a cluster.
+    pub temporary: bool,
+    /// Booking that has its GPU.
+    pub booking: Option<BookingView>,
+}
 
 /// Fields of a pipeline that its released view lacks. An older coordinator leaves the defaults.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct PipelineExtras {}
+pub struct PipelineExtras {
+    /// `None` if it has ended, or nothing is known about its speed.
+    pub expected_end: Option<ExpectedEnd>,
+}
 
 /// Fields of a [`SweepView`] that lists show. Its size does not grow with the trials.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -245,6 +257,9 @@ pub struct Overview {
     /// Pipelines that have not ended, newest first.
     #[serde(default)]
     pub pipelines: Vec<PipelineDetails>,
+    /// Bookings that wait or have a GPU.
+    #[serde(default)]
+    pub bookings: Vec<BookingView>,
 }
 
 impl Overview {

@@ -74,7 +74,7 @@ pub(crate) fn one(views: &Views<'_>, id: BookingId) -> Result<BookingView, Error
     Ok(visible(views, [find(views.state(), id)?]).swap_remove(0))
 }
 
-fn visible<'b>(
+pub(super) fn visible<'b>(
     views: &Views<'_>,
     bookings: impl IntoIterator<Item = &'b Booking>,
 ) -> Vec<BookingView> {

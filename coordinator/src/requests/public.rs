@@ -140,7 +140,8 @@ pub(super) fn explanation(job: &Job, why: Explanation) -> Explanation {
 
 /// Returns an agent as users who are not admins see it.
 pub(super) fn agent(mut agent: AgentDetails) -> AgentDetails {
-    let AgentExtras {} = &mut agent.extras;
+    // The booking is already as its reader may see it.
+    let AgentExtras { temporary: _, booking: _ } = &mut agent.extras;
     // Any user who knows the hash of a file can name it in a job.
     agent.offer.blobs_cached.clear();
     agent
@@ -148,7 +149,7 @@ pub(super) fn agent(mut agent: AgentDetails) -> AgentDetails {
 
 /// Returns the pipeline of another user.
 pub(super) fn pipeline(mut pipeline: PipelineDetails) -> PipelineDetails {
-    let PipelineExtras {} = &mut pipeline.extras;
+    let PipelineExtras { expected_end: _ } = &mut pipeline.extras;
     for stage in &mut pipeline.stages {
         stage.message = stage.message.take().map(|_| PRIVATE_MESSAGE.into());
         // The job of a sweep's stage is its best trial.
@@ -167,6 +168,7 @@ pub(super) fn sweep(
     let SweepExtras {
         // Public.
         trial_counts: _,
+        expected_end: _,
         // Shown with the results.
         best_value,
         best_values,

@@ -20,7 +20,7 @@ use fleetune_shared::view::{AgentView, Explanation, JobFilter, JobPage, JobPhase
 use fleetune_shared::{DryRun, JobId, JobSpec, PipelineView, SweepView, TrialView};
 
 use super::caller::Caller;
-use super::public;
+use super::{bookings, public};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -218,13 +218,16 @@ impl<'a> Views<'a> {
             agents: self.agents(),
             sweeps: sweeps.flat_map(|name| self.sweep(name, Importances::Omitted)).collect(),
             pipelines: pipelines.groups.iter().flat_map(|name| self.pipeline(name)).collect(),
+            bookings: bookings::list(self, false),
             ..Overview::of_jobs(placed, queue, last(JobPhase::Succeeded), last(JobPhase::Failed))
         }
     }
 
     /// Adds to the view of an agent the fields that it lacks.
     fn open_agent(&self, view: AgentView) -> AgentDetails {
-        Open::new(view, AgentExtras {})
+        let temporary = self.state.is_temporary(&view.name);
+        let booking = bookings::visible(self, self.state.booking_on(&view.name)).pop();
+        Open::new(view, AgentExtras { temporary, booking })
     }
 
     /// Returns the views of all agents.
@@ -257,6 +260,7 @@ impl<'a> Views<'a> {
         let idle_keys = self.idle_keys(&view.name);
         let extras = SweepExtras {
             trial_counts: Some(trial_counts(&self.state, &view, now_ms)),
+            expected_end: None,
             best_value: view.best().and_then(|best| best.results.last()?.value),
             best_values: sweep::best_values(&view, &idle_keys),
             idle_keys,
@@ -329,7 +333,7 @@ impl<'a> Views<'a> {
 
     /// Adds to the view of a pipeline the fields that it lacks.
     fn open_pipeline(&self, view: PipelineView) -> PipelineDetails {
-        Open::new(view, PipelineExtras {})
+        Open::new(view, PipelineExtras { expected_end: None })
     }
 
     /// Returns one page of pipelines.
