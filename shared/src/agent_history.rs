@@ -18,7 +18,8 @@ pub struct AgentHistoryQuery {
     pub by_week: bool,
 }
 
-/// Time of an agent in milliseconds. Each moment that a leader has measured is in one field.
+/// Time of an agent in milliseconds. Each moment that a leader has measured is in one field, except
+/// for the time between the allocations of a temporary agent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentTime {
     /// At least one job had memory reserved.

@@ -13,7 +13,7 @@ use super::{Field, Show, Style, Table, iso, local_time, sanitize_line};
 const COLUMNS: [&str; 8] =
     [">offered", ">jobs", "?>booked", ">idle", ">owner", "?>drained", ">faulty", ">offline"];
 const LEGEND: &str =
-    "offered = jobs + booked + idle; time in which no coordinator ran is in no column";
+    "offered = jobs + booked + idle; time without a coordinator or allocation is in no column";
 const NOT_BEGUN: &str = "no history yet; it begins when every coordinator runs 0.5.0 or later";
 
 /// Result of `fleetune agent show`.

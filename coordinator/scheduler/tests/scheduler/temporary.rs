@@ -1,11 +1,12 @@
 //! Temporary agents: the next allocation inherits nothing, and earlier GPUs count for a while.
 
-use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::limits::{DORMANT_NAMES_MAX, GONE_AGENTS_MAX, TEMPORARY_KEPT_MS};
 use fleetune_scheduler::internal::temporary::{TemporaryChange, beside_join, expiry, replacement};
+use fleetune_scheduler::internal::{Operation, RecordChange, agent_histories, agent_news};
 use fleetune_scheduler::state::{
     AccessChange, Admission, ClockReading, Command, Entry, Health, Refusal, State, Submitted,
 };
+use fleetune_shared::internal::{AgentHistoryQuery, AgentTime, IncidentKind};
 use fleetune_shared::{Device, JobId, RequestId};
 
 use crate::oom_retry::{runs_out, trains};
@@ -266,4 +267,27 @@ fn pods_with_fresh_names_displace_no_reused_name_and_no_large_gpu() {
     assert_eq!(fleet.state.access().agents().count(), DORMANT_NAMES_MAX);
     assert!(fleet.state.access().key_of(&name("slurm")).is_some());
     assert!(enroll(&mut fleet, "more", 2_000, 1).is_err(), "expiry gives no use back");
+}
+
+#[test]
+fn the_history_has_only_the_allocations_and_no_news() {
+    let mut fleet = timed_fleet();
+    join(&mut fleet, "a", 8.0, Some(1));
+    operate(&mut fleet, Operation::AgentRecords(RecordChange::Begin)).unwrap();
+    fleet.wait(HOUR);
+    leave(&mut fleet, "a").unwrap();
+    expire_after(&mut fleet, 50 * HOUR);
+    join(&mut fleet, "a", 8.0, Some(2));
+    fleet.wait(HOUR);
+    leave(&mut fleet, "a").unwrap();
+    let history = |state: &State| {
+        assert!(agent_news(state, 0).is_empty());
+        agent_histories(state, &AgentHistoryQuery::default()).unwrap().remove(0)
+    };
+    let orderly = history(&fleet.state);
+    assert_eq!(orderly.total, AgentTime { idle_ms: 2 * HOUR, ..AgentTime::default() });
+    assert!(orderly.incidents.is_empty());
+    join(&mut fleet, "a", 8.0, Some(3));
+    fleet.apply(Command::AgentLost { agent: name("a"), now_ms: fleet.now_ms });
+    assert_eq!(history(&fleet.state).incidents[0].kind, IncidentKind::Disappeared);
 }

@@ -50,6 +50,9 @@ impl AgentCalendar {
 
     /// Adds the time between two dates; none if the second is earlier.
     pub(super) fn add(&mut self, condition: AgentCondition, from_ms: u64, to_ms: u64) {
+        if condition == AgentCondition::Returned {
+            return;
+        }
         for (day, ms) in days_of(from_ms, to_ms) {
             self.days.entry(day.0).or_default()[condition as usize] += ms;
         }

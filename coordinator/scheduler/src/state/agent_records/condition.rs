@@ -16,6 +16,8 @@ pub(super) enum AgentCondition {
     Drained,
     Faulty,
     Offline,
+    /// A temporary agent between two allocations. This time is not stored.
+    Returned,
 }
 
 impl State {
@@ -24,6 +26,7 @@ impl State {
     pub(super) fn condition(&self, agent: &Agent, now_ms: u64) -> AgentCondition {
         let is_booked = self.booking_on(&agent.name).is_some();
         match agent.availability(now_ms) {
+            _ if !agent.present && self.is_temporary(&agent.name) => AgentCondition::Returned,
             _ if !agent.present => AgentCondition::Offline,
             _ if agent.allocations.jobs() > 0 => AgentCondition::Jobs,
             _ if is_booked => AgentCondition::Booked,

@@ -1,7 +1,7 @@
 //! History of each agent: its time by condition, and its incidents.
 //!
 //! ```text
-//!   entry ──▶ transition ──▶ `condition` of each agent ── changed? ──▶ the time since goes to its days
+//!   entry ──▶ transition ──▶ `condition` of its agents ── changed? ──▶ the time since goes to its days
 //!   step of the date ──────▶ all agents are counted up to the step, and continue after it
 //! ```
 //!
@@ -25,7 +25,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::state::clone_on_write::CloneOnWrite;
 use crate::state::effect::{Outcome, done};
 use crate::state::log::record_change::{AgentStanding, RecordChange};
-use crate::state::{Applied, Entry, State};
+use crate::state::{Agent, Applied, Command, Entry, State};
 use calendar::AgentCalendar;
 use condition::AgentCondition;
 use incidents::{INCIDENTS_MAX, Subject};
@@ -95,6 +95,22 @@ impl AgentRecord {
     }
 }
 
+/// Returns the agents that are looked at after a frequent command; `None` for all. What such a command
+/// does to other agents, as when it ends their backoff, is left to `State::has_stale_records`.
+fn scope_of(command: &Command) -> Option<Vec<AgentName>> {
+    match command {
+        Command::Join { agent, .. }
+        | Command::Offer { agent, .. }
+        | Command::AgentLost { agent, .. }
+        | Command::Assign { agent, .. }
+        | Command::Report { agent, .. } => Some(vec![agent.clone()]),
+        Command::Submit { .. } | Command::BeginTrial { .. } | Command::Annotate { .. } => {
+            Some(Vec::new())
+        }
+        _ => None,
+    }
+}
+
 /// Returns whether the leader should propose [`RecordChange::Begin`].
 #[must_use]
 pub fn needs_records(state: &State) -> bool {
@@ -123,6 +139,7 @@ impl State {
         apply: fn(&mut Self, Entry) -> Applied,
     ) -> Applied {
         let mut subject = Subject::of(self, &entry);
+        let scope = scope_of(&entry.command);
         let is_timed = entry.is_timed();
         let before_ms = self.clock_ms;
         let applied = apply(self, entry);
@@ -135,7 +152,7 @@ impl State {
         if applied.reply.is_err() {
             subject = None;
         }
-        self.record_conditions(subject.as_ref());
+        self.record_conditions(scope.as_deref(), subject.as_ref());
         if let Some(subject) = subject {
             let incidents = subject.incidents(self);
             for incident in incidents {
@@ -147,17 +164,27 @@ impl State {
         applied
     }
 
-    fn record_conditions(&mut self, subject: Option<&Subject>) {
+    /// Records the conditions of the agents in `scope`, or of all.
+    fn record_conditions(&mut self, scope: Option<&[AgentName]>, subject: Option<&Subject>) {
         let now_ms = self.clock_ms;
-        for (name, condition) in self.new_conditions(now_ms) {
+        let change = |agent: &Agent| {
+            let condition = self.new_condition(agent, now_ms)?;
+            Some((agent.name.clone(), condition))
+        };
+        let changed: Vec<_> = match scope {
+            Some(names) => names.iter().filter_map(|name| change(self.agent(name)?)).collect(),
+            None => self.agents().filter_map(change).collect(),
+        };
+        for (name, condition) in changed {
             let Some(record) = self.agent_records.by_agent.get_mut(&name) else {
                 let record = CloneOnWrite::from(AgentRecord::new(condition, now_ms));
                 self.agent_records.by_agent.insert(name, record);
                 continue;
             };
             // As in the ledger, a lost attempt ends at the agent's last sign of life.
-            if let Some(silent_ms) =
-                subject.filter(|it| it.name == name).and_then(|it| it.silent_ms)
+            if record.condition != AgentCondition::Returned
+                && let Some(silent_ms) =
+                    subject.filter(|it| it.name == name).and_then(|it| it.silent_ms)
             {
                 record.enter(AgentCondition::Offline, now_ms.saturating_sub(silent_ms));
             }
@@ -172,20 +199,11 @@ impl State {
         }
     }
 
-    /// Returns the agents whose records lack their condition. Both maps are sorted, so no lookup is
-    /// needed.
-    fn new_conditions(&self, now_ms: u64) -> Vec<(AgentName, AgentCondition)> {
-        let mut records = self.agent_records.by_agent.iter().peekable();
-        let mut changed = Vec::new();
-        for agent in self.agents() {
-            while records.next_if(|(name, _)| **name < agent.name).is_some() {}
-            let record = records.next_if(|(name, _)| **name == agent.name);
-            let condition = self.condition(agent, now_ms);
-            if record.is_none_or(|(_, record)| record.condition != condition) {
-                changed.push((agent.name.clone(), condition));
-            }
-        }
-        changed
+    /// Returns an agent's condition if its record lacks it.
+    fn new_condition(&self, agent: &Agent, now_ms: u64) -> Option<AgentCondition> {
+        let condition = self.condition(agent, now_ms);
+        let record = self.agent_records.by_agent.get(&agent.name);
+        record.is_none_or(|it| it.condition != condition).then_some(condition)
     }
 
     /// Returns whether there is an agent whose time is counted.
@@ -193,9 +211,10 @@ impl State {
         !self.agent_records.by_agent.is_empty()
     }
 
-    /// Returns whether time alone has changed a condition, as the end of a backoff does.
+    /// Returns whether a condition has changed unnoticed, as at the end of a backoff. The leader then
+    /// proposes a `Clock`.
     pub(in crate::state) fn has_stale_records(&self, now_ms: u64) -> bool {
-        self.has_records() && !self.new_conditions(now_ms).is_empty()
+        self.has_records() && self.agents().any(|agent| self.new_condition(agent, now_ms).is_some())
     }
 
     /// Leaves out a step of the date. Days move as those of the ledger do.

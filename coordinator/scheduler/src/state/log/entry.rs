@@ -144,6 +144,7 @@ impl Operation {
     /// Beside any command but `Clock`, an operation must be one that is never refused.
     #[must_use]
     pub fn beside(self, entry: Entry) -> Entry {
+        debug_assert!(entry.operation.is_none(), "an entry has one operation");
         Entry { operation: Some(self), ..entry }
     }
 }
