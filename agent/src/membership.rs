@@ -14,6 +14,7 @@ use fleetune_blobs::AtomicFile;
 use fleetune_proto::client::{
     AddressBook, AgentCertificate, Client, ClientError, ErrorCode, split_addresses,
 };
+use fleetune_proto::internal::enroll_in;
 use fleetune_proto::tls::{Credentials, Fingerprint, Proof, Token, hash_secret};
 use fleetune_proto::waiting::Waiting;
 use fleetune_shared::AgentName;
@@ -141,6 +142,7 @@ impl Membership {
         folder: &Path,
         agent_key: &str,
         has_joined: bool,
+        allocation: Option<u64>,
     ) -> Result<Option<Self>, AgentError> {
         let path = folder.join(FILE);
         let stored = StoredCertificate::read(&path)?;
@@ -154,7 +156,7 @@ impl Membership {
         };
         let stored = match (stored, &settings.token) {
             (Some(stored), _) if is_used(&stored) => stored,
-            (stored, Some(token)) => match join(settings, folder, agent_key, token).await {
+            (stored, Some(token)) => match join(settings, folder, agent_key, token, allocation).await {
                 Ok(stored) => {
                     info!("agent {} joined the fleet at {}", settings.name, settings.join);
                     save(&path, &stored).map_err(AgentError::io(&path))?;
@@ -247,13 +249,14 @@ async fn join(
     folder: &Path,
     agent_key: &str,
     token: &Token,
+    allocation: Option<u64>,
 ) -> Result<StoredCertificate, AgentError> {
     let anonymous = Credentials { authority: token.authority, proof: Proof::None };
     let client = connect(&settings.join, Some(anonymous), folder)?;
-    let (secret, token_hash) = (Some(token.secret.as_str()), hash_secret(&token.secret));
+    let token_hash = hash_secret(&token.secret);
     let mut waiting = client.waiting_for("admission to the fleet").at_once();
     loop {
-        match client.enroll_with_token_hash(&settings.name, agent_key, secret, token_hash).await {
+        match enroll_in(allocation, &client, &settings.name, agent_key, &token.secret).await {
             Ok(certificate) => {
                 return Ok(StoredCertificate::new(
                     &settings.join,

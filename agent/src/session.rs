@@ -85,8 +85,9 @@ pub(crate) async fn run(
     // Checked first, because a join token works only once.
     let zone = owner::time_zone(&settings.owner)?;
     let mut shutdown = std::pin::pin!(shutdown);
+    let allocation_id = allocation.as_ref().map(|it| it.id);
     let membership = tokio::select! {
-        membership = Membership::open(&settings, folder.root(), &key, has_joined) => membership?,
+        membership = Membership::open(&settings, folder.root(), &key, has_joined, allocation_id) => membership?,
         () = &mut shutdown => return Ok(()),
         () = over(allocation.as_deref()) => {
             warn!("agent {} ends: it was not admitted within --exit-after-idle", settings.name);
@@ -177,7 +178,7 @@ pub(crate) async fn run(
     }
     let address = client.addresses().join(", ");
     info!("agent {} joins {address}", session.name);
-    let link = link::maintain(client, allocation.as_ref().map(|it| it.id), location, events);
+    let link = link::maintain(client, allocation_id, location, events);
     let _link = AbortOnDropHandle::new(tokio::spawn(link));
     let ended = Box::pin(session.event_loop(inbox, link_events, shutdown)).await;
     if let Some(allocation) = &allocation {

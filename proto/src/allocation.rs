@@ -15,7 +15,8 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 const ALLOCATION: &str = "fleetune-allocation";
 const DEPARTURE: &str = "fleetune-departure";
 
-/// Marks a session as that of a temporary agent. Each of its processes has another `allocation`.
+/// Marks a session or an admission as that of a temporary agent. Each of its processes has another
+/// `allocation`.
 pub fn set_allocation(metadata: &mut MetadataMap, allocation: u64) {
     metadata.insert(ALLOCATION, allocation.into());
 }

@@ -1,6 +1,7 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
 pub use crate::allocation::{Departure, allocation_of, set_allocation};
+pub use crate::client::access::enroll_in;
 pub use crate::client::agent_histories::agent_histories;
 pub use crate::client::bookings::Bookings;
 pub use crate::client::demand::demand;

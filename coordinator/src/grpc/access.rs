@@ -3,8 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use fleetune_proto::internal::allocation_of;
 use fleetune_proto::tls::{AGENT_CERTIFICATE, TokenKind, hash_secret};
 use fleetune_proto::v1::{self, access_server, revoke_request::Who};
+use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::temporary::TemporaryChange;
 use fleetune_scheduler::state::{AccessChange, Admission, Command};
 use fleetune_shared::{AgentName, Role, UserName};
 
@@ -121,15 +124,18 @@ impl Access {
             let token_hash = hash_secret(&token);
             let renews_with_token = !named_token.is_empty();
             let admission = Admission { token_hash, renews_with_token };
+            let is_temporary = allocation_of(&call.metadata).map_err(Error::Invalid)?.is_some();
             if !self.coordinator.replace_temporary(&agent, key_hash, Some(admission)).await? {
                 let change = AccessChange::Admit { agent: agent.clone(), key_hash, admission };
+                let admit = Command::Access { change, now_ms: self.coordinator.clock.now_ms() };
                 // A stranger's request must not reach the log.
-                let tried = Command::Access {
-                    change: change.clone(),
-                    now_ms: self.coordinator.clock.now_ms(),
-                };
-                self.coordinator.try_out(tried)?;
-                self.coordinator.change_access(change).await?;
+                self.coordinator.try_out(admit.clone())?;
+                let mut entry = self.coordinator.entry(admit);
+                if is_temporary && self.coordinator.logs_operations() {
+                    let expect = TemporaryChange::Expect { agent: agent.clone() };
+                    entry = Operation::Temporary(expect).beside(entry);
+                }
+                self.coordinator.propose_entry(&entry).await?;
             }
         }
         let admission = self.coordinator.state(|state| {

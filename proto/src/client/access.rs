@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use fleetune_shared::{AgentName, Role, UserName};
+use tonic::Request;
 
 use super::{Client, ClientError, ErrorCode};
-use crate::tls::{AgentKey, Credentials, Proof, Token};
+use crate::allocation::set_allocation;
+use crate::tls::{AgentKey, Credentials, Proof, Token, hash_secret};
 use crate::v1::{self, revoke_request::Who};
 
 /// Users and admitted agents of a fleet.
@@ -39,6 +41,21 @@ pub(super) fn invalid(error: impl ToString) -> ClientError {
     )
 }
 
+/// Joins a fleet as [`Client::enroll_with_token_hash`] does. A temporary agent has an `allocation`.
+///
+/// # Errors
+/// As [`Client::enroll`].
+pub async fn enroll_in(
+    allocation: Option<u64>,
+    client: &Client,
+    agent: &AgentName,
+    agent_key: &str,
+    join_secret: &str,
+) -> Result<AgentCertificate, ClientError> {
+    let token_hash = hash_secret(join_secret);
+    client.request_certificate(agent, agent_key, join_secret, &token_hash, allocation).await
+}
+
 impl Client {
     /// Requests a certificate for an agent: with the secret of a join token, or without one for an
     /// admitted agent. `agent_key` proves later that the agent is the owner of its name.
@@ -52,7 +69,7 @@ impl Client {
         agent_key: &str,
         join_secret: Option<&str>,
     ) -> Result<AgentCertificate, ClientError> {
-        self.request_certificate(agent, agent_key, join_secret.unwrap_or_default(), &[]).await
+        self.request_certificate(agent, agent_key, join_secret.unwrap_or_default(), &[], None).await
     }
 
     /// Requests a certificate as [`Self::enroll`] does, and names the admission by the hash of its
@@ -67,7 +84,7 @@ impl Client {
         join_secret: Option<&str>,
         token_hash: [u8; 32],
     ) -> Result<AgentCertificate, ClientError> {
-        self.request_certificate(agent, agent_key, join_secret.unwrap_or_default(), &token_hash)
+        self.request_certificate(agent, agent_key, join_secret.unwrap_or_default(), &token_hash, None)
             .await
     }
 
@@ -77,6 +94,7 @@ impl Client {
         agent_key: &str,
         join_secret: &str,
         token_hash: &[u8],
+        allocation: Option<u64>,
     ) -> Result<AgentCertificate, ClientError> {
         let key = AgentKey::generate()
             .map_err(|error| ClientError::new(ErrorCode::Internal, error.to_string()))?;
@@ -87,8 +105,14 @@ impl Client {
             token_hash: token_hash.to_vec(),
             public_key: key.public(),
         };
-        let reply =
-            self.call_with_retry(|| async { self.access().enroll(message.clone()).await }).await?;
+        let send = || async {
+            let mut request = Request::new(message.clone());
+            if let Some(allocation) = allocation {
+                set_allocation(request.metadata_mut(), allocation);
+            }
+            self.access().enroll(request).await
+        };
+        let reply = self.call_with_retry(send).await?;
         let valid = Duration::from_millis(reply.valid_ms);
         Ok(AgentCertificate { chain: reply.chain, key: key.to_pem(), valid })
     }

@@ -9,7 +9,7 @@
 //!                                           └─▶ search ─▶ directory ◀─▶ address book
 //! ```
 
-mod access;
+pub(crate) mod access;
 mod accounting;
 mod address_book;
 mod addresses;

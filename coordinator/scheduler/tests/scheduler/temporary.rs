@@ -291,3 +291,22 @@ fn the_history_has_only_the_allocations_and_no_news() {
     fleet.apply(Command::AgentLost { agent: name("a"), now_ms: fleet.now_ms });
     assert_eq!(history(&fleet.state).incidents[0].kind, IncidentKind::Disappeared);
 }
+
+#[test]
+fn a_pod_that_never_joins_is_temporary_and_a_listed_agent_is_not() {
+    let mut fleet = timed_fleet();
+    let pods = DORMANT_NAMES_MAX as u16 + 5;
+    add_token(&mut fleet, 1, u32::from(pods) + 1);
+    let expect = |agent: &str| Operation::Temporary(TemporaryChange::Expect { agent: name(agent) });
+    enroll(&mut fleet, "desk", 1_000, 1).unwrap();
+    join(&mut fleet, "desk", 8.0, None);
+    operate(&mut fleet, expect("desk")).unwrap();
+    assert!(!fleet.state.is_temporary(&name("desk")));
+    for pod in 0..pods {
+        enroll(&mut fleet, &format!("pod-{pod}"), pod, 1).unwrap();
+        operate(&mut fleet, expect(&format!("pod-{pod}"))).unwrap();
+    }
+    enroll(&mut fleet, "pod-0", 2_000, 1).expect("its replacement takes the name");
+    expire_after(&mut fleet, TEMPORARY_KEPT_MS + HOUR);
+    assert_eq!(fleet.state.access().agents().count(), DORMANT_NAMES_MAX + 1);
+}

@@ -19,6 +19,12 @@ pub const RECENT_GPUS_MAX: usize = 128;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum TemporaryChange {
+    /// Marks the name of the entry's `Admit` as temporary, so that it expires even if its agent never
+    /// joins. A listed agent stays as it is.
+    Expect {
+        /// Name of the agent.
+        agent: AgentName,
+    },
     /// Marks the agent of the entry's `Join` as temporary.
     Begin {
         /// Name of the agent.
@@ -59,13 +65,13 @@ pub enum TemporaryChange {
 }
 
 /// Name whose last agent was temporary.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(in crate::state) struct TemporaryName {
-    /// Number of its last allocation.
-    pub(in crate::state) allocation: u64,
+    /// Number of its last allocation; `None` until one has joined.
+    pub(in crate::state) allocation: Option<u64>,
     /// Whether it has had several allocations.
     pub(in crate::state) is_reused: bool,
-    /// Date at which it last joined or left. Only `State::age_ms` tells how long ago that is.
+    /// Date at which it was last admitted, joined or left. Only `State::age_ms` tells its age.
     pub(in crate::state) seen_ms: u64,
 }
 
@@ -130,11 +136,11 @@ impl TemporaryAgents {
     /// Records that an agent has joined. Returns whether its allocation is a new one.
     pub(in crate::state) fn join(&mut self, agent: &Agent, allocation: u64, now_ms: u64) -> bool {
         self.leave(&agent.name, now_ms);
-        let before = self.names.get(&agent.name).copied();
-        let is_new = before.is_none_or(|it| it.allocation != allocation);
-        let is_reused = before.is_some_and(|it| it.is_reused || is_new);
-        let name = TemporaryName { allocation, is_reused, seen_ms: now_ms };
-        self.names.insert(agent.name.clone(), name);
+        let name = self.names.entry(agent.name.clone()).or_default();
+        let before = name.allocation.replace(allocation);
+        let is_new = before != Some(allocation);
+        name.is_reused |= is_new && before.is_some();
+        name.seen_ms = now_ms;
         let gpu = RecentGpu::of(agent);
         self.gpus.retain(|known| known.agent.name != agent.name || !known.is_like(&gpu));
         self.gpus.push(gpu);

@@ -11,13 +11,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{AgentName, JobId, Offer};
 
 use crate::state::agents::temporary::TemporaryChange;
 use crate::state::effect::{Outcome, done};
 use crate::state::log::operation::Operation;
 use crate::state::{
-    AccessChange, Admission, Effect, Health, Job, Phase, Refusal, SecretHash, State,
+    AccessChange, Admission, Effect, Health, Phase, Refusal, SecretHash, State,
 };
 
 /// Measured time for which a temporary agent that is gone is listed, and its GPUs count.
@@ -112,6 +113,12 @@ impl State {
 
     pub(in crate::state) fn change_temporary(&mut self, change: TemporaryChange) -> Outcome {
         match change {
+            TemporaryChange::Expect { agent } => {
+                if self.agent(&agent).is_none() {
+                    self.temporary_agents.names.entry(agent).or_default().seen_ms = self.clock_ms;
+                }
+                done(Vec::new())
+            }
             TemporaryChange::Begin { agent, allocation } => {
                 done(self.begin_allocation(&agent, allocation))
             }
@@ -146,8 +153,10 @@ impl State {
         (agent.draining, agent.paused, agent.speed) = (false, false, 0);
         agent.health = Health::default();
         let mut effects = vec![Effect::Replan];
-        let avoids = |job: &&Job| !job.is_final() && job.avoids.contains_key(name);
-        let avoiding: Vec<JobId> = self.jobs().filter(avoids).map(|job| job.id).collect();
+        let phases = [JobPhase::Queued, JobPhase::Assigned, JobPhase::Running, JobPhase::Paused];
+        let unfinished = phases.into_iter().flat_map(|phase| self.in_phase(phase));
+        let avoids = |id: &JobId| self.job(*id).is_some_and(|job| job.avoids.contains_key(name));
+        let avoiding: Vec<JobId> = unfinished.filter(avoids).collect();
         for id in avoiding {
             self.change(id, |job| _ = job.avoids.remove(name));
             effects.push(Effect::JobChanged(id));
