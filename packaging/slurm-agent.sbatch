@@ -9,7 +9,7 @@
 #SBATCH --job-name=fleetune-agent
 #SBATCH --gres=gpu:1
 #SBATCH --cpus-per-task=4
-# Slurm refuses --mem-per-cpu and --mem-per-gpu beside this line; delete it to use them.
+# Slurm refuses --mem-per-cpu and --mem-per-gpu beside this line; delete it to use them by hand.
 #SBATCH --mem=32G
 #SBATCH --time=08:00:00
 # A requeued task keeps its earlier log.

@@ -156,7 +156,9 @@ impl Membership {
         };
         let stored = match (stored, &settings.token) {
             (Some(stored), _) if is_used(&stored) => stored,
-            (stored, Some(token)) => match join(settings, folder, agent_key, token, allocation).await {
+            (stored, Some(token)) => match join(settings, folder, agent_key, token, allocation)
+                .await
+            {
                 Ok(stored) => {
                     info!("agent {} joined the fleet at {}", settings.name, settings.join);
                     save(&path, &stored).map_err(AgentError::io(&path))?;

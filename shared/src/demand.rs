@@ -6,12 +6,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::{ByteSize, Device, RewardPermissions};
 
+/// Prefix of the label by which an autoscaler finds the agent of one allocation.
+pub const ALLOCATION_LABEL: &str = "allocation:";
+
 /// GPUs that could join the fleet, with the settings of their agents.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GpuKind {
     /// Total memory of each; `None` if it is enough for any job.
     pub vram_bytes: Option<ByteSize>,
+    /// Memory of each one's machine; `None` if it is enough for any job.
+    pub host_memory_bytes: Option<ByteSize>,
     /// Device that computes.
     pub device: Device,
     /// Name, which a recipe's `gpu` is compared with; empty if unknown.
@@ -29,6 +34,7 @@ impl Default for GpuKind {
     fn default() -> Self {
         Self {
             vram_bytes: None,
+            host_memory_bytes: None,
             device: Device::Cuda,
             name: String::new(),
             compute_capability: None,
@@ -64,4 +70,7 @@ pub struct Demand {
     pub left_out: u32,
     /// Whether the count has stopped at a limit, so that there may be more work.
     pub capped: bool,
+    /// Whether the fleet has had only smaller GPUs lately. It then refuses work that needs this size,
+    /// so that work is in no count.
+    pub unknown_size: bool,
 }

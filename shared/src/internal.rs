@@ -12,7 +12,7 @@ pub use crate::booking::{
 };
 pub use crate::compat::renamed::{RENAMED_KEYS, RENAMED_VALUES};
 pub use crate::compat_view::ReleasedView;
-pub use crate::demand::{Demand, GpuKind};
+pub use crate::demand::{ALLOCATION_LABEL, Demand, GpuKind};
 pub use crate::expected_end::ExpectedEnd;
 pub use crate::inputs::{
     JobInputs, derive, name_of_python_part, python_part, python_parts, stored_form, written_recipe,

@@ -5,11 +5,14 @@ use serde_json::{Value, json};
 
 use super::{Show, Style, Table, iso, local_time, quantity, sanitize_line, thousands};
 
+const UNKNOWN_SIZE: &str = "the fleet has had no GPU this large lately, and refuses work that \
+     needs one; lend one once by hand, as `fleetune docs set-up#slurm` shows";
+
 pub(crate) struct DemandTable(pub(crate) Demand);
 
 impl Show for DemandTable {
     fn table(&self, style: Style) -> String {
-        let Demand { gpus, jobs, new_trials, left_out, capped } = self.0;
+        let Demand { gpus, jobs, new_trials, left_out, capped, unknown_size } = self.0;
         let mut table = Table::new(style, &[">gpus", ">jobs", ">new trials", ">left out"]);
         table.row([gpus, jobs, new_trials, left_out].map(|count| thousands(count.into()).into()));
         let mut lines = vec![table.text("")];
@@ -21,6 +24,9 @@ impl Show for DemandTable {
                 "jobs are left out if they need another GPU, or a limit or a retry delay holds them"
                     .into(),
             );
+        }
+        if unknown_size {
+            lines.push(UNKNOWN_SIZE.into());
         }
         lines.join("\n")
     }
@@ -66,6 +72,9 @@ impl ScalingRound {
             let jobs = quantity(demand.left_out.into(), "queued job");
             parts.push(format!("{jobs} could not start on such a GPU"));
         }
+        if demand.unknown_size {
+            parts.push(UNKNOWN_SIZE.into());
+        }
         parts.extend(self.notes.iter().map(|note| sanitize_line(note)));
         format!("{}  {}", local_time(now_ms), parts.join("; "))
     }
@@ -93,7 +102,9 @@ pub(super) const JSON_KEYS: &str = "\
 - `jobs`: The queued jobs among that work.
 - `new_trials`: The trials among it that their sweeps have not queued yet.
 - `left_out`: The queued jobs that would still wait.
-- `capped`: Whether the count has stopped at [its limit](limits.md#autoscaling).";
+- `capped`: Whether the count has stopped at [its limit](limits.md#autoscaling).
+- `unknown_size`: Whether the fleet has had only smaller GPUs lately, and so refuses the work that
+    needs this size.";
 
 pub(super) const ROUND_KEYS: &str = "\
 ### Autoscaling

@@ -23,8 +23,7 @@ pub const TRIALS_MAX: usize = 256;
 /// Memory of a GPU whose size is left open.
 const ANY_SIZE: ByteSize = ByteSize(1 << 50);
 
-/// Returns the work that could start now on further GPUs of a kind, each on a machine with enough
-/// host memory.
+/// Returns the work that could start now on further GPUs of a kind.
 #[must_use]
 pub fn demand(state: &State, liveness: &Liveness, kind: &GpuKind, now_ms: u64) -> Demand {
     let mut then = state.clone();
@@ -57,7 +56,16 @@ pub fn demand(state: &State, liveness: &Liveness, kind: &GpuKind, now_ms: u64) -
         demand.gpus += 1;
         demand.jobs += u32::from(is_queued(queued.job));
     }
+    demand.unknown_size = kind.vram_bytes.is_some_and(|size| has_only_smaller_gpus(state, size));
     Demand { new_trials: demand.gpus - demand.jobs, left_out: waiting - demand.jobs, ..demand }
+}
+
+/// Returns whether the fleet refuses work for a GPU of this nominal size. Drivers report up to a tenth
+/// less. A fleet without agents refuses nothing.
+fn has_only_smaller_gpus(state: &State, size: ByteSize) -> bool {
+    let least = size.0 - size.0 / 10;
+    state.agents().next().is_some()
+        && state.known_gpus().all(|agent| agent.offer.gpu.vram_bytes_total.0 < least)
 }
 
 /// Lets an agent of this version join with a GPU of this kind, and returns its name.
@@ -74,6 +82,7 @@ fn join(state: &mut State, kind: &GpuKind, now_ms: u64) -> AgentName {
         device: kind.device,
     };
     let offer = Offer {
+        host_memory_bytes: kind.host_memory_bytes,
         labels: kind.labels.clone(),
         allowed_rewards: kind.allowed_rewards.clone(),
         serves: true,

@@ -228,8 +228,8 @@ The reply is a stream of the server-sent events `job`, `curves`, `steps`, `log`,
             text: "\
 The reply is the fleet's [demand](json.md#demand), whose `gpus` is the number of further GPUs that
 would get work now.
-The query describes them with `vram`, such as `24GiB`; `device`; `gpu_name`; `compute_capability`;
-and `label`, with commas between several.
+The query describes them with `vram`, such as `24GiB`; `host_memory`; `device`; `gpu_name`;
+`compute_capability`; and `label`, with commas between several.
 The default is a real GPU of any size without labels.",
         },
         RouteRow {

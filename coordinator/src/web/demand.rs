@@ -15,6 +15,7 @@ use crate::error::Error;
 #[serde(default, deny_unknown_fields)]
 pub(super) struct DemandQuery {
     vram: Option<String>,
+    host_memory: Option<String>,
     device: Option<Device>,
     gpu_name: String,
     compute_capability: Option<String>,
@@ -25,11 +26,15 @@ pub(super) struct DemandQuery {
 impl DemandQuery {
     fn kind(self) -> Result<GpuKind, Error> {
         let any = GpuKind::default();
-        let vram = self.vram.as_deref().map(str::parse::<ByteSize>).transpose();
+        let size = |key: &str, text: Option<String>| {
+            let size = text.as_deref().map(str::parse::<ByteSize>).transpose();
+            size.map_err(|why| Error::Invalid(format!("`{key}`: {why}")))
+        };
         let capability = self.compute_capability.as_deref().map(GpuKind::parse_capability);
         let labels = self.label.split(',').map(str::trim).filter(|label| !label.is_empty());
         Ok(GpuKind {
-            vram_bytes: vram.map_err(|why| Error::Invalid(format!("`vram`: {why}")))?,
+            vram_bytes: size("vram", self.vram)?,
+            host_memory_bytes: size("host_memory", self.host_memory)?,
             device: self.device.unwrap_or(any.device),
             compute_capability: capability
                 .transpose()
@@ -71,6 +76,7 @@ mod tests {
         };
         let query = "vram=24GiB&device=cpu&gpu_name=RTX+3090&compute_capability=8.6&label=a,b";
         assert_eq!(kind(query), Some(expected));
+        assert_eq!(kind("host_memory=1GiB").unwrap().host_memory_bytes, Some(ByteSize(1 << 30)));
         for query in ["vram=24", "vram=", "vran=24GiB", "device=tpu", "compute_capability=8"] {
             assert_eq!(kind(query), None, "{query}");
         }

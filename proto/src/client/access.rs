@@ -84,8 +84,14 @@ impl Client {
         join_secret: Option<&str>,
         token_hash: [u8; 32],
     ) -> Result<AgentCertificate, ClientError> {
-        self.request_certificate(agent, agent_key, join_secret.unwrap_or_default(), &token_hash, None)
-            .await
+        self.request_certificate(
+            agent,
+            agent_key,
+            join_secret.unwrap_or_default(),
+            &token_hash,
+            None,
+        )
+        .await
     }
 
     async fn request_certificate(

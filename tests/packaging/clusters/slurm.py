@@ -121,7 +121,7 @@ def lend_small_gpus(lab: Lab) -> None:
 
 def sweep_grows_and_shrinks(lab: Lab) -> None:
     lab.set_join_token(lab.root.fleetune("token", "create", "--agent", "--uses", "100", "--valid", "1h")["token"])
-    autoscaler = lab.ann.start("autoscale", *AUTOSCALE, "--every", "1s", "--", *AGENT)
+    autoscaler = lab.ann.start("autoscale", *AUTOSCALE, "--sbatch=--mem-per-cpu=1G", "--every", "1s", "--", *AGENT)
     assert not lab.offers() and not lab.allocations()
     with frozen_trainers() as frozen:
         lab.submit_sweep("rates", TRIALS["rates"])

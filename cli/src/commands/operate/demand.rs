@@ -16,8 +16,8 @@ use crate::output::DemandTable;
 /// continue on it. Each takes one GPU. Work is left out if a GPU of the fleet is about to take it,
 /// or if a limit, a retry delay or the pause of its sweep holds it.
 ///
-/// The GPUs' machines are taken to have enough host memory, and to allow no program, host or Python
-/// file as a reward. `--output quiet` prints only the number of GPUs.
+/// The GPUs' agents are taken to allow no program, host or Python file as a reward. `--output quiet`
+/// prints only the number of GPUs.
 #[derive(Debug, Args)]
 pub(crate) struct Demand {
     #[command(flatten)]
@@ -30,6 +30,12 @@ pub(super) struct GpuKindArgs {
     /// Memory of each GPU, such as 24GiB [default: enough for any job]
     #[arg(long, value_name = "SIZE")]
     vram: Option<ByteSize>,
+    /// Memory of each agent's machine or allocation, such as 32GiB
+    ///
+    /// Merges and jobs that offload need it. By default `autoscale slurm` takes that of sbatch's --mem,
+    /// and otherwise it is enough for any job.
+    #[arg(long, value_name = "SIZE")]
+    host_memory: Option<ByteSize>,
     /// Device that the agents compute on
     #[arg(long, default_value = "auto")]
     device: DeviceArg,
@@ -48,6 +54,7 @@ impl GpuKindArgs {
     /// Returns `kind` with all that the flags say.
     pub(super) fn applied_to(&self, mut kind: GpuKind) -> GpuKind {
         kind.vram_bytes = self.vram.or(kind.vram_bytes);
+        kind.host_memory_bytes = self.host_memory.or(kind.host_memory_bytes);
         kind.device = match self.device {
             DeviceArg::Auto => kind.device,
             DeviceArg::Cpu => Device::Cpu,

@@ -143,3 +143,14 @@ fn the_count_stops_at_its_limits_and_says_so() {
     let found = demand(&fleet, &kind(80));
     assert_eq!((found.gpus, found.capped), (DEMAND_GPUS_MAX, true));
 }
+
+#[test]
+fn a_size_is_unknown_while_the_fleet_refuses_work_for_it() {
+    let mut fleet = Fleet::new();
+    let is_unknown = |fleet: &Fleet| demand(fleet, &kind(24)).unknown_size;
+    assert!(!is_unknown(&fleet));
+    fleet.join_with("desk", gpu(8.0), &[]);
+    assert!(is_unknown(&fleet) && !demand(&fleet, &GpuKind::default()).unknown_size);
+    fleet.join_with("node", gpu(22.5), &[]);
+    assert!(!is_unknown(&fleet));
+}

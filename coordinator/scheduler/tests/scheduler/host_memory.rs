@@ -1,7 +1,9 @@
 //! Offloading in a fleet, and the host memory that jobs lock.
 
+use fleetune_scheduler::internal::demand;
 use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::Submitted;
+use fleetune_shared::internal::GpuKind;
 use fleetune_shared::{ByteSize, Device, JobId, JobSpec, Offer, Work};
 
 use crate::oom_retry::runs_out;
@@ -144,4 +146,15 @@ fn runs_that_offload_correct_no_estimate() {
     let job = submit(&mut fleet, OFFLOADS);
     runs_out(&mut fleet, job, GIB);
     assert_eq!(fleet.state.corrections(), Fleet::new().state.corrections());
+}
+
+#[test]
+fn a_job_is_demand_only_for_machines_with_its_memory() {
+    let mut fleet = fleet(&[]);
+    submit(&mut fleet, OFFLOADS);
+    let gpus = |gib: u64| {
+        let kind = GpuKind { host_memory_bytes: Some(ByteSize(gib * GIB)), ..GpuKind::default() };
+        demand(&fleet.state, &fleet.liveness, &kind, fleet.now_ms).gpus
+    };
+    assert_eq!([2, 16].map(gpus), [0, 1]);
 }

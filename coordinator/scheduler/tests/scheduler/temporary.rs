@@ -6,8 +6,8 @@ use fleetune_scheduler::internal::{Operation, RecordChange, agent_histories, age
 use fleetune_scheduler::state::{
     AccessChange, Admission, ClockReading, Command, Entry, Health, Refusal, State, Submitted,
 };
-use fleetune_shared::internal::{AgentHistoryQuery, AgentTime, IncidentKind};
-use fleetune_shared::{Device, JobId, RequestId};
+use fleetune_shared::internal::{ALLOCATION_LABEL, AgentHistoryQuery, AgentTime, IncidentKind};
+use fleetune_shared::{Device, JobId, Offer, RequestId};
 
 use crate::oom_retry::{runs_out, trains};
 use crate::scenario::{Fleet, GIB, is_queued, name, needs, offer};
@@ -34,13 +34,14 @@ fn operate(fleet: &mut Fleet, operation: Operation) -> Result<(), Refusal> {
 
 /// Lets an agent join as the leader does.
 fn join(fleet: &mut Fleet, agent: &str, gib: f64, allocation: Option<u64>) {
-    fleet.wait(1);
     fleet.liveness.connected.insert(name(agent));
+    fleet.wait(1);
+    let labels = allocation.iter().map(|number| format!("{ALLOCATION_LABEL}{number}")).collect();
     let command = Command::Join {
         agent: name(agent),
         key_hash: fleet.state.access().key_of(&name(agent)).copied().unwrap_or_default(),
         instance: 1,
-        offer: offer(gib),
+        offer: Offer { labels, ..offer(gib) },
         active: Vec::new(),
         version: fleet.version.into(),
         now_ms: fleet.now_ms,

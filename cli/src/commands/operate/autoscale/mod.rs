@@ -33,7 +33,7 @@ use folder::Folder;
 use policy::Streak;
 use scaler::Scaler;
 use slurm::Slurm;
-use slurm_text::{directives, is_option, refusal};
+use slurm_text::{VARIABLES, directives, is_option, node_memory, refusal, yielding_to};
 
 const SCRIPT: &str = include_str!("../../../../../packaging/slurm-agent.sbatch");
 
@@ -86,7 +86,8 @@ pub(crate) struct AutoscaleSlurm {
     script: Option<PathBuf>,
     /// Name of this autoscaler; each fleet and each kind of GPU needs its own
     ///
-    /// An allocation's job name is fleetune-NAME and a random suffix. Its agent has that as a label.
+    /// An allocation's job name is fleetune-NAME and a random suffix. Its agent has the label
+    /// allocation:JOB_NAME.
     #[arg(long, default_value = "auto", value_parser = name)]
     name: String,
     /// Forget earlier failures, and go on
@@ -109,9 +110,17 @@ fn name(text: &str) -> Result<String, String> {
 impl Autoscale {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let Self::Slurm(command) = self;
-        let kind = command.gpu.applied_to(kind_of_agent(&command.agent)?);
         let options = sbatch_options(&command.sbatch)?;
-        let script = command.script()?;
+        // Slurm reads the script's lines, then the variables, then the options.
+        let of_variable =
+            |(name, option): &(&str, &str)| Some(format!("{option}={}", std::env::var(name).ok()?));
+        let asked: Vec<String> =
+            VARIABLES.iter().filter_map(of_variable).chain(options.iter().cloned()).collect();
+        let script = command.script(&asked)?;
+        let words = Vec::from_iter(directives(&script).chain(asked.iter().map(String::as_str)));
+        let host_memory_bytes = node_memory(&words);
+        let kind = GpuKind { host_memory_bytes, ..kind_of_agent(&command.agent)? };
+        let kind = command.gpu.applied_to(kind);
         let client = context.client()?;
         let join = std::env::var("FLEETUNE_JOIN").ok().filter(|address| !address.is_empty());
         let join = join.unwrap_or_else(|| context.coordinator.clone());
@@ -150,7 +159,7 @@ impl Autoscale {
             context.output.note(&format!("a submission would be: sbatch {line}"));
             None
         } else {
-            folder.install(&script)?;
+            folder.install(script.as_bytes())?;
             folder.write(&memory)?;
             Some(folder)
         };
@@ -162,11 +171,11 @@ impl Autoscale {
 }
 
 impl AutoscaleSlurm {
-    /// Returns the content of the batch script.
-    fn script(&self) -> Result<Vec<u8>, Failure> {
-        let Some(path) = &self.script else { return Ok(SCRIPT.into()) };
-        let script = std::fs::read(path).map_err(|error| Failure::io(path, &error))?;
-        let refused = directives(&String::from_utf8_lossy(&script)).find_map(refusal);
+    /// Returns the content of the batch script. The built-in one gives way to the user's options.
+    fn script(&self, options: &[String]) -> Result<String, Failure> {
+        let Some(path) = &self.script else { return Ok(yielding_to(options, SCRIPT)) };
+        let script = std::fs::read_to_string(path).map_err(|error| Failure::io(path, &error))?;
+        let refused = directives(&script).find_map(refusal);
         match refused {
             Some(why) => Err(Failure::usage(&format!("{}: {why}", path.display()))),
             None => Ok(script),
@@ -225,6 +234,7 @@ fn kind_of_agent(arguments: &[String]) -> Result<GpuKind, Failure> {
     let rewards = AllowedRewardArgs::from_arg_matches(&matches).map_err(invalid)?;
     Ok(GpuKind {
         vram_bytes: gpu.vram,
+        host_memory_bytes: None,
         device: device_of(&gpu),
         name: gpu.name.unwrap_or_default(),
         compute_capability: None,
@@ -252,6 +262,20 @@ mod tests {
         assert!(kind.labels.contains("night") && kind.allowed_rewards.python);
         for line in ["--vran 2GiB", "--vram 2", "--name same", "--join a:1", "drain desk"] {
             assert!(kind_of_agent(&words(line)).is_err(), "{line}");
+        }
+    }
+
+    #[test]
+    fn the_script_gives_way_to_options_that_slurm_refuses_beside_it() {
+        assert_eq!(yielding_to(&words("--mem=8G --mem-bind=local"), SCRIPT), SCRIPT);
+        for (options, dropped) in [
+            ("--mem-per-cpu 2G", "--mem=32G"),
+            ("-p gpu --mem-per-gpu=8G", "--mem=32G"),
+            ("--cpus-per-gpu=2", "--cpus-per-task=4"),
+        ] {
+            let script = yielding_to(&words(options), SCRIPT);
+            let lacks = |word: &&str| directives(&script).all(|it| it != *word);
+            assert_eq!(Vec::from_iter(directives(SCRIPT).filter(lacks)), [dropped]);
         }
     }
 

@@ -51,7 +51,7 @@ pub(super) struct Observation {
     /// Further GPUs that would get work.
     pub(super) demand: u32,
     pub(super) listings: Vec<Listing>,
-    /// Labels of the connected agents, and whether an agent with each has a job.
+    /// Allocations in the labels of connected agents, and whether an agent of each has a job.
     pub(super) busy_by_label: BTreeMap<String, bool>,
 }
 

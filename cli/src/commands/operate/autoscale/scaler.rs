@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use fleetune_proto::Client;
-use fleetune_shared::internal::GpuKind;
+use fleetune_shared::internal::{ALLOCATION_LABEL, GpuKind};
 
 use super::folder::Folder;
 use super::policy::{Hold, Memory, Observation, Phase, Streak};
@@ -81,8 +81,9 @@ impl Scaler {
         let listings = self.slurm.list(self.memory.clusters()).await?;
         let mut busy_by_label = BTreeMap::<String, bool>::new();
         for agent in self.client.agents().await?.into_iter().filter(|agent| agent.connected) {
-            for label in agent.offer.labels {
-                *busy_by_label.entry(label).or_default() |= !agent.jobs.is_empty();
+            for name in agent.offer.labels.iter().filter_map(|it| it.strip_prefix(ALLOCATION_LABEL))
+            {
+                *busy_by_label.entry(name.to_owned()).or_default() |= !agent.jobs.is_empty();
             }
         }
         let demand = fleetune_proto::internal::demand(&self.client, &self.kind).await?;

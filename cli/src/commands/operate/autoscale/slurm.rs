@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::process::Stdio;
 
+use fleetune_shared::internal::ALLOCATION_LABEL;
 use tokio::process::Command;
 
 use super::policy::{Answer, Listing};
@@ -91,7 +92,7 @@ impl Slurm {
             "--export=ALL".to_owned(),
             format!("--job-name={name}"),
             self.script.display().to_string(),
-            format!("--label={name}"),
+            format!("--label={ALLOCATION_LABEL}{name}"),
         ];
         [self.options.as_slice(), own.as_slice(), self.agent_arguments.as_slice()].concat()
     }

@@ -2,6 +2,8 @@
 //!
 //! The formats and states are those of the manual pages `squeue(1)` and `sbatch(1)`.
 
+use fleetune_shared::ByteSize;
+
 use super::policy::{Answer, Listing, Phase};
 
 /// Format for `squeue`. Fields without a width are never cut. The name is last, as it may hold `|`.
@@ -16,6 +18,18 @@ const REFUSED: [(&str, Option<&str>, &str); 3] = [
     ("--array", Some("-a"), "each submission must be one allocation, so that --max holds"),
     ("--wait", Some("-W"), "`sbatch` must return at once"),
     ("--wrap", None, "the allocation must run the script"),
+];
+
+/// Start of a line of the built-in script, and that of the options which Slurm refuses beside it.
+const RIVALS: [(&str, &str); 2] =
+    [("#SBATCH --mem=", "--mem-per-"), ("#SBATCH --cpus-per-task=", "--cpus-per-gpu")];
+
+/// Variables that replace the lines of a script, with their options.
+pub(super) const VARIABLES: [(&str, &str); 4] = [
+    ("SBATCH_MEM_PER_NODE", "--mem"),
+    ("SBATCH_MEM_PER_CPU", "--mem-per-cpu"),
+    ("SBATCH_MEM_PER_GPU", "--mem-per-gpu"),
+    ("SBATCH_CPUS_PER_GPU", "--cpus-per-gpu"),
 ];
 
 /// Returns the allocations in the output of `squeue` whose names are `prefix` and a suffix.
@@ -94,6 +108,39 @@ pub(super) fn directives(script: &str) -> impl Iterator<Item = &str> {
     options.flat_map(str::split_whitespace)
 }
 
+/// Returns a script without the lines that Slurm refuses beside these options.
+pub(super) fn yielding_to(options: &[String], script: &str) -> String {
+    let has_rival = |line: &str| {
+        RIVALS.iter().any(|(start, rival)| {
+            line.starts_with(start) && options.iter().any(|word| word.starts_with(rival))
+        })
+    };
+    script.split_inclusive('\n').filter(|line| !has_rival(line)).collect()
+}
+
+/// Returns the memory of the last `--mem` among options, whose default unit is MiB. `None` if there is
+/// none, a later option asks by CPU or GPU, or it is 0 for the whole node.
+pub(super) fn node_memory(words: &[&str]) -> Option<ByteSize> {
+    let is_memory = |word: &&str| {
+        *word == "--mem" || word.starts_with("--mem=") || word.starts_with("--mem-per-")
+    };
+    let at = words.iter().rposition(is_memory)?;
+    let size = match words[at] {
+        "--mem" => *words.get(at + 1)?,
+        word => word.strip_prefix("--mem=")?,
+    };
+    let (number, unit) = size.split_at(size.bytes().take_while(u8::is_ascii_digit).count());
+    let bits = match unit.to_ascii_uppercase().trim_end_matches('B') {
+        "K" => 10,
+        "" | "M" => 20,
+        "G" => 30,
+        "T" => 40,
+        _ => return None,
+    };
+    let number = number.parse::<u64>().ok().filter(|number| *number > 0)?;
+    number.checked_mul(1_u64 << bits).map(ByteSize)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -169,6 +216,21 @@ JOBID|STATE|REASON|NAME
         }
         let script = "#!/bin/sh\n##SBATCH -a 1\n\n#SBATCH -p gpu # no -a\nrun\n#SBATCH -a 2\n";
         assert_eq!(Vec::from_iter(directives(script)), ["-p", "gpu"]);
+    }
+
+    #[test]
+    fn the_last_option_for_memory_counts() {
+        for (line, mib) in [
+            ("--mem=32G --mem-bind=local", Some(32_768_u64)),
+            ("--mem=32G --mem 512", Some(512)),
+            ("--mem=2gb", Some(2_048)),
+            ("--mem=32G --mem=0", None),
+            ("--mem=32G --mem-per-cpu=1G", None),
+            ("-p gpu --mem", None),
+        ] {
+            let expected = mib.map(|mib| ByteSize(mib << 20));
+            assert_eq!(node_memory(&Vec::from_iter(line.split(' '))), expected, "{line}");
+        }
     }
 
     proptest! {

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fleetune_shared::internal::ALLOCATION_LABEL;
 use fleetune_shared::{AgentName, Availability, ByteSize, GpuFamily, Offer};
 use serde::{Deserialize, Serialize};
 
@@ -86,7 +87,7 @@ pub(in crate::state) struct RecentGpu {
 
 impl RecentGpu {
     fn of(agent: &Agent) -> Self {
-        let offer = Offer {
+        let mut offer = Offer {
             vram_bytes_foreign: ByteSize(0),
             blobs_cached: BTreeSet::new(),
             share: None,
@@ -94,6 +95,8 @@ impl RecentGpu {
             host_id: None,
             ..agent.offer.clone()
         };
+        // No later allocation has this label, and with it no two GPUs would be alike.
+        offer.labels.retain(|label| !label.starts_with(ALLOCATION_LABEL));
         let agent = Agent {
             offer,
             draining: false,

@@ -17,9 +17,7 @@ use fleetune_shared::{AgentName, JobId, Offer};
 use crate::state::agents::temporary::TemporaryChange;
 use crate::state::effect::{Outcome, done};
 use crate::state::log::operation::Operation;
-use crate::state::{
-    AccessChange, Admission, Effect, Health, Phase, Refusal, SecretHash, State,
-};
+use crate::state::{AccessChange, Admission, Effect, Health, Phase, Refusal, SecretHash, State};
 
 /// Measured time for which a temporary agent that is gone is listed, and its GPUs count.
 pub const TEMPORARY_KEPT_MS: u64 = 7 * 24 * 3_600_000;
