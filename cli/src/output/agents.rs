@@ -27,6 +27,7 @@ impl<'a> AgentList<'a> {
 fn state(agent: &AgentDetails) -> (&'static str, Colour) {
     let availability = &agent.offer.availability;
     match availability {
+        _ if !agent.connected && agent.extras.temporary => ("ended", Colour::Quiet),
         _ if !agent.connected => ("away", Colour::Bad),
         Availability::DriverError { .. } | Availability::GpuLost { .. } => {
             (availability.as_str(), Colour::Bad)
@@ -129,6 +130,11 @@ impl Show for AgentList<'_> {
         };
         let mut notes: Vec<String> = self.agents.iter().filter_map(unavailable).collect();
         notes.extend(self.agents.iter().flat_map(allowed_rewards));
+        let temporary = self.agents.iter().filter(|it| it.connected && it.extras.temporary);
+        let temporary = Vec::from_iter(temporary.map(|it| it.name.as_str()));
+        if !temporary.is_empty() {
+            notes.push(format!("temporary: {}", temporary.join(", ")));
+        }
         if notes.is_empty() { text } else { format!("{text}\n\n{}", notes.join("\n")) }
     }
 

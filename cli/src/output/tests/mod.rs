@@ -74,6 +74,20 @@ fn agents_table_shows_versions_that_differ() {
 }
 
 #[test]
+fn agents_table_marks_temporary_agents() {
+    let mut agents = views::opened(agents());
+    let table = |agents: &[_]| AgentList { agents, now_ms: views::NOW }.table(Style::PLAIN);
+    assert!(!table(&agents).contains("temporary"));
+    for (agent, connected) in agents.iter_mut().zip([true, false]) {
+        agent.connected = connected;
+        agent.extras.temporary = true;
+    }
+    let table = table(&agents);
+    assert!(table.contains(" ended "), "{table}");
+    assert!(table.ends_with(&format!("\ntemporary: {}", agents[0].name)), "{table}");
+}
+
+#[test]
 fn agents_table_shows_owner_activity() {
     let agents = views::opened(closed_agents());
     let list = |agents| AgentList { agents, now_ms: views::NOW };

@@ -8,8 +8,7 @@ use fleetune_agent::internal::CudaDriver;
 use fleetune_agent::probe::DriverSurvey;
 use fleetune_proto::client::LastBackup;
 use fleetune_proto::health::FleetHealth;
-use fleetune_shared::internal::StoredBytes;
-use fleetune_shared::view::AgentView;
+use fleetune_shared::internal::{AgentDetails, StoredBytes};
 use fleetune_shared::{AgentName, ByteSize, Role};
 
 use crate::Failure;
@@ -59,7 +58,7 @@ pub(super) struct Fleet {
     pub(super) user: Fact<Option<(String, Role)>>,
     /// Result of verifying the coordinator as Python and curl do; `None` without TLS.
     pub(super) certificate: Option<Fact<()>>,
-    pub(super) agents: Fact<Vec<AgentView>>,
+    pub(super) agents: Fact<Vec<AgentDetails>>,
     pub(super) backup: Fact<LastBackup>,
     /// Stored bytes that the user may see; `None` unless a coordinator's disk has a problem.
     pub(super) stored: Option<Fact<StoredBytes>>,

@@ -5,8 +5,7 @@ use std::ops::RangeInclusive;
 use fleetune_proto::client::LastBackup;
 use fleetune_proto::health::{FleetHealth, Problem, ProblemKind, clock_difference};
 use fleetune_proto::members::{MemberView, MembersView};
-use fleetune_shared::internal::{StoredBytes, StoredKind};
-use fleetune_shared::view::AgentView;
+use fleetune_shared::internal::{AgentDetails, StoredBytes, StoredKind};
 use fleetune_shared::{Availability, ByteSize};
 
 use super::facts::{Fleet, NoFleet, VERSION};
@@ -209,21 +208,24 @@ fn copies(view: &MembersView) -> Vec<Finding> {
     findings
 }
 
-fn agents(agents: &[AgentView], now_ms: u64) -> Vec<Finding> {
+fn agents(agents: &[AgentDetails], now_ms: u64) -> Vec<Finding> {
     // Workstations and Slurm nodes come and go, so a single absent agent is no problem.
     let connected = agents.iter().filter(|agent| agent.connected).count();
+    let expected = agents.iter().filter(|it| it.connected || !it.extras.temporary).count();
     let takes_work =
-        |it: &AgentView| it.connected && !it.draining && it.offer.availability.is_available();
+        |it: &AgentDetails| it.connected && !it.draining && it.offer.availability.is_available();
     let count = match connected {
+        0 if expected == 0 && !agents.is_empty() => {
+            Agents.ok("none is connected, and all were temporary")
+        }
         0 => Agents.found(Warning, "none is connected", "start `fleetune agent --join ADDRESS`"),
         _ if !agents.iter().any(takes_work) => {
-            let message =
-                format!("{connected} of {} connected, but none takes new jobs", agents.len());
+            let message = format!("{connected} of {expected} connected, but none takes new jobs");
             Agents.found(Warning, message, "`fleetune agents` says why for each")
         }
-        _ => Agents.ok(format!("{connected} of {} connected", agents.len())),
+        _ => Agents.ok(format!("{connected} of {expected} connected")),
     };
-    let fault = |agent: &AgentView| {
+    let fault = |agent: &AgentDetails| {
         let remedy = match agent.offer.availability {
             Availability::DriverError { .. } | Availability::GpuLost { .. } => {
                 "run `fleetune doctor` on its machine"
@@ -239,7 +241,7 @@ fn agents(agents: &[AgentView], now_ms: u64) -> Vec<Finding> {
     [count].into_iter().chain(agents.iter().filter_map(fault)).collect()
 }
 
-fn versions(leader: &str, agents: &[AgentView]) -> Vec<Finding> {
+fn versions(leader: &str, agents: &[AgentDetails]) -> Vec<Finding> {
     let agents = agents.iter().filter(|agent| agent.connected);
     let parts = agents.map(|agent| (agent.name.as_str(), agent.version.as_str()));
     let differing = |(name, version): (&str, &str)| {

@@ -10,7 +10,7 @@ use fleetune_agent::probe::DriverSurvey;
 use fleetune_agent::{Roster, free_bytes};
 use fleetune_proto::ErrorCode;
 use fleetune_proto::health::{FleetHealth, ProblemKind};
-use fleetune_proto::internal::{DiskWarning, stored_bytes};
+use fleetune_proto::internal::{DiskWarning, ReadsJobs, stored_bytes};
 use fleetune_proto::tls::Bundle;
 use fleetune_rewards::PythonSandbox;
 use fleetune_shared::{ByteSize, format_duration};
@@ -156,7 +156,7 @@ pub(super) async fn fleet(context: &Context, limit: Duration) -> Result<Fleet, N
     let (stored, user, agents, backup, certificate) = tokio::join!(
         Box::pin(stored),
         within(limit, client.identity()),
-        within(limit, client.agents()),
+        within(limit, client.views().agents()),
         within(limit, client.last_backup()),
         certificate
     );

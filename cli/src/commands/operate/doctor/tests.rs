@@ -5,7 +5,7 @@ use fleetune_agent::probe::{DriverSurvey, ProbeError};
 use fleetune_proto::client::LastBackup;
 use fleetune_proto::health::{FREE_BYTES_MIN, FleetHealth, Problem, ProblemKind};
 use fleetune_proto::members::{MemberId, MemberRole, MemberView, MembersView};
-use fleetune_shared::internal::{StoredBytes, StoredKind};
+use fleetune_shared::internal::{AgentDetails, StoredBytes, StoredKind};
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{Availability, ByteSize};
 use proptest::prelude::*;
@@ -52,7 +52,10 @@ fn healthy() -> Fleet {
         asked_ms: NOW_MS..=NOW_MS,
         user: Ok(None),
         certificate: Some(Ok(())),
-        agents: Ok(vec![AgentView { version: VERSION.into(), ..views::agents().remove(0) }]),
+        agents: Ok(vec![AgentDetails::bare(AgentView {
+            version: VERSION.into(),
+            ..views::agents().remove(0)
+        })]),
         backup: Ok(LastBackup::At { taken_ms: NOW_MS - 7 * DAY_MS }),
         stored: None,
     }
@@ -62,7 +65,7 @@ fn health(fleet: &mut Fleet) -> &mut FleetHealth {
     fleet.health.as_mut().unwrap()
 }
 
-fn agent(fleet: &mut Fleet) -> &mut AgentView {
+fn agent(fleet: &mut Fleet) -> &mut AgentDetails {
     &mut fleet.agents.as_mut().unwrap()[0]
 }
 
@@ -108,12 +111,21 @@ fn each_fault_of_a_fleet_gives_its_own_finding() {
         (|it| it.certificate = Some(Err(failure())), "Certificates Warning"),
         (|it| it.agents = Err(failure()), "Agents Error"),
         (|it| agent(it).connected = false, "Agents Warning"),
+        (
+            |it| {
+                agent(it).connected = false;
+                agent(it).extras.temporary = true;
+            },
+            "",
+        ),
+        (|it| it.agents = Ok(Vec::new()), "Agents Warning"),
         (|it| agent(it).version = "0.3.0".into(), "Versions Warning"),
         (|it| agent(it).offer.availability = Availability::Paused, "Agents Warning"),
         (|it| agent(it).draining = true, "Agents Warning"),
         (
             |it| {
-                let drained = AgentView { draining: true, ..agent(it).clone() };
+                let mut drained = agent(it).clone();
+                drained.draining = true;
                 it.agents.as_mut().unwrap().push(drained);
             },
             "",
