@@ -31,13 +31,16 @@ spec:
   triggers:
     - type: metrics-api
       metadata:
-        # Replace `default` by the namespace. `vram` is the memory of the smallest GPU that a pod can get.
-        url: https://fleetune-coordinator.default.svc:7070/api/demand?vram=24GiB
+        # Replace `default` by the namespace. `vram` is the memory of the smallest GPU that a pod can get,
+        # and `host_memory` is the limit below.
+        url: https://fleetune-coordinator.default.svc:7070/api/demand?vram=24GiB&host_memory=32GiB
         valueLocation: gpus
         targetValue: "1"
         authMode: bearer,tls
       authenticationRef: {name: fleetune-demand}
   jobTargetRef:
+    # A retry would take another use of the token, also without work. KEDA starts a pod if work waits.
+    backoffLimit: 0
     template:
       spec:
         restartPolicy: Never

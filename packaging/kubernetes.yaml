@@ -98,6 +98,7 @@ spec:
       containers:
         - name: agent
           image: fleetune:latest
+          # No --exit-after-idle: a StatefulSet would start the agent again. keda.yaml has such agents.
           args: [agent, --join, "fleetune-coordinator:7070", --name, $(POD)]
           env:
             - {name: HOME, value: /data}

@@ -146,6 +146,8 @@ def check_fleet(root: Account, pods: list[Object], trigger: dict[str, str]) -> N
         return {it["name"] for it in coordinator.fleetune("agents") if it["connected"]} == names
 
     wait_for("both agents", have_joined)
+    marked = [it["name"] for it in coordinator.fleetune("agents") if it["temporary"]]
+    assert marked == [pods[2]["metadata"]["name"]], f"only the Job's agent may end by itself: {marked}"
     temporary.terminate()
     wait_for("the end of the temporary agent", lambda: temporary.poll() is not None)
     assert temporary.returncode == 0, "Kubernetes would count the pod as failed"
