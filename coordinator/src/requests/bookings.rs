@@ -2,15 +2,15 @@
 
 use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::bookings::{
-    Booking, BookingChange, BookingEnding, admit_booking, booking_views,
+    Booking, BookingChange, BookingEnding, admit_booking,
 };
 use fleetune_scheduler::state::State;
 use fleetune_shared::internal::{BookingId, BookingRequest, BookingView};
 
 use super::admission::owner_of;
 use super::caller::Caller;
+use super::once;
 use super::views::Views;
-use super::{once, public};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -63,26 +63,15 @@ pub(crate) async fn end(
 pub(crate) fn list(views: &Views<'_>, with_ended: bool) -> Vec<BookingView> {
     let state = views.state();
     if with_ended {
-        visible(views, state.all_bookings())
+        views.bookings(state.all_bookings())
     } else {
-        visible(views, state.open_bookings())
+        views.bookings(state.open_bookings())
     }
 }
 
 /// Returns one booking.
 pub(crate) fn one(views: &Views<'_>, id: BookingId) -> Result<BookingView, Error> {
-    Ok(visible(views, [find(views.state(), id)?]).swap_remove(0))
-}
-
-pub(super) fn visible<'b>(
-    views: &Views<'_>,
-    bookings: impl IntoIterator<Item = &'b Booking>,
-) -> Vec<BookingView> {
-    let all = booking_views(views.state(), &views.coordinator.sessions.liveness(), bookings);
-    let for_caller = |view: BookingView| {
-        if views.caller.owns(&view.user) { view } else { public::booking(view) }
-    };
-    all.into_iter().map(for_caller).collect()
+    Ok(views.bookings([find(views.state(), id)?]).swap_remove(0))
 }
 
 fn find(state: &State, id: BookingId) -> Result<&Booking, Error> {

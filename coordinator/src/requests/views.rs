@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use fleetune_scheduler::admit::Part;
+use fleetune_scheduler::internal::bookings::{Booking, booking_views};
 use fleetune_scheduler::internal::groups;
 use fleetune_scheduler::internal::sweep::{idle_keys, trial_counts, view_with};
 use fleetune_scheduler::state::{Job, Phase, Refusal, State};
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::{Liveness, explain, list, pipeline, sweep, view};
+use fleetune_shared::internal::BookingView;
 use fleetune_shared::internal::{
     AgentDetails, AgentExtras, Candidates, ChosenBy, GroupFilter, GroupKind, GroupPage, HasKind,
     Importances, JobDetails, JobExtras, JobLine, LinePage, Open, Overview, PipelineDetails,
@@ -20,7 +22,7 @@ use fleetune_shared::view::{AgentView, Explanation, JobFilter, JobPage, JobPhase
 use fleetune_shared::{DryRun, JobId, JobSpec, PipelineView, SweepView, TrialView};
 
 use super::caller::Caller;
-use super::{bookings, public};
+use super::public;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
@@ -218,15 +220,26 @@ impl<'a> Views<'a> {
             agents: self.agents(),
             sweeps: sweeps.flat_map(|name| self.sweep(name, Importances::Omitted)).collect(),
             pipelines: pipelines.groups.iter().flat_map(|name| self.pipeline(name)).collect(),
-            bookings: bookings::list(self, false),
+            bookings: self.bookings(self.state.open_bookings()),
             ..Overview::of_jobs(placed, queue, last(JobPhase::Succeeded), last(JobPhase::Failed))
         }
+    }
+
+    /// Returns the views of bookings. Those of other users lack their private fields.
+    pub(super) fn bookings<'b>(
+        &self,
+        bookings: impl IntoIterator<Item = &'b Booking>,
+    ) -> Vec<BookingView> {
+        let for_caller = |view: BookingView| {
+            if self.caller.owns(&view.user) { view } else { public::booking(view) }
+        };
+        booking_views(&self.state, &self.liveness, bookings).into_iter().map(for_caller).collect()
     }
 
     /// Adds to the view of an agent the fields that it lacks.
     fn open_agent(&self, view: AgentView) -> AgentDetails {
         let temporary = self.state.is_temporary(&view.name);
-        let booking = bookings::visible(self, self.state.booking_on(&view.name)).pop();
+        let booking = self.bookings(self.state.booking_on(&view.name)).pop();
         Open::new(view, AgentExtras { temporary, booking })
     }
 
