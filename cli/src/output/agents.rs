@@ -6,6 +6,7 @@ use fleetune_shared::view::AgentView;
 use serde_json::Value;
 
 use super::bar::bar;
+use super::bookings::{BookingCard, booking_line};
 use super::phase::gpu_name;
 use super::table::Field;
 use super::{Colour, Show, Style, Table, history, sanitize_line, time};
@@ -32,6 +33,8 @@ fn state(agent: &AgentDetails) -> (&'static str, Colour) {
         Availability::DriverError { .. } | Availability::GpuLost { .. } => {
             (availability.as_str(), Colour::Bad)
         }
+        // The programs on a booked GPU may be those of its user.
+        _ if agent.extras.booking.is_some() => ("booked", Colour::Active),
         Availability::Available if agent.draining => ("draining", Colour::Waiting),
         Availability::Available if agent.jobs.is_empty() => ("idle", Colour::Good),
         Availability::Available => ("busy", Colour::Active),
@@ -71,7 +74,7 @@ pub(crate) fn unavailable_reason(agent: &AgentView, now_ms: u64) -> Option<Strin
 
 /// Returns the memory that is available for a new job, or a dash if the GPU is unavailable.
 fn open(agent: &AgentDetails) -> String {
-    let is_available = agent.offer.availability.is_available();
+    let is_available = agent.offer.availability.is_available() && agent.extras.booking.is_none();
     if is_available { agent.vram_bytes_available.to_string() } else { "–".into() }
 }
 
@@ -126,7 +129,12 @@ impl Show for AgentList<'_> {
         }
         let text = table.text("no agents; `fleetune agent --join ADDRESS` adds one");
         let unavailable = |agent: &AgentDetails| {
-            Some(format!("{}: {}", agent.name, unavailable_reason(agent, self.now_ms)?))
+            let why = match &agent.extras.booking {
+                Some(booking) if agent.draining => format!("{}; draining", booking_line(booking)),
+                Some(booking) => booking_line(booking),
+                None => unavailable_reason(agent, self.now_ms)?,
+            };
+            Some(format!("{}: {why}", agent.name))
         };
         let mut notes: Vec<String> = self.agents.iter().filter_map(unavailable).collect();
         notes.extend(self.agents.iter().flat_map(allowed_rewards));
@@ -142,6 +150,8 @@ impl Show for AgentList<'_> {
         let one = |agent: &AgentDetails| {
             let mut value = serde_json::to_value(agent).unwrap_or_default();
             value["accuracy"] = history::accuracy(&agent.accuracy);
+            let booking = agent.extras.booking.as_ref();
+            value["booking"] = booking.map_or(Value::Null, |it| BookingCard(it).json());
             value
         };
         self.agents.iter().map(one).collect()
@@ -160,7 +170,9 @@ pub(super) const JSON_KEYS: &str = "\
 
 - `name`, `version`: The agent and its version of Fleetune.
 - `connected`, `draining`: Whether it is connected, and whether it only finishes its jobs.
+- `temporary`: Whether it ends when it is idle, as in an allocation of a cluster.
 - `jobs`: The numbers of its jobs.
+- `booking`: The [booking](#bookings) that has its GPU, or `null`.
 - `vram_bytes_reserved`, `vram_bytes_available`: The memory that is reserved for jobs, and the
     memory that a new job could get.
 - `offer.gpu.name`, `offer.gpu.vram_bytes_total`, `offer.gpu.compute_capability`,

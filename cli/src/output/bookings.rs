@@ -23,6 +23,12 @@ fn reason(booking: &BookingView) -> String {
     sanitize_line(booking.waiting.as_deref().or(booking.end_reason.as_deref()).unwrap_or_default())
 }
 
+/// Returns "booking 3 of ann until 2026-03-01 18:00:00 UTC" for an active one.
+pub(crate) fn booking_line(booking: &BookingView) -> String {
+    let until = booking.end_ms.map(|ms| format!(" until {}", local_time(ms))).unwrap_or_default();
+    format!("booking {} of {}{until}", booking.id, user_label(&booking.user))
+}
+
 impl BookingCard<'_> {
     /// Returns the next steps of the booking's user.
     fn advice(&self) -> Vec<String> {

@@ -66,7 +66,7 @@ pub(crate) use analysis::ErrorAnalysis;
 pub(crate) use answers::{Answer, Answers};
 pub(crate) use bar::{Bars, Progress, bar};
 pub(crate) use bench::BenchResult;
-pub(crate) use bookings::{BookingCard, BookingList};
+pub(crate) use bookings::{BookingCard, BookingList, booking_line};
 pub(crate) use demand::{DemandTable, ScalingRound};
 pub(crate) use estimate::{EstimateReport, Offloaded};
 pub(crate) use explanation::{ExplanationReport, Refusals};

@@ -24,6 +24,9 @@ fn a_booking_names_its_machine_and_ends_when_the_owner_pauses_the_agent() {
     assert!(booking["host"].is_string() && booking["end"].is_string(), "{booking}");
     assert_eq!(message()["text"], "booking 1 of ann has started on desk, for 1 h");
     assert_eq!(json("bookings")[0]["note"], "plots");
+    assert_eq!(json("agent show desk")["now"]["booking"]["id"], 1);
+    let usage = fleet.cli(&["usage"]);
+    assert!(String::from_utf8_lossy(&usage.stderr).contains("booking 1 of ann"), "{usage:?}");
 
     assert!(fleet.cli(&["agent", "pause", "desk"]).status.success());
     assert_eq!(message()["phase"], "ended");

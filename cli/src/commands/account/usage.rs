@@ -1,13 +1,14 @@
 //! `fleetune usage`.
 
 use clap::Args;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_scheduler::compare::csv_table;
 use fleetune_shared::{Day, UsageFilter};
 
 use crate::Failure;
 use crate::commands::remove::cutoff;
 use crate::context::Context;
-use crate::output::{UsageGroup, UsageTables, now_ms};
+use crate::output::{UsageGroup, UsageTables, booking_line, now_ms};
 
 /// Report GPU-hours by user and by machine.
 ///
@@ -49,7 +50,19 @@ impl Usage {
             )
             .hint("give an earlier --since"));
         }
-        let report = context.client()?.usage(UsageFilter { since, until, user }).await?;
+        let client = context.client()?;
+        let report = client.usage(UsageFilter { since, until, user }).await?;
+        if until.is_none() {
+            // These hours grow although `jobs` shows nothing that runs.
+            for agent in client.views().agents().await? {
+                if let Some(booking) = &agent.extras.booking
+                    && report.user.as_ref().is_none_or(|user| *user == booking.user)
+                {
+                    let line = booking_line(booking);
+                    context.output.note(&format!("still counting on {}: {line}", agent.name));
+                }
+            }
+        }
         let tables = UsageTables { report: &report, by };
         if !csv {
             return context.output.show(&tables);

@@ -64,6 +64,19 @@ fn agents_table_shows_reservations() {
 }
 
 #[test]
+fn agents_table_shows_a_booking_in_place_of_its_programs() {
+    let mut agents = views::opened(closed_agents());
+    let booking = serde_json::json!({"id": 3, "user": "ann", "phase": "active", "priority": 0,
+        "duration_ms": 1, "requested_ms": 0, "end_ms": 0, "note": "", "private": true});
+    agents[0].extras.booking = serde_json::from_value(booking).unwrap();
+    let list = AgentList { agents: &agents[..1], now_ms: views::NOW };
+    let table = list.table(Style::PLAIN);
+    assert!(table.contains(" booked ") && !table.contains("blender"), "{table}");
+    assert!(table.ends_with(": booking 3 of ann until 1970-01-01 00:00:00 UTC"), "{table}");
+    assert_eq!(list.json()[0]["booking"]["hours"], 1.0 / 3.6e6);
+}
+
+#[test]
 fn agents_table_shows_versions_that_differ() {
     let mut agents = views::opened(agents());
     agents[1].version = "0.4.0".into();
