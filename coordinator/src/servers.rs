@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use fleetune_scheduler::Liveness;
-use fleetune_scheduler::serving::{self, Ending, ServerUse};
+use fleetune_scheduler::internal::{ServerEnding, server_ending};
+use fleetune_scheduler::serving::ServerUse;
 use fleetune_scheduler::state::{Job, State};
 use fleetune_shared::JobId;
 use parking_lot::Mutex;
@@ -103,7 +104,7 @@ impl Servers {
         state: &'a State,
         liveness: &Liveness,
         now_ms: u64,
-    ) -> Vec<(&'a Job, Ending)> {
+    ) -> Vec<(&'a Job, ServerEnding)> {
         let (mut known, mut ends) = (self.known.lock(), Vec::new());
         // A job that is newer than this state has a higher number.
         let is_live = |id: &JobId| state.job(*id).is_some_and(|job| !job.is_final());
@@ -114,7 +115,7 @@ impl Servers {
             let idle = if server.visits > 0 { Duration::ZERO } else { server.used_at.elapsed() };
             let [idle_ms, idle_ms_max] = [idle, self.idle_max].map(|it| it.as_millis() as u64);
             let used = ServerUse { idle_ms, idle_ms_max };
-            let Some(why) = serving::ending(state, liveness, job, used, now_ms) else {
+            let Some(why) = server_ending(state, liveness, job, used, now_ms) else {
                 if server.ending_since.take().is_some() {
                     self.opened.send_replace(());
                 }

@@ -11,7 +11,8 @@ use fleetune_shared::{AgentName, ByteSize, Gpu, JobId, Offer, SweepPhase};
 
 use crate::Liveness;
 use crate::placement::assignments_now;
-use crate::state::{Command, FairShareQueue, State, Sweep, TrialStart};
+use crate::placement::bookings::claiming_bookings;
+use crate::state::{Command, FairShareQueue, State, Sweep, TrialStart, Turn};
 use crate::sweep::startable_trials;
 
 /// Maximum number of GPUs in a demand.
@@ -41,7 +42,18 @@ pub fn demand(state: &State, liveness: &Liveness, kind: &GpuKind, now_ms: u64) -
     }
     let agent = then.agent(&name).expect("an agent may join under a free name");
     let mut queue = FairShareQueue::new(&then, now_ms);
-    while let Some(queued) = queue.next() {
+    let claiming = claiming_bookings(&then, liveness, now_ms);
+    while let Some(turn) = queue.next_turn() {
+        let queued = match turn {
+            Turn::Job(queued) => queued,
+            // A further GPU is temporary, so no booking gets it.
+            Turn::Booking(queued) => {
+                if claiming.contains(&queued.booking.id) {
+                    queue.hold(&queued);
+                }
+                continue;
+            }
+        };
         let request = &queued.class.request;
         let Some(need) = then.need(request, agent.family) else { continue };
         if need > agent.offer.usable() || !request.suits(agent) {

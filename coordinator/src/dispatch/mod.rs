@@ -15,9 +15,8 @@ mod stops;
 use std::sync::Arc;
 use std::time::Instant;
 
-use fleetune_scheduler::internal::{Operation, RecordChange, needs_records};
+use fleetune_scheduler::internal::{Operation, RecordChange, ServerEnding, needs_records};
 use fleetune_scheduler::placement::{Policy, plan};
-use fleetune_scheduler::serving::Ending;
 use fleetune_scheduler::state::{Command, Effect, Job};
 use fleetune_scheduler::{pipeline, sweep};
 use fleetune_shared::NotifyTarget;
@@ -196,7 +195,7 @@ impl Leader {
     /// Ends the servers that are idle or in the way of other jobs.
     async fn end_servers(&self, policy: Policy, now_ms: u64) {
         let Coordinator { servers, sessions, journal, .. } = &*self.coordinator;
-        let cancel = |(job, why): (&Job, Ending)| {
+        let cancel = |(job, why): (&Job, ServerEnding)| {
             journal.server_ends(job.id, job.attempt, now_ms, why);
             Command::Cancel { job: job.id, now_ms }
         };
@@ -204,9 +203,10 @@ impl Leader {
             servers.ends(state, &sessions.liveness(), now_ms).into_iter().map(cancel).collect()
         });
         if !commands.is_empty() {
-            // The jobs that waited get the GPUs before requests can start the next servers.
+            // Waiting jobs and bookings get the GPUs before requests can start the next servers.
             let _turn = servers.starts.lock().await;
             self.propose(&commands).await;
+            bookings::advance(&self.coordinator, now_ms).await;
             self.place(policy, now_ms).await;
         }
     }

@@ -4,7 +4,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use fleetune_scheduler::serving::Ending;
+use fleetune_scheduler::internal::ServerEnding;
 use fleetune_shared::{RewardProgress, StepMetrics};
 use serde::Serialize;
 use tokio::sync::watch;
@@ -68,7 +68,7 @@ impl JobLogFile {
     }
 
     /// Appends a line. A full log takes only one with an `ending`.
-    pub(super) fn log(&mut self, line: &LogLine, ending: Option<Ending>) -> io::Result<()> {
+    pub(super) fn log(&mut self, line: &LogLine, ending: Option<ServerEnding>) -> io::Result<()> {
         let limits = self.limits;
         let metrics_bytes = self.metrics.bytes()?;
         let lines = self.log.open()?;

@@ -1,6 +1,6 @@
 //! Cause of a server's end, which is stored with the log line that reports it.
 
-use fleetune_scheduler::serving::Ending;
+use fleetune_scheduler::internal::ServerEnding;
 use fleetune_shared::{Attempt, JobId};
 
 use super::timeline::PlacedLine;
@@ -10,7 +10,13 @@ use super::{Journal, LOG, LogLine, Tail};
 const RELEASED_PREFIX: &str = "the server ends: ";
 
 impl Journal {
-    pub(crate) fn server_ends(&self, server: JobId, attempt: Attempt, at_ms: u64, why: Ending) {
+    pub(crate) fn server_ends(
+        &self,
+        server: JobId,
+        attempt: Attempt,
+        at_ms: u64,
+        why: ServerEnding,
+    ) {
         let line = LogLine { attempt, at_ms, text: format!("the server ends: {why}") };
         self.write(server, LOG, |log_file| log_file.log(&line, Some(why)));
     }

@@ -5,7 +5,9 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use fleetune_blobs::AtomicFile;
+use fleetune_scheduler::internal::ServerEnding;
 use fleetune_scheduler::serving::Ending;
+use fleetune_shared::internal::BookingId;
 use fleetune_shared::{Attempt, JobId, StepMetrics};
 use tempfile::TempDir;
 
@@ -202,12 +204,16 @@ fn the_cause_of_a_servers_end_depends_on_no_text() {
     std::fs::write(journal.path(JOB, super::LOG), format!("{released}\n")).unwrap();
     assert_eq!(journal.end_reason(JOB).unwrap(), "no request for 1m");
 
-    journal.server_ends(JOB, Attempt(1), 5, Ending::Yield(JobId(9)));
+    journal.server_ends(JOB, Attempt(1), 5, ServerEnding::Other(Ending::Yield(JobId(9))));
     journal.log(JOB, &line("the server ends: says its own output"));
     assert_eq!(journal.end_reason(JOB).unwrap(), "job 9 waits for its GPU");
     assert_eq!(journal.log_tail(JOB).next()[1], line("the server ends: job 9 waits for its GPU"));
 
     journal.log(JOB, &line(&"full".repeat(250)));
-    journal.server_ends(JOB, Attempt(1), 5, Ending::Drained);
+    journal.server_ends(JOB, Attempt(1), 5, ServerEnding::Other(Ending::Drained));
     assert_eq!(journal.end_reason(JOB).unwrap(), "its agent is draining");
+    journal.server_ends(JOB, Attempt(1), 5, ServerEnding::Booking(BookingId(3)));
+    assert_eq!(journal.end_reason(JOB).unwrap(), "booking 3 waits for its GPU");
+    let idle = Ending::Idle(1);
+    assert_eq!(serde_json::json!(ServerEnding::Other(idle)), serde_json::json!(idle));
 }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use fleetune_scheduler::serving::Ending;
+use fleetune_scheduler::internal::ServerEnding;
 use fleetune_shared::{JobId, StepMetrics};
 use serde::{Deserialize, Serialize};
 
@@ -15,7 +15,7 @@ pub(super) struct PlacedLine {
     pub(super) line: LogLine,
     /// Cause of a server's end, on the line that reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) ending: Option<Ending>,
+    pub(super) ending: Option<ServerEnding>,
     /// Size of the job's metrics file when the line arrived; 0 in the logs of earlier releases.
     #[serde(default)]
     pub(super) metrics_bytes: u64,

@@ -1,7 +1,9 @@
 //! Starts and ends of bookings, which the commands of [`super::plan`] cannot express.
 
+use std::collections::BTreeSet;
+
 use fleetune_shared::AgentName;
-use fleetune_shared::internal::GpuLocation;
+use fleetune_shared::internal::{BookingId, GpuLocation};
 
 use super::{Decision, agents, decisions};
 use crate::Liveness;
@@ -34,4 +36,20 @@ pub fn plan_bookings(
         _ => None,
     };
     decisions(state, &agents(state, liveness), now_ms).into_iter().filter_map(start).collect()
+}
+
+/// Returns the waiting bookings that get or hold a GPU in a plan. Only they count for a limit.
+pub(crate) fn claiming_bookings(
+    state: &State,
+    liveness: &Liveness,
+    now_ms: u64,
+) -> BTreeSet<BookingId> {
+    if !state.has_waiting_bookings() {
+        return BTreeSet::new();
+    }
+    let claiming = |decision| match decision {
+        Decision::Book { booking, .. } => Some(booking),
+        Decision::Place { .. } | Decision::Wait { .. } => None,
+    };
+    decisions(state, &agents(state, liveness), now_ms).into_iter().filter_map(claiming).collect()
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::{BookingId, HasKind};
 use fleetune_shared::{JobId, format_duration};
 use serde::{Deserialize, Serialize};
 
@@ -11,6 +11,8 @@ use super::judges::judges_running_job;
 use super::sizing::is_oversized;
 use crate::Liveness;
 use crate::placement::{Hosts, Policy};
+use crate::state::bookings::booking::Booking;
+use crate::state::bookings::rules::has_room;
 use crate::state::{Job, Lease, Phase, State};
 
 /// Pause of requests after which a server leaves its GPU to a waiting job.
@@ -50,12 +52,31 @@ impl fmt::Display for Ending {
     }
 }
 
+/// Any reason to end a server, also one that the closed [`Ending`] lacks. Journals store its JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ServerEnding {
+    /// This booking waits for its GPU.
+    Booking(BookingId),
+    /// A reason that version 0.4.0 has too, with the same JSON.
+    #[serde(untagged)]
+    Other(Ending),
+}
+
+impl fmt::Display for ServerEnding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Booking(booking) => write!(f, "booking {booking} waits for its GPU"),
+            Self::Other(ending) => write!(f, "{ending}"),
+        }
+    }
+}
+
 /// Returns why a server should end now, after the placement of all jobs that can start.
 ///
 /// A server leaves its GPU to a waiting job in a pause of its requests. Without a pause it leaves
 /// after both its attempt and the wait have lasted [`Policy::RUN_MS_MIN`]. The judge of a running
 /// job does not, because that job would wait for it on its own GPU.
-/// A booking preempts nothing, so a server leaves for it only in a pause.
 #[must_use]
 pub fn ending(
     state: &State,
@@ -70,25 +91,57 @@ pub fn ending(
             .or_else(|| is_oversized(state, liveness, server, now_ms).then_some(Ending::Oversized)),
         Phase::Running(lease) if state.agent(&lease.agent)?.draining => Some(Ending::Drained),
         Phase::Running(lease) => {
-            // The clients may have given up while it loaded, and come back.
-            let running_ms = now_ms.saturating_sub(server.progress?.began.1);
-            let idle_ms = used.idle_ms.min(running_ms);
-            let is_due = |job: &&Job| {
-                let waited_ms = now_ms.saturating_sub(job.submitted_ms).min(running_ms);
-                let is_as_urgent = job.priority() >= server.priority();
-                idle_ms >= PAUSE_MS || (is_as_urgent && waited_ms >= Policy::RUN_MS_MIN)
-            };
-            let waiting = || blocked_jobs(state, lease, now_ms).into_iter().find(is_due);
-            idle(idle_ms).or_else(|| {
-                let for_booking = || {
-                    let is_awaited = state.is_awaited_by_booking(state.agent(&lease.agent)?);
-                    (is_awaited && idle_ms >= PAUSE_MS).then_some(Ending::Idle(PAUSE_MS))
-                };
-                let ending = waiting().map(|job| Ending::Yield(job.id)).or_else(for_booking)?;
-                (!judges_running_job(state, server)).then_some(ending)
+            let tenure = Tenure::of(server, used, now_ms)?;
+            let is_due = |job: &&Job| tenure.yields_to(job.priority(), job.submitted_ms);
+            idle(tenure.idle_ms).or_else(|| {
+                let job = blocked_jobs(state, lease, now_ms).into_iter().find(is_due)?;
+                (!judges_running_job(state, server)).then_some(Ending::Yield(job.id))
             })
         }
         _ => None,
+    }
+}
+
+/// Returns the result of [`ending`], or else the booking to which a server leaves its GPU by the
+/// same rule as to a job.
+#[must_use]
+pub fn server_ending(
+    state: &State,
+    liveness: &Liveness,
+    server: &Job,
+    used: ServerUse,
+    now_ms: u64,
+) -> Option<ServerEnding> {
+    if let Some(why) = ending(state, liveness, server, used, now_ms) {
+        return Some(ServerEnding::Other(why));
+    }
+    let Phase::Running(lease) = &server.phase else { return None };
+    let tenure = Tenure::of(server, used, now_ms)?;
+    let is_due = |it: &&Booking| tenure.yields_to(state.booking_priority(it), it.requested_ms);
+    let booking = blocked_bookings(state, lease, now_ms).into_iter().find(is_due)?;
+    (!judges_running_job(state, server)).then_some(ServerEnding::Booking(booking.id))
+}
+
+/// Hold of a running server on its GPU.
+struct Tenure {
+    priority: i32,
+    running_ms: u64,
+    idle_ms: u64,
+    now_ms: u64,
+}
+
+impl Tenure {
+    fn of(server: &Job, used: ServerUse, now_ms: u64) -> Option<Self> {
+        let running_ms = now_ms.saturating_sub(server.progress?.began.1);
+        // The clients may have given up while it loaded, and come back.
+        let idle_ms = used.idle_ms.min(running_ms);
+        Some(Self { priority: server.priority(), running_ms, idle_ms, now_ms })
+    }
+
+    /// Returns whether the server leaves for work of this priority that waits since `since_ms`.
+    fn yields_to(&self, priority: i32, since_ms: u64) -> bool {
+        let waited_ms = self.now_ms.saturating_sub(since_ms).min(self.running_ms);
+        self.idle_ms >= PAUSE_MS || (priority >= self.priority && waited_ms >= Policy::RUN_MS_MIN)
     }
 }
 
@@ -122,4 +175,19 @@ fn blocked_jobs<'a>(state: &'a State, lease: &Lease, now_ms: u64) -> Vec<&'a Job
             && state.need(&class.request, agent.family).is_some_and(|need| is_blocked(need.0))
     });
     waiting.map(|(_, job)| job).collect()
+}
+
+/// Returns waiting bookings that could start on the GPU of `lease` if it had no servers.
+fn blocked_bookings<'a>(state: &'a State, lease: &Lease, now_ms: u64) -> Vec<&'a Booking> {
+    let Some(agent) = state.agent(&lease.agent) else { return Vec::new() };
+    let has_only_servers = state.jobs_on(&agent.name).all(|job| job.spec.kind().serves());
+    if !has_only_servers || !agent.accepts_jobs(now_ms) {
+        return Vec::new();
+    }
+    let waiting = state.waiting_bookings().filter(|booking| {
+        state.may_book(&booking.asked, agent)
+            && has_room(&booking.asked, agent)
+            && !state.is_user_at_gpu_limit(&booking.asked.user)
+    });
+    waiting.collect()
 }

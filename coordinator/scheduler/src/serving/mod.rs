@@ -9,7 +9,7 @@
 //! A server belongs to no user, because users share it. The log has its submission and its
 //! cancellation, and nothing about requests.
 
-mod ending;
+pub(crate) mod ending;
 pub(crate) mod judges;
 mod reference;
 mod sizing;

@@ -32,7 +32,8 @@ impl State {
         }
         for (booking, grant) in state.grants() {
             let account = grant.account(&booking.asked.user);
-            days_of(grant.since_ms, state.clock_ms).for_each(|(day, ms)| add(day, &account, ms));
+            let until_ms = booking.used_until_ms(grant, state.clock_ms);
+            days_of(grant.since_ms, until_ms).for_each(|(day, ms)| add(day, &account, ms));
         }
         let row = |((user, machine, device), gpu_ms)| UsageRow { user, machine, device, gpu_ms };
         UsageReport {

@@ -36,7 +36,7 @@ pub struct BookingGrant {
     pub gpu: Gpu,
     /// `None` if the agent has not reported it.
     pub location: Option<GpuLocation>,
-    /// Time from which the booking counts. A step of the date moves it along.
+    /// Time from which the booking counts. A clock that is set moves it along.
     pub since_ms: u64,
 }
 
@@ -98,6 +98,12 @@ impl Booking {
             (Some(_), None) => BookingPhase::Active,
             (None, None) => BookingPhase::Waiting,
         }
+    }
+
+    /// Returns up to when it counts as used at `now_ms`. The log has its end only after an outage,
+    /// which can outlast it.
+    pub(in crate::state) fn used_until_ms(&self, grant: &BookingGrant, now_ms: u64) -> u64 {
+        now_ms.min(grant.since_ms.saturating_add(self.asked.duration_ms))
     }
 }
 

@@ -6,8 +6,7 @@ use fleetune_shared::internal::BookingPhase;
 
 use crate::state::State;
 
-/// Checks the invariants of bookings, for simulations and tests. An agent that returns as a
-/// temporary one breaks one of them until the leader's next decision.
+/// Checks the invariants of bookings, for simulations and tests.
 ///
 /// # Errors
 /// The first one that does not hold.

@@ -189,6 +189,9 @@ impl State {
         if !agent.is_schedulable() || !agent.owner_availability().is_available() {
             return Err(refusal("the GPU is unavailable"));
         }
+        if self.is_temporary(&name) {
+            return Err(refusal("the agent is temporary"));
+        }
         if agent.allocations.jobs() > 0 || self.booking_on(&name).is_some() {
             return Err(refusal("the GPU is taken"));
         }
@@ -217,9 +220,9 @@ impl State {
         let Some(booking) = self.bookings.active.remove(agent) else { return };
         if let Some(grant) = &booking.grant {
             let user = &booking.asked.user;
-            self.ledger.add_span(&grant.account(user), grant.since_ms, self.clock_ms);
-            let had =
-                reservation_usage(grant.gpu.vram_bytes_total.0, grant.since_ms, self.clock_ms);
+            let until_ms = booking.used_until_ms(grant, self.clock_ms);
+            self.ledger.add_span(&grant.account(user), grant.since_ms, until_ms);
+            let had = reservation_usage(grant.gpu.vram_bytes_total.0, grant.since_ms, until_ms);
             let usage = self.usages.entry(user.clone()).or_default();
             *usage = usage.plus(had, self.clock_ms);
         }

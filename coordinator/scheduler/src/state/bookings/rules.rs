@@ -85,6 +85,12 @@ fn ends_booking(availability: &Availability) -> bool {
     }
 }
 
+/// Returns whether other programs leave the memory that a request asks for.
+pub(crate) fn has_room(asked: &BookingRequest, agent: &Agent) -> bool {
+    let offer = &agent.offer;
+    asked.vram_bytes.0 <= offer.gpu.vram_bytes_total.0.saturating_sub(offer.vram_bytes_foreign.0)
+}
+
 impl State {
     /// Returns whether an agent's owner allows bookings, and the agent will stay.
     pub(crate) fn is_bookable(&self, agent: &Agent) -> bool {
@@ -97,12 +103,6 @@ impl State {
             && asked.agent.as_ref().is_none_or(|name| *name == agent.name)
             && asked.vram_bytes <= agent.offer.gpu.vram_bytes_total
             && asked.requirements.unmet(&agent.offer).is_none()
-    }
-
-    /// Returns whether a booking waits that could have an agent's GPU.
-    pub(crate) fn is_awaited_by_booking(&self, agent: &Agent) -> bool {
-        self.waiting_bookings()
-            .any(|it| self.may_book(&it.asked, agent) && !self.is_user_at_gpu_limit(&it.asked.user))
     }
 
     /// Returns the priority that counts: the requested one, or its user's limit if that is lower.
@@ -122,16 +122,20 @@ impl State {
         Some(booking.grant.as_ref()?.since_ms.saturating_add(self.booking_ms(booking)))
     }
 
-    /// Returns why an active booking must end now. The loss and the pause of its agent end it
-    /// without a decision.
+    /// Returns why an active booking must end now. It ends without a decision when its agent is
+    /// lost, paused, or becomes temporary.
     pub(crate) fn due_ending(&self, booking: &Booking, now_ms: u64) -> Option<BookingEnding> {
         if self.booking_end_ms(booking)? <= now_ms {
             let is_whole = self.booking_ms(booking) == booking.asked.duration_ms;
             return Some(if is_whole { BookingEnding::Expired } else { BookingEnding::TimeLimit });
         }
-        let agent = self.agent(&booking.grant.as_ref()?.agent)?;
+        let grant = booking.grant.as_ref()?;
+        let agent = self.agent(&grant.agent)?;
         if !self.is_bookable(agent) {
             return Some(BookingEnding::Withdrawn);
+        }
+        if agent.offer.gpu.name != grant.gpu.name {
+            return Some(BookingEnding::Unavailable("its agent has another GPU now".into()));
         }
         let availability = agent.owner_availability();
         if !ends_booking(availability) {

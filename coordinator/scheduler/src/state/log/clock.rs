@@ -87,7 +87,7 @@ impl State {
     }
 
     /// Keeps the run times of attempts and bookings, and the validity of tokens, across a step of
-    /// the date.
+    /// the date. An outage counts against tokens and bookings.
     fn skip(&mut self, Advance { measured_ms, date_ms, is_gap }: Advance) -> Vec<JobId> {
         self.skip_in_records(measured_ms, date_ms);
         // A gap counts against tokens, which is the safe side, until the date is set back.
@@ -109,7 +109,9 @@ impl State {
         if measured_ms > 0 && measured_ms.abs_diff(date_ms) >= DAY_MS {
             self.ledger.follow_clock(measured_ms, date_ms);
         }
-        let booked = self.bookings.elapsed_ms(measured_ms);
+        // The user of a booking was told a date, and keeps the GPU during an outage.
+        let is_outage = is_gap && date_ms > measured_ms && !was_set(measured_ms, date_ms);
+        let booked = self.bookings.elapsed_ms(if is_outage { date_ms } else { measured_ms });
         let moved = match was_set(measured_ms, date_ms) {
             true => self.move_times(measured_ms, date_ms),
             false => starts.iter().map(|(job, _)| *job).collect(),

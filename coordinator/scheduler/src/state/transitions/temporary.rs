@@ -15,6 +15,7 @@ use fleetune_shared::view::JobPhase;
 use fleetune_shared::{AgentName, JobId, Offer};
 
 use crate::state::agents::temporary::TemporaryChange;
+use crate::state::bookings::booking::BookingEnding;
 use crate::state::effect::{Outcome, done};
 use crate::state::log::operation::Operation;
 use crate::state::{AccessChange, Admission, Effect, Health, Phase, Refusal, SecretHash, State};
@@ -141,6 +142,7 @@ impl State {
 
     /// Records the GPU of an agent that has just joined. A new allocation inherits nothing.
     fn begin_allocation(&mut self, name: &AgentName, allocation: u64) -> Vec<Effect> {
+        self.end_booking_on(name, BookingEnding::Withdrawn);
         let now_ms = self.clock_ms;
         let Some(agent) = self.agents.get_mut(name) else { return Vec::new() };
         let last = self.temporary_agents.gpus.iter().rfind(|gpu| gpu.agent.name == *name);

@@ -1,14 +1,15 @@
 //! Bookings of whole GPUs among the jobs.
 
-use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::bookings::{
     BookingChange, BookingEnding, admit_booking, booking_views, check_bookings, plan_bookings,
 };
 use fleetune_scheduler::internal::limits::{BOOKING_MS_MAX, ENDED_BOOKINGS_MAX};
+use fleetune_scheduler::internal::{Operation, RecordChange, agent_histories, demand};
 use fleetune_scheduler::placement::Policy;
-use fleetune_scheduler::state::{ClockReading, Command, Effect, State};
+use fleetune_scheduler::state::{Command, Effect, State};
 use fleetune_shared::internal::{
-    BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest, BookingView,
+    AgentHistoryQuery, AgentTime, BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest,
+    BookingView, GpuKind,
 };
 use fleetune_shared::{
     Availability, ByteSize, Limits, Offer, OwnerActivity, RequestId, UsageFilter,
@@ -17,22 +18,19 @@ use fleetune_shared::{
 use crate::policies::{DAY, HOUR, MINUTE, fleet};
 use crate::scenario::{Fleet, GIB, LEASE_MS, gpu, name, needs, of, offer};
 
-fn bookable(offer: Offer) -> Offer {
+pub(super) fn bookable(offer: Offer) -> Offer {
     Offer { labels: [BOOKABLE_LABEL.to_owned()].into(), ..offer }
 }
 
-fn hours(user: &str, hours: u64) -> BookingRequest {
+pub(super) fn hours(user: &str, hours: u64) -> BookingRequest {
     BookingRequest { user: user.into(), duration_ms: hours * HOUR, ..BookingRequest::default() }
 }
 
 fn change(fleet: &mut Fleet, change: BookingChange) {
-    let now_ms = fleet.now_ms;
-    let reading = fleet.stopwatch.map(|(id, elapsed_ms)| ClockReading::new(id, elapsed_ms, now_ms));
-    let entry = fleet.state.decide(Command::Clock { now_ms }).timed(reading);
-    fleet.state.apply_entry(Operation::Booking(change).beside(entry)).reply.unwrap();
+    fleet.apply_operation(Operation::Booking(change)).reply.unwrap();
 }
 
-fn book(fleet: &mut Fleet, asked: BookingRequest) -> BookingId {
+pub(super) fn book(fleet: &mut Fleet, asked: BookingRequest) -> BookingId {
     admit_booking(&fleet.state, &asked).unwrap();
     let last = fleet.state.all_bookings().map(|it| it.id).max();
     let request_id = RequestId(format!("after {last:?}"));
@@ -211,6 +209,7 @@ fn a_booking_yields_to_the_owner_and_ends_with_its_agent() {
         (offers(in_use(OwnerActivity::Input)), "keyboard or mouse"),
         (offers(Offer { availability: off_hours, ..bookable(gpu(10.0)) }), "available Sat-Sun"),
         (offers(gpu(10.0)), "lost the label"),
+        (offers(bookable(gpu(8.0))), "another GPU"),
         (Command::Pause { agent: name("a"), paused: true }, "paused"),
     ] {
         let (mut fleet, id) = booked();
@@ -258,4 +257,70 @@ fn a_snapshot_keeps_the_open_bookings_and_the_latest_ended_ones() {
     assert_eq!(read.hash(), fleet.state.hash());
     assert_eq!(Vec::from_iter(read.open_bookings().map(|it| it.id)), [active, waiting]);
     assert_eq!((read.ended_bookings().count(), read.gpus_in_use("ann")), (ENDED_BOOKINGS_MAX, 1));
+}
+
+#[test]
+fn an_outage_keeps_the_end_and_costs_no_more_than_the_booked_time() {
+    let (mut fleet, id) = booked();
+    let end_ms = fleet.now_ms + 2 * HOUR;
+    let used_ms =
+        |state: &State| state.usage_report(UsageFilter::default(), state.clock_ms()).rows[0].gpu_ms;
+    (fleet.now_ms, fleet.stopwatch) = (fleet.now_ms + HOUR, Some((2, 0)));
+    settle(&mut fleet);
+    assert_eq!((view(&fleet, id).end_ms, used_ms(&fleet.state)), (Some(end_ms), HOUR));
+    (fleet.now_ms, fleet.stopwatch) = (fleet.now_ms + 3 * DAY, Some((3, 0)));
+    assert_eq!(used_ms(&fleet.state.at(&fleet.reading().unwrap())), 2 * HOUR);
+    settle(&mut fleet);
+    assert_eq!((phase(&fleet, id), used_ms(&fleet.state)), (BookingPhase::Ended, 2 * HOUR));
+}
+
+#[test]
+fn a_temporary_agent_is_never_booked() {
+    let (mut fleet, first) = booked();
+    let second = book(&mut fleet, hours("bob", 1));
+    fleet.join_in(Some(1), "a", bookable(gpu(10.0)), &[]);
+    assert_eq!(phase(&fleet, first), BookingPhase::Ended);
+    // The leader may have planned this before the agent joined.
+    let start = BookingChange::Start { booking: second, agent: name("a"), location: None };
+    assert!(fleet.apply_operation(Operation::Booking(start)).reply.is_err());
+    settle(&mut fleet);
+    assert_eq!(phase(&fleet, second), BookingPhase::Waiting);
+    let named = BookingRequest { agent: Some(name("a")), ..hours("ann", 1) };
+    assert!(admit_booking(&fleet.state, &named).unwrap_err().contains("temporary"));
+}
+
+#[test]
+fn the_history_of_a_machine_has_booked_hours_also_while_programs_run() {
+    let (mut fleet, _) = booked();
+    fleet.apply_operation(Operation::AgentRecords(RecordChange::Begin)).reply.unwrap();
+    for offer in [bookable(gpu(10.0)), in_use(programs()), in_use(programs()), gpu(10.0)] {
+        report(&mut fleet, offer);
+        fleet.wait(HOUR);
+        settle(&mut fleet);
+    }
+    let total = agent_histories(&fleet.state, &AgentHistoryQuery::default()).unwrap()[0].total;
+    let expected =
+        AgentTime { booked_ms: 2 * HOUR, owner_ms: HOUR, idle_ms: HOUR, ..AgentTime::default() };
+    assert_eq!(total, expected);
+}
+
+#[test]
+fn demand_counts_jobs_beside_bookings_as_the_planner_places_them() {
+    let (mut fleet, _) = booked();
+    let gpus = |fleet: &Fleet| {
+        demand(&fleet.state, &fleet.liveness, &GpuKind::default(), fleet.now_ms).gpus
+    };
+    fleet.limit(None, Limits { gpus_max: Some(1), ..Limits::default() });
+    book(&mut fleet, hours("bob", 1));
+    fleet.submit(of("ann", needs(1.0)));
+    assert_eq!(gpus(&fleet), 0, "no booking needs a further GPU, and `ann` is at the limit");
+    let job = fleet.submit(of("bob", needs(1.0)));
+    assert_eq!(gpus(&fleet), 1, "a booking without a GPU does not use the limit");
+    let before = fleet.state.clone();
+    fleet.join_in(Some(1), "node", gpu(10.0), &[]);
+    settle(&mut fleet);
+    assert_eq!(fleet.place(job), Some("node"));
+    fleet.state = before;
+    fleet.join_with("b", bookable(gpu(10.0)), &[]);
+    assert_eq!(gpus(&fleet), 0, "the booking of `bob` is about to start");
 }

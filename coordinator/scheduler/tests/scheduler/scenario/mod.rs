@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::temporary::beside_join;
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::state::{
-    ActiveAttempt, Applied, ClockReading, Command, Effect, Job, Phase, Refusal, Reply, Report,
-    State, Submitted,
+    ActiveAttempt, Applied, ClockReading, Command, Effect, Entry, Job, Phase, Refusal, Reply,
+    Report, State, Submitted,
 };
 use fleetune_scheduler::{Liveness, explain, sweep};
 use fleetune_shared::view::Explanation;
@@ -28,6 +30,8 @@ pub(crate) struct Fleet {
     pub(crate) ran_ms: BTreeMap<JobId, u64>,
     /// Version of the agents that join.
     pub(crate) version: &'static str,
+    /// Applied entries, if a test collects them.
+    pub(crate) log: Option<Vec<Entry>>,
     requests: u64,
 }
 
@@ -121,6 +125,7 @@ impl Fleet {
             stopwatch: None,
             ran_ms: BTreeMap::new(),
             version: "0.0.9",
+            log: None,
             requests: 0,
         }
     }
@@ -133,16 +138,32 @@ impl Fleet {
         fleet
     }
 
-    fn reading(&self) -> Option<ClockReading> {
+    pub(crate) fn reading(&self) -> Option<ClockReading> {
         self.stopwatch.map(|(id, elapsed_ms)| ClockReading::new(id, elapsed_ms, self.now_ms))
     }
 
     /// Applies a command. Checks that every changed job is reported to its watchers.
     pub(crate) fn apply(&mut self, command: Command) -> Applied {
+        self.apply_beside(command, None)
+    }
+
+    /// Applies an operation that stands alone.
+    pub(crate) fn apply_operation(&mut self, operation: Operation) -> Applied {
+        self.apply_beside(Command::Clock { now_ms: self.now_ms }, Some(operation))
+    }
+
+    fn apply_beside(&mut self, command: Command, operation: Option<Operation>) -> Applied {
         let before = self.state.clone();
         let silent_ms = command.may_lose().map(|it| self.liveness.silence_ms(it, self.now_ms));
         let reading = self.reading().map(|it| it.of_agent(silent_ms, self.ran_ms.clone()));
-        let applied = self.state.apply_entry(self.state.decide(command).timed(reading));
+        let mut entry = self.state.decide(command).timed(reading);
+        if let Some(operation) = operation {
+            entry = operation.beside(entry);
+        }
+        if let Some(log) = &mut self.log {
+            log.push(entry.clone());
+        }
+        let applied = self.state.apply_entry(entry);
         // Unchanged jobs are the same ones in both.
         let same = |job: &Job, before: &Job| std::ptr::eq(job, before) || job == before;
         let changed = |job: &&Job| before.job(job.id).is_none_or(|before| !same(job, before));
@@ -163,13 +184,24 @@ impl Fleet {
         offer: Offer,
         active: &[(JobId, Attempt)],
     ) -> Applied {
+        self.join_in(None, agent, offer, active)
+    }
+
+    /// Lets an agent join, which is temporary if it has an allocation.
+    pub(crate) fn join_in(
+        &mut self,
+        allocation: Option<u64>,
+        agent: &str,
+        offer: Offer,
+        active: &[(JobId, Attempt)],
+    ) -> Applied {
         let active = active
             .iter()
             .map(|(job, attempt)| ActiveAttempt { job: *job, attempt: *attempt })
             .collect();
         self.liveness.connected.insert(name(agent));
         self.liveness.last_contact_ms.insert(name(agent), self.now_ms);
-        self.apply(Command::Join {
+        let command = Command::Join {
             agent: name(agent),
             key_hash: [agent.len() as u8; 32],
             instance: 1,
@@ -177,7 +209,9 @@ impl Fleet {
             active,
             version: self.version.into(),
             now_ms: self.now_ms,
-        })
+        };
+        let operation = beside_join(&self.state, &name(agent), allocation);
+        self.apply_beside(command, operation)
     }
 
     pub(crate) fn disconnect(&mut self, agent: &str) {

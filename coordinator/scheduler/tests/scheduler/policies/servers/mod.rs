@@ -3,6 +3,7 @@
 mod judges;
 mod memory;
 
+use fleetune_scheduler::internal::{ServerEnding, server_ending};
 use fleetune_scheduler::list;
 use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::serving::{
@@ -15,6 +16,7 @@ use fleetune_shared::{
     Limits, Offer, Peak, PeakSource, ServeSpec,
 };
 
+use super::bookings::{book, bookable, hours};
 use crate::scenario::{Fleet, GIB, asks, checkpoint_with, gpu, name, needs, of, urgent};
 
 const IDLE_MS: u64 = 3_600_000;
@@ -198,6 +200,26 @@ fn a_server_leaves_when_it_is_idle_and_sooner_for_a_waiting_job() {
     assert_eq!(fleet.ending(server, 0), Some(Ending::Yield(waiting)));
     fleet.apply(Command::Drain { agent: name("one"), draining: true });
     assert_eq!(fleet.ending(server, 0), Some(Ending::Drained));
+}
+
+#[test]
+fn a_server_leaves_for_a_booking_as_for_a_job_if_that_frees_the_gpu() {
+    let offer = Offer { max_jobs_per_gpu: Some(2), ..serving_gpu(48.0) };
+    let mut fleet = Fleet::of_one(bookable(offer));
+    let target = fleet.target();
+    let beside = fleet.submit(needs(1.0));
+    let server = fleet.serve(&target);
+    let ending = |fleet: &Fleet, idle_ms| {
+        let used = ServerUse { idle_ms, idle_ms_max: IDLE_MS };
+        server_ending(&fleet.state, &fleet.liveness, fleet.job(server), used, fleet.now_ms)
+    };
+    let yields = Some(ServerEnding::Booking(book(&mut fleet, hours("bob", 1))));
+    fleet.wait(Policy::RUN_MS_MIN - 1);
+    assert_eq!(ending(&fleet, 10_000), None, "a job keeps the GPU anyway");
+    fleet.finish(beside);
+    assert_eq!((ending(&fleet, 0), ending(&fleet, 10_000)), (None, yields));
+    fleet.wait(1);
+    assert_eq!(ending(&fleet, 0), yields);
 }
 
 #[test]
