@@ -1,161 +1,194 @@
 //! Invariants that hold after any sequence of random events.
 
+mod events;
+mod run;
+
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use crate::scenario::{Fleet, LEASE_MS, checkpoint_with, finished, name, needs};
-use fleetune_scheduler::state::{Command, Report, State};
+use fleetune_scheduler::internal::agent_histories;
+use fleetune_scheduler::internal::bookings::{BookingEnding, check_bookings};
+use fleetune_scheduler::state::{Entry, State};
 use fleetune_scheduler::{list, view};
+use fleetune_shared::internal::{AgentHistoryQuery, AgentTime};
 use fleetune_shared::view::JobFilter;
-use fleetune_shared::{Attempt, FailureKind, JobId, Limits, UsageFilter};
-use proptest::option;
+use fleetune_shared::{Availability, JobId, OwnerActivity, UsageFilter};
 use proptest::prelude::*;
+use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
-#[derive(Clone, Debug)]
-enum Event {
-    Submit(u8),
-    Report { job: u64, attempt: u32, agent: usize, what: u8 },
-    Join { agent: usize, active: Vec<(u64, u32)> },
-    Vanish(usize),
-    Cancel(u64),
-    Drain(usize, bool),
-    Pause(usize, bool),
-    Forget(usize),
-    Remove(u64),
-    Stop(u64),
-    EndStops,
-    Priority(u64, i32),
-    Limit(Limits),
-    Wait(u64),
-}
+use crate::scenario::Fleet;
+use events::{Event, USERS, event, untimed_event};
+use run::{Run, Tally};
 
-const AGENTS: [&str; 3] = ["a", "b", "c"];
+/// Things that must happen in some run.
+const EXPECTED: [&str; 13] = [
+    "a booking is refused",
+    "a booking expires",
+    "a user ends a booking",
+    "an owner ends a booking",
+    "a booking loses its agent",
+    "the date steps during a booking",
+    "a history has booked time",
+    "a limit is reached with a booking",
+    "a name gets another GPU",
+    "a name had a drain, a pause or a fault",
+    "a temporary agent leaves",
+    "a temporary agent is lost",
+    "a temporary agent expires",
+];
 
-fn event() -> impl Strategy<Value = Event> {
-    let agent = 0..AGENTS.len();
-    prop_oneof![
-        (1..9u8).prop_map(Event::Submit),
-        (1..8u64, 1..4u32, agent.clone(), 0..6u8)
-            .prop_map(|(job, attempt, agent, what)| Event::Report { job, attempt, agent, what }),
-        (agent.clone(), prop::collection::vec((1..8u64, 1..4u32), 0..3))
-            .prop_map(|(agent, active)| Event::Join { agent, active }),
-        agent.clone().prop_map(Event::Vanish),
-        (1..8u64).prop_map(Event::Cancel),
-        (agent.clone(), any::<bool>()).prop_map(|(agent, draining)| Event::Drain(agent, draining)),
-        (agent.clone(), any::<bool>()).prop_map(|(agent, paused)| Event::Pause(agent, paused)),
-        agent.prop_map(Event::Forget),
-        (1..8u64).prop_map(Event::Remove),
-        (1..8u64).prop_map(Event::Stop),
-        Just(Event::EndStops),
-        (1..8u64, -2..3).prop_map(|(job, priority)| Event::Priority(job, priority)),
-        (option::of(0..2), option::of(0..3u32), option::of(1_000..6 * LEASE_MS)).prop_map(
-            |(priority_max, gpus_max, job_ms_max)| {
-                Event::Limit(Limits { priority_max, gpus_max, job_ms_max })
-            }
-        ),
-        (1..3 * LEASE_MS).prop_map(Event::Wait),
-    ]
-}
-
-fn play(fleet: &mut Fleet, event: Event) {
-    match event {
-        Event::Submit(gib) => drop(fleet.try_submit(needs(f64::from(gib)))),
-        Event::Report { job, attempt, agent, what } => {
-            let report = match what {
-                0 => Report::Started { steps_total: 9 },
-                1 => Report::Checkpoint { artifact: checkpoint_with(4, "report.json w") },
-                2 => finished(),
-                3 => Report::OutOfMemory { message: String::new(), vram_bytes_peak: None },
-                4 => Report::Failed {
-                    kind: FailureKind::Machine,
-                    message: String::new(),
-                    vram_bytes_peak: None,
-                },
-                _ => Report::Released { message: String::new(), vram_bytes_peak: None },
-            };
-            fleet.report(JobId(job), attempt, AGENTS[agent], report);
+/// Checks that no job has changed after its end, and that none has lost an attempt.
+fn check_past(before: &State, state: &State) {
+    for job in before.jobs() {
+        match state.job(job.id) {
+            Some(now) if job.is_final() => assert!(std::ptr::eq(now, job) || now == job),
+            Some(now) => assert!(now.attempt >= job.attempt),
+            None => assert!(state.was_removed(job.id)),
         }
-        Event::Join { agent, active } => {
-            let active: Vec<_> = active.iter().map(|(j, a)| (JobId(*j), Attempt(*a))).collect();
-            fleet.join(AGENTS[agent], 10.0, &active);
-        }
-        Event::Vanish(agent) => fleet.disconnect(AGENTS[agent]),
-        Event::Cancel(job) => {
-            let now_ms = fleet.now_ms;
-            fleet.apply(Command::Cancel { job: JobId(job), now_ms });
-        }
-        Event::Drain(agent, draining) => {
-            fleet.apply(Command::Drain { agent: name(AGENTS[agent]), draining });
-        }
-        Event::Pause(agent, paused) => {
-            fleet.apply(Command::Pause { agent: name(AGENTS[agent]), paused });
-        }
-        Event::Forget(agent) => {
-            let (agent, now_ms) = (name(AGENTS[agent]), fleet.now_ms);
-            fleet.liveness.connected.remove(&agent);
-            fleet.apply(Command::Forget { agent, now_ms });
-        }
-        Event::Remove(job) => {
-            fleet.apply(Command::RemoveJobs { jobs: [JobId(job)].into() });
-        }
-        Event::Stop(job) => drop(fleet.stop(JobId(job), None)),
-        Event::EndStops => fleet.end_stops(&Default::default()),
-        Event::Priority(job, priority) => {
-            fleet.apply(Command::SetPriority { job: JobId(job), priority });
-            let [add, remove] = [priority, priority + 1].map(|tag| vec![format!("p{tag}")]);
-            let change = fleetune_shared::AnnotationChange { add, remove, note: Some("n".into()) };
-            // Only a user changes the tags of an ended job, and this test expects none to change.
-            if fleet.state.job(JobId(job)).is_some_and(|job| !job.is_final()) {
-                fleet.apply(Command::Annotate { job: JobId(job), change });
-            }
-        }
-        Event::Limit(limits) => fleet.limit(None, limits),
-        Event::Wait(ms) => fleet.wait(ms),
     }
-    fleet.settle();
 }
 
-proptest! {
-    #[test]
-    fn reservations_never_exceed_a_gpu_and_the_past_never_changes(events in prop::collection::vec(event(), 1..80)) {
-        let mut fleet = Fleet::with(&[("a", 10.0), ("b", 10.0)]);
-        let mut gpu_ms = BTreeMap::new();
-        for event in events {
-            let ended: Vec<_> = fleet.state.jobs().filter(|j| j.is_final()).cloned().collect();
-            let attempts: Vec<_> = fleet.state.jobs().map(|j| (j.id, j.attempt)).collect();
-            play(&mut fleet, event);
-            let limits = fleet.state.limits_of("");
-            let on_gpus = || fleet.state.jobs().filter(|job| job.lease().is_some());
-            let has_placed = on_gpus().any(|job| !attempts.contains(&(job.id, job.attempt)));
-            prop_assert!(!has_placed || limits.gpus_max.is_none_or(|max| on_gpus().count() as u32 <= max));
-            for job in fleet.state.jobs().filter(|job| !job.is_final()) {
-                prop_assert!(limits.priority_max.is_none_or(|max| job.priority() <= max));
-                let has_time = limits.job_ms_max.is_none_or(|max| job.gpu_ms(fleet.now_ms) < max);
-                prop_assert!(has_time || job.stop.is_some());
-            }
-            // The report has the time of all jobs, also of removed ones.
-            gpu_ms.extend(fleet.state.jobs().map(|job| (job.id, job.gpu_ms(fleet.now_ms))));
-            let rows = fleet.state.usage_report(UsageFilter::default(), fleet.now_ms).rows;
-            prop_assert_eq!(rows.iter().map(|row| row.gpu_ms).sum::<u64>(), gpu_ms.values().sum::<u64>());
-            for agent in fleet.state.agents() {
-                let reserved = fleet.state.vram_bytes_reserved(&agent.name);
-                prop_assert!(reserved <= agent.offer.gpu.usable().0, "{} has too much reserved", agent.name);
-            }
-            for job in ended {
-                prop_assert!(fleet.state.job(job.id).is_none_or(|now| *now == job));
-            }
-            for (id, attempt) in attempts {
-                prop_assert!(fleet.state.job(id).map_or(fleet.state.was_removed(id), |j| j.attempt >= attempt));
-            }
+fn check_limits(before: &State, run: &mut Run<'_>) {
+    let Fleet { state, now_ms, .. } = &run.fleet;
+    let limits = state.limits_of("");
+    for job in state.jobs().filter(|job| !job.is_final()) {
+        assert!(limits.priority_max.is_none_or(|max| job.priority() <= max));
+        let has_time = limits.job_ms_max.is_none_or(|max| job.gpu_ms(*now_ms) < max);
+        assert!(has_time || job.stop.is_some());
+    }
+    let mut is_reached = false;
+    for user in USERS {
+        let jobs = || state.jobs().filter(|job| job.lease().is_some() && job.spec.user == user);
+        let active = || state.open_bookings().filter(|it| it.grant.is_some());
+        let bookings = || active().filter(|it| it.asked.user == user);
+        let in_use = (jobs().count() + bookings().count()) as u32;
+        assert_eq!(state.gpus_in_use(user), in_use);
+        // A limit that is lowered takes no GPU away.
+        let has_got_one = jobs()
+            .any(|job| before.job(job.id).is_none_or(|it| it.attempt != job.attempt))
+            || bookings().any(|now| before.booking(now.id).is_none_or(|it| it.grant.is_none()));
+        assert!(!has_got_one || limits.gpus_max.is_none_or(|max| in_use <= max));
+        is_reached |= bookings().count() > 0 && limits.gpus_max.is_some_and(|max| in_use >= max);
+    }
+    if is_reached {
+        run.count("a limit is reached with a booking");
+    }
+}
+
+fn check_gpus(Fleet { state, now_ms, .. }: &Fleet) {
+    check_bookings(state).unwrap();
+    for agent in state.agents() {
+        let reserved = state.vram_bytes_reserved(&agent.name);
+        assert!(reserved <= agent.offer.gpu.usable().0, "{} has too much reserved", agent.name);
+        let Some(booking) = state.booking_on(&agent.name) else { continue };
+        assert!(state.jobs().all(|job| job.lease().is_none_or(|it| it.agent != agent.name)));
+        assert!(!state.is_temporary(&agent.name));
+        let has_owner = matches!(
+            agent.offer.availability,
+            Availability::Owner { activity: OwnerActivity::Input, .. }
+        );
+        assert!(!has_owner, "booking {} has not yielded", booking.id);
+        let lasted_ms = now_ms - booking.grant.as_ref().unwrap().since_ms;
+        assert!(lasted_ms < booking.asked.duration_ms);
+        assert!(state.limits_of(&booking.asked.user).job_ms_max.is_none_or(|max| lasted_ms < max));
+    }
+}
+
+/// Checks that the report has the time of all bookings and jobs, also of removed ones.
+fn check_usage(run: &Run<'_>, job_ms: &mut BTreeMap<JobId, u64>) {
+    let Fleet { state, now_ms, .. } = &run.fleet;
+    job_ms.extend(state.jobs().map(|job| (job.id, job.gpu_ms(*now_ms))));
+    let rows = state.usage_report(UsageFilter::default(), *now_ms).rows;
+    let expected_ms: u64 = job_ms.values().chain(run.booked_ms.values()).sum();
+    assert_eq!(rows.iter().map(|row| row.gpu_ms).sum::<u64>(), expected_ms);
+}
+
+/// Checks that the hours of each agent add up to the measured time for which it was listed. The time
+/// between two allocations need not count.
+fn check_hours(run: &mut Run<'_>) {
+    let Some(reading) = run.fleet.reading() else { return };
+    let state = run.fleet.state.at(&reading);
+    for history in agent_histories(&state, &AgentHistoryQuery::default()).unwrap() {
+        let AgentTime { booked_ms, owner_ms, drained_ms, faulty_ms, offline_ms, .. } =
+            history.total;
+        let sum_ms = history.total.offered_ms() + owner_ms + drained_ms + faulty_ms + offline_ms;
+        let listed = run.listed.get(&history.agent).copied().unwrap_or_default();
+        let expected = listed.ms - listed.gone_ms..=listed.ms;
+        assert!(expected.contains(&sum_ms), "{listed:?}: {history:?}");
+        if booked_ms > 0 {
+            run.count("a history has booked time");
         }
-        // A snapshot does not change when it is written and read: the hash stays the same.
-        let bytes = serde_json::to_vec(&fleet.state).unwrap();
-        let read: State = serde_json::from_slice(&bytes).unwrap();
-        prop_assert_eq!(read.hash(), fleet.state.hash());
-        // Derived indexes are the same too.
-        let lists = |state: &State| {
-            let history = view::history(state);
-            (history, list::page(state, &fleet.liveness, &JobFilter::default()))
-        };
-        prop_assert_eq!(lists(&read), lists(&fleet.state));
+    }
+}
+
+/// Checks that a member gets the same state from a snapshot, and from the log.
+fn check_copies(Fleet { state, liveness, log, .. }: &Fleet) {
+    let hash = state.hash();
+    let read: State = serde_json::from_slice(&serde_json::to_vec(state).unwrap()).unwrap();
+    assert_eq!(read.hash(), hash);
+    // Equality covers the derived indexes.
+    assert_eq!(read, *state);
+    let lists =
+        |state: &State| (view::history(state), list::page(state, liveness, &JobFilter::default()));
+    assert_eq!(lists(&read), lists(state));
+
+    let mut replayed = State::default();
+    for entry in log.as_ref().unwrap() {
+        let entry: Entry = serde_json::from_slice(&serde_json::to_vec(entry).unwrap()).unwrap();
+        replayed.apply_entry(entry);
+    }
+    assert_eq!(replayed.hash(), hash);
+}
+
+fn count_endings(run: &mut Run<'_>) {
+    let state = run.fleet.state.clone();
+    for booking in state.ended_bookings().filter(|it| it.grant.is_some()) {
+        run.count(match booking.end.as_ref().unwrap().1 {
+            BookingEnding::Expired => "a booking expires",
+            BookingEnding::EndedBy(_) => "a user ends a booking",
+            BookingEnding::Unavailable(_) | BookingEnding::Paused => "an owner ends a booking",
+            BookingEnding::AgentLost | BookingEnding::Withdrawn => "a booking loses its agent",
+            BookingEnding::TimeLimit => "a limit ends a booking",
+        });
+    }
+}
+
+fn simulate(is_timed: bool, events: Vec<Event>, tally: &mut Tally) {
+    let mut run = Run::new(is_timed, tally);
+    let mut job_ms = BTreeMap::new();
+    for event in events {
+        let before = run.fleet.state.clone();
+        run.play(event);
+        check_past(&before, &run.fleet.state);
+        check_limits(&before, &mut run);
+        check_gpus(&run.fleet);
+        check_usage(&run, &mut job_ms);
+    }
+    check_hours(&mut run);
+    check_copies(&run.fleet);
+    count_endings(&mut run);
+}
+
+/// The seed is fixed. `PROPTEST_CASES` scales the number of runs.
+#[test]
+fn reservations_never_exceed_a_gpu_and_the_past_never_changes() {
+    let runs = prop_oneof![
+        1 => (Just(false), prop::collection::vec(untimed_event(), 1..80)),
+        3 => (Just(true), prop::collection::vec(event(), 1..120)),
+    ];
+    let cases = Config::default().cases * 3 / 8;
+    let config = Config { cases, failure_persistence: None, ..Config::default() };
+    let rng = TestRng::deterministic_rng(RngAlgorithm::ChaCha);
+    let tally = RefCell::new(Tally::new());
+    let outcome = TestRunner::new_with_rng(config, rng).run(&runs, |(is_timed, events)| {
+        simulate(is_timed, events, &mut tally.borrow_mut());
+        Ok(())
+    });
+    if let Err(error) = outcome {
+        panic!("{error}");
+    }
+    let tally = tally.into_inner();
+    for what in EXPECTED {
+        assert!(tally.contains_key(what), "in no run {what}: {tally:?}");
     }
 }

@@ -142,9 +142,12 @@ fn random_faults_lose_nothing() {
     let seeds = std::env::var("FLEETUNE_SEEDS").unwrap_or_else(|_| "0..6".into());
     let (first, end) = seeds.split_once("..").expect("FLEETUNE_SEEDS=FIRST..END");
     let (mut totals, mut failed) = ([0; 7], Vec::new());
+    let mut bookings = 0;
     for seed in first.parse().unwrap()..end.parse().unwrap() {
         let count = || {
             let (mut world, users) = run(seed, None);
+            let leader = world.leader().unwrap();
+            bookings += world.member(leader).state().unwrap().1.state.open_bookings().count();
             let counts =
                 [users.records.len(), users.results.len(), world.leaders.len(), world.snapshots.1];
             let Aftermath { has_reported_fork, has_rivals, has_recovered } = strike(&mut world);
@@ -160,7 +163,10 @@ fn random_faults_lose_nothing() {
         "{operations} operations, {results} results, {leaders} leaders, {snapshots} snapshots sent, \
          {forks} forks reported ({rivals} with equal terms), {recoveries} recoveries"
     );
-    assert!(operations > 0 && leaders > 0);
+    // A run with a rolling upgrade may have no booking.
+    assert!(
+        operations > 0 && leaders > 0 && (bookings > 0 || first.parse::<u64>().unwrap() % 5 == 4)
+    );
 }
 
 #[test]

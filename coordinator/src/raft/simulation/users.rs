@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use fleetune_scheduler::Liveness;
+use fleetune_scheduler::internal::Operation as StateOperation;
+use fleetune_scheduler::internal::bookings::{BookingChange, check_bookings};
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::state::{
     ClockReading, Command, Phase, Refusal, Reply, Report, State, Submitted,
@@ -55,12 +57,26 @@ pub(super) fn submission(name: &str, now_ms: u64) -> Command {
 
 /// Has a running member decide about a command, and propose it at this level.
 pub(super) fn propose(world: &mut World, to: u64, command: Command, level: u32) -> Answer<Outcome> {
+    propose_beside(world, to, command, None, level)
+}
+
+/// Does the same, with an operation if all members are upgraded.
+fn propose_beside(
+    world: &mut World,
+    to: u64,
+    command: Command,
+    operation: Option<StateOperation>,
+    level: u32,
+) -> Answer<Outcome> {
     let (now_ms, date_ms) = (world.now_ms, date_ms(world, to));
     let is_upgraded = world.members.values().all(|member| member.has_guard);
     let (member, (answer, reply)) = (world.member(to), oneshot::channel());
     let stopwatch = member.process_id.wrapping_add(member.status().unwrap().term << 32);
     let reading = is_upgraded.then(|| ClockReading::new(stopwatch, now_ms, date_ms));
-    let entry = member.state().unwrap().1.state.decide(command).timed(reading);
+    let mut entry = member.state().unwrap().1.state.decide(command).timed(reading);
+    if is_upgraded && let Some(operation) = operation {
+        entry = operation.beside(entry);
+    }
     let mut proposal = encode(&entry).unwrap();
     (proposal.level, proposal.level_cause) = (level, Some("`key`".into()));
     member.push(Input::Propose(proposal, answer));
@@ -194,7 +210,11 @@ impl Users {
         match &mut open.request {
             Request::Submit(name, answer @ None) => {
                 if let Some((member, now_ms)) = any_leader(world).filter(|_| world.chance(0.2)) {
-                    *answer = Some(propose(world, member, submission(name, now_ms), 1));
+                    let request_id = RequestId(name.clone());
+                    let change = BookingChange::Request { request_id, asked: Box::default() };
+                    let booking = Some(StateOperation::Booking(change));
+                    let command = submission(name, now_ms);
+                    *answer = Some(propose_beside(world, member, command, booking, 1));
                     open.sent_ms = world.now_ms;
                 }
             }
@@ -272,6 +292,8 @@ impl Users {
     }
 
     pub(super) fn assert_results_are_in(&self, state: &State) {
+        // No repeated request has made a second booking.
+        check_bookings(state).unwrap();
         for (job, step) in &self.results {
             let phase = state.job(*job).map(|job| &job.phase);
             let is_kept =
