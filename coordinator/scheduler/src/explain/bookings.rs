@@ -7,7 +7,7 @@ use fleetune_shared::{AgentName, format_duration};
 use super::ExplainContext;
 use crate::Liveness;
 use crate::state::bookings::booking::Booking;
-use crate::state::bookings::rules::has_room;
+use crate::state::bookings::rules::has_free_memory;
 use crate::state::{Job, State};
 
 /// Returns the views of bookings, with their private fields. Only a waiting one needs a forecast.
@@ -80,7 +80,7 @@ impl ExplainContext<'_> {
                 reasons.push(format!("`{name}` is draining"));
             } else if let Some(why) = self.unavailable_reason(agent) {
                 reasons.push(format!("`{name}` is unavailable ({why})"));
-            } else if !has_room(asked, agent) {
+            } else if !has_free_memory(asked, agent) {
                 reasons.push(format!("others use {foreign} on `{name}`"));
             } else {
                 is_behind = true;

@@ -12,7 +12,7 @@ use super::sizing::is_oversized;
 use crate::Liveness;
 use crate::placement::{Hosts, Policy};
 use crate::state::bookings::booking::Booking;
-use crate::state::bookings::rules::has_room;
+use crate::state::bookings::rules::has_free_memory;
 use crate::state::{Job, Lease, Phase, State};
 
 /// Pause of requests after which a server leaves its GPU to a waiting job.
@@ -186,7 +186,7 @@ fn blocked_bookings<'a>(state: &'a State, lease: &Lease, now_ms: u64) -> Vec<&'a
     }
     let waiting = state.waiting_bookings().filter(|booking| {
         state.may_book(&booking.asked, agent)
-            && has_room(&booking.asked, agent)
+            && has_free_memory(&booking.asked, agent)
             && !state.is_user_at_gpu_limit(&booking.asked.user)
     });
     waiting.collect()

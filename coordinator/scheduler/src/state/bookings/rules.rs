@@ -86,7 +86,7 @@ fn ends_booking(availability: &Availability) -> bool {
 }
 
 /// Returns whether other programs leave the memory that a request asks for.
-pub(crate) fn has_room(asked: &BookingRequest, agent: &Agent) -> bool {
+pub(crate) fn has_free_memory(asked: &BookingRequest, agent: &Agent) -> bool {
     let offer = &agent.offer;
     asked.vram_bytes.0 <= offer.gpu.vram_bytes_total.0.saturating_sub(offer.vram_bytes_foreign.0)
 }
