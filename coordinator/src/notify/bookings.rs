@@ -3,7 +3,7 @@
 use fleetune_scheduler::internal::bookings::Booking;
 use fleetune_shared::format_duration;
 
-use super::message::{Message, message};
+use super::message::{Kind, Message, message};
 use super::{AGE_MS_MAX, Notifier};
 use crate::coordinator::Coordinator;
 
@@ -45,5 +45,5 @@ fn about(booking: &Booking) -> Option<Message> {
         }
         (None, None) => return None,
     };
-    Some(message("booking", id.to_string(), "", &asked.user, booking.phase().as_str(), text))
+    Some(message(Kind::Booking, id.to_string(), "", &asked.user, booking.phase().as_str(), text))
 }

@@ -6,13 +6,32 @@ use fleetune_scheduler::internal::{AgentNews, AgentStanding};
 use fleetune_scheduler::sweep::effective_values;
 use fleetune_shared::recipe::remove_secrets;
 use fleetune_shared::view::{JobPhase, JobSummary, JobView};
-use fleetune_shared::{Device, RewardProgress, SweepPhase, SweepView};
+use fleetune_shared::{Device, NotifyTarget, RewardProgress, SweepPhase, SweepView};
 use serde::Serialize;
 use serde_json::{Value, json};
 
 /// Maximum size of a sentence. Discord refuses more than 2,000 characters, and ntfy turns more than
 /// 4,096 bytes into an attachment.
 pub const TEXT_BYTES_MAX: usize = 2_000;
+
+/// Subject of a notification. `docs/operate/monitor.md` has a table of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Kind {
+    Job,
+    Sweep,
+    Booking,
+    Agent,
+    Disk,
+}
+
+impl Kind {
+    /// Returns whether a target gets such messages. A program that was written for a release may
+    /// take every input for a job or sweep that has ended.
+    pub(super) fn reaches(self, target: &NotifyTarget) -> bool {
+        matches!(self, Self::Job | Self::Sweep) || !matches!(target, NotifyTarget::Program(_))
+    }
+}
 
 /// Body of a notification, as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -23,9 +42,8 @@ pub(super) struct Message {
     pub(super) content: String,
     /// Tells Discord that `content` calls nobody.
     allowed_mentions: Value,
-    /// `job`, `sweep`, `agent`, `booking` or `disk`.
-    kind: &'static str,
-    /// Number of the job, name of the sweep, or names of the agents with commas.
+    pub(super) kind: Kind,
+    /// Number of the job, booking or coordinator, name of the sweep, or names of the agents with commas.
     id: String,
     name: String,
     pub(super) user: String,
@@ -33,7 +51,7 @@ pub(super) struct Message {
 }
 
 pub(super) fn message(
-    kind: &'static str,
+    kind: Kind,
     id: String,
     name: &str,
     user: &str,
@@ -88,14 +106,14 @@ pub(super) fn about_job(job: &JobView, listed: &JobSummary) -> Message {
     };
     let cpu = if job.device == Some(Device::Cpu) { " (a CPU stood in for the GPU)" } else { "" };
     let text = format!("job {} {} {end}{cpu}", job.id, job.name);
-    message("job", job.id.to_string(), &job.name, &job.user, job.phase.as_str(), text)
+    message(Kind::Job, job.id.to_string(), &job.name, &job.user, job.phase.as_str(), text)
 }
 
 /// Describes the problem of a coordinator's disk.
 pub(super) fn about_disk(member: &MemberView, problem: &Problem) -> Message {
     let name = member.name();
     let text = format!("coordinator {name}: {problem}; {}", problem.kind.remedy());
-    message("disk", member.id.to_string(), &name, "", problem.kind.as_str(), text)
+    message(Kind::Disk, member.id.to_string(), &name, "", problem.kind.as_str(), text)
 }
 
 fn rewards(progress: RewardProgress) -> String {
@@ -129,7 +147,7 @@ pub(super) fn about_sweep(sweep: &SweepView, idle_keys: &[&str], lost: Option<St
     let best = best.unwrap_or_else(|| ": no trial is complete".into());
     let lost = lost.map_or_else(String::new, |lost| format!("; {lost}"));
     let text = format!("sweep {name} {verb} {phase}{best}{lost}");
-    message("sweep", name.clone(), name, &sweep.user, phase, text)
+    message(Kind::Sweep, name.clone(), name, &sweep.user, phase, text)
 }
 
 /// Describes agents with the same standing. The message has all keys of one about a job, and a
@@ -153,7 +171,7 @@ pub(super) fn about_agents(standing: AgentStanding, news: &[AgentNews]) -> Messa
     let fault = |it: &AgentNews| Some(format!("{}: {}", it.agent, it.fault.as_ref()?));
     parts.extend(news.iter().filter_map(fault));
     let id = names.join(",");
-    message("agent", id.clone(), &id, "", phase, parts.join("; "))
+    message(Kind::Agent, id.clone(), &id, "", phase, parts.join("; "))
 }
 
 #[cfg(test)]
@@ -161,7 +179,7 @@ mod tests {
     use super::*;
 
     fn saying(text: &str) -> Value {
-        json!(message("job", "1".into(), "a", "ada", "failed", text.into()))
+        json!(message(Kind::Job, "1".into(), "a", "ada", "failed", text.into()))
     }
 
     #[test]
@@ -191,6 +209,15 @@ mod tests {
         let sent = json!(about_agents(standing, &[gone("a", 3)]));
         assert_eq!(sent["text"], "agent a has disappeared; job 3 went back to the queue");
         assert_eq!([&sent["kind"], &sent["id"], &sent["phase"]], ["agent", "a", "disappeared"]);
+    }
+
+    #[test]
+    fn a_program_hears_only_of_jobs_and_sweeps() {
+        let kinds = [Kind::Job, Kind::Sweep, Kind::Booking, Kind::Agent, Kind::Disk];
+        let heard =
+            |target: &str| kinds.map(|kind| kind.reaches(&target.parse::<NotifyTarget>().unwrap()));
+        assert_eq!(heard("/bin/true"), [true, true, false, false, false]);
+        assert_eq!(heard("https://a.example/hook"), [true; 5]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Notifications about jobs and sweeps that have ended, and about agents that fail.
+//! Notifications about jobs, sweeps, bookings, agents and disks ([`message::Kind`]).
 //!
 //! ```text
 //!   ended job or sweep ──▶ Notifier ──▶ queue of each receiver ──▶ webhook, ntfy topic, program
@@ -14,14 +14,14 @@ pub(crate) mod message;
 pub(crate) mod outbox;
 mod transport;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Instant;
 
 use fleetune_scheduler::internal::groups::sweeps_ended_since;
 use fleetune_scheduler::internal::sweep::{idle_keys, view_with};
-use fleetune_scheduler::internal::sweep_control::{count_repairs, losses};
+use fleetune_scheduler::internal::sweep_control::{count_repairs, losses_in};
 use fleetune_scheduler::internal::{Operation, RecordChange, agent_news};
 use fleetune_scheduler::state::{Job, State, Sweep};
 use fleetune_shared::internal::{Importances, recipe_of_sweep};
@@ -34,7 +34,7 @@ use crate::journal::LogLine;
 use agent_watch::AgentWatch;
 use delivery::{Deliveries, Delivery};
 pub(crate) use delivery::{edit_records, records_written};
-use message::{Message, about_agents, about_job, about_sweep};
+use message::{Kind, Message, about_agents, about_job, about_sweep};
 use outbox::Receiver;
 
 /// Time after the end of a job in which a notification is still of use.
@@ -44,7 +44,7 @@ const AGE_MS_MAX: u64 = 3_600_000;
 pub(crate) struct Notifier {
     /// Receivers of all notifications.
     targets: Vec<NotifyTarget>,
-    /// Jobs and sweeps that need no notification any more, for all receivers or for one.
+    /// Events that need no notification any more, for all receivers or for one.
     done: HashSet<String>,
     deliveries: Deliveries,
     agents: AgentWatch,
@@ -127,7 +127,7 @@ impl Notifier {
                 self.notify(own, &key_of(state, sweep), || {
                     let view = view_with(state, &sweep.spec.name, Importances::Omitted, now_ms)?;
                     let job = view.ranked().into_iter().find_map(|index| view.trials[index].job);
-                    let lost = losses(state, sweep).message;
+                    let lost = losses_in(state, &view).message;
                     Some((about_sweep(&view, &idle_keys(&recipe_of_sweep(&sweep.spec)), lost), job))
                 });
             }
@@ -140,13 +140,9 @@ impl Notifier {
     }
 
     /// Notifies about agents that have disappeared, are faulty or are back. The log gets the message
-    /// first, so that no leader repeats it. Programs get none: those written for a release may take
-    /// every input for a job or sweep that has ended.
+    /// first, so that no leader repeats it.
     pub(crate) async fn check_agents(&mut self, coordinator: &Coordinator) -> Result<(), Error> {
-        let is_url = |target: &&NotifyTarget| !matches!(target, NotifyTarget::Program(_));
-        let targets: BTreeMap<_, _> =
-            self.targets.iter().filter(is_url).map(|it| (it.to_string(), it.clone())).collect();
-        if coordinator.is_isolated || targets.is_empty() {
+        if coordinator.is_isolated || !self.targets.iter().any(|it| Kind::Agent.reaches(it)) {
             return Ok(());
         }
         let now_ms = coordinator.clock.now_ms();
@@ -157,12 +153,8 @@ impl Notifier {
         let notified = Operation::AgentRecords(RecordChange::Notified { agents, standing });
         coordinator.propose_entry(&coordinator.operation_entry(notified)).await?;
         self.agents.record(&due, Instant::now());
-        let message = about_agents(standing, &due);
-        for (address, target) in targets {
-            let record = format!("agents at {now_ms}");
-            let delivery = Delivery { record, job: None, target, message: message.clone() };
-            self.deliveries.push(Receiver { user: None, address }, delivery);
-        }
+        let key = format!("agents {standing:?} at {now_ms}");
+        self.notify(None, &key, || Some((about_agents(standing, &due), None)));
         Ok(())
     }
 
@@ -179,7 +171,8 @@ impl Notifier {
         }
         let Some((message, job)) = message() else { return };
         let own = own.map(|url| (Some(message.user.clone()), NotifyTarget::from(url)));
-        for (user, target) in self.targets.iter().map(|it| (None, it.clone())).chain(own) {
+        let targets = self.targets.iter().filter(|it| message.kind.reaches(it));
+        for (user, target) in targets.map(|it| (None, it.clone())).chain(own) {
             let address = target.to_string();
             let record = format!("{key} to {:.16}", blake3::hash(address.as_bytes()).to_hex());
             if self.done.insert(record.clone()) {

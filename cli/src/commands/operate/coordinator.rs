@@ -174,17 +174,14 @@ pub(crate) struct CoordinatorArgs {
     keep_tags: Vec<String>,
     #[command(flatten)]
     disk: DiskArgs,
-    /// Send a notification when a job or sweep ends, or a booking starts or ends; may be given
-    /// several times
+    /// Send a notification when a job or sweep ends; may be given several times
     ///
-    /// Webhooks and topics also hear of agents that disappear, become faulty or are back. Such JSON
-    /// has the `kind` agent, the names with commas as `id`, and the `phase` disappeared, faulty or
-    /// back.
+    /// Webhooks and topics also hear of bookings, failing agents and filling disks; see
+    /// `fleetune docs monitor#notifications`.
     ///
     /// A target is the URL of a webhook (Slack, Mattermost, Discord), a topic of ntfy
     /// (`ntfy:https://…`), or the path of a program that gets JSON on stdin. The variable has one
-    /// target on each line. Webhooks and topics also hear of a coordinator's filling disk, once in
-    /// each week, with `disk` as the `kind` in JSON.
+    /// target on each line.
     ///
     /// For a system service, `service install` keeps these values in `/etc/fleetune`, in a file
     /// that only root can read. Elsewhere, use `FLEETUNE_NOTIFY` to keep the URLs off the command
