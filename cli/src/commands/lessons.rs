@@ -312,7 +312,7 @@ const LESSONS: &[Lesson] = &[
     },
     Lesson {
         command: "coordinator",
-        flags: "listen data-dir keep-results notify",
+        flags: "listen data-dir keep-pruned keep-results notify",
         examples: &[
             "# Accept agents and users of other machines, with TLS and tokens",
             "fleetune coordinator --listen 0.0.0.0:7070",

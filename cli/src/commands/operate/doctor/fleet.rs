@@ -125,15 +125,15 @@ fn name(member: &MemberView) -> String {
     format!("coordinator {}", member.name())
 }
 
-/// Names what would free the most on a coordinator's disk; `None` without stored files.
+const REMOVE_PRUNED: &str = "`fleetune adapters remove --pruned` removes the checkpoints of pruned \
+    trials, and the coordinator's --keep-pruned 7d does it by itself";
+
+/// Names what would free the most on a coordinator's disk, and pruned trials in any case; `None` without stored files.
 fn largest_kinds(stored: &StoredBytes) -> Option<Finding> {
     let mut kinds = Vec::from_iter(stored.kinds());
     kinds.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
     let remedy = match kinds.first()?.0 {
-        StoredKind::Pruned => {
-            "`fleetune adapters remove --pruned` removes the checkpoints of pruned trials, and \
-             the coordinator's --keep-pruned 7d does it by itself"
-        }
+        StoredKind::Pruned => REMOVE_PRUNED,
         StoredKind::Checkpoints => {
             "`fleetune adapters remove --failed` removes those of failed and cancelled jobs"
         }
@@ -145,12 +145,16 @@ fn largest_kinds(stored: &StoredBytes) -> Option<Finding> {
              and data; see `fleetune docs monitor#free-disk-space`"
         }
     };
+    let mut remedy = remedy.to_owned();
+    if kinds[1..].iter().any(|(kind, _)| *kind == StoredKind::Pruned) {
+        remedy = format!("{remedy}; {REMOVE_PRUNED}");
+    }
     let sizes =
         Vec::from_iter(kinds.iter().map(|(kind, bytes)| format!("{} {bytes}", kind.as_str())));
     Some(Disks.found(
         Warning,
         format!("stored for the jobs that you control: {}", sizes.join(", ")),
-        remedy,
+        &remedy,
     ))
 }
 

@@ -239,10 +239,16 @@ fn a_filling_disk_is_told_with_what_frees_the_most() {
     let mut stored = StoredBytes::default();
     stored.add("ann", StoredKind::Results, ByteSize(1 << 30));
     stored.add("ann", StoredKind::Pruned, ByteSize(6 << 30));
-    let findings = fleet::judge(&Ok(Fleet { stored: Some(Ok(stored)), ..healthy() }), false);
+    let findings =
+        fleet::judge(&Ok(Fleet { stored: Some(Ok(stored.clone())), ..healthy() }), false);
     let found = findings.iter().find(|it| it.status == Status::Warning).unwrap();
     assert!(found.message.ends_with("pruned 6.00 GiB, results 1.00 GiB"), "{found:?}");
     assert!(found.remedy.as_ref().unwrap().contains("--keep-pruned"), "{found:?}");
+
+    stored.add("ann", StoredKind::Models, ByteSize(15 << 30));
+    let findings = fleet::judge(&Ok(Fleet { stored: Some(Ok(stored)), ..healthy() }), false);
+    let remedy = findings.into_iter().find_map(|it| it.remedy).unwrap();
+    assert!(remedy.contains("--ended-before") && remedy.contains("--keep-pruned"), "{remedy}");
 }
 
 #[test]

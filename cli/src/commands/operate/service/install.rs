@@ -27,6 +27,8 @@ const GPU_CONTROL: &str = "/dev/nvidiactl";
 /// --hub go to a file in `~/.config/fleetune` that only you can read. Such a service takes
 /// CUDA_VISIBLE_DEVICES, FLEETUNE_COORDINATOR, XDG_CACHE_HOME, XDG_CONFIG_HOME and XDG_DATA_HOME
 /// from your shell. Only a service with --user accepts a --data-dir of your choice.
+///
+/// Every coordinator gets the tags of FLEETUNE_KEEP_TAG as --keep-tag.
 #[derive(Debug, Args)]
 pub(crate) struct Install {
     /// Print the unit file; install nothing

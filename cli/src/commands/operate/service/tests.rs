@@ -101,6 +101,14 @@ fn receivers_are_in_no_unit_file() {
 }
 
 #[test]
+fn a_service_keeps_the_tags_of_the_variable() {
+    let by = installer(&[("FLEETUNE_KEEP_TAG", "paper,v2")]);
+    let options = |part| unit_in(&Scope::System, part, "", &by).unwrap().options.concat();
+    assert!(options(Part::Coordinator).contains("--keep-tag=paper,v2"));
+    assert!(!options(Part::Agent).contains("--keep-tag"));
+}
+
+#[test]
 fn secrets_replace_a_readable_file() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("a.env");

@@ -72,6 +72,12 @@ impl Unit {
         mut options: Vec<String>,
         installer: &Installer,
     ) -> Result<Self, Failure> {
+        // A service lacks the shell's variables, and without these tags it would remove their jobs.
+        if let Some(tags) = installer.variables.get("FLEETUNE_KEEP_TAG")
+            && part != Part::Agent
+        {
+            options.push(format!("--keep-tag={tags}"));
+        }
         let parsed = Options::of_service(part, &options)?;
         let name = part.unit_name(parsed.agent_name());
         let secrets = take_secrets(&mut options);
