@@ -14,6 +14,7 @@ use serde_json::Value;
 use crate::booking::BookingView;
 use crate::expected_end::ExpectedEnd;
 use crate::recipe::{SweepGoal, SweepStrategy, eval_metric_name};
+use crate::sweep_control::TrialLosses;
 use crate::view::{AgentView, JobSummary, JobView};
 use crate::{JobId, PipelineView, ResultScores, SweepPhase, SweepView, TrainSummary};
 
@@ -58,6 +59,9 @@ pub struct SweepExtras {
     pub trial_counts: Option<TrialCounts>,
     /// `None` if it has ended, is paused, or nothing is known about its speed.
     pub expected_end: Option<ExpectedEnd>,
+    /// Lost trials, and the jobs that repeat trials.
+    #[serde(flatten)]
+    pub losses: TrialLosses,
     /// Parameters that have no effect.
     pub idle_keys: Vec<String>,
     /// Value of the metric for the best complete trial.
@@ -66,7 +70,7 @@ pub struct SweepExtras {
     pub best_values: BTreeMap<String, String>,
 }
 
-/// Numbers of a sweep's trials. Each trial counts once.
+/// Numbers of a sweep's trials. One that was cancelled, or that another has replaced, is in none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TrialCounts {
@@ -78,7 +82,7 @@ pub struct TrialCounts {
     pub waiting: u64,
     /// Trials that were ended because others were better.
     pub pruned: u64,
-    /// Excluded trials, which have no rank.
+    /// Results that the sweep lacks because of failures, as [`TrialLosses::of`] decides.
     pub lost: u64,
 }
 
@@ -96,6 +100,8 @@ pub struct AgentExtras {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PipelineExtras {
+    /// Trials that its sweeps have lost. With any, its success is no plain one.
+    pub lost_trials: u64,
     /// `None` if it has ended, or nothing is known about its speed.
     pub expected_end: Option<ExpectedEnd>,
 }

@@ -97,14 +97,18 @@ impl TrialGap {
     }
 }
 
-/// Trials that a sweep has lost, and the jobs that repeat trials. Reply of `SweepControl/Losses`.
+/// Trials that a sweep has lost, and the jobs that repeat trials.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct TrialLosses {
     /// Number of results that the sweep lacks because of failures.
+    #[serde(rename = "lost_trials")]
     pub lost: u64,
     /// That number with a reason and the remedy; `None` if it is 0.
+    #[serde(rename = "lost_message")]
     pub message: Option<String>,
     /// Jobs that repeat trials, oldest first.
+    #[serde(rename = "repeated_trials")]
     pub repeats: Vec<RepeatedTrial>,
 }
 

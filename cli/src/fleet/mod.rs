@@ -42,7 +42,7 @@ pub(crate) use pull::{best_job, pull};
 pub(crate) use pulled_folder::{
     CARD_RECORD, PullRecord, PulledFolder, hash_of, if_present, result_files,
 };
-pub(crate) use repeated_trials::{losses_of, note_repeated_trials};
+pub(crate) use repeated_trials::{add_losses, note_repeated_trials};
 pub(crate) use selector::{Selected, Selector};
 pub(crate) use submission::{Submitted, dry_run, note_empty_fleet, submit};
 pub(crate) use sweep_name::{pipeline_name, sweep_jobs, sweep_name};

@@ -3,20 +3,20 @@
 use std::collections::BTreeMap;
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::trial_losses;
-use fleetune_shared::internal::{JobDetails, TrialGap, TrialLosses};
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::{Importances, JobDetails, TrialGap, TrialLosses};
 use fleetune_shared::{JobId, TrialView, job_ranges};
 
 use crate::Failure;
 use crate::output::{Output, SweepTable, sanitize_line};
 
-/// Returns the losses of a sweep. They follow from its jobs if the coordinator does not know them.
-pub(crate) async fn losses_of(client: &Client, table: &SweepTable) -> Result<TrialLosses, Failure> {
-    let from_jobs = || {
+/// Derives the losses of a sweep from its jobs, if its coordinator is too old to state them.
+pub(crate) fn add_losses(table: &mut SweepTable) {
+    if table.sweep.extras.trial_counts.is_none() {
         let gap = |trial: &TrialView| TrialGap::of(trial, table.job(trial).map(|job| job.phase));
-        TrialLosses::of(&table.sweep, &Vec::from_iter(table.sweep.trials.iter().map(gap)))
-    };
-    Ok(trial_losses(client, &table.sweep.name).await?.unwrap_or_else(from_jobs))
+        let gaps = Vec::from_iter(table.sweep.trials.iter().map(gap));
+        table.sweep.extras.losses = TrialLosses::of(&table.sweep, &gaps);
+    }
 }
 
 /// Says of each new job that repeats a trial whether it fills it. `new` has one for each of `earlier`.
@@ -33,7 +33,7 @@ pub(crate) async fn note_repeated_trials(
         }
     }
     for (sweep, mut ids) in by_sweep {
-        let losses = trial_losses(client, sweep).await?.unwrap_or_default();
+        let losses = client.views().sweep(sweep, Importances::Omitted).await?.extras.losses;
         for repeat in losses.repeats {
             let Some(index) = ids.iter().position(|id| *id == repeat.job) else { continue };
             let (id, trial) = (ids.remove(index), repeat.trial + 1);

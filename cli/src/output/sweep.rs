@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_scheduler::sweep::{effective_values, idle_warning};
-use fleetune_shared::internal::{JobLine, SweepDetails, SweepLine, TrialCounts, TrialLosses};
+use fleetune_shared::internal::{JobLine, SweepDetails, SweepLine, TrialCounts};
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Device, JobId, Notice, SweepPhase, SweepView, TrialView};
@@ -18,7 +18,6 @@ pub(crate) struct SweepTable {
     pub(crate) sweep: SweepDetails,
     /// `false` if the result of the best trial is known to be out of the user's reach.
     pub(crate) can_pull_best: bool,
-    pub(crate) losses: TrialLosses,
     jobs: BTreeMap<JobId, JobLine>,
 }
 
@@ -27,14 +26,13 @@ impl SweepTable {
         Self {
             sweep,
             can_pull_best: true,
-            losses: TrialLosses::default(),
             jobs: jobs.into_iter().map(|job| (job.id, job)).collect(),
         }
     }
 
     pub(crate) fn warnings(&self) -> impl Iterator<Item = Notice> {
         let idle = self.sweep.extras.idle_keys.iter().map(|key| idle_warning(key));
-        let all = idle.chain(self.losses.warnings(&self.sweep.name));
+        let all = idle.chain(self.sweep.extras.losses.warnings(&self.sweep.name));
         all.map(|text| Notice::warning(sanitize_line(&text)))
     }
 
@@ -205,9 +203,6 @@ impl Show for SweepTable {
 
     fn json(&self) -> Value {
         let mut value = json!(self.sweep);
-        value["lost_trials"] = json!(self.losses.lost);
-        let unranked = self.losses.repeats.iter().filter(|it| it.obstacle.is_some());
-        value["unranked_jobs"] = unranked.map(|it| it.job.0).collect();
         value["best"] = json!(self.sweep.best().and_then(|best| best.job));
         for (json, trial) in
             value["trials"].as_array_mut().into_iter().flatten().zip(&self.sweep.trials)
@@ -295,7 +290,6 @@ pub(super) const JSON_KEYS: &str = "\
 
 `sweep show` prints one sweep.
 A list of sweeps has no `best`, `typed_values` or `jobs`.
-Nor has it `lost_trials` or `unranked_jobs`.
 
 - `name`, `user`: The sweep and its owner.
 - `phase`, `note`: `running`, `paused`, `ended` or `cancelled`, and why it ended early.
@@ -311,15 +305,16 @@ Nor has it `lost_trials` or `unranked_jobs`.
     `eval_tasks`.
 - `trials.excluded`: Why the trial does not count.
 - `best`: The job of the best complete trial.
-- `lost_trials`: The number of results that it lacks because trials failed.
-- `unranked_jobs`: Jobs that retry or resume a trial without filling it.
+- `lost_trials`, `lost_message`: The number of results that it lacks because trials failed, and why.
+- `repeated_trials`: The jobs that retry or resume trials. Each has its `job`, the index of its
+    `trial`, and an `obstacle` unless it fills that trial.
 - `best_value`, `best_values`: Its value of the metric, and its parameters that have an effect.
 - `trial_counts.done`, `trial_counts.running`: The numbers of trials that are complete or have
     diverged, and that have a GPU.
     `trial_counts` is `null` with a coordinator of version 0.4.0 or earlier.
 - `trial_counts.waiting`: The trials that are queued, paused at a rung, or not yet created.
 - `trial_counts.pruned`, `trial_counts.lost`: Those that were ended because others were better, and
-    those that are excluded.
+    `lost_trials`. A trial that was cancelled or replaced is in no count.
 - `importance`: Pairs of a key and its share of the importance.
 - `idle_keys`: The parameters that have no effect.
 - `jobs`: [The jobs](#jobs) of the trials.";

@@ -251,22 +251,21 @@ fn shown_outcome(
     pipeline: &Pipeline,
     stage: &Stage,
 ) -> (StagePhase, Option<JobId>, Option<String>) {
-    let Stage::Sweep { sweep, reused } = stage else { return outcome(state, stage) };
-    let ((phase, job, why), remark) = match state.best_before_repair(sweep, &pipeline.spec.name) {
-        None => {
-            let lost = state.sweep(sweep).and_then(|it| losses(state, it).message);
-            (outcome(state, stage), lost)
-        }
-        Some(best) => {
-            let found = match *best {
-                Some(job) => outcome(state, &Stage::Job { job, reused: *reused }),
-                None => (StagePhase::Failed, None, Some("its sweep had no complete trial".into())),
-            };
-            let remark = "trials were repeated after the pipeline's end; a new run uses them";
-            (found, Some(remark.to_owned()))
-        }
+    let Stage::Sweep { sweep: name, reused } = stage else { return outcome(state, stage) };
+    let Some(sweep) = state.sweep_of_stage(pipeline, stage) else {
+        return (StagePhase::Failed, None, Some("its sweep was removed".into()));
     };
-    (phase, job, why.into_iter().chain(remark).reduce(|why, remark| format!("{why}; {remark}")))
+    let used = state.best_before_repair(name, &pipeline.spec.name).copied();
+    let (phase, job, why) = match used {
+        None => outcome(state, stage),
+        Some(Some(job)) => outcome(state, &Stage::Job { job, reused: *reused }),
+        Some(None) => (StagePhase::Failed, None, Some("its sweep had no complete trial".into())),
+    };
+    let mut remarks = Vec::from_iter(why.into_iter().chain(losses(state, sweep).message));
+    if used.is_some_and(|used| used != state.best_trial(sweep)) {
+        remarks.push("its sweep found a better trial after the pipeline's end".into());
+    }
+    (phase, job, (!remarks.is_empty()).then(|| remarks.join("; ")))
 }
 
 /// Returns the view of a pipeline.

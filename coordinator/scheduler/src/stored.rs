@@ -18,7 +18,7 @@ pub fn stored_bytes(state: &State, includes: impl Fn(&str) -> bool) -> StoredByt
         let files = job.files().enumerate();
         uses.extend(files.map(|(at, file)| (job.spec.user.as_str(), kind(job, at, file), file)));
     }
-    for sweep in state.sweeps().filter(|sweep| !sweep.phase.is_final()) {
+    for sweep in state.unfinished_sweeps() {
         let inputs = sweep.spec.inputs.iter().flat_map(|it| &it.files);
         uses.extend(inputs.map(|it| (sweep.spec.user.as_str(), StoredKind::Uploads, &it.file)));
     }

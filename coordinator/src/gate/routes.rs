@@ -137,7 +137,6 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         }
 
         "SweepControl/Adjust" => Rule { is_named: false, ..CHANGE_SWEEP },
-        "SweepControl/Losses" => read("see sweeps"),
 
         "Demands/Get" => read("see the demand"),
 

@@ -8,24 +8,17 @@ use fleetune_shared::internal::AdjustmentRequest;
 
 use super::service::{Call, Reply, service};
 use crate::coordinator::Coordinator;
-use crate::requests::{sweep_control, views};
+use crate::requests::sweep_control;
 
 pub(super) struct SweepControl(pub(super) Arc<Coordinator>);
 
 service!(sweep_control_server::SweepControl for SweepControl {
     adjust(v1::Json) -> v1::Json;
-    losses(v1::Json) -> v1::Json;
 });
 
 impl SweepControl {
     async fn adjust(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
         let AdjustmentRequest { sweep, adjustment } = from_json(&call.request)?;
         Ok(to_json(&sweep_control::adjust(&self.0, &call.caller, &sweep, adjustment).await?))
-    }
-
-    async fn losses(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
-        let name: String = from_json(&call.request)?;
-        let losses = views::read(&self.0, &call.caller, move |views| views.trial_losses(&name));
-        Ok(to_json(&losses.await?))
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use fleetune_scheduler::compare::{Comparison, Order, Run, compare, name_jobs};
 use fleetune_scheduler::state::Refusal;
 use fleetune_shared::JobId;
-use fleetune_shared::internal::{HasKind, Open};
+use fleetune_shared::internal::{HasKind, Importances, Open};
 
 use super::views::Views;
 use crate::error::Error;
@@ -81,7 +81,7 @@ fn select(views: &Views<'_>, request: &Request) -> Result<(BTreeSet<JobId>, Vec<
             return Err(Refusal::UnknownSweep(name.clone()).into());
         }
         ids.extend(trials);
-        warnings.extend(views.trial_losses(name).unwrap_or_default().warnings(name));
+        warnings.extend(views.sweep(name, Importances::Omitted)?.extras.losses.warnings(name));
         let later = (2..).map(|number| format!("{name}-{number}"));
         if let Some(newest) = later.take_while(|name| state.sweep(name).is_some()).last() {
             warnings.push(format!(

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use fleetune_scheduler::state::{Job, Phase};
 use fleetune_shared::internal::{
     AgentDetails, AgentExtras, BookingView, HasScorers, JobExtras, JobLine, PipelineDetails,
-    PipelineExtras, SweepDetails, SweepExtras,
+    PipelineExtras, SweepDetails, SweepExtras, TrialLosses,
 };
 use fleetune_shared::view::{Explanation, FailureView, GpuVerdict, JobSummary};
 use fleetune_shared::{Requirements, SweepView, TrialView};
@@ -149,7 +149,7 @@ pub(super) fn agent(mut agent: AgentDetails) -> AgentDetails {
 
 /// Returns the pipeline of another user.
 pub(super) fn pipeline(mut pipeline: PipelineDetails) -> PipelineDetails {
-    let PipelineExtras { expected_end: _ } = &mut pipeline.extras;
+    let PipelineExtras { lost_trials: _, expected_end: _ } = &mut pipeline.extras;
     for stage in &mut pipeline.stages {
         stage.message = stage.message.take().map(|_| PRIVATE_MESSAGE.into());
         // The job of a sweep's stage is its best trial.
@@ -169,6 +169,8 @@ pub(super) fn sweep(
         // Public.
         trial_counts: _,
         expected_end: _,
+        // Partly public.
+        losses: TrialLosses { lost, message, repeats },
         // Shown with the results.
         best_value,
         best_values,
@@ -176,6 +178,9 @@ pub(super) fn sweep(
         idle_keys,
     } = &mut sweep.extras;
     idle_keys.clear();
+    // A reason may quote a recipe or a row.
+    *message = (*lost > 0).then(|| format!("{lost} of its trials could not run"));
+    repeats.clear();
     if !shows_results {
         *best_value = None;
         best_values.clear();

@@ -6,28 +6,12 @@ use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::sweep_control::{self as control, RetryCandidates};
 use fleetune_scheduler::state::{Refusal, State, Sweep};
 use fleetune_shared::Submission;
-use fleetune_shared::internal::{AdjustmentReply, SweepAdjustment, TrialLosses};
+use fleetune_shared::internal::{AdjustmentReply, SweepAdjustment};
 
 use super::caller::Caller;
-use super::views::Views;
 use super::{once, submission, sweeps};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-
-impl Views<'_> {
-    /// Returns the losses of a sweep that the coordinator runs. Other users get only their number,
-    /// because a reason may quote a recipe or a row.
-    pub(crate) fn trial_losses(&self, name: &str) -> Option<TrialLosses> {
-        let sweep = self.state().sweep(name)?;
-        let mut losses = control::losses(self.state(), sweep);
-        if !self.caller.owns(&sweep.spec.user) {
-            let lost = losses.lost;
-            losses.message = (lost > 0).then(|| format!("{lost} of its trials could not run"));
-            losses.repeats.clear();
-        }
-        Some(losses)
-    }
-}
 
 /// Applies an adjustment to a sweep, if the caller may change it.
 pub(crate) async fn adjust(

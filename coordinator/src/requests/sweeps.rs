@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use fleetune_scheduler::internal::sweep_control::keep_pipelines;
 use fleetune_scheduler::state::{Command, Refusal};
 use fleetune_scheduler::sweep::check_extension;
 use fleetune_shared::internal::{Importances, SweepDetails};
@@ -24,7 +25,13 @@ pub(crate) async fn apply(
     let phase = require_changeable(coordinator, caller, &name).await?;
     let _pinned = match (change, once::receipt(coordinator, caller)) {
         (SweepChange::Extend { trials }, None) => {
-            Some(require_extensible(coordinator, &name, trials).await?)
+            let pinned = require_extensible(coordinator, &name, trials).await?;
+            if coordinator.logs_operations()
+                && let Some(keep) = coordinator.state(|state| keep_pipelines(state, &name))
+            {
+                Box::pin(coordinator.propose_entry(&coordinator.operation_entry(keep))).await?;
+            }
+            Some(pinned)
         }
         _ => None,
     };

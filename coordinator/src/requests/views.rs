@@ -8,6 +8,7 @@ use fleetune_scheduler::admit::Part;
 use fleetune_scheduler::internal::bookings::{Booking, booking_views};
 use fleetune_scheduler::internal::groups;
 use fleetune_scheduler::internal::sweep::{idle_keys, trial_counts, view_with};
+use fleetune_scheduler::internal::sweep_control::{losses_in, lost_in_pipeline};
 use fleetune_scheduler::state::{Job, Phase, Refusal, State};
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::{Liveness, explain, list, pipeline, sweep, view};
@@ -274,6 +275,7 @@ impl<'a> Views<'a> {
         let extras = SweepExtras {
             trial_counts: Some(trial_counts(&self.state, &view, now_ms)),
             expected_end: None,
+            losses: losses_in(&self.state, &view),
             best_value: view.best().and_then(|best| best.results.last()?.value),
             best_values: sweep::best_values(&view, &idle_keys),
             idle_keys,
@@ -346,7 +348,9 @@ impl<'a> Views<'a> {
 
     /// Adds to the view of a pipeline the fields that it lacks.
     fn open_pipeline(&self, view: PipelineView) -> PipelineDetails {
-        Open::new(view, PipelineExtras { expected_end: None })
+        let stored = self.state.pipeline(&view.name);
+        let lost_trials = stored.map_or(0, |it| lost_in_pipeline(&self.state, it));
+        Open::new(view, PipelineExtras { lost_trials, expected_end: None })
     }
 
     /// Returns one page of pipelines.

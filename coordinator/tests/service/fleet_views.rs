@@ -71,7 +71,7 @@ async fn replies_do_not_grow_with_stored_sweeps_and_lists_have_all_of_them() {
     assert_eq!(released["sweeps"][24]["trials"][0]["job"], 1);
     let first = get(&client, "/api/sweeps?limit=24").await;
     assert_eq!(first["sweeps"][0].get("trials"), None);
-    assert_eq!(first["sweeps"][0]["trial_counts"]["lost"], 1);
+    assert_eq!(first["sweeps"][0]["trial_counts"]["lost"], 0, "a cancelled trial is not lost");
     let path = format!("/api/sweeps?limit=24&after={}", first["next"].as_str().unwrap());
     let second = get(&client, &path).await;
     assert_eq!(second["sweeps"][0]["name"], "s10");

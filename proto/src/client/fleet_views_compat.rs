@@ -153,12 +153,18 @@ pub(super) async fn last_job(
     for pipeline in views.0.pipelines().await? {
         for stage in pipeline.stages.into_iter().filter(|it| it.phase != StagePhase::Reused) {
             stages.extend(stage.job.map(|job| (job, pipeline.submitted_ms)));
-            sweeps.extend(stage.sweep.map(|sweep| (sweep, pipeline.submitted_ms)));
+            // A later sweep may have taken the name of one that was removed.
+            let during = pipeline.submitted_ms..=pipeline.ended_ms.unwrap_or(u64::MAX);
+            let submitted_ms = stage.sweep.and_then(|name| sweeps.get_mut(&name));
+            if let Some(submitted_ms) = submitted_ms.filter(|ms| during.contains(&**ms)) {
+                *submitted_ms = pipeline.submitted_ms;
+            }
         }
     }
     let requested_ms = |job: &JobLine| {
-        let parent = stages.get(&job.id).or_else(|| sweeps.get(job.sweep.as_ref()?));
-        parent.copied()
+        // A reused stage passes for a failed one once its result is removed.
+        let stage = stages.get(&job.id).filter(|ms| **ms <= job.submitted_ms);
+        stage.or_else(|| sweeps.get(job.sweep.as_ref()?)).copied()
     };
     let mut last = LastSubmission::default();
     loop {

@@ -1,7 +1,7 @@
 //! Requests that change or repair a sweep.
 
 use fleetune_shared::JobId;
-use fleetune_shared::internal::{AdjustmentReply, AdjustmentRequest, SweepAdjustment, TrialLosses};
+use fleetune_shared::internal::{AdjustmentReply, AdjustmentRequest, SweepAdjustment};
 
 use super::transport::RETRIED;
 use super::{Client, ClientError, ErrorCode};
@@ -24,22 +24,6 @@ pub async fn adjust_sweep(
         let why = "the coordinator is of an earlier release, which cannot change a sweep so";
         return Err(ClientError::new(ErrorCode::Refused, why).with_hint("upgrade the coordinator"));
     };
-    Ok(from_json(&reply)?)
-}
-
-/// Returns the lost and repeated trials of a sweep. Returns `None` if the coordinator is of an
-/// earlier release, or the sweep was submitted as a list of jobs.
-///
-/// # Errors
-/// Any [`ClientError`].
-pub async fn trial_losses(
-    client: &Client,
-    sweep: &str,
-) -> Result<Option<TrialLosses>, ClientError> {
-    let message = to_json(&sweep);
-    let send =
-        || async { SweepControlClient::new(client.transport()).losses(message.clone()).await };
-    let Some(reply) = client.call_if_known(send).await? else { return Ok(None) };
     Ok(from_json(&reply)?)
 }
 

@@ -147,9 +147,10 @@ pub(super) const PIPELINE: &str = "\
 
 - `name`, `user`, `submitted_ms`, `ended_ms`: The pipeline, its owner and its times.
 - `phase`: `running`, `succeeded`, `failed` or `cancelled`.
+- `lost_trials`: The trials that its sweeps have lost. It can succeed with the others.
 - `stages.name`, `stages.needs`: Each stage, and the stages that it waits for.
 - `stages.phase`, `stages.message`: `waiting`, `running`, `succeeded`, `reused`, `failed` or
-    `skipped`, and why it failed or was skipped.
+    `skipped`, and why it failed, was skipped or lacks trials.
 - `stages.job`, `stages.sweep`: Its job, or its sweep with the best trial as `job`.
 - `stages.eval_loss`, `stages.results`: That job's loss on the validation set, and the scores of
     an evaluation.";

@@ -35,7 +35,7 @@ pub(crate) struct GroupIndex {
     by_end: OrdSet<(u64, String)>,
 }
 
-/// Job or sweep that a stage of a pipeline has created.
+/// Job or sweep of a stage of a pipeline. A reused job is none.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StagePart {
     Job(JobId),
@@ -153,17 +153,27 @@ impl State {
         self.index.pipeline_groups.unfinished_names().filter_map(|name| self.pipeline(name))
     }
 
+    /// Iterates over the pipelines that have started or reused a sweep of this name.
+    pub(crate) fn pipelines_with_sweep<'a>(
+        &'a self,
+        name: &str,
+    ) -> impl Iterator<Item = &'a Pipeline> + use<'a> {
+        let names = names_of(&self.index.stage_parts, StagePart::Sweep(name.to_owned()));
+        names.filter_map(move |name| self.pipeline(name))
+    }
+
     /// Returns the time at which the pipeline of a job was submitted, or else its sweep.
     pub(crate) fn group_submitted_ms(&self, job: &Job) -> Option<u64> {
-        let of_pipeline = |part: StagePart| {
-            let name = names_of(&self.index.stage_parts, part).next()?;
-            self.index.pipeline_groups.submitted_ms(name)
-        };
-        of_pipeline(StagePart::Job(job.id)).or_else(|| {
-            let sweep = job.spec.sweep.as_ref()?;
-            of_pipeline(StagePart::Sweep(sweep.clone()))
-                .or_else(|| self.index.sweep_groups.submitted_ms(sweep))
-        })
+        if let Some(name) = names_of(&self.index.stage_parts, StagePart::Job(job.id)).next() {
+            return self.index.pipeline_groups.submitted_ms(name);
+        }
+        let name = job.spec.sweep.as_ref()?;
+        let sweep = self.sweep(name);
+        let mut pipelines = self.pipelines_with_sweep(name);
+        match pipelines.find(|it| sweep.is_some_and(|sweep| it.has_started(sweep))) {
+            Some(pipeline) => Some(pipeline.submitted_ms),
+            None => self.index.sweep_groups.submitted_ms(name),
+        }
     }
 
     /// Brings the index up to date with the sweep of this name, which need not exist.
@@ -204,7 +214,7 @@ impl State {
         for stage in &pipeline.stages {
             let part = match stage {
                 Stage::Job { job, reused: false } => StagePart::Job(*job),
-                Stage::Sweep { sweep, reused: false } => StagePart::Sweep(sweep.clone()),
+                Stage::Sweep { sweep, .. } => StagePart::Sweep(sweep.clone()),
                 _ => continue,
             };
             self.index.stage_parts.insert((part, name.to_owned()));

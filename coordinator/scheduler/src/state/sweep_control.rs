@@ -14,7 +14,7 @@ use fleetune_shared::{JobId, RequestId, SweepPhase};
 use serde::{Deserialize, Serialize};
 
 use super::effect::{Outcome, done};
-use super::{Effect, Refusal, Stage, State, Submitted, Sweep, SweepTrial, TrialOf, TrialRung};
+use super::{Effect, Refusal, State, Submitted, Sweep, SweepTrial, TrialOf, TrialRung};
 
 /// Change of a sweep in the log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -41,6 +41,13 @@ pub enum SweepOperation {
         /// Numbers of the trials, from 0.
         trials: Vec<u64>,
         /// Best trial before the change.
+        best: Option<JobId>,
+    },
+    /// Lets the pipelines of an ended sweep keep its best trial, before the sweep is extended.
+    KeepPipelines {
+        /// Name of the sweep.
+        sweep: String,
+        /// Best trial before the extension.
         best: Option<JobId>,
     },
     /// Gives jobs of the submission beside it to their trials. It is never refused.
@@ -76,7 +83,7 @@ pub(super) struct SweepRepairs {
     count: u64,
     /// Submitted jobs that repeat trials, oldest first.
     jobs: Vec<RepeatedTrial>,
-    /// Pipelines that had ended before such a change, each with the best trial of that time.
+    /// Pipelines that had ended before such a change or an extension, each with the best trial of that time.
     pipelines: BTreeMap<String, Option<JobId>>,
 }
 
@@ -115,7 +122,7 @@ pub fn repeated_trials<'a>(
 }
 
 impl State {
-    /// Returns the best trial that a pipeline found, if the sweep was repaired after its end.
+    /// Returns the best trial that a pipeline found, if the sweep ran again after its end.
     pub(crate) fn best_before_repair(&self, sweep: &str, pipeline: &str) -> Option<&Option<JobId>> {
         self.repairs.get(sweep)?.pipelines.get(pipeline)
     }
@@ -126,9 +133,7 @@ impl State {
             SweepPhase::Running | SweepPhase::Paused => None,
             SweepPhase::Cancelled => Some("the sweep was cancelled".into()),
             SweepPhase::Ended => {
-                let mut running = self.running_pipelines();
-                let user = running.find(|it| has_sweep(&it.stages, &sweep.spec.name))?;
-                let name = &user.spec.name;
+                let name = &self.pipeline_that_uses(sweep)?.spec.name;
                 Some(format!("pipeline `{name}` uses the best trial; try again after its end"))
             }
         }
@@ -170,6 +175,7 @@ impl State {
                     self.restart_trial(&sweep, number, None, 0);
                 }
             }
+            SweepOperation::KeepPipelines { sweep, best } => self.keep_pipelines(&sweep, best),
             SweepOperation::Fill { request, jobs } => {
                 let outcomes = self.requests.get(&request).unwrap_or_default().to_vec();
                 for filling in jobs {
@@ -226,18 +232,29 @@ impl State {
             return Err(why);
         }
         let has_ended = sweep.phase == SweepPhase::Ended;
-        let users = self.pipelines().filter(|it| has_ended && has_sweep(&it.stages, name));
-        let users: Vec<String> = users.map(|it| it.spec.name.clone()).collect();
-        let repairs = self.repairs.entry(name.to_owned()).or_default();
-        repairs.count += 1;
-        for pipeline in users {
-            repairs.pipelines.entry(pipeline).or_insert(best);
-        }
+        self.keep_pipelines(name, best);
+        self.repairs.entry(name.to_owned()).or_default().count += 1;
         if has_ended && let Some(sweep) = self.sweeps.get_mut(name) {
             (sweep.phase, sweep.note, sweep.ended_ms) = (SweepPhase::Running, None, None);
         }
         self.index_sweep(name);
         Ok(())
+    }
+
+    /// Records the best trial of an ended sweep for those of its pipelines that have no record.
+    fn keep_pipelines(&mut self, name: &str, best: Option<JobId>) {
+        if self.sweep(name).is_none_or(|sweep| sweep.phase != SweepPhase::Ended) {
+            return;
+        }
+        let users = Vec::from_iter(self.pipelines_with_sweep(name).map(|it| it.spec.name.clone()));
+        for pipeline in users {
+            self.repairs
+                .entry(name.to_owned())
+                .or_default()
+                .pipelines
+                .entry(pipeline)
+                .or_insert(best);
+        }
     }
 
     fn restart_trial(&mut self, name: &str, number: u64, job: Option<JobId>, rung: u32) {
@@ -246,8 +263,4 @@ impl State {
             trial.restart(job, rung);
         }
     }
-}
-
-fn has_sweep(stages: &[Stage], name: &str) -> bool {
-    stages.iter().any(|stage| matches!(stage, Stage::Sweep { sweep, .. } if sweep == name))
 }

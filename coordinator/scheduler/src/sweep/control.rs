@@ -3,7 +3,7 @@
 use fleetune_shared::internal::{JobInputs, TrialGap, TrialLosses, recipe_of_sweep};
 use fleetune_shared::recipe::keys::Topic;
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{JobId, JobSpec, SweepView};
+use fleetune_shared::{JobId, JobSpec, SweepPhase, SweepView, TrialView};
 
 use super::limits::spent;
 use super::search::Search;
@@ -11,7 +11,7 @@ use super::{display_values, trial_job, view};
 use crate::same_result::changed_keys;
 use crate::state::log::operation::Operation;
 use crate::state::sweep_control::{SweepOperation, TrialFilling, repeated_trials};
-use crate::state::{Command, Job, Refusal, State, Sweep, SweepTrial};
+use crate::state::{Command, Job, Pipeline, Refusal, State, Sweep, SweepTrial};
 
 fn refused(sweep: &Sweep, why: String) -> Refusal {
     Refusal::Sweep { sweep: sweep.spec.name.clone(), why }
@@ -44,30 +44,48 @@ pub fn set_concurrency(sweep: &Sweep, trials: u64) -> Result<Operation, Refusal>
     Ok(Operation::SweepControl(SweepOperation::Concurrency { sweep, trials }))
 }
 
-/// Returns the view of a sweep, and the gap of each trial.
-fn gaps(state: &State, sweep: &Sweep) -> (SweepView, Vec<Option<TrialGap>>) {
-    let phase = |trial: &SweepTrial| match state.job(trial.job?) {
+/// Returns the gap of each trial of a view.
+fn gaps(state: &State, view: &SweepView) -> Vec<Option<TrialGap>> {
+    let stored = state.sweep(&view.name);
+    let phase = |number: usize, trial: &TrialView| match state.job(trial.job?) {
         Some(job) => Some(job.phase.kind()),
-        None if trial.excluded.as_ref()?.kind.is_some() => Some(JobPhase::Failed),
+        None if stored?.trials.get(number)?.excluded.as_ref()?.kind.is_some() => {
+            Some(JobPhase::Failed)
+        }
         None => Some(JobPhase::Cancelled),
     };
-    let view = view::sweep(state, sweep, state.clock_ms());
-    let trials = view.trials.iter().zip(&sweep.trials);
-    let gaps = trials.map(|(shown, trial)| TrialGap::of(shown, phase(trial))).collect();
-    (view, gaps)
+    let trials = view.trials.iter().enumerate();
+    trials.map(|(number, trial)| TrialGap::of(trial, phase(number, trial))).collect()
 }
 
 /// Returns the trials that a sweep has lost, and the jobs that repeat trials.
 #[must_use]
 pub fn losses(state: &State, sweep: &Sweep) -> TrialLosses {
-    let mut losses = TrialLosses::default();
-    // A view is slow to make.
-    if sweep.trials.iter().any(|trial| trial.excluded.is_some()) {
-        let (view, gaps) = gaps(state, sweep);
-        losses = TrialLosses::of(&view, &gaps);
-    }
-    losses.repeats.extend(repeated_trials(state, &sweep.spec.name).cloned());
-    losses
+    losses_in(state, &view::without_importances(state, sweep, state.clock_ms()))
+}
+
+/// Returns the same from the owner's view, also of a sweep that is only a name on jobs.
+#[must_use]
+pub fn losses_in(state: &State, view: &SweepView) -> TrialLosses {
+    let repeats = repeated_trials(state, &view.name).cloned().collect();
+    TrialLosses { repeats, ..TrialLosses::of(view, &gaps(state, view)) }
+}
+
+/// Returns the number of trials that the sweeps of a pipeline have lost.
+#[must_use]
+pub fn lost_in_pipeline(state: &State, pipeline: &Pipeline) -> u64 {
+    let sweeps = pipeline.stages.iter().filter_map(|stage| state.sweep_of_stage(pipeline, stage));
+    sweeps.map(|sweep| losses(state, sweep).lost).sum()
+}
+
+/// Returns the operation that must precede an extension, so that pipelines go on showing the trial
+/// that they used; `None` if the sweep has not ended or no pipeline has it.
+#[must_use]
+pub fn keep_pipelines(state: &State, name: &str) -> Option<Operation> {
+    let sweep = state.sweep(name).filter(|sweep| sweep.phase == SweepPhase::Ended)?;
+    state.pipelines_with_sweep(name).next()?;
+    let best = state.best_trial(sweep);
+    Some(Operation::SweepControl(SweepOperation::KeepPipelines { sweep: name.to_owned(), best }))
 }
 
 /// Trials that `sweep retry` may begin again.
@@ -97,7 +115,8 @@ pub fn retry_candidates(
     if let Some(why) = budget.and_then(|budget| spent(state, sweep, budget, now_ms)) {
         return Err(cannot(format!("{why}; `fleetune job retry` repeats single ones")));
     }
-    let (view, gaps) = gaps(state, sweep);
+    let view = view::without_importances(state, sweep, now_ms);
+    let gaps = gaps(state, &view);
     let wanted = TrialGap::count_open(&view, &gaps);
     if wanted == 0 {
         return Err(refused(sweep, "lacks no result of a failed or cancelled trial".into()));

@@ -8,7 +8,7 @@ use super::TRIALS_MAX;
 use super::limits::{invalid, spent, trials_left};
 use super::population::has_evolved;
 use super::search::Search;
-use crate::state::{Refusal, Stage, State, Sweep, Values};
+use crate::state::{Refusal, State, Sweep, Values};
 
 /// Checks that a sweep would begin this number of additional trials.
 ///
@@ -42,9 +42,7 @@ fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), S
     if search.strategy == SweepStrategy::Pbt && has_evolved(sweep) {
         return never("a population cannot grow after its first generation");
     }
-    let is_this = |stage: &Stage| matches!(stage, Stage::Sweep { sweep: name, .. } if *name == sweep.spec.name);
-    let pipeline = state.running_pipelines().find(|it| it.stages.iter().any(is_this));
-    if let Some(pipeline) = pipeline.filter(|_| sweep.phase.is_final()) {
+    if let Some(pipeline) = state.pipeline_that_uses(sweep) {
         return Err(format!(
             "pipeline `{}` uses its best trial; wait for its end",
             pipeline.spec.name

@@ -5,7 +5,9 @@ use fleetune_shared::internal::{Importances, TrialCounts, recipe_of_sweep};
 use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::view::JobPhase;
 
+use super::control::losses_in;
 use super::limits::{invalid, spent, trials_left};
+use super::population::has_evolved;
 use super::search::Search;
 use super::view;
 use crate::state::compat::listed_sweep;
@@ -31,12 +33,17 @@ pub fn view_with(
 pub fn trial_counts(state: &State, view: &SweepView, now_ms: u64) -> TrialCounts {
     let sweep = state.sweep(&view.name);
     let waiting = sweep.map_or(0, |sweep| trials_to_create(state, sweep, now_ms));
-    let mut counts = TrialCounts { waiting, ..TrialCounts::default() };
+    let lost = losses_in(state, view).lost;
+    let mut counts = TrialCounts { waiting, lost, ..TrialCounts::default() };
     for (number, trial) in view.trials.iter().enumerate() {
         let is_pruned = sweep.and_then(|it| it.trials.get(number)).is_some_and(|it| it.pruned);
         let phase = trial.job.and_then(|id| state.job(id)).map(|job| job.phase.kind());
         let count = match phase {
-            _ if trial.excluded.is_some() => &mut counts.lost,
+            Some(JobPhase::Succeeded) => &mut counts.done,
+            _ if trial.excluded.is_some() => continue,
+            // `sweep retry` has left it without a job.
+            _ if trial.job.is_none() && view.phase.is_final() => continue,
+            _ if trial.job.is_none() => &mut counts.waiting,
             _ if is_pruned => &mut counts.pruned,
             Some(JobPhase::Assigned | JobPhase::Running) => &mut counts.running,
             Some(JobPhase::Queued | JobPhase::Paused) => &mut counts.waiting,
@@ -54,10 +61,9 @@ fn trials_to_create(state: &State, sweep: &Sweep, now_ms: u64) -> u64 {
         return 0;
     }
     let Ok(search) = Search::of_keys(&recipe_of_sweep(&sweep.spec)) else { return 0 };
-    let has_evolved =
-        search.strategy == SweepStrategy::Pbt && sweep.trials.iter().any(|trial| trial.rung > 0);
+    let is_complete = search.strategy == SweepStrategy::Pbt && has_evolved(sweep);
     let is_spent = search.budget.is_some_and(|it| spent(state, sweep, it, now_ms).is_some());
-    if has_evolved || is_spent {
+    if is_complete || is_spent {
         return 0;
     }
     let trials_max = search.trials_max.saturating_add(sweep.trials_added);

@@ -101,7 +101,6 @@ fn table(job: &JobSpec) -> Vec<Row> {
             "oa",
             true,
         ),
-        ("SweepControl/Losses", in_json(r#""sweep""#), USERS, false),
         ("Demands/Get", none(), USERS, false),
         ("Hub/Check", none(), "soa", false),
         ("Hub/Fetch", none(), "soa", false),

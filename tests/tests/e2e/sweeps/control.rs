@@ -32,7 +32,9 @@ fn a_sweep_is_changed_repaired_and_tested() {
     lab.run("job retry 1 --wait", 0, "job 4 fills trial 1 of `s`");
     let sweep = lab.json("sweep retry s --wait");
     assert_eq!(column(&sweep["trials"], "job"), json!([4, 5]));
-    assert_eq!((&sweep["lost_trials"], &sweep["unranked_jobs"]), (&json!(0), &json!([3])));
+    assert_eq!(sweep["lost_trials"], 0);
+    assert_eq!(column(&sweep["repeated_trials"], "job"), json!([3, 4]));
+    assert!(sweep["repeated_trials"][0]["obstacle"].is_string(), "{sweep:#}");
     lab.run("sweep retry s", 1, "lacks no result");
     lab.run("compare s", 0, "job 3 repeats trial 1");
 

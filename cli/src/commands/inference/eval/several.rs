@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
 
 use fleetune_proto::Client;
-use fleetune_proto::internal::{ReadsJobs, trial_losses};
-use fleetune_shared::internal::JobDetails;
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::{Importances, JobDetails};
 use fleetune_shared::{JobId, Submission, SweepView, TrialView};
 use serde_json::{Value, json};
 
@@ -27,8 +27,8 @@ impl Eval {
     ) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
         let name = sweep_name(&client, name, output).await?;
-        let sweep = client.sweep(&name).await?;
-        for warning in trial_losses(&client, &name).await?.unwrap_or_default().warnings(&name) {
+        let sweep = client.views().sweep(&name, Importances::Omitted).await?;
+        for warning in sweep.extras.losses.warnings(&name) {
             output.warn(&sanitize_line(&warning));
         }
         let ids = chosen_trials(&sweep, self.best, output)?;

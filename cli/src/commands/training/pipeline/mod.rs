@@ -29,6 +29,8 @@ use report::{PipelineCard, PipelineList};
 /// The stages are training runs, sweeps, merges and evaluations. A stage whose recipe and inputs
 /// are unchanged is not computed again.
 ///
+/// With --wait, the exit status is 1 unless the pipeline succeeds and its sweeps lose no trial.
+///
 /// If the name is taken, the new pipeline becomes `NAME-2`. A later stage is checked against the
 /// configuration and format that its earlier stages will write. It gets a warning if it fits no
 /// GPU, because an agent may still join, or if it continues a stage's adapter on another base.
@@ -164,9 +166,16 @@ async fn wait_for(
             .await?;
     };
     let phase = found.phase;
+    let lost = found.extras.lost_trials;
     PipelineCard::fetch(client, found).await?.show(client, output).await?;
     match phase {
-        PipelinePhase::Succeeded => Ok(()),
+        PipelinePhase::Succeeded if lost == 0 => Ok(()),
+        PipelinePhase::Succeeded => {
+            let message =
+                format!("all stages have results, but {lost} of their trials could not run");
+            Err(Failure::new("job_failed", message)
+                .hint("`fleetune sweep retry SWEEP` repeats them; then run the pipeline again"))
+        }
         phase => Err(Failure::new("job_failed", format!("the pipeline has {}", phase.as_str()))),
     }
 }

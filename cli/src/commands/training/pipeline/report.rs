@@ -141,7 +141,10 @@ impl Show for PipelineList<'_> {
             table.row([
                 sanitize_line(&pipeline.name).into(),
                 sanitize_line(&pipeline.user).into(),
-                pipeline.phase.as_str().into(),
+                match pipeline.extras.lost_trials {
+                    0 => pipeline.phase.as_str().into(),
+                    lost => format!("{}, {lost} lost", pipeline.phase.as_str()).into(),
+                },
                 format!("{done}/{}", pipeline.stages.len()).into(),
                 running.join(", ").into(),
             ]);

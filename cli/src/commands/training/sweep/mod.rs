@@ -29,7 +29,7 @@ use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::commands::submission::{StepLines, Submitter, TrainingArgs};
 use crate::context::{Context, until_next_poll};
-use crate::fleet::{is_foreign, list_sweeps, losses_of, show_sweep, show_sweeps, sweep_name};
+use crate::fleet::{add_losses, is_foreign, list_sweeps, show_sweep, show_sweeps, sweep_name};
 use crate::hub::ModelFiles;
 use crate::output::{
     Output, Progress, Show, Style, SweepTable, Table, phase_word, placement, sanitize_line,
@@ -314,7 +314,7 @@ async fn table_with(
     };
     let filter = JobFilter { sweep: Some(name.to_owned()), ..JobFilter::default() };
     let mut table = SweepTable::new(sweep, client.views().jobs(filter.clone()).await?.jobs);
-    table.losses = Box::pin(losses_of(client, &table)).await?;
+    add_losses(&mut table);
     if let Some(JobId(best)) = table.sweep.best().and_then(|best| best.job) {
         let stored =
             JobFilter { results: true, after: Some(JobId(best + 1)), limit: Some(1), ..filter };
@@ -386,8 +386,8 @@ pub(crate) async fn wait_for(
 }
 
 /// Returns an error if a sweep was cancelled, has no complete trial, or has lost trials.
-fn require_success(SweepTable { sweep, losses, .. }: &SweepTable) -> Result<(), Failure> {
-    let message = match (losses.message.as_deref().map(sanitize_line), sweep.best()) {
+fn require_success(SweepTable { sweep, .. }: &SweepTable) -> Result<(), Failure> {
+    let message = match (sweep.extras.losses.message.as_deref().map(sanitize_line), sweep.best()) {
         _ if sweep.phase == SweepPhase::Cancelled => "the sweep was cancelled".into(),
         (None, None) => "no trial of the sweep is complete".into(),
         (Some(lost), None) => format!("no trial of the sweep is complete: {lost}"),

@@ -1,8 +1,10 @@
 //! Changes and repairs of a sweep, and its lost trials.
 
 use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::sweep::trial_counts;
 use fleetune_scheduler::internal::sweep_control::{
-    fill, losses, retry, retry_candidates, set_concurrency, set_priority,
+    fill, keep_pipelines, losses, lost_in_pipeline, retry, retry_candidates, set_concurrency,
+    set_priority,
 };
 use fleetune_scheduler::pipeline;
 use fleetune_scheduler::state::Submitted;
@@ -57,6 +59,36 @@ impl Simulation {
 
     fn losses(&self) -> TrialLosses {
         losses(&self.fleet.state, self.fleet.state.sweep("s").unwrap())
+    }
+
+    fn done_waiting_lost(&self) -> [u64; 3] {
+        let counts = trial_counts(&self.fleet.state, &self.view("s"), self.fleet.now_ms);
+        [counts.done, counts.waiting, counts.lost]
+    }
+
+    /// Starts the pipeline `p`, whose only stage is the sweep `s`.
+    fn with_pipeline(sweep: &str) -> Self {
+        let mut simulation = Self::new(1);
+        let work = StageWork::Sweep { spec: Box::new(spec(&format!("{{{sweep}}}"))) };
+        let stages = vec![StageSpec { name: "search".into(), needs: Vec::new(), work }];
+        let spec = Box::new(PipelineSpec { name: "p".into(), user: "ann".into(), stages });
+        let (request, now_ms) = (RequestId("p".into()), simulation.fleet.now_ms);
+        simulation.fleet.apply(Command::StartPipeline { request, spec, now_ms }).reply.unwrap();
+        simulation.advance_pipeline();
+        simulation
+    }
+
+    /// Returns the stage of that pipeline, after the leader's next decisions.
+    fn advance_pipeline(&mut self) -> StageView {
+        let fleet = &mut self.fleet;
+        for command in pipeline::decide(&fleet.state, fleet.now_ms) {
+            fleet.apply(command).reply.unwrap();
+        }
+        pipeline::view(&fleet.state, fleet.state.pipeline("p").unwrap(), 0).stages.remove(0)
+    }
+
+    fn lost_in_pipeline(&self) -> u64 {
+        lost_in_pipeline(&self.fleet.state, self.fleet.state.pipeline("p").unwrap())
     }
 
     /// Starts a sweep, and lets its first trial fail.
@@ -141,7 +173,9 @@ fn trials_that_fitted_no_gpu_are_lost_until_the_sweep_repeats_them() {
         for (agent, gib) in GPUS {
             simulation.fleet.join(agent, gib, &[]);
         }
+        assert_eq!(simulation.done_waiting_lost(), [0, 0, 4], "{strategy}");
         assert_eq!(simulation.retry_sweep(), Ok(4));
+        assert_eq!(simulation.done_waiting_lost(), [0, 4, 0], "{strategy}");
         let (sweep, now_ms) = ("s".to_owned(), simulation.fleet.now_ms);
         let stale = Command::EndSweep { sweep, note: None, now_ms };
         assert!(simulation.fleet.apply(stale).reply.is_err());
@@ -175,6 +209,7 @@ fn only_failures_that_nothing_replaces_are_losses() {
         let (mut simulation, _) = Simulation::with_failure(&sweep);
         simulation.finish("s", false);
         assert_eq!(simulation.losses().lost, lost, "{sweep}");
+        assert_eq!(simulation.done_waiting_lost()[2], lost, "{sweep}");
     }
     let mut simulation = Simulation::new(1);
     simulation.begin(&format!("{{{GRID}}}"));
@@ -213,32 +248,53 @@ fn priority_and_concurrency_hold_for_later_trials() {
 
 #[test]
 fn a_pipeline_names_lost_trials_and_keeps_the_best_that_it_used() {
-    let mut simulation = Simulation::new(1);
-    let work = StageWork::Sweep { spec: Box::new(spec(&format!("{{{GRID}}}"))) };
-    let stages = vec![StageSpec { name: "search".into(), needs: Vec::new(), work }];
-    let spec = Box::new(PipelineSpec { name: "p".into(), user: "ann".into(), stages });
-    let (request, now_ms) = (RequestId("p".into()), simulation.fleet.now_ms);
-    simulation.fleet.apply(Command::StartPipeline { request, spec, now_ms }).reply.unwrap();
-    let advance = |simulation: &mut Simulation| -> StageView {
-        let fleet = &mut simulation.fleet;
-        for command in pipeline::decide(&fleet.state, fleet.now_ms) {
-            fleet.apply(command).reply.unwrap();
-        }
-        pipeline::view(&fleet.state, fleet.state.pipeline("p").unwrap(), 0).stages.remove(0)
-    };
-    advance(&mut simulation);
+    let mut simulation = Simulation::with_pipeline(GRID);
     let first = simulation.next().unwrap();
     simulation.fail(first, FailureKind::Input);
     let used = simulation.finish("s", false).best().unwrap().job;
     assert!(simulation.retry_sweep().unwrap_err().to_string().contains("pipeline `p` uses"));
-    let message = advance(&mut simulation).message.unwrap();
+    let message = simulation.advance_pipeline().message.unwrap();
+    assert_eq!(simulation.lost_in_pipeline(), 1);
     assert!(message.starts_with("1 of 3 combinations could not run (bad)"), "{message}");
 
     let again = simulation.retry_job(first, |_| ());
     assert_eq!(simulation.finish("s", false).best().unwrap().job, Some(again));
-    let stage = advance(&mut simulation);
+    let stage = simulation.advance_pipeline();
     assert_eq!((stage.phase, stage.job), (StagePhase::Succeeded, used));
-    assert!(stage.message.unwrap().contains("repeated after the pipeline's end"));
+    assert!(stage.message.unwrap().contains("a better trial after the pipeline's end"));
+}
+
+#[test]
+fn an_extension_does_not_change_what_a_pipeline_has_used() {
+    let random = format!("strategy: random, max_trials: 1, parameters: {{{RATES}}}");
+    let mut simulation = Simulation::with_pipeline(&random);
+    assert_eq!(keep_pipelines(&simulation.fleet.state, "s"), None, "the sweep still runs");
+    let used = simulation.finish("s", false).best().unwrap().job;
+    simulation.advance_pipeline();
+    let keep = keep_pipelines(&simulation.fleet.state, "s").unwrap();
+    simulation.operate(keep);
+    let (change, now_ms) = (SweepChange::Extend { trials: 8 }, simulation.fleet.now_ms);
+    let extend = Command::ChangeSweep { sweep: "s".into(), change, now_ms };
+    simulation.fleet.apply(extend).reply.unwrap();
+    assert_eq!(simulation.advance_pipeline().job, used);
+    simulation.finish("s", false);
+    assert_eq!(simulation.advance_pipeline().job, used);
+}
+
+#[test]
+fn a_pipeline_shows_nothing_of_a_later_sweep_with_the_name_of_its_own() {
+    let mut simulation = Simulation::with_pipeline(GRID);
+    simulation.finish("s", false);
+    simulation.advance_pipeline();
+    let jobs = simulation.fleet.state.jobs().map(|job| job.id).collect();
+    simulation.fleet.apply(Command::RemoveJobs { jobs }).reply.unwrap();
+    assert_eq!(simulation.begin(&format!("{{{GRID}}}")), "s");
+    let first = simulation.next().unwrap();
+    simulation.fail(first, FailureKind::Input);
+    simulation.finish("s", false);
+    let stage = simulation.advance_pipeline();
+    assert_eq!((stage.job, stage.message.as_deref()), (None, Some("its sweep was removed")));
+    assert_eq!(simulation.lost_in_pipeline(), 0);
 }
 
 #[test]
