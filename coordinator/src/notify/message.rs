@@ -43,7 +43,7 @@ pub(super) struct Message {
     /// Tells Discord that `content` calls nobody.
     allowed_mentions: Value,
     pub(super) kind: Kind,
-    /// Number of the job, booking or coordinator, name of the sweep, or names of the agents with commas.
+    /// Number of the job, booking or coordinator, name of the sweep, or names of the agents.
     id: String,
     name: String,
     pub(super) user: String,

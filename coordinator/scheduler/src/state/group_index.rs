@@ -133,6 +133,13 @@ impl GroupIndex {
     }
 }
 
+impl Pipeline {
+    /// Returns whether one of its stages has submitted a sweep.
+    fn has_started(&self, sweep: &Sweep) -> bool {
+        sweep.request.0.rsplit_once('/').is_some_and(|(request, _)| request == self.request.0)
+    }
+}
+
 impl State {
     /// Returns the index of all sweeps, also of those that are only a name on jobs, or of all
     /// pipelines.
@@ -160,6 +167,21 @@ impl State {
     ) -> impl Iterator<Item = &'a Pipeline> + use<'a> {
         let names = names_of(&self.index.stage_parts, StagePart::Sweep(name.to_owned()));
         names.filter_map(move |name| self.pipeline(name))
+    }
+
+    /// Returns the sweep of a stage. After its removal, another sweep may have taken its name.
+    pub(crate) fn sweep_of_stage(&self, pipeline: &Pipeline, stage: &Stage) -> Option<&Sweep> {
+        let Stage::Sweep { sweep, reused } = stage else { return None };
+        let sweep = self.sweep(sweep)?;
+        let is_earlier = pipeline.ended_ms.is_none_or(|end_ms| sweep.submitted_ms <= end_ms);
+        let was_reused = *reused && is_earlier && sweep.spec.user == pipeline.spec.user;
+        (was_reused || pipeline.has_started(sweep)).then_some(sweep)
+    }
+
+    /// Returns a running pipeline that uses the best trial of a sweep that has ended.
+    pub(crate) fn pipeline_that_uses(&self, sweep: &Sweep) -> Option<&Pipeline> {
+        let mut pipelines = self.pipelines_with_sweep(&sweep.spec.name);
+        pipelines.find(|it| sweep.phase.is_final() && it.phase == PipelinePhase::Running)
     }
 
     /// Returns the time at which the pipeline of a job was submitted, or else its sweep.

@@ -83,7 +83,7 @@ pub(super) struct SweepRepairs {
     count: u64,
     /// Submitted jobs that repeat trials, oldest first.
     jobs: Vec<RepeatedTrial>,
-    /// Pipelines that had ended before such a change or an extension, each with the best trial of that time.
+    /// Pipelines that had ended before such a change or an extension, with the best trial then.
     pipelines: BTreeMap<String, Option<JobId>>,
 }
 

@@ -128,7 +128,8 @@ fn name(member: &MemberView) -> String {
 const REMOVE_PRUNED: &str = "`fleetune adapters remove --pruned` removes the checkpoints of pruned \
     trials, and the coordinator's --keep-pruned 7d does it by itself";
 
-/// Names what would free the most on a coordinator's disk, and pruned trials in any case; `None` without stored files.
+/// Names what would free the most on a coordinator's disk, and pruned trials in any case; `None`
+/// without stored files.
 fn largest_kinds(stored: &StoredBytes) -> Option<Finding> {
     let mut kinds = Vec::from_iter(stored.kinds());
     kinds.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
