@@ -69,7 +69,7 @@ fn is_of_preferences(key: &str) -> bool {
 /// Returns the first key that a recipe expects to be absent, with the condition.
 fn surplus(t: &Translation<'_>) -> Option<SurplusKey> {
     let file = RecipeKeys::from_value(Value::Object(t.recipe.clone())).ok()?;
-    RecipeKeys { sweep: None, ..file }.surplus_key().filter(|it| t.recipe.contains_key(&it.key))
+    file.without_sweep().surplus_key().filter(|it| t.recipe.contains_key(&it.key))
 }
 
 /// Translates numbers of steps below 1, which transformers takes for shares of the run.

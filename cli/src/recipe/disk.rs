@@ -168,7 +168,7 @@ impl RecipeOnDisk {
 
     /// Validates the recipe without its sweep.
     pub(crate) fn recipe(&self) -> Result<Recipe, Failure> {
-        Ok(Recipe::try_from(RecipeKeys { sweep: None, ..self.file.clone() })?)
+        Ok(Recipe::try_from(self.file.clone().without_sweep())?)
     }
 
     /// Downloads the models, initial adapters and reward models, also those of a sweep, if they are

@@ -14,10 +14,7 @@ pub(crate) fn recipe_of(job: &JobDetails) -> Result<RecipeKeys, Failure> {
         let message = format!("job {id} is of the kind `{kind}` and has no recipe");
         return Err(Failure::new("refused", message).hint("name a job that trains"));
     }
-    Ok(RecipeKeys {
-        sweep: None,
-        ..written_recipe(&RecipeKeys::read(&job.recipe_json)?, &job.inputs)
-    })
+    Ok(written_recipe(&RecipeKeys::read(&job.recipe_json)?, &job.inputs).without_sweep())
 }
 
 impl RecipeOnDisk {

@@ -34,5 +34,5 @@ pub(super) fn remove(
 
 /// Returns the first key that validation expects to be absent.
 fn surplus(file: RecipeKeys) -> Option<String> {
-    RecipeKeys { sweep: None, ..file }.surplus_key()?.key.split('.').next().map(str::to_owned)
+    file.without_sweep().surplus_key()?.key.split('.').next().map(str::to_owned)
 }

@@ -147,6 +147,6 @@ pub fn changed(sizer: &Sizer, recipe: &Recipe, changes: &[Change]) -> Option<Rec
 }
 
 pub(super) fn prepared(sizer: &Sizer, file: RecipeKeys) -> Option<Recipe> {
-    let recipe = Recipe::try_from(RecipeKeys { sweep: None, ..file }).ok()?;
+    let recipe = Recipe::try_from(file.without_sweep()).ok()?;
     sizer.prepare(recipe).ok()
 }

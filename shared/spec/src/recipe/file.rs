@@ -18,6 +18,7 @@ use super::enums::{
 use super::policy_enums::{ImportanceSampling, Keep, KlEstimator, RewardAggregation};
 use super::style_choice::StyleChoice;
 use super::sweep::SweepFile;
+use super::sweep_keys::TiedKey;
 
 with_released_type! {
 /// Recipe file with one field per key. Unknown keys are refused.
@@ -613,6 +614,27 @@ pub struct RecipeKeys {
     // ── sweep ────────────────────────────────────────────────────────────────────────────────────
     /// Keys and values that `fleetune sweep` combines, and how it searches them.
     pub sweep: Option<SweepFile>,
+    /// Train each configuration of the sweep with every `seed` that its `parameters` list, and rank
+    /// these groups by their mean. Default false.
+    ///
+    /// Only a group in which every seed has a value can be the best, so a lost or diverged trial
+    /// never improves a mean. Equal means go by the mean held-out loss, where trials do, and then
+    /// to the earlier group. `sweep:NAME`, `fleetune sweep best` and pipelines take the best
+    /// group's trial with the first listed seed, whatever its own value is.
+    ///
+    /// `strategy` must be `grid` or `random`, which is then the default for ranges. `max_trials`
+    /// counts trials, so it must be a multiple of the number of seeds; its default is rounded up.
+    /// A lost trial is not replaced, and a group that has begun is completed beyond the `budget`.
+    #[since("0.5.0")]
+    pub sweep_mean_over_seeds: Option<bool>,
+    /// Keys that follow another key in each trial of the sweep, such as
+    /// `{lora_alpha: {follows: r, factor: 2}}`.
+    ///
+    /// Both keys must take numbers, and a key that takes whole numbers gets the nearest. A tied key
+    /// appears among the values of each trial, and has no importance of its own. Under `pbt` it
+    /// follows each change.
+    #[since("0.5.0")]
+    pub sweep_tied_keys: Option<IndexMap<String, TiedKey>>,
 }
 pub struct RecipeFile;
 }

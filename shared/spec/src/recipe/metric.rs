@@ -206,6 +206,32 @@ impl RecipeKeys {
         self.sweep.as_ref()?.parameters.get(key)
     }
 
+    /// Returns the seeds over whose mean the sweep ranks; none if it ranks single trials.
+    #[must_use]
+    pub fn averaged_seeds(&self) -> &[serde_json::Value] {
+        match self.swept("seed").and_then(SweepValues::choices) {
+            Some(seeds) if self.sweep_mean_over_seeds == Some(true) => seeds,
+            _ => &[],
+        }
+    }
+
+    /// Returns whether the trials of the sweep get their own values of a key.
+    #[must_use]
+    pub fn varies(&self, key: &str) -> bool {
+        let is_tied = self.sweep_tied_keys.as_ref().is_some_and(|tied| tied.contains_key(key));
+        is_tied || self.swept(key).is_some()
+    }
+
+    /// Returns the recipe without its sweep and the keys beside it. If it has no sweep, those stay
+    /// for validation to refuse.
+    #[must_use]
+    pub fn without_sweep(self) -> Self {
+        if self.sweep.is_none() {
+            return self;
+        }
+        Self { sweep: None, sweep_mean_over_seeds: None, sweep_tied_keys: None, ..self }
+    }
+
     /// Returns whether the recipe or its sweep names rows for evaluations.
     #[must_use]
     pub fn holds_out_rows(&self) -> bool {
@@ -237,13 +263,13 @@ impl RecipeKeys {
     #[must_use]
     pub fn for_trials(&self) -> Self {
         let Ranking { metric, goal } = self.ranking();
-        let mut file = self.clone();
-        let Some(sweep) = file.sweep.take() else { return file };
+        let file = self.clone().without_sweep();
+        let Some(sweep) = &self.sweep else { return file };
         let greater = goal == SweepGoal::Maximize;
         let has_direction = sweep.goal.is_some()
             || file.greater_is_better.is_some()
             || greater != greater_is_better(&metric);
-        let written = sweep.metric.or(file.metric_for_best_model);
+        let written = sweep.metric.clone().or(file.metric_for_best_model);
         Self {
             metric_for_best_model: written.filter(|name| eval_metric_name(name) == metric),
             greater_is_better: has_direction.then_some(greater),

@@ -34,6 +34,7 @@ mod spelling;
 pub(crate) mod style_choice;
 mod supported;
 mod sweep;
+pub(crate) mod sweep_keys;
 pub(crate) mod validate;
 mod verbatim;
 pub mod wording;

@@ -90,6 +90,14 @@ impl RecipeKeys {
             let conditions = parameters.values_mut().filter_map(|values| values.get_mut("when"));
             conditions.filter_map(Value::as_object_mut).try_for_each(replace_aliases)?;
         }
+        if let Some(Value::Object(tied)) = value.get_mut("sweep_tied_keys") {
+            replace_aliases(tied)?;
+            for name in tied.values_mut().filter_map(|rule| rule.get_mut("follows")) {
+                if let Some(key) = name.as_str().and_then(Key::aliased) {
+                    *name = key.name().into();
+                }
+            }
+        }
         fold_words(&mut value, &[]);
         if let Value::Object(keys) = &mut value {
             super::rename_recipe_keys(keys);

@@ -87,7 +87,7 @@ impl Draft {
     }
 
     pub(super) fn recipe(&self) -> Result<Recipe, Failure> {
-        Ok(Recipe::try_from(RecipeKeys { sweep: None, ..self.written()? })?)
+        Ok(Recipe::try_from(self.written()?.without_sweep())?)
     }
 
     /// Returns the recipe as YAML below the comment `title`, without a newline at the end.

@@ -191,6 +191,8 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         early_stopping_threshold: Evaluation Unchecked => it.evaluation.early_stopping?.threshold;
 
         sweep: Sweep Text Ranks;
+        sweep_mean_over_seeds: Sweep Ranks, level = 3;
+        sweep_tied_keys: Sweep Text Ranks, level = 3;
     }
     [Sft] {
         assistant_only_loss: Training Rows Loss => it.data.assistant_only_loss;

@@ -10,7 +10,7 @@ use crate::recipe::spelling::{forms_at, words};
 use crate::recipe::{Recipe, RecipeKeys, schema};
 
 /// Recipes such that each key has an effect in one of them.
-const BASES: [&str; 18] = [
+const BASES: [&str; 19] = [
     "",
     "dataset_probabilities: [1], over_length: truncate, packing: true, load_in_4bit: true",
     "eval_dataset: e, eval_tasks: t, early_stopping_patience: 9, optim: adamw_anyprecision",
@@ -29,6 +29,7 @@ const BASES: [&str; 18] = [
     "task: generate, rewards: [json], num_generations: 2",
     "task: generate, rewards: [json], num_generations: 2, keep: pairs",
     "task: loop",
+    "sweep: {parameters: {}}",
 ];
 
 fn file(keys: &str) -> RecipeKeys {
@@ -45,7 +46,8 @@ fn bases() -> [Recipe; BASES.len()] {
 fn samples(key: &Key) -> Vec<Value> {
     let any = json!([true, false, 0, 0.25, 2, 16, 600, "a", "ipo", "https://example.org/a",
         "momentum_dtype=bfloat16", ["a"], [2], [1, 2], ["numeric"], {"a": 2}, {"power": 2},
-        {"prompt": "a"}, {"role": "a"}, {"user": "a"}, {"parameters": {}}, {"type": "json_object"}]);
+        {"prompt": "a"}, {"role": "a"}, {"user": "a"}, {"parameters": {}}, {"type": "json_object"},
+        {"a": {"follows": "r"}}]);
     let words = forms_at(&[key.name]).into_iter().flat_map(words).map(Value::from);
     let is_read =
         |value: &Value| serde_json::from_value::<RecipeKeys>(json!({key.name: value})).is_ok();

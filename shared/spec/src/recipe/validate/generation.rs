@@ -148,13 +148,12 @@ impl RecipeKeys {
             ["num_generations", "per_device_train_batch_size", "gradient_accumulation_steps"];
         let is_free = matches!(self.task, Some(Task::Grpo | Task::Rloo))
             && self.generation_batch_size.or(self.steps_per_generation).is_none()
-            && sizes.iter().all(|key| self.swept(key).is_none());
+            && sizes.iter().all(|key| !self.varies(key));
         // Each micro-batch size is valid with two answers to a prompt and an even number of passes.
         let probe = || Self {
             num_generations: Some(2),
             gradient_accumulation_steps: Some(2),
-            sweep: None,
-            ..self.clone()
+            ..self.clone().without_sweep()
         };
         let rows = Recipe::try_from(is_free.then(probe)?).ok()?.batching.micro_batch as u64;
         let group = self.num_generations.unwrap_or(default_group(self)).min(BATCH_MAX);

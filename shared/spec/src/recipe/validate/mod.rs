@@ -46,6 +46,13 @@ fn validate(rules: Rules, file: RecipeKeys) -> Result<Recipe, RecipeError> {
     let rewards = rewards::rewards(rules, &file)?;
     let objective = objective::objective(rules, &file, batching, &rewards)?;
     let scorers = scorers::scorers(rules, &file)?;
+    if file.sweep.is_none() {
+        let keys = [
+            ("sweep_mean_over_seeds", file.sweep_mean_over_seeds.is_some()),
+            ("sweep_tied_keys", file.sweep_tied_keys.is_some()),
+        ];
+        rules.absent(&keys, "unless the recipe has a `sweep`")?;
+    }
     let recipe = Recipe {
         name: name(rules, &file)?,
         priority: file.priority.unwrap_or(0),
