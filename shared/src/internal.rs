@@ -26,6 +26,7 @@ pub use crate::open_view::{
 pub use crate::pinned_model::pinned_model;
 pub use crate::pipeline::recipe_of_stage;
 pub use crate::reward_permissions::reward_script_command;
+pub use crate::seed_mean::{SeedMean, TrialGroup};
 pub use crate::stored_bytes::{StoredBytes, StoredKind};
 pub use crate::sweep::recipe_of_sweep;
 pub use crate::sweep_control::{

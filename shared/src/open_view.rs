@@ -64,10 +64,19 @@ pub struct SweepExtras {
     pub losses: TrialLosses,
     /// Parameters that have no effect.
     pub idle_keys: Vec<String>,
-    /// Value of the metric for the best complete trial.
+    /// Value of the metric for the best complete trial, or the mean of the best group of seeds.
     pub best_value: Option<f64>,
     /// Values of that trial, without those of `idle_keys`.
     pub best_values: BTreeMap<String, String>,
+    /// Number of seeds in each group, if the sweep ranks by their mean.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub mean_over_seeds: Option<usize>,
+    /// Sample standard deviation of the values whose mean is `best_value`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub best_std: Option<f64>,
+    /// Reason why the best is ahead of the next, if their values are equal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tie_break: Option<String>,
 }
 
 /// Numbers of a sweep's trials. One that was cancelled, or that another has replaced, is in none.

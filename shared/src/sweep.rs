@@ -216,7 +216,8 @@ impl SweepView {
     }
 
     /// Returns the indices of the trials, best first: higher rungs before lower ones, because
-    /// values of different rungs are not comparable.
+    /// values of different rungs are not comparable. This view has no means over seeds, so it
+    /// always ranks single trials.
     #[must_use]
     pub fn ranked(&self) -> Vec<usize> {
         let mut ranked: Vec<_> = (0..self.trials.len()).collect();

@@ -4,14 +4,14 @@ use std::path::{Path, PathBuf};
 
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::JobDetails;
+use fleetune_shared::internal::{JobDetails, SweepDetails};
 use fleetune_shared::{Artifact, SweepView};
 
 use crate::Failure;
 use crate::output::{Output, Progress};
 
 /// Returns the job of a sweep's best trial so far.
-pub(crate) async fn best_job(client: &Client, sweep: &SweepView) -> Result<JobDetails, Failure> {
+pub(crate) async fn best_job(client: &Client, sweep: &SweepDetails) -> Result<JobDetails, Failure> {
     let name = &sweep.name;
     let missing = |message: String| {
         Failure::new("not_found", message)
@@ -24,7 +24,8 @@ pub(crate) async fn best_job(client: &Client, sweep: &SweepView) -> Result<JobDe
         return Err(Failure::new("denied", message));
     }
     let best = sweep.best().and_then(|best| best.job);
-    let best = best.ok_or_else(|| missing(format!("no trial of `{name}` is complete")))?;
+    let noun = sweep.ranked_noun();
+    let best = best.ok_or_else(|| missing(format!("no {noun} of `{name}` is complete")))?;
     client.views().job(best).await.map_err(|error| match error.code {
         ErrorCode::NotFound => missing(format!("job {best}, the best of `{name}`, was removed")),
         _ => error.into(),

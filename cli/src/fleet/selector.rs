@@ -5,10 +5,10 @@ use std::str::FromStr;
 
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::{Candidates, Importances, JobLine};
+use fleetune_shared::internal::{Candidates, Importances, JobLine, SweepDetails};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{
-    ArtifactKind, JobId, JobLookup, JobRef, JobRefError, RefPrecedence, SweepView, Weights,
+    ArtifactKind, JobId, JobLookup, JobRef, JobRefError, RefPrecedence, Weights,
 };
 
 use super::job_weights::JobWeights;
@@ -33,7 +33,7 @@ pub(crate) enum Selected {
     Last(Box<JobLine>),
     /// A name and the caller's jobs with it, newest first; at least one.
     Named(String, Vec<JobId>),
-    Sweep(Box<SweepView>),
+    Sweep(Box<SweepDetails>),
 }
 
 impl FromStr for Selector {
@@ -113,8 +113,12 @@ impl Selector {
         // This points out a later sweep of the same name.
         sweep_name(client, &sweep.name, &notes()).await?;
         let so_far = if sweep.phase.is_final() { "" } else { " so far" };
+        let role = match sweep.extras.mean_over_seeds {
+            Some(_) => "has the first seed of the best group",
+            None => "is the best trial",
+        };
         let id = found.one(client).await?;
-        notes().note(&format!("job {id} is the best trial{so_far}"));
+        notes().note(&format!("job {id} {role}{so_far}"));
         Ok(id)
     }
 
@@ -310,7 +314,7 @@ async fn look_up(
             }
             match client.views().sweep(&name, Importances::Omitted).await {
                 Err(error) if error.code == ErrorCode::NotFound => None,
-                sweep => Some(Selected::Sweep(sweep?.into_released().into())),
+                sweep => Some(Selected::Sweep(Box::new(sweep?))),
             }
         }
     })

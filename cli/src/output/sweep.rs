@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_scheduler::sweep::{effective_values, idle_warning};
-use fleetune_shared::internal::{JobLine, SweepDetails, SweepLine, TrialCounts};
+use fleetune_scheduler::sweep::idle_warning;
+use fleetune_shared::internal::{JobLine, SweepDetails, SweepLine, TrialCounts, TrialGroup};
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Device, JobId, Notice, SweepPhase, SweepView, TrialView};
@@ -85,6 +85,45 @@ impl SweepTable {
         ]
     }
 
+    /// Returns the table of the groups of seeds, and an empty line; nothing if there are none.
+    fn seed_groups(&self, style: Style, keys: &BTreeSet<&String>) -> String {
+        let Some(seeds) = self.sweep.extras.mean_over_seeds else { return String::new() };
+        if self.sweep.trials.is_empty() {
+            return String::new();
+        }
+        let keys = Vec::from_iter(keys.iter().copied().filter(|key| *key != "seed"));
+        let loss_decides = self.loss_decides();
+        let mut columns = vec!["jobs".to_owned()];
+        columns.extend(keys.iter().map(|key| sanitize_line(key)));
+        columns.extend([">mean", ">sd", ">n"].map(String::from));
+        if loss_decides {
+            columns.push(">held-out loss".into());
+        }
+        let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
+        let mut table = Table::new(style, &columns);
+        for TrialGroup { trials, is_complete, value, eval_loss } in self.sweep.seed_groups() {
+            let trials = &self.sweep.trials[trials];
+            let ids = trials.iter().filter_map(|trial| trial.job).map(|job| job.to_string());
+            let mut row: Vec<Field> = vec![Vec::from_iter(ids).join(",").into()];
+            for key in &keys {
+                let text = trials[0].values.get(*key).map(|text| sanitize_line(text));
+                row.push(text.unwrap_or_default().into());
+            }
+            row.push(jobs::number(value.map(|it| it.mean), 4).into());
+            row.push(jobs::number(value.and_then(|it| it.std), 4).into());
+            let n = value.map_or(0, |it| it.n);
+            row.push(match is_complete {
+                true => n.to_string().into(),
+                false => Field::new(format!("{n} of {seeds}"), Colour::Waiting),
+            });
+            if loss_decides {
+                row.push(jobs::number(eval_loss, 4).into());
+            }
+            table.row_of(row);
+        }
+        format!("{}\n\n", table.text(""))
+    }
+
     /// Returns what is known of the whole sweep, in a few lines.
     fn summary(&self) -> Vec<String> {
         let SweepView { name, user, phase, trials, trials_max, metric, goal, .. } = &*self.sweep;
@@ -116,7 +155,11 @@ impl SweepTable {
         if let Some(note) = &self.sweep.note {
             lines.push(format!("ended early: {}", sanitize_line(note)));
         }
-        let mut ranking = format!("ranked by {}, {better} is better", sanitize_line(metric));
+        let metric = match self.sweep.extras.mean_over_seeds {
+            Some(seeds) => format!("the mean of {} over all {seeds} seeds", sanitize_line(metric)),
+            None => sanitize_line(metric),
+        };
+        let mut ranking = format!("ranked by {metric}, {better} is better");
         if self.loss_decides() {
             ranking += "; equal values go by held-out loss";
         }
@@ -131,8 +174,8 @@ impl SweepTable {
             let parts: Vec<String> = self.sweep.importance.iter().map(one).collect();
             lines.push(format!("importance for the best tenth: {}", parts.join(", ")));
         }
-        if let Some((best, job)) = self.sweep.best().and_then(|best| Some((best, best.job?))) {
-            let values = effective_values(best, &self.sweep.extras.idle_keys).into_iter();
+        if let Some(job) = self.sweep.best().and_then(|best| best.job) {
+            let values = self.sweep.extras.best_values.iter();
             let mut values: Vec<_> =
                 values.map(|(k, v)| sanitize_line(&format!("{k} {v}"))).collect();
             if values.is_empty() {
@@ -142,7 +185,13 @@ impl SweepTable {
                 true => format!("`fleetune adapters pull {job} --out DIR` downloads it"),
                 false => "its result was removed, or belongs to another user".into(),
             };
-            lines.push(format!("best: {}; {result}", values.join(", ")));
+            let remark = sanitize_line(self.sweep.extras.best_remark().trim_start());
+            let best = format!("{} {remark}", values.join(", "));
+            lines.push(format!("best: {}; {result}", best.trim_end()));
+            if self.sweep.extras.mean_over_seeds.is_some() {
+                let name = sanitize_line(name);
+                lines.push(format!("`sweep:{name}` is job {job}, which has the first listed seed"));
+            }
         }
         lines.extend(self.warnings().map(|it| it.to_string()));
         lines
@@ -198,12 +247,16 @@ impl Show for SweepTable {
             row.extend(self.row(trial, has_rewards));
             table.row_of(row);
         }
-        format!("{}\n\n{}", table.text("no trial has begun"), self.summary().join("\n"))
+        let groups = self.seed_groups(style, &keys);
+        format!("{}\n\n{groups}{}", table.text("no trial has begun"), self.summary().join("\n"))
     }
 
     fn json(&self) -> Value {
         let mut value = json!(self.sweep);
         value["best"] = json!(self.sweep.best().and_then(|best| best.job));
+        if self.sweep.extras.mean_over_seeds.is_some() {
+            value["seed_groups"] = self.sweep.seed_groups_json();
+        }
         for (json, trial) in
             value["trials"].as_array_mut().into_iter().flatten().zip(&self.sweep.trials)
         {
@@ -219,6 +272,15 @@ impl Show for SweepTable {
         let ranked = self.sweep.ranked().into_iter();
         let jobs = ranked.filter_map(|index| self.sweep.trials[index].job);
         jobs.map(|job| job.to_string()).collect::<Vec<_>>().join("\n")
+    }
+}
+
+/// Returns the best value, with the standard deviation of a mean.
+fn best_value(sweep: &SweepLine) -> String {
+    let value = jobs::number(sweep.extras.best_value, 4);
+    match sweep.extras.best_std {
+        Some(std) => format!("{value} ± {std:.4}"),
+        None => value,
     }
 }
 
@@ -267,9 +329,9 @@ impl Show for SweepList<'_> {
                 count(|it| it.waiting),
                 count(|it| it.pruned),
                 count(|it| it.lost),
-                jobs::number(sweep.extras.best_value, 4).into(),
+                best_value(sweep).into(),
                 format!("{:.2}", sweep.gpu_ms as f64 / 3.6e6).into(),
-                sanitize_line(&keys.join(" ")).into(),
+                sanitize_line(&(keys.join(" ") + &sweep.extras.best_remark())).into(),
             ]);
         }
         table.text("no sweeps; `fleetune sweep RECIPE` starts one")
@@ -290,6 +352,7 @@ pub(super) const JSON_KEYS: &str = "\
 
 `sweep show` prints one sweep.
 A list of sweeps has no `best`, `typed_values` or `jobs`.
+Nor has it `seed_groups`.
 
 - `name`, `user`: The sweep and its owner.
 - `phase`, `note`: `running`, `paused`, `ended` or `cancelled`, and why it ended early.
@@ -304,11 +367,18 @@ A list of sweeps has no `best`, `typed_values` or `jobs`.
 - `trials.results.eval_loss`: The loss that decides between equal values, only with a metric of
     `eval_tasks`.
 - `trials.excluded`: Why the trial does not count.
-- `best`: The job of the best complete trial.
+- `best`: The job of the best complete trial, or the one with the first seed of the best group.
 - `lost_trials`, `lost_message`: The number of results that it lacks because trials failed, and why.
 - `repeated_trials`: The jobs that retry or resume trials. Each has its `job`, the index of its
     `trial`, and an `obstacle` unless it fills that trial.
 - `best_value`, `best_values`: Its value of the metric, and its parameters that have an effect.
+- `tie_break`: Why the best is ahead of the next, only if their values are equal.
+- `mean_over_seeds`, `best_std`: Only with `sweep_mean_over_seeds`: the number of seeds, and the
+    sample standard deviation of the best group, whose mean is `best_value`.
+- `seed_groups.jobs`, `seed_groups.complete`: The jobs of each group of seeds, best group first, and
+    whether each seed has a value.
+- `seed_groups.n`, `seed_groups.mean`, `seed_groups.std`, `seed_groups.eval_loss`: The statistics of
+    its values, and the mean loss that decides between equal means.
 - `trial_counts.done`, `trial_counts.running`: The numbers of trials that are complete or have
     diverged, and that have a GPU.
     `trial_counts` is `null` with a coordinator of version 0.4.0 or earlier.

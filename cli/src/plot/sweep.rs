@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use fleetune_shared::internal::SweepDetails;
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::{SweepView, TrialView};
 use plotters::style::RGBColor;
@@ -58,7 +59,9 @@ fn rank_colour(part: f64) -> RGBColor {
 }
 
 /// Returns the trials with a value, best last, so that it is drawn above the others.
-fn trials(view: &SweepView, is_pruned: impl Fn(&TrialView) -> bool) -> Vec<Trial> {
+fn trials(view: &SweepDetails, is_pruned: impl Fn(&TrialView) -> bool) -> Vec<Trial> {
+    let has_best = view.best().is_some();
+    let group_size = view.extras.mean_over_seeds.unwrap_or(1);
     let trial = |(rank, index): (usize, usize)| {
         let trial = &view.trials[index];
         let last = trial.results.last().filter(|_| trial.excluded.is_none())?;
@@ -67,7 +70,7 @@ fn trials(view: &SweepView, is_pruned: impl Fn(&TrialView) -> bool) -> Vec<Trial
             false if is_pruned(trial) => Marker::Cross,
             false => Marker::Ring,
         };
-        let is_best = rank == 0 && marker == Marker::Disc;
+        let is_best = has_best && rank < group_size;
         let colour =
             if is_best { BEST } else { rank_colour(rank as f64 / view.trials.len() as f64) };
         Some(Trial { index, value: last.value.filter(|it| it.is_finite())?, marker, colour })
@@ -77,7 +80,7 @@ fn trials(view: &SweepView, is_pruned: impl Fn(&TrialView) -> bool) -> Vec<Trial
 
 /// Returns the picture of a sweep.
 pub(crate) fn sweep(
-    view: &SweepView,
+    view: &SweepDetails,
     learning: &[TrialCurve],
     is_pruned: impl Fn(&TrialView) -> bool,
 ) -> Picture {
@@ -111,7 +114,7 @@ pub(crate) fn sweep(
 
 struct SweepPlot<'a> {
     picture: Picture,
-    view: &'a SweepView,
+    view: &'a SweepDetails,
     trials: &'a [Trial],
     metric: &'a Parameter,
 }
@@ -119,7 +122,7 @@ struct SweepPlot<'a> {
 impl SweepPlot<'_> {
     /// Draws the title and the legend.
     fn heading(&mut self) {
-        let SweepView { name, metric, goal, trials, .. } = self.view;
+        let SweepView { name, metric, goal, trials, .. } = &**self.view;
         let better = if *goal == SweepGoal::Maximize { "higher" } else { "lower" };
         let (name, count) = (shortened(name, 40), trials.len());
         let title = format!("{name}: {count} trials by {metric}, {better} is better");
@@ -131,7 +134,12 @@ impl SweepPlot<'_> {
         };
         let mut entries: Vec<_> = used.map(entry).collect();
         if let Some(job) = self.view.best().and_then(|best| best.job) {
-            entries.push(Entry::line(&format!("best: job {job}"), Stroke::solid(BEST, 4.0)));
+            let text = match self.view.extras.mean_over_seeds {
+                Some(seeds) => format!("best mean: the {seeds} seeds from job {job}"),
+                None if self.view.extras.tie_break.is_some() => format!("best of a tie: job {job}"),
+                None => format!("best: job {job}"),
+            };
+            entries.push(Entry::line(&text, Stroke::solid(BEST, 4.0)));
         }
         entries.push(Entry::line("better", Stroke::solid(rank_colour(0.0), 4.0)));
         entries.push(Entry::line("worse", Stroke::solid(rank_colour(1.0), 4.0)));
@@ -229,7 +237,7 @@ mod tests {
     use super::*;
     use crate::output::tests::views;
 
-    fn halved(values: [f64; 3]) -> SweepView {
+    fn halved(values: [f64; 3]) -> SweepDetails {
         let trial = |(rung, value): (u32, f64)| TrialView {
             job: None,
             values: [("r".to_owned(), rung.to_string())].into(),
@@ -237,7 +245,8 @@ mod tests {
             excluded: None,
         };
         let trials = [0, 1, 2].into_iter().zip(values).map(trial).collect();
-        SweepView { trials, rungs: vec![0.25, 0.5, 1.0], ..views::sweep().sweep.into_released() }
+        let rungs = vec![0.25, 0.5, 1.0];
+        SweepDetails::bare(SweepView { trials, rungs, ..views::sweep().sweep.into_released() })
     }
 
     #[test]

@@ -3,6 +3,7 @@
 pub use crate::compare::contest::{ScoreContest, score_contest};
 pub use crate::compare::csv::inert;
 pub use crate::compare::direction::Directions;
+pub use crate::compare::order::follow_sweep;
 pub use crate::demand::demand;
 pub use crate::serving::ending::{ServerEnding, server_ending};
 pub use crate::serving::judges::{judge_warning, reason_not_to_wait};
@@ -32,7 +33,8 @@ pub mod bookings {
 
 /// Checks and trials of a sweep's recipe.
 pub mod sweep {
-    pub use crate::sweep::check::{check, warnings};
+    pub use crate::sweep::check::{check, scaling_hint, warnings};
+    pub use crate::sweep::details::ranked_sweep;
     pub use crate::sweep::effect::idle_keys;
     pub use crate::sweep::progress::{trial_counts, view_with};
     pub use crate::sweep::to_check::trials_to_check;

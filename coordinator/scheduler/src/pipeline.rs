@@ -92,6 +92,10 @@ fn outcome(state: &State, stage: &Stage) -> (StagePhase, Option<JobId>, Option<S
                     (StagePhase::Failed, None, Some("its sweep was cancelled".into()))
                 }
                 Some(job) => of_job(job, *reused),
+                None if !recipe_of_sweep(&found.spec).averaged_seeds().is_empty() => {
+                    let why = "no group of seeds of its sweep is complete";
+                    (StagePhase::Failed, None, Some(why.into()))
+                }
                 None => {
                     (StagePhase::Failed, None, Some("no trial of its sweep is complete".into()))
                 }

@@ -3,10 +3,10 @@
 use fleetune_proto::health::Problem;
 use fleetune_proto::members::MemberView;
 use fleetune_scheduler::internal::{AgentNews, AgentStanding};
-use fleetune_scheduler::sweep::effective_values;
+use fleetune_shared::internal::SweepDetails;
 use fleetune_shared::recipe::remove_secrets;
 use fleetune_shared::view::{JobPhase, JobSummary, JobView};
-use fleetune_shared::{Device, NotifyTarget, RewardProgress, SweepPhase, SweepView};
+use fleetune_shared::{Device, NotifyTarget, RewardProgress, SweepPhase};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -133,18 +133,19 @@ fn public_setting(key: &str, text: &str) -> Option<String> {
     })
 }
 
-pub(super) fn about_sweep(sweep: &SweepView, idle_keys: &[&str], lost: Option<String>) -> Message {
-    let best = sweep.best().and_then(|best| {
-        let value = best.results.last()?.value?;
-        let values = effective_values(best, idle_keys);
-        let values = values.iter().filter_map(|(key, value)| public_setting(key, value));
+pub(super) fn about_sweep(sweep: &SweepDetails, lost: Option<String>) -> Message {
+    let best = sweep.extras.best_value.map(|value| {
+        let values = sweep.extras.best_values.iter();
+        let values = values.filter_map(|(key, value)| public_setting(key, value));
         let values = values.collect::<Vec<_>>().join(", ");
         let with = if values.is_empty() { "" } else { " with " };
-        Some(format!(": best {} {value:.4}{with}{values}", sweep.metric))
+        let std = sweep.extras.best_std.map_or_else(String::new, |std| format!(" ± {std:.4}"));
+        let remark = sweep.extras.best_remark();
+        format!(": best {} {value:.4}{std}{with}{values}{remark}", sweep.metric)
     });
     let (name, phase) = (&sweep.name, sweep.phase.as_str());
     let verb = if sweep.phase == SweepPhase::Cancelled { "was" } else { "has" };
-    let best = best.unwrap_or_else(|| ": no trial is complete".into());
+    let best = best.unwrap_or_else(|| format!(": no {} is complete", sweep.ranked_noun()));
     let lost = lost.map_or_else(String::new, |lost| format!("; {lost}"));
     let text = format!("sweep {name} {verb} {phase}{best}{lost}");
     message(Kind::Sweep, name.clone(), name, &sweep.user, phase, text)

@@ -20,11 +20,11 @@ use std::path::Path;
 use std::time::Instant;
 
 use fleetune_scheduler::internal::groups::sweeps_ended_since;
-use fleetune_scheduler::internal::sweep::{idle_keys, view_with};
+use fleetune_scheduler::internal::sweep::{idle_keys, view_with, ranked_sweep};
 use fleetune_scheduler::internal::sweep_control::{count_repairs, losses_in};
 use fleetune_scheduler::internal::{Operation, RecordChange, agent_news};
 use fleetune_scheduler::state::{Job, State, Sweep};
-use fleetune_shared::internal::{Importances, recipe_of_sweep};
+use fleetune_shared::internal::{Importances, SweepExtras, recipe_of_sweep};
 use fleetune_shared::view::JobSummary;
 use fleetune_shared::{JobId, NotifyTarget, NotifyUrl, Work};
 
@@ -126,9 +126,13 @@ impl Notifier {
                 let own = own.filter(|_| !state.access().is_revoked(&sweep.spec.user));
                 self.notify(own, &key_of(state, sweep), || {
                     let view = view_with(state, &sweep.spec.name, Importances::Omitted, now_ms)?;
+                    let idle = idle_keys(&recipe_of_sweep(&sweep.spec));
+                    let idle_keys = idle.into_iter().map(String::from).collect();
+                    let extras = SweepExtras { idle_keys, ..SweepExtras::default() };
+                    let view = ranked_sweep(state, view, extras);
                     let job = view.ranked().into_iter().find_map(|index| view.trials[index].job);
                     let lost = losses_in(state, &view).message;
-                    Some((about_sweep(&view, &idle_keys(&recipe_of_sweep(&sweep.spec)), lost), job))
+                    Some((about_sweep(&view, lost), job))
                 });
             }
         });

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use fleetune_scheduler::compare::{Comparison, Order, Run, compare, name_jobs};
+use fleetune_scheduler::internal::follow_sweep;
 use fleetune_scheduler::state::Refusal;
 use fleetune_shared::JobId;
 use fleetune_shared::internal::{HasKind, Importances, Open};
@@ -66,6 +67,13 @@ pub(crate) fn comparison(
     }
     let mut comparison =
         compare(&runs, &request.order).map_err(|error| Error::Invalid(error.to_string()))?;
+    if let Some(name) = &runs[0].job.sweep
+        && request.order.sort.is_none()
+        && runs.iter().all(|run| run.job.sweep.as_ref() == Some(name))
+        && views.state().sweep(name).is_some()
+    {
+        follow_sweep(&mut comparison, &views.sweep(name, Importances::Omitted)?);
+    }
     comparison.warnings.splice(..0, warnings);
     Ok((comparison, runs))
 }

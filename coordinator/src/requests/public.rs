@@ -174,6 +174,9 @@ pub(super) fn sweep(
         // Shown with the results.
         best_value,
         best_values,
+        mean_over_seeds,
+        best_std,
+        tie_break,
         // Private.
         idle_keys,
     } = &mut sweep.extras;
@@ -184,6 +187,9 @@ pub(super) fn sweep(
     if !shows_results {
         *best_value = None;
         best_values.clear();
+        *mean_over_seeds = None;
+        *best_std = None;
+        *tie_break = None;
         sweep.trials = sweep.trials.iter().map(trial).collect();
     }
     sweep.note = Some(SweepView::PRIVATE_NOTE.into());

@@ -7,11 +7,11 @@ use std::time::Instant;
 use fleetune_scheduler::admit::Part;
 use fleetune_scheduler::internal::bookings::{Booking, booking_views};
 use fleetune_scheduler::internal::groups;
-use fleetune_scheduler::internal::sweep::{idle_keys, trial_counts, view_with};
+use fleetune_scheduler::internal::sweep::{idle_keys, trial_counts, view_with, ranked_sweep};
 use fleetune_scheduler::internal::sweep_control::{losses_in, lost_in_pipeline};
 use fleetune_scheduler::state::{Job, Phase, Refusal, State};
 use fleetune_scheduler::time_left::expected_end_ms;
-use fleetune_scheduler::{Liveness, explain, list, pipeline, sweep, view};
+use fleetune_scheduler::{Liveness, explain, list, pipeline, view};
 use fleetune_shared::internal::BookingView;
 use fleetune_shared::internal::{
     AgentDetails, AgentExtras, Candidates, ChosenBy, GroupFilter, GroupKind, GroupPage, HasKind,
@@ -276,11 +276,10 @@ impl<'a> Views<'a> {
             trial_counts: Some(trial_counts(&self.state, &view, now_ms)),
             expected_end: None,
             losses: losses_in(&self.state, &view),
-            best_value: view.best().and_then(|best| best.results.last()?.value),
-            best_values: sweep::best_values(&view, &idle_keys),
             idle_keys,
+            ..SweepExtras::default()
         };
-        Open::new(view, extras)
+        ranked_sweep(&self.state, view, extras)
     }
 
     /// Returns the view of a sweep.

@@ -301,6 +301,9 @@ pub(super) async fn ask(
 fn with_best(sweep: &SweepDetails) -> Value {
     let mut value = json!(sweep);
     value["best"] = json!(sweep.best().and_then(|best| best.job));
+    if sweep.extras.mean_over_seeds.is_some() {
+        value["seed_groups"] = sweep.seed_groups_json();
+    }
     value
 }
 

@@ -54,13 +54,8 @@ pub(super) async fn overview(views: JobViews<'_>) -> Result<Overview, ClientErro
 pub(super) async fn sweep(client: &Client, name: &str) -> Result<SweepDetails, ClientError> {
     let (view, remarks) = Remarks::collect(Box::pin(client.sweep(name))).await;
     let view: SweepView = view?;
-    let mut extras = SweepExtras { idle_keys: remarks.idle_keys, ..SweepExtras::default() };
-    if let Some(best) = view.best() {
-        extras.best_value = best.results.last().and_then(|last| last.value);
-        extras.best_values.clone_from(&best.values);
-        extras.best_values.retain(|key, _| !extras.idle_keys.contains(key));
-    }
-    Ok(Open::new(view, extras))
+    let extras = SweepExtras { idle_keys: remarks.idle_keys, ..SweepExtras::default() };
+    Ok(SweepDetails::new(view, extras).with_best())
 }
 
 /// Reads a sweep of a list again if it has values to show, since lists lack the idle keys.

@@ -19,8 +19,8 @@ use crate::output::{Mode, Output, sanitize, sanitize_line};
 /// Compare jobs or the trials of a sweep: keys that differ, held-out metrics, GPU-hours.
 ///
 /// It lists training jobs, best first, and gives the mean and standard deviation of jobs that
-/// differ only by `seed`. Equal values go by held-out loss. Among the trials of one sweep, the
-/// sweep's rule decides ties, and those that have run to the end come first.
+/// differ only by `seed`. Equal values go by held-out loss. The trials of one sweep have the order
+/// of `sweep show`.
 ///
 /// A name stands for all your jobs of that name or all trials of a sweep, and `last` for your last
 /// training. For a stopped job whose kept weights were not evaluated, it takes the evaluation
@@ -144,7 +144,7 @@ impl Compare {
                     request.jobs.extend(ids.iter().map(|id| id.0));
                 }
                 Selected::Last(job) => request.jobs.push(job.id.0),
-                Selected::Sweep(sweep) => request.sweeps.push(sweep.name),
+                Selected::Sweep(sweep) => request.sweeps.push(sweep.name.clone()),
             }
         }
         Ok(client.compare(&request).await?)

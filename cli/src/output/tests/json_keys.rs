@@ -178,6 +178,9 @@ fn estimates() {
 fn sweeps_and_comparisons() {
     let mut sweep = views::sweep();
     sweep.sweep.trials[0].results[0].eval_loss = Some(1.0);
+    sweep.sweep.extras.mean_over_seeds = Some(2);
+    sweep.sweep.extras.best_std = Some(0.5);
+    sweep.sweep.extras.tie_break = Some("tied".into());
     assert_describes(&["Sweeps and pipelines"], &sweep.json());
 
     let job = json!({"id": 1, "name": "", "user": "", "phase": "succeeded", "status": "",

@@ -12,7 +12,7 @@ pub(crate) mod direction;
 mod files;
 mod keys;
 mod metrics;
-mod order;
+pub(crate) mod order;
 mod report;
 mod run;
 mod seeds;

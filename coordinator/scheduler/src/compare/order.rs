@@ -1,12 +1,12 @@
 //! Ranking metric of a comparison, and the order of its rows.
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 
-use fleetune_shared::RungResult;
-use fleetune_shared::internal::HasKeys;
-use fleetune_shared::internal::selects_by_tasks;
+use fleetune_shared::internal::{HasKeys, SweepDetails, selects_by_tasks};
 use fleetune_shared::recipe::{Ranking, eval_metric_name};
 use fleetune_shared::view::JobPhase;
+use fleetune_shared::{JobId, RungResult};
 use serde_json::Value;
 use thiserror::Error;
 
@@ -127,6 +127,27 @@ pub(super) fn rank(jobs: &mut [Row], runs: &[Run], metric: &Metric) {
         let by_result = result(a).compare(&result(b), metric.goal);
         is_behind(a).cmp(&is_behind(b)).then(by_result).then(a.id.cmp(&b.id))
     });
+}
+
+/// Gives a comparison of a sweep's trials by its metric the order of that sweep, which knows their
+/// rungs, numbers and groups of seeds. Jobs without a result there keep their order, at the end.
+pub fn follow_sweep(comparison: &mut Comparison, sweep: &SweepDetails) {
+    if comparison.metric != sweep.metric || comparison.goal != sweep.goal {
+        return;
+    }
+    let ranked = sweep.ranked().into_iter().map(|index| &sweep.trials[index]);
+    let counted = ranked.filter(|trial| trial.excluded.is_none() && !trial.results.is_empty());
+    let places: BTreeMap<JobId, usize> = counted.filter_map(|it| it.job).zip(0..).collect();
+    let place = |job: &JobId| places.get(job).copied().unwrap_or(usize::MAX);
+    comparison.jobs.sort_by_key(|row| place(&row.id));
+    if sweep.extras.mean_over_seeds.is_some() && !places.is_empty() {
+        comparison.groups.sort_by_key(|it| it.jobs.iter().map(place).min().unwrap_or(usize::MAX));
+        comparison.warnings.push(format!(
+            "`{}` ranks by the mean over seeds, so its jobs are in the order of their groups; \
+             `--sort {}` orders single jobs",
+            sweep.name, sweep.metric
+        ));
+    }
 }
 
 fn sort_by_metric(jobs: &mut [Row], metric: &Metric) {

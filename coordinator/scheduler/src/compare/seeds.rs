@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fleetune_shared::internal::SeedMean;
+
 use super::keys::Settings;
 use super::report::{Row, SeedGroup, Spread};
 use super::run::Run;
@@ -39,13 +41,11 @@ fn group(mut members: Vec<(u64, &Row)>) -> SeedGroup {
         members.iter().map(|(_, row)| row.id).partition(|id| counted.contains(id));
     let mut values = members[0].1.values.clone();
     values.shift_remove(SEED);
-    let metrics = samples.into_iter().map(|(name, values)| (name.clone(), spread(&values)));
+    let metrics =
+        samples.into_iter().filter_map(|(name, values)| Some((name.clone(), spread(&values)?)));
     SeedGroup { values, jobs, left_out, metrics: metrics.collect() }
 }
 
-fn spread(values: &[f64]) -> Spread {
-    let n = values.len();
-    let mean = values.iter().sum::<f64>() / n as f64;
-    let squares: f64 = values.iter().map(|value| (value - mean) * (value - mean)).sum();
-    Spread { n, mean, std: (n > 1).then(|| (squares / (n - 1) as f64).sqrt()) }
+fn spread(values: &[f64]) -> Option<Spread> {
+    SeedMean::of(values).map(|SeedMean { n, mean, std }| Spread { n, mean, std })
 }

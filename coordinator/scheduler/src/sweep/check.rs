@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use super::effect::{idle_keys, idle_warning};
 use super::search::Search;
+use super::seeds::SEED;
 use super::{SweepError, overlay};
 use crate::state::Values;
 
@@ -146,7 +147,7 @@ fn check_conditions(sweep: &SweepFile) -> Result<(), SweepError> {
 }
 
 fn first_swept(file: &RecipeKeys, fact: Fact) -> Option<&'static str> {
-    Key::with(fact).map(Key::name).find(|key| file.swept(key).is_some())
+    Key::with(fact).map(Key::name).find(|key| file.varies(key))
 }
 
 /// Returns a swept key that changes the loss by which the trials are ranked.
@@ -173,6 +174,21 @@ pub(crate) fn why_unranked(file: &RecipeKeys) -> Option<&'static str> {
         file.eval_strategy == Some(EvalStrategy::No) && file.swept("eval_strategy").is_none();
     is_off.then_some(
         "with `eval_strategy: no`, trials get no rank and none is the best; remove that key",
+    )
+}
+
+/// Returns whether the sweep gives a key more than one value.
+fn has_several(file: &RecipeKeys, key: &str) -> bool {
+    file.swept(key).is_some_and(|values| values.choices().is_none_or(|listed| listed.len() > 1))
+}
+
+/// Returns a note if a sweep over `r` changes the scaling too, which some users intend.
+#[must_use]
+pub fn scaling_hint(file: &RecipeKeys) -> Option<&'static str> {
+    let is_fixed = !file.varies("lora_alpha") && file.use_rslora != Some(true);
+    (has_several(file, "r") && is_fixed).then_some(
+        "`lora_alpha` is fixed, so `r` also changes the scaling `lora_alpha / r`; \
+         `sweep_tied_keys: {lora_alpha: {follows: r, factor: 2}}` keeps it at 2",
     )
 }
 
@@ -225,7 +241,17 @@ pub fn warnings(file: &RecipeKeys) -> Vec<String> {
             "`{key}` also changes the answers to held-out prompts, so a trial can win without learning more"
         ));
     }
-    let splits = first_swept(file, Fact::Split);
+    let is_averaged = !file.averaged_seeds().is_empty();
+    if has_several(file, SEED) && !is_averaged {
+        warnings.push(
+            "the sweep ranks single trials, so the luckiest `seed` wins; `sweep_mean_over_seeds: \
+             true` ranks a grid or a random search by the mean over seeds"
+                .into(),
+        );
+    }
+    // Each group of seeds is measured on the same splits.
+    let mut splits = Key::with(Fact::Split).map(Key::name);
+    let splits = splits.find(|key| file.varies(key) && !(is_averaged && *key == SEED));
     let splits = splits.filter(|_| file.test_split_size.is_some());
     if let Some(key) = splits.or(first_swept(file, Fact::HoldsOut)) {
         warnings.push(format!(

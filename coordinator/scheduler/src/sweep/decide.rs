@@ -182,7 +182,10 @@ impl<'a> Plan<'a> {
             ranks: Ranks::new(sweep, search.goal),
             brackets: Vec::new(),
             taken: sweep.trials.iter().map(|trial| trial.values.clone()).collect(),
-            left: if note.is_none() { trials_left(state, sweep, trials_max) } else { 0 },
+            left: match note {
+                None => trials_left(state, sweep, trials_max),
+                Some(_) => search.seeds.left_after(sweep.trials.len()),
+            },
             note,
             state,
         };

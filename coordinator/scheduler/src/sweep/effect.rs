@@ -62,7 +62,9 @@ fn find(file: &RecipeKeys) -> Vec<&'static str> {
     let base = file.for_trials();
     let is_idle = |key: &&Key| {
         let Some(values) = file.swept(key.name()) else { return false };
-        let recipe = |trial: Values| Recipe::try_from(overlay(&base, &trial).ok()?).ok();
+        let recipe = |trial: Values| {
+            Recipe::try_from(overlay(&base, &search.tied_keys.added_to(trial)).ok()?).ok()
+        };
         // `None` if the trial is valid with fewer than two values.
         let has_effect = |trial: &Values| {
             let mut recipes = varied(trial, key.name(), values).filter_map(recipe).peekable();

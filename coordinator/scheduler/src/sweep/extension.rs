@@ -52,6 +52,12 @@ fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), S
     if trials == 0 || trials_max.saturating_add(trials) > TRIALS_MAX as u64 {
         return Err(format!("it has {trials_max} trials, expected more and at most {TRIALS_MAX}"));
     }
+    let seeds = search.seeds.group_size();
+    if !trials.is_multiple_of(seeds) {
+        return Err(format!(
+            "it ranks by the mean of {seeds} seeds, expected a multiple of {seeds}"
+        ));
+    }
     let planned = trials_left(state, sweep, trials_max);
     let taken: Vec<&Values> = sweep.trials.iter().map(|it| &it.values).collect();
     let untried = search.next_values(&taken, planned + trials).len() as u64;

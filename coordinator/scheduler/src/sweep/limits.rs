@@ -1,6 +1,7 @@
 //! Limits on the beginning of new trials.
 
 use fleetune_shared::FailureKind;
+use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::recipe::SweepBudget;
 use fleetune_shared::view::JobPhase;
 
@@ -15,6 +16,10 @@ pub(super) fn trials_left(state: &State, sweep: &Sweep, trials_max: u64) -> u64 
     // A sweep that was migrated from a list of jobs has no inputs for others.
     if sweep.spec.inputs.is_empty() {
         return 0;
+    }
+    // Other values could not complete the group of a lost seed.
+    if !recipe_of_sweep(&sweep.spec).averaged_seeds().is_empty() {
+        return trials_max.saturating_sub(sweep.trials.len() as u64);
     }
     // A trial that succeeded without an evaluation has no rank, and neither would its replacement.
     let counts = |trial: &&SweepTrial| {

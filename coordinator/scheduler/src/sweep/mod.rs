@@ -13,6 +13,7 @@ pub(crate) mod check;
 mod compat;
 pub(crate) mod control;
 mod decide;
+pub(crate) mod details;
 pub(crate) mod effect;
 mod extension;
 pub mod halving;
@@ -24,10 +25,12 @@ pub(crate) mod progress;
 pub mod random;
 mod ranks;
 mod search;
+mod seeds;
 pub mod space;
 mod stratified;
 #[cfg(test)]
 mod tests;
+mod tied_keys;
 pub(crate) mod to_check;
 pub mod tpe;
 mod trial_job;
@@ -38,7 +41,7 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::Recipe;
 use fleetune_shared::internal::RecipeKeys;
-use fleetune_shared::recipe::{RecipeError, SweepFile, SweepStrategy};
+use fleetune_shared::recipe::{RecipeError, SweepFile, SweepStrategy, SweepValues};
 use serde_json::Value;
 use thiserror::Error;
 
@@ -162,10 +165,18 @@ fn recipe(file: &RecipeKeys, number: u64, values: &Values) -> Result<Recipe, Rec
     let sweep = file.sweep.as_ref();
     let name = job_name(file.name.as_deref().unwrap_or("sweep"), &(number + 1).to_string());
     let is_population = |sweep: &&SweepFile| sweep.strategy == Some(SweepStrategy::Pbt);
-    let base = RecipeKeys {
-        // Tells the trainer which keys may change when the trial resumes.
+    // Tells the trainer which keys may change when the trial resumes.
+    let for_trainer = |sweep: &SweepFile| {
         // Older agents cannot read `stratified`, and no trainer needs it.
-        sweep: sweep.filter(is_population).map(|it| SweepFile { stratified: None, ..it.clone() }),
+        let mut sweep = SweepFile { stratified: None, ..sweep.clone() };
+        for (key, _) in file.sweep_tied_keys.iter().flatten() {
+            let own = SweepValues::Choice(Vec::from_iter(values.get(key).cloned()));
+            sweep.parameters.insert(key.clone(), own);
+        }
+        sweep
+    };
+    let base = RecipeKeys {
+        sweep: sweep.filter(is_population).map(for_trainer),
         name: Some(name),
         ..file.for_trials()
     };

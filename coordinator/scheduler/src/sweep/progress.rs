@@ -64,7 +64,7 @@ fn trials_to_create(state: &State, sweep: &Sweep, now_ms: u64) -> u64 {
     let is_complete = search.strategy == SweepStrategy::Pbt && has_evolved(sweep);
     let is_spent = search.budget.is_some_and(|it| spent(state, sweep, it, now_ms).is_some());
     if is_complete || is_spent {
-        return 0;
+        return search.seeds.left_after(sweep.trials.len());
     }
     let trials_max = search.trials_max.saturating_add(sweep.trials_added);
     let wanted = trials_left(state, sweep, trials_max);

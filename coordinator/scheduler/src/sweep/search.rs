@@ -11,7 +11,9 @@ use serde_json::{Value, json};
 
 use super::halving::fractions;
 use super::random::RandomStream;
+use super::seeds::{SEED, Seeds};
 use super::space::{Domain, Point};
+use super::tied_keys::{TiedKeys, takes_integers};
 use super::tpe::{self, Observation};
 use super::{SweepError, TRIALS_MAX, stratified};
 use crate::state::Values;
@@ -29,8 +31,11 @@ const POPULATION: u64 = 8;
 /// Validated `sweep` section of a recipe, with its defaults.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Search {
+    /// Keys of a configuration: without tied ones, and without `seed` if that is averaged.
     parameters: Vec<Parameter>,
-    /// All combinations under [`SweepStrategy::Grid`].
+    pub(super) seeds: Seeds,
+    pub(super) tied_keys: TiedKeys,
+    /// All configurations under [`SweepStrategy::Grid`].
     grid: Vec<Values>,
     seed: u64,
     sampler: SweepSampler,
@@ -68,7 +73,7 @@ impl Search {
     /// # Errors
     /// [`SweepError`] with the first invalid key.
     pub(crate) fn of_keys(file: &RecipeKeys) -> Result<Self, SweepError> {
-        Self::ranked(file.sweep.as_ref().ok_or(SweepError::Missing)?, file.ranking())
+        Self::ranked(file, file.ranking())
     }
 
     /// Validates a `sweep` section on its own. See [`Search::of_recipe`].
@@ -77,16 +82,19 @@ impl Search {
     /// [`SweepError`] with the first invalid key.
     pub fn of(sweep: &SweepFile) -> Result<Self, SweepError> {
         let file = RecipeKeys { sweep: Some(sweep.clone()), ..RecipeKeys::default() };
-        Self::ranked(sweep, file.requested_ranking())
+        Self::ranked(&file, file.requested_ranking())
     }
 
-    fn ranked(sweep: &SweepFile, Ranking { metric, goal }: Ranking) -> Result<Self, SweepError> {
+    fn ranked(file: &RecipeKeys, Ranking { metric, goal }: Ranking) -> Result<Self, SweepError> {
+        let sweep = file.sweep.as_ref().ok_or(SweepError::Missing)?;
         if sweep.parameters.is_empty() {
             return Err(SweepError::Missing);
         }
+        let seeds = Seeds::of(file, sweep)?;
         let is_list = |values: &SweepValues| values.choices().is_some();
         let strategy = sweep.strategy.unwrap_or(match sweep.parameters.values().all(is_list) {
             true => SweepStrategy::Grid,
+            false if seeds.are_averaged() => SweepStrategy::Random,
             false => SweepStrategy::Asha,
         });
         let parameter = |(key, values): (&String, &SweepValues)| {
@@ -98,8 +106,8 @@ impl Search {
                 when: values.when().cloned().unwrap_or_default(),
             })
         };
-        let parameters =
-            sweep.parameters.iter().map(parameter).collect::<Result<Vec<_>, SweepError>>()?;
+        let searched = sweep.parameters.iter().filter(|it| it.0 != SEED || !seeds.are_averaged());
+        let parameters = searched.map(parameter).collect::<Result<Vec<_>, SweepError>>()?;
         let halves = matches!(strategy, SweepStrategy::Asha | SweepStrategy::Hyperband);
         let is_population = strategy == SweepStrategy::Pbt;
         let fixed = |key: &&String| is_population && !Fact::Live.holds_for(key);
@@ -138,8 +146,12 @@ impl Search {
             }
             _ => vec![1.0],
         };
+        let usual_trials =
+            if is_population { POPULATION } else { TRIALS.next_multiple_of(seeds.group_size()) };
         let mut search = Self {
             parameters,
+            seeds,
+            tied_keys: TiedKeys::of(file, strategy)?,
             grid: Vec::new(),
             seed: sweep.seed.unwrap_or(42),
             sampler: match strategy {
@@ -148,7 +160,7 @@ impl Search {
             },
             is_stratified: sweep.stratified.unwrap_or(false),
             strategy,
-            trials_max: sweep.max_trials.unwrap_or(if is_population { POPULATION } else { TRIALS }),
+            trials_max: sweep.max_trials.unwrap_or(usual_trials),
             concurrent_max: sweep.max_concurrent,
             budget: sweep.budget,
             metric,
@@ -158,7 +170,7 @@ impl Search {
         };
         if strategy == SweepStrategy::Grid {
             search.grid = search.combinations()?;
-            let all = search.grid.len() as u64;
+            let all = search.grid_size().unwrap_or_default();
             search.trials_max = sweep.max_trials.map_or(all, |trials| trials.min(all));
         }
         if search.trials_max == 0 || search.trials_max > TRIALS_MAX as u64 {
@@ -173,7 +185,8 @@ impl Search {
 
     /// Returns the number of combinations, if the strategy is a grid.
     pub(super) fn grid_size(&self) -> Option<u64> {
-        (self.strategy == SweepStrategy::Grid).then_some(self.grid.len() as u64)
+        let size = self.grid.len() as u64 * self.seeds.group_size();
+        (self.strategy == SweepStrategy::Grid).then_some(size)
     }
 
     /// Whether the values of new trials depend on earlier results.
@@ -186,6 +199,19 @@ impl Search {
     /// `observations` is called only if the values depend on earlier results.
     #[must_use]
     pub fn values(
+        &self,
+        number: u64,
+        taken: &[&Values],
+        observations: impl FnOnce() -> Vec<(u64, Values, tpe::Outcome)>,
+    ) -> Option<Values> {
+        if !self.seeds.are_averaged() {
+            return self.configuration(number, taken, observations);
+        }
+        self.seeds.next(taken, |taken| self.configuration(taken.len() as u64, taken, observations))
+    }
+
+    /// Returns the same without an averaged seed. Its arguments count configurations.
+    fn configuration(
         &self,
         number: u64,
         taken: &[&Values],
@@ -230,7 +256,7 @@ impl Search {
             let strata = match domain {
                 Domain::Choice { count } => *count as u64,
                 _ if self.is_adaptive() => self.trials_max.min(tpe::STARTUP_TRIALS as u64),
-                Domain::Number { .. } => self.trials_max,
+                Domain::Number { .. } => self.trials_max / self.seeds.group_size(),
             };
             let index = taken.iter().filter(|values| values.contains_key(key)).count() as u64;
             domain.quantile(stratified::quantile(self.seed, key, strata.max(1), index))
@@ -291,7 +317,7 @@ impl Search {
             };
             Some((parameter.key.clone(), parameter.value(x)))
         };
-        self.parameters.iter().filter_map(explored).collect()
+        self.tied_keys.added_to(self.parameters.iter().filter_map(explored).collect())
     }
 
     /// Returns a random number in `0..1` for a decision about a trial.
@@ -330,7 +356,8 @@ impl Search {
         }
     }
 
-    /// Returns the values at a point of the search space, without keys whose condition is not met.
+    /// Returns the values at a point of the search space, with tied keys and without keys whose
+    /// condition is not met.
     fn at(&self, point: &[f64]) -> Values {
         let mut values = Values::new();
         // A condition may refer to a key that has a condition itself.
@@ -346,7 +373,7 @@ impl Search {
                 break;
             }
         }
-        values
+        self.tied_keys.added_to(values)
     }
 
     /// Returns every combination once. The last key by name changes fastest.
@@ -484,12 +511,6 @@ fn domain(key: &str, values: &SweepValues, strategy: SweepStrategy) -> Result<Do
         return bad(format!("goes from {low} to {high}"), "whole numbers");
     }
     Ok(Domain::Number { low, high, log, step })
-}
-
-/// Whether a recipe key takes whole numbers only.
-fn takes_integers(key: &str) -> bool {
-    let takes = |value: Value| RecipeKeys::from_value(json!({key: value})).is_ok();
-    takes(json!(2)) && !takes(json!(2.5))
 }
 
 #[cfg(test)]

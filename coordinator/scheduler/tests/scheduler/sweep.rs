@@ -3,6 +3,7 @@
 mod control;
 mod draws;
 mod progress;
+mod ranking;
 mod storage;
 
 use crate::scenario::{Fleet, artifact, checkpoint_with, model, name};

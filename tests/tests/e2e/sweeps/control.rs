@@ -48,3 +48,27 @@ fn a_sweep_is_changed_repaired_and_tested() {
     assert_eq!(both[1]["sweep_keys"], json!({"learning_rate": "0.0001"}));
     assert!(both[0]["loss"].is_number() && both[1]["loss"].is_number(), "{both:#}");
 }
+
+#[test]
+fn all_commands_agree_on_the_best_mean_over_seeds() {
+    let lab = Lab::new();
+    let keys = json!({
+        "max_steps": 1, "sweep": {"parameters": {"r": [2, 4], "seed": [2, 1]}},
+        "sweep_mean_over_seeds": true,
+        "sweep_tied_keys": {"lora_alpha": {"follows": "r", "factor": 2}},
+    });
+    lab.recipe("s", &keys);
+    let sweep = lab.json("sweep s.yaml --wait");
+    let groups = &sweep["seed_groups"];
+    assert_eq!(column(groups, "n"), json!([2, 2]));
+    assert_eq!((&groups[0]["jobs"][0], &groups[0]["mean"]), (&sweep["best"], &sweep["best_value"]));
+    lab.run("sweep show s", 0, "(mean of 2 seeds");
+    assert_eq!(lab.json("job show sweep:s")["id"], sweep["best"]);
+
+    let compared = lab.json("compare s");
+    assert_eq!(compared["jobs"][0]["id"], sweep["best"]);
+    assert_eq!(column(&compared["groups"], "jobs"), column(groups, "jobs"));
+    let recipe = &lab.json("sweep best s")["recipe"];
+    assert_eq!(recipe["seed"], 2);
+    assert_eq!(recipe["lora_alpha"].as_f64(), recipe["r"].as_f64().map(|r| 2.0 * r));
+}

@@ -63,7 +63,7 @@ pub(crate) struct Eval {
     #[arg(long, value_name = "NAME")]
     #[arg(conflicts_with_all = ["job", "model", "adapters", "base", "device", "answers"])]
     sweep: Option<String>,
-    /// With --sweep: only this many of its best trials
+    /// With --sweep: only this many of its best trials, or groups with `sweep_mean_over_seeds`
     #[arg(long, value_name = "COUNT", requires = "sweep")]
     #[arg(conflicts_with_all = ["job", "model", "adapters"])]
     best: Option<NonZeroUsize>,

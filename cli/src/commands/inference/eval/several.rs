@@ -5,8 +5,8 @@ use std::num::NonZeroUsize;
 
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::{Importances, JobDetails};
-use fleetune_shared::{JobId, Submission, SweepView, TrialView};
+use fleetune_shared::internal::{Importances, JobDetails, SweepDetails};
+use fleetune_shared::{JobId, Submission, SweepView};
 use serde_json::{Value, json};
 
 use super::stored::scratch;
@@ -106,9 +106,10 @@ impl Eval {
     }
 }
 
-/// Returns the jobs of the trials that have run to their end, best first and at most `best`.
+/// Returns the jobs of the trials that have run to their end, best first: at most `best`, or
+/// those of that many complete groups of seeds.
 fn chosen_trials(
-    sweep: &SweepView,
+    sweep: &SweepDetails,
     best: Option<NonZeroUsize>,
     output: &Output,
 ) -> Result<Vec<JobId>, Failure> {
@@ -117,20 +118,26 @@ fn chosen_trials(
         let message = format!("sweep `{name}`: {}", SweepView::PRIVATE_NOTE);
         return Err(Failure::new("denied", message));
     }
-    let is_complete = |trial: &&TrialView| {
-        let last = trial.results.last().filter(|last| last.value.is_some());
-        trial.excluded.is_none() && last.is_some_and(|it| it.rung as usize + 1 == sweep.rungs.len())
-    };
-    let ranked = sweep.ranked().into_iter().map(|index| &sweep.trials[index]);
-    let mut ids: Vec<JobId> = ranked.filter(is_complete).filter_map(|trial| trial.job).collect();
+    let mut ranked = sweep.ranked();
+    let mut noun = "trial";
+    if best.is_some() {
+        for group in sweep.seed_groups().into_iter().filter(|group| !group.is_complete) {
+            ranked.retain(|index| !group.trials.contains(index));
+        }
+        noun = sweep.ranked_noun();
+    }
+    let ranked = ranked.into_iter().map(|index| &sweep.trials[index]);
+    let complete = ranked.filter(|trial| sweep.final_result(trial).is_some());
+    let mut ids: Vec<JobId> = complete.filter_map(|trial| trial.job).collect();
     if ids.is_empty() {
-        return Err(Failure::new("not_found", format!("no trial of `{name}` is complete"))
+        return Err(Failure::new("not_found", format!("no {noun} of `{name}` is complete"))
             .hint(format!("`fleetune sweep show {name}` shows its trials")));
     }
     if !sweep.phase.is_final() {
         output.note("the sweep has not ended; these are its complete trials so far");
     }
-    let wanted = best.map_or(sweep.trials.len(), NonZeroUsize::get);
+    let seeds = sweep.extras.mean_over_seeds.unwrap_or(1);
+    let wanted = best.map_or(sweep.trials.len(), |best| best.get().saturating_mul(seeds));
     if ids.len() < wanted {
         let (count, all) = (ids.len(), sweep.trials.len());
         output.note(&format!("only complete trials are evaluated: {count} of {all}"));

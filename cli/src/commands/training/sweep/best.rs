@@ -2,17 +2,17 @@
 
 use clap::Args;
 use fleetune_scheduler::sweep::job_name;
-use fleetune_shared::internal::RecipeKeys;
+use fleetune_shared::internal::{RecipeKeys, SweepDetails};
 use fleetune_shared::recipe::keys::{Fact, Topic};
 use fleetune_shared::recipe::{OneOrMany, SweepStrategy};
-use fleetune_shared::{DataFiles, Input, InputSlot, Submission, SweepView};
+use fleetune_shared::{DataFiles, Input, InputSlot, Submission};
 use serde_json::json;
 
 use crate::Failure;
 use crate::commands::submission::{Submitter, TrainingArgs};
 use crate::context::Context;
 use crate::fleet::best_job;
-use crate::output::JobRecipe;
+use crate::output::{JobRecipe, sanitize_line};
 use crate::recipe::{SetArgs, pin_references, recipe_of};
 
 /// Show the recipe with the best values.
@@ -38,11 +38,18 @@ pub(super) struct Best {
 
 impl Best {
     /// Shows the recipe of the best trial, or submits it.
-    pub(super) async fn run(&self, context: &Context, sweep: &SweepView) -> Result<(), Failure> {
+    pub(super) async fn run(&self, context: &Context, sweep: &SweepDetails) -> Result<(), Failure> {
         let (client, output, changes) = (context.client()?, &context.output, self.set.changes()?);
         let mut job = best_job(&client, sweep).await?;
         if !sweep.phase.is_final() {
             output.note(&format!("the sweep has not ended; job {} is the best so far", job.id));
+        }
+        if let Some(seeds) = sweep.extras.mean_over_seeds {
+            let id = job.id;
+            output.note(&format!("job {id} has the first seed of the best mean of {seeds} seeds"));
+        }
+        if let Some(why) = &sweep.extras.tie_break {
+            output.note(&sanitize_line(&format!("the best is {why}")));
         }
         if sweep.strategy == SweepStrategy::Pbt {
             output

@@ -387,10 +387,11 @@ pub(crate) async fn wait_for(
 
 /// Returns an error if a sweep was cancelled, has no complete trial, or has lost trials.
 fn require_success(SweepTable { sweep, .. }: &SweepTable) -> Result<(), Failure> {
+    let none = format!("no {} of the sweep is complete", sweep.ranked_noun());
     let message = match (sweep.extras.losses.message.as_deref().map(sanitize_line), sweep.best()) {
         _ if sweep.phase == SweepPhase::Cancelled => "the sweep was cancelled".into(),
-        (None, None) => "no trial of the sweep is complete".into(),
-        (Some(lost), None) => format!("no trial of the sweep is complete: {lost}"),
+        (None, None) => none,
+        (Some(lost), None) => format!("{none}: {lost}"),
         (Some(lost), Some(_)) => lost,
         (None, Some(_)) => return Ok(()),
     };

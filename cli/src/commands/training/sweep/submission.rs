@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use fleetune_scheduler::internal::sweep::{prepare, trials_to_check, warnings, with_values};
+use fleetune_scheduler::internal::sweep::{
+    prepare, scaling_hint, trials_to_check, warnings, with_values,
+};
 use fleetune_scheduler::sweep::{SweepError, Trial, Values};
 use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::Key;
@@ -22,7 +24,15 @@ pub(crate) fn fix_changed_keys(file: &mut RecipeKeys, changes: &Changes, output:
         .into_iter()
         .partition(|(key, _)| changes.touches(key));
     sweep.parameters = swept;
-    for key in fixed.keys() {
+    let mut fixed = Vec::from_iter(fixed.into_keys());
+    if fixed.iter().any(|key| key == "seed") {
+        file.sweep_mean_over_seeds = None;
+    }
+    if let Some(tied) = &mut file.sweep_tied_keys {
+        fixed.extend(tied.keys().filter(|key| changes.touches(key)).cloned());
+        tied.retain(|key, _| !changes.touches(key));
+    }
+    for key in fixed {
         output.note(&format!("`{key}` is not swept, because --set gives it one value"));
     }
 }
@@ -34,6 +44,9 @@ pub(crate) fn prepare_recipe(file: &mut RecipeKeys, output: &Output) -> Result<(
             "5 % of the rows are held out to compare the trials; `test_split_size` or \
              `eval_dataset` chooses others",
         );
+    }
+    if let Some(hint) = scaling_hint(file) {
+        output.note(hint);
     }
     warnings(file).iter().for_each(|warning| output.warn(warning));
     Ok(())

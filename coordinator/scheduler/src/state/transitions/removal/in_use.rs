@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::recipe_of_sweep;
+use fleetune_shared::internal::{TrialGroup, recipe_of_sweep};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{ArtifactFile, JobId, RungResult, StageSpec};
 
@@ -32,9 +32,16 @@ impl State {
         trial.results.last().copied().filter(|last| is_complete && last.value.is_some())
     }
 
-    /// Returns the job of the best complete trial.
+    /// Returns the job of the best complete trial, or the first of the best complete group of seeds.
     pub(crate) fn best_trial(&self, sweep: &Sweep) -> Option<JobId> {
-        let goal = recipe_of_sweep(&sweep.spec).ranking().goal;
+        let recipe = recipe_of_sweep(&sweep.spec);
+        let goal = recipe.ranking().goal;
+        let seeds = recipe.averaged_seeds().len();
+        if seeds > 0 {
+            let results = Vec::from_iter(sweep.trials.iter().map(|it| self.final_result(it)));
+            let best = TrialGroup::ranked(&results, seeds, goal).into_iter().next();
+            return sweep.trials[best.filter(|group| group.is_complete)?.trials.start].job;
+        }
         let result = |trial: &SweepTrial| Some((trial.job?, self.final_result(trial)?));
         sweep.trials.iter().filter_map(result).min_by(|a, b| a.1.compare(&b.1, goal)).map(|it| it.0)
     }

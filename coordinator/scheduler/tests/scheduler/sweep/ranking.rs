@@ -1,0 +1,150 @@
+//! Means over seeds, and tied keys.
+
+use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::sweep::{ranked_sweep, scaling_hint};
+use fleetune_scheduler::internal::sweep_control::{SweepOperation, retry};
+use fleetune_scheduler::state::Addition;
+use fleetune_shared::Recipe;
+use fleetune_shared::internal::{HasKeys, SweepDetails, SweepExtras, recipe_of_sweep};
+use serde_json::json;
+
+use super::*;
+
+const MEAN: &str = "sweep_mean_over_seeds: true";
+const ALPHA: &str = "sweep_tied_keys: {lora_alpha: {follows: lora_r, factor: 2}}";
+
+impl Simulation {
+    /// Runs the sweep `s`. Each trial gets its loss, or fails for `None`.
+    fn scored(&mut self, losses: &[Option<f64>]) -> SweepDetails {
+        while let Some(id) = self.next() {
+            let number = self.view("s").trials.iter().position(|it| it.job == Some(id)).unwrap();
+            let Some(loss) = losses[number] else {
+                self.fail(id, FailureKind::Input);
+                continue;
+            };
+            let summary =
+                TrainSummary { steps: 90, eval_metric: Some(loss), ..TrainSummary::default() };
+            let artifact = artifact(ArtifactKind::Adapter, 90);
+            self.report(id, Report::Finished { artifact, summary: Box::new(summary) });
+        }
+        ranked_sweep(&self.fleet.state, self.view("s"), SweepExtras::default())
+    }
+
+    /// Returns the job that the state keeps as the result of the sweep `s`.
+    fn referred_job(&self) -> Option<JobId> {
+        let state = &self.fleet.state;
+        match retry(state, state.sweep("s")?, Vec::new()) {
+            Operation::SweepControl(SweepOperation::Retry { best, .. }) => best,
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+/// A lucky seed, the best mean, and a group that has lost a seed.
+const LOSSES: [Option<f64>; 6] = [Some(0.25), Some(3.0), Some(1.5), Some(1.0), Some(0.5), None];
+
+#[test]
+fn a_grid_and_a_random_search_rank_complete_groups_by_their_mean() {
+    for search in ["learning_rate: [1e-4, 2e-4, 3e-4]", RATES] {
+        let mut simulation = Simulation::new(0);
+        simulation
+            .begin(&format!("{{max_trials: 6, parameters: {{{search}, seed: [7, 1]}}}}\n{MEAN}"));
+        let sweep = simulation.scored(&LOSSES);
+        assert_eq!((sweep.phase, sweep.trials.len()), (SweepPhase::Ended, 6), "{sweep:?}");
+        for group in sweep.trials.chunks(2) {
+            assert_eq!(group[0].values["learning_rate"], group[1].values["learning_rate"]);
+            assert_eq!([&group[0].values["seed"], &group[1].values["seed"]], ["7", "1"]);
+        }
+        assert_ne!(sweep.trials[0].values, sweep.trials[2].values);
+        assert_eq!(sweep.ranked(), [2, 3, 0, 1, 4, 5]);
+        assert_eq!(sweep.extras.best_value, Some(1.25));
+        assert_eq!(sweep.best(), Some(&sweep.trials[2]));
+        assert_eq!(simulation.referred_job(), sweep.trials[2].job);
+        assert!(simulation.extension("s", 1).unwrap_err().contains("a multiple of 2"));
+    }
+}
+
+#[test]
+fn seeds_without_the_option_keep_their_ranking_and_get_a_warning() {
+    let grid = "{parameters: {learning_rate: [1e-4, 2e-4, 3e-4], seed: [7, 1]}}";
+    let mut simulation = Simulation::new(0);
+    simulation.begin(grid);
+    let sweep = simulation.scored(&LOSSES);
+    assert_eq!(sweep.extras.best_value, Some(0.25));
+    assert_eq!(simulation.referred_job(), sweep.trials[0].job);
+    assert!(warnings(&spec(grid).recipe).concat().contains("`sweep_mean_over_seeds: true`"));
+    assert_eq!(warnings(&spec(&format!("{grid}\n{MEAN}")).recipe), [""; 0]);
+}
+
+#[test]
+fn a_spent_budget_completes_the_last_group() {
+    let mut simulation = Simulation::new(0);
+    let parameters = format!("parameters: {{{RATES}, seed: [1, 2, 3]}}");
+    simulation.begin(&format!("{{max_concurrent: 1, budget: {{steps: 1}}, {parameters}}}\n{MEAN}"));
+    let sweep = simulation.scored(&[Some(1.0), Some(2.0), Some(3.0)]);
+    assert_eq!((sweep.phase, sweep.trials.len()), (SweepPhase::Ended, 3));
+    assert_eq!((sweep.extras.best_value, sweep.extras.best_std), (Some(2.0), Some(1.0)));
+}
+
+#[test]
+fn a_tied_key_follows_in_each_trial_and_only_the_sweep_has_level_3() {
+    let grid = "{parameters: {r: [4, 8]}}";
+    let tied = spec(&format!("{grid}\n{ALPHA}"));
+    for (trial, alpha) in expand(&tied.recipe).unwrap().iter().zip([8, 16]) {
+        assert_eq!(trial.keys["lora_alpha"], alpha.to_string());
+        assert_eq!(trial.recipe.keys().lora_alpha, Some(f64::from(alpha)));
+        assert_eq!(trial.recipe.keys().sweep_tied_keys, None);
+    }
+    assert!(scaling_hint(&recipe_of_sweep(&tied)).is_none());
+    assert!(scaling_hint(&recipe_of_sweep(&spec(grid))).is_some());
+    for spec in [tied, spec(&format!("{{parameters: {{seed: [1, 2]}}}}\n{MEAN}"))] {
+        let entry = json!({"command": "start_sweep", "spec": spec}).to_string();
+        assert_eq!(Addition::level_of(Addition::in_entry(&entry)), 3);
+    }
+}
+
+#[test]
+fn a_tied_key_follows_each_change_in_a_population() {
+    let mut simulation = Simulation::new(0);
+    let tied = "sweep_tied_keys: {weight_decay: {follows: learning_rate}}";
+    let population = "strategy: pbt, max_trials: 4, min_resource: 0.5";
+    let name = simulation.begin(&format!("{{{population}, parameters: {{{RATES}}}}}\n{tied}"));
+    let recipe = simulation.fleet.state.sweep(&name).unwrap().spec.recipe.clone();
+    let first = expand(&recipe).unwrap();
+    assert_eq!(first[0].recipe.keys().check_resumes(first[1].recipe.keys(), None), Ok(()));
+    let last = simulation.finish(&name, false).trials;
+    assert!(first.iter().zip(&last).any(|(first, last)| first.keys != last.values));
+    assert!(last.iter().all(|it| it.values["weight_decay"] == it.values["learning_rate"]));
+}
+
+#[test]
+fn bad_means_and_tied_keys_are_refused_by_name() {
+    let refused = |sweep: &str, expected: &str| {
+        let error = prepare(&mut file(sweep)).expect_err(sweep).to_string();
+        assert!(error.contains(expected), "{sweep}: {error}");
+    };
+    for (sweep, expected) in [
+        ("parameters: {r: [4, 8]}", "no plain list of seeds"),
+        ("parameters: {seed: [1, 1]}", "no plain list of seeds"),
+        ("parameters: {seed: [1, 2], r: {values: [4], when: {seed: 1}}}", "outside any `when`"),
+        ("strategy: asha, parameters: {seed: [1, 2]}", "is asha, expected grid or random"),
+        ("strategy: pbt, parameters: {seed: [1, 2]}", "is pbt"),
+        ("sampler: tpe, parameters: {seed: [1, 2]}", "is tpe"),
+        ("max_trials: 3, parameters: {seed: [1, 2]}", "is 3 with 2 seeds"),
+    ] {
+        refused(&format!("{{{sweep}}}\n{MEAN}"), expected);
+    }
+    for (tied, expected) in [
+        ("lora_alpa: {follows: r}", "did you mean `lora_alpha`"),
+        ("r: {follows: lora_alpha}", "also in `sweep.parameters`"),
+        ("optim: {follows: r}", "takes no number"),
+        ("seed: {follows: r}", "neither the seed"),
+        ("lora_alpha: {follows: lora_alpha}", "not tied itself"),
+        ("lora_alpha: {follows: max_length}", "gives numbers"),
+        ("lora_alpha: {follows: r, factor: 0}", "a factor above 0"),
+    ] {
+        refused(&format!("{{parameters: {{r: [4, 8]}}}}\nsweep_tied_keys: {{{tied}}}"), expected);
+    }
+    let alone = Recipe::read(&format!("model_name_or_path: m\ndataset_name: d\n{ALPHA}"));
+    assert!(alone.unwrap_err().to_string().contains("unless the recipe has a `sweep`"));
+}

@@ -1,0 +1,190 @@
+//! The order of a sweep's trials, for every view.
+//!
+//! These methods hide those of the released [`SweepView`], which knows no means over seeds.
+
+use crate::open_view::{SweepDetails, SweepExtras};
+use crate::seed_mean::TrialGroup;
+use crate::sweep::{RungResult, SweepView, TrialView};
+
+impl SweepDetails {
+    /// Returns the last result of a trial that has run to the end without diverging.
+    #[must_use]
+    pub fn final_result(&self, trial: &TrialView) -> Option<RungResult> {
+        let last = *trial.results.last()?;
+        let is_complete = trial.excluded.is_none()
+            && last.value.is_some()
+            && last.rung as usize + 1 >= self.rungs.len();
+        is_complete.then_some(last)
+    }
+
+    /// Returns the groups of seeds, best first; none if the sweep ranks single trials.
+    #[must_use]
+    pub fn seed_groups(&self) -> Vec<TrialGroup> {
+        let Some(seeds) = self.extras.mean_over_seeds else { return Vec::new() };
+        let results = Vec::from_iter(self.trials.iter().map(|trial| self.final_result(trial)));
+        TrialGroup::ranked(&results, seeds, self.goal)
+    }
+
+    /// Returns [`Self::seed_groups`] as the command line and the web UI give them in JSON.
+    #[must_use]
+    pub fn seed_groups_json(&self) -> serde_json::Value {
+        let json = |group: TrialGroup| {
+            serde_json::json!({
+                "jobs": Vec::from_iter(self.trials[group.trials].iter().map(|trial| trial.job)),
+                "complete": group.is_complete,
+                "n": group.value.map_or(0, |it| it.n),
+                "mean": group.value.map(|it| it.mean),
+                "std": group.value.and_then(|it| it.std),
+                "eval_loss": group.eval_loss,
+            })
+        };
+        self.seed_groups().into_iter().map(json).collect()
+    }
+
+    /// Returns the indices of the trials, best first. Those of a group keep the order of their seeds.
+    #[must_use]
+    pub fn ranked(&self) -> Vec<usize> {
+        match self.extras.mean_over_seeds {
+            None => SweepView::ranked(self),
+            Some(_) => self.seed_groups().into_iter().flat_map(|group| group.trials).collect(),
+        }
+    }
+
+    /// Returns the best trial that has run to the end, or the first of the best complete group.
+    #[must_use]
+    pub fn best(&self) -> Option<&TrialView> {
+        self.contenders().first().map(|(trial, _)| *trial)
+    }
+
+    /// Returns what is ranked, for messages such as "no trial is complete".
+    #[must_use]
+    pub fn ranked_noun(&self) -> &'static str {
+        if self.extras.mean_over_seeds.is_some() { "group of seeds" } else { "trial" }
+    }
+
+    /// Fills the extras that describe the best trial, from the trials and the other extras.
+    #[must_use]
+    pub fn with_best(mut self) -> Self {
+        let contenders = self.contenders();
+        let Some(&(best, result)) = contenders.first() else { return self };
+        let tie_break = contenders.get(1).and_then(|(next, other)| tie_break(&result, next, other));
+        let mut values = best.values.clone();
+        values.retain(|key, _| !self.extras.idle_keys.contains(key));
+        let mean = self.seed_groups().first().and_then(|group| group.value);
+        if mean.is_some() {
+            values.remove("seed");
+        }
+        self.extras.best_value = mean.map(|it| it.mean).or(result.value);
+        self.extras.best_std = mean.and_then(|it| it.std);
+        self.extras.best_values = values;
+        self.extras.tie_break = tie_break;
+        self
+    }
+
+    /// Returns the trials that can be the best, each with the result that ranks it, best first.
+    fn contenders(&self) -> Vec<(&TrialView, RungResult)> {
+        if self.extras.mean_over_seeds.is_some() {
+            let complete = self.seed_groups().into_iter().filter(|group| group.is_complete);
+            return complete.map(|it| (&self.trials[it.trials.start], it.result())).collect();
+        }
+        let ranked = self.ranked().into_iter().map(|index| &self.trials[index]);
+        ranked.map_while(|trial| Some((trial, self.final_result(trial)?))).collect()
+    }
+}
+
+impl SweepExtras {
+    /// Returns what follows the best values in a text, such as " (mean of 3 seeds)"; often nothing.
+    #[must_use]
+    pub fn best_remark(&self) -> String {
+        let mean = self.mean_over_seeds.map(|seeds| format!("mean of {seeds} seeds"));
+        let remarks = Vec::from_iter(mean.into_iter().chain(self.tie_break.clone()));
+        if remarks.is_empty() || self.best_value.is_none() {
+            return String::new();
+        }
+        format!(" ({})", remarks.join("; "))
+    }
+}
+
+/// Says why the `best` result is ahead of the `other` one of the trial `next`, if their values are
+/// equal.
+fn tie_break(best: &RungResult, next: &TrialView, other: &RungResult) -> Option<String> {
+    if best.value != other.value {
+        return None;
+    }
+    let job = next.job?;
+    Some(match best.eval_loss.zip(other.eval_loss) {
+        Some((own, other)) if own != other => {
+            format!("tied with job {job}, and ahead by held-out loss: {own:.4} against {other:.4}")
+        }
+        _ => format!("tied with job {job}, and ahead as the earlier one"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Returns a sweep by accuracy. Each trial has its value and held-out loss; jobs count from 1.
+    fn sweep(seeds: Option<usize>, results: &[(Option<f64>, f64)]) -> SweepDetails {
+        let size = seeds.unwrap_or(1);
+        let trials = results.iter().enumerate().map(|(index, (value, loss))| {
+            json!({
+                "job": index + 1,
+                "values": {"r": (index / size).to_string(), "seed": (index % size).to_string()},
+                "results": [{"rung": 0, "step": 1, "value": value, "eval_loss": loss}],
+            })
+        });
+        let sweep = json!({
+            "name": "s", "user": "", "phase": "ended", "submitted_ms": 0, "strategy": "grid",
+            "metric": "eval_acc", "goal": "maximize", "trials_max": 9, "rungs": [1.0], "gpu_ms": 0,
+            "trials": Vec::from_iter(trials), "importance": [], "mean_over_seeds": seeds,
+        });
+        serde_json::from_value::<SweepDetails>(sweep).unwrap().with_best()
+    }
+
+    #[test]
+    fn the_best_trial_says_what_broke_its_tie() {
+        for (results, remark) in [
+            ([(0.5, 1.89), (0.75, 2.0)], ""),
+            (
+                [(0.5, 1.89), (0.5, 1.2)],
+                " (tied with job 1, and ahead by held-out loss: 1.2000 against 1.8900)",
+            ),
+            ([(0.5, 1.2), (0.5, 1.2)], " (tied with job 2, and ahead as the earlier one)"),
+        ] {
+            let sweep = sweep(None, &results.map(|(value, loss)| (Some(value), loss)));
+            assert_eq!(sweep.extras.best_remark(), remark);
+            assert_eq!(sweep.best(), SweepView::best(&sweep));
+        }
+    }
+
+    #[test]
+    fn the_best_group_is_complete_and_its_first_seed_stands_for_it() {
+        // A lucky seed, the best mean, a diverged seed, and one that has not begun.
+        let values = [0.875, 0.125, 0.5, 0.75, 1.0].map(Some).into_iter().chain([None, Some(1.0)]);
+        let sweep = sweep(Some(2), &Vec::from_iter(values.map(|value| (value, 1.0))));
+        assert_eq!(sweep.ranked(), [2, 3, 0, 1, 4, 5, 6]);
+        assert_eq!(sweep.best(), Some(&sweep.trials[2]));
+        assert_eq!(sweep.extras.best_value, Some(0.625));
+        assert_eq!(sweep.extras.best_std, Some(0.03125_f64.sqrt()));
+        assert_eq!(json!(sweep.extras.best_values), json!({"r": "1"}));
+        assert_eq!(sweep.extras.best_remark(), " (mean of 2 seeds)");
+    }
+
+    #[test]
+    fn a_sweep_without_a_complete_group_has_no_best() {
+        let sweep = sweep(Some(2), &[(Some(1.0), 1.0), (None, 1.0), (Some(1.0), 1.0)]);
+        assert_eq!((sweep.best(), sweep.extras.best_value), (None, None));
+        assert_eq!(sweep.extras.best_remark(), "");
+    }
+
+    #[test]
+    fn rounding_breaks_no_tie_between_means() {
+        let results = [(0.1, 2.0), (0.2, 2.0), (0.0, 1.0), (0.3, 1.5)];
+        let sweep = sweep(Some(2), &results.map(|(value, loss)| (Some(value), loss)));
+        assert_eq!(sweep.ranked(), [2, 3, 0, 1]);
+        assert!(sweep.extras.best_remark().contains("held-out loss: 1.2500 against 2.0000"));
+    }
+}
