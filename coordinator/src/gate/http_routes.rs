@@ -76,7 +76,8 @@ const READING: RouteGroup = RouteGroup {
             rule: read("see the fleet"),
             text: "\
 The reply has `agents`, the jobs that are `running`, `queued` and `failed`, `queued_total` and
-`coordinators`.",
+`coordinators`.
+It also has the active and waiting `bookings`, the newest running `pipelines`, and `pipelines_total`.",
         },
         RouteRow {
             heading: "History of an agent",
@@ -89,7 +90,8 @@ The reply has `now_ms` and `history`, with `agent`, `known_since_ms`, `since_ms`
 A period has `start_ms`, `days` and `time`.
 `time` and `total` have `jobs_ms`, `booked_ms`, `idle_ms`, `owner_ms`, `drained_ms`, `faulty_ms` and
 `offline_ms`.
-An [incident](json.md#history-of-agents) has `at_ms`, `kind`, `message` and `jobs`.",
+An [incident](json.md#history-of-agents) has `at_ms`, `kind`, `message` and `jobs`.
+`readable_jobs` lists those of the jobs that you may read.",
         },
         RouteRow {
             heading: "List jobs",
@@ -204,7 +206,18 @@ With `limit`, it is one page of sweeps that have `trials_begun` in place of thei
             routes: &["GET /api/sweeps/{name}"],
             rule: read("see sweeps"),
             text: "\
-The reply has `sweep`, `ranked`, `jobs`, `curves`, `idle_keys` and `warnings`.",
+The reply has `sweep`, `ranked`, `jobs`, `curves`, `idle_keys` and `warnings`.
+For its owner and admins, `settings` has `priority` and `max_concurrent`.",
+        },
+        RouteRow {
+            heading: "List pipelines",
+            routes: &["GET /api/pipelines"],
+            rule: read("see pipelines"),
+            text: "\
+The reply has one page of [`pipelines`](json.md#sweeps-and-pipelines), newest first, `total` and
+`next`.
+The query takes `limit`, and as `after` the `next` of the previous page.
+`can_read` of a stage says whether you may read its job.",
         },
         RouteRow {
             heading: "Follow the fleet",
@@ -306,7 +319,7 @@ The reply has `id` and `warnings`.",
             text: "\
 The body has `change`, which is `pause`, `resume`, `cancel`, or `retry`.
 It may also be `extend` or `concurrency` with a number of `trials`, or `priority` with `priority`.
-The reply is the sweep.",
+The reply is the sweep, with the `warnings` of the change.",
         },
         RouteRow {
             heading: "Ask results a question",
@@ -469,6 +482,8 @@ const WEB_UI: RouteGroup = RouteGroup {
                 "GET /compare",
                 "GET /sweeps",
                 "GET /sweeps/{name}",
+                "GET /pipelines",
+                "GET /agents/{agent}",
                 "GET /results",
                 "GET /new",
                 "GET /sign-in",

@@ -1,9 +1,11 @@
 //! The history of an agent as JSON.
 
+use std::collections::BTreeSet;
+
 use axum::Json;
 use axum::extract::{Path, Query};
-use fleetune_shared::AgentName;
 use fleetune_shared::internal::AgentHistoryQuery;
+use fleetune_shared::{AgentName, JobId};
 use serde_json::json;
 
 use super::{JsonReply, Visit};
@@ -18,5 +20,11 @@ pub(super) async fn history(
     let name = AgentName::try_from(name).map_err(|error| Error::Invalid(error.to_string()))?;
     let query = AgentHistoryQuery { agent: Some(name), ..query };
     let histories = read(&visit.coordinator, &visit.caller, query).await?;
-    Ok(Json(json!({"history": histories.first(), "now_ms": visit.coordinator.clock.now_ms()})))
+    let incidents = histories.iter().flat_map(|history| &history.incidents);
+    let jobs: BTreeSet<JobId> = incidents.flat_map(|it| &it.jobs).copied().collect();
+    let readable: Vec<JobId> = visit
+        .read(move |views| jobs.into_iter().filter(|id| views.can_read(*id)).collect())
+        .await?;
+    let now_ms = visit.coordinator.clock.now_ms();
+    Ok(Json(json!({"history": histories.first(), "readable_jobs": readable, "now_ms": now_ms})))
 }

@@ -13,7 +13,7 @@ use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::internal::{
     AgentDetails, GroupFilter, GroupKind, GroupPosition, HasKeys, Importances, JobLine,
-    SweepAdjustment, SweepDetails, written_recipe,
+    PipelineDetails, SweepAdjustment, SweepDetails, written_recipe,
 };
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
@@ -30,13 +30,17 @@ use super::{JsonReply, Visit, WebError};
 use crate::cluster;
 use crate::error::Error;
 use crate::journal::LogLine;
-use crate::requests::{Caller, Identity, Views, control, model_card, sweep_control, sweeps};
+use crate::requests::{
+    Caller, Identity, Views, bookings, control, model_card, sweep_control, sweeps,
+};
 use crate::tasks::spawn_blocking;
 
 /// Maximum number of waiting jobs in the overview.
 const QUEUE_SHOWN: u32 = 200;
 /// Maximum number of failed jobs in the overview.
 const FAILED_SHOWN: u32 = 10;
+/// Maximum number of running pipelines in the overview.
+const PIPELINES_SHOWN: u32 = 10;
 /// Maximum number of results that answer one question.
 pub const COMPARED_RESULTS_MAX: usize = 4;
 /// Maximum length of an answer.
@@ -54,7 +58,7 @@ pub(super) fn visitor(caller: &Caller) -> Value {
 }
 
 /// Returns the state of the fleet for its page.
-pub(super) fn overview(views: &Views<'_>) -> Value {
+pub(super) fn overview(views: &Views<'_>) -> Result<Value, Error> {
     let page = |phases: &[JobPhase], limit| {
         let filter = JobFilter { phases: phases.to_vec(), limit, ..JobFilter::default() };
         views.page(&filter)
@@ -69,18 +73,23 @@ pub(super) fn overview(views: &Views<'_>) -> Value {
         value["unavailable"] = json!(unavailable);
         value
     };
-    json!({
+    let filter = GroupFilter { unfinished: true, limit: Some(PIPELINES_SHOWN), after: None };
+    let pipelines = views.pipelines(&filter)?.map(|it| with_access(views, &it));
+    Ok(json!({
         "agents": views.agents().into_iter().map(agent).collect::<Vec<_>>(),
         "running": running.jobs,
         "queued": queue.jobs,
         "queued_total": queue.total,
         "failed": failed.jobs,
+        "bookings": bookings::list(views, false),
+        "pipelines": pipelines.groups,
+        "pipelines_total": pipelines.total,
         "coordinators": cluster::health(views.coordinator),
-    })
+    }))
 }
 
 pub(super) async fn fleet(visit: Visit) -> JsonReply {
-    let mut fleet = visit.read(overview).await?;
+    let mut fleet = visit.read(overview).await??;
     fleet["visitor"] = visitor(&visit.caller);
     fleet["now_ms"] = visit.coordinator.clock.now_ms().into();
     Ok(Json(fleet))
@@ -308,13 +317,25 @@ fn with_best(sweep: &SweepDetails) -> Value {
 }
 
 #[derive(Deserialize)]
-pub(super) struct SweepsQuery {
+pub(super) struct GroupsQuery {
     limit: Option<u32>,
     /// `next` of the previous page.
     after: Option<String>,
 }
 
-/// Reads the position of a sweep from `TIME:NAME`.
+impl GroupsQuery {
+    fn filter(&self) -> Result<GroupFilter, Error> {
+        let after = self.after.as_deref().map(position).transpose()?;
+        Ok(GroupFilter { after, limit: self.limit, ..GroupFilter::default() })
+    }
+}
+
+/// Writes a position for [`position`].
+fn position_text((ms, name): GroupPosition) -> String {
+    format!("{ms}:{name}")
+}
+
+/// Reads the position of a sweep or a pipeline from `TIME:NAME`.
 fn position(text: &str) -> Result<GroupPosition, Error> {
     let parts = text.split_once(':');
     let found = parts.and_then(|(ms, name)| Some((ms.parse::<u64>().ok()?, name.to_owned())));
@@ -323,9 +344,8 @@ fn position(text: &str) -> Result<GroupPosition, Error> {
 
 /// Returns a page of sweeps without their trials. Without a query, it returns all with their
 /// trials, which released programs read.
-pub(super) async fn sweeps(visit: Visit, Query(query): Query<SweepsQuery>) -> JsonReply {
-    let after = query.after.as_deref().map(position).transpose()?;
-    let filter = GroupFilter { after, limit: query.limit, ..GroupFilter::default() };
+pub(super) async fn sweeps(visit: Visit, Query(query): Query<GroupsQuery>) -> JsonReply {
+    let filter = query.filter()?;
     let read = move |views: &Views<'_>| -> Result<Value, Error> {
         if filter == GroupFilter::default() {
             let all = views.all(GroupKind::Sweep, |name| {
@@ -334,12 +354,43 @@ pub(super) async fn sweeps(visit: Visit, Query(query): Query<SweepsQuery>) -> Js
             return Ok(json!({"sweeps": all}));
         }
         let page = views.sweeps(&filter)?;
-        let next = page.next.map(|(ms, name)| format!("{ms}:{name}"));
+        let next = page.next.map(position_text);
         Ok(json!({"sweeps": page.groups, "total": page.total, "next": next}))
     };
     let mut found = visit.read(read).await??;
     found["visitor"] = visitor(&visit.caller);
+    found["now_ms"] = visit.coordinator.clock.now_ms().into();
     Ok(Json(found))
+}
+
+/// Returns a pipeline whose stages say whether the visitor may read their jobs.
+fn with_access(views: &Views<'_>, pipeline: &PipelineDetails) -> Value {
+    let mut value = json!(pipeline);
+    for (index, stage) in pipeline.stages.iter().enumerate() {
+        value["stages"][index]["can_read"] = stage.job.is_some_and(|id| views.can_read(id)).into();
+    }
+    value
+}
+
+/// Returns a page of pipelines.
+pub(super) async fn pipelines(visit: Visit, Query(query): Query<GroupsQuery>) -> JsonReply {
+    let filter = query.filter()?;
+    let read = move |views: &Views<'_>| -> Result<Value, Error> {
+        let page = views.pipelines(&filter)?.map(|it| with_access(views, &it));
+        Ok(json!({
+            "pipelines": page.groups, "total": page.total, "next": page.next.map(position_text),
+            "visitor": visitor(views.caller), "now_ms": views.coordinator.clock.now_ms(),
+        }))
+    };
+    Ok(Json(visit.read(read).await??))
+}
+
+/// Returns the values that the owner of a sweep can change; `None` for other visitors.
+fn sweep_settings(views: &Views<'_>, name: &str) -> Option<Value> {
+    let sweep = views.state().sweep(name).filter(|it| views.caller.owns(&it.spec.user))?;
+    let recipe = &sweep.spec.recipe;
+    let max_concurrent = recipe.sweep.as_ref().and_then(|it| it.max_concurrent);
+    Some(json!({"priority": recipe.priority, "max_concurrent": max_concurrent}))
 }
 
 pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
@@ -362,6 +413,8 @@ pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
         Ok(json!({
             "sweep": with_best(&sweep), "ranked": ranked, "jobs": jobs, "curves": curves,
             "idle_keys": idle, "warnings": warnings,
+            "settings": sweep_settings(views, &sweep.name),
+            "now_ms": views.coordinator.clock.now_ms(),
         }))
     };
     let mut found = visit.read(read).await??;
@@ -385,12 +438,16 @@ pub(super) async fn change_sweep(
     Json(change): Json<AnySweepChange>,
 ) -> JsonReply {
     let (coordinator, caller) = (&visit.coordinator, &visit.caller);
+    let mut warnings = Vec::new();
     let sweep = match change {
         AnySweepChange::Change(change) => sweeps::apply(coordinator, caller, name, change).await?,
         AnySweepChange::Adjustment(adjustment) => {
-            sweep_control::adjust(coordinator, caller, &name, adjustment).await?;
+            warnings =
+                sweep_control::adjust(coordinator, caller, &name, adjustment).await?.warnings;
             visit.read(move |views| views.sweep(&name, Importances::Computed)).await??
         }
     };
-    Ok(Json(json!(sweep)))
+    let mut reply = json!(sweep);
+    reply["warnings"] = json!(warnings);
+    Ok(Json(reply))
 }

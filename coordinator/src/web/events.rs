@@ -73,7 +73,7 @@ where
 /// Sends the state of the fleet after every change.
 pub(super) async fn fleet(visit: Visit) -> Result<Events, WebError> {
     stream(visit, Value::Null, |visit, before| async move {
-        let now = visit.read(api::overview).await.ok()?;
+        let now = visit.read(api::overview).await.ok()?.ok()?;
         if now == before {
             return Some((before, Vec::new()));
         }

@@ -119,6 +119,7 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/compare", get(compare::json))
         .route("/api/compare.csv", get(compare::csv))
         .route("/api/demand", get(demand::demand))
+        .route("/api/pipelines", get(api::pipelines))
         .route("/api/plan", post(new_job::plan))
         .route("/api/sweeps", get(api::sweeps))
         .route("/api/sweeps/{name}", get(api::sweep).post(api::change_sweep))

@@ -11,17 +11,22 @@ use axum::routing::get;
 use super::Web;
 
 /// Paths of the pages, with their titles and scripts.
-const PAGES: [(&str, &str, &str); 9] = [
+const PAGES: [(&str, &str, &str); 11] = [
     ("/", "Fleet", "fleet.js"),
+    ("/agents/{agent}", "Machine", "machine.js"),
     ("/jobs", "Jobs", "jobs.js"),
     ("/jobs/{id}", "Job", "job.js"),
     ("/sweeps", "Sweeps", "sweeps.js"),
     ("/sweeps/{name}", "Sweep", "sweep.js"),
+    ("/pipelines", "Pipelines", "pipelines.js"),
     ("/compare", "Compare", "compare.js"),
     ("/results", "Adapters", "results.js"),
     ("/new", "New job", "new.js"),
     ("/sign-in", "Sign in", "sign-in.js"),
 ];
+
+/// Scripts of pages that import other files. Like all scripts, they see the names of `common.js`.
+const MODULES: [&str; 5] = ["fleet.js", "machine.js", "sweeps.js", "sweep.js", "pipelines.js"];
 
 macro_rules! assets {
     ($($name:literal),+) => {
@@ -29,7 +34,7 @@ macro_rules! assets {
     };
 }
 
-const ASSETS: [(&str, &str); 19] = assets![
+const ASSETS: [(&str, &str); 27] = assets![
     "style.css",
     "icon.svg",
     "common.js",
@@ -39,11 +44,19 @@ const ASSETS: [(&str, &str); 19] = assets![
     "generated.js",
     "charts.js",
     "answers.js",
+    "times.js",
+    "tables.js",
     "fleet.js",
+    "fleet-parts.js",
+    "machine.js",
     "jobs.js",
     "job.js",
     "sweeps.js",
     "sweep.js",
+    "sweep-controls.js",
+    "sweep-progress.js",
+    "pipelines.js",
+    "pipeline-table.js",
     "choice.js",
     "compare.js",
     "results.js",
@@ -69,6 +82,7 @@ pub(super) fn router() -> Router<Web> {
 /// assets until an upgrade.
 fn page(title: &str, script: &str) -> String {
     let assets = format!("/assets/{}", *VERSION);
+    let loading = if MODULES.contains(&script) { r#"type="module""# } else { "defer" };
     format!(
         r#"<!doctype html>
 <html lang="en">
@@ -85,7 +99,7 @@ fn page(title: &str, script: &str) -> String {
 <script src="{assets}/charts.js" defer></script>
 <script src="{assets}/choice.js" defer></script>
 <script src="{assets}/answers.js" defer></script>
-<script src="{assets}/{script}" defer></script>
+<script src="{assets}/{script}" {loading}></script>
 <body>
 <main id="main"><p class="muted">Loading…</p><noscript><p>This page needs JavaScript. `fleetune jobs` shows the same in a terminal.</p></noscript></main>
 </html>
@@ -125,5 +139,20 @@ mod tests {
         for (_, _, script) in PAGES {
             assert!(ASSETS.iter().any(|(name, _)| *name == script), "{script}");
         }
+    }
+
+    #[test]
+    fn imported_files_are_assets() {
+        let mut imports = 0;
+        for (name, text) in ASSETS {
+            let is_page = PAGES.iter().any(|(_, _, script)| *script == name);
+            for rest in text.split("} from \"./").skip(1) {
+                let (file, _) = rest.split_once('"').unwrap();
+                assert!(ASSETS.iter().any(|(known, _)| *known == file), "{name}: {file}");
+                assert!(!is_page || MODULES.contains(&name), "{name} is no module");
+                imports += 1;
+            }
+        }
+        assert!(imports >= MODULES.len());
     }
 }

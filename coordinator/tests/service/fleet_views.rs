@@ -126,9 +126,15 @@ async fn names_lists_and_the_overview_are_the_same_from_released_routes() {
     let derived = older.views().sweep(&name, Importances::Omitted).await.unwrap();
     assert_eq!(derived.extras.trial_counts, None);
 
+    assert_eq!(get(&client, "/api/fleet").await["pipelines"][0]["name"], "steps");
     client.change_sweep(&name, SweepChange::Cancel).await.unwrap();
     client.cancel_pipeline("steps").await.unwrap();
     let overview = Box::pin(client.views().overview()).await.unwrap();
     assert_eq!((overview.sweeps.len(), overview.pipelines.len()), (1, 0));
+    assert_eq!(get(&client, "/api/fleet").await["pipelines_total"], 0);
+    let listed = get(&client, "/api/pipelines?limit=1").await;
+    assert_eq!(listed["pipelines"][0]["phase"], "cancelled");
+    let rest = get(&client, "/api/pipelines?after=0:steps").await;
+    assert_eq!(rest["pipelines"], Value::Array(Vec::new()));
     rig.stop().await;
 }

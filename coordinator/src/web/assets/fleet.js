@@ -1,5 +1,5 @@
 // The fleet: what the GPUs do, what waits and why, what failed.
-"use strict";
+import { agentLink, bookedBy, bookingSection, goneAgents, isGone, pipelineSection } from "./fleet-parts.js";
 const opened = new Set();
 const timeLeft = (job) => job.expected_end_ms ? Math.max(0, job.expected_end_ms - now) : null;
 
@@ -14,11 +14,11 @@ function running(job) {
 function gpu(agent, jobs, scale) {
   const t = agent.telemetry, total = agent.offer.gpu.vram_bytes_total, others = agent.offer.vram_bytes_foreign, reserved = agent.vram_bytes_reserved;
   const own = jobs.filter((job) => agent.jobs.includes(job.id));
-  const free = agent.connected && !agent.unavailable && !agent.draining;
-  return html`<tr role="row"><th role="rowheader" scope="row"><b>${agent.name}</b><div class="muted small">${gpuName(agent.offer.gpu)}</div></th>
+  const free = agent.connected && !agent.unavailable && !agent.draining && !agent.booking;
+  return html`<tr role="row"><th role="rowheader" scope="row">${agentLink(agent.name)}<div class="muted small">${gpuName(agent.offer.gpu)}${agent.temporary && ", temporary"}</div></th>
     <td role="cell" class="memory">${memoryBar({ total, reserved, others, away: !agent.connected }, scale)}<div class="line small">${free ? html`<span><b>${gib(agent.vram_bytes_available)} free</b> of ${gib(total)}</span>` : html`<span class="muted">${gib(total)}</span>`}${agent.connected && html`<span class="muted">others ${gib(others)}</span>`}</div></td>
     ${t && agent.connected ? html`<td role="cell" class="n inline" data-label="load">${t.utilization_percent ?? "–"} %</td><td role="cell" class="n inline ${t.throttled.includes("heat") && "warn"}">${t.celsius ?? "–"} °C${t.throttled.includes("heat") && html`<div class="small">slowed by heat</div>`}</td><td role="cell" class="n inline">${t.milliwatts ? `${Math.ceil(t.milliwatts / 1000)} W` : "–"}</td>` : html`<td role="cell" class="n inline muted" colspan="3"></td>`}
-    <td role="cell" class="runs">${own.length ? own.map(running) : !agent.connected ? html`<span class="warn">away</span>` : agent.unavailable ? html`<span class="muted">${agent.unavailable}</span>` : agent.draining ? html`<span class="muted">draining</span>` : html`<span class="muted">idle</span>`}</td></tr>`;
+    <td role="cell" class="runs">${own.length ? own.map(running) : !agent.connected ? html`<span class="warn">away</span>` : agent.booking ? bookedBy(agent.booking) : agent.unavailable ? html`<span class="muted">${agent.unavailable}</span>` : agent.draining ? html`<span class="muted">draining</span>` : html`<span class="muted">idle</span>`}</td></tr>`;
 }
 const begins = (job) => job.expected_start_ms ? html`<span title="${clock(job.expected_start_ms)}">in ${duration(job.expected_start_ms - now)}</span>` : html`<span class="muted">unknown</span>`;
 const waits = (job, group) => html`<tr role="row" ${group && !opened.has(group) && html`hidden`} ${group && html`data-group="${group}"`}><td role="cell">${jobLink(job)}<div class="muted small">${job.user ? `${job.user}, ` : ""}${size(job.vram_bytes_needed)} estimated</div></td><td role="cell">${prose(job.waiting)}</td><td role="cell" class="n" data-label="starts">${begins(job)}</td></tr>`;
@@ -52,15 +52,17 @@ function coordinatorTable({ members }) {
       <td role="cell" class="n inline" data-label="lag">${count(m.lag)}</td><td role="cell" class="n inline ${m.blobs_missing > 0 && "warn"}" data-label="files missing">${count(m.blobs_missing)}</td><td role="cell" class="inline" data-label="version">${m.version}</td></tr>`)}</tbody></table></section>`;
 }
 
-function draw({ agents, running: jobs, queued, queued_total, failed, coordinators }) {
-  if (!agents.length) return fill("#main", html`<div class="head"><div><h1>No GPU has joined yet</h1>${coordinatorWarnings(coordinators)}</div></div>
+function draw({ agents: all, running: jobs, queued, queued_total, failed, coordinators, bookings, pipelines, pipelines_total }) {
+  if (!all.length) return fill("#main", html`<div class="head"><div><h1>No GPU has joined yet</h1>${coordinatorWarnings(coordinators)}</div></div>
     <div class="empty"><strong>Add the first one</strong><ol><li>On the machine of the coordinator, create a token. It works once and for 15 minutes.<pre class="recipe wrap">fleetune token create --agent</pre></li>
       <li>On the machine with the GPU, run the line that it prints.</li></ol></div>${coordinatorTable(coordinators)}`);
+  const agents = all.filter((a) => !isGone(a));
   const count = (test) => agents.filter(test).length;
-  const busy = count((a) => a.connected && a.jobs.length), away = count((a) => !a.connected), unavailable = count((a) => a.connected && (a.unavailable || a.draining) && !a.jobs.length);
-  const idle = agents.length - busy - away - unavailable, scale = Math.max(GiB, ...agents.map((a) => a.offer.gpu.vram_bytes_total));
-  const headline = [busy && `${many(busy, "GPU")} training`, idle && `${idle} idle`, unavailable && `${unavailable} not available`, away && `${away} away`].filter(Boolean).join(", ");
-  const roomiest = agents.filter((a) => a.connected && !a.unavailable && !a.draining).sort((a, b) => b.vram_bytes_available - a.vram_bytes_available)[0];
+  const busy = count((a) => a.connected && a.jobs.length), away = count((a) => !a.connected), unavailable = count((a) => a.connected && (a.unavailable || a.draining) && !a.jobs.length && !a.booking);
+  const booked = count((a) => a.connected && a.booking);
+  const idle = agents.length - busy - booked - away - unavailable, scale = Math.max(GiB, ...agents.map((a) => a.offer.gpu.vram_bytes_total));
+  const headline = [busy && `${many(busy, "GPU")} training`, booked && `${booked} booked`, idle && `${idle} idle`, unavailable && `${unavailable} not available`, away && `${away} away`].filter(Boolean).join(", ") || "No GPU is connected";
+  const roomiest = agents.filter((a) => a.connected && !a.unavailable && !a.draining && !a.booking).sort((a, b) => b.vram_bytes_available - a.vram_bytes_available)[0];
   const own = [...jobs, ...queued].filter((job) => visitor.name && job.user === visitor.name).slice(0, 8);
   const cpus = count((a) => a.offer.gpu.device === "cpu");
   const recent = failed.filter((job) => now - job.ended_ms < 12 * 60 * MINUTE).length;
@@ -68,9 +70,9 @@ function draw({ agents, running: jobs, queued, queued_total, failed, coordinator
   fill("#main", html`<div class="head"><div><h1>${headline}</h1><p class="muted">${cpus > 0 && html`<span class="warn">${cpus === 1 ? "A CPU stands in for one GPU" : `CPUs stand in for ${cpus} GPUs`}.</span> `}${queued_total ? `${many(queued_total, "job")} queued` : "No job is queued"}${recent > 0 && html`, <a class="bad" href="#failed">${recent} failed today</a>`}. ${roomiest && `Most free memory: ${gib(roomiest.vram_bytes_available)} on ${roomiest.name}.`}</p>
       ${coordinatorWarnings(coordinators)}${own.length > 0 && html`<p>Yours: ${own.map((job, i) => html`${i > 0 && ", "}<a href="/jobs/${job.id}">${job.name}</a> ${timeLeft(job) !== null ? `${duration(timeLeft(job))} left` : job.phase}`)}</p>`}</div></div>
     <div class="two"><div><section aria-labelledby="gpus"><div class="title"><h2 id="gpus">GPUs</h2>${memoryKey()}</div>
-      <table role="table" class="gpus stack"><thead><tr role="row"><th role="columnheader">GPU</th><th role="columnheader">Memory</th><th role="columnheader" class="n">Load</th><th role="columnheader" class="n">Temp</th><th role="columnheader" class="n">Power</th><th role="columnheader">Running</th></tr></thead><tbody>${agents.map((a) => gpu(a, jobs, scale))}</tbody></table></section>${coordinatorTable(coordinators)}</div>
+      <table role="table" class="gpus stack" ${!agents.length && html`hidden`}><thead><tr role="row"><th role="columnheader">GPU</th><th role="columnheader">Memory</th><th role="columnheader" class="n">Load</th><th role="columnheader" class="n">Temp</th><th role="columnheader" class="n">Power</th><th role="columnheader">Running</th></tr></thead><tbody>${agents.map((a) => gpu(a, jobs, scale))}</tbody></table>${goneAgents(all.filter(isGone))}</section>${pipelineSection(pipelines, pipelines_total)}${coordinatorTable(coordinators)}</div>
     <div><section aria-labelledby="queue"><div class="title"><h2 id="queue">Queue <span class="count">${queued_total || ""}</span></h2></div>
-      ${queued.length ? html`<table role="table" class="jobs stack"><thead><tr role="row"><th role="columnheader">Job</th><th role="columnheader">Why it waits</th><th role="columnheader" class="n">Starts</th></tr></thead><tbody>${queue(queued)}</tbody></table>` : html`<p class="empty">No job waits.</p>`}</section>
+      ${queued.length ? html`<table role="table" class="jobs stack"><thead><tr role="row"><th role="columnheader">Job</th><th role="columnheader">Why it waits</th><th role="columnheader" class="n">Starts</th></tr></thead><tbody>${queue(queued)}</tbody></table>` : html`<p class="empty">No job waits.</p>`}</section>${bookingSection(bookings)}
     <section aria-labelledby="failed"><div class="title"><h2 id="failed">Failed</h2><a href="/jobs?phase=failed">All</a></div>
       ${failed.length ? html`<table role="table" class="jobs stack"><thead><tr role="row"><th role="columnheader">Job</th><th role="columnheader">Why it failed</th></tr></thead><tbody>${failed.map((job) => html`<tr role="row"><td role="cell">${jobLink(job)}<div class="muted small">${job.user ? html`${job.user}, ` : ""}${ago(job.ended_ms)}</div></td><td role="cell">${prose(job.failure?.message)}</td></tr>`)}</tbody></table>` : html`<p class="empty">No job has failed.</p>`}</section></div></div>`);
   for (const button of $$(".group")) {

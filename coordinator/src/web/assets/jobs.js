@@ -2,7 +2,7 @@
 "use strict";
 const PHASES = ["queued", "running", "paused", "succeeded", "failed", "cancelled", "pruned"];
 const PAGE = 100, colours = { failed: "bad", succeeded: "muted", cancelled: "muted", pruned: "muted", running: "good" };
-// Metrics that have a column until the visitor chooses others.
+// Metrics that have a column until the visitor chooses others, beside those by which the jobs were chosen.
 const USUAL = ["eval_loss", "eval_reward", "eval_exact_match", "eval_acc", "eval_macro_f1"];
 const request = () => `/api/jobs?${parameters({ limit: PAGE, offset: wholeNumber("offset") ?? 0, ...remembered("find", "phase", "tag", "sort") })}`;
 const listed = (key) => (query.get(key) ?? "").split(",").filter(Boolean);
@@ -12,8 +12,8 @@ const order = () => query.get("sort") || "-id";
 const sortKey = () => order().replace(/^-/, "");
 // Returns the columns. `first` is the order after the first click, which for a metric is best first.
 function columns() {
-  const names = query.has("columns") ? listed("columns") : USUAL.filter((name) => name in page.metrics);
-  const metric = (key) => ({ key, title: key, first: page.metrics[key] === "maximize" ? `-${key}` : key, isNumber: true, label: key, cell: (job) => key in job.metrics && measured(job.metrics[key]) });
+  const names = query.has("columns") ? listed("columns") : [...USUAL, ...page.jobs.map((job) => job.chosen_by?.metric)].filter((name) => name in page.metrics);
+  const metric = (key) => ({ key, title: key, first: page.metrics[key] === "maximize" ? `-${key}` : key, isNumber: true, label: key, cell: (job) => key in job.metrics && (job.chosen_by?.metric === key ? html`<strong title="The result was chosen by this score">${measured(job.metrics[key])}</strong>` : measured(job.metrics[key])) });
   return [{ key: "phase", title: "Phase", cell: (job) => html`<span class="${colours[job.phase]}">${phaseOf(job)}</span>` },
     ...[...new Set([...names, ...sortKey() in page.metrics ? [sortKey()] : []])].map(metric),
     { key: "steps", first: "-steps", title: "Steps", isNumber: true, label: "steps", cell: (job) => job.steps !== null && number(job.steps) },

@@ -1,5 +1,6 @@
 // A sweep: which trial is best, and which values made it so. A row, a curve and a line of the same trial are marked together.
-"use strict";
+import { drawControls } from "./sweep-controls.js";
+import { progressFigures } from "./sweep-progress.js";
 const name = location.pathname.split("/").pop();
 const numeric = (text) => text !== undefined && text !== "" && !Number.isNaN(Number(text)) ? Number(text) : null;
 
@@ -12,12 +13,10 @@ function draw({ sweep, ranked, jobs, curves, warnings }) {
   const remarks = best ? [seeds && `mean of ${seeds} seeds, for which job ${best.job} with the first seed stands`, sweep.tie_break].filter(Boolean).join("; ") : "";
   const byId = new Map(jobs.map((job) => [job.id, job])), jobOf = (trial) => byId.get(trial.job);
   const phase = (trial) => trial.excluded ? "excluded" : jobOf(trial) ? phaseOf(jobOf(trial)) : "";
-  const count = (wanted) => sweep.trials.filter((trial) => phase(trial) === wanted).length;
   const value = (trial) => last(trial) ? last(trial).value === null ? "diverged" : loss(last(trial).value) : "–";
-  const action = (change, text) => html`<button data-change="${change}">${text}</button>`;
   fill("#main", html`<div class="head"><div><h1>${sweep.name}${best && `: best ${sweep.metric} ${loss(sweep.best_value)}`}</h1>
-      <p class="muted">${bestValues(sweep) && `${bestValues(sweep)}. `}${remarks && `The best is ${seeds ? "the " : ""}${remarks}. `}${sweep.trials.length} of ${sweep.trials_max} trials by ${sweep.strategy}: ${["succeeded", "stopped", "pruned", "running", "stopping", "paused", "queued", "failed", "excluded"].filter(count).map((p) => `${count(p)} ${p}`).join(", ")}. ${number(sweep.gpu_ms / 3.6e6, 2)} GPU-hours. Ranked by ${sweep.metric}, ${sweep.goal === "maximize" ? "higher" : "lower"} is better.</p>${sweep.note && html`<p class="warn">${sweep.note}</p>`}${warnings.map((text) => html`<p class="warn">${prose(text)}</p>`)}</div>
-      ${may() && ["running", "paused"].includes(sweep.phase) && html`<div class="actions">${sweep.phase === "running" ? action("pause", "Pause") : action("resume", "Resume")}<button class="danger" data-change="cancel">Cancel sweep</button></div>`}</div>
+      <p class="muted">${bestValues(sweep) && `${bestValues(sweep)}. `}${remarks && `The best is ${seeds ? "the " : ""}${remarks}. `}${sweep.trials.length} of ${sweep.trials_max} trials by ${sweep.strategy}. ${number(sweep.gpu_ms / 3.6e6, 2)} GPU-hours. Ranked by ${sweep.metric}, ${sweep.goal === "maximize" ? "higher" : "lower"} is better.</p>${sweep.note && html`<p class="warn">${sweep.note}</p>`}${warnings.map((text) => html`<p class="warn">${prose(text)}</p>`)}<div id="outcome" aria-live="polite"></div></div>
+      <div class="actions" id="controls"></div></div><dl class="figures" id="progress"></dl>
     <div class="side even"><section aria-labelledby="trials"><div class="title"><h2 id="trials">Trials</h2><span id="choice"></span></div><div class="scroll" tabindex="0" role="region" aria-label="Table of trials"><table class="dense"><thead><tr><th>Job</th>${seeds && html`<th class="n" title="Only groups with all seeds can be the best">Mean over seeds</th>`}<th class="n">${sweep.metric}</th>${lossDecides && html`<th class="n" title="Decides between equal values">Held-out loss</th>`}${rung > 0 && html`<th class="n">Seen</th>`}<th>Phase</th>${keys.map((key) => html`<th class="n">${key}</th>`)}</tr></thead>
       <tbody>${order.map((trial) => html`<tr data-id="${trial.job}"><td class="chooses">${choiceBox(jobOf(trial))}${jobOf(trial) && !jobOf(trial).private ? html`<a href="/jobs/${trial.job}">${trial.job}</a>` : html`<span>${trial.job ?? "–"}</span>`}</td>${seeds && html`<td class="n nowrap">${mean(groupOf(trial))}</td>`}<td class="n">${trial === best ? html`<b>${value(trial)}</b>` : value(trial)}</td>${lossDecides && html`<td class="n">${loss(last(trial)?.eval_loss)}</td>`}${rung > 0 && html`<td class="n">${last(trial) ? percent(sweep.rungs[last(trial).rung]) : "–"}</td>`}<td class="nowrap" title="${trial.excluded}">${phase(trial)}</td>${keys.map((key) => html`<td class="n">${trial.values[key]}</td>`)}</tr>`)}</tbody></table></div></section>
     <div><section aria-labelledby="curves-title"><div class="title"><h2 id="curves-title">Curves</h2><span class="muted small">blue: the best quarter</span></div><div id="tools"></div><div id="curves"></div></section>
@@ -45,22 +44,26 @@ function draw({ sweep, ranked, jobs, curves, warnings }) {
   };
   const series = done.map((trial) => ({ id: trial.job, name: `best, job ${trial.job}`, quiet: trial !== best, kind: kind(trial), points: curves[trial.job], isHeldOut: true })).reverse();
   charts.show($("#curves"), [{ name: sweep.metric, title: sweep.metric, isLarge: true, series }]);
-  for (const button of $$("[data-change]")) button.onclick = () => {
-    const change = async () => {
-      try { await api(`/api/sweeps/${name}`, { change: button.dataset.change }); reload(); } catch (error) { button.textContent = error.message; }
-    };
-    if (button.dataset.change === "cancel") confirmed(`Cancel ${sweep.name}?`, "All its trials end now.", "Cancel sweep", change); else change();
-  };
 }
-let shownText = "";
-async function reload() {
-  const data = await api(`/api/sweeps/${name}`), text = JSON.stringify([data.sweep.trials, data.sweep.phase, data.jobs.map((job) => job.phase)]);
-  if (text !== shownText) draw(data);
+let shownText = "", isLive = false;
+// The expected end changes all the time, so only it is drawn each time.
+function show(data) {
+  const { sweep, jobs, warnings, settings } = data, focus = document.activeElement.id;
+  const text = JSON.stringify([sweep.trials, sweep.phase, jobs.map((job) => job.phase), warnings, settings]);
+  if (text !== shownText) {
+    draw(data);
+    drawControls(data, reload);
+    document.getElementById(focus)?.focus({ preventScroll: true });
+  }
   shownText = text;
-  return data;
+  fill("#progress", progressFigures(sweep));
+  // A retry lets a sweep that has ended run again.
+  if (isLive || !["running", "paused"].includes(sweep.phase)) return;
+  isLive = true;
+  live("/events/fleet", { fleet: reload });
 }
+const reload = async () => show(await api(`/api/sweeps/${name}`));
 start("Sweeps", `/api/sweeps/${name}`, (data) => {
-  draw(data);
+  show(data);
   markOnHover($("#main"));
-  if (["running", "paused"].includes(data.sweep.phase)) live("/events/fleet", { fleet: reload });
 });

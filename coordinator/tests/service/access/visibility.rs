@@ -125,7 +125,7 @@ async fn no_list_shows_values_losses_messages_or_hashes_to_others() {
     ];
     let lists = "Fleet/ListJobs,Fleet/Overview,Fleet/ListAgents,Fleet/ListSweeps,Fleet/ListPipelines,\
         GET /metrics,GET /api/fleet,GET /events/fleet,GET /api/jobs,GET /api/results,GET /api/sweeps,\
-        GET /api/sweeps/sweep";
+        GET /api/sweeps/sweep,GET /api/pipelines";
     requests.extend(lists.split(',').map(|route| (route, Vec::new())));
     for (route, body) in requests {
         if let Some(method @ ("Queue" | "ListJobs" | "GetJobs" | "WatchJobs")) =

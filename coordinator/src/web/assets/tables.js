@@ -1,0 +1,30 @@
+// Tables whose rows become blocks on a narrow screen, and lists that the coordinator sends in pages.
+
+const PAGE_ROWS = 50;
+
+/** Shows one row for each item. A column has a `title`, a `cell` for an item, and may have `classes` and a `label`. */
+export function stackedTable(kind, columns, items) {
+  const heading = ({ title, classes }) => html`<th role="columnheader" class="${classes}">${title}</th>`;
+  const row = (item) =>
+    columns.map(
+      ({ cell, classes, label }) =>
+        html`<td role="cell" class="${classes}" ${label && html`data-label="${label}"`}>${cell(item)}</td>`,
+    );
+  return html`<table role="table" class="stack ${kind}"><thead><tr role="row">${columns.map(heading)}</tr></thead>
+    <tbody>${items.map((item) => html`<tr role="row">${row(item)}</tr>`)}</tbody></table>`;
+}
+
+/** Starts the page of `sweeps` or `pipelines`. `table` shows a part of the list, and `hint` stands for an empty one. */
+export function startList(kind, table, hint) {
+  const after = query.get("after");
+  start(capital(kind), `/api/${kind}?${parameters({ limit: PAGE_ROWS, after })}`, ({ [kind]: items, total, next }) => {
+    const newest = after && html`<a class="button" href="/${kind}">Newest</a>`;
+    const older = next && html`<a class="button" href="/${kind}?${parameters({ after: next })}">Older ${kind}</a>`;
+    const links = html`<div class="actions pages">${newest}${older}<span class="muted">${number(items.length)} of ${number(total)}</span></div>`;
+    fill(
+      "#main",
+      html`<div class="head"><div><h1>${capital(kind)}</h1></div></div>
+        ${total ? table(items) : html`<p class="empty">${prose(hint)}</p>`}${(newest || older) && links}`,
+    );
+  });
+}

@@ -1,0 +1,18 @@
+// Times of day and expected ends, in the browser's time zone.
+
+/** Shows a time, with its date unless that is today. */
+export function moment(ms) {
+  const date = new Date(ms);
+  const isToday = date.toDateString() === new Date(now).toDateString();
+  const day = isToday ? "" : `${date.toLocaleDateString("en-GB", { day: "numeric", month: "short" })} `;
+  return html`<time class="nowrap" datetime="${date.toISOString()}" title="${date.toLocaleString("en-GB")}">${day}${clock(ms)}</time>`;
+}
+
+/** Shows the end of a sweep or a pipeline: the real one, or the expected one with its range. */
+export function ending({ phase, ended_ms, expected_end }) {
+  if (ended_ms) return html`<span class="muted">${ago(ended_ms)}</span>`;
+  if (!expected_end) return html`<span class="muted">${phase === "running" ? "unknown" : "–"}</span>`;
+  const { at_ms, earliest_ms, latest_ms } = expected_end;
+  const left = at_ms > now ? `in ${duration(at_ms - now)}` : "soon";
+  return html`${left} <small class="range">${moment(earliest_ms)} to ${moment(latest_ms)}</small>`;
+}
