@@ -7,6 +7,7 @@ const os = require("node:os");
 const path = require("node:path");
 const analysis = require("./analysis.cjs");
 const chromium = require("./chromium.cjs");
+const fleet = require("./fleet.cjs");
 
 const root = path.resolve(__dirname, "../..");
 const program = path.resolve(root, process.env.FLEETUNE_PROGRAM || "target/debug/fleetune");
@@ -116,14 +117,16 @@ async function main() {
   const coordinator = start("admin", ["coordinator", "--listen", `0.0.0.0:${port}`]);
   const tries = () => { try { return fleetune(["agents"]); } catch { return null; } };
   await wait("the coordinator", tries);
-  const agents = { attic: ["24GiB", "NVIDIA GeForce RTX 3090"], bench: ["12GiB", "NVIDIA GeForce RTX 3060"], corner: ["8GiB", "NVIDIA GeForce GTX 1080"] };
-  for (const [name, [memory, gpu]] of Object.entries(agents)) {
+  const agents = { attic: ["24GiB", "NVIDIA GeForce RTX 3090"], bench: ["12GiB", "NVIDIA GeForce RTX 3060", "--exit-after-idle", "never"], corner: ["8GiB", "NVIDIA GeForce GTX 1080"],
+    desk: ["16GiB", "NVIDIA GeForce RTX 4080", "--label", "bookable"], "node-8": ["12GiB", "NVIDIA GeForce RTX 3060", "--exit-after-idle", "never"] };
+  for (const [name, [memory, gpu, ...flags]] of Object.entries(agents)) {
     const { token } = fleetune(["token", "create", "--agent"]);
-    start(name, ["agent", "--join", `127.0.0.1:${port}`, "--token", token, "--name", name, "--device", "cpu", "--vram", memory, "--gpu-name", gpu]);
+    start(name, ["agent", "--join", `127.0.0.1:${port}`, "--token", token, "--name", name, "--device", "cpu", "--vram", memory, "--gpu-name", gpu, ...flags]);
   }
   const tokens = Object.fromEntries(["admin", "viewer"].map((role) => [role, fleetune(["token", "create", "--user", role === "admin" ? "ann" : "vic", "--role", role]).token]));
-  await wait("the agents", () => fleetune(["agents"]).filter((agent) => agent.connected).length === 3);
+  await wait("the agents", () => fleetune(["agents"]).filter((agent) => agent.connected).length === Object.keys(agents).length);
   fleetune(["agent", "drain", "corner"]);
+  await fleet.prepare({ fleetune, recipe, folder, wait, isPlain: Boolean(pictures) });
   const submit = (name, keys) => fleetune(["submit", recipe(name, keys)]).id;
   const done = submit(pictures ? "captain-short" : "<b>first</b>", { max_steps: 60, eval_steps: 10 });
   const study = analysis.submit({ fleetune, recipe, folder, isPlain: Boolean(pictures) });
@@ -159,7 +162,7 @@ async function main() {
   const stranger = await open();
   await stranger.goto(`${base}/jobs/${long}`);
   await wait("the sign-in page", () => stranger.url().endsWith("/sign-in"));
-  const asked = ["/api/fleet", "/api/jobs", `/api/jobs/${long}`, "/api/results", "/api/sweeps", "/events/fleet", "/metrics"];
+  const asked = ["/api/fleet", "/api/jobs", `/api/jobs/${long}`, "/api/pipelines", "/api/results", "/api/sweeps", "/events/fleet", "/metrics"];
   const answers = await stranger.evaluate((paths) => Promise.all(paths.map(async (path) => (await fetch(path)).status)), asked);
   check("a stranger sees nothing", answers.every((status) => status === 401), answers.join(" "));
   await stranger.type("#token", "fleetune-user-0-0");
@@ -184,7 +187,7 @@ async function main() {
   await wait("the sweep", () => fleetune(["sweep", "show", sweep]).phase === "ended", 120);
   await wait("the first job", () => fleetune(["job", "show", String(done)]).phase === "succeeded", 60);
   await wait("the job with rewards", () => fleetune(["job", "show", String(rewarded)]).phase === "succeeded", 60);
-  const pages = { fleet: "/", jobs: "/jobs", "job-running": `/jobs/${long}`, "job-waiting": `/jobs/${waiting}`, "job-done": `/jobs/${done}`, sweeps: "/sweeps", sweep: `/sweeps/${sweep}`, compare: `/compare?sweep=${sweep}`, adapters: "/results", "new-job": `/new?from=${done}`, "sign-in": "/sign-in" };
+  const pages = { fleet: "/", machine: "/agents/attic", pipelines: "/pipelines", jobs: "/jobs", "job-running": `/jobs/${long}`, "job-waiting": `/jobs/${waiting}`, "job-done": `/jobs/${done}`, sweeps: "/sweeps", sweep: `/sweeps/${sweep}`, compare: `/compare?sweep=${sweep}`, adapters: "/results", "new-job": `/new?from=${done}`, "sign-in": "/sign-in" };
   await analysis.evaluate({ fleetune, wait }, study);
   Object.assign(pages, { "job-rewards": `/jobs/${rewarded}`, job: `/jobs/${study.good}`, evaluation: `/jobs/${study.evaluation}`, generation: `/jobs/${study.generation}`, differences: `/compare?jobs=${study.good},${study.weak},${study.twin}` });
   const lastParts = { job: "#rows table", evaluation: "#rows table", differences: "#rows .difference", generation: "#outcome table" };
@@ -195,7 +198,7 @@ async function main() {
   };
   if (pictures) {
     await page.emulateMediaFeatures([{ name: "prefers-color-scheme", value: "light" }]);
-    for (const [name, height] of [["fleet", 680], ["job", 1700]]) {
+    for (const [name, height] of [["fleet", 1200], ["job", 1700]]) {
       await page.setViewport({ width: 1440, height });
       await visit(name);
       await page.evaluate(() => $("details[open]")?.removeAttribute("open"));
@@ -238,6 +241,7 @@ async function main() {
   const viewer = await open();
   await signIn(viewer, tokens.viewer);
   await analysis.test({ page, viewer, base, fleetune, check, wait, expectErrors: (text) => { expected = text; } }, { ...study, long });
+  await fleet.test({ page, viewer, base, fleetune, recipe, check, wait });
 
   // Three jobs are chosen and compared, and one of them is stopped meanwhile.
   const day = [["=1+1", 3e-3, 40], ["<i>fast</i>", 1e-2, 40], ["endless", 1e-3, 200000]].map(([name, learning_rate, max_steps]) => submit(name, { learning_rate, max_steps, eval_steps: 10, save_steps: 10 }));

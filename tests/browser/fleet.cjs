@@ -1,0 +1,101 @@
+// Tests bookings, pipelines, temporary agents, a machine's page and the controls of a sweep. No job of it trains.
+const fs = require("node:fs");
+const path = require("node:path");
+
+const NOTE = "<img src=x>";
+/** Keys of a job that waits, because its only GPU is drained. */
+const WAITING = { max_steps: 2, gpu: "1080" };
+
+/** Books `desk` twice, lets `node-8` leave, and submits a pipeline. Then other jobs get neither agent. */
+async function prepare({ fleetune, recipe, folder, wait, isPlain }) {
+  fleetune(["agent", "drain", "node-8"]);
+  fleetune(["book", "4h", "--user", "ann", "--note", isPlain ? "notebook" : NOTE, "--wait"]);
+  fleetune(["book", "90m", "--user", "bob"]);
+  await wait("the end of node-8", () => !fleetune(["agents"]).find(({ name }) => name === "node-8").connected);
+  const file = path.join(folder, "pipeline.yaml");
+  const stages = { sft: { recipe: recipe("captain-sft", WAITING) }, merged: { merge: "sft" } };
+  fs.writeFileSync(file, JSON.stringify({ name: "release", stages }));
+  fleetune(["pipeline", file]);
+}
+
+/** Returns what a test does with one page. */
+function userOf(page, { base, wait }) {
+  const text = (selector) =>
+    page.$$eval(selector, (all) => all.map((element) => element.textContent.replace(/\s+/g, " ").trim()).join("|"));
+  return {
+    text,
+    shows: (selector, pattern) => wait(`${pattern} in ${selector}`, async () => pattern.test(await text(selector))),
+    visit: async (where, selector) => {
+      await page.goto(base + where);
+      await page.waitForSelector(selector);
+    },
+    press: async (selector) => {
+      await page.waitForSelector(selector);
+      await page.evaluate((it) => document.querySelector(it).focus(), selector);
+      await page.keyboard.press("Enter");
+    },
+  };
+}
+
+async function testFleet(tools) {
+  const { page, viewer, fleetune, check } = tools;
+  const { text, shows, visit, press } = userOf(page, tools);
+  await visit("/", ".bookings");
+  const gpus = await text(".gpus tbody tr");
+  check("a GPU says who has booked it", /desk[^|]*booked by ann until/.test(gpus), gpus);
+  check("a temporary agent is marked", /bench[^|]*temporary/.test(gpus) && !gpus.includes("node-8"));
+  const bookings = await text(".bookings tbody tr");
+  check("bookings are listed as text", /ann.*active.*<img src=x>.*desk.*\|.*bob.*waiting/.test(bookings), bookings);
+  const stages = await text(".stages li");
+  check("a pipeline has its stages", /^sft running job \d+\|merged waiting after sft$/.test(stages), stages);
+  check("a stage links to its job", (await page.$('.stages a[href^="/jobs/"]')) !== null);
+
+  const other = userOf(viewer, tools);
+  await other.visit("/", ".bookings");
+  const isHidden = !(await other.text(".bookings")).includes(NOTE) && !(await viewer.$(".stages a"));
+  check("a viewer gets no note and no link to a job", isHidden);
+
+  await press("#gone-title");
+  fleetune(["pipeline", "cancel", "release"]);
+  await shows(".stages", /^$/);
+  check("agents that have left stay unfolded", (await text("#gone[open] a")) === "node-8");
+
+  await Promise.all([page.waitForNavigation(), press("#agent-desk")]);
+  await page.waitForSelector(".hours rect.booked");
+  check("a machine has its booked hours", (await text("h1")) === "desk", await text("#totals dd"));
+  await visit("/pipelines", ".pipelines");
+  check("an ended pipeline is listed", /^release.*cancelled/.test(await text(".pipelines td")));
+}
+
+async function testSweep(tools) {
+  const { page, fleetune, recipe, check, wait } = tools;
+  const { text, shows, visit, press } = userOf(page, tools);
+  const grid = { strategy: "grid", parameters: { r: [2, 4] } };
+  const { sweep } = fleetune(["sweep", recipe("steered", { ...WAITING, sweep: grid })]);
+  const first = await wait("a trial", () => fleetune(["sweep", "show", sweep]).trials[0]?.job);
+  fleetune(["job", "cancel", String(first)]);
+  await wait("a lost trial", () => fleetune(["sweep", "show", sweep]).trials[0].excluded);
+  await visit("/sweeps", ".sweeps");
+  const counts = await text(".sweeps tbody tr:first-child .n.inline");
+  check("the list of sweeps counts trials", counts === "0|0|1|0|1", counts);
+
+  await visit(`/sweeps/${sweep}`, "#retry");
+  await press("#settings");
+  await page.type("[name=priority]", "3");
+  await page.type("[name=max_concurrent]", "2");
+  await page.keyboard.press("Enter");
+  await page.waitForFunction(() => !document.querySelector("dialog"));
+  await press("#retry");
+  await shows("#progress dd", /^0\|0\|2\|0\|0\|/);
+  const settings = await page.evaluate(async (name) => (await api(`/api/sweeps/${name}`)).settings, sweep);
+  const isSet = settings.priority === 3 && settings.max_concurrent === 2;
+  check("a sweep gets a retry, a priority and a concurrency", isSet, JSON.stringify(settings));
+  fleetune(["sweep", "cancel", sweep]);
+}
+
+async function test(tools) {
+  await testFleet(tools);
+  await testSweep(tools);
+}
+
+module.exports = { prepare, test };
