@@ -351,8 +351,7 @@ pub(super) const JSON_KEYS: &str = "\
 ## Sweeps and pipelines
 
 `sweep show` prints one sweep.
-A list of sweeps has no `best`, `typed_values` or `jobs`.
-Nor has it `seed_groups`.
+A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
 
 - `name`, `user`: The sweep and its owner.
 - `phase`, `note`: `running`, `paused`, `ended` or `cancelled`, and why it ended early.
