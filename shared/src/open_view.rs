@@ -16,7 +16,7 @@ use crate::expected_end::ExpectedEnd;
 use crate::recipe::{SweepGoal, SweepStrategy, eval_metric_name};
 use crate::sweep_control::TrialLosses;
 use crate::view::{AgentView, JobSummary, JobView};
-use crate::{JobId, PipelineView, ResultScores, SweepPhase, SweepView, TrainSummary};
+use crate::{JobId, PipelineView, ResultScores, StepMetrics, SweepPhase, SweepView, TrainSummary};
 
 /// Fields of a job that its released views lack. The coordinator states them.
 ///
@@ -25,12 +25,13 @@ use crate::{JobId, PipelineView, ResultScores, SweepPhase, SweepView, TrainSumma
 pub struct JobExtras {
     /// Kind of the job. The released `kind` calls a loop `train`.
     pub job_kind: JobKind,
-    /// Score by which a result was chosen, unless that is the held-out loss or reward.
+    /// Score by which a result was or will be chosen, unless that is the held-out loss or reward.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chosen_by: Option<ChosenBy>,
 }
 
-/// A run's `metric_for_best_model`, with its value for the weights that the run has kept.
+/// A run's `metric_for_best_model`, with its value for the weights that the run has kept. While
+/// it runs, the value is that of its last evaluation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ChosenBy {
     /// Full name, such as `eval_exact_match`.
@@ -46,6 +47,18 @@ impl ChosenBy {
     pub fn of(totals: &TrainSummary, scores: Option<&ResultScores>) -> Option<Self> {
         let metric = eval_metric_name(&totals.best.as_ref()?.metric);
         let value = scores.map_or(totals.eval_metric, |it| it.metrics.get(&metric).copied())?;
+        Self::unless_listed(metric, value)
+    }
+
+    /// Returns it for a run in progress, from the last step that an evaluation followed.
+    #[must_use]
+    pub fn so_far(metric: &str, evaluated: &StepMetrics) -> Option<Self> {
+        let metric = eval_metric_name(metric);
+        let value = *evaluated.extra.get(&metric)?;
+        Self::unless_listed(metric, value)
+    }
+
+    fn unless_listed(metric: String, value: f64) -> Option<Self> {
         let is_listed = matches!(metric.as_str(), "eval_loss" | "eval_reward");
         (value.is_finite() && !is_listed).then_some(Self { metric, value })
     }
@@ -279,7 +292,7 @@ pub struct Overview {
 
 impl Overview {
     /// Maximum number of jobs that have succeeded, and that have failed.
-    pub const ENDED_SHOWN: u32 = 8;
+    pub const ENDED_SHOWN: u32 = 24;
     /// Maximum number of waiting jobs.
     pub const QUEUE_SHOWN: u32 = 100;
 
@@ -325,5 +338,21 @@ mod tests {
         assert_eq!(chosen("rougeL", true), Some(("eval_rougeL".into(), 0.75)));
         assert_eq!(chosen("eval_rougeL", false), Some(("eval_rougeL".into(), 0.5)));
         assert_eq!(chosen("loss", true), None);
+    }
+
+    #[test]
+    fn a_run_in_progress_has_the_value_of_its_last_evaluation() {
+        let step = StepMetrics {
+            step: 4,
+            loss: 2.0,
+            grad_norm: 1.0,
+            learning_rate: 1e-4,
+            supervised_tokens: 10,
+            tokens_per_second: 100.0,
+            epoch: 0.1,
+            extra: [("eval_loss".into(), 1.5), ("eval_chrf".into(), 0.25)].into(),
+        };
+        let values = ["chrf", "loss", "bleu"].map(|it| Some(ChosenBy::so_far(it, &step)?.value));
+        assert_eq!(values, [Some(0.25), None, None]);
     }
 }

@@ -239,7 +239,7 @@ For [another user's job](../operate/security.md#what-others-see), `private` is t
 - `eval_loss`, `eval_loss_best`: The last and the lowest loss on the validation set. For a job
     with a result, `eval_loss` is that of the kept weights.
 - `chosen_by`: The `metric` and `value` of `metric_for_best_model` for the kept weights, unless
-    that is the loss or the reward.
+    that is the loss or the reward. A running job has the value of its last evaluation.
 - `results`: Scores by name, if there are any: those of an `eval` job, or those of a training's
     result on its tasks, such as `eval_exact_match`.
 - `rewards`: [The progress of reinforcement learning](#rewards), only for a job that learns from

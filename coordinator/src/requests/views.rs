@@ -87,9 +87,16 @@ impl<'a> Views<'a> {
             Phase::Succeeded { summary, .. }
             | Phase::Paused { summary, .. }
             | Phase::Pruned { summary, .. } => ChosenBy::of(summary, job.result_scores().as_ref()),
+            Phase::Running(_) => self.score_so_far(job),
             _ => None,
         };
         Open::new(view, JobExtras { job_kind: job.spec.kind(), chosen_by })
+    }
+
+    /// Returns the last value of the metric that will choose the result of a running job.
+    fn score_so_far(&self, job: &Job) -> Option<ChosenBy> {
+        let evaluated = self.coordinator.journal.last_evaluation(job.id)?;
+        ChosenBy::so_far(&job.spec.recipe()?.evaluation.best.metric, &evaluated)
     }
 
     /// Returns a job with all details, if the caller may read it.
