@@ -37,7 +37,7 @@ mod style;
 mod sweep;
 mod table;
 mod text;
-mod time;
+pub(crate) mod time;
 mod trained;
 mod typed_value;
 mod usage;

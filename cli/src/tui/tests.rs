@@ -1,12 +1,20 @@
 //! Rendered screens on terminals of several sizes.
 
 use fleetune_proto::members::{MemberId, MemberRole, MemberView, MembersView};
-use fleetune_shared::internal::{JobKind, JobLine, Overview};
+use fleetune_shared::internal::{
+    AgentDetails, AgentExtras, BookingId, BookingPhase, BookingView, ChosenBy, ExpectedEnd,
+    JobKind, JobLine, Overview, PipelineDetails,
+};
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{JobId, StepMetrics};
+use fleetune_shared::{
+    JobId, PipelinePhase, PipelineView, StagePhase, StageView, StepMetrics, Telemetry,
+};
 use insta::assert_snapshot;
+use proptest::prelude::{ProptestConfig, prop_assert, proptest};
+use proptest::test_runner::RngSeed;
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
+use ratatui::buffer::{Cell, CellWidth};
 use ratatui::crossterm::event::KeyCode;
 
 use super::draw;
@@ -15,25 +23,100 @@ use super::top::{Item, Page, Top};
 use crate::output::tests::rewards;
 use crate::output::tests::views::{self, NOW, agents, summaries};
 
+const HOUR_MS: u64 = 3_600_000;
+const END: ExpectedEnd = ExpectedEnd {
+    at_ms: NOW + 2 * HOUR_MS,
+    earliest_ms: NOW + HOUR_MS,
+    latest_ms: NOW + 3 * HOUR_MS,
+};
+
+fn booking() -> BookingView {
+    BookingView {
+        id: BookingId(1),
+        user: "ben".into(),
+        phase: BookingPhase::Active,
+        priority: 0,
+        duration_ms: 3 * HOUR_MS,
+        requested_ms: NOW - HOUR_MS,
+        waiting: None,
+        expected_start_ms: None,
+        started_ms: Some(NOW - HOUR_MS),
+        end_ms: Some(NOW + 2 * HOUR_MS),
+        end_reason: None,
+        agent: Some("bench-4".parse().unwrap()),
+        gpu: Some("GPU 24".into()),
+        vram_bytes: None,
+        location: None,
+        note: String::new(),
+        private: true,
+    }
+}
+
+fn pipeline() -> PipelineDetails {
+    let stage = |name: &str, phase, sweep: Option<&str>| StageView {
+        name: name.into(),
+        needs: Vec::new(),
+        phase,
+        job: None,
+        sweep: sweep.map(str::to_owned),
+        message: None,
+    };
+    let view = PipelineView {
+        name: "distil".into(),
+        user: "ann".into(),
+        phase: PipelinePhase::Running,
+        submitted_ms: NOW - HOUR_MS,
+        ended_ms: None,
+        stages: vec![
+            stage("samples", StagePhase::Reused, None),
+            stage("search", StagePhase::Running, Some("tone")),
+            stage("test", StagePhase::Waiting, None),
+        ],
+    };
+    let mut pipeline = PipelineDetails::bare(view);
+    pipeline.extras.expected_end = Some(END);
+    pipeline
+}
+
+/// Returns a busy, a booked and an absent agent, and three temporary ones of which two have gone.
+fn gpus() -> Vec<AgentDetails> {
+    let mut gpus = views::opened(agents());
+    gpus[0].telemetry = Some(Telemetry {
+        utilization_percent: Some(97),
+        celsius: Some(71),
+        milliwatts: Some(219_500),
+        throttled: Vec::new(),
+    });
+    gpus[1].extras.booking = Some(booking());
+    for (name, connected) in [("slurm-83", true), ("slurm-81", false), ("slurm-82", false)] {
+        let mut view = agents().remove(1);
+        view.name = name.parse().unwrap();
+        view.connected = connected;
+        let extras = AgentExtras { temporary: true, ..AgentExtras::default() };
+        gpus.push(AgentDetails::new(view, extras));
+    }
+    gpus
+}
+
 fn fleet() -> Overview {
     let jobs: Vec<JobLine> = summaries();
     let (ended, jobs) = jobs.into_iter().partition(|job| job.phase.is_final());
-    let sweeps = vec![views::sweep().sweep];
-    let agents = views::opened(agents());
+    let mut sweep = views::sweep().sweep;
+    sweep.extras.expected_end = Some(END);
     Overview {
-        agents,
+        agents: gpus(),
         jobs,
         queued: 1,
         succeeded: 1,
         failed: 1,
         ended,
-        sweeps,
-        ..Overview::default()
+        sweeps: vec![sweep],
+        pipelines: vec![pipeline()],
+        bookings: vec![booking()],
     }
 }
 
 fn top() -> Top {
-    // Times of day depend on the zone of the machine.
     let mut top = Top::new("http://127.0.0.1:7070".into(), "ann".into(), NOW);
     top.apply_update(Update::Fleet(Box::new(fleet())));
     top
@@ -116,7 +199,99 @@ fn a_large_terminal_also_shows_the_selected_job() {
     let mut top = top();
     steps(&mut top, JobId(2), 60);
     top.apply_update(Update::Log(JobId(2), "step 60  loss 0.2582".into()));
-    assert_snapshot!("top_160x50", drawn(&mut top, 160, 50));
+    for id in 10..28 {
+        let mut job = summaries().remove(2);
+        job.id = JobId(id);
+        job.name = format!("sql-{id}");
+        job.sweep = None;
+        let value = id as f64 / 32.0;
+        job.extras.chosen_by = Some(ChosenBy { metric: "eval_exact_match".into(), value });
+        top.fleet.ended.push(job);
+    }
+    assert_snapshot!("top_200x50", drawn(&mut top, 200, 50));
+    assert!(drawn(&mut top, 80, 24).contains(" 18 more"));
+}
+
+#[test]
+fn gpus_pipelines_and_bookings_show_their_state() {
+    let mut top = top();
+    let screen = drawn(&mut top, 80, 24);
+    for text in [
+        "1 of 4 GPUs busy, 1 free, 1 booked",
+        "booked by ben until hhhhh",
+        "free, temporary",
+        "2 temporary",
+        "search (sweep tone)",
+        "until hhhhh, 2h00 left",
+    ] {
+        assert!(screen.contains(text), "{text}: {screen}");
+    }
+    assert!(!screen.contains("slurm-81"), "{screen}");
+    (0..3).for_each(|_| _ = top.key(KeyCode::Down));
+    top.key(KeyCode::Enter);
+    assert!(drawn(&mut top, 80, 24).contains("reused"));
+    top.fleet.pipelines.clear();
+    assert!(drawn(&mut top, 80, 24).contains("the pipeline has ended"));
+}
+
+#[test]
+fn a_job_shows_the_metric_that_ranks_it() {
+    let mut top = top();
+    top.fleet.sweeps[0].metric = "eval_chrf".into();
+    let chosen = ChosenBy { metric: "eval_exact_match".into(), value: 0.625 };
+    top.fleet.jobs[1].extras.chosen_by = Some(chosen);
+    let screen = drawn(&mut top, 80, 24);
+    let has = |name: &str, score: &str| {
+        screen.lines().any(|line| line.contains(name) && line.contains(score))
+    };
+    assert!(has("tone-2", "0.6250 exact_match"), "{screen}");
+    assert!(has("tone-3", "1.5000 chrf"), "{screen}");
+}
+
+/// Returns a row of the screen without the cells that wide characters cover.
+fn visible(mut cells: &[Cell]) -> String {
+    let mut text = String::new();
+    while let Some(cell) = cells.first() {
+        text += cell.symbol();
+        cells = &cells[usize::from(cell.symbol().cell_width()).clamp(1, cells.len())..];
+    }
+    text
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 48,
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn names_touch_no_other_cell_at_any_size(
+        width in 40..=250u16,
+        height in 10..=70u16,
+        name in "[漢ж]{1,60}",
+        user in "[字ю]{1,30}",
+        downs in 0..7usize,
+    ) {
+        let mut top = top();
+        for job in top.fleet.jobs.iter_mut().chain(&mut top.fleet.ended) {
+            job.name.clone_from(&name);
+            job.user.clone_from(&user);
+        }
+        (0..downs).for_each(|_| _ = top.key(KeyCode::Down));
+        let mut terminal = Terminal::new(TestBackend::new(width, height)).unwrap();
+        let frame = terminal.draw(|frame| draw::draw(frame, &mut top)).unwrap();
+        let rows: Vec<String> = frame.buffer.content.chunks(width.into()).map(visible).collect();
+        let screen = rows.join("\n");
+        prop_assert!(screen.contains(['漢', 'ж']), "{}", screen);
+        for letters in [['漢', 'ж'], ['字', 'ю']] {
+            for word in screen.split_whitespace().filter(|word| word.contains(letters)) {
+                let is_alone = word.trim_end_matches('…').chars().all(|it| letters.contains(&it));
+                prop_assert!(is_alone, "{}", screen);
+            }
+        }
+    }
 }
 
 #[test]
@@ -170,10 +345,15 @@ fn a_recording_keeps_the_extras_and_one_without_them_plays() {
     let mut recorded = serde_json::json!(fleet());
     assert_eq!(serde_json::from_value::<Overview>(recorded.clone()).unwrap(), fleet());
     recorded.as_object_mut().unwrap().remove("pipelines").unwrap();
+    recorded.as_object_mut().unwrap().remove("bookings").unwrap();
     recorded["sweeps"] = serde_json::json!([views::sweep().sweep.into_released()]);
     let older: Overview = serde_json::from_value(recorded).unwrap();
     assert_eq!(older.sweeps[0].extras.trial_counts, None);
     assert_eq!(older.sweeps[0].trials, fleet().sweeps[0].trials);
+    let mut top = top();
+    top.apply_update(Update::Fleet(Box::new(older)));
+    let screen = drawn(&mut top, 120, 30);
+    assert!(screen.contains("5/24") && screen.contains("1.5000 held-out loss  r 32"), "{screen}");
 }
 
 /// Returns a view whose first running job learns from rewards.
@@ -189,15 +369,12 @@ fn top_with_rewards() -> Top {
 #[test]
 fn a_reward_takes_the_place_of_the_loss() {
     let mut top = top_with_rewards();
-    let running = |top: &mut Top, rows: usize| {
-        let screen = drawn(top, 80, 24);
-        let lines = screen.lines().skip_while(|line| !line.contains("RUNNING"));
-        lines.take(1 + rows).collect::<Vec<_>>().join("\n")
-    };
-    let mixed = running(&mut top, 2);
-    top.fleet.jobs.truncate(1);
+    let screen = drawn(&mut top, 80, 24);
+    for text in ["0.7500 held-out reward", "1.5000 training loss"] {
+        assert!(screen.contains(text), "{screen}");
+    }
     top.fleet.jobs[0].rewards.as_mut().unwrap().eval_reward = Some(0.5);
-    assert_snapshot!("top_rewards", format!("{mixed}\n\n{}", running(&mut top, 1)));
+    assert!(drawn(&mut top, 80, 24).contains("0.5000↓ held-out reward"));
 }
 
 #[test]
@@ -227,7 +404,7 @@ fn lost_coordinator_is_shown_after_three_seconds() {
 
 #[test]
 fn no_size_is_too_small_to_draw() {
-    for (width, height) in [(1, 1), (40, 12), (41, 13), (200, 12), (39, 60), (300, 100)] {
+    for (width, height) in [(1, 1), (40, 10), (41, 13), (200, 12), (39, 60), (300, 100)] {
         for key in
             [KeyCode::Null, KeyCode::Enter].into_iter().chain("la?".chars().map(KeyCode::Char))
         {
@@ -291,7 +468,7 @@ fn the_end_of_a_long_failure_is_shown_at_any_width() {
             failure.message = format!("{}max_length", "a row is too long; ".repeat(12));
         }
         top.apply_update(Update::Fleet(Box::new(fleet)));
-        (0..3).for_each(|_| _ = top.key(KeyCode::Down));
+        (0..5).for_each(|_| _ = top.key(KeyCode::Down));
         assert_eq!(top.item(), Some(Item::Job(JobId(4))));
         for _ in 0..2 {
             let screen = drawn(&mut top, width, height);

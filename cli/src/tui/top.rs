@@ -3,7 +3,10 @@
 use std::collections::{HashMap, VecDeque};
 
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{AgentDetails, JobDetails, JobLine, Overview, SweepDetails};
+use fleetune_shared::internal::{
+    AgentDetails, BookingId, BookingView, JobDetails, JobLine, Overview, PipelineDetails,
+    SweepDetails,
+};
 use fleetune_shared::view::{Explanation, JobPhase};
 use fleetune_shared::{AgentName, JobId, Samples, StepMetrics};
 use ratatui::crossterm::event::KeyCode;
@@ -26,6 +29,8 @@ pub(super) enum Item {
     Gpu(AgentName),
     Job(JobId),
     Sweep(String),
+    Pipeline(String),
+    Booking(BookingId),
 }
 
 /// Order of running jobs.
@@ -72,12 +77,24 @@ pub(super) struct Waiting<'a> {
     pub(super) count: usize,
 }
 
+/// Whether a temporary agent has ended. Its name means nothing any more.
+pub(super) fn has_gone(agent: &AgentDetails) -> bool {
+    agent.extras.temporary
+        && !agent.connected
+        && agent.jobs.is_empty()
+        && agent.extras.booking.is_none()
+}
+
 /// Rows of each table, after filtering and sorting.
 pub(super) struct Rows<'a> {
     pub(super) gpus: Vec<&'a AgentDetails>,
+    /// Number of temporary agents that have gone, which `gpus` lacks.
+    pub(super) gone: usize,
     pub(super) running: Vec<&'a JobLine>,
     pub(super) queued: Vec<Waiting<'a>>,
     pub(super) sweeps: Vec<&'a SweepDetails>,
+    pub(super) pipelines: Vec<&'a PipelineDetails>,
+    pub(super) bookings: Vec<&'a BookingView>,
     pub(super) failed: Vec<&'a JobLine>,
     pub(super) done: Vec<&'a JobLine>,
 }
@@ -92,6 +109,8 @@ impl Rows<'_> {
         gpus.chain(self.running.iter().map(job))
             .chain(queued)
             .chain(sweeps)
+            .chain(self.pipelines.iter().map(|it| Item::Pipeline(it.name.clone())))
+            .chain(self.bookings.iter().map(|it| Item::Booking(it.id)))
             .chain(self.failed.iter().map(job))
             .chain(self.done.iter().map(job))
             .collect()
@@ -134,6 +153,8 @@ pub(super) struct Top {
     pub(super) trials: Option<(String, Vec<JobLine>)>,
     /// Whether a preview is on the screen. Set while drawing.
     pub(super) has_preview: bool,
+    /// Whether running jobs have space for their curves. Set while drawing.
+    pub(super) is_wide: bool,
 }
 
 impl Top {
@@ -166,6 +187,7 @@ impl Top {
             idle_keys: HashMap::new(),
             trials: None,
             has_preview: false,
+            is_wide: false,
         }
     }
 
@@ -257,16 +279,25 @@ impl Top {
                 || running.iter().any(|job| job.agent.as_ref() == Some(&agent.name))
                 || (!part.is_empty() && named.iter().any(|it| it.to_lowercase().contains(&part)))
         };
-        let sweep = |sweep: &&SweepDetails| {
-            let part = self.filter.to_lowercase();
-            let part = part.strip_prefix("user:").unwrap_or(&part).to_owned();
-            (!self.own_only || sweep.user == self.user)
-                && (sweep.name.to_lowercase().contains(&part) || sweep.user.contains(&part))
+        let part = self.filter.to_lowercase();
+        let part = part.strip_prefix("user:").unwrap_or(&part);
+        let is_kept = |name: &str, user: &str| {
+            (!self.own_only || user == self.user)
+                && [name, user].iter().any(|it| it.to_lowercase().contains(part))
         };
+        let booking = |it: &&BookingView| {
+            is_kept(it.agent.as_ref().map_or("", |agent| agent.as_str()), &it.user)
+        };
+        let (gone, gpus): (Vec<&AgentDetails>, Vec<&AgentDetails>) =
+            self.fleet.agents.iter().filter(uses).partition(|agent| has_gone(agent));
+        let pipelines = self.fleet.pipelines.iter();
         Rows {
-            gpus: self.fleet.agents.iter().filter(uses).collect(),
+            gpus,
+            gone: gone.len(),
             queued,
-            sweeps: self.fleet.sweeps.iter().filter(sweep).collect(),
+            sweeps: self.fleet.sweeps.iter().filter(|it| is_kept(&it.name, &it.user)).collect(),
+            pipelines: pipelines.filter(|it| is_kept(&it.name, &it.user)).collect(),
+            bookings: self.fleet.bookings.iter().filter(booking).collect(),
             failed: ended(JobPhase::Failed),
             done: ended(JobPhase::Succeeded),
             running,
@@ -296,6 +327,18 @@ impl Top {
         self.idle_keys.get(&sweep.name).unwrap_or(&sweep.extras.idle_keys)
     }
 
+    pub(super) fn agent(&self, name: &AgentName) -> Option<&AgentDetails> {
+        self.fleet.agents.iter().find(|agent| agent.name == *name)
+    }
+
+    pub(super) fn pipeline(&self, name: &str) -> Option<&PipelineDetails> {
+        self.fleet.pipelines.iter().find(|pipeline| pipeline.name == name)
+    }
+
+    pub(super) fn booking(&self, id: BookingId) -> Option<&BookingView> {
+        self.fleet.bookings.iter().find(|booking| booking.id == id)
+    }
+
     /// Returns a job from the lists.
     pub(super) fn summary(&self, id: JobId) -> Option<&JobLine> {
         let trials = self.trials.iter().flat_map(|(_, jobs)| jobs);
@@ -306,7 +349,7 @@ impl Top {
     pub(super) fn subscriptions(&self) -> Subscriptions {
         let mut wants = Subscriptions::default();
         let item = self.item();
-        if self.has_preview && self.page == Page::Overview {
+        if self.is_wide && self.page == Page::Overview {
             let running = self.fleet.jobs.iter().filter(|job| job.phase == JobPhase::Running);
             wants.jobs.extend(running.take(CURVES_MAX).map(|job| (job.id, false)));
         }

@@ -13,11 +13,12 @@ use crate::tui::{self, Feed};
 
 /// Show the fleet live.
 ///
-/// It shows the GPUs, the running jobs, and the queue with the reason why each job waits.
+/// It shows the GPUs, the jobs with the metric that ranks each, the queue with the reason why each
+/// job waits, sweeps, pipelines and bookings.
 ///
 /// The arrow keys and Enter move, `?` lists the keys, and `q` leaves. `x` stops a job with its
 /// weights as the result, `c` cancels it, `d` and `p` drain and pause an agent, and `/` filters. It
-/// needs 80 columns to show everything, works over SSH and without colours, and shows within three
+/// shows more in a larger window, works over SSH and without colours, and shows within three
 /// seconds that the coordinator is gone.
 #[derive(Debug, Args)]
 pub(crate) struct Top {

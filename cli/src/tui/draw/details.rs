@@ -11,10 +11,10 @@ use ratatui::widgets::{Paragraph, Wrap};
 
 use super::job_status::{completed_fraction, failure_lines, progress_bar};
 use super::scores::results;
-use super::{GOOD, WARNING, at, curve, samples, short_time, thousands};
+use super::{GOOD, WARNING, at, curve, gpus, pipelines, samples, short_time, thousands};
 use crate::output::{
-    AgentList, ExplanationReport, SampleDetail, Show, Style as TextStyle, SweepTable, bar,
-    estimated_for, kl_and_length, phase_word, sanitize_line, wrapped,
+    AgentList, BookingCard, ExplanationReport, SampleDetail, Show, Style as TextStyle, SweepTable,
+    bar, chosen_by, estimated_for, kl_and_length, phase_word, sanitize_line, wrapped,
 };
 use crate::tui::top::{Item, Top};
 
@@ -42,8 +42,21 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &Top, area: Rect, is_page: bool) 
             let agents: Vec<_> =
                 top.fleet.agents.iter().filter(|agent| agent.name == name).cloned().collect();
             let list = AgentList { agents: &agents, now_ms: top.now_ms }.table(style);
-            draw_text(frame, top, list, area);
+            let state = top.agent(&name).map(|it| gpus::description(top, it)).unwrap_or_default();
+            let state = wrapped(&state, usize::from(area.width)).join("\n");
+            draw_text(frame, top, format!("{state}\n\n{list}"), area);
         }
+        Some(Item::Pipeline(name)) => match top.pipeline(&name) {
+            Some(pipeline) => draw_text(frame, top, pipelines::stages(pipeline, style), area),
+            None => frame.render_widget("the pipeline has ended", area),
+        },
+        Some(Item::Booking(id)) => match top.booking(id) {
+            Some(booking) => {
+                let card = wrapped(&BookingCard(booking).table(style), usize::from(area.width));
+                draw_text(frame, top, card.join("\n"), area);
+            }
+            None => frame.render_widget("the booking has ended", area),
+        },
         None => {}
     }
 }
@@ -142,8 +155,9 @@ fn facts(top: &Top, job: &JobLine, width: u16) -> Vec<Line<'static>> {
     let evaluates = top.evaluates.get(&job.id).map(|what| format!("evaluates {what}"));
     let tags = job.annotation.tags.iter().map(|tag| format!("[{tag}] "));
     let annotation = tags.chain([job.annotation.note.clone()]).collect();
-    for text in evaluates.into_iter().chain([results(job), annotation]).filter(|it| !it.is_empty())
-    {
+    let ranked = chosen_by(job).map(|score| format!("ranked by {score}"));
+    let texts = evaluates.into_iter().chain(ranked).chain([results(job), annotation]);
+    for text in texts.filter(|it| !it.is_empty()) {
         let parts = wrapped(&sanitize_line(&text), usize::from(width));
         lines.extend(parts.into_iter().take(3).map(Line::from));
     }

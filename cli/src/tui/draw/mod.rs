@@ -1,13 +1,21 @@
 //! Rendering of the live view.
 
+mod bookings;
+mod border;
 pub(crate) mod curve;
 mod details;
+mod gpus;
 mod job_status;
+mod jobs;
+mod layout;
 mod members;
 mod overview;
+mod pipelines;
 mod samples;
 mod scores;
+mod sweeps;
 mod table;
+mod text;
 
 use fleetune_shared::Device;
 use fleetune_shared::internal::AgentDetails;
@@ -20,7 +28,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Clear, Paragraph};
 
 use super::messages::Action;
-use super::top::{Item, Page, Top};
+use super::top::{Item, Page, Top, has_gone};
 use crate::output::{phase_word, placement, sanitize_line, thousands};
 
 /// Colours with a meaning. Each is accompanied by a word or a sign.
@@ -31,7 +39,7 @@ const WARNING: Color = Color::Yellow;
 const BAD: Color = Color::Red;
 
 /// Minimum width and height of the terminal.
-const SMALLEST: (u16, u16) = (40, 12);
+const SMALLEST: (u16, u16) = (40, 10);
 
 pub(super) fn draw(frame: &mut Frame<'_>, top: &mut Top) {
     let area = frame.area();
@@ -71,28 +79,42 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &mut Top) {
         );
         frame.render_widget(Paragraph::new(text).style(Style::new().fg(BAD).reversed()), banner);
     }
-    frame.render_widget(footer(top), foot);
+    frame.render_widget(footer(top, foot.width), foot);
     if top.help {
         draw_help(frame, body);
     }
 }
 
-/// Returns the local time of day.
-fn clock(ms: u64) -> String {
+/// Formats a time in the local zone.
+fn local(ms: u64, form: &str) -> String {
+    // Snapshots must not depend on the machine.
+    let zone = if cfg!(test) { TimeZone::UTC } else { TimeZone::system() };
     let time = Timestamp::from_millisecond(ms.cast_signed()).unwrap_or_default();
-    time.to_zoned_datetime(TimeZone::system()).strftime("%H:%M:%S").to_string()
+    time.to_zoned_datetime(zone).strftime(form).to_string()
 }
 
-/// Returns a time in the future as `~14:38`, or with the day if it is not today.
+/// Returns the local time of day.
+fn clock(ms: u64) -> String {
+    local(ms, "%H:%M:%S")
+}
+
+/// Returns a time as `14:38`, as `Mon 14:38` if it is not today, or as `Mar 02` if it is far away.
+fn time_of(ms: u64, now_ms: u64) -> String {
+    const DAY_MS: u64 = 86_400_000;
+    if ms.abs_diff(now_ms) >= 6 * DAY_MS {
+        return local(ms, "%b %d");
+    }
+    let is_today = local(ms, "%d") == local(now_ms, "%d");
+    local(ms, if is_today { "%H:%M" } else { "%a %H:%M" })
+}
+
+/// Returns an expected time, such as `~14:38`.
 fn at(ms: u64, now_ms: u64) -> String {
-    let zone = TimeZone::system();
-    let local = |ms: u64| {
-        let time = Timestamp::from_millisecond(ms.cast_signed()).unwrap_or_default();
-        time.to_zoned_datetime(zone.clone())
-    };
-    let (time, now) = (local(ms), local(now_ms));
-    let form = if time.date() == now.date() { "~%H:%M" } else { "~%a %H" };
-    time.strftime(form).to_string()
+    format!("~{}", time_of(ms, now_ms))
+}
+
+fn gib(bytes: u64) -> f64 {
+    bytes as f64 / (1u64 << 30) as f64
 }
 
 /// Returns a duration in at most five characters: `42s`, `42m`, `3h48`, `2d4h`.
@@ -108,37 +130,45 @@ fn short_time(ms: u64) -> String {
     }
 }
 
-fn draw_heading(frame: &mut Frame<'_>, top: &Top, area: Rect) {
+/// Returns the numbers of GPUs and jobs in the whole fleet, after the program's name.
+fn summary(top: &Top) -> Line<'static> {
     let fleet = &top.fleet;
-    let mut line = match (top.page, top.item()) {
-        (Page::Overview, _) => {
-            let busy = fleet.agents.iter().filter(|it| it.connected && !it.jobs.is_empty()).count();
-            let idle = fleet.agents.iter().filter(|agent| overview::is_free(agent)).count();
-            let running = top.rows().running.len() as u64;
-            let mut spans: Vec<Span<'_>> = vec![
-                "fleetune".bold(),
-                format!("  {busy} of {} GPUs compute", fleet.agents.len()).into(),
-            ];
-            if idle > 0 {
-                spans.push(format!(", {idle} free").fg(GOOD));
-            }
-            let is_cpu = |agent: &&AgentDetails| agent.offer.gpu.device == Device::Cpu;
-            match fleet.agents.iter().filter(is_cpu).count() {
-                0 => {}
-                1 => spans.push(" (1 is a CPU)".fg(WARNING)),
-                cpus => spans.push(format!(" ({cpus} are CPUs)").fg(WARNING)),
-            }
-            let queued = thousands(fleet.queued);
-            spans.push(format!("  {} running  {queued} queued", thousands(running)).into());
-            if fleet.failed > 0 {
-                spans.push(format!("  {} failed", thousands(fleet.failed)).fg(BAD));
-            }
-            Line::from(spans)
+    let count = |is: fn(&AgentDetails) -> bool| {
+        fleet.agents.iter().filter(|agent| !has_gone(agent) && is(agent)).count()
+    };
+    let busy = count(|it| it.connected && !it.jobs.is_empty());
+    let mut spans: Vec<Span<'static>> =
+        vec!["fleetune  ".bold(), format!("{busy} of {} GPUs busy", count(|_| true)).into()];
+    for (number, word, colour) in [
+        (count(gpus::is_free), "free", GOOD),
+        (count(|it| it.extras.booking.is_some()), "booked", OTHERS),
+    ] {
+        if number > 0 {
+            spans.push(format!(", {number} {word}").fg(colour));
         }
+    }
+    match count(|it| it.offer.gpu.device == Device::Cpu) {
+        0 => {}
+        1 => spans.push(" (1 is a CPU)".fg(WARNING)),
+        cpus => spans.push(format!(" ({cpus} are CPUs)").fg(WARNING)),
+    }
+    let running = thousands(top.rows().running.len() as u64);
+    spans.push(format!("  {running} running  {} queued", thousands(fleet.queued)).into());
+    if fleet.failed > 0 {
+        spans.push(format!("  {} failed", thousands(fleet.failed)).fg(BAD));
+    }
+    Line::from(spans)
+}
+
+fn draw_heading(frame: &mut Frame<'_>, top: &Top, area: Rect) {
+    let mut line = match (top.page, top.item()) {
+        (Page::Overview, _) => summary(top),
         (_, Some(item)) => {
             let (name, about) = match item {
                 Item::Gpu(agent) => (agent.to_string(), "GPU".to_owned()),
                 Item::Sweep(name) => (sanitize_line(&name), "sweep".to_owned()),
+                Item::Pipeline(name) => (sanitize_line(&name), "pipeline".to_owned()),
+                Item::Booking(id) => (id.to_string(), "booking".to_owned()),
                 Item::Job(id) => {
                     let job = top.summary(id);
                     let name = job.map_or_else(String::new, |job| sanitize_line(&job.name));
@@ -154,16 +184,20 @@ fn draw_heading(frame: &mut Frame<'_>, top: &Top, area: Rect) {
         (_, None) => Line::from("fleetune".bold()),
     };
     let time = clock(top.now_ms);
-    if line.width() + time.len() + 2 <= usize::from(area.width) {
-        let right = Rect { x: area.right() - time.len() as u16, width: time.len() as u16, ..area };
-        frame.render_widget(time.dim(), right);
-    } else if line.width() > usize::from(area.width) {
+    let width = usize::from(area.width);
+    let fits = |line: &Line<'_>| text::width_of(line) + time.len() + 2 <= width;
+    // The program's name leaves first, and then the clock.
+    if !fits(&line) {
         line.spans.remove(0);
     }
-    frame.render_widget(line, area);
+    if fits(&line) {
+        let right = Rect { x: area.right() - time.len() as u16, width: time.len() as u16, ..area };
+        frame.render_widget(time.as_str().dim(), right);
+    }
+    frame.render_widget(text::shortened(line, width), area);
 }
 
-fn footer(top: &Top) -> Line<'static> {
+fn footer(top: &Top, width: u16) -> Line<'static> {
     if let Some(action @ (Action::Cancel(id) | Action::Stop(id))) = &top.asked {
         let job = top.summary(*id);
         let name = job.map_or_else(String::new, |job| sanitize_line(&job.name));
@@ -193,6 +227,9 @@ fn footer(top: &Top) -> Line<'static> {
             ("?", "help"),
             ("q", "quit"),
         ],
+        (Page::Overview, Some(Item::Sweep(_) | Item::Pipeline(_) | Item::Booking(_)) | None) => {
+            &[("Enter", "open"), ("/", "filter"), ("u", "own"), ("?", "help"), ("q", "quit")]
+        }
         (Page::Overview, _) => &[
             ("Enter", "open"),
             ("l", "log"),
@@ -213,6 +250,9 @@ fn footer(top: &Top) -> Line<'static> {
             ("w", "save plot"),
             ("q", "quit"),
         ],
+        (_, Some(Item::Gpu(_) | Item::Sweep(_) | Item::Pipeline(_) | Item::Booking(_))) => {
+            &[("Esc", "back"), ("?", "help"), ("q", "quit")]
+        }
         _ => &[
             ("Esc", "back"),
             ("l", "log"),
@@ -227,8 +267,17 @@ fn footer(top: &Top) -> Line<'static> {
         let filter = if top.own_only { "own jobs" } else { top.filter.as_str() };
         spans.push(format!("only {filter}  ").fg(WARNING));
     }
+    let available = usize::from(width).saturating_sub(spans.iter().map(Span::width).sum());
+    let needed = |keys: &[(&str, &str)]| -> usize {
+        keys.iter().map(|(key, word)| key.len() + word.len() + 3).sum()
+    };
+    let mut keys = keys.to_vec();
+    // The last two keys stay on a narrow screen.
+    while keys.len() > 2 && needed(&keys) > available + 2 {
+        keys.remove(keys.len() - 3);
+    }
     for (key, word) in keys {
-        spans.extend([(*key).bold(), format!(" {word}  ").dim()]);
+        spans.extend([key.bold(), format!(" {word}  ").dim()]);
     }
     Line::from(spans)
 }
@@ -250,9 +299,9 @@ fn draw_help(frame: &mut Frame<'_>, area: Rect) {
         "",
         "■ reserved for jobs   ╱ used by others   · free",
         "↑ held-out loss rises   ↓ held-out reward falls",
-        "R reward in place of a loss   ~ expected",
+        "SCORE is the metric that ranks a job   ~ expected",
     ];
-    let (width, height) = (58.min(area.width), (lines.len() as u16 + 2).min(area.height));
+    let (width, height) = (64.min(area.width), (lines.len() as u16 + 2).min(area.height));
     let x = area.x + (area.width - width) / 2;
     let y = area.y + (area.height - height) / 2;
     let window = Rect { x, y, width, height };

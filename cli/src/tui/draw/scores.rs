@@ -1,90 +1,71 @@
-//! Losses or rewards of jobs in the tables of the overview.
+//! Scores of jobs in the tables of the overview.
 
-use fleetune_shared::internal::JobLine;
+use fleetune_shared::internal::{JobLine, Overview};
 use ratatui::style::Stylize;
-use ratatui::text::Line;
+use ratatui::text::{Line, Span};
 
 use super::WARNING;
-use crate::output::{chosen_by, sanitize_line};
+use super::text::UNKNOWN;
+use crate::output::sanitize_line;
 
-/// Measures of the jobs in one table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Scores {
-    Losses,
-    Rewards,
-    /// The headings are those of losses, and each reward is marked with `R`.
-    Mixed,
-    /// Some result was chosen by another metric, so each held-out value has its name.
-    Named,
+/// Metrics whose values every listed job has in fields of their own.
+const LISTED: [&str; 4] = ["eval_reward", "eval_loss", "reward", "loss"];
+
+/// Returns the name under which a metric is shown.
+pub(super) fn metric_name(metric: &str) -> String {
+    match metric {
+        "loss" | "reward" => format!("training {metric}"),
+        "eval_loss" | "eval_reward" => metric.replace("eval_", "held-out "),
+        _ => sanitize_line(metric.strip_prefix("eval_").unwrap_or(metric)),
+    }
 }
 
-impl Scores {
-    pub(super) fn of(jobs: &[&JobLine]) -> Self {
-        let has_loss = jobs.iter().any(|job| job.rewards.is_none() && job.loss.is_some());
-        match (jobs.iter().any(|job| job.rewards.is_some()), has_loss) {
-            (false, _) => Self::Losses,
-            (true, false) => Self::Rewards,
-            (true, true) => Self::Mixed,
-        }
+/// Returns the metric that ranks a job with its value, unless it is one of [`LISTED`].
+fn own_metric<'a>(fleet: &'a Overview, job: &'a JobLine) -> Option<(&'a str, f64)> {
+    if let Some(chosen) = &job.extras.chosen_by {
+        return Some((chosen.metric.as_str(), chosen.value));
     }
+    // An older coordinator states it only in the sweep.
+    let sweep = fleet.sweeps.iter().find(|sweep| Some(&sweep.name) == job.sweep.as_ref())?;
+    if LISTED.contains(&sweep.metric.as_str()) {
+        return None;
+    }
+    let trial = sweep.trials.iter().find(|trial| trial.job == Some(job.id))?;
+    Some((sweep.metric.as_str(), trial.results.last()?.value?))
+}
 
-    /// Returns the measures of jobs that have ended.
-    pub(super) fn of_results(jobs: &[&JobLine]) -> Self {
-        let is_named = jobs.iter().any(|job| job.extras.chosen_by.is_some());
-        if is_named { Self::Named } else { Self::of(jobs) }
-    }
+/// Returns the held-out reward or loss of a job, and before an evaluation that of its training.
+fn listed_metric(job: &JobLine) -> Option<(&'static str, f64)> {
+    let values = match job.rewards {
+        Some(it) => [it.eval_reward, None, Some(it.reward), None],
+        None => [None, job.eval_loss, None, job.loss],
+    };
+    LISTED.into_iter().zip(values).find_map(|(metric, value)| Some((metric, value?)))
+}
 
-    /// Returns the held-out value by which a result was chosen.
-    pub(super) fn result_text(self, job: &JobLine) -> String {
-        let [_, held_out, _] = self.texts(job);
-        let (name, value) = match job.rewards {
-            Some(rewards) => ("reward", rewards.eval_reward),
-            None => ("loss", job.eval_loss),
-        };
-        match chosen_by(job) {
-            Some(chosen) => chosen,
-            None if self == Self::Named && value.is_some() => format!("{name} {held_out}"),
-            None => held_out,
-        }
+/// Returns the value that ranks a job, and then its name, which a narrow column cuts first. An arrow
+/// marks a held-out loss or reward that has become worse.
+pub(super) fn score(fleet: &Overview, job: &JobLine) -> Line<'static> {
+    if !job.kind().trains() && !job.results.is_empty() {
+        return Line::from(results(job));
     }
+    let (value, metric) = match (own_metric(fleet, job), listed_metric(job)) {
+        (Some((metric, value)), _) => (Span::from(figure(value)), metric),
+        (None, Some((metric, value))) => match decline(job) {
+            Some((arrow, _)) => (format!("{}{arrow}", figure(value)).fg(WARNING), metric),
+            None => (Span::from(figure(value)), metric),
+        },
+        (None, None) => return Line::from(UNKNOWN),
+    };
+    Line::from(vec![value, format!(" {}", metric_name(metric)).dim()])
+}
 
-    /// Returns the heading that stands in place of one for losses.
-    pub(super) fn heading(self, for_losses: &'static str) -> &'static str {
-        match (self, for_losses) {
-            (Self::Rewards, "LOSS") => "REWARD",
-            (Self::Rewards, "LOSS SO FAR") => "REWARD SO FAR",
-            (Self::Rewards, "HELD-OUT LOSS") => "HELD-OUT REWARD",
-            (Self::Mixed, "LOSS") => "LOSS/R",
-            (Self::Mixed, "LOSS SO FAR") => "SO FAR",
-            (Self::Mixed, "HELD-OUT LOSS") => "HELD-OUT LOSS/R",
-            (Self::Named, "HELD-OUT LOSS") => "HELD-OUT SCORE",
-            _ => for_losses,
-        }
+/// Returns the best held-out reward or loss so far, if that is what ranks the job.
+pub(super) fn best_held_out(fleet: &Overview, job: &JobLine) -> Option<f64> {
+    if own_metric(fleet, job).is_some() {
+        return None;
     }
-
-    /// Returns the values of a job: in training, the last on held-out data, and the best of those.
-    pub(super) fn texts(self, job: &JobLine) -> [String; 3] {
-        let text = |value: f64| match job.rewards {
-            None => format!("{value:.4}"),
-            Some(_) if self == Self::Mixed => format!("R{:>6}", fitted(value, 6, 3)),
-            Some(_) => fitted(value, 7, 4),
-        };
-        let values = match job.rewards {
-            Some(it) => [Some(it.reward), it.eval_reward, it.eval_reward_best],
-            None => [job.loss, job.eval_loss, job.eval_loss_best],
-        };
-        values.map(|value| value.map_or_else(|| "–".into(), text))
-    }
-
-    /// Returns the values as cells. An arrow marks a held-out value that has become worse.
-    pub(super) fn cells(self, job: &JobLine) -> [Line<'static>; 3] {
-        let [training, held_out, best] = self.texts(job);
-        let held_out = match decline(job) {
-            Some((arrow, _)) => format!("{arrow}{held_out}").fg(WARNING).into(),
-            None => held_out.into(),
-        };
-        [training.into(), held_out, best.into()]
-    }
+    job.rewards.map_or(job.eval_loss_best, |it| it.eval_reward_best)
 }
 
 /// Returns a job's scores on tasks, with their names.
@@ -95,10 +76,10 @@ pub(super) fn results(job: &JobLine) -> String {
     sanitize_line(&scores.collect::<Vec<_>>().join(", "))
 }
 
-/// Returns a number with as many of `digits` decimals as fit the width. Rewards have any scale.
-fn fitted(value: f64, width: usize, digits: usize) -> String {
-    let mut texts = (0..=digits).rev().map(|digits| format!("{value:.digits$}"));
-    texts.find(|text| text.len() <= width).unwrap_or_else(|| format!("{value:.0e}"))
+/// Returns a number in at most seven characters, with up to four decimals. Scores have any scale.
+pub(super) fn figure(value: f64) -> String {
+    let mut texts = (0..=4_usize).rev().map(|digits| format!("{value:.digits$}"));
+    texts.find(|text| text.len() <= 7).unwrap_or_else(|| format!("{value:.0e}"))
 }
 
 /// Returns an arrow and a description if the last evaluation was clearly worse than the best one.
@@ -122,7 +103,7 @@ mod tests {
 
     #[test]
     fn a_reward_of_any_scale_fits_its_column() {
-        let texts = [0.5, -0.5, -12.345_67, 123_456.0, -1e9].map(|value| fitted(value, 7, 4));
+        let texts = [0.5, -0.5, -12.345_67, 123_456.0, -1e9].map(figure);
         assert_eq!(texts, ["0.5000", "-0.5000", "-12.346", "123456", "-1e9"]);
     }
 }

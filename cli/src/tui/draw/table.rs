@@ -1,90 +1,202 @@
-//! Tables without borders. Their first column heading names the table.
+//! Tables in panels. The first heading names the panel.
 
-use ratatui::Frame;
-use ratatui::layout::{Constraint, Rect};
+use ratatui::buffer::Buffer;
+use ratatui::layout::Rect;
 use ratatui::style::{Style, Stylize};
-use ratatui::text::{Line, Span};
-use ratatui::widgets::{Row, Table};
+use ratatui::text::Line;
 
-use super::thousands;
+use super::border::Border;
+use super::text::{UNKNOWN, shortened, width_of};
+use crate::output::thousands;
+
+/// Cells between two columns.
+const GAP: usize = 2;
 
 /// Column of a table.
 pub(super) struct Column {
-    pub(super) name: &'static str,
-    /// Width in characters; 0 for the remaining width.
-    pub(super) width: u16,
-    pub(super) right: bool,
-    /// Minimum width of the table at which the column is shown.
-    pub(super) from: u16,
+    name: &'static str,
+    is_right_aligned: bool,
+    /// Width to which its texts are shortened before any column is dropped.
+    width_min: usize,
+    /// The column with the highest rank is dropped first; one with 0 never is.
+    rank: u8,
 }
 
-pub(super) const fn column(name: &'static str, width: u16, right: bool, from: u16) -> Column {
-    Column { name, width, right, from }
-}
-
-/// Draws a table. `cells` returns the cells of a row, one for each column. Only visible rows are
-/// created.
-pub(super) fn draw<const N: usize>(
-    frame: &mut Frame<'_>,
-    area: Rect,
-    columns: &[Column; N],
-    rows: usize,
-    chosen: Option<usize>,
-    cells: impl Fn(usize) -> [Line<'static>; N],
-) {
-    if area.height < 2 || rows == 0 {
-        return;
+impl Column {
+    pub(super) const fn text(name: &'static str, width_min: usize, rank: u8) -> Self {
+        Self { name, is_right_aligned: false, width_min, rank }
     }
-    let is_shown = |column: &Column| column.from <= area.width;
-    let taken: u16 = columns.iter().filter(|it| is_shown(it)).map(|it| it.width + 1).sum();
-    let flexible = columns.iter().filter(|it| is_shown(it) && it.width == 0).count().max(1) as u16;
-    let rest = (area.width + 1).saturating_sub(taken) / flexible;
-    let width = |column: &Column| if column.width == 0 { rest } else { column.width };
-    let fit = |line: Line<'static>, column: &Column| {
-        let line = shortened(line, usize::from(width(column)));
-        if column.right { line.right_aligned() } else { line }
+
+    /// Returns a column that means nothing in part, such as a bar.
+    pub(super) const fn whole(name: &'static str, rank: u8) -> Self {
+        Self::text(name, usize::MAX, rank)
+    }
+
+    pub(super) const fn number(name: &'static str, rank: u8) -> Self {
+        Self { name, is_right_aligned: true, width_min: usize::MAX, rank }
+    }
+}
+
+/// Place of a column that is shown.
+#[derive(Debug)]
+struct Slot {
+    column: usize,
+    /// Distance from the left of the table.
+    offset: usize,
+    width: usize,
+}
+
+/// Places columns within `available` cells, with [`GAP`] between them. A column that can be dropped
+/// needs a value in some row.
+fn slots(columns: &[Column], rows: &[Vec<Line<'static>>], available: usize) -> Vec<Slot> {
+    let need = |at: usize| {
+        rows.iter().map(|row| width_of(&row[at])).fold(columns[at].name.len(), usize::max)
     };
-    let heading = columns.iter().enumerate().filter(|(_, it)| is_shown(it)).map(|(index, it)| {
-        fit(if index == 0 { it.name.bold().into() } else { it.name.dim().into() }, it)
-    });
-    let heading = Row::new(heading.collect::<Vec<_>>()).style(Style::new().underlined());
-    let height = usize::from(area.height) - 1;
-    // The last line says how many rows are not shown.
-    let visible = if rows > height { (height - 1).max(1) } else { rows };
-    let first = chosen.map_or(0, |row| (row + 1).saturating_sub(visible)).min(rows - visible);
-    let row = |index: usize| {
-        let cells = cells(index).into_iter().zip(columns).filter(|(_, it)| is_shown(it));
-        Row::new(cells.map(|(line, column)| fit(line, column)).collect::<Vec<_>>())
+    let needs: Vec<usize> = (0..columns.len()).map(need).collect();
+    let is_blank = |cell: &Line<'_>| cell.iter().all(|it| ["", UNKNOWN].contains(&&*it.content));
+    let is_used = |at: &usize| columns[*at].rank == 0 || rows.iter().any(|it| !is_blank(&it[*at]));
+    let narrowest = |column: usize| {
+        let width_min = columns[column].width_min.max(columns[column].name.len());
+        Slot { column, offset: 0, width: needs[column].min(width_min) }
     };
-    let widths = columns.iter().filter(|it| is_shown(it)).map(|it| Constraint::Length(width(it)));
-    let table = Table::new((first..first + visible).map(row), widths).header(heading);
-    frame.render_widget(table, area);
-    if rows > visible && height > 1 {
-        let text = format!("+ {} more", thousands((rows - visible) as u64)).dim();
-        frame.render_widget(text, Rect { y: area.y + visible as u16 + 1, height: 1, ..area });
-    }
-    if let Some(row) = chosen {
-        let line = Rect { y: area.y + 1 + (row - first) as u16, height: 1, ..area };
-        // Coloured text would become coloured patches.
-        frame.buffer_mut().set_style(line, Style::reset().reversed());
-    }
-}
-
-/// Shortens a line to a width. An ellipsis shows that text was removed.
-fn shortened(mut line: Line<'static>, width: usize) -> Line<'static> {
-    if line.width() <= width {
-        return line;
-    }
-    let mut left = width.saturating_sub(1);
-    let mut spans = Vec::new();
-    for span in line.spans.drain(..) {
-        let text: String = span.content.chars().take(left).collect();
-        left -= text.chars().count();
-        spans.push(Span::styled(text, span.style));
-        if left == 0 {
-            break;
+    let mut slots: Vec<Slot> = (0..columns.len()).filter(is_used).map(narrowest).collect();
+    let total =
+        |slots: &[Slot]| slots.iter().map(|it| it.width + GAP).sum::<usize>().saturating_sub(GAP);
+    while total(&slots) > available {
+        let rank = |at: &usize| columns[slots[*at].column].rank;
+        let dropped = (0..slots.len()).filter(|at| rank(at) > 0).max_by_key(rank);
+        let widest = (0..slots.len()).max_by_key(|at| slots[*at].width);
+        match (dropped, widest) {
+            (Some(at), _) => _ = slots.remove(at),
+            (None, Some(at)) if slots[at].width > 1 => slots[at].width -= 1,
+            _ => _ = slots.pop(),
         }
     }
-    spans.push("…".into());
-    Line::from(spans)
+    // The narrowest of the shortened columns grows, so that one long text does not take it all.
+    for _ in total(&slots)..available {
+        let short = slots.iter_mut().filter(|slot| slot.width < needs[slot.column]);
+        let Some(slot) = short.min_by_key(|slot| slot.width) else { break };
+        slot.width += 1;
+    }
+    let mut offset = 0;
+    for slot in &mut slots {
+        slot.offset = offset;
+        offset += slot.width + GAP;
+    }
+    slots
+}
+
+/// Rows with their columns. Only the cells of visible rows are created.
+pub(super) struct Table<'a> {
+    columns: &'static [Column],
+    pub(super) rows: usize,
+    cells: Box<dyn Fn(usize) -> Vec<Line<'static>> + 'a>,
+}
+
+impl<'a> Table<'a> {
+    pub(super) fn new<const N: usize>(
+        columns: &'static [Column; N],
+        rows: usize,
+        cells: impl Fn(usize) -> [Line<'static>; N] + 'a,
+    ) -> Self {
+        Self { columns, rows, cells: Box::new(move |row| Vec::from(cells(row))) }
+    }
+
+    /// Draws the table as a panel, scrolled so that the chosen row is visible.
+    pub(super) fn draw(
+        &self,
+        buffer: &mut Buffer,
+        panel: Rect,
+        border: Border,
+        chosen: Option<usize>,
+    ) {
+        let inner = border.inner(panel);
+        let visible = self.rows.min(usize::from(inner.height));
+        if visible == 0 {
+            return;
+        }
+        let first = chosen.map_or(0, |row| (row + 1).saturating_sub(visible));
+        let rows: Vec<_> = (first..first + visible).map(|row| (self.cells)(row)).collect();
+        let slots = slots(self.columns, &rows, usize::from(inner.width));
+        let placed = |line: Line<'static>, slot: &Slot| {
+            let line = shortened(line, slot.width);
+            let is_right_aligned = self.columns[slot.column].is_right_aligned;
+            let indent = if is_right_aligned { slot.width - width_of(&line) } else { 0 };
+            (slot.offset + indent, line)
+        };
+        let heading = |slot: &Slot| {
+            let name = self.columns[slot.column].name;
+            placed(Line::from(if slot.column == 0 { name.bold() } else { name.dim() }), slot)
+        };
+        let headings: Vec<_> = slots.iter().map(heading).collect();
+        let more = match self.rows - visible {
+            0 => String::new(),
+            hidden => format!("{} more", thousands(hidden as u64)),
+        };
+        border.draw(buffer, panel, &headings, &more);
+        for (y, mut row) in (inner.y..).zip(rows) {
+            for slot in &slots {
+                let (offset, line) = placed(std::mem::take(&mut row[slot.column]), slot);
+                buffer.set_line(inner.x + offset as u16, y, &line, slot.width as u16);
+            }
+        }
+        if let Some(row) = chosen {
+            let line = Rect { y: inner.y + (row - first) as u16, height: 1, ..inner };
+            // Coloured text would become coloured patches.
+            buffer.set_style(line, Style::reset().reversed());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::{ProptestConfig, prop, prop_assert, proptest};
+    use proptest::test_runner::RngSeed;
+
+    use super::*;
+
+    const COLUMNS: [Column; 5] = [
+        Column::whole("ID", 0),
+        Column::text("NAME", 6, 0),
+        Column::number("A", 2),
+        Column::number("B", 1),
+        Column::text("STATE", 8, 0),
+    ];
+
+    #[test]
+    fn texts_are_shortened_and_then_columns_leave_by_rank() {
+        let widths = |cells: [&'static str; 5], available| {
+            let slots = slots(&COLUMNS, &[Vec::from(cells.map(Line::from))], available);
+            Vec::from_iter(slots.iter().map(|slot| (slot.column, slot.width)))
+        };
+        let row = ["7", "a-long-name", "123", "456", "runs"];
+        assert_eq!(widths(row, 80), [(0, 2), (1, 11), (2, 3), (3, 3), (4, 5)]);
+        assert_eq!(widths(row, 27), [(0, 2), (1, 6), (2, 3), (3, 3), (4, 5)]);
+        assert_eq!(widths(row, 26), [(0, 2), (1, 10), (3, 3), (4, 5)]);
+        assert_eq!(widths(["7", "a", UNKNOWN, "", ""], 80), [(0, 2), (1, 4), (4, 5)]);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig {
+            cases: 200,
+            rng_seed: RngSeed::Fixed(1),
+            failure_persistence: None,
+            ..ProptestConfig::default()
+        })]
+
+        #[test]
+        fn all_cells_have_a_gap_and_stay_in_the_table(
+            texts in prop::collection::vec("[a漢🙂\u{301}\u{ff9e}]{0,40}", 5),
+            available in 0..250usize,
+        ) {
+            let row: Vec<Line<'static>> = texts.into_iter().map(Line::from).collect();
+            let mut free = 0;
+            for slot in slots(&COLUMNS, std::slice::from_ref(&row), available) {
+                let cell = shortened(row[slot.column].clone(), slot.width);
+                prop_assert!(width_of(&cell) <= slot.width);
+                prop_assert!(slot.offset >= free && slot.offset + slot.width <= available);
+                free = slot.offset + slot.width + GAP;
+            }
+        }
+    }
 }

@@ -1,0 +1,197 @@
+//! Tables of jobs: running, queued, failed and done.
+
+use fleetune_shared::internal::JobLine;
+use fleetune_shared::view::JobPhase;
+use ratatui::style::Stylize;
+use ratatui::text::Line;
+
+use super::job_status::{completed_fraction, failure_kind, name_with_keys, progress_bar};
+use super::scores::{best_held_out, decline, figure, score};
+use super::table::{Column, Table};
+use super::text::or_dash;
+use super::{ACTIVE, BAD, WARNING, at, gib, short_time, time_of};
+use crate::output::{
+    Measure, estimated_for, placement, quantity, sanitize_line, sparkline, thousands,
+};
+use crate::tui::top::{Top, Waiting};
+
+const NAME: Column = Column::text("NAME", 16, 0);
+const USER: Column = Column::text("USER", 8, 3);
+const SCORE: Column = Column::text("SCORE", 23, 0);
+
+const RUNNING: [Column; 14] = [
+    Column::whole("RUNNING", 0),
+    NAME,
+    USER,
+    Column::text("GPU", 14, 5),
+    Column::whole("PROGRESS", 1),
+    Column::number("STEP", 8),
+    Column::number("LEFT", 2),
+    Column::number("ENDS", 9),
+    Column::number("TOK/S", 6),
+    Column::whole("SO FAR", 10),
+    Column::number("LOSS", 4),
+    Column::number("REWARD", 4),
+    Column::number("BEST", 7),
+    SCORE,
+];
+const QUEUED: [Column; 6] = [
+    Column::whole("QUEUED", 0),
+    NAME,
+    USER,
+    Column::number("EST.GiB", 4),
+    Column::number("STARTS", 1),
+    Column::text("WHY IT WAITS", 24, 0),
+];
+const FAILED: [Column; 5] = [
+    Column::whole("FAILED", 0),
+    NAME,
+    USER,
+    Column::number("AT", 2),
+    Column::text("REASON", 24, 0),
+];
+const DONE: [Column; 7] = [
+    Column::whole("DONE", 0),
+    NAME,
+    USER,
+    Column::number("AT", 2),
+    Column::text("GPU", 14, 5),
+    Column::text("WORK", 20, 4),
+    SCORE,
+];
+
+pub(super) fn running<'a>(top: &'a Top, jobs: &'a [&'a JobLine]) -> Table<'a> {
+    Table::new(&RUNNING, jobs.len(), move |row| running_job(top, jobs[row]))
+}
+
+pub(super) fn queued<'a>(top: &'a Top, jobs: &'a [Waiting<'a>]) -> Table<'a> {
+    Table::new(&QUEUED, jobs.len(), move |row| waiting_job(top, &jobs[row]))
+}
+
+pub(super) fn failed<'a>(top: &'a Top, jobs: &'a [&'a JobLine]) -> Table<'a> {
+    Table::new(&FAILED, jobs.len(), move |row| failed_job(top, jobs[row]))
+}
+
+pub(super) fn done<'a>(top: &'a Top, jobs: &'a [&'a JobLine]) -> Table<'a> {
+    Table::new(&DONE, jobs.len(), move |row| done_job(top, jobs[row]))
+}
+
+/// Makes the text of own jobs bold.
+fn own(top: &Top, job: &JobLine, text: String) -> Line<'static> {
+    if top.is_own(job) { text.bold().into() } else { text.into() }
+}
+
+fn progress(job: &JobLine, bar_width: usize) -> Line<'static> {
+    match job.phase {
+        _ if job.stopped => "stopping".fg(WARNING).into(),
+        JobPhase::Assigned => "starts".fg(ACTIVE).into(),
+        _ if job.kind().serves() => "serves".fg(ACTIVE).into(),
+        _ if job.steps_total.is_none() => "runs".fg(ACTIVE).into(),
+        _ => {
+            let part = completed_fraction(job);
+            let mut bar = progress_bar(part, bar_width);
+            bar.push(format!(" {:>3.0}%", part * 100.0).into());
+            bar.into()
+        }
+    }
+}
+
+/// Returns the training curve in one line. Only a wide screen follows the steps of all jobs.
+fn curve(top: &Top, job: &JobLine) -> Line<'static> {
+    match top.steps.get(&job.id) {
+        Some(steps) if top.is_wide => {
+            let measure = Measure::of(steps);
+            let values: Vec<f64> = steps.iter().filter_map(|it| measure.training(it)).collect();
+            sparkline(&values, 24).dim().into()
+        }
+        _ => Line::default(),
+    }
+}
+
+fn running_job(top: &Top, job: &JobLine) -> [Line<'static>; 14] {
+    let left = job.expected_end_ms.map(|end| end.saturating_sub(top.now_ms));
+    let total = job.steps_total.map_or_else(|| "?".to_owned(), |it| it.to_string());
+    let steps = format!("{}/{total}", job.steps.unwrap_or(0));
+    let loss = if job.rewards.is_some() { None } else { job.loss };
+    [
+        own(top, job, job.id.to_string()),
+        own(top, job, name_with_keys(job)),
+        own(top, job, sanitize_line(&job.user)),
+        or_dash(placement(job)),
+        progress(job, if top.is_wide { 16 } else { 8 }),
+        or_dash(if job.kind().serves() { None } else { Some(steps) }),
+        or_dash(left.map(short_time)),
+        or_dash(job.expected_end_ms.map(|end| at(end, top.now_ms))),
+        or_dash(job.tokens_per_second.map(|it| thousands(it as u64))),
+        curve(top, job),
+        or_dash(loss.map(figure)),
+        or_dash(job.rewards.map(|it| figure(it.reward))),
+        or_dash(best_held_out(&top.fleet, job).map(figure)),
+        score(&top.fleet, job),
+    ]
+}
+
+fn waiting_job(top: &Top, row: &Waiting<'_>) -> [Line<'static>; 6] {
+    let job = row.first;
+    let name = match (&job.sweep, row.count) {
+        (Some(sweep), 2..) => format!("{} ×{}", sanitize_line(sweep), row.count),
+        _ => name_with_keys(job),
+    };
+    [
+        own(top, job, job.id.to_string()),
+        own(top, job, name),
+        own(top, job, sanitize_line(&job.user)),
+        format!("{:.1}", gib(job.vram_bytes_needed.0)).into(),
+        or_dash(job.expected_start_ms.map(|start| at(start, top.now_ms))),
+        description(job).into(),
+    ]
+}
+
+fn end_time(top: &Top, job: &JobLine) -> Line<'static> {
+    or_dash(job.ended_ms.map(|ms| time_of(ms, top.now_ms)))
+}
+
+fn failed_job(top: &Top, job: &JobLine) -> [Line<'static>; 5] {
+    [
+        own(top, job, job.id.to_string()),
+        own(top, job, name_with_keys(job)),
+        own(top, job, sanitize_line(&job.user)),
+        end_time(top, job),
+        Line::from(vec![failure_kind(job).fg(BAD), format!("  {}", description(job)).into()]),
+    ]
+}
+
+fn done_job(top: &Top, job: &JobLine) -> [Line<'static>; 7] {
+    let work = match job.kind().step() {
+        Some(step) => quantity(job.steps.unwrap_or(0), step),
+        None if job.kind().makes_scores() => "evaluated".to_owned(),
+        None => sanitize_line(&job.kind),
+    };
+    let stopped = if job.stopped { "stopped after " } else { "" };
+    let took = job.started_ms.zip(job.ended_ms).map(|(from, to)| to.saturating_sub(from));
+    let took = took.map_or_else(String::new, |ms| format!(" in {}", short_time(ms)));
+    [
+        own(top, job, job.id.to_string()),
+        own(top, job, name_with_keys(job)),
+        own(top, job, sanitize_line(&job.user)),
+        end_time(top, job),
+        or_dash(placement(job)),
+        format!("{stopped}{work}{took}").into(),
+        score(&top.fleet, job),
+    ]
+}
+
+/// Says why a job waits or has failed, or else what it needs.
+pub(super) fn description(job: &JobLine) -> String {
+    match job.phase {
+        JobPhase::Queued => sanitize_line(job.waiting.as_deref().unwrap_or("waits")),
+        JobPhase::Failed => {
+            job.failure.as_ref().map_or_else(String::new, |it| sanitize_line(&it.message))
+        }
+        _ => {
+            let worse = decline(job).map(|(_, what)| format!("{what} since its best; "));
+            let label = estimated_for(job.device);
+            format!("{}{} {label}", worse.unwrap_or_default(), job.vram_bytes_needed)
+        }
+    }
+}

@@ -1,0 +1,83 @@
+//! Table of pipelines, and the stages of one.
+
+use fleetune_shared::internal::PipelineDetails;
+use fleetune_shared::{StagePhase, StageView};
+use ratatui::style::Stylize;
+use ratatui::text::{Line, Span};
+
+use super::BAD;
+use super::job_status::progress_bar;
+use super::table::{Column, Table};
+use super::text::{listed, or_dash};
+use crate::output::time::expected_end;
+use crate::output::{self, Style, sanitize_line};
+use crate::tui::top::Top;
+
+const COLUMNS: [Column; 5] = [
+    Column::text("PIPELINES", 14, 0),
+    Column::text("USER", 8, 3),
+    Column::whole("STAGES", 1),
+    Column::text("END", 16, 2),
+    Column::text("NOW", 20, 0),
+];
+
+pub(super) fn table<'a>(top: &'a Top, pipelines: &'a [&'a PipelineDetails]) -> Table<'a> {
+    Table::new(&COLUMNS, pipelines.len(), move |row| cells(top, pipelines[row]))
+}
+
+fn cells(top: &Top, pipeline: &PipelineDetails) -> [Line<'static>; 5] {
+    let is_done = |it: &&StageView| matches!(it.phase, StagePhase::Succeeded | StagePhase::Reused);
+    let done = pipeline.stages.iter().filter(is_done).count();
+    let all = pipeline.stages.len();
+    let mut bar = progress_bar(done as f64 / all.max(1) as f64, 6);
+    bar.push(format!(" {done}/{all}").into());
+    [
+        sanitize_line(&pipeline.name).into(),
+        sanitize_line(&pipeline.user).into(),
+        bar.into(),
+        or_dash(end(top, pipeline)),
+        listed(pipeline.stages.iter().filter_map(current)),
+    ]
+}
+
+fn end(top: &Top, pipeline: &PipelineDetails) -> Option<String> {
+    pipeline.extras.expected_end.map(|it| expected_end(&it, top.now_ms))
+}
+
+/// Names a stage that runs or has failed.
+fn current(stage: &StageView) -> Option<Span<'static>> {
+    let name = sanitize_line(&stage.name);
+    match (stage.phase, work(stage)) {
+        (StagePhase::Running, Some(work)) => Some(format!("{name} ({work})").into()),
+        (StagePhase::Running, None) => Some(name.into()),
+        (StagePhase::Failed, _) => Some(format!("{name} failed").fg(BAD)),
+        _ => None,
+    }
+}
+
+fn work(stage: &StageView) -> Option<String> {
+    let sweep = stage.sweep.as_ref().map(|name| format!("sweep {}", sanitize_line(name)));
+    sweep.or_else(|| stage.job.map(|id| format!("job {id}")))
+}
+
+/// Gives the end of a pipeline and the phase of each stage.
+pub(super) fn description(top: &Top, pipeline: &PipelineDetails) -> String {
+    let stage = |it: &StageView| format!("{} {}", sanitize_line(&it.name), it.phase.as_str());
+    let stages = pipeline.stages.iter().map(stage).collect::<Vec<_>>().join(", ");
+    end(top, pipeline).into_iter().chain([stages]).collect::<Vec<_>>().join("; ")
+}
+
+/// Returns the stages of a pipeline as a table.
+pub(super) fn stages(pipeline: &PipelineDetails, style: Style) -> String {
+    let mut table = output::Table::new(style, &["stage", "phase", "work", "?needs", ""]);
+    for stage in &pipeline.stages {
+        table.row([
+            sanitize_line(&stage.name).into(),
+            stage.phase.as_str().into(),
+            work(stage).unwrap_or_default().into(),
+            sanitize_line(&stage.needs.join(", ")).into(),
+            sanitize_line(stage.message.as_deref().unwrap_or_default()).into(),
+        ]);
+    }
+    table.text("no stages")
+}

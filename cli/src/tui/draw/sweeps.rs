@@ -1,0 +1,88 @@
+//! Table of sweeps.
+
+use fleetune_scheduler::sweep::effective_values;
+use fleetune_shared::SweepPhase;
+use fleetune_shared::internal::{SweepDetails, TrialCounts};
+use ratatui::style::Stylize;
+use ratatui::text::Line;
+
+use super::scores::{figure, metric_name};
+use super::table::{Column, Table};
+use super::text::{UNKNOWN, or_dash};
+use super::{BAD, GOOD};
+use crate::output::sanitize_line;
+use crate::output::time::expected_end;
+use crate::tui::top::Top;
+
+const COLUMNS: [Column; 10] = [
+    Column::text("SWEEPS", 12, 0),
+    Column::text("USER", 8, 5),
+    Column::number("BEGUN", 1),
+    Column::number("DONE", 1),
+    Column::number("RUN", 4),
+    Column::number("WAIT", 4),
+    Column::number("PRUNED", 6),
+    Column::number("LOST", 2),
+    Column::text("END", 16, 3),
+    Column::text("BEST", 18, 0),
+];
+
+pub(super) fn table<'a>(top: &'a Top, sweeps: &'a [&'a SweepDetails]) -> Table<'a> {
+    Table::new(&COLUMNS, sweeps.len(), move |row| cells(top, sweeps[row]))
+}
+
+fn cells(top: &Top, sweep: &SweepDetails) -> [Line<'static>; 10] {
+    let counts = sweep.extras.trial_counts;
+    let count = |of: fn(TrialCounts) -> u64| or_dash(counts.map(|it| of(it).to_string()));
+    let if_any = |of: fn(TrialCounts) -> u64| {
+        or_dash(counts.map(of).filter(|count| *count > 0).map(|count| count.to_string()))
+    };
+    let has_lost = counts.is_some_and(|it| it.lost > 0);
+    [
+        sanitize_line(&sweep.name).into(),
+        sanitize_line(&sweep.user).into(),
+        // An older coordinator does not count trials by state.
+        or_dash(counts.is_none().then(|| format!("{}/{}", sweep.trials.len(), sweep.trials_max))),
+        or_dash(counts.map(|it| format!("{}/{}", it.done, sweep.trials_max))),
+        count(|it| it.running),
+        count(|it| it.waiting),
+        if_any(|it| it.pruned),
+        if has_lost { if_any(|it| it.lost).fg(BAD) } else { Line::from(UNKNOWN) },
+        or_dash(end(top, sweep)),
+        best(top, sweep).unwrap_or_else(|| Line::from(UNKNOWN)),
+    ]
+}
+
+/// Returns the expected end of a sweep that runs, and the phase of any other.
+fn end(top: &Top, sweep: &SweepDetails) -> Option<String> {
+    match sweep.phase {
+        SweepPhase::Running => sweep.extras.expected_end.map(|it| expected_end(&it, top.now_ms)),
+        phase => Some(phase.as_str().to_owned()),
+    }
+}
+
+/// Returns the best value with its metric and parameters; until a trial is complete, the leader's.
+fn best(top: &Top, sweep: &SweepDetails) -> Option<Line<'static>> {
+    let idle_keys = top.idle_keys(sweep);
+    let (value, mut values) = match sweep.extras.best_value {
+        Some(value) => (value, sweep.extras.best_values.clone()),
+        None => {
+            let leader = &sweep.trials[*sweep.ranked().first()?];
+            (leader.results.last()?.value?, effective_values(leader, idle_keys))
+        }
+    };
+    values.retain(|key, _| !idle_keys.contains(key));
+    let values = values.iter().map(|(key, value)| sanitize_line(&format!("{key} {value}")));
+    Some(Line::from(vec![
+        figure(value).fg(GOOD),
+        format!(" {}", metric_name(&sweep.metric)).dim(),
+        format!("  {}", values.collect::<Vec<_>>().join(", ")).into(),
+    ]))
+}
+
+/// Gives the end and the best trial of a sweep in full.
+pub(super) fn description(top: &Top, sweep: &SweepDetails) -> String {
+    let best = best(top, sweep).map(|best| format!("best {best}"));
+    let parts = end(top, sweep).into_iter().chain(best).chain(["Enter shows trials".to_owned()]);
+    parts.collect::<Vec<_>>().join("; ")
+}
