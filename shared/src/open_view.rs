@@ -75,6 +75,8 @@ pub struct SweepExtras {
     /// Lost trials, and the jobs that repeat trials.
     #[serde(flatten)]
     pub losses: TrialLosses,
+    /// Why a sweep that has not ended has no expected end, as a clause.
+    pub end_note: Option<String>,
     /// Parameters that have no effect.
     pub idle_keys: Vec<String>,
     /// Value of the metric for the best complete trial, or the mean of the best group of seeds.
@@ -126,6 +128,8 @@ pub struct PipelineExtras {
     pub lost_trials: u64,
     /// `None` if it has ended, or nothing is known about its speed.
     pub expected_end: Option<ExpectedEnd>,
+    /// Why a running pipeline has no expected end, or the stages that it leaves out, as a clause.
+    pub end_note: Option<String>,
 }
 
 /// Fields of a [`SweepView`] that lists show. Its size does not grow with the trials.

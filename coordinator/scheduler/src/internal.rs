@@ -31,6 +31,14 @@ pub mod bookings {
     pub use crate::state::bookings::rules::admit_booking;
 }
 
+/// Expected ends and durations.
+pub mod ends {
+    pub use crate::ends::length::EpochRows;
+    pub use crate::ends::outcomes::EndForecast;
+    pub use crate::ends::planned::{GpuDuration, durations};
+    pub use crate::ends::{ExpectedEnds, expected_ends, measured_speeds};
+}
+
 /// Checks and trials of a sweep's recipe.
 pub mod sweep {
     pub use crate::sweep::check::{check, scaling_hint, warnings};
@@ -67,6 +75,7 @@ pub mod limits {
     pub use crate::demand::GPUS_MAX as DEMAND_GPUS_MAX;
     pub use crate::demand::TRIALS_MAX as DEMAND_TRIALS_MAX;
     pub use crate::demand::TRIALS_PER_SWEEP_MAX as DEMAND_TRIALS_PER_SWEEP_MAX;
+    pub use crate::ends::FORECASTS_MAX;
     pub use crate::placement::forecast::EVENTS_MAX;
     pub use crate::placement::forecast::JOB_VISITS_MAX;
     pub use crate::repos::find::EARLIER_JOBS_MAX;

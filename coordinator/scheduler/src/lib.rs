@@ -10,6 +10,7 @@
 //!   State + name, revision ──▶ repos                          files for the hub's clients
 //!   State + Liveness ──▶ view, list, explain                  views for clients
 //!   State + Liveness + kind of GPU ──▶ demand                 work for further GPUs
+//!   State + Liveness + steps ──▶ ends                         ends of sweeps and pipelines
 //!   views + metrics ──▶ compare                               tables of training jobs
 //!   State + Liveness + job ──▶ sources                        agents that share the job's inputs
 //! ```
@@ -23,6 +24,7 @@ pub mod calibration;
 pub mod compare;
 mod compat;
 mod demand;
+mod ends;
 pub mod explain;
 mod groups;
 #[doc(hidden)]

@@ -1,7 +1,7 @@
 //! Expected end of a job as users see it. Placement knows only the steps of checkpoints, because
 //! other steps are not replicated.
 
-use crate::state::Job;
+use crate::state::{Job, Progress};
 
 /// Number of steps of an attempt from which their pace counts.
 const STEPS_MIN: u64 = 3;
@@ -17,6 +17,20 @@ pub fn expected_end_ms(job: &Job, step: Option<u64>, now_ms: u64) -> Option<u64>
     };
     let end_ms = by_steps().or_else(|| job.ends_ms())?;
     Some(job.deadline_ms().map_or(end_ms, |deadline_ms| deadline_ms.min(end_ms)))
+}
+
+/// Returns the milliseconds for a step of a running job, if its own progress tells them.
+pub(crate) fn step_ms(job: &Job, step: Option<u64>, now_ms: u64) -> Option<f64> {
+    if !job.is_running() {
+        return None;
+    }
+    let Progress { began, last } = job.progress?;
+    let (step, ms) = match step {
+        Some(step) if step >= began.0.saturating_add(STEPS_MIN) => (step, now_ms),
+        _ if last.0 > began.0 => last,
+        _ => return None,
+    };
+    Some(ms.saturating_sub(began.1) as f64 / (step - began.0) as f64)
 }
 
 /// Returns the time of the step `last`, from two steps with their times.

@@ -149,7 +149,7 @@ pub(super) fn agent(mut agent: AgentDetails) -> AgentDetails {
 
 /// Returns the pipeline of another user.
 pub(super) fn pipeline(mut pipeline: PipelineDetails) -> PipelineDetails {
-    let PipelineExtras { lost_trials: _, expected_end: _ } = &mut pipeline.extras;
+    let PipelineExtras { lost_trials: _, expected_end: _, end_note: _ } = &mut pipeline.extras;
     for stage in &mut pipeline.stages {
         stage.message = stage.message.take().map(|_| PRIVATE_MESSAGE.into());
         // The job of a sweep's stage is its best trial.
@@ -171,6 +171,7 @@ pub(super) fn sweep(
         expected_end: _,
         // Partly public.
         losses: TrialLosses { lost, message, repeats },
+        end_note: _,
         // Shown with the results.
         best_value,
         best_values,

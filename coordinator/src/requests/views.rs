@@ -1,11 +1,12 @@
 //! Views of the fleet for one caller. Every list that leaves the coordinator comes from here.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use fleetune_scheduler::admit::Part;
 use fleetune_scheduler::internal::bookings::{Booking, booking_views};
+use fleetune_scheduler::internal::ends::{EndForecast, ExpectedEnds, expected_ends};
 use fleetune_scheduler::internal::groups;
 use fleetune_scheduler::internal::sweep::{idle_keys, trial_counts, view_with, ranked_sweep};
 use fleetune_scheduler::internal::sweep_control::{losses_in, lost_in_pipeline};
@@ -20,7 +21,7 @@ use fleetune_shared::internal::{
 };
 use fleetune_shared::recipe::eval_metric_name;
 use fleetune_shared::view::{AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary};
-use fleetune_shared::{DryRun, JobId, JobSpec, PipelineView, SweepView, TrialView};
+use fleetune_shared::{DryRun, JobId, JobSpec, PipelinePhase, PipelineView, SweepView, TrialView};
 
 use super::caller::Caller;
 use super::public;
@@ -38,6 +39,7 @@ pub(crate) struct Views<'a> {
     pub(crate) caller: &'a Caller,
     state: State,
     liveness: Arc<Liveness>,
+    ends: OnceLock<ExpectedEnds>,
 }
 
 /// Reads views that include all earlier acknowledged changes, on a blocking thread.
@@ -68,7 +70,16 @@ impl<'a> Views<'a> {
             // The last error of an agent in backoff is that of somebody's job.
             state.replace_agent_errors("only admins see the message");
         }
-        Self { coordinator, caller, state, liveness: coordinator.sessions.liveness() }
+        let liveness = coordinator.sessions.liveness();
+        Self { coordinator, caller, state, liveness, ends: OnceLock::new() }
+    }
+
+    /// Returns the ends of all sweeps and pipelines, which one forecast gives.
+    fn ends(&self) -> &ExpectedEnds {
+        self.ends.get_or_init(|| {
+            let step_of = |id: JobId| self.coordinator.journal.latest(id).map(|it| it.step);
+            expected_ends(&self.state, &self.liveness, &step_of, self.coordinator.clock.now_ms())
+        })
     }
 
     /// Returns the state, whose jobs the caller need not be allowed to read.
@@ -279,9 +290,13 @@ impl<'a> Views<'a> {
     fn open_sweep(&self, view: SweepView) -> SweepDetails {
         let now_ms = self.coordinator.clock.now_ms();
         let idle_keys = self.idle_keys(&view.name);
+        let forecast =
+            if view.phase.is_final() { None } else { self.ends().sweeps.get(&view.name) };
+        let EndForecast { end, note } = forecast.cloned().unwrap_or_default();
         let extras = SweepExtras {
             trial_counts: Some(trial_counts(&self.state, &view, now_ms)),
-            expected_end: None,
+            expected_end: end,
+            end_note: note,
             losses: losses_in(&self.state, &view),
             idle_keys,
             ..SweepExtras::default()
@@ -356,7 +371,10 @@ impl<'a> Views<'a> {
     fn open_pipeline(&self, view: PipelineView) -> PipelineDetails {
         let stored = self.state.pipeline(&view.name);
         let lost_trials = stored.map_or(0, |it| lost_in_pipeline(&self.state, it));
-        Open::new(view, PipelineExtras { lost_trials, expected_end: None })
+        let is_running = view.phase == PipelinePhase::Running;
+        let forecast = if is_running { self.ends().pipelines.get(&view.name) } else { None };
+        let EndForecast { end, note } = forecast.cloned().unwrap_or_default();
+        Open::new(view, PipelineExtras { lost_trials, expected_end: end, end_note: note })
     }
 
     /// Returns one page of pipelines.

@@ -20,7 +20,9 @@ use super::preemption::Preemptions;
 use super::{Decision, Policy, agents, round};
 use crate::Liveness;
 use crate::state::bookings::booking::Booking;
-use crate::state::{FairShareQueue, FairShareUsage, Job, Reservation, ResourceRequest, State};
+use crate::state::{
+    Agent, FairShareQueue, FairShareUsage, Job, Reservation, ResourceRequest, State,
+};
 
 /// Maximum number of simulated times. At each one a job ends or a GPU becomes available.
 pub const EVENTS_MAX: usize = 1_024;
@@ -86,22 +88,31 @@ struct BookedSpan {
     vram_bytes: u64,
 }
 
+/// Returns the GPUs that take jobs now (`None`) or from a known time.
+pub(crate) fn offered_gpus<'a>(
+    state: &'a State,
+    liveness: &Liveness,
+    now_ms: u64,
+) -> Vec<(&'a Agent, Option<u64>)> {
+    let agents = agents(state, liveness).into_iter();
+    let offered = agents.filter(|(agent, connected)| *connected && agent.is_schedulable());
+    let offered = offered.filter_map(|(agent, _)| {
+        if let Some(booking) = state.booking_on(&agent.name) {
+            return Some((agent, state.booking_end_ms(booking)));
+        }
+        match agent.availability(now_ms) {
+            open if open.is_available() => Some((agent, None)),
+            unavailable => Some((agent, Some(unavailable.available_at_ms()?))),
+        }
+    });
+    offered.collect()
+}
+
 impl<'a> Forecast<'a> {
     /// Starts a simulation at `now_ms`.
     #[must_use]
     pub fn new(state: &'a State, liveness: &Liveness, now_ms: u64) -> Self {
-        let agents = agents(state, liveness);
-        let offered =
-            agents.iter().filter(|(agent, connected)| *connected && agent.is_schedulable());
-        let offered = offered.filter_map(|(agent, _)| {
-            if let Some(booking) = state.booking_on(&agent.name) {
-                return Some((*agent, state.booking_end_ms(booking)));
-            }
-            match agent.availability(now_ms) {
-                open if open.is_available() => Some((*agent, None)),
-                unavailable => Some((*agent, Some(unavailable.available_at_ms()?))),
-            }
-        });
+        let offered = offered_gpus(state, liveness, now_ms).into_iter();
         let mut fleet = PlacementState::new(state, offered, now_ms);
         let fair_share = FairShareQueue::new(state, now_ms);
         fleet.track_changes();

@@ -4,9 +4,14 @@
 use fleetune_shared::GpuFamily;
 
 use super::{Agent, Job, Report, ReservationBasis, State};
-use crate::calibration::{EstimateKey, Speed};
+use crate::calibration::{EstimateKey, Speed, ThroughputStats};
 
 impl State {
+    /// Returns the speeds of the jobs that have succeeded.
+    pub(crate) fn speeds(&self) -> &ThroughputStats {
+        &self.speeds
+    }
+
     /// Returns the expected duration of a job on an agent's GPU, from its last checkpoint on.
     /// `None` if the number of steps is unknown (the recipe counts epochs and no trainer has read
     /// the data), or if neither a similar job nor any job on that GPU has succeeded yet.

@@ -397,6 +397,12 @@ impl State {
         classes.filter_map(|(class, jobs)| Some((class, self.job(*jobs.keys().next()?)?)))
     }
 
+    /// Returns the jobs of each of those groups, oldest first. Urgent groups come first.
+    pub(crate) fn waiting_classes(&self) -> impl Iterator<Item = impl Iterator<Item = &Job>> {
+        let classes = self.index.classes.values().rev();
+        classes.map(move |jobs| jobs.keys().filter_map(move |id| self.job(*id)))
+    }
+
     /// Returns the agents that cache each blob.
     pub(crate) fn caches(&self) -> &OrdMap<BlobHash, OrdSet<AgentName>> {
         &self.index.caches

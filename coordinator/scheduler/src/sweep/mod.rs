@@ -35,6 +35,7 @@ pub(crate) mod to_check;
 pub mod tpe;
 mod trial_job;
 pub(crate) mod trials;
+pub(crate) mod upcoming;
 pub mod view;
 
 use std::collections::BTreeMap;

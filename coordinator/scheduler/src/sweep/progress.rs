@@ -56,7 +56,7 @@ pub fn trial_counts(state: &State, view: &SweepView, now_ms: u64) -> TrialCounts
 
 /// Returns how many more trials a sweep will create, unless its budget or its values run out, or
 /// more are lost.
-fn trials_to_create(state: &State, sweep: &Sweep, now_ms: u64) -> u64 {
+pub(crate) fn trials_to_create(state: &State, sweep: &Sweep, now_ms: u64) -> u64 {
     if sweep.phase.is_final() || invalid(sweep).is_some() {
         return 0;
     }

@@ -33,7 +33,7 @@ impl RandomStream {
     }
 
     /// Returns the next number.
-    pub(super) fn next(&mut self) -> f64 {
+    pub(crate) fn next(&mut self) -> f64 {
         match &mut self.0 {
             // The 53 bits that a float can represent.
             Source::Generator(rng) => (rng.next_u64() >> 11) as f64 / (1u64 << 53) as f64,

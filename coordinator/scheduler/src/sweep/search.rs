@@ -189,6 +189,11 @@ impl Search {
         (self.strategy == SweepStrategy::Grid).then_some(size)
     }
 
+    /// Returns the combinations after the first `taken`, if the strategy is a grid.
+    pub(super) fn grid_after(&self, taken: usize) -> Option<&[Values]> {
+        self.grid_size().map(|_| &self.grid[taken.min(self.grid.len())..])
+    }
+
     /// Whether the values of new trials depend on earlier results.
     #[must_use]
     pub fn is_adaptive(&self) -> bool {

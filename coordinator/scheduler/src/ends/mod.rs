@@ -1,0 +1,90 @@
+//! Expected ends of sweeps and pipelines, and durations of work that is not submitted yet.
+//!
+//! ```text
+//!   own trials, else the fleet's speeds ─▶ pace ─┐
+//!   sweeps, stages, queue, GPUs, limits ─────────┴▶ workload ─▶ simulation × draws ─▶ ends
+//! ```
+//!
+//! One simulation covers the whole fleet, because sweeps compete. Unlike
+//! [`Forecast`](crate::placement::Forecast), it also has trials and stages without a job, so it
+//! follows the planner's rules only in outline. It knows nothing of later submissions, waiting
+//! bookings, owners who return, failures and early stopping.
+
+pub(crate) mod length;
+pub(crate) mod outcomes;
+mod pace;
+pub(crate) mod planned;
+mod simulation;
+mod workload;
+
+use std::collections::BTreeMap;
+
+use fleetune_shared::{JobId, SweepPhase};
+
+use crate::Liveness;
+use crate::calibration::ThroughputStats;
+use crate::placement::forecast::offered_gpus;
+use crate::state::State;
+use outcomes::EndForecast;
+use workload::WorkloadBuilder;
+
+/// Maximum number of running sweeps that get an expected end, and the same of pipelines.
+pub const FORECASTS_MAX: usize = 32;
+
+/// Expected ends of all sweeps and pipelines that have not ended, by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExpectedEnds {
+    /// Those of sweeps.
+    pub sweeps: BTreeMap<String, EndForecast>,
+    /// Those of pipelines.
+    pub pipelines: BTreeMap<String, EndForecast>,
+}
+
+/// Returns the speeds of the fleet's jobs, from which a client computes durations.
+#[must_use]
+pub fn measured_speeds(state: &State) -> &ThroughputStats {
+    state.speeds()
+}
+
+/// Forecasts the ends. `step_of` gives the latest step of a running job, which the state lacks.
+/// The cost does not grow with the jobs and sweeps that have ended.
+#[must_use]
+pub fn expected_ends(
+    state: &State,
+    liveness: &Liveness,
+    step_of: &dyn Fn(JobId) -> Option<u64>,
+    now_ms: u64,
+) -> ExpectedEnds {
+    let gpus = offered_gpus(state, liveness, now_ms);
+    let mut builder = WorkloadBuilder::new(state, state.speeds(), gpus, step_of, now_ms);
+    let too_many = || Err(format!("only {FORECASTS_MAX} at a time get a forecast"));
+    let mut sweeps = Vec::new();
+    let mut running = 0;
+    for sweep in state.unfinished_sweeps() {
+        running += usize::from(sweep.phase == SweepPhase::Running);
+        let goal = match sweep.phase {
+            SweepPhase::Running if running > FORECASTS_MAX => too_many(),
+            SweepPhase::Running => builder.add_sweep(sweep),
+            _ => Err("it is paused".to_owned()),
+        };
+        sweeps.push((sweep.spec.name.clone(), goal));
+    }
+    let mut pipelines = Vec::new();
+    for (number, pipeline) in state.running_pipelines().enumerate() {
+        let spec = &pipeline.spec;
+        let goal = if number < FORECASTS_MAX {
+            builder.add_stages(&spec.user, &spec.stages, &pipeline.stages)
+        } else {
+            too_many()
+        };
+        pipelines.push((spec.name.clone(), goal));
+    }
+    let outcomes = builder.simulate();
+    ExpectedEnds {
+        sweeps: sweeps.into_iter().map(|(name, goal)| (name, outcomes.forecast(goal))).collect(),
+        pipelines: pipelines
+            .into_iter()
+            .map(|(name, goal)| (name, outcomes.forecast(goal)))
+            .collect(),
+    }
+}

@@ -1,0 +1,106 @@
+//! Duration of work that is not submitted yet, on a fleet's own GPUs while they are idle.
+
+use std::collections::BTreeMap;
+
+use fleetune_shared::internal::recipe_of_sweep;
+use fleetune_shared::view::AgentView;
+use fleetune_shared::{ByteSize, Gpu, JobId, Offer, StageSpec, StageWork};
+
+use super::length::EpochRows;
+use super::outcomes::EndForecast;
+use super::workload::WorkloadBuilder;
+use crate::calibration::ThroughputStats;
+use crate::state::{Agent, Command, State, Values};
+use crate::sweep::trials::with_values;
+
+/// Duration on some GPUs.
+#[derive(Clone, Debug, PartialEq)]
+pub struct GpuDuration {
+    /// Their kind; `None` for all GPUs whose kind has a duration.
+    pub gpu: Option<Gpu>,
+    /// Their number.
+    pub count: usize,
+    /// End for a start at time 0.
+    pub forecast: EndForecast,
+}
+
+/// Returns the duration of stages on each kind of GPU, with one job on a GPU at a time. It uses only
+/// speeds that similar jobs had on that kind. A job or a sweep is a single stage.
+#[must_use]
+pub fn durations(
+    agents: &[AgentView],
+    speeds: &ThroughputStats,
+    stages: &[StageSpec],
+    rows: &EpochRows,
+) -> Vec<GpuDuration> {
+    let state = idle_fleet(agents);
+    let stages: Vec<StageSpec> = stages.iter().map(|stage| with_defaults(&state, stage)).collect();
+    let mut kinds: BTreeMap<_, Vec<&Agent>> = BTreeMap::new();
+    for agent in state.agents() {
+        kinds.entry((agent.offer.gpu.vram_bytes_total, agent.family)).or_default().push(agent);
+    }
+    let on = |agents: &[&Agent], gpu: Option<Gpu>| {
+        let gpus = agents.iter().map(|agent| (*agent, None)).collect();
+        let mut builder = WorkloadBuilder::new(&state, speeds, gpus, &no_step, 0);
+        builder.rows = rows.clone();
+        builder.guesses_speeds = false;
+        let goal = builder.add_stages("", &stages, &[]);
+        GpuDuration { gpu, count: agents.len(), forecast: builder.simulate().forecast(goal) }
+    };
+    let mut found = Vec::new();
+    let mut measured: Vec<&Agent> = Vec::new();
+    for agents in kinds.values() {
+        let duration = on(agents, Some(agents[0].offer.gpu.clone()));
+        if duration.forecast.end.is_some() {
+            measured.extend(agents);
+        }
+        found.push(duration);
+    }
+    let is_one_job = matches!(&stages[..], [StageSpec { work: StageWork::Job { .. }, .. }]);
+    if !is_one_job && found.iter().filter(|it| it.forecast.end.is_some()).count() > 1 {
+        found.push(on(&measured, None));
+    }
+    found
+}
+
+fn no_step(_: JobId) -> Option<u64> {
+    None
+}
+
+fn idle_fleet(agents: &[AgentView]) -> State {
+    let mut state = State::default();
+    for agent in agents {
+        let offer = Offer {
+            vram_bytes_foreign: ByteSize(0),
+            max_jobs_per_gpu: Some(1),
+            ..agent.offer.clone()
+        };
+        let _ = state.apply(Command::Join {
+            agent: agent.name.clone(),
+            key_hash: [0; 32],
+            instance: 0,
+            offer,
+            active: Vec::new(),
+            version: agent.version.clone(),
+            now_ms: 0,
+        });
+    }
+    state
+}
+
+/// Gives a stage the data type that the coordinator would choose. Admission reports invalid ones.
+fn with_defaults(state: &State, stage: &StageSpec) -> StageSpec {
+    let mut stage = stage.clone();
+    match &mut stage.work {
+        StageWork::Job { spec } => {
+            if let Ok(completed) = state.with_defaults((**spec).clone()) {
+                **spec = completed;
+            }
+        }
+        StageWork::Sweep { spec } => {
+            let first = with_values(&recipe_of_sweep(spec), &Values::new());
+            spec.dtype_for = first.ok().map(|first| state.default_device(&first.requirements));
+        }
+    }
+    stage
+}
