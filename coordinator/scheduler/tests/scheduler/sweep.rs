@@ -2,6 +2,7 @@
 
 mod control;
 mod draws;
+mod ends;
 mod progress;
 mod ranking;
 mod storage;
