@@ -22,6 +22,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "replication",
         "agents",
         "serving",
+        "speeds",
         "sweep_control",
         "loops",
         "values",

@@ -3,10 +3,12 @@
 use fleetune_estimate::{
     EstimateInterval, Fit, Headroom, HostMemory, Rollout, Sizer, longest_length,
 };
-use fleetune_shared::{ByteSize, Estimate, Gpu, GpuTier, Recipe};
+use fleetune_shared::{ByteSize, Device, Estimate, Gpu, GpuTier, Recipe};
 use serde_json::{Value, json};
 
 use super::bar::bar;
+use super::durations::Durations;
+use super::phase::estimated_for;
 use super::table::Field;
 use super::{Colour, Show, Style, Table, sanitize_line};
 
@@ -15,6 +17,8 @@ pub(crate) struct EstimateReport {
     pub(crate) name: String,
     /// Model, runtime and micro-batch in one line.
     pub(crate) about: String,
+    pub(crate) device: Device,
+    pub(crate) durations: Durations,
     pub(crate) need: EstimateInterval,
     /// Maximum memory that the job can use. Larger than the estimate if the job keeps more
     /// activations when memory is available.
@@ -218,9 +222,13 @@ impl Show for EstimateReport {
             caption +=
                 "\nslow: computes without tensor cores; expect steps to take several times as long";
         }
+        let figure = format!("{} {}", self.need.total(), estimated_for(Some(self.device)));
+        let durations =
+            self.durations.text().map_or_else(String::new, |text| format!("\n\n{text}"));
         format!(
-            "{}\n{}\n\n{memory}\n\n{}\n\n{}",
+            "{}\n{}\n{}\n\n{memory}\n\n{}\n\n{}{durations}",
             style.paint(Colour::Strong, &sanitize_line(&self.name)),
+            style.paint(Colour::Strong, &figure),
             style.paint(Colour::Quiet, &sanitize_line(&self.about)),
             gpus.text("no GPUs"),
             style.paint(Colour::Quiet, &caption)
@@ -257,6 +265,8 @@ impl Show for EstimateReport {
             "vram_bytes_useful": self.useful,
             "host": self.host,
             "host_bytes_locked": self.host.locked(),
+            "device": self.device,
+            "durations": self.durations.json(),
             "gpus": self.rows().iter().map(gpu).collect::<Vec<_>>(),
         });
         if let Some((rollout, step)) = &self.phases {
@@ -292,6 +302,8 @@ pub(super) const JSON_KEYS: &str = "\
 - `name`, `about`: The job's name, and its model, runtime and micro-batch in one line.
 - `estimate`, `vram_bytes_needed`: [The parts of the estimate](#parts-of-an-estimate), and their
     sum.
+- `device`: `cuda` or `cpu`, for which the estimate holds.
+- `durations`: [How long the job would take](#durations).
 - `vram_bytes_low`, `vram_bytes_high`: The interval around it.
 - `vram_bytes_useful`: The most memory that the job can use, if it keeps more activations where
     memory is free.

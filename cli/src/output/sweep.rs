@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::phase::phase_field;
 use super::table::Field;
+use super::time::{end_line, expected_end, now_ms};
 use super::{Colour, Show, Style, Table, jobs, placement, sanitize_line, seconds, typed_value};
 
 /// Sweep with the jobs of its trials.
@@ -124,6 +125,19 @@ impl SweepTable {
         format!("{}\n\n", table.text(""))
     }
 
+    /// Returns the counts of the trials and the expected end, while the sweep has not ended.
+    pub(crate) fn progress(&self) -> Vec<String> {
+        let extras = &self.sweep.extras;
+        if self.sweep.phase.is_final() {
+            return Vec::new();
+        }
+        let counts = extras.trial_counts.map(|TrialCounts { done, running, waiting, .. }| {
+            format!("{done} done, {running} running, {waiting} waiting")
+        });
+        let end = end_line(extras.expected_end, extras.end_note.as_deref(), now_ms());
+        counts.into_iter().chain(end).collect()
+    }
+
     /// Returns what is known of the whole sweep, in a few lines.
     fn summary(&self) -> Vec<String> {
         let SweepView { name, user, phase, trials, trials_max, metric, goal, .. } = &*self.sweep;
@@ -147,11 +161,12 @@ impl SweepTable {
                 "{name}{by}: {}, {begun} of {trials_max} trials have begun",
                 phase.as_str()
             );
-            return vec![first, SweepView::PRIVATE_NOTE.into()];
+            return [vec![first], self.progress(), vec![SweepView::PRIVATE_NOTE.into()]].concat();
         }
         if self.jobs.values().any(|job| job.device == Some(Device::Cpu)) {
             lines[0] += "; a CPU stands in for a GPU";
         }
+        lines.extend(self.progress());
         if let Some(note) = &self.sweep.note {
             lines.push(format!("ended early: {}", sanitize_line(note)));
         }
@@ -300,6 +315,7 @@ impl Show for SweepList<'_> {
             ">waiting",
             "??>pruned",
             "?>lost",
+            "expected end",
             ">best",
             "?>GPU-hours",
             "?best values",
@@ -312,6 +328,7 @@ impl Show for SweepList<'_> {
             };
             let keys = sweep.extras.best_values.iter();
             let keys: Vec<String> = keys.map(|(k, v)| format!("{k}={v}")).collect();
+            let end = sweep.extras.expected_end.map(|end| expected_end(&end, now_ms()));
             let colour = match sweep.phase {
                 SweepPhase::Running => Colour::Active,
                 SweepPhase::Paused => Colour::Waiting,
@@ -329,6 +346,7 @@ impl Show for SweepList<'_> {
                 count(|it| it.waiting),
                 count(|it| it.pruned),
                 count(|it| it.lost),
+                end.unwrap_or_else(|| "–".into()).into(),
                 best_value(sweep).into(),
                 format!("{:.2}", sweep.gpu_ms as f64 / 3.6e6).into(),
                 sanitize_line(&(keys.join(" ") + &sweep.extras.best_remark())).into(),
@@ -384,6 +402,9 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
 - `trial_counts.waiting`: The trials that are queued, paused at a rung, or not yet created.
 - `trial_counts.pruned`, `trial_counts.lost`: Those that were ended because others were better, and
     `lost_trials`. A trial that was cancelled or replaced is in no count.
+- `expected_end`: When it should end, or `null`. `at_ms` is the best guess, and `earliest_ms` and
+    `latest_ms` are the likely range.
+- `end_note`: Why a sweep that has not ended has no expected end.
 - `importance`: Pairs of a key and its share of the importance.
 - `idle_keys`: The parameters that have no effect.
 - `jobs`: [The jobs](#jobs) of the trials.";

@@ -139,6 +139,7 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "SweepControl/Adjust" => Rule { is_named: false, ..CHANGE_SWEEP },
 
         "Demands/Get" => read("see the demand"),
+        "Speeds/Get" => read("see the speeds of GPUs"),
 
         "Hub/Check" | "Hub/Fetch" => allow(Open::Users(Submitter), "fetch models"),
 

@@ -26,6 +26,7 @@ mod reports;
 mod resent;
 mod service;
 mod serving;
+mod speeds;
 mod sweep_control;
 mod watch;
 
@@ -56,6 +57,7 @@ use fleetune_proto::v1::loops_server::LoopsServer;
 use fleetune_proto::v1::peers_server::PeersServer;
 use fleetune_proto::v1::replication_server::ReplicationServer;
 use fleetune_proto::v1::serving_server::ServingServer;
+use fleetune_proto::v1::speeds_server::SpeedsServer;
 use fleetune_proto::v1::storage_server::StorageServer;
 use fleetune_proto::v1::sweep_control_server::SweepControlServer;
 use tokio_stream::wrappers::ReceiverStream;
@@ -124,6 +126,7 @@ pub(crate) async fn serve(
         .add_service(AccountingServer::new(accounting::Accounting(Arc::clone(&coordinator))))
         .add_service(ClusterServer::new(cluster::Cluster(Arc::clone(&coordinator))))
         .add_service(DemandsServer::new(demand::Demands(Arc::clone(&coordinator))))
+        .add_service(SpeedsServer::new(speeds::Speeds(Arc::clone(&coordinator))))
         .add_service(BackupTimesServer::new(backups::Backups(Arc::clone(&coordinator))))
         .add_service(BackupsServer::new(backups::Backups(Arc::clone(&coordinator))))
         .add_service(DiskUseServer::new(disk_use::DiskUse(Arc::clone(&coordinator))))

@@ -2,6 +2,7 @@
 
 pub use crate::checkpoint::state::State;
 pub use crate::preflight::all_rows::{AllRows, read_all_rows};
+pub use crate::preflight::training::checked_steps;
 pub use crate::resume::resumed_recipe;
 pub use crate::reward_check::outcomes::outcomes_of;
 pub use crate::tasks::first_rows::limit_notice;

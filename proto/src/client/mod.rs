@@ -50,6 +50,7 @@ mod retry;
 mod router;
 mod scrub;
 mod search;
+pub(crate) mod speeds;
 pub(crate) mod sweep_control;
 pub(crate) mod transport;
 mod unreachable;

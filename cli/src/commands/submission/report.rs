@@ -12,8 +12,8 @@ use super::args::SendArgs;
 use crate::Failure;
 use crate::fleet::{FollowMode, Submitted, follow};
 use crate::output::{
-    Colour, ExplanationReport, JobCard, Mode, Output, Show, Style, plan_summary, sanitize,
-    sanitize_line,
+    Colour, Durations, ExplanationReport, JobCard, Mode, Output, Show, Style, plan_summary,
+    sanitize, sanitize_line,
 };
 
 impl SendArgs {
@@ -96,7 +96,7 @@ impl StepLines {
 
 /// Result of a dry run; empty if no coordinator has answered.
 #[derive(Default)]
-pub(crate) struct Plans(pub(crate) Vec<JobPlan>);
+pub(crate) struct Plans(pub(crate) Vec<JobPlan>, pub(crate) Durations);
 
 impl Plans {
     /// Returns the placement of the first job.
@@ -109,16 +109,17 @@ impl Show for Plans {
     fn table(&self, style: Style) -> String {
         if self.0.len() > 1 {
             return format!(
-                "{}\n\nnothing was sent; `--json` has each job's memory and expected start, and the \
+                "{}\n\n{}nothing was sent; `--json` has each job's memory and expected start, and the \
                  verdict of each GPU",
-                plan_summary(&self.0, style)
+                plan_summary(&self.0, style),
+                self.1.paragraph()
             );
         }
         let one = |job: &JobPlan| {
             let name = style.paint(Colour::Strong, &sanitize_line(&job.name));
             format!("{name}: {}\n\n", ExplanationReport::new(&job.plan, None).table(style))
         };
-        self.0.iter().map(one).collect::<String>() + "nothing was sent"
+        self.0.iter().map(one).collect::<String>() + &self.1.paragraph() + "nothing was sent"
     }
 
     fn json(&self) -> Value {

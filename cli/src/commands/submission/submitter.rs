@@ -7,9 +7,11 @@ use fleetune_proto::client::Remarks;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_rewards::internal::PythonProject;
+use fleetune_scheduler::internal::ends::EpochRows;
 use fleetune_shared::internal::{HasKeys, HasScorers, JobDetails, RecipeKeys, python_files};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{Annotation, Device, JobId, JobSpec, Submission, job_ranges};
+use fleetune_train::internal::checked_steps;
 use fleetune_train::preflight::{Checked, Preflight};
 use fleetune_train::tasks::EvalOptions;
 use tokio::time::timeout;
@@ -20,9 +22,11 @@ use super::report::Plans;
 use crate::Failure;
 use crate::commands::check::data::Checker;
 use crate::context::Context;
-use crate::fleet::{Submitted, dry_run, note_empty_fleet, own_user, submit, warn_of_limits};
+use crate::fleet::{
+    Submitted, dry_run, durations_of, note_empty_fleet, own_user, submit, warn_of_limits,
+};
 use crate::hub::ModelFiles;
-use crate::output::{Output, limit_warning, sanitize_line};
+use crate::output::{Durations, Output, limit_warning, sanitize_line};
 use crate::recipe::{
     Changes, InputFile, RecipeOnDisk, ResolvedRecipe, Uploads, keys_of, python_project, recipe_of,
 };
@@ -63,6 +67,8 @@ pub(crate) struct Submitter {
     lacks_dtype: bool,
     /// Whether a script will drive the job, as `task: loop` needs.
     has_script: bool,
+    /// Rows that the checks have counted.
+    rows: EpochRows,
 }
 
 impl Submitter {
@@ -78,6 +84,7 @@ impl Submitter {
             warned: BTreeSet::new(),
             lacks_dtype: false,
             has_script: false,
+            rows: EpochRows::default(),
         }
     }
 
@@ -109,7 +116,13 @@ impl Submitter {
             self.unchecked = self.unchecked.max(Unchecked::Weights);
             self.checker.add_outline(&run.model.path, run.recipe.model.clone());
         }
-        self.checker.training(&run.order(Default::default(), Device::Cpu)?).map(Some)
+        let checked = self.checker.training(&run.order(Default::default(), Device::Cpu)?)?;
+        // The rows of an earlier stage are only an outline.
+        let is_outline = run.recipe.data.paths.iter().any(|path| path.starts_with("job:"));
+        if !is_outline && let Some(steps) = checked_steps(&checked) {
+            self.rows.record(&run.recipe, steps);
+        }
+        Ok(Some(checked))
     }
 
     /// Says once what travels with a Python file. Refuses more than a job can take.
@@ -315,7 +328,15 @@ impl Submitter {
             }
         }
         warnings.iter().for_each(|text| self.checker.warn(text));
-        outcome.refusal(output.style_notes()).map(|()| Plans(verdict.jobs))
+        outcome.refusal(output.style_notes())?;
+        let durations = match client.agents().await {
+            Ok(mut agents) => {
+                agents.retain(|agent| agent.connected);
+                Box::pin(durations_of(client, &agents, &submission, &self.rows)).await
+            }
+            Err(error) => Durations::Unknown(error.message),
+        };
+        Ok(Plans(verdict.jobs, durations))
     }
 
     /// Returns whether the coordinator is to run the preflight.

@@ -14,7 +14,9 @@ use crate::commands::submission::{Plans, Submitter, TrainingArgs};
 use crate::context::Context;
 use crate::fleet::{Selector, note_empty_fleet};
 use crate::hub::ModelFiles;
-use crate::output::{Colour, EstimateReport, Offloaded, Show, Style, Table, sanitize_line};
+use crate::output::{
+    Colour, Durations, EstimateReport, Offloaded, Show, Style, Table, sanitize_line,
+};
 use crate::recipe::{InputFile, RecipeOnDisk, ResolvedRecipe, SetArgs, recipe_of};
 
 /// Send a recipe to the fleet.
@@ -131,6 +133,8 @@ impl Show for Plan<'_> {
                 let sizing = EstimateReport {
                     name: recipe.name.clone(),
                     about: crate::commands::check::estimate::describe(&sizer, None, recipe),
+                    device: Device::Cuda,
+                    durations: Durations::Absent,
                     need,
                     useful: self.useful(),
                     phases: sizer.phases(recipe),
@@ -143,7 +147,8 @@ impl Show for Plan<'_> {
         };
         let (count, bytes) = (self.files.len(), self.bytes());
         let files = files.text("no files");
-        format!("{sizing}\n\n{files}\n\n{count} files, {bytes}; nothing was sent")
+        let durations = self.fleet.1.paragraph();
+        format!("{sizing}\n\n{durations}{files}\n\n{count} files, {bytes}; nothing was sent")
     }
 
     fn json(&self) -> Value {
@@ -154,6 +159,7 @@ impl Show for Plan<'_> {
             "vram_bytes_needed": self.estimate().total(),
             "vram_bytes_useful": self.useful(),
             "files": self.files.iter().map(InputFile::json).collect::<Vec<_>>(),
+            "durations": self.fleet.1.json(),
             "fleet": self.fleet.first().map(|fleet| fleet.json()),
         })
     }

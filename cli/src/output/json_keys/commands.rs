@@ -53,6 +53,7 @@ pub(super) const PLAN: &str = "\
     job can use.
 - `files.role`, `files.path`, `files.bytes`, `files.from_hub`: Each input file, and whether it
     comes from the hub.
+- `durations`: [How long it would take](#durations).
 - `fleet`: [Where the job would run](#why-a-job-waits).";
 
 pub(super) const PLANS: &str = "\
@@ -148,6 +149,9 @@ pub(super) const PIPELINE: &str = "\
 - `name`, `user`, `submitted_ms`, `ended_ms`: The pipeline, its owner and its times.
 - `phase`: `running`, `succeeded`, `failed` or `cancelled`.
 - `lost_trials`: The trials that its sweeps have lost. It can succeed with the others.
+- `expected_end`: When it should end, or `null`. `at_ms` is the best guess, and `earliest_ms` and
+    `latest_ms` are the likely range.
+- `end_note`: Why a running pipeline has no expected end, or the stages that it leaves out.
 - `stages.name`, `stages.needs`: Each stage, and the stages that it waits for.
 - `stages.phase`, `stages.message`: `waiting`, `running`, `succeeded`, `reused`, `failed` or
     `skipped`, and why it failed, was skipped or lacks trials.

@@ -8,8 +8,8 @@ mod commands;
 mod values;
 
 use super::{
-    adapter, agents, analysis, compare, estimate, explanation, history, identity, job, jobs,
-    limits, removal, sweep, usage,
+    adapter, agents, analysis, compare, durations, estimate, explanation, history, identity, job,
+    jobs, limits, removal, sweep, usage,
 };
 
 /// All sections, in the order of the page.
@@ -35,6 +35,7 @@ pub(crate) const JSON_SECTIONS: &[&str] = &[
     commands::CLONED,
     commands::IMPORTED,
     estimate::JSON_KEYS,
+    durations::JSON_KEYS,
     values::ESTIMATE,
     history::JSON_KEYS,
     history::ACCURACY_KEYS,

@@ -159,6 +159,8 @@ fn estimates() {
     let need = sizer.size(&recipe);
     let rollout = Rollout { estimate: views::estimate(), cache: ByteSize(1), sequences: 1 };
     let estimate = EstimateReport {
+        device: fleetune_shared::Device::Cuda,
+        durations: crate::output::Durations::Absent,
         name: String::new(),
         about: String::new(),
         need,
@@ -320,6 +322,7 @@ const WRITERS: &[(&str, &[Writer])] = &[
     ("Local training", &[("commands/training/train.rs", "json!({\"path\": out")]),
     ("Dry runs", &[("commands/training/submit.rs", "fn json("), ("recipe/inputs.rs", "fn json(")]),
     ("Dry runs of other commands", &[("commands/submission/report.rs", "fn json(")]),
+    ("Durations", &[("output/durations.rs", "fn json(")]),
     ("Dry run of a sweep", &[("commands/training/sweep/mod.rs", "fn json(")]),
     (
         "New recipes",

@@ -371,7 +371,7 @@ fn a_list_of_sweeps_counts_trials_unless_the_coordinator_is_older() {
         let text = SweepList(&[SweepLine::from(sweep)]).table(Style::PLAIN);
         Vec::from_iter(text.lines().nth(1).unwrap().split_whitespace().skip(4)).join(" ")
     };
-    assert_eq!(cells(sweep().sweep), "5/24 2 1 21 0 1 1.5000 1.50 r=32");
+    assert_eq!(cells(sweep().sweep), "5/24 2 1 21 0 1 – 1.5000 1.50 r=32");
     let older = cells(SweepDetails::bare(sweep().sweep.into_released()));
     assert!(older.starts_with("5/24 – – – – – "), "{older}");
 }

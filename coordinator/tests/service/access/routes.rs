@@ -102,6 +102,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
             true,
         ),
         ("Demands/Get", none(), USERS, false),
+        ("Speeds/Get", none(), USERS, false),
         ("Hub/Check", none(), "soa", false),
         ("Hub/Fetch", none(), "soa", false),
         ("JobViews/ListJobs", none(), USERS, false),

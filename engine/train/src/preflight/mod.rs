@@ -15,7 +15,7 @@ mod memo;
 mod notes;
 mod outline;
 mod rows;
-mod training;
+pub(crate) mod training;
 
 use std::path::Path;
 use std::sync::Arc;

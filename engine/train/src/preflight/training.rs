@@ -17,11 +17,13 @@ use super::outline::Outline;
 use super::rows::{RowChecks, Run};
 use crate::checkpoint::state::State;
 use crate::checkpoint::{self, Inputs};
+use crate::dataset_steps::DatasetSteps;
 use crate::evaluate::check_metric;
 use crate::generation::Rows;
 use crate::objective_runner::ObjectiveRunner;
 use crate::resume::checkpoint_of;
 use crate::reward_check::{RewardCheck, noise_warnings};
+use crate::rollout::Rollouts;
 use crate::setup::base::hash_of_models;
 use crate::setup::method::{Planned, plan};
 use crate::setup::{TrainingData, fitted_recipe};
@@ -42,6 +44,7 @@ struct Findings {
     /// Present for `task: generate`, whose outline has rows and no model.
     generated: Option<Rows>,
     is_partial: bool,
+    steps_total: Option<u64>,
 }
 
 impl Checked {
@@ -85,6 +88,12 @@ impl Checked {
     pub fn generated_tokens_max(&self) -> Option<usize> {
         self.0.generated.as_ref().map(Rows::tokens_max)
     }
+}
+
+/// Returns the optimizer steps of a training, if the check has read all its rows.
+#[must_use]
+pub fn checked_steps(checked: &Checked) -> Option<u64> {
+    checked.0.steps_total
 }
 
 /// Whether a base never learned to write a token, by the rows that end with it.
@@ -165,6 +174,12 @@ pub(super) fn check(
         }
         (format, stop_ids) = (Arc::clone(&loaded.format_files), loaded.ends.ids());
     }
+    let steps_total = match rows.loaded.as_ref().map(|loaded| &loaded.data) {
+        _ if rows.is_partial || !trains => None,
+        Ok(TrainingData::Rows(sets)) => Some(DatasetSteps::steps_total(recipe, &sets.train)),
+        Ok(TrainingData::Prompts(prompts)) => Some(Rollouts::steps_total(recipe, prompts)),
+        Ok(TrainingData::Commands) | Err(_) => None,
+    };
     let (base, adapter) = (order.model.clone(), planned.map(|planned| planned.config));
     let scores = matches!(recipe.objective, Objective::Reward(_));
     let outline = Outline { base, spec: spec.clone(), adapter, scores, format, stop_ids };
@@ -176,6 +191,7 @@ pub(super) fn check(
         outline,
         generated,
         is_partial: rows.is_partial,
+        steps_total,
     })))
 }
 

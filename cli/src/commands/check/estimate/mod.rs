@@ -1,5 +1,6 @@
 //! `fleetune estimate`.
 
+mod fleet;
 mod gpus;
 mod keys;
 mod model;
@@ -15,6 +16,7 @@ use fleetune_shared::internal::{HasKind, RecipeKeys};
 use fleetune_shared::recipe::{Dtype, OneOrMany};
 use fleetune_shared::{ByteSize, Device, Recipe};
 
+use self::fleet::Fleet;
 pub(crate) use self::gpus::{gpu, known_gpu, known_gpus, nominal_memory};
 use self::keys::Keys;
 use self::model::{Model, RuntimeArg};
@@ -25,13 +27,17 @@ use crate::commands::options::method::complete_online;
 use crate::compat::{EstimateOptions, OldRuntime, RUNTIME_WARNING};
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::hub::ModelFiles;
-use crate::output::{EstimateReport, Offloaded};
+use crate::output::{Durations, EstimateReport, Offloaded};
 use crate::recipe::{RecipeOnDisk, named_path};
 
 /// Estimate the memory that a recipe needs, and list GPUs it fits on.
 ///
 /// It lists the parts of the estimate, and the largest micro-batch and row length on each GPU. It
-/// reads no weights, and contacts the coordinator only for --history.
+/// reads no weights.
+///
+/// Without --gpu and --vram, it lists the fleet's GPUs if a coordinator answers, and else common
+/// ones. For each kind of the fleet's GPUs on which a similar job has succeeded, it gives a
+/// duration. It reads no data, so for a recipe with epochs that is the duration for 1,000 rows.
 ///
 /// With a recipe, the options override its keys: --rank is `r`, --target is `target_modules`, --seq
 /// is `max_length`, and --micro-batch is `per_device_train_batch_size`. A recipe without `dtype` is
@@ -79,8 +85,8 @@ pub(crate) struct Estimate {
     /// Check whether it fits on a GPU with this memory size, such as 10GiB
     #[arg(long, value_name = "SIZE")]
     vram: Option<ByteSize>,
-    /// Device of the fleetune runtime
-    #[arg(long, default_value = "cuda")]
+    /// Device of the fleetune runtime; auto is a GPU, unless the listed fleet has only CPUs
+    #[arg(long, default_value = "auto")]
     device: DeviceArg,
     /// Show how accurate the fleet's estimates were, and the corrections learned from earlier runs
     ///
@@ -106,17 +112,21 @@ impl Estimate {
         if self.history {
             return block_on(history::show(context));
         }
+        let device = match self.device {
+            DeviceArg::Cpu => Some(Device::Cpu),
+            DeviceArg::Cuda => Some(Device::Cuda),
+            DeviceArg::Auto => None,
+        };
+        let names_gpu = !self.gpu.is_empty() || self.vram.is_some();
+        let fleet = if names_gpu { None } else { Fleet::find(context, device)? };
         let gpus = match (self.gpu.as_slice(), self.vram) {
-            ([], None) => known_gpus(),
+            ([], None) => fleet.as_ref().map_or_else(known_gpus, Fleet::gpus),
             ([], Some(vram)) => vec![gpu("a GPU", vram)],
             ([name], Some(vram)) => vec![gpu(name, vram)],
             (_, Some(_)) => return Err(Failure::usage("--vram can be used with only one --gpu")),
             (names, None) => names.iter().map(|name| known_gpu(name)).collect::<Result<_, _>>()?,
         };
-        let device = match self.device {
-            DeviceArg::Cpu => Device::Cpu,
-            DeviceArg::Cuda | DeviceArg::Auto => Device::Cuda,
-        };
+        let device = fleet.as_ref().map(|fleet| fleet.device).or(device).unwrap_or(Device::Cuda);
         let family = gpus.first().map_or_else(GpuClass::default, |gpu| GpuClass::of(&gpu.name));
         let (disk, model) = self.source(context)?;
         let (sizer, note) = model.sizer(self.runtime, device, self.setting(family))?;
@@ -137,7 +147,16 @@ impl Estimate {
         let variant = self.compat.variant(old);
         let need = sizer.size_as(variant, &recipe);
         let fit = |gpu| Fit::of_variant(&sizer, variant, &recipe, &need, gpu);
+        let (device, durations) = match (&sizer, &fleet) {
+            (Sizer::Fleetune { model, .. }, Some(fleet)) => {
+                (device, fleet.durations(context, &recipe, model)?)
+            }
+            (Sizer::Fleetune { .. }, None) => (device, Durations::Absent),
+            (Sizer::Torch { .. }, _) => (Device::Cuda, Durations::Absent),
+        };
         context.output.show(&EstimateReport {
+            device,
+            durations,
             name: recipe.name.clone(),
             about: describe(&sizer, old, &recipe),
             need,

@@ -9,6 +9,7 @@ use super::draft::Draft;
 use super::rows::Rows;
 use super::target::Target;
 use crate::Failure;
+use crate::output::estimated_for;
 use crate::recipe::keys_of;
 
 /// Rank of the adapter.
@@ -179,5 +180,5 @@ fn summary(found: &Candidate, target: &Target) -> String {
         (true, some, all) => format!("{some} of the fleet's {all} GPUs, from {smallest} up"),
     };
     let (method, need) = (method_name(&found.recipe), found.need.total());
-    format!("{method} needs an estimated {need}.\nIt fits {place}.")
+    format!("{method} needs {need}, {}.\nIt fits {place}.", estimated_for(Some(target.device())))
 }

@@ -6,10 +6,11 @@ use fleetune_card::internal::kept;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ClientError};
 use fleetune_shared::internal::{JobDetails, JobLine, PipelineDetails};
-use fleetune_shared::{JobId, Notice, StagePhase, StageView};
+use fleetune_shared::{JobId, Notice, PipelinePhase, StagePhase, StageView};
 use serde_json::{Value, json};
 
 use crate::Failure;
+use crate::output::time::{end_line, expected_end, now_ms};
 use crate::output::{
     Colour, Field, JobCard, JobHistory, Output, Show, Style, Table, placement, sanitize_line,
     scores,
@@ -23,6 +24,13 @@ fn colour(phase: StagePhase) -> Colour {
         StagePhase::Failed => Colour::Bad,
         StagePhase::Skipped => Colour::Quiet,
     }
+}
+
+/// Returns the numbers of the stages that are done, running and waiting.
+fn stage_counts(pipeline: &PipelineDetails) -> [usize; 3] {
+    let count = |phase| pipeline.stages.iter().filter(|stage| stage.phase == phase).count();
+    let done = count(StagePhase::Succeeded) + count(StagePhase::Reused);
+    [done, count(StagePhase::Running), count(StagePhase::Waiting)]
 }
 
 /// Stages of a pipeline.
@@ -108,7 +116,14 @@ impl Show for PipelineCard {
             ]);
         }
         let (name, phase) = (sanitize_line(&self.pipeline.name), self.pipeline.phase.as_str());
-        format!("{}\n\npipeline {name}: {phase}", table.text("no stages"))
+        let mut lines = vec![format!("{}\n\npipeline {name}: {phase}", table.text("no stages"))];
+        if self.pipeline.phase == PipelinePhase::Running {
+            let [done, running, waiting] = stage_counts(&self.pipeline);
+            let extras = &self.pipeline.extras;
+            lines.push(format!("{done} done, {running} running, {waiting} waiting"));
+            lines.extend(end_line(extras.expected_end, extras.end_note.as_deref(), now_ms()));
+        }
+        lines.join("\n")
     }
 
     fn json(&self) -> Value {
@@ -132,10 +147,18 @@ pub(super) struct PipelineList<'a>(pub(super) &'a [PipelineDetails]);
 
 impl Show for PipelineList<'_> {
     fn table(&self, style: Style) -> String {
-        let mut table = Table::new(style, &["name", "?user", "phase", ">stages", "?now"]);
+        let columns =
+            ["name", "?user", "phase", ">stages", "?>running", "?>waiting", "expected end", "?now"];
+        let mut table = Table::new(style, &columns);
         for pipeline in self.0 {
-            let done = |phase| matches!(phase, StagePhase::Succeeded | StagePhase::Reused);
-            let done = pipeline.stages.iter().filter(|stage| done(stage.phase)).count();
+            let [done, begun, waiting] = stage_counts(pipeline);
+            let end = match (pipeline.extras.expected_end, &pipeline.extras.end_note) {
+                (Some(end), None) => expected_end(&end, now_ms()),
+                (Some(end), Some(_)) => {
+                    format!("{}, without some stages", expected_end(&end, now_ms()))
+                }
+                (None, _) => "–".into(),
+            };
             let running = pipeline.stages.iter().filter(|it| it.phase == StagePhase::Running);
             let running: Vec<_> = running.map(|stage| sanitize_line(&stage.name)).collect();
             table.row([
@@ -146,6 +169,9 @@ impl Show for PipelineList<'_> {
                     lost => format!("{}, {lost} lost", pipeline.phase.as_str()).into(),
                 },
                 format!("{done}/{}", pipeline.stages.len()).into(),
+                begun.to_string().into(),
+                waiting.to_string().into(),
+                end.into(),
                 running.join(", ").into(),
             ]);
         }

@@ -192,8 +192,12 @@ impl Sweep {
                 // Listing the trials needs no login.
                 Err(Failure::Error(why)) => output.warn(&sanitize_line(&why.message)),
                 client => {
-                    for job in submitter.dry_run(&client?, submission).await?.0 {
+                    let plans = submitter.dry_run(&client?, submission).await?;
+                    for job in &plans.0 {
                         output.note(&sanitize_line(&format!("{}: {}", job.name, job.plan.summary)));
+                    }
+                    if let Some(durations) = plans.1.text() {
+                        output.note(&durations);
                     }
                 }
             }
@@ -377,7 +381,10 @@ pub(crate) async fn wait_for(
         }
         was_paused = is_paused;
         let ended = trials.iter().filter(|it| !it.results.is_empty() || it.excluded.is_some());
-        progress.at(ended.count() as u64, *trials_max, "trials with results");
+        let mut parts = vec!["trials with results".to_owned()];
+        parts.extend(found.progress());
+        let message = parts.join("; ");
+        progress.at(ended.count() as u64, *trials_max, &message);
         until_next_poll(format!("the sweep continues, see `fleetune sweep show {name}`")).await?;
     };
     progress.clear();

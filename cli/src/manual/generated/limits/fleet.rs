@@ -102,6 +102,7 @@ fn results() -> Table {
     );
     Table::new("Results and reports")
         .row("jobs in a range such as `3-5`", count(shared::RANGE_JOBS_MAX))
+        .row("running sweeps with an expected end, and pipelines", count(scheduler::FORECASTS_MAX))
         .row("jobs of `fleetune compare`", count(coordinator::COMPARED_JOBS_MAX))
         .row(
             "a file of saved completions that a coordinator analyses",

@@ -1,0 +1,119 @@
+//! Duration of a job, a sweep or a pipeline on each kind of the fleet's GPUs.
+
+use fleetune_scheduler::internal::ends::GpuDuration;
+use fleetune_shared::Device;
+use serde_json::{Value, json};
+
+use super::text::sanitize_line;
+use super::time::time_until;
+
+/// Durations, or why there are none.
+#[derive(Debug, Default)]
+pub(crate) enum Durations {
+    /// No fleet was asked.
+    #[default]
+    Absent,
+    /// Reason why the fleet tells none, as a clause.
+    Unknown(String),
+    ByGpu {
+        kinds: Vec<GpuDuration>,
+        /// Rows that an epoch is taken to have, because they were not counted.
+        rows_assumed: Option<u64>,
+    },
+}
+
+impl Durations {
+    /// Returns the paragraph about them, if there is anything to say.
+    pub(crate) fn text(&self) -> Option<String> {
+        let (kinds, rows_assumed) = match self {
+            Self::Absent => return None,
+            Self::Unknown(why) => return Some(format!("no duration: {}", sanitize_line(why))),
+            Self::ByGpu { kinds, rows_assumed } => (kinds, rows_assumed),
+        };
+        let rows =
+            rows_assumed.map_or_else(String::new, |it| format!(" for each {it} rows of data"));
+        let mut lines = vec![format!("duration{rows} on the fleet's GPUs:")];
+        lines.extend(kinds.iter().map(line));
+        if kinds.iter().any(|kind| kind.forecast.end.is_some()) {
+            lines.push(
+                "by the speed of similar jobs on the same GPUs, without waiting times".into(),
+            );
+        }
+        Some(lines.join("\n"))
+    }
+
+    /// Returns the paragraph with an empty line after it, or nothing.
+    pub(crate) fn paragraph(&self) -> String {
+        self.text().map_or_else(String::new, |text| text + "\n\n")
+    }
+
+    pub(crate) fn json(&self) -> Value {
+        let Self::ByGpu { kinds, rows_assumed } = self else { return json!([]) };
+        let one = |GpuDuration { gpu, count, forecast }: &GpuDuration| {
+            json!({
+                "gpu": gpu.as_ref().map(|gpu| &gpu.name),
+                "count": count,
+                "duration_ms": forecast.end.map(|end| end.at_ms),
+                "low_ms": forecast.end.map(|end| end.earliest_ms),
+                "high_ms": forecast.end.map(|end| end.latest_ms),
+                "rows_assumed": rows_assumed,
+                "note": forecast.note,
+            })
+        };
+        kinds.iter().map(one).collect()
+    }
+}
+
+fn line(GpuDuration { gpu, count, forecast }: &GpuDuration) -> String {
+    let place = match gpu {
+        Some(gpu) if gpu.device == Device::Cpu => format!("{count} × {}, on a CPU", gpu.name),
+        Some(gpu) => format!("{count} × {}", gpu.name),
+        None => format!("these {count} together"),
+    };
+    let time = forecast.end.map_or_else(|| "unknown".to_owned(), |end| time_until(&end, 0));
+    let note = forecast.note.as_ref().map_or_else(String::new, |note| format!("; {note}"));
+    format!("  {}", sanitize_line(&format!("{place}: {time}{note}")))
+}
+
+/// Section of [the JSON reference](super::json_keys).
+pub(super) const JSON_KEYS: &str = "\
+### Durations
+
+`durations` has an object for each kind of the fleet's GPUs, and is empty if no fleet was asked.
+
+- `gpu`, `count`: The name of the GPUs, and their number.
+- `duration_ms`, `low_ms`, `high_ms`: The duration and its range, by the speed of similar jobs on
+    these GPUs.
+- `note`: Why those are `null`.
+- `rows_assumed`: The rows for which the duration holds, if the recipe counts epochs and the data
+    was not counted.";
+
+#[cfg(test)]
+mod tests {
+    use fleetune_scheduler::internal::ends::EndForecast;
+    use fleetune_shared::internal::ExpectedEnd;
+    use fleetune_shared::{ByteSize, Gpu};
+
+    use super::*;
+
+    #[test]
+    fn a_gpu_without_a_measured_speed_has_no_figure() {
+        let kind = |name: &str, end, note: Option<&str>| GpuDuration {
+            gpu: Some(Gpu {
+                name: name.into(),
+                vram_bytes_total: ByteSize(1),
+                compute_capability: None,
+                device: Device::Cuda,
+            }),
+            count: 2,
+            forecast: EndForecast { end, note: note.map(Into::into) },
+        };
+        let end = ExpectedEnd { at_ms: 600_000, earliest_ms: 420_000, latest_ms: 900_000 };
+        let kinds = vec![kind("A", Some(end), None), kind("B", None, Some("not measured"))];
+        let durations = Durations::ByGpu { kinds, rows_assumed: None };
+        let text = durations.text().unwrap();
+        let expected = ":\n  2 × A: 10 min (7 to 15 min)\n  2 × B: unknown; not measured\n";
+        assert!(text.contains(expected), "{text}");
+        assert_eq!(durations.json()[1]["duration_ms"], Value::Null);
+    }
+}
