@@ -29,7 +29,7 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::FromArgMatches;
+use clap::{CommandFactory, FromArgMatches};
 use fleetune_agent::{Confined, confine};
 use fleetune_compute::memory;
 use fleetune_shared::phase::PhaseLog;
@@ -45,11 +45,10 @@ use output::{Mode, Output};
 pub fn run() -> ExitCode {
     let begun = Instant::now();
     let args = habits::without_synonym(std::env::args_os().collect());
-    let cli =
-        match command_line().try_get_matches_from(&args).and_then(|m| Cli::from_arg_matches(&m)) {
-            Ok(cli) => cli,
-            Err(error) => return usage(&args, &error),
-        };
+    let cli = match parse(&args) {
+        Ok(cli) => cli,
+        Err(error) => return usage(&args, &error),
+    };
     let output = Output::new(if cli.global.json { Mode::Json } else { cli.global.output });
     let logins = match Logins::read() {
         Ok(logins) => logins,
@@ -73,6 +72,15 @@ pub fn run() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => context.output.fail(&remedy::added_to(context.explain(failure))),
     }
+}
+
+/// Parses the arguments. Laying out the help takes longer than that, so only an error or a request
+/// for help gets the whole [`command_line`].
+fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
+    let parse_with = |line: clap::Command| {
+        line.try_get_matches_from(args).and_then(|matches| Cli::from_arg_matches(&matches))
+    };
+    parse_with(habits::with_aliases(Cli::command())).or_else(|_| parse_with(command_line()))
 }
 
 /// Runs commands that read untrusted files in a child process with resource limits. The parent
