@@ -40,8 +40,10 @@ impl FullSize {
         });
         let scenario = Scenario::new(inputs.path(), &rows, with(recipe, keys));
         let recipe = &scenario.order.recipe;
-        write_rows(&rows, &recipe.objective, 16, synthetic_size(recipe).1, spec.vocab_size)
-            .unwrap();
+        let length = synthetic_size(recipe).1;
+        // Two steps need only two rows if these are so long that a batch has one.
+        let count = if length > 2048 { 2 } else { 16 };
+        write_rows(&rows, &recipe.objective, count, length, spec.vocab_size).unwrap();
         Self { scenario, spec, _inputs: inputs }
     }
 

@@ -41,10 +41,11 @@ fn initial(base: &Path, stored: &Path, init: &Path, keys: Value, more: &More) {
     candle_core::safetensors::save(&all, init.join("adapter_model.safetensors")).unwrap();
 }
 
-/// Number of compared steps for most runs, and for the longest one, which includes a second epoch.
-/// [`WHOLE`] selects complete runs. The runs of the tiny models are always compared completely.
-const STEPS: usize = 3;
-const MOST_STEPS: usize = 8;
+/// Number of compared steps: the second shows the first update. [`WHOLE`] selects complete runs. The
+/// runs of the tiny models, which have several epochs, are always compared completely.
+const STEPS: usize = 2;
+/// B starts at zero, so only the third step shows an update of A.
+const STEPS_FOR_A: usize = 3;
 
 /// Environment variable that selects complete runs.
 const WHOLE: &str = "FLEETUNE_CURVES_WHOLE";
@@ -74,7 +75,7 @@ fn follows(name: &str, steps: usize, keys: Value, more: &More) {
 #[test]
 #[ignore = "needs scripts/fetch-smollm2"]
 fn lora_on_smollm2_follows_peft() {
-    follows("lora", MOST_STEPS, json!({}), &|_, _| Vec::new());
+    follows("lora", STEPS_FOR_A, json!({}), &|_, _| Vec::new());
 }
 
 #[test]
@@ -86,7 +87,7 @@ fn rslora_on_smollm2_follows_peft() {
 #[test]
 #[ignore = "needs scripts/fetch-smollm2"]
 fn dora_on_smollm2_follows_peft() {
-    follows("dora", STEPS, json!({"use_dora": true}), &|module, weight| {
+    follows("dora", STEPS_FOR_A, json!({"use_dora": true}), &|module, weight| {
         let key = format!("base_model.model.{module}.lora_magnitude_vector");
         vec![(key, weight.sqr().unwrap().sum(1).unwrap().sqrt().unwrap())]
     });
@@ -108,7 +109,7 @@ fn ia3_on_smollm2_follows_peft() {
 fn preferences_on_smollm2_follow_trl() {
     let base = smollm2();
     for name in ["dpo_sigmoid", "kto"] {
-        let (mut scenario, expected) = preference::reference(&base, "smollm2", name, 4);
+        let (mut scenario, expected) = preference::reference(&base, "smollm2", name, STEPS_FOR_A);
         let stored = scenario.order.init_adapter.take().unwrap();
         let init = scenario.out.path().join("init");
         initial(&base, &stored, &init, json!({}), &|_, _| Vec::new());
