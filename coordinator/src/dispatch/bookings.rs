@@ -20,7 +20,7 @@ pub(super) async fn advance(coordinator: &Coordinator, now_ms: u64) {
         match coordinator.propose_entry(&entry).await {
             Ok(_) => {}
             Err(Error::Refused(refusal)) => {
-                tracing::debug!(%refusal, "a planned start is obsolete")
+                tracing::debug!(%refusal, "a planned start is obsolete");
             }
             Err(error) => {
                 return tracing::warn!(%error, "a change of a booking did not reach the log");
