@@ -189,9 +189,11 @@ impl Search {
         (self.strategy == SweepStrategy::Grid).then_some(size)
     }
 
-    /// Returns the combinations after the first `taken`, if the strategy is a grid.
-    pub(super) fn grid_after(&self, taken: usize) -> Option<&[Values]> {
-        self.grid_size().map(|_| &self.grid[taken.min(self.grid.len())..])
+    /// Returns the configuration of each trial after the first `taken`, if the strategy is a grid.
+    pub(super) fn grid_after(&self, taken: usize) -> Option<Vec<Values>> {
+        let seeds = self.seeds.group_size();
+        let configuration = |trial: u64| self.grid[(trial / seeds) as usize].clone();
+        Some((taken as u64..self.grid_size()?).map(configuration).collect())
     }
 
     /// Whether the values of new trials depend on earlier results.
@@ -521,6 +523,18 @@ fn domain(key: &str, values: &SweepValues, strategy: SweepStrategy) -> Result<Do
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_rest_of_a_grid_has_a_trial_for_each_seed() {
+        let sweep = json!({"parameters": {"r": [4, 8], "seed": [1, 2, 3]}});
+        let file = RecipeKeys::from_value(json!({"sweep": sweep, "sweep_mean_over_seeds": true}));
+        let search = Search::of_keys(&file.unwrap()).unwrap();
+        let ranks = |taken| {
+            let rest = search.grid_after(taken).unwrap();
+            rest.iter().map(|values| values["r"].clone()).collect::<Value>()
+        };
+        assert_eq!([2, 5, 7].map(ranks), [json!([4, 8, 8, 8]), json!([8]), json!([])]);
+    }
 
     fn search(text: &str) -> Search {
         let recipe = format!("model_name_or_path: m\ndataset_name: d\nsweep: {text}");

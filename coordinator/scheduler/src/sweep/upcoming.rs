@@ -30,10 +30,8 @@ pub(crate) fn upcoming(
     count: u64,
     builds_max: usize,
 ) -> Upcoming {
-    let drawn = match search.grid_after(taken.len()) {
-        Some(rest) => rest.to_vec(),
-        None => search.next_values(taken, count.min(DRAWN_MAX)),
-    };
+    let rest = search.grid_after(taken.len());
+    let drawn = rest.unwrap_or_else(|| search.next_values(taken, count.min(DRAWN_MAX)));
     let goes_on = search.grid_size().is_none() && drawn.len() as u64 == DRAWN_MAX;
     let count = if goes_on { count as usize } else { drawn.len().min(count as usize) };
     // Multiples of the golden ratio spread the sample over a grid, whatever its periods.
