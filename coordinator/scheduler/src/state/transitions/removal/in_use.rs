@@ -32,16 +32,23 @@ impl State {
         trial.results.last().copied().filter(|last| is_complete && last.value.is_some())
     }
 
+    /// Returns the groups of seeds, best first; none if the sweep ranks single trials.
+    fn seed_groups(&self, sweep: &Sweep) -> Vec<TrialGroup> {
+        let recipe = recipe_of_sweep(&sweep.spec);
+        let seeds = recipe.averaged_seeds().len();
+        if seeds == 0 {
+            return Vec::new();
+        }
+        let results = Vec::from_iter(sweep.trials.iter().map(|it| self.final_result(it)));
+        TrialGroup::ranked(&results, seeds, recipe.ranking().goal)
+    }
+
     /// Returns the job of the best complete trial, or the first of the best complete group of seeds.
     pub(crate) fn best_trial(&self, sweep: &Sweep) -> Option<JobId> {
-        let recipe = recipe_of_sweep(&sweep.spec);
-        let goal = recipe.ranking().goal;
-        let seeds = recipe.averaged_seeds().len();
-        if seeds > 0 {
-            let results = Vec::from_iter(sweep.trials.iter().map(|it| self.final_result(it)));
-            let best = TrialGroup::ranked(&results, seeds, goal).into_iter().next();
-            return sweep.trials[best.filter(|group| group.is_complete)?.trials.start].job;
+        if let Some(best) = self.seed_groups(sweep).first() {
+            return if best.is_complete { sweep.trials[best.trials.start].job } else { None };
         }
+        let goal = recipe_of_sweep(&sweep.spec).ranking().goal;
         let result = |trial: &SweepTrial| Some((trial.job?, self.final_result(trial)?));
         sweep.trials.iter().filter_map(result).min_by(|a, b| a.1.compare(&b.1, goal)).map(|it| it.0)
     }
@@ -59,7 +66,15 @@ impl State {
         let mut used = BTreeMap::new();
         for sweep in self.sweeps().filter(|sweep| counts(sweep.ended_ms)) {
             let (name, best) = (&sweep.spec.name, self.best_trial(sweep));
-            used.extend(best.map(|job| (job, Refusal::sweep(name, why(job, "sweep", name)))));
+            let mut jobs = Vec::from_iter(best);
+            if !sweep.phase.is_final() {
+                // Its later seeds may make a group the best, for which its first trial stands.
+                let open = self.seed_groups(sweep).into_iter().filter(|group| !group.is_complete);
+                jobs.extend(open.filter_map(|group| sweep.trials[group.trials.start].job));
+            }
+            for job in jobs {
+                used.insert(job, Refusal::sweep(name, why(job, "sweep", name)));
+            }
         }
         for pipeline in self.pipelines().filter(|pipeline| counts(pipeline.ended_ms)) {
             let name = &pipeline.spec.name;
