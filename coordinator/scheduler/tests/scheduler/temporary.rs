@@ -110,6 +110,7 @@ fn only_a_new_allocation_forgets_drain_pause_and_faults() {
     for (first, second, forgets) in [
         (Some(1), Some(2), true),
         (None, Some(2), true),
+        (Some(1), None, true),
         (Some(1), Some(1), false),
         (None, None, false),
     ] {

@@ -33,7 +33,7 @@ pub enum TemporaryChange {
         /// Random number of the agent's process.
         allocation: u64,
     },
-    /// Marks the agent of the entry's `Join` as permanent.
+    /// Marks the agent of the entry's `Join` as permanent. It inherits nothing.
     Settle {
         /// Name of the agent.
         agent: AgentName,

@@ -122,8 +122,9 @@ impl State {
                 done(self.begin_allocation(&agent, allocation))
             }
             TemporaryChange::Settle { agent } => {
+                let has_other_gpu = self.has_other_gpu(&agent);
                 self.temporary_agents.forget(&agent);
-                done(Vec::new())
+                done(self.begin_afresh(&agent, has_other_gpu))
             }
             TemporaryChange::Leave { agent, joined_ms } => match self.agent(&agent) {
                 Some(it) if it.joined_ms != joined_ms || it.allocations.jobs() > 0 => {
@@ -143,13 +144,24 @@ impl State {
     /// Records the GPU of an agent that has just joined. A new allocation inherits nothing.
     fn begin_allocation(&mut self, name: &AgentName, allocation: u64) -> Vec<Effect> {
         self.end_booking_on(name, BookingEnding::Withdrawn);
-        let now_ms = self.clock_ms;
+        let has_other_gpu = self.has_other_gpu(name);
         let Some(agent) = self.agents.get_mut(name) else { return Vec::new() };
-        let last = self.temporary_agents.gpus.iter().rfind(|gpu| gpu.agent.name == *name);
-        let has_other_gpu = last.is_some_and(|last| last.agent.offer.gpu != agent.offer.gpu);
-        if !self.temporary_agents.join(agent, allocation, now_ms) {
+        if !self.temporary_agents.join(agent, allocation, self.clock_ms) {
             return Vec::new();
         }
+        self.begin_afresh(name, has_other_gpu)
+    }
+
+    /// Returns whether an agent has another GPU than the last allocation under its name.
+    fn has_other_gpu(&self, name: &AgentName) -> bool {
+        let last = self.temporary_agents.gpus.iter().rfind(|gpu| gpu.agent.name == *name);
+        last.zip(self.agent(name)).is_some_and(|(last, now)| last.agent.offer.gpu != now.offer.gpu)
+    }
+
+    /// Forgets what an earlier agent under this name has left behind.
+    fn begin_afresh(&mut self, name: &AgentName, has_other_gpu: bool) -> Vec<Effect> {
+        let now_ms = self.clock_ms;
+        let Some(agent) = self.agents.get_mut(name) else { return Vec::new() };
         (agent.draining, agent.paused, agent.speed) = (false, false, 0);
         agent.health = Health::default();
         let mut effects = vec![Effect::Replan];
