@@ -1,7 +1,7 @@
 //! `fleetune agents`: all GPUs with their reserved memory.
 
 use fleetune_shared::Availability;
-use fleetune_shared::internal::AgentDetails;
+use fleetune_shared::internal::{AgentDetails, AgentExtras};
 use fleetune_shared::view::AgentView;
 use serde_json::Value;
 
@@ -162,11 +162,40 @@ impl Show for AgentList<'_> {
     }
 }
 
+/// Agents in the reply to a change, which has no extras. An agent's certificate cannot ask for them.
+pub(crate) struct ChangedAgents(Vec<AgentDetails>);
+
+impl ChangedAgents {
+    pub(crate) fn new(agents: Vec<AgentView>) -> Self {
+        Self(agents.into_iter().map(AgentDetails::bare).collect())
+    }
+}
+
+impl Show for ChangedAgents {
+    fn table(&self, style: Style) -> String {
+        AgentList::new(&self.0).table(style)
+    }
+
+    fn json(&self) -> Value {
+        let unknown = serde_json::json!(AgentExtras::default());
+        let mut list = AgentList::new(&self.0).json();
+        for agent in list.as_array_mut().into_iter().flatten().filter_map(Value::as_object_mut) {
+            agent.retain(|key, _| unknown.get(key.as_str()).is_none());
+        }
+        list
+    }
+
+    fn quiet(&self) -> String {
+        AgentList::new(&self.0).quiet()
+    }
+}
+
 /// Section of [the JSON reference](super::json_keys).
 pub(super) const JSON_KEYS: &str = "\
 ## Agents
 
 `agents` prints a list of objects with these keys.
+`agent drain`, `agent pause` and `agent resume` leave out `temporary` and `booking`.
 
 - `name`, `version`: The agent and its version of Fleetune.
 - `connected`, `draining`: Whether it is connected, and whether it only finishes its jobs.
@@ -195,3 +224,16 @@ pub(super) const JSON_KEYS: &str = "\
 - `telemetry.throttled`: Why its clocks are reduced: any of `power`, `heat`, `power_brake` and
     `clocks`.
 - `accuracy`: [How far estimates were off](#accuracy-of-estimates) there.";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::tests::views;
+
+    #[test]
+    fn the_reply_to_a_change_states_no_extras() {
+        let list = ChangedAgents::new(views::agents()).json();
+        let stated = ["draining", "temporary", "booking"].map(|key| list[0].get(key).is_some());
+        assert_eq!(stated, [true, false, false]);
+    }
+}

@@ -11,7 +11,6 @@ use fleetune_agent::{
 };
 use fleetune_proto::ErrorCode;
 use fleetune_proto::tls::{Token, TokenKind};
-use fleetune_shared::internal::AgentDetails;
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, ByteSize};
 use serde_json::json;
@@ -27,7 +26,7 @@ use crate::failure::REFUSED;
 use crate::fleet::{
     FolderLink, coordinator_folder, data_folder, init_service, local_rosters, shutdown_signal,
 };
-use crate::output::AgentList;
+use crate::output::ChangedAgents;
 
 /// Offer this machine's GPU to a fleet; show, pause, drain or forget an agent.
 ///
@@ -305,9 +304,7 @@ impl Agent {
                         );
                     }
                 };
-                // Replies to changes have no extras, and an agent's certificate lists no agents.
-                let agents = Vec::from_iter(agents.into_iter().map(AgentDetails::bare));
-                context.output.show(&AgentList::new(&agents))
+                context.output.show(&ChangedAgents::new(agents))
             }),
             None => {
                 if self.token.as_ref().is_some_and(|token| token.kind != TokenKind::Agent) {
