@@ -9,12 +9,14 @@ function stageItem(pipeline, { name, phase, needs, job, sweep, message, can_read
   const link = (kind, target, text) =>
     html`<a id="${encodeURIComponent(`${kind}/${pipeline.name}/${name}`)}" href="/${kind}/${encodeURIComponent(target)}">${text}</a>`;
   const jobText = `${sweep ? "best: " : ""}job ${job}`;
+  // A stage that never began keeps its phase when its pipeline is cancelled.
+  const word = phase === "waiting" && pipeline.phase !== "running" ? "not started" : phase;
   const parts = [
     sweep && link("sweeps", sweep, `sweep ${sweep}`),
     job !== null && (can_read ? link("jobs", job, jobText) : html`<span class="muted">${jobText}</span>`),
-    phase === "waiting" && needs.length > 0 && html`<span class="muted">after ${needs.join(", ")}</span>`,
+    word === "waiting" && needs.length > 0 && html`<span class="muted">after ${needs.join(", ")}</span>`,
   ];
-  return html`<li><span>${name}</span> <span class="${COLOURS[phase]}">${phase}</span> <span class="made">${parts}</span>
+  return html`<li><span>${name}</span> <span class="${COLOURS[phase]}">${word}</span> <span class="made">${parts}</span>
     ${message && html`<span class="why small ${phase === "failed" ? "bad" : "muted"}">${prose(visible(message))}</span>`}</li>`;
 }
 

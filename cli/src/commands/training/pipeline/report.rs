@@ -26,11 +26,13 @@ fn colour(phase: StagePhase) -> Colour {
     }
 }
 
-/// Returns the numbers of the stages that are done, running and waiting.
+/// Returns the numbers of the stages that are done, running and waiting. After the pipeline's end,
+/// none waits, though a stage that never began keeps that phase.
 fn stage_counts(pipeline: &PipelineDetails) -> [usize; 3] {
     let count = |phase| pipeline.stages.iter().filter(|stage| stage.phase == phase).count();
     let done = count(StagePhase::Succeeded) + count(StagePhase::Reused);
-    [done, count(StagePhase::Running), count(StagePhase::Waiting)]
+    let is_running = pipeline.phase == PipelinePhase::Running;
+    [done, count(StagePhase::Running), if is_running { count(StagePhase::Waiting) } else { 0 }]
 }
 
 /// Stages of a pipeline.
@@ -184,5 +186,21 @@ impl Show for PipelineList<'_> {
 
     fn quiet(&self) -> String {
         self.0.iter().map(|pipeline| sanitize_line(&pipeline.name)).collect::<Vec<_>>().join("\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_stage_waits_in_a_cancelled_pipeline() {
+        for (phase, waiting) in [("running", 1), ("cancelled", 0)] {
+            let stages = json!([{"name": "sft", "needs": [], "phase": "waiting"}]);
+            let pipeline = json!({
+                "name": "p", "user": "", "phase": phase, "submitted_ms": 0, "stages": stages,
+            });
+            assert_eq!(stage_counts(&serde_json::from_value(pipeline).unwrap()), [0, 0, waiting]);
+        }
     }
 }
