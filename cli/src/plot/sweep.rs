@@ -78,6 +78,21 @@ fn trials(view: &SweepDetails, is_pruned: impl Fn(&TrialView) -> bool) -> Vec<Tr
     view.ranked().into_iter().enumerate().rev().filter_map(trial).collect()
 }
 
+/// Returns the number and value of each complete trial, in their order. A complete group of seeds has
+/// its mean, at its last trial.
+fn ranked_values(view: &SweepDetails) -> Vec<Point> {
+    if view.extras.mean_over_seeds.is_some() {
+        let mut groups = view.seed_groups();
+        groups.sort_by_key(|group| group.trials.end);
+        let complete = groups.into_iter().filter(|group| group.is_complete);
+        return complete.filter_map(|it| Some((it.trials.end as f64, it.value?.mean))).collect();
+    }
+    let point = |(index, trial): (usize, &TrialView)| {
+        Some((index as f64 + 1.0, view.final_result(trial)?.value.filter(|it| it.is_finite())?))
+    };
+    view.trials.iter().enumerate().filter_map(point).collect()
+}
+
 /// Returns the picture of a sweep.
 pub(crate) fn sweep(
     view: &SweepDetails,
@@ -169,18 +184,16 @@ impl SweepPlot<'_> {
     /// Draws the value of each trial, and a line at the best complete one so far.
     fn best_so_far(&mut self, region: Region) {
         let count = self.view.trials.len() as f64;
-        let (x, name) = (Axis::counting(count, 7), format!("{}, and best so far", self.metric.key));
+        let x = Axis::counting(count, 7);
+        let best = if self.view.extras.mean_over_seeds.is_some() { "best mean" } else { "best" };
+        let name = format!("{}, and {best} so far", self.metric.key);
         let panel =
             Panel::draw(&mut self.picture, region, ("trial", &x), (&name, &self.metric.axis));
-        let mut complete: Vec<_> =
-            self.trials.iter().filter(|it| it.marker == Marker::Disc).collect();
-        complete.sort_by_key(|trial| trial.index);
         let better = if self.view.goal == SweepGoal::Maximize { f64::max } else { f64::min };
         let mut line: Vec<Point> = Vec::new();
-        for trial in complete {
-            let before = line.last().map_or(trial.value, |point| point.1);
-            let number = trial.index as f64 + 1.0;
-            line.extend([(number, before), (number, better(before, trial.value))]);
+        for (number, value) in ranked_values(self.view) {
+            let before = line.last().map_or(value, |point| point.1);
+            line.extend([(number, before), (number, better(before, value))]);
         }
         line.extend(line.last().map(|point| (count, point.1)));
         self.picture.line(panel.all(&line), Stroke::solid(GREY, 1.5));
@@ -256,6 +269,15 @@ mod tests {
         assert_eq!(markers, [Marker::Cross, Marker::Ring, Marker::Disc]);
         let picture = sweep(&view, &[], is_pruned);
         assert!(MARKERS.iter().all(|(_, text)| picture.texts().contains(text)));
+    }
+
+    #[test]
+    fn the_best_so_far_is_made_of_what_the_sweep_ranks() {
+        let mut view = halved([1.0, 2.0, 0.5]);
+        assert_eq!(ranked_values(&view), [(3.0, 0.5)]);
+        view.rungs = vec![1.0];
+        view.extras.mean_over_seeds = Some(2);
+        assert_eq!(ranked_values(&view), [(2.0, 1.5)]);
     }
 
     #[test]

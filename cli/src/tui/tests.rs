@@ -341,6 +341,16 @@ fn a_key_without_an_effect_is_not_among_a_sweeps_best_values() {
 }
 
 #[test]
+fn a_sweep_over_seeds_shows_only_a_mean_as_its_best() {
+    let mut top = top();
+    let extras = &mut top.fleet.sweeps[0].extras;
+    (extras.mean_over_seeds, extras.best_value) = (Some(2), Some(1.5));
+    assert!(drawn(&mut top, 200, 50).contains(" mean "));
+    top.fleet.sweeps[0].extras.best_value = None;
+    assert!(!drawn(&mut top, 200, 50).contains(" mean "));
+}
+
+#[test]
 fn a_recording_keeps_the_extras_and_one_without_them_plays() {
     let mut recorded = serde_json::json!(fleet());
     assert_eq!(serde_json::from_value::<Overview>(recorded.clone()).unwrap(), fleet());

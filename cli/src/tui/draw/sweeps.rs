@@ -64,8 +64,11 @@ fn end(top: &Top, sweep: &SweepDetails) -> Option<String> {
 /// Returns the best value with its metric and parameters; until a trial is complete, the leader's.
 fn best(top: &Top, sweep: &SweepDetails) -> Option<Line<'static>> {
     let idle_keys = top.idle_keys(sweep);
+    let is_mean = sweep.extras.mean_over_seeds.is_some();
     let (value, mut values) = match sweep.extras.best_value {
         Some(value) => (value, sweep.extras.best_values.clone()),
+        // A single seed says nothing about the best mean.
+        None if is_mean => return None,
         None => {
             let leader = &sweep.trials[*sweep.ranked().first()?];
             (leader.results.last()?.value?, effective_values(leader, idle_keys))
@@ -75,14 +78,15 @@ fn best(top: &Top, sweep: &SweepDetails) -> Option<Line<'static>> {
     let values = values.iter().map(|(key, value)| sanitize_line(&format!("{key} {value}")));
     Some(Line::from(vec![
         figure(value).fg(GOOD),
-        format!(" {}", metric_name(&sweep.metric)).dim(),
+        format!(" {}{}", if is_mean { "mean " } else { "" }, metric_name(&sweep.metric)).dim(),
         format!("  {}", values.collect::<Vec<_>>().join(", ")).into(),
     ]))
 }
 
 /// Gives the end and the best trial of a sweep in full.
 pub(super) fn description(top: &Top, sweep: &SweepDetails) -> String {
-    let best = best(top, sweep).map(|best| format!("best {best}"));
+    let remark = sanitize_line(&sweep.extras.best_remark());
+    let best = best(top, sweep).map(|best| format!("best {best}{remark}"));
     let parts = end(top, sweep).into_iter().chain(best).chain(["Enter shows trials".to_owned()]);
     parts.collect::<Vec<_>>().join("; ")
 }

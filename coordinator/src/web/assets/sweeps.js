@@ -4,6 +4,7 @@ import { stackedTable, startList } from "./tables.js";
 import { ending } from "./times.js";
 
 const link = ({ name }) => html`<a href="/sweeps/${encodeURIComponent(name)}"><b>${name}</b></a>`;
+const meanRemark = ({ mean_over_seeds: seeds }) => (seeds ? ` (mean of ${seeds} seeds)` : "");
 const COLUMNS = [
   { title: "Sweep", cell: (sweep) => html`${link(sweep)}<div class="muted small">${sweep.user}</div>` },
   { title: "Phase", classes: "inline", cell: (sweep) => sweep.phase },
@@ -14,7 +15,7 @@ const COLUMNS = [
     classes: "outcome",
     cell: (sweep) =>
       sweep.best_value !== null &&
-      html`${sweep.metric} ${loss(sweep.best_value)}<div class="muted small">${bestValues(sweep)}</div>`,
+      html`${sweep.metric} ${loss(sweep.best_value)}<div class="muted small">${bestValues(sweep)}${meanRemark(sweep)}</div>`,
   },
 ];
 
