@@ -26,7 +26,7 @@ pub(crate) use details::{
     evaluated, list_sweeps, listed_job, note_omitted, show_jobs, show_sweep, show_sweeps,
     sweep_json,
 };
-pub(crate) use durations::durations_of;
+pub(crate) use durations::MeasuredFleet;
 pub(crate) use folders::{SERVICE_FOLDER, bytes_in, config_folder, data_folder};
 pub(crate) use follow::{
     FollowMode, MultiJobWatch, follow, format_evaluation, format_metrics, format_step,

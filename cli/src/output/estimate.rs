@@ -12,13 +12,39 @@ use super::phase::estimated_for;
 use super::table::Field;
 use super::{Colour, Show, Style, Table, sanitize_line};
 
+/// Result of `estimate`. People see the fleet's report; scripts get the same values with any fleet.
+pub(crate) struct Estimates {
+    /// Depends on the flags alone.
+    pub(crate) report: EstimateReport,
+    /// The same for the device and the GPUs of the fleet.
+    pub(crate) fleet: Option<EstimateReport>,
+    pub(crate) durations: Durations,
+}
+
+impl Show for Estimates {
+    fn table(&self, style: Style) -> String {
+        let report = self.fleet.as_ref().unwrap_or(&self.report).table(style);
+        Vec::from_iter([report].into_iter().chain(self.durations.text())).join("\n\n")
+    }
+
+    fn json(&self) -> Value {
+        let mut json = self.report.json();
+        json["fleet"] = json!(self.fleet.as_ref().map(EstimateReport::json));
+        json["durations"] = self.durations.json();
+        json
+    }
+
+    fn quiet(&self) -> String {
+        self.report.quiet()
+    }
+}
+
 /// Estimate, and its comparison with GPUs.
 pub(crate) struct EstimateReport {
     pub(crate) name: String,
     /// Model, runtime and micro-batch in one line.
     pub(crate) about: String,
     pub(crate) device: Device,
-    pub(crate) durations: Durations,
     pub(crate) need: EstimateInterval,
     /// Maximum memory that the job can use. Larger than the estimate if the job keeps more
     /// activations when memory is available.
@@ -223,10 +249,8 @@ impl Show for EstimateReport {
                 "\nslow: computes without tensor cores; expect steps to take several times as long";
         }
         let figure = format!("{} {}", self.need.total(), estimated_for(Some(self.device)));
-        let durations =
-            self.durations.text().map_or_else(String::new, |text| format!("\n\n{text}"));
         format!(
-            "{}\n{}\n{}\n\n{memory}\n\n{}\n\n{}{durations}",
+            "{}\n{}\n{}\n\n{memory}\n\n{}\n\n{}",
             style.paint(Colour::Strong, &sanitize_line(&self.name)),
             style.paint(Colour::Strong, &figure),
             style.paint(Colour::Quiet, &sanitize_line(&self.about)),
@@ -266,7 +290,6 @@ impl Show for EstimateReport {
             "host": self.host,
             "host_bytes_locked": self.host.locked(),
             "device": self.device,
-            "durations": self.durations.json(),
             "gpus": self.rows().iter().map(gpu).collect::<Vec<_>>(),
         });
         if let Some((rollout, step)) = &self.phases {
@@ -302,8 +325,6 @@ pub(super) const JSON_KEYS: &str = "\
 - `name`, `about`: The job's name, and its model, runtime and micro-batch in one line.
 - `estimate`, `vram_bytes_needed`: [The parts of the estimate](#parts-of-an-estimate), and their
     sum.
-- `device`: `cuda` or `cpu`, for which the estimate holds.
-- `durations`: [How long the job would take](#durations).
 - `vram_bytes_low`, `vram_bytes_high`: The interval around it.
 - `vram_bytes_useful`: The most memory that the job can use, if it keeps more activations where
     memory is free.
@@ -322,4 +343,8 @@ pub(super) const JSON_KEYS: &str = "\
 - `gpus.offloads`: Whether the job fits only by offloading.
 - `gpus.max_length_fits`, `gpus.max_length_fits_offloaded`, `gpus.micro_batch_fits`: The longest
     row that fits, the longest with offloading, and the most rows at a time.
-- `gpus.changes_to_fit`: The changes of the recipe that would make it fit.";
+- `gpus.changes_to_fit`: The changes of the recipe that would make it fit.
+- `device`: `cuda` or `cpu`, for which the estimate holds.
+- `fleet`: The keys above for the fleet's own device and GPUs, or `null`. Only this key and the next
+    depend on a fleet.
+- `durations`: [How long the job would take](#durations).";

@@ -23,7 +23,7 @@ use crate::Failure;
 use crate::commands::check::data::Checker;
 use crate::context::Context;
 use crate::fleet::{
-    Submitted, dry_run, durations_of, note_empty_fleet, own_user, submit, warn_of_limits,
+    MeasuredFleet, Submitted, dry_run, note_empty_fleet, own_user, submit, warn_of_limits,
 };
 use crate::hub::ModelFiles;
 use crate::output::{Durations, Output, limit_warning, sanitize_line};
@@ -329,11 +329,8 @@ impl Submitter {
         }
         warnings.iter().for_each(|text| self.checker.warn(text));
         outcome.refusal(output.style_notes())?;
-        let durations = match client.agents().await {
-            Ok(mut agents) => {
-                agents.retain(|agent| agent.connected);
-                Box::pin(durations_of(client, &agents, &submission, &self.rows)).await
-            }
+        let durations = match Box::pin(MeasuredFleet::ask(client)).await {
+            Ok(fleet) => fleet.durations(&submission, &self.rows),
             Err(error) => Durations::Unknown(error.message),
         };
         Ok(Plans(verdict.jobs, durations))

@@ -14,9 +14,7 @@ use crate::commands::submission::{Plans, Submitter, TrainingArgs};
 use crate::context::Context;
 use crate::fleet::{Selector, note_empty_fleet};
 use crate::hub::ModelFiles;
-use crate::output::{
-    Colour, Durations, EstimateReport, Offloaded, Show, Style, Table, sanitize_line,
-};
+use crate::output::{Colour, EstimateReport, Offloaded, Show, Style, Table, sanitize_line};
 use crate::recipe::{InputFile, RecipeOnDisk, ResolvedRecipe, SetArgs, recipe_of};
 
 /// Send a recipe to the fleet.
@@ -134,7 +132,6 @@ impl Show for Plan<'_> {
                     name: recipe.name.clone(),
                     about: crate::commands::check::estimate::describe(&sizer, None, recipe),
                     device: Device::Cuda,
-                    durations: Durations::Absent,
                     need,
                     useful: self.useful(),
                     phases: sizer.phases(recipe),

@@ -160,7 +160,6 @@ fn estimates() {
     let rollout = Rollout { estimate: views::estimate(), cache: ByteSize(1), sequences: 1 };
     let estimate = EstimateReport {
         device: fleetune_shared::Device::Cuda,
-        durations: crate::output::Durations::Absent,
         name: String::new(),
         about: String::new(),
         need,
@@ -170,7 +169,9 @@ fn estimates() {
         offloaded: Offloaded::of(&sizer, &recipe, &[views::gpu(24)]),
         fits: vec![Fit::of(&sizer, &recipe, &need, views::gpu(24))],
     };
-    assert_describes(&["Memory estimates"], &estimate.json());
+    let durations = crate::output::Durations::Absent;
+    let estimates = crate::output::Estimates { report: estimate, fleet: None, durations };
+    assert_describes(&["Memory estimates"], &estimates.json());
     let history = CalibrationReport(&views::history()).json();
     assert_describes(&["Corrections of estimates"], &history);
     assert_describes(&["Accuracy of estimates"], &history["fleet"]);

@@ -146,7 +146,6 @@ fn estimate_shows_where_auto_offloads() {
     let (need, gpus) = (sizer.size(&recipe), [8, 12, 24].map(gpu));
     let report = EstimateReport {
         device: fleetune_shared::Device::Cuda,
-        durations: crate::output::Durations::Absent,
         name: String::new(),
         about: String::new(),
         need,
@@ -183,7 +182,6 @@ fn estimate_report() {
     let longest = Some(vec![Change::MicroBatch { rows: 1, accumulation: 4 }, Change::Length(512)]);
     let sizing = EstimateReport {
         device: fleetune_shared::Device::Cuda,
-        durations: crate::output::Durations::Absent,
         name: "tone".into(),
         about: "3.21 billion parameters, fleetune on CUDA, 4 rows of 2048 tokens at a time".into(),
         need: EstimateInterval {

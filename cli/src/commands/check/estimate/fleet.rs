@@ -1,16 +1,16 @@
-//! The fleet whose GPUs an estimate lists, if one is at hand.
+//! The fleet for which an estimate is repeated, if one is at hand. No fleet can fail or hang it.
 
 use std::time::Duration;
 
-use fleetune_proto::{Client, ErrorCode};
+use fleetune_proto::ErrorCode;
 use fleetune_scheduler::internal::ends::EpochRows;
-use fleetune_shared::view::AgentView;
 use fleetune_shared::{Device, Gpu, JobSpec, ModelSpec, Recipe, Submission, Work};
+use tokio::runtime::Builder;
 use tokio::time::timeout;
 
 use crate::Failure;
-use crate::context::{Context, block_on_one_thread};
-use crate::fleet::durations_of;
+use crate::context::{Context, build};
+use crate::fleet::MeasuredFleet;
 use crate::output::{Durations, sanitize_line};
 
 /// Time to wait for a coordinator for which the user has a login, and for any other. Without a
@@ -21,67 +21,64 @@ const UNKNOWN_WITHIN: Duration = Duration::from_millis(500);
 /// Connected agents of one device.
 pub(super) struct Fleet {
     pub(super) device: Device,
-    agents: Vec<AgentView>,
+    /// Each kind once, smallest first.
+    pub(super) gpus: Vec<Gpu>,
+    pub(super) measured: MeasuredFleet,
 }
 
 impl Fleet {
     /// Asks for the agents with a device, or else with the one that the fleet gives a recipe by
     /// default. Says why if there are none.
-    pub(super) fn find(context: &Context, device: Option<Device>) -> Result<Option<Self>, Failure> {
-        let agents = block_on_one_thread(async {
-            Ok(match context.client() {
-                Ok(client) => agents_of(&client).await,
-                Err(Failure::Error(why)) => Err(why.message.clone()),
-                Err(other) => return Err(other),
-            })
-        })?;
-        let why = match agents.map(|agents| Self::of(agents, device)) {
-            Ok(Some(fleet)) => return Ok(Some(fleet)),
-            Ok(None) => "the fleet has no connected GPU for this estimate".to_owned(),
-            Err(why) => sanitize_line(&why),
-        };
-        context.output.note(&format!("{why}, so this lists common GPUs and no duration"));
-        Ok(None)
+    pub(super) fn find(context: &Context, device: Option<Device>) -> Option<Self> {
+        let found = ask(&context.observer()).and_then(|measured| Self::of(measured, device));
+        found.map_err(|failure| note_absence(context, &failure)).ok()
     }
 
-    fn of(mut agents: Vec<AgentView>, device: Option<Device>) -> Option<Self> {
-        agents.retain(|agent| agent.connected);
+    fn of(mut measured: MeasuredFleet, device: Option<Device>) -> Result<Self, Failure> {
+        let agents = &mut measured.agents;
         let has_gpu = agents.iter().any(|agent| agent.offer.gpu.device == Device::Cuda);
         let device = device.unwrap_or(if has_gpu { Device::Cuda } else { Device::Cpu });
         agents.retain(|agent| agent.offer.gpu.device == device);
-        if agents.is_empty() { None } else { Some(Self { device, agents }) }
-    }
-
-    /// Returns each kind of GPU once, smallest first.
-    pub(super) fn gpus(&self) -> Vec<Gpu> {
-        let mut gpus: Vec<Gpu> = self.agents.iter().map(|agent| agent.offer.gpu.clone()).collect();
+        let mut gpus: Vec<Gpu> = agents.iter().map(|agent| agent.offer.gpu.clone()).collect();
         gpus.sort_by_key(|gpu| (gpu.vram_bytes_total, gpu.name.clone()));
         gpus.dedup();
-        gpus
+        if gpus.is_empty() {
+            let why = "the fleet has no connected GPU for this estimate";
+            return Err(Failure::new("not_found", why));
+        }
+        Ok(Self { device, gpus, measured })
     }
 
-    pub(super) fn durations(
-        &self,
-        context: &Context,
-        recipe: &Recipe,
-        model: &ModelSpec,
-    ) -> Result<Durations, Failure> {
+    pub(super) fn durations(&self, recipe: &Recipe, model: &ModelSpec) -> Durations {
         let work = Work::Train { recipe: Box::new(recipe.clone()) };
         let job = JobSpec::new(recipe.name.clone(), work, Vec::new(), model.clone());
-        let submission = Submission::Jobs(vec![job]);
-        block_on_one_thread(async {
-            let client = context.client()?;
-            let rows = EpochRows::default();
-            Ok(Box::pin(durations_of(&client, &self.agents, &submission, &rows)).await)
-        })
+        self.measured.durations(&Submission::Jobs(vec![job]), &EpochRows::default())
     }
 }
 
-async fn agents_of(client: &Client) -> Result<Vec<AgentView>, String> {
-    let within = if client.is_identified() { KNOWN_WITHIN } else { UNKNOWN_WITHIN };
-    match timeout(within, client.agents()).await {
-        Ok(Ok(agents)) => Ok(agents),
-        Ok(Err(error)) if error.code != ErrorCode::Unavailable => Err(error.message),
-        _ => Err(format!("no coordinator answers at {}", client.addresses().join(","))),
+/// Says why the estimate is not for the fleet.
+pub(super) fn note_absence(context: &Context, failure: &Failure) {
+    if let Failure::Error(why) = failure {
+        let why = sanitize_line(&why.message);
+        context.output.note(&format!("{why}, so this lists common GPUs and no duration"));
     }
+}
+
+fn ask(context: &Context) -> Result<MeasuredFleet, Failure> {
+    let runtime = build(Builder::new_current_thread())?;
+    let answer = runtime.block_on(async {
+        let client = context.client()?;
+        let within = if client.is_identified() { KNOWN_WITHIN } else { UNKNOWN_WITHIN };
+        match timeout(within, Box::pin(MeasuredFleet::ask(&client))).await {
+            Ok(Ok(measured)) => Ok(measured),
+            Ok(Err(error)) if error.code != ErrorCode::Unavailable => Err(Failure::from(error)),
+            _ => {
+                let why = format!("no coordinator answers at {}", client.addresses().join(","));
+                Err(Failure::new("unavailable", why))
+            }
+        }
+    });
+    // Dropping it would wait for a lookup of the coordinator's name.
+    runtime.shutdown_background();
+    answer
 }

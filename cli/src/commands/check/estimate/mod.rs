@@ -14,9 +14,9 @@ use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting};
 use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_shared::internal::{HasKind, RecipeKeys};
 use fleetune_shared::recipe::{Dtype, OneOrMany};
-use fleetune_shared::{ByteSize, Device, Recipe};
+use fleetune_shared::{ByteSize, Device, Gpu, Recipe};
 
-use self::fleet::Fleet;
+use self::fleet::{Fleet, note_absence};
 pub(crate) use self::gpus::{gpu, known_gpu, known_gpus, nominal_memory};
 use self::keys::Keys;
 use self::model::{Model, RuntimeArg};
@@ -27,7 +27,7 @@ use crate::commands::options::method::complete_online;
 use crate::compat::{EstimateOptions, OldRuntime, RUNTIME_WARNING};
 use crate::context::{Context, block_on, block_on_to_the_end};
 use crate::hub::ModelFiles;
-use crate::output::{Durations, EstimateReport, Offloaded};
+use crate::output::{Durations, EstimateReport, Estimates, Mode, Offloaded};
 use crate::recipe::{RecipeOnDisk, named_path};
 
 /// Estimate the memory that a recipe needs, and list GPUs it fits on.
@@ -35,9 +35,10 @@ use crate::recipe::{RecipeOnDisk, named_path};
 /// It lists the parts of the estimate, and the largest micro-batch and row length on each GPU. It
 /// reads no weights.
 ///
-/// Without --gpu and --vram, it lists the fleet's GPUs if a coordinator answers, and else common
-/// ones. For each kind of the fleet's GPUs on which a similar job has succeeded, it gives a
-/// duration. It reads no data, so for a recipe with epochs that is the duration for 1,000 rows.
+/// Without --gpu and --vram, the table lists the fleet's GPUs if a coordinator answers, and else
+/// common ones. JSON always lists common ones, and has the fleet under `fleet`. For each kind of the
+/// fleet's GPUs on which a similar job has succeeded, it gives a duration. It reads no data, so for
+/// a recipe with epochs that is the duration for 1,000 rows.
 ///
 /// With a recipe, the options override its keys: --rank is `r`, --target is `target_modules`, --seq
 /// is `max_length`, and --micro-batch is `per_device_train_batch_size`. A recipe without `dtype` is
@@ -85,7 +86,7 @@ pub(crate) struct Estimate {
     /// Check whether it fits on a GPU with this memory size, such as 10GiB
     #[arg(long, value_name = "SIZE")]
     vram: Option<ByteSize>,
-    /// Device of the fleetune runtime; auto is a GPU, unless the listed fleet has only CPUs
+    /// Device of the fleetune runtime; auto is a GPU, but the table follows a fleet of only CPUs
     #[arg(long, default_value = "auto")]
     device: DeviceArg,
     /// Show how accurate the fleet's estimates were, and the corrections learned from earlier runs
@@ -112,63 +113,104 @@ impl Estimate {
         if self.history {
             return block_on(history::show(context));
         }
-        let device = match self.device {
+        context.output.show(&self.estimates(context, |device| Fleet::find(context, device))?)
+    }
+
+    /// Sizes the job by the flags alone, and again for the fleet that `find` gives for a device.
+    fn estimates(
+        &self,
+        context: &Context,
+        find: impl FnOnce(Option<Device>) -> Option<Fleet>,
+    ) -> Result<Estimates, Failure> {
+        let chosen = match self.device {
             DeviceArg::Cpu => Some(Device::Cpu),
             DeviceArg::Cuda => Some(Device::Cuda),
             DeviceArg::Auto => None,
         };
-        let names_gpu = !self.gpu.is_empty() || self.vram.is_some();
-        let fleet = if names_gpu { None } else { Fleet::find(context, device)? };
         let gpus = match (self.gpu.as_slice(), self.vram) {
-            ([], None) => fleet.as_ref().map_or_else(known_gpus, Fleet::gpus),
+            ([], None) => known_gpus(),
             ([], Some(vram)) => vec![gpu("a GPU", vram)],
             ([name], Some(vram)) => vec![gpu(name, vram)],
             (_, Some(_)) => return Err(Failure::usage("--vram can be used with only one --gpu")),
             (names, None) => names.iter().map(|name| known_gpu(name)).collect::<Result<_, _>>()?,
         };
-        let device = fleet.as_ref().map(|fleet| fleet.device).or(device).unwrap_or(Device::Cuda);
-        let family = gpus.first().map_or_else(GpuClass::default, |gpu| GpuClass::of(&gpu.name));
-        let (disk, model) = self.source(context)?;
-        let (sizer, note) = model.sizer(self.runtime, device, self.setting(family))?;
+        let (mut disk, model) = self.source(context)?;
+        let device = chosen.unwrap_or(Device::Cuda);
+        let (sizer, note) = model.sizer(self.runtime, device, self.setting(&gpus))?;
         if self.keys.is_gptq() && matches!(sizer, Sizer::Fleetune { .. }) {
             return Err(Failure::usage("--quantization gptq requires --runtime hf"));
         }
-        let recipe = sizer.prepare(self.recipe_of(disk, &sizer)?)?;
+        let recipe = sizer.prepare(self.recipe_of(&mut disk, &sizer)?)?;
         if let Some(note) = note {
             context.output.note(&note);
         }
-        let old = match self.runtime {
-            Some(RuntimeArg::Old(old)) => {
-                context.output.warn(RUNTIME_WARNING);
-                Some(old)
+        if self.old_runtime().is_some() {
+            context.output.warn(RUNTIME_WARNING);
+        }
+        let report = self.report(&sizer, &recipe, gpus);
+        let mut estimates = Estimates { report, fleet: None, durations: Durations::Absent };
+        if !self.gpu.is_empty() || self.vram.is_some() || context.output.mode == Mode::Quiet {
+            return Ok(estimates);
+        }
+        let is_torch = matches!(sizer, Sizer::Torch { .. });
+        if let Some(fleet) = find(if is_torch { Some(Device::Cuda) } else { chosen }) {
+            match self.on_fleet(&mut disk, sizer, &fleet) {
+                Ok((report, durations)) => {
+                    estimates.fleet = Some(report);
+                    estimates.durations = durations;
+                }
+                Err(failure) => note_absence(context, &failure),
             }
+        }
+        Ok(estimates)
+    }
+
+    /// Sizes the job for the device and the GPUs of a fleet.
+    fn on_fleet(
+        &self,
+        disk: &mut RecipeOnDisk,
+        mut sizer: Sizer,
+        fleet: &Fleet,
+    ) -> Result<(EstimateReport, Durations), Failure> {
+        match &mut sizer {
+            Sizer::Fleetune { device, .. } => *device = fleet.device,
+            Sizer::Torch { setting, .. } => *setting = self.setting(&fleet.gpus),
+        }
+        let recipe = sizer.prepare(self.recipe_of(disk, &sizer)?)?;
+        let durations = match &sizer {
+            Sizer::Fleetune { model, .. } => fleet.durations(&recipe, model),
+            Sizer::Torch { .. } => Durations::Absent,
+        };
+        Ok((self.report(&sizer, &recipe, fleet.gpus.clone()), durations))
+    }
+
+    fn old_runtime(&self) -> Option<&OldRuntime> {
+        match self.runtime {
+            Some(RuntimeArg::Old(old)) => Some(old),
             _ => None,
-        };
+        }
+    }
+
+    fn report(&self, sizer: &Sizer, recipe: &Recipe, gpus: Vec<Gpu>) -> EstimateReport {
+        let old = self.old_runtime();
         let variant = self.compat.variant(old);
-        let need = sizer.size_as(variant, &recipe);
-        let fit = |gpu| Fit::of_variant(&sizer, variant, &recipe, &need, gpu);
-        let (device, durations) = match (&sizer, &fleet) {
-            (Sizer::Fleetune { model, .. }, Some(fleet)) => {
-                (device, fleet.durations(context, &recipe, model)?)
-            }
-            (Sizer::Fleetune { .. }, None) => (device, Durations::Absent),
-            (Sizer::Torch { .. }, _) => (Device::Cuda, Durations::Absent),
+        let need = sizer.size_as(variant, recipe);
+        let fit = |gpu| Fit::of_variant(sizer, variant, recipe, &need, gpu);
+        let (device, useful) = match sizer {
+            Sizer::Fleetune { device, .. } => (*device, sizer.useful(recipe)),
+            Sizer::Torch { .. } => (Device::Cuda, need.total()),
         };
-        context.output.show(&EstimateReport {
+        EstimateReport {
             device,
-            durations,
             name: recipe.name.clone(),
-            about: describe(&sizer, old, &recipe),
+            about: describe(sizer, old, recipe),
             need,
-            useful: match sizer {
-                Sizer::Fleetune { .. } => sizer.useful(&recipe),
-                Sizer::Torch { .. } => need.total(),
-            },
-            phases: sizer.phases(&recipe),
-            host: sizer.host(&recipe),
-            offloaded: Offloaded::of(&sizer, &recipe, &gpus),
+            useful,
+            phases: sizer.phases(recipe),
+            host: sizer.host(recipe),
+            offloaded: Offloaded::of(sizer, recipe, &gpus),
             fits: gpus.into_iter().map(fit).collect(),
-        })
+        }
     }
 
     /// Reads the recipe, applies the flags, and reads its model. For `--model`, creates a minimal recipe.
@@ -195,7 +237,7 @@ impl Estimate {
     }
 
     /// Completes the recipe and validates it.
-    fn recipe_of(&self, mut disk: RecipeOnDisk, sizer: &Sizer) -> Result<Recipe, Failure> {
+    fn recipe_of(&self, disk: &mut RecipeOnDisk, sizer: &Sizer) -> Result<Recipe, Failure> {
         if self.model.is_some() && !disk.file.kind().is_scripted() {
             disk.file.per_device_train_batch_size.get_or_insert(1);
             complete_online(&mut disk.file);
@@ -213,7 +255,7 @@ impl Estimate {
         }
     }
 
-    fn setting(&self, family: GpuClass) -> TorchSetting {
+    fn setting(&self, gpus: &[Gpu]) -> TorchSetting {
         TorchSetting {
             attention: match self.attention {
                 AttentionArg::Eager => Attention::Eager,
@@ -221,7 +263,7 @@ impl Estimate {
                 AttentionArg::Flash => Attention::Flash,
             },
             gptq: self.keys.is_gptq(),
-            family,
+            family: gpus.first().map_or_else(GpuClass::default, |gpu| GpuClass::of(&gpu.name)),
         }
     }
 }

@@ -3,10 +3,13 @@ use fleetune_estimate::{Sizer, TorchSetting};
 use fleetune_shared::recipe::{Method, Quantization};
 use fleetune_shared::{Device, Recipe};
 
+use super::fleet::Fleet;
 use super::model::{Model, RuntimeArg};
 use super::{Estimate, Path};
 use crate::Failure;
 use crate::context::Context;
+use crate::fleet::MeasuredFleet;
+use crate::output::{Mode, Show, Style};
 
 #[derive(Parser)]
 struct Line {
@@ -22,11 +25,35 @@ fn sized(flags: &str) -> Result<(Sizer, Recipe), String> {
         Failure::Error(report) => report.message,
         other => format!("{other:?}"),
     };
-    let (disk, model) = estimate.source(&Context::local()).map_err(message)?;
-    let setting = estimate.setting(Default::default());
+    let (mut disk, model) = estimate.source(&Context::local()).map_err(message)?;
+    let setting = estimate.setting(&[]);
     let (sizer, _) = model.sizer(estimate.runtime, Device::Cuda, setting).map_err(message)?;
-    let recipe = estimate.recipe_of(disk, &sizer).map_err(message)?;
+    let recipe = estimate.recipe_of(&mut disk, &sizer).map_err(message)?;
     Ok((sizer, recipe))
+}
+
+#[test]
+fn a_fleet_changes_only_the_table_and_its_own_keys() {
+    let mut context = Context::local();
+    context.output.mode = Mode::Json;
+    for (runtime, device) in [("fleetune", Device::Cpu), ("hf", Device::Cuda)] {
+        let words = ["estimate", "--model", "llama-3.2-1b", "--runtime", runtime];
+        let estimate = Line::try_parse_from(words).unwrap().estimate;
+        let fleet = Fleet {
+            device,
+            gpus: vec![super::gpu("A100 of the lab", fleetune_shared::ByteSize(40 << 30))],
+            measured: MeasuredFleet { agents: Vec::new(), speeds: Err(String::new()) },
+        };
+        let alone = estimate.estimates(&context, |_| None).unwrap();
+        let both = estimate.estimates(&context, |_| Some(fleet)).unwrap();
+        assert!(both.table(Style::PLAIN).contains("A100 of the lab"));
+        assert_eq!(both.quiet(), alone.quiet());
+        let mut json = both.json();
+        let fleet = json["fleet"].take();
+        assert_eq!(json, alone.json());
+        assert_eq!(fleet["device"], serde_json::json!(device));
+        assert_eq!(fleet["gpus"][0]["name"], "A100 of the lab");
+    }
 }
 
 #[test]
