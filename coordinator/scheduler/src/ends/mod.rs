@@ -46,6 +46,27 @@ pub fn measured_speeds(state: &State) -> &ThroughputStats {
     state.speeds()
 }
 
+/// Names of the sweeps and pipelines that a forecast covers. An earlier forecast of other subjects
+/// lacks one, or gives a paused sweep an end.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ForecastSubjects {
+    /// Sweeps that have not ended.
+    pub sweeps: Vec<(String, SweepPhase)>,
+    /// Pipelines that run.
+    pub pipelines: Vec<String>,
+}
+
+impl ForecastSubjects {
+    /// Returns those of a state.
+    #[must_use]
+    pub fn of(state: &State) -> Self {
+        Self {
+            sweeps: state.unfinished_sweeps().map(|it| (it.spec.name.clone(), it.phase)).collect(),
+            pipelines: state.running_pipelines().map(|it| it.spec.name.clone()).collect(),
+        }
+    }
+}
+
 /// Forecasts the ends. `step_of` gives the latest step of a running job, which the state lacks.
 /// The cost does not grow with the jobs and sweeps that have ended.
 #[must_use]

@@ -142,6 +142,8 @@ pub(super) struct Trial {
     pub(super) factor: Option<f64>,
     /// Share of the trials that are better; drawn if it is unknown.
     pub(super) rank: Option<f64>,
+    /// Whether it begins with the trial before it, even if the budget is spent.
+    pub(super) ignores_budget: bool,
 }
 
 /// Result of a simulation.
@@ -247,6 +249,8 @@ impl Simulation<'_> {
         }
         let mut visits = 0;
         let mut candidates = Vec::new();
+        // Equal requests share their needs, so the open GPUs are searched in vain once for all.
+        let mut unfit = BTreeSet::new();
         for (number, course) in self.courses.iter().enumerate() {
             let user = &self.users[course.work.user];
             if user.gpus_left <= 0 {
@@ -254,11 +258,19 @@ impl Simulation<'_> {
             }
             let found = course.queue.iter().find_map(|&(job, trial)| {
                 let needs = &course.work.shapes[course.trials[trial].shape].needs;
-                self.open.iter().find_map(|&(_, gpu)| {
+                if unfit.contains(&needs.as_ptr()) {
+                    visits += 1;
+                    return None;
+                }
+                let found = self.open.iter().find_map(|&(_, gpu)| {
                     visits += 1;
                     let need = needs[gpu].filter(|it| i128::from(*it) <= self.gpus[gpu].bytes)?;
                     Some((job, trial, gpu, need))
-                })
+                });
+                if found.is_none() {
+                    unfit.insert(needs.as_ptr());
+                }
+                found
             });
             if let Some(found) = found {
                 let order = (Reverse(course.work.priority), user.usage.at(self.now_ms));
@@ -413,7 +425,8 @@ impl<'a> Course<'a> {
         let rules = &work.rules;
         let is_spent = self.gpu_ms >= rules.gpu_ms_left || self.steps >= rules.steps_left;
         if is_spent {
-            self.new.clear();
+            let due = self.new.iter().take_while(|it| self.trials[**it].ignores_budget).count();
+            self.new.truncate(due);
         }
         if is_spent && rules.is_population {
             return 0;

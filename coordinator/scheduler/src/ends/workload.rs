@@ -15,10 +15,10 @@ use super::outcomes::{Goal, Outcomes};
 use super::pace::{Pace, Witness, mean, means};
 use super::simulation::{Gpu, Hold, Rules, Shape, Status, Trial, User, Work, Workload};
 use crate::calibration::{EstimateKey, ThroughputStats};
-use crate::state::{Agent, Job, ResourceRequest, Stage, State, Sweep, Values};
+use crate::state::{Agent, Job, ResourceRequest, Stage, State, Sweep};
 use crate::sweep::Search;
 use crate::sweep::progress::trials_to_create;
-use crate::sweep::upcoming::upcoming;
+use crate::sweep::upcoming::{UpcomingTrial, upcoming};
 use crate::time_left::{expected_end_ms, step_ms};
 
 /// Jobs that are built for the later trials of one sweep, and of all sweeps beyond their first.
@@ -302,19 +302,16 @@ impl<'a> WorkloadBuilder<'a> {
 
         let now_ms = self.workload.now_ms;
         let count = sweep.map_or(search.trials_max, |it| trials_to_create(state, it, now_ms));
-        // A trial that waits to be repeated counts as a new one.
-        let repeated = trials.iter().filter(|trial| trial.awaits_job()).count();
-        let taken: Vec<&Values> = trials[repeated..].iter().map(|trial| &trial.values).collect();
         let builds_max = BUILDS_SHARED.saturating_sub(self.builds).clamp(1, BUILDS_MAX);
-        let next = upcoming(state, spec, &search, &taken, count + repeated as u64, builds_max);
+        let next = upcoming(state, spec, sweep, &search, count, builds_max);
         self.builds += next.jobs.len();
         // The sweep leaves out a trial that fits no GPU. In a plan, that is an obstacle.
         let stays = |job: &JobSpec| !self.guesses_speeds || state.fits_any_gpu(job);
         let stays: Vec<bool> = next.jobs.iter().map(stays).collect();
-        for (number, shape) in (taken.len() as u64..).zip(next.trials) {
-            let Some(shape) = shape.filter(|shape| stays[*shape]) else { continue };
-            let first = search.first_rung(number);
-            draft.later.push(Trial { shape, first, rung: first, ..Trial::default() });
+        for UpcomingTrial { job: shape, first, rung, ignores_budget } in next.trials {
+            if stays[shape] {
+                draft.later.push(Trial { shape, first, rung, ignores_budget, ..Trial::default() });
+            }
         }
         draft.runs = next.jobs.iter().map(|job| self.run_of_spec(job)).collect();
         Ok(draft)

@@ -86,10 +86,8 @@ fn begin_again(
     limit: usize,
     now_ms: u64,
 ) -> Vec<Command> {
-    // A trial that cannot catch up with its population runs to its end alone.
-    let is_late = search.strategy == SweepStrategy::Pbt && has_evolved(sweep);
     let begin = |(number, trial): (u64, &SweepTrial)| {
-        let rung = if is_late { search.rungs.len() - 1 } else { search.first_rung(number) };
+        let rung = rung_of_repeated(sweep, search, number);
         let values = trial.values.clone();
         let start = start(state, sweep, number, &values, target_rung(search, rung));
         Command::BeginTrial { sweep: sweep.spec.name.clone(), number, values, start, now_ms }
@@ -100,6 +98,13 @@ fn begin_again(
         .take(limit)
         .map(begin)
         .collect()
+}
+
+/// Returns the first rung that a repeated trial runs to. One that cannot catch up with its
+/// population runs to its end alone.
+pub(super) fn rung_of_repeated(sweep: &Sweep, search: &Search, number: u64) -> usize {
+    let is_late = search.strategy == SweepStrategy::Pbt && has_evolved(sweep);
+    if is_late { search.rungs.len() - 1 } else { search.first_rung(number) }
 }
 
 /// Returns the job of a trial that is queued or on a GPU.

@@ -189,11 +189,11 @@ impl Search {
         (self.strategy == SweepStrategy::Grid).then_some(size)
     }
 
-    /// Returns the configuration of each trial after the first `taken`, if the strategy is a grid.
-    pub(super) fn grid_after(&self, taken: usize) -> Option<Vec<Values>> {
-        let seeds = self.seeds.group_size();
-        let configuration = |trial: u64| self.grid[(trial / seeds) as usize].clone();
-        Some((taken as u64..self.grid_size()?).map(configuration).collect())
+    /// Returns the configurations of `count` trials after the first `taken`, if the strategy is a
+    /// grid. Each comes once for each averaged seed.
+    pub(super) fn grid_after(&self, taken: u64, count: u64) -> Option<Vec<Values>> {
+        let numbers = taken..self.grid_size()?.min(taken.saturating_add(count));
+        Some(numbers.map(|it| self.grid[(it / self.seeds.group_size()) as usize].clone()).collect())
     }
 
     /// Whether the values of new trials depend on earlier results.

@@ -131,7 +131,7 @@ fn rates(count: u64) -> String {
 }
 
 /// Draws a fleet and a sweep, as `docs/benchmarks/scheduling.md` describes them.
-fn drawn(seed: u64) -> (Lab, String) {
+fn drawn(seed: u64, is_small: bool) -> (Lab, String) {
     let mut draws = Simulation { fleet: Fleet::new(), random: seed };
     // The first numbers of neighbouring seeds are alike.
     draws.draw(1);
@@ -144,15 +144,33 @@ fn drawn(seed: u64) -> (Lab, String) {
         }
     }
     let lengths = if shows_lengths { ", max_steps: [90, 180]" } else { "" };
-    let trials = 24 + 8 * draws.draw(3);
+    let trials = if is_small { 8 + 4 * draws.draw(4) } else { 24 + 8 * draws.draw(3) };
     let (search, rates) = match seed % 3 {
         0 => ("strategy: grid".to_owned(), rates(if shows_lengths { trials / 2 } else { trials })),
         1 => (format!("strategy: random, max_trials: {trials}"), RATES.to_owned()),
-        _ => (format!("strategy: asha, max_trials: {}", 54 + draws.draw(28)), RATES.to_owned()),
+        _ => {
+            let trials = if is_small { 9 + draws.draw(45) } else { 54 + draws.draw(28) };
+            (format!("strategy: asha, max_trials: {trials}"), RATES.to_owned())
+        }
     };
     let concurrent = if draws.draw(4) == 0 { 2 } else { 99 };
     let settings = format!("{search}, seed: {seed}, max_concurrent: {concurrent}");
     (lab, format!("{{{settings}, parameters: {{{rates}{lengths}}}}}"))
+}
+
+/// Prints the figures of sweeps, each with its error and whether its range has covered its end.
+/// Returns the shares within 25 % and within the range.
+fn print_figures(class: &str, sweeps: &[(f64, bool)]) -> (f64, f64) {
+    let mut errors = Vec::from_iter(sweeps.iter().map(|(error, _)| *error));
+    errors.sort_by(f64::total_cmp);
+    let count = sweeps.len();
+    let near = errors.partition_point(|error| *error <= 0.25);
+    let covered = sweeps.iter().filter(|(_, is_covered)| *is_covered).count();
+    eprintln!(
+        "{class}: {count} sweeps, {near} within 25 %, {covered} within the range; median error {:.1} %",
+        100.0 * errors[count / 2]
+    );
+    (near as f64 / count as f64, covered as f64 / count as f64)
 }
 
 /// `FLEETUNE_SEEDS=0..1000` chooses the seeds.
@@ -160,27 +178,29 @@ fn drawn(seed: u64) -> (Lab, String) {
 fn after_a_quarter_of_a_sweep_its_remaining_time_is_known() {
     let seeds = std::env::var("FLEETUNE_SEEDS").unwrap_or_else(|_| "0..30".into());
     let (first, end) = seeds.split_once("..").expect("FLEETUNE_SEEDS=FIRST..END");
-    let mut errors = Vec::new();
-    let mut covered = 0;
+    let mut classes: BTreeMap<String, Vec<(f64, bool)>> = BTreeMap::new();
     for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
-        let (mut lab, sweep) = drawn(seed);
-        let times = lab.remaining_after_a_quarter(&sweep);
-        let error = times.map_or(f64::INFINITY, |[real, expected, ..]| expected / real - 1.0);
-        covered +=
-            usize::from(times.is_some_and(|[real, _, low, high]| low <= real && real <= high));
-        if error.abs() > 0.25 {
-            eprintln!("seed {seed}: {:+.0} % for {sweep}", 100.0 * error);
+        for size in ["small", "large"] {
+            let (mut lab, sweep) = drawn(seed, size == "small");
+            let times = lab.remaining_after_a_quarter(&sweep);
+            let error = times.map_or(f64::INFINITY, |[real, expected, ..]| expected / real - 1.0);
+            let is_covered = times.is_some_and(|[real, _, low, high]| low <= real && real <= high);
+            if error.abs() > 0.25 {
+                eprintln!("seed {seed}: {:+.0} % for {sweep}", 100.0 * error);
+            }
+            let strategy = ["grid", "random", "halving"][(seed % 3) as usize];
+            for class in ["all".to_owned(), size.to_owned(), format!("{size} {strategy}")] {
+                classes.entry(class).or_default().push((error.abs(), is_covered));
+            }
         }
-        errors.push(error.abs());
     }
-    errors.sort_by(f64::total_cmp);
-    let sweeps = errors.len();
-    let near = errors.partition_point(|error| *error <= 0.25);
-    eprintln!(
-        "{sweeps} sweeps: {near} within 25 %, {covered} within the range; median error {:.1} %",
-        100.0 * errors[sweeps / 2]
+    let figures = BTreeMap::from_iter(
+        classes.iter().map(|(class, sweeps)| (class.as_str(), print_figures(class, sweeps))),
     );
-    assert!(near * 10 >= sweeps * 9 && covered * 5 >= sweeps * 4);
+    // Small sweeps are not held to the target: one long trial on a slow GPU can decide their end.
+    let (near, covered) = figures["large"];
+    assert!(near >= 0.9 && covered >= 0.8);
+    assert!(figures["small"].0 >= 0.5);
 }
 
 #[test]
@@ -199,6 +219,18 @@ fn populations_brackets_budgets_and_limits_count() {
         let sweep = format!("{{{settings}, parameters: {{{RATES}}}}}");
         let [real, expected, ..] = lab.remaining_after_a_quarter(&sweep).expect(&sweep);
         assert!((expected / real - 1.0).abs() < 0.3, "{sweep}: {expected} ms, not {real}");
+    }
+}
+
+#[test]
+fn every_seed_of_a_group_counts() {
+    let parameters = format!("parameters: {{{}, seed: [1, 2, 3, 4]}}", rates(3));
+    // The budget is spent within the first group, which still ends.
+    for settings in ["max_concurrent: 1", "max_concurrent: 1, budget: {steps: 10}"] {
+        let sweep = format!("{{{settings}, {parameters}}}\nsweep_mean_over_seeds: true");
+        let times = Lab::new(0, &[0], 0.0).remaining_after_a_quarter(&sweep);
+        let [real, expected, ..] = times.expect(&sweep);
+        assert!((expected / real - 1.0).abs() < 0.25, "{sweep}: {expected} ms, not {real}");
     }
 }
 
