@@ -17,6 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::answer_cache::AnswerCache;
 use crate::clock::Clock;
 use crate::copies::{Copies, Pinned};
+use crate::ends_cache::EndsCache;
 use crate::error::Error;
 use crate::fleet_state::{self, FleetState};
 use crate::gateways::Gateways;
@@ -53,6 +54,7 @@ pub(crate) struct Coordinator {
     pub(crate) waits: Waits,
     pub(crate) paused_extensions: PausedExtensions,
     pub(crate) answers: AnswerCache,
+    pub(crate) ends: EndsCache,
     pub(crate) recent_checkpoints: RecentCheckpoints,
     pub(crate) gateways: Gateways,
     pub(crate) servers: Arc<Servers>,

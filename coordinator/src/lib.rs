@@ -22,6 +22,7 @@ mod compat;
 mod coordinator;
 mod copies;
 mod dispatch;
+mod ends_cache;
 mod error;
 mod fleet_state;
 mod gate;

@@ -6,9 +6,11 @@ use std::time::Instant;
 
 use fleetune_scheduler::admit::Part;
 use fleetune_scheduler::internal::bookings::{Booking, booking_views};
-use fleetune_scheduler::internal::ends::{EndForecast, ExpectedEnds, expected_ends};
+use fleetune_scheduler::internal::ends::{
+    EndForecast, ExpectedEnds, ForecastSubjects, expected_ends,
+};
 use fleetune_scheduler::internal::groups;
-use fleetune_scheduler::internal::sweep::{idle_keys, trial_counts, view_with, ranked_sweep};
+use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, trial_counts, view_with};
 use fleetune_scheduler::internal::sweep_control::{losses_in, lost_in_pipeline};
 use fleetune_scheduler::state::{Job, Phase, Refusal, State};
 use fleetune_scheduler::time_left::expected_end_ms;
@@ -39,7 +41,7 @@ pub(crate) struct Views<'a> {
     pub(crate) caller: &'a Caller,
     state: State,
     liveness: Arc<Liveness>,
-    ends: OnceLock<ExpectedEnds>,
+    ends: OnceLock<Arc<ExpectedEnds>>,
 }
 
 /// Reads views that include all earlier acknowledged changes, on a blocking thread.
@@ -78,7 +80,9 @@ impl<'a> Views<'a> {
     fn ends(&self) -> &ExpectedEnds {
         self.ends.get_or_init(|| {
             let step_of = |id: JobId| self.coordinator.journal.latest(id).map(|it| it.step);
-            expected_ends(&self.state, &self.liveness, &step_of, self.coordinator.clock.now_ms())
+            let now_ms = self.coordinator.clock.now_ms();
+            let forecast = || expected_ends(&self.state, &self.liveness, &step_of, now_ms);
+            self.coordinator.ends.get(ForecastSubjects::of(&self.state), now_ms, forecast)
         })
     }
 

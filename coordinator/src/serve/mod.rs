@@ -26,6 +26,7 @@ use crate::answer_cache::AnswerCache;
 use crate::clock::Clock;
 use crate::coordinator::Coordinator;
 use crate::copies::Copies;
+use crate::ends_cache::EndsCache;
 use crate::fleet_state::own_profile;
 use crate::gateways::Gateways;
 use crate::hub::HubFiles;
@@ -279,6 +280,7 @@ async fn start(
         waits: Waits::default(),
         paused_extensions: PausedExtensions::default(),
         answers: AnswerCache::default(),
+        ends: EndsCache::default(),
         gateways: Gateways::default(),
         recent_checkpoints: RecentCheckpoints::default(),
         servers: Servers::new(settings.server_idle, settings.server_wait),
