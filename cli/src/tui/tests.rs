@@ -235,6 +235,18 @@ fn gpus_pipelines_and_bookings_show_their_state() {
 }
 
 #[test]
+fn a_pipeline_shows_its_lost_trials_and_what_its_end_leaves_out() {
+    let mut top = top();
+    let extras = &mut top.fleet.pipelines[0].extras;
+    extras.lost_trials = 2;
+    extras.end_note = Some("this leaves out `test`".into());
+    assert!(drawn(&mut top, 200, 50).contains("2 lost trials"));
+    (0..3).for_each(|_| _ = top.key(KeyCode::Down));
+    top.key(KeyCode::Enter);
+    assert!(drawn(&mut top, 200, 50).contains("this leaves out `test`"));
+}
+
+#[test]
 fn a_job_shows_the_metric_that_ranks_it() {
     let mut top = top();
     top.fleet.sweeps[0].metric = "eval_chrf".into();

@@ -47,7 +47,12 @@ pub(super) fn draw(frame: &mut Frame<'_>, top: &Top, area: Rect, is_page: bool) 
             draw_text(frame, top, format!("{state}\n\n{list}"), area);
         }
         Some(Item::Pipeline(name)) => match top.pipeline(&name) {
-            Some(pipeline) => draw_text(frame, top, pipelines::stages(pipeline, style), area),
+            Some(pipeline) => {
+                let remarks = pipelines::remarks(top, pipeline).join("\n");
+                let remarks = wrapped(&remarks, usize::from(area.width)).join("\n");
+                let stages = pipelines::stages(pipeline, style);
+                draw_text(frame, top, format!("{remarks}\n\n{stages}"), area);
+            }
             None => frame.render_widget("the pipeline has ended", area),
         },
         Some(Item::Booking(id)) => match top.booking(id) {

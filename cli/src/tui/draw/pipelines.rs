@@ -9,7 +9,7 @@ use super::BAD;
 use super::job_status::progress_bar;
 use super::table::{Column, Table};
 use super::text::{listed, or_dash};
-use crate::output::time::expected_end;
+use crate::output::time::{end_line, expected_end};
 use crate::output::{self, Style, sanitize_line};
 use crate::tui::top::Top;
 
@@ -31,17 +31,27 @@ fn cells(top: &Top, pipeline: &PipelineDetails) -> [Line<'static>; 5] {
     let all = pipeline.stages.len();
     let mut bar = progress_bar(done as f64 / all.max(1) as f64, 6);
     bar.push(format!(" {done}/{all}").into());
+    let end = pipeline.extras.expected_end.map(|it| expected_end(&it, top.now_ms));
+    let lost = losses(pipeline).map(|text| text.fg(BAD));
     [
         sanitize_line(&pipeline.name).into(),
         sanitize_line(&pipeline.user).into(),
         bar.into(),
-        or_dash(end(top, pipeline)),
-        listed(pipeline.stages.iter().filter_map(current)),
+        or_dash(end),
+        listed(pipeline.stages.iter().filter_map(current).chain(lost)),
     ]
 }
 
-fn end(top: &Top, pipeline: &PipelineDetails) -> Option<String> {
-    pipeline.extras.expected_end.map(|it| expected_end(&it, top.now_ms))
+fn losses(pipeline: &PipelineDetails) -> Option<String> {
+    let lost = pipeline.extras.lost_trials;
+    (lost > 0).then(|| output::quantity(lost, "lost trial"))
+}
+
+/// Returns the expected end with what it leaves out, or why there is none, and the lost trials.
+pub(super) fn remarks(top: &Top, pipeline: &PipelineDetails) -> Vec<String> {
+    let extras = &pipeline.extras;
+    let end = end_line(extras.expected_end, extras.end_note.as_deref(), top.now_ms);
+    end.into_iter().chain(losses(pipeline)).collect()
 }
 
 /// Names a stage that runs or has failed.
@@ -64,7 +74,7 @@ fn work(stage: &StageView) -> Option<String> {
 pub(super) fn description(top: &Top, pipeline: &PipelineDetails) -> String {
     let stage = |it: &StageView| format!("{} {}", sanitize_line(&it.name), it.phase.as_str());
     let stages = pipeline.stages.iter().map(stage).collect::<Vec<_>>().join(", ");
-    end(top, pipeline).into_iter().chain([stages]).collect::<Vec<_>>().join("; ")
+    remarks(top, pipeline).into_iter().chain([stages]).collect::<Vec<_>>().join("; ")
 }
 
 /// Returns the stages of a pipeline as a table.

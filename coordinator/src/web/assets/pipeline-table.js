@@ -23,8 +23,9 @@ function stageItem(pipeline, { name, phase, needs, job, sweep, message, can_read
 const COLUMNS = [
   {
     title: "Pipeline",
-    cell: ({ name, user, phase }) =>
-      html`<b>${name}</b><div class="muted small">${user && `${user}, `}<span class="${COLOURS[phase]}">${phase}</span></div>`,
+    cell: ({ name, user, phase, lost_trials }) =>
+      html`<b>${name}</b><div class="muted small">${user && `${user}, `}<span class="${COLOURS[phase]}">${phase}</span></div>
+        ${lost_trials > 0 && html`<div class="warn small">${many(lost_trials, "lost trial")}</div>`}`,
   },
   {
     title: "Stages",

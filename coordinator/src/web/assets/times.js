@@ -8,11 +8,12 @@ export function moment(ms) {
   return html`<time class="nowrap" datetime="${date.toISOString()}" title="${date.toLocaleString("en-GB")}">${day}${clock(ms)}</time>`;
 }
 
-/** Shows the end of a sweep or a pipeline: the real one, or the expected one with its range. */
-export function ending({ phase, ended_ms, expected_end }) {
+/** Shows the end of a sweep or a pipeline: the real one, or the expected one with its range and its note. */
+export function ending({ phase, ended_ms, expected_end, end_note }) {
   if (ended_ms) return html`<span class="muted">${ago(ended_ms)}</span>`;
-  if (!expected_end) return html`<span class="muted">${phase === "running" ? "unknown" : "–"}</span>`;
+  const note = end_note && html`<small class="end-note">${prose(visible(end_note))}</small>`;
+  if (!expected_end) return html`<span class="muted">${phase === "running" ? "unknown" : "–"}</span>${note}`;
   const { at_ms, earliest_ms, latest_ms } = expected_end;
   const left = at_ms > now ? `in ${duration(at_ms - now)}` : "soon";
-  return html`${left} <small class="range">${moment(earliest_ms)} to ${moment(latest_ms)}</small>`;
+  return html`${left} <small class="range">${moment(earliest_ms)} to ${moment(latest_ms)}</small>${note}`;
 }
