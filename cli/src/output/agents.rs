@@ -24,11 +24,16 @@ impl<'a> AgentList<'a> {
     }
 }
 
+/// Whether a temporary agent has ended. While it has jobs, it may still come back.
+pub(crate) fn has_gone(agent: &AgentDetails) -> bool {
+    agent.extras.temporary && !agent.connected && agent.jobs.is_empty()
+}
+
 /// Returns the state of an agent as a word.
 fn state(agent: &AgentDetails) -> (&'static str, Colour) {
     let availability = &agent.offer.availability;
     match availability {
-        _ if !agent.connected && agent.extras.temporary => ("ended", Colour::Quiet),
+        _ if has_gone(agent) => ("ended", Colour::Quiet),
         _ if !agent.connected => ("away", Colour::Bad),
         Availability::DriverError { .. } | Availability::GpuLost { .. } => {
             (availability.as_str(), Colour::Bad)

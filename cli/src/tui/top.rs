@@ -13,6 +13,7 @@ use ratatui::crossterm::event::KeyCode;
 
 use super::members::MemberNote;
 use super::messages::{Action, Subscriptions, Update};
+use crate::output::has_gone;
 
 /// Time without an answer after which the coordinator counts as lost.
 const LOST_MS: u64 = 3_000;
@@ -75,14 +76,6 @@ pub(super) enum Page {
 pub(super) struct Waiting<'a> {
     pub(super) first: &'a JobLine,
     pub(super) count: usize,
-}
-
-/// Whether a temporary agent has ended. Its name means nothing any more.
-pub(super) fn has_gone(agent: &AgentDetails) -> bool {
-    agent.extras.temporary
-        && !agent.connected
-        && agent.jobs.is_empty()
-        && agent.extras.booking.is_none()
 }
 
 /// Rows of each table, after filtering and sorting.

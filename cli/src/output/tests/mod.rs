@@ -95,6 +95,9 @@ fn agents_table_marks_temporary_agents() {
         agent.connected = connected;
         agent.extras.temporary = true;
     }
+    agents[1].jobs = vec![fleetune_shared::JobId(1)];
+    assert!(!table(&agents).contains(" ended "));
+    agents[1].jobs.clear();
     let table = table(&agents);
     assert!(table.contains(" ended "), "{table}");
     assert!(table.ends_with(&format!("\ntemporary: {}", agents[0].name)), "{table}");

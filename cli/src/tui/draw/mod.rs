@@ -28,8 +28,8 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Clear, Paragraph};
 
 use super::messages::Action;
-use super::top::{Item, Page, Top, has_gone};
-use crate::output::{phase_word, placement, sanitize_line, thousands};
+use super::top::{Item, Page, Top};
+use crate::output::{has_gone, phase_word, placement, sanitize_line, thousands};
 
 /// Colours with a meaning. Each is accompanied by a word or a sign.
 const ACTIVE: Color = Color::Cyan;
