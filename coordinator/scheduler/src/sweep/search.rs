@@ -530,7 +530,7 @@ mod tests {
         let file = RecipeKeys::from_value(json!({"sweep": sweep, "sweep_mean_over_seeds": true}));
         let search = Search::of_keys(&file.unwrap()).unwrap();
         let ranks = |taken| {
-            let rest = search.grid_after(taken).unwrap();
+            let rest = search.grid_after(taken, 6).unwrap();
             rest.iter().map(|values| values["r"].clone()).collect::<Value>()
         };
         assert_eq!([2, 5, 7].map(ranks), [json!([4, 8, 8, 8]), json!([8]), json!([])]);
