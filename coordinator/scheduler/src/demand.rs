@@ -115,7 +115,8 @@ fn join(state: &mut State, kind: &GpuKind, now_ms: u64) -> AgentName {
 
 /// Queues the trials that sweeps would run with enough GPUs. Returns whether a sweep may have more.
 fn queue_trials(state: &mut State, now_ms: u64) -> bool {
-    let sweeps: Vec<&Sweep> = state.unfinished_sweeps().filter(|it| it.phase == SweepPhase::Running).collect();
+    let sweeps: Vec<&Sweep> =
+        state.unfinished_sweeps().filter(|it| it.phase == SweepPhase::Running).collect();
     let share = (TRIALS_MAX / sweeps.len().max(1)).clamp(1, TRIALS_PER_SWEEP_MAX);
     let plans: Vec<Vec<Command>> =
         sweeps.into_iter().map(|sweep| startable_trials(state, sweep, share, now_ms)).collect();

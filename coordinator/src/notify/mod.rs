@@ -20,7 +20,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use fleetune_scheduler::internal::groups::sweeps_ended_since;
-use fleetune_scheduler::internal::sweep::{idle_keys, view_with, ranked_sweep};
+use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, view_with};
 use fleetune_scheduler::internal::sweep_control::{count_repairs, losses_in};
 use fleetune_scheduler::internal::{Operation, RecordChange, agent_news};
 use fleetune_scheduler::state::{Job, State, Sweep};
