@@ -158,7 +158,8 @@ pub(crate) struct CoordinatorArgs {
     /// It also removes those of earlier sweeps, and counts time as --keep-results does. Logs,
     /// metrics and ranks stay. `job resume` of such a trial is refused, and so is `sweep extend` if
     /// only pruned trials had one of the sweep's models or data files.
-    #[arg(long, value_name = "AGE", env = "FLEETUNE_KEEP_PRUNED", value_parser = positive_duration)]
+    #[arg(long, value_name = "AGE", env = "FLEETUNE_KEEP_PRUNED", hide_env_values = true)]
+    #[arg(value_parser = positive_duration)]
     keep_pruned: Option<Duration>,
     /// Never remove a job with this tag, or its files; may be given several times
     ///
@@ -169,7 +170,12 @@ pub(crate) struct CoordinatorArgs {
     ///
     /// A tag of any one coordinator holds for the fleet, also while that coordinator is down, once
     /// all run version 0.5.0 or later. It ends when the coordinator starts without it or is removed.
-    #[arg(long = "keep-tag", value_name = "TAG", env = "FLEETUNE_KEEP_TAG")]
+    #[arg(
+        long = "keep-tag",
+        value_name = "TAG",
+        env = "FLEETUNE_KEEP_TAG",
+        hide_env_values = true
+    )]
     #[arg(value_delimiter = ',', value_parser = parse_tag)]
     keep_tags: Vec<String>,
     #[command(flatten)]

@@ -8,7 +8,7 @@ use fleetune_shared::ByteSize;
 pub(crate) struct DiskArgs {
     /// Warn when a data folder on this machine has less free space than this, such as 50GiB; 0B
     /// never warns [default: a part of the disk, see `fleetune docs limits#machines`]
-    #[arg(long, value_name = "SIZE", env = "FLEETUNE_WARN_DISK_BELOW")]
+    #[arg(long, value_name = "SIZE", env = "FLEETUNE_WARN_DISK_BELOW", hide_env_values = true)]
     warn_disk_below: Option<ByteSize>,
 }
 

@@ -347,6 +347,7 @@ const WRITERS: &[(&str, &[Writer])] = &[
         &[
             ("commands/inference/eval/results.rs", "let mut result = json!"),
             ("commands/inference/eval/results.rs", "let one = |result: &Measured|"),
+            ("commands/inference/eval/several.rs", "let one = |row: &JobScores|"),
         ],
     ),
     ("Generation", &[("commands/inference/generate/rows.rs", "fn json(")]),

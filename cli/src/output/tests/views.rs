@@ -358,6 +358,7 @@ pub(crate) fn explanation() -> Explanation {
 fn a_key_without_an_effect_has_no_best_value() {
     let mut table = sweep();
     table.sweep.extras.idle_keys.push("r".into());
+    table.sweep = table.sweep.with_best();
     let text = table.table(Style::PLAIN);
     assert!(
         text.contains("best: job 3;") && text.contains("warning: `r` does not change"),

@@ -303,7 +303,7 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
             // The models of others are unknown.
             let is_hidden = route.contains("base:1") && is_allowed && !READERS.contains(letter);
             // The job has no result yet, and the agent has not joined.
-            let is_empty = ["{repo}", "{model}", "{agent}"].iter().any(|it| pattern.contains(it))
+            let is_empty = ["{repo}", "{model}", "{agent}/"].iter().any(|it| pattern.contains(it))
                 && is_allowed;
             assert!(
                 !is_unknown && [404, 405].contains(&reply.status) == (is_hidden || is_empty),

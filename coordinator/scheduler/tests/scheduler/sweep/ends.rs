@@ -256,7 +256,7 @@ fn stages() -> Vec<StageSpec> {
     let stage = |(number, keys): (u32, &str)| StageSpec {
         name: format!("stage-{number}"),
         needs: Vec::from_iter(number.checked_sub(1).map(|stage| StageNeed { stage, role: None })),
-        work: StageWork::Job { spec: Box::new(asks(8.0, keys)) },
+        work: StageWork::Job { spec: Box::new(asks(8.0, &format!("{keys}\ndtype: float32"))) },
     };
     let keys = ["max_steps: 90\nseed: 1", "max_steps: 90\nseed: 2", "num_train_epochs: 1"];
     (0..).zip(keys).map(stage).collect()
@@ -265,7 +265,7 @@ fn stages() -> Vec<StageSpec> {
 /// Returns a fleet in which one job has run for an hour, on the smaller GPU.
 fn measured_lab() -> Lab {
     let mut lab = Lab::new(0, &[0], 0.0);
-    lab.simulation.fleet.submit(asks(8.0, "max_steps: 90"));
+    lab.simulation.fleet.submit(asks(8.0, "max_steps: 90\ndtype: float32"));
     lab.settle();
     while lab.advance() {}
     lab
