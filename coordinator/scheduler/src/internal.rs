@@ -36,7 +36,9 @@ pub mod ends {
     pub use crate::ends::length::EpochRows;
     pub use crate::ends::outcomes::EndForecast;
     pub use crate::ends::planned::{GpuDuration, durations};
-    pub use crate::ends::{ExpectedEnds, ForecastSubjects, expected_ends, measured_speeds};
+    pub use crate::ends::{
+        ExpectedEnds, ForecastSubjects, SweepSubject, expected_ends, measured_speeds,
+    };
 }
 
 /// Checks and trials of a sweep's recipe.

@@ -8,7 +8,7 @@
 //! One simulation covers the whole fleet, because sweeps compete. Unlike
 //! [`Forecast`](crate::placement::Forecast), it also has trials and stages without a job, so it
 //! follows the planner's rules only in outline. It knows nothing of later submissions, waiting
-//! bookings, owners who return, failures and early stopping.
+//! bookings, owners who return, later failures and early stopping.
 
 pub(crate) mod length;
 pub(crate) mod outcomes;
@@ -24,7 +24,8 @@ use fleetune_shared::{JobId, SweepPhase};
 use crate::Liveness;
 use crate::calibration::ThroughputStats;
 use crate::placement::forecast::offered_gpus;
-use crate::state::State;
+use crate::state::sweep_control::count_repairs;
+use crate::state::{State, Sweep};
 use outcomes::EndForecast;
 use workload::WorkloadBuilder;
 
@@ -46,12 +47,12 @@ pub fn measured_speeds(state: &State) -> &ThroughputStats {
     state.speeds()
 }
 
-/// Names of the sweeps and pipelines that a forecast covers. An earlier forecast of other subjects
-/// lacks one, or gives a paused sweep an end.
+/// Sweeps and pipelines that a forecast covers. An earlier forecast of other subjects lacks one, or
+/// ignores a user's change of a sweep.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForecastSubjects {
     /// Sweeps that have not ended.
-    pub sweeps: Vec<(String, SweepPhase)>,
+    pub sweeps: Vec<SweepSubject>,
     /// Pipelines that run.
     pub pipelines: Vec<String>,
 }
@@ -61,8 +62,33 @@ impl ForecastSubjects {
     #[must_use]
     pub fn of(state: &State) -> Self {
         Self {
-            sweeps: state.unfinished_sweeps().map(|it| (it.spec.name.clone(), it.phase)).collect(),
+            sweeps: state.unfinished_sweeps().map(|it| SweepSubject::of(state, it)).collect(),
             pipelines: state.running_pipelines().map(|it| it.spec.name.clone()).collect(),
+        }
+    }
+}
+
+/// Name of a sweep, and all that a user can change of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SweepSubject {
+    name: String,
+    phase: SweepPhase,
+    priority: Option<i32>,
+    concurrent_max: Option<u64>,
+    trials_added: u64,
+    repairs: u64,
+}
+
+impl SweepSubject {
+    fn of(state: &State, sweep: &Sweep) -> Self {
+        let recipe = &sweep.spec.recipe;
+        Self {
+            name: sweep.spec.name.clone(),
+            phase: sweep.phase,
+            priority: recipe.priority,
+            concurrent_max: recipe.sweep.as_ref().and_then(|section| section.max_concurrent),
+            trials_added: sweep.trials_added,
+            repairs: count_repairs(state, &sweep.spec.name),
         }
     }
 }

@@ -130,6 +130,8 @@ pub(super) struct Trial {
     pub(super) status: Status,
     /// Number of its job, which decides its place in the queue.
     pub(super) job: u64,
+    /// Time before which its job is not placed again after a failed attempt.
+    pub(super) retry_ms: u64,
     /// First rung of its bracket.
     pub(super) first: usize,
     /// Rung that it runs to, or has reached.
@@ -173,6 +175,11 @@ pub(super) fn simulate(workload: &Workload, draw: u64) -> Outcome {
     };
     (0..workload.gpus.len()).for_each(|gpu| future.change_gpu(gpu, |_| {}));
     workload.holds.iter().for_each(|hold| future.hold(*hold));
+    // A hold of nothing lets the time advance to a retry.
+    let retries = workload.works.iter().flat_map(|work| &work.trials).map(|trial| trial.retry_ms);
+    for retry_ms in retries.filter(|ms| *ms > workload.now_ms) {
+        future.hold(Hold { ends_ms: Some(retry_ms), ..Hold::default() });
+    }
     while future.queue_trials() && future.visits < VISITS_MAX {
         if !future.place() && !future.advance() {
             break;
@@ -258,7 +265,7 @@ impl Simulation<'_> {
             }
             let found = course.queue.iter().find_map(|&(job, trial)| {
                 let needs = &course.work.shapes[course.trials[trial].shape].needs;
-                if unfit.contains(&needs.as_ptr()) {
+                if course.trials[trial].retry_ms > self.now_ms || unfit.contains(&needs.as_ptr()) {
                     visits += 1;
                     return None;
                 }

@@ -357,6 +357,7 @@ impl<'a> WorkloadBuilder<'a> {
             let shape = self.shape(&run, &pace, user);
             let stored = job.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.step);
             trial.job = job.id.0;
+            trial.retry_ms = job.retry_ms;
             trial.shape = shapes.len();
             trial.done = run.steps.map_or(0.0, |steps| stored as f64 / steps.max(1) as f64);
             trial.factor = pace.factors.get(&index).copied();
@@ -464,6 +465,7 @@ impl<'a> WorkloadBuilder<'a> {
                 shape: index % CLASS_SAMPLE,
                 status: Status::Queued,
                 job: job.id.0,
+                retry_ms: job.retry_ms,
                 ..Trial::default()
             };
             self.workload.works.push(Work {

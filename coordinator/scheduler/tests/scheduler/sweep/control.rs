@@ -1,6 +1,7 @@
 //! Changes and repairs of a sweep, and its lost trials.
 
 use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::ends::ForecastSubjects;
 use fleetune_scheduler::internal::sweep::trial_counts;
 use fleetune_scheduler::internal::sweep_control::{
     fill, keep_pipelines, losses, lost_in_pipeline, retry, retry_candidates, set_concurrency,
@@ -232,7 +233,9 @@ fn priority_and_concurrency_hold_for_later_trials() {
     let sweep = state.sweep("s").unwrap();
     assert!(set_concurrency(sweep, 0).is_err());
     for operation in [set_priority(state, sweep, 5), set_concurrency(sweep, 2)] {
+        let subjects = ForecastSubjects::of(&simulation.fleet.state);
         simulation.operate(operation.unwrap());
+        assert_ne!(ForecastSubjects::of(&simulation.fleet.state), subjects, "a stale forecast");
     }
     assert_eq!(simulation.fleet.job(first).spec.priority, 5);
     simulation.fleet.settle();

@@ -251,6 +251,21 @@ fn a_sweep_without_an_end_says_why() {
     assert_eq!(why(away), "no GPU is available");
 }
 
+#[test]
+fn a_trial_that_waits_for_its_retry_does_not_begin_before() {
+    let mut lab = Lab::new(0, &[0], 0.0);
+    let sweep = format!("{{max_concurrent: 1, parameters: {{{}}}}}", rates(2));
+    let name = lab.simulation.begin(&sweep);
+    lab.settle();
+    assert!(lab.advance() && lab.advance());
+    lab.simulation.fleet.fault(JobId(2), "No space left on device");
+    let fleet = &lab.simulation.fleet;
+    let retry_ms = fleet.job(JobId(2)).retry_ms;
+    assert!(retry_ms > fleet.now_ms);
+    let end_ms = |now_ms| lab.ends_at(&fleet.state, now_ms).sweeps[&name].end.unwrap().at_ms;
+    assert_eq!(end_ms(fleet.now_ms), end_ms(retry_ms));
+}
+
 /// Returns two trainings of an hour and one of unknown length, each after the one before.
 fn stages() -> Vec<StageSpec> {
     let stage = |(number, keys): (u32, &str)| StageSpec {
