@@ -5,7 +5,7 @@ use std::num::NonZeroUsize;
 
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::{Importances, JobDetails, SweepDetails};
+use fleetune_shared::internal::{Importances, JobDetails, SeedMean, SweepDetails};
 use fleetune_shared::{JobId, Submission, SweepView};
 use serde_json::{Value, json};
 
@@ -32,7 +32,11 @@ impl Eval {
             output.warn(&sanitize_line(&warning));
         }
         let ids = chosen_trials(&sweep, self.best, output)?;
-        Box::pin(self.run_on_jobs(context, &client, &ids, plan)).await
+        let mut groups: Vec<Vec<JobId>> = Vec::new();
+        for group in sweep.seed_groups() {
+            groups.push(sweep.trials[group.trials].iter().filter_map(|trial| trial.job).collect());
+        }
+        Box::pin(self.run_on_jobs(context, &client, &ids, groups, plan)).await
     }
 
     /// Evaluates the jobs of a range.
@@ -47,7 +51,7 @@ impl Eval {
         if ids.len() == 1 {
             return Box::pin(self.run_in_fleet(context, range, plan)).await;
         }
-        Box::pin(self.run_on_jobs(context, &client, &ids, plan)).await
+        Box::pin(self.run_on_jobs(context, &client, &ids, Vec::new(), plan)).await
     }
 
     async fn run_on_jobs(
@@ -55,6 +59,7 @@ impl Eval {
         context: &Context,
         client: &Client,
         ids: &[JobId],
+        groups: Vec<Vec<JobId>>,
         plan: Plan,
     ) -> Result<(), Failure> {
         let output = &context.output;
@@ -101,7 +106,7 @@ impl Eval {
         for (weights, job) in evaluated.iter().zip(&ended) {
             rows.push(JobScores::new(weights, &client.views().job(job.id).await?));
         }
-        output.show(&ScoreTable(rows))?;
+        output.show(&ScoreTable { rows, groups })?;
         require_all_succeeded(client, &ended).await
     }
 }
@@ -174,18 +179,60 @@ impl JobScores {
     }
 }
 
-struct ScoreTable(Vec<JobScores>);
+struct ScoreTable {
+    rows: Vec<JobScores>,
+    /// Jobs that differ only in their seed, if their sweep ranks such groups.
+    groups: Vec<Vec<JobId>>,
+}
+
+impl ScoreTable {
+    /// Returns an empty line and the mean scores of each group of seeds; nothing without groups.
+    fn means(&self, style: Style, keys: &BTreeSet<&String>, metrics: &BTreeSet<&String>) -> String {
+        if self.groups.is_empty() || metrics.is_empty() {
+            return String::new();
+        }
+        let keys = Vec::from_iter(keys.iter().copied().filter(|key| *key != "seed"));
+        let mut columns = vec!["jobs".to_owned()];
+        columns.extend(keys.iter().map(|key| sanitize_line(key)));
+        columns.push(">n".into());
+        columns.extend(metrics.iter().map(|name| format!(">{} ± sd", sanitize_line(name))));
+        let mut table = Table::new(style, &Vec::from_iter(columns.iter().map(String::as_str)));
+        for group in &self.groups {
+            let members = self.rows.iter().filter(|row| group.contains(&row.job));
+            let rows = Vec::from_iter(members.filter(|row| !row.scores.is_empty()));
+            let Some(first) = rows.first() else { continue };
+            let mut cells =
+                vec![Vec::from_iter(rows.iter().map(|it| it.job.to_string())).join(",")];
+            for key in &keys {
+                cells.push(first.values.get(*key).map_or_else(String::new, |it| sanitize_line(it)));
+            }
+            cells.push(rows.len().to_string());
+            for name in metrics {
+                // A mean of fewer values than `n` would mislead.
+                let scores: Option<Vec<f64>> =
+                    rows.iter().map(|row| row.scores.get(*name).copied()).collect();
+                cells.push(match scores.as_deref().and_then(SeedMean::of) {
+                    Some(SeedMean { mean, std: Some(std), .. }) => format!("{mean:.4} ± {std:.4}"),
+                    Some(SeedMean { mean, .. }) => format!("{mean:.4}"),
+                    None => "–".into(),
+                });
+            }
+            table.row_of(cells.into_iter().map(Into::into).collect());
+        }
+        format!("\n\n{}", table.text(""))
+    }
+}
 
 impl Show for ScoreTable {
     fn table(&self, style: Style) -> String {
-        let keys: BTreeSet<&String> = self.0.iter().flat_map(|it| it.values.keys()).collect();
-        let metrics: BTreeSet<&String> = self.0.iter().flat_map(|it| it.scores.keys()).collect();
+        let keys: BTreeSet<&String> = self.rows.iter().flat_map(|it| it.values.keys()).collect();
+        let metrics: BTreeSet<&String> = self.rows.iter().flat_map(|it| it.scores.keys()).collect();
         let mut columns = vec!["job".to_owned()];
         columns.extend(keys.iter().map(|key| sanitize_line(key)));
         columns.extend(metrics.iter().map(|name| format!(">{}", sanitize_line(name))));
         columns.push("evaluation".into());
         let mut table = Table::new(style, &Vec::from_iter(columns.iter().map(String::as_str)));
-        for row in &self.0 {
+        for row in &self.rows {
             let mut cells = vec![row.job.to_string()];
             for key in &keys {
                 cells.push(row.values.get(*key).map_or_else(String::new, |it| sanitize_line(it)));
@@ -198,7 +245,7 @@ impl Show for ScoreTable {
             cells.push(format!("job {} {}", row.evaluation, row.phase));
             table.row_of(cells.into_iter().map(Into::into).collect());
         }
-        table.text("nothing measured")
+        table.text("nothing measured") + &self.means(style, &keys, &metrics)
     }
 
     fn json(&self) -> Value {
@@ -212,10 +259,43 @@ impl Show for ScoreTable {
             }
             value
         };
-        self.0.iter().map(one).collect()
+        self.rows.iter().map(one).collect()
     }
 
     fn quiet(&self) -> String {
-        self.0.iter().map(|row| row.evaluation.to_string()).collect::<Vec<_>>().join("\n")
+        self.rows.iter().map(|row| row.evaluation.to_string()).collect::<Vec<_>>().join("\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_of_seeds_get_the_means_of_their_evaluations() {
+        let row = |job: u64, r: &str, loss: Option<f64>| JobScores {
+            job: JobId(job),
+            adapter: format!("job:{job}"),
+            values: BTreeMap::from([("r".into(), r.into()), ("seed".into(), job.to_string())]),
+            evaluation: JobId(job + 10),
+            phase: if loss.is_some() { "succeeded" } else { "failed" },
+            rows: None,
+            scores: loss.into_iter().map(|loss| ("loss".to_owned(), loss)).collect(),
+        };
+        let rows = vec![
+            row(1, "8", Some(1.0)),
+            row(2, "8", Some(2.0)),
+            row(3, "4", Some(3.0)),
+            row(4, "4", None),
+        ];
+        let groups = Vec::from_iter([1, 3, 5].map(|first| vec![JobId(first), JobId(first + 1)]));
+        let mut table = ScoreTable { rows, groups };
+        let text = table.table(Style::PLAIN);
+        let (_, means) = text.split_once("\n\n").unwrap();
+        let cells = |line: &str| Vec::from_iter(line.split_whitespace()).join(" ");
+        let lines = Vec::from_iter(means.lines().skip(1).map(cells));
+        assert_eq!(lines, ["1,2 8 2 1.5000 ± 0.7071", "3 4 1 3.0000"]);
+        table.groups.clear();
+        assert!(!table.table(Style::PLAIN).contains("\n\n"));
     }
 }
