@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::{Importances, JobDetails, TrialGap, TrialLosses};
-use fleetune_shared::{JobId, TrialView, job_ranges};
+use fleetune_shared::internal::{Importances, JobDetails, TrialLosses};
+use fleetune_shared::{JobId, job_ranges};
 
 use crate::Failure;
 use crate::output::{Output, SweepTable, sanitize_line};
@@ -13,8 +13,7 @@ use crate::output::{Output, SweepTable, sanitize_line};
 /// Derives the losses of a sweep from its jobs, if its coordinator is too old to state them.
 pub(crate) fn add_losses(table: &mut SweepTable) {
     if table.sweep.extras.trial_counts.is_none() {
-        let gap = |trial: &TrialView| TrialGap::of(trial, table.job(trial).map(|job| job.phase));
-        let gaps = Vec::from_iter(table.sweep.trials.iter().map(gap));
+        let gaps = table.gaps();
         table.sweep.extras.losses = TrialLosses::of(&table.sweep, &gaps);
     }
 }

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_scheduler::sweep::idle_warning;
-use fleetune_shared::internal::{JobLine, SweepDetails, SweepLine, TrialCounts, TrialGroup};
+use fleetune_shared::internal::{
+    JobLine, SweepDetails, SweepLine, TrialCounts, TrialGap, TrialGroup,
+};
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Device, JobId, Notice, SweepPhase, SweepView, TrialView};
@@ -138,11 +140,37 @@ impl SweepTable {
         counts.into_iter().chain(end).collect()
     }
 
+    /// Returns the number of trials that have a result and are ranked.
+    pub(crate) fn count_with_results(&self) -> usize {
+        let has_result = |trial: &&TrialView| trial.excluded.is_none() && !trial.results.is_empty();
+        self.sweep.trials.iter().filter(has_result).count()
+    }
+
+    /// Returns the gap that each trial leaves among the results.
+    pub(crate) fn gaps(&self) -> Vec<Option<TrialGap>> {
+        let gap = |trial: &TrialView| TrialGap::of(trial, self.job(trial).map(|job| job.phase));
+        self.sweep.trials.iter().map(gap).collect()
+    }
+
+    /// Returns the remedy if the sweep has run to its end, and nothing replaced cancelled trials.
+    fn cancelled_line(&self) -> Option<String> {
+        if self.sweep.phase != SweepPhase::Ended || self.sweep.note.is_some() {
+            return None;
+        }
+        let gaps = self.gaps();
+        let failed = gaps.iter().filter(|gap| **gap == Some(TrialGap::Failed)).count();
+        let retry = format!("`fleetune sweep retry {}`", sanitize_line(&self.sweep.name));
+        match TrialGap::count_open(&self.sweep, &gaps).saturating_sub(failed) {
+            0 => None,
+            1 => Some(format!("1 cancelled trial has no result; {retry} repeats it")),
+            count => Some(format!("{count} cancelled trials have no result; {retry} repeats them")),
+        }
+    }
+
     /// Returns what is known of the whole sweep, in a few lines.
     fn summary(&self) -> Vec<String> {
         let SweepView { name, user, phase, trials, trials_max, metric, goal, .. } = &*self.sweep;
-        let has_result = |trial: &&TrialView| trial.excluded.is_none() && !trial.results.is_empty();
-        let count = trials.iter().filter(has_result).count();
+        let count = self.count_with_results();
         let better = match goal {
             SweepGoal::Minimize => "lower",
             SweepGoal::Maximize => "higher",
@@ -181,6 +209,9 @@ impl SweepTable {
         if self.sweep.rungs.len() > 1 {
             ranking += "; trials that saw more of the run come first";
         }
+        if self.sweep.seed_groups().iter().any(|group| !group.is_complete) {
+            ranking += "; groups that lack a seed come last";
+        }
         lines.push(ranking);
         if !self.sweep.importance.is_empty() {
             let one = |(key, part): &(String, f64)| {
@@ -208,6 +239,7 @@ impl SweepTable {
                 lines.push(format!("`sweep:{name}` is job {job}, which has the first listed seed"));
             }
         }
+        lines.extend(self.cancelled_line());
         lines.extend(self.warnings().map(|it| it.to_string()));
         lines
     }

@@ -120,6 +120,11 @@ fn a_sweep_best_loss_first() {
 }
 
 #[test]
+fn an_excluded_trial_has_no_result() {
+    assert_eq!(views::sweep().count_with_results(), 3);
+}
+
+#[test]
 fn why_a_job_waits() {
     assert_snapshot!(
         "explain_table",

@@ -21,6 +21,7 @@ fn a_sweep_is_changed_repaired_and_tested() {
     lab.json("sweep priority s 5");
     assert_eq!(lab.json("job show 1")["priority"], 5);
     lab.run("sweep concurrency s 2", 0, "`max_concurrent` is 2");
+    lab.run("sweep concurrency s 0", 1, "must run 1 or more trials at once");
     lab.json("job cancel 1");
     lab.0.wait_submitted(2);
     assert_eq!(lab.json("job cancel 2")[0]["priority"], 5);
@@ -30,6 +31,7 @@ fn a_sweep_is_changed_repaired_and_tested() {
     lab.json("job cancel 3");
     lab.json("agent resume desk");
     lab.run("job retry 1 --wait", 0, "job 4 fills trial 1 of `s`");
+    lab.run("job wait --sweep s", 0, "1 cancelled trial has no result; `fleetune sweep retry s`");
     let sweep = lab.json("sweep retry s --wait");
     assert_eq!(column(&sweep["trials"], "job"), json!([4, 5]));
     assert_eq!(sweep["lost_trials"], 0);
@@ -63,6 +65,7 @@ fn all_commands_agree_on_the_best_mean_over_seeds() {
     assert_eq!(column(groups, "n"), json!([2, 2]));
     assert_eq!((&groups[0]["jobs"][0], &groups[0]["mean"]), (&sweep["best"], &sweep["best_value"]));
     lab.run("sweep show s", 0, "(mean of 2 seeds");
+    lab.run("estimate s.yaml", 0, "without its `sweep`");
     assert_eq!(lab.json("job show sweep:s")["id"], sweep["best"]);
 
     let compared = lab.json("compare s");

@@ -135,6 +135,7 @@ impl Estimate {
             (names, None) => names.iter().map(|name| known_gpu(name)).collect::<Result<_, _>>()?,
         };
         let (mut disk, model) = self.source(context)?;
+        let has_sweep = disk.file.sweep.is_some();
         let device = chosen.unwrap_or(Device::Cuda);
         let (sizer, note) = model.sizer(self.runtime, device, self.setting(&gpus))?;
         if self.keys.is_gptq() && matches!(sizer, Sizer::Fleetune { .. }) {
@@ -143,6 +144,12 @@ impl Estimate {
         let recipe = sizer.prepare(self.recipe_of(&mut disk, &sizer)?)?;
         if let Some(note) = note {
             context.output.note(&note);
+        }
+        if has_sweep {
+            context.output.note(
+                "this is one run of the recipe without its `sweep`; `fleetune sweep RECIPE --dry-run` \
+                 gives the memory of each trial and the duration of all",
+            );
         }
         if self.old_runtime().is_some() {
             context.output.warn(RUNTIME_WARNING);

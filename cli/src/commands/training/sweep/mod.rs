@@ -131,7 +131,6 @@ enum SweepAction {
         /// The sweep's name, or last
         name: String,
         /// The new `max_concurrent`
-        #[arg(value_parser = clap::value_parser!(u64).range(1..))]
         trials: u64,
     },
     /// Begin failed and cancelled trials again, also after the sweep has ended
@@ -370,7 +369,7 @@ pub(crate) async fn wait_for(
                 progress.suspend(|| output.note(&format_progress(job)));
             }
         }
-        let SweepView { trials, trials_max, phase, .. } = &*found.sweep;
+        let SweepView { trials_max, phase, .. } = &*found.sweep;
         if phase.is_final() {
             break table(client, name).await?;
         }
@@ -380,11 +379,10 @@ pub(crate) async fn wait_for(
             progress.suspend(|| output.note(&sanitize_line(&text)));
         }
         was_paused = is_paused;
-        let ended = trials.iter().filter(|it| !it.results.is_empty() || it.excluded.is_some());
         let mut parts = vec!["trials with results".to_owned()];
         parts.extend(found.progress());
         let message = parts.join("; ");
-        progress.at(ended.count() as u64, *trials_max, &message);
+        progress.at(found.count_with_results() as u64, *trials_max, &message);
         until_next_poll(format!("the sweep continues, see `fleetune sweep show {name}`")).await?;
     };
     progress.clear();
