@@ -105,7 +105,9 @@ async function terminal(browser, name, columns, rows) {
     }
     const colour = style.colour || "#d7dae0";
     const css = `${style.reverse ? `background:${colour};color:#1e2127` : `color:${colour}`};font-weight:${style.bold ? 700 : 400};opacity:${style.dim ? .65 : 1}`;
-    return `<span style="${css}">${part.replaceAll("&", "&amp;").replaceAll("<", "&lt;")}</span>`;
+    // The dots of curves come from another font, whose characters are wider.
+    const cell = '<span style="display:inline-block;width:1ch">$&</span>';
+    return `<span style="${css}">${part.replaceAll("&", "&amp;").replaceAll("<", "&lt;").replace(/[\u2800-\u28ff]/g, cell)}</span>`;
   }).join("");
   const page = await browser.newPage();
   await page.setContent(`<pre style="display:inline-block;margin:0;padding:14px;background:#1e2127;font:13px/17px 'DejaVu Sans Mono',monospace">${html}</pre>`);
