@@ -45,6 +45,15 @@ pub(super) struct Listing {
     pub(super) reason: String,
 }
 
+/// What the fleet keeps of an agent, also after its end. It shows what happened between two rounds.
+pub(super) struct AgentRecord {
+    pub(super) name: String,
+    /// Allocation in its labels.
+    pub(super) allocation: Option<String>,
+    /// Attempts that agents of this name have run to their end. Removing jobs lowers it.
+    pub(super) attempts: u64,
+}
+
 /// The fleet and the batch system at one time.
 pub(super) struct Observation {
     pub(super) now_ms: u64,
@@ -53,6 +62,7 @@ pub(super) struct Observation {
     pub(super) listings: Vec<Listing>,
     /// Allocations in the labels of connected agents, and whether an agent of each has a job.
     pub(super) busy_by_label: BTreeMap<String, bool>,
+    pub(super) agents: Vec<AgentRecord>,
 }
 
 /// The batch system's answer to a submission.
@@ -165,6 +175,8 @@ pub(super) struct Memory {
     pub(super) purpose: String,
     /// Allocations that have not ended, by name.
     allocations: BTreeMap<String, Allocation>,
+    /// [`AgentRecord::attempts`] in the last round.
+    attempts_by_agent: BTreeMap<String, u64>,
     /// Times of the submissions of the last hour.
     submissions_ms: Vec<u64>,
     /// Failed submissions and allocations.
@@ -280,6 +292,19 @@ impl Memory {
         decision
     }
 
+    /// Notes the allocations that have joined or worked since the last round.
+    fn observe_agents(&mut self, agents: &[AgentRecord]) {
+        let earlier = std::mem::take(&mut self.attempts_by_agent);
+        for agent in agents {
+            self.attempts_by_agent.insert(agent.name.clone(), agent.attempts);
+            let Some(name) = &agent.allocation else { continue };
+            let Some(allocation) = self.allocations.get_mut(name) else { continue };
+            allocation.has_joined = true;
+            allocation.has_worked |=
+                agent.attempts > earlier.get(&agent.name).copied().unwrap_or(0);
+        }
+    }
+
     /// Updates and judges the allocations, and forgets those that have ended. Returns new failures.
     fn observe(&mut self, seen: &Observation) -> Vec<String> {
         let now_ms = seen.now_ms;
@@ -288,6 +313,7 @@ impl Memory {
             let found = Allocation { generation: self.generation, ..Allocation::default() };
             self.allocations.entry(listing.name.clone()).or_insert(found);
         }
+        self.observe_agents(&seen.agents);
         let mut failures = Vec::new();
         for (name, mut allocation) in std::mem::take(&mut self.allocations) {
             let listing =
@@ -308,10 +334,7 @@ impl Memory {
                 Phase::Pending => allocation.running_since_ms = None,
                 Phase::Ending | Phase::Failed | Phase::Ended => {}
             }
-            if let Some(&is_busy) = seen.busy_by_label.get(&name) {
-                allocation.has_joined = true;
-                allocation.has_worked |= is_busy;
-            }
+            allocation.has_worked |= seen.busy_by_label.get(&name) == Some(&true);
             let verdict = allocation.verdict(phase, seen);
             allocation.is_judged |= verdict.is_some();
             match verdict {

@@ -7,7 +7,7 @@ use fleetune_proto::Client;
 use fleetune_shared::internal::{ALLOCATION_LABEL, GpuKind};
 
 use super::folder::Folder;
-use super::policy::{Hold, Memory, Observation, Phase, Streak};
+use super::policy::{AgentRecord, Hold, Memory, Observation, Phase, Streak};
 use super::slurm::Slurm;
 use crate::Failure;
 use crate::limits::AUTOSCALE_OUTAGES_MAX;
@@ -80,15 +80,23 @@ impl Scaler {
         // In this order, an agent that joins meanwhile leads to one submission too few, not too many.
         let listings = self.slurm.list(self.memory.clusters()).await?;
         let mut busy_by_label = BTreeMap::<String, bool>::new();
-        for agent in self.client.agents().await?.into_iter().filter(|agent| agent.connected) {
-            for name in agent.offer.labels.iter().filter_map(|it| it.strip_prefix(ALLOCATION_LABEL))
+        let mut agents = Vec::new();
+        for agent in self.client.agents().await? {
+            let label = agent.offer.labels.iter().find_map(|it| it.strip_prefix(ALLOCATION_LABEL));
+            if agent.connected
+                && let Some(name) = label
             {
                 *busy_by_label.entry(name.to_owned()).or_default() |= !agent.jobs.is_empty();
             }
+            agents.push(AgentRecord {
+                name: agent.name.to_string(),
+                allocation: label.map(str::to_owned),
+                attempts: agent.accuracy.attempts,
+            });
         }
         let demand = fleetune_proto::internal::demand(&self.client, &self.kind).await?;
         let now_ms = own_clock_ms();
-        let seen = Observation { now_ms, demand: demand.gpus, listings, busy_by_label };
+        let seen = Observation { now_ms, demand: demand.gpus, listings, busy_by_label, agents };
         let decision = self.memory.decide(&seen, self.max);
         for failure in &decision.failures {
             self.warn(failure);

@@ -57,6 +57,17 @@ impl Job {
         }
     }
 
+    /// Returns what the fleet keeps of its agent, once that has joined.
+    fn record(&self, now_ms: u64) -> Option<AgentRecord> {
+        let minutes = (now_ms - self.submitted_ms) / MINUTE_MS;
+        let joins = matches!(self.fate, Fate::Works | Fate::TakesNoWork | Fate::DiesAtWork);
+        (joins && minutes >= 2 && !self.is_cancelled).then(|| AgentRecord {
+            name: self.name.clone(),
+            allocation: Some(self.name.clone()),
+            attempts: u64::from(self.fate == Fate::Works && minutes >= 30),
+        })
+    }
+
     fn is_listed(&self, now_ms: u64) -> bool {
         match self.fate {
             Fate::Refused | Fate::Vanishes => false,
@@ -88,8 +99,9 @@ impl Site {
         let busy_by_label: BTreeMap<String, bool> = agents.collect();
         let busy = busy_by_label.values().filter(|is_busy| **is_busy).count() as u32;
         let listings = self.jobs.iter().filter(|it| it.is_listed(now_ms)).map(listing).collect();
-        let seen =
-            Observation { now_ms, demand: work.saturating_sub(busy), listings, busy_by_label };
+        let agents = self.jobs.iter().filter_map(|it| it.record(now_ms)).collect();
+        let demand = work.saturating_sub(busy);
+        let seen = Observation { now_ms, demand, listings, busy_by_label, agents };
         let decision = self.memory.decide(&seen, max);
         for job in self.jobs.iter_mut().filter(|job| decision.cancel.contains(&job.name)) {
             assert_eq!(job.at(now_ms).0, Phase::Pending);
@@ -165,6 +177,37 @@ fn one_bad_allocation_is_replaced_within_seconds_and_then_forgotten() {
         site.round(60, 3, 3, Fate::Works);
     }
     assert_eq!((site.live(), site.memory.failures.count), (3, 0));
+}
+
+#[test]
+fn an_allocation_that_works_and_ends_between_two_rounds_is_no_failure() {
+    let mut site = Site::default();
+    for _ in 0..10 {
+        let decision = site.round(3600, 1, 3, Fate::Works);
+        assert_eq!(decision, Decision { submit: 1, ..Decision::default() });
+    }
+}
+
+#[test]
+fn the_attempts_of_an_earlier_allocation_do_not_count_for_the_next_with_its_agent() {
+    let observe = |allocation: &str| Observation {
+        now_ms: 0,
+        demand: 1,
+        listings: Vec::new(),
+        busy_by_label: BTreeMap::new(),
+        agents: vec![AgentRecord {
+            name: "slurm-ann-1".to_owned(),
+            allocation: Some(allocation.to_owned()),
+            attempts: 9,
+        }],
+    };
+    let mut memory = Memory::default();
+    assert_eq!(memory.decide(&observe("earlier"), 1).submit, 1);
+    memory.begin_submission("next", 0);
+    let answer = Answer::Accepted { id: "5".to_owned(), cluster: None };
+    assert_eq!(memory.end_submission("next", answer, 0), None);
+    let failures = memory.decide(&observe("next"), 1).failures;
+    assert!(failures[0].starts_with("allocation 5 took none of the waiting work"), "{failures:?}");
 }
 
 #[test]
