@@ -72,11 +72,12 @@ impl Show for BookingCard<'_> {
         let gpu =
             it.gpu.as_ref().zip(it.vram_bytes).map(|(name, bytes)| format!("{name}, {bytes}"));
         let time = |ms: Option<u64>| ms.map(local_time).unwrap_or_default();
+        let start = it.expected_start_ms.map(|ms| format!("to start by {}", local_time(ms)));
         let fields = [
             ("user", user_label(&it.user)),
             ("duration", format_duration(it.duration_ms)),
             ("reason", reason(it)),
-            ("expected", time(it.expected_start_ms)),
+            ("expected", start.unwrap_or_default()),
             ("agent", agent(it)),
             ("GPU", sanitize_line(&gpu.unwrap_or_default())),
             ("start", time(it.started_ms)),
@@ -165,3 +166,19 @@ pub(super) const JSON_KEYS: &str = "\
     device.
 - `note`: Its user's note.
 - `private`: Whether it is another user's, so that `host`, `device` and `note` are empty.";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_forecast_of_a_waiting_booking_is_shown_as_a_latest_start() {
+        let view = json!({"id": 4, "user": "ann", "phase": "waiting", "priority": 0,
+            "duration_ms": 40_000, "requested_ms": 0, "expected_start_ms": 3_600_000,
+            "note": "", "private": false});
+        let view: BookingView = serde_json::from_value(view).unwrap();
+        let card = BookingCard(&view).table(Style::PLAIN);
+        let line = format!("  expected  to start by {}\n", local_time(3_600_000));
+        assert!(card.contains(&line), "{card}");
+    }
+}
