@@ -45,7 +45,7 @@ pub(super) struct Listing {
     pub(super) reason: String,
 }
 
-/// What the fleet keeps of an agent, also after its end. It shows what happened between two rounds.
+/// Record of an agent, which outlasts its allocation and shows what happened between two rounds.
 pub(super) struct AgentRecord {
     pub(super) name: String,
     /// Allocation in its labels.
