@@ -23,6 +23,8 @@ pub(crate) const AUTOSCALE_PAUSES: [Duration; 4] = [
 ];
 /// Failed submissions or allocations in a row that stop the autoscaler.
 pub(crate) const AUTOSCALE_FAILURES_MAX: u32 = 5;
+/// Allocations in a row that may end without work because other agents took it. Further ones fail.
+pub(crate) const AUTOSCALE_UNNEEDED_MAX: u32 = 20;
 /// Rounds in a row without an answer of the fleet or of Slurm that end its process.
 pub(crate) const AUTOSCALE_OUTAGES_MAX: u32 = 10;
 /// Time in which a command of Slurm must end.

@@ -190,12 +190,18 @@ def broken_token_stops_autoscale(lab: Lab) -> None:
     assert set(lab.allocations("large", "--states=all")) == before | submitted, "autoscale submits after it has stopped"
 
 
+def refused_submission_fails_a_single_round(lab: Lab) -> None:
+    result = lab.ann.attempt(*AUTOSCALE, "--once", "--reset", "--sbatch=--partition=nowhere", "--", *AGENT)
+    assert result.returncode == 1 and "`sbatch` failed" in result.stderr, result
+
+
 def main() -> None:
     with machine("gpu-box") as root:
         lab = Lab(root, start_slurm(root))
         start_fleet(lab)
         sweep_grows_and_shrinks(lab)
         broken_token_stops_autoscale(lab)
+        refused_submission_fails_a_single_round(lab)
 
 
 if __name__ == "__main__":

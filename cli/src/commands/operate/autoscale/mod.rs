@@ -50,9 +50,10 @@ pub(crate) enum Autoscale {
 /// allocations when no work is left. Running ones end by themselves when their agents are idle.
 ///
 /// An allocation fails if it ends with an error, or if its agent is not seen with a job while work
-/// waits. Submissions then pause, and go on one at a time. After several failures in a row the
-/// command exits with status 1, and does so until it gets --reset. Nothing is submitted while the
-/// coordinator or `squeue` does not answer. `fleetune docs limits#autoscaling` has the numbers.
+/// waits that no other agent takes. Submissions then pause, and go on one at a time. After several
+/// failures in a row the command exits with status 1, and does so until it gets --reset. Nothing is
+/// submitted while the coordinator or `squeue` does not answer. `fleetune docs limits#autoscaling`
+/// has the numbers.
 ///
 /// Allocations run this program, and get this environment without any user's token. They join the
 /// address in `FLEETUNE_JOIN`, or else the coordinator that this command asks. The state is in
@@ -66,7 +67,8 @@ pub(crate) struct AutoscaleSlurm {
     gpu: GpuKindArgs,
     /// Run one round and exit, as from cron
     ///
-    /// Rounds must be more frequent than an agent's --exit-after-idle, or they miss its work.
+    /// It fails if `sbatch` does. Rounds that are more frequent than an agent's --exit-after-idle
+    /// notice sooner that allocations cannot take the waiting work.
     #[arg(long)]
     once: bool,
     /// Time between rounds
@@ -133,6 +135,7 @@ impl Autoscale {
         let mut memory = folder.read()?;
         if command.reset {
             (memory.failures, memory.outages) = (Streak::default(), Streak::default());
+            memory.unneeded = 0;
         }
         let purpose = serde_json::json!([join, kind]).to_string();
         if memory.has_allocations() && memory.purpose != purpose {

@@ -2,7 +2,8 @@
 //!
 //! The batch system's list says which allocations exist. An allocation's agent has the allocation's
 //! name as a label, so the fleet says whether it has joined and got work. One that never does is a
-//! failure. After a failure, allocations are submitted one at a time and after growing pauses, until
+//! failure, unless other agents may have taken its work.
+//! After a failure, allocations are submitted one at a time and after growing pauses, until
 //! one has worked or too many have failed.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::{
     AUTOSCALE_FAILURES_MAX, AUTOSCALE_PAUSES, AUTOSCALE_PROOF_TIME, AUTOSCALE_STARTING_MAX,
-    AUTOSCALE_SUBMISSIONS_PER_HOUR,
+    AUTOSCALE_SUBMISSIONS_PER_HOUR, AUTOSCALE_UNNEEDED_MAX,
 };
 
 const HOUR_MS: u64 = 3_600_000;
@@ -50,7 +51,7 @@ pub(super) struct AgentRecord {
     pub(super) name: String,
     /// Allocation in its labels.
     pub(super) allocation: Option<String>,
-    /// Attempts that agents of this name have run to their end. Removing jobs lowers it.
+    /// Attempts that agents of this name have begun. Removing jobs lowers it.
     pub(super) attempts: u64,
 }
 
@@ -134,7 +135,13 @@ struct Allocation {
     generation: u64,
     running_since_ms: Option<u64>,
     has_joined: bool,
+    /// Whether another one has joined in its time, and so may have reused the name of its agent.
+    may_be_hidden: bool,
     has_worked: bool,
+    /// Whether its agent was seen idle while work waited.
+    has_left_work: bool,
+    /// Whether an agent has begun a job in its time, or no work was left.
+    has_queue_moved: bool,
     is_cancelled: bool,
     /// Whether it has counted as a success or a failure.
     is_judged: bool,
@@ -144,6 +151,11 @@ impl Allocation {
     /// Returns whether it is still open if the allocation will get work.
     fn is_starting(&self) -> bool {
         !self.has_worked && !self.is_judged
+    }
+
+    /// Returns whether it may have found no work, or have worked under a name that is now another's.
+    fn may_be_unneeded(&self) -> bool {
+        (self.has_joined || self.may_be_hidden) && self.has_queue_moved && !self.has_left_work
     }
 
     /// Returns whether it has succeeded, or how it has failed; `None` while neither is known. One
@@ -181,6 +193,8 @@ pub(super) struct Memory {
     submissions_ms: Vec<u64>,
     /// Failed submissions and allocations.
     pub(super) failures: Streak,
+    /// Allocations that were excused as unneeded since the last success or round without demand.
+    pub(super) unneeded: u32,
     /// Number of counted failures ever. Allocations that were submitted between two of them fail as one.
     generation: u64,
     /// Rounds in which the fleet or the batch system did not answer.
@@ -249,6 +263,7 @@ impl Memory {
         self.submissions_ms.retain(|ms| now_ms - ms < HOUR_MS);
         let mut decision = Decision { failures: self.observe(seen), ..Decision::default() };
         if seen.demand == 0 {
+            self.unneeded = 0;
             for listing in seen.listings.iter().filter(|it| it.phase == Phase::Pending) {
                 self.allocations.entry(listing.name.clone()).or_default().is_cancelled = true;
                 decision.cancel.insert(listing.name.clone());
@@ -293,15 +308,26 @@ impl Memory {
     }
 
     /// Notes the allocations that have joined or worked since the last round.
-    fn observe_agents(&mut self, agents: &[AgentRecord]) {
+    fn observe_agents(&mut self, seen: &Observation) {
         let earlier = std::mem::take(&mut self.attempts_by_agent);
-        for agent in agents {
+        let mut has_queue_moved = seen.demand == 0;
+        let mut has_any_joined = false;
+        for agent in &seen.agents {
+            let has_worked = agent.attempts > earlier.get(&agent.name).copied().unwrap_or(0);
+            has_queue_moved |= has_worked;
             self.attempts_by_agent.insert(agent.name.clone(), agent.attempts);
             let Some(name) = &agent.allocation else { continue };
             let Some(allocation) = self.allocations.get_mut(name) else { continue };
+            has_any_joined |= !allocation.has_joined;
             allocation.has_joined = true;
-            allocation.has_worked |=
-                agent.attempts > earlier.get(&agent.name).copied().unwrap_or(0);
+            allocation.has_worked |= has_worked;
+        }
+        for (name, allocation) in &mut self.allocations {
+            let is_busy = seen.busy_by_label.get(name);
+            allocation.has_worked |= is_busy == Some(&true);
+            allocation.has_left_work |= is_busy == Some(&false) && seen.demand > 0;
+            allocation.has_queue_moved |= has_queue_moved;
+            allocation.may_be_hidden |= has_any_joined;
         }
     }
 
@@ -313,7 +339,7 @@ impl Memory {
             let found = Allocation { generation: self.generation, ..Allocation::default() };
             self.allocations.entry(listing.name.clone()).or_insert(found);
         }
-        self.observe_agents(&seen.agents);
+        self.observe_agents(seen);
         let mut failures = Vec::new();
         for (name, mut allocation) in std::mem::take(&mut self.allocations) {
             let listing =
@@ -334,11 +360,14 @@ impl Memory {
                 Phase::Pending => allocation.running_since_ms = None,
                 Phase::Ending | Phase::Failed | Phase::Ended => {}
             }
-            allocation.has_worked |= seen.busy_by_label.get(&name) == Some(&true);
+            let is_excused = matches!(phase, Phase::Ending | Phase::Ended)
+                && allocation.may_be_unneeded()
+                && self.unneeded < AUTOSCALE_UNNEEDED_MAX;
             let verdict = allocation.verdict(phase, seen);
             allocation.is_judged |= verdict.is_some();
             match verdict {
-                Some(Ok(())) => self.failures = Streak::default(),
+                Some(Ok(())) => (self.failures, self.unneeded) = (Streak::default(), 0),
+                Some(Err(_)) if is_excused => self.unneeded += 1,
                 Some(Err(how)) => {
                     let message = format!("allocation {id} {how}");
                     if allocation.generation == self.generation {

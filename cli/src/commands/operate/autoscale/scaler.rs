@@ -35,6 +35,7 @@ impl Scaler {
             self.warn(&format!("{pause}: {}", self.memory.outages.message));
         }
         loop {
+            let mut refusal = None;
             if self.memory.outages.paused_until_ms(own_clock_ms()).is_none() {
                 let before = self.memory.clone();
                 let outcome = Box::pin(self.round()).await;
@@ -54,12 +55,13 @@ impl Scaler {
                 if self.memory != before {
                     self.save()?;
                 }
-                if let Ok(round) = outcome
-                    && shown.as_ref() != Some(&round)
-                {
-                    let now_ms = own_clock_ms();
-                    self.output.event(&round.line(now_ms), &round.json(now_ms))?;
-                    shown = Some(round);
+                if let Ok((round, failure)) = outcome {
+                    refusal = failure;
+                    if shown.as_ref() != Some(&round) {
+                        let now_ms = own_clock_ms();
+                        self.output.event(&round.line(now_ms), &round.json(now_ms))?;
+                        shown = Some(round);
+                    }
                 }
                 if self.memory.outages.count >= AUTOSCALE_OUTAGES_MAX {
                     return Err(self.outage());
@@ -67,6 +69,13 @@ impl Scaler {
             }
             if self.memory.is_stopped() {
                 return Err(self.stop());
+            }
+            match (refusal, interval) {
+                (Some(why), Some(_)) => self.warn(&why),
+                (Some(why), None) => {
+                    return Err(Failure::new("refused", why).hint("check --sbatch and --script"));
+                }
+                (None, _) => {}
             }
             match interval {
                 Some(interval) => tokio::time::sleep(interval).await,
@@ -76,7 +85,8 @@ impl Scaler {
         }
     }
 
-    async fn round(&mut self) -> Result<ScalingRound, Failure> {
+    /// Returns what a round has done, and the message of a submission that has failed.
+    async fn round(&mut self) -> Result<(ScalingRound, Option<String>), Failure> {
         // In this order, an agent that joins meanwhile leads to one submission too few, not too many.
         let listings = self.slurm.list(self.memory.clusters()).await?;
         let mut busy_by_label = BTreeMap::<String, bool>::new();
@@ -91,7 +101,7 @@ impl Scaler {
             agents.push(AgentRecord {
                 name: agent.name.to_string(),
                 allocation: label.map(str::to_owned),
-                attempts: agent.accuracy.attempts,
+                attempts: agent.accuracy.attempts + agent.jobs.len() as u64,
             });
         }
         let demand = fleetune_proto::internal::demand(&self.client, &self.kind).await?;
@@ -117,28 +127,28 @@ impl Scaler {
             notes,
             dry_run: self.folder.is_none(),
         };
+        let mut refusal = None;
         if !round.dry_run {
             for name in &decision.cancel {
                 self.slurm.cancel(name, self.memory.cluster_of(name)).await?;
             }
-            round.submitted = self.submit(decision.submit).await?;
+            (round.submitted, refusal) = self.submit(decision.submit).await?;
         }
-        Ok(round)
+        Ok((round, refusal))
     }
 
-    /// Submits allocations until one is not accepted. Returns how many were.
-    async fn submit(&mut self, count: u32) -> Result<u32, Failure> {
+    /// Submits allocations until one is not accepted. Returns how many were, and why that one was not.
+    async fn submit(&mut self, count: u32) -> Result<(u32, Option<String>), Failure> {
         for accepted in 0..count {
             let name = self.slurm.new_name();
             self.memory.begin_submission(&name, own_clock_ms());
             self.save()?;
             let answer = self.slurm.submit(&name).await;
             if let Some(failure) = self.memory.end_submission(&name, answer, own_clock_ms()) {
-                self.warn(&failure);
-                return Ok(accepted);
+                return Ok((accepted, Some(failure)));
             }
         }
-        Ok(count)
+        Ok((count, None))
     }
 
     fn save(&self) -> Result<(), Failure> {

@@ -240,6 +240,7 @@ fn autoscaling() -> Table {
         .row("the time for a command of Slurm", time(cli::AUTOSCALE_COMMAND_TIME))
         .row("pauses after failures in a row", pauses(cli::AUTOSCALE_PAUSES))
         .row("failures in a row that stop it until `--reset`", count(cli::AUTOSCALE_FAILURES_MAX))
+        .row("allocations in a row that may be unneeded", count(cli::AUTOSCALE_UNNEEDED_MAX))
         .row("unanswered rounds in a row that end its process", count(cli::AUTOSCALE_OUTAGES_MAX))
 }
 

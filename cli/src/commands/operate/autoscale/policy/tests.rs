@@ -210,6 +210,58 @@ fn the_attempts_of_an_earlier_allocation_do_not_count_for_the_next_with_its_agen
     assert!(failures[0].starts_with("allocation 5 took none of the waiting work"), "{failures:?}");
 }
 
+/// Submits allocations that end unlisted before the next round, at which work waits. Returns that
+/// round's failures. Each agent has a name, an allocation and a number of attempts.
+fn between_rounds(memory: &mut Memory, names: &[&str], agents: &[(&str, &str, u64)]) -> usize {
+    for name in names {
+        memory.begin_submission(name, 0);
+        memory.end_submission(name, Answer::Accepted { id: (*name).to_owned(), cluster: None }, 0);
+    }
+    let record = |&(name, allocation, attempts): &(&str, &str, u64)| AgentRecord {
+        name: name.to_owned(),
+        allocation: Some(allocation.to_owned()),
+        attempts,
+    };
+    let seen = Observation {
+        now_ms: 0,
+        demand: 1,
+        listings: Vec::new(),
+        busy_by_label: BTreeMap::new(),
+        agents: agents.iter().map(record).collect(),
+    };
+    memory.decide(&seen, 3).failures.len()
+}
+
+#[test]
+fn allocations_whose_work_a_sibling_took_are_no_failures_up_to_a_limit() {
+    let mut memory = Memory::default();
+    for round in 1..=AUTOSCALE_UNNEEDED_MAX + AUTOSCALE_FAILURES_MAX {
+        let agents = [("one", "old", u64::from(round)), ("two", "new", 0)];
+        let failures = between_rounds(&mut memory, &["new"], &agents);
+        assert_eq!(failures, usize::from(round > AUTOSCALE_UNNEEDED_MAX), "round {round}");
+    }
+    assert!(memory.is_stopped());
+}
+
+#[test]
+fn an_allocation_whose_agent_name_was_reused_is_no_failure() {
+    let mut memory = Memory::default();
+    for round in 1..50 {
+        assert_eq!(between_rounds(&mut memory, &["a", "b"], &[("one", "b", round)]), 0);
+    }
+    assert_eq!(between_rounds(&mut memory, &["c"], &[("one", "b", 50)]), 1, "none has joined");
+}
+
+#[test]
+fn an_allocation_that_idles_beside_waiting_work_fails_though_others_work() {
+    let mut site = Site::default();
+    site.round(1, 1, 3, Fate::Works);
+    site.round(1, 2, 3, Fate::TakesNoWork);
+    site.round(180, 2, 3, Fate::Works);
+    site.memory.allocations.get_mut("1").unwrap().has_queue_moved = true;
+    assert_eq!(site.round(300, 2, 3, Fate::Works).failures.len(), 1);
+}
+
 #[test]
 fn a_lost_state_file_does_not_raise_the_maximum() {
     let mut site = Site::default();
