@@ -1,8 +1,8 @@
 //! Whole GPUs for bookings while a plan is made.
 
 use super::{Backfill, GpuCapacity, PlacementState};
-use crate::state::State;
 use crate::state::bookings::booking::Booking;
+use crate::state::{Job, State};
 
 /// GPU of a booking in one round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,13 +41,19 @@ impl PlacementState<'_> {
         let number = self.bookable.iter().copied().filter(suits).min_by_key(order)?;
         let idle_ms = self.capacities[number].idle_ms(self.now_ms);
         let starts = idle_ms.is_some() && self.capacities[number].allocations.jobs() == 0;
+        // A job without an expected end may leave long before its time limit, and a booking cannot
+        // preempt a job that has started meanwhile.
+        let is_unmeasured = |job: &Job| job.lease().is_some() && job.ends_ms().is_none();
+        let reservations = self.capacities[number].allocations.reservations.iter();
+        let is_only_limit = reservations.filter_map(|it| self.state.job(it.job)).any(is_unmeasured);
+        let backfill_until_ms = if is_only_limit { None } else { idle_ms };
         self.update_gpu(number, |capacity| {
             capacity.slots_later = 0;
             capacity.is_held = true;
             if starts {
                 capacity.slots_now = 0;
             } else if capacity.backfill == Backfill::No {
-                capacity.backfill = Backfill::Until(idle_ms);
+                capacity.backfill = Backfill::Until(backfill_until_ms);
             }
         });
         self.touched.push(number);

@@ -6,7 +6,7 @@ use fleetune_scheduler::internal::bookings::{
 use fleetune_scheduler::internal::limits::{BOOKING_MS_MAX, ENDED_BOOKINGS_MAX};
 use fleetune_scheduler::internal::{Operation, RecordChange, agent_histories, demand};
 use fleetune_scheduler::placement::Policy;
-use fleetune_scheduler::state::{Command, Effect, State};
+use fleetune_scheduler::state::{Command, Effect, Report, State};
 use fleetune_shared::internal::{
     AgentHistoryQuery, AgentTime, BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest,
     BookingView, GpuKind,
@@ -16,7 +16,7 @@ use fleetune_shared::{
 };
 
 use crate::policies::{DAY, HOUR, MINUTE, fleet};
-use crate::scenario::{Fleet, GIB, LEASE_MS, gpu, name, needs, of, offer};
+use crate::scenario::{Fleet, GIB, LEASE_MS, asks, finished, gpu, name, needs, of, offer};
 
 pub(super) fn bookable(offer: Offer) -> Offer {
     Offer { labels: [BOOKABLE_LABEL.to_owned()].into(), ..offer }
@@ -323,4 +323,29 @@ fn demand_counts_jobs_beside_bookings_as_the_planner_places_them() {
     fleet.state = before;
     fleet.join_with("b", bookable(gpu(10.0)), &[]);
     assert_eq!(gpus(&fleet), 0, "the booking of `bob` is about to start");
+}
+
+#[test]
+fn a_job_overtakes_a_booking_by_an_expected_end_but_not_by_a_time_limit() {
+    let mut fleet = fleet(&[("a", bookable(offer(20.0)))]);
+    fleet.limit(None, Limits { job_ms_max: Some(10 * HOUR), ..Limits::default() });
+    let first = fleet.submit(needs(10.0));
+    settle(&mut fleet);
+    let mut report = finished();
+    if let Report::Finished { summary, .. } = &mut report {
+        summary.tokens_per_second = 1000.0;
+    }
+    fleet.report(first, 1, "a", report);
+    let running = fleet.submit(needs(10.0));
+    settle(&mut fleet);
+    book(&mut fleet, BookingRequest { priority: 1, ..hours("ann", 1) });
+    // It takes two minutes.
+    let brief = fleet.submit(asks(8.0, "max_steps: 100\nper_device_train_batch_size: 1"));
+    settle(&mut fleet);
+    assert_eq!((fleet.job(running).ends_ms(), fleet.place(brief)), (None, None));
+    fleet.start(running);
+    fleet.wait(10 * MINUTE);
+    fleet.checkpoint(running, 5);
+    settle(&mut fleet);
+    assert_eq!(fleet.place(brief), Some("a"));
 }
