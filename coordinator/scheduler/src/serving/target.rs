@@ -251,5 +251,8 @@ pub fn best_job<'a>(
     if !(is_own || jobs.peek().is_some()) || !jobs.all(|job| reader.may_read(job)) {
         return Err(NameError::Unknown);
     }
-    state.best_trial(sweep).and_then(|id| state.job(id)).ok_or(NameError::NoBestTrial)
+    let best = state.best_trial(sweep).ok_or(NameError::NoBestTrial)?;
+    let removed =
+        || NameError::NoResult(best, "it is the sweep's best trial, and was removed".into());
+    state.job(best).ok_or_else(removed)
 }

@@ -3,7 +3,8 @@
 use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::sweep::{ranked_sweep, scaling_hint};
 use fleetune_scheduler::internal::sweep_control::{SweepOperation, retry};
-use fleetune_scheduler::state::Addition;
+use fleetune_scheduler::serving::{NameError, Reader, resolve};
+use fleetune_scheduler::state::{Addition, Job};
 use fleetune_shared::Recipe;
 use fleetune_shared::internal::{HasKeys, SweepDetails, SweepExtras, recipe_of_sweep};
 use serde_json::json;
@@ -161,4 +162,38 @@ fn bad_means_and_tied_keys_are_refused_by_name() {
     }
     let alone = Recipe::read(&format!("model_name_or_path: m\ndataset_name: d\n{ALPHA}"));
     assert!(alone.unwrap_err().to_string().contains("unless the recipe has a `sweep`"));
+}
+
+struct Admin;
+
+impl Reader for Admin {
+    fn name(&self) -> Option<&str> {
+        None
+    }
+
+    fn may_read(&self, _: &Job) -> bool {
+        true
+    }
+}
+
+#[test]
+fn a_group_that_wins_after_its_first_seed_was_removed_is_an_error_and_no_other_job() {
+    let mut simulation = Simulation::new(0);
+    let parameters = "parameters: {learning_rate: [1e-4, 2e-4, 3e-4], seed: [7, 1]}";
+    simulation.begin(&format!("{{{parameters}}}\n{MEAN}"));
+    let first = simulation.scored(&LOSSES).trials[4].job.unwrap();
+    let now_ms = simulation.fleet.now_ms;
+    simulation.fleet.apply(Command::RemoveFiles { jobs: [first].into(), now_ms }).reply.unwrap();
+    let state = &mut simulation.fleet.state;
+    let operation = retry(state, state.sweep("s").unwrap(), vec![5]);
+    let entry = operation.beside(state.decide(Command::Clock { now_ms }));
+    state.apply_entry(entry).reply.unwrap();
+    simulation.scored(&[Some(0.5); 6]);
+    let assert_removed = |state: &State| match resolve(state, &Admin, "sweep:s") {
+        Err(NameError::NoResult(job, why)) => assert!(job == first && why.contains("removed")),
+        other => panic!("{:?}", other.map(|target| target.job)),
+    };
+    assert_removed(&simulation.fleet.state);
+    simulation.fleet.apply(Command::RemoveJobs { jobs: [first].into() }).reply.unwrap();
+    assert_removed(&simulation.fleet.state);
 }
