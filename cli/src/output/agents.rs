@@ -167,14 +167,8 @@ impl Show for AgentList<'_> {
     }
 }
 
-/// Agents in the reply to a change, which has no extras. An agent's certificate cannot ask for them.
-pub(crate) struct ChangedAgents(Vec<AgentDetails>);
-
-impl ChangedAgents {
-    pub(crate) fn new(agents: Vec<AgentView>) -> Self {
-        Self(agents.into_iter().map(AgentDetails::bare).collect())
-    }
-}
+/// Agents after a change. Their JSON has no extras, since an agent's certificate cannot ask for them.
+pub(crate) struct ChangedAgents(pub(crate) Vec<AgentDetails>);
 
 impl Show for ChangedAgents {
     fn table(&self, style: Style) -> String {
@@ -237,7 +231,7 @@ mod tests {
 
     #[test]
     fn the_reply_to_a_change_states_no_extras() {
-        let list = ChangedAgents::new(views::agents()).json();
+        let list = ChangedAgents(views::opened(views::agents())).json();
         let stated = ["draining", "temporary", "booking"].map(|key| list[0].get(key).is_some());
         assert_eq!(stated, [true, false, false]);
     }

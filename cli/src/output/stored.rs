@@ -1,10 +1,10 @@
 //! Stored bytes by user and kind, and the checkpoints of pruned trials.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 
 use fleetune_shared::internal::{JobDetails, StoredBytes, StoredKind};
-use fleetune_shared::{Artifact, ByteSize};
+use fleetune_shared::{Artifact, ArtifactFile, ByteSize};
 use serde_json::{Value, json};
 
 use super::{Field, Show, Style, Table, iso, local_time, sanitize_line, shortened};
@@ -78,6 +78,24 @@ impl PrunedList {
     }
 }
 
+/// Says how much the files take if some are identical, and so are stored once.
+fn sharing<'a>(files: impl Iterator<Item = &'a ArtifactFile>) -> Option<String> {
+    let mut listed = 0;
+    let mut blobs = HashMap::new();
+    for file in files {
+        listed += file.bytes.0;
+        blobs.insert(file.blob, file.bytes.0);
+    }
+    let stored: u64 = blobs.values().sum();
+    (stored < listed).then(|| {
+        format!(
+            "some files are shared: these {} take {} on disk, and other jobs may need a part of that",
+            ByteSize(listed),
+            ByteSize(stored)
+        )
+    })
+}
+
 impl Show for PrunedList {
     fn table(&self, style: Style) -> String {
         let mut table = Table::new(style, &["job", "name", "?>step", ">size", "??ended"]);
@@ -90,7 +108,11 @@ impl Show for PrunedList {
                 job.ended_ms.map_or_else(String::new, local_time).into(),
             ]);
         }
-        table.text("no checkpoints of pruned trials")
+        let text = table.text("no checkpoints of pruned trials");
+        match sharing(self.stored().flat_map(|(_, checkpoint)| &checkpoint.files)) {
+            Some(note) => format!("{text}\n\n{note}"),
+            None => text,
+        }
     }
 
     fn json(&self) -> Value {
@@ -129,7 +151,7 @@ pub(super) const PRUNED_KEYS: &str = "\
 `adapters list --pruned` prints a list.
 
 - `job`, `name`, `ended`: The trial's job, and the time at which it was pruned.
-- `step`, `bytes`: The step and the size of its checkpoint.";
+- `step`, `bytes`: The step and the size of its checkpoint, with the files that it shares.";
 
 #[cfg(test)]
 mod tests {
@@ -148,5 +170,16 @@ mod tests {
         let table = stored.table(Style::PLAIN);
         let last: Vec<_> = table.lines().nth(3).unwrap().split_whitespace().collect();
         assert_eq!(last.join(" "), "all users 7 B 3 B 4 B");
+    }
+
+    #[test]
+    fn the_list_of_checkpoints_says_if_files_are_shared() {
+        let file = |blob| ArtifactFile {
+            name: "weights".to_owned().try_into().unwrap(),
+            blob: fleetune_shared::BlobHash([blob; 32]),
+            bytes: ByteSize(10),
+        };
+        assert_eq!(sharing([1, 2].map(file).iter()), None);
+        assert!(sharing([1, 2, 1].map(file).iter()).unwrap().contains("these 30 B take 20 B"));
     }
 }

@@ -9,8 +9,10 @@ use fleetune_agent::internal::{Allocation, as_cuda_counts, cuda_gpus, device_of,
 use fleetune_agent::{
     AgentError, GpuChoice, GpuSelection, GpuSettings, Settings, ShareSettings, VISIBLE_DEVICES,
 };
-use fleetune_proto::ErrorCode;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::tls::{Token, TokenKind};
+use fleetune_proto::{Client, ErrorCode};
+use fleetune_shared::internal::AgentDetails;
 use fleetune_shared::view::AgentView;
 use fleetune_shared::{AgentName, ByteSize};
 use serde_json::json;
@@ -288,7 +290,9 @@ impl Agent {
                     Action::History(list) => return list.run(context).await,
                     Action::Drain { name, undo } => {
                         let drain = async { Ok(context.client()?.drain(&name, !undo).await?) };
-                        vec![drain.await.or_else(|why| Err(explain_drain(context, &name, why)?))?]
+                        let agent =
+                            drain.await.or_else(|why| Err(explain_drain(context, &name, why)?))?;
+                        vec![with_extras(context, &context.client()?, agent).await]
                     }
                     Action::Pause { name } => pause(context, &name, true).await?,
                     Action::Resume { name } => pause(context, &name, false).await?,
@@ -304,7 +308,7 @@ impl Agent {
                         );
                     }
                 };
-                context.output.show(&ChangedAgents::new(agents))
+                context.output.show(&ChangedAgents(agents))
             }),
             None => {
                 if self.token.as_ref().is_some_and(|token| token.kind != TokenKind::Agent) {
@@ -361,15 +365,18 @@ async fn pause(
     context: &Context,
     name: &AgentName,
     paused: bool,
-) -> Result<Vec<AgentView>, Failure> {
+) -> Result<Vec<AgentDetails>, Failure> {
     let (mut own, mut here) = (Vec::new(), Vec::new());
     for roster in local_rosters()?.iter().filter(|roster| context.may_mean(&roster.address)) {
         own.extend(roster.clients(name).map_err(to_failure)?);
         here.extend(roster.names().map(ToString::to_string));
     }
     if own.is_empty() {
-        let as_user =
-            async { Ok::<_, Failure>(vec![context.client()?.pause(name, paused).await?]) };
+        let as_user = async {
+            let client = context.client()?;
+            let agent = client.pause(name, paused).await?;
+            Ok::<_, Failure>(vec![with_extras(context, &client, agent).await])
+        };
         return as_user.await.map_err(|failure| match here.as_slice() {
             [] => failure,
             names => failure.hint(format!(
@@ -383,12 +390,32 @@ async fn pause(
         agents.push(match (client.pause(&name, paused).await, context.client()) {
             // Coordinators of the releases take it only from an admin.
             (Err(error), Ok(user)) if error.code == ErrorCode::Denied => {
-                user.pause(&name, paused).await?
+                with_extras(context, &user, user.pause(&name, paused).await?).await
             }
-            (answer, _) => answer?,
+            (answer, _) => with_extras(context, &client, answer?).await,
         });
     }
     Ok(agents)
+}
+
+/// Reads what the reply to a change lacks. The change is made, so an error here is only a note.
+async fn with_extras(context: &Context, client: &Client, agent: AgentView) -> AgentDetails {
+    match Box::pin(client.views().agents()).await {
+        Ok(listed) => as_listed(agent, listed),
+        Err(error) => {
+            let why = match error.code {
+                ErrorCode::Denied => "that needs a user's login".to_owned(),
+                _ => error.to_string(),
+            };
+            context.output.note(&format!("a booking of `{}` is not shown: {why}", agent.name));
+            AgentDetails::bare(agent)
+        }
+    }
+}
+
+fn as_listed(agent: AgentView, listed: Vec<AgentDetails>) -> AgentDetails {
+    let extras = listed.into_iter().find(|it| it.name == agent.name).map(|it| it.extras);
+    AgentDetails::new(agent, extras.unwrap_or_default())
 }
 
 /// Converts an agent's error for display.
@@ -405,6 +432,8 @@ mod tests {
     use clap::FromArgMatches;
 
     use super::*;
+    use crate::output::tests::views;
+    use crate::output::{Show, Style};
 
     #[test]
     fn the_last_idle_limit_counts() {
@@ -417,5 +446,14 @@ mod tests {
         assert_eq!(last("2s"), Some(IdleLimit(Some(Duration::from_secs(2)))));
         assert_eq!(last("never"), Some(IdleLimit(None)));
         assert_eq!([last("0s"), last("soon")], [None, None]);
+    }
+
+    #[test]
+    fn a_changed_temporary_agent_that_has_gone_is_shown_as_ended() {
+        let agent = AgentView { connected: false, jobs: Vec::new(), ..views::agents().remove(0) };
+        let mut listed = views::opened(views::agents());
+        listed[0].extras.temporary = true;
+        let table = ChangedAgents(vec![as_listed(agent, listed)]).table(Style::PLAIN);
+        assert!(table.contains("ended") && !table.contains("away"), "{table}");
     }
 }

@@ -74,3 +74,13 @@ impl Finding {
         Self { message: format!("{subject}: {}", self.message), ..self }
     }
 }
+
+/// Joins the findings about this machine and the fleet. A disk here may be a coordinator's, which has
+/// its own threshold, so none is called good while a coordinator lacks space.
+pub(super) fn merged(mut machine: Vec<Finding>, fleet: Vec<Finding>) -> Vec<Finding> {
+    if fleet.iter().any(|it| it.check == Check::Disks && it.status >= Status::Warning) {
+        machine.retain(|it| it.check != Check::Disks || it.status != Status::Ok);
+    }
+    machine.extend(fleet);
+    machine
+}

@@ -103,7 +103,8 @@ impl Doctor {
             Box::pin(gather::fleet(&observer, self.timeout))
         );
         let only_lends = !context.is_chosen && !machine.agents.is_empty();
-        let mut findings = [machine::judge(&machine), fleet::judge(&fleet, only_lends)].concat();
+        let mut findings =
+            finding::merged(machine::judge(&machine), fleet::judge(&fleet, only_lends));
         findings.extend(self.allow_reward_python.map(|it| machine::python(gather::python(&it))));
         findings.extend(Box::pin(trials::run(&machine, self.timeout, &context.output)).await?);
         let secrets = Secrets::new(std::env::vars_os(), &context.coordinator);

@@ -12,7 +12,7 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::facts::{Fleet, LocalAgent, Machine, NoFleet, VERSION};
-use super::finding::{Finding, Status};
+use super::finding::{Check, Finding, Status, merged};
 use super::{fleet, machine, trials};
 use crate::Failure;
 use crate::output::tests::views;
@@ -249,6 +249,18 @@ fn a_filling_disk_is_told_with_what_frees_the_most() {
     let findings = fleet::judge(&Ok(Fleet { stored: Some(Ok(stored)), ..healthy() }), false);
     let remedy = findings.into_iter().find_map(|it| it.remedy).unwrap();
     assert!(remedy.contains("--ended-before") && remedy.contains("--keep-pruned"), "{remedy}");
+}
+
+#[test]
+fn no_folder_here_is_ok_while_the_disk_of_a_coordinator_fills() {
+    let calls_it_ok = |facts| {
+        let here = vec![Check::Disks.ok("9 GiB free").about("/data")];
+        merged(here, fleet::judge(&Ok(facts), false)).iter().any(|it| it.message.contains("/data"))
+    };
+    assert!(calls_it_ok(healthy()));
+    let mut facts = healthy();
+    report(&mut facts, ProblemKind::Filling, false);
+    assert!(!calls_it_ok(facts));
 }
 
 #[test]

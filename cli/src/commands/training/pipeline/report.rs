@@ -108,9 +108,12 @@ impl Show for PipelineCard {
                 (None, None) => "–".into(),
             };
             let remark = stage.message.clone().or_else(|| self.details(stage).map(outcome));
+            let never_starts =
+                stage.phase == StagePhase::Waiting && self.pipeline.phase != PipelinePhase::Running;
+            let phase = if never_starts { StagePhase::Skipped } else { stage.phase };
             table.row([
                 sanitize_line(&stage.name).into(),
-                Field::new(stage.phase.as_str(), colour(stage.phase)),
+                Field::new(phase.as_str(), colour(phase)),
                 job.into(),
                 self.job(stage).and_then(placement).unwrap_or_else(|| "–".into()).into(),
                 sanitize_line(&stage.needs.join(", ")).into(),
@@ -200,7 +203,11 @@ mod tests {
             let pipeline = json!({
                 "name": "p", "user": "", "phase": phase, "submitted_ms": 0, "stages": stages,
             });
-            assert_eq!(stage_counts(&serde_json::from_value(pipeline).unwrap()), [0, 0, waiting]);
+            let pipeline: PipelineDetails = serde_json::from_value(pipeline).unwrap();
+            assert_eq!(stage_counts(&pipeline), [0, 0, waiting]);
+            let card = PipelineCard { pipeline, jobs: BTreeMap::new(), details: Vec::new() };
+            assert_eq!(card.table(Style::PLAIN).contains("waiting"), waiting > 0);
+            assert_eq!(card.json()["stages"][0]["phase"], "waiting");
         }
     }
 }
