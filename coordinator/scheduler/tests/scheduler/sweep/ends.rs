@@ -173,11 +173,11 @@ fn print_figures(class: &str, sweeps: &[(f64, bool)]) -> (f64, f64) {
     (near as f64 / count as f64, covered as f64 / count as f64)
 }
 
-/// `FLEETUNE_SEEDS=0..1000` chooses the seeds.
+/// `FLEETUNE_SWEEP_SEEDS=0..1000` chooses the seeds.
 #[test]
 fn after_a_quarter_of_a_sweep_its_remaining_time_is_known() {
-    let seeds = std::env::var("FLEETUNE_SEEDS").unwrap_or_else(|_| "0..30".into());
-    let (first, end) = seeds.split_once("..").expect("FLEETUNE_SEEDS=FIRST..END");
+    let seeds = std::env::var("FLEETUNE_SWEEP_SEEDS").unwrap_or_else(|_| "0..30".into());
+    let (first, end) = seeds.split_once("..").expect("FLEETUNE_SWEEP_SEEDS=FIRST..END");
     let mut classes: BTreeMap<String, Vec<(f64, bool)>> = BTreeMap::new();
     for seed in first.parse::<u64>().unwrap()..end.parse().unwrap() {
         for size in ["small", "large"] {
