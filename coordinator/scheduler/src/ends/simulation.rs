@@ -350,7 +350,7 @@ struct Course<'a> {
     queue: BTreeSet<(u64, usize)>,
     /// Number of trials that are queued or run.
     active: usize,
-    /// By the first rung of their bracket, and their own.
+    /// Keyed by the first rung of their bracket, and their own.
     rungs: BTreeMap<(usize, usize), Rung>,
     /// Budget spent in the simulation.
     gpu_ms: f64,

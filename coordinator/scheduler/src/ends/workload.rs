@@ -40,7 +40,7 @@ const NO_GPU: &str = "no GPU is available";
 const UNMEASURED: &str = "no comparable job has been measured yet";
 const UNCOUNTED: &str = "its steps are unknown until a trainer has read its data";
 
-/// What decides the GPUs and the duration of a run.
+/// Properties that decide the GPUs and the duration of a run.
 struct Run {
     request: ResourceRequest,
     key: EstimateKey,
