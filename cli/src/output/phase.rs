@@ -35,7 +35,8 @@ pub(crate) fn placement(job: &JobLine) -> Option<String> {
         (Some(agent), true) => Some(format!("{agent} (CPU)")),
         (Some(agent), false) => Some(agent.to_string()),
         // A cancelled job has no agent.
-        (None, is_cpu) => (is_cpu && job.phase.is_final()).then(|| "(CPU)".to_owned()),
+        (None, true) if job.phase.is_final() && job.started_ms.is_some() => Some("(CPU)".into()),
+        (None, _) => None,
     }
 }
 
@@ -51,5 +52,21 @@ pub(crate) fn estimated_for(device: Option<Device>) -> &'static str {
         Some(Device::Cpu) => "estimated for a CPU",
         Some(Device::Cuda) => "estimated for a GPU",
         None => "estimated",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::tests::views;
+
+    #[test]
+    fn a_job_that_never_ran_has_no_placement() {
+        let mut job = views::summaries().remove(0);
+        job.phase = JobPhase::Cancelled;
+        job.device = Some(Device::Cpu);
+        assert_eq!(placement(&job), None);
+        job.started_ms = Some(1);
+        assert_eq!(placement(&job).as_deref(), Some("(CPU)"));
     }
 }

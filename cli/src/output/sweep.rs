@@ -72,11 +72,9 @@ impl SweepTable {
         let time = time.map(|(from, to)| seconds(to.saturating_sub(from) as f64 / 1e3));
         let peak = job.and_then(|job| job.vram_bytes_peak).map(|peak| peak.to_string());
         let agent = job.and_then(placement);
-        let failure = job.and_then(|job| job.failure.as_ref());
-        let failure = failure.filter(|_| job.is_some_and(|job| job.phase == JobPhase::Failed));
-        let why = trial.excluded.as_ref().or(failure.map(|failure| &failure.message));
+        let why = trial.excluded.clone().or_else(|| job.and_then(failure_remark));
         let or_dash = |text: Option<String>| Field::from(text.unwrap_or_else(|| "–".into()));
-        let why = why.map_or_else(String::new, |why| sanitize_line(why));
+        let why = why.map_or_else(String::new, |why| sanitize_line(&why));
         let score = |job: &JobLine| if has_rewards { Some(job.rewards?.reward) } else { job.loss };
         vec![
             jobs::number(job.and_then(score), 4).into(),
@@ -242,6 +240,18 @@ impl SweepTable {
         lines.extend(self.cancelled_line());
         lines.extend(self.warnings().map(|it| it.to_string()));
         lines
+    }
+}
+
+/// Returns why a job has failed, or why it is queued again.
+fn failure_remark(job: &JobLine) -> Option<String> {
+    let failure = job.failure.as_ref()?;
+    match job.phase {
+        JobPhase::Failed => Some(failure.message.clone()),
+        JobPhase::Queued if failure.attempt == job.attempt => {
+            Some(format!("waits for a retry: {}", failure.message))
+        }
+        _ => None,
     }
 }
 
@@ -440,3 +450,18 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
 - `importance`: Pairs of a key and its share of the importance.
 - `idle_keys`: The parameters that have no effect.
 - `jobs`: [The jobs](#jobs) of the trials.";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::tests::views;
+
+    #[test]
+    fn a_trial_that_waits_for_a_retry_shows_its_failure() {
+        let mut sweep = views::sweep();
+        sweep.jobs.get_mut(&JobId(4)).unwrap().phase = JobPhase::Queued;
+        let table = sweep.table(Style::PLAIN);
+        assert_eq!(table.matches("waits for a retry").count(), 1, "{table}");
+        assert!(table.contains("waits for a retry: rows.jsonl: line 3"), "{table}");
+    }
+}

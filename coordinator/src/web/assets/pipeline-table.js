@@ -10,7 +10,7 @@ function stageItem(pipeline, { name, phase, needs, job, sweep, message, can_read
     html`<a id="${encodeURIComponent(`${kind}/${pipeline.name}/${name}`)}" href="/${kind}/${encodeURIComponent(target)}">${text}</a>`;
   const jobText = `${sweep ? "best: " : ""}job ${job}`;
   // A stage that never began keeps its phase when its pipeline is cancelled.
-  const word = phase === "waiting" && pipeline.phase !== "running" ? "not started" : phase;
+  const word = phase === "waiting" && pipeline.phase !== "running" ? "skipped" : phase;
   const parts = [
     sweep && link("sweeps", sweep, `sweep ${sweep}`),
     job !== null && (can_read ? link("jobs", job, jobText) : html`<span class="muted">${jobText}</span>`),

@@ -176,7 +176,8 @@ fn bad_sweeps_fail_early_and_a_grid_must_run_whole() {
             "sweep": {"parameters": {"r": [2, 128]}},
         }),
     );
-    lab.run("sweep s.yaml --wait", 1, "1 of 2 combinations could not run");
+    let table = lab.run("sweep s.yaml --wait", 1, "1 of 2 combinations could not run");
+    assert!(!table.contains("combinations could not run"), "only the error says it: {table}");
 
     let other = json!({"values": [demo_asset("held_out.jsonl")], "when": {"r": 2}});
     lab.recipe("when", &json!({"sweep": {"parameters": {"r": [2, 4], "dataset_name": other}}}));

@@ -56,7 +56,7 @@ fn all_commands_agree_on_the_best_mean_over_seeds() {
     let lab = Lab::new();
     let keys = json!({
         "max_steps": 1, "sweep": {"parameters": {"r": [2, 4], "seed": [2, 1]}},
-        "sweep_mean_over_seeds": true,
+        "sweep_mean_over_seeds": true, "priority": -1,
         "sweep_tied_keys": {"lora_alpha": {"follows": "r", "factor": 2}},
     });
     lab.recipe("s", &keys);
@@ -71,6 +71,7 @@ fn all_commands_agree_on_the_best_mean_over_seeds() {
     let compared = lab.json("compare s");
     assert_eq!(compared["jobs"][0]["id"], sweep["best"]);
     assert_eq!(column(&compared["groups"], "jobs"), column(groups, "jobs"));
+    lab.run("sweep best s", 0, "keeps the trial's priority -1");
     let recipe = &lab.json("sweep best s")["recipe"];
     assert_eq!(recipe["seed"], 2);
     assert_eq!(recipe["lora_alpha"].as_f64(), recipe["r"].as_f64().map(|r| 2.0 * r));

@@ -56,6 +56,13 @@ impl Best {
                 .note("these are the trial's last values; earlier generations may have had others");
         }
         let mut file = RecipeKeys { name: Some(job_name(&sweep.name, "best")), ..recipe_of(&job)? };
+        let is_chosen = self.args.send.priority.is_some() || changes.touches("priority");
+        let priority = file.priority.unwrap_or(0);
+        if priority != 0 && !is_chosen {
+            output.note(&format!(
+                "the recipe keeps the trial's priority {priority}; --priority sets another"
+            ));
+        }
         let joins = self.submit && file.eval_dataset.is_some();
         if joins {
             output.note(match join_eval_dataset(&mut file, &mut job.inputs)? {

@@ -32,7 +32,7 @@ use crate::context::{Context, until_next_poll};
 use crate::fleet::{add_losses, is_foreign, list_sweeps, show_sweep, show_sweeps, sweep_name};
 use crate::hub::ModelFiles;
 use crate::output::{
-    Output, Progress, Show, Style, SweepTable, Table, phase_word, placement, sanitize_line,
+    Mode, Output, Progress, Show, Style, SweepTable, Table, phase_word, placement, sanitize_line,
     sweep_keys,
 };
 use crate::plot::{self, TrialCurve};
@@ -359,7 +359,7 @@ pub(crate) async fn wait_for(
     let mut phases: BTreeMap<JobId, JobPhase> = BTreeMap::new();
     let mut steps = StepLines::default();
     let mut was_paused = false;
-    let found = loop {
+    let mut found = loop {
         let found = table_with(client, name, Importances::Omitted).await?;
         for job in found.jobs() {
             if follows {
@@ -386,8 +386,13 @@ pub(crate) async fn wait_for(
         until_next_poll(format!("the sweep continues, see `fleetune sweep show {name}`")).await?;
     };
     progress.clear();
+    let verdict = require_success(&found);
+    if output.mode == Mode::Table {
+        // The error below the table says it.
+        found.sweep.extras.losses.message = None;
+    }
     show_sweep(client, &found, output).await?;
-    require_success(&found)
+    verdict
 }
 
 /// Returns an error if a sweep was cancelled, has no complete trial, or has lost trials.
@@ -404,7 +409,8 @@ fn require_success(SweepTable { sweep, .. }: &SweepTable) -> Result<(), Failure>
 }
 
 fn format_progress(job: &JobLine) -> String {
-    let agent = placement(job).map_or_else(String::new, |agent| format!(" on {agent}"));
+    let place = if job.agent.is_some() { placement(job) } else { None };
+    let agent = place.map_or_else(String::new, |place| format!(" on {place}"));
     format!("job {} ({}) {}{agent}", job.id, sanitize_line(&sweep_keys(job)), phase_word(job))
 }
 
