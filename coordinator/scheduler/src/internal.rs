@@ -5,6 +5,7 @@ pub use crate::compare::csv::inert;
 pub use crate::compare::direction::Directions;
 pub use crate::compare::order::follow_sweep;
 pub use crate::demand::demand;
+pub use crate::lookups::Lookups;
 pub use crate::serving::ending::{ServerEnding, server_ending};
 pub use crate::serving::judges::{judge_warning, reason_not_to_wait};
 pub use crate::state::agent_records::needs_records;

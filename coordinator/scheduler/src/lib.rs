@@ -31,6 +31,7 @@ mod groups;
 pub mod internal;
 pub mod list;
 mod liveness;
+mod lookups;
 pub mod oom_retry;
 pub mod pipeline;
 pub mod placement;

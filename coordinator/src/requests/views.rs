@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use fleetune_scheduler::admit::Part;
+use fleetune_scheduler::internal::Lookups;
 use fleetune_scheduler::internal::bookings::{Booking, booking_views};
 use fleetune_scheduler::internal::ends::{
     EndForecast, ExpectedEnds, ForecastSubjects, expected_ends,

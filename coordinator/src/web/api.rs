@@ -13,7 +13,7 @@ use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::internal::{
     AgentDetails, GroupFilter, GroupKind, GroupPosition, HasKeys, Importances, JobLine,
-    PipelineDetails, SweepAdjustment, SweepDetails, written_recipe,
+    PipelineDetails, SweepAdjustment, SweepDetails, recipe_of_sweep, written_recipe,
 };
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{
@@ -388,7 +388,7 @@ pub(super) async fn pipelines(visit: Visit, Query(query): Query<GroupsQuery>) ->
 /// Returns the values that the owner of a sweep can change; `None` for other visitors.
 fn sweep_settings(views: &Views<'_>, name: &str) -> Option<Value> {
     let sweep = views.state().sweep(name).filter(|it| views.caller.owns(&it.spec.user))?;
-    let recipe = &sweep.spec.recipe;
+    let recipe = recipe_of_sweep(&sweep.spec);
     let max_concurrent = recipe.sweep.as_ref().and_then(|it| it.max_concurrent);
     Some(json!({"priority": recipe.priority, "max_concurrent": max_concurrent}))
 }

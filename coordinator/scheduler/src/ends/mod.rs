@@ -19,6 +19,7 @@ mod workload;
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::{JobId, SweepPhase};
 
 use crate::Liveness;
@@ -81,7 +82,7 @@ pub struct SweepSubject {
 
 impl SweepSubject {
     fn of(state: &State, sweep: &Sweep) -> Self {
-        let recipe = &sweep.spec.recipe;
+        let recipe = recipe_of_sweep(&sweep.spec);
         Self {
             name: sweep.spec.name.clone(),
             phase: sweep.phase,

@@ -13,6 +13,7 @@ pub(crate) mod agents;
 pub(crate) mod bookings;
 mod clone_on_write;
 pub mod compat;
+mod compat_schedule;
 mod duration;
 mod effect;
 mod group_index;

@@ -13,6 +13,7 @@ use fleetune_shared::internal::RepeatedTrial;
 use fleetune_shared::{JobId, RequestId, SweepPhase};
 use serde::{Deserialize, Serialize};
 
+use super::compat_schedule::{set_concurrency, set_priority};
 use super::effect::{Outcome, done};
 use super::{Effect, Refusal, State, Submitted, Sweep, SweepTrial, TrialOf, TrialRung};
 
@@ -153,7 +154,7 @@ impl State {
         match operation {
             SweepOperation::Priority { sweep, priority } => {
                 let sweep = self.uncancelled_sweep(&sweep)?;
-                sweep.spec.recipe.priority = Some(priority);
+                set_priority(&mut sweep.spec, priority);
                 let jobs: Vec<JobId> = sweep.trials.iter().filter_map(|trial| trial.job).collect();
                 for id in jobs {
                     if self.unended_job(id).is_ok() {
@@ -163,9 +164,7 @@ impl State {
                 }
             }
             SweepOperation::Concurrency { sweep, trials } => {
-                if let Some(section) = &mut self.uncancelled_sweep(&sweep)?.spec.recipe.sweep {
-                    section.max_concurrent = Some(trials);
-                }
+                set_concurrency(&mut self.uncancelled_sweep(&sweep)?.spec, trials);
             }
             SweepOperation::Retry { sweep, trials, best } => {
                 self.reopen(&sweep, &trials, best).map_err(|why| {

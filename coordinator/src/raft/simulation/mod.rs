@@ -17,6 +17,8 @@ mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use fleetune_scheduler::internal::Lookups;
+
 use disasters::{Aftermath, strike};
 use users::Users;
 use world::{Network, STEP_MS, World};

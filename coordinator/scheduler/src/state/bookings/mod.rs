@@ -89,41 +89,32 @@ impl BookingGrant {
 /// Reading of bookings, for Fleetune's own crates.
 impl State {
     /// Returns the active booking of an agent's GPU.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn booking_on(&self, agent: &AgentName) -> Option<&Booking> {
+    pub(crate) fn booking_on(&self, agent: &AgentName) -> Option<&Booking> {
         self.bookings.active.get(agent)
     }
 
     /// Returns the active bookings by agent, and then the waiting ones by number.
-    #[doc(hidden)]
-    pub fn open_bookings(&self) -> impl Iterator<Item = &Booking> {
+    pub(crate) fn open_bookings(&self) -> impl Iterator<Item = &Booking> {
         self.bookings.active.values().chain(self.waiting_bookings())
     }
 
     /// Returns the ended bookings that are kept, the last to end first.
-    #[doc(hidden)]
-    pub fn ended_bookings(&self) -> impl Iterator<Item = &Booking> {
+    pub(crate) fn ended_bookings(&self) -> impl Iterator<Item = &Booking> {
         self.bookings.ended.iter().rev()
     }
 
     /// Returns the open bookings, and then the ended ones.
-    #[doc(hidden)]
-    pub fn all_bookings(&self) -> impl Iterator<Item = &Booking> {
+    pub(crate) fn all_bookings(&self) -> impl Iterator<Item = &Booking> {
         self.open_bookings().chain(self.ended_bookings())
     }
 
     /// Returns a booking that is open, or ended and still kept.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn booking(&self, id: BookingId) -> Option<&Booking> {
+    pub(crate) fn booking(&self, id: BookingId) -> Option<&Booking> {
         self.all_bookings().find(|booking| booking.id == id)
     }
 
     /// Returns the booking that a request has made.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn booking_of_request(&self, request: &RequestId) -> Option<&Booking> {
+    pub(crate) fn booking_of_request(&self, request: &RequestId) -> Option<&Booking> {
         self.all_bookings().find(|booking| booking.request_id == *request)
     }
 

@@ -101,8 +101,7 @@ pub fn expiry(state: &State) -> Option<Operation> {
 
 impl State {
     /// Returns whether the last agent with this name was started with `--exit-after-idle`.
-    #[must_use]
-    pub fn is_temporary(&self, agent: &AgentName) -> bool {
+    pub(crate) fn is_temporary(&self, agent: &AgentName) -> bool {
         self.temporary_agents.names.contains_key(agent)
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_scheduler::internal::Lookups;
 use fleetune_scheduler::internal::bookings::{
     BookingChange, BookingEnding, admit_booking, check_bookings, plan_bookings,
 };
