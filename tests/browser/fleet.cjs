@@ -74,10 +74,10 @@ async function testSweep(tools) {
   const { sweep } = fleetune(["sweep", recipe("steered", { ...WAITING, sweep: grid })]);
   const first = await wait("a trial", () => fleetune(["sweep", "show", sweep]).trials[0]?.job);
   fleetune(["job", "cancel", String(first)]);
-  await wait("a lost trial", () => fleetune(["sweep", "show", sweep]).trials[0].excluded);
+  await wait("a cancelled trial", () => fleetune(["sweep", "show", sweep]).trials[0].excluded);
   await visit("/sweeps", ".sweeps");
   const counts = await text(".sweeps tbody tr:first-child .n.inline");
-  check("the list of sweeps counts trials", counts === "0|0|1|0|1", counts);
+  check("the list of sweeps counts trials", counts === "0|0|1|0|0", counts);
 
   await visit(`/sweeps/${sweep}`, "#retry");
   await press("#settings");
