@@ -141,7 +141,7 @@ impl Entry {
 
 impl Operation {
     /// Returns the entry of a command with this operation, which is applied after the command.
-    /// Beside any command but `Clock`, an operation must be one that is never refused.
+    /// The operation must never be refused, unless the command is `Clock`.
     #[must_use]
     pub fn beside(self, entry: Entry) -> Entry {
         debug_assert!(entry.operation.is_none(), "an entry has one operation");
