@@ -298,11 +298,12 @@ impl<'a> Views<'a> {
         let forecast =
             if view.phase.is_final() { None } else { self.ends().sweeps.get(&view.name) };
         let EndForecast { end, note } = forecast.cloned().unwrap_or_default();
+        let losses = losses_in(&self.state, &view);
         let extras = SweepExtras {
-            trial_counts: Some(trial_counts(&self.state, &view, now_ms)),
+            trial_counts: Some(trial_counts(&self.state, &view, &losses, now_ms)),
             expected_end: end,
             end_note: note,
-            losses: losses_in(&self.state, &view),
+            losses,
             idle_keys,
             ..SweepExtras::default()
         };

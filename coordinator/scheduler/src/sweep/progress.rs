@@ -1,11 +1,10 @@
 //! Progress of a sweep, as lists and overviews show it.
 
 use fleetune_shared::SweepView;
-use fleetune_shared::internal::{Importances, TrialCounts, recipe_of_sweep};
+use fleetune_shared::internal::{Importances, TrialCounts, TrialLosses, recipe_of_sweep};
 use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::view::JobPhase;
 
-use super::control::losses_in;
 use super::limits::{invalid, spent, trials_left};
 use super::population::has_evolved;
 use super::search::Search;
@@ -30,11 +29,15 @@ pub fn view_with(
 
 /// Counts the trials of a view by their states.
 #[must_use]
-pub fn trial_counts(state: &State, view: &SweepView, now_ms: u64) -> TrialCounts {
+pub fn trial_counts(
+    state: &State,
+    view: &SweepView,
+    losses: &TrialLosses,
+    now_ms: u64,
+) -> TrialCounts {
     let sweep = state.sweep(&view.name);
     let waiting = sweep.map_or(0, |sweep| trials_to_create(state, sweep, now_ms));
-    let lost = losses_in(state, view).lost;
-    let mut counts = TrialCounts { waiting, lost, ..TrialCounts::default() };
+    let mut counts = TrialCounts { waiting, lost: losses.lost, ..TrialCounts::default() };
     for (number, trial) in view.trials.iter().enumerate() {
         let is_pruned = sweep.and_then(|it| it.trials.get(number)).is_some_and(|it| it.pruned);
         let phase = trial.job.and_then(|id| state.job(id)).map(|job| job.phase.kind());

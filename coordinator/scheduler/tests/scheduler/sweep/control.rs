@@ -63,7 +63,8 @@ impl Simulation {
     }
 
     fn done_waiting_lost(&self) -> [u64; 3] {
-        let counts = trial_counts(&self.fleet.state, &self.view("s"), self.fleet.now_ms);
+        let counts =
+            trial_counts(&self.fleet.state, &self.view("s"), &self.losses(), self.fleet.now_ms);
         [counts.done, counts.waiting, counts.lost]
     }
 

@@ -2,6 +2,7 @@
 
 use fleetune_scheduler::internal::groups;
 use fleetune_scheduler::internal::sweep::trial_counts;
+use fleetune_scheduler::internal::sweep_control::losses_in;
 use fleetune_shared::internal::TrialCounts;
 
 use super::*;
@@ -9,8 +10,9 @@ use super::*;
 /// Returns the trials that are done, running, waiting, pruned and lost.
 fn counts(simulation: &Simulation, name: &str) -> [u64; 5] {
     let Fleet { state, now_ms, .. } = &simulation.fleet;
+    let view = simulation.view(name);
     let TrialCounts { done, running, waiting, pruned, lost } =
-        trial_counts(state, &simulation.view(name), *now_ms);
+        trial_counts(state, &view, &losses_in(state, &view), *now_ms);
     [done, running, waiting, pruned, lost]
 }
 
