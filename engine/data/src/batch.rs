@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use fleetune_spec::recipe::TruncationMode;
 
-use crate::tokens::Tokens;
+use crate::tokens::{Tokens, append_runs};
 
 /// Label of a position that does not contribute to the loss, as in PyTorch's cross-entropy.
 pub const IGNORED: i64 = -100;
@@ -177,6 +177,7 @@ impl TokenBatch {
         prefix: Range<usize>,
     ) {
         let batch = &mut self.held;
+        append_runs(&mut self.images, tokens.image_runs(), batch.input_ids.len());
         batch.input_ids.extend(tokens.ids());
         batch.targets.extend(targets);
         batch.cu_seqlens.push(batch.input_ids.len());

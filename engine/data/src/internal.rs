@@ -24,7 +24,7 @@ pub use crate::sets::split::Split;
 pub use crate::sets::style::{style_of_prompts, style_of_rows};
 pub use crate::steps::loader::{longest_batch, next_batches, trial_batch};
 pub use crate::steps::prefetch::{TokenStep, prefetched_step};
-pub use crate::tokens::Tokens;
+pub use crate::tokens::{ImageRun, Tokens};
 
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {

@@ -5,7 +5,9 @@
 //! its field: `Tokens<Row>`, `Tokens<MicroBatch>`, `Tokens<Prompt>` or the decoder's `Tokens<Request>`.
 
 use std::ops::{Deref, Range};
+use std::sync::Arc;
 
+use fleetune_images::internal::ModelImage;
 use fleetune_spec::recipe::TruncationMode;
 use serde::{Deserialize, Serialize};
 
@@ -18,12 +20,61 @@ pub struct Tokens<T = Vec<u32>> {
     /// Number of leading tokens that the encoder added to the text. `map`, `part` and a cut forget it.
     #[serde(skip)]
     pub(crate) added: usize,
+    /// The tokens that stand for images, in order. No id tells them from text.
+    #[serde(skip)]
+    pub(crate) images: Vec<ImageRun>,
+}
+
+/// Neighbouring tokens that get rows of one image in place of embeddings. An image has several runs
+/// if marks stand between its tiles or lines.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ImageRun {
+    /// Indices of the tokens; never empty.
+    pub tokens: Range<usize>,
+    /// Row of the first token, among all that the tower gives for the image.
+    pub first_row: usize,
+    pub image: Arc<ModelImage>,
+}
+
+impl ImageRun {
+    /// Returns the rows of the image that its tokens get.
+    #[must_use]
+    pub fn rows(&self) -> Range<usize> {
+        self.first_row..self.first_row + self.tokens.len()
+    }
+
+    /// Returns its part within `indices`, counted from their start.
+    fn within(&self, indices: &Range<usize>) -> Option<Self> {
+        let (start, end) = (self.tokens.start.max(indices.start), self.tokens.end.min(indices.end));
+        (start < end).then(|| Self {
+            tokens: start - indices.start..end - indices.start,
+            first_row: self.first_row + start - self.tokens.start,
+            image: self.image.clone(),
+        })
+    }
+}
+
+/// Appends the runs of tokens that follow `offset` others. The parts of a cut run are joined again.
+pub(crate) fn append_runs(all: &mut Vec<ImageRun>, runs: &[ImageRun], offset: usize) {
+    for run in runs {
+        let tokens = offset + run.tokens.start..offset + run.tokens.end;
+        match all.last_mut() {
+            Some(last)
+                if last.tokens.end == tokens.start
+                    && last.rows().end == run.first_row
+                    && last.image == run.image =>
+            {
+                last.tokens.end = tokens.end;
+            }
+            _ => all.push(ImageRun { tokens, ..run.clone() }),
+        }
+    }
 }
 
 /// Takes ids that are all there is to their tokens.
 impl<T> From<T> for Tokens<T> {
     fn from(held: T) -> Self {
-        Self { held, added: 0 }
+        Self { held, added: 0, images: Vec::new() }
     }
 }
 
@@ -38,12 +89,28 @@ impl<T> Deref for Tokens<T> {
 impl<T> Tokens<T> {
     /// Returns the same tokens in another holder. `hold` must keep the ids as they are.
     pub fn map<U>(self, hold: impl FnOnce(T) -> U) -> Tokens<U> {
-        hold(self.held).into()
+        Tokens { held: hold(self.held), added: 0, images: self.images }
     }
 
     /// Does the same as [`Self::map`] with a reference.
     pub fn map_ref<'a, U>(&'a self, hold: impl FnOnce(&'a T) -> U) -> Tokens<U> {
-        hold(&self.held).into()
+        Tokens { held: hold(&self.held), added: 0, images: self.images.clone() }
+    }
+
+    /// Returns the tokens that stand for images, in order.
+    pub fn image_runs(&self) -> &[ImageRun] {
+        &self.images
+    }
+
+    /// Iterates over the images that begin among the tokens, in order.
+    pub fn images(&self) -> impl Iterator<Item = &Arc<ModelImage>> {
+        self.images.iter().filter(|run| run.first_row == 0).map(|run| &run.image)
+    }
+
+    /// Declares which tokens stand for images.
+    #[must_use]
+    pub fn with_image_runs(self, images: Vec<ImageRun>) -> Self {
+        Self { images, ..self }
     }
 
     /// Returns the holder, for changes to anything but its ids.
@@ -61,9 +128,10 @@ impl<T: AsRef<[u32]>> Tokens<T> {
         self.held.as_ref()
     }
 
-    /// Returns the tokens at these indices.
+    /// Returns the tokens at these indices, which may begin or end inside an image.
     pub fn part(&self, indices: Range<usize>) -> Tokens<&[u32]> {
-        Tokens::from(&self.ids()[indices])
+        let images = self.images.iter().filter_map(|run| run.within(&indices)).collect();
+        Tokens { held: &self.ids()[indices], added: 0, images }
     }
 
     /// Returns the indices of the tokens that a truncation to `count` keeps.
@@ -72,8 +140,15 @@ impl<T: AsRef<[u32]>> Tokens<T> {
     }
 
     /// Returns for each token what tells it from any other.
-    fn identities(&self) -> impl Iterator<Item = [u8; 4]> {
-        self.ids().iter().map(|id| id.to_le_bytes())
+    fn identities(&self) -> impl Iterator<Item = Identity<'_>> {
+        let mut runs = self.images.iter().peekable();
+        self.ids().iter().enumerate().map(move |(at, id)| {
+            runs.next_if(|run| run.tokens.end <= at);
+            match runs.peek().filter(|run| run.tokens.start <= at) {
+                Some(run) => Identity::Image(run.image.key(), run.first_row + at - run.tokens.start),
+                None => Identity::Text(*id),
+            }
+        })
     }
 
     /// Returns the number of tokens with which `other` also begins.
@@ -84,8 +159,28 @@ impl<T: AsRef<[u32]>> Tokens<T> {
     /// Returns the hash of these tokens after those with the hash `before`. It is cryptographic, so
     /// no prompt can be made to pass for another.
     pub fn hash_after(&self, before: &[u8; 32]) -> [u8; 32] {
-        blake3::keyed_hash(before, &Vec::from_iter(self.identities().flatten())).into()
+        let mut bytes = Vec::new();
+        for identity in self.identities() {
+            match identity {
+                Identity::Text(id) => bytes.extend(id.to_le_bytes()),
+                Identity::Image(key, row) => {
+                    // No vocabulary has this id.
+                    bytes.extend(u32::MAX.to_le_bytes());
+                    bytes.extend(key);
+                    bytes.extend((row as u64).to_le_bytes());
+                }
+            }
+        }
+        blake3::keyed_hash(before, &bytes).into()
     }
+}
+
+/// What tells a token from any other.
+#[derive(PartialEq, Eq)]
+enum Identity<'a> {
+    Text(u32),
+    /// The key of an image, and a row of it.
+    Image(&'a [u8; 32], usize),
 }
 
 /// Returns the indices among `all` tokens of text that a truncation to `count` keeps.
@@ -99,7 +194,12 @@ pub(crate) fn kept(all: usize, count: usize, mode: TruncationMode) -> Range<usiz
 impl Tokens {
     /// Joins parts of sequences.
     pub fn concat<'a>(parts: impl IntoIterator<Item = Tokens<&'a [u32]>>) -> Self {
-        Vec::from_iter(parts.into_iter().flat_map(|part| part.held).copied()).into()
+        let mut all = Self::default();
+        for part in parts {
+            append_runs(&mut all.images, &part.images, all.held.len());
+            all.held.extend(part.held);
+        }
+        all
     }
 
     /// Appends a token of text.
@@ -124,7 +224,7 @@ mod tests {
     #[test]
     fn truncation_keeps_one_end_and_forgets_the_added_tokens() {
         let truncated = |count, mode| {
-            let mut tokens = Tokens { held: vec![1, 2, 3], added: 1 };
+            let mut tokens = Tokens { held: vec![1, 2, 3], added: 1, images: Vec::new() };
             (tokens.truncate(count, mode), tokens.added, tokens.into_holder())
         };
         assert_eq!(truncated(2, TruncationMode::KeepStart), (true, 0, vec![1, 2]));

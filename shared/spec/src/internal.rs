@@ -26,6 +26,11 @@ pub mod literal {
 }
 pub use crate::recipe::style_choice::StyleChoice;
 
+/// Vision towers, and the sizes at which they see images.
+pub mod vision {
+    pub use crate::vision::*;
+}
+
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {
     pub use serde_saphyr::Budget as YamlBudget;

@@ -34,6 +34,7 @@ mod recent;
 pub mod recipe;
 mod requirements;
 mod saved_activations;
+mod vision;
 
 pub use answers::{AnswerParts, RewardInput, RewardRequest, SampleAnswer, Scores};
 pub use batch_change::BatchChange;

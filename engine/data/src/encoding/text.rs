@@ -32,7 +32,7 @@ impl Tokens {
     pub(super) fn with_bos(ids: Vec<u32>, tokenizer: &Tokenizer) -> Self {
         let prefix = tokenizer.prefix_ids();
         let prefix = if ids.starts_with(prefix) { &[] } else { prefix };
-        Self { held: [prefix, &ids].concat(), added: prefix.len() }
+        Self { added: prefix.len(), ..Self::from([prefix, &ids].concat()) }
     }
 
     /// Returns whether the text has a special token, as one does that a chat template has rendered.
