@@ -75,6 +75,8 @@ pub struct SweepExtras {
     /// Lost trials, and the jobs that repeat trials.
     #[serde(flatten)]
     pub losses: TrialLosses,
+    /// Whether `sweep retry` has trials to begin again; `None` for other users than the owner.
+    pub can_retry: Option<bool>,
     /// Why a sweep that has not ended has no expected end, as a clause.
     pub end_note: Option<String>,
     /// Parameters that have no effect.

@@ -430,6 +430,8 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
 - `lost_trials`, `lost_message`: The number of results that it lacks because trials failed, and why.
 - `repeated_trials`: The jobs that retry or resume trials. Each has its `job`, the index of its
     `trial`, and an `obstacle` unless it fills that trial.
+- `can_retry`: Whether `sweep retry` has trials to begin again. It is `null` for another user's
+    sweep, and with a coordinator of version 0.4.0 or earlier.
 - `best_value`, `best_values`: Its value of the metric, and its parameters that have an effect.
 - `tie_break`: Why the best is ahead of the next, only if their values are equal.
 - `mean_over_seeds`, `best_std`: Only with `sweep_mean_over_seeds`: the number of seeds, and the

@@ -179,8 +179,10 @@ pub(super) fn sweep(
         best_std,
         tie_break,
         // Private.
+        can_retry,
         idle_keys,
     } = &mut sweep.extras;
+    *can_retry = None;
     idle_keys.clear();
     // A reason may quote a recipe or a row.
     *message = (*lost > 0).then(|| format!("{lost} of its trials could not run"));

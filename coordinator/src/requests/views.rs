@@ -12,7 +12,7 @@ use fleetune_scheduler::internal::ends::{
 };
 use fleetune_scheduler::internal::groups;
 use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, trial_counts, view_with};
-use fleetune_scheduler::internal::sweep_control::{losses_in, lost_in_pipeline};
+use fleetune_scheduler::internal::sweep_control::{can_retry, losses_in, lost_in_pipeline};
 use fleetune_scheduler::state::{Job, Phase, Refusal, State};
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::{Liveness, explain, list, pipeline, view};
@@ -304,6 +304,7 @@ impl<'a> Views<'a> {
             expected_end: end,
             end_note: note,
             losses,
+            can_retry: Some(can_retry(&self.state, &view, now_ms)),
             idle_keys,
             ..SweepExtras::default()
         };

@@ -125,6 +125,7 @@ async fn names_lists_and_the_overview_are_the_same_from_released_routes() {
     assert_eq!(stated.extras.trial_counts, Some(waiting));
     let derived = older.views().sweep(&name, Importances::Omitted).await.unwrap();
     assert_eq!(derived.extras.trial_counts, None);
+    assert_eq!((stated.extras.can_retry, derived.extras.can_retry), (Some(false), None));
 
     assert_eq!(get(&client, "/api/fleet").await["pipelines"][0]["name"], "steps");
     client.change_sweep(&name, SweepChange::Cancel).await.unwrap();

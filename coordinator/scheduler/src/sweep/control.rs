@@ -97,15 +97,14 @@ pub struct RetryCandidates {
     pub trials: Vec<(u64, Result<JobSpec, String>)>,
 }
 
-/// Returns the failed and cancelled trials of a sweep that lacks results.
-///
-/// # Errors
-/// [`Refusal::Sweep`] if it has none, or cannot begin any.
-pub fn retry_candidates(
+/// Returns the number of results that a retry would make up for, or why there is no retry.
+fn count_retries(
     state: &State,
     sweep: &Sweep,
+    view: &SweepView,
+    gaps: &[Option<TrialGap>],
     now_ms: u64,
-) -> Result<RetryCandidates, Refusal> {
+) -> Result<usize, Refusal> {
     let cannot = |why: String| refused(sweep, format!("cannot repeat its trials: {why}"));
     let search = Search::of_keys(&recipe_of_sweep(&sweep.spec));
     let budget = search.map_err(|error| cannot(error.to_string()))?.budget;
@@ -115,12 +114,32 @@ pub fn retry_candidates(
     if let Some(why) = budget.and_then(|budget| spent(state, sweep, budget, now_ms)) {
         return Err(cannot(format!("{why}; `fleetune job retry` repeats single ones")));
     }
-    let view = view::without_importances(state, sweep, now_ms);
-    let gaps = gaps(state, &view);
-    let wanted = TrialGap::count_open(&view, &gaps);
+    let wanted = TrialGap::count_open(view, gaps);
     if wanted == 0 {
         return Err(refused(sweep, "lacks no result of a failed or cancelled trial".into()));
     }
+    Ok(wanted)
+}
+
+/// Returns whether the sweep of the owner's view has [`retry_candidates`].
+#[must_use]
+pub fn can_retry(state: &State, view: &SweepView, now_ms: u64) -> bool {
+    let Some(sweep) = state.sweep(&view.name) else { return false };
+    count_retries(state, sweep, view, &gaps(state, view), now_ms).is_ok()
+}
+
+/// Returns the failed and cancelled trials of a sweep that lacks results.
+///
+/// # Errors
+/// [`Refusal::Sweep`] if it has none, or cannot begin any.
+pub fn retry_candidates(
+    state: &State,
+    sweep: &Sweep,
+    now_ms: u64,
+) -> Result<RetryCandidates, Refusal> {
+    let view = view::without_importances(state, sweep, now_ms);
+    let gaps = gaps(state, &view);
+    let wanted = count_retries(state, sweep, &view, &gaps, now_ms)?;
     let mut numbers: Vec<(TrialGap, usize)> =
         gaps.iter().enumerate().filter_map(|(number, gap)| Some(((*gap)?, number))).collect();
     numbers.sort_unstable();

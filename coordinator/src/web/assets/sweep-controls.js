@@ -69,12 +69,8 @@ export function drawControls({ sweep, settings }, reload) {
   const cancel = () =>
     confirmed(`Cancel ${sweep.name}?`, "All its trials end now.", "Cancel sweep", () => act("cancel"));
   const isOpen = ["running", "paused"].includes(sweep.phase);
-  // A cancelled trial is no loss and in no count, but a retry repeats it too.
-  const { done, running, waiting, pruned, lost } = sweep.trial_counts;
-  const hasGap = done + running + waiting + pruned < sweep.trials_max && sweep.trials.some((it) => it.excluded);
-  const canRetry = settings && (lost > 0 || hasGap) && sweep.phase !== "cancelled";
   const buttons = [
-    canRetry && { id: "retry", text: "Retry missing trials", click: () => act("retry") },
+    sweep.can_retry && { id: "retry", text: "Retry missing trials", click: () => act("retry") },
     isOpen &&
       settings && {
         id: "settings",

@@ -4,8 +4,8 @@ use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::ends::ForecastSubjects;
 use fleetune_scheduler::internal::sweep::trial_counts;
 use fleetune_scheduler::internal::sweep_control::{
-    fill, keep_pipelines, losses, lost_in_pipeline, retry, retry_candidates, set_concurrency,
-    set_priority,
+    can_retry, fill, keep_pipelines, losses, lost_in_pipeline, retry, retry_candidates,
+    set_concurrency, set_priority,
 };
 use fleetune_scheduler::pipeline;
 use fleetune_scheduler::state::Submitted;
@@ -51,7 +51,9 @@ impl Simulation {
     fn retry_sweep(&mut self) -> Result<usize, Refusal> {
         let state = &self.fleet.state;
         let sweep = state.sweep("s").unwrap();
-        let found = retry_candidates(state, sweep, self.fleet.now_ms)?;
+        let found = retry_candidates(state, sweep, self.fleet.now_ms);
+        assert_eq!(can_retry(state, &self.view("s"), self.fleet.now_ms), found.is_ok());
+        let found = found?;
         let trials = found.trials.iter().map(|it| it.0).take(found.wanted).collect();
         let operation = retry(state, sweep, trials);
         self.operate(operation);
