@@ -53,7 +53,7 @@ impl SweepDetails {
     /// Returns the best trial that has run to the end, or the first of the best complete group.
     #[must_use]
     pub fn best(&self) -> Option<&TrialView> {
-        self.contenders().first().map(|(trial, _)| *trial)
+        self.contenders(&self.seed_groups()).first().map(|(trial, _)| *trial)
     }
 
     /// Returns what is ranked, for messages such as "no trial is complete".
@@ -65,12 +65,13 @@ impl SweepDetails {
     /// Fills the extras that describe the best trial, from the trials and the other extras.
     #[must_use]
     pub fn with_best(mut self) -> Self {
-        let contenders = self.contenders();
+        let groups = self.seed_groups();
+        let contenders = self.contenders(&groups);
         let Some(&(best, result)) = contenders.first() else { return self };
         let tie_break = contenders.get(1).and_then(|(next, other)| tie_break(&result, next, other));
         let mut values = best.values.clone();
         values.retain(|key, _| !self.extras.idle_keys.contains(key));
-        let mean = self.seed_groups().first().and_then(|group| group.value);
+        let mean = groups.first().and_then(|group| group.value);
         if mean.is_some() {
             values.remove("seed");
         }
@@ -82,9 +83,10 @@ impl SweepDetails {
     }
 
     /// Returns the trials that can be the best, each with the result that ranks it, best first.
-    fn contenders(&self) -> Vec<(&TrialView, RungResult)> {
+    /// `groups` are the [`Self::seed_groups`].
+    fn contenders(&self, groups: &[TrialGroup]) -> Vec<(&TrialView, RungResult)> {
         if self.extras.mean_over_seeds.is_some() {
-            let complete = self.seed_groups().into_iter().filter(|group| group.is_complete);
+            let complete = groups.iter().filter(|group| group.is_complete);
             return complete.map(|it| (&self.trials[it.trials.start], it.result())).collect();
         }
         let ranked = self.ranked().into_iter().map(|index| &self.trials[index]);
