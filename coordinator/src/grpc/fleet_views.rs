@@ -37,7 +37,7 @@ impl FleetViews {
     }
 
     async fn overview(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
-        self.reply(&call.caller, |views| Ok(views.overview())).await
+        self.reply(&call.caller, |views| views.overview()).await
     }
 
     async fn list_agents(&self, call: Call<v1::Json>) -> Reply<v1::Json> {

@@ -220,7 +220,7 @@ impl<'a> Views<'a> {
     }
 
     /// Returns what `top` shows. Its cost does not grow with the work that has ended.
-    pub(crate) fn overview(&self) -> Overview {
+    pub(crate) fn overview(&self) -> Result<Overview, Error> {
         let last = |phase: JobPhase| {
             let limit = Some(Overview::ENDED_SHOWN);
             self.page(&JobFilter { phases: vec![phase], limit, ..JobFilter::default() })
@@ -238,15 +238,17 @@ impl<'a> Views<'a> {
         }
         let queue = self.queue(Overview::QUEUE_SHOWN);
         let sweeps = groups::recent_sweeps(&self.state).into_iter();
+        let sweeps = sweeps.map(|name| self.sweep(name, Importances::Omitted));
         let unfinished = GroupFilter { unfinished: true, ..GroupFilter::default() };
-        let pipelines = groups::page(&self.state, GroupKind::Pipeline, &unfinished, usize::MAX);
-        Overview {
+        let pipelines = self
+            .group_page(GroupKind::Pipeline, &unfinished, usize::MAX, |name| self.pipeline(name))?;
+        Ok(Overview {
             agents: self.agents(),
-            sweeps: sweeps.flat_map(|name| self.sweep(name, Importances::Omitted)).collect(),
-            pipelines: pipelines.groups.iter().flat_map(|name| self.pipeline(name)).collect(),
+            sweeps: sweeps.collect::<Result<_, _>>()?,
+            pipelines: pipelines.groups,
             bookings: self.bookings(self.state.open_bookings()),
             ..Overview::of_jobs(placed, queue, last(JobPhase::Succeeded), last(JobPhase::Failed))
-        }
+        })
     }
 
     /// Returns the views of bookings. Those of other users lack their private fields.
