@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::rc::Rc;
 
 use crate::state::FairShareUsage;
+use crate::sweep::halving::{open_quota, settled_quota};
 use crate::sweep::random::RandomStream;
 
 /// Cost after which a simulation gives up. A visit is a look at one work or one GPU.
@@ -471,12 +472,12 @@ impl<'a> Course<'a> {
                 survivors = rung.ranked.len();
                 is_complete = self.new.is_empty();
             }
-            survivors = survivors.div_ceil(rules.reduction);
+            survivors = settled_quota(survivors, rules.reduction);
             is_complete &= rung.active == 0;
             let quota = match (is_complete, rules.is_population) {
                 (true, _) => survivors,
                 (false, true) => 0,
-                (false, false) => rung.ranked.len() / rules.reduction,
+                (false, false) => open_quota(rung.ranked.len(), rules.reduction),
             };
             let waits = |number: &&usize| {
                 let trial = &self.trials[**number];

@@ -65,6 +65,16 @@ pub fn fractions(least: f64, reduction: usize) -> Vec<f64> {
     fractions
 }
 
+/// Returns how many of the `results` of a rung continue while it can get more (rule 1).
+pub(crate) fn open_quota(results: usize, reduction: usize) -> usize {
+    results / reduction.max(1)
+}
+
+/// Returns how many of the `survivors` at a rung continue once it can get no more results (rule 3).
+pub(crate) fn settled_quota(survivors: usize, reduction: usize) -> usize {
+    survivors.div_ceil(reduction.max(1))
+}
+
 impl SuccessiveHalving {
     /// Returns all work that can begin now, the most useful first.
     #[must_use]
@@ -75,7 +85,7 @@ impl SuccessiveHalving {
         let mut next = Vec::new();
         for (rung, results) in self.rungs.iter().enumerate().take(last).skip(settled).rev() {
             let ranked = results.ranked(results.results.keys().copied());
-            let best = ranked.iter().take(ranked.len() / self.reduction.max(1));
+            let best = ranked.iter().take(open_quota(ranked.len(), self.reduction));
             next.extend(results.waiting(best, rung + 1));
         }
         if self.begun < self.trials {
@@ -102,7 +112,7 @@ impl SuccessiveHalving {
                 break;
             }
             let mut ranked = results.ranked(through.iter().copied());
-            ranked.truncate(ranked.len().div_ceil(self.reduction.max(1)));
+            ranked.truncate(settled_quota(ranked.len(), self.reduction));
             survivors.push(ranked);
         }
         survivors
