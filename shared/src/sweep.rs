@@ -228,11 +228,28 @@ impl SweepView {
     /// Returns the best trial that has run to the end.
     #[must_use]
     pub fn best(&self) -> Option<&TrialView> {
-        let last = self.rungs.len().saturating_sub(1) as u32;
         let first = self.ranked().first().map(|index| &self.trials[*index])?;
-        let result = first.results.last().filter(|_| first.excluded.is_none())?;
-        (result.rung == last && result.value.is_some()).then_some(first)
+        self.result_at_end(first).map(|_| first)
     }
+
+    /// Returns the [`complete_result`] of a trial. In a view, a run that has ended is at the last
+    /// rung, even if it stopped early.
+    pub(crate) fn result_at_end(&self, trial: &TrialView) -> Option<RungResult> {
+        let has_ended = trial.results.last()?.rung as usize + 1 >= self.rungs.len();
+        complete_result(&trial.results, has_ended, trial.excluded.is_some())
+    }
+}
+
+/// Returns the last of a trial's `results` if it is complete: its run has ended, it counts, and it
+/// has not diverged.
+#[must_use]
+pub fn complete_result(
+    results: &[RungResult],
+    has_ended: bool,
+    is_excluded: bool,
+) -> Option<RungResult> {
+    let last = *results.last()?;
+    (has_ended && !is_excluded && last.value.is_some()).then_some(last)
 }
 
 #[cfg(test)]

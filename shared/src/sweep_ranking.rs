@@ -10,11 +10,7 @@ impl SweepDetails {
     /// Returns the last result of a trial that has run to the end without diverging.
     #[must_use]
     pub fn final_result(&self, trial: &TrialView) -> Option<RungResult> {
-        let last = *trial.results.last()?;
-        let is_complete = trial.excluded.is_none()
-            && last.value.is_some()
-            && last.rung as usize + 1 >= self.rungs.len();
-        is_complete.then_some(last)
+        self.result_at_end(trial)
     }
 
     /// Returns the groups of seeds, best first; none if the sweep ranks single trials.

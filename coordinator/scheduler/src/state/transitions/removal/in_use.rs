@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{TrialGroup, recipe_of_sweep};
+use fleetune_shared::internal::{TrialGroup, complete_result, recipe_of_sweep};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{ArtifactFile, JobId, RungResult, StageSpec};
 
@@ -26,10 +26,9 @@ impl State {
 
     /// Returns the result of a trial whose run is complete. Its job may have been removed since.
     pub(crate) fn final_result(&self, trial: &SweepTrial) -> Option<RungResult> {
-        let is_complete = trial.excluded.is_none()
-            && !trial.pruned
+        let has_ended = !trial.pruned
             && self.job(trial.job?).is_none_or(|job| job.phase.kind() == JobPhase::Succeeded);
-        trial.results.last().copied().filter(|last| is_complete && last.value.is_some())
+        complete_result(&trial.results, has_ended, trial.excluded.is_some())
     }
 
     /// Returns the groups of seeds, best first; none if the sweep ranks single trials.
