@@ -31,7 +31,6 @@ mod groups;
 pub mod internal;
 pub mod list;
 mod liveness;
-mod lookups;
 pub mod oom_retry;
 pub mod pipeline;
 pub mod placement;

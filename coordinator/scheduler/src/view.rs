@@ -14,6 +14,7 @@ use fleetune_shared::{AgentName, Artifact, AttemptStats, ByteSize, Estimate, Lin
 use crate::Liveness;
 use crate::calibration::Kind;
 use crate::explain::ExplainContext;
+use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::{Agent, Failure, Job, Phase, State};
 
 pub use evaluated::Evaluated;

@@ -11,7 +11,7 @@ use fleetune_proto::internal::{Departure, allocation_of};
 use fleetune_proto::v1::{
     self, agent_message::Message as Incoming, agents_server, coordinator_message::Message,
 };
-use fleetune_scheduler::internal::Lookups;
+use fleetune_scheduler::internal::TemporaryLookups;
 use fleetune_scheduler::internal::temporary::beside_join;
 use fleetune_scheduler::state::{ActiveAttempt, Command, HistoryPoint, Refusal, State};
 use fleetune_shared::{AgentName, Attempt, JobId, Offer};

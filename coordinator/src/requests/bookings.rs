@@ -1,6 +1,6 @@
 //! Bookings of whole GPUs: requests of users, and views for one caller.
 
-use fleetune_scheduler::internal::Lookups;
+use fleetune_scheduler::internal::BookingLookups;
 use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::bookings::{
     Booking, BookingChange, BookingEnding, admit_booking,

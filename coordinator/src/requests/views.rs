@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use fleetune_scheduler::admit::Part;
-use fleetune_scheduler::internal::Lookups;
 use fleetune_scheduler::internal::bookings::{Booking, booking_views};
 use fleetune_scheduler::internal::ends::{
     EndForecast, ExpectedEnds, ForecastSubjects, expected_ends,
@@ -13,6 +12,7 @@ use fleetune_scheduler::internal::ends::{
 use fleetune_scheduler::internal::groups;
 use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, trial_counts, view_with};
 use fleetune_scheduler::internal::sweep_control::{can_retry, losses_in, lost_in_pipeline};
+use fleetune_scheduler::internal::{BookingLookups, TemporaryLookups};
 use fleetune_scheduler::state::{Job, Phase, Refusal, State};
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::{Liveness, explain, list, pipeline, view};

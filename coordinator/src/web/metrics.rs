@@ -6,7 +6,7 @@ use axum::http::header;
 use axum::response::IntoResponse;
 use fleetune_proto::health::{FleetHealth, MemberHealth, ProblemKind};
 use fleetune_proto::members::{MemberRole, MemberView};
-use fleetune_scheduler::internal::Lookups;
+use fleetune_scheduler::internal::{BookingLookups, TemporaryLookups};
 use fleetune_shared::internal::{AgentDetails, BookingPhase, GpuKind, JobLine};
 use fleetune_shared::view::{AgentView, JobFilter, JobPhase};
 use prometheus_client::collector::Collector;

@@ -6,6 +6,7 @@ use fleetune_shared::{AgentName, format_duration};
 
 use super::ExplainContext;
 use crate::Liveness;
+use crate::state::bookings::BookingLookups;
 use crate::state::bookings::booking::Booking;
 use crate::state::bookings::rules::has_free_memory;
 use crate::state::{Job, State};

@@ -18,6 +18,7 @@ use fleetune_shared::{Availability, Estimate, JobId, format_duration};
 
 use crate::Liveness;
 use crate::placement::Forecast;
+use crate::state::bookings::BookingLookups;
 use crate::state::queue::admission;
 use crate::state::{Failure, Job, Phase, QueueOrder, ResourceRequest, State, effective_priority};
 

@@ -5,6 +5,7 @@ use fleetune_shared::view::GpuVerdict;
 
 use super::ExplainContext;
 use crate::placement::Hosts;
+use crate::state::bookings::BookingLookups;
 use crate::state::queue::admission::{self, AgentStatus};
 use crate::state::{Agent, Job, ResourceRequest};
 

@@ -8,6 +8,7 @@ use fleetune_shared::internal::{BookingId, GpuLocation};
 use super::{Decision, agents, decisions};
 use crate::Liveness;
 use crate::state::State;
+use crate::state::bookings::BookingLookups;
 use crate::state::bookings::booking::{Booking, BookingChange};
 
 /// Returns the changes of bookings that the leader should propose next: the ends that are due, or

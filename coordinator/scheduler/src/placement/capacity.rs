@@ -12,6 +12,7 @@ use imbl::OrdSet;
 
 use super::hosts::Hosts;
 use crate::calibration::EstimateKey;
+use crate::state::bookings::BookingLookups;
 use crate::state::{Agent, Allocations, Job, Reservation, ResourceRequest, State};
 
 pub(super) struct PlacementState<'a> {

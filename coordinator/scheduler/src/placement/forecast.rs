@@ -19,6 +19,7 @@ use super::capacity::{GpuCapacity, Placement, PlacementState};
 use super::preemption::Preemptions;
 use super::{Decision, Policy, agents, round};
 use crate::Liveness;
+use crate::state::bookings::BookingLookups;
 use crate::state::bookings::booking::Booking;
 use crate::state::{
     Agent, FairShareQueue, FairShareUsage, Job, Reservation, ResourceRequest, State,

@@ -33,6 +33,7 @@ use fleetune_shared::internal::BookingId;
 use fleetune_shared::{AgentName, ByteSize, JobId};
 
 use crate::Liveness;
+use crate::state::bookings::BookingLookups;
 use crate::state::{Agent, Command, FairShareQueue, State, Turn};
 use capacity::whole_gpus::Claim;
 use capacity::{Placement, PlacementState};

@@ -10,6 +10,7 @@ use fleetune_shared::{ByteSize, DecodeLimits, Device, JobSpec, Requirements, Ser
 
 use super::target::{Base, Target};
 use crate::Liveness;
+use crate::state::bookings::BookingLookups;
 use crate::state::queue::admission::{self, AgentStatus};
 use crate::state::{Agent, Job, ResourceRequest, State};
 

@@ -6,9 +6,9 @@ mod run;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use fleetune_scheduler::internal::Lookups;
 use fleetune_scheduler::internal::agent_histories;
 use fleetune_scheduler::internal::bookings::{BookingEnding, check_bookings};
+use fleetune_scheduler::internal::{BookingLookups, TemporaryLookups};
 use fleetune_scheduler::state::{Entry, State};
 use fleetune_scheduler::{list, view};
 use fleetune_shared::internal::{AgentHistoryQuery, AgentTime};

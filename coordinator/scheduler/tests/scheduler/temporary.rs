@@ -1,6 +1,6 @@
 //! Temporary agents: the next allocation inherits nothing, and earlier GPUs count for a while.
 
-use fleetune_scheduler::internal::Lookups;
+use fleetune_scheduler::internal::TemporaryLookups;
 use fleetune_scheduler::internal::limits::{DORMANT_NAMES_MAX, GONE_AGENTS_MAX, TEMPORARY_KEPT_MS};
 use fleetune_scheduler::internal::temporary::{TemporaryChange, beside_join, expiry, replacement};
 use fleetune_scheduler::internal::{Operation, RecordChange, agent_histories, agent_news};

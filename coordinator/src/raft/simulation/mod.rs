@@ -17,7 +17,7 @@ mod world;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use fleetune_scheduler::internal::Lookups;
+use fleetune_scheduler::internal::BookingLookups;
 
 use disasters::{Aftermath, strike};
 use users::Users;

@@ -3,6 +3,8 @@
 use fleetune_shared::Availability;
 use serde::{Deserialize, Serialize};
 
+use crate::state::agents::temporary::TemporaryLookups;
+use crate::state::bookings::BookingLookups;
 use crate::state::{Agent, State};
 
 /// See the fields of [`fleetune_shared::internal::AgentTime`]. Snapshots store times in this order.

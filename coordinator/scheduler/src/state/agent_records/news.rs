@@ -5,6 +5,7 @@ use fleetune_shared::{AgentName, JobId};
 
 use super::AgentRecord;
 use super::incidents::{gpu_error, was_stopped};
+use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::log::record_change::AgentStanding;
 use crate::state::{Agent, State};
 

@@ -11,10 +11,22 @@ use serde::{Deserialize, Serialize};
 
 use super::agent::Agent;
 use super::allocations::Allocations;
-use crate::state::{Admission, Health, SecretHash};
+use crate::state::{Admission, Health, SecretHash, State};
 
 /// Maximum number of recent GPUs of a fleet.
 pub const RECENT_GPUS_MAX: usize = 128;
+
+/// Reading of temporary agents, for Fleetune's own crates.
+pub trait TemporaryLookups {
+    /// Returns whether the last agent with this name was started with `--exit-after-idle`.
+    fn is_temporary(&self, agent: &AgentName) -> bool;
+}
+
+impl TemporaryLookups for State {
+    fn is_temporary(&self, agent: &AgentName) -> bool {
+        self.temporary_agents.names.contains_key(agent)
+    }
+}
 
 /// Change of the temporary agents.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::accounting::ledger::Account;
 use crate::state::accounting::usage::reservation_usage;
+use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::effect::{Outcome, done};
 use crate::state::{Effect, Refusal, State};
 use booking::{Booking, BookingChange, BookingEnding, BookingGrant};
@@ -87,37 +88,49 @@ impl BookingGrant {
 }
 
 /// Reading of bookings, for Fleetune's own crates.
-impl State {
+pub trait BookingLookups {
     /// Returns the active booking of an agent's GPU.
-    pub(crate) fn booking_on(&self, agent: &AgentName) -> Option<&Booking> {
+    fn booking_on(&self, agent: &AgentName) -> Option<&Booking>;
+    /// Returns the active bookings by agent, and then the waiting ones by number.
+    fn open_bookings(&self) -> impl Iterator<Item = &Booking>;
+    /// Returns the ended bookings that are kept, the last to end first.
+    fn ended_bookings(&self) -> impl Iterator<Item = &Booking>;
+    /// Returns the open bookings, and then the ended ones.
+    fn all_bookings(&self) -> impl Iterator<Item = &Booking>;
+    /// Returns a booking that is open, or ended and still kept.
+    fn booking(&self, id: BookingId) -> Option<&Booking>;
+    /// Returns the booking that a request has made.
+    fn booking_of_request(&self, request: &RequestId) -> Option<&Booking>;
+}
+
+impl BookingLookups for State {
+    fn booking_on(&self, agent: &AgentName) -> Option<&Booking> {
         self.bookings.active.get(agent)
     }
 
-    /// Returns the active bookings by agent, and then the waiting ones by number.
-    pub(crate) fn open_bookings(&self) -> impl Iterator<Item = &Booking> {
+    fn open_bookings(&self) -> impl Iterator<Item = &Booking> {
         self.bookings.active.values().chain(self.waiting_bookings())
     }
 
-    /// Returns the ended bookings that are kept, the last to end first.
-    pub(crate) fn ended_bookings(&self) -> impl Iterator<Item = &Booking> {
+    fn ended_bookings(&self) -> impl Iterator<Item = &Booking> {
         self.bookings.ended.iter().rev()
     }
 
-    /// Returns the open bookings, and then the ended ones.
-    pub(crate) fn all_bookings(&self) -> impl Iterator<Item = &Booking> {
+    fn all_bookings(&self) -> impl Iterator<Item = &Booking> {
         self.open_bookings().chain(self.ended_bookings())
     }
 
-    /// Returns a booking that is open, or ended and still kept.
-    pub(crate) fn booking(&self, id: BookingId) -> Option<&Booking> {
+    fn booking(&self, id: BookingId) -> Option<&Booking> {
         self.all_bookings().find(|booking| booking.id == id)
     }
 
-    /// Returns the booking that a request has made.
-    pub(crate) fn booking_of_request(&self, request: &RequestId) -> Option<&Booking> {
+    fn booking_of_request(&self, request: &RequestId) -> Option<&Booking> {
         self.all_bookings().find(|booking| booking.request_id == *request)
     }
+}
 
+/// Reading of bookings, for this crate.
+impl State {
     pub(crate) fn waiting_bookings(&self) -> impl Iterator<Item = &Booking> {
         self.bookings.waiting.values()
     }

@@ -5,6 +5,7 @@ use fleetune_shared::internal::{BOOKABLE_LABEL, BookingRequest};
 use fleetune_shared::{Annotation, Availability, OwnerActivity, format_duration};
 
 use super::booking::{Booking, BookingEnding};
+use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::{Agent, State};
 
 /// Longest booking, for a user without a lower limit of hours.

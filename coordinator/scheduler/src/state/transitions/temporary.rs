@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{AgentName, JobId, Offer};
 
-use crate::state::agents::temporary::TemporaryChange;
+use crate::state::agents::temporary::{TemporaryChange, TemporaryLookups};
 use crate::state::bookings::booking::BookingEnding;
 use crate::state::effect::{Outcome, done};
 use crate::state::log::operation::Operation;
@@ -100,11 +100,6 @@ pub fn expiry(state: &State) -> Option<Operation> {
 }
 
 impl State {
-    /// Returns whether the last agent with this name was started with `--exit-after-idle`.
-    pub(crate) fn is_temporary(&self, agent: &AgentName) -> bool {
-        self.temporary_agents.names.contains_key(agent)
-    }
-
     fn is_present(&self, agent: &AgentName) -> bool {
         self.agent(agent).is_some_and(|agent| agent.present)
     }

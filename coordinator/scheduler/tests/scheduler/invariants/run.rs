@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_scheduler::internal::Lookups;
 use fleetune_scheduler::internal::bookings::{
     BookingChange, BookingEnding, admit_booking, check_bookings, plan_bookings,
 };
 use fleetune_scheduler::internal::temporary::{TemporaryChange, expiry};
+use fleetune_scheduler::internal::{BookingLookups, TemporaryLookups};
 use fleetune_scheduler::internal::{Operation, RecordChange, needs_records};
 use fleetune_scheduler::state::{Command, Health, Report};
 use fleetune_shared::internal::{BOOKABLE_LABEL, BookingId, BookingRequest};

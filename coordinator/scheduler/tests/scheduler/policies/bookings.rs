@@ -1,6 +1,6 @@
 //! Bookings of whole GPUs among the jobs.
 
-use fleetune_scheduler::internal::Lookups;
+use fleetune_scheduler::internal::BookingLookups;
 use fleetune_scheduler::internal::bookings::{
     BookingChange, BookingEnding, admit_booking, booking_views, check_bookings, plan_bookings,
 };

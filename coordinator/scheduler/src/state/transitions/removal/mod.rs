@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::{AgentName, BlobHash, ByteSize, JobId, JobSelection, Removal};
 
+use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::effect::{Outcome, done};
 use crate::state::{Effect, Job, Phase, Refusal, State};
 
