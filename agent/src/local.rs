@@ -40,10 +40,11 @@ pub async fn train_locally_with(
     stop: impl Future<Output = ()>,
     on_event: &mut dyn FnMut(TrainerEvent),
 ) -> std::io::Result<TrainerOutcome> {
-    train_with_models(program, order, reward_folder, None, stop, on_event).await
+    train_with_models(program, order, reward_folder, None, false, stop, on_event).await
 }
 
 /// Trains as [`train_locally_with`] does, and lets the recipe's judges ask `models`.
+/// With `is_log_shown`, an error does not repeat what a program has printed to the log.
 ///
 /// # Errors
 /// The child cannot be started or waited for.
@@ -52,6 +53,7 @@ pub async fn train_with_models(
     order: TrainOrder,
     reward_folder: &Path,
     models: Option<Arc<dyn ServedModels>>,
+    is_log_shown: bool,
     stop: impl Future<Output = ()>,
     on_event: &mut dyn FnMut(TrainerEvent),
 ) -> std::io::Result<TrainerOutcome> {
@@ -73,7 +75,7 @@ pub async fn train_with_models(
     })?;
     let folder = std::env::current_dir()?;
     let reward_folder = folder.join(reward_folder);
-    let rewards = Some(RewardSetup::Own { scorers, folder: reward_folder, models });
+    let rewards = Some(RewardSetup::Own { scorers, folder: reward_folder, models, is_log_shown });
     let launch = Launch { program, order: file.path(), folder: &folder, gpu_uuid: None, rewards };
     finish(Process::start(&launch).await?, stop, on_event).await
 }

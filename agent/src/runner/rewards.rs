@@ -14,7 +14,9 @@ use std::sync::{Arc, mpsc as std_mpsc};
 use std::time::Instant;
 use std::{io, thread};
 
-use fleetune_rewards::internal::{Parts, ServedModels, job_externals, own_externals, with_models};
+use fleetune_rewards::internal::{
+    Parts, ServedModels, job_externals, own_externals, with_models, with_shown_log,
+};
 use fleetune_rewards::{Externals, PythonSandbox};
 use fleetune_shared::internal::{HasKind, HasScorers, Scorer, ScorerRole, python_parts};
 use fleetune_shared::{JobFolder, RewardRequest};
@@ -34,7 +36,13 @@ const OPTIONS_BYTES_MAX: u64 = 1 << 20;
 #[derive(Clone)]
 pub(crate) enum RewardSetup {
     /// Those of the user's own recipe.
-    Own { scorers: Vec<Scorer>, folder: PathBuf, models: Option<Arc<dyn ServedModels>> },
+    Own {
+        scorers: Vec<Scorer>,
+        folder: PathBuf,
+        models: Option<Arc<dyn ServedModels>>,
+        /// Whether the reader of an error has just seen the log.
+        is_log_shown: bool,
+    },
     /// Those of a job, whose Python files run in the sandbox, below `scratch`.
     Job {
         job: Box<JobFolder>,
@@ -158,9 +166,11 @@ impl RewardRelay {
         let own = Arc::clone(&shared);
         let relay = move || {
             let log = Arc::new(log);
+            let is_log_shown = matches!(setup, RewardSetup::Own { is_log_shown: true, .. });
             let logging = |externals: Externals| {
                 let log = Arc::clone(&log);
-                externals.logging(move |line| log(line))
+                let externals = externals.logging(move |line| log(line));
+                if is_log_shown { with_shown_log(externals) } else { externals }
             };
             let mut externals = setup.externals().map(|both| both.map(logging));
             let stop = || own.stop.load(Ordering::Relaxed);

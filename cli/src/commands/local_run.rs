@@ -13,7 +13,7 @@ use fleetune_shared::{Samples, TrainOrder, TrainSummary, TrainerEvent};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::fleet::{format_evaluation, format_metrics, shutdown_signal};
-use crate::output::{Output, Progress, SamplePacer, sanitize};
+use crate::output::{Mode, Output, Progress, SamplePacer, sanitize};
 use crate::recipe::served_models;
 
 /// Shows the progress of a run and stops it on Ctrl-C.
@@ -44,6 +44,8 @@ impl Watcher {
         let resumed_by =
             if order.recipe.kind().makes_rows() { "the same command" } else { "--resume latest" };
         let models = served_models(context, order.recipe.all_scorers())?;
+        // A script reads only the error.
+        let is_log_shown = self.output.mode == Mode::Table;
         let program = fleetune_agent::own_program();
         let interrupted = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&interrupted);
@@ -58,8 +60,15 @@ impl Watcher {
                     self.progress.note("stopping after a checkpoint; Ctrl-C again ends at once");
                 }
             };
-            let training =
-                train_with_models(&program, order, recipe_folder, models, stop, &mut on_event);
+            let training = train_with_models(
+                &program,
+                order,
+                recipe_folder,
+                models,
+                is_log_shown,
+                stop,
+                &mut on_event,
+            );
             tokio::select! {
                 ending = training => ending.map_err(start),
                 () = twice_interrupted() => Err(Failure::Interrupted(None)),

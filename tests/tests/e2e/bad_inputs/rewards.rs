@@ -139,6 +139,17 @@ fn only_data_check_starts_a_program() {
 }
 
 #[test]
+#[ignore = "needs Python"]
+fn train_prints_a_traceback_once_and_a_script_gets_it_in_the_error() {
+    let folder = folder("rewards: [{python: 'f.py:f'}]\nmax_steps: 1", ROWS);
+    fs::write(folder.path().join("recipes/f.py"), "def f(**_):\n    1 / 0\n").expect("a file");
+    for line in ["train recipes/r.yaml --out a", "--output quiet train recipes/r.yaml --out b"] {
+        let said = says(&folder, line, false);
+        assert_eq!(said.matches("Traceback").count(), 1, "{line}: {said}");
+    }
+}
+
+#[test]
 fn a_missing_column_is_refused_before_anything_starts() {
     let missing = folder("rewards: [{numeric: solution}]", ROWS);
     for line in [CHECK, "submit recipes/r.yaml", "train recipes/r.yaml --out out"] {
