@@ -1,0 +1,141 @@
+//! Headers and pixels of image files. The first bytes of a file tell its format.
+
+use std::io::Cursor;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use fleetune_spec::internal::vision::Size;
+use fleetune_spec::internal::{IMAGE_BYTES_MAX, IMAGE_PIXELS_MAX};
+use image::metadata::Orientation;
+use image::{DynamicImage, ImageDecoder, ImageError, ImageFormat, ImageReader, Limits};
+
+use crate::pixels::Pixels;
+
+/// Bytes of a pixel with four channels of 16 bits.
+const PIXEL_BYTES_MAX: u64 = 8;
+
+/// What a file says of itself.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Header {
+    pub(crate) format: ImageFormat,
+    /// Size after EXIF's orientation.
+    pub(crate) size: Size,
+    /// Memory that decoding takes at most: the pixels as the file has them, and a converted copy.
+    pub(crate) decoding_bytes: u64,
+}
+
+/// Refuses a file of more than [`IMAGE_BYTES_MAX`].
+pub(crate) fn check_length(bytes: u64) -> Result<(), String> {
+    if bytes > IMAGE_BYTES_MAX {
+        let most = IMAGE_BYTES_MAX >> 20;
+        return Err(format!("the image has {bytes} bytes, expected at most {most} MiB; save it smaller"));
+    }
+    Ok(())
+}
+
+impl Header {
+    /// Reads the header of a whole file, and checks the limits. No pixel is decoded.
+    pub(crate) fn read(bytes: &[u8]) -> Result<Self, String> {
+        check_length(bytes.len() as u64)?;
+        let format = format_of(bytes)?;
+        let ((width, height), orientation, stored) = guarded(format, || {
+            let mut decoder = decoder(bytes, format)?;
+            Ok((decoder.dimensions(), decoder.orientation()?, decoder.total_bytes()))
+        })?;
+        let pixels = u64::from(width) * u64::from(height);
+        if !(1..=IMAGE_PIXELS_MAX).contains(&pixels) {
+            let most = IMAGE_PIXELS_MAX / 1_000_000;
+            return Err(format!(
+                "the image has {width} × {height} pixels, expected 1 to {most} million; save it smaller"
+            ));
+        }
+        if format == ImageFormat::Jpeg && !reaches_end_marker(bytes) {
+            return Err(damaged(format, "it ends before its last marker"));
+        }
+        let (width, height) = if swaps_sides(orientation) { (height, width) } else { (width, height) };
+        let size = Size { width: width as usize, height: height as usize };
+        Ok(Self { format, size, decoding_bytes: 2 * stored + 4 * pixels })
+    }
+
+    /// Decodes the file that has this header: upright, and over white where it is transparent. Of
+    /// several frames or pages it takes the first.
+    pub(crate) fn decode(self, bytes: &[u8]) -> Result<Pixels, String> {
+        let image = guarded(self.format, || {
+            let mut decoder = decoder(bytes, self.format)?;
+            let orientation = decoder.orientation()?;
+            let mut image = DynamicImage::from_decoder(decoder)?;
+            image.apply_orientation(orientation);
+            Ok(image)
+        })?;
+        let bytes = if image.color().has_alpha() {
+            image.into_rgba8().into_raw().as_chunks().0.iter().flat_map(over_white).collect()
+        } else {
+            image.into_rgb8().into_raw()
+        };
+        Ok(Pixels { size: self.size, bytes })
+    }
+}
+
+fn format_of(bytes: &[u8]) -> Result<ImageFormat, String> {
+    use ImageFormat::{Bmp, Gif, Jpeg, Png, Tiff, WebP};
+    match image::guess_format(bytes) {
+        Ok(format @ (Png | Jpeg | WebP | Gif | Bmp | Tiff)) => Ok(format),
+        _ if bytes.is_empty() => Err("the image is an empty file".into()),
+        _ if bytes.starts_with(b"version https://git-lfs") => {
+            Err("the image is a pointer of Git LFS; run `git lfs pull`".into())
+        }
+        _ => Err("the image is no PNG, JPEG, WebP, GIF, BMP or TIFF; convert it to one of them".into()),
+    }
+}
+
+fn decoder(bytes: &[u8], format: ImageFormat) -> Result<impl ImageDecoder, ImageError> {
+    let mut reader = ImageReader::with_format(Cursor::new(bytes), format);
+    let mut limits = Limits::default();
+    limits.max_alloc = Some(2 * PIXEL_BYTES_MAX * IMAGE_PIXELS_MAX);
+    reader.limits(limits);
+    reader.into_decoder()
+}
+
+/// Runs a decoder, whose errors and panics mean a damaged file.
+fn guarded<T>(format: ImageFormat, read: impl FnOnce() -> Result<T, ImageError>) -> Result<T, String> {
+    let outcome = catch_unwind(AssertUnwindSafe(read));
+    outcome.map_err(|_| damaged(format, "its decoder failed"))?.map_err(|error| match error {
+        ImageError::Unsupported(_) | ImageError::Limits(_) => {
+            format!("the image cannot be read ({error}); save it again as PNG or JPEG")
+        }
+        _ => damaged(format, &error.to_string()),
+    })
+}
+
+fn damaged(format: ImageFormat, why: &str) -> String {
+    let name = format!("{format:?}").to_uppercase();
+    format!("the image is a {name} file that is cut short or damaged ({}); replace it", why.trim())
+}
+
+fn swaps_sides(orientation: Orientation) -> bool {
+    use Orientation::{Rotate90, Rotate90FlipH, Rotate270, Rotate270FlipH};
+    matches!(orientation, Rotate90 | Rotate270 | Rotate90FlipH | Rotate270FlipH)
+}
+
+/// Returns whether the segments of a JPEG file lead to its end (ITU-T T.81, B.1). The decoder would
+/// fill the missing lines of a cut file in silence.
+fn reaches_end_marker(bytes: &[u8]) -> bool {
+    let mut rest = bytes;
+    while let Some(at) = rest.iter().position(|byte| *byte == 0xFF) {
+        rest = &rest[at + 1..];
+        match *rest {
+            [0xD9, ..] => return true,
+            // A stuffed byte, a fill byte, or a marker without a segment.
+            [0x00 | 0x01 | 0xFF | 0xD0..=0xD8, ..] => {}
+            [_, high, low, ..] => {
+                rest = rest.get(1 + usize::from(u16::from_be_bytes([high, low]))..).unwrap_or_default();
+            }
+            _ => break,
+        }
+    }
+    false
+}
+
+fn over_white(&[red, green, blue, alpha]: &[u8; 4]) -> [u8; 3] {
+    let alpha = u32::from(alpha);
+    [red, green, blue].map(|byte| ((u32::from(byte) * alpha + 255 * (255 - alpha) + 127) / 255) as u8)
+}

@@ -1,0 +1,17 @@
+//! Items that only Fleetune's own crates share. They are not offered to other programs, and change
+//! in any version.
+
+pub use crate::budget::DECODING_BYTES_MAX;
+pub use crate::encode::png;
+pub use crate::image::Image;
+pub use crate::model_image::ModelImage;
+
+/// The images that this process has met, by their hash.
+pub mod known {
+    pub use crate::known::{add_bytes, add_file, add_pack, confine, get, is_confined};
+}
+
+/// Files of many images, in which they travel with a job.
+pub mod pack {
+    pub use crate::pack::{find, group, write};
+}

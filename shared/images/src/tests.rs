@@ -1,0 +1,214 @@
+//! Pixels against those of Pillow and transformers (`tests/fixtures/vision`), and damaged files.
+
+use std::io::Cursor;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use fleetune_spec::internal::vision::{Filter, ImageProcessor, Size, VisionSpec};
+use fleetune_test_support::in_child_process;
+use proptest::prelude::*;
+use proptest::test_runner::{Config, RngSeed};
+use safetensors::SafeTensors;
+use serde_json::{Value, json};
+
+use crate::internal::{Image, ModelImage, known, pack, png};
+use crate::pixels::Pixels;
+
+fn fixture(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/vision").join(path)
+}
+
+fn file(name: &str) -> Vec<u8> {
+    std::fs::read(fixture("pixels").join(name)).unwrap()
+}
+
+fn decoded(name: &str) -> Pixels {
+    Image::of_bytes(file(name)).unwrap().with_pixels(0, |pixels| pixels).unwrap()
+}
+
+/// Returns a file of one colour.
+fn plain(colour: u32) -> Vec<u8> {
+    png(Size { width: 2, height: 1 }, &colour.to_le_bytes()[..3].repeat(2)).unwrap()
+}
+
+#[test]
+fn files_decode_upright_and_over_white_as_in_pillow() {
+    let all = file("pixels.safetensors");
+    let mut compared = 0;
+    for (key, expected) in SafeTensors::deserialize(&all).unwrap().tensors() {
+        let Some(name) = key.strip_prefix("decoded.") else { continue };
+        let Pixels { size, bytes } = decoded(name);
+        assert_eq!(expected.shape(), [size.height, size.width, 3], "{name}");
+        let off = bytes.iter().zip(expected.data()).map(|(a, b)| a.abs_diff(*b)).max().unwrap();
+        let is_lossy = name.ends_with(".jpg") && name != "png-named.jpg" || name == "lossy.webp";
+        assert!(off <= if is_lossy { 4 } else { 0 }, "{name} is off by {off}");
+        compared += 1;
+    }
+    assert_eq!(compared, 24);
+}
+
+#[test]
+fn resizing_gives_the_bytes_of_pillow() {
+    let all = file("pixels.safetensors");
+    let all = SafeTensors::deserialize(&all).unwrap();
+    for filter in [Filter::Bilinear, Filter::Bicubic, Filter::Lanczos] {
+        for (width, height) in [(24, 16), (53, 12), (80, 64), (16, 48)] {
+            let key = format!("pillow.{filter:?}.{width}x{height}").to_lowercase();
+            let resized = decoded("rgb.png").resized(Size { width, height }, filter);
+            assert_eq!(resized.bytes, all.tensor(&key).unwrap().data(), "{key}");
+        }
+    }
+}
+
+/// The order of the patches differs by family, and the tests of the towers check it.
+#[test]
+fn patches_have_the_values_of_transformers() {
+    for family in [
+        "gemma3", "gemma4", "gemma4_large", "gemma4_unified", "idefics3", "mistral3", "qwen2_5_vl",
+        "qwen3_5", "qwen3_vl",
+    ] {
+        let folder = fixture(family);
+        let text = |name: &str| std::fs::read_to_string(folder.join(name)).ok();
+        let tower = VisionSpec::from_hf_config(&text("model/config.json").unwrap()).unwrap().unwrap();
+        let files = ImageProcessor::FILES.map(|name| text(&format!("model/{name}")));
+        let processor = ImageProcessor::read(&tower, files.each_ref().map(Option::as_deref)).unwrap();
+        let reference = std::fs::read(folder.join("reference.safetensors")).unwrap();
+        let reference = SafeTensors::deserialize(&reference).unwrap();
+        let rows = text("rows.jsonl").unwrap();
+        let row: Value = serde_json::from_str(rows.lines().next().unwrap()).unwrap();
+        let image = known::add_file(&folder.join(row["images"][0].as_str().unwrap())).unwrap();
+        let image = ModelImage::new(image, Arc::new(processor)).unwrap();
+        let mut found = image.patches().unwrap();
+        assert_eq!(found.len(), image.layout().patches() * tower.patch_values(), "{family}");
+        let expected = reference.tensor("rows.0.pixel_values").unwrap();
+        let expected = expected.data().as_chunks().0.iter().map(|it| f32::from_le_bytes(*it));
+        // Padding follows the patches.
+        let mut expected = Vec::from_iter(expected.take(found.len()));
+        found.sort_by(f32::total_cmp);
+        expected.sort_by(f32::total_cmp);
+        let off = found.iter().zip(&expected).map(|(a, b)| (a - b).abs()).fold(0.0, f32::max);
+        assert!(off <= 1e-6, "{family} is off by {off}");
+    }
+}
+
+#[test]
+fn a_cut_file_is_refused_in_every_format() {
+    let check = |bytes: &[u8]| Image::of_bytes(bytes.to_vec()).and_then(|image| image.check());
+    assert!(check(&file("cut-short.jpg")).unwrap_err().contains("JPEG file that is cut short"));
+    for name in ["rgb.png", "progressive.jpg", "lossless.webp", "lossy.webp", "plain.bmp", "lzw.tiff"] {
+        let whole = file(name);
+        check(&whole).unwrap();
+        assert!(check(&whole[..whole.len() * 2 / 3]).is_err(), "{name}");
+    }
+    assert!(check(&file("two-frames.gif")[..1200]).is_err());
+    assert!(check(b"<svg/>").unwrap_err().contains("is no PNG"));
+}
+
+#[test]
+fn a_huge_image_is_refused_from_its_header() {
+    let mut bmp = file("plain.bmp");
+    for side in [18, 22] {
+        bmp[side..side + 4].copy_from_slice(&60_000_u32.to_le_bytes());
+    }
+    let allocated = allocation_counter::measure(|| {
+        assert!(Image::of_bytes(bmp).unwrap_err().contains("60000 × 60000 pixels"));
+    });
+    assert!(allocated.bytes_max < 1 << 20, "{allocated:?}");
+}
+
+#[test]
+fn only_data_urls_and_known_hashes_are_images() {
+    let image = Image::of_bytes(plain(1)).unwrap();
+    let url = image.to_data_url().unwrap();
+    assert_eq!(Image::of_cell(&json!(url.trim_end_matches('='))).unwrap(), image);
+    for other in ["https://example.org/a.png", "file:///a.png", "a.png", ""] {
+        assert!(Image::of_cell(&json!(other)).unwrap_err().contains("no URL is fetched"));
+    }
+    let cell = image.to_cell(Some("a.png"));
+    assert!(Image::of_cell(&cell).unwrap_err().contains("not among the inputs"));
+    known::add_bytes(&plain(1)).unwrap();
+    assert_eq!(*Image::of_cell(&cell).unwrap().bytes().unwrap(), *plain(1));
+}
+
+#[test]
+fn a_file_that_changes_after_it_was_read_is_noticed() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("a.png");
+    std::fs::write(&path, plain(2)).unwrap();
+    let image = known::add_file(&path).unwrap();
+    std::fs::write(&path, plain(3)).unwrap();
+    assert!(image.check().unwrap_err().contains("a.png: it has changed"));
+}
+
+#[test]
+fn a_confined_process_reads_packs_and_no_path() {
+    in_child_process(&[], || {
+        let images = [4, 5].map(|colour| Image::of_bytes(plain(colour)).unwrap());
+        let mut file = tempfile::NamedTempFile::new().unwrap();
+        pack::write(&images, &mut file).unwrap();
+        assert_eq!(pack::find(&mut file, &images[1].hash()).unwrap().as_ref(), Some(&images[1]));
+        known::confine();
+        known::add_pack(file.path()).unwrap();
+        assert_eq!(*known::get(&images[1].hash()).unwrap().bytes().unwrap(), *plain(5));
+        assert!(known::add_file(&fixture("pixels/rgb.png")).unwrap_err().contains("a job opens none"));
+    });
+}
+
+#[test]
+fn a_changed_image_changes_one_pack() {
+    // Bytes after the end of a PNG file are ignored.
+    let large = |colour| Image::of_bytes([plain(colour), vec![0; 2 << 20]].concat()).unwrap();
+    let mut images = Vec::from_iter((100..140).map(large));
+    let before = pack::group([images.clone(), images.clone()].concat());
+    assert_eq!(before.concat(), images);
+    assert!(before.len() > 2, "{}", before.len());
+    images[17] = large(99);
+    assert_eq!(pack::group(images).iter().filter(|pack| !before.contains(pack)).count(), 1);
+}
+
+#[test]
+fn a_thumbnail_is_a_new_upright_file() {
+    let original = Image::of_bytes(file("exif-6.jpg")).unwrap();
+    let thumbnail = original.thumbnail(20).unwrap();
+    assert!(!thumbnail.windows(4).any(|bytes| bytes == b"Exif"));
+    assert_eq!(Image::of_bytes(thumbnail).unwrap().size(), Size { width: 13, height: 20 });
+}
+
+fn damage(mut bytes: Vec<u8>, changes: Vec<(prop::sample::Index, u8)>) -> Vec<u8> {
+    for (at, byte) in changes {
+        *at.get_mut(&mut bytes) = byte;
+    }
+    bytes
+}
+
+proptest! {
+    #![proptest_config(Config { cases: 200, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..Config::default() })]
+
+    #[test]
+    fn a_damaged_file_gives_its_stated_size_or_an_error(
+        name in prop::sample::select(vec![
+            "alpha.png", "exif-5.jpg", "progressive.jpg", "lossless.webp", "lossy.webp", "plain.bmp",
+            "lzw.tiff", "two-frames.gif",
+        ]),
+        changes in prop::collection::vec(any::<(prop::sample::Index, u8)>(), 1..6),
+    ) {
+        let image = Image::of_bytes(damage(file(name), changes));
+        if let Some(image) = image.ok().filter(|image| image.size().area() < 1 << 18)
+            && let Ok(bytes) = image.with_pixels(0, |pixels| pixels.bytes.len())
+        {
+            prop_assert_eq!(bytes, 3 * image.size().area());
+        }
+    }
+
+    #[test]
+    fn a_damaged_pack_never_gives_another_image(
+        changes in prop::collection::vec(any::<(prop::sample::Index, u8)>(), 1..4),
+    ) {
+        let images = [6, 7].map(|colour| Image::of_bytes(plain(colour)).unwrap());
+        let mut bytes = Vec::new();
+        pack::write(&images, &mut bytes).unwrap();
+        if let Ok(Some(found)) = pack::find(&mut Cursor::new(damage(bytes, changes)), &images[1].hash()) {
+            prop_assert_eq!(&found, &images[1]);
+        }
+    }
+}
