@@ -10,6 +10,7 @@ use fleetune_compute::tensor::Tensor;
 
 use crate::Result;
 use crate::base::{Base, ModuleId};
+use crate::images::PassImages;
 use crate::parameters::Weights;
 use crate::terms::{ModuleTerms, Terms};
 use crate::trainable::Parameter;
@@ -19,6 +20,8 @@ pub(crate) struct DecodeContext<'a> {
     pub(crate) batch: Batch<'a>,
     /// Angles of each of the graph's rotary embeddings.
     pub(crate) rotaries: Vec<Rotary>,
+    /// The image tokens among the rows, if any.
+    pub(crate) images: Option<PassImages>,
     /// Rows and cached keys of each sequence.
     pub(crate) spans: Vec<PagedSpan<'a>>,
     /// Rows and cached states of each sequence.

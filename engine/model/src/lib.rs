@@ -15,6 +15,7 @@
 //! | [`adapter`] | files of an adapter, and its computation in a linear layer |
 //! | `base`, `parameters` | the tensors of each module, and those of an adapter in their place |
 //! | `graph` | the forward, backward and decoding pass over the operations of all blocks |
+//! | `input`, `images` | embeddings and positions of a pass, and what images change in them |
 //! | `layers` | the operations that have weights or state |
 //! | [`decode`] | batched decoding: queue, paged KV cache, sampling |
 //! | [`generate`] | texts and conversations on top of it |
@@ -32,6 +33,8 @@ mod final_norm;
 pub mod generate;
 mod graph;
 mod head;
+mod images;
+mod input;
 #[doc(hidden)]
 pub mod internal;
 mod labelled;

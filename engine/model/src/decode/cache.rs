@@ -3,6 +3,7 @@
 use fleetune_compute::ops::KvBlocks;
 use fleetune_compute::tensor::{DType, Tensor};
 
+use super::image_cache::ImageCache;
 use crate::{Model, Result};
 
 /// The caches of a model's graph, on its device.
@@ -14,6 +15,8 @@ pub(crate) struct PagedCache {
     pub(crate) index_keys: Vec<Tensor>,
     /// f32 `[slots, state_elements]` of each recurrence. A slot belongs to one sequence in every layer.
     pub(crate) states: Vec<Tensor>,
+    /// Rows of the images that the next pass reads.
+    pub(crate) images: ImageCache,
     blocks: usize,
     slots: usize,
 }

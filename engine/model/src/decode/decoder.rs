@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use fleetune_compute::memory;
 use fleetune_compute::ops::sampling::Samples;
 use fleetune_data::internal::Tokens;
+use fleetune_spec::internal::vision::ImageMask;
 use fleetune_spec::model_spec::Mixer;
 use fleetune_spec::{DecodeLimits, ModelSpec, RopeScaling};
 
@@ -188,8 +189,14 @@ impl Decoder {
     /// stays usable.
     pub fn step(&mut self, model: &Model) -> Vec<(SequenceId, Event)> {
         self.scores.clear();
-        let plan = self.queue.plan();
+        let mut plan = self.queue.plan();
         let mut events = self.start(&plan);
+        // An image that cannot be read fails only its own answer.
+        plan.retain(|planned| {
+            let prepared = self.prepare_images(model, planned);
+            prepared.map_err(|error| events.push((planned.id, Event::Failed(error)))).is_ok()
+        });
+        self.cache.images.free_unused();
         match self.pass(model, &plan, &mut events) {
             Ok(outcomes) => {
                 for (planned, next) in plan.iter().zip(outcomes) {
@@ -229,6 +236,13 @@ impl Decoder {
             events.push((*id, Event::Started { cached_tokens: positions.start }));
         }
         events
+    }
+
+    /// Runs the tower for the images among the tokens of `planned`.
+    fn prepare_images(&mut self, model: &Model, planned: &Planned) -> Result<()> {
+        let tokens = self.queue.get(planned.id).tokens.part(planned.positions.clone());
+        let adapter = self.answers[&planned.id].request.adapter.as_deref().unwrap_or(&self.attached);
+        self.cache.images.prepare(model, adapter, tokens.image_runs())
     }
 
     /// Computes `plan`, and returns what follows for each of its sequences.
@@ -313,6 +327,7 @@ pub fn submit(
     request: Tokens<Request>,
 ) -> Result<SequenceId> {
     request.check(model, &decoder.limits)?;
+    let is_two_way = !request.image_runs().is_empty() && model.vision()?.mask != ImageMask::Causal;
     let prompt = request.map_ref(|request| request.prompt.clone());
     let mut request = Request { prompt: Vec::new(), ..request.into_holder() };
     let tokens = prompt.len();
@@ -320,6 +335,9 @@ pub fn submit(
     let adapter = request.adapter.as_deref().unwrap_or(&decoder.attached).id;
     let shares = request.prompt_logprobs.is_none();
     let id = decoder.queue.submit(prompt, (adapter, request.cache_salt), shares, owner);
+    if is_two_way {
+        decoder.queue.keep_images_whole(id);
+    }
     decoder.answers.insert(id, Answer::new(request, tokens));
     Ok(id)
 }

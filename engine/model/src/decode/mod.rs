@@ -15,6 +15,7 @@ mod blocks;
 pub(crate) mod cache;
 pub(crate) mod decoder;
 pub(crate) mod driver;
+mod image_cache;
 pub(crate) mod pass;
 mod queue;
 mod request;

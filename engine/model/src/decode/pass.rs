@@ -7,8 +7,9 @@ use fleetune_data::internal::Tokens;
 
 use super::cache::PagedCache;
 use crate::batch::{Batch, DecodeContext};
-use crate::decoder::InputPart;
 use crate::graph::decode::hidden;
+use crate::images::{InputPart, PassImages};
+use crate::input::Input;
 use crate::resident::ResidentAdapter;
 use crate::{Model, Result};
 
@@ -33,7 +34,7 @@ impl Run<'_> {
     /// Returns its new tokens.
     fn part(&self) -> InputPart<'_> {
         let tokens = self.text.part(self.position..self.text.len());
-        InputPart { tokens, position: self.position, length: self.length }
+        InputPart { before: self.text.part(0..self.position), tokens, length: self.length }
     }
 }
 
@@ -41,6 +42,7 @@ impl Model {
     /// Computes `runs`, in which those of one adapter should be neighbours, and writes their keys,
     /// values and states to `cache`. Calls `each` with logits (`[rows, V]`, on the device) and the
     /// run and position of each row, in order. Logits exist for `rows_max` positions at a time.
+    /// `cache` must have the rows of the images among the new tokens.
     ///
     /// Returns the index and score of each run of a reward model that ends its sequence without logits.
     pub(crate) fn decode(
@@ -63,7 +65,12 @@ impl Model {
         let terms = runs.iter().map(|run| (run.part().tokens.len(), &run.adapter.terms));
         let batch = Batch::new(ops, base, terms);
         let parts = Vec::from_iter(runs.iter().map(Run::part));
-        let (x, rotaries) = self.input(&parts, |ids| batch.embed(ids))?;
+        let Input { x, rotaries, images } = self.input(&parts, |ids| batch.embed(ids))?;
+        let from_cache = |images: &PassImages| {
+            images.placed_by(|run, image| Ok((cache.images.get(runs[run].adapter, image)?, 0)))
+        };
+        let placed = images.as_ref().map(from_cache).transpose()?.unwrap_or_default();
+        placed.write_input(&x)?;
         let slot = |(span, run): (&PagedSpan<'_>, &Run<'_>)| StateSpan {
             rows: span.rows.clone(),
             slot: run.slot,
@@ -72,6 +79,7 @@ impl Model {
         let pass = DecodeContext {
             batch,
             rotaries,
+            images,
             slots: spans.iter().zip(runs).map(slot).collect(),
             spans,
             texts: runs.iter().map(|run| *run.text).collect(),
@@ -79,7 +87,7 @@ impl Model {
             index_keys: &cache.index_keys,
             states: &cache.states,
         };
-        let x = hidden(&pass, &self.graph, x)?;
+        let x = hidden(&pass, &self.graph, x, &placed)?;
 
         for wanted in wanted.chunks(rows_max) {
             let batch = Batch::new(

@@ -11,14 +11,15 @@ use super::plain;
 use super::values::Values;
 use crate::Result;
 use crate::batch::DecodeContext;
+use crate::images::PlacedRows;
 use crate::layers::norm::Norm;
 use crate::layers::router::Router;
 use crate::layers::{attention, experts, lookup, recurrent, scale};
 
 /// Computes the input of the final norm from the scaled embeddings `x`, and updates the caches of `pass`.
-pub(crate) fn hidden(pass: &DecodeContext<'_>, graph: &Graph, x: Tensor) -> Result<Tensor> {
+pub(crate) fn hidden(pass: &DecodeContext<'_>, graph: &Graph, x: Tensor, images: &PlacedRows) -> Result<Tensor> {
     let (mut values, mut routing) = (DeferredValues::new(pass.batch.ops, graph, x), None);
-    for block in &graph.blocks {
+    for (number, block) in graph.blocks.iter().enumerate() {
         fleetune_compute::memory::check()?;
         for index in block.nodes.clone() {
             let current = &graph.nodes[index];
@@ -32,6 +33,7 @@ pub(crate) fn hidden(pass: &DecodeContext<'_>, graph: &Graph, x: Tensor) -> Resu
             }
             values.computed.free_after(graph, index, |_| false);
         }
+        images.add_after(pass.batch.ops, number, || values.compute_all()?.get(block.output))?;
         progress::advance();
     }
     values.compute_all()?.take(graph.output())

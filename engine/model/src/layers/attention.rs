@@ -37,7 +37,11 @@ pub(crate) fn forward(
 ) -> Result<(Tensor, AttentionSaved)> {
     let choose = |(op, x)| indexer::forward(pass, weights.base, &op, x);
     let mask = op.indexer.zip(x).map_or(Ok(None), choose)?;
-    let (out, lse) = pass.ops.attention(q, k, v, &shape(pass, op, mask.as_ref()))?;
+    let shape = shape(pass, op, mask.as_ref());
+    let (out, lse) = match pass.images.and_then(|images| images.two_way(op)) {
+        Some(two_way) => two_way.forward([q, k, v], &shape)?,
+        None => pass.ops.attention(q, k, v, &shape)?,
+    };
     if let Some(sinks) = op.sinks {
         pass.ops.gates().add_sinks(&out, &lse, weights.get(sinks).weight.value())?;
     }
@@ -57,7 +61,11 @@ pub(crate) fn backward(
     if let Some(sinks) = op.sinks.and_then(|id| parameters.get_mut(id).weight.trained_mut()) {
         sinks.accumulate(ops, ops.gates().sinks_backward(dout, out, lse, &sinks.value)?)?;
     }
-    Ok(ops.attention_backward(dout, q, k, v, out, lse, &shape(pass, op, mask.as_ref()))?.into())
+    let shape = shape(pass, op, mask.as_ref());
+    match pass.images.and_then(|images| images.two_way(op)) {
+        Some(two_way) => two_way.backward(dout, [q, k, v], out, lse, &shape),
+        None => Ok(ops.attention_backward(dout, q, k, v, out, lse, &shape)?.into()),
+    }
 }
 
 /// Adds keys and values to those of earlier tokens in the cache, and returns the output.
@@ -73,5 +81,10 @@ pub(crate) fn decode(
     let (sinks, spans) = (sinks.map(|id| pass.batch.base.get(id).weight.value()), &pass.spans);
     let shape =
         PagedShape { heads, kv_heads, head_dim, spans, window, scale, soft_cap, sinks, mask };
-    DeferredRows::attention(pass.batch.ops, qkv, &pass.keys[cache], &shape)
+    let (ops, cache) = (pass.batch.ops, &pass.keys[cache]);
+    let Some(two_way) = pass.images.as_ref().and_then(|images| images.two_way(op)) else {
+        return DeferredRows::attention(ops, qkv, cache, &shape);
+    };
+    let [q, k, v] = qkv.map(|rows| rows.compute(ops));
+    two_way.paged([&q?, &k?, &v?], cache, &shape)
 }

@@ -10,15 +10,26 @@ use crate::Result;
 use crate::base::ModuleId;
 use crate::batch::DecodeContext;
 use crate::context::ForwardContext;
+use crate::images::PassImages;
 use crate::layers::{embedding, recurrent};
 use crate::parameters::{Parameters, Weights};
 use crate::trainable::Parameter;
 
 /// Returns the rows for the examples of a training pass.
 fn rows(pass: &ForwardContext<'_>, hash: Option<&NGramHash>) -> Result<Vec<u32>> {
-    let (Some(hash), mut rows) = (hash, Vec::new()) else { return Ok(pass.ids.to_vec()) };
+    let (Some(hash), mut rows) = (hash, Vec::new()) else {
+        return Ok(own_rows(pass.ids.to_vec(), pass.images));
+    };
     recurrent::sequences(pass)?.into_iter().for_each(|it| hash.rows(&pass.ids[it], 0, &mut rows));
     Ok(rows)
+}
+
+/// Returns the rows of the tokens `ids` of a pass. Those of images get the padding token's, as in Gemma 4.
+fn own_rows(mut ids: Vec<u32>, images: Option<&PassImages>) -> Vec<u32> {
+    if let Some(images) = images {
+        images.pad(&mut ids);
+    }
+    ids
 }
 
 /// Returns `rows` of `table`, those of each of `tokens` tokens side by side.
@@ -71,5 +82,6 @@ pub(crate) fn decode(
             None => rows.extend(&text[span.position..]),
         }
     }
+    let rows = if hash.is_none() { own_rows(rows, pass.images.as_ref()) } else { rows };
     gather(pass.batch.ops, &pass.batch.base.get(id).weight, &rows, tokens)
 }

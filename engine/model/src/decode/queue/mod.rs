@@ -2,7 +2,8 @@
 //!
 //! 1. Every running answer gets its next token. If blocks run out, the youngest answer of the owner
 //!    with the most gives up its own and is computed again later.
-//! 2. Prompts get the rest of the pass, in chunks.
+//! 2. Prompts get the rest of the pass, in chunks. A chunk grows to the end of an image whose tokens see
+//!    each other.
 //! 3. Waiting requests enter within the token budget: first those of the owner with the fewest
 //!    places, then with the fewest tokens served (virtual token counters, arXiv 2401.00588). One that
 //!    has waited for long takes the place of an owner with at least two more.
@@ -128,6 +129,13 @@ impl Queue {
         id
     }
 
+    /// Lets no pass end inside an image of a sequence.
+    pub(super) fn keep_images_whole(&mut self, id: SequenceId) {
+        if let Some(sequence) = self.sequences.get_mut(&id) {
+            sequence.has_two_way_images = true;
+        }
+    }
+
     /// Removes a sequence, if it exists, and releases its blocks.
     pub(super) fn remove(&mut self, id: SequenceId) {
         let Some(mut sequence) = self.sequences.remove(&id) else { return };
@@ -187,8 +195,9 @@ impl Queue {
         }
         let planned = |(id, sequence, count): (SequenceId, &Sequence, usize)| {
             let more = (sequence.pending() - count).min(budget);
-            budget -= more;
-            Planned { id, positions: sequence.computed..sequence.computed + count + more }
+            let positions = sequence.computed..sequence.end_of_pass(count + more);
+            budget = budget.saturating_sub(positions.len() - count);
+            Planned { id, positions }
         };
         parts.into_iter().map(planned).filter(|it| !it.positions.is_empty()).collect()
     }

@@ -32,6 +32,8 @@ pub(in crate::decode) struct Sequence {
     prefixes: Vec<Prefix>,
     /// See [`super::Shape::window`].
     window: Option<usize>,
+    /// Whether the tokens of each of its images see each other, so that no pass may end inside one.
+    pub(super) has_two_way_images: bool,
 }
 
 /// Standing of a sequence among the others.
@@ -67,12 +69,23 @@ impl Sequence {
             long_rope: false,
             prefixes,
             window,
+            has_two_way_images: false,
         }
     }
 
     /// Returns the number of tokens that still need a pass.
     pub(super) fn pending(&self) -> usize {
         self.tokens.len() - self.computed
+    }
+
+    /// Returns the end of a pass that computes at least `count` more tokens.
+    pub(super) fn end_of_pass(&self, count: usize) -> usize {
+        let end = self.computed + count;
+        if count == 0 || !self.has_two_way_images {
+            return end;
+        }
+        let cut = self.tokens.image_runs().iter().find(|run| run.tokens.contains(&(end - 1)));
+        cut.map_or(end, |run| run.tokens.end)
     }
 
     /// Names the blocks that have become full, and all of them anew if `long_rope` has changed.

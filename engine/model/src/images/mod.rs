@@ -1,0 +1,128 @@
+//! What images change in a pass of the text model: the rows of their tokens, positions, and the keys
+//! that those tokens see.
+
+mod placed_rows;
+mod positions;
+
+use std::sync::Arc;
+
+use fleetune_compute::internal::TwoWayAttention;
+use fleetune_compute::ops::Backend;
+use fleetune_data::internal::{ImageRun, Tokens};
+use fleetune_images::internal::ModelImage;
+use fleetune_spec::ModelSpec;
+use fleetune_spec::internal::vision::ImageMask;
+use fleetune_spec::model_spec::graph::AttentionOp;
+
+pub(crate) use self::placed_rows::PlacedRows;
+pub(crate) use self::positions::rotary_of_axes;
+use crate::tower::ImageRows;
+use crate::{EngineError, Result};
+
+/// Tokens of one sequence that a pass computes.
+pub(crate) struct InputPart<'a> {
+    /// The sequence's tokens before them.
+    pub(crate) before: Tokens<&'a [u32]>,
+    pub(crate) tokens: Tokens<&'a [u32]>,
+    /// Tokens of the whole sequence so far, which select the frequencies of LongRoPE.
+    pub(crate) length: usize,
+}
+
+/// The image tokens of a pass.
+#[derive(Debug)]
+pub(crate) struct PassImages {
+    /// Runs among the rows of the pass, each with the index of its part.
+    runs: Vec<(usize, ImageRun)>,
+    mask: ImageMask,
+    /// Attention of the blocks in which an image's tokens see each other.
+    two_way: Option<TwoWayAttention>,
+    /// Token that tables of the blocks look up for an image.
+    padding: u32,
+}
+
+impl PassImages {
+    /// Finds the images of `parts`, of which there must be some.
+    pub(crate) fn new(
+        ops: &dyn Backend,
+        spec: &ModelSpec,
+        mask: ImageMask,
+        parts: &[InputPart<'_>],
+    ) -> Result<Self> {
+        let (mut runs, mut first) = (Vec::new(), 0);
+        for (index, part) in parts.iter().enumerate() {
+            for run in part.tokens.image_runs() {
+                let tokens = first + run.tokens.start..first + run.tokens.end;
+                runs.push((index, ImageRun { tokens, ..run.clone() }));
+            }
+            first += part.tokens.len();
+        }
+        let two_way = match mask {
+            ImageMask::Causal => None,
+            _ => Some(TwoWayAttention::new(ops, last_keys(parts)?)?),
+        };
+        Ok(Self { runs, mask, two_way, padding: spec.pad_token_id.unwrap_or(0) })
+    }
+
+    /// Returns the attention of a block, unless it is causal.
+    pub(crate) fn two_way(&self, op: &AttentionOp) -> Option<&TwoWayAttention> {
+        if self.mask == ImageMask::SlidingBlocks && op.window.is_none() {
+            return None;
+        }
+        self.two_way.as_ref()
+    }
+
+    /// Replaces the ids of image tokens among those of the pass by the padding token.
+    pub(crate) fn pad(&self, ids: &mut [u32]) {
+        self.runs.iter().for_each(|(_, run)| ids[run.tokens.clone()].fill(self.padding));
+    }
+
+    /// Returns each image once, so that sequences with the same image share its pass of the tower.
+    pub(crate) fn distinct(&self) -> Vec<Arc<ModelImage>> {
+        let mut images = Vec::new();
+        for (_, run) in &self.runs {
+            if !images.contains(&run.image) {
+                images.push(run.image.clone());
+            }
+        }
+        images
+    }
+
+    /// Assigns the rows of [`Self::distinct`] to their tokens.
+    pub(crate) fn placed(&self, all: &ImageRows) -> Result<PlacedRows> {
+        let distinct = self.distinct();
+        self.placed_by(|_, image| {
+            let before = distinct.iter().take_while(|other| ***other != *image);
+            Ok((all, before.map(|other| other.layout().tokens()).sum()))
+        })
+    }
+
+    /// Assigns rows to their tokens. `find` returns, for the index of a part and an image in it, rows
+    /// that have those of the image, and the first of these.
+    pub(crate) fn placed_by<'a>(
+        &self,
+        find: impl Fn(usize, &ModelImage) -> Result<(&'a ImageRows, usize)>,
+    ) -> Result<PlacedRows> {
+        let mut placed = PlacedRows::default();
+        for (part, run) in &self.runs {
+            let (rows, first) = find(*part, &run.image)?;
+            placed.push(run.tokens.clone(), rows, first + run.first_row)?;
+        }
+        Ok(placed)
+    }
+}
+
+/// Returns for each row the position of the last key that it sees, if the tokens of an image see each other.
+fn last_keys(parts: &[InputPart<'_>]) -> Result<Vec<u32>> {
+    let mut all = Vec::new();
+    for InputPart { before, tokens, .. } in parts {
+        let mut keys = Vec::from_iter((before.len() as u32..).take(tokens.len()));
+        for run in tokens.image_runs() {
+            if run.rows().end < run.image.layout().tokens() {
+                return Err(EngineError::internal("a pass ends inside an image whose tokens see each other"));
+            }
+            keys[run.tokens.clone()].fill((before.len() + run.tokens.end - 1) as u32);
+        }
+        all.extend(keys);
+    }
+    Ok(all)
+}

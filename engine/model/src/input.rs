@@ -1,0 +1,67 @@
+//! The input of the first block. Tokens enter every pass here, in training and in decoding.
+
+use std::sync::Arc;
+
+use fleetune_compute::ops::{Frequencies, Rotary};
+use fleetune_compute::tensor::Tensor;
+use fleetune_images::internal::ModelImage;
+use fleetune_spec::model_spec::Rope;
+
+use crate::adapter::tower::TowerAdapter;
+use crate::decoder::scaled;
+use crate::images::{InputPart, PassImages, rotary_of_axes};
+use crate::tower::ImageRows;
+use crate::{Model, Result};
+
+/// What a pass needs of its tokens.
+pub(crate) struct Input {
+    /// Scaled embeddings, `[T, H]`. The rows of images have yet to replace theirs.
+    pub(crate) x: Tensor,
+    /// Angles of each of the graph's rotary embeddings.
+    pub(crate) rotaries: Vec<Rotary>,
+    pub(crate) images: Option<PassImages>,
+}
+
+impl Model {
+    /// Returns the input for `parts`. `embed` looks ids up in the table of embeddings, as the adapters of
+    /// the pass change it.
+    pub(crate) fn input(
+        &self,
+        parts: &[InputPart<'_>],
+        embed: impl FnOnce(&[u32]) -> Result<Tensor>,
+    ) -> Result<Input> {
+        let has_images = parts.iter().any(|part| !part.tokens.image_runs().is_empty());
+        let follows_images = parts.iter().any(|part| !part.before.image_runs().is_empty());
+        let vision = (has_images || follows_images).then(|| self.vision()).transpose()?;
+        let rotary = |(frequencies, rope): (&Frequencies, &Rope)| {
+            if let Some(axes) = vision.and_then(|vision| vision.axes) {
+                return rotary_of_axes(frequencies, axes, parts);
+            }
+            let first_of_groups = parts.iter().flat_map(|part| {
+                (part.before.len()..).take(part.tokens.len()).map(move |position| {
+                    let first = position - position % rope.group_tokens;
+                    (first..first + 1, part.length)
+                })
+            });
+            Rotary::of_parts(frequencies, first_of_groups)
+        };
+        let rotaries = self.frequencies.iter().zip(&self.graph.ropes).map(rotary).collect();
+        let images = match vision {
+            Some(vision) if has_images => Some(PassImages::new(&*self.ops, &self.spec, vision.mask, parts)?),
+            _ => None,
+        };
+        let ids = Vec::from_iter(parts.iter().flat_map(|part| part.tokens.ids()).copied());
+        Ok(Input { x: scaled(embed(&ids)?, self.spec.embedding_scale())?, rotaries, images })
+    }
+
+    /// Returns the rows that the tower with `adapter` gives for `images`, without keeping anything for a
+    /// backward pass.
+    pub(crate) fn image_rows(
+        &self,
+        adapter: Option<&TowerAdapter>,
+        images: &[Arc<ModelImage>],
+    ) -> Result<ImageRows> {
+        let (ops, tower) = (&*self.ops, self.tower()?);
+        tower.rows(ops, tower.weights(ops, adapter)?, images)
+    }
+}
