@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use fleetune_compute::ops::{Backend, Frequencies, Rotary, Routes, RowOp, RowValues, Span};
+use fleetune_compute::ops::{Backend, Frequencies, Routes, RowOp, RowValues, Span};
 use fleetune_compute::tensor::Tensor;
-use fleetune_data::internal::{TokenBatch, Tokens};
+use fleetune_data::internal::TokenBatch;
 use fleetune_data::{IGNORED, MicroBatch};
-use fleetune_spec::model_spec::Rope;
 use fleetune_spec::model_spec::graph::Graph;
 use fleetune_spec::{MemoryPlan, ModelSpec};
 
@@ -17,10 +16,13 @@ use crate::context::ForwardContext;
 use crate::final_norm::FinalNorm;
 use crate::graph::host_inputs::HostInputs;
 use crate::graph::tape::Tape;
+use crate::images::{InputPart, LearningTower, PlacedRows};
+use crate::input::Input;
 use crate::layers::embedding;
 use crate::layers::linear::Linear;
 use crate::layers::router::ExpertLoad;
 use crate::parameters::{Parameters, Weights};
+use crate::tower::TowerPass;
 use crate::trainable::{Parameter, Trainable};
 use crate::weights::fingerprint::ModelFingerprint;
 use crate::weights::stored::Stored;
@@ -55,15 +57,6 @@ pub struct Model {
     pub router_aux_loss_coef: Option<f64>,
     /// Identity of the loaded base model, if it was computed; saved with adapters.
     pub fingerprint: Option<ModelFingerprint>,
-}
-
-/// Tokens of one sequence that a pass computes.
-pub(crate) struct InputPart<'a> {
-    pub(crate) tokens: Tokens<&'a [u32]>,
-    /// Number of the sequence's tokens before them.
-    pub(crate) position: usize,
-    /// Tokens of the whole sequence so far, which select the frequencies of LongRoPE.
-    pub(crate) length: usize,
 }
 
 impl Model {
@@ -170,13 +163,31 @@ impl Model {
         let bare = ForwardContext::without_rows(ops.as_ref(), &spec, &graph);
         let (pass, x) = self.begin(bare, self.parameters.weights(), batch)?;
         let pass = ForwardContext { noise: self.noise.filter(|_| !self.disable_dropout), ..pass };
-        let wanted = graph.wanted(|id| self.parameters.trained(id));
+        let adapter = &self.parameters.adapter.tower;
+        let learned_images = pass.images.as_ref().zip(adapter.trained());
+        let wanted = wanted_with_input(&graph, learned_images.is_some(), |id| self.parameters.trained(id));
         let (lowest, blocks, plan) =
             (graph.lowest_block(&wanted), graph.blocks.len(), self.memory_plan);
 
         if let (Some(alpha), Some(noise)) = (self.neftune_noise_alpha, self.noise) {
             noise.on_embeddings(pass.ops, alpha, &x, &pass.spans)?;
         }
+        let tower = learned_images.map(|_| self.tower()).transpose()?;
+        let tower_pass = tower.as_deref().zip(pass.images.as_ref());
+        let tower_pass = tower_pass
+            .map(|(tower, images)| TowerPass::new(tower, pass.ops, &images.distinct(), pass.noise))
+            .transpose()?;
+        let (images, learning) = match tower_pass.as_ref().zip(learned_images) {
+            Some((tower_pass, (images, trained))) => {
+                // The tower keeps as little as the block that keeps least.
+                let kept = plan.for_block(0, blocks);
+                let (rows, tape) = tower_pass.forward(trained, adapter.trained_parts(), kept)?;
+                let learning = LearningTower::new(tape, images, &rows)?;
+                (images.placed(&rows)?, Some(learning))
+            }
+            None => (self.untrained_images(&pass, self.parameters.weights())?, None),
+        };
+        images.write_input(&x)?;
         let (mut tape, mut load) =
             (Tape::new(&pass, x).offloading(self.host_inputs.clone()), ExpertLoad::default());
         let mut routed = |logits: &Tensor, routing: &Routes| {
@@ -185,7 +196,9 @@ impl Model {
         for block in 0..blocks {
             let kept = (block >= lowest).then(|| plan.for_block(block, blocks));
             tape.forward(self.parameters.weights(), block, kept, &mut routed)?;
+            images.add_after(pass.ops, block, || tape.block_output(block))?;
         }
+        drop(images);
 
         let (loss, dx) = head(self, &pass, &tape.output()?)?;
         let (load, balance) = load.finish(balancing.unwrap_or(0.0))?;
@@ -194,12 +207,22 @@ impl Model {
         parameters.trainables_of(after_blocks..graph.modules.len()).try_for_each(&mut *each)?;
         let mut tape = tape.reverse(wanted, dx, balance)?;
         for block in (lowest..blocks).rev() {
+            if let (Some(learning), Some(dx)) = (&learning, tape.block_gradient(block)) {
+                learning.collect_after(pass.ops, block, &dx)?;
+            }
             tape.backward(parameters, block, plan.for_block(block, blocks))?;
             parameters
                 .trainables_of(graph.blocks[block].modules.clone())
                 .try_for_each(&mut *each)?;
         }
         if let Some(dx) = tape.input_gradient()? {
+            if let Some(learning) = learning {
+                learning.backward(pass.ops, &mut parameters.adapter.tower, &dx)?;
+                parameters.adapter.tower.trainables_mut().try_for_each(&mut *each)?;
+            }
+            if let Some(images) = &pass.images {
+                images.clear_rows(&dx)?;
+            }
             let (ids, dx) = embedding::without_padding(pass.ops, pass.ids, dx, spec.pad_token_id)?;
             embedding::backward(pass.ops, parameters, &ids, &scaled(dx, spec.embedding_scale())?)?;
             parameters.trainables_of(0..1).try_for_each(each)?;
@@ -236,14 +259,23 @@ impl Model {
     pub(super) fn hidden(&self, weights: Weights<'_>, batch: &TokenBatch) -> Result<Tensor> {
         let bare = ForwardContext::without_rows(self.ops.as_ref(), &self.spec, &self.graph);
         let (pass, x) = self.begin(bare, weights, batch)?;
+        let images = self.untrained_images(&pass, weights)?;
+        images.write_input(&x)?;
         let mut tape = Tape::new(&pass, x);
         for block in 0..self.graph.blocks.len() {
             tape.forward(weights, block, None, &mut |_, _| Ok(()))?;
+            images.add_after(pass.ops, block, || tape.block_output(block))?;
         }
         tape.output()
     }
 
-    /// Returns `pass` with the rows of a checked batch, and the input of the first block.
+    /// Returns the rows of the images of a pass in which the tower gets no gradient.
+    fn untrained_images(&self, pass: &ForwardContext<'_>, weights: Weights<'_>) -> Result<PlacedRows> {
+        let Some(images) = &pass.images else { return Ok(PlacedRows::default()) };
+        images.placed(&self.image_rows(weights.adapter.map(|it| &it.tower), &images.distinct())?)
+    }
+
+    /// Returns `pass` with the rows of a checked batch, and their scaled embeddings.
     fn begin<'a>(
         &self,
         pass: ForwardContext<'a>,
@@ -256,36 +288,15 @@ impl Model {
         for (own, prefix) in batch.examples().zip(&batch.prefixes) {
             let span = Span { prefix: prefix.clone(), ..Span::causal(own.clone()) };
             parts.push(InputPart {
+                before: all.part(prefix.clone()),
                 tokens: all.part(own),
-                position: span.key_offset(),
                 length: span.keys(),
             });
             spans.push(span);
         }
-        let (x, rotaries) = self.input(&parts, |ids| embedding::forward(pass.ops, weights, ids))?;
-        Ok((ForwardContext { rotaries, spans, ids: &batch.input_ids, ..pass }, x))
-    }
-
-    /// Returns the input of the first block, `[T, H]`, and the angles of each of the graph's rotary
-    /// embeddings. Tokens enter every pass here, in training and in decoding. `embed` looks ids up in
-    /// the table of embeddings, as the adapters of the pass change it.
-    pub(crate) fn input(
-        &self,
-        parts: &[InputPart<'_>],
-        embed: impl FnOnce(&[u32]) -> Result<Tensor>,
-    ) -> Result<(Tensor, Vec<Rotary>)> {
-        let rotary = |(frequencies, rope): (&Frequencies, &Rope)| {
-            let first_of_groups = parts.iter().flat_map(|part| {
-                (part.position..part.position + part.tokens.len()).map(move |position| {
-                    let first = position - position % rope.group_tokens;
-                    (first..first + 1, part.length)
-                })
-            });
-            Rotary::of_parts(frequencies, first_of_groups)
-        };
-        let rotaries = self.frequencies.iter().zip(&self.graph.ropes).map(rotary).collect();
-        let ids = Vec::from_iter(parts.iter().flat_map(|part| part.tokens.ids()).copied());
-        Ok((scaled(embed(&ids)?, self.spec.embedding_scale())?, rotaries))
+        let Input { x, rotaries, images } =
+            self.input(&parts, |ids| embedding::forward(pass.ops, weights, ids))?;
+        Ok((ForwardContext { rotaries, images, spans, ids: &batch.input_ids, ..pass }, x))
     }
 
     pub(super) fn check(&self, batch: &MicroBatch) -> Result<()> {

@@ -1,6 +1,7 @@
 //! What images change in a pass of the text model: the rows of their tokens, positions, and the keys
 //! that those tokens see.
 
+mod learning_tower;
 mod placed_rows;
 mod positions;
 
@@ -8,12 +9,14 @@ use std::sync::Arc;
 
 use fleetune_compute::internal::TwoWayAttention;
 use fleetune_compute::ops::Backend;
+use fleetune_compute::tensor::Tensor;
 use fleetune_data::internal::{ImageRun, Tokens};
 use fleetune_images::internal::ModelImage;
 use fleetune_spec::ModelSpec;
 use fleetune_spec::internal::vision::ImageMask;
 use fleetune_spec::model_spec::graph::AttentionOp;
 
+pub(crate) use self::learning_tower::LearningTower;
 pub(crate) use self::placed_rows::PlacedRows;
 pub(crate) use self::positions::rotary_of_axes;
 use crate::tower::ImageRows;
@@ -74,6 +77,14 @@ impl PassImages {
     /// Replaces the ids of image tokens among those of the pass by the padding token.
     pub(crate) fn pad(&self, ids: &mut [u32]) {
         self.runs.iter().for_each(|(_, run)| ids[run.tokens.clone()].fill(self.padding));
+    }
+
+    /// Sets the rows of image tokens in a gradient `[T, H]` to 0, since their embeddings were replaced.
+    pub(crate) fn clear_rows(&self, dx: &Tensor) -> Result<()> {
+        self.runs.iter().try_for_each(|(_, run)| {
+            let rows = dx.narrow(0, run.tokens.start, run.tokens.len())?;
+            rows.assign(&rows.zeros_like()?)
+        })
     }
 
     /// Returns each image once, so that sequences with the same image share its pass of the tower.

@@ -38,7 +38,7 @@ pub(crate) fn forward(
     let choose = |(op, x)| indexer::forward(pass, weights.base, &op, x);
     let mask = op.indexer.zip(x).map_or(Ok(None), choose)?;
     let shape = shape(pass, op, mask.as_ref());
-    let (out, lse) = match pass.images.and_then(|images| images.two_way(op)) {
+    let (out, lse) = match pass.images.as_ref().and_then(|images| images.two_way(op)) {
         Some(two_way) => two_way.forward([q, k, v], &shape)?,
         None => pass.ops.attention(q, k, v, &shape)?,
     };
@@ -62,7 +62,7 @@ pub(crate) fn backward(
         sinks.accumulate(ops, ops.gates().sinks_backward(dout, out, lse, &sinks.value)?)?;
     }
     let shape = shape(pass, op, mask.as_ref());
-    match pass.images.and_then(|images| images.two_way(op)) {
+    match pass.images.as_ref().and_then(|images| images.two_way(op)) {
         Some(two_way) => two_way.backward(dout, [q, k, v], out, lse, &shape),
         None => Ok(ops.attention_backward(dout, q, k, v, out, lse, &shape)?.into()),
     }

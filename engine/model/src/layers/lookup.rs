@@ -18,7 +18,7 @@ use crate::trainable::Parameter;
 /// Returns the rows for the examples of a training pass.
 fn rows(pass: &ForwardContext<'_>, hash: Option<&NGramHash>) -> Result<Vec<u32>> {
     let (Some(hash), mut rows) = (hash, Vec::new()) else {
-        return Ok(own_rows(pass.ids.to_vec(), pass.images));
+        return Ok(own_rows(pass.ids.to_vec(), pass.images.as_ref()));
     };
     recurrent::sequences(pass)?.into_iter().for_each(|it| hash.rows(&pass.ids[it], 0, &mut rows));
     Ok(rows)
