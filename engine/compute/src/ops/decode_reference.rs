@@ -3,8 +3,9 @@
 
 use fleetune_basics::{Activation, KV_BLOCK_TOKENS};
 
+use super::last_keys::visible_keys;
 use super::mask::allows;
-use super::{Backend, BatchedLinear, DecodeOps, F32Cpu, KvBlocks, LinearTerms, PagedShape};
+use super::{Backend, BatchedLinear, DecodeOps, F32Cpu, KvBlocks, LastKeys, LinearTerms, PagedShape};
 use crate::Result;
 use crate::tensor::slices::{edit, tensor, view};
 use crate::tensor::{DType, Device, Tensor};
@@ -98,9 +99,21 @@ impl DecodeOps for DecodeReference {
 
     fn paged_attention(
         &self,
+        qkv: [&Tensor; 3],
+        cache: &KvBlocks,
+        shape: &PagedShape<'_>,
+    ) -> Result<Tensor> {
+        Self::paged_attention_until(qkv, cache, shape, None)
+    }
+}
+
+impl DecodeReference {
+    /// Computes [`DecodeOps::paged_attention`], up to the `last` keys if there are any.
+    pub(crate) fn paged_attention_until(
         [q, k, v]: [&Tensor; 3],
         cache: &KvBlocks,
         shape: &PagedShape<'_>,
+        last: Option<&LastKeys>,
     ) -> Result<Tensor> {
         let (size, width) = (shape.head_dim, shape.kv_heads * shape.head_dim);
         let start = |(block, place): (usize, usize)| (block * KV_BLOCK_TOKENS + place) * width;
@@ -121,13 +134,12 @@ impl DecodeOps for DecodeReference {
         let mut out = Vec::with_capacity(queries.len());
         for span in shape.spans {
             for (row, position) in span.rows.clone().zip(span.position..) {
-                let first = shape.window.map_or(0, |window| (position + 1).saturating_sub(window));
                 for head in 0..shape.heads {
                     let query = &queries[(row * shape.heads + head) * size..][..size];
                     let offset = head / (shape.heads / shape.kv_heads) * size;
                     let allowed =
                         |at: &usize| mask.as_ref().is_none_or(|it| allows(it.row(row), *at));
-                    let starts = (first..=position)
+                    let starts = visible_keys(last, row, position, shape.window)
                         .filter(allowed)
                         .map(|at| start(span.locate(at)) + offset);
                     let score = |at: usize| {

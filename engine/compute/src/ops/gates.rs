@@ -48,7 +48,7 @@ pub trait GateOps: Debug + Send + Sync {
 }
 
 /// Element types of gates and values.
-const FLOATS: [DType; 2] = [DType::F32, DType::BF16];
+pub(super) const FLOATS: [DType; 2] = [DType::F32, DType::BF16];
 
 /// Returns an error unless `tensor` is contiguous, of the shape `dims` and of one of `dtypes`.
 pub(super) fn check(what: &str, tensor: &Tensor, dims: &[usize], dtypes: &[DType]) -> Result<()> {

@@ -9,6 +9,22 @@ use crate::tensor::simd::simd_dispatch;
 /// previous one. Partial sums also have a smaller rounding error than one long sum.
 const LANES: usize = 32;
 
+/// Returns `Σ a`.
+#[inline(always)]
+pub(crate) fn sum<A: Element>(a: &[A]) -> f32 {
+    let mut sums = [0.0; LANES];
+    let (whole, rest) = a.as_chunks::<LANES>();
+    for a in whole {
+        for i in 0..LANES {
+            sums[i] += a[i].upcast();
+        }
+    }
+    for (sum, a) in sums.iter_mut().zip(rest) {
+        *sum += a.upcast();
+    }
+    total(sums)
+}
+
 /// Returns `Σ a · b`.
 #[inline(always)]
 pub(crate) fn dot<A: Element, B: Element>(a: &[A], b: &[B]) -> f32 {

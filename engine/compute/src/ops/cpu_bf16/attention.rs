@@ -1,4 +1,4 @@
-//! Causal attention whose five GEMMs have bf16 inputs (FlashAttention-2, arXiv 2307.08691).
+//! Attention whose five GEMMs have bf16 inputs (FlashAttention-2, arXiv 2307.08691).
 //!
 //! Tasks, parts and masks are those of the f32 backend. A part packs its keys and values once and
 //! processes queries and keys in tiles. The gradients of keys and values are accumulated
@@ -6,6 +6,7 @@
 //! and dS are therefore never transposed.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use crate::tensor::Tensor;
 use half::bf16;
@@ -15,7 +16,7 @@ use super::kernel::{COLUMNS, depth_step};
 use super::pack;
 use super::panels::{Panels, Rows};
 use crate::Result;
-use crate::ops::AttentionShape;
+use crate::ops::{AttentionShape, LastKeys};
 use crate::ops::cpu_f32::attention::{Task, gradients, outputs};
 use crate::ops::cpu_math::add::add_assign;
 use crate::ops::cpu_math::exp::exp;
@@ -138,15 +139,16 @@ simd_dispatch! {
 }
 
 /// Returns the output, in the dtype of activations, and the log-sum-exp.
-pub(super) fn forward(
+pub(crate) fn forward(
     q: &Tensor,
     k: &Tensor,
     v: &Tensor,
     shape: &AttentionShape<'_>,
+    last: Option<&Arc<LastKeys>>,
 ) -> Result<(Tensor, Tensor)> {
     let (elements, k, v) = (view_as::<bf16>(q)?, view_as::<bf16>(k)?, view_as::<bf16>(v)?);
     let (elements, k, v) = (&*elements, &*k, &*v);
-    outputs(q, shape, |task| Ok(forward_one(task, elements, k, v, shape)))
+    outputs(q, shape, last, |task| Ok(forward_one(task, elements, k, v, shape)))
 }
 
 fn forward_one(
@@ -259,18 +261,19 @@ struct BackwardInputs<'a> {
 }
 
 /// Returns the gradients for `q`, `k` and `v` in the dtype of activations.
-pub(super) fn backward(
+pub(crate) fn backward(
     dout: &Tensor,
     (q, k, v): (&Tensor, &Tensor, &Tensor),
     out: &Tensor,
     lse: &Tensor,
     shape: &AttentionShape<'_>,
+    last: Option<&Arc<LastKeys>>,
 ) -> Result<(Tensor, Tensor, Tensor)> {
     let (dout, out, lse) = (view_as(dout)?, view_as(out)?, view(lse)?);
     let (q_numbers, k_numbers, v) = (view_as(q)?, view_as(k)?, view_as(v)?);
     let given =
         BackwardInputs { dout: &dout, q: &q_numbers, k: &k_numbers, v: &v, out: &out, lse: &lse };
-    gradients(q, k, shape, |task| Ok(backward_one(task, &given, shape)))
+    gradients(q, k, shape, last, |task| Ok(backward_one(task, &given, shape)))
 }
 
 fn backward_one(
@@ -438,13 +441,13 @@ mod tests {
             let v = waves(keys, kv_heads * head_dim, 2.0);
             let dout = waves(queries, heads * head_dim, 3.0);
             let [wq, wk, wv, wdout] = [&q, &k, &v, &dout].map(|t| to_f32(t).unwrap());
-            let (out, lse) = forward(&q, &k, &v, &shape).unwrap();
-            let (twin_out, twin_lse) = twin::forward(&wq, &wk, &wv, &shape).unwrap();
+            let (out, lse) = forward(&q, &k, &v, &shape, None).unwrap();
+            let (twin_out, twin_lse) = twin::forward(&wq, &wk, &wv, &shape, None).unwrap();
             near(&out, &twin_out, 1e-2);
             near(&lse, &twin_lse, 1e-5);
-            let (dq, dk, dv) = backward(&dout, (&q, &k, &v), &out, &lse, &shape).unwrap();
+            let (dq, dk, dv) = backward(&dout, (&q, &k, &v), &out, &lse, &shape, None).unwrap();
             let expected =
-                twin::backward(&wdout, &wq, &wk, &wv, &twin_out, &twin_lse, &shape).unwrap();
+                twin::backward(&wdout, (&wq, &wk, &wv), &twin_out, &twin_lse, &shape, None).unwrap();
             near(&dq, &expected.0, 2e-2);
             near(&dk, &expected.1, 2e-2);
             near(&dv, &expected.2, 1e-2);

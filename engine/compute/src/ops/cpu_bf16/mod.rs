@@ -5,7 +5,7 @@
 //! weights are dequantised into the layout the GEMM reads. The other operations are those of
 //! [`F32Cpu`] on bf16 values.
 
-mod attention;
+pub(super) mod attention;
 mod experts;
 mod gemm;
 mod kernel;
@@ -404,7 +404,7 @@ impl Backend for Bf16Cpu {
         v: &Tensor,
         shape: &AttentionShape<'_>,
     ) -> Result<(Tensor, Tensor)> {
-        attention::forward(q, k, v, shape)
+        attention::forward(q, k, v, shape, None)
     }
 
     fn attention_backward(
@@ -417,7 +417,7 @@ impl Backend for Bf16Cpu {
         lse: &Tensor,
         shape: &AttentionShape<'_>,
     ) -> Result<(Tensor, Tensor, Tensor)> {
-        attention::backward(dout, (q, k, v), out, lse, shape)
+        attention::backward(dout, (q, k, v), out, lse, shape, None)
     }
 
     fn cross_entropy(&self, logits: &Tensor, targets: &[u32], smoothing: f64) -> Result<f64> {

@@ -16,8 +16,9 @@ use super::scratch::with_scratch;
 use super::team::{Team, parts};
 use crate::ops::cpu_math::exp::exp;
 use crate::ops::cpu_math::tanh::capped;
+use crate::ops::last_keys::visible_keys;
 use crate::ops::mask::{KeyMask, allows, hide};
-use crate::ops::{KvBlocks, PagedShape, PagedSpan};
+use crate::ops::{KvBlocks, LastKeys, PagedShape, PagedSpan};
 use crate::tensor::Tensor;
 use crate::tensor::simd::simd_dispatch;
 use crate::tensor::slices::{allocate_with, edit, tensor, view};
@@ -26,14 +27,9 @@ use crate::{EngineError, Result};
 /// Queries of a task, if a key head has that few query heads: they read each block once.
 const TASK_QUERIES: usize = 24;
 
-/// Returns the positions that the query at `position` attends to.
-fn visible(shape: &PagedShape<'_>, position: usize) -> Range<usize> {
-    shape.window.map_or(0, |window| (position + 1).saturating_sub(window))..position + 1
-}
-
-/// Returns the indexes in a span's list of the blocks that `count` rows from `position` on read.
-fn visible_blocks(shape: &PagedShape<'_>, position: usize, count: usize) -> Range<usize> {
-    visible(shape, position).start / KV_BLOCK_TOKENS..(position + count).div_ceil(KV_BLOCK_TOKENS)
+/// Returns the indexes in a span's list of the blocks that hold `positions`.
+fn blocks_of(positions: Range<usize>) -> Range<usize> {
+    positions.start / KV_BLOCK_TOKENS..positions.end.div_ceil(KV_BLOCK_TOKENS)
 }
 
 /// Returns the offset of a head of a block in the cache.
@@ -55,7 +51,8 @@ fn check(shape: &PagedShape<'_>, rows: usize, blocks: usize) -> Result<()> {
     }
     let mut next = 0;
     for span in shape.spans {
-        let read = span.blocks.get(visible_blocks(shape, span.position, span.rows.len()));
+        let first = visible_keys(None, span.rows.start, span.position, shape.window).start;
+        let read = span.blocks.get(blocks_of(first..span.keys()));
         let known = read.is_some_and(|read| read.iter().all(|block| (*block as usize) < blocks));
         if span.rows.start != next || !known {
             let why = format!("{span:?}, expected rows from {next} on and blocks below {blocks}");
@@ -159,6 +156,7 @@ struct Attention<'a> {
     keys: &'a [f32],
     values: &'a [f32],
     sinks: Option<&'a [f32]>,
+    last: Option<&'a LastKeys>,
     mask: Option<KeyMask>,
     out: Grid<'a>,
 }
@@ -170,12 +168,15 @@ impl Attention<'_> {
         let (shape, size) = (self.shape, self.shape.head_dim);
         let group = shape.heads / shape.kv_heads;
         let (count, position) = (rows.len() * group, span.position + rows.start - span.rows.start);
-        let blocks = visible_blocks(shape, position, rows.len());
+        let visible =
+            |row: usize| visible_keys(self.last, rows.start + row, position + row, shape.window);
+        let end = visible(rows.len() - 1).end;
+        let blocks = blocks_of(visible(0).start..end);
         let (origin, stride) = (blocks.start * KV_BLOCK_TOKENS, blocks.len() * KV_BLOCK_TOKENS);
         let blocks = &span.blocks[blocks];
         // Columns of the scores that a row of the task attends to.
         let columns = |row: usize| {
-            let positions = visible(shape, position + row);
+            let positions = visible(row);
             positions.start - origin..positions.end - origin
         };
         let start = |index: usize| head_start(shape, blocks[index % blocks.len()] as usize, *head);
@@ -183,7 +184,7 @@ impl Attention<'_> {
         let is_read = |index: &usize| {
             let Some(mask) = &self.mask else { return true };
             let keys =
-                (origin + index * KV_BLOCK_TOKENS..position + rows.len()).take(KV_BLOCK_TOKENS);
+                (origin + index * KV_BLOCK_TOKENS..end).take(KV_BLOCK_TOKENS);
             rows.clone().any(|row| keys.clone().any(|key| allows(mask.row(row), key)))
         };
         let block_size = KV_BLOCK_TOKENS * size;
@@ -265,6 +266,7 @@ pub(super) fn paged_attention(
     [q, k, v]: [&Tensor; 3],
     cache: &KvBlocks,
     shape: &PagedShape<'_>,
+    last: Option<&LastKeys>,
 ) -> Result<Tensor> {
     let (rows, blocks) = (q.dim(0)?, cache.keys.dim(0)?);
     check(shape, rows, blocks)?;
@@ -291,7 +293,7 @@ pub(super) fn paged_attention(
     let (out, ()) = allocate_with(rows * width, |out| {
         let out = Grid::new(out, width);
         let (keys, values, sinks) = (&*keys, &*values, sinks.as_deref());
-        let attention = Attention { kernels, shape, q: &q, keys, values, sinks, mask, out };
+        let attention = Attention { kernels, shape, q: &q, keys, values, sinks, last, mask, out };
         // SAFETY: the spans do not overlap, so the tasks differ in their rows or their head.
         team.run(tasks.len(), &|task| unsafe { attention.run(&tasks[task]) });
     });

@@ -36,7 +36,7 @@ use self::kernels::Kernels;
 use self::operands::shaped;
 use self::team::Team;
 use super::cpu_math::{gated, rms};
-use super::{BatchedLinear, DecodeOps, KvBlocks, PagedShape};
+use super::{BatchedLinear, DecodeOps, KvBlocks, LastKeys, PagedShape};
 use crate::quant::{Panels, QuantizedMatrix, Weight};
 use crate::tensor::slices::{allocate_with, tensor, view};
 use crate::tensor::{DType, Tensor};
@@ -88,6 +88,17 @@ impl CpuDecode {
     /// Calls `task` with every index below `tasks`, on the threads of decoding.
     pub(super) fn run(&self, tasks: usize, task: &(dyn Fn(usize) + Sync)) {
         self.team.run(tasks, task);
+    }
+
+    /// Computes [`DecodeOps::paged_attention`] up to last keys that were checked for the spans.
+    pub(super) fn paged_attention_until(
+        &self,
+        qkv: [&Tensor; 3],
+        cache: &KvBlocks,
+        shape: &PagedShape<'_>,
+        last: &LastKeys,
+    ) -> Result<Tensor> {
+        attention::paged_attention(&self.kernels, &self.team, qkv, cache, shape, Some(last))
     }
 
     /// Returns the name of the instruction set.
@@ -153,6 +164,6 @@ impl DecodeOps for CpuDecode {
         cache: &KvBlocks,
         shape: &PagedShape<'_>,
     ) -> Result<Tensor> {
-        attention::paged_attention(&self.kernels, &self.team, qkv, cache, shape)
+        attention::paged_attention(&self.kernels, &self.team, qkv, cache, shape, None)
     }
 }

@@ -1,5 +1,5 @@
-//! Causal attention with grouped queries over concatenated examples (FlashAttention-2, arXiv
-//! 2307.08691).
+//! Attention with grouped queries over concatenated examples (FlashAttention-2, arXiv 2307.08691):
+//! causal, or up to given [`LastKeys`].
 //!
 //! One task is one example and one key head with the query heads that share it. A task processes
 //! its queries in tiles. Only the scores of one tile exist at a time, so memory grows linearly with
@@ -17,9 +17,10 @@ use crate::Result;
 use crate::ops::cpu_math::add::add_assign;
 use crate::ops::cpu_math::exp::exp;
 use crate::ops::cpu_math::tanh::{capped, derivative};
+use crate::ops::last_keys::visible_keys;
 use crate::ops::mask::{KeyMask, hide};
 use crate::ops::reduce::max;
-use crate::ops::{AttentionShape, Span};
+use crate::ops::{AttentionShape, LastKeys, Span};
 use crate::tensor::element::Element;
 use crate::tensor::simd::simd_dispatch;
 use crate::tensor::slices::{edit, tensor, view};
@@ -35,25 +36,30 @@ const PARTS: usize = 4;
 /// An example (or a part of one) and a key head, with their position in the tensors.
 pub(crate) struct Task {
     pub(crate) span: Span,
+    /// Number of the first query's own key. The keys of a part may go beyond those of its queries.
+    position: usize,
     pub(crate) kv_head: usize,
     pub(crate) group: usize,
     pub(crate) head_dim: usize,
     pub(crate) window: usize,
+    last: Option<Arc<LastKeys>>,
     mask: Option<Arc<KeyMask>>,
 }
 
 impl Task {
-    fn all(shape: &AttentionShape<'_>, queries: usize) -> Result<Vec<Self>> {
+    fn all(shape: &AttentionShape<'_>, last: Option<&Arc<LastKeys>>, queries: usize) -> Result<Vec<Self>> {
         let read = |mask| KeyMask::read(mask, queries, shape.spans.iter().map(Span::keys));
         let mask = &shape.mask.map(read).transpose()?.map(Arc::new);
         let group = shape.heads / shape.kv_heads;
         let tasks = |span| {
             (0..shape.kv_heads).map(move |kv_head| Self {
                 span: Span::clone(span),
+                position: Span::key_offset(span),
                 kv_head,
                 group,
                 head_dim: shape.head_dim,
                 window: shape.window.unwrap_or(usize::MAX),
+                last: last.cloned(),
                 mask: mask.clone(),
             })
         };
@@ -70,9 +76,10 @@ impl Task {
             let span = Span {
                 q: q.start + from..q.start + to,
                 prefix: prefix.clone(),
-                k: k.start..k.end - (q.len() - to),
+                k: k.start..k.end - (self.span.keys() - self.visible_keys(to - 1).end),
             };
-            Self { span, mask: self.mask.clone(), ..*self }
+            let position = self.position + from;
+Self { span, position, last: self.last.clone(), mask: self.mask.clone(), ..*self }
         };
         (0..q.len()).step_by(queries).map(part).collect()
     }
@@ -88,8 +95,8 @@ impl Task {
 
     /// Returns the keys that query `t` of the task attends to.
     pub(crate) fn visible_keys(&self, t: usize) -> Range<usize> {
-        let end = self.span.key_offset() + t + 1;
-        end.saturating_sub(self.window)..end
+        let row = self.span.q.start + t;
+        visible_keys(self.last.as_deref(), row, self.position + t, Some(self.window))
     }
 
     /// Replaces those `scores` of query `t` by `value` whose keys the mask lacks. They start at key
@@ -160,20 +167,22 @@ pub(crate) fn forward(
     k: &Tensor,
     v: &Tensor,
     shape: &AttentionShape<'_>,
+    last: Option<&Arc<LastKeys>>,
 ) -> Result<(Tensor, Tensor)> {
     let elements = view(q)?;
     let elements = &*elements;
-    outputs(q, shape, |task| forward_one(task, elements, k, v, shape))
+    outputs(q, shape, last, |task| forward_one(task, elements, k, v, shape))
 }
 
 /// Runs `of` on all tasks in parallel and assembles output and log-sum-exp.
 pub(crate) fn outputs<N: Element>(
     q: &Tensor,
     shape: &AttentionShape<'_>,
+    last: Option<&Arc<LastKeys>>,
     of: impl Fn(&Task) -> Result<(Vec<N>, Vec<f32>)> + Sync,
 ) -> Result<(Tensor, Tensor)> {
     let (tokens, width) = q.dims2()?;
-    let tasks: Vec<_> = Task::all(shape, tokens)?.iter().flat_map(Task::parts).collect();
+    let tasks: Vec<_> = Task::all(shape, last, tokens)?.iter().flat_map(Task::parts).collect();
     let done: Vec<_> = tasks.par_iter().map(&of).collect::<Result<_>>()?;
     let (mut out, mut lse) = (vec![N::default(); tokens * width], vec![0.0; tokens * shape.heads]);
     for (task, (task_out, task_lse)) in tasks.iter().zip(&done) {
@@ -214,12 +223,32 @@ fn forward_one(
     Ok((out, lse))
 }
 
+/// Adds the elements of each run of 64 in order, and then the runs in order. Several runs advance
+/// together, so that an addition does not wait for the previous one.
+#[inline(always)]
+fn sum_of_runs(row: &[f32]) -> f32 {
+    const RUN: usize = 64;
+    const TOGETHER: usize = 8;
+    let (groups, rest) = row.as_chunks::<{ RUN * TOGETHER }>();
+    let mut total = 0f32;
+    for group in groups {
+        let mut sums = [0f32; TOGETHER];
+        for index in 0..RUN {
+            for (run, sum) in sums.iter_mut().enumerate() {
+                *sum += group[run * RUN + index];
+            }
+        }
+        total = sums.iter().fold(total, |total, sum| total + sum);
+    }
+    rest.chunks(RUN).fold(total, |total, run| total + run.iter().sum::<f32>())
+}
+
 simd_dispatch! {
     /// Computes the softmax in place and returns the log-sum-exp.
     fn softmax(row: &mut [f32]) -> f32 {
         let max = max(row);
         row.iter_mut().for_each(|x| *x = exp(*x - max));
-        let sum: f32 = row.chunks(64).map(|run| run.iter().sum::<f32>()).sum();
+        let sum = sum_of_runs(row);
         let inverse = 1.0 / sum;
         row.iter_mut().for_each(|x| *x *= inverse);
         max + sum.ln()
@@ -270,16 +299,15 @@ fn add_keys<N: Element>(all: &mut [N], rows: &[N], task: &Task, width: usize) {
 /// dQ = dS·K, dK = dSᵀ·Q. With a soft cap dS is multiplied by the derivative of the cap.
 pub(crate) fn backward(
     dout: &Tensor,
-    q: &Tensor,
-    k: &Tensor,
-    v: &Tensor,
+    (q, k, v): (&Tensor, &Tensor, &Tensor),
     out: &Tensor,
     lse: &Tensor,
     shape: &AttentionShape<'_>,
+    last: Option<&Arc<LastKeys>>,
 ) -> Result<(Tensor, Tensor, Tensor)> {
     let (dout, elements, out, lse) = (view(dout)?, view(q)?, view(out)?, view(lse)?);
     let rows = Rows { dout: &dout, q: &elements, out: &out, lse: &lse };
-    gradients(q, k, shape, |task| {
+    gradients(q, k, shape, last, |task| {
         let parts = task.parts();
         let of = |part| backward_one(part, &rows, k, v, shape);
         let mut parts = parts.par_iter().map(of).collect::<Result<Vec<_>>>()?;
@@ -300,10 +328,11 @@ pub(crate) fn gradients<N: Element>(
     q: &Tensor,
     k: &Tensor,
     shape: &AttentionShape<'_>,
+    last: Option<&Arc<LastKeys>>,
     of: impl Fn(&Task) -> Result<[Vec<N>; 3]> + Sync,
 ) -> Result<(Tensor, Tensor, Tensor)> {
     let ((queries, width), (keys, kv_width)) = (q.dims2()?, k.dims2()?);
-    let tasks = Task::all(shape, queries)?;
+    let tasks = Task::all(shape, last, queries)?;
     let done: Vec<_> = tasks.par_iter().map(&of).collect::<Result<_>>()?;
     let mut dq = vec![N::default(); queries * width];
     let [mut dk, mut dv] = [(); 2].map(|()| vec![N::default(); keys * kv_width]);
@@ -397,17 +426,24 @@ fn add(sum: &mut [f32], term: &Tensor) -> Result<()> {
 mod tests {
     use super::*;
 
+    fn causal_task(span: Span, group: usize, window: usize) -> Task {
+        let position = span.key_offset();
+        Task { span, position, kv_head: 0, group, head_dim: 4, window, last: None, mask: None }
+    }
+
+    #[test]
+    fn runs_that_advance_together_keep_their_bits() {
+        for length in [1u16, 64, 511, 512, 1100] {
+            let row: Vec<f32> = (0..length).map(|i| f32::from(i).sin().exp()).collect();
+            let expected: f32 = row.chunks(64).map(|run| run.iter().sum::<f32>()).sum();
+            assert_eq!(sum_of_runs(&row).to_bits(), expected.to_bits(), "{length}");
+        }
+    }
+
     #[test]
     fn window_bounds_the_keys_of_a_tile() {
         let span = Span::causal(0..10_000);
-        let task = |window| Task {
-            span: span.clone(),
-            kv_head: 0,
-            group: 2,
-            head_dim: 4,
-            window,
-            mask: None,
-        };
+        let task = |window| causal_task(span.clone(), 2, window);
         let read = |window| -> usize { task(window).tiles().map(|(.., keys)| keys.len()).sum() };
         let tiles = task(64).tiles().count();
         assert!(read(64) <= tiles * (64 + TILE_ROWS / 2));
@@ -420,10 +456,7 @@ mod tests {
         let all = Span::causal(0..10);
         // Only the last query, with just the keys of its window in the cache.
         let last = Span { q: 0..1, prefix: 0..0, k: 0..4 };
-        let seen = |span: &Span, t| {
-            Task { span: span.clone(), kv_head: 0, group: 1, head_dim: 2, window: 4, mask: None }
-                .visible_keys(t)
-        };
+        let seen = |span: &Span, t| causal_task(span.clone(), 1, 4).visible_keys(t);
         assert_eq!(seen(&all, 9), 6..10);
         assert_eq!(seen(&last, 0), 0..4);
     }
@@ -431,14 +464,14 @@ mod tests {
     #[test]
     fn split_tasks_attend_to_the_same_keys() {
         let span = Span { q: 5..5 + PART + 70, prefix: 2..6, k: 10..PART + 90 };
-        let whole = Task { span, kv_head: 1, group: 2, head_dim: 4, window: 500, mask: None };
+        let whole = causal_task(span, 2, 500);
         let parts = whole.parts();
         let seen =
             |task: &Task| (0..task.queries()).map(|t| task.visible_keys(t)).collect::<Vec<_>>();
         assert_eq!(parts.iter().map(Task::queries).collect::<Vec<_>>(), [PART, 70]);
         assert_eq!(parts.iter().flat_map(seen).collect::<Vec<_>>(), seen(&whole));
         assert_eq!((parts[1].span.q.start, parts[1].span.k.end), (5 + PART, whole.span.k.end));
-        let long = Task { span: Span::causal(0..100 * PART), ..whole };
+        let long = causal_task(Span::causal(0..100 * PART), 2, 500);
         assert_eq!(long.parts().len(), PARTS);
     }
 
@@ -515,15 +548,15 @@ mod tests {
                 soft_cap,
                 mask: None,
             };
-            let (out, lse) = forward(&q, &k, &v, &shape(&difference)).unwrap();
+            let (out, lse) = forward(&q, &k, &v, &shape(&difference), None).unwrap();
             let [once_q, once_k, once_v, once_dout] = [&q, &k, &v, &dout].map(pick);
-            let found = forward(&once_q, &once_k, &once_v, &shape(&once)).unwrap();
+            let found = forward(&once_q, &once_k, &once_v, &shape(&once), None).unwrap();
             near(&found.0, &pick(&out));
             near(&found.1, &pick(&lse));
             let (dq, dk, dv) =
-                backward(&dout, &q, &k, &v, &out, &lse, &shape(&difference)).unwrap();
+                backward(&dout, (&q, &k, &v), &out, &lse, &shape(&difference), None).unwrap();
             let found =
-                backward(&once_dout, &once_q, &once_k, &once_v, &found.0, &found.1, &shape(&once))
+                backward(&once_dout, (&once_q, &once_k, &once_v), &found.0, &found.1, &shape(&once), None)
                     .unwrap();
             near(&found.0, &pick(&dq));
             for (found, expected) in [(found.1, dk), (found.2, dv)] {

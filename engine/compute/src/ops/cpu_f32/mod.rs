@@ -8,6 +8,7 @@ pub(super) mod attention;
 mod cross_entropy;
 mod entropy;
 mod experts;
+pub(super) mod layer_norm;
 mod matmul;
 pub(super) mod norm;
 pub(super) mod rope;
@@ -201,7 +202,7 @@ impl Backend for F32Cpu {
         v: &Tensor,
         shape: &AttentionShape<'_>,
     ) -> Result<(Tensor, Tensor)> {
-        attention::forward(q, k, v, shape)
+        attention::forward(q, k, v, shape, None)
     }
 
     fn attention_backward(
@@ -214,7 +215,7 @@ impl Backend for F32Cpu {
         lse: &Tensor,
         shape: &AttentionShape<'_>,
     ) -> Result<(Tensor, Tensor, Tensor)> {
-        attention::backward(dout, q, k, v, out, lse, shape)
+        attention::backward(dout, (q, k, v), out, lse, shape, None)
     }
 
     fn cross_entropy(&self, logits: &Tensor, targets: &[u32], smoothing: f64) -> Result<f64> {

@@ -34,13 +34,13 @@ const SQRT_2_OVER_PI: f32 = 0.797_884_6;
 const CUBIC_COEFFICIENT: f32 = 0.044_715;
 
 #[inline(always)]
-fn gelu(x: f32) -> f32 {
+pub(super) fn gelu(x: f32) -> f32 {
     0.5 * x * (1.0 + tanh(SQRT_2_OVER_PI * (x + CUBIC_COEFFICIENT * x * x * x)))
 }
 
 /// Returns `gelu(x)` and its derivative.
 #[inline(always)]
-fn gelu_with_derivative(x: f32) -> (f32, f32) {
+pub(super) fn gelu_with_derivative(x: f32) -> (f32, f32) {
     let t = tanh(SQRT_2_OVER_PI * (x + CUBIC_COEFFICIENT * x * x * x));
     let inner = SQRT_2_OVER_PI * (1.0 + 3.0 * CUBIC_COEFFICIENT * x * x);
     (0.5 * x * (1.0 + t), 0.5 * (1.0 + t) + 0.5 * x * (1.0 - t * t) * inner)
