@@ -5,7 +5,9 @@ use fleetune_basics::{Activation, KV_BLOCK_TOKENS};
 
 use super::last_keys::visible_keys;
 use super::mask::allows;
-use super::{Backend, BatchedLinear, DecodeOps, F32Cpu, KvBlocks, LastKeys, LinearTerms, PagedShape};
+use super::{
+    Backend, BatchedLinear, DecodeOps, F32Cpu, KvBlocks, LastKeys, LinearTerms, PagedShape,
+};
 use crate::Result;
 use crate::tensor::slices::{edit, tensor, view};
 use crate::tensor::{DType, Device, Tensor};

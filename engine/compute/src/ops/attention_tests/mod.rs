@@ -20,12 +20,12 @@ fn gpus() -> [Cuda; 2] {
 }
 
 /// Returns multiples of `1 / steps` between −1 and 1, which bf16 holds exactly.
-fn random(dims: [usize; 2], steps: u32, seed: u64) -> Tensor {
+pub(super) fn random(dims: [usize; 2], steps: u32, seed: u64) -> Tensor {
     let mut rng = ChaCha8Rng::seed_from_u64(seed);
     let number = |_| (rng.next_u32() % (2 * steps + 1)) as f32 / steps as f32 - 1.0;
     tensor((0..dims[0] * dims[1]).map(number).collect(), &dims).unwrap()
 }
 
-fn elements(tensor: &Tensor) -> Vec<f64> {
+pub(super) fn elements(tensor: &Tensor) -> Vec<f64> {
     tensor.to_cpu().unwrap().to_dtype(DType::F64).unwrap().flatten_all().unwrap().to_vec1().unwrap()
 }

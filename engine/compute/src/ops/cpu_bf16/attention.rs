@@ -16,12 +16,12 @@ use super::kernel::{COLUMNS, depth_step};
 use super::pack;
 use super::panels::{Panels, Rows};
 use crate::Result;
-use crate::ops::{AttentionShape, LastKeys};
 use crate::ops::cpu_f32::attention::{Task, gradients, outputs};
 use crate::ops::cpu_math::add::add_assign;
 use crate::ops::cpu_math::exp::exp;
 use crate::ops::cpu_math::tanh::{capped, derivative};
 use crate::ops::reduce::max;
+use crate::ops::{AttentionShape, LastKeys};
 use crate::tensor::element::Element;
 use crate::tensor::simd::simd_dispatch;
 use crate::tensor::slices::{allocate_with, downcast, view, view_as};
@@ -447,7 +447,8 @@ mod tests {
             near(&lse, &twin_lse, 1e-5);
             let (dq, dk, dv) = backward(&dout, (&q, &k, &v), &out, &lse, &shape, None).unwrap();
             let expected =
-                twin::backward(&wdout, (&wq, &wk, &wv), &twin_out, &twin_lse, &shape, None).unwrap();
+                twin::backward(&wdout, (&wq, &wk, &wv), &twin_out, &twin_lse, &shape, None)
+                    .unwrap();
             near(&dq, &expected.0, 2e-2);
             near(&dk, &expected.1, 2e-2);
             near(&dv, &expected.2, 1e-2);

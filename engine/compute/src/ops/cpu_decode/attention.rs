@@ -183,8 +183,7 @@ impl Attention<'_> {
         // Blocks of which the mask leaves no key to any row are not read.
         let is_read = |index: &usize| {
             let Some(mask) = &self.mask else { return true };
-            let keys =
-                (origin + index * KV_BLOCK_TOKENS..end).take(KV_BLOCK_TOKENS);
+            let keys = (origin + index * KV_BLOCK_TOKENS..end).take(KV_BLOCK_TOKENS);
             rows.clone().any(|row| keys.clone().any(|key| allows(mask.row(row), key)))
         };
         let block_size = KV_BLOCK_TOKENS * size;

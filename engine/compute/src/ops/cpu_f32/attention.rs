@@ -47,7 +47,11 @@ pub(crate) struct Task {
 }
 
 impl Task {
-    fn all(shape: &AttentionShape<'_>, last: Option<&Arc<LastKeys>>, queries: usize) -> Result<Vec<Self>> {
+    fn all(
+        shape: &AttentionShape<'_>,
+        last: Option<&Arc<LastKeys>>,
+        queries: usize,
+    ) -> Result<Vec<Self>> {
         let read = |mask| KeyMask::read(mask, queries, shape.spans.iter().map(Span::keys));
         let mask = &shape.mask.map(read).transpose()?.map(Arc::new);
         let group = shape.heads / shape.kv_heads;
@@ -79,7 +83,7 @@ impl Task {
                 k: k.start..k.end - (self.span.keys() - self.visible_keys(to - 1).end),
             };
             let position = self.position + from;
-Self { span, position, last: self.last.clone(), mask: self.mask.clone(), ..*self }
+            Self { span, position, last: self.last.clone(), mask: self.mask.clone(), ..*self }
         };
         (0..q.len()).step_by(queries).map(part).collect()
     }
@@ -555,9 +559,15 @@ mod tests {
             near(&found.1, &pick(&lse));
             let (dq, dk, dv) =
                 backward(&dout, (&q, &k, &v), &out, &lse, &shape(&difference), None).unwrap();
-            let found =
-                backward(&once_dout, (&once_q, &once_k, &once_v), &found.0, &found.1, &shape(&once), None)
-                    .unwrap();
+            let found = backward(
+                &once_dout,
+                (&once_q, &once_k, &once_v),
+                &found.0,
+                &found.1,
+                &shape(&once),
+                None,
+            )
+            .unwrap();
             near(&found.0, &pick(&dq));
             for (found, expected) in [(found.1, dk), (found.2, dv)] {
                 let initial = expected.narrow(0, first, shared).unwrap();
