@@ -90,7 +90,7 @@ impl TwoWayAttention {
             Kernels::F32 => cpu_f32::attention::backward(dout, (q, k, v), out, lse, shape, last)?,
             Kernels::Bf16 => cpu_bf16::attention::backward(dout, (q, k, v), out, lse, shape, last)?,
             Kernels::Gpu(cuda) => {
-                cuda.attention_until_backward(dout, qkv, out, lse, shape, &self.last)?
+                return cuda.attention_until_backward(dout, qkv, out, lse, shape, &self.last);
             }
         };
         Ok([dq, dk, dv])
