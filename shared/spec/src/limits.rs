@@ -14,6 +14,14 @@ pub const RECIPE_BYTES_MAX: usize = 1 << 20;
 pub const MODEL_CONFIG_BYTES_MAX: u64 = 4 << 20;
 /// Maximum size of the header of a safetensors file.
 pub const SAFETENSORS_HEADER_BYTES_MAX: u64 = 100_000_000;
+/// Maximum size of the file of an image.
+pub const IMAGE_BYTES_MAX: u64 = 64 << 20;
+/// Most pixels of an image, as its header states them and after it is resized.
+pub const IMAGE_PIXELS_MAX: u64 = 100_000_000;
+/// Most images of a row.
+pub const ROW_IMAGES_MAX: usize = 64;
+/// Most images of a request to a model.
+pub const REQUEST_IMAGES_MAX: usize = 16;
 /// Number of levels of lists and objects that is refused. `serde_json` sets it, and has no option.
 pub const JSON_DEPTH_REFUSED: usize = 128;
 

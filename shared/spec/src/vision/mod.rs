@@ -5,14 +5,22 @@
 //!   processor files + ImageOptions ─▶ ImageProcessor ─size of an image─▶ ImageLayout ─▶ text, patches
 //! ```
 
+mod hf_config;
 mod layout;
 mod processor;
+mod processor_files;
+mod section;
+mod size_rule;
 mod spec;
+#[cfg(test)]
+pub(crate) mod tests;
+mod validate;
 
 use serde::{Deserialize, Serialize};
 
 pub use self::layout::{ImageLayout, Size, View};
-pub use self::processor::{Filter, ImageOptions, ImageProcessor};
+pub(crate) use self::processor::SOFT_TOKENS;
+pub use self::processor::{Filter, ImageOptions, ImageProcessor, PatchOrder};
 pub use self::spec::{ImageMask, RopeAxes, TowerKind, TowerPart, TowerParts, VisionSpec};
 
 /// All that the memory of a job with images depends on, beside its text model.
@@ -20,4 +28,18 @@ pub use self::spec::{ImageMask, RopeAxes, TowerKind, TowerPart, TowerParts, Visi
 pub struct Vision {
     pub tower: VisionSpec,
     pub processor: ImageProcessor,
+}
+
+impl Vision {
+    /// Checks a value that was deserialised, so that graphs and estimates can be made of it.
+    ///
+    /// # Errors
+    /// A description of the first size that is implausible or contradicts another.
+    pub fn check(&self) -> Result<(), String> {
+        self.tower.check()?;
+        self.processor.check()?;
+        validate::require(self.processor.suits(&self.tower), || {
+            "the settings for images are those of another tower".into()
+        })
+    }
 }

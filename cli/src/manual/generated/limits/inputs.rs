@@ -15,6 +15,7 @@ pub(super) fn tables() -> Vec<Table> {
     vec![
         data_files(),
         compression(),
+        images(),
         tokens(),
         datasets(),
         downloads(),
@@ -77,6 +78,13 @@ fn compression() -> Table {
             "A batch of an Arrow file and all texts of a workbook are in memory while their \
              rows are read.",
         )
+}
+
+fn images() -> Table {
+    Table::new("Images")
+        .row("the file of an image", size(spec::IMAGE_BYTES_MAX))
+        .row("its pixels, before and after it is resized", count(spec::IMAGE_PIXELS_MAX))
+        .row("images of a row", count(spec::ROW_IMAGES_MAX))
 }
 
 fn tokens() -> Table {

@@ -23,6 +23,7 @@ fn requests() -> Table {
             "the time that a client may read nothing before it is disconnected",
             time(serve::STALL_MAX),
         )
+        .row("images of a request", count(spec::REQUEST_IMAGES_MAX))
         .row("`n`", count(serve::CHOICES_MAX))
         .row("`logprobs`, `top_logprobs` and `prompt_logprobs`", count(serve::TOP_LOGPROBS_MAX))
         .row("`logit_bias`", of(serve::LOGIT_BIASES_MAX, "token ids"))
