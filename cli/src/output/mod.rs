@@ -75,7 +75,7 @@ pub(crate) use explanation::{ExplanationReport, Refusals};
 pub(crate) use fleetune_card::yaml_line;
 pub(crate) use history::CalibrationReport;
 pub(crate) use identity::{CredentialSource, Identity};
-pub(crate) use job::{JobCard, JobHistory, add_details};
+pub(crate) use job::{JobCard, JobHistory, add_details, shown_recipe};
 pub(crate) use jobs::{JobList, json as job_line, keys as sweep_keys, scores};
 pub(crate) use json_keys::JSON_SECTIONS;
 pub(crate) use limits::{LimitList, limit_warning};

@@ -2,6 +2,7 @@
 
 use axum::Json;
 use fleetune_scheduler::state::{Refusal, Submitted};
+use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::internal::{HasKeys, RecipeKeys, derive, training_job, written_recipe};
 use fleetune_shared::recipe::RecipeError;
 use fleetune_shared::{
@@ -57,7 +58,9 @@ impl NewJob {
         }
         file.clone().into_stored().check_received().map_err(invalid)?;
         let warning = file.sweep.is_some().then(|| SWEEP_LEFT_OUT.to_owned());
-        let recipe = Recipe::try_from(file).map_err(invalid)?;
+        // Model and rows are those of the earlier job.
+        let vision = earlier.vision().cloned();
+        let recipe = Recipe::try_from(file).map_err(invalid)?.with_vision(vision);
         recipe.keys().require_standalone().map_err(|why| Error::Invalid(why.into()))?;
         let earlier = written_recipe(earlier.keys(), &inputs);
         let Derived { kept, missing } = derive(&earlier, &inputs, &recipe, |_| false);

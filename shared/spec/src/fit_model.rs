@@ -2,6 +2,7 @@
 
 use crate::internal::{HasKeys, HasKind};
 use crate::peft::{AdapterConfig, TargetError};
+use crate::recipe::settings::images::{HasVision, first_image_key};
 use crate::recipe::{Method, Objective, Quantization, Recipe, RecipeError, TargetModules, refuse};
 use crate::{ModelSpec, Recent};
 
@@ -36,10 +37,18 @@ impl Recipe {
     /// model.
     ///
     /// # Errors
-    /// [`RecipeError::Value`] for a rank above the model's width, an unknown target module, or a
-    /// `max_length` that the model does not support.
+    /// [`RecipeError::Value`] for a rank above the model's width, an unknown target module, a
+    /// `max_length` that the model does not support, or a key about images for a text model.
     pub fn fit_model(mut self, model: &ModelSpec) -> Result<Self, RecipeError> {
         self.follow_released_rewards();
+        if let Some(key) = first_image_key(self.keys())
+            && model.features.wrapper.is_none()
+        {
+            return refuse(key, "set", "absent for a model without a vision tower");
+        }
+        if self.vision().is_some_and(|vision| vision.tower.text_width != model.hidden_size) {
+            return refuse("vision", "that of another model", "absent, since Fleetune sets it");
+        }
         if let Method::Lora(lora) = &self.method
             && self.keys().kind().trains()
             && lora.r > model.hidden_size

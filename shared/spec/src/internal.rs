@@ -28,6 +28,7 @@ pub use crate::recipe::style_choice::StyleChoice;
 
 /// Vision towers, and the sizes at which they see images.
 pub mod vision {
+    pub use crate::recipe::settings::images::HasVision;
     pub use crate::vision::*;
 }
 
@@ -41,10 +42,14 @@ pub mod limits {
     pub use crate::gguf::ARRAY_MAX as GGUF_ARRAY_MAX;
     pub use crate::gguf::COUNT_MAX as GGUF_COUNT_MAX;
     pub use crate::gguf::HEADER_BYTES_MAX as GGUF_HEADER_BYTES_MAX;
+    pub use crate::limits::IMAGE_BYTES_MAX;
+    pub use crate::limits::IMAGE_PIXELS_MAX;
     pub use crate::limits::JSON_DEPTH_REFUSED;
     pub use crate::limits::MODEL_CONFIG_BYTES_MAX;
     pub use crate::limits::RECIPE_BYTES_MAX;
     pub use crate::limits::REQUEST_BODY_BYTES_MAX;
+    pub use crate::limits::REQUEST_IMAGES_MAX;
+    pub use crate::limits::ROW_IMAGES_MAX;
     pub use crate::limits::SAFETENSORS_HEADER_BYTES_MAX;
     pub use crate::limits::STOP_BYTES_MAX;
     pub use crate::limits::STOPS_MAX;

@@ -21,12 +21,13 @@ impl Input {
     }
 }
 
-/// Returns a job's recipe as its user wrote it. Jobs of earlier releases lack the template's name.
+/// Returns a job's recipe as its user wrote it, and so without `vision`. Jobs of earlier releases lack
+/// the template's name.
 #[must_use]
 pub fn written_recipe(stored: &RecipeKeys, inputs: &[Input]) -> RecipeKeys {
     let chat_template_path =
         JobInputs(inputs).template_name().or_else(|| stored.chat_template_path.clone());
-    RecipeKeys { chat_template_path, ..stored.clone() }
+    RecipeKeys { chat_template_path, vision: None, ..stored.clone() }
 }
 
 /// Returns the recipe and the inputs that a job stores; the inverse of [`written_recipe`].

@@ -5,10 +5,11 @@ use fleetune_shared::recipe::{FinetuningTask, schema};
 use serde_json::Value;
 
 /// Heading and first key of each section of `RecipeKeys`, whose order the schema keeps.
-const SECTIONS: [(&str, &str); 12] = [
+const SECTIONS: [(&str, &str); 13] = [
     ("General", "name"),
     ("Data", "dataset_name"),
     ("Method", "use_peft"),
+    ("Images", "freeze_vision_tower"),
     ("Training", "learning_rate"),
     ("Preferences", "loss_type"),
     ("Generation", "rewards"),

@@ -28,11 +28,20 @@ pub(super) fn fill(object: &mut Value, more: Value) {
     }
 }
 
+/// Returns the recipe of a job without `vision`, which no user wrote; null if it has no recipe.
+pub(crate) fn shown_recipe(job: &JobDetails) -> Value {
+    let mut recipe: Value = serde_json::from_str(&job.recipe_json).unwrap_or_default();
+    if let Value::Object(keys) = &mut recipe {
+        keys.shift_remove("vision");
+    }
+    recipe
+}
+
 /// Converts a job to JSON, with its recipe as an object.
 pub(super) fn details(job: &JobDetails) -> Value {
     let mut value = with_times(serde_json::to_value(job).unwrap_or_default());
     if let Value::Object(map) = &mut value {
-        let recipe: Value = serde_json::from_str(&job.recipe_json).unwrap_or_default();
+        let recipe = shown_recipe(job);
         let in_recipe = |key: &str| key.split('.').fold(&recipe, |value, part| &value[part]);
         let swept =
             job.sweep_keys.iter().map(|(key, text)| (key, typed_value(text, in_recipe(key))));

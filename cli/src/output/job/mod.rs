@@ -6,5 +6,5 @@ mod memory;
 mod steps;
 
 pub(crate) use card::JobCard;
-pub(crate) use json::{ATTEMPT_KEYS, JSON_KEYS, add_details};
+pub(crate) use json::{ATTEMPT_KEYS, JSON_KEYS, add_details, shown_recipe};
 pub(crate) use steps::JobHistory;

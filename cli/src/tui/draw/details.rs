@@ -210,7 +210,7 @@ fn numbers(top: &Top, job: &JobLine) -> Vec<Line<'static>> {
         lines.push(format!("{:<12} {:>10}  measured", "peak", peak.to_string()).into());
     }
     lines.extend([Line::default(), "RECIPE".bold().into()]);
-    let recipe: serde_json::Value = serde_json::from_str(&details.recipe_json).unwrap_or_default();
+    let recipe = crate::output::shown_recipe(details);
     for (key, value) in recipe.as_object().into_iter().flatten().take(14) {
         lines.push(sanitize_line(&format!("{key}: {value}")).into());
     }

@@ -19,6 +19,7 @@ use super::policy_enums::{ImportanceSampling, Keep, KlEstimator, RewardAggregati
 use super::style_choice::StyleChoice;
 use super::sweep::SweepFile;
 use super::sweep_keys::TiedKey;
+use crate::vision::Vision;
 
 with_released_type! {
 /// Recipe file with one field per key. Unknown keys are refused.
@@ -233,6 +234,34 @@ pub struct RecipeKeys {
     pub bnb_4bit_quant_type: Option<FourBitType>,
     /// Quantise the scales too. Default false.
     pub bnb_4bit_use_double_quant: Option<bool>,
+
+    // ── images ───────────────────────────────────────────────────────────────────────────────────
+    /// Give the vision tower no adapter. `false` needs LoRA. Default true, but the tower's layers of
+    /// an `init_adapter` train unless this is set.
+    #[since("0.5.0")]
+    pub freeze_vision_tower: Option<bool>,
+    /// As `freeze_vision_tower`, for the layers between the tower and the text model.
+    #[since("0.5.0")]
+    pub freeze_multi_modal_projector: Option<bool>,
+    /// Qwen: fewest pixels of an image; a smaller one is enlarged. Default: the model's, or
+    /// `image_max_pixels` if that is less.
+    #[since("0.5.0")]
+    pub image_min_pixels: Option<u64>,
+    /// Qwen and Mistral: most pixels of an image; a larger one is shrunk. For Mistral, the square root
+    /// limits the longer side. Default: the model's.
+    #[since("0.5.0")]
+    pub image_max_pixels: Option<u64>,
+    /// Gemma 4: most tokens of an image, one of 70, 140, 280, 560 and 1120. Default: the model's.
+    #[since("0.5.0")]
+    pub max_soft_tokens: Option<u64>,
+    /// SmolVLM and Idefics3: show the model tiles of an image beside the overview. Default: the model's.
+    #[since("0.5.0")]
+    pub do_image_splitting: Option<bool>,
+    /// The model's tower and its settings, for the estimate of a job with images. Fleetune sets this
+    /// key from the model's files, so leave it out.
+    #[schemars(with = "Option<Map<String, Value>>")]
+    #[since("0.5.0")]
+    pub vision: Option<Box<Vision>>,
 
     // ── training ─────────────────────────────────────────────────────────────────────────────────
     /// Peak learning rate. Default 2e-5 for `sft`, 1e-5 for `reward`, 3e-6 for `ppo`, 5e-7 for

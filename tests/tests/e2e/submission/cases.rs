@@ -104,6 +104,20 @@ pub(super) const METHODS: &[Case] = &[
     ],
 ];
 
+/// Each family has its own keys for the size of images.
+pub(super) const IMAGES: &[Case] = &[
+    [
+        "model_name_or_path=qwen3_5 dataset_name=qwen3_5-rows/rows.jsonl",
+        "image_min_pixels=128 image_max_pixels=256 freeze_vision_tower=false \
+        freeze_multi_modal_projector=false",
+    ],
+    ["model_name_or_path=gemma4 dataset_name=gemma4-rows/rows.jsonl", "max_soft_tokens=140"],
+    [
+        "model_name_or_path=idefics3 dataset_name=idefics3-rows/rows.jsonl",
+        "do_image_splitting=false",
+    ],
+];
+
 const DPO: &str = "task=dpo dataset_name=pairs.jsonl";
 const GRPO: &str = r#"task=grpo dataset_name=prompts.jsonl num_generations=2
     max_completion_length=3 rewards=[{"model":"judge"}]"#;

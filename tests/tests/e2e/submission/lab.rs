@@ -86,6 +86,19 @@ impl Lab {
         FamilyTemplate::named("qwen3").write_tokenizer(&self.path(name));
     }
 
+    /// Copies a tiny model with a tower to `FAMILY`, and its rows with their images to `FAMILY-rows`.
+    pub(super) fn vision_model(&self, family: &str) {
+        let from = fixture(&format!("vision/{family}"));
+        let rows = format!("{family}-rows");
+        self.write(&format!("{rows}/rows.jsonl"), fs::read(from.join("rows.jsonl")).unwrap());
+        for (folder, to) in [("model", family.to_owned()), ("images", format!("{rows}/images"))] {
+            for file in fs::read_dir(from.join(folder)).unwrap().map(Result::unwrap) {
+                let name = format!("{to}/{}", file.file_name().display());
+                self.write(&name, fs::read(file.path()).unwrap());
+            }
+        }
+    }
+
     fn rows(&self, name: &str, row: impl Fn(&str) -> Value) {
         let questions = ["sky?", "sun?", "sea?", "ice?", "fog?", "oak?"];
         self.write(name, questions.map(|it| format!("{}\n", row(it))).concat());

@@ -8,14 +8,14 @@ use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::keys::{Fact, Key};
 use serde_json::{Map, Value, json};
 
-use super::cases::{Case, DATA, GENERATION, METHODS, MODELS, ROWS, TASKS};
+use super::cases::{Case, DATA, GENERATION, IMAGES, METHODS, MODELS, ROWS, TASKS};
 use super::lab::{Lab, keys, recipe, set};
 
 const SPLIT: &str = "test_split_size=2";
 
 #[test]
 fn every_key_has_a_case() {
-    let cases = [MODELS, DATA, ROWS, METHODS, TASKS, &[GENERATION]].concat();
+    let cases = [MODELS, DATA, ROWS, METHODS, IMAGES, TASKS, &[GENERATION]].concat();
     let changed: BTreeSet<_> = cases.iter().flat_map(|it| keys(it[1])).map(|it| it.0).collect();
     let needed = Key::all().filter(|key| key.changes_weights() || !key.slots().is_empty());
     let missing: Vec<_> = needed.map(Key::name).filter(|it| !changed.contains(*it)).collect();
@@ -40,6 +40,15 @@ fn methods() {
     lab.model("experts", "families/qwen3_moe/model");
     lab.run("export base --gguf quantised.gguf --type q8_0").unwrap();
     check(lab, METHODS);
+}
+
+#[test]
+fn images() {
+    let lab = Lab::new();
+    for family in ["qwen3_5", "gemma4", "idefics3"] {
+        lab.vision_model(family);
+    }
+    check(lab, IMAGES);
 }
 
 #[test]

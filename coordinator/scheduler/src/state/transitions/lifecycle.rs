@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     AgentName, Annotation, Artifact, ArtifactKind, Attempt, AttemptEnd, BlobHash, FailureKind,
@@ -202,10 +203,10 @@ impl Job {
         }
     }
 
-    /// Returns the hash of the recipe, or of the kind of other work.
+    /// Returns the hash of the recipe without `vision`, or of the kind of other work.
     pub(in crate::state) fn work_hash(&self) -> BlobHash {
         let statement = match self.spec.to_recipe() {
-            Some(recipe) => recipe.canonical_json(),
+            Some(recipe) => recipe.with_vision(None).canonical_json(),
             None => self.spec.kind().name().to_owned(),
         };
         BlobHash(*blake3::hash(statement.as_bytes()).as_bytes())

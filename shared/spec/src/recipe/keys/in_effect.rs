@@ -68,6 +68,11 @@ impl Run<'_> {
         }
     }
 
+    /// Returns a key that freezes the tower or its projector, unless it states what would happen anyway.
+    pub(super) fn freezes(&self, written: Option<bool>) -> Option<bool> {
+        written.filter(|is_frozen| !is_frozen || self.init_adapter.is_some())
+    }
+
     /// Returns the data type of the base, unless that is left to its file.
     pub(super) fn dtype(&self) -> Option<Dtype> {
         let is_as_stored = matches!(self.quantization, Quantization::AsStored { .. });

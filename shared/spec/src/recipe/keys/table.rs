@@ -137,6 +137,16 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         bnb_4bit_use_double_quant: Training Loop Generation, aliases = &["use_bnb_nested_quant"]
             => it.four_bit()?.double;
 
+        freeze_vision_tower: Training, level = 3 => it.freezes(it.keys().freeze_vision_tower);
+        freeze_multi_modal_projector: Training, level = 3
+            => it.freezes(it.keys().freeze_multi_modal_projector);
+        image_min_pixels: Training Generation Rows, level = 3;
+        image_max_pixels: Training Generation Rows, level = 3;
+        max_soft_tokens: Training Generation Rows, level = 3;
+        do_image_splitting: Training Generation Rows, level = 3;
+        // It follows from the files and the other keys, and only estimates need it.
+        vision: Placement Text Secret, level = 3;
+
         learning_rate: Training Unchecked Live, aliases = &["lr"] => it.schedule.learning_rate;
         per_device_train_batch_size: Training Batch, aliases = &["micro_batch_size"]
             => it.batching.micro_batch;

@@ -51,7 +51,12 @@ fn samples(key: &Key) -> Vec<Value> {
     let words = forms_at(&[key.name]).into_iter().flat_map(words).map(Value::from);
     let is_read =
         |value: &Value| serde_json::from_value::<RecipeKeys>(json!({key.name: value})).is_ok();
-    any.as_array().unwrap().iter().cloned().chain(words).filter(is_read).collect()
+    let own = match key.name {
+        "max_soft_tokens" => Some(json!(70)),
+        "vision" => Some(json!(crate::vision::tests::fixture("qwen3_5"))),
+        _ => None,
+    };
+    any.as_array().unwrap().iter().cloned().chain(words).chain(own).filter(is_read).collect()
 }
 
 fn with(base: &Recipe, key: &Key, value: &Value) -> Option<Recipe> {
@@ -135,6 +140,14 @@ fn a_run_resumes_unless_its_result_would_change() {
         ("", "init_adapter: a", Some("init_adapter")),
         ("init_adapter: a", "", Some("init_adapter")),
         ("", "seed: 1", Some("seed")),
+        ("", "freeze_vision_tower: true", None),
+        ("", "freeze_vision_tower: false", Some("freeze_vision_tower")),
+        (
+            "init_adapter: a",
+            "init_adapter: a, freeze_vision_tower: true",
+            Some("freeze_vision_tower"),
+        ),
+        ("", "image_max_pixels: 4096", Some("image_max_pixels")),
         ("", "eval_dataset: a", Some("eval_dataset")),
         ("", "add_tokens: [a]", Some("add_tokens")),
         ("warmup_ratio: 0.1", "warmup_ratio: 0.1, warmup_steps: 0", Some("warmup_steps")),

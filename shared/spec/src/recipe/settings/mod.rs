@@ -5,6 +5,7 @@ use serde::{Serialize, Serializer};
 mod compat;
 mod custom_loop;
 mod data;
+pub(crate) mod images;
 mod method;
 mod objective;
 mod online;
@@ -33,6 +34,7 @@ pub use training::{
 use self::scorer::{HasScorers, Scorer, ScorerRole};
 use super::enums::CheckpointingLevel;
 use super::{HasKeys, RecipeKeys};
+use crate::vision::Vision;
 use crate::{NotifyUrl, Requirements};
 
 /// Validated recipe. It can only be created from the keys of a file, so its values are always
@@ -45,6 +47,8 @@ pub struct Recipe {
     pub(super) loop_settings: Option<LoopSettings>,
     pub(super) rewards: Vec<Scorer>,
     pub(super) scorers: Vec<Scorer>,
+    /// The key `vision` with the recipe's options, if it is valid.
+    pub(super) vision: Option<Box<Vision>>,
     /// Display name.
     pub name: String,
     /// Priority; higher values run first.

@@ -3,6 +3,7 @@
 pub(crate) mod custom_loop;
 pub(crate) mod data;
 mod generation;
+mod images;
 mod losses;
 mod method;
 mod objective;
@@ -84,6 +85,7 @@ fn validate(rules: Rules, file: RecipeKeys) -> Result<Recipe, RecipeError> {
             .is_scripted()
             .then(|| custom_loop::settings(rules, &file))
             .transpose()?,
+        vision: images::images(rules, &file, &method)?,
         objective,
         rewards,
         scorers,

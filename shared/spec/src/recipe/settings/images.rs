@@ -1,0 +1,75 @@
+//! A recipe's settings for images.
+
+use super::Recipe;
+use crate::recipe::RecipeKeys;
+use crate::vision::{ImageOptions, TowerParts, Vision};
+
+/// Settings for images, which the released fields of a recipe lack.
+pub trait HasVision {
+    /// Returns the changes to the model's sizes of images.
+    fn image_options(&self) -> ImageOptions;
+
+    /// Returns the parts that the recipe unfreezes.
+    fn trained_parts(&self) -> TowerParts;
+
+    /// Returns the tower and its settings if the job has images. The settings follow
+    /// [`Self::image_options`], also in a trial that has other options than its sweep.
+    fn vision(&self) -> Option<&Vision>;
+
+    /// Sets or removes the key `vision`. Options that the model lacks are refused when the recipe is
+    /// validated again, and when its rows are read.
+    #[must_use]
+    fn with_vision(self, vision: Option<Vision>) -> Self;
+}
+
+impl HasVision for Recipe {
+    fn image_options(&self) -> ImageOptions {
+        options_of(&self.keys)
+    }
+
+    fn trained_parts(&self) -> TowerParts {
+        TowerParts {
+            tower: self.keys.freeze_vision_tower == Some(false),
+            projector: self.keys.freeze_multi_modal_projector == Some(false),
+        }
+    }
+
+    fn vision(&self) -> Option<&Vision> {
+        self.vision.as_deref().or(self.keys.vision.as_deref())
+    }
+
+    fn with_vision(mut self, vision: Option<Vision>) -> Self {
+        self.keys.vision = vision.map(Box::new);
+        self.vision = vision_of(&self.keys).unwrap_or_default();
+        // It may hold the earlier value.
+        self.released = super::compat::ReleasedCopy::default();
+        self
+    }
+}
+
+fn options_of(file: &RecipeKeys) -> ImageOptions {
+    ImageOptions {
+        min_pixels: file.image_min_pixels,
+        max_pixels: file.image_max_pixels,
+        max_soft_tokens: file.max_soft_tokens,
+        do_image_splitting: file.do_image_splitting,
+    }
+}
+
+/// Checks the key `vision`, and returns it with the recipe's options.
+pub(in crate::recipe) fn vision_of(file: &RecipeKeys) -> Result<Option<Box<Vision>>, String> {
+    let Some(written) = &file.vision else { return Ok(None) };
+    written.check().map_err(|why| format!("`vision` is invalid: {why}; remove the key"))?;
+    let processor = written.processor.with(&options_of(file))?;
+    Ok(Some(Box::new(Vision { tower: written.tower.clone(), processor })))
+}
+
+/// Returns the first key that asks for something of a tower.
+pub(crate) fn first_image_key(file: &RecipeKeys) -> Option<&'static str> {
+    let others = [
+        ("freeze_vision_tower", file.freeze_vision_tower == Some(false)),
+        ("freeze_multi_modal_projector", file.freeze_multi_modal_projector == Some(false)),
+        ("vision", file.vision.is_some()),
+    ];
+    options_of(file).keys().into_iter().chain(others).find(|(_, is_set)| *is_set).map(|it| it.0)
+}
