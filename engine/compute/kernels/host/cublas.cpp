@@ -1,4 +1,5 @@
 // A stand-in for cuBLAS: the functions that src/gpu/cublas.rs loads, computed on the CPU.
+#include <algorithm>
 #include <cstddef>
 #include <cstring>
 #include <vector>
@@ -34,29 +35,76 @@ unsigned short to_bf16(float x) {
     return static_cast<unsigned short>((bits + 0x7fff + (bits >> 16 & 1)) >> 16);
 }
 
-// Returns the rows of a column-major matrix or of its transpose as f32, so that each row is contiguous.
-std::vector<float> rows(const void* matrix, bool transposed, int count, int width, int stride) {
-    const unsigned short* from = static_cast<const unsigned short*>(matrix);
-    std::vector<float> to(static_cast<std::size_t>(count) * width);
-    for (std::size_t row = 0; row < static_cast<std::size_t>(count); row++) {
-        for (std::size_t i = 0; i < static_cast<std::size_t>(width); i++) {
-            to[row * width + i] = to_float(transposed ? from[row * stride + i] : from[i * stride + row]);
+// Products are computed in tiles of TILE × TILE sums, each in LANES parts.
+constexpr std::size_t TILE = 4, LANES = 16;
+// So many rows stay in the CPU's cache.
+constexpr std::size_t BAND = 64;
+typedef float Lanes __attribute__((vector_size(LANES * sizeof(float)), aligned(LANES * sizeof(float))));
+
+#ifdef __clang__
+#define SHUFFLE __builtin_shufflevector
+#else
+typedef int Order __attribute__((vector_size(sizeof(Lanes))));
+#define SHUFFLE(a, b, ...) __builtin_shuffle(a, b, Order{__VA_ARGS__})
+#endif
+
+// Rows of a matrix as f32, padded with zeros to whole tiles and lanes.
+struct Rows {
+    struct Step {
+        Lanes of_row[TILE];
+    };
+
+    // Of each tile of rows.
+    std::size_t steps;
+    std::vector<Step> all;
+
+    // Takes the columns [from, to) of a column-major matrix or of its transpose.
+    Rows(const void* matrix, bool transposed, std::size_t count, std::size_t from, std::size_t to, std::size_t stride)
+        : steps((to - from + LANES - 1) / LANES), all((count + TILE - 1) / TILE * steps) {
+        const unsigned short* bits = static_cast<const unsigned short*>(matrix);
+        std::size_t row_stride = transposed ? stride : 1, column_stride = transposed ? 1 : stride;
+        // Bands of rows keep what is read and what is written in the CPU's cache.
+        for (std::size_t band = 0; band < count; band += BAND) {
+            for (std::size_t step = 0; step < steps; step++) {
+                std::size_t first = from + step * LANES, width = std::min(LANES, to - first);
+                for (std::size_t row = band; row < std::min(band + BAND, count); row++) {
+                    const unsigned short* source = bits + row * row_stride + first * column_stride;
+                    float* values = reinterpret_cast<float*>(&all[row / TILE * steps + step].of_row[row % TILE]);
+                    for (std::size_t i = 0; i < width; i++) values[i] = to_float(source[i * column_stride]);
+                }
+            }
         }
     }
-    return to;
-}
 
-float dot(const float* a, const float* b, int count) {
-    constexpr int LANES = 16;
-    float sums[LANES] = {};
-    int i = 0;
-    for (; i + LANES <= count; i += LANES) {
-        for (int lane = 0; lane < LANES; lane++) sums[lane] += a[i + lane] * b[i + lane];
+    const Step* tile_at(std::size_t row) const { return all.data() + row / TILE * steps; }
+};
+
+struct Tile {
+    float at[TILE][TILE];
+};
+
+// Returns the dot products of the rows from `i` on with those from `j` on. No result depends on its place in the tile.
+Tile dots(const Rows& left, std::size_t i, const Rows& right, std::size_t j) {
+    Tile tile = {};
+    if (left.steps == 0) return tile;
+    const Rows::Step *x = left.tile_at(i), *y = right.tile_at(j);
+    Lanes sums[TILE * TILE] = {};
+    for (std::size_t step = 0; step < left.steps; step++) {
+#pragma GCC unroll 16
+        for (std::size_t at = 0; at < TILE * TILE; at++) sums[at] += x[step].of_row[at / TILE] * y[step].of_row[at % TILE];
     }
-    for (; i < count; i++) sums[i % LANES] += a[i] * b[i];
-    float sum = 0;
-    for (float part : sums) sum += part;
-    return sum;
+    // Adds neighbouring lanes of two sums into one vector, until each sum is one lane.
+#pragma GCC unroll 4
+    for (std::size_t count = TILE * TILE / 2; count > 0; count /= 2) {
+#pragma GCC unroll 8
+        for (std::size_t at = 0; at < count; at++) {
+            Lanes a = sums[2 * at], b = sums[2 * at + 1];
+            sums[at] = SHUFFLE(a, b, 0, 2, 4, 6, 8, 10, 12, 14, 16, 18, 20, 22, 24, 26, 28, 30) +
+                       SHUFFLE(a, b, 1, 3, 5, 7, 9, 11, 13, 15, 17, 19, 21, 23, 25, 27, 29, 31);
+        }
+    }
+    static_assert(sizeof tile == sizeof(Lanes), "a lane for each sum");
+    return std::memcpy(&tile, &sums[0], sizeof tile), tile;
 }
 
 }  // namespace
@@ -82,19 +130,27 @@ int cublasGemmEx(
     int split = c_type == BF16 && !(static_cast<Handle*>(handle)->math_mode & FULL_REDUCTION) ? k / 2 : 0;
     float scale = *static_cast<const float*>(alpha), kept = *static_cast<const float*>(beta);
     stand_in::enqueue([=] {
-        std::vector<float> left = rows(a, transpose_a, m, k, lda), right = rows(b, !transpose_b, n, k, ldb);
-        for (std::size_t j = 0; j < static_cast<std::size_t>(n); j++) {
-            for (std::size_t i = 0; i < static_cast<std::size_t>(m); i++) {
-                std::size_t at = j * ldc + i;
-                const float *x = &left[i * k], *y = &right[j * k];
-                float first = split == 0 ? 0 : to_float(to_bf16(dot(x, y, split)));
-                float sum = scale * (first + dot(x + split, y + split, k - split));
-                if (c_type == BF16) {
-                    unsigned short& to = static_cast<unsigned short*>(c)[at];
-                    to = to_bf16(kept == 0 ? sum : sum + kept * to_float(to));
-                } else {
-                    float& to = static_cast<float*>(c)[at];
-                    to = kept == 0 ? sum : sum + kept * to;
+        std::size_t rows = m, columns = n;
+        Rows left_start(a, transpose_a, m, 0, split, lda), right_start(b, !transpose_b, n, 0, split, ldb);
+        Rows left(a, transpose_a, m, split, k, lda), right(b, !transpose_b, n, split, k, ldb);
+        auto store = [&](std::size_t at, float sum) {
+            if (c_type == BF16) {
+                unsigned short& to = static_cast<unsigned short*>(c)[at];
+                to = to_bf16(kept == 0 ? sum : sum + kept * to_float(to));
+            } else {
+                float& to = static_cast<float*>(c)[at];
+                to = kept == 0 ? sum : sum + kept * to;
+            }
+        };
+        for (std::size_t band = 0; band < rows; band += BAND) {
+            for (std::size_t j = 0; j < columns; j += TILE) {
+                for (std::size_t i = band; i < std::min(band + BAND, rows); i += TILE) {
+                    Tile start = dots(right_start, j, left_start, i), rest = dots(right, j, left, i);
+                    for (std::size_t y = 0; y < std::min(TILE, columns - j); y++) {
+                        for (std::size_t x = 0; x < std::min(TILE, rows - i); x++) {
+                            store((j + y) * ldc + i + x, scale * (to_float(to_bf16(start.at[y][x])) + rest.at[y][x]));
+                        }
+                    }
                 }
             }
         }

@@ -6,6 +6,9 @@
 #include <cstdint>
 #include <cstring>
 
+#include "pages.h"
+#include "threads.h"
+
 #ifdef KERNELS_ARE_LINKED
 // Makes the definition of a kernel a declaration: scripts/stand-in-driver compiles each file of kernels on its own.
 #define __global__ inline __attribute__((gnu_inline))
@@ -19,13 +22,7 @@
 #define __shared__ static
 #define DYNAMIC_SHARED(name, bytes) unsigned char* name = dynamic_shared(bytes)
 
-struct Index {
-    unsigned x, y, z;
-};
-
-extern Index threadIdx, blockIdx, blockDim, gridDim;
-
-void __syncthreads();
+__attribute__((always_inline)) inline void __syncthreads() { wait_for(barrier); }
 
 // Returns the shared memory of the launch. Reports an error if the kernel uses more than the launch requested.
 unsigned char* dynamic_shared(std::size_t bytes);
@@ -36,39 +33,38 @@ const char* access_problem(const void* address, std::size_t bytes, std::size_t a
 // Makes the launch fail when the current block has ended.
 void fail_launch(const char* why);
 
+// Returns whether a GPU allows this access to global memory, and makes the launch fail if not.
+bool check_access(const void* address, std::size_t bytes, std::size_t alignment);
+
+// Does the same, without a call for most accesses.
+__attribute__((always_inline)) inline bool may_access(const void* address, std::size_t bytes, std::size_t alignment) {
+    bool is_known = memory::is_known(reinterpret_cast<std::uint64_t>(address), bytes, alignment);
+    return __builtin_expect(is_known, true) || check_access(address, bytes, alignment);
+}
+
 // An address in global memory. Elements that are accessed by index are checked.
 template <class T> struct Pointer {
     T* address;
 
     operator T*() const { return address; }
 
-    template <class I> T& operator[](I i) const {
+    template <class I> __attribute__((always_inline)) T& operator[](I i) const {
         static T nowhere{};
-        const char* problem = access_problem(address + i, sizeof(T), alignof(T));
-        return problem == nullptr ? address[i] : (fail_launch(problem), nowhere);
+        return may_access(address + i, sizeof(T), alignof(T)) ? address[i] : nowhere;
     }
 };
 
-// Waits for all lanes of the warp and runs `operation` once, with the arguments of all lanes.
-using WarpOperation = void (*)(void* const* lanes);
-void warp_operation(WarpOperation operation, void* argument);
+template <class T> struct __attribute__((visibility("hidden"))) Shuffle {
+    // By lane.
+    static inline T sent[32], arrived[32];
 
-template <class T> struct Shuffle {
-    T value, received;
-    int lanes;
-
-    static void run(void* const* all) {
-        for (int lane = 0; lane < 32; lane++) {
-            Shuffle& own = *static_cast<Shuffle*>(all[lane]);
-            own.received = static_cast<Shuffle*>(all[lane ^ own.lanes])->value;
-        }
-    }
+    static void run() { std::memcpy(arrived, sent, sizeof sent); }
 };
 
-template <class T> T __shfl_xor_sync(unsigned, T value, int lanes) {
-    Shuffle<T> shuffle{value, value, lanes};
-    warp_operation(Shuffle<T>::run, &shuffle);
-    return shuffle.received;
+template <class T> __attribute__((always_inline)) inline T __shfl_xor_sync(unsigned, T value, int lanes) {
+    Shuffle<T>::sent[threadIdx.x % 32] = value;
+    wait_for(Shuffle<T>::run);
+    return Shuffle<T>::arrived[(threadIdx.x ^ lanes) % 32];
 }
 
 inline void __syncwarp() { __shfl_xor_sync(0xffffffffu, 0, 0); }

@@ -5,6 +5,7 @@
 // reported. On a GPU the behaviour is undefined.
 #include "launch.h"
 
+#include <algorithm>
 #include <memory>
 #include <vector>
 
@@ -12,123 +13,96 @@
 #include "memory.h"
 
 Index threadIdx, blockIdx, blockDim, gridDim;
+Coroutine* running;
 
-// Saves the registers that a function must preserve and the top of the stack, and continues on another stack. The
-// functions of the C library for this purpose take ten times as long. It ends with a jump, because the CPU would predict
-// that a `ret` continues on the old stack.
-extern "C" void switch_stack(void** from, void* to);
-
-#if defined(__x86_64__)
-constexpr int SAVED = 6;
-asm(".text\n.globl switch_stack\n.hidden switch_stack\nswitch_stack:\n"
-    "push %rbp\npush %rbx\npush %r12\npush %r13\npush %r14\npush %r15\n"
-    "mov %rsp, (%rdi)\nmov %rsi, %rsp\n"
-    "pop %r15\npop %r14\npop %r13\npop %r12\npop %rbx\npop %rbp\npop %rax\njmp *%rax\n");
-#else
-#error "the stand-in driver needs a switch of stacks for this processor"
-#endif
+void barrier() {}
 
 namespace {
 
-constexpr std::size_t STACK = 64 * 1024;
-constexpr unsigned WARP = 32;
+constexpr std::size_t STACK = 64 * 1024, CACHE_LINE = 64;
+constexpr unsigned WARP = 32, THREADS_MAX = 1024;
 
-enum class State { AtBarrier, AtOperation, Done };
-
-struct Thread {
-    std::unique_ptr<char[]> stack{new char[STACK]};  // Not initialised, so that unused pages cost nothing.
-    void* top;  // Of the stack while the thread waits.
-    State state = State::Done;
-    WarpOperation operation;
-    void* argument;
-};
-
-std::vector<Thread> threads;
+Coroutine threads[THREADS_MAX], scheduler;
+// Those of the first threads. Not initialised, so that unused pages cost nothing.
+std::vector<std::unique_ptr<char[]>> stacks;
 const std::function<void()>* body;
-void* scheduler;  // Top of the scheduler's stack while a thread runs.
-bool independent;
 const char* problem;
 std::vector<unsigned char> shared;
 
 // Every second block runs in reverse order, to detect kernels that depend on the order.
 bool is_reversed() { return blockIdx.x % 2 != 0; }
 
-// Continues with the next lane of the warp, or with the scheduler after the last one. Returns when all threads that this
-// thread waits for have arrived.
-void wait(State state) {
-    if (independent) {
-        problem = "a kernel whose threads were declared independent waits";
-        return;
-    }
-    Thread& self = threads[threadIdx.x];
-    self.state = state;
-    if (threadIdx.x % WARP == (is_reversed() ? 0 : WARP - 1)) return switch_stack(&self.top, scheduler);
-    threadIdx.x += is_reversed() ? -1 : 1;
-    switch_stack(&self.top, threads[threadIdx.x].top);
-}
-
 // The main function of a thread: runs the kernel for each block.
 void live() {
     for (;;) {
         (*body)();
-        wait(State::Done);
+        wait_for(nullptr);
     }
 }
 
-// Prepares the stack of a thread, so that the first switch to it calls `live`.
-void create(Thread& thread) {
-    auto end = reinterpret_cast<std::uintptr_t>(thread.stack.get() + STACK) / 16 * 16;
-    void** top = reinterpret_cast<void**>(end) - 2;
-    *top = reinterpret_cast<void*>(live);
-    thread.top = top - SAVED;
+// Prepares one more thread, so that the first switch to it is like a call of `live`.
+void add_thread() {
+    unsigned index = stacks.size();
+    // The tops of a warp's stacks are in different sets of the CPU's cache.
+    std::size_t bytes = STACK + index % WARP * 5 * CACHE_LINE;
+    stacks.emplace_back(new char[bytes]);
+    auto end = reinterpret_cast<std::uintptr_t>(stacks.back().get() + bytes) / 16 * 16;
+    void** top = reinterpret_cast<void**>(end) - 1;
+    *top = nullptr;  // The return address.
+    threads[index] = {top, nullptr, reinterpret_cast<void*>(live), nullptr, nullptr, index};
 }
 
-// Returns whether all threads [from, to) are in `state`.
-bool all(unsigned from, unsigned to, State state) {
-    for (unsigned t = from; t < to; t++) {
-        if (threads[t].state != state) return false;
+// Returns whether all of `count` threads wait for `awaited`.
+bool all(const Coroutine* first, unsigned count, WarpOperation awaited) {
+    std::uintptr_t differences = 0;
+#pragma GCC unroll 8
+    for (unsigned t = 0; t < count; t++) {
+        differences |= reinterpret_cast<std::uintptr_t>(first[t].awaited) ^ reinterpret_cast<std::uintptr_t>(awaited);
     }
-    return true;
+    return differences == 0;
 }
+
+bool is_at_operation(const Coroutine& thread) { return thread.awaited != nullptr && thread.awaited != barrier; }
 
 // Runs a warp until it waits for other warps or has ended.
-void run_warp(unsigned warp) {
-    unsigned from = warp * WARP, to = from + WARP;
+void run_warp(Coroutine* lanes) {
     for (;;) {
-        threadIdx = {is_reversed() ? to - 1 : from, 0, 0};
-        switch_stack(&scheduler, threads[threadIdx.x].top);
-        if (!all(from, to, State::AtOperation)) return;
-        void* arguments[WARP];
-        for (unsigned lane = 0; lane < WARP; lane++) {
-            arguments[lane] = threads[from + lane].argument;
-            if (threads[from + lane].operation != threads[from].operation) {
-                problem = "the lanes of a warp execute different instructions";
-                return;
-            }
-        }
-        threads[from].operation(arguments);
+        scheduler.next = is_reversed() ? lanes + WARP - 1 : lanes;
+        wait_for(nullptr);
+        if (!is_at_operation(*lanes)) return;
+        if (!all(lanes, WARP, lanes->awaited)) break;
+        lanes->awaited();
     }
+    if (std::all_of(lanes, lanes + WARP, is_at_operation)) problem = "the lanes of a warp execute different instructions";
 }
 
 void run_block() {
-    unsigned count = blockDim.x, warps = count / WARP;
+    unsigned count = blockDim.x, warps = count / WARP, last = is_reversed() ? 0 : WARP - 1;
+    int step = is_reversed() ? -1 : 1;
+    for (unsigned t = 0; t < count; t++) threads[t].next = t % WARP == last ? &scheduler : threads + t + step;
+    running = &scheduler;
     while (problem == nullptr) {
-        for (unsigned turn = 0; turn < warps; turn++) run_warp(is_reversed() ? warps - 1 - turn : turn);
-        if (all(0, count, State::Done)) return;
-        if (problem == nullptr && !all(0, count, State::AtBarrier)) {
+        for (unsigned turn = 0; turn < warps; turn++) run_warp(threads + WARP * (is_reversed() ? warps - 1 - turn : turn));
+        if (all(threads, count, nullptr)) return;
+        if (problem == nullptr && !all(threads, count, barrier)) {
             problem = "threads of a block wait for each other without end: not all of them reach a barrier or a shuffle";
         }
     }
 }
 
-}  // namespace
-
-void __syncthreads() { wait(State::AtBarrier); }
-
-void warp_operation(WarpOperation operation, void* argument) {
-    if (!independent) threads[threadIdx.x].operation = operation, threads[threadIdx.x].argument = argument;
-    wait(State::AtOperation);
+// Runs each thread of a block to its end, on the caller's stack. One that waits continues at once.
+void run_independent_block() {
+    static Coroutine only;
+    running = only.next = &only;
+    only.awaited = nullptr;
+    for (unsigned t = 0; t < blockDim.x && problem == nullptr; t++) {
+        threadIdx.x = only.index = t;
+        (*body)();
+        if (only.awaited != nullptr) problem = "a kernel whose threads were declared independent waits";
+    }
 }
+
+}  // namespace
 
 const char* access_problem(const void* address, std::size_t bytes, std::size_t alignment) {
     auto number = reinterpret_cast<std::uint64_t>(address);
@@ -137,6 +111,12 @@ const char* access_problem(const void* address, std::size_t bytes, std::size_t a
 }
 
 void fail_launch(const char* why) { problem = why; }
+
+bool check_access(const void* address, std::size_t bytes, std::size_t alignment) {
+    const char* why = access_problem(address, bytes, alignment);
+    if (why != nullptr) fail_launch(why);
+    return why == nullptr;
+}
 
 unsigned char* dynamic_shared(std::size_t bytes) {
     if (bytes > shared.size()) {
@@ -149,27 +129,17 @@ unsigned char* dynamic_shared(std::size_t bytes) {
 const char* run(const Launch& launch, const std::function<void()>& thread) {
     if (launch.threads % WARP != 0) return "the number of threads is not a multiple of 32";
     problem = nullptr;
-    independent = launch.independent;
     shared.assign(launch.shared_bytes, 0xff);
     body = &thread;
     blockDim = {launch.threads, 1, 1};
     gridDim = {launch.blocks, 1, 1};
-    if (!independent && threads.size() < launch.threads) {
-        threads = std::vector<Thread>(launch.threads);
-        for (Thread& thread : threads) create(thread);
-    }
+    while (!launch.independent && stacks.size() < launch.threads) add_thread();
     for (unsigned block = 0; block < launch.blocks && block < launch.blocks_run; block++) {
         blockIdx = {block, 0, 0};
-        if (independent) {
-            for (unsigned t = 0; t < launch.threads && problem == nullptr; t++) {
-                threadIdx = {t, 0, 0};
-                thread();
-            }
-        } else {
-            run_block();
-        }
+        if (launch.independent) run_independent_block();
+        else run_block();
         if (problem != nullptr) {
-            threads.clear();  // These threads stopped inside a kernel.
+            stacks.clear();  // These threads stopped inside a kernel.
             return problem;
         }
     }

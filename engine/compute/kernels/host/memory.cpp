@@ -10,10 +10,15 @@
 #include <map>
 #include <string>
 
+#include "pages.h"
+
 namespace memory {
+
+std::uint64_t known_pages[KNOWN_PAGES];
+
 namespace {
 
-constexpr std::size_t ALIGNMENT = 256, PAGE = 4096;
+constexpr std::size_t ALIGNMENT = 256;
 
 // Sizes by address.
 using Allocations = std::map<std::uint64_t, std::size_t>;
@@ -21,6 +26,16 @@ Allocations on_gpu, on_cpu;
 std::size_t allocated_bytes = 0;
 // The allocation that `holds` found last; most accesses of a kernel are in the same one.
 std::uint64_t recent_start = 0, recent_end = 0;
+
+__attribute__((constructor)) void forget_pages() { std::memset(known_pages, 0xff, sizeof known_pages); }
+
+// Returns whether the recent allocation holds a range. Remembers the page of `address` if it holds that too.
+bool is_in_recent(std::uint64_t address, std::size_t bytes) {
+    if (address < recent_start || address > recent_end || bytes > recent_end - address) return false;
+    std::uint64_t page = address / PAGE * PAGE;
+    if (page >= recent_start && page + PAGE <= recent_end) known_page(page) = page;
+    return true;
+}
 
 std::uint64_t round_up(std::uint64_t number, std::uint64_t unit) { return (number + unit - 1) / unit * unit; }
 
@@ -68,6 +83,7 @@ bool free(std::uint64_t address, bool pinned) {
     auto freed = (pinned ? on_cpu : on_gpu).extract(address);
     if (freed.empty()) return false;
     recent_start = recent_end = 0;
+    forget_pages();
     if (pinned) return std::free(reinterpret_cast<void*>(address)), true;
     std::uint64_t from = round_up(address, PAGE), to = (address + freed.mapped()) / PAGE * PAGE;
     if (from < to) madvise(reinterpret_cast<void*>(from), to - from, MADV_REMOVE);
@@ -86,14 +102,13 @@ void fill(std::uint64_t address, unsigned char byte, std::size_t bytes) {
 }
 
 bool holds(std::uint64_t address, std::size_t bytes) {
-    auto in_recent = [&] { return address >= recent_start && address <= recent_end && bytes <= recent_end - address; };
-    if (recent_end != 0 && in_recent()) return true;
+    if (recent_end != 0 && is_in_recent(address, bytes)) return true;
     for (const Allocations* all : {&on_gpu, &on_cpu}) {
         auto found = all->upper_bound(address);
         if (found == all->begin()) continue;
         --found;
         recent_start = found->first, recent_end = found->first + found->second;
-        if (in_recent()) return true;
+        if (is_in_recent(address, bytes)) return true;
     }
     return false;
 }

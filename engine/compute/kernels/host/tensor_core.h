@@ -5,39 +5,32 @@
 
 #include "../device.cuh"
 
-struct LoadMatrices {
-    unsigned* registers;
-    const bf16* row;
+struct __attribute__((visibility("hidden"))) LoadMatrices {
+    // By lane.
+    static inline const bf16* addresses[32];
+    alignas(64) static inline bf16 rows[32][8];
 
-    template <bool TRANSPOSED> static void run(void* const* all) {
-        auto row_of = [&](unsigned lane) { return static_cast<LoadMatrices*>(all[lane])->row; };
-        for (unsigned lane = 0; lane < 32; lane++) {
+    // A warp must not mix the two instructions.
+    template <bool TRANSPOSED> static void run() {
+#pragma GCC unroll 8
+        for (unsigned lane = 0; lane < 32; lane++) std::memcpy(rows[lane], addresses[lane], sizeof rows[lane]);
+    }
+
+    template <bool TRANSPOSED> __attribute__((always_inline)) static void load(unsigned (&registers)[4], const bf16* row) {
+        if (reinterpret_cast<std::uintptr_t>(row) % 16 != 0) fail_launch("a misaligned row of a matrix in shared memory");
+        addresses[threadIdx.x % 32] = row;
+        wait_for(run<TRANSPOSED>);
+        std::size_t lane = threadIdx.x % 32, r = lane / 4, c = lane % 4 * 2;
 #pragma GCC unroll 4
-            for (unsigned i = 0; i < 4; i++) {
-                unsigned r = lane / 4, c = lane % 4 * 2;
-                unsigned low = TRANSPOSED ? row_of(8 * i + c)[r] : row_of(8 * i + r)[c];
-                unsigned high = TRANSPOSED ? row_of(8 * i + c + 1)[r] : row_of(8 * i + r)[c + 1];
-                static_cast<LoadMatrices*>(all[lane])->registers[i] = low | high << 16;
-            }
+        for (unsigned i = 0; i < 4; i++) {
+            if (TRANSPOSED) registers[i] = rows[8 * i + c][r] | static_cast<unsigned>(rows[8 * i + c + 1][r]) << 16;
+            else std::memcpy(&registers[i], &rows[8 * i + r][c], sizeof(unsigned));
         }
     }
 };
 
-inline void require_aligned_row(const bf16* row) {
-    if (reinterpret_cast<std::uintptr_t>(row) % 16 != 0) fail_launch("a misaligned row of a matrix in shared memory");
-}
-
-inline void load_matrices(unsigned (&r)[4], const bf16* row) {
-    require_aligned_row(row);
-    LoadMatrices load{r, row};
-    warp_operation(LoadMatrices::run<false>, &load);
-}
-
-inline void load_transposed(unsigned (&r)[4], const bf16* row) {
-    require_aligned_row(row);
-    LoadMatrices load{r, row};
-    warp_operation(LoadMatrices::run<true>, &load);
-}
+__attribute__((always_inline)) inline void load_matrices(unsigned (&r)[4], const bf16* row) { LoadMatrices::load<false>(r, row); }
+__attribute__((always_inline)) inline void load_transposed(unsigned (&r)[4], const bf16* row) { LoadMatrices::load<true>(r, row); }
 
 inline unsigned short to_fp16(float x) {
     unsigned sign = __float_as_uint(x) >> 16 & 0x8000, bits = __float_as_uint(x) & 0x7fffffff;
@@ -53,44 +46,39 @@ inline float factor_value(unsigned short bits) {
     return finite ? half_value(bits) : half_value(bits) * (bits & 0x3ff ? NAN : INFINITY);
 }
 
-struct Mma {
-    float* d;
-    const unsigned* a;
-    unsigned b[2];
+struct __attribute__((visibility("hidden"))) Mma {
+    // A word has two consecutive terms of a sum: `a` is [row][pair], and `b` is [pair][column].
+    alignas(64) static inline unsigned a[16 * 8], b[8 * 8];
+    alignas(64) static inline float product[16][8];
 
-    static void run(void* const* all) {
-        float a[16][16], b[16][8];
-        for (unsigned lane = 0; lane < 32; lane++) {
-            const Mma& own = *static_cast<Mma*>(all[lane]);
-#pragma GCC unroll 2
-            for (unsigned half = 0; half < 2; half++) {
-                unsigned shift = 16 * half, row = lane / 4, column = lane % 4 * 2 + half;
-#pragma GCC unroll 4
-                for (unsigned i = 0; i < 4; i++) {
-                    a[row + i % 2 * 8][column + i / 2 * 8] = factor_value(own.a[i] >> shift);
-                }
-#pragma GCC unroll 2
-                for (unsigned i = 0; i < 2; i++) b[column + i * 8][row] = factor_value(own.b[i] >> shift);
-            }
-        }
-        float d[16][8] = {};
-        for (unsigned i = 0; i < 16; i++) {
+    static void run() {
+        typedef float Row __attribute__((vector_size(32)));
+        alignas(64) float left[2][16 * 8], right[2][8 * 8];
+        for (unsigned i = 0; i < 16 * 8; i++) left[0][i] = factor_value(a[i]), left[1][i] = factor_value(a[i] >> 16);
+        for (unsigned i = 0; i < 8 * 8; i++) right[0][i] = factor_value(b[i]), right[1][i] = factor_value(b[i] >> 16);
+        for (unsigned first = 0; first < 16; first += 8) {
+            Row sums[8] = {};
 #pragma GCC unroll 16
             for (unsigned k = 0; k < 16; k++) {
-                for (unsigned j = 0; j < 8; j++) d[i][j] += a[i][k] * b[k][j];
+                Row terms;
+                std::memcpy(&terms, &right[k % 2][k / 2 * 8], sizeof terms);
+#pragma GCC unroll 8
+                for (unsigned i = 0; i < 8; i++) sums[i] += left[k % 2][(first + i) * 8 + k / 2] * terms;
             }
-        }
-        for (unsigned lane = 0; lane < 32; lane++) {
-            float* to = static_cast<Mma*>(all[lane])->d;
-#pragma GCC unroll 4
-            for (unsigned i = 0; i < 4; i++) to[i] += d[lane / 4 + i / 2 * 8][lane % 4 * 2 + i % 2];
+#pragma GCC unroll 8
+            for (unsigned i = 0; i < 8; i++) std::memcpy(product[first + i], &sums[i], sizeof(Row));
         }
     }
 };
 
-inline void mma(float (&d)[4], const unsigned (&a)[4], unsigned b0, unsigned b1) {
-    Mma product{d, a, {b0, b1}};
-    warp_operation(Mma::run, &product);
+__attribute__((always_inline)) inline void mma(float (&d)[4], const unsigned (&a)[4], unsigned b0, unsigned b1) {
+    std::size_t lane = threadIdx.x % 32, row = lane / 4, pair = lane % 4;
+#pragma GCC unroll 4
+    for (unsigned i = 0; i < 4; i++) Mma::a[(row + i % 2 * 8) * 8 + pair + i / 2 * 4] = a[i];
+    Mma::b[pair * 8 + row] = b0, Mma::b[(pair + 4) * 8 + row] = b1;
+    wait_for(Mma::run);
+#pragma GCC unroll 4
+    for (unsigned i = 0; i < 4; i++) d[i] += Mma::product[row + i / 2 * 8][pair * 2 + i % 2];
 }
 
 #if !FP16
@@ -102,33 +90,36 @@ struct Copy {
     bool inside;
 };
 
-// The groups of copies of each thread that it has not waited for.
-inline std::vector<std::vector<Copy>> unfinished_copies[1024];
+// The copies that a thread has not waited for, and where each of their committed groups ends.
+struct Copies {
+    std::vector<Copy> all;
+    std::vector<std::size_t> ends;
+};
+
+inline Copies unfinished_copies[1024];
 
 inline void copy_async(void* to, const void* from, bool inside) {
-    const char* problem = inside ? access_problem(from, 16, 16) : nullptr;
-    if (problem != nullptr) fail_launch(problem), inside = false;
-    auto& groups = unfinished_copies[threadIdx.x];
-    if (groups.empty()) groups.emplace_back();
-    groups.back().push_back({to, from, inside});
+    unfinished_copies[threadIdx.x].all.push_back({to, from, inside && may_access(from, 16, 16)});
     std::memset(to, 0xff, 16);
 }
 
 inline void commit_copies() {
-    auto& groups = unfinished_copies[threadIdx.x];
-    if (groups.empty()) groups.emplace_back();
-    groups.emplace_back();
+    Copies& own = unfinished_copies[threadIdx.x];
+    own.ends.push_back(own.all.size());
 }
 
 template <int LATER> void wait_for_copies() {
-    auto& groups = unfinished_copies[threadIdx.x];
-    while (groups.size() > LATER + 1u) {
-        for (const Copy& copy : groups.front()) {
-            if (copy.inside) std::memcpy(copy.to, copy.from, 16);
-            else std::memset(copy.to, 0, 16);
-        }
-        groups.erase(groups.begin());
+    Copies& own = unfinished_copies[threadIdx.x];
+    if (own.ends.size() <= LATER) return;
+    std::size_t count = own.ends[own.ends.size() - LATER - 1];
+    for (std::size_t i = 0; i < count; i++) {
+        const Copy& copy = own.all[i];
+        if (copy.inside) std::memcpy(copy.to, copy.from, 16);
+        else std::memset(copy.to, 0, 16);
     }
+    own.all.erase(own.all.begin(), own.all.begin() + count);
+    own.ends.erase(own.ends.begin(), own.ends.end() - LATER);
+    for (std::size_t& end : own.ends) end -= count;
 }
 
 #endif
