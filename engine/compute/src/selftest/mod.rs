@@ -23,6 +23,7 @@ mod trial;
 
 use std::time::{Duration, Instant};
 
+use crate::tensor::slices::view;
 use crate::tensor::{DType, Device, Tensor};
 
 use self::case::Case;
@@ -130,9 +131,18 @@ fn prepared(case: &Case, ops: &dyn Backend) -> Result<Vec<Tensor>> {
 }
 
 fn to_f64(tensors: &[Tensor]) -> Result<Vec<Vec<f64>>> {
-    let one =
-        |tensor: &Tensor| Ok(tensor.to_cpu()?.flatten_all()?.to_dtype(DType::F64)?.to_vec1()?);
-    tensors.iter().map(one).collect()
+    tensors.iter().map(elements_as_f64).collect()
+}
+
+fn elements_as_f64(tensor: &Tensor) -> Result<Vec<f64>> {
+    let flat = Tensor::from(tensor.to_cpu()?.contiguous()?.flatten_all()?);
+    if !matches!(flat.dtype(), DType::F32 | DType::BF16) {
+        return flat.to_dtype(DType::F64)?.to_vec1();
+    }
+    // candle converts one element at a time.
+    let floats = flat.to_dtype(DType::F32)?;
+    let elements = view(&floats)?;
+    Ok(elements.iter().copied().map(f64::from).collect())
 }
 
 /// Returns the largest |found − expected| / (|expected| + root mean square of the tensor), or

@@ -300,7 +300,13 @@ impl Tensor {
 
     /// Converts the elements.
     pub fn to_dtype(&self, dtype: DType) -> Result<Self> {
-        Ok(either!(self, t => t.to_dtype(dtype)))
+        let is_slice = matches!(&self.0, Data::Cpu(tensor) if tensor.is_contiguous());
+        // candle converts one element at a time.
+        match (self.dtype(), dtype) {
+            (DType::F32, DType::BF16) if is_slice => slices::converted(self, slices::downcast_bf16),
+            (DType::BF16, DType::F32) if is_slice => slices::converted(self, slices::upcast_bf16),
+            _ => Ok(either!(self, t => t.to_dtype(dtype))),
+        }
     }
 
     /// Returns a copy of the elements of a tensor with one dimension.

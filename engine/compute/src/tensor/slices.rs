@@ -140,6 +140,16 @@ pub(crate) fn parallel_copy(tensor: &Tensor) -> Result<Tensor> {
     self::tensor(copy, tensor.dims())
 }
 
+/// Returns the elements that `convert` writes for those of `source`, which must be contiguous.
+pub(super) fn converted<A: Element, B: Element>(
+    source: &Tensor,
+    convert: impl FnOnce(&mut [B], &[A]),
+) -> Result<Tensor> {
+    let elements = view_as::<A>(source)?;
+    let (out, ()) = allocate_with::<B, ()>(elements.len(), |out| convert(out, &elements));
+    tensor(out, source.dims())
+}
+
 /// Allocates `count` elements, whose values are unspecified until `write` sets them. Returns them
 /// with the result of `write`.
 ///

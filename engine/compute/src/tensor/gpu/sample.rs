@@ -43,7 +43,7 @@ impl Check<'_> {
         let shape = [starts.len(), length];
         let cpu = &candle_core::Device::Cpu;
         let pieces = candle_core::Tensor::from_raw_buffer(&bytes, of.dtype, &shape, cpu)?;
-        Ok(pieces.to_dtype(DType::F32)?.into())
+        Tensor::from(pieces).to_dtype(DType::F32)
     }
 
     /// Returns consecutive elements of a contiguous tensor.
