@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_compute::tensor::{DType, Device, Tensor};
+use fleetune_spec::internal::TextName;
 use fleetune_spec::model_spec::ModuleRole;
 use fleetune_spec::peft::{Expression, Spelling, TargetError, UnmatchedName};
 use fleetune_spec::recipe::Freeze;
@@ -99,7 +100,8 @@ pub fn unmatched_patterns(spec: &ModelSpec, freeze: &Freeze) -> Result<Vec<Unmat
 /// Returns whether `pattern` is found in the name of a tensor, or in the name that transformers has for it.
 fn is_found(pattern: &Expression, spec: &ModelSpec, name: &str) -> Result<bool> {
     let is_in = |name: &str| pattern.is_match(name).map_err(refused);
-    Ok(is_in(name)? || is_in(&Spelling::of(spec).spell(name))?)
+    let spelled = Spelling::of(spec).spell(name);
+    Ok(is_in(name)? || is_in(&spelled)? || is_in(&TextName::of(spec).written(&spelled))?)
 }
 
 fn patterns(freeze: &Freeze) -> Result<Vec<Expression>> {

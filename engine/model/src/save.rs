@@ -5,6 +5,7 @@ use std::path::Path;
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_spec::AdapterConfig;
+use fleetune_spec::internal::TextName;
 use safetensors::tensor::Dtype;
 use serde_json::json;
 
@@ -133,6 +134,7 @@ fn write_adapter(
     let config = config
         .for_peft(model.spec())
         .map_err(|error| EngineError::input(format!("adapter: {error}")))?;
-    let base = (model.fingerprint.as_ref(), config.base_class(model.spec()));
+    let base =
+        (model.fingerprint.as_ref(), config.base_class(model.spec()), TextName::of(model.spec()));
     write_files(dir, (tensors, towers), config, base)
 }

@@ -5,6 +5,7 @@ pub use crate::job_kind::{HasKind, JobKind};
 pub use crate::labels::{Classes, Label, LabelSet, Naming, SetFilter};
 pub use crate::limits::*;
 pub use crate::notice::WARNING_LABEL;
+pub use crate::peft::text_name::TextName;
 pub use crate::python_part::PythonPart;
 pub use crate::recipe::asking::prompting_of_recipe;
 pub use crate::recipe::file::{HasKeys, RecipeKeys};

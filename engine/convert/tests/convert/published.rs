@@ -22,7 +22,7 @@ fn models_out_of_reach_are_refused_by_name() {
     for (family, keys, part) in [
         ("smollm3", json!({"is_causal": false}), "`is_causal` is false"),
         ("qwen3_5", json!({"is_causal": false}), "`is_causal` is false"),
-        ("qwen3_5", json!({"model_type": "qwen3_vl"}), "use Qwen3.5"),
+        ("qwen3_5", json!({"model_type": "qwen2_vl"}), "use Qwen3.5"),
         ("gemma3", json!({"model_type": "gemma3n"}), "use Gemma 4"),
     ] {
         let base = model(family);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use fleetune_compute::tensor::Tensor;
+use fleetune_spec::internal::TextName;
 use fleetune_spec::model_spec::{EMBEDDING_MODULE, HEAD_MODULE, KeyValues, Mixer};
 use fleetune_spec::peft::{AdapterLayout, AdapterShape, AdapterTargets, ModuleKind};
 use fleetune_spec::{AdapterConfig, ModelSpec};
@@ -31,6 +32,8 @@ pub struct Adapter {
     base: Option<ModelFingerprint>,
     /// Class of transformers that its file names for the base, if any.
     pub(super) base_class: Option<String>,
+    /// Name that its file has for the text part of the base.
+    pub(super) text_name: TextName,
     /// Trained rows by the module of their table, until [`Self::expand_token_rows`].
     pub(super) token_rows: BTreeMap<&'static str, TokenRows>,
     towers: Towers,
@@ -74,6 +77,7 @@ impl Adapter {
             tables: BTreeMap::new(),
             base: None,
             base_class: None,
+            text_name: TextName::Usual,
             token_rows: BTreeMap::new(),
             towers: Towers::default(),
         }
@@ -96,6 +100,7 @@ impl Adapter {
     #[must_use]
     pub fn with_base_class_of(mut self, other: &Self) -> Self {
         self.base_class.clone_from(&other.base_class);
+        self.text_name = other.text_name;
         self
     }
 

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_spec::AdapterConfig;
+use fleetune_spec::internal::TextName;
 use fleetune_spec::peft::{AdapterTargets, ModuleKind, Spelling};
 use serde_json::{Map, Value, json};
 
@@ -58,7 +59,7 @@ pub fn write(dir: &Path, adapter: &Adapter) -> Result<()> {
     if config.spelling.is_multimodal() {
         config.exclude_passed_over();
     }
-    let base = (adapter.base(), adapter.base_class.as_deref());
+    let base = (adapter.base(), adapter.base_class.as_deref(), adapter.text_name);
     write_files(dir, (tensors.into_iter().collect(), adapter.towers()), config, base)
 }
 
@@ -68,17 +69,18 @@ pub(crate) fn write_files(
     dir: &Path,
     (tensors, towers): (Tensors, &Towers),
     mut config: AdapterConfig,
-    (base, class): (Option<&ModelFingerprint>, Option<&str>),
+    (base, class, text_name): (Option<&ModelFingerprint>, Option<&str>, TextName),
 ) -> Result<()> {
     let path = dir.join(TENSORS);
     let text = base.map(serde_json::to_string).transpose().map_err(std::io::Error::other);
     let text = text.map_err(|e| EngineError::io(&path, e))?;
     towers.include(&mut config, &tensors)?;
-    let tensors = file_layout::to_file(tensors, config.spelling)?;
+    let tensors = file_layout::to_file(tensors, config.spelling, text_name)?;
     let named = tensors.iter().chain(&towers.0).map(|(key, tensor)| (key.as_str(), tensor));
     write_tensors(&path, named, text.map(|text| (BASE, text)))?;
 
     let path = dir.join(CONFIG);
+    text_name.write_config(&mut config);
     let mut keys = config.to_json();
     if let Some(class) = class {
         // PEFT's auto classes read the mapping only if there is no task.
@@ -118,7 +120,7 @@ pub fn load_shapes(dir: &Path) -> Result<Adapter> {
 type Reader = fn(&Path) -> Result<Tensors>;
 
 fn load_with(dir: &Path, read: Reader) -> Result<Adapter> {
-    let Settings { mut config, tokens, base_class } = settings_of(dir)?;
+    let Settings { mut config, tokens, base_class, text_name } = settings_of(dir)?;
     let path = dir.join(TENSORS);
     if !path.is_file() {
         let why = if dir.join("adapter_model.bin").exists() {
@@ -182,6 +184,7 @@ fn load_with(dir: &Path, read: Reader) -> Result<Adapter> {
     let base = metadata(&path, BASE)?.and_then(|text| serde_json::from_str(&text).ok());
     let mut adapter = Adapter::of(config, layers, Some(whole)).with_tables(tables).with_base(base);
     (adapter.token_rows, adapter.base_class) = (rows, base_class);
+    adapter.text_name = text_name;
     Ok(adapter.with_towers(towers))
 }
 
@@ -215,6 +218,7 @@ struct Settings {
     config: AdapterConfig,
     tokens: TokenIds,
     base_class: Option<String>,
+    text_name: TextName,
 }
 
 fn settings_of(dir: &Path) -> Result<Settings> {
@@ -224,20 +228,28 @@ fn settings_of(dir: &Path) -> Result<Settings> {
     let tokens = keys.remove(token_rows::KEY).unwrap_or_default();
     let keys = Value::Object(keys);
     let mut config = AdapterConfig::read(&keys.to_string()).map_err(invalid)?;
-    if tensors.try_exists().map_err(|e| EngineError::io(&tensors, e))? {
-        follow_names(&mut config, &Shards::open_file(&tensors)?);
-    }
+    let text_name = if tensors.try_exists().map_err(|e| EngineError::io(&tensors, e))? {
+        follow_names(&mut config, &Shards::open_file(&tensors)?)
+    } else {
+        TextName::Usual
+    };
+    let tokens = match tokens {
+        Value::Object(tables) => {
+            Value::Object(tables.into_iter().map(|(it, ids)| (text_name.read(&it), ids)).collect())
+        }
+        other => other,
+    };
     let tokens = token_rows::ids(&tokens, config.spelling).map_err(invalid)?;
     for table in tokens.keys() {
         config.modules_to_save.get_or_insert_default().push(config.spelling.spell(table));
     }
     let class = keys["auto_mapping"]["base_model_class"].as_str();
     let class = class.filter(|_| config.task_type.is_none());
-    Ok(Settings { base_class: class.map(str::to_owned), config, tokens })
+    Ok(Settings { base_class: class.map(str::to_owned), config, tokens, text_name })
 }
 
-/// Sets what only the names of the tensors in `file` tell.
-fn follow_names(config: &mut AdapterConfig, file: &Shards) {
+/// Sets what only the names of the tensors in `file` tell, and returns their name for the text part.
+fn follow_names(config: &mut AdapterConfig, file: &Shards) -> TextName {
     let names = file.shapes().filter_map(|(key, ..)| key.strip_prefix(PREFIX));
     let (passed_over, own): (Vec<_>, Vec<_>) = names.partition(|name| Spelling::passes_over(name));
     let has = |names: &[&str], module: &str| {
@@ -246,7 +258,10 @@ fn follow_names(config: &mut AdapterConfig, file: &Shards) {
     if let Some(modules) = &mut config.modules_to_save {
         modules.retain(|module| has(&own, module) || !has(&passed_over, module));
     }
+    let text_name = TextName::of_names(own.iter().copied());
+    text_name.read_config(config);
     config.spelling = Spelling::of_names(own);
+    text_name
 }
 
 fn read_keys(path: &Path) -> Result<Map<String, Value>> {

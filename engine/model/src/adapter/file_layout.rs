@@ -2,7 +2,7 @@
 //!
 //! | | engine | file |
 //! |---|---|---|
-//! | path | `model.layers` | by [`Spelling`] |
+//! | path | `model.layers` | by [`Spelling`] and [`TextName`] |
 //! | experts' last layer | `experts.down_proj.lora_A` | `experts.lora_A` |
 //! | their first layer, if both are adapted | `experts.gate_up_proj.lora_A` | `experts.base_layer.lora_A` |
 //! | experts' B | `[E·out, r]` | `[out, r·E]`, experts varying fastest |
@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::{tensor, view};
 use fleetune_spec::AdapterConfig;
+use fleetune_spec::internal::TextName;
 use fleetune_spec::peft::{AdapterShape, AdapterTargets, Spelling};
 
 use super::keys::{PREFIX, TensorKind, key};
@@ -74,7 +75,11 @@ fn transposed(of: &Tensor, rows: usize, dims: [usize; 2]) -> Result<Tensor> {
 }
 
 /// Converts tensors to the keys and layouts of a file.
-pub(super) fn to_file(mut tensors: Tensors, spelling: Spelling) -> Result<Tensors> {
+pub(super) fn to_file(
+    mut tensors: Tensors,
+    spelling: Spelling,
+    text_name: TextName,
+) -> Result<Tensors> {
     let stacked = adapted_modules(&tensors).filter(|module| is_experts(module));
     let stacked: Vec<_> = stacked.map(str::to_owned).collect();
     for module in &stacked {
@@ -86,7 +91,7 @@ pub(super) fn to_file(mut tensors: Tensors, spelling: Spelling) -> Result<Tensor
         let experts = all / r;
         insert_pair(&mut tensors, &name, [a, transposed(&b, experts, [rows / experts, all])?]);
     }
-    Ok(renamed(tensors, |name| spelling.spell(name)))
+    Ok(renamed(tensors, |name| text_name.written(&spelling.spell(name))))
 }
 
 /// Splits the tensors of a file into those of the text model, with the names of the module table, and

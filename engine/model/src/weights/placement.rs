@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   canonical                      in files
-//!   experts.down_proj [E·out, in]  [E, out, in] │ [E, in, out] (gpt-oss) │ experts.N.down_proj.weight
-//!   experts.gate_up_proj           likewise     │ experts.N.gate_proj.weight, experts.N.up_proj.weight
+//!   experts.down_proj [E·out, in]  [E, out, in] │ [E, in, out] (gpt-oss, Qwen3-VL) │ experts.N.down_proj.weight
+//!   experts.gate_up_proj           likewise                              │ experts.N.gate_proj.weight, experts.N.up_proj.weight
 //!   table.weight [rows, n]         whole        │ table.shard_N.weight
 //! ```
 //!
@@ -159,6 +159,15 @@ impl Found<'_> {
         let published = Part::published(spec, module, name, shape);
         if self.left.get(name).is_some_and(|(part, _)| part.shape == shape) {
             return Ok(vec![self.take(name, Part::whole(name, shape))?]);
+        }
+        // Qwen published these as `[E, in, out]`. As in transformers, only the shape tells.
+        if let ("qwen3_vl_moe_text", &[experts, out, inner]) =
+            (spec.model_type.as_str(), published.shape.as_slice())
+            && out != inner
+            && self.left.get(name).is_some_and(|(part, _)| part.shape == [experts, inner, out])
+        {
+            let shape = vec![experts, inner, out];
+            return Ok(vec![self.take(name, Part { shape, transposed: true, ..published })?]);
         }
         let is_split = !self.left.contains_key(name) && module.is_matrix(name);
         let pieces = match module.role {

@@ -23,6 +23,7 @@ mod policy;
 mod quantized;
 mod quantized_base;
 mod smollm2;
+mod vision_text;
 
 use std::collections::HashMap;
 use std::path::PathBuf;

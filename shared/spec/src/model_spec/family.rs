@@ -15,8 +15,10 @@ pub(super) struct Family {
     pub(super) model_type: &'static str,
     /// Value of `general.architecture` in a GGUF file.
     pub(super) gguf: &'static str,
-    /// `model_type` of the multimodal model that has it as its text part, if any.
-    pub(super) wrapper: Option<&'static str>,
+    /// `model_type` of the multimodal models that have it as their text part.
+    pub(super) wrappers: &'static [&'static str],
+    /// Whether older files of these have no `text_config`, or tie the head only in it.
+    pub(super) was_flat: bool,
     pub(super) names: &'static Names,
     /// JSON object with the values of keys that `config.json` may leave out.
     pub(super) defaults: &'static str,
@@ -107,7 +109,8 @@ impl Family {
         norm_placement: NormPlacement::Pre,
         gemma: false,
         unit_offset: false,
-        wrapper: None,
+        wrappers: &[],
+        was_flat: false,
         names: &LLAMA_NAMES,
         defaults: "{}",
         aliases: &[],

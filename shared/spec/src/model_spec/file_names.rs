@@ -9,13 +9,16 @@ use super::{HEAD_MODULE, ModelSpec};
 const MODEL: &str = "model.";
 /// Prefix of the text part of a multimodal model in transformers 5.
 const WRAPPED: &str = "model.language_model.";
+/// The same in Idefics3 and SmolVLM.
+pub(crate) const TEXT_MODEL: &str = "model.text_model.";
 /// Prefix of the text part, with its head, in transformers 4.
 const WRAPPED_WITH_HEAD: &str = "language_model.";
 
 /// Parts of a model that text never reaches: vision, audio, their projectors and multi-token
 /// prediction.
-const UNUSED_PARTS: [&str; 9] = [
+pub(crate) const UNUSED_PARTS: [&str; 10] = [
     "audio_tower",
+    "connector",
     "embed_audio",
     "embed_vision",
     "mtp",
@@ -35,7 +38,7 @@ impl ModelSpec {
     /// stays in the name.
     #[must_use]
     pub fn canonical_name(&self, name: &str) -> Option<String> {
-        let name = match name.strip_prefix(WRAPPED) {
+        let name = match name.strip_prefix(self.text_prefix()) {
             Some(rest) => format!("{MODEL}{rest}"),
             None => name.strip_prefix(WRAPPED_WITH_HEAD).unwrap_or(name).to_owned(),
         };
@@ -61,9 +64,18 @@ impl ModelSpec {
         let rename = |name: String, (file, own): &(&str, &str)| name.replacen(own, file, 1);
         let name = self.renamed().iter().rev().fold(name.to_owned(), rename);
         match (&self.features.wrapper, name.strip_prefix(MODEL)) {
-            (Some(_), Some(rest)) => format!("{WRAPPED}{rest}"),
+            (Some(_), Some(rest)) => format!("{}{rest}", self.text_prefix()),
             _ => name,
         }
+    }
+
+    /// Returns whether the text part is called `text_model`.
+    pub(crate) fn has_text_model(&self) -> bool {
+        matches!(self.features.wrapper.as_deref(), Some("idefics3" | "smolvlm"))
+    }
+
+    fn text_prefix(&self) -> &'static str {
+        if self.has_text_model() { TEXT_MODEL } else { WRAPPED }
     }
 
     /// Returns the name of the head's weight in a file that calls the embedding `embedding`.

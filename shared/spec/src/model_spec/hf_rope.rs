@@ -83,7 +83,8 @@ fn kind_of(rope: Keys<'_>) -> Result<String, ModelSpecError> {
 fn scaling_of(config: Keys<'_>, rope: Keys<'_>) -> Result<Option<RopeScaling>, ModelSpecError> {
     let kind = kind_of(rope)?;
     Ok(match kind.as_str() {
-        "default" => None,
+        // In a text, the three axes of M-RoPE have the same position.
+        "default" | "mrope" => None,
         "linear" => Some(RopeScaling::Linear { factor: rope.number("factor")? }),
         "llama3" => Some(RopeScaling::Llama3 {
             factor: rope.number("factor")?,

@@ -15,7 +15,7 @@ mod families;
 mod family;
 mod family_keys;
 mod features;
-mod file_names;
+pub(crate) mod file_names;
 mod frequencies;
 mod gguf_config;
 pub mod graph;

@@ -7,8 +7,10 @@ use super::ModelSpecError;
 use super::family::Family;
 use super::keys::{CONFIG, Keys, object};
 
+const TEXT: &str = "text_config";
+const TIED: &str = "tie_word_embeddings";
 /// Keys whose value in a multimodal model counts before that of its text part.
-const OUTER_KEYS: [&str; 2] = ["tie_word_embeddings", "quantization_config"];
+const OUTER_KEYS: [&str; 2] = [TIED, "quantization_config"];
 /// Keys of a multimodal model that count if its text part lacks them.
 const TOKEN_KEYS: [&str; 3] = ["bos_token_id", "eos_token_id", "pad_token_id"];
 
@@ -16,6 +18,8 @@ pub(super) struct TextConfig {
     pub(super) family: &'static Family,
     /// `model_type` of the multimodal model around it, if any.
     pub(super) wrapper: Option<String>,
+    /// Place of the keys in the file, for errors.
+    path: &'static str,
     object: Map<String, Value>,
 }
 
@@ -26,34 +30,46 @@ impl TextConfig {
         let model_type =
             keys.required("model_type", "a string", |v| v.as_str().map(str::to_owned))?;
         let mut config = match Family::from_wrapper(&model_type) {
-            None => Self { family: family(&model_type)?, wrapper: None, object: outer },
-            Some(usual) => {
-                check_causal(keys)?;
-                let mut object =
-                    keys.required("text_config", "an object", |v| v.as_object().cloned())?;
-                let inner = Keys { object: &object, path: "text_config." }.text("model_type")?;
-                for (key, value) in outer.iter().filter(|(_, value)| !value.is_null()) {
-                    let lacks = object.get(key).is_none_or(Value::is_null);
-                    if OUTER_KEYS.contains(&key.as_str())
-                        || lacks && TOKEN_KEYS.contains(&key.as_str())
-                    {
-                        object.insert(key.clone(), value.clone());
-                    }
-                }
-                let family = inner.map_or(Ok(usual), |inner| family(&inner))?;
-                Self { family, wrapper: Some(model_type), object }
+            None => Self { family: family(&model_type)?, wrapper: None, path: "", object: outer },
+            Some(family) if family.was_flat && outer.get(TEXT).is_none_or(Value::is_null) => {
+                Self { family, wrapper: Some(model_type), path: "", object: outer }
             }
+            Some(usual) => Self::nested(keys, usual, model_type)?,
         };
         config.complete()?;
         config.check_fixed()?;
         Ok(config)
     }
 
-    pub(super) fn keys(&self) -> Keys<'_> {
-        Keys {
-            object: &self.object,
-            path: if self.wrapper.is_some() { "text_config." } else { "" },
+    /// Reads `text_config` of the model `wrapper`, whose usual text part is of the family `usual`.
+    fn nested(
+        outer: Keys<'_>,
+        usual: &'static Family,
+        wrapper: String,
+    ) -> Result<Self, ModelSpecError> {
+        check_causal(outer)?;
+        let path = "text_config.";
+        let mut object = outer.required(TEXT, "an object", |v| v.as_object().cloned())?;
+        let inner = Keys { object: &object, path }.text("model_type")?;
+        let is_tied = usual.was_flat && object.get(TIED) == Some(&Value::Bool(true));
+        for (key, value) in outer.object.iter().filter(|(_, value)| !value.is_null()) {
+            let lacks = object.get(key).is_none_or(Value::is_null);
+            if OUTER_KEYS.contains(&key.as_str()) || lacks && TOKEN_KEYS.contains(&key.as_str()) {
+                object.insert(key.clone(), value.clone());
+            }
         }
+        if is_tied {
+            object.insert(TIED.to_owned(), Value::Bool(true));
+        }
+        let family = match inner {
+            Some(inner) if inner != usual.model_type && inner != wrapper => family(&inner)?,
+            _ => usual,
+        };
+        Ok(Self { family, wrapper: Some(wrapper), path, object })
+    }
+
+    pub(super) fn keys(&self) -> Keys<'_> {
+        Keys { object: &self.object, path: self.path }
     }
 
     fn complete(&mut self) -> Result<(), ModelSpecError> {
@@ -100,9 +116,7 @@ fn check_causal(keys: Keys<'_>) -> Result<(), ModelSpecError> {
 
 fn family(model_type: &str) -> Result<&'static Family, ModelSpecError> {
     let advice = match model_type.trim_end_matches("_text") {
-        "qwen2_vl" | "qwen2_5_vl" | "qwen3_vl" | "qwen3_vl_moe" => {
-            "; use Qwen3.5, whose results keep their vision tower, or a Qwen for text only"
-        }
+        "qwen2_vl" => "; use Qwen3.5, Qwen3-VL or Qwen2.5-VL",
         "gemma3n" => "; use Gemma 4 E2B or E4B, or Gemma 3",
         _ => "",
     };

@@ -16,6 +16,7 @@ mod resolve;
 mod saved;
 mod spelling;
 mod targets;
+pub(crate) mod text_name;
 mod unmatched;
 
 pub use config::AdapterConfig;

@@ -1,6 +1,7 @@
 //! Configuration of a new adapter from the settings of a recipe.
 
 use super::resolve::all_linear;
+use super::text_name::TextName;
 use super::{AdapterConfig, Spelling};
 use crate::ModelSpec;
 use crate::recipe::{Ia3, Lora, Method, OneOrManyLayers, PeftType, TargetModules, Targets};
@@ -22,6 +23,7 @@ impl AdapterConfig {
             spelling: Spelling::of(model),
             ..own
         };
+        TextName::of(model).read_config(&mut config);
         // Added tokens put this name into the list, whatever the model is.
         let leaf = config.embedding_leaf();
         let saved = config.modules_to_save.iter_mut().flatten();

@@ -3,15 +3,20 @@
 
 use super::kinds::{is_savable, kind_of};
 use super::remarks::is_known_layer;
-use super::spelling::PASSED_OVER;
+use super::spelling::passed_over;
 use super::targets::ends_with;
 use super::{AdapterConfig, AdapterTargets, ModuleKind, TargetError};
 use crate::ModelSpec;
 use crate::recipe::{PeftType, TargetModules};
 
-/// Returns an expression for all modules in the parts [`PASSED_OVER`].
-pub(super) fn passed_over_pattern() -> String {
-    format!(r"(?:.*\.)?(?:{})(?:\..*)?", PASSED_OVER.join("|"))
+/// Returns an expression for all modules in the parts [`passed_over`].
+fn passed_over_pattern() -> String {
+    format!(r"(?:.*\.)?(?:{})(?:\..*)?", Vec::from_iter(passed_over()).join("|"))
+}
+
+/// Returns whether `expression` has the [`passed_over_pattern`] of any release. All begin alike.
+pub(super) fn has_passed_over_pattern(expression: &str) -> bool {
+    expression.contains(r"(?:.*\.)?(?:audio_tower|") && expression.contains("|indexer")
 }
 
 impl AdapterConfig {
@@ -66,6 +71,11 @@ impl AdapterConfig {
         let generates = self.task_type.as_deref().is_none_or(|task| task == "CAUSAL_LM");
         let wrapper = model.features.wrapper.as_deref();
         match wrapper.filter(|_| generates && self.spelling.is_multimodal())? {
+            "idefics3" => Some("Idefics3ForConditionalGeneration"),
+            "smolvlm" => Some("SmolVLMForConditionalGeneration"),
+            "qwen2_5_vl" => Some("Qwen2_5_VLForConditionalGeneration"),
+            "qwen3_vl" => Some("Qwen3VLForConditionalGeneration"),
+            "qwen3_vl_moe" => Some("Qwen3VLMoeForConditionalGeneration"),
             "mistral3" => Some("Mistral3ForConditionalGeneration"),
             "qwen3_5" => Some("Qwen3_5ForConditionalGeneration"),
             "qwen3_5_moe" => Some("Qwen3_5MoeForConditionalGeneration"),
@@ -87,7 +97,7 @@ impl AdapterConfig {
 
     /// Returns whether `exclude_modules` has what [`Self::exclude_passed_over`] adds.
     pub(super) fn excludes_passed_over(&self) -> bool {
-        matches!(&self.exclude_modules, Some(TargetModules::Word(it)) if it.contains(&passed_over_pattern()))
+        matches!(&self.exclude_modules, Some(TargetModules::Word(it)) if has_passed_over_pattern(it))
     }
 
     /// Adds vision and audio towers and Qwen4's indexer to `exclude_modules`, unless they are there.

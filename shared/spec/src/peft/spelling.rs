@@ -1,21 +1,14 @@
 //! Names of modules in PEFT, which are those of the transformers class that the adapter was made on.
 
 use crate::ModelSpec;
+use crate::model_spec::file_names::{TEXT_MODEL, UNUSED_PARTS};
 use crate::model_spec::{EMBEDDING_MODULE, HEAD_MODULE};
 
-/// Modules that text never reaches, or whose results Fleetune does not adapt: the towers and
-/// projectors of multimodal models, and Qwen4's indexer.
-pub(super) const PASSED_OVER: [&str; 9] = [
-    "audio_tower",
-    "embed_audio",
-    "embed_vision",
-    "indexer",
-    "mtp",
-    "multi_modal_projector",
-    "vision_embedder",
-    "vision_tower",
-    "visual",
-];
+/// Iterates over the modules that text never reaches, or whose results Fleetune does not adapt: the
+/// towers and projectors of multimodal models, and Qwen4's indexer.
+pub(super) fn passed_over() -> impl Iterator<Item = &'static str> {
+    UNUSED_PARTS.into_iter().chain(["indexer"])
+}
 
 /// Way in which an adapter names the modules of [`ModelSpec::modules`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,7 +16,8 @@ pub enum Spelling {
     /// `model.layers`, as in the table.
     #[default]
     Text,
-    /// `model.language_model.layers`: the text part of a multimodal model.
+    /// `model.language_model.layers`: the text part of a multimodal model. Idefics3's files have
+    /// `model.text_model.layers` for it.
     Wrapper,
     /// `language_model.model.layers`: the same before transformers 4.52.
     OldWrapper,
@@ -49,6 +43,7 @@ impl Spelling {
     pub fn of_names<'a>(names: impl IntoIterator<Item = &'a str>) -> Self {
         let starts = [
             ("model.language_model.", Self::Wrapper),
+            (TEXT_MODEL, Self::Wrapper),
             ("language_model.", Self::OldWrapper),
             ("model.embeddings.", Self::Nemotron),
             ("backbone.", Self::Backbone),
@@ -67,7 +62,7 @@ impl Spelling {
     /// a vision tower.
     #[must_use]
     pub fn passes_over(name: &str) -> bool {
-        name.split('.').any(|part| PASSED_OVER.contains(&part))
+        name.split('.').any(|part| passed_over().any(|it| it == part))
     }
 
     /// Converts the name of a module or tensor of the table to this spelling.
@@ -86,7 +81,7 @@ impl Spelling {
     fn paths(self) -> &'static [(&'static str, &'static str)] {
         match self {
             Self::Text => &[],
-            Self::Wrapper => &[("model", "model.language_model")],
+            Self::Wrapper => &[("model", "model.language_model"), ("model", "model.text_model")],
             Self::OldWrapper => {
                 &[("model", "language_model.model"), (HEAD_MODULE, "language_model.lm_head")]
             }

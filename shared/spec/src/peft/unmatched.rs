@@ -6,7 +6,7 @@
 use std::fmt;
 
 use super::kinds::kind_of;
-use super::saved::passed_over_pattern;
+use super::saved::has_passed_over_pattern;
 use super::targets::last_parts;
 use super::{AdapterConfig, AdapterTargets, ModuleKind, Pattern, TargetError};
 use crate::ModelSpec;
@@ -67,7 +67,7 @@ impl AdapterConfig {
         ] {
             for (name, alone) in modules.iter().flat_map(entries) {
                 let pattern = Pattern::new(key, &alone)?;
-                let names_towers = name.contains(&passed_over_pattern());
+                let names_towers = has_passed_over_pattern(name);
                 if !names_towers && !any(&all, |(module, kind)| pattern.matches(module, *kind))? {
                     found.push(unmatched(key, name, "module of the model", &all));
                 }

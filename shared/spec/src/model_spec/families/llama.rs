@@ -4,6 +4,14 @@ use crate::model_spec::family::{Biases, Family, PartialRotary, Windows};
 use crate::model_spec::keys::Keys;
 use crate::model_spec::{ModelSpec, ModelSpecError, NormPlacement, RopeScaling};
 
+/// Llama within Idefics3 and SmolVLM, whose files leave out sizes that have the default value.
+pub(super) const IDEFICS3: Family = Family {
+    wrappers: &["idefics3", "smolvlm"],
+    defaults: r#"{"vocab_size": 32000, "hidden_size": 4096, "intermediate_size": 11008, "num_hidden_layers": 32,
+        "num_attention_heads": 32, "max_position_embeddings": 2048, "rms_norm_eps": 1e-6}"#,
+    ..Family::LLAMA
+};
+
 pub(super) const MISTRAL: Family = Family {
     model_type: "mistral",
     // llama.cpp has no architecture `mistral`. Such files use `llama` and are read as Llama.
@@ -31,7 +39,7 @@ pub(super) const MINISTRAL3: Family = Family {
     model_type: "ministral3",
     gguf: "mistral3",
     class: "Ministral3ForCausalLM",
-    wrapper: Some("mistral3"),
+    wrappers: &["mistral3"],
     head_dim: Some(128),
     num_key_value_heads: Some(8),
     rope_theta: 1e6,

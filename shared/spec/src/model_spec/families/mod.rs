@@ -8,12 +8,15 @@ mod llama;
 mod nemotron;
 mod qwen;
 
+use indexmap::IndexSet;
+
 use super::family::Family;
 use super::names::{LLAMA_NAMES, Names, SANDWICH_NAMES};
 use super::{ModelSpec, NormPlacement};
 
 const FAMILIES: &[Family] = &[
     Family::LLAMA,
+    llama::IDEFICS3,
     llama::MISTRAL,
     qwen::QWEN2,
     qwen::QWEN3,
@@ -36,6 +39,9 @@ const FAMILIES: &[Family] = &[
     qwen::QWEN3_5,
     qwen::QWEN3_5_MOE,
     qwen::QWEN4_MOE,
+    qwen::QWEN2_5_VL,
+    qwen::QWEN3_VL,
+    qwen::QWEN3_VL_MOE,
     llama::SMOLLM3,
 ];
 
@@ -47,7 +53,7 @@ impl Family {
 
     /// Returns the usual text part of the multimodal model with the given `model_type`.
     pub(super) fn from_wrapper(model_type: &str) -> Option<&'static Self> {
-        FAMILIES.iter().find(|family| family.wrapper == Some(model_type))
+        FAMILIES.iter().find(|family| family.wrappers.contains(&model_type))
     }
 
     /// Returns the architecture with the given `general.architecture` of a GGUF file.
@@ -58,15 +64,15 @@ impl Family {
     /// Lists the supported architectures for an error message, by their names in GGUF files or
     /// `config.json`.
     pub(super) fn supported(gguf: bool) -> String {
-        let names: Vec<_> = if gguf {
+        let names: IndexSet<_> = if gguf {
             Self::readable().map(|family| family.gguf).collect()
         } else {
             FAMILIES
                 .iter()
-                .flat_map(|it| std::iter::once(it.model_type).chain(it.wrapper))
+                .flat_map(|it| std::iter::once(it.model_type).chain(it.wrappers.iter().copied()))
                 .collect()
         };
-        names.join(", ")
+        Vec::from_iter(names).join(", ")
     }
 
     fn readable() -> impl Iterator<Item = &'static Self> {

@@ -45,11 +45,63 @@ pub(super) const QWEN3_MOE: Family = Family {
     ..Family::STRICT
 };
 
+pub(super) const QWEN2_5_VL: Family = Family {
+    model_type: "qwen2_5_vl_text",
+    gguf: "qwen2vl",
+    class: "Qwen2_5_VLForConditionalGeneration",
+    wrappers: &["qwen2_5_vl"],
+    was_flat: true,
+    num_key_value_heads: Some(8),
+    rope_theta: 1e6,
+    defaults: r#"{"vocab_size": 152064, "hidden_size": 8192, "intermediate_size": 29568, "num_hidden_layers": 80,
+        "num_attention_heads": 64, "max_position_embeddings": 32768, "rms_norm_eps": 1e-5,
+        "max_window_layers": 80}"#,
+    fixed: Family::STRICT.fixed,
+    ..QWEN2
+};
+
+pub(super) const QWEN3_VL: Family = Family {
+    model_type: "qwen3_vl_text",
+    gguf: "qwen3vl",
+    class: "Qwen3VLForConditionalGeneration",
+    wrappers: &["qwen3_vl"],
+    head_dim: Some(128),
+    num_key_value_heads: Some(32),
+    rope_theta: 5e5,
+    biases: Biases::Attention,
+    qk_norm: true,
+    defaults: r#"{"vocab_size": 151936, "hidden_size": 4096, "intermediate_size": 22016, "num_hidden_layers": 32,
+        "num_attention_heads": 32, "max_position_embeddings": 128000, "rms_norm_eps": 1e-6}"#,
+    ..Family::STRICT
+};
+
+pub(super) const QWEN3_VL_MOE: Family = Family {
+    model_type: "qwen3_vl_moe_text",
+    gguf: "qwen3vlmoe",
+    class: "Qwen3VLMoeForConditionalGeneration",
+    wrappers: &["qwen3_vl_moe"],
+    head_dim: None,
+    num_key_value_heads: Some(16),
+    defaults: r#"{"vocab_size": 151936, "hidden_size": 2048, "intermediate_size": 5632, "num_hidden_layers": 24,
+        "num_attention_heads": 16, "max_position_embeddings": 128000, "rms_norm_eps": 1e-6, "num_experts": 60,
+        "num_experts_per_tok": 4, "moe_intermediate_size": 1408, "decoder_sparse_step": 1}"#,
+    aliases: QWEN3_MOE.aliases,
+    read: |keys, spec| {
+        qwen3_moe(keys, spec)?;
+        // transformers ignores `norm_topk_prob` here.
+        if let Some(experts) = &mut spec.features.experts {
+            experts.normalise = Some(0.0);
+        }
+        Ok(())
+    },
+    ..QWEN3_VL
+};
+
 pub(super) const QWEN3_5: Family = Family {
     model_type: "qwen3_5_text",
     gguf: "qwen35",
     class: "Qwen3_5ForCausalLM",
-    wrapper: Some("qwen3_5"),
+    wrappers: &["qwen3_5"],
     names: &POST_ATTENTION_NAMES,
     head_dim: Some(256),
     num_key_value_heads: Some(4),
@@ -68,7 +120,7 @@ pub(super) const QWEN3_5_MOE: Family = Family {
     model_type: "qwen3_5_moe_text",
     gguf: "qwen35moe",
     class: "Qwen3_5MoeForCausalLM",
-    wrapper: Some("qwen3_5_moe"),
+    wrappers: &["qwen3_5_moe"],
     num_key_value_heads: Some(2),
     defaults: r#"{"vocab_size": 248320, "max_position_embeddings": 32768, "rms_norm_eps": 1e-6,
         "partial_rotary_factor": 0.25, "num_experts": 256, "num_experts_per_tok": 8, "moe_intermediate_size": 512,
@@ -86,7 +138,7 @@ pub(super) const QWEN4_MOE: Family = Family {
     model_type: "qwen4_moe_text",
     gguf: "qwen4exp",
     class: "Qwen4MoeForCausalLM",
-    wrapper: Some("qwen4_moe"),
+    wrappers: &["qwen4_moe"],
     defaults: r#"{"vocab_size": 248320, "max_position_embeddings": 32768, "rms_norm_eps": 1e-6,
         "num_experts": 512, "num_experts_per_tok": 10, "moe_intermediate_size": 512,
         "shared_expert_intermediate_size": 512, "norm_topk_prob": true, "hc_count": 4, "hc_lowrank": 320,

@@ -25,7 +25,7 @@ const WRITTEN_AS: [(&str, &str); 5] = [
 /// texts between which they are string literals.
 const WORDS: [(&str, &str, &str, &str); 14] = [
     ("model.model_type", "model_spec/famil", "model_type: ", "\n"),
-    ("model.features.wrapper", "model_spec/famil", "wrapper: ", "\n"),
+    ("model.features.wrapper", "model_spec/famil", "wrappers: ", "\n"),
     ("recipe.dataset_columns", "recipe/validate", "const COLUMNS", "];"),
     ("recipe.init_lora_weights", "recipe/validate", "fn init(", "refuse("),
     ("recipe.loss_type", "recipe/settings", "const ALL: [(&str", "];"),
