@@ -2,6 +2,8 @@
 
 mod compat;
 pub mod export;
+#[doc(hidden)]
+pub mod internal;
 pub mod merge;
 mod vocabulary;
 

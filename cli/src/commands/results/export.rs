@@ -6,6 +6,7 @@ use clap::Args;
 use fleetune_convert::export::{
     ExportSummary, FileType, Modelfile, ModelfileOrder, export_adapter, export_model,
 };
+use fleetune_convert::internal::Mmproj;
 use serde_json::{Value, json};
 
 use crate::Failure;
@@ -19,6 +20,8 @@ use crate::recipe::{base_path, local_path, named_path};
 /// Write a model or an adapter as a GGUF file.
 ///
 /// llama.cpp and Ollama read such files. An adapter must be a LoRA adapter.
+///
+/// A model's vision tower goes into a second file, `mmproj-FILE`, which llama.cpp takes as --mmproj.
 #[derive(Debug, Args)]
 pub(crate) struct Export {
     /// Model or adapter: a folder, a GGUF file, a model of the Hugging Face hub, or job:N
@@ -44,6 +47,9 @@ pub(crate) struct Export {
     /// GGUF file of the base, for the Modelfile of an adapter [default: --base, if it is one]
     #[arg(long, value_name = "FILE", requires = "modelfile")]
     base_gguf: Option<PathBuf>,
+    /// Write only the text part of a model that has a vision tower
+    #[arg(long)]
+    no_mmproj: bool,
 }
 
 fn number_type(name: &str) -> Result<FileType, String> {
@@ -83,7 +89,44 @@ impl Export {
         for warning in &summary.warnings {
             context.output.warn(&sanitize_line(warning));
         }
-        context.output.show(&Exported { summary, modelfile: self.modelfile })
+        let tower = self.export_tower(context, &what, base.as_deref())?;
+        context.output.show(&Exported { summary, modelfile: self.modelfile, tower })
+    }
+
+    /// Writes the mmproj of the model `what`, or says why there is none although it has a tower.
+    fn export_tower(
+        &self,
+        context: &Context,
+        what: &Path,
+        base: Option<&Path>,
+    ) -> Result<Tower, Failure> {
+        if self.no_mmproj {
+            return Ok(Tower::Absent);
+        }
+        let left_out = |why: String| {
+            context.output.warn(&sanitize_line(&format!("no mmproj is written for images: {why}")));
+            Ok(Tower::LeftOut(why))
+        };
+        let mmproj = match (Mmproj::prepare(base.unwrap_or(what)), base) {
+            (Ok(None), _) => return Ok(Tower::Absent),
+            (Err(error), _) => return left_out(error.to_string()),
+            (Ok(Some(_)), Some(_)) => {
+                let why = "an adapter has none; use that of its base, or merge it and export that";
+                return left_out(why.to_owned());
+            }
+            (Ok(Some(mmproj)), None) => mmproj,
+        };
+        let out = Mmproj::path_beside(&self.gguf);
+        let mut summary =
+            self.earlier.write_file(&out, &context.output, || mmproj.write(&out, self.kind))?;
+        if self.modelfile.is_some() {
+            let text = "the Modelfile has only the text part, so Ollama takes no images";
+            summary.warnings.push(text.to_owned());
+        }
+        for warning in &summary.warnings {
+            context.output.warn(&sanitize_line(warning));
+        }
+        Ok(Tower::Written { summary, flags: mmproj.flags().to_vec() })
     }
 
     /// Prepares the Modelfile of the model `what`, or of the adapter `what` if it has a `base`.
@@ -121,21 +164,51 @@ impl Export {
 struct Exported {
     summary: ExportSummary,
     modelfile: Option<PathBuf>,
+    tower: Tower,
+}
+
+/// What became of a model's vision tower.
+enum Tower {
+    /// There is none, or it is not wanted.
+    Absent,
+    /// The reason why it has no mmproj.
+    LeftOut(String),
+    /// Its mmproj, and llama.cpp's flags for the sizes of images.
+    Written { summary: ExportSummary, flags: Vec<String> },
+}
+
+fn line_of(summary: &ExportSummary) -> String {
+    let ExportSummary { path, kind, architecture, tensors, bytes, .. } = summary;
+    let path = path.display();
+    format!("{path}: {kind} of architecture {architecture}, {tensors} tensors, {bytes}")
 }
 
 impl Show for Exported {
     fn table(&self, _style: Style) -> String {
-        let ExportSummary { path, kind, architecture, tensors, bytes, .. } = &self.summary;
-        let path = path.display();
-        let file =
-            format!("{path}: {kind} of architecture {architecture}, {tensors} tensors, {bytes}");
-        let Some(modelfile) = self.modelfile.as_deref().map(Path::display) else { return file };
-        format!("{file}\n{modelfile}: for `ollama create NAME -f {modelfile}`")
+        let mut lines = vec![line_of(&self.summary)];
+        if let Tower::Written { summary, flags } = &self.tower {
+            let text = self.summary.path.display();
+            let mmproj = summary.path.display();
+            let command = format!("llama-server -m {text} --mmproj {mmproj} {}", flags.join(" "));
+            lines.push(format!("{}, for `{}`", line_of(summary), command.trim_end()));
+        }
+        if let Some(modelfile) = self.modelfile.as_deref().map(Path::display) {
+            lines.push(format!("{modelfile}: for `ollama create NAME -f {modelfile}`"));
+        }
+        lines.join("\n")
     }
 
     fn json(&self) -> Value {
         let mut json = json!(self.summary);
         json["modelfile"] = json!(self.modelfile);
+        match &self.tower {
+            Tower::Absent => {}
+            Tower::LeftOut(why) => json["mmproj_left_out"] = json!(why),
+            Tower::Written { summary, flags } => {
+                json["mmproj"] = json!(summary);
+                json["mmproj"]["flags"] = json!(flags);
+            }
+        }
         json
     }
 

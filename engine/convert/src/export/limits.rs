@@ -78,7 +78,7 @@ fn layers(spec: &ModelSpec) -> Vec<Rule> {
         ),
         (
             "heads that are not as wide as `hidden_size` together",
-            is(spec, &["qwen2", "phi3", "olmo2", "lfm2", "lfm2moe"])
+            is(spec, &["qwen2", "qwen2vl", "phi3", "olmo2", "lfm2", "lfm2moe"])
                 && spec.query_width() != spec.hidden_size,
         ),
         (
@@ -165,7 +165,7 @@ fn attention(spec: &ModelSpec) -> Vec<Rule> {
             (0..blocks).any(|it| spec.window(it) != spec.sliding_window.filter(|_| !nth(every, it)))
         }
         "gpt-oss" | "olmo2" => llama_cpp::period(spec).is_none(),
-        "qwen2" | "qwen3" => spec.sliding_window.is_some(),
+        "qwen2" | "qwen2vl" | "qwen3" => spec.sliding_window.is_some(),
         _ => false,
     };
     // llama.cpp knows the largest Gemma models by their number of blocks.

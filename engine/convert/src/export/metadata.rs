@@ -1,6 +1,7 @@
 //! GGUF metadata keys of a model configuration.
 
 use fleetune_shared::ModelSpec;
+use fleetune_shared::internal::vision::{TowerKind, VisionSpec};
 use fleetune_shared::model_spec::{Experts, FeedForward, Mixer, RecurrentMixer, SharedExpert};
 
 use super::file::Value;
@@ -15,7 +16,12 @@ type Keys = Vec<(&'static str, Value)>;
 const SIGMOID_GATING: usize = 2;
 
 /// Returns the metadata keys of a complete model.
-pub(super) fn for_model(spec: &ModelSpec, name: &str, kind: FileType) -> Metadata {
+pub(super) fn for_model(
+    spec: &ModelSpec,
+    tower: Option<&VisionSpec>,
+    name: &str,
+    kind: FileType,
+) -> Metadata {
     let architecture = spec.gguf_architecture();
     let mut keys = vec![
         ("general.architecture".to_owned(), Value::Text(architecture.into())),
@@ -31,7 +37,9 @@ pub(super) fn for_model(spec: &ModelSpec, name: &str, kind: FileType) -> Metadat
         "nemotron_h" | "nemotron_h_moe" => {
             vec![("attention.layer_norm_epsilon", Value::F32(spec.rms_norm_eps as f32))]
         }
-        "qwen35" | "qwen35moe" => qwen35(spec),
+        "qwen35" | "qwen35moe" => qwen35(spec, tower),
+        "qwen2vl" => vec![sections(spec, tower)],
+        "qwen3vl" | "qwen3vlmoe" => qwen3vl(spec, tower),
         _ => Vec::new(),
     };
     let groups = [
@@ -184,15 +192,27 @@ fn granite(spec: &ModelSpec) -> Keys {
     ]
 }
 
-fn qwen35(spec: &ModelSpec) -> Keys {
-    // The pairs take turns among time, height and width, which are all the position in a text.
-    let pairs = spec.rotary_dim() as i32 / 2;
-    let sections = vec![(pairs + 2) / 3, (pairs + 1) / 3, pairs / 3, 0];
+/// Returns the pairs of a head that turn with time, height and width. In a text, all three are its
+/// position, so any division serves without a tower.
+fn sections(spec: &ModelSpec, tower: Option<&VisionSpec>) -> (&'static str, Value) {
+    let pairs = spec.rotary_dim() / 2;
+    let even = [pairs.div_ceil(3), (pairs + 1) / 3, pairs / 3];
+    let sections = tower.and_then(|it| it.axes).map_or(even, |axes| axes.sections);
+    let sections = sections.into_iter().map(|pairs| pairs as i32).chain([0]);
+    ("rope.dimension_sections", Value::I32s(sections.collect()))
+}
+
+fn qwen35(spec: &ModelSpec, tower: Option<&VisionSpec>) -> Keys {
     let interval = llama_cpp::period(spec);
-    vec![
-        ("rope.dimension_sections", Value::I32s(sections)),
-        ("full_attention_interval", Value::count(interval.unwrap_or(0))),
-    ]
+    vec![sections(spec, tower), ("full_attention_interval", Value::count(interval.unwrap_or(0)))]
+}
+
+fn qwen3vl(spec: &ModelSpec, tower: Option<&VisionSpec>) -> Keys {
+    let deepstack = match tower.map(|it| &it.kind) {
+        Some(TowerKind::Qwen3 { deepstack, .. }) => deepstack.len(),
+        _ => 0,
+    };
+    vec![sections(spec, tower), ("n_deepstack_layers", Value::count(deepstack))]
 }
 
 #[cfg(test)]
@@ -202,7 +222,7 @@ mod tests {
 
     #[test]
     fn nemotron_has_its_epsilon_under_both_keys() {
-        let keys = for_model(&spec("nemotron_h", &serde_json::json!({})), "", FileType::F32);
+        let keys = for_model(&spec("nemotron_h", &serde_json::json!({})), None, "", FileType::F32);
         for name in ["layer_norm_epsilon", "layer_norm_rms_epsilon"] {
             assert!(keys.iter().any(|(key, _)| *key == format!("nemotron_h_moe.attention.{name}")));
         }

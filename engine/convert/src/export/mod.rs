@@ -3,6 +3,7 @@
 //! ```text
 //!   model folder ─ limits ─▶ metadata + tokenizer + each module's layout ─▶ model.gguf
 //!   PEFT folder  ─▶ lora_a, lora_b in the layout of their module ─────────▶ adapter.gguf
+//!   model folder ─▶ vision tower + settings for images ───────────────────▶ mmproj-model.gguf
 //!   chat template ─▶ prompt layout ───────────────────────────────────────▶ Modelfile
 //! ```
 //!
@@ -17,6 +18,7 @@ mod layout;
 mod limits;
 mod llama_cpp;
 mod metadata;
+pub(crate) mod mmproj;
 mod model;
 mod mxfp4;
 mod ollama;
@@ -41,7 +43,7 @@ use crate::{EngineError, Result};
 pub struct ExportSummary {
     /// Path of the file.
     pub path: PathBuf,
-    /// `model` or `adapter`.
+    /// `model`, `adapter` or `mmproj`.
     pub kind: &'static str,
     /// llama.cpp's name of the architecture.
     pub architecture: String,

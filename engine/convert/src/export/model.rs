@@ -15,7 +15,8 @@ use super::file_type::{TensorPlace, TensorType};
 use super::layout::{Order, parts};
 use super::rows::in_chunks;
 use super::{
-    ExportSummary, FileType, limits, llama_cpp, metadata, mxfp4, rope, tokenizer, write_atomically,
+    ExportSummary, FileType, limits, llama_cpp, metadata, mmproj, mxfp4, rope, tokenizer,
+    write_atomically,
 };
 use crate::Result;
 
@@ -40,7 +41,9 @@ pub fn export_model(model: &Path, out: &Path, kind: FileType) -> Result<ExportSu
     tokenizer.check_fits(spec)?;
     let json = tokenizer.to_json()?;
     let name = name_of(model, &json)?;
-    let mut keys = metadata::for_model(spec, &name, kind);
+    // The text works without a tower, and preparing the mmproj reports what is wrong with one.
+    let tower = mmproj::tower_of(model).ok().flatten();
+    let mut keys = metadata::for_model(spec, tower.as_ref(), &name, kind);
     keys.extend(tokenizer::for_model(&tokenizer, &json, spec)?);
     keys.extend(tokenizer::prompting(&format));
     let (factors, modules) = (rope::factors(spec), stored_modules(spec));

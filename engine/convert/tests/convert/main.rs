@@ -9,6 +9,7 @@ mod merge;
 mod model_merges;
 mod peft_files;
 mod published;
+mod vision;
 mod vocabulary;
 
 use std::path::PathBuf;

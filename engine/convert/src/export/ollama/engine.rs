@@ -6,7 +6,7 @@ use fleetune_shared::{ModelSpec, RopeScaling};
 use crate::export::{llama_cpp, rope};
 
 /// Architectures of its own engine, which has no adapters.
-const OWN_ENGINE: [&str; 12] = [
+const OWN_ENGINE: [&str; 14] = [
     "gemma3",
     "gemma4",
     "gpt-oss",
@@ -17,6 +17,8 @@ const OWN_ENGINE: [&str; 12] = [
     "nemotron_h_moe",
     "qwen3",
     "qwen3moe",
+    "qwen3vl",
+    "qwen3vlmoe",
     "qwen35",
     "qwen35moe",
 ];
