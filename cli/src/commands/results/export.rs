@@ -167,7 +167,7 @@ struct Exported {
     tower: Tower,
 }
 
-/// What became of a model's vision tower.
+/// Outcome of the export for a model's vision tower.
 enum Tower {
     /// There is none, or it is not wanted.
     Absent,

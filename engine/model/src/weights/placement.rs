@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!   canonical                      in files
-//!   experts.down_proj [E·out, in]  [E, out, in] │ [E, in, out] (gpt-oss, Qwen3-VL) │ experts.N.down_proj.weight
-//!   experts.gate_up_proj           likewise                              │ experts.N.gate_proj.weight, experts.N.up_proj.weight
+//!   experts.down_proj [E·out, in]  [E, out, in] │ [E, in, out] (gpt-oss) │ experts.N.down_proj.weight
+//!   experts.gate_up_proj           likewise     │ experts.N.gate_proj.weight, experts.N.up_proj.weight
 //!   table.weight [rows, n]         whole        │ table.shard_N.weight
 //! ```
 //!

@@ -9,7 +9,7 @@ use crate::export::metadata::Metadata;
 /// Pixels along a side of Qwen2.5-VL's windows in llama.cpp.
 const WINDOW_SIZE: usize = 112;
 
-/// What llama.cpp is told of a tower and its processor.
+/// Settings of a tower and its processor, for llama.cpp.
 #[derive(Debug)]
 pub(super) struct Settings {
     /// llama.cpp's name of the tower.
