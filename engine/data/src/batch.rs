@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use fleetune_spec::recipe::TruncationMode;
 
-use crate::tokens::{Tokens, append_runs};
+use crate::tokens::{Tokens, append_marked, append_runs};
 
 /// Label of a position that does not contribute to the loss, as in PyTorch's cross-entropy.
 pub const IGNORED: i64 = -100;
@@ -39,7 +39,7 @@ impl Row {
 
     /// Labels all tokens after the prompt: the whole completion, including text that the template
     /// appends.
-    pub(super) fn label_completion(&mut self) {
+    fn label_completion(&mut self) {
         let prompt = self.prompt_len();
         *self = Self::labelled(std::mem::take(&mut self.input_ids), |at| at >= prompt);
     }
@@ -54,6 +54,19 @@ impl TokenRow {
         self.map_ref(|row| &*row.input_ids)
     }
 
+    /// Removes the labels of images and their marks.
+    pub(crate) fn unlabel_images(&mut self) {
+        for marked in &self.marked {
+            self.held.labels[marked.clone()].fill(IGNORED);
+        }
+    }
+
+    /// Labels all text after the prompt.
+    pub(crate) fn label_completion(&mut self) {
+        self.held.label_completion();
+        self.unlabel_images();
+    }
+
     /// Truncates the row to `max_length` tokens and keeps one end.
     pub(crate) fn truncate(&mut self, max_length: usize, mode: TruncationMode) {
         let all = self.view();
@@ -63,10 +76,11 @@ impl TokenRow {
     }
 
     /// Returns the length of the prefix that `other` also begins with and that predicts no labelled
-    /// token in this row. At least one token remains after the prefix.
+    /// token in this row. At least one token remains after the prefix, which does not end inside an image.
     fn begins_with(&self, other: &Self) -> usize {
         let unlabelled = self.labels.iter().skip(1).take_while(|label| **label == IGNORED);
-        self.view().common_prefix(&other.view()).min(unlabelled.count())
+        let shared = self.view().common_prefix(&other.view()).min(unlabelled.count());
+        self.marked_around(shared).map_or(shared, |marked| marked.start)
     }
 }
 
@@ -178,6 +192,7 @@ impl TokenBatch {
     ) {
         let batch = &mut self.held;
         append_runs(&mut self.images, tokens.image_runs(), batch.input_ids.len());
+        append_marked(&mut self.marked, &tokens.marked, batch.input_ids.len());
         batch.input_ids.extend(tokens.ids());
         batch.targets.extend(targets);
         batch.cu_seqlens.push(batch.input_ids.len());
@@ -188,6 +203,18 @@ impl TokenBatch {
     fn push_row(&mut self, row: &TokenRow, prefix: Range<usize>) {
         let targets = row.labels.iter().skip(prefix.len() + 1).copied().chain([IGNORED]);
         self.push(&row.view().part(prefix.len()..row.input_ids.len()), targets, prefix);
+    }
+
+    /// Does the same as [`MicroBatch::label_prompts`] with the text of the prompts.
+    pub fn label_prompts(&mut self) -> Vec<usize> {
+        let batch = &mut self.held;
+        let mut prompts = batch.label_prompts();
+        for before in self.marked.iter().cloned().flatten().filter_map(|at| at.checked_sub(1)) {
+            if std::mem::replace(&mut batch.targets[before], IGNORED) != IGNORED {
+                prompts[batch.cu_seqlens.partition_point(|start| *start <= before) - 1] -= 1;
+            }
+        }
+        prompts
     }
 
     /// Returns the first example of each pair, or the second if `offset` is 1.

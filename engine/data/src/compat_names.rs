@@ -1,5 +1,5 @@
 //! Released functions that only call their successors. They are apart from `compat`, which the
-//! modules of these types import.
+//! modules of these types import. Those that return ids refuse images, which ids cannot hold.
 
 use std::path::Path;
 
@@ -39,9 +39,7 @@ impl Example {
     /// # Errors
     /// If the row is left out, or the tokenizer or its chat template refuses it.
     pub fn encode(&self, tokenizer: &Tokenizer, spec: &ModelSpec) -> Result<Row> {
-        TextEncoder::new(tokenizer, spec, RowRules::Current)?
-            .example(self, spec)
-            .map(Tokens::into_holder)
+        TextEncoder::new(tokenizer, spec, RowRules::Current)?.example(self, spec)?.into_text()
     }
 }
 
@@ -61,7 +59,7 @@ impl Dataset {
     /// # Errors
     /// If rows cannot be read back.
     pub fn micro_batch(&self, sequences: &[usize]) -> Result<MicroBatch> {
-        batch_of(self, sequences).map(Tokens::into_holder)
+        batch_of(self, sequences)?.into_text()
     }
 }
 
@@ -122,7 +120,7 @@ impl Prefetcher {
     /// If rows cannot be read back.
     pub fn next_step(&mut self) -> Result<Step> {
         let TokenStep { batches, cursor, epochs_done } = prefetched_step(self)?;
-        let batches = batches.into_iter().map(Tokens::into_holder).collect();
+        let batches = batches.into_iter().map(Tokens::into_text).collect::<Result<_>>()?;
         Ok(Step { batches, cursor, epochs_done })
     }
 
@@ -139,7 +137,7 @@ impl Loader {
     /// # Errors
     /// If rows cannot be read back.
     pub fn next_step(&mut self) -> Result<Vec<MicroBatch>> {
-        Ok(next_batches(self)?.into_iter().map(Tokens::into_holder).collect())
+        next_batches(self)?.into_iter().map(Tokens::into_text).collect()
     }
 
     /// Returns the largest micro-batch or sub-batch that any order can produce. If it fits in
@@ -148,7 +146,7 @@ impl Loader {
     /// # Errors
     /// If rows cannot be read back.
     pub fn longest_step(&self) -> Result<MicroBatch> {
-        longest_batch(self).map(Tokens::into_holder)
+        longest_batch(self)?.into_text()
     }
 
     /// Returns the batch of [`Self::longest_step`], or `None` if the next step has one of the same
@@ -157,7 +155,7 @@ impl Loader {
     /// # Errors
     /// If rows cannot be read back.
     pub fn trial_step(&self) -> Result<Option<MicroBatch>> {
-        Ok(trial_batch(self)?.map(Tokens::into_holder))
+        trial_batch(self)?.map(Tokens::into_text).transpose()
     }
 
     #[doc(hidden)]

@@ -2,6 +2,8 @@
 //! in any version.
 
 pub use crate::batch::{TokenBatch, TokenRow};
+pub use crate::chat::images::{images_of, question_with_images};
+pub use crate::chat::model_format::{keeping_image_settings, vision_of, with_image_options};
 pub use crate::chat::tokenizer::normalised;
 pub use crate::column_names::{ExamplePart, column_key};
 pub use crate::encoding::asked::{
@@ -14,7 +16,11 @@ pub use crate::encoding::text::TextEncoder;
 pub use crate::rows::options::{FileOptions, unquoted_evidence};
 pub use crate::rows::spellings::Spellings;
 pub use crate::sets::dataset::{batch_of, is_regrouped, prompt_ids, taught_classes};
-pub use crate::sets::inspection::with_split;
+pub use crate::sets::images::{
+    ImageCounts, ImageMeasures, PlacedImages, has_images, placed_images, prompts_have_images,
+    resized_size,
+};
+pub use crate::sets::inspection::{inspected_sets, with_split};
 pub use crate::sets::mixture::sample;
 pub use crate::sets::overlap::Overlap;
 pub use crate::sets::pair_cells::PairCells;

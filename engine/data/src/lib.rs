@@ -24,6 +24,7 @@ mod rows;
 mod sets;
 mod sources;
 mod steps;
+mod stored_tokens;
 mod tokens;
 mod values;
 

@@ -9,20 +9,25 @@ use std::sync::Arc;
 
 use fleetune_images::internal::ModelImage;
 use fleetune_spec::recipe::TruncationMode;
-use serde::{Deserialize, Serialize};
+
+use crate::{BasicError, Result};
+
+/// Refusal of the released functions that return ids alone.
+pub(crate) const IDS_LACK_IMAGES: &str =
+    "this function returns token ids, which cannot hold images; leave the images out";
 
 /// Tokens whose ids are in a `T`. It dereferences to the `T`, for reading; a pass of the model needs
 /// the whole.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(transparent)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tokens<T = Vec<u32>> {
     pub(crate) held: T,
     /// Number of leading tokens that the encoder added to the text. `map`, `part` and a cut forget it.
-    #[serde(skip)]
     pub(crate) added: usize,
     /// The tokens that stand for images, in order. No id tells them from text.
-    #[serde(skip)]
     pub(crate) images: Vec<ImageRun>,
+    /// Those tokens with the marks around and between them; ordered, adjacent ones joined. None of
+    /// them is labelled, and no truncation or shared prefix ends among them.
+    pub(crate) marked: Vec<Range<usize>>,
 }
 
 /// Neighbouring tokens that get rows of one image in place of embeddings. An image has several runs
@@ -71,10 +76,20 @@ pub(crate) fn append_runs(all: &mut Vec<ImageRun>, runs: &[ImageRun], offset: us
     }
 }
 
+/// Appends the marked tokens of those that follow `offset` others.
+pub(crate) fn append_marked(all: &mut Vec<Range<usize>>, marked: &[Range<usize>], offset: usize) {
+    for range in marked {
+        match all.last_mut() {
+            Some(last) if last.end >= offset + range.start => last.end = offset + range.end,
+            _ => all.push(offset + range.start..offset + range.end),
+        }
+    }
+}
+
 /// Takes ids that are all there is to their tokens.
 impl<T> From<T> for Tokens<T> {
     fn from(held: T) -> Self {
-        Self { held, added: 0, images: Vec::new() }
+        Self { held, added: 0, images: Vec::new(), marked: Vec::new() }
     }
 }
 
@@ -89,12 +104,17 @@ impl<T> Deref for Tokens<T> {
 impl<T> Tokens<T> {
     /// Returns the same tokens in another holder. `hold` must keep the ids as they are.
     pub fn map<U>(self, hold: impl FnOnce(T) -> U) -> Tokens<U> {
-        Tokens { held: hold(self.held), added: 0, images: self.images }
+        Tokens { held: hold(self.held), added: 0, images: self.images, marked: self.marked }
     }
 
     /// Does the same as [`Self::map`] with a reference.
     pub fn map_ref<'a, U>(&'a self, hold: impl FnOnce(&'a T) -> U) -> Tokens<U> {
-        Tokens { held: hold(&self.held), added: 0, images: self.images.clone() }
+        Tokens {
+            held: hold(&self.held),
+            added: 0,
+            images: self.images.clone(),
+            marked: self.marked.clone(),
+        }
     }
 
     /// Returns the tokens that stand for images, in order.
@@ -110,7 +130,38 @@ impl<T> Tokens<T> {
     /// Declares which tokens stand for images.
     #[must_use]
     pub fn with_image_runs(self, images: Vec<ImageRun>) -> Self {
-        Self { images, ..self }
+        let mut marked: Vec<Range<usize>> = Vec::new();
+        for run in &images {
+            match marked.last_mut() {
+                Some(last) if run.first_row > 0 || last.end == run.tokens.start => {
+                    last.end = run.tokens.end;
+                }
+                _ => marked.push(run.tokens.clone()),
+            }
+        }
+        Self { images, marked, ..self }
+    }
+
+    /// Returns the images at these indices, counted from their start.
+    pub(crate) fn images_within(&self, indices: &Range<usize>) -> Tokens<()> {
+        let images = self.images.iter().filter_map(|run| run.within(indices)).collect();
+        let inside = |at: usize| at.clamp(indices.start, indices.end) - indices.start;
+        let marked = self.marked.iter().map(|range| inside(range.start)..inside(range.end));
+        let marked = marked.filter(|range| !range.is_empty()).collect();
+        Tokens { held: (), added: 0, images, marked }
+    }
+
+    /// Returns the marked tokens that a cut before the token `at` would part.
+    pub(crate) fn marked_around(&self, at: usize) -> Option<&Range<usize>> {
+        self.marked.iter().find(|range| range.start < at && at < range.end)
+    }
+
+    /// Returns the holder of tokens without images.
+    ///
+    /// # Errors
+    /// If there are images, which it would lose.
+    pub fn into_text(self) -> Result<T> {
+        if self.images.is_empty() { Ok(self.held) } else { Err(BasicError::input(IDS_LACK_IMAGES)) }
     }
 
     /// Returns the holder, for changes to anything but its ids.
@@ -130,13 +181,22 @@ impl<T: AsRef<[u32]>> Tokens<T> {
 
     /// Returns the tokens at these indices, which may begin or end inside an image.
     pub fn part(&self, indices: Range<usize>) -> Tokens<&[u32]> {
-        let images = self.images.iter().filter_map(|run| run.within(&indices)).collect();
-        Tokens { held: &self.ids()[indices], added: 0, images }
+        let ids = &self.ids()[indices.clone()];
+        self.images_within(&indices).map(|()| ids)
     }
 
-    /// Returns the indices of the tokens that a truncation to `count` keeps.
+    /// Returns the indices of the tokens that a truncation to `count` keeps. They have no part of an
+    /// image or its marks without the rest.
     pub(crate) fn kept(&self, count: usize, mode: TruncationMode) -> Range<usize> {
-        kept(self.ids().len(), count, mode)
+        let Range { start, end } = kept(self.ids().len(), count, mode);
+        let start = self.marked_around(start).map_or(start, |marked| marked.end);
+        start..self.marked_around(end).map_or(end, |marked| marked.start)
+    }
+
+    /// Returns whether a truncation to `count` keeps all images with their marks.
+    pub fn keeps_images(&self, count: usize, mode: TruncationMode) -> bool {
+        let kept = kept(self.ids().len(), count, mode);
+        self.marked.iter().all(|marked| kept.start <= marked.start && marked.end <= kept.end)
     }
 
     /// Returns for each token what tells it from any other.
@@ -145,7 +205,9 @@ impl<T: AsRef<[u32]>> Tokens<T> {
         self.ids().iter().enumerate().map(move |(at, id)| {
             runs.next_if(|run| run.tokens.end <= at);
             match runs.peek().filter(|run| run.tokens.start <= at) {
-                Some(run) => Identity::Image(run.image.key(), run.first_row + at - run.tokens.start),
+                Some(run) => {
+                    Identity::Image(run.image.key(), run.first_row + at - run.tokens.start)
+                }
                 None => Identity::Text(*id),
             }
         })
@@ -197,6 +259,7 @@ impl Tokens {
         let mut all = Self::default();
         for part in parts {
             append_runs(&mut all.images, &part.images, all.held.len());
+            append_marked(&mut all.marked, &part.marked, all.held.len());
             all.held.extend(part.held);
         }
         all
@@ -207,7 +270,8 @@ impl Tokens {
         self.held.push(id);
     }
 
-    /// Keeps at most `count` tokens, at one end. Returns whether there were more.
+    /// Keeps at most `count` tokens, at one end. Returns whether there were more. An image goes whole,
+    /// so callers ask [`Self::keeps_images`] first.
     pub fn truncate(&mut self, count: usize, mode: TruncationMode) -> bool {
         let is_cut = count < self.len();
         if is_cut {
@@ -224,7 +288,7 @@ mod tests {
     #[test]
     fn truncation_keeps_one_end_and_forgets_the_added_tokens() {
         let truncated = |count, mode| {
-            let mut tokens = Tokens { held: vec![1, 2, 3], added: 1, images: Vec::new() };
+            let mut tokens = Tokens { added: 1, ..Tokens::from(vec![1, 2, 3]) };
             (tokens.truncate(count, mode), tokens.added, tokens.into_holder())
         };
         assert_eq!(truncated(2, TruncationMode::KeepStart), (true, 0, vec![1, 2]));

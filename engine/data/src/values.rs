@@ -3,9 +3,14 @@
 use fleetune_spec::internal::abridged;
 use serde_json::Value;
 
-/// Formats a JSON value for an error message, shortened to 40 characters.
+/// Formats a JSON value for an error message, shortened to 40 characters. It ends before the data
+/// of a `data:` URL.
 pub(crate) fn abbreviate(value: &Value) -> String {
-    format!("`{}`", abridged(&value.to_string(), 40))
+    let mut text = value.to_string();
+    if let Some(at) = text.find(";base64,") {
+        text.replace_range(at.., "…");
+    }
+    format!("`{}`", abridged(&text, 40))
 }
 
 /// Returns whether a value is null or only white space.

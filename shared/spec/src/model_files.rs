@@ -37,9 +37,10 @@ pub const FORMAT_FILES: &[&str] = &[
     VOCABULARY_FILES[4],
     PROCESSOR_FILES[1],
     PROMPTING,
+    MEDIA_FILES[0],
 ];
 
 /// Returns the files that are fetched and copied with the weights, if they exist.
 pub fn companions() -> impl Iterator<Item = &'static str> {
-    FORMAT_FILES.iter().copied().chain(MEDIA_FILES)
+    FORMAT_FILES.iter().copied().chain([MEDIA_FILES[1]])
 }

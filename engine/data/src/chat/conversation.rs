@@ -1,8 +1,10 @@
 //! Conversations: messages with roles, in the form that chat templates read.
 
+use fleetune_images::internal::Image;
+use fleetune_spec::internal::REQUEST_IMAGES_MAX;
 use serde_json::{Map, Value};
 
-use super::content::Content;
+use super::content::{Content, ImagePart, ImageReader, count_images};
 use super::{media, schema};
 use crate::values::abbreviate;
 
@@ -64,8 +66,10 @@ pub struct Message {
     pub(crate) learned: bool,
     /// Place in the row or request, from 1, once messages may have moved; 0 for an added one.
     pub(crate) number: Option<usize>,
-    /// The whole message object as the template receives it.
+    /// The whole message object as the template receives it, but that `content` is only the text.
     pub(crate) value: Map<String, Value>,
+    /// Images among that text, in order.
+    pub(crate) images: Vec<ImagePart>,
 }
 
 impl Message {
@@ -75,7 +79,7 @@ impl Message {
         let mut value = Map::new();
         value.insert("role".into(), role.name().into());
         value.insert("content".into(), content.into().into());
-        Self { role, learned: true, number: None, value }
+        Self { role, learned: true, number: None, value, images: Vec::new() }
     }
 
     /// Returns a system message that is not part of the row or request.
@@ -85,6 +89,10 @@ impl Message {
 
     /// Parses one object of a `messages` list.
     pub(crate) fn read(value: &Value) -> Result<Self, String> {
+        Self::read_with(value, Image::of_cell)
+    }
+
+    fn read_with(value: &Value, read_image: ImageReader) -> Result<Self, String> {
         let mut object = value.as_object().cloned().ok_or_else(|| {
             format!("is {}, expected an object with `role` and `content`", abbreviate(value))
         })?;
@@ -102,16 +110,25 @@ impl Message {
                 abbreviate(role)
             )
         })?;
+        let mut images = Vec::new();
         match object.get("content") {
             None | Some(Value::Null) if object.contains_key("tool_calls") => {}
             None => return Err("has no `content`".into()),
             Some(content) => {
-                let Content { thought, text } = Content::read(content, role == Role::Assistant)?;
+                let Content { thought, text, images: parts } =
+                    Content::read(content, role == Role::Assistant, read_image)?;
+                images = parts;
                 object.insert("content".into(), text.into());
                 if !thought.is_empty() {
                     object.insert(REASONING_KEYS[0].into(), thought.into());
                 }
             }
+        }
+        if role != Role::User && !images.is_empty() {
+            return Err(format!(
+                "is by `{}` and has an image, but only the user's messages take images; move it to one",
+                role.name()
+            ));
         }
         if role != Role::Assistant && learned == Some(true) {
             return Err(format!(
@@ -131,7 +148,7 @@ impl Message {
         }
         // The template receives one name for each role.
         object.insert("role".into(), role.name().into());
-        Ok(Self { role, learned: learned.unwrap_or(true), number: None, value: object })
+        Ok(Self { role, learned: learned.unwrap_or(true), number: None, value: object, images })
     }
 
     /// Iterates over the keys that a chat template may ignore.
@@ -147,13 +164,35 @@ impl Message {
 
     /// Returns `false` if its content is only white space.
     pub(crate) fn says_something(&self) -> bool {
-        self.content().is_none_or(|text| !text.trim().is_empty())
+        !self.images.is_empty() || self.content().is_none_or(|text| !text.trim().is_empty())
     }
 
     /// Puts texts before and after its content.
     pub(crate) fn surround(&mut self, before: &str, after: &str) {
         let text = [before, self.content().unwrap_or_default(), after].concat();
         self.value.insert("content".into(), text.into());
+        self.images.iter_mut().for_each(|part| part.at += before.len());
+    }
+
+    /// Appends the text and the images of another message, after a `gap`.
+    pub(crate) fn append(&mut self, gap: &str, later: &Self) {
+        let offset = self.content().unwrap_or_default().len() + gap.len();
+        self.surround("", &format!("{gap}{}", later.content().unwrap_or_default()));
+        let moved = |part: &ImagePart| ImagePart { at: offset + part.at, ..part.clone() };
+        self.images.extend(later.images.iter().map(moved));
+    }
+
+    /// Parses one message of a request, which must bring its images as `data:` URLs.
+    fn of_request(value: &Value) -> Result<Self, String> {
+        const EXPECTED: &str = "give its bytes as a `data:` URL in `image_url`";
+        let message = Self::read_with(value, |source| match source.as_str() {
+            Some(url) => Image::of_data_url(url),
+            None => Err(EXPECTED.to_owned()),
+        })?;
+        if message.images.iter().any(|part| part.image.is_none()) {
+            return Err(format!("has a part without its image; {EXPECTED}"));
+        }
+        Ok(message)
     }
 }
 
@@ -228,17 +267,26 @@ impl Conversation {
     }
 
     /// Parses the `messages` and `tools` of OpenAI's chat API. `arguments` are further variables of
-    /// the chat template; they cannot replace those that rendering sets.
+    /// the chat template; they cannot replace those that rendering sets. Images are `data:` URLs in
+    /// the user's messages; no other URL is fetched and no file is opened.
     ///
     /// # Errors
-    /// If there is no message or one is invalid. The text names it by its index.
+    /// If there is no message, one is invalid, or there are too many images. The text names a
+    /// message by its index.
     pub fn read(
         messages: &[Value],
         tools: &[Value],
         arguments: Map<String, Value>,
     ) -> Result<Self, String> {
         media::check_messages("messages", messages)?;
-        let read = |(i, item)| Message::read(item).map_err(|why| format!("`messages[{i}]` {why}"));
+        let images: usize = messages.iter().map(|message| count_images(&message["content"])).sum();
+        if images > REQUEST_IMAGES_MAX {
+            return Err(format!(
+                "`messages` has {images} images, expected at most {REQUEST_IMAGES_MAX}; send fewer"
+            ));
+        }
+        let read =
+            |(i, item)| Message::of_request(item).map_err(|why| format!("`messages[{i}]` {why}"));
         let messages = messages.iter().enumerate().map(read).collect::<Result<_, _>>()?;
         Ok(Self::new(messages)?.with(tools, arguments))
     }

@@ -38,6 +38,14 @@ impl Specials {
         specials
     }
 
+    /// Returns them with further `tokens`, or `None` if they have these already.
+    pub(crate) fn with(&self, tokens: [&str; 2]) -> Option<Self> {
+        if tokens.iter().all(|token| self.at_start(token, "").is_some()) {
+            return None;
+        }
+        Some(Self::of(self.tokens.values().flatten().cloned().chain(tokens.map(str::to_owned))))
+    }
+
     /// Returns whether a text contains a special token.
     pub(crate) fn occur_in(&self, text: &str) -> bool {
         self.first_bytes.iter().any(|byte| text.as_bytes().contains(byte))

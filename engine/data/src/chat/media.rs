@@ -1,12 +1,14 @@
-//! Images, audio and video in rows and messages. Only the text part of a model runs, and an answer about a picture that
-//! the model cannot see would teach it to invent one.
+//! Names of images, audio and video in rows and messages. Media that do not reach the model are refused, because an
+//! answer about what it cannot see would teach it to invent one.
 
 use serde_json::Value;
 
 use crate::values::is_blank;
 
 /// Advice at the end of each refusal.
-pub(crate) const ONLY_TEXT: &str = "only text is supported, also by multimodal models";
+pub(crate) const ONLY_TEXT: &str = "only text and images are supported";
+/// Kind of [`named`] for images.
+pub(crate) const IMAGE: &str = "an image";
 
 /// Returns the kind of media that a column, a key or the `type` of a part names.
 pub(crate) fn named(name: &str) -> Option<&'static str> {
@@ -15,7 +17,7 @@ pub(crate) fn named(name: &str) -> Option<&'static str> {
     let name = name.strip_suffix('s').unwrap_or(name);
     let forms = ["_url", "_path", "_file"];
     match forms.iter().find_map(|form| name.strip_suffix(form)).unwrap_or(name) {
-        "image" | "pixel_value" => Some("an image"),
+        "image" | "pixel_value" => Some(IMAGE),
         "audio" => Some("audio"),
         "video" => Some("a video"),
         _ => None,
@@ -32,6 +34,9 @@ pub(crate) fn key_of(object: &Value) -> Option<(&str, &'static str)> {
 /// Refuses the messages of the list `name` if one has media beside its `content`.
 pub(crate) fn check_messages(name: &str, messages: &[Value]) -> Result<(), String> {
     match messages.iter().enumerate().find_map(|(i, message)| Some((i, key_of(message)?))) {
+        Some((i, (key, IMAGE))) => Err(format!(
+            "`{name}[{i}]` has an image as `{key}`; give it as a part of `content` instead"
+        )),
         Some((i, (key, kind))) => {
             Err(format!("`{name}[{i}]` has {kind} as `{key}`; {ONLY_TEXT}, so leave it out"))
         }

@@ -18,13 +18,15 @@ pub enum Question {
 impl Question {
     /// Adds the default system message and variables to a conversation. Makes text of a single
     /// question in the plain and Alpaca styles, and of the last message if there is no template.
-    /// Text stays as it is, so a second call changes nothing.
+    /// Text stays as it is, so a second call changes nothing. A question with images stays a
+    /// conversation, since only a template places them.
     #[must_use]
     pub fn shaped(self, prompting: &Prompting, has_template: bool) -> Self {
         let Self::Chat(mut conversation) = self else { return self };
         conversation.add_defaults(prompting);
         let turns = conversation.messages.len();
         let style = match prompting.style.filter(|style| *style != PromptStyle::Chat) {
+            _ if conversation.has_images() => return Self::Chat(conversation),
             style if !has_template => style.unwrap_or(PromptStyle::Plain),
             Some(style) if conversation.asks_once(turns) => style,
             _ => return Self::Chat(conversation),
@@ -77,16 +79,21 @@ impl Conversation {
         Some(first.content().unwrap_or_default())
     }
 
-    /// Returns whether a model without a chat template gets all of it: one message after the system's, and no tools.
+    /// Returns whether a model without a chat template gets all of it: one message after the system's, and no tools
+    /// or images.
     #[must_use]
     pub fn is_one_text(&self) -> bool {
-        self.tools.is_none() && self.messages.len() <= 1 + usize::from(self.system_text().is_some())
+        self.is_mere_text() && self.messages.len() <= 1 + usize::from(self.system_text().is_some())
     }
 
-    /// Returns whether the first `turns` messages are one question without tools.
+    /// Returns whether the first `turns` messages are one question without tools or images.
     pub(crate) fn asks_once(&self, turns: usize) -> bool {
         let at = usize::from(self.system_text().is_some());
-        self.tools.is_none() && turns == at + 1 && self.messages[at].role == Role::User
+        self.is_mere_text() && turns == at + 1 && self.messages[at].role == Role::User
+    }
+
+    fn is_mere_text(&self) -> bool {
+        self.tools.is_none() && !self.has_images()
     }
 }
 

@@ -12,7 +12,7 @@ use super::remarks::{Remark, Remarks};
 use super::scan::PROBLEMS_MAX;
 use super::store::RowWriter;
 use super::tokenised::{Pending, Tokenised};
-use super::truncation::truncated;
+use super::truncation::{ImageLength, keep, truncated};
 use super::unmasked::UnmaskedRows;
 use crate::Result;
 use crate::batch::{IGNORED, TokenRow};
@@ -214,9 +214,12 @@ impl<'a> RowCollector<'a> {
         }
         let is_unmasked = rows.iter().all(|row| !row.labels.contains(&IGNORED));
         let answers_fit = rows.iter().all(|row| row.supervised() < self.settings.max_length);
+        let with_images = ImageLength::of(&rows);
         let admitted = self.admit(rows, is_raw_text, &mut remarks);
         let Some(rows) = admitted.map_err(|why| at(place, why))? else {
-            if answers_fit && !is_unmasked && self.encoder.is_some() {
+            if let Some(length) = with_images {
+                self.remarks.count(&[Remark::TooLongWithImages(length)], place);
+            } else if answers_fit && !is_unmasked && self.encoder.is_some() {
                 self.remarks.count(&[Remark::PromptTooLong], place);
             }
             self.drop_line();
@@ -228,7 +231,7 @@ impl<'a> RowCollector<'a> {
             self.unmasked.count(place);
         }
         self.stats.count(&rows);
-        rows.iter().try_for_each(|row| self.writer.push(row))?;
+        rows.iter().try_for_each(|row| self.writer.push(row, place))?;
         match line.kind {
             Kind::Labelled(verdict) => self.verdicts.push(verdict),
             Kind::Prompt(record, _, expected) => {
@@ -245,7 +248,7 @@ impl<'a> RowCollector<'a> {
         self.stats.dropped += 1;
     }
 
-    /// Keeps, truncates, drops or refuses the rows of a line.
+    /// Keeps, truncates, drops or refuses the rows of a line. Packing splits none with images.
     fn admit(
         &mut self,
         mut rows: Vec<TokenRow>,
@@ -260,18 +263,24 @@ impl<'a> RowCollector<'a> {
         }
         let length = rows.iter().map(|row| row.input_ids.len()).max().unwrap_or_default();
         let DataSettings { max_length, truncation, format, .. } = *self.settings;
-        if length <= max_length || self.settings.packing.splits() {
+        let with_images = ImageLength::of(&rows);
+        if length <= max_length || (self.settings.packing.splits() && with_images.is_none()) {
             return Ok(Some(rows));
         }
         match self.settings.over_length {
             OverLength::Error => {
                 let longer = self.reading.longer_than(self.settings, is_raw_text);
-                Err(format!("{length} tokens, {longer}"))
+                Err(match with_images {
+                    Some(length) => format!("{length}, {longer}; {}", length.remedy()),
+                    None => format!("{length} tokens, {longer}"),
+                })
             }
             OverLength::Drop => Ok(None),
             OverLength::Truncate if is_prompt => {
+                if rows.iter_mut().try_for_each(|row| keep(row, max_length, truncation)).is_none() {
+                    return Ok(None);
+                }
                 self.stats.truncated += 1;
-                rows.iter_mut().for_each(|row| row.truncate(max_length, truncation));
                 Ok(Some(rows))
             }
             OverLength::Truncate => {

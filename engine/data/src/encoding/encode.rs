@@ -11,6 +11,7 @@ use super::seam;
 use super::text::TextEncoder;
 use super::truncation::tokenised_bytes;
 use crate::batch::{Row, TokenRow};
+use crate::chat::expansion::Expansions;
 use crate::chat::guard::{Guard, Guarded};
 use crate::chat::question::Question;
 use crate::chat::template::{PromptEnd, Rendered, Rendering};
@@ -132,8 +133,7 @@ impl Encoder {
         };
         let others: Vec<_> = samples.into_iter().map(unless_rendered).collect();
         let template = if conversations.is_empty() { None } else { self.shared.template() };
-        let texts =
-            template.map(|it| it.render_all(conversations, self.shared.tokenizer.specials()));
+        let texts = template.map(|it| it.render_all(conversations, Some(&self.shared.tokenizer)));
         let mut chats = texts.into_iter().flatten().map(|text| self.chat(text?));
         let refusal = || Err(BasicError::input(WITHOUT_TEMPLATE));
         others.into_iter().map(|it| it.or_else(|| chats.next()).unwrap_or_else(refusal)).collect()
@@ -142,7 +142,8 @@ impl Encoder {
     /// Removes the special tokens and the white space that end a sample.
     pub(crate) fn without_end(&self, mut sample: EncodedSample) -> Result<EncodedSample> {
         let mut kept = sample.row.input_ids.len();
-        while let Some(&id) = sample.row.input_ids[..kept].last()
+        let images_end = sample.row.marked.last().map_or(0, |marked| marked.end);
+        while let Some(&id) = sample.row.input_ids[images_end..kept].last()
             && (self.shared.tokenizer.is_special(id)
                 || self.shared.eos_id().is_ok_and(|eos| eos == id)
                 || self.shared.tokenizer.token_bytes(id)?.trim_ascii().is_empty())
@@ -155,11 +156,12 @@ impl Encoder {
     }
 
     /// Tokenises a rendered conversation. Only its template writes BOS and EOS.
-    fn chat(&self, rendered: Rendered) -> Result<EncodedSample> {
-        let Rendered { guarded, spans, lost, unread, spelled } = rendered;
+    fn chat(&self, mut rendered: Rendered) -> Result<EncodedSample> {
+        let images = Expansions::expand(&mut rendered, &self.shared.tokenizer)?;
+        let Rendered { guarded, spans, lost, unread, spelled, .. } = rendered;
         let answer = spans.iter().flatten().next().map_or(0, |span| span.start);
         let text_end = guarded.text.trim_end().len();
-        let mut part = self.encode(guarded, Trained::From(answer))?;
+        let mut part = self.encode(guarded, Trained::From(answer), &images)?;
         if self.reading.rules() == RowRules::Current {
             for span in spans.iter().flatten() {
                 seam::mend(&mut part.encoded, span.start, &self.shared.tokenizer)?;
@@ -176,30 +178,36 @@ impl Encoder {
             remarks.push(Remark::WithoutBos(names.collect()));
         }
         // With spans, `mask` has checked the end of each.
-        let last = tokens_of(&part.encoded, &(text_end.saturating_sub(1)..text_end));
+        let last = part.encoded.tokens_of(&(text_end.saturating_sub(1)..text_end));
         let ends = part.encoded.ids[last].iter().any(|id| self.shared.tokenizer.is_special(*id));
         if spans.is_none() && matches!(self.reading, Reading::Examples(_)) && !part.is_cut && !ends
         {
             remarks.push(Remark::WithoutEnd);
         }
-        let row = Row::labelled(part.encoded.ids, |at| mask[at]).into();
+        let images = images.locate(&part.encoded, &self.shared.tokenizer)?;
+        let labelled = Row::labelled(part.encoded.ids, |at| mask[at]);
+        let mut row = images.map(|()| labelled);
+        row.unlabel_images();
         Ok(EncodedSample { row, is_cut: part.is_cut, is_raw_text: false, lost, unread, remarks })
     }
 
     /// Tokenises a text. Text far beyond `max_length` is refused, or cut off if the settings truncate
-    /// or drop the row. Otherwise many megabytes would cost minutes and gigabytes.
-    fn encode(&self, mut guarded: Guarded, trained: Trained) -> Result<Part> {
+    /// or drop the row. Otherwise many megabytes would cost minutes and gigabytes. Its
+    /// `images` are never cut off.
+    fn encode(&self, mut guarded: Guarded, trained: Trained, images: &Expansions) -> Result<Part> {
         let is_raw_text = trained == Trained::RawText;
         let answer = trained.answer().unwrap_or_default();
         // Normalisation can shrink a text, but never to less than a quarter.
         let most = self.settings.max_length * self.shared.tokenizer.token_bytes_max() * 4
-            + TEXT_BYTES_ALWAYS;
+            + TEXT_BYTES_ALWAYS
+            + images.bytes();
         let bytes = guarded.text.len();
         let rules = self.reading.rules();
         let Some(kept) = tokenised_bytes(&guarded.text, answer, most, &self.settings, rules) else {
             let longer = self.reading.longer_than(&self.settings, is_raw_text);
             return Err(BasicError::input(format!("{bytes} bytes of text, far {longer}")));
         };
+        let kept = images.cover(kept);
         guarded.text.truncate(kept.end);
         guarded.text.drain(..kept.start);
         let mut encoded = self.shared.tokenizer.encode_with(&guarded, self.words.as_deref())?;
@@ -214,7 +222,8 @@ impl Encoder {
     fn prompt(&self, question: &Question) -> Result<EncodedSample> {
         let is_written = matches!(question, Question::Text(_));
         let (text, _, mut remark) = self.shared.join(question.text(), is_written, "");
-        let Part { encoded, is_cut, .. } = self.encode(text, Trained::Whole)?;
+        let Part { encoded, is_cut, .. } =
+            self.encode(text, Trained::Whole, &Expansions::default())?;
         let tokens = Tokens::with_bos(encoded.ids, &self.shared.tokenizer);
         let is_plain = is_written && !tokens.is_rendered(&self.shared.tokenizer);
         if is_plain && !is_cut && self.shared.template().is_some() {
@@ -264,7 +273,7 @@ impl Encoder {
         trained: Trained,
         may_be_rendered: bool,
     ) -> Result<EncodedSample> {
-        let Part { encoded, is_cut, .. } = self.encode(guarded, trained)?;
+        let Part { encoded, is_cut, .. } = self.encode(guarded, trained, &Expansions::default())?;
         let answer = trained.answer();
         // Plain text keeps the tokens that TRL gives it, because its author can move the seam.
         let differs = seam::differs(&encoded, answer.unwrap_or_default(), &self.shared.tokenizer)?;
@@ -289,7 +298,7 @@ impl Encoder {
         let Part { encoded, kept, is_cut } = part;
         let mut mask = vec![false; encoded.ids.len()];
         for (i, span) in spans.iter().enumerate() {
-            let tokens = tokens_of(encoded, span);
+            let tokens = encoded.tokens_of(span);
             mask[tokens.clone()].fill(true);
             if *is_cut && (span.start < kept.start || span.end > kept.end) {
                 // The span reaches text that was not tokenised, far from the tokens that stay.
@@ -312,11 +321,4 @@ impl Encoder {
         }
         Ok(mask)
     }
-}
-
-/// Returns the tokens that share a character with `span`.
-pub(crate) fn tokens_of(encoded: &Encoded, span: &Range<usize>) -> Range<usize> {
-    let first = encoded.ranges.partition_point(|range| range.end <= span.start);
-    let end = encoded.ranges.partition_point(|range| range.start < span.end);
-    first..end.max(first)
 }

@@ -148,7 +148,7 @@ impl TextEncoder {
             return Err(BasicError::input(why));
         }
         if example.is_preference && row.supervised() > 0 {
-            row.held.label_completion();
+            row.label_completion();
         }
         Ok(row)
     }

@@ -11,6 +11,7 @@ pub(crate) mod expected_columns;
 pub(crate) mod load;
 pub(crate) mod prompt_id;
 pub(crate) mod remarks;
+mod row_images;
 pub(crate) mod scan;
 mod seam;
 mod shorten;

@@ -5,7 +5,7 @@
 //!
 //! | row | its prompt |
 //! |---|---|
-//! | conversation | its tools, and the messages before its completion or else its last answer |
+//! | conversation | its tools, and the messages before its completion or else its last answer, with the bytes of their images |
 //! | prompt with a completion, pair, KTO row, prompt alone | the prompt |
 //! | token ids | those before the first label |
 //! | bare text, or any row with an empty prompt | all of it |
@@ -121,12 +121,14 @@ fn prompt_len(conversation: &Conversation, completion_from: Option<usize>) -> us
     }
 }
 
-/// Returns the texts and tool calls of the messages that the row itself has.
+/// Returns the texts, tool calls and hashes of images of the messages that the row itself has.
 fn texts_of(messages: &[Message]) -> Vec<Cow<'_, str>> {
     let mut texts = Vec::new();
     for message in messages.iter().filter(|message| message.number != Some(0)) {
         texts.extend(message.content().filter(|it| !it.trim().is_empty()).map(Cow::Borrowed));
         texts.extend(message.value.get("tool_calls").map(|it| Cow::Owned(it.to_string())));
+        let images = message.images.iter().filter_map(|part| part.image.as_ref());
+        texts.extend(images.map(|image| Cow::Owned(format!("image {}", image.hash()))));
     }
     texts
 }

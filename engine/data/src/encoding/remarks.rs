@@ -2,6 +2,8 @@
 
 use std::mem::discriminant;
 
+use super::truncation::ImageLength;
+
 /// A remark on one row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Remark {
@@ -17,6 +19,8 @@ pub(crate) enum Remark {
     Shortened(usize),
     /// A row is left out for its length, although its answer would fit.
     PromptTooLong,
+    /// A row with images is left out for its length.
+    TooLongWithImages(ImageLength),
     /// A prompt leaves out the answer of its row, which is in this column.
     AnswerLeftOut(String),
     /// A prompt is plain text, though the model has a chat template.
@@ -70,6 +74,10 @@ impl Remarks {
                 Remark::PromptTooLong => (
                     "the prompt is so long that the row is left out".into(),
                     "to keep rows of text, set `shorten_prompts_to` so that prompt and answer fit",
+                ),
+                Remark::TooLongWithImages(length) => (
+                    format!("the row has images and is left out for its length, such as {length}; {}", length.remedy()),
+                    "`shorten_prompts_to` shortens only the text, and no truncation cuts or drops an image",
                 ),
                 Remark::AnswerLeftOut(column) => (
                     format!("the prompt leaves out the row's answer, which is kept in the column `{column}`"),

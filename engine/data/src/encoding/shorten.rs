@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 
 use super::text::TextEncoder;
 use crate::chat::conversation::{Message, Role};
+use crate::chat::images::has_image;
 use crate::chat::question::Question;
 use crate::chat::template::PromptEnd;
 use crate::chat::tokenizer::Tokenizer;
@@ -73,9 +74,10 @@ impl Shortener {
         row: &Map<String, Value>,
         purpose: Purpose,
     ) -> Result<Option<Cut>, String> {
+        let has_images = row.values().any(has_image);
         let measure = |bytes_max: usize| -> Result<Trial, String> {
             let mut parser = parser.clone();
-            parser.cut = Some(Cut { bytes_max });
+            parser.cut = Some(Cut { bytes_max, has_images });
             let uses = parser.read(row.clone(), purpose, &mut |_| {})?;
             let Some(question) = question_of(uses) else {
                 return Ok(Trial { bytes_max, tokens: 0 });
@@ -118,7 +120,7 @@ impl Shortener {
             }
             steps += 1;
         }
-        Ok(Some(Cut { bytes_max: short.bytes_max }))
+        Ok(Some(Cut { bytes_max: short.bytes_max, has_images }))
     }
 
     /// Counts the tokens of a prompt, or the bytes of one that is far too long.

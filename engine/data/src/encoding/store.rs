@@ -7,12 +7,13 @@
 //!
 //! A token is its id, with the highest bit set if the token is trained on. All numbers are
 //! little-endian. The tokens of a prompt are followed by its record, which counts as a row and is
-//! padded with spaces to whole tokens.
+//! padded with spaces to whole tokens. Images are apart, in [`RowImages`].
 
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use fleetune_spec::BlobHash;
 use fleetune_spec::progress;
@@ -20,8 +21,10 @@ use fleetune_spec::progress::ProgressReader;
 use serde::{Deserialize, Serialize};
 
 use super::prompt_id::PromptId;
-use crate::batch::{IGNORED, Row};
+use super::row_images::RowImages;
+use crate::batch::{IGNORED, Row, TokenRow};
 use crate::record::Record;
+use crate::tokens::Tokens;
 use crate::{BasicError, Result};
 
 const SUPERVISED: u32 = 1 << 31;
@@ -59,7 +62,9 @@ impl Taught {
 /// Rows with access by index.
 #[derive(Debug)]
 pub(crate) struct RowStore {
-    tokens: Tokens,
+    tokens: TokenBytes,
+    /// `None` if no row has one.
+    images: Option<RowImages>,
     /// End offset of each row, in tokens.
     ends: Vec<u64>,
     /// Prompt of each row. They are no part of `hash`, which checkpoints have.
@@ -69,7 +74,7 @@ pub(crate) struct RowStore {
 }
 
 #[derive(Debug)]
-enum Tokens {
+enum TokenBytes {
     Memory(Vec<u8>),
     File { file: File, path: PathBuf },
 }
@@ -89,7 +94,7 @@ impl RowStore {
         hasher.update(&bytes);
         let hash = checksum(hasher, &ends);
         let prompts = rows.iter().map(PromptId::of_tokens).collect();
-        Self { tokens: Tokens::Memory(bytes), ends, prompts, hash, taught }
+        Self { tokens: TokenBytes::Memory(bytes), images: None, ends, prompts, hash, taught }
     }
 
     /// Opens a file written by [`RowWriter::finish`] and returns its rows and its note. Returns
@@ -125,15 +130,16 @@ impl RowStore {
         let prompts = numbers(prompts).map(PromptId).collect();
         let hash = checksum(hasher, &ends);
         let valid = hash == tail.hash && ends.last().map_or(0, |end| end * TOKEN_BYTES) == ends_at;
-        let tokens = Tokens::File { file, path: path.to_owned() };
-        valid.then_some((Self { tokens, ends, prompts, hash, taught: tail.taught }, tail.note))
+        let tokens = TokenBytes::File { file, path: path.to_owned() };
+        let store = Self { tokens, images: None, ends, prompts, hash, taught: tail.taught };
+        valid.then_some((store, tail.note))
     }
 
     pub(crate) fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// Returns a hash that identifies the rows and their order.
+    /// Returns a hash that identifies the rows and their order, with their images and the settings of these.
     pub(crate) fn hash(&self) -> BlobHash {
         self.hash
     }
@@ -166,11 +172,11 @@ impl RowStore {
         let from = (self.token_range(row).0 + start as u64) * TOKEN_BYTES;
         let mut bytes = vec![0; tokens * TOKEN_BYTES as usize];
         match &self.tokens {
-            Tokens::Memory(all) => {
+            TokenBytes::Memory(all) => {
                 let until = from as usize + bytes.len();
                 bytes.copy_from_slice(&all[from as usize..until]);
             }
-            Tokens::File { file, path } => {
+            TokenBytes::File { file, path } => {
                 file.read_exact_at(&mut bytes, from).map_err(|e| BasicError::io(path, e))?;
             }
         }
@@ -178,8 +184,17 @@ impl RowStore {
         Ok(bytes)
     }
 
+    pub(crate) fn has_images(&self, row: usize) -> bool {
+        self.images.as_ref().is_some_and(|images| images.has(row))
+    }
+
+    /// Reads the place of a row in its file and its images, if it has any.
+    pub(crate) fn images_of(&self, row: usize) -> Result<Option<(String, Tokens<()>)>> {
+        self.images.as_ref().map_or(Ok(None), |images| images.read(row))
+    }
+
     /// Reads `tokens` tokens of a row, beginning with its token `start`.
-    pub(crate) fn read(&self, row: usize, start: usize, tokens: usize) -> Result<Row> {
+    pub(crate) fn read(&self, row: usize, start: usize, tokens: usize) -> Result<TokenRow> {
         let bytes = self.bytes(row, start, tokens)?;
         let mut out =
             Row { input_ids: Vec::with_capacity(tokens), labels: Vec::with_capacity(tokens) };
@@ -189,7 +204,10 @@ impl RowStore {
             out.input_ids.push(id);
             out.labels.push(if token & SUPERVISED == 0 { IGNORED } else { i64::from(id) });
         }
-        Ok(out)
+        Ok(match self.images_of(row)? {
+            Some((_, images)) => images.images_within(&(start..start + tokens)).map(|()| out),
+            None => out.into(),
+        })
     }
 }
 
@@ -217,6 +235,7 @@ struct Tail<T> {
 #[derive(Debug)]
 pub(crate) struct RowWriter {
     file: BufWriter<tempfile::NamedTempFile>,
+    images: Option<RowImages>,
     ends: Vec<u64>,
     prompts: Vec<PromptId>,
     /// Prompt of the next rows.
@@ -239,6 +258,7 @@ impl RowWriter {
         let file = BufWriter::with_capacity(1 << 20, file);
         Ok(Self {
             file,
+            images: None,
             ends: Vec::new(),
             prompts: Vec::new(),
             prompt: PromptId::default(),
@@ -252,7 +272,19 @@ impl RowWriter {
         self.prompt = prompt;
     }
 
-    pub(crate) fn push(&mut self, row: &Row) -> Result<()> {
+    /// Appends the row that its file has at `place`.
+    pub(crate) fn push(&mut self, row: &TokenRow, place: &str) -> Result<()> {
+        if let Some(first) = row.images().next() {
+            let images = match self.images.take() {
+                Some(images) => images,
+                None => {
+                    let folder = self.file.get_ref().path().parent().unwrap_or(Path::new("."));
+                    RowImages::new(folder, Arc::clone(first.processor()))?
+                }
+            };
+            self.images.insert(images).push(self.ends.len(), row, place)?;
+            self.hasher.update(&row.view().hash_after(&[0; 32]));
+        }
         self.taught.add(row);
         self.push_bytes(&encoded(row).collect::<Vec<_>>())
     }
@@ -273,7 +305,8 @@ impl RowWriter {
     }
 
     /// Completes the store. With a `name`, the file is kept for [`RowStore::open`], which also
-    /// returns `note`. An existing file of this name has the same source and is replaced.
+    /// returns `note`. An existing file of this name has the same source and is replaced. Rows
+    /// with images are never kept, because the file lacks them.
     pub(crate) fn finish(mut self, name: Option<&Path>, note: &impl Serialize) -> Result<RowStore> {
         let hash = checksum(self.hasher.clone(), &self.ends);
         let prompts = Vec::from_iter(self.prompts.iter().flat_map(|it| it.0.to_le_bytes()));
@@ -301,14 +334,15 @@ impl RowWriter {
         write().map_err(|e| BasicError::io(&place, e))?;
         let named = self.file.into_inner().map_err(|e| BasicError::io(&place, e.into_error()))?;
         let (file, path) = match name {
-            None => (named.into_file(), place),
-            Some(name) => {
+            Some(name) if self.images.is_none() => {
                 let kept = named.persist(name).map_err(|e| BasicError::io(name, e.error))?;
                 (kept, name.to_owned())
             }
+            _ => (named.into_file(), place),
         };
         Ok(RowStore {
-            tokens: Tokens::File { file, path },
+            tokens: TokenBytes::File { file, path },
+            images: self.images,
             ends: self.ends,
             prompts: self.prompts,
             hash,
@@ -337,13 +371,15 @@ mod tests {
         let mut writer = RowWriter::new(path.parent()).unwrap();
         for row in rows() {
             writer.begin_line(PromptId::of_tokens(&row));
-            writer.push(&row).unwrap();
+            writer.push(&row.into(), "").unwrap();
         }
         writer.finish(Some(path), &"note").unwrap()
     }
 
     fn all(store: &RowStore) -> Vec<Row> {
-        (0..store.len()).map(|row| store.read(row, 0, store.tokens_of(row)).unwrap()).collect()
+        (0..store.len())
+            .map(|row| store.read(row, 0, store.tokens_of(row)).unwrap().into_holder())
+            .collect()
     }
 
     #[test]
@@ -358,7 +394,7 @@ mod tests {
             assert_eq!((store.hash(), &store.prompts), (memory.hash(), &memory.prompts));
             assert_eq!((0..99).filter(|id| store.teaches(*id)).collect::<Vec<_>>(), [2, 3]);
         }
-        let piece = opened.read(0, 1, 2).unwrap();
+        let piece = opened.read(0, 1, 2).unwrap().into_holder();
         assert_eq!((piece.input_ids, piece.labels), (vec![2, 3], vec![2, 3]));
         assert_eq!(std::fs::read_dir(path.parent().unwrap()).unwrap().count(), 1);
     }

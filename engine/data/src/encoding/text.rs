@@ -10,9 +10,10 @@ use fleetune_spec::ModelSpec;
 
 use super::remarks::Remark;
 use crate::batch::{Row, TokenRow};
+use crate::chat::expansion::Expansions;
 use crate::chat::guard::{Guard, Guarded};
 use crate::chat::question::Question;
-use crate::chat::template::{ChatTemplate, PromptEnd};
+use crate::chat::template::{ChatTemplate, PromptEnd, Rendering};
 use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
 use crate::tokens::Tokens;
@@ -21,6 +22,7 @@ use crate::{BasicError, Result};
 impl Tokens {
     /// Tokenises [`Question::text`] without a chat template.
     pub fn of_text(question: &Question, adds_bos: bool, tokenizer: &Tokenizer) -> Result<Self> {
+        refuse_images(question)?;
         let ids = match question {
             Question::Text(text) => tokenizer.encode_with_specials(text)?,
             _ => tokenizer.encode(question.text())?,
@@ -43,6 +45,17 @@ impl Tokens {
     /// Returns the number of tokens at the start that are not part of the text.
     pub fn added(&self) -> usize {
         self.added
+    }
+}
+
+/// Refuses a question with images where only its text would be used.
+fn refuse_images(question: &Question) -> Result<()> {
+    match question {
+        Question::Chat(conversation) if conversation.has_images() => Err(BasicError::input(
+            "images need a chat template, and this prompt is plain text; ask it as a conversation, \
+             with the template of the model's processor",
+        )),
+        _ => Ok(()),
     }
 }
 
@@ -87,7 +100,11 @@ impl TextEncoder {
     pub fn prompt(&self, question: &Question, end: PromptEnd) -> Result<Tokens> {
         match (question, &self.template) {
             (Question::Chat(conversation), Some(template)) => {
-                template.prompt_until(conversation, &self.tokenizer, end).map(Tokens::from)
+                let how = Rendering::Prompt(end);
+                let mut rendered = template.render(conversation, how, Some(&self.tokenizer))?;
+                let images = Expansions::expand(&mut rendered, &self.tokenizer)?;
+                let encoded = self.tokenizer.encode_guarded(&rendered.guarded)?;
+                Ok(images.locate(&encoded, &self.tokenizer)?.map(|()| encoded.ids))
             }
             _ => Tokens::of_text(question, true, &self.tokenizer),
         }
@@ -104,6 +121,7 @@ impl TextEncoder {
     /// Returns the row in which only `cell` after the text of `context` has labels. Both are tokenised
     /// together and get no EOS, as in lm-evaluation-harness.
     pub fn continuation(&self, context: &Question, cell: &str) -> Result<TokenRow> {
+        refuse_images(context)?;
         let tokens = |prompt, cell| -> Result<_> {
             let (text, ..) = self.join(prompt, matches!(context, Question::Text(_)), cell);
             Ok(Tokens::with_bos(self.tokenizer.encode_guarded(&text)?.ids, &self.tokenizer))

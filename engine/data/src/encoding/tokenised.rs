@@ -115,7 +115,7 @@ fn answer(encoded: Result<EncodedSample>) -> Result<EncodedSample> {
             "an answer has no supervised token; inspect it with `fleetune train --preview`",
         ));
     }
-    answer.row.held.label_completion();
+    answer.row.label_completion();
     // The last turn is always learned.
     answer.lost.clear();
     Ok(answer)

@@ -1,5 +1,6 @@
 //! Truncation of text before it is tokenised, and of rows to `max_length`.
 
+use std::fmt;
 use std::ops::Range;
 
 use fleetune_spec::recipe::{DataSettings, OverLength, TruncationMode};
@@ -42,8 +43,51 @@ fn kept_bytes(text: &str, answer: usize, bytes_max: usize, mode: TruncationMode)
     }
 }
 
+/// Length of a row with images.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ImageLength {
+    tokens: usize,
+    /// Tokens of its images and their marks.
+    of_images: usize,
+    size_key: Option<&'static str>,
+}
+
+impl ImageLength {
+    /// Measures the longest of the rows with images, if there is one.
+    pub(crate) fn of(rows: &[TokenRow]) -> Option<Self> {
+        let measure = |row: &TokenRow| {
+            Some(Self {
+                size_key: row.images().next()?.processor().size_key(),
+                tokens: row.input_ids.len(),
+                of_images: row.marked.iter().map(Range::len).sum(),
+            })
+        };
+        rows.iter().filter_map(measure).max_by_key(|length| length.tokens)
+    }
+
+    /// Says how images get fewer tokens.
+    pub(crate) fn remedy(self) -> String {
+        match self.size_key {
+            Some(key) => format!("`{key}` gives images fewer tokens"),
+            None => "this model has no key that gives images fewer tokens".into(),
+        }
+    }
+}
+
+impl fmt::Display for ImageLength {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} tokens, {} of them for images", self.tokens, self.of_images)
+    }
+}
+
+/// Truncates a row, or returns `None` if it would lose any part of an image.
+pub(crate) fn keep(row: &mut TokenRow, count: usize, mode: TruncationMode) -> Option<()> {
+    let keeps_images = row.view().keeps_images(count, mode);
+    keeps_images.then(|| row.truncate(count, mode))
+}
+
 /// Truncates the rows of one line: one example, or the answers of a preference with their prompt.
-/// Returns `None` if they would then teach nothing, or another preference.
+/// Returns `None` if they would then teach nothing or another preference, or lose an image.
 pub(crate) fn truncated(
     rows: &[TokenRow],
     is_preference: bool,
@@ -59,10 +103,11 @@ pub(crate) fn truncated(
             if row.prompt_len() <= over {
                 return None;
             }
-            row.truncate(row.input_ids.len() - over, mode);
+            let count = row.input_ids.len() - over;
+            keep(row, count, mode)?;
         }
     } else {
-        rows.iter_mut().for_each(|row| row.truncate(max_length, mode));
+        rows.iter_mut().try_for_each(|row| keep(row, max_length, mode))?;
     }
     let same = matches!(&*rows, [chosen, rejected] if chosen == rejected);
     (!same && rows.iter().all(|row| row.supervised() > 0)).then_some(rows)

@@ -4,6 +4,7 @@
 use serde_json::{Map, Value};
 
 use crate::chat::conversation::Role;
+use crate::chat::images::IMAGE_MARK;
 use crate::column_names::Trait;
 use crate::literal::parse_literal;
 
@@ -15,6 +16,8 @@ const MARK: &str = " ... ";
 pub(crate) struct Cut {
     /// Most UTF-8 bytes of a text, with the mark.
     pub(crate) bytes_max: usize,
+    /// Whether the row has images. Their marks then stay, and the texts between them are cut apart.
+    pub(crate) has_images: bool,
 }
 
 impl Cut {
@@ -62,6 +65,12 @@ impl Cut {
         if text.len() <= self.bytes_max {
             return;
         }
+        if self.has_images && text.contains(IMAGE_MARK) {
+            let mut pieces = Vec::from_iter(text.split(IMAGE_MARK).map(str::to_owned));
+            pieces.iter_mut().for_each(|piece| self.text(piece));
+            *text = pieces.join(IMAGE_MARK);
+            return;
+        }
         let kept = self.bytes_max.saturating_sub(MARK.len());
         let is_boundary = |at: &usize| text.is_char_boundary(*at);
         let start = (0..=kept.div_ceil(2)).rev().find(is_boundary).unwrap_or(0);
@@ -92,7 +101,7 @@ mod tests {
         let whole = "aé世🙂".repeat(5);
         for bytes_max in MARK.len()..whole.len() {
             let mut text = whole.clone();
-            Cut { bytes_max }.text(&mut text);
+            Cut { bytes_max, has_images: false }.text(&mut text);
             let (start, end) = text.split_once(MARK).unwrap();
             assert!(whole.starts_with(start) && whole.ends_with(end), "{text}");
             assert!(text.len() <= bytes_max && text.len() + 6 >= bytes_max, "{text}");

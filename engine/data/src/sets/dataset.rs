@@ -40,7 +40,7 @@ pub const ROWS_MAX: usize = u32::MAX as usize;
 /// row, a pair of rows, or a packed bin of rows.
 #[derive(Clone, Debug)]
 pub struct Dataset {
-    store: Arc<RowStore>,
+    pub(super) store: Arc<RowStore>,
     sequences: Arc<Sequences>,
     /// Whether each row's completion is desirable; empty unless the rows have labels (KTO).
     verdicts: Arc<Vec<bool>>,
@@ -49,7 +49,7 @@ pub struct Dataset {
     /// `true` if a micro-batch stores the common prompt of a pair only once.
     shares_prompts: bool,
     /// Stored rows for each row of the files: two for a pair, and for a prompt with its record.
-    rows_per_example: usize,
+    pub(super) rows_per_example: usize,
     /// Names of the columns that any record has; empty unless the rows are prompts.
     pub(crate) columns: Arc<BTreeSet<String>>,
     expected: Arc<ExpectedColumns>,
@@ -320,8 +320,22 @@ impl Dataset {
     /// on is left out, such as one in the middle of a very long prompt.
     ///
     /// # Errors
-    /// If rows cannot be read back.
+    /// If rows cannot be read back, or if a row with images could be split.
     pub fn packed(mut self, strategy: PackingStrategy, max_length: usize) -> Result<Self> {
+        if let Some(longest) = self.rows_with_images().map(|row| self.store.tokens_of(row)).max() {
+            if strategy == PackingStrategy::Wrapped {
+                return Err(BasicError::input(
+                    "`packing_strategy: wrapped` splits rows anywhere, and so would part images; \
+                     choose `bfd` or `bfd_split`",
+                ));
+            }
+            if longest > max_length {
+                return Err(BasicError::input(format!(
+                    "a row with images has {longest} tokens and is never split; raise `max_length` \
+                     {max_length}"
+                )));
+            }
+        }
         let rows = self.sequences.segments().to_vec();
         let max_length = u32::try_from(max_length).unwrap_or(u32::MAX);
         let mut bins = match strategy {
@@ -341,6 +355,12 @@ impl Dataset {
         }
         self.sequences = Arc::new(Sequences::packed(bins));
         Ok(self)
+    }
+
+    /// Iterates over the stored rows with images that the sequences use. They can repeat.
+    pub(super) fn rows_with_images(&self) -> impl Iterator<Item = usize> {
+        let rows = self.sequences.segments().iter().map(|segment| segment.row as usize);
+        rows.filter(|row| self.store.has_images(*row))
     }
 
     /// Returns whether a bin has a token to train on. Every whole row has one.
@@ -389,7 +409,8 @@ impl Dataset {
         self.sequences.get(i).iter().map(|segment| segment.tokens as usize).sum()
     }
 
-    /// Returns the examples of sequence `i`. They do not attend to each other.
+    /// Returns the examples of sequence `i`. They do not attend to each other. Of an image they have
+    /// only the ids.
     ///
     /// # Errors
     /// If rows cannot be read back.
@@ -412,6 +433,10 @@ impl Dataset {
             let completion = answer..other.input_ids.len();
             let ids = Tokens::concat([own.view().part(0..prompt), other.view().part(completion)]);
             let mut row = ids.map(|input_ids| Row { input_ids, labels });
+            if let Some(first) = row.marked.first().map(|marked| marked.start) {
+                // The other row's completion loses its end before the prompt loses an image.
+                row.truncate(first.saturating_add(max_length), TruncationMode::KeepStart);
+            }
             row.truncate(max_length, truncation);
             rows.push(row);
         }
@@ -445,7 +470,7 @@ impl Dataset {
     /// Returns the first row of sequence `i` without truncation.
     fn untruncated_row(&self, i: usize) -> Result<TokenRow> {
         let row = self.sequences.get(i)[0].row as usize;
-        self.store.read(row, 0, self.store.tokens_of(row)).map(Tokens::from)
+        self.store.read(row, 0, self.store.tokens_of(row))
     }
 
     /// Returns all sequences in order.
@@ -464,7 +489,7 @@ impl Dataset {
     }
 
     fn read(&self, RowSegment { row, start, tokens }: RowSegment) -> Result<TokenRow> {
-        self.store.read(row as usize, start as usize, tokens as usize).map(Tokens::from)
+        self.store.read(row as usize, start as usize, tokens as usize)
     }
 }
 

@@ -123,6 +123,12 @@ pub struct Inspection {
     notes: Vec<String>,
 }
 
+/// Returns the usable rows of the training files and of the held-out files, before any split.
+#[must_use]
+pub fn inspected_sets(inspection: &Inspection) -> &[Dataset] {
+    &inspection.sets
+}
+
 impl Inspection {
     /// Creates one that keeps tokens in `folder`, or else among temporary files.
     #[must_use]

@@ -2,6 +2,7 @@
 
 pub(crate) mod dataset;
 pub(crate) mod datasets;
+pub(crate) mod images;
 pub(crate) mod inspection;
 pub(crate) mod mixture;
 mod origin;

@@ -1,19 +1,22 @@
 //! Check and preview of a dataset before training: unusable rows, lengths, and the text of rows in
 //! segments that are trained on or not.
 
+use std::ops::Range;
 use std::path::PathBuf;
 
 use fleetune_spec::internal::prompting_of_recipe;
+use fleetune_spec::internal::vision::{HasVision, Size};
 use fleetune_spec::recipe::DataSettings;
 use fleetune_spec::{ModelSpec, TrainOrder};
 
 use super::dataset::Dataset;
 use super::datasets::{Datasets, hold_out};
+use super::images::{ImageCounts, resized_size};
 use super::overlap;
 use super::prompts::PromptSets;
 use super::split::{Regrouping, Split};
-use crate::batch::{IGNORED, Row};
-use crate::chat::model_format::ModelFormat;
+use crate::batch::{IGNORED, Row, TokenRow};
+use crate::chat::model_format::{ModelFormat, with_image_options};
 use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
 use crate::encoding::collect::DataStats;
@@ -26,7 +29,8 @@ use crate::{BasicError, Result};
 /// A contiguous part of a row.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Segment {
-    /// Text, including special tokens.
+    /// Text, including special tokens. An image reads like `<image>×64 (512×512 pixels)`, with its
+    /// tokens and its size after resizing.
     pub text: String,
     /// `true` if the segment is trained on.
     pub supervised: bool,
@@ -64,7 +68,7 @@ pub fn preview_rows(order: &TrainOrder, spec: &ModelSpec, count: u64) -> Result<
     let source = RowSource { sets, settings: &settings, tokenizer, spec, reading, options };
     let mut dataset = Dataset::load_sets(source, None)?.0.pack(&settings)?;
     dataset.notes.extend(dataset.unmasked.warning(&order.recipe));
-    let sequences = dataset.iter().map(|rows| previews(&rows?, tokenizer));
+    let sequences = (0..dataset.len()).map(|i| previews(&dataset.rows(i)?, tokenizer));
     Ok(Preview { sequences: sequences.collect::<Result<_>>()?, notes: dataset.notes })
 }
 
@@ -95,8 +99,8 @@ impl DataCheck {
         for dataset in sets {
             stats.add(&dataset.stats);
             lengths.extend((0..dataset.len()).map(|i| dataset.tokens_of(i)));
-            for rows in dataset.iter().take(shown - preview.sequences.len()) {
-                preview.sequences.push(previews(&rows?, tokenizer)?);
+            for i in 0..dataset.len().min(shown - preview.sequences.len()) {
+                preview.sequences.push(previews(&dataset.rows(i)?, tokenizer)?);
             }
             preview.notes.extend(match earlier.replace(dataset) {
                 Some(earlier) => dataset.notes_after(earlier),
@@ -146,12 +150,13 @@ pub struct Measured {
     pub answer_lengths: Vec<usize>,
     /// Number of rows whose prompt is shortened.
     pub shortened: u64,
+    pub images: Option<ImageCounts>,
 }
 
 /// Checks data like [`check_data`], and measures the answers.
 pub fn measure_rows(order: &TrainOrder, spec: &ModelSpec, rows_max: u64) -> Result<Measured> {
     let (check, sets) = check_sets(order, spec, Some(rows_max), 0)?;
-    let mut measured = Measured { check, answer_lengths: Vec::new(), shortened: 0 };
+    let mut measured = Measured { check, answer_lengths: Vec::new(), shortened: 0, images: None };
     let Some(Datasets { train, held_out }) = sets else { return Ok(measured) };
     for dataset in std::iter::once(&train).chain(&held_out) {
         measured.shortened += dataset.shortened;
@@ -162,6 +167,7 @@ pub fn measure_rows(order: &TrainOrder, spec: &ModelSpec, rows_max: u64) -> Resu
             measured.answer_lengths.extend(rows?.iter().filter_map(answer_length).max());
         }
     }
+    measured.images = ImageCounts::of(std::iter::once(&train).chain(&held_out))?;
     measured.answer_lengths.sort_unstable();
     Ok(measured)
 }
@@ -233,15 +239,16 @@ fn open(
         Reading::Prompts(..) => ModelFormat::for_rows(base, adapter, &settings)?,
     };
     let Some(format) = format else { return Ok((settings, None, reading)) };
+    let format = with_image_options(format, &recipe.image_options())?;
     let prompting = prompting_of_recipe(&recipe).over(format.prompting());
     Ok((settings.inheriting(&prompting), Some(format.tokenizer().clone()), reading))
 }
 
 /// Returns the text of rows, or without a tokenizer their ids.
-fn previews(rows: &[Row], tokenizer: Option<&Tokenizer>) -> Result<Vec<RowPreview>> {
-    let row = |row: &Row| {
+fn previews(rows: &[TokenRow], tokenizer: Option<&Tokenizer>) -> Result<Vec<RowPreview>> {
+    let row = |row: &TokenRow| {
         let segments = match tokenizer {
-            Some(tokenizer) => preview(row, tokenizer)?,
+            Some(tokenizer) => segments(row, tokenizer)?,
             None => vec![Segment { text: format!("{:?}", row.input_ids), supervised: false }],
         };
         Ok(RowPreview { tokens: row.input_ids.len(), supervised: row.supervised(), segments })
@@ -255,15 +262,37 @@ fn previews(rows: &[Row], tokenizer: Option<&Tokenizer>) -> Result<Vec<RowPrevie
 /// # Errors
 /// If the tokens cannot be decoded.
 pub fn preview(row: &Row, tokenizer: &Tokenizer) -> Result<Vec<Segment>> {
+    segments(&row.clone().into(), tokenizer)
+}
+
+fn segments(row: &TokenRow, tokenizer: &Tokenizer) -> Result<Vec<Segment>> {
     let learned = |i: usize| i > 0 && row.labels[i] != IGNORED;
     let mut segments = Vec::new();
     let mut start = 0;
     for end in 1..=row.input_ids.len() {
         if end == row.input_ids.len() || learned(end) != learned(start) {
-            let text = tokenizer.decode(&row.input_ids[start..end])?;
+            let text = text_of(row, start..end, tokenizer)?;
             segments.push(Segment { text, supervised: learned(start) });
             start = end;
         }
     }
     Ok(segments)
+}
+
+/// Decodes the tokens at `indices`. A count replaces those from the first to the last of each image.
+fn text_of(row: &TokenRow, indices: Range<usize>, tokenizer: &Tokenizer) -> Result<String> {
+    let ids = &row.input_ids[indices.clone()];
+    let mut text = String::new();
+    let mut shown = 0;
+    for run in row.images_within(&indices).image_runs() {
+        if run.first_row == 0 {
+            let token = run.image.processor().image_token();
+            let count = run.image.layout().tokens();
+            let Size { width, height } = resized_size(&run.image);
+            text += &tokenizer.decode(&ids[shown..run.tokens.start])?;
+            text += &format!("{token}×{count} ({width}×{height} pixels)");
+        }
+        shown = run.tokens.end;
+    }
+    Ok(text + &tokenizer.decode(&ids[shown..])?)
 }

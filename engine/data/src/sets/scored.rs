@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::prompts::Prompt;
 use crate::chat::conversation::{Message, Role};
+use crate::chat::images::has_image;
 use crate::chat::reply::ReplyContext;
 use crate::chat::tokenizer::Tokenizer;
 use crate::compat::RowRules;
@@ -30,6 +31,16 @@ impl Prompt {
             answered(messages, &self.columns, "", settings).map_err(BasicError::Input)?;
         asked.messages.pop_if(|_| !self.is_begun());
         Ok(ReplyContext::of_chat(&asked))
+    }
+
+    /// Refuses a prompt with images, which the ids for a reward model cannot hold.
+    fn refuse_images(&self) -> Result<()> {
+        if has_image(&self.prompt) || self.columns.values().any(has_image) {
+            return Err(BasicError::input(
+                "a reward model cannot score prompts with images; use a reward function instead",
+            ));
+        }
+        Ok(())
     }
 
     /// Returns whether its last message begins the answer.
@@ -87,7 +98,7 @@ impl<'a> ScoredTexts<'a> {
     /// chat template or the tokenizer refuses what the model wrote.
     ///
     /// # Errors
-    /// If `prompt` is none that [`crate::Prompts`] gives. No completion is an error.
+    /// If `prompt` is none that [`crate::Prompts`] gives, or has images. No completion is an error.
     pub fn ids(
         &self,
         prompt: &Prompt,
@@ -103,6 +114,7 @@ impl<'a> ScoredTexts<'a> {
     /// # Errors
     /// As [`Self::ids`].
     pub fn ids_of(&self, prompt: &Prompt, answer: &RewardInput) -> Result<Vec<u32>> {
+        prompt.refuse_images()?;
         let as_sampled = || [&prompt.input_ids[..], &answer.completion_ids].concat();
         if has_given_tokens(&prompt.columns, &self.settings) {
             return Ok(as_sampled());
@@ -140,6 +152,7 @@ impl<'a> ScoredTexts<'a> {
     /// # Errors
     /// If the template or the tokenizer refuses the prompt.
     pub fn own_ids(&self, prompt: &Prompt, answer: &RewardInput) -> Result<Vec<u32>> {
+        prompt.refuse_images()?;
         match self.encoded(self.sample(prompt, answer)?) {
             Err(BasicError::Input(_)) => {
                 let reply = Some(answer.reply().trim()).filter(|it| !it.is_empty()).unwrap_or("…");
@@ -176,7 +189,7 @@ impl<'a> ScoredTexts<'a> {
         let Some((encoder, sample)) = self.encoder.as_ref().zip(sample) else {
             return Err(BasicError::input("it reads text, but the prompts are token ids"));
         };
-        let mut ids = encoder.encode_sample(sample)?.row.into_holder().input_ids;
+        let mut ids = encoder.encode_sample(sample)?.row.into_text()?.input_ids;
         // A text can spell a control token that has no row in the embedding.
         ids.retain(|id| (*id as usize) < self.vocab_size);
         Ok(ids)

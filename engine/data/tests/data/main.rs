@@ -10,6 +10,7 @@ mod encodings;
 mod families;
 mod files;
 mod forms;
+mod image_tokens;
 mod labels;
 mod layouts;
 mod masks;

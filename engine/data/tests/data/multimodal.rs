@@ -46,7 +46,7 @@ fn a_template_that_reads_only_parts_gets_them() {
 }
 
 #[test]
-fn rows_with_media_are_refused() {
+fn rows_with_audio_or_video_are_refused() {
     let bench = Bench::new();
     let row = |question: Value| json!({"messages": [question, {"role": "assistant", "content": "A cat."}]});
     let with = |mut object: Value, key: &str, value: Value| {
@@ -58,21 +58,13 @@ fn rows_with_media_are_refused() {
         row(json!({"role": "user", "content": [{"type": "text", "text": "What is it?"}, part]}))
     };
     for (row, expected) in [
-        (part(json!({"type": "image"})), "not text but an image"),
-        (
-            part(json!({"type": "image_url", "image_url": {"url": "a.png"}})),
-            "not text but an image",
-        ),
-        (part(json!({"text": "", "image": "a.png"})), "not text but an image"),
         (part(json!({"type": "input_audio", "input_audio": {"data": ""}})), "not text but audio"),
         (part(json!({"type": "video", "path": "a.mp4"})), "not text but a video"),
         (
-            row(with(question.clone(), "images", json!(["a.png"]))),
-            "`messages[0]` has an image as `images`",
+            row(with(question.clone(), "audios", json!(["a.wav"]))),
+            "`messages[0]` has audio as `audios`",
         ),
-        (with(row(question.clone()), "images", json!(["a.png"])), "column `images` has an image"),
         (with(row(question.clone()), "Videos", json!(["a.mp4"])), "column `Videos` has a video"),
-        (json!({"text": "A cat.", "image": {"path": "a.png"}}), "column `image` has an image"),
         (
             json!({"prompt": "Who?", "completion": "I.", "audio": "a.wav"}),
             "column `audio` has audio",
@@ -80,7 +72,7 @@ fn rows_with_media_are_refused() {
     ] {
         let refusal = bench.refusal(row.to_string(), "");
         assert!(
-            refusal.contains(expected) && refusal.contains("only text is supported"),
+            refusal.contains(expected) && refusal.contains("only text and images are supported"),
             "{refusal}"
         );
     }

@@ -100,7 +100,7 @@ impl TextCodec {
     /// # Errors
     /// A conversation that the template refuses, and as [`Self::check_length`].
     pub fn prompt(&self, question: &Question) -> Result<Vec<u32>> {
-        Ok(prompt_tokens(self, question.clone(), None)?.into_holder())
+        Ok(prompt_tokens(self, question.clone(), None)?.into_text()?)
     }
 
     /// Returns the [`Self::prompt`] of a conversation, up to `end`.
@@ -108,7 +108,7 @@ impl TextCodec {
     /// # Errors
     /// As [`Self::prompt`].
     pub fn prompt_until(&self, conversation: &Conversation, end: PromptEnd) -> Result<Vec<u32>> {
-        Ok(prompt_tokens(self, Question::Chat(conversation.clone()), Some(end))?.into_holder())
+        Ok(prompt_tokens(self, Question::Chat(conversation.clone()), Some(end))?.into_text()?)
     }
 
     /// Counts the tokens in the first parts of a text. Tokenising it as a whole would need a hundred

@@ -301,6 +301,6 @@ async fn media_are_refused() {
         let body = chat(json!({"messages": [with(message, json!({"role": "user"}))]}));
         let error = lab.post(CHAT, body).await.error(400, "invalid_value");
         let why = error["message"].as_str().unwrap();
-        assert!(why.contains(expected) && why.contains("only text"), "{why}");
+        assert!(why.contains(expected), "{why}");
     }
 }

@@ -153,7 +153,7 @@ impl<'a> CompletionObjective<'a> {
                 }
             }
             CompletionScoring::Orpo { .. } => {
-                question.prompts = question.batch.holder_mut().label_prompts();
+                question.prompts = question.batch.label_prompts();
             }
             CompletionScoring::Cpo(_) => {}
         }

@@ -10,6 +10,7 @@ mod save;
 
 use std::path::Path;
 
+use fleetune_spec::internal::vision::{ImageOptions, Vision};
 use fleetune_spec::recipe::{DataFormat, DataSettings, Prompting};
 
 pub use self::save::FormatFiles;
@@ -146,8 +147,39 @@ impl ModelFormat {
             ("prompt style", own.style.zip(others.style).is_some_and(|(a, b)| a != b)),
             ("system prompt", own.system() != others.system()),
             ("set of template variables", own.chat_template_kwargs != others.chat_template_kwargs),
+            (
+                "set of image settings",
+                self.tokenizer.image_format().differs_from(other.tokenizer.image_format()),
+            ),
         ]
         .into_iter()
         .find_map(|(part, differs)| differs.then_some(part))
     }
+}
+
+/// Returns the tower of a model, and its settings for images.
+///
+/// # Errors
+/// If the model takes no images, or the files of its processor are damaged.
+pub fn vision_of(format: &ModelFormat) -> Result<Vision> {
+    format.tokenizer.image_format().vision()
+}
+
+/// Returns the format with a recipe's settings for images. Without any, it stays as it is.
+///
+/// # Errors
+/// As [`vision_of`], and for a key that the model's family lacks.
+pub fn with_image_options(format: ModelFormat, options: &ImageOptions) -> Result<ModelFormat> {
+    if *options == ImageOptions::default() {
+        return Ok(format);
+    }
+    let images = format.tokenizer.image_format().with(options)?;
+    Ok(ModelFormat { tokenizer: format.tokenizer.with_image_format(images), ..format })
+}
+
+/// Returns the format of a run with images, whose [`ModelFormat::files`] have their settings.
+#[must_use]
+pub fn keeping_image_settings(format: ModelFormat) -> ModelFormat {
+    let images = format.tokenizer.image_format().clone().kept();
+    ModelFormat { tokenizer: format.tokenizer.with_image_format(images), ..format }
 }

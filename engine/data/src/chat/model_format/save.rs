@@ -22,7 +22,8 @@ pub struct FormatFiles {
 
 impl ModelFormat {
     /// Returns the files for an adapter or a copy of the base. They have the vocabulary if it is an
-    /// adapter's, or if the base is a copy that `has_added_tokens`.
+    /// adapter's, or if the base is a copy that `has_added_tokens`. They have the settings for images
+    /// if these are an adapter's, or if the run had images.
     ///
     /// # Errors
     /// If a file of the tokenizer cannot be read.
@@ -46,6 +47,8 @@ impl ModelFormat {
             }
         }
         files.push((PROMPTING, Some(format!("{:#}\n", json!(self.prompting)).into_bytes())));
+        let of_images = self.tokenizer.image_format().kept_files()?.into_iter();
+        files.extend(of_images.map(|(name, text)| (name, Some(text.into_bytes()))));
         let portable = self.portable_tokenizer();
         let text = |(source, _): (&str, &Path)| source.to_owned();
         let tools = portable.tool_template().map(text);

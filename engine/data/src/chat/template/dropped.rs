@@ -70,7 +70,8 @@ pub(super) fn check_rest(
             conversation.number(escaped.len() - 1)
         ));
     }
-    match first_missing_message(conversation, escaped, text) {
+    let beside_image = escaped.around_images.iter().find(|(_, part)| !occurs(text, part));
+    match first_missing_message(conversation, escaped, text).or(beside_image.map(|(i, _)| *i)) {
         None => Ok(()),
         Some(i) => Err(format!(
             "drops what the {} says in message {}; use a template that renders it, or leave the message out",

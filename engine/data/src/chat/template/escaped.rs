@@ -8,7 +8,7 @@ use super::generation::{CLOSE, OPEN};
 use super::markup::CallSyntax;
 use super::reshape;
 use super::traits::TemplateTraits;
-use crate::chat::content::Content;
+use crate::chat::content::{Content, parts_around_images};
 use crate::chat::conversation::{Conversation, Role, THINK};
 use crate::chat::guard::{Guard, Specials};
 
@@ -20,8 +20,10 @@ pub(super) struct EscapedConversation {
     calls_alone: Vec<(usize, Option<Value>)>,
     tools: Value,
     arguments: Vec<(String, Value)>,
-    /// Text of each message, trimmed; without reasoning.
+    /// Text of each message, trimmed; without reasoning. Empty for a message with images.
     pub(super) contents: Vec<String>,
+    /// Texts around images, trimmed, each with the index of its message.
+    pub(super) around_images: Vec<(usize, String)>,
     /// Reasoning of each message, trimmed; empty if it has none.
     pub(super) reasoning: Vec<String>,
     /// Names and text arguments of the functions that each message calls.
@@ -53,6 +55,7 @@ impl EscapedConversation {
             tools: Value::from(()),
             arguments: Vec::new(),
             contents: Vec::with_capacity(objects.len()),
+            around_images: Vec::new(),
             reasoning: Vec::with_capacity(objects.len()),
             calls: Vec::with_capacity(objects.len()),
             pairs: Vec::new(),
@@ -69,6 +72,13 @@ impl EscapedConversation {
         let keeps_reasoning = |i| ends_reasoned || (!traits.is_released && Some(i) > question);
         for (i, (object, message)) in objects.iter().zip(&conversation.messages).enumerate() {
             let mut object = guard.escape_value(object);
+            if !message.images.is_empty() {
+                let texts = message.texts_around_images().into_iter();
+                let texts = Vec::from_iter(texts.map(|text| guard.escape(text)));
+                object["content"] = parts_around_images(&texts);
+                let trimmed = texts.iter().map(|text| (i, unswitched(text).trim().to_owned()));
+                escaped.around_images.extend(trimmed);
+            }
             let is_answer = message.role == Role::Assistant;
             if is_answer {
                 reshape::move_reasoning(&mut object, traits);

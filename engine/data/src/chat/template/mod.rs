@@ -35,6 +35,8 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use fleetune_images::internal::Image;
+
 pub use self::markup::{CallSyntax, Markup, ReasoningMarks};
 pub(crate) use self::python::json_answer;
 use self::renderer::Renderer;
@@ -45,6 +47,7 @@ use super::conversation::{Conversation, Message, Role};
 use super::guard::{Guarded, Specials};
 use super::tokenizer::Tokenizer;
 use crate::compat::RowRules;
+use crate::tokens::IDS_LACK_IMAGES;
 use crate::{BasicError, Result};
 
 /// Texts of the short conversation that finds out a template's traits.
@@ -107,6 +110,8 @@ pub(crate) struct Rendered {
     pub(crate) unread: Vec<String>,
     /// The first special token whose text a message has.
     pub(crate) spelled: Option<String>,
+    /// Images whose placeholders the text should have, in order.
+    pub(crate) images: Vec<Image>,
 }
 
 impl ChatTemplate {
@@ -182,7 +187,7 @@ impl ChatTemplate {
     /// Returns the token ids of a prompt: the conversation and the opening of the assistant's turn.
     ///
     /// # Errors
-    /// A conversation that the template refuses, or of which it drops a part.
+    /// A conversation that the template refuses, or of which it drops a part. Ids cannot hold images.
     pub fn prompt(&self, conversation: &Conversation, tokenizer: &Tokenizer) -> Result<Vec<u32>> {
         self.prompt_until(conversation, tokenizer, PromptEnd::NewTurn)
     }
@@ -190,34 +195,37 @@ impl ChatTemplate {
     /// Returns the token ids of a prompt that ends at `end`.
     ///
     /// # Errors
-    /// A conversation that the template refuses, or of which it drops a part.
+    /// A conversation that the template refuses, or of which it drops a part. Ids cannot hold images.
     pub fn prompt_until(
         &self,
         conversation: &Conversation,
         tokenizer: &Tokenizer,
         end: PromptEnd,
     ) -> Result<Vec<u32>> {
-        let rendered = self.render(conversation, Rendering::Prompt(end), tokenizer.specials())?;
+        if conversation.has_images() {
+            return Err(BasicError::input(IDS_LACK_IMAGES));
+        }
+        let rendered = self.render(conversation, Rendering::Prompt(end), Some(tokenizer))?;
         Ok(tokenizer.encode_guarded(&rendered.guarded)?.ids)
     }
 
     /// Returns the text of [`Self::prompt`], for programs that tokenize by themselves. Special tokens
-    /// in messages cannot be told from those of the template in it.
+    /// in messages cannot be told from those of the template in it. An image is one placeholder.
     ///
     /// # Errors
     /// A conversation that the template refuses, or of which it drops a part.
     pub fn prompt_text(&self, conversation: &Conversation) -> Result<String> {
         let how = Rendering::Prompt(PromptEnd::NewTurn);
-        Ok(self.render(conversation, how, &Arc::default())?.guarded.text)
+        Ok(self.render(conversation, how, None)?.guarded.text)
     }
 
-    fn render(
+    pub(crate) fn render(
         &self,
         one: &Conversation,
         how: Rendering,
-        specials: &Arc<Specials>,
+        tokenizer: Option<&Tokenizer>,
     ) -> Result<Rendered> {
-        self.render_all(vec![(one.clone(), how)], specials).remove(0)
+        self.render_all(vec![(one.clone(), how)], tokenizer).remove(0)
     }
 
     /// Returns the special token that ends an assistant's turn, found by rendering a short conversation.
@@ -225,7 +233,7 @@ impl ChatTemplate {
         let answer = Message::new(Role::Assistant, ANSWER);
         let conversation = Conversation::new(vec![Message::new(Role::User, QUESTION), answer]);
         let rendered =
-            self.render(&conversation.ok()?, Rendering::SpansFrom(0), tokenizer.specials()).ok()?;
+            self.render(&conversation.ok()?, Rendering::SpansFrom(0), Some(tokenizer)).ok()?;
         let span = rendered.spans?.into_iter().next()?;
         let text = &rendered.guarded.text;
         let end = span.start + text[span].find(ANSWER)? + ANSWER.len();
@@ -235,21 +243,30 @@ impl ChatTemplate {
         after.into_iter().find(|id| tokenizer.is_special(*id))
     }
 
-    /// Renders conversations, each in its own way.
+    /// Renders conversations, each in its own way. The special tokens of `tokenizer` stay text in messages.
     ///
     /// A conversation gives an error if the template refuses it or drops a part, or if none of its turns can be located.
     pub(crate) fn render_all(
         &self,
         conversations: Vec<(Conversation, Rendering)>,
-        specials: &Arc<Specials>,
+        tokenizer: Option<&Tokenizer>,
     ) -> Vec<Result<Rendered>> {
         let renderers: Vec<_> =
             conversations.iter().map(|(one, _)| self.renderer_for(one)).collect();
         let works =
             conversations.into_iter().zip(&renderers).map(|((conversation, how), renderer)| {
                 let renderer = Arc::clone(renderer);
-                let specials = Arc::clone(specials);
-                move || renderer.row(conversation, &specials, how)
+                let specials = match tokenizer {
+                    Some(tokenizer) if conversation.has_images() => {
+                        tokenizer.specials_beside_images()
+                    }
+                    Some(tokenizer) => Ok(Arc::clone(tokenizer.specials())),
+                    None => Ok(Arc::default()),
+                };
+                move || -> Result<Rendered> {
+                    let specials: Arc<Specials> = specials?;
+                    renderer.row(conversation, &specials, how)
+                }
             });
         let results = self.sandbox.run_all(works.collect()).into_iter().zip(renderers);
         results

@@ -12,7 +12,6 @@ use super::escaped::EscapedConversation;
 use super::renderer::Renderer;
 use crate::chat::conversation::{Conversation, Message};
 use crate::chat::tokenizer::{Encoded, Tokenizer};
-use crate::encoding::encode::tokens_of;
 
 #[derive(Deserialize)]
 struct Chat {
@@ -87,7 +86,7 @@ fn spans_of(rendered: &super::Rendered) -> &[std::ops::Range<usize>] {
 fn mask(encoded: &Encoded, spans: &[std::ops::Range<usize>]) -> Vec<u8> {
     let mut mask = vec![0; encoded.ids.len()];
     for span in spans {
-        mask[tokens_of(encoded, span)].fill(1);
+        mask[encoded.tokens_of(span)].fill(1);
     }
     mask
 }

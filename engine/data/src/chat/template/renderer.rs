@@ -18,10 +18,10 @@ use super::sandbox::Watch;
 use super::stripped::Stripped;
 use super::traits::TemplateTraits;
 use super::{PromptEnd, QUESTION, Rendered, Rendering, dropped};
-use crate::Result;
 use crate::chat::conversation::Conversation;
 use crate::chat::guard::{Guarded, Specials};
 use crate::compat::RowRules;
+use crate::{BasicError, Result};
 
 /// Text that is added to a message to find its end.
 const CONTINUATION: &str = "CONTINUATION";
@@ -81,12 +81,14 @@ impl Renderer {
         }
         self.traits.fit(&mut conversation);
         let conversation = &conversation;
-        match how {
+        let images = conversation.images().map_err(BasicError::Input)?;
+        let rendered = match how {
             Rendering::Whole => self.text(conversation, specials),
             Rendering::SpansFrom(_) => self.spans(conversation, specials),
             Rendering::Unchecked => self.unchecked(conversation, specials),
             Rendering::Prompt(end) => self.checked_prompt(conversation, specials, end),
-        }
+        };
+        Ok(Rendered { images, ..rendered? })
     }
 
     /// Renders the conversation as a prompt.
@@ -159,7 +161,7 @@ impl Renderer {
         dropped::check_rest(conversation, &escaped, self.traits.markup, &text).map_err(refuse)?;
         let unread = dropped::unread(conversation, &escaped, &self.source, &text);
         let guarded = Guarded { text, pairs: escaped.pairs };
-        Ok(Rendered { guarded, spans: None, lost: Vec::new(), unread, spelled: escaped.spelled })
+        Ok(Rendered { guarded, unread, spelled: escaped.spelled, ..Rendered::default() })
     }
 
     /// Renders the whole conversation and locates its assistant turns, except those that are not learned.
@@ -200,7 +202,8 @@ impl Renderer {
             .map_err(refuse)?;
         let unread = dropped::unread(conversation, &escaped, &self.source, &text);
         let guarded = Guarded { text, pairs: escaped.pairs };
-        Ok(Rendered { guarded, spans: Some(spans), lost, unread, spelled: escaped.spelled })
+        let spelled = escaped.spelled;
+        Ok(Rendered { guarded, spans: Some(spans), lost, unread, spelled, images: Vec::new() })
     }
 
     /// Renders the text of [`Self::spans`] without looking for its turns.

@@ -57,7 +57,7 @@ pub(super) fn fill_content(message: &mut Value, traits: TemplateTraits, keeps_re
     }
     message["content"] = match (traits.reasoning, thought) {
         (ReasoningPlace::Part, Some(thought)) => {
-            Content { thought: thought.into(), text }.into_parts()
+            Content { thought: thought.into(), text, ..Content::default() }.into_parts()
         }
         (ReasoningPlace::Text, Some(thought)) if keeps_reasoning && !text.contains(THINK[1]) => {
             format!("{}\n{}\n{}\n\n{text}", THINK[0], thought.trim(), THINK[1]).into()

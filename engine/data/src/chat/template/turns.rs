@@ -61,19 +61,23 @@ impl TurnTraits {
                 let is_own = |it: &Message| it.value.get("tool_call_id") == call.get("id");
                 let result = results.remove(results.iter().position(is_own).unwrap_or(0));
                 message.value.insert("tool_calls".into(), vec![call].into());
-                let next = Message { value: Message::new(Role::Assistant, "").value, ..message };
+                let next = Message {
+                    value: Message::new(Role::Assistant, "").value,
+                    images: Vec::new(),
+                    ..message
+                };
                 messages.extend([std::mem::replace(&mut message, next), result]);
             }
         }
     }
 }
 
-/// Appends the text of each message to that of the one before it, if `belongs` says so.
+/// Appends each message to the one before it, if `belongs` says so.
 fn join(messages: &mut Vec<Message>, gap: &str, belongs: impl Fn(&Message, &Message) -> bool) {
     messages.dedup_by(|later, first| {
         let joins = belongs(first, later);
         if joins {
-            first.surround("", &format!("{gap}{}", later.content().unwrap_or_default()));
+            first.append(gap, later);
         }
         joins
     });

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 
 use fleetune_spec::recipe::Prompting;
 use serde_json::Value;
@@ -13,7 +14,7 @@ use super::files::{
     CONFIG, GENERATION, PROCESSOR_FILES, PROMPTING, RECIPE_TEMPLATE, SPECIALS, TEMPLATE,
     TOOL_TEMPLATE, TOOL_USE, VOCABULARY, json,
 };
-use super::{Extras, TEMPLATE_BYTES_MAX, Tokenizer, file, to_error};
+use super::{Extras, ImageFormat, TEMPLATE_BYTES_MAX, Tokenizer, file, to_error};
 use crate::{BasicError, Result};
 
 /// Maximum size of `tokenizer.json`.
@@ -36,7 +37,7 @@ fn load_with(folder: &Path, extras: Extras) -> Result<Tokenizer> {
     let inner = vocabulary(&path)?.ok_or_else(|| {
         BasicError::input(format!("{}: no tokenizer.json; {CONVERT_TOKENIZER}", folder.display()))
     })?;
-    Tokenizer::new(inner, &path, extras)
+    Ok(Tokenizer::new(inner, &path, extras)?.with_image_format(ImageFormat::of_model(folder)))
 }
 
 fn vocabulary(path: &Path) -> Result<Option<tokenizers::Tokenizer>> {
@@ -56,6 +57,12 @@ impl Tokenizer {
     /// Returns what `AutoTokenizer` makes of an adapter's folder. This tokenizer, the base's,
     /// provides what the folder lacks.
     pub(crate) fn of_adapter(&self, folder: &Path) -> Result<Self> {
+        let own = self.image_format.of_adapter(folder);
+        let image_format = own.map_or_else(|| Arc::clone(&self.image_format), Arc::new);
+        Ok(Self { image_format, ..self.of_adapter_text(folder)? })
+    }
+
+    fn of_adapter_text(&self, folder: &Path) -> Result<Self> {
         let mut extras = extras(folder)?;
         let of_recipe = folder.join(RECIPE_TEMPLATE);
         if let Some(text) = file::text_if_any(&of_recipe, TEMPLATE_BYTES_MAX)? {

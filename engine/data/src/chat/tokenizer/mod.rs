@@ -11,6 +11,7 @@ mod extras;
 pub(crate) mod files;
 pub(crate) mod folder;
 mod gguf;
+mod image_format;
 mod save;
 mod words;
 
@@ -21,6 +22,7 @@ pub use files::{
 pub(crate) use folder::CONVERT_TOKENIZER;
 pub use folder::saved_prompting;
 pub use gguf::{LLAMA3 as GGUF_LLAMA3, PROMPTING as GGUF_PROMPTING, QWEN2 as GGUF_QWEN2};
+pub(crate) use image_format::ImageFormat;
 pub(crate) use words::WordCache;
 
 use std::ops::Range;
@@ -58,6 +60,15 @@ pub(crate) struct Encoded {
     pub(crate) ranges: Vec<Range<usize>>,
 }
 
+impl Encoded {
+    /// Returns the tokens that share a character with the bytes `span`.
+    pub(crate) fn tokens_of(&self, span: &Range<usize>) -> Range<usize> {
+        let first = self.ranges.partition_point(|range| range.end <= span.start);
+        let end = self.ranges.partition_point(|range| range.start < span.end);
+        first..end.max(first)
+    }
+}
+
 /// A model's tokenizer with its special tokens and chat template.
 #[derive(Clone, Debug)]
 pub struct Tokenizer {
@@ -79,6 +90,7 @@ pub struct Tokenizer {
     tool_template: Option<(String, PathBuf)>,
     /// Content of the `prompt_format.json` beside it.
     prompting: Arc<Prompting>,
+    image_format: Arc<ImageFormat>,
     /// Folder of the adapter whose files changed the vocabulary or its special tokens.
     adapter_folder: Option<PathBuf>,
     /// Ids of the tokens that only the configuration lists.
@@ -158,6 +170,10 @@ impl Tokenizer {
             chat_template: extras.chat_template,
             tool_template: extras.tool_template,
             prompting: extras.prompting,
+            image_format: Arc::new(ImageFormat::blind(
+                "a model in a GGUF file takes no images; use its folder with safetensors, or leave \
+                 the images out",
+            )),
             adapter_folder: None,
             listed_ids,
             vocab_size,
@@ -314,6 +330,25 @@ impl Tokenizer {
 
     pub(crate) fn specials(&self) -> &Arc<Specials> {
         &self.specials
+    }
+
+    /// Returns the tokens that stay text in a conversation with images. A vocabulary need not mark
+    /// those for images as special.
+    ///
+    /// # Errors
+    /// If the model takes no images.
+    pub(crate) fn specials_beside_images(&self) -> Result<Arc<Specials>> {
+        let processor = self.image_format.processor()?;
+        let more = self.specials.with([processor.placeholder(), processor.image_token()]);
+        Ok(more.map_or_else(|| Arc::clone(&self.specials), Arc::new))
+    }
+
+    pub(crate) fn image_format(&self) -> &ImageFormat {
+        &self.image_format
+    }
+
+    pub(crate) fn with_image_format(self, format: ImageFormat) -> Self {
+        Self { image_format: Arc::new(format), ..self }
     }
 
     /// Returns the file that the tokenizer was read from.

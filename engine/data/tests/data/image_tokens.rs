@@ -1,0 +1,448 @@
+//! Tokens and labels of conversations with images, through storage, truncation, packing and batches.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use fleetune_data::internal::{
+    ImageCounts, TextEncoder, TokenBatch, Tokens, batch_of, has_images, images_of,
+    keeping_image_settings, placed_images, prompt_at, prompt_ids, prompts_have_images,
+    question_with_images, vision_of, with_image_options,
+};
+use fleetune_data::{
+    Conversation, Dataset, Datasets, IGNORED, Inspection, ModelFormat, PromptEnd, PromptSets,
+    Question, RecipeData, Result, RowRules,
+};
+use fleetune_images::internal::Image;
+use fleetune_spec::internal::REQUEST_IMAGES_MAX;
+use fleetune_spec::internal::vision::ImageOptions;
+use fleetune_spec::recipe::{PromptStyle, Prompting};
+use fleetune_spec::{DataFiles, ModelSpec, Recipe};
+use serde_json::{Map, Value, json};
+use tempfile::TempDir;
+
+use crate::bench::{Bench, fixtures, settings};
+
+const FAMILIES: [&str; 9] = [
+    "gemma3",
+    "gemma4",
+    "gemma4_large",
+    "gemma4_unified",
+    "idefics3",
+    "mistral3",
+    "qwen2_5_vl",
+    "qwen3_5",
+    "qwen3_vl",
+];
+/// A PNG of one pixel.
+const DOT: &str = "data:image/png;base64,iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAIAAACQd1PeAAAADElEQVR4nGNoaGgAAAMEAYFL09IQAAAAAElFTkSuQmCC";
+
+fn shared() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures")
+}
+
+/// A tiny model, and a folder with two of its images as `0.png` and `1.png`.
+struct Family {
+    fixture: PathBuf,
+    format: ModelFormat,
+    spec: ModelSpec,
+    scratch: TempDir,
+}
+
+impl Family {
+    fn new(name: &str) -> Self {
+        let fixture = shared().join("vision").join(name);
+        let config = fs::read_to_string(fixture.join("model/config.json")).unwrap();
+        let scratch = tempfile::tempdir().unwrap();
+        for i in 0..2 {
+            let from = fixture.join(format!("images/rows-{i}.png"));
+            fs::write(scratch.path().join(format!("{i}.png")), fs::read(from).unwrap()).unwrap();
+        }
+        Self {
+            format: ModelFormat::resolve(&fixture.join("model"), None, None).unwrap(),
+            spec: ModelSpec::from_hf_config(&config).unwrap(),
+            fixture,
+            scratch,
+        }
+    }
+
+    fn image(&self) -> Image {
+        Image::of_bytes(fs::read(self.scratch.path().join("0.png")).unwrap()).unwrap()
+    }
+
+    fn file(&self, rows: &[Value]) -> PathBuf {
+        let path = self.scratch.path().join("rows.jsonl");
+        fs::write(&path, Vec::from_iter(rows.iter().map(Value::to_string)).join("\n")).unwrap();
+        path
+    }
+
+    fn load_file(&self, path: PathBuf, keys: &str) -> Result<Dataset> {
+        Dataset::load(&[path], &settings(keys), Some(self.format.tokenizer()), &self.spec)
+    }
+
+    fn load(&self, rows: &[Value], keys: &str) -> Result<Dataset> {
+        self.load_file(self.file(rows), keys)
+    }
+
+    fn prompt(&self, question: &Question) -> Result<Tokens> {
+        TextEncoder::new(self.format.tokenizer(), &self.spec, RowRules::Current)?
+            .prompt(question, PromptEnd::NewTurn)
+    }
+
+    fn use_template(&mut self, path: &Path) {
+        let mut tokenizer = self.format.tokenizer().clone();
+        tokenizer.use_chat_template(path).unwrap();
+        self.format = tokenizer.into();
+    }
+
+    fn decode(&self, ids: &[u32]) -> String {
+        self.format.tokenizer().decode(ids).unwrap()
+    }
+
+    /// Returns the text that has labels.
+    fn learned(&self, batch: &TokenBatch) -> String {
+        let targets = batch.targets.iter().filter_map(|target| u32::try_from(*target).ok());
+        self.decode(&Vec::from_iter(targets))
+    }
+}
+
+fn row(question: &str, images: &[&str]) -> Value {
+    let turns = [turn("user", question), turn("assistant", "A square.")];
+    json!({"messages": turns, "images": images})
+}
+
+fn turn(role: &str, text: &str) -> Value {
+    json!({"role": role, "content": text})
+}
+
+fn image_tokens<T>(tokens: &Tokens<T>) -> Vec<usize> {
+    tokens.image_runs().iter().flat_map(|run| run.tokens.clone()).collect()
+}
+
+fn smaller() -> ImageOptions {
+    ImageOptions { max_pixels: Some(256), ..ImageOptions::default() }
+}
+
+/// Reads a tensor of 64-bit integers from a safetensors file.
+fn integers(file: &[u8], name: &str) -> Vec<i64> {
+    let start = 8 + u64::from_le_bytes(file[..8].try_into().unwrap()) as usize;
+    let header: Value = serde_json::from_slice(&file[8..start]).unwrap();
+    let [from, to] =
+        [0, 1].map(|i| start + header[name]["data_offsets"][i].as_u64().unwrap() as usize);
+    file[from..to].chunks_exact(8).map(|it| i64::from_le_bytes(it.try_into().unwrap())).collect()
+}
+
+#[test]
+fn ids_and_labels_are_those_of_transformers() {
+    for name in FAMILIES {
+        let family = Family::new(name);
+        let reference = fs::read(family.fixture.join("reference.safetensors")).unwrap();
+        let image_id = vision_of(&family.format).unwrap().tower.image_token_id;
+        for (file, count) in [("rows", 6), ("resized", 2)] {
+            let path = family.fixture.join(format!("{file}.jsonl"));
+            let data = family.load_file(path, "assistant_only_loss: true").unwrap();
+            assert_eq!(data.len(), count);
+            for i in 0..count {
+                let key = format!("{file}.{i}");
+                let row = data.sequence(i).unwrap().remove(0);
+                let ids = Vec::from_iter(row.input_ids.iter().map(|id| i64::from(*id)));
+                assert_eq!(ids, integers(&reference, &format!("{key}.input_ids")), "{name} {key}");
+                let labels = integers(&reference, &format!("{key}.labels"));
+                assert_eq!(row.labels, labels, "{name} {key}");
+                let places = (0..ids.len()).filter(|at| row.input_ids[*at] == image_id);
+                let batch = batch_of(&data, &[i]).unwrap();
+                assert_eq!(image_tokens(&batch), Vec::from_iter(places), "{name} {key}");
+                let rows = batch.images().flat_map(|image| 0..image.layout().tokens());
+                assert!(batch.image_runs().iter().flat_map(|run| run.rows()).eq(rows), "{name}");
+            }
+        }
+    }
+}
+
+#[test]
+fn published_templates_place_an_image() {
+    let templates = shared().join("templates");
+    for (name, template, before, after) in [
+        ("gemma4", templates.join("gemma4_v10.jinja"), "user\n", "What?<turn|>"),
+        ("idefics3", fixtures().join("smolvlm.jinja"), "User:", "What?<end_of_utterance>"),
+        ("mistral3", templates.join("mistral_v13.jinja"), "[INST]", "What?[/INST]"),
+        (
+            "qwen3_5",
+            templates.join("qwen3_5_think.jinja"),
+            "user\n<|vision_start|>",
+            "<|vision_end|>What?<|im_end|>",
+        ),
+    ] {
+        let mut family = Family::new(name);
+        family.use_template(&template);
+        let tokens = family.prompt(&question_with_images("What?", vec![family.image()])).unwrap();
+        let image = tokens.images().next().unwrap();
+        let expansion = image.processor().expansion(image.layout());
+        let text = family.decode(&tokens);
+        assert!(text.contains(&format!("{before}{expansion}{after}")), "{text}");
+        let data = family.load(&[row("What?", &["0.png"])], "assistant_only_loss: true").unwrap();
+        let learned = family.learned(&batch_of(&data, &[0]).unwrap());
+        assert!(learned.contains("A square.") && !learned.contains("What?"), "{learned}");
+    }
+}
+
+/// In these families the expansion has the placeholder itself, so a second one would multiply it.
+#[test]
+fn a_prompt_is_expanded_once_and_as_its_row() {
+    for name in ["gemma3", "idefics3", "qwen3_5"] {
+        let family = Family::new(name);
+        let asked = family.prompt(&question_with_images("What?", vec![family.image()])).unwrap();
+        assert_eq!(image_tokens(&asked).len(), asked.images().next().unwrap().layout().tokens());
+        let batch = batch_of(&family.load(&[row("What?", &["0.png"])], "").unwrap(), &[0]).unwrap();
+        assert_eq!(batch.view().part(0..asked.len()), asked.part(0..asked.len()), "{name}");
+
+        let path = family.file(&[json!({"prompt": [turn("user", "What?")], "images": ["0.png"]})]);
+        let tokenizer = Some(family.format.tokenizer());
+        let sets = PromptSets::load(&path.into(), &settings(""), 999, tokenizer, &family.spec, 0);
+        let prompts = sets.unwrap().train;
+        assert!(prompts_have_images(&prompts));
+        assert_eq!(prompt_at(&prompts, 0).unwrap().map(|it| it.input_ids), asked, "{name}");
+
+        let stored = serde_json::to_string(&asked).unwrap();
+        assert_eq!(serde_json::from_str::<Tokens>(&stored).unwrap(), asked, "{name}");
+    }
+}
+
+#[test]
+fn text_that_spells_the_image_token_stays_text() {
+    let mut family = Family::new("idefics3");
+    let folder = tempfile::tempdir().unwrap();
+    for entry in fs::read_dir(family.fixture.join("model")).unwrap() {
+        let entry = entry.unwrap();
+        fs::write(folder.path().join(entry.file_name()), fs::read(entry.path()).unwrap()).unwrap();
+    }
+    // No file then calls `<image>` special.
+    fs::remove_file(folder.path().join("tokenizer_config.json")).unwrap();
+    let path = folder.path().join("tokenizer.json");
+    let mut vocabulary: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
+    for token in vocabulary["added_tokens"].as_array_mut().unwrap() {
+        token["special"] = json!(token["content"] != "<image>");
+    }
+    fs::write(&path, vocabulary.to_string()).unwrap();
+    let image_id = vision_of(&family.format).unwrap().tower.image_token_id;
+    for format in [family.format.clone(), ModelFormat::resolve(folder.path(), None, None).unwrap()]
+    {
+        family.format = format;
+        let tokens =
+            family.prompt(&question_with_images("a <image>", vec![family.image()])).unwrap();
+        let places = (0..tokens.len()).filter(|at| tokens[*at] == image_id);
+        assert_eq!(image_tokens(&tokens), Vec::from_iter(places));
+        assert!(family.decode(&tokens).contains("a <image><end_of_utterance>"));
+    }
+}
+
+#[test]
+fn images_and_their_marks_are_never_labelled() {
+    for name in ["gemma3", "gemma4", "idefics3", "mistral3", "qwen3_5"] {
+        let family = Family::new(name);
+        let learned = |images: &[&str]| {
+            let data = family.load(&[row("What?", images)], "assistant_only_loss: false").unwrap();
+            family.learned(&batch_of(&data, &[0]).unwrap()).replace('\n', "")
+        };
+        assert_eq!(learned(&["0.png", "1.png"]), learned(&[]), "{name}");
+    }
+}
+
+#[test]
+fn no_image_is_dropped_in_silence() {
+    let mut family = Family::new("qwen3_5");
+    let question = question_with_images("What?", vec![family.image()]);
+    let mut plain = Prompting::default();
+    plain.style = Some(PromptStyle::Plain);
+    for has_template in [true, false] {
+        assert_eq!(images_of(&question.clone().shaped(&plain, has_template)), [family.image()]);
+    }
+    let refusal = question.text_ids(family.format.tokenizer()).unwrap_err().to_string();
+    assert!(refusal.contains("images need a chat template"), "{refusal}");
+    let data = family.load(&[row("What?", &["0.png"])], "").unwrap();
+    assert!(data.micro_batch(&[0]).unwrap_err().to_string().contains("cannot hold images"));
+
+    let bench = Bench::new();
+    let blind = "{% for m in messages %}{{ m.content }}<|im_end|>{% endfor %}";
+    family.use_template(&bench.file("blind.jinja", blind));
+    let refusal = family.prompt(&question).unwrap_err().to_string();
+    assert!(
+        refusal.contains("the number of images is 1, but that of `<|image_pad|>`"),
+        "{refusal}"
+    );
+    let encoder = TextEncoder::new(&bench.tokenizer, &crate::bench::spec(), RowRules::Current);
+    let refusal = encoder.unwrap().prompt(&question, PromptEnd::NewTurn).unwrap_err().to_string();
+    assert!(refusal.contains("it has no vision tower"), "{refusal}");
+}
+
+#[test]
+fn requests_bring_their_images_as_data() {
+    let read = |role: &str, parts: Vec<Value>| {
+        Conversation::read(&[json!({"role": role, "content": parts})], &[], Map::new())
+    };
+    let part = |url: &str| json!({"type": "image_url", "image_url": {"url": url}});
+    let asked = read("user", vec![part(DOT), json!({"type": "input_image", "image_url": DOT})]);
+    let asked = Question::Chat(asked.unwrap());
+    assert!(!format!("{asked:?}").contains("iVBOR"));
+    let images = images_of(&asked);
+    assert_eq!(images.len(), 2);
+    for (role, parts, expected) in [
+        ("user", vec![part("https://example.org/a.png")], "cannot be used"),
+        ("user", vec![part(&DOT[..40])], "cannot be used"),
+        ("user", vec![json!({"type": "image", "path": "0.png"})], "cannot be used"),
+        ("user", vec![json!({"type": "image", "image": images[0].to_cell(None)})], "`data:` URL"),
+        ("user", vec![json!({"type": "image"})], "`data:` URL"),
+        ("user", vec![json!({"a": DOT})], "not text"),
+        ("user", vec![part(DOT); REQUEST_IMAGES_MAX + 1], "expected at most"),
+        ("system", vec![part(DOT)], "only the user's messages"),
+        ("tool", vec![part(DOT)], "only the user's messages"),
+        ("assistant", vec![part(DOT)], "only the user's messages"),
+    ] {
+        let refusal = read(role, parts).unwrap_err();
+        assert!(refusal.contains(expected) && !refusal.contains("iVBOR"), "{refusal}");
+    }
+}
+
+#[test]
+fn a_result_keeps_its_image_settings() {
+    let family = Family::new("qwen3_5");
+    let trained = with_image_options(family.format.clone(), &smaller()).unwrap();
+    assert_eq!(trained.difference(&family.format), Some("set of image settings"));
+    let saved = |format: &ModelFormat| {
+        let folder = tempfile::tempdir().unwrap();
+        format.files(false).unwrap().write(folder.path()).unwrap();
+        let has_file = folder.path().join("preprocessor_config.json").exists();
+        (family.format.of_adapter(folder.path()).unwrap(), has_file)
+    };
+    assert!(!saved(&family.format).1);
+    let (adapter, _) = saved(&keeping_image_settings(trained.clone()));
+    assert_eq!(vision_of(&adapter).unwrap(), vision_of(&trained).unwrap());
+    // A later stage or a merge passes them on.
+    assert_eq!(vision_of(&saved(&adapter).0).unwrap(), vision_of(&trained).unwrap());
+
+    fs::write(family.scratch.path().join("preprocessor_config.json"), "{").unwrap();
+    assert!(vision_of(&family.format.of_adapter(family.scratch.path()).unwrap()).is_err());
+}
+
+#[test]
+fn the_limit_of_length_never_cuts_or_drops_an_image() {
+    let family = Family::new("qwen3_5");
+    let rows = [row("Name the shape.<image>What is in the picture?", &["0.png"]), row("Hi", &[])];
+    let whole = batch_of(&family.load(&rows, "").unwrap(), &[0]).unwrap();
+    let (length, tokens) = (whole.input_ids.len(), image_tokens(&whole));
+    // The mark before the image must stay too.
+    let fitting = length - tokens[0] + 1;
+    for max_length in fitting - tokens.len() - 3..length {
+        let keys = "over_length: truncate\ntruncation_mode: keep_end\nmax_length";
+        let data = family.load(&rows, &format!("{keys}: {max_length}")).unwrap();
+        if max_length >= fitting {
+            assert_eq!(image_tokens(&batch_of(&data, &[0]).unwrap()).len(), tokens.len());
+        } else {
+            assert!(!has_images(&data) && data.stats.dropped == 1, "{max_length}");
+            let notes = data.notes.join("\n");
+            assert!(notes.contains(&format!("{length} tokens, 17 of them for images")), "{notes}");
+        }
+    }
+    for packing in ["", "packing: true\npacking_strategy: bfd_split"] {
+        let keys = format!("max_length: {}\n{packing}", length - 1);
+        let refusal = family.load(&rows, &keys).unwrap_err().to_string();
+        assert!(refusal.contains("line 1") && refusal.contains("`image_max_pixels`"), "{refusal}");
+    }
+    let refusal = family.load(&rows, "packing: true\npacking_strategy: wrapped").unwrap_err();
+    assert!(refusal.to_string().contains("`packing_strategy: wrapped`"), "{refusal}");
+}
+
+#[test]
+fn a_shortened_prompt_keeps_its_image_and_a_preview_counts_it() {
+    let family = Family::new("qwen3_5");
+    let question = ["Name the shape. ".repeat(40), "What is it? ".repeat(40)].join("<image>");
+    let files = DataFiles::from(family.file(&[row(&question, &["0.png"])]));
+    let keys = "model_name_or_path: m\ndataset_name: d\nshorten_prompts_to: 150";
+    let recipe = Recipe::read(keys).unwrap();
+    let mut inspection = Inspection::default();
+    let data = RecipeData::new(&files, &recipe, &family.spec, Some(&family.format));
+    data.rows(RowRules::Current, Some(&mut inspection)).unwrap();
+    let check = inspection.report(1).unwrap();
+    let text = &check.preview.sequences[0][0].segments[0].text;
+    let image = "shape. <|vision_start|><|image_pad|>×15 (40×24 pixels)<|vision_end|>What is";
+    assert!(text.contains(image) && text.matches(" ... ").count() == 2, "{text}");
+}
+
+#[test]
+fn rows_with_and_without_images_share_batches_and_bins() {
+    let family = Family::new("qwen3_5");
+    let path = family.fixture.join("rows.jsonl");
+    let data = family.load_file(path.clone(), "").unwrap();
+    assert!(batch_of(&data, &[1, 5]).unwrap().image_runs().is_empty());
+    let packed = family.load_file(path, "packing: true\nmax_length: 512").unwrap();
+    let image_id = vision_of(&family.format).unwrap().tower.image_token_id;
+    for batch in [batch_of(&data, &[5, 0, 1, 2, 3, 4]).unwrap(), batch_of(&packed, &[0]).unwrap()] {
+        let places = (0..batch.input_ids.len()).filter(|at| batch.input_ids[*at] == image_id);
+        assert_eq!(image_tokens(&batch), Vec::from_iter(places));
+        assert_eq!(batch.images().count(), 7);
+    }
+    let counts = ImageCounts::of([&packed]).unwrap().unwrap();
+    assert_eq!((counts.rows, counts.images, counts.tokens), (4, 7, 74));
+    assert_eq!((counts.least.tokens, counts.most.tokens), (6, 15));
+    let second = placed_images(&data).nth(1).unwrap().unwrap();
+    assert!(second.place.ends_with("line 3") && second.images.len() == 2, "{}", second.place);
+}
+
+#[test]
+fn preferences_keep_the_image_of_their_prompt() {
+    let family = Family::new("qwen3_vl");
+    let asked = [turn("user", "What?")];
+    let [square, circle] = ["A square.", "A circle."].map(|text| [turn("assistant", text)]);
+    let pair = json!({"prompt": asked, "chosen": square, "rejected": circle, "images": ["0.png"]});
+    let mut batch = batch_of(&family.load(&[pair], "task: dpo").unwrap(), &[0]).unwrap();
+    assert_eq!(batch.images().count(), 1);
+    assert_eq!(batch.every_second(1).image_runs(), batch.every_second(0).image_runs());
+    let before = batch.supervised();
+    let prompts = batch.label_prompts();
+    assert_eq!(prompts, [batch.supervised() - before, 0]);
+    let learned = family.learned(&batch);
+    assert!(learned.contains("user\nWhat?<|im_end|>"), "{learned}");
+
+    let long = [turn("assistant", "They show a green circle and a red square.")];
+    let rows = [
+        json!({"prompt": asked, "completion": square, "label": true, "images": ["0.png"]}),
+        json!({"prompt": asked, "completion": long, "label": false, "images": []}),
+    ];
+    let longest = family.load(&rows, "task: kto").unwrap().stats.longest;
+    let keys = format!("task: kto\ntruncation_mode: keep_end\nmax_length: {longest}");
+    let data = family.load(&rows, &keys).unwrap().mismatched(2, &settings(&keys));
+    let batch = batch_of(&data, &[0]).unwrap();
+    let other = batch.every_second(1);
+    assert_eq!(image_tokens(&other).len(), image_tokens(&batch.every_second(0)).len());
+    assert!(other.input_ids.len() <= longest && other.targets.iter().any(|it| *it != IGNORED));
+}
+
+#[test]
+fn hashes_see_images_and_the_cache_has_none() {
+    let family = Family::new("qwen3_5");
+    let cache = tempfile::tempdir().unwrap();
+    let load = |format: &ModelFormat, image: &str, keys: &str| {
+        let mut files = DataFiles::from(family.file(&[row("What?", &[image]), row("Hi", &[])]));
+        files.cache = Some(cache.path().to_owned());
+        let tokenizer = Some(format.tokenizer());
+        Datasets::load(&files, &settings(keys), tokenizer, &family.spec, 0).unwrap().train
+    };
+    let first = load(&family.format, "0.png", "");
+    assert_eq!(load(&family.format, "0.png", "").hash(), first.hash());
+    // This image is the first one's size turned by a quarter, so the ids stay.
+    let turned = fs::read(family.fixture.join("images/rows-3.png")).unwrap();
+    fs::write(family.scratch.path().join("2.png"), turned).unwrap();
+    let second = load(&family.format, "2.png", "");
+    assert_eq!(second.sequence(0).unwrap(), first.sequence(0).unwrap());
+    assert_ne!(second.hash(), first.hash());
+    assert_ne!(prompt_ids(&second).next(), prompt_ids(&first).next());
+    let options = ImageOptions { max_pixels: Some(1024), ..ImageOptions::default() };
+    let third = load(&with_image_options(family.format.clone(), &options).unwrap(), "0.png", "");
+    assert_eq!(third.sequence(0).unwrap(), first.sequence(0).unwrap());
+    assert_ne!(third.hash(), first.hash());
+
+    let keys = format!("over_length: drop\nmax_length: {}", first.tokens_of(0) - 1);
+    assert_eq!(load(&family.format, "0.png", &keys).len(), 1);
+    let small = with_image_options(family.format.clone(), &smaller()).unwrap();
+    assert_eq!(load(&small, "0.png", &keys).len(), 2);
+    assert_eq!(fs::read_dir(cache.path()).unwrap().count(), 0);
+}
