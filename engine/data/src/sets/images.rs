@@ -57,7 +57,7 @@ pub fn resized_size(image: &ModelImage) -> Size {
     }
 }
 
-/// What a model makes of one image.
+/// Sizes of one image under the settings of a model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ImageMeasures {
     /// Tokens without the marks.
