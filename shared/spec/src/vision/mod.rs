@@ -6,6 +6,8 @@
 //! ```
 
 mod hf_config;
+mod file_names;
+mod graph;
 mod layout;
 mod processor;
 mod processor_files;
@@ -18,10 +20,16 @@ mod validate;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::file_names::file_names;
+pub use self::graph::{AxialRope, Axis, StoredWeight, TowerGraph};
 pub use self::layout::{ImageLayout, Size, View};
 pub(crate) use self::processor::SOFT_TOKENS;
 pub use self::processor::{Filter, ImageOptions, ImageProcessor, PatchOrder};
 pub use self::spec::{ImageMask, RopeAxes, TowerKind, TowerPart, TowerParts, VisionSpec};
+pub use crate::model_spec::graph::tower_op::{
+    PositionTable, TowerAttention, TowerFunction, TowerNode, TowerOp,
+};
+pub use crate::model_spec::graph::view::{GraphRef, NodeRef, wanted_with_input};
 
 /// All that the memory of a job with images depends on, beside its text model.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -6,7 +6,8 @@
 
 use fleetune_basics::Gate;
 
-use super::builder::{Builder, LayerOutput, Parent};
+use super::builder::{Builder, Parent};
+use super::wiring::{LayerOutput, Wiring};
 use super::{AttentionOp, Op, ValueId};
 use crate::model_spec::{AttentionGate, AttentionSpec, KeyValues, Rope};
 

@@ -5,8 +5,9 @@
 //!      └───────────────────────────────────────┘
 //! ```
 
-use super::builder::{BLOCK, Builder, LayerOutput, MODEL};
-use super::{Graph, GraphBlock, Op, ValueId};
+use super::builder::{BLOCK, Builder, MODEL};
+use super::wiring::{LayerOutput, Wiring};
+use super::{Graph, Op, ValueId};
 use crate::model_spec::names::Name;
 use crate::model_spec::{
     BlockSpec, FeedForward, HEAD_MODULE, Mixer, ModelSpec, ModuleId, ModuleRole, NormPlacement,
@@ -27,7 +28,6 @@ impl ModelSpec {
         let mut builder = Builder::new(self);
         let table = [self.vocab_size, self.hidden_size];
         builder.module(MODEL, ("embed_tokens", "token_embd"), ModuleRole::Embedding, &table, false);
-        let (mut nodes, mut modules) = (0, 1);
         let per_layer = builder.per_layer_inputs();
         let mut x = builder.open_streams(ValueId::INPUT);
         for index in 0..self.num_hidden_layers {
@@ -35,21 +35,15 @@ impl ModelSpec {
             if index + 1 == self.num_hidden_layers {
                 x = builder.close_streams(x);
             }
-            let graph = &mut builder.graph;
-            let block = GraphBlock {
-                nodes: nodes..graph.nodes.len(),
-                modules: modules..graph.modules.len(),
-                output: x,
-            };
-            (nodes, modules) = (block.nodes.end, block.modules.end);
-            graph.blocks.push(block);
+            let block = builder.block_until(x, 1);
+            builder.graph.blocks.push(block);
         }
         if self.features.streams.is_none() {
             let norm = builder.norm_module(MODEL, builder.names.final_norm, self.hidden_size);
             builder.graph.final_norm = Some(norm);
         }
         builder.module(MODEL, (HEAD_MODULE, "output"), ModuleRole::Head, &table, false);
-        builder.graph.plan_lifetimes();
+        builder.graph.values = builder.so_far().plan_lifetimes();
         builder.graph
     }
 }

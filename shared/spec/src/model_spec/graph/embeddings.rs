@@ -4,6 +4,7 @@ use fleetune_basics::Gate;
 
 use super::builder::{BLOCK, Builder, MODEL, Parent};
 use super::recurrent::Convolution;
+use super::wiring::Wiring;
 use super::{Op, ValueId};
 use crate::model_spec::{ModuleRole, NGramHash};
 

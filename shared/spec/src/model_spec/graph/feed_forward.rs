@@ -9,7 +9,8 @@
 
 use fleetune_basics::Gate;
 
-use super::builder::{BLOCK, Builder, LayerOutput, Parent};
+use super::builder::{BLOCK, Builder, Parent};
+use super::wiring::{LayerOutput, Wiring};
 use super::{Op, Value, ValueId};
 use crate::model_spec::{Experts, MlpKind, ModuleId, ModuleRole, SharedExpert};
 

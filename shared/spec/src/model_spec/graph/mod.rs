@@ -19,12 +19,16 @@ mod op;
 mod recent;
 mod recurrent;
 mod streams;
+pub(crate) mod tower_op;
+pub(crate) mod view;
+pub(crate) mod wiring;
 
 use std::ops::Range;
 
 use fleetune_basics::Recurrence;
 
 pub use self::op::{AttentionOp, IndexerOp, Op};
+use self::view::{GraphRef, NodeRef, wanted_with_input};
 use super::{ModuleId, ModuleSpec, Rope};
 use crate::SavedActivations;
 
@@ -120,7 +124,7 @@ impl Graph {
     /// Returns the tensor that the final norm reads.
     #[must_use]
     pub fn output(&self) -> ValueId {
-        self.blocks.last().map_or(ValueId::INPUT, |block| block.output)
+        GraphRef::from(self).output()
     }
 
     /// Returns the id of the head.
@@ -132,41 +136,26 @@ impl Graph {
     /// Returns whether the forward pass keeps `value`, if the block that reads it last keeps `saved`.
     #[must_use]
     pub fn keeps(&self, value: ValueId, saved: SavedActivations) -> bool {
-        let Value { fate, producer, .. } = self.values[value.0];
-        match fate {
-            Fate::Boundary => true,
-            Fate::Kept => producer.is_none_or(|node| self.nodes[node].is_kept(saved)),
-            Fate::Freed | Fate::Recomputed => false,
-        }
+        GraphRef::from(self).keeps(value, saved)
     }
 
     /// Returns the input of `block` if it can wait in host memory until the block is computed again. An
     /// input that later blocks read stays on the GPU.
     #[must_use]
     pub fn offloadable_input(&self, block: usize) -> Option<ValueId> {
-        let input = block.checked_sub(1).map_or(ValueId::INPUT, |below| self.blocks[below].output);
-        let value = self.values[input.0];
-        (value.f32 && self.blocks[block].nodes.contains(&value.last_use)).then_some(input)
+        GraphRef::from(self).offloadable_input(block)
     }
 
     /// Returns for each value whether its gradient is needed, given the modules with trainable parameters.
     #[must_use]
     pub fn wanted(&self, trained: impl Fn(ModuleId) -> bool) -> Vec<bool> {
-        let mut wanted = vec![false; self.values.len()];
-        wanted[ValueId::INPUT.0] = trained(ModuleId::EMBEDDING);
-        for node in &self.nodes {
-            let wants = node.inputs.iter().any(|input| wanted[input.0])
-                || node.op.modules().into_iter().any(&trained);
-            node.outputs.iter().for_each(|output| wanted[output.0] = wants);
-        }
-        wanted
+        wanted_with_input(self, false, trained)
     }
 
     /// Returns the lowest block that has a value of [`Self::wanted`], or the number of blocks.
     #[must_use]
     pub fn lowest_block(&self, wanted: &[bool]) -> usize {
-        let first = self.nodes.iter().find(|node| node.outputs.iter().any(|it| wanted[it.0]));
-        first.map_or(self.blocks.len(), |node| node.block)
+        GraphRef::from(self).lowest_block(wanted)
     }
 }
 
@@ -174,10 +163,6 @@ impl Node {
     /// Returns whether a block that keeps `saved` keeps what the backward pass of this node needs.
     #[must_use]
     pub fn is_kept(&self, saved: SavedActivations) -> bool {
-        match saved {
-            SavedActivations::Everything => true,
-            SavedActivations::AllButGates => !self.gates,
-            SavedActivations::Input => false,
-        }
+        NodeRef::Common(self).is_kept(saved)
     }
 }

@@ -3,7 +3,8 @@
 use fleetune_basics::{Gate, Recurrence};
 
 use super::ValueId;
-use super::builder::{Builder, LayerOutput, Parent};
+use super::builder::{Builder, Parent};
+use super::wiring::{LayerOutput, Wiring};
 use crate::model_spec::names::Name;
 use crate::model_spec::{DeltaNet, Mamba, ModuleRole, RecurrentMixer};
 

@@ -2,7 +2,8 @@
 
 use fleetune_basics::Gate;
 
-use super::builder::{Builder, LayerOutput, Parent};
+use super::builder::{Builder, Parent};
+use super::wiring::{LayerOutput, Wiring};
 use super::{Op, ValueId};
 use crate::model_spec::Streams;
 
