@@ -92,6 +92,16 @@ pub(crate) struct Base {
 }
 
 impl Base {
+    /// Returns the same tensors as frozen ones, without a copy.
+    pub(crate) fn shared(&self) -> Self {
+        let frozen = |parameter: &Parameter| parameter.frozen_as(parameter.name());
+        let share = |module: &Module| Module {
+            number: module.number,
+            ..Module::new(module.role, frozen(&module.weight), module.bias.as_ref().map(frozen))
+        };
+        Self { modules: self.modules.iter().map(share).collect() }
+    }
+
     /// Returns whether `id` is that of a tied head.
     pub(crate) fn is_tied(&self, id: ModuleId) -> bool {
         id.0 == self.modules.len()

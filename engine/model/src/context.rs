@@ -2,17 +2,22 @@
 
 use fleetune_compute::ops::{Backend, Rotary, Span};
 use fleetune_spec::ModelSpec;
+use fleetune_spec::internal::vision::{GraphRef, TowerGraph};
 use fleetune_spec::model_spec::graph::Graph;
 
 use crate::noise::DropoutState;
+use crate::patches::Patches;
 
 /// Parameters of a forward or backward pass, shared by all blocks.
 pub(crate) struct ForwardContext<'a> {
     pub(crate) ops: &'a dyn Backend,
-    pub(crate) spec: &'a ModelSpec,
+    /// Token whose row of a table gets no gradient.
+    pub(crate) pad_token_id: Option<u32>,
     /// Seed of dropout; `None` disables dropout.
     pub(crate) noise: Option<DropoutState>,
-    pub(crate) graph: &'a Graph,
+    pub(crate) graph: GraphRef<'a>,
+    /// The rows of a tower's pass.
+    pub(crate) patches: Option<Patches>,
     /// Angles of each entry of [`Graph::ropes`].
     pub(crate) rotaries: Vec<Rotary>,
     pub(crate) spans: Vec<Span>,
@@ -27,6 +32,34 @@ impl<'a> ForwardContext<'a> {
         spec: &'a ModelSpec,
         graph: &'a Graph,
     ) -> Self {
-        Self { ops, spec, noise: None, graph, rotaries: Vec::new(), spans: Vec::new(), ids: &[] }
+        Self { pad_token_id: spec.pad_token_id, ..Self::bare(ops, graph.into()) }
+    }
+
+    /// Returns the parameters of a tower's pass.
+    pub(crate) fn of_tower(
+        ops: &'a dyn Backend,
+        graph: &'a TowerGraph,
+        patches: Patches,
+        noise: Option<DropoutState>,
+    ) -> Self {
+        Self {
+            noise: noise.map(DropoutState::of_tower),
+            rotaries: graph.ropes.iter().map(|rope| patches.rotary(rope)).collect(),
+            patches: Some(patches),
+            ..Self::bare(ops, graph.into())
+        }
+    }
+
+    fn bare(ops: &'a dyn Backend, graph: GraphRef<'a>) -> Self {
+        Self {
+            ops,
+            pad_token_id: None,
+            noise: None,
+            graph,
+            patches: None,
+            rotaries: Vec::new(),
+            spans: Vec::new(),
+            ids: &[],
+        }
     }
 }

@@ -14,6 +14,7 @@ use super::noise::DropoutState;
 use crate::base::ModuleId;
 use crate::context::ForwardContext;
 use crate::final_norm::FinalNorm;
+use crate::frozen_tower::LazyTower;
 use crate::graph::host_inputs::HostInputs;
 use crate::graph::tape::Tape;
 use crate::images::{InputPart, LearningTower, PlacedRows};
@@ -36,6 +37,7 @@ pub struct Model {
     pub(super) ops: Arc<dyn Backend>,
     pub(super) parameters: Parameters,
     pub(super) graph: Arc<Graph>,
+    pub(super) tower: LazyTower,
     pub(super) norm: FinalNorm,
     pub(super) head: Linear,
     /// Frequencies of each entry of [`Graph::ropes`].

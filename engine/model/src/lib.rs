@@ -17,6 +17,7 @@
 //! | `graph` | the forward, backward and decoding pass over the operations of all blocks |
 //! | `input`, `images` | embeddings and positions of a pass, and what images change in them |
 //! | `layers` | the operations that have weights or state |
+//! | `frozen_tower`, `tower` | the weights of a vision tower, and its passes |
 //! | [`decode`] | batched decoding: queue, paged KV cache, sampling |
 //! | [`generate`] | texts and conversations on top of it |
 //! | [`reference`] | logits by candle-transformers, for comparison |
@@ -30,6 +31,7 @@ mod context;
 pub mod decode;
 mod decoder;
 mod final_norm;
+mod frozen_tower;
 pub mod generate;
 mod graph;
 mod head;
@@ -45,6 +47,7 @@ mod move_to_device;
 mod noise;
 mod offload;
 mod parameters;
+mod patches;
 mod policy;
 mod random;
 pub mod reference;
@@ -53,6 +56,7 @@ mod save;
 mod score;
 mod slot;
 mod terms;
+mod tower;
 mod trainable;
 mod untrained;
 mod weights;

@@ -7,6 +7,7 @@ use fleetune_compute::open_backend;
 use fleetune_compute::ops::{Backend, F32Cpu};
 use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::DType;
+use fleetune_spec::internal::vision::VisionSpec;
 use fleetune_spec::model_spec::{ModuleRole, ModuleSpec, Rope};
 use fleetune_spec::phase::Phase;
 use fleetune_spec::recipe::Quantization;
@@ -17,6 +18,7 @@ use crate::Result;
 use crate::adapter::set::AdapterSet;
 use crate::base::{Base, Module};
 use crate::final_norm::FinalNorm;
+use crate::frozen_tower::{LazyTower, Tower};
 use crate::layers::linear::Linear;
 use crate::layers::norm::Norm;
 use crate::parameters::Parameters;
@@ -57,7 +59,7 @@ impl Model {
         how: Option<Quantization>,
         ops: Arc<dyn Backend>,
     ) -> Result<Self> {
-        Self::for_decoding(&WeightFiles::open(path)?, how, &ops)
+        Ok(Self::for_decoding(&WeightFiles::open(path)?, how, &ops)?.read_from(path))
     }
 
     /// Loads a model as [`Self::load_for_decoding`] does, and also takes a whole reward model.
@@ -73,7 +75,7 @@ impl Model {
             return Self::load_for_decoding(path, how, ops);
         }
         let (files, score) = WeightFiles::open_with_score(path)?;
-        let mut model = Self::for_decoding(&files, how, &ops)?;
+        let mut model = Self::for_decoding(&files, how, &ops)?.read_from(path);
         model.add_score_head(Some(score), 0)?;
         Ok(model)
     }
@@ -133,7 +135,8 @@ impl Model {
                 ops.on_device(&weight)
             }
         };
-        assemble(files.spec().clone(), open_backend(Device::Cpu, 0, how.activations())?, &weight)
+        let cpu = open_backend(Device::Cpu, 0, how.activations())?;
+        Ok(assemble(files.spec().clone(), cpu, &weight)?.read_from(path))
     }
 
     /// Opens a model whose matrices stay in their files and are read again by every pass, which
@@ -142,7 +145,7 @@ impl Model {
     /// # Errors
     /// As [`Self::load`], but values that are not finite only show in the results.
     pub fn open_unread(path: &Path) -> Result<Self> {
-        Self::unread(&WeightFiles::open(path)?)
+        Ok(Self::unread(&WeightFiles::open(path)?)?.read_from(path))
     }
 
     /// Opens a whole reward model as [`Self::open_unread`] does. Only its scores have a meaning.
@@ -151,7 +154,7 @@ impl Model {
     /// As [`Self::open_unread`]; also if the model has no score.
     pub fn open_reward_model(path: &Path) -> Result<Self> {
         let (files, score) = WeightFiles::open_with_score(path)?;
-        let mut model = Self::unread(&files)?;
+        let mut model = Self::unread(&files)?.read_from(path);
         model.add_score_head(Some(score), 0)?;
         Ok(model)
     }
@@ -167,6 +170,27 @@ impl Model {
             }
         };
         assemble(files.spec().clone(), open_backend(Device::Cpu, 0, how.activations())?, &weight)
+    }
+
+    /// Records the path of the weights, where [`Self::tower`] looks for more.
+    pub(crate) fn read_from(self, path: &Path) -> Self {
+        Self { tower: LazyTower::at(path), ..self }
+    }
+
+    /// Returns the configuration of the vision tower, which the first call reads.
+    ///
+    /// # Errors
+    /// [`crate::EngineError::input`] if there is no tower, or its family is not supported.
+    pub(crate) fn vision(&self) -> Result<&VisionSpec> {
+        self.tower.spec()
+    }
+
+    /// Returns the vision tower. The first call loads it onto the model's device.
+    ///
+    /// # Errors
+    /// As [`Self::vision`] and [`Self::load_onto`].
+    pub(crate) fn tower(&self) -> Result<Arc<Tower>> {
+        self.tower.get(&*self.ops)
     }
 
     /// Reads the tables whose name `wanted` accepts from their files into memory, in the dtype of
@@ -220,6 +244,7 @@ pub(super) fn assemble(
         head: Linear(graph.head()),
         frequencies: graph.ropes.iter().map(Rope::frequencies).collect(),
         graph: Arc::new(graph),
+        tower: LazyTower::default(),
         adapters: true,
         noise: None,
         disable_dropout: false,

@@ -15,6 +15,7 @@ impl Model {
     pub fn move_to_device(&mut self, ops: Arc<dyn Backend>) -> Result<()> {
         self.parameters.base.move_to_device(&*ops)?;
         self.parameters.adapter.move_to_device(&*ops)?;
+        self.tower.move_to_device(&*ops)?;
         self.ops = ops;
         Ok(())
     }

@@ -21,6 +21,12 @@ const DROPOUT: u64 = u64::from_le_bytes(*b"dropout\0");
 const NEFTUNE: u64 = u64::from_le_bytes(*b"neftune\0");
 
 impl DropoutState {
+    /// Returns the position of the vision tower in this pass. Its layers have numbers that the text
+    /// model's have too, so it takes a micro-batch that no step has.
+    pub(crate) fn of_tower(self) -> Self {
+        Self { micro_batch: !self.micro_batch, ..self }
+    }
+
     /// Returns the mask that drops elements with probability `p` in the layer number `layer` of the
     /// model.
     pub(crate) fn dropout(self, layer: u64, p: f64) -> DropoutMask {
@@ -97,6 +103,7 @@ mod tests {
             DropoutState { seed: 43, ..NOISE },
             DropoutState { step: 4, ..NOISE },
             DropoutState { micro_batch: 0, ..NOISE },
+            NOISE.of_tower(),
         ] {
             assert_ne!(noise, added(other));
         }

@@ -81,7 +81,7 @@ impl WholeRewardModel {
             let weight = quantize::read_tensor(&files, module, name, how)?;
             if module.role == ModuleRole::Table { Ok(weight) } else { ops.on_device(&weight) }
         };
-        let mut model = assemble(files.spec().clone(), ops.clone(), &weight)?;
+        let mut model = assemble(files.spec().clone(), ops.clone(), &weight)?.read_from(folder);
         model.add_score_head(Some(score), 0)?;
         model.move_to_device(ops.clone())?;
         Ok(model)

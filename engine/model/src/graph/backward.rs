@@ -1,7 +1,9 @@
 //! Backward pass of one node.
 
+use fleetune_compute::internal::{layer_norm_backward, pointwise_backward};
 use fleetune_compute::ops::{Output, RopeDirection};
 use fleetune_compute::tensor::{DType, Tensor};
+use fleetune_spec::internal::vision::{NodeRef, TowerNode, TowerOp};
 use fleetune_spec::model_spec::graph::{Node, Op};
 
 use super::forward::Saved;
@@ -12,7 +14,7 @@ use crate::context::ForwardContext;
 use crate::layers::linear::Linear;
 use crate::layers::norm::Norm;
 use crate::layers::router::Router;
-use crate::layers::{attention, experts, lookup, projections, recurrent, scale};
+use crate::layers::{attention, experts, lookup, projections, recurrent, scale, tower};
 use crate::parameters::Parameters;
 
 /// The state that the backward pass of a node reads and changes.
@@ -38,11 +40,17 @@ impl Backward<'_> {
         tensors: &[Tensor],
         mut dys: Vec<Gradient>,
     ) -> Result<()> {
-        let (ops, node) = (self.pass.ops, &self.pass.graph.nodes[index]);
+        let (ops, graph, saved) = (self.pass.ops, self.pass.graph, self.saved);
+        let node = match graph.node(index) {
+            NodeRef::Common(node) => node,
+            NodeRef::Tower(node) => {
+                return self.tower_node(node, tensors, &saved[index], dys.remove(0));
+            }
+        };
         if dys.len() != node.outputs.len() {
             return Err(plain::mismatch(node));
         }
-        let dxs = match (&node.op, tensors, &self.saved[index]) {
+        let dxs = match (&node.op, tensors, &saved[index]) {
             (Op::Projections(modules), [x], Saved::Linears(saved)) => {
                 let (input, x) = (node.inputs[0], ops.as_activation(x)?);
                 let sum = self
@@ -68,6 +76,43 @@ impl Backward<'_> {
                 plain::backward(ops, node, tensors, &Vec::from_iter(dys.iter().map(AsRef::as_ref)))?
             }
             (.., saved) => self.with_one_output(node, tensors, saved, dys.remove(0))?,
+        };
+        node.inputs.iter().zip(dxs).try_for_each(|(id, dx)| self.gradients.add(ops, *id, dx))
+    }
+
+    /// Computes [`Self::node`] for a node that only towers have.
+    fn tower_node(
+        &mut self,
+        node: &TowerNode,
+        tensors: &[Tensor],
+        saved: &Saved,
+        dy: Gradient,
+    ) -> Result<()> {
+        let (pass, ops, weights) = (self.pass, self.pass.ops, self.parameters.weights());
+        let widths = node.inputs.iter().map(|id| pass.graph.values[id.0].width);
+        let dxs = match (node.op, tensors, saved) {
+            (TowerOp::Positions { .. }, ..) => Vec::new(),
+            (TowerOp::LayerNorm { module, .. }, [x], Saved::Statistics(statistics)) => {
+                let sum = self.gradients.take_owned(node.inputs[0])?;
+                let dx = sum.map_or_else(|| x.zeros_like(), Ok)?;
+                let weight = weights.get(module).weight.value();
+                layer_norm_backward(ops, &dy, x, weight, statistics, &dx)?;
+                vec![dx]
+            }
+            (TowerOp::Apply(function), [x], _) => {
+                vec![pointwise_backward(ops, tower::function(weights.base, function)?, x, &dy)?]
+            }
+            (TowerOp::Subtract(_), ..) => vec![owned(dy)?],
+            (TowerOp::JoinRows(rows), ..) => {
+                let width = dy.dim(1)? / rows;
+                vec![owned(dy)?.reshape(((), width))?]
+            }
+            (TowerOp::Join(parts), ..) => plain::split(&dy, parts, widths)?,
+            (TowerOp::Attention(op), [q, k, v, out], Saved::Statistics(lse)) => {
+                let (attention, shape) = tower::attention(pass, op)?;
+                attention.backward(&ops.as_activation(&dy)?, [q, k, v], out, lse, &shape)?.into()
+            }
+            _ => return Err(plain::mismatch(node)),
         };
         node.inputs.iter().zip(dxs).try_for_each(|(id, dx)| self.gradients.add(ops, *id, dx))
     }

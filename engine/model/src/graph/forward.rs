@@ -1,15 +1,17 @@
 //! Forward pass of one node in training and evaluation.
 
+use fleetune_compute::internal::pointwise;
 use fleetune_compute::ops::{Output, RopeDirection, Routes};
 use fleetune_compute::tensor::{DType, Tensor};
-use fleetune_spec::model_spec::graph::{Node, Op};
+use fleetune_spec::internal::vision::{NodeRef, TowerNode, TowerOp};
+use fleetune_spec::model_spec::graph::Op;
 
 use super::plain;
 use crate::adapter::base::LinearSaved;
 use crate::context::ForwardContext;
 use crate::layers::linear::Linear;
 use crate::layers::norm::Norm;
-use crate::layers::{attention, experts, lookup, projections, recurrent, router, scale};
+use crate::layers::{attention, experts, lookup, projections, recurrent, router, scale, tower};
 use crate::parameters::Weights;
 use crate::{EngineError, Result};
 
@@ -17,7 +19,7 @@ use crate::{EngineError, Result};
 #[derive(Debug)]
 pub(super) enum Saved {
     Nothing,
-    /// `rstd` of a norm.
+    /// Those of a norm, or the log-sum-exps of a tower's attention.
     Statistics(Tensor),
     Attention(attention::AttentionSaved),
     /// One entry per linear layer.
@@ -39,10 +41,17 @@ impl Saved {
 pub(super) fn node(
     pass: &ForwardContext<'_>,
     weights: Weights<'_>,
-    node: &Node,
+    node: NodeRef<'_>,
     inputs: &[Tensor],
     saved: &[Saved],
 ) -> Result<(Vec<Tensor>, Saved)> {
+    let node = match node {
+        NodeRef::Common(node) => node,
+        NodeRef::Tower(node) => {
+            let (y, statistics) = tower_node(pass, weights, node, inputs)?;
+            return Ok((vec![y], statistics.map_or(Saved::Nothing, Saved::Statistics)));
+        }
+    };
     let ops = pass.ops;
     let only = |y| (y, Saved::Nothing);
     let (y, saved) = match (&node.op, inputs) {
@@ -107,4 +116,35 @@ pub(super) fn node(
         _ => return Ok((plain::forward(ops, pass.graph, node, inputs)?, Saved::Nothing)),
     };
     Ok((vec![y], saved))
+}
+
+/// Computes the output of a node that only towers have, and the statistics that it saves.
+fn tower_node(
+    pass: &ForwardContext<'_>,
+    weights: Weights<'_>,
+    node: &TowerNode,
+    inputs: &[Tensor],
+) -> Result<(Tensor, Option<Tensor>)> {
+    let ops = pass.ops;
+    Ok(match (node.op, inputs) {
+        (TowerOp::Positions { module, table }, []) => {
+            (tower::positions(pass, weights, module, table)?, None)
+        }
+        (TowerOp::LayerNorm { module, eps }, [x]) => {
+            let (y, statistics) = tower::layer_norm(ops, weights, module, eps, x)?;
+            (y, Some(statistics))
+        }
+        (TowerOp::Apply(function), [x]) => {
+            (pointwise(ops, tower::function(weights.base, function)?, x)?, None)
+        }
+        (TowerOp::Subtract(module), [x]) => (tower::subtract(ops, weights, module, x)?, None),
+        (TowerOp::JoinRows(rows), [x]) => (x.reshape(((), rows * x.dim(1)?))?, None),
+        (TowerOp::Join(parts), pieces) => (plain::join(&Vec::from_iter(pieces), parts)?, None),
+        (TowerOp::Attention(op), [q, k, v]) => {
+            let (attention, shape) = tower::attention(pass, op)?;
+            let (out, lse) = attention.forward([q, k, v], &shape)?;
+            (out, Some(lse))
+        }
+        _ => return Err(plain::mismatch(node)),
+    })
 }

@@ -33,6 +33,11 @@ impl Gradients {
         self.wanted[id.0]
     }
 
+    /// Returns the sum so far, in memory that must not be changed.
+    pub(super) fn get(&self, id: ValueId) -> Option<Tensor> {
+        self.sums[id.0].as_deref().cloned()
+    }
+
     pub(super) fn take(&mut self, id: ValueId) -> Option<Gradient> {
         self.sums[id.0].take()
     }

@@ -1,4 +1,5 @@
-//! The passes over a model's [`Graph`](fleetune_spec::model_spec::graph::Graph).
+//! The passes over a model's [`Graph`](fleetune_spec::model_spec::graph::Graph), and over that of its
+//! vision tower.
 //!
 //! ```text
 //!   tape ─ forward ─▶ values, of which the backward pass needs some ─ backward ─▶ gradients

@@ -1,22 +1,26 @@
 //! Operations without weights or state, and their gradients.
 
+use std::fmt::Debug;
+
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::{DType, Tensor};
 use fleetune_spec::Gate;
-use fleetune_spec::model_spec::graph::{Graph, Node, Op};
+use fleetune_spec::internal::vision::GraphRef;
+use fleetune_spec::model_spec::graph::{Node, Op};
 
 use crate::{EngineError, Result};
 
 /// Computes the outputs of `node`, whose operation has neither weights nor state.
-pub(super) fn forward(
+pub(super) fn forward<'a>(
     ops: &dyn Backend,
-    graph: &Graph,
+    graph: impl Into<GraphRef<'a>>,
     node: &Node,
     inputs: &[Tensor],
 ) -> Result<Vec<Tensor>> {
     Ok(vec![match (&node.op, inputs) {
         (Op::Scale(factor), [x]) => scaled(x, *factor)?,
         (Op::Split(parts), [x]) => {
+            let graph: GraphRef<'_> = graph.into();
             return split(x, *parts, node.outputs.iter().map(|id| graph.values[id.0].width));
         }
         (Op::Repeat(times), [x]) => Tensor::cat(&vec![x; *times], 1)?,
@@ -54,7 +58,7 @@ pub(super) fn backward(
 }
 
 /// Returns the error for a node whose tensors do not fit its operation.
-pub(super) fn mismatch(node: &Node) -> EngineError {
+pub(super) fn mismatch(node: &impl Debug) -> EngineError {
     EngineError::internal(format!("no pass for {node:?}"))
 }
 
@@ -65,7 +69,11 @@ pub(super) fn scaled(x: &Tensor, factor: f64) -> Result<Tensor> {
 
 /// Cuts each of `parts` equal parts of the rows of `x` into pieces. Each result joins the same piece of
 /// all parts, and has its entry of `widths`.
-fn split(x: &Tensor, parts: usize, widths: impl Iterator<Item = usize>) -> Result<Vec<Tensor>> {
+pub(super) fn split(
+    x: &Tensor,
+    parts: usize,
+    widths: impl Iterator<Item = usize>,
+) -> Result<Vec<Tensor>> {
     let rows = x.dim(0)?;
     let (x, mut end) = (x.reshape((rows * parts, ()))?, 0);
     let piece = |width: usize| {
@@ -76,7 +84,7 @@ fn split(x: &Tensor, parts: usize, widths: impl Iterator<Item = usize>) -> Resul
 }
 
 /// Reverses [`split`]. The result is f32 only if all pieces are.
-fn join(pieces: &[&Tensor], parts: usize) -> Result<Tensor> {
+pub(super) fn join(pieces: &[&Tensor], parts: usize) -> Result<Tensor> {
     let dtype = pieces.iter().map(|piece| piece.dtype()).find(|it| *it != DType::F32);
     let rows = pieces[0].dim(0)?;
     let each =

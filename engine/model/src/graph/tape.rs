@@ -2,7 +2,8 @@
 
 use fleetune_compute::ops::Routes;
 use fleetune_compute::tensor::Tensor;
-use fleetune_spec::model_spec::graph::{Fate, Graph, Op, ValueId};
+use fleetune_spec::internal::vision::{GraphRef, NodeRef};
+use fleetune_spec::model_spec::graph::{Fate, Node, Op, ValueId};
 use fleetune_spec::{SavedActivations, progress};
 
 use super::backward::Backward;
@@ -17,7 +18,7 @@ use crate::parameters::{Parameters, Weights};
 /// Tensors of a forward pass.
 pub(crate) struct Tape<'a> {
     pass: &'a ForwardContext<'a>,
-    graph: &'a Graph,
+    graph: GraphRef<'a>,
     values: Values,
     /// Saved results of each node.
     saved: Vec<Saved>,
@@ -26,10 +27,10 @@ pub(crate) struct Tape<'a> {
 }
 
 impl<'a> Tape<'a> {
-    /// Starts a pass with the scaled embeddings `x`.
+    /// Starts a pass with the graph's input `x`: the scaled embeddings, or a tower's patches.
     pub(crate) fn new(pass: &'a ForwardContext<'a>, x: Tensor) -> Self {
         let graph = pass.graph;
-        let saved = graph.nodes.iter().map(|_| Saved::Nothing).collect();
+        let saved = graph.nodes().map(|_| Saved::Nothing).collect();
         Self { pass, graph, values: Values::new(graph, x), saved, host: None }
     }
 
@@ -53,11 +54,11 @@ impl<'a> Tape<'a> {
         for index in nodes.clone() {
             self.run(weights, index)?;
             if let Saved::Routing(routing) = &self.saved[index] {
-                routed(&self.values.get(graph.nodes[index].inputs[0])?, routing)?;
+                routed(&self.values.get(graph.node(index).inputs()[0])?, routing)?;
             }
             self.values.free_after(graph, index, |id| kept.is_some_and(|it| graph.keeps(id, it)));
         }
-        for index in nodes.filter(|it| !kept.is_some_and(|kept| graph.nodes[*it].is_kept(kept))) {
+        for index in nodes.filter(|it| !kept.is_some_and(|kept| graph.node(*it).is_kept(kept))) {
             self.saved[index] = Saved::Nothing;
         }
         if kept == Some(SavedActivations::Input)
@@ -67,6 +68,16 @@ impl<'a> Tape<'a> {
         }
         progress::advance();
         Ok(())
+    }
+
+    /// Returns the output of `block`, which was computed last. It is f32, and may be added to in place.
+    pub(crate) fn block_output(&self, block: usize) -> Result<Tensor> {
+        self.values.get(self.graph.blocks[block].output)
+    }
+
+    /// Takes the graph's further outputs, which [`GraphRef::outputs`] lists after the first.
+    pub(crate) fn further_outputs(&mut self) -> Result<Vec<Tensor>> {
+        self.graph.outputs().skip(1).map(|id| self.values.take(id)).collect()
     }
 
     /// Takes the output of the last block.
@@ -89,10 +100,10 @@ impl<'a> Tape<'a> {
 
     /// Computes one node, whose inputs exist.
     fn run(&mut self, weights: Weights<'_>, index: usize) -> Result<()> {
-        let node = &self.graph.nodes[index];
-        let inputs = self.values.all(&node.inputs)?;
-        if let Op::Rotate(_) = node.op {
-            self.values.free(node.inputs[0]);
+        let node = self.graph.node(index);
+        let inputs = self.values.all(node.inputs())?;
+        if let NodeRef::Common(Node { op: Op::Rotate(_), .. }) = node {
+            self.values.free(node.inputs()[0]);
         }
         let (outputs, saved) = forward::node(self.pass, weights, node, &inputs, &self.saved)?;
         self.values.set(node, outputs);
@@ -105,7 +116,7 @@ impl<'a> Tape<'a> {
         let Some(index) = self.graph.values[id.0].producer.filter(|_| !self.values.has(id)) else {
             return Ok(());
         };
-        let inputs = &self.graph.nodes[index].inputs;
+        let inputs = self.graph.node(index).inputs();
         let missing: Vec<_> = inputs.iter().copied().filter(|id| !self.values.has(*id)).collect();
         missing.iter().try_for_each(|id| self.restore(weights, *id))?;
         self.run(weights, index)?;
@@ -149,6 +160,18 @@ impl ReverseTape<'_> {
         Ok(())
     }
 
+    /// Adds the gradients of [`Tape::further_outputs`], before the first block's backward pass.
+    pub(crate) fn add_further_gradients(&mut self, dys: Vec<Tensor>) -> Result<()> {
+        let (ops, outputs) = (self.tape.pass.ops, self.tape.graph.outputs().skip(1));
+        outputs.zip(dys).try_for_each(|(id, dy)| self.gradients.add(ops, id, dy))
+    }
+
+    /// Returns the gradient of the output of `block`, whose backward pass is next, if it is wanted. It
+    /// must not be changed.
+    pub(crate) fn block_gradient(&self, block: usize) -> Option<Tensor> {
+        self.gradients.get(self.tape.graph.blocks[block].output)
+    }
+
     /// Takes the gradient of the scaled embeddings, if it is wanted.
     pub(crate) fn input_gradient(mut self) -> Result<Option<Tensor>> {
         self.gradients.take(ValueId::INPUT).map(owned).transpose()
@@ -156,12 +179,12 @@ impl ReverseTape<'_> {
 
     fn node(&mut self, parameters: &mut Parameters, index: usize) -> Result<()> {
         let Self { tape, gradients, balance } = self;
-        let node = &tape.graph.nodes[index];
-        let output = node.op.reads_output_backward().then(|| tape.values.get(node.outputs[0]));
-        node.outputs.iter().for_each(|id| tape.values.free(*id));
-        let dys: Vec<_> = node.outputs.iter().filter_map(|id| gradients.take(*id)).collect();
+        let node = tape.graph.node(index);
+        let output = node.reads_output_backward().then(|| tape.values.get(node.outputs()[0]));
+        node.outputs().iter().for_each(|id| tape.values.free(*id));
+        let dys: Vec<_> = node.outputs().iter().filter_map(|id| gradients.take(*id)).collect();
         if !dys.is_empty() {
-            let read = &node.inputs[..node.inputs.len().min(node.op.inputs_read_backward())];
+            let read = &node.inputs()[..node.inputs().len().min(node.inputs_read_backward())];
             read.iter().try_for_each(|id| tape.restore(parameters.weights(), *id))?;
             let mut tensors = tape.values.all(read)?;
             tensors.extend(output.transpose()?);

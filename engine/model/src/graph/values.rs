@@ -1,7 +1,8 @@
 //! The tensors of a pass that exist at the moment.
 
 use fleetune_compute::tensor::Tensor;
-use fleetune_spec::model_spec::graph::{Graph, Node, ValueId};
+use fleetune_spec::internal::vision::{GraphRef, NodeRef};
+use fleetune_spec::model_spec::graph::ValueId;
 
 use crate::{EngineError, Result};
 
@@ -10,8 +11,9 @@ use crate::{EngineError, Result};
 pub(super) struct Values(Vec<Option<Tensor>>);
 
 impl Values {
-    /// Starts a pass with the scaled embeddings `x`.
-    pub(super) fn new(graph: &Graph, x: Tensor) -> Self {
+    /// Starts a pass with the graph's input `x`.
+    pub(super) fn new<'a>(graph: impl Into<GraphRef<'a>>, x: Tensor) -> Self {
+        let graph: GraphRef<'_> = graph.into();
         let mut values = vec![None; graph.values.len()];
         values[ValueId::INPUT.0] = Some(x);
         Self(values)
@@ -46,21 +48,23 @@ impl Values {
     }
 
     /// Stores the outputs of `node`.
-    pub(super) fn set(&mut self, node: &Node, outputs: Vec<Tensor>) {
-        for (id, output) in node.outputs.iter().zip(outputs) {
+    pub(super) fn set<'a>(&mut self, node: impl Into<NodeRef<'a>>, outputs: Vec<Tensor>) {
+        let node: NodeRef<'_> = node.into();
+        for (id, output) in node.outputs().iter().zip(outputs) {
             self.0[id.0] = Some(output);
         }
     }
 
     /// Frees the tensors that the node `index` uses last, except those that `keeps` accepts.
-    pub(super) fn free_after(
+    pub(super) fn free_after<'a>(
         &mut self,
-        graph: &Graph,
+        graph: impl Into<GraphRef<'a>>,
         index: usize,
         keeps: impl Fn(ValueId) -> bool,
     ) {
-        let node = &graph.nodes[index];
-        for id in node.inputs.iter().chain(&node.outputs) {
+        let graph: GraphRef<'_> = graph.into();
+        let node = graph.node(index);
+        for id in node.inputs().iter().chain(node.outputs()) {
             if graph.values[id.0].last_use == index && !keeps(*id) {
                 self.free(*id);
             }

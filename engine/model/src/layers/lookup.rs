@@ -62,7 +62,7 @@ pub(crate) fn backward(
     dy: &Tensor,
 ) -> Result<()> {
     let Some(table) = parameters.get_mut(id).weight.trained_mut() else { return Ok(()) };
-    let (rows, padding) = (rows(pass, hash)?, pass.spec.pad_token_id.filter(|_| hash.is_none()));
+    let (rows, padding) = (rows(pass, hash)?, pass.pad_token_id.filter(|_| hash.is_none()));
     let (rows, dy) =
         embedding::without_padding(pass.ops, &rows, dy.reshape((rows.len(), ()))?, padding)?;
     pass.ops.scatter_add(&table.gradient()?, &rows, &dy)

@@ -12,3 +12,4 @@ pub(crate) mod projections;
 pub(crate) mod recurrent;
 pub(crate) mod router;
 pub(crate) mod scale;
+pub(crate) mod tower;

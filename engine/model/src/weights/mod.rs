@@ -29,5 +29,6 @@ pub(crate) mod source;
 pub(crate) mod stop_tokens;
 pub(crate) mod stored;
 pub mod tensor_file;
+pub(crate) mod tower_files;
 pub(crate) mod unread;
 pub(crate) mod weight_files;

@@ -111,7 +111,10 @@ pub(super) fn whole_reward_model(path: &Path) -> EngineError {
     invalid_file(path, why)
 }
 
-fn read_config<T>(config: &Path, parse: fn(&str) -> Result<T, ModelSpecError>) -> Result<T> {
+pub(super) fn read_config<T>(
+    config: &Path,
+    parse: fn(&str) -> Result<T, ModelSpecError>,
+) -> Result<T> {
     let io = |e| EngineError::io(config, e);
     let bytes = std::fs::metadata(config).map_err(io)?.len();
     if bytes > MODEL_CONFIG_BYTES_MAX {
