@@ -20,7 +20,7 @@ use crate::{EngineError, Result};
 pub(crate) struct Tower {
     pub(crate) spec: VisionSpec,
     pub(crate) graph: TowerGraph,
-    /// By the ids of `graph`. Matrices have the dtype of activations. The table of positions stays in
+    /// Modules of `graph`. Matrices have the dtype of activations. The table of positions stays in
     /// host memory.
     pub(crate) base: Base,
 }

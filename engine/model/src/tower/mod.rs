@@ -23,7 +23,7 @@ use crate::parameters::{Parameters, Weights};
 use crate::patches::{Order, Patches};
 use crate::{EngineError, Result};
 
-/// What a tower makes of images, or the gradient of that. Each tensor is f32 `[tokens, text_width]`: image
+/// Results of a tower for some images, or their gradients. Each tensor is f32 `[tokens, text_width]`: image
 /// after image, each in the order of its tokens in the text.
 #[derive(Clone, Debug)]
 pub(crate) struct ImageRows {
@@ -175,7 +175,7 @@ impl<'a> TowerPass<'a> {
     }
 }
 
-/// What lies between the forward and the backward half of a [`TowerPass`].
+/// Tensors between the forward and the backward half of a [`TowerPass`].
 pub(crate) struct TowerTape<'a> {
     pass: &'a TowerPass<'a>,
     tape: Tape<'a>,

@@ -37,7 +37,7 @@ fn folder(path: &Path) -> Result<(PathBuf, Vec<Shard>)> {
 pub(crate) struct TowerFiles<'a> {
     path: &'a Path,
     checkpoint: Checkpoint,
-    /// By their names in the files.
+    /// Tensors by their names in the files.
     parts: BTreeMap<String, Part>,
 }
 

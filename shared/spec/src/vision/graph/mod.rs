@@ -24,9 +24,9 @@ use crate::model_spec::{ModuleId, ModuleRole, ModuleSpec};
 #[derive(Clone, Debug, Default)]
 pub struct TowerGraph {
     modules: Vec<ModuleSpec>,
-    /// By [`ModuleId`].
+    /// Part of each module.
     parts: Vec<TowerPart>,
-    /// By [`ModuleId`].
+    /// Weight of each module in transformers.
     stored: Vec<StoredWeight>,
     nodes: Vec<AnyNode>,
     values: Vec<Value>,
