@@ -1,4 +1,4 @@
-// Causal attention over concatenated examples (FlashAttention-2, arXiv 2307.08691) in f32, for any head width up to 512
+// Attention over concatenated examples (FlashAttention-2, arXiv 2307.08691) in f32, for any head width up to 512
 // and any type. flash.cu has the faster kernels for tensor cores.
 //
 // A block processes ROWS queries (or keys) of one head in steps of ROWS keys (or queries). Thread (i, j) computes the
@@ -105,7 +105,7 @@ __device__ unsigned bytes_of_rows(unsigned count, unsigned width) { return count
 // processes one tile and head.
 template <unsigned WIDEST> __device__ __forceinline__ void forward(
     Array out, Array lse, Array q, Array k, Array v, Array examples, Array tiles, unsigned heads, unsigned group,
-    unsigned width, unsigned window, Score score, Mask mask
+    unsigned width, Sight sight, Score score, Mask mask
 ) {
     constexpr bool PAIRED = WIDEST <= WIDEST_PAIRED;
     DYNAMIC_SHARED(shared, bytes_of_rows(PAIRED ? 2 : 1, width));
@@ -118,14 +118,14 @@ template <unsigned WIDEST> __device__ __forceinline__ void forward(
     if (PAIRED) queries.load(q, heads, head, [&](unsigned i) { return first + i < e.queries ? e.query + first + i : NONE; });
     size_t at = static_cast<size_t>(e.query + first + row) * heads + head;
 
-    unsigned last = first + ROWS < e.queries ? first + ROWS : e.queries;
+    Interval all = e.keys_of_tile(sight, first, ROWS), seen = e.keys_of(sight, first + row);
     float sums[WIDEST / ROWS] = {}, largest = negative_infinity(), total = 0;
-    for (unsigned key = e.first_key(window, first) / ROWS * ROWS; key < e.end(last - 1); key += ROWS) {
+    for (unsigned key = all.first / ROWS * ROWS; key < all.end(); key += ROWS) {
         auto key_row = [&](unsigned i) { return key + i < e.keys ? e.key_row(key + i) : NONE; };
         __syncthreads();  // All threads have used the values of the previous step.
         keys.load(k, heads / group, head / group, key_row);
         __syncthreads();
-        bool attends = e.attends(window, first + row, key + column) && mask.allows(e.query + first + row, key + column);
+        bool attends = seen.has(key + column) && mask.allows(e.query + first + row, key + column);
         float x = negative_infinity();
         if (attends) x = score.value(PAIRED ? queries.dot(row, keys, column) : keys.dot_with(q, at, column));
         float most = fmaxf(largest, row_max(x)), base = most == negative_infinity() ? 0.0f : most;
@@ -147,7 +147,7 @@ template <unsigned WIDEST> __device__ __forceinline__ void forward(
 // Computes dQ. `delta` is rowsum(dO ∘ O). Tiles are as in `forward`.
 template <unsigned WIDEST> __device__ __forceinline__ void backward_queries(
     Array dq, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles, unsigned heads,
-    unsigned group, unsigned width, unsigned window, Score score, Mask mask
+    unsigned group, unsigned width, Sight sight, Score score, Mask mask
 ) {
     constexpr bool PAIRED = WIDEST <= WIDEST_PAIRED;
     DYNAMIC_SHARED(shared, bytes_of_rows(width <= WIDEST_KEPT ? 4 : PAIRED ? 2 : 1, width));
@@ -163,16 +163,16 @@ template <unsigned WIDEST> __device__ __forceinline__ void backward_queries(
     queries.load(heads, head, query_row);
     douts.load(heads, head, query_row);
 
-    unsigned last = first + ROWS < e.queries ? first + ROWS : e.queries;
+    Interval all = e.keys_of_tile(sight, first, ROWS), seen = e.keys_of(sight, first + row);
     size_t at = static_cast<size_t>(first + row < e.queries ? e.query + first + row : 0) * heads + head;
     float sums[WIDEST / ROWS] = {}, own_lse = lse.load(at), own_delta = delta.load(at);
-    for (unsigned key = e.first_key(window, first) / ROWS * ROWS; key < e.end(last - 1); key += ROWS) {
+    for (unsigned key = all.first / ROWS * ROWS; key < all.end(); key += ROWS) {
         auto key_row = [&](unsigned i) { return key + i < e.keys ? e.key_row(key + i) : NONE; };
         __syncthreads();  // All threads have used the keys and derivatives of the previous step.
         if (PAIRED) keys.load(k, heads / group, head / group, key_row);
         values.load(v, heads / group, head / group, key_row);
         __syncthreads();
-        bool attends = e.attends(window, first + row, key + column) && mask.allows(e.query + first + row, key + column);
+        bool attends = seen.has(key + column) && mask.allows(e.query + first + row, key + column);
         float derivative = 0, dweight = attends ? douts.dot(row, at, values, column) : 0.0f;
         if (!PAIRED) keys.replace(k, heads / group, head / group, key_row);
         if (attends) {
@@ -190,7 +190,7 @@ template <unsigned WIDEST> __device__ __forceinline__ void backward_queries(
 // that attend to them: for tile i those from `tiles[i]` to `tiles[i + 1]`.
 template <unsigned WIDEST> __device__ __forceinline__ void backward_keys(
     Array dk, Array dv, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,
-    Array readers, unsigned rows, unsigned heads, unsigned group, unsigned width, unsigned window, Score score, Mask mask
+    Array readers, unsigned rows, unsigned heads, unsigned group, unsigned width, Sight sight, Score score, Mask mask
 ) {
     constexpr bool PAIRED = WIDEST <= WIDEST_PAIRED;
     DYNAMIC_SHARED(shared, bytes_of_rows(width <= WIDEST_KEPT ? 4 : PAIRED ? 2 : 1, width));
@@ -210,9 +210,10 @@ template <unsigned WIDEST> __device__ __forceinline__ void backward_keys(
     for (unsigned r = tiles.as<unsigned>()[tile]; r < tiles.as<unsigned>()[tile + 1]; r++) {
         Reader reader = readers.as<Reader>()[r];
         Example e = examples.as<Example>()[reader.example];
-        unsigned position = reader.position(row), end = e.end_of_queries(window, reader.key + reader.to - reader.from - 1);
+        unsigned position = reader.position(row), end = e.end_of_queries(sight.window, reader.key + reader.to - reader.from - 1);
+        unsigned start = e.first_query(sight, reader.key) / ROWS * ROWS, earliest = e.first_query(sight, position);
         for (unsigned head = kv_head * group; head < (kv_head + 1) * group; head++) {
-            for (unsigned query = e.first_query(reader.key) / ROWS * ROWS; query < end; query += ROWS) {
+            for (unsigned query = start; query < end; query += ROWS) {
                 auto query_row = [&](unsigned i) {
                     return query + i < e.queries ? e.query + query + i : NONE;
                 };
@@ -220,7 +221,8 @@ template <unsigned WIDEST> __device__ __forceinline__ void backward_keys(
                 if (PAIRED) queries.load(q, heads, head, query_row);
                 douts.load(dout, heads, head, query_row);
                 __syncthreads();
-                bool attends = e.attends(window, query + column, position) && mask.allows(e.query + query + column, position);
+                bool attends = e.attends(sight, query + column, position, earliest)
+                    && mask.allows(e.query + query + column, position);
                 float weight = 0, derivative = 0, dweight = attends ? values.dot(row, own, douts, column) : 0.0f;
                 if (!PAIRED) queries.replace(q, heads, head, query_row);
                 if (attends) {
@@ -247,24 +249,27 @@ template <unsigned WIDEST> __device__ __forceinline__ void backward_keys(
 #define ATTENTION(name, WIDEST)                                                                                            \
     extern "C" __global__ void name(                                                                                       \
         Array out, Array lse, Array q, Array k, Array v, Array examples, Array tiles, unsigned heads, unsigned group,      \
-        unsigned width, unsigned window, float scale, float cap, Array mask, unsigned words                                \
+        unsigned width, unsigned window, float scale, float cap, Array mask, unsigned words, Array last_keys               \
     ) {                                                                                                                    \
-        forward<WIDEST>(out, lse, q, k, v, examples, tiles, heads, group, width, window, {scale, cap}, {mask, words});     \
+        forward<WIDEST>(                                                                                                   \
+            out, lse, q, k, v, examples, tiles, heads, group, width, {window, last_keys}, {scale, cap}, {mask, words});    \
     }                                                                                                                      \
     extern "C" __global__ void name##_backward_queries(                                                                    \
         Array dq, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,              \
-        unsigned heads, unsigned group, unsigned width, unsigned window, float scale, float cap, Array mask, unsigned words \
+        unsigned heads, unsigned group, unsigned width, unsigned window, float scale, float cap, Array mask,               \
+        unsigned words, Array last_keys                                                                                    \
     ) {                                                                                                                    \
         backward_queries<WIDEST>(                                                                                          \
-            dq, q, k, v, dout, lse, delta, examples, tiles, heads, group, width, window, {scale, cap}, {mask, words});     \
+            dq, q, k, v, dout, lse, delta, examples, tiles, heads, group, width, {window, last_keys}, {scale, cap},        \
+            {mask, words});                                                                                                \
     }                                                                                                                      \
     extern "C" __global__ void name##_backward_keys(                                                                       \
         Array dk, Array dv, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,    \
         Array readers, unsigned rows, unsigned heads, unsigned group, unsigned width, unsigned window, float scale,        \
-        float cap, Array mask, unsigned words                                                                              \
+        float cap, Array mask, unsigned words, Array last_keys                                                             \
     ) {                                                                                                                    \
         backward_keys<WIDEST>(                                                                                             \
-            dk, dv, q, k, v, dout, lse, delta, examples, tiles, readers, rows, heads, group, width, window,                \
+            dk, dv, q, k, v, dout, lse, delta, examples, tiles, readers, rows, heads, group, width, {window, last_keys},   \
             {scale, cap}, {mask, words});                                                                                  \
     }
 ATTENTION(attention, 256)

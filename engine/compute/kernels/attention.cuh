@@ -1,6 +1,7 @@
 // The examples of an attention operation, as the host describes them (src/ops/cuda/attention.rs).
 #pragma once
 #include "mask.cuh"
+#include "sight.cuh"
 
 // Stands for a row or element that does not exist.
 constexpr unsigned NONE = 0xffffffffu;
@@ -12,20 +13,36 @@ struct Example {
 
     __device__ unsigned key_row(unsigned i) const { return i < prefixed ? prefix + i : own + i - prefixed; }
 
-    // Returns the number of keys up to the one at the position of query `i`.
-    __device__ unsigned end(unsigned i) const { return keys - queries + i + 1; }
-
-    // With `&` there is no branch for each score.
-    __device__ bool attends(unsigned window, unsigned i, unsigned key) const {
-        return (i < queries) & (key < end(i)) & (end(i) - key <= window);
+    // Returns the keys that query `i` attends to; none if there is no such query.
+    __device__ Interval keys_of(Sight sight, unsigned i) const {
+        return i < queries ? sight.keys(query + i, keys - queries + i) : Interval{0, 0};
     }
 
-    __device__ unsigned first_key(unsigned window, unsigned i) const { return end(i) > window ? end(i) - window : 0; }
+    // Returns the keys that any query of a tile attends to. The tile has up to `rows` queries from `first` on.
+    __device__ Interval keys_of_tile(Sight sight, unsigned first, unsigned rows) const {
+        unsigned last = (first + rows < queries ? first + rows : queries) - 1;
+        unsigned from = sight.keys(query + first, keys - queries + first).first;
+        return {from, sight.keys(query + last, keys - queries + last).end() - from};
+    }
 
-    // Returns the first query that attends to key `key`.
-    __device__ unsigned first_query(unsigned key) const { return key > keys - queries ? key - (keys - queries) : 0; }
+    // Returns whether query `i` attends to a key whose `first_query` is `first`. With `&` there is no branch for each score.
+    __device__ bool attends(Sight sight, unsigned i, unsigned key, unsigned first) const {
+        return (i >= first) & (i < queries) & sight.reaches(keys - queries + i, key);
+    }
 
-    // Returns the end of the queries that attend to key `key`.
+    // Returns the first query whose last key is `key` or a later one; NONE for NONE.
+    __device__ unsigned first_query(Sight sight, unsigned key) const {
+        if (key == NONE) return NONE;
+        unsigned found = key > keys - queries ? key - (keys - queries) : 0;
+        if (!sight.last_keys.exists()) return found;
+        for (unsigned least = 0; least < found;) {
+            unsigned middle = (least + found) / 2;
+            if (sight.last_keys.as<unsigned>()[query + middle] >= key) found = middle; else least = middle + 1;
+        }
+        return found;
+    }
+
+    // Returns the end of the queries whose window has not left key `key` behind.
     __device__ unsigned end_of_queries(unsigned window, unsigned key) const {
         unsigned long long last = static_cast<unsigned long long>(key) + window;  // The first position beyond the window.
         unsigned lead = keys - queries;

@@ -80,6 +80,48 @@ extern "C" __global__ void gated_backward(
     dgate.store(at, derivative * up.load(at) * act.derivative);
 }
 
+// The functions of src/ops/pointwise_op.rs, for x with the gradient dy of its result. Only `Clamp` uses its bounds.
+struct Applied {
+    float y, dx;
+};
+
+struct GeluTanh {
+    static __device__ Applied of(float x, float dy, float, float) {
+        Activated it = gelu(x);
+        return {it.value, dy * it.derivative};
+    }
+};
+
+// x · Φ(x) (arXiv 1606.08415).
+struct Gelu {
+    static __device__ Applied of(float x, float dy, float, float) {
+        float below = 0.5f * (1.0f + erff(0.70710678f * x)), density = 0.39894228f * expf(-0.5f * x * x);
+        return {x * below, dy * (below + x * density)};
+    }
+};
+
+// As in PyTorch, NaN stays, and the gradient also passes at the bounds.
+struct Clamp {
+    static __device__ Applied of(float x, float dy, float low, float high) {
+        float raised = x < low ? low : x;
+        return {raised > high ? high : raised, x >= low && x <= high ? dy : 0.0f};
+    }
+};
+
+// y = f(x), and dx = dy · f'(x). Each function has its own kernels, so that each gets its own spot checks.
+#define POINTWISE(name, Function)                                                                                          \
+    extern "C" __global__ void name(Array x, Array y, size_t count, float low, float high) {                               \
+        size_t at = thread_index();                                                                                        \
+        if (at < count) y.store(at, Function::of(x.load(at), 0.0f, low, high).y);                                          \
+    }                                                                                                                      \
+    extern "C" __global__ void name##_backward(Array x, Array dy, Array dx, size_t count, float low, float high) {         \
+        size_t at = thread_index();                                                                                        \
+        if (at < count) dx.store(at, Function::of(x.load(at), dy.load(at), low, high).dx);                                 \
+    }
+POINTWISE(pointwise_gelu_tanh, GeluTanh)
+POINTWISE(pointwise_gelu, Gelu)
+POINTWISE(pointwise_clamp, Clamp)
+
 // Rotates the first 2 · half elements of every head by the angles of its token, in place; sign −1 inverts the rotation
 // (arXiv 2104.09864). Element i of a head is paired with i + half, as in Hugging Face.
 extern "C" __global__ void rotate(

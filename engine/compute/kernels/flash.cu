@@ -1,4 +1,4 @@
-// Causal attention over concatenated examples (FlashAttention-2, arXiv 2307.08691) on tensor cores: bf16 tensors, sums in
+// Attention over concatenated examples (FlashAttention-2, arXiv 2307.08691) on tensor cores: bf16 tensors, sums in
 // f32. There are no atomics; every sum is computed by one warp in a fixed order. attention.cu has the same operations for
 // other types and head widths.
 //
@@ -20,10 +20,10 @@ struct Head {
     }
 };
 
-// Returns whether query i of an example attends to a key. Only MASKED kernels read the mask.
-template <bool MASKED> __device__ bool attends_to(const Example& e, unsigned window, Mask mask, unsigned i, unsigned key) {
-    if constexpr (MASKED) return e.attends(window, i, key) && mask.has(e.query + i, key);
-    else return e.attends(window, i, key);
+// Returns whether the mask has a key for the query in a row. Only MASKED kernels read it.
+template <bool MASKED> __device__ bool is_allowed(Mask mask, unsigned row, unsigned key) {
+    if constexpr (MASKED) return mask.has(row, key);
+    else return true;
 }
 
 // The Problem of `attend` for the queries of an example from `first` on.
@@ -31,7 +31,8 @@ template <bool MASKED> struct Queries {
     Array out, lse;
     Head q, k, v;
     Example e;
-    unsigned first, window;
+    unsigned first;
+    Sight sight;
     Mask mask;
 
     __device__ unsigned key_row(unsigned i) const { return i < e.keys ? e.key_row(i) : NONE; }
@@ -40,7 +41,8 @@ template <bool MASKED> struct Queries {
     __device__ Source query(unsigned row, unsigned chunk) const {
         return q.source(first + row < e.queries ? e.query + first + row : NONE, chunk);
     }
-    __device__ bool attends(unsigned row, unsigned i) const { return attends_to<MASKED>(e, window, mask, first + row, i); }
+    __device__ Interval keys_of(unsigned row) const { return e.keys_of(sight, first + row); }
+    __device__ bool allows(unsigned row, unsigned i) const { return is_allowed<MASKED>(mask, e.query + first + row, i); }
 
     template <class Each> __device__ void finish(unsigned row, unsigned column, float largest, float total, Each each) const {
         if (first + row >= e.queries) return;
@@ -55,15 +57,16 @@ template <bool MASKED> struct Queries {
 template <int D, bool MASKED>
 __device__ void forward(
     Array out, Array lse, Array q, Array k, Array v, Array examples, Array tiles, unsigned heads, unsigned group,
-    unsigned width, unsigned window, Score score, Mask mask
+    unsigned width, Sight sight, Score score, Mask mask
 ) {
     constexpr unsigned ROWS = ROWS_OF<D>;
     const unsigned* tile = tiles.as<unsigned>() + blockIdx.x / heads * 2;
     Example e = examples.as<Example>()[tile[0]];
-    unsigned head = blockIdx.x % heads, first = tile[1], last = first + ROWS < e.queries ? first + ROWS : e.queries;
+    unsigned head = blockIdx.x % heads, first = tile[1];
     Head keys{k, heads / group, width, head / group}, values{v, keys.heads, width, keys.head};
-    Queries<MASKED> queries{out, lse, {q, heads, width, head}, keys, values, e, first, window, mask};
-    attend<D>(queries, e.first_key(window, first) / ROWS * ROWS, e.end(last - 1), score);
+    Queries<MASKED> queries{out, lse, {q, heads, width, head}, keys, values, e, first, sight, mask};
+    Interval all = e.keys_of_tile(sight, first, ROWS);
+    attend<D>(queries, all.first / ROWS * ROWS, all.end(), score);
 }
 
 // Starts to copy the rows `row_of(i)` of a head with all threads.
@@ -74,7 +77,8 @@ template <unsigned COUNT, int D, class RowOf> __device__ void copy_rows(Rows<COU
 // Inputs of the backward pass.
 struct Inputs {
     Array q, k, v, dout, lse, delta;
-    unsigned heads, group, width, window;
+    unsigned heads, group, width;
+    Sight sight;
     Score score;
     Mask mask;
 };
@@ -145,9 +149,9 @@ template <int D> struct Tiles {
           derivatives(weights.end()) {}
 
     // Computes the probabilities P and the derivatives of the scores for the tile's rows and the columns of a step.
-    // `attends(row, column)` returns whether the pair's query attends to its key. `place_of(row, column)` returns the query's
-    // element of lse and delta, or any element if there is no such query. The derivatives are for the gradient `of_own`,
-    // and the probabilities for `of_values`, unless that is null.
+    // `attends(half, column)` returns whether the query attends to the key, for the thread's row `Gradient::row(half)`.
+    // `place_of(row, column)` returns the query's element of lse and delta, or any element if there is no such query. The
+    // derivatives are for the gradient `of_own`, and the probabilities for `of_values`, unless that is null.
     template <class Attends, class PlaceOf>
     __device__ void compute(
         const Inputs& in, const Gradient<D>& of_own, const Gradient<D>* of_values, Attends attends, PlaceOf place_of
@@ -170,8 +174,8 @@ template <int D> struct Tiles {
                 float lse = in.lse.as<float>()[at], delta = in.delta.as<float>()[at], t = p[j][i] * inverse_cap;
                 float weight = exp2f((p[j][i] - lse) * LOG2E);
                 float derivative = weight * (d[j][i] - delta) * (in.score.scale * (1.0f - t * t));
-                p[j][i] = attends(r, c) ? weight : 0.0f;
-                d[j][i] = attends(r, c) ? derivative : 0.0f;
+                p[j][i] = attends(i / 2, c) ? weight : 0.0f;
+                d[j][i] = attends(i / 2, c) ? derivative : 0.0f;
             }
         }
         if constexpr (FP16) {
@@ -200,19 +204,22 @@ template <int D, bool MASKED> __device__ void backward_queries(Array dq, const I
     const unsigned* tile = tiles.as<unsigned>() + blockIdx.x / in.heads * 2;
     Example e = examples.as<Example>()[tile[0]];
     unsigned head = blockIdx.x % in.heads, kv_heads = in.heads / in.group, first = tile[1];
-    unsigned last = first + ROWS < e.queries ? first + ROWS : e.queries;
     auto query_row = [&](unsigned i) { return first + i < e.queries ? e.query + first + i : NONE; };
     copy_rows(t.own, Head{in.q, in.heads, in.width, head}, query_row);
     copy_rows(t.own_pair, Head{in.dout, in.heads, in.width, head}, query_row);
     Gradient<D> of_queries;
-    for (unsigned key = e.first_key(in.window, first) / STEP * STEP; key < e.end(last - 1); key += STEP) {
+    const Interval all = e.keys_of_tile(in.sight, first, ROWS);
+    const Interval seen[2] = {e.keys_of(in.sight, first + of_queries.row(0)), e.keys_of(in.sight, first + of_queries.row(1))};
+    for (unsigned key = all.first / STEP * STEP; key < all.end(); key += STEP) {
         auto key_row = [&](unsigned i) { return key + i < e.keys ? e.key_row(key + i) : NONE; };
         copy_rows(t.other, Head{in.k, kv_heads, in.width, head / in.group}, key_row);
         copy_rows(t.other_pair, Head{in.v, kv_heads, in.width, head / in.group}, key_row);
         commit_copies();
         wait_for_copies<0>();
         __syncthreads();
-        auto attends = [&](unsigned r, unsigned c) { return attends_to<MASKED>(e, in.window, in.mask, first + r, key + c); };
+        auto attends = [&](unsigned half, unsigned c) {
+            return seen[half].has(key + c) && is_allowed<MASKED>(in.mask, e.query + first + of_queries.row(half), key + c);
+        };
         t.compute(in, of_queries, nullptr, attends, [&](unsigned r, unsigned) {
             return first + r < e.queries ? (e.query + first + r) * in.heads + head : 0;
         });
@@ -245,9 +252,12 @@ __device__ void backward_keys(
     for (unsigned r = first_reader; r < end_of_readers; r++) {
         Reader reader = readers.as<Reader>()[r];
         Example e = examples.as<Example>()[reader.example];
-        unsigned end = e.end_of_queries(in.window, reader.key + reader.to - reader.from - 1);
+        unsigned start = e.first_query(in.sight, reader.key) / STEP * STEP;
+        unsigned end = e.end_of_queries(in.sight.window, reader.key + reader.to - reader.from - 1);
+        auto earliest_of = [&](unsigned half) { return e.first_query(in.sight, reader.position(of_keys.row(half))); };
+        const unsigned earliest[2] = {earliest_of(0), earliest_of(1)};
         for (unsigned head = kv_head * in.group; head < (kv_head + 1) * in.group; head++) {
-            for (unsigned query = e.first_query(reader.key) / STEP * STEP; query < end; query += STEP) {
+            for (unsigned query = start; query < end; query += STEP) {
                 auto query_row = [&](unsigned i) {
                     return query + i < e.queries ? e.query + query + i : NONE;
                 };
@@ -256,8 +266,10 @@ __device__ void backward_keys(
                 commit_copies();
                 wait_for_copies<0>();
                 __syncthreads();
-                auto attends = [&](unsigned r, unsigned c) {
-                    return attends_to<MASKED>(e, in.window, in.mask, query + c, reader.position(r));
+                auto attends = [&](unsigned half, unsigned c) {
+                    // For rows that are not the reader's, `earliest` is NONE.
+                    unsigned key = reader.key - reader.from + of_keys.row(half);
+                    return e.attends(in.sight, query + c, key, earliest[half]) && is_allowed<MASKED>(in.mask, e.query + query + c, key);
                 };
                 t.compute(in, of_keys, &of_values, attends, [&](unsigned, unsigned c) {
                     return query + c < e.queries ? (e.query + query + c) * in.heads + head : 0;
@@ -277,42 +289,49 @@ __device__ void backward_keys(
 }
 
 // The operations of attention.cu for heads of up to D elements, a multiple of 8. All tensors except lse and delta are bf16.
-#define FLASH(name, D, MASKED, query_blocks, key_blocks)                                                                   \
-    extern "C" __global__ __launch_bounds__(128, 2) void flash_##name(                                                     \
+#define FLASH(name, D, MASKED, forward_blocks, query_blocks, key_blocks)                                                   \
+    extern "C" __global__ __launch_bounds__(128, forward_blocks) void flash_##name(                                        \
         Array out, Array lse, Array q, Array k, Array v, Array examples, Array tiles, unsigned heads, unsigned group,      \
-        unsigned width, unsigned window, float scale, float cap, Array mask, unsigned words                                \
+        unsigned width, unsigned window, float scale, float cap, Array mask, unsigned words, Array last_keys               \
     ) {                                                                                                                    \
-        forward<D, MASKED>(out, lse, q, k, v, examples, tiles, heads, group, width, window, {scale, cap}, {mask, words});  \
+        forward<D, MASKED>(                                                                                                \
+            out, lse, q, k, v, examples, tiles, heads, group, width, {window, last_keys}, {scale, cap}, {mask, words});    \
     }                                                                                                                      \
     extern "C" __global__ __launch_bounds__(256, query_blocks) void flash_backward_queries_##name(                         \
         Array dq, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,              \
-        unsigned heads, unsigned group, unsigned width, unsigned window, float scale, float cap, Array mask, unsigned words \
+        unsigned heads, unsigned group, unsigned width, unsigned window, float scale, float cap, Array mask,               \
+        unsigned words, Array last_keys                                                                                    \
     ) {                                                                                                                    \
-        Inputs in{q, k, v, dout, lse, delta, heads, group, width, window, {scale, cap}, {mask, words}};                    \
+        Inputs in{q, k, v, dout, lse, delta, heads, group, width, {window, last_keys}, {scale, cap}, {mask, words}};       \
         backward_queries<D, MASKED>(dq, in, examples, tiles);                                                              \
     }                                                                                                                      \
     extern "C" __global__ __launch_bounds__(256, key_blocks) void flash_backward_keys_##name(                              \
         Array dk, Array dv, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,    \
         Array readers, unsigned rows, unsigned heads, unsigned group, unsigned width, unsigned window, float scale,        \
-        float cap, Array mask, unsigned words                                                                              \
+        float cap, Array mask, unsigned words, Array last_keys                                                             \
     ) {                                                                                                                    \
-        Inputs in{q, k, v, dout, lse, delta, heads, group, width, window, {scale, cap}, {mask, words}};                    \
+        Inputs in{q, k, v, dout, lse, delta, heads, group, width, {window, last_keys}, {scale, cap}, {mask, words}};       \
         backward_keys<D, MASKED>(dk, dv, in, examples, tiles, readers, rows);                                              \
     }
 // With the registers of two blocks for each multiprocessor, the code for compute capability 9.0 and later would spill.
 // With fp16, shared memory holds only one block, and no tiles of 512 columns.
 #if FP16
-FLASH(64, 64, false, 1, 1)
+FLASH(64, 64, false, 2, 1, 1)
 #elif defined(__CUDA_ARCH__) && __CUDA_ARCH__ >= 900
-FLASH(64, 64, false, 2, 1)
+FLASH(64, 64, false, 2, 2, 1)
 #else
-FLASH(64, 64, false, 2, 2)
+FLASH(64, 64, false, 2, 2, 2)
 #endif
-FLASH(128, 128, false, 1, 1)
-FLASH(256, 256, false, 1, 1)
+// The shared memory of compute capability 8.0 and 9.0 holds three blocks of the forward pass.
+#if defined(__CUDA_ARCH__) && (__CUDA_ARCH__ == 800 || __CUDA_ARCH__ == 900)
+FLASH(128, 128, false, 3, 1, 1)
+#else
+FLASH(128, 128, false, 2, 1, 1)
+#endif
+FLASH(256, 256, false, 2, 1, 1)
 #if !FP16
-FLASH(512, 512, false, 1, 1)
+FLASH(512, 512, false, 2, 1, 1)
 #endif
-FLASH(masked, 256, true, 1, 1)
+FLASH(masked, 256, true, 2, 1, 1)
 
 }  // namespace flash

@@ -124,7 +124,8 @@ __device__ void dot_products(float (&dots)[N][4], Rows<A, D> a, unsigned row, Ro
 // Attends from ROWS_OF<D> queries to the keys `from..to`, with 128 threads. The Problem has:
 //
 //   Source query(row, chunk), key(position, chunk), value(position, chunk); positions reach up to a tile beyond `to`
-//   bool attends(row, position)
+//   Interval keys_of(row)
+//   bool allows(row, position), for a position among these keys
 //   void finish(row, column, largest, total, each)
 //
 // `finish` gets a row's largest score times LOG2E, and the sum of its weights relative to that score. `each(by, store)` calls
@@ -152,6 +153,7 @@ template <int D, class Problem> __device__ void attend(const Problem& problem, u
     // Two rows per thread: row + lane / 4 and the eighth after it.
     float sums[COLUMNS / 8][4] = {}, largest[2] = {negative_infinity(), negative_infinity()}, total[2] = {};
     RunningScale scales[2];
+    const Interval seen[2] = {problem.keys_of(row + lane / 4), problem.keys_of(row + lane / 4 + 8)};
     for (unsigned key = from; key < to; key += ROWS) {
         float p[ROWS / 8][4] = {};
         wait_for_copies<1>();
@@ -167,7 +169,8 @@ template <int D, class Problem> __device__ void attend(const Problem& problem, u
             for (unsigned j = 0; j < ROWS / 8; j++) {
 #pragma unroll
                 for (unsigned i = 2 * half; i < 2 * half + 2; i++) {
-                    bool attends = problem.attends(row + lane / 4 + 8 * half, key + 8 * j + lane % 4 * 2 + i % 2);
+                    unsigned position = key + 8 * j + lane % 4 * 2 + i % 2;
+                    bool attends = seen[half].has(position) && problem.allows(row + lane / 4 + 8 * half, position);
                     p[j][i] = attends ? p[j][i] * LOG2E : negative_infinity();
                     most = fmaxf(most, p[j][i]);
                 }

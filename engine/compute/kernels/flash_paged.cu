@@ -9,7 +9,7 @@ namespace paged {
 // The Problem of flash::attend. Only MASKED kernels read the mask.
 template <bool MASKED> struct Chunk : Queries {
     Array keys, values, out, q, blocks, sinks;
-    unsigned window;
+    Sight sight;
     Mask mask;
 
     __device__ flash::Source query(unsigned query, unsigned chunk) const {
@@ -27,10 +27,11 @@ template <bool MASKED> struct Chunk : Queries {
     __device__ flash::Source key(unsigned position, unsigned chunk) const { return cached(keys, position, chunk, h.key(position, 8 * chunk)); }
     __device__ flash::Source value(unsigned position, unsigned chunk) const { return cached(values, position, chunk, h.value(position, 8 * chunk)); }
 
-    __device__ bool attends(unsigned query, unsigned key) const {
-        bool seen = sees(task.position + row_of(query), key, window);
-        if constexpr (MASKED) return seen && query < task.queries && mask.has(task.row + row_of(query), key);
-        else return seen;
+    __device__ Interval keys_of(unsigned query) const { return keys_in(sight, query); }
+
+    __device__ bool allows(unsigned query, unsigned key) const {
+        if constexpr (MASKED) return mask.has(task.row + row_of(query), key);
+        else return true;
     }
 
     template <class Each> __device__ void finish(unsigned query, unsigned, float largest, float total, Each each) const {
@@ -42,15 +43,15 @@ template <bool MASKED> struct Chunk : Queries {
     }
 };
 
-// out [rows, heads · size] in f32 = causal attention of q over the cache, both in bf16. Heads have up to D elements, a multiple
+// out [rows, heads · size] in f32 = attention of q over the cache, both in bf16. Heads have up to D elements, a multiple
 // of 8. One block per task and key head; a task has all keys of at most flash::ROWS_OF<D> queries. Steps begin at multiples of
 // that number, so a row's sums do not depend on where its chunk begins.
 #define FLASH_PAGED(name, D, MASKED)                                                                                       \
     extern "C" __global__ __launch_bounds__(KEYS, 2) void name(                                                            \
         Array keys, Array values, Array out, Array q, Array tasks, Array blocks, Array sinks, Heads h, unsigned window,    \
-        float scale, float cap, Array mask, unsigned words                                                                 \
+        float scale, float cap, Array mask, unsigned words, Array last_keys                                                \
     ) {                                                                                                                    \
-        Chunk<MASKED> chunk{Queries(tasks, h), keys, values, out, q, blocks, sinks, window, {mask, words}};                \
+        Chunk<MASKED> chunk{Queries(tasks, h), keys, values, out, q, blocks, sinks, {window, last_keys}, {mask, words}};   \
         const Task& task = chunk.task;                                                                                     \
         flash::attend<D>(chunk, task.first_key / flash::ROWS_OF<D> * flash::ROWS_OF<D>, task.end_key, {scale, cap});       \
     }

@@ -61,8 +61,8 @@ extern "C" __global__ __launch_bounds__(THREADS) void cache_rows(
 struct Problem {
     Array keys, values, out, partial, tasks, blocks, sinks;
     Heads h;
-    // A window or cap of 0 is none.
-    unsigned window;
+    Sight sight;
+    // A cap of 0 is none.
     float scale, cap;
     Mask mask;
 };
@@ -76,6 +76,8 @@ template <unsigned QUERIES> struct Shared {
     size_t starts[KEYS];
     // Of each query: the largest score so far, the sum of the weights, and the factor by which earlier weights shrink.
     float largest[QUERIES], total[QUERIES], factor[QUERIES];
+    // The keys of each query.
+    Interval seen[QUERIES];
 };
 
 template <unsigned QUERIES, class T> __device__ __forceinline__ void attend(const Problem& p, Shared<QUERIES>& shared) {
@@ -89,7 +91,10 @@ template <unsigned QUERIES, class T> __device__ __forceinline__ void attend(cons
             shared.vectors[query][i] = query < task.queries && i < h.size ? p.out.as<float>()[own.start_of(query) + i] : 0.0f;
         }
     }
-    if (threadIdx.x < QUERIES) shared.largest[threadIdx.x] = negative_infinity(), shared.total[threadIdx.x] = 0;
+    if (threadIdx.x < QUERIES) {
+        shared.largest[threadIdx.x] = negative_infinity(), shared.total[threadIdx.x] = 0;
+        shared.seen[threadIdx.x] = own.keys_in(p.sight, threadIdx.x);
+    }
     // For the values, `across` threads share a key, and `down` keys are summed side by side.
     unsigned across = h.padded / 4, down = KEYS / across;
     float sums[QUERIES][4] = {};
@@ -125,7 +130,7 @@ template <unsigned QUERIES, class T> __device__ __forceinline__ void attend(cons
         }
 #pragma unroll
         for (unsigned query = 0; query < QUERIES; query++) {
-            bool visible = threadIdx.x < count && sees(task.position + own.row_of(query), key, p.window) && (allowed >> query & 1) != 0;
+            bool visible = threadIdx.x < count && shared.seen[query].has(key) && (allowed >> query & 1) != 0;
             float score = dots[query] * p.scale;
             shared.weights[threadIdx.x][query] = !visible ? negative_infinity() : p.cap > 0 ? capped(score, p.cap) : score;
         }
@@ -175,16 +180,16 @@ template <unsigned QUERIES, class T> __device__ __forceinline__ void attend(cons
     }
 }
 
-// Replaces the queries in `out` [rows, heads · size] by their causal attention over the cache. One block per task and key head;
+// Replaces the queries in `out` [rows, heads · size] by their attention over the cache. One block per task and key head;
 // a task has at most `queries` queries. A task with a part of the keys writes to `partial` [parts, heads, size + 2] instead: the
 // weighted sum, the largest score and the sum of the weights.
 #define PAGED_ATTENTION(name, queries, blocks_resident)                                                                    \
     extern "C" __global__ __launch_bounds__(KEYS, blocks_resident) void name(                                              \
         Array keys, Array values, Array out, Array partial, Array tasks, Array blocks, Array sinks, Heads h,               \
-        unsigned window, float scale, float cap, Array mask, unsigned words                                                \
+        unsigned window, float scale, float cap, Array mask, unsigned words, Array last_keys                               \
     ) {                                                                                                                    \
         __shared__ Shared<queries> shared;                                                                                 \
-        Problem problem{keys, values, out, partial, tasks, blocks, sinks, h, window, scale, cap, {mask, words}};           \
+        Problem problem{keys, values, out, partial, tasks, blocks, sinks, h, {window, last_keys}, scale, cap, {mask, words}}; \
         if (keys.dtype == BF16) attend<queries, bf16>(problem, shared);                                                    \
         else attend<queries, float>(problem, shared);                                                                      \
     }

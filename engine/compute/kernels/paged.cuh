@@ -5,6 +5,7 @@
 // values, so in both steps neighbouring threads read neighbouring bytes, and no product needs a shuffle.
 #pragma once
 #include "device.cuh"
+#include "sight.cuh"
 
 namespace paged {
 
@@ -45,10 +46,12 @@ struct Queries {
     __device__ unsigned row_of(unsigned query) const { return (task.first_query + query) / group; }
     __device__ unsigned head_of(unsigned query) const { return kv_head * group + (task.first_query + query) % group; }
     __device__ size_t start_of(unsigned query) const { return (static_cast<size_t>(task.row + row_of(query)) * h.heads + head_of(query)) * h.size; }
-};
 
-// Returns whether the query at a position sees a key. A window of 0 is none.
-__device__ inline bool sees(unsigned position, unsigned key, unsigned window) { return (key <= position) & (position - key <= window - 1); }
+    // Returns the keys that a query attends to; none if the task has no such query.
+    __device__ Interval keys_in(Sight sight, unsigned query) const {
+        return query < task.queries ? sight.keys(task.row + row_of(query), task.position + row_of(query)) : Interval{0, 0};
+    }
+};
 
 // Returns the weight of the sink of a head, a score without a value, beside the score `largest` of weight 1.
 __device__ inline float sink_weight(Array sinks, unsigned head, float largest) {

@@ -108,6 +108,45 @@ extern "C" __global__ void rms_norm_backward_weight(
     sum_columns([=](size_t i, unsigned t) { return dy.load(i) * x.load(i) * rstd.load(t); }, dweight, rows, width);
 }
 
+// LayerNorm (arXiv 1607.06450): y = (x − mean) · rstd · weight + bias with rstd = 1 / √(variance + eps). `statistics` gets mean
+// and rstd of each row. The variance has a pass of its own, because mean(x²) − mean² would cancel. One warp per row.
+extern "C" __global__ void layer_norm(
+    Array x, Array weight, Array bias, Array y, Array statistics, unsigned rows, unsigned width, double eps
+) {
+    unsigned row = blockIdx.x * WARPS + threadIdx.x / WARP, lane = threadIdx.x % WARP;
+    if (row >= rows) return;
+    size_t from = static_cast<size_t>(row) * width;
+    float sum = 0, squares = 0;
+    for (unsigned i = lane; i < width; i += WARP) sum += x.load(from + i);
+    float mean = warp_sum(sum) / width;
+    for (unsigned i = lane; i < width; i += WARP) squares += (x.load(from + i) - mean) * (x.load(from + i) - mean);
+    float variance = warp_sum(squares) / width;
+    float inverse = static_cast<float>(1.0 / sqrt(variance + eps));
+    if (lane < 2) statistics.store(2 * static_cast<size_t>(row) + lane, lane == 0 ? mean : inverse);
+    for (unsigned i = lane; i < width; i += WARP) {
+        y.store(from + i, (x.load(from + i) - mean) * inverse * weight.load(i) + bias.load(i));
+    }
+}
+
+// With x̂ = (x − mean) · rstd and g = dy · w: dx += rstd · (g − mean(g) − x̂ · mean(g · x̂)). One warp per row.
+extern "C" __global__ void layer_norm_backward(
+    Array dy, Array x, Array weight, Array statistics, Array dx, unsigned rows, unsigned width
+) {
+    unsigned row = blockIdx.x * WARPS + threadIdx.x / WARP, lane = threadIdx.x % WARP;
+    if (row >= rows) return;
+    size_t from = static_cast<size_t>(row) * width, own = 2 * static_cast<size_t>(row);
+    float mean = statistics.load(own), inverse = statistics.load(own + 1), sum = 0, dot = 0;
+    for (unsigned i = lane; i < width; i += WARP) {
+        float g = dy.load(from + i) * weight.load(i);
+        sum += g, dot += g * ((x.load(from + i) - mean) * inverse);
+    }
+    float shift = warp_sum(sum) / width, slope = warp_sum(dot) / width;
+    for (unsigned i = lane; i < width; i += WARP) {
+        float g = dy.load(from + i) * weight.load(i), normed = (x.load(from + i) - mean) * inverse;
+        dx.store(from + i, dx.load(from + i) + inverse * (g - shift - normed * slope));
+    }
+}
+
 // ‖w + s · b · A‖ of each row and its inverse, or 0 (DoRA, arXiv 2402.09353): the root of
 // ‖w‖² + 2s · b · (A · w) + s² · b · (A · Aᵀ) · b. `across` is A · wᵀ, `within` is b · A · Aᵀ. One thread per row.
 extern "C" __global__ void dora_norms(

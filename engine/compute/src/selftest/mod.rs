@@ -14,6 +14,7 @@ mod ban_tests;
 mod blame;
 mod case;
 pub(crate) mod cases;
+pub(crate) mod on_request;
 pub(crate) mod optimizer;
 mod random;
 mod report;
@@ -44,7 +45,8 @@ pub fn run(ops: &dyn Backend, size: &Size, each: Duration) -> Result<Vec<Report>
 }
 
 /// Compares the kernels of a GPU that [`run`] may not reach at a given size: those for certain
-/// shapes, and the optimizers. Tensors are small, so speeds say little. The CPU has no such kernels.
+/// shapes and for images, and the optimizers. Tensors are small, so speeds say little. The CPU has no
+/// such kernels.
 ///
 /// # Errors
 /// As [`run`].
@@ -52,7 +54,8 @@ pub fn run_other_kernels(ops: &dyn Backend) -> Result<Vec<Report>> {
     if ops.device().is_cpu() {
         return Ok(Vec::new());
     }
-    let cases = cases::special_shapes()?;
+    let mut cases = cases::special_shapes()?;
+    cases.extend(cases::for_images()?);
     let reports = cases.iter().map(|case| run_case(case, ops, Duration::ZERO));
     reports.chain(optimizer::reports(ops).into_iter().map(Ok)).collect()
 }
@@ -68,7 +71,8 @@ pub fn check(ops: &dyn Backend) -> Result<()> {
 }
 
 /// Runs the comparisons of [`check`], and bans the kernels that fail them ([`Gpu::bans`]). Operations
-/// then use a plain twin, which is compared too, or fail with [`Fault::Banned`].
+/// then use a plain twin, which is compared too, or fail with [`Fault::Banned`]. The operations that
+/// only images need are left to spot checks.
 ///
 /// # Errors
 /// If most operations are lost, the GPU is full, or a kernel causes a [`Fault::Lasting`].
@@ -77,8 +81,13 @@ pub fn check(ops: &dyn Backend) -> Result<()> {
 /// [`Fault::Banned`]: crate::gpu::Fault::Banned
 /// [`Fault::Lasting`]: crate::gpu::Fault::Lasting
 pub fn screen(cuda: &Cuda) -> Result<()> {
+    screen_with(cuda, Vec::new())
+}
+
+fn screen_with(cuda: &Cuda, more: Vec<Case>) -> Result<()> {
     let mut cases = cases::all(&Size::small())?;
     cases.extend(cases::special_shapes()?);
+    cases.extend(more);
     let trials = cases.iter().map(|case| trial(case, cuda, Duration::ZERO));
     let trials = trials.chain(optimizer::trials(cuda).into_iter().map(Ok));
     screening::ban_failures(cuda, &trials.collect::<Result<Vec<_>>>()?)

@@ -12,7 +12,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use fleetune_agent::VISIBLE_DEVICES;
 use fleetune_compute::gpu::Gpu;
-use fleetune_compute::internal::visible_gpus;
+use fleetune_compute::internal::{screen_all, visible_gpus};
 use fleetune_compute::ops::{Backend, Cuda};
 use fleetune_compute::selftest::Size;
 use fleetune_compute::tensor::DType;
@@ -92,8 +92,7 @@ pub(crate) struct Selftest {
     /// Only check that the device computes correct results, in less than a second; with --report,
     /// use tiny sizes
     ///
-    /// It finds only the kernels that fail the check when the GPU is opened, not those that fail at
-    /// a job's sizes.
+    /// It finds only the kernels that fail on small tensors, not those that fail at a job's sizes.
     #[arg(long)]
     quick: bool,
     /// Time for each operation in milliseconds
@@ -156,11 +155,12 @@ impl Selftest {
         status(tested.passed())
     }
 
-    /// Runs the check with which every process opens a device, and prints what it bans.
+    /// Runs the check with which every process opens a device, with the cases for images, and
+    /// prints what it bans.
     fn check(&self, gpu: Option<&Arc<Gpu>>, context: &Context) -> Result<(), Failure> {
         for (_, dtype, elements) in self.dtypes(gpu.is_some()) {
             match gpu {
-                Some(gpu) => selftest::screen(&Cuda::new(gpu.clone(), elements))?,
+                Some(gpu) => screen_all(&Cuda::new(gpu.clone(), elements))?,
                 None => selftest::check(&*open_backend(Device::Cpu, 0, dtype)?)?,
             }
         }

@@ -100,15 +100,8 @@ impl Mask {
         Ok(Self(Some((check.words(mask.on_gpu()?, &Vec::from_iter(0..rows))?, words))))
     }
 
-    /// Returns whether the query in `row`, at `position` of its sequence, attends to a key.
-    pub(super) fn sees(
-        &self,
-        (row, position): (usize, usize),
-        key: usize,
-        window: Option<usize>,
-    ) -> bool {
-        key <= position
-            && window.is_none_or(|window| position - key < window)
-            && self.0.as_ref().is_none_or(|(bits, words)| allows(&bits[row * words..], key))
+    /// Returns whether it has a key for the query in `row`. An absent mask has all.
+    pub(super) fn has(&self, row: usize, key: usize) -> bool {
+        self.0.as_ref().is_none_or(|(bits, words)| allows(&bits[row * words..], key))
     }
 }

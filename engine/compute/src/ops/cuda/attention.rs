@@ -5,10 +5,12 @@ mod check;
 
 use std::sync::Arc;
 
+use super::sight::Sight;
 use super::{Cuda, FLOATS, require, require_tensor};
 use crate::Result;
 use crate::gpu::launch::THREADS;
 use crate::gpu::{Arg, Gpu, Launch};
+use crate::ops::last_keys::LastKeys;
 use crate::ops::mask::words_of;
 use crate::ops::{AttentionShape, Span};
 use crate::tensor::{DType, GpuTensor, Tensor};
@@ -175,10 +177,17 @@ struct Operation<'a> {
     examples: Arc<Examples>,
     shape: &'a AttentionShape<'a>,
     mask: [Arg<'a>; 2],
+    sight: Sight<'a>,
+    sight_arguments: [Arg<'a>; 2],
 }
 
 impl<'a> Operation<'a> {
-    fn new(cuda: &Cuda, [q, k, v]: [&GpuTensor; 3], shape: &'a AttentionShape<'a>) -> Result<Self> {
+    fn new(
+        cuda: &Cuda,
+        [q, k, v]: [&GpuTensor; 3],
+        shape: &'a AttentionShape<'a>,
+        sight: Sight<'a>,
+    ) -> Result<Self> {
         let AttentionShape { heads, kv_heads, head_dim, spans, .. } = *shape;
         let (queries, keys) = (q.dims()[0], k.dims()[0]);
         require_tensor(q, &[queries, heads * head_dim], &FLOATS)?;
@@ -195,6 +204,7 @@ impl<'a> Operation<'a> {
         }
         let kernels = Kernels::of(cuda, head_dim, q.dtype(), shape.mask.is_some())?;
         let mask = mask_arguments(shape.mask, queries, spans.iter().map(Span::keys))?;
+        let sight_arguments = sight.arguments(cuda, queries)?;
         let mut recent = cuda.examples.lock();
         recent.retain(|examples| examples.keys == keys && examples.spans == spans);
         let known = recent.iter().find(|examples| examples.rows == kernels.rows).cloned();
@@ -206,30 +216,32 @@ impl<'a> Operation<'a> {
                 examples
             }
         };
-        Ok(Self { kernels, examples, shape, mask })
+        Ok(Self { kernels, examples, shape, mask, sight, sight_arguments })
     }
 
     /// Returns the arguments that follow the tensors.
-    fn settings(&self) -> Result<[Arg<'a>; 8]> {
-        let AttentionShape { heads, kv_heads, head_dim, window, scale, soft_cap, .. } = *self.shape;
+    fn settings(&self) -> Result<[Arg<'a>; 9]> {
+        let AttentionShape { heads, kv_heads, head_dim, scale, soft_cap, .. } = *self.shape;
+        let [window, last_keys] = self.sight_arguments;
         Ok([
             Arg::size(heads)?,
             Arg::size(heads / kv_heads)?,
             Arg::size(head_dim)?,
-            Arg::U32(window.and_then(|window| u32::try_from(window).ok()).unwrap_or(u32::MAX)),
+            window,
             Arg::F32(scale as f32),
             Arg::F32(soft_cap.unwrap_or(0.0) as f32),
             self.mask[0],
             self.mask[1],
+            last_keys,
         ])
     }
 
     /// Returns the operations of `products` matrix products over all pairs of a query and a key it
     /// attends to.
     fn flops(&self, products: usize) -> u64 {
-        let window = self.shape.window.unwrap_or(usize::MAX);
         let pairs = |span: &Span| -> usize {
-            (span.key_offset() + 1..=span.keys()).map(|keys| keys.min(window)).sum()
+            let queries = span.q.clone().zip(span.key_offset()..);
+            queries.map(|(row, own)| self.sight.keys(row, own).len()).sum()
         };
         let pairs: usize = self.shape.spans.iter().map(pairs).sum();
         (2 * products * self.shape.heads * self.shape.head_dim * pairs) as u64
@@ -241,14 +253,17 @@ impl<'a> Operation<'a> {
     }
 }
 
+/// Attends up to the `last` keys, or else causally.
 pub(super) fn forward(
     cuda: &Cuda,
     qkv: [&GpuTensor; 3],
     shape: &AttentionShape<'_>,
+    last: Option<&LastKeys>,
 ) -> Result<(Tensor, Tensor)> {
-    let run = || queue_forward(cuda, qkv, shape);
-    let Some(check) = check::due(cuda, "attention", qkv[0], shape) else { return run() };
-    check.run(run, |results| check::forward(&check, qkv, shape, results))
+    let sight = Sight { window: shape.window, last };
+    let run = || queue_forward(cuda, qkv, shape, sight);
+    let Some(check) = check::due(cuda, "attention", qkv[0], shape, sight) else { return run() };
+    check.run(run, |results| check::forward(&check, qkv, shape, sight, results))
 }
 
 pub(super) fn backward(
@@ -256,20 +271,23 @@ pub(super) fn backward(
     qkv: [&GpuTensor; 3],
     of_forward: [&GpuTensor; 3],
     shape: &AttentionShape<'_>,
+    last: Option<&LastKeys>,
 ) -> Result<(Tensor, Tensor, Tensor)> {
-    let run = || queue_backward(cuda, qkv, of_forward, shape);
-    let Some(check) = check::due(cuda, "the gradient of attention", qkv[0], shape) else {
+    let sight = Sight { window: shape.window, last };
+    let run = || queue_backward(cuda, qkv, of_forward, shape, sight);
+    let Some(check) = check::due(cuda, "the gradient of attention", qkv[0], shape, sight) else {
         return run();
     };
-    check.run(run, |results| check::backward(&check, qkv, of_forward, shape, results))
+    check.run(run, |results| check::backward(&check, qkv, of_forward, shape, sight, results))
 }
 
 fn queue_forward(
     cuda: &Cuda,
     qkv: [&GpuTensor; 3],
     shape: &AttentionShape<'_>,
+    sight: Sight<'_>,
 ) -> Result<(Tensor, Tensor)> {
-    let operation = Operation::new(cuda, qkv, shape)?;
+    let operation = Operation::new(cuda, qkv, shape, sight)?;
     let [q, k, v] = qkv;
     let out = cuda.new_tensor(q.dims(), q.dtype())?;
     let lse = cuda.new_tensor(&[q.dims()[0], shape.heads], DType::F32)?;
@@ -291,8 +309,9 @@ fn queue_backward(
     qkv: [&GpuTensor; 3],
     [dout, out, lse]: [&GpuTensor; 3],
     shape: &AttentionShape<'_>,
+    sight: Sight<'_>,
 ) -> Result<(Tensor, Tensor, Tensor)> {
-    let operation = Operation::new(cuda, qkv, shape)?;
+    let operation = Operation::new(cuda, qkv, shape, sight)?;
     let [q, k, v] = qkv;
     require_tensor(dout, q.dims(), &[q.dtype()])?;
     require_tensor(out, q.dims(), &[q.dtype()])?;

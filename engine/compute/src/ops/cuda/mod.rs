@@ -5,7 +5,7 @@
 //!                    ├─ tiling       the blocks of a product
 //!                    ├─ cublas       products by NVIDIA's library, if the machine has it
 //!                    ├─ attention    fused, forward and backward
-//!                    ├─ rows, losses, elementwise, gates
+//!                    ├─ rows, layer_norm, losses, elementwise, pointwise, gates
 //!                    ├─ quantized    weights in 4 and 8 bits, dequantised for a product
 //!                    ├─ decode       the operations of batched decoding
 //!                    ├─ experts      routing and grouped products of a mixture of experts
@@ -27,12 +27,15 @@ mod elementwise;
 mod experts;
 mod gates;
 mod gemm;
+mod layer_norm;
 mod losses;
 mod optimizer;
+mod pointwise;
 mod quantized;
 mod recurrent;
 mod rows;
 mod sampling;
+mod sight;
 #[cfg(test)]
 mod tests;
 mod tiling;
@@ -46,10 +49,13 @@ use self::attention::Examples;
 use self::decode::{IndexTable, PagedTables};
 pub(super) use self::experts::GpuRoutes;
 use self::gemm::Operand;
+pub(super) use self::layer_norm::{layer_norm, layer_norm_backward};
 pub(super) use self::losses::queue_row_op;
 use self::optimizer::CodeTables;
+pub(super) use self::pointwise::{pointwise, pointwise_backward};
 use self::recurrent::SpanTable;
 use self::tiling::GemmLayout;
+use super::last_keys::LastKeys;
 use super::{
     AttentionShape, Backend, DecodeOps, DropoutMask, F32Cpu, LowRank, Output, RecurrentOps,
     RopeDirection, Rotary, RowOp,
@@ -94,6 +100,32 @@ impl Cuda {
     #[must_use]
     pub fn gpu(&self) -> &Arc<Gpu> {
         &self.gpu
+    }
+
+    /// Computes [`Backend::attention`] with queries that attend up to their `last` keys.
+    pub(super) fn attention_until(
+        &self,
+        [q, k, v]: [&Tensor; 3],
+        shape: &AttentionShape<'_>,
+        last: &LastKeys,
+    ) -> Result<(Tensor, Tensor)> {
+        attention::forward(self, [q.on_gpu()?, k.on_gpu()?, v.on_gpu()?], shape, Some(last))
+    }
+
+    /// Returns the gradients of q, k and v for [`Self::attention_until`].
+    pub(super) fn attention_until_backward(
+        &self,
+        dout: &Tensor,
+        [q, k, v]: [&Tensor; 3],
+        out: &Tensor,
+        lse: &Tensor,
+        shape: &AttentionShape<'_>,
+        last: &LastKeys,
+    ) -> Result<[Tensor; 3]> {
+        let qkv = [q.on_gpu()?, k.on_gpu()?, v.on_gpu()?];
+        let of_forward = [dout.on_gpu()?, out.on_gpu()?, lse.on_gpu()?];
+        let (dq, dk, dv) = attention::backward(self, qkv, of_forward, shape, Some(last))?;
+        Ok([dq, dk, dv])
     }
 
     /// Returns whether tensor cores multiply tensors of this dtype.
@@ -394,7 +426,7 @@ impl Backend for Cuda {
         v: &Tensor,
         shape: &AttentionShape<'_>,
     ) -> Result<(Tensor, Tensor)> {
-        attention::forward(self, [q.on_gpu()?, k.on_gpu()?, v.on_gpu()?], shape)
+        attention::forward(self, [q.on_gpu()?, k.on_gpu()?, v.on_gpu()?], shape, None)
     }
 
     fn attention_backward(
@@ -408,7 +440,7 @@ impl Backend for Cuda {
         shape: &AttentionShape<'_>,
     ) -> Result<(Tensor, Tensor, Tensor)> {
         let qkv = [q.on_gpu()?, k.on_gpu()?, v.on_gpu()?];
-        attention::backward(self, qkv, [dout.on_gpu()?, out.on_gpu()?, lse.on_gpu()?], shape)
+        attention::backward(self, qkv, [dout.on_gpu()?, out.on_gpu()?, lse.on_gpu()?], shape, None)
     }
 
     fn cross_entropy(&self, logits: &Tensor, targets: &[u32], smoothing: f64) -> Result<f64> {

@@ -1,6 +1,7 @@
 //! Tests of the GPU backend: its kernels run on the CPU and are compared with the f32 CPU backend.
 
 mod fp16;
+mod images;
 mod spot_checks;
 mod twins;
 
@@ -174,7 +175,8 @@ fn a_kernel_that_does_nothing_is_noticed() {
     let size = Size { tokens: 9, ..Size::small() };
     let cases = || {
         let special = selftest::cases::special_shapes().unwrap();
-        selftest::cases::all(&size).unwrap().into_iter().chain(special)
+        let images = selftest::cases::for_images().unwrap();
+        selftest::cases::all(&size).unwrap().into_iter().chain(special).chain(images)
     };
     for activations in FLOATS {
         let mut try_without_each_kernel = |passes: &dyn Fn(&Cuda) -> bool| {

@@ -8,10 +8,12 @@ use fleetune_basics::{Activation, KV_BLOCK_TOKENS};
 use super::super::case::{Case, Work};
 use super::super::random::TensorRng;
 use super::super::size::Size;
+use super::attention::last_key;
 use super::gemm::Prepared;
 use super::index::random_mask;
 use super::{FUNCTION, SUM};
 use crate::Result;
+use crate::ops::two_way::TwoWayAttention;
 use crate::ops::{BatchedLinear, LinearTerms, PagedShape, PagedSpan};
 use crate::quant::{
     Bf16, FourBit, FourBitKind, GgufBlocks, Int8, QuantizedMatrix, QuantizedStorage, Weight,
@@ -86,6 +88,13 @@ pub(super) fn other_kernels() -> Result<Vec<Case>> {
     ])
 }
 
+/// Returns the case of a prompt with an image that has more queries than a task.
+pub(super) fn two_way() -> Result<Case> {
+    let image = Some(35);
+    Attention { heads: 2, head_dim: 40, prompt: 38, window: Some(6), image, ..Attention::LONG }
+        .case("two-way prompt attention")
+}
+
 fn matrix(elements: impl QuantizedStorage, width: usize) -> Weight {
     Weight::Quantized(QuantizedMatrix::new(Arc::new(elements), width))
 }
@@ -147,6 +156,8 @@ struct Attention {
     soft_cap: Option<f64>,
     sinks: bool,
     masked: bool,
+    /// Tokens of an image in the prompt, as [`last_key`] places them.
+    image: Option<usize>,
 }
 
 impl Attention {
@@ -160,10 +171,12 @@ impl Attention {
         soft_cap: None,
         sinks: false,
         masked: false,
+        image: None,
     };
 
     fn case(self, op: &'static str) -> Result<Case> {
-        let Self { heads, kv_heads, head_dim, prompt, window, soft_cap, sinks, masked } = self;
+        let Self { heads, kv_heads, head_dim, prompt, window, soft_cap, sinks, masked, image } =
+            self;
         let mut elements = TensorRng::default();
         let inputs =
             [heads, kv_heads, kv_heads].map(|n| elements.tensor(&[prompt + 2, n * head_dim], 1.0));
@@ -189,7 +202,14 @@ impl Attention {
                     sinks,
                     mask: mask.as_ref(),
                 };
-                ops.decoding().paged_attention([&q?, &k?, &v?], &cache, &shape)
+                let qkv = [&q?, &k?, &v?];
+                match image {
+                    Some(image) if from == 0 => {
+                        let last_keys = (0..prompt).map(|own| last_key(own, prompt, image));
+                        TwoWayAttention::new(ops, last_keys.collect())?.paged(qkv, &cache, &shape)
+                    }
+                    _ => ops.decoding().paged_attention(qkv, &cache, &shape),
+                }
             };
             let first = [PagedSpan { rows: 0..prompt, position: 0, blocks: &blocks }];
             let second = [

@@ -10,6 +10,7 @@ mod elementwise;
 mod experts;
 mod gates;
 mod gemm;
+mod images;
 mod index;
 mod logits;
 mod magnitudes;
@@ -20,6 +21,9 @@ mod rows;
 mod sampling;
 mod storage;
 
+#[cfg(test)]
+pub(crate) use self::attention::two_way_with_prefix;
+pub(crate) use self::images::cases as for_images;
 use super::case::Case;
 use super::size::Size;
 use crate::Result;

@@ -4,6 +4,7 @@ use std::cell::Cell;
 
 use super::super::Cuda;
 use super::super::attended::{Blend, Mask, ROWS, Scoring, attend, probability};
+use super::super::sight::Sight;
 use crate::Result;
 use crate::gpu::{Bound, Check, F32_ERROR, Site, Sum, spread};
 use crate::ops::{AttentionShape, Span};
@@ -16,8 +17,14 @@ pub(super) fn due<'a>(
     operation: &'static str,
     q: &GpuTensor,
     shape: &AttentionShape<'_>,
+    sight: Sight<'_>,
 ) -> Option<Check<'a>> {
-    let options = [shape.window.is_some(), shape.soft_cap.is_some(), shape.mask.is_some()];
+    let options = [
+        shape.window.is_some(),
+        shape.soft_cap.is_some(),
+        shape.mask.is_some(),
+        sight.last.is_some(),
+    ];
     let longest = shape.spans.iter().map(Span::keys).max().unwrap_or(0);
     let site = Site::new(operation, (q.dtype(), shape.head_dim, options), &[q.count(), longest]);
     let mut check = cuda.gpu.spot_check(site)?;
@@ -41,6 +48,7 @@ impl Head {
 struct Call<'a> {
     check: &'a Check<'a>,
     shape: &'a AttentionShape<'a>,
+    sight: Sight<'a>,
     scoring: Scoring,
     mask: Mask,
     /// Whether all heads so far are finite. Kernels multiply hidden rows by 0, so one NaN spoils a whole tile.
@@ -48,11 +56,12 @@ struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    fn new(check: &'a Check<'a>, shape: &'a AttentionShape<'a>) -> Result<Self> {
+    fn new(check: &'a Check<'a>, shape: &'a AttentionShape<'a>, sight: Sight<'a>) -> Result<Self> {
         let scoring = Scoring::new(shape.scale, shape.soft_cap, false);
         Ok(Self {
             check,
             shape,
+            sight,
             scoring,
             mask: Mask::read(check, shape.mask)?,
             is_finite: Cell::new(true),
@@ -74,7 +83,8 @@ impl<'a> Call<'a> {
     }
 
     fn sees(&self, span: &Span, row: usize, key: usize) -> bool {
-        self.mask.sees((row, span.key_offset() + row - span.q.start), key, self.shape.window)
+        let own = span.key_offset() + row - span.q.start;
+        self.sight.keys(row, own).contains(&key) && self.mask.has(row, key)
     }
 
     /// Returns the rows of the keys that the query in `row` attends to.
@@ -118,9 +128,10 @@ pub(super) fn forward(
     check: &Check<'_>,
     [q, k, v]: [&GpuTensor; 3],
     shape: &AttentionShape<'_>,
+    sight: Sight<'_>,
     (out, lse): &(Tensor, Tensor),
 ) -> Result<()> {
-    let call = Call::new(check, shape)?;
+    let call = Call::new(check, shape, sight)?;
     for kv_head in spread(shape.kv_heads, 2) {
         let k = call.head(k, shape.kv_heads, kv_head)?;
         let v = call.head(v, shape.kv_heads, kv_head)?;
@@ -144,9 +155,10 @@ pub(super) fn backward(
     [q, k, v]: [&GpuTensor; 3],
     [dout, out, lse]: [&GpuTensor; 3],
     shape: &AttentionShape<'_>,
+    sight: Sight<'_>,
     (dq, dk, dv): &(Tensor, Tensor, Tensor),
 ) -> Result<()> {
-    let call = Call::new(check, shape)?;
+    let call = Call::new(check, shape, sight)?;
     let key_rows = spread(k.dims()[0], ROWS);
     for kv_head in spread(shape.kv_heads, 2) {
         let k = call.head(k, shape.kv_heads, kv_head)?;

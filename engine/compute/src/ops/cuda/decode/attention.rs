@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 
 use super::super::attention::{FlashTiles, mask_arguments};
 use super::super::elementwise::angles;
+use super::super::sight::Sight;
 use super::super::{Cuda, require, require_tensor};
 use super::deferred::{Rows, head_of_norm, pair};
 use super::tasks::{KEYS, Kind, Share, Tasks};
@@ -21,6 +22,7 @@ use crate::Result;
 use crate::gpu::launch::{THREADS, WARP};
 use crate::gpu::{Arg, DeviceArray, Launch, Site};
 use crate::ops::deferred::Step;
+use crate::ops::last_keys::LastKeys;
 use crate::ops::{DeferredRows, KvBlocks, PagedShape, PagedSpan};
 use crate::tensor::{DType, GpuTensor, Tensor};
 
@@ -45,13 +47,20 @@ struct Uploaded {
 
 impl PagedTables {
     /// Returns the tables of a layer. Only the first layer of its kind in a pass plans and copies them.
-    fn of(&self, cuda: &Cuda, spans: &[PagedSpan<'_>], kind: Kind) -> Result<Arc<Uploaded>> {
+    fn of(
+        &self,
+        cuda: &Cuda,
+        spans: &[PagedSpan<'_>],
+        kind: Kind,
+        last: Option<&LastKeys>,
+    ) -> Result<Arc<Uploaded>> {
         let mut known = self.0.lock();
-        if let Some(tables) = known.iter().find(|it| it.kind == kind && it.plan.has(spans)) {
+        let fits = |it: &Uploaded| it.kind == kind && it.plan.has(spans) && it.plan.ends_at(last);
+        if let Some(tables) = known.iter().find(|it| fits(it)) {
             return Ok(tables.clone());
         }
         known.retain(|it| it.plan.has(spans));
-        let tables = Arc::new(Uploaded::new(cuda, kind, Tasks::plan(spans, kind)?)?);
+        let tables = Arc::new(Uploaded::new(cuda, kind, Tasks::plan(spans, kind, last)?)?);
         known.push(tables.clone());
         Ok(tables)
     }
@@ -93,26 +102,33 @@ pub(super) fn kv_blocks(
     Ok(KvBlocks { keys: new()?, values: new()? })
 }
 
-/// Implements [`FusedOps::attention_of`](crate::ops::FusedOps::attention_of).
+/// Implements [`FusedOps::attention_of`](crate::ops::FusedOps::attention_of), which is causal. With
+/// `last`, queries attend up to these keys.
 pub(super) fn paged(
     cuda: &Cuda,
     qkv: [DeferredRows<'_>; 3],
     cache: &KvBlocks,
     shape: &PagedShape<'_>,
+    last: Option<&LastKeys>,
 ) -> Result<Tensor> {
     let rows = qkv[0].x.dim(0)?;
-    let layer = plan(cuda, rows, cache, shape)?;
+    let layer = plan(cuda, rows, cache, shape, last)?;
     let tasks = &layer.tables.plan;
     let is_tiled = !tasks.tiled.tasks.is_empty();
-    let branches =
-        [is_tiled, tasks.divided.is_empty(), shape.window.is_some(), shape.mask.is_some()];
+    let branches = [
+        is_tiled,
+        tasks.divided.is_empty(),
+        shape.window.is_some(),
+        shape.mask.is_some(),
+        last.is_some(),
+    ];
     let variant = (layer.plain_kernel(), shape.head_dim, branches);
     let longest = shape.spans.iter().map(PagedSpan::keys).max().unwrap_or(0);
     let site = Site::new("paged attention", variant, &[rows, longest, shape.spans.len()]);
     let Some(check) = cuda.gpu.spot_check(site) else { return layer.queue(qkv) };
     drop(layer);
-    let run = || plan(cuda, rows, cache, shape)?.queue(qkv.clone());
-    check::paged(check, &qkv, (cache, shape), is_tiled, &run)
+    let run = || plan(cuda, rows, cache, shape, last)?.queue(qkv.clone());
+    check::paged(check, &qkv, (cache, shape), last, is_tiled, &run)
 }
 
 /// Checks the operands of a layer with this number of `rows`, and divides its work.
@@ -121,6 +137,7 @@ fn plan<'a>(
     rows: usize,
     cache: &'a KvBlocks,
     shape: &'a PagedShape<'a>,
+    last: Option<&'a LastKeys>,
 ) -> Result<Layer<'a>> {
     let PagedShape { heads, kv_heads, head_dim, window, .. } = *shape;
     let capacity = cache.keys.dim(0)?;
@@ -137,6 +154,7 @@ fn plan<'a>(
     let flash = on_tensor_cores(cuda, shape);
     let tile = flash.as_ref().map(|(_, tiles)| tiles.rows);
     let kind = Kind { rows, capacity, group: heads / kv_heads, window, tile };
+    let sight = Sight { window, last }.arguments(cuda, rows)?;
     Ok(Layer {
         cuda,
         shape,
@@ -144,7 +162,8 @@ fn plan<'a>(
         cache,
         sinks,
         mask: mask_arguments(shape.mask, rows, shape.spans.iter().map(PagedSpan::keys))?,
-        tables: cuda.paged.of(cuda, shape.spans, kind)?,
+        sight,
+        tables: cuda.paged.of(cuda, shape.spans, kind, last)?,
         sizes: [pair(heads, kv_heads), pair(head_dim, width / kv_heads)],
         token_bytes: (2 * width * cuda.activations.size_in_bytes()) as u64,
         out: cuda.new_tensor(&[rows, heads * head_dim], DType::F32)?,
@@ -175,6 +194,7 @@ struct Layer<'a> {
     cache: [&'a GpuTensor; 2],
     sinks: Option<&'a GpuTensor>,
     mask: [Arg<'a>; 2],
+    sight: [Arg<'a>; 2],
     tables: Arc<Uploaded>,
     /// `Heads` of the kernels.
     sizes: [u64; 2],
@@ -246,7 +266,8 @@ impl Layer<'_> {
         share: &Share,
         [out, other, tasks]: [Arg<'_>; 3],
     ) -> Result<()> {
-        let PagedShape { kv_heads, head_dim, window, scale, soft_cap, .. } = *self.shape;
+        let PagedShape { kv_heads, head_dim, scale, soft_cap, .. } = *self.shape;
+        let [window, last_keys] = self.sight;
         let args = [
             Arg::Part(self.cache[0]),
             Arg::Part(self.cache[1]),
@@ -256,11 +277,12 @@ impl Layer<'_> {
             Arg::In(&self.tables.blocks),
             Arg::optional(self.sinks),
             Arg::Struct(&self.sizes),
-            Arg::size(window.unwrap_or(0))?,
+            window,
             Arg::F32(scale as f32),
             Arg::F32(soft_cap.unwrap_or(0.0) as f32),
             self.mask[0],
             self.mask[1],
+            last_keys,
         ];
         let bytes = share.keys as u64 * self.token_bytes;
         let flops = share.scores * (4 * kv_heads * head_dim) as u64;

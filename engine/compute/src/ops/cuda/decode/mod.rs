@@ -29,9 +29,23 @@ pub(super) use self::attention::PagedTables;
 pub(super) use self::index::IndexTable;
 use super::{Cuda, require_tensor};
 use crate::Result;
+use crate::ops::last_keys::LastKeys;
 use crate::ops::sampling::{Samples, Task};
 use crate::ops::{BatchedLinear, DecodeOps, DeferredRows, FusedOps, KvBlocks, PagedShape};
 use crate::tensor::{DType, Tensor};
+
+impl Cuda {
+    /// Computes [`DecodeOps::paged_attention`] with queries that attend up to their `last` keys.
+    pub(in crate::ops) fn paged_attention_until(
+        &self,
+        qkv: [&Tensor; 3],
+        cache: &KvBlocks,
+        shape: &PagedShape<'_>,
+        last: &LastKeys,
+    ) -> Result<Tensor> {
+        attention::paged(self, qkv.map(|rows| rows.clone().into()), cache, shape, Some(last))
+    }
+}
 
 impl DecodeOps for Cuda {
     fn storage(&self) -> DType {
@@ -94,6 +108,6 @@ impl FusedOps for Cuda {
         cache: &KvBlocks,
         shape: &PagedShape<'_>,
     ) -> Result<Tensor> {
-        attention::paged(self, qkv, cache, shape)
+        attention::paged(self, qkv, cache, shape, None)
     }
 }

@@ -7,8 +7,10 @@ use std::ops::Range;
 use fleetune_basics::KV_BLOCK_TOKENS;
 
 use super::super::require;
+use super::super::sight::Sight;
 use crate::Result;
 use crate::ops::PagedSpan;
+use crate::ops::last_keys::LastKeys;
 
 /// Most queries of a task in f32.
 const QUERIES: usize = 8;
@@ -24,7 +26,7 @@ const PARTS_MAX: usize = 16;
 /// The part of a task that has all keys of its queries.
 const WHOLE: u32 = u32::MAX;
 
-/// All that a plan depends on besides the sequences. Layers of one kind have the same.
+/// All that a plan depends on besides the sequences and their last keys. Layers of one kind have the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Kind {
     pub(super) rows: usize,
@@ -66,21 +68,29 @@ pub(super) struct Tasks {
     pub(super) parts: usize,
     /// Rows, position and part of `blocks` of each sequence.
     sequences: Vec<(Range<usize>, usize, Range<usize>)>,
+    /// The last key of each row, unless attention is causal.
+    last_keys: Option<Vec<u32>>,
 }
 
 impl Tasks {
-    /// Plans attention for `spans`.
+    /// Plans attention for `spans`, up to the `last` keys or else causal.
     ///
     /// # Errors
     /// If the spans do not cover the rows in order, or lack a block that is read.
-    pub(super) fn plan(spans: &[PagedSpan<'_>], kind: Kind) -> Result<Self> {
-        let (mut plan, rows) = (Self::default(), kind.rows);
+    pub(super) fn plan(
+        spans: &[PagedSpan<'_>],
+        kind: Kind,
+        last: Option<&LastKeys>,
+    ) -> Result<Self> {
+        let last_keys = last.map(|last| last.keys().to_vec());
+        let mut plan = Self { last_keys, ..Self::default() };
+        let rows = kind.rows;
         for span in spans.iter().filter(|span| !span.rows.is_empty()) {
             let next = plan.slots.len();
             require(span.rows.start == next && span.rows.end <= rows, || {
                 format!("a span of the rows {:?}, expected within {next}..{rows}", span.rows)
             })?;
-            plan.add(span, kind)?;
+            plan.add(span, kind, last)?;
         }
         let covered = plan.slots.len();
         require(covered == rows, || format!("spans of {covered} rows for {rows}"))?;
@@ -99,10 +109,16 @@ impl Tasks {
         all && spans.next().is_none()
     }
 
-    fn add(&mut self, span: &PagedSpan<'_>, kind: Kind) -> Result<()> {
+    /// Returns whether it was planned for these last keys.
+    pub(super) fn ends_at(&self, last: Option<&LastKeys>) -> bool {
+        self.last_keys.as_deref() == last.map(LastKeys::keys)
+    }
+
+    fn add(&mut self, span: &PagedSpan<'_>, kind: Kind, last: Option<&LastKeys>) -> Result<()> {
         let Kind { capacity, group, window, tile, .. } = kind;
-        let first_key = |at: usize| window.map_or(0, |window| (at + 1).saturating_sub(window));
-        let (first, end) = (first_key(span.position), span.position + span.rows.len());
+        let sight = Sight { window, last };
+        let keys_of = |row: usize| sight.keys(span.rows.start + row, span.position + row);
+        let (first, end) = (keys_of(0).start, span.position + span.rows.len());
         let used = first / KV_BLOCK_TOKENS..end.div_ceil(KV_BLOCK_TOKENS);
         let exist = |blocks: &[u32]| blocks.iter().all(|block| (*block as usize) < capacity);
         require(span.blocks.get(used.clone()).is_some_and(exist), || {
@@ -128,10 +144,10 @@ impl Tasks {
         for query in (0..all).step_by(most).rev() {
             let queries = most.min(all - query);
             share.queries = share.queries.max(queries);
-            let [top, bottom] = [query, query + queries - 1].map(|it| span.position + it / group);
-            for (part, from) in (first_key(top)..=bottom).step_by(length).enumerate() {
+            let [top, bottom] = [query, query + queries - 1].map(|it| keys_of(it / group));
+            for (part, from) in (top.start..bottom.end).step_by(length).enumerate() {
                 let part = if parts == 1 { WHOLE } else { (self.parts + part) as u32 };
-                let to = (from + length).min(bottom + 1);
+                let to = (from + length).min(bottom.end);
                 share.scores += (queries * (to - from)) as u64;
                 let [row, position, blocks] = sequence;
                 let [query, queries, from, to] = [query, queries, from, to].map(|it| it as u32);

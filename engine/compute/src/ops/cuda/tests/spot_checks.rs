@@ -43,7 +43,8 @@ fn every_kernel_is_caught_and_a_fast_one_is_replaced() {
     let size = Size { tokens: 9, ..Size::small() };
     let cases = || {
         let special = selftest::cases::special_shapes().unwrap();
-        selftest::cases::all(&size).unwrap().into_iter().chain(special)
+        let images = selftest::cases::for_images().unwrap();
+        selftest::cases::all(&size).unwrap().into_iter().chain(special).chain(images)
     };
     for activations in FLOATS {
         let mut try_each_kernel = |reports: &dyn Fn(&Cuda) -> Vec<selftest::Report>| {

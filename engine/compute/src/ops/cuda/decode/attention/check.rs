@@ -5,10 +5,12 @@ use std::ops::Range;
 use fleetune_basics::KV_BLOCK_TOKENS;
 
 use super::super::super::attended::{Mask, ROWS, Scoring, attend};
+use super::super::super::sight::Sight;
 use super::super::deferred::on_cpu;
 use super::ALIGNED;
 use crate::Result;
 use crate::gpu::{Bound, Check, F32_ERROR, spread};
+use crate::ops::last_keys::LastKeys;
 use crate::ops::{DeferredRows, KvBlocks, PagedShape, PagedSpan};
 use crate::tensor::slices::first_non_finite;
 use crate::tensor::{GpuTensor, Tensor, numbers};
@@ -25,6 +27,7 @@ pub(super) fn paged(
     mut check: Check<'_>,
     qkv: &[DeferredRows<'_>; 3],
     (cache, shape): (&KvBlocks, &PagedShape<'_>),
+    last: Option<&LastKeys>,
     rounds_queries: bool,
     run: &dyn Fn() -> Result<Tensor>,
 ) -> Result<Tensor> {
@@ -44,8 +47,7 @@ pub(super) fn paged(
                 continue;
             };
             let position = span.position + row - span.rows.start;
-            let seen =
-                window.map_or(0, |window| (position + 1).saturating_sub(window))..position + 1;
+            let seen = Sight { window, last }.keys(row, position);
             for kv_head in spread(kv_heads, 2) {
                 let mut both = Vec::new();
                 for (cache, order, new) in
@@ -64,7 +66,7 @@ pub(super) fn paged(
                     continue;
                 }
                 let pairs = seen.clone().zip(both[0].chunks(size).zip(both[1].chunks(size)));
-                let pairs = pairs.filter(|(key, _)| mask.sees((row, position), *key, window));
+                let pairs = pairs.filter(|(key, _)| mask.has(row, *key));
                 let pairs = Vec::from_iter(pairs.map(|(_, pair)| <[_; 2]>::from(pair)));
                 // The first query head of the first key head, and the last of the last.
                 let head = if kv_head == 0 { 0 } else { heads - 1 };
