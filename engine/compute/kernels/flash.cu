@@ -41,8 +41,12 @@ template <bool MASKED> struct Queries {
     __device__ Source query(unsigned row, unsigned chunk) const {
         return q.source(first + row < e.queries ? e.query + first + row : NONE, chunk);
     }
-    __device__ Interval keys_of(unsigned row) const { return e.keys_of(sight, first + row); }
-    __device__ bool allows(unsigned row, unsigned i) const { return is_allowed<MASKED>(mask, e.query + first + row, i); }
+
+    // Kernels with a mask have no registers left for the intervals, so `allows` computes them again.
+    __device__ Interval keys_of(unsigned row) const { return MASKED ? Interval{0, NONE} : e.keys_of(sight, first + row); }
+    __device__ bool allows(unsigned row, unsigned i) const {
+        return !MASKED || (e.keys_of(sight, first + row).has(i) && mask.has(e.query + first + row, i));
+    }
 
     template <class Each> __device__ void finish(unsigned row, unsigned column, float largest, float total, Each each) const {
         if (first + row >= e.queries) return;
