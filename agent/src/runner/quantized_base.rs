@@ -25,7 +25,7 @@ use crate::order::{Order, OrderedWork};
 pub(super) const FILE: &str = "model.safetensors";
 
 /// Part of every key. It changes if the file's format or the result of quantising does.
-const VERSION: u32 = 1;
+const VERSION: u32 = 2;
 
 /// Minimum size of the weights. Smaller ones are quantised faster than a process starts.
 const WEIGHTS_BYTES_MIN: u64 = 32 << 20;

@@ -5,6 +5,7 @@ use fleetune_spec::ModelSpec;
 use fleetune_spec::internal::vision::{GraphRef, TowerGraph};
 use fleetune_spec::model_spec::graph::Graph;
 
+use crate::images::PassImages;
 use crate::noise::DropoutState;
 use crate::patches::Patches;
 
@@ -18,6 +19,8 @@ pub(crate) struct ForwardContext<'a> {
     pub(crate) graph: GraphRef<'a>,
     /// The rows of a tower's pass.
     pub(crate) patches: Option<Patches>,
+    /// The image tokens among the rows of a text model's pass, if any.
+    pub(crate) images: Option<PassImages>,
     /// Angles of each entry of [`Graph::ropes`].
     pub(crate) rotaries: Vec<Rotary>,
     pub(crate) spans: Vec<Span>,
@@ -57,6 +60,7 @@ impl<'a> ForwardContext<'a> {
             noise: None,
             graph,
             patches: None,
+            images: None,
             rotaries: Vec::new(),
             spans: Vec::new(),
             ids: &[],

@@ -6,6 +6,7 @@ use fleetune_compute::ops::{Backend, Frequencies, Routes, RowOp, RowValues, Span
 use fleetune_compute::tensor::Tensor;
 use fleetune_data::internal::TokenBatch;
 use fleetune_data::{IGNORED, MicroBatch};
+use fleetune_spec::internal::vision::wanted_with_input;
 use fleetune_spec::model_spec::graph::Graph;
 use fleetune_spec::{MemoryPlan, ModelSpec};
 

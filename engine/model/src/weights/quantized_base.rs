@@ -3,7 +3,7 @@
 //! The file has the format that [`bitsandbytes`](super::bitsandbytes) reads, and replaces all
 //! weight files in a copy of the model's folder. Loading it gives the same bits as loading the
 //! original with the same quantisation. Names and shapes are canonical, and tensors that the text
-//! model does not use are left out.
+//! model does not use, such as a vision tower's, are copied as they are.
 
 use std::path::Path;
 
@@ -47,7 +47,8 @@ pub fn write_quantized_base(model: &Path, how: Quantization, out: &Path) -> Resu
     // Floats come first, so that they are aligned for memory mapping.
     let dense = others.iter().map(|(name, shape)| entry(name, "", dtype(name), shape));
     let quantised = linears.iter().flat_map(|(name, shape)| entries_of(name, shape, how));
-    let entries: Vec<_> = dense.chain(quantised).collect();
+    let unused = files.unused().map(|(part, dtype)| entry(&part.name, "", dtype, &part.shape));
+    let entries: Vec<_> = dense.chain(quantised).chain(unused).collect();
     let fingerprint = ModelFingerprint::of(model)?;
     let origin = json!(Origin { fingerprint, file_sizes: weight_file_sizes(model)? });
     let mut file = TensorFile::create_with(out, &entries, Some((origin::KEY, origin.to_string())))?;
@@ -71,6 +72,7 @@ pub fn write_quantized_base(model: &Path, how: Quantization, out: &Path) -> Resu
         }
         phase.advance();
     }
+    files.copy_unused(&mut file, &|_| Ok(None))?;
     file.finish()
 }
 

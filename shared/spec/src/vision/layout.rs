@@ -5,11 +5,14 @@ use serde::{Deserialize, Serialize};
 /// Width and height, in pixels unless stated otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Size {
+    /// Extent from left to right.
     pub width: usize,
+    /// Extent from top to bottom.
     pub height: usize,
 }
 
 impl Size {
+    /// Returns width times height.
     #[must_use]
     pub fn area(self) -> usize {
         self.width * self.height
@@ -32,7 +35,9 @@ pub struct ImageLayout {
 /// A rectangle of the resized image, such as a tile, or all of it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct View {
+    /// First column of the rectangle.
     pub left: usize,
+    /// Its first line.
     pub top: usize,
     /// Size of the rectangle.
     pub source: Size,

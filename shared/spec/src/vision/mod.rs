@@ -34,7 +34,9 @@ pub use crate::model_spec::graph::view::{GraphRef, NodeRef, wanted_with_input};
 /// All that the memory of a job with images depends on, beside its text model.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Vision {
+    /// The tower with its projector.
     pub tower: VisionSpec,
+    /// The settings for images.
     pub processor: ImageProcessor,
 }
 

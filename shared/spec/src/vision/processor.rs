@@ -21,8 +21,11 @@ pub(super) const LAST_LINE_END: &str = "[IMG_END]";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Filter {
+    /// A triangle.
     Bilinear,
+    /// Keys' cubic with a = −0.5.
     Bicubic,
+    /// Three lobes of a windowed sinc.
     Lanczos,
 }
 
@@ -31,7 +34,10 @@ pub enum Filter {
 #[serde(rename_all = "snake_case")]
 pub enum PatchOrder {
     /// (channel, frame, y, x); all frames are the same.
-    ChannelsFirst { frames: usize },
+    ChannelsFirst {
+        /// Copies of the image.
+        frames: usize,
+    },
     /// (y, x, channel).
     ChannelsLast,
 }
@@ -48,9 +54,13 @@ impl PatchOrder {
 /// A recipe's changes to the model's own settings.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ImageOptions {
+    /// The recipe's `image_min_pixels`.
     pub min_pixels: Option<u64>,
+    /// The recipe's `image_max_pixels`.
     pub max_pixels: Option<u64>,
+    /// The recipe's `max_soft_tokens`.
     pub max_soft_tokens: Option<u64>,
+    /// The recipe's `do_image_splitting`.
     pub do_image_splitting: Option<bool>,
 }
 
@@ -108,7 +118,7 @@ impl ImageProcessor {
             }
             SizeRule::Fixed { .. } => {}
             SizeRule::Tiles { splits, .. } => {
-                *splits = options.do_image_splitting.unwrap_or(*splits)
+                *splits = options.do_image_splitting.unwrap_or(*splits);
             }
             // Its files can only limit the longer side.
             SizeRule::LongestEdge { pixels } => {
@@ -213,11 +223,13 @@ impl ImageProcessor {
         }
     }
 
+    /// Returns the filter of every resize.
     #[must_use]
     pub fn filter(&self) -> Filter {
         self.filter
     }
 
+    /// Returns the order of the values within a patch.
     #[must_use]
     pub fn patch_order(&self) -> PatchOrder {
         self.order

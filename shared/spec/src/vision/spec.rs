@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The part of a multimodal model that turns an image into rows for the text model.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct VisionSpec {
+    /// The architecture.
     pub kind: TowerKind,
     /// Width of the tower's residual stream.
     pub hidden_size: usize,
@@ -26,6 +27,7 @@ pub struct VisionSpec {
     pub text_width: usize,
     /// Id of the tokens whose embeddings those rows replace.
     pub image_token_id: u32,
+    /// What the tokens of an image see in the text model.
     pub mask: ImageMask,
     /// Axes of the text model's positions, if it has three.
     pub axes: Option<RopeAxes>,
@@ -43,6 +45,7 @@ pub enum TowerKind {
         positions_side: usize,
         /// Blocks after which a further projector gives rows to add after the text model's first blocks.
         deepstack: Vec<usize>,
+        /// Base of the rotary frequencies.
         rope_theta: f64,
     },
     /// Qwen2.5-VL.
@@ -53,8 +56,10 @@ pub enum TowerKind {
         window_size: usize,
         /// Blocks that attend within the whole image.
         full_blocks: Vec<usize>,
+        /// Base of the rotary frequencies.
         rope_theta: f64,
     },
+    /// Gemma 4, except the 12B.
     Gemma4 {
         /// Entries of the table of positions for each axis.
         positions: usize,
@@ -62,6 +67,7 @@ pub enum TowerKind {
         clipped: bool,
         /// Whether pooled rows are shifted and scaled by stored vectors.
         standardize: bool,
+        /// Base of the rotary frequencies.
         rope_theta: f64,
     },
     /// Gemma 4 12B, which has no blocks. A patch is the whole square of a token, so `merge` is 1.
@@ -83,9 +89,11 @@ pub enum TowerKind {
     },
     /// Ministral 3 and Mistral Small 3.
     Pixtral {
+        /// Whether the last two layers of the projector have a bias.
         projector_bias: bool,
         /// Epsilon of the projector's norm, which is the text model's.
         projector_eps: f64,
+        /// Base of the rotary frequencies.
         rope_theta: f64,
     },
 }
@@ -136,11 +144,14 @@ pub enum TowerPart {
 /// The parts that train.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TowerParts {
+    /// Whether [`TowerPart::Tower`] trains.
     pub tower: bool,
+    /// Whether [`TowerPart::Projector`] trains.
     pub projector: bool,
 }
 
 impl TowerParts {
+    /// Returns whether `part` trains.
     #[must_use]
     pub fn has(self, part: TowerPart) -> bool {
         match part {
@@ -149,6 +160,7 @@ impl TowerParts {
         }
     }
 
+    /// Returns whether a part trains.
     #[must_use]
     pub fn any(self) -> bool {
         self.tower || self.projector
