@@ -13,6 +13,7 @@ pub use crate::encoding::empty_prompts::EmptyPrompts;
 pub use crate::encoding::expected::expected_column;
 pub use crate::encoding::prompt_id::PromptId;
 pub use crate::encoding::text::TextEncoder;
+pub use crate::rows::image_columns::ImageColumns;
 pub use crate::rows::options::{FileOptions, unquoted_evidence};
 pub use crate::rows::spellings::Spellings;
 pub use crate::sets::dataset::{batch_of, is_regrouped, prompt_ids, taught_classes};
@@ -28,6 +29,9 @@ pub use crate::sets::preview::{Measured, measure_rows};
 pub use crate::sets::prompts::{expected_at, prompt_at, rows_of_prompts, spellings_of};
 pub use crate::sets::split::Split;
 pub use crate::sets::style::{style_of_prompts, style_of_rows};
+pub use crate::sources::images::{
+    file_has_images, files_for_job, hash_with_images, options_of_run,
+};
 pub use crate::steps::loader::{longest_batch, next_batches, trial_batch};
 pub use crate::steps::prefetch::{TokenStep, prefetched_step};
 pub use crate::tokens::{ImageRun, Tokens};

@@ -205,7 +205,9 @@ impl<T: AsRef<[u32]>> Tokens<T> {
         self.ids().iter().enumerate().map(move |(at, id)| {
             runs.next_if(|run| run.tokens.end <= at);
             match runs.peek().filter(|run| run.tokens.start <= at) {
-                Some(run) => Identity::Image(run.image.key(), run.first_row + at - run.tokens.start),
+                Some(run) => {
+                    Identity::Image(run.image.key(), run.first_row + at - run.tokens.start)
+                }
                 None => Identity::Text(*id),
             }
         })

@@ -31,12 +31,23 @@ pub(crate) fn unsupported(what: impl ToString) -> Value {
 pub(crate) fn unsupported_in(value: &Value) -> Option<&str> {
     match value {
         Value::Object(fields) => match fields.get(UNSUPPORTED) {
-            Some(Value::String(what)) if fields.len() == 1 => Some(what),
+            Some(Value::String(what)) if fields.len() == 1 && is_kind_of_cell(what) => Some(what),
             _ => fields.values().find_map(unsupported_in),
         },
         Value::Array(items) => items.iter().find_map(unsupported_in),
         _ => None,
     }
+}
+
+/// Returns whether a text is one that a reader gives to [`unsupported`]: an error of Excel, a date, or a
+/// type of Arrow. A user's own JSON can have that key too.
+fn is_kind_of_cell(what: &str) -> bool {
+    const TYPES: &str = "Binary LargeBinary BinaryView FixedSizeBinary Timestamp Date Time Duration \
+        Interval Decimal Map Union ListView LargeListView RunEndEncoded";
+    let (word, rest) = what.split_at(what.find(|c: char| !c.is_alphabetic()).unwrap_or(what.len()));
+    let is_type = TYPES.split(' ').any(|it| it == word) && !rest.starts_with(' ');
+    let is_error = what.starts_with('#') && !what.contains(char::is_lowercase);
+    is_type || is_error || matches!(what, "date" | "duration or date")
 }
 
 /// Reads a truth value of any type.

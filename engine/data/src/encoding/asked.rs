@@ -15,6 +15,7 @@ use crate::class_codes::{Recoding, names_answer};
 use crate::column_names::{Trait, is_spelling_of, written_name};
 use crate::compat::RowRules;
 use crate::format::{Kind, Line, Parser, Purpose, Sample, Uses, fold_column_names, sampled};
+use crate::rows::image_columns::ImageColumns;
 use crate::values::is_blank;
 
 /// Name that ARC, OpenBookQA and CommonsenseQA give the column `answer` beside `choices`.
@@ -260,7 +261,11 @@ pub fn read_task(reader: &RowReader, written: &Map<String, Value>) -> Result<Tas
                 && !names_answer(layout)
         }
     };
-    if is_bare && let Some(text) = cells.shift_remove("text") {
+    let has_images = || ImageColumns::of(layout).images(written).is_ok_and(|all| !all.is_empty());
+    if is_bare
+        && !has_images()
+        && let Some(text) = cells.shift_remove("text")
+    {
         return Ok(TaskRow::Text(text, cells.keys().cloned().collect()));
     }
     let mut asked = Box::new(asked?);

@@ -27,7 +27,8 @@ const FOLDER_BYTES_MAX: u64 = 32 << 30;
 pub(crate) fn key(source: RowSource<'_>) -> Result<BlobHash> {
     // Without `..`, a new field does not compile until it is in the key.
     let RowSource { sets, settings, tokenizer, spec, reading, options } = source;
-    let FileOptions { encoding, quoting } = options;
+    // The settings decide which columns are images.
+    let FileOptions { encoding, quoting, images: _ } = options;
     let DataSettings { rows_max, max_length, over_length, truncation, .. } = settings;
     let DataSettings { packing, inherited, .. } = settings;
     let prompting = settings.prompting();

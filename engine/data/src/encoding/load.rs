@@ -137,7 +137,7 @@ fn tokenise(
         Parser::new(settings, has_template, spec.vocab_size, rules)?.with_specials_of(tokenizer);
     let shortener = shortener_of(source)?;
     let mut shortened = 0;
-    let mut reader = source.options.reader()?;
+    let mut reader = source.options.for_layout(&layout_of(settings)).reader()?;
     let (mut empty_prompts, mut unasked) = (EmptyPrompts::default(), Vec::new());
     let trained = trained_layout(settings, sets)?;
     let mut known = layout_of(settings);

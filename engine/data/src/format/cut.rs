@@ -7,6 +7,7 @@ use crate::chat::conversation::Role;
 use crate::chat::images::IMAGE_MARK;
 use crate::column_names::Trait;
 use crate::literal::parse_literal;
+use crate::rows::image_columns::source_of;
 
 /// Text in place of what is removed.
 const MARK: &str = " ... ";
@@ -53,6 +54,9 @@ impl Cut {
     }
 
     fn value(self, value: &mut Value) {
+        if source_of(value).is_some() && value["type"].is_string() {
+            return;
+        }
         match value {
             Value::String(text) => self.text(text),
             Value::Array(items) => items.iter_mut().for_each(|item| self.value(item)),

@@ -9,6 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::columns::{Columns, names};
 use super::generated::Ending;
+use super::images::RowImages;
 use super::templates::{Part, Templates};
 use super::{cells, labels};
 use crate::chat::media;
@@ -26,6 +27,7 @@ pub(super) struct Filled {
     pub(super) label: Option<(String, Value)>,
     /// Present if the answer is the generated `completion`, bare or within a template.
     pub(super) generated: Option<Ending>,
+    pub(super) images: RowImages,
 }
 
 impl Filled {
@@ -62,7 +64,7 @@ impl Filled {
         {
             text.clear();
         }
-        Ok(Self { prompt, answer, label, generated: None })
+        Ok(Self { prompt, answer, label, ..Self::default() })
     }
 
     /// Returns a warning if the prompt reads the label that is its answer.

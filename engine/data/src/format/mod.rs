@@ -13,6 +13,7 @@ mod cut;
 mod detect;
 mod filled;
 mod generated;
+mod images;
 mod inherited;
 mod labels;
 mod names;
@@ -44,6 +45,7 @@ pub(super) use self::cut::Cut;
 pub use self::detect::{format_with_preferences, question_and_answer};
 use self::filled::Filled;
 use self::generated::Ending;
+use self::images::RowImages;
 pub use self::names::fold_column_names;
 pub(super) use self::prompts::{answered, has_given_tokens};
 pub(super) use self::purpose::Purpose;
@@ -57,10 +59,11 @@ use crate::BasicError;
 use crate::chat::media;
 use crate::chat::question::Question;
 use crate::chat::tokenizer::Tokenizer;
-use crate::class_codes::Recoding;
+use crate::class_codes::{Recoding, layout_of};
 use crate::column_names::{LAST_ANSWER, Trait, is_spelling_of};
 pub use crate::literal::{parse_literal, split_literal};
 use crate::record::Record;
+use crate::rows::image_columns::ImageColumns;
 use crate::values::is_blank;
 
 /// Content of one line of a file.
@@ -99,6 +102,7 @@ pub(super) struct Parser {
     /// Settings of the present file. Its first row decides which inherited keys apply.
     settings: DataSettings,
     templates: Templates,
+    image_columns: Arc<ImageColumns>,
     shaper: Shaper,
     /// Upper bound of the token ids in tokenised rows.
     vocab_size: usize,
@@ -172,6 +176,7 @@ impl Parser {
             given: Arc::new(settings.clone()),
             settings: settings.clone(),
             templates: Templates::of(settings)?,
+            image_columns: Arc::new(ImageColumns::of(&layout_of(settings))),
             shaper: Shaper { prompting, has_template, specials, styles },
             vocab_size,
             rules,
@@ -320,6 +325,12 @@ impl Parser {
                 None => filled.prompt.is_some() && self.names_answer(),
             };
         filled.generated = generated.filter(|_| !has_other_answer);
+        if self.rules == RowRules::Current {
+            filled.images = RowImages::of(row, &self.image_columns)?;
+        }
+        if filled.prompt.is_some() && !filled.images.has_any {
+            self.warnings.extend(images::unshown_warning(row, &self.image_columns));
+        }
         self.warnings.extend(filled.leak_warning());
         self.warnings.extend(filled.notation_warning(row));
         Ok(filled)
@@ -350,13 +361,33 @@ impl Parser {
     }
 
     fn standard(
-        &self,
+        &mut self,
         mut row: Map<String, Value>,
         filled: &Filled,
         unread: &mut dyn FnMut(&str),
     ) -> Result<Standard, String> {
         let settings = &self.settings;
+        if let Some(name) = &filled.images.column {
+            row.shift_remove(name);
+        }
         names::rename_columns(&mut row, settings, self.rules)?;
+        if filled.images.has_any {
+            names::fold_known(&mut row, &settings.text_field)?;
+            let is_unasked =
+                filled.prompt.is_none() && !images::has_prompt(&row, &settings.text_field);
+            if is_unasked {
+                self.warnings.insert(images::add_question(&mut row));
+            }
+            let has_answer = filled.answer.is_some() || filled.label.is_some();
+            let has_verdict = settings.format == DataFormat::Kto;
+            if (is_unasked || filled.prompt.is_some())
+                && !has_answer
+                && !has_verdict
+                && filled.generated.is_none()
+            {
+                images::name_answer(&mut row);
+            }
+        }
         let exact = match self.format {
             DataFormat::Auto => detect::format_of(&row, &settings.text_field),
             _ => None,
@@ -409,9 +440,9 @@ impl Parser {
             if kind == Kind::One && has_empty_answer(&samples[0], &self.settings) {
                 return Ok(None);
             }
-            refuse_media(&row, &columns)?;
+            refuse_media(&row, &columns, filled)?;
         }
-        self.empty_prompts += u64::from(has_empty_prompt(&columns));
+        self.empty_prompts += u64::from(!filled.images.has_any && has_empty_prompt(&columns));
         let ending = if kind == Kind::One { filled.generated } else { None };
         for name in columns.unread().filter(|name| !filled.reads(name, &self.settings)) {
             if ending.is_none() || !generated::is_covered(name, &row[name], &samples[0]) {
@@ -450,7 +481,7 @@ impl Parser {
     /// Returns a sample as the model is asked it. A text that `is_question` is a user's message.
     fn shaped(
         &mut self,
-        sample: Sample,
+        mut sample: Sample,
         filled: &Filled,
         is_question: bool,
         columns: &Columns<'_>,
@@ -465,7 +496,16 @@ impl Parser {
             DataFormat::Preference if !is_read("prompt") => Origin::Shared,
             _ => Origin::Written,
         };
-        let sample = self.shaper.shaped(sample, origin, columns)?;
+        let has_images = filled.images.has_any;
+        if has_images && origin == Origin::Shared && matches!(sample, Sample::Text { .. }) {
+            return Err("a pair of texts with images needs the column `prompt`".into());
+        }
+        filled.images.place(&mut sample, columns)?;
+        let sample = if has_images {
+            self.shaper.with_images(sample, columns)
+        } else {
+            self.shaper.shaped(sample, origin, columns)?
+        };
         let default = self.shaper.prompting.system();
         self.warnings.extend(system_column::warning(columns, filled, &self.settings, default));
         Ok(match sample {
@@ -539,13 +579,26 @@ fn has_empty_prompt(columns: &Columns<'_>) -> bool {
 }
 
 /// Refuses media in the columns that the format did not read, and beside the content of messages.
-fn refuse_media(row: &Map<String, Value>, columns: &Columns<'_>) -> Result<(), String> {
-    if let Some((name, kind)) = columns.unread().find_map(|name| Some((name, media::named(name)?)))
-    {
-        return Err(format!(
-            "column `{name}` has {kind}; {}, so leave out the row, or the column if the text does not need it",
-            media::ONLY_TEXT
-        ));
+fn refuse_media(
+    row: &Map<String, Value>,
+    columns: &Columns<'_>,
+    filled: &Filled,
+) -> Result<(), String> {
+    for (name, kind) in columns.unread().filter_map(|name| Some((name, media::named(name)?))) {
+        if kind != media::IMAGE {
+            return Err(format!(
+                "column `{name}` has {kind}; {}, so leave out the row, or the column if the text \
+                 does not need it",
+                media::ONLY_TEXT
+            ));
+        }
+        // Beside the row's images, such a column says where they came from.
+        if !filled.images.has_any {
+            return Err(format!(
+                "column `{name}` has {kind} that is not read; if it holds files, set \
+                 `dataset_columns: {{image: {name}}}`, or else leave the column out"
+            ));
+        }
     }
     let mut lists =
         Trait::Messages.columns().filter_map(|name| Some((name, row.get(name)?.as_array()?)));

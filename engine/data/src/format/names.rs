@@ -6,6 +6,7 @@ use serde_json::{Map, Value};
 use super::chats::{ARGUMENTS, object};
 use crate::chat::conversation::Role;
 use crate::compat::RowRules;
+use crate::rows::image_columns::KEYS;
 use crate::values::truth_of;
 
 use crate::column_names::{COLUMNS, Trait, is_spelling_of, written_name};
@@ -73,7 +74,7 @@ pub(super) fn name_as_written(
     written_name(row, settings.names.columns.get(name).map_or(name, String::as_str)).cloned()
 }
 
-/// Renames columns as `dataset_columns` says.
+/// Renames columns as `dataset_columns` says. That of the images has left the row already.
 pub(super) fn rename_columns(
     row: &mut Map<String, Value>,
     settings: &DataSettings,
@@ -83,7 +84,7 @@ pub(super) fn rename_columns(
     if rules.is_since_third() && !columns.values().all(|name| row.contains_key(name)) {
         fold(row, &columns.values().map(String::as_str).collect::<Vec<_>>())?;
     }
-    for (expected, name) in columns {
+    for (expected, name) in columns.iter().filter(|(key, _)| !KEYS.contains(&key.as_str())) {
         match row.shift_remove(name) {
             Some(value) => {
                 row.insert(expected.clone(), value);

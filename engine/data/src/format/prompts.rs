@@ -59,10 +59,15 @@ impl Parser {
             }
             _ => None,
         };
+        let has_images = filled.images.has_any;
         let sample = match prompt {
             _ if self.format == DataFormat::Tokenized => Sample::Tokens(self.tokens(&columns)?),
-            Prompt::Text(text) if !text.trim().is_empty() => Sample::text(text.into_owned(), None),
-            Prompt::Messages(messages) if messages.iter().any(Message::says_something) => {
+            Prompt::Text(text) if has_images || !text.trim().is_empty() => {
+                Sample::text(text.into_owned(), None)
+            }
+            Prompt::Messages(messages)
+                if has_images || messages.iter().any(Message::says_something) =>
+            {
                 let is_chat = self.shaper.has_template || self.format != DataFormat::Alpaca;
                 Sample::Prompt(Question::Chat(texts::instructed(messages, &columns, is_chat)?))
             }
@@ -74,12 +79,12 @@ impl Parser {
         let sample = self.shaped(sample, filled, is_question, &columns)?;
         let prompt = match &sample {
             Sample::Prompt(Question::Chat(conversation)) => {
-                conversation.messages.iter().map(|it| Value::from(it.value.clone())).collect()
+                conversation.messages.iter().map(super::images::written).collect()
             }
             Sample::Prompt(question) => question.text().into(),
             _ => columns.peek("prompt").filter(|it| !is_blank(it)).cloned().unwrap_or_default(),
         };
-        refuse_media(&row, &columns)?;
+        refuse_media(&row, &columns, filled)?;
         let settings = &self.settings;
         columns.unread().filter(|name| !filled.reads(name, settings)).for_each(unread);
         let made = filled.answer.as_ref().map(|it| Message::new(Role::Assistant, &it.text));

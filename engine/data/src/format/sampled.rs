@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::columns::{Columns, text};
+use super::images::RowImages;
 use super::purpose::Purpose;
 use super::{Kind, Line, Parser, Sample, Uses, cells, chats, preferences};
 use crate::chat::conversation::{Message, Role};
@@ -85,6 +86,7 @@ impl Parser {
             cells::parse_lists(&mut own, DataFormat::Preference);
             cells::parse_messages(&mut own, DataFormat::Preference, &self.settings)?;
         }
+        let images = RowImages::of(&row, &self.image_columns)?;
         let columns = Columns::new(&own);
         let question = match form {
             Form::Chat => {
@@ -118,6 +120,7 @@ impl Parser {
         // The prompt then has the identity of the row that it was sampled for.
         let lines = uses.example.iter_mut().flatten().chain(uses.prompt.as_mut());
         for sample in lines.flat_map(|line| line.samples.iter_mut()) {
+            images.place(sample, &columns)?;
             if let Sample::Chat { conversation, .. }
             | Sample::Prompt(Question::Chat(conversation)) = sample
             {

@@ -123,6 +123,11 @@ impl Shaper {
         }
     }
 
+    /// Shapes a conversation with images, which no style without the chat template has a place for.
+    pub(super) fn with_images(&mut self, sample: Sample, columns: &Columns<'_>) -> Sample {
+        self.chat(sample, PromptStyle::Chat, Origin::Written, columns)
+    }
+
     /// Returns the style of a single question. Rows of messages use the template if there is one.
     fn style_of(&self, origin: Origin) -> PromptStyle {
         let named = self.prompting.style.filter(|style| *style != PromptStyle::Chat);

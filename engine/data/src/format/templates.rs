@@ -8,6 +8,7 @@ use super::cut::Cut;
 use crate::chat::template::{RowFault, RowTemplate, RowText};
 use crate::column_names::written_name;
 use crate::literal::parse_literal;
+use crate::rows::image_columns::ImageColumns;
 
 /// Part of a row that a template makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +88,9 @@ impl Templates {
         if made.columns.is_empty() {
             // Other tools write Python's format strings.
             let braced = row.keys().find(|name| made.text.contains(&format!("{{{name}}}")));
-            if part == Part::Prompt || braced.is_some() {
+            let has_images =
+                || ImageColumns::of(&settings.prompting().layout).of_row(row).is_some();
+            if braced.is_some() || (part == Part::Prompt && !has_images()) {
                 let name = braced.map_or("NAME", String::as_str);
                 return Err(format!(
                     "`{key}` reads none of the columns {}; write one as `{{{{ {name} }}}}`",

@@ -16,7 +16,8 @@ use arrow_schema::{ArrowError, DataType, Field, Fields};
 use serde_json::{Map, Value};
 
 use super::at;
-use super::budget::{Budget, check_text_bytes};
+use super::budget::{Budget, check_text_bytes, counted_bytes};
+use super::image_cells::{Binary, ImageReader};
 use super::{FileRow, Next, Take, catch_panic, json, peek, refusal, unsupported};
 use crate::{BasicError, Result};
 
@@ -74,6 +75,7 @@ pub(super) fn rows(
     path: &Path,
     file: BufReader<File>,
     bytes: u64,
+    images: Option<&ImageReader<'_>>,
     take: &mut Take<'_>,
 ) -> Result<Next> {
     let damaged = |why: String| damaged(path, &why);
@@ -81,10 +83,12 @@ pub(super) fn rows(
     let (mut budget, mut number) = (Budget::of(bytes), 0_u64);
     while let Some(batch) = catch_panic(|| batches.next().transpose()).map_err(damaged)? {
         let fields = batch.schema_ref().fields();
+        let names = Vec::from_iter(fields.iter().map(|field| field.name().clone()));
+        let meanings = Binary::of_columns(images, &names);
         for index in 0..batch.num_rows() {
             number += 1;
             let place = format!("{}: row {number}", path.display());
-            let columns = catch_panic(|| object(fields, batch.columns(), index, &mut 0));
+            let columns = catch_panic(|| object(fields, batch.columns(), index, &meanings, &mut 0));
             let columns = columns.map_err(|why| at(&place, why))?;
             budget.spend_on(&columns).map_err(|why| refusal(path, why))?;
             if take(Ok(FileRow { place, columns }))? == Next::Stop {
@@ -174,10 +178,14 @@ fn object(
     fields: &Fields,
     arrays: &[ArrayRef],
     index: usize,
+    meanings: &[Binary<'_>],
     text_bytes: &mut usize,
 ) -> Result<Map<String, Value>, String> {
-    let columns = fields.iter().zip(arrays);
-    columns.map(|(f, array)| Ok((f.name().clone(), value(f, array, index, text_bytes)?))).collect()
+    let columns = fields.iter().zip(arrays).zip(meanings);
+    let entries = columns.map(|((field, array), binary)| {
+        Ok((field.name().clone(), value(field, array, index, *binary, text_bytes)?))
+    });
+    entries.collect()
 }
 
 /// Converts the element `i` of an array, and adds its length to `text_bytes`, the length of the row.
@@ -185,6 +193,7 @@ fn value(
     field: &Field,
     array: &dyn Array,
     i: usize,
+    binary: Binary<'_>,
     text_bytes: &mut usize,
 ) -> Result<Value, String> {
     *text_bytes += 2;
@@ -193,14 +202,17 @@ fn value(
         return Ok(Value::Null);
     }
     let mut text = |text: &str| {
-        *text_bytes += text.len();
+        *text_bytes += counted_bytes(text);
         check_text_bytes(*text_bytes)?;
         let is_json = field.extension_type_name() == Some("arrow.json");
         Ok::<Value, String>(if is_json { json::stored(text) } else { text.into() })
     };
     let list = |item: &Field, items: ArrayRef, text_bytes: &mut usize| {
-        (0..items.len()).map(|i| value(item, &items, i, text_bytes)).collect::<Result<Value, _>>()
+        (0..items.len())
+            .map(|i| value(item, &items, i, binary, text_bytes))
+            .collect::<Result<Value, _>>()
     };
+    let image = |bytes: &[u8]| binary.cell(bytes).unwrap_or_else(|| unsupported(array.data_type()));
     Ok(match array.data_type() {
         DataType::Null => Value::Null,
         DataType::Boolean => array.as_boolean().value(i).into(),
@@ -218,6 +230,9 @@ fn value(
         DataType::Utf8 => text(array.as_string::<i32>().value(i))?,
         DataType::LargeUtf8 => text(array.as_string::<i64>().value(i))?,
         DataType::Utf8View => text(array.as_string_view().value(i))?,
+        DataType::Binary => image(array.as_binary::<i32>().value(i)),
+        DataType::LargeBinary => image(array.as_binary::<i64>().value(i)),
+        DataType::BinaryView => image(array.as_binary_view().value(i)),
         DataType::List(item) => list(item, array.as_list::<i32>().value(i), text_bytes)?,
         DataType::LargeList(item) => list(item, array.as_list::<i64>().value(i), text_bytes)?,
         DataType::FixedSizeList(item, _) => {
@@ -225,13 +240,14 @@ fn value(
         }
         // The schema gives each object the keys of all others, with null values.
         DataType::Struct(fields) => {
-            let mut object = object(fields, array.as_struct().columns(), i, text_bytes)?;
+            let meanings = Vec::from_iter(fields.iter().map(|field| binary.of_key(field.name())));
+            let mut object = object(fields, array.as_struct().columns(), i, &meanings, text_bytes)?;
             object.retain(|_, value| !value.is_null());
             object.into()
         }
         _ => downcast_dictionary_array!(
             array => match array.key(i) {
-                Some(key) => value(field, array.values(), key, text_bytes)?,
+                Some(key) => value(field, array.values(), key, binary, text_bytes)?,
                 None => Value::Null,
             },
             other => unsupported(other)

@@ -4,6 +4,7 @@
 use serde_json::{Map, Value};
 
 use super::decompress::UNCHECKED_BYTES_MAX;
+use super::image_cells::DATA_URL;
 use super::{ROW_BYTES_MAX, bytes_of};
 
 /// Largest size of all rows in memory, relative to the file.
@@ -45,10 +46,15 @@ pub(super) fn check_text_bytes(bytes: usize) -> Result<(), String> {
     Ok(())
 }
 
+/// Returns the length that a text counts for. An image has a limit of its own.
+pub(super) fn counted_bytes(text: &str) -> usize {
+    if text.starts_with(DATA_URL) { 0 } else { text.len() }
+}
+
 /// Returns a lower bound of the length of a value as JSON.
 fn text_bytes(value: &Value) -> usize {
     2 + match value {
-        Value::String(text) => text.len(),
+        Value::String(text) => counted_bytes(text),
         Value::Array(items) => items.iter().map(text_bytes).sum(),
         Value::Object(object) => object.values().map(text_bytes).sum(),
         _ => 0,

@@ -3,9 +3,11 @@
 use std::io::{BufRead, Read};
 use std::path::Path;
 
+use fleetune_spec::internal::IMAGE_BYTES_MAX;
 use serde_json::Map;
 
 use super::charset::ADVICE;
+use super::image_cells::DATA_URL;
 use super::{FileRow, Next, ROW_BYTES_MAX, Take, decode, refusal, unreadable};
 use crate::{BasicError, Result};
 
@@ -46,9 +48,12 @@ pub(super) fn rows(
             // Keeps files with millions of empty lines fast.
             1 if bytes[0] == lines.end => continue,
             count if count as u64 > ROW_BYTES_MAX => {
-                let limit = ROW_BYTES_MAX >> 20;
-                let why = format!("line {number}: longer than {limit} MiB; {if_too_long}");
-                return Err(refusal(path, why));
+                let rest = read_past_images(&mut reader, lines.end, &mut bytes);
+                if !rest.map_err(|e| unreadable(path, e))? {
+                    let limit = ROW_BYTES_MAX >> 20;
+                    let why = format!("line {number}: longer than {limit} MiB; {if_too_long}");
+                    return Err(refusal(path, why));
+                }
             }
             _ => {}
         }
@@ -67,6 +72,28 @@ pub(super) fn rows(
         }
     }
     Ok(Next::Row)
+}
+
+/// Reads the rest of a long line, and returns whether only its `data:` URLs make it too long. These may
+/// take twice the limit of an image, which holds one of that size in base64.
+fn read_past_images(
+    reader: &mut impl BufRead,
+    end: u8,
+    line: &mut Vec<u8>,
+) -> std::io::Result<bool> {
+    loop {
+        let urls =
+            line.split(|byte| *byte == b'"').filter(|it| it.starts_with(DATA_URL.as_bytes()));
+        let image_bytes = urls.map(<[u8]>::len).sum::<usize>() as u64;
+        if line.len() as u64 - image_bytes > ROW_BYTES_MAX || image_bytes > 2 * IMAGE_BYTES_MAX {
+            return Ok(false);
+        }
+        if line.last() == Some(&end)
+            || reader.by_ref().take(ROW_BYTES_MAX).read_until(end, line)? == 0
+        {
+            return Ok(true);
+        }
+    }
 }
 
 fn text_of(line: &[u8]) -> Result<&str, String> {

@@ -9,7 +9,8 @@
 //! ```
 //!
 //! The first bytes of a file determine its format. Only CSV and plain text are recognised by the
-//! file name. Cells of tables stay text; `format` decides which of them are lists.
+//! file name. Cells of tables stay text; `format` decides which of them are lists. A reader with
+//! [`options::FileOptions`] replaces the images of each row by content references.
 
 mod arrow;
 pub(crate) mod budget;
@@ -18,6 +19,8 @@ mod csv;
 mod decode;
 pub(crate) mod decompress;
 pub(crate) mod features;
+mod image_cells;
+pub(crate) mod image_columns;
 mod json;
 mod lines;
 pub(crate) mod options;
@@ -39,6 +42,8 @@ use serde_json::{Map, Value};
 
 use self::charset::Survey;
 pub use self::decode::decode_text;
+use self::image_cells::ImageReader;
+use self::image_columns::ImageColumns;
 use self::lines::Lines;
 use self::quoting::Finding;
 use self::spellings::Spellings;
@@ -111,6 +116,10 @@ pub struct RowFiles {
     notes: Vec<String>,
     /// Columns with bytes that are no text. Each gets one warning, however many shards have it.
     binary_columns: BTreeSet<String>,
+    /// Columns whose images become content references. `None` leaves all cells as they are written.
+    pub(crate) images: Option<ImageColumns>,
+    /// Number of the first rows of the next file that are only counted, so no image is opened for them.
+    pub(crate) unopened_rows: u64,
 }
 
 impl RowFiles {
@@ -214,19 +223,29 @@ pub(crate) fn read(
     rules: RowRules,
     take: &mut Take<'_>,
 ) -> Result<Next> {
-    let take = &mut |row: Result<FileRow>| match row {
-        Ok(row) if rules.is_since_third() && row.columns.values().all(is_blank) => Ok(Next::Row),
-        row => take(row),
+    let unopened = std::mem::take(&mut files.unopened_rows);
+    let columns = if rules == RowRules::Current { files.images.clone() } else { None };
+    let images = columns.map(|columns| ImageReader::new(columns, path, unopened));
+    let images = images.as_ref();
+    let take = &mut |row: Result<FileRow>| match (row, images) {
+        (Ok(row), _) if rules.is_since_third() && row.columns.values().all(is_blank) => {
+            Ok(Next::Row)
+        }
+        (Ok(mut row), Some(images)) => {
+            images.resolve(&mut row.columns);
+            take(Ok(row))
+        }
+        (row, _) => take(row),
     };
     let (file, bytes) = file::open(path)?;
     let mut packed = BufReader::with_capacity(HEAD_BYTES, file);
     match peek(&mut packed, path)? {
         [] => Err(refusal(path, "the file is empty, expected rows of JSON, CSV or Parquet")),
         [b'P', b'A', b'R', b'1', ..] => {
-            parquet::rows(files, path, packed.into_inner(), bytes, rules, take)
+            parquet::rows(files, path, packed.into_inner(), bytes, rules, images, take)
         }
         [b'P', b'K', 3, 4, ..] => workbook::rows(files, path, packed, bytes, take),
-        head if arrow::begins(head) => arrow::rows(path, packed, bytes, take),
+        head if arrow::begins(head) => arrow::rows(path, packed, bytes, images, take),
         _ => text_rows(files, path, decompress::reader(packed, path)?, rules, take),
     }
 }

@@ -2,9 +2,10 @@
 
 use fleetune_spec::Recipe;
 use fleetune_spec::internal::{HasKeys, RecipeKeys};
-use fleetune_spec::recipe::DataSettings;
+use fleetune_spec::recipe::{DataSettings, RowLayout};
 
 use super::RowFiles;
+use super::image_columns::ImageColumns;
 use crate::Result;
 
 /// Options for reading files. What they leave open is detected for each file.
@@ -14,18 +15,24 @@ pub struct FileOptions {
     pub encoding: Option<String>,
     /// Whether quotation marks enclose the cells of CSV files.
     pub quoting: Option<bool>,
+    /// Columns with images.
+    pub images: ImageColumns,
 }
 
 impl FileOptions {
     /// Returns the options of a recipe.
     #[must_use]
     pub fn of(keys: &RecipeKeys) -> Self {
-        Self { encoding: keys.dataset_encoding.clone(), quoting: keys.dataset_quoting }
+        Self {
+            encoding: keys.dataset_encoding.clone(),
+            quoting: keys.dataset_quoting,
+            images: ImageColumns::of_keys(keys),
+        }
     }
 
     /// Returns those that the released `settings` can hold.
     pub(crate) fn of_settings(settings: &DataSettings) -> Self {
-        Self { encoding: settings.encoding.clone(), quoting: None }
+        Self { encoding: settings.encoding.clone(), ..Self::default() }
     }
 
     /// Returns those of a validated recipe, whose `data` a program may have changed.
@@ -33,12 +40,19 @@ impl FileOptions {
         Self { encoding: recipe.data.encoding.clone(), ..Self::of(recipe.keys()) }
     }
 
+    /// Returns them for rows that a layout reads, which can be an inherited one.
+    #[must_use]
+    pub fn for_layout(&self, layout: &RowLayout) -> Self {
+        Self { images: ImageColumns::of(layout), ..self.clone() }
+    }
+
     /// Returns a reader that applies them.
     ///
     /// # Errors
     /// As [`RowFiles::new`].
     pub fn reader(&self) -> Result<RowFiles> {
-        Ok(RowFiles { quoting: self.quoting, ..RowFiles::new(self.encoding.as_deref())? })
+        let images = Some(self.images.clone());
+        Ok(RowFiles { quoting: self.quoting, images, ..RowFiles::new(self.encoding.as_deref())? })
     }
 }
 

@@ -254,8 +254,8 @@ impl Dataset {
             unread,
             shortened,
         } = note;
-        let origin =
-            Origin { files: source.sets.concat(), options: source.options.clone(), left_out };
+        let options = source.options.for_layout(&crate::class_codes::layout_of(source.settings));
+        let origin = Origin { files: source.sets.concat(), options, left_out };
         if store.len() > ROWS_MAX {
             let rows = store.len();
             return Err(BasicError::input(format!(

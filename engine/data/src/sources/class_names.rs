@@ -5,6 +5,7 @@ use std::path::Path;
 use serde_json::Value;
 
 use super::card;
+use super::class_folders::has_only_images;
 use super::folder::{DataFolder, text};
 use crate::BasicError;
 pub use crate::rows::features::ClassNames;
@@ -21,6 +22,10 @@ pub fn class_names<F: DataFolder>(
     config: Option<&str>,
     title: &str,
 ) -> Result<ClassNames, F::Error> {
+    // The table of a folder of images is none of its files, and has names in its cells.
+    if !folder.is_one_split() && has_only_images(folder.names()) {
+        return Ok(ClassNames::new());
+    }
     let stored = stored_class_names(&folder.path(name)?)?;
     if !stored.is_empty() {
         return Ok(stored);

@@ -7,9 +7,11 @@
 //! ```
 
 mod card;
+mod class_folders;
 mod class_names;
 pub(crate) mod folder;
 mod formats;
+pub(crate) mod images;
 mod released;
 mod saved;
 mod slice;
@@ -20,6 +22,7 @@ mod subset;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use class_folders::{ClassFolders, has_only_images};
 pub use class_names::{ClassNames, class_names};
 pub use folder::{DataFolder, LocalFolder};
 pub use formats::is_data_file;
@@ -31,6 +34,7 @@ use splits::Splits;
 pub use subset::Subset;
 
 use crate::rows::RowFiles;
+use crate::rows::image_columns::is_image_file;
 use crate::{BasicError, Result};
 
 /// Rows of a data set that are asked for.
@@ -88,6 +92,17 @@ pub fn select_with<F: DataFolder>(
     folder: &mut F,
     request: &Request<'_>,
 ) -> Result<Selection, F::Error> {
+    if !folder.is_one_split() && has_only_images(folder.names()) {
+        return select_tables(reader, &mut ClassFolders::new(folder, request.slices), request);
+    }
+    select_tables(reader, folder, request)
+}
+
+fn select_tables<F: DataFolder>(
+    reader: &mut RowFiles,
+    folder: &mut F,
+    request: &Request<'_>,
+) -> Result<Selection, F::Error> {
     let refuse = |why: String| BasicError::input(format!("{}: {why}", request.title));
     let mut selection = Selection::default();
     let fixed = match folder.is_one_split() {
@@ -118,9 +133,12 @@ pub fn select_with<F: DataFolder>(
     };
     let spec = SplitSpec::parse(&selection.split).map_err(refuse)?;
     splits.check_sum(&spec).map_err(refuse)?;
+    let pictures = Vec::from_iter(folder.names().iter().filter(|it| is_image_file(it)).cloned());
     for part in &spec.parts {
         let names = splits.files(&part.split).map_err(refuse)?;
-        for (name, path) in slice::cut(reader, folder, &names, part, request)? {
+        let mut fetch =
+            |reader: &mut RowFiles, name: &str| images::fetch(reader, folder, name, &pictures);
+        for (name, path) in slice::cut(reader, &mut fetch, &names, part, request)? {
             selection.chosen.push(name);
             selection.files.push(path);
         }

@@ -1,32 +1,38 @@
 //! Slices of splits. The rows of a file that a slice cuts are written to a file of their own, so
-//! that a fleet gets only those.
+//! that a fleet gets only those. Their images are written to packs beside that file.
 
+use std::collections::BTreeMap;
 use std::io::{BufWriter, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 
+use fleetune_images::internal::{Image, pack};
+use fleetune_spec::internal::IMAGE_PACK_ENDING;
 use fleetune_spec::progress;
 use fleetune_spec::recipe::RowLayout;
 
+use super::Request;
 use super::split_spec::Part;
-use super::{DataFolder, Request};
 use crate::class_codes::Recoding;
 use crate::encoding::cache;
 use crate::rows::features::{stored_class_names, with_class_names};
-use crate::rows::{FileRow, Next, RowFiles};
+use crate::rows::image_columns::image_of;
+use crate::rows::options::FileOptions;
+use crate::rows::{FileRow, Next, RowFiles, at};
 use crate::{BasicError, Result};
 
 /// Returns the name and the path of each file with rows of the slice. Files beyond a slice with a
 /// fixed end are not fetched.
-pub(super) fn cut<F: DataFolder>(
+pub(super) fn cut<E: From<BasicError>>(
     reader: &mut RowFiles,
-    folder: &mut F,
+    fetch: &mut impl FnMut(&mut RowFiles, &str) -> Result<PathBuf, E>,
     names: &[String],
     part: &Part,
     request: &Request<'_>,
-) -> Result<Vec<(String, PathBuf)>, F::Error> {
+) -> Result<Vec<(String, PathBuf)>, E> {
     if part.is_whole() {
-        return names.iter().map(|name| Ok((name.clone(), folder.path(name)?))).collect();
+        return names.iter().map(|name| Ok((name.clone(), fetch(reader, name)?))).collect();
     }
     let end = part.fixed_end().unwrap_or(u64::MAX);
     let (mut counted, mut rows) = (Vec::new(), 0);
@@ -34,7 +40,7 @@ pub(super) fn cut<F: DataFolder>(
         if rows >= end {
             break;
         }
-        let path = folder.path(name)?;
+        let path = fetch(reader, name)?;
         // One row beyond the end tells that the file is cut.
         let count = count(reader, &path, (end - rows).saturating_add(1))?;
         counted.push((name, path, rows..rows + count));
@@ -47,7 +53,7 @@ pub(super) fn cut<F: DataFolder>(
             files.push((name.clone(), path));
         } else if !shared.is_empty() {
             let within = shared.start - own.start..shared.end - own.start;
-            files.push((name.clone(), write(reader, &[path], within, None, request.slices)?));
+            files.push((name.clone(), write(reader, &[path], within, None, request.slices)?.path));
         }
     }
     Ok(files)
@@ -55,6 +61,7 @@ pub(super) fn cut<F: DataFolder>(
 
 fn count(reader: &mut RowFiles, path: &Path, rows_max: u64) -> Result<u64> {
     let mut count = 0;
+    reader.unopened_rows = u64::MAX;
     reader.for_each_row(path, |_| {
         count += 1;
         progress::advance();
@@ -78,29 +85,38 @@ pub fn joined(files: &[PathBuf], folder: &Path) -> Result<PathBuf> {
 pub fn joined_with(reader: &mut RowFiles, files: &[PathBuf], folder: &Path) -> Result<PathBuf> {
     match files {
         [file] => Ok(file.clone()),
-        files => write(reader, files, 0..u64::MAX, None, folder),
+        files => write(reader, files, 0..u64::MAX, None, folder).map(|copy| copy.path),
     }
 }
 
 /// Returns a copy in `folder` whose classes have the codes of the training with `layout`.
 pub(crate) fn recoded(path: &Path, layout: &RowLayout, folder: &Path) -> Result<PathBuf> {
-    write(&mut RowFiles::default(), &[path.to_owned()], 0..u64::MAX, Some(layout), folder)
+    let mut reader = FileOptions::default().for_layout(layout).reader()?;
+    Ok(write(&mut reader, &[path.to_owned()], 0..u64::MAX, Some(layout), folder)?.path)
+}
+
+/// Files of a copy of rows.
+pub(super) struct Written {
+    pub(super) path: PathBuf,
+    pub(super) packs: Vec<PathBuf>,
+    /// Error of the first row with an image that cannot be used. Its cell in the copy has it too.
+    pub(super) fault: Option<BasicError>,
 }
 
 /// Writes a range of the rows of `sources` as JSON Lines, each with its place in its file. The same
 /// rows give the same name. Classes get the codes of a `trained` layout, or else keep the codes and
 /// the names of the first source that stores any.
-fn write(
+pub(super) fn write(
     reader: &mut RowFiles,
     sources: &[PathBuf],
     range: Range<u64>,
     trained: Option<&RowLayout>,
     folder: &Path,
-) -> Result<PathBuf> {
+) -> Result<Written> {
     let io = |error| BasicError::io(folder, error);
     std::fs::create_dir_all(folder).map_err(io)?;
     let mut file = BufWriter::new(tempfile::NamedTempFile::new_in(folder).map_err(io)?);
-    let (mut hasher, mut row) = (blake3::Hasher::new(), 0);
+    let (mut hasher, mut row) = (blake3::Hasher::new(), 0_u64);
     let name_of =
         |path: &PathBuf| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let mut own = RowLayout::default();
@@ -109,12 +125,22 @@ fn write(
         own.class_names = stored.collect::<Result<Vec<_>>>()?.into_iter().find(|it| !it.is_empty());
     }
     let mut unwritten_names = own.class_names.clone();
+    let image_columns = reader.images.clone();
+    let mut images = BTreeMap::new();
+    let mut fault = None;
     for source in sources {
+        reader.unopened_rows = range.start.saturating_sub(row);
         let recoding = Recoding::of(&stored_class_names(source)?, trained.unwrap_or(&own));
         let (full, name) = (source.to_string_lossy(), name_of(source));
         reader.for_each_spelled_row(source, |FileRow { place, mut columns }, spellings| {
             if range.contains(&row) {
                 recoding.apply(&mut columns);
+                for cell in image_columns.iter().flat_map(|it| it.cells(&columns)) {
+                    match image_of(cell) {
+                        Ok(image) => _ = images.insert(image.hash(), image),
+                        Err(why) => _ = fault.get_or_insert_with(|| at(&place, why)),
+                    }
+                }
                 let place = place.replacen(&*full, &name, 1);
                 let line = FileRow { place, columns }.into_json_line(&spellings);
                 let line = with_class_names(line, &unwritten_names.take().unwrap_or_default());
@@ -131,6 +157,35 @@ fn write(
     let path = folder.join(format!("{stem}-{}.jsonl", &hasher.finalize().to_hex()[..32]));
     let file = file.into_inner().map_err(|error| io(error.into_error()))?;
     file.persist(&path).map_err(|error| io(error.error))?;
-    cache::trim(folder, &path);
-    Ok(path)
+    if images.is_empty() {
+        cache::trim(folder, &path);
+    } else {
+        // The packs of one command may exceed the folder's limit, and must not displace each other.
+        static TRIMMED: Once = Once::new();
+        TRIMMED.call_once(|| cache::trim(folder, &path));
+    }
+    let packs = write_packs(&path, images.into_values().collect())?;
+    Ok(Written { path, packs, fault })
+}
+
+/// Writes the packs beside the rows at `path`, whose name covers their content.
+fn write_packs(path: &Path, images: Vec<Image>) -> Result<Vec<PathBuf>> {
+    let mut packs = Vec::new();
+    let groups = if images.is_empty() { Vec::new() } else { pack::group(images) };
+    for (index, group) in groups.iter().enumerate() {
+        let to = path.with_extension(format!("{index}.{IMAGE_PACK_ENDING}"));
+        let io = |error| BasicError::io(&to, error);
+        if to.exists() {
+            cache::touch(&to);
+        } else {
+            let new = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path));
+            let mut file = BufWriter::new(new.map_err(io)?);
+            pack::write(group, &mut file).map_err(BasicError::Input)?;
+            let file = file.into_inner().map_err(|error| io(error.into_error()))?;
+            file.persist(&to).map_err(|error| io(error.error))?;
+        }
+        progress::advance();
+        packs.push(to);
+    }
+    Ok(packs)
 }

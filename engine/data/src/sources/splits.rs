@@ -152,6 +152,11 @@ pub(super) fn is_visible(name: &str) -> bool {
         && parts.all(|folder| !folder.starts_with('.') && !folder.starts_with("__"))
 }
 
+/// Returns whether a folder has the bare name of a split, in any letter case.
+pub(super) fn is_split_name(folder: &str) -> bool {
+    KEYWORDS.iter().copied().flatten().any(|word| folder.eq_ignore_ascii_case(word))
+}
+
 /// Returns the split of `data/SPLIT-00000-of-00002.ENDING`.
 fn split_of_shard(name: &str) -> Option<&str> {
     let file = name.strip_prefix("data/").filter(|file| !file.contains('/'))?;

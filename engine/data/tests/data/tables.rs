@@ -19,7 +19,7 @@ fn read(name: &str, bytes: impl AsRef<[u8]>, quoting: Option<bool>) -> Result<Re
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join(name);
     std::fs::write(&path, bytes).unwrap();
-    let mut reader = FileOptions { encoding: None, quoting }.reader().unwrap();
+    let mut reader = FileOptions { quoting, ..FileOptions::default() }.reader().unwrap();
     let mut rows = Vec::new();
     let end = reader.for_each_row(&path, |row| {
         rows.push(Value::Object(row.columns));

@@ -54,7 +54,8 @@ pub struct EvalOptions {
 /// Returns the options by which the file with the rows is read.
 #[must_use]
 pub fn file_options(options: &EvalOptions) -> FileOptions {
-    FileOptions { encoding: options.encoding.clone(), quoting: options.quoting }
+    let own = options.recipe.as_ref().map(|it| FileOptions::of(it.keys())).unwrap_or_default();
+    FileOptions { encoding: options.encoding.clone(), quoting: options.quoting, ..own }
 }
 
 impl HasScorers for EvalOptions {

@@ -112,8 +112,8 @@ impl TaskSet {
         let mut reader = if has_rewards { rows.for_rewards() } else { rows };
         let of_classes = use_class_names(&mut reader, path)?;
         let limit = options.limit.unwrap_or(usize::MAX);
-        let mut source =
-            Source { path: path.into(), options: file_options(options), limit, drawn: None };
+        let of_file = file_options(options).for_layout(layout_of_reader(&reader));
+        let mut source = Source { path: path.into(), options: of_file, limit, drawn: None };
         if let Some(wanted) = options.sample {
             let mut all = 0;
             let count = |_: Item| {

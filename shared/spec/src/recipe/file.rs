@@ -102,7 +102,7 @@ pub struct RecipeKeys {
     /// Column with plain text. Default `text`.
     pub dataset_text_field: Option<String>,
     /// Columns with other names than the expected ones: `{messages: dialogue}` reads the column
-    /// `dialogue` as `messages`.
+    /// `dialogue` as `messages`. `image` or `images` names the column with images.
     pub dataset_columns: Option<IndexMap<String, String>>,
     /// Keys of messages with other names than the expected ones: `{role: speaker, content: text}`.
     pub message_property_mappings: Option<IndexMap<String, String>>,

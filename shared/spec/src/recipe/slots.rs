@@ -18,6 +18,16 @@ pub(crate) const TASKS: &str = "tasks";
 /// that level has the file too, even without a scorer.
 pub const EVAL_SCORERS_FILE: &str = "eval_scorers.json";
 
+/// Ending of a pack with the images of the rows beside it. A pack belongs to the files of its folder
+/// whose names begin with its own up to the first dot, and has their slot.
+pub const IMAGE_PACK_ENDING: &str = "imagepack";
+
+/// Returns whether a data file has images, and no rows.
+#[must_use]
+pub fn is_image_pack(name: &str) -> bool {
+    name.rsplit_once('.').is_some_and(|(_, ending)| ending == IMAGE_PACK_ENDING)
+}
+
 /// Limit of set numbers, because an input name can contain any number.
 const SETS_MAX: usize = 1 << 10;
 

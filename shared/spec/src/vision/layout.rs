@@ -50,7 +50,10 @@ impl ImageLayout {
     /// Returns the columns and rows of the patches of `view`.
     #[must_use]
     pub fn patch_grid(&self, view: &View) -> Size {
-        Size { width: view.size.width / self.patch_size, height: view.size.height / self.patch_size }
+        Size {
+            width: view.size.width / self.patch_size,
+            height: view.size.height / self.patch_size,
+        }
     }
 
     /// Returns the columns and rows of the tokens of `view`.

@@ -379,8 +379,12 @@ impl<'a> Planner<'a, '_> {
         };
         let (work, kind, outlines) = match &stage.eval {
             Some(rows) => {
-                let options =
-                    FileOptions { encoding: stage.encoding.clone(), quoting: stage.quoting };
+                let options = FileOptions {
+                    encoding: stage.encoding.clone(),
+                    quoting: stage.quoting,
+                    ..FileOptions::default()
+                }
+                .for_layout(&parent.prompting.layout);
                 let rows = data.held_out(rows, &options)?;
                 (
                     Work::Eval(self.evaluation(parent, &rows, &mut files)?),

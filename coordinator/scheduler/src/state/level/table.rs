@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use fleetune_shared::JobSpec;
-use fleetune_shared::internal::{HasKeys, SetFilter, python_part};
+use fleetune_shared::internal::{HasKeys, SetFilter, is_image_pack, python_part};
 use fleetune_shared::recipe::keys::Key;
 
 /// Everything that a version reads beyond the previous level.
@@ -102,6 +102,9 @@ pub(super) const LEVELS: &[Level] = &[
             // As a word, it may also be a column or a name.
             "recipe.rewards.files",
             "snapshot.repairs",
+            // As words, they may also be the columns that other names are read from.
+            "recipe.dataset_columns.image",
+            "recipe.dataset_columns.images",
             // Older agents would take it for the rows.
             "spec.inputs=eval_scorers.json",
         ],
@@ -146,6 +149,12 @@ pub(super) const FOR_AGENTS: &[AgentRule] = &[
         level: 3,
         name: "recipe.inputs=modules or files of a Python function",
         applies: |job| job.inputs.iter().any(|input| python_part(input).is_some()),
+    },
+    // Older agents would take a pack for rows.
+    AgentRule {
+        level: 3,
+        name: "recipe.inputs=rows with images",
+        applies: |job| job.inputs.iter().any(|input| is_image_pack(input.file.name.as_str())),
     },
     AgentRule {
         level: 3,

@@ -138,7 +138,7 @@ fn paths(
 }
 
 /// Columns that `dataset_columns` can rename.
-const COLUMNS: [&str; 15] = [
+const COLUMNS: [&str; 17] = [
     "messages",
     "conversations",
     "prompt",
@@ -154,6 +154,8 @@ const COLUMNS: [&str; 15] = [
     "tools",
     "input_ids",
     "labels",
+    "image",
+    "images",
 ];
 const MESSAGE_KEYS: [&str; 4] = ["role", "content", "tool_calls", "reasoning_content"];
 const ROLES: [&str; 4] = ["system", "user", "assistant", "tool"];

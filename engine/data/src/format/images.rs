@@ -1,0 +1,136 @@
+//! Images of a row, and their place in its samples.
+
+use fleetune_images::internal::Image;
+use fleetune_spec::Notice;
+use serde_json::{Map, Value, json};
+
+use super::columns::Columns;
+use super::{Sample, chats};
+use crate::chat::conversation::{Message, Role};
+use crate::chat::question::Question;
+use crate::column_names::Trait;
+use crate::rows::image_columns::{ImageColumns, image_of, items};
+
+type Row = Map<String, Value>;
+
+/// Question of a row that has images and no prompt. Saved results rely on these words.
+const QUESTION: &str = "What does the image show?";
+
+/// Images of a row.
+#[derive(Debug, Default)]
+pub(super) struct RowImages {
+    /// Column that has them, as the file names it.
+    pub(super) column: Option<String>,
+    /// Images of that column.
+    listed: Vec<Image>,
+    /// Whether there are any, there or in the parts of messages.
+    pub(super) has_any: bool,
+}
+
+impl RowImages {
+    /// Finds them in a row as its file has it.
+    pub(super) fn of(row: &Row, columns: &ImageColumns) -> Result<Self, String> {
+        let own = columns.in_messages(row).into_iter().map(image_of).collect::<Result<Vec<_>, _>>();
+        let own = own.map_err(|why| format!("an image in the messages: {why}"))?;
+        let column = columns.of_row(row).cloned();
+        let mut listed = Vec::new();
+        if let Some(name) = &column {
+            let all = items(&row[name]).iter().map(image_of).collect::<Result<Vec<_>, _>>();
+            listed = all.map_err(|why| format!("the image in column `{name}`: {why}"))?;
+        }
+        let has_any = !own.is_empty() || !listed.is_empty();
+        Ok(Self { column, listed, has_any })
+    }
+
+    /// Puts them into a sample. A text prompt becomes a user's message, as in TRL.
+    pub(super) fn place(&self, sample: &mut Sample, columns: &Columns<'_>) -> Result<(), String> {
+        if self.has_any {
+            let asked =
+                |text: &str| chats::with_system(columns, vec![Message::new(Role::User, text)]);
+            *sample = match &*sample {
+                Sample::Text { prompt, completion } => {
+                    let mut messages = asked(prompt)?;
+                    let completion_from = Some(messages.len());
+                    messages.push(Message::new(Role::Assistant, completion));
+                    let conversation = chats::conversation(messages, columns)?;
+                    Sample::Chat { conversation, completion_from }
+                }
+                Sample::Prompt(Question::Text(prompt)) => {
+                    Sample::Prompt(Question::Chat(chats::conversation(asked(prompt)?, columns)?))
+                }
+                chat @ (Sample::Chat { .. } | Sample::Prompt(Question::Chat(_))) => chat.clone(),
+                Sample::Tokens(_) => {
+                    return Err("the row has images and token ids; give its text instead".into());
+                }
+                _ => {
+                    return Err(
+                        "the row has images and bare text, which has no place for them; to \
+                                learn the text as their description, set `dataset_columns: \
+                                {output: text}`"
+                            .into(),
+                    );
+                }
+            };
+        }
+        match sample {
+            Sample::Chat { conversation, .. } | Sample::Prompt(Question::Chat(conversation)) => {
+                conversation.place_images(self.listed.clone())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns a message as a row has it: its images are parts with their content references.
+pub(super) fn written(message: &Message) -> Value {
+    let mut value = Value::from(message.value.clone());
+    if message.images.is_empty() {
+        return value;
+    }
+    let mut images = message.images.iter().filter_map(|part| part.image.as_ref());
+    let mut parts = Vec::new();
+    for text in message.texts_around_images() {
+        if !text.is_empty() {
+            parts.push(json!({"type": "text", "text": text}));
+        }
+        parts.extend(images.next().map(|it| json!({"type": "image", "image": it.to_cell(None)})));
+    }
+    value["content"] = parts.into();
+    value
+}
+
+/// Returns whether a row with standard names has a column that asks.
+pub(super) fn has_prompt(row: &Row, text_field: &str) -> bool {
+    let has = |name: &str| row.get(name).is_some_and(|cell| !cell.is_null());
+    // The answers of a pair can contain their prompt.
+    Trait::Prompt.columns().any(|name| name != "input" && has(name))
+        || has(text_field)
+        || row.get("chosen").is_some_and(Value::is_array)
+}
+
+/// Gives a row the question about its images, and returns the note that says so.
+pub(super) fn add_question(row: &mut Row) -> Notice {
+    row.insert("instruction".into(), QUESTION.into());
+    Notice::note(format!(
+        "rows with an image and no prompt are asked \"{QUESTION}\"; `prompt_template` sets another \
+         question"
+    ))
+}
+
+/// Makes the `completion` or else the `label` of a row with such a question its answer.
+pub(super) fn name_answer(row: &mut Row) {
+    if ["output", "answer", "chosen"].iter().any(|name| row.contains_key(*name)) {
+        return;
+    }
+    let answer = row.shift_remove("completion").or_else(|| row.shift_remove("label"));
+    row.extend(answer.map(|answer| ("output".into(), answer)));
+}
+
+/// Returns a warning if a template leaves out a column that looks like images.
+pub(super) fn unshown_warning(row: &Row, columns: &ImageColumns) -> Option<Notice> {
+    let name = columns.passed_over(row)?;
+    Some(Notice::warning(format!(
+        "the model does not see the images of column `{name}` beside `prompt_template`; to show \
+         them, set `dataset_columns: {{image: {name}}}`"
+    )))
+}

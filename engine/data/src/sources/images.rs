@@ -1,0 +1,126 @@
+//! Files whose rows have images, and the form in which a job gets them: a copy of the rows with content
+//! references, and packs with the images beside it.
+
+use std::path::{Path, PathBuf};
+
+use fleetune_spec::internal::prompting_of_recipe;
+use fleetune_spec::{BlobHash, Recipe, progress};
+use serde_json::Value;
+
+use super::folder::DataFolder;
+use super::slice;
+use crate::chat::tokenizer::saved_prompting;
+use crate::compat::RowRules;
+use crate::encoding::scan::Extent;
+use crate::rows::image_columns::ImageColumns;
+use crate::rows::options::FileOptions;
+use crate::rows::{self, Next, RowFiles};
+use crate::{BasicError, Result};
+
+/// Returns the options by which a run reads its files, with the layout that it inherits from the
+/// folders of its model and its adapter.
+///
+/// # Errors
+/// If one of them has a damaged prompt format.
+pub fn options_of_run(
+    recipe: &Recipe,
+    model: &Path,
+    adapter: Option<&Path>,
+) -> Result<FileOptions> {
+    let mut prompting = prompting_of_recipe(recipe);
+    for folder in adapter.into_iter().chain([model]).filter(|it| it.is_dir()) {
+        prompting = prompting.over(&saved_prompting(folder)?);
+    }
+    Ok(FileOptions {
+        images: ImageColumns::of(&prompting.layout),
+        ..FileOptions::of_recipe(recipe)
+    })
+}
+
+/// Returns whether a row of a file has an image, and opens none. A large file is read beyond its first
+/// rows only if these have a column for images.
+///
+/// # Errors
+/// If the file cannot be opened.
+pub fn file_has_images(path: &Path, options: &FileOptions) -> Result<bool> {
+    has_images(&mut options.reader()?, path)
+}
+
+fn has_images(reader: &mut RowFiles, path: &Path) -> Result<bool> {
+    let Some(columns) = reader.images.clone() else { return Ok(false) };
+    let mut rows_max = Extent::FirstRows.rows_max([&path.to_owned()])?;
+    let (mut count, mut has_any) = (0, false);
+    reader.unopened_rows = u64::MAX;
+    let read = rows::read(reader, path, RowRules::Current, &mut |row| {
+        count += 1;
+        if let Ok(row) = row {
+            has_any = !columns.cells(&row.columns).is_empty();
+            if columns.are_expected(&row.columns) {
+                rows_max = None;
+            }
+        }
+        Ok(if has_any || rows_max == Some(count) { Next::Stop } else { Next::Row })
+    });
+    match read {
+        // Whoever uses the rows comes to the same defect, and reports it with all others.
+        Ok(_) | Err(BasicError::Input(_)) => Ok(has_any),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the files that a job gets for a file of rows: the file itself, or, if it has images, a copy
+/// in `folder` followed by its packs. They must keep their names, and stay in one folder.
+///
+/// # Errors
+/// With the first row whose image cannot be used.
+pub fn files_for_job(path: &Path, options: &FileOptions, folder: &Path) -> Result<Vec<PathBuf>> {
+    if !file_has_images(path, options)? {
+        return Ok(vec![path.to_owned()]);
+    }
+    let copy = slice::write(&mut options.reader()?, &[path.to_owned()], 0..u64::MAX, None, folder)?;
+    match copy.fault {
+        Some(error) => Err(error),
+        None => Ok([vec![copy.path], copy.packs].concat()),
+    }
+}
+
+/// Returns a hash of the rows of a file and of the content of their images; `None` if it has no image.
+/// It is the same for the copy of [`files_for_job`].
+///
+/// # Errors
+/// If a row cannot be read.
+pub fn hash_with_images(path: &Path, options: &FileOptions) -> Result<Option<BlobHash>> {
+    if !file_has_images(path, options)? {
+        return Ok(None);
+    }
+    let mut hasher = blake3::Hasher::new();
+    options.reader()?.for_each_row(path, |row| {
+        hasher.update(Value::from(row.columns).to_string().as_bytes());
+        progress::advance();
+        Ok(Next::Row)
+    })?;
+    Ok(Some(BlobHash(*hasher.finalize().as_bytes())))
+}
+
+/// Fetches the file of rows `name`. If it has images, also fetches the `images` in its folder and below.
+pub(super) fn fetch<F: DataFolder>(
+    reader: &mut RowFiles,
+    folder: &mut F,
+    name: &str,
+    images: &[String],
+) -> Result<PathBuf, F::Error> {
+    let path = folder.path(name)?;
+    let prefix = &name[..name.rfind('/').map_or(0, |at| at + 1)];
+    let is_missing = |image: &&String| {
+        let within = image.strip_prefix(prefix);
+        within.is_some_and(|it| !path.with_file_name(it).exists())
+    };
+    let missing = Vec::from_iter(images.iter().filter(is_missing));
+    if !missing.is_empty() && has_images(reader, &path)? {
+        for image in missing {
+            folder.path(image)?;
+            progress::advance();
+        }
+    }
+    Ok(path)
+}
