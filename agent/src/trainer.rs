@@ -75,6 +75,10 @@ pub fn run_child(order_file: &Path) -> ExitCode {
     }
     // If memory runs out, the kernel should kill the trainer and not its agent.
     let _ = fs::write("/proc/self/oom_score_adj", "500");
+    if order.folders.is_some() {
+        // Also without Landlock, the rows of a job reach only the images of its packs.
+        fleetune_images::internal::known::confine();
+    }
     let uses_gpu = !matches!(order.work, OrderedWork::Preflight { .. });
     match order.folders.as_deref().map(|it| isolate(order.inputs.as_deref(), it, uses_gpu)) {
         None | Some(Ok(Some(_))) => {}

@@ -11,7 +11,7 @@ use fleetune_data::{
     is_data_file, joined_with, released_files, select_with, temporary_slices,
 };
 use fleetune_hub::{HubError, Kind, Name, Snapshot};
-use fleetune_shared::internal::HasKeys;
+use fleetune_shared::internal::{HasKeys, is_image_pack, pack_beside_generated_rows};
 use fleetune_shared::recipe::{EvalTasks, HeldOut};
 use fleetune_shared::{DataFiles, Notice, Recipe};
 
@@ -97,7 +97,16 @@ impl DataSets {
                 "wait for it, or fetch those with `fleetune generate --job {id} --out FILE`"
             )));
         }
-        self.generated.insert(name.into(), fetch_weights(&client, rows, &self.output).await?);
+        let inputs = rows.job.inputs.iter().map(|input| input.file.clone());
+        let packs = Vec::from_iter(inputs.filter(|file| is_image_pack(file.name.as_str())));
+        let folder = fetch_weights(&client, rows, &self.output).await?;
+        for pack in packs {
+            let path = folder.join(pack_beside_generated_rows(pack.blob));
+            if !path.is_file() {
+                Box::pin(client.download(pack.blob, pack.bytes, &path, |_, _| {})).await?;
+            }
+        }
+        self.generated.insert(name.into(), folder);
         Ok(())
     }
 
@@ -210,8 +219,11 @@ impl DataSets {
         let mut folder = LocalFolder::open(&path)?;
         let mut files = Vec::new();
         for name in trained.left_out.into_iter().filter(|name| is_for_tests(name)) {
-            let path = folder.path(&name)?;
-            files.push((name, path));
+            // The table of a folder of images is none of its files.
+            if folder.names().contains(&name) {
+                let path = folder.path(&name)?;
+                files.push((name, path));
+            }
         }
         Ok(files)
     }
@@ -364,7 +376,7 @@ fn is_for_tests(name: &str) -> bool {
         .any(|it| ["test", "testing"].contains(&it))
 }
 
-fn slices_folder() -> PathBuf {
+pub(super) fn slices_folder() -> PathBuf {
     cache_folder("slices").unwrap_or_else(|_| temporary_slices())
 }
 

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_data::format_files_in;
+use fleetune_data::internal::FileOptions;
 use fleetune_hub::RemoteFile;
 use fleetune_rewards::internal::PythonProject;
 use fleetune_shared::internal::{HasScorers, TRAINED_PROMPTS_FILE, name_of_python_part};
@@ -13,6 +14,7 @@ use fleetune_shared::{
 use serde_json::{Value, json};
 
 use super::hub_model::ModelSource;
+use super::packed_rows::packed_rows;
 use crate::Failure;
 
 /// Place of a file's contents.
@@ -105,23 +107,36 @@ impl InputFile {
         path.is_file().then(|| Self::new(role, path, None))
     }
 
-    /// Returns the files of a slot with rows or tasks, in reading order.
-    pub(super) fn of_data(data: &DataFiles, slot: &InputSlot) -> Result<Vec<Self>, Failure> {
+    /// Returns the files of a slot with rows or tasks, in reading order. With `for_job`, rows with images
+    /// are read by these options and packed.
+    pub(super) fn of_data(
+        data: &DataFiles,
+        slot: &InputSlot,
+        for_job: Option<&FileOptions>,
+    ) -> Result<Vec<Self>, Failure> {
         let (set, paths) = match slot {
             InputSlot::Tasks => (None, data.tasks.as_slice()),
             InputSlot::HeldOut => (None, &data.held_out[..]),
             _ => (Some(slot.set()), &data.sets[slot.set()][..]),
         };
         let is_numbered = data.iter().count() > 1 || !data.held_out.is_empty();
-        let file = |(index, path): (usize, &PathBuf)| {
+        let file = |index: usize, path: &Path| {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             let name = match slot {
                 InputSlot::Tasks => Some(DataFiles::name_of_tasks(&name)),
                 _ => is_numbered.then(|| DataFiles::name_of(set, index, &name)),
             };
-            Self::new(InputRole::Data, path.clone(), name)
+            Self::new(InputRole::Data, path.to_owned(), name)
         };
-        paths.iter().enumerate().map(file).collect()
+        let mut files = Vec::new();
+        for (index, path) in paths.iter().enumerate() {
+            let sent =
+                for_job.map_or_else(|| Ok(vec![path.clone()]), |it| packed_rows(path, it))?;
+            for path in sent {
+                files.push(file(index, &path)?);
+            }
+        }
+        Ok(files)
     }
 
     /// Returns the files of an adapter to start from, with its format.

@@ -20,6 +20,7 @@ mod inputs;
 mod judges;
 mod known_hashes;
 mod names;
+mod packed_rows;
 mod pinned;
 mod prompting;
 mod resolved;
@@ -43,6 +44,7 @@ pub(crate) use judges::{judges_of, pin_judges, pinned_scorers, served_models};
 pub(crate) use names::{
     adapter_path, fetch_adapter, fetch_weights, local_path, named_path, result_in,
 };
+pub(crate) use packed_rows::packed_rows;
 pub(crate) use pinned::pin_references;
 pub(crate) use resolved::ResolvedRecipe;
 pub(crate) use reward_models::{ON_SAME_BASE, RewardModels, WITH_TASK_REWARD};

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use fleetune_data::internal::{FileOptions, options_of_run};
 use fleetune_estimate::Sizer;
 use fleetune_rewards::PythonFile;
 use fleetune_rewards::internal::PythonProject;
@@ -204,17 +205,27 @@ impl ResolvedRecipe {
         })
     }
 
-    /// Returns the files that the run reads, without those that stages will provide.
+    /// Returns the files that the run reads as a job, without those that stages will provide.
     pub(crate) fn inputs(&self) -> Result<Vec<InputFile>, Failure> {
+        let options = options_of_run(&self.recipe, &self.model.path, self.init_adapter.as_deref())?;
+        self.files(Some(&options))
+    }
+
+    /// Returns the files of [`Self::inputs`], or without `for_job` the rows as they are on this machine.
+    fn files(&self, for_job: Option<&FileOptions>) -> Result<Vec<InputFile>, Failure> {
         let mut files =
             Vec::from_iter(self.kept.iter().map(|it| InputFile::stored(it.role, &it.file)));
         for slot in &self.local_slots {
-            files.extend(self.local_files(slot)?);
+            files.extend(self.local_files(slot, for_job)?);
         }
         Ok(files)
     }
 
-    fn local_files(&self, slot: &InputSlot) -> Result<Vec<InputFile>, Failure> {
+    fn local_files(
+        &self,
+        slot: &InputSlot,
+        for_job: Option<&FileOptions>,
+    ) -> Result<Vec<InputFile>, Failure> {
         let named = |path: Option<&PathBuf>| path.expect("a recipe names its slots").clone();
         match slot {
             InputSlot::Model => InputFile::of_model(&self.model),
@@ -223,7 +234,7 @@ impl ResolvedRecipe {
                 Ok(vec![InputFile::new(InputRole::Model, named(self.template.as_ref()), name)?])
             }
             InputSlot::Training(_) | InputSlot::HeldOut | InputSlot::Tasks => {
-                InputFile::of_data(&self.data, slot)
+                InputFile::of_data(&self.data, slot, for_job)
             }
             InputSlot::Adapter => InputFile::of_adapter(&named(self.init_adapter.as_ref())),
             InputSlot::RewardModel(name) => {
@@ -242,7 +253,7 @@ impl ResolvedRecipe {
     /// commit needs no other identity, so its weights are left out.
     pub(crate) fn hashed_inputs(&self) -> Result<Vec<Input>, Failure> {
         let (known, mut inputs) = (KnownHashes(cache_folder("hashes").ok()), Vec::new());
-        for file in self.inputs()? {
+        for file in self.files(None)? {
             let mut input = file.input();
             if file.role == InputRole::Model
                 && self.model.commit.is_some()

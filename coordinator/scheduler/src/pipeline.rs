@@ -1,6 +1,11 @@
 //! Decisions of the leader about pipelines, and views of them.
 
-use fleetune_shared::internal::{HasKind, JobInputs, RecipeKeys, recipe_of_stage, recipe_of_sweep};
+use std::collections::BTreeMap;
+
+use fleetune_shared::internal::{
+    HasKind, JobInputs, RecipeKeys, is_image_pack, pack_beside_generated_rows, recipe_of_stage,
+    recipe_of_sweep,
+};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     Artifact, ArtifactFile, DataFiles, EvalSpec, FileName, Input, InputRole, InputSlot, JobId,
@@ -134,6 +139,7 @@ fn start(state: &State, pipeline: &PipelineSpec, stages: &[Stage], index: usize)
         {
             for slot in stage.slots_with_rows_of(source) {
                 inputs.extend(result_of(job).filter_map(|file| as_data(file, &slot, need.stage)));
+                inputs.extend(image_packs(&job.spec.to_spec().inputs, &slot, need.stage));
             }
             continue;
         }
@@ -181,9 +187,19 @@ fn start(state: &State, pipeline: &PipelineSpec, stages: &[Stage], index: usize)
 
 /// Returns a file of the stage with this index as an input in `slot`, if it has rows.
 fn as_data(file: &ArtifactFile, slot: &InputSlot, stage: u32) -> Option<Input> {
+    in_slot(file, file.name.as_str(), slot, stage).filter(|input| input.file.name.is_rows())
+}
+
+/// Returns the packs among the `inputs` of the stage with this index, beside its rows in `slot`.
+fn image_packs(inputs: &[Input], slot: &InputSlot, stage: u32) -> Vec<Input> {
+    let packs = inputs.iter().map(|it| &it.file).filter(|it| is_image_pack(it.name.as_str()));
+    let named = BTreeMap::from_iter(packs.map(|it| (pack_beside_generated_rows(it.blob), it)));
+    named.iter().filter_map(|(name, file)| in_slot(file, name, slot, stage)).collect()
+}
+
+fn in_slot(file: &ArtifactFile, name: &str, slot: &InputSlot, stage: u32) -> Option<Input> {
     let set = (*slot != InputSlot::HeldOut).then(|| slot.set());
-    let name = DataFiles::name_of(set, stage as usize, file.name.as_str());
-    let name = FileName::try_from(name).ok().filter(FileName::is_rows)?;
+    let name = FileName::try_from(DataFiles::name_of(set, stage as usize, name)).ok()?;
     Some(Input { role: InputRole::Data, file: ArtifactFile { name, ..file.clone() } })
 }
 

@@ -18,7 +18,7 @@ mod job;
 mod label_tests;
 mod measure;
 pub(crate) mod options;
-mod read;
+pub(crate) mod read;
 #[cfg(test)]
 mod recorded;
 mod references;

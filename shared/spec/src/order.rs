@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::recipe::slots::{HELD_OUT, TASKS};
+use crate::recipe::slots::{HELD_OUT, TASKS, is_image_pack};
 use crate::recipe::{FourBit, FourBitType, Quantization};
 use crate::{ByteSize, Device, InputSlot, Recipe};
 
@@ -76,8 +76,12 @@ impl DataFiles {
         format!("{TASKS}/{file}")
     }
 
-    /// Adds the file at `path` to the data set encoded in its input name.
+    /// Adds the file at `path` to the data set encoded in its input name. A pack of images is passed
+    /// over, because the reader of the rows finds it beside them.
     pub fn insert(&mut self, name: &str, path: PathBuf) {
+        if is_image_pack(name) {
+            return;
+        }
         match InputSlot::of_data(name) {
             InputSlot::HeldOut => self.held_out.push(path),
             InputSlot::Tasks => self.tasks = Some(path),

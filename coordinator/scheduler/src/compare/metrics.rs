@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{EVAL_SCORERS_FILE, HasKeys, KnownMetric, is_scorer_metric};
+use fleetune_shared::internal::{
+    EVAL_SCORERS_FILE, HasKeys, KnownMetric, is_image_pack, is_scorer_metric,
+};
 use fleetune_shared::recipe::{Ranking, SweepGoal, eval_metric_name};
 use fleetune_shared::view::{JobPhase, JobView};
 use fleetune_shared::{BlobHash, Input, InputRole, InputSlot};
@@ -189,7 +191,8 @@ pub(super) fn data_names(runs: &[Run]) -> DataNames {
     let mut names = DataNames::new();
     for evaluation in runs.iter().flat_map(scoring) {
         let rows = data(evaluation).filter(|input| matches!(input.slot(), InputSlot::Training(_)));
-        let name = || rows.map(|input| input.file.name.as_str()).collect::<Vec<_>>();
+        let files = rows.map(|input| input.file.name.as_str());
+        let name = || files.filter(|name| !is_image_pack(name)).collect::<Vec<_>>();
         names.entry(contents(evaluation)).or_insert_with(|| name().join("+"));
     }
     let unique = |(blobs, name): (&Vec<BlobHash>, &String)| {

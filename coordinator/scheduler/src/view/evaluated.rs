@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use fleetune_shared::internal::is_image_pack;
 use fleetune_shared::{InputRole, InputSlot, JobId, JobSpec, Work};
 use serde::{Deserialize, Serialize};
 
@@ -22,6 +23,7 @@ impl Evaluated {
         let Work::Eval(eval) = &spec.work else { return None };
         let data = spec.inputs.iter().filter(|input| input.role == InputRole::Data);
         let rows = data.filter(|input| input.slot() != InputSlot::EvalOptions);
+        let rows = rows.filter(|input| !is_image_pack(input.file.name.as_str()));
         let data = rows.map(|input| input.file.name.as_str().to_owned()).collect();
         Some(Self { job: eval.result_of, data })
     }

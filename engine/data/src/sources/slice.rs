@@ -1,7 +1,6 @@
 //! Slices of splits. The rows of a file that a slice cuts are written to a file of their own, so
 //! that a fleet gets only those. Their images are written to packs beside that file.
 
-use std::collections::BTreeMap;
 use std::io::{BufWriter, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -126,7 +125,7 @@ pub(super) fn write(
     }
     let mut unwritten_names = own.class_names.clone();
     let image_columns = reader.images.clone();
-    let mut images = BTreeMap::new();
+    let mut images = Vec::new();
     let mut fault = None;
     for source in sources {
         reader.unopened_rows = range.start.saturating_sub(row);
@@ -137,7 +136,7 @@ pub(super) fn write(
                 recoding.apply(&mut columns);
                 for cell in image_columns.iter().flat_map(|it| it.cells(&columns)) {
                     match image_of(cell) {
-                        Ok(image) => _ = images.insert(image.hash(), image),
+                        Ok(image) => images.push(image),
                         Err(why) => _ = fault.get_or_insert_with(|| at(&place, why)),
                     }
                 }
@@ -164,15 +163,14 @@ pub(super) fn write(
         static TRIMMED: Once = Once::new();
         TRIMMED.call_once(|| cache::trim(folder, &path));
     }
-    let packs = write_packs(&path, images.into_values().collect())?;
+    let packs = write_packs(&path, images)?;
     Ok(Written { path, packs, fault })
 }
 
 /// Writes the packs beside the rows at `path`, whose name covers their content.
 fn write_packs(path: &Path, images: Vec<Image>) -> Result<Vec<PathBuf>> {
     let mut packs = Vec::new();
-    let groups = if images.is_empty() { Vec::new() } else { pack::group(images) };
-    for (index, group) in groups.iter().enumerate() {
+    for (index, group) in pack::group(images).iter().enumerate() {
         let to = path.with_extension(format!("{index}.{IMAGE_PACK_ENDING}"));
         let io = |error| BasicError::io(&to, error);
         if to.exists() {

@@ -88,7 +88,7 @@ fn rows_that_teach_nothing_right_are_refused_by_line() {
         (
             r#"{"messages": [{"role": "user", "content": [{"type": "image"}]}]}"#,
             "",
-            "a part of `content` that is not text",
+            "give one image for each",
         ),
         (r#"{"messages": ["hi"]}"#, "", "`messages[0]` is `\"hi\"`, expected an object"),
         (

@@ -21,6 +21,7 @@ mod prompting;
 mod prompts;
 mod replies;
 mod reserved;
+mod row_images;
 mod saved;
 mod scored;
 mod sets;

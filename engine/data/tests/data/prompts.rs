@@ -155,7 +155,10 @@ fn rows_without_a_prompt_are_refused_by_line() {
         ("{\"prompt\": 3}", "line 1: column `prompt` is `3`, expected text"),
         ("{\"input_ids\": []}", "line 1: `input_ids` is empty"),
         ("{\"input_ids\": [49152]}", "line 1: `input_ids[0]` is `49152`"),
-        ("{\"prompt\": \"a\", \"image\": \"a.png\"}", "line 1: column `image` has an image"),
+        (
+            "{\"prompt\": \"a\", \"image\": \"a.png\"}",
+            "line 1: the image in column `image`: `a.png`",
+        ),
         ("{\"problem\": \"a\"}", "`dataset_columns: {instruction: problem}`"),
     ] {
         let error = load(&bench, "rows.jsonl", text, "").unwrap_err().to_string();

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use fleetune_data::internal::{hash_with_images, options_of_run};
 use fleetune_model::ModelFingerprint;
 use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use fleetune_shared::recipe::keys::{Key, Topic};
@@ -31,20 +32,26 @@ impl Inputs {
     /// Hashes the adapters of an order, and the files of its evaluations.
     pub(crate) fn of(order: &TrainOrder, base: Option<ModelFingerprint>) -> Result<Self> {
         let mut files = BTreeMap::new();
-        let mut add = |slot: InputSlot, paths: &[PathBuf], hash: fn(&Path) -> Result<BlobHash>| {
-            let mut hasher = blake3::Hasher::new();
-            for path in paths {
-                hasher.update(&hash(path)?.0);
-            }
-            if !paths.is_empty() {
-                files.insert(slot.key().into(), BlobHash(*hasher.finalize().as_bytes()));
-            }
-            Ok::<_, EngineError>(())
+        let mut add =
+            |slot: InputSlot, paths: &[PathBuf], hash: &dyn Fn(&Path) -> Result<BlobHash>| {
+                let mut hasher = blake3::Hasher::new();
+                for path in paths {
+                    hasher.update(&hash(path)?.0);
+                }
+                if !paths.is_empty() {
+                    files.insert(slot.key().into(), BlobHash(*hasher.finalize().as_bytes()));
+                }
+                Ok::<_, EngineError>(())
+            };
+        let hash_of_rows = |path: &Path| -> Result<BlobHash> {
+            let options =
+                options_of_run(&order.recipe, &order.model, order.init_adapter.as_deref())?;
+            hash_with_images(path, &options)?.map_or_else(|| hash_of_file(path), Ok)
         };
-        add(InputSlot::HeldOut, &order.data.held_out, hash_of_file)?;
-        add(InputSlot::Tasks, order.data.tasks.as_slice(), hash_of_file)?;
-        add(InputSlot::Adapter, order.init_adapter.as_slice(), hash_of_adapter)?;
-        add(InputSlot::RewardModel(String::new()), &order.reward_models, hash_of_reward_model)?;
+        add(InputSlot::HeldOut, &order.data.held_out, &hash_of_rows)?;
+        add(InputSlot::Tasks, order.data.tasks.as_slice(), &hash_of_rows)?;
+        add(InputSlot::Adapter, order.init_adapter.as_slice(), &hash_of_adapter)?;
+        add(InputSlot::RewardModel(String::new()), &order.reward_models, &hash_of_reward_model)?;
         Ok(Self { files, base })
     }
 

@@ -90,6 +90,12 @@ pub struct TaskSet {
     notes: Vec<String>,
 }
 
+/// Returns the options by which the file of the tasks is read, with the layout of the model's training.
+#[must_use]
+pub fn file_options_of(tasks: &TaskSet) -> &FileOptions {
+    &tasks.source.options
+}
+
 impl TaskSet {
     /// Reads a file for a model whose tokenizer is not at hand, to check it before a job is submitted.
     /// `trained` is the way in which the model was asked in training.

@@ -6,6 +6,7 @@ use std::fmt;
 use super::keys::SlotKind;
 use super::settings::scorer::{HasScorers, python_files};
 use super::{HeldOut, OneOrMany, Online, Recipe, RecipeKeys};
+use crate::BlobHash;
 
 /// Folders of held-out rows and of tasks in the names of data files.
 pub(crate) const HELD_OUT: &str = "eval";
@@ -26,6 +27,13 @@ pub const IMAGE_PACK_ENDING: &str = "imagepack";
 #[must_use]
 pub fn is_image_pack(name: &str) -> bool {
     name.rsplit_once('.').is_some_and(|(_, ending)| ending == IMAGE_PACK_ENDING)
+}
+
+/// Returns the name that a pack of a generation's inputs has beside the rows that it wrote, which refer
+/// to the same images.
+#[must_use]
+pub fn pack_beside_generated_rows(blob: BlobHash) -> String {
+    format!("rows.{blob}.{IMAGE_PACK_ENDING}")
 }
 
 /// Limit of set numbers, because an input name can contain any number.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
+use fleetune_data::internal::FileOptions;
 use fleetune_data::{PROMPTING_FILE, saved_prompting};
 use fleetune_proto::Client;
 use fleetune_scheduler::state::Addition;
@@ -12,7 +13,7 @@ use fleetune_shared::recipe::Prompting;
 use fleetune_shared::{
     Artifact, ArtifactKind, EvalSpec, InputRole, InputSlot, JobSpec, Recipe, Submission, Work,
 };
-use fleetune_train::internal::{limit_notice, own_scorers, set_scorers};
+use fleetune_train::internal::{file_options_of, limit_notice, own_scorers, set_scorers};
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 use serde_json::{Value, json};
 
@@ -25,7 +26,7 @@ use crate::commands::submission::{Submitter, require_success};
 use crate::context::Context;
 use crate::fleet::{JobWeights, Selector, follow};
 use crate::output::Output;
-use crate::recipe::{InputFile, pinned_scorers, recipe_of};
+use crate::recipe::{InputFile, packed_rows, pinned_scorers, recipe_of};
 
 impl Eval {
     /// Submits the evaluation of a job's weights.
@@ -111,6 +112,7 @@ impl Eval {
         }
         let mut files = Vec::from_iter(format.into_iter().chain(data_files(
             &plan.data,
+            file_options_of(&tasks),
             &plan.options,
             scratch,
         )?));
@@ -168,16 +170,19 @@ async fn prompting_of(
     Ok((prompting, file))
 }
 
-/// Returns the scorers and the options, if there are any, and the rows. An older agent takes the first
-/// file that it does not know for the rows, so it fails rather than ignore that file.
+/// Returns the scorers and the options, if there are any, and the rows with their packs of images. An
+/// older agent takes the first file that it does not know for the rows, so it fails rather than ignore that file.
 pub(crate) fn data_files(
     data: &Path,
+    of_file: &FileOptions,
     options: &EvalOptions,
     scratch: &Path,
 ) -> Result<Vec<InputFile>, Failure> {
     let mut files = Vec::new();
     let entries = own_scorers(options).entries();
-    if !entries.is_empty() || has_level_3(options) {
+    let rows = packed_rows(data, of_file)?;
+    let has_packs = rows.len() > 1;
+    if !entries.is_empty() || has_packs || has_level_3(options) {
         files.push(written(InputRole::Data, scratch.join(EVAL_SCORERS_FILE), &json!(entries))?);
     }
     if json!(options) != json!(EvalOptions::default()) {
@@ -186,7 +191,9 @@ pub(crate) fn data_files(
     if let Some(path) = options.template.clone() {
         files.push(InputFile::new(InputRole::Data, path, Some(EvalOptions::TEMPLATE_FILE.into()))?);
     }
-    files.push(InputFile::new(InputRole::Data, data.to_owned(), None)?);
+    for path in rows {
+        files.push(InputFile::new(InputRole::Data, path, None)?);
+    }
     Ok(files)
 }
 
@@ -224,7 +231,7 @@ mod tests {
         let count = |change: &dyn Fn(&mut EvalOptions)| {
             let mut options = EvalOptions::default();
             change(&mut options);
-            data_files(&rows, &options, folder.path()).unwrap().len()
+            data_files(&rows, &FileOptions::default(), &options, folder.path()).unwrap().len()
         };
         let recipe = |key: &str| {
             Recipe::read(&format!("model_name_or_path: m\ndataset_name: d\n{key}")).ok()

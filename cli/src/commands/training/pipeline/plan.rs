@@ -15,7 +15,7 @@ use fleetune_shared::{
     ArtifactKind, Device, EvalOrder, EvalSpec, FileName, InputRole, JobRef, JobSpec, MergeOnto,
     MergeOrder, MergeSpec, Notice, PipelineSpec, StageNeed, StageSpec, StageWork, Work,
 };
-use fleetune_train::internal::set_scorers;
+use fleetune_train::internal::{file_options_of, set_scorers};
 use fleetune_train::preflight::Checked;
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 
@@ -478,12 +478,12 @@ impl<'a> Planner<'a, '_> {
         let Scoring { scorers, folder, max_new_tokens, .. } = self.scoring(&of.scoring)?;
         set_scorers(&mut options, scorers);
         options.reward_folder = folder;
-        let task_tokens =
-            Some(TaskSet::preview(rows, &of.prompting, &options)?.tokens_of_longest());
+        let tasks = TaskSet::preview(rows, &of.prompting, &options)?;
+        let task_tokens = Some(tasks.tokens_of_longest());
         let default = max_new_tokens.unwrap_or(MAX_NEW_TOKENS) as u32;
         let max_new_tokens = self.stage.max_new_tokens.unwrap_or(default);
         let out = new_folder(self.scratch)?;
-        files.extend(data_files(rows, &options, &out)?);
+        files.extend(data_files(rows, file_options_of(&tasks), &options, &out)?);
         files.extend(self.submitter.python_inputs(&options)?);
         let is_adapter = of.kind == ArtifactKind::Adapter;
         let checks = Vec::from_iter(of.outlines.iter().map(|outline| {

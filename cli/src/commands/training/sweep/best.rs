@@ -2,7 +2,7 @@
 
 use clap::Args;
 use fleetune_scheduler::sweep::job_name;
-use fleetune_shared::internal::{RecipeKeys, SweepDetails};
+use fleetune_shared::internal::{RecipeKeys, SweepDetails, is_image_pack};
 use fleetune_shared::recipe::keys::{Fact, Topic};
 use fleetune_shared::recipe::{OneOrMany, SweepStrategy};
 use fleetune_shared::{DataFiles, Input, InputSlot, Submission};
@@ -111,9 +111,12 @@ fn join_eval_dataset(file: &mut RecipeKeys, inputs: &mut Vec<Input>) -> Result<b
     }
     let [sets, added] = [&file.dataset_name, &file.eval_dataset]
         .map(|names| names.as_ref().map_or_else(Vec::new, OneOrMany::to_vec));
-    for (index, mut input) in held_out.into_iter().enumerate() {
+    let mut files = 0_usize;
+    for mut input in held_out {
         let own = input.file.name.as_str().rsplit('/').next().unwrap_or_default();
-        let name = DataFiles::name_of(Some(sets.len()), index, own);
+        // A pack stays in the folder of the rows before it.
+        files += usize::from(!is_image_pack(own));
+        let name = DataFiles::name_of(Some(sets.len()), files.saturating_sub(1), own);
         input.file.name = name.try_into().map_err(|why| Failure::new("input", format!("{why}")))?;
         inputs.push(input);
     }

@@ -1,0 +1,302 @@
+//! The way of images from files to questions, and to the files of a job. Images differ in their widths.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use fleetune_data::internal::{
+    FileOptions, files_for_job, hash_with_images, images_of, layout_of_reader,
+};
+use fleetune_data::{
+    AskedRow, FileRow, LocalFolder, Next, Request, RowReader, Wanted, for_each_row, select_with,
+};
+use fleetune_images::internal::{Image, pack, png};
+use fleetune_spec::internal::vision::Size;
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use serde_json::{Value, json};
+
+use crate::bench::settings;
+
+/// A PNG of one pixel.
+const DATA_URL: &str = "data:image/png;base64,iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAIAAACQd1PeAAAADElEQVR4nGNgZGIGAAAOAAfXb+R4AAAAAElFTkSuQmCC";
+
+struct Folder(tempfile::TempDir);
+
+impl Folder {
+    /// Creates a folder with `1.png` and `2.png`.
+    fn new() -> Self {
+        let folder = Self(tempfile::tempdir().unwrap());
+        folder.draw("1.png", 1);
+        folder.draw("2.png", 2);
+        folder
+    }
+
+    fn file(&self, name: &str, bytes: impl AsRef<[u8]>) -> PathBuf {
+        let path = self.0.path().join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, bytes).unwrap();
+        path
+    }
+
+    fn draw(&self, name: &str, width: usize) -> PathBuf {
+        self.file(name, png(Size { width, height: 1 }, &vec![7; 3 * width]).unwrap())
+    }
+
+    fn ask(&self, row: &Value, keys: &str) -> Result<AskedRow, String> {
+        asked(&self.file("rows.jsonl", row.to_string()), keys).map(|mut all| all.remove(0))
+    }
+
+    /// Returns the files of a split of the subfolder `name`.
+    fn split(&self, name: &str, split: &str) -> Vec<PathBuf> {
+        let wanted = Wanted::Split(split.into());
+        let slices = self.0.path().join("slices");
+        let request = Request { title: name, config: None, wanted: &wanted, slices: &slices };
+        let mut folder = LocalFolder::open(&self.0.path().join(name)).unwrap();
+        let mut reader = FileOptions::default().reader().unwrap();
+        select_with(&mut reader, &mut folder, &request).unwrap().files
+    }
+}
+
+fn rows(path: &Path, options: &FileOptions) -> Vec<FileRow> {
+    let mut all = Vec::new();
+    let take = |row| {
+        all.push(row);
+        Ok(Next::Row)
+    };
+    options.reader().unwrap().for_each_row(path, take).unwrap();
+    all
+}
+
+fn reader(keys: &str) -> (RowReader, FileOptions) {
+    let reader = RowReader::new(&settings(keys).prompting(), true).unwrap();
+    let options = FileOptions::default().for_layout(layout_of_reader(&reader));
+    (reader, options)
+}
+
+fn asked(path: &Path, keys: &str) -> Result<Vec<AskedRow>, String> {
+    let (reader, options) = reader(keys);
+    rows(path, &options).iter().map(|row| reader.read(&row.columns)).collect()
+}
+
+fn widths(row: &AskedRow) -> Vec<usize> {
+    images_of(row.question.as_ref().unwrap()).iter().map(|it| it.size().width).collect()
+}
+
+fn widths_in(path: &Path) -> Vec<Vec<usize>> {
+    asked(path, "").unwrap().iter().map(widths).collect()
+}
+
+fn embedded(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/files/saved").join(name)
+}
+
+fn chat(content: &Value) -> Value {
+    json!([{"role": "user", "content": content}, {"role": "assistant", "content": "Grey."}])
+}
+
+#[test]
+fn each_convention_gives_the_question_its_images() {
+    let folder = Folder::new();
+    let absolute = folder.draw("elsewhere/3.png", 3);
+    let open = chat(&json!([{"type": "image"}, {"type": "text", "text": "What?"}]));
+    let own = |part: Value| json!({"messages": chat(&json!([part]))});
+    let turns =
+        json!([{"from": "human", "value": "<image> or <image>?"}, {"from": "gpt", "value": "No."}]);
+    let template = "prompt_template: 'Q: {{ q }}'\ndataset_columns: {image: photo}";
+    for (row, keys, expected) in [
+        (json!({"messages": open, "images": ["2.png"]}), "", vec![2]),
+        (json!({"messages": open, "Image": {"path": absolute}}), "", vec![3]),
+        (json!({"messages": open, "image": DATA_URL, "image_url": "https://x/a.png"}), "", vec![1]),
+        (json!({"conversations": turns, "images": ["2.png", "1.png"]}), "", vec![2, 1]),
+        (own(json!({"type": "image", "path": "2.png"})), "", vec![2]),
+        (own(json!({"type": "image_url", "image_url": {"url": DATA_URL}})), "", vec![1]),
+        (json!({"instruction": "What?", "output": "Grey.", "image_path": "1.png"}), "", vec![1]),
+        (json!({"prompt": "What?", "completion": "Grey.", "image": "2.png"}), "", vec![2]),
+        (
+            json!({"prompt": "What?", "chosen": "A.", "rejected": "B.", "image": "2.png"}),
+            "",
+            vec![2],
+        ),
+        (
+            json!({"prompt": "What?", "completion": "A.", "label": true, "image": "1.png"}),
+            "",
+            vec![1],
+        ),
+        (json!({"question": "What?", "answer": "Grey.", "image": "2.png"}), "", vec![2]),
+        (json!({"q": "What?", "output": "Grey.", "photo": "2.png"}), template, vec![2]),
+        (json!({"label": "grey", "image": "1.png"}), "prompt_template: Which colour?", vec![1]),
+        (json!({"label": 0, "image": "2.png"}), "id2label: {0: grey}", vec![2]),
+        (json!({"text": "Grey.", "image": "2.png"}), "dataset_columns: {output: text}", vec![2]),
+    ] {
+        let asked = folder.ask(&row, keys).unwrap_or_else(|why| panic!("{row}: {why}"));
+        assert_eq!(widths(&asked), expected, "{row}");
+    }
+    let table = "instruction,output,images\nWhat?,Grey.,\"['2.png', '1.png']\"\nWho?,I.,[]\n";
+    assert_eq!(widths_in(&folder.file("rows.csv", table)), [vec![2, 1], vec![]]);
+}
+
+#[test]
+fn the_images_of_datasets_are_read_from_parquet_and_arrow() {
+    for name in ["images.parquet", "images.feather"] {
+        assert_eq!(widths_in(&embedded(name)), [vec![1], vec![2, 3], vec![4]], "{name}");
+        let mut files = FileOptions::default().reader().unwrap();
+        files.for_each_row(&embedded(name), |_| Ok(Next::Row)).unwrap();
+        assert_eq!(files.into_notes(), [""; 0]);
+    }
+}
+
+#[test]
+fn an_image_that_cannot_be_used_is_named() {
+    let folder = Folder::new();
+    folder.file("notes.png", "no image");
+    let row = |image: &str| json!({"prompt": "What?", "completion": "Grey.", "image": image});
+    for (row, expected) in [
+        (row("absent.png"), "column `image`: `absent.png`"),
+        (row("notes.png"), "column `image`: `notes.png`"),
+        (row("https://example.invalid/1.png"), "no URL is fetched"),
+        (json!({"messages": chat(&json!([{"type": "image", "url": "x.png"}]))}), "`x.png`"),
+        (json!({"text": "Grey.", "image": "1.png"}), "images and bare text"),
+        (json!({"input_ids": [1, 2], "image": "1.png"}), "images and token ids"),
+    ] {
+        let refusal = folder.ask(&row, "").unwrap_err();
+        assert!(refusal.contains(expected), "{row}: {refusal}");
+    }
+    let path = folder.file("late.jsonl", format!("{}\n{}", row("1.png"), row("absent.png")));
+    let refusal = files_for_job(&path, &FileOptions::default(), folder.0.path()).unwrap_err();
+    assert!(refusal.to_string().contains("late.jsonl: line 2: `absent.png`"), "{refusal}");
+}
+
+#[test]
+fn a_column_that_the_recipe_does_not_show_stays_as_it_is_written() {
+    let folder = Folder::new();
+    let row = json!({"q": "What?", "output": "Grey.", "image": "absent.png"});
+    let template = "prompt_template: 'Q: {{ q }}'";
+    for keys in [template, "dataset_columns: {instruction: image}"] {
+        assert_eq!(widths(&folder.ask(&row, keys).unwrap()), [0; 0]);
+        let (path, options) = (folder.0.path().join("rows.jsonl"), reader(keys).1);
+        assert_eq!(json!(rows(&path, &options)[0].columns), row);
+        assert_eq!(files_for_job(&path, &options, folder.0.path()).unwrap(), [path]);
+    }
+    let warnings = folder.ask(&row, template).unwrap().warnings;
+    assert!(warnings[0].to_string().contains("`dataset_columns: {image: image}`"), "{warnings:?}");
+    let as_written = |read: FileRow| {
+        assert_eq!(json!(read.columns), row);
+        Ok(Next::Row)
+    };
+    for_each_row(&folder.0.path().join("rows.jsonl"), as_written).unwrap();
+}
+
+#[test]
+fn a_folder_of_images_is_a_data_set() {
+    let folder = Folder::new();
+    for (name, width) in [("train/cat/a.png", 1), ("train/dog/a.PNG", 2), ("test/dog/b.png", 3)] {
+        folder.draw(&format!("pets/{name}"), width);
+    }
+    folder.file("pets/LICENSE.txt", "Free.");
+    let found = |name, split| {
+        let all = asked(&folder.split(name, split)[0], "").unwrap();
+        Vec::from_iter(
+            all.iter().map(|it| json!([widths(it), it.answer.as_ref().unwrap()["content"]])),
+        )
+    };
+    assert_eq!(found("pets", "train"), [json!([[1], "cat"]), json!([[2], "dog"])]);
+    assert_eq!(found("pets", "train[1:]"), [json!([[2], "dog"])]);
+    assert_eq!(found("pets", "test"), [json!([[3], "dog"])]);
+    let first = asked(&folder.split("pets", "train")[0], "").unwrap().remove(0);
+    assert_eq!(first.question.unwrap().text(), "What does the image show?");
+
+    folder.draw("scans/train/more/a.png", 4);
+    folder.file("scans/train/metadata.csv", "file_name,label\nmore/a.png,bill\n");
+    assert_eq!(found("scans", "train"), [json!([[4], "bill"])]);
+}
+
+#[test]
+fn a_job_gets_the_same_rows_and_packs_with_their_images() {
+    let folder = Folder::new();
+    let image = folder.draw("own.png", 5);
+    let path = folder.file("rows.csv", "prompt,completion,image\nWhat?,Grey.,own.png\n");
+    let options = FileOptions::default();
+    let sent = || files_for_job(&path, &options, &folder.0.path().join("sent")).unwrap();
+    let hash = |path: &Path| hash_with_images(path, &options).unwrap().unwrap();
+    let (first, before) = (sent(), hash(&path));
+    assert_eq!(rows(&first[0], &options)[0].columns, rows(&path, &options)[0].columns);
+    assert_eq!((hash(&first[0]), first.len()), (before, 2));
+    let wanted = Image::of_bytes(fs::read(&image).unwrap()).unwrap().hash();
+    assert!(pack::find(&mut fs::File::open(&first[1]).unwrap(), &wanted).unwrap().is_some());
+    assert_eq!(sent(), first);
+
+    folder.draw("own.png", 6);
+    assert!(sent() != first && hash(&path) != before);
+}
+
+#[test]
+fn a_reference_finds_its_image_only_in_a_pack_of_its_file() {
+    let folder = Folder::new();
+    let image = Image::of_bytes(png(Size { width: 9, height: 1 }, &[99; 27]).unwrap()).unwrap();
+    let row =
+        json!({"prompt": "What?", "completion": "Grey.", "image": image.to_cell(Some("a.png"))});
+    let mut bytes = Vec::new();
+    pack::write(&[image], &mut bytes).unwrap();
+    folder.file("other.0.imagepack", &bytes);
+    assert!(folder.ask(&row, "").unwrap_err().contains("content of the image `a.png`"));
+    folder.file("rows.0.imagepack", &bytes);
+    assert_eq!(widths(&folder.ask(&row, "").unwrap()), [9]);
+}
+
+#[test]
+fn the_prompt_for_rewards_keeps_its_images_in_their_places() {
+    let folder = Folder::new();
+    let row = json!({"messages": chat(&json!("A<image>B")), "image": "2.png"});
+    let first = folder.ask(&row, "").unwrap();
+    let again = json!({"messages": first.prompt, "image": first.columns["image"]});
+    assert_eq!(folder.ask(&again, "").unwrap().question, first.question);
+}
+
+#[test]
+fn a_data_url_does_not_count_for_the_length_of_a_line() {
+    let folder = Folder::new();
+    let long = "A".repeat(17 << 20);
+    let path = folder
+        .file("rows.jsonl", format!("{{\"a\":\"data:image/png;base64,{long}\"}}\n{{\"a\":1}}"));
+    assert_eq!(rows(&path, &FileOptions::default()).len(), 2);
+}
+
+#[test]
+fn an_answer_may_have_the_key_of_an_unreadable_cell() {
+    let row = json!({"instruction": "Check it.", "output": {"unsupported": "Time travel"}});
+    let answer = Folder::new().ask(&row, "").unwrap().answer.unwrap();
+    assert_eq!(answer["content"], r#"{"unsupported": "Time travel"}"#);
+}
+
+fn any_cell() -> impl Strategy<Value = Value> {
+    let texts =
+        vec!["", "1.png", "x.png", "[", "['1.png']", "data:", DATA_URL, "image", "user", "é"];
+    let keys = vec!["type", "image", "url", "path", "bytes", "blake3", "role", "content"];
+    let text = prop::sample::select(texts).prop_map(Value::from);
+    prop_oneof![Just(Value::Null), Just(json!(1)), text].prop_recursive(4, 24, 3, move |inner| {
+        let entries =
+            prop::collection::vec((prop::sample::select(keys.clone()), inner.clone()), 0..3);
+        prop_oneof![
+            prop::collection::vec(inner, 0..3).prop_map(Value::from),
+            entries.prop_map(|all| all.into_iter().collect::<Value>()),
+        ]
+    })
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 128,
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        ..Default::default()
+    })]
+    #[test]
+    fn a_row_with_any_cell_means_the_same_once_it_is_copied(image in any_cell(), part in any_cell()) {
+        let folder = Folder::new();
+        let row = json!({"messages": chat(&json!(["What?", part])), "image": image});
+        let first = folder.ask(&row, "");
+        let copy = rows(&folder.0.path().join("rows.jsonl"), &FileOptions::default()).remove(0);
+        let second = folder.ask(&copy.columns.into(), "");
+        prop_assert_eq!(second.map(|it| it.question), first.map(|it| it.question));
+    }
+}
