@@ -592,7 +592,7 @@ fn refuse_media(
                 media::ONLY_TEXT
             ));
         }
-        // Beside the row's images, such a column says where they came from.
+        // In a row with images, such a column says where they came from.
         if !filled.images.has_any {
             return Err(format!(
                 "column `{name}` has {kind} that is not read; if it holds files, set \

@@ -195,6 +195,9 @@ impl<'a> ImageReader<'a> {
     }
 
     fn referenced(&self, cell: &Value, path: Option<&str>) -> Result<Image, String> {
+        if let Ok(image) = Image::of_cell(cell) {
+            return Ok(image);
+        }
         self.packs.get_or_init(|| self.add_packs()).clone()?;
         if let Some(path) = path
             && Image::of_cell(cell).is_err()
@@ -220,7 +223,7 @@ impl<'a> ImageReader<'a> {
             let name = entry.file_name().to_string_lossy().into_owned();
             let stem = name.split('.').next().unwrap_or_default();
             if is_image_pack(&name) && own.starts_with(stem) {
-                known::add_pack(&entry.path()).map_err(|why| format!("{name}: {why}"))?;
+                known::add_pack(&entry.path())?;
             }
         }
         Ok(())

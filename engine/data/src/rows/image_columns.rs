@@ -38,10 +38,10 @@ const ENDINGS: [&str; 11] =
 pub(super) const HASH: &str = "blake3";
 /// Key of the folder that a cell's `path` is relative to, if that is not the folder of its file.
 pub(crate) const FOLDER: &str = "__folder__";
-/// Only key of a cell whose image cannot be used. Its text is the error of whoever uses the cell.
+/// Only key of a cell whose image cannot be used. Its text is the error if the cell is used.
 pub(super) const FAULT: &str = "__image_error__";
 
-/// What a layout says about the columns with images. The default is that of standard names.
+/// Columns with images, according to a layout. The default is that of standard names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct ImageColumns {
     /// Column that `dataset_columns` names as images.
@@ -178,7 +178,7 @@ impl ImageColumns {
     /// then those of its column.
     ///
     /// # Errors
-    /// What is wrong with the first image that cannot be used.
+    /// The defect of the first image that cannot be used.
     pub fn images(&self, row: &Map<String, Value>) -> Result<Vec<Image>, String> {
         self.cells(row).into_iter().map(image_of).collect()
     }

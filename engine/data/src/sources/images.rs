@@ -62,7 +62,7 @@ fn has_images(reader: &mut RowFiles, path: &Path) -> Result<bool> {
         Ok(if has_any || rows_max == Some(count) { Next::Stop } else { Next::Row })
     });
     match read {
-        // Whoever uses the rows comes to the same defect, and reports it with all others.
+        // The reader that uses the rows comes to the same defect, and reports it with all others.
         Ok(_) | Err(BasicError::Input(_)) => Ok(has_any),
         Err(error) => Err(error),
     }
