@@ -206,8 +206,8 @@ impl Model {
         Ok(tensors)
     }
 
-    /// Returns the tensors of the attached adapter by their keys.
+    /// Returns the attached adapter's tensors for the text model by their keys.
     pub(crate) fn adapter_tensors(&self) -> BTreeMap<String, Tensor> {
-        self.trainables().map(|it| (it.name.clone(), it.value.clone())).collect()
+        self.parameters.text_trainables().map(|it| (it.name.clone(), it.value.clone())).collect()
     }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use fleetune_compute::quant::{Bf16Tensor, QuantizedMatrix, Weight};
 use fleetune_compute::tensor::{DType, Device, Tensor, slices};
 use fleetune_spec::SavedActivations;
+use fleetune_spec::internal::vision::wanted_with_input;
 
 use super::Model;
 use crate::Result;
@@ -19,7 +20,8 @@ impl Model {
     /// If the driver refuses the memory.
     pub fn offload_activations(&mut self, tokens: usize) -> Result<()> {
         let (graph, host) = (&self.graph, self.host_inputs.get_or_insert_default());
-        let wanted = graph.wanted(|id| self.parameters.trained(id));
+        let trains_tower = self.parameters.adapter.tower.trained_parts().any();
+        let wanted = wanted_with_input(graph, trains_tower, |id| self.parameters.trained(id));
         for block in graph.lowest_block(&wanted)..graph.blocks.len() {
             if self.memory_plan.for_block(block, graph.blocks.len()) == SavedActivations::Input
                 && let Some(input) = graph.offloadable_input(block).map(|id| graph.values[id.0])

@@ -6,6 +6,8 @@ use fleetune_compute::quant::Weight;
 use fleetune_compute::tensor::{DType, Device, Tensor};
 
 use crate::adapter::set::AdapterSet;
+use crate::adapter::tower::TowerAdapter;
+use crate::adapter::tower_layers::TowerLayer;
 use crate::adapter::{Adapter, AdapterParts, Layer};
 use crate::base::{InitialLora, ModuleId};
 use crate::parameters::Weights;
@@ -21,6 +23,7 @@ pub struct ResidentAdapter {
     /// Unique in the process, so that cached keys are found only by the adapter that computed them.
     pub(crate) id: u64,
     pub(crate) terms: Terms,
+    pub(crate) tower: TowerAdapter,
     /// Weight of a reward model's score, on the host.
     pub(crate) score: Option<Vec<f32>>,
     vocab_size: usize,
@@ -63,6 +66,7 @@ impl ResidentAdapter {
         Ok(Self {
             id: CREATED.fetch_add(1, Ordering::Relaxed),
             terms: Terms::of(model.ops.as_ref(), base, set)?,
+            tower: set.tower.snapshot()?,
             score: model
                 .parameters
                 .adapter
@@ -110,13 +114,15 @@ impl ResidentAdapter {
         let rows = adapter.saved_modules().filter_map(|(_, it)| it.dims().first().copied());
         let table = 4 * (rows.fold(spec.vocab_size, usize::max) * spec.hidden_size) as u64;
         let expanded = adapter.has_token_rows().then_some(2 * table);
-        adapter.layers().map(layer).chain(saved).chain(tables).chain(expanded).sum()
+        let text = adapter.layers().map(layer).chain(saved).chain(tables).chain(expanded);
+        text.sum::<u64>() + TowerLayer::bytes_of(adapter.towers())
     }
 
-    /// Returns the memory that it takes on the device.
+    /// Returns the memory that it takes on the device. That includes its layers for a vision tower, which
+    /// arrive there with the first image.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.terms.bytes()
+        self.terms.bytes() + self.tower.bytes()
     }
 
     /// Returns the size of its vocabulary, which is the base's unless tokens were added.

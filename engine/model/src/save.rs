@@ -103,7 +103,8 @@ pub(crate) const SCORES_LAST_TOKEN: &str = "fleetune_scores_last_token";
 /// # Errors
 /// If the model has no adapter or a file cannot be written.
 pub fn save_adapter(dir: &Path, model: &Model, config: &AdapterConfig) -> Result<()> {
-    write_adapter(dir, model, (model.adapter_tensors(), &model.parameters.adapter.towers), config)
+    let towers = model.parameters.adapter.tower.tensors();
+    write_adapter(dir, model, (model.adapter_tensors(), &towers), config)
 }
 
 /// Writes the model's adapter to the existing folder `dir`, in a form that applies to the base as

@@ -1,6 +1,7 @@
 //! Checks of a recipe that depend on its model.
 
 use crate::internal::{HasKeys, HasKind};
+use crate::peft::tower::text_method;
 use crate::peft::{AdapterConfig, TargetError};
 use crate::recipe::settings::images::{HasVision, first_image_key};
 use crate::recipe::{Method, Objective, Quantization, Recipe, RecipeError, TargetModules, refuse};
@@ -56,7 +57,8 @@ impl Recipe {
             let expected = format!("at most the model's hidden_size, {}", model.hidden_size);
             return refuse("r", lora.r, expected);
         }
-        if let Err(TargetError { key, found, expected }) = adapter_fits(&self.method, model) {
+        let method = text_method(&self, model);
+        if let Err(TargetError { key, found, expected }) = adapter_fits(&method, model) {
             return refuse(key, found, expected);
         }
         if let Some(weight) = self.router_aux_loss_coef.filter(|it| *it > 0.0)

@@ -11,6 +11,7 @@ use fleetune_convert::merge::{Combination, CombineMethod, MajoritySign, merge};
 use fleetune_model::adapter::{self, Adapter};
 use fleetune_model::decode::ResidentAdapter;
 use fleetune_model::{EMBEDDING, HEAD, Model, Result, SCORE, save_adapter};
+use fleetune_shared::peft::Expression;
 use fleetune_shared::recipe::{LoraInit, TargetModules};
 use fleetune_shared::{AdapterConfig, MergeOnto, MergeOrder};
 use serde_json::{Value, json};
@@ -122,7 +123,8 @@ fn pairs_of_towers_are_merged_also_after_training_and_combining() {
             assert!(is_near(&weights(out.path())[&name], &expected), "{module}");
         }
         for config in [second, third].map(|it| json_of(&it.path().join(CONFIG))) {
-            assert!(config["target_modules"].as_array().unwrap().contains(&module.into()));
+            let whole = format!("^(?:{})$", config["target_modules"].as_str().unwrap());
+            assert!(Expression::new("target_modules", &whole).unwrap().is_match(module).unwrap());
             assert_eq!(config["exclude_modules"], Value::Null);
             let class = (family == "qwen3_5").then_some("Qwen3_5ForConditionalGeneration");
             assert_eq!(config["auto_mapping"]["base_model_class"].as_str(), class);

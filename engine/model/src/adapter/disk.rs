@@ -189,12 +189,14 @@ fn load_with(dir: &Path, read: Reader) -> Result<Adapter> {
 }
 
 /// Reads the tensors of the adapter in `dir`, by the names and in the layouts of
-/// [`Model::trainables`](crate::Model::trainables).
+/// [`Model::trainables`](crate::Model::trainables). Those for a vision tower are among them.
 ///
 /// # Errors
 /// If a file is missing or damaged.
 pub fn trained_tensors(dir: &Path) -> Result<BTreeMap<String, Tensor>> {
-    Ok(read_tensors(&dir.join(TENSORS), &config_of(dir)?, read_all)?.0)
+    let (mut tensors, towers) = read_tensors(&dir.join(TENSORS), &config_of(dir)?, read_all)?;
+    tensors.extend(towers.for_images().0);
+    Ok(tensors)
 }
 
 fn read_tensors(path: &Path, config: &AdapterConfig, read: Reader) -> Result<(Tensors, Towers)> {

@@ -12,9 +12,14 @@ use rand_chacha::rand_core::{Rng, SeedableRng};
 
 use super::copies::copies;
 use super::placeholder::placeholder;
+use super::tower_layers::TowerLayer;
 use super::towers::refused;
 use super::{Adapter, Layer, LoraLayer, ScaleLayer};
+use crate::base::ModuleId;
 use crate::{EngineError, Result, SCORE};
+
+/// Random stream of a tower's first module, beyond those of any text model.
+const TOWER_STREAMS: u64 = 1 << 32;
 
 impl Adapter {
     /// Creates a new adapter. Each module has its own random stream of `seed`, so its values do not
@@ -72,6 +77,25 @@ impl Adapter {
         let saved = saved.map(|(name, shape)| Ok((name, placeholder(&shape)?)));
         Ok(Self::of(config, layers, Some(saved.collect::<Result<_>>()?)))
     }
+}
+
+/// Creates new pairs for modules of a tower, each from its own random stream of `seed`.
+pub(super) fn tower_layers(
+    config: &AdapterConfig,
+    modules: &[(ModuleId, AdaptedModule)],
+    seed: u64,
+) -> Result<Vec<TowerLayer>> {
+    let mut layers = Vec::new();
+    for (id, module) in modules {
+        let AdapterShape::Lora { r, scaling } = module.shape else {
+            return Err(EngineError::internal("a tower takes only LoRA"));
+        };
+        let mut rng = ChaCha12Rng::seed_from_u64(seed);
+        rng.set_stream(TOWER_STREAMS + id.0 as u64);
+        let pair = lora(config, module, r, scaling, &mut rng)?;
+        layers.push(TowerLayer { id: *id, name: module.name.clone(), pair });
+    }
+    Ok(layers)
 }
 
 /// Resolves the configuration of a new adapter, and checks its ranks against its initialisation.

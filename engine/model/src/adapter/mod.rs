@@ -29,6 +29,7 @@ mod placeholder;
 mod separate_experts;
 pub(crate) mod set;
 mod token_rows;
+pub(crate) mod tower_layers;
 mod towers;
 
 pub use adapter::Adapter;
@@ -37,4 +38,5 @@ pub use disk::{config_of, load, load_shapes, trained_tensors, write};
 pub use fit::check_resizable;
 pub(crate) use keys::{TensorKind, key, saved_module_key};
 pub use layer::{Layer, LoraLayer, ScaleLayer};
+pub(crate) use set::tower;
 pub use towers::Towers;

@@ -1,18 +1,24 @@
-//! The part of an adapter that passes do not apply: tensors for vision and audio towers, their
-//! projectors, and Qwen4's indexer. Training keeps them as they are, and merges add them to the base.
+//! The part of an adapter that text does not reach: tensors for vision and audio towers, their
+//! projectors, and Qwen4's indexer. Passes with images apply those for vision. Training keeps the others
+//! as they are, and merges add all to the base.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::{tensor, view};
 use fleetune_spec::AdapterConfig;
+use fleetune_spec::internal::vision::exact_expression;
 use fleetune_spec::peft::{AdapterTargets, ModuleKind, Spelling, TargetError};
+use fleetune_spec::recipe::{PeftType, TargetModules};
 
 use super::file_layout::{Tensors, weight_of};
 use super::keys::{PREFIX, TensorKind, key, layer_tensor};
 use super::parts::{Parts, check};
 use super::{Layer, LoraLayer};
 use crate::{EngineError, Result};
+
+/// Parts of a model that neither text nor images reach.
+const IDLE_PARTS: [&str; 4] = ["audio_tower", "embed_audio", "indexer", "mtp"];
 
 /// Tensors of an adapter for modules beside the text model, with the names and shapes of its file.
 #[derive(Clone, Debug, Default)]
@@ -23,6 +29,17 @@ impl Towers {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Returns the tensors for the vision tower and its projector.
+    pub(super) fn for_images(&self) -> Self {
+        let seeing = self.0.iter().filter(|(key, _)| !is_idle(key));
+        Self(seeing.map(|(key, value)| (key.clone(), value.clone())).collect())
+    }
+
+    /// Returns whether it has other tensors than [`Self::for_images`].
+    pub(crate) fn has_idle_tensors(&self) -> bool {
+        self.0.keys().any(|key| is_idle(key))
     }
 
     /// Returns the layers by module, for an adapter with this configuration. A convolution counts as a
@@ -102,7 +119,11 @@ impl Towers {
             }
         }
         modules.extend(towers.iter().map(|module| (*module).to_owned()));
+        let expression = exact_expression(&modules);
         config.select_only(modules);
+        if config.peft_type == PeftType::Lora && !adapted(&self.for_images().0).is_empty() {
+            config.target_modules = TargetModules::Word(expression);
+        }
         // A bias alone is trained because of `bias`.
         let names: Vec<_> = self.replacements().map(|(name, _)| name).collect();
         let owners = names.iter().filter_map(|name| name.rsplit_once('.'));
@@ -115,6 +136,10 @@ impl Towers {
         }
         Ok(())
     }
+}
+
+fn is_idle(key: &str) -> bool {
+    key.split('.').any(|part| IDLE_PARTS.contains(&part))
 }
 
 /// Returns the modules that have a layer among `tensors`.

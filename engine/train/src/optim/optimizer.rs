@@ -9,8 +9,9 @@ use fleetune_compute::optim::{
     Values,
 };
 use fleetune_compute::tensor::{self, DType, slices};
-use fleetune_model::Trainable;
 use fleetune_model::tensor_file::{TensorEntry, TensorFile};
+use fleetune_model::{Role, Trainable};
+use fleetune_shared::peft::Spelling;
 use fleetune_shared::progress;
 use fleetune_shared::recipe::{MomentDtype, Optim, OptimName};
 use half::bf16;
@@ -48,6 +49,9 @@ pub struct Optimizer {
 struct Tensor {
     rate_factor: f64,
     memory: Memory,
+    /// Its updates so far, if it belongs to a vision tower. Steps without an image give it no gradient,
+    /// and as in PyTorch they do not count for its bias correction.
+    updates: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -120,7 +124,10 @@ impl Optimizer {
                 })
             };
             let rate_factor = rate_factor(&settings, learning_rate, trainable);
-            tensors.insert(trainable.name.clone(), Tensor { rate_factor, memory });
+            let is_of_tower =
+                trainable.role != Role::Base && Spelling::passes_over(&trainable.name);
+            let updates = is_of_tower.then_some(0);
+            tensors.insert(trainable.name.clone(), Tensor { rate_factor, memory, updates });
         }
         Ok(Self { ops, settings, seed, steps: 0, learning_rate, grad_factor: 1.0, tensors })
     }
@@ -169,10 +176,11 @@ impl Optimizer {
     /// Updates a trainable like [`Self::update`], or returns its update if a GPU computes it.
     fn prepare(&mut self, trainable: &mut Trainable) -> Result<Option<TensorUpdate>> {
         let Some(grads) = trainable.grad.take() else { return Ok(None) };
-        let Tensor { rate_factor, memory } =
+        let Tensor { rate_factor, memory, updates } =
             self.tensors.get_mut(&trainable.name).expect("a trainable the optimizer was made for");
+        *updates = updates.map(|count| count + 1);
         let step = Step {
-            number: self.steps,
+            number: updates.unwrap_or(self.steps),
             learning_rate: self.learning_rate * *rate_factor,
             weight_decay: if trainable.decay { self.settings.adam.weight_decay } else { 0.0 },
             grad_factor: self.grad_factor,
@@ -228,7 +236,8 @@ impl Optimizer {
     }
 
     /// Writes the state as flat arrays with the names of PyTorch's optimizers: `NAME.exp_avg` and
-    /// so on in f32 or bf16, or codes in u8 with `NAME.exp_avg.absmax`.
+    /// so on in f32 or bf16, or codes in u8 with `NAME.exp_avg.absmax`. Tensors of a vision tower
+    /// also have `NAME.step`.
     ///
     /// # Errors
     /// [`crate::EngineError::io`].
@@ -254,6 +263,9 @@ impl Optimizer {
                 }
             }
         }
+        for (name, _) in self.tensors.iter().filter(|(_, tensor)| tensor.updates.is_some()) {
+            entry(format!("{name}.step"), Dtype::F32, 1);
+        }
         let mut file = TensorFile::create(path, &entries)?;
         for tensor in self.tensors.values() {
             match &tensor.memory {
@@ -271,6 +283,9 @@ impl Optimizer {
                 }
             }
         }
+        for count in self.tensors.values().filter_map(|tensor| tensor.updates) {
+            file.write_f32(&[count as f32])?;
+        }
         file.finish()
     }
 
@@ -284,6 +299,9 @@ impl Optimizer {
         let layout = layout(&self.settings);
         let file = StateFile::open(path)?;
         for (name, tensor) in &mut self.tensors {
+            if let Some(count) = &mut tensor.updates {
+                *count = file.array(&format!("{name}.step"), Dtype::F32, 1)?.floats(1)?[0] as u64;
+            }
             match &mut tensor.memory {
                 Memory::Adafactor(adafactor) => {
                     for (key, array) in adafactor.arrays() {

@@ -1,7 +1,8 @@
 //! Format of a run, with the data that it gives.
 
-use fleetune_data::internal::taught_classes;
+use fleetune_data::internal::{taught_classes, with_image_options};
 use fleetune_data::{ChatTemplate, FormatFiles, Inspection, ModelFormat, RecipeData};
+use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::internal::{HasKeys, HasScorers, prompting_of_recipe};
 use fleetune_shared::recipe::{DataFormat, Objective, PromptStyle, Prompting};
 use fleetune_shared::{ModelSpec, Notice, Recipe, TrainOrder};
@@ -135,7 +136,7 @@ fn resolve(
             adapter.display()
         )));
     }
-    Ok(format)
+    Ok(format.map(|it| with_image_options(it, &recipe.image_options())).transpose()?)
 }
 
 /// Returns the files that keep the format in every checkpoint and in the result.

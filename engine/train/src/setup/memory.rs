@@ -23,13 +23,30 @@ pub(super) fn plan(
     ops: &dyn Backend,
     observer: &mut dyn Observer,
 ) -> Result<(Recipe, MemoryPlan, Option<ByteSize>)> {
+    // The estimate counts the driver's memory, which is already taken. That leaves a margin.
+    let free = if order.memory_bytes_limit.is_none() { ops.free_memory()? } else { None };
+    let limit = order.memory_bytes_budget.or(order.memory_bytes_limit).or(free);
+    let (recipe, plan) = plan_under(limit, recipe, spec, order, observer)?;
+    if let Some(free) = free {
+        let estimate = estimate_with_plan(spec, &recipe, order.device, &plan).total();
+        // With short rows a run can fit although its estimate does not.
+        ops.preallocate(estimate.min(free).0)?;
+    }
+    Ok((recipe, plan, limit))
+}
+
+/// Computes [`plan`] for the memory `limit`, and allocates nothing.
+pub(super) fn plan_under(
+    limit: Option<ByteSize>,
+    recipe: &Recipe,
+    spec: &ModelSpec,
+    order: &TrainOrder,
+    observer: &mut dyn Observer,
+) -> Result<(Recipe, MemoryPlan)> {
     let (device, mut log) = (order.device, |message| observer.event(TrainerEvent::Log { message }));
     if let Some(lack) = lack_of_host_memory(spec, recipe, device)? {
         return Err(EngineError::machine(format!("the run {lack}")));
     }
-    // The estimate counts the driver's memory, which is already taken. That leaves a margin.
-    let free = if order.memory_bytes_limit.is_none() { ops.free_memory()? } else { None };
-    let limit = order.memory_bytes_budget.or(order.memory_bytes_limit).or(free);
     let mut recipe = recipe.clone();
     if order.memory_bytes_budget.is_none()
         && let Some(offloaded) = limit.and_then(|it| offloaded_for(it, spec, &recipe, device))
@@ -43,10 +60,6 @@ pub(super) fn plan(
     }
     let plan = plan_within(spec, &recipe, device, limit);
     let estimate = estimate_with_plan(spec, &recipe, device, &plan).total();
-    if let Some(free) = free {
-        // With short rows a run can fit although its estimate does not.
-        ops.preallocate(estimate.min(free).0)?;
-    }
     if recipe.gradient_checkpointing == CheckpointingLevel::Auto {
         let words = plan.describe(spec.num_hidden_layers);
         let bound = limit.map_or_else(|| "no limit".into(), |limit| format!("a limit of {limit}"));
@@ -55,7 +68,7 @@ pub(super) fn plan(
     if recipe.offloads(device) {
         log(format!("activation_offloading: locks up to {}", estimate_host(spec, &recipe, device)));
     }
-    Ok((recipe, plan, limit))
+    Ok((recipe, plan))
 }
 
 /// Returns the last level of `auto`, if the run exceeds `limit` without it and needs less with it.

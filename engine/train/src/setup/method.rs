@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use fleetune_compute::tensor::Tensor;
 use fleetune_model::adapter::Adapter;
+use fleetune_model::internal::{adapted_parts, has_idle_tensors};
 use fleetune_model::{Model, check_score, unfrozen_tensors, unmatched_patterns};
+use fleetune_shared::internal::vision::{HasVision, TowerTraining, names_tower, text_method};
 use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use fleetune_shared::peft::UnmatchedName;
 use fleetune_shared::recipe::{Method, Objective, PeftType, Quantization};
@@ -14,29 +16,29 @@ use crate::adapter_source::{AdapterSource, LoadedBase};
 use crate::reward_model::SCORE;
 use crate::{EngineError, Observer, Result};
 
-/// Gives `model` its trainable tensors. Returns the configuration of its adapter, or `None` if the
-/// model itself is trained.
+/// Gives the text model its trainable tensors. Returns the configuration of its adapter, or `None` if
+/// the model itself is trained, and what is to train of the vision tower.
 pub(super) fn make_trainable(
     model: &mut Model,
     order: &TrainOrder,
     recipe: &Recipe,
     observer: &mut dyn Observer,
-) -> Result<Option<AdapterConfig>> {
+) -> Result<(Option<AdapterConfig>, TowerTraining)> {
     let planned = plan(&LoadedBase { model, path: &order.model }, order, recipe, observer)?;
-    let (config, score) = match planned {
-        None => unfreeze(model, recipe).map(|()| (None, None))?,
-        Some(Planned { adapter, config, score }) => {
+    let (config, score, tower) = match planned {
+        None => unfreeze(model, recipe).map(|()| (None, None, TowerTraining::default()))?,
+        Some(Planned { adapter, config, score, tower }) => {
             if model.attach(adapter)?.unties_head {
                 let message = "the head was tied to the embedding; this adapter unties them";
                 observer.event(TrainerEvent::Log { message: message.into() });
             }
-            (Some(config), score)
+            (Some(config), score, tower)
         }
     };
     if matches!(recipe.objective, Objective::Reward(_)) {
         model.add_score_head(score, recipe.seed)?;
     }
-    Ok(config)
+    Ok((config, tower))
 }
 
 /// Adapter that a run begins from. It fits the recipe and the base.
@@ -46,6 +48,8 @@ pub(crate) struct Planned {
     pub(crate) config: AdapterConfig,
     /// Weight of its reward score, if it has one.
     score: Option<Tensor>,
+    /// Trained parts and new pairs of the vision tower.
+    tower: TowerTraining,
 }
 
 /// Checks the recipe's method on a base. Returns `None` if the model itself is trained.
@@ -74,12 +78,22 @@ pub(crate) fn plan(
     // PEFT's auto classes need a task, which an `init_adapter` may lack.
     config.task_type.get_or_insert_with(|| "CAUSAL_LM".into());
     let unmatched = config.unmatched_names(spec);
-    warn_of_names(unmatched.map_err(|e| EngineError::input(format!("adapter: {e}")))?, observer);
+    let mut unmatched = unmatched.map_err(|e| EngineError::input(format!("adapter: {e}")))?;
+    let mut tower = TowerTraining::default();
+    if let Some(vision) = recipe.vision() {
+        let graph = vision.tower.graph();
+        let adapted = adapted_parts(&adapter, &graph).map_err(|error| error.at("init_adapter"))?;
+        tower = TowerTraining::of(recipe, &config, &graph, adapted)
+            .map_err(|e| EngineError::input(format!("recipe: {e}")))?;
+        tower.notices.iter().for_each(|notice| observer.notice(notice.clone()));
+        unmatched.retain(|name| !names_tower(name, &graph));
+    }
+    warn_of_names(unmatched, observer);
     if matches!(recipe.objective, Objective::Reward(_)) {
         config.task_type = Some("SEQ_CLS".into());
         config.modules_to_save.get_or_insert_default().push(SCORE.into());
     }
-    Ok(Some(Planned { adapter, config, score }))
+    Ok(Some(Planned { adapter, config, score, tower }))
 }
 
 /// Makes the tensors of the base trainable that the recipe's method trains.
@@ -107,7 +121,7 @@ fn adapter(
     observer: &mut dyn Observer,
 ) -> Result<(Adapter, Option<Tensor>)> {
     let spec = base.spec();
-    let asked = AdapterConfig::of(&recipe.method, spec, &recipe.model)
+    let asked = AdapterConfig::of(&text_method(recipe, spec), spec, &recipe.model)
         .ok_or_else(|| EngineError::internal("the recipe asks for no adapter"))?;
     let Some(folder) = &order.init_adapter else {
         let remarks = asked.notices(spec).map_err(|e| EngineError::input(format!("adapter: {e}")));
@@ -126,13 +140,17 @@ fn adapter(
         observer.notice(Notice::note(text));
         base.expand_token_rows(&mut adapter).map_err(named)?;
     }
-    if !adapter.towers().is_empty() {
+    let (has_unused, example) = match recipe.vision() {
+        Some(_) => (has_idle_tensors(&adapter), "an audio tower"),
+        None => (!adapter.towers().is_empty(), "a vision tower in a run without images"),
+    };
+    if has_unused {
         let fate = match adapter.config().init_lora_weights.changes_base() {
             true => "the result loses them, unless you first convert it to plain LoRA with PEFT",
             false => "the result keeps them unchanged",
         };
         observer.notice(Notice::note(format!(
-            "init_adapter has tensors that are not trained, as for a vision tower; {fate}"
+            "init_adapter has tensors that are neither used nor trained, as for {example}; {fate}"
         )));
     }
     let score = match &recipe.objective {

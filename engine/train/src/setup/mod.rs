@@ -3,17 +3,20 @@
 pub(crate) mod base;
 mod data;
 pub(crate) mod format;
+mod images;
 mod memory;
 pub(crate) mod method;
 
 use std::sync::Arc;
 
 use fleetune_compute::ops::Backend;
-use fleetune_data::internal::{Overlap, prompt_ids};
+use fleetune_data::internal::{Overlap, keeping_image_settings, prompt_ids};
 use fleetune_data::{Dataset, FormatFiles, ModelFormat};
 use fleetune_estimate::RunDecoders;
+use fleetune_model::internal::train_tower;
 use fleetune_model::{Model, Trainable};
 use fleetune_shared::internal::HasScorers;
+use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::{
     AdapterConfig, BlobHash, ByteSize, Device, ModelSpec, Notice, Recipe, TrainOrder, TrainerEvent,
@@ -65,8 +68,9 @@ impl Setup {
         observer: &mut dyn Observer,
     ) -> Result<(Self, Model)> {
         let spec = fleetune_model::spec_of(&order.model)?;
-        let recipe = fitted_recipe(order, &spec, earlier, observer)?;
-        let (sized, memory_plan, memory) = memory::plan(&recipe, &spec, order, &*ops, observer)?;
+        let mut recipe = fitted_recipe(order, &spec, earlier, observer)?;
+        let (mut sized, mut memory_plan, memory) =
+            memory::plan(&recipe, &spec, order, &*ops, observer)?;
         if order.device == Device::Cuda && !recipe.quantization.computes_in_bf16() {
             let message = "computing in float32, which uses no tensor cores";
             observer.event(TrainerEvent::Log { message: message.into() });
@@ -74,10 +78,19 @@ impl Setup {
         let offloads_embedding = sized.offloads_embedding(&spec, order.device);
         let weights = base::read_ahead(order, &recipe, &spec, &ops, offloads_embedding)?;
         let tokenising = Phase::begin("tokenising rows", 0);
-        let (format, data) =
+        let (mut format, data) =
             format::with_data(order, (&recipe, &spec), format::inherited, earlier, None, observer)?;
         data.check_count(&recipe)?;
         let tasks = tasks(order, &recipe, (&spec, format.as_ref()), &data, None, observer)?;
+        let vision = images::vision(&recipe, format.as_ref(), &data, tasks.as_ref(), observer)?;
+        if vision.is_some() {
+            format = format.map(keeping_image_settings);
+        }
+        // The plan came first so that weights load meanwhile. A submitted recipe knew of its images.
+        if recipe.vision() != vision.as_ref() {
+            recipe = recipe.with_vision(vision);
+            (sized, memory_plan) = memory::plan_under(memory, &recipe, &spec, order, observer)?;
+        }
         let tasks =
             tasks.map(|it| it.fitted(&RunDecoders::new(&spec, &sized, order.device, memory)));
         drop(tokenising);
@@ -95,12 +108,15 @@ impl Setup {
         model.neftune_noise_alpha = recipe.neftune_noise_alpha;
         model.router_aux_loss_coef = recipe.balancing_weight(&spec);
         model.disable_dropout = recipe.objective.disables_dropout();
-        let adapter = method::make_trainable(&mut model, order, &recipe, observer)?;
+        let (adapter, tower) = method::make_trainable(&mut model, order, &recipe, observer)?;
         let model_hash = base::hash_of_models(order, &spec)?;
         if offloads_embedding {
             model.offload_embedding(&ops.device())?;
         }
         model.move_to_device(ops.clone())?;
+        if recipe.vision().is_some() {
+            train_tower(&mut model, &tower, recipe.seed)?;
+        }
         if sized.offloads(order.device) {
             memory::offload_activations(&mut model, &sized, &data)?;
         }

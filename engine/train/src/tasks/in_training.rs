@@ -211,6 +211,14 @@ impl TrainingTasks {
         self.tasks.iter().filter_map(|task| task.item.prompt_id)
     }
 
+    /// Returns whether a task has an image.
+    pub(crate) fn have_images(&self) -> bool {
+        self.tasks.iter().any(|task| {
+            task.prompt.iter().any(|prompt| !prompt.image_runs().is_empty())
+                || task.rows.iter().any(|row| !row.image_runs().is_empty())
+        })
+    }
+
     /// Sizes the decoder for the run's memory.
     pub(crate) fn fitted(self, decoders: &RunDecoders<'_>) -> Self {
         let limits = decoders.tasks(self.workload.answers, self.workload.tokens_max);

@@ -12,6 +12,7 @@ mod fp16;
 mod full_size;
 mod generation;
 mod gpus;
+mod images;
 mod interruption;
 mod leakage;
 mod memory_savers;

@@ -17,6 +17,7 @@ mod saved;
 mod spelling;
 mod targets;
 pub(crate) mod text_name;
+pub(crate) mod tower;
 mod unmatched;
 
 pub use config::AdapterConfig;

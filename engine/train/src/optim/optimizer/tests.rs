@@ -347,3 +347,22 @@ fn small_steps_add_up_in_bf16() {
     let mean = values.on_cpu().unwrap().mean_all().unwrap().to_scalar::<f32>().unwrap();
     assert!((mean - 0.99).abs() < 1e-3, "{mean}");
 }
+
+#[test]
+fn steps_without_an_image_do_not_count_for_a_tower() {
+    let after = |idle_steps: usize| {
+        let folder = tempfile::tempdir().unwrap();
+        let name = "base_model.model.model.visual.blocks.0.attn.qkv.lora_B.weight";
+        let mut pair = Trainable { role: Role::LoraB, ..Trainable::new(name, tensor("p0.small")) };
+        let mut optimizer =
+            Optimizer::new(Arc::new(F32Cpu), settings(""), 0.1, 42, folder.path(), [&mut pair])
+                .unwrap();
+        for _ in 0..idle_steps {
+            optimizer.step([&mut pair], 0.1, 1.0).unwrap();
+        }
+        pair.grad = Some(pair.value.copy().unwrap());
+        optimizer.step([&mut pair], 0.1, 1.0).unwrap();
+        slices::view(&pair.value).unwrap().to_vec()
+    };
+    assert_eq!(after(3), after(0));
+}

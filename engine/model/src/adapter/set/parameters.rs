@@ -95,6 +95,11 @@ impl Parameters {
 
     /// Iterates over the trainable parameters in a fixed order, which checkpoints rely on.
     pub(crate) fn trainables(&self) -> impl Iterator<Item = &Trainable> {
+        self.text_trainables().chain(self.adapter.tower.trainables())
+    }
+
+    /// Iterates over [`Self::trainables`] without those of a vision tower, which come last.
+    pub(crate) fn text_trainables(&self) -> impl Iterator<Item = &Trainable> {
         // A tied head has neither a module in the base nor an adapter.
         let modules = (0..self.base.modules.len()).map(|id| self.weights().get(ModuleId(id)));
         let each = modules.flat_map(|module| {
@@ -107,8 +112,8 @@ impl Parameters {
 
     /// Iterates mutably over [`Self::trainables`].
     pub(crate) fn trainables_mut(&mut self) -> impl Iterator<Item = &mut Trainable> {
-        let (all, AdapterSet { modules, score, .. }) = (self.all(), &mut self.adapter);
-        trainables_in(&mut self.base, modules, all).chain(score)
+        let (all, AdapterSet { modules, score, tower, .. }) = (self.all(), &mut self.adapter);
+        trainables_in(&mut self.base, modules, all).chain(score).chain(tower.trainables_mut())
     }
 
     /// Iterates mutably over the trainable parameters of the modules with these numbers.

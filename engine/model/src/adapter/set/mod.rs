@@ -1,5 +1,8 @@
 //! Tensors of one adapter by module, apart from the base that they apply to.
 
+pub(crate) mod parameters;
+pub(crate) mod tower;
+
 use std::collections::BTreeMap;
 
 use fleetune_compute::ops::Backend;
@@ -9,12 +12,13 @@ use fleetune_spec::AdapterConfig;
 use fleetune_spec::model_spec::{EMBEDDING_MODULE, HEAD_MODULE, ModuleRole};
 use fleetune_spec::peft::Spelling;
 
+use self::tower::TowerAdapter;
 use super::copies::copying_key;
 use super::embedding::EmbeddingLora;
 use super::experts::ExpertLora;
 use super::ia3::Scale;
 use super::lora::Lora;
-use super::{AdapterParts, Layer, ScaleLayer, TensorKind, Towers, key, saved_module_key};
+use super::{AdapterParts, Layer, ScaleLayer, TensorKind, key, saved_module_key};
 use crate::Result;
 use crate::base::{Base, Module, ModuleId};
 use crate::trainable::{Parameter, Role, Trainable};
@@ -32,8 +36,8 @@ pub(crate) struct AdapterSet {
     pub(crate) score: Option<Trainable>,
     /// Names of the modules in its files.
     pub(crate) spelling: Spelling,
-    /// Tensors that stay on the host, and are only saved again.
-    pub(crate) towers: Towers,
+    /// Tensors for modules beside the text model.
+    pub(crate) tower: TowerAdapter,
 }
 
 /// What an adapter has for one module.
@@ -82,7 +86,7 @@ impl AdapterSet {
             modules: (0..=head.0).map(|_| ModuleAdapter::default()).collect(),
             score: None,
             spelling: Spelling::Text,
-            towers: Towers::default(),
+            tower: TowerAdapter::default(),
         }
     }
 
@@ -94,8 +98,9 @@ impl AdapterSet {
     ) -> Result<Self> {
         let AdapterParts { config, mut layers, saved_modules, tables, towers } = parts;
         let mut copies = Copies { config: &config, saved_modules };
+        let tower = TowerAdapter::new(towers, config.clone());
         let (mut set, mut linears) =
-            (Self { spelling: config.spelling, towers, ..Self::empty(head) }, 0..);
+            (Self { spelling: config.spelling, tower, ..Self::empty(head) }, 0..);
         for (id, own) in (0..).map(ModuleId).zip(&mut set.modules) {
             fleetune_compute::memory::check()?;
             let module = base.get(id);
@@ -137,8 +142,9 @@ impl AdapterSet {
         Ok(set)
     }
 
-    /// Moves all tensors to the device of `ops`.
+    /// Moves all tensors to the device of `ops`. Those for a tower follow when an image arrives.
     pub(crate) fn move_to_device(&mut self, ops: &dyn Backend) -> Result<()> {
+        self.tower.leave_device()?;
         for module in &mut self.modules {
             let mut whole = module.weight.iter_mut().chain(&mut module.bias);
             whole.try_for_each(|parameter| parameter.move_to_device(ops))?;
