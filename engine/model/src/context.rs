@@ -1,6 +1,7 @@
 //! Parameters of a forward or backward pass.
 
 use fleetune_compute::ops::{Backend, Rotary, Span};
+use fleetune_compute::tensor::Tensor;
 use fleetune_spec::ModelSpec;
 use fleetune_spec::internal::vision::{GraphRef, TowerGraph};
 use fleetune_spec::model_spec::graph::Graph;
@@ -8,6 +9,15 @@ use fleetune_spec::model_spec::graph::Graph;
 use crate::images::PassImages;
 use crate::noise::DropoutState;
 use crate::patches::Patches;
+
+/// What a pass needs of its tokens.
+pub(crate) struct Input {
+    /// Scaled embeddings, `[T, H]`. The rows of images have yet to replace theirs.
+    pub(crate) x: Tensor,
+    /// Angles of each of the graph's rotary embeddings.
+    pub(crate) rotaries: Vec<Rotary>,
+    pub(crate) images: Option<PassImages>,
+}
 
 /// Parameters of a forward or backward pass, shared by all blocks.
 pub(crate) struct ForwardContext<'a> {

@@ -13,16 +13,16 @@ use fleetune_spec::{MemoryPlan, ModelSpec};
 use super::labelled::Labelled;
 use super::noise::DropoutState;
 use crate::base::ModuleId;
-use crate::context::ForwardContext;
+use crate::context::{ForwardContext, Input};
 use crate::final_norm::FinalNorm;
 use crate::frozen_tower::LazyTower;
 use crate::graph::host_inputs::HostInputs;
 use crate::graph::tape::Tape;
-use crate::images::{InputPart, LearningTower, PlacedRows};
-use crate::input::Input;
+use crate::images::{InputPart, PlacedRows};
 use crate::layers::embedding;
 use crate::layers::linear::Linear;
 use crate::layers::router::ExpertLoad;
+use crate::learning_tower::LearningTower;
 use crate::parameters::{Parameters, Weights};
 use crate::tower::TowerPass;
 use crate::trainable::{Parameter, Trainable};
@@ -168,7 +168,8 @@ impl Model {
         let pass = ForwardContext { noise: self.noise.filter(|_| !self.disable_dropout), ..pass };
         let adapter = &self.parameters.adapter.tower;
         let learned_images = pass.images.as_ref().zip(adapter.trained());
-        let wanted = wanted_with_input(&graph, learned_images.is_some(), |id| self.parameters.trained(id));
+        let wanted =
+            wanted_with_input(&graph, learned_images.is_some(), |id| self.parameters.trained(id));
         let (lowest, blocks, plan) =
             (graph.lowest_block(&wanted), graph.blocks.len(), self.memory_plan);
 
@@ -273,7 +274,11 @@ impl Model {
     }
 
     /// Returns the rows of the images of a pass in which the tower gets no gradient.
-    fn untrained_images(&self, pass: &ForwardContext<'_>, weights: Weights<'_>) -> Result<PlacedRows> {
+    fn untrained_images(
+        &self,
+        pass: &ForwardContext<'_>,
+        weights: Weights<'_>,
+    ) -> Result<PlacedRows> {
         let Some(images) = &pass.images else { return Ok(PlacedRows::default()) };
         images.placed(&self.image_rows(weights.adapter.map(|it| &it.tower), &images.distinct())?)
     }

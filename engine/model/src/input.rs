@@ -8,19 +8,10 @@ use fleetune_images::internal::ModelImage;
 use fleetune_spec::model_spec::Rope;
 
 use crate::adapter::tower::TowerAdapter;
+use crate::context::Input;
 use crate::decoder::scaled;
-use crate::images::{InputPart, PassImages, rotary_of_axes};
-use crate::tower::ImageRows;
+use crate::images::{ImageRows, InputPart, PassImages, rotary_of_axes};
 use crate::{Model, Result};
-
-/// What a pass needs of its tokens.
-pub(crate) struct Input {
-    /// Scaled embeddings, `[T, H]`. The rows of images have yet to replace theirs.
-    pub(crate) x: Tensor,
-    /// Angles of each of the graph's rotary embeddings.
-    pub(crate) rotaries: Vec<Rotary>,
-    pub(crate) images: Option<PassImages>,
-}
 
 impl Model {
     /// Returns the input for `parts`. `embed` looks ids up in the table of embeddings, as the adapters of
@@ -47,7 +38,9 @@ impl Model {
         };
         let rotaries = self.frequencies.iter().zip(&self.graph.ropes).map(rotary).collect();
         let images = match vision {
-            Some(vision) if has_images => Some(PassImages::new(&*self.ops, &self.spec, vision.mask, parts)?),
+            Some(vision) if has_images => {
+                Some(PassImages::new(&*self.ops, &self.spec, vision.mask, parts)?)
+            }
             _ => None,
         };
         let ids = Vec::from_iter(parts.iter().flat_map(|part| part.tokens.ids()).copied());

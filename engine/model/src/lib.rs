@@ -41,6 +41,7 @@ mod input;
 pub mod internal;
 mod labelled;
 mod layers;
+mod learning_tower;
 mod load;
 mod log_probs;
 mod move_to_device;

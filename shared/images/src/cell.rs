@@ -30,7 +30,8 @@ impl Image {
                 .into());
         }
         let parts = url.split_once(',').filter(|(head, _)| head.ends_with(";base64"));
-        let (_, text) = parts.ok_or("the image's `data:` URL lacks `;base64,` before its content")?;
+        let (_, text) =
+            parts.ok_or("the image's `data:` URL lacks `;base64,` before its content")?;
         let digits = Vec::from_iter(text.bytes().filter(|byte| !byte.is_ascii_whitespace()));
         check_length((digits.len() as u64 / 4 * 3).saturating_sub(2))?;
         let bytes = BASE64.decode(digits);
@@ -53,9 +54,13 @@ impl Image {
         if let Some(url) = cell.as_str() {
             return Self::of_data_url(url);
         }
-        let hash = Self::hash_in_cell(cell).ok_or("the image is neither a file nor a `data:` URL")?;
+        let hash =
+            Self::hash_in_cell(cell).ok_or("the image is neither a file nor a `data:` URL")?;
         known::get(&hash).ok_or_else(|| {
-            format!("the image {} is not among the inputs; give its file in its place", hash.short())
+            format!(
+                "the image {} is not among the inputs; give its file in its place",
+                hash.short()
+            )
         })
     }
 

@@ -27,7 +27,9 @@ pub(crate) struct Header {
 pub(crate) fn check_length(bytes: u64) -> Result<(), String> {
     if bytes > IMAGE_BYTES_MAX {
         let most = IMAGE_BYTES_MAX >> 20;
-        return Err(format!("the image has {bytes} bytes, expected at most {most} MiB; save it smaller"));
+        return Err(format!(
+            "the image has {bytes} bytes, expected at most {most} MiB; save it smaller"
+        ));
     }
     Ok(())
 }
@@ -51,7 +53,8 @@ impl Header {
         if format == ImageFormat::Jpeg && !reaches_end_marker(bytes) {
             return Err(damaged(format, "it ends before its last marker"));
         }
-        let (width, height) = if swaps_sides(orientation) { (height, width) } else { (width, height) };
+        let (width, height) =
+            if swaps_sides(orientation) { (height, width) } else { (width, height) };
         let size = Size { width: width as usize, height: height as usize };
         Ok(Self { format, size, decoding_bytes: 2 * stored + 4 * pixels })
     }
@@ -83,7 +86,10 @@ fn format_of(bytes: &[u8]) -> Result<ImageFormat, String> {
         _ if bytes.starts_with(b"version https://git-lfs") => {
             Err("the image is a pointer of Git LFS; run `git lfs pull`".into())
         }
-        _ => Err("the image is no PNG, JPEG, WebP, GIF, BMP or TIFF; convert it to one of them".into()),
+        _ => {
+            Err("the image is no PNG, JPEG, WebP, GIF, BMP or TIFF; convert it to one of them"
+                .into())
+        }
     }
 }
 
@@ -96,7 +102,10 @@ fn decoder(bytes: &[u8], format: ImageFormat) -> Result<impl ImageDecoder, Image
 }
 
 /// Runs a decoder, whose errors and panics mean a damaged file.
-fn guarded<T>(format: ImageFormat, read: impl FnOnce() -> Result<T, ImageError>) -> Result<T, String> {
+fn guarded<T>(
+    format: ImageFormat,
+    read: impl FnOnce() -> Result<T, ImageError>,
+) -> Result<T, String> {
     let outcome = catch_unwind(AssertUnwindSafe(read));
     outcome.map_err(|_| damaged(format, "its decoder failed"))?.map_err(|error| match error {
         ImageError::Unsupported(_) | ImageError::Limits(_) => {
@@ -127,7 +136,9 @@ fn reaches_end_marker(bytes: &[u8]) -> bool {
             // A stuffed byte, a fill byte, or a marker without a segment.
             [0x00 | 0x01 | 0xFF | 0xD0..=0xD8, ..] => {}
             [_, high, low, ..] => {
-                rest = rest.get(1 + usize::from(u16::from_be_bytes([high, low]))..).unwrap_or_default();
+                rest = rest
+                    .get(1 + usize::from(u16::from_be_bytes([high, low]))..)
+                    .unwrap_or_default();
             }
             _ => break,
         }
@@ -137,5 +148,6 @@ fn reaches_end_marker(bytes: &[u8]) -> bool {
 
 fn over_white(&[red, green, blue, alpha]: &[u8; 4]) -> [u8; 3] {
     let alpha = u32::from(alpha);
-    [red, green, blue].map(|byte| ((u32::from(byte) * alpha + 255 * (255 - alpha) + 127) / 255) as u8)
+    [red, green, blue]
+        .map(|byte| ((u32::from(byte) * alpha + 255 * (255 - alpha) + 127) / 255) as u8)
 }

@@ -102,7 +102,9 @@ impl Image {
         for (path, offset) in &places.files {
             match File::open(path).and_then(|file| self.read_at(&file, *offset)) {
                 Ok(bytes) => return Ok(bytes),
-                Err(error) => why = format!("{}: {error}; restore the image, or start again", path.display()),
+                Err(error) => {
+                    why = format!("{}: {error}; restore the image, or start again", path.display())
+                }
             }
         }
         Err(why)
@@ -134,11 +136,17 @@ impl Image {
         let Size { width, height } = self.size();
         let longest = width.max(height).max(side);
         let [width, height] = [width, height].map(|pixels| (pixels * side / longest).max(1));
-        self.with_pixels(0, |pixels| jpeg(&pixels.resized(Size { width, height }, Filter::Bilinear)))?
+        self.with_pixels(0, |pixels| {
+            jpeg(&pixels.resized(Size { width, height }, Filter::Bilinear))
+        })?
     }
 
     /// Decodes the image for `work`, which takes `more` bytes besides and waits for no other thread.
-    pub(crate) fn with_pixels<T>(&self, more: u64, work: impl FnOnce(Pixels) -> T) -> Result<T, String> {
+    pub(crate) fn with_pixels<T>(
+        &self,
+        more: u64,
+        work: impl FnOnce(Pixels) -> T,
+    ) -> Result<T, String> {
         let _permit = Permit::acquire(self.0.header.decoding_bytes + more);
         let pixels = self.0.header.decode(&self.bytes()?)?;
         Ok(work(pixels))

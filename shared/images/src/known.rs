@@ -78,7 +78,10 @@ pub fn add_bytes(bytes: &[u8]) -> Result<Image, String> {
     if places.spooled.is_none() {
         places.spooled = Some(spool(bytes).map_err(|error| {
             let folder = std::env::temp_dir();
-            format!("cannot keep the image in {}: {error}; set TMPDIR to another folder", folder.display())
+            format!(
+                "cannot keep the image in {}: {error}; set TMPDIR to another folder",
+                folder.display()
+            )
         })?);
     }
     drop(places);

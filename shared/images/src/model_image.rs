@@ -66,7 +66,8 @@ impl ModelImage {
             let whole = resizes.iter().fold(pixels, |pixels, size| pixels.resized(*size, filter));
             let mut patches = Vec::with_capacity(self.layout.patches() * places.len());
             for view in views {
-                let seen = whole.cropped(view.left, view.top, view.source).resized(view.size, filter);
+                let seen =
+                    whole.cropped(view.left, view.top, view.source).resized(view.size, filter);
                 append_patches(&mut patches, &seen, *patch_size, &places, &values);
             }
             patches

@@ -20,7 +20,8 @@ impl Pixels {
 
     /// Copies a rectangle that lies within the image.
     pub(crate) fn cropped(&self, left: usize, top: usize, size: Size) -> Self {
-        let lines = Vec::from_iter((top..top + size.height).map(|y| self.line(y, left, size.width)));
+        let lines =
+            Vec::from_iter((top..top + size.height).map(|y| self.line(y, left, size.width)));
         Self { size, bytes: lines.concat() }
     }
 }

@@ -64,14 +64,23 @@ fn resizing_gives_the_bytes_of_pillow() {
 #[test]
 fn patches_have_the_values_of_transformers() {
     for family in [
-        "gemma3", "gemma4", "gemma4_large", "gemma4_unified", "idefics3", "mistral3", "qwen2_5_vl",
-        "qwen3_5", "qwen3_vl",
+        "gemma3",
+        "gemma4",
+        "gemma4_large",
+        "gemma4_unified",
+        "idefics3",
+        "mistral3",
+        "qwen2_5_vl",
+        "qwen3_5",
+        "qwen3_vl",
     ] {
         let folder = fixture(family);
         let text = |name: &str| std::fs::read_to_string(folder.join(name)).ok();
-        let tower = VisionSpec::from_hf_config(&text("model/config.json").unwrap()).unwrap().unwrap();
+        let tower =
+            VisionSpec::from_hf_config(&text("model/config.json").unwrap()).unwrap().unwrap();
         let files = ImageProcessor::FILES.map(|name| text(&format!("model/{name}")));
-        let processor = ImageProcessor::read(&tower, files.each_ref().map(Option::as_deref)).unwrap();
+        let processor =
+            ImageProcessor::read(&tower, files.each_ref().map(Option::as_deref)).unwrap();
         let reference = std::fs::read(folder.join("reference.safetensors")).unwrap();
         let reference = SafeTensors::deserialize(&reference).unwrap();
         let rows = text("rows.jsonl").unwrap();
@@ -95,7 +104,9 @@ fn patches_have_the_values_of_transformers() {
 fn a_cut_file_is_refused_in_every_format() {
     let check = |bytes: &[u8]| Image::of_bytes(bytes.to_vec()).and_then(|image| image.check());
     assert!(check(&file("cut-short.jpg")).unwrap_err().contains("JPEG file that is cut short"));
-    for name in ["rgb.png", "progressive.jpg", "lossless.webp", "lossy.webp", "plain.bmp", "lzw.tiff"] {
+    for name in
+        ["rgb.png", "progressive.jpg", "lossless.webp", "lossy.webp", "plain.bmp", "lzw.tiff"]
+    {
         let whole = file(name);
         check(&whole).unwrap();
         assert!(check(&whole[..whole.len() * 2 / 3]).is_err(), "{name}");
@@ -150,7 +161,9 @@ fn a_confined_process_reads_packs_and_no_path() {
         known::confine();
         known::add_pack(file.path()).unwrap();
         assert_eq!(*known::get(&images[1].hash()).unwrap().bytes().unwrap(), *plain(5));
-        assert!(known::add_file(&fixture("pixels/rgb.png")).unwrap_err().contains("a job opens none"));
+        assert!(
+            known::add_file(&fixture("pixels/rgb.png")).unwrap_err().contains("a job opens none")
+        );
     });
 }
 

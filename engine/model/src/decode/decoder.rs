@@ -241,7 +241,8 @@ impl Decoder {
     /// Runs the tower for the images among the tokens of `planned`.
     fn prepare_images(&mut self, model: &Model, planned: &Planned) -> Result<()> {
         let tokens = self.queue.get(planned.id).tokens.part(planned.positions.clone());
-        let adapter = self.answers[&planned.id].request.adapter.as_deref().unwrap_or(&self.attached);
+        let adapter =
+            self.answers[&planned.id].request.adapter.as_deref().unwrap_or(&self.attached);
         self.cache.images.prepare(model, adapter, tokens.image_runs())
     }
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use fleetune_data::internal::ImageRun;
 use fleetune_images::internal::ModelImage;
 
+use crate::images::ImageRows;
 use crate::resident::ResidentAdapter;
-use crate::tower::ImageRows;
 use crate::{EngineError, Model, Result};
 
 /// Identity of an adapter, and the key of an image.
@@ -19,7 +19,12 @@ pub(crate) struct ImageCache(BTreeMap<Key, (ImageRows, bool)>);
 
 impl ImageCache {
     /// Computes the rows of the images of `runs`, unless it has them.
-    pub(crate) fn prepare(&mut self, model: &Model, adapter: &ResidentAdapter, runs: &[ImageRun]) -> Result<()> {
+    pub(crate) fn prepare(
+        &mut self,
+        model: &Model,
+        adapter: &ResidentAdapter,
+        runs: &[ImageRun],
+    ) -> Result<()> {
         for ImageRun { image, .. } in runs {
             let key = (adapter.id, *image.key());
             let rows = match self.0.remove(&key) {

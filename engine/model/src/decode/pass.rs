@@ -7,9 +7,9 @@ use fleetune_data::internal::Tokens;
 
 use super::cache::PagedCache;
 use crate::batch::{Batch, DecodeContext};
+use crate::context::Input;
 use crate::graph::decode::hidden;
 use crate::images::{InputPart, PassImages};
-use crate::input::Input;
 use crate::resident::ResidentAdapter;
 use crate::{Model, Result};
 

@@ -17,7 +17,12 @@ use crate::layers::router::Router;
 use crate::layers::{attention, experts, lookup, recurrent, scale};
 
 /// Computes the input of the final norm from the scaled embeddings `x`, and updates the caches of `pass`.
-pub(crate) fn hidden(pass: &DecodeContext<'_>, graph: &Graph, x: Tensor, images: &PlacedRows) -> Result<Tensor> {
+pub(crate) fn hidden(
+    pass: &DecodeContext<'_>,
+    graph: &Graph,
+    x: Tensor,
+    images: &PlacedRows,
+) -> Result<Tensor> {
     let (mut values, mut routing) = (DeferredValues::new(pass.batch.ops, graph, x), None);
     for (number, block) in graph.blocks.iter().enumerate() {
         fleetune_compute::memory::check()?;

@@ -1,9 +1,9 @@
 //! What images change in a pass of the text model: the rows of their tokens, positions, and the keys
 //! that those tokens see.
 
-mod learning_tower;
 mod placed_rows;
 mod positions;
+mod rows;
 
 use std::sync::Arc;
 
@@ -16,10 +16,9 @@ use fleetune_spec::ModelSpec;
 use fleetune_spec::internal::vision::ImageMask;
 use fleetune_spec::model_spec::graph::AttentionOp;
 
-pub(crate) use self::learning_tower::LearningTower;
 pub(crate) use self::placed_rows::PlacedRows;
 pub(crate) use self::positions::rotary_of_axes;
-use crate::tower::ImageRows;
+pub(crate) use self::rows::ImageRows;
 use crate::{EngineError, Result};
 
 /// Tokens of one sequence that a pass computes.
@@ -129,7 +128,9 @@ fn last_keys(parts: &[InputPart<'_>]) -> Result<Vec<u32>> {
         let mut keys = Vec::from_iter((before.len() as u32..).take(tokens.len()));
         for run in tokens.image_runs() {
             if run.rows().end < run.image.layout().tokens() {
-                return Err(EngineError::internal("a pass ends inside an image whose tokens see each other"));
+                return Err(EngineError::internal(
+                    "a pass ends inside an image whose tokens see each other",
+                ));
             }
             keys[run.tokens.clone()].fill((before.len() + run.tokens.end - 1) as u32);
         }

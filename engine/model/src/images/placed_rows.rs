@@ -5,8 +5,8 @@ use std::ops::Range;
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::Tensor;
 
+use super::rows::ImageRows;
 use crate::Result;
-use crate::tower::ImageRows;
 
 /// Views of [`ImageRows`], each with its rows in a pass. Every `x` and `dx` is `[T, H]`.
 #[derive(Debug, Default)]
@@ -18,7 +18,12 @@ fn rows_of(x: &Tensor, rows: &Range<usize>) -> Result<Tensor> {
 
 impl PlacedRows {
     /// Gives `tokens` the rows of `all` from `first` on.
-    pub(super) fn push(&mut self, tokens: Range<usize>, all: &ImageRows, first: usize) -> Result<()> {
+    pub(super) fn push(
+        &mut self,
+        tokens: Range<usize>,
+        all: &ImageRows,
+        first: usize,
+    ) -> Result<()> {
         let view = |rows: &Tensor| rows.narrow(0, first, tokens.len());
         let deepstack = all.deepstack.iter().map(view).collect::<Result<_>>()?;
         let own = ImageRows { rows: view(&all.rows)?, deepstack };

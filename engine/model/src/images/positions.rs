@@ -22,9 +22,12 @@ fn lag(run: &ImageRun) -> usize {
 }
 
 fn positions(part: &InputPart<'_>) -> Vec<[usize; 3]> {
-    let (start, mut behind) = (part.before.len(), part.before.image_runs().iter().map(lag).sum::<usize>());
+    let (start, mut behind) =
+        (part.before.len(), part.before.image_runs().iter().map(lag).sum::<usize>());
     let mut all = Vec::with_capacity(part.tokens.len());
-    let text = |all: &mut Vec<_>, end, behind| all.extend((all.len()..end).map(|at| [start + at - behind; 3]));
+    let text = |all: &mut Vec<_>, end, behind| {
+        all.extend((all.len()..end).map(|at| [start + at - behind; 3]))
+    };
     for run in part.tokens.image_runs() {
         text(&mut all, run.tokens.start, behind);
         let first = start + run.tokens.start - run.first_row - behind;
@@ -38,7 +41,11 @@ fn positions(part: &InputPart<'_>) -> Vec<[usize; 3]> {
 
 /// Returns the angles of the tokens of `parts`. Those of text before any image have the bits of
 /// [`Rotary::of_parts`].
-pub(crate) fn rotary_of_axes(frequencies: &Frequencies, axes: RopeAxes, parts: &[InputPart<'_>]) -> Rotary {
+pub(crate) fn rotary_of_axes(
+    frequencies: &Frequencies,
+    axes: RopeAxes,
+    parts: &[InputPart<'_>],
+) -> Rotary {
     let half = frequencies.inverse.len();
     let along = [0, 1, 2].map(|axis| {
         let each = parts.iter().flat_map(|part| {

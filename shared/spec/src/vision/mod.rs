@@ -5,9 +5,9 @@
 //!   processor files + ImageOptions ─▶ ImageProcessor ─size of an image─▶ ImageLayout ─▶ text, patches
 //! ```
 
-mod hf_config;
 mod file_names;
 mod graph;
+mod hf_config;
 mod layout;
 mod processor;
 mod processor_files;

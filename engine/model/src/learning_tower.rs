@@ -3,9 +3,9 @@
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::Tensor;
 
-use super::{PassImages, PlacedRows};
 use crate::adapter::tower::TowerAdapter;
-use crate::tower::{ImageRows, TowerTape};
+use crate::images::{ImageRows, PassImages, PlacedRows};
+use crate::tower::TowerTape;
 use crate::{EngineError, Result};
 
 /// The tape of a tower, and the gradient of its rows so far.
@@ -30,7 +30,12 @@ impl<'a> LearningTower<'a> {
     }
 
     /// Takes the gradient of the text model's input, `[T, H]`, and adds to the gradients of `adapter`.
-    pub(crate) fn backward(self, ops: &dyn Backend, adapter: &mut TowerAdapter, dx: &Tensor) -> Result<()> {
+    pub(crate) fn backward(
+        self,
+        ops: &dyn Backend,
+        adapter: &mut TowerAdapter,
+        dx: &Tensor,
+    ) -> Result<()> {
         let Self { tape, gradient, placed } = self;
         placed.collect_input(ops, dx)?;
         drop(placed);
