@@ -8,6 +8,7 @@
 //!   Recipe + Sizer ──▶ Bounded ──GPU──▶ Headroom ──▶ advice: limits and changes that fit
 //!            │         estimate, low..high
 //!            ├─ Fleetune: ModelSpec  ─▶ Graph ─▶ walk ─▶ training ─▶ run; inference, serving
+//!            │            Vision ─▶ TowerGraph ─▶ walk ─▶ tower ─┘
 //!            └─ Torch:    SizingSpec ─▶ torch
 //! ```
 
@@ -19,6 +20,8 @@ mod fit;
 mod headroom;
 mod host;
 mod inference;
+#[doc(hidden)]
+pub mod internal;
 mod interval;
 mod model_shape;
 mod plan;
@@ -29,6 +32,7 @@ mod serving;
 mod sizer;
 mod stored;
 mod torch;
+mod tower;
 mod training;
 mod walk;
 

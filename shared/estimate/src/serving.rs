@@ -107,8 +107,7 @@ pub(crate) fn decoding(base: &Base<'_>, device: Device, tokens: u64, context: u6
 pub(crate) fn pass_bytes(pass: &Pass<'_>) -> u64 {
     // A product also holds its input in the order of its kernel. The embeddings, a layer's result and its
     // norm leave gaps.
-    let widest = (0..pass.graph.values.len()).map(|id| pass.bytes(ValueId(id))).max().unwrap_or(0);
-    forward_peak(pass) + widest + 3 * pass.bytes(ValueId::INPUT) + 2 * pass.angles()
+    forward_peak(pass) + pass.widest() + 3 * pass.bytes(ValueId::INPUT) + 2 * pass.angles()
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Memory estimates for different runtimes.
 
 use fleetune_shared::internal::HasKeys;
+use fleetune_shared::internal::vision::first_image_key;
 use fleetune_shared::recipe::{Method, RecipeError, Targets};
 use fleetune_shared::{ByteSize, Device, MemoryPlan, ModelSpec, Recipe};
 
@@ -35,7 +36,7 @@ impl Sizer {
     ///
     /// # Errors
     /// [`RecipeError::Value`] if the recipe does not fit the model, or if its micro-batch is too
-    /// large for any machine. Under PyTorch also for a task that generates answers.
+    /// large for any machine. Under PyTorch also for a task that generates answers, and for images.
     pub fn prepare(&self, recipe: Recipe) -> Result<Recipe, RecipeError> {
         match self {
             Self::Fleetune { model, .. } => recipe.fit_model(model),
@@ -120,6 +121,13 @@ fn fit_shape(mut recipe: Recipe, shape: &SizingSpec) -> Result<Recipe, RecipeErr
             key: "task".into(),
             found: format!("`{}`", task.as_str().unwrap_or_default()),
             expected: "one that generates no answers: rollouts are estimated only for Fleetune's own runtime".into(),
+        });
+    }
+    if let Some(key) = first_image_key(recipe.keys()) {
+        return Err(RecipeError::Value {
+            key: key.into(),
+            found: "set".into(),
+            expected: "absent: images are estimated only for Fleetune's own runtime".into(),
         });
     }
     let targets = match &recipe.method {

@@ -32,7 +32,7 @@ pub use crate::recipe::style_choice::StyleChoice;
 /// Vision towers, and the sizes at which they see images.
 pub mod vision {
     pub use crate::peft::tower::{TowerTraining, exact_expression, names_tower, text_method};
-    pub use crate::recipe::settings::images::HasVision;
+    pub use crate::recipe::settings::images::{HasVision, first_image_key};
     pub use crate::vision::*;
 }
 

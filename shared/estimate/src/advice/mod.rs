@@ -2,10 +2,12 @@
 //! recipe fit. Each change is applied to the recipe file, which is then estimated again.
 
 mod change;
+mod images;
 mod limits;
 mod search;
 
 pub use change::{Change, CompletionKey, changed};
+pub use images::smaller_images;
 pub use limits::{longest_length, most_rows};
 pub(crate) use limits::{longest_length_as, most_rows_as};
 pub use search::changes_to_fit;

@@ -1,7 +1,7 @@
 //! Configurations of published models by name, so that they can be sized without a download. Values
 //! are from each model's `config.json`.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 /// Name, `model_type`, hidden_size, intermediate_size, layers, heads, key-value heads, head_dim,
 /// vocab_size, whether head and embedding are tied, max_position_embeddings.
@@ -75,6 +75,12 @@ const CONFIGS: &[(&str, &str)] = &[
         "head_dim": 128, "max_position_embeddings": 40960, "norm_topk_prob": true}"#,
     ),
     (
+        "qwen3-vl-8b",
+        r#"{"model_type": "qwen3_vl_text", "hidden_size": 4096, "intermediate_size": 12288, "num_hidden_layers": 36,
+        "num_attention_heads": 32, "num_key_value_heads": 8, "head_dim": 128, "vocab_size": 151936,
+        "max_position_embeddings": 262144, "rms_norm_eps": 1e-6, "tie_word_embeddings": false}"#,
+    ),
+    (
         "gemma-4-e2b",
         r#"{"model_type": "gemma4_text", "hidden_size": 1536, "intermediate_size": 6144, "num_hidden_layers": 35,
         "num_attention_heads": 8, "num_key_value_heads": 1, "num_kv_shared_layers": 20,
@@ -97,6 +103,35 @@ const CONFIGS: &[(&str, &str)] = &[
         "num_attention_heads": 16}"#,
     ),
 ];
+
+/// Name and `model_type` of a model with Qwen3's tower, and the blocks, width and MLP width of that.
+const TOWERS: [(&str, &str, [u64; 3]); 3] = [
+    ("qwen3.5-4b", "qwen3_5", [24, 1024, 4096]),
+    ("qwen3.5-9b", "qwen3_5", [27, 1152, 4304]),
+    ("qwen3-vl-8b", "qwen3_vl", [27, 1152, 4304]),
+];
+
+/// Returns the whole `config.json` and the `preprocessor_config.json` of a published model, if its tower
+/// is known. `name` is as for [`known_config`].
+#[must_use]
+pub fn known_image_files(name: &str) -> Option<[Value; 2]> {
+    let wanted = normalize_name(name);
+    let (_, model_type, [depth, width, mlp]) = TOWERS.into_iter().find(|it| key(it.0) == wanted)?;
+    let text: Value = serde_json::from_str(&known_config(name)?).ok()?;
+    let tower = json!({
+        "depth": depth, "hidden_size": width, "intermediate_size": mlp,
+        "out_hidden_size": text["hidden_size"],
+    });
+    let config = json!({
+        "model_type": model_type, "tie_word_embeddings": text["tie_word_embeddings"] == true,
+        "text_config": text, "vision_config": tower,
+    });
+    let settings = json!({
+        "size": {"shortest_edge": 65_536, "longest_edge": 16_777_216},
+        "image_mean": 0.5, "image_std": 0.5,
+    });
+    Some([config, settings])
+}
 
 /// Returns the `config.json` of a published model. The name can have any common form:
 /// `meta-llama/Llama-3.2-1B-Instruct` finds `llama-3.2-1b`. `None` if the model is not in the

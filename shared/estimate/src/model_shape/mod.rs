@@ -16,7 +16,7 @@ mod trainable;
 
 use serde::{Deserialize, Serialize};
 
-pub use known::{known_config, known_models};
+pub use known::{known_config, known_image_files, known_models};
 pub(crate) use linear::{Linear, Slot, slots_of};
 
 /// Sizes from a `config.json` that affect memory. Sizes are element counts, not bytes.

@@ -73,7 +73,7 @@ impl<'a> Run<'a> {
         });
         let generating = match (&online, recipe.objective.online()) {
             (Some(run), Some(settings)) if recipe.kind().makes_rows() => {
-                Some(generation(base, recipe, settings, &run.others, device))
+                Some(generation(base, recipe, settings, &run.others, &policy))
             }
             _ => None,
         };
@@ -153,11 +153,17 @@ fn generation(
     recipe: &Recipe,
     online: &Online,
     others: &OtherModels<'_>,
-    device: Device,
+    policy: &Training<'_>,
 ) -> Estimate {
+    let device = policy.device();
     let limits = DecodeLimits::for_generation(&online.generation, recipe.data.max_length);
     let mut all = others.beside(evaluation(base.model, Some(recipe.quantization), device, &limits));
     all.activations.0 += others.scoring.map_or(0, |it| it.activations.0 + it.workspace.0);
+    if let Some(tower) = &policy.tower {
+        all = tower.beside(all);
+        all.adapter.0 += tower.lora.bytes;
+        all.activations.0 += tower.decoding(&limits);
+    }
     if device == Device::Cpu {
         all.runtime.0 += host_bytes(base, recipe, online);
     }

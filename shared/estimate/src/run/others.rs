@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 
+use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::recipe::{Algorithm, Lora, Method, Online};
 use fleetune_shared::{ByteSize, Device, Estimate, Recipe};
 
@@ -56,13 +57,15 @@ impl<'a> OtherModels<'a> {
             // A reference that moves holds all that the policy trains.
             Some(_) => policy.always.weights.0 + policy.host().embedding.0,
             None if changes_base(&recipe.method) && online.needs_other_models() => {
-                base.weights(recipe.quantization, |_| false)
+                let tower = policy.tower.as_ref().map_or(0, |tower| tower.weights());
+                base.weights(recipe.quantization, |_| false) + tower
             }
             None => 0,
         };
         let mut tokenizers = 0;
         for model in online.reward_models().filter_map(|it| online.whole_reward_models.get(it)) {
-            let (base, mut recipe) = (Base::of(model), recipe.clone().as_run_on(model));
+            let base = Base::of(model);
+            let mut recipe = recipe.clone().with_vision(None).as_run_on(model);
             weights += base.weights(recipe.quantization, |_| false);
             tokenizers +=
                 u64::from(policy.device() == Device::Cpu) * TOKENIZER * model.vocab_size as u64;

@@ -12,6 +12,8 @@ pub(crate) struct Batch {
     pub(super) sequences: usize,
     /// Positions that have logits.
     pub(super) labelled: usize,
+    /// Tokens that can be those of different images.
+    pub(super) pictured: usize,
     /// Whether it is one of several sub-batches.
     pub(super) is_part: bool,
 }
@@ -39,7 +41,9 @@ impl Batch {
             _ if recipe.kind().is_scripted() => tokens,
             _ => tokens.saturating_sub(sequences),
         };
-        Self { tokens, sequences, labelled, is_part: sequences < rows }
+        // The examples of a row have the same images.
+        let pictured = tokens.min(recipe.batching.micro_batch * length);
+        Self { tokens, sequences, labelled, pictured, is_part: sequences < rows }
     }
 
     /// Returns the batch of the longest answers to the longest prompts.
@@ -57,7 +61,9 @@ impl Batch {
         let tokens = tokens_of(answers).min(most.max(tokens_of(together)));
         let sequences = answers.min(tokens.div_ceil(completion + 1));
         let labelled = tokens.min(answers * completion);
-        Self { tokens, sequences, labelled, is_part: tokens < tokens_of(answers) }
+        let neighbours = if model.shares_prefixes() { online.generation.group } else { together };
+        let pictured = tokens.min(prompts_spanned(answers, neighbours) * prompt);
+        Self { tokens, sequences, labelled, pictured, is_part: tokens < tokens_of(answers) }
     }
 }
 

@@ -5,6 +5,7 @@
 
 use std::cell::OnceCell;
 
+use fleetune_shared::model_spec::ModuleId;
 use fleetune_shared::{MemoryPlan, SavedActivations};
 
 use crate::walk::{Pass, Usage, Walk};
@@ -33,9 +34,11 @@ pub(super) struct Blocks<'a> {
 }
 
 impl<'a> Blocks<'a> {
-    pub(super) fn new(pass: Pass<'a>) -> Self {
+    /// With `reaches_tower`, the backward pass computes the input's gradient in any case.
+    pub(super) fn new(pass: Pass<'a>, reaches_tower: bool) -> Self {
         let learns = |id: usize| pass.tunings[id].is_trained || pass.tunings[id].adapter.is_some();
-        let wanted = pass.graph.wanted(|id| learns(id.0));
+        let wanted =
+            pass.graph.wanted(reaches_tower || learns(ModuleId::EMBEDDING.0), |id| learns(id.0));
         Self { lowest: pass.graph.lowest_block(&wanted), pass, wanted, uniform: Default::default() }
     }
 

@@ -8,7 +8,8 @@
 //!                       all kept activations, logits of one chunk
 //! ```
 //!
-//! The phases do not overlap, so the peak of a run is that of its largest phase.
+//! The phases do not overlap, so the peak of a run is that of its largest phase. With images, a tower
+//! runs before the forward pass, and if it trains also after the backward pass.
 
 mod batch;
 mod blocks;
@@ -28,6 +29,7 @@ pub(crate) use self::batch::Batch;
 use self::blocks::{BlockUsage, Blocks};
 use self::trainable::{Trainable, trains_in_base};
 use crate::stored::{self, Base};
+use crate::tower::Tower;
 use crate::walk::{Pass, Usage, forward_peak};
 use crate::{BF16, F32, HostMemory};
 
@@ -45,6 +47,10 @@ pub(crate) struct Training<'a> {
     trainable: Trainable,
     /// Its tokens are those processed at the same time: of a micro-batch or of a sub-batch.
     blocks: Blocks<'a>,
+    /// `None` without images.
+    pub(crate) tower: Option<Tower>,
+    /// Those of the tokens that can belong to different images.
+    pictured: u64,
     /// Positions of these tokens that the head computes.
     labelled: u64,
     /// Whether the head gives a value for each of them instead of logits.
@@ -62,7 +68,11 @@ pub(crate) struct Training<'a> {
 impl<'a> Training<'a> {
     pub(crate) fn new(base: &'a Base<'a>, recipe: Cow<'a, Recipe>, device: Device) -> Self {
         let batch = Batch::largest(base.model, &recipe, device);
-        let (trainable, tunings) = Trainable::of(base, &recipe);
+        let (mut trainable, tunings) = Trainable::of(base, &recipe);
+        let tower = Tower::of_run(base.model, &recipe, device);
+        if let Some(tower) = &tower {
+            trainable = trainable.with(&tower.lora);
+        }
         let lora = if let Method::Lora(lora) = &recipe.method { Some(lora) } else { None };
         let number = if recipe.quantization.computes_in_bf16() { BF16 } else { F32 };
         let pass = Pass {
@@ -74,7 +84,7 @@ impl<'a> Training<'a> {
             ..Pass::frozen(&base.graph, device, number, batch.tokens as u64)
         };
         let trains = |module: &ModuleSpec| trains_in_base(base.model, &recipe.method, module);
-        let always = Estimate {
+        let text = Estimate {
             weights: ByteSize(
                 base.weights(recipe.quantization, trains)
                     - offloaded_embedding(base, &recipe, &pass),
@@ -84,6 +94,7 @@ impl<'a> Training<'a> {
             runtime: runtime_bytes(device),
             ..Estimate::default()
         };
+        let always = tower.as_ref().map_or(text, |tower| tower.beside(text));
         Self {
             base,
             trainable,
@@ -95,8 +106,10 @@ impl<'a> Training<'a> {
                 || recipe.samples_answers(),
             always,
             buffers: pass.angles() + dequantizing(base, recipe.quantization, &pass),
-            gaps_in_block: gaps_in_block(&pass),
-            blocks: Blocks::new(pass),
+            gaps_in_block: gaps_in_block(base, &pass),
+            blocks: Blocks::new(pass, tower.as_ref().is_some_and(Tower::trains)),
+            tower,
+            pictured: batch.pictured as u64,
             recipe,
         }
     }
@@ -134,8 +147,9 @@ impl<'a> Training<'a> {
         let (tokens, sequences) = (batch.tokens as u64, batch.sequences as u64);
         let pass = Pass { tokens, sequences, ..self.blocks.pass.clone() };
         let buffers = pass.angles() + dequantizing(self.base, self.recipe.quantization, &pass);
+        let images = self.tower.as_ref().map_or(0, |tower| tower.inference(batch.pictured as u64));
         Estimate {
-            activations: ByteSize(forward_peak(&pass)),
+            activations: ByteSize(forward_peak(&pass) + images),
             workspace: ByteSize(buffers),
             ..self.always
         }
@@ -146,8 +160,26 @@ impl<'a> Training<'a> {
         let blocks = self.blocks.under(plan);
         let earlier = if self.accumulates { self.trainable.all } else { 0 };
         let forward = blocks.iter().map(|block| self.in_block(block.forward, earlier));
-        let others = [self.head(&blocks), self.step()];
-        let moments = forward.chain(self.backward(&blocks)).chain(others);
+        // The tower keeps as little as the block that keeps least.
+        let kept = || plan.for_block(0, blocks.len());
+        let images = self.tower.as_ref().map(|tower| tower.in_step(self.pictured, kept()));
+        let held = images.unwrap_or_default();
+        let beside = |bytes: u64| {
+            move |it: Estimate| Estimate { activations: ByteSize(it.activations.0 + bytes), ..it }
+        };
+        let later = self.backward(&blocks).chain([self.head(&blocks)]);
+        // The embeddings, or their gradient, wait for the tower.
+        let stream = self.blocks.pass.bytes(ValueId::INPUT);
+        let in_tower = |bytes: u64, graded: u64| {
+            self.in_block(Usage { activations: stream + bytes, workspace: 0 }, graded)
+        };
+        let of_tower = images.into_iter().flat_map(|it| {
+            [in_tower(it.forward, earlier), in_tower(it.backward, self.trainable.all)]
+        });
+        let moments = of_tower
+            .chain(forward.map(beside(held.beside_forward)))
+            .chain(later.map(beside(held.beside_backward)))
+            .chain([self.step()]);
         moments.max_by_key(Estimate::total).unwrap_or(self.always)
     }
 
@@ -216,7 +248,7 @@ impl<'a> Training<'a> {
     /// next block does not fill all gaps.
     fn gaps(&self, blocks: &[BlockUsage], kept: u64) -> u64 {
         let pass = &self.blocks.pass;
-        if pass.device == Device::Cpu || pass.graph.states.is_empty() {
+        if pass.device == Device::Cpu || self.base.graph.states.is_empty() {
             return 0;
         }
         let freed = blocks.iter().map(|block| block.forward.total() - block.after);
@@ -276,14 +308,14 @@ impl<'a> Training<'a> {
 }
 
 /// Returns the bytes that are free at the peak of a block, but in pieces that its tensors do not fit into.
-fn gaps_in_block(pass: &Pass<'_>) -> u64 {
+fn gaps_in_block(base: &Base<'_>, pass: &Pass<'_>) -> u64 {
     if !pass.offloads {
         // The rounded copy of the stream's gradient leaves a gap.
         return if pass.number == BF16 { pass.bytes(pass.graph.output()) / 2 } else { 0 };
     }
     // Every block reaches the peak, each with another layout. The shares cover what dry runs have needed.
-    let widest = (0..pass.graph.values.len()).map(|id| pass.bytes(ValueId(id))).max().unwrap_or(0);
-    if pass.graph.states.is_empty() { widest + widest / 4 } else { 2 * widest }
+    let widest = pass.widest();
+    if base.graph.states.is_empty() { widest + widest / 4 } else { 2 * widest }
 }
 
 /// Returns the bytes of the embedding if it is in host memory, or else 0.

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use fleetune_shared::internal::vision::text_method;
 use fleetune_shared::model_spec::graph::Graph;
 use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
 use fleetune_shared::peft::AdapterLayout;
@@ -10,6 +11,7 @@ use fleetune_shared::{AdapterConfig, Device, ModelSpec, PAGED_ELEMENTS, Recipe};
 
 use crate::F32;
 use crate::stored::{self, Base};
+use crate::tower::TowerLora;
 use crate::walk::Tuning;
 
 /// The trainable parameters of a run.
@@ -22,17 +24,29 @@ pub(super) struct Trainable {
     pub(super) blocks: Option<Vec<u64>>,
     /// Bytes of the adapter.
     pub(super) adapter_bytes: u64,
+    /// Rows and columns of the matrices that train in a tower.
+    tower_sides: u64,
 }
 
 impl Trainable {
     /// Counts the parameters, and returns what the run does to each module.
     pub(super) fn of(base: &Base<'_>, recipe: &Recipe) -> (Self, Vec<Tuning>) {
         // Every recipe that fits its model has a layout.
-        let config = AdapterConfig::of(&recipe.method, base.model, &recipe.model);
+        let config = AdapterConfig::of(&text_method(recipe, base.model), base.model, &recipe.model);
         let layout = config.as_ref().and_then(|config| config.layout(base.model).ok());
         match config.zip(layout) {
             Some((config, layout)) => Self::of_adapter(base, &config, &layout),
             None => Self::of_base(base, &recipe.method),
+        }
+    }
+
+    /// Adds the parameters of a tower's LoRA.
+    pub(super) fn with(self, tower: &TowerLora) -> Self {
+        Self {
+            all: self.all + tower.trained,
+            adapter_bytes: self.adapter_bytes + tower.bytes,
+            tower_sides: tower.sides,
+            ..self
         }
     }
 
@@ -57,6 +71,7 @@ impl Trainable {
             head: layout.copied.min(stored::table(base.model)),
             blocks: None,
             adapter_bytes: F32 * (copies * layout.parameters + norms),
+            tower_sides: 0,
         };
         (counts, base.graph.modules.iter().map(tuning).collect())
     }
@@ -73,6 +88,7 @@ impl Trainable {
             head: count(&mut modules.last().into_iter()),
             blocks: Some(of_blocks.collect()),
             adapter_bytes: 0,
+            tower_sides: 0,
         };
         (
             counts,
@@ -114,7 +130,8 @@ impl Trainable {
                     (_, [rows, columns]) => rows + columns,
                     _ => 0,
                 };
-                F32 * count.min(base.graph.modules.iter().map(sides).sum::<usize>() as u64)
+                let of_text: usize = base.graph.modules.iter().map(sides).sum();
+                F32 * count.min(of_text as u64 + self.tower_sides)
             }
         }
     }

@@ -1,6 +1,7 @@
 //! The backward half of a walk.
 
 use fleetune_shared::SavedActivations;
+use fleetune_shared::internal::vision::{NodeRef, TowerNode, TowerOp};
 use fleetune_shared::model_spec::ModuleId;
 use fleetune_shared::model_spec::graph::{Node, Op, ValueId};
 
@@ -18,13 +19,15 @@ enum Terms {
 }
 
 impl Walk<'_> {
-    /// Replaces the output by its gradient. The backward pass computes those of the `wanted` values.
+    /// Replaces each output by its gradient. The backward pass computes those of the `wanted` values.
     pub(crate) fn reverse(&mut self, wanted: Vec<bool>) {
-        let output = self.pass.graph.output();
-        self.set(output, 0);
+        let pass = self.pass;
         self.gradients = Gradients::new(wanted);
-        let dy = self.gradients.allocate(self.pass.elements(output), F32);
-        self.gradients.put(output, dy);
+        for output in pass.graph.outputs() {
+            self.set(output, 0);
+            let dy = self.gradients.allocate(pass.elements(output), F32);
+            self.gradients.put(output, dy);
+        }
     }
 
     /// Runs the backward pass of the next block, of which the forward pass kept `kept`. Returns its peak.
@@ -39,18 +42,21 @@ impl Walk<'_> {
             self.forward(block, Some(SavedActivations::Everything));
         }
         for index in graph.blocks[block].nodes.clone().rev() {
-            let node = &graph.nodes[index];
-            if !node.op.reads_output_backward() {
-                node.outputs.iter().for_each(|id| self.set(*id, 0));
+            let node = graph.node(index);
+            if !node.reads_output_backward() {
+                node.outputs().iter().for_each(|id| self.set(*id, 0));
             }
             let dys: Vec<_> =
-                node.outputs.iter().filter_map(|id| self.gradients.take(*id)).collect();
+                node.outputs().iter().filter_map(|id| self.gradients.take(*id)).collect();
             if !dys.is_empty() {
-                let read = node.inputs.iter().take(node.op.inputs_read_backward());
+                let read = node.inputs().iter().take(node.inputs_read_backward());
                 read.for_each(|id| self.restore(*id));
-                self.differentiate(node, dys);
+                match node {
+                    NodeRef::Common(node) => self.differentiate(node, dys),
+                    NodeRef::Tower(node) => self.differentiate_tower(node, dys),
+                }
             }
-            node.outputs.iter().for_each(|id| self.set(*id, 0));
+            node.outputs().iter().for_each(|id| self.set(*id, 0));
             self.save(index, 0);
         }
         self.peak
@@ -69,12 +75,7 @@ impl Walk<'_> {
             Op::Experts { module, .. } => {
                 return self.linear(node, *module, dys.remove(0), kernels::experts(pass, *module));
             }
-            Op::Norm { .. } => {
-                let dx = self.sum_of(inputs[0], pass.number_of(inputs[0]));
-                self.reach(0);
-                self.gradients.release(dys.remove(0));
-                return self.gradients.put(inputs[0], dx);
-            }
+            Op::Norm { .. } => return self.norm(inputs[0], dys.remove(0)),
             Op::Add => {
                 for id in inputs {
                     let term = self.gradients.share(&dys[0]);
@@ -118,6 +119,40 @@ impl Walk<'_> {
             Op::Dispatch(_) => (Terms::Of(F32), 0),
             Op::Combine(_) => (Terms::Of(number), 0),
         };
+        self.add_terms(inputs, dys, terms, temporary);
+    }
+
+    /// Computes [`Self::differentiate`] for a node that only towers have.
+    fn differentiate_tower(&mut self, node: &TowerNode, mut dys: Vec<Gradient>) {
+        let pass = self.pass;
+        let given = self.gradients.number(&dys[0]);
+        let (number, temporary) = match node.op {
+            TowerOp::LayerNorm { .. } => return self.norm(node.inputs[0], dys.remove(0)),
+            TowerOp::Subtract(_) | TowerOp::JoinRows(_) => {
+                let dx = self.gradients.owned(dys.remove(0));
+                return self.add(node.inputs[0], dx);
+            }
+            TowerOp::Positions { .. } | TowerOp::Apply(_) | TowerOp::Join(_) => (given, 0),
+            TowerOp::Attention(op) => {
+                let sums = pass.rows(node.output) * op.heads as u64 * F32;
+                let rounded = pass.converted(node.output, given, pass.number);
+                (pass.number, rounded + sums + kernels::attention(pass, &node.inputs))
+            }
+        };
+        self.add_terms(&node.inputs, dys, Terms::Of(number), temporary);
+    }
+
+    /// Runs the backward pass of a norm, which adds to the gradient of `x` in place.
+    fn norm(&mut self, x: ValueId, dy: Gradient) {
+        let dx = self.sum_of(x, self.pass.number_of(x));
+        self.reach(0);
+        self.gradients.release(dy);
+        self.gradients.put(x, dx);
+    }
+
+    /// Replaces `dys` by a new term of the gradient of each input.
+    fn add_terms(&mut self, inputs: &[ValueId], dys: Vec<Gradient>, terms: Terms, temporary: u64) {
+        let pass = self.pass;
         let allocate = |id: &ValueId| {
             let number = if let Terms::Of(number) = terms { number } else { pass.number_of(*id) };
             self.gradients.allocate(pass.elements(*id), number)

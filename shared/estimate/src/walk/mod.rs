@@ -13,6 +13,7 @@ mod linear;
 mod pass;
 
 use fleetune_shared::SavedActivations;
+use fleetune_shared::internal::vision::{NodeRef, TowerNode, TowerOp};
 use fleetune_shared::model_spec::graph::{Fate, Node, Op, ValueId};
 
 use self::gradients::Gradients;
@@ -60,16 +61,21 @@ pub(crate) struct Walk<'a> {
 impl<'a> Walk<'a> {
     /// Starts a pass with the embeddings.
     pub(crate) fn new(pass: &'a Pass<'a>) -> Self {
-        let mut walk = Self {
+        let mut walk = Self::beside_input(pass);
+        walk.set(ValueId::INPUT, pass.bytes(ValueId::INPUT));
+        walk
+    }
+
+    /// Starts a pass whose input is held and counted by the caller.
+    pub(crate) fn beside_input(pass: &'a Pass<'a>) -> Self {
+        Self {
             pass,
             values: vec![0; pass.graph.values.len()],
-            saved: vec![0; pass.graph.nodes.len()],
+            saved: vec![0; pass.graph.node_count()],
             activations: 0,
             gradients: Gradients::default(),
             peak: Usage::default(),
-        };
-        walk.set(ValueId::INPUT, pass.bytes(ValueId::INPUT));
-        walk
+        }
     }
 
     /// Returns the bytes of the activations that exist now.
@@ -84,15 +90,15 @@ impl<'a> Walk<'a> {
         let nodes = graph.blocks[block].nodes.clone();
         for index in nodes.clone() {
             self.run(index);
-            let node = &graph.nodes[index];
-            for id in node.inputs.iter().chain(&node.outputs) {
+            let node = graph.node(index);
+            for id in node.inputs().iter().chain(node.outputs()) {
                 let is_last = graph.values[id.0].last_use == index;
                 if is_last && !kept.is_some_and(|kept| graph.keeps(*id, kept)) {
                     self.set(*id, 0);
                 }
             }
         }
-        for index in nodes.filter(|it| !kept.is_some_and(|kept| graph.nodes[*it].is_kept(kept))) {
+        for index in nodes.filter(|it| !kept.is_some_and(|kept| graph.node(*it).is_kept(kept))) {
             self.save(index, 0);
         }
         if let (Some(SavedActivations::Input), Some(input)) = (kept, self.pass.offloaded(block)) {
@@ -122,14 +128,17 @@ impl<'a> Walk<'a> {
 
     /// Runs one node, whose inputs exist.
     fn run(&mut self, index: usize) {
-        let node = &self.pass.graph.nodes[index];
-        if let Op::Rotate(_) = node.op {
-            self.set(node.inputs[0], 0);
+        let node = self.pass.graph.node(index);
+        if let NodeRef::Common(Node { op: Op::Rotate(_), .. }) = node {
+            self.set(node.inputs()[0], 0);
         }
-        let Extra { saved, temporary } = extra(self.pass, node);
+        let Extra { saved, temporary } = match node {
+            NodeRef::Common(node) => extra(self.pass, node),
+            NodeRef::Tower(node) => tower_extra(self.pass, node),
+        };
         // A block that is computed again replaces the values that it kept for later blocks.
         let mut replaced = 0;
-        for id in &node.outputs {
+        for id in node.outputs() {
             replaced += self.values[id.0];
             self.set(*id, self.pass.bytes(*id));
         }
@@ -143,7 +152,7 @@ impl<'a> Walk<'a> {
         let Some(index) = graph.values[id.0].producer.filter(|_| self.values[id.0] == 0) else {
             return;
         };
-        let inputs = graph.nodes[index].inputs.iter().copied();
+        let inputs = graph.node(index).inputs().iter().copied();
         let missing: Vec<_> = inputs.filter(|id| self.values[id.0] == 0).collect();
         missing.iter().for_each(|id| self.restore(*id));
         self.run(index);
@@ -158,6 +167,22 @@ pub(crate) fn forward_peak(pass: &Pass<'_>) -> u64 {
     let mut walk = Walk::new(pass);
     let blocks = 0..pass.graph.blocks.len();
     blocks.map(|block| walk.forward(block, None).total()).max().unwrap_or(0)
+}
+
+fn tower_extra(pass: &Pass<'_>, node: &TowerNode) -> Extra {
+    let rows = pass.rows(node.output);
+    match node.op {
+        TowerOp::LayerNorm { .. } => Extra { saved: 2 * F32 * rows, temporary: 0 },
+        TowerOp::Attention(op) => Extra {
+            saved: rows * op.heads as u64 * F32,
+            temporary: kernels::attention(pass, &[node.output]),
+        },
+        TowerOp::Positions { .. }
+        | TowerOp::Apply(_)
+        | TowerOp::Subtract(_)
+        | TowerOp::JoinRows(_)
+        | TowerOp::Join(_) => Extra::default(),
+    }
 }
 
 fn extra(pass: &Pass<'_>, node: &Node) -> Extra {

@@ -1,6 +1,7 @@
 //! Sizes and settings of one pass over a graph.
 
 use fleetune_shared::Device;
+use fleetune_shared::internal::vision::{GraphRef, TowerGraph};
 use fleetune_shared::model_spec::ModuleId;
 use fleetune_shared::model_spec::graph::{Graph, ValueId};
 use fleetune_shared::peft::AdapterShape;
@@ -18,7 +19,9 @@ pub(crate) struct Tuning {
 /// A pass whose memory is counted.
 #[derive(Clone, Debug)]
 pub(crate) struct Pass<'a> {
-    pub(crate) graph: &'a Graph,
+    pub(crate) graph: GraphRef<'a>,
+    /// Cosines and sines of a token in all rotary embeddings.
+    pub(crate) angles_per_token: u64,
     pub(crate) device: Device,
     /// Bytes per activation element.
     pub(crate) number: u64,
@@ -40,8 +43,26 @@ pub(crate) struct Pass<'a> {
 impl<'a> Pass<'a> {
     /// Describes a pass over one sequence that trains nothing.
     pub(crate) fn frozen(graph: &'a Graph, device: Device, number: u64, tokens: u64) -> Self {
+        let angles: usize = graph.ropes.iter().map(|it| it.head_dim).sum();
+        Self::over(graph.into(), angles, device, number, tokens)
+    }
+
+    /// Describes a pass that trains nothing over the patches of `tokens` image tokens.
+    pub(crate) fn of_tower(
+        graph: &'a TowerGraph,
+        device: Device,
+        number: u64,
+        tokens: u64,
+    ) -> Self {
+        let angles: usize = graph.ropes.iter().map(|it| it.head_dim).sum();
+        let graph = GraphRef::from(graph);
+        Self::over(graph, angles * graph.values[ValueId::INPUT.0].rows, device, number, tokens)
+    }
+
+    fn over(graph: GraphRef<'a>, angles: usize, device: Device, number: u64, tokens: u64) -> Self {
         Self {
             graph,
+            angles_per_token: angles as u64,
             device,
             number,
             tokens,
@@ -93,6 +114,11 @@ impl<'a> Pass<'a> {
 
     /// Returns the bytes of the cosines and sines of all rotary embeddings.
     pub(crate) fn angles(&self) -> u64 {
-        self.tokens * F32 * self.graph.ropes.iter().map(|it| it.head_dim as u64).sum::<u64>()
+        self.tokens * F32 * self.angles_per_token
+    }
+
+    /// Returns the bytes of the largest value.
+    pub(crate) fn widest(&self) -> u64 {
+        (0..self.graph.values.len()).map(|id| self.bytes(ValueId(id))).max().unwrap_or(0)
     }
 }

@@ -65,7 +65,8 @@ pub(in crate::recipe) fn vision_of(file: &RecipeKeys) -> Result<Option<Box<Visio
 }
 
 /// Returns the first key that asks for something of a tower.
-pub(crate) fn first_image_key(file: &RecipeKeys) -> Option<&'static str> {
+#[must_use]
+pub fn first_image_key(file: &RecipeKeys) -> Option<&'static str> {
     let others = [
         ("freeze_vision_tower", file.freeze_vision_tower == Some(false)),
         ("freeze_multi_modal_projector", file.freeze_multi_modal_projector == Some(false)),

@@ -1,0 +1,5 @@
+//! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
+
+pub use crate::advice::smaller_images;
+pub use crate::model_shape::known_image_files;
+pub use crate::tower::tower_inference_bytes;
