@@ -4,6 +4,7 @@
 pub use crate::batch::{TokenBatch, TokenRow};
 pub use crate::chat::images::{images_of, question_with_images};
 pub use crate::chat::model_format::{keeping_image_settings, vision_of, with_image_options};
+pub use crate::chat::tokenizer::image_format::vision_in;
 pub use crate::chat::tokenizer::normalised;
 pub use crate::column_names::{ExamplePart, column_key};
 pub use crate::encoding::asked::{
@@ -29,6 +30,7 @@ pub use crate::sets::preview::{Measured, measure_rows};
 pub use crate::sets::prompts::{expected_at, prompt_at, rows_of_prompts, spellings_of};
 pub use crate::sets::split::Split;
 pub use crate::sets::style::{style_of_prompts, style_of_rows};
+pub use crate::sources::image_check::check_images;
 pub use crate::sources::images::{
     file_has_images, files_for_job, hash_with_images, options_of_run,
 };

@@ -1,7 +1,9 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
+pub use crate::bench::image_rows::write_image_rows;
 pub use crate::checkpoint::state::State;
 pub use crate::preflight::all_rows::{AllRows, read_all_rows};
+pub use crate::preflight::images::check_run_images;
 pub use crate::preflight::training::checked_steps;
 pub use crate::resume::resumed_recipe;
 pub use crate::reward_check::outcomes::outcomes_of;

@@ -11,6 +11,7 @@ mod class_folders;
 mod class_names;
 pub(crate) mod folder;
 mod formats;
+pub(crate) mod image_check;
 pub(crate) mod images;
 mod released;
 mod saved;

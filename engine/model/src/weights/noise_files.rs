@@ -7,7 +7,8 @@
 use std::path::Path;
 
 use fleetune_compute::quant::{Absmax, FourBit, FourBitKind, Mxfp4, dynamic8, nf4};
-use fleetune_spec::model_spec::{ModuleRole, ModuleSpec};
+use fleetune_spec::internal::vision::{StoredWeight, TowerGraph, VisionSpec};
+use fleetune_spec::model_spec::{ModuleId, ModuleRole, ModuleSpec};
 use fleetune_spec::{ModelSpec, StoredWeights};
 use half::bf16;
 use rand_chacha::ChaCha12Rng;
@@ -16,8 +17,9 @@ use safetensors::tensor::Dtype;
 use serde_json::json;
 
 use crate::weights::bitsandbytes::STATE;
-use crate::weights::files::SINGLE;
+use crate::weights::files::{CONFIG, SINGLE};
 use crate::weights::mxfp4::{BLOCKS, SCALES};
+use crate::weights::source::read_config;
 use crate::weights::tensor_file::{TensorEntry, TensorFile};
 use crate::{EngineError, Result};
 
@@ -46,15 +48,19 @@ enum Filling {
 type Part = (TensorEntry, Filling);
 
 /// Writes weights for `spec` into `folder`, as bf16, or as its `quantization_config` says for MXFP4 and
-/// for NF4 with double quantisation.
+/// for NF4 with double quantisation. A vision tower in the folder's `config.json` gets bf16.
 ///
 /// # Errors
-/// [`EngineError::io`].
+/// [`EngineError::io`], and those of reading the tower's configuration.
 pub fn write_noise_weights(spec: &ModelSpec, folder: &Path) -> Result<()> {
-    write(&folder.join(SINGLE), parts_of(spec))
+    let mut parts = parts_of(spec);
+    if let Some(tower) = read_config(&folder.join(CONFIG), VisionSpec::from_hf_config)? {
+        parts.extend(tower_parts(&tower.graph()));
+    }
+    write(&folder.join(SINGLE), parts)
 }
 
-/// Returns the bytes of the tensors that [`write_noise_weights`] writes.
+/// Returns the bytes of the text model's tensors that [`write_noise_weights`] writes.
 #[must_use]
 pub fn noise_bytes(spec: &ModelSpec) -> u64 {
     parts_of(spec).iter().map(|(entry, _)| entry.bytes() as u64).sum()
@@ -87,8 +93,29 @@ fn part(name: String, dtype: Dtype, shape: &[usize], filling: Filling) -> Part {
     (TensorEntry { name, dtype, shape: shape.to_vec() }, filling)
 }
 
+fn constant(value: f32) -> Filling {
+    Filling::Pattern(bf16::from_f32(value).to_le_bytes().into())
+}
+
+fn tower_parts(graph: &TowerGraph) -> Vec<Part> {
+    let mut parts = Vec::new();
+    for (id, module) in (0..).map(ModuleId).zip(graph.modules()) {
+        let StoredWeight { name, shape, .. } = graph.stored_weight(id);
+        let filling = match module.role {
+            ModuleRole::Norm { unit_offset: false } => constant(1.0),
+            // The bounds of a clamp let everything through.
+            ModuleRole::Buffer if name.ends_with("_min") => constant(f32::NEG_INFINITY),
+            ModuleRole::Buffer if name.ends_with("_max") => constant(f32::INFINITY),
+            _ => Filling::Floats,
+        };
+        parts.push(part(name.clone(), Dtype::BF16, shape, filling));
+        let bias = module.bias_tensor();
+        parts.extend(bias.map(|(name, shape)| part(name, Dtype::BF16, &shape, constant(0.0))));
+    }
+    parts
+}
+
 fn parts_of(spec: &ModelSpec) -> Vec<Part> {
-    let constant = |value: f32| Filling::Pattern(bf16::from_f32(value).to_le_bytes().into());
     let mut parts = Vec::new();
     for module in spec.stored_modules() {
         let name = module.weight_name();

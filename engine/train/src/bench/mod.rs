@@ -2,11 +2,12 @@
 //!
 //! ```text
 //!   TrainOrder ─▶ train ─▶ events ─▶ Stopwatch ─▶ Bench
-//!     rows: the user's, or synthetic ones (`rows`)
+//!     rows: the user's, or synthetic ones (`rows`, `image_rows`)
 //! ```
 //!
 //! The benchmark runs the same [`train`] as a normal job, from reading rows to the optimizer step.
 
+pub(crate) mod image_rows;
 mod rows;
 mod stopwatch;
 

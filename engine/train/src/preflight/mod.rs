@@ -1,7 +1,7 @@
 //! Checks of an order before it waits for a GPU: the functions of its set-up, without weights.
 //!
 //! ```text
-//!   order ─▶ headers of the base ─▶ checkpoint ─▶ adapters ─▶ rows ─▶ rewards, tasks ─▶ Checked
+//!   order ─▶ headers of the base ─▶ checkpoint ─▶ adapters ─▶ rows ─▶ images, rewards ─▶ Checked
 //!                  ▲                                 ▲                                     │
 //!                  └───────────── outline, for a later stage ◀─────────────────────────────┘
 //! ```
@@ -11,6 +11,7 @@
 pub(crate) mod all_rows;
 mod compat;
 mod headers;
+pub(crate) mod images;
 mod memo;
 mod notes;
 mod outline;
@@ -30,6 +31,7 @@ use fleetune_shared::{EvalOrder, MergeOrder, ModelSpec, Notice, TrainOrder};
 use self::all_rows::{AllRows, read_all_rows};
 pub use self::compat::warnings_among;
 use self::headers::Headers;
+use self::images::ImageChecks;
 use self::memo::Memo;
 use self::outline::Outline;
 use self::rows::RowChecks;
@@ -45,6 +47,7 @@ use crate::{EngineError, Result};
 pub struct Preflight {
     headers: Headers,
     rows: RowChecks,
+    images: ImageChecks,
     untrained: UntrainedEnds,
     accepted: Memo<Checked, 32>,
 }
@@ -73,7 +76,13 @@ impl Preflight {
         let counts = |key: &Key| key.affects_check() || resume_from.is_some();
         let values = recipe.keys().values_of(counts);
         self.accepted.get((model, data, init_adapter, reward_models, resume_from, values), || {
-            training::check(order, &mut self.headers, &mut self.rows, &mut self.untrained)
+            training::check(
+                order,
+                &mut self.headers,
+                &mut self.rows,
+                &mut self.images,
+                &mut self.untrained,
+            )
         })
     }
 

@@ -11,6 +11,7 @@ use fleetune_shared::recipe::{HeldOut, Method, Objective};
 use fleetune_shared::{Device, ModelSpec, Notice, TrainOrder};
 
 use super::headers::Headers;
+use super::images::ImageChecks;
 use super::memo::Memo;
 use super::notes::Notes;
 use super::outline::Outline;
@@ -103,6 +104,7 @@ pub(super) fn check(
     order: &TrainOrder,
     headers: &mut Headers,
     reader: &mut RowChecks,
+    images: &mut ImageChecks,
     untrained: &mut UntrainedEnds,
 ) -> Result<Checked> {
     let mut notes = Notes::default();
@@ -145,6 +147,7 @@ pub(super) fn check(
 
     let run = Run { order, recipe, spec, earlier };
     let rows = reader.check(run, &mut notes)?;
+    images.training(order, spec)?;
     let checks = [reader.rewards(run, &rows)?, reader.scorers(run, &rows)?];
     let warnings =
         checks.iter().flatten().flat_map(RewardCheck::warnings).chain(noise_warnings(recipe));

@@ -80,6 +80,10 @@ impl Candidate {
         if is_whole {
             candidate.check_columns(&options)?;
         }
+        if spec.features.wrapper.is_some() {
+            let of_file = super::read::file_options_of(&candidate.tasks);
+            fleetune_data::internal::check_images(std::slice::from_ref(&order.data), of_file)?;
+        }
         let codec = TextCodec::of(candidate.format, spec)?;
         let (_, mut notes) = check_lengths(&candidate.tasks, &codec, spec, order.max_new_tokens)?;
         notes.extend(check_references(

@@ -3,6 +3,7 @@
 mod custom_loop;
 mod estimate;
 mod gpu;
+mod images;
 mod limits;
 mod llama;
 

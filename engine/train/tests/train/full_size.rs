@@ -1,10 +1,14 @@
 //! Runs of models with real shapes behind the dry stand-in, which allocates but does not compute.
 
 use fleetune_compute::memory;
+use fleetune_data::internal::vision_in;
+use fleetune_estimate::internal::known_image_files;
 use fleetune_estimate::{Headroom, Sizer, known_config};
+use fleetune_shared::internal::vision::{HasVision, Vision, VisionSpec};
 use fleetune_shared::{ByteSize, Device, EvalOrder, Gpu, ModelSpec};
 use fleetune_test_support::sparse::{QWEN2_5_0_5B, SMOLLM2_135M};
 use fleetune_train::bench::{synthetic_size, write_rows};
+use fleetune_train::internal::write_image_rows;
 use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator};
 use serde_json::{Value, json};
 
@@ -159,6 +163,74 @@ fn gemma_4_e4b_fits_10_gb() {
 fn gpt_oss_20b_fits_16_gb() {
     let cut = json!({"num_hidden_layers": 2, "num_local_experts": 8, "vocab_size": 8192});
     qlora_fits("gpt-oss-20b", 16, cut, two_rows());
+}
+
+/// Checks as [`qlora_fits`] for LoRA in tower and projector too, and an image of one megapixel. The run has
+/// the tokenizer of the tiny model `family`, and two blocks in the tower.
+fn qlora_on_images_fits(name: &str, family: &str, gib: u64, cut: Value) {
+    behind_stand_in(&[DRY, HOST, &format!("FLEETUNE_STAND_IN_MEMORY={}", gib << 30)], || {
+        let in_nf4 = json!({"load_in_4bit": true, "bnb_4bit_use_double_quant": true});
+        let [published, settings] = known_image_files(name).unwrap();
+        let whole = with(published, json!({"quantization_config": in_nf4, "image_token_id": 316}));
+        let mut config = whole.clone();
+        if std::env::var_os("FLEETUNE_TEST_WHOLE").is_none() {
+            config["text_config"] = with(config["text_config"].take(), cut);
+            let few = json!({"depth": 2, "deepstack_visual_indexes": [0]});
+            config["vision_config"] = with(config["vision_config"].take(), few);
+        }
+        let folder = tempfile::tempdir().unwrap();
+        let spec = write_sparse_model(folder.path(), &config);
+        for file in ["tokenizer.json", "tokenizer_config.json", "chat_template.jinja"] {
+            let tiny = fixture(&format!("vision/{family}/model/{file}"));
+            std::fs::copy(tiny, folder.path().join(file)).unwrap();
+        }
+        std::fs::write(folder.path().join("preprocessor_config.json"), settings.to_string())
+            .unwrap();
+        let keys = json!({
+            "dtype": "bfloat16", "r": 16, "max_steps": 1, "max_length": 1088, "save_steps": 0,
+            "per_device_train_batch_size": 1, "gradient_checkpointing": "auto", "dataset_format": "auto",
+            "freeze_vision_tower": false, "freeze_multi_modal_projector": false,
+        });
+        let rows = folder.path().join("rows.jsonl");
+        let mut scenario = Scenario::new(folder.path(), &rows, with(in_nf4, keys));
+        write_image_rows(&rows, &scenario.order.recipe.objective, 1, 1024).unwrap();
+        let vision = vision_in(folder.path(), None).unwrap();
+
+        // The driver keeps 256 MiB.
+        let vram_bytes_total = ByteSize((gib << 30) - (256 << 20));
+        let device = Device::Cuda;
+        let gpu = Gpu { name: "a GPU".into(), vram_bytes_total, compute_capability: None, device };
+        let model = Box::new(ModelSpec::from_hf_config(&whole.to_string()).unwrap());
+        let tower = VisionSpec::from_hf_config(&whole.to_string()).unwrap().unwrap();
+        let of_whole = Vision { tower, processor: vision.processor.clone() };
+        let recipe = scenario.order.recipe.clone().with_vision(Some(of_whole));
+        let need = Sizer::Fleetune { model, device }.size(&recipe);
+        assert_ne!(Headroom::of(&need, &gpu), Headroom::No, "{need:?}");
+
+        scenario.order.recipe = recipe.with_vision(Some(vision));
+        let estimate =
+            fleetune_estimate::estimate_training(&spec, &scenario.order.recipe, device).total();
+        scenario.order.memory_bytes_limit = Some(estimate);
+        let (summary, watch) = scenario.run();
+        let peak = summary.unwrap().memory_bytes_peak;
+        eprintln!("{name} with images: peak {peak} of {estimate}");
+        assert!(watch.logged("the largest has 1024"));
+        assert!(peak <= estimate && peak.0 > estimate.0 / 10 * 8, "{peak} of {estimate}");
+    });
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn qwen3_5_4b_with_its_tower_fits_10_gb() {
+    let cut = json!({"num_hidden_layers": 2, "full_attention_interval": 2, "vocab_size": 8192});
+    qlora_on_images_fits("qwen3.5-4b", "qwen3_5", 10, cut);
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn qwen3_vl_8b_with_its_tower_fits_20_gb() {
+    let cut = json!({"num_hidden_layers": 2, "vocab_size": 8192});
+    qlora_on_images_fits("qwen3-vl-8b", "qwen3_vl", 20, cut);
 }
 
 /// Checks that Llama-3.1-8B trains on a row of `tokens` with offloading, as in Unsloth's table.

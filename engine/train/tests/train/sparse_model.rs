@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use fleetune_compute::quant::{dynamic8, nf4};
-use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
+use fleetune_shared::internal::vision::{StoredWeight, VisionSpec};
+use fleetune_shared::model_spec::{ModuleId, ModuleRole, ModuleSpec};
 use fleetune_shared::{BlobHash, ModelSpec, StoredWeights};
 use fleetune_test_support::sparse::{Entry, write_weights};
 use serde_json::{Value, json};
@@ -51,12 +52,26 @@ fn entries(module: &ModuleSpec, stored: Option<StoredWeights>) -> Vec<Entry> {
     entries
 }
 
+/// Returns the tensors of the vision tower in `config`, if it has one.
+fn tower_entries(config: &Value) -> Vec<Entry> {
+    let Some(tower) = VisionSpec::from_hf_config(&config.to_string()).unwrap() else {
+        return Vec::new();
+    };
+    let graph = tower.graph();
+    let tensors = (0..).map(ModuleId).zip(graph.modules()).flat_map(|(id, module)| {
+        let StoredWeight { name, shape, .. } = graph.stored_weight(id).clone();
+        std::iter::once((name, shape)).chain(module.bias_tensor())
+    });
+    tensors.map(|(name, shape)| (name, "BF16", shape, Vec::new())).collect()
+}
+
 /// Writes a model in the format that `config` names, or else in bf16. The file holds a fingerprint, as a
 /// quantised base does, so that no run has to hash its weights.
 pub(crate) fn write_sparse_model(folder: &Path, config: &Value) -> ModelSpec {
     std::fs::write(folder.join("config.json"), config.to_string()).unwrap();
     let spec = fleetune_model::spec_of(folder).unwrap();
-    let all = spec.stored_modules().iter().flat_map(|it| entries(it, spec.stored)).collect();
+    let mut all = tower_entries(config);
+    all.extend(spec.stored_modules().iter().flat_map(|it| entries(it, spec.stored)));
     let fingerprint = json!({"hash": BlobHash([0; 32]), "dtype": null, "sample": []});
     let origin = json!({"fingerprint": fingerprint, "file_sizes": []}).to_string();
     write_weights(&folder.join("model.safetensors"), all, Some(json!({"fleetune.origin": origin})));

@@ -103,6 +103,17 @@ impl ImageFormat {
     }
 }
 
+/// Returns the tower of the model in a folder, with its settings for images or those of an adapter. It
+/// reads no tokenizer.
+///
+/// # Errors
+/// If the model takes no images, or the files of its processor are missing or damaged.
+pub fn vision_in(model: &Path, adapter: Option<&Path>) -> Result<Vision> {
+    let own = ImageFormat::of_model(model);
+    let of_adapter = adapter.and_then(|folder| own.of_adapter(folder));
+    of_adapter.unwrap_or(own).vision()
+}
+
 fn borrowed(files: &ProcessorFiles) -> [Option<&str>; 2] {
     files.each_ref().map(Option::as_deref)
 }

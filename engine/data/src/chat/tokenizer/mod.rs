@@ -11,7 +11,7 @@ mod extras;
 pub(crate) mod files;
 pub(crate) mod folder;
 mod gguf;
-mod image_format;
+pub(crate) mod image_format;
 mod save;
 mod words;
 

@@ -1,6 +1,7 @@
 //! The preflight against the trainer: both refuse the same orders.
 
 mod drawn;
+mod images;
 mod large;
 mod mistakes;
 mod reports;
