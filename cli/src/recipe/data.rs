@@ -110,6 +110,11 @@ impl DataSets {
         Ok(())
     }
 
+    /// Returns whether a data set is a file or a folder of this machine.
+    pub(super) fn is_local(&self, name: &str) -> bool {
+        is_there(&path_in(&self.base, self.own_split(name).0))
+    }
+
     /// Returns all data files of a recipe. With `resumes`, also those that a release would have read.
     pub(super) fn files(&self, recipe: &Recipe, resumes: bool) -> Result<DataFiles, Failure> {
         let mut files = DataFiles { cache: cache_folder("tokens").ok(), ..DataFiles::default() };

@@ -17,6 +17,7 @@ use super::adapter_base::{inherit_base, inherit_quantization, inherits_quantizat
 use super::adapter_origin::recipe_of_adapter;
 use super::folders::{is_there, path_in};
 use super::judges::{judges_of, pin_judges};
+use super::known_images::KnownImages;
 use super::names::{source_of, whole_model, with_tokens};
 use super::reward_commands::as_commands;
 use super::{Changes, DataSets, ModelSource, RecipeText, RewardModels};
@@ -50,6 +51,7 @@ pub(crate) struct RecipeOnDisk {
     stage_base: Option<ModelSource>,
     /// Inputs and model of the job that the recipe comes from.
     pub(super) earlier: Option<(Derived, ModelSpec)>,
+    pub(super) images: KnownImages,
     output: Output,
 }
 
@@ -104,6 +106,7 @@ impl RecipeOnDisk {
             provided: HashMap::new(),
             stage_base: None,
             earlier: None,
+            images: KnownImages::default(),
             output: Output::new(Mode::Quiet),
         }
     }

@@ -7,6 +7,7 @@ use fleetune_data::internal::{FileOptions, options_of_run};
 use fleetune_estimate::Sizer;
 use fleetune_rewards::PythonFile;
 use fleetune_rewards::internal::PythonProject;
+use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::internal::{
     HasKeys, HasKind, HasScorers, RecipeKeys, scorer_targets, training_job,
 };
@@ -62,6 +63,9 @@ impl ResolvedRecipe {
             .json_response_format()
             .into_iter()
             .try_for_each(fleetune_serve::SchemaGrammars::check)?;
+        let data = local_data(disk, &recipe)?;
+        let vision = disk.vision(&recipe, (&model, &spec), &data)?;
+        let recipe = recipe.with_vision(vision);
         let mut local_slots = recipe.input_slots();
         local_slots.retain(|slot| disk.filler(slot) == Filler::Disk);
         let rewards = recipe.objective.online().into_iter().flat_map(Online::reward_models);
@@ -70,7 +74,7 @@ impl ResolvedRecipe {
             _ => None,
         });
         let run = Self {
-            data: local_data(disk, &recipe)?,
+            data,
             python: python.collect::<Result<_, Failure>>()?,
             commits: Commits::of(disk, &recipe, &local_slots),
             init_adapter: recipe.init_adapter.as_ref().map(|path| disk.resolve(path)),
@@ -327,6 +331,18 @@ mod tests {
         let recipe = disk.recipe().unwrap();
         let planned = ResolvedRecipe::new(&disk, recipe).unwrap();
         (folder, planned)
+    }
+
+    #[test]
+    fn a_job_has_the_key_vision_only_if_its_rows_have_images() {
+        let fixture = format!("{}/../tests/fixtures/vision/idefics3", env!("CARGO_MANIFEST_DIR"));
+        let run_on = |rows: &str| {
+            planned(&format!("model_name_or_path: {fixture}/model\ndataset_name: {rows}"))
+        };
+        let (_folder, run) = run_on(&format!("{fixture}/rows.jsonl"));
+        let job = training_job(run.recipe.keys().clone(), Vec::new(), run.spec.clone()).unwrap();
+        assert_eq!(job.recipe().unwrap().vision().unwrap().tower.text_width, run.spec.hidden_size);
+        assert!(run_on("../a/rows.jsonl").1.recipe.vision().is_none());
     }
 
     #[test]

@@ -46,6 +46,7 @@ impl RecipeOnDisk {
             };
             output.note(&sanitize_line(&format!("reading {what} again, on this machine")));
         }
+        self.images.earlier = RecipeKeys::read(&job.recipe_json)?.vision;
         self.earlier = Some((derived, job.model.clone()));
         Ok(())
     }

@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 use clap::{Args, Subcommand};
 use fleetune_data::{DataCheck, DataStats, is_data_file, list_problems};
 use fleetune_rewards::internal::{own_externals, with_models};
+use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::internal::{HasScorers, RecipeKeys, ScorerRole};
 use fleetune_shared::phase::PhaseLog;
 use fleetune_shared::recipe::OneOrMany;
 use fleetune_shared::{Device, Notice, TrainOrder};
-use fleetune_train::internal::{AllRows, read_all_rows};
+use fleetune_train::internal::{AllRows, check_run_images, read_all_rows};
 use fleetune_train::preflight::{Checked, Preflight};
 use fleetune_train::reward_check::RewardCheck;
 use serde_json::{Value, json};
@@ -231,13 +232,17 @@ impl Checker {
     }
 }
 
-/// Checks a local run that has rewards or scorers, and prints the warnings about them. Its log has
+/// Checks the images, rewards and scorers of a local run, and prints the warnings about them. Its log has
 /// the other notes.
-pub(crate) fn try_rewards(planned: &ResolvedRecipe, output: &Output) -> Result<(), Failure> {
+pub(crate) fn check_local_run(planned: &ResolvedRecipe, output: &Output) -> Result<(), Failure> {
+    let has_images = planned.recipe.vision().is_some();
+    let _progress = has_images.then(|| Checker::new(output));
     if planned.recipe.all_scorers().next().is_some() {
         let checked =
             Preflight::default().training(&planned.order(PathBuf::new(), Device::Cpu)?)?;
         checked.reward_warnings().iter().for_each(|warning| output.note(&sanitize_line(warning)));
+    } else if has_images {
+        check_run_images(&planned.order(PathBuf::new(), Device::Cpu)?, &planned.spec)?;
     }
     Ok(())
 }

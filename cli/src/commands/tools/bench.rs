@@ -8,6 +8,7 @@ use fleetune_shared::TrainerEvent;
 use fleetune_shared::internal::{HasKeys, HasKind, HasScorers, RecipeKeys};
 use fleetune_train::Observer;
 use fleetune_train::bench::{bench, synthetic_size, write_rows};
+use fleetune_train::internal::write_image_rows;
 use serde_json::{Map, Value, json};
 
 use crate::Failure;
@@ -48,6 +49,9 @@ pub(crate) struct Bench {
     /// Training rows, as in a recipe's `dataset_name`
     #[arg(long, value_name = "FILE")]
     data: Option<String>,
+    /// Give each synthetic row a few words and a square image with this side, instead of --seq tokens
+    #[arg(long, value_name = "PIXELS", conflicts_with = "data", value_parser = clap::value_parser!(u16).range(1..=4096))]
+    image_size: Option<u16>,
     /// Measured steps
     #[arg(long, default_value = "5", value_parser = clap::value_parser!(u64).range(1..1_000_000))]
     steps: u64,
@@ -81,7 +85,10 @@ impl Bench {
                 "bench calls no `command`, `http` or `judge` of `rewards` or `scorers`; leave them out, or use `fleetune train`",
             ));
         }
-        if self.data.is_none() {
+        if let Some(side) = self.image_size {
+            let (rows, _) = synthetic_size(&recipe);
+            write_image_rows(&synthetic, &recipe.objective, rows, side.into())?;
+        } else if self.data.is_none() {
             // Every step trains on the same rows.
             let (rows, tokens) = synthetic_size(&recipe);
             let vocab_size = fleetune_model::spec_of(&self.model)?.vocab_size;
@@ -97,7 +104,8 @@ impl Bench {
         threads::join_pool();
         let found = bench(&order, self.warm, context.begun, &mut watcher)?;
         watcher.progress.clear();
-        context.output.show(&BenchResult { recipe: order.recipe.keys(), found: &found })
+        let keys = RecipeKeys { vision: None, ..order.recipe.keys().clone() };
+        context.output.show(&BenchResult { recipe: &keys, found: &found })
     }
 
     /// Builds the recipe that the flags describe.

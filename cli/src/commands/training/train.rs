@@ -81,7 +81,7 @@ impl Train {
         }
         // The rows of a resumed run may follow the rules of an earlier version.
         if begun.is_none() {
-            crate::commands::check::data::try_rewards(&planned, &context.output)?;
+            crate::commands::check::data::check_local_run(&planned, &context.output)?;
         }
         let device = self.device.resolve(&context.output);
         let planned = match begun {

@@ -2,6 +2,7 @@
 
 mod fleet;
 mod gpus;
+mod images;
 mod keys;
 mod model;
 #[cfg(test)]
@@ -10,8 +11,10 @@ mod tests;
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, ValueEnum};
+use fleetune_estimate::internal::smaller_images;
 use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting};
 use fleetune_scheduler::calibration::DtypeKind;
+use fleetune_shared::internal::vision::first_image_key;
 use fleetune_shared::internal::{HasKind, RecipeKeys};
 use fleetune_shared::recipe::{Dtype, OneOrMany};
 use fleetune_shared::{ByteSize, Device, Gpu, Recipe};
@@ -37,7 +40,7 @@ use crate::recipe::{RecipeOnDisk, named_path};
 ///
 /// Without --gpu and --vram, the table lists the fleet's GPUs if a coordinator answers, and else
 /// common ones. JSON always lists common ones, and has the fleet under `fleet`. For each kind of the
-/// fleet's GPUs on which a similar job has succeeded, it gives a duration. It reads no data, so for
+/// fleet's GPUs on which a similar job has succeeded, it gives a duration. It counts no rows, so for
 /// a recipe with epochs that is the duration for 1,000 rows.
 ///
 /// With a recipe, the options override its keys: --rank is `r`, --target is `target_modules`, --seq
@@ -65,6 +68,12 @@ pub(crate) struct Estimate {
     model: Option<String>,
     #[command(flatten)]
     keys: Keys,
+    /// Count images and the vision tower [default: if the recipe's rows have images]
+    ///
+    /// Without rows on this machine, a key about images also counts them. All tokens of a row count
+    /// as those of images. The hf runtime refuses images.
+    #[arg(long)]
+    images: bool,
     /// Runtime for training [default: fleetune, or hf for a model that the engine cannot train]
     ///
     /// Both runtimes count the same parameters, which for a multimodal model are those of its text
@@ -227,8 +236,8 @@ impl Estimate {
             self.keys.apply_to(&mut disk, &context.output)?;
             block_on_to_the_end(disk.fetch(context, ModelFiles::Configuration))?;
             let name = disk.file.model_name_or_path.clone().unwrap_or_default();
-            let model = Model::read(&name, &disk.resolve(&name))?;
-            return Ok((disk, model));
+            let path = disk.resolve(&name);
+            return self.with_model(context, disk, &name, &path);
         };
         let title: String = name.chars().filter(|c| !c.is_control()).take(100).collect();
         let file = RecipeKeys {
@@ -240,7 +249,30 @@ impl Estimate {
         let path = named_path(context, Path::new(""), name.as_ref(), ModelFiles::Configuration)?;
         let mut disk = RecipeOnDisk::in_memory(file);
         self.keys.apply_to(&mut disk, &context.output)?;
-        Ok((disk, Model::read(name, &path)?))
+        self.with_model(context, disk, name, &path)
+    }
+
+    /// Reads the model `name` at `path`, with its tower if the run has images.
+    fn with_model(
+        &self,
+        context: &Context,
+        mut disk: RecipeOnDisk,
+        name: &str,
+        path: &Path,
+    ) -> Result<(RecipeOnDisk, Model), Failure> {
+        let model = Model::read(name, path)?;
+        // A known name stands for the text part, which takes no key about images.
+        let has_key = first_image_key(&disk.file).is_some();
+        let has_images = match &self.model {
+            _ if self.images => true,
+            _ if !images::can_see(name, path, &model) => false,
+            _ if has_key && !path.exists() => true,
+            Some(_) => has_key,
+            None => images::has_images(context, &disk),
+        };
+        let model =
+            if has_images { images::with_tower(context, &mut disk, name, path)? } else { model };
+        Ok((disk, model))
     }
 
     /// Completes the recipe and validates it.
@@ -312,7 +344,8 @@ pub(crate) fn describe(sizer: &Sizer, old: Option<&OldRuntime>, recipe: &Recipe)
         }
         Sizer::Torch { .. } => String::new(),
     };
+    let images = smaller_images(recipe).map(|text| format!("; {text}")).unwrap_or_default();
     format!(
-        "{parameters} parameters, {runtime}, {rows} {unit}{plural} of {tokens} at a time{dtype}"
+        "{parameters} parameters, {runtime}, {rows} {unit}{plural} of {tokens} at a time{dtype}{images}"
     )
 }

@@ -72,10 +72,17 @@ impl Model {
         } else {
             known_config(name).ok_or_else(|| unknown(name))?
         };
-        Ok(Self {
-            spec: ModelSpec::from_hf_config(&text),
-            shape: SizingSpec::from_hf_config(&text),
-        })
+        Ok(Self::of_config(&text))
+    }
+
+    /// Reads the text of a `config.json`.
+    pub(super) fn of_config(text: &str) -> Self {
+        Self { spec: ModelSpec::from_hf_config(text), shape: SizingSpec::from_hf_config(text) }
+    }
+
+    /// Returns whether the engine takes it for the text part of a larger model.
+    pub(super) fn is_multimodal(&self) -> bool {
+        self.spec.as_ref().is_ok_and(|spec| spec.features.wrapper.is_some())
     }
 
     /// Selects the estimator. Returns a note if the architecture is assumed or simplified, or if

@@ -132,3 +132,25 @@ fn a_folder_or_its_config_is_read_without_weights() {
     let refused = sized(&format!("--model {}", config.display())).unwrap_err();
     assert!(refused.contains("`num_hidden_layers`"), "{refused}");
 }
+
+#[test]
+fn images_count_by_the_flag_a_key_or_the_rows() {
+    use fleetune_shared::internal::vision::HasVision;
+
+    let has_images = |flags: &str| sized(flags).unwrap().1.vision().is_some();
+    assert!(!has_images("--model qwen3.5-4b"));
+    assert!(has_images("--model qwen3.5-4b --images"));
+    assert!(has_images("--model qwen3-vl-8b --set freeze_vision_tower=false"));
+    assert!(sized("--model llama-3.2-1b --images").unwrap_err().contains("no vision tower"));
+
+    let fixture = format!("{}/../tests/fixtures/vision/qwen3_5", env!("CARGO_MANIFEST_DIR"));
+    let folder = tempfile::tempdir().unwrap();
+    std::fs::write(folder.path().join("text.jsonl"), r#"{"text": "Calm."}"#).unwrap();
+    let recipe = folder.path().join("recipe.yaml");
+    for (rows, expected) in [(format!("{fixture}/rows.jsonl"), true), ("text.jsonl".into(), false)]
+    {
+        let keys = format!("model_name_or_path: {fixture}/model\ndataset_name: {rows}");
+        std::fs::write(&recipe, keys).unwrap();
+        assert_eq!(has_images(recipe.to_str().unwrap()), expected, "{rows}");
+    }
+}

@@ -3,7 +3,7 @@
 use clap::Args;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::Submission;
-use fleetune_shared::internal::HasKeys;
+use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use serde_json::{Value, json};
 
 use crate::Failure;
@@ -57,7 +57,8 @@ impl CloneJob {
         }
         let fleet = submitter.dry_run(&client, submission).await?;
         let added: Vec<_> = run.inputs()?.into_iter().filter(|file| !file.is_stored()).collect();
-        let recipe = JobRecipe { job: job.id, recipe: json!(run.recipe.keys()) };
+        let keys = RecipeKeys { vision: None, ..run.recipe.keys().clone() };
+        let recipe = JobRecipe { job: job.id, recipe: json!(keys) };
         output.show(&Plan { recipe, added: &added, fleet })
     }
 }

@@ -1,5 +1,6 @@
 //! Admission control: whether a job fits each GPU, and the recipe change that would make it fit.
 
+use fleetune_estimate::internal::smaller_images;
 use fleetune_estimate::{Change, Sizer, changed, changes_to_fit};
 use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
 use fleetune_shared::{ByteSize, Device, GpuFamily, JobSpec, Recipe, Work};
@@ -169,7 +170,8 @@ pub(crate) fn hint(state: &State, spec: &JobSpec, gpus: &[GpuVerdict]) -> Option
             "no change of its recipe makes it fit {gpu}: choose a smaller model or add a larger GPU"
         ),
     };
-    Some(advice + &why_not_offloaded(state, spec).unwrap_or_default())
+    let images = smaller_images(recipe).map(|text| format!("; {text}")).unwrap_or_default();
+    Some(advice + &images + &why_not_offloaded(state, spec).unwrap_or_default())
 }
 
 /// Continues a hint with the reason why a job does not offload on a GPU that would then be large enough.
