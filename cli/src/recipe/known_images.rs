@@ -10,7 +10,7 @@ use fleetune_shared::internal::vision::Vision;
 
 use crate::Failure;
 
-/// What is known of the images of a recipe's runs.
+/// Findings about the images of a recipe's runs.
 #[derive(Debug, Default)]
 pub(super) struct KnownImages {
     /// Whether a file has any. All trials of a sweep read it once.

@@ -9,7 +9,7 @@ use fleetune_shared::{AdapterConfig, ModelSpec, Recipe};
 use crate::F32;
 use crate::walk::Tuning;
 
-/// By default there is none.
+/// Pairs of a tower. The default has none.
 #[derive(Default)]
 pub(crate) struct TowerLora {
     /// Parts that train.
