@@ -7,6 +7,7 @@ pub use crate::compare::order::follow_sweep;
 pub use crate::demand::demand;
 pub use crate::serving::ending::{ServerEnding, server_ending};
 pub use crate::serving::judges::{judge_warning, reason_not_to_wait};
+pub use crate::serving::sizing::takes_body;
 pub use crate::state::agent_records::needs_records;
 pub use crate::state::agent_records::news::{AgentNews, agent_news};
 pub use crate::state::agent_records::report::agent_histories;

@@ -26,13 +26,23 @@ pub(crate) struct Permit {
 impl Quota {
     /// Admits a request with a body of this size, unless its caller or all callers have too many.
     pub(crate) fn admit(&self, caller: String, body_bytes: usize) -> Option<Permit> {
-        let (mut open, bytes) = (self.0.lock(), body_bytes.max(WINDOW_BYTES));
-        let own = open.get(&caller).copied().unwrap_or(0) + bytes;
-        if own > CALLER_BYTES_MAX || open.values().sum::<usize>() + bytes > BYTES_MAX {
-            return None;
+        let mut permit = Permit { quota: self.clone(), caller, bytes: 0 };
+        permit.grow_to(body_bytes.max(WINDOW_BYTES)).then_some(permit)
+    }
+}
+
+impl Permit {
+    /// Holds at least `bytes` from now on. Returns whether the quota allows that.
+    pub(crate) fn grow_to(&mut self, bytes: usize) -> bool {
+        let more = bytes.saturating_sub(self.bytes);
+        let mut open = self.quota.0.lock();
+        let own = open.get(&self.caller).copied().unwrap_or(0) + more;
+        if own > CALLER_BYTES_MAX || open.values().sum::<usize>() + more > BYTES_MAX {
+            return false;
         }
-        open.insert(caller.clone(), own);
-        Some(Permit { quota: self.clone(), caller, bytes })
+        open.insert(self.caller.clone(), own);
+        self.bytes += more;
+        true
     }
 }
 
@@ -59,6 +69,17 @@ mod tests {
         let open = [fill("a", 10), fill("b", 2 << 20), fill("c", 0), fill("d", 0), fill("e", 0)];
         assert_eq!(open.each_ref().map(Vec::len), [256, 32, 256, 256, 0]);
         drop(open);
+        assert!(quota.0.lock().is_empty());
+    }
+
+    #[test]
+    fn a_body_of_unknown_size_counts_as_it_arrives() {
+        let quota = Quota::default();
+        let mut permits = [(); 2].map(|()| quota.admit("a".into(), 0).unwrap());
+        assert!(!permits[0].grow_to(CALLER_BYTES_MAX));
+        assert!(permits[0].grow_to(CALLER_BYTES_MAX - WINDOW_BYTES));
+        assert!(permits[1].grow_to(WINDOW_BYTES) && !permits[1].grow_to(WINDOW_BYTES + 1));
+        drop(permits);
         assert!(quota.0.lock().is_empty());
     }
 }

@@ -12,6 +12,7 @@ use axum::response::Response;
 use axum::routing::{get, post};
 use axum::{Extension, Json, Router};
 use fleetune_proto::v1;
+use fleetune_scheduler::internal::takes_body;
 use fleetune_scheduler::serving::{self, NameError, Target};
 use fleetune_scheduler::state::Job;
 use fleetune_shared::internal::REQUEST_BODY_BYTES_MAX;
@@ -19,6 +20,7 @@ use fleetune_shared::{ByteSize, Endpoint};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::timeout;
+use tokio_stream::StreamExt as _;
 
 use super::api_error::ApiError;
 use super::asked::Asked;
@@ -170,6 +172,9 @@ pub(super) async fn complete(
         if coordinator.state(|state| target.is_too_new_for(state, server)) {
             return Err(ApiError::outdated_agent("the adapter's prompt format"));
         }
+        if !coordinator.state(|state| takes_body(state, server, body.len())) {
+            return Err(ApiError::outdated_agent("images, or a body of this size"));
+        }
         // A running job may have replaced its checkpoint while the server started.
         target = Some(resolve()?).filter(|now| now.base == target.base).unwrap_or(target);
         let adapter = target.adapter.clone().map(Into::into);
@@ -197,19 +202,37 @@ async fn read_body(
         let message = format!("expected a complete body of at most {most}");
         ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", message)
     };
-    let bytes = body.size_hint().upper().unwrap_or(REQUEST_BODY_BYTES_MAX as u64);
-    let bytes = usize::try_from(bytes).ok().filter(|bytes| *bytes <= REQUEST_BODY_BYTES_MAX);
-    let permit =
-        quota.admit(caller.to_string(), bytes.ok_or_else(too_large)?).ok_or_else(|| {
-            let message = "too many requests are open; send this one again when others have ended";
-            ApiError::new(StatusCode::TOO_MANY_REQUESTS, "queue_full", message)
-        })?;
-    let read = timeout(BODY_WITHIN, axum::body::to_bytes(body, REQUEST_BODY_BYTES_MAX)).await;
+    let full = || {
+        let message = "too many requests are open; send this one again when others have ended";
+        ApiError::new(StatusCode::TOO_MANY_REQUESTS, "queue_full", message)
+    };
+    let announced = usize::try_from(body.size_hint().lower()).ok();
+    let announced =
+        announced.filter(|bytes| *bytes <= REQUEST_BODY_BYTES_MAX).ok_or_else(too_large)?;
+    let mut permit = quota.admit(caller.to_string(), announced).ok_or_else(full)?;
+    let collect = async {
+        let mut parts = body.into_data_stream();
+        let mut bytes = Vec::with_capacity(announced);
+        while let Some(part) = parts.next().await {
+            let part = part.map_err(|_| too_large())?;
+            let size = bytes.len() + part.len();
+            if size > REQUEST_BODY_BYTES_MAX {
+                return Err(too_large());
+            }
+            if !permit.grow_to(size) {
+                return Err(full());
+            }
+            bytes.extend_from_slice(&part);
+        }
+        bytes.shrink_to_fit();
+        Ok(Bytes::from(bytes))
+    };
+    let read = timeout(BODY_WITHIN, collect).await;
     let read = read.map_err(|_| {
         let message = format!("the body did not arrive within {} s", BODY_WITHIN.as_secs());
         ApiError::new(StatusCode::REQUEST_TIMEOUT, "timeout", message)
     })?;
-    Ok((read.map_err(|_| too_large())?, permit))
+    Ok((read?, permit))
 }
 
 /// Returns the field `model` of a body. The server reads the other fields.

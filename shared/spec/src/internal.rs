@@ -53,6 +53,7 @@ pub mod limits {
     pub use crate::limits::RECIPE_BYTES_MAX;
     pub use crate::limits::REQUEST_BODY_BYTES_MAX;
     pub use crate::limits::REQUEST_IMAGES_MAX;
+    pub use crate::limits::REQUEST_TEXT_BYTES_MAX;
     pub use crate::limits::ROW_IMAGES_MAX;
     pub use crate::limits::SAFETENSORS_HEADER_BYTES_MAX;
     pub use crate::limits::STOP_BYTES_MAX;

@@ -211,7 +211,7 @@ fn one_server_answers_for_all_adapters_of_a_base_as_generate_does() {
     assert_eq!(error(&read(api.send(CHAT, &json!({"model": 1})))), (400, "invalid_value"));
     assert_eq!(error(&read(api.send(CHAT, &json!({"model": lora})))).0, 400);
 
-    let (mut socket, mut refusal) = (api.post_raw(5 << 20, ""), String::new());
+    let (mut socket, mut refusal) = (api.post_raw(33 << 20, ""), String::new());
     socket.read_to_string(&mut refusal).unwrap();
     assert!(refusal.starts_with("HTTP/1.1 413") && refusal.contains("request_too_large"));
 

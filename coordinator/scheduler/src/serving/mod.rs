@@ -12,7 +12,7 @@
 pub(crate) mod ending;
 pub(crate) mod judges;
 mod reference;
-mod sizing;
+pub(crate) mod sizing;
 mod target;
 
 pub(crate) use reference::{last_job, named_jobs, named_sweep};

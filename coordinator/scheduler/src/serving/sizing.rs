@@ -4,9 +4,14 @@ use std::collections::BTreeMap;
 use std::iter::successors;
 
 use fleetune_estimate::ServerSizing;
+use fleetune_estimate::internal::tower_inference_bytes;
+use fleetune_shared::internal::vision::Vision;
+use fleetune_shared::internal::{REQUEST_IMAGES_MAX, REQUEST_TEXT_BYTES_MAX};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::view::{GpuVerdict, Verdict};
-use fleetune_shared::{ByteSize, DecodeLimits, Device, JobSpec, Requirements, ServeSpec, Work};
+use fleetune_shared::{
+    ByteSize, DecodeLimits, Device, JobId, JobSpec, MergeSpec, Requirements, ServeSpec, Work,
+};
 
 use super::target::{Base, Target};
 use crate::Liveness;
@@ -25,11 +30,41 @@ const CONTEXT_TOKENS_MIN: usize = 256;
 /// Returns a server that can answer for a target: one that runs, else the newest that has not ended.
 #[must_use]
 pub fn server_for<'a>(state: &'a State, target: &Target) -> Option<&'a Job> {
-    let has_room = |server: &ServeSpec| server.adapter_bytes >= target.adapter_bytes();
+    let room = room_for(state, target);
+    let has_room = |server: &ServeSpec| server.adapter_bytes >= room;
     let suits =
         |job: &Job| job.spec.server().is_some_and(has_room) && target.base.is_loaded_by(&job.spec);
     let live = state.servers().filter(|job| !job.is_final() && suits(job));
     live.min_by_key(|job| !job.is_running())
+}
+
+/// Returns the memory for adapters that a target needs. A server loads the vision tower into that
+/// memory, so a job with images needs room for a context full of them.
+pub(super) fn room_for(state: &State, target: &Target) -> ByteSize {
+    let tower = vision_of(state, target).map_or(0, |vision| {
+        let device = state.default_device(&Requirements::default());
+        let context = DecodeLimits::for_serving(&target.base.model, device).context_tokens;
+        let tokens = context.min(REQUEST_IMAGES_MAX * vision.processor.tokens_max());
+        tower_inference_bytes(vision, tokens, device).0
+    });
+    ByteSize(target.adapter_bytes().0.saturating_add(tower))
+}
+
+/// Returns the tower of a target whose job had images, or that of the adapter which it merged.
+fn vision_of<'a>(state: &'a State, target: &Target) -> Option<&'a Vision> {
+    let spec = &state.job(target.job)?.spec;
+    match spec.other_work() {
+        Some(Work::Merge(MergeSpec { adapter_of })) => state.job((*adapter_of)?)?.spec.vision(),
+        _ => spec.vision(),
+    }
+}
+
+/// Returns whether the agent of a server takes a body of this size. A larger one would end its tunnel,
+/// with the answers of all users.
+#[must_use]
+pub fn takes_body(state: &State, server: JobId, bytes: usize) -> bool {
+    let agent = state.job(server).and_then(|job| state.agent(&job.lease()?.agent));
+    bytes <= REQUEST_TEXT_BYTES_MAX || agent.is_none_or(Agent::serves_images)
 }
 
 /// Returns the job of a new server for a target: the largest that can start now, else the largest
@@ -43,7 +78,7 @@ pub fn new_server(
     target: &Target,
     now_ms: u64,
 ) -> Result<JobSpec, String> {
-    let spec = sized(state, liveness, &target.base, target.adapter_bytes(), now_ms);
+    let spec = sized(state, liveness, &target.base, room_for(state, target), now_ms);
     if state.agents().next().is_none() || state.fits_any_gpu(&spec) {
         return Ok(spec);
     }

@@ -6,7 +6,7 @@ use fleetune_shared::{
 use serde::{Deserialize, Serialize};
 
 use crate::state::Addition;
-use crate::state::level::has_levels;
+use crate::state::level::{has_images, has_levels};
 use crate::state::{Allocations, Health, Job};
 
 /// Agent with one GPU and one owner.
@@ -72,6 +72,11 @@ impl Agent {
     #[must_use]
     pub fn reads(&self, job: &Job) -> bool {
         self.unknown(job.addition()).is_none()
+    }
+
+    /// Returns whether the servers of its version take images.
+    pub(crate) fn serves_images(&self) -> bool {
+        has_images(&self.version)
     }
 
     /// Returns whether its version would ignore the prompt format of an adapter in one of its servers.

@@ -118,3 +118,8 @@ fn numbers(version: &str) -> Option<[u32; 3]> {
 pub(in crate::state) fn has_levels(version: &str) -> bool {
     numbers(version) >= numbers(LEVELS[1].version)
 }
+
+/// Returns whether a version reads level 3, which brought images.
+pub(in crate::state) fn has_images(version: &str) -> bool {
+    numbers(version) >= numbers("0.5.0")
+}

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::internal::vision::{HasVision, Vision};
 use fleetune_shared::internal::{
     HasKeys, HasKind, HasScorers, JobKind, Scorer, ScorerRole, selects_by_tasks,
 };
@@ -98,6 +99,10 @@ impl StoredSpec {
     #[must_use]
     pub fn measures_tasks(&self) -> bool {
         self.common.spec.recipe().is_some_and(|recipe| recipe.evaluation.tasks.is_some())
+    }
+
+    pub(crate) fn vision(&self) -> Option<&Vision> {
+        self.common.spec.recipe()?.vision()
     }
 
     pub(crate) fn loop_settings(&self) -> Option<LoopSettings> {
