@@ -38,7 +38,9 @@ pub(crate) fn chat_prompt(
     }
     let mut all = String::new();
     let values = chat.columns.iter().chain([&chat.arguments]).flat_map(Map::values);
-    values.chain(&chat.messages).chain(tools).for_each(|value| append_texts(value, &mut all));
+    let urls = chat.image_urls();
+    let values = values.chain(&chat.messages).chain(tools);
+    values.for_each(|value| append_texts(value, &urls, &mut all));
     text.check_length(&all).map_err(|error| ApiError::too_long(field, error))?;
     let arguments = std::mem::take(&mut chat.arguments);
     let question = match &chat.columns {
@@ -49,8 +51,8 @@ pub(crate) fn chat_prompt(
     };
     match &question {
         Question::Chat(all) if text.template().is_none() && !all.is_one_text() => {
-            let why = "the model has no chat template, so it takes one message and no tools; \
-                       use /v1/completions";
+            let why = "the model has no chat template, so it takes one message and no tools or \
+                       images; use /v1/completions";
             return Err(ApiError::invalid(field, why));
         }
         Question::Chat(conversation)
@@ -121,14 +123,16 @@ fn items(value: &Value) -> usize {
     }
 }
 
-/// Appends everything that a template could print of a value.
-fn append_texts(value: &Value, all: &mut String) {
+/// Appends everything that a template could print of a value. It never gets the `urls` of images.
+fn append_texts(value: &Value, urls: &[&str], all: &mut String) {
     match value {
+        // By address, since a text with the same letters is printed.
+        Value::String(text) if urls.iter().any(|url| std::ptr::eq(*url, text.as_str())) => {}
         Value::String(text) => all.push_str(text),
-        Value::Array(items) => items.iter().for_each(|item| append_texts(item, all)),
+        Value::Array(items) => items.iter().for_each(|item| append_texts(item, urls, all)),
         Value::Object(fields) => fields.iter().for_each(|(name, value)| {
             all.push_str(name);
-            append_texts(value, all);
+            append_texts(value, urls, all);
         }),
         other => all.push_str(&other.to_string()),
     }

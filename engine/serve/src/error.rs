@@ -27,7 +27,7 @@ pub struct ApiError {
 
 impl ApiError {
     pub(crate) fn new(status: StatusCode, code: &'static str, message: impl Display) -> Self {
-        Self { status, code, message: message.to_string(), param: None }
+        Self { status, code, message: without_base64(&message.to_string()), param: None }
     }
 
     pub(crate) fn param(self, param: &'static str) -> Self {
@@ -144,6 +144,16 @@ impl IntoResponse for ApiError {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
         response
     }
+}
+
+/// Removes the content of the `data:` URLs that a message quotes.
+fn without_base64(message: &str) -> String {
+    const MARK: &str = ";base64,";
+    let is_digit = |letter: char| letter.is_ascii_alphanumeric() || "+/=".contains(letter);
+    let mut parts = message.split(MARK);
+    let mut kept = parts.next().unwrap_or_default().to_owned();
+    parts.for_each(|part| kept.extend([MARK, part.trim_start_matches(is_digit)]));
+    kept
 }
 
 /// Formats a client's text for a message: in backticks, on one line, and shortened.

@@ -13,6 +13,7 @@
 //! | `admission` | what a request costs, and the shares of callers in places and memory |
 //! | `adapters` | names, loading, and the cache of resident adapters |
 //! | `prompt`, `chat_prompt` | a request as sequences of the decoder |
+//! | `images` | the check of a prompt's images, and the memory that the vision tower needs for them |
 //! | `decoding` | the thread that owns the decoder |
 //! | `text` | tokenizers and grammars |
 //! | `answer` | events of the decoder in OpenAI's shapes |
@@ -25,6 +26,7 @@ mod decoding;
 mod error;
 mod faults;
 mod http;
+mod images;
 #[doc(hidden)]
 pub mod internal;
 mod metrics;

@@ -14,6 +14,7 @@ use serde_json::{Map, Value};
 use crate::admission::Lease;
 use crate::chat_prompt::chat_prompt;
 use crate::error::ApiError;
+use crate::images::check_images;
 use crate::request::{ApiRequest, Completion, Input, Prompt};
 use crate::text::{Allowed, Codec, Grammar, Metered};
 
@@ -99,10 +100,19 @@ pub(crate) fn plan(
     let (format, field) = (&request.format, request.format.prompt_field());
     for prompt in &mut plan.prompts {
         let tokens_max = request.truncate_prompt_tokens.unwrap_or(usize::MAX);
+        if !prompt.tokens.keeps_images(tokens_max, TruncationMode::KeepEnd) {
+            let why = format!(
+                "the last {tokens_max} of the prompt's {} tokens lack an image or a part of one; \
+                 raise `truncate_prompt_tokens`, or leave the image out",
+                prompt.tokens.len()
+            );
+            return Err(ApiError::invalid("truncate_prompt_tokens", why));
+        }
         if prompt.tokens.truncate(tokens_max, TruncationMode::KeepEnd) {
             prompt.text = None;
         }
         check_length(prompt.tokens.ids().len(), request.max_tokens, target.limits, field)?;
+        check_images(&prompt.tokens, target.memory, field)?;
     }
     check_biases(&request.sampling, target)?;
     let compile = || grammar(codec, request.schema.as_ref(), format.schema_field(), &plan);

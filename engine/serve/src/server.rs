@@ -13,17 +13,19 @@ use fleetune_compute::ops::Backend;
 use fleetune_model::decode::{Decoder, Owner, Sampling, Stats};
 use fleetune_model::generate::TextCodec;
 use fleetune_model::{EngineError, Model, WholeRewardModel, head_warning};
+use fleetune_spec::internal::REQUEST_TEXT_BYTES_MAX;
 use fleetune_spec::recipe::Quantization;
-use fleetune_spec::{ByteSize, DecodeLimits, Endpoint};
+use fleetune_spec::{ByteSize, DecodeLimits, Device, Endpoint};
 use parking_lot::Mutex;
 
 use crate::adapters::{AdapterCache, AdapterFiles, Loader, Resident, if_present};
 use crate::admission::cost::{self, BodySize};
-use crate::admission::{Admission, Budget, Effort, Ticket, Workers, take_more};
+use crate::admission::{Admission, Budget, Effort, Ticket, Workers, take_more, too_large};
 use crate::answer::{Answer, Frame, ask_tokenizer, respond, respond_with, unix_seconds};
 use crate::decoding::{Decoding, Submission};
 use crate::error::{ApiError, quoted};
 use crate::faults::Faults;
+use crate::images::tower_bytes;
 use crate::metrics::{AdapterLabel, Metrics};
 use crate::prompt::{Plan, Target, plan};
 use crate::request::{ApiRequest, BODY_BYTES_MAX, Route, TokenQuery, default_sampling};
@@ -49,7 +51,7 @@ pub struct ServerOptions {
     /// Storage of the base; `None` keeps that of its files.
     pub quantization: Option<Quantization>,
     pub limits: DecodeLimits,
-    /// Memory of all resident adapters.
+    /// Memory of all resident adapters, and of the vision tower from the first image on.
     pub adapter_bytes: u64,
     /// Answers of one client that may wait, beyond the `limits.sequences` that run. Each choice is one
     /// answer.
@@ -64,6 +66,7 @@ struct Parts {
     name: String,
     started_unix_seconds: u64,
     model: Arc<Model>,
+    device: Device,
     reward_model: Option<WholeRewardModel>,
     limits: DecodeLimits,
     codec: Arc<Codec>,
@@ -140,6 +143,7 @@ impl Server {
             adapters: Arc::new(adapters),
             reward_model,
             model,
+            device: if is_cpu { Device::Cpu } else { Device::Cuda },
             limits,
             codec,
             sampling,
@@ -279,6 +283,12 @@ impl Server {
         let (parts, size) = (self.0.clone(), BodySize::of(&body));
         let check = move || {
             let request = ApiRequest::parse(endpoint, &body, &parts.sampling, 0)?;
+            if body.len() > REQUEST_TEXT_BYTES_MAX + request.image_bytes() {
+                let most = ByteSize(REQUEST_TEXT_BYTES_MAX as u64);
+                return Err(too_large(&format!(
+                    "the body has more than {most} that are no images; send less"
+                )));
+            }
             parts.log_ignored(&request.ignored);
             if let Some(name) = request.model.as_ref().filter(|it| it.len() > NAME_BYTES_MAX) {
                 return Err(ApiError::model_not_found(name, "the name is too long"));
@@ -296,6 +306,7 @@ impl Server {
             let planning = Effort {
                 text_bytes: size.planning(&request, contexts),
                 grammar_bytes: cost::grammar(&request),
+                has_images: !request.image_urls().is_empty(),
             };
             Ok(Admitted {
                 endpoint,
@@ -378,6 +389,11 @@ impl Parts {
         let (memory, tokens_max) =
             self.admission.reserve(owner, &mut requests, cost::excess_text(echo, 0))?;
         let (memory, metrics) = (Arc::new(memory), self.metrics.clone());
+        for prompt in &plan.prompts {
+            if let Some(bytes) = tower_bytes(&prompt.tokens, &codec, self.device)? {
+                self.adapters.hold_tower(bytes, adapter.as_deref(), &memory)?;
+            }
+        }
         let may_end_early = !format.stop.is_empty() || !plan.functions.is_empty();
         let is_eager = format.stream.is_some() || may_end_early;
         let submission =

@@ -77,6 +77,12 @@ impl Image {
         self.0.length
     }
 
+    /// Returns the memory that decoding it takes at most.
+    #[must_use]
+    pub fn decoding_bytes(&self) -> u64 {
+        self.0.header.decoding_bytes
+    }
+
     /// Returns the media type of the file, such as `image/png`.
     #[must_use]
     pub fn mime(&self) -> &'static str {

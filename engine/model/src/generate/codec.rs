@@ -98,7 +98,8 @@ impl TextCodec {
     /// variables and style.
     ///
     /// # Errors
-    /// A conversation that the template refuses, and as [`Self::check_length`].
+    /// A conversation that the template refuses or that has images, which ids cannot hold, and as
+    /// [`Self::check_length`].
     pub fn prompt(&self, question: &Question) -> Result<Vec<u32>> {
         Ok(prompt_tokens(self, question.clone(), None)?.into_text()?)
     }

@@ -1,10 +1,11 @@
 //! Released functions that take a text or a conversation in place of a [`Question`]. Special tokens
 //! in a text are spelled out.
 
+use fleetune_data::internal::Tokens;
 use fleetune_data::{Conversation, PromptEnd, Question, Row};
 
 use super::adapted::Likelihood;
-use super::codec::{TextCodec, encoder_of};
+use super::codec::{TextCodec, encoder_of, prompt_tokens};
 use super::generator::{ConversationCache, Generator};
 use super::sample::Settings;
 use super::stream::TextStream;
@@ -89,7 +90,9 @@ impl Generator {
         memory: &mut ConversationCache,
         on_text: impl FnMut(&str),
     ) -> Result<Answer> {
-        self.run(self.codec().chat_prompt(conversation)?, settings, memory, on_text)
+        let question = Question::Chat(conversation.clone());
+        let prompt = prompt_tokens(self.codec(), question, Some(PromptEnd::NewTurn))?;
+        self.run(prompt, settings, memory, on_text)
     }
 
     /// Continues a text without a chat template.
@@ -103,7 +106,7 @@ impl Generator {
         on_text: impl FnMut(&str),
     ) -> Result<Answer> {
         self.run(
-            self.codec().text_prompt(text)?,
+            self.codec().text_prompt(text)?.into(),
             settings,
             &mut ConversationCache::default(),
             on_text,
@@ -112,13 +115,13 @@ impl Generator {
 
     fn run(
         &self,
-        prompt: Vec<u32>,
+        prompt: Tokens,
         settings: &Settings,
         memory: &mut ConversationCache,
         mut on_text: impl FnMut(&str),
     ) -> Result<Answer> {
         let mut stream = TextStream::new(self.tokenizer());
-        let (ids, end) = self.decode(prompt.into(), settings, memory, |id| {
+        let (ids, end) = self.decode(prompt, settings, memory, |id| {
             stream.push(id)?.inspect(|text| on_text(text));
             Ok(())
         })?;

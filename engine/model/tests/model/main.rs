@@ -12,6 +12,7 @@ mod gpu_decoding;
 mod gpu_sampling;
 mod gpu_waits;
 mod gradients;
+mod image_decoding;
 mod indexer;
 mod layouts;
 mod loading;

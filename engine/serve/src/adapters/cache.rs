@@ -17,6 +17,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use super::files::AdapterFiles;
 use super::loader::Loader;
 use super::lru::Lru;
+use super::tower_room::{TowerBytes, TowerRoom};
+use crate::admission::{Lease, too_large};
 use crate::error::{ApiError, quoted};
 use crate::metrics::Metrics;
 use crate::text::Codec;
@@ -58,6 +60,8 @@ pub(crate) struct AdapterCache {
     /// core from the passes at most, and only one adapter is in memory without a reservation.
     turn: tokio::sync::Mutex<RecentLoads>,
     state: Mutex<State>,
+    /// Locked before `state`.
+    tower: Mutex<TowerRoom>,
 }
 
 struct State {
@@ -86,7 +90,7 @@ impl AdapterCache {
         tokenizers: usize,
         metrics: Arc<Metrics>,
     ) -> Self {
-        let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX);
+        let units = units_of(bytes);
         Self {
             loader,
             metrics,
@@ -95,6 +99,7 @@ impl AdapterCache {
             tokenizers: Arc::new(Semaphore::new(tokenizers)),
             turn: tokio::sync::Mutex::default(),
             state: Mutex::new(State { resident: Lru::new(), loading: HashMap::new() }),
+            tower: Mutex::default(),
         }
     }
 
@@ -126,6 +131,39 @@ impl AdapterCache {
         let removed = self.state.lock().resident.remove_where(|it| it.folder == folder);
         // Freeing takes time, so the lock is released first.
         drop(removed);
+    }
+
+    /// Makes room for the tower beside `adapter`, and keeps it until `answer` is dropped.
+    ///
+    /// It never waits, because a load may be waiting for the end of this very request.
+    pub(crate) fn hold_tower(
+        &self,
+        bytes: TowerBytes,
+        adapter: Option<&Resident>,
+        answer: &Arc<Lease>,
+    ) -> Result<(), ApiError> {
+        let units = units_of(bytes.running);
+        let own = adapter.map_or(0, |it| it.reservation.num_permits() as u32);
+        if units > self.units - own {
+            return Err(too_large(&format!(
+                "the vision tower needs {} for these images, and has {} of the server's memory for \
+                 adapters; send smaller images, raise --adapter-memory of `fleetune serve`, or in a \
+                 fleet ask a job that was trained with images",
+                ByteSize(bytes.running),
+                ByteSize(u64::from(self.units - own) * UNIT_BYTES)
+            )));
+        }
+        let mut room = self.tower.lock();
+        if units > room.units() {
+            let busy = || ApiError::unavailable("adapters use the memory for images; try again");
+            // A load counts on the room that it has found.
+            let _turn = self.turn.try_lock().map_err(|_| busy())?;
+            self.evict_to(self.units - units);
+            let more = self.capacity.clone().try_acquire_many_owned(units - room.units());
+            room.grow(more.map_err(|_| busy())?, units_of(bytes.loaded));
+        }
+        room.keep_for(answer);
+        Ok(())
     }
 
     async fn load_in_turn(self: Arc<Self>, files: AdapterFiles) {
@@ -185,19 +223,36 @@ impl AdapterCache {
 
     /// Evicts adapters until `bytes` fit, and waits until their last answers have ended.
     async fn reserve(&self, bytes: u64) -> Result<OwnedSemaphorePermit, ApiError> {
-        let units = u32::try_from(bytes.div_ceil(UNIT_BYTES)).ok().filter(|it| *it <= self.units);
-        let units = units.ok_or_else(|| {
-            ApiError::invalid_adapter(format!(
+        self.evict_to(self.units_beside(bytes)?);
+        self.capacity.clone().acquire_many_owned(units_of(bytes)).await.map_err(ApiError::internal)
+    }
+
+    /// Returns the units that the tower and an adapter of `bytes` leave to other adapters.
+    fn units_beside(&self, bytes: u64) -> Result<u32, ApiError> {
+        let units = units_of(bytes);
+        let mut room = self.tower.lock();
+        if units > self.units - room.units() {
+            room.shrink();
+        }
+        let free = self.units - room.units();
+        match free.checked_sub(units) {
+            Some(left) => Ok(left),
+            None if room.has_passes() => {
+                Err(ApiError::unavailable("images use the memory for adapters; try again"))
+            }
+            None => Err(ApiError::invalid_adapter(format!(
                 "it needs {}, and the server has {} for all adapters; start it with more",
                 ByteSize(bytes),
-                self.bytes()
-            ))
-        })?;
+                ByteSize(u64::from(free) * UNIT_BYTES)
+            ))),
+        }
+    }
+
+    /// Takes adapters off the list until the rest has at most `units`.
+    fn evict_to(&self, units: u32) {
         let is_busy = |resident: &Arc<Resident>| Arc::strong_count(resident) > 1;
-        let evicted = self.state.lock().resident.shrink_to(u64::from(self.units - units), is_busy);
+        let evicted = self.state.lock().resident.shrink_to(u64::from(units), is_busy);
         self.metrics.adapter_evictions.inc_by(evicted.len() as u64);
-        drop(evicted);
-        self.capacity.clone().acquire_many_owned(units).await.map_err(ApiError::internal)
     }
 
     /// Gives a new tokenizer its permit. If none is free, evicts the adapters of the least recently
@@ -221,6 +276,10 @@ impl AdapterCache {
     fn bytes(&self) -> ByteSize {
         ByteSize(u64::from(self.units) * UNIT_BYTES)
     }
+}
+
+fn units_of(bytes: u64) -> u32 {
+    u32::try_from(bytes.div_ceil(UNIT_BYTES)).unwrap_or(u32::MAX)
 }
 
 /// Keys and times of the loads within [`THRASHING_TIME`].

@@ -18,6 +18,10 @@ const CHOICE_BYTES: usize = 4 << 10;
 const TEXT_COPIES: usize = 3;
 /// Length of a token's text that admission pays for. [`excess_text`] has the rest.
 const TOKEN_TEXT_BYTES: usize = 5;
+/// Tokenising the marks of one image, which may be 16,384 tokens for a file of a few bytes.
+const IMAGE_MARKS_BYTES: usize = 8 << 20;
+/// Copies of a `data:` URL while it is read: the field, the message, its digits, and the file twice.
+const URL_COPIES: usize = 5;
 
 /// Sizes of a JSON text, found without parsing it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -74,18 +78,21 @@ impl BodySize {
     /// Returns the peak while its prompts are rendered and tokenised, with the server's context and
     /// the model's.
     pub(crate) fn planning(self, request: &ApiRequest, [context, longest]: [usize; 2]) -> usize {
-        let (trees, text) =
-            if is_plain(request) { (1, self.longest_text) } else { (8, self.bytes) };
+        let urls = request.image_bytes();
+        // No template or tokenizer gets the URLs of images.
+        let [bytes, tree] = [self.bytes, self.tree].map(|all| all.saturating_sub(urls));
+        let images = URL_COPIES * urls + IMAGE_MARKS_BYTES * request.image_urls().len();
+        let (trees, text) = if is_plain(request) { (1, self.longest_text) } else { (8, bytes) };
         // `TextCodec::check_length` refuses a text with more tokens, unless only the tokenizer gets it.
         let tokens =
             if request.query.is_some() { text } else { text.min(2 * longest + (64 << 10)) };
         let sequence = 4 * context + 8 * request.sampling.logit_bias.len();
         let peak =
-            trees * (self.tree + self.inner_trees) + 8 * self.bytes + 64 * text + 400 * tokens;
+            trees * (tree + self.inner_trees) + 8 * bytes + 64 * text + 400 * tokens + images;
         self.parsing().max(peak + request.choices() * sequence)
     }
 
-    /// Returns what stays of it until the answer is written: texts, tools and schemas.
+    /// Returns what stays of it until the answer is written: texts, images, tools and schemas.
     pub(crate) fn kept(self, request: &ApiRequest) -> usize {
         // The first two events of a stream each have a copy.
         let repeated = request.format.repeated.as_ref().map_or(0, |text| 4 * text.len());

@@ -162,6 +162,6 @@ fn fits(what: &str, bytes: usize, most: usize, remedy: &str) -> Result<(), ApiEr
     )))
 }
 
-fn too_large(why: &str) -> ApiError {
+pub(crate) fn too_large(why: &str) -> ApiError {
     ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", why)
 }

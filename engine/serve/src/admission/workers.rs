@@ -21,11 +21,13 @@ pub(crate) struct Effort {
     pub(crate) text_bytes: usize,
     /// For compiling; 0 without a grammar.
     pub(crate) grammar_bytes: usize,
+    /// Whether it decodes images, of which a small file can take seconds.
+    pub(crate) has_images: bool,
 }
 
 impl Effort {
     pub(crate) fn of_text(text_bytes: usize) -> Self {
-        Self { text_bytes, grammar_bytes: 0 }
+        Self { text_bytes, grammar_bytes: 0, has_images: false }
     }
 }
 
@@ -61,6 +63,7 @@ impl Workers {
         work: impl FnOnce() -> Result<T, ApiError> + Send + 'static,
     ) -> Result<T, ApiError> {
         let worker = match (effort.text_bytes, effort.grammar_bytes) {
+            _ if effort.has_images => &self.large,
             (..=SMALL_TEXT_BYTES, 0) => &self.plain,
             (..=SMALL_TEXT_BYTES, ..=SMALL_GRAMMAR_BYTES) => &self.grammars,
             _ => &self.large,
@@ -84,7 +87,7 @@ mod tests {
     #[tokio::test]
     async fn a_large_schema_delays_no_small_request() {
         let workers = Workers::start().unwrap();
-        let effort = |grammar_bytes| Effort { text_bytes: 1000, grammar_bytes };
+        let effort = |grammar_bytes| Effort { grammar_bytes, ..Effort::of_text(1000) };
         let (release, released) = std::sync::mpsc::channel();
         let block = move || Ok(released.recv_timeout(Duration::from_secs(60)));
         let small = async {

@@ -1,12 +1,13 @@
 //! Answers of a model's tokenizer, in vLLM's shapes.
 
+use fleetune_spec::internal::REQUEST_TEXT_BYTES_MAX;
 use serde_json::{Value, json};
 
 use super::json::Json;
 use crate::chat_prompt::chat_prompt;
 use crate::error::ApiError;
 use crate::prompt::Tokenised;
-use crate::request::{BODY_BYTES_MAX, Input, TokenQuery};
+use crate::request::{Input, TokenQuery};
 use crate::text::Codec;
 
 /// Answers a query, and returns the memory of the answer too. A text may be longer than the context,
@@ -44,9 +45,11 @@ fn text_of(ids: &[u32], codec: &Codec) -> Result<String, ApiError> {
     for id in ids {
         let unknown = || format!("`tokens` has {id}, which is not in the model's vocabulary");
         bytes += tokenizer.token(*id).ok_or_else(|| ApiError::invalid("tokens", unknown()))?.len();
-        if bytes > BODY_BYTES_MAX {
-            let why =
-                format!("the text has more than {} MiB; send fewer tokens", BODY_BYTES_MAX >> 20);
+        if bytes > REQUEST_TEXT_BYTES_MAX {
+            let why = format!(
+                "the text has more than {} MiB; send fewer tokens",
+                REQUEST_TEXT_BYTES_MAX >> 20
+            );
             return Err(ApiError::invalid("tokens", why));
         }
     }

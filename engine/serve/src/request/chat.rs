@@ -1,6 +1,7 @@
 //! Fields of the chat route: messages and tools.
 
 use fleetune_data::PromptEnd;
+use fleetune_spec::internal::REQUEST_IMAGES_MAX;
 use serde_json::{Map, Value};
 
 use super::fields::{Fields, found, missing};
@@ -8,6 +9,8 @@ use super::tools::{Tools, mend_call};
 use crate::error::ApiError;
 
 const ROLES: [&str; 5] = ["system", "developer", "user", "assistant", "tool"];
+/// `type` of a part with an image: in chats, in responses and in transformers.
+const IMAGE_PARTS: [&str; 3] = ["image_url", "input_image", "image"];
 
 /// Input of the chat route. Messages stay JSON until their length is checked.
 #[derive(Debug)]
@@ -53,8 +56,50 @@ impl Chat {
             }
             chat.arguments.entry("reasoning_effort").or_insert(effort.into());
         }
+        let count = chat.image_urls().len();
+        if count > REQUEST_IMAGES_MAX {
+            let field = if chat.columns.is_some() { "columns" } else { "messages" };
+            let why = format!("{count} images, expected at most {REQUEST_IMAGES_MAX}; send fewer");
+            return Err(ApiError::invalid(field, why));
+        }
         Ok(chat)
     }
+
+    /// Returns the URLs of its images, which count for no limit on text.
+    pub(crate) fn image_urls(&self) -> Vec<&str> {
+        let of_parts = self.messages.iter().flat_map(image_parts).filter_map(|part| {
+            let mut sources = ["image_url", "image", "url"].into_iter().map(|key| &part[key]);
+            sources.find_map(|source| source.get("url").unwrap_or(source).as_str())
+        });
+        let cells = self.columns.iter().flat_map(|row| [row.get("image"), row.get("images")]);
+        let of_cells = cells.flatten().flat_map(items_of).filter_map(Value::as_str);
+        of_parts.chain(of_cells).collect()
+    }
+}
+
+/// Returns the items of a list, or any other value alone.
+fn items_of(value: &Value) -> &[Value] {
+    value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice)
+}
+
+fn image_parts(message: &Value) -> impl Iterator<Item = &Value> {
+    let parts = message["content"].as_array().into_iter().flatten();
+    parts.filter(|part| IMAGE_PARTS.iter().any(|kind| part["type"] == *kind))
+}
+
+/// Refuses the options of OpenAI's images that would change the answer.
+fn check_image_part(part: &Value) -> Result<(), &'static str> {
+    if !part["file_id"].is_null() {
+        return Err(
+            "has an image as `file_id`, but no file is stored and no URL is fetched; give \
+                    its bytes as a `data:` URL in `image_url`",
+        );
+    }
+    if part["detail"] == "low" || part["image_url"]["detail"] == "low" {
+        return Err("has an image with `detail: low`, which is not supported; leave it out, and \
+                    send a smaller image");
+    }
+    Ok(())
 }
 
 /// Checks a message's role, and rewrites the forms that only the API has. An assistant's refusal
@@ -67,6 +112,7 @@ pub(super) fn mend_message(message: &mut Value) -> Result<(), String> {
     if !message["function_call"].is_null() {
         return Err("has `function_call`, which is not supported; use `tool_calls`".into());
     }
+    image_parts(message).try_for_each(check_image_part)?;
     if role != "assistant" {
         return Ok(());
     }

@@ -31,7 +31,7 @@ use self::tools::Tools;
 use crate::error::ApiError;
 use crate::schema_options::schema_of;
 
-/// Size of the largest body of a request.
+/// Size of the largest body of a request, with its images.
 pub const BODY_BYTES_MAX: usize = REQUEST_BODY_BYTES_MAX;
 /// Largest `n`.
 pub const CHOICES_MAX: usize = 128;
@@ -189,6 +189,19 @@ impl ApiRequest {
             Input::Chat(chat) => Some(&chat.tools),
             Input::Completion(_) => None,
         }
+    }
+
+    /// Returns the URLs of its images.
+    pub(crate) fn image_urls(&self) -> Vec<&str> {
+        match &self.input {
+            Input::Chat(chat) => chat.image_urls(),
+            Input::Completion(_) => Vec::new(),
+        }
+    }
+
+    /// Returns the length of those URLs.
+    pub(crate) fn image_bytes(&self) -> usize {
+        self.image_urls().iter().map(|url| url.len()).sum()
     }
 
     /// Returns whether a grammar constrains the answer.

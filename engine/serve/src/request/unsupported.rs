@@ -12,7 +12,7 @@ const UNSUPPORTED: &[(&str, &str)] = &[
     ("functions", "use `tools`"),
     ("function_call", "use `tool_choice`"),
     ("audio", "answers are text"),
-    ("images", "only text is supported, also by multimodal models"),
+    ("images", "give each as a part of a message's `content`"),
     ("chat_template", "put the template into the adapter's folder as chat_template.jinja"),
     ("use_beam_search", "use `n`"),
     ("allowed_token_ids", "use `logit_bias`"),

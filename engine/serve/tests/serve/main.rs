@@ -6,6 +6,7 @@ mod answers;
 mod families;
 mod gpu_faults;
 mod grammars;
+mod images;
 mod lab;
 mod limits;
 mod parsers;

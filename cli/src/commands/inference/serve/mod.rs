@@ -99,6 +99,8 @@ struct LimitArgs {
     #[arg(long, value_name = "COUNT", default_value_t = QUEUE_DEFAULT)]
     max_queue: usize,
     /// Memory of the adapters that stay loaded
+    ///
+    /// The vision tower takes its memory from here too, once a request has an image.
     #[arg(long, value_name = "SIZE", default_value = "2GiB")]
     adapter_memory: ByteSize,
 }

@@ -18,6 +18,7 @@ fn requests() -> Table {
     let stop = format!("{} of {} each", of(spec::STOPS_MAX, "texts"), size(spec::STOP_BYTES_MAX));
     Table::new("Serving")
         .row("the body of a request", size(spec::REQUEST_BODY_BYTES_MAX))
+        .row("the same without its images", size(spec::REQUEST_TEXT_BYTES_MAX))
         .row("the time in which it must arrive", time(serve::BODY_TIME_MAX))
         .row(
             "the time that a client may read nothing before it is disconnected",
