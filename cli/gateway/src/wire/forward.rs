@@ -85,7 +85,10 @@ fn tokens(chunks: &[Chunk]) -> Result<Vec<u32>> {
 }
 
 pub(super) fn not_text() -> Error {
-    Error::unsupported("images and audio", "send only chunks of tokens")
+    Error::unsupported(
+        "images and audio in a loop, such as `ImageChunk`",
+        "send only chunks of tokens, or train on images with a recipe",
+    )
 }
 
 /// Reads a one-dimensional input of the loss.

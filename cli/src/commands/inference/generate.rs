@@ -7,12 +7,14 @@ mod table;
 use std::path::PathBuf;
 
 use clap::Args;
-use fleetune_data::internal::request_notices;
+use fleetune_data::internal::{images_of, question_with_images, request_notices};
 use fleetune_data::{Conversation, ModelFormat, Question, RowReader};
+use fleetune_images::internal::Image;
 use fleetune_model::generate::{ConversationCache, Generator, Settings};
 use serde_json::{Map, json};
 
 use self::rows::RowArgs;
+use super::image_file::read_image;
 use super::printer::{ReplyPrinter, warn_of};
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
@@ -57,6 +59,9 @@ pub(crate) struct Generate {
     /// A column of a row, which is asked as the rows of training were; may be given several times
     #[arg(long = "column", value_name = "NAME=VALUE", value_parser = parse_column, conflicts_with = "prompt")]
     columns: Vec<(String, String)>,
+    /// An image file, which the model sees before the prompt; may be given several times
+    #[arg(long = "image", value_name = "FILE", conflicts_with = "rows")]
+    images: Vec<PathBuf>,
     /// The prompt
     #[arg(required_unless_present_any = ["columns", "rows"])]
     prompt: Vec<String>,
@@ -71,6 +76,7 @@ impl Generate {
             return self.answer_rows(context);
         }
         self.rows.refuse_for_one_prompt()?;
+        let images = self.images.iter().map(|path| read_image(path)).collect::<Result<_, _>>()?;
         let output = &context.output;
         let base = BaseModel::of(context, self.model.as_deref(), self.adapter.as_deref())?;
         let adapter = base.adapter.map(|name| adapter_path(context, &name)).transpose()?;
@@ -78,7 +84,7 @@ impl Generate {
         let generator = Generator::load_on(device, &base.path, adapter.as_deref())?
             .with_prompting(self.format.prompting())?;
         warn_of(&generator, self.columns.is_empty(), output);
-        let question = self.question(generator.codec().format(), output)?;
+        let question = self.question(generator.codec().format(), images, output)?;
         let memory = &mut ConversationCache::default();
         if output.mode == Mode::Json {
             let response = generator.respond(&question, &settings, memory, |_| {})?;
@@ -91,9 +97,14 @@ impl Generate {
     }
 
     /// Returns the prompt as a question, or the question that the model's layout makes of the columns.
-    fn question(&self, format: &ModelFormat, output: &Output) -> Result<Question, Failure> {
+    fn question(
+        &self,
+        format: &ModelFormat,
+        images: Vec<Image>,
+        output: &Output,
+    ) -> Result<Question, Failure> {
         if self.columns.is_empty() {
-            return Ok(Question::Chat(Conversation::question(&self.prompt.join(" "))));
+            return Ok(question_with_images(&self.prompt.join(" "), images));
         }
         let mut row = Map::new();
         for (name, value) in &self.columns {
@@ -101,9 +112,18 @@ impl Generate {
                 return Err(Failure::usage(&format!("--column names `{name}` twice")));
             }
         }
+        let cells = Vec::from_iter(images.iter().map(|image| image.to_cell(None)));
+        if !cells.is_empty() && row.insert("images".into(), cells.into()).is_some() {
+            return Err(Failure::usage("--image and --column both give `images`; use one of them"));
+        }
         let reader = RowReader::of(format)?;
         let refused = |why| Failure::usage(&format!("--column: {why}"));
         let question = reader.question(&row).map_err(refused)?;
+        if images_of(&question).len() < images.len() {
+            return Err(Failure::usage(
+                "the prompt that these columns make has no place for --image",
+            ));
+        }
         for name in reader.unasked_columns(&row).map_err(refused)? {
             output.warn(&sanitize(&format!("the column `{name}` is not in the prompt")));
         }

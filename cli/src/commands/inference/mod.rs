@@ -3,5 +3,6 @@
 pub(super) mod chat;
 pub(super) mod eval;
 pub(super) mod generate;
+mod image_file;
 mod printer;
 pub(super) mod serve;

@@ -10,7 +10,9 @@ use fleetune_compute::internal::latest_gpu;
 use fleetune_data::Role;
 use fleetune_model::generate::{Generator, Settings};
 use fleetune_shared::recipe::Prompting;
+use serde_json::{Value, json};
 
+use super::image_file::read_image;
 use super::printer::ReplyPrinter;
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
@@ -25,6 +27,7 @@ use speaker::{BASE, Base, Speaker, Turn, in_fleet};
 /// Each line is a message, and the model sees the whole conversation. The completion and its tool
 /// calls go to stdout, and reasoning goes to stderr.
 ///
+/// `/image FILE` adds an image to the next message.
 /// `/adapter NAME` switches to another adapter, and `/adapter` alone to the base model.
 /// `/system TEXT` sets the system message, `/reset` begins a new conversation, and `/quit` or
 /// Ctrl-D leaves.
@@ -48,6 +51,9 @@ pub(crate) struct Chat {
     /// Let a GPU of the fleet answer, and download nothing. Names are jobs, sweep:NAME and base:12
     #[arg(long, conflicts_with_all = ["device", "prompt_style"])]
     fleet: bool,
+    /// An image file for the first message; may be given several times
+    #[arg(long = "image", value_name = "FILE")]
+    images: Vec<PathBuf>,
     #[command(flatten)]
     format: PromptArgs,
     /// Device that computes
@@ -95,17 +101,32 @@ impl ChatSession {
     fn answer(
         &mut self,
         context: &Context,
-        text: &str,
+        content: &Value,
         settings: &Settings,
     ) -> Result<(), Failure> {
         let mut turns = self.turns.clone();
-        turns.push((Role::User, text.into()));
+        turns.push((Role::User, content.clone()));
         let mut printer = ReplyPrinter::new(&context.output);
         let answer = self.speaker.answer(context, &turns, settings, &mut printer)?;
-        turns.push((Role::Assistant, answer));
+        turns.push((Role::Assistant, answer.into()));
         self.turns = turns;
         printer.finish()
     }
+}
+
+/// Returns an image file as a part of a message.
+fn image_part(path: &Path) -> Result<Value, Failure> {
+    let url = read_image(path)?.to_data_url().map_err(|why| Failure::new("input", why))?;
+    Ok(json!({"type": "image_url", "image_url": {"url": url}}))
+}
+
+/// Returns the `content` of a message, with its images before its text.
+fn content_of(mut parts: Vec<Value>, text: &str) -> Value {
+    if parts.is_empty() {
+        return text.into();
+    }
+    parts.push(json!({"type": "text", "text": text}));
+    parts.into()
 }
 
 /// Returns whether every later answer of this process would fail too.
@@ -142,6 +163,8 @@ impl Chat {
             [] => vec![self.adapter.iter().map(|name| name.display().to_string()).collect()],
             several => several.to_vec(),
         };
+        let images = self.images.iter().map(|path| image_part(path));
+        let mut images = images.collect::<Result<Vec<_>, _>>()?;
         let base = self.base(context, &mut adapters)?;
         let mut format = self.format.prompting();
         // A system message is a turn, which /system replaces. An empty one removes the model's own.
@@ -179,17 +202,25 @@ impl Chat {
                     Err(failure) if has_lasting_fault() => return Err(failure),
                     Err(failure) => drop(output.fail(&failure)),
                 },
+                "/image" => match image_part(Path::new(rest.trim())) {
+                    Ok(part) => images.push(part),
+                    Err(failure) if is_terminal => drop(output.fail(&failure)),
+                    // A script would go on to ask about an image that the model does not see.
+                    Err(failure) => return Err(failure),
+                },
                 _ if word.starts_with('/') => {
-                    output.note("commands: /adapter NAME, /system TEXT, /reset, /quit");
+                    output
+                        .note("commands: /image FILE, /adapter NAME, /system TEXT, /reset, /quit");
                 }
                 _ => {
+                    let content = content_of(std::mem::take(&mut images), &line);
                     let several = speakers.len() > 1;
                     for speaker in &mut speakers {
                         if several {
                             let name = output.style().paint(Colour::Strong, &speaker.name);
                             output.line(&format!("── {name}"))?;
                         }
-                        match speaker.answer(context, &line, &settings) {
+                        match speaker.answer(context, &content, &settings) {
                             // A person can ask again, or choose another adapter.
                             Err(failure @ Failure::Error(_))
                                 if is_terminal && !has_lasting_fault() =>

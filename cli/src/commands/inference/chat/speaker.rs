@@ -2,7 +2,7 @@
 
 use std::cell::RefCell;
 
-use fleetune_data::{Conversation, Message, Question, Role};
+use fleetune_data::{Conversation, Question, Role};
 use fleetune_model::generate::{ConversationCache, Generator, Settings};
 use fleetune_proto::client::{ChatEvent, ClientError};
 use fleetune_proto::internal::ReadsJobs;
@@ -20,8 +20,8 @@ use crate::recipe::adapter_path;
 /// Name of the model without an adapter.
 pub(super) const BASE: &str = "base";
 
-/// Role and text of a message.
-pub(super) type Turn = (Role, String);
+/// Role and `content` of a message in OpenAI's format.
+pub(super) type Turn = (Role, Value);
 
 /// Model without an adapter, which all speakers share.
 pub(super) enum Base {
@@ -94,8 +94,7 @@ impl Speaker {
         match self {
             Self::Local(local) => {
                 let (generator, cache) = &mut **local;
-                let messages = turns.iter().map(|(role, text)| Message::new(*role, text.as_str()));
-                let conversation = Conversation::new(messages.collect())
+                let conversation = Conversation::read(&messages(turns), &[], Map::new())
                     .map_err(|error| Failure::new("input", error))?;
                 let question = Question::Chat(conversation);
                 Ok(generator
@@ -130,12 +129,15 @@ impl Speaker {
     }
 }
 
+fn messages(turns: &[Turn]) -> Vec<Value> {
+    turns.iter().map(|(role, content)| json!({"role": role.name(), "content": content})).collect()
+}
+
 /// Returns a request in OpenAI's format.
 fn request(model: &str, turns: &[Turn], settings: &Settings) -> Value {
-    let message = |(role, text): &Turn| json!({"role": role.name(), "content": text});
     json!({
         "model": model,
-        "messages": turns.iter().map(message).collect::<Value>(),
+        "messages": messages(turns),
         "max_tokens": settings.max_new_tokens,
         "temperature": settings.temperature,
         "seed": settings.seed,
