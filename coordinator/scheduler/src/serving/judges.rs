@@ -4,7 +4,7 @@ use fleetune_shared::internal::{HasScorers, Scorer, recipe_of_sweep};
 use fleetune_shared::{JobId, JobSpec, SweepSpec};
 
 use super::reference::Reader;
-use super::sizing::{fits_now, room_for, server_for, sized};
+use super::sizing::{adapter_memory, fits_now, server_for, sized};
 use super::target::{Base, Target, resolve};
 use crate::Liveness;
 use crate::state::{Agent, Job, ResourceRequest, State};
@@ -87,7 +87,7 @@ pub fn reason_not_to_wait(
     if !liveness.is_online(own) || !own.accepts_jobs(now_ms) {
         return None;
     }
-    let server = sized(state, liveness, &target.base, room_for(state, target), now_ms);
+    let server = sized(state, liveness, &target.base, adapter_memory(state, target), now_ms);
     // The request gets its own error for a server that fits no GPU.
     if fits_now(state, liveness, &server, now_ms) || !state.fits_any_gpu(&server) {
         return None;

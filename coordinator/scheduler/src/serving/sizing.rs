@@ -30,8 +30,8 @@ const CONTEXT_TOKENS_MIN: usize = 256;
 /// Returns a server that can answer for a target: one that runs, else the newest that has not ended.
 #[must_use]
 pub fn server_for<'a>(state: &'a State, target: &Target) -> Option<&'a Job> {
-    let room = room_for(state, target);
-    let has_room = |server: &ServeSpec| server.adapter_bytes >= room;
+    let needed = adapter_memory(state, target);
+    let has_room = |server: &ServeSpec| server.adapter_bytes >= needed;
     let suits =
         |job: &Job| job.spec.server().is_some_and(has_room) && target.base.is_loaded_by(&job.spec);
     let live = state.servers().filter(|job| !job.is_final() && suits(job));
@@ -39,8 +39,8 @@ pub fn server_for<'a>(state: &'a State, target: &Target) -> Option<&'a Job> {
 }
 
 /// Returns the memory for adapters that a target needs. A server loads the vision tower into that
-/// memory, so a job with images needs room for a context full of them.
-pub(super) fn room_for(state: &State, target: &Target) -> ByteSize {
+/// memory, so a job with images needs enough for a context full of them.
+pub(super) fn adapter_memory(state: &State, target: &Target) -> ByteSize {
     let tower = vision_of(state, target).map_or(0, |vision| {
         let device = state.default_device(&Requirements::default());
         let context = DecodeLimits::for_serving(&target.base.model, device).context_tokens;
@@ -78,7 +78,7 @@ pub fn new_server(
     target: &Target,
     now_ms: u64,
 ) -> Result<JobSpec, String> {
-    let spec = sized(state, liveness, &target.base, room_for(state, target), now_ms);
+    let spec = sized(state, liveness, &target.base, adapter_memory(state, target), now_ms);
     if state.agents().next().is_none() || state.fits_any_gpu(&spec) {
         return Ok(spec);
     }

@@ -37,7 +37,7 @@ struct Family {
     codec: TextCodec,
 }
 
-/// What a request has heard.
+/// Events of one request.
 #[derive(Debug, Default)]
 struct Heard {
     tokens: Vec<Token>,
@@ -206,7 +206,8 @@ fn a_generated_image_token_is_text() {
 #[test]
 fn a_damaged_image_fails_only_its_own_answer() {
     let family = Family::load("qwen3_vl");
-    let cut = Image::of_bytes(fs::read(fixture("vision/pixels/cut-short.jpg")).unwrap()).unwrap();
+    let whole = family.image(0).bytes().unwrap();
+    let cut = Image::of_bytes(whole[..whole.len() * 3 / 4].to_vec()).unwrap();
     let damaged = family.request(question_with_images("What is it?", vec![cut]));
     let requests = vec![damaged, family.request(family.question())];
     let heard = family.together(&mut family.decoder(512), requests);

@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use super::files::AdapterFiles;
 use super::loader::Loader;
 use super::lru::Lru;
-use super::tower_room::{TowerBytes, TowerRoom};
+use super::tower_share::{TowerBytes, TowerShare};
 use crate::admission::{Lease, too_large};
 use crate::error::{ApiError, quoted};
 use crate::metrics::Metrics;
@@ -61,7 +61,7 @@ pub(crate) struct AdapterCache {
     turn: tokio::sync::Mutex<RecentLoads>,
     state: Mutex<State>,
     /// Locked before `state`.
-    tower: Mutex<TowerRoom>,
+    tower: Mutex<TowerShare>,
 }
 
 struct State {
@@ -133,7 +133,7 @@ impl AdapterCache {
         drop(removed);
     }
 
-    /// Makes room for the tower beside `adapter`, and keeps it until `answer` is dropped.
+    /// Takes memory for the tower beside `adapter`, and keeps it until `answer` is dropped.
     ///
     /// It never waits, because a load may be waiting for the end of this very request.
     pub(crate) fn hold_tower(
@@ -153,16 +153,16 @@ impl AdapterCache {
                 ByteSize(u64::from(self.units - own) * UNIT_BYTES)
             )));
         }
-        let mut room = self.tower.lock();
-        if units > room.units() {
+        let mut share = self.tower.lock();
+        if units > share.units() {
             let busy = || ApiError::unavailable("adapters use the memory for images; try again");
-            // A load counts on the room that it has found.
+            // A load counts on the memory that it has found.
             let _turn = self.turn.try_lock().map_err(|_| busy())?;
             self.evict_to(self.units - units);
-            let more = self.capacity.clone().try_acquire_many_owned(units - room.units());
-            room.grow(more.map_err(|_| busy())?, units_of(bytes.loaded));
+            let more = self.capacity.clone().try_acquire_many_owned(units - share.units());
+            share.grow(more.map_err(|_| busy())?, units_of(bytes.loaded));
         }
-        room.keep_for(answer);
+        share.keep_for(answer);
         Ok(())
     }
 
@@ -230,14 +230,14 @@ impl AdapterCache {
     /// Returns the units that the tower and an adapter of `bytes` leave to other adapters.
     fn units_beside(&self, bytes: u64) -> Result<u32, ApiError> {
         let units = units_of(bytes);
-        let mut room = self.tower.lock();
-        if units > self.units - room.units() {
-            room.shrink();
+        let mut share = self.tower.lock();
+        if units > self.units - share.units() {
+            share.shrink();
         }
-        let free = self.units - room.units();
+        let free = self.units - share.units();
         match free.checked_sub(units) {
             Some(left) => Ok(left),
-            None if room.has_passes() => {
+            None if share.has_passes() => {
                 Err(ApiError::unavailable("images use the memory for adapters; try again"))
             }
             None => Err(ApiError::invalid_adapter(format!(

@@ -10,11 +10,11 @@ mod catalog;
 mod files;
 mod loader;
 mod lru;
-mod tower_room;
+mod tower_share;
 
 pub(crate) use cache::{AdapterCache, Resident};
 pub use catalog::{AdapterSource, Catalog, Lookup};
 pub use files::AdapterFiles;
 pub(crate) use files::if_present;
 pub(crate) use loader::Loader;
-pub(crate) use tower_room::TowerBytes;
+pub(crate) use tower_share::TowerBytes;

@@ -15,13 +15,9 @@ fn seeing() -> ServerOptions {
     ServerOptions { model: fixture("vision/qwen3_vl/model"), adapter_bytes: 1 << 30, ..options() }
 }
 
-fn url_of(path: &str) -> String {
-    let bytes = fs::read(fixture(&format!("vision/{path}"))).unwrap();
-    Image::of_bytes(bytes).unwrap().to_data_url().unwrap()
-}
-
 fn picture(number: usize) -> String {
-    url_of(&format!("qwen3_vl/images/rows-{number}.png"))
+    let bytes = fs::read(fixture(&format!("vision/qwen3_vl/images/rows-{number}.png"))).unwrap();
+    Image::of_bytes(bytes).unwrap().to_data_url().unwrap()
 }
 
 fn part(url: &str) -> Value {
@@ -83,13 +79,17 @@ async fn bad_images_are_refused_without_their_content() {
     let url = picture(0);
     let digits = &url["data:image/png;base64,".len()..][..8];
     let low = json!({"type": "image_url", "image_url": {"url": url, "detail": "low"}});
+    // Its header is whole.
+    let whole = Image::of_data_url(&url).unwrap().bytes().unwrap();
+    let cut =
+        Image::of_bytes(whole[..whole.len() * 3 / 4].to_vec()).unwrap().to_data_url().unwrap();
     let none = || json!({});
     for (parts, more, expected) in [
         (json!([part("https://images.invalid/cat.png")]), none(), "no URL is fetched"),
         (json!([part("cat.png")]), none(), "no URL is fetched"),
         (json!([{"type": "input_image", "file_id": "file-1"}]), none(), "no URL is fetched"),
         (json!([low]), none(), "`detail: low`"),
-        (json!([part(&url), part(&url_of("pixels/cut-short.jpg"))]), none(), "image 2: "),
+        (json!([part(&url), part(&cut)]), none(), "image 2: "),
         (json!(vec![part(&url); 17]), none(), "at most 16"),
         (json!([part(&url), "Hi"]), json!({"truncate_prompt_tokens": 3}), "lack an image"),
         (json!({"u": url}), none(), "`messages[0]`"),
@@ -122,7 +122,7 @@ async fn only_images_may_exceed_the_limit_for_text() {
 }
 
 #[tokio::test]
-async fn a_tower_needs_room_and_text_needs_no_tower() {
+async fn a_tower_needs_memory_and_text_needs_no_tower() {
     let lab = Lab::with(ServerOptions { adapter_bytes: 1 << 10, ..seeing() });
     let body = asking(json!([part(&picture(0))]), json!({}));
     let error = lab.post(CHAT, body).await.error(413, "request_too_large");

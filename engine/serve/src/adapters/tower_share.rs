@@ -2,7 +2,7 @@
 //!
 //! The tower loads at the first image and stays, so a server that gets only text has all of that memory
 //! for adapters, and no server exceeds its estimate. The tower computes one image at a time, so all
-//! requests share the room of the largest.
+//! requests share the memory of the largest.
 
 use std::sync::{Arc, Weak};
 
@@ -20,14 +20,14 @@ pub(crate) struct TowerBytes {
 }
 
 #[derive(Default)]
-pub(super) struct TowerRoom {
+pub(super) struct TowerShare {
     weights: Option<OwnedSemaphorePermit>,
     passes: Vec<OwnedSemaphorePermit>,
     /// Memory of the answers with images, which lives as long as they do.
     answers: Vec<Weak<Lease>>,
 }
 
-impl TowerRoom {
+impl TowerShare {
     pub(super) fn units(&self) -> u32 {
         self.weights.iter().chain(&self.passes).map(|permit| permit.num_permits() as u32).sum()
     }
@@ -36,7 +36,7 @@ impl TowerRoom {
         !self.passes.is_empty()
     }
 
-    /// Adds room. Of the first, `loaded` units stay for good.
+    /// Adds memory. Of the first, `loaded` units stay for good.
     pub(super) fn grow(&mut self, mut more: OwnedSemaphorePermit, loaded: u32) {
         if self.weights.is_none() {
             self.weights = more.split(more.num_permits().min(loaded as usize));
@@ -44,13 +44,13 @@ impl TowerRoom {
         self.passes.push(more);
     }
 
-    /// Keeps the room for passes until `answer` is dropped.
+    /// Keeps the memory for passes until `answer` is dropped.
     pub(super) fn keep_for(&mut self, answer: &Arc<Lease>) {
         self.answers.retain(|other| other.strong_count() > 0);
         self.answers.push(Arc::downgrade(answer));
     }
 
-    /// Gives back the room for passes, unless an answer needs it.
+    /// Gives back the memory for passes, unless an answer needs it.
     pub(super) fn shrink(&mut self) {
         if self.answers.iter().all(|answer| answer.strong_count() == 0) {
             self.passes.clear();
