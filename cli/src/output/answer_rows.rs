@@ -35,6 +35,7 @@ pub(super) fn paragraphs(rows: &[Value], style: Style) -> Vec<String> {
         let asked = (!text.is_empty()).then(|| vec![Span { text, changed: false }]);
         let Marks { expected, answer, other } = Marks::of(row);
         let texts = [
+            ("images", images(row), ADDED),
             ("question", asked, ADDED),
             ("expected", expected, MISSING),
             ("answer", Some(answer), ADDED),
@@ -55,6 +56,16 @@ pub(super) fn paragraphs(rows: &[Value], style: Style) -> Vec<String> {
         lines.join("\n")
     };
     rows.iter().enumerate().map(paragraph).collect()
+}
+
+/// Returns the paths of a row's images, one to a line. An image without a path has the start of its hash.
+fn images(row: &Value) -> Option<Vec<Span>> {
+    let name = |image: &Value| match image["path"].as_str() {
+        Some(path) => path.to_owned(),
+        None => format!("blake3 {:.12}", image["blake3"].as_str().unwrap_or_default()),
+    };
+    let names = Vec::from_iter(row["images"].as_array()?.iter().map(name));
+    Some(vec![Span { text: names.join("\n"), changed: false }])
 }
 
 /// Returns what each scorer with a `column` compared with, which the marks do not follow.
@@ -184,6 +195,14 @@ mod tests {
         let mut row = query();
         row["references"] = json!({"chrf": ["a", "b"]});
         assert!(paragraphs(&[row], Style::PLAIN)[0].ends_with("\n  reference of chrf: a | b"));
+    }
+
+    #[test]
+    fn the_images_of_a_row_precede_its_question() {
+        let mut row = query();
+        row["images"] = json!([{"blake3": "0", "path": "a.png"}, {"blake3": "f".repeat(64)}]);
+        let wanted = "  images    a.png\n            blake3 ffffffffffff\n  question  Who?";
+        assert!(paragraphs(&[row], Style::PLAIN)[0].contains(wanted));
     }
 
     #[test]

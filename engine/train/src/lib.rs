@@ -24,6 +24,7 @@ mod ends;
 mod evaluate;
 mod generation;
 pub mod host_memory;
+mod image_references;
 #[doc(hidden)]
 pub mod internal;
 mod kept_answers;

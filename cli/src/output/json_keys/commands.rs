@@ -182,7 +182,10 @@ A line of `answers.jsonl` or of `eval --answers` has these keys.
     columns.
 - `kind`: `answer`, `pattern` or `choice`.
 - `question`: The text of the last message.
-- `prompt`, `prompt_token_ids`: All that the model read, with special tokens.
+- `images`: If the prompt has any, each with the hash of its file as `blake3`, and with its `path`
+    if the row gives one.
+- `prompt`, `prompt_token_ids`: All that the model read, with special tokens. The text has one
+    token for each run of image tokens.
 - `answer`, `reasoning`, `tool_calls`: The parts of the reply.
 - `raw`: The text before it was split into these parts.
 - `tokens`, `ended`: The length of the completion, and `stop` or `length`.

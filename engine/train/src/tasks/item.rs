@@ -1,9 +1,10 @@
 //! One row of an evaluation: what is asked, and what is measured.
 
 use fleetune_data::internal::{
-    Grades, PromptId, TaskRow, expected_column, layout_of_reader, read_task,
+    Grades, PromptId, TaskRow, expected_column, images_of, layout_of_reader, read_task,
 };
 use fleetune_data::{AskedRow, Example, Question, RowReader};
+use fleetune_images::internal::Image;
 use fleetune_shared::Notice;
 use fleetune_shared::internal::{LabelSet, SetFilter};
 use fleetune_shared::recipe::{PromptStyle, Prompting};
@@ -11,6 +12,7 @@ use regex::Regex;
 use serde_json::{Value, json};
 
 use super::cells::{Row, as_text, as_texts, choice};
+use crate::image_references::{references_in, with_written_path};
 
 /// Texts whose likelihoods are measured.
 #[derive(Debug)]
@@ -78,6 +80,8 @@ pub(super) struct Item {
     pub(super) texts: Option<Texts>,
     /// Present if an answer is generated.
     pub(super) question: Option<Question>,
+    /// Images of the prompt in their order, each with the reference that its saved answer gets.
+    pub(super) images: Vec<(Image, Value)>,
     pub(super) expected: Option<Expected>,
     /// Whether it is there for its loss, so that a long answer need not be generated.
     pub(super) is_training_row: bool,
@@ -131,12 +135,19 @@ impl Item {
         let template =
             if by_layout { layout_of_reader(reader).completion_template.as_deref() } else { None };
         let is_learned = example.as_ref().is_some_and(|it| it.left_out().is_none());
+        let written = references_in(row.values());
+        let images = question.iter().flat_map(images_of).map(|image| {
+            let reference = with_written_path(&image, &written);
+            (image, reference)
+        });
+        let images = Vec::from_iter(images);
         let mut item = Self {
             is_training_row: is_learned && grades.is_none() && !has_rewards,
             texts: example.map(Texts::Example),
             expected: answer.map(|message| Expected::by_template(message, template)),
             by_layout,
             question,
+            images,
             prompt,
             columns,
             unread,

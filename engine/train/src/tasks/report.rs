@@ -5,6 +5,7 @@ use std::io::{self, BufReader, Read, Seek, Write};
 use fleetune_analysis::internal::{MACRO_F1, scored_values};
 use fleetune_analysis::{Answers, Kind};
 use fleetune_data::Question;
+use fleetune_data::internal::ImageRun;
 use fleetune_model::generate::{End, TextCodec};
 use fleetune_shared::recipe::Prompting;
 use serde_json::{Map, Value, json};
@@ -68,13 +69,14 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
     ) -> Result<()> {
         let mut generated = answers.iter().enumerate().peekable();
         let mut chosen = std::mem::take(&mut self.scores.chosen).into_iter();
-        for (task, Encoded { item, .. }) in tasks.iter().enumerate() {
+        for (task, Encoded { item, prompt, .. }) in tasks.iter().enumerate() {
             self.rows += 1;
             self.digest.update(item.hash.as_bytes());
             if let Some((at, answer)) = generated.next_if(|(_, it)| it.task == task) {
                 let is_right = answer.verdict.as_ref().is_some_and(|it| it.is_correct);
                 self.cut_off += usize::from(!is_right && answer.response.end == End::Length);
-                let mut record = of_reply(self.rows, item, answer, self.codec)?;
+                let runs = prompt.as_ref().map_or(&[][..], |prompt| prompt.image_runs());
+                let mut record = of_reply(self.rows, item, answer, runs, self.codec)?;
                 if let Some(RewardScores { totals, by_name, .. }) = rewards {
                     record["reward"] = json!(totals[at]);
                     record["rewards"] = by_name.iter().map(|(name, it)| (name, it[at])).collect();
@@ -110,6 +112,9 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
 
     fn write(&mut self, item: &Item, mut record: Value) -> Result<()> {
         record["row_hash"] = json!(item.hash);
+        if !item.images.is_empty() {
+            record["images"] = item.images.iter().map(|(_, reference)| reference.clone()).collect();
+        }
         self.lines.write_all(format!("{record}\n").as_bytes()).map_err(storage_error)
     }
 
@@ -139,7 +144,22 @@ fn storage_error(error: io::Error) -> EngineError {
     EngineError::io(std::path::Path::new(fleetune_shared::Artifact::ANSWERS), error)
 }
 
-fn of_reply(row: usize, item: &Item, answered: &Answered, codec: &TextCodec) -> Result<Value> {
+/// Returns the ids of a prompt with only the first token of each of its `runs`.
+fn with_short_runs(ids: &[u32], runs: &[ImageRun]) -> Vec<u32> {
+    let mut kept = ids.to_vec();
+    for run in runs.iter().rev() {
+        kept.drain(run.tokens.start + 1..run.tokens.end);
+    }
+    kept
+}
+
+fn of_reply(
+    row: usize,
+    item: &Item,
+    answered: &Answered,
+    runs: &[ImageRun],
+    codec: &TextCodec,
+) -> Result<Value> {
     let (response, verdict) = (&answered.response, answered.verdict.as_ref());
     let is_pattern = matches!(item.expected, Some(Expected::Pattern(_)));
     let mut record = response.json_after([
@@ -152,7 +172,7 @@ fn of_reply(row: usize, item: &Item, answered: &Answered, codec: &TextCodec) -> 
     if let Some(Expected::AnyOf(texts)) = &item.expected {
         record["accepted"] = json!(texts);
     }
-    record["prompt"] = codec.tokenizer().decode(&response.prompt)?.into();
+    record["prompt"] = codec.tokenizer().decode(&with_short_runs(&response.prompt, runs))?.into();
     if let Some(calls) = verdict.map(|it| &it.expected_calls).filter(|it| !it.is_empty()) {
         record["expected_tool_calls"] = json!(calls);
     }
