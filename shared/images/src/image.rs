@@ -83,6 +83,13 @@ impl Image {
         self.0.header.decoding_bytes
     }
 
+    /// Returns the absolute path of a file that was read as this image, unless only packs or cells had it.
+    #[must_use]
+    pub fn file(&self) -> Option<Arc<Path>> {
+        let places = self.places().lock();
+        places.files.iter().find(|(_, offset)| *offset == 0).map(|(path, _)| path.clone())
+    }
+
     /// Returns the media type of the file, such as `image/png`.
     #[must_use]
     pub fn mime(&self) -> &'static str {

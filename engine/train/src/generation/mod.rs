@@ -9,6 +9,7 @@
 //! neither `max_num_seqs` nor an interruption changes a byte on the CPU. Steps count prompts.
 
 mod best;
+mod images;
 mod keep;
 mod output;
 mod pairing;

@@ -14,8 +14,10 @@ use fleetune_shared::{FileName, Recipe};
 use indexmap::IndexMap;
 use serde_json::{Map, Value, json};
 
+use super::images::name_images;
 use super::pairing::{Candidate, Source};
 use super::pairs::Pairs;
+use crate::image_references::references_in;
 use crate::scoring::Rewarded;
 use crate::setup::TrainingData;
 use crate::{EngineError, Result};
@@ -161,7 +163,7 @@ impl Rows {
         } else if !row.keys().any(|name| name.eq_ignore_ascii_case("prompt")) {
             row.insert("prompt".into(), asked);
         }
-        Ok(self.spelled(index, &row))
+        self.spelled(index, row)
     }
 
     /// Returns the line with the `cells` of a pair. The other columns are as the rewards got them, so
@@ -172,12 +174,17 @@ impl Rows {
         row.extend(scored.map(|(name, cell)| (self.name_of(name).to_owned(), cell.clone())));
         row.retain(|name, _| !name.eq_ignore_ascii_case("prompt"));
         row.extend(cells);
-        Ok(self.spelled(index, &row))
+        self.spelled(index, row)
     }
 
     /// Returns a row as a line, with the numbers as the input of the prompt with this index has them.
-    fn spelled(&self, index: usize, row: &Row) -> String {
-        self.spellings.get(&index).cloned().unwrap_or_default().line(row)
+    fn spelled(&self, index: usize, mut row: Row) -> Result<String> {
+        if !references_in(row.values()).is_empty() {
+            let original = self.prompts.original(index)?;
+            let written = references_in(original.values());
+            row.values_mut().try_for_each(|cell| name_images(cell, &written))?;
+        }
+        Ok(self.spellings.get(&index).cloned().unwrap_or_default().line(&row))
     }
 
     /// Returns the columns of the input as the output names them, and the text or messages of the prompt.
