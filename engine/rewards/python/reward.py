@@ -9,10 +9,12 @@ The argument is `FILE.py:FUNCTION` or `MODULE:FUNCTION`. Needs Python 3.9 or new
 from __future__ import annotations
 
 import asyncio
+import base64
 import contextlib
 import importlib
 import importlib.util
 import inspect
+import io
 import json
 import math
 import os
@@ -30,6 +32,7 @@ from typing import Any, TextIO
 TAKES_SEVERAL_FUNCTIONS = True
 
 MESSAGES = "for a chat prompt, each of `completions` is a list of messages; `completion_reply` has the texts"
+EXIF_ORIENTATION = 0x0112
 LIBRARIES = tuple(os.path.join(os.path.realpath(prefix), "lib", "") for prefix in (sys.prefix, sys.base_prefix))
 
 
@@ -182,8 +185,40 @@ class Call:
             }
 
 
+def opened(url: str) -> Any:
+    """Returns an upright image of Pillow, as `datasets` does, or without Pillow the bytes of its file."""
+    content = base64.b64decode(url.partition(",")[2])
+    if importlib.util.find_spec("PIL") is None:
+        return content
+    image = importlib.import_module("PIL.Image").open(io.BytesIO(content))
+    # Pillow decodes any other image only when a function reads it.
+    if "exif" in image.info and image.getexif().get(EXIF_ORIENTATION, 1) != 1:
+        return importlib.import_module("PIL.ImageOps").exif_transpose(image)
+    return image
+
+
+def with_images(value: Any, images: dict[str, Any]) -> Any:
+    """Replaces the references at any depth by their images."""
+    if isinstance(value, list):
+        return [with_images(item, images) for item in value]
+    if not isinstance(value, dict):
+        return value
+    if str(value.get("blake3")) in images:
+        return images[value["blake3"]]
+    return {key: with_images(item, images) for key, item in value.items()}
+
+
+def images_of(prompt: Any) -> list[Any]:
+    """Returns the images in the messages of a prompt."""
+    contents = [it.get("content") for it in prompt if isinstance(it, dict)] if isinstance(prompt, list) else []
+    parts = [part for content in contents if isinstance(content, list) for part in content]
+    return [part["image"] for part in parts if isinstance(part, dict) and "image" in part]
+
+
 def arguments(request: dict[str, Any]) -> dict[str, Any]:
-    """Returns TRL's keyword arguments."""
+    """Returns TRL's keyword arguments, and `images` even if no column has that name."""
+    if images := {key: opened(url) for key, url in request.pop("images", {}).items()}:
+        request.update({name: with_images(request[name], images) for name in ("prompts", "columns")})
     state = SimpleNamespace(
         global_step=request["step"],
         max_steps=request["steps_total"],
@@ -193,6 +228,7 @@ def arguments(request: dict[str, Any]) -> dict[str, Any]:
     )
     return {
         **{name: part for name, part in request.items() if name.startswith("completion_")},
+        "images": [images_of(prompt) for prompt in request["prompts"]],
         **request["columns"],
         **{name: request[name] for name in ("prompts", "completions", "completion_ids")},
         "trainer_state": state,

@@ -1,8 +1,9 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
 pub use crate::builtins::builtins_of;
+pub use crate::builtins::columns::IMAGES_COLUMN;
 pub use crate::externals::judge::{ModelReply, ServedModels};
-pub use crate::externals::judge_prompt::with_expected;
+pub use crate::externals::judge_prompt::{text_of, with_expected};
 pub use crate::externals::project::PythonProject;
 pub use crate::externals::{job_externals, own_externals, with_models, with_shown_log};
 pub use crate::sandbox::parts::Parts;

@@ -43,6 +43,7 @@ pub mod reward_check;
 mod reward_model;
 mod rollout;
 mod run;
+mod scored_images;
 mod scoring;
 mod setup;
 mod step_source;

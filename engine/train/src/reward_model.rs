@@ -120,6 +120,15 @@ pub(crate) fn reward_model(model: &Model, folder: &Path, base: &Path) -> Result<
     AdapterSlot::new(model, adapter)?.with_score(model, Some(score), 0)
 }
 
+/// Refuses the reward models of a recipe whose prompts have images, if it names any.
+pub(crate) fn refuse_for_images(online: &Online) -> Result<()> {
+    let Some(name) = online.reward_models().next() else { return Ok(()) };
+    Err(EngineError::input(format!(
+        "reward model {name}: it cannot score prompts with images; use a built-in or `python` reward, \
+         or leave the images out"
+    )))
+}
+
 /// Checks that there is a folder for each reward model of a recipe.
 pub(crate) fn check_folders(folders: &[PathBuf], online: &Online) -> Result<()> {
     let (found, expected) = (folders.len(), online.reward_models().count());

@@ -1,5 +1,7 @@
 //! Scores of answers by the rewards or the scorers of a recipe, for rollouts and for the evaluator.
 
+use std::sync::{Mutex, PoisonError};
+
 use fleetune_analysis::internal::ScoreCounts;
 use fleetune_data::internal::{TokenRow, Tokens};
 use fleetune_data::{IGNORED, Markup, Prompt, Reply, Row, ScoredTexts};
@@ -7,10 +9,11 @@ use fleetune_rewards::Builtins;
 use fleetune_rewards::internal::{builtins_of, text_scores, with_expected};
 use fleetune_shared::internal::{Scorer, ScorerKind, ScorerRole};
 use fleetune_shared::recipe::TruncationMode;
-use fleetune_shared::{RewardInput, RewardRequest, Scores};
+use fleetune_shared::{Notice, RewardInput, RewardRequest, Scores};
 use serde_json::{Value, json};
 
 use crate::objective::weighted_sums;
+use crate::scored_images::ScoredImages;
 use crate::step_source::Halt;
 use crate::{EngineError, Observer, Result};
 
@@ -19,6 +22,8 @@ use crate::{EngineError, Observer, Result};
 pub(crate) struct Panel {
     scorers: Vec<Scorer>,
     builtins: Builtins,
+    /// Warnings that the user has got.
+    given: Mutex<Vec<Notice>>,
 }
 
 /// Rewards of one answer.
@@ -32,7 +37,11 @@ pub(crate) struct Rewarded {
 
 impl Panel {
     pub(crate) fn new(scorers: &[Scorer]) -> Result<Self> {
-        Ok(Self { scorers: scorers.to_vec(), builtins: builtins_of(scorers)? })
+        Ok(Self {
+            scorers: scorers.to_vec(),
+            builtins: builtins_of(scorers)?,
+            given: Mutex::default(),
+        })
     }
 
     pub(crate) fn scorers(&self) -> &[Scorer] {
@@ -51,7 +60,11 @@ impl Panel {
     ) -> Result<Vec<Scores>, Halt> {
         let mut external = Vec::new().into_iter();
         if let Some(first) = self.scorers.iter().find(|scorer| scorer.is_relayed()) {
+            let images = ScoredImages::of(request);
+            self.warn_once(images.warnings(&self.scorers), observer);
             let request = with_expected(request, expected, self.scorers.iter());
+            let request = images.attached(request, self.scorers.iter());
+            let request = request.map_err(|error| Halt::Reward(error.into()))?;
             let found = match first.role {
                 ScorerRole::Reward => observer.external_rewards(&request),
                 ScorerRole::Metric => observer.external_scorers(&request),
@@ -73,6 +86,16 @@ impl Panel {
             scores.push(checked(&scorer.title(), found, request.answers.len())?);
         }
         Ok(scores)
+    }
+
+    fn warn_once(&self, warnings: Vec<Notice>, observer: &mut dyn Observer) {
+        let mut given = self.given.lock().unwrap_or_else(PoisonError::into_inner);
+        for warning in warnings {
+            if !given.contains(&warning) {
+                given.push(warning.clone());
+                observer.notice(warning);
+            }
+        }
     }
 
     /// Returns each answer's part in the metric of the scorer at `index`, if that is no mean. It

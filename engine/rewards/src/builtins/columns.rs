@@ -9,6 +9,10 @@ use serde_json::{Map, Value};
 /// further field. Programs and servers never see it.
 pub(crate) const EXPECTED_COLUMN: &str = "\0expected";
 
+/// Column of a request's first answer that takes the files of all its images, as `data:` URLs by their
+/// hashes. Programs and servers get it as `images`, beside the columns.
+pub const IMAGES_COLUMN: &str = "\0images";
+
 /// Returns the cell that a reward's `column` names: a column, in any letter case, or a path such
 /// as `reward_model.ground_truth` through objects, lists and their JSON text. Inside null, all is null.
 #[must_use]

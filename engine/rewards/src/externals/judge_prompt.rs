@@ -92,8 +92,13 @@ fn references(judge: &Judge, answer: &RewardInput) -> Vec<String> {
     texts_in(cell.clone()).unwrap_or_else(|| vec![cell.to_string()])
 }
 
-fn text_of(value: &Value) -> String {
+/// Returns the content of a message as text, with `[image]` in the place of each image.
+#[must_use]
+pub fn text_of(value: &Value) -> String {
     match value {
+        Value::Array(parts) if parts.iter().any(|part| part["type"] == "image") => {
+            parts.iter().map(|part| part["text"].as_str().unwrap_or("[image]")).collect()
+        }
         Value::String(text) => text.clone(),
         Value::Null => String::new(),
         other => other.to_string(),

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tempfile::{TempDir, tempdir};
 
 use super::{ask, assert_fails, externals, request, rewards};
-use crate::internal::with_shown_log;
+use crate::internal::{IMAGES_COLUMN, with_shown_log};
 use crate::{Externals, PYTHON_SCRIPT, PythonSandbox};
 
 pub(super) static SANDBOX: LazyLock<PythonSandbox> = LazyLock::new(|| {
@@ -148,4 +148,24 @@ fn a_jobs_file_never_runs_without_the_sandbox() {
     let (rewards, folder) = (rewards(&functions(&["f"])), project.0.path());
     let refused = Externals::of_job(&rewards, folder, &|it| folder.join(it), None, folder);
     assert_fails(refused.map_err(|it| it.to_string()), "does not allow Python rewards");
+}
+
+#[test]
+#[ignore = "needs Python"]
+fn a_function_gets_the_images_of_prompts_and_columns() {
+    let project = Project::new(
+        "def sees(images, photo):\n    \
+         return [own == [one] and (isinstance(one, bytes) or one.size == (1, 1)) \
+         for own, one in zip(images, photo)]",
+    );
+    let reference = json!({"blake3": "ab"});
+    let mut request = request(&["a"], &json!({"photo": reference}));
+    let url = "data:image/gif;base64,R0lGODlhAQABAIAAAAAAAAAAACwAAAAAAQABAAAIBAABBAQAOw==";
+    let answer = &mut request.answers[0];
+    answer.prompt = json!([{"role": "user", "content": [{"type": "image", "image": reference}]}]);
+    answer.columns.insert(IMAGES_COLUMN.into(), json!({"ab": url}));
+    let list = functions(&["sees"]);
+    for mut externals in [project.own(&list), project.job(&list, &SANDBOX)] {
+        assert_eq!(ask(&mut externals, &request).unwrap(), [[Some(1.0)]]);
+    }
 }

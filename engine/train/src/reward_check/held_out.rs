@@ -1,5 +1,6 @@
 //! Checks that the rewards can score the held-out prompts, which a run may only reach at its end.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use fleetune_data::internal::expected_at;
@@ -11,6 +12,7 @@ use fleetune_shared::recipe::{EvalStrategy, Online};
 
 use super::answers::{compared_column, made_up};
 use super::{request, spread};
+use crate::scored_images::ScoredImages;
 use crate::step_source::Halt;
 use crate::{EngineError, Observer, Result};
 
@@ -68,12 +70,10 @@ pub(crate) fn try_held_out(
     }
     let sentence = &made_up(&held_out.get(0)?, rewards, None, Markup::default())?[1];
     let request = request(std::iter::repeat_n(sentence, online.generation.group_eval));
+    let sent = ScoredImages::of(&request).attached(Cow::Borrowed(&request), rewards.iter());
+    let sent = sent.map_err(EngineError::from)?;
     let place = format!("the held-out rows have no `{}`", lacking.join("` and no `"));
-    observer
-        .external_rewards(&request)
-        .map_err(|error| error.at(place))?
-        .ok_or(Halt::Stop)
-        .map(drop)
+    observer.external_rewards(&sent).map_err(|error| error.at(place))?.ok_or(Halt::Stop).map(drop)
 }
 
 fn filled_columns(prompts: &Prompts) -> Result<BTreeSet<String>> {

@@ -21,6 +21,7 @@ use self::answers::made_up;
 pub(crate) use self::dropout::noise_warnings;
 pub(crate) use self::held_out::{check_held_out, try_held_out};
 use self::references::References;
+use crate::scored_images::ScoredImages;
 use crate::scoring::{is_pure, pure_scores, without_reasoning};
 use crate::{EngineError, Result};
 
@@ -172,7 +173,8 @@ impl RewardCheck {
     ) {
         let request = request(self.answers.iter().map(|(_, answer)| answer));
         let scorers = positions.iter().map(|position| &self.outcomes[*position].0);
-        let asked = ask(&with_expected(&request, &self.expected, scorers));
+        let sent = with_expected(&request, &self.expected, scorers.clone());
+        let asked = ScoredImages::of(&request).attached(sent, scorers).and_then(|it| ask(&it));
         for (index, position) in positions.iter().enumerate() {
             self.outcomes[*position].1 = match &asked {
                 Ok(all) => {

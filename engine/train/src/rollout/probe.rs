@@ -1,6 +1,10 @@
 //! Trial of the largest passes of a run, so that a long answer does not end it hours later.
 
+use std::cmp::Reverse;
+
 use fleetune_compute::memory;
+use fleetune_data::Prompts;
+use fleetune_data::internal::{Tokens, prompt_at, prompts_have_images};
 use fleetune_model::decode::Request;
 use fleetune_model::internal::{
     Allocation, Driver, forward_backward_policy, forward_backward_scored_at, last_tokens,
@@ -29,19 +33,22 @@ pub(super) fn probe_memory(
     let tokens = |number: usize, count: usize| {
         Vec::from_iter((0..count).map(|at| ((number + 31 * at) % vocab) as u32))
     };
-    let prompt = |number: usize| tokens(number, longest);
+    let real = longest_if_images(&context.prompts.train, settings.prompts())?;
+    let prompt = |number: usize| {
+        real.get(number).cloned().unwrap_or_else(|| Tokens::from(tokens(number, longest)))
+    };
 
     let mut driver = Driver::new(model, limits(context, longest), Allocation::AtOnce)?;
     let filling = context.decoder.batch_tokens.div_ceil(longest);
     for number in 0..filling.min(settings.wave.div_ceil(settings.group)) {
-        let request = Request { prompt: prompt(number), ..Request::default() };
-        driver.submit(model, request.into(), ())?;
+        let request = prompt(number).map(|prompt| Request { prompt, ..Request::default() });
+        driver.submit(model, request, ())?;
     }
     driver.pass(model, |(), _| Ok(false), |(), answer| answer.map(drop))?;
     drop(driver);
 
     let answer = |at: usize| Answer {
-        prompt: prompt(at / settings.group).into(),
+        prompt: prompt(at / settings.group),
         tokens: tokens(at, settings.max_completion_length),
         ..Answer::default()
     };
@@ -77,4 +84,19 @@ pub(super) fn probe_memory(
         companions.trainables().try_for_each(|trainable| fingerprint.take_gradient(trainable))
     })?;
     Ok(batch.tokens_computed())
+}
+
+/// Returns the `count` longest prompts of a set with images, because made-up tokens run no tower; none
+/// of any other set.
+fn longest_if_images(prompts: &Prompts, count: usize) -> Result<Vec<Tokens>> {
+    if !prompts_have_images(prompts) {
+        return Ok(Vec::new());
+    }
+    let mut indices = Vec::from_iter(0..prompts.len());
+    indices.sort_by_key(|index| Reverse(prompts.tokens_of(*index)));
+    let mut longest = Vec::new();
+    for index in indices.into_iter().take(count) {
+        longest.push(prompt_at(prompts, index)?.map(|prompt| prompt.input_ids));
+    }
+    Ok(longest)
 }

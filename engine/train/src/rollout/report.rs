@@ -1,9 +1,9 @@
 //! Metrics and samples of scored answers.
 
+use fleetune_rewards::internal::text_of;
 use fleetune_shared::recipe::Algorithm;
 use fleetune_shared::{SampleAnswer, TrainerEvent};
 use serde::Serialize;
-use serde_json::Value;
 
 use super::context::Context;
 use super::score::{Scored, by_reward, totals};
@@ -57,13 +57,12 @@ pub(super) struct LoggedAnswer {
 
 /// Returns an answer with its whole texts.
 pub(super) fn described(context: &Context<'_>, scored: &Scored) -> SampleAnswer {
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     let prompt = &scored.input.prompt;
     let last_message = prompt.as_array().and_then(|messages| messages.last()?.get("content"));
     let named = context.rewards.scorers().iter().zip(&scored.scores);
     let has_advantage = matches!(context.online.algorithm, Algorithm::Grpo(_) | Algorithm::Rloo(_));
     SampleAnswer {
-        prompt: text(last_message.unwrap_or(prompt)),
+        prompt: text_of(last_message.unwrap_or(prompt)),
         completion: scored.input.raw().to_owned(),
         reward: scored.reward,
         rewards: named

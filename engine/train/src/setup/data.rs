@@ -1,8 +1,8 @@
 //! Data of a run: rows to learn from, or prompts to answer.
 
 use fleetune_data::internal::{
-    PromptId, Split, is_regrouped, prompt_ids, rows_of_prompts, style_of_prompts, style_of_rows,
-    with_split,
+    PromptId, Split, is_regrouped, prompt_ids, prompts_have_images, rows_of_prompts,
+    style_of_prompts, style_of_rows, with_split,
 };
 use fleetune_data::{
     DataStats, Dataset, Datasets, Inspection, PromptSets, Prompts, RecipeData, RowRules,
@@ -12,6 +12,7 @@ use fleetune_shared::recipe::{HeldOut, Objective, Online, Prompting};
 use fleetune_shared::{BlobHash, Notice, Recipe, TrainerEvent};
 
 use crate::checkpoint::state::State;
+use crate::reward_model::refuse_for_images;
 use crate::{EngineError, Observer, Result, compat};
 
 /// Training and held-out data.
@@ -47,6 +48,9 @@ impl TrainingData {
             let inspection = inspection.as_deref_mut();
             if let Some(online) = recipe.objective.online().cloned() {
                 let PromptSets { train, held_out } = source.prompts(rules, inspection)?;
+                if std::iter::once(&train).chain(&held_out).any(prompts_have_images) {
+                    refuse_for_images(&online)?;
+                }
                 return Ok(Self::Prompts(Box::new(PromptData { online, train, held_out })));
             }
             let Datasets { mut train, mut held_out } = source.rows(rules, inspection)?;
