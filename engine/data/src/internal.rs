@@ -3,7 +3,9 @@
 
 pub use crate::batch::{TokenBatch, TokenRow};
 pub use crate::chat::images::{images_of, question_with_images};
-pub use crate::chat::model_format::{keeping_image_settings, vision_of, with_image_options};
+pub use crate::chat::model_format::{
+    keeping_image_settings, seeing_like, vision_of, with_image_options,
+};
 pub use crate::chat::tokenizer::image_format::vision_in;
 pub use crate::chat::tokenizer::normalised;
 pub use crate::column_names::{ExamplePart, column_key};

@@ -11,6 +11,7 @@ mod compat;
 mod encode;
 mod evaluator;
 pub(crate) mod first_rows;
+pub(crate) mod images;
 mod in_training;
 mod item;
 mod job;

@@ -135,6 +135,9 @@ fn read_item(row: &Row) -> Result<Item, String> {
     fold_column_names(&mut row)?;
     let rows = RowReader::new(&Prompting::default(), true).map_err(|error| error.to_string())?;
     let mut item = Item::read(&rows, &row, Scoring::default())?;
+    if !item.images.is_empty() {
+        return Err("a `Task` cannot hold images; measure the row with an `Evaluator`".into());
+    }
     if matches!(item.expected, Some(Expected::AnyOf(_))) {
         return Err("`answer` is a list, expected text or a number".into());
     }

@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
-use fleetune_data::IGNORED;
-use fleetune_data::internal::{TokenRow, Tokens};
+use fleetune_data::internal::{TokenRow, Tokens, vision_of};
+use fleetune_data::{IGNORED, ModelFormat, Question, Row};
 use fleetune_model::generate::{Likelihood, TextCodec};
 use fleetune_model::internal::{encoder_of, prompt_tokens};
 use fleetune_shared::{ModelSpec, Notice};
@@ -141,9 +141,10 @@ impl Encoded {
     /// Refuses a task that is too long. A format that shortens prompts leaves it out instead.
     fn beyond_context(item: Item, why: &dyn Display, codec: &TextCodec) -> Result<Self> {
         if codec.format().prompting().layout.shorten_prompts_to.unwrap_or(0) == 0 {
+            let hint = size_hint(&item, codec.format()).map_err(at(&item))?;
             return Err(at(&item)(EngineError::input(format!(
                 "{why}, or set `shorten_prompts_to` in the recipe (`eval --recipe`), which shortens \
-                 long prompts and leaves out the rows that stay too long"
+                 long prompts and leaves out the rows that stay too long{hint}"
             ))));
         }
         let item = Item { texts: None, question: None, expected: None, ..item };
@@ -172,6 +173,17 @@ pub(super) fn at(item: &Item) -> impl Fn(EngineError) -> EngineError {
     |error| if item.place.is_empty() { error } else { error.at(&item.place) }
 }
 
+/// Returns the end of a refusal of a long task, which names the key that makes its images smaller.
+pub(super) fn size_hint(item: &Item, format: &ModelFormat) -> Result<String> {
+    if item.images.is_empty() {
+        return Ok(String::new());
+    }
+    let key = vision_of(format)?.processor.size_key();
+    Ok(key
+        .map(|key| format!("; the recipe's `{key}` makes its images smaller"))
+        .unwrap_or_default())
+}
+
 /// Refuses texts that are far beyond the model's context, before they are tokenised whole.
 fn check_texts(item: &Item, codec: &TextCodec) -> Result<()> {
     match &item.texts {
@@ -186,12 +198,27 @@ fn check_texts(item: &Item, codec: &TextCodec) -> Result<()> {
     item.question.as_ref().map_or(Ok(()), |question| codec.check_length(question.text()))
 }
 
+/// Returns the row in which `choice` is the start of the answer to a prompt, and alone has labels.
+fn answered(prompt: &Tokens, choice: &str, codec: &TextCodec) -> Result<TokenRow> {
+    let mut tokens = prompt.clone();
+    let mut labels = vec![IGNORED; prompt.len()];
+    for id in codec.tokenizer().encode(choice)? {
+        tokens.push(id);
+        labels.push(i64::from(id));
+    }
+    Ok(tokens.map(|input_ids| Row { input_ids, labels }))
+}
+
 fn rows(item: &Item, codec: &TextCodec, spec: &ModelSpec) -> Result<Vec<TokenRow>> {
     let encoder = encoder_of(codec);
     Ok(match &item.texts {
         None => Vec::new(),
         Some(Texts::Example(example)) => vec![encoder.example(example, spec)?],
         Some(Texts::Bare(text)) => vec![encoder.bare_text(text, spec)?],
+        Some(Texts::Choices { context: chat @ Question::Chat(_), choices, .. }) => {
+            let prompt = prompt_tokens(codec, chat.clone(), None)?;
+            choices.iter().map(|it| answered(&prompt, it, codec)).collect::<Result<Vec<_>>>()?
+        }
         Some(Texts::Choices { context, choices, .. }) => {
             let row = |choice: &String| encoder.continuation(context, &format!(" {choice}"));
             choices.iter().map(row).collect::<Result<Vec<_>, _>>()?

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use fleetune_compute::memory::{self, MemoryLimit, RetainBlocks};
 use fleetune_compute::ops::Backend;
 use fleetune_data::ModelFormat;
+use fleetune_data::internal::{seeing_like, vision_of};
 use fleetune_estimate::EvalSizing;
+use fleetune_estimate::internal::tower_inference_bytes;
 use fleetune_model::decode::Request;
 use fleetune_model::generate::{
     AdaptedModel, LoadedAdapter, Settings, TextCodec, decoding_backend, weights_warning,
@@ -15,6 +17,7 @@ use fleetune_model::generate::{
 use fleetune_model::internal::Allocation;
 use fleetune_model::{Model, adapter};
 use fleetune_shared::internal::HasScorers;
+use fleetune_shared::internal::vision::Vision;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{PromptStyle, Prompting};
 use fleetune_shared::{
@@ -24,6 +27,7 @@ use fleetune_shared::{
 
 use super::baselines::Baselines;
 use super::encode::{Encoded, Workload, at};
+use super::images::check_images;
 use super::measure::{BASE_PHASE, Measurement, PHASE};
 use super::options::EvalOptions;
 use super::read::TaskSet;
@@ -48,7 +52,7 @@ pub struct Candidate {
 
 impl Candidate {
     /// Reads the order's rows for each of `adapters`, and no weights. `None` is the base, which gets
-    /// the layout, the system prompt and the variables of the first adapter.
+    /// the layout, the system prompt, the variables and the settings for images of the first adapter.
     ///
     /// # Errors
     /// If a file of a format is damaged, a row is invalid, or a built-in scorer misses a column.
@@ -109,8 +113,11 @@ impl Candidate {
         let formats =
             adapters.iter().map(|it| it.as_ref().map(|it| base.of_adapter(it)).transpose());
         let formats = formats.collect::<Result<Vec<_>, _>>()?;
-        let first = formats.iter().flatten().next().unwrap_or(&base).prompting().clone();
-        let base = asked_like(base, first);
+        let first = formats.iter().flatten().next().unwrap_or(&base);
+        let prompting = first.prompting().clone();
+        // The adapter reports why it takes no images, if the rows have any.
+        let vision = vision_of(first).ok();
+        let base = asked_like(base, prompting, vision.as_ref());
         let read = |(adapter, own): (&Option<PathBuf>, Option<ModelFormat>)| {
             Self::read(adapter.clone(), own.unwrap_or_else(|| base.clone()), order, options)
         };
@@ -136,17 +143,21 @@ impl Candidate {
     }
 }
 
-/// Gives a base the layout, the system prompt and the variables of a result.
-fn asked_like(base: ModelFormat, mut result: Prompting) -> ModelFormat {
+/// Gives a base the layout, the system prompt, the variables and the settings for images of a result.
+fn asked_like(base: ModelFormat, mut result: Prompting, vision: Option<&Vision>) -> ModelFormat {
     // Of the styles only chat is passed on, so that both get a text prompt in the same form.
     if result.style != Some(PromptStyle::Chat) || base.prompting().style.is_some() {
         result.style = None;
         result.plain_prompts = false;
     }
-    base.with(result)
+    match vision {
+        Some(vision) => seeing_like(base, vision).with(result),
+        None => base.with(result),
+    }
 }
 
-/// Checks that all tasks fit the model's context. Returns their totals, and the notes for the user.
+/// Checks that all tasks fit the model's context, and that their images are whole. Returns their totals,
+/// and the notes for the user.
 fn check_lengths(
     tasks: &TaskSet,
     codec: &TextCodec,
@@ -156,6 +167,7 @@ fn check_lengths(
     let mut workload = Workload::default();
     tasks.for_each(|item| {
         let task = Encoded::new(item, codec, spec, max_new_tokens)?;
+        check_images(&task.item)?;
         workload.add(&task, max_new_tokens);
         let Some(prompt) = task.prompt else { return Ok(()) };
         let request =
@@ -280,7 +292,7 @@ impl<'a> Evaluator<'a> {
             return Ok(None);
         }
         let format = ModelFormat::resolve(&self.order.model, None, None)?;
-        let format = asked_like(format, result.prompting.clone());
+        let format = asked_like(format, result.prompting.clone(), result.vision.as_ref());
         let report = Candidate::read(None, format, self.order, self.options)
             .and_then(|base| base.tasks.require_rows(result.digest).map(|()| base))
             .and_then(|base| self.prepare(base))
@@ -308,10 +320,14 @@ impl<'a> Evaluator<'a> {
 
         let (answers, tokens) = (workload.answers, workload.tokens_max);
         let sizing = EvalSizing::new(&spec, order.quantization, order.device, answers, tokens);
-        if self.memory.is_none() {
-            self.memory = take_free_memory(&*self.ops, sizing.useful())?;
+        let mut tower = 0;
+        if tasks.survey.has_images {
+            tower = tower_inference_bytes(&vision_of(codec.format())?, tokens, order.device).0;
         }
-        let limits = sizing.limits(self.memory);
+        if self.memory.is_none() {
+            self.memory = take_free_memory(&*self.ops, ByteSize(sizing.useful().0 + tower))?;
+        }
+        let limits = sizing.limits(self.memory.map(|all| ByteSize(all.0.saturating_sub(tower))));
         let baselines = Baselines::new(&tasks, self.options.eval_scorers(), codec.markup())?;
         Ok(Prepared { adapter, spec, codec, tasks, baselines, workload, limits, notes })
     }

@@ -20,7 +20,8 @@ use fleetune_shared::recipe::{
 use fleetune_shared::{DecodeLimits, Estimate, ModelSpec, Recipe};
 
 use super::baselines::Baselines;
-use super::encode::{Encoded, Workload, at};
+use super::encode::{Encoded, Workload, at, size_hint};
+use super::images::check_images;
 use super::item::{Expected, Item, Texts};
 use super::measure::{Measurement, PHASE};
 use super::options::EvalOptions;
@@ -165,7 +166,9 @@ impl TrainingTasks {
             require_labels(&tasks, codec.markup(), recipe)?;
         }
         for task in &tasks {
-            check_length(task, limits.context_tokens, max_new_tokens).map_err(at(&task.item))?;
+            check_length(task, codec.format(), limits.context_tokens, max_new_tokens)
+                .map_err(at(&task.item))?;
+            check_images(&task.item)?;
         }
         if repeats_eval_loss(recipe) {
             tasks.iter_mut().filter(|it| it.item.has_loss()).for_each(|it| it.item.texts = None);
@@ -276,7 +279,12 @@ impl TrainingTasks {
 }
 
 /// Checks that a task fits `max_length` tokens, for which the run's memory is estimated.
-fn check_length(task: &Encoded, max_length: usize, max_new_tokens: usize) -> Result<()> {
+fn check_length(
+    task: &Encoded,
+    format: &ModelFormat,
+    max_length: usize,
+    max_new_tokens: usize,
+) -> Result<()> {
     // The right answer of a training row fits `max_length` if the row does.
     let prompt = task.prompt.as_ref().filter(|_| !task.item.is_training_row);
     let why = match (prompt.map(|prompt| prompt.len()), task.longest_row()) {
@@ -289,5 +297,6 @@ fn check_length(task: &Encoded, max_length: usize, max_new_tokens: usize) -> Res
         ),
         _ => return Ok(()),
     };
-    Err(EngineError::input(why))
+    let hint = size_hint(&task.item, format)?;
+    Err(EngineError::input(format!("{why}{hint}")))
 }

@@ -246,10 +246,15 @@ impl Item {
             let (choices, answer) = choice(choices, answer)?;
             let mut plain = Prompting::default();
             plain.style = Some(PromptStyle::Plain);
-            let Some(context @ (Question::Text(_) | Question::Literal(_))) =
-                self.question.clone().map(|question| question.shaped(&plain, true))
-            else {
-                return Err("`choices` need one question, without earlier turns or tools".into());
+            let context = match self.question.clone().map(|it| it.shaped(&plain, true)) {
+                Some(text @ (Question::Text(_) | Question::Literal(_))) => text,
+                // Only a chat template places images.
+                Some(chat) if !self.images.is_empty() => chat,
+                _ => {
+                    return Err(
+                        "`choices` need one question, without earlier turns or tools".into()
+                    );
+                }
             };
             self.texts = Some(Texts::Choices { context, choices, answer });
             self.expected = None;

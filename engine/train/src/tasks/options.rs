@@ -4,8 +4,9 @@ use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 
 use fleetune_data::ModelFormat;
-use fleetune_data::internal::FileOptions;
+use fleetune_data::internal::{FileOptions, with_image_options};
 use fleetune_shared::Recipe;
+use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::internal::{
     EVAL_SCORERS_FILE, HasKeys, HasScorers, Scorer, ScorerList, ScorerRole, prompting_of_recipe,
     rewards_in_effect,
@@ -188,6 +189,7 @@ impl EvalOptions {
             let mut settings = recipe.data.clone();
             settings.chat_template_path = self.template.as_ref().map(|it| it.display().to_string());
             own = own.with_recipe(&settings)?.with(prompting_of_recipe(recipe));
+            own = with_image_options(own, &recipe.image_options())?;
         }
         Ok(own.with(self.prompting.clone()))
     }

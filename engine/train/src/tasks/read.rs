@@ -221,7 +221,7 @@ impl TaskSet {
         }
     }
 
-    /// Returns the expected tokens of the longest task, without its generated answer.
+    /// Returns the expected tokens of the longest task, without its images and its generated answer.
     #[must_use]
     pub fn tokens_of_longest(&self) -> u32 {
         self.survey.tokens_max

@@ -5,8 +5,9 @@ use std::io::{self, BufReader, Read, Seek, Write};
 use fleetune_analysis::internal::{MACRO_F1, scored_values};
 use fleetune_analysis::{Answers, Kind};
 use fleetune_data::Question;
-use fleetune_data::internal::ImageRun;
+use fleetune_data::internal::{ImageRun, vision_of};
 use fleetune_model::generate::{End, TextCodec};
+use fleetune_shared::internal::vision::Vision;
 use fleetune_shared::recipe::Prompting;
 use serde_json::{Map, Value, json};
 
@@ -29,6 +30,8 @@ pub struct Report {
     pub values: Vec<(String, f64)>,
     /// Way in which the model was asked.
     pub(super) prompting: Prompting,
+    /// Way in which it saw the images, if the rows have any.
+    pub(super) vision: Option<Vision>,
     /// Hash of the measured rows.
     pub(super) digest: blake3::Hash,
 }
@@ -40,6 +43,7 @@ pub(super) struct Recorder<'a, F> {
     /// Number of answers that did not end and are not right.
     pub(super) cut_off: usize,
     rows: usize,
+    has_images: bool,
     digest: blake3::Hasher,
     baselines: &'a Baselines,
     codec: &'a TextCodec,
@@ -52,6 +56,7 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
             scores: Scores::default(),
             cut_off: 0,
             rows: 0,
+            has_images: false,
             digest: blake3::Hasher::new(),
             baselines,
             codec,
@@ -71,6 +76,7 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
         let mut chosen = std::mem::take(&mut self.scores.chosen).into_iter();
         for (task, Encoded { item, prompt, .. }) in tasks.iter().enumerate() {
             self.rows += 1;
+            self.has_images |= !item.images.is_empty();
             self.digest.update(item.hash.as_bytes());
             if let Some((at, answer)) = generated.next_if(|(_, it)| it.task == task) {
                 let is_right = answer.verdict.as_ref().is_some_and(|it| it.is_correct);
@@ -133,7 +139,8 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
         values.extend(of_rewards);
         let prompting = self.codec.format().prompting().clone();
         let digest = self.digest.finalize();
-        Ok(Report { rows: self.rows, values, prompting, digest })
+        let vision = if self.has_images { Some(vision_of(self.codec.format())?) } else { None };
+        Ok(Report { rows: self.rows, values, prompting, vision, digest })
     }
 }
 

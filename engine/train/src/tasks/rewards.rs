@@ -19,7 +19,7 @@ use super::options::EvalOptions;
 use super::references::expected_of;
 use super::survey::Survey;
 use crate::reward_check::check_row;
-use crate::reward_model::{RewardModel, Scorable, check_folders};
+use crate::reward_model::{RewardModel, Scorable, check_folders, refuse_for_images};
 use crate::scoring::{Panel, Rewarded, model_row, without_reasoning};
 use crate::step_source::Halt;
 use crate::{Observer, Result};
@@ -41,7 +41,11 @@ pub(super) fn row_of(item: &Item, names: &BTreeSet<String>) -> Prompt {
 }
 
 /// Tries the built-in rewards on the first question, so that a missing column costs no generation.
+/// Refuses reward models for tasks with images.
 pub(super) fn check_columns(tasks: &Survey, options: &EvalOptions) -> Result<()> {
+    if tasks.has_images {
+        options.online().map_or(Ok(()), refuse_for_images)?;
+    }
     let rewards = &options.rewards_in_effect();
     let Some(first) = &tasks.first_question else { return Ok(()) };
     check_row(&builtins_of(rewards)?, rewards, &row_of(first, &tasks.columns)).map_err(at(first))

@@ -17,8 +17,9 @@ pub(super) struct Survey {
     pub(super) rows: usize,
     /// Hash of the rows, in their order.
     pub(super) digest: blake3::Hasher,
-    /// Expected tokens of the longest task.
+    /// Expected tokens of the longest task, without its images.
     pub(super) tokens_max: u32,
+    pub(super) has_images: bool,
     /// Whether a row other than a training row expects an answer.
     pub(super) has_graded_questions: bool,
     /// Whether a row gives only its loss beside such questions.
@@ -61,10 +62,16 @@ impl Survey {
         Self { classes, prompt_tokens_max, ..Self::default() }
     }
 
+    /// Returns the expected tokens of a task, without its images.
+    pub(super) fn text_tokens(&self, item: &Item) -> u32 {
+        item.shortened_tokens(self.prompt_tokens_max)
+    }
+
     pub(super) fn add(&mut self, item: Item) {
         self.rows += 1;
         self.digest.update(item.hash.as_bytes());
-        self.tokens_max = self.tokens_max.max(item.shortened_tokens(self.prompt_tokens_max));
+        self.tokens_max = self.tokens_max.max(self.text_tokens(&item));
+        self.has_images |= !item.images.is_empty();
         self.has_graded_questions |= item.expected.is_some() && !item.is_training_row;
         self.training_answers +=
             usize::from(item.expected.is_some() && item.is_training_row && !item.is_scored);

@@ -12,6 +12,7 @@ mod fp16;
 mod full_size;
 mod generation;
 mod gpus;
+mod image_answers;
 mod images;
 mod interruption;
 mod leakage;

@@ -8,12 +8,15 @@ use fleetune_data::internal::FileOptions;
 use fleetune_data::{PROMPTING_FILE, saved_prompting};
 use fleetune_proto::Client;
 use fleetune_scheduler::state::Addition;
+use fleetune_shared::internal::vision::{HasVision, Vision};
 use fleetune_shared::internal::{EVAL_SCORERS_FILE, HasScorers, Scorer, python_files};
 use fleetune_shared::recipe::Prompting;
 use fleetune_shared::{
     Artifact, ArtifactKind, EvalSpec, InputRole, InputSlot, JobSpec, Recipe, Submission, Work,
 };
-use fleetune_train::internal::{file_options_of, limit_notice, own_scorers, set_scorers};
+use fleetune_train::internal::{
+    file_options_of, limit_notice, own_scorers, set_scorers, task_tokens, tasks_have_images,
+};
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 use serde_json::{Value, json};
 
@@ -138,9 +141,15 @@ impl Eval {
                 inputs.extend(training.inputs.iter().filter(|it| it.fills(&slot)).cloned());
             }
         }
+        let mut vision = None;
+        if tasks_have_images(&tasks) {
+            let recipe =
+                if job.recipe_json.is_empty() { &training.recipe_json } else { &job.recipe_json };
+            vision = trained_vision(recipe, output)?;
+        }
         let work = Work::Eval(EvalSpec {
             max_new_tokens: u32::try_from(plan.max_new_tokens).unwrap_or(u32::MAX),
-            task_tokens: Some(tasks.tokens_of_longest()),
+            task_tokens: Some(task_tokens(&tasks, &plan.options, vision.as_ref())?),
             result_of: Some(id),
             quantization: None,
         });
@@ -149,6 +158,18 @@ impl Eval {
             JobSpec::new(weights.name_of_work("evaluation"), work, inputs, job.model.clone());
         Ok((submitter.stored_work(JobSpec { priority: job.priority, ..spec }, id), tasks))
     }
+}
+
+/// Returns the tower of a training with the stored `recipe`, or else says that its memory is guessed.
+fn trained_vision(recipe: &str, output: &Output) -> Result<Option<Vision>, Failure> {
+    let vision = if recipe.is_empty() { None } else { Recipe::read(recipe)?.vision().cloned() };
+    if vision.is_none() {
+        output.note(
+            "the training had no images, so the job asks for the memory of the largest tower and of \
+             the most tokens that any model makes of these images",
+        );
+    }
+    Ok(vision)
 }
 
 /// Returns how the weights were asked in training. Those of versions up to 0.3 have not saved that,

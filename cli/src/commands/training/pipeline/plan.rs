@@ -5,7 +5,8 @@ use std::collections::{BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
 
 use fleetune_card::internal::weights_among;
-use fleetune_data::internal::FileOptions;
+use fleetune_data::ModelFormat;
+use fleetune_data::internal::{FileOptions, vision_of};
 use fleetune_scheduler::sweep::Values;
 use fleetune_shared::internal::{
     HasKind, RecipeKeys, Scorer, ScorerList, judge_names, recipe_of_stage,
@@ -15,7 +16,7 @@ use fleetune_shared::{
     ArtifactKind, Device, EvalOrder, EvalSpec, FileName, InputRole, JobRef, JobSpec, MergeOnto,
     MergeOrder, MergeSpec, Notice, PipelineSpec, StageNeed, StageSpec, StageWork, Work,
 };
-use fleetune_train::internal::{file_options_of, set_scorers};
+use fleetune_train::internal::{file_options_of, set_scorers, task_tokens, tasks_have_images};
 use fleetune_train::preflight::Checked;
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 
@@ -479,7 +480,7 @@ impl<'a> Planner<'a, '_> {
         set_scorers(&mut options, scorers);
         options.reward_folder = folder;
         let tasks = TaskSet::preview(rows, &of.prompting, &options)?;
-        let task_tokens = Some(tasks.tokens_of_longest());
+        let task_tokens = Some(longest_task(&tasks, &options, of)?);
         let default = max_new_tokens.unwrap_or(MAX_NEW_TOKENS) as u32;
         let max_new_tokens = self.stage.max_new_tokens.unwrap_or(default);
         let out = new_folder(self.scratch)?;
@@ -504,6 +505,23 @@ impl<'a> Planner<'a, '_> {
         notes.iter().filter_map(Notice::as_warning).for_each(|it| self.warn(it));
         Ok(EvalSpec { max_new_tokens, task_tokens, ..EvalSpec::default() })
     }
+}
+
+/// Returns the expected tokens of the longest task, with images at the size at which a result sees them.
+fn longest_task(tasks: &TaskSet, options: &EvalOptions, of: &StageResult) -> Result<u32, Failure> {
+    if !tasks_have_images(tasks) || of.outlines.is_empty() {
+        return Ok(task_tokens(tasks, options, None)?);
+    }
+    let mut most = 0;
+    for outline in &of.outlines {
+        let format = if of.kind == ArtifactKind::Adapter {
+            ModelFormat::resolve(&of.base.model.path, Some(outline.as_path()), None)?
+        } else {
+            ModelFormat::resolve(outline, None, None)?
+        };
+        most = most.max(task_tokens(tasks, options, Some(&vision_of(&format)?))?);
+    }
+    Ok(most)
 }
 
 fn new_folder(scratch: &Path) -> Result<PathBuf, Failure> {

@@ -3,14 +3,19 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_estimate::internal::tower_inference_bytes;
+use fleetune_shared::internal::is_image_pack;
 use fleetune_shared::recipe::{FourBit, Quantization, RecipeError};
 use fleetune_shared::{
-    Device, Estimate, EvalSpec, JobId, JobSpec, MergeSpec, ModelSpec, Recent, Requirements,
-    StoredWeights, Work,
+    ByteSize, Device, Estimate, EvalSpec, JobId, JobSpec, MergeSpec, ModelSpec, Recent,
+    Requirements, StoredWeights, Work,
 };
 
-use super::stored_spec::OwnKeys;
+use super::stored_spec::{OwnKeys, StoredSpec};
 use crate::state::State;
+
+/// Memory for a tower that no training describes: 0.7 billion weights in f32, and a pass.
+const UNKNOWN_TOWER_BYTES: ByteSize = ByteSize(3 << 30);
 
 type Estimates = BTreeMap<Device, Estimate>;
 
@@ -56,21 +61,38 @@ impl State {
             }
             Work::Merge(_) | Work::Serve(_) => (work, model),
         };
-        let estimates = estimates(&work, &model);
+        let mut estimates = estimates(&work, &model);
+        if let Work::Eval(eval) = &work
+            && spec.inputs.iter().any(|input| is_image_pack(input.file.name.as_str()))
+        {
+            let vision = self.training_behind(eval).0.and_then(|it| it.training()?.vision());
+            let tokens = eval.task_tokens.map_or(model.max_position_embeddings, |it| it as usize);
+            let tokens = tokens.min(model.max_position_embeddings);
+            for (device, estimate) in &mut estimates {
+                let tower = vision.map(|it| tower_inference_bytes(it, tokens, *device));
+                estimate.workspace.0 += tower.unwrap_or(UNKNOWN_TOWER_BYTES).0;
+            }
+        }
         Ok(self.offloaded_if_needed(JobSpec { work, model, estimates, ..spec }))
     }
 
     /// Returns an evaluation with the quantisation of the training that led to the result, and the
     /// configuration of the evaluated model.
     pub(crate) fn as_trained(&self, eval: EvalSpec, model: ModelSpec) -> (EvalSpec, ModelSpec) {
+        let (trained, is_merged) = self.training_behind(&eval);
+        let recipe = trained.and_then(|it| it.training());
+        let how = recipe.map(|it| it.quantization()).or(eval.quantization);
+        evaluated_as(eval, model, how, is_merged)
+    }
+
+    /// Returns the job that led to an evaluated result, and whether its adapter was merged since.
+    fn training_behind(&self, eval: &EvalSpec) -> (Option<&StoredSpec>, bool) {
         let spec_of = |id: Option<JobId>| Some(&self.job(id?)?.spec);
         let (trained, is_merged) = match spec_of(eval.result_of).and_then(|it| it.other_work()) {
             Some(Work::Merge(MergeSpec { adapter_of })) => (*adapter_of, true),
             _ => (eval.result_of, false),
         };
-        let recipe = spec_of(trained).and_then(|it| it.training());
-        let how = recipe.map(|it| it.quantization()).or(eval.quantization);
-        evaluated_as(eval, model, how, is_merged)
+        (spec_of(trained), is_merged)
     }
 }
 

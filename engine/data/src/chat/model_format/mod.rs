@@ -177,6 +177,13 @@ pub fn with_image_options(format: ModelFormat, options: &ImageOptions) -> Result
     Ok(ModelFormat { tokenizer: format.tokenizer.with_image_format(images), ..format })
 }
 
+/// Returns the format with the settings for images of `other`. That of another tower stays as it is.
+#[must_use]
+pub fn seeing_like(format: ModelFormat, other: &Vision) -> ModelFormat {
+    let Some(images) = format.tokenizer.image_format().like(other) else { return format };
+    ModelFormat { tokenizer: format.tokenizer.with_image_format(images), ..format }
+}
+
 /// Returns the format of a run with images, whose [`ModelFormat::files`] have their settings.
 #[must_use]
 pub fn keeping_image_settings(format: ModelFormat) -> ModelFormat {

@@ -84,6 +84,14 @@ impl ImageFormat {
         Ok(Self { processor: Ok(Arc::new(processor)), ..self.clone() })
     }
 
+    /// Returns it with the settings of `other`, if that has the same tower.
+    pub(crate) fn like(&self, other: &Vision) -> Option<Self> {
+        if self.tower.as_ref() != Ok(&other.tower) {
+            return None;
+        }
+        Some(Self { processor: Ok(Arc::new(other.processor.clone())), ..self.clone() })
+    }
+
     /// Returns it as one that results get.
     pub(crate) fn kept(self) -> Self {
         Self { is_kept: true, ..self }

@@ -1,0 +1,66 @@
+//! Images of tasks: their check before any work, and their tokens before a tokenizer is at hand.
+
+use fleetune_shared::internal::vision::{HasVision, ImageProcessor, Size, Vision};
+
+use super::encode::at;
+use super::item::Item;
+use super::options::EvalOptions;
+use super::read::TaskSet;
+use crate::{EngineError, Result};
+
+/// Fewest pixels of a token in the families whose tokens follow an image's size.
+const TOKEN_PIXELS: usize = 28 * 28;
+/// Most tokens of an image in the families that enlarge it, and in all, by their published settings.
+const ENLARGED_TOKENS_MAX: usize = 1_120;
+const TOKENS_MAX: usize = 16_384;
+
+/// Returns whether a task has an image.
+#[must_use]
+pub fn tasks_have_images(tasks: &TaskSet) -> bool {
+    tasks.survey.has_images
+}
+
+/// Returns [`TaskSet::tokens_of_longest`] with the tokens of images. Without the model's `vision`, each
+/// image counts with the most that any family makes of it.
+///
+/// # Errors
+/// If the rows have changed, or the model refuses an image or a key of the recipe.
+pub fn task_tokens(tasks: &TaskSet, options: &EvalOptions, vision: Option<&Vision>) -> Result<u32> {
+    let mut most = tasks.tokens_of_longest();
+    if !tasks.survey.has_images {
+        return Ok(most);
+    }
+    let keys = options.recipe.as_ref().map(HasVision::image_options).unwrap_or_default();
+    let processor = vision.map(|it| it.processor.with(&keys)).transpose();
+    let processor = processor.map_err(EngineError::input)?;
+    tasks.for_each(|item| {
+        let mut all = tasks.survey.text_tokens(&item) as usize;
+        for (image, _) in &item.images {
+            all += image_tokens(image.size(), processor.as_ref()).map_err(at(&item))?;
+        }
+        most = most.max(u32::try_from(all).unwrap_or(u32::MAX));
+        Ok(())
+    })?;
+    Ok(most)
+}
+
+/// Returns the tokens of an image, with an allowance for the marks of its tiles or lines.
+fn image_tokens(size: Size, processor: Option<&ImageProcessor>) -> Result<usize> {
+    let tokens = match processor {
+        Some(processor) => processor.layout(size).map_err(EngineError::input)?.tokens(),
+        None => (size.area() / TOKEN_PIXELS).clamp(ENLARGED_TOKENS_MAX, TOKENS_MAX),
+    };
+    Ok(tokens + tokens / 8)
+}
+
+/// Decodes the images of a task, so that a damaged file is named with its row.
+pub(super) fn check_images(item: &Item) -> Result<()> {
+    for (number, (image, reference)) in (1_usize..).zip(&item.images) {
+        image.check().map_err(|why| {
+            let path = reference["path"].as_str().map(|path| format!(" (`{path}`)"));
+            let why = format!("image {number}{}: {why}", path.unwrap_or_default());
+            at(item)(EngineError::input(why))
+        })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,213 @@
+//! Images in evaluations, in `task: generate` and in rollouts.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use fleetune_compute::Result;
+use fleetune_images::internal::png;
+use fleetune_rewards::internal::IMAGES_COLUMN;
+use fleetune_shared::internal::vision::Size;
+use fleetune_shared::recipe::Prompting;
+use fleetune_shared::{
+    Artifact, Device, EvalOrder, FileName, Recipe, RewardRequest, Scores, TrainSummary,
+    TrainerEvent,
+};
+use fleetune_train::internal::task_tokens;
+use fleetune_train::tasks::{EvalOptions, TaskFile, TaskSet, evaluate_with};
+use fleetune_train::{Observer, train};
+use serde_json::{Value, json};
+
+use crate::{Scenario, Watch, fixture};
+
+fn qwen(path: &str) -> PathBuf {
+    fixture(&format!("vision/qwen3_5/{path}"))
+}
+
+fn json_in(path: &Path) -> Value {
+    serde_json::from_slice(&fs::read(path).unwrap()).unwrap()
+}
+
+fn lines_in(path: &Path) -> Vec<Value> {
+    let text = fs::read_to_string(path).unwrap();
+    text.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
+}
+
+fn write_rows(folder: &Path, rows: &[Value]) -> PathBuf {
+    let path = folder.join("rows.jsonl");
+    fs::write(&path, Vec::from_iter(rows.iter().map(Value::to_string)).join("\n")).unwrap();
+    path
+}
+
+/// Evaluates the base on the rows at `data`, into the folder `out` in `folder`.
+fn evaluated(data: &Path, options: &EvalOptions, folder: &Path) -> Result<TrainSummary> {
+    let order = EvalOrder {
+        model: qwen("model"),
+        adapter: None,
+        data: data.into(),
+        max_new_tokens: 2,
+        out: folder.join("out"),
+        device: Device::Cpu,
+        quantization: None,
+        memory_bytes_limit: None,
+    };
+    evaluate_with(&order, options, &mut Watch::default())
+}
+
+fn saved_answers(rows: &[Value], options: &EvalOptions) -> Vec<Value> {
+    let folder = tempfile::tempdir().unwrap();
+    evaluated(&write_rows(folder.path(), rows), options, folder.path()).unwrap();
+    lines_in(&folder.path().join("out").join(Artifact::ANSWERS))
+}
+
+#[test]
+fn the_loss_of_an_evaluated_row_is_that_of_transformers() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut options = EvalOptions::default();
+    options.limit = Some(1);
+    let found = evaluated(&qwen("rows.jsonl"), &options, folder.path()).unwrap().results["loss"];
+    let wanted = json_in(&qwen("reference.json"))["rows"][0]["loss"].as_f64().unwrap();
+    assert!((found / wanted - 1.0).abs() < 1e-4, "{found} and {wanted}");
+}
+
+#[test]
+fn choices_that_differ_only_in_their_image_have_other_likelihoods_and_hashes() {
+    let folder = tempfile::tempdir().unwrap();
+    let paths = [0_u8, 255].map(|level| {
+        let path = folder.path().join(format!("{level}.png"));
+        let file = png(Size { width: 16, height: 16 }, &[level; 16 * 16 * 3]).unwrap();
+        fs::write(&path, file).unwrap();
+        path
+    });
+    let rows = paths.each_ref().map(
+        |path| json!({"question": "Which?", "choices": ["red", "blue"], "answer": 0, "image": path}),
+    );
+    let saved = saved_answers(&rows, &EvalOptions::default());
+    assert_ne!(saved[0]["log_likelihoods"], saved[1]["log_likelihoods"]);
+    assert_ne!(saved[0]["row_hash"], saved[1]["row_hash"]);
+    let hash = blake3::hash(&fs::read(&paths[1]).unwrap()).to_string();
+    assert_eq!(saved[1]["images"], json!([{"blake3": hash, "path": paths[1]}]));
+}
+
+#[test]
+fn a_recipe_sizes_the_images_of_an_evaluation() {
+    let rows = [json!({"question": "Which?", "answer": "a", "image": qwen("images/rows-0.png")})];
+    let mut options = EvalOptions::default();
+    let usual = saved_answers(&rows, &options).remove(0);
+    assert_eq!(usual["prompt"].as_str().unwrap().matches("<|image_pad|>").count(), 1);
+    let recipe = "model_name_or_path: m\ndataset_name: d\nimage_max_pixels: 512";
+    options.recipe = Some(Recipe::read(recipe).unwrap());
+    let smaller = saved_answers(&rows, &options).remove(0);
+    let tokens = |answer: &Value| answer["prompt_token_ids"].as_array().unwrap().len();
+    assert!(tokens(&smaller) < tokens(&usual));
+}
+
+#[test]
+fn a_preview_counts_images_and_the_released_tasks_refuse_them() {
+    let (rows, options) = (qwen("rows.jsonl"), EvalOptions::default());
+    let tasks = TaskSet::preview(&rows, &Prompting::default(), &options).unwrap();
+    assert!(task_tokens(&tasks, &options, None).unwrap() > 3 * 1_120);
+    let refusal = TaskFile::read(&rows, 1).unwrap_err().to_string();
+    assert!(refusal.contains("cannot hold images"), "{refusal}");
+}
+
+#[test]
+fn a_cut_image_is_named_before_any_answer() {
+    let folder = tempfile::tempdir().unwrap();
+    let image = fixture("vision/pixels/cut-short.jpg");
+    let rows =
+        write_rows(folder.path(), &[json!({"question": "?", "answer": "a", "image": image})]);
+    let refusal = evaluated(&rows, &EvalOptions::default(), folder.path()).unwrap_err().to_string();
+    assert!(refusal.contains("line 1") && refusal.contains("cut-short.jpg"), "{refusal}");
+}
+
+#[test]
+fn generated_rows_name_their_images_from_any_folder() {
+    let keys = json!({"task": "generate", "dataset_format": null, "train_sampling_strategy": null,
+        "max_length": null, "max_completion_length": 2});
+    let run = Scenario::new(&qwen("model"), &qwen("rows.jsonl"), keys);
+    run.run().0.unwrap();
+    let mut row = lines_in(&run.order.out.join(FileName::of_rows(0).as_str())).remove(0);
+    let path = Path::new(row["images"][0].as_str().unwrap());
+    assert!(path.is_absolute());
+    assert_eq!(fs::read(path).unwrap(), fs::read(qwen("images/rows-0.png")).unwrap());
+    assert_eq!(row["messages"][0]["content"][0]["image"], row["images"][0]);
+
+    // A random model does not end its answers.
+    row["finish_reason"] = json!("stop");
+    row["completion"] = json!("a");
+    row["messages"][1] = json!({"role": "assistant", "content": "a"});
+    let rows = write_rows(run.out.path(), &[row]);
+    let keys = json!({"dataset_format": "auto", "max_steps": 1, "per_device_train_batch_size": 1});
+    let summary = Scenario::new(&qwen("model"), &rows, keys).run().0.unwrap();
+    assert!(summary.tokens > 15, "{}", summary.tokens);
+}
+
+/// Observer that scores an answer by its place, and can give the answers itself.
+#[derive(Default)]
+struct Places {
+    watch: Watch,
+    requests: Vec<RewardRequest>,
+    answer: Option<Vec<u32>>,
+}
+
+impl Observer for Places {
+    fn event(&mut self, event: TrainerEvent) {
+        self.watch.event(event);
+    }
+
+    fn external_rewards(&mut self, request: &RewardRequest) -> Result<Option<Vec<Scores>>> {
+        self.requests.push(request.clone());
+        Ok(Some(vec![(0..request.answers.len()).map(|at| Some(at as f64)).collect()]))
+    }
+
+    fn answers(&mut self, prompts: &[&[u32]]) -> Option<Vec<Vec<u32>>> {
+        Some(vec![self.answer.clone()?; prompts.len()])
+    }
+}
+
+fn rollout(own: &Value) -> Scenario {
+    let mut keys = json!({"dataset_format": "auto", "rewards": [{"command": ["score"]}], "max_steps": 1,
+        "max_length": 160, "max_completion_length": 3, "per_device_train_batch_size": 2, "temperature": 1.0});
+    keys.as_object_mut().unwrap().extend(own.as_object().unwrap().clone());
+    Scenario::new(&qwen("model"), &qwen("rows.jsonl"), keys)
+}
+
+#[test]
+fn sampling_learning_and_rewards_all_get_the_images() {
+    for keys in [
+        json!({"task": "grpo", "num_generations": 2, "beta": 0.1}),
+        json!({"task": "rloo", "num_generations": 2}),
+        json!({"task": "online_dpo"}),
+        json!({"task": "ppo", "num_ppo_epochs": 1}),
+    ] {
+        let mut observer = Places::default();
+        let run = rollout(&keys);
+        train(&run.order, &mut observer).unwrap();
+        let difference = observer.watch.steps()[0].extra["sampling/sampling_logp_difference/max"];
+        assert!(difference < 1e-3, "{keys}: {difference}");
+        let first = &observer.requests[0].answers[0];
+        let hash = first.columns["images"][0]["blake3"].as_str().unwrap();
+        let url = first.columns[IMAGES_COLUMN][hash].as_str().unwrap();
+        assert!(url.starts_with("data:image/png;base64,"), "{keys}");
+    }
+}
+
+#[test]
+fn an_image_token_in_an_answer_stays_text() {
+    let id = json_in(&qwen("model/config.json"))["image_token_id"].as_u64().unwrap() as u32;
+    let mut observer = Places { answer: Some(vec![id, id]), ..Places::default() };
+    let run = rollout(&json!({"task": "grpo", "num_generations": 2}));
+    train(&run.order, &mut observer).unwrap();
+    assert_eq!(observer.watch.steps()[0].supervised_tokens, 4);
+}
+
+#[test]
+fn a_reward_model_is_refused_before_any_answer() {
+    let run =
+        rollout(&json!({"task": "grpo", "num_generations": 2, "rewards": [{"model": "scorer"}]}));
+    let refusal = run.refusal();
+    assert!(
+        refusal.contains("reward model scorer: it cannot score prompts with images"),
+        "{refusal}"
+    );
+}
