@@ -119,3 +119,26 @@ pub(crate) fn evaluated_as(
     });
     (EvalSpec { quantization, ..eval }, ModelSpec { stored: None, ..model })
 }
+
+#[cfg(test)]
+mod tests {
+    use fleetune_shared::internal::IMAGE_PACK_ENDING;
+    use fleetune_shared::{ArtifactFile, BlobHash, Input, InputRole};
+
+    use super::*;
+
+    #[test]
+    fn only_an_evaluation_with_images_gets_memory_for_a_tower() {
+        let config = fleetune_estimate::known_config("qwen3.5-4b").unwrap();
+        let model = ModelSpec::from_hf_config(&config).unwrap();
+        let bytes = |ending: &str| {
+            let name = format!("rows.{ending}").try_into().unwrap();
+            let file = ArtifactFile { name, blob: BlobHash([1; 32]), bytes: ByteSize(1) };
+            let inputs = vec![Input { role: InputRole::Data, file }];
+            let work = Work::Eval(EvalSpec::default());
+            let spec = JobSpec::new("eval".into(), work, inputs, model.clone());
+            State::default().with_defaults(spec).unwrap().estimates[&Device::Cuda].total().0
+        };
+        assert_eq!(bytes(IMAGE_PACK_ENDING) - bytes("jsonl"), UNKNOWN_TOWER_BYTES.0);
+    }
+}
