@@ -24,7 +24,9 @@ use super::reward_check;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
-use crate::output::{Colour, Mode, Output, Show, Style, sanitize, sanitize_line, shortened};
+use crate::output::{
+    Colour, ImageSummary, Mode, Output, Show, Style, sanitize, sanitize_line, shortened,
+};
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs, served_models};
 
 /// Check training data
@@ -36,8 +38,9 @@ pub(crate) enum Data {
 /// Report unusable rows, the lengths of rows, and the first rows.
 ///
 /// It reads all rows as a training run would, and shows the first ones as the model sees them. It
-/// also tries the rewards and scorers of a recipe, and starts their programs for that. If the
-/// base's weights are missing or damaged, it only warns.
+/// counts the tokens of images, and warns of large ones. It also tries the rewards and scorers of a
+/// recipe, and starts their programs for that. If the base's weights are missing or damaged, it
+/// only warns.
 #[derive(Debug, Args)]
 pub(crate) struct Check {
     /// A recipe, - for one on standard input, or a data file with --model
@@ -89,8 +92,9 @@ impl Check {
                 checker.preflight.without_weights(folder);
             }
         }
-        let AllRows { check: checked, training, held_out, mut rewards, mut scorers, .. } =
-            read_all_rows(&mut checker.preflight, &order, self.rows)?;
+        let AllRows {
+            check: checked, training, held_out, images, mut rewards, mut scorers, ..
+        } = read_all_rows(&mut checker.preflight, &order, self.rows)?;
         checker.said.extend(checked.preview.notes.iter().cloned());
         let models = served_models(context, planned.recipe.all_scorers())?;
         for (role, check) in
@@ -116,7 +120,10 @@ impl Check {
                 printed.try_iter().filter(|line| !is_quoted(line, &error)).for_each(note);
             }
         }
-        let DataCheck { stats, lengths, problems, preview } = checked;
+        let DataCheck { stats, lengths, problems, mut preview } = checked;
+        let images = images.map(ImageSummary);
+        let large = images.and_then(|it| it.warning());
+        preview.notes.extend(large.map(|it| Notice::warning(it).to_string()));
         let (rows, max_length) = (Shown(preview), planned.recipe.data.max_length);
         let online = planned.recipe.objective.online();
         let max_prompt_length = online.map(|it| max_length - it.generation.max_completion_length);
@@ -125,6 +132,7 @@ impl Check {
             training,
             held_out,
             lengths,
+            images,
             problems,
             rows,
             max_length,
@@ -255,6 +263,8 @@ struct Report {
     training: Option<DataStats>,
     held_out: Option<DataStats>,
     lengths: Vec<usize>,
+    /// Totals of the training and held-out rows; unknown if a row is unusable.
+    images: Option<ImageSummary>,
     problems: Vec<String>,
     rows: Shown,
     max_length: usize,
@@ -311,6 +321,9 @@ impl Show for Report {
             self.quantile(0.95),
             self.quantile(1.0),
         );
+        if let Some(images) = &self.images {
+            text += &format!("\n{}", images.text());
+        }
         for (count, what) in [(stats.dropped, "dropped"), (stats.truncated, "truncated")] {
             if count > 0 {
                 let subject = if count == 1 { "row is" } else { "rows are" };
@@ -341,6 +354,9 @@ impl Show for Report {
             report["max_prompt_length"] = limit.into();
             report["reward_check"] = self.rewards.as_ref().map(reward_check::json).into();
         }
+        if let Some(images) = &self.images {
+            report["images"] = images.json();
+        }
         if let Some(check) = &self.scorers {
             report["scorer_check"] = reward_check::json(check);
         }
@@ -368,6 +384,7 @@ mod tests {
                 training: training.map(of),
                 held_out: held_out.map(of),
                 lengths: Vec::new(),
+                images: None,
                 problems: Vec::new(),
                 rows: Shown(Preview { sequences: Vec::new(), notes: Vec::new() }),
                 max_length: 9,

@@ -85,7 +85,8 @@ pub(super) const INIT: &str = "\
 
 - `path`, `recipe`, `text`: The written file, the recipe as an object, and its YAML.
 - `columns.name`, `columns.role`, `columns.reason`: Each column of the data, and why it has its
-    role: `prompt`, `options`, `answer`, `conversation`, `text` or `left_out`.
+    role: `prompt`, `options`, `image`, `answer`, `conversation`, `text` or `left_out`.
+- `images`: Only with images, [their numbers and sizes](#images-of-a-dataset) in the measured rows.
 - `summary`, `vram_bytes_needed`: The chosen method and GPUs in words, and the estimated memory.";
 
 pub(super) const CLONED: &str = "\
@@ -119,6 +120,7 @@ pub(super) const DATA: &str = "\
     `training_stats.longest`: As in `stats`. `held_out_stats` has the same keys.
 - `tokens_median`, `tokens_95_percent`, `tokens_longest`, `max_length`: The lengths of the rows,
     and the recipe's limit.
+- `images`: Only with images, [their numbers and sizes](#images-of-a-dataset).
 - `notes`, `problems`: What the check has found.
 - `rows.sequence`, `rows.tokens`, `rows.supervised_tokens`: Each sequence of the previewed rows,
     with its tokens and those that are trained on.

@@ -8,8 +8,8 @@ mod commands;
 mod values;
 
 use super::{
-    adapter, agents, analysis, compare, durations, estimate, explanation, history, identity, job,
-    jobs, limits, removal, sweep, usage,
+    adapter, agents, analysis, compare, durations, estimate, explanation, history, identity,
+    images, job, jobs, limits, removal, sweep, usage,
 };
 
 /// All sections, in the order of the page.
@@ -40,6 +40,7 @@ pub(crate) const JSON_SECTIONS: &[&str] = &[
     history::JSON_KEYS,
     history::ACCURACY_KEYS,
     commands::DATA,
+    images::JSON_KEYS,
     commands::REWARD_CHECK,
     sweep::JSON_KEYS,
     commands::PIPELINE,

@@ -341,6 +341,7 @@ const WRITERS: &[(&str, &[Writer])] = &[
         "Data checks",
         &[("commands/check/data.rs", "fn json("), ("commands/check/preview.rs", "fn json(")],
     ),
+    ("Images of a dataset", &[("output/images.rs", "fn json(")]),
     ("Reward check", &[("commands/check/reward_check.rs", "fn json(")]),
     (
         "Evaluations",
@@ -399,7 +400,7 @@ const WRITERS: &[(&str, &[Writer])] = &[
         "Demo and examples",
         &[("commands/start/demo/mod.rs", "output.json(json!({"), ("output/answers.rs", "fn json(")],
     ),
-    ("Example files", &[("commands/start/example.rs", "fn json(")]),
+    ("Example files", &[("commands/start/example/mod.rs", "fn json(")]),
     (
         "Other commands",
         &[

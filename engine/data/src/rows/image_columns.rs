@@ -116,7 +116,8 @@ impl ImageColumns {
     }
 
     /// Returns the column with the images of a row, if it has a value.
-    pub(crate) fn of_row<'a>(&self, row: &'a Row) -> Option<&'a String> {
+    #[must_use]
+    pub fn of_row<'a>(&self, row: &'a Row) -> Option<&'a String> {
         if let Some(name) = self.named.as_ref().and_then(|named| written_name(row, named)) {
             return (!is_empty(&row[name])).then_some(name);
         }
@@ -208,7 +209,8 @@ pub(crate) fn source_of(part: &Value) -> Option<&Value> {
 }
 
 /// Returns whether a file has the name of an image.
-pub(crate) fn is_image_file(name: &str) -> bool {
+#[must_use]
+pub fn is_image_file(name: &str) -> bool {
     let ending = name.rsplit_once('.').map_or("", |(_, ending)| ending);
     ENDINGS.iter().any(|known| ending.eq_ignore_ascii_case(known))
 }

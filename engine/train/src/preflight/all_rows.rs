@@ -1,5 +1,6 @@
 //! Reading of all rows of a run, as `fleetune data check` reports it.
 
+use fleetune_data::internal::ImageCounts;
 use fleetune_data::{DataCheck, DataStats, Extent};
 use fleetune_model::spec_of;
 use fleetune_shared::TrainOrder;
@@ -21,6 +22,8 @@ pub struct AllRows {
     pub training: Option<DataStats>,
     /// Totals of the rows that are only evaluated. `None` also if a row is unusable.
     pub held_out: Option<DataStats>,
+    /// Totals of the images of both. `None` also if a row is unusable.
+    pub images: Option<ImageCounts>,
     /// Trial of the built-in rewards.
     pub rewards: Option<RewardCheck>,
     /// Trial of the built-in scorers.
@@ -51,6 +54,7 @@ pub fn read_all_rows(
         check: rows.report.clone(),
         training: data.map(|data| data.stats()),
         held_out: data.and_then(|data| data.held_out_stats()),
+        images: data.map_or(Ok(None), |data| data.image_counts())?,
         rewards: preflight.rows.rewards(run, &rows)?,
         scorers: preflight.rows.scorers(run, &rows)?,
     })

@@ -22,7 +22,7 @@ pub(super) fn vision(
     let is_needed = match data.training_rows() {
         None => recipe.vision().is_some() || recipe.trained_parts().any(),
         Some(rows) => {
-            let counts = ImageCounts::of(std::iter::once(rows).chain(data.held_out_rows()))?;
+            let counts = data.image_counts()?;
             if let Some(ImageCounts { rows, images, tokens, most, .. }) = counts {
                 let message = format!(
                     "images: {images} in {rows} of the rows, with {tokens} tokens; the largest has {}",
@@ -43,6 +43,13 @@ pub(super) fn vision(
     }
     let missing = || EngineError::input("images need the model's tokenizer and processor files");
     Ok(Some(vision_of(format.ok_or_else(missing)?)?))
+}
+
+impl TrainingData {
+    /// Counts the images of the training and held-out rows; `None` if they have none.
+    pub(crate) fn image_counts(&self) -> Result<Option<ImageCounts>> {
+        Ok(ImageCounts::of(self.training_rows().into_iter().chain(self.held_out_rows()))?)
+    }
 }
 
 /// Warns of the keys that do nothing in a run whose training rows have no image. Those for sizes still

@@ -15,6 +15,8 @@ pub(super) const FLAGS: &str = "--prompt-column NAME and --answer-column NAME ch
 pub(super) enum Role {
     Prompt,
     Options,
+    /// Images, which the model sees with the prompt.
+    Image,
     Answer,
     /// Messages or token ids, which hold both prompt and answer.
     Conversation,
@@ -29,6 +31,7 @@ impl Role {
         match self {
             Self::Prompt => "prompt",
             Self::Options => "options",
+            Self::Image => "image",
             Self::Answer => "answer",
             Self::Conversation => "conversation",
             Self::Text => "text",
@@ -57,7 +60,7 @@ impl Usage {
 
 #[derive(Debug, Default)]
 pub(super) struct Choice<'a> {
-    /// Every column, in the order of the table.
+    /// Every column: those with images, then the others in the order of the table.
     pub(super) columns: Vec<Usage>,
     /// Keys for the recipe, each with its comment.
     pub(super) keys: Vec<(&'static str, Value, &'static str)>,

@@ -29,7 +29,7 @@ pub(super) struct ColumnArgs {
     /// The default leaves out metadata such as ids, times, places and user names, explanations,
     /// other answers, and columns that are nearly empty. A `question` gets its passage and its
     /// options: columns such as `A` to `D`, or a list `choices`. A `system` column with sentences
-    /// is the system message.
+    /// is the system message. A model with a vision tower also sees the column with images.
     ///
     /// A column gives a class away if it is filled only for some classes, has few values that each
     /// go with one class, or contains the label. It gets a warning, and is left out unless this
@@ -70,6 +70,11 @@ pub(super) struct ColumnArgs {
 }
 
 impl ColumnArgs {
+    /// Returns whether a flag names a column of the prompt.
+    pub(super) fn names_prompt(&self) -> bool {
+        !self.prompt_column.is_empty() || !self.text_column.is_empty()
+    }
+
     /// Decides how the rows are read. `given` has the user's keys, and `reader` reads rows by those
     /// and by the keys of an adapter.
     pub(super) fn choose<'a>(
@@ -96,11 +101,14 @@ impl ColumnArgs {
         given: &RecipeKeys,
         reader: &RowReader,
     ) -> Result<Choice<'a>, Failure> {
-        let mut asked = named(table, "--prompt-column", &self.prompt_column)?;
+        let mut texts = self.prompt_column.clone();
+        texts
+            .retain(|name| table.image_columns.iter().all(|it| words::key(it) != words::key(name)));
+        let mut asked = named(table, "--prompt-column", &texts)?;
         asked.extend(named(table, "--text-column", &self.text_column)?);
         let mut answers = named(table, "--answer-column", &self.answer_column)?;
         answers.extend(named(table, "--label-column", self.label_column.as_slice())?);
-        let has_flags = !asked.is_empty() || !answers.is_empty();
+        let has_flags = self.names_prompt() || !answers.is_empty();
         let is_sft = given.task.unwrap_or_default() == FinetuningTask::Sft;
         if has_flags && !is_sft {
             return Err(Failure::usage("the flags that name columns are for `task: sft`"));
@@ -148,6 +156,13 @@ impl ColumnArgs {
         let is_guess = matches!(found, Found::Guess(..));
         let (answer, reason) = match found {
             Found::Answer(answer, reason) | Found::Guess(answer, reason) => (answer, reason),
+            Found::Several(columns) if table.has_images() => {
+                return Err(unclear("answer", &columns));
+            }
+            Found::Nothing if table.has_images() => {
+                return Err(Failure::new("input", "the images have no label, caption or answer")
+                    .hint("put each class into a folder, or see `fleetune docs images`"));
+            }
             Found::Several(columns) => return plain_text(table, &asked, &columns),
             Found::Nothing => return plain_text(table, &asked, &[]),
         };
@@ -156,7 +171,10 @@ impl ColumnArgs {
         let options = options::columns(table);
         let is_scored = templated.len() < 2
             && given.completion_template.as_ref().is_none_or(|it| answer.is_written_by(it));
-        let task = Task { table, answer, templated, question, options, asked, asked_by };
+        let is_prompt_chosen = !asked.is_empty()
+            || table.has_images() && (self.names_prompt() || given.prompt_template.is_some());
+        let task =
+            Task { table, answer, templated, question, options, asked, asked_by, is_prompt_chosen };
         let mut choice = task.roles(reason)?;
         if is_guess {
             choice.notices.push(Notice::warning(format!(
@@ -165,7 +183,9 @@ impl ColumnArgs {
                 names(&task.answer.columns)
             )));
         }
-        let may_stay = !has_flags && given.prompt_template.is_none();
+        // The user's `dataset_columns` for the images would replace that for the texts.
+        let may_stay =
+            !has_flags && given.prompt_template.is_none() && given.dataset_columns.is_none();
         task.describe(&mut choice, format, may_stay);
         if !is_scored {
             choice.answer = None;
@@ -190,8 +210,11 @@ fn is_complete(
         }
         other => matches!(other, None | Some(DataFormat::Text | DataFormat::Alpaca)),
     };
+    let renamed = given.dataset_columns.as_ref();
+    let names_only_images =
+        table.has_images() && renamed.is_some_and(|all| all.values().eq(&table.image_columns));
     !is_table
-        || given.dataset_columns.is_some()
+        || renamed.is_some() && !names_only_images
         || given.dataset_format.is_some()
         || given.dataset_text_field.is_some()
         || has_layout

@@ -2,11 +2,12 @@
 
 use fleetune_estimate::{EstimateInterval, Headroom, Sizer};
 use fleetune_shared::internal::HasKeys;
+use fleetune_shared::internal::vision::{HasVision, Vision};
 use fleetune_shared::recipe::{FinetuningTask, HeldOut, Quantization};
 use fleetune_shared::{ByteSize, Device, Gpu, ModelSpec, Recipe};
 
 use super::draft::Draft;
-use super::rows::Rows;
+use super::rows::{Rows, length_for};
 use super::target::Target;
 use crate::Failure;
 use crate::output::estimated_for;
@@ -43,6 +44,7 @@ struct Candidate {
 struct Search<'a> {
     draft: &'a Draft,
     model: &'a ModelSpec,
+    vision: Option<&'a Vision>,
     target: &'a Target,
     rows_per_step: u64,
     /// Smallest micro-batch.
@@ -65,8 +67,11 @@ pub(super) fn choose(
     }
     // KTO compares each row with the others of its micro-batch.
     let batch_min = if draft.written()?.task == Some(FinetuningTask::Kto) { 2 } else { 1 };
-    let search = Search { draft, model, target, rows_per_step, batch_min };
-    let halved = |length: &u64| (*length > LENGTH_MIN).then(|| (length / 2).max(LENGTH_MIN));
+    let vision = rows.vision.as_ref();
+    let search = Search { draft, model, vision, target, rows_per_step, batch_min };
+    // No image is cut.
+    let length_min = LENGTH_MIN.max(length_for(rows.images));
+    let halved = |length: &u64| (*length > length_min).then(|| (length / 2).max(length_min));
     let lengths: Vec<u64> = std::iter::successors(Some(rows.max_length), halved).collect();
     for length in &lengths {
         for headroom in [Headroom::Comfortable, Headroom::Tight] {
@@ -85,8 +90,11 @@ pub(super) fn choose(
         smallest.recipe.data.max_length,
         smallest.need.total(),
     );
+    let size_key = rows.images.and_then(|it| it.size_key);
+    let shrink =
+        size_key.map(|key| format!("shrink the images with `{key}`, ")).unwrap_or_default();
     Err(Failure::new("refused", message)
-        .hint("choose a smaller model, or name a larger GPU with --vram"))
+        .hint(format!("{shrink}choose a smaller model, or name a larger GPU with --vram")))
 }
 
 impl Search<'_> {
@@ -148,6 +156,7 @@ impl Search<'_> {
                 draft.put(&key, value, "");
             }
         }
+        let recipe = recipe.with_vision(self.vision.cloned());
         let need = Sizer::Fleetune { model: Box::new(self.model.clone()), device }.size(&recipe);
         Ok(Candidate { draft, recipe, need })
     }

@@ -32,6 +32,34 @@ pub(super) fn question_and_answer_of(table: &Table) -> Option<(&Column, &Column)
 
 /// Finds the answer among the columns that are not `asked`.
 pub(super) fn answer<'a>(table: &'a Table, asked: &[&Column]) -> Found<'a> {
+    match among_texts(table, asked) {
+        Found::Nothing | Found::Guess(..) if table.has_images() => beside_images(table, asked),
+        found => found,
+    }
+}
+
+/// Finds the text that describes the images, or else the last column that can.
+fn beside_images<'a>(table: &'a Table, asked: &[&Column]) -> Found<'a> {
+    let options = options::columns(table);
+    let rest = table.those(|it| {
+        it.cells > 0
+            && !it.is_among(asked)
+            && !it.is_among(&options)
+            && !it.is_metadata()
+            && !it.is_named(words::FILE_FACTS)
+            && !it.is_called("question prompt instruction query")
+    });
+    let captions = table.those(|it| it.is_among(&rest) && it.is_named(words::CAPTIONS));
+    let of = |column: &'a Column| Answer::of(column, false);
+    match (&captions[..], &rest[..]) {
+        (_, [only]) => Found::Answer(of(only), "the only column that can describe the images"),
+        ([caption], _) => Found::Guess(of(caption), "named as a description"),
+        (_, [.., last]) => Found::Guess(of(last), "the last column that may be an answer"),
+        (_, []) => Found::Nothing,
+    }
+}
+
+fn among_texts<'a>(table: &'a Table, asked: &[&Column]) -> Found<'a> {
     let options = options::columns(table);
     let is_free = |it: &Column| {
         it.cells > 0 && !it.is_among(asked) && !it.is_among(&options) && !it.is_called("text")
@@ -39,7 +67,7 @@ pub(super) fn answer<'a>(table: &'a Table, asked: &[&Column]) -> Found<'a> {
     let of = |column: &'a Column| Answer::of(column, options::are_marked(&options, column));
     let is_labels =
         |it: &Column| matches!(Answer::of(it, false).kind, Kind::Class | Kind::Labels(_));
-    if table.columns.len() < 2 {
+    if table.columns.len() + table.image_columns.len() < 2 {
         return Found::Nothing;
     }
     if let Some((_, column)) = question_and_answer_of(table).filter(|(_, it)| is_free(it)) {
@@ -72,7 +100,8 @@ pub(super) fn answer<'a>(table: &'a Table, asked: &[&Column]) -> Found<'a> {
         _ => return Found::Several(labels),
     }
 
-    let rest = table.those(|it| is_free(it) && !it.is_metadata());
+    let is_file_fact = |it: &Column| table.has_images() && it.is_named(words::FILE_FACTS);
+    let rest = table.those(|it| is_free(it) && !it.is_metadata() && !is_file_fact(it));
     let those = |holds: &dyn Fn(&Column) -> bool| -> Vec<&'a Column> {
         rest.iter().copied().filter(|it| holds(it)).collect()
     };
@@ -87,7 +116,8 @@ pub(super) fn answer<'a>(table: &'a Table, asked: &[&Column]) -> Found<'a> {
         let is_input = |other: &Column| other.name != it.name && can_be_only_input(other);
         (it.is_called(words::ANSWERS) || it.is_named(words::ANSWERS) && is_text(it))
             && !it.is_named(words::INPUTS)
-            && table.columns.iter().any(|other| is_input(other) && !other.has_classes())
+            && (table.has_images()
+                || table.columns.iter().any(|other| is_input(other) && !other.has_classes()))
     });
     let rank =
         |it: &&Column| (words::first_in(words::ANSWERS, &it.name), !it.is_called(words::ANSWERS));

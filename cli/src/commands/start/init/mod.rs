@@ -1,8 +1,8 @@
 //! `fleetune init`.
 //!
 //! ```text
-//!   data ─▶ table ─▶ columns ─▶ labels, score, held_out ─▶ rows (lengths) ─▶ fit (method, batch) ─▶ YAML
-//!                                                      model, target (GPUs) ──┘
+//!   data ─▶ table, images ─▶ columns ─▶ labels, score, held_out ─▶ rows (lengths) ─▶ fit ─▶ YAML
+//!                                                              model, target (GPUs) ──┘
 //! ```
 
 mod adapter;
@@ -16,6 +16,7 @@ mod giveaway;
 mod guess;
 mod header;
 mod held_out;
+mod images;
 mod labels;
 mod options;
 mod roles;
@@ -51,7 +52,7 @@ use crate::commands::inference::eval::scorers_of_flags;
 use crate::commands::options::overwrite;
 use crate::context::{Context, block_on_to_the_end};
 use crate::hub::ModelFiles;
-use crate::output::{Show, Style, sanitize_line};
+use crate::output::{ImageSummary, Show, Style, sanitize_line};
 use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs, absolute_name};
 
 /// Write a recipe for a model and data that fits the fleet's GPUs.
@@ -64,6 +65,9 @@ use crate::recipe::{RecipeOnDisk, ResolvedRecipe, SetArgs, absolute_name};
 /// `--set eval_tasks=FILE`. `eval_steps` gives at least 10 evaluations. LoRA is preferred, and
 /// QLoRA is chosen if it more than doubles the number of GPUs that can run the job. Rows are
 /// shortened to save memory only if the job fits no GPU otherwise.
+///
+/// Images need a model with a vision tower. If an image has more than 512 tokens, the recipe gets
+/// the key that shrinks them. See `fleetune docs images`.
 #[derive(Debug, Args)]
 pub(crate) struct Init {
     /// A model folder, a GGUF file, a model of the Hugging Face hub, or job:N; an adapter is continued
@@ -148,7 +152,13 @@ impl Init {
             adapter::locate_base(&mut draft, &disk)?;
             disk.file = draft.written()?;
         }
-        let text = draft.yaml(&fitted.summary)?;
+        let images = rows.images.map(ImageSummary);
+        if let Some(warning) = images.and_then(|it| it.warning()) {
+            output.warn(&warning);
+        }
+        let sizes = images.map(|it| format!("\n{}", it.text())).unwrap_or_default();
+        let summary = format!("{}{sizes}", fitted.summary);
+        let text = draft.yaml(&summary)?;
         if let Some(out) = out {
             self.write(out, &text)?;
         } else {
@@ -156,7 +166,16 @@ impl Init {
         }
         let is_for_fleet = target.is_fleet;
         let columns = rows.columns;
-        output.show(&Written { out, text, recipe: disk.file, columns, fitted, is_for_fleet })
+        let fitted = fit::Fitted { summary, ..fitted };
+        output.show(&Written {
+            out,
+            text,
+            recipe: disk.file,
+            columns,
+            images,
+            fitted,
+            is_for_fleet,
+        })
     }
 
     /// Begins the recipe. In another folder than the current one, it gets absolute paths.
@@ -229,6 +248,7 @@ struct Written<'a> {
     text: String,
     recipe: RecipeKeys,
     columns: Vec<Usage>,
+    images: Option<ImageSummary>,
     fitted: fit::Fitted,
     is_for_fleet: bool,
 }
@@ -271,14 +291,18 @@ impl Show for Written<'_> {
     }
 
     fn json(&self) -> Value {
-        json!({
+        let mut json = json!({
             "path": self.out.map(Path::to_string_lossy),
             "recipe": self.recipe,
             "text": self.text,
             "columns": Vec::from_iter(self.columns.iter().map(Usage::json)),
             "summary": self.fitted.summary,
             "vram_bytes_needed": self.fitted.need,
-        })
+        });
+        if let Some(images) = &self.images {
+            json["images"] = images.json();
+        }
+        json
     }
 
     fn quiet(&self) -> String {

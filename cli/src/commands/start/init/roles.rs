@@ -25,6 +25,8 @@ pub(super) struct Task<'a> {
     /// Columns that the user has put into the prompt, and the means.
     pub(super) asked: Vec<&'a Column>,
     pub(super) asked_by: &'static str,
+    /// Whether the user has chosen the prompt. It may have only images, and so no column is `asked`.
+    pub(super) is_prompt_chosen: bool,
 }
 
 impl<'a> Task<'a> {
@@ -38,7 +40,8 @@ impl<'a> Task<'a> {
         };
         // Without a usual prompt, the one column that remains is it, whatever it holds.
         let mut only: Vec<&Column> = Vec::new();
-        if self.asked.is_empty() && !others.iter().any(|it| is_main(it) && !self.is_reserved(it)) {
+        let has_input = !self.asked.is_empty() || self.table.has_images();
+        if !has_input && !others.iter().any(|it| is_main(it) && !self.is_reserved(it)) {
             only.extend(others.iter().copied().filter(|it| guess::can_be_only_input(it)));
             if only.iter().any(|it| self.role(it).0.is_asked()) {
                 only.retain(|it| self.role(it).0.is_asked());
@@ -149,7 +152,7 @@ impl<'a> Task<'a> {
             "empty"
         } else if self.is_reserved(column) {
             return (Role::Prompt, "it has a standard name");
-        } else if !self.asked.is_empty() {
+        } else if self.is_prompt_chosen {
             "not among the columns that you chose"
         } else if is_option {
             return (Role::Options, "named as options");
@@ -157,7 +160,9 @@ impl<'a> Task<'a> {
             return (Role::Prompt, "named as a question");
         } else if column.is_language() && self.answer.columns[0].is_language() {
             return (Role::Prompt, "another language");
-        } else if column.is_metadata() {
+        } else if column.is_metadata()
+            || self.table.has_images() && column.is_named(words::FILE_FACTS)
+        {
             "metadata"
         } else if column.is_named(words::EXPLANATIONS) {
             "it explains the answer"

@@ -2,16 +2,20 @@
 
 use std::path::PathBuf;
 
-use fleetune_data::internal::{FileOptions, Measured, measure_rows, unquoted_evidence};
+use fleetune_data::internal::{
+    FileOptions, ImageCounts, Measured, measure_rows, unquoted_evidence, vision_of,
+};
 use fleetune_data::{DataCheck, ModelFormat, Next, RowFiles, RowReader};
+use fleetune_shared::internal::vision::Vision;
 use fleetune_shared::internal::{HasKeys, RecipeKeys};
-use fleetune_shared::recipe::{DataFormat, OverLength, Prompting, TruncationMode};
+use fleetune_shared::recipe::{DataFormat, OverLength, Prompting, RowLayout, TruncationMode};
 use fleetune_shared::{Device, Notice};
 
 use super::answer::{Answer, Kind};
 use super::choice::{Choice, FLAGS, Usage};
 use super::columns::ColumnArgs;
 use super::draft::Draft;
+use super::images::Sight;
 use super::table::{COLUMNS_MAX, Table};
 use super::{held_out, labels, score, tasks};
 use crate::Failure;
@@ -52,6 +56,10 @@ pub(super) struct Rows {
     /// Number of classes, if the answers are labels.
     pub(super) classes: Option<usize>,
     pub(super) columns: Vec<Usage>,
+    /// Totals of the images of the measured rows.
+    pub(super) images: Option<ImageCounts>,
+    /// The tower, if the rows have images.
+    pub(super) vision: Option<Vision>,
 }
 
 impl Rows {
@@ -98,7 +106,8 @@ pub(super) fn describe(
 ) -> Result<Rows, Failure> {
     let files = planned.data.sets.concat();
     let mut recipe = draft.recipe()?;
-    let mut reader = FileOptions::of(recipe.keys()).reader()?;
+    let mut prompting = planned.prompting(Prompting::default())?;
+    let mut reader = FileOptions::of(recipe.keys()).for_layout(&prompting.layout).reader()?;
     let most = recipe.data.rows_max.map_or(COUNTED_MAX, |most| most.min(COUNTED_MAX));
     let mut table = survey(&mut reader, &files, most, output)?;
     if let Some(evidence) = unquoted_evidence(&reader) {
@@ -107,13 +116,29 @@ pub(super) fn describe(
         )));
         draft.put("dataset_quoting", false, "quotation marks are a part of the text");
         recipe = draft.recipe()?;
-        reader = FileOptions::of(recipe.keys()).reader()?;
+        reader = FileOptions::of(recipe.keys()).for_layout(&prompting.layout).reader()?;
         table = survey(&mut reader, &files, most, output)?;
     }
+    let given = recipe.keys();
+    let may_guess = given.dataset_columns.is_none()
+        && given.prompt_template.is_none()
+        && given.init_adapter.is_none();
+    let survey_by = |layout: &RowLayout| -> Result<Table, Failure> {
+        reader = FileOptions::of(given).for_layout(layout).reader()?;
+        survey(&mut reader, &files, most, output)
+    };
+    let sight =
+        Sight::of(&mut table, &mut prompting.layout, may_guess, || tower(planned), survey_by)?;
     let count = table.rows;
-    let row_reader = RowReader::new(&planned.prompting(Prompting::default())?, true)?;
-    let mut choice = columns.choose(&table, recipe.keys(), &row_reader)?;
+    let row_reader = RowReader::new(&prompting, true)?;
+    let choice = columns.choose(&table, given, &row_reader);
+    let mut choice = sight.complete(&table, choice, columns.names_prompt())?;
     let mut notes = std::mem::take(&mut choice.notices);
+    let mut vision = None;
+    if let Sight::Seen(seen) = sight {
+        notes.extend(seen.describe_size(draft)?);
+        vision = Some(seen.vision);
+    }
     if table.has_more_columns {
         notes.push(Notice::warning(format!("only the first {COLUMNS_MAX} columns are considered")));
     }
@@ -164,7 +189,7 @@ pub(super) fn describe(
     let truncation_mode = Some(TruncationMode::KeepEnd);
     disk.file =
         RecipeKeys { max_length: Some(limit), over_length, truncation_mode, ..draft.written()? };
-    let Measured { check, answer_lengths, .. } = measure(disk)?;
+    let Measured { check, answer_lengths, images, .. } = measure(disk)?;
     let DataCheck { stats, lengths, preview, .. } = check;
     let notices = preview.notes.iter().map(|line| Notice::from_line(line));
     notices.filter(|it| it.as_warning().is_some()).for_each(|it| output.notice(&it));
@@ -195,7 +220,8 @@ pub(super) fn describe(
         output
             .warn(&format!("{beyond} of {read} rows exceed the model's context of {limit} tokens"));
     }
-    let for_rows = max_length(&lengths, is_measured.then_some(longest), reserve).min(limit);
+    let for_texts = max_length(&lengths, is_measured.then_some(longest), reserve);
+    let for_rows = for_texts.max(length_for(images)).min(limit);
     let max_length = tasks::fitting_length(disk, for_rows, limit)?;
     Ok(Rows {
         trained,
@@ -203,13 +229,23 @@ pub(super) fn describe(
         is_measured,
         exceed_model,
         longest,
-        answer_tokens,
+        // Shorter cells leave no more room where images fill the prompt.
+        answer_tokens: if images.is_some() { None } else { answer_tokens },
         reserve,
         max_length,
         has_longer_tasks: max_length > for_rows,
         classes: label.map(|it| it.counts.len()),
         columns: choice.columns.clone(),
+        images,
+        vision,
     })
+}
+
+/// Returns the least `max_length` that holds the images of every row with some text; 0 without any.
+pub(super) fn length_for(images: Option<ImageCounts>) -> u64 {
+    let Some(ImageCounts { row_patches_max, most, .. }) = images else { return 0 };
+    let tokens = (row_patches_max * most.tokens / most.patches) as u64;
+    (tokens + LENGTH_UNIT).next_multiple_of(LENGTH_UNIT)
 }
 
 /// Adds the keys of a choice. Looks up the names of its classes, and the model's chat template.
@@ -248,15 +284,20 @@ pub(super) fn describe_templates(draft: &mut Draft, choice: &Choice<'_>, is_chat
     }
 }
 
-fn is_chat(planned: &ResolvedRecipe) -> Result<bool, Failure> {
+fn model_format(planned: &ResolvedRecipe) -> Result<ModelFormat, Failure> {
     let order = planned.order(PathBuf::new(), Device::Cpu)?;
-    let format = ModelFormat::resolve(
-        &order.model,
-        order.init_adapter.as_deref(),
-        Some(&order.recipe.data),
-    )?;
-    Ok(format.tokenizer().chat_template().is_some()
-        && order.recipe.data.format != DataFormat::PromptCompletion)
+    let adapter = order.init_adapter.as_deref();
+    Ok(ModelFormat::resolve(&order.model, adapter, Some(&order.recipe.data))?)
+}
+
+fn is_chat(planned: &ResolvedRecipe) -> Result<bool, Failure> {
+    Ok(model_format(planned)?.tokenizer().chat_template().is_some()
+        && planned.recipe.data.format != DataFormat::PromptCompletion)
+}
+
+/// Returns the model's tower, or the reason why it takes no images.
+fn tower(planned: &ResolvedRecipe) -> Result<Result<Vision, String>, Failure> {
+    Ok(vision_of(&model_format(planned)?).map_err(|error| error.to_string()))
 }
 
 /// Returns a length for all rows but rare ones that are far longer than the rest. `lengths` are in

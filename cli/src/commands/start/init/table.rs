@@ -39,6 +39,8 @@ pub(super) struct Table {
     pub(super) first: Rc<Row>,
     pub(super) rows: u64,
     pub(super) columns: Vec<Column>,
+    /// Columns whose images the model sees. They are not among `columns`.
+    pub(super) image_columns: Vec<String>,
     /// Whether there are columns beyond [`COLUMNS_MAX`].
     pub(super) has_more_columns: bool,
     /// Rank and bytes of each sampled row. Half of all rows have rank 0, a quarter rank 1, and so on.
@@ -140,6 +142,18 @@ impl Table {
             column.sample.retain(|_| rows.next().is_some_and(|(rank, _)| *rank >= rank_min));
         }
         self.sampled.retain(|(rank, _)| *rank >= rank_min);
+    }
+
+    /// Iterates over the sampled rows, and the first row that fills each column.
+    pub(super) fn kept_rows(&self) -> impl Iterator<Item = Row> {
+        let sampled = (0..self.sampled.len()).map(move |at| {
+            Row::from_iter(self.columns.iter().map(|it| (it.name.clone(), it.sample[at].clone())))
+        });
+        sampled.chain(self.columns.iter().filter_map(|it| it.example.as_deref().cloned()))
+    }
+
+    pub(super) fn has_images(&self) -> bool {
+        !self.image_columns.is_empty()
     }
 
     /// Finds a column by its name, in any spelling.

@@ -11,6 +11,10 @@ pub(super) const ANSWERS: &str = "answer answers answerkey output response compl
     headline abstract docstring code";
 /// Words that make a name of [`ANSWERS`] that of an input, as in `sql_prompt`.
 pub(super) const INPUTS: &str = "input source src prompt context";
+/// Texts that say what an image shows.
+pub(super) const CAPTIONS: &str = "caption captions description transcription text latex";
+/// Facts about the file of an image.
+pub(super) const FILE_FACTS: &str = "file filename path width height size format";
 /// Numbers that rate the texts of a row.
 pub(super) const RATINGS: &str = "score similarity relatedness";
 /// Content of a row, even beside a word of [`METADATA`], as in `user_message`.

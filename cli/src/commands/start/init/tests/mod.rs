@@ -36,6 +36,8 @@ fn written(gpus: Vec<Gpu>, tokens: u64, pairs: &[&str]) -> Result<String, Failur
         has_longer_tasks: false,
         classes: None,
         columns: Vec::new(),
+        images: None,
+        vision: None,
     };
     let mut draft = draft(pairs);
     let fitted = fit::choose(&mut draft, &model, &target, &rows, 16)?;
