@@ -1,5 +1,7 @@
 //! `fleetune example`.
 
+mod shapes;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -15,7 +17,7 @@ use crate::output::{Show, Style};
 /// Embeds files, each with its name.
 macro_rules! files {
     ($($name:literal),+) => {
-        &[$(($name, include_str!(concat!("../../../assets/example/", $name)))),+]
+        &[$(($name, include_str!(concat!("../../../../assets/example/", $name)))),+]
     };
 }
 
@@ -49,10 +51,24 @@ enum Name {
     Distill,
     /// Scripts for `fleetune loop`: a custom loss, and a game over several turns
     Loops,
+    /// Drawn images of four shapes with invented names, and a recipe for a model that sees
+    Shapes,
 }
 
 impl Name {
-    fn files(self) -> &'static [(&'static str, &'static str)] {
+    /// Returns the files, each with its path.
+    fn files(self) -> Result<Vec<(String, Vec<u8>)>, Failure> {
+        let embedded = self.embedded().iter();
+        let mut files = Vec::from_iter(
+            embedded.map(|(name, text)| (name.to_string(), text.as_bytes().to_vec())),
+        );
+        if matches!(self, Self::Shapes) {
+            files.extend(shapes::files().map_err(|why| Failure::new("io", why))?);
+        }
+        Ok(files)
+    }
+
+    fn embedded(self) -> &'static [(&'static str, &'static str)] {
         match self {
             Self::Captain => files!["captain.yaml", "captain.jsonl"],
             Self::Intents => files!["intents/train.csv", "intents/test.csv", "intents/README.md"],
@@ -74,6 +90,7 @@ impl Name {
                 files!["distill.yaml", "things.csv", "things_test.csv", "rejection.yaml"]
             }
             Self::Loops => files!["custom_loss.py", "guessing_game.py"],
+            Self::Shapes => files!["shapes.yaml"],
             Self::Methods => files![
                 "json.yaml",
                 "captain_json.jsonl",
@@ -98,19 +115,19 @@ impl Example {
 
 /// Writes the files. Writes none if one of them exists with other content.
 fn write(name: Name, folder: &Path) -> Result<Written, Failure> {
-    let files = Vec::from_iter(name.files().iter().map(|(name, text)| (folder.join(name), text)));
-    for (path, text) in &files {
-        if if_present(path, fs::read(path))?.is_some_and(|found| found != text.as_bytes()) {
+    let files = Vec::from_iter(name.files()?.into_iter().map(|(name, it)| (folder.join(name), it)));
+    for (path, content) in &files {
+        if if_present(path, fs::read(path))?.is_some_and(|found| found != *content) {
             let why = format!("{} exists and differs from the example", path.display());
             return Err(
                 Failure::new("refused", why).hint("name another folder: `fleetune example DIR`")
             );
         }
     }
-    for (path, text) in &files {
+    for (path, content) in &files {
         let folder = path.parent().unwrap_or(folder);
         fs::create_dir_all(folder).map_err(|error| Failure::io(folder, &error))?;
-        fs::write(path, text).map_err(|error| Failure::io(path, &error))?;
+        fs::write(path, content).map_err(|error| Failure::io(path, &error))?;
     }
     Ok(Written(files.iter().map(|(path, _)| path.display().to_string()).collect()))
 }
@@ -125,7 +142,12 @@ fn is_recipe(path: &str) -> bool {
 
 impl Show for Written {
     fn table(&self, _style: Style) -> String {
-        match &self.0[..] {
+        let (images, texts): (Vec<&str>, Vec<&str>) =
+            self.0.iter().map(String::as_str).partition(|path| path.ends_with(".png"));
+        match &texts[..] {
+            files if !images.is_empty() => {
+                format!("wrote {} and {} images", files.join(", "), images.len())
+            }
             [recipe, data] if is_recipe(recipe) => {
                 format!("wrote the recipe {recipe} and its data {data}")
             }
@@ -150,8 +172,9 @@ mod tests {
 
     #[test]
     fn an_example_has_the_files_that_its_recipes_name() {
-        for files in Name::value_variants().iter().map(|name| name.files()) {
-            let recipes = files.iter().filter(|(name, _)| is_recipe(name));
+        for name in Name::value_variants() {
+            let files = name.files().unwrap();
+            let recipes = name.embedded().iter().filter(|(name, _)| is_recipe(name));
             let words = recipes.flat_map(|(_, text)| text.split([' ', ',', '}', '\n']));
             for word in words.filter(|word| word.contains(".yaml") || is_data_file(word)) {
                 let is_there = files.iter().any(|(name, _)| Path::new(name).ends_with(word));
