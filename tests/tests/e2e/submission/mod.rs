@@ -3,6 +3,7 @@
 mod advice;
 mod cases;
 mod commands;
+mod image_recipes;
 mod lab;
 mod labels;
 mod matrix;

@@ -1,0 +1,127 @@
+//! `init`, `data check` and the guide on data with images.
+
+use std::fs;
+
+use fleetune_tests::fixture;
+use serde_json::{Value, json};
+
+use super::lab::Lab;
+
+const GUIDE: &str = include_str!("../../../../docs/train/images.md");
+const REAL_MODEL: &str = "HuggingFaceTB/SmolVLM-256M-Instruct";
+
+/// Returns a lab with the model `idefics3` and the files of the example.
+fn lab() -> Lab {
+    let lab = Lab::new();
+    lab.vision_model("idefics3");
+    lab.run("example --name shapes").unwrap();
+    lab
+}
+
+/// Writes a table of twelve rows. `row` gets a number and the path of an image.
+fn table(lab: &Lab, name: &str, header: &str, row: impl Fn(usize, &str) -> String) {
+    let rows = (0..12).map(|n| row(n, &format!("images/{n:03}.png")) + "\n");
+    lab.write(&format!("shapes/{name}"), format!("{header}\n{}", rows.collect::<String>()));
+}
+
+fn init(lab: &Lab, words: &str) -> Result<Value, String> {
+    lab.run(&format!("init {words} --vram 8GiB --force"))
+}
+
+fn roles(written: &Value) -> String {
+    let role = |it: &Value| format!("{}:{}", it["name"], it["role"]).replace('"', "");
+    Vec::from_iter(written["columns"].as_array().unwrap().iter().map(role)).join(" ")
+}
+
+#[test]
+fn the_commands_of_the_guide_run() {
+    let mut lab = lab();
+    lab.0.start_agent("one", "2GiB");
+    let recipe = fs::read_to_string(lab.path("shapes.yaml")).unwrap();
+    let recipe = recipe
+        .replace(REAL_MODEL, "idefics3")
+        .replace("num_train_epochs: 1", "max_steps: 2")
+        .replace("max_length: 128", "max_length: 256");
+    lab.write("shapes.yaml", recipe);
+    let commands = Vec::from_iter(GUIDE.lines().filter_map(|line| line.strip_prefix("fleetune ")));
+    assert_eq!((commands.len(), commands[0]), (6, "example --name shapes"));
+    for command in &commands[1..] {
+        let line = command.replace(REAL_MODEL, "idefics3");
+        let output = lab.0.cli(&Vec::from_iter(line.split(' ')));
+        assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    }
+}
+
+#[test]
+fn each_layout_gets_a_recipe_whose_rows_have_their_images() {
+    let lab = lab();
+    for n in 0..12 {
+        let image = fs::read(lab.path(&format!("shapes/images/{n:03}.png"))).unwrap();
+        lab.write(&format!("classes/{}/{n}.png", ["a", "b"][n % 2]), &image);
+        lab.write(&format!("captioned/{n}.png"), &image);
+    }
+    let captions = (0..12).map(|n| format!("{n}.png,this is a drawing of shape number {n}\n"));
+    lab.write(
+        "captioned/metadata.csv",
+        format!("file_name,text\n{}", captions.collect::<String>()),
+    );
+    table(&lab, "asked.csv", "image,question,answer", |n, it| format!("{it},What is it?,w{n}"));
+    table(&lab, "noted.csv", "photo,note,label", |n, it| {
+        format!("{it},seen on day {n},{}", ["left", "right"][n % 2])
+    });
+    for (data, expected, score) in [
+        ("classes", "image:image label:answer", "exact_match"),
+        ("captioned", "image:image text:answer", "rougeL"),
+        ("shapes/asked.csv", "image:image question:prompt answer:answer", "normalized_match"),
+        ("shapes/noted.csv", "photo:image note:prompt label:answer", "exact_match"),
+        (
+            "shapes/noted.csv --prompt-column photo",
+            "photo:image note:left_out label:answer",
+            "exact_match",
+        ),
+    ] {
+        let written = init(&lab, &format!("idefics3 {data}")).expect(data);
+        assert_eq!(roles(&written), expected);
+        assert!(written["text"].as_str().unwrap().contains(score), "{written}");
+        let images = &lab.run("data check recipe.yaml").expect(data)["images"];
+        assert_eq!(images["images"], 12, "{data}");
+        assert_eq!(images["most"]["original"], json!({"width": 128, "height": 128}));
+        assert_eq!(images["tokens"], written["images"]["tokens"], "{data}");
+    }
+    let chats = init(&lab, "idefics3 idefics3-rows/rows.jsonl").unwrap();
+    assert_eq!(roles(&chats), "images:image messages:conversation");
+    assert_eq!([&chats["images"]["rows"], &chats["images"]["images"]], [4, 7]);
+}
+
+#[test]
+fn large_images_are_shrunk_unless_the_user_chose_their_size() {
+    let lab = lab();
+    table(&lab, "few.csv", "image,label", |n, it| format!("{it},{}", ["a", "b"][n % 2]));
+    let recipe = |words: &str| init(&lab, words).unwrap()["recipe"].take();
+    assert_eq!(recipe("idefics3 shapes/few.csv")["do_image_splitting"], Value::Null);
+    let file = "preprocessor_config.json";
+    let settings = fs::read(fixture("vision/idefics3/model").join(file)).unwrap();
+    let mut settings: Value = serde_json::from_slice(&settings).unwrap();
+    settings["size"]["longest_edge"] = json!(480);
+    lab.write(&format!("idefics3/{file}"), settings.to_string());
+    assert_eq!(recipe("idefics3 shapes/few.csv")["do_image_splitting"], false);
+    let kept = init(&lab, "idefics3 shapes/few.csv --set do_image_splitting=true");
+    assert!(kept.is_err(), "401 tiles exceed the model's context: {kept:?}");
+}
+
+#[test]
+fn images_that_the_model_cannot_see_are_refused_or_named() {
+    let lab = lab();
+    for data in ["shapes/test.csv", "idefics3-rows/rows.jsonl"] {
+        let error = init(&lab, &format!("base {data}")).unwrap_err();
+        assert!(error.contains("no vision tower") && error.contains(REAL_MODEL), "{error}");
+    }
+    table(&lab, "lost.csv", "image,label", |n, _| format!("lost/{n}.png,{}", n % 2));
+    let error = init(&lab, "idefics3 shapes/lost.csv").unwrap_err();
+    assert!(error.contains("no image can be read: `lost/0.png`"), "{error}");
+
+    table(&lab, "posts.csv", "image,text,label", |n, it| format!("{it},post {n},{}", n % 2));
+    let output = lab.0.cli(&["init", "base", "shapes/posts.csv", "--vram", "8GiB", "--out", "-"]);
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && said.contains("only the text is learned"), "{said}");
+}
