@@ -26,9 +26,9 @@ const SMALL_MODEL: &str = "HuggingFaceTB/SmolVLM-256M-Instruct";
 /// Largest value of `max_soft_tokens` that makes no large image.
 const SOFT_TOKENS: u64 = 280;
 
-/// What becomes of the images of a table.
+/// Use of the images of a table.
 #[derive(Debug)]
-pub(super) enum Sight {
+pub(super) enum ImageUse {
     NoImages,
     Seen(Box<Seen>),
     Unseen(Unseen),
@@ -57,7 +57,7 @@ pub(super) struct Unseen {
 struct Sample {
     columns: BTreeSet<String>,
     sizes: Vec<Size>,
-    /// What is wrong with the first that cannot be used.
+    /// Error of the first that cannot be used.
     fault: Option<String>,
 }
 
@@ -76,7 +76,7 @@ impl Sample {
     }
 }
 
-impl Sight {
+impl ImageUse {
     /// Looks at a table that was surveyed by `layout`. If it `may_guess`, the cells of a column can show
     /// its images too. `tower` gives the model's tower or the reason for its lack, and `survey` reads the
     /// table again by another layout. The columns that the model sees leave the table's `columns`.
@@ -111,7 +111,7 @@ impl Sight {
             ),
             Err(why) => (why, format!("name a model that sees, such as {SMALL_MODEL}")),
         };
-        // Beside a template, the reader leaves the cells as they are written.
+        // With a template, the reader leaves the cells as they are written.
         let mut as_text = layout.clone();
         as_text.prompt_template = Some("{{ row }}".into());
         *table = survey(&as_text)?;

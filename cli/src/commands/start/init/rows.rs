@@ -15,7 +15,7 @@ use super::answer::{Answer, Kind};
 use super::choice::{Choice, FLAGS, Usage};
 use super::columns::ColumnArgs;
 use super::draft::Draft;
-use super::images::Sight;
+use super::images::ImageUse;
 use super::table::{COLUMNS_MAX, Table};
 use super::{held_out, labels, score, tasks};
 use crate::Failure;
@@ -127,15 +127,15 @@ pub(super) fn describe(
         reader = FileOptions::of(given).for_layout(layout).reader()?;
         survey(&mut reader, &files, most, output)
     };
-    let sight =
-        Sight::of(&mut table, &mut prompting.layout, may_guess, || tower(planned), survey_by)?;
+    let image_use =
+        ImageUse::of(&mut table, &mut prompting.layout, may_guess, || tower(planned), survey_by)?;
     let count = table.rows;
     let row_reader = RowReader::new(&prompting, true)?;
     let choice = columns.choose(&table, given, &row_reader);
-    let mut choice = sight.complete(&table, choice, columns.names_prompt())?;
+    let mut choice = image_use.complete(&table, choice, columns.names_prompt())?;
     let mut notes = std::mem::take(&mut choice.notices);
     let mut vision = None;
-    if let Sight::Seen(seen) = sight {
+    if let ImageUse::Seen(seen) = image_use {
         notes.extend(seen.describe_size(draft)?);
         vision = Some(seen.vision);
     }
@@ -229,7 +229,7 @@ pub(super) fn describe(
         is_measured,
         exceed_model,
         longest,
-        // Shorter cells leave no more room where images fill the prompt.
+        // Shorter cells do not help a prompt that its images fill.
         answer_tokens: if images.is_some() { None } else { answer_tokens },
         reserve,
         max_length,
