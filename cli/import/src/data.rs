@@ -2,7 +2,7 @@
 //! refines a translation, so faults of a file are left to the reader that trains on it.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use serde_json::Value;
 
@@ -44,10 +44,15 @@ fn in_split(rows: usize, split: Option<&str>) -> Option<usize> {
 
 /// Returns the columns of the first row of a data set, as far as they can be read.
 pub(super) fn columns(folder: &Path, set: &DataSet) -> Vec<String> {
-    let path = folder.join(&set.name);
-    let files = fleetune_data::files_of(&path, None, "train").unwrap_or_default();
-    let first = files.first().and_then(|file| rows(file)?.into_iter().next());
+    let first = first_row(&folder.join(&set.name)).map(|(_, row)| row);
     first.iter().filter_map(Value::as_object).flat_map(|row| row.keys().cloned()).collect()
+}
+
+/// Returns the first file of a data set and its first row, if they can be read.
+pub(super) fn first_row(path: &Path) -> Option<(PathBuf, Value)> {
+    let file = fleetune_data::files_of(path, None, "train").ok()?.into_iter().next()?;
+    let row = rows(&file)?.into_iter().next()?;
+    Some((file, row))
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ mod compat;
 mod data;
 mod detect;
 mod error;
+mod images;
 mod imported;
 #[doc(hidden)]
 pub mod internal;

@@ -2,18 +2,23 @@
 
 use std::fs;
 
+use fleetune_shared::internal::vision::TowerParts;
 use serde_json::{Value, json};
 
+use super::images::{self, FREEZE_KEYS, Family};
 use super::sets::DataSet;
-use super::{Translation, is_off};
+use super::{Translation, data, is_off};
 use crate::{Cause, ImportError};
+
+/// Default of `image_max_pixels`. That of `image_min_pixels` is below every model's own.
+const IMAGE_MAX_PIXELS: u64 = 768 * 768;
 
 pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), ImportError> {
     require_training(t)?;
     t.move_model("model_name_or_path");
     task(t);
     let is_full = adapter(t);
-    data_sets(t)?;
+    let has_images = data_sets(t)?;
     let cutoff = t.take_number("cutoff_len").unwrap_or(2048.0) as u64;
     let (is_neat, packs) = (t.take_flag("neat_packing"), t.take("packing").map(|on| on == true));
     // Only rows of `sft` and `pt` are packed, and texts of `pt` by default.
@@ -60,6 +65,9 @@ pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), ImportError> {
     t.move_optimizer("optim");
     t.move_save_strategy();
     template(t);
+    if has_images {
+        image_keys(t);
+    }
     // Length of generated answers, not of rows.
     t.ignore(|key| key == "max_length");
     Ok(())
@@ -169,7 +177,7 @@ fn adapter(t: &mut Translation<'_>) -> bool {
     }
     earlier_adapter(t);
     if method != "freeze" {
-        t.ignore(|key| key.starts_with("freeze_"));
+        t.ignore(|key| key.starts_with("freeze_trainable"));
     }
     let double = t.take("double_quantization") != Some(Value::Bool(false));
     match t.take_number("quantization_bit") {
@@ -203,11 +211,11 @@ fn earlier_adapter(t: &mut Translation<'_>) {
     t.set("init_adapter", inner.map_or_else(|| path.clone(), |inner| format!("{path}/{inner}")));
 }
 
-/// Translates the names of data sets, which `dataset_info.json` describes.
-fn data_sets(t: &mut Translation<'_>) -> Result<(), ImportError> {
+/// Translates the names of data sets, which `dataset_info.json` describes. Returns whether one has images.
+fn data_sets(t: &mut Translation<'_>) -> Result<bool, ImportError> {
     if t.left.get("dataset").is_none_or(Value::is_null) {
         t.ignore(|key| key == "dataset_dir");
-        return Ok(());
+        return Ok(false);
     }
     let folder = t.take_text("dataset_dir").unwrap_or_else(|| "data".into());
     if folder == "ONLINE" || folder.starts_with("REMOTE:") {
@@ -225,6 +233,7 @@ fn data_sets(t: &mut Translation<'_>) -> Result<(), ImportError> {
         .map_err(|error| ImportError::config(format!("{}: {error}", path.display())))?;
     // `stage: pt` has set it.
     let is_text = t.recipe.contains_key("dataset_format");
+    let mut has_images = false;
     let mut list = |key: &str| {
         let mut sets = Vec::new();
         for name in split(&t.take_text(key).unwrap_or_default()) {
@@ -232,6 +241,7 @@ fn data_sets(t: &mut Translation<'_>) -> Result<(), ImportError> {
                 let message = format!("{}: has no data set `{name}`", path.display());
                 return Err(ImportError::config(message));
             };
+            has_images |= set["columns"]["images"].is_string();
             sets.extend(entry(t, &name, set, &folder, is_text));
         }
         Ok(sets)
@@ -252,7 +262,7 @@ fn data_sets(t: &mut Translation<'_>) -> Result<(), ImportError> {
     }
     t.set_data(&training, &held_out);
     mixing(t, training.len());
-    Ok(())
+    Ok(has_images)
 }
 
 /// Translates an entry of `dataset_info.json`.
@@ -272,9 +282,19 @@ fn entry(
             Vec::new()
         }
     };
-    for key in ["images", "videos", "audios"] {
+    if let Some(column) = set["columns"]["images"].as_str() {
+        t.rename("dataset_columns", "images", column);
+        for path in &names {
+            media_folder(t, path, column, folder);
+        }
+    }
+    for key in ["videos", "audios"] {
         if let column @ Value::String(_) = &set["columns"][key] {
-            t.refuse_because(&format!("{name}.columns.{key}"), column, "only text is trained on");
+            t.refuse_because(
+                &format!("{name}.columns.{key}"),
+                column,
+                "only text and images are trained on",
+            );
         }
     }
     if !set["num_samples"].is_null() {
@@ -300,6 +320,64 @@ fn entry(
         t.set("dataset_config", subset);
     }
     t.end_entry(names, text("split").map(str::to_owned))
+}
+
+/// Refuses a data set whose first image is another file in `media_dir`, by default `folder`, than beside
+/// its rows.
+fn media_folder(t: &mut Translation<'_>, set: &str, column: &str, folder: &str) {
+    let named = t.left.get("media_dir").and_then(Value::as_str);
+    let media = named.map_or_else(|| folder.to_owned(), |it| t.path(it));
+    let Some((file, row)) = data::first_row(&t.folder.join(set)) else { return };
+    let Some(image) = row[column].as_str().or(row[column][0].as_str()) else { return };
+    let places = [t.folder.join(&media).join(image), file.parent().unwrap_or(&file).join(image)];
+    let [theirs, ours] = places.map(|path| path.canonicalize().ok());
+    if theirs.is_some() && theirs != ours {
+        let why = format!("here the path of an image is relative to its file; move {set} there");
+        t.refuse_because("media_dir", &json!(media), &why);
+    }
+}
+
+/// Translates the keys that count only if rows have images.
+fn image_keys(t: &mut Translation<'_>) {
+    // The model's own bound applies afterwards.
+    let own_min = images::own_min_pixels(t);
+    let least = t.take_number("image_min_pixels").map(|it| it as u64).filter(|it| *it > own_min);
+    let most = t.take_number("image_max_pixels").map_or(IMAGE_MAX_PIXELS, |it| it as u64);
+    images::limit_pixels(t, "image_max_pixels", least, Some(most));
+    if t.take_flag("image_do_pan_and_scan") {
+        t.refuse("image_do_pan_and_scan", &json!(true));
+    }
+    let unfrozen =
+        FREEZE_KEYS.map(|key| t.take(key).is_some_and(|it| it == false || it == "false"));
+    let adapted = adapted_parts(t, unfrozen);
+    let trained = adapted.map_or([true; 2], |it| [it.tower, it.projector]);
+    for at in (0..FREEZE_KEYS.len()).filter(|at| unfrozen[*at]) {
+        let key = FREEZE_KEYS[at];
+        if t.is_full() {
+            images::refuse_whole_tower(t, key, &json!(false));
+        } else if !trained[at] {
+            t.warn(format!(
+                "`{key}: false` is left out, since `lora_target` selects no layer there"
+            ));
+        }
+    }
+    if !t.is_full() && unfrozen.contains(&true) {
+        images::adapt(t, adapted);
+    }
+    images::settle(t);
+}
+
+/// Returns those of the unfrozen parts that get LoRA, if the model's family is known.
+fn adapted_parts(t: &Translation<'_>, [tower, projector]: [bool; 2]) -> Option<TowerParts> {
+    let family = Family::of(t)?;
+    // `all` stands for the names of the layers outside the projector.
+    let targets = match t.recipe.get("target_modules") {
+        Some(names @ Value::Array(_)) => names.clone(),
+        _ if tower => json!(family.tower_leaves()),
+        _ => Value::Null,
+    };
+    let selected = family.parts_selected_by(&targets);
+    Some(TowerParts { tower: tower && selected.tower, projector: projector && selected.projector })
 }
 
 /// Translates the way in which the rows of several data sets are mixed.

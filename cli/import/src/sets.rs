@@ -13,7 +13,7 @@ const VALUE_KEYS: [&str; 3] = ["dataset_format", "dataset_config", "dataset_text
 /// Keys of a recipe that shape the prompts of all data sets.
 const PROMPT_KEYS: [&str; 3] = ["system_prompt", "prompt_template", "completion_template"];
 /// Columns that a row can lack, so that their names do not concern other data sets.
-const OPTIONAL_COLUMNS: [&str; 4] = ["input", "system", "history", "tools"];
+const OPTIONAL_COLUMNS: [&str; 6] = ["input", "system", "history", "tools", "image", "images"];
 /// Names that `load_dataset` takes for the format of `data_files`.
 const LOADERS: [&str; 5] = ["json", "csv", "parquet", "text", "arrow"];
 

@@ -325,7 +325,7 @@ fn configs_of_llama_factory_become_valid_recipes() {
             ("dataset: null; train_dataset: a.yaml", "v1 trainer"),
             ("dataset_dir: ONLINE", "expected a local folder"),
             ("adapter_name_or_path: a,b", "`fleetune merge`"),
-            ("dataset: house_photos", "`house_photos.columns.images: "),
+            ("dataset: house_films", "`house_films.columns.videos: "),
         ],
     );
 }

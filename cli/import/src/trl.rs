@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::sets::DataSet;
-use super::{Translation, data, online};
+use super::{Translation, data, images, online};
 
 /// Tasks that a config of TRL can be for.
 pub const TASKS: [&str; 9] =
@@ -13,7 +13,8 @@ pub const TASKS: [&str; 9] =
 pub(super) fn translate(t: &mut Translation<'_>, named: Option<&'static str>) {
     t.move_model("model_name_or_path");
     let sets = data_sets(t);
-    let task = task(t, &sets, named);
+    let columns = sets.first().map(|set| data::columns(t.folder, set)).unwrap_or_default();
+    let task = task(t, &sets, &columns, named);
     loss(t, task);
     if t.take_flag("use_peft") {
         t.move_or("lora_r", "r", 16);
@@ -25,6 +26,7 @@ pub(super) fn translate(t: &mut Translation<'_>, named: Option<&'static str>) {
         t.set("use_peft", false);
         t.ignore(|key| key.starts_with("lora_"));
     }
+    tower(t, &columns);
     // open-r1 adds this key.
     match t.take_text("system_prompt") {
         Some(_) if task == "sft" => t.warn("`system_prompt` is left out, since open-r1's SFT uses it only for benchmarks; to train with it, add it to the imported recipe"),
@@ -53,6 +55,30 @@ pub(super) fn translate(t: &mut Translation<'_>, named: Option<&'static str>) {
     t.move_or("learning_rate", "learning_rate", rate);
     t.move_optimizer("optim");
     t.move_save_strategy();
+}
+
+/// Translates what trains of a vision tower. TRL freezes none of it, so PEFT's names decide.
+fn tower(t: &mut Translation<'_>, columns: &[String]) {
+    let parts = images::targeted_parts(t);
+    if let Some(targeted) = parts
+        && columns.is_empty()
+    {
+        if t.is_full() {
+            t.warn("if the rows have images, TRL trains the vision tower too; here only LoRA trains it");
+        }
+        let adapted = [targeted.tower, targeted.projector];
+        for (key, _) in images::FREEZE_KEYS.into_iter().zip(adapted).filter(|it| it.1) {
+            t.warn(format!(
+                "if the rows have images, add `{key}: false` to the imported recipe, since TRL adapts that part"
+            ));
+        }
+    } else if columns.iter().any(|name| name == "image" || name == "images") {
+        if t.is_full() {
+            images::refuse_whole_tower(t, "use_peft", &json!(false));
+        } else {
+            images::adapt(t, parts);
+        }
+    }
 }
 
 fn length(t: &mut Translation<'_>) {
@@ -145,8 +171,12 @@ fn entries(t: &mut Translation<'_>) -> Vec<Value> {
 }
 
 /// Returns the task. TRL's files do not name it, because it is a word of the command line.
-fn task(t: &mut Translation<'_>, sets: &[DataSet], named: Option<&'static str>) -> &'static str {
-    let columns = sets.first().map(|set| data::columns(t.folder, set)).unwrap_or_default();
+fn task(
+    t: &mut Translation<'_>,
+    sets: &[DataSet],
+    columns: &[String],
+    named: Option<&'static str>,
+) -> &'static str {
     let has = |column: &str| columns.iter().any(|name| name == column);
     let names = |key: &str| t.left.get(key).is_some_and(|value| !value.is_null());
     let loss = t.left.get("loss_type").cloned().unwrap_or_default();

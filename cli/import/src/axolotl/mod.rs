@@ -3,10 +3,12 @@
 mod data;
 mod formats;
 mod grpo;
+mod images;
 mod schedule;
 
 use serde_json::{Value, json};
 
+use super::images::Family;
 use super::{Translation, is_off, number};
 
 /// Default of `sequence_len`.
@@ -72,6 +74,7 @@ pub(super) fn translate(t: &mut Translation<'_>) {
         t.set("train_sampling_strategy", "sequential");
     }
     template(t);
+    images::translate(t);
     if let Some(Value::Object(tokens)) = t.take("special_tokens") {
         for (name, token) in tokens {
             match name.as_str() {
@@ -146,8 +149,8 @@ fn task(t: &mut Translation<'_>) -> Option<String> {
     // The class of transformers tells models that do not predict text from text.
     let class = t.left.get("model_type").and_then(Value::as_str).unwrap_or_default();
     let is_reward = t.recipe.get("task").is_some_and(|task| task == "reward");
-    let kinds = ["ConditionalGeneration", "ImageTextToText", "TokenClassification"];
-    if kinds.iter().any(|kind| class.ends_with(kind))
+    if class.ends_with("TokenClassification")
+        || (class.ends_with("ConditionalGeneration") && Family::named(class).is_none())
         || (class.ends_with("SequenceClassification") && !is_reward)
     {
         t.refuse("model_type", &json!(class));

@@ -25,6 +25,7 @@ fn builder(name: &str) -> Option<(Rows, Value)> {
         "alpaca_dataset" => (Rows::Alpaca, json!({"source": "tatsu-lab/alpaca"})),
         "alpaca_cleaned_dataset" => (Rows::Alpaca, json!({"source": "yahma/alpaca-cleaned"})),
         "instruct_dataset" => (Rows::Instruct, json!({})),
+        "multimodal.vqa_dataset" => (Rows::Instruct, json!({})),
         "grammar_dataset" => (Rows::Instruct, json!({"source": "liweili/c4_200m"})),
         "samsum_dataset" => {
             let columns = json!({"input": "dialogue", "output": "summary"});
@@ -80,7 +81,7 @@ fn entry(t: &mut Translation<'_>, key: &str, call: &Value) -> Vec<DataSet> {
     let component = &call["_component_"];
     let name = component.as_str().and_then(|name| name.strip_prefix("torchtune.datasets."));
     let Some((rows, Value::Object(mut arguments))) = name.and_then(builder) else {
-        t.refuse_because(&format!("{key}._component_"), component, "not a known builder of texts");
+        t.refuse_because(&format!("{key}._component_"), component, "not a known builder");
         return Vec::new();
     };
     let given = call.as_object().into_iter().flatten();
@@ -181,7 +182,5 @@ fn layout(t: &mut Translation<'_>, rows: Rows, arguments: &mut Map<String, Value
         let name = conversation.as_str().or(map[*theirs].as_str()).unwrap_or(theirs);
         t.rename("dataset_columns", ours, name);
     }
-    if !map["image"].is_null() {
-        t.refuse("column_map.image", &map["image"]);
-    }
+    t.rename("dataset_columns", "image", map["image"].clone());
 }

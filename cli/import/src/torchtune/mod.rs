@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 
 use super::detect::FLEET_KEYS;
 use super::sets::DataSet;
-use super::{Translation, is_off, normalize_number};
+use super::{Translation, images, is_off, normalize_number};
 use crate::ImportError;
 use interpolation::References;
 
@@ -224,8 +224,12 @@ fn base(t: &mut Translation<'_>, text: &str) {
 fn adapter(t: &mut Translation<'_>) {
     let (name, whole) = component(t, "model").unwrap_or_default();
     let is_other = ["vision", "classifier", "reward", "llama4", "moe", "_component_builders"];
-    if !whole.starts_with("torchtune.models.") || is_other.iter().any(|word| whole.contains(word)) {
-        let why = "only torchtune's dense models of text have a counterpart";
+    if whole.starts_with("torchtune.models.qwen2_5_vision.") {
+        vision(t);
+    } else if !whole.starts_with("torchtune.models.")
+        || is_other.iter().any(|word| whole.contains(word))
+    {
+        let why = "only torchtune's dense models of text and Qwen2.5-VL have a counterpart";
         t.refuse_because("model._component_", &json!(whole), why);
     }
     if !name.starts_with("lora_") && !name.starts_with("qlora_") {
@@ -266,6 +270,19 @@ fn adapter(t: &mut Translation<'_>) {
         }
     }
     t.set("target_modules", targets);
+}
+
+/// Translates the arguments of Qwen2.5-VL, which torchtune trains only without an adapter.
+fn vision(t: &mut Translation<'_>) {
+    if t.take_flag("model.encoder_trainable") {
+        images::refuse_whole_tower(t, "model.encoder_trainable", &json!(true));
+    }
+    if t.take("model.decoder_trainable").is_some_and(|it| it == false) {
+        t.refuse("model.decoder_trainable", &json!(false));
+    }
+    t.move_if_any("tokenizer.min_pixels", "image_min_pixels");
+    t.move_if_any("tokenizer.max_pixels", "image_max_pixels");
+    t.ignore(|key| ["collate_fn", "model.image_size"].contains(&key));
 }
 
 fn loss(t: &mut Translation<'_>) {

@@ -28,7 +28,8 @@ use crate::recipe::{RecipeText, named_path};
 /// others, such as `eval_strategy` without a validation set. It reads the model's `config.json`,
 /// from the hub if necessary, and refuses an unsupported architecture or layers that the model
 /// lacks; if the model is out of reach, it only warns. It lowers `max_length` to the model's
-/// context, which `train`, `submit` and `sweep` do only for a local model.
+/// context, which `train`, `submit` and `sweep` do only for a local model. Keys for images depend
+/// on the model's family, which a local model's `config.json` tells, and else the model's name.
 ///
 /// Paths are looked for beside the config, then in the current folder. Each dataset keeps its own
 /// split and format, but datasets that differ in column names, prompts or configuration are
