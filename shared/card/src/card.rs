@@ -67,6 +67,9 @@ pub struct ModelCard {
     pub(crate) trial: Option<Trial>,
     /// Whether its job began with the checkpoint of another.
     pub(crate) is_resumed: bool,
+    /// Whether its rows had images.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) has_images: bool,
     /// Inputs of its own stage. Those of a merge are its parents.
     pub(crate) links: Vec<Link>,
     /// Earlier stages, each after those that it used.

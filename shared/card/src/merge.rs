@@ -58,7 +58,7 @@ impl ModelCard {
         let models = Vec::from_iter(parents.iter().filter(|parent| parent.role != "adapter"));
         // A combination has neither the recipe nor the scores of any of its adapters.
         let mut card = if models.is_empty() {
-            Self { bases: adapter.bases.clone(), ..Self::default() }
+            Self { bases: adapter.bases.clone(), has_images: adapter.has_images, ..Self::default() }
         } else {
             adapter.after_merge()
         };

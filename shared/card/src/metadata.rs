@@ -6,7 +6,11 @@ use crate::card::ModelCard;
 use crate::quoting::quoted;
 
 pub(crate) fn metadata(card: &ModelCard, title: &str) -> String {
-    let task = if card.scores_texts() { "text-classification" } else { "text-generation" };
+    let task = match (card.scores_texts(), card.has_images) {
+        (true, _) => "text-classification",
+        (false, true) => "image-text-to-text",
+        (false, false) => "text-generation",
+    };
     let (library, relation) = match card.bases.len() {
         _ if card.is_adapter() => ("peft", "adapter"),
         0 | 1 => ("transformers", "finetune"),

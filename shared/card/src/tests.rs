@@ -53,6 +53,29 @@ fn nothing_private_is_left_and_the_recipe_is_valid() {
 }
 
 #[test]
+fn a_result_of_images_names_its_processor_and_sizes() {
+    let name = format!("rows.0.{}", fleetune_shared::internal::IMAGE_PACK_ENDING);
+    let file = ArtifactFile {
+        name: name.clone().try_into().unwrap(),
+        blob: BlobHash([1; 32]),
+        bytes: ByteSize(1),
+    };
+    let recipe = "model_name_or_path: lab/m\ndataset_name: d\nimage_max_pixels: 4096";
+    let text = card(recipe, &[Input { role: InputRole::Data, file }]).markdown();
+    assert_eq!(metadata(&text)["pipeline_tag"], "image-text-to-text");
+    for part in [
+        "model = AutoModelForImageTextToText",
+        "processor = AutoProcessor",
+        "with `image_max_pixels: 4096`",
+        "--image ",
+    ] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+    assert!(!text.contains(&name), "{text}");
+    assert!(!card(recipe, &[]).markdown().contains("AutoProcessor"));
+}
+
+#[test]
 fn only_a_placeholder_is_to_be_filled_in() {
     for (entry, is_hidden) in [
         ("chrf", false),

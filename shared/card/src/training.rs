@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::internal::{HasKeys, prompting_of_recipe, python_part};
+use fleetune_shared::internal::vision::HasVision;
+use fleetune_shared::internal::{HasKeys, is_image_pack, prompting_of_recipe, python_part};
 use fleetune_shared::{Input, InputSlot, Recipe, ResultScores, StepMetrics};
 
 use crate::card::{Evaluation, HashedFile, ModelCard};
@@ -26,6 +27,8 @@ impl ModelCard {
             inputs: inputs.iter().filter(is_original).filter_map(hashed).collect(),
             links: references(recipe, inputs).into_iter().map(|it| it.link).collect(),
             prompting: prompting_of_recipe(recipe),
+            has_images: recipe.vision().is_some()
+                || inputs.iter().any(|it| is_image_pack(it.file.name.as_str())),
             ..Self::default()
         }
     }
@@ -59,6 +62,8 @@ pub(crate) fn hashed(input: &Input) -> Option<HashedFile> {
     }
     let name = last_part(input.file.name.as_str());
     let role = match input.slot() {
+        // The rows have the hashes of their images.
+        _ if is_image_pack(name) => return None,
         InputSlot::Training(_) => "training",
         InputSlot::HeldOut | InputSlot::Tasks => "validation",
         InputSlot::Model if is_weights(name) => "base",

@@ -8,6 +8,10 @@ use serde_json::json;
 use crate::card::ModelCard;
 use crate::quoting::{quoted, yaml_block};
 
+/// Recipe keys for the size of images.
+const IMAGE_KEYS: [&str; 4] =
+    ["image_min_pixels", "image_max_pixels", "max_soft_tokens", "do_image_splitting"];
+
 pub(crate) fn usage(card: &ModelCard) -> Vec<String> {
     let mut parts = vec!["## Use".into(), "In a folder with these files:".into()];
     let prompt_template =
@@ -16,9 +20,12 @@ pub(crate) fn usage(card: &ModelCard) -> Vec<String> {
     if !card.scores_texts() {
         let flag = if card.is_adapter() { "adapter" } else { "model" };
         let question = question_arguments(prompt_template);
-        parts.push(format!("```sh\nfleetune generate --{flag} . {question}\n```"));
+        let needs_image = card.has_images && !question.starts_with("--data");
+        let image = if needs_image { "--image your-image.png " } else { "" };
+        parts.push(format!("```sh\nfleetune generate --{flag} . {image}{question}\n```"));
     }
     parts.extend(python(card).map(|lines| format!("```python\n{}\n```", lines.join("\n"))));
+    parts.extend(card.has_images.then(|| image_settings(card)));
     if card.is_scripted() {
         parts.push(
             "A script chose the tokens of its training; prompt it as that script did.".into(),
@@ -46,11 +53,24 @@ pub(crate) fn usage(card: &ModelCard) -> Vec<String> {
     parts
 }
 
+/// Returns the paragraph on the sizes of images.
+fn image_settings(card: &ModelCard) -> String {
+    let setting = |key: &&str| Some(format!("`{key}: {}`", card.recipe.get(*key)?));
+    let settings = Vec::from_iter(IMAGE_KEYS.iter().filter_map(setting)).join(", ");
+    let with = if settings.is_empty() { "" } else { ", with " };
+    format!(
+        "It was trained on images{with}{settings}. The processor's files in this folder have the sizes \
+         of its training; other sizes can change its answers."
+    )
+}
+
 /// Returns the program that loads the result; `None` if its base is unknown or a GGUF file.
 fn python(card: &ModelCard) -> Option<Vec<String>> {
+    let usual =
+        if card.has_images { "AutoModelForImageTextToText" } else { "AutoModelForCausalLM" };
     let (class, labels) = match card.scores_texts() {
         true => ("AutoModelForSequenceClassification", ", num_labels=1"),
-        false => (card.loading.class.as_deref().unwrap_or("AutoModelForCausalLM"), ""),
+        false => (card.loading.class.as_deref().unwrap_or(usual), ""),
     };
     let here = quoted(".");
     let mut base = here.clone();
@@ -64,13 +84,31 @@ fn python(card: &ModelCard) -> Option<Vec<String>> {
     }
     let tokenizer = if card.loading.has_tokenizer { &here } else { &base };
     let if_adapter = |holds: bool, line: &str| (holds && card.is_adapter()).then(|| line.into());
+    let of_images = match (card.has_images, card.is_adapter()) {
+        (false, _) => "",
+        (true, false) => "AutoProcessor, ",
+        (true, true) => "AutoImageProcessor, AutoProcessor, ",
+    };
     let lines = [
         if_adapter(true, "from peft import PeftModel"),
-        Some(format!("from transformers import {class}, AutoTokenizer\n")),
+        Some(format!("from transformers import {class}, {of_images}AutoTokenizer\n")),
         Some(format!("tokenizer = AutoTokenizer.from_pretrained({tokenizer})")),
         if_adapter(
             card.loading.has_template,
             r#"tokenizer.chat_template = open("chat_template.jinja", encoding="utf-8").read()"#,
+        ),
+        card.has_images.then(|| format!("processor = AutoProcessor.from_pretrained({base})")),
+        if_adapter(
+            card.has_images,
+            r#"processor.image_processor = AutoImageProcessor.from_pretrained(".")"#,
+        ),
+        if_adapter(
+            card.has_images && card.loading.has_tokenizer,
+            "processor.tokenizer = tokenizer",
+        ),
+        if_adapter(
+            card.has_images && card.loading.has_template,
+            "processor.chat_template = tokenizer.chat_template",
         ),
         Some(format!("model = {class}.from_pretrained({base}{labels})")),
         if_adapter(card.adds_tokens(), "rows = model.get_input_embeddings().num_embeddings"),

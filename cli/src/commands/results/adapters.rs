@@ -5,7 +5,8 @@ use std::path::Path;
 use clap::{Args, Subcommand};
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::peft::Lint;
+use fleetune_shared::peft::{Lint, Reader};
+use fleetune_shared::recipe::TargetModules;
 use fleetune_shared::view::{JobFilter, JobPhase};
 use fleetune_shared::{AdapterConfig, ArtifactKind, ByteSize, JobRef};
 
@@ -64,6 +65,16 @@ enum Action {
 }
 
 const CONFIG: &str = "adapter_config.json";
+/// Parts of the names of the modules that only images reach.
+const VISION_PARTS: [&str; 7] = [
+    "connector",
+    "embed_vision",
+    "multi_modal_projector",
+    "vision_embedder",
+    "vision_model",
+    "vision_tower",
+    "visual",
+];
 
 impl Adapters {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
@@ -122,6 +133,25 @@ fn parse(place: &str, text: &str) -> Result<AdapterConfig, Failure> {
     AdapterConfig::read(text).map_err(|why| Failure::new("input", format!("{place}: {why}")))
 }
 
+/// Returns whether a module's name, or an expression of such names, has a vision tower or a projector.
+fn names_vision(text: &str) -> bool {
+    // A lookahead names what it leaves out.
+    let mut parts = text.split(|c: char| !c.is_alphanumeric() && c != '_');
+    !text.contains("(?!") && parts.any(|part| VISION_PARTS.contains(&part))
+}
+
+fn lints_of(config: &AdapterConfig, adapts_vision: bool) -> Vec<Lint> {
+    let mut lints = config.lints();
+    if adapts_vision {
+        let message = "LoRA in the vision tower or its projector may be left out without an error; \
+                       merge it into its base and serve that";
+        lints.extend(
+            [Reader::Vllm, Reader::LlamaCpp].map(|reader| Lint { reader, message: message.into() }),
+        );
+    }
+    lints
+}
+
 fn from_disk(folder: &Path) -> Result<AdapterCard, Failure> {
     let path = folder.join(CONFIG);
     let text = std::fs::read_to_string(&path).map_err(|error| {
@@ -131,8 +161,14 @@ fn from_disk(folder: &Path) -> Result<AdapterCard, Failure> {
     let weights = folder.join("adapter_model.safetensors");
     let bytes = std::fs::metadata(&weights).map_err(|error| Failure::io(&weights, &error))?.len();
     let loaded = fleetune_model::adapter::load(folder);
-    let (config, lints) = match loaded.and_then(|adapter| adapter.vocabulary().map(|_| adapter)) {
-        Ok(adapter) => (adapter.config().clone(), adapter.config().lints()),
+    let checked = loaded.and_then(|adapter| {
+        adapter.vocabulary()?;
+        let layers = adapter.towers().layers(adapter.config())?;
+        let lints = lints_of(adapter.config(), layers.keys().any(|module| names_vision(module)));
+        Ok((adapter.config().clone(), lints))
+    });
+    let (config, lints) = match checked {
+        Ok(found) => found,
         Err(error) => {
             (parse(&path.display().to_string(), &text)?, Lint::for_all(&error.to_string()))
         }
@@ -169,12 +205,37 @@ async fn from_fleet(
     client.download(file.blob, file.bytes, &path, |_, _| {}).await?;
     let text = std::fs::read_to_string(&path).map_err(|error| Failure::io(&path, &error))?;
     let config = parse(&format!("job {id}"), &text)?;
+    // Fleetune saves an expression with the full names if an adapter has layers in a tower.
+    let adapts_vision =
+        matches!(&config.target_modules, TargetModules::Word(it) if names_vision(it));
     Ok(AdapterCard {
         title: format!("job {id} {}", sanitize_line(&job.name)),
-        lints: config.lints(),
+        lints: lints_of(&config, adapts_vision),
         config,
         bytes: artifact.bytes(),
         lineage: job.lineage.clone(),
         prompting: card_of_job(client, &weights).await?.prompting().clone(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_layers_of_a_tower_get_the_warning_about_servers() {
+        assert!(names_vision(r"model\.visual\.blocks\.(?:0|1)\.attn\.qkv"));
+        assert!(names_vision("model.embed_vision.embedding_projection"));
+        for other in ["all-linear", "model.audio_tower.layers.0.q_proj", "(?!.*visual).*q_proj"] {
+            assert!(!names_vision(other), "{other}");
+        }
+        let config = AdapterConfig::default();
+        let count = |adapts_vision| {
+            lints_of(&config, adapts_vision)
+                .iter()
+                .filter(|it| it.message.contains("vision tower"))
+                .count()
+        };
+        assert_eq!([count(false), count(true)], [0, 2]);
+    }
 }
