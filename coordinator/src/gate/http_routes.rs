@@ -165,6 +165,14 @@ The query takes these keys:
     also has `difference` and `common`.",
         },
         RouteRow {
+            heading: "Thumbnail of an image of a job",
+            routes: &["GET /api/jobs/{id}/images/{hash}"],
+            rule: READ_JOB,
+            text: "\
+`{hash}` is the `blake3` of an image in the job's completions or rows.
+The reply is a small JPEG file that is encoded anew, or status 404 if the job's inputs lack the image.",
+        },
+        RouteRow {
             heading: "Compare jobs",
             routes: &["GET /api/compare", "GET /api/compare.csv"],
             rule: read("compare jobs"),

@@ -23,6 +23,7 @@ mod metrics;
 mod new_job;
 mod pages;
 mod sign_in;
+mod thumbnails;
 
 use std::sync::Arc;
 
@@ -38,6 +39,7 @@ use fleetune_shared::JobId;
 use tokio::sync::Semaphore;
 use tonic::{Code, Status};
 
+use self::thumbnails::Thumbnails;
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::requests::reference::one_job;
@@ -53,6 +55,7 @@ const STREAMS_MAX: usize = 1024;
 struct Web {
     coordinator: Arc<Coordinator>,
     streams: Arc<Semaphore>,
+    thumbnails: Arc<Thumbnails>,
 }
 
 /// The shared data, and the sender of one request.
@@ -60,6 +63,7 @@ struct Web {
 struct Visit {
     coordinator: Arc<Coordinator>,
     streams: Arc<Semaphore>,
+    thumbnails: Arc<Thumbnails>,
     caller: Caller,
 }
 
@@ -68,8 +72,8 @@ impl FromRequestParts<Web> for Visit {
 
     async fn from_request_parts(parts: &mut Parts, web: &Web) -> Result<Self, Self::Rejection> {
         let Extension(caller) = Extension::from_request_parts(parts, web).await?;
-        let Web { coordinator, streams } = web.clone();
-        Ok(Self { coordinator, streams, caller })
+        let Web { coordinator, streams, thumbnails } = web.clone();
+        Ok(Self { coordinator, streams, thumbnails, caller })
     }
 }
 
@@ -99,7 +103,8 @@ type JsonReply = Result<Json<serde_json::Value>, WebError>;
 
 /// Returns the routes of the page.
 pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
-    let web = Web { coordinator, streams: Arc::new(Semaphore::new(STREAMS_MAX)) };
+    let streams = Arc::new(Semaphore::new(STREAMS_MAX));
+    let web = Web { coordinator, streams, thumbnails: Arc::default() };
     pages::router()
         .route("/metrics", get(metrics::metrics))
         .route("/api/login", post(sign_in::login))
@@ -115,6 +120,7 @@ pub(crate) fn router(coordinator: Arc<Coordinator>) -> Router {
         .route("/api/jobs/{id}/resume", post(control::resume))
         .route("/api/jobs/{id}/annotation", post(control::annotate))
         .route("/api/jobs/{id}/files/{*name}", get(api::file))
+        .route("/api/jobs/{id}/images/{hash}", get(thumbnails::thumbnail))
         .route("/api/bookings", get(bookings::list))
         .route("/api/compare", get(compare::json))
         .route("/api/compare.csv", get(compare::csv))

@@ -13,5 +13,5 @@ pub mod known {
 
 /// Files of many images, in which they travel with a job.
 pub mod pack {
-    pub use crate::pack::{find, group, write};
+    pub use crate::pack::{find, group, hashes, write};
 }

@@ -68,6 +68,19 @@ pub fn find(pack: &mut (impl Read + Seek), hash: &BlobHash) -> Result<Option<Ima
     Ok(None)
 }
 
+/// Returns the hashes of the images in a pack, without reading the images.
+///
+/// # Errors
+/// As [`find`].
+pub fn hashes(pack: &mut (impl Read + Seek)) -> Result<Vec<BlobHash>, String> {
+    let mut pack = Reader::new(pack)?;
+    let mut hashes = Vec::new();
+    while let Some(entry) = pack.next_entry()? {
+        hashes.push(entry.hash);
+    }
+    Ok(hashes)
+}
+
 /// Place of an image in a pack.
 pub(crate) struct Entry {
     hash: BlobHash,

@@ -28,11 +28,11 @@ function answerCell(row, spans, title, isScored) {
   return html`<td role="cell" data-label="${title}"><div class="judged">${sign && html`<span class="${colour}" role="img" aria-label="${word}">${sign}</span>`}<div>${marked(spans)}${values.length > 0 && html`<p class="small muted values">${values.join(" · ")}</p>`}${row.ended === "length" && html`<p class="small muted">cut at the limit of tokens</p>`}${folded("Reasoning", row.reasoning)}</div></div></td>`;
 }
 // A page of `/api/jobs/ID/answers`. `titles` name the job's answers, and those of the other side.
-function answerTable({ rows, total }, titles, isScored) {
+function answerTable(job, { rows, total }, titles, isScored) {
   const question = (row) => row.prompt && row.prompt !== row.question ? html`<details class="question"><summary title="Show the whole prompt"><span class="said">${visible(row.question || "Prompt")}</span></summary><pre class="recipe wrap">${visible(row.prompt)}</pre></details>` : said(row.question);
   const areLong = rows.some((row) => Math.max(row.answer.length, row.expected?.length ?? 0) > LABEL_CHARS);
   return html`${rows.length ? html`<table role="table" class="rows stack ${areLong && "texts"}"><thead><tr role="row">${["Row", "Question", "Expected", ...titles].map((title) => html`<th role="columnheader">${title}</th>`)}</tr></thead>
-    <tbody>${rows.map((row) => html`<tr role="row"><td role="cell" class="muted" data-label="Row">${row.row}</td><td role="cell">${question(row)}${folded("Choices", row.choices?.join("\n"))}</td><td role="cell" data-label="Expected">${row.marks.expected && marked(row.marks.expected, true)}${Object.entries(row.references ?? {}).map(([name, texts]) => html`<p class="small muted">Reference of ${visible(name)}</p>${said([texts].flat().join(" | "))}`)}</td>${answerCell(row, row.marks.answer, titles[0], isScored)}${row.other && answerCell(row.other, row.marks.other, titles[1], isScored)}</tr>`)}</tbody></table>` : html`<p class="empty">No such row.</p>`}
+    <tbody>${rows.map((row) => html`<tr role="row"><td role="cell" class="muted" data-label="Row">${row.row}</td><td role="cell">${thumbnails(job, imagesIn(row.images))}${question(row)}${folded("Choices", row.choices?.join("\n"))}</td><td role="cell" data-label="Expected">${row.marks.expected && marked(row.marks.expected, true)}${Object.entries(row.references ?? {}).map(([name, texts]) => html`<p class="small muted">Reference of ${visible(name)}</p>${said([texts].flat().join(" | "))}`)}</td>${answerCell(row, row.marks.answer, titles[0], isScored)}${row.other && answerCell(row.other, row.marks.other, titles[1], isScored)}</tr>`)}</tbody></table>` : html`<p class="empty">No such row.</p>`}
     ${pager("rows", wholeNumber("offset") ?? 0, ANSWERS_PAGE, total, rows.length)}`;
 }
 const answersOf = (job, filter) => api(`/api/jobs/${job}/answers?${parameters({ ...filter, marks: true, offset: wholeNumber("offset"), limit: ANSWERS_PAGE })}`);
@@ -79,7 +79,7 @@ async function drawAnalysis(section, job) {
       ${base && html`<label class="pick"><input type="checkbox" id="against" ${against() && html`checked`}> Only where the base differs</label>`}
       ${["expected", "answered"].filter((key) => query.has(key)).map((key) => html`<button class="tag" data-clear="${key}" title="Remove this filter">${key}: ${visible(query.get(key))} ×</button>`)}<span class="muted" id="row-count" role="status">${many(page.total, "row")}</span>
       ${isScored() && html`<span class="muted small" id="direction">taking ${lower_is_better.includes(score().name) ? "lower" : "higher"} as better</span>`}</div>
-      ${answerTable(page, against() ? ["Result", "Base"] : ["Answer"], isScored())}`);
+      ${answerTable(job, page, against() ? ["Result", "Base"] : ["Answer"], isScored())}`);
   }, (error) => fill("#rows", problem(error)));
   const change = (view) => { remember({ offset: null, ...view }); reload(); };
   section.onchange = () => change({ metric: $("#score")?.value, verdict: $("#verdict").value, against: $("#against")?.checked ? "base" : null });
@@ -108,7 +108,7 @@ function drawDifferences(section, differences, nameOf) {
   const reload = reloader(async () => {
     const difference = pair(), [own, against] = difference.answers_of, page = await answersOf(own, { against, ...isScored ? { metric } : remembered("verdict") });
     $("#row-count").textContent = `${number(page.total)} of ${many(page.common, "common row")}`;
-    fill("#rows", html`${differenceLine(difference)}${answerTable(page, difference.jobs.map((id) => `Job ${id}`), isScored)}`);
+    fill("#rows", html`${differenceLine(difference)}${answerTable(own, page, difference.jobs.map((id) => `Job ${id}`), isScored)}`);
   }, (error) => fill("#rows", problem(error)));
   section.onchange = ({ target }) => { remember({ offset: null, [target.id]: target.value }); reload(); };
   section.onclick = ({ target: { dataset: { offset } } }) => { if (offset) { remember({ offset }); reload(); $("#rows").scrollIntoView(); } };

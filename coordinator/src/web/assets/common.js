@@ -87,6 +87,10 @@ const bestTrial = ({ best, trials }) => best === null ? null : trials.find((tria
 const bestValues = (sweep) => Object.entries(sweep.best_values).map(([key, value]) => `${key} ${value}`).join(", ");
 // A recipe as YAML.
 const yaml = (json) => Object.entries(JSON.parse(json)).map(([key, value]) => `${key}: ${typeof value === "string" && !/[:#{}[\],&*?|<>=!%@`'"\n]|^\s|\s$|^$/.test(value) && Number.isNaN(Number(value)) ? value : JSON.stringify(value)}`).join("\n");
+// The references to images anywhere in a value of a row, and their thumbnails from the job that has them.
+const imagesIn = (value) => !value || typeof value !== "object" ? [] : /^[0-9a-f]{64}$/.test(value.blake3) ? [value] : Object.values(value).flatMap(imagesIn);
+const thumbnails = (job, images) => images.length > 0 && html`<div class="thumbnails">${images.map(({ blake3, path }, i) =>
+  html`<img src="/api/jobs/${job}/images/${blake3}" alt="${typeof path === "string" ? `Image ${path}` : `Image ${i + 1} of the row`}" loading="lazy" decoding="async">`)}</div>`;
 const sum = (estimate) => Object.values(estimate || {}).reduce((a, b) => a + b, 0);
 
 // Sends a request again during an election or a restart. All attempts of a change have one id, so it is applied once.

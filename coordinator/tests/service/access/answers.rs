@@ -1,6 +1,11 @@
 //! The routes of answers: their pages, their rights, and files of every age and size.
 
-use fleetune_shared::{Artifact, ArtifactKind, EvalSpec, JobId, Recipe, Role, Work};
+use fleetune_images::internal::{Image, pack, png};
+use fleetune_shared::internal::IMAGE_PACK_ENDING;
+use fleetune_shared::internal::vision::Size;
+use fleetune_shared::{
+    Artifact, ArtifactFile, ArtifactKind, EvalSpec, Input, InputRole, JobId, Recipe, Role, Work,
+};
 use serde_json::{Value, json};
 
 use super::{KEY, Sender};
@@ -98,5 +103,46 @@ async fn an_evaluation_has_the_direction_of_its_training() {
         let mut reply = ann.send(&format!("GET /api/jobs/{job}/analysis"), &[], &[]).await;
         let found: Value = serde_json::from_slice(&reply.rest().await).unwrap();
         assert_eq!(found["lower_is_better"], json!(["other_loss"]), "{found}");
+    }
+}
+
+#[tokio::test]
+async fn a_thumbnail_needs_a_readable_job_that_has_the_image() {
+    let rig = Rig::start_secured().await;
+    let folder = rig.folder.path();
+    let ann = Sender::user(&rig, "ann", Role::Submitter).await;
+    let bob = Sender::user(&rig, "bob", Role::Submitter).await;
+    let images = [10, 200].map(|shade| {
+        let file = png(Size { width: 768, height: 4 }, &vec![shade; 768 * 4 * 3]).unwrap();
+        Image::of_bytes(file).unwrap()
+    });
+    let path = folder.join("pack");
+    pack::write(&images, &mut std::fs::File::create(&path).unwrap()).unwrap();
+    let (blob, bytes) = ann.client.upload_file(&path, |_, _| {}).await.unwrap();
+    let name = format!("rows.0.{IMAGE_PACK_ENDING}").try_into().unwrap();
+    let mut with_images = spec(&ann.client, folder, "job").await;
+    with_images
+        .inputs
+        .push(Input { role: InputRole::Data, file: ArtifactFile { name, blob, bytes } });
+    submit(&ann.client, "1", with_images).await.unwrap();
+    submit(&bob.client, "2", spec(&bob.client, folder, "job").await).await.unwrap();
+
+    let hash = images[1].hash().to_string();
+    let mut reply = ann.send(&format!("GET /api/jobs/1/images/{hash}"), &[], &[]).await;
+    assert_eq!(reply.status, 200);
+    assert_eq!(reply.headers["content-type"], "image/jpeg");
+    let thumbnail = Image::of_bytes(reply.rest().await).unwrap();
+    assert_eq!(
+        (thumbnail.mime(), thumbnail.size()),
+        ("image/jpeg", Size { width: 384, height: 2 })
+    );
+    for (sender, job, hash, status) in [
+        (&bob, 1, hash.clone(), 403),
+        (&bob, 2, hash, 404),
+        (&ann, 1, blob.to_string(), 404),
+        (&ann, 1, "short".to_owned(), 400),
+    ] {
+        let reply = sender.send(&format!("GET /api/jobs/{job}/images/{hash}"), &[], &[]).await;
+        assert_eq!(reply.status, status, "{hash} of job {job}");
     }
 }

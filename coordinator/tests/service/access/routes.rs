@@ -187,6 +187,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("GET /api/jobs/{id}/analysis", none(), READERS, false),
         ("GET /api/jobs/{id}/answers", none(), READERS, false),
         ("GET /api/jobs/{id}/files/{*name}", none(), READERS, false),
+        ("GET /api/jobs/{id}/images/{hash}", none(), READERS, false),
         ("GET /events/jobs/{id}", none(), READERS, false),
         ("GET /v1/models", none(), USERS, false),
         ("GET /v1/models/{*id}", none(), USERS, false),
@@ -291,7 +292,7 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
             route.replace("{name}", "sweep").replace("{*name}", "file").replace("{*id}", "base:1");
         let route = route.replace("{owner}/{repo}", "jobs/1").replace("{revision}", "main");
         let route = route.replace("{*path}", "file").replace("{model}", "job:1");
-        let route = route.replace("{agent}", "desk");
+        let route = route.replace("{agent}", "desk").replace("{hash}", &"0".repeat(64));
         let route = if route.contains("/events/") { route + "?step=0&lines=0" } else { route };
         let route = if route.contains("/api/compare") { route + "?jobs=1" } else { route };
         for (letter, sender) in ALL.chars().zip(&senders) {
@@ -302,9 +303,10 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
             let is_unknown = reply.headers.get("grpc-status").is_some_and(|code| code == "12");
             // The models of others are unknown.
             let is_hidden = route.contains("base:1") && is_allowed && !READERS.contains(letter);
-            // The job has no result yet, and the agent has not joined.
-            let is_empty = ["{repo}", "{model}", "{agent}/"].iter().any(|it| pattern.contains(it))
-                && is_allowed;
+            // The job has no image and no result yet, and the agent has not joined.
+            let is_empty =
+                ["{repo}", "{model}", "{agent}/", "{hash}"].iter().any(|it| pattern.contains(it))
+                    && is_allowed;
             assert!(
                 !is_unknown && [404, 405].contains(&reply.status) == (is_hidden || is_empty),
                 "{route} by {letter}"
