@@ -16,9 +16,9 @@ const BLOCKS_MAX: usize = 64;
 /// The way in which a recipe limits the size of images.
 #[derive(Clone, Copy)]
 enum Sizing {
-    /// By pixels. The published models enlarge an image to `own_min`.
+    /// Bounds of the pixels. The published models enlarge an image to `own_min`.
     Area { own_min: u64 },
-    /// By the longer side.
+    /// Bound of the longer side.
     Side,
     /// Not by pixels; the text says what applies instead.
     Other(&'static str),
