@@ -18,6 +18,7 @@ use fleetune_compute::gpu::Fault;
 use fleetune_compute::internal::{latest_fault, take_late_bans};
 use fleetune_compute::{EngineError, memory, threads};
 use fleetune_convert::merge;
+use fleetune_images::internal::known;
 use fleetune_model::decode::Constraint;
 use fleetune_model::generate::TextCodec;
 use fleetune_model::write_quantized_base;
@@ -75,9 +76,12 @@ pub fn run_child(order_file: &Path) -> ExitCode {
     }
     // If memory runs out, the kernel should kill the trainer and not its agent.
     let _ = fs::write("/proc/self/oom_score_adj", "500");
-    if order.folders.is_some() {
+    if let Some(folders) = &order.folders {
         // Also without Landlock, the rows of a job reach only the images of its packs.
-        fleetune_images::internal::known::confine();
+        known::confine();
+        if let Some(writable) = folders.last() {
+            known::spool_in(writable);
+        }
     }
     let uses_gpu = !matches!(order.work, OrderedWork::Preflight { .. });
     match order.folders.as_deref().map(|it| isolate(order.inputs.as_deref(), it, uses_gpu)) {

@@ -8,7 +8,7 @@ pub use crate::model_image::ModelImage;
 
 /// The images that this process has met, by their hash.
 pub mod known {
-    pub use crate::known::{add_bytes, add_file, add_pack, confine, get, is_confined};
+    pub use crate::known::{add_bytes, add_file, add_pack, confine, get, is_confined, spool_in};
 }
 
 /// Files of many images, in which they travel with a job.

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, BufReader};
 use std::os::unix::fs::FileExt;
-use std::path::Path;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use fleetune_spec::{BlobHash, progress};
 use parking_lot::Mutex;
@@ -21,6 +21,7 @@ use crate::pack::Reader;
 static IMAGES: Mutex<BTreeMap<BlobHash, Image>> = Mutex::new(BTreeMap::new());
 /// An unlinked file with the images that had none of their own, and its length.
 static SPOOL: Mutex<Option<(Arc<File>, u64)>> = Mutex::new(None);
+static SPOOL_FOLDER: OnceLock<PathBuf> = OnceLock::new();
 static IS_CONFINED: AtomicBool = AtomicBool::new(false);
 
 /// Returns the image with this hash, if it was added.
@@ -32,6 +33,12 @@ pub fn get(hash: &BlobHash) -> Option<Image> {
 /// Makes [`add_file`] fail from now on, so that a row cannot name a file of this machine.
 pub fn confine() {
     IS_CONFINED.store(true, Ordering::SeqCst);
+}
+
+/// Makes [`add_bytes`] write into `folder`, for a process that may not write into the temporary one.
+/// Only the first call counts.
+pub fn spool_in(folder: &Path) {
+    SPOOL_FOLDER.get_or_init(|| folder.to_owned());
 }
 
 /// Returns whether [`confine`] was called.
@@ -77,11 +84,9 @@ pub fn add_bytes(bytes: &[u8]) -> Result<Image, String> {
     let mut places = image.places().lock();
     if places.spooled.is_none() {
         places.spooled = Some(spool(bytes).map_err(|error| {
-            let folder = std::env::temp_dir();
-            format!(
-                "cannot keep the image in {}: {error}; set TMPDIR to another folder",
-                folder.display()
-            )
+            let remedy =
+                if SPOOL_FOLDER.get().is_none() { "; set TMPDIR to another folder" } else { "" };
+            format!("cannot keep the image in {}: {error}{remedy}", spool_folder().display())
         })?);
     }
     drop(places);
@@ -111,11 +116,15 @@ fn register(image: Image) -> Image {
     IMAGES.lock().entry(image.hash()).or_insert(image).clone()
 }
 
+fn spool_folder() -> PathBuf {
+    SPOOL_FOLDER.get().cloned().unwrap_or_else(std::env::temp_dir)
+}
+
 fn spool(bytes: &[u8]) -> io::Result<(Arc<File>, u64)> {
     let mut spool = SPOOL.lock();
     let (file, offset) = match spool.clone() {
         Some(open) => open,
-        None => (Arc::new(tempfile::tempfile()?), 0),
+        None => (Arc::new(tempfile::tempfile_in(spool_folder())?), 0),
     };
     file.write_all_at(bytes, offset)?;
     *spool = Some((file.clone(), offset + bytes.len() as u64));
