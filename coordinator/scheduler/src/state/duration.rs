@@ -36,7 +36,7 @@ impl State {
     }
 
     fn ms_for(&self, work: u64, job: &Job, agent: &Agent) -> Option<u64> {
-        match self.speeds.of(agent.family, job.spec.estimate_key()) {
+        match job.spec.estimate_key().and_then(|key| self.speeds.of(agent.family, key)) {
             Some(speed) => Some(speed.duration_ms(work)),
             None => agent.ms_at_most(Some(work)),
         }
@@ -61,6 +61,6 @@ impl Job {
         let steps = self.steps_to_run(self.steps_total)?.checked_sub(self.progress?.began.0)?;
         let work = self.spec.work_of(steps)?;
         let speed = Speed::of(work, now_ms.saturating_sub(lease.since_ms))?;
-        Some((lease.basis.family, self.spec.estimate_key(), speed))
+        Some((lease.basis.family, self.spec.estimate_key()?, speed))
     }
 }

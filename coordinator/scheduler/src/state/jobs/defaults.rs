@@ -126,19 +126,24 @@ mod tests {
     use fleetune_shared::{ArtifactFile, BlobHash, Input, InputRole};
 
     use super::*;
+    use crate::state::ResourceRequest;
 
     #[test]
     fn only_an_evaluation_with_images_gets_memory_for_a_tower() {
         let config = fleetune_estimate::known_config("qwen3.5-4b").unwrap();
         let model = ModelSpec::from_hf_config(&config).unwrap();
-        let bytes = |ending: &str| {
+        let job = |ending: &str| {
             let name = format!("rows.{ending}").try_into().unwrap();
             let file = ArtifactFile { name, blob: BlobHash([1; 32]), bytes: ByteSize(1) };
             let inputs = vec![Input { role: InputRole::Data, file }];
             let work = Work::Eval(EvalSpec::default());
-            let spec = JobSpec::new("eval".into(), work, inputs, model.clone());
+            JobSpec::new("eval".into(), work, inputs, model.clone())
+        };
+        let bytes = |spec: JobSpec| {
             State::default().with_defaults(spec).unwrap().estimates[&Device::Cuda].total().0
         };
-        assert_eq!(bytes(IMAGE_PACK_ENDING) - bytes("jsonl"), UNKNOWN_TOWER_BYTES.0);
+        assert_eq!(bytes(job(IMAGE_PACK_ENDING)) - bytes(job("jsonl")), UNKNOWN_TOWER_BYTES.0);
+        let is_corrected = |ending| ResourceRequest::of(&job(ending)).estimate_key.is_some();
+        assert_eq!(["jsonl", IMAGE_PACK_ENDING].map(is_corrected), [true, false]);
     }
 }

@@ -144,11 +144,12 @@ pub(crate) fn hint(state: &State, spec: &JobSpec, gpus: &[GpuVerdict]) -> Option
     let model = Box::new(spec.model.clone());
     let sizer = Sizer::Fleetune { model, device: family.device };
     let agent = state.agent(&near.agent)?;
+    let is_comparable = EstimateKey::if_comparable(spec).is_some();
     let need = |recipe: &Recipe| {
         // A request is slow to make, and adds something only for a recipe that locks memory.
         if sizer.host(recipe).locked().0 == 0 {
-            let estimate_key = EstimateKey::for_training(recipe, &spec.model);
-            return state.corrections().of(family, estimate_key).times(sizer.size(recipe).total());
+            let key = is_comparable.then(|| EstimateKey::for_training(recipe, &spec.model));
+            return state.correction(key, family).times(sizer.size(recipe).total());
         }
         let request = ResourceRequest::of(&with_recipe(spec, recipe.clone()));
         state

@@ -82,7 +82,7 @@ pub(crate) struct ResourceRequest {
     pub(crate) needs: Vec<(Device, u64)>,
     /// Memory needed on the agent's machine.
     pub(crate) host: HostNeed,
-    /// Calibration key; `None` for servers, with offloading, and after an out-of-memory retry.
+    /// Calibration key; `None` for servers, with offloading or images, and after an out-of-memory retry.
     pub(crate) estimate_key: Option<EstimateKey>,
     /// Maximum work of the job, rounded up to limit the number of distinct requests.
     pub(crate) work: Option<u64>,
@@ -114,7 +114,11 @@ impl ResourceRequest {
             reward_targets: spec.reward_targets(),
             needs: spec.estimates.iter().map(|(device, e)| (*device, e.total().0)).collect(),
             host,
-            estimate_key: (!is_server && !offloads).then(|| EstimateKey::of(spec)),
+            estimate_key: if is_server || offloads {
+                None
+            } else {
+                EstimateKey::if_comparable(spec)
+            },
             work: spec.work_max().and_then(u64::checked_next_power_of_two),
             requirements: spec.requirements().filter(|r| **r != Requirements::default()).cloned(),
             avoids: BTreeMap::new(),

@@ -144,8 +144,8 @@ impl StoredSpec {
         &self.common.spec.estimates
     }
 
-    pub(crate) fn estimate_key(&self) -> EstimateKey {
-        EstimateKey::of(&self.common.spec)
+    pub(crate) fn estimate_key(&self) -> Option<EstimateKey> {
+        EstimateKey::if_comparable(&self.common.spec)
     }
 
     pub(crate) fn useful_bytes(&self, device: Device) -> Option<ByteSize> {
