@@ -4,15 +4,17 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use fleetune_data::internal::FileOptions;
+use fleetune_data::internal::{FileOptions, vision_in};
 use fleetune_data::{PROMPTING_FILE, saved_prompting};
+use fleetune_estimate::internal::tower_inference_bytes;
 use fleetune_proto::Client;
 use fleetune_scheduler::state::Addition;
-use fleetune_shared::internal::vision::{HasVision, Vision};
+use fleetune_shared::internal::vision::{HasVision, ImageProcessor, Vision};
 use fleetune_shared::internal::{EVAL_SCORERS_FILE, HasScorers, Scorer, python_files};
 use fleetune_shared::recipe::Prompting;
 use fleetune_shared::{
-    Artifact, ArtifactKind, EvalSpec, InputRole, InputSlot, JobSpec, Recipe, Submission, Work,
+    Artifact, ArtifactKind, Device, Estimate, EvalSpec, Input, InputRole, InputSlot, JobSpec,
+    Recipe, Submission, Work,
 };
 use fleetune_train::internal::{
     file_options_of, limit_notice, own_scorers, set_scorers, task_tokens, tasks_have_images,
@@ -143,33 +145,58 @@ impl Eval {
         }
         let mut vision = None;
         if tasks_have_images(&tasks) {
-            let recipe =
-                if job.recipe_json.is_empty() { &training.recipe_json } else { &job.recipe_json };
-            vision = trained_vision(recipe, output)?;
+            vision = Some(stored_vision(&client, &inputs, &plan.options).await?);
         }
+        let tokens = task_tokens(&tasks, &plan.options, vision.as_ref())?;
+        let seen = job.model.max_position_embeddings.min(tokens as usize);
+        let estimates = vision.map(|it| tower_estimates(&it, seen)).unwrap_or_default();
         let work = Work::Eval(EvalSpec {
             max_new_tokens: u32::try_from(plan.max_new_tokens).unwrap_or(u32::MAX),
-            task_tokens: Some(task_tokens(&tasks, &plan.options, vision.as_ref())?),
+            task_tokens: Some(tokens),
             result_of: Some(id),
             quantization: None,
         });
         inputs.extend(submitter.uploads.add(files));
         let spec =
             JobSpec::new(weights.name_of_work("evaluation"), work, inputs, job.model.clone());
-        Ok((submitter.stored_work(JobSpec { priority: job.priority, ..spec }, id), tasks))
+        let spec = JobSpec { priority: job.priority, estimates, ..spec };
+        Ok((submitter.stored_work(spec, id), tasks))
     }
 }
 
-/// Returns the tower of a training with the stored `recipe`, or else says that its memory is guessed.
-fn trained_vision(recipe: &str, output: &Output) -> Result<Option<Vision>, Failure> {
-    let vision = if recipe.is_empty() { None } else { Recipe::read(recipe)?.vision().cloned() };
-    if vision.is_none() {
-        output.note(
-            "the training had no images, so the job asks for the memory of the largest tower and of \
-             the most tokens that any model makes of these images",
-        );
+/// Returns the tower of the stored model among `inputs`, with the settings for images that the
+/// evaluation will use.
+async fn stored_vision(
+    client: &Client,
+    inputs: &[Input],
+    options: &EvalOptions,
+) -> Result<Vision, Failure> {
+    let model = scratch()?;
+    let adapter = scratch()?;
+    for Input { role, file } in inputs {
+        let name = file.name.as_str();
+        let folder = match role {
+            InputRole::Model => model.path(),
+            InputRole::Adapter => adapter.path(),
+            InputRole::Data | InputRole::Reward => continue,
+        };
+        if name == "config.json" || ImageProcessor::FILES.contains(&name) {
+            fetch(client, Some(file), folder).await?;
+        }
     }
-    Ok(vision)
+    let Vision { tower, processor } = vision_in(model.path(), Some(adapter.path()))?;
+    let keys = options.recipe.as_ref().map(HasVision::image_options).unwrap_or_default();
+    let processor = processor.with(&keys).map_err(|why| Failure::new("input", why))?;
+    Ok(Vision { tower, processor })
+}
+
+/// Returns the memory of a tower for tasks of at most `tokens` tokens. The coordinator adds the rest.
+fn tower_estimates(vision: &Vision, tokens: usize) -> BTreeMap<Device, Estimate> {
+    let on = |device: Device| {
+        let workspace = tower_inference_bytes(vision, tokens, device);
+        (device, Estimate { workspace, ..Estimate::default() })
+    };
+    [Device::Cpu, Device::Cuda].map(on).into()
 }
 
 /// Returns how the weights were asked in training. Those of versions up to 0.3 have not saved that,

@@ -14,8 +14,11 @@ use fleetune_shared::{
 use super::stored_spec::{OwnKeys, StoredSpec};
 use crate::state::State;
 
-/// Memory for a tower that no training describes: 0.7 billion weights in f32, and a pass.
+/// Memory for a tower that neither a client nor a training describes: 0.7 billion weights in f32, and
+/// a pass.
 const UNKNOWN_TOWER_BYTES: ByteSize = ByteSize(3 << 30);
+/// More than any GPU has, and too little to overflow a sum.
+const STATED_TOWER_BYTES_MAX: u64 = 1 << 44;
 
 type Estimates = BTreeMap<Device, Estimate>;
 
@@ -34,6 +37,13 @@ fn estimates(work: &Work, model: &ModelSpec) -> Estimates {
     let estimate =
         || ((common.clone(), model.clone()), fleetune_estimate::estimate_work(work, model));
     ESTIMATED.with(|estimated| estimated.get(matches, estimate))
+}
+
+/// Returns the memory of an evaluation's tower, which a client that has read the model's files states
+/// as the workspace of an estimate without weights.
+fn stated_tower(estimates: &Estimates, device: Device) -> Option<ByteSize> {
+    let stated = estimates.get(&device).filter(|it| it.weights.0 == 0)?;
+    Some(ByteSize(stated.workspace.0.min(STATED_TOWER_BYTES_MAX)))
 }
 
 impl State {
@@ -69,7 +79,8 @@ impl State {
             let tokens = eval.task_tokens.map_or(model.max_position_embeddings, |it| it as usize);
             let tokens = tokens.min(model.max_position_embeddings);
             for (device, estimate) in &mut estimates {
-                let tower = vision.map(|it| tower_inference_bytes(it, tokens, *device));
+                let tower = stated_tower(&spec.estimates, *device)
+                    .or_else(|| vision.map(|it| tower_inference_bytes(it, tokens, *device)));
                 estimate.workspace.0 += tower.unwrap_or(UNKNOWN_TOWER_BYTES).0;
             }
         }
@@ -143,6 +154,10 @@ mod tests {
             State::default().with_defaults(spec).unwrap().estimates[&Device::Cuda].total().0
         };
         assert_eq!(bytes(job(IMAGE_PACK_ENDING)) - bytes(job("jsonl")), UNKNOWN_TOWER_BYTES.0);
+        let tower = Estimate { workspace: ByteSize(1000), ..Estimate::default() };
+        let stated =
+            JobSpec { estimates: [(Device::Cuda, tower)].into(), ..job(IMAGE_PACK_ENDING) };
+        assert_eq!(bytes(stated) - bytes(job("jsonl")), 1000);
         let is_corrected = |ending| ResourceRequest::of(&job(ending)).estimate_key.is_some();
         assert_eq!(["jsonl", IMAGE_PACK_ENDING].map(is_corrected), [true, false]);
     }
