@@ -2,15 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_shared::internal::vision::{HasVision, Vision};
 use fleetune_shared::internal::{
-    HasKind, JobInputs, RecipeKeys, is_image_pack, pack_beside_generated_rows, recipe_of_stage,
-    recipe_of_sweep,
+    HasKeys, HasKind, JobInputs, RecipeKeys, VISION_KEY, is_image_pack, pack_beside_generated_rows,
+    recipe_of_stage, recipe_of_sweep,
 };
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     Artifact, ArtifactFile, DataFiles, EvalSpec, FileName, Input, InputRole, InputSlot, JobId,
-    JobSpec, MergeSpec, PipelinePhase, PipelineSpec, PipelineView, RewardModelName, StagePhase,
-    StageView, StageWork, SweepInputs, SweepPhase, SweepSpec, Work,
+    JobSpec, MergeSpec, ModelSpec, PipelinePhase, PipelineSpec, PipelineView, RewardModelName,
+    StagePhase, StageView, StageWork, SweepInputs, SweepPhase, SweepSpec, Work,
 };
 
 use crate::same_result::{changed_keys, keys_of_result};
@@ -130,6 +131,7 @@ pub(crate) fn reused_stages(state: &State, pipeline: &PipelineSpec) -> impl Iter
 fn start(state: &State, pipeline: &PipelineSpec, stages: &[Stage], index: usize) -> StageStart {
     let stage = &pipeline.stages[index];
     let (mut inputs, mut merged, mut first) = (Vec::new(), None, None);
+    let mut generators = Vec::new();
     for need in &stage.needs {
         let (_, job, _) = outcome(state, &stages[need.stage as usize]);
         let Some((job, role)) = job.and_then(|job| state.job(job)).zip(need.role) else { continue };
@@ -137,10 +139,12 @@ fn start(state: &State, pipeline: &PipelineSpec, stages: &[Stage], index: usize)
         if role == InputRole::Data
             && recipe_of_stage(source).is_some_and(|it| it.kind().makes_rows())
         {
+            let generator = job.spec.to_spec();
             for slot in stage.slots_with_rows_of(source) {
                 inputs.extend(result_of(job).filter_map(|file| as_data(file, &slot, need.stage)));
-                inputs.extend(image_packs(&job.spec.to_spec().inputs, &slot, need.stage));
+                inputs.extend(image_packs(&generator.inputs, &slot, need.stage));
             }
+            generators.push(generator);
             continue;
         }
         first.get_or_insert(job.id);
@@ -161,6 +165,16 @@ fn start(state: &State, pipeline: &PipelineSpec, stages: &[Stage], index: usize)
             }
             if let Work::Eval(eval) = spec.work {
                 spec.work = Work::Eval(EvalSpec { result_of: merged.or(first), ..eval });
+            }
+            let mut is_changed = matches!(spec.work, Work::Eval(_));
+            if let Work::Train { recipe } = &mut spec.work
+                && recipe.vision().is_none()
+                && let Some(vision) = tower_of(&generators, &spec.model)
+            {
+                **recipe = (**recipe).clone().with_vision(Some(vision));
+                is_changed = true;
+            }
+            if is_changed {
                 spec = match state.with_defaults(spec) {
                     Ok(spec) => spec,
                     Err(error) => return StageStart::Skip { message: error.to_string() },
@@ -174,8 +188,12 @@ fn start(state: &State, pipeline: &PipelineSpec, stages: &[Stage], index: usize)
         }
         StageWork::Sweep { spec } => {
             let mut spec = SweepSpec { user: pipeline.user.clone(), ..(**spec).clone() };
+            let has_vision = recipe_of_sweep(&spec).vision.is_some();
             for one in &mut spec.inputs {
                 one.files.extend(inputs.iter().cloned());
+                if !has_vision && let Some(vision) = tower_of(&generators, &one.model) {
+                    one.values.insert(VISION_KEY.to_owned(), serde_json::json!(vision));
+                }
             }
             match known_sweep(state, &spec) {
                 Some(sweep) => StageStart::Reuse { stage: Stage::Sweep { sweep, reused: true } },
@@ -183,6 +201,17 @@ fn start(state: &State, pipeline: &PipelineSpec, stages: &[Stage], index: usize)
             }
         }
     }
+}
+
+/// Returns the tower of a job that generated rows with images, if it suits `model`. A stage that was
+/// submitted without a check has not seen such rows.
+fn tower_of(generators: &[JobSpec], model: &ModelSpec) -> Option<Vision> {
+    let is_alike = |job: &&JobSpec| {
+        job.model.features.wrapper == model.features.wrapper
+            && job.model.hidden_size == model.hidden_size
+    };
+    let mut alike = generators.iter().filter(is_alike);
+    alike.find_map(|job| job.recipe()?.keys().vision.as_deref().cloned())
 }
 
 /// Returns a file of the stage with this index as an input in `slot`, if it has rows.

@@ -1,6 +1,6 @@
 //! The job of a trial, for all strategies.
 
-use fleetune_shared::internal::{RecipeKeys, recipe_of_sweep};
+use fleetune_shared::internal::{RecipeKeys, VISION_KEY, recipe_of_sweep};
 use fleetune_shared::{InputSlot, JobSpec, Recipe, SweepInputs, SweepSpec, Work};
 
 use super::search::Search;
@@ -14,8 +14,12 @@ pub(super) fn fitted<'a>(
     values: &Values,
 ) -> Result<(Recipe, &'a SweepInputs), String> {
     let inputs = sweep.inputs_of(values).ok_or("no input files were uploaded for it")?;
-    let file =
-        RecipeKeys { name: Some(sweep.name.clone()), ..recipe_of_sweep(sweep) }.into_stored();
+    let mut file = RecipeKeys { name: Some(sweep.name.clone()), ..recipe_of_sweep(sweep) };
+    if let Some(own) = inputs.values.get(VISION_KEY) {
+        file.vision = serde_json::from_value(own.clone())
+            .map_err(|error| format!("`{VISION_KEY}`: {error}"))?;
+    }
+    let file = file.into_stored();
     let mut keys = values.clone();
     keys.remove(InputSlot::Template.key());
     let recipe = recipe(&file, number, &keys).map_err(|error| error.to_string())?;

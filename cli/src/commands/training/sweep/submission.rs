@@ -6,8 +6,7 @@ use fleetune_scheduler::internal::sweep::{
     prepare, scaling_hint, trials_to_check, warnings, with_values,
 };
 use fleetune_scheduler::sweep::{SweepError, Trial, Values};
-use fleetune_shared::internal::vision::Vision;
-use fleetune_shared::internal::{HasKeys, RecipeKeys};
+use fleetune_shared::internal::{HasKeys, RecipeKeys, VISION_KEY};
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::{SweepInputs, SweepSpec};
 use fleetune_train::preflight::Checked;
@@ -96,26 +95,14 @@ pub(crate) fn specify(
         inputs.push(SweepInputs { values, files: job.inputs, model: job.model });
     }
     let name = disk.file.name.clone().unwrap_or_else(|| "sweep".into());
-    let vision = shared_vision(&visions, &inputs);
-    if vision.is_none() && visions.iter().any(Option::is_some) {
-        submitter.checker.warn(
-            "the sweep's models differ in their towers or their settings for images, so its trials \
-             are placed without the memory for images, and may run out of it; use one sweep for each",
-        );
+    let vision = visions.iter().flatten().next().cloned();
+    for (own, inputs) in visions.iter().zip(&mut inputs) {
+        if *own != vision {
+            inputs.values.insert(VISION_KEY.to_owned(), json!(own));
+        }
     }
     let recipe = RecipeKeys { vision, ..disk.file.clone() }.into_stored().to_released()?;
     Ok(SweepSpec { name, user: String::new(), recipe, inputs, dtype_for: None })
-}
-
-/// Returns the key `vision` that suits all trials, given that of each of their `inputs`. A trial without
-/// images can have it too, if its model is the same.
-fn shared_vision(visions: &[Option<Box<Vision>>], inputs: &[SweepInputs]) -> Option<Box<Vision>> {
-    let first = visions.iter().position(Option::is_some)?;
-    let suits = |(own, files): (&Option<Box<Vision>>, &SweepInputs)| match own {
-        Some(_) => *own == visions[first],
-        None => files.model == inputs[first].model,
-    };
-    if visions.iter().zip(inputs).all(suits) { visions[first].clone() } else { None }
 }
 
 /// Returns the values of a trial in one line.
