@@ -271,6 +271,8 @@ mod tests {
                 ("freeze_vision_tower: false; lora_target: q_proj", "freeze_vision_tower: null"),
             ],
         );
+        let text = changed(LLAMA_FACTORY, "dataset: house_talks; freeze_language_model: true");
+        assert!(text.unwrap().warnings.iter().any(|it| it.contains("`freeze_language_model`")));
         assert_refused(
             LLAMA_FACTORY,
             &[
