@@ -67,9 +67,7 @@ pub(super) fn translate(t: &mut Translation<'_>) -> Result<(), ImportError> {
     template(t);
     if has_images {
         image_keys(t);
-    } else if t.recipe.get("freeze_trainable_layers").is_none()
-        && t.take_flag("freeze_language_model")
-    {
+    } else if t.take_flag("freeze_language_model") {
         t.warn("`freeze_language_model` is left out, since no data set has images: the language model is trained");
     }
     // Length of generated answers, not of rows.

@@ -164,6 +164,12 @@ fn a_confined_process_reads_packs_and_no_path() {
         assert!(
             known::add_file(&fixture("pixels/rgb.png")).unwrap_err().contains("a job opens none")
         );
+        let folder = tempfile::tempdir().unwrap();
+        let own = folder.path().join("own");
+        known::spool_in(&own);
+        assert!(known::add_bytes(&plain(6)).unwrap_err().contains(own.to_str().unwrap()));
+        std::fs::create_dir(own).unwrap();
+        assert_eq!(*known::add_bytes(&plain(6)).unwrap().bytes().unwrap(), *plain(6));
     });
 }
 

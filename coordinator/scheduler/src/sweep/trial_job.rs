@@ -63,3 +63,43 @@ pub(super) fn target_rung(search: &Search, rung: usize) -> TrialRung {
     let pause_at = search.rungs.get(rung).copied().filter(|part| *part < 1.0);
     TrialRung { rung: rung as u32, pause_at }
 }
+
+#[cfg(test)]
+mod tests {
+    use fleetune_estimate::internal::known_image_files;
+    use fleetune_shared::ModelSpec;
+    use fleetune_shared::internal::vision::{HasVision, ImageProcessor, Vision, VisionSpec};
+    use fleetune_shared::recipe::RecipeFile;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_trial_gets_the_tower_of_its_own_inputs() {
+        let inputs = |name: &str, rank: u64| {
+            let [config, settings] = known_image_files(name).unwrap().map(|it| it.to_string());
+            let tower = VisionSpec::from_hf_config(&config).unwrap().unwrap();
+            let processor = ImageProcessor::read(&tower, [Some(settings.as_str()), None]).unwrap();
+            let vision = json!(Vision { tower, processor });
+            SweepInputs {
+                values: [("r".to_owned(), json!(rank)), (VISION_KEY.to_owned(), vision)].into(),
+                files: Vec::new(),
+                model: ModelSpec::from_hf_config(&config).unwrap(),
+            }
+        };
+        let text = "model_name_or_path: m\ndataset_name: d\ntest_split_size: 0.1\n\
+                    sweep: {parameters: {r: [8, 16]}}";
+        let sweep = SweepSpec {
+            name: "s".into(),
+            user: "ann".into(),
+            recipe: RecipeFile::read(text).unwrap(),
+            inputs: vec![inputs("qwen3.5-4b", 8), inputs("qwen3-vl-8b", 16)],
+            dtype_for: None,
+        };
+        for (rank, expected) in [8, 16].into_iter().zip(&sweep.inputs) {
+            let values = Values::from_iter([("r".to_owned(), json!(rank))]);
+            let (recipe, _) = fitted(&sweep, 0, &values).unwrap();
+            assert_eq!(recipe.vision().unwrap().tower.text_width, expected.model.hidden_size);
+        }
+    }
+}
