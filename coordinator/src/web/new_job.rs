@@ -59,7 +59,7 @@ impl NewJob {
         file.clone().into_stored().check_received().map_err(invalid)?;
         let warning = file.sweep.is_some().then(|| SWEEP_LEFT_OUT.to_owned());
         // Model and rows are those of the earlier job.
-        let vision = earlier.vision().cloned();
+        let vision = earlier.keys().vision.as_deref().cloned();
         let recipe = Recipe::try_from(file).map_err(invalid)?.with_vision(vision);
         recipe.keys().require_standalone().map_err(|why| Error::Invalid(why.into()))?;
         let earlier = written_recipe(earlier.keys(), &inputs);
