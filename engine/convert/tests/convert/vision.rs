@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use candle_core::{Device, safetensors};
+use candle_core::{Device, Tensor, safetensors};
 use fleetune_convert::export::{FileType, export_model};
 use fleetune_convert::internal::Mmproj;
 use fleetune_data::gguf_header;
@@ -76,6 +76,28 @@ fn an_mmproj_has_the_names_of_llama_cpp() {
     let refused = Mmproj::prepare(&fixture("vision/gemma4_unified/model")).unwrap_err();
     assert!(refused.to_string().contains("Gemma 4 12B"), "{refused}");
     assert!(Mmproj::prepare(&fixture("models/tiny-llama")).unwrap().is_none());
+}
+
+/// transformers starts with these bounds, and saves them.
+#[test]
+fn an_mmproj_keeps_the_infinite_bound_of_a_clamp() {
+    let (base, folder) = (fixture("vision/gemma4/model"), tempfile::tempdir().unwrap());
+    for name in ["config.json", "processor_config.json"] {
+        fs::write(folder.path().join(name), fs::read(base.join(name)).unwrap()).unwrap();
+    }
+    let mut tensors = safetensors::load(base.join("model.safetensors"), &Device::Cpu).unwrap();
+    let name = "model.vision_tower.encoder.layers.0.self_attn.q_proj.input_max";
+    let out = folder.path().join("mmproj.gguf");
+    let mut export = |bound: f32| {
+        tensors.insert(name.to_owned(), Tensor::new(bound, &Device::Cpu).unwrap()).unwrap();
+        safetensors::save(&tensors, folder.path().join("model.safetensors")).unwrap();
+        Mmproj::prepare(folder.path()).unwrap().unwrap().write(&out, FileType::F32)
+    };
+    export(f32::INFINITY).unwrap();
+    let infinity = f32::INFINITY.to_le_bytes();
+    assert!(fs::read(&out).unwrap().as_chunks::<4>().0.contains(&infinity));
+    let refused = export(f32::NAN).unwrap_err().to_string();
+    assert!(refused.contains(name), "{refused}");
 }
 
 #[test]

@@ -157,6 +157,19 @@ impl Checkpoint {
         })
     }
 
+    /// Reads a tensor without dimensions. It may be infinite, as the bound of a clamp that clamps nothing.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or the number is NaN.
+    pub(crate) fn read_scalar(&self, part: &Part) -> Result<f32> {
+        let mut number = [0.0_f32];
+        self.unread(part)?.dequantize_into(0, &mut number)?;
+        if number[0].is_nan() {
+            return Err(self.shards.non_finite(&part.name, 0, number[0]));
+        }
+        Ok(number[0])
+    }
+
     /// Reads `rows` of the matrix that consists of `parts` as f32, `[rows, width]`.
     ///
     /// # Errors

@@ -81,13 +81,8 @@ impl<'a> TowerFiles<'a> {
 
     /// Reads the bound of a clamp as `[1]`. It is infinite if nothing is clamped.
     pub(crate) fn read_bound(&self, stored: &StoredWeight) -> Result<Weight> {
-        let part = self.find(stored)?;
-        let mut bound = [0.0_f32];
-        self.checkpoint.unread(part)?.dequantize_into(0, &mut bound)?;
-        if bound[0].is_nan() {
-            return Err(self.checkpoint.shards.non_finite(&part.name, 0, bound[0]));
-        }
-        Ok(Weight::F32(tensor(bound.to_vec(), &[1])?))
+        let bound = self.checkpoint.read_scalar(self.find(stored)?)?;
+        Ok(Weight::F32(tensor(vec![bound], &[1])?))
     }
 
     fn find(&self, stored: &StoredWeight) -> Result<&Part> {

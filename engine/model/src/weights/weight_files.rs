@@ -268,14 +268,16 @@ impl WeightFiles {
     /// Reads one of [`Self::unused_tensors`] as f32, with all dimensions after the first joined.
     ///
     /// # Errors
-    /// As [`Self::read`].
+    /// As [`Self::read`], but a tensor without dimensions, such as the bound of a clamp, may be infinite.
     pub fn read_unused(&self, name: &str) -> Result<Tensor> {
         let part = self.placement.unused.iter().find(|part| part.name == name && part.count() > 0);
         let Some((part, checkpoint)) = part.zip(self.checkpoint()) else {
             let name = name.escape_debug();
             return Err(EngineError::input(format!("the model has no tensor `{name}`")));
         };
-        let rows = part.shape.first().copied().unwrap_or(1);
+        let Some(&rows) = part.shape.first() else {
+            return tensor(vec![checkpoint.read_scalar(part)?], &[1, 1]);
+        };
         let width = part.count() / rows;
         tensor(checkpoint.read(std::slice::from_ref(part), 0..rows, width)?, &[rows, width])
     }

@@ -52,10 +52,6 @@ impl Mmproj {
         let mut pieces = Vec::new();
         for (name, shape) in files.unused_tensors() {
             pieces.extend(tensors::pieces(&tower, &name, &shape).map_err(refused)?);
-            // The bound of a clamp may be infinite, which cannot be read.
-            if shape.is_empty() && tensors::is_of_tower(&name) {
-                files.read_unused(&name)?;
-            }
         }
         if pieces.is_empty() {
             return Err(refused("has no weights for its vision tower".into()));

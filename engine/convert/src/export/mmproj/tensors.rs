@@ -107,7 +107,7 @@ impl Piece {
 }
 
 /// Returns whether images reach the tensor `name` of a model's files. SigLIP's own head is never run.
-pub(super) fn is_of_tower(name: &str) -> bool {
+fn is_of_tower(name: &str) -> bool {
     let part = name.strip_prefix("model.").unwrap_or(name).split('.').next();
     part.is_some_and(|part| PARTS.contains(&part)) && !name.contains(".head.")
 }
