@@ -1,6 +1,10 @@
 use std::collections::HashMap;
+use std::sync::Arc;
 
+use fleetune_data::internal::ImageRun;
 use fleetune_estimate::{ServerSizing, known_config};
+use fleetune_images::internal::{Image, ModelImage, png};
+use fleetune_spec::internal::vision::{ImageProcessor, Size, VisionSpec};
 use fleetune_spec::recipe::{FourBit, FourBitType, Quantization};
 use fleetune_spec::{ByteSize, ModelSpec};
 use rand::{RngExt, SeedableRng};
@@ -37,6 +41,50 @@ fn a_long_prompt_does_not_hold_up_running_answers() {
         let expected =
             [Planned { id: short, positions: own }, Planned { id: long, positions: other }];
         assert_eq!(pass(&mut queue).0, expected);
+    }
+}
+
+/// Returns a prompt of `length` tokens `id`, of which each of `images` stands for an image.
+fn with_images(id: u32, length: usize, images: &[Range<usize>]) -> Tokens {
+    let root = env!("CARGO_MANIFEST_DIR");
+    let path = format!("{root}/../../tests/fixtures/vision/gemma3/model/config.json");
+    let tower = VisionSpec::from_hf_config(&std::fs::read_to_string(path).unwrap());
+    let processor = ImageProcessor::read(&tower.unwrap().unwrap(), [Some("{}"), None]).unwrap();
+    let file = Image::of_bytes(png(Size { width: 1, height: 1 }, &[0; 3]).unwrap()).unwrap();
+    let image = Arc::new(ModelImage::new(file, Arc::new(processor)).unwrap());
+    let run = |tokens| ImageRun { tokens, first_row: 0, image: image.clone() };
+    Tokens::from(vec![id; length]).with_image_runs(images.iter().cloned().map(run).collect())
+}
+
+#[test]
+fn no_pass_ends_inside_an_image_whose_tokens_see_each_other() {
+    // The second image follows the first at once, and the third is longer than some passes.
+    let images = [3..9, 9..15, 18..40];
+    let prompts = [(1, 90), (2, 41)].map(|(id, length)| with_images(id, length, &images));
+    for is_two_way in [false, true] {
+        let mut cuts = 0;
+        for batch_tokens in 2..45 {
+            let mut queue = queue(20, batch_tokens, 2, Shape::default());
+            for (client, prompt) in (0..).zip(&prompts) {
+                let owner = Owner { caller: 0, client };
+                let id = queue.submit(prompt.clone(), (0, 0), true, Some(owner));
+                if is_two_way {
+                    queue.keep_images_whole(id);
+                }
+            }
+            let mut computed = 0;
+            while computed < 90 + 41 {
+                let (plan, ready) = pass(&mut queue);
+                assert!(!plan.is_empty());
+                for Planned { positions, .. } in plan {
+                    let end = positions.end;
+                    cuts += images.iter().filter(|it| it.start < end && end < it.end).count();
+                    computed += positions.len();
+                }
+                ready.into_iter().for_each(|id| queue.remove(id));
+            }
+        }
+        assert_eq!(cuts == 0, is_two_way, "{cuts} cuts");
     }
 }
 
