@@ -2,10 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-use fleetune_compute::ops::{Bf16Cpu, F32Cpu};
+use fleetune_compute::gpu::Gpu;
+use fleetune_compute::ops::{Bf16Cpu, Cuda, F32Cpu};
+use fleetune_compute::tensor::DType;
 use fleetune_compute::tensor::slices::{tensor, view};
 use fleetune_images::internal::Image;
 use fleetune_spec::internal::vision::ImageProcessor;
+use fleetune_test_support::{in_child_process, stand_in_driver};
 use serde_json::Value;
 
 use super::*;
@@ -63,7 +66,7 @@ fn frozen_rows(tower: &Tower, ops: &dyn Backend, images: &[Arc<ModelImage>]) -> 
 
 fn elements(rows: &ImageRows) -> Vec<f32> {
     let all = std::iter::once(&rows.rows).chain(&rows.deepstack);
-    all.flat_map(|rows| view(rows).unwrap().to_vec()).collect()
+    all.flat_map(|rows| rows.flatten_all().unwrap().to_vec1::<f32>().unwrap()).collect()
 }
 
 fn dot(a: &[f32], b: &[f32]) -> f64 {
@@ -110,6 +113,28 @@ fn rows_in_bf16_are_near_those_in_f32() {
         let cosine = dot(&exact, &rounded) / (dot(&exact, &exact) * dot(&rounded, &rounded)).sqrt();
         assert!(cosine > 0.98, "{family}: {cosine}");
     }
+}
+
+/// Tensor cores of compute capability 7.5 multiply in fp16, which ends at 65,504. Gemma 4's published
+/// towers go beyond that; here the inputs of the MLPs, the residual stream and the pooled rows do.
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_tower_with_large_activations_does_not_overflow_in_fp16() {
+    in_child_process(&["FLEETUNE_STAND_IN_CAPABILITY=7.5"], || {
+        let gpu = Cuda::new(Arc::new(Gpu::open(0, Some(stand_in_driver())).unwrap()), DType::BF16);
+        let [expected, found] = [&F32Cpu as &dyn Backend, &gpu].map(|ops| {
+            let mut tower = Arc::into_inner(load("gemma4_large", ops)).unwrap();
+            let modules = tower.base.modules.iter_mut();
+            for norm in modules.filter(|it| it.name().ends_with("_feedforward_layernorm")) {
+                let larger = (norm.weight.value() * 262_144.0_f64).unwrap();
+                norm.replace(larger);
+            }
+            elements(&frozen_rows(&tower, ops, &images("gemma4_large", &tower)[0]))
+        });
+        let sizes = dot(&expected, &expected) * dot(&found, &found);
+        let cosine = dot(&expected, &found) / sizes.sqrt();
+        assert!(cosine > 0.98, "{cosine}");
+    });
 }
 
 #[test]

@@ -2,14 +2,18 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
+use std::sync::Arc;
 
+use fleetune_compute::gpu::Gpu;
+use fleetune_compute::ops::{Backend, Bf16Cpu, Cuda};
 use fleetune_compute::tensor::{DType, Device, Tensor};
 use fleetune_data::internal::{TokenBatch, batch_of};
 use fleetune_data::{Dataset, IGNORED, ModelFormat, RecipeData, RowRules};
 use fleetune_spec::internal::vision::{TowerParts, TowerTraining};
 use fleetune_spec::peft::Spelling;
-use fleetune_spec::recipe::CheckpointingLevel;
+use fleetune_spec::recipe::{CheckpointingLevel, Quantization};
 use fleetune_spec::{DataFiles, MemoryPlan, Recipe};
+use fleetune_test_support::stand_in_driver;
 use serde_json::Value;
 
 use super::{adapted_parts, train_tower};
@@ -161,6 +165,54 @@ macro_rules! families {
 }
 
 families!(qwen3_5 qwen3_vl qwen2_5_vl gemma4 gemma4_large gemma4_unified gemma3 idefics3 mistral3);
+
+/// Returns by how much the tower's gradients on `ops` differ from PEFT's, relative to their norm.
+fn gradients_off_on(name: &'static str, how: Quantization, ops: Arc<dyn Backend>) -> f64 {
+    let mut family = Family::load(name);
+    let (batch, adapter) = (family.batch(), family.tower_init());
+    family.model = Model::load_as(&family.folder.join("model"), how).unwrap();
+    let parts = adapted_parts(&adapter, &family.model.vision().unwrap().graph()).unwrap();
+    family.model.attach(adapter).unwrap();
+    // The adapter now shares the tower, and must let go of it when the model moves.
+    smoothed_loss(&family.model, &batch, 0.0).unwrap();
+    family.model.move_to_device(ops).unwrap();
+    let images = Vec::from_iter(batch.images().cloned());
+    family.model.image_rows(Some(&family.model.parameters.adapter.tower), &images).unwrap();
+
+    let plan = TowerTraining { parts, ..TowerTraining::default() };
+    train_tower(&mut family.model, &plan, 0).unwrap();
+    let (mut found, mut expected) = (Vec::new(), Vec::new());
+    for (key, gradient) in family.gradients(&batch) {
+        if Spelling::passes_over(&key) {
+            found.extend(gradient);
+            expected.extend(family.expected::<f32>(&format!("tower.grad.{key}")));
+        }
+    }
+    norm(found.iter().zip(&expected).map(|(a, b)| a - b)) / norm(expected.iter().copied())
+}
+
+/// These have all operations of towers between them.
+const UNLIKE: [&str; 5] = ["qwen3_vl", "gemma4", "gemma4_large", "idefics3", "mistral3"];
+
+#[test]
+fn gradients_in_bf16_are_near_those_of_peft() {
+    for name in UNLIKE {
+        let off = gradients_off_on(name, Quantization::Bfloat16, Arc::new(Bf16Cpu::default()));
+        assert!(off < 0.5, "{name}: off by {off}");
+    }
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn gradients_on_a_gpu_follow_peft() {
+    let gpu = Arc::new(Gpu::open(0, Some(stand_in_driver())).unwrap());
+    let in_f32 = UNLIKE.map(|name| (name, Quantization::Float32, DType::F32, 5e-4));
+    let in_bf16 = ("qwen3_vl", Quantization::Bfloat16, DType::BF16, 0.5);
+    for (name, how, dtype, most) in in_f32.into_iter().chain([in_bf16]) {
+        let off = gradients_off_on(name, how, Arc::new(Cuda::new(gpu.clone(), dtype)));
+        assert!(off < most, "{name} in {dtype:?}: off by {off}");
+    }
+}
 
 #[test]
 fn a_frozen_projector_passes_the_gradient_on_and_keeps_none() {
