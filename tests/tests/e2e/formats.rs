@@ -6,6 +6,7 @@
 use std::fs;
 use std::path::Path;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use fleetune_test_support::FamilyTemplate;
 use fleetune_tests::{Process, Sandbox, fixture, wait_for};
 use serde_json::{Value, json};
@@ -15,11 +16,15 @@ use crate::PROGRAM;
 use crate::serving::{Api, read, with};
 
 const FACTS: [[&str; 2]; 2] = [["sky?", "blue"], ["sun?", "gold"]];
+/// Question of all rows with an image. Only the image, `ANSWER.png`, tells them apart.
+const ABOUT_IMAGE: &str = "hue?";
 
 /// A way to shape a prompt.
 struct Shape {
     /// Published chat template of the base, if it has one.
     template: Option<&'static str>,
+    /// Folder in `fixtures/vision` with the base and its own template, if the rows have images.
+    tower: Option<&'static str>,
     keys: Value,
     /// Makes a row of a question and its answer.
     row: fn(&str, &str) -> Value,
@@ -31,7 +36,15 @@ struct Shape {
 
 fn chat(template: &'static str, keys: Value, prompt_has: &'static str) -> Shape {
     let row = |question: &str, answer: &str| messages(question, &json!({"content": answer}));
-    Shape { template: Some(template), keys, row, columns: &[], prompt_has }
+    Shape { template: Some(template), tower: None, keys, row, columns: &[], prompt_has }
+}
+
+fn seeing(family: &'static str, keys: Value, prompt_has: &'static str) -> Shape {
+    let row = |_: &str, answer: &str| {
+        let image = json!({"image": format!("{answer}.png")});
+        with(messages(ABOUT_IMAGE, &json!({"content": answer})), &image)
+    };
+    Shape { template: None, tower: Some(family), keys, row, columns: &[], prompt_has }
 }
 
 fn messages(question: &str, reply: &Value) -> Value {
@@ -85,6 +98,7 @@ fn plain_text_on_a_chat_model() {
 fn mapped_columns_without_a_chat_template() {
     check(&Shape {
         template: None,
+        tower: None,
         keys: json!({"dataset_columns": {"instruction": "text", "input": "hint", "output": "hue"}}),
         row: |question, answer| json!({"text": "Hue", "hint": question, "hue": answer}),
         columns: &[["text", "Hue"], ["hint", "sky?"]],
@@ -108,6 +122,24 @@ fn a_prompt_template_with_names_of_labels() {
 fn a_template_file_and_tokens_in_spare_rows() {
     let keys = json!({"chat_template_path": "own.jinja", "add_tokens": ["sky", "gold"]});
     check(&chat("qwen3", keys, "user: sky?"));
+}
+
+#[test]
+fn smaller_images_in_a_chat_with_a_trained_tower() {
+    let keys = json!({"image_max_pixels": 512, "freeze_vision_tower": false});
+    check(&seeing("qwen3_vl", keys, "<|vision_start|><|image_pad|><|vision_end|>hue?"));
+}
+
+#[test]
+fn whole_images_with_a_prompt_template_and_labels() {
+    let keys = json!({
+        "prompt_template": ABOUT_IMAGE, "completion_template": "{{ label }}",
+        "do_image_splitting": false,
+    });
+    check(&Shape {
+        row: |_, answer| json!({"image": format!("{answer}.png"), "label": answer}),
+        ..seeing("idefics3", keys, "User:<fake_token_around_image><global-img><image>")
+    });
 }
 
 #[test]
@@ -241,12 +273,23 @@ impl Lab {
         let sandbox = Sandbox::new(PROGRAM);
         let (folder, base) = (sandbox.folder(), sandbox.folder().join("base"));
         fs::create_dir(&base).unwrap();
-        for name in ["config.json", "model.safetensors"] {
-            fs::copy(fixture("models/tiny-llama").join(name), base.join(name)).unwrap();
-        }
-        FamilyTemplate::named(shape.template.unwrap_or("qwen3")).write_tokenizer(&base);
-        if shape.template.is_none() {
-            fs::remove_file(base.join("chat_template.jinja")).unwrap();
+        if let Some(family) = shape.tower {
+            let files = fs::read_dir(fixture(&format!("vision/{family}/model"))).unwrap();
+            for file in files.map(Result::unwrap) {
+                fs::copy(file.path(), base.join(file.file_name())).unwrap();
+            }
+            // They have the same size, and so the same tokens.
+            for (from, to) in [("rows-0.png", "blue.png"), ("rows-2.png", "gold.png")] {
+                fs::copy(fixture("vision/idefics3/images").join(from), folder.join(to)).unwrap();
+            }
+        } else {
+            for name in ["config.json", "model.safetensors"] {
+                fs::copy(fixture("models/tiny-llama").join(name), base.join(name)).unwrap();
+            }
+            FamilyTemplate::named(shape.template.unwrap_or("qwen3")).write_tokenizer(&base);
+            if shape.template.is_none() {
+                fs::remove_file(base.join("chat_template.jinja")).unwrap();
+            }
         }
         let rows = FACTS.map(|[question, answer]| (shape.row)(question, answer).to_string());
         fs::write(folder.join("rows.jsonl"), rows.join("\n")).unwrap();
@@ -290,11 +333,15 @@ impl Lab {
         id
     }
 
-    /// Returns the text of a recipe's first row.
+    /// Returns the text of a recipe's first row, without the count and the size of its image.
     fn preview(&self, name: &str) -> String {
         let rows = self.run(&format!("train {name}.json --preview 1"));
         let segments = rows[0]["segments"].as_array().unwrap();
-        segments.iter().map(|it| it["text"].as_str().unwrap()).collect()
+        let text: String = segments.iter().map(|it| it["text"].as_str().unwrap()).collect();
+        match (text.split_once('×'), text.split_once(" pixels)")) {
+            (Some((before, _)), Some((_, after))) => format!("{before}{after}"),
+            _ => text.clone(),
+        }
     }
 
     /// Checks the scores of `eval`, and returns its first answer.
@@ -327,11 +374,23 @@ impl Lab {
         assert_eq!(self.lines("third/metrics.jsonl")[0]["reward"], 1.0);
     }
 
+    /// Returns the arguments of `generate` and the request that ask about an image.
+    fn about_image(&self, name: &str) -> (String, Value) {
+        let encoded = BASE64_STANDARD.encode(fs::read(self.0.folder().join(name)).unwrap());
+        let content = json!([
+            {"type": "image_url", "image_url": {"url": format!("data:image/png;base64,{encoded}")}},
+            {"type": "text", "text": ABOUT_IMAGE},
+        ]);
+        let request = json!({"messages": [{"role": "user", "content": content}]});
+        (format!("--image {name} {ABOUT_IMAGE}"), request)
+    }
+
     /// Checks `generate` and both kinds of server.
     fn check_answers(&self, shape: &Shape, ids: &Value) {
         let [question, answer] = FACTS[0];
         let cells = shape.columns.iter();
         let (arguments, request) = match shape.columns {
+            [] if shape.tower.is_some() => self.about_image(&format!("{answer}.png")),
             [] => (question.into(), json!({"messages": [{"role": "user", "content": question}]})),
             _ => (
                 Vec::from_iter(cells.clone().map(|it| format!("--column {}", it.join("="))))
@@ -341,6 +400,14 @@ impl Lab {
         };
         self.run("export merged --gguf merged.gguf --type f32");
         for model in ["base --adapter adapter", "merged", "merged.gguf"] {
+            // A GGUF file has no tower.
+            if shape.tower.is_some() && model == "merged.gguf" {
+                let line = format!("generate --model {model} {arguments}");
+                let output = self.0.cli(&Vec::from_iter(line.split(' ')));
+                let error = String::from_utf8_lossy(&output.stderr);
+                assert!(!output.status.success() && error.contains("image"), "{error}");
+                continue;
+            }
             let reply = self.run(&format!("generate --model {model} {arguments}"));
             assert_eq!(
                 (&reply["prompt_token_ids"], &reply["answer"]),

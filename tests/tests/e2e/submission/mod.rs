@@ -4,6 +4,7 @@ mod advice;
 mod cases;
 mod commands;
 mod image_recipes;
+mod images;
 mod lab;
 mod labels;
 mod matrix;
