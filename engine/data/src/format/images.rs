@@ -126,11 +126,11 @@ pub(super) fn name_answer(row: &mut Row) {
     row.extend(answer.map(|answer| ("output".into(), answer)));
 }
 
-/// Returns a warning if a template leaves out a column that looks like images.
+/// Returns a warning if the model does not see a column that looks like images.
 pub(super) fn unshown_warning(row: &Row, columns: &ImageColumns) -> Option<Notice> {
     let name = columns.passed_over(row)?;
     Some(Notice::warning(format!(
-        "the model does not see the images of column `{name}` beside `prompt_template`; to show \
-         them, set `dataset_columns: {{image: {name}}}`"
+        "the model does not see the images of column `{name}`; to show them, set \
+         `dataset_columns: {{image: {name}}}`"
     )))
 }

@@ -327,9 +327,9 @@ impl Parser {
         filled.generated = generated.filter(|_| !has_other_answer);
         if self.rules == RowRules::Current {
             filled.images = RowImages::of(row, &self.image_columns)?;
-        }
-        if filled.prompt.is_some() && !filled.images.has_any {
-            self.warnings.extend(images::unshown_warning(row, &self.image_columns));
+            if !filled.images.has_any {
+                self.warnings.extend(images::unshown_warning(row, &self.image_columns));
+            }
         }
         self.warnings.extend(filled.leak_warning());
         self.warnings.extend(filled.notation_warning(row));

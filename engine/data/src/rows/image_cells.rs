@@ -142,7 +142,10 @@ impl<'a> ImageReader<'a> {
         match cell {
             Value::Array(all) => all.iter_mut().for_each(|one| has_image |= self.messages(one)),
             Value::Object(message) => {
-                for part in message.values_mut().filter_map(Value::as_array_mut).flatten() {
+                let keys = message.keys().filter(|key| self.columns.has_parts(message, key));
+                let keys = Vec::from_iter(keys.cloned());
+                let contents = message.iter_mut().filter(|(key, _)| keys.contains(key));
+                for part in contents.filter_map(|(_, content)| content.as_array_mut()).flatten() {
                     if let Some(image) = source_of(part).map(|source| self.cell(source)) {
                         let text = part.get_mut("text").map(Value::take);
                         *part = json!({"type": "image", "image": image});

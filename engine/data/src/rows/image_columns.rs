@@ -14,6 +14,7 @@ type Row = Map<String, Value>;
 /// Keys of `dataset_columns` that name the column of images. Both take one image or a list.
 pub(crate) const KEYS: [&str; 2] = ["images", "image"];
 /// Usual names of that column. The first that has a value counts, since the others often repeat it.
+/// Only their letter case is free: text tables have columns such as `Image URL`.
 const USUAL: [&str; 10] = [
     "images",
     "image",
@@ -52,6 +53,14 @@ pub struct ImageColumns {
     messages: Vec<String>,
     /// Whether a `prompt_template` chooses the columns. An image must then be named.
     has_template: bool,
+    /// Words within the braces of that template.
+    template_words: Vec<String>,
+    /// Whether the template is one question for all rows.
+    is_question_fixed: bool,
+    /// Columns that `dataset_columns` or `dataset_text_field` read as a prompt or as bare text.
+    texts: Vec<String>,
+    /// Keys of messages that `message_property_mappings` names.
+    message_keys: Vec<String>,
 }
 
 impl ImageColumns {
@@ -59,9 +68,16 @@ impl ImageColumns {
     #[must_use]
     pub fn of(layout: &RowLayout) -> Self {
         let template = layout.prompt_template.as_deref().unwrap_or_default();
+        let has_template = template.contains("{{") || template.contains("{%");
+        let code = template.split('{').skip(1).filter_map(|it| it.split('}').next());
+        let words = code.flat_map(|it| it.split(|c: char| !c.is_alphanumeric() && c != '_'));
         let mut columns = Self {
             taken: Vec::from_iter(layout.dataset_text_field.clone()),
-            has_template: template.contains("{{") || template.contains("{%"),
+            has_template,
+            template_words: words.filter(|it| !it.is_empty()).map(str::to_owned).collect(),
+            is_question_fixed: !has_template && !template.is_empty(),
+            texts: Vec::from_iter(layout.dataset_text_field.clone()),
+            message_keys: layout.message_property_mappings.values().cloned().collect(),
             ..Self::default()
         };
         for (key, name) in &layout.dataset_columns {
@@ -71,6 +87,9 @@ impl ImageColumns {
             }
             if Trait::Messages.applies_to(key) {
                 columns.messages.push(name.clone());
+            }
+            if Trait::Prompt.applies_to(key) {
+                columns.texts.push(name.clone());
             }
             columns.taken.push(name.clone());
         }
@@ -84,15 +103,24 @@ impl ImageColumns {
         layout.dataset_columns = keys.dataset_columns.clone().unwrap_or_default();
         layout.dataset_text_field.clone_from(&keys.dataset_text_field);
         layout.prompt_template.clone_from(&keys.prompt_template);
+        layout.message_property_mappings =
+            keys.message_property_mappings.clone().unwrap_or_default();
         Self::of(&layout)
     }
 
-    /// Returns whether the usual names count in a row with these columns. An inherited template does
-    /// not apply to a conversation.
-    pub(super) fn takes_usual<'a>(&self, mut names: impl Iterator<Item = &'a String>) -> bool {
+    /// Returns whether the usual names count in a row with these columns. A template that reads none
+    /// of the columns of a conversation is inherited, and does not apply to it.
+    pub(super) fn takes_usual<'a>(&self, names: impl Iterator<Item = &'a String>) -> bool {
+        if !self.has_template {
+            return true;
+        }
         let is_chat =
             |name: &str| ["messages", "conversations"].iter().any(|it| is_spelling_of(name, it));
-        !self.has_template || names.any(|name| is_chat(name))
+        let is_read = |name: &str| {
+            self.is_taken(name) || self.template_words.iter().any(|it| is_spelling_of(name, it))
+        };
+        let names = Vec::from_iter(names);
+        names.iter().any(|name| is_chat(name)) && !names.iter().any(|name| is_read(name))
     }
 
     /// Returns the rank of a column that can have the row's images; the lowest counts.
@@ -100,7 +128,7 @@ impl ImageColumns {
         if self.named.as_ref().is_some_and(|named| is_spelling_of(name, named)) {
             return Some(0);
         }
-        let at = USUAL.iter().position(|usual| is_spelling_of(name, usual))?;
+        let at = USUAL.iter().position(|usual| name.eq_ignore_ascii_case(usual))?;
         (takes_usual && !self.is_taken(name)).then_some(at + 1)
     }
 
@@ -113,6 +141,16 @@ impl ImageColumns {
         takes_usual
             && (Trait::Messages.columns().any(|known| is_spelling_of(name, known))
                 || self.messages.iter().any(|known| is_spelling_of(name, known)))
+    }
+
+    /// Returns whether a key of an object has the parts of a message. Other JSON can list images too.
+    pub(super) fn has_parts(&self, object: &Row, key: &str) -> bool {
+        let is_any = |key: &str, usual: [&str; 2]| {
+            usual.iter().any(|it| is_spelling_of(key, it))
+                || self.message_keys.iter().any(|it| it == key)
+        };
+        is_any(key, ["content", "value"])
+            && object.keys().any(|other| other != key && is_any(other, ["role", "from"]))
     }
 
     /// Returns the column with the images of a row, if it has a value.
@@ -134,22 +172,31 @@ impl ImageColumns {
         self.named.is_some() || row.keys().any(|name| self.rank(name, takes_usual).is_some())
     }
 
-    /// Returns the column of a row that looks like images, although a template leaves it out.
+    /// Returns the column of a row that looks like images, although the model does not see it.
     pub(crate) fn passed_over<'a>(&self, row: &'a Row) -> Option<&'a String> {
         let usual =
             row.iter().find(|(name, cell)| !is_empty(cell) && self.rank(name, true).is_some());
         usual.map(|(name, _)| name).or_else(|| self.file_names(row))
     }
 
-    /// Gives the paths in the table of a folder the name of images.
+    /// Gives the paths in the table of a folder the name of images. A row that is complete as text
+    /// stays text, unless the recipe names images.
     pub(super) fn rename_file_names(&self, row: &mut Row) {
         let name = self.named.as_deref().unwrap_or("image");
         if self.of_row(row).is_none()
+            && (self.named.is_some() || self.is_question_fixed || !self.has_text(row))
             && self.rank(name, !self.has_template).is_some()
             && let Some(paths) = self.file_names(row).cloned().and_then(|it| row.shift_remove(&it))
         {
             row.insert(name.to_owned(), paths);
         }
+    }
+
+    /// Returns whether a row has a column with a prompt or with bare text.
+    fn has_text(&self, row: &Row) -> bool {
+        let mut usual = Trait::Prompt.columns().chain(["text", "chosen"]);
+        self.texts.iter().any(|name| written_name(row, name).is_some())
+            || usual.any(|name| written_name(row, name).is_some() && !self.is_taken(name))
     }
 
     fn file_names<'a>(&self, row: &'a Row) -> Option<&'a String> {
@@ -164,8 +211,13 @@ impl ImageColumns {
         let takes_usual = self.takes_usual(row.keys());
         let columns = row.iter().filter(|(name, _)| self.has_messages(name, takes_usual));
         let messages = columns.flat_map(|(_, cell)| items(cell)).filter_map(Value::as_object);
-        let parts = messages.flat_map(Map::values).filter_map(Value::as_array).flatten();
-        parts.filter_map(source_of).collect()
+        let mut cells = Vec::new();
+        for message in messages {
+            let contents = message.iter().filter(|(key, _)| self.has_parts(message, key));
+            let parts = contents.filter_map(|(_, content)| content.as_array()).flatten();
+            cells.extend(parts.filter_map(source_of));
+        }
+        cells
     }
 
     /// Returns the cells of all images of a row.

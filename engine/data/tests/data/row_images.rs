@@ -186,6 +186,42 @@ fn a_column_that_the_recipe_does_not_show_stays_as_it_is_written() {
     for_each_row(&folder.0.path().join("rows.jsonl"), as_written).unwrap();
 }
 
+/// Release da1a9e7 trains on the text of these rows.
+#[test]
+fn rows_that_are_complete_as_text_stay_as_they_are_written() {
+    let folder = Folder::new();
+    let pods = r#"{"containers": [{"image": "nginx"}]}"#;
+    let linked = chat(&json!([
+        {"type": "text", "text": "What?"},
+        {"type": "image_url", "image_url": {"url": "https://example.invalid/1.png"}},
+    ]));
+    for (row, keys) in [
+        (json!({"file_name": "1.png", "text": "Grey."}), ""),
+        (json!({"file_name": "1.png", "instruction": "What?", "output": "Grey."}), ""),
+        (json!({"file_name": "1.png", "q": "?", "output": "A."}), "dataset_columns: {instruction: q}"),
+        (json!({"instruction": "What?", "output": "Grey.", "Image URL": "https://x/1.png"}), ""),
+        (json!({"prompt": pods, "completion": "Sound."}), ""),
+        (
+            json!({"messages": linked, "output": "A."}),
+            "prompt_template: '{{ messages[0].content[0].text }}'",
+        ),
+        (
+            json!({"messages": chat(&json!("What?")), "images": ["1.png"], "output": "A."}),
+            "prompt_template: '{{ messages[0].content }} {{ images }}'",
+        ),
+    ] {
+        let (path, options) = (folder.file("metadata.jsonl", row.to_string()), reader(keys).1);
+        assert_eq!(json!(rows(&path, &options)[0].columns), row);
+        assert_eq!(files_for_job(&path, &options, folder.0.path()).unwrap(), [path]);
+    }
+    let path = folder.file("metadata.csv", "file_name,instruction,output\n2.png,What?,Grey.\n");
+    let unseen = asked(&path, "").unwrap().remove(0);
+    let remedy = "dataset_columns: {image: file_name}";
+    assert!(unseen.warnings.iter().any(|it| it.to_string().contains(remedy)));
+    assert_eq!(widths(&unseen), [0; 0]);
+    assert_eq!(widths(&asked(&path, remedy).unwrap()[0]), [2]);
+}
+
 #[test]
 fn a_folder_of_images_is_a_data_set() {
     let folder = Folder::new();

@@ -71,7 +71,7 @@ fn each_layout_gets_a_recipe_whose_rows_have_their_images() {
     });
     for (data, expected, score) in [
         ("classes", "image:image label:answer", "exact_match"),
-        ("captioned", "image:image text:answer", "rougeL"),
+        ("captioned", "file_name:image text:answer", "rougeL"),
         ("shapes/asked.csv", "image:image question:prompt answer:answer", "normalized_match"),
         ("shapes/noted.csv", "photo:image note:prompt label:answer", "exact_match"),
         (
