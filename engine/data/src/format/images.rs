@@ -8,7 +8,7 @@ use super::columns::Columns;
 use super::{Sample, chats};
 use crate::chat::conversation::{Message, Role};
 use crate::chat::question::Question;
-use crate::column_names::Trait;
+use crate::column_names::{QUESTIONS, Trait, written_name};
 use crate::rows::image_columns::{ImageColumns, image_of, items};
 
 type Row = Map<String, Value>;
@@ -99,11 +99,12 @@ pub(super) fn written(message: &Message) -> Value {
     value
 }
 
-/// Returns whether a row with standard names has a column that asks.
+/// Returns whether a row with standard names has a column that asks. One with the usual name of a
+/// question counts too, so that its row is refused until the recipe names it.
 pub(super) fn has_prompt(row: &Row, text_field: &str) -> bool {
-    let has = |name: &str| row.get(name).is_some_and(|cell| !cell.is_null());
+    let has = |name: &str| written_name(row, name).is_some_and(|name| !row[name].is_null());
     // The answers of a pair can contain their prompt.
-    Trait::Prompt.columns().any(|name| name != "input" && has(name))
+    Trait::Prompt.columns().chain(QUESTIONS).any(|name| name != "input" && has(name))
         || has(text_field)
         || row.get("chosen").is_some_and(Value::is_array)
 }

@@ -157,6 +157,7 @@ fn an_image_that_cannot_be_used_is_named() {
         (json!({"messages": chat(&json!([{"type": "image", "url": "x.png"}]))}), "`x.png`"),
         (json!({"text": "Grey.", "image": "1.png"}), "images and bare text"),
         (json!({"input_ids": [1, 2], "image": "1.png"}), "images and token ids"),
+        (json!({"problem": "How many?", "solution": "2", "image": "1.png"}), "problem"),
     ] {
         let refusal = folder.ask(&row, "").unwrap_err();
         assert!(refusal.contains(expected), "{row}: {refusal}");
