@@ -409,13 +409,12 @@ impl Dataset {
         self.sequences.get(i).iter().map(|segment| segment.tokens as usize).sum()
     }
 
-    /// Returns the examples of sequence `i`. They do not attend to each other. Of an image they have
-    /// only the ids.
+    /// Returns the examples of sequence `i`. They do not attend to each other.
     ///
     /// # Errors
-    /// If rows cannot be read back.
+    /// If rows cannot be read back, or have images, which ids cannot hold.
     pub fn sequence(&self, i: usize) -> Result<Vec<Row>> {
-        Ok(self.rows(i)?.into_iter().map(Tokens::into_holder).collect())
+        self.rows(i)?.into_iter().map(Tokens::into_text).collect()
     }
 
     pub(crate) fn rows(&self, i: usize) -> Result<Vec<TokenRow>> {
@@ -473,7 +472,7 @@ impl Dataset {
         self.store.read(row, 0, self.store.tokens_of(row))
     }
 
-    /// Returns all sequences in order.
+    /// Returns all sequences in order, as [`Self::sequence`] does.
     pub fn iter(&self) -> impl Iterator<Item = Result<Vec<Row>>> {
         (0..self.len()).map(|i| self.sequence(i))
     }

@@ -163,8 +163,9 @@ pub fn measure_rows(order: &TrainOrder, spec: &ModelSpec, rows_max: u64) -> Resu
         if dataset.style().is_none() {
             continue;
         }
-        for rows in dataset.iter() {
-            measured.answer_lengths.extend(rows?.iter().filter_map(answer_length).max());
+        for i in 0..dataset.len() {
+            let longest = dataset.rows(i)?.iter().filter_map(|row| answer_length(row)).max();
+            measured.answer_lengths.extend(longest);
         }
     }
     measured.images = ImageCounts::of(std::iter::once(&train).chain(&held_out))?;

@@ -82,9 +82,9 @@ impl Prompts {
     /// Reads prompt `i`, which must be less than [`Self::len`].
     ///
     /// # Errors
-    /// If it cannot be read back.
+    /// If it cannot be read back, or has images, which ids cannot hold.
     pub fn get(&self, i: usize) -> Result<Prompt> {
-        prompt_at(self, i).map(Tokens::into_holder)
+        prompt_at(self, i)?.into_text()
     }
 
     /// Reads the row of prompt `i` as its file has it.

@@ -143,13 +143,12 @@ fn ids_and_labels_are_those_of_transformers() {
             assert_eq!(data.len(), count);
             for i in 0..count {
                 let key = format!("{file}.{i}");
-                let row = data.sequence(i).unwrap().remove(0);
-                let ids = Vec::from_iter(row.input_ids.iter().map(|id| i64::from(*id)));
+                let batch = batch_of(&data, &[i]).unwrap();
+                let ids = Vec::from_iter(batch.input_ids.iter().map(|id| i64::from(*id)));
                 assert_eq!(ids, integers(&reference, &format!("{key}.input_ids")), "{name} {key}");
                 let labels = integers(&reference, &format!("{key}.labels"));
-                assert_eq!(row.labels, labels, "{name} {key}");
-                let places = (0..ids.len()).filter(|at| row.input_ids[*at] == image_id);
-                let batch = batch_of(&data, &[i]).unwrap();
+                assert_eq!(batch.targets, [&labels[1..], &[IGNORED]].concat(), "{name} {key}");
+                let places = (0..ids.len()).filter(|at| batch.input_ids[*at] == image_id);
                 assert_eq!(image_tokens(&batch), Vec::from_iter(places), "{name} {key}");
                 let rows = batch.images().flat_map(|image| 0..image.layout().tokens());
                 assert!(batch.image_runs().iter().flat_map(|run| run.rows()).eq(rows), "{name}");
@@ -200,6 +199,7 @@ fn a_prompt_is_expanded_once_and_as_its_row() {
         let sets = PromptSets::load(&path.into(), &settings(""), 999, tokenizer, &family.spec, 0);
         let prompts = sets.unwrap().train;
         assert!(prompts_have_images(&prompts));
+        assert!(prompts.get(0).unwrap_err().to_string().contains("cannot hold images"));
         assert_eq!(prompt_at(&prompts, 0).unwrap().map(|it| it.input_ids), asked, "{name}");
 
         let stored = serde_json::to_string(&asked).unwrap();
@@ -260,6 +260,7 @@ fn no_image_is_dropped_in_silence() {
     assert!(refusal.contains("images need a chat template"), "{refusal}");
     let data = family.load(&[row("What?", &["0.png"])], "").unwrap();
     assert!(data.micro_batch(&[0]).unwrap_err().to_string().contains("cannot hold images"));
+    assert!(data.sequence(0).unwrap_err().to_string().contains("cannot hold images"));
 
     let bench = Bench::new();
     let blind = "{% for m in messages %}{{ m.content }}<|im_end|>{% endfor %}";
@@ -432,12 +433,13 @@ fn hashes_see_images_and_the_cache_has_none() {
     let turned = fs::read(family.fixture.join("images/rows-3.png")).unwrap();
     fs::write(family.scratch.path().join("2.png"), turned).unwrap();
     let second = load(&family.format, "2.png", "");
-    assert_eq!(second.sequence(0).unwrap(), first.sequence(0).unwrap());
+    let ids = |data: &Dataset| batch_of(data, &[0]).unwrap().into_holder();
+    assert_eq!(ids(&second), ids(&first));
     assert_ne!(second.hash(), first.hash());
     assert_ne!(prompt_ids(&second).next(), prompt_ids(&first).next());
     let options = ImageOptions { max_pixels: Some(1024), ..ImageOptions::default() };
     let third = load(&with_image_options(family.format.clone(), &options).unwrap(), "0.png", "");
-    assert_eq!(third.sequence(0).unwrap(), first.sequence(0).unwrap());
+    assert_eq!(ids(&third), ids(&first));
     assert_ne!(third.hash(), first.hash());
 
     let keys = format!("over_length: drop\nmax_length: {}", first.tokens_of(0) - 1);

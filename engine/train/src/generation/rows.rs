@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
-use fleetune_data::internal::{Spellings, spellings_of};
+use fleetune_data::internal::{Spellings, prompt_at, spellings_of};
 use fleetune_data::{Extent, ModelFormat, Prompt, Prompts, Reply};
 use fleetune_model::generate::End;
 use fleetune_shared::internal::{HasKeys, HasScorers};
@@ -68,7 +68,7 @@ impl Rows {
             spellings: HashMap::new(),
         };
         // The first prompt has the names of the columns of all.
-        rows.unanswered(0, &rows.prompts.get(0)?)?;
+        rows.unanswered(0, &prompt_at(&rows.prompts, 0)?.into_holder())?;
         if rows.keep == Keep::Pairs {
             rows.pairs = Some(Pairs::new(recipe, format, &rows.prompts)?);
         }
@@ -96,7 +96,7 @@ impl Rows {
         let scores = Rewarded { scores: vec![Some(0.0); self.rewards.len()], total: Some(0.0) };
         let mut lines = String::new();
         for index in 0..self.prompts.len() {
-            let prompt = self.prompts.get(index)?;
+            let prompt = prompt_at(&self.prompts, index)?.into_holder();
             let replies = [" a", " b"].map(Reply::plain);
             lines += &match &self.pairs {
                 None => self.line(index, &prompt, (&replies[0], End::Stop), &scores)?,

@@ -134,7 +134,7 @@ impl Run<'_> {
             let mut references = Vec::new();
             for (at, (Decoded { ids, end, .. }, reply)) in decoded.into_iter().enumerate() {
                 let index = output.done() + at / settings.group;
-                let prompt = prompts.get(index)?;
+                let prompt = prompt_at(prompts, index)?.into_holder();
                 references.push(expected_at(prompts, index)?);
                 responses.push(Response::new(prompt.input_ids.clone(), ids, end, reply));
                 asked.push(prompt);
@@ -170,7 +170,7 @@ impl Run<'_> {
         let (mut asked, mut responses) = (Vec::new(), Vec::new());
         let mut references = Vec::new();
         for index in indices {
-            let prompt = self.rows.prompts.get(index)?;
+            let prompt = prompt_at(&self.rows.prompts, index)?.into_holder();
             let response = pairs.competing(index, &prompt, &self.codec)?;
             if response.is_some() {
                 asked.push(prompt);

@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
-use fleetune_data::internal::expected_at;
+use fleetune_data::internal::{expected_at, prompt_at};
 use fleetune_data::{Markup, Prompts};
 use fleetune_rewards::internal::{References, builtins_of};
 use fleetune_shared::Recipe;
@@ -34,7 +34,7 @@ pub(crate) fn check_held_out(recipe: &Recipe, held_out: Option<&Prompts>) -> Res
     };
     let builtins = builtins_of(rewards)?;
     for i in 0..prompts.len() {
-        let prompt = prompts.get(i)?;
+        let prompt = prompt_at(prompts, i)?.into_holder();
         let request = request(made_up(&prompt, rewards, None, Markup::default())?.iter());
         let expected = expected_at(prompts, i)?;
         for (index, reward) in rewards.iter().enumerate() {
@@ -68,7 +68,8 @@ pub(crate) fn try_held_out(
     if lacking.is_empty() {
         return Ok(());
     }
-    let sentence = &made_up(&held_out.get(0)?, rewards, None, Markup::default())?[1];
+    let first = prompt_at(held_out, 0)?.into_holder();
+    let sentence = &made_up(&first, rewards, None, Markup::default())?[1];
     let request = request(std::iter::repeat_n(sentence, online.generation.group_eval));
     let sent = ScoredImages::of(&request).attached(Cow::Borrowed(&request), rewards.iter());
     let sent = sent.map_err(EngineError::from)?;
@@ -79,7 +80,7 @@ pub(crate) fn try_held_out(
 fn filled_columns(prompts: &Prompts) -> Result<BTreeSet<String>> {
     let mut names = BTreeSet::new();
     for i in spread(prompts) {
-        let cells = prompts.get(i)?.columns.into_iter();
+        let cells = prompt_at(prompts, i)?.into_holder().columns.into_iter();
         names.extend(cells.filter(|(_, cell)| !cell.is_null()).map(|(name, _)| name));
     }
     Ok(names)

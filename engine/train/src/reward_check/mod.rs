@@ -7,7 +7,7 @@ mod held_out;
 pub(crate) mod outcomes;
 mod references;
 
-use fleetune_data::internal::expected_at;
+use fleetune_data::internal::{expected_at, prompt_at};
 use fleetune_data::{BasicError, ChatTemplate, Markup, Prompt, PromptSets, Prompts, Tokenizer};
 use fleetune_rewards::Builtins;
 use fleetune_rewards::internal::{builtins_of, with_expected};
@@ -84,7 +84,7 @@ impl RewardCheck {
             let place = format!("{title} {}", i + 1);
             let expected = expected_at(prompts, i)?;
             Ok(Trial {
-                prompt: prompts.get(i)?,
+                prompt: prompt_at(prompts, i)?.into_holder(),
                 expected,
                 place,
                 shown_as: is_shown.then_some(i + 1),
