@@ -36,7 +36,7 @@ pub use crate::sources::image_check::check_images;
 pub use crate::sources::images::{
     file_has_images, files_for_job, hash_with_images, options_of_run,
 };
-pub use crate::steps::loader::{longest_batch, next_batches, trial_batch};
+pub use crate::steps::loader::{image_batch, longest_batch, next_batches, trial_batch};
 pub use crate::steps::prefetch::{TokenStep, prefetched_step};
 pub use crate::tokens::{ImageRun, Tokens};
 

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use fleetune_compute::memory;
-use fleetune_data::internal::{TokenBatch, TokenStep, longest_batch, prefetched_step, trial_batch};
+use fleetune_data::internal::{TokenBatch, TokenStep, image_batch, longest_batch, prefetched_step, trial_batch};
 use fleetune_data::{Cursor, Dataset, Datasets, Loader, Prefetcher};
 use fleetune_model::{DropoutState, Model, Trainable};
 use fleetune_shared::phase::Phase;
@@ -33,6 +33,8 @@ pub(crate) struct DatasetSteps<'a> {
     /// Longest micro-batch of the data, unless the first step has one of the same size, as with
     /// packed rows. That step then serves as the probe, except for the checks of a GPU.
     trial: Option<TokenBatch>,
+    /// Micro-batch with the most patches of images, if the longest has fewer.
+    image_trial: Option<TokenBatch>,
     largest: LargestBatch,
 }
 
@@ -61,6 +63,7 @@ impl<'a> DatasetSteps<'a> {
             Some(_) => None,
             None => trial_batch(&loader)?,
         };
+        let image_trial = if checks_gpu || resumed.is_none() { image_batch(&loader)? } else { None };
         resumed.map_or(Ok(()), |cursor| loader.seek(cursor))?;
         let evaluator = |rows| Evaluator::new(recipe, rows, piece);
         Ok(Self {
@@ -70,6 +73,7 @@ impl<'a> DatasetSteps<'a> {
             objective_runner: ObjectiveRunner::new(&recipe.objective, &data.train)?,
             stores_reference: stores_reference(recipe, order),
             trial,
+            image_trial,
             largest: LargestBatch::default(),
         })
     }
@@ -108,8 +112,8 @@ impl StepSource for DatasetSteps<'_> {
     /// Runs the longest micro-batch of training and of an evaluation, and discards the gradients.
     fn try_passes(&mut self, model: &mut Model, observer: &mut dyn Observer) -> Result<()> {
         let _phase = Phase::begin("trying the longest micro-batch", 0);
-        let longest = self.trial.take();
-        if let Some(longest) = &longest {
+        let trials = Vec::from_iter(self.trial.take().into_iter().chain(self.image_trial.take()));
+        for longest in &trials {
             self.largest.record(longest, 1);
             trial_pass::run(model, |model, fingerprint| {
                 let mut forget = |trainable: &mut Trainable| {
@@ -125,10 +129,12 @@ impl StepSource for DatasetSteps<'_> {
             })?;
         }
         if let Some(evaluator) = &self.evaluator {
-            evaluator.objective_runner.evaluate(model, &evaluator.longest()?)?;
-            memory::check()?;
+            for batch in evaluator.largest()? {
+                evaluator.objective_runner.evaluate(model, &batch)?;
+                memory::check()?;
+            }
         }
-        let Some(longest) = longest else { return Ok(()) };
+        let Some(longest) = trials.first() else { return Ok(()) };
         let rows = longest.cu_seqlens.len() - 1;
         let tokens = longest.tokens_computed();
         let tried = format!("dry run of the longest micro-batch: {rows} rows, {tokens} tokens");

@@ -1,7 +1,7 @@
 //! Evaluation of the model on held-out rows.
 
 use fleetune_compute::memory;
-use fleetune_data::internal::{TokenBatch, longest_batch, next_batches};
+use fleetune_data::internal::{TokenBatch, image_batch, longest_batch, next_batches};
 use fleetune_data::{Dataset, Loader};
 use fleetune_model::Model;
 use fleetune_shared::Recipe;
@@ -70,9 +70,9 @@ impl<'a> Evaluator<'a> {
         Ok(Self { rows, objective_runner })
     }
 
-    /// Returns the largest micro-batch of an evaluation.
-    pub(super) fn longest(&self) -> Result<TokenBatch> {
-        Ok(longest_batch(&self.rows)?)
+    /// Returns the largest micro-batch of an evaluation, and any that has more of images.
+    pub(super) fn largest(&self) -> Result<Vec<TokenBatch>> {
+        Ok(std::iter::once(longest_batch(&self.rows)?).chain(image_batch(&self.rows)?).collect())
     }
 
     /// Evaluates the model on all rows and returns the metrics.

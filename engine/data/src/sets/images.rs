@@ -6,7 +6,7 @@ use std::sync::Arc;
 use fleetune_images::internal::ModelImage;
 use fleetune_spec::internal::vision::Size;
 
-use super::dataset::Dataset;
+use super::dataset::{Dataset, batch_of};
 use super::prompts::Prompts;
 use crate::Result;
 
@@ -23,6 +23,17 @@ pub struct PlacedImages {
 #[must_use]
 pub fn has_images(dataset: &Dataset) -> bool {
     dataset.rows_with_images().next().is_some()
+}
+
+/// Returns the patches of the images of each sequence.
+pub(crate) fn patches_of_sequences(dataset: &Dataset) -> Result<Vec<usize>> {
+    if !has_images(dataset) {
+        return Ok(vec![0; dataset.len()]);
+    }
+    let patches = |i: usize| -> Result<usize> {
+        Ok(batch_of(dataset, &[i])?.images().map(|image| image.layout().patches()).sum())
+    };
+    (0..dataset.len()).map(patches).collect()
 }
 
 /// Returns whether a prompt has an image.

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::sub_batch;
 use crate::batch::TokenBatch;
 use crate::sets::dataset::batch_of;
+use crate::sets::images::{has_images, patches_of_sequences};
 use crate::{BasicError, Dataset, Result};
 
 /// Position of a run in its data. A resumed run needs only this and the seed.
@@ -163,13 +164,32 @@ pub fn longest_batch(loader: &Loader) -> Result<TokenBatch> {
     batch_of(&loader.data, &longest)
 }
 
+/// Returns the batch with the most patches of images, unless [`longest_batch`] has as many.
+pub fn image_batch(loader: &Loader) -> Result<Option<TokenBatch>> {
+    if !has_images(&loader.data) {
+        return Ok(None);
+    }
+    let sizes = loader.sizes()?;
+    let patches = patches_of_sequences(&loader.data)?;
+    let count = loader.batching.micro_batch;
+    let chosen = sub_batch::with_most_patches(&sizes, &patches, count, loader.sub_batch_tokens);
+    let total = |sequences: &[usize]| sequences.iter().map(|i| patches[*i]).sum::<usize>();
+    if total(&chosen) <= total(&loader.longest(&sizes).0) {
+        return Ok(None);
+    }
+    batch_of(&loader.data, &chosen).map(Some)
+}
+
 /// Returns the batch of [`Loader::trial_step`].
 pub fn trial_batch(loader: &Loader) -> Result<Option<TokenBatch>> {
     let sizes = loader.sizes()?;
     let (longest, tokens) = loader.longest(&sizes);
     let end = (loader.cursor.position + loader.step_rows()).min(loader.order.len());
     let next = loader.sub_batches(&loader.order[loader.cursor.position..end])?;
-    if next.iter().any(|piece| piece.iter().map(|i| sizes[*i]).sum::<usize>() == tokens) {
+    let patches = patches_of_sequences(&loader.data)?;
+    let total = |of: &[usize], sequences: &[usize]| sequences.iter().map(|i| of[*i]).sum::<usize>();
+    let least = total(&patches, &longest);
+    if next.iter().any(|it| total(&sizes, it) == tokens && total(&patches, it) >= least) {
         return Ok(None);
     }
     batch_of(&loader.data, &longest).map(Some)

@@ -38,6 +38,26 @@ pub(crate) fn largest(sizes: &[usize], count: usize, most: usize) -> Vec<usize> 
     }
 }
 
+/// Returns a sub-batch of at most `count` sequences, filled with those that have the most `patches`.
+pub(crate) fn with_most_patches(
+    sizes: &[usize],
+    patches: &[usize],
+    count: usize,
+    most: usize,
+) -> Vec<usize> {
+    let mut sequences = Vec::from_iter((0..sizes.len()).filter(|i| patches[*i] > 0));
+    sequences.sort_by_key(|i| Reverse((patches[*i], sizes[*i])));
+    let mut chosen = Vec::new();
+    let mut tokens = 0;
+    for i in sequences {
+        if chosen.is_empty() || (chosen.len() < count && tokens + sizes[i] <= most) {
+            tokens += sizes[i];
+            chosen.push(i);
+        }
+    }
+    chosen
+}
+
 /// Returns at most `count` of `sequences` whose total size is as close to `most` as possible, but
 /// not above. `sequences` are sorted by descending size, and none is larger than `most`.
 fn fullest(sequences: &[usize], sizes: &[usize], count: usize, most: usize) -> Vec<usize> {

@@ -4,18 +4,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use fleetune_data::internal::{
-    ImageCounts, TextEncoder, TokenBatch, Tokens, batch_of, has_images, images_of,
-    keeping_image_settings, placed_images, prompt_at, prompt_ids, prompts_have_images,
+    ImageCounts, TextEncoder, TokenBatch, Tokens, batch_of, has_images, image_batch, images_of,
+    keeping_image_settings, longest_batch, placed_images, prompt_at, prompt_ids, prompts_have_images,
     question_with_images, vision_of, with_image_options,
 };
 use fleetune_data::{
-    Conversation, Dataset, Datasets, IGNORED, Inspection, ModelFormat, PromptEnd, PromptSets,
+    Conversation, Dataset, Datasets, IGNORED, Inspection, Loader, ModelFormat, PromptEnd, PromptSets,
     Question, RecipeData, Result, RowRules,
 };
 use fleetune_images::internal::Image;
 use fleetune_spec::internal::REQUEST_IMAGES_MAX;
 use fleetune_spec::internal::vision::ImageOptions;
-use fleetune_spec::recipe::{PromptStyle, Prompting};
+use fleetune_spec::recipe::{Batching, PromptStyle, Prompting, Sampling};
 use fleetune_spec::{DataFiles, ModelSpec, Recipe};
 use serde_json::{Map, Value, json};
 use tempfile::TempDir;
@@ -386,6 +386,24 @@ fn rows_with_and_without_images_share_batches_and_bins() {
     assert_eq!((counts.least.tokens, counts.most.tokens), (6, 15));
     let second = placed_images(&data).nth(1).unwrap().unwrap();
     assert!(second.place.ends_with("line 3") && second.images.len() == 2, "{}", second.place);
+}
+
+#[test]
+fn a_trial_has_images_although_the_longest_row_has_none() {
+    let family = Family::new("qwen3_5");
+    let long = row(&"Name the shape. ".repeat(30), &[]);
+    let rows = [row("What?", &["0.png"]), long, row("What?", &["0.png", "1.png"])];
+    let data = family.load(&rows, "").unwrap();
+    let images = |micro_batch: usize, tokens: Option<usize>| {
+        let batching = Batching { micro_batch, accumulation: 1 };
+        let loader = Loader::new(&data, batching, Sampling::Sequential, 0).with_sub_batches(tokens);
+        let most = image_batch(&loader).unwrap().map(|batch| batch.images().count());
+        (longest_batch(&loader).unwrap().images().count(), most)
+    };
+    assert_eq!(images(1, None), (0, Some(2)));
+    assert_eq!(images(2, None), (2, Some(3)));
+    assert_eq!(images(2, Some(1)), (0, Some(2)));
+    assert_eq!(images(3, None), (3, None));
 }
 
 #[test]
