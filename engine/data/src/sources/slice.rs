@@ -8,6 +8,7 @@ use std::sync::Once;
 
 use fleetune_images::internal::{Image, pack};
 use fleetune_spec::internal::IMAGE_PACK_ENDING;
+use fleetune_spec::phase::Phase;
 use fleetune_spec::progress;
 use fleetune_spec::recipe::RowLayout;
 
@@ -127,6 +128,7 @@ pub(super) fn write(
     let image_columns = reader.images.clone();
     let mut images = Vec::new();
     let mut fault = None;
+    let mut reading: Option<Phase> = None;
     for source in sources {
         reader.unopened_rows = range.start.saturating_sub(row);
         let recoding = Recoding::of(&stored_class_names(source)?, trained.unwrap_or(&own));
@@ -135,6 +137,7 @@ pub(super) fn write(
             if range.contains(&row) {
                 recoding.apply(&mut columns);
                 for cell in image_columns.iter().flat_map(|it| it.cells(&columns)) {
+                    reading.get_or_insert_with(|| Phase::begin("reading images", 0)).advance();
                     match image_of(cell) {
                         Ok(image) => images.push(image),
                         Err(why) => _ = fault.get_or_insert_with(|| at(&place, why)),
@@ -163,6 +166,7 @@ pub(super) fn write(
         static TRIMMED: Once = Once::new();
         TRIMMED.call_once(|| cache::trim(folder, &path));
     }
+    drop(reading);
     let packs = write_packs(&path, images)?;
     Ok(Written { path, packs, fault })
 }
@@ -170,7 +174,9 @@ pub(super) fn write(
 /// Writes the packs beside the rows at `path`, whose name covers their content.
 fn write_packs(path: &Path, images: Vec<Image>) -> Result<Vec<PathBuf>> {
     let mut packs = Vec::new();
-    for (index, group) in pack::group(images).iter().enumerate() {
+    let groups = pack::group(images);
+    let phase = Phase::begin("packing images", groups.len());
+    for (index, group) in groups.iter().enumerate() {
         let to = path.with_extension(format!("{index}.{IMAGE_PACK_ENDING}"));
         let io = |error| BasicError::io(&to, error);
         if to.exists() {
@@ -182,7 +188,7 @@ fn write_packs(path: &Path, images: Vec<Image>) -> Result<Vec<PathBuf>> {
             let file = file.into_inner().map_err(|error| io(error.into_error()))?;
             file.persist(&to).map_err(|error| io(error.error))?;
         }
-        progress::advance();
+        phase.advance();
         packs.push(to);
     }
     Ok(packs)
