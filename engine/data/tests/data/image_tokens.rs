@@ -391,7 +391,7 @@ fn rows_with_and_without_images_share_batches_and_bins() {
 #[test]
 fn a_trial_has_images_although_the_longest_row_has_none() {
     let family = Family::new("qwen3_5");
-    let long = row(&"Name the shape. ".repeat(30), &[]);
+    let long = row(&"Name the shape. ".repeat(15), &[]);
     let rows = [row("What?", &["0.png"]), long, row("What?", &["0.png", "1.png"])];
     let data = family.load(&rows, "").unwrap();
     let images = |micro_batch: usize, tokens: Option<usize>| {

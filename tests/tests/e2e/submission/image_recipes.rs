@@ -94,6 +94,20 @@ fn each_layout_gets_a_recipe_whose_rows_have_their_images() {
 }
 
 #[test]
+fn the_bytes_of_a_parquet_column_are_images_under_any_name() {
+    let lab = lab();
+    for column in ["image", "photo"] {
+        let name = format!("captions_{column}.parquet");
+        let saved = fixture("../../engine/data/tests/fixtures/files/saved").join(&name);
+        lab.write(&name, fs::read(saved).unwrap());
+        let written = init(&lab, &format!("idefics3 {name}")).expect(column);
+        assert_eq!(roles(&written), format!("{column}:image text:answer"));
+        let checked = lab.run("data check recipe.yaml").expect(column);
+        assert_eq!([&written["images"]["images"], &checked["images"]["images"]], [12, 12]);
+    }
+}
+
+#[test]
 fn large_images_are_shrunk_unless_the_user_chose_their_size() {
     let lab = lab();
     table(&lab, "few.csv", "image,label", |n, it| format!("{it},{}", ["a", "b"][n % 2]));
