@@ -4,7 +4,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use fleetune_compute::memory;
-use fleetune_data::internal::{TokenBatch, TokenStep, image_batch, longest_batch, prefetched_step, trial_batch};
+use fleetune_data::internal::{
+    TokenBatch, TokenStep, image_batch, longest_batch, prefetched_step, trial_batch,
+};
 use fleetune_data::{Cursor, Dataset, Datasets, Loader, Prefetcher};
 use fleetune_model::{DropoutState, Model, Trainable};
 use fleetune_shared::phase::Phase;
@@ -63,7 +65,8 @@ impl<'a> DatasetSteps<'a> {
             Some(_) => None,
             None => trial_batch(&loader)?,
         };
-        let image_trial = if checks_gpu || resumed.is_none() { image_batch(&loader)? } else { None };
+        let image_trial =
+            if checks_gpu || resumed.is_none() { image_batch(&loader)? } else { None };
         resumed.map_or(Ok(()), |cursor| loader.seek(cursor))?;
         let evaluator = |rows| Evaluator::new(recipe, rows, piece);
         Ok(Self {

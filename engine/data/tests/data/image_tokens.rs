@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 
 use fleetune_data::internal::{
     ImageCounts, TextEncoder, TokenBatch, Tokens, batch_of, has_images, image_batch, images_of,
-    keeping_image_settings, longest_batch, placed_images, prompt_at, prompt_ids, prompts_have_images,
-    question_with_images, vision_of, with_image_options,
+    keeping_image_settings, longest_batch, placed_images, prompt_at, prompt_ids,
+    prompts_have_images, question_with_images, vision_of, with_image_options,
 };
 use fleetune_data::{
-    Conversation, Dataset, Datasets, IGNORED, Inspection, Loader, ModelFormat, PromptEnd, PromptSets,
-    Question, RecipeData, Result, RowRules,
+    Conversation, Dataset, Datasets, IGNORED, Inspection, Loader, ModelFormat, PromptEnd,
+    PromptSets, Question, RecipeData, Result, RowRules,
 };
 use fleetune_images::internal::Image;
 use fleetune_spec::internal::REQUEST_IMAGES_MAX;

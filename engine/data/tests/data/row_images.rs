@@ -199,7 +199,10 @@ fn rows_that_are_complete_as_text_stay_as_they_are_written() {
     for (row, keys) in [
         (json!({"file_name": "1.png", "text": "Grey."}), ""),
         (json!({"file_name": "1.png", "instruction": "What?", "output": "Grey."}), ""),
-        (json!({"file_name": "1.png", "q": "?", "output": "A."}), "dataset_columns: {instruction: q}"),
+        (
+            json!({"file_name": "1.png", "q": "?", "output": "A."}),
+            "dataset_columns: {instruction: q}",
+        ),
         (json!({"instruction": "What?", "output": "Grey.", "Image URL": "https://x/1.png"}), ""),
         (json!({"prompt": pods, "completion": "Sound."}), ""),
         (
