@@ -32,7 +32,7 @@ pub use crate::sets::preview::{Measured, measure_rows};
 pub use crate::sets::prompts::{expected_at, prompt_at, rows_of_prompts, spellings_of};
 pub use crate::sets::split::Split;
 pub use crate::sets::style::{style_of_prompts, style_of_rows};
-pub use crate::sources::image_check::check_images;
+pub use crate::sources::image_check::{ImageCheck, check_images};
 pub use crate::sources::images::{
     file_has_images, files_for_job, hash_with_images, options_of_run,
 };

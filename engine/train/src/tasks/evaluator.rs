@@ -27,7 +27,7 @@ use fleetune_shared::{
 
 use super::baselines::Baselines;
 use super::encode::{Encoded, Workload, at};
-use super::images::check_images;
+use super::images::check_measured_images;
 use super::measure::{BASE_PHASE, Measurement, PHASE};
 use super::options::EvalOptions;
 use super::read::TaskSet;
@@ -55,7 +55,7 @@ impl Candidate {
     /// the layout, the system prompt, the variables and the settings for images of the first adapter.
     ///
     /// # Errors
-    /// If a file of a format is damaged, a row is invalid, or a built-in scorer misses a column.
+    /// If an image or a file of a format is damaged, a row is invalid, or a built-in scorer misses a column.
     pub fn read_all(
         order: &EvalOrder,
         options: &EvalOptions,
@@ -64,6 +64,7 @@ impl Candidate {
         let base = ModelFormat::resolve(&order.model, None, None)?;
         let all = Self::read_on(base, order, options, adapters)?;
         all.iter().try_for_each(|it| it.check_columns(options))?;
+        all.first().map_or(Ok(()), |first| check_measured_images(&first.tasks))?;
         Ok(all)
     }
 
@@ -156,8 +157,7 @@ fn asked_like(base: ModelFormat, mut result: Prompting, vision: Option<&Vision>)
     }
 }
 
-/// Checks that all tasks fit the model's context, and that their images are whole. Returns their totals,
-/// and the notes for the user.
+/// Checks that all tasks fit the model's context. Returns their totals, and the notes for the user.
 fn check_lengths(
     tasks: &TaskSet,
     codec: &TextCodec,
@@ -167,7 +167,6 @@ fn check_lengths(
     let mut workload = Workload::default();
     tasks.for_each(|item| {
         let task = Encoded::new(item, codec, spec, max_new_tokens)?;
-        check_images(&task.item)?;
         workload.add(&task, max_new_tokens);
         let Some(prompt) = task.prompt else { return Ok(()) };
         let request =

@@ -1,9 +1,9 @@
 //! Images of tasks: their check before any work, and their tokens before a tokenizer is at hand.
 
+use fleetune_data::internal::ImageCheck;
 use fleetune_shared::internal::vision::{HasVision, ImageProcessor, Size, Vision};
 
 use super::encode::at;
-use super::item::Item;
 use super::options::EvalOptions;
 use super::read::TaskSet;
 use crate::{EngineError, Result};
@@ -53,14 +53,17 @@ fn image_tokens(size: Size, processor: Option<&ImageProcessor>) -> Result<usize>
     Ok(tokens + tokens / 8)
 }
 
-/// Decodes the images of a task, so that a damaged file is named with its row.
-pub(super) fn check_images(item: &Item) -> Result<()> {
-    for (number, (image, reference)) in (1_usize..).zip(&item.images) {
-        image.check().map_err(|why| {
-            let path = reference["path"].as_str().map(|path| format!(" (`{path}`)"));
-            let why = format!("image {number}{}: {why}", path.unwrap_or_default());
-            at(item)(EngineError::input(why))
-        })?;
+/// Decodes the images of the measured rows, so that a damaged file is named before any answer.
+pub(super) fn check_measured_images(tasks: &TaskSet) -> Result<()> {
+    if !tasks.survey.has_images {
+        return Ok(());
     }
-    Ok(())
+    let mut check = ImageCheck::default();
+    tasks.for_each(|item| {
+        for (image, reference) in item.images {
+            check.add(&item.place, image, &reference);
+        }
+        Ok(())
+    })?;
+    Ok(check.finish()?)
 }

@@ -21,7 +21,6 @@ use fleetune_shared::{DecodeLimits, Estimate, ModelSpec, Recipe};
 
 use super::baselines::Baselines;
 use super::encode::{Encoded, Workload, at, size_hint};
-use super::images::check_images;
 use super::item::{Expected, Item, Texts};
 use super::measure::{Measurement, PHASE};
 use super::options::EvalOptions;
@@ -168,7 +167,6 @@ impl TrainingTasks {
         for task in &tasks {
             check_length(task, codec.format(), limits.context_tokens, max_new_tokens)
                 .map_err(at(&task.item))?;
-            check_images(&task.item)?;
         }
         if repeats_eval_loss(recipe) {
             tasks.iter_mut().filter(|it| it.item.has_loss()).for_each(|it| it.item.texts = None);

@@ -113,7 +113,8 @@ fn a_preview_counts_images_and_the_released_tasks_refuse_them() {
 #[test]
 fn a_cut_image_is_named_before_any_answer() {
     let folder = tempfile::tempdir().unwrap();
-    let image = fixture("vision/pixels/cut-short.jpg");
+    let image = "cut-short.jpg";
+    fs::copy(fixture("vision/pixels/cut-short.jpg"), folder.path().join(image)).unwrap();
     let rows =
         write_rows(folder.path(), &[json!({"question": "?", "answer": "a", "image": image})]);
     let refusal = evaluated(&rows, &EvalOptions::default(), folder.path()).unwrap_err().to_string();
