@@ -3,6 +3,7 @@
 use fleetune_data::internal::{Tokens, vision_of};
 use fleetune_estimate::internal::tower_inference_bytes;
 use fleetune_spec::Device;
+use fleetune_spec::recipe::Quantization;
 
 use crate::adapters::TowerBytes;
 use crate::admission::{Lease, take_more};
@@ -28,6 +29,7 @@ pub(crate) fn check_images(
 pub(crate) fn tower_bytes(
     prompt: &Tokens,
     codec: &Codec,
+    how: Option<Quantization>,
     device: Device,
 ) -> Result<Option<TowerBytes>, ApiError> {
     let tokens: usize = prompt.images().map(|image| image.layout().tokens()).sum();
@@ -35,6 +37,6 @@ pub(crate) fn tower_bytes(
         return Ok(None);
     }
     let vision = vision_of(codec.text.format()).map_err(ApiError::internal)?;
-    let bytes = |tokens| tower_inference_bytes(&vision, tokens, device).0;
+    let bytes = |tokens| tower_inference_bytes(&vision, tokens, how, device).0;
     Ok(Some(TowerBytes { loaded: bytes(1), running: bytes(tokens) }))
 }

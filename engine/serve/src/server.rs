@@ -67,6 +67,7 @@ struct Parts {
     started_unix_seconds: u64,
     model: Arc<Model>,
     device: Device,
+    quantization: Option<Quantization>,
     reward_model: Option<WholeRewardModel>,
     limits: DecodeLimits,
     codec: Arc<Codec>,
@@ -144,6 +145,7 @@ impl Server {
             reward_model,
             model,
             device: if is_cpu { Device::Cpu } else { Device::Cuda },
+            quantization,
             limits,
             codec,
             sampling,
@@ -390,7 +392,9 @@ impl Parts {
             self.admission.reserve(owner, &mut requests, cost::excess_text(echo, 0))?;
         let (memory, metrics) = (Arc::new(memory), self.metrics.clone());
         for prompt in &plan.prompts {
-            if let Some(bytes) = tower_bytes(&prompt.tokens, &codec, self.device)? {
+            if let Some(bytes) =
+                tower_bytes(&prompt.tokens, &codec, self.quantization, self.device)?
+            {
                 self.adapters.hold_tower(bytes, adapter.as_deref(), &memory)?;
             }
         }

@@ -321,7 +321,8 @@ impl<'a> Evaluator<'a> {
         let sizing = EvalSizing::new(&spec, order.quantization, order.device, answers, tokens);
         let mut tower = 0;
         if tasks.survey.has_images {
-            tower = tower_inference_bytes(&vision_of(codec.format())?, tokens, order.device).0;
+            let vision = vision_of(codec.format())?;
+            tower = tower_inference_bytes(&vision, tokens, order.quantization, order.device).0;
         }
         if self.memory.is_none() {
             self.memory = take_free_memory(&*self.ops, ByteSize(sizing.useful().0 + tower))?;

@@ -14,6 +14,7 @@ use std::cell::OnceCell;
 use fleetune_shared::internal::vision::{GraphRef, HasVision, TowerGraph, TowerKind, Vision};
 use fleetune_shared::model_spec::graph::ValueId;
 use fleetune_shared::model_spec::{ModuleRole, ModuleSpec};
+use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
     ByteSize, DecodeLimits, Device, Estimate, ModelSpec, Recipe, SavedActivations,
 };
@@ -29,10 +30,16 @@ const PHOTOGRAPH_BYTES: u64 = 128 << 20;
 const RESIZED_PIXEL: u64 = 9;
 
 /// Returns the bytes of a tower's weights and of its passes over images of at most `tokens` tokens in all.
-/// It computes in bf16 on a GPU, and in f32 on the CPU.
+/// `how` is the storage of the text model. Without one, a GPU computes in bf16.
 #[must_use]
-pub fn tower_inference_bytes(vision: &Vision, tokens: usize, device: Device) -> ByteSize {
-    let number = if device == Device::Cuda { BF16 } else { F32 };
+pub fn tower_inference_bytes(
+    vision: &Vision,
+    tokens: usize,
+    how: Option<Quantization>,
+    device: Device,
+) -> ByteSize {
+    let is_bf16 = device == Device::Cuda && how.is_none_or(Quantization::computes_in_bf16);
+    let number = if is_bf16 { BF16 } else { F32 };
     let tower = Tower::frozen(vision, device, number, tokens);
     ByteSize(tower.beside(Estimate::default()).total().0 + tower.inference(tokens as u64))
 }

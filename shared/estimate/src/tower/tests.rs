@@ -77,9 +77,16 @@ fn smaller_images_take_less_and_their_key_is_named() {
     let bytes = |keys: &str| {
         let recipe = sized("qwen3.5-9b", keys).1;
         assert!(smaller_images(&recipe).unwrap().contains("`image_max_pixels`"));
-        tower_inference_bytes(recipe.vision().unwrap(), 4096, Device::Cuda)
+        tower_inference_bytes(recipe.vision().unwrap(), 4096, None, Device::Cuda)
     };
     assert!(bytes("image_max_pixels: 262144") < bytes(""));
+}
+
+#[test]
+fn a_gpu_that_computes_in_float32_needs_more_for_a_tower() {
+    let recipe = sized("qwen3.5-4b", "").1;
+    let bytes = |how| tower_inference_bytes(recipe.vision().unwrap(), 64, how, Device::Cuda).0;
+    assert!(bytes(Some(Quantization::Float32)) > bytes(None) + 600_000_000);
 }
 
 #[test]
