@@ -57,6 +57,11 @@ pub(super) fn read_ahead(
     })))
 }
 
+/// Waits for the weights.
+pub(super) fn loaded(weights: BaseLoader) -> Result<Model> {
+    weights.join().unwrap_or_else(|panic| resume_unwind(panic))
+}
+
 /// Waits for the weights, or initialises those of a model that has none.
 pub(super) fn base(
     order: &TrainOrder,
@@ -65,7 +70,7 @@ pub(super) fn base(
     observer: &mut dyn Observer,
 ) -> Result<Model> {
     if let Some(weights) = weights {
-        return weights.join().unwrap_or_else(|panic| resume_unwind(panic));
+        return loaded(weights);
     }
     observer.event(TrainerEvent::Log {
         message: format!(

@@ -75,8 +75,8 @@ impl Setup {
             let message = "computing in float32, which uses no tensor cores";
             observer.event(TrainerEvent::Log { message: message.into() });
         }
-        let offloads_embedding = sized.offloads_embedding(&spec, order.device);
-        let weights = base::read_ahead(order, &recipe, &spec, &ops, offloads_embedding)?;
+        let mut offloads_embedding = sized.offloads_embedding(&spec, order.device);
+        let mut weights = base::read_ahead(order, &recipe, &spec, &ops, offloads_embedding)?;
         let tokenising = Phase::begin("tokenising rows", 0);
         let (mut format, data) =
             format::with_data(order, (&recipe, &spec), format::inherited, earlier, None, observer)?;
@@ -90,6 +90,12 @@ impl Setup {
         if recipe.vision() != vision.as_ref() {
             recipe = recipe.with_vision(vision);
             (sized, memory_plan) = memory::plan_under(memory, &recipe, &spec, order, observer)?;
+            if !offloads_embedding && sized.offloads_embedding(&spec, order.device) {
+                // The first loader puts the embedding on the GPU, where the new plan has no room for it.
+                weights.map(base::loaded).transpose()?;
+                offloads_embedding = true;
+                weights = base::read_ahead(order, &recipe, &spec, &ops, offloads_embedding)?;
+            }
         }
         let tasks =
             tasks.map(|it| it.fitted(&RunDecoders::new(&spec, &sized, order.device, memory)));
