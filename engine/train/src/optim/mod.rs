@@ -16,4 +16,5 @@ mod state_file;
 
 pub use norm::clip_factor;
 pub use optimizer::Optimizer;
+pub(crate) use optimizer::is_of_tower;
 pub use schedule::Schedule;

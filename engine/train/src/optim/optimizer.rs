@@ -54,6 +54,11 @@ struct Tensor {
     updates: Option<u64>,
 }
 
+/// Returns whether a trainable belongs to the adapter of a vision tower or of its projector.
+pub(crate) fn is_of_tower(trainable: &Trainable) -> bool {
+    trainable.role != Role::Base && Spelling::passes_over(&trainable.name)
+}
+
 #[derive(Debug)]
 enum Memory {
     Moments(Moments),
@@ -124,9 +129,7 @@ impl Optimizer {
                 })
             };
             let rate_factor = rate_factor(&settings, learning_rate, trainable);
-            let is_of_tower =
-                trainable.role != Role::Base && Spelling::passes_over(&trainable.name);
-            let updates = is_of_tower.then_some(0);
+            let updates = is_of_tower(trainable).then_some(0);
             tensors.insert(trainable.name.clone(), Tensor { rate_factor, memory, updates });
         }
         Ok(Self { ops, settings, seed, steps: 0, learning_rate, grad_factor: 1.0, tensors })

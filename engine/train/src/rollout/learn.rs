@@ -14,6 +14,7 @@ use super::passes::{by_answer, value_rows};
 use super::prepare::needs_pass;
 use crate::answering::seed_of;
 use crate::objective::{self, MetricAccumulator, PolicyLoss, StepSize, Targets};
+use crate::optim::is_of_tower;
 use crate::step_source::Halt;
 use crate::{Observer, Result};
 
@@ -98,7 +99,11 @@ impl<'a> PolicyStep<'a> {
             }
         }
         // Optimizers move by their momentum where a gradient is 0, but not where there is none.
-        model.trainables_mut().try_for_each(|trainable| trainable.gradient().map(drop))?;
+        // A tower has none in a step without images.
+        let has_images = self.answers.iter().any(|it| !it.prompt.image_runs().is_empty());
+        for trainable in model.trainables_mut().filter(|it| has_images || !is_of_tower(it)) {
+            trainable.gradient()?;
+        }
         Ok(whole)
     }
 

@@ -19,6 +19,8 @@ use serde_json::{Value, json};
 
 use crate::{Scenario, Watch, fixture};
 
+const ADAPTER: &str = "adapter_model.safetensors";
+
 fn qwen(path: &str) -> PathBuf {
     fixture(&format!("vision/qwen3_5/{path}"))
 }
@@ -156,6 +158,10 @@ impl Observer for Places {
         self.watch.event(event);
     }
 
+    fn stop_requested(&self) -> bool {
+        self.watch.stop_requested()
+    }
+
     fn external_rewards(&mut self, request: &RewardRequest) -> Result<Option<Vec<Scores>>> {
         self.requests.push(request.clone());
         Ok(Some(vec![(0..request.answers.len()).map(|at| Some(at as f64)).collect()]))
@@ -191,6 +197,66 @@ fn sampling_learning_and_rewards_all_get_the_images() {
         let url = first.columns[IMAGES_COLUMN][hash].as_str().unwrap();
         assert!(url.starts_with("data:image/png;base64,"), "{keys}");
     }
+}
+
+/// Returns GRPO that trains the tower, and takes two steps on each prompt.
+fn tower_rollout(steps: u64) -> Scenario {
+    rollout(&json!({
+        "task": "grpo", "num_generations": 2, "num_iterations": 2, "max_steps": steps, "save_steps": 1, "save_total_limit": 3,
+        "freeze_vision_tower": false, "learning_rate": 1e-2, "lr_scheduler_type": "constant",
+        "warmup_steps": 0,
+    }))
+}
+
+#[test]
+fn a_step_without_images_leaves_the_tower_as_it_is() {
+    // The first prompt has an image, and the second has none.
+    let run = tower_rollout(3);
+    train(&run.order, &mut Places::default()).unwrap();
+    let [first, second, third] = ["checkpoint-1", "checkpoint-2", "."].map(|folder| {
+        let path = run.order.out.join(folder).join(ADAPTER);
+        let all = candle_core::safetensors::load(path, &candle_core::Device::Cpu).unwrap();
+        let pair = &all["base_model.model.model.visual.blocks.0.attn.qkv.lora_B.weight"];
+        pair.to_vec2::<f32>().unwrap()
+    });
+    assert_ne!(first, second);
+    assert_eq!(second, third);
+}
+
+#[test]
+fn a_rollout_resumes_between_two_steps_on_the_same_images() {
+    let whole = tower_rollout(2);
+    train(&whole.order, &mut Places::default()).unwrap();
+    let mut run = tower_rollout(2);
+    let mut stopping = Places::default();
+    stopping.watch.stop_after = Some(1);
+    train(&run.order, &mut stopping).unwrap_err();
+    run.order.resume_from = Some(run.order.out.clone());
+    let mut resumed = Places::default();
+    train(&run.order, &mut resumed).unwrap();
+    assert_eq!(resumed.watch.steps().len(), 1);
+    assert!(run.bytes(ADAPTER) == whole.bytes(ADAPTER));
+}
+
+#[test]
+fn tasks_with_images_are_measured_in_a_training_on_text() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut task = lines_in(&qwen("rows.jsonl")).remove(0);
+    task["images"] = json!([qwen("images/rows-0.png")]);
+    let tasks = folder.path().join("tasks.jsonl");
+    fs::write(&tasks, task.to_string()).unwrap();
+    let rows = write_rows(folder.path(), &[json!({"text": "Red and blue are two colours."})]);
+    // The only step hardly changes the model.
+    let keys = json!({
+        "dataset_format": "auto", "eval_dataset": "rows.jsonl", "eval_tasks": "tasks.jsonl",
+        "eval_max_new_tokens": 2, "eval_steps": 1, "max_steps": 1, "per_device_train_batch_size": 1,
+        "learning_rate": 1e-8,
+    });
+    let mut run = Scenario::new(&qwen("model"), &rows, keys);
+    (run.order.data.held_out, run.order.data.tasks) = (vec![rows], Some(tasks));
+    let found = run.steps()[0].extra["eval_tasks_loss"];
+    let wanted = json_in(&qwen("reference.json"))["rows"][0]["loss"].as_f64().unwrap();
+    assert!((found / wanted - 1.0).abs() < 1e-4, "{found} and {wanted}");
 }
 
 #[test]
