@@ -216,7 +216,7 @@ def images_of(prompt: Any) -> list[Any]:
 
 
 def arguments(request: dict[str, Any]) -> dict[str, Any]:
-    """Returns TRL's keyword arguments, and `images` even if no column has that name."""
+    """Returns TRL's keyword arguments, and `images` if there are any, even if no column has that name."""
     if images := {key: opened(url) for key, url in request.pop("images", {}).items()}:
         request.update({name: with_images(request[name], images) for name in ("prompts", "columns")})
     state = SimpleNamespace(
@@ -228,7 +228,7 @@ def arguments(request: dict[str, Any]) -> dict[str, Any]:
     )
     return {
         **{name: part for name, part in request.items() if name.startswith("completion_")},
-        "images": [images_of(prompt) for prompt in request["prompts"]],
+        **({"images": [images_of(prompt) for prompt in request["prompts"]]} if images else {}),
         **request["columns"],
         **{name: request[name] for name in ("prompts", "completions", "completion_ids")},
         "trainer_state": state,
@@ -242,7 +242,10 @@ def taken(function: Callable[..., Any], offered: dict[str, Any]) -> dict[str, An
     for name, parameter in parameters.items():
         is_named = parameter.kind not in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD)
         if is_named and parameter.default is parameter.empty and name not in offered:
-            sys.exit(f"the data has no column `{name}`; the function can take {', '.join(offered)}")
+            if name != "images":
+                sys.exit(f"the data has no column `{name}`; the function can take {', '.join(offered)}")
+            # A run with images can have a call without any.
+            offered = {**offered, name: [[] for _ in offered["prompts"]]}
     if any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters.values()):
         return offered
     return {name: value for name, value in offered.items() if name in parameters}

@@ -169,3 +169,15 @@ fn a_function_gets_the_images_of_prompts_and_columns() {
         assert_eq!(ask(&mut externals, &request).unwrap(), [[Some(1.0)]]);
     }
 }
+
+#[test]
+#[ignore = "needs Python"]
+fn without_images_only_a_function_that_requires_them_gets_them() {
+    let project = Project::new(
+        "def rest(**kwargs):\n    return ['images' not in kwargs]\n\
+         def default(images=None):\n    return [images is None]\n\
+         def required(images):\n    return [images == [[]]]",
+    );
+    let mut externals = project.own(&functions(&["rest", "default", "required"]));
+    assert_eq!(ask(&mut externals, &request(&["a"], &json!({}))).unwrap(), [[Some(1.0)]; 3]);
+}
