@@ -1,6 +1,6 @@
 //! Format of a run, with the data that it gives.
 
-use fleetune_data::internal::{taught_classes, with_image_options};
+use fleetune_data::internal::{keeping_image_settings, taught_classes, with_image_options};
 use fleetune_data::{ChatTemplate, FormatFiles, Inspection, ModelFormat, RecipeData};
 use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::internal::{HasKeys, HasScorers, prompting_of_recipe};
@@ -141,6 +141,10 @@ fn resolve(
 
 /// Returns the files that keep the format in every checkpoint and in the result.
 pub(crate) fn files(format: Option<&ModelFormat>, recipe: &Recipe) -> Result<FormatFiles> {
-    let files = format.map(|format| format.files(recipe.keys().adds_tokens()));
+    let adds_tokens = recipe.keys().adds_tokens();
+    let files = format.map(|format| match recipe.vision() {
+        Some(_) => keeping_image_settings(format.clone()).files(adds_tokens),
+        None => format.files(adds_tokens),
+    });
     Ok(files.transpose()?.unwrap_or_default())
 }

@@ -10,7 +10,7 @@ pub(crate) mod method;
 use std::sync::Arc;
 
 use fleetune_compute::ops::Backend;
-use fleetune_data::internal::{Overlap, keeping_image_settings, prompt_ids};
+use fleetune_data::internal::{Overlap, prompt_ids};
 use fleetune_data::{Dataset, FormatFiles, ModelFormat};
 use fleetune_estimate::RunDecoders;
 use fleetune_model::internal::train_tower;
@@ -78,14 +78,11 @@ impl Setup {
         let mut offloads_embedding = sized.offloads_embedding(&spec, order.device);
         let mut weights = base::read_ahead(order, &recipe, &spec, &ops, offloads_embedding)?;
         let tokenising = Phase::begin("tokenising rows", 0);
-        let (mut format, data) =
+        let (format, data) =
             format::with_data(order, (&recipe, &spec), format::inherited, earlier, None, observer)?;
         data.check_count(&recipe)?;
         let tasks = tasks(order, &recipe, (&spec, format.as_ref()), &data, None, observer)?;
         let vision = images::vision(&recipe, format.as_ref(), &data, tasks.as_ref(), observer)?;
-        if vision.is_some() {
-            format = format.map(keeping_image_settings);
-        }
         // The plan came first so that weights load meanwhile. A submitted recipe knew of its images.
         if recipe.vision() != vision.as_ref() {
             recipe = recipe.with_vision(vision);

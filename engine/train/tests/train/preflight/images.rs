@@ -3,6 +3,8 @@
 use std::fs;
 
 use fleetune_data::internal::limits::{FIRST_ROWS, WHOLE_BYTES_MAX};
+use fleetune_data::internal::vision_in;
+use fleetune_shared::internal::vision::HasVision;
 use fleetune_train::internal::write_image_rows;
 use fleetune_train::preflight::Preflight;
 use serde_json::json;
@@ -35,4 +37,15 @@ fn a_cut_or_missing_file_beyond_the_first_rows_is_named() {
     is_named();
     fs::write(&file, &bytes[..bytes.len() * 3 / 4]).unwrap();
     is_named();
+}
+
+#[test]
+fn an_outline_has_the_settings_for_images_of_its_run() {
+    let keys = json!({"dataset_format": "auto", "image_max_pixels": 512});
+    let (model, rows) = (fixture("vision/qwen3_5/model"), fixture("vision/qwen3_5/rows.jsonl"));
+    let mut run = Scenario::new(&model, &rows, keys);
+    run.order.recipe = run.order.recipe.with_vision(Some(vision_in(&model, None).unwrap()));
+    Preflight::default().training(&run.order).unwrap().write_outline(run.out.path()).unwrap();
+    let of_outline = vision_in(&model, Some(run.out.path())).unwrap();
+    assert_eq!(Some(&of_outline), run.order.recipe.vision());
 }
