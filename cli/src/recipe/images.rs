@@ -1,7 +1,7 @@
 //! Whether a run has images, and the key `vision` that tells estimates and placement of them.
 
 use fleetune_data::internal::{options_of_run, vision_in};
-use fleetune_shared::internal::vision::{HasVision, Vision};
+use fleetune_shared::internal::vision::Vision;
 use fleetune_shared::internal::{HasKind, is_image_pack};
 use fleetune_shared::recipe::HeldOut;
 use fleetune_shared::{DataFiles, InputSlot, ModelSpec, Recipe};
@@ -19,20 +19,15 @@ impl RecipeOnDisk {
         (model, spec): (&ModelSource, &ModelSpec),
         data: &DataFiles,
     ) -> Result<Option<Vision>, Failure> {
-        if spec.features.wrapper.is_none() {
+        if spec.features.wrapper.is_none() || recipe.kind().is_scripted() {
             return Ok(None);
         }
         let adapter = recipe.init_adapter.as_ref().map(|name| self.resolve(name));
         let is_stored = |slot: InputSlot| self.filler(&slot) == Filler::EarlierJob;
         let adapter = if is_stored(InputSlot::Adapter) { None } else { adapter.as_deref() };
-        let has_images = if recipe.kind().is_scripted() {
-            // A loop has no rows here, and loads the tower only to train it.
-            recipe.trained_parts().any()
-        } else {
-            let mut kept = self.earlier.iter().flat_map(|(derived, _)| &derived.kept);
-            kept.any(|input| is_image_pack(input.file.name.as_str()))
-                || self.images.are_in(data, &options_of_run(recipe, &model.path, adapter)?)?
-        };
+        let mut kept = self.earlier.iter().flat_map(|(derived, _)| &derived.kept);
+        let has_images = kept.any(|input| is_image_pack(input.file.name.as_str()))
+            || self.images.are_in(data, &options_of_run(recipe, &model.path, adapter)?)?;
         if !has_images {
             return Ok(None);
         }
