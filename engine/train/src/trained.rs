@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use fleetune_model::{HEAD, adapter, expected_tensors, selected_tensors, unmatched_patterns};
+use fleetune_shared::internal::vision::{HasVision, TowerParts, TowerTraining, text_method};
 use fleetune_shared::peft::UnmatchedName;
 use fleetune_shared::recipe::{LoraBias, Method, Objective};
 use fleetune_shared::{AdapterConfig, ModelSpec, Recipe};
@@ -14,7 +15,8 @@ use crate::{EngineError, Result};
 pub struct TrainedPart {
     /// Configuration of the adapter; `None` if the model itself is trained.
     pub adapter: Option<AdapterConfig>,
-    /// Number of trained parameters, as the run's summary will report it.
+    /// Number of trained parameters, as the run's summary will report it. With an `init_adapter`,
+    /// those in a vision tower are left out, since only its weights tell them.
     pub parameters: u64,
 }
 
@@ -27,7 +29,7 @@ impl TrainedPart {
     pub fn of(recipe: &Recipe, spec: &ModelSpec, init_adapter: Option<&Path>) -> Result<Self> {
         let adapter = match init_adapter {
             Some(folder) => Some(adapter::config_of(folder)?),
-            None => AdapterConfig::of(&recipe.method, spec, &recipe.model),
+            None => AdapterConfig::of(&text_method(recipe, spec), spec, &recipe.model),
         };
         // A reward model has a score layer in place of its head.
         let rewards = matches!(recipe.objective, Objective::Reward(_));
@@ -40,7 +42,13 @@ impl TrainedPart {
             (None, Method::Freeze(freeze)) => in_place(selected_tensors(spec, freeze)?),
             (None, _) => in_place(spec.trainable_tensors()),
         };
-        Ok(Self { adapter, parameters: parameters + score })
+        let mut in_tower = 0;
+        if let (Some(config), Some(vision), None) = (&adapter, recipe.vision(), init_adapter) {
+            let tower =
+                TowerTraining::of(recipe, config, &vision.tower.graph(), TowerParts::default());
+            in_tower = tower.map_err(|error| EngineError::input(error.to_string()))?.new_parameters;
+        }
+        Ok(Self { adapter, parameters: parameters + score + in_tower })
     }
 
     /// Returns the names of modules and tensors in the part's settings that match nothing.

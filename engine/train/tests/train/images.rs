@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::fs;
 use std::path::Path;
 
+use fleetune_shared::internal::vision::HasVision;
 use serde_json::{Value, json};
 
 use crate::interruption::{recipe, resumes};
@@ -215,4 +216,18 @@ fn a_loop_refuses_to_train_a_tower() {
     let refusal =
         fleetune_train::unsupported::refuse(&fleetune_shared::Recipe::read(text).unwrap());
     assert!(refusal.unwrap_err().to_string().contains("remove `freeze_vision_tower`"));
+}
+
+#[test]
+fn the_announced_parameters_include_those_of_the_tower() {
+    let keys =
+        json!({"max_steps": 1, "per_device_train_batch_size": 1, "freeze_vision_tower": false});
+    let run = scenario("qwen3_vl", keys);
+    run.steps();
+    let vision = fleetune_data::internal::vision_in(&run.order.model, None).unwrap();
+    let recipe = run.order.recipe.clone().with_vision(Some(vision));
+    let spec = fleetune_model::spec_of(&run.order.model).unwrap();
+    let announced = fleetune_train::TrainedPart::of(&recipe, &spec, None).unwrap().parameters;
+    let saved: usize = tensors(&run).values().map(candle_core::Tensor::elem_count).sum();
+    assert_eq!(announced, saved as u64);
 }
