@@ -245,6 +245,13 @@ template <unsigned WIDEST> __device__ __forceinline__ void backward_keys(
     store_row(dv_sums, 1.0f, dv, own * width, width);
 }
 
+// Left alone, the compiler takes four registers too many for two blocks on compute capability 6.1.
+#if defined(__CUDA_ARCH__) && __CUDA_ARCH__ == 610
+#define KEYS_BOUNDS(WIDEST) __launch_bounds__(256, WIDEST <= 256 ? 2 : 1)
+#else
+#define KEYS_BOUNDS(WIDEST)
+#endif
+
 // The kernels for heads of up to WIDEST elements.
 #define ATTENTION(name, WIDEST)                                                                                            \
     extern "C" __global__ void name(                                                                                       \
@@ -263,7 +270,7 @@ template <unsigned WIDEST> __device__ __forceinline__ void backward_keys(
             dq, q, k, v, dout, lse, delta, examples, tiles, heads, group, width, {window, last_keys}, {scale, cap},        \
             {mask, words});                                                                                                \
     }                                                                                                                      \
-    extern "C" __global__ void name##_backward_keys(                                                                       \
+    extern "C" __global__ KEYS_BOUNDS(WIDEST) void name##_backward_keys(                                                   \
         Array dk, Array dv, Array q, Array k, Array v, Array dout, Array lse, Array delta, Array examples, Array tiles,    \
         Array readers, unsigned rows, unsigned heads, unsigned group, unsigned width, unsigned window, float scale,        \
         float cap, Array mask, unsigned words, Array last_keys                                                             \

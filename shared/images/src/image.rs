@@ -116,7 +116,7 @@ impl Image {
             match File::open(path).and_then(|file| self.read_at(&file, *offset)) {
                 Ok(bytes) => return Ok(bytes),
                 Err(error) => {
-                    why = format!("{}: {error}; restore the image, or start again", path.display())
+                    why = format!("{}: {error}; restore the image, or start again", path.display());
                 }
             }
         }

@@ -79,9 +79,9 @@ impl State {
             let tokens = eval.task_tokens.map_or(model.max_position_embeddings, |it| it as usize);
             let tokens = tokens.min(model.max_position_embeddings);
             for (device, estimate) in &mut estimates {
-                let tower =
-                    stated_tower(&spec.estimates, *device)
-                    .or_else(|| vision.map(|it| tower_inference_bytes(it, tokens, eval.quantization, *device)));
+                let tower = stated_tower(&spec.estimates, *device).or_else(|| {
+                    vision.map(|it| tower_inference_bytes(it, tokens, eval.quantization, *device))
+                });
                 estimate.workspace.0 += tower.unwrap_or(UNKNOWN_TOWER_BYTES).0;
             }
         }
