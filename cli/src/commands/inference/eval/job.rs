@@ -193,7 +193,7 @@ async fn stored_vision(
 /// Returns the memory of a tower for tasks of at most `tokens` tokens. The coordinator adds the rest.
 fn tower_estimates(vision: &Vision, tokens: usize) -> BTreeMap<Device, Estimate> {
     let on = |device: Device| {
-        let workspace = tower_inference_bytes(vision, tokens, device);
+        let workspace = tower_inference_bytes(vision, tokens, None, device);
         (device, Estimate { workspace, ..Estimate::default() })
     };
     [Device::Cpu, Device::Cuda].map(on).into()
