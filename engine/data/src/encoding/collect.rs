@@ -215,6 +215,10 @@ impl<'a> RowCollector<'a> {
         let is_unmasked = rows.iter().all(|row| !row.labels.contains(&IGNORED));
         let answers_fit = rows.iter().all(|row| row.supervised() < self.settings.max_length);
         let with_images = ImageLength::of(&rows);
+        if with_images.is_some() {
+            // Their size decides whether the line is dropped.
+            self.writer.forbid_reuse();
+        }
         let admitted = self.admit(rows, is_raw_text, &mut remarks);
         let Some(rows) = admitted.map_err(|why| at(place, why))? else {
             if let Some(length) = with_images {

@@ -235,6 +235,8 @@ struct Tail<T> {
 #[derive(Debug)]
 pub(crate) struct RowWriter {
     file: BufWriter<tempfile::NamedTempFile>,
+    /// Whether the file may serve later runs.
+    is_reusable: bool,
     images: Option<RowImages>,
     ends: Vec<u64>,
     prompts: Vec<PromptId>,
@@ -258,6 +260,7 @@ impl RowWriter {
         let file = BufWriter::with_capacity(1 << 20, file);
         Ok(Self {
             file,
+            is_reusable: true,
             images: None,
             ends: Vec::new(),
             prompts: Vec::new(),
@@ -270,6 +273,11 @@ impl RowWriter {
     /// Sets the prompt of the rows that follow.
     pub(crate) fn begin_line(&mut self, prompt: PromptId) {
         self.prompt = prompt;
+    }
+
+    /// Keeps the file from later runs, because its rows depend on images, which its name does not cover.
+    pub(crate) fn forbid_reuse(&mut self) {
+        self.is_reusable = false;
     }
 
     /// Appends the row that its file has at `place`.
@@ -334,7 +342,7 @@ impl RowWriter {
         write().map_err(|e| BasicError::io(&place, e))?;
         let named = self.file.into_inner().map_err(|e| BasicError::io(&place, e.into_error()))?;
         let (file, path) = match name {
-            Some(name) if self.images.is_none() => {
+            Some(name) if self.is_reusable && self.images.is_none() => {
                 let kept = named.persist(name).map_err(|e| BasicError::io(name, e.error))?;
                 (kept, name.to_owned())
             }

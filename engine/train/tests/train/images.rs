@@ -213,9 +213,8 @@ fn keys_for_images_warn_on_rows_of_text() {
 #[test]
 fn a_loop_refuses_to_train_a_tower() {
     let text = "model_name_or_path: m\ntask: loop\nfreeze_vision_tower: false";
-    let refusal =
-        fleetune_train::unsupported::refuse(&fleetune_shared::Recipe::read(text).unwrap());
-    assert!(refusal.unwrap_err().to_string().contains("remove `freeze_vision_tower`"));
+    let refusal = fleetune_shared::Recipe::read(text).unwrap_err().to_string();
+    assert!(refusal.contains("freeze_vision_tower") && refusal.contains("loop"), "{refusal}");
 }
 
 #[test]
