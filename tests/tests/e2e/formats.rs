@@ -398,6 +398,9 @@ impl Lab {
                 json!({"columns": Value::from_iter(cells.map(|[name, cell]| (*name, *cell)))}),
             ),
         };
+        // Idefics3's template writes a space after the prompt, which the model learns.
+        let space = if shape.tower == Some("idefics3") { " " } else { "" };
+        let answer = format!("{space}{answer}");
         self.run("export merged --gguf merged.gguf --type f32");
         for model in ["base --adapter adapter", "merged", "merged.gguf"] {
             // A GGUF file has no tower.
@@ -405,7 +408,7 @@ impl Lab {
                 let line = format!("generate --model {model} {arguments}");
                 let output = self.0.cli(&Vec::from_iter(line.split(' ')));
                 let error = String::from_utf8_lossy(&output.stderr);
-                assert!(!output.status.success() && error.contains("image"), "{error}");
+                assert!(!output.status.success() && error.contains("GGUF"), "{error}");
                 continue;
             }
             let reply = self.run(&format!("generate --model {model} {arguments}"));

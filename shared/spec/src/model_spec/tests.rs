@@ -104,7 +104,7 @@ fn bad_values_are_named() {
         (json!({"head_dim": 0}), "`head_dim` is 0"),
         (json!({"head_dim": 15}), "head_dim is 15, expected an even number"),
         (json!({"rms_norm_eps": -1.0}), "`rms_norm_eps` is -1.0"),
-        (json!({"model_type": "mamba"}), "`mamba` is not supported, expected one of: llama, m"),
+        (json!({"model_type": "mamba"}), "`mamba` is not supported, expected one of: llama, "),
         (json!({"model_type": "gemma3"}), "`text_config` is missing"),
         (json!({"hidden_act": "relu"}), "`hidden_act` is \"relu\""),
         (json!({"partial_rotary_factor": 0.5}), "expected 1 for this architecture"),

@@ -76,7 +76,7 @@ fn check_evaluation(lab: &Lab) {
         lab.run(&format!("eval {source} --data {ROWS} --max-new-tokens 2")).expect(source)
     };
     let here = eval("--model qwen3_vl --adapter local --no-base")[0]["loss"].as_f64().unwrap();
-    let there = eval("--job 1 --wait")["summary"]["results"]["loss"].as_f64().unwrap();
+    let there = eval("--job 1 --wait")[0]["loss"].as_f64().unwrap();
     assert!((there / here - 1.0).abs() < 1e-5, "{there} in the fleet, and {here} here");
 }
 

@@ -80,6 +80,8 @@ pub(super) const LEVELS: &[Level] = &[
             "model.model_type=qwen2_5_vl_text",
             "model.model_type=qwen3_vl_moe_text",
             "model.model_type=qwen3_vl_text",
+            "recipe.dataset_columns=image",
+            "recipe.dataset_columns=images",
             "recipe.keep=pairs",
             "recipe.rewards=bleu",
             "recipe.rewards=chrf",
@@ -102,9 +104,6 @@ pub(super) const LEVELS: &[Level] = &[
             // As a word, it may also be a column or a name.
             "recipe.rewards.files",
             "snapshot.repairs",
-            // As words, they may also be the columns that other names are read from.
-            "recipe.dataset_columns.image",
-            "recipe.dataset_columns.images",
             // Older agents would take it for the rows.
             "spec.inputs=eval_scorers.json",
         ],
