@@ -88,6 +88,8 @@ def problems(family: str, work: Path) -> list[str]:
     adapter, merged = work / "adapter", work / "merged"
     work.mkdir()
     keys = {"eval_dataset": str(rows), "max_steps": 1, "per_device_train_batch_size": 6, "learning_rate": 0.02, "r": 2, "lora_alpha": 4}
+    # Gemma 3's projector has no linear layer.
+    keys["freeze_multi_modal_projector"] = family == "gemma3"
     ours = train(base, rows, work, **keys, **SETTINGS[family])["eval_loss_last"]
 
     model, inputs = PeftModel.from_pretrained(load(base), adapter), encode(rows, base, adapter)

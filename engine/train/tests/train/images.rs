@@ -49,7 +49,9 @@ fn follows(family: &str, curve: &str) {
     // A clamp's gradient jumps at its bound, so rounding can decide whether one element has any.
     let norm_off = if (family, curve) == ("gemma4", "tower") { 5e-3 } else { 1e-3 };
     for (index, step) in steps.iter().enumerate() {
-        for (name, found, off) in [("loss", step.loss, 1e-4), ("grad_norm", step.grad_norm, norm_off)] {
+        for (name, found, off) in
+            [("loss", step.loss, 1e-4), ("grad_norm", step.grad_norm, norm_off)]
+        {
             let expected = reference[curve][name][index].as_f64().unwrap();
             let at = format!("{family}, {curve}, step {}", step.step);
             eprintln!("{at}: {name} is off by {:.1e}", found / expected - 1.0);
