@@ -72,7 +72,7 @@ impl TowerLayer {
             }
             match layer {
                 Layer::Lora(pair) if fits && !pair.embedding => {
-                    layers.push(Self { id, name, pair })
+                    layers.push(Self { id, name, pair });
                 }
                 _ => return Err(unfit(&name, &format!("does not fit a weight of {expected:?}"))),
             }

@@ -26,7 +26,7 @@ fn positions(part: &InputPart<'_>) -> Vec<[usize; 3]> {
         (part.before.len(), part.before.image_runs().iter().map(lag).sum::<usize>());
     let mut all = Vec::with_capacity(part.tokens.len());
     let text = |all: &mut Vec<_>, end, behind| {
-        all.extend((all.len()..end).map(|at| [start + at - behind; 3]))
+        all.extend((all.len()..end).map(|at| [start + at - behind; 3]));
     };
     for run in part.tokens.image_runs() {
         text(&mut all, run.tokens.start, behind);
