@@ -230,7 +230,7 @@ const LESSONS: &[Lesson] = &[
     },
     Lesson {
         command: "generate",
-        flags: "adapter model system max-new-tokens temperature device data out fleet",
+        flags: "adapter model image system max-new-tokens temperature device data out fleet",
         examples: &[
             "# Ask the result of job 1",
             r#"fleetune generate --adapter job:1 "What is the capital of France?""#,

@@ -398,6 +398,11 @@ impl Lab {
                 json!({"columns": Value::from_iter(cells.map(|[name, cell]| (*name, *cell)))}),
             ),
         };
+        // An image alone gets the question of training.
+        if shape.keys["prompt_template"] == ABOUT_IMAGE {
+            let reply = self.run(&format!("generate --model merged --image {answer}.png"));
+            assert_eq!(&reply["prompt_token_ids"], ids);
+        }
         // Idefics3's template writes a space after the prompt, which the model learns.
         let space = if shape.tower == Some("idefics3") { " " } else { "" };
         let answer = format!("{space}{answer}");

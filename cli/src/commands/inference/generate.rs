@@ -62,8 +62,8 @@ pub(crate) struct Generate {
     /// An image file, which the model sees before the prompt; may be given several times
     #[arg(long = "image", value_name = "FILE", conflicts_with = "rows")]
     images: Vec<PathBuf>,
-    /// The prompt
-    #[arg(required_unless_present_any = ["columns", "rows"])]
+    /// The prompt; without one, an --image is asked as the rows of training were
+    #[arg(required_unless_present_any = ["columns", "images", "rows"])]
     prompt: Vec<String>,
     #[command(flatten, next_help_heading = "For a data set")]
     rows: RowArgs,
@@ -72,7 +72,7 @@ pub(crate) struct Generate {
 impl Generate {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let settings = self.settings()?;
-        if self.prompt.is_empty() && self.columns.is_empty() {
+        if self.prompt.is_empty() && self.columns.is_empty() && self.images.is_empty() {
             return self.answer_rows(context);
         }
         self.rows.refuse_for_one_prompt()?;
@@ -83,7 +83,7 @@ impl Generate {
         let device = self.device.unwrap_or(DeviceArg::Cpu).resolve(output);
         let generator = Generator::load_on(device, &base.path, adapter.as_deref())?
             .with_prompting(self.format.prompting())?;
-        warn_of(&generator, self.columns.is_empty(), output);
+        warn_of(&generator, self.bare_prompt().as_deref(), output);
         let question = self.question(generator.codec().format(), images, output)?;
         let memory = &mut ConversationCache::default();
         if output.mode == Mode::Json {
@@ -96,15 +96,21 @@ impl Generate {
         printer.finish()
     }
 
-    /// Returns the prompt as a question, or the question that the model's layout makes of the columns.
+    /// Returns the prompt, unless the question is to be made of a row.
+    fn bare_prompt(&self) -> Option<String> {
+        (!self.prompt.is_empty()).then(|| self.prompt.join(" "))
+    }
+
+    /// Returns the prompt as a question, or the question that the model's layout makes of the columns
+    /// and images.
     fn question(
         &self,
         format: &ModelFormat,
         images: Vec<Image>,
         output: &Output,
     ) -> Result<Question, Failure> {
-        if self.columns.is_empty() {
-            return Ok(question_with_images(&self.prompt.join(" "), images));
+        if let Some(prompt) = self.bare_prompt() {
+            return Ok(question_with_images(&prompt, images));
         }
         let mut row = Map::new();
         for (name, value) in &self.columns {

@@ -52,16 +52,41 @@ impl<'a> ReplyPrinter<'a> {
 }
 
 /// Prints why the answers of a model may be wrong. A `bare` prompt does not pass its template over
-/// columns.
-pub(super) fn warn_of(generator: &Generator, is_bare: bool, output: &Output) {
+/// columns, and is empty if its text is not known yet.
+pub(super) fn warn_of(generator: &Generator, bare: Option<&str>, output: &Output) {
     if let Some(warning) = generator.warning() {
         output.warn(&sanitize(warning));
     }
     let template = generator.codec().format().prompting().layout.prompt_template.as_deref();
-    if let Some(template) = template.filter(|it| is_bare && !it.is_empty()) {
-        output.note(&format!(
-            "this model was trained with the `prompt_template` {template:?}, and gets your text \
-             without it; `fleetune generate --column NAME=VALUE` fills the template"
-        ));
+    if let Some(note) = template.zip(bare).and_then(|(template, bare)| bypass_note(template, bare))
+    {
+        output.note(&note);
+    }
+}
+
+/// Returns the note for a `prompt` that differs from what the `template` of training gives.
+fn bypass_note(template: &str, prompt: &str) -> Option<String> {
+    if template.is_empty() || template == prompt {
+        return None;
+    }
+    if !template.contains("{{") && !template.contains("{%") {
+        return Some(format!("this model was trained on only one question, {template:?}"));
+    }
+    Some(format!(
+        "this model was trained with the `prompt_template` {template:?}, and gets your text \
+         without it; `fleetune generate --column NAME=VALUE` fills the template"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::bypass_note;
+
+    #[test]
+    fn only_a_template_with_columns_is_to_be_filled() {
+        assert_eq!(bypass_note("", "Hue?"), None);
+        assert_eq!(bypass_note("Hue?", "Hue?"), None);
+        assert!(bypass_note("Hue?", "Size?").unwrap().ends_with(r#"one question, "Hue?""#));
+        assert!(bypass_note("{{ text }}?", "Size?").unwrap().contains("--column"));
     }
 }

@@ -51,7 +51,7 @@ impl Base {
                 let path = adapter.map(|name| adapter_path(context, name.as_ref())).transpose()?;
                 let generator = base.with_adapter(path.as_deref())?;
                 let generator = generator.with_prompting(format.clone())?;
-                warn_of(&generator, true, &context.output);
+                warn_of(&generator, Some(""), &context.output);
                 Ok(Speaker::Local(Box::new((generator, ConversationCache::default()))))
             }
             Self::Fleet(base) => match adapter.or(base.as_deref()) {
