@@ -335,9 +335,12 @@ impl DataSets {
             }
         };
         selection.files.iter().try_for_each(|path| require_file(path))?;
-        // The first note lists the chosen files.
+        // The first note lists the chosen files, which other options of reading do not change.
+        let is_listed = found.iter().any(|((set, ..), earlier)| {
+            set == name && earlier.split == selection.split && earlier.chosen == selection.chosen
+        });
         let notes = notes(name, &selection)
-            .skip(usize::from(is_named || self.generated.contains_key(name)));
+            .skip(usize::from(is_named || is_listed || self.generated.contains_key(name)));
         notes.for_each(|notice| self.output.notice(&notice));
         self.show_notes(reader);
         found.insert(key, selection.clone());
