@@ -345,7 +345,8 @@ pub(crate) fn describe(sizer: &Sizer, old: Option<&OldRuntime>, recipe: &Recipe)
         Sizer::Torch { .. } => String::new(),
     };
     let images = smaller_images(recipe).map(|text| format!("; {text}")).unwrap_or_default();
+    let part = if images.is_empty() { "" } else { " besides the vision tower" };
     format!(
-        "{parameters} parameters, {runtime}, {rows} {unit}{plural} of {tokens} at a time{dtype}{images}"
+        "{parameters} parameters{part}, {runtime}, {rows} {unit}{plural} of {tokens} at a time{dtype}{images}"
     )
 }
