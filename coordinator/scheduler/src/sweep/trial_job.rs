@@ -69,7 +69,6 @@ mod tests {
     use fleetune_estimate::internal::known_image_files;
     use fleetune_shared::ModelSpec;
     use fleetune_shared::internal::vision::{HasVision, ImageProcessor, Vision, VisionSpec};
-    use fleetune_shared::recipe::RecipeFile;
     use serde_json::json;
 
     use super::*;
@@ -92,7 +91,7 @@ mod tests {
         let sweep = SweepSpec {
             name: "s".into(),
             user: "ann".into(),
-            recipe: RecipeFile::read(text).unwrap(),
+            recipe: RecipeKeys::read(text).unwrap().to_released().unwrap(),
             inputs: vec![inputs("qwen3.5-4b", 8), inputs("qwen3-vl-8b", 16)],
             dtype_for: None,
         };

@@ -132,7 +132,7 @@ fn new_pairs_of_a_tower_leave_those_of_the_text_and_load_again() {
     for (key, value) in &all {
         match text.get(key) {
             Some(other) if key.contains("lora_A") => {
-                assert!(elements(value) == elements(other), "{key}")
+                assert!(elements(value) == elements(other), "{key}");
             }
             Some(_) => {}
             None => {
