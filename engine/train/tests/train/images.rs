@@ -54,7 +54,6 @@ fn follows(family: &str, curve: &str) {
         {
             let expected = reference[curve][name][index].as_f64().unwrap();
             let at = format!("{family}, {curve}, step {}", step.step);
-            eprintln!("{at}: {name} is off by {:.1e}", found / expected - 1.0);
             assert!((found / expected - 1.0).abs() < off, "{at}: {name} {found}, not {expected}");
         }
     }
