@@ -13,3 +13,4 @@ pub use crate::ops::pointwise::{pointwise, pointwise_backward};
 pub use crate::ops::pointwise_op::Pointwise;
 pub use crate::ops::two_way::TwoWayAttention;
 pub use crate::selftest::on_request::screen_all;
+pub use crate::tensor::loading::{load_tensor, load_transposed};

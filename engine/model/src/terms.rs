@@ -1,9 +1,9 @@
 //! An adapter in the form that decoding reads: everything that is the same in every pass is
 //! computed once.
 
+use fleetune_compute::internal::load_transposed;
 use fleetune_compute::ops::{Backend, LinearTerms};
 use fleetune_compute::quant::Weight;
-use fleetune_compute::tensor::slices::{tensor, view};
 use fleetune_compute::tensor::{DType, Tensor};
 
 use crate::Result;
@@ -149,10 +149,5 @@ fn transposed(matrix: &Tensor, scale: f32) -> Result<Tensor> {
     if !matrix.device().is_cpu() {
         return matrix.t()? * f64::from(scale);
     }
-    let ((rows, columns), elements) = (matrix.dims2()?, view(matrix)?);
-    let mut out = Vec::with_capacity(elements.len());
-    for column in 0..columns {
-        out.extend(elements.chunks_exact(columns).map(|row| row[column] * scale));
-    }
-    tensor(out, &[columns, rows])
+    load_transposed(matrix, scale)
 }

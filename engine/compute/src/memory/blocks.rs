@@ -228,6 +228,23 @@ pub(super) fn map(bytes: usize) -> Option<NonNull<u8>> {
     NonNull::new(block.cast())
 }
 
+/// Asks the system for all pages of a new block at once, which takes two thirds of the time of a fault for
+/// each. It has no effect on other allocations, on blocks of huge pages, or before Linux 5.14.
+#[cfg(target_os = "linux")]
+pub(crate) fn prefault<T>(block: &mut [T]) {
+    let (bytes, start) = (size_of_val(block), block.as_mut_ptr());
+    if start.addr().is_multiple_of(PAGE) && (PAGE..HUGE_PAGE).contains(&bytes) {
+        #[expect(unsafe_code, reason = "a system call without a safe form")]
+        // SAFETY: the pages are mapped, and the call leaves their content as it is.
+        unsafe {
+            libc::madvise(start.cast(), bytes, libc::MADV_POPULATE_WRITE);
+        }
+    }
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(crate) fn prefault<T>(_block: &mut [T]) {}
+
 pub(super) fn unmap(address: usize, bytes: usize) {
     #[expect(unsafe_code, reason = "a system call without a safe form")]
     // SAFETY: these pages were mapped by this module and are no longer in use.
@@ -239,6 +256,16 @@ pub(super) fn unmap(address: usize, bytes: usize) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn prefaulting_keeps_the_content() {
+        let mut bytes = vec![7u8; 5 * PAGE];
+        let start = bytes.as_ptr().align_offset(PAGE);
+        for range in [start..start + 3 * PAGE + 1, start + 1..start + 2 * PAGE, start..start] {
+            prefault(&mut bytes[range]);
+        }
+        assert_eq!(bytes, [7; 5 * PAGE]);
+    }
 
     /// A single test, because the kept blocks are global to the process.
     #[test]

@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use fleetune_basics::ByteSize;
 
+pub(crate) use self::blocks::prefault;
 pub use self::gpu::{Counter, set_counter};
 pub(crate) use self::huge::HugeBytes;
 use crate::{EngineError, Result};

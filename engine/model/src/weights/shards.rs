@@ -10,9 +10,10 @@ use std::io::{self, Read};
 use std::path::Path;
 use std::sync::Arc;
 
+use fleetune_compute::internal::load_tensor;
 use fleetune_compute::quant::{QuantizedMatrix, QuantizedStorage};
+use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices::first_non_finite;
-use fleetune_compute::tensor::{Device, Tensor};
 use fleetune_spec::internal::SAFETENSORS_HEADER_BYTES_MAX;
 use rayon::prelude::*;
 use safetensors::tensor::Dtype;
@@ -32,6 +33,9 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// Elements that one core reads and converts at a time.
 pub(crate) const PART: usize = 1 << 15;
+/// Fewest parts for which another thread is woken. The matrices of an adapter have fewer, so a server
+/// reads them on one core.
+const TASK_PARTS_MIN: usize = 16;
 
 /// Tensors of all shards.
 #[derive(Debug)]
@@ -201,13 +205,14 @@ impl Shards {
     /// Reads the tensor as f32; `name` must be one of `Self::shapes`.
     pub fn read(&self, name: &str) -> Result<Tensor> {
         let unread = self.unread(name)?;
-        let mut elements = vec![0.0; unread.count()];
-        let parts = elements.par_chunks_mut(PART).enumerate();
-        parts.try_for_each(|(part, out)| unread.dequantize_into(part * PART, out))?;
-        if let Some(at) = first_non_finite(&elements) {
-            return Err(self.non_finite(name, at, elements[at]));
-        }
-        Tensor::from_vec(elements, self.shape(name)?, &Device::Cpu)
+        load_tensor(self.shape(name)?, |elements| {
+            let parts = elements.par_chunks_mut(PART).enumerate().with_min_len(TASK_PARTS_MIN);
+            parts.try_for_each(|(part, out)| unread.dequantize_into(part * PART, out))?;
+            match first_non_finite(elements) {
+                Some(at) => Err(self.non_finite(name, at, elements[at])),
+                None => Ok(()),
+            }
+        })
     }
 }
 

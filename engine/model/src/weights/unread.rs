@@ -29,8 +29,14 @@ impl FileBytes {
     pub(crate) fn read(&self, from: usize, len: usize) -> Result<Vec<u8>> {
         check_range(self.len, from, len)?;
         let mut bytes = vec![0; len];
-        let read = self.file.read_exact_at(&mut bytes, self.offset + from as u64);
-        read.map(|()| bytes).map_err(|e| EngineError::io(&self.path, e))
+        self.read_into(from, &mut bytes).map(|()| bytes)
+    }
+
+    /// Fills `out` with the bytes from the `from`-th on.
+    fn read_into(&self, from: usize, out: &mut [u8]) -> Result<()> {
+        check_range(self.len, from, out.len())?;
+        let read = self.file.read_exact_at(out, self.offset + from as u64);
+        read.map_err(|e| EngineError::io(&self.path, e))
     }
 }
 
@@ -65,6 +71,9 @@ impl QuantizedStorage for Unread {
 
     fn dequantize_into(&self, from: usize, out: &mut [f32]) -> Result<()> {
         let size = self.kind.type_size();
+        if self.kind == GgmlDType::F32 && cfg!(target_endian = "little") {
+            return self.bytes.read_into(from * size, bytemuck::cast_slice_mut(out));
+        }
         dequantize_blocks(self.kind, &self.bytes.read(from * size, out.len() * size)?, out)
     }
 }
