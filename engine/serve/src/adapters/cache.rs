@@ -203,8 +203,8 @@ impl AdapterCache {
         // An earlier content of the folder is never asked for again.
         self.unload(&files.folder);
         let (folder, begun) = (files.folder.clone(), Instant::now());
-        let (adapter, bytes) = self.loader.run(move |loader| loader.read(&folder)).await?;
-        let reading = begun.elapsed();
+        let adapter = self.loader.run(move |loader| loader.read(&folder)).await?;
+        let (reading, bytes) = (begun.elapsed(), adapter.bytes);
         let reservation = self.reserve(bytes).await?;
         let (folder, begun) = (files.folder.clone(), Instant::now());
         let (adapter, codec) =

@@ -16,7 +16,7 @@ use fleetune_model::generate::TextCodec;
 use fleetune_model::{EngineError, Model, ModelFingerprint};
 use fleetune_spec::BasicError;
 
-use super::files::if_present;
+use super::files::{Stamp, if_present};
 use crate::error::ApiError;
 use crate::text::Codec;
 
@@ -34,6 +34,15 @@ pub(crate) struct Loader {
 /// Rows of an adapter's embedding, and the hashes of its [`FORMAT_FILES`].
 type CodecKey = (usize, Vec<Option<blake3::Hash>>);
 
+/// Adapter in host memory.
+pub(super) struct Unplaced {
+    adapter: Adapter,
+    /// Memory that it will hold when placed.
+    pub(super) bytes: u64,
+    /// Taken before the first file was read.
+    stamp: Stamp,
+}
+
 impl Loader {
     pub(crate) fn new(
         model: Arc<Model>,
@@ -44,8 +53,9 @@ impl Loader {
         Self { model, device, model_path, fingerprint: None, base_codec, codecs: HashMap::new() }
     }
 
-    /// Reads an adapter into host memory. Returns it with the bytes that it will hold when placed.
-    pub(super) fn read(&mut self, folder: &Path) -> Result<(Adapter, u64), ApiError> {
+    /// Reads an adapter into host memory.
+    pub(super) fn read(&mut self, folder: &Path) -> Result<Unplaced, ApiError> {
+        let stamp = Stamp::of(folder).map_err(refusal)?;
         let adapter = adapter::load(folder).map_err(refusal)?;
         if let Some(trained_on) = adapter.base()
             && !self.is_base(trained_on).map_err(ApiError::internal)?
@@ -55,13 +65,14 @@ impl Loader {
             ));
         }
         let bytes = ResidentAdapter::bytes_of(&self.model, &adapter);
-        Ok((adapter, bytes))
+        Ok(Unplaced { adapter, bytes, stamp })
     }
 
-    /// Puts an adapter on the device, and finds its codec.
+    /// Puts an adapter on the device, and finds its codec. Fails if a file has changed since the load
+    /// began, because the result could mix two adapters.
     pub(super) fn place(
         &mut self,
-        adapter: Adapter,
+        Unplaced { adapter, stamp, .. }: Unplaced,
         folder: &Path,
     ) -> Result<(ResidentAdapter, Arc<Codec>), ApiError> {
         let adapter = ResidentAdapter::with_any_head(&self.model, adapter);
@@ -71,6 +82,9 @@ impl Loader {
         }
         let adapter = adapter.map_err(refusal)?;
         let codec = self.codec(folder, adapter.vocab_size()).map_err(refusal)?;
+        if Stamp::of(folder).map_err(refusal)? != stamp {
+            return Err(ApiError::unavailable("its files changed while it was loaded; try again"));
+        }
         Ok((adapter, codec))
     }
 
