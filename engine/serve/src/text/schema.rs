@@ -18,7 +18,7 @@ use super::lark::Allowed;
 use crate::admission::schema_cost::{COMPILE_TIME_MAX, STACK_BYTES, too_slow};
 use crate::schema_options::schema_of;
 
-/// Most checks of a process that go on after their callers have given up.
+/// Checks that go on after their callers have given up, at which a process starts no more.
 const ABANDONED_MAX: usize = 2;
 
 /// Grammars of one schema and one model, by the place at which an answer starts.
@@ -29,7 +29,8 @@ impl SchemaGrammars {
     /// Checks a `response_format` without a model.
     ///
     /// # Errors
-    /// [`EngineError::input`] if it cannot be enforced, or takes too long to compile.
+    /// [`EngineError::input`] if it cannot be enforced, or takes too long to compile;
+    /// [`EngineError::machine`] while two checks that took too long still run.
     pub fn check(format: &Map<String, Value>) -> Result<()> {
         static ABANDONED: Mutex<Vec<JoinHandle<()>>> = Mutex::new(Vec::new());
         let format = format.clone();
@@ -63,13 +64,20 @@ impl SchemaGrammars {
     }
 }
 
-/// Runs a check on a thread of its own, which joins the `abandoned` ones after `limit`. If there are
-/// [`ABANDONED_MAX`] of those, the refusal waits for the thread's end, so that threads cannot pile up.
+/// Runs a check on a thread of its own, which joins the `abandoned` ones after `limit`. None starts while
+/// [`ABANDONED_MAX`] of those run, so that threads cannot pile up.
 fn within(
     limit: Duration,
     abandoned: &Mutex<Vec<JoinHandle<()>>>,
     check: impl FnOnce() -> Result<()> + Send + 'static,
 ) -> Result<()> {
+    abandoned.lock().retain(|it| !it.is_finished());
+    if abandoned.lock().len() >= ABANDONED_MAX {
+        return Err(EngineError::machine(
+            "`response_format` cannot be checked while earlier schemas that took too long are still \
+             compiling; try again later",
+        ));
+    }
     let (done, result) = channel();
     let thread = std::thread::Builder::new().name("grammar".into()).stack_size(STACK_BYTES);
     let started = thread.spawn(move || drop(done.send(check())));
@@ -81,14 +89,7 @@ fn within(
             Err(EngineError::internal("the compiler of grammars failed"))
         }
         Err(RecvTimeoutError::Timeout) => {
-            let mut abandoned = abandoned.lock();
-            abandoned.retain(|it| !it.is_finished());
-            if abandoned.len() < ABANDONED_MAX {
-                abandoned.push(thread);
-            } else {
-                drop(abandoned);
-                _ = thread.join();
-            }
+            abandoned.lock().push(thread);
             Err(refused(too_slow(limit)))
         }
     }
@@ -132,14 +133,12 @@ mod tests {
             let error = within(Duration::ZERO, &abandoned, endless).unwrap_err();
             assert!(error.to_string().contains("compiling it takes more than 0 s"), "{error}");
         }
+        let error = within(COMPILE_TIME_MAX, &abandoned, || Ok(())).unwrap_err();
+        assert!(error.to_string().contains("still compiling"), "{error}");
+        drop(releases.pop());
+        while !abandoned.lock().iter().any(JoinHandle::is_finished) {
+            std::thread::yield_now();
+        }
         within(COMPILE_TIME_MAX, &abandoned, || Ok(())).unwrap();
-        // A further one has ended when its caller returns.
-        let (end, ended) = channel();
-        let slow = move || {
-            std::thread::sleep(Duration::from_millis(20));
-            end.send(()).map_err(refused)
-        };
-        _ = within(Duration::ZERO, &abandoned, slow);
-        assert_eq!((ended.try_recv(), abandoned.lock().len()), (Ok(()), ABANDONED_MAX));
     }
 }
