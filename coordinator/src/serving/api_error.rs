@@ -4,7 +4,7 @@ use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use fleetune_scheduler::serving::NameError;
-use fleetune_shared::internal::Unresolved;
+use fleetune_shared::internal::{Unresolved, quoted};
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
@@ -42,6 +42,13 @@ impl ApiError {
              server with `fleetune agent drain` (`fleetune agents` lists the versions)"
         );
         Self::new(StatusCode::UNPROCESSABLE_ENTITY, "outdated_agent", why)
+    }
+
+    /// Returns the error of a name that stands for no model. It repeats nothing but the client's own text,
+    /// so a private job still looks like a missing one.
+    pub(super) fn model_not_found(name: &str, why: NameError) -> Self {
+        let error = Self::from(why);
+        Self { message: format!("{}: {}", quoted(name), error.message), ..error }
     }
 
     /// Names the field of the request that is at fault.
@@ -113,4 +120,16 @@ pub(super) fn with_retry_after(mut response: Response) -> Response {
     };
     response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static(seconds));
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_model_is_named_briefly_and_on_one_line() {
+        let message = |name: &str| ApiError::model_not_found(name, NameError::Unknown).message;
+        assert_eq!(message("gpt\n\u{1b}4"), format!("`gpt  4`: {}", NameError::Unknown));
+        assert!(message(&"é".repeat(5000)).starts_with(&format!("`{}…`: ", "é".repeat(80))));
+    }
 }

@@ -114,8 +114,9 @@ async fn model(
 ) -> Result<Json<Value>, ApiError> {
     let Path(id) = id.map_err(|_| NameError::Unknown)?;
     api.coordinator.state(|state| {
-        let target = serving::resolve(state, &caller, &id)?;
-        Ok(Json(card(&id, state.job(target.job).ok_or(NameError::Unknown)?)))
+        let target = serving::resolve(state, &caller, &id);
+        let job = target.and_then(|target| state.job(target.job).ok_or(NameError::Unknown));
+        Ok(Json(card(&id, job.map_err(|why| ApiError::model_not_found(&id, why))?)))
     })
 }
 
@@ -143,7 +144,8 @@ pub(super) async fn complete(
     let name = addressed.map_or_else(|| model_of(&body), Ok)?;
     let resolve = || {
         coordinator.state(|state| -> Result<Target, ApiError> {
-            let target = serving::resolve(state, &caller, &name)?;
+            let target = serving::resolve(state, &caller, &name)
+                .map_err(|why| ApiError::model_not_found(&name, why))?;
             // The gate then ends the answer with the permission to read this job.
             caller.require_read(state, target.job, "use it")?;
             Ok(target)

@@ -9,10 +9,8 @@ use axum::response::{IntoResponse, Response};
 use fleetune_model::EngineError;
 use fleetune_spec::BasicError;
 use fleetune_spec::internal::Unresolved;
+pub(crate) use fleetune_spec::internal::quoted;
 use serde_json::{Value, json};
-
-/// Characters of a client's text that a message repeats.
-const QUOTED_CHARS_MAX: usize = 80;
 
 /// Error that a client receives.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -165,14 +163,6 @@ fn without_base64(message: &str) -> String {
     let mut kept = parts.next().unwrap_or_default().to_owned();
     parts.for_each(|part| kept.extend([MARK, part.trim_start_matches(is_digit)]));
     kept
-}
-
-/// Formats a client's text for a message: in backticks, on one line, and shortened.
-pub(crate) fn quoted(text: &str) -> String {
-    let printable = |letter: char| if letter.is_control() { ' ' } else { letter };
-    let start: String = text.chars().take(QUOTED_CHARS_MAX).map(printable).collect();
-    let cut = if text.chars().nth(QUOTED_CHARS_MAX).is_some() { "…" } else { "" };
-    format!("`{start}{cut}`")
 }
 
 /// Runs work that computes or reads files on a thread that may block.

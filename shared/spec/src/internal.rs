@@ -1,6 +1,6 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
-pub use crate::abridge::abridged;
+pub use crate::abridge::{abridged, quoted};
 pub use crate::job_kind::{HasKind, JobKind};
 pub use crate::labels::{Classes, Label, LabelSet, Naming, SetFilter};
 pub use crate::limits::*;

@@ -493,7 +493,12 @@ fn no_user_reaches_the_adapter_of_another() {
         String::from_utf8_lossy(&log).contains("the id `lost` of no call")
     });
     for (private, missing) in [("job:1", "job:99"), ("base:1", "base:99"), ("job:3", "job:99")] {
-        assert_eq!(bob.chat(private), bob.chat(missing));
+        let [hidden, absent] = [private, missing].map(|name| {
+            let (status, reply) = bob.chat(name);
+            assert!(reply.to_string().contains(&format!("`{name}`: ")), "{reply}");
+            (status, reply.to_string().replace(&format!("`{name}`"), ""))
+        });
+        assert_eq!(hidden, absent);
         assert_eq!(error(&bob.get(&format!("/models/{private}"))), (404, "model_not_found"));
     }
     assert_eq!(bob.get("/models").1["data"].as_array().unwrap().len(), 1);
