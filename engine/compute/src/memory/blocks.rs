@@ -229,7 +229,7 @@ pub(super) fn map(bytes: usize) -> Option<NonNull<u8>> {
 }
 
 /// Asks the system for all pages of a new block at once, which takes two thirds of the time of a fault for
-/// each. It has no effect on other allocations, on blocks of huge pages, or before Linux 5.14.
+/// each. It skips memory that starts within a page or has huge pages, and needs Linux 5.14.
 #[cfg(target_os = "linux")]
 pub(crate) fn prefault<T>(block: &mut [T]) {
     let (bytes, start) = (size_of_val(block), block.as_mut_ptr());
