@@ -2,7 +2,7 @@
 
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fleetune_data::{Markup, ReplyStart};
 use fleetune_model::decode::Constraint;
@@ -18,8 +18,10 @@ use super::lark::Allowed;
 use crate::admission::schema_cost::{COMPILE_TIME_MAX, STACK_BYTES, too_slow};
 use crate::schema_options::schema_of;
 
-/// Checks that go on after their callers have given up, at which a process starts no more.
+/// Number of checks that go on after their callers have given up, from which a new one must wait.
 const ABANDONED_MAX: usize = 2;
+/// Time between two tests of whether an abandoned check has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Grammars of one schema and one model, by the place at which an answer starts.
 #[derive(Default)]
@@ -30,7 +32,7 @@ impl SchemaGrammars {
     ///
     /// # Errors
     /// [`EngineError::input`] if it cannot be enforced, or takes too long to compile;
-    /// [`EngineError::machine`] while two checks that took too long still run.
+    /// [`EngineError::machine`] if earlier checks that took too long do not end in that time either.
     pub fn check(format: &Map<String, Value>) -> Result<()> {
         static ABANDONED: Mutex<Vec<JoinHandle<()>>> = Mutex::new(Vec::new());
         let format = format.clone();
@@ -64,20 +66,30 @@ impl SchemaGrammars {
     }
 }
 
-/// Runs a check on a thread of its own, which joins the `abandoned` ones after `limit`. None starts while
-/// [`ABANDONED_MAX`] of those run, so that threads cannot pile up.
+/// Waits up to `limit` until fewer than [`ABANDONED_MAX`] abandoned checks run.
+fn wait_for_room(limit: Duration, abandoned: &Mutex<Vec<JoinHandle<()>>>) -> Result<()> {
+    let begun = Instant::now();
+    while abandoned.lock().iter().filter(|it| !it.is_finished()).count() >= ABANDONED_MAX {
+        if begun.elapsed() >= limit {
+            return Err(EngineError::machine(
+                "`response_format` cannot be checked while earlier schemas that took too long are \
+                 still compiling; try again later",
+            ));
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    abandoned.lock().retain(|it| !it.is_finished());
+    Ok(())
+}
+
+/// Runs a check on a thread of its own, which joins the `abandoned` ones after `limit`. It first waits
+/// up to `limit` for room among those, so that threads cannot pile up.
 fn within(
     limit: Duration,
     abandoned: &Mutex<Vec<JoinHandle<()>>>,
     check: impl FnOnce() -> Result<()> + Send + 'static,
 ) -> Result<()> {
-    abandoned.lock().retain(|it| !it.is_finished());
-    if abandoned.lock().len() >= ABANDONED_MAX {
-        return Err(EngineError::machine(
-            "`response_format` cannot be checked while earlier schemas that took too long are still \
-             compiling; try again later",
-        ));
-    }
+    wait_for_room(limit, abandoned)?;
     let (done, result) = channel();
     let thread = std::thread::Builder::new().name("grammar".into()).stack_size(STACK_BYTES);
     let started = thread.spawn(move || drop(done.send(check())));
@@ -133,12 +145,11 @@ mod tests {
             let error = within(Duration::ZERO, &abandoned, endless).unwrap_err();
             assert!(error.to_string().contains("compiling it takes more than 0 s"), "{error}");
         }
-        let error = within(COMPILE_TIME_MAX, &abandoned, || Ok(())).unwrap_err();
+        let error = within(POLL_INTERVAL, &abandoned, || Ok(())).unwrap_err();
         assert!(error.to_string().contains("still compiling"), "{error}");
+        // A quick check waits until one of them has ended.
         drop(releases.pop());
-        while !abandoned.lock().iter().any(JoinHandle::is_finished) {
-            std::thread::yield_now();
-        }
         within(COMPILE_TIME_MAX, &abandoned, || Ok(())).unwrap();
+        assert_eq!(abandoned.lock().len(), ABANDONED_MAX - 1);
     }
 }
