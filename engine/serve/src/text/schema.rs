@@ -67,7 +67,7 @@ impl SchemaGrammars {
 }
 
 /// Waits up to `limit` until fewer than [`ABANDONED_MAX`] abandoned checks run.
-fn wait_for_room(limit: Duration, abandoned: &Mutex<Vec<JoinHandle<()>>>) -> Result<()> {
+fn wait_for_slot(limit: Duration, abandoned: &Mutex<Vec<JoinHandle<()>>>) -> Result<()> {
     let begun = Instant::now();
     while abandoned.lock().iter().filter(|it| !it.is_finished()).count() >= ABANDONED_MAX {
         if begun.elapsed() >= limit {
@@ -83,13 +83,13 @@ fn wait_for_room(limit: Duration, abandoned: &Mutex<Vec<JoinHandle<()>>>) -> Res
 }
 
 /// Runs a check on a thread of its own, which joins the `abandoned` ones after `limit`. It first waits
-/// up to `limit` for room among those, so that threads cannot pile up.
+/// up to `limit` for a slot among those, so that threads cannot pile up.
 fn within(
     limit: Duration,
     abandoned: &Mutex<Vec<JoinHandle<()>>>,
     check: impl FnOnce() -> Result<()> + Send + 'static,
 ) -> Result<()> {
-    wait_for_room(limit, abandoned)?;
+    wait_for_slot(limit, abandoned)?;
     let (done, result) = channel();
     let thread = std::thread::Builder::new().name("grammar".into()).stack_size(STACK_BYTES);
     let started = thread.spawn(move || drop(done.send(check())));
