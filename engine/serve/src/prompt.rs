@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 use crate::admission::Lease;
 use crate::chat_prompt::chat_prompt;
 use crate::error::ApiError;
-use crate::images::check_images;
+use crate::images::{LoggedLosses, check_images};
 use crate::request::{ApiRequest, Completion, Input, Prompt};
 use crate::text::{Allowed, Codec, Grammar};
 
@@ -30,6 +30,7 @@ pub(crate) struct Target<'a> {
     pub(crate) cache_salt: u64,
     /// Memory of the request, whose caller also pays for checking its images.
     pub(crate) memory: &'a Lease,
+    pub(crate) image_losses: &'a LoggedLosses,
 }
 
 /// Prompt as tokens.
@@ -131,7 +132,7 @@ pub(crate) fn plan(mut request: ApiRequest, target: &Target<'_>) -> Result<Plann
             prompt.text = None;
         }
         check_length(prompt.tokens.ids().len(), request.max_tokens, target.limits, field)?;
-        check_images(&prompt.tokens, target.memory, field)?;
+        check_images(&prompt.tokens, target.memory, field, target.image_losses)?;
     }
     check_biases(&request.sampling, target)?;
     let schema = request.schema.filter(|_| !plan.must_call);

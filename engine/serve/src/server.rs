@@ -23,7 +23,7 @@ use crate::answer::{Answer, Frame, ask_tokenizer, respond, respond_with, unix_se
 use crate::decoding::{Decoding, Submission};
 use crate::error::{ApiError, quoted};
 use crate::faults::Faults;
-use crate::images::tower_bytes;
+use crate::images::{LoggedLosses, tower_bytes};
 use crate::logged_names::LoggedNames;
 use crate::metrics::{AdapterLabel, Metrics};
 use crate::prompt::{GrammarSource, Plan, Planned, Target, plan};
@@ -77,6 +77,7 @@ struct Parts {
     hasher: RandomState,
     ignored_fields: LoggedNames,
     unknown_call_ids: LoggedNames,
+    image_losses: LoggedLosses,
 }
 
 /// Valid request with its places in the queue. It waits for its adapter as text, which is small.
@@ -159,6 +160,7 @@ impl Server {
             hasher: RandomState::new(),
             ignored_fields: LoggedNames::default(),
             unknown_call_ids: LoggedNames::default(),
+            image_losses: LoggedLosses::default(),
         })))
     }
 
@@ -401,6 +403,7 @@ impl Parts {
             adapter: adapter.as_ref().map(|resident| &resident.adapter),
             cache_salt: owner.caller,
             memory: &ticket.memory,
+            image_losses: &self.image_losses,
         };
         check_head(&target, &model, format.scoring.is_some())?;
         let Planned { plan, sequences: mut requests, grammar } = plan(request, &target)?;

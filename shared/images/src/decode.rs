@@ -20,6 +20,7 @@ pub(crate) struct Header {
     pub(crate) format: ImageFormat,
     /// Size after EXIF's orientation.
     pub(crate) size: Size,
+    orientation: Orientation,
     /// Memory that decoding takes at most: the pixels as the file has them, and a converted copy.
     pub(crate) decoding_bytes: u64,
 }
@@ -57,13 +58,14 @@ impl Header {
         let (width, height) =
             if swaps_sides(orientation) { (height, width) } else { (width, height) };
         let size = Size { width: width as usize, height: height as usize };
-        Ok(Self { format, size, decoding_bytes: 2 * stored + 4 * pixels })
+        Ok(Self { format, size, orientation, decoding_bytes: 2 * stored + 4 * pixels })
     }
 
     /// Decodes the file that has this header: upright, and over white where it is transparent. Of
     /// several frames or pages it takes the first.
     pub(crate) fn decode(self, bytes: &[u8]) -> Result<Pixels, String> {
-        let image = self.upright(bytes)?;
+        let mut image = self.stored_pixels(bytes)?;
+        image.apply_orientation(self.orientation);
         let bytes = if image.color().has_alpha() {
             image.into_rgba8().into_raw().as_chunks().0.iter().flat_map(over_white).collect()
         } else {
@@ -74,21 +76,15 @@ impl Header {
 
     /// Decodes the file that has this header, and returns what [`Self::decode`] loses of it.
     pub(crate) fn losses(self, bytes: &[u8]) -> Result<Vec<Loss>, String> {
-        let mut losses = loss::of_pixels(self.upright(bytes)?);
+        let mut losses = loss::of_pixels(self.stored_pixels(bytes)?);
         if guarded(self.format, || loss::has_pages(self.format, bytes))? {
             losses.push(Loss::Pages);
         }
         Ok(losses)
     }
 
-    fn upright(self, bytes: &[u8]) -> Result<DynamicImage, String> {
-        guarded(self.format, || {
-            let mut decoder = decoder(bytes, self.format)?;
-            let orientation = decoder.orientation()?;
-            let mut image = DynamicImage::from_decoder(decoder)?;
-            image.apply_orientation(orientation);
-            Ok(image)
-        })
+    fn stored_pixels(self, bytes: &[u8]) -> Result<DynamicImage, String> {
+        guarded(self.format, || DynamicImage::from_decoder(decoder(bytes, self.format)?))
     }
 }
 

@@ -133,19 +133,12 @@ impl Image {
         }
     }
 
-    /// Decodes the whole image, which finds damage after the header.
+    /// Decodes the whole image, which finds damage after the header. Returns what a model does not see
+    /// of it.
     ///
     /// # Errors
     /// As [`Self::bytes`]; also if the file is cut short or damaged.
-    pub fn check(&self) -> Result<(), String> {
-        self.with_pixels(0, drop)
-    }
-
-    /// Checks the image like [`Self::check`], and returns what a model does not see of it.
-    ///
-    /// # Errors
-    /// As [`Self::check`].
-    pub fn losses(&self) -> Result<Vec<Loss>, String> {
+    pub fn check(&self) -> Result<Vec<Loss>, String> {
         let _permit = Permit::acquire(self.0.header.decoding_bytes);
         self.0.header.losses(&self.bytes()?)
     }

@@ -1,5 +1,6 @@
 //! Content of an image file that does not reach a model, or reaches it otherwise in other programs.
 
+use std::fmt;
 use std::io::Cursor;
 
 use image::codecs::png::PngDecoder;
@@ -44,6 +45,13 @@ impl Loss {
                 "save it on the background that you want",
             ),
         }
+    }
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (effect, remedy) = self.effect_and_remedy();
+        write!(f, "{effect}; {remedy}")
     }
 }
 

@@ -49,7 +49,7 @@ fn files_decode_upright_and_over_white_as_in_pillow() {
 
 #[test]
 fn only_files_that_lose_content_report_a_loss() {
-    let losses = |name: &str| Image::of_bytes(file(name)).unwrap().losses().unwrap();
+    let losses = |name: &str| Image::of_bytes(file(name)).unwrap().check().unwrap();
     for name in ["rgb.png", "grey.png", "420.jpg", "lossy.webp", "plain.bmp", "lzw.tiff"] {
         assert!(losses(name).is_empty(), "{name}");
     }
@@ -215,7 +215,7 @@ proptest! {
         if let Some(image) = image.ok().filter(|image| image.size().area() < 1 << 18)
             && let Ok(bytes) = image.with_pixels(0, |pixels| pixels.bytes.len())
         {
-            prop_assert!(image.losses().is_ok());
+            prop_assert!(image.check().is_ok());
             prop_assert_eq!(bytes, 3 * image.size().area());
         }
     }

@@ -76,8 +76,9 @@ impl Generate {
             return self.answer_rows(context);
         }
         self.rows.refuse_for_one_prompt()?;
-        let images = self.images.iter().map(|path| read_image(path)).collect::<Result<_, _>>()?;
         let output = &context.output;
+        let images = self.images.iter().map(|path| read_image(path, output));
+        let images = images.collect::<Result<_, _>>()?;
         let base = BaseModel::of(context, self.model.as_deref(), self.adapter.as_deref())?;
         let adapter = base.adapter.map(|name| adapter_path(context, &name)).transpose()?;
         let device = self.device.unwrap_or(DeviceArg::Cpu).resolve(output);

@@ -3,11 +3,18 @@
 use std::path::Path;
 
 use fleetune_images::internal::{Image, known};
+use fleetune_shared::Notice;
 
 use crate::Failure;
+use crate::output::Output;
 
-/// Reads and decodes an image, so that a damaged one is refused by its name.
-pub(super) fn read_image(path: &Path) -> Result<Image, Failure> {
-    let image = known::add_file(path).and_then(|image| image.check().map(|()| image));
-    image.map_err(|why| Failure::new("input", format!("{}: {why}", path.display())))
+/// Reads and decodes an image, so that a damaged one is refused by its name. Warns of what the model
+/// does not see of it.
+pub(super) fn read_image(path: &Path, output: &Output) -> Result<Image, Failure> {
+    let refused = |why: String| Failure::new("input", format!("{}: {why}", path.display()));
+    let image = known::add_file(path).map_err(refused)?;
+    for loss in image.check().map_err(refused)? {
+        output.notice(&Notice::warning(format!("{}: {loss}", path.display())));
+    }
+    Ok(image)
 }

@@ -47,7 +47,7 @@ impl ImageCheck {
         let Self { images, mut problems, .. } = self;
         let phase = Phase::begin("checking images", images.len());
         let check = |(name, image): &(String, Image)| {
-            let verdict = image.losses();
+            let verdict = image.check();
             phase.advance();
             verdict.map_err(|why| format!("{name}: {why}"))
         };

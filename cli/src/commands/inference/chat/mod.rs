@@ -18,7 +18,7 @@ use crate::Failure;
 use crate::commands::options::device::DeviceArg;
 use crate::commands::options::prompt::PromptArgs;
 use crate::context::Context;
-use crate::output::Colour;
+use crate::output::{Colour, Output};
 use crate::recipe::BaseModel;
 use speaker::{BASE, Base, Speaker, Turn, in_fleet};
 
@@ -115,8 +115,8 @@ impl ChatSession {
 }
 
 /// Returns an image file as a part of a message.
-fn image_part(path: &Path) -> Result<Value, Failure> {
-    let url = read_image(path)?.to_data_url().map_err(|why| Failure::new("input", why))?;
+fn image_part(path: &Path, output: &Output) -> Result<Value, Failure> {
+    let url = read_image(path, output)?.to_data_url().map_err(|why| Failure::new("input", why))?;
     Ok(json!({"type": "image_url", "image_url": {"url": url}}))
 }
 
@@ -163,7 +163,7 @@ impl Chat {
             [] => vec![self.adapter.iter().map(|name| name.display().to_string()).collect()],
             several => several.to_vec(),
         };
-        let images = self.images.iter().map(|path| image_part(path));
+        let images = self.images.iter().map(|path| image_part(path, output));
         let mut images = images.collect::<Result<Vec<_>, _>>()?;
         let base = self.base(context, &mut adapters)?;
         let mut format = self.format.prompting();
@@ -202,7 +202,7 @@ impl Chat {
                     Err(failure) if has_lasting_fault() => return Err(failure),
                     Err(failure) => drop(output.fail(&failure)),
                 },
-                "/image" => match image_part(Path::new(rest.trim())) {
+                "/image" => match image_part(Path::new(rest.trim()), output) {
                     Ok(part) => images.push(part),
                     Err(failure) if is_terminal => drop(output.fail(&failure)),
                     // A script would go on to ask about an image that the model does not see.
