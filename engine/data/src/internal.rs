@@ -18,7 +18,7 @@ pub use crate::encoding::empty_prompts::EmptyPrompts;
 pub use crate::encoding::expected::expected_column;
 pub use crate::encoding::prompt_id::PromptId;
 pub use crate::encoding::text::TextEncoder;
-pub use crate::rows::image_columns::{ImageColumns, is_image_file};
+pub use crate::rows::image_columns::ImageColumns;
 pub use crate::rows::options::{FileOptions, unquoted_evidence};
 pub use crate::rows::spellings::Spellings;
 pub use crate::sets::dataset::{batch_of, is_regrouped, prompt_ids, taught_classes};

@@ -8,6 +8,7 @@ use fleetune_spec::internal::{IMAGE_BYTES_MAX, IMAGE_PIXELS_MAX};
 use image::metadata::Orientation;
 use image::{DynamicImage, ImageDecoder, ImageError, ImageFormat, ImageReader, Limits};
 
+use crate::formats::{format_names, is_read};
 use crate::loss::{self, Loss};
 use crate::pixels::Pixels;
 
@@ -89,17 +90,13 @@ impl Header {
 }
 
 fn format_of(bytes: &[u8]) -> Result<ImageFormat, String> {
-    use ImageFormat::{Bmp, Gif, Jpeg, Png, Tiff, WebP};
     match image::guess_format(bytes) {
-        Ok(format @ (Png | Jpeg | WebP | Gif | Bmp | Tiff)) => Ok(format),
+        Ok(format) if is_read(format) => Ok(format),
         _ if bytes.is_empty() => Err("the image is an empty file".into()),
         _ if bytes.starts_with(b"version https://git-lfs") => {
             Err("the image is a pointer of Git LFS; run `git lfs pull`".into())
         }
-        _ => {
-            Err("the image is no PNG, JPEG, WebP, GIF, BMP or TIFF; convert it to one of them"
-                .into())
-        }
+        _ => Err(format!("the image is no {}; convert it to one of them", format_names())),
     }
 }
 

@@ -3,6 +3,7 @@
 
 pub use crate::budget::DECODING_BYTES_MAX;
 pub use crate::encode::png;
+pub use crate::formats::{format_names, is_image_file};
 pub use crate::image::Image;
 pub use crate::loss::Loss;
 pub use crate::model_image::ModelImage;

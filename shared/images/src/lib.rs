@@ -10,6 +10,7 @@ mod budget;
 mod cell;
 mod decode;
 mod encode;
+mod formats;
 mod image;
 #[doc(hidden)]
 pub mod internal;

@@ -112,7 +112,7 @@ fn a_cut_file_is_refused_in_every_format() {
         assert!(check(&whole[..whole.len() * 2 / 3]).is_err(), "{name}");
     }
     assert!(check(&file("two-frames.gif")[..1200]).is_err());
-    assert!(check(b"<svg/>").unwrap_err().contains("is no PNG"));
+    assert!(check(b"<svg/>").unwrap_err().contains("no PNG, JPEG, WebP, GIF, BMP or TIFF;"));
 }
 
 #[test]

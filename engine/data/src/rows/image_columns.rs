@@ -1,7 +1,7 @@
 //! The cells of a row that are images. The reader of files and the parser of rows both ask here, so
 //! no image is opened for a column that the recipe reads as text or leaves out.
 
-use fleetune_images::internal::Image;
+use fleetune_images::internal::{Image, is_image_file};
 use fleetune_spec::internal::RecipeKeys;
 use fleetune_spec::recipe::RowLayout;
 use serde_json::{Map, Value};
@@ -31,9 +31,6 @@ pub(super) const USUAL: [&str; 10] = [
 pub(super) const FILE_NAMES: [&str; 2] = ["file_name", "file_names"];
 /// Keys of a part of a message that can have its image.
 const SOURCES: [&str; 4] = ["image", "image_url", "url", "path"];
-/// Endings of images. Those of formats that are not read make such a file an error and not a gap.
-const ENDINGS: [&str; 11] =
-    ["png", "jpg", "jpeg", "jfif", "webp", "gif", "bmp", "tif", "tiff", "heic", "avif"];
 
 /// Key of a content reference.
 pub(super) const HASH: &str = "blake3";
@@ -282,13 +279,6 @@ pub(crate) fn source_of(part: &Value) -> Option<&Value> {
         None => &SOURCES[..2],
     };
     keys.iter().map(|key| &part[*key]).find(|cell| !is_blank(cell))
-}
-
-/// Returns whether a file has the name of an image.
-#[must_use]
-pub fn is_image_file(name: &str) -> bool {
-    let ending = name.rsplit_once('.').map_or("", |(_, ending)| ending);
-    ENDINGS.iter().any(|known| ending.eq_ignore_ascii_case(known))
 }
 
 fn is_empty(cell: &Value) -> bool {

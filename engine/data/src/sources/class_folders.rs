@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
+use fleetune_images::internal::{format_names, is_image_file};
 use fleetune_spec::internal::IMAGE_FOLDER_PREFIX;
 use serde_json::json;
 
@@ -13,7 +14,7 @@ use super::formats::is_data_file;
 use super::splits::{is_split_name, is_visible};
 use crate::BasicError;
 use crate::rows::PLACE_KEY;
-use crate::rows::image_columns::{FOLDER, is_image_file};
+use crate::rows::image_columns::FOLDER;
 
 const TABLE: &str = "images.jsonl";
 /// Beginnings of the names of files that nobody expects to be rows, in lower case.
@@ -95,7 +96,8 @@ fn skipped_warning<'a>(names: impl Iterator<Item = &'a str>) -> Option<String> {
     let files = if count == 1 { "file is" } else { "files are" };
     Some(format!(
         "{count} {files} left out because of the extension ({endings}; first: {first}); convert \
-         images to PNG, JPEG, WebP, GIF, BMP or TIFF, and move other files away"
+         images to {}, and move other files away",
+        format_names()
     ))
 }
 

@@ -23,6 +23,8 @@ mod subset;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use fleetune_images::internal::is_image_file;
+
 use class_folders::{ClassFolders, folder_of, has_only_images};
 pub use class_names::{ClassNames, class_names};
 pub use folder::{DataFolder, LocalFolder};
@@ -35,7 +37,6 @@ use splits::Splits;
 pub use subset::Subset;
 
 use crate::rows::RowFiles;
-use crate::rows::image_columns::is_image_file;
 use crate::{BasicError, Result};
 
 /// Rows of a data set that are asked for.

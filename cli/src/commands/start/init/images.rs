@@ -7,8 +7,8 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_data::internal::{ImageColumns, is_image_file};
-use fleetune_images::internal::Image;
+use fleetune_data::internal::ImageColumns;
+use fleetune_images::internal::{Image, is_image_file};
 use fleetune_shared::Notice;
 use fleetune_shared::internal::vision::{HasVision, ImageOptions, Size, Vision};
 use fleetune_shared::recipe::RowLayout;
