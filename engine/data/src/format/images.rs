@@ -9,7 +9,8 @@ use super::{Sample, chats};
 use crate::chat::conversation::{Message, Role};
 use crate::chat::question::Question;
 use crate::column_names::{EXCHANGES, QUESTIONS, Trait, written_name};
-use crate::rows::image_columns::{ImageColumns, image_of, items};
+use crate::rows::image_columns::{FILE_NAMES, ImageColumns, image_of, items};
+use crate::values::abbreviate;
 
 type Row = Map<String, Value>;
 
@@ -129,14 +130,55 @@ pub(super) fn missing_image(
     if columns.has_text(row) || QUESTIONS.into_iter().chain([EXCHANGES]).any(is_asking) {
         return None;
     }
-    let place = match columns.left_empty(row) {
-        Some(name) => format!(" in column `{name}`"),
-        None if follows_images => String::new(),
-        None => return None,
-    };
-    Some(format!(
-        "the row has no image{place} and no prompt; give it an image, or leave the row out"
-    ))
+    let empty = columns.left_empty(row).map(String::as_str);
+    if empty.is_none() && !follows_images {
+        return None;
+    }
+    if empty.is_none()
+        && let Some(name) = FILE_NAMES.iter().find_map(|name| written_name(row, name))
+    {
+        return Some(format!(
+            "column `{name}` is {}, expected a path with the extension of an image",
+            abbreviate(&row[name])
+        ));
+    }
+    Some(no_image(empty, " and no prompt"))
+}
+
+/// Returns the fault of a row that needs an image. `column` is its empty one, and `why` continues the
+/// sentence with the reason for that need.
+pub(super) fn no_image(column: Option<&str>, why: &str) -> String {
+    let place = column.map(|name| format!(" in column `{name}`")).unwrap_or_default();
+    format!("the row has no image{place}{why}; give it an image, or leave the row out")
+}
+
+/// Finds a file whose column of images is empty in only some rows.
+#[derive(Clone, Debug, Default)]
+pub(super) struct EmptyImageCells {
+    has_images: bool,
+    /// Column that a row has left empty, until a warning names it.
+    column: Option<String>,
+}
+
+impl EmptyImageCells {
+    /// Takes the next row, and returns a warning if rows of both kinds have occurred. An empty list
+    /// is the usual mark of a row that is meant as text.
+    pub(super) fn see(
+        &mut self,
+        row: &Row,
+        images: &RowImages,
+        columns: &ImageColumns,
+    ) -> Option<Notice> {
+        self.has_images |= images.has_any;
+        if !images.has_any && self.column.is_none() {
+            self.column = columns.left_empty(row).filter(|name| !row[*name].is_array()).cloned();
+        }
+        let name = self.column.take_if(|_| self.has_images)?;
+        Some(Notice::warning(format!(
+            "column `{name}` is empty in some rows, so the model sees only their text; if they \
+             need an image, give them one"
+        )))
+    }
 }
 
 /// Makes the `completion` or else the `label` of a row with such a question its answer.

@@ -126,6 +126,7 @@ pub(super) struct Parser {
     empty_prompts: u64,
     /// Whether a row of this file has had images and no prompt.
     has_unasked_images: bool,
+    empty_image_cells: images::EmptyImageCells,
 }
 
 /// A row whose columns have the standard names.
@@ -192,6 +193,7 @@ impl Parser {
             has_list_answers: false,
             empty_prompts: 0,
             has_unasked_images: false,
+            empty_image_cells: images::EmptyImageCells::default(),
         })
     }
 
@@ -206,6 +208,7 @@ impl Parser {
         self.settings = DataSettings::clone(&self.given);
         self.format = self.settings.format;
         self.has_unasked_images = false;
+        self.empty_image_cells = images::EmptyImageCells::default();
     }
 
     /// Returns how the rows so far have asked.
@@ -351,6 +354,8 @@ impl Parser {
         filled.generated = generated.filter(|_| !has_other_answer);
         if self.rules == RowRules::Current {
             filled.images = RowImages::of(row, &self.image_columns)?;
+            let of_cells = self.empty_image_cells.see(row, &filled.images, &self.image_columns);
+            self.warnings.extend(of_cells);
             if !filled.images.has_any {
                 self.warnings.extend(images::unshown_warning(row, &self.image_columns));
             }

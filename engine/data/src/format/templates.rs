@@ -5,6 +5,7 @@ use serde_json::{Map, Value};
 
 use super::columns::{Columns, names};
 use super::cut::Cut;
+use super::images::no_image;
 use crate::chat::template::{RowFault, RowTemplate, RowText};
 use crate::column_names::written_name;
 use crate::literal::parse_literal;
@@ -91,10 +92,8 @@ impl Templates {
             let images = || ImageColumns::of(&settings.prompting().layout);
             if braced.is_some() || (part == Part::Prompt && images().of_row(row).is_none()) {
                 if let Some(name) = images().left_empty(row).filter(|_| braced.is_none()) {
-                    return Err(format!(
-                        "the row has no image in column `{name}`, and `{key}` reads no column; give \
-                         it an image, or leave the row out"
-                    ));
+                    let why = format!(", and `{key}` reads no column");
+                    return Err(no_image(Some(name.as_str()), &why));
                 }
                 let name = braced.map_or("NAME", String::as_str);
                 return Err(format!(

@@ -28,7 +28,7 @@ pub(super) const USUAL: [&str; 10] = [
     "input_image",
 ];
 /// Columns with the paths in the table of a folder of images, as in `datasets`.
-pub(super) const FILE_NAMES: [&str; 2] = ["file_name", "file_names"];
+pub(crate) const FILE_NAMES: [&str; 2] = ["file_name", "file_names"];
 /// Keys of a part of a message that can have its image.
 const SOURCES: [&str; 4] = ["image", "image_url", "url", "path"];
 

@@ -130,9 +130,25 @@ fn a_row_that_lacks_the_image_of_the_others_is_named() {
         (empty.clone(), "", "no image in column `image` and no prompt"),
         (empty, question, "no image in column `image`, and `prompt_template`"),
         (json!({"label": "b"}), "", "no image and no prompt"),
+        (json!({"file_name": "7", "label": "b"}), "", "with the extension of an image"),
     ] {
         let refusal = family.load(&[first.clone(), row], keys).err().unwrap().to_string();
         assert!(refusal.contains("line 2") && refusal.contains(expected), "{refusal}");
+    }
+}
+
+#[test]
+fn an_empty_cell_among_images_gets_a_warning() {
+    let family = Family::new("qwen3_5");
+    let row = |image: &Value| json!({"prompt": "What?", "completion": "Grey.", "image": image});
+    for (cells, is_expected) in [
+        ([json!("0.png"), json!("")], true),
+        ([Value::Null, json!("0.png")], true),
+        ([json!(["0.png"]), json!([])], false),
+        ([Value::Null, Value::Null], false),
+    ] {
+        let notes = family.load(&cells.each_ref().map(row), "").unwrap().notes.concat();
+        assert_eq!(notes.contains("`image` is empty in some rows"), is_expected, "{cells:?}");
     }
 }
 
