@@ -10,7 +10,9 @@ pub use crate::model_image::ModelImage;
 
 /// The images that this process has met, by their hash.
 pub mod known {
-    pub use crate::known::{add_bytes, add_file, add_pack, confine, get, is_confined, spool_in};
+    pub use crate::known::{
+        MISSING, add_bytes, add_file, add_pack, confine, get, is_confined, spool_in,
+    };
 }
 
 /// Files of many images, in which they travel with a job.

@@ -18,6 +18,9 @@ use crate::decode::check_length;
 use crate::image::{Image, read_exactly};
 use crate::pack::Reader;
 
+/// Error of [`add_file`] for a path without a file.
+pub const MISSING: &str = "the image does not exist";
+
 static IMAGES: Mutex<BTreeMap<BlobHash, Image>> = Mutex::new(BTreeMap::new());
 /// An unlinked file with the images that had none of their own, and its length.
 static SPOOL: Mutex<Option<(Arc<File>, u64)>> = Mutex::new(None);
@@ -59,7 +62,7 @@ pub fn add_file(path: &Path) -> Result<Image, String> {
             .into());
     }
     let unreadable = |error: io::Error| match error.kind() {
-        io::ErrorKind::NotFound => "the image does not exist".to_owned(),
+        io::ErrorKind::NotFound => MISSING.to_owned(),
         _ => format!("the image cannot be read: {error}"),
     };
     // Opening a pipe would wait for its writer.

@@ -13,6 +13,7 @@ use std::path::Path;
 use fleetune_images::internal::{Image, known};
 use fleetune_spec::internal::{ROW_IMAGES_MAX, abridged, is_image_pack};
 use serde_json::{Map, Value, json};
+use tokenizers::NormalizedString;
 
 use super::image_columns::{FAULT, FOLDER, HASH, ImageColumns, image_of, source_of};
 use crate::literal::parse_literal;
@@ -188,9 +189,12 @@ impl<'a> ImageReader<'a> {
         if text.trim_start().starts_with("data:") {
             return embedded(text.trim()).map(|image| image.to_cell(None));
         }
-        let folder = cell[FOLDER].as_str().map_or(self.folder(), Path::new);
-        let path = as_meant(folder, text);
-        at_path(folder, &path).map(|image| image.to_cell(Some(&path)))
+        if let Some(folder) = cell[FOLDER].as_str() {
+            // The path comes from a folder's listing, and is also the place of its row.
+            return open(Path::new(folder), text).map(|image| image.to_cell(Some(text)));
+        }
+        let path = as_meant(self.folder(), text);
+        at_path(self.folder(), &path).map(|image| image.to_cell(Some(&path)))
     }
 
     fn folder(&self) -> &Path {
@@ -248,16 +252,34 @@ fn embedded(url: &str) -> Result<Image, String> {
 }
 
 /// Returns a path without the space and the quotation marks around it, and with slashes for the
-/// backslashes of Windows, unless a file has the name as it is written.
+/// backslashes of Windows, unless a file has the name as it is written. Accents are composed or
+/// decomposed as in the file's name, since macOS often stores them decomposed.
 fn as_meant(folder: &Path, written: &str) -> String {
     let meant = written.trim().trim_matches('"').replace('\\', "/");
-    let is_exact = meant != written && !known::is_confined() && folder.join(written).is_file();
-    if is_exact { written.to_owned() } else { meant }
+    let is_file = |path: &str| !known::is_confined() && folder.join(path).is_file();
+    if meant != written && is_file(written) {
+        return written.to_owned();
+    }
+    if meant.is_ascii() || is_file(&meant) {
+        return meant;
+    }
+    let mut text = NormalizedString::from(meant.as_str());
+    let forms = [text.nfc().get().to_owned(), text.nfd().get().to_owned()];
+    forms.into_iter().find(|form| is_file(form)).unwrap_or(meant)
 }
 
+/// Opens the image at a path that a row has. An error names the path.
 fn at_path(folder: &Path, written: &str) -> Result<Image, String> {
+    open(folder, written).map_err(|why| {
+        let is_lost = why == known::MISSING && Path::new(written).is_relative();
+        let rule = if is_lost { "; paths are relative to the file of the rows" } else { "" };
+        format!("`{}`: {why}{rule}", abridged(written, NAME_CHARS_MAX))
+    })
+}
+
+fn open(folder: &Path, written: &str) -> Result<Image, String> {
     let path = written.strip_prefix("file://").unwrap_or(written);
-    let image = if path.contains("://") {
+    if path.contains("://") {
         Err("no URL is fetched; download the image, and give its path".into())
     } else if known::is_confined() {
         Err("a job opens no path; `fleetune submit` sends the images with it if the model has a \
@@ -265,6 +287,5 @@ fn at_path(folder: &Path, written: &str) -> Result<Image, String> {
             .into())
     } else {
         known::add_file(&folder.join(path))
-    };
-    image.map_err(|why| format!("`{}`: {why}", abridged(written, NAME_CHARS_MAX)))
+    }
 }

@@ -33,9 +33,13 @@ impl ImageCheck {
     /// Adds the image that `cell` refers to in the row at `place`.
     pub fn add(&mut self, place: &str, image: Image, cell: &Value) {
         if self.seen.insert(image.hash()) {
-            let file =
-                cell["path"].as_str().map(|it| format!(" `{}`", abridged(it, PATH_CHARS_MAX)));
-            self.images.push((format!("{place}: image{}", file.unwrap_or_default()), image));
+            let name = match cell["path"].as_str() {
+                // In a folder of images, the file is the row.
+                Some(path) if path == place => place.to_owned(),
+                Some(path) => format!("{place}: image `{}`", abridged(path, PATH_CHARS_MAX)),
+                None => format!("{place}: image"),
+            };
+            self.images.push((name, image));
         }
     }
 

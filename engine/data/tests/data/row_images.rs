@@ -185,6 +185,11 @@ fn a_path_may_be_typed_with_spaces_quotes_or_backslashes() {
     folder.draw(" 1.png", 4);
     let table = "label, file_name\na,2.png \nb, 2.png\nc, \"2.png\"\nd,more\\3.png\ne,\" 1.png\"\n";
     assert_eq!(widths_in(&folder.file("metadata.csv", table)), [[2], [2], [2], [3], [4]]);
+
+    folder.draw("caf\u{e9}.png", 5);
+    folder.draw("zoe\u{308}.png", 6);
+    let table = "file_name,label\ncafe\u{301}.png,a\nzo\u{eb}.png,b\n";
+    assert_eq!(widths_in(&folder.file("metadata.csv", table)), [[5], [6]]);
 }
 
 #[test]

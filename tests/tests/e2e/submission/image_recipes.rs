@@ -91,6 +91,24 @@ fn each_layout_gets_a_recipe_whose_rows_have_their_images() {
     let chats = init(&lab, "idefics3 idefics3-rows/rows.jsonl").unwrap();
     assert_eq!(roles(&chats), "images:image messages:conversation");
     assert_eq!([&chats["images"]["rows"], &chats["images"]["images"]], [4, 7]);
+    check_warnings_of_lost_content(&lab);
+}
+
+/// Checks that each command warns of a transparent image in the folder `classes`, and names it once.
+fn check_warnings_of_lost_content(lab: &Lab) {
+    lab.write("classes/a/clear.png", fs::read(fixture("vision/pixels/alpha.png")).unwrap());
+    init(lab, "idefics3 classes").unwrap();
+    for line in [
+        "data check recipe.yaml",
+        "generate --model idefics3 --image classes/a/clear.png --max-new-tokens 1 What?",
+        "chat --model idefics3 --image classes/a/clear.png",
+    ] {
+        let output = lab.0.cli(&Vec::from_iter(line.split(' ')));
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{line}: {said}");
+        assert!(said.contains("transparent parts become white"), "{line}: {said}");
+        assert_eq!(said.matches("a/clear.png").count(), 1, "{line}: {said}");
+    }
 }
 
 #[test]
@@ -133,6 +151,11 @@ fn images_that_the_model_cannot_see_are_refused_or_named() {
     table(&lab, "lost.csv", "image,label", |n, _| format!("lost/{n}.png,{}", n % 2));
     let error = init(&lab, "idefics3 shapes/lost.csv").unwrap_err();
     assert!(error.contains("no image can be read: `lost/0.png`"), "{error}");
+    assert!(error.contains("paths are relative"), "{error}");
+    lab.write("shapes/text.tif", "no image");
+    table(&lab, "unread.csv", "image,label", |n, _| format!("text.tif,{}", n % 2));
+    let error = init(&lab, "idefics3 shapes/unread.csv").unwrap_err();
+    assert!(error.contains("convert it") && !error.contains("paths are relative"), "{error}");
 
     table(&lab, "posts.csv", "image,text,label", |n, it| format!("{it},post {n},{}", n % 2));
     let output = lab.0.cli(&["init", "base", "shapes/posts.csv", "--vram", "8GiB", "--out", "-"]);

@@ -107,7 +107,7 @@ impl ImageUse {
             }
             Ok(_) => (
                 format!("no image can be read: {}", fault.unwrap_or_default()),
-                "paths are relative to the file of the rows; see `fleetune docs images`".to_owned(),
+                "see `fleetune docs images`".to_owned(),
             ),
             Err(why) => (why, format!("name a model that sees, such as {SMALL_MODEL}")),
         };
