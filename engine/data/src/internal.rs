@@ -21,6 +21,7 @@ pub use crate::encoding::text::TextEncoder;
 pub use crate::rows::image_columns::ImageColumns;
 pub use crate::rows::options::{FileOptions, unquoted_evidence};
 pub use crate::rows::spellings::Spellings;
+pub use crate::sets::class_columns::ClassColumns;
 pub use crate::sets::dataset::{batch_of, is_regrouped, prompt_ids, taught_classes};
 pub use crate::sets::images::{
     ImageCounts, ImageMeasures, PlacedImages, has_images, placed_images, prompts_have_images,

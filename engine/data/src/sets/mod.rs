@@ -1,5 +1,6 @@
 //! Data sets of stored rows: mixtures, hold-out, packing and previews.
 
+pub(crate) mod class_columns;
 pub(crate) mod dataset;
 pub(crate) mod datasets;
 pub(crate) mod images;

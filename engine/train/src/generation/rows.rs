@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
-use fleetune_data::internal::{Spellings, prompt_at, spellings_of};
+use fleetune_data::internal::{ClassColumns, Spellings, prompt_at, spellings_of};
 use fleetune_data::{Extent, ModelFormat, Prompt, Prompts, Reply};
 use fleetune_model::generate::End;
 use fleetune_shared::internal::{HasKeys, HasScorers};
@@ -39,6 +39,7 @@ pub(crate) struct Rows {
     /// Present with `keep: pairs`.
     pub(super) pairs: Option<Pairs>,
     renamed: IndexMap<String, String>,
+    classes: ClassColumns,
     /// Default system message. The rows leave it out, since a student has its own.
     system: Option<String>,
     /// Numbers as the input spells them, by the index of their prompt.
@@ -64,6 +65,7 @@ impl Rows {
             rewards: recipe.reward_scorers().iter().map(|it| it.name.clone()).collect(),
             pairs: None,
             renamed: recipe.keys().rename_columns.clone().unwrap_or_default(),
+            classes: ClassColumns::of(&data.train)?,
             system: format.prompting().system().map(str::to_owned),
             spellings: HashMap::new(),
         };
@@ -132,6 +134,7 @@ impl Rows {
         scores: &Rewarded,
     ) -> Result<String> {
         let (mut row, asked) = self.unanswered(index, prompt)?;
+        self.classes.add_names(index, &mut row, |column| self.name_of(column).to_owned());
         let mut parts = Row::new();
         if !reply.reasoning.is_empty() {
             parts.insert("reasoning_content".into(), json!(reply.reasoning));

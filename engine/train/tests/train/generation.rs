@@ -215,6 +215,18 @@ fn reasoning_has_its_own_column() {
 }
 
 #[test]
+fn a_class_gets_the_name_that_its_file_stores() {
+    let rows = [
+        json!({"__class_names__": {"kind": ["cat", "dog"]}, "prompt": "a", "kind": 1}),
+        json!({"prompt": "b", "kind": -1}),
+    ];
+    let keys = json!({"max_completion_length": 1, "rename_columns": {"kind": "pet"}});
+    let found = answers(&scenario(&demo(), &rows, &keys));
+    let cells = Vec::from_iter(found.iter().map(|row| json!([row["pet"], row["pet_text"]])));
+    assert_eq!(cells, [json!([1, "dog"]), json!([-1, null])]);
+}
+
+#[test]
 fn no_column_is_overwritten() {
     let rows = [json!({"prompt": "Hi", "id": 1}), json!({"prompt": "Hi", "Completion": "old"})];
     let run = |names| scenario(&demo(), &rows, &json!({"rename_columns": names}));
