@@ -33,6 +33,17 @@ def fleetune(*arguments: object) -> Any:
     return json.loads(run("fleetune-under-test", "--output", "json", *arguments))
 
 
+def mtmd_answer(*arguments: object) -> str:
+    """Returns the answer of `llama-mtmd-cli`, which ends with an empty line.
+
+    The program prints from a thread that it does not wait for, so on a busy machine a third of its outputs lack their end.
+    """
+    for _ in range(20):
+        if (output := run("llama-mtmd-cli", *arguments)).endswith("\n\n"):
+            return output.strip()
+    raise AssertionError(f"llama-mtmd-cli never finishes its output: {output!r}")
+
+
 @dataclass
 class Server:
     address: str

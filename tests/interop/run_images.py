@@ -15,7 +15,7 @@ import torch
 import transformers
 from peft import PeftModel, get_peft_model_state_dict
 from PIL import Image
-from programs import fleetune, run
+from programs import fleetune, mtmd_answer
 from run_serve import served
 from safetensors.torch import load_file
 from transformers import AutoImageProcessor, AutoModelForImageTextToText, AutoProcessor
@@ -112,17 +112,6 @@ def problems(family: str, work: Path) -> list[str]:
         ((tokens != untrained) == bool(SETTINGS[family]), f"the saved settings give {tokens} tokens, and those of the base {untrained}"),
     ]
     return [f"{family}: {why}" for holds, why in checks if not holds]
-
-
-def mtmd_answer(*arguments: object) -> str:
-    """Returns the answer of `llama-mtmd-cli`, which ends with an empty line.
-
-    The program prints from a thread that it does not wait for, so on a busy machine a third of its outputs lack their end.
-    """
-    for _ in range(20):
-        if (output := run("llama-mtmd-cli", *arguments)).endswith("\n\n"):
-            return output.strip()
-    sys.exit(f"llama-mtmd-cli never finishes its output: {output!r}")
 
 
 def check_answers(work: Path) -> None:
