@@ -135,6 +135,7 @@ pub(super) fn missing_image(
         return None;
     }
     if empty.is_none()
+        && columns.passed_over(row).is_none()
         && let Some(name) = FILE_NAMES.iter().find_map(|name| written_name(row, name))
     {
         return Some(format!(

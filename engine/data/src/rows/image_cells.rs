@@ -8,6 +8,7 @@
 //! | a content reference | the image in a pack beside the file of the rows, or else at its path |
 
 use std::cell::{Cell, OnceCell};
+use std::io::ErrorKind;
 use std::path::Path;
 
 use fleetune_images::internal::{Image, known};
@@ -252,20 +253,34 @@ fn embedded(url: &str) -> Result<Image, String> {
 }
 
 /// Returns a path without the space and the quotation marks around it, and with slashes for the
-/// backslashes of Windows, unless a file has the name as it is written. Accents are composed or
-/// decomposed as in the file's name, since macOS often stores them decomposed.
+/// backslashes of Windows, unless a file has the name as it is written.
 fn as_meant(folder: &Path, written: &str) -> String {
     let meant = written.trim().trim_matches('"').replace('\\', "/");
-    let is_file = |path: &str| !known::is_confined() && folder.join(path).is_file();
-    if meant != written && is_file(written) {
-        return written.to_owned();
-    }
-    if meant.is_ascii() || is_file(&meant) {
+    if known::is_confined() {
         return meant;
     }
-    let mut text = NormalizedString::from(meant.as_str());
-    let forms = [text.nfc().get().to_owned(), text.nfd().get().to_owned()];
-    forms.into_iter().find(|form| is_file(form)).unwrap_or(meant)
+    if meant != written && folder.join(written).is_file() {
+        return written.to_owned();
+    }
+    other_form(folder, &meant).unwrap_or(meant)
+}
+
+/// Returns a path in NFC or NFD, if nothing has its own name and only one of these forms exists. macOS
+/// often stores accents decomposed. A broken link or a file that cannot be reached keeps its error.
+fn other_form(folder: &Path, path: &str) -> Option<String> {
+    let is_absent = |path: &str| {
+        folder.join(path).symlink_metadata().is_err_and(|it| it.kind() == ErrorKind::NotFound)
+    };
+    if path.is_ascii() || !is_absent(path) {
+        return None;
+    }
+    let composed = NormalizedString::from(path).nfc().get().to_owned();
+    let decomposed = NormalizedString::from(path).nfd().get().to_owned();
+    match (is_absent(&composed), is_absent(&decomposed)) {
+        (false, is_alone) if is_alone || composed == decomposed => Some(composed),
+        (true, false) => Some(decomposed),
+        _ => None,
+    }
 }
 
 /// Opens the image at a path that a row has. An error names the path.

@@ -5,6 +5,7 @@ use serde_json::{Map, Value};
 
 use super::prompts::Prompts;
 use crate::Result;
+use crate::column_names::written_name;
 use crate::rows::features::{ClassNames, stored_class_names};
 
 /// First prompt of each file, with the names that the file stores.
@@ -26,7 +27,8 @@ impl ClassColumns {
     }
 
     /// Adds the column `NAME_text` for each column of classes to the row of the prompt with this index,
-    /// unless the row has it. `renamed` gives the name that a column of the file has in the row.
+    /// unless the row has it in any spelling. `renamed` gives the name that a column of the file has in
+    /// the row.
     pub fn add_names(
         &self,
         index: usize,
@@ -36,8 +38,11 @@ impl ClassColumns {
         let Some((_, stored)) = self.0.iter().rfind(|(start, _)| *start <= index) else { return };
         for (column, names) in stored {
             let column = renamed(column);
-            if let Some(cell) = row.get(&column).map(|codes| named(codes, names)) {
-                row.entry(format!("{column}_text")).or_insert(cell);
+            let added = format!("{column}_text");
+            if written_name(row, &added).is_none()
+                && let Some(cell) = row.get(&column).map(|codes| named(codes, names))
+            {
+                row.insert(added, cell);
             }
         }
     }

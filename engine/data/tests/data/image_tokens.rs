@@ -131,6 +131,7 @@ fn a_row_that_lacks_the_image_of_the_others_is_named() {
         (empty, question, "no image in column `image`, and `prompt_template`"),
         (json!({"label": "b"}), "", "no image and no prompt"),
         (json!({"file_name": "7", "label": "b"}), "", "with the extension of an image"),
+        (json!({"file_name": "1.png", "label": "b"}), "", "no image and no prompt"),
     ] {
         let refusal = family.load(&[first.clone(), row], keys).err().unwrap().to_string();
         assert!(refusal.contains("line 2") && refusal.contains(expected), "{refusal}");

@@ -192,6 +192,23 @@ fn a_path_may_be_typed_with_spaces_quotes_or_backslashes() {
     assert_eq!(widths_in(&folder.file("metadata.csv", table)), [[5], [6]]);
 }
 
+/// The file systems of macOS take all forms for one name.
+#[cfg(target_os = "linux")]
+#[test]
+fn another_unicode_form_never_replaces_the_file_that_is_named() {
+    let folder = Folder::new();
+    let ask = |path: &str| folder.ask(&json!({"label": "a", "image": path}), "");
+    let (composed, decomposed) = ("\u{e9}\u{e9}.png", "e\u{301}e\u{301}.png");
+    folder.draw(composed, 3);
+    let other = folder.draw(decomposed, 4);
+    assert_eq!([composed, decomposed].map(|it| widths(&ask(it).unwrap())), [[3], [4]]);
+    assert!(ask("\u{e9}e\u{301}.png").unwrap_err().contains("does not exist"));
+
+    fs::remove_file(&other).unwrap();
+    std::os::unix::fs::symlink("absent.png", &other).unwrap();
+    assert!(ask(decomposed).unwrap_err().contains("does not exist"));
+}
+
 #[test]
 fn an_image_that_cannot_be_used_is_named() {
     let folder = Folder::new();
