@@ -24,10 +24,25 @@ pub(crate) fn light_min_len(elements: usize) -> usize {
     if elements > LIGHT_ELEMENTS_MAX { 1 } else { usize::MAX }
 }
 
+/// Calls `each` with the index and the elements of every chunk of `length` elements of `out`. A thread
+/// takes at least `min_len` chunks.
+///
+/// With `dyn`, rayon's scheduling is compiled once for each element type instead of for each closure.
+#[inline(never)]
+pub(crate) fn chunks<N: Send>(
+    out: &mut [N],
+    length: usize,
+    min_len: usize,
+    each: &(dyn Fn(usize, &mut [N]) + Sync),
+) {
+    let tasks = out.par_chunks_mut(length).enumerate().with_min_len(min_len);
+    tasks.for_each(|(index, chunk)| each(index, chunk));
+}
+
 /// Calls `each` with the index and the elements of every row of `out`.
 pub(crate) fn rows<N: Send>(out: &mut [N], width: usize, each: impl Fn(usize, &mut [N]) + Sync) {
     let per_task = rows_per_task(width);
-    out.par_chunks_mut(per_task * width).enumerate().for_each(|(task, chunk)| {
+    chunks(out, per_task * width, 1, &|task, chunk| {
         for (i, row) in chunk.chunks_exact_mut(width).enumerate() {
             each(task * per_task + i, row);
         }
@@ -52,5 +67,9 @@ pub(crate) fn zip_chunks<N: Send, M: Sync>(
     inp: &[M],
     each: impl Fn(&mut [N], &[M]) + Sync,
 ) {
-    out.par_chunks_mut(GRAIN).zip(inp.par_chunks(GRAIN)).for_each(|(out, inp)| each(out, inp));
+    chunks(out, GRAIN, 1, &|task, out| {
+        if let Some(inp) = inp.chunks(GRAIN).nth(task) {
+            each(out, inp);
+        }
+    });
 }

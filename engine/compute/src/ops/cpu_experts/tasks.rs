@@ -50,11 +50,18 @@ pub(super) fn run<T: Send, W: Default>(
     cost: impl Fn(&T) -> usize,
     each: impl Fn(&mut W, T) -> Result<()> + Sync,
 ) -> Result<()> {
-    tasks.sort_by_key(|task| Reverse(cost(task)));
+    // It sorts indices, so the sort is compiled once for all kinds of tasks.
+    tasks.sort_by_cached_key(|task| Reverse(cost(task)));
     let workers = tasks.len().min(rayon::current_num_threads());
     let queue = Mutex::new(tasks.into_iter());
-    (0..workers).into_par_iter().with_max_len(1).try_for_each(|_| {
+    in_parallel(workers, &|| {
         let mut worker = W::default();
         std::iter::from_fn(|| queue.lock().next()).try_for_each(|task| each(&mut worker, task))
     })
+}
+
+/// Calls `work` `count` times. With `dyn`, rayon's scheduling is compiled once.
+#[inline(never)]
+fn in_parallel(count: usize, work: &(dyn Fn() -> Result<()> + Sync)) -> Result<()> {
+    (0..count).into_par_iter().with_max_len(1).try_for_each(|_| work())
 }

@@ -14,7 +14,7 @@ use super::reduce::dot;
 use crate::Result;
 use crate::tensor::Tensor;
 use crate::tensor::element::{Element, dispatch_dtype};
-use crate::tensor::parallel::{light_min_len, light_rows, rows_per_task};
+use crate::tensor::parallel::{chunks, light_min_len, light_rows, rows_per_task};
 use crate::tensor::simd::simd_dispatch;
 use crate::tensor::slices::{
     allocate_with, downcast, edit, edit_as, tensor, upcast, view, view_as,
@@ -46,8 +46,8 @@ fn forward<G: Element, X: Element>(f: Gate, g: &Tensor, x: Option<&Tensor>) -> R
     let (g, x) = (view_as::<G>(g)?, x.map(view_as::<X>).transpose()?);
     let (g, x, task) = (&*g, x.as_deref(), gates_per_task(n));
     let (y, ()) = allocate_with(g.len() * n, |y: &mut [X]| {
-        let tasks = y.par_chunks_mut(task * n).zip(g.par_chunks(task)).enumerate();
-        tasks.with_min_len(light_min_len(g.len() * n)).for_each(|(index, (y, g))| {
+        chunks(y, task * n, light_min_len(g.len() * n), &|index, y| {
+            let g = &g[index * task..][..y.len() / n];
             activated(f, g, |factors, _| match x {
                 Some(x) => multiply(y, factors, &x[index * task * n..], n, Clamp::of(f)),
                 None => downcast(y, factors),
@@ -68,9 +68,10 @@ simd_dispatch! {
 
 fn backward_without_values<G: Element>(f: Gate, g: &Tensor, dy: &Tensor) -> Result<Tensor> {
     let (gates, dy) = (view_as::<G>(g)?, view_as::<G>(dy)?);
+    let (gates, dy) = (&*gates, &*dy);
     let (dg, ()) = allocate_with(gates.len(), |dg: &mut [G]| {
-        let tasks = dg.par_chunks_mut(TILE).zip(gates.par_chunks(TILE)).zip(dy.par_chunks(TILE));
-        tasks.with_min_len(light_min_len(gates.len())).for_each(|((dg, g), dy)| {
+        chunks(dg, TILE, light_min_len(gates.len()), &|index, dg| {
+            let (g, dy) = (&gates[index * TILE..][..dg.len()], &dy[index * TILE..]);
             activated(f, g, |_, derivatives| products(dg, dy, derivatives));
         });
     });
@@ -110,10 +111,11 @@ simd_dispatch! {
 
 fn dots<A: Element, B: Element>(a: &Tensor, b: &Tensor, n: usize) -> Result<Vec<f32>> {
     let (a, b, task) = (view_as::<A>(a)?, view_as::<B>(b)?, rows_per_task(n));
+    let (a, b) = (&*a, &*b);
     let (dots, ()) = allocate_with(a.len() / n, |dots: &mut [f32]| {
-        let factors = a.par_chunks(task * n).zip(b.par_chunks(task * n));
-        let tasks = dots.par_chunks_mut(task).zip(factors).with_min_len(light_min_len(a.len()));
-        tasks.for_each(|(dots, (a, b))| dot_parts(dots, a, b, n));
+        chunks(dots, task, light_min_len(a.len()), &|index, dots| {
+            dot_parts(dots, &a[index * task * n..], &b[index * task * n..], n);
+        });
     });
     Ok(dots)
 }

@@ -1,14 +1,12 @@
 //! The functions of [`Pointwise`] and their derivatives.
 
-use rayon::prelude::*;
-
 use super::exp::exp;
 use super::gated::{gelu, gelu_with_derivative};
 use crate::Result;
 use crate::ops::Pointwise;
 use crate::tensor::Tensor;
 use crate::tensor::element::{Element, dispatch_dtype};
-use crate::tensor::parallel::{rows_per_task, zip_chunks};
+use crate::tensor::parallel::{chunks, rows_per_task, zip_chunks};
 use crate::tensor::simd::simd_dispatch;
 use crate::tensor::slices::{allocate_with, tensor, view_as};
 
@@ -91,10 +89,11 @@ fn backward_as<X: Element, D: Element>(f: Pointwise, x: &Tensor, dy: &Tensor) ->
     let elements = view_as::<X>(x)?;
     let dy = view_as::<D>(dy)?;
     let task = rows_per_task(1);
-    let inputs = elements.par_chunks(task).zip(dy.par_chunks(task));
+    let (elements, dy) = (&*elements, &*dy);
     let write = |dx: &mut [D]| {
-        let tasks = dx.par_chunks_mut(task).zip(inputs);
-        tasks.for_each(|(dx, (x, dy))| apply_derivative(f, dx, x, dy));
+        chunks(dx, task, 1, &|index, dx| {
+            apply_derivative(f, dx, &elements[index * task..], &dy[index * task..]);
+        });
     };
     let (dx, ()) = allocate_with(elements.len(), write);
     tensor(dx, x.dims())
