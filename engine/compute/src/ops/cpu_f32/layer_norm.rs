@@ -7,7 +7,7 @@ use rayon::prelude::*;
 use crate::Result;
 use crate::ops::reduce::{dot, dot3, sum};
 use crate::tensor::element::{Element, dispatch_dtype};
-use crate::tensor::parallel::rows_per_task;
+use crate::tensor::parallel::{chunks, rows_per_task};
 use crate::tensor::simd::simd_dispatch;
 use crate::tensor::slices::{allocate_with, edit_as, tensor, view, view_as};
 use crate::tensor::{DType, Tensor};
@@ -116,7 +116,7 @@ fn backward_as<Y: Element, X: Element, D: Element>(
     let (statistics, _) = statistics.as_chunks::<2>();
     let task = rows_per_task(width);
     edit_as(dx, |dx: &mut [D]| {
-        dx.par_chunks_mut(task * width).enumerate().for_each(|(index, dx)| {
+        chunks(dx, task * width, 1, &|index, dx| {
             let mut centered = vec![0f32; width];
             for (dx, t) in dx.chunks_exact_mut(width).zip(index * task..) {
                 let row = t * width..(t + 1) * width;
