@@ -1,5 +1,6 @@
 //! Context of a command: its output, the coordinator's address and the user's login.
 
+use std::pin::Pin;
 use std::time::{Duration, Instant};
 
 use fleetune_proto::client::{AddressBook, host_and_port, split_addresses};
@@ -152,11 +153,18 @@ fn way_in((login, origin): &(Login, Origin), all: &[(Login, Origin)]) -> Option<
     all.iter().any(is_admin).then(|| hint.into())
 }
 
+/// A command whose type is erased, so that tokio's runtime is not compiled again for each.
+type BoxedCommand<'a, T> = Pin<Box<dyn Future<Output = Result<T, Failure>> + 'a>>;
+
 /// Runs a command that contacts the fleet. Ctrl-C ends it with the usual exit status.
 pub(crate) fn block_on<F>(future: F) -> Result<(), Failure>
 where
     F: Future<Output = Result<(), Failure>>,
 {
+    block_until_ctrl_c(Box::pin(future))
+}
+
+fn block_until_ctrl_c(future: BoxedCommand<'_, ()>) -> Result<(), Failure> {
     block_on_to_the_end(async {
         // A command that downloads or reads files blocks this thread, and sees no signal.
         tokio::spawn(async {
@@ -177,7 +185,7 @@ pub(crate) fn block_on_to_the_end<F, T>(future: F) -> Result<T, Failure>
 where
     F: Future<Output = Result<T, Failure>>,
 {
-    build(tokio::runtime::Builder::new_multi_thread())?.block_on(future)
+    block_on_boxed(tokio::runtime::Builder::new_multi_thread(), Box::pin(future))
 }
 
 /// Like [`block_on_to_the_end`], but on the current thread. This avoids thread switches in a
@@ -186,7 +194,14 @@ pub(crate) fn block_on_one_thread<F, T>(future: F) -> Result<T, Failure>
 where
     F: Future<Output = Result<T, Failure>>,
 {
-    build(tokio::runtime::Builder::new_current_thread())?.block_on(future)
+    block_on_boxed(tokio::runtime::Builder::new_current_thread(), Box::pin(future))
+}
+
+fn block_on_boxed<T>(
+    builder: tokio::runtime::Builder,
+    future: BoxedCommand<'_, T>,
+) -> Result<T, Failure> {
+    build(builder)?.block_on(future)
 }
 
 /// Waits until it is time to ask the fleet again. Ctrl-C ends the wait with the note `farewell`.
