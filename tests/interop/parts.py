@@ -1,4 +1,4 @@
-"""Runs parts of the interop tests, two at a time. `run`, beside this file, prepares the environment.
+"""Runs parts of the interop tests, three at a time. `run`, beside this file, prepares the environment.
 
     python3 parts.py E2E WORK PART…
 
@@ -7,6 +7,7 @@ Importing PyTorch, transformers and PEFT takes longer than many scripts do. So t
 the scripts that need them run in forks of it.
 """
 
+import gc
 import multiprocessing
 import os
 import runpy
@@ -22,7 +23,7 @@ import peft  # noqa: F401
 HERE = Path(__file__).resolve().parent
 TESTS = HERE.parent
 TINY_LLAMA = "tests/fixtures/models/tiny-llama"
-PARTS_AT_ONCE = 2
+PARTS_AT_ONCE = 3
 FORKS = multiprocessing.get_context("fork")
 
 
@@ -61,7 +62,7 @@ def run_part(part: str, e2e: Path, work: Path) -> None:
             exchange_with_peft(e2e, work)
         case "exports" | "serve":
             run_here(f"run_{part}", work / "peft", work / part)
-        case "granite" | "images" | "loops" | "reward_models":
+        case "cookbook" | "granite" | "images" | "loops" | "reward_models":
             run_here(f"run_{part}", work / part)
         # The others gain little from the imports, or need them only in programs that they start.
         case _:
@@ -69,6 +70,8 @@ def run_part(part: str, e2e: Path, work: Path) -> None:
 
 
 def main(e2e: Path, work: Path, waiting: list[str]) -> None:
+    # A fork's garbage collector would visit all imported objects, and so copy their pages.
+    gc.freeze()
     run_in_fork("make_in_peft", TINY_LLAMA, work / "peft")
     started: dict[BaseProcess, float] = {}
     failed = []

@@ -28,7 +28,7 @@ def main(folder: Path) -> None:
         address = f"127.0.0.1:{free.getsockname()[1]}"
     # As in a shell where the environment is activated.
     path = f"{sys.prefix}/bin:{os.environ['PATH']}"
-    env = {"PATH": path, "HOME": str(folder), "FLEETUNE_COORDINATOR": address}
+    env = {"PATH": path, "HOME": str(folder), "FLEETUNE_COORDINATOR": address, "RAYON_NUM_THREADS": "1"}
     options = ["--listen", address, "--device", "cpu", "--vram", "1GiB", "--allow-reward-python", sys.prefix]
 
     def fleetune(*words: str, output: str = "json", status: int | None = 0) -> subprocess.CompletedProcess[str]:

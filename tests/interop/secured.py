@@ -39,7 +39,7 @@ def wait_until(what: str, holds: Callable[[], object]) -> None:
 @contextmanager
 def secured_fleet(home: Path, with_agent: bool = True) -> Iterator[dict[str, str]]:
     """Runs the fleet with its data in `home`, and yields the environment of the submitter `ann`."""
-    admin = {"PATH": os.environ["PATH"], "HOME": str(home.resolve()), "RUST_LOG": "warn"}
+    admin = {"PATH": os.environ["PATH"], "HOME": str(home.resolve()), "RUST_LOG": "warn", "RAYON_NUM_THREADS": "1"}
     port = free_port()
     with started(admin, PROGRAM, "coordinator", "--listen", f"0.0.0.0:{port}"):
         # Until the coordinator has written its login, a command without an address would go to the default port.
