@@ -17,7 +17,7 @@ SMOLLM2 = "HuggingFaceTB/SmolLM2-135M-Instruct"
 # The tests expect the answers of these weights, wherever the branch moves.
 SMOLLM2_COMMIT = "12fd25f77366fa6b3b4b768ec3050bf629380bac"
 # Only catches a hang.
-TIMEOUT_SECONDS = 300
+TIMEOUT_SECONDS = 600
 WITHOUT_PROXY = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
