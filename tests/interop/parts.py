@@ -89,6 +89,8 @@ def main(e2e: Path, work: Path, waiting: list[str]) -> None:
             print(f"── {process.name}: exit status {process.exitcode} after {seconds:.0f} s", flush=True)
             if process.exitcode != 0:
                 failed.append(process.name)
+    # Otherwise Triton reports its frozen objects as leaks at exit.
+    gc.unfreeze()
     if failed:
         sys.exit(f"error: these parts have failed: {' '.join(failed)}")
 
