@@ -16,14 +16,20 @@ mod tests;
 
 use std::cell::LazyCell;
 use std::fmt;
+use std::sync::LazyLock;
 
 use fleetune_shared::JobSpec;
 use serde_json::{Map, Value};
 
-use table::{AgentRule, FOR_AGENTS, LEVELS};
+use pattern::Prefilter;
+use table::{AgentRule, FOR_AGENTS, LEVELS, Level};
 
 /// Highest level of entries that this version reads.
 pub const LEVEL: u32 = LEVELS.len() as u32;
+
+/// All additions, the newest first. Every entry and every job is searched for them.
+static ADDITIONS: LazyLock<Vec<(Addition, Prefilter)>> =
+    LazyLock::new(|| Addition::newest_first(LEVELS));
 
 /// Key or value that level 1 does not have. It displays as its name in messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -83,22 +89,24 @@ impl Addition {
     fn newest(root: &str, json: &str, known: Option<&str>) -> Option<Self> {
         let rooted = |value| Value::Object(Map::from_iter([(root.to_owned(), value)]));
         let value = LazyCell::new(|| serde_json::from_str(json).map(rooted));
-        Self::newest_first().find(|Self { pattern, .. }| {
+        #[cfg(not(test))]
+        let additions = ADDITIONS.as_slice();
+        #[cfg(test)]
+        let additions = tests::TABLE.get();
+        let found = additions.iter().find(|(Self { pattern, .. }, prefilter)| {
             known == Some(*pattern)
-                || pattern::may_occur(pattern, json)
+                || prefilter.may_occur(json)
                     && value.as_ref().map_or(true, |value| pattern::occurs(pattern, value))
-        })
+        });
+        found.map(|(addition, _)| *addition)
     }
 
-    fn newest_first() -> impl Iterator<Item = Self> {
-        #[cfg(not(test))]
-        let levels = LEVELS;
-        #[cfg(test)]
-        let levels = tests::TABLE.get();
-        levels.iter().enumerate().rev().flat_map(|(at, level)| {
+    fn newest_first(levels: &'static [Level]) -> Vec<(Self, Prefilter)> {
+        let additions = levels.iter().enumerate().rev().flat_map(|(at, level)| {
             let version = level.version;
             level.patterns().map(move |pattern| Self { level: at as u32 + 1, version, pattern })
-        })
+        });
+        additions.map(|addition| (addition, Prefilter::new(addition.pattern))).collect()
     }
 }
 

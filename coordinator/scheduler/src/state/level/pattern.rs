@@ -6,6 +6,7 @@
 //! | `a.b=word` | the word as a key or in a value, anywhere below `b`; `word_` is a prefix |
 //! | `a.b & a.c` | both |
 
+use memchr::memmem::Finder;
 use serde_json::Value;
 
 /// Keys with the same content as another one: the parameters of a sweep, their conditions and the
@@ -16,10 +17,19 @@ const SAME_CONTENT: [(&str, &str); 4] =
 /// Separator of the conditions of a pattern.
 pub(super) const AND: &str = " & ";
 
-/// Returns `false` if the text alone shows that the pattern does not occur.
-pub(super) fn may_occur(pattern: &str, json: &str) -> bool {
-    let has_last_name = |it: &str| json.contains(it.rsplit(['.', '=']).next().unwrap_or(it));
-    pattern.split(AND).all(has_last_name)
+/// Searches text for the last name of each condition of a pattern.
+pub(super) struct Prefilter(Vec<Finder<'static>>);
+
+impl Prefilter {
+    pub(super) fn new(pattern: &'static str) -> Self {
+        let names = pattern.split(AND).map(|it| it.rsplit(['.', '=']).next().unwrap_or(it));
+        Self(names.map(Finder::new).collect())
+    }
+
+    /// Returns `false` if the text alone shows that the pattern does not occur.
+    pub(super) fn may_occur(&self, json: &str) -> bool {
+        self.0.iter().all(|name| name.find(json.as_bytes()).is_some())
+    }
 }
 
 pub(super) fn occurs(pattern: &str, value: &Value) -> bool {

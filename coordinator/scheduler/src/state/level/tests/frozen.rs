@@ -6,7 +6,7 @@ use std::fs;
 
 use serde_json::json;
 
-use super::super::{LEVEL, LEVELS, numbers, pattern};
+use super::super::{ADDITIONS, LEVEL, LEVELS, numbers, pattern};
 use super::schema::{self, Place, Schema};
 use super::{assume, source};
 use crate::state::Addition;
@@ -111,7 +111,7 @@ fn the_table_names_existing_versions_and_keys() {
     let documents: BTreeSet<_> = schema.values().flatten().map(Place::json).collect();
     let documents = documents.iter().map(|json| serde_json::from_str(json).unwrap());
     let documents = serde_json::Value::Array(documents.collect());
-    for condition in Addition::newest_first().flat_map(|it| it.pattern.split(pattern::AND)) {
+    for condition in ADDITIONS.iter().flat_map(|(it, _)| it.pattern.split(pattern::AND)) {
         let key = condition.split('=').next().unwrap();
         assert!(pattern::occurs(key, &documents), "`{key}` occurs in no entry or snapshot");
         assert!(

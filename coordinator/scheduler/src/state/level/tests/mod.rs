@@ -10,12 +10,15 @@ use std::cell::Cell;
 
 use fleetune_shared::{ByteSize, Device, Estimate, JobSpec, ModelSpec, Recipe, RequestId, Work};
 
-use super::table::{LEVELS, Level};
+use super::pattern::Prefilter;
+use super::table::Level;
+use super::{ADDITIONS, Addition};
 use crate::state::Command;
 
 thread_local! {
-    /// Levels in the test of this thread.
-    pub(super) static TABLE: Cell<&'static [Level]> = const { Cell::new(LEVELS) };
+    /// Additions in the test of this thread.
+    pub(super) static TABLE: Cell<&'static [(Addition, Prefilter)]> =
+        Cell::new(ADDITIONS.as_slice());
 }
 
 /// Sets the additions of the levels from 2. Level 2 begins with version 0.9.0, level 3 with 0.10.0.
@@ -23,7 +26,7 @@ fn assume(additions: &[&[&'static str]]) {
     let additions = std::iter::once(&[][..]).chain(additions.iter().map(|it| &*it.to_vec().leak()));
     let levels = ["0.1.0", "0.9.0", "0.10.0"].into_iter().zip(additions);
     let levels: Vec<_> = levels.map(|(version, additions)| Level { version, additions }).collect();
-    TABLE.set(levels.leak());
+    TABLE.set(Addition::newest_first(levels.leak()).leak());
 }
 
 /// Returns a job of 4 GiB with these recipe keys.
