@@ -147,12 +147,13 @@ fn a_line_beyond_all_measure_is_refused_unread() {
 #[test]
 fn a_text_far_beyond_its_length_is_not_even_tokenised() {
     let bench = Bench::new();
-    let word = "ab".repeat(4 << 20);
-    let text = format!("{{\"text\": \"{word}\"}}\n{{\"text\": \"short enough\"}}");
-    let chat = format!(r#"{{"instruction": "Say it", "output": "{}"}}"#, &word[..7 << 20]);
+    // The first MiB is always tokenised, which is cheap if its words repeat.
+    let long = "signatures ".repeat(100_000) + &"ab".repeat(3 << 20);
+    let text = format!("{{\"text\": \"{long}\"}}\n{{\"text\": \"short enough\"}}");
+    let chat = format!(r#"{{"instruction": "Say it", "output": "{}"}}"#, &long[..7 << 20]);
     let found = bench.refusal(&text, "max_length: 16");
     assert!(
-        found.starts_with(": line 1: 8388608 bytes of text, far longer than `max_length` 16"),
+        found.starts_with(": line 1: 7391456 bytes of text, far longer than `max_length` 16"),
         "{found}"
     );
     let dropped = bench.load(&text, "max_length: 16\nover_length: drop").unwrap().stats;
