@@ -10,7 +10,7 @@ use crate::interface::{Handle, INVALID_ARGUMENT, SUCCESS, code, gpu, put};
 const TIMEOUT: c_uint = 10;
 /// `nvmlEventTypeXidCriticalError`.
 const XID_CRITICAL: u64 = 8;
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 /// Registered GPUs, each with the last reported error.
 type Listened = Mutex<Vec<(usize, Option<u64>)>>;
