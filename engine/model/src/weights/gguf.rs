@@ -231,7 +231,7 @@ fn deinterleave_rope_rows(bytes: &[u8], rows: usize, heads: usize) -> Vec<u8> {
         let (head, side, place) = (to / (2 * half), to / half % 2, to % half);
         head * 2 * half + 2 * place + side
     });
-    order.flat_map(|from| &bytes[from * row..][..row]).copied().collect()
+    Vec::from_iter(order.map(|from| &bytes[from * row..][..row])).concat()
 }
 
 fn ggml_type(kind: GgufType) -> GgmlDType {
