@@ -27,13 +27,22 @@ struct Lab {
 }
 
 impl Lab {
-    /// Installs the package and connects the machines `names`, whose addresses are 10.77.0.1,
-    /// 10.77.0.2 and so on. This process has the address 10.77.0.100.
+    /// Connects the machines `names`, whose addresses are 10.77.0.1, 10.77.0.2 and so on. This
+    /// process has the address 10.77.0.100.
     fn new(names: &[&str]) -> Self {
         let folder = TempDir::new().unwrap();
+        let mut network = Network::create();
+        for name in names {
+            network.add(name);
+            fs::create_dir(folder.path().join(name)).unwrap();
+        }
+        Self { program: PROGRAM.into(), folder, running: BTreeMap::new() }
+    }
+
+    /// Builds and installs the package, whose program the machines then run.
+    fn install_package(&mut self) {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
-        let (packages, installed) =
-            (folder.path().join("packages"), folder.path().join("installed"));
+        let [packages, installed] = ["packages", "installed"].map(|it| self.folder.path().join(it));
         let output = Command::new(root.join("scripts/package"))
             .args(["--binary", PROGRAM, "--only", "deb", "--out", packages.to_str().unwrap()])
             // The sources stand in for the site, whose build needs Python.
@@ -43,12 +52,7 @@ impl Lab {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         shell(&format!("dpkg-deb --extract {}/*.deb {}", packages.display(), installed.display()));
         assert!(installed.join("usr/share/doc/fleetune/html/README.md").is_file());
-        let mut network = Network::create();
-        for name in names {
-            network.add(name);
-            fs::create_dir(folder.path().join(name)).unwrap();
-        }
-        Self { program: installed.join("usr/bin/fleetune"), folder, running: BTreeMap::new() }
+        self.program = installed.join("usr/bin/fleetune");
     }
 
     fn home(&self, machine: &str) -> PathBuf {
@@ -130,6 +134,7 @@ fn a_fleet_on_several_machines_admits_only_those_with_tokens() {
 fn admit_and_refuse() {
     let begun = Instant::now();
     let mut lab = Lab::new(&["head", "gpu1", "gpu2", "gpu3", "desk", "guest", "rival"]);
+    lab.install_package();
     let recipe = lab.home("desk").join("recipe.yaml");
     let text = format!(
         "name: short\nmodel_name_or_path: {}\ndataset_name: {}\nr: 4\nmax_steps: 2\nmax_length: 64\n",
@@ -209,7 +214,7 @@ fn admit_and_refuse() {
 }
 
 #[test]
-#[ignore = "needs iproute2, dpkg-deb, and root or user namespaces"]
+#[ignore = "needs iproute2, and root or user namespaces"]
 fn agent_that_joined_over_loopback_restarts_without_its_token() {
     in_namespaces(|_| join_over_loopback_and_restart());
 }
@@ -231,7 +236,7 @@ fn join_over_loopback_and_restart() {
 }
 
 #[test]
-#[ignore = "needs iproute2, dpkg-deb, and root or user namespaces"]
+#[ignore = "needs iproute2, and root or user namespaces"]
 fn one_token_admits_a_workstation_whose_owner_may_pause_it() {
     in_namespaces(|_| join_and_pause());
 }
