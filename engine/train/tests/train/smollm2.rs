@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use candle_core::{DType, Device, Tensor};
-use fleetune_model::Model;
+use fleetune_model::{Model, expected_tensors, spec_of};
 use fleetune_shared::recipe::{PeftType, RecipeFile};
 use fleetune_test_support::smollm2;
 use serde_json::{Value, json};
@@ -12,14 +12,11 @@ use serde_json::{Value, json};
 use crate::curves::{Point, assert_follows, reference};
 use crate::{Scenario, fixture, preference};
 
-/// Function that returns additional adapter tensors of a module, from its name and weight.
-type More = dyn Fn(&str, &Tensor) -> Vec<(String, Tensor)>;
-
 /// Writes the initial adapter of the reference runs on SmolLM2 to `init`.
 ///
-/// A comes from `stored`, and B is zero. `more` adds tensors to each module, and `keys` changes the
-/// configuration.
-fn initial(base: &Path, stored: &Path, init: &Path, keys: Value, more: &More) {
+/// A comes from `stored`, B is zero, and DoRA's magnitudes are the norms of the weights' rows.
+/// `keys` changes the configuration.
+fn initial(base: &Path, stored: &Path, init: &Path, keys: Value) {
     let config = std::fs::read_to_string(stored.join("adapter_config.json")).unwrap();
     let mut config: Value = serde_json::from_str(&config).unwrap();
     config.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
@@ -27,16 +24,23 @@ fn initial(base: &Path, stored: &Path, init: &Path, keys: Value, more: &More) {
     std::fs::write(init.join("adapter_config.json"), config.to_string()).unwrap();
     let halves: HashMap<String, Tensor> =
         candle_core::safetensors::load(stored.join("lora_A.safetensors"), &Device::Cpu).unwrap();
-    let model = Model::load(base).unwrap();
     let mut all = halves.clone();
-    for (name, weight) in model.weights() {
-        let Some(module) = name.strip_suffix(".weight") else { continue };
-        let key = format!("base_model.model.{module}.lora_A.weight");
-        let Some(a) = halves.get(&key) else { continue };
-        let shape = (weight.dim(0).unwrap(), a.dim(0).unwrap());
-        let b = Tensor::zeros(shape, DType::F32, &Device::Cpu).unwrap();
-        all.insert(key.replace("lora_A", "lora_B"), b);
-        all.extend(more(module, weight.on_cpu().unwrap()));
+    let key = |weight: &str, part: &str| {
+        format!("base_model.model.{}.{part}", weight.trim_end_matches(".weight"))
+    };
+    for (name, dims) in expected_tensors(&spec_of(base).unwrap()) {
+        let Some(a) = halves.get(&key(&name, "lora_A.weight")) else { continue };
+        let b = Tensor::zeros((dims[0], a.dim(0).unwrap()), DType::F32, &Device::Cpu).unwrap();
+        all.insert(key(&name, "lora_B.weight"), b);
+    }
+    if config["use_dora"] == true {
+        let model = Model::load(base).unwrap();
+        for (name, weight) in model.weights() {
+            if halves.contains_key(&key(name, "lora_A.weight")) {
+                let squares = weight.on_cpu().unwrap().sqr().unwrap().sum(1).unwrap();
+                all.insert(key(name, "lora_magnitude_vector"), squares.sqrt().unwrap());
+            }
+        }
     }
     candle_core::safetensors::save(&all, init.join("adapter_model.safetensors")).unwrap();
 }
@@ -63,11 +67,11 @@ fn beginning_of(base: &Path, name: &str, steps: usize) -> (Scenario, Vec<Point>)
     (scenario, expected)
 }
 
-fn follows(name: &str, steps: usize, keys: Value, more: &More) {
+fn follows(name: &str, steps: usize, keys: Value) {
     let base = smollm2();
     let (mut scenario, expected) = beginning_of(&base, name, steps);
     let init = scenario.out.path().join("init");
-    initial(&base, &fixture("train/smollm2/lora.init"), &init, keys, more);
+    initial(&base, &fixture("train/smollm2/lora.init"), &init, keys);
     scenario.order.init_adapter = Some(init);
     assert_follows(&format!("smollm2 {name}"), &scenario, &expected);
 }
@@ -75,22 +79,19 @@ fn follows(name: &str, steps: usize, keys: Value, more: &More) {
 #[test]
 #[ignore = "needs scripts/fetch-smollm2"]
 fn lora_on_smollm2_follows_peft() {
-    follows("lora", STEPS_FOR_A, json!({}), &|_, _| Vec::new());
+    follows("lora", STEPS_FOR_A, json!({}));
 }
 
 #[test]
 #[ignore = "needs scripts/fetch-smollm2"]
 fn rslora_on_smollm2_follows_peft() {
-    follows("rslora", STEPS, json!({"use_rslora": true}), &|_, _| Vec::new());
+    follows("rslora", STEPS, json!({"use_rslora": true}));
 }
 
 #[test]
 #[ignore = "needs scripts/fetch-smollm2"]
 fn dora_on_smollm2_follows_peft() {
-    follows("dora", STEPS_FOR_A, json!({"use_dora": true}), &|module, weight| {
-        let key = format!("base_model.model.{module}.lora_magnitude_vector");
-        vec![(key, weight.sqr().unwrap().sum(1).unwrap().sqrt().unwrap())]
-    });
+    follows("dora", STEPS_FOR_A, json!({"use_dora": true}));
 }
 
 #[test]
@@ -109,10 +110,10 @@ fn ia3_on_smollm2_follows_peft() {
 fn preferences_on_smollm2_follow_trl() {
     let base = smollm2();
     for name in ["dpo_sigmoid", "kto"] {
-        let (mut scenario, expected) = preference::reference(&base, "smollm2", name, STEPS_FOR_A);
+        let (mut scenario, expected) = preference::reference(&base, "smollm2", name, STEPS);
         let stored = scenario.order.init_adapter.take().unwrap();
         let init = scenario.out.path().join("init");
-        initial(&base, &stored, &init, json!({}), &|_, _| Vec::new());
+        initial(&base, &stored, &init, json!({}));
         scenario.order.init_adapter = Some(init);
         preference::assert_follows(name, &scenario, &expected);
     }
