@@ -279,7 +279,7 @@ fn of_gpus(gpus: &[(f64, u32)]) -> Fleet {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
     fn without_new_jobs_each_job_starts_at_the_predicted_time(

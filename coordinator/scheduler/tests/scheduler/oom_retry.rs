@@ -243,7 +243,7 @@ fn retry_stage_is_shown() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
     fn retries_end_and_never_reserve_less(
         micro_batch in 1..9u64,

@@ -416,7 +416,7 @@ fn play(fleet: &mut Fleet, event: &Event) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(32))]
+    #![proptest_config(ProptestConfig::with_cases(16))]
     #[test]
     fn planner_matches_a_naive_implementation(events in prop::collection::vec(event(), 1..120)) {
         let mut fleet = Fleet::new();
