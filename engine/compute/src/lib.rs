@@ -16,6 +16,7 @@ mod error;
 pub mod gpu;
 #[doc(hidden)]
 pub mod internal;
+mod isa;
 pub mod linalg;
 pub mod memory;
 pub mod ops;

@@ -42,6 +42,11 @@ const TABLE: &[Row] = &[
          process may use.",
     ),
     Variables(
+        &["FLEETUNE_MAX_CPU_ISA"],
+        "`avx2` keeps training and serving on the CPU from using AVX-512 and AMX, as for a \
+         benchmark. The default is `native`. Merging and decomposing adapters ignore it.",
+    ),
+    Variables(
         &[
             "SLURM_MEM_PER_NODE",
             "SLURM_MEM_PER_CPU",

@@ -14,7 +14,7 @@ pub(crate) type Square = [[u32; SIDE]; SIDE];
 #[inline]
 pub(crate) fn transpose(square: &mut Square) {
     #[cfg(target_arch = "x86_64")]
-    if is_x86_feature_detected!("avx512f") {
+    if crate::isa::has_features!("avx512f") {
         #[expect(unsafe_code, reason = "only a machine that has the instructions runs them")]
         // SAFETY: the CPU has AVX-512, as checked above.
         return unsafe { in_registers(square) };

@@ -9,7 +9,7 @@ use crate::tensor::simd::simd_dispatch;
 pub(super) fn to_bf16(codebook: &[f32; 16], scale: f32, codes: &[u8], out: &mut [bf16]) {
     let mut done = 0;
     #[cfg(target_arch = "x86_64")]
-    if is_x86_feature_detected!("avx512f") && scale.is_finite() {
+    if crate::isa::has_features!("avx512f") && scale.is_finite() {
         let whole = (out.len() / 32).min(codes.len() / 16);
         #[expect(unsafe_code, reason = "only a machine that has the instructions runs them")]
         // SAFETY: the CPU has AVX-512, as checked above.
@@ -30,7 +30,7 @@ pub(super) fn whole_blocks(
     out: &mut [f32],
 ) -> usize {
     #[cfg(target_arch = "x86_64")]
-    if is_x86_feature_detected!("avx2") && size.is_multiple_of(32) {
+    if crate::isa::has_features!("avx2") && size.is_multiple_of(32) {
         #[expect(unsafe_code, reason = "only a machine that has the instructions runs them")]
         // SAFETY: the CPU has AVX2, as checked above.
         unsafe {

@@ -14,16 +14,12 @@ pub(crate) enum SimdLevel {
     Baseline,
 }
 
-/// Returns the level that this CPU supports.
+/// Returns the highest level that kernels may use.
 #[cfg(target_arch = "x86_64")]
 pub(crate) fn level() -> SimdLevel {
-    if is_x86_feature_detected!("avx512f")
-        && is_x86_feature_detected!("avx512bw")
-        && is_x86_feature_detected!("avx512dq")
-        && is_x86_feature_detected!("avx512vl")
-    {
+    if crate::isa::has_features!("avx512f", "avx512bw", "avx512dq", "avx512vl") {
         SimdLevel::Avx512
-    } else if is_x86_feature_detected!("avx2") {
+    } else if crate::isa::has_features!("avx2") {
         SimdLevel::Avx2
     } else {
         SimdLevel::Baseline

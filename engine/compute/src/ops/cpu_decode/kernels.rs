@@ -60,7 +60,7 @@ macro_rules! compile {
 #[cfg(target_arch = "x86_64")]
 macro_rules! detect {
     ($name:literal, $lanes:ty, $($feature:tt),*) => {
-        ($(is_x86_feature_detected!($feature))&&*).then_some(compile!($name, $lanes $(, $feature)*))
+        crate::isa::has_features!($($feature),*).then_some(compile!($name, $lanes $(, $feature)*))
     };
 }
 

@@ -126,6 +126,20 @@ fn threads() -> usize {
     *THREADS.get_or_init(candle_core::utils::get_num_threads)
 }
 
+/// Returns whether a product runs in `packed` rather than in the `gemm` crate.
+#[cfg(target_arch = "x86_64")]
+fn is_for_packed([m, n, k]: [usize; 3], lhs: Strides) -> bool {
+    use crate::isa::Limit;
+    let thinnest = m.min(n).min(k);
+    match Limit::current() {
+        // The crate has special kernels for thin products, and is as fast for a transposed left factor
+        // with a large result.
+        Limit::Native => thinnest >= 4 && m.max(n) > 64 && (lhs.column == 1 || m.min(n) <= 64),
+        // The crate cannot be limited.
+        Limit::Avx2 => thinnest > 0,
+    }
+}
+
 /// Computes `out = lhs · rhs` or `out += lhs · rhs` for `[m, k]` and `[k, n]`. The number of
 /// threads is that of candle.
 pub(super) fn sgemm(
@@ -145,14 +159,10 @@ pub(super) fn sgemm(
     assert!(lhs.len() >= lhs_strides.extent(m, k));
     assert!(rhs.len() >= rhs_strides.extent(k, n));
     let threads = if cores == Cores::All { threads() } else { 1 };
-    // The crate is faster for a transposed left factor with a wide result, and has special kernels for
-    // thin products.
     #[cfg(target_arch = "x86_64")]
     if let Some(kernel) = super::packed::Kernel::fastest()
         && out_strides.column == 1
-        && (lhs_strides.column == 1 || n <= 64)
-        && m.max(n) > 64
-        && m.min(n).min(k) >= 4
+        && is_for_packed([m, n, k], lhs_strides)
     {
         let product = super::packed::Product {
             sizes: [m, n, k],

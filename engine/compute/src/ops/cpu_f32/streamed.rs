@@ -55,10 +55,10 @@ impl Product<'_> {
                 // SAFETY: as above.
                 unsafe { product.blocks::<lanes::Avx2, 2, N>(w) }
             }
-            if is_x86_feature_detected!("avx512f") {
+            if crate::isa::has_features!("avx512f") {
                 // SAFETY: the instructions and the sizes are checked above.
                 return unsafe { avx512(self, w) };
-            } else if is_x86_feature_detected!("avx2") && is_x86_feature_detected!("fma") {
+            } else if crate::isa::has_features!("avx2", "fma") {
                 // SAFETY: as above.
                 return unsafe { avx2(self, w) };
             }
@@ -277,7 +277,7 @@ mod tests {
             |product, w| unsafe { product.blocks::<lanes::Portable, 1, f32>(w) },
         ];
         #[cfg(target_arch = "x86_64")]
-        if is_x86_feature_detected!("avx2") && is_x86_feature_detected!("fma") {
+        if crate::isa::has_features!("avx2", "fma") {
             // SAFETY: as above, and the CPU has the instructions.
             sets.push(|product, w| unsafe { product.blocks::<lanes::Avx2, 2, f32>(w) });
         }

@@ -31,7 +31,7 @@ fn cpu_has_amx() -> bool {
     const TILES: u32 = 1 << 24;
     const BF16: u32 = 1 << 22;
     std::arch::x86_64::__cpuid_count(7, 0).edx & (TILES | BF16) == TILES | BF16
-        && is_x86_feature_detected!("avx512f")
+        && crate::isa::has_features!("avx512f")
 }
 
 /// Requests AMX from Linux, which saves the tiles only for processes that ask

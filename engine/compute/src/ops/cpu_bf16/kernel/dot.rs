@@ -10,9 +10,7 @@ use super::{COLUMNS, LANES, LeftRows, Strip, Sums};
 
 /// Returns whether the CPU has the instruction.
 pub(super) fn is_supported() -> bool {
-    is_x86_feature_detected!("avx512f")
-        && is_x86_feature_detected!("avx512bw")
-        && is_x86_feature_detected!("avx512bf16")
+    crate::isa::has_features!("avx512f", "avx512bw", "avx512bf16")
 }
 
 /// Returns whether the instruction is faster than two f32 FMAs. It is not on Intel cores with AMX,

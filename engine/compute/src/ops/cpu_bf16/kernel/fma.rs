@@ -19,7 +19,7 @@ const HALF: usize = LANES / 2;
 
 /// Returns whether the CPU has the instructions for [`sums`].
 pub(super) fn is_supported() -> bool {
-    is_x86_feature_detected!("avx2") && is_x86_feature_detected!("fma")
+    crate::isa::has_features!("avx2", "fma")
 }
 
 /// Returns the number of rows to process together: as many as fit in the registers and, if

@@ -14,7 +14,7 @@ use super::{COLUMNS, LANES, Strip, Sums};
 
 /// Returns whether the CPU has the instructions for [`sums`].
 pub(super) fn is_supported() -> bool {
-    is_x86_feature_detected!("avx512f") && is_x86_feature_detected!("avx2")
+    crate::isa::has_features!("avx512f", "avx2")
 }
 
 /// Returns the number of rows to process together: as many as fit in the registers with the panel.

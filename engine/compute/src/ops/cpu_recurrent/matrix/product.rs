@@ -61,22 +61,13 @@ type Kernel = unsafe fn(&mut Product<'_>);
 
 /// Returns the kernels that this CPU can run, the fastest first.
 fn kernels() -> Vec<Kernel> {
-    macro_rules! kernel {
-        ($lanes:ty, $rows:literal $(, $feature:tt)*) => {{
-            $(#[target_feature(enable = $feature)])*
-            unsafe fn kernel(product: &mut Product<'_>) {
-                // SAFETY: guaranteed by the caller.
-                unsafe { strips::<$lanes, $rows>(product) }
-            }
-            (true $(&& is_x86_feature_detected!($feature))*).then_some(kernel as Kernel)
-        }};
-    }
+    let portable: Kernel = strips::<lanes::Portable, 2>;
     let kernels = [
         #[cfg(target_arch = "x86_64")]
-        kernel!(lanes::Avx512, 8, "avx512f"),
+        crate::isa::compile_for!(Avx512, |of: &mut Product<'_>| strips::<lanes::Avx512, 8>(of)),
         #[cfg(target_arch = "x86_64")]
-        kernel!(lanes::Avx2, 4, "avx2", "fma"),
-        kernel!(lanes::Portable, 2),
+        crate::isa::compile_for!(Avx2, |of: &mut Product<'_>| strips::<lanes::Avx2, 4>(of)),
+        Some(portable),
     ];
     kernels.into_iter().flatten().collect()
 }
