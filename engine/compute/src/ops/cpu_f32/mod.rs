@@ -16,6 +16,8 @@ pub(super) mod rope;
 pub(super) mod rows;
 mod streamed;
 mod strides;
+#[cfg(all(test, target_arch = "x86_64"))]
+mod tests;
 
 use crate::tensor::{DType, Device, Tensor};
 use fleetune_basics::Activation;
@@ -81,7 +83,7 @@ impl Backend for F32Cpu {
             }
         };
         if let Some(low) = low {
-            rows::add_low_rank::<f32>(&y, low.c, &low.transposed()?)?;
+            self.add_low_rank(&y, low.c, &low.transposed()?)?;
         }
         self.write_output(y, output)
     }
@@ -102,7 +104,7 @@ impl Backend for F32Cpu {
             }
         };
         if let Some(low) = low {
-            rows::add_low_rank::<f32>(&dx, low.c, &low.scaled()?)?;
+            self.add_low_rank(&dx, low.c, &low.scaled()?)?;
         }
         self.write_output(dx, output)
     }
@@ -116,7 +118,7 @@ impl Backend for F32Cpu {
     }
 
     fn add_low_rank(&self, y: &Tensor, c: &Tensor, m: &Tensor) -> Result<()> {
-        rows::add_low_rank::<f32>(y, c, m)
+        matmul::add_matmul(y, c, m)
     }
 
     fn add(&self, sum: &Tensor, term: &Tensor) -> Result<()> {

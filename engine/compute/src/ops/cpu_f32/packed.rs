@@ -18,6 +18,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use rayon::prelude::*;
 
 use super::strides::Strides;
+use crate::isa::compile_for;
 use crate::ops::cpu_decode::lanes::{Avx2, Avx512, Lanes, prefetch, prefetch_far};
 
 /// Rows of a tile of sums, which stays in registers.
@@ -26,8 +27,13 @@ const ROWS: usize = 6;
 const PANEL_ROWS: usize = 48;
 /// Most terms of one chain.
 const DEPTH_MAX: usize = 512;
+/// Terms in one pass of the innermost loop. A core that issues four instructions a cycle has no time to
+/// count each term, and with eight the compiler spills registers.
+const UNROLL: usize = 4;
 /// Distance at which a strip is prefetched.
 const TERMS_AHEAD: usize = 8;
+/// Distance at which packing prefetches contiguous rows.
+const ROWS_AHEAD: usize = 8;
 /// Fewest rows of a task, for which it is worth packing the same block as another task.
 const TASK_ROWS_MIN: usize = 256;
 /// Fewest multiply-adds that are worth another thread.
@@ -51,26 +57,39 @@ unsafe impl Sync for Product {}
 pub(super) struct Kernel {
     /// Columns of a strip.
     width: usize,
-    /// Most elements of a block: half of the L2 cache of a common CPU with the instructions.
+    /// Most elements of a block: 512 KiB with AVX-512, and 192 KiB with AVX2, whose CPUs may have an L2
+    /// cache of 256 KiB.
     block: usize,
-    task: unsafe fn(&Product, Range<usize>, Range<usize>, *mut f32),
+    task: unsafe fn(&Task<'_>),
+}
+
+/// Some rows and columns of a product.
+struct Task<'a> {
+    product: &'a Product,
+    rows: Range<usize>,
+    columns: Range<usize>,
+    /// Room for the strips of these columns.
+    block: *mut f32,
+    left: Left,
+}
+
+/// Where tiles read the left factor.
+#[derive(Clone, Copy)]
+enum Left {
+    /// Its rows are contiguous.
+    InPlace,
+    /// From this copy of [`PANEL_ROWS`] rows, whose columns are contiguous.
+    Panel(*mut f32),
 }
 
 /// Returns the kernels that this CPU can run, the fastest first.
 fn kernels() -> Vec<Kernel> {
-    macro_rules! kernel {
-        ($lanes:ty, $wide:literal, $block:expr $(, $feature:tt)*) => {{
-            $(#[target_feature(enable = $feature)])*
-            unsafe fn run(of: &Product, rows: Range<usize>, columns: Range<usize>, block: *mut f32) {
-                // SAFETY: guaranteed by the caller.
-                unsafe { task::<$lanes, $wide>(of, rows, columns, block) }
-            }
-            let kernel = Kernel { width: $wide * <$lanes>::LANES, block: $block, task: run };
-            (true $(&& is_x86_feature_detected!($feature))*).then_some(kernel)
-        }};
-    }
-    let kernels =
-        [kernel!(Avx512, 4, 1 << 17, "avx512f"), kernel!(Avx2, 2, 1 << 16, "avx2", "fma")];
+    let avx512 = compile_for!(Avx512, |task: &Task<'_>| task.run::<Avx512, 4>());
+    let avx2 = compile_for!(Avx2, |task: &Task<'_>| task.run::<Avx2, 2>());
+    let kernels = [
+        avx512.map(|task| Kernel { width: 4 * Avx512::LANES, block: 1 << 17, task }),
+        avx2.map(|task| Kernel { width: 2 * Avx2::LANES, block: 3 << 14, task }),
+    ];
     kernels.into_iter().flatten().collect()
 }
 
@@ -123,20 +142,23 @@ impl Kernel {
         let down =
             (m / TASK_ROWS_MIN).max(threads.div_ceil(strips)).min(threads).min(m.div_ceil(ROWS));
         let tasks = tasks(down, strips, self.block / strip, threads);
-        let panel = if product.lhs.1.column == 1 { 0 } else { PANEL_ROWS * chain_length(k) };
+        let panel = (product.lhs.1.column != 1).then_some(PANEL_ROWS * chain_length(k));
         let next = AtomicUsize::new(0);
         let work = |_| {
             BLOCK.with_borrow_mut(|block| {
                 while let Some((band, strips)) = tasks.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let columns = strips.start * self.width..n.min(strips.end * self.width);
-                    let lines = (strips.len() * strip + panel) / 16;
+                    let lines = (strips.len() * strip + panel.unwrap_or(0)) / 16;
                     if block.len() < lines {
                         *block = vec![CacheLine([0.0; 16]); lines];
                     }
                     let rows = part(m, ROWS, down, *band);
+                    let block = block.as_mut_ptr().cast::<f32>();
+                    let end = block.wrapping_add(strips.len() * strip);
+                    let left = panel.map_or(Left::InPlace, |_| Left::Panel(end));
                     // SAFETY: `kernels` has detected the instructions. The block holds the strips and
                     // the panel, and no other task has these elements.
-                    unsafe { (self.task)(product, rows, columns, block.as_mut_ptr().cast()) }
+                    unsafe { (self.task)(&Task { product, rows, columns, block, left }) }
                 }
             });
         };
@@ -148,61 +170,89 @@ impl Kernel {
     }
 }
 
-/// Computes these `rows` and `columns` of the result, in strips of `WIDE` registers.
-///
-/// # Safety
-/// As [`Kernel::multiply`]. The CPU must have the instructions of `L`, and `block` must hold the strips,
-/// and a panel unless the rows of the left factor are contiguous.
-#[inline(always)]
-unsafe fn task<L: Lanes, const WIDE: usize>(
-    product: &Product,
-    rows: Range<usize>,
-    columns: Range<usize>,
-    block: *mut f32,
-) {
-    let Product { sizes: [.., k], out: (out, stride), lhs, rhs: (rhs, strides), add } = *product;
-    let (chain, width) = (chain_length(k), WIDE * L::LANES);
-    for first in (0..k).step_by(chain) {
-        let depth = chain.min(k - first);
+impl Task<'_> {
+    /// Computes this part of the result, in strips of `WIDE` registers.
+    ///
+    /// # Safety
+    /// As [`Kernel::multiply`]. The CPU must have the instructions of `L`.
+    #[inline(always)]
+    unsafe fn run<L: Lanes, const WIDE: usize>(&self) {
+        let Self { product, ref rows, ref columns, block, left } = *self;
+        let Product { sizes: [.., k], lhs: (lhs, lhs_strides), rhs: (rhs, strides), .. } = *product;
+        let (chain, width) = (chain_length(k), WIDE * L::LANES);
+        for first in (0..k).step_by(chain) {
+            let terms = first..k.min(first + chain);
+            let depth = terms.len();
+            // SAFETY: all indices are within the sizes.
+            unsafe {
+                // Contiguous rows are read across all strips, a few at a time.
+                let together = if strides.column == 1 { ROWS_AHEAD } else { depth };
+                for term in (0..depth).step_by(together) {
+                    for column in columns.clone().step_by(width) {
+                        let strip = block.add((column - columns.start) * depth + term * width);
+                        let from = rhs.add((first + term) * strides.row + column * strides.column);
+                        let (count, across) = (together.min(depth - term), columns.end - column);
+                        pack::<L>((strip, width), from, strides, count, width.min(across));
+                    }
+                }
+                for top in rows.clone().step_by(ROWS) {
+                    let corner = lhs.add(top * lhs_strides.row + first * lhs_strides.column);
+                    match left {
+                        Left::InPlace => {
+                            self.tiles::<L, WIDE, 1>(top, &terms, (corner, lhs_strides.row));
+                        }
+                        Left::Panel(panel) => {
+                            let at = (top - rows.start) % PANEL_ROWS;
+                            if at == 0 {
+                                let strides =
+                                    Strides { row: lhs_strides.column, column: lhs_strides.row };
+                                let count = PANEL_ROWS.min(rows.end - top);
+                                pack::<L>((panel, PANEL_ROWS), corner, strides, depth, count);
+                            }
+                            self.tiles::<L, WIDE, PANEL_ROWS>(top, &terms, (panel.add(at), 1));
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    /// Multiplies the rows from `top` on by all strips of `terms`. The left factors start at `corner`,
+    /// with `below` elements to the next row and `STEP` to the next term.
+    ///
+    /// # Safety
+    /// As [`Self::run`], and the strips must be packed.
+    #[inline(always)]
+    unsafe fn tiles<L: Lanes, const WIDE: usize, const STEP: usize>(
+        &self,
+        top: usize,
+        terms: &Range<usize>,
+        (corner, below): (*const f32, usize),
+    ) {
+        let Self { product, ref rows, ref columns, block, .. } = *self;
+        let (out, stride) = product.out;
+        let (height, width, depth) = (ROWS.min(rows.end - top), WIDE * L::LANES, terms.len());
         // SAFETY: all indices are within the sizes.
         unsafe {
-            for left in columns.clone().step_by(width) {
-                let strip = block.add((left - columns.start) * depth);
-                let from = rhs.add(first * strides.row + left * strides.column);
-                pack::<L>((strip, width), from, strides, depth, width.min(columns.end - left));
+            // A tile at the bottom computes its last row several times.
+            let mut offsets = [0; ROWS];
+            for (row, offset) in offsets.iter_mut().enumerate() {
+                *offset = row.min(height - 1) * below;
             }
-            let panel = block.add(columns.len().next_multiple_of(width) * depth);
-            for top in rows.clone().step_by(ROWS) {
-                let height = ROWS.min(rows.end - top);
-                let mut corner = lhs.0.add(top * lhs.1.row + first * lhs.1.column);
-                let mut below = lhs.1.row;
-                if lhs.1.column != 1 {
-                    let at = (top - rows.start) % PANEL_ROWS;
-                    if at == 0 {
-                        let strides = Strides { row: lhs.1.column, column: lhs.1.row };
-                        let count = PANEL_ROWS.min(rows.end - top);
-                        pack::<L>((panel, PANEL_ROWS), corner, strides, depth, count);
-                    }
-                    (corner, below) = (panel.add(at), 1);
-                }
-                // A tile at the bottom computes its last row several times.
-                let mut factors = [corner; ROWS];
-                for (row, factor) in factors.iter_mut().enumerate() {
-                    *factor = corner.add(row.min(height - 1) * below);
-                }
-                for left in columns.clone().step_by(width) {
-                    let tile = Tile {
-                        out: (out.add(top * stride + left), stride),
-                        sizes: [height, width.min(columns.end - left), depth],
-                        lhs: (factors, if lhs.1.column == 1 { 1 } else { PANEL_ROWS }),
-                        strip: (block.add((left - columns.start) * depth), width),
-                        add: add || first > 0,
-                    };
-                    match tile.sizes[1].div_ceil(L::LANES) {
-                        1 => tile.multiply::<L, 1>(),
-                        2 if WIDE > 2 => tile.multiply::<L, 2>(),
-                        _ => tile.multiply::<L, WIDE>(),
-                    }
+            for (index, column) in columns.clone().step_by(width).enumerate() {
+                // The first tiles each prefetch one of the next rows.
+                let tile = Tile {
+                    out: (out.add(top * stride + column), stride),
+                    sizes: [height, width.min(columns.end - column), depth],
+                    lhs: (corner, offsets),
+                    ahead: (ROWS + index.min(ROWS - 1)) * below,
+                    strip: (block.add(index * width * depth), width),
+                    add: product.add || terms.start > 0,
+                };
+                match tile.sizes[1].div_ceil(L::LANES) {
+                    1 => tile.multiply::<L, 1, STEP>(),
+                    2 if WIDE > 2 => tile.multiply::<L, 2, STEP>(),
+                    _ => tile.multiply::<L, WIDE, STEP>(),
                 }
             }
         }
@@ -230,7 +280,7 @@ unsafe fn pack<L: Lanes>(
             done = [depth, columns / L::LANES * L::LANES];
             for row in 0..depth {
                 for column in (0..done[1]).step_by(L::LANES) {
-                    prefetch(from.wrapping_add((row + 8) * strides.row + column).cast());
+                    prefetch(from.wrapping_add((row + ROWS_AHEAD) * strides.row + column).cast());
                     let values = L::load(from.add(row * strides.row + column));
                     L::store(strip.add(row * width + column), values);
                 }
@@ -259,50 +309,79 @@ unsafe fn pack<L: Lanes>(
 }
 
 /// Up to [`ROWS`] rows of the result, within one strip.
+#[derive(Clone, Copy)]
 struct Tile {
     out: (*mut f32, usize),
     /// Rows, columns and terms.
     sizes: [usize; 3],
-    /// The first factor of each row, and the distance to its next one.
-    lhs: ([*const f32; ROWS], usize),
+    /// The first factor, and the distance to that of each row.
+    lhs: (*const f32, [usize; ROWS]),
+    /// The distance to a row that a later tile needs. It is prefetched, and need not exist.
+    ahead: usize,
     /// With the distance between its rows.
     strip: (*const f32, usize),
     add: bool,
 }
 
+#[expect(clippy::needless_range_loop, reason = "counted loops become registers, iterators do not")]
 impl Tile {
+    /// Adds the first term to `sums`, and moves the factors on to the next.
+    ///
+    /// # Safety
+    /// As [`Self::multiply`], and a term must be left.
+    #[inline(always)]
+    unsafe fn take_term<L: Lanes, const WIDE: usize, const STEP: usize>(
+        &mut self,
+        sums: &mut [[L::Floats; WIDE]; ROWS],
+    ) {
+        let Self { lhs: (lhs, offsets), strip: (strip, width), .. } = *self;
+        // SAFETY: guaranteed by the caller.
+        unsafe {
+            let mut right = [L::splat(0.0); WIDE];
+            for j in 0..WIDE {
+                let at = strip.add(j * L::LANES);
+                if j * L::LANES % 16 == 0 {
+                    prefetch(at.wrapping_add(TERMS_AHEAD * width).cast());
+                }
+                right[j] = L::load(at);
+            }
+            for i in 0..ROWS {
+                let left = L::splat(*lhs.add(offsets[i]));
+                for j in 0..WIDE {
+                    sums[i][j] = L::mul_add(left, right[j], sums[i][j]);
+                }
+            }
+        }
+        (self.lhs.0, self.strip.0) = (lhs.wrapping_add(STEP), strip.wrapping_add(width));
+    }
+
+    /// Computes the tile. The terms of the left factor are `STEP` elements apart.
+    ///
     /// # Safety
     /// The CPU must have the instructions of `L`, and `WIDE` registers must cover the columns.
     #[inline(always)]
-    #[expect(
-        clippy::needless_range_loop,
-        reason = "counted loops become registers, iterators do not"
-    )]
-    unsafe fn multiply<L: Lanes, const WIDE: usize>(&self) {
-        let Self { out: (out, stride), sizes: [rows, columns, depth], lhs, strip, add } = *self;
+    unsafe fn multiply<L: Lanes, const WIDE: usize, const STEP: usize>(&self) {
+        let Self { out: (out, stride), sizes: [rows, columns, depth], add, .. } = *self;
         // SAFETY: guaranteed by the caller.
         unsafe {
-            for i in 0..ROWS {
-                for j in 0..WIDE {
-                    prefetch_far(out.wrapping_add(i * stride + j * L::LANES).cast());
+            // The tile below: with few terms, this one would not arrive in time.
+            for i in ROWS..2 * ROWS {
+                for j in 0..(WIDE * L::LANES).div_ceil(16) {
+                    prefetch_far(out.wrapping_add(i * stride + j * 16).cast());
                 }
             }
             let mut sums = [[L::splat(0.0); WIDE]; ROWS];
-            for term in 0..depth {
-                let mut right = [L::splat(0.0); WIDE];
-                for j in 0..WIDE {
-                    let at = strip.0.add(term * strip.1 + j * L::LANES);
-                    if j * L::LANES % 16 == 0 {
-                        prefetch(at.wrapping_add(TERMS_AHEAD * strip.1).cast());
-                    }
-                    right[j] = L::load(at);
+            let mut rest = *self;
+            for _ in 0..depth / UNROLL {
+                if STEP == 1 {
+                    prefetch_far(rest.lhs.0.wrapping_add(rest.ahead).cast());
                 }
-                for i in 0..ROWS {
-                    let left = L::splat(*lhs.0[i].add(term * lhs.1));
-                    for j in 0..WIDE {
-                        sums[i][j] = L::mul_add(left, right[j], sums[i][j]);
-                    }
+                for _ in 0..UNROLL {
+                    rest.take_term::<L, WIDE, STEP>(&mut sums);
                 }
+            }
+            for _ in 0..depth % UNROLL {
+                rest.take_term::<L, WIDE, STEP>(&mut sums);
             }
             if rows == ROWS && columns == WIDE * L::LANES {
                 for i in 0..ROWS {

@@ -6,8 +6,15 @@ fn waves(count: usize, phase: f32) -> Vec<f32> {
 
 #[test]
 fn every_kernel_has_the_bits_of_plain_loops_on_any_number_of_threads() {
-    let shapes =
-        [[1, 1, 1], [6, 64, 8], [13, 131, 37], [7, 300, 1030], [515, 20, 230], [40, 49, 601]];
+    let shapes = [
+        [1, 1, 1],
+        [6, 64, 8],
+        [13, 131, 37],
+        [7, 300, 1030],
+        [515, 20, 230],
+        [40, 49, 601],
+        [50, 200, 16],
+    ];
     for ([m, n, k], add) in shapes.into_iter().flat_map(|it| [(it, false), (it, true)]) {
         // The matrices are parts of wider ones.
         let (lhs, before) = (waves((m + 1) * (k + 3), 0.0), waves(m * (n + 2), 1.0));
