@@ -130,14 +130,15 @@ fn threads() -> usize {
 #[cfg(target_arch = "x86_64")]
 fn is_for_packed([m, n, k]: [usize; 3], lhs: Strides) -> bool {
     use crate::isa::Limit;
-    let thinnest = m.min(n).min(k);
-    match Limit::current() {
-        // The crate has special kernels for thin products, and is as fast for a transposed left factor
-        // with a large result.
-        Limit::Native => thinnest >= 4 && m.max(n) > 64 && (lhs.column == 1 || m.min(n) <= 64),
+    let (short, long) = (m.min(n), m.max(n));
+    let is_preferred = match Limit::current() {
+        // The crate has special kernels for thin results, and is as fast for a transposed left factor
+        // with a large result. It adds one or two terms, as for LoRA of that rank, on one thread only.
+        Limit::Native => short >= 4 && long > 64 && (lhs.column == 1 || short <= 64),
         // The crate cannot be limited.
-        Limit::Avx2 => thinnest > 0,
-    }
+        Limit::Avx2 => true,
+    };
+    is_preferred && short.min(k) > 0
 }
 
 /// Computes `out = lhs · rhs` or `out += lhs · rhs` for `[m, k]` and `[k, n]`. The number of

@@ -58,7 +58,8 @@ fn a_step_has_the_same_bits_with_avx2_only() {
 #[test]
 fn thin_and_empty_low_rank_terms_are_added_with_and_without_a_limit() {
     let check = || {
-        for [tokens, width, rank] in [[1, 70, 16], [3, 5, 1], [70, 1, 2], [70, 33, 8], [0, 8, 4]] {
+        let thin = [[1, 70, 16], [3, 5, 1], [70, 1, 2], [70, 33, 1], [5, 70, 2], [70, 33, 8]];
+        for [tokens, width, rank] in thin.into_iter().chain([[0, 8, 4], [70, 8, 0]]) {
             let (c, m) = (integers(tokens, rank), integers(rank, width));
             let y = integers(tokens, width);
             let [left, right, before] = [&c, &m, &y].map(|it| view(it).unwrap().to_vec());
