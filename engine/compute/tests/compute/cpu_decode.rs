@@ -214,6 +214,21 @@ fn a_row_has_the_same_bits_in_any_batch_on_any_threads_and_instructions() {
 }
 
 #[test]
+fn a_lone_row_has_the_bits_of_a_batch_over_several_blocks() {
+    let sets = CpuDecode::for_each_instruction_set(1);
+    for kind in BLOCK_FORMATS {
+        // A lone row takes eight groups of 32 at a time, so the small blocks leave three over.
+        let width = 512 + 3 * kind.block_size();
+        let (weight, x) = (repacked(&random_blocks(kind, [19, width])), random(&[2, width], 1));
+        let expected = rows_of(&product(F32Cpu.decoding(), &x, &weight).unwrap(), &(1..2));
+        for ops in &sets {
+            let found = product(ops, &rows_of(&x, &(1..2)), &weight).unwrap();
+            assert_eq!(bits(&found), bits(&expected), "{kind:?}, {}", ops.instruction_set());
+        }
+    }
+}
+
+#[test]
 fn both_backends_use_the_fastest_instructions() {
     let fastest = CpuDecode::for_each_instruction_set(1)[0].instruction_set();
     for chosen in

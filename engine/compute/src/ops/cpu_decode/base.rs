@@ -32,8 +32,8 @@ pub(super) struct Inputs<'a> {
     /// `[rows, width]`.
     x: Cow<'a, [f32]>,
     width: usize,
-    /// `[groups, rows]` for each tile of rows, if a layer has panels.
-    rounded: Vec<Vec<Rounded>>,
+    /// The number of rows and `[groups, rows]` for each tile of rows, if a layer has panels.
+    rounded: Vec<(usize, Vec<Rounded>)>,
 }
 
 impl<'a> Inputs<'a> {
@@ -43,7 +43,7 @@ impl<'a> Inputs<'a> {
             let mut tile = vec![Rounded::default(); x.len() / GROUP];
             let size = ROUNDED_GRAIN.next_multiple_of(rows);
             team.chunks(&mut tile, size, |at, to| round(to, x, width, at / rows));
-            tile
+            (rows, tile)
         };
         let tiles = || x.chunks(TILE_ROWS * width).map(round_tile).collect();
         Self { rounded: if rounds { tiles() } else { Vec::new() }, x, width }
@@ -172,9 +172,9 @@ unsafe fn multiply_panel(
     others: &mut [Lookahead; 2],
 ) {
     let panel = panels.panel_of(outs.start);
-    for (tile, x) in inputs.rounded.iter().enumerate() {
+    for (tile, (rows, x)) in inputs.rounded.iter().enumerate() {
         // SAFETY: the caller guarantees that the columns are this task's.
-        with_scratch(x.len() / (inputs.width / GROUP) * PANEL_ROWS, |sums| unsafe {
+        with_scratch(rows * PANEL_ROWS, |sums| unsafe {
             sums.fill(0.0);
             let sums = sums.as_chunks_mut().0;
             (kernels.integer)(panels.format(), &panel, x, sums, others);

@@ -6,11 +6,15 @@
 use super::lanes::{AHEAD, CACHE_LINE, Lanes, prefetch};
 use super::rounded::Rounded;
 use crate::quant::panels::format::{
-    FACTORS, FORMATS, Format, LINE, LINES, PANEL_ROWS, Panel, SCALES, STEPS, Scales, with_format,
+    FACTORS, FORMATS, Format, LINE, LINES, PANEL_ROWS, Panel, SCALES, STEPS, Scales,
+    for_each_piece, with_format,
 };
 
 /// The outputs of a panel for one row of inputs.
 pub(super) type Sums = [f32; PANEL_ROWS];
+
+/// Groups that one row multiplies in a loop without branches: a block of a k-quant.
+const RUN: usize = 8;
 
 /// Memory of a later task, of which each group prefetches a part. With several rows the product is
 /// bound by arithmetic, and leaves bandwidth for it.
@@ -24,7 +28,20 @@ pub(super) struct Lookahead {
 impl Lookahead {
     /// Spreads `elements` over `groups` groups.
     pub(super) fn new(elements: &[f32], groups: usize) -> Self {
-        Self { next: elements.as_ptr().cast(), pace: size_of_val(elements).div_ceil(groups.max(1)) }
+        let pace =
+            if elements.is_empty() { 0 } else { size_of_val(elements).div_ceil(groups.max(1)) };
+        Self { next: elements.as_ptr().cast(), pace }
+    }
+
+    /// Prefetches the parts of `groups` groups.
+    #[inline(always)]
+    fn advance(all: &mut [Self; 2], groups: usize) {
+        for other in all {
+            for line in 0..(groups * other.pace).div_ceil(CACHE_LINE) {
+                prefetch(other.next.wrapping_add(line * CACHE_LINE));
+            }
+            other.next = other.next.wrapping_add(groups * other.pace);
+        }
     }
 }
 
@@ -51,37 +68,132 @@ unsafe fn multiply_as<L: Lanes, const F: usize>(
     sums: &mut [Sums],
     others: &mut [Lookahead; 2],
 ) {
-    let format = const { FORMATS[F] };
     let groups = panel.0[LINES].len() / LINE;
-    for (group, inputs) in x.chunks_exact(sums.len()).take(groups).enumerate() {
+    // SAFETY: guaranteed by the caller.
+    unsafe {
+        if let [sums] = sums {
+            return multiply_row::<L, F>(panel, &x[..groups], sums, others);
+        }
+        for (group, inputs) in x.chunks_exact(sums.len()).take(groups).enumerate() {
+            let place = Place::<F>::new(panel, group);
+            place.prefetch_factors();
+            place.prefetch_group();
+            Lookahead::advance(others, 1);
+            for part in 0..PANEL_ROWS / L::LANES {
+                let lane = part * L::LANES;
+                let weights = Group::<L, F>::unpack(&place, place.factors::<L>(lane), lane);
+                for (x, sums) in inputs.iter().zip(&mut *sums) {
+                    let sums = sums.as_mut_ptr().add(lane);
+                    L::store(sums, weights.add_product(x, L::load(sums)));
+                }
+            }
+        }
+    }
+}
+
+/// Does the same for one row, whose sums stay in registers, as do the factors of a block. The fewer
+/// instructions a group takes, the more reads of later groups the CPU has in flight.
+#[inline(always)]
+unsafe fn multiply_row<L: Lanes, const F: usize>(
+    panel: &Panel<&[u8]>,
+    x: &[Rounded],
+    sums: &mut Sums,
+    others: &mut [Lookahead; 2],
+) {
+    let parts = PANEL_ROWS / L::LANES;
+    // SAFETY: the groups and the lanes are in the panel.
+    unsafe {
+        let mut totals = [L::splat(0.0); 2];
+        for (part, total) in totals[..parts].iter_mut().enumerate() {
+            *total = L::load(sums.as_ptr().add(part * L::LANES));
+        }
+        for (run, x) in x.chunks(RUN).enumerate() {
+            Lookahead::advance(others, x.len());
+            // A k-quant has these factors for the whole run.
+            let mut factors = Place::<F>::new(panel, run * RUN).all_factors::<L>();
+            for (group, x) in x.iter().enumerate() {
+                let place = Place::<F>::new(panel, run * RUN + group);
+                place.prefetch_group();
+                if const { FORMATS[F].groups() < RUN } {
+                    factors = place.all_factors::<L>();
+                }
+                for (part, total) in totals[..parts].iter_mut().enumerate() {
+                    let weights = Group::<L, F>::unpack(&place, factors[part], part * L::LANES);
+                    *total = weights.add_product(x, *total);
+                }
+            }
+        }
+        for (part, total) in totals[..parts].iter().enumerate() {
+            L::store(sums.as_mut_ptr().add(part * L::LANES), *total);
+        }
+    }
+}
+
+/// The addresses of a group in the sections of a panel.
+struct Place<const F: usize> {
+    factors: *const u8,
+    scales: *const u8,
+    lines: [*const u8; 8],
+}
+
+impl<const F: usize> Place<F> {
+    const FORMAT: Format = FORMATS[F];
+    /// Distance at which each line is prefetched. A format with fewer lines passes them sooner, so
+    /// all formats get the same bytes in flight, and the same time for them to arrive.
+    const AHEAD: usize = (8 * AHEAD / Self::FORMAT.bits()).next_multiple_of(CACHE_LINE);
+
+    #[inline(always)]
+    fn new(panel: &Panel<&[u8]>, group: usize) -> Self {
+        let format = Self::FORMAT;
         let factors = panel.0[FACTORS].as_ptr();
         let factors = factors.wrapping_add(group / format.groups() * format.factor_bytes());
         let scales = panel.0[SCALES].as_ptr().wrapping_add(group * format.scale_bytes());
         let mut lines = [scales; 8];
         for (line, section) in lines[..format.bits()].iter_mut().zip(&panel.0[LINES..]) {
             *line = section.as_ptr().wrapping_add(group * LINE);
-            prefetch(line.wrapping_add(AHEAD));
         }
-        prefetch(factors.wrapping_add(AHEAD / 2));
-        if format.scale_bytes() > 0 {
-            prefetch(scales.wrapping_add(AHEAD / 2));
+        Self { factors, scales, lines }
+    }
+
+    #[inline(always)]
+    fn prefetch_factors(&self) {
+        prefetch(self.factors.wrapping_add(Self::AHEAD / 2));
+    }
+
+    #[inline(always)]
+    fn prefetch_group(&self) {
+        for line in &self.lines[..Self::FORMAT.bits()] {
+            prefetch(line.wrapping_add(Self::AHEAD));
         }
-        for other in &mut *others {
-            for line in 0..other.pace.div_ceil(CACHE_LINE) {
-                prefetch(other.next.wrapping_add(line * CACHE_LINE));
+        if Self::FORMAT.scale_bytes() > 0 {
+            prefetch(self.scales.wrapping_add(Self::AHEAD / 2));
+        }
+    }
+
+    /// Returns [`Self::factors`] for the first and the last register of the panel's rows.
+    #[inline(always)]
+    unsafe fn all_factors<L: Lanes>(&self) -> [[L::Floats; 2]; 2] {
+        self.prefetch_factors();
+        // SAFETY: the caller guarantees that the group is in the panel.
+        unsafe { [self.factors::<L>(0), self.factors::<L>(PANEL_ROWS - L::LANES)] }
+    }
+
+    /// Returns the factors of scales and of minima of the group's block, for the rows from `lane` on.
+    ///
+    /// # Safety
+    /// The group and the register's lanes must be in the panel.
+    #[inline(always)]
+    unsafe fn factors<L: Lanes>(&self, lane: usize) -> [L::Floats; 2] {
+        // SAFETY: guaranteed by the caller.
+        unsafe {
+            let mut minimum = L::splat(0.0);
+            if Self::FORMAT.has_minimum() {
+                minimum = L::load_f16(self.factors.add(2 * (PANEL_ROWS + lane)));
             }
-            other.next = other.next.wrapping_add(other.pace);
-        }
-        for part in 0..PANEL_ROWS / L::LANES {
-            let lane = part * L::LANES;
-            // SAFETY: the group and the lanes are in the panel.
-            unsafe {
-                let weights = Group::<L, F>::unpack(factors, scales, &lines, lane);
-                for (x, sums) in inputs.iter().zip(&mut *sums) {
-                    let sums = sums.as_mut_ptr().add(lane);
-                    L::store(sums, weights.add_product(x, L::load(sums)));
-                }
+            if Self::FORMAT.scales != Scales::Block {
+                minimum = L::mul(minimum, L::splat(-1.0));
             }
+            [L::load_f16(self.factors.add(2 * lane)), minimum]
         }
     }
 }
@@ -111,44 +223,29 @@ impl<L: Lanes, const F: usize> Group<L, F> {
     const HALVES: bool = matches!(Self::FORMAT.scales, Scales::Halves | Scales::HalfNibbles);
     const MINIMA: bool = Self::FORMAT.has_minimum() || Self::CENTRE != Self::FORMAT.zero;
 
+    /// Unpacks the rows from `lane` on, whose [`Place::factors`] are `factors`.
+    ///
     /// # Safety
-    /// The pointers must be those of a group, and the register's lanes from `lane` on
-    /// must be in the panel.
+    /// The group and the register's lanes must be in the panel.
     #[inline(always)]
-    unsafe fn unpack(
-        factors: *const u8,
-        small: *const u8,
-        lines: &[*const u8; 8],
-        lane: usize,
-    ) -> Self {
+    unsafe fn unpack(place: &Place<F>, factors: [L::Floats; 2], lane: usize) -> Self {
         let format = Self::FORMAT;
         // SAFETY: guaranteed by the caller.
         unsafe {
             let mut codes = [L::splat_word(0); STEPS];
-            for (step, codes) in codes.iter_mut().enumerate() {
-                let (line, shift, mask) = format.place(0, step);
-                let words = L::load_words(lines[line].add(4 * lane));
-                *codes = L::and(L::shift_right(words, shift), L::splat_word(mask));
-                if format.planes[1] > 0 {
-                    let (line, from, mask) = format.place(1, step);
-                    let (words, to) =
-                        (L::load_words(lines[line].add(4 * lane)), format.planes[0] as u32);
-                    let words = L::shift_right(words, from.saturating_sub(to));
-                    let words = L::shift_left(words, to.saturating_sub(from));
-                    *codes = L::or(*codes, L::and(words, L::splat_word(mask << to)));
-                }
-            }
-            let mut scales = [L::load_f16(factors.add(2 * lane)); 2];
-            let mut minima = [L::splat(0.0); 2];
-            if format.has_minimum() {
-                minima = [L::load_f16(factors.add(2 * (PANEL_ROWS + lane))); 2];
-            }
+            for_each_piece!(F, step, piece => {
+                let (from, to) = (piece.stored, piece.in_code);
+                let words = L::load_words(place.lines[piece.line].add(4 * lane));
+                let words = L::shift_right(words, from.saturating_sub(to));
+                let words = L::shift_left(words, to.saturating_sub(from));
+                codes[step] = L::or(codes[step], L::and(words, L::splat_word(piece.mask << to)));
+            });
+            let (mut scales, mut minima) = ([factors[0]; 2], [factors[1]; 2]);
             for half in 0..2 {
                 if format.scales != Scales::Block {
-                    let [scale, minimum] = Self::small_scales(small.add(lane), half);
+                    let [scale, minimum] = Self::small_scales(place.scales.add(lane), half);
                     scales[half] = L::mul(scales[half], L::to_floats(scale));
-                    let factor = L::mul(minima[half], L::splat(-1.0));
-                    minima[half] = L::mul(factor, L::to_floats(minimum));
+                    minima[half] = L::mul(minima[half], L::to_floats(minimum));
                 }
                 if Self::CENTRE != format.zero {
                     let offset = L::splat(f32::from(Self::CENTRE) - f32::from(format.zero));

@@ -70,8 +70,8 @@ impl Kernels {
     /// Returns the kernels with vector instructions that this CPU can run, the fastest first.
     pub(super) fn vectorized() -> Vec<Self> {
         #[cfg(target_arch = "x86_64")]
-        let sets = [
-            detect!(
+        let sets = {
+            let vnni = detect!(
                 "AVX-512",
                 lanes::Avx512,
                 "avx512f",
@@ -79,9 +79,24 @@ impl Kernels {
                 "avx512dq",
                 "avx512vl",
                 "avx512vnni"
-            ),
-            detect!("AVX2", lanes::Avx2, "avx2", "fma", "f16c"),
-        ];
+            );
+            let wide = detect!(
+                "AVX-512 without VNNI",
+                lanes::Avx512With<false>,
+                "avx512f",
+                "avx512bw",
+                "avx512dq",
+                "avx512vl"
+            );
+            let avx2 = detect!("AVX2", lanes::Avx2, "avx2", "fma", "f16c");
+            // On Skylake, one row of bf16 is slower with 16 lanes, so floats keep the 8 of AVX2.
+            let mixed = |(wide, avx2): (Self, Self)| Self {
+                name: wide.name,
+                integer: wide.integer,
+                ..avx2
+            };
+            [vnni, wide.zip(avx2).map(mixed), avx2]
+        };
         #[cfg(not(target_arch = "x86_64"))]
         let sets: [Option<Self>; 0] = [];
         sets.into_iter().flatten().collect()

@@ -31,12 +31,14 @@ pub(super) fn results(kernels: &Kernels) -> Vec<u32> {
             to.copy_from_slice(&factor.to_le_bytes());
         }
         let panel = Panel(sections.each_ref().map(Vec::as_slice));
-        let mut sums = [Sums::default(); 2];
-        // SAFETY: `Kernels` exist only for instructions that the CPU has.
-        unsafe {
-            (kernels.integer)(index, &panel, &x, &mut sums, &mut [Lookahead::new(&[], 1); 2]);
-        };
-        results.extend(sums.as_flattened());
+        // One row has a loop of its own.
+        for rows in [1, 2] {
+            let (sums, others) =
+                (&mut [Sums::default(); 2][..rows], &mut [Lookahead::new(&[], 1); 2]);
+            // SAFETY: `Kernels` exist only for instructions that the CPU has.
+            unsafe { (kernels.integer)(index, &panel, &x, sums, others) };
+            results.extend(sums.as_flattened());
+        }
     }
 
     // Every size of tile, with rows and columns left over.

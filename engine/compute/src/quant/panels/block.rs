@@ -3,7 +3,8 @@
 use candle_core::quantized::GgmlDType;
 
 use super::format::{
-    FACTORS, Format, GROUP, LINE, LINES, PANEL_ROWS, Panel, SCALES, STEPS, Scales,
+    FACTORS, FORMATS, Format, GROUP, LINE, LINES, PANEL_ROWS, Panel, SCALES, STEPS, Scales,
+    for_each_piece,
 };
 use crate::quant::ggml::{f16_at, q3_k_scale, q4_k_scales, two_bit_group, u32_at};
 
@@ -15,21 +16,6 @@ pub(super) struct Block {
     /// The two bytes of each group that [`Scales`] describes.
     scales: [[u8; 2]; 8],
     codes: [[u8; GROUP]; 8],
-}
-
-/// Writes one bit of `codes` for each of `lines`, from the bit `lowest` on, to the words at `at`. The
-/// order is that of [`Format::place`].
-#[inline(always)]
-fn store_plane(lines: &mut [&mut [u8]], at: usize, codes: &[u8; GROUP], lowest: usize) {
-    let bits = lines.len();
-    let mask = 0x0101_0101 * ((1 << bits) - 1);
-    for (index, line) in lines.iter_mut().enumerate() {
-        let (steps, mut word) = (STEPS / bits, 0);
-        for step in 0..steps {
-            word |= (u32_at(codes, 4 * (index * steps + step)) >> lowest & mask) << (step * bits);
-        }
-        line[at..at + 4].copy_from_slice(&word.to_le_bytes());
-    }
 }
 
 impl Block {
@@ -115,15 +101,15 @@ impl Block {
         }
     }
 
-    /// Writes the block as the row `row` of the block `index` of a panel.
+    /// Writes the block as the row `row` of the block `index` of a panel in `FORMATS[F]`.
     #[inline(always)]
-    pub(super) fn store(
+    pub(super) fn store<const F: usize>(
         &self,
-        format: Format,
         to: &mut Panel<&mut [u8]>,
         index: usize,
         row: usize,
     ) {
+        let format = const { FORMATS[F] };
         let factors = &mut to.0[FACTORS][index * format.factor_bytes()..][..format.factor_bytes()];
         for (to, factor) in factors.chunks_exact_mut(2 * PANEL_ROWS).zip(&self.factors) {
             to[2 * row..][..2].copy_from_slice(factor);
@@ -134,16 +120,22 @@ impl Block {
             for (to, scale) in scales.chunks_exact_mut(PANEL_ROWS).zip(self.scales[group]) {
                 to[row] = scale;
             }
-            let [low, high] = format.planes;
-            let (codes, at) = (&self.codes[group], at * LINE + 4 * row);
-            store_plane(&mut to.0[LINES..][..low], at, codes, 0);
-            store_plane(&mut to.0[LINES + low..][..high], at, codes, low);
+            let mut words = [0u32; 8];
+            for_each_piece!(F, step, piece => {
+                let codes = u32_at(&self.codes[group], 4 * step);
+                words[piece.line] |= (codes >> piece.in_code & piece.mask) << piece.stored;
+            });
+            for (line, word) in to.0[LINES..].iter_mut().zip(&words[..const { FORMATS[F].bits() }])
+            {
+                line[at * LINE + 4 * row..][..4].copy_from_slice(&word.to_le_bytes());
+            }
         }
     }
 
-    /// Reads the row `row` of the block `index` of a panel.
+    /// Reads the row `row` of the block `index` of a panel in `FORMATS[F]`.
     #[inline(always)]
-    pub(super) fn load(&mut self, format: Format, from: &Panel<&[u8]>, index: usize, row: usize) {
+    pub(super) fn load<const F: usize>(&mut self, from: &Panel<&[u8]>, index: usize, row: usize) {
+        let format = const { FORMATS[F] };
         let factors = &from.0[FACTORS][index * format.factor_bytes()..][..format.factor_bytes()];
         for (from, factor) in factors.chunks_exact(2 * PANEL_ROWS).zip(&mut self.factors) {
             factor.copy_from_slice(&from[2 * row..][..2]);
@@ -154,15 +146,12 @@ impl Block {
             for (from, scale) in scales.chunks_exact(PANEL_ROWS).zip(&mut self.scales[group]) {
                 *scale = from[row];
             }
-            for (step, to) in self.codes[group].as_chunks_mut::<4>().0.iter_mut().enumerate() {
-                let mut codes = 0;
-                for plane in 0..2 {
-                    let (line, shift, mask) = format.place(plane, step);
-                    if mask != 0 {
-                        let word = u32_at(from.0[LINES + line], at * LINE + 4 * row);
-                        codes |= (word >> shift & mask) << (plane * format.planes[0]);
-                    }
-                }
+            let mut codes = [0; STEPS];
+            for_each_piece!(F, step, piece => {
+                let word = u32_at(from.0[LINES + piece.line], at * LINE + 4 * row);
+                codes[step] |= (word >> piece.stored & piece.mask) << piece.in_code;
+            });
+            for (to, codes) in self.codes[group].as_chunks_mut().0.iter_mut().zip(codes) {
                 *to = codes.to_le_bytes();
             }
         }

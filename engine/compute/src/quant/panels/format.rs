@@ -37,11 +37,23 @@ pub(crate) enum Scales {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Format {
     pub(crate) kind: GgmlDType,
-    /// Bits of a code in its lower and its upper plane. A plane of `n` bits takes `n` lines.
+    /// Bits of a code in its lower and its upper plane, which a file stores apart.
     pub(crate) planes: [usize; 2],
     /// The code of zero. Formats in which it is 0 have a minimum.
     pub(crate) zero: u8,
     pub(crate) scales: Scales,
+}
+
+/// Some neighbouring bits of each of the four codes in a word.
+#[derive(Clone, Copy)]
+pub(crate) struct Piece {
+    /// The line of the group that has them.
+    pub(crate) line: usize,
+    /// The position of the lowest of them in a byte of that line, and in the code.
+    pub(crate) stored: u32,
+    pub(crate) in_code: u32,
+    /// As many ones as there are bits, at the low end of each byte.
+    pub(crate) mask: u32,
 }
 
 pub(crate) const FORMATS: [Format; 10] = [
@@ -73,6 +85,24 @@ macro_rules! with_format {
     };
 }
 pub(crate) use with_format;
+
+/// Runs a block with each step of a group in `FORMATS[F]` and each [`Piece`] of its codes, both as
+/// constants. The compiler does not unroll and fold such loops for every format.
+macro_rules! for_each_piece {
+    ($F:ident, $step:ident, $piece:ident => $body:block) => {
+        for_each_piece!($F, $step, $piece => $body, steps 0 1 2 3 4 5 6 7)
+    };
+    ($F:ident, $step:ident, $piece:ident => $body:block, steps $($each:literal)*) => {$(
+        for_each_piece!($F, $step, $piece => $body, step $each pieces 0 1 2);
+    )*};
+    ($F:ident, $step:ident, $piece:ident => $body:block, step $each:literal pieces $($index:literal)*) => {$(
+        if let Some($piece) = const { FORMATS[$F].piece($each, $index) } {
+            let $step: usize = $each;
+            $body
+        }
+    )*};
+}
+pub(crate) use for_each_piece;
 
 impl Format {
     pub(crate) const fn bits(self) -> usize {
@@ -109,12 +139,24 @@ impl Format {
         })
     }
 
-    /// Returns where a plane has the codes of a step: the line in the group, the shift in each
-    /// byte, and the mask of the bits after that shift.
-    #[inline(always)]
-    pub(crate) const fn place(self, plane: usize, step: usize) -> (usize, u32, u32) {
-        let bits = self.planes[plane];
-        let line = plane * self.planes[0] + step * bits / 8;
-        (line, (step * bits % 8) as u32, 0x0101_0101 * ((1 << bits) - 1))
+    /// Returns where a group has the piece `index` of the codes of a step, which have up to three.
+    pub(crate) const fn piece(self, step: usize, index: usize) -> Option<Piece> {
+        let (line, stored, in_code, bits) = match (self.bits(), step, index) {
+            // Six steps are whole in a line each, and the other two fill the bits above them. That
+            // takes 22 instructions to unpack, where two planes take 34.
+            (6, ..6, 0) => (step, 0, 0, 6),
+            (6, 6.., _) => ((step - 6) * 3 + index, 6, 2 * index, 2),
+            (6, _, _) | (_, _, 2..) => return None,
+            // A piece for each plane, which takes a line for each of its bits.
+            _ => {
+                let (bits, below) = (self.planes[index], index * self.planes[0]);
+                (below + step * bits / 8, step * bits % 8, below, bits)
+            }
+        };
+        if bits == 0 {
+            return None;
+        }
+        let mask = 0x0101_0101 * ((1 << bits) - 1);
+        Some(Piece { line, stored: stored as u32, in_code: in_code as u32, mask })
     }
 }

@@ -75,8 +75,12 @@ impl Panels {
     /// Returns the panel that has the row `row`.
     #[inline]
     pub(crate) fn panel_of(&self, row: usize) -> Panel<&[u8]> {
-        let start = |section: usize| self.starts[section] + row / PANEL_ROWS * self.sizes[section];
-        Panel(from_fn(|section| &self.bytes[start(section)..][..self.sizes[section]]))
+        // With `from_fn`, each panel costs a call and a copy.
+        let mut panel = Panel([&[][..]; SECTIONS]);
+        for ((section, start), size) in panel.0.iter_mut().zip(&self.starts).zip(&self.sizes) {
+            *section = &self.bytes[start + row / PANEL_ROWS * size..][..*size];
+        }
+        panel
     }
 }
 
@@ -96,7 +100,7 @@ simd_dispatch! {
             for (row, bytes) in rows.chunks_exact(row_bytes).enumerate() {
                 for (index, bytes) in bytes.chunks_exact(size).enumerate() {
                     block.parse(format, bytes);
-                    block.store(format, panel, index, row);
+                    block.store::<F>(panel, index, row);
                 }
             }
         });
@@ -106,7 +110,7 @@ simd_dispatch! {
 fn dequantize_row<const F: usize>(panel: &Panel<&[u8]>, row: usize, out: &mut [f32]) {
     let (format, mut block) = (const { FORMATS[F] }, Block::default());
     for (index, out) in out.chunks_exact_mut(format.groups() * GROUP).enumerate() {
-        block.load(format, panel, index, row);
+        block.load::<F>(panel, index, row);
         block.dequantize(format, out);
     }
 }

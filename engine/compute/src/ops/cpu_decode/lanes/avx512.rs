@@ -1,4 +1,4 @@
-//! AVX-512 with VNNI: 16 lanes.
+//! AVX-512: 16 lanes.
 
 use std::arch::x86_64::*;
 
@@ -6,9 +6,12 @@ use half::{bf16, f16};
 
 use super::{Avx2, Lanes, primitives};
 
-pub(crate) struct Avx512;
+/// Without `VNNI`, as on Skylake, products of bytes are added in 16 bits as with AVX2.
+pub(crate) struct Avx512With<const VNNI: bool>;
 
-impl Lanes for Avx512 {
+pub(crate) type Avx512 = Avx512With<true>;
+
+impl<const VNNI: bool> Lanes for Avx512With<VNNI> {
     const LANES: usize = 16;
     type Floats = __m512;
     type Words = __m512i;
@@ -65,11 +68,38 @@ impl Lanes for Avx512 {
         fn to_floats(words: __m512i) -> __m512 { _mm512_cvtepi32_ps(words) }
 
         fn start_sum(halves: u32) -> __m512i {
-            _mm512_madd_epi16(Self::splat_word(halves), _mm512_set1_epi16(1))
+            if VNNI { add_halves(Self::splat_word(halves)) } else { Self::splat_word(halves) }
         }
         fn dot(sum: __m512i, codes: __m512i, inputs: __m512i) -> __m512i {
-            _mm512_dpbusd_epi32(sum, codes, inputs)
+            if VNNI {
+                _mm512_dpbusd_epi32(sum, codes, inputs)
+            } else {
+                _mm512_add_epi16(sum, _mm512_maddubs_epi16(codes, inputs))
+            }
         }
-        fn end_sum(sum: __m512i) -> __m512i { sum }
+        fn end_sum(sum: __m512i) -> __m512i { if VNNI { sum } else { add_halves(sum) } }
+
+        fn start_byte_sum(minus_8: u32) -> __m512i {
+            if VNNI { Self::shift_left(Self::start_sum(minus_8), 4) } else { _mm512_setzero_si512() }
+        }
+        fn dot_bytes(sum: __m512i, codes: __m512i, inputs: __m512i) -> __m512i {
+            if VNNI {
+                Self::dot(sum, codes, inputs)
+            } else {
+                // With the signs moved to the inputs, two products fit in 16 bits.
+                let codes = _mm512_xor_si512(codes, _mm512_set1_epi8(i8::MIN));
+                let negative = _mm512_movepi8_mask(codes);
+                let inputs = _mm512_mask_sub_epi8(inputs, negative, _mm512_setzero_si512(), inputs);
+                let products = _mm512_maddubs_epi16(_mm512_abs_epi8(codes), inputs);
+                _mm512_add_epi32(sum, add_halves(products))
+            }
+        }
     }
+}
+
+/// Adds the two signed 16-bit numbers of each lane.
+#[inline(always)]
+unsafe fn add_halves(words: __m512i) -> __m512i {
+    // SAFETY: the caller keeps the rules of `Lanes`.
+    unsafe { _mm512_madd_epi16(words, _mm512_set1_epi16(1)) }
 }

@@ -14,7 +14,7 @@ use half::{bf16, f16};
 
 pub(crate) use self::portable::Portable;
 #[cfg(target_arch = "x86_64")]
-pub(crate) use self::{avx2::Avx2, avx512::Avx512};
+pub(crate) use self::{avx2::Avx2, avx512::Avx512, avx512::Avx512With};
 
 /// Partial sums of a dot product. A register of 16 lanes holds those of two rows.
 pub(super) const PARTIAL_SUMS: usize = 8;
