@@ -27,9 +27,10 @@ pub(super) struct Kernels {
     pub(super) mix: unsafe fn(&Mix<'_>, Grid<'_>),
 }
 
-/// Compiles the kernels for an implementation of `Lanes`, with the given features of the CPU.
+/// Compiles the kernels for an implementation of `Lanes`, with the given features of the CPU: all
+/// of them under a name, or only `integer`.
 macro_rules! compile {
-    ($name:literal, $lanes:ty $(, $feature:tt)*) => {{
+    (integer, $lanes:ty $(, $feature:tt)*) => {{
         $(#[target_feature(enable = $feature)])*
         unsafe fn integer(
             format: usize,
@@ -41,6 +42,9 @@ macro_rules! compile {
             // SAFETY: guaranteed by the caller.
             unsafe { integer::multiply::<$lanes>(format, panel, x, sums, others) }
         }
+        integer as Integer
+    }};
+    ($name:literal, $lanes:ty $(, $feature:tt)*) => {{
         $(#[target_feature(enable = $feature)])*
         unsafe fn dots<N: dots::Stored>(dots: &Dots<'_, N>, y: Grid<'_>) {
             // SAFETY: guaranteed by the caller.
@@ -51,6 +55,7 @@ macro_rules! compile {
             // SAFETY: guaranteed by the caller.
             unsafe { mix::add::<$lanes>(mix, y) }
         }
+        let integer = compile!(integer, $lanes $(, $feature)*);
         let (dots_f32, dots_bf16, dots_f16) = (dots::<f32>, dots::<bf16>, dots::<f16>);
         Kernels { name: $name, integer, dots_f32, dots_bf16, dots_f16, mix }
     }};
@@ -59,7 +64,7 @@ macro_rules! compile {
 /// Returns the kernels for an x86 CPU with the given features, if this CPU has them.
 #[cfg(target_arch = "x86_64")]
 macro_rules! detect {
-    ($name:literal, $lanes:ty, $($feature:tt),*) => {
+    ($name:tt, $lanes:ty, $($feature:tt),*) => {
         crate::isa::has_features!($($feature),*).then_some(compile!($name, $lanes $(, $feature)*))
     };
 }
@@ -81,7 +86,7 @@ impl Kernels {
                 "avx512vnni"
             );
             let wide = detect!(
-                "AVX-512 without VNNI",
+                integer,
                 lanes::Avx512With<false>,
                 "avx512f",
                 "avx512bw",
@@ -90,12 +95,9 @@ impl Kernels {
             );
             let avx2 = detect!("AVX2", lanes::Avx2, "avx2", "fma", "f16c");
             // On Skylake, one row of bf16 is slower with 16 lanes, so floats keep the 8 of AVX2.
-            let mixed = |(wide, avx2): (Self, Self)| Self {
-                name: wide.name,
-                integer: wide.integer,
-                ..avx2
-            };
-            [vnni, wide.zip(avx2).map(mixed), avx2]
+            let name = "AVX-512 without VNNI";
+            let mixed = wide.zip(avx2).map(|(integer, avx2)| Self { name, integer, ..avx2 });
+            [vnni, mixed, avx2]
         };
         #[cfg(not(target_arch = "x86_64"))]
         let sets: [Option<Self>; 0] = [];
