@@ -21,3 +21,13 @@ __device__ inline Activated gelu(float x) {
 
 // `which` is 0 for SiLU and 1 for GELU.
 __device__ inline Activated activate(unsigned which, float x) { return which == 0 ? silu(x) : gelu(x); }
+
+// y = act(gate) · up, and the gradients of its operands.
+struct GatedBackward {
+    float y, dgate, dup;
+
+    static __device__ GatedBackward of(unsigned activation, float gate, float up, float dy) {
+        Activated act = activate(activation, gate);
+        return {act.value * up, dy * up * act.derivative, dy * act.value};
+    }
+};

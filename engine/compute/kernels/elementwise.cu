@@ -68,16 +68,17 @@ extern "C" __global__ void gated(Array gate, Array up, Array y, size_t count, un
     if (at < count) y.store(at, activate(activation, gate.load(at)).value * up.load(at));
 }
 
-// dup = dy · act(gate), dgate = dy · up · act'(gate).
+// dup = dy · act(gate), dgate = dy · up · act'(gate), and the result of `gated` unless `y` is absent. Results may take the
+// place of operands.
 extern "C" __global__ void gated_backward(
-    Array gate, Array up, Array dy, Array dgate, Array dup, size_t count, unsigned activation
+    Array gate, Array up, Array dy, Array dgate, Array dup, Array y, size_t count, unsigned activation
 ) {
     size_t at = thread_index();
     if (at >= count) return;
-    Activated act = activate(activation, gate.load(at));
-    float derivative = dy.load(at);
-    dup.store(at, derivative * act.value);
-    dgate.store(at, derivative * up.load(at) * act.derivative);
+    GatedBackward it = GatedBackward::of(activation, gate.load(at), up.load(at), dy.load(at));
+    dup.store(at, it.dup);
+    dgate.store(at, it.dgate);
+    if (y.exists()) y.store(at, it.y);
 }
 
 // The functions of src/ops/pointwise_op.rs, for x with the gradient dy of its result. Only `Clamp` uses its bounds.

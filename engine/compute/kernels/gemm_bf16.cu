@@ -1,6 +1,7 @@
 // Products of bf16 matrices on tensor cores with sums in f32. A second, low-rank product goes into the same sums.
 //
 // With fp16, each row of the left factors and each column of the right ones has a Scale, which `factor_scales` finds first.
+#include "activations.cuh"
 #include "chunks.cuh"
 #include "gemm.cuh"
 #include "tensor_core.cuh"
@@ -97,11 +98,42 @@ template <bool TRANSPOSED> struct FourBitSide {
 // part, which is filled up to whole tiles.
 __device__ inline unsigned scales_of(unsigned length) { return (length + 127) / 128 * 128; }
 
-// A block computes HEIGHT × WIDTH elements of the result, a warp 16 · DOWN × 32. With DEQUANTIZES, `w` replaces `main.b`.
-template <int HEIGHT, int WIDTH, bool A_TRANSPOSED, bool B_TRANSPOSED, bool DEQUANTIZES = false>
+// An epilogue for a product that is the gradient of y = act(gate) · up. It stores the bits that the kernel `gated_backward`
+// would, with y in the place of `up`. All matrices are bf16 in the shape of the product, with rows of whole chunks.
+struct GatedEpilogue {
+    bf16 *gate, *up, *dgate, *dup;
+    unsigned activation;
+
+    // Finishes the tile that begins at (row, column). A warp reads and writes two whole rows of it at a time.
+    __device__ void finish(Tile<128> dy, unsigned row, unsigned column, unsigned rows, unsigned columns) const {
+        constexpr unsigned CHUNKS = 128 / 8;
+        unsigned chunk = threadIdx.x % CHUNKS, c = column + 8 * chunk;
+#pragma unroll 1
+        for (unsigned r = threadIdx.x / CHUNKS; r < 128 && row + r < rows && c < columns; r += THREADS / CHUNKS) {
+            size_t at = static_cast<size_t>(row + r) * columns + c;
+            Eight gates = load_eight(gate + at, true), ups = load_eight(up + at, true), dys = dy.eight(r, chunk);
+            Eight ys, dgates, dups;
+#pragma unroll
+            for (unsigned i = 0; i < 4; i++) {
+                auto low = GatedBackward::of(activation, low_bf16(gates.at[i]), low_bf16(ups.at[i]), low_bf16(dys.at[i]));
+                auto high = GatedBackward::of(activation, high_bf16(gates.at[i]), high_bf16(ups.at[i]), high_bf16(dys.at[i]));
+                ys.at[i] = packed(low.y, high.y);
+                dgates.at[i] = packed(low.dgate, high.dgate);
+                dups.at[i] = packed(low.dup, high.dup);
+            }
+            store_vector(reinterpret_cast<unsigned*>(up + at), ys);
+            store_vector(reinterpret_cast<unsigned*>(dgate + at), dgates);
+            store_vector(reinterpret_cast<unsigned*>(dup + at), dups);
+        }
+    }
+};
+
+// A block computes HEIGHT × WIDTH elements of the result, a warp 16 · DOWN × 32. With DEQUANTIZES, `w` replaces `main.b`. With
+// GATED, `epilogue` replaces `out`, `addend` and `scale`, and the sum must not be split.
+template <int HEIGHT, int WIDTH, bool A_TRANSPOSED, bool B_TRANSPOSED, bool DEQUANTIZES = false, bool GATED = false>
 __device__ void multiply(
     Array out, unsigned rows, unsigned columns, Array addend, float scale, Product main, Product low, Pointer<bf16> scales,
-    const chunks::Matrix& w = {}
+    const chunks::Matrix& w = {}, const GatedEpilogue& epilogue = {}
 ) {
     using Left = Side<HEIGHT, A_TRANSPOSED>;
     using Right = Side<WIDTH, B_TRANSPOSED>;
@@ -172,8 +204,12 @@ __device__ void multiply(
             sums[i][j][n % 4] *= inverse(r + 16 * i + n % 4 / 2 * 8) * inverse(c + 8 * j + n % 2);
         }
     }
+    // With GATED, the sums take the place of the factors in shared memory.
+    Tile<WIDTH> result{stages};
+    if constexpr (GATED) wait_for_copies<0>(), __syncthreads();
     auto store = [&](unsigned r, unsigned c, float x, float y) {
-        if (r >= rows || c >= columns) return;
+        if (GATED) result.eight(r - share.row, (c - share.column) / 8).at[lane % 4] = packed(x, y);
+        if (GATED || r >= rows || c >= columns) return;
         size_t at = share.offset + static_cast<size_t>(r) * columns + c;
         x *= scale, y *= scale;
         if (out.dtype == BF16) {
@@ -192,6 +228,11 @@ __device__ void multiply(
             store(r, c, sums[i][j][0], sums[i][j][1]);
             store(r + 8, c, sums[i][j][2], sums[i][j][3]);
         }
+    }
+    if constexpr (GATED) {
+        static_assert(HEIGHT == 128 && HEIGHT * WIDTH <= STAGES * STAGE);
+        __syncthreads();
+        epilogue.finish(result, share.row, share.column, rows, columns);
     }
 }
 
@@ -236,6 +277,17 @@ GEMM(gemm_tn_flat, 32, 128, true, true)
     }
 GEMM_FOUR_BIT(gemm_nt_four_bit, false)
 GEMM_FOUR_BIT(gemm_nn_four_bit, true)
+
+// gemm_nn_four_bit with a GatedEpilogue, so that its result is neither written nor read. It takes no addend.
+extern "C" __global__ __launch_bounds__(256, 2) void gemm_nn_gated_four_bit(
+    Array dup, unsigned rows, unsigned columns, Array, Array a, unsigned a_stride, chunks::Matrix w, unsigned depth, Array c,
+    unsigned c_stride, Array m, unsigned m_stride, unsigned rank, Array gate, Array up, Array dgate, unsigned activation
+) {
+    Product main{a.as<bf16>(), a_stride, nullptr, 0, depth};
+    Product low{c.as<bf16>(), c_stride, m.as<bf16>(), m_stride, rank};
+    GatedEpilogue epilogue{gate.as<bf16>(), up.as<bf16>(), dgate.as<bf16>(), dup.as<bf16>(), activation};
+    multiply<128, 128, false, true, true, true>({}, rows, columns, {}, 1.0f, main, low, Array{}.as<bf16>(), w, epilogue);
+}
 
 #endif
 

@@ -3,7 +3,7 @@
 // A warp multiplies TILE rows of the weight with the tokens of its block, STEP elements at a time. Lane 4g + c dequantises
 // chunk c of the rows g and g + 8 in its registers, so four lanes read consecutive bytes. The order of the terms of a sum
 // is free, so these registers are a left factor of the tensor cores as they are, if the inputs are arranged to match
-// (inputs.cu). The warps of a block share one or two tiles and divide the steps between them; no partial sum goes to global memory.
+// (inputs.cu). The warps of a block share 1, 2 or 4 tiles and divide the steps between them; no partial sum goes to global memory.
 #include "adapters.cuh"
 #include "chunks.cuh"
 #if !defined(__CUDA_ARCH__) || __CUDA_ARCH__ >= 750
@@ -49,7 +49,7 @@ struct Problem {
     }
 };
 
-// Computes y [tokens, w.rows] in f32 of each layer. A block has `tiles` tiles, 1 or 2.
+// Computes y [tokens, w.rows] in f32 of each layer. A block has `tiles` tiles: 1, 2 or 4.
 #define PACKED(name, multiply, blocks_resident)                                                                            \
     extern "C" __global__ __launch_bounds__(THREADS, blocks_resident) void name(                                           \
         Array y0, Array y1, Array y2, Array y3, Array arranged, Array inverses, Array low, unsigned tokens,                \

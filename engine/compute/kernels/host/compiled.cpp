@@ -121,6 +121,7 @@ std::map<std::string, Compiled> kernels = {
     TENSOR_CORES(flash, flash_backward_queries_masked),
     TENSOR_CORES(gemm_bf16, gemm_nn),
     TENSOR_CORES(gemm_bf16, gemm_nn_four_bit),
+    TENSOR_CORES(gemm_bf16, gemm_nn_gated_four_bit),
     TENSOR_CORES(gemm_bf16, gemm_nn_narrow),
     TENSOR_CORES(experts, grouped_bf16),
     TENSOR_CORES(experts, grouped_bf16_dw),
