@@ -118,6 +118,14 @@ pub enum Output {
     Accumulate(Tensor),
 }
 
+/// Returns the destination that adds a result to a copy of the residual stream (f32), which stays as it is.
+///
+/// # Errors
+/// If the device fails.
+pub fn onto_copy(ops: &(impl Backend + ?Sized), residual: &Tensor) -> Result<Output> {
+    ops.copy_residual(residual).map(Output::Accumulate)
+}
+
 /// The operations a model is built from. `T` is the number of tokens, `H` the hidden size, `F` the
 /// MLP width.
 ///
@@ -222,7 +230,7 @@ pub trait Backend: Debug + Send + Sync {
         low: Option<LowRank<'_>>,
         residual: &Tensor,
     ) -> Result<Tensor> {
-        self.linear(x, w, low, Output::Accumulate(self.copy_residual(residual)?))
+        self.linear(x, w, low, onto_copy(self, residual)?)
     }
 
     /// Computes the gradient of [`Self::linear`] for its input: `dy · w + low`; `[T, out]` and
@@ -413,6 +421,23 @@ pub trait Backend: Debug + Send + Sync {
         dy: Tensor,
     ) -> Result<(Tensor, Tensor)> {
         self.gated_backward(activation, gate, up, &dy)
+    }
+
+    /// Computes the backward pass of a [`Self::linear`] whose input is [`Self::gated`]. Returns the gradients of
+    /// `gate` and `up`, and that input, all `[T, F]`, with the bits of the single operations. A GPU needs one
+    /// pass over these tensors, and writes the input over `up`.
+    fn gated_linear_dx(
+        &self,
+        activation: Activation,
+        gate: &Tensor,
+        up: Tensor,
+        dy: &Tensor,
+        w: &Weight,
+        low: Option<LowRank<'_>>,
+    ) -> Result<[Tensor; 3]> {
+        let (dgate, dup) =
+            self.gated_backward(activation, gate, &up, &self.linear_dx(dy, w, low, Output::New)?)?;
+        Ok([dgate, dup, self.gated(activation, gate, &up)?])
     }
 
     /// Computes `x = cap · tanh(x / cap)` in place.

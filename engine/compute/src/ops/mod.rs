@@ -7,7 +7,7 @@
 
 #[cfg(test)]
 mod attention_tests;
-mod backend;
+pub(crate) mod backend;
 mod cpu_bf16;
 mod cpu_decode;
 mod cpu_experts;

@@ -64,6 +64,15 @@ impl Mul<f32> for Bound {
     }
 }
 
+impl Mul for Bound {
+    type Output = Self;
+
+    fn mul(self, other: Self) -> Self {
+        let error = self.error * other.value.abs() + (self.value.abs() + self.error) * other.error;
+        Self { value: self.value * other.value, error }
+    }
+}
+
 /// A sum, with the sizes of its terms.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Sum {

@@ -137,37 +137,34 @@ pub(super) fn gated(
     Ok(y.into())
 }
 
+/// Writes the gradients of [`gated`], and its result if there is a `y`. A thread reads its elements before it
+/// writes any, so results may take the place of operands.
 pub(super) fn gated_backward(
-    cuda: &Cuda,
     activation: Activation,
-    [gate, up, dy]: [&Tensor; 3],
-    in_place: bool,
-) -> Result<(Tensor, Tensor)> {
-    let gate = gate.on_gpu()?;
-    let up = up.on_gpu()?;
-    let dy = dy.on_gpu()?;
-    for tensor in [gate, up, dy] {
+    [gate, up, dy]: [&GpuTensor; 3],
+    [dgate, dup]: [&GpuTensor; 2],
+    y: Option<&GpuTensor>,
+) -> Result<()> {
+    let results = Vec::from_iter([dgate, dup].into_iter().chain(y));
+    for tensor in [gate, up, dy].iter().chain(&results) {
         require_tensor(tensor, gate.dims(), &FLOATS)?;
     }
-    let dgate = cuda.new_tensor(gate.dims(), cuda.activations)?;
-    // A thread reads its element of `dy` before it writes that of `dup`.
-    let dup = if in_place { dy.clone() } else { cuda.new_tensor(gate.dims(), cuda.activations)? };
     let count = gate.count();
     let args = [
         Arg::In(gate),
         Arg::In(up),
         Arg::In(dy),
-        Arg::Out(&dgate),
-        Arg::Out(&dup),
+        Arg::Out(dgate),
+        Arg::Out(dup),
+        y.map_or(Arg::Absent, |y| Arg::Out(y)),
         Arg::U64(count as u64),
         code(activation),
     ];
-    launch_checked(&Launch::each("gated_backward", count, &args), &[&dgate, &dup], &|sample| {
-        let [gate, up, dy] = [gate, up, dy].map(|operand| sample.of(operand));
-        let (dgate, dup) = F32Cpu.gated_backward(activation, &gate?, &up?, &dy?)?;
-        near(&[&dgate, &dup])
-    })?;
-    Ok((dgate.into(), dup.into()))
+    launch_checked(&Launch::each("gated_backward", count, &args), &results, &|sample| {
+        let (gate, up) = (sample.of(gate)?, sample.of(up)?);
+        let (dgate, dup) = F32Cpu.gated_backward(activation, &gate, &up, &sample.of(dy)?)?;
+        near(&[&dgate, &dup, &F32Cpu.gated(activation, &gate, &up)?][..results.len()])
+    })
 }
 
 pub(super) fn soft_cap(x: &GpuTensor, cap: f32) -> Result<()> {

@@ -3,6 +3,7 @@
 
 pub(super) mod check;
 mod four_bit;
+mod gated;
 
 use super::tiling::{GemmLayout, Tiling, WIDE};
 use super::{Cuda, require};

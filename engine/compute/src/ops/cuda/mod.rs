@@ -189,13 +189,15 @@ impl Cuda {
         low: Option<LowRank<'_>>,
         to: Target<'_>,
     ) -> Result<Tensor> {
-        let low = low.map(|low| -> Result<_> {
-            let m = Operand { data: low.m.on_gpu()?, scale: low.scale as f32 };
-            Ok((low.c.on_gpu()?, m))
-        });
-        self.multiply_by_weight(factors, (x.on_gpu()?, w), low.transpose()?, to)?;
+        self.multiply_by_weight(factors, (x.on_gpu()?, w), low_rank_factors(low)?, to)?;
         Ok(to.out.clone().into())
     }
+}
+
+/// Returns the two factors of a low-rank term.
+fn low_rank_factors(low: Option<LowRank<'_>>) -> Result<Option<(&GpuTensor, Operand<'_>)>> {
+    let Some(LowRank { c, m, scale }) = low else { return Ok(None) };
+    Ok(Some((c.on_gpu()?, Operand { data: m.on_gpu()?, scale: scale as f32 })))
 }
 
 /// Returns an error unless the tensor is contiguous, of the given shape and of one of `dtypes`: a
@@ -431,7 +433,11 @@ impl Backend for Cuda {
         up: &Tensor,
         dy: &Tensor,
     ) -> Result<(Tensor, Tensor)> {
-        elementwise::gated_backward(self, activation, [gate, up, dy], false)
+        let operands = [gate.on_gpu()?, up.on_gpu()?, dy.on_gpu()?];
+        let new = || self.new_tensor(gate.dims(), self.activations);
+        let (dgate, dup) = (new()?, new()?);
+        elementwise::gated_backward(activation, operands, [&dgate, &dup], None)?;
+        Ok((dgate.into(), dup.into()))
     }
 
     fn gated_backward_in_place(
@@ -441,7 +447,25 @@ impl Backend for Cuda {
         up: &Tensor,
         dy: Tensor,
     ) -> Result<(Tensor, Tensor)> {
-        elementwise::gated_backward(self, activation, [gate, up, &dy], true)
+        let operands = [gate.on_gpu()?, up.on_gpu()?, dy.on_gpu()?];
+        let dgate = self.new_tensor(gate.dims(), self.activations)?;
+        elementwise::gated_backward(activation, operands, [&dgate, dy.on_gpu()?], None)?;
+        Ok((dgate.into(), dy))
+    }
+
+    fn gated_linear_dx(
+        &self,
+        activation: Activation,
+        gate: &Tensor,
+        up: Tensor,
+        dy: &Tensor,
+        w: &Weight,
+        low: Option<LowRank<'_>>,
+    ) -> Result<[Tensor; 3]> {
+        let (operands, main) = ([gate.on_gpu()?, up.on_gpu()?], (dy.on_gpu()?, w));
+        let [dgate, dup] =
+            self.multiply_gated(activation, operands, main, low_rank_factors(low)?)?;
+        Ok([dgate.into(), dup.into(), up])
     }
 
     fn soft_cap(&self, x: &Tensor, cap: f64) -> Result<()> {

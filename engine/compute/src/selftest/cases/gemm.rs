@@ -3,6 +3,8 @@
 use std::cell::OnceCell;
 use std::sync::Arc;
 
+use fleetune_basics::Activation;
+
 use crate::tensor::Tensor;
 
 use super::super::case::{Case, Work};
@@ -125,6 +127,8 @@ pub(super) fn four_bit() -> Result<Vec<Case>> {
     let forward =
         matrices(&[[tokens, inputs], [tokens, rank], [outputs, rank], [tokens, outputs]])?;
     let backward = matrices(&[[tokens, outputs], [tokens, rank], [rank, inputs]])?;
+    let gated = [backward.clone(), matrices(&[[tokens, inputs]; 2])?].concat();
+    let down = Prepared::new(quantized(&w)?);
     let work = Work::Flops(2 * tokens * outputs * inputs);
     Ok(vec![
         Case::new("linear_onto, NF4", SUM, work, forward, move |ops, t| {
@@ -138,6 +142,12 @@ pub(super) fn four_bit() -> Result<Vec<Case>> {
             Ok(vec![ops.linear_dx(&t[0], &again.on_device(ops)?, Some(low), Output::New)?])
         })
         .with_activations(&[0, 1]),
+        Case::new("gated_linear_dx, NF4", SUM, work, gated, move |ops, t| {
+            let (w, low) = (down.on_device(ops)?, LowRank { c: &t[1], m: &t[2], scale: 1.0 });
+            let (gate, up) = (&t[3], t[4].clone());
+            Ok(ops.gated_linear_dx(Activation::Silu, gate, up, &t[0], &w, Some(low))?.into())
+        })
+        .with_activations(&[0, 1, 3, 4]),
     ])
 }
 

@@ -57,6 +57,11 @@ pub(super) fn term(
     Ok(bounds(check, factors, [a, b.data], cells)?.into_iter().map(|it| it * b.scale).collect())
 }
 
+/// Adds the bounds of another term to those of the same elements.
+pub(super) fn add(sums: &mut [Bound], term: Vec<Bound>) {
+    sums.iter_mut().zip(term).for_each(|(sum, bound)| *sum = *sum + bound);
+}
+
 /// Returns the bounds of a product's elements in some rows and columns.
 type Bounds<'a> = &'a dyn Fn(&Check<'_>, [&[usize]; 2]) -> Result<Vec<Bound>>;
 
@@ -73,11 +78,9 @@ pub(super) fn product(
     let [rows, columns] = [0, 1].map(|dimension| spread(out.dims()[dimension], SAMPLES));
     let cells = [&rows[..], &columns[..]];
     let mut expected = start(&check, addend.unwrap_or(out), cells, addend.is_some())?;
-    let low = low.map(|low| term(&check, factors, low, cells)).transpose()?;
-    for bounds in [Some(main(&check, cells)?), low].into_iter().flatten() {
-        for (sum, bound) in expected.iter_mut().zip(bounds) {
-            *sum = *sum + bound;
-        }
+    add(&mut expected, main(&check, cells)?);
+    if let Some(low) = low {
+        add(&mut expected, term(&check, factors, low, cells)?);
     }
     check.run(run, |()| check.compare_cells(out, cells, &expected))
 }
