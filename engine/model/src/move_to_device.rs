@@ -186,6 +186,27 @@ mod tests {
 
     #[test]
     #[ignore = "needs a C++ compiler"]
+    fn no_level_of_checkpointing_computes_the_activation_of_an_mlp_twice() {
+        use recipe::CheckpointingLevel::{Block, None, Selective};
+        let gpu = Arc::new(stand_in());
+        let four = FourBit { kind: FourBitType::Nf4, double: true, bfloat16: true };
+        let [kept, selective, block] = [None, Selective, Block].map(|level| {
+            let mut model = model("tiny-llama", Quantization::FourBit(four));
+            attach(&mut model, lora());
+            model.memory_plan = fleetune_spec::MemoryPlan::uniform(level);
+            model.move_to_device(Arc::new(Cuda::new(gpu.clone(), DType::BF16))).unwrap();
+            gpu.account(true);
+            let results = pass(&mut model);
+            let kernels = gpu.account(false).unwrap().kernels;
+            let launches = ["gated", "gemm_nn_gated_four_bit"].map(|it| kernels[it].launches);
+            assert_eq!(launches, [model.spec().num_hidden_layers as u64; 2], "{level:?}");
+            results
+        });
+        assert!(selective == kept && block == kept);
+    }
+
+    #[test]
+    #[ignore = "needs a C++ compiler"]
     fn a_model_loaded_onto_a_gpu_generates_the_logits_of_the_cpu() {
         let four = FourBit { kind: FourBitType::Nf4, double: true, bfloat16: true };
         let eight = Quantization::EightBit { bfloat16: true };
@@ -414,15 +435,15 @@ mod tests {
         assert!(up < 2.5e6 && down < 5e4, "{up} bytes up, {down} down");
         eprintln!("predicted tokens/s: RTX 4090 {rtx_4090:.0}, RTX 3080 {rtx_3080:.0}");
         assert!(launches <= 3800.0 && rtx_4090 >= 3250.0 && rtx_3080 >= 1200.0);
-        // The head counts in full, with 45 GB.
-        let gigabytes = step(&|account| {
-            let is_large =
-                |kernel: &str| kernel.ends_with("_four_bit") || kernel.starts_with("flash");
-            let others = account.kernels.iter().filter(|(kernel, _)| !is_large(kernel));
-            others.map(|(_, work)| work.bytes as f64 / 1e9).sum()
+        let gigabytes =
+            step(&|account| account.kernels.values().map(|work| work.bytes as f64 / 1e9).sum());
+        eprintln!("{gigabytes:.1} GB moved");
+        assert!(gigabytes <= 240.0);
+        // The backward pass leaves the MLP's activation function to a product.
+        let gated = ["gated", "gated_backward", "gemm_nn_gated_four_bit"].map(|kernel| {
+            step(&|account| account.kernels.get(kernel).map_or(0.0, |work| work.launches as f64))
         });
-        eprintln!("{gigabytes:.1} GB beside attention and the blocks' large products");
-        assert!(gigabytes <= 180.0);
+        assert_eq!(gated, [32.0, 0.0, 32.0]);
     }
 
     #[test]

@@ -1,7 +1,9 @@
 //! A linear layer as an adapter sees it.
 
+use fleetune_compute::internal::onto_copy;
 use fleetune_compute::ops::{Backend, LowRank, Output};
 use fleetune_compute::tensor::Tensor;
+use fleetune_spec::model_spec::Activation;
 
 use crate::Result;
 use crate::trainable::Parameter;
@@ -32,7 +34,7 @@ impl Destination<'_> {
     pub(crate) fn write(self, ops: &dyn Backend, y: Tensor) -> Result<Tensor> {
         let output = match self {
             Self::Output(output) => output,
-            Self::AddedTo(residual) => Output::Accumulate(ops.copy_residual(residual)?),
+            Self::AddedTo(residual) => onto_copy(ops, residual)?,
         };
         ops.write_output(y, output)
     }
@@ -58,6 +60,15 @@ impl BaseLinear<'_> {
         }
         Ok(y)
     }
+}
+
+/// The input `activation(gate) · up` of a linear layer, not yet computed. `gate` and `up` are `[T, in]`, and
+/// `up` may be overwritten.
+#[derive(Debug)]
+pub(crate) struct GatedInput {
+    pub(crate) activation: Activation,
+    pub(crate) gate: Tensor,
+    pub(crate) up: Tensor,
 }
 
 /// Tensors of a linear layer kept for its backward pass, in addition to its input.

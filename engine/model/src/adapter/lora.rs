@@ -13,7 +13,7 @@ use fleetune_compute::tensor::Tensor;
 use fleetune_spec::AdapterConfig;
 
 use crate::Result;
-use crate::adapter::base::{BaseLinear, Destination, LinearSaved};
+use crate::adapter::base::{BaseLinear, Destination, GatedInput, LinearSaved};
 use crate::adapter::{LoraLayer, TensorKind, key};
 use crate::base::{InitialLora, Module};
 use crate::context::ForwardContext;
@@ -199,10 +199,7 @@ impl Lora {
                 Some(dx)
             }
         };
-        self.b.accumulate(ops, ops.project_dw_scaled(g, low, self.scaling)?)?;
-        if let Some(bias) = &mut self.bias {
-            bias.accumulate(ops, (ops.sum_rows(g)? * self.scaling)?)?;
-        }
+        self.accumulate_lora_b(ops, g, low)?;
         if let (Some(magnitude), Some((_, dmagnitude))) = (&mut self.magnitude, dora_grads) {
             magnitude.value.accumulate(ops, dmagnitude)?;
         }
@@ -211,6 +208,39 @@ impl Lora {
         }
         self.accumulate_lora_a(ops, ops.project_dw(&dlow, input)?)?;
         Ok((dx, None))
+    }
+
+    /// Returns whether it has neither dropout nor magnitudes, so that `dx` is one product that needs no `x`.
+    pub(crate) fn is_plain(&self, pass: &ForwardContext<'_>) -> bool {
+        self.magnitude.is_none() && self.mask(pass).is_none()
+    }
+
+    /// Computes all of [`Self::backward`] for a pair that [`Self::is_plain`], and returns the gradients of gate
+    /// and up. `low` is `x · Aᵀ`, if it was kept.
+    pub(crate) fn backward_gated(
+        &mut self,
+        ops: &dyn Backend,
+        weight: &Parameter,
+        dy: &Tensor,
+        GatedInput { activation, gate, up }: GatedInput,
+        low: Option<Tensor>,
+    ) -> Result<[Tensor; 2]> {
+        let dlow = ops.project_dx_scaled(dy, &self.b.value, self.scaling)?;
+        let low_rank = Some(LowRank { c: &dlow, m: &self.a.value, scale: 1.0 });
+        let [dgate, dup, x] =
+            ops.gated_linear_dx(activation, &gate, up, dy, &weight.weight(), low_rank)?;
+        drop(gate);
+        let low = low.map_or_else(|| ops.project(&x, &self.a.value), Ok)?;
+        self.accumulate_lora_b(ops, dy, &low)?;
+        self.accumulate_lora_a(ops, ops.project_dw(&dlow, &x)?)?;
+        Ok([dgate, dup])
+    }
+
+    /// Adds to the gradients of B and its bias, given that of their output and their input `low`.
+    fn accumulate_lora_b(&mut self, ops: &dyn Backend, g: &Tensor, low: &Tensor) -> Result<()> {
+        self.b.accumulate(ops, ops.project_dw_scaled(g, low, self.scaling)?)?;
+        let Some(bias) = &mut self.bias else { return Ok(()) };
+        bias.accumulate(ops, (ops.sum_rows(g)? * self.scaling)?)
     }
 
     /// Adds to the gradient of A.

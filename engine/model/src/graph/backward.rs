@@ -22,8 +22,6 @@ pub(super) struct Backward<'a> {
     pub(super) pass: &'a ForwardContext<'a>,
     pub(super) parameters: &'a mut Parameters,
     pub(super) gradients: &'a mut Gradients,
-    /// Whether the pass offloads, so that the peak within a block limits its rows.
-    pub(super) offloads: bool,
     /// Saved results of each node.
     pub(super) saved: &'a [Saved],
     /// See [`Routes::backward`](fleetune_compute::ops::Routes::backward).
@@ -155,13 +153,9 @@ impl Backward<'_> {
             (Op::ScaleColumns(module), [x], _) => {
                 vec![scale::backward(ops, parameters, *module, owned(dy)?, x)?]
             }
-            (Op::Gated(activation), [gate, up], _) if self.offloads => {
+            (Op::Gated(activation), [gate, up], _) => {
                 let (up, dy) = (ops.as_activation(up)?, ops.as_activation(&owned(dy)?)?);
                 <[Tensor; 2]>::from(ops.gated_backward_in_place(*activation, gate, &up, dy)?).into()
-            }
-            (Op::Gated(activation), [gate, up], _) => {
-                let (up, dy) = (ops.as_activation(up)?, ops.as_activation(&dy)?);
-                <[Tensor; 2]>::from(ops.gated_backward(*activation, gate, &up, &dy)?).into()
             }
             (Op::Rotate(rope), ..) => {
                 let dx = owned(dy)?;

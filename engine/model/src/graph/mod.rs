@@ -13,6 +13,7 @@ mod backward;
 pub(crate) mod decode;
 mod deferred;
 mod forward;
+mod gated_linear;
 mod gradients;
 pub(crate) mod host_inputs;
 mod plain;

@@ -8,6 +8,7 @@ use fleetune_spec::{SavedActivations, progress};
 
 use super::backward::Backward;
 use super::forward::{self, Saved};
+use super::gated_linear::GatedLinear;
 use super::gradients::{Gradients, owned};
 use super::host_inputs::HostInputs;
 use super::values::Values;
@@ -72,21 +73,30 @@ impl<'a> Tape<'a> {
     }
 
     /// Computes what the backward pass of `block` reads, from the block's input.
-    fn recompute(&mut self, weights: Weights<'_>, block: usize) -> Result<()> {
+    fn recompute(
+        &mut self,
+        weights: Weights<'_>,
+        gradients: &Gradients,
+        block: usize,
+    ) -> Result<()> {
         let graph = self.graph;
         let closing = graph.closing_linear(block);
+        // Their backward pass computes what it reads of them.
+        let fused = closing.and_then(|(last, _)| {
+            GatedLinear::ending_at(self.pass, weights, gradients, last).map(|_| [last - 1, last])
+        });
         self.values.free(graph.blocks[block].output);
         if let (Some(_), Some(input)) = (&self.host, graph.offloadable_input(block)) {
             self.values.insert(input, self.values.get(input)?.copy()?);
         }
         for index in graph.blocks[block].nodes.clone() {
-            let mut read_next = None;
-            if let Some((_, module)) = closing.filter(|(last, _)| *last == index) {
+            let (mut read_next, is_fused) = (None, fused.is_some_and(|it| it.contains(&index)));
+            if let Some((_, module)) = closing.filter(|(last, _)| *last == index && !is_fused) {
                 let input = *read_next.insert(graph.node(index).inputs()[0]);
                 let x = self.pass.ops.as_activation(&self.values.get(input)?)?;
                 let saved = Linear(module).saved(self.pass, weights, &x)?;
                 self.saved[index] = Saved::Linears(vec![saved]);
-            } else {
+            } else if !is_fused {
                 self.run(weights, index)?;
             }
             let keeps = |id| graph.keeps(id, SavedActivations::Everything) || read_next == Some(id);
@@ -172,7 +182,7 @@ impl ReverseTape<'_> {
         fleetune_compute::memory::check()?;
         let graph = self.tape.graph;
         if kept == SavedActivations::Input {
-            self.tape.recompute(parameters.weights(), block)?;
+            self.tape.recompute(parameters.weights(), &self.gradients, block)?;
         }
         for index in graph.blocks[block].nodes.clone().rev() {
             self.node(parameters, index)?;
@@ -203,16 +213,19 @@ impl ReverseTape<'_> {
         let node = tape.graph.node(index);
         let output = node.reads_output_backward().then(|| tape.values.get(node.outputs()[0]));
         node.outputs().iter().for_each(|id| tape.values.free(*id));
-        let dys: Vec<_> = node.outputs().iter().filter_map(|id| gradients.take(*id)).collect();
-        if !dys.is_empty() {
+        let mut dys: Vec<_> = node.outputs().iter().filter_map(|id| gradients.take(*id)).collect();
+        let fused = GatedLinear::ending_at(tape.pass, parameters.weights(), gradients, index);
+        if let Some((fused, dy)) = fused.and_then(|it| Some((it, dys.pop()?))) {
+            fused.operands.iter().try_for_each(|id| tape.restore(parameters.weights(), *id))?;
+            let kept = (&mut tape.values, &tape.saved[index]);
+            fused.backward(tape.pass, parameters, kept, gradients, dy)?;
+        } else if !dys.is_empty() {
             let read = &node.inputs()[..node.inputs().len().min(node.inputs_read_backward())];
             read.iter().try_for_each(|id| tape.restore(parameters.weights(), *id))?;
             let mut tensors = tape.values.all(read)?;
             tensors.extend(output.transpose()?);
             let (pass, saved, balance) = (tape.pass, &tape.saved, balance.as_ref());
-            let offloads = tape.host.is_some();
-            Backward { pass, parameters, gradients, offloads, saved, balance }
-                .node(index, &tensors, dys)?;
+            Backward { pass, parameters, gradients, saved, balance }.node(index, &tensors, dys)?;
         }
         tape.saved[index] = Saved::Nothing;
         Ok(())

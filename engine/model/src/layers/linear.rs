@@ -3,13 +3,13 @@
 use fleetune_compute::ops::{Backend, LowRank, Output};
 use fleetune_compute::tensor::Tensor;
 
-use crate::Result;
-use crate::adapter::base::{Destination, LinearSaved};
+use crate::adapter::base::{Destination, GatedInput, LinearSaved};
 use crate::adapter::set::AdapterLayer;
 use crate::base::{InitialLora, ModuleId};
 use crate::context::ForwardContext;
 use crate::parameters::{ModuleMut, Parameters, Weights};
 use crate::trainable::Parameter;
+use crate::{EngineError, Result};
 
 /// `y = x · Wᵀ + b`, modified by the adapter of the pass.
 #[derive(Clone, Copy, Debug)]
@@ -101,9 +101,7 @@ impl Linear {
         if let Some(AdapterLayer::Scale(scale)) = layer {
             return Ok((scale.backward(ops, weight, dy, x, saved, output)?, None));
         }
-        if let Some(bias) = bias.and_then(Parameter::trained_mut) {
-            bias.accumulate(ops, ops.sum_rows(dy)?)?;
-        }
+        accumulate_bias(ops, bias, dy)?;
         if let Some(AdapterLayer::Lora(lora)) = layer {
             return lora.backward(pass, weight, dy, x, saved, output);
         }
@@ -113,6 +111,35 @@ impl Linear {
         let dx = output.map(|output| weight.project_dx(ops, dy, None, output)).transpose()?;
         Ok((dx, None))
     }
+
+    /// Returns whether it has a LoRA pair with neither dropout nor magnitudes.
+    pub(crate) fn has_plain_lora(self, pass: &ForwardContext<'_>, weights: Weights<'_>) -> bool {
+        matches!(weights.get(self.0).layer, Some(AdapterLayer::Lora(lora)) if lora.is_plain(pass))
+    }
+
+    /// Computes [`Self::backward`] for a layer that [`Self::has_plain_lora`], and returns the gradients of gate
+    /// and up. `low` is [`LinearSaved::low`], if it was kept.
+    pub(crate) fn backward_gated(
+        self,
+        ops: &dyn Backend,
+        parameters: &mut Parameters,
+        dy: &Tensor,
+        x: GatedInput,
+        low: Option<Tensor>,
+    ) -> Result<[Tensor; 2]> {
+        let ModuleMut { weight, bias, layer } = parameters.get_mut(self.0);
+        let Some(AdapterLayer::Lora(lora)) = layer else {
+            return Err(EngineError::internal("a fused backward pass of a layer without LoRA"));
+        };
+        accumulate_bias(ops, bias, dy)?;
+        lora.backward_gated(ops, weight, dy, x, low)
+    }
+}
+
+/// Adds to the gradient of a layer's bias, if that is trainable.
+fn accumulate_bias(ops: &dyn Backend, bias: Option<&mut Parameter>, dy: &Tensor) -> Result<()> {
+    let Some(bias) = bias.and_then(Parameter::trained_mut) else { return Ok(()) };
+    bias.accumulate(ops, ops.sum_rows(dy)?)
 }
 
 /// Computes `x · Aᵀ` for all layers with a LoRA pair in one GEMM. Layers with dropout are left out,

@@ -1,9 +1,9 @@
 //! The backward half of a walk.
 
-use fleetune_shared::SavedActivations;
 use fleetune_shared::internal::vision::{NodeRef, TowerNode, TowerOp};
 use fleetune_shared::model_spec::ModuleId;
 use fleetune_shared::model_spec::graph::{Node, Op, ValueId};
+use fleetune_shared::{Device, SavedActivations};
 
 use super::gradients::{Gradient, Gradients};
 use super::{Usage, Walk, kernels, linear};
@@ -93,8 +93,9 @@ impl Walk<'_> {
             Op::Repeat(_) => (Terms::Of(F32), pass.elements(inputs[0]) * given),
             Op::SumParts(_) => (Terms::Of(given), 0),
             Op::Dots(_) => (Terms::LikeInputs, 0),
-            Op::Gated(_) if pass.offloads => {
-                // The gradient of `up` takes the place of that of the output.
+            Op::Gated(_) if pass.device == Device::Cuda => {
+                // The gradient of `up` takes the place of that of the output. Where the engine fuses this node
+                // with the layer after it, the peak is that of the layer.
                 self.reach(dy_as(number));
                 self.gradients.release(dys.remove(0));
                 (Terms::Of(number), pass.as_activation(inputs[1]))
