@@ -100,7 +100,7 @@ fn table() -> Vec<(String, &'static str, String, Headroom, Headroom)> {
             "llama-2-13b",
             "QLORA per_device_train_batch_size=4 max_length=2048",
             No,
-            Tight,
+            Comfortable,
         ),
         (
             "7B LoRA on bf16",
