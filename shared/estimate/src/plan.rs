@@ -1,16 +1,16 @@
 //! Choice of the activations that a run keeps, so that it fits a memory budget.
 //!
-//! Gate and up are the largest activations of a block and cost one GEMM to recompute; the others
-//! cost a forward pass of the whole block. So gate and up are dropped first, from as many blocks as
-//! needed, and the others only after that.
+//! Gate and up are both the largest activations of a block and most of its work. Whether it is better to
+//! keep a few blocks whole or many without them depends on the shapes, so all such plans are compared.
 
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::{ByteSize, Device, MemoryPlan, ModelSpec, Recipe};
 
+use crate::bisect::largest;
 use crate::run::Run;
 use crate::stored::Base;
 
-/// Returns the plan for `recipe`. With `auto`, this is the plan that keeps most activations
+/// Returns the plan for `recipe`. With `auto`, this is the plan that recomputes least
 /// while its estimate stays within `budget`, or the plan with the least memory if none fits.
 /// Without a budget, all blocks keep everything.
 #[must_use]
@@ -26,15 +26,16 @@ pub fn plan_within(
     }
     let Some(budget) = budget else { return MemoryPlan::default() };
     let blocks = model.num_hidden_layers;
-    let gates = (1..=blocks)
-        .rev()
-        .map(|everything| MemoryPlan { everything, all_but_gates: blocks - everything });
-    let rest = (1..=blocks).rev().map(|all_but_gates| MemoryPlan { everything: 0, all_but_gates });
     let base = Base::of(model);
     let run = Run::new(&base, recipe, device);
     let fits = |plan: &MemoryPlan| run.peak(plan).total() <= budget;
-    let least = MemoryPlan::uniform(CheckpointingLevel::Block);
-    gates.chain(rest).find(fits).unwrap_or(least)
+    let fullest = |everything: usize| {
+        let plan = |count: u64| MemoryPlan { everything, all_but_gates: count as usize - 1 };
+        largest((blocks - everything + 1) as u64, |count| fits(&plan(count))).map(plan)
+    };
+    let plans = (0..=blocks).rev().filter_map(fullest);
+    let best = plans.min_by_key(|plan| run.policy.repeated_work(plan));
+    best.unwrap_or(MemoryPlan::uniform(CheckpointingLevel::Block))
 }
 
 #[cfg(test)]
@@ -64,32 +65,48 @@ mod tests {
             let least = total(&model, &recipe, &within(0)).0;
             let most = total(&model, &recipe, &MemoryPlan::default()).0;
             assert!(least < most, "{keys}");
-            let mut before = least;
             for step in 0..=40 {
                 let budget = least + (most - least) * step / 40;
                 let held = total(&model, &recipe, &within(budget)).0;
-                assert!(held <= budget && held >= before, "{keys}: {held} of {budget}");
+                assert!(held <= budget, "{keys}: {held} of {budget}");
                 // The unused rest is less than one block's largest activation.
                 assert!(budget - held < (most - least) / 10, "{keys}: {held} of {budget}");
-                before = held;
             }
             assert_eq!(total(&model, &recipe, &within(most)).0, most);
         }
     }
 
     #[test]
-    fn gate_activations_are_dropped_first() {
+    fn no_plan_that_fits_recomputes_less() {
+        for (keys, device) in [("", Device::Cpu), ("dtype: bfloat16", Device::Cuda)] {
+            let (model, recipe) = sized(keys);
+            let base = Base::of(&model);
+            let run = Run::new(&base, &recipe, device);
+            let cost = |plan| (run.peak(&plan).total(), run.policy.repeated_work(&plan));
+            let with = |everything| {
+                (0..=30 - everything)
+                    .map(move |all_but_gates| MemoryPlan { everything, all_but_gates })
+            };
+            let all: Vec<_> = (0..=30).flat_map(with).map(cost).collect();
+            for (budget, _) in all.iter().step_by(37) {
+                let best = all.iter().filter(|it| it.0 <= *budget).map(|it| it.1).min();
+                let (held, work) = cost(plan_within(&model, &recipe, device, Some(*budget)));
+                assert!(held <= *budget && Some(work) == best, "{keys}: {budget}");
+            }
+        }
+    }
+
+    #[test]
+    fn work_is_that_of_the_products_and_of_attention() {
         let (model, recipe) = sized("");
-        let selective = MemoryPlan::uniform(CheckpointingLevel::Selective);
-        let between = |a: MemoryPlan, b: MemoryPlan| {
-            let (a, b) = (total(&model, &recipe, &a), total(&model, &recipe, &b));
-            let budget = ByteSize((a.0 + b.0) / 2);
-            plan_within(&model, &recipe, Device::Cpu, Some(budget))
-        };
-        let upper = between(MemoryPlan::default(), selective);
-        assert!(upper.everything > 0 && upper.everything + upper.all_but_gates == 30, "{upper:?}");
-        let lower = between(selective, MemoryPlan::uniform(CheckpointingLevel::Block));
-        assert!(lower.everything == 0 && (1..30).contains(&lower.all_but_gates), "{lower:?}");
+        let base = Base::of(&model);
+        let run = Run::new(&base, &recipe, Device::Cuda).policy;
+        let (mlp, attention) = (576 * 1536, 576 * (2 * 576 + 2 * 192) + 512 * 576);
+        let repeated = |level| run.repeated_work(&MemoryPlan::uniform(level)) / 30;
+        assert_eq!(run.work() / 30, attention + 3 * mlp);
+        assert_eq!(repeated(CheckpointingLevel::Block), attention + 2 * mlp);
+        assert_eq!(repeated(CheckpointingLevel::Selective), 2 * mlp);
+        assert_eq!(repeated(CheckpointingLevel::None), 0);
     }
 
     #[test]

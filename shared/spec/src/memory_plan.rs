@@ -7,9 +7,7 @@
 //!   bottom  ░░░░░░  the input only      memory that the upper blocks have freed.
 //! ```
 //!
-//! Gate and up are the largest activations of a block and cost one GEMM to recompute; the others
-//! cost a forward pass of the whole block. So gate and up are dropped first, from as many blocks as
-//! needed, and the others only after that. In f32, all plans give bit-identical results.
+//! In f32, all plans give bit-identical results.
 
 use std::fmt::{self, Display};
 
@@ -81,12 +79,14 @@ impl Display for Description {
         let input = blocks - everything - all_but_gates;
         let levels = [("none", everything), ("selective", all_but_gates), ("block", input)];
         let mut used = levels.into_iter().filter(|(_, count)| *count > 0);
-        match (used.next(), used.next()) {
-            (Some((upper, count)), Some((lower, _))) => {
-                write!(f, "{upper} for the upper {count} of {blocks} blocks, {lower} for the rest")
-            }
-            (only, _) => f.write_str(only.map_or("none", |(name, _)| name)),
+        let (Some((lowest, _)), Some((upper, count))) = (used.next_back(), used.next()) else {
+            return f.write_str(levels.iter().find(|it| it.1 > 0).map_or("none", |it| it.0));
+        };
+        write!(f, "{upper} for the upper {count} of {blocks} blocks, ")?;
+        if let Some((middle, count)) = used.next() {
+            write!(f, "{middle} for the next {count}, ")?;
         }
+        write!(f, "{lowest} for the rest")
     }
 }
 
@@ -107,8 +107,9 @@ const SUB_BATCH_TOKENS: usize = 1024;
 /// Micro-batches are processed in sub-batches whose gradients are accumulated, so blocks keep
 /// activations for one sub-batch only.
 ///
-/// `None` if micro-batches are not split: on a GPU, which is faster with more rows; if the loss
-/// compares rows of a micro-batch; or if the optimizer uses each gradient during the backward pass.
+/// `None` if the recipe alone does not split micro-batches: on a GPU, which is faster with more rows
+/// unless it must recompute more for them; if the loss compares rows of a micro-batch; or if the
+/// optimizer uses each gradient during the backward pass.
 /// Like [`logits_chunk_rows`], the size depends on the recipe only, because sums are split at these
 /// boundaries.
 #[must_use]
@@ -133,5 +134,9 @@ mod tests {
         assert_eq!(words(MemoryPlan::uniform(CheckpointingLevel::Block)), "block");
         let mixed = MemoryPlan { everything: 2, all_but_gates: 3 };
         assert_eq!(words(mixed), "none for the upper 2 of 5 blocks, selective for the rest");
+        assert_eq!(
+            words(plan),
+            "none for the upper 1 of 5 blocks, selective for the next 2, block for the rest"
+        );
     }
 }

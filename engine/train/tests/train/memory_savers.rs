@@ -102,7 +102,8 @@ fn every_level_of_checkpointing_gives_the_same_adapter() {
 
 #[test]
 fn auto_checkpointing_fits_the_budget_and_is_logged() {
-    let keys = json!({"per_device_train_batch_size": 8, "activation_offloading": false});
+    // A GPU would split a larger micro-batch.
+    let keys = json!({"per_device_train_batch_size": 4, "activation_offloading": false});
     let scenario = || on("tiny-llama", keys.clone());
     let kept = scenario();
     let (result, watch) = kept.run();
@@ -119,17 +120,17 @@ fn auto_checkpointing_fits_the_budget_and_is_logged() {
     let selective = total(MemoryPlan::uniform(CheckpointingLevel::Selective));
     let most = total(MemoryPlan::default());
     for (limit, words) in [
-        (most, "none, by"),
-        ((most + selective) / 2, "none for the upper"),
-        ((selective + least) / 2, "selective for the upper"),
+        (most, ": none, by"),
+        ((most + selective) / 2, ": none for the upper"),
+        ((selective + least) / 2, "block for the rest, by"),
         // No plan fits, so the run uses the one that needs the least memory.
-        (least - 1, "block, by"),
+        (least - 1, ": block, by"),
     ] {
         let mut scenario = scenario();
         scenario.order.memory_bytes_limit = Some(ByteSize(limit));
         let (result, watch) = scenario.run();
         result.unwrap();
-        assert!(watch.logged(&format!("gradient_checkpointing: {words}")), "{words}");
+        assert!(watch.logged(words), "{words}");
         let file = "adapter_model.safetensors";
         assert!(kept.bytes(file) == scenario.bytes(file), "{words}");
     }

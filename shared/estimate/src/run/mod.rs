@@ -31,7 +31,7 @@ const ANSWER_TOKEN: u64 = 64;
 
 /// Run to be estimated. It holds all that does not depend on the plan.
 pub(crate) struct Run<'a> {
-    policy: Training<'a>,
+    pub(crate) policy: Training<'a>,
     /// `None` for a task that generates no answers.
     online: Option<OnlineRun<'a>>,
     /// Memory while the model answers the rows of `eval_tasks`, if there are any.

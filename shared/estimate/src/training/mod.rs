@@ -126,6 +126,19 @@ impl<'a> Training<'a> {
         self.trainable.all
     }
 
+    /// Returns the multiply-adds for each token in the forward pass of the blocks.
+    pub(crate) fn work(&self) -> u64 {
+        let pass = &self.blocks.pass;
+        (0..pass.graph.blocks.len()).map(|block| pass.work(block)).sum()
+    }
+
+    /// Returns those that the backward pass repeats under `plan`.
+    pub(crate) fn repeated_work(&self, plan: &MemoryPlan) -> u64 {
+        let Blocks { pass, lowest, .. } = &self.blocks;
+        let blocks = pass.graph.blocks.len();
+        (*lowest..blocks).map(|it| pass.repeated_work(it, plan.for_block(it, blocks))).sum()
+    }
+
     /// Returns the page-locked memory on a GPU's machine, if all blocks are computed again.
     pub(crate) fn host(&self) -> HostMemory {
         let Blocks { pass, lowest, .. } = &self.blocks;

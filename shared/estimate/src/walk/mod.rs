@@ -11,6 +11,7 @@ mod gradients;
 mod kernels;
 mod linear;
 mod pass;
+mod work;
 
 use fleetune_shared::SavedActivations;
 use fleetune_shared::internal::vision::{NodeRef, TowerNode, TowerOp};
