@@ -29,6 +29,8 @@ def record_on(gpu: Gpu, program: Program, workload: Workload, shape: Shape, titl
         FLEETUNE_STAND_IN_DRY=1, FLEETUNE_STAND_IN_RACES=0, FLEETUNE_STAND_IN_LOG=problems, FLEETUNE_RECORD_LOG=record.path,
         FLEETUNE_RECORD_VOCABULARY=shape.vocab_size, FLEETUNE_RECORD_EXPERTS=shape.num_local_experts or 0,
         FLEETUNE_RECORD_MULTIPROCESSORS=gpu.multiprocessors, FLEETUNE_SPOT_CHECKS="off",
+        # Plans must not depend on this machine's memory. The dry stand-in locks none.
+        FLEETUNE_HOST_MEMORY="1024GiB",
     )
     random.seed(0)
     try:

@@ -8,10 +8,11 @@ use fleetune_data::internal::{
     TokenBatch, TokenStep, image_batch, longest_batch, prefetched_step, trial_batch,
 };
 use fleetune_data::{Cursor, Dataset, Datasets, Loader, Prefetcher};
+use fleetune_estimate::internal::RunPlan;
 use fleetune_model::{DropoutState, Model, Trainable};
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{Method, Objective};
-use fleetune_shared::{Recipe, TrainOrder, sub_batch_tokens};
+use fleetune_shared::{Recipe, TrainOrder};
 
 use crate::checkpoint::state::State;
 use crate::evaluate::Evaluator;
@@ -32,6 +33,8 @@ pub(crate) struct DatasetSteps<'a> {
     evaluator: Option<Evaluator<'a>>,
     /// Whether the reference log-probabilities are computed once, before the first step.
     stores_reference: bool,
+    /// Rows in each pass that computes them.
+    reference_rows: usize,
     /// Longest micro-batch of the data, unless the first step has one of the same size, as with
     /// packed rows. That step then serves as the probe, except for the checks of a GPU.
     trial: Option<TokenBatch>,
@@ -54,11 +57,12 @@ impl<'a> DatasetSteps<'a> {
     pub(crate) fn open(
         order: &TrainOrder,
         recipe: &'a Recipe,
+        plan: &RunPlan,
         data: &'a Datasets,
         resumed: Option<Cursor>,
         checks_gpu: bool,
     ) -> Result<Self> {
-        let piece = sub_batch_tokens(recipe, order.device);
+        let piece = plan.sub_batch_tokens(recipe, order.device);
         let mut loader = loader(recipe, &data.train).with_sub_batches(piece);
         let trial = match resumed {
             _ if checks_gpu => Some(longest_batch(&loader)?),
@@ -75,6 +79,7 @@ impl<'a> DatasetSteps<'a> {
             prefetcher: Prefetcher::spawn(loader),
             objective_runner: ObjectiveRunner::new(&recipe.objective, &data.train)?,
             stores_reference: stores_reference(recipe, order),
+            reference_rows: plan.pass_rows.unwrap_or(recipe.batching.micro_batch),
             trial,
             image_trial,
             largest: LargestBatch::default(),
@@ -108,7 +113,7 @@ fn stores_reference(recipe: &Recipe, order: &TrainOrder) -> bool {
 impl StepSource for DatasetSteps<'_> {
     fn begin(&mut self, model: &mut Model, observer: &mut dyn Observer) -> Result<(), Halt> {
         self.try_passes(model, observer)?;
-        let rows = self.recipe.batching.micro_batch;
+        let rows = self.reference_rows;
         Ok(self.references().try_for_each(|(it, _)| it.compute_reference(model, rows, observer))?)
     }
 

@@ -2,4 +2,5 @@
 
 pub use crate::advice::smaller_images;
 pub use crate::model_shape::known_image_files;
+pub use crate::run_plan::{Passes, PlanLimits, RunPlan};
 pub use crate::tower::{EvalTower, tower_inference_bytes};

@@ -27,6 +27,7 @@ mod model_shape;
 mod plan;
 mod run;
 mod run_decoders;
+mod run_plan;
 mod server_sizing;
 mod serving;
 mod sizer;

@@ -26,6 +26,10 @@ pub(crate) struct Inputs {
     /// Identity of the base, unless its weights are random.
     #[serde(skip_serializing_if = "Option::is_none")]
     base: Option<ModelFingerprint>,
+    /// Rows of `max_length` in a pass, if the run splits its micro-batches on a GPU. Versions before 0.5.0
+    /// pass them whole.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) pass_rows: Option<usize>,
 }
 
 impl Inputs {
@@ -52,7 +56,12 @@ impl Inputs {
         add(InputSlot::Tasks, order.data.tasks.as_slice(), &hash_of_rows)?;
         add(InputSlot::Adapter, order.init_adapter.as_slice(), &hash_of_adapter)?;
         add(InputSlot::RewardModel(String::new()), &order.reward_models, &hash_of_reward_model)?;
-        Ok(Self { files, base })
+        Ok(Self { files, base, pass_rows: None })
+    }
+
+    /// Reads those of the checkpoint in `folder`.
+    pub(crate) fn read(folder: &Path) -> Result<Self> {
+        read_json(&folder.join(STATE))
     }
 
     /// Checks that these files of `order` are those of the checkpoint in `folder`, which has the
@@ -63,7 +72,7 @@ impl Inputs {
         (folder, earlier): (&Path, &RecipeKeys),
         is_base: impl FnOnce(&ModelFingerprint) -> Result<bool>,
     ) -> Result<()> {
-        let then: Self = read_json(&folder.join(STATE))?;
+        let then = Self::read(folder)?;
         if !then.base.as_ref().map_or(Ok(true), is_base)? {
             let why = format!("the base model had other weights; {REMEDY}");
             return Err(not_resumable(folder, why));

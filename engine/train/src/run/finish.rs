@@ -80,6 +80,9 @@ impl Run<'_> {
         {
             ran.estimate = answering;
         }
+        if let Some(ran) = &mut measured_batch {
+            ran.estimate = setup.plan.on_device(ran.estimate);
+        }
         TrainSummary {
             seconds_waited_for_data: source.waited().as_secs_f64(),
             measured_batch,

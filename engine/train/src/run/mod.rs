@@ -41,7 +41,8 @@ pub fn train(order: &TrainOrder, observer: &mut dyn Observer) -> Result<TrainSum
         let resume = start.checkpoint().zip(start.earlier().cloned());
         return crate::generation::generate(order, start.ops.clone(), resume, observer);
     }
-    let (setup, model) = Setup::of(order, start.ops.clone(), start.earlier(), observer)?;
+    let (setup, model) =
+        Setup::of(order, start.ops.clone(), start.earlier(), start.passes()?, observer)?;
     let mut run = open::open(order, &setup, model, &start, observer)?;
     let trained = run.train(start.begun, observer);
     run.source.log_end(run.state.step, observer);

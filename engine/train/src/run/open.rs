@@ -40,7 +40,7 @@ pub(super) fn open<'a>(
     let mut source: Box<dyn StepSource> = match &setup.data {
         TrainingData::Rows(rows) => {
             let resumed = folder.map(|_| state.cursor);
-            Box::new(DatasetSteps::open(order, recipe, rows, resumed, checks_gpu)?)
+            Box::new(DatasetSteps::open(order, recipe, &setup.plan, rows, resumed, checks_gpu)?)
         }
         TrainingData::Prompts(prompts) => {
             Box::new(Rollouts::open(order, setup, prompts, &model, state.step, observer)?)

@@ -7,6 +7,7 @@ use std::time::Instant;
 use fleetune_compute::memory::{MemoryLimit, RetainBlocks};
 use fleetune_compute::open_backend;
 use fleetune_compute::ops::Backend;
+use fleetune_estimate::internal::Passes;
 use fleetune_model::Model;
 use fleetune_shared::TrainOrder;
 use fleetune_shared::internal::HasKeys;
@@ -53,6 +54,12 @@ impl Start {
         self.resume.as_ref().map(|(_, state)| state)
     }
 
+    /// Returns the passes of the run that wrote that checkpoint.
+    pub(crate) fn passes(&self) -> Result<Passes> {
+        let earlier = self.checkpoint().map(Inputs::read).transpose()?;
+        Ok(earlier.map_or(Passes::Open, |inputs| Passes::Fixed(inputs.pass_rows)))
+    }
+
     /// Returns the first state of the run and the hashes of its inputs. A checkpoint must belong to this
     /// run, and gives `model` its weights.
     pub(crate) fn restore(
@@ -67,7 +74,8 @@ impl Start {
         if setup.data.is_regrouped() {
             new.format = FORMAT_REGROUPED;
         }
-        let inputs = Inputs::of(order, model.fingerprint.clone())?;
+        let mut inputs = Inputs::of(order, model.fingerprint.clone())?;
+        inputs.pass_rows = setup.plan.pass_rows;
         let Some((folder, earlier)) = &self.resume else { return Ok((new, inputs)) };
         new.check_resumes(earlier, folder, Some(model.spec()))?;
         inputs.check_resumes(order, (folder, &earlier.recipe), |then| {

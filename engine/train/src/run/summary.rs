@@ -40,7 +40,7 @@ pub(crate) fn summary(
     state: &State,
     timing: Timing,
 ) -> TrainSummary {
-    let (recipe, spec, plan) = (&setup.sized, model.spec(), &model.memory_plan);
+    let recipe = &setup.sized;
     let (State { totals, best_metric, .. }, stats) = (state, setup.data.stats());
     TrainSummary {
         device: setup.ops.device_name().to_owned(),
@@ -56,7 +56,7 @@ pub(crate) fn summary(
         seconds: timing.seconds,
         tokens_per_second: timing.tokens as f64 / timing.seconds.max(1e-9),
         seconds_to_first_step: timing.seconds_to_first_step.unwrap_or_default(),
-        estimate: Some(fleetune_estimate::estimate_with_plan(spec, recipe, order.device, plan)),
+        estimate: Some(setup.plan.estimate(model.spec(), recipe, order.device)),
         memory_bytes_peak: memory::peak(),
         peak_source: PeakSource::Trainer,
         rewards: totals.rewards,

@@ -1,17 +1,18 @@
 //! What a run keeps on its device, and what in host memory.
 
 use fleetune_compute::ops::Backend;
-use fleetune_estimate::{
-    HostMemory, estimate_host, estimate_training, estimate_with_plan, plan_within,
-};
+use fleetune_estimate::internal::{Passes, PlanLimits, RunPlan};
+use fleetune_estimate::{HostMemory, estimate_host, estimate_training};
 use fleetune_model::Model;
 use fleetune_shared::recipe::CheckpointingLevel;
-use fleetune_shared::{ByteSize, Device, MemoryPlan, ModelSpec, Recipe, TrainOrder, TrainerEvent};
+use fleetune_shared::{ByteSize, Device, ModelSpec, Recipe, TrainOrder, TrainerEvent};
 
 use super::data::TrainingData;
 use crate::{EngineError, Observer, Result, host_memory};
 
 const FREE_MEMORY: &str = "free memory on this machine";
+/// The embedding may take one in so many bytes of the available host memory, if that only saves time.
+const SPARE_HOST_SHARE: u64 = 4;
 
 /// Plans activation checkpointing for the order's memory, or else for the free memory of the GPU.
 /// Logs the plan if the recipe leaves the choice open. Also returns the recipe as it is sized, which
@@ -20,15 +21,16 @@ pub(super) fn plan(
     recipe: &Recipe,
     spec: &ModelSpec,
     order: &TrainOrder,
+    passes: Passes,
     ops: &dyn Backend,
     observer: &mut dyn Observer,
-) -> Result<(Recipe, MemoryPlan, Option<ByteSize>)> {
+) -> Result<(Recipe, RunPlan, Option<ByteSize>)> {
     // The estimate counts the driver's memory, which is already taken. That leaves a margin.
     let free = if order.memory_bytes_limit.is_none() { ops.free_memory()? } else { None };
     let limit = order.memory_bytes_budget.or(order.memory_bytes_limit).or(free);
-    let (recipe, plan) = plan_under(limit, recipe, spec, order, observer)?;
+    let (recipe, plan) = plan_under(limit, recipe, spec, order, passes, observer)?;
     if let Some(free) = free {
-        let estimate = estimate_with_plan(spec, &recipe, order.device, &plan).total();
+        let estimate = plan.estimate(spec, &recipe, order.device).total();
         // With short rows a run can fit although its estimate does not.
         ops.preallocate(estimate.min(free).0)?;
     }
@@ -41,8 +43,9 @@ pub(super) fn plan_under(
     recipe: &Recipe,
     spec: &ModelSpec,
     order: &TrainOrder,
+    passes: Passes,
     observer: &mut dyn Observer,
-) -> Result<(Recipe, MemoryPlan)> {
+) -> Result<(Recipe, RunPlan)> {
     let (device, mut log) = (order.device, |message| observer.event(TrainerEvent::Log { message }));
     if let Some(lack) = lack_of_host_memory(spec, recipe, device)? {
         return Err(EngineError::machine(format!("the run {lack}")));
@@ -58,10 +61,18 @@ pub(super) fn plan_under(
             }
         }
     }
-    let plan = plan_within(spec, &recipe, device, limit);
-    let estimate = estimate_with_plan(spec, &recipe, device, &plan).total();
+    let lockable = spare_host_memory(order, estimate_host(spec, &recipe, device))?;
+    let plan =
+        RunPlan::fastest(spec, &recipe, device, PlanLimits { budget: limit, lockable, passes });
+    let estimate = plan.estimate(spec, &recipe, device).total();
     if recipe.gradient_checkpointing == CheckpointingLevel::Auto {
-        let words = plan.describe(spec.num_hidden_layers);
+        let mut words = plan.activations.describe(spec.num_hidden_layers).to_string();
+        if let Some(tokens) = plan.pass_rows.and(plan.sub_batch_tokens(&recipe, device)) {
+            words = format!("{words}, in passes of up to {tokens} tokens");
+        }
+        if plan.host_embedding.0 > 0 {
+            words.push_str(", with the embedding in host memory");
+        }
         let bound = limit.map_or_else(|| "no limit".into(), |limit| format!("a limit of {limit}"));
         log(format!("gradient_checkpointing: {words}, by an estimate of {estimate} under {bound}"));
     }
@@ -69,6 +80,43 @@ pub(super) fn plan_under(
         log(format!("activation_offloading: locks up to {}", estimate_host(spec, &recipe, device)));
     }
     Ok((recipe, plan))
+}
+
+/// Returns the host memory that a run may lock beside `host` to save time. A fleet does not count it, so a
+/// job takes none where the owner has set a limit.
+fn spare_host_memory(order: &TrainOrder, host: HostMemory) -> Result<ByteSize> {
+    let is_counted = std::env::var_os(host_memory::VARIABLE).is_some();
+    if order.memory_bytes_budget.is_some() && is_counted {
+        return Ok(ByteSize(0));
+    }
+    let available = host_memory::available()?.unwrap_or_default();
+    Ok(ByteSize(available.0.saturating_sub(host.locked().0) / SPARE_HOST_SHARE))
+}
+
+/// Moves the embedding to host memory. If the driver refuses, and the run only wanted to save time, changes
+/// `plan` to one with the embedding on the GPU, within `budget`.
+pub(super) fn offload_embedding(
+    model: &mut Model,
+    (recipe, budget): (&Recipe, Option<ByteSize>),
+    plan: &mut RunPlan,
+    ops: &dyn Backend,
+    observer: &mut dyn Observer,
+) -> Result<()> {
+    match model.offload_embedding(&ops.device()) {
+        Err(error) if plan.host_embedding.0 > 0 => {
+            let passes = Passes::Fixed(plan.pass_rows);
+            let limits = PlanLimits { budget, lockable: ByteSize(0), passes };
+            *plan = RunPlan::fastest(model.spec(), recipe, Device::Cuda, limits);
+            let words = plan.activations.describe(model.spec().num_hidden_layers);
+            let message = format!(
+                "the embedding stays on the GPU, because the driver cannot lock it: {error}; \
+                 gradient_checkpointing: {words}"
+            );
+            observer.event(TrainerEvent::Log { message });
+            Ok(())
+        }
+        result => result,
+    }
 }
 
 /// Returns the last level of `auto`, if the run exceeds `limit` without it and needs less with it.

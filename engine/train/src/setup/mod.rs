@@ -13,6 +13,7 @@ use fleetune_compute::ops::Backend;
 use fleetune_data::internal::{Overlap, prompt_ids};
 use fleetune_data::{Dataset, FormatFiles, ModelFormat};
 use fleetune_estimate::RunDecoders;
+use fleetune_estimate::internal::{Passes, RunPlan};
 use fleetune_model::internal::train_tower;
 use fleetune_model::{Model, Trainable};
 use fleetune_shared::internal::HasScorers;
@@ -38,6 +39,8 @@ pub(super) struct Setup {
     pub(super) recipe: Recipe,
     /// The recipe for estimates, which also offloads if `auto` has chosen that.
     pub(super) sized: Recipe,
+    /// How that recipe uses its memory.
+    pub(super) plan: RunPlan,
     pub(super) ops: Arc<dyn Backend>,
     pub(super) data: TrainingData,
     /// Tasks that evaluations measure, if the recipe has any.
@@ -60,22 +63,26 @@ pub(super) struct Setup {
 
 impl Setup {
     /// Prepares a run and its model, which is on the device of `ops`. `earlier` is the state of the
-    /// checkpoint that the run resumes from.
+    /// checkpoint that the run resumes from, and `passes` has the size of that run's passes.
     pub(super) fn of(
         order: &TrainOrder,
         ops: Arc<dyn Backend>,
         earlier: Option<&State>,
+        passes: Passes,
         observer: &mut dyn Observer,
     ) -> Result<(Self, Model)> {
         let spec = fleetune_model::spec_of(&order.model)?;
         let mut recipe = fitted_recipe(order, &spec, earlier, observer)?;
-        let (mut sized, mut memory_plan, memory) =
-            memory::plan(&recipe, &spec, order, &*ops, observer)?;
+        let (mut sized, mut plan, memory) =
+            memory::plan(&recipe, &spec, order, passes, &*ops, observer)?;
         if order.device == Device::Cuda && !recipe.quantization.computes_in_bf16() {
             let message = "computing in float32, which uses no tensor cores";
             observer.event(TrainerEvent::Log { message: message.into() });
         }
-        let mut offloads_embedding = sized.offloads_embedding(&spec, order.device);
+        let on_host = |sized: &Recipe, plan: &RunPlan| {
+            sized.offloads_embedding(&spec, order.device) || plan.host_embedding.0 > 0
+        };
+        let offloads_embedding = on_host(&sized, &plan);
         let mut weights = base::read_ahead(order, &recipe, &spec, &ops, offloads_embedding)?;
         let tokenising = Phase::begin("tokenising rows", 0);
         let (format, data) =
@@ -86,12 +93,11 @@ impl Setup {
         // The plan came first so that weights load meanwhile. A submitted recipe knew of its images.
         if recipe.vision() != vision.as_ref() {
             recipe = recipe.with_vision(vision);
-            (sized, memory_plan) = memory::plan_under(memory, &recipe, &spec, order, observer)?;
-            if !offloads_embedding && sized.offloads_embedding(&spec, order.device) {
+            (sized, plan) = memory::plan_under(memory, &recipe, &spec, order, passes, observer)?;
+            if !offloads_embedding && on_host(&sized, &plan) {
                 // The first loader puts the embedding on the GPU, where the new plan has no memory for it.
                 weights.map(base::loaded).transpose()?;
-                offloads_embedding = true;
-                weights = base::read_ahead(order, &recipe, &spec, &ops, offloads_embedding)?;
+                weights = base::read_ahead(order, &recipe, &spec, &ops, true)?;
             }
         }
         let tasks =
@@ -107,15 +113,15 @@ impl Setup {
             observer.event(TrainerEvent::Log { message });
         }
         let mut model = base::base(order, &recipe, weights, observer)?;
-        model.memory_plan = memory_plan;
         model.neftune_noise_alpha = recipe.neftune_noise_alpha;
         model.router_aux_loss_coef = recipe.balancing_weight(&spec);
         model.disable_dropout = recipe.objective.disables_dropout();
         let (adapter, tower) = method::make_trainable(&mut model, order, &recipe, observer)?;
         let model_hash = base::hash_of_models(order, &spec)?;
-        if offloads_embedding {
-            model.offload_embedding(&ops.device())?;
+        if on_host(&sized, &plan) {
+            memory::offload_embedding(&mut model, (&sized, memory), &mut plan, &*ops, observer)?;
         }
+        model.memory_plan = plan.activations;
         model.move_to_device(ops.clone())?;
         if recipe.vision().is_some() {
             train_tower(&mut model, &tower, recipe.seed)?;
@@ -129,6 +135,7 @@ impl Setup {
             Self {
                 recipe,
                 sized,
+                plan,
                 ops,
                 data,
                 tasks,

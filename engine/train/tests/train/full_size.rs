@@ -2,7 +2,7 @@
 
 use fleetune_compute::memory;
 use fleetune_data::internal::vision_in;
-use fleetune_estimate::internal::known_image_files;
+use fleetune_estimate::internal::{PlanLimits, RunPlan, known_image_files};
 use fleetune_estimate::{Headroom, Sizer, known_config};
 use fleetune_shared::internal::vision::{HasVision, Vision, VisionSpec};
 use fleetune_shared::{ByteSize, Device, EvalOrder, Gpu, ModelSpec};
@@ -53,8 +53,9 @@ impl FullSize {
 
     fn estimate(&self, budget: Option<ByteSize>) -> ByteSize {
         let (spec, recipe) = (&self.spec, &self.scenario.order.recipe);
-        let plan = fleetune_estimate::plan_within(spec, recipe, Device::Cuda, budget);
-        fleetune_estimate::estimate_with_plan(spec, recipe, Device::Cuda, &plan).total()
+        let limits = PlanLimits { budget, lockable: ByteSize(16 << 30), ..PlanLimits::default() };
+        let plan = RunPlan::fastest(spec, recipe, Device::Cuda, limits);
+        plan.estimate(spec, recipe, Device::Cuda).total()
     }
 }
 
@@ -62,7 +63,8 @@ impl FullSize {
 #[ignore = "needs a C++ compiler"]
 fn gaps_between_tensors_fit_in_a_reservation_of_the_estimate() {
     behind_stand_in(&[DRY], || {
-        let mut run = FullSize::new(&QWEN2_5_0_5B.config(), json!({}));
+        let mut run =
+            FullSize::new(&QWEN2_5_0_5B.config(), json!({"gradient_checkpointing": "block"}));
         let least = run.estimate(Some(ByteSize(0)));
         run.scenario.order.memory_bytes_limit = Some(least);
         let peak = run.scenario.run().0.unwrap().memory_bytes_peak;
@@ -82,6 +84,39 @@ fn a_run_without_a_limit_plans_for_the_free_memory() {
         let (summary, watch) = run.scenario.run();
         assert_eq!(summary.unwrap().estimate.unwrap().total(), fitting);
         assert!(watch.logged(&format!("under a limit of {memory}")));
+    });
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_tight_run_splits_its_passes_for_good_and_moves_its_embedding() {
+    behind_stand_in(&[DRY, HOST], || {
+        let more = json!({"tie_word_embeddings": false, "num_hidden_layers": 16});
+        let keys = json!({"per_device_train_batch_size": 2, "max_length": 2048, "save_steps": 1, "save_total_limit": 2});
+        let mut run = FullSize::new(&with(SMOLLM2_135M.config(), more), keys);
+        let least = run.estimate(Some(ByteSize(0)));
+        let scenario = &mut run.scenario;
+        let outcome = |scenario: &Scenario| {
+            let (summary, watch) = scenario.run();
+            let summary = summary.unwrap();
+            let (peak, estimate) = (summary.memory_bytes_peak, summary.estimate.unwrap().total());
+            assert!(peak <= estimate && peak.0 > estimate.0 / 10 * 9, "{peak} of {estimate}");
+            let measured = summary.measured_batch.unwrap();
+            assert_eq!(measured.estimate.total(), estimate);
+            (measured.tokens, watch.logged("with the embedding in host memory"))
+        };
+        scenario.order.memory_bytes_limit = Some(least);
+        assert_eq!(outcome(scenario), (2048, true));
+
+        // A new run would not split its passes with so much memory.
+        scenario.order.memory_bytes_limit = None;
+        scenario.order.resume_from = Some(scenario.order.out.join("checkpoint-1"));
+        assert_eq!(outcome(scenario), (2048, false));
+
+        // A fleet does not count the embedding against the owner's limit of host memory.
+        scenario.order.memory_bytes_limit = Some(least);
+        scenario.order.memory_bytes_budget = Some(least);
+        assert_eq!(outcome(scenario), (2048, false));
     });
 }
 

@@ -317,7 +317,8 @@ pub struct RecipeKeys {
     pub gradient_checkpointing: Option<CheckpointingChoice>,
     /// Keep the inputs of recomputed blocks, and the embedding under an adapter, in host memory
     /// instead of on the GPU. Results stay the same. Default: only if
-    /// `gradient_checkpointing: auto` does not fit otherwise.
+    /// `gradient_checkpointing: auto` does not fit otherwise, and the embedding alone if it then
+    /// recomputes less.
     ///
     /// Unsloth's `use_gradient_checkpointing: unsloth`, Axolotl's
     /// `gradient_checkpointing: offload`, LLaMA-Factory's `use_unsloth_gc` and torchtune's
