@@ -65,6 +65,10 @@ fn fullest(sequences: &[usize], sizes: &[usize], count: usize, most: usize) -> V
     let mut fewest: Vec<Option<Vec<usize>>> = vec![None; most + 1];
     fewest[0] = Some(Vec::new());
     for same in sequences.chunk_by(|a, b| sizes[*a] == sizes[*b]) {
+        // The passes of a GPU are so large that going through all sizes would take seconds.
+        if fewest[most].is_some() {
+            break;
+        }
         let size = sizes[same[0]].max(1);
         for sequence in same.iter().take(count.min(most / size)) {
             for tokens in (size..=most).rev() {
@@ -99,6 +103,7 @@ mod tests {
             largest(sizes, count, most).iter().map(|i| sizes[*i]).collect()
         };
         assert_eq!(largest(&[600, 500, 500, 500], 4, 1024), [500, 500]);
+        assert_eq!(largest(&[600, 424, 300, 124], 4, 1024), [600, 424]);
         assert_eq!(largest(&[600, 500, 400, 30], 4, 1024), [600, 400]);
         assert_eq!(largest(&[600, 500, 400, 20], 2, usize::MAX), [600, 500]);
         assert_eq!(largest(&[600, 2000, 400], 4, 1024), [2000]);
