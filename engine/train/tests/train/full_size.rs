@@ -111,11 +111,13 @@ fn a_tight_run_splits_its_passes_for_good_and_moves_its_embedding() {
         // A new run would not split its passes with so much memory.
         scenario.order.memory_bytes_limit = None;
         scenario.order.resume_from = Some(scenario.order.out.join("checkpoint-1"));
+        scenario.order.out = scenario.out.path().join("larger");
         assert_eq!(outcome(scenario), (2048, false));
 
         // A fleet does not count the embedding against the owner's limit of host memory.
         scenario.order.memory_bytes_limit = Some(least);
         scenario.order.memory_bytes_budget = Some(least);
+        scenario.order.out = scenario.out.path().join("in-a-fleet");
         assert_eq!(outcome(scenario), (2048, false));
     });
 }
@@ -159,7 +161,9 @@ fn qlora_fits(name: &str, gib: u64, cut: Value, keys: Value) {
         let estimate = run.estimate(Some(budget));
         run.scenario.order.memory_bytes_limit = Some(estimate);
         let (summary, watch) = run.scenario.run();
-        let peak = summary.unwrap().memory_bytes_peak;
+        let summary = summary.unwrap();
+        // The plan can need less than its limit, as when the embedding moves.
+        let (peak, planned) = (summary.memory_bytes_peak, summary.estimate.unwrap().total());
         eprintln!("{name}: peak {peak} of {estimate}");
         if let Some(online) = online {
             // All logits are 0, so answers are random, and the model has no token that ends them.
@@ -168,7 +172,7 @@ fn qlora_fits(name: &str, gib: u64, cut: Value, keys: Value) {
         }
         // The peak does not count the gaps between tensors, which are larger with offloading.
         let tenths = if run.scenario.order.recipe.offloads(device) { 8 } else { 9 };
-        assert!(peak <= estimate && peak.0 > estimate.0 / 10 * tenths, "{peak} of {estimate}");
+        assert!(peak <= estimate && peak.0 > planned.0 / 10 * tenths, "{peak} of {planned}");
     });
 }
 
@@ -247,10 +251,11 @@ fn qlora_on_images_fits(name: &str, family: &str, gib: u64, cut: Value) {
             fleetune_estimate::estimate_training(&spec, &scenario.order.recipe, device).total();
         scenario.order.memory_bytes_limit = Some(estimate);
         let (summary, watch) = scenario.run();
-        let peak = summary.unwrap().memory_bytes_peak;
+        let summary = summary.unwrap();
+        let (peak, planned) = (summary.memory_bytes_peak, summary.estimate.unwrap().total());
         eprintln!("{name} with images: peak {peak} of {estimate}");
         assert!(watch.logged("the largest has 1024"));
-        assert!(peak <= estimate && peak.0 > estimate.0 / 10 * 8, "{peak} of {estimate}");
+        assert!(peak <= estimate && peak.0 > planned.0 / 10 * 8, "{peak} of {planned}");
     });
 }
 

@@ -47,9 +47,10 @@ fn trains_and_samples_within_10_gb(name: &str, max_num_seqs: usize) {
         let replies = attempt.answer(&requests);
         assert_eq!(replies.iter().find(|reply| matches!(reply, Reply::Refused(_))), None);
         let summary: TrainSummary = serde_json::from_slice(&attempt.saved("report.json")).unwrap();
-        let peak = summary.memory_bytes_peak;
+        // The plan can need less than its limit, as when the embedding moves.
+        let (peak, planned) = (summary.memory_bytes_peak, summary.estimate.unwrap().total());
         eprintln!("{name}: peak {peak} of {estimate}");
-        assert!(peak <= estimate && peak.0 > estimate.0 / 10 * 9, "{peak} of {estimate}");
+        assert!(peak <= estimate && peak.0 > planned.0 / 10 * 9, "{peak} of {planned}");
     });
 }
 
