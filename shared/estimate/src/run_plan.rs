@@ -2,7 +2,7 @@
 //!
 //! On a GPU, smaller passes and an embedding in host memory leave more memory for activations, so that
 //! less is recomputed. A run never needs either to fit. Estimates and placement therefore do not know of
-//! them, and hold for trainers of any version.
+//! them, and also hold for older trainers, which use neither.
 
 use std::iter::successors;
 
