@@ -61,6 +61,12 @@ pub(crate) fn available() -> Result<Option<ByteSize>> {
     Ok(lockable(declared, total(), meminfo(&read, "MemAvailable:").map(ByteSize)))
 }
 
+/// Returns whether a control group or Slurm limits this process. [`available`] does not know how much of
+/// such a limit is in use.
+pub(crate) fn is_limited() -> bool {
+    ALLOCATED.is_some() || matches!(*LIMIT, Some((_, Some(_))))
+}
+
 /// Returns the least of the sizes, so that an owner who offers a part keeps the memory in use. A size
 /// beyond the machine's overrules the system, as dry runs need.
 fn lockable(

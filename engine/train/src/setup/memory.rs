@@ -82,11 +82,14 @@ pub(super) fn plan_under(
     Ok((recipe, plan))
 }
 
-/// Returns the host memory that a run may lock beside `host` to save time. A fleet does not count it, so a
-/// job takes none where the owner has set a limit.
+/// Returns the host memory that a run may lock beside `host` to save time. No run takes any under a
+/// limit of the system, which would kill it. A fleet does not count this memory, so a job also takes none
+/// under the owner's limit.
 fn spare_host_memory(order: &TrainOrder, host: HostMemory) -> Result<ByteSize> {
-    let is_counted = std::env::var_os(host_memory::VARIABLE).is_some();
-    if order.memory_bytes_budget.is_some() && is_counted {
+    let is_declared = std::env::var_os(host_memory::VARIABLE).is_some();
+    let is_job = order.memory_bytes_budget.is_some();
+    let is_scarce = if is_declared { is_job } else { host_memory::is_limited() };
+    if is_scarce {
         return Ok(ByteSize(0));
     }
     let available = host_memory::available()?.unwrap_or_default();

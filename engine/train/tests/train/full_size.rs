@@ -87,13 +87,31 @@ fn a_run_without_a_limit_plans_for_the_free_memory() {
     });
 }
 
+/// Returns a run of two long rows on a model whose embedding can move to host memory.
+fn with_untied_embedding() -> FullSize {
+    let more = json!({"tie_word_embeddings": false, "num_hidden_layers": 16});
+    let keys = json!({"per_device_train_batch_size": 2, "max_length": 2048, "save_steps": 1, "save_total_limit": 2});
+    FullSize::new(&with(SMOLLM2_135M.config(), more), keys)
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_tight_run_locks_no_spare_memory_of_a_slurm_allocation() {
+    behind_stand_in(&[DRY, "SLURM_MEM_PER_NODE=2048"], || {
+        let mut run = with_untied_embedding();
+        run.scenario.order.memory_bytes_limit = Some(run.estimate(Some(ByteSize(0))));
+        let (summary, watch) = run.scenario.run();
+        summary.unwrap();
+        assert!(watch.logged("in passes of up to 2048 tokens"));
+        assert!(!watch.logged("with the embedding in host memory"));
+    });
+}
+
 #[test]
 #[ignore = "needs a C++ compiler"]
 fn a_tight_run_splits_its_passes_for_good_and_moves_its_embedding() {
     behind_stand_in(&[DRY, HOST], || {
-        let more = json!({"tie_word_embeddings": false, "num_hidden_layers": 16});
-        let keys = json!({"per_device_train_batch_size": 2, "max_length": 2048, "save_steps": 1, "save_total_limit": 2});
-        let mut run = FullSize::new(&with(SMOLLM2_135M.config(), more), keys);
+        let mut run = with_untied_embedding();
         let least = run.estimate(Some(ByteSize(0)));
         let scenario = &mut run.scenario;
         let outcome = |scenario: &Scenario| {
