@@ -85,11 +85,14 @@ impl RunPlan {
             // The backward pass of an adapter has as much work as the forward pass.
             let work = 2.0 + run.repeated_work(&activations) as f64 / run.work().max(1) as f64;
             let time = work * (1.0 + TOKENS_PER_PASS / pass_tokens(model, &split, device) as f64);
-            (time, Self { activations, pass_rows, host_embedding })
+            let peak = || estimate_with_plan(model, &split, device, &activations).total();
+            let exceeds = budget.is_some_and(|budget| peak() > budget);
+            (exceeds, time, Self { activations, pass_rows, host_embedding })
         };
         let embeddings = [ByteSize(0)].into_iter().chain(embedding);
         let plans = embeddings.flat_map(|bytes| rows.iter().map(move |rows| timed(*rows, bytes)));
-        plans.min_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, plan)| plan).unwrap_or_default()
+        let best = plans.min_by(|a, b| a.0.cmp(&b.0).then(a.1.total_cmp(&b.1)));
+        best.map(|(.., plan)| plan).unwrap_or_default()
     }
 
     /// Returns the most tokens of a pass that has several rows; `None` if micro-batches pass whole.
@@ -200,6 +203,14 @@ mod tests {
             assert_eq!((plan.pass_rows, plan.host_embedding), (None, ByteSize(0)));
             assert!(plan.activations.everything >= 32);
         }
+    }
+
+    #[test]
+    fn a_plan_that_fits_comes_before_a_faster_one() {
+        let (model, recipe) = qlora(2, 2048, "");
+        let least = estimate_training(&model, &in_passes(&recipe, Some(1)), Device::Cuda).total();
+        let limits = PlanLimits { budget: Some(least), ..PlanLimits::default() };
+        assert_eq!(planned("", limits).pass_rows, Some(1));
     }
 
     #[test]
