@@ -1,4 +1,4 @@
-//! An agent that cannot reach its coordinator says why and keeps trying.
+//! An agent that cannot reach its coordinator says why and keeps trying. One that could run no job ends.
 
 use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
@@ -6,7 +6,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::process::Stdio;
 use std::thread;
 
-use fleetune_tests::{command, reserved_address};
+use fleetune_tests::{Process, command, reserved_address};
 
 use crate::PROGRAM;
 
@@ -41,4 +41,15 @@ fn agent_reports_why_the_coordinator_is_unreachable() {
         let warning = agent.join().unwrap();
         assert!(warning.contains(why), "{why}: {warning}");
     }
+}
+
+#[test]
+fn an_agent_refuses_a_setting_that_would_fail_every_job() {
+    let (folder, address) = (tempfile::tempdir().unwrap(), reserved_address());
+    let mut agent = command(PROGRAM);
+    agent.args(["agent", "--join", &address, "--device", "cpu", "--vram", "1GiB", "--data-dir"]);
+    agent.arg(folder.path().join("agent")).env("FLEETUNE_MAX_CPU_ISA", "avx");
+    let mut agent = Process::spawn(&mut agent, folder.path().join("log"));
+    assert!(!agent.wait().success());
+    assert!(agent.output().contains("is `avx`, expected avx2 or native"), "{}", agent.output());
 }
