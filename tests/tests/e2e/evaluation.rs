@@ -176,7 +176,9 @@ fn every_evaluation_keeps_its_answers_and_reports_its_base() {
 #[test]
 fn the_memory_of_a_job_does_not_grow_with_its_rows() {
     let mut sandbox = Sandbox::new(PROGRAM);
-    sandbox.start_agent("desk", "1GiB");
+    // The limit rules out the `gemm` crate, which takes a buffer of the size of the L2 cache once for each
+    // thread. Whether it runs depends on the size of the last batch.
+    sandbox.start_agent_with("desk", &["--vram", "1GiB"], &[("FLEETUNE_MAX_CPU_ISA", "avx2")]);
     let sandbox = &sandbox;
     write(sandbox, "rows.jsonl", r#"{"prompt": "a", "completion": "b"}"#);
     write_recipe(sandbox, "one.yaml", json!({}));
