@@ -77,6 +77,7 @@ CONTESTS = [
             ours("bf16, bf16 AdamW", "--method", "full", "--dtype", "bfloat16", *ALL_TOKENS, *BF16_MOMENTS, quick=True),
             ours("bf16, 8-bit AdamW", "--method", "full", "--dtype", "bfloat16", *ALL_TOKENS, "--set", "optim=adamw_8bit"),
             ours("f32", "--method", "full", "--dtype", "float32", *ALL_TOKENS),
+            theirs("TRL f32", "--peer", "trl", "--method", "full", "--dtype", "f32"),
             theirs("TRL bf16 autocast", "--peer", "trl", "--method", "full", "--dtype", "amp"),
             theirs("torch bf16", "--peer", "bare", "--method", "full", "--dtype", "bf16", quick=True),
             theirs("torch.compile bf16", "--peer", "compile", "--method", "full", "--dtype", "bf16"),
