@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use fleetune_scheduler::Liveness;
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::state::{Applied, Command, Effect, Report, State, StopReason};
-use fleetune_shared::recipe::Duration;
+use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::{
     AgentName, Artifact, ArtifactKind, ByteSize, Device, Estimate, Gpu, JobId, JobSpec, ModelSpec,
     Offer, Recipe, RequestId, TrainSummary, Work,
@@ -125,6 +125,8 @@ impl<'a> Real<'a> {
         self.apply(Command::Submit { request, specs, now_ms });
         for (at, task) in tasks.enumerate() {
             let id = JobId(before + 1 + at as u64);
+            let steps = self.state.job(id).expect("it was submitted").spec.steps();
+            assert_eq!(steps, self.timed.then(|| Self::steps(&self.tasks[task])));
             self.ids[task] = id;
             self.numbers.insert(id, task);
         }
@@ -133,7 +135,10 @@ impl<'a> Real<'a> {
     fn spec(&self, task: &Task) -> JobSpec {
         let mut spec = self.specs.of(task);
         if let (true, Work::Train { recipe }) = (self.timed, &mut spec.work) {
-            recipe.duration = Duration::Steps(Self::steps(task));
+            // The state stores a recipe's keys, so a change of `recipe.duration` would be lost.
+            let max_steps = Some(Self::steps(task) as i64);
+            let file = RecipeFile { max_steps, ..recipe.file().clone() };
+            **recipe = file.try_into().expect("a valid recipe");
         }
         spec
     }
