@@ -2,6 +2,7 @@
 // that of the process and whose kernels run on the CPU. Tests use it, and scripts/stand-in-driver builds it for programs.
 //
 // FLEETUNE_STAND_IN_MEMORY      memory of the GPU in bytes (10 GiB)
+// FLEETUNE_STAND_IN_LOCKABLE    bytes of host memory that a process can page-lock (no limit)
 // FLEETUNE_STAND_IN_CAPABILITY  its compute capability (8.6)
 // FLEETUNE_STAND_IN_NAME        its name
 // FLEETUNE_STAND_IN_USAGE_DIR   a folder where each process keeps its allocated bytes, in a file named by its id

@@ -74,6 +74,11 @@ std::uint64_t allocate(std::size_t bytes) {
 }
 
 std::uint64_t allocate_pinned(std::size_t bytes) {
+    if (const char* lockable = std::getenv("FLEETUNE_STAND_IN_LOCKABLE")) {
+        std::size_t locked = bytes;
+        for (const auto& allocation : on_cpu) locked += allocation.second;
+        if (locked > std::strtoull(lockable, nullptr, 10)) return 0;
+    }
     auto address = reinterpret_cast<std::uint64_t>(std::aligned_alloc(PAGE, round_up(bytes, PAGE)));
     if (address != 0) on_cpu[address] = bytes;
     return address;

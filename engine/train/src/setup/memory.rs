@@ -1,5 +1,6 @@
 //! What a run keeps on its device, and what in host memory.
 
+use fleetune_compute::gpu::DriverError;
 use fleetune_compute::ops::Backend;
 use fleetune_estimate::internal::{Passes, PlanLimits, RunPlan};
 use fleetune_estimate::{HostMemory, estimate_host, estimate_training};
@@ -106,7 +107,7 @@ pub(super) fn offload_embedding(
     observer: &mut dyn Observer,
 ) -> Result<()> {
     match model.offload_embedding(&ops.device()) {
-        Err(error) if plan.host_embedding.0 > 0 => {
+        Err(error) if is_refused_lock(&error) && plan.host_embedding.0 > 0 => {
             let passes = Passes::Fixed(plan.pass_rows);
             let limits = PlanLimits { budget, lockable: ByteSize(0), passes };
             *plan = RunPlan::fastest(model.spec(), recipe, Device::Cuda, limits);
@@ -118,8 +119,24 @@ pub(super) fn offload_embedding(
             observer.event(TrainerEvent::Log { message });
             Ok(())
         }
-        result => result,
+        result => result.map_err(|error| {
+            explain_refused_lock(error, &estimate_host(model.spec(), recipe, Device::Cuda))
+        }),
     }
+}
+
+fn is_refused_lock(error: &EngineError) -> bool {
+    matches!(error, EngineError::Gpu(DriverError::Failed { call: "cuMemHostAlloc", .. }))
+}
+
+/// Adds sizes and remedies if the driver has refused to lock a part of `host`. Its own words, "out of
+/// memory", read as if the GPU were full. Other errors stay as they are.
+pub(super) fn explain_refused_lock(error: EngineError, host: &HostMemory) -> EngineError {
+    if !is_refused_lock(&error) {
+        return error;
+    }
+    let advice = advice(host, FREE_MEMORY);
+    EngineError::machine(format!("the driver cannot lock {host}: {error}; {advice}"))
 }
 
 /// Returns the last level of `auto`, if the run exceeds `limit` without it and needs less with it.
@@ -174,10 +191,6 @@ pub(super) fn offload_activations(
     }
     let tokens = fleetune_estimate::pass_tokens(model.spec(), &longest, Device::Cuda);
     model.offload_activations(tokens).map_err(|error| {
-        let host = estimate_host(model.spec(), &longest, Device::Cuda);
-        EngineError::machine(format!(
-            "the driver cannot lock {host}: {error}; {}",
-            advice(&host, FREE_MEMORY)
-        ))
+        explain_refused_lock(error, &estimate_host(model.spec(), &longest, Device::Cuda))
     })
 }

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use fleetune_compute::ops::Backend;
 use fleetune_data::internal::{Overlap, prompt_ids};
 use fleetune_data::{Dataset, FormatFiles, ModelFormat};
-use fleetune_estimate::RunDecoders;
 use fleetune_estimate::internal::{Passes, RunPlan};
+use fleetune_estimate::{HostMemory, RunDecoders, estimate_host};
 use fleetune_model::internal::train_tower;
 use fleetune_model::{Model, Trainable};
 use fleetune_shared::internal::HasScorers;
@@ -59,6 +59,8 @@ pub(super) struct Setup {
     pub(super) model_hash: BlobHash,
     /// Memory that the run may use, if it is limited.
     pub(super) memory: Option<ByteSize>,
+    /// Host memory that the run must lock.
+    host: HostMemory,
 }
 
 impl Setup {
@@ -131,6 +133,7 @@ impl Setup {
         }
         let cannot_learn = |id, reserved: &[u32]| model.cannot_learn(id, reserved);
         ends.check_learnable(cannot_learn, &spec, &recipe.method, observer)?;
+        let host = estimate_host(&spec, &sized, order.device);
         Ok((
             Self {
                 recipe,
@@ -146,6 +149,7 @@ impl Setup {
                 ends,
                 model_hash,
                 memory,
+                host,
             },
             model,
         ))
@@ -159,6 +163,7 @@ impl Setup {
     ) -> Result<Optimizer> {
         let (recipe, peak) = (&self.recipe, self.recipe.schedule.learning_rate);
         Optimizer::new(self.ops.clone(), recipe.optim, peak, recipe.seed, &order.out, trainables)
+            .map_err(|error| memory::explain_refused_lock(error, &self.host))
     }
 
     /// Loads the base of `model` again, as it was before training. With `unfrozen`, the tensors that

@@ -3,9 +3,9 @@
 use fleetune_compute::memory;
 use fleetune_data::internal::vision_in;
 use fleetune_estimate::internal::{PlanLimits, RunPlan, known_image_files};
-use fleetune_estimate::{Headroom, Sizer, known_config};
+use fleetune_estimate::{Headroom, Sizer, estimate_training, known_config};
 use fleetune_shared::internal::vision::{HasVision, Vision, VisionSpec};
-use fleetune_shared::{ByteSize, Device, EvalOrder, Gpu, ModelSpec};
+use fleetune_shared::{ByteSize, Device, EvalOrder, FailureKind, Gpu, ModelSpec};
 use fleetune_test_support::sparse::{QWEN2_5_0_5B, SMOLLM2_135M};
 use fleetune_train::bench::{synthetic_size, write_rows};
 use fleetune_train::internal::write_image_rows;
@@ -19,6 +19,8 @@ use crate::{Scenario, Watch, fixture};
 const DRY: &str = "FLEETUNE_STAND_IN_DRY=1";
 /// The dry stand-in touches no page-locked memory.
 const HOST: &str = "FLEETUNE_HOST_MEMORY=64GiB";
+/// The driver locks 16 MiB, which is enough for the buffer of uploads and for the self-check.
+const LOCKS_LITTLE: &str = "FLEETUNE_STAND_IN_LOCKABLE=16777216";
 
 /// Returns `object` with the keys of `more`.
 pub(crate) fn with(mut object: Value, more: Value) -> Value {
@@ -104,6 +106,45 @@ fn a_tight_run_locks_no_spare_memory_of_a_slurm_allocation() {
         summary.unwrap();
         assert!(watch.logged("in passes of up to 2048 tokens"));
         assert!(!watch.logged("with the embedding in host memory"));
+    });
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_tight_run_keeps_an_embedding_that_the_driver_cannot_lock() {
+    behind_stand_in(&[DRY, HOST, LOCKS_LITTLE], || {
+        let mut run = with_untied_embedding();
+        let least = estimate_training(&run.spec, &run.scenario.order.recipe, Device::Cuda).total();
+        run.scenario.order.memory_bytes_limit = Some(least);
+        let (summary, watch) = run.scenario.run();
+        let summary = summary.unwrap();
+        assert!(watch.logged("the embedding stays on the GPU"));
+        let (peak, planned) = (summary.memory_bytes_peak, summary.estimate.unwrap().total());
+        assert!(peak <= planned && planned <= least, "{peak} of {planned} under {least}");
+    });
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_run_that_needs_more_than_the_driver_locks_names_the_remedy() {
+    behind_stand_in(&[DRY, HOST, LOCKS_LITTLE], || {
+        let offloads = json!({"activation_offloading": true, "gradient_checkpointing": "block"});
+        let paged = json!({"optim": "paged_adamw_32bit", "r": 128});
+        for (is_tied, keys, part, remedy) in [
+            (false, &offloads, "embedding", "set activation_offloading: false"),
+            (true, &offloads, "activations", "lower per_device_train_batch_size"),
+            (true, &paged, "paged optimizer", "an optimizer that is not paged"),
+        ] {
+            let more = json!({"tie_word_embeddings": is_tied, "num_hidden_layers": 2});
+            let run = FullSize::new(&with(SMOLLM2_135M.config(), more), keys.clone());
+            let error = run.scenario.run().0.unwrap_err();
+            for words in ["the driver cannot lock", part, remedy] {
+                assert!(error.to_string().contains(words), "{words}: {error}");
+            }
+            assert_eq!(error.kind(), FailureKind::Machine);
+            // The counter keeps the GPU of the last run, with its locked buffer.
+            memory::set_counter(None);
+        }
     });
 }
 
@@ -265,8 +306,7 @@ fn qlora_on_images_fits(name: &str, family: &str, gib: u64, cut: Value) {
         assert_ne!(Headroom::of(&need, &gpu), Headroom::No, "{need:?}");
 
         scenario.order.recipe = recipe.with_vision(Some(vision));
-        let estimate =
-            fleetune_estimate::estimate_training(&spec, &scenario.order.recipe, device).total();
+        let estimate = estimate_training(&spec, &scenario.order.recipe, device).total();
         scenario.order.memory_bytes_limit = Some(estimate);
         let (summary, watch) = scenario.run();
         let summary = summary.unwrap();
