@@ -3,7 +3,7 @@
 //! ```text
 //! cargo bench --workspace --bench fleet -- [--agents 200] [--jobs 10000] [--submitters 32]
 //!                                          [--sweep 50] [--idle 20] [--agents-in DIR] [--json]
-//! cargo bench --workspace --bench fleet -- --stored 50000
+//! cargo bench --workspace --bench fleet -- --stored 50000 [--program FILE]
 //! cargo bench --workspace --bench fleet -- --waiting 52000 [--program FILE]
 //! ```
 //!
@@ -34,7 +34,7 @@ async fn main() -> ExitCode {
     };
     if let Some(jobs) = stored {
         // Its sandbox blocks on a runtime of its own.
-        println!("{:#}", tokio::task::block_in_place(|| lists::measure(jobs)));
+        println!("{:#}", tokio::task::block_in_place(|| lists::measure(&setup.program, jobs)));
         return ExitCode::SUCCESS;
     }
     if let Some(jobs) = waiting {

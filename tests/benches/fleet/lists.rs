@@ -16,7 +16,6 @@ use fleetune_tests::{Process, Sandbox, fixture, reserved_address, wait_for};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_fleetune-under-test");
 /// Minimum number of jobs of the large fleet. The small one has a tenth of its jobs.
 pub(crate) const MANY_MIN: usize = 1000;
 /// Number of runs of each command in each fleet.
@@ -46,9 +45,9 @@ const COMMANDS: [&str; 10] = [
 ];
 
 /// Measures all commands with `many` jobs, and with a tenth of them.
-pub(crate) fn measure(many: usize) -> Value {
-    let (record, metrics) = trained_job();
-    let fleets = [many / 10, many].map(|jobs| Fleet::start(&record, &metrics, jobs));
+pub(crate) fn measure(program: &Path, many: usize) -> Value {
+    let (record, metrics) = trained_job(program);
+    let fleets = [many / 10, many].map(|jobs| Fleet::start(program, &record, &metrics, jobs));
     let row = |command: &&str| {
         let [few, many] = time(fleets.each_ref(), command);
         let ratio = many["median_ms"].as_f64().zip(few["median_ms"].as_f64()).map(|(a, b)| a / b);
@@ -82,8 +81,8 @@ fn time<const N: usize>(fleets: [&Fleet; N], command: &str) -> [Value; N] {
 }
 
 /// Trains a job of 100 steps with 10 evaluations, and returns its record and its metrics.
-fn trained_job() -> (Value, Vec<u8>) {
-    let mut sandbox = Sandbox::new(PROGRAM);
+fn trained_job(program: &Path) -> (Value, Vec<u8>) {
+    let mut sandbox = Sandbox::new(&program.to_string_lossy());
     sandbox.start_agent("desk", "8GiB");
     let recipe = json!({
         "model_name_or_path": fixture("models/tiny-llama"), "dataset_name": fixture("captain.jsonl"),
@@ -129,6 +128,7 @@ fn fill(folder: &Path, record: &Value, metrics: &[u8], jobs: usize) {
 
 /// Coordinator with TLS and tokens. The home folder `user` has the login of `user-0`.
 struct Fleet {
+    program: PathBuf,
     coordinator: Process,
     folder: TempDir,
     /// Connection with that login.
@@ -136,17 +136,18 @@ struct Fleet {
 }
 
 impl Fleet {
-    fn start(record: &Value, metrics: &[u8], jobs: usize) -> Self {
+    fn start(program: &Path, record: &Value, metrics: &[u8], jobs: usize) -> Self {
         eprintln!("storing {jobs} jobs");
         let folder = TempDir::new().expect("a temporary folder");
         let (data, address) = (folder.path().join("data"), reserved_address());
         fill(&data.join("jobs"), record, metrics, jobs);
         let log = folder.path().join("coordinator.log");
-        let mut command = command(&folder.path().join("admin"));
+        let mut command = command(program, &folder.path().join("admin"));
         command.args(["coordinator", "--listen", &address.replace("127.0.0.1", "0.0.0.0")]);
         command.arg("--data-dir").arg(&data);
         let coordinator = Process::spawn(&mut command, log);
-        let (mut fleet, begun) = (Self { coordinator, folder, client: None }, Instant::now());
+        let mut fleet = Self { program: program.into(), coordinator, folder, client: None };
+        let begun = Instant::now();
         while !fleet.coordinator.output().contains("finished jobs were imported")
             || !fleet.run("admin", &format!("job show {jobs}")).status.success()
         {
@@ -181,7 +182,8 @@ impl Fleet {
     }
 
     fn run(&self, home: &str, line: &str) -> Output {
-        command(&self.folder.path().join(home)).args(line.split(' ')).output().expect("a command")
+        let home = self.folder.path().join(home);
+        command(&self.program, &home).args(line.split(' ')).output().expect("a command")
     }
 
     /// Returns the CPU time of the coordinator so far.
@@ -191,9 +193,9 @@ impl Fleet {
 }
 
 /// Returns a command that sees no login or setting outside `home`.
-fn command(home: &Path) -> Command {
+fn command(program: &Path, home: &Path) -> Command {
     fs::create_dir_all(home).expect("a home folder");
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(program);
     command.env_clear().env("HOME", home);
     command
 }
