@@ -90,17 +90,17 @@ fn a_run_without_a_limit_plans_for_the_free_memory() {
 }
 
 /// Returns a run of two long rows on a model whose embedding can move to host memory.
-fn with_untied_embedding() -> FullSize {
+fn with_untied_embedding(keys: Value) -> FullSize {
     let more = json!({"tie_word_embeddings": false, "num_hidden_layers": 16});
-    let keys = json!({"per_device_train_batch_size": 2, "max_length": 2048, "save_steps": 1, "save_total_limit": 2});
-    FullSize::new(&with(SMOLLM2_135M.config(), more), keys)
+    let usual = json!({"per_device_train_batch_size": 2, "max_length": 2048, "save_steps": 1, "save_total_limit": 2});
+    FullSize::new(&with(SMOLLM2_135M.config(), more), with(usual, keys))
 }
 
 #[test]
 #[ignore = "needs a C++ compiler"]
 fn a_tight_run_locks_no_spare_memory_of_a_slurm_allocation() {
     behind_stand_in(&[DRY, "SLURM_MEM_PER_NODE=2048"], || {
-        let mut run = with_untied_embedding();
+        let mut run = with_untied_embedding(json!({}));
         run.scenario.order.memory_bytes_limit = Some(run.estimate(Some(ByteSize(0))));
         let (summary, watch) = run.scenario.run();
         summary.unwrap();
@@ -113,7 +113,7 @@ fn a_tight_run_locks_no_spare_memory_of_a_slurm_allocation() {
 #[ignore = "needs a C++ compiler"]
 fn a_tight_run_keeps_an_embedding_that_the_driver_cannot_lock() {
     behind_stand_in(&[DRY, HOST, LOCKS_LITTLE], || {
-        let mut run = with_untied_embedding();
+        let mut run = with_untied_embedding(json!({}));
         let least = estimate_training(&run.spec, &run.scenario.order.recipe, Device::Cuda).total();
         run.scenario.order.memory_bytes_limit = Some(least);
         let (summary, watch) = run.scenario.run();
@@ -150,9 +150,23 @@ fn a_run_that_needs_more_than_the_driver_locks_names_the_remedy() {
 
 #[test]
 #[ignore = "needs a C++ compiler"]
+fn a_paged_optimizer_names_the_embedding_that_took_what_the_driver_locks() {
+    // The embedding has 54 MiB, and the optimizer 20.
+    behind_stand_in(&[DRY, HOST, &format!("FLEETUNE_STAND_IN_LOCKABLE={}", 70 << 20)], || {
+        let mut run = with_untied_embedding(json!({"optim": "paged_adamw_32bit"}));
+        run.scenario.order.memory_bytes_limit = Some(run.estimate(Some(ByteSize(0))));
+        let error = run.scenario.run().0.unwrap_err().to_string();
+        for words in ["embedding 54", "paged optimizer", "set activation_offloading: false"] {
+            assert!(error.contains(words), "{words}: {error}");
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
 fn a_tight_run_splits_its_passes_for_good_and_moves_its_embedding() {
     behind_stand_in(&[DRY, HOST], || {
-        let mut run = with_untied_embedding();
+        let mut run = with_untied_embedding(json!({}));
         let least = run.estimate(Some(ByteSize(0)));
         let scenario = &mut run.scenario;
         let outcome = |scenario: &Scenario| {
