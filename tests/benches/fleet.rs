@@ -69,7 +69,10 @@ fn read() -> Result<(Setup, bool, Option<usize>, Option<usize>), String> {
             continue;
         }
         if flag == "--program" {
-            setup.program = args.next().ok_or("--program lacks its file")?.into();
+            let file = args.next().ok_or("--program lacks its file")?;
+            // Commands run in other folders.
+            setup.program = std::fs::canonicalize(&file)
+                .map_err(|error| format!("--program {file}: {error}; give an absolute path"))?;
             continue;
         }
         let mut number = || {
