@@ -49,6 +49,8 @@ pub(super) struct GpuCapacity<'a> {
     pub(super) agent: &'a Agent,
     /// Reservations on the GPU: those of the agent, or those of a forecast.
     pub(super) allocations: Cow<'a, Allocations>,
+    /// Copy of `allocations.first_end_ms`, which [`PlacementState::update_gpu`] keeps equal.
+    first_end_ms: Option<u64>,
     /// Time at which the GPU becomes available, if it is not.
     available_at_ms: Option<u64>,
     /// Index of the GPU family.
@@ -372,7 +374,12 @@ impl<'a> PlacementState<'a> {
             }
             let Some(need) = needs[capacity.family] else { continue };
             let unavailable = capacity.slots_later == 0 || avoided.contains(&number);
-            if need > capacity.vram_bytes_later || unavailable || !request.suits(capacity.agent) {
+            let GpuCapacity { vram_bytes_now, vram_bytes_later, .. } = *capacity;
+            let order = |ms| (ms, Reverse(vram_bytes_now), Reverse(vram_bytes_later), number);
+            let is_timed = capacity.may_start_by(best.map_or(u64::MAX, |(ms, ..)| ms), preemptor);
+            // Most GPUs lose by their times alone. Reading their agents would miss the CPU's cache.
+            let loses = !is_timed && best.is_some_and(|best| best < order(u64::MAX));
+            if need > vram_bytes_later || unavailable || loses || !request.suits(capacity.agent) {
                 continue;
             }
             let runs_here = |job| capacity.allocations.reservations.iter().any(|it| it.job == job);
@@ -381,15 +388,8 @@ impl<'a> PlacementState<'a> {
                 crowded = crowded.or(Some(capacity.agent));
                 continue;
             }
-            let sooner_than = best.as_ref().map_or(u64::MAX, |(ms, ..)| *ms);
-            let start_ms = capacity.start_ms(need, preemptor, self.now_ms, sooner_than);
-            let start_ms = start_ms.unwrap_or(u64::MAX);
-            let order = (
-                start_ms,
-                Reverse(capacity.vram_bytes_now),
-                Reverse(capacity.vram_bytes_later),
-                number,
-            );
+            let start_ms = is_timed.then(|| capacity.start_ms(need, preemptor, self.now_ms));
+            let order = order(start_ms.flatten().unwrap_or(u64::MAX));
             if best.as_ref().is_none_or(|best| order < *best) {
                 best = Some(order);
             }
@@ -500,7 +500,9 @@ impl<'a> PlacementState<'a> {
         if let Some(entry) = self.best_fit_entry(number) {
             self.best_fit.remove(&entry);
         }
-        let outcome = change(&mut self.capacities[number]);
+        let capacity = &mut self.capacities[number];
+        let outcome = change(capacity);
+        capacity.first_end_ms = capacity.allocations.first_end_ms;
         if let Some(entry) = self.best_fit_entry(number) {
             self.best_fit.insert(entry);
         }
@@ -513,11 +515,17 @@ impl<'a> GpuCapacity<'a> {
         // The programs on a booked GPU are expected to end with the booking.
         let is_booked = available_at_ms.is_some() && state.booking_on(&agent.name).is_some();
         let usable = if is_booked { agent.offer.gpu.usable() } else { agent.offer.usable() };
-        let allocations = Cow::Borrowed(&agent.allocations);
+        let allocations = if available_at_ms.is_some() && agent.owner_availability().evicts_jobs() {
+            // The current jobs are stopped before the GPU becomes available again.
+            Cow::Owned(Allocations::default())
+        } else {
+            Cow::Borrowed(&agent.allocations)
+        };
         let backfill = Backfill::No;
         let (vram_bytes_now, slots_now, vram_bytes_later, slots_later) = (0, 0, 0, 0);
         let mut capacity = Self {
             agent,
+            first_end_ms: allocations.first_end_ms,
             allocations,
             available_at_ms,
             family,
@@ -529,12 +537,7 @@ impl<'a> GpuCapacity<'a> {
             vram_bytes_usable: usable.0,
             is_held: false,
         };
-        if available_at_ms.is_some() {
-            if agent.owner_availability().evicts_jobs() {
-                // The current jobs are stopped before the GPU becomes available again.
-                capacity.allocations = Cow::Owned(Allocations::default());
-            }
-        } else {
+        if available_at_ms.is_none() {
             capacity.vram_bytes_now = agent.vram_bytes_available().0;
             capacity.slots_now = agent.jobs_max().saturating_sub(agent.allocations.jobs());
             capacity.clear_backfill();
@@ -554,7 +557,7 @@ impl<'a> GpuCapacity<'a> {
 
     /// Returns the time of the next change; `u64::MAX` if unknown.
     fn change_ms(&self) -> u64 {
-        self.available_at_ms.or(self.allocations.first_end_ms).unwrap_or(u64::MAX)
+        self.available_at_ms.or(self.first_end_ms).unwrap_or(u64::MAX)
     }
 
     /// Advances to `now_ms`: the GPU becomes available, or jobs end.
@@ -601,22 +604,17 @@ impl<'a> GpuCapacity<'a> {
         (ends_ms <= start_ms).then_some(true)
     }
 
-    /// Returns when `need` bytes are expected to be available for a waiting job, if not after
-    /// `sooner_than`. If the job is `preemptor`, jobs preempted for it count as ended.
-    fn start_ms(
-        &self,
-        need: u64,
-        preemptor: Option<JobId>,
-        now_ms: u64,
-        sooner_than: u64,
-    ) -> Option<u64> {
-        let allocations = &self.allocations;
-        let known =
-            preemptor.is_some() || allocations.first_end_ms.is_some_and(|ms| ms <= sooner_than);
+    /// Returns `false` if the start of a waiting job is unknown, or certainly after `by_ms`.
+    fn may_start_by(&self, by_ms: u64, preemptor: Option<JobId>) -> bool {
         // With an earlier waiting job on the same GPU the start is unknown.
-        if self.backfill != Backfill::No || !known {
-            return None;
-        }
+        self.backfill == Backfill::No
+            && (preemptor.is_some() || self.first_end_ms.is_some_and(|ms| ms <= by_ms))
+    }
+
+    /// Returns when `need` bytes are expected to be available for the first waiting job. If the job is
+    /// `preemptor`, jobs preempted for it count as ended.
+    fn start_ms(&self, need: u64, preemptor: Option<JobId>, now_ms: u64) -> Option<u64> {
+        let allocations = &self.allocations;
         let end = |reservation: &Reservation| match reservation.preempted_by {
             Some(waiting) if preemptor == Some(waiting) => Some(now_ms),
             _ => reservation.ends_ms.map(|ms| ms.max(now_ms)),
