@@ -299,13 +299,13 @@ impl Job {
     pub(crate) fn addition(&self) -> Option<Addition> {
         match self.offloads_in_retry() {
             true => Addition::in_job(&self.attempt_spec()),
-            false => self.spec.common.addition,
+            false => self.spec.common.addition(),
         }
     }
 
     /// Returns the host memory at the current retry stage.
     pub(crate) fn host_need(&self) -> HostNeed {
-        let submitted = self.spec.common.host;
+        let submitted = self.spec.common.host();
         let may_shrink = !submitted.is_none() && self.oom_retry.adapted().is_some();
         if may_shrink || self.offloads_in_retry() {
             HostNeed::of(&self.attempt_spec())

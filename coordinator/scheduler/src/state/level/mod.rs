@@ -54,23 +54,16 @@ impl Addition {
         Self::newest("entry", json, is_timed.then_some("entry.clocks"))
     }
 
-    /// Returns the same for a job and its JSON, or what only its agent must know, if that is newer.
-    pub(crate) fn in_job_json(spec: &JobSpec, json: &str) -> Option<Self> {
+    /// Returns the same for a job, or what only its agent must know, if that is newer.
+    pub(crate) fn in_job(spec: &JobSpec) -> Option<Self> {
+        let json = serde_json::to_string(spec).expect("the keys of its maps are text");
         let found = FOR_AGENTS.iter().filter(|rule| (rule.applies)(spec));
         let found = found.map(|&AgentRule { level, name, .. }| Self {
             level,
             version: LEVELS[level as usize - 1].version,
             pattern: name,
         });
-        found.max().max(Self::newest("spec", json, None))
-    }
-
-    /// Returns the same for a job that is not encoded yet.
-    pub(crate) fn in_job(spec: &JobSpec) -> Option<Self> {
-        Self::in_job_json(
-            spec,
-            &serde_json::to_string(spec).expect("the keys of its maps are text"),
-        )
+        found.max().max(Self::newest("spec", &json, None))
     }
 
     /// Returns the level of data whose newest addition is `newest`.

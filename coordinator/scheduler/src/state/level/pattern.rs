@@ -17,13 +17,16 @@ const SAME_CONTENT: [(&str, &str); 4] =
 /// Separator of the conditions of a pattern.
 pub(super) const AND: &str = " & ";
 
-/// Searches text for the last name of each condition of a pattern.
+/// Searches text for the names without which a pattern cannot match.
 pub(super) struct Prefilter(Vec<Finder<'static>>);
 
 impl Prefilter {
     pub(super) fn new(pattern: &'static str) -> Self {
-        let names = pattern.split(AND).map(|it| it.rsplit(['.', '=']).next().unwrap_or(it));
-        Self(names.map(Finder::new).collect())
+        let is_literal = |name: &&str| *name != "*" && SAME_CONTENT.iter().all(|it| it.0 != *name);
+        // The first name may be the root, which is not in the text. The last one is the rarest.
+        let tails = pattern.split(AND).filter_map(|it| it.split_once(['.', '=']));
+        let names = tails.flat_map(|(_, tail)| tail.rsplit(['.', '=']));
+        Self(names.filter(is_literal).map(Finder::new).collect())
     }
 
     /// Returns `false` if the text alone shows that the pattern does not occur.

@@ -1,6 +1,6 @@
 //! Common parts of specifications, and the table that stores each once.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use fleetune_shared::JobSpec;
 use imbl::OrdMap;
@@ -14,10 +14,9 @@ pub(crate) struct Common {
     /// BLAKE3 hash of the JSON of `spec`.
     pub(crate) hash: [u8; 32],
     pub(crate) spec: JobSpec,
-    /// Newest key or value in `spec`.
-    pub(crate) addition: Option<Addition>,
-    /// Cached, as sizing is slow.
-    pub(crate) host: HostNeed,
+    // Both are slow to compute, and most new parts are replaced by a stored one before they are read.
+    addition: OnceLock<Option<Addition>>,
+    host: OnceLock<HostNeed>,
 }
 
 impl Common {
@@ -25,12 +24,16 @@ impl Common {
         let json =
             serde_json::to_string(&spec).expect("the keys of a specification's maps are text");
         let hash = *blake3::hash(json.as_bytes()).as_bytes();
-        Arc::new(Self {
-            hash,
-            addition: Addition::in_job_json(&spec, &json),
-            host: HostNeed::of(&spec),
-            spec,
-        })
+        Arc::new(Self { hash, spec, addition: OnceLock::new(), host: OnceLock::new() })
+    }
+
+    /// Returns the newest key or value in `spec`.
+    pub(crate) fn addition(&self) -> Option<Addition> {
+        *self.addition.get_or_init(|| Addition::in_job(&self.spec))
+    }
+
+    pub(crate) fn host(&self) -> HostNeed {
+        *self.host.get_or_init(|| HostNeed::of(&self.spec))
     }
 }
 

@@ -90,3 +90,13 @@ fn models_commands_and_decisions_have_levels() {
     assume(&[&["entry.keeps_checkpoints"], &["spec.estimates.*.weights"]]);
     assert_eq!([Command::Clock { now_ms: 1 }, submit(vec![job("")])].map(level), [2, 3]);
 }
+
+#[test]
+fn the_prefilter_needs_each_name_that_a_match_spells() {
+    let may_occur = |pattern, json| super::Prefilter::new(pattern).may_occur(json);
+    // Every job has this file, and would be parsed for it.
+    assert!(!may_occur("recipe.rewards=config", r#"{"recipe":{},"name":"config.json"}"#));
+    assert!(may_occur("recipe.rewards=config", r#"{"values":{"rewards":[{"config":1}]}}"#));
+    assert!(may_occur("entry.*.spec.user", r#"{"command":{"specs":[{"user":""}]}}"#));
+    assert!(may_occur("sweep.recipe.r", r#"{"sweep":{"parameters":{"r":[8]}}}"#));
+}

@@ -102,6 +102,21 @@ fn a_waiting_job_takes_at_most_5_kib_also_after_lists_and_a_snapshot() {
 }
 
 #[test]
+fn a_waiting_job_takes_at_most_16_kib_with_a_dataset_of_its_own() {
+    let (mut fleet, mut spec) = (Fleet::with(&[("one", 80.0)]), typical());
+    let submitted = measure(|| {
+        for number in 0..200 {
+            spec.inputs.last_mut().unwrap().file.blob = BlobHash([number; 32]);
+            let (request, specs) = (RequestId(number.to_string()), vec![spec.clone()]);
+            fleet.state.apply(Command::Submit { request, specs, now_ms: 1_000 }).reply.unwrap();
+        }
+    });
+    assert_eq!(fleet.state.queue().len(), 200);
+    eprintln!("with a dataset of its own: {} bytes a job", submitted.bytes_current / 200);
+    assert!(submitted.bytes_current <= 200 * (16 << 10), "{submitted:?}");
+}
+
+#[test]
 fn jobs_of_an_earlier_snapshot_share_as_submitted_ones_do() {
     let mut state = State::default();
     enqueue(&mut state, 100);
