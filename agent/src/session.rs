@@ -17,7 +17,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant as StdInstant};
 
-use fleetune_compute::open_backend;
+use fleetune_compute::internal::check_isa_limit;
 use fleetune_proto::ConvertError;
 use fleetune_proto::internal::Departure;
 use fleetune_proto::v1::agent_message::Message as Up;
@@ -26,8 +26,7 @@ use fleetune_proto::v1::report::Change;
 use fleetune_proto::v1::{self, AckRefusal, AgentMessage, StopReason};
 use fleetune_proto::waiting::Waiting;
 use fleetune_shared::internal::HasKind;
-use fleetune_shared::recipe::Dtype;
-use fleetune_shared::{Availability, ByteSize, Device, FailureKind, Offer, RewardPermissions};
+use fleetune_shared::{Availability, ByteSize, FailureKind, Offer, RewardPermissions};
 use fleetune_train::host_memory;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{self, JoinError, JoinSet};
@@ -87,7 +86,7 @@ pub(crate) async fn run(
     // Checked first, because a join token works only once.
     let zone = owner::time_zone(&settings.owner)?;
     // Trainers inherit the environment, so an invalid setting of the kernels would fail every job.
-    open_backend(Device::Cpu, 0, Dtype::Float32)
+    check_isa_limit()
         .map_err(io::Error::other)
         .map_err(AgentError::io("the environment".as_ref()))?;
     let mut shutdown = std::pin::pin!(shutdown);

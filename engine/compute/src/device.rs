@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 
 use crate::gpu::driver::{self, VisibleGpu};
 use crate::gpu::{DriverError, Gpu};
-use crate::isa::Limit;
+use crate::isa::check_isa_limit;
 use crate::ops::{Backend, Bf16Cpu, Cuda, F32Cpu};
 use crate::tensor::DType;
 use crate::{EngineError, Result, selftest};
@@ -19,14 +19,14 @@ static LATEST: Mutex<Weak<Gpu>> = Mutex::new(Weak::new());
 /// operations the CPU checks by samples whenever they are larger than before.
 ///
 /// # Errors
-/// [`EngineError::Basic`] with the kind `Machine` if there is no such GPU or no driver, or if the GPU
-/// fails [`selftest::screen`]; with the kind `Input` for an unknown value of `FLEETUNE_MAX_CPU_ISA`.
+/// [`EngineError::Basic`] with the kind `Machine` if there is no such GPU or no driver, if the GPU
+/// fails [`selftest::screen`], or for an unknown value of `FLEETUNE_MAX_CPU_ISA`.
 pub fn open_backend(
     device: Device,
     ordinal: usize,
     activations: Dtype,
 ) -> Result<Arc<dyn Backend>> {
-    Limit::read()?;
+    check_isa_limit()?;
     Ok(match (device, activations) {
         (Device::Cpu, Dtype::Float32) => Arc::new(F32Cpu),
         (Device::Cpu, Dtype::Bfloat16) => Arc::new(Bf16Cpu::default()),

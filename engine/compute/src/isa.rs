@@ -17,17 +17,13 @@ impl Limit {
         match word.to_ascii_lowercase().as_str() {
             "" | "native" => Ok(Self::Native),
             "avx2" => Ok(Self::Avx2),
-            _ => {
-                Err(EngineError::input(format!("{VARIABLE} is `{word}`, expected avx2 or native")))
-            }
+            _ => Err(EngineError::machine(format!(
+                "{VARIABLE} is `{word}`, expected avx2 or native"
+            ))),
         }
     }
 
-    /// Reads the variable.
-    ///
-    /// # Errors
-    /// For an unknown value.
-    pub(crate) fn read() -> Result<Self> {
+    fn read() -> Result<Self> {
         Self::parse(&std::env::var_os(VARIABLE).unwrap_or_default().to_string_lossy())
     }
 
@@ -46,6 +42,14 @@ impl Limit {
     pub(crate) fn allows(self, feature: &str) -> bool {
         self == Self::Native || !feature.starts_with("avx512")
     }
+}
+
+/// Checks the value of `FLEETUNE_MAX_CPU_ISA`.
+///
+/// # Errors
+/// With the kind `Machine` if it is unknown.
+pub fn check_isa_limit() -> Result<()> {
+    Limit::read().map(drop)
 }
 
 /// Returns whether kernels may use all of these x86 target features.
@@ -84,8 +88,9 @@ mod tests {
     fn an_unknown_limit_is_refused() {
         let known = ["", "native", "AVX2"].map(|word| Limit::parse(word).unwrap());
         assert_eq!(known, [Limit::Native, Limit::Native, Limit::Avx2]);
-        let error = Limit::parse("sse").unwrap_err().to_string();
-        assert_eq!(error, "FLEETUNE_MAX_CPU_ISA is `sse`, expected avx2 or native");
+        let error = Limit::parse("sse").unwrap_err();
+        assert_eq!(error.kind(), fleetune_basics::FailureKind::Machine);
+        assert_eq!(error.to_string(), "FLEETUNE_MAX_CPU_ISA is `sse`, expected avx2 or native");
     }
 
     #[test]

@@ -20,9 +20,15 @@ use self::timer::Timer;
 use super::DriverError;
 use super::fault;
 use super::launch::Launch;
+use crate::EngineError;
 
 /// Name of the library, which the driver's package installs.
 const LIBRARY: &str = if cfg!(windows) { "nvcuda.dll" } else { "libcuda.so.1" };
+
+/// Name of the call that locks host memory.
+const LOCK: &str = "cuMemHostAlloc";
+/// End of the text of its refusal. The driver's "out of memory" alone reads as if the GPU were full.
+const IN_HOST_MEMORY: &str = ", in page-locked host memory";
 
 /// Values of `cuda.h`.
 const COMPUTE_CAPABILITY: [c_int; 2] = [75, 76];
@@ -202,6 +208,8 @@ impl Driver {
         } else if fault::lasts(status) {
             self.fault.get_or_init(|| (call, status));
             text = format!("{text}; {}", fault::remedy_of_lasting(status));
+        } else if call == LOCK {
+            text.push_str(IN_HOST_MEMORY);
         }
         Err(DriverError::Failed { call, name, text })
     }
@@ -418,7 +426,7 @@ impl Driver {
         let f = self.enter()?;
         // SAFETY: the pointer is valid for the call.
         let status = unsafe { (f.allocate_pinned)(&raw mut address, bytes as usize, MAPPED) };
-        self.check("cuMemHostAlloc", status)?;
+        self.check(LOCK, status)?;
         Ok(address as u64)
     }
 
@@ -481,6 +489,12 @@ impl Driver {
         // SAFETY: the context is current.
         self.check("cuCtxSynchronize", unsafe { (f.synchronize)() })
     }
+}
+
+/// Returns whether `error` is the driver's refusal to lock host memory, after which the GPU still works.
+#[must_use]
+pub fn is_refused_lock(error: &EngineError) -> bool {
+    matches!(error, EngineError::Gpu(DriverError::Failed { text, .. }) if text.ends_with(IN_HOST_MEMORY))
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! What a run keeps on its device, and what in host memory.
 
-use fleetune_compute::gpu::DriverError;
+use fleetune_compute::internal::is_refused_lock;
 use fleetune_compute::ops::Backend;
+use fleetune_compute::tensor::{DType, Tensor};
 use fleetune_estimate::internal::{Passes, PlanLimits, RunPlan};
 use fleetune_estimate::{HostMemory, estimate_host, estimate_training};
 use fleetune_model::Model;
@@ -106,8 +107,14 @@ pub(super) fn offload_embedding(
     ops: &dyn Backend,
     observer: &mut dyn Observer,
 ) -> Result<()> {
-    match model.offload_embedding(&ops.device()) {
-        Err(error) if is_refused_lock(&error) && plan.host_embedding.0 > 0 => {
+    let (device, is_optional) = (ops.device(), plan.host_embedding.0 > 0);
+    let host = estimate_host(model.spec(), recipe, Device::Cuda);
+    // A driver does not tell its limit, so what the run must lock later is locked during an optional move.
+    let needed = (is_optional && host.locked().0 > 0)
+        .then(|| Tensor::pinned_zeros(host.locked().0.div_ceil(4) as usize, DType::F32, &device));
+    let _held = needed.transpose().map_err(|error| explain_refused_lock(error, &host))?;
+    match model.offload_embedding(&device) {
+        Err(error) if is_refused_lock(&error) && is_optional => {
             let passes = Passes::Fixed(plan.pass_rows);
             let limits = PlanLimits { budget, lockable: ByteSize(0), passes };
             *plan = RunPlan::fastest(model.spec(), recipe, Device::Cuda, limits);
@@ -119,18 +126,11 @@ pub(super) fn offload_embedding(
             observer.event(TrainerEvent::Log { message });
             Ok(())
         }
-        result => result.map_err(|error| {
-            explain_refused_lock(error, &estimate_host(model.spec(), recipe, Device::Cuda))
-        }),
+        result => result.map_err(|error| explain_refused_lock(error, &host)),
     }
 }
 
-fn is_refused_lock(error: &EngineError) -> bool {
-    matches!(error, EngineError::Gpu(DriverError::Failed { call: "cuMemHostAlloc", .. }))
-}
-
-/// Adds sizes and remedies if the driver has refused to lock a part of `host`. Its own words, "out of
-/// memory", read as if the GPU were full. Other errors stay as they are.
+/// Adds sizes and remedies if the driver has refused to lock a part of `host`. Other errors stay.
 pub(super) fn explain_refused_lock(error: EngineError, host: &HostMemory) -> EngineError {
     if !is_refused_lock(&error) {
         return error;

@@ -59,7 +59,7 @@ pub(super) struct Setup {
     pub(super) model_hash: BlobHash,
     /// Memory that the run may use, if it is limited.
     pub(super) memory: Option<ByteSize>,
-    /// Host memory that the run locks.
+    /// Host memory that the run must lock.
     host: HostMemory,
 }
 
@@ -133,8 +133,7 @@ impl Setup {
         }
         let cannot_learn = |id, reserved: &[u32]| model.cannot_learn(id, reserved);
         ends.check_learnable(cannot_learn, &spec, &recipe.method, observer)?;
-        let mut host = estimate_host(&spec, &sized, order.device);
-        host.embedding = host.embedding.max(plan.host_embedding);
+        let host = estimate_host(&spec, &sized, order.device);
         Ok((
             Self {
                 recipe,

@@ -138,7 +138,7 @@ fn a_run_that_needs_more_than_the_driver_locks_names_the_remedy() {
             let more = json!({"tie_word_embeddings": is_tied, "num_hidden_layers": 2});
             let run = FullSize::new(&with(SMOLLM2_135M.config(), more), keys.clone());
             let error = run.scenario.run().0.unwrap_err();
-            for words in ["the driver cannot lock", part, remedy] {
+            for words in ["the driver cannot lock", "in page-locked host memory", part, remedy] {
                 assert!(error.to_string().contains(words), "{words}: {error}");
             }
             assert_eq!(error.kind(), FailureKind::Machine);
@@ -150,15 +150,27 @@ fn a_run_that_needs_more_than_the_driver_locks_names_the_remedy() {
 
 #[test]
 #[ignore = "needs a C++ compiler"]
-fn a_paged_optimizer_names_the_embedding_that_took_what_the_driver_locks() {
-    // The embedding has 54 MiB, and the optimizer 20.
-    behind_stand_in(&[DRY, HOST, &format!("FLEETUNE_STAND_IN_LOCKABLE={}", 70 << 20)], || {
+fn an_embedding_leaves_what_the_driver_locks_to_a_paged_optimizer() {
+    check_embedding_beside_paged_optimizer(70, true);
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn an_embedding_moves_beside_a_paged_optimizer_if_the_driver_locks_both() {
+    check_embedding_beside_paged_optimizer(90, false);
+}
+
+/// Checks whether an embedding of 54 MiB `stays` on the GPU, if the optimizer needs 20 of `lockable_mib`.
+fn check_embedding_beside_paged_optimizer(lockable_mib: u64, stays: bool) {
+    let lockable = format!("FLEETUNE_STAND_IN_LOCKABLE={}", lockable_mib << 20);
+    behind_stand_in(&[DRY, HOST, &lockable], || {
         let mut run = with_untied_embedding(json!({"optim": "paged_adamw_32bit"}));
-        run.scenario.order.memory_bytes_limit = Some(run.estimate(Some(ByteSize(0))));
-        let error = run.scenario.run().0.unwrap_err().to_string();
-        for words in ["embedding 54", "paged optimizer", "set activation_offloading: false"] {
-            assert!(error.contains(words), "{words}: {error}");
-        }
+        let least = estimate_training(&run.spec, &run.scenario.order.recipe, Device::Cuda).total();
+        run.scenario.order.memory_bytes_limit = Some(least);
+        let (summary, watch) = run.scenario.run();
+        assert!(summary.unwrap().memory_bytes_peak <= least);
+        assert!(watch.logged("with the embedding in host memory"));
+        assert_eq!(watch.logged("the embedding stays on the GPU"), stays);
     });
 }
 
