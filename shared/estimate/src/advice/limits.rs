@@ -60,15 +60,16 @@ pub(crate) fn most_rows_as(
     recipe: &Recipe,
     space: ByteSize,
 ) -> Option<u64> {
+    let online = recipe.objective.online();
     // A step has whole groups of answers.
-    let group = recipe
-        .objective
-        .online()
+    let group = online
         .map_or(1, |online| (online.generation.group / online.algorithm.answers_per_row()) as u64);
+    // Accumulated gradients take memory. For answers, a longer step would also enlarge the rollout.
+    let kept = recipe.keys().gradient_accumulation_steps.filter(|_| online.is_none());
     let fits = |rows: u64| {
         let file = RecipeKeys {
             per_device_train_batch_size: Some(rows),
-            gradient_accumulation_steps: (rows < group).then(|| group / rows),
+            gradient_accumulation_steps: (rows < group).then(|| group / rows).or(kept),
             generation_batch_size: None,
             steps_per_generation: None,
             ..recipe.keys().clone()

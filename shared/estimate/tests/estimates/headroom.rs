@@ -18,6 +18,10 @@ fn gpu(name: &str, gib: u64) -> Gpu {
     }
 }
 
+fn gpu_of_mib(mib: u64) -> Gpu {
+    Gpu { vram_bytes_total: ByteSize(mib << 20), ..gpu("a GPU", 0) }
+}
+
 fn recipe(model: &str, keys: &str) -> Recipe {
     let mut all = Map::new();
     let base = ["model_name_or_path", "dataset_name"];
@@ -52,7 +56,7 @@ const QLORA: &str = "load_in_4bit=true bnb_4bit_use_double_quant=true dtype=bflo
 type Row = (&'static str, &'static str, &'static str, Headroom, Headroom);
 
 fn table() -> Vec<(String, &'static str, String, Headroom, Headroom)> {
-    let rows: [Row; 9] = [
+    let rows: [Row; 10] = [
         (
             "1B full, paged 8-bit AdamW",
             "llama-3.2-1b",
@@ -96,11 +100,18 @@ fn table() -> Vec<(String, &'static str, String, Headroom, Headroom)> {
             Comfortable,
         ),
         (
+            "8B QLoRA",
+            "llama-3.1-8b",
+            "QLORA per_device_train_batch_size=2 max_length=2048",
+            Tight,
+            Comfortable,
+        ),
+        (
             "13B QLoRA",
             "llama-2-13b",
             "QLORA per_device_train_batch_size=4 max_length=2048",
             No,
-            Comfortable,
+            Tight,
         ),
         (
             "7B LoRA on bf16",
@@ -127,7 +138,8 @@ fn table() -> Vec<(String, &'static str, String, Headroom, Headroom)> {
 
 #[test]
 fn headroom_matches_the_table() {
-    let gpus = [gpu("RTX 3080", 10), gpu("RTX 4000 Ada", 20)];
+    // CUDA's totals of an RTX 3080 and an RTX 4000 Ada.
+    let gpus = [9_875, 19_988].map(gpu_of_mib);
     let mut wrong = Vec::new();
     for (what, model, keys, ten, twenty) in table() {
         let (_, need) = prepared(&ours(model), model, &keys);
@@ -187,6 +199,18 @@ fn a_longer_row_or_one_more_does_not_fit() {
         assert!(need(&format!("per_device_train_batch_size={}", rows + 1)) > space);
         assert!(longest_length(&sizer, &recipe_, ByteSize(1 << 30)).is_none());
     }
+}
+
+#[test]
+fn the_most_rows_leave_room_for_accumulated_gradients() {
+    let sizer = ours("llama-3.1-8b");
+    let [plain, accumulating] = [1, 8].map(|steps| {
+        let keys = "per_device_train_batch_size=2 max_length=2048 gradient_accumulation_steps";
+        prepared(&sizer, "m", &format!("{QLORA} {keys}={steps}"))
+    });
+    assert_eq!(most_rows(&sizer, &plain.0, plain.1.total()), Some(2));
+    assert_eq!(most_rows(&sizer, &accumulating.0, plain.1.total()), Some(1));
+    assert_eq!(most_rows(&sizer, &accumulating.0, accumulating.1.total()), Some(2));
 }
 
 #[test]
@@ -393,8 +417,7 @@ fn offloaded_rows_are_longer_than_those_in_unsloths_table() {
     let recipe = prepared(&sizer, "m", &format!("{QLORA} {keys}")).0;
     // CUDA's totals of an RTX 3070, 5070, 5080 and 4090.
     for (mib, tokens) in [(7_827, 4_000), (11_746, 24_000), (15_842, 41_000), (24_084, 80_000)] {
-        let gpu = Gpu { vram_bytes_total: ByteSize(mib << 20), ..gpu("a GPU", 0) };
-        let longest = longest_length(&sizer, &recipe, gpu.usable());
+        let longest = longest_length(&sizer, &recipe, gpu_of_mib(mib).usable());
         assert!(longest >= Some(tokens), "{longest:?} in {mib} MiB");
     }
 }
