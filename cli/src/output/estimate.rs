@@ -129,7 +129,7 @@ impl EstimateReport {
             && rows.iter().any(|row| row.needed < self.need.total())
         {
             memory += &format!(
-                "\non a smaller GPU it offloads: it then needs {}, and locks {host}",
+                "\non a GPU with less than the total it offloads: it then needs {}, and locks {host}",
                 need.total()
             );
         }

@@ -1,6 +1,6 @@
 //! GPUs by name.
 
-use fleetune_shared::{ByteSize, Device, Gpu};
+use fleetune_shared::{ByteSize, Device, Gpu, GpuFamily};
 
 use crate::Failure;
 
@@ -71,6 +71,9 @@ const SHOWN: [&str; 8] = [
     "RTX A6000",
 ];
 
+/// Words of a driver's names that tell the board or the type of memory, but not its size.
+const BOARDS: [&str; 7] = ["pcie", "sxm2", "sxm3", "sxm4", "fhhl", "sff", "hbm3"];
+
 /// Returns a CUDA GPU with this name and memory size.
 pub(crate) fn gpu(name: &str, vram: ByteSize) -> Gpu {
     Gpu {
@@ -101,11 +104,13 @@ pub(crate) fn nominal_memory(name: &str) -> Result<ByteSize, Failure> {
     find(name).map(|(_, gib, ..)| ByteSize(gib << 30))
 }
 
-/// Finds a known GPU. Ignores case, punctuation and the vendor's prefixes in its name.
+/// Finds a known GPU. Ignores what a [`GpuFamily`] ignores in its name, and the board.
 fn find(name: &str) -> Result<&'static Known, Failure> {
     let key = |name: &str| {
-        let text = name.to_lowercase().replace("nvidia", "").replace("geforce", "");
-        text.chars().filter(char::is_ascii_alphanumeric).collect::<String>()
+        // These two may also be written without a space.
+        let ignored = ["nvidia", "geforce"].into_iter().chain(BOARDS);
+        let text = ignored.fold(name.to_lowercase(), |text, word| text.replace(word, " "));
+        GpuFamily::of(&gpu(&text, ByteSize(0))).name().to_owned()
     };
     let wanted = key(name);
     let is = |known: &str, wanted: &str| {
@@ -140,8 +145,28 @@ mod tests {
     }
 
     #[test]
+    fn a_gpu_is_found_by_the_name_that_the_driver_gives_it() {
+        for (name, known) in [
+            ("NVIDIA RTX 4000 Ada Generation", "RTX 4000 Ada"),
+            ("NVIDIA RTX 4000 SFF Ada Generation", "RTX 4000 Ada"),
+            ("Tesla T4", "T4"),
+            ("Tesla V100-PCIE-16GB", "V100"),
+            ("Tesla V100-SXM2-32GB", "V100 32GB"),
+            ("NVIDIA A100-SXM4-40GB", "A100 40GB"),
+            ("NVIDIA A100 80GB PCIe", "A100 80GB"),
+            ("NVIDIA H100 80GB HBM3", "H100"),
+        ] {
+            assert_eq!(known_gpu(name).unwrap().name, known);
+        }
+        // These have another memory than their namesakes.
+        for name in ["NVIDIA GeForce RTX 4090 Laptop GPU", "NVIDIA H100 NVL", "Quadro RTX 4000"] {
+            assert!(known_gpu(name).is_err(), "{name}");
+        }
+    }
+
+    #[test]
     fn a_gpu_is_found_however_it_is_written() {
-        for name in ["RTX 3080", "rtx3080", "NVIDIA GeForce RTX 3080", "3080"] {
+        for name in ["RTX 3080", "rtx3080", "GeForceRTX3080", "NVIDIA GeForce RTX 3080", "3080"] {
             assert_eq!(nominal_memory(name).unwrap(), ByteSize(10 << 30), "{name}");
         }
         assert_eq!(nominal_memory("3080 ti").unwrap(), ByteSize(12 << 30));

@@ -18,7 +18,7 @@ pub(super) struct Keys {
     /// that make whole groups, and the reward takes no memory.
     #[arg(long, value_enum, value_name = "METHOD")]
     method: Option<Method>,
-    /// Rank of the adapter
+    /// Rank of the adapter [default: the recipe's, or 8]
     #[arg(long, value_name = "R")]
     rank: Option<u64>,
     /// Layers that get an adapter: all-linear, or names such as q_proj,v_proj

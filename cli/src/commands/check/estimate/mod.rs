@@ -16,7 +16,7 @@ use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting};
 use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_shared::internal::vision::first_image_key;
 use fleetune_shared::internal::{HasKind, RecipeKeys};
-use fleetune_shared::recipe::{Dtype, OneOrMany};
+use fleetune_shared::recipe::{Dtype, Method, OneOrMany};
 use fleetune_shared::{ByteSize, Device, Gpu, Recipe};
 
 use self::fleet::{Fleet, note_absence};
@@ -93,6 +93,8 @@ pub(crate) struct Estimate {
     #[arg(long, value_name = "NAME", alias = "card")]
     gpu: Vec<String>,
     /// Check whether it fits on a GPU with this memory size, such as 10GiB
+    ///
+    /// The size counts as CUDA's total, which is usually 0.3 to 0.5 GiB less than a GPU is sold with.
     #[arg(long, value_name = "SIZE")]
     vram: Option<ByteSize>,
     /// Device of the fleetune runtime; auto is a GPU, but the table follows a fleet of only CPUs
@@ -307,7 +309,7 @@ impl Estimate {
     }
 }
 
-/// Describes the model's size, the runtime and the micro-batch on one line.
+/// Describes the model's size, the runtime, the micro-batch and the rank on one line.
 pub(crate) fn describe(sizer: &Sizer, old: Option<&OldRuntime>, recipe: &Recipe) -> String {
     let (parameters, runtime) = match sizer {
         Sizer::Fleetune { model, device } => {
@@ -344,9 +346,13 @@ pub(crate) fn describe(sizer: &Sizer, old: Option<&OldRuntime>, recipe: &Recipe)
         }
         Sizer::Torch { .. } => String::new(),
     };
+    let rank = match &recipe.method {
+        Method::Lora(lora) if !recipe.kind().makes_rows() => format!("; rank {}", lora.r),
+        _ => String::new(),
+    };
     let images = smaller_images(recipe).map(|text| format!("; {text}")).unwrap_or_default();
     let part = if images.is_empty() { "" } else { " besides the vision tower" };
     format!(
-        "{parameters} parameters{part}, {runtime}, {rows} {unit}{plural} of {tokens} at a time{dtype}{images}"
+        "{parameters} parameters{part}, {runtime}, {rows} {unit}{plural} of {tokens} at a time{dtype}{rank}{images}"
     )
 }

@@ -73,6 +73,15 @@ fn flags_are_keys_of_a_recipe() {
 }
 
 #[test]
+fn a_report_names_the_rank_that_it_assumes() {
+    for (flags, rank) in [("", Some("8")), ("--rank 16", Some("16")), ("--method full", None)] {
+        let (sizer, recipe) = sized(&format!("--model llama-3.2-1b {flags}")).unwrap();
+        let about = super::describe(&sizer, None, &recipe);
+        assert_eq!(about.split("; rank ").nth(1), rank, "{about}");
+    }
+}
+
+#[test]
 fn tasks_that_generate_answers_need_no_further_flags() {
     for (flags, answers) in [
         ("grpo", 8),

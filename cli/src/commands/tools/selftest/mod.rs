@@ -62,8 +62,8 @@ pub(crate) struct Selftest {
     python: Option<PathBuf>,
     /// Run only the cases of the report whose names contain one of these texts, such as llama-8b
     ///
-    /// `kernels` compares all kernels. `costs` times a launch, a wait and the matrix
-    /// multiplications of an 8B model.
+    /// `kernels` compares all kernels. `costs` times a launch, a wait, the memory's bandwidth and the
+    /// matrix multiplications of an 8B model.
     ///
     /// `train/MODEL` trains LoRA or QLoRA on 2 × 2,048 tokens, or on one row if two do not fit;
     /// `train/llama-8b/short` has 2 × 200 tokens, and `train/llama-8b/offloaded` has 16,384 with
