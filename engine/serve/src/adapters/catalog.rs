@@ -66,7 +66,8 @@ impl Catalog {
             let files = AdapterFiles::of_folder(&folder);
             files.map_err(|error| ApiError::internal(format!("the folder of {shown}: {error}")))
         });
-        files.await?.ok_or_else(unknown).map(Some)
+        let why = "no folder of that name has an adapter in PEFT's format; GET /v1/models lists the names";
+        files.await?.ok_or_else(|| ApiError::model_not_found(name, why)).map(Some)
     }
 
     /// Returns the names in the folder, sorted.
