@@ -41,7 +41,7 @@ bench-cluster *ARGS:
 bench-full-size *PARTS:
     cargo bench --workspace --bench full_size -- {{PARTS}}
 
-# Whole steps beside TRL, torch + peft and torch.compile (about 6 GB of Python, once); --quick takes under 15 minutes.
+# Whole steps beside TRL, torch + peft and torch.compile (about 6 GB of Python, once); --quick has one round of few steps.
 bench-peers *ARGS:
     cargo build --release
     bench/peers/setup

@@ -13,6 +13,8 @@ from gpus import GPUS, Gpu, find
 PRODUCT_TOKENS = 4096
 # Launches that end so much later than the host has queued them were limited by the GPU.
 GPU_BOUND = 1.2
+# A GPU that is so many times faster or slower than another is not like it.
+UNLIKE = 3
 AGAIN = "write another with `fleetune selftest --report FILE --only costs`"
 
 
@@ -51,8 +53,21 @@ def costs_of(report: Any) -> dict[str, Any]:
     return costs
 
 
+def doubts(report: Any, gpu: Gpu, base: Gpu) -> list[str]:
+    """Returns a warning for each reason why the machine of a report may not run as predicted for `gpu`."""
+    found = []
+    if report.get("passed") is False:
+        found.append(f"the self-test did not pass: {json.dumps(report.get('error') or 'see its cases')}")
+    if any((value_at(case, "case"), value_at(case, "status")) == ("costs/cublas", "measured") for case in report["cases"]):
+        found.append("the machine has cuBLAS, but the prediction is for Fleetune's own products")
+    ratios = gpu.memory_bytes_per_second / base.memory_bytes_per_second, gpu.flops_per_second / base.flops_per_second
+    if not all(1 / UNLIKE < ratio < UNLIKE for ratio in ratios):
+        found.append(f"the measured rates differ more than {UNLIKE} times from those of the {base.name}, so the assumed ones may not fit")
+    return [f"Warning: {text}." for text in found]
+
+
 def calibrated(report: Any, base: Gpu | None = None) -> tuple[Gpu, list[str]]:
-    """Returns the GPU of a report, and lines that say where each constant is from.
+    """Returns the GPU of a report, and lines that say where each constant is from, followed by any warnings.
 
     What the report lacks is that of `base`, or else of the known GPU with the report's name.
     """
@@ -95,7 +110,8 @@ def calibrated(report: Any, base: Gpu | None = None) -> tuple[Gpu, list[str]]:
     rate = statistics.median(number_at(product, "flops_per_second", "a product") for product in costs["products"])
     gpu = replace(gpu, cycles_per_product=gpu.cycles_per_product * gpu.flops_per_second / rate, cycles_per_product_best=None)
     measured.append(f"{rate / 1e12:.1f} TFLOP/s in large products")
-    return gpu, [f"From the report: {', '.join(measured)}.", f"Assumed, as for the {base.name}: {', '.join(assumed)}."]
+    sources = [f"From the report: {', '.join(measured)}.", f"Assumed, as for the {base.name}: {', '.join(assumed)}."]
+    return gpu, sources + doubts(report, gpu, base)
 
 
 def read_report(path: Path, base: Gpu | None) -> tuple[Gpu, list[str]]:

@@ -151,6 +151,16 @@ class Reports(unittest.TestCase):
         self.assertEqual((gpu.launch_seconds_gpu, gpu.memory_bytes_per_second), (2.5e-6, RTX_4000_ADA.memory_bytes_per_second))
         self.assertRegex(assumed, "2.5 µs for a launch on the GPU.*306 GB/s of memory.*48 multiprocessors")
 
+    def test_a_doubtful_report_gets_a_warning(self) -> None:
+        for report, words in [
+            (REPORT | {"passed": False, "error": "wrong results"}, "did not pass.*wrong results"),
+            (REPORT | {"cases": [{"case": "costs/cublas", "status": "measured"}, REPORT["cases"][1]]}, "has cuBLAS"),
+            (changed(memory_bytes_per_second=4e15), "more than 3 times"),
+            (changed(products=[{"tokens": 4096, "flops_per_second": 1e12}]), "more than 3 times"),
+        ]:
+            _, (_, _, warning) = calibrated(report)
+            self.assertRegex(warning, f"^Warning: .*{words}")
+
     def test_an_unknown_gpu_needs_a_similar_one(self) -> None:
         report = REPORT | {"gpu": {"name": "NVIDIA GeForce RTX 3080 Ti", "memory_bytes_free": 1}}
         self.assertRaisesRegex(ReportError, "3080 Ti.*--gpu", calibrated, report)
