@@ -83,7 +83,10 @@ GPUS = (*USUAL, T4)
 
 
 def find(name: str) -> Gpu | None:
-    """Returns the GPU of this name, with or without the words that the driver adds to it."""
+    """Returns the GPU of this name, with or without the words that the driver adds to it.
+
+    Unlike `fleetune estimate`, it tells boards such as the SFF apart: they have the same memory, but another speed.
+    """
     def key(text: str) -> str:
         words = text.lower().replace("-", " ").split()
         return "".join(word for word in words if word not in ("nvidia", "geforce", "tesla", "generation")).removeprefix("rtx")

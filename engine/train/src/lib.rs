@@ -18,6 +18,7 @@ pub mod bench;
 mod best;
 pub mod checkpoint;
 mod compat;
+mod continued_size;
 mod custom_loop;
 mod dataset_steps;
 mod ends;

@@ -4,12 +4,13 @@ use fleetune_compute::internal::is_refused_lock;
 use fleetune_compute::ops::Backend;
 use fleetune_compute::tensor::{DType, Tensor};
 use fleetune_estimate::internal::{Passes, PlanLimits, RunPlan};
-use fleetune_estimate::{HostMemory, estimate_host, estimate_training};
+use fleetune_estimate::{HostMemory, Sizer, estimate_host, estimate_training};
 use fleetune_model::Model;
 use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::{ByteSize, Device, ModelSpec, Recipe, TrainOrder, TrainerEvent};
 
 use super::data::TrainingData;
+use crate::continued_size::sized_with_adapter;
 use crate::{EngineError, Observer, Result, host_memory};
 
 const FREE_MEMORY: &str = "free memory on this machine";
@@ -49,10 +50,16 @@ pub(super) fn plan_under(
     observer: &mut dyn Observer,
 ) -> Result<(Recipe, RunPlan)> {
     let (device, mut log) = (order.device, |message| observer.event(TrainerEvent::Log { message }));
-    if let Some(lack) = lack_of_host_memory(spec, recipe, device)? {
+    let mut recipe = recipe.clone();
+    if let Some(folder) = &order.init_adapter {
+        let sizer = Sizer::Fleetune { model: Box::new(spec.clone()), device };
+        let (sized, note) = sized_with_adapter(&sizer, recipe.clone(), folder);
+        recipe.method = sized.method;
+        note.into_iter().for_each(&mut log);
+    }
+    if let Some(lack) = lack_of_host_memory(spec, &recipe, device)? {
         return Err(EngineError::machine(format!("the run {lack}")));
     }
-    let mut recipe = recipe.clone();
     if order.memory_bytes_budget.is_none()
         && let Some(offloaded) = limit.and_then(|it| offloaded_for(it, spec, &recipe, device))
     {

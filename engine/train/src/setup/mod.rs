@@ -37,7 +37,7 @@ use crate::{EngineError, Result};
 /// Inputs of a training run, which its steps do not change.
 pub(super) struct Setup {
     pub(super) recipe: Recipe,
-    /// The recipe for estimates, which also offloads if `auto` has chosen that.
+    /// The recipe for estimates, which has the size of `init_adapter`, and offloads if `auto` has chosen that.
     pub(super) sized: Recipe,
     /// How that recipe uses its memory.
     pub(super) plan: RunPlan,

@@ -89,6 +89,24 @@ fn a_run_without_a_limit_plans_for_the_free_memory() {
     });
 }
 
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_run_plans_for_the_rank_of_the_adapter_that_it_continues() {
+    behind_stand_in(&[DRY], || {
+        let config = with(SMOLLM2_135M.config(), json!({"num_hidden_layers": 4}));
+        let first = FullSize::new(&config, json!({"r": 64, "max_steps": 1}));
+        let expected = first.scenario.run().0.unwrap().estimate.unwrap();
+        memory::set_counter(None);
+
+        let mut run =
+            FullSize::new(&config, json!({"r": null, "max_steps": 1, "init_adapter": "a"}));
+        run.scenario.order.init_adapter = Some(first.scenario.order.out.clone());
+        let (summary, watch) = run.scenario.run();
+        assert_eq!(summary.unwrap().estimate.unwrap(), expected);
+        assert!(watch.logged("init_adapter raises the estimate"));
+    });
+}
+
 /// Returns a run of two long rows on a model whose embedding can move to host memory.
 fn with_untied_embedding(keys: Value) -> FullSize {
     let more = json!({"tie_word_embeddings": false, "num_hidden_layers": 16});

@@ -16,8 +16,10 @@ use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting};
 use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_shared::internal::vision::first_image_key;
 use fleetune_shared::internal::{HasKind, RecipeKeys};
-use fleetune_shared::recipe::{Dtype, Method, OneOrMany};
+use fleetune_shared::recipe::keys::Key;
+use fleetune_shared::recipe::{Dtype, OneOrMany};
 use fleetune_shared::{ByteSize, Device, Gpu, Recipe};
+use fleetune_train::internal::sized_with_adapter;
 
 use self::fleet::{Fleet, note_absence};
 pub(crate) use self::gpus::{gpu, known_gpu, known_gpus, nominal_memory};
@@ -152,8 +154,8 @@ impl Estimate {
         if self.keys.is_gptq() && matches!(sizer, Sizer::Fleetune { .. }) {
             return Err(Failure::usage("--quantization gptq requires --runtime hf"));
         }
-        let recipe = sizer.prepare(self.recipe_of(&mut disk, &sizer)?)?;
-        if let Some(note) = note {
+        let (recipe, of_adapter) = self.prepared(&mut disk, &sizer)?;
+        for note in note.into_iter().chain(of_adapter) {
             context.output.note(&note);
         }
         if has_sweep {
@@ -194,7 +196,7 @@ impl Estimate {
             Sizer::Fleetune { device, .. } => *device = fleet.device,
             Sizer::Torch { setting, .. } => *setting = self.setting(&fleet.gpus),
         }
-        let recipe = sizer.prepare(self.recipe_of(disk, &sizer)?)?;
+        let (recipe, _) = self.prepared(disk, &sizer)?;
         let durations = match &sizer {
             Sizer::Fleetune { model, .. } => fleet.durations(&recipe, model),
             Sizer::Torch { .. } => Durations::Absent,
@@ -277,6 +279,19 @@ impl Estimate {
         Ok((disk, model))
     }
 
+    /// Returns the recipe as `sizer` sizes it, and a note about the size of its `init_adapter`.
+    fn prepared(
+        &self,
+        disk: &mut RecipeOnDisk,
+        sizer: &Sizer,
+    ) -> Result<(Recipe, Option<String>), Failure> {
+        let recipe = sizer.prepare(self.recipe_of(disk, sizer)?)?;
+        Ok(match &disk.file.init_adapter {
+            Some(name) => sized_with_adapter(sizer, recipe, &disk.resolve(name)),
+            None => (recipe, None),
+        })
+    }
+
     /// Completes the recipe and validates it.
     fn recipe_of(&self, disk: &mut RecipeOnDisk, sizer: &Sizer) -> Result<Recipe, Failure> {
         if self.model.is_some() && !disk.file.kind().is_scripted() {
@@ -346,10 +361,8 @@ pub(crate) fn describe(sizer: &Sizer, old: Option<&OldRuntime>, recipe: &Recipe)
         }
         Sizer::Torch { .. } => String::new(),
     };
-    let rank = match &recipe.method {
-        Method::Lora(lora) if !recipe.kind().makes_rows() => format!("; rank {}", lora.r),
-        _ => String::new(),
-    };
+    let rank = Key::named("r").and_then(|key| key.effective(recipe));
+    let rank = rank.map(|rank| format!("; rank {rank}")).unwrap_or_default();
     let images = smaller_images(recipe).map(|text| format!("; {text}")).unwrap_or_default();
     let part = if images.is_empty() { "" } else { " besides the vision tower" };
     format!(

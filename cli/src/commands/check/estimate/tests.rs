@@ -82,6 +82,22 @@ fn a_report_names_the_rank_that_it_assumes() {
 }
 
 #[test]
+fn a_continued_adapter_counts_with_its_own_rank_and_layers() {
+    let folder = tempfile::tempdir().unwrap();
+    let report = |flags: &str| {
+        let line = format!("estimate --model llama-3.2-1b --gpu 3080 {flags}");
+        let estimate = Line::try_parse_from(line.split_whitespace()).unwrap().estimate;
+        let report = estimate.estimates(&Context::local(), |_| None).unwrap().report;
+        (report.need.total(), report.about.contains("rank"))
+    };
+    let continued = format!("--set init_adapter={}", folder.path().display());
+    assert_eq!(report(&continued), (report("").0, false));
+    let config = r#"{"peft_type": "LORA", "r": 256, "lora_alpha": 8, "target_modules": ["q_proj", "up_proj"]}"#;
+    std::fs::write(folder.path().join("adapter_config.json"), config).unwrap();
+    assert_eq!(report(&continued), report("--rank 256 --target q_proj,up_proj"));
+}
+
+#[test]
 fn tasks_that_generate_answers_need_no_further_flags() {
     for (flags, answers) in [
         ("grpo", 8),
