@@ -5,9 +5,11 @@ use std::path::Path;
 
 use fleetune_estimate::Sizer;
 use fleetune_model::adapter;
-use fleetune_shared::Recipe;
 use fleetune_shared::internal::HasKeys;
 use fleetune_shared::recipe::keys::{Fact, Key};
+use fleetune_shared::{ByteSize, Recipe};
+
+use crate::trained::without_score;
 
 /// Returns the recipe for estimates of a prepared `recipe` that continues the adapter in `folder`: with
 /// the adapter's keys if they need more memory, and otherwise the one that a fleet reserves by.
@@ -31,8 +33,9 @@ pub fn sized_with_adapter(
     if needed <= written {
         return (recipe, None);
     }
+    let more = ByteSize(needed.0 - written.0);
     let note = format!(
-        "init_adapter raises the estimate from {written} to {needed}; for a fleet to reserve that, \
+        "init_adapter raises the estimate by {more}; for a fleet to reserve that, \
          repeat `r` and the other LoRA keys of its adapter_config.json in the recipe"
     );
     (whole, Some(note))
@@ -43,7 +46,7 @@ fn with_inherited_keys(
     recipe: &Recipe,
     folder: &Path,
 ) -> Result<Recipe, Box<dyn Error>> {
-    let config = adapter::config_of(folder)?.to_json();
+    let config = without_score(adapter::config_of(folder)?).to_json();
     let task = recipe.keys().task.unwrap_or_default();
     let mut keys = serde_json::to_value(recipe.keys())?;
     // Recipes have PEFT's names for these keys.

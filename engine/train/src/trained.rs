@@ -66,13 +66,18 @@ impl TrainedPart {
     }
 }
 
-/// Counts the parameters of an adapter's layers and of the tensors that it copies from the base.
-fn adapter_parameters(config: &AdapterConfig, spec: &ModelSpec) -> Result<u64> {
-    let mut config =
-        config.resolved(spec).map_err(|error| EngineError::input(error.to_string()))?;
+/// Removes the score layer of a reward model, which is no module of its base.
+pub(crate) fn without_score(mut config: AdapterConfig) -> AdapterConfig {
     if let Some(modules) = &mut config.modules_to_save {
         modules.retain(|name| name != "score" && name != "classifier");
     }
+    config
+}
+
+/// Counts the parameters of an adapter's layers and of the tensors that it copies from the base.
+fn adapter_parameters(config: &AdapterConfig, spec: &ModelSpec) -> Result<u64> {
+    let config = config.resolved(spec).map_err(|error| EngineError::input(error.to_string()))?;
+    let config = without_score(config);
     let layout = config.layout(spec).map_err(|error| EngineError::input(error.to_string()))?;
     let is_copied = |(module, tensor): (&str, &str)| {
         let trains_bias = match config.bias {

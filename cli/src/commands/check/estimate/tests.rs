@@ -92,7 +92,8 @@ fn a_continued_adapter_counts_with_its_own_rank_and_layers() {
     };
     let continued = format!("--set init_adapter={}", folder.path().display());
     assert_eq!(report(&continued), (report("").0, false));
-    let config = r#"{"peft_type": "LORA", "r": 256, "lora_alpha": 8, "target_modules": ["q_proj", "up_proj"]}"#;
+    let config = r#"{"peft_type": "LORA", "r": 256, "lora_alpha": 8,
+        "target_modules": ["q_proj", "up_proj"], "modules_to_save": ["classifier", "score"]}"#;
     std::fs::write(folder.path().join("adapter_config.json"), config).unwrap();
     assert_eq!(report(&continued), report("--rank 256 --target q_proj,up_proj"));
 }
