@@ -100,7 +100,7 @@ fn a_run_plans_for_the_rank_of_the_adapter_that_it_continues() {
 
         let mut run =
             FullSize::new(&config, json!({"r": null, "max_steps": 1, "init_adapter": "a"}));
-        run.scenario.order.init_adapter = Some(first.scenario.order.out.clone());
+        run.scenario.order.init_adapter = Some(first.scenario.order.out);
         let (summary, watch) = run.scenario.run();
         assert_eq!(summary.unwrap().estimate.unwrap(), expected);
         assert!(watch.logged("init_adapter raises the estimate"));
