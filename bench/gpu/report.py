@@ -36,12 +36,16 @@ def number_at(figures: Any, key: str, where: str = "the case `costs`", may_be_ze
     return float(value)
 
 
+def case_named(cases: list[Any], name: str) -> dict[str, Any] | None:
+    return next((case for case in cases if value_at(case, "case") == name), None)
+
+
 def costs_of(report: Any) -> dict[str, Any]:
     """Returns the case `costs`, if it was measured at full size."""
     cases = value_at(report, "cases")
     if not isinstance(cases, list):
         raise ReportError(f"it has no list `cases`, so it is no report of a self-test; {AGAIN}")
-    costs: dict[str, Any] | None = next((case for case in cases if value_at(case, "case") == "costs"), None)
+    costs = case_named(cases, "costs")
     if costs is None:
         raise ReportError(f"it lacks the case `costs`; {AGAIN}")
     if costs.get("status") != "measured":
@@ -58,7 +62,7 @@ def doubts(report: Any, gpu: Gpu, base: Gpu) -> list[str]:
     found = []
     if report.get("passed") is False:
         found.append(f"the self-test did not pass: {json.dumps(report.get('error') or 'see its cases')}")
-    if any((value_at(case, "case"), value_at(case, "status")) == ("costs/cublas", "measured") for case in report["cases"]):
+    if value_at(case_named(report["cases"], "costs/cublas"), "status") == "measured":
         found.append("the machine has cuBLAS, but the prediction is for Fleetune's own products")
     ratios = gpu.memory_bytes_per_second / base.memory_bytes_per_second, gpu.flops_per_second / base.flops_per_second
     if not all(1 / UNLIKE < ratio < UNLIKE for ratio in ratios):
