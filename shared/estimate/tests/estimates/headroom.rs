@@ -202,7 +202,7 @@ fn a_longer_row_or_one_more_does_not_fit() {
 }
 
 #[test]
-fn the_most_rows_leave_room_for_accumulated_gradients() {
+fn the_most_rows_leave_free_memory_for_accumulated_gradients() {
     let sizer = ours("llama-3.1-8b");
     let [plain, accumulating] = [1, 8].map(|steps| {
         let keys = "per_device_train_batch_size=2 max_length=2048 gradient_accumulation_steps";
