@@ -52,6 +52,17 @@ pub fn check_isa_limit() -> Result<()> {
     Limit::read().map(drop)
 }
 
+/// Returns a line for a run's log if `FLEETUNE_MAX_CPU_ISA` sets a limit.
+///
+/// # Errors
+/// As [`check_isa_limit`].
+pub fn describe_isa_limit() -> Result<Option<String>> {
+    Ok(match Limit::read()? {
+        Limit::Native => None,
+        Limit::Avx2 => Some(format!("{VARIABLE}=avx2: the CPU uses neither AVX-512 nor AMX")),
+    })
+}
+
 /// Returns whether kernels may use all of these x86 target features.
 #[cfg(target_arch = "x86_64")]
 macro_rules! has_features {

@@ -492,9 +492,10 @@ impl Driver {
 }
 
 /// Returns whether `error` is the driver's refusal to lock host memory, after which the GPU still works.
+/// [`DriverError`] is closed and has no status, so only our own end of its text tells this from a lasting fault.
 #[must_use]
 pub fn is_refused_lock(error: &EngineError) -> bool {
-    matches!(error, EngineError::Gpu(DriverError::Failed { text, .. }) if text.ends_with(IN_HOST_MEMORY))
+    matches!(error, EngineError::Gpu(DriverError::Failed { call: LOCK, text, .. }) if text.ends_with(IN_HOST_MEMORY))
 }
 
 #[cfg(test)]

@@ -4,13 +4,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
+use fleetune_compute::internal::describe_isa_limit;
 use fleetune_compute::memory::{MemoryLimit, RetainBlocks};
 use fleetune_compute::open_backend;
 use fleetune_compute::ops::Backend;
 use fleetune_estimate::internal::Passes;
 use fleetune_model::Model;
-use fleetune_shared::TrainOrder;
 use fleetune_shared::internal::HasKeys;
+use fleetune_shared::{TrainOrder, TrainerEvent};
 
 use crate::checkpoint::Inputs;
 use crate::checkpoint::state::{FORMAT_REGROUPED, State};
@@ -34,6 +35,9 @@ impl Start {
         let begun = Instant::now();
         std::fs::create_dir_all(&order.out).map_err(|e| EngineError::io(&order.out, e))?;
         let ops = open_backend(order.device, 0, order.recipe.quantization.activations())?;
+        if let Some(message) = describe_isa_limit()? {
+            observer.event(TrainerEvent::Log { message });
+        }
         if let Some(limit) = order.memory_bytes_limit {
             ops.reserve(limit.0)?;
         }
