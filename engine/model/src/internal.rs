@@ -1,6 +1,7 @@
 //! Items that only Fleetune's own crates share. They are not offered to other programs, and change
 //! in any version.
 
+pub use crate::adapter::adapter::SCORE_MODULES;
 pub use crate::decode::decoder::submit;
 pub use crate::decode::driver::{Allocation, Decoded, Driver};
 pub use crate::decoder::{forward_backward_losses, logits_at, smoothed_loss};

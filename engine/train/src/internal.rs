@@ -2,7 +2,7 @@
 
 pub use crate::bench::image_rows::write_image_rows;
 pub use crate::checkpoint::state::State;
-pub use crate::continued_size::sized_with_adapter;
+pub use crate::continued_size::ContinuedSize;
 pub use crate::preflight::all_rows::{AllRows, read_all_rows};
 pub use crate::preflight::images::check_run_images;
 pub use crate::preflight::training::{checked_steps, unlogged_warnings};

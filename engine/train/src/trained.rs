@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use fleetune_model::internal::SCORE_MODULES;
 use fleetune_model::{HEAD, adapter, expected_tensors, selected_tensors, unmatched_patterns};
 use fleetune_shared::internal::vision::{HasVision, TowerParts, TowerTraining, text_method};
 use fleetune_shared::peft::UnmatchedName;
@@ -9,6 +10,10 @@ use fleetune_shared::recipe::{LoraBias, Method, Objective};
 use fleetune_shared::{AdapterConfig, ModelSpec, Recipe};
 
 use crate::{EngineError, Result};
+
+/// Keys that together choose the layers of an adapter.
+pub(crate) const LAYER_KEYS: [&str; 4] =
+    ["target_modules", "exclude_modules", "layers_to_transform", "target_parameters"];
 
 /// Trained part of a model.
 #[derive(Clone, Debug)]
@@ -69,13 +74,13 @@ impl TrainedPart {
 /// Removes the score layer of a reward model, which is no module of its base.
 pub(crate) fn without_score(mut config: AdapterConfig) -> AdapterConfig {
     if let Some(modules) = &mut config.modules_to_save {
-        modules.retain(|name| name != "score" && name != "classifier");
+        modules.retain(|name| !SCORE_MODULES.contains(&name.as_str()));
     }
     config
 }
 
 /// Counts the parameters of an adapter's layers and of the tensors that it copies from the base.
-fn adapter_parameters(config: &AdapterConfig, spec: &ModelSpec) -> Result<u64> {
+pub(crate) fn adapter_parameters(config: &AdapterConfig, spec: &ModelSpec) -> Result<u64> {
     let config = config.resolved(spec).map_err(|error| EngineError::input(error.to_string()))?;
     let config = without_score(config);
     let layout = config.layout(spec).map_err(|error| EngineError::input(error.to_string()))?;

@@ -5,6 +5,7 @@
 //!                                                           └─▶ upload ─▶ submit ─▶ wait
 //! ```
 
+mod adapter_notes;
 mod args;
 mod copy;
 mod ending;

@@ -16,6 +16,7 @@ use fleetune_train::preflight::{Checked, Preflight};
 use fleetune_train::tasks::EvalOptions;
 use tokio::time::timeout;
 
+use super::adapter_notes::AdapterNotes;
 use super::args::{SendArgs, TrainingArgs};
 use super::copy;
 use super::report::Plans;
@@ -63,6 +64,7 @@ pub(crate) struct Submitter {
     earlier: Vec<JobId>,
     /// Warnings that were given for an earlier trial or stage.
     warned: BTreeSet<String>,
+    adapter_notes: AdapterNotes,
     /// Whether the coordinator chooses the data type of a run.
     lacks_dtype: bool,
     /// Whether a script will drive the job, as `task: loop` needs.
@@ -82,6 +84,7 @@ impl Submitter {
             unchecked: Unchecked::Nothing,
             earlier: Vec::new(),
             warned: BTreeSet::new(),
+            adapter_notes: AdapterNotes::default(),
             lacks_dtype: false,
             has_script: false,
             rows: EpochRows::default(),
@@ -117,6 +120,7 @@ impl Submitter {
             self.checker.add_outline(&run.model.path, run.recipe.model.clone());
         }
         let checked = self.checker.training(&run.order(Default::default(), Device::Cpu)?)?;
+        self.adapter_notes.record(run);
         // The rows of an earlier stage are only an outline.
         let is_outline = run.recipe.data.paths.iter().any(|path| path.starts_with("job:"));
         if !is_outline && let Some(steps) = checked_steps(&checked) {
@@ -238,6 +242,7 @@ impl Submitter {
         submission: Submission,
     ) -> Result<Submitted, Failure> {
         let (submission, output) = (self.with_user(client, submission), &self.output);
+        self.adapter_notes.print(output);
         if self.lacks_dtype && is_group(&submission) {
             note_empty_fleet(client, output).await;
         }
@@ -285,6 +290,7 @@ impl Submitter {
         submission: Submission,
     ) -> Result<Plans, Failure> {
         let (mut submission, output) = (self.with_user(client, submission), &self.output);
+        self.adapter_notes.print(output);
         let annotations = self.args.annotations(&self.inherited)?;
         let mut lacks_weights = self.unchecked == Unchecked::Weights;
         // A coordinator that has described an earlier job is there, and has files to check.

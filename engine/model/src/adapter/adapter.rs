@@ -16,6 +16,9 @@ use super::{Layer, LoraLayer, ScaleLayer, separate_experts};
 use crate::{EMBEDDING, HEAD, ModelFingerprint, SCORE, WeightFiles};
 use crate::{EngineError, Result};
 
+/// Modules that PEFT lists in `modules_to_save` of a sequence classifier. A base has none of them.
+pub const SCORE_MODULES: [&str; 3] = ["pre_classifier", "classifier", "score"];
+
 /// Configuration of an adapter and the tensors of each adapted module.
 #[derive(Clone, Debug)]
 pub struct Adapter {
@@ -340,9 +343,8 @@ impl Adapter {
 
     /// Removes and returns the weight of a reward model's score, `[1, H]`.
     pub fn take_score(&mut self) -> Option<Tensor> {
-        // The base has none of these modules. PEFT lists all for a sequence classifier.
-        let [_, classifier, score] = ["pre_classifier", "classifier", "score"]
-            .map(|module| self.take_saved_module(&weight_of(module), module));
+        let [_, classifier, score] =
+            SCORE_MODULES.map(|module| self.take_saved_module(&weight_of(module), module));
         classifier.or(score)
     }
 

@@ -10,12 +10,32 @@ use fleetune_shared::recipe::CheckpointingLevel;
 use fleetune_shared::{ByteSize, Device, ModelSpec, Recipe, TrainOrder, TrainerEvent};
 
 use super::data::TrainingData;
-use crate::continued_size::sized_with_adapter;
+use crate::continued_size::ContinuedSize;
 use crate::{EngineError, Observer, Result, host_memory};
 
 const FREE_MEMORY: &str = "free memory on this machine";
 /// The embedding may take one in so many bytes of the available host memory, if that only saves time.
 const SPARE_HOST_SHARE: u64 = 4;
+
+/// Returns `recipe` with a method of the size of the order's `init_adapter`. Its written keys stay, since
+/// they decide whether passes may be split.
+pub(super) fn with_continued_size(
+    recipe: &Recipe,
+    spec: &ModelSpec,
+    order: &TrainOrder,
+    observer: &mut dyn Observer,
+) -> Recipe {
+    let mut recipe = recipe.clone();
+    if let Some(folder) = &order.init_adapter {
+        let sizer = Sizer::Fleetune { model: Box::new(spec.clone()), device: order.device };
+        let continued = ContinuedSize::of(&sizer, &recipe, folder);
+        recipe.method = continued.recipe.method;
+        if let Some(message) = continued.note {
+            observer.event(TrainerEvent::Log { message });
+        }
+    }
+    recipe
+}
 
 /// Plans activation checkpointing for the order's memory, or else for the free memory of the GPU.
 /// Logs the plan if the recipe leaves the choice open. Also returns the recipe as it is sized, which
@@ -51,12 +71,6 @@ pub(super) fn plan_under(
 ) -> Result<(Recipe, RunPlan)> {
     let (device, mut log) = (order.device, |message| observer.event(TrainerEvent::Log { message }));
     let mut recipe = recipe.clone();
-    if let Some(folder) = &order.init_adapter {
-        let sizer = Sizer::Fleetune { model: Box::new(spec.clone()), device };
-        let (sized, note) = sized_with_adapter(&sizer, recipe.clone(), folder);
-        recipe.method = sized.method;
-        note.into_iter().for_each(&mut log);
-    }
     if let Some(lack) = lack_of_host_memory(spec, &recipe, device)? {
         return Err(EngineError::machine(format!("the run {lack}")));
     }

@@ -9,11 +9,13 @@ use fleetune_model::{Model, check_score, unfrozen_tensors, unmatched_patterns};
 use fleetune_shared::internal::vision::{HasVision, TowerTraining, names_tower, text_method};
 use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use fleetune_shared::peft::UnmatchedName;
+use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::recipe::{Method, Objective, PeftType, Quantization};
 use fleetune_shared::{AdapterConfig, ModelSpec, Notice, Recipe, TrainOrder, TrainerEvent};
 
 use crate::adapter_source::{AdapterSource, LoadedBase};
 use crate::reward_model::SCORE;
+use crate::trained::LAYER_KEYS;
 use crate::{EngineError, Observer, Result};
 
 /// Gives the text model its trainable tensors. Returns the configuration of its adapter, or `None` if
@@ -221,8 +223,7 @@ fn difference(
             return Ok(Some((key, asked, found)));
         }
     }
-    let chosen = [&file.target_modules, &file.exclude_modules].into_iter().any(Option::is_some);
-    if !chosen && file.layers_to_transform.is_none() && file.target_parameters.is_none() {
+    if LAYER_KEYS.into_iter().filter_map(Key::named).all(|key| file.written(key).is_none()) {
         return Ok(None);
     }
     let names = |config: &AdapterConfig| -> Result<BTreeSet<String>> {

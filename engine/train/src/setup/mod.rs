@@ -75,8 +75,9 @@ impl Setup {
     ) -> Result<(Self, Model)> {
         let spec = fleetune_model::spec_of(&order.model)?;
         let mut recipe = fitted_recipe(order, &spec, earlier, observer)?;
+        let continued = memory::with_continued_size(&recipe, &spec, order, observer);
         let (mut sized, mut plan, memory) =
-            memory::plan(&recipe, &spec, order, passes, &*ops, observer)?;
+            memory::plan(&continued, &spec, order, passes, &*ops, observer)?;
         if order.device == Device::Cuda && !recipe.quantization.computes_in_bf16() {
             let message = "computing in float32, which uses no tensor cores";
             observer.event(TrainerEvent::Log { message: message.into() });
@@ -94,8 +95,9 @@ impl Setup {
         let vision = images::vision(&recipe, format.as_ref(), &data, tasks.as_ref(), observer)?;
         // The plan came first so that weights load meanwhile. A submitted recipe knew of its images.
         if recipe.vision() != vision.as_ref() {
+            let continued = continued.with_vision(vision.clone());
             recipe = recipe.with_vision(vision);
-            (sized, plan) = memory::plan_under(memory, &recipe, &spec, order, passes, observer)?;
+            (sized, plan) = memory::plan_under(memory, &continued, &spec, order, passes, observer)?;
             if !offloads_embedding && on_host(&sized, &plan) {
                 // The first loader puts the embedding on the GPU, where the new plan has no memory for it.
                 weights.map(base::loaded).transpose()?;

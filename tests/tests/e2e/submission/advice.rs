@@ -20,6 +20,32 @@ fn refuses(lab: &Lab, line: &str, part: &str) {
 }
 
 #[test]
+fn a_large_adapter_is_noted_until_the_recipe_has_its_keys() {
+    let mut lab = Lab::new();
+    lab.0.start_agent_with("one", &["--vram", "2GiB"], &[("FLEETUNE_MAX_CPU_ISA", "avx2")]);
+    lab.recipe("run", "");
+    lab.run("submit run.json --set r=16 --set use_dora=true --wait").unwrap();
+    let log = String::from_utf8(lab.0.cli(&["job", "logs", "1"]).stdout).unwrap();
+    assert!(log.contains("FLEETUNE_MAX_CPU_ISA=avx2"), "{log}");
+
+    let line = "submit run.json --set init_adapter=job:1 --dry-run";
+    says_once(&lab, line, "add `r: 16`, `use_dora: true` to the recipe");
+    assert!(!notes(&lab, &format!("{line} --set r=16 --set use_dora=true")).contains("raises"));
+    let recipe = &lab.run("init job:1 rows.jsonl --vram 8GiB --out -").unwrap()["recipe"];
+    assert!(recipe["r"] == 16 && recipe["use_dora"] == true, "{recipe}");
+
+    for (parameters, note) in [
+        (json!({"lora_alpha": [8, 16]}), "add `r: 16` to the recipe"),
+        (json!({"r": [12, 16]}), "depends on a sweep"),
+    ] {
+        let sweep =
+            json!({"sweep": "run.json", "set": {"r": 16, "sweep": {"parameters": parameters}}});
+        pipeline(&lab, &json!({"a": sweep, "b": stage("init_adapter=job:a")}));
+        says_once(&lab, "pipeline p.json --dry-run", note);
+    }
+}
+
+#[test]
 fn results_of_other_jobs_are_named_and_checked() {
     let mut lab = Lab::new();
     lab.0.start_agent("one", "2GiB");

@@ -19,7 +19,7 @@ use fleetune_shared::internal::{HasKind, RecipeKeys};
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::recipe::{Dtype, OneOrMany};
 use fleetune_shared::{ByteSize, Device, Gpu, Recipe};
-use fleetune_train::internal::sized_with_adapter;
+use fleetune_train::internal::ContinuedSize;
 
 use self::fleet::{Fleet, note_absence};
 pub(crate) use self::gpus::{gpu, known_gpu, known_gpus, nominal_memory};
@@ -286,10 +286,9 @@ impl Estimate {
         sizer: &Sizer,
     ) -> Result<(Recipe, Option<String>), Failure> {
         let recipe = sizer.prepare(self.recipe_of(disk, sizer)?)?;
-        Ok(match &disk.file.init_adapter {
-            Some(name) => sized_with_adapter(sizer, recipe, &disk.resolve(name)),
-            None => (recipe, None),
-        })
+        let Some(name) = &disk.file.init_adapter else { return Ok((recipe, None)) };
+        let continued = ContinuedSize::of(sizer, &recipe, &disk.resolve(name));
+        Ok((continued.recipe, continued.note))
     }
 
     /// Completes the recipe and validates it.

@@ -2,12 +2,14 @@
 
 use std::path::Path;
 
+use fleetune_shared::Device;
 use fleetune_shared::recipe::PeftType;
+use fleetune_train::internal::ContinuedSize;
 
 use super::draft::Draft;
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
-use crate::recipe::{RecipeOnDisk, absolute_name, names_adapter};
+use crate::recipe::{RecipeOnDisk, ResolvedRecipe, absolute_name, names_adapter};
 
 const MODEL: &str = "model_name_or_path";
 
@@ -24,13 +26,20 @@ pub(super) fn take_from_model(context: &Context, draft: &mut Draft) -> Result<bo
     Ok(true)
 }
 
-/// Adds the base and the rank of `init_adapter`, which `disk` has fetched.
-pub(super) fn describe(draft: &mut Draft, disk: &RecipeOnDisk) -> Result<(), Failure> {
-    let Some(adapter) = &disk.file.init_adapter else { return Ok(()) };
+/// Adds the base and the rank of `init_adapter`, and its other keys that decide the memory on `device`.
+pub(super) fn describe(
+    draft: &mut Draft,
+    run: &ResolvedRecipe,
+    device: Device,
+) -> Result<(), Failure> {
+    let Some(adapter) = &run.init_adapter else { return Ok(()) };
     if draft.written()?.model_name_or_path.is_none() {
-        draft.put(MODEL, disk.file.model_name_or_path.clone(), "the adapter's base");
+        draft.put(MODEL, run.recipe.model.clone(), "the adapter's base");
     }
-    let config = fleetune_model::adapter::config_of(&disk.resolve(adapter))?;
+    let config = fleetune_model::adapter::config_of(adapter)?;
+    for (key, value) in ContinuedSize::of(&run.sizer(device), &run.recipe, adapter).missing {
+        draft.put(&key, value, "as in the adapter");
+    }
     if config.peft_type == PeftType::Lora {
         draft.put("r", config.r, "the adapter's rank");
     }

@@ -130,8 +130,8 @@ impl Init {
                 .hint("start from json.yaml of `fleetune example --name methods`"));
         }
         block_on_to_the_end(disk.fetch(context, ModelFiles::Tokenizer))?;
-        adapter::describe(&mut draft, &disk)?;
         let planned = ResolvedRecipe::new(&disk, disk.recipe()?)?;
+        adapter::describe(&mut draft, &planned, target.device())?;
         let rows = rows::describe(&mut draft, &mut disk, &planned, &self.columns, output)?;
         let rows_per_step = schedule::rows_per_step(rows.trained / schedule::pace(&rows));
         let fitted = fit::choose(&mut draft, &planned.spec, &target, &rows, rows_per_step)?;
