@@ -1,8 +1,10 @@
 //! `fleetune estimate`: memory of a job by category, and the GPUs on which it fits.
 
+use fleetune_estimate::internal::advised_keys;
 use fleetune_estimate::{
     EstimateInterval, Fit, Headroom, HostMemory, Rollout, Sizer, longest_length,
 };
+use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::{ByteSize, Device, Estimate, Gpu, GpuTier, Recipe};
 use serde_json::{Value, json};
 
@@ -42,6 +44,8 @@ impl Show for Estimates {
 /// Estimate, and its comparison with GPUs.
 pub(crate) struct EstimateReport {
     pub(crate) name: String,
+    /// Recipe that the changes of `fits` apply to.
+    pub(crate) keys: RecipeKeys,
     /// Model, runtime and micro-batch in one line.
     pub(crate) about: String,
     pub(crate) device: Device,
@@ -189,15 +193,18 @@ fn verdict(Row { fit, offloaded, .. }: &Row<'_>) -> String {
     format!("{}{how}{}", fit.headroom.as_str(), if is_slow { ", slow" } else { "" })
 }
 
-/// Returns the recipe keys to change, or a note that no change is sufficient.
-fn changes(fit: &Fit) -> String {
-    match (&fit.changes, fit.headroom) {
+/// Returns the changes of the recipe `keys` that make it fit.
+fn advice(fit: &Fit, keys: &RecipeKeys) -> Option<Vec<String>> {
+    Some(fit.changes.as_ref()?.iter().map(|change| advised_keys(*change, keys)).collect())
+}
+
+/// Returns the recipe keys to change, or what is left if none is sufficient.
+fn changes(fit: &Fit, keys: &RecipeKeys) -> String {
+    match (advice(fit, keys), fit.headroom) {
         _ if fit.gpu.tier() == GpuTier::Unusable => "none: the GPU is too old".into(),
         (_, Headroom::Comfortable | Headroom::Tight) => String::new(),
-        (None, Headroom::No) => "no change is sufficient".into(),
-        (Some(changes), Headroom::No) => {
-            changes.iter().map(|change| change.keys()).collect::<Vec<_>>().join(", ")
-        }
+        (None, Headroom::No) => "a smaller model or adapter".into(),
+        (Some(changes), Headroom::No) => changes.join(", "),
     }
 }
 
@@ -235,7 +242,7 @@ impl Show for EstimateReport {
                 fields.push(most(row.length_offloaded).into());
             }
             if any_too_small {
-                fields.push(changes(fit).into());
+                fields.push(changes(fit, &self.keys).into());
             }
             gpus.row_of(fields);
         }
@@ -261,10 +268,6 @@ impl Show for EstimateReport {
 
     fn json(&self) -> Value {
         let gpu = |Row { fit, offloaded, length_offloaded, .. }: &Row<'_>| {
-            let changes = fit
-                .changes
-                .as_ref()
-                .map(|changes| changes.iter().map(|change| change.keys()).collect::<Vec<_>>());
             json!({
                 "name": fit.gpu.name,
                 "vram_bytes_total": fit.gpu.vram_bytes_total,
@@ -276,7 +279,7 @@ impl Show for EstimateReport {
                 "max_length_fits_offloaded": length_offloaded,
                 "offloads": offloaded.is_some(),
                 "micro_batch_fits": fit.rows,
-                "changes_to_fit": changes,
+                "changes_to_fit": advice(fit, &self.keys),
             })
         };
         let mut report = json!({

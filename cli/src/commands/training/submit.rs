@@ -130,6 +130,7 @@ impl Show for Plan<'_> {
                 let gpus = crate::commands::check::estimate::known_gpus();
                 let sizing = EstimateReport {
                     name: recipe.name.clone(),
+                    keys: recipe.keys().clone(),
                     about: crate::commands::check::estimate::describe(&sizer, None, recipe),
                     device: Device::Cuda,
                     need,

@@ -161,6 +161,7 @@ fn estimates() {
     let need = sizer.size(&recipe);
     let rollout = Rollout { estimate: views::estimate(), cache: ByteSize(1), sequences: 1 };
     let estimate = EstimateReport {
+        keys: fleetune_shared::internal::RecipeKeys::default(),
         device: fleetune_shared::Device::Cuda,
         name: String::new(),
         about: String::new(),

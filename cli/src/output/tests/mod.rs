@@ -153,6 +153,7 @@ fn estimate_shows_where_auto_offloads() {
     let recipe = fleetune_shared::Recipe::read(keys).unwrap();
     let (need, gpus) = (sizer.size(&recipe), [8, 12, 24].map(gpu));
     let report = EstimateReport {
+        keys: fleetune_shared::internal::RecipeKeys::default(),
         device: fleetune_shared::Device::Cuda,
         name: String::new(),
         about: String::new(),
@@ -189,6 +190,7 @@ fn estimate_report() {
     };
     let longest = Some(vec![Change::MicroBatch { rows: 1, accumulation: 4 }, Change::Length(512)]);
     let sizing = EstimateReport {
+        keys: fleetune_shared::internal::RecipeKeys::default(),
         device: fleetune_shared::Device::Cuda,
         name: "tone".into(),
         about: "3.21 billion parameters, fleetune on CUDA, 4 rows of 2048 tokens at a time".into(),

@@ -2,6 +2,7 @@
 
 use fleetune_shared::Recipe;
 use fleetune_shared::internal::{HasKeys, RecipeKeys};
+use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::recipe::{CheckpointingChoice, OptimName};
 use serde::{Deserialize, Serialize};
 
@@ -137,6 +138,15 @@ impl Change {
     }
 }
 
+/// Returns [`Change::keys`] for the recipe `file`, with `null` for those of its keys that the change removes.
+#[must_use]
+pub fn advised_keys(change: Change, file: &RecipeKeys) -> String {
+    let after = change.apply_to(file.clone());
+    let removed =
+        Key::all().filter(|key| file.written(key).is_some() && after.written(key).is_none());
+    removed.fold(change.keys(), |text, key| format!("{text}, {}: null", key.name()))
+}
+
 /// Returns the prepared recipe with all changes applied, or `None` if the result is not valid.
 #[must_use]
 pub fn changed(sizer: &Sizer, recipe: &Recipe, changes: &[Change]) -> Option<Recipe> {
@@ -149,4 +159,23 @@ pub fn changed(sizer: &Sizer, recipe: &Recipe, changes: &[Change]) -> Option<Rec
 pub(super) fn prepared(sizer: &Sizer, file: RecipeKeys) -> Option<Recipe> {
     let recipe = Recipe::try_from(file.without_sweep()).ok()?;
     sizer.prepare(recipe).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_names_the_keys_that_it_removes() {
+        let keys = "model_name_or_path: m\ndataset_name: d\nload_in_8bit: true\n\
+                    optim: adamw_anyprecision\noptim_args: momentum_dtype=bfloat16";
+        let recipe = Recipe::read(keys).unwrap();
+        for (change, expected) in [
+            (Change::FourBit, "load_in_4bit: true, load_in_8bit: null"),
+            (Change::Optimizer(OptimName::Adamw8bit), "optim: adamw_8bit, optim_args: null"),
+            (Change::Length(64), "max_length: 64"),
+        ] {
+            assert_eq!(advised_keys(change, recipe.keys()), expected);
+        }
+    }
 }

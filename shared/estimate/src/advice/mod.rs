@@ -6,7 +6,7 @@ mod images;
 mod limits;
 mod search;
 
-pub use change::{Change, CompletionKey, changed};
+pub use change::{Change, CompletionKey, advised_keys, changed};
 pub use images::smaller_images;
 pub use limits::{longest_length, most_rows};
 pub(crate) use limits::{longest_length_as, most_rows_as};

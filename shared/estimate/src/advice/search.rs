@@ -9,12 +9,16 @@ use super::limits::LENGTH_STEP;
 use crate::Sizer;
 use crate::bisect::largest;
 
+/// Need of a recipe that cannot run.
+const INVALID: ByteSize = ByteSize(u64::MAX);
+
 /// Returns the cheapest change that makes a prepared recipe fit `space`. If no single change is
 /// enough, it returns a combination, or `None` if all changes together are not enough.
 ///
 /// Changes are tried in order of cost: first those that cost time (activation checkpointing,
 /// smaller micro-batches, fewer answers at a time, offloading), then those that cost some precision (8-bit optimizer states, paged
 /// states, no gradient clipping, a 4-bit base), and last those that change the data (shorter rows).
+/// Any combination that keeps rows whole precedes shorter rows.
 /// `need` returns the memory of a prepared recipe: the sizer's estimate, or a corrected one.
 #[must_use]
 pub fn changes_to_fit(
@@ -25,21 +29,21 @@ pub fn changes_to_fit(
 ) -> Option<Vec<Change>> {
     let search = Search { sizer, need, space };
     let file = recipe.keys();
-    let (savers, lengths) = (savers(sizer, recipe), Vec::from_iter(lengths(recipe)));
-    let offloads = |changes: &Vec<Change>| changes.contains(&Change::ActivationOffloading);
+    let (slower, lengths) = (slower(sizer, recipe), Vec::from_iter(lengths(recipe)));
+    let savers = [slower.clone(), less_exact(sizer, recipe)].concat();
+    let shorter = |length: &Change| {
+        let exact = search.cut(*length, &slower, file);
+        let longest = search.cut(*length, &savers, file);
+        let kept = |made: &[Change]| made.iter().find_map(|it| tokens(*it)).unwrap_or(u64::MAX);
+        // Precision is given up for rows that are at least twice as long.
+        longest
+            .filter(|it| exact.as_ref().is_none_or(|exact| kept(it) / 2 >= kept(exact)))
+            .or(exact)
+    };
     search
         .single(&savers, file)
-        // Offloading exists for long rows, so it precedes shorter ones even if it needs other changes.
-        .or_else(|| {
-            offloads(&savers).then(|| search.combined(savers.clone(), file))?.filter(offloads)
-        })
-        // With `auto` the run offloads by itself, so rows need only be short enough for that.
-        .or_else(|| {
-            let mut made = search.single(&lengths, sizer.offloaded_by_auto(recipe)?.keys())?;
-            made.insert(0, Change::ActivationOffloading);
-            Some(search.only_needed(made, file)).filter(offloads)
-        })
-        .or_else(|| search.single(&lengths, file))
+        .or_else(|| search.combined(savers.clone(), file))
+        .or_else(|| lengths.iter().find_map(shorter))
         .or_else(|| search.combined([savers, lengths].concat(), file))
 }
 
@@ -51,9 +55,9 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Returns the memory of a recipe file, or the maximum value if the recipe is not valid.
+    /// Returns the memory of a recipe file, or [`INVALID`].
     fn need(&self, file: RecipeKeys) -> ByteSize {
-        prepared(self.sizer, file).map_or(ByteSize(u64::MAX), |recipe| (self.need)(&recipe))
+        prepared(self.sizer, file).map_or(INVALID, |recipe| (self.need)(&recipe))
     }
 
     fn fits(&self, file: RecipeKeys) -> bool {
@@ -62,8 +66,7 @@ impl Search<'_> {
 
     /// Returns the first of `changes` that is enough by itself.
     fn single(&self, changes: &[Change], file: &RecipeKeys) -> Option<Vec<Change>> {
-        let mut changes = changes.iter().map(|change| self.smallest_change(*change, file));
-        changes.find(|change| self.fits(change.apply_to(file.clone()))).map(|change| vec![change])
+        changes.iter().find(|it| self.fits(it.apply_to(file.clone()))).map(|it| vec![*it])
     }
 
     /// Combines changes until they are enough. A later change replaces an earlier one of the same kind.
@@ -83,6 +86,32 @@ impl Search<'_> {
             (changed, before) = (change.apply_to(changed), after);
         }
         Some(self.only_needed(made, file))
+    }
+
+    /// Shortens `length` as far as `savers` leave it necessary. Returns it after those that it needs.
+    fn cut(&self, length: Change, savers: &[Change], file: &RecipeKeys) -> Option<Vec<Change>> {
+        let apply = |made: &[Change]| made.iter().fold(file.clone(), |file, it| it.apply_to(file));
+        let shortest = Search { space: ByteSize(0), ..*self }.smallest_change(length, file);
+        // Some savers help only with shorter rows: fewer rows on a CPU, offloading with little host memory.
+        let needs =
+            |made: &[Change]| [apply(made), shortest.apply_to(apply(made))].map(|it| self.need(it));
+        let (mut made, mut before) = (Vec::new(), needs(&[]));
+        for saver in savers {
+            let others = made.iter().copied().filter(|it| kind(*it) != kind(*saver));
+            let more = Vec::from_iter(others.chain([*saver]));
+            let after = needs(&more);
+            if after.iter().zip(before).any(|(after, before)| *after <= before && *after != INVALID)
+            {
+                (made, before) = (more, after);
+            }
+        }
+        // The second round is without a saver that limits the length instead of raising it.
+        for _ in 0..2 {
+            made.retain(|it| kind(*it) != kind(length));
+            made.push(self.smallest_change(length, &apply(&made)));
+            made = self.only_needed(made, file);
+        }
+        self.fits(apply(&made)).then_some(made)
     }
 
     /// For a change of a length, returns the greatest length up to its own that fits, or else the shortest.
@@ -121,12 +150,22 @@ impl Search<'_> {
     }
 }
 
+/// Returns the length that a change sets.
+fn tokens(change: Change) -> Option<u64> {
+    match change {
+        Change::Length(tokens)
+        | Change::PromptLength(tokens)
+        | Change::CompletionLength(_, tokens) => Some(tokens),
+        _ => None,
+    }
+}
+
 fn kind(change: Change) -> std::mem::Discriminant<Change> {
     std::mem::discriminant(&change)
 }
 
-/// Returns the changes that apply to a recipe and keep its rows whole, cheapest first.
-fn savers(sizer: &Sizer, recipe: &Recipe) -> Vec<Change> {
+/// Returns the changes that apply to a recipe and cost only time, cheapest first.
+fn slower(sizer: &Sizer, recipe: &Recipe) -> Vec<Change> {
     let mut changes = Vec::new();
     let level = recipe.gradient_checkpointing;
     // The estimate for `auto` already assumes the strongest checkpointing.
@@ -137,6 +176,12 @@ fn savers(sizer: &Sizer, recipe: &Recipe) -> Vec<Change> {
     if matches!(sizer, Sizer::Fleetune { device, .. } if recipe.may_offload(*device)) {
         changes.push(Change::ActivationOffloading);
     }
+    changes
+}
+
+/// Returns the changes that apply to a recipe and cost some precision, cheapest first.
+fn less_exact(sizer: &Sizer, recipe: &Recipe) -> Vec<Change> {
+    let mut changes = Vec::new();
     match recipe.optim.name {
         OptimName::AdamwTorch | OptimName::AdamwAnyprecision | OptimName::PagedAdamw32bit => {
             changes.push(Change::Optimizer(OptimName::Adamw8bit));

@@ -253,6 +253,48 @@ fn the_cheapest_change_that_helps_is_found() {
     assert!(!found.iter().any(|change| change.starts_with("optim")), "{found:?}");
 }
 
+#[test]
+fn rows_are_cut_last_and_no_further_than_needed() {
+    let (sizer, space) = (ours("llama-3.1-8b"), gpu("RTX 3080", 10).usable());
+    let advice = |keys: &str| {
+        let recipe = prepared(&sizer, "m", &format!("{QLORA} {keys}")).0;
+        changes_to_fit(&sizer, &recipe, space, &|recipe| sizer.size(recipe).total()).unwrap()
+    };
+    for level in ["false", "selective"] {
+        let keys = "per_device_train_batch_size=8 max_length=2048 gradient_checkpointing";
+        let found = advice(&format!("{keys}={level}"));
+        let is_whole =
+            matches!(found[..], [Change::GradientCheckpointing, Change::MicroBatch { .. }]);
+        assert!(is_whole, "{found:?}");
+    }
+    let [one, eight] = [1, 8].map(|rows| {
+        let keys = "max_length=65536 gradient_accumulation_steps=2 per_device_train_batch_size";
+        advice(&format!("{keys}={rows}")).pop().unwrap()
+    });
+    assert!(matches!(one, Change::Length(_)) && one == eight, "{one:?}, {eight:?}");
+}
+
+#[test]
+fn a_cut_takes_the_changes_that_keep_rows_long() {
+    let advice = |sizer: &Sizer, keys: &str, fitting: &str| {
+        let space = prepared(sizer, "m", &format!("{keys} {fitting}")).1.total();
+        let recipe = prepared(sizer, "m", keys).0;
+        changes_to_fit(sizer, &recipe, space, &|recipe| sizer.size(recipe).total()).unwrap()
+    };
+    let short = "per_device_train_batch_size=1 gradient_accumulation_steps=8 max_length=512";
+    let found = advice(&ours("llama-3.1-8b"), "dtype=bfloat16 max_length=131072", short);
+    assert!(matches!(found[..], [.., Change::FourBit, Change::Length(20_000..)]), "{found:?}");
+
+    // With long rows, a CPU computes one at a time anyway.
+    let Sizer::Fleetune { model, .. } = ours("llama-3.2-1b") else { unreachable!() };
+    let cpu = Sizer::Fleetune { model, device: fleetune_shared::Device::Cpu };
+    let found = advice(&cpu, "load_in_4bit=true optim=adafactor max_length=4096", short);
+    assert!(
+        matches!(found[..], [Change::MicroBatch { rows: 1, .. }, Change::Length(512..)]),
+        "{found:?}"
+    );
+}
+
 /// GRPO with answers of 512 tokens to prompts of 512.
 const GRPO: &str = r#"task=grpo rewards=[{"expression":"1"}]"#;
 const REWARD_MODEL: &str = r#"rewards=[{"model":"r"}]"#;
@@ -389,7 +431,11 @@ fn offloading_is_advised_before_shorter_rows() {
         advice("per_device_train_batch_size=2 gradient_checkpointing=false"),
         [Change::GradientCheckpointing, one_row, Change::ActivationOffloading]
     );
-    assert!(matches!(advice("activation_offloading=false")[..], [Change::Length(_)]));
+    let found = advice("activation_offloading=false");
+    assert!(
+        matches!(found[..], [Change::MicroBatch { rows: 1, .. }, Change::Length(_)]),
+        "{found:?}"
+    );
 }
 
 #[test]

@@ -15,7 +15,7 @@ use fleetune_estimate::internal::smaller_images;
 use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting};
 use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_shared::internal::vision::first_image_key;
-use fleetune_shared::internal::{HasKind, RecipeKeys};
+use fleetune_shared::internal::{HasKeys, HasKind, RecipeKeys};
 use fleetune_shared::recipe::keys::Key;
 use fleetune_shared::recipe::{Dtype, OneOrMany};
 use fleetune_shared::{ByteSize, Device, Gpu, Recipe};
@@ -223,6 +223,7 @@ impl Estimate {
         EstimateReport {
             device,
             name: recipe.name.clone(),
+            keys: recipe.keys().clone(),
             about: describe(sizer, old, recipe),
             need,
             useful,

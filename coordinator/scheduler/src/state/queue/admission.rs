@@ -1,7 +1,8 @@
 //! Admission control: whether a job fits each GPU, and the recipe change that would make it fit.
 
-use fleetune_estimate::internal::smaller_images;
-use fleetune_estimate::{Change, Sizer, changed, changes_to_fit};
+use fleetune_estimate::internal::{advised_keys, smaller_images};
+use fleetune_estimate::{Sizer, changed, changes_to_fit};
+use fleetune_shared::internal::HasKeys;
 use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
 use fleetune_shared::{ByteSize, Device, GpuFamily, JobSpec, Recipe, Work};
 
@@ -160,7 +161,7 @@ pub(crate) fn hint(state: &State, spec: &JobSpec, gpus: &[GpuVerdict]) -> Option
     let changes = changes_to_fit(&sizer, recipe, near.gpu.usable(), &need);
     let found = changes.and_then(|changes| {
         let needed = need(&changed(&sizer, recipe, &changes)?);
-        let keys: Vec<_> = changes.into_iter().map(Change::keys).collect();
+        let keys: Vec<_> = changes.into_iter().map(|it| advised_keys(it, recipe.keys())).collect();
         Some((keys.join(", "), needed))
     });
     let advice = match found {
@@ -168,7 +169,7 @@ pub(crate) fn hint(state: &State, spec: &JobSpec, gpus: &[GpuVerdict]) -> Option
             format!("set {keys}: it would need {needed} and fit {gpu} on `{}`", near.agent)
         }
         None => format!(
-            "no change of its recipe makes it fit {gpu}: choose a smaller model or add a larger GPU"
+            "even short rows do not fit {gpu}: choose a smaller model or adapter, or add a larger GPU"
         ),
     };
     let images = smaller_images(recipe).map(|text| format!("; {text}")).unwrap_or_default();
