@@ -1,6 +1,6 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
-pub use crate::advice::{advised_keys, smaller_images};
+pub use crate::advice::{advised_keys, micro_batch_min, smaller_images};
 pub use crate::model_shape::known_image_files;
 pub use crate::run_plan::{Passes, PlanLimits, RunPlan};
 pub use crate::tower::{EvalTower, tower_inference_bytes};

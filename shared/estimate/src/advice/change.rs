@@ -150,10 +150,11 @@ pub fn advised_keys(change: Change, file: &RecipeKeys) -> String {
 /// Returns the prepared recipe with all changes applied, or `None` if the result is not valid.
 #[must_use]
 pub fn changed(sizer: &Sizer, recipe: &Recipe, changes: &[Change]) -> Option<Recipe> {
-    prepared(
-        sizer,
-        changes.iter().fold(recipe.keys().clone(), |file, change| change.apply_to(file)),
-    )
+    prepared(sizer, applied(changes, recipe.keys()))
+}
+
+pub(super) fn applied(changes: &[Change], file: &RecipeKeys) -> RecipeKeys {
+    changes.iter().fold(file.clone(), |file, change| change.apply_to(file))
 }
 
 pub(super) fn prepared(sizer: &Sizer, file: RecipeKeys) -> Option<Recipe> {

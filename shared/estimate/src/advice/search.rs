@@ -1,10 +1,10 @@
 //! Search for the cheapest changes that make a recipe fit.
 
 use fleetune_shared::internal::{HasKeys, RecipeKeys};
-use fleetune_shared::recipe::{CheckpointingLevel, OptimName, Quantization};
+use fleetune_shared::recipe::{CheckpointingLevel, FinetuningTask, OptimName, Quantization};
 use fleetune_shared::{ByteSize, Recipe};
 
-use super::change::{Change, CompletionKey, prepared};
+use super::change::{Change, CompletionKey, applied, prepared};
 use super::limits::LENGTH_STEP;
 use crate::Sizer;
 use crate::bisect::largest;
@@ -18,7 +18,7 @@ const INVALID: ByteSize = ByteSize(u64::MAX);
 /// Changes are tried in order of cost: first those that cost time (activation checkpointing,
 /// smaller micro-batches, fewer answers at a time, offloading), then those that cost some precision (8-bit optimizer states, paged
 /// states, no gradient clipping, a 4-bit base), and last those that change the data (shorter rows).
-/// Any combination that keeps rows whole precedes shorter rows.
+/// Combinations that keep rows whole precede shorter rows.
 /// `need` returns the memory of a prepared recipe: the sizer's estimate, or a corrected one.
 #[must_use]
 pub fn changes_to_fit(
@@ -31,20 +31,36 @@ pub fn changes_to_fit(
     let file = recipe.keys();
     let (slower, lengths) = (slower(sizer, recipe), Vec::from_iter(lengths(recipe)));
     let savers = [slower.clone(), less_exact(sizer, recipe)].concat();
+    let sets = sets_of(slower, &savers);
+    let kept = |made: &[Change]| made.iter().find_map(|it| tokens(*it)).unwrap_or(u64::MAX);
     let shorter = |length: &Change| {
-        let exact = search.cut(*length, &slower, file);
-        let longest = search.cut(*length, &savers, file);
-        let kept = |made: &[Change]| made.iter().find_map(|it| tokens(*it)).unwrap_or(u64::MAX);
+        let cuts = sets.iter().filter_map(|set| search.cut(*length, set, file));
         // Precision is given up for rows that are at least twice as long.
-        longest
-            .filter(|it| exact.as_ref().is_none_or(|exact| kept(it) / 2 >= kept(exact)))
-            .or(exact)
+        cuts.reduce(|exact, other| if kept(&other) / 2 >= kept(&exact) { other } else { exact })
     };
-    search
+    let made = search
         .single(&savers, file)
         .or_else(|| search.combined(savers.clone(), file))
+        .or_else(|| search.combined(sets.last().filter(|it| **it != savers)?.clone(), file))
         .or_else(|| lengths.iter().find_map(shorter))
-        .or_else(|| search.combined([savers, lengths].concat(), file))
+        .or_else(|| search.combined([&savers[..], &lengths].concat(), file))?;
+    Some(search.mildest(made, &savers, file))
+}
+
+/// Returns the parts of `savers` that are tried together, from the most exact one.
+fn sets_of(slower: Vec<Change>, savers: &[Change]) -> Vec<Vec<Change>> {
+    let without = |is_out: fn(&Change) -> bool| {
+        Vec::from_iter(savers.iter().copied().filter(|it| !is_out(it)))
+    };
+    let same_optimizer =
+        without(|it| matches!(it, Change::Optimizer(_) | Change::OptimizerInBackward));
+    let mut sets = vec![slower, same_optimizer, savers.to_vec()];
+    // It excludes gradient accumulation.
+    if savers.contains(&Change::OptimizerInBackward) {
+        sets.push(without(|it| matches!(it, Change::MicroBatch { .. })));
+    }
+    sets.dedup();
+    sets
 }
 
 /// Parameters of the search for changes.
@@ -90,7 +106,7 @@ impl Search<'_> {
 
     /// Shortens `length` as far as `savers` leave it necessary. Returns it after those that it needs.
     fn cut(&self, length: Change, savers: &[Change], file: &RecipeKeys) -> Option<Vec<Change>> {
-        let apply = |made: &[Change]| made.iter().fold(file.clone(), |file, it| it.apply_to(file));
+        let apply = |made: &[Change]| applied(made, file);
         let shortest = Search { space: ByteSize(0), ..*self }.smallest_change(length, file);
         // Some savers help only with shorter rows: fewer rows on a CPU, offloading with little host memory.
         let needs =
@@ -138,11 +154,23 @@ impl Search<'_> {
         }
     }
 
+    /// Replaces each change by the first of its kind in `savers` that is enough beside the others.
+    fn mildest(&self, mut made: Vec<Change>, savers: &[Change], file: &RecipeKeys) -> Vec<Change> {
+        for (at, change) in made.clone().into_iter().enumerate().rev() {
+            for milder in savers.iter().filter(|it| kind(**it) == kind(change)) {
+                made[at] = *milder;
+                if *milder == change || self.fits(applied(&made, file)) {
+                    break;
+                }
+            }
+        }
+        made
+    }
+
     /// Removes changes that are not needed, the most expensive first.
     fn only_needed(&self, mut made: Vec<Change>, file: &RecipeKeys) -> Vec<Change> {
         for at in (0..made.len()).rev() {
-            let others = made.iter().enumerate().filter(|(other, _)| *other != at);
-            if self.fits(others.fold(file.clone(), |file, (_, change)| change.apply_to(file))) {
+            if self.fits(applied(&[&made[..at], &made[at + 1..]].concat(), file)) {
                 made.remove(at);
             }
         }
@@ -210,7 +238,13 @@ fn halves(count: usize) -> impl Iterator<Item = u64> {
     (1..=count.ilog2()).map(move |times| count as u64 >> times)
 }
 
-/// Returns smaller micro-batches, then smaller numbers of answers that are decoded at a time.
+/// Returns the fewest rows of a micro-batch to propose. KTO compares each row with the others.
+#[must_use]
+pub fn micro_batch_min(file: &RecipeKeys) -> u64 {
+    if file.task == Some(FinetuningTask::Kto) { 2 } else { 1 }
+}
+
+/// Returns smaller micro-batches of the same step, then smaller numbers of answers that are decoded at a time.
 fn smaller_batches(recipe: &Recipe) -> impl Iterator<Item = Change> {
     let batching = recipe.batching;
     let step = (batching.micro_batch * batching.accumulation) as u64;
@@ -225,7 +259,10 @@ fn smaller_batches(recipe: &Recipe) -> impl Iterator<Item = Change> {
         },
     };
     let waves = halves(recipe.max_num_seqs().unwrap_or(1));
-    halves(batching.micro_batch).map(micro_batch).chain(waves.map(Change::Sequences))
+    let fewest = micro_batch_min(recipe.keys());
+    let rows = halves(batching.micro_batch)
+        .filter(move |rows| *rows >= fewest && step.is_multiple_of(*rows));
+    rows.map(micro_batch).chain(waves.map(Change::Sequences))
 }
 
 /// Returns the lengths that can be shortened, with their present values.

@@ -237,7 +237,7 @@ fn the_cheapest_change_that_helps_is_found() {
     let found = changes(&three, "llama-3.2-3b", full, 24);
     assert_eq!(found.unwrap(), ["optim: paged_adamw_8bit"]);
     let found = changes(&three, "llama-3.2-3b", full, 16);
-    let both = ["optim: paged_adamw_8bit", "optimizer_in_backward: true, max_grad_norm: 0"];
+    let both = ["optim: adamw_8bit", "optimizer_in_backward: true, max_grad_norm: 0"];
     assert_eq!(found.unwrap(), both);
     let seven = ours("llama-2-7b");
     let found = changes(&seven, "llama-2-7b", "dtype=bfloat16 per_device_train_batch_size=1", 10);
@@ -293,6 +293,28 @@ fn a_cut_takes_the_changes_that_keep_rows_long() {
         matches!(found[..], [Change::MicroBatch { rows: 1, .. }, Change::Length(512..)]),
         "{found:?}"
     );
+}
+
+#[test]
+fn advice_keeps_what_it_can() {
+    let advice = |model, keys: &str, gib| {
+        let sizer = ours(model);
+        let keys = format!("dtype=bfloat16 per_device_train_batch_size={keys}");
+        let (recipe, need) = prepared(&sizer, "m", &keys);
+        Fit::of(&sizer, &recipe, &need, gpu("a GPU", gib)).changes.unwrap()
+    };
+    let found = advice("qwen2.5-3b", "8 max_length=2048 use_peft=false", 10);
+    assert!(found.contains(&Change::OptimizerInBackward), "{found:?}");
+    let found = advice("llama-3.1-8b", "4 max_length=65536 task=kto", 10);
+    assert!(found.contains(&Change::MicroBatch { rows: 2, accumulation: 2 }), "{found:?}");
+    assert!(!found.iter().any(|it| matches!(it, Change::Optimizer(_))), "{found:?}");
+    let found = advice("llama-3.2-3b", "7 max_length=1536", 10);
+    assert_eq!(found, [Change::MicroBatch { rows: 1, accumulation: 7 }]);
+    let keys = format!(
+        "8 {GRPO} gradient_accumulation_steps=4 max_length=8192 max_completion_length=4096"
+    );
+    let found = advice("qwen3-4b", &keys, 9);
+    assert!(matches!(found[..], [.., Change::Sequences(4..), Change::FourBit]), "{found:?}");
 }
 
 /// GRPO with answers of 512 tokens to prompts of 512.

@@ -1,9 +1,10 @@
 //! Choice of the method, the row length and the micro-batch by the memory estimate.
 
+use fleetune_estimate::internal::micro_batch_min;
 use fleetune_estimate::{EstimateInterval, Headroom, Sizer};
 use fleetune_shared::internal::HasKeys;
 use fleetune_shared::internal::vision::{HasVision, Vision};
-use fleetune_shared::recipe::{FinetuningTask, HeldOut, Quantization};
+use fleetune_shared::recipe::{HeldOut, Quantization};
 use fleetune_shared::{ByteSize, Device, Gpu, ModelSpec, Recipe};
 
 use super::draft::Draft;
@@ -65,8 +66,7 @@ pub(super) fn choose(
         draft.put("r", rank, "rank of the LoRA adapter");
         draft.put("lora_alpha", 2 * rank, "");
     }
-    // KTO compares each row with the others of its micro-batch.
-    let batch_min = if draft.written()?.task == Some(FinetuningTask::Kto) { 2 } else { 1 };
+    let batch_min = micro_batch_min(&draft.written()?);
     let vision = rows.vision.as_ref();
     let search = Search { draft, model, vision, target, rows_per_step, batch_min };
     // No image is cut.
