@@ -1,8 +1,8 @@
 //! Search for the cheapest changes that make a recipe fit.
 
 use fleetune_shared::internal::{HasKeys, RecipeKeys};
-use fleetune_shared::recipe::{CheckpointingLevel, FinetuningTask, OptimName, Quantization};
-use fleetune_shared::{ByteSize, Recipe};
+use fleetune_shared::recipe::{CheckpointingLevel, KtoLoss, Objective, OptimName, Quantization};
+use fleetune_shared::{BatchChange, ByteSize, Recipe};
 
 use super::change::{Change, CompletionKey, applied, prepared};
 use super::limits::LENGTH_STEP;
@@ -13,7 +13,7 @@ use crate::bisect::largest;
 const INVALID: ByteSize = ByteSize(u64::MAX);
 
 /// Returns the cheapest change that makes a prepared recipe fit `space`. If no single change is
-/// enough, it returns a combination, or `None` if all changes together are not enough.
+/// enough, it returns a combination, or `None` if it finds none.
 ///
 /// Changes are tried in order of cost: first those that cost time (activation checkpointing,
 /// smaller micro-batches, fewer answers at a time, offloading), then those that cost some precision (8-bit optimizer states, paged
@@ -35,7 +35,7 @@ pub fn changes_to_fit(
     let kept = |made: &[Change]| made.iter().find_map(|it| tokens(*it)).unwrap_or(u64::MAX);
     let shorter = |length: &Change| {
         let cuts = sets.iter().filter_map(|set| search.cut(*length, set, file));
-        // Precision is given up for rows that are at least twice as long.
+        // A later, less exact set must at least double the length.
         cuts.reduce(|exact, other| if kept(&other) / 2 >= kept(&exact) { other } else { exact })
     };
     let made = search
@@ -55,7 +55,7 @@ fn sets_of(slower: Vec<Change>, savers: &[Change]) -> Vec<Vec<Change>> {
     let same_optimizer =
         without(|it| matches!(it, Change::Optimizer(_) | Change::OptimizerInBackward));
     let mut sets = vec![slower, same_optimizer, savers.to_vec()];
-    // It excludes gradient accumulation.
+    // `optimizer_in_backward` excludes gradient accumulation.
     if savers.contains(&Change::OptimizerInBackward) {
         sets.push(without(|it| matches!(it, Change::MicroBatch { .. })));
     }
@@ -112,7 +112,11 @@ impl Search<'_> {
         let needs =
             |made: &[Change]| [apply(made), shortest.apply_to(apply(made))].map(|it| self.need(it));
         let (mut made, mut before) = (Vec::new(), needs(&[]));
-        for saver in savers {
+        // A saver that was left out gets a second try, since another phase may be the peak by then.
+        for (at, saver) in savers.iter().chain(savers).enumerate() {
+            if at >= savers.len() && made.iter().any(|it| kind(*it) == kind(*saver)) {
+                continue;
+            }
             let others = made.iter().copied().filter(|it| kind(*it) != kind(*saver));
             let more = Vec::from_iter(others.chain([*saver]));
             let after = needs(&more);
@@ -238,31 +242,30 @@ fn halves(count: usize) -> impl Iterator<Item = u64> {
     (1..=count.ilog2()).map(move |times| count as u64 >> times)
 }
 
-/// Returns the fewest rows of a micro-batch to propose. KTO compares each row with the others.
+/// Returns the fewest rows of a micro-batch to propose. KTO's KL term compares each row with the others.
 #[must_use]
-pub fn micro_batch_min(file: &RecipeKeys) -> u64 {
-    if file.task == Some(FinetuningTask::Kto) { 2 } else { 1 }
+pub fn micro_batch_min(recipe: &Recipe) -> u64 {
+    if matches!(&recipe.objective, Objective::Kto(kto) if kto.loss == KtoLoss::Kto) { 2 } else { 1 }
 }
 
 /// Returns smaller micro-batches of the same step, then smaller numbers of answers that are decoded at a time.
 fn smaller_batches(recipe: &Recipe) -> impl Iterator<Item = Change> {
-    let batching = recipe.batching;
-    let step = (batching.micro_batch * batching.accumulation) as u64;
     let generation = recipe.objective.online().map(|online| online.generation);
     let counted = if recipe.keys().steps_per_generation.is_some() { generation } else { None };
-    let micro_batch = move |rows| match counted {
-        None => Change::MicroBatch { rows, accumulation: step / rows },
+    let micro_batch = move |BatchChange { micro_batch: rows, accumulation, .. }| match counted {
+        None => Change::MicroBatch { rows, accumulation },
         Some(generation) => Change::MicroBatchOfGeneration {
             rows,
-            accumulation: step / rows,
+            accumulation,
             steps_per_generation: generation.batch as u64 / rows,
         },
     };
     let waves = halves(recipe.max_num_seqs().unwrap_or(1));
-    let fewest = micro_batch_min(recipe.keys());
-    let rows = halves(batching.micro_batch)
-        .filter(move |rows| *rows >= fewest && step.is_multiple_of(*rows));
-    rows.map(micro_batch).chain(waves.map(Change::Sequences))
+    let fewest = micro_batch_min(recipe);
+    std::iter::successors(BatchChange::none(recipe).halved(), |it| it.halved())
+        .take_while(move |it| it.micro_batch >= fewest)
+        .map(micro_batch)
+        .chain(waves.map(Change::Sequences))
 }
 
 /// Returns the lengths that can be shortened, with their present values.

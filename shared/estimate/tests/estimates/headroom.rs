@@ -305,6 +305,14 @@ fn advice_keeps_what_it_can() {
     };
     let found = advice("qwen2.5-3b", "8 max_length=2048 use_peft=false", 10);
     assert!(found.contains(&Change::OptimizerInBackward), "{found:?}");
+    assert!(matches!(found[..], [.., Change::Length(1216..)]), "{found:?}");
+    for (loss, rows) in [("kto", 3), ("apo_zero_unpaired", 1)] {
+        let keys = format!("9 max_length=65536 task=kto loss_type={loss}");
+        assert_eq!(
+            advice("llama-3.1-8b", &keys, 10)[0],
+            Change::MicroBatch { rows, accumulation: 9 / rows }
+        );
+    }
     let found = advice("llama-3.1-8b", "4 max_length=65536 task=kto", 10);
     assert!(found.contains(&Change::MicroBatch { rows: 2, accumulation: 2 }), "{found:?}");
     assert!(!found.iter().any(|it| matches!(it, Change::Optimizer(_))), "{found:?}");

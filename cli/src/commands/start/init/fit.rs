@@ -66,7 +66,8 @@ pub(super) fn choose(
         draft.put("r", rank, "rank of the LoRA adapter");
         draft.put("lora_alpha", 2 * rank, "");
     }
-    let batch_min = micro_batch_min(&draft.written()?);
+    draft.put("max_length", rows.max_length, "");
+    let batch_min = micro_batch_min(&draft.recipe()?);
     let vision = rows.vision.as_ref();
     let search = Search { draft, model, vision, target, rows_per_step, batch_min };
     // No image is cut.
