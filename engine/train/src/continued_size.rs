@@ -17,7 +17,7 @@ use crate::trained::{LAYER_KEYS, adapter_parameters, without_score};
 type Keys = Map<String, Value>;
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// What `init_adapter` adds to the size of a run.
+/// Size of a run with its `init_adapter`.
 #[derive(Debug)]
 pub struct ContinuedSize {
     /// Recipe for estimates: with the adapter's keys if they need more memory, and otherwise the one
