@@ -129,7 +129,11 @@ impl Search<'_> {
         for _ in 0..2 {
             made.retain(|it| kind(*it) != kind(length));
             made.push(self.smallest_change(length, &apply(&made)));
+            let tried = made.len();
             made = self.only_needed(made, file);
+            if made.len() == tried {
+                break;
+            }
         }
         self.fits(apply(&made)).then_some(made)
     }
