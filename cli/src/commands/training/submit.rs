@@ -3,18 +3,19 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use fleetune_estimate::Fit;
+use fleetune_estimate::compat::TorchVariant;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::internal::HasKeys;
 use fleetune_shared::{ByteSize, Device, Estimate, JobSpec, Submission};
 use serde_json::{Value, json};
 
 use crate::Failure;
+use crate::commands::check::estimate::{known_gpus, report_of};
 use crate::commands::submission::{Plans, Submitter, TrainingArgs};
 use crate::context::Context;
 use crate::fleet::{Selector, note_empty_fleet};
 use crate::hub::ModelFiles;
-use crate::output::{Colour, EstimateReport, Offloaded, Show, Style, Table, sanitize_line};
+use crate::output::{Colour, Show, Style, Table, sanitize_line};
 use crate::recipe::{InputFile, RecipeOnDisk, ResolvedRecipe, SetArgs, recipe_of};
 
 /// Send a recipe to the fleet.
@@ -126,21 +127,7 @@ impl Show for Plan<'_> {
             ),
             None => {
                 let sizer = self.planned.sizer(Device::Cuda);
-                let need = sizer.size(recipe);
-                let gpus = crate::commands::check::estimate::known_gpus();
-                let sizing = EstimateReport {
-                    name: recipe.name.clone(),
-                    keys: recipe.keys().clone(),
-                    about: crate::commands::check::estimate::describe(&sizer, None, recipe),
-                    device: Device::Cuda,
-                    need,
-                    useful: self.useful(),
-                    phases: sizer.phases(recipe),
-                    host: sizer.host(recipe),
-                    offloaded: Offloaded::of(&sizer, recipe, &gpus),
-                    fits: gpus.into_iter().map(|gpu| Fit::of(&sizer, recipe, &need, gpu)).collect(),
-                };
-                sizing.table(style)
+                report_of(&sizer, None, TorchVariant::default(), recipe, known_gpus()).table(style)
             }
         };
         let (count, bytes) = (self.files.len(), self.bytes());

@@ -11,6 +11,7 @@ mod tests;
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, ValueEnum};
+use fleetune_estimate::compat::TorchVariant;
 use fleetune_estimate::internal::smaller_images;
 use fleetune_estimate::{Attention, Fit, GpuClass, Sizer, TorchSetting};
 use fleetune_scheduler::calibration::DtypeKind;
@@ -213,25 +214,7 @@ impl Estimate {
 
     fn report(&self, sizer: &Sizer, recipe: &Recipe, gpus: Vec<Gpu>) -> EstimateReport {
         let old = self.old_runtime();
-        let variant = self.compat.variant(old);
-        let need = sizer.size_as(variant, recipe);
-        let fit = |gpu| Fit::of_variant(sizer, variant, recipe, &need, gpu);
-        let (device, useful) = match sizer {
-            Sizer::Fleetune { device, .. } => (*device, sizer.useful(recipe)),
-            Sizer::Torch { .. } => (Device::Cuda, need.total()),
-        };
-        EstimateReport {
-            device,
-            name: recipe.name.clone(),
-            keys: recipe.keys().clone(),
-            about: describe(sizer, old, recipe),
-            need,
-            useful,
-            phases: sizer.phases(recipe),
-            host: sizer.host(recipe),
-            offloaded: Offloaded::of(sizer, recipe, &gpus),
-            fits: gpus.into_iter().map(fit).collect(),
-        }
+        report_of(sizer, old, self.compat.variant(old), recipe, gpus)
     }
 
     /// Reads the recipe, applies the flags, and reads its model. For `--model`, creates a minimal recipe.
@@ -324,8 +307,36 @@ impl Estimate {
     }
 }
 
+/// Estimates a prepared recipe and compares it with `gpus`.
+pub(crate) fn report_of(
+    sizer: &Sizer,
+    old: Option<&OldRuntime>,
+    variant: TorchVariant,
+    recipe: &Recipe,
+    gpus: Vec<Gpu>,
+) -> EstimateReport {
+    let need = sizer.size_as(variant, recipe);
+    let fit = |gpu| Fit::of_variant(sizer, variant, recipe, &need, gpu);
+    let (device, useful) = match sizer {
+        Sizer::Fleetune { device, .. } => (*device, sizer.useful(recipe)),
+        Sizer::Torch { .. } => (Device::Cuda, need.total()),
+    };
+    EstimateReport {
+        device,
+        name: recipe.name.clone(),
+        keys: recipe.keys().clone(),
+        about: describe(sizer, old, recipe),
+        need,
+        useful,
+        phases: sizer.phases(recipe),
+        host: sizer.host(recipe),
+        offloaded: Offloaded::of(sizer, recipe, &gpus),
+        fits: gpus.into_iter().map(fit).collect(),
+    }
+}
+
 /// Describes the model's size, the runtime, the micro-batch and the rank on one line.
-pub(crate) fn describe(sizer: &Sizer, old: Option<&OldRuntime>, recipe: &Recipe) -> String {
+fn describe(sizer: &Sizer, old: Option<&OldRuntime>, recipe: &Recipe) -> String {
     let (parameters, runtime) = match sizer {
         Sizer::Fleetune { model, device } => {
             let device = match device {
