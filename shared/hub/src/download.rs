@@ -179,7 +179,7 @@ impl Remote {
                 );
             }
             let next = async { body.next().await.transpose() };
-            let Some(chunk) = self.answer(&file.repo, &title, next)? else {
+            let Some(chunk) = self.answer(&title, next)? else {
                 let why = format!("the answer ends after {} of {} bytes", part.bytes, file.bytes);
                 return Err(self.unreachable(&title, &why, Transient::Fault));
             };

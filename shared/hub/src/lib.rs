@@ -6,9 +6,7 @@
 //!           └────── `Remote`: requests, with retries ─────┘             └──────── `Cache` ────────┘
 //! ```
 //!
-//! The crate `hf-hub` resolves revisions and speaks Xet. This crate adds what it lacks: listings with
-//! hashes, verification, resumed downloads, plain HTTP when Xet fails, time-outs, the pauses that the
-//! hub asks for, and the knowledge of whether a cached snapshot is complete.
+//! Downloads are verified and resume. They use Xet through `hf-xet`, and plain HTTP when that fails.
 //!
 //! All functions block. They may be called from a thread of another tokio runtime.
 

@@ -1,11 +1,8 @@
 //! Listing of a commit's files, page by page.
-//!
-//! `list_tree` of hf-hub 1.0 loses the SHA-256 of large files: it expects the key `sha256`, and
-//! this route calls it `oid`.
 
 use std::collections::BTreeMap;
 
-use reqwest::{Method, Response};
+use reqwest::Response;
 use serde::Deserialize;
 
 use crate::remote::{Failed, retried};
@@ -64,9 +61,9 @@ impl Remote {
     /// Returns the entries of a page, and the address of the next one.
     fn page(&self, repo: &RepoId, url: &str) -> Result<(Vec<Listed>, Option<String>), Failed> {
         let subject = repo.to_string();
-        let response = self.success(repo, &subject, self.request(Method::GET, url, None))?;
+        let response = self.get(repo, &subject, url)?;
         let next = next_page(&response);
-        Ok((self.answer(repo, &subject, async { Ok(response.json().await?) })?, next))
+        Ok((self.json(&subject, response)?, next))
     }
 }
 

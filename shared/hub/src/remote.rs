@@ -6,10 +6,13 @@ use std::ops::Range;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use hf_hub::repository::download::HFByteStream;
-use hf_hub::{HFClient, HFError};
+use bytes::Bytes;
+use futures::stream::LocalBoxStream;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::RANGE;
 use reqwest::{Method, RequestBuilder, Response, Url};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::name::{is_commit, is_plain};
@@ -19,12 +22,28 @@ use crate::{Access, Digest, HubError, HubErrorKind, Kind, Observer, RepoId, Resu
 
 /// Pauses from this length on are announced.
 const PAUSE_NOTED_MIN: Duration = Duration::from_secs(2);
-/// `hf-hub` takes a token from the environment unless it is given one, and sends none that is
-/// invalid in a header.
-const NO_TOKEN: &str = "\n";
+/// Characters that are escaped in a revision: all but the unreserved ones of RFC 3986.
+const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// Announced length and bytes of an answer.
-pub(crate) type Body = (Option<u64>, HFByteStream);
+pub(crate) type Body = (Option<u64>, LocalBoxStream<'static, Result<Bytes, RequestError>>);
+
+/// Why a request has no answer, or only a part of one.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RequestError {
+    #[error(transparent)]
+    Http(#[from] reqwest::Error),
+    #[error(transparent)]
+    Address(#[from] url::ParseError),
+    #[error("the transfer failed")]
+    Xet(#[from] xet::XetError),
+}
+
+/// Answer of the route `revision`.
+#[derive(Deserialize)]
+struct Revision {
+    sha: Option<String>,
+}
 
 /// A file at a commit, with the size and hash that its bytes must have.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,7 +106,6 @@ pub struct Remote {
     /// Host and port of the endpoint, for messages.
     host: String,
     http: reqwest::Client,
-    client: HFClient,
     /// Cleared by the first failure of Xet, so that a model does not wait for it at every shard.
     tries_xet: AtomicBool,
     /// Drives the connections. Absent only while it is dropped.
@@ -123,16 +141,9 @@ impl Remote {
         };
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
         let http = http_client().build().map_err(|error| failed(&error))?;
-        let client = HFClient::builder()
-            .endpoint(&access.endpoint)
-            .token(access.token.as_deref().unwrap_or(NO_TOKEN))
-            .client(http.clone())
-            .retry_max_attempts(0)
-            .build()
-            .map_err(|error| failed(&error))?;
         let runtime = Some(runtime.map_err(|error| failed(&error))?);
         let tries_xet = AtomicBool::new(!is_xet_disabled());
-        Ok(Self { access, host, http, client, tries_xet, runtime })
+        Ok(Self { access, host, http, tries_xet, runtime })
     }
 
     /// Returns the commit of a revision.
@@ -143,23 +154,14 @@ impl Remote {
         policy: RetryPolicy,
         observer: &mut dyn Observer,
     ) -> Result<String> {
-        let (owner, name) = (&repo.owner, &repo.name);
-        let ask = || async {
-            Ok(match repo.kind {
-                Kind::Model => {
-                    self.client.model(owner, name).info().revision(revision).send().await?.sha
-                }
-                Kind::DataSet => {
-                    self.client.dataset(owner, name).info().revision(revision).send().await?.sha
-                }
-            })
-        };
+        let url = self.api(repo, &format!("revision/{}", utf8_percent_encode(revision, RESERVED)));
         let subject = match revision {
             "main" => repo.to_string(),
             _ => format!("{repo}@{revision}"),
         };
-        let sha = retried(policy, observer, || self.answer(repo, &subject, ask()));
-        let sha = sha.map_err(|error| match error.kind {
+        let found =
+            retried(policy, observer, || self.json(&subject, self.get(repo, &subject, &url)?));
+        let Revision { sha } = found.map_err(|error| match error.kind {
             HubErrorKind::NotFound => unknown_name(&subject, repo.kind, &self.host),
             _ => error,
         })?;
@@ -182,22 +184,22 @@ impl Remote {
         Err(HubError::invalid(format!("{}: {} has other bytes", file.title(), self.host)))
     }
 
-    /// Requests a file or a range of it over plain HTTP, which `hf-hub` cannot be told to use.
+    /// Requests a file or a range of it over plain HTTP.
     pub(crate) fn open(
         &self,
         file: &RemoteFile,
         range: Option<Range<u64>>,
     ) -> Result<Body, Failed> {
-        let request = async { self.request(Method::GET, self.url_of(file)?.as_str(), range).await };
+        let request = async { self.request(self.url_of(file)?.as_str(), range).await };
         let response = self.success(&file.repo, &file.title(), request)?;
         let length = response.content_length();
         let chunks = futures::stream::try_unfold(response, |mut response| async move {
             Ok(response.chunk().await?.map(|chunk| (chunk, response)))
         });
-        Ok((length, Box::new(Box::pin(chunks))))
+        Ok((length, Box::pin(chunks)))
     }
 
-    fn url_of(&self, file: &RemoteFile) -> Result<Url, HFError> {
+    fn url_of(&self, file: &RemoteFile) -> Result<Url, RequestError> {
         let RemoteFile { repo, commit, name, .. } = file;
         let prefix = match repo.kind {
             Kind::Model => "",
@@ -208,14 +210,26 @@ impl Remote {
         Ok(url)
     }
 
-    /// Sends a request that `hf-hub` cannot make.
-    pub(crate) async fn request(
+    /// Requests `url`, and fails unless the status is a success.
+    pub(crate) fn get(&self, repo: &RepoId, subject: &str, url: &str) -> Result<Response, Failed> {
+        self.success(repo, subject, self.request(url, None))
+    }
+
+    /// Reads the body of a response as JSON.
+    pub(crate) fn json<T: DeserializeOwned>(
         &self,
-        method: Method,
+        subject: &str,
+        response: Response,
+    ) -> Result<T, Failed> {
+        self.answer(subject, async { Ok(response.json().await?) })
+    }
+
+    async fn request(
+        &self,
         url: &str,
         range: Option<Range<u64>>,
-    ) -> Result<Response, HFError> {
-        let mut request = self.authorized(&self.http, method, Url::parse(url)?);
+    ) -> Result<Response, RequestError> {
+        let mut request = self.authorized(&self.http, Method::GET, Url::parse(url)?);
         if let Some(Range { start, end }) = range {
             request = request.header(RANGE, format!("bytes={start}-{}", end - 1));
         }
@@ -242,12 +256,11 @@ impl Remote {
     /// Waits for an answer about `subject`, at most for the allowed silence.
     pub(crate) fn answer<T>(
         &self,
-        repo: &RepoId,
         subject: &str,
-        request: impl Future<Output = Result<T, HFError>>,
+        request: impl Future<Output = Result<T, RequestError>>,
     ) -> Result<T, Failed> {
         match self.in_time(request) {
-            Some(answer) => answer.map_err(|error| self.failed(repo, subject, error)),
+            Some(answer) => answer.map_err(|error| self.failed(subject, error)),
             None => {
                 let why = format!("nothing came for {} s", self.access.silence_max.as_secs());
                 Err(self.unreachable(subject, &why, Transient::Fault))
@@ -256,17 +269,17 @@ impl Remote {
     }
 
     /// Waits for a response, and fails unless its status is a success.
-    pub(crate) fn success(
+    fn success(
         &self,
         repo: &RepoId,
         subject: &str,
-        request: impl Future<Output = Result<Response, HFError>>,
+        request: impl Future<Output = Result<Response, RequestError>>,
     ) -> Result<Response, Failed> {
-        let response = self.answer(repo, subject, request)?;
+        let response = self.answer(subject, request)?;
         if response.status().is_success() {
             return Ok(response);
         }
-        Err(self.refused(repo, subject, response.status().as_u16(), pause_of(&response)))
+        Err(self.refused(repo, subject, &response))
     }
 
     fn in_time<T>(&self, future: impl Future<Output = T>) -> Option<T> {
@@ -289,51 +302,27 @@ impl Remote {
             .hint("is HF_ENDPOINT the address of a hub?")
     }
 
-    fn failed(&self, repo: &RepoId, subject: &str, error: HFError) -> Failed {
-        let (status, asked) = match error {
-            HFError::Request { source, .. } if is_json_error(&source) => {
-                return self.no_hub(subject, "the answer is not the expected JSON").into();
+    fn failed(&self, subject: &str, error: RequestError) -> Failed {
+        match error {
+            RequestError::Http(source) if is_json_error(&source) => {
+                self.no_hub(subject, "the answer is not the expected JSON").into()
             }
-            HFError::Request { source, .. } => {
+            RequestError::Http(source) => {
                 let transient =
                     if source.is_connect() { Transient::NoConnection } else { Transient::Fault };
-                return self.unreachable(subject, &cause(&source.without_url()), transient);
+                self.unreachable(subject, &cause(&source.without_url()), transient)
             }
-            HFError::Xet { .. } => {
-                return self.unreachable(subject, "the transfer failed", Transient::Fault);
-            }
-            HFError::RepoNotFound { .. }
-            | HFError::RevisionNotFound { .. }
-            | HFError::EntryNotFound { .. } => (404, None),
-            HFError::RateLimited { retry_after: Some(asked), .. } => (429, Some(asked)),
-            HFError::Http { context }
-            | HFError::AuthRequired { context }
-            | HFError::Forbidden { context }
-            | HFError::RateLimited { context, .. } => {
-                let status = context.status.as_u16();
-                (status, (status == 429).then(|| self.asked_pause(&context.url)).flatten())
-            }
-            other => return self.no_hub(subject, &cause(&other)).into(),
-        };
-        self.refused(repo, subject, status, asked)
+            RequestError::Address(_) => self.no_hub(subject, &error.to_string()).into(),
+            RequestError::Xet(_) => self.unreachable(subject, &error.to_string(), Transient::Fault),
+        }
     }
 
-    /// Returns the failure for an HTTP status. `asked` is the pause that the hub asks for.
-    fn refused(
-        &self,
-        repo: &RepoId,
-        subject: &str,
-        status: u16,
-        asked: Option<Duration>,
-    ) -> Failed {
+    /// Returns the failure for the status of a response.
+    fn refused(&self, repo: &RepoId, subject: &str, response: &Response) -> Failed {
+        let status = response.status().as_u16();
         let error = refusal(status, subject, repo, &self.host, self.access.token.is_some());
-        let transient = asked.map_or(Transient::Fault, Transient::Limited);
+        let transient = pause_of(response).map_or(Transient::Fault, Transient::Limited);
         Failed { transient: (error.kind == HubErrorKind::Busy).then_some(transient), error }
-    }
-
-    /// Asks a limited address for the time to wait, because `hf-hub` drops `RateLimit`.
-    fn asked_pause(&self, url: &str) -> Option<Duration> {
-        pause_of(&self.in_time(self.request(Method::HEAD, url, None))?.ok()?)
     }
 }
 

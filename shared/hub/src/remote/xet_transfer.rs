@@ -1,21 +1,18 @@
 //! Downloads through Xet.
 //!
-//! The hub names a file's Xet hash on its redirect to the CDN, where `huggingface_hub` reads it. The
-//! streams of `hf-hub` 1.0 look only after that redirect, so this module calls `hf-xet` itself.
+//! The hub names a file's Xet hash on its redirect to the CDN, where `huggingface_hub` reads it.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use hf_hub::{HFError, XetOperation};
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::redirect::Policy;
 use reqwest::{Method, Response};
 use serde::Deserialize;
-use xet::XetError;
 use xet::xet_session::{XetFileInfo, XetSessionBuilder};
 
-use super::{Body, Failed, Remote, RemoteFile, http_client, pause_of};
+use super::{Body, Failed, Remote, RemoteFile, RequestError, http_client};
 use crate::retry::Transient;
 use crate::{Access, Observer};
 
@@ -70,16 +67,16 @@ impl Remote {
 
     fn xet_hash(&self, file: &RemoteFile) -> Result<Option<String>, Failed> {
         let title = file.title();
-        let response = self.answer(&file.repo, &title, self.head_on_hub(file))?;
+        let response = self.answer(&title, self.head_on_hub(file))?;
         let status = response.status();
         if !status.is_success() && !status.is_redirection() {
-            return Err(self.refused(&file.repo, &title, status.as_u16(), pause_of(&response)));
+            return Err(self.refused(&file.repo, &title, &response));
         }
         Ok(header(&response, "x-xet-hash").map(str::to_owned))
     }
 
     /// Returns the hub's own answer about a file: the first that describes it or leads elsewhere.
-    async fn head_on_hub(&self, file: &RemoteFile) -> Result<Response, HFError> {
+    async fn head_on_hub(&self, file: &RemoteFile) -> Result<Response, RequestError> {
         let http = http_client().redirect(Policy::none()).build()?;
         let mut response = self.authorized(&http, Method::HEAD, self.url_of(file)?).send().await?;
         for _ in 0..REDIRECTS_MAX {
@@ -102,8 +99,7 @@ impl Remote {
     ) -> Result<Body, Failed> {
         let (repo, title) = (&file.repo, file.title());
         let token_url = self.api(repo, &format!("xet-read-token/{}", file.commit));
-        let response = self.success(repo, &title, self.request(Method::GET, &token_url, None))?;
-        let token: ReadToken = self.answer(repo, &title, async { Ok(response.json().await?) })?;
+        let token: ReadToken = self.json(&title, self.get(repo, &title, &token_url)?)?;
         // A token for Xet can expire during a download, and is then renewed with the user's.
         let bearer = self.access.token.as_ref().map(|it| format!("Bearer {it}"));
         let bearer = bearer.and_then(|it| HeaderValue::from_str(&it).ok());
@@ -121,21 +117,17 @@ impl Remote {
             let mut stream =
                 group.download_stream(XetFileInfo::new(hash, file.bytes), range).await?;
             stream.start();
-            Ok::<_, XetError>((stream, session))
+            Ok((stream, session))
         };
-        let opened = self.answer(repo, &title, async { Box::pin(open).await.map_err(failed) })?;
+        let opened = self.answer(&title, Box::pin(open))?;
         let chunks = futures::stream::try_unfold(opened, |(mut stream, session)| async move {
-            let chunk = stream.next().await.map_err(failed)?;
-            Ok::<_, HFError>(chunk.map(|chunk| (chunk, (stream, session))))
+            let chunk = stream.next().await?;
+            Ok::<_, RequestError>(chunk.map(|chunk| (chunk, (stream, session))))
         });
-        Ok((Some(length), Box::new(Box::pin(chunks))))
+        Ok((Some(length), Box::pin(chunks)))
     }
 }
 
 fn header<'a>(response: &'a Response, name: &str) -> Option<&'a str> {
     response.headers().get(name)?.to_str().ok()
-}
-
-fn failed(error: XetError) -> HFError {
-    HFError::xet(XetOperation::StreamDownload, error)
 }

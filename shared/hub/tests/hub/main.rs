@@ -195,8 +195,7 @@ fn a_busy_hub_costs_the_pause_that_it_asks_for() {
         assert!(notes[0].ends_with("answers 429; trying again in 2 s"), "{notes:?}");
     };
     std::thread::scope(|scope| {
-        // A second request reads the header that hf-hub drops.
-        scope.spawn(|| limit("/revision/", 2, "ratelimit: \"api\";r=0;t=2\r\n"));
+        scope.spawn(|| limit("/revision/", 1, "ratelimit: \"api\";r=0;t=2\r\n"));
         scope.spawn(|| limit("/revision/", 1, "retry-after: 2\r\n"));
         scope.spawn(|| limit("/tree/", 1, "ratelimit: \"api\";r=0;t=2\r\n"));
         scope.spawn(|| limit(WEIGHTS, 1, "retry-after: 2\r\n"));
