@@ -11,8 +11,11 @@ mod control;
 mod fleet_views;
 mod job_views;
 mod jobs;
+#[path = "../../../tests/tests/e2e/recordings.rs"]
+mod recordings;
 mod recovery;
 mod refusals;
+mod released_routes;
 mod removal;
 mod rewards;
 mod rig;
