@@ -1,5 +1,6 @@
 //! Downloads and the cache, against a hub that fails in the ways of the real one.
 
+mod tls;
 mod xet;
 
 use std::fs;
