@@ -1,0 +1,29 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  gate:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: mamba-org/setup-micromamba@v2
+      # The check of released items reads the JSON of this version's rustdoc.
+      - run: rustup toolchain install 1.95 --profile default && rustup default 1.95
+      - name: Make room for the build and PyTorch
+        run: sudo rm -rf /usr/local/lib/android /usr/share/dotnet
+      - uses: actions/cache@v4
+        with:
+          path: ~/.cache/fleetune-ci
+          key: dependencies-${{ hashFiles('Cargo.toml', 'Cargo.lock') }}
+      - run: .ci/run
