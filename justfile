@@ -3,14 +3,14 @@
 default:
     @just --list
 
-# The gate: format, lints, tests.
+# Format, lints and the quick tier of tests.
 verify:
     .ci/run format lints
     cargo test --workspace
 
-# The ignored tests too. docs/contributing/testing.md lists what they need.
+# Both tiers of tests. docs/contributing/testing.md lists what they need.
 test-all:
-    .ci/run tests
+    .ci/run tests optimised
 
 # Formats, and applies what clippy can apply by itself.
 fix:
@@ -67,7 +67,7 @@ bench-data MODEL *ARGS:
 
 # Kills coordinator, agent and trainer at random moments, RUNS times each.
 chaos RUNS="20":
-    FLEETUNE_CHAOS_RUNS={{RUNS}} cargo test -p fleetune-tests chaos:: -- --nocapture
+    FLEETUNE_CHAOS_RUNS={{RUNS}} cargo test -p fleetune-tests chaos:: -- --include-ignored --nocapture
 
 # ROUNDS of faults in fleets of three and of five coordinators; SIZE is three or five. Needs iproute2, libfaketime and namespaces.
 chaos-cluster ROUNDS="200" SIZE="":

@@ -143,6 +143,7 @@ fn kept(agent: &Agent, blob: BlobHash) -> PathBuf {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn agent_serves_only_cached_blobs() {
     let (mut there, mut here, folder) = (Fleet::start(), Fleet::start(), folder());
     for name in ["1", "2", "3"] {

@@ -193,6 +193,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn no_key_of_another_tool_changes_more_than_its_counterpart() {
         let keys = Tool::OTHERS.into_iter().flat_map(Tool::table).map(|(key, _)| key);
         let keys: std::collections::BTreeSet<_> =

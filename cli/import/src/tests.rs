@@ -100,6 +100,7 @@ const DEFAULTS: [(&str, &str); 3] =
     [("dataset_test_split", "test"), ("stage", "sft"), ("finetuning_type", "lora")];
 
 #[test]
+#[ignore = "slow"]
 fn no_key_of_thirty_public_configs_is_lost_in_silence() {
     let text = fs::read_to_string(configs().join("public_keys.yaml")).unwrap();
     let all = read_values(&text).unwrap();

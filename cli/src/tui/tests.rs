@@ -279,6 +279,7 @@ proptest! {
     })]
 
     #[test]
+    #[ignore = "slow"]
     fn names_touch_no_other_cell_at_any_size(
         width in 40..=250u16,
         height in 10..=70u16,

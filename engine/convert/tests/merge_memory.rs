@@ -63,6 +63,7 @@ fn train_and_merge_smollm2() {
 
 /// Merges five models of 9 MB each, whose embedding and head have 4 MiB each.
 #[test]
+#[ignore = "slow"]
 fn models_are_merged_in_four_tensors() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();

@@ -211,6 +211,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn outboard_root_equals_blob_hash_for_all_sizes() {
         let sizes = [0, 1, 1023, MIB - 1, MIB, MIB + 1, 2 * MIB, 2 * MIB + 1, 3 * MIB];
         let more = [4 * MIB, 5 * MIB + 77, 7 * MIB, 8 * MIB + 1, 11 * MIB - 5];

@@ -56,6 +56,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_budget_is_used_up_block_by_block() {
         for keys in
             ["", "layers_to_transform: [20, 21, 22, 23, 24, 25, 26, 27, 28, 29]", "dtype: bfloat16"]

@@ -255,6 +255,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn every_plan_fits_its_budget_and_fills_the_gpu() {
         for (rows, length, keys) in [(7, 512, ""), (16, 512, ""), (3, 1024, "task: dpo")] {
             let (model, recipe) = qlora(rows, length, keys);

@@ -1,7 +1,7 @@
 //! Prerequisites and servers that the tests of several crates share.
 //!
-//! A test that needs a prerequisite has `#[ignore = "needs …"]`, and panics if it is run without it. CI
-//! installs all prerequisites and passes `--include-ignored`.
+//! A test that needs a prerequisite has `#[ignore = "needs …"]`, and panics if it is run without it.
+//! `.ci/run all` installs all prerequisites and passes `--include-ignored`.
 
 mod address;
 mod child;

@@ -11,6 +11,7 @@ use crate::PROGRAM;
 const DEMO: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../cli/assets/demo");
 
 #[test]
+#[ignore = "slow"]
 fn a_backup_is_verified_tried_and_compared_with_a_survivor() {
     let (home, real, copy) = (TempDir::new().unwrap(), reserved_address(), reserved_address());
     let path = |name: &str| home.path().join(name);
@@ -75,6 +76,7 @@ fn a_backup_is_verified_tried_and_compared_with_a_survivor() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_command_cancels_no_job_that_has_the_number_of_a_lost_one() {
     let fleet = Sandbox::new(PROGRAM);
     let path = |name: &str| fleet.folder().join(name);

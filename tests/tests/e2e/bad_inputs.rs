@@ -155,6 +155,7 @@ fn cases() -> Vec<Case> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_answer_names_the_place_and_the_way_out() {
     for case in cases() {
         let folder = tempfile::tempdir().expect("a folder");
@@ -235,6 +236,7 @@ fn stretch(path: &Path, part: &str, axis: usize) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn file_that_needs_absurd_memory_gives_a_clear_error() {
     let folder = tempfile::tempdir().expect("a folder");
     let at = |name: &str| folder.path().join(name);

@@ -151,6 +151,7 @@ fn mib(line: &str, whence: &str) -> f64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_base_model_comes_from_the_agent_that_has_it() {
     let mut scenario = Scenario::begin(str::to_owned);
     // The coordinator has no copy, so only the other agent can send the model.
@@ -163,6 +164,7 @@ fn a_base_model_comes_from_the_agent_that_has_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn transfer_resumes_after_the_agent_is_killed() {
     let line = StallingLine::after(STALL_AFTER);
     let mut scenario = Scenario::begin(|share| line.to(share));
@@ -179,6 +181,7 @@ fn transfer_resumes_after_the_agent_is_killed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_agent_that_vanishes_leaves_the_rest_to_the_coordinator() {
     let line = StallingLine::after(STALL_AFTER);
     let mut scenario = Scenario::begin(|share| line.to(share));
@@ -195,6 +198,7 @@ fn an_agent_that_vanishes_leaves_the_rest_to_the_coordinator() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn cache_evicts_lru_blobs_and_refetches_corrupt_ones() {
     let mut sandbox = Sandbox::new(PROGRAM);
     let size = ["--cache-size", "30MiB"];

@@ -111,11 +111,13 @@ fn history(attempts: u64, strike: impl Fn(&mut Sandbox, &FrozenTrainer)) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_trainer_costs_nothing_but_time() {
     history(2, |sandbox, _| assert!(sandbox.kill_trainer()));
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_agent_costs_nothing_but_time() {
     history(2, |sandbox, _| {
         sandbox.kill_agent("one");
@@ -125,6 +127,7 @@ fn a_killed_agent_costs_nothing_but_time() {
 
 /// Covers the times between steps too: assignment, downloads and the upload of the result.
 #[test]
+#[ignore = "slow"]
 fn a_kill_at_any_time_leaves_the_result_unchanged() {
     let mut moments = Moments::new();
     let mut sandbox = Sandbox::new(PROGRAM);
@@ -165,6 +168,7 @@ fn a_closed_terminal_ends_an_agent_after_a_checkpoint() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_killed_coordinator_costs_nothing_but_time() {
     history(1, |sandbox, trainer| {
         sandbox.kill_coordinator();
@@ -186,6 +190,7 @@ fn submit_across_restart(sandbox: &Sandbox, recipe: &Path) -> u64 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn acknowledged_jobs_survive_and_retries_are_idempotent() {
     const USERS: usize = 2;
     const SUBMISSIONS: u64 = 6;

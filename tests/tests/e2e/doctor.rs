@@ -69,6 +69,7 @@ impl Diagnosis {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_role_gets_a_diagnosis_without_secrets() {
     let (home, laptop) = (TempDir::new().unwrap(), TempDir::new().unwrap());
     let (home, laptop, listen) = (home.path(), laptop.path(), reserved_address());
@@ -140,6 +141,7 @@ fn every_role_gets_a_diagnosis_without_secrets() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_machine_is_checked_without_a_coordinator() {
     let (home, silent) = (TempDir::new().unwrap(), TcpListener::bind("127.0.0.1:0").unwrap());
     let (home, silent) = (home.path(), silent.local_addr().unwrap());

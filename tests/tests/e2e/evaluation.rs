@@ -93,6 +93,7 @@ fn a_job_takes_the_options_of_a_local_evaluation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_evaluation_keeps_its_answers_and_reports_its_base() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("desk", "1GiB");
@@ -174,6 +175,7 @@ fn every_evaluation_keeps_its_answers_and_reports_its_base() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_memory_of_a_job_does_not_grow_with_its_rows() {
     let mut sandbox = Sandbox::new(PROGRAM);
     // The limit rules out the `gemm` crate, which takes a buffer of the size of the L2 cache once for each
@@ -305,6 +307,7 @@ fn the_commands_compute_behind_the_stand_in_driver() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_served_model_judges_here_and_in_jobs() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("desk", "2GiB");

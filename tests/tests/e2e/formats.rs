@@ -61,40 +61,47 @@ fn plain(question: &str, answer: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn qwen3_with_a_system_prompt() {
     check(&chat("qwen3", json!({"system_prompt": "Say \"it\"."}), "system\nSay \"it\".<|im_end|>"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn qwen3_5_with_reasoning() {
     check(&Shape { row: reasoned, ..chat("qwen3_5_think", json!({}), "assistant\n<think>\n") });
 }
 
 #[test]
+#[ignore = "slow"]
 fn qwen3_5_with_a_variable() {
     let keys = json!({"chat_template_kwargs": {"enable_thinking": false}});
     check(&chat("qwen3_5_think", keys, "<think>\n\n</think>\n\n"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn gemma_4_with_reasoning() {
     let keys = json!({"chat_template_kwargs": {"enable_thinking": true}});
     check(&Shape { row: reasoned, ..chat("gemma4_v10", keys, "<|think|>") });
 }
 
 #[test]
+#[ignore = "slow"]
 fn gpt_oss_with_reasoning() {
     let keys = json!({"chat_template_kwargs": {"reasoning_effort": "low", "model_identity": "I"}});
     check(&Shape { row: reasoned, ..chat("gptoss", keys, "Reasoning: low") });
 }
 
 #[test]
+#[ignore = "slow"]
 fn plain_text_on_a_chat_model() {
     let prompt = check(&Shape { row: plain, ..chat("qwen3", json!({}), "sky?") });
     assert_eq!(prompt, "sky?");
 }
 
 #[test]
+#[ignore = "slow"]
 fn mapped_columns_without_a_chat_template() {
     check(&Shape {
         template: None,
@@ -107,6 +114,7 @@ fn mapped_columns_without_a_chat_template() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_prompt_template_with_names_of_labels() {
     let keys = json!({
         "prompt_template": "Hue of {{ text }}", "id2label": ["blue", "gold"], "chat_template": "zephyr",
@@ -119,18 +127,21 @@ fn a_prompt_template_with_names_of_labels() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_template_file_and_tokens_in_spare_rows() {
     let keys = json!({"chat_template_path": "own.jinja", "add_tokens": ["sky", "gold"]});
     check(&chat("qwen3", keys, "user: sky?"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn smaller_images_in_a_chat_with_a_trained_tower() {
     let keys = json!({"image_max_pixels": 512, "freeze_vision_tower": false});
     check(&seeing("qwen3_vl", keys, "<|vision_start|><|image_pad|><|vision_end|>hue?"));
 }
 
 #[test]
+#[ignore = "slow"]
 fn whole_images_with_a_prompt_template_and_labels() {
     let keys = json!({
         "prompt_template": ABOUT_IMAGE, "completion_template": "{{ label }}",
@@ -154,6 +165,7 @@ fn a_recipes_template_replaces_that_of_its_adapter_in_a_fleet() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stages_template_replaces_that_of_an_earlier_stage() {
     let mut lab = Lab::new(&chat("qwen3", json!({}), ""));
     lab.0.start_agent("desk", "2GiB");

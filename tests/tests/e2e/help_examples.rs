@@ -159,6 +159,7 @@ impl Reader {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_example_runs() {
     let mut reader = Reader::new();
     reader.run("docs, example");

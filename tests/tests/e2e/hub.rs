@@ -103,6 +103,7 @@ impl User {
 }
 
 #[test]
+#[ignore = "slow"]
 fn checks_download_no_weights_of_a_whole_reward_model() {
     let user = User::new();
     let base = fleetune_tests::fixture("models/tiny-llama");
@@ -127,6 +128,7 @@ fn checks_download_no_weights_of_a_whole_reward_model() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_model_on_the_hub_works_in_every_command() {
     let mut user = User::new();
     user.recipe("lab/tiny", "dataset_name: lab/talks\nsweep: {parameters: {r: [2, 4]}}");
@@ -207,6 +209,7 @@ fn a_proxy_is_chosen_by_the_scheme() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn splits_are_printed_sliced_and_kept_apart() {
     let user = User::new();
     user.recipe("lab/tiny", "dataset_name: lab/talks\ndataset_split: train[:2]");
@@ -293,6 +296,7 @@ fn holds(folder: &Path, text: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_fleet_downloads_public_weights_once_and_only_from_its_own_hub() {
     let (mut user, own) = (User::new(), hub());
     let mut fleet = Sandbox::new(PROGRAM);
@@ -353,6 +357,7 @@ fn the_fleet_downloads_public_weights_once_and_only_from_its_own_hub() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_coordinator_checks_weights_that_only_it_has() {
     let (mut user, own) = (User::new(), hub());
     let fleet = Sandbox::new(PROGRAM);
@@ -374,6 +379,7 @@ fn the_coordinator_checks_weights_that_only_it_has() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_starts_from_the_result_of_another() {
     let mut fleet = Sandbox::new(PROGRAM);
     fleet.start_agent("one", "8 GiB");

@@ -49,6 +49,7 @@ fn fleetune(args: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn imported_configs_train_as_in_their_own_tool() {
     let folder = tempfile::tempdir().expect("a folder");
     let configs = fixture("imports");
@@ -93,6 +94,7 @@ fn imported_configs_train_as_in_their_own_tool() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn configs_of_torchtune_train_as_they_are() {
     for (name, steps) in [("lora", 4..5), ("qlora", 3..4), ("dpo", 2..3), ("full", 2..9)] {
         let out = tempfile::tempdir().expect("a folder");

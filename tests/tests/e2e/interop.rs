@@ -95,6 +95,7 @@ fn make(keys: &str, out: &Path) -> f32 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn adapters_are_made_for_peft_to_open() {
     let folder = tempfile::tempdir().expect("a folder");
     let out = std::env::var_os("FLEETUNE_INTEROP_OUT");

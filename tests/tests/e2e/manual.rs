@@ -5,6 +5,7 @@ use fleetune_tests::Sandbox;
 use crate::PROGRAM;
 
 #[test]
+#[ignore = "slow"]
 fn the_manual_is_read_and_searched_without_a_fleet() {
     let sandbox = Sandbox::new(PROGRAM);
     let printed = |args: &[&str]| {

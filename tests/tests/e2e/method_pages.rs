@@ -27,6 +27,7 @@ fn shortened(recipe: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_recipe_of_a_page_runs() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let sandbox = Sandbox::new(PROGRAM);

@@ -16,6 +16,7 @@ fn assert_has(text: &str, parts: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_cards_recipe_trains_again_and_an_edited_card_stays() {
     let user = User::new();
     user.recipe("lab/tiny", &format!("{KEYS}\npush_to_hub: true"));
@@ -55,6 +56,7 @@ fn a_cards_recipe_trains_again_and_an_edited_card_stays() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_jobs_card_has_its_commit_and_the_scores_of_its_own_weights() {
     let mut fleet = Sandbox::new(PROGRAM);
     fleet.start_agent("desk", "2GiB");

@@ -32,6 +32,7 @@ fn request(sandbox: &Sandbox, line: &str, headers: &str) -> (u16, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn other_programs_follow_a_job() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("attic", "2GiB");
@@ -78,6 +79,7 @@ fn other_programs_follow_a_job() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rewards_and_sample_answers_reach_every_view() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("attic", "2GiB");
@@ -147,6 +149,7 @@ fn log_of_lost_message(sandbox: &Sandbox) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn lost_message_is_logged_and_each_end_of_a_sweep_sends_one() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("attic", "2GiB");
@@ -181,6 +184,7 @@ fn contents(path: &Path) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn files_that_people_share_do_not_name_the_receiver() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("attic", "2GiB");

@@ -52,6 +52,7 @@ fn ends(job: &Value) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_too_large_for_its_gpu_ends_well_in_smaller_micro_batches() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("one", "1GiB");
@@ -101,6 +102,7 @@ fn a_job_too_large_for_its_gpu_ends_well_in_smaller_micro_batches() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_rollout_too_large_for_its_gpu_ends_well_with_fewer_answers_at_a_time() {
     let mut sandbox = Sandbox::new(PROGRAM);
     let recipe = sandbox.folder().join("grpo.json");
@@ -134,6 +136,7 @@ fn a_rollout_too_large_for_its_gpu_ends_well_with_fewer_answers_at_a_time() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn oversized_job_is_refused_with_the_numbers() {
     let mut sandbox = Sandbox::new(PROGRAM);
     let recipe = recipe(sandbox.folder(), 2, 1, 4);

@@ -156,6 +156,7 @@ fn blender() -> GpuAnswer {
 }
 
 #[test]
+#[ignore = "slow"]
 fn returning_owner_gets_the_gpu_and_the_job_migrates() {
     let mut scenario =
         Scenario::begin(&["--idle-after", "1s", "--yield-within", LONG_GRACE], STEPS);
@@ -187,6 +188,7 @@ fn the_gpu_is_given_back_while_the_coordinator_is_away() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_window_closes() {
     let time =
         |second: i64| Timestamp::from_second(second).unwrap().strftime("%H:%M:%S").to_string();
@@ -218,6 +220,7 @@ fn a_trainer_that_does_not_leave_in_time_is_ended_and_its_last_checkpoint_counts
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_driver_error_drains_the_gpu() {
     let scenario = Scenario::begin(&[], STEPS);
     scenario.see(GpuAnswer { xid: Some(48), ..GpuAnswer::rtx_3080() });
@@ -234,6 +237,7 @@ fn a_driver_error_drains_the_gpu() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_gpu_that_disappears_loses_its_job_and_has_it_again_when_it_returns() {
     let scenario = Scenario::begin(&[], ENDLESS);
     scenario.see(GpuAnswer { error: 15, ..GpuAnswer::rtx_3080() });
@@ -246,6 +250,7 @@ fn a_gpu_that_disappears_loses_its_job_and_has_it_again_when_it_returns() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_agent_is_paused_and_resumed_by_hand() {
     let scenario = Scenario::begin(&[], ENDLESS);
     let agent = |verb: &str| {
@@ -263,6 +268,7 @@ fn an_agent_is_paused_and_resumed_by_hand() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_peak_is_what_the_trainer_needs_and_not_what_the_driver_sees() {
     let scenario = Scenario::begin(&["--idle-after", "1s"], STEPS);
     // The temperature shows that the agent has read this answer.
@@ -283,6 +289,7 @@ fn the_peak_is_what_the_trainer_needs_and_not_what_the_driver_sees() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn two_instances_of_a_divided_gpu_are_two_gpus() {
     let mut sandbox = Sandbox::new(PROGRAM);
     // The smaller instance has too little memory for the jobs.

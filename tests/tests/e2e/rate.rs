@@ -8,6 +8,7 @@ use fleetune_tests::rate::{Setup, measure};
 use crate::PROGRAM;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_small_fleet_does_many_short_jobs() {
     let setup = Setup {
         program: PROGRAM.into(),

@@ -49,6 +49,7 @@ fn resume(sandbox: &Sandbox, name: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn checkpoints_resume_to_the_losses_of_their_release() {
     for release in ["7ebb097", "1ada988"] {
         let sandbox = unpacked(release);
@@ -83,6 +84,7 @@ fn checkpoints_resume_to_the_losses_of_their_release() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_old_checkpoint_refuses_other_data() {
     let sandbox = unpacked("7ebb097");
     extend(&sandbox, "alpaca.jsonl", "alpaca.jsonl", r#"{"instruction": "a", "output": "b"}"#);
@@ -99,6 +101,7 @@ fn assert_has(value: &Value, pointers: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn json_has_old_keys_and_whole_jobs() {
     let mut sandbox = unpacked("7ebb097");
     assert_has(&resume(&sandbox, "plain"), "/summary/as_run /summary/measured_batch");
@@ -132,6 +135,7 @@ fn json_has_old_keys_and_whole_jobs() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn hidden_options_of_estimate_give_the_old_numbers() {
     let sandbox = Sandbox::new(PROGRAM);
     let cases = fs::read_to_string(fixture("releases/7ebb097/estimates.tsv")).unwrap();

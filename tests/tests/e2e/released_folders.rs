@@ -75,6 +75,7 @@ fn databases(folder: &Path) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn folder_of_7ebb097_opens_whole_and_its_jobs_finish() {
     let mut sandbox = assert_opens_whole("7ebb097", 1);
     let sweep = sandbox.json(&["sweep", "show", "grid"]).unwrap();
@@ -105,6 +106,7 @@ fn folder_of_1ada988_opens_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn coordinators_join_the_fleet_of_a_release_and_outlive_its_first_one() {
     std::thread::scope(|scope| {
         for release in ["7ebb097", "1ada988"] {
@@ -145,6 +147,7 @@ fn join_and_outlive(release: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_kill_during_the_migration_loses_nothing() {
     let sandbox = Sandbox::new(PROGRAM);
     for delay_ms in [0, 2, 5, 10, 20, 40] {
@@ -167,6 +170,7 @@ fn a_kill_during_the_migration_loses_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_migration_continues_after_each_of_its_renames() {
     let sandbox = Sandbox::new(PROGRAM);
     let folder = unpack(&sandbox, "7ebb097");

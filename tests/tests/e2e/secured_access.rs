@@ -140,6 +140,7 @@ fn the_owner_of_the_data_folder_always_has_a_way_in() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_viewer_plans_and_a_range_of_others_jobs_resumes_nothing() {
     let home = Home::new();
     let recipe = json!({
@@ -202,6 +203,7 @@ fn a_certificate_from_a_wrong_clock_is_renewed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_revoked_users_webhook_gets_no_more_messages() {
     let home = Home::new();
     let (url, messages) = webhook(204);
@@ -228,6 +230,7 @@ fn a_revoked_users_webhook_gets_no_more_messages() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn an_agent_shares_nothing_with_a_revoked_one() {
     let (home, share) = (Home::new(), reserved_address());
     let _desk = home.agent(&format!("--token {} --share {share}", home.token("--agent")));
@@ -259,6 +262,7 @@ async fn an_agent_shares_nothing_with_a_revoked_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_chat_through_the_fleet_downloads_nothing_and_answers_as_a_local_one() {
     let home = Home::new();
     let _agent = home.agent(&format!("--token {}", home.token("--agent")));

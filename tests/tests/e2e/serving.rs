@@ -165,6 +165,7 @@ fn wait_until_no_server_runs(sandbox: &Sandbox) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn one_server_answers_for_all_adapters_of_a_base_as_generate_does() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("desk", "2GiB");
@@ -236,6 +237,7 @@ fn one_server_answers_for_all_adapters_of_a_base_as_generate_does() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_request_that_ends_servers_is_refused_and_one_that_loses_them_is_not() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("desk", "2GiB");
@@ -284,6 +286,7 @@ fn a_reward_model_and_its_merge_score_as_its_validation_did() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_moves_when_the_owner_returns() {
     let mut sandbox = Sandbox::new(PROGRAM);
     let machine = |gpu| Answers { gpus: vec![gpu], ..Answers::default() };

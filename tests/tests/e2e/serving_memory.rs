@@ -152,6 +152,7 @@ fn ask(api: &Api, path: &str, body: &Value) -> (u16, impl Send + use<>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_request_gets_an_answer_or_a_refusal_and_the_server_lives() {
     let seeds: u64 = env::var("FLEETUNE_SERVING_SEEDS").map_or(1, |it| it.parse().unwrap());
     let (home, address) = (tempfile::tempdir().unwrap(), reserved_address());

@@ -7,6 +7,7 @@ use crate::PROGRAM;
 use crate::hub::User;
 
 #[test]
+#[ignore = "slow"]
 fn tags_and_notes_reach_all_jobs_of_a_submission_and_their_successors() {
     let fleet = Sandbox::new(PROGRAM);
     let user = User::of(&fleet);

@@ -9,6 +9,7 @@ use crate::PROGRAM;
 use crate::small_model::small_model;
 
 #[test]
+#[ignore = "slow"]
 fn a_temporary_agent_ends_when_it_is_drained_or_idle_and_leaves_nothing_to_the_next() {
     let fleet = Sandbox::new(PROGRAM);
     let allocate = |folder: &str, idle: &str| {

@@ -319,6 +319,7 @@ impl Simulation {
 }
 
 #[test]
+#[ignore = "slow"]
 fn faults_change_no_result_and_the_journal_stays_bounded() {
     for seed in 0..200 {
         eprintln!("seed {seed}");

@@ -46,6 +46,7 @@ fn assert_known(field: &str, with: impl Fn(Value) -> Imported) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_field_of_trls_configs_is_translated_or_named() {
     for (task, class) in [
         ("grpo", "GRPOConfig"),

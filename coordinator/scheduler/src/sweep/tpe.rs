@@ -410,6 +410,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn proposals_beat_random_search_and_are_as_good_as_those_of_optuna() {
         let random = |space: &[Domain], _: &[Observation], draws: &mut RandomStream| -> Point {
             space.iter().map(|domain| Some(domain.sample(draws))).collect()

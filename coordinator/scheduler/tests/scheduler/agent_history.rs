@@ -121,6 +121,7 @@ fn each_hour_has_one_condition_and_jobs_that_share_count_once() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_hours_add_up_to_the_measured_time_and_agree_with_usage() {
     for seed in 0..20 {
         let mut random = ChaCha8Rng::seed_from_u64(seed);

@@ -286,6 +286,7 @@ fn snapshots_and_logs_from_before_are_read() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
     #[test]
+    #[ignore = "slow"]
     fn calibration_survives_snapshots(
         runs in prop::collection::vec((1..80u32, 10..2000u64, any::<bool>()), 1..40),
         cut in 0..40usize,

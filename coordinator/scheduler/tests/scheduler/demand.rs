@@ -131,6 +131,7 @@ fn a_spent_budget_holds_new_trials() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_count_stops_at_its_limits_and_says_so() {
     let range = "parameters: {learning_rate: {min: 1e-5, max: 1e-3}}";
     let found =

@@ -211,6 +211,7 @@ fn a_more_urgent_job_starts_when_those_it_preempts_have_left() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn forecast_of_a_huge_queue_is_bounded() {
     let mut fleet = fleet(&[("one", slots(10.0, 1))]);
     let spec = lasting(4.0, 60);
@@ -279,9 +280,10 @@ fn of_gpus(gpus: &[(f64, u32)]) -> Fleet {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
+    #[ignore = "slow"]
     fn without_new_jobs_each_job_starts_at_the_predicted_time(
         gpus in gpus(),
         jobs in prop::collection::vec((1..23u8, 1..300u64, 0..3usize), 1..60),
@@ -300,6 +302,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn later_jobs_do_not_change_start_times_with_one_job_per_gpu(
         count in 1..6usize,
         jobs in prop::collection::vec(1..300u64, 1..60),
@@ -318,6 +321,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn lengths_that_are_a_quarter_off_put_starts_a_quarter_off_at_most(
         count in 1..6usize,
         jobs in prop::collection::vec((10..300u64, 0.75..1.25f64), 1..60),

@@ -25,6 +25,21 @@ fn new_job(fleet: &Fleet, work: Work) -> JobSpec {
 }
 
 #[test]
+fn a_gpu_keeps_a_margin_of_4_percent_and_at_most_512_mib() {
+    for (total, needed, expected) in [
+        (10.0, 9.59, "tight"),
+        (10.0, 9.61, "large"),
+        (24.0, 23.49, "tight"),
+        (24.0, 23.51, "large"),
+    ] {
+        let mut fleet = fleet([("tight", gpu(total)), ("large", gpu(48.0))]);
+        let job = fleet.submit(needs(needed));
+        fleet.settle();
+        assert_eq!(fleet.place(job), Some(expected), "{needed} of {total} GiB");
+    }
+}
+
+#[test]
 fn an_old_gpu_gets_a_job_only_if_no_fast_one_is_idle() {
     for (name, capability, order) in [
         ("Tesla V100", (7, 0), ["fast", "old", "cpu"]),

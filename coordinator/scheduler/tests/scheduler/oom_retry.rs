@@ -243,8 +243,9 @@ fn retry_stage_is_shown() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(24))]
+    #![proptest_config(ProptestConfig::with_cases(48))]
     #[test]
+    #[ignore = "slow"]
     fn retries_end_and_never_reserve_less(
         micro_batch in 1..9u64,
         accumulation in 1..4u64,

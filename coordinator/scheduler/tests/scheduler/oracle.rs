@@ -416,8 +416,9 @@ fn play(fleet: &mut Fleet, event: &Event) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(16))]
+    #![proptest_config(ProptestConfig::with_cases(32))]
     #[test]
+    #[ignore = "slow"]
     fn planner_matches_a_naive_implementation(events in prop::collection::vec(event(), 1..120)) {
         let mut fleet = Fleet::new();
         for (number, agent) in AGENTS.iter().enumerate().take(3) {

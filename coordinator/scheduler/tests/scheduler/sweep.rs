@@ -242,6 +242,7 @@ fn plain_winner(trials: &[SweepTrial]) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn halving_has_the_same_winner_despite_failures() {
     for seed in 0..30 {
         let mut simulation = Simulation::new(seed);
@@ -265,6 +266,7 @@ fn halving_has_the_same_winner_despite_failures() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_strategy_ends_with_a_complete_trial() {
     for strategy in ["random", "tpe", "hyperband", "asha"] {
         let mut simulation = Simulation::new(7);
@@ -361,6 +363,7 @@ fn a_diverged_trial_is_worse_than_all_others() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn population_finds_its_learning_rate_despite_failures() {
     let recipe = format!("{{strategy: pbt, max_trials: 8, parameters: {{{RATES}}}}}");
     let mut undisturbed = Simulation::new(0);

@@ -102,12 +102,14 @@ fn assert_numbers_kept(stored: &Value, decoded: &Value) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn log_of_7ebb097_replays_to_its_state() {
     let state = assert_replays(Release::First, "7ebb097");
     assert!(state.agents().all(|agent| agent.offer.max_jobs_per_gpu == Some(2)));
 }
 
 #[test]
+#[ignore = "slow"]
 fn log_of_1ada988_replays_to_its_state() {
     let state = assert_replays(Release::Second, "1ada988");
     assert!(state.sweeps().flat_map(|sweep| &sweep.trials).any(|trial| trial.job.is_none()));

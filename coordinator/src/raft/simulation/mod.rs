@@ -178,6 +178,7 @@ fn a_seed_gives_the_same_run_again() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn planted_bugs_are_found_as_histories_that_are_not_linearizable() {
     for bug in [PlantedBug::AcknowledgementBeforeSync, PlantedBug::ReadWithoutBarrier] {
         let is_found = |seed: &u64| {
@@ -189,6 +190,7 @@ fn planted_bugs_are_found_as_histories_that_are_not_linearizable() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn without_the_guard_old_copies_lose_jobs_and_hide_forks() {
     let mut expected = vec!["a disk has lost a job", "a fork is not reported"];
     let is_last = |seed: &u64| {

@@ -197,6 +197,7 @@ fn a_cut_snapshot_is_sent_again_and_the_states_are_equal() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_crash_inside_a_change_of_members_ends_with_one_leader() {
     // The leader or a follower is replaced, and all lose power at each moment of that.
     for (round, delay_ms) in (0..1_600).step_by(30).enumerate() {
@@ -211,6 +212,7 @@ fn a_crash_inside_a_change_of_members_ends_with_one_leader() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn repeated_and_reordered_messages_apply_once() {
     let ((mut world, ..), mut users) = (cluster(9, 3), Users::default());
     world.network = Network { repetition: 0.9, delay_ms: 300, loss: 0.1, ..Network::default() };
@@ -284,6 +286,7 @@ fn fork(lost: usize, later: usize, has_equal_terms: bool) -> (World, u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_forked_member_ends_with_its_disk_unchanged_and_the_leader_names_it() {
     // Forty entries make a snapshot.
     for (lost, later) in [(1, 0), (3, 3), (40, 1), (1, 40)] {

@@ -25,6 +25,7 @@ fn lines(period: usize) -> String {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn answers_are_paged_and_compared_within_the_rights_of_their_jobs() {
     let rig = Rig::start_secured().await;
     let (admin, folder) = (rig.client(), rig.folder.path());

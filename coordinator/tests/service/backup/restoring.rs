@@ -21,6 +21,7 @@ use crate::rig::{GIB, Rig, artifact};
 const AGENT_KEY: &str = "00000000-0000-4000-8000-000000000001";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_restored_fleet_keeps_its_access_continues_its_jobs_and_can_be_joined() {
     let (rig, backup) = (Rig::start_secured().await, TempDir::new().unwrap());
     let (admin, name) = (rig.client(), "gpu".parse().unwrap());

@@ -140,6 +140,7 @@ async fn an_interrupted_run_leaves_the_earlier_backup_and_is_continued() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "slow"]
 async fn a_backup_through_a_follower_outlasts_its_leader() {
     let (mut cluster, backup) = (Cluster::start(3).await, TempDir::new().unwrap());
     let (_, input) = submit_with(&cluster.members[0], "job", "rows").await;

@@ -159,6 +159,7 @@ async fn a_large_upload_is_copied_as_it_arrives_and_continues_at_the_next_leader
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_blob_corrupted_in_transit_or_at_rest_is_not_served_and_is_repaired_from_a_peer() {
     let cluster = Cluster::start(3).await;
     let (leader, text) = (&cluster.members[0], "0123456789".repeat(250_000));

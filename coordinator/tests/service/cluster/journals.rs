@@ -74,6 +74,7 @@ async fn journals_reach_later_members_and_converge_after_two_leaders_have_writte
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn every_member_keeps_the_audit_logs_of_all_others_also_of_a_lost_one() {
     let mut cluster = Cluster::around(Rig::start_secured().await, 3).await;
     let own = |rig: &Rig| fs::read_to_string(rig.folder.path().join("audit.jsonl")).unwrap();

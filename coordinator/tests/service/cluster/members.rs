@@ -33,6 +33,7 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_secured_fleet_grows_to_three_and_outlives_its_founder() {
     let first = Rig::start_secured().await;
     // More entries than a snapshot and its tail hold.
@@ -66,6 +67,7 @@ async fn a_secured_fleet_grows_to_three_and_outlives_its_founder() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_join_needs_its_own_token_and_a_folder_without_another_fleet() {
     let cluster = Cluster::around(Rig::start_secured().await, 2).await;
     let (first, second) = (&cluster.members[0], &cluster.members[1]);
@@ -128,6 +130,7 @@ async fn only_members_send_raft_messages_or_vouch_for_clients() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn members_restart_one_at_a_time_also_at_new_addresses() {
     let mut cluster = Cluster::start(3).await;
     let third = cluster.id(2).await;
@@ -148,6 +151,7 @@ async fn members_restart_one_at_a_time_also_at_new_addresses() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn members_that_have_all_moved_find_each_other_by_join() {
     let mut cluster = Cluster::around(Rig::start_secured().await, 3).await;
     add_job(&cluster.members[0], "before").await;
@@ -222,6 +226,7 @@ async fn a_member_with_a_damaged_database_is_refused_and_joins_under_a_new_id() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_wiped_member_gets_a_new_id_and_an_old_copy_is_refused() {
     let mut cluster = Cluster::start(3).await;
     let old = cluster.id(2).await;
@@ -245,6 +250,7 @@ async fn a_wiped_member_gets_a_new_id_and_an_old_copy_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_snapshot_continues_where_it_was_cut_and_a_damaged_one_is_written_again() {
     let mut cluster = Cluster::start(3).await;
     let snapshots = cluster.members[0].folder.path().join("raft/snapshots");
@@ -280,6 +286,7 @@ async fn a_snapshot_continues_where_it_was_cut_and_a_damaged_one_is_written_agai
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn one_survivor_recovers_the_fleet_and_refuses_the_old_members() {
     let mut cluster = Cluster::start(3).await;
     add_job(&cluster.members[0], "before").await;

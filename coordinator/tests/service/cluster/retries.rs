@@ -42,6 +42,7 @@ async fn start_sweep(rig: &Rig) {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn the_next_leader_repeats_replies_and_changes_nothing() {
     let mut cluster = Cluster::around(Rig::start_secured().await, 3).await;
     let (first, client) = (&cluster.members[0], cluster.members[0].client());

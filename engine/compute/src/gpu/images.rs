@@ -48,6 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn old_gpus_have_all_kernels_but_those_for_tensor_cores() {
         for (major, minor) in [(6, 1), (7, 0), (9, 0)] {
             let code = String::from_utf8_lossy(&image(major, minor)).into_owned();

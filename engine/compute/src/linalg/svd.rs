@@ -176,6 +176,7 @@ pub(super) mod tests {
     /// Has the size of a real projection. The time is printed, because the initialisation of a
     /// model runs this for every projection.
     #[test]
+    #[ignore = "slow"]
     fn a_real_projection_takes_moments() {
         let matrix = random(576, 1536, 8);
         let begun = std::time::Instant::now();

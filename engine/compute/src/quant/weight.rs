@@ -189,6 +189,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn a_product_by_tiles_is_the_product_with_the_whole_weight() {
         let (rows, width) = (TILE_ELEMENTS / 333 + 301, 333);
         for weight in matrices(rows, width) {

@@ -346,6 +346,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn an_image_is_compared_if_the_adapter_has_layers_for_it() {
         let cases =
             VISION_FAMILIES.map(|it| (it, "tower")).into_iter().chain([("qwen3_5", "frozen")]);

@@ -44,6 +44,7 @@ fn difference(a: &Tensor, b: &Tensor) -> f32 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_method_matches_peft() {
     let expected: HashMap<String, Tensor> =
         candle_core::safetensors::load(fixture("merge/combined.safetensors"), &Device::Cpu)
@@ -79,6 +80,7 @@ fn every_method_matches_peft() {
 /// DARE drops random elements, so its values differ from PEFT's. The test checks only that the seed
 /// determines the result.
 #[test]
+#[ignore = "slow"]
 fn dare_drops_and_rescales_by_its_seed() {
     let paths = family("same");
     let adapters = load(&paths);

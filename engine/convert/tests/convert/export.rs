@@ -20,6 +20,7 @@ fn difference(a: &[f32], b: &[f32]) -> f32 {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_file_answers_as_the_folder_it_was_made_from() {
     let folder = tempfile::tempdir().unwrap();
     let out = folder.path().join("model.gguf");

@@ -98,6 +98,7 @@ fn a_merge_is_asked_as_its_first_model() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_method_matches_mergekit() {
     let models = Models::new();
     let path = fixture("merge/models.safetensors");
@@ -127,6 +128,7 @@ fn every_method_matches_mergekit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn draws_follow_the_seed() {
     let models = Models::new();
     for method in ["dare_linear", "dare_ties"] {

@@ -96,6 +96,7 @@ fn combined(folder: &Path, method: &str) -> TempDir {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pairs_of_towers_are_merged_also_after_training_and_combining() {
     let (conv, qkv) = ("model.visual.patch_embed.proj", "model.visual.blocks.0.attn.qkv");
     for (family, module, in_file) in [

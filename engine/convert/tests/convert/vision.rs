@@ -25,6 +25,7 @@ const PROJECTORS: [(&str, &str, &str, &[usize]); 8] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn every_pair_of_an_adapter_changes_one_published_tensor() {
     for family in PROJECTORS.map(|it| it.0).into_iter().chain(["gemma4_unified"]) {
         let at = |name: &str| fixture(&format!("vision/{family}/{name}"));

@@ -135,6 +135,7 @@ fn rows_that_teach_nothing_right_are_refused_by_line() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_line_beyond_all_measure_is_refused_unread() {
     let bench = Bench::new();
     let monster = format!(r#"{{"instruction": "{}", "output": "b"}}"#, "a".repeat(17 << 20));
@@ -145,6 +146,7 @@ fn a_line_beyond_all_measure_is_refused_unread() {
 
 /// A single word of several megabytes would block the tokenizer for minutes.
 #[test]
+#[ignore = "slow"]
 fn a_text_far_beyond_its_length_is_not_even_tokenised() {
     let bench = Bench::new();
     // The first MiB is always tokenised, which is cheap if its words repeat.

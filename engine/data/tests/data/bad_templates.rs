@@ -7,6 +7,7 @@ use crate::bench::Bench;
 const ROW: &str = r#"{"messages": [{"role": "user", "content": "Q"}, {"role": "assistant", "content": "Answer"}]}"#;
 
 #[test]
+#[ignore = "slow"]
 fn bad_templates_are_found_out() {
     let turns = "{% for m in messages %}{{ m.content + eos_token }}{% endfor %}";
     for (what, source, expected) in [
@@ -75,6 +76,7 @@ fn bad_templates_are_found_out() {
 /// A few steps can build a value that takes forever to print or compare, and too many operators
 /// overflow the stack.
 #[test]
+#[ignore = "slow"]
 fn template_memory_is_bounded() {
     let grown = |step: &str, then: &str| {
         format!(

@@ -102,6 +102,7 @@ fn the_ends_that_training_writes_come_first() {
 
 /// Many rows are tokenised in several blocks, with cached words.
 #[test]
+#[ignore = "slow"]
 fn many_rows_have_the_tokens_of_each_alone() {
     let bench = Bench::new();
     let row = |i: usize| {

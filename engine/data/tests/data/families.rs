@@ -94,6 +94,7 @@ fn is_completed(family: &str, case: &str) -> bool {
 }
 
 #[test]
+#[ignore = "slow"]
 fn texts_are_those_of_transformers_and_labels_those_of_trl() {
     let mut differences = Vec::new();
     for family in FamilyTemplate::published() {
@@ -156,6 +157,7 @@ fn prompts_are_those_of_transformers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_last_turn_follows_its_prompt_and_ends_with_a_stop_token() {
     let mut checked = 0;
     for family in FamilyTemplate::published() {

@@ -56,6 +56,7 @@ fn csv_cells_are_text_or_lists() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn csv_that_cannot_be_right_is_refused_by_line() {
     let bench = Bench::new();
     let refused = |bytes: &[u8]| bench.refusal_of("rows.csv", bytes);
@@ -94,6 +95,7 @@ fn parquet_is_read_as_datasets_writes_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_damage_to_a_parquet_file_brings_the_reader_down() {
     let bench = Bench::new();
     let sound = std::fs::read(parquet()).unwrap();
@@ -112,6 +114,7 @@ fn no_damage_to_a_parquet_file_brings_the_reader_down() {
 
 /// Small files that expand to a huge size must be refused at a limit.
 #[test]
+#[ignore = "slow"]
 fn decompression_bombs_are_refused() {
     let bench = Bench::new();
     for (what, bytes, expected) in [
@@ -141,6 +144,7 @@ fn decompression_bombs_are_refused() {
 
 /// Parquet stores a repeated value only once, so a small file can have very many rows.
 #[test]
+#[ignore = "slow"]
 fn parquet_bomb_is_refused() {
     let bench = Bench::new();
     let path = bench.folder.path().join("rows.parquet");

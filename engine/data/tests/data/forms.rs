@@ -234,6 +234,7 @@ proptest! {
     #![proptest_config(seeded(300))]
 
     #[test]
+    #[ignore = "slow"]
     fn every_dialect_of_csv_gives_the_same_rows(table in table(), dialect in dialect()) {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("rows.csv");
@@ -285,6 +286,7 @@ proptest! {
 
     /// A table, and its rows copied to JSON Lines, train as the messages that the cells spell.
     #[test]
+    #[ignore = "slow"]
     fn messages_in_cells_train_as_messages(table in table(), dialect in dialect()) {
         let bench = Bench::new();
         let turn = |role: &str, content: &str| json!([{"role": role, "content": content}]);

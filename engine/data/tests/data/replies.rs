@@ -59,6 +59,7 @@ impl Asked {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_learned_message_is_read_back_and_reaches_a_reward_model_as_its_row() {
     let call = json!({"type": "function", "function": {"name": "f", "arguments": {"a": "Ås"}}});
     for family in ["qwen3", "qwen3_5_think", "gemma4_v10", "gptoss", "mistral_v13", "smollm3"] {

@@ -352,6 +352,7 @@ fn a_job_gets_the_same_rows_and_packs_with_their_images() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_job_gets_an_image_in_the_last_row_of_a_large_file() {
     let folder = Folder::new();
     let text = json!({"messages": chat(&json!("What?"))});

@@ -270,6 +270,7 @@ fn checkpoints_of_the_releases_get_their_rows() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_damage_to_an_arrow_file_or_a_workbook_brings_the_reader_down() {
     let bench = Bench::new();
     for (name, step) in [("chats-datasets.arrow", 3), ("chats-lz4.feather", 3), ("cells.xlsx", 41)]
@@ -287,6 +288,7 @@ fn no_damage_to_an_arrow_file_or_a_workbook_brings_the_reader_down() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rows_and_files_beyond_the_limits_are_refused() {
     let bench = Bench::new();
     let table = |bytes: usize| [["a".to_owned(), "b".repeat(bytes)]];

@@ -88,6 +88,7 @@ fn only_the_middle_of_the_long_text_is_lost() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_row_has_one_prompt_for_every_answer_and_purpose() {
     let bench = Bench::new();
     let trained = limited(TEMPLATE);

@@ -126,6 +126,7 @@ proptest! {
     #![proptest_config(seeded(200))]
 
     #[test]
+    #[ignore = "slow"]
     fn no_line_without_quoting_is_lost_in_silence(
         table in prop::collection::vec(["\"?x[\" ë]{0,3}", "\"?y[\" ë]{0,3}"], 1..6),
         form in form(),

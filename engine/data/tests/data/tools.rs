@@ -138,6 +138,7 @@ fn habits() -> Vec<FamilyTemplate> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_part_of_an_agent_s_conversation_reaches_the_prompt_and_the_row() {
     let call = |city: &str| json!({"id": city, "type": "function", "function": {"name": "weather", "arguments": {"city": city}}});
     let result = |city, text| json!({"role": "tool", "tool_call_id": city, "content": text});

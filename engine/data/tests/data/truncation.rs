@@ -47,6 +47,7 @@ fn a_labelled_answer_keeps_its_beginning() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_end_of_a_very_long_row_is_that_of_a_short_one() {
     let bench = Bench::new();
     type RowOf = fn(&str) -> serde_json::Value;
@@ -68,6 +69,7 @@ fn the_end_of_a_very_long_row_is_that_of_a_short_one() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_row_whose_answer_is_megabytes_away_is_dropped() {
     let row = |question: &str| json!({"instruction": question, "output": "Yes."});
     let text = json!([row(&"Is it? ".repeat(160_000)), row("Is it?")]).to_string();

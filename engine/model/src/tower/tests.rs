@@ -147,6 +147,7 @@ fn adaptable_modules_are_those_that_peft_adapts() {
 
 /// The first module is below all operations, so its gradient depends on the backward pass of each.
 #[test]
+#[ignore = "slow"]
 fn the_first_gradient_is_the_slope_at_each_level_of_checkpointing() {
     let parts = TowerParts { tower: true, projector: true };
     for family in VISION_FAMILIES {

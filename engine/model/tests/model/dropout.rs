@@ -66,6 +66,7 @@ fn the_mean_stays_and_the_share_is_right() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn gradients_behind_a_mask_agree_with_finite_differences() {
     for dora in [false, true] {
         let mut model = dropping(dora);

@@ -142,6 +142,7 @@ const FAMILIES: [&str; 18] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn the_default_lora_of_every_family_survives_saving() {
     FAMILIES.into_iter().for_each(|family| round_trip(family, ""));
 }
@@ -152,6 +153,7 @@ fn the_default_ia3_of_every_family_survives_saving() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn other_kinds_of_adapters_survive_saving() {
     for (family, keys) in [
         ("gemma4_moe", "use_dora: true"),

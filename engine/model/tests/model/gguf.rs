@@ -110,6 +110,7 @@ pub(crate) const PACKED_TYPES: [GgmlDType; 12] = [
 ];
 
 #[test]
+#[ignore = "slow"]
 fn every_block_type_loads_by_its_name() {
     for dtype in [GgmlDType::F32].into_iter().chain(PACKED_TYPES) {
         let gguf = gguf(dtype, &[], "llama");

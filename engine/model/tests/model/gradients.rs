@@ -142,6 +142,7 @@ fn assert_gradients(model: &mut Model, oracle: &Oracle, lengths: &[usize]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn full_gradients_are_those_of_autograd() {
     for name in PLAIN_ROPE {
         let mut model = Model::load(&fixture(&format!("models/{name}"))).unwrap();
@@ -153,6 +154,7 @@ fn full_gradients_are_those_of_autograd() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn adapter_gradients_of_every_block_are_those_of_autograd() {
     for name in PLAIN_ROPE {
         let config = lora(&[]);
@@ -163,6 +165,7 @@ fn adapter_gradients_of_every_block_are_those_of_autograd() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn fused_layer_can_be_trained_alone() {
     for target in ["qkv_proj", "gate_up_proj"] {
         let config = lora(&[target]);
@@ -182,6 +185,7 @@ fn biases_get_gradients() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn adapter_gradients_match_autograd_for_all_targets() {
     let targets: [&[&str]; 6] = [
         &[],
@@ -249,6 +253,7 @@ pub(crate) fn kinds() -> Vec<(&'static str, AdapterConfig)> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn gradients_of_every_kind_of_adapter_are_those_of_autograd() {
     let base = tempfile::tempdir().unwrap();
     fleetune_model::save(base.path(), &biased().0, biased().1.path()).unwrap();
@@ -263,6 +268,7 @@ fn gradients_of_every_kind_of_adapter_are_those_of_autograd() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn gradients_with_a_tied_head_match_autograd() {
     let whole = |modules: &[&str]| AdapterConfig {
         modules_to_save: Some(modules.iter().map(|m| (*m).to_owned()).collect()),
@@ -377,6 +383,7 @@ fn agrees_with_finite_differences(name: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn checkpointing_changes_no_bit() {
     let dropping = AdapterConfig { lora_dropout: 0.3, ..lora(&[]) };
     let dora = AdapterConfig { use_dora: true, ..dropping.clone() };

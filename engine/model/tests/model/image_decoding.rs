@@ -108,6 +108,7 @@ fn ids_of(tensor: &Tensor) -> Vec<u32> {
 
 /// Passes of 3 and 7 tokens end inside images, and a repeated prompt comes from the prefix cache.
 #[test]
+#[ignore = "slow"]
 fn greedy_tokens_are_those_of_transformers_in_passes_of_any_size() {
     for name in VISION_FAMILIES {
         let family = Family::load(name);

@@ -95,6 +95,7 @@ fn assert_the_same(what: &str, model: &mut Model, limits: (f64, f64)) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_prompt_that_answers_share_is_computed_once() {
     for name in ["tiny-llama", "tiny-mistral", "tiny-qwen2-windowed", "tiny-gemma2", "tiny-gemma3"]
     {

@@ -182,6 +182,7 @@ fn gradients_through_four_bits_agree_with_finite_differences() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_gguf_model_kept_in_its_blocks_is_the_one_brought_to_f32() {
     for dtype in gguf::PACKED_TYPES {
         let gguf = gguf::gguf(dtype, &[], "llama");

@@ -95,6 +95,7 @@ async fn the_least_recently_used_adapter_makes_room() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn popular_adapters_that_fill_the_cache_do_not_starve_a_rare_one() {
     let (lab, room) = small_lab().await;
     let alone = lab.choices(TEXT, &["a", "b", "c"].map(ask)).await;
@@ -243,6 +244,7 @@ async fn an_adapter_brings_its_chat_template() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn many_names_make_few_time_series() {
     let lab = Lab::new();
     lab.install("first", "ia3");

@@ -137,6 +137,7 @@ async fn required_calls_are_in_python() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn required_calls_are_between_special_tokens() {
     check_required_calls(FamilyTemplate::named("gemma4_v10"), "call:f{city:<|\"|>").await;
     check_required_calls(FamilyTemplate::named("mistral_v13"), "[TOOL_CALLS]f[ARGS]{").await;

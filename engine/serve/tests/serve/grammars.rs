@@ -101,6 +101,7 @@ async fn a_model_that_prefers_white_space_indents_a_flat_object_by_one_level() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn required_and_named_functions_are_called_in_both_formats() {
     let hostile = "a\"\nstart: /.*/ \\ é";
     let tools = json!([

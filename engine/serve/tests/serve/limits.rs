@@ -192,6 +192,7 @@ async fn schemas_that_would_exhaust_stack_or_heap_are_refused() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_thousand_hang_ups_lose_no_block_and_no_place() {
     let lab = Lab::new();
     lab.install("run", "lora");

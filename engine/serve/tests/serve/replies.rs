@@ -207,6 +207,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, rng_seed: RngSeed::Fixed(36), failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow"]
     fn any_text_is_an_argument(family in 0..FAMILIES.len(), code in vec(select(&PIECES[..]), 0..6), lengths in vec(1..15usize, 1..4)) {
         let (family, expected) = (&FAMILIES[family], reply("", "", &[json!({"code": code.concat(), "days": 1})]));
         let (start, text) = family.write(&expected);
@@ -214,6 +215,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn damaged_answers_do_not_depend_on_their_parts(
         family in 0..FAMILIES.len(),
         cuts in vec((0..200usize, 0..200usize), 1..5),

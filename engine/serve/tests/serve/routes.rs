@@ -93,6 +93,7 @@ async fn a_response_is_the_answer_of_the_chat_route() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_request_with_any_value_replaced_is_answered_or_refused() {
     fn pointers(value: &Value, at: &str, all: &mut Vec<String>) {
         let fields = value.as_object().into_iter().flatten().map(|(key, it)| (key.clone(), it));

@@ -29,6 +29,7 @@ fn asking(more: Value) -> Value {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn strict_holds_for_calls_that_the_model_chooses_in_every_notation() {
     for (marks, head, tail) in [
         ("<tool_call>", CALL[0], CALL[2]),

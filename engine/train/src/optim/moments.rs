@@ -256,6 +256,7 @@ mod tests {
     /// Two chunks and an incomplete one, in both formats. Each visit must find the results of the
     /// previous one.
     #[test]
+    #[ignore = "slow"]
     fn paged_moments_equal_moments_in_memory() {
         let count = 2 * CHUNK + 300;
         let forms = || vec![MomentFormat::Full, MomentFormat::Blockwise(CodeMap::signed())];

@@ -172,6 +172,7 @@ impl Case<'_> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_row_has_its_recorded_tokens_in_every_use() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("rows.jsonl");

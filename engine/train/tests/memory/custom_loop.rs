@@ -66,6 +66,7 @@ fn drive(calls: &Sender<LoopCall>, steps: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_loop_keeps_nothing_of_earlier_steps() {
     in_child_process(&[], || {
         let out = tempfile::tempdir().unwrap();

@@ -362,6 +362,7 @@ fn check(selected: impl Iterator<Item = Measurement>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn estimate_matches_measured_peak() {
     in_child_process(&[], || {
         let [case, of_family] =

@@ -76,6 +76,7 @@ fn a_frozen_tower_is_within_its_estimate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_trained_tower_is_within_its_estimate() {
     in_child_process(&[], || {
         is_within_its_estimate(

@@ -81,6 +81,7 @@ fn show(what: &str, summary: &TrainSummary) {
 
 /// A single test, so that no other test allocates memory during the measurement.
 #[test]
+#[ignore = "slow"]
 fn a_run_stays_within_its_estimate_and_its_limit() {
     in_child_process(&[], || {
         let folder = tempfile::tempdir().unwrap();

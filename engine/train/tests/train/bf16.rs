@@ -33,6 +33,7 @@ fn assert_close(name: &str, scenario: &Scenario) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn methods_match_f32() {
     let model = fixture("models/tiny-llama");
     for name in ["lora", "lora_noinitB", "rslora", "loraplus", "dora", "ia3", "embed_lora", "full"]
@@ -54,6 +55,7 @@ fn methods_match_f32() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn objectives_match_f32() {
     for keys in [
         json!({"task": "dpo"}),
@@ -73,6 +75,7 @@ fn objectives_match_f32() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn optimizers_match_f32() {
     for optim in crate::OPTIMIZERS {
         for full in [false, true] {

@@ -110,6 +110,7 @@ fn tokenised_rows_train_with_a_damaged_tokenizer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_untrained_end_needs_a_trainable_head() {
     let warning = "`<|im_end|>`, which the base was never trained to write";
     assert!(!Base::new().train(&chat(), &json!({})).1.logged(warning));

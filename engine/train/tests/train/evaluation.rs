@@ -176,6 +176,7 @@ impl Observer for Impatient {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_interrupted_during_an_evaluation_loses_no_step() {
     let keys = json!({"max_steps": 3, "save_steps": 0, "load_best_model_at_end": true});
     let uninterrupted = scenario(keys.clone());

@@ -43,6 +43,7 @@ fn dpo_on_recurrent_layers_follows_trl() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn resumed_runs_equal_uninterrupted_ones() {
     let folder = tempfile::tempdir().unwrap();
     for (name, keys, file) in [
@@ -56,6 +57,7 @@ fn resumed_runs_equal_uninterrupted_ones() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_method_lowers_the_loss_of_a_repeated_batch() {
     let folder = tempfile::tempdir().unwrap();
     let methods = [

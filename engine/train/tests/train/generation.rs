@@ -86,6 +86,7 @@ fn greedy_answers_are_those_of_transformers_and_peft() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn neither_the_batch_nor_a_stop_changes_a_byte_or_a_complete_part() {
     let rows =
         Vec::from_iter((0..1150).map(|id| json!({"id": id, "prompt": (id % 50).to_string()})));
@@ -143,6 +144,7 @@ fn the_recipe_turns_quoting_off() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rows_of_each_layout_keep_their_columns_and_teach_the_answer() {
     let (question, answer) = ("What colour is snow?", "Snow is white.");
     let user = json!({"role": "user", "content": question});

@@ -62,8 +62,9 @@ fn follows(family: &str, curve: &str) {
 }
 
 macro_rules! families {
-    ($($name:ident)*) => {$(
+    ($($(#[$tier:meta])? $name:ident)*) => {$(
         #[test]
+        $(#[$tier])?
         fn $name() {
             follows(stringify!($name), "frozen");
             follows(stringify!($name), "tower");
@@ -71,20 +72,22 @@ macro_rules! families {
     )*};
 }
 
-families!(qwen3_5 qwen3_vl qwen2_5_vl gemma4 gemma4_large gemma4_unified gemma3 mistral3);
+families!(qwen3_5 qwen3_vl qwen2_5_vl gemma4_unified gemma3 mistral3);
+families!(#[ignore = "slow"] gemma4 #[ignore = "slow"] gemma4_large);
 
 #[test]
 fn idefics3_frozen() {
     follows("idefics3", "frozen");
 }
 
-/// CI also runs it behind the stand-in for a GPU.
+/// `.ci/run all` also runs it behind the stand-in for a GPU.
 #[test]
 fn idefics3_with_its_tower() {
     follows("idefics3", "tower");
 }
 
 #[test]
+#[ignore = "slow"]
 fn packed_rows_train_like_rows_apart() {
     // Positions of three axes, and a mask that opens an image.
     for family in ["qwen3_vl", "gemma3"] {
@@ -104,6 +107,7 @@ fn packed_rows_train_like_rows_apart() {
 
 /// A third of the steps have no image, and so give the tower no gradient.
 #[test]
+#[ignore = "slow"]
 fn a_run_that_trains_a_tower_resumes_bit_for_bit() {
     let keys = recipe(json!({
         "freeze_vision_tower": false, "freeze_multi_modal_projector": false, "r": 2, "use_dora": true,
@@ -163,6 +167,7 @@ fn the_text_model_trains_in_full_or_in_part_beside_a_frozen_tower() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_objective_sees_the_image_that_its_answers_share() {
     let folder = tempfile::tempdir().unwrap();
     let rows = folder.path().join("rows.jsonl");

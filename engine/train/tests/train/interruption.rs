@@ -71,6 +71,7 @@ fn an_adapter_run_resumes_bit_for_bit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_kind_of_adapter_resumes_bit_for_bit() {
     for kind in [
         json!({"use_dora": true, "lora_dropout": 0.2}),
@@ -100,6 +101,7 @@ fn a_full_run_resumes_bit_for_bit() {
 /// Tests preference objectives with a reference model that is evaluated during training, and with
 /// reference log-probabilities computed before the first step.
 #[test]
+#[ignore = "slow"]
 fn every_objective_resumes_bit_for_bit() {
     let adapter = "adapter_model.safetensors";
     for (keys, file) in [
@@ -124,6 +126,7 @@ fn an_adapter_run_on_four_bits_resumes_bit_for_bit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_optimizer_resumes_bit_for_bit() {
     for optim in crate::OPTIMIZERS {
         let momentum = if optim == "sgd" { 0.9 } else { 0.0 };
@@ -241,6 +244,7 @@ fn run_resumes_with_smaller_micro_batches() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn checkpoints_by_time_replace_each_other_and_leave_those_by_step() {
     let keys = |minutes: f64| json!({"save_steps": 3, "save_total_limit": 2, "max_steps": 8, "save_minutes": minutes});
     let uninterrupted = Scenario::tiny(recipe(keys(0.0)));

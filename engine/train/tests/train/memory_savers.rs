@@ -39,6 +39,7 @@ fn same(a: &[StepMetrics], b: &[StepMetrics]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn stepping_in_the_backward_pass_changes_no_bit() {
     for model in ["tiny-llama", "tiny-llama-tied"] {
         for optim in ["adamw_torch", "adafactor"] {
@@ -57,6 +58,7 @@ fn stepping_in_the_backward_pass_changes_no_bit() {
 /// Trains bf16 matrices with stochastic rounding. The losses are close to those of f32, the results
 /// are reproducible, and the file is half as large.
 #[test]
+#[ignore = "slow"]
 fn full_fine_tuning_works_in_bf16() {
     let keys = json!({"use_peft": false, "learning_rate": 3e-4, "max_steps": 12});
     let wide = on("tiny-llama-tied", keys.clone());
@@ -139,6 +141,7 @@ fn auto_checkpointing_fits_the_budget_and_is_logged() {
 /// Trains one of two blocks in bf16. The losses are close to those of f32, and the frozen weights
 /// stay the same.
 #[test]
+#[ignore = "slow"]
 fn a_mostly_frozen_model_learns_in_bf16() {
     let keys = json!({
         "use_peft": false,

@@ -5,6 +5,7 @@ use serde_json::json;
 use crate::Scenario;
 
 #[test]
+#[ignore = "slow"]
 fn each_name_without_effect_is_named_and_the_run_resumes() {
     for (mut keys, unmatched) in [
         (json!({"rank_pattern": {"q_proj": 2, "dwon_proj": 4}}), "`dwon_proj` in `rank_pattern`"),

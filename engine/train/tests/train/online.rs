@@ -103,6 +103,7 @@ fn first_tokens(request: &RewardRequest) -> Result<Scores> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_task_raises_the_held_out_reward() {
     for keys in [
         json!({}),
@@ -125,6 +126,7 @@ fn every_task_raises_the_held_out_reward() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_decoder_and_the_trainer_agree_on_every_token() {
     let (llama, family) =
         (fixture("models/tiny-llama"), |name| fixture(&format!("families/{name}/model")));
@@ -146,6 +148,7 @@ fn the_decoder_and_the_trainer_agree_on_every_token() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_run_that_is_stopped_anywhere_ends_as_an_undisturbed_one() {
     let (reward, initial) = (reward_model(), tiny(json!({"max_steps": 1})));
     initial.0.steps();
@@ -301,6 +304,7 @@ fn an_answer_without_a_score_teaches_nothing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_reference_is_the_model_before_training() {
     let initial = tiny(json!({}));
     initial.0.steps();

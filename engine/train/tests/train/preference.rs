@@ -109,6 +109,7 @@ fn fresh(keys: Value) -> Scenario {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dpo_begins_at_the_logarithm_of_two() {
     for keys in [
         json!({}),
@@ -123,6 +124,7 @@ fn dpo_begins_at_the_logarithm_of_two() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn precomputed_reference_equals_online_reference() {
     for task in ["dpo", "kto"] {
         let losses = |precompute: bool| -> Vec<f64> {
@@ -211,6 +213,7 @@ fn reward_model_has_the_format_of_transformers() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn dropout_is_disabled_by_default() {
     let losses = |keys: Value| -> Vec<f64> { fresh(keys).steps().iter().map(|m| m.loss).collect() };
     let plain = losses(json!({}));
@@ -221,6 +224,7 @@ fn dropout_is_disabled_by_default() {
 /// Reference log-probabilities computed before the first step are free of noise. Those computed
 /// during training must be too.
 #[test]
+#[ignore = "slow"]
 fn neftune_affects_the_policy_and_not_the_reference() {
     let losses = |task: &str, keys: Value| -> Vec<f64> {
         let mut recipe = json!({"task": task, "learning_rate": 1e-3});

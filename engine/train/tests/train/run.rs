@@ -382,6 +382,7 @@ fn a_paused_run_continues_as_if_it_had_never_paused() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_announced_parameters_are_those_that_are_trained() {
     let rows = tempfile::NamedTempFile::with_suffix(".jsonl").unwrap();
     let row =

@@ -82,6 +82,7 @@ fn a_row_with_an_empty_question_is_left_out_and_counted() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rows_that_cannot_be_measured_are_refused() {
     let long = "word ".repeat(1 << 20);
     for (row, expected) in [
@@ -301,6 +302,7 @@ fn metric(report: &Report, name: &str) -> Option<f64> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_classifier_is_measured_on_rows_like_those_of_its_training() {
     let row = r#"{"text": "Calm?", "category": "Yes"}"#;
     let (_rows, rows) = file("rows.jsonl", row);
@@ -363,6 +365,7 @@ fn a_result_of_rewards_is_asked_as_its_rollouts_were() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_result_keeps_the_answers_of_its_own_weights_and_of_its_base() {
     let labelled = |it| format!("{}\n", json!({"question": "Calm?", "answer": it}));
     let choice = json!({"question": "The sea is", "choices": ["dry", "wet"], "answer": 1});
@@ -398,6 +401,7 @@ fn a_result_keeps_the_answers_of_its_own_weights_and_of_its_base() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_resumed_run_answers_the_same_sample_of_held_out_rows() {
     let row = |n: usize| {
         let label = ["Yes", "No"][n / 8];

@@ -72,6 +72,7 @@ fn result(scenario: &Scenario) -> (BTreeMap<String, Vec<u8>>, TrainSummary) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_weights_of_a_checkpoint_are_the_result_of_a_run_that_ends_there() {
     let whole = json!({"use_peft": false, "load_best_model_at_end": true});
     for (model, keys) in [

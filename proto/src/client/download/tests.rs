@@ -250,6 +250,7 @@ fn all() -> BTreeSet<u64> {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn peers_share_the_work_and_the_coordinator_has_none() {
     let mut scenario =
         Scenario::with(PeerBehaviour::Honest, &[PeerBehaviour::Honest, PeerBehaviour::Honest])
@@ -279,6 +280,7 @@ async fn a_peer_with_wrong_data_costs_one_chunk_and_is_not_asked_again() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn second_peer_completes_a_download() {
     let bad = [
         PeerBehaviour::Vanishes(2),
@@ -305,6 +307,7 @@ async fn second_peer_completes_a_download() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn peers_that_cannot_be_reached_leave_all_to_the_coordinator() {
     let mut scenario = Scenario::with(PeerBehaviour::Honest, &[]).await;
     scenario.recommend("closed", "127.0.0.1:1");
@@ -323,6 +326,7 @@ async fn a_busy_peer_is_asked_again() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn peers_have_outboards_too_and_a_false_one_is_refused() {
     let mut scenario = Scenario::with(
         PeerBehaviour::Away,
@@ -338,6 +342,7 @@ async fn peers_have_outboards_too_and_a_false_one_is_refused() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn a_false_outboard_of_the_coordinators_is_an_error_and_leaves_nothing() {
     let mut scenario = Scenario::with(PeerBehaviour::LiesInOutboard, &[]).await;
     let error = scenario.try_download().await.unwrap_err();
@@ -363,6 +368,7 @@ async fn partial_file_resumes_from_verified_chunks() {
 }
 
 #[tokio::test]
+#[ignore = "slow"]
 async fn chunks_survive_a_coordinator_outage() {
     let mut scenario = Scenario::with(PeerBehaviour::Away, &[PeerBehaviour::Vanishes(6)]).await;
     let error = scenario.try_download().await.unwrap_err();

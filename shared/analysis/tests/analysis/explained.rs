@@ -35,6 +35,7 @@ fn contrast(first: &str, second: &str) -> Contrast {
 }
 
 #[test]
+#[ignore = "slow"]
 fn resampled_intervals_and_tests_agree_with_scipys() {
     let cases: Vec<Value> = serde_json::from_str(include_str!("explained.json")).unwrap();
     assert_eq!(cases.len(), 7);

@@ -14,6 +14,7 @@ fn sizes(limits: DecodeLimits) -> [usize; 3] {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_grows_with_its_memory_until_its_answers_have_all_they_can_use() {
     let sizing = ServerSizing::default();
     for (name, pass) in [

@@ -243,6 +243,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn errors_name_the_cause() {
         let doubling = (1..30).map(|i| format!("a{i}: &a{i} [*a{0}, *a{0}]\n", i - 1));
         let doubling = format!("a0: &a0 [1]\n{}", doubling.collect::<String>());

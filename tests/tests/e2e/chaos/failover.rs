@@ -92,6 +92,7 @@ impl BusyAgent {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_leader_killed_during_submissions_leaves_each_job_once() {
     const USERS: usize = 4;
     const JOBS_PER_USER: usize = 8;
@@ -131,6 +132,7 @@ async fn a_leader_killed_during_submissions_leaves_each_job_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_stopped_leader_is_fenced_when_it_wakes() {
     let homes = Homes::new();
     let mut fleet = Coordinators::on_loopback(&homes).await;
@@ -174,6 +176,7 @@ async fn a_stopped_leader_is_fenced_when_it_wakes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_running_job_keeps_its_attempt_under_a_new_leader() {
     let homes = Homes::new();
     let mut fleet = Coordinators::on_loopback(&homes).await;

@@ -83,6 +83,7 @@ fn a_job_on_a_full_disk_waits_with_the_reason_and_resumes_from_its_checkpoint() 
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_restarted_agent_never_has_two_trainers_for_a_job() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("one", "1GiB");

@@ -48,6 +48,7 @@ fn an_agent_killed_between_backward_pass_and_step_changes_no_bit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_checkpoint_that_cannot_be_uploaded_is_made_again_by_another_attempt() {
     let mut sandbox = fleet();
     let script = begin(&sandbox, "idle_seconds: 3600");
@@ -60,6 +61,7 @@ fn a_checkpoint_that_cannot_be_uploaded_is_made_again_by_another_attempt() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_idle_loop_leaves_its_gpu_until_the_next_command() {
     let sandbox = fleet();
     let script = begin(&sandbox, "idle_seconds: 1");
@@ -69,6 +71,7 @@ fn an_idle_loop_leaves_its_gpu_until_the_next_command() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_vanished_gateway_leaves_the_last_weights_as_the_result() {
     let sandbox = fleet();
     let script = begin(&sandbox, "disconnect_seconds: 4");
@@ -80,6 +83,7 @@ fn a_vanished_gateway_leaves_the_last_weights_as_the_result() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_and_many_requests_are_answered_until_the_job_is_cancelled() {
     let sandbox = fleet();
     let Script { driver, snapshots: [first, second], .. } = begin(&sandbox, "");

@@ -10,6 +10,7 @@ use crate::PROGRAM;
 const EARLY: &str = "tinker://1/weights/early";
 
 #[test]
+#[ignore = "slow"]
 fn commands_take_the_weights_of_a_loop_and_refuse_to_run_it_again() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("desk", "1GiB");

@@ -30,6 +30,7 @@ fn printed(sandbox: &Sandbox, line: &str) -> (Option<i32>, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_log_tells_a_failure_and_a_cancelled_job_keeps_its_steps() {
     let mut sandbox = Sandbox::new(PROGRAM);
     let options = ["--vram", "2GiB", "--allow-reward-command", "/bin/false"];

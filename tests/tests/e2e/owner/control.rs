@@ -22,6 +22,7 @@ fn failure(sandbox: &Sandbox, line: &str) -> (i32, String) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stopped_job_has_a_result_and_resumes_as_an_undisturbed_one() {
     let mut sandbox = Sandbox::new(PROGRAM);
     let path = recipe(&sandbox, STEPS);

@@ -13,6 +13,7 @@ fn json_of(sandbox: &Sandbox, line: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_limited_user_waits_for_a_gpu_and_keeps_the_weights_at_the_time_limit() {
     let mut sandbox = Sandbox::new(PROGRAM);
     let path = recipe(&sandbox, 100_000);

@@ -8,6 +8,7 @@ use crate::PROGRAM;
 use crate::loops::{assert_undisturbed, begin};
 
 #[test]
+#[ignore = "slow"]
 fn a_loop_says_why_it_waits_and_continues_elsewhere_with_the_same_bits() {
     let mut sandbox = Sandbox::new(PROGRAM);
     let desk = start_desk(&mut sandbox, &["--yield-within", LONG_GRACE]);

@@ -123,6 +123,7 @@ fn the_function_of_a_config_is_a_command_where_agents_allow_only_that() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_failing_reward_ends_the_job_at_a_checkpoint_that_another_resumes() {
     let mut sandbox = Sandbox::new(PROGRAM);
     let (words, allowed) = command(&sandbox);
@@ -156,6 +157,7 @@ fn a_failing_reward_ends_the_job_at_a_checkpoint_that_another_resumes() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_interrupted_rollout_ends_as_an_undisturbed_one() {
     let mut sandbox = Sandbox::new(PROGRAM);
     let (words, allowed) = command(&sandbox);

@@ -27,6 +27,7 @@ fn data_names(job: &Value) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_new_recipe_trains_and_its_job_is_cloned_and_retried_without_files() {
     let mut fleet = Sandbox::new(PROGRAM);
     fleet.start_agent("one", "2GiB");

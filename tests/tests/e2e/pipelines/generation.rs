@@ -93,6 +93,7 @@ impl Desk {
 }
 
 #[test]
+#[ignore = "slow"]
 fn generated_rows_are_the_same_here_and_in_a_killed_or_stopped_job() {
     let desk = Desk::new();
     desk.run("generate --recipe best.yaml --out whole.jsonl");
@@ -160,6 +161,7 @@ fn generated_rows_are_the_same_here_and_in_a_killed_or_stopped_job() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_examples_of_distillation_and_rejection_sampling_train_on_generated_rows() {
     let desk = Desk::new();
     desk.run("example --name distill");

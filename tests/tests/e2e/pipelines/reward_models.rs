@@ -75,6 +75,7 @@ fn blob<'a>(files: &'a Value, name: &str) -> &'a Value {
 const TENSORS: &str = "adapter_model.safetensors";
 
 #[test]
+#[ignore = "slow"]
 fn one_file_runs_sft_a_reward_model_ppo_and_an_evaluation() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("one", "1GiB");
@@ -105,6 +106,7 @@ fn one_file_runs_sft_a_reward_model_ppo_and_an_evaluation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn reward_models_of_a_job_and_a_folder_score_in_the_fleet_as_on_this_machine() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("one", "1GiB");
@@ -143,6 +145,7 @@ fn reward_models_of_a_job_and_a_folder_score_in_the_fleet_as_on_this_machine() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_whole_reward_model_scores_as_its_adapter_and_counts_in_the_estimate() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("one", "1GiB");
@@ -180,6 +183,7 @@ fn a_whole_reward_model_scores_as_its_adapter_and_counts_in_the_estimate() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn what_is_no_reward_model_of_the_base_is_refused_before_it_is_queued() {
     let sandbox = Sandbox::new(PROGRAM);
     write_inputs(&sandbox);

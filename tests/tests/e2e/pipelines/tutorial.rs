@@ -154,6 +154,7 @@ fn text_to_sql_goes_from_init_to_a_card_by_its_own_scorer() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn summaries_go_from_init_to_a_card_by_rouge() {
     let example = Example::new("summaries", &[]);
     example.run("rougeL");

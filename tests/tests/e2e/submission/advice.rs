@@ -20,6 +20,7 @@ fn refuses(lab: &Lab, line: &str, part: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_large_adapter_is_noted_until_the_recipe_has_its_keys() {
     let mut lab = Lab::new();
     lab.0.start_agent_with("one", &["--vram", "2GiB"], &[("FLEETUNE_MAX_CPU_ISA", "avx2")]);
@@ -46,6 +47,7 @@ fn a_large_adapter_is_noted_until_the_recipe_has_its_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn results_of_other_jobs_are_named_and_checked() {
     let mut lab = Lab::new();
     lab.0.start_agent("one", "2GiB");
@@ -107,6 +109,7 @@ fn stages_know_what_earlier_ones_make() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn local_mistakes_get_their_remedy() {
     let lab = Lab::new();
     lab.recipe("run", "");

@@ -25,6 +25,7 @@ pub(super) fn stage(words: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn siblings_take_the_same_flags() {
     let lab = Lab::new();
     lab.recipe("run", SWEPT);
@@ -58,6 +59,7 @@ fn a_data_type_is_announced_only_if_it_is_known() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stage_ignores_no_key_and_is_checked_after_every_earlier_trial() {
     let lab = Lab::new();
     lab.recipe("run", SWEPT);
@@ -85,6 +87,7 @@ fn a_stage_ignores_no_key_and_is_checked_after_every_earlier_trial() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn results_stay_in_the_fleet_and_waits_are_explained() {
     let mut lab = Lab::new();
     lab.0.start_agent("desk", "2GiB");

@@ -34,6 +34,7 @@ fn roles(written: &Value) -> String {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_commands_of_the_guide_run() {
     let mut lab = lab();
     lab.0.start_agent("one", "2GiB");
@@ -53,6 +54,7 @@ fn the_commands_of_the_guide_run() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_layout_gets_a_recipe_whose_rows_have_their_images() {
     let lab = lab();
     for n in 0..12 {
@@ -112,6 +114,7 @@ fn check_warnings_of_lost_content(lab: &Lab) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_bytes_of_a_parquet_column_are_images_under_any_name() {
     let lab = lab();
     for column in ["image", "photo"] {
@@ -126,6 +129,7 @@ fn the_bytes_of_a_parquet_column_are_images_under_any_name() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn large_images_are_shrunk_unless_the_user_chose_their_size() {
     let lab = lab();
     table(&lab, "few.csv", "image,label", |n, it| format!("{it},{}", ["a", "b"][n % 2]));
@@ -142,6 +146,7 @@ fn large_images_are_shrunk_unless_the_user_chose_their_size() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn images_that_the_model_cannot_see_are_refused_or_named() {
     let lab = lab();
     for data in ["shapes/test.csv", "idefics3-rows/rows.jsonl"] {

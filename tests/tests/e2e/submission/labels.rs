@@ -3,6 +3,7 @@
 use super::lab::Lab;
 
 #[test]
+#[ignore = "slow"]
 fn a_sorted_table_is_validated_on_all_its_classes() {
     let mut lab = Lab::new();
     lab.0.start_agent("one", "2GiB");
@@ -73,6 +74,7 @@ fn a_table_that_quotes_no_cells_gets_the_key_for_that() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn free_text_gets_a_score_and_a_limit_for_its_answers() {
     let lab = Lab::new();
     let rows: String = (0..20).map(|n| format!("{n},talk {n},a b c d e f {n}\n")).collect();

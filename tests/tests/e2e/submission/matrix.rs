@@ -23,6 +23,12 @@ fn every_key_has_a_case() {
 }
 
 #[test]
+fn every_path_gives_the_weights_of_submit() {
+    check(Lab::new(), &[["", "learning_rate=0.02 r=4"]]);
+}
+
+#[test]
+#[ignore = "slow"]
 fn models_templates_and_adapters() {
     let lab = Lab::new();
     lab.train("adapter", "");
@@ -30,11 +36,13 @@ fn models_templates_and_adapters() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn data_sets_and_rows() {
     check(Lab::new(), &[DATA, ROWS].concat());
 }
 
 #[test]
+#[ignore = "slow"]
 fn methods() {
     let lab = Lab::new();
     lab.model("experts", "families/qwen3_moe/model");
@@ -43,6 +51,7 @@ fn methods() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn images() {
     let lab = Lab::new();
     for family in ["qwen3_5", "gemma4", "idefics3"] {
@@ -52,6 +61,7 @@ fn images() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn tasks() {
     let lab = Lab::new();
     lab.train("judge", "task=reward dataset_name=pairs.jsonl");
@@ -60,6 +70,7 @@ fn tasks() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn generation() {
     let (mut lab, [before, change]) = (Lab::new(), GENERATION);
     lab.0.start_agent("desk", "4GiB");
@@ -81,6 +92,7 @@ fn generation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_resumed_job_takes_no_change() {
     let mut lab = Lab::new();
     lab.train("adapter", "");

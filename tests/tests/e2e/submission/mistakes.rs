@@ -43,6 +43,7 @@ fn refuse_everywhere(lab: &Lab, before: &str, change: &str, cause: &str) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn damaged_weights() {
     let lab = Lab::new();
     lab.recipe("run", "");
@@ -65,6 +66,7 @@ fn damaged_weights() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rows_and_adapters_that_do_not_fit() {
     let lab = Lab::new();
     lab.train("adapter", "");
@@ -96,6 +98,7 @@ fn rows_and_adapters_that_do_not_fit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn later_stages_and_trials() {
     let lab = Lab::new();
     lab.recipe("run", "eval_dataset=more.jsonl");
@@ -119,6 +122,7 @@ fn later_stages_and_trials() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_unchecked_job_fails_with_the_users_file_and_is_not_queued_again() {
     let mut lab = Lab::new();
     lab.0.start_agent("desk", "2GiB");

@@ -65,6 +65,7 @@ impl Lab {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_task_measures_its_metrics_and_the_highest_reward_wins() {
     let lab = Lab::new();
     let pair =
@@ -96,6 +97,7 @@ fn every_task_measures_its_metrics_and_the_highest_reward_wins() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_view_has_the_scores_of_the_kept_weights() {
     let lab = Lab::new();
     let row = |answer| format!("{}\n", json!({"prompt": "Calm?", "completion": answer}));
@@ -129,6 +131,7 @@ fn every_view_has_the_scores_of_the_kept_weights() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sweep_ranks_by_exact_match() {
     let lab = Lab::new();
     let turns = [("user", "Calm?"), ("assistant", "Yes")];
@@ -156,6 +159,7 @@ fn a_sweep_ranks_by_exact_match() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn bad_sweeps_fail_early_and_a_grid_must_run_whole() {
     let lab = Lab::new();
     lab.recipe("typo", &json!({"sweep": {"metric": "eval_acuracy", "parameters": {"r": [2]}}}));
@@ -187,6 +191,7 @@ fn bad_sweeps_fail_early_and_a_grid_must_run_whole() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn results_of_a_sweep_are_used_until_they_are_removed() {
     let lab = Lab::new();
     let sweep = json!({"max_trials": 1, "parameters": {"r": [2, 4, 8]}});
@@ -225,6 +230,7 @@ fn results_of_a_sweep_are_used_until_they_are_removed() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn last_is_the_users_submission_and_cancel_says_what_it_did() {
     let lab = Lab::new();
     lab.recipe("one", &json!({}));
@@ -247,6 +253,7 @@ fn last_is_the_users_submission_and_cancel_says_what_it_did() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_wait_resumes_only_a_sweep_that_was_extended_during_its_pause() {
     let lab = Lab::new();
     lab.recipe("s", &json!({"sweep": {"max_trials": 1, "parameters": {"r": [2, 4, 8]}}}));
@@ -271,6 +278,7 @@ fn a_wait_resumes_only_a_sweep_that_was_extended_during_its_pause() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_pull_of_last_brings_the_results_of_an_evaluation_of_its_weights() {
     let lab = Lab::new();
     let folder = lab.0.folder();
@@ -302,6 +310,7 @@ fn a_pull_of_last_brings_the_results_of_an_evaluation_of_its_weights() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn pipeline_keeps_what_it_needs_and_repeats_what_is_gone() {
     let lab = Lab::new();
     lab.recipe("one", &json!({}));
@@ -327,6 +336,7 @@ fn pipeline_keeps_what_it_needs_and_repeats_what_is_gone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn init_writes_a_sweep_that_runs_with_its_tasks() {
     let lab = Lab::new();
     lab.write("qa.csv", "question,answer\nWho?,Me.\nWhere?,Here.\nWhen?,Now.\n");

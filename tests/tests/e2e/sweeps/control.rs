@@ -10,6 +10,7 @@ fn column(rows: &Value, key: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_sweep_is_changed_repaired_and_tested() {
     let lab = Lab::new();
     let sweep = json!({"max_concurrent": 1, "parameters": {"learning_rate": [1e-3, 1e-4]}});

@@ -107,6 +107,7 @@ fn sweep_has_the_same_winner_despite_kills() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_worst_of_a_population_continue_from_the_best() {
     let mut sandbox = Sandbox::new(PROGRAM);
     for (name, vram) in GPUS {

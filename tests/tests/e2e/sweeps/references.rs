@@ -40,6 +40,7 @@ fn by_job<T>(value: impl Fn(u64) -> T) -> HashMap<u64, T> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_form_names_the_same_job_in_every_command_and_route() {
     let lab = Lab::new();
     let sweep = json!({"max_trials": 1, "parameters": {"r": [2, 4]}});
@@ -142,6 +143,7 @@ fn every_form_names_the_same_job_in_every_command_and_route() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_command_that_runs_twice_keeps_its_first_result() {
     let lab = Lab(fleetune_tests::Sandbox::new(crate::PROGRAM));
     lab.recipe("r", &json!({"learning_rate": 0.01}));

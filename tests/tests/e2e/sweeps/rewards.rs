@@ -55,6 +55,7 @@ fn the_trial_with_the_highest_held_out_reward_continues_and_wins() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_population_is_ranked_by_one_named_reward() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("one", "1GiB");

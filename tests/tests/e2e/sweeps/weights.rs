@@ -33,6 +33,7 @@ fn loss(lab: &Lab, options: &str) -> Value {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_running_job_gives_its_latest_and_its_best_weights() {
     let lab = Lab::new();
     // A high loss counts as better, so the first evaluation stays the best.
@@ -70,6 +71,7 @@ fn a_running_job_gives_its_latest_and_its_best_weights() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_adapter_finds_its_base_and_refuses_another() {
     let lab = Lab::new();
     let folder = lab.0.folder();

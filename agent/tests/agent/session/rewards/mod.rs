@@ -45,6 +45,7 @@ async fn start(
 const PATIENT: Duration = Duration::from_secs(600);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_large_request_is_scored_and_another_program_is_not_run() {
     let (mut fleet, folder) = (Fleet::start(), crate::session::folder());
     // The program gets the text three times: as completion, reply and raw text.

@@ -33,6 +33,7 @@ fn sized(flags: &str) -> Result<(Sizer, Recipe), String> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_fleet_changes_only_the_table_and_its_own_keys() {
     let mut context = Context::local();
     context.output.mode = Mode::Json;

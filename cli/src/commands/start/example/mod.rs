@@ -171,6 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[ignore = "slow"]
     fn an_example_has_the_files_that_its_recipes_name() {
         for name in Name::value_variants() {
             let files = name.files().unwrap();

@@ -165,6 +165,7 @@ fn a_retry_that_cannot_fill_its_trial_is_named() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn trials_that_fitted_no_gpu_are_lost_until_the_sweep_repeats_them() {
     for strategy in ["random", "asha", "pbt"] {
         let mut simulation = Simulation { fleet: Fleet::with(&[("tiny", 1.0)]), random: 1 };

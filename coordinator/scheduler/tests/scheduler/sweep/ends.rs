@@ -175,6 +175,7 @@ fn print_figures(class: &str, sweeps: &[(f64, bool)]) -> (f64, f64) {
 
 /// `FLEETUNE_SWEEP_SEEDS=0..1000` chooses the seeds.
 #[test]
+#[ignore = "slow"]
 fn after_a_quarter_of_a_sweep_its_remaining_time_is_known() {
     let seeds = std::env::var("FLEETUNE_SWEEP_SEEDS").unwrap_or_else(|_| "0..30".into());
     let (first, end) = seeds.split_once("..").expect("FLEETUNE_SWEEP_SEEDS=FIRST..END");

@@ -128,6 +128,7 @@ impl Problem {
 }
 
 #[test]
+#[ignore = "slow"]
 fn heads_and_masks_match_the_reference_on_the_cpu() {
     let backends: [&dyn Backend; 2] = [&F32Cpu, &Bf16Cpu::default()];
     for heads in HEADS {

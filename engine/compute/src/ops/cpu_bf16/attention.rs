@@ -408,6 +408,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn it_is_the_portable_twin_to_the_precision_of_its_numbers() {
         let spans = [Span::causal(0..130), Span::causal(130..137)];
         let cached = [Span { q: 0..3, prefix: 0..0, k: 0..60 }];

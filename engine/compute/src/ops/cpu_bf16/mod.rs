@@ -492,6 +492,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn gemm_matches_the_f32_backend_on_rounded_inputs() {
         let ops = Bf16Cpu::default();
         for (tokens, outs, ins, rank) in

@@ -102,6 +102,7 @@ fn check(shape: &AttentionShape<'_>, images: &[[usize; 2]]) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn patches_see_their_whole_image() {
     let spans = [Span::causal(0..35), Span::causal(35..36), Span::causal(36..140)];
     for heads in [[3, 3, 12], [2, 2, 72], [4, 2, 64]] {
@@ -110,6 +111,7 @@ fn patches_see_their_whole_image() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn images_in_text_work_with_windows_prefixes_and_earlier_keys() {
     let images = [[3, 20], [20, 27], [40, 110]];
     let shared = [Span::causal(0..130), Span { prefix: 0..30, ..Span::causal(130..215) }];
@@ -122,6 +124,7 @@ fn images_in_text_work_with_windows_prefixes_and_earlier_keys() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn an_image_may_cross_tiles_of_keys_and_parts_of_queries() {
     let spans = [Span::causal(0..1100)];
     check(&shape_of([1, 1, 12], &spans, None), WHOLE);

@@ -170,6 +170,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn ids_and_offsets_are_those_of_the_whole_text() {
         let digits = json!({"type": "Digits", "individual_digits": true});
         let smollm = json!({"type": "Sequence", "pretokenizers": [digits, bytes(false, true)]});

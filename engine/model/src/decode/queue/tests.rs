@@ -165,6 +165,7 @@ fn a_window_keeps_few_blocks_and_the_next_turn_continues_from_them() {
 
 /// Drives random requests through a small cache that records what each place was computed from.
 #[test]
+#[ignore = "slow"]
 fn every_token_reads_its_own_keys_and_no_block_is_lost() {
     let (mut preemptions, mut skipped) = (0, 0);
     for seed in 0..40 {

@@ -177,6 +177,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1024, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
+    #[ignore = "slow"]
     fn any_text_equals_itself_and_hides_no_later_number(
         text in r"([0-9{}().,/%eπé²^_!±=x -]|\\frac|\\pi|\\sqrt|\\text\{|, | or | million|dozen|\\cup|\\\{|\\\}){0,20}",
         value in -1e12..1e12f64,

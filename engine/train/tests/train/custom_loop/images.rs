@@ -68,6 +68,7 @@ fn seeing(family: &str) -> Attempt {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_row_has_the_loss_and_gradients_of_train_and_the_log_probabilities_of_a_sample() {
     // Three axes of positions, a two-way mask, and marks between tiles and between lines.
     for (family, token) in [("qwen3_5", 316), ("gemma3", 316), ("idefics3", 325), ("mistral3", 318)]

@@ -33,6 +33,7 @@ fn assert_replays(polls: impl Iterator<Item = usize>) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stop_before_any_pass_gives_the_same_replies_and_weights() {
     assert_replays(1..);
 }

@@ -234,6 +234,7 @@ fn compare(
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_recipe_trains_a_step_or_is_refused_by_key_or_row() {
     let draws: u64 = std::env::var("FLEETUNE_DRAWS").map_or(40, |it| it.parse().unwrap());
     let (files, models, mut preflight) = (Files::new(), models(), Preflight::default());

@@ -12,6 +12,7 @@ use serde_json::json;
 use crate::{Scenario, fixture};
 
 #[test]
+#[ignore = "slow"]
 fn a_cut_or_missing_file_beyond_the_first_rows_is_named() {
     let folder = tempfile::tempdir().unwrap();
     let rows = folder.path().join("rows.jsonl");

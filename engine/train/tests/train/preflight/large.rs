@@ -14,6 +14,7 @@ fn large(early: &Value, mut late: Value) -> Files {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_first_rows_of_each_set_are_read() {
     let files = large(&json!({"input_ids": [5, 6]}), json!({"input_ids": "unread"}));
     let notes = files.notes(&json!({"dataset_name": "large", "test_split_size": 1_050}));
@@ -27,6 +28,7 @@ fn the_first_rows_of_each_set_are_read() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn later_rows_avert_a_refusal() {
     let files = large(&json!({"prompt_ids": [5, 6, 7]}), json!({"prompt_ids": [5], "answer": 1}));
     for mut keys in [

@@ -55,6 +55,7 @@ fn weights_must_be_those_of_the_configuration() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn rows_must_fit_the_task_and_the_lengths() {
     let files = Files::new();
     let tasks = |keys| with(json!({"test_split_size": 2, "eval_tasks": "questions"}), &keys);

@@ -45,6 +45,7 @@ fn a_base_may_move_but_not_change() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn adapters_and_held_out_rows_may_move_but_not_change() {
     let files = Files::new();
     let [own, other] = [1, 2].map(|seed| files.trained(&json!({"seed": seed})));

@@ -337,6 +337,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow"]
     fn bombs_are_refused() {
         let deep = format!("a: {}", "[".repeat(100_000));
         assert!(matches!(Recipe::read(&deep), Err(RecipeError::Syntax(_))));

@@ -400,6 +400,7 @@ fn a_first_row_that_was_read_as_the_header_is_pointed_out() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_airline_tweets_are_classified_by_their_text() {
     let columns = "tweet_id:number airline_sentiment:class airline_sentiment_confidence:fraction \
         negativereason:reason airline:team airline_sentiment_gold:gold name:word text:sentence \

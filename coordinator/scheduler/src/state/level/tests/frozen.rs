@@ -137,6 +137,7 @@ fn values_that_each_job_stores_itself_cannot_have_a_level() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn additions_to_the_source_fail_until_they_have_their_level() {
     const FIELD: &str = "\n #[serde(skip_serializing_if = \"Option::is_none\")] probe: Option<u8>,";
     let additions = [

@@ -74,6 +74,7 @@ fn enqueue(state: &mut State, count: u64) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_waiting_job_takes_at_most_5_kib_also_after_lists_and_a_snapshot() {
     let count: u64 = std::env::var("WAITING_JOBS").map_or(1_000, |text| text.parse().unwrap());
     let Fleet { mut state, liveness, .. } = Fleet::with(&[("one", 80.0)]);

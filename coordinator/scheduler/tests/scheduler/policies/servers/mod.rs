@@ -154,6 +154,7 @@ fn a_name_follows_the_checkpoint_of_a_job_and_outlives_its_cancellation() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_server_shrinks_before_it_is_refused() {
     let sizes = |gib| {
         let mut fleet = Fleet::of_one(serving_gpu(gib));

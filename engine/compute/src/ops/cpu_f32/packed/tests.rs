@@ -5,6 +5,7 @@ fn waves(count: usize, phase: f32) -> Vec<f32> {
 }
 
 #[test]
+#[ignore = "slow"]
 fn every_kernel_has_the_bits_of_plain_loops_on_any_number_of_threads() {
     let shapes = [
         [1, 1, 1],
