@@ -20,6 +20,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
+      - run: rustup default 1.95
       - run: scripts/package
       - run: gh release create "$GITHUB_REF_NAME" target/package/* --verify-tag --notes "CHANGELOG.md lists the changes."
         env:
