@@ -147,15 +147,16 @@ fn commands_submit_the_recorded_jobs() {
         let mut found = json!(spec);
         found["inputs"] = spec.inputs.iter().map(|it| describe(&sandbox, &sources, it)).collect();
 
-        let files = recordings(&format!("jobs/{name}.json"));
-        if files.is_empty() {
-            let path = format!("{}/{name}.json", env!("CARGO_TARGET_TMPDIR"));
-            fs::write(&path, format!("{found:#}\n")).unwrap();
-            faults += &format!("{name} has no recording; review and add {path}\n");
-        }
-        for file in files {
+        let mut is_frozen = false;
+        for file in recordings(&format!("jobs/{name}.json")) {
             let recorded = serde_json::from_slice(&fs::read(file).unwrap()).unwrap();
             faults += &differences(name, &recorded, &found);
+            is_frozen |= recorded == found;
+        }
+        if !is_frozen {
+            let path = format!("{}/{name}.json", env!("CARGO_TARGET_TMPDIR"));
+            fs::write(&path, format!("{found:#}\n")).unwrap();
+            faults += &format!("{name} has no recording with all keys; review and add {path}\n");
         }
     }
     assert!(faults.is_empty(), "{faults}");
