@@ -67,7 +67,7 @@ bench-data MODEL *ARGS:
 
 # Kills coordinator, agent and trainer at random moments, RUNS times each.
 chaos RUNS="20":
-    FLEETUNE_CHAOS_RUNS={{RUNS}} cargo test -p fleetune-tests chaos:: -- --include-ignored --nocapture
+    FLEETUNE_CHAOS_RUNS={{RUNS}} cargo test -p fleetune-tests chaos:: -- --include-ignored --nocapture --skip rounds:: --skip host_faults::
 
 # ROUNDS of faults in fleets of three and of five coordinators; SIZE is three or five. Needs iproute2, libfaketime and namespaces.
 chaos-cluster ROUNDS="200" SIZE="":
