@@ -318,6 +318,19 @@ fn anti_affinity_separates_jobs() {
 }
 
 #[test]
+fn an_urgent_job_preempts_one_with_its_own_anti_affinity() {
+    let mut fleet = Fleet::with(&[("a", 10.0)]);
+    let spec = asks(8.0, "anti_affinity: noisy");
+    let running = fleet.submit(spec.clone());
+    fleet.settle();
+    fleet.start(running);
+    fleet.wait(HOUR);
+    let urgent = fleet.submit(JobSpec { priority: 9, ..spec });
+    fleet.settle();
+    assert_eq!(fleet.job(running).lease().unwrap().preempted_by, Some(urgent));
+}
+
+#[test]
 fn among_equals_the_gpu_that_keeps_the_base_then_the_fastest() {
     let base = BlobHash([7; 32]);
     let file = |n| {

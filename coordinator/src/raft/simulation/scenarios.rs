@@ -160,6 +160,22 @@ fn a_power_loss_on_all_members_loses_no_acknowledged_entry() {
 }
 
 #[test]
+fn after_a_power_loss_nobody_waits_for_the_vote_of_a_removed_member() {
+    let (mut world, leader, followers) = cluster(11, 2);
+    world.size = 1;
+    let (reply, mut answer) = oneshot::channel();
+    world.member(leader).push(Input::Change(MemberChange::Remove { id: followers[0] }, reply));
+    while answer.is_empty() {
+        world.step();
+    }
+    answer.try_recv().unwrap().unwrap().unwrap();
+    world.members.values_mut().for_each(Member::lose_power);
+    world.member(leader).start();
+    wait(&mut world, 6_000);
+    assert_eq!(world.leader(), Some(leader));
+}
+
+#[test]
 fn a_crash_after_applying_applies_each_entry_once() {
     let (mut world, leader, _) = cluster(7, 1);
     for round in 1..=30 {

@@ -88,6 +88,22 @@ fn evaluation_runs_periodically_and_at_the_end() {
 }
 
 #[test]
+fn evaluation_smooths_labels_as_training_does() {
+    // One step over the held-out rows, which leaves the weights as they are.
+    let mut scenario = scenario(json!({
+        "label_smoothing_factor": 0.5,
+        "per_device_train_batch_size": held_out().len(),
+        "learning_rate": 1e-12,
+        "max_steps": 1,
+    }));
+    scenario.order.data.sets = vec![scenario.order.data.held_out.clone()];
+    let trained = scenario.steps()[0].loss;
+    let evaluated = evaluations(&scenario).0[0].1;
+    assert!((evaluated - trained).abs() < 1e-5, "{evaluated} and {trained}");
+    assert!((evaluated - loss_of(&scenario.order.out)).abs() > 1e-4, "smoothing has an effect");
+}
+
+#[test]
 fn a_run_ends_early_with_its_best_model() {
     let scenario = scenario(json!({
         "load_best_model_at_end": true,

@@ -244,7 +244,6 @@ fn run_resumes_with_smaller_micro_batches() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn checkpoints_by_time_replace_each_other_and_leave_those_by_step() {
     let keys = |minutes: f64| json!({"save_steps": 3, "save_total_limit": 2, "max_steps": 8, "save_minutes": minutes});
     let uninterrupted = Scenario::tiny(recipe(keys(0.0)));
