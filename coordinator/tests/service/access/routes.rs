@@ -13,10 +13,11 @@ use crate::agent::{FakeAgent, offer};
 use crate::rig::{Rig, spec, submit};
 
 /// Senders by letter: a stranger, a revoked admin, a viewer, a viewer whom the job is shared with,
-/// a submitter, the job's owner, an admin, and an agent that does not run the job.
-const ALL: &str = "xzvrsoag";
-const USERS: &str = "vrsoa";
-const READERS: &str = "roa";
+/// a submitter, the job's owner, an admin, an agent that does not run the job, and a collaborator:
+/// a submitter whom the job is shared with.
+const ALL: &str = "xzvrsoagc";
+const USERS: &str = "vrsoac";
+const READERS: &str = "roac";
 
 /// Route, request, the senders that are let in, and whether the audit log has their requests.
 type Row = (&'static str, Vec<u8>, &'static str, bool);
@@ -47,8 +48,8 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Accounting/GetLimits", none(), USERS, false),
         ("Accounting/ChangeLimits", none(), "a", true),
         ("Accounting/GetUsage", none(), USERS, false),
-        ("Admission/Check", none(), "soa", false),
-        ("Admission/Submit", none(), "soa", true),
+        ("Admission/Check", none(), "soac", false),
+        ("Admission/Submit", none(), "soac", true),
         ("Annotations/Change", first(), "oa", true),
         ("AgentHistories/Get", none(), USERS, false),
         ("Agents/Session", none(), "g", false),
@@ -58,16 +59,16 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Backups/Take", none(), "a", true),
         ("BackupTimes/Record", none(), "a", false),
         ("BackupTimes/Latest", none(), USERS, false),
-        ("Blobs/Stat", none(), "soag", false),
-        ("Blobs/Put", none(), "soag", false),
-        ("Blobs/PutSmall", none(), "soag", false),
+        ("Blobs/Stat", none(), "soagc", false),
+        ("Blobs/Put", none(), "soagc", false),
+        ("Blobs/PutSmall", none(), "soagc", false),
         ("Blobs/Get", blob(), READERS, false),
         ("Blobs/Outboard", blob(), READERS, false),
         ("Blobs/Outline", blob(), READERS, false),
-        ("Bookings/Book", none(), "soa", true),
+        ("Bookings/Book", none(), "soac", true),
         ("Bookings/List", none(), USERS, false),
         ("Bookings/Get", none(), USERS, false),
-        ("Bookings/End", none(), "soa", true),
+        ("Bookings/End", none(), "soac", true),
         ("Cluster/Members", none(), USERS, false),
         ("Cluster/RemoveMember", none(), "a", true),
         ("Cluster/TransferLeadership", none(), "a", true),
@@ -103,8 +104,8 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ),
         ("Demands/Get", none(), USERS, false),
         ("Speeds/Get", none(), USERS, false),
-        ("Hub/Check", none(), "soa", false),
-        ("Hub/Fetch", none(), "soa", false),
+        ("Hub/Check", none(), "soac", false),
+        ("Hub/Fetch", none(), "soac", false),
         ("JobViews/ListJobs", none(), USERS, false),
         ("JobViews/Queue", none(), USERS, false),
         ("JobViews/GetJobs", none(), USERS, false),
@@ -120,7 +121,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("FleetViews/GetPipeline", none(), USERS, false),
         ("FleetViews/FindName", none(), USERS, false),
         ("FleetViews/LastJob", none(), USERS, false),
-        ("Fleet/Submit", none(), "soa", true),
+        ("Fleet/Submit", none(), "soac", true),
         ("Fleet/Plan", none(), USERS, false),
         ("Fleet/ListJobs", none(), USERS, false),
         ("Fleet/Queue", none(), USERS, false),
@@ -144,11 +145,11 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("Fleet/Share", first(), "oa", true),
         ("Fleet/RemoveJobs", removal(), "oa", true),
         ("Fleet/RemoveFiles", removal(), "oa", true),
-        ("Fleet/StartSweep", none(), "soa", true),
+        ("Fleet/StartSweep", none(), "soac", true),
         ("Fleet/ListSweeps", none(), USERS, false),
         ("Fleet/GetSweep", named("sweep"), USERS, false),
         ("Fleet/ChangeSweep", pause, "oa", true),
-        ("Fleet/StartPipeline", none(), "soa", true),
+        ("Fleet/StartPipeline", none(), "soac", true),
         ("Fleet/ListPipelines", none(), USERS, false),
         ("Fleet/GetPipeline", named("pipeline"), USERS, false),
         ("Fleet/CancelPipeline", named("pipeline"), "oa", true),
@@ -200,8 +201,8 @@ fn table(job: &JobSpec) -> Vec<Row> {
         ("GET /{owner}/{repo}/resolve/{revision}/{*path}", none(), READERS, false),
         ("GET /health", none(), ALL, false),
         ("POST /api/plan", new_job(), READERS, false),
-        ("POST /api/jobs", new_job(), "oa", true),
-        ("POST /api/answers", json(r#"{"jobs": [1], "question": "?"}"#), "oa", true),
+        ("POST /api/jobs", new_job(), "oac", true),
+        ("POST /api/answers", json(r#"{"jobs": [1], "question": "?"}"#), "oac", true),
         ("POST /api/jobs/{id}/cancel", none(), "oa", true),
         ("POST /api/jobs/{id}/annotation", none(), "oa", true),
         ("POST /api/jobs/{id}/stop", none(), "oa", true),
@@ -272,19 +273,22 @@ async fn every_route_lets_in_only_its_roles_and_is_audited() {
         Sender::user(&rig, "owner", Role::Submitter).await,
         Sender::user(&rig, "admin", Role::Admin).await,
         Sender::agent(&rig, "desk", KEY).await,
+        Sender::user(&rig, "collaborator", Role::Submitter).await,
     ];
     rig.client().revoke_user(&"revoked".parse().unwrap()).await.unwrap();
     let owner = &senders[5].client;
     let job = spec(owner, rig.folder.path(), "job").await;
     let id =
         submit(owner, "job", JobSpec { sweep: Some("sweep".into()), ..job.clone() }).await.unwrap();
-    owner.share(id, &"reader".parse().unwrap(), false).await.unwrap();
+    for user in ["reader", "collaborator"] {
+        owner.share(id, &user.parse().unwrap(), false).await.unwrap();
+    }
     let pipeline = super::visibility::pipeline(&job);
     owner.start_pipeline(&RequestId("pipeline".into()), pipeline).await.unwrap();
 
     let of_models = Vec::from_iter(model_routes());
     let mut table: Vec<(&str, _, _, _)> = table(&job);
-    table.extend(of_models.iter().map(|route| (route.as_str(), Vec::new(), "soa", false)));
+    table.extend(of_models.iter().map(|route| (route.as_str(), Vec::new(), "soac", false)));
     assert_eq!(table.iter().map(|row| row.0.to_owned()).collect::<BTreeSet<_>>(), declared());
     for (pattern, body, allowed, is_change) in table {
         let route = pattern.replace("{version}/{name}", "1/style.css").replace("{id}", "1");
