@@ -1,12 +1,12 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
 pub use crate::builtins::builtins_of;
-pub use crate::builtins::columns::IMAGES_COLUMN;
 pub use crate::externals::comparison::compare_with_sandbox;
 pub use crate::externals::judge::{ModelReply, ServedModels};
-pub use crate::externals::judge_prompt::{text_of, with_expected};
+pub use crate::externals::judge_prompt::text_of;
 pub use crate::externals::project::PythonProject;
 pub use crate::externals::{job_externals, own_externals, with_models, with_shown_log};
+pub use crate::input::ScorerInput;
 pub use crate::sandbox::parts::Parts;
 pub use crate::sandbox::removal::remove_folder;
 pub use crate::sandbox::warnings::sandbox_warning;

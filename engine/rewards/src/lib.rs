@@ -12,6 +12,7 @@
 
 mod builtins;
 mod externals;
+mod input;
 #[doc(hidden)]
 pub mod internal;
 mod parts;

@@ -2,11 +2,12 @@
 //! `fleetune_analysis` computes the scores.
 
 use fleetune_analysis::internal::{BleuTokenizer, Rouge, RowScore, TextMetric};
+use fleetune_spec::BasicError;
 use fleetune_spec::internal::{Label, LabelSet, RougeUnit, TextMeasure, TextScore};
-use fleetune_spec::{BasicError, RewardRequest};
 use serde_json::{Map, Value};
 
 use crate::builtins::columns::{self, named_cell};
+use crate::input::ScorerInput;
 use crate::score::failure;
 
 /// Most bytes of a text in ROUGE-L and ROUGE-Lsum, whose time grows with the product of two lengths.
@@ -92,24 +93,23 @@ impl References {
     }
 }
 
-/// Scores the reply of each answer, or gives `None` where its row has no reference. `expected` has
-/// the cell with the expected reply for each answer; those beyond its end have none.
+/// Scores the reply of each answer, or gives `None` where its row has no reference.
 ///
 /// # Errors
 /// [`BasicError::Input`] with `title` if no row has the column, or a reference is unusable.
 pub fn text_scores(
     title: &str,
     score: &TextScore,
-    request: &RewardRequest,
-    expected: &[Value],
+    input: &ScorerInput<'_>,
 ) -> Result<Vec<Option<RowScore>>, BasicError> {
+    let answers = &input.request.answers;
     let failed = |cause: String| failure(title, cause);
     if let Some(column) = &score.column {
-        columns::require(&request.answers, column).map_err(failed)?;
+        columns::require(answers, column).map_err(failed)?;
     }
-    let mut scores = Vec::with_capacity(request.answers.len());
-    for (at, answer) in request.answers.iter().enumerate() {
-        let expected = expected.get(at).unwrap_or(&Value::Null);
+    let mut scores = Vec::with_capacity(answers.len());
+    for (at, answer) in answers.iter().enumerate() {
+        let expected = input.expected_at(at);
         let references = References::of(score, &answer.columns, expected).map_err(failed)?;
         let scored = references.map(|it| it.score(score.measure, answer.reply()));
         scores.push(scored.transpose().map_err(failed)?);

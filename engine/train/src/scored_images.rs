@@ -1,11 +1,9 @@
 //! Files of the images that functions, programs and servers get with a request. Only the trainer has
 //! them, so they travel in it.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use fleetune_images::internal::Image;
-use fleetune_rewards::internal::IMAGES_COLUMN;
 use fleetune_shared::internal::Scorer;
 use fleetune_shared::{BasicError, BlobHash, ByteSize, Notice, RewardRequest};
 use serde_json::{Map, Value};
@@ -57,23 +55,15 @@ impl ScoredImages {
         warnings
     }
 
-    /// Returns their request with the files, if one of `scorers` takes them.
-    pub(crate) fn attached<'a, 'b>(
-        &self,
-        mut request: Cow<'a, RewardRequest>,
-        mut scorers: impl Iterator<Item = &'b Scorer>,
-    ) -> Result<Cow<'a, RewardRequest>, BasicError> {
-        if self.0.is_empty() || !scorers.any(|scorer| scorer.external().is_some()) {
-            return Ok(request);
-        }
+    /// Returns their files as `data:` URLs by their hashes.
+    pub(crate) fn files(&self) -> Result<Map<String, Value>, BasicError> {
         let bytes_max = self.file_bytes_max().unwrap_or(usize::MAX);
         let mut files = Map::new();
         for (hash, image) in &self.0 {
             let url = data_url(image, bytes_max).map_err(BasicError::Input)?;
             files.insert(hash.to_string(), url.into());
         }
-        request.to_mut().answers[0].columns.insert(IMAGES_COLUMN.into(), Value::Object(files));
-        Ok(request)
+        Ok(files)
     }
 }
 

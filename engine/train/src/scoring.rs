@@ -1,15 +1,16 @@
 //! Scores of answers by the rewards or the scorers of a recipe, for rollouts and for the evaluator.
 
+use std::borrow::Cow;
 use std::sync::{Mutex, PoisonError};
 
 use fleetune_analysis::internal::ScoreCounts;
 use fleetune_data::internal::{TokenRow, Tokens};
 use fleetune_data::{IGNORED, Markup, Prompt, Reply, Row, ScoredTexts};
 use fleetune_rewards::Builtins;
-use fleetune_rewards::internal::{builtins_of, text_scores, with_expected};
+use fleetune_rewards::internal::{ScorerInput, builtins_of, text_scores};
 use fleetune_shared::internal::{Scorer, ScorerKind, ScorerRole};
 use fleetune_shared::recipe::TruncationMode;
-use fleetune_shared::{Notice, RewardInput, RewardRequest, Scores};
+use fleetune_shared::{BasicError, Notice, RewardInput, RewardRequest, Scores};
 use serde_json::{Value, json};
 
 use crate::objective::weighted_sums;
@@ -49,21 +50,17 @@ impl Panel {
     }
 
     /// Returns the scores of each scorer. The observer asks programs and servers. `of_caller` gets
-    /// each scorer that needs more than the request: a reward model, or the evaluator's verdict.
-    /// `expected` has the expected reply for each answer, [`without_reasoning`].
+    /// each scorer that needs more than the input: a reward model, or the evaluator's verdict.
     pub(crate) fn by_scorer(
         &self,
-        request: &RewardRequest,
-        expected: &[Value],
+        input: &ScorerInput<'_>,
         observer: &mut dyn Observer,
         mut of_caller: impl FnMut(&dyn Observer) -> Result<Scores, Halt>,
     ) -> Result<Vec<Scores>, Halt> {
         let mut external = Vec::new().into_iter();
         if let Some(first) = self.scorers.iter().find(|scorer| scorer.is_relayed()) {
-            let images = ScoredImages::of(request);
-            self.warn_once(images.warnings(&self.scorers), observer);
-            let request = with_expected(request, expected, self.scorers.iter());
-            let request = images.attached(request, self.scorers.iter());
+            self.warn_once(ScoredImages::of(&input.request).warnings(&self.scorers), observer);
+            let request = relayed(input, self.scorers.iter());
             let request = request.map_err(|error| Halt::Reward(error.into()))?;
             let found = match first.role {
                 ScorerRole::Reward => observer.external_rewards(&request),
@@ -75,15 +72,14 @@ impl Panel {
         for (index, scorer) in self.scorers.iter().enumerate() {
             let found = match scorer.kind {
                 ScorerKind::Builtin(_) | ScorerKind::Text(_) => {
-                    pure_scores(&self.builtins, (index, scorer), request, expected)
-                        .map_err(Halt::Reward)?
+                    pure_scores(&self.builtins, (index, scorer), input).map_err(Halt::Reward)?
                 }
                 ScorerKind::External(_) | ScorerKind::Judge(_) => {
                     external.next().unwrap_or_default()
                 }
                 ScorerKind::Model(_) | ScorerKind::Verdict => of_caller(observer)?,
             };
-            scores.push(checked(&scorer.title(), found, request.answers.len())?);
+            scores.push(checked(&scorer.title(), found, input.request.answers.len())?);
         }
         Ok(scores)
     }
@@ -103,14 +99,13 @@ impl Panel {
     pub(crate) fn counts(
         &self,
         index: usize,
-        request: &RewardRequest,
-        expected: &[Value],
+        input: &ScorerInput<'_>,
     ) -> Result<Vec<Option<ScoreCounts>>> {
         let scorer = &self.scorers[index];
         let Some(score) = scorer.text_score().filter(|it| it.measure.has_counts()) else {
-            return Ok(vec![None; request.answers.len()]);
+            return Ok(vec![None; input.request.answers.len()]);
         };
-        let scores = text_scores(&scorer.title(), score, request, expected)?;
+        let scores = text_scores(&scorer.title(), score, input)?;
         Ok(scores.into_iter().map(|it| it?.counts).collect())
     }
 
@@ -118,24 +113,39 @@ impl Panel {
     /// the models.
     pub(crate) fn score(
         &self,
-        request: &RewardRequest,
-        expected: &[Value],
+        input: &ScorerInput<'_>,
         observer: &mut dyn Observer,
         mut of_model: impl FnMut(usize, &dyn Observer) -> Result<Vec<f64>, Halt>,
     ) -> Result<Vec<Rewarded>, Halt> {
         let mut models = 0;
-        let scores = self.by_scorer(request, expected, observer, |observer| {
+        let scores = self.by_scorer(input, observer, |observer| {
             models += 1;
             Ok(of_model(models - 1, observer)?.into_iter().map(Some).collect())
         })?;
         let totals = weighted_sums(&self.scorers, &scores);
-        let totals = checked("reward `sum`", totals, request.answers.len())?;
+        let totals = checked("reward `sum`", totals, input.request.answers.len())?;
         let rewarded = |(at, total): (usize, _)| Rewarded {
             scores: scores.iter().map(|it| it[at]).collect(),
             total,
         };
         Ok(totals.into_iter().enumerate().map(rewarded).collect())
     }
+}
+
+/// Returns the request for the externals among `scorers`. It has the expected replies only for a
+/// judge, and the files of the images only for a function, a program or a server.
+pub(crate) fn relayed<'a, 'b>(
+    input: &'a ScorerInput<'_>,
+    scorers: impl Iterator<Item = &'b Scorer>,
+) -> Result<Cow<'a, RewardRequest>, BasicError> {
+    let scorers = Vec::from_iter(scorers);
+    let has_judge = scorers.iter().any(|scorer| scorer.judge().is_some());
+    let expected: &[Value] = if has_judge { input.expected.as_ref() } else { &[] };
+    let mut sent = ScorerInput::new(&input.request, expected);
+    if scorers.iter().any(|scorer| scorer.external().is_some()) {
+        sent.images = ScoredImages::of(&input.request).files()?;
+    }
+    Ok(sent.into_released())
 }
 
 /// Returns whether a scorer reads only an answer and its row.
@@ -147,11 +157,12 @@ pub(crate) fn is_pure(scorer: &Scorer) -> bool {
 pub(crate) fn pure_scores(
     builtins: &Builtins,
     (index, scorer): (usize, &Scorer),
-    request: &RewardRequest,
-    expected: &[Value],
+    input: &ScorerInput<'_>,
 ) -> Result<Scores> {
-    let Some(score) = scorer.text_score() else { return Ok(builtins.score(index, request)?) };
-    let scores = text_scores(&scorer.title(), score, request, expected)?;
+    let Some(score) = scorer.text_score() else {
+        return Ok(builtins.score(index, &input.request)?);
+    };
+    let scores = text_scores(&scorer.title(), score, input)?;
     Ok(scores.into_iter().map(|it| Some(it?.value)).collect())
 }
 
@@ -196,4 +207,25 @@ fn checked(title: &str, scores: Scores, answers: usize) -> Result<Scores, Halt> 
         None => return Ok(scores),
     };
     Err(Halt::Reward(EngineError::input(format!("{title}: it gave {found}"))))
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_shared::internal::ScorerList;
+
+    use super::*;
+
+    #[test]
+    fn expected_replies_are_relayed_only_to_a_judge() {
+        let entries = vec![json!({"command": ["score"]}), json!({"judge": "job:7", "rubric": "a"})];
+        let list = ScorerList::read(entries).unwrap();
+        let request =
+            RewardRequest { step: 0, steps_total: 1, answers: vec![RewardInput::default()] };
+        let expected = [json!("x")];
+        let input = ScorerInput::new(&request, &expected);
+        let to_program = relayed(&input, list.scorers().iter().take(1)).unwrap();
+        assert_eq!(*to_program, request);
+        let to_both = relayed(&input, list.scorers().iter()).unwrap();
+        assert_eq!(ScorerInput::from_released(&to_both), input);
+    }
 }

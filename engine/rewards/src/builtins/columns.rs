@@ -5,14 +5,6 @@ use std::collections::BTreeSet;
 use fleetune_spec::RewardInput;
 use serde_json::{Map, Value};
 
-/// Column that takes the expected reply to a judge, because the released [`RewardInput`] can get no
-/// further field. Programs and servers never see it.
-pub(crate) const EXPECTED_COLUMN: &str = "\0expected";
-
-/// Column of a request's first answer that takes the files of all its images, as `data:` URLs by their
-/// hashes. Programs and servers get it as `images`, beside the columns.
-pub const IMAGES_COLUMN: &str = "\0images";
-
 /// Returns the cell that a reward's `column` names: a column, in any letter case, or a path such
 /// as `reward_model.ground_truth` through objects, lists and their JSON text. Inside null, all is null.
 #[must_use]
@@ -48,8 +40,7 @@ pub(crate) fn require(answers: &[RewardInput], column: &str) -> Result<(), Strin
         return Ok(());
     }
     let names: BTreeSet<_> = answers.iter().flat_map(|answer| answer.columns.keys()).collect();
-    let names = names.into_iter().filter(|name| *name != EXPECTED_COLUMN);
-    let names: Vec<_> = names.map(|name| format!("`{name}`")).collect();
+    let names: Vec<_> = names.iter().map(|name| format!("`{name}`")).collect();
     let others = if names.is_empty() { "no other".to_owned() } else { names.join(", ") };
     Err(format!(
         "the data has no column `{column}`; besides the prompt it has {others}; the option `column` names one"

@@ -18,6 +18,7 @@ pub use self::columns::named_cell;
 use self::expression::Expression;
 use self::numeric::Comparison;
 use self::pattern::Pattern;
+use crate::input::ScorerInput;
 use crate::parts::judged;
 use crate::score::failure;
 
@@ -52,7 +53,8 @@ impl Builtins {
         let Some(Some((name, function))) = self.functions.get(index_in_recipe) else {
             return Err(BasicError::internal(format!("reward {index_in_recipe} is no built-in")));
         };
-        function(&request.answers).map_err(|cause| failure(name, cause))
+        function(&ScorerInput::from_released(request).request.answers)
+            .map_err(|cause| failure(name, cause))
     }
 }
 

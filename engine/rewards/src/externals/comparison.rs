@@ -9,7 +9,7 @@ use fleetune_spec::{BasicError, Notice, RewardInput, RewardRequest, Scores};
 
 use super::project::PythonProject;
 use super::{Externals, job_externals, own_externals, own_python};
-use crate::builtins::columns::IMAGES_COLUMN;
+use crate::input::ScorerInput;
 use crate::sandbox::PythonSandbox;
 use crate::sandbox::warnings::sandbox_warning;
 use crate::score::excerpt;
@@ -47,7 +47,7 @@ pub fn compare_with_sandbox(
         }
     };
     let shown = request.answers.len();
-    let request = with_forms(request, references);
+    let request = with_forms(&ScorerInput::from_released(request), references).into_released();
     let score = |mut externals: Externals| {
         externals.score(&request, &|| false).map(Option::unwrap_or_default)
     };
@@ -91,19 +91,18 @@ pub fn compare_with_sandbox(
 }
 
 /// Adds the first right answers in each of the [`FORMS`], between the tags of R1. They keep their
-/// tokens, and a fence or a box that they have.
-fn with_forms(request: &RewardRequest, references: &[usize]) -> RewardRequest {
-    let mut longer = request.clone();
-    for reference in references.iter().take(REFERENCES_MAX).map(|at| &request.answers[*at]) {
+/// tokens, and a fence or a box that they have. They get no expected reply, which no function reads.
+fn with_forms<'a>(input: &ScorerInput<'a>, references: &[usize]) -> ScorerInput<'a> {
+    let mut longer = input.clone();
+    for reference in references.iter().take(REFERENCES_MAX).map(|at| &input.request.answers[*at]) {
         let text = reference.reply();
         for [mark, before, after] in FORMS {
             let (before, after) = if text.contains(mark) { ("", "") } else { (before, after) };
             let completion = format!(
                 "<think>\nI know this.\n</think>\n<answer>\n{before}{text}{after}\n</answer>"
             );
-            let mut answer = RewardInput { completion, parts: None, ..reference.clone() };
-            answer.columns.remove(IMAGES_COLUMN);
-            longer.answers.push(answer);
+            let answer = RewardInput { completion, parts: None, ..reference.clone() };
+            longer.request.to_mut().answers.push(answer);
         }
     }
     longer

@@ -5,14 +5,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use fleetune_spec::Scores;
 use fleetune_spec::internal::Judge;
-use fleetune_spec::{RewardInput, Scores};
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::judge_prompt::request;
 use super::protocol::POLL;
 use crate::builtins::columns;
+use crate::input::ScorerInput;
 use crate::score::excerpt;
 
 /// Most open requests of one judge.
@@ -63,10 +64,11 @@ impl Grader {
     /// Returns a score from 0 to 1 for each answer; `None` after a stop.
     pub(super) fn score(
         &self,
-        answers: &[RewardInput],
+        input: &ScorerInput<'_>,
         stop: &(dyn Fn() -> bool + Sync),
     ) -> Result<Option<Scores>, String> {
         let models = self.models.as_deref().ok_or("this run has no fleet to serve a judge")?;
+        let answers = &input.request.answers;
         if let Some(column) = &self.judge.column {
             columns::require(answers, column)?;
         }
@@ -78,7 +80,8 @@ impl Grader {
             while !stop() {
                 let at = next.fetch_add(1, Ordering::Relaxed);
                 let Some(answer) = answers.get(at) else { break };
-                let score = self.grade(models, answer, &stop);
+                let body = request(&self.judge, answer, input.expected_at(at));
+                let score = self.grade(models, &body, &stop);
                 has_failed.fetch_or(score.is_err(), Ordering::Relaxed);
                 scores.lock()[at] = score?;
             }
@@ -98,11 +101,10 @@ impl Grader {
     fn grade(
         &self,
         models: &dyn ServedModels,
-        answer: &RewardInput,
+        body: &Value,
         stop: &dyn Fn() -> bool,
     ) -> Result<Option<f64>, String> {
         let Judge { model, timeout, .. } = &self.judge;
-        let body = request(&self.judge, answer);
         let begun = Instant::now();
         let is_over = |reason: &str| {
             if begun.elapsed() >= TOLD_AFTER {
@@ -112,7 +114,7 @@ impl Grader {
         };
         let mut reason = "its server is starting or busy".to_owned();
         while !is_over(&reason) {
-            let Some(reply) = models.chat(model, &body, &|| is_over(&reason)) else { break };
+            let Some(reply) = models.chat(model, body, &|| is_over(&reason)) else { break };
             match progress(&self.judge, reply)? {
                 Progress::Score(score) => return Ok(Some(score)),
                 Progress::Wait(why) => reason = why,

@@ -1,12 +1,10 @@
 //! The request that a judge gets for one completion. `docs/reference/scores.md` shows its text.
 
-use std::borrow::Cow;
-
-use fleetune_spec::internal::{Judge, Scorer};
-use fleetune_spec::{RewardInput, RewardRequest};
+use fleetune_spec::RewardInput;
+use fleetune_spec::internal::Judge;
 use serde_json::{Value, json};
 
-use crate::builtins::columns::{EXPECTED_COLUMN, named_cell, texts_in};
+use crate::builtins::columns::{named_cell, texts_in};
 use crate::parts::judged;
 
 const SYSTEM: &str =
@@ -14,31 +12,14 @@ const SYSTEM: &str =
 /// Limit for a model that cannot answer without reasoning. The grammar ends any other at its grade.
 const TOKENS_MAX: u64 = 2048;
 
-/// Returns the request for the externals among `scorers`. If one is a judge, each answer gets its
-/// `expected` reply, which is the one that the text scores take.
-#[must_use]
-pub fn with_expected<'a, 'b>(
-    request: &'a RewardRequest,
-    expected: &[Value],
-    mut scorers: impl Iterator<Item = &'b Scorer>,
-) -> Cow<'a, RewardRequest> {
-    let mut request = Cow::Borrowed(request);
-    if scorers.any(|scorer| scorer.judge().is_some()) {
-        for (answer, reply) in request.to_mut().answers.iter_mut().zip(expected) {
-            answer.columns.insert(EXPECTED_COLUMN.into(), reply.clone());
-        }
-    }
-    request
-}
-
 /// Returns the body for `/v1/chat/completions`. The server keeps special tokens in messages as text.
-pub(super) fn request(judge: &Judge, answer: &RewardInput) -> Value {
+pub(super) fn request(judge: &Judge, answer: &RewardInput, expected: &Value) -> Value {
     let schema = json!({"enum": Vec::from_iter(1..=judge.scale)});
     json!({
         "model": judge.model,
         "messages": [
             {"role": "system", "content": SYSTEM},
-            {"role": "user", "content": prompt(judge, answer)},
+            {"role": "user", "content": prompt(judge, answer, expected)},
         ],
         "temperature": 0,
         // A base's own penalty would count against the grades that the prompt names.
@@ -52,9 +33,9 @@ pub(super) fn request(judge: &Judge, answer: &RewardInput) -> Value {
     })
 }
 
-fn prompt(judge: &Judge, answer: &RewardInput) -> String {
+fn prompt(judge: &Judge, answer: &RewardInput, expected: &Value) -> String {
     let mut parts = vec![("Question", question(&answer.prompt))];
-    let references = references(judge, answer);
+    let references = references(judge, answer, expected);
     let title = if references.len() == 1 { "Expected answer" } else { "Accepted answer" };
     parts.extend(references.into_iter().map(|text| (title, text)));
     parts.push(("Reply", judged(answer).to_owned()));
@@ -86,9 +67,11 @@ fn question(prompt: &Value) -> String {
 }
 
 /// Returns the right answers of a row. A list holds alternatives, and nested values stay JSON.
-fn references(judge: &Judge, answer: &RewardInput) -> Vec<String> {
-    let column = judge.column.as_deref().unwrap_or(EXPECTED_COLUMN);
-    let cell = named_cell(&answer.columns, column).unwrap_or_default();
+fn references(judge: &Judge, answer: &RewardInput, expected: &Value) -> Vec<String> {
+    let cell = match &judge.column {
+        Some(column) => named_cell(&answer.columns, column).unwrap_or_default(),
+        None => expected.clone(),
+    };
     texts_in(cell.clone()).unwrap_or_else(|| vec![cell.to_string()])
 }
 

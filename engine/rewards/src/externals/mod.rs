@@ -19,11 +19,12 @@ use std::path::{self, Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use std::{env, thread};
+use std::{env, mem, thread};
 
 use fleetune_spec::internal::{Scorer, ScorerRole};
 use fleetune_spec::recipe::reward::{Reward, Target};
 use fleetune_spec::{BasicError, RewardRequest, Scores};
+use serde_json::Map;
 
 use self::command::Program;
 use self::http::Server;
@@ -32,6 +33,7 @@ use self::project::PythonProject;
 use self::protocol::Call;
 use self::python::Outcome;
 pub use self::python::{PYTHON_SCRIPT, PythonFile};
+use crate::input::ScorerInput;
 use crate::sandbox::PythonSandbox;
 use crate::sandbox::parts::Parts;
 use crate::score::failure;
@@ -79,19 +81,17 @@ struct External {
 impl External {
     fn ask(
         &mut self,
-        (line, request, epoch): (&Arc<[u8]>, &RewardRequest, f64),
+        (line, input, epoch): (&Arc<[u8]>, &ScorerInput<'_>, f64),
         stop: &(dyn Fn() -> bool + Sync),
     ) -> Result<Option<Vec<Outcome>>, BasicError> {
-        let answers = request.answers.len();
+        let answers = input.request.answers.len();
         let timeout = self.members.iter().map(|it| it.timeout).sum();
         let mut call = Call::new(Arc::clone(line), answers, timeout, stop);
         let functions = Vec::from_iter(self.members.iter().filter_map(|it| it.function.as_deref()));
         let (alone, mut culprit) = (|scores| vec![(scores, Vec::new())], None);
         let outcomes = match &mut self.receiver {
             Receiver::Server(server) => server.score(&call).map(|scores| scores.map(alone)),
-            Receiver::Judge(grader) => {
-                grader.score(&request.answers, stop).map(|scores| scores.map(alone))
-            }
+            Receiver::Judge(grader) => grader.score(input, stop).map(|scores| scores.map(alone)),
             Receiver::Program(program) if functions.is_empty() => {
                 program.ask(&call, |reply| protocol::decode(reply, answers).map(alone))
             }
@@ -271,12 +271,14 @@ impl Externals {
         if self.all.is_empty() || request.answers.is_empty() {
             return Ok(Some(vec![Scores::new(); self.members().count()]));
         }
-        let line: Arc<[u8]> = protocol::encode(request).into();
+        let mut input = ScorerInput::from_released(request);
+        // The files are large, and only the line needs them.
+        let line: Arc<[u8]> = protocol::encode(&input.request, mem::take(&mut input.images)).into();
         let has_failed = AtomicBool::new(false);
         let stop = || has_failed.load(Ordering::Relaxed) || stop();
         let epoch = self.epoch;
         let ask = |external: &mut External| {
-            let outcomes = external.ask((&line, request, epoch), &stop);
+            let outcomes = external.ask((&line, &input, epoch), &stop);
             has_failed.fetch_or(outcomes.is_err(), Ordering::Relaxed);
             outcomes
         };
@@ -385,7 +387,8 @@ impl PythonSandbox {
         let agent = format!("AGENT_PID = {}", std::process::id());
         let content = include_str!("../../python/check.py").replace("AGENT_PID = 0", &agent).into();
         let file = PythonFile { name: "check.py".into(), content };
-        let line = python::encode(&protocol::encode(&RewardRequest::default()), &[], 0.0);
+        let line =
+            python::encode(&protocol::encode(&RewardRequest::default(), Map::new()), &[], 0.0);
         let call = Call::new(line.into(), 0, Duration::from_secs(60), &|| false);
         let mut program = Program::sandboxed(self.clone(), scratch.into(), file, Parts::new());
         program.ask(&call, |reply| python::decode(reply, &[], 0, &mut None)).map(drop)

@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use fleetune_spec::{RewardInput, RewardRequest, Scores};
 use serde_json::{Map, Value, json};
 
-use crate::builtins::columns::{EXPECTED_COLUMN, IMAGES_COLUMN};
 use crate::parts::PARTS;
 use crate::score::{checked, excerpt};
 
@@ -42,13 +41,13 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Returns a request as one line of JSON. Each list has one item for each answer.
-pub(super) fn encode(request: &RewardRequest) -> Vec<u8> {
+/// Returns a request with the files of its `images` as one line of JSON. Each list has one item for
+/// each answer.
+pub(super) fn encode(request: &RewardRequest, images: Map<String, Value>) -> Vec<u8> {
     let list = |item: &dyn Fn(&RewardInput) -> Value| request.answers.iter().map(item).collect();
     let names: BTreeSet<_> = request.answers.iter().flat_map(|one| one.columns.keys()).collect();
     let column = |name: &String| list(&|one| one.columns.get(name).cloned().unwrap_or_default());
-    let names = names.into_iter().filter(|name| *name != EXPECTED_COLUMN && *name != IMAGES_COLUMN);
-    let columns: Map<_, _> = names.map(|name| (name.clone(), column(name))).collect();
+    let columns: Map<_, _> = names.into_iter().map(|name| (name.clone(), column(name))).collect();
     let mut message = json!({
         "step": request.step,
         "steps_total": request.steps_total,
@@ -60,8 +59,8 @@ pub(super) fn encode(request: &RewardRequest) -> Vec<u8> {
     for (name, part) in PARTS {
         message[name] = list(&part);
     }
-    if let Some(files) = request.answers.first().and_then(|one| one.columns.get(IMAGES_COLUMN)) {
-        message["images"] = files.clone();
+    if !images.is_empty() {
+        message["images"] = Value::Object(images);
     }
     format!("{message}\n").into_bytes()
 }

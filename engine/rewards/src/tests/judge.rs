@@ -6,7 +6,7 @@ use fleetune_spec::internal::{ScorerList, judge_names};
 use fleetune_spec::{RewardInput, RewardRequest, Scores};
 use serde_json::{Value, json};
 
-use crate::internal::{ModelReply, ServedModels, own_externals, with_expected, with_models};
+use crate::internal::{ModelReply, ScorerInput, ServedModels, own_externals, with_models};
 
 /// Fleet whose reply follows from the user's message.
 struct Fleet<F>(F);
@@ -46,7 +46,8 @@ fn judged(
     };
     let answers = replies.iter().map(answer).collect();
     let request = RewardRequest { answers, ..RewardRequest::default() };
-    let request = with_expected(&request, &vec![json!(4); replies.len()], list.scorers().iter());
+    let expected = Vec::from_iter((4..4 + replies.len()).map(Value::from));
+    let request = ScorerInput::new(&request, &expected).into_released();
     let models: Arc<dyn ServedModels> = Arc::new(Fleet(reply));
     let externals = own_externals(list.scorers(), Path::new(".")).unwrap();
     let scores = with_models(externals, Some(&models)).score(&request, &|| false);
@@ -59,6 +60,12 @@ fn grades_become_scores_in_the_order_of_the_answers() {
     let scores = judged(&json!({}), &["1", "2", "5"].repeat(7), echo);
     assert_eq!(scores.unwrap(), [Some(0.0), Some(0.25), Some(1.0)].repeat(7));
     assert_eq!(judged(&json!({"scale": 10}), &["10"], echo).unwrap(), [Some(1.0)]);
+}
+
+#[test]
+fn each_answer_is_judged_by_its_own_expected_reply() {
+    let echo_expected = |prompt: &str| says(prompt.lines().nth(10).unwrap(), "stop");
+    assert_eq!(judged(&json!({}), &["a", "b"], echo_expected).unwrap(), [Some(0.75), Some(1.0)]);
 }
 
 #[test]
@@ -89,7 +96,8 @@ fn a_program_beside_a_judge_gets_only_the_columns_of_the_row() {
     let judge = json!({"judge": "job:7", "rubric": "a"});
     let list = ScorerList::read(vec![json!({"command": ["sh", "-c", program]}), judge]).unwrap();
     let plain = RewardRequest { answers: vec![RewardInput::default()], ..RewardRequest::default() };
-    let request = with_expected(&plain, &[json!("x")], list.scorers().iter());
+    let expected = [json!("x")];
+    let request = ScorerInput::new(&plain, &expected).into_released();
     assert_ne!(*request, plain);
     let mut externals = own_externals(&list.scorers()[..1], Path::new(".")).unwrap();
     assert_eq!(externals.score(&request, &|| false).unwrap(), Some(vec![vec![Some(1.0)]]));

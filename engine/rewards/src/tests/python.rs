@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tempfile::{TempDir, tempdir};
 
 use super::{ask, assert_fails, externals, request, rewards};
-use crate::internal::{IMAGES_COLUMN, with_shown_log};
+use crate::internal::{ScorerInput, with_shown_log};
 use crate::{Externals, PYTHON_SCRIPT, PythonSandbox};
 
 pub(super) static SANDBOX: LazyLock<PythonSandbox> = LazyLock::new(|| {
@@ -185,7 +185,9 @@ fn a_function_gets_the_images_of_prompts_and_columns() {
     let url = "data:image/gif;base64,R0lGODlhAQABAIAAAAAAAAAAACwAAAAAAQABAAAIBAABBAQAOw==";
     let answer = &mut request.answers[0];
     answer.prompt = json!([{"role": "user", "content": [{"type": "image", "image": reference}]}]);
-    answer.columns.insert(IMAGES_COLUMN.into(), json!({"ab": url}));
+    let mut input = ScorerInput::new(&request, &[]);
+    input.images.insert("ab".into(), json!(url));
+    let request = input.into_released();
     let list = functions(&["sees"]);
     for mut externals in [project.own(&list), project.job(&list, &SANDBOX)] {
         assert_eq!(ask(&mut externals, &request).unwrap(), [[Some(1.0)]]);

@@ -1,18 +1,17 @@
 //! Checks that the rewards can score the held-out prompts, which a run may only reach at its end.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use fleetune_data::internal::{expected_at, prompt_at};
 use fleetune_data::{Markup, Prompts};
-use fleetune_rewards::internal::{References, builtins_of};
+use fleetune_rewards::internal::{References, ScorerInput, builtins_of};
 use fleetune_shared::Recipe;
 use fleetune_shared::internal::HasScorers;
 use fleetune_shared::recipe::{EvalStrategy, Online};
 
 use super::answers::{compared_column, made_up};
 use super::{request, spread};
-use crate::scored_images::ScoredImages;
+use crate::scoring::relayed;
 use crate::step_source::Halt;
 use crate::{EngineError, Observer, Result};
 
@@ -71,8 +70,8 @@ pub(crate) fn try_held_out(
     let first = prompt_at(held_out, 0)?.into_holder();
     let sentence = &made_up(&first, rewards, None, Markup::default())?[1];
     let request = request(std::iter::repeat_n(sentence, online.generation.group_eval));
-    let sent = ScoredImages::of(&request).attached(Cow::Borrowed(&request), rewards.iter());
-    let sent = sent.map_err(EngineError::from)?;
+    let input = ScorerInput::new(&request, &[]);
+    let sent = relayed(&input, rewards.iter()).map_err(EngineError::from)?;
     let place = format!("the held-out rows have no `{}`", lacking.join("` and no `"));
     observer.external_rewards(&sent).map_err(|error| error.at(place))?.ok_or(Halt::Stop).map(drop)
 }

@@ -10,7 +10,7 @@ mod references;
 use fleetune_data::internal::{expected_at, prompt_at};
 use fleetune_data::{BasicError, ChatTemplate, Markup, Prompt, PromptSets, Prompts, Tokenizer};
 use fleetune_rewards::Builtins;
-use fleetune_rewards::internal::{builtins_of, with_expected};
+use fleetune_rewards::internal::{ScorerInput, builtins_of};
 use fleetune_shared::internal::{Scorer, ScorerKind, ScorerRole};
 use fleetune_shared::recipe::reward::{Builtin, Extract, Reward};
 use fleetune_shared::{RewardRequest, Scores};
@@ -21,8 +21,7 @@ use self::answers::made_up;
 pub(crate) use self::dropout::noise_warnings;
 pub(crate) use self::held_out::{check_held_out, try_held_out};
 use self::references::References;
-use crate::scored_images::ScoredImages;
-use crate::scoring::{is_pure, pure_scores, without_reasoning};
+use crate::scoring::{is_pure, pure_scores, relayed, without_reasoning};
 use crate::{EngineError, Result};
 
 /// Most rows whose answers are shown, and sent to programs and servers.
@@ -144,9 +143,10 @@ impl RewardCheck {
             let answers = made_up(&prompt, rewards, tokenizer, markup)?;
             let request = request(answers.iter());
             let expected = vec![without_reasoning(&expected, markup); answers.len()];
+            let input = ScorerInput::new(&request, &expected);
             for (index, (reward, outcome)) in check.outcomes.iter_mut().enumerate() {
                 let Outcome::Scored { scores, applies } = outcome else { continue };
-                match pure_scores(&builtins, (index, &*reward), &request, &expected) {
+                match pure_scores(&builtins, (index, &*reward), &input) {
                     Ok(own) => {
                         let is_scored = own.iter().any(Option::is_some);
                         *applies |= is_scored;
@@ -181,8 +181,8 @@ impl RewardCheck {
     ) {
         let request = request(self.answers.iter().map(|(_, answer)| answer));
         let scorers = positions.iter().map(|position| &self.outcomes[*position].0);
-        let sent = with_expected(&request, &self.expected, scorers.clone());
-        let asked = ScoredImages::of(&request).attached(sent, scorers).and_then(|it| ask(&it));
+        let input = ScorerInput::new(&request, &self.expected);
+        let asked = relayed(&input, scorers).and_then(|it| ask(&it));
         for (index, position) in positions.iter().enumerate() {
             self.outcomes[*position].1 = match &asked {
                 Ok(all) => {
@@ -260,9 +260,10 @@ pub(crate) fn check_row(builtins: &Builtins, rewards: &[Scorer], prompt: &Prompt
     let answers = made_up(prompt, rewards, None, Markup::default())?;
     for (index, reward) in rewards.iter().enumerate() {
         if is_pure(reward) {
-            let tried = answers
-                .chunks(1)
-                .map(|one| pure_scores(builtins, (index, reward), &request(one.iter()), &[]));
+            let tried = answers.chunks(1).map(|one| {
+                let request = request(one.iter());
+                pure_scores(builtins, (index, reward), &ScorerInput::new(&request, &[]))
+            });
             tried.reduce(Result::or).transpose()?;
         }
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use fleetune_data::internal::{TokenBatch, TokenRow};
 use fleetune_model::Model;
 use fleetune_model::generate::TextCodec;
+use fleetune_rewards::internal::ScorerInput;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::{RewardInput, RewardRequest, Scores};
 
@@ -71,7 +72,8 @@ pub(super) fn sample_and_score(
     let markup = context.codec.as_ref().map(TextCodec::markup).unwrap_or_default();
     let expected = draws.iter().map(|draw| without_reasoning(&draw.expected, markup));
     let expected = Vec::from_iter(expected.flat_map(|it| std::iter::repeat_n(it, group)));
-    let rewarded = context.rewards.score(&request, &expected, observer, |index, observer| {
+    let input = ScorerInput::new(&request, &expected);
+    let rewarded = context.rewards.score(&input, observer, |index, observer| {
         let (rewards, base) = companions.rewards(model);
         rewards[index].scores(
             base,

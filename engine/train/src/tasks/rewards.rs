@@ -7,7 +7,7 @@ use fleetune_data::internal::TokenBatch;
 use fleetune_data::{Prompt, ScoredTexts};
 use fleetune_model::Model;
 use fleetune_model::generate::{End, Response, TextCodec};
-use fleetune_rewards::internal::builtins_of;
+use fleetune_rewards::internal::{ScorerInput, builtins_of};
 use fleetune_shared::recipe::{DataSettings, Online};
 use fleetune_shared::{RewardRequest, Scores};
 use serde_json::Value;
@@ -135,7 +135,8 @@ impl<'a> Rewards<'a> {
         }
         let markup = codec.markup();
         let expected = Vec::from_iter(expected.iter().map(|it| without_reasoning(it, markup)));
-        let mut rewarded = self.panel.score(&request, &expected, observer, |index, observer| {
+        let input = ScorerInput::new(&request, &expected);
+        let mut rewarded = self.panel.score(&input, observer, |index, observer| {
             self.models[index].scores(
                 model,
                 &Scorable { answers: &request.answers, batches: &batches },

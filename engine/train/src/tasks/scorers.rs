@@ -5,7 +5,7 @@ use std::path::Path;
 
 use fleetune_analysis::internal::ScoreCounts;
 use fleetune_data::{Markup, ModelFormat, Prompt};
-use fleetune_rewards::internal::builtins_of;
+use fleetune_rewards::internal::{ScorerInput, builtins_of};
 use fleetune_shared::internal::{HasScorers, Scorer};
 use fleetune_shared::{Notice, Recipe, RewardRequest, Scores};
 
@@ -99,23 +99,22 @@ impl Scorers {
         if all.is_empty() {
             return Ok(all);
         }
-        let input = |Answered { task, response, .. }: &Answered| {
+        let answer = |Answered { task, response, .. }: &Answered| {
             let Prompt { prompt, columns, .. } = scored_row(&tasks[*task].item, columns);
             response.reply.reward_input(prompt, columns, response.ids.clone())
         };
         let reply = |it: &Answered| without_reasoning(&expected_of(&tasks[it.task].item), markup);
         for batch in answers.chunks(BATCH) {
             Halt::if_requested(observer)?;
-            let answers = batch.iter().map(input).collect();
+            let answers = batch.iter().map(answer).collect();
             let request = RewardRequest { step, steps_total, answers };
             let verdicts = batch.iter().map(|it| it.is_correct.map(f64::from));
             let expected = Vec::from_iter(batch.iter().map(reply));
-            let found = self
-                .0
-                .by_scorer(&request, &expected, observer, |_| Ok(verdicts.clone().collect()))?;
+            let input = ScorerInput::new(&request, &expected);
+            let found = self.0.by_scorer(&input, observer, |_| Ok(verdicts.clone().collect()))?;
             for (index, (scored, found)) in all.iter_mut().zip(found).enumerate() {
                 scored.scores.extend(found);
-                scored.counts.extend(self.0.counts(index, &request, &expected)?);
+                scored.counts.extend(self.0.counts(index, &input)?);
             }
         }
         Ok(all)
