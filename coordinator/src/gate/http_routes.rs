@@ -268,6 +268,7 @@ const CHANGES: RouteGroup = RouteGroup {
     text: "\
 Routes that submit return their warnings as `warnings`; over gRPC, warnings are in the header
 `fleetune-warning-bin`.
+If they do not all fit there, its last value says how many are missing.
 A request with the header `fleetune-skip-preflight: true` gets no preflight check, and neither
 does a viewer's dry run.",
     rows: &[

@@ -11,7 +11,7 @@ const IDLE_KEY: &str = "fleetune-idle-key-bin";
 /// Header whose presence is its value.
 const AWAITS_RESUME: &str = "fleetune-awaits-resume";
 
-/// Limits of the values of one header. Some clients take only 8 KiB of headers.
+/// Limits of the remarks in one header. Some clients take only 8 KiB of headers.
 const VALUES_MAX: usize = 8;
 const VALUE_BYTES_MAX: usize = 512;
 
@@ -38,11 +38,20 @@ impl Remarks {
         COLLECTED.scope(RefCell::default(), collect).await
     }
 
-    /// Returns a reply with the first few remarks of each kind. Long ones are cut.
-    pub fn reply<T>(self, message: T) -> Response<T> {
+    /// Returns a reply with the first few remarks of each kind. Long ones are cut. A last warning
+    /// counts the missing ones, so that clients of every version show their number.
+    pub fn reply<T>(mut self, message: T) -> Response<T> {
+        let missing = self.warnings.len().saturating_sub(VALUES_MAX);
+        self.warnings.truncate(VALUES_MAX);
+        self.idle_keys.truncate(VALUES_MAX);
+        if missing > 0 {
+            let noun = if missing == 1 { "warning" } else { "warnings" };
+            self.warnings
+                .push(format!("{missing} more {noun} did not fit into the coordinator's reply"));
+        }
         let mut response = Response::new(message);
         for (header, texts) in [(WARNING, self.warnings), (IDLE_KEY, self.idle_keys)] {
-            for mut text in texts.into_iter().take(VALUES_MAX) {
+            for mut text in texts {
                 if let Some((end, _)) = text.char_indices().find(|it| it.0 >= VALUE_BYTES_MAX) {
                     text.replace_range(end.., "…");
                 }
@@ -69,5 +78,33 @@ impl Remarks {
             remarks.idle_keys.extend(texts(IDLE_KEY));
             remarks.awaits_resume |= headers.contains_key(AWAITS_RESUME);
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn received(texts: &[String]) -> Remarks {
+        let sent =
+            Remarks { warnings: texts.to_vec(), idle_keys: texts.to_vec(), awaits_resume: false };
+        let reply = sent.reply(0);
+        COLLECTED.sync_scope(RefCell::default(), || {
+            Remarks::note(reply.metadata());
+            COLLECTED.with(RefCell::take)
+        })
+    }
+
+    #[test]
+    fn a_reply_says_how_many_warnings_are_missing() {
+        let texts = Vec::from_iter((1..=20).map(|job| format!("job {job} waits")));
+        assert_eq!(received(&texts[..8]).warnings, texts[..8]);
+        for (count, missing) in [(9, "1 more warning"), (20, "12 more warnings")] {
+            let remarks = received(&texts[..count]);
+            let (last, first) = remarks.warnings.split_last().unwrap();
+            assert_eq!(*last, format!("{missing} did not fit into the coordinator's reply"));
+            assert_eq!(first, &texts[..8]);
+            assert_eq!(remarks.idle_keys, texts[..8]);
+        }
     }
 }
