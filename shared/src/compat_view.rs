@@ -5,9 +5,10 @@ use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use crate::loop_view::SCRIPT_FAILED;
+use crate::loop_view::ScriptEnd;
 use crate::open_view::{JobExtras, Open};
 use crate::recipe::FinetuningTask;
+use crate::stop_reason::script_end_of;
 use crate::view::{JobSummary, JobView};
 
 /// View of a job as the releases have it.
@@ -42,7 +43,7 @@ impl ReleasedView for JobView {
     }
 
     fn shows_failed_script(&self) -> bool {
-        self.stop.as_ref().is_some_and(|stop| stop.reason == SCRIPT_FAILED)
+        self.stop.as_ref().and_then(|stop| script_end_of(&stop.reason)) == Some(ScriptEnd::Failure)
     }
 }
 

@@ -18,7 +18,6 @@ pub use crate::inputs::{
     JobInputs, derive, name_of_python_part, python_part, python_parts, stored_form, written_recipe,
 };
 pub use crate::job::training_job;
-pub use crate::loop_view::SCRIPT_FAILED;
 pub use crate::open_view::{
     AgentDetails, AgentExtras, ChosenBy, JobDetails, JobExtras, JobLine, LinePage, Open, Overview,
     PipelineDetails, PipelineExtras, SweepDetails, SweepExtras, SweepLine, SweepSummary,
@@ -28,6 +27,7 @@ pub use crate::pinned_model::pinned_model;
 pub use crate::pipeline::recipe_of_stage;
 pub use crate::reward_permissions::reward_script_command;
 pub use crate::seed_mean::{SeedMean, TrialGroup};
+pub use crate::stop_reason::{script_end_of, stop_reason_of};
 pub use crate::stored_bytes::{StoredBytes, StoredKind};
 pub use crate::sweep::{complete_result, final_result, recipe_of_sweep};
 pub use crate::sweep_control::{

@@ -52,6 +52,7 @@ mod saved;
 mod seed_mean;
 mod selection;
 mod source;
+mod stop_reason;
 mod stored_bytes;
 mod submission;
 mod sweep;

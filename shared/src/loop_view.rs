@@ -48,6 +48,3 @@ impl LoopView {
         path.find_in(&self.saves)
     }
 }
-
-/// Reason of the stop after [`ScriptEnd::Failure`]. Logs and journals contain it, so it must not change.
-pub const SCRIPT_FAILED: &str = "stopped by an error or a signal in its script";

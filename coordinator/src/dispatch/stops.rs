@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use fleetune_blobs::{BlobError, BlobStore};
 use fleetune_scheduler::state::{Command, Job, StopResult};
-use fleetune_shared::internal::HasKind;
 use fleetune_shared::{Artifact, ArtifactFile, BlobHash, ByteSize, TrainSummary, Weights};
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
@@ -27,7 +26,7 @@ pub(super) fn ends(coordinator: &Arc<Coordinator>, now_ms: u64) -> Vec<Command> 
         // The next round tries again.
         let postpone = |error: &Error| tracing::warn!(job = %job.id, %error, "no result yet");
         let result = result(coordinator, job, now_ms).inspect_err(postpone).ok()?;
-        log(coordinator, job, describe(job, result.as_ref()), now_ms);
+        coordinator.journal.stop_ends(job, result.as_ref(), now_ms);
         Some(Command::EndStop { job: job.id, result: result.map(Box::new), now_ms })
     };
     coordinator.state(|state| state.awaiting_stop_result().filter_map(end).collect())
@@ -102,29 +101,6 @@ fn read(store: &BlobStore, blob: BlobHash) -> Result<Vec<u8>, BlobError> {
         bytes.extend(chunk);
     }
     Ok(bytes)
-}
-
-/// Describes the end of a stopped job, with the failure of its last attempt.
-fn describe(job: &Job, result: Option<&StopResult>) -> String {
-    let reason = job.stop.as_ref().map_or("stopped", |stop| &stop.reason);
-    let failure = job.failure.as_ref().filter(|failure| failure.kind.is_some());
-    let failure = failure.map(|it| format!("attempt {} has failed: {}\n", it.attempt, it.message));
-    let end = match result {
-        Some(StopResult { summary, .. }) if job.spec.kind().makes_rows() => {
-            format!("after prompt {}; rows in its result: {}", summary.steps, summary.rows)
-        }
-        Some(StopResult { weights, artifact, summary, .. }) => format!(
-            "after step {}; its result is the {weights} weights, of step {}",
-            summary.steps, artifact.step
-        ),
-        None if job.checkpoint.is_some() && job.checkpoint_weights(Weights::Latest).is_none() => {
-            "and is cancelled, because an older agent wrote its checkpoint without a complete \
-             result; `fleetune job resume` continues it"
-                .into()
-        }
-        None => "without a saved step, and is cancelled".into(),
-    };
-    format!("{}the job was {reason} {end}", failure.unwrap_or_default())
 }
 
 fn log(coordinator: &Coordinator, job: &Job, text: String, at_ms: u64) {

@@ -13,6 +13,7 @@ mod progress;
 mod results;
 mod samples;
 mod server_end;
+mod stop_end;
 mod tail;
 mod timeline;
 

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 
-use fleetune_shared::internal::{JobLine, SCRIPT_FAILED};
+use fleetune_shared::internal::JobLine;
 use fleetune_shared::view::{JobPhase, JobSummary};
-use fleetune_shared::{JobId, ResultScores, StepMetrics};
+use fleetune_shared::{JobId, ResultScores, ScriptEnd, StepMetrics};
 
 use super::log_file::JobLogFile;
+use super::stop_end::script_end_in;
 use super::{Evaluations, Journal};
 
 /// Values of a journal that a list shows. They are small enough to be kept for every ended job.
@@ -118,7 +119,8 @@ impl Journal {
         let log_file = self.log_file(job);
         let _writing = log_file.lock();
         let mut log = self.log_tail(job);
-        let has_failed = log.read_new().any(|line| line.text.contains(SCRIPT_FAILED));
+        let has_failed =
+            log.read_new().any(|line| script_end_in(&line.text) == Some(ScriptEnd::Failure));
         if let Some(progress) = self.progress.lock().get_mut(&job) {
             progress.script_failed = Some(has_failed);
         }

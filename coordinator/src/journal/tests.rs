@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use fleetune_blobs::AtomicFile;
 use fleetune_scheduler::internal::ServerEnding;
 use fleetune_scheduler::serving::Ending;
-use fleetune_shared::internal::{BookingId, SCRIPT_FAILED};
+use fleetune_shared::internal::BookingId;
 use fleetune_shared::{Attempt, JobId, StepMetrics};
 use tempfile::TempDir;
 
@@ -199,10 +199,32 @@ fn a_reader_repeats_no_line_after_others_were_inserted_before_its_position() {
 fn the_log_tells_a_failed_script_from_a_cancellation() {
     let folder = TempDir::new().unwrap();
     let journal = Journal::new(folder.path(), Limits::default());
-    journal.log(JOB, &line("loading"));
-    assert!(!journal.reports_failed_script(JOB));
-    journal.log(JOB, &line(&format!("the job was {SCRIPT_FAILED} without a saved step")));
-    assert!(journal.reports_failed_script(JOB) && journal.reports_failed_script(JOB));
+    let failed = "the job was stopped by an error or a signal in its script";
+    let unsaved = format!("{failed} without a saved step, and is cancelled");
+    let incomplete = "and is cancelled, because an older agent wrote its checkpoint without a \
+                      complete result; `fleetune job resume` continues it";
+    let by_user = "the job was stopped by ann without a saved step, and is cancelled";
+    let cases = [
+        (unsaved.clone(), true),
+        (format!("{failed} after step 2; its result is the latest weights, of step 2"), true),
+        (format!("{failed} {incomplete}"), true),
+        (format!("attempt 1 has failed: two\nlines\n{unsaved}"), true),
+        (
+            "the job was ended by its script without a saved step, and is cancelled".to_owned(),
+            false,
+        ),
+        (format!("attempt 1 has failed: it said\n{unsaved}\n{by_user}"), false),
+        (format!("a.py: {unsaved}"), false),
+        (format!("a.py: it said\n{unsaved}"), false),
+        (failed.to_owned(), false),
+    ];
+    for (job, (text, has_failed)) in (1..).map(JobId).zip(cases) {
+        journal.log(job, &line("loading"));
+        assert!(!journal.reports_failed_script(job));
+        journal.log(job, &line(&text));
+        assert_eq!(journal.reports_failed_script(job), has_failed, "{text}");
+        assert_eq!(journal.reports_failed_script(job), has_failed, "from the cache: {text}");
+    }
 }
 
 #[test]

@@ -20,11 +20,13 @@ use fleetune_shared::internal::BookingView;
 use fleetune_shared::internal::{
     AgentDetails, AgentExtras, Candidates, ChosenBy, GroupFilter, GroupKind, GroupPage, HasKind,
     Importances, JobDetails, JobExtras, JobLine, LinePage, Open, Overview, PipelineDetails,
-    PipelineExtras, SCRIPT_FAILED, SweepDetails, SweepExtras, SweepLine, recipe_of_sweep,
+    PipelineExtras, SweepDetails, SweepExtras, SweepLine, recipe_of_sweep, script_end_of,
 };
 use fleetune_shared::recipe::eval_metric_name;
 use fleetune_shared::view::{AgentView, Explanation, JobFilter, JobPage, JobPhase, JobSummary};
-use fleetune_shared::{DryRun, JobId, JobSpec, PipelinePhase, PipelineView, SweepView, TrialView};
+use fleetune_shared::{
+    DryRun, JobId, JobSpec, PipelinePhase, PipelineView, ScriptEnd, SweepView, TrialView,
+};
 
 use super::caller::Caller;
 use super::public;
@@ -114,7 +116,7 @@ impl<'a> Views<'a> {
     fn has_failed_script(&self, job: &Job) -> bool {
         match (&job.stop, &job.phase) {
             _ if !job.spec.kind().is_scripted() => false,
-            (Some(stop), _) => stop.reason == SCRIPT_FAILED,
+            (Some(stop), _) => script_end_of(&stop.reason) == Some(ScriptEnd::Failure),
             (None, Phase::Cancelled) => self.coordinator.journal.reports_failed_script(job.id),
             (None, _) => false,
         }

@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use fleetune_shared::internal::{HasKind, SCRIPT_FAILED};
+use fleetune_shared::internal::{HasKind, script_end_of, stop_reason_of};
 use fleetune_shared::{
     Artifact, JobId, SavedCheckpoint, SavedKind, SavedPath, ScriptEnd, Weights, format_duration,
 };
@@ -17,8 +17,6 @@ use crate::state::{Command, Effect, Job, LoopChange, Phase, Refusal, State, Stop
 
 /// Maximum number of named checkpoints of a job.
 pub const SAVES_MAX: usize = 1000;
-/// Reason of the stop that is a loop's regular end. Logs contain it, so it must not change.
-const ENDED_BY_SCRIPT: &str = "ended by its script";
 /// Name of the last checkpoint of a loop that has ended early.
 const INTERRUPTED: &str = "interrupted";
 
@@ -26,18 +24,14 @@ impl Command {
     /// Returns the command that ends a loop whose script has ended.
     #[must_use]
     pub fn finish_loop(job: JobId, end: ScriptEnd, now_ms: u64) -> Self {
-        let reason = match end {
-            ScriptEnd::Success => ENDED_BY_SCRIPT,
-            ScriptEnd::Failure => SCRIPT_FAILED,
-        };
-        Self::Stop { job, keep: None, reason: reason.into(), now_ms }
+        Self::Stop { job, keep: None, reason: stop_reason_of(end).into(), now_ms }
     }
 }
 
 impl StopRequest {
     /// Returns whether the job ends before its work is complete, and so is listed as stopped.
     pub(super) fn is_early(&self) -> bool {
-        self.reason != ENDED_BY_SCRIPT
+        script_end_of(&self.reason) != Some(ScriptEnd::Success)
     }
 }
 
