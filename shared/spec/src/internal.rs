@@ -5,7 +5,7 @@ pub use crate::job_kind::{HasKind, JobKind};
 pub use crate::labels::{Classes, Label, LabelSet, Naming, SetFilter};
 pub use crate::limits::*;
 pub use crate::loop_commands::images::{LOOP_WITHOUT_IMAGES, LoopImage, WithImages, images_of_row};
-pub use crate::notice::WARNING_LABEL;
+pub use crate::notice::{WARNING_LABEL, reworded_notice};
 pub use crate::peft::text_name::TextName;
 pub use crate::python_part::PythonPart;
 pub use crate::recipe::asking::prompting_of_recipe;

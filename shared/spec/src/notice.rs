@@ -36,6 +36,11 @@ impl Notice {
     }
 }
 
+/// Returns a notice of the same severity, with what `reword` makes of its text.
+pub fn reworded_notice(notice: &Notice, reword: impl FnOnce(&str) -> String) -> Notice {
+    Notice { severity: notice.severity, text: reword(&notice.text) }
+}
+
 impl Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.severity {
@@ -59,6 +64,13 @@ mod tests {
     fn the_text_does_not_decide_the_severity() {
         assert_eq!(Notice::note("warning: a file's name").as_warning(), None);
         assert_eq!(Notice::warning("few rows").as_warning(), Some("few rows"));
+    }
+
+    #[test]
+    fn rewording_keeps_the_severity() {
+        let reword = |text: &str| text.replace("/tmp/a", "warning");
+        assert_eq!(reworded_notice(&Notice::note("/tmp/a: b"), reword), Notice::note("warning: b"));
+        assert_eq!(reworded_notice(&Notice::warning("b"), reword), Notice::warning("b"));
     }
 
     #[test]

@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 use fleetune_data::{DataCheck, DataStats, is_data_file, list_problems};
 use fleetune_rewards::internal::{compare_with_sandbox, own_externals, with_models};
 use fleetune_shared::internal::vision::HasVision;
-use fleetune_shared::internal::{HasScorers, RecipeKeys, ScorerRole};
+use fleetune_shared::internal::{HasScorers, RecipeKeys, ScorerRole, reworded_notice};
 use fleetune_shared::phase::PhaseLog;
 use fleetune_shared::recipe::OneOrMany;
 use fleetune_shared::{Device, Notice, TrainOrder};
@@ -242,9 +242,9 @@ impl Checker {
             self.preflight.training(order).map_err(|it| self.error_with_names(it.into()))?;
         let output = self.output;
         for notice in checked.notices() {
-            let note = self.with_names(&notice.to_string());
-            if self.said.insert(note.clone()) {
-                output.notice(&Notice::from_line(&note));
+            let notice = reworded_notice(notice, |text| self.with_names(text));
+            if self.said.insert(notice.to_string()) {
+                output.notice(&notice);
             }
         }
         let is_first = !std::mem::replace(&mut self.has_shown_rows, true);
