@@ -5,10 +5,11 @@ pub use crate::batch::{TokenBatch, TokenRow};
 pub use crate::chat::expansion::tokens_of_image;
 pub use crate::chat::images::{images_of, question_with_images};
 pub use crate::chat::model_format::{
-    keeping_image_settings, seeing_like, vision_of, with_image_options,
+    keeping_image_settings, prompting_json, seeing_like, vision_of, with_image_options,
 };
 pub use crate::chat::tokenizer::image_format::vision_in;
 pub use crate::chat::tokenizer::normalised;
+pub use crate::chat::tokenizer::prompt_file::{complete_prompting, has_prompt_hashes};
 pub use crate::column_names::{ExamplePart, column_key};
 pub use crate::compat::ResultOrder;
 pub use crate::encoding::asked::{

@@ -3,7 +3,10 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use fleetune_data::{ChatTemplate, FORMAT_FILES, ModelFormat, Tokenizer};
+use fleetune_data::internal::{complete_prompting, has_prompt_hashes};
+use fleetune_data::{
+    ChatTemplate, FORMAT_FILES, ModelFormat, PROMPTING_FILE, Tokenizer, saved_prompting,
+};
 use fleetune_model::{copy_companion, join_templates};
 use fleetune_shared::Notice;
 
@@ -11,6 +14,9 @@ use crate::{EngineError, Result};
 
 /// Gives `folder`, a copy of `base`, the format of the adapter or fine-tuned model `trained`.
 pub(super) fn write(folder: &Path, base: &Path, trained: &Path) -> Result<()> {
+    if trained == base {
+        return Ok(complete_prompting(folder, has_prompt_hashes(base)?)?);
+    }
     if trained.is_file() {
         return Ok(ModelFormat::resolve(trained, None, None)?.files(false)?.write(folder)?);
     }
@@ -27,9 +33,10 @@ pub(super) fn usable(model: &Path) -> Option<ModelFormat> {
     ChatTemplate::of(&tokenizer).is_ok().then(|| tokenizer.into())
 }
 
-/// Copies the files of a format as they are.
+/// Copies the files of a format.
 pub(super) fn copy(from: &Path, to: &Path) -> Result<()> {
     FORMAT_FILES.iter().try_for_each(|name| copy_companion(from, to, name))?;
+    complete_prompting(to, has_prompt_hashes(from)?)?;
     join_templates(to)
 }
 
@@ -61,7 +68,10 @@ pub fn format_warning(inputs: &[PathBuf]) -> Result<Option<String>> {
     for name in FORMAT_FILES {
         let kept = read(first.join(name))?;
         for other in others {
-            if read(other.join(name))?.is_some_and(|own| Some(own) != kept) {
+            // Versions write the same way of asking differently.
+            if read(other.join(name))?.is_some_and(|own| Some(own) != kept)
+                && (*name != PROMPTING_FILE || saved_prompting(other)? != saved_prompting(first)?)
+            {
                 let text = format!(
                     "{} has another {name} than {}, and the result does not get it; \
                      put first the one whose prompts you will use",
@@ -73,4 +83,32 @@ pub fn format_warning(inputs: &[PathBuf]) -> Result<Option<String>> {
         }
     }
     Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use fleetune_shared::internal::TRAINED_PROMPTS_FILE;
+
+    use super::*;
+
+    #[test]
+    fn a_copy_is_asked_as_its_original_whichever_has_the_hashes() {
+        for is_old in [true, false] {
+            let folders = [(); 2].map(|()| tempfile::tempdir().unwrap());
+            let paths = folders.each_ref().map(|it| it.path().to_owned());
+            let [from, to] = &paths;
+            fs::write(from.join(PROMPTING_FILE), r#"{"style": "chat"}"#).unwrap();
+            fs::write(paths[usize::from(is_old)].join(TRAINED_PROMPTS_FILE), "").unwrap();
+            copy(from, to).unwrap();
+            assert_eq!(saved_prompting(to).unwrap().plain_prompts, is_old);
+            assert_eq!(format_warning(&paths).unwrap(), None);
+
+            // A merge of models begins with the files of its first one.
+            copy_companion(from, to, PROMPTING_FILE).unwrap();
+            write(to, from, from).unwrap();
+            assert_eq!(saved_prompting(to).unwrap().plain_prompts, is_old);
+        }
+    }
 }

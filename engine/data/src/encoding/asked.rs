@@ -54,6 +54,8 @@ pub struct RowReader {
     purpose: Purpose,
     prompting: Prompting,
     has_template: bool,
+    /// `true` if text prompts stay plain only by a guess.
+    guesses_style: bool,
     shortener: Option<Shortener>,
 }
 
@@ -68,7 +70,9 @@ impl RowReader {
         let reader = Self::new(format.prompting(), tokenizer.chat_template().is_some())?;
         let tokens_max = shorten::tokens_max_of(&format.prompting().layout);
         let shortener = tokens_max.map(|tokens| Shortener::new(tokenizer, tokens)).transpose()?;
-        Ok(Self { parser: reader.parser.with_specials_of(Some(tokenizer)), shortener, ..reader })
+        let guesses_style = reader.has_template && format.guesses_plain_prompts();
+        let parser = reader.parser.with_specials_of(Some(tokenizer));
+        Ok(Self { parser, guesses_style, shortener, ..reader })
     }
 
     /// Returns a reader that knows no special tokens, and shortens no prompt.
@@ -86,6 +90,7 @@ impl RowReader {
             purpose: Purpose::Evaluation,
             prompting: prompting.clone(),
             has_template,
+            guesses_style: false,
             shortener: None,
         })
     }
@@ -149,6 +154,12 @@ impl RowReader {
         let mut report = |name: &str| unread.push(name.to_owned());
         let uses = shorten::read(shortener, &mut parser, row.clone(), purpose, &mut report);
         let shortened_to = parser.cut.and(shortener).map(|it| it.tokens_max);
+        if self.guesses_style && parser.styles().has_plain() {
+            parser.warnings.insert(Notice::warning(
+                "text prompts are asked in the style `plain`, as in version 0.4.0, since the result \
+                 does not record how it learned them; if 0.5.0 trained it, pass `--prompt-style chat`",
+            ));
+        }
         let warnings = Vec::from_iter(parser.warnings);
         let Uses { prompt: asked, example, answer: given, by_layout, is_unasked } =
             uses.map_err(|why| why + &self.layout_hint(row))?;

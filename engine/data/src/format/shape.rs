@@ -62,6 +62,11 @@ impl Styles {
         }
     }
 
+    /// Returns whether there are prompts in plain text.
+    pub(crate) fn has_plain(self) -> bool {
+        self.plain > 0
+    }
+
     /// Returns whether there are both conversations and prompts in plain text.
     pub(crate) fn are_mixed(self) -> bool {
         self.chat > 0 && self.plain > 0

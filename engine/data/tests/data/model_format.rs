@@ -4,7 +4,8 @@ use std::fs;
 use std::path::Path;
 
 use fleetune_data::{
-    ChatTemplate, Conversation, Dataset, Datasets, ModelFormat, Question, TOOL_TEMPLATE, Tokenizer,
+    ChatTemplate, Conversation, Dataset, Datasets, ModelFormat, Question, RowReader, TOOL_TEMPLATE,
+    Tokenizer,
 };
 use fleetune_spec::recipe::{DataSettings, Recipe};
 use fleetune_spec::{DataFiles, ModelSpec};
@@ -113,6 +114,54 @@ fn the_template_for_tools_stays_as_long_as_the_default_one() {
         let read = ModelFormat::resolve(base.path(), Some(adapter.path()), None).unwrap();
         assert_eq!(read.tokenizer().tool_template().is_some(), stays);
     }
+}
+
+#[test]
+fn a_result_of_each_version_is_asked_a_text_prompt_as_it_learned_it() {
+    let base = base();
+    let of_base = ModelFormat::resolve(base.path(), None, None).unwrap();
+    // Returns whether the prompt stays plain, and whether that is called a guess.
+    let asked = |format: &ModelFormat, row: &Value| {
+        let row = RowReader::of(format).unwrap().read(row.as_object().unwrap()).unwrap();
+        let warns = row.warnings.iter().any(|it| it.to_string().contains("the style `plain`"));
+        (matches!(row.question, Some(Question::Text(_))), warns)
+    };
+    let text = json!({"prompt": "q", "completion": " a"});
+    for (saved, has_hashes, expected) in [
+        (json!({"style": "chat"}), false, (true, true)),
+        (json!({"style": "chat"}), true, (false, false)),
+        (json!({"style": "chat", "classes": ["a"]}), false, (false, false)),
+        (json!({"style": "chat", "system_prompt": "S"}), false, (false, false)),
+        (json!({"style": "chat", "plain_prompts": true}), true, (true, false)),
+        (json!({"style": "chat", "plain_prompts": false}), false, (false, false)),
+    ] {
+        let (adapter, copy) = (tempdir().unwrap(), tempdir().unwrap());
+        fs::write(adapter.path().join("prompt_format.json"), saved.to_string()).unwrap();
+        // A copy keeps its meaning although it loses or gains the hashes.
+        let beside = if has_hashes { &adapter } else { &copy };
+        fs::write(beside.path().join("trained_prompts.hashes"), "").unwrap();
+        let format = of_base.of_adapter(adapter.path()).unwrap();
+        format.files(false).unwrap().write(copy.path()).unwrap();
+        assert_eq!(asked(&format, &text), expected, "{saved}");
+        assert_eq!(asked(&of_base.of_adapter(copy.path()).unwrap(), &text), expected, "{saved}");
+        assert_eq!(asked(&format, &json!({"question": "q", "answer": "a"})), (false, false));
+        let named = format.with(settings(json!({"prompt_style": "chat"})).prompting());
+        assert_eq!(asked(&named, &text), (false, false), "{saved}");
+    }
+}
+
+/// The scheduler knows this text by its hash, and gives such results to agents of all versions.
+#[test]
+fn the_usual_prompt_format_keeps_its_bytes() {
+    let (base, own) = (base(), settings(json!({"prompt_style": "chat"})));
+    let format = ModelFormat::resolve(base.path(), None, Some(&own)).unwrap();
+    format.files(false).unwrap().write(base.path()).unwrap();
+    assert_eq!(
+        fs::read_to_string(base.path().join("prompt_format.json")).unwrap(),
+        "{\n  \"style\": \"chat\",\n  \"dataset_format\": \"auto\",\n  \
+         \"assistant_only_loss\": true,\n  \"completion_only_loss\": true,\n  \
+         \"plain_prompts\": false\n}\n"
+    );
 }
 
 #[test]

@@ -16,8 +16,9 @@ use crate::{EngineError, Observer, Result, compat};
 #[derive(Clone, Copy)]
 enum Inheritance {
     Current,
-    /// As in version 0.4, where text prompts did not inherit the chat style.
-    PlainPrompts,
+    /// With the opposite `plain_prompts`. Whichever version made the earlier stage, text prompts did
+    /// not inherit its chat style in 0.4.0, and did in 0.5.0.
+    OtherTextPrompts,
     /// As up to version 0.3, which inherited nothing.
     Nothing,
 }
@@ -41,8 +42,8 @@ pub(crate) fn with_data(
     let load = |rules: Inheritance, observer: &mut dyn Observer| {
         let format = match rules {
             Inheritance::Current => resolve(order, recipe, inherited(order), observer)?,
-            Inheritance::PlainPrompts => {
-                resolve(order, recipe, inherited(order), observer)?.map(with_plain_prompts)
+            Inheritance::OtherTextPrompts => {
+                resolve(order, recipe, inherited(order), observer)?.map(with_other_text_prompts)
             }
             Inheritance::Nothing => Some(ModelFormat::as_released(&order.model, &recipe.data)?),
         };
@@ -62,7 +63,7 @@ pub(crate) fn with_data(
     };
     let message =
         "tokenizer and chat template are read as by the earlier version that began this run";
-    let released = [Inheritance::PlainPrompts, Inheritance::Nothing];
+    let released = [Inheritance::OtherTextPrompts, Inheritance::Nothing];
     let ways = (Inheritance::Current, &released[..], message);
     let (format, data) = compat::data(ways, load, |(_, data)| data.hash(), earlier, observer)?;
     let is_whole = inspection.is_none_or(|it| !it.is_partial());
@@ -98,9 +99,12 @@ fn check_references(
     Ok(survey.notices())
 }
 
-fn with_plain_prompts(format: ModelFormat) -> ModelFormat {
+fn with_other_text_prompts(format: ModelFormat) -> ModelFormat {
     let mut prompting = Prompting::default();
-    prompting.plain_prompts = format.prompting().style == Some(PromptStyle::Chat);
+    if format.prompting().style == Some(PromptStyle::Chat) {
+        prompting.style = Some(PromptStyle::Chat);
+        prompting.plain_prompts = !format.prompting().plain_prompts;
+    }
     format.with(prompting)
 }
 

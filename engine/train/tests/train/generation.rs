@@ -367,19 +367,21 @@ fn pairs_are_counted_alike_after_a_stop_and_train_a_later_stage() {
 }
 
 #[test]
-fn a_second_stage_that_began_with_plain_prompts_resumes_with_them() {
+fn a_second_stage_resumes_with_the_prompts_that_it_began_with() {
     let rows = [json!({"prompt": "Who?", "chosen": " Ann.", "rejected": " No."})];
     let folder = tempfile::tempdir().unwrap();
     for file in fs::read_dir(demo()).unwrap().map(Result::unwrap) {
         fs::copy(file.path(), folder.path().join(file.file_name())).unwrap();
     }
     let keys = json!({"task": "dpo", "max_steps": 2, "per_device_train_batch_size": 1});
-    let [whole, mut stopped, fresh] = [(); 3].map(|()| scenario(folder.path(), &rows, &keys));
+    let [whole, mut stopped, fresh, mut templated] =
+        [(); 4].map(|()| scenario(folder.path(), &rows, &keys));
     whole.run().0.unwrap();
     stopped.order.resume_from = Some(stopped.order.out.clone());
     stopped.run_until(Some(1)).0.unwrap_err();
     // Version 0.4 gave the same tokens after a first stage in the chat style.
-    fs::write(folder.path().join("prompt_format.json"), r#"{"style": "chat"}"#).unwrap();
+    let saved = folder.path().join("prompt_format.json");
+    fs::write(&saved, r#"{"style": "chat", "plain_prompts": false}"#).unwrap();
     let (summary, watch) = stopped.run();
     summary.unwrap();
     assert!(watch.logged("earlier version") && watch.logged("`prompt_style: chat`"));
@@ -390,4 +392,12 @@ fn a_second_stage_that_began_with_plain_prompts_resumes_with_them() {
         serde_json::from_slice::<Value>(&run.bytes("prompt_format.json")).unwrap()["style"].clone()
     };
     assert_eq!([style(&stopped), style(&fresh)], ["plain", "chat"]);
+
+    templated.order.resume_from = Some(templated.order.out.clone());
+    templated.run_until(Some(1)).0.unwrap_err();
+    // Version 0.5 gave the same tokens after a first stage of 0.4.
+    fs::write(&saved, r#"{"style": "chat"}"#).unwrap();
+    let (summary, watch) = templated.run();
+    summary.unwrap();
+    assert!(watch.logged("earlier version") && weights(&templated) == weights(&fresh));
 }

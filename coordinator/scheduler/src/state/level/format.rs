@@ -11,14 +11,17 @@ use fleetune_shared::recipe::PromptStyle;
 use fleetune_shared::{BlobHash, InputRole, InputSlot, JobSpec, Recipe};
 use serde_json::json;
 
-/// Files of a recipe without keys for its prompts: that of its result if it learns conversations, and
-/// the one that `eval --job` writes for a result of level 1.
-static USUAL: LazyLock<[BlobHash; 2]> = LazyLock::new(|| {
+/// Files of a recipe without keys for its prompts: that of its result if it learns conversations, with
+/// `plain_prompts` and as up to 0.5.0, and the one that `eval --job` writes for a result of level 1.
+static USUAL: LazyLock<[BlobHash; 3]> = LazyLock::new(|| {
     let recipe = Recipe::read("model_name_or_path: m\ndataset_name: d");
     let mut prompting = recipe.expect("other keys are optional").data.prompting();
     let of_recipe = json!(prompting).to_string();
     prompting.style = Some(PromptStyle::Chat);
-    let texts = [format!("{:#}\n", json!(prompting)), of_recipe];
+    let mut saved = json!(prompting);
+    let released = format!("{saved:#}\n");
+    saved["plain_prompts"] = false.into();
+    let texts = [format!("{saved:#}\n"), released, of_recipe];
     texts.map(|text| BlobHash(blake3::hash(text.as_bytes()).into()))
 });
 

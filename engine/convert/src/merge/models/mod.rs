@@ -228,9 +228,7 @@ fn write(
     }
     let dtype = file.finish()?;
     save_config_and_tokenizer(folder, spec, Path::new(first_of(&order.merge)), dtype)?;
-    if prompted_as != first_of(&order.merge) {
-        format::write(folder, Path::new(first_of(&order.merge)), Path::new(prompted_as))?;
-    }
+    format::write(folder, Path::new(first_of(&order.merge)), Path::new(prompted_as))?;
     // The stop tokens of all models are stop tokens of the merged model.
     let models = order.merge.models.iter().zip(&sources.models);
     let ends =

@@ -14,14 +14,14 @@ use fleetune_spec::internal::vision::{ImageOptions, Vision};
 use fleetune_spec::recipe::{DataFormat, DataSettings, Prompting};
 
 pub use self::save::FormatFiles;
-use super::tokenizer::Tokenizer;
+use super::tokenizer::{SavedPrompting, Tokenizer};
 use crate::Result;
 
 /// A tokenizer with its chat template, and the way in which the model is asked.
 #[derive(Clone, Debug)]
 pub struct ModelFormat {
     tokenizer: Tokenizer,
-    prompting: Prompting,
+    prompting: SavedPrompting,
 }
 
 /// Takes the format that was saved beside a tokenizer.
@@ -106,6 +106,7 @@ impl ModelFormat {
     /// Returns the format with what `request` names.
     #[must_use]
     pub fn with(self, request: Prompting) -> Self {
+        let request = SavedPrompting { keys: request, is_guess: false };
         Self { prompting: request.over(&self.prompting), ..self }
     }
 
@@ -126,21 +127,26 @@ impl ModelFormat {
 
     #[must_use]
     pub fn prompting(&self) -> &Prompting {
-        &self.prompting
+        &self.prompting.keys
+    }
+
+    /// Returns whether its `plain_prompts` is a guess.
+    pub(crate) fn guesses_plain_prompts(&self) -> bool {
+        self.prompting.is_guess
     }
 
     /// Returns the tokenizer for programs that know only chat templates. Its templates set the
     /// system prompt and the variables themselves.
     #[must_use]
     pub fn portable_tokenizer(&self) -> Tokenizer {
-        self.tokenizer.with_defaults(&self.prompting)
+        self.tokenizer.with_defaults(self.prompting())
     }
 
     /// Names the first part that gives one message other tokens in `other`, such as "chat template".
     #[must_use]
     pub fn difference(&self, other: &Self) -> Option<&'static str> {
         let template = |it: &Self| it.tokenizer.chat_template().map(|(text, _)| text.to_owned());
-        let (own, others) = (&self.prompting, &other.prompting);
+        let (own, others) = (self.prompting(), other.prompting());
         [
             ("vocabulary", !self.tokenizer.has_tokens_of(&other.tokenizer)),
             ("chat template", template(self) != template(other)),
@@ -155,6 +161,12 @@ impl ModelFormat {
         .into_iter()
         .find_map(|(part, differs)| differs.then_some(part))
     }
+}
+
+/// Returns the content of a format's `prompt_format.json`.
+#[must_use]
+pub fn prompting_json(format: &ModelFormat) -> serde_json::Value {
+    format.prompting.to_json()
 }
 
 /// Returns the tower of a model, and its settings for images.

@@ -4,8 +4,6 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use serde_json::json;
-
 use super::ModelFormat;
 use crate::chat::tokenizer::files::{self, CONFIG, PROMPTING, TEMPLATE, VOCABULARY_FILES};
 use crate::{BasicError, Result};
@@ -46,7 +44,7 @@ impl ModelFormat {
                 }
             }
         }
-        files.push((PROMPTING, Some(format!("{:#}\n", json!(self.prompting)).into_bytes())));
+        files.push((PROMPTING, Some(format!("{:#}\n", self.prompting.to_json()).into_bytes())));
         let of_images = self.tokenizer.image_format().kept_files()?.into_iter();
         files.extend(of_images.map(|(name, text)| (name, Some(text.into_bytes()))));
         let portable = self.portable_tokenizer();

@@ -1,14 +1,11 @@
 //! Settings that a folder or a GGUF file has beside a vocabulary.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
-use fleetune_spec::recipe::Prompting;
-use serde_json::Value;
 use tokenizers::AddedToken;
 
-use super::defaults;
-use crate::{BasicError, Result};
+use super::{SavedPrompting, defaults};
 
 /// Information from a tokenizer's source in addition to the vocabulary.
 #[derive(Debug, Default)]
@@ -24,25 +21,18 @@ pub(super) struct Extras {
     pub(super) add_bos: bool,
     /// Added tokens of the configuration in the order of their ids. The vocabulary can lack them.
     pub(super) listed: Vec<AddedToken>,
-    pub(super) prompting: Arc<Prompting>,
+    pub(super) prompting: Arc<SavedPrompting>,
 }
 
 impl Extras {
-    /// Takes the content of `prompt_format.json` unless it is null. It replaces the defaults in the templates.
-    pub(super) fn with_prompting(mut self, saved: Value, path: &Path) -> Result<Self> {
-        if saved.is_null() {
-            return Ok(self);
-        }
-        self.prompting = Arc::new(serde_json::from_value(saved).map_err(|error| {
-            BasicError::input(format!(
-                "{}: prompt format: {error}; correct it, or upgrade if a later version wrote it",
-                path.display()
-            ))
-        })?);
+    /// Takes the content of `prompt_format.json`, if any. It replaces the defaults in the templates.
+    pub(super) fn with_prompting(mut self, saved: Option<SavedPrompting>) -> Self {
+        let Some(saved) = saved else { return self };
+        self.prompting = Arc::new(saved);
         for (source, _) in self.chat_template.iter_mut().chain(&mut self.tool_template) {
             defaults::remove(source);
         }
-        Ok(self)
+        self
     }
 
     /// Returns whether the settings can change a vocabulary or the roles of its tokens.

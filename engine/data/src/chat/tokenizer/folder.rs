@@ -11,10 +11,10 @@ use serde_json::Value;
 use tokenizers::AddedToken;
 
 use super::files::{
-    CONFIG, GENERATION, PROCESSOR_FILES, PROMPTING, RECIPE_TEMPLATE, SPECIALS, TEMPLATE,
-    TOOL_TEMPLATE, TOOL_USE, VOCABULARY, json,
+    CONFIG, GENERATION, PROCESSOR_FILES, RECIPE_TEMPLATE, SPECIALS, TEMPLATE, TOOL_TEMPLATE,
+    TOOL_USE, VOCABULARY, json,
 };
-use super::{Extras, ImageFormat, TEMPLATE_BYTES_MAX, Tokenizer, file, to_error};
+use super::{Extras, ImageFormat, SavedPrompting, TEMPLATE_BYTES_MAX, Tokenizer, file, to_error};
 use crate::{BasicError, Result};
 
 /// Maximum size of `tokenizer.json`.
@@ -134,8 +134,7 @@ fn extras(folder: &Path) -> Result<Extras> {
         extras.chat_template = template(templates).map(of_file);
         extras.tool_template = named(templates, TOOL_USE).map(of_file);
     }
-    let path = folder.join(PROMPTING);
-    extras.with_prompting(json(&path)?, &path)
+    Ok(extras.with_prompting(SavedPrompting::of_folder(folder)?))
 }
 
 /// Reads the way of asking that a folder has saved, without its tokenizer.
@@ -143,8 +142,7 @@ fn extras(folder: &Path) -> Result<Extras> {
 /// # Errors
 /// If the file is damaged.
 pub fn saved_prompting(folder: &Path) -> Result<Prompting> {
-    let path = folder.join(PROMPTING);
-    Ok(Extras::default().with_prompting(json(&path)?, &path)?.prompting.as_ref().clone())
+    Ok(SavedPrompting::of_folder(folder)?.unwrap_or_default().keys)
 }
 
 /// Returns the tokens of `added_tokens_decoder` in the order of their ids.

@@ -12,6 +12,7 @@ pub(crate) mod files;
 pub(crate) mod folder;
 mod gguf;
 pub(crate) mod image_format;
+pub(crate) mod prompt_file;
 mod save;
 mod words;
 
@@ -23,6 +24,7 @@ pub(crate) use folder::CONVERT_TOKENIZER;
 pub use folder::saved_prompting;
 pub use gguf::{LLAMA3 as GGUF_LLAMA3, PROMPTING as GGUF_PROMPTING, QWEN2 as GGUF_QWEN2};
 pub(crate) use image_format::ImageFormat;
+pub(crate) use prompt_file::SavedPrompting;
 pub(crate) use words::WordCache;
 
 use std::ops::Range;
@@ -89,7 +91,7 @@ pub struct Tokenizer {
     /// Separate template for conversations with tools.
     tool_template: Option<(String, PathBuf)>,
     /// Content of the `prompt_format.json` beside it.
-    prompting: Arc<Prompting>,
+    prompting: Arc<SavedPrompting>,
     image_format: Arc<ImageFormat>,
     /// Folder of the adapter whose files changed the vocabulary or its special tokens.
     adapter_folder: Option<PathBuf>,
@@ -273,7 +275,7 @@ impl Tokenizer {
         portable
     }
 
-    pub(crate) fn saved_prompting(&self) -> &Prompting {
+    pub(crate) fn saved_prompting(&self) -> &SavedPrompting {
         &self.prompting
     }
 

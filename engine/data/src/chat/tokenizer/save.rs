@@ -44,13 +44,13 @@ impl Tokenizer {
         for (name, text) in &self.template_names {
             config.insert(name.clone(), text.clone().into());
         }
-        let portable = self.with_defaults(&self.prompting);
+        let portable = self.with_defaults(&self.prompting.keys);
         if let Some((default, _)) = portable.chat_template() {
             let tools = portable.tool_template().map(|(source, _)| source);
             config.insert("chat_template".into(), joined_templates(default, tools));
         }
-        if *self.prompting != Prompting::default() {
-            write(&folder.join(PROMPTING), &format!("{:#}\n", json!(*self.prompting)))?;
+        if self.prompting.keys != Prompting::default() {
+            write(&folder.join(PROMPTING), &format!("{:#}\n", self.prompting.to_json()))?;
         }
         write(&folder.join(CONFIG), &format!("{:#}\n", Value::from(config)))?;
         let generation = json!({

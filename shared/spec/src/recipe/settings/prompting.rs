@@ -35,6 +35,7 @@ pub struct Prompting {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub style: Option<PromptStyle>,
     /// `true` if text prompts were trained without the chat template, although `style` is chat.
+    /// In a saved file its absence can mean either, so read that with `fleetune_data::saved_prompting`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub plain_prompts: bool,
     /// Layout of the rows.

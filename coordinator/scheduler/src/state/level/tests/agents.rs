@@ -211,6 +211,7 @@ fn the_usual_format_of_a_chat_model_needs_no_newer_agent() {
     ];
     for (format, name, text, expected) in [
         (CHAT, "chat_template.jinja", "base", [false; 3]),
+        (&CHAT.replace("\n}", ",\n  \"plain_prompts\": false\n}"), "README.md", "", [false; 3]),
         (OF_RECIPE, "adapter_config.json", "", [false; 3]),
         (CHAT, "recipe_template.jinja", "base", [false; 3]),
         (CHAT, "chat_template.jinja", "own", [true, false, false]),
