@@ -192,9 +192,9 @@ pub(super) fn hold_out(
     let taken = mixture::draw_held_out(rows, &settings.held_out, classes.as_deref(), seed);
     let mut taken = taken.map_err(|why| BasicError::input(format!("recipe: {why}")))?;
     let mut regrouping = None;
-    if split == Split::ByPrompts && taken.contains(&true) {
+    if split != Split::ByRows && taken.contains(&true) {
         let prompts = Vec::from_iter(sets.iter().flatten().map(|i| all.prompt_of(*i as usize)));
-        regrouping = Some(regroup(&mut taken, &prompts, classes.as_deref(), seed));
+        regrouping = Some(regroup(&mut taken, &prompts, classes.as_deref(), split, seed));
     }
     Ok(Held { sequences: mixture::remove(sets, taken), regrouping })
 }

@@ -11,8 +11,10 @@ use crate::encoding::prompt_id::PromptId;
 /// Unit that `test_split_size` draws.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Split {
-    /// All rows of a prompt, in every new run.
+    /// All rows of a prompt, or single rows where prompts are too large, in every new run.
     ByPrompts,
+    /// All rows of a prompt, however many they are, as in release 0.5.0.
+    AlwaysByPrompts,
     /// Single rows, as in the releases up to 0.4.0.
     ByRows,
 }
@@ -24,6 +26,8 @@ pub(super) enum Regrouping {
     Needless,
     /// All rows have the same prompt.
     Impossible,
+    /// Whole prompts would miss the size by more than a factor of two, or take a task out of training.
+    TooCoarse,
     /// Whole prompts with `held` rows have replaced the `wanted` rows.
     Done { wanted: usize, held: usize },
 }
@@ -35,17 +39,15 @@ impl Regrouping {
             Self::Impossible => Some(Notice::note(
                 "all rows have the same prompt, so `test_split_size` holds out single rows",
             )),
-            Self::Done { wanted, held } => {
-                let text = format!(
-                    "rows that share a prompt stay on one side: `test_split_size` asks for {wanted} \
-                     rows, and holds out {held}"
-                );
-                Some(if held > 2 * wanted || wanted > 2 * held {
-                    Notice::warning(format!("{text}; `eval_dataset` names other rows instead"))
-                } else {
-                    Notice::note(text)
-                })
-            }
+            Self::TooCoarse => Some(Notice::warning(
+                "too many rows share a prompt to hold out whole prompts, so `test_split_size` holds \
+                 out single rows, whose prompts are also trained on; to measure unseen prompts, name \
+                 them in `eval_dataset`",
+            )),
+            Self::Done { wanted, held } => Some(Notice::note(format!(
+                "rows that share a prompt stay on one side: `test_split_size` asks for {wanted} \
+                 rows, and holds out {held}"
+            ))),
         }
     }
 }
@@ -59,6 +61,7 @@ pub(super) fn regroup(
     taken: &mut [bool],
     prompts: &[PromptId],
     classes: Option<&[usize]>,
+    split: Split,
     seed: u64,
 ) -> Regrouping {
     let side = |is_held: bool| {
@@ -86,10 +89,17 @@ pub(super) fn regroup(
     }
     let order = draw(sizes.len(), sizes.len(), classes.map(|_| (&group_classes[..], 1)), seed);
     let chosen = choose(&order, &sizes, &group_classes, wanted);
+    let held_sizes = || sizes.iter().zip(&chosen).filter(|(_, is)| **is).map(|(size, _)| *size);
+    let held: usize = held_sizes().sum();
+    // A prompt with more rows than the data has prompts, such as "Write a joke.", is a task.
+    let takes_task = held_sizes().any(|size| size > sizes.len());
+    if split == Split::ByPrompts && (takes_task || held > 2 * wanted || wanted > 2 * held) {
+        return Regrouping::TooCoarse;
+    }
     for (taken, prompt) in taken.iter_mut().zip(prompts) {
         *taken = chosen[groups[prompt]];
     }
-    Regrouping::Done { wanted, held: taken.iter().filter(|taken| **taken).count() }
+    Regrouping::Done { wanted, held }
 }
 
 /// Takes each group in `order` that still fits into `wanted` rows, and then the smallest other one if
@@ -142,7 +152,7 @@ mod tests {
             before[row] = true;
         }
         let mut after = before.clone();
-        let outcome = regroup(&mut after, prompts, classes, seed);
+        let outcome = regroup(&mut after, prompts, classes, Split::ByPrompts, seed);
         (before, after, outcome)
     }
 
@@ -158,7 +168,8 @@ mod tests {
             let classes = Vec::from_iter((0..prompts.len()).map(|row| row / 2 % 3));
             for wanted in 1..prompts.len() {
                 for classes in [None, Some(&classes[..])] {
-                    let (_, taken, _) = split(&prompts, wanted, classes, seed as u64);
+                    let (mut taken, ..) = split(&prompts, wanted, classes, seed as u64);
+                    regroup(&mut taken, &prompts, classes, Split::AlwaysByPrompts, seed as u64);
                     let sides: HashSet<_> = prompts.iter().zip(&taken).collect();
                     assert_eq!(sides.len(), sizes.len(), "{sizes:?} {wanted}");
                     assert!((1..prompts.len()).contains(&count(&taken)), "{sizes:?} {wanted}");
@@ -169,12 +180,21 @@ mod tests {
 
     #[test]
     fn the_count_is_near_the_request() {
-        for (wanted, held) in [(1, 4), (4, 4), (5, 4), (7, 8), (8, 8), (31, 28)] {
+        for (wanted, held) in [(1, 1), (2, 4), (4, 4), (5, 4), (7, 8), (8, 8), (31, 28)] {
             let (_, taken, _) = split(&prompts(&[4; 8]), wanted, None, 1);
             assert_eq!(count(&taken), held, "{wanted}");
         }
-        let far = Regrouping::Done { wanted: 10, held: 500 }.notice().unwrap();
-        assert!(far.as_warning().is_some_and(|text| text.contains("holds out 500")), "{far}");
+    }
+
+    #[test]
+    fn no_task_leaves_the_training() {
+        let cases: [(&[usize], usize); 5] =
+            [(&[60, 40], 5), (&[60, 40], 30), (&[90, 10], 5), (&[60, 40, 1], 5), (&[50; 10], 50)];
+        for (sizes, wanted) in cases {
+            let (before, after, outcome) = split(&prompts(sizes), wanted, None, 1);
+            assert_eq!((after, outcome), (before, Regrouping::TooCoarse), "{sizes:?} {wanted}");
+        }
+        assert!(Regrouping::TooCoarse.notice().unwrap().as_warning().is_some());
     }
 
     #[test]

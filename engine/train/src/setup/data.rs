@@ -67,8 +67,8 @@ impl TrainingData {
             if !is_split || rules != current {
                 return read(rules, Split::ByRows);
             }
-            let message = "`test_split_size` holds out single rows, as in the earlier version that began this run";
-            let ways = (Split::ByPrompts, &[Split::ByRows][..], message);
+            let message = "`test_split_size` holds out the same rows as the earlier version that began this run";
+            let ways = (Split::ByPrompts, &[Split::ByRows, Split::AlwaysByPrompts][..], message);
             let read_split = |split: Split, _: &mut dyn Observer| read(rules, split);
             compat::data(ways, read_split, Self::hash, earlier, observer)
         };

@@ -70,16 +70,16 @@ fn the_answered_rows_are_whole_prompts_that_are_not_trained_on() {
     assert_eq!(State::read(&run.order.out.join("checkpoint-1")).unwrap().format, 2);
 }
 
-/// Stops a run after one step, and gives its checkpoint the rows of release da1a9e7. Returns their
-/// number, and the notes of resuming from it.
-fn resumed_from_release(mut run: Scenario) -> (usize, String) {
+/// Stops a run after one step, and gives its checkpoint the rows of a release with this `split`. Returns
+/// their number, and the notes of resuming from it.
+fn resumed_from_release(mut run: Scenario, split: Split) -> (usize, String) {
     run.run_until(Some(1)).0.unwrap_err();
 
     let spec = fleetune_model::spec_of(&run.order.model).unwrap();
     let recipe = run.order.recipe.clone().fit_model(&spec).unwrap();
     let format = ModelFormat::resolve(&run.order.model, None, Some(&recipe.data)).unwrap();
     let source = RecipeData::new(&run.order.data, &recipe, &spec, Some(&format));
-    let source = with_result_order(with_split(source, Split::ByRows), ResultOrder::AsGiven);
+    let source = with_result_order(with_split(source, split), ResultOrder::AsGiven);
     let released = source.rows(RowRules::Current, None).unwrap();
 
     let checkpoint = run.order.out.join("checkpoint-1");
@@ -108,7 +108,7 @@ fn a_checkpoint_of_a_release_resumes_with_its_order_of_tool_results() {
     let rows = folder.path().join("rows.jsonl");
     fs::write(&rows, format!("{row}\n").repeat(8)).unwrap();
     let keys = json!({"max_length": 512, "max_steps": 2});
-    let (_, notes) = resumed_from_release(scenario(&rows, &keys));
+    let (_, notes) = resumed_from_release(scenario(&rows, &keys), Split::ByRows);
     assert!(notes.contains("rows are rendered as by the earlier version"), "{notes}");
 }
 
@@ -117,10 +117,23 @@ fn a_checkpoint_of_a_release_resumes_with_its_split_by_rows() {
     let folder = tempfile::tempdir().unwrap();
     let rows = write(folder.path().join("rows.jsonl"), 0..6, &["a", "b", "c"]);
     let run = scenario(&rows, &json!({"test_split_size": 4, "max_steps": 2}));
-    let (trained, notes) = resumed_from_release(run);
+    let (trained, notes) = resumed_from_release(run, Split::ByRows);
     assert_eq!(trained, 14);
-    assert!(notes.contains("holds out single rows, as in the earlier version"), "{notes}");
+    assert!(notes.contains("holds out the same rows as the earlier version"), "{notes}");
     assert!(notes.contains("of 4 held-out rows also occur in the training rows"), "{notes}");
+}
+
+#[test]
+fn only_a_checkpoint_that_began_without_a_task_goes_on_without_it() {
+    let folder = tempfile::tempdir().unwrap();
+    let rows = write(folder.path().join("rows.jsonl"), 0..2, &["a", "b", "c", "d", "e"]);
+    let keys = json!({"test_split_size": 1, "max_steps": 2, "per_device_train_batch_size": 1});
+    let run = scenario(&rows, &keys);
+    let notes = Preflight::default().training(&run.order).unwrap().notes().concat();
+    assert!(notes.contains("holds out single rows, whose prompts are also trained on"), "{notes}");
+    let (trained, notes) = resumed_from_release(run, Split::AlwaysByPrompts);
+    assert_eq!(trained, 5);
+    assert!(notes.contains("holds out the same rows as the earlier version"), "{notes}");
 }
 
 #[test]
