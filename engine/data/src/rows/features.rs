@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{BufReader, Read};
 use std::path::Path;
 
+use fleetune_spec::Notice;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
@@ -17,8 +18,25 @@ const METADATA_KEY: &str = "huggingface";
 /// Names of the classes 0, 1, 2 and so on, for each column that has them.
 pub type ClassNames = BTreeMap<String, Vec<String>>;
 
-/// Returns the names that a file itself stores.
+/// Returns the names that a file itself stores. Metadata that is not JSON names none, and the reader
+/// of the rows gives [`metadata_warning`].
 pub(crate) fn stored_class_names(path: &Path) -> Result<ClassNames> {
+    Ok(read(path)?.unwrap_or_default())
+}
+
+/// Returns a warning if the metadata of a file is not JSON.
+pub(super) fn metadata_warning(path: &Path) -> Result<Option<Notice>> {
+    Ok(read(path)?.err().map(|why| {
+        Notice::warning(format!(
+            "{}: its `{METADATA_KEY}` metadata is not JSON ({why}), so no names of classes \
+             (ClassLabel) are read from it; if it has any, save it again with `datasets`",
+            path.display()
+        ))
+    }))
+}
+
+/// Reads the stored names. The inner error is that of the metadata, which the rows do not need.
+fn read(path: &Path) -> Result<serde_json::Result<ClassNames>> {
     let (file, bytes) = file::open(path)?;
     let mut file = BufReader::new(file);
     let invalid = |why: serde_json::Error| refusal(path, format!("its stored features: {why}"));
@@ -27,7 +45,7 @@ pub(crate) fn stored_class_names(path: &Path) -> Result<ClassNames> {
     if head.starts_with(start.as_bytes()) {
         let names = head[start.len()..].chain(file.into_inner()).take(ROW_BYTES_MAX);
         let mut names = serde_json::Deserializer::from_reader(BufReader::new(names));
-        return ClassNames::deserialize(&mut names).map_err(invalid);
+        return ClassNames::deserialize(&mut names).map(Ok).map_err(invalid);
     }
     let metadata = if head.starts_with(b"PAR1") {
         parquet::metadata(path, file.into_inner(), METADATA_KEY)?
@@ -36,9 +54,9 @@ pub(crate) fn stored_class_names(path: &Path) -> Result<ClassNames> {
     } else {
         None
     };
-    let Some(metadata) = metadata else { return Ok(ClassNames::new()) };
-    let metadata: Value = serde_json::from_str(&metadata).map_err(invalid)?;
-    Ok(names_of_features(&metadata["info"]["features"]))
+    let Some(metadata) = metadata else { return Ok(Ok(ClassNames::new())) };
+    let metadata = serde_json::from_str::<Value>(&metadata);
+    Ok(metadata.map(|it| names_of_features(&it["info"]["features"])))
 }
 
 /// Adds names to the first line of a copy, which [`super::FileRow::into_json_line`] wrote.

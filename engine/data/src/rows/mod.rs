@@ -240,15 +240,21 @@ pub(crate) fn read(
     };
     let (file, bytes) = file::open(path)?;
     let mut packed = BufReader::with_capacity(HEAD_BYTES, file);
-    match peek(&mut packed, path)? {
-        [] => Err(refusal(path, "the file is empty, expected rows of JSON, CSV or Parquet")),
-        [b'P', b'A', b'R', b'1', ..] => {
-            parquet::rows(files, path, packed.into_inner(), bytes, rules, images, take)
+    let next = match peek(&mut packed, path)? {
+        [] => {
+            return Err(refusal(path, "the file is empty, expected rows of JSON, CSV or Parquet"));
         }
-        [b'P', b'K', 3, 4, ..] => workbook::rows(files, path, packed, bytes, take),
-        head if arrow::begins(head) => arrow::rows(path, packed, bytes, images, take),
-        _ => text_rows(files, path, decompress::reader(packed, path)?, rules, take),
+        [b'P', b'A', b'R', b'1', ..] => {
+            parquet::rows(files, path, packed.into_inner(), bytes, rules, images, take)?
+        }
+        [b'P', b'K', 3, 4, ..] => return workbook::rows(files, path, packed, bytes, take),
+        head if arrow::begins(head) => arrow::rows(path, packed, bytes, images, take)?,
+        _ => return text_rows(files, path, decompress::reader(packed, path)?, rules, take),
+    };
+    if let Some(warning) = features::metadata_warning(path)? {
+        files.note(warning.to_string());
     }
+    Ok(next)
 }
 
 fn text_rows(

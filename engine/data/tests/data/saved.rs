@@ -25,6 +25,21 @@ fn read(path: &Path) -> Result<Vec<(String, Value)>, String> {
 }
 
 #[test]
+fn metadata_that_is_not_json_gets_a_warning() {
+    let bench = Bench::new();
+    for name in ["chats-json-type.parquet", "chats-datasets.arrow"] {
+        let mut bytes = std::fs::read(saved(name)).unwrap();
+        while let Some(at) = bytes.windows(7).position(|it| it == br#"{"info""#) {
+            bytes[at] = b'?';
+        }
+        let keys = "prompt_template: 'Q {{ messages | length }}'\n\
+                    completion_template: '{{ messages | length }}'";
+        let notes = bench.load_files(&[bench.file(name, bytes)], keys).unwrap().notes.concat();
+        assert!(notes.contains("its `huggingface` metadata is not JSON"), "{name}: {notes}");
+    }
+}
+
+#[test]
 fn bytes_of_parquet_that_are_no_text_get_a_warning() {
     let path = saved("binary.parquet");
     let row = &read(&path).unwrap()[0].1;
