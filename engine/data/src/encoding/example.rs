@@ -110,7 +110,9 @@ impl TextEncoder {
     /// is rendered, and gets the tokens of training, unless training could not use it. Any other text
     /// gets no EOS.
     pub fn bare_text(&self, text: &str, spec: &ModelSpec) -> Result<TokenRow> {
-        if self.tokenizer.specials().occur_in(text) && self.eos_id().is_ok() {
+        // Corpora such as WikiText write `<unk>` for rare words, and no template does.
+        let is_rendered = text.split("<unk>").any(|part| self.tokenizer.specials().occur_in(part));
+        if is_rendered && self.eos_id().is_ok() {
             let line = Line { samples: vec![Sample::Plain(text.into())], kind: Kind::One };
             let example = Example::of(Some(line), &Map::new(), &RowLayout::default());
             let row = self.example(&example, spec)?;

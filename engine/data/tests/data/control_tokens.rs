@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use fleetune_data::internal::TextEncoder;
 use fleetune_data::{Boundaries, RowRules, Tokenizer};
 use serde_json::{Value, json};
 
@@ -119,4 +120,17 @@ fn many_rows_have_the_tokens_of_each_alone() {
     let unanswered = r#"{"messages": [{"role": "user", "content": "Hi"}]}"#;
     let refused = bench.refusal(format!("{text}{unanswered}\n{text}{{}}\n"), "");
     assert!(refused.starts_with(": line 1101: "), "{refused}");
+}
+
+#[test]
+fn the_mark_of_an_unknown_word_does_not_make_a_text_rendered() {
+    let mut tokenizer = Bench::new().tokenizer;
+    let spelled = tokenizer.encode("a <unk> b").unwrap();
+    tokenizer.add_tokens(&[], &["<unk>".into()]).unwrap();
+    let mut spec = spec();
+    spec.vocab_size += 1;
+    let encoder = TextEncoder::new(&tokenizer, &spec, RowRules::Current).unwrap();
+    let ids = |text: &str| encoder.bare_text(text, &spec).unwrap().into_holder().input_ids;
+    assert_eq!(ids("a <unk> b"), spelled);
+    assert_eq!(ids("<|im_start|>a <unk> b")[0], 1);
 }
