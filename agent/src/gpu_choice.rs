@@ -92,7 +92,7 @@ impl GpuChoice {
 ///
 /// # Errors
 /// The fault of the driver, with its remedy.
-pub fn cuda_gpus(program: &Path) -> Result<Vec<VisibleGpu>, String> {
+pub(crate) fn cuda_gpus(program: &Path) -> Result<Vec<VisibleGpu>, String> {
     let asked =
         Command::new(program).args(["selftest", "--list-gpus", "--output", "json"]).output();
     let asked = asked.map_err(|error| format!("{}: {error}", program.display()))?;
@@ -102,7 +102,7 @@ pub fn cuda_gpus(program: &Path) -> Result<Vec<VisibleGpu>, String> {
 /// Returns the GPU that an entry of [`VISIBLE_DEVICES`] means, given the one that CUDA has in its
 /// place. CUDA counts from the fastest GPU and accepts the start of a UUID; NVML does neither.
 #[must_use]
-pub fn as_cuda_counts(entry: GpuChoice, cuda: Option<&VisibleGpu>) -> GpuChoice {
+pub(crate) fn as_cuda_counts(entry: GpuChoice, cuda: Option<&VisibleGpu>) -> GpuChoice {
     match (&entry, cuda) {
         (GpuChoice::Index(_), Some(gpu)) => GpuChoice::Uuid(gpu.uuid.clone()),
         (GpuChoice::Uuid(start), Some(gpu)) if gpu.uuid.starts_with(start) => {

@@ -3,7 +3,6 @@
 pub use crate::allocation::Allocation;
 pub use crate::child_failure::failure_of;
 pub use crate::fleet_models::FleetModels;
-pub use crate::gpu_choice::{as_cuda_counts, cuda_gpus};
 pub use crate::isolation::try_landlock;
 pub use crate::local::train_with_models;
 pub use crate::probe::answers::nvml_answers;
@@ -11,7 +10,7 @@ pub use crate::probe::settings::device_of;
 pub use crate::roster::computes_on_cpu;
 pub use crate::runner::trial::{Trial, TrialError};
 pub use crate::trial_gpus::{CudaDriver, TrialGpu};
-pub use crate::workstation::run_in;
+pub use crate::workstation::{meant_gpus, run_in};
 
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {

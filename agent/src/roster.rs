@@ -31,6 +31,9 @@ pub struct Roster {
     banned_kernels: BTreeMap<AgentName, Vec<String>>,
     /// Absent in the files of versions before 0.5.0.
     device: Option<Device>,
+    /// See [`Self::kept_numbering`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    kept_numbering: Option<String>,
 }
 
 /// Returns whether the agents of `roster` are known to leave the GPU's CUDA driver alone.
@@ -42,6 +45,7 @@ pub fn computes_on_cpu(roster: &Roster) -> bool {
 impl Roster {
     pub(crate) fn of<'a>(
         settings: &Settings,
+        kept_numbering: Option<String>,
         members: impl IntoIterator<Item = (&'a Settings, &'a Probe)>,
     ) -> Self {
         let (mut agents, mut banned_kernels) = (Vec::new(), BTreeMap::new());
@@ -58,7 +62,22 @@ impl Roster {
             agents,
             banned_kernels,
             device: Some(device_of(&settings.gpu)),
+            kept_numbering,
         }
+    }
+
+    /// Returns `visible`, the value of `CUDA_VISIBLE_DEVICES`, if its numbers count as NVML's for the
+    /// agents of `folder`. They did before 0.5.0, and such agents keep their GPUs until it changes.
+    pub(crate) fn kept_numbering(
+        folder: &Path,
+        visible: Option<String>,
+    ) -> Result<Option<String>, AgentError> {
+        if visible.is_none() {
+            return Ok(None);
+        }
+        let is_kept = Self::read(folder)?
+            .is_some_and(|last| last.device.is_none() || last.kept_numbering == visible);
+        Ok(visible.filter(|_| is_kept))
     }
 
     pub(crate) fn write(&self, folder: &Path) -> Result<(), AgentError> {
@@ -171,6 +190,23 @@ mod tests {
     use super::*;
 
     #[test]
+    fn an_agent_of_version_0_4_keeps_its_numbering_until_the_variable_changes() {
+        let folder = tempfile::tempdir().unwrap();
+        let name = AgentName::try_from("desk".to_owned()).unwrap();
+        let settings = Settings::new(name, "lab:1".to_owned(), folder.path().to_owned()).unwrap();
+        let start = |visible: &str| {
+            let kept = Roster::kept_numbering(folder.path(), Some(visible.into())).unwrap();
+            let is_kept = kept.is_some();
+            Roster::of(&settings, kept, []).write(folder.path()).unwrap();
+            is_kept
+        };
+        assert_eq!(["1", "1"].map(start), [false, false]);
+        let released = r#"{"name": "desk", "address": "lab:1", "agents": []}"#;
+        fs::write(folder.path().join(FILE), released).unwrap();
+        assert_eq!(["1", "1", "0", "1"].map(start), [true, true, false, false]);
+    }
+
+    #[test]
     fn a_second_agent_of_a_machine_gets_a_name_of_its_own_and_keeps_it() {
         let root = tempfile::tempdir().unwrap();
         let [usual, folder] = ["usual", "two"].map(|name| root.path().join(name));
@@ -185,6 +221,7 @@ mod tests {
                 agents: Vec::new(),
                 banned_kernels: <_>::default(),
                 device: None,
+                kept_numbering: None,
             }
             .write(folder)
             .unwrap();

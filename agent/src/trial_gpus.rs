@@ -89,7 +89,8 @@ fn gpus(listed: Option<Vec<GpuChoice>>, cuda: &[VisibleGpu]) -> Vec<Result<Trial
     }
 }
 
-fn probe(gpu: GpuChoice) -> Result<Probe, ProbeError> {
+/// Opens a GPU without computing on it.
+pub(crate) fn probe(gpu: GpuChoice) -> Result<Probe, ProbeError> {
     let settings = GpuSettings { gpu, ..GpuSettings::default() };
     Probe::open_with(&settings, env::var_os(LIBRARY).as_deref(), |_| Ok(()))
 }

@@ -20,7 +20,7 @@ use crate::probe::settings::device_of;
 use crate::probe::{GpuSettings, Probe, ProbeError, all_gpus};
 use crate::roster::Roster;
 use crate::session::{self, Member};
-use crate::{AgentError, Settings};
+use crate::{AgentError, Settings, trial_gpus};
 
 /// Lends the GPUs of `settings` until `shutdown` resolves. Then trainers write checkpoints, and
 /// their jobs return to the coordinator.
@@ -52,11 +52,12 @@ pub async fn run_in(
     let cache = Arc::new(Cache::new(root.blobs()?, coordinator, settings.cache_bytes_max));
     let has_joined = has_joined(&root.agent_folders()?, &settings.join)?;
     let compiled = CompileCache::of(root.root());
+    let kept = kept_numbering(&settings)?;
     let explain = |error| with_remedy(error, &settings);
     let Some(selection) = &settings.workstation else {
         let probe = Probe::open_caching(&settings.gpu, &settings.program, Some(&compiled))
             .map_err(explain)?;
-        Roster::of(&settings, [(&settings, &probe)]).write(root.root())?;
+        Roster::of(&settings, kept, [(&settings, &probe)]).write(root.root())?;
         let member = Member {
             settings,
             root: root.root().into(),
@@ -91,7 +92,8 @@ pub async fn run_in(
             allocation: allocation.clone(),
         });
     }
-    Roster::of(&settings, members.iter().map(|it| (&it.settings, &it.probe))).write(root.root())?;
+    Roster::of(&settings, kept, members.iter().map(|it| (&it.settings, &it.probe)))
+        .write(root.root())?;
     run_all(members, shutdown).await
 }
 
@@ -107,22 +109,56 @@ fn with_remedy(error: ProbeError, settings: &Settings) -> ProbeError {
     error
 }
 
+fn kept_numbering(settings: &Settings) -> Result<Option<String>, AgentError> {
+    let visible = std::env::var_os(VISIBLE_DEVICES).map(|it| it.to_string_lossy().into_owned());
+    Roster::kept_numbering(&settings.data_dir, visible)
+}
+
+/// Returns the GPU that each of the first `entries` of [`VISIBLE_DEVICES`] means: that of CUDA, unless
+/// the agent has lent another one under this number since a version before 0.5.0.
+///
+/// # Errors
+/// The fault of the driver with its remedy, or that of the data folder.
+pub fn meant_gpus(settings: &Settings, entries: &[GpuChoice]) -> Result<Vec<GpuChoice>, String> {
+    let cuda = cuda_gpus(&settings.program)?;
+    let is_kept = kept_numbering(settings).map_err(|error| error.to_string())?.is_some();
+    let meant = |(place, entry): (usize, &GpuChoice)| {
+        if !is_kept || !matches!(entry, GpuChoice::Index(_)) {
+            return as_cuda_counts(entry.clone(), cuda.get(place));
+        }
+        // The agent reports an error when it opens the GPU itself.
+        if let Some(other) = cuda.get(place)
+            && let Ok(lent) = trial_gpus::probe(entry.clone())
+            && lent.gpu_uuid() != Some(other.uuid.as_str())
+        {
+            warn!(
+                "the agent keeps GPU {entry} of `nvidia-smi`, although {entry} in {VISIBLE_DEVICES} \
+                 means {} ({}) for other programs; choose one with --gpu",
+                other.name, other.uuid
+            );
+        }
+        entry.clone()
+    };
+    Ok(entries.iter().enumerate().map(meant).collect())
+}
+
 /// Opens the selected GPUs. `all` leaves out those that cannot be used, unless none is left.
 fn probes(
     settings: &Settings,
     selection: &GpuSelection,
     compiled: &CompileCache,
 ) -> Result<Vec<(GpuSettings, Probe)>, ProbeError> {
-    let mut cuda = Vec::new();
+    let mut of_entries = Vec::new();
     let choices = match (selection, std::env::var_os(VISIBLE_DEVICES)) {
         (GpuSelection::List(list), _) => list.clone(),
         (GpuSelection::All, Some(list)) => {
             let list = list.to_string_lossy();
+            let entries = GpuChoice::visible(&list);
             if device_of(&settings.gpu) == Device::Cuda {
-                cuda = cuda_gpus(&settings.program)
+                of_entries = meant_gpus(settings, &entries)
                     .map_err(|why| ProbeError::Unusable { name: list.to_string(), why })?;
             }
-            GpuChoice::visible(&list)
+            entries
         }
         (GpuSelection::All, None) => all_gpus()?,
     };
@@ -130,7 +166,7 @@ fn probes(
     for (place, gpu) in choices.into_iter().enumerate() {
         // The agent is named after the choice as it is written.
         let meant = GpuSettings {
-            gpu: as_cuda_counts(gpu.clone(), cuda.get(place)),
+            gpu: of_entries.get(place).unwrap_or(&gpu).clone(),
             ..settings.gpu.clone()
         };
         let gpu = GpuSettings { gpu, ..settings.gpu.clone() };

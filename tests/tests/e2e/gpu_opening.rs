@@ -92,4 +92,15 @@ fn a_number_in_cuda_visible_devices_is_one_card_for_all_commands() {
     let report: Value = serde_json::from_slice(&report).unwrap();
     assert_eq!(report["gpu"]["name"], slow);
     assert_eq!(report["nvml"]["idle"]["memory_bytes"]["total"], total);
+
+    // An agent of version 0.4.0 has lent the second GPU of NVML.
+    let old = lab.fleet.folder().join("old");
+    std::fs::create_dir(&old).unwrap();
+    let roster = r#"{"name": "old", "address": "", "agents": []}"#;
+    std::fs::write(old.join("roster.json"), roster).unwrap();
+    lab.fleet.start_agent_with("old", &["--device", "cuda"], &variables);
+    let agents = lab.fleet.json(&["agents"]).unwrap();
+    assert_eq!(agents[1]["offer"]["gpu"]["name"], GpuAnswer::rtx_3090().name);
+    let log = std::fs::read_to_string(old.with_extension("log")).unwrap();
+    assert!(log.contains("keeps GPU 1 of `nvidia-smi`"), "{log}");
 }

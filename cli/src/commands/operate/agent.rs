@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use fleetune_agent::internal::{Allocation, as_cuda_counts, cuda_gpus, device_of, run_in};
+use fleetune_agent::internal::{Allocation, device_of, meant_gpus, run_in};
 use fleetune_agent::{
     AgentError, GpuChoice, GpuSelection, GpuSettings, Settings, ShareSettings, VISIBLE_DEVICES,
 };
@@ -235,7 +235,7 @@ impl GpuArgs {
     }
 }
 
-/// Returns the first GPU that this process may use, as CUDA counts.
+/// Returns the first GPU that this process may use.
 fn first_visible_gpu(settings: &Settings) -> Result<GpuChoice, Failure> {
     let Some(list) = std::env::var_os(VISIBLE_DEVICES) else { return Ok(GpuChoice::default()) };
     let first = GpuChoice::first_visible(&list.to_string_lossy());
@@ -247,8 +247,7 @@ fn first_visible_gpu(settings: &Settings) -> Result<GpuChoice, Failure> {
         let why = format!("{VISIBLE_DEVICES} is `{}`, which names no GPU", list.display());
         Failure::usage(&why).hint("unset it, or choose a GPU with --gpu")
     })?;
-    let cuda = cuda_gpus(&settings.program).map_err(|why| Failure::new("agent", why))?;
-    Ok(as_cuda_counts(first, cuda.first()))
+    Ok(meant_gpus(settings, &[first]).map_err(|why| Failure::new("agent", why))?.remove(0))
 }
 
 /// Trims and validates a label.
