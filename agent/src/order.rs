@@ -5,14 +5,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::{HasKind, JobEvaluation};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::{
     ByteSize, DecodeLimits, Device, EvalOrder, InputRole, JobFolder, MergeOnto, MergeOrder, Scores,
     TrainOrder, TrainerEvent, Work,
 };
-use fleetune_train::internal::options_file;
-use fleetune_train::tasks::EvalOptions;
 use serde::{Deserialize, Serialize};
 
 /// Order for a trainer. The path of its JSON file is the trainer's only argument.
@@ -72,7 +70,7 @@ impl OrderedWork {
         device: Device,
         memory_bytes_limit: Option<ByteSize>,
     ) -> Self {
-        let (spec, model, data) = (job.spec(), job.model(), job.data());
+        let (spec, model) = (job.spec(), job.model());
         match &spec.work {
             Work::Train { recipe } => {
                 let order = job.train_order(recipe, out, device);
@@ -80,15 +78,11 @@ impl OrderedWork {
                 if recipe.kind().is_scripted() { Self::Loop(order) } else { Self::Train(order) }
             }
             Work::Eval(eval) => Self::Eval {
-                options: options_file(data.iter()),
+                options: options_file(job),
                 order: EvalOrder {
                     model,
                     adapter: job.adapter(),
-                    data: data
-                        .iter()
-                        .find(|it| !EvalOptions::owns(it))
-                        .cloned()
-                        .unwrap_or_default(),
+                    data: rows_file(job).unwrap_or_default(),
                     max_new_tokens: eval.max_new_tokens as usize,
                     out,
                     device,
@@ -114,6 +108,15 @@ impl OrderedWork {
             }),
         }
     }
+}
+
+/// Returns the file that `EvalOptions::read` takes, if the job is an evaluation with options or scorers.
+pub(crate) fn options_file(job: &JobFolder) -> Option<PathBuf> {
+    JobEvaluation::of_spec(job.spec())?.setting_files().next().map(|it| job.path_of(it))
+}
+
+fn rows_file(job: &JobFolder) -> Option<PathBuf> {
+    JobEvaluation::of_spec(job.spec())?.rows().next().map(|it| job.path_of(it))
 }
 
 /// Order for a server. Its stdin is a socket with the messages of `crate::frames`, and it ends when

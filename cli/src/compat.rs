@@ -1,4 +1,5 @@
 //! Options and JSON keys of earlier releases. They work, and the help does not list them.
+#![allow(clippy::disallowed_methods, reason = "compat")]
 
 use clap::{Args, ValueEnum};
 use fleetune_estimate::compat::{Meter, Precision, Runtime, TorchVariant};

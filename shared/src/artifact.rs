@@ -2,17 +2,11 @@
 
 use std::fmt;
 
-use fleetune_spec::internal::HasKind;
+use fleetune_spec::internal::{HasKind, VALIDATION_ROWS_FILE};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::{BlobHash, ByteSize, JobId, Recipe, loop_commands};
-
-/// File with the metrics of an evaluation job.
-pub const RESULTS_FILE: &str = "results.json";
-/// File with hashes of the prompts that weights were trained on. It goes with them into later jobs, so
-/// that evaluations find leaked test rows, but is never published.
-pub const TRAINED_PROMPTS_FILE: &str = "trained_prompts.hashes";
 
 /// File name inside an artifact: one to four components joined by `/`. It cannot point outside the
 /// folder it is written to.
@@ -186,10 +180,11 @@ impl Artifact {
     }
 
     /// Iterates over the files that a later job gets. Kept answers are not among them, since they
-    /// quote rows that the readers of that job may have no right to see.
+    /// quote rows that the readers of that job may have no right to see. Nor is the record of the
+    /// validation rows, which describes the scores of this job.
     pub fn files_for_jobs(&self) -> impl Iterator<Item = &ArtifactFile> {
-        let private = [Self::EVAL_ANSWERS, Self::BASE_ANSWERS];
-        self.files.iter().filter(move |file| !private.contains(&file.name.as_str()))
+        let own = [Self::EVAL_ANSWERS, Self::BASE_ANSWERS, VALIDATION_ROWS_FILE];
+        self.files.iter().filter(move |file| !own.contains(&file.name.as_str()))
     }
 
     /// Returns the total size of all files.

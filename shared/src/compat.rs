@@ -1,4 +1,5 @@
 //! Names of earlier releases in recipes and in JSON output.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "compat")]
 
 use fleetune_spec::recipe::RENAMED_KEY;
 pub use fleetune_spec::recipe::rename_recipe_keys;

@@ -1,6 +1,13 @@
-//! The released functions that take or return a [`RecipeFile`].
+//! The released functions that take or return a [`RecipeFile`] or a [`Reward`].
+#![allow(
+    clippy::disallowed_fields,
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "compat"
+)]
 
 use crate::internal::{self, RecipeKeys};
+use crate::recipe::reward::Reward;
 use crate::recipe::{RecipeError, RecipeFile};
 use crate::{Derived, Input, JobSpec, ModelSpec, Recipe, StageSpec, StageWork};
 
@@ -31,6 +38,14 @@ pub fn written_recipe(stored: &RecipeFile, inputs: &[Input]) -> RecipeFile {
 }
 
 impl JobSpec {
+    /// Returns the recipe's `rewards`, without the kinds that came after version 0.4.0; none for
+    /// work that does not learn from rewards.
+    #[must_use]
+    pub fn rewards(&self) -> &[Reward] {
+        let online = self.recipe().and_then(|recipe| recipe.objective.online());
+        online.map_or(&[], |online| &online.rewards)
+    }
+
     /// See [`internal::training_job`].
     pub fn training(
         written: RecipeFile,

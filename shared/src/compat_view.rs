@@ -24,7 +24,10 @@ pub trait ReleasedView: Sized {
     /// Adds the extras that follow from a view whose coordinator states none.
     fn with_derived_extras(self) -> Open<Self> {
         let (job_kind, script_failed) = (self.derived_kind(), self.shows_failed_script());
-        Open::new(self, JobExtras { job_kind, chosen_by: None, script_failed })
+        Open::new(
+            self,
+            JobExtras { job_kind, chosen_by: None, script_failed, max_new_tokens: None },
+        )
     }
 }
 

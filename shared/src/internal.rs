@@ -6,18 +6,19 @@ pub use fleetune_spec::internal::*;
 pub use crate::agent_history::{
     AgentHistoryQuery, AgentIncident, AgentPeriod, AgentTime, IncidentKind, MachineHistory,
 };
-pub use crate::artifact::{RESULTS_FILE, TRAINED_PROMPTS_FILE};
 pub use crate::booking::{
     BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest, BookingView, GpuLocation,
 };
 pub use crate::compat::renamed::{RENAMED_KEYS, RENAMED_VALUES};
 pub use crate::compat_view::ReleasedView;
+pub use crate::conditions::{Aspect, Condition, Conditions, Difference, differences};
 pub use crate::demand::{ALLOCATION_LABEL, Demand, GpuKind};
 pub use crate::expected_end::ExpectedEnd;
 pub use crate::inputs::{
-    JobInputs, derive, name_of_python_part, python_part, python_parts, stored_form, written_recipe,
+    InputKind, JobInputs, derive, name_of_python_part, python_parts, stored_form, written_recipe,
 };
 pub use crate::job::training_job;
+pub use crate::job_evaluation::JobEvaluation;
 pub use crate::open_view::{
     AgentDetails, AgentExtras, ChosenBy, JobDetails, JobExtras, JobLine, LinePage, Open, Overview,
     PipelineDetails, PipelineExtras, SweepDetails, SweepExtras, SweepLine, SweepSummary,
@@ -33,6 +34,7 @@ pub use crate::sweep::{complete_result, final_result, recipe_of_sweep};
 pub use crate::sweep_control::{
     AdjustmentReply, AdjustmentRequest, RepeatedTrial, SweepAdjustment, TrialGap, TrialLosses,
 };
+pub use crate::sweep_ranking::{Contender, contenders};
 pub use crate::view_query::{
     Candidates, FoundName, GroupFilter, GroupKind, GroupPage, GroupPosition, Importances,
     LastQuery, NameQuery, PipelineQuery, SweepQuery,

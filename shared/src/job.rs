@@ -6,7 +6,6 @@ use fleetune_spec::internal::{HasKind, HasScorers, RecipeKeys, Scorer, ScorerRol
 use serde::{Deserialize, Serialize};
 
 use crate::internal::stored_form;
-use crate::recipe::reward::Reward;
 use crate::recipe::{Duration, Quantization, RecipeError};
 use crate::{
     BlobHash, ByteSize, DecodeLimits, Device, Estimate, Input, InputRole, JobId, ModelSpec, Recipe,
@@ -167,14 +166,6 @@ impl JobSpec {
     #[must_use]
     pub fn requirements(&self) -> Option<&Requirements> {
         Some(&self.recipe()?.requirements)
-    }
-
-    /// Returns the recipe's `rewards`, without the kinds that came after version 0.4.0; none for
-    /// work that does not learn from rewards.
-    #[must_use]
-    pub fn rewards(&self) -> &[Reward] {
-        let online = self.recipe().and_then(|recipe| recipe.objective.online());
-        online.map_or(&[], |online| &online.rewards)
     }
 
     /// Iterates over the reward models of the recipe, in its order.

@@ -19,7 +19,9 @@ mod booking;
 pub mod compat;
 mod compat_names;
 mod compat_recipe;
+mod compat_sweep;
 mod compat_view;
+mod conditions;
 mod demand;
 mod estimate;
 mod event;
@@ -32,6 +34,7 @@ mod inputs;
 #[doc(hidden)]
 pub mod internal;
 mod job;
+mod job_evaluation;
 mod job_folder;
 mod job_kind;
 mod job_ref;

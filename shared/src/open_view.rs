@@ -31,6 +31,9 @@ pub struct JobExtras {
     /// Whether a loop ends or has ended because of an error or a signal in its script.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub script_failed: bool,
+    /// Most tokens of an answer that an evaluation job generates.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_new_tokens: Option<u32>,
 }
 
 /// A run's `metric_for_best_model`, with its value for the weights that the run has kept. While
@@ -97,6 +100,9 @@ pub struct SweepExtras {
     /// Reason why the best is ahead of the next, if their values are equal.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tie_break: Option<String>,
+    /// Reason why the values of its trials are not comparable, if their results show one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub incomparable: Option<String>,
 }
 
 /// Numbers of a sweep's trials. One that was cancelled, or that another has replaced, is in none.

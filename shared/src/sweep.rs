@@ -1,4 +1,9 @@
 //! Submitted sweeps, and views of them.
+#![allow(
+    clippy::disallowed_fields,
+    clippy::disallowed_types,
+    reason = "it declares `SweepSpec::recipe`"
+)]
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -30,6 +35,7 @@ pub struct SweepSpec {
 
 /// Returns the recipe of a sweep with all its keys. [`RecipeKeys::to_released`] is the inverse.
 #[must_use]
+#[allow(clippy::disallowed_methods, reason = "it decodes that field")]
 pub fn recipe_of_sweep(spec: &SweepSpec) -> RecipeKeys {
     RecipeKeys::from_released(&spec.recipe)
 }
@@ -205,31 +211,6 @@ impl SweepView {
     #[must_use]
     pub fn is_private(&self) -> bool {
         self.note.as_deref() == Some(Self::PRIVATE_NOTE)
-    }
-
-    /// Compares two trials: those that did not diverge first, then by rung, then by value.
-    fn order(&self, a: &TrialView, b: &TrialView) -> Ordering {
-        let [a, b] = [a, b].map(|it| it.results.last().filter(|_| it.excluded.is_none()));
-        let reach = |last: Option<&RungResult>| last.map(|it| (it.value.is_some(), it.rung));
-        let by_value = a.zip(b).map_or(Ordering::Equal, |(a, b)| a.compare(b, self.goal));
-        reach(b).cmp(&reach(a)).then(by_value)
-    }
-
-    /// Returns the indices of the trials, best first: higher rungs before lower ones, because
-    /// values of different rungs are not comparable. This view has no means over seeds, so it
-    /// always ranks single trials.
-    #[must_use]
-    pub fn ranked(&self) -> Vec<usize> {
-        let mut ranked: Vec<_> = (0..self.trials.len()).collect();
-        ranked.sort_by(|a, b| self.order(&self.trials[*a], &self.trials[*b]));
-        ranked
-    }
-
-    /// Returns the best trial that has run to the end.
-    #[must_use]
-    pub fn best(&self) -> Option<&TrialView> {
-        let first = self.ranked().first().map(|index| &self.trials[*index])?;
-        final_result(self, first).map(|_| first)
     }
 }
 

@@ -1,18 +1,67 @@
-//! The order of a sweep's trials, for every view.
-//!
-//! These methods hide those of the released [`SweepView`], which knows no means over seeds.
+//! The order of a sweep's trials, for the state and for every view.
+
+use std::cmp::Ordering;
 
 use crate::open_view::{SweepDetails, SweepExtras};
+use crate::recipe::SweepGoal;
 use crate::seed_mean::TrialGroup;
 use crate::sweep::{RungResult, SweepView, TrialView, final_result};
+
+/// Trial that can be the best of its sweep.
+#[derive(Clone, Copy, Debug)]
+pub struct Contender {
+    /// Its index. The first trial of a group of seeds stands for the group.
+    pub trial: usize,
+    /// Result that ranks it.
+    pub result: RungResult,
+}
+
+/// Returns the complete trials, or the complete groups of `seeds` trials, best first. `results` has
+/// the result of each trial that is complete. Of equal ones, the earlier is ahead.
+#[must_use]
+pub fn contenders(
+    results: &[Option<RungResult>],
+    seeds: Option<usize>,
+    goal: SweepGoal,
+) -> Vec<Contender> {
+    if let Some(seeds) = seeds {
+        let groups =
+            TrialGroup::ranked(results, seeds, goal).into_iter().filter(|it| it.is_complete);
+        return groups
+            .map(|it| Contender { trial: it.trials.start, result: it.result() })
+            .collect();
+    }
+    let contender = |trial: usize| Some(Contender { trial, result: results[trial]? });
+    let mut complete = Vec::from_iter((0..results.len()).filter_map(contender));
+    complete.sort_by(|a, b| a.result.compare(&b.result, goal));
+    complete
+}
+
+pub(crate) fn final_results(sweep: &SweepView) -> Vec<Option<RungResult>> {
+    sweep.trials.iter().map(|trial| final_result(sweep, trial)).collect()
+}
+
+/// Returns the indices of all trials: those that did not diverge first, then by rung, then by value.
+pub(crate) fn single_trials(sweep: &SweepView) -> Vec<usize> {
+    let last = |index: usize| {
+        let trial = &sweep.trials[index];
+        trial.results.last().filter(|_| trial.excluded.is_none())
+    };
+    let reach = |index: usize| last(index).map(|it| (it.value.is_some(), it.rung));
+    let mut ranked = Vec::from_iter(0..sweep.trials.len());
+    ranked.sort_by(|&a, &b| {
+        let by_value = last(a).zip(last(b)).map(|(a, b)| a.compare(b, sweep.goal));
+        reach(b).cmp(&reach(a)).then(by_value.unwrap_or(Ordering::Equal))
+    });
+    ranked
+}
 
 impl SweepDetails {
     /// Returns the groups of seeds, best first; none if the sweep ranks single trials.
     #[must_use]
     pub fn seed_groups(&self) -> Vec<TrialGroup> {
         let Some(seeds) = self.extras.mean_over_seeds else { return Vec::new() };
-        let results = Vec::from_iter(self.trials.iter().map(|trial| final_result(self, trial)));
-        TrialGroup::ranked(&results, seeds, self.goal)
+        TrialGroup::ranked(&final_results(self), seeds, self.goal)
     }
 
     /// Returns [`Self::seed_groups`] as the command line and the web UI give them in JSON.
@@ -35,7 +84,7 @@ impl SweepDetails {
     #[must_use]
     pub fn ranked(&self) -> Vec<usize> {
         match self.extras.mean_over_seeds {
-            None => SweepView::ranked(self),
+            None => single_trials(self),
             Some(_) => self.seed_groups().into_iter().flat_map(|group| group.trials).collect(),
         }
     }
@@ -43,7 +92,15 @@ impl SweepDetails {
     /// Returns the best trial that has run to the end, or the first of the best complete group.
     #[must_use]
     pub fn best(&self) -> Option<&TrialView> {
-        self.contenders(&self.seed_groups()).first().map(|(trial, _)| *trial)
+        self.contenders().first().map(|it| &self.trials[it.trial])
+    }
+
+    /// Returns the sentences that belong beside the ranking.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let mut all = self.extras.losses.warnings(&self.name);
+        all.extend(self.extras.incomparable.clone());
+        all
     }
 
     /// Returns what is ranked, for messages such as "no trial is complete".
@@ -56,10 +113,11 @@ impl SweepDetails {
     #[must_use]
     pub fn with_best(mut self) -> Self {
         let groups = self.seed_groups();
-        let contenders = self.contenders(&groups);
-        let Some(&(best, result)) = contenders.first() else { return self };
-        let tie_break = contenders.get(1).and_then(|(next, other)| tie_break(&result, next, other));
-        let mut values = best.values.clone();
+        let contenders = self.contenders();
+        let Some(&Contender { trial, result }) = contenders.first() else { return self };
+        let next = contenders.get(1);
+        let tie_break = next.and_then(|it| tie_break(&result, &self.trials[it.trial], &it.result));
+        let mut values = self.trials[trial].values.clone();
         values.retain(|key, _| !self.extras.idle_keys.contains(key));
         let mean = groups.first().and_then(|group| group.value);
         if mean.is_some() {
@@ -72,15 +130,8 @@ impl SweepDetails {
         self
     }
 
-    /// Returns the trials that can be the best, each with the result that ranks it, best first.
-    /// `groups` are the [`Self::seed_groups`].
-    fn contenders(&self, groups: &[TrialGroup]) -> Vec<(&TrialView, RungResult)> {
-        if self.extras.mean_over_seeds.is_some() {
-            let complete = groups.iter().filter(|group| group.is_complete);
-            return complete.map(|it| (&self.trials[it.trials.start], it.result())).collect();
-        }
-        let ranked = self.ranked().into_iter().map(|index| &self.trials[index]);
-        ranked.map_while(|trial| Some((trial, final_result(self, trial)?))).collect()
+    fn contenders(&self) -> Vec<Contender> {
+        contenders(&final_results(self), self.extras.mean_over_seeds, self.goal)
     }
 }
 
@@ -112,6 +163,7 @@ fn tie_break(best: &RungResult, next: &TrialView, other: &RungResult) -> Option<
     })
 }
 
+#[allow(clippy::disallowed_methods, reason = "tests")]
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -147,7 +147,7 @@ async function test({ page, viewer, base, fleetune, check, wait, expectErrors },
 
   // Jobs that do not train.
   await visit(`/jobs/${evaluation}`, ROWS);
-  check("an evaluation names its job and data", await text("#origin") === `Evaluates job ${good} on test.jsonl.` && !/not evaluated|Step/.test(await text("#figures")), await text("#origin"));
+  check("an evaluation names its job and data", new RegExp(`^Evaluates job ${good} on test.jsonl, with completions of at most \\d+ tokens.$`).test(await text("#origin")) && !/not evaluated|Step/.test(await text("#figures")), await text("#origin"));
   const { evaluates } = fleetune(["job", "show", String(evaluation)]);
   check("so does `job show`", evaluates.job === good && evaluates.data.join() === "test.jsonl");
   await visit(`/jobs/${generation}`, "#outcome table");

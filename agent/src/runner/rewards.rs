@@ -18,19 +18,17 @@ use fleetune_rewards::internal::{
     Parts, ServedModels, job_externals, own_externals, with_models, with_shown_log,
 };
 use fleetune_rewards::{Externals, PythonSandbox};
-use fleetune_shared::internal::{HasKind, HasScorers, Scorer, ScorerRole, python_parts};
+use fleetune_shared::internal::{
+    HasKind, HasScorers, JobEvaluation, Scorer, ScorerRole, python_parts,
+};
 use fleetune_shared::{JobFolder, RewardRequest};
-use fleetune_train::internal::options_file;
 use fleetune_train::tasks::EvalOptions;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tracing::{info, warn};
 
 use crate::blocking::blocking;
-use crate::order::{Scored, ScoresReply, ScoresRequest};
-
-/// Maximum size of an evaluation's options, which the agent itself reads.
-const OPTIONS_BYTES_MAX: u64 = 1 << 20;
+use crate::order::{Scored, ScoresReply, ScoresRequest, options_file};
 
 /// Rewards and scorers of a trainer, with the working `folder` of their programs.
 #[derive(Clone)]
@@ -59,7 +57,7 @@ impl RewardSetup {
             Self::Own { scorers, .. } => scorers.iter().any(Scorer::is_relayed),
             // Only its file tells whether an evaluation has a judge.
             Self::Job { job, .. } if job.spec().kind().has_rewards_in_file() => {
-                options_file(job.data().iter()).is_some()
+                options_file(job).is_some()
             }
             Self::Job { job, .. } => job.spec().all_scorers().any(Scorer::is_relayed),
         }
@@ -98,20 +96,18 @@ impl RewardSetup {
 /// Returns the rewards and scorers of a job. Of an evaluation's, the session has allowed only Python
 /// files, and judges need no permission.
 fn scorers_of(job: &JobFolder) -> Result<Vec<Scorer>, String> {
-    if !job.spec().kind().has_rewards_in_file() {
+    let Some(evaluation) = JobEvaluation::of_spec(job.spec()) else {
         return Ok(job.spec().all_scorers().cloned().collect());
-    }
-    let data = job.data();
-    let parts = data.iter().filter(|it| EvalOptions::owns(it));
-    for path in parts.filter(|it| !it.ends_with(EvalOptions::TEMPLATE_FILE)) {
+    };
+    for path in evaluation.setting_files().map(|input| job.path_of(input)) {
         let meta = path.metadata().map_err(|error| format!("{}: {error}", path.display()))?;
-        if meta.len() > OPTIONS_BYTES_MAX {
+        if meta.len() > JobEvaluation::FILE_BYTES_MAX.0 {
             let why =
                 "the recipe of an evaluation with Python rewards or judges may have at most 1 MiB";
             return Err(why.into());
         }
     }
-    let path = options_file(data.iter()).ok_or("the evaluation has Python files and no scorers")?;
+    let path = options_file(job).ok_or("the evaluation has Python files and no scorers")?;
     let options = EvalOptions::read(&path).map_err(|error| error.to_string())?;
     Ok(options
         .all_scorers()

@@ -1,6 +1,7 @@
 //! Functions that several commands share: select, submit and follow jobs, download results, and run
 //! a coordinator or agents in this process.
 
+mod comparable;
 mod details;
 mod durations;
 mod folders;
@@ -22,6 +23,7 @@ mod submission;
 mod sweep_name;
 mod user;
 
+pub(crate) use comparable::warn_of_incomparable;
 pub(crate) use details::{
     evaluated, list_sweeps, listed_job, note_omitted, sandbox_warnings, show_jobs, show_sweep,
     show_sweeps, sweep_json,
@@ -40,7 +42,7 @@ pub(crate) use local::{LocalAgent, LocalCoordinator, init_logging, init_service,
 pub(crate) use logins::{Logins, Origin, login_of, same_server};
 pub(crate) use makers::{checkpoint_maker_of, maker_of, merges_of};
 pub(crate) use preflight::PREFLIGHT;
-pub(crate) use pull::{best_job, pull};
+pub(crate) use pull::{best_job, pull, read_stored};
 pub(crate) use pulled_folder::{
     CARD_RECORD, PullRecord, PulledFolder, hash_of, if_present, result_files,
 };

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ErrorCode};
 use fleetune_shared::internal::{JobDetails, SweepDetails};
-use fleetune_shared::{Artifact, SweepView};
+use fleetune_shared::{Artifact, ArtifactFile, SweepView};
 
 use crate::Failure;
 use crate::output::{Output, Progress};
@@ -55,4 +55,12 @@ pub(crate) async fn pull(
         paths.push(path);
     }
     Ok(paths)
+}
+
+/// Returns the content of a small file of a job.
+pub(crate) async fn read_stored(client: &Client, file: &ArtifactFile) -> Result<Vec<u8>, Failure> {
+    let folder = tempfile::tempdir().map_err(|it| Failure::io(&std::env::temp_dir(), &it))?;
+    let path = folder.path().join("file");
+    client.download(file.blob, file.bytes, &path, |_, _| {}).await?;
+    std::fs::read(&path).map_err(|error| Failure::io(&path, &error))
 }

@@ -6,7 +6,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use fleetune_data::FORMAT_FILES;
-use fleetune_shared::internal::{RESULTS_FILE, TRAINED_PROMPTS_FILE};
+use fleetune_shared::internal::{RESULTS_FILE, TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE};
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, BlobHash, JobId};
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,7 @@ pub(crate) const CARD_RECORD: &str = ".fleetune-card.json";
 const STAGING: &str = ".fleetune-pull";
 const WEIGHTS: [&str; 2] = ["adapter_model.safetensors", "model.safetensors"];
 /// Files of results besides the weights and their format.
-const COMPANIONS: [&str; 10] = [
+const COMPANIONS: [&str; 11] = [
     "adapter_config.json",
     Artifact::ANSWERS,
     Artifact::BASE_ANSWERS,
@@ -30,6 +30,7 @@ const COMPANIONS: [&str; 10] = [
     "origin.json",
     RESULTS_FILE,
     TRAINED_PROMPTS_FILE,
+    VALIDATION_ROWS_FILE,
 ];
 
 /// Returns the names of the files in `folder` that belong to a result; none if it holds no result.

@@ -8,6 +8,8 @@ use std::path::{Path, PathBuf};
 
 use fleetune_card::internal::{ADAPTER_CONFIG, PublicFile, holds_rows, public_files};
 use fleetune_card::{ModelCard, README, Source};
+use fleetune_data::internal::complete_prompting;
+use fleetune_shared::internal::TRAINED_PROMPTS_FILE;
 use fleetune_shared::model_files::TOOL_TEMPLATE;
 use serde_json::Value;
 use tempfile::TempDir;
@@ -159,6 +161,8 @@ impl PublicFolder {
             self.write(README, &card.markdown())?;
             self.files.insert(README.into(), PublicFile::Document);
         }
+        let had_hashes = self.left_out.iter().any(|name| name == TRAINED_PROMPTS_FILE);
+        complete_prompting(self.staging(), had_hashes)?;
         let prompting = fleetune_data::saved_prompting(self.staging())?;
         warnings.extend(self.check_texts(prompting.system_prompt.as_deref())?);
         for warning in warnings {

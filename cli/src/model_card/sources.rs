@@ -3,23 +3,24 @@
 use std::fs;
 use std::path::Path;
 
-use fleetune_card::internal::{add_stage, ancestry, parents};
-use fleetune_card::{Jobs, ModelCard, ResultFiles};
+use fleetune_card::internal::{JobSource, add_stage, ancestry, job_card, parents};
+use fleetune_card::{ModelCard, ResultFiles};
 use fleetune_proto::Client;
-use fleetune_shared::view::JobView;
+use fleetune_proto::internal::ReadsJobs;
+use fleetune_shared::internal::JobDetails;
 use fleetune_shared::{ArtifactFile, BlobHash, InputRole, JobId, StepMetrics};
 
 use super::folder::read_card;
 use crate::Failure;
-use crate::fleet::{JobWeights, checkpoint_maker_of, if_present, maker_of, merges_of};
+use crate::fleet::{JobWeights, checkpoint_maker_of, if_present, maker_of, merges_of, read_stored};
 
 struct Fleet<'a>(&'a Client);
 
-impl Jobs for Fleet<'_> {
+impl JobSource for Fleet<'_> {
     type Error = Failure;
 
-    async fn readable(&self, ids: Vec<JobId>) -> Result<Vec<JobView>, Failure> {
-        Ok(self.0.readable_jobs(&ids).await?)
+    async fn readable(&self, ids: Vec<JobId>) -> Result<Vec<JobDetails>, Failure> {
+        Ok(self.0.views().readable_jobs(&ids).await?)
     }
 
     async fn maker(&self, files: Vec<BlobHash>, before: JobId) -> Result<Option<JobId>, Failure> {
@@ -38,10 +39,7 @@ impl Jobs for Fleet<'_> {
     }
 
     async fn read(&self, file: &ArtifactFile) -> Result<Vec<u8>, Failure> {
-        let folder = tempfile::tempdir().map_err(|it| Failure::io(&std::env::temp_dir(), &it))?;
-        let path = folder.path().join("file");
-        self.0.download(file.blob, file.bytes, &path, |_, _| {}).await?;
-        fs::read(&path).map_err(|error| Failure::io(&path, &error))
+        read_stored(self.0, file).await
     }
 }
 
@@ -49,11 +47,11 @@ pub(crate) async fn card_of_job(
     client: &Client,
     weights: &JobWeights,
 ) -> Result<ModelCard, Failure> {
-    Box::pin(ModelCard::of_job(&Fleet(client), &weights.job, &weights.artifact)).await
+    Box::pin(job_card(&Fleet(client), &weights.job, &weights.artifact)).await
 }
 
 /// Returns a card with only a job's recipe and the stages that its weights come from.
-pub(crate) async fn ancestry_of(client: &Client, job: &JobView) -> Result<ModelCard, Failure> {
+pub(crate) async fn ancestry_of(client: &Client, job: &JobDetails) -> Result<ModelCard, Failure> {
     Box::pin(ancestry(&Fleet(client), job)).await
 }
 

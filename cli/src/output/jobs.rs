@@ -223,6 +223,7 @@ For [another user's job](../operate/security.md#what-others-see), `private` is t
     sweep can also be `paused` or `pruned`, and a loop `paused`.
 - `stopped`: Whether the job was asked to end before its last step.
 - `script_failed`: `true` if an error or a signal in its script has ended a loop; absent otherwise.
+- `max_new_tokens`: The most tokens of an answer, only for an evaluation.
 - `private`: Whether you may not read the job.
 - `agent`, `attempt`: Where it runs or ran, and how often it was tried.
 - `tags`, `note`: [Its tags](../train/jobs.md#tags-and-notes) as a sorted list, and its

@@ -35,7 +35,7 @@ impl SweepTable {
 
     pub(crate) fn warnings(&self) -> impl Iterator<Item = Notice> {
         let idle = self.sweep.extras.idle_keys.iter().map(|key| idle_warning(key));
-        let all = idle.chain(self.sweep.extras.losses.warnings(&self.sweep.name));
+        let all = idle.chain(self.sweep.warnings());
         all.map(|text| Notice::warning(sanitize_line(&text)))
     }
 
@@ -434,6 +434,7 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
     sweep, and with a coordinator of version 0.4.0 or earlier.
 - `best_value`, `best_values`: Its value of the metric, and its parameters that have an effect.
 - `tie_break`: Why the best is ahead of the next, only if their values are equal.
+- `incomparable`: A warning, only if trials were measured on different validation rows.
 - `mean_over_seeds`, `best_std`: Only with `sweep_mean_over_seeds`: the number of seeds, and the
     sample standard deviation of the best group, whose mean is `best_value`.
 - `seed_groups.jobs`, `seed_groups.complete`: The jobs of each group of seeds, best group first, and

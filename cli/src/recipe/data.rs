@@ -11,7 +11,7 @@ use fleetune_data::{
     is_data_file, joined_with, released_files, select_with, temporary_slices,
 };
 use fleetune_hub::{HubError, Kind, Name, Snapshot};
-use fleetune_shared::internal::{HasKeys, is_image_pack, pack_beside_generated_rows};
+use fleetune_shared::internal::{HasKeys, InputKind, JobInputs, pack_beside_generated_rows};
 use fleetune_shared::recipe::{EvalTasks, HeldOut};
 use fleetune_shared::{DataFiles, Notice, Recipe};
 
@@ -97,8 +97,8 @@ impl DataSets {
                 "wait for it, or fetch those with `fleetune generate --job {id} --out FILE`"
             )));
         }
-        let inputs = rows.job.inputs.iter().map(|input| input.file.clone());
-        let packs = Vec::from_iter(inputs.filter(|file| is_image_pack(file.name.as_str())));
+        let packs = JobInputs(&rows.job.inputs).of_kind(InputKind::ImagePack);
+        let packs = Vec::from_iter(packs.map(|input| input.file.clone()));
         let folder = fetch_weights(&client, rows, &self.output).await?;
         for pack in packs {
             let path = folder.join(pack_beside_generated_rows(pack.blob));

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_data::internal::{FileOptions, options_of_run, vision_in};
 use fleetune_shared::internal::vision::{Vision, first_image_key};
-use fleetune_shared::internal::{HasKeys, HasKind, is_image_pack};
+use fleetune_shared::internal::{HasKeys, HasKind, InputKind};
 use fleetune_shared::recipe::HeldOut;
 use fleetune_shared::{DataFiles, InputSlot, ModelSpec, Recipe};
 
@@ -43,7 +43,7 @@ impl RecipeOnDisk {
         }
         let mut kept = self.earlier.iter().flat_map(|(derived, _)| &derived.kept);
         let has_images = is_loop
-            || kept.any(|input| is_image_pack(input.file.name.as_str()))
+            || kept.any(|input| InputKind::of(input) == InputKind::ImagePack)
             || self.images.are_in(data, &self.file_options(recipe, &model.path)?)?;
         if !has_images {
             return Ok(None);

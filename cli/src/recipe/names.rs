@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use fleetune_data::internal::has_prompt_hashes;
 use fleetune_hub::{Kind, ModelFiles, Name};
 use fleetune_proto::Client;
 use fleetune_shared::internal::RecipeKeys;
@@ -138,6 +139,9 @@ pub(super) fn with_tokens(
     // The copy is made again if a file of the model changes.
     let mut hasher = blake3::Hasher::new();
     hasher.update(format!("{plain:?} {special:?}").as_bytes());
+    if has_prompt_hashes(model)? {
+        hasher.update(b"with hashes of prompts");
+    }
     for path in fleetune_model::files_of(model)? {
         let meta = std::fs::metadata(&path).map_err(|error| Failure::io(&path, &error))?;
         hasher.update(format!("{path:?} {} {:?}", meta.len(), meta.modified().ok()).as_bytes());

@@ -1,9 +1,12 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
-pub use crate::compare::contest::{ScoreContest, score_contest};
+pub use crate::compare::comparable::{EvaluationJob, evaluation_warnings};
+pub use crate::compare::contest::{ScoreContest, score_contest, verdict_contest};
 pub use crate::compare::csv::inert;
 pub use crate::compare::direction::Directions;
 pub use crate::compare::order::follow_sweep;
+pub use crate::compare::run::WholeRun;
+pub use crate::compare::table::compare_runs;
 pub use crate::demand::demand;
 pub use crate::serving::ending::{ServerEnding, server_ending};
 pub use crate::serving::judges::{judge_warning, reason_not_to_wait};
@@ -17,6 +20,7 @@ pub use crate::state::kept_tags::KeptTags;
 pub use crate::state::log::operation::Operation;
 pub use crate::state::log::record_change::{AgentStanding, RecordChange};
 pub use crate::stored::stored_bytes;
+pub use crate::view::evaluated::max_new_tokens;
 
 /// Lists and names of sweeps and pipelines.
 pub mod groups {

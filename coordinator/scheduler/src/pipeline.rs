@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::internal::vision::{HasVision, Vision};
 use fleetune_shared::internal::{
-    HasKeys, HasKind, JobInputs, RecipeKeys, is_image_pack, pack_beside_generated_rows,
+    HasKeys, HasKind, InputKind, JobInputs, RecipeKeys, pack_beside_generated_rows,
     recipe_of_stage, recipe_of_sweep,
 };
 use fleetune_shared::view::JobPhase;
@@ -226,7 +226,7 @@ fn as_data(file: &ArtifactFile, slot: &InputSlot, stage: u32) -> Option<Input> {
 
 /// Returns the packs among the `inputs` of the stage with this index, beside its rows in `slot`.
 fn image_packs(inputs: &[Input], slot: &InputSlot, stage: u32) -> Vec<Input> {
-    let packs = inputs.iter().map(|it| &it.file).filter(|it| is_image_pack(it.name.as_str()));
+    let packs = JobInputs(inputs).of_kind(InputKind::ImagePack).map(|it| &it.file);
     let named = BTreeMap::from_iter(packs.map(|it| (pack_beside_generated_rows(it.blob), it)));
     named.iter().filter_map(|(name, file)| in_slot(file, name, slot, stage)).collect()
 }

@@ -1,7 +1,7 @@
 //! Views of the state for clients.
 
 mod compat;
-mod evaluated;
+pub(crate) mod evaluated;
 
 use std::collections::BTreeMap;
 

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_scheduler::compare::{Comparison, Order, Run, compare, name_jobs};
-use fleetune_scheduler::internal::follow_sweep;
+use fleetune_blobs::BlobStore;
+use fleetune_scheduler::compare::{Comparison, Order, name_jobs};
+use fleetune_scheduler::internal::{EvaluationJob, WholeRun, compare_runs, follow_sweep};
 use fleetune_scheduler::state::Refusal;
-use fleetune_shared::JobId;
-use fleetune_shared::internal::{HasKind, Importances, Open};
+use fleetune_shared::internal::{HasKind, Importances, JobDetails, JobEvaluation};
+use fleetune_shared::{BlobHash, JobId};
 
 use super::views::Views;
 use crate::error::Error;
@@ -28,7 +29,7 @@ pub(crate) struct Request {
 pub(crate) fn comparison(
     views: &Views<'_>,
     request: &Request,
-) -> Result<(Comparison, Vec<Run>), Error> {
+) -> Result<(Comparison, Vec<WholeRun>), Error> {
     let (ids, mut warnings) = select(views, request)?;
     let (mut runs, mut private, mut others) = (Vec::new(), Vec::new(), Vec::new());
     for id in ids {
@@ -45,9 +46,9 @@ pub(crate) fn comparison(
         let evaluated_steps = (views.coordinator.journal.evaluated_steps(id))
             .map_err(|error| Error::Unready(format!("reading the metrics of job {id}: {error}")))?;
         let evaluations = job.evaluations.iter().filter_map(|id| views.job(*id));
-        let evaluations = evaluations.map(Open::into_released).collect();
-        let job = job.into_released();
-        runs.push(Run { job, recipe: recipe.clone(), evaluated_steps, evaluations });
+        let evaluations =
+            evaluations.map(|it| with_settings(&views.coordinator.blobs, it)).collect();
+        runs.push(WholeRun { job, recipe: recipe.clone(), evaluated_steps, evaluations });
     }
     if runs.is_empty() {
         if let Some(id) = private.first() {
@@ -66,7 +67,7 @@ pub(crate) fn comparison(
         warnings.extend((!ids.is_empty()).then(|| format!("left out {}: {why}", name_jobs(&ids))));
     }
     let mut comparison =
-        compare(&runs, &request.order).map_err(|error| Error::Invalid(error.to_string()))?;
+        compare_runs(&runs, &request.order).map_err(|error| Error::Invalid(error.to_string()))?;
     if let Some(name) = &runs[0].job.sweep
         && request.order.sort.is_none()
         && runs.iter().all(|run| run.job.sweep.as_ref() == Some(name))
@@ -76,6 +77,28 @@ pub(crate) fn comparison(
     }
     comparison.warnings.splice(..0, warnings);
     Ok((comparison, runs))
+}
+
+/// Reads the options and the scorers of an evaluation. A file that this member cannot read, such as a
+/// removed one, is compared by its hash, and a warning then says "may".
+fn with_settings(blobs: &BlobStore, job: JobDetails) -> EvaluationJob {
+    let mut job = EvaluationJob::from(job);
+    for file in job.evaluation.files_to_read() {
+        if let Some(content) = content_of(blobs, file.blob) {
+            job.evaluation.read(&file, &content);
+        }
+    }
+    job
+}
+
+fn content_of(blobs: &BlobStore, blob: BlobHash) -> Option<Vec<u8>> {
+    let mut content = Vec::new();
+    let limit = JobEvaluation::FILE_BYTES_MAX.0;
+    let mut chunks = blobs.open_complete(blob).ok()?.chunks(0, limit).ok()?;
+    while let Some(chunk) = chunks.next_chunk().ok()? {
+        content.extend(chunk);
+    }
+    Some(content)
 }
 
 /// Returns the requested jobs, and warnings about sweeps that lost trials or whose name a later one

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use fleetune_card::{Jobs, ModelCard};
+use fleetune_card::internal::{JobSource, job_card};
 use fleetune_scheduler::state::{Job, Phase};
-use fleetune_shared::internal::Open;
-use fleetune_shared::view::JobView;
+use fleetune_shared::internal::JobDetails;
 use fleetune_shared::{Artifact, ArtifactFile, BlobHash, JobId, Lineage, StepMetrics};
 use tokio_stream::StreamExt;
 
@@ -25,13 +24,13 @@ pub(crate) enum TestScores {
 pub(crate) async fn readme(
     coordinator: &Arc<Coordinator>,
     caller: &Caller,
-    job: &JobView,
+    job: &JobDetails,
     weights: &Artifact,
     scores: TestScores,
 ) -> Result<String, Error> {
     let jobs = Readable { coordinator, caller, scores };
     let job = jobs.shown(job.clone());
-    Ok(Box::pin(ModelCard::of_job(&jobs, &job, weights)).await?.markdown())
+    Ok(Box::pin(job_card(&jobs, &job, weights)).await?.markdown())
 }
 
 /// Returns the readable jobs whose stored result is `wanted`, newest first.
@@ -54,7 +53,7 @@ struct Readable<'a> {
 }
 
 impl Readable<'_> {
-    fn shown(&self, mut job: JobView) -> JobView {
+    fn shown(&self, mut job: JobDetails) -> JobDetails {
         if self.scores == TestScores::LeftOut {
             job.evaluations.clear();
         }
@@ -62,13 +61,13 @@ impl Readable<'_> {
     }
 }
 
-impl Jobs for Readable<'_> {
+impl JobSource for Readable<'_> {
     type Error = Error;
 
-    async fn readable(&self, ids: Vec<JobId>) -> Result<Vec<JobView>, Error> {
+    async fn readable(&self, ids: Vec<JobId>) -> Result<Vec<JobDetails>, Error> {
         let jobs =
             read_again(self.coordinator, self.caller, |views| views.whole_jobs(ids.into_iter()));
-        Ok(jobs.await?.into_iter().map(Open::into_released).map(|job| self.shown(job)).collect())
+        Ok(jobs.await?.into_iter().map(|job| self.shown(job)).collect())
     }
 
     async fn maker(&self, files: Vec<BlobHash>, before: JobId) -> Result<Option<JobId>, Error> {

@@ -26,8 +26,10 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
         script_failed: _,
         // Private.
         chosen_by,
+        max_new_tokens,
     } = &mut summary.extras;
     *chosen_by = None;
+    *max_new_tokens = None;
     let JobSummary {
         // Public.
         id: _,
@@ -179,6 +181,7 @@ pub(super) fn sweep(
         mean_over_seeds,
         best_std,
         tie_break,
+        incomparable,
         // Private.
         can_retry,
         idle_keys,
@@ -194,6 +197,7 @@ pub(super) fn sweep(
         *mean_over_seeds = None;
         *best_std = None;
         *tie_break = None;
+        *incomparable = None;
         sweep.trials = sweep.trials.iter().map(trial).collect();
     }
     sweep.note = Some(SweepView::PRIVATE_NOTE.into());

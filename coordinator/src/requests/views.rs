@@ -9,10 +9,10 @@ use fleetune_scheduler::internal::bookings::{Booking, booking_views};
 use fleetune_scheduler::internal::ends::{
     EndForecast, ExpectedEnds, ForecastSubjects, expected_ends,
 };
-use fleetune_scheduler::internal::groups;
 use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, trial_counts, view_with};
 use fleetune_scheduler::internal::sweep_control::{losses_and_retry, lost_in_pipeline};
 use fleetune_scheduler::internal::{BookingLookups, TemporaryLookups};
+use fleetune_scheduler::internal::{groups, max_new_tokens};
 use fleetune_scheduler::state::{Job, Phase, Refusal, State};
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::{Liveness, explain, list, pipeline, view};
@@ -109,7 +109,11 @@ impl<'a> Views<'a> {
             _ => None,
         };
         let script_failed = self.has_failed_script(job);
-        Open::new(view, JobExtras { job_kind: job.spec.kind(), chosen_by, script_failed })
+        let max_new_tokens = max_new_tokens(job);
+        Open::new(
+            view,
+            JobExtras { job_kind: job.spec.kind(), chosen_by, script_failed, max_new_tokens },
+        )
     }
 
     /// Returns whether its script has stopped a loop. The state forgets a stop that leaves no result.

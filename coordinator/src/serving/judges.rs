@@ -7,8 +7,8 @@ use fleetune_proto::v1::{GradeReply, GradeRequest};
 use fleetune_scheduler::internal::reason_not_to_wait;
 use fleetune_scheduler::serving;
 use fleetune_scheduler::state::{self, Job};
-use fleetune_shared::internal::{EVAL_SCORERS_FILE, HasKind, HasScorers, Scorer, judge_names};
-use fleetune_shared::{ArtifactFile, Attempt, ByteSize, Endpoint, InputRole, InputSlot, JobId};
+use fleetune_shared::internal::{HasKind, HasScorers, JobEvaluation, Scorer};
+use fleetune_shared::{ArtifactFile, Attempt, Endpoint, JobId};
 use serde_json::Value;
 use tokio_stream::StreamExt;
 
@@ -17,8 +17,6 @@ use super::routes::{Api, complete};
 use crate::error::Error;
 use crate::requests::{Caller, Identity};
 
-/// Maximum size of a file that lists the scorers of an evaluation.
-const FILE_BYTES_MAX: ByteSize = ByteSize(1 << 20);
 /// Maximum size of a server's answer.
 const ANSWER_BYTES_MAX: usize = 1 << 20;
 
@@ -96,8 +94,9 @@ impl Api {
     /// Returns the judges in an evaluation's list of scorers, or in the recipe of its options.
     async fn judges_in(&self, file: &ArtifactFile) -> Result<Vec<String>, Error> {
         let name = &file.name;
-        if file.bytes > FILE_BYTES_MAX {
-            return Err(Error::Invalid(format!("{name} has more than {FILE_BYTES_MAX}")));
+        let limit = JobEvaluation::FILE_BYTES_MAX;
+        if file.bytes > limit {
+            return Err(Error::Invalid(format!("{name} has more than {limit}")));
         }
         let mut chunks = self.coordinator.read_blob(file.blob, (0, 0), ()).await?;
         let mut content = Vec::new();
@@ -105,11 +104,9 @@ impl Api {
             let chunk = chunk.map_err(|why| Error::Unavailable(format!("{name}: {why}")))?;
             content.extend_from_slice(&chunk.bytes);
         }
-        let mut json: Value = serde_json::from_slice(&content)
+        let json: Value = serde_json::from_slice(&content)
             .map_err(|why| Error::Invalid(format!("{name}: {why}")))?;
-        let place = if json.is_array() { "" } else { "/recipe/rewards" };
-        let entries = json.pointer_mut(place).and_then(Value::as_array_mut);
-        Ok(judge_names(entries.into_iter().flatten()).map(std::mem::take).collect())
+        Ok(JobEvaluation::judges_in(json))
     }
 }
 
@@ -132,10 +129,10 @@ fn live_job<'a>(
 fn sources_of_judges(job: &Job) -> (Vec<String>, Vec<ArtifactFile>) {
     let judges = job.spec.all_scorers().filter_map(Scorer::judge).map(|it| it.model.clone());
     let mut files = Vec::new();
-    if job.spec.kind().has_rewards_in_file() {
-        let lists = [EVAL_SCORERS_FILE, InputSlot::EVAL_OPTIONS_FILE];
-        let data = job.spec.to_spec().inputs.into_iter().filter(|it| it.role == InputRole::Data);
-        files.extend(data.map(|it| it.file).filter(|it| lists.contains(&it.name.as_str())));
+    if job.spec.kind().has_rewards_in_file()
+        && let Some(evaluation) = JobEvaluation::of_spec(&job.spec.to_spec())
+    {
+        files.extend(evaluation.setting_files().map(|it| it.file.clone()));
     }
     (judges.collect(), files)
 }

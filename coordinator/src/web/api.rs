@@ -409,7 +409,7 @@ pub(super) async fn sweep(visit: Visit, Path(name): Path<String>) -> JsonReply {
         let ranked = sweep.ranked();
         let idle = &sweep.extras.idle_keys;
         let mut warnings: Vec<_> = idle.iter().map(|key| idle_warning(key)).collect();
-        warnings.extend(sweep.extras.losses.warnings(&sweep.name));
+        warnings.extend(sweep.warnings());
         Ok(json!({
             "sweep": with_best(&sweep), "ranked": ranked, "jobs": jobs, "curves": curves,
             "idle_keys": idle, "warnings": warnings,

@@ -6,8 +6,8 @@ use axum::Json;
 use axum::extract::Query;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
-use fleetune_scheduler::compare::{Comparison, Order, Run, contest, to_csv};
-use fleetune_scheduler::internal::score_contest;
+use fleetune_scheduler::compare::{Comparison, Order, to_csv};
+use fleetune_scheduler::internal::{WholeRun, score_contest, verdict_contest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -66,7 +66,12 @@ pub(super) async fn json(
         let first = comparison.jobs.iter().take(CURVES_MAX);
         let first = first.filter_map(|row| runs.iter().find(|run| run.job.id == row.id));
         let curves: Vec<Value> = first.map(|run| curves(views, run, &comparison, zoom)).collect();
-        Ok((score_contest(&runs, &comparison), contest(&runs, &comparison), comparison, curves))
+        Ok((
+            score_contest(&runs, &comparison),
+            verdict_contest(&runs, &comparison),
+            comparison,
+            curves,
+        ))
     };
     let (by_score, by_verdicts, mut comparison, curves) = visit.read(read).await??;
     let tested = test_differences(&visit.coordinator, by_score, &mut comparison).await;
@@ -86,7 +91,7 @@ pub(super) async fn json(
 }
 
 /// Returns the `points` that the page draws of a run. Released programs read the other keys.
-fn curves(views: &Views<'_>, run: &Run, comparison: &Comparison, zoom: Zoom) -> Value {
+fn curves(views: &Views<'_>, run: &WholeRun, comparison: &Comparison, zoom: Zoom) -> Value {
     let thinned = |curve: BTreeMap<u64, f64>| {
         let points: Vec<(u64, f64)> = curve.into_iter().collect();
         let parts = points.chunks(points.len().div_ceil(POINTS_MAX).max(1));

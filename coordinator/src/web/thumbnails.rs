@@ -9,7 +9,7 @@ use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use fleetune_blobs::CHUNK_BYTES;
 use fleetune_images::internal::{Image, pack};
-use fleetune_shared::internal::is_image_pack;
+use fleetune_shared::internal::InputKind;
 use fleetune_shared::{ArtifactFile, BlobHash, InputSlot, JobId};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -106,7 +106,7 @@ pub(super) async fn thumbnail(
 fn packs_of(coordinator: &Coordinator, id: JobId) -> Vec<ArtifactFile> {
     let inputs = coordinator.state(|state| state.job(id).map(|job| job.spec.to_spec().inputs));
     let mut inputs = inputs.unwrap_or_default();
-    inputs.retain(|input| is_image_pack(input.file.name.as_str()));
+    inputs.retain(|input| InputKind::of(input) == InputKind::ImagePack);
     inputs.sort_by_key(|input| matches!(input.slot(), InputSlot::Training(_)));
     inputs.into_iter().map(|input| input.file).collect()
 }

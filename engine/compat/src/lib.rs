@@ -1,5 +1,6 @@
 //! The paths of release 7ebb097, whose engine was one crate. New programs use the crates that this
 //! one re-exports.
+#![allow(clippy::disallowed_types, reason = "compat")]
 
 pub use fleetune_compute::{EngineError, Result};
 

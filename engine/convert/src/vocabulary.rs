@@ -7,6 +7,7 @@ use fleetune_compute::memory;
 use fleetune_compute::tensor::Tensor;
 use fleetune_compute::tensor::slices;
 use fleetune_data::Tokenizer;
+use fleetune_data::internal::{complete_prompting, has_prompt_hashes};
 use fleetune_model::adapter::check_resizable;
 use fleetune_model::{
     EMBEDDING, HEAD, WeightFiles, expected_tensors, has_weights, save_config_and_tokenizer, spec_of,
@@ -49,6 +50,7 @@ pub fn add_tokens(base: &Path, plain: &[String], special: &[String], folder: &Pa
     } else {
         save_config_and_tokenizer(folder, &larger(&spec_of(base)?)?, base, Dtype::F32)?;
     }
+    complete_prompting(folder, has_prompt_hashes(base)?)?;
     let path = folder.join("tokenizer.json");
     fs::write(&path, tokenizer.to_json()?.to_string()).map_err(|e| EngineError::io(&path, e))
 }

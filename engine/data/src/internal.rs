@@ -23,7 +23,9 @@ pub use crate::rows::image_columns::ImageColumns;
 pub use crate::rows::options::{FileOptions, unquoted_evidence};
 pub use crate::rows::spellings::Spellings;
 pub use crate::sets::class_columns::ClassColumns;
-pub use crate::sets::dataset::{batch_of, is_regrouped, prompt_ids, taught_classes};
+pub use crate::sets::dataset::{
+    batch_of, file_positions, is_regrouped, prompt_ids, taught_classes,
+};
 pub use crate::sets::images::{
     ImageCounts, ImageMeasures, PlacedImages, has_images, placed_images, prompts_have_images,
     resized_size,

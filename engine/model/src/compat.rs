@@ -1,4 +1,5 @@
 //! Decoding of one sequence, step by step, as programs written for the releases call it.
+#![allow(clippy::disallowed_methods, reason = "compat")]
 
 mod names;
 mod passes;

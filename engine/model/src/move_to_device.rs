@@ -21,6 +21,7 @@ impl Model {
     }
 }
 
+#[allow(clippy::disallowed_methods, reason = "tests")]
 #[cfg(test)]
 mod tests {
     use std::path::PathBuf;

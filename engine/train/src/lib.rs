@@ -55,6 +55,7 @@ mod trained_values;
 mod transfer;
 mod trial_pass;
 pub mod unsupported;
+mod validation_rows;
 
 pub use compat::names::resumed_recipe;
 pub use custom_loop::{LoopCall, LoopCaller, run_loop};

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use fleetune_data::FORMAT_FILES;
 use fleetune_shared::compat;
-use fleetune_shared::internal::TRAINED_PROMPTS_FILE;
+use fleetune_shared::internal::{TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE};
 use serde::Serialize;
 
 use crate::{EngineError, Result, transfer};
@@ -93,7 +93,10 @@ fn remove_replaced_format(out: &Path, new: &[OsString]) -> io::Result<()> {
     }
     let is_stale = |name: &&OsString| {
         !new.contains(name)
-            && FORMAT_FILES.iter().chain(&[TRAINED_PROMPTS_FILE]).any(|it| name == it)
+            && FORMAT_FILES
+                .iter()
+                .chain(&[TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE])
+                .any(|it| name == it)
     };
     old.iter().filter(is_stale).try_for_each(|name| fs::remove_file(out.join(name)))
 }

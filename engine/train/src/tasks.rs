@@ -15,6 +15,7 @@ pub(crate) mod images;
 mod in_training;
 mod item;
 mod job;
+pub(crate) mod job_files;
 #[cfg(test)]
 mod label_tests;
 mod measure;

@@ -2,7 +2,7 @@
 
 pub use crate::card::{add_stage, bases_of, set_rows};
 pub use crate::figures::{figure, is_pair_count, kept};
-pub use crate::job::ancestry;
+pub use crate::job::{JobSource, ancestry, job_card};
 pub use crate::merge::parents;
 pub use crate::publishing::{ADAPTER_CONFIG, PublicFile, holds_rows, public_files};
 pub use crate::reference::{Content, Link, Reference, references};

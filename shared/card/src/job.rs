@@ -1,12 +1,13 @@
 //! Card of a job's weights. It is derived and never stored, so results of all releases have one.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
-use fleetune_shared::internal::{EVAL_SCORERS_FILE, JobKind, Scorer, ScorerList, python_part};
-use fleetune_shared::view::JobView;
+use fleetune_shared::internal::{
+    Conditions, InputKind, JobDetails, JobEvaluation, Scorer, differences,
+};
 use fleetune_shared::{
-    Artifact, ArtifactFile, ArtifactKind, BlobHash, Input, InputRole, InputSlot, JobId, JobLookup,
-    JobRef, Recipe, ResultScores, StepMetrics, TrainSummary, Weights,
+    Artifact, ArtifactFile, ArtifactKind, BlobHash, InputRole, JobId, JobLookup, JobRef, Recipe,
+    ResultScores, StepMetrics, TrainSummary, Weights,
 };
 
 use crate::card::{
@@ -24,14 +25,14 @@ const MERGES_MAX: usize = 8;
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// A fleet as one reader sees it.
-pub trait Jobs: Sync {
+pub trait JobSource: Sync {
     /// Error of a request.
     type Error;
     /// Returns those of these jobs that exist, and that the reader may read, in the same order.
     fn readable(
         &self,
         ids: Vec<JobId>,
-    ) -> impl Future<Output = Result<Vec<JobView>, Self::Error>> + Send;
+    ) -> impl Future<Output = Result<Vec<JobDetails>, Self::Error>> + Send;
     /// Returns the metrics of a readable job.
     fn steps(
         &self,
@@ -43,24 +44,17 @@ pub trait Jobs: Sync {
         file: &ArtifactFile,
     ) -> impl Future<Output = Result<Vec<u8>, Self::Error>> + Send;
     /// Returns the newest readable job before `before` whose stored result has all these files, or
-    /// else one whose checkpoint has them. The default finds none, and a card has only the stages that are named by number.
+    /// else one whose checkpoint has them.
     fn maker(
         &self,
         files: Vec<BlobHash>,
         before: JobId,
-    ) -> impl Future<Output = Result<Option<JobId>, Self::Error>> + Send {
-        let _ = (files, before);
-        async { Ok(None) }
-    }
+    ) -> impl Future<Output = Result<Option<JobId>, Self::Error>> + Send;
     /// Returns the readable jobs whose stored result is a merge of a job's adapter, newest first.
-    /// The default finds none.
     fn merges(
         &self,
         adapter: JobId,
-    ) -> impl Future<Output = Result<Vec<JobId>, Self::Error>> + Send {
-        let _ = adapter;
-        async { Ok(Vec::new()) }
-    }
+    ) -> impl Future<Output = Result<Vec<JobId>, Self::Error>> + Send;
 }
 
 /// Result that a job has used, and whose own job is still to be found.
@@ -73,39 +67,39 @@ struct UsedResult {
     number: Option<JobId>,
 }
 
-impl ModelCard {
-    /// Describes the result of a job, or `weights` from its checkpoint.
-    ///
-    /// # Errors
-    /// Those of `jobs`.
-    pub async fn of_job<J: Jobs>(
-        jobs: &J,
-        job: &JobView,
-        weights: &Artifact,
-    ) -> Result<Self, J::Error> {
-        let (mut card, used) = of_stage(jobs, job, &weights.files).await?;
-        card.stages = earlier_stages(jobs, used).await?;
-        if !card.merge.is_empty() {
-            card = with_adapter(card);
-        } else if weights.kind == ArtifactKind::Adapter {
-            card.add_merged_evaluations(jobs, job, &weights.files).await?;
-        }
-        let mut files = ResultFiles::default();
-        for (name, is_read) in ResultFiles::WANTED {
-            if is_read {
-                files.0.extend(read(jobs, weights, name).await?.map(|content| (name, content)));
-            } else if weights.files.iter().any(|file| file.name.as_str() == name) {
-                files.0.insert(name, Vec::new());
-            }
-        }
-        Ok(card.with_files(weights.kind == ArtifactKind::Adapter, &files))
+/// Describes the result of a job, or `weights` from its checkpoint.
+///
+/// # Errors
+/// Those of `jobs`.
+pub async fn job_card<J: JobSource>(
+    jobs: &J,
+    job: &JobDetails,
+    weights: &Artifact,
+) -> Result<ModelCard, J::Error> {
+    let (mut card, used) = of_stage(jobs, job, &weights.files).await?;
+    card.stages = earlier_stages(jobs, used).await?;
+    if !card.merge.is_empty() {
+        card = with_adapter(card);
+    } else if weights.kind == ArtifactKind::Adapter {
+        card.add_merged_evaluations(jobs, job, &weights.files).await?;
     }
+    let mut files = ResultFiles::default();
+    for (name, is_read) in ResultFiles::WANTED {
+        if is_read {
+            files.0.extend(read(jobs, weights, name).await?.map(|content| (name, content)));
+        } else if weights.files.iter().any(|file| file.name.as_str() == name) {
+            files.0.insert(name, Vec::new());
+        }
+    }
+    Ok(card.with_files(weights.kind == ArtifactKind::Adapter, &files))
+}
 
+impl ModelCard {
     /// Adds the evaluations of the newest merge of exactly these weights that has any.
-    async fn add_merged_evaluations<J: Jobs>(
+    async fn add_merged_evaluations<J: JobSource>(
         &mut self,
         jobs: &J,
-        job: &JobView,
+        job: &JobDetails,
         weights: &[ArtifactFile],
     ) -> Result<(), J::Error> {
         let mut newest = jobs.merges(job.id).await?;
@@ -134,48 +128,51 @@ impl ModelCard {
         }
     }
 
-    /// Adds the newest evaluation of exactly these weights on each set of rows.
-    async fn add_evaluations<J: Jobs>(
+    /// Adds the evaluations of exactly these weights, but none whose scores newer ones have all repeated.
+    async fn add_evaluations<J: JobSource>(
         &mut self,
         jobs: &J,
-        job: &JobView,
+        job: &JobDetails,
         weights: &[ArtifactFile],
     ) -> Result<(), J::Error> {
         let newest = job.evaluations.iter().rev().take(EVALUATIONS_MAX).copied().collect();
-        let (later, mut seen) = (jobs.readable(newest).await?, BTreeSet::new());
-        for JobView { inputs, summary, artifact, .. } in later {
-            let is_data = |input: &&Input| input.role == InputRole::Data;
-            let Some((summary, rows)) = summary.zip(inputs.iter().filter(is_data).find_map(hashed))
-            else {
-                continue;
-            };
-            let is_of_weights =
-                has_weights(&Vec::from_iter(inputs.iter().map(|it| it.file.clone())), weights);
-            let data = Vec::from_iter(inputs.iter().filter(is_data).map(|it| it.file.blob));
-            if summary.results.is_empty() || !is_of_weights || !seen.insert(data) {
+        let later = jobs.readable(newest).await?;
+        let mut shown: Vec<(String, Conditions)> = Vec::new();
+        for job in &later {
+            let Some(summary) = &job.summary else { continue };
+            if !has_weights(&input_files(job), weights) {
                 continue;
             }
-            let base = match &artifact {
+            let measured = evaluation_of(jobs, job).await;
+            let Some(rows) = measured.rows().find_map(hashed) else { continue };
+            let mut scores = Vec::new();
+            for name in summary.results.keys() {
+                let own = measured.conditions(name);
+                if !shown.iter().any(|it| it.0 == *name && differences(&[&it.1, &own]).is_empty()) {
+                    scores.push((name.clone(), own));
+                }
+            }
+            if scores.is_empty() {
+                continue;
+            }
+            shown.extend(scores);
+            let base = match &job.artifact {
                 Some(report) => read(jobs, report, Artifact::BASE_RESULTS).await?,
                 None => None,
             };
-            let functions = python_functions(jobs, &inputs).await;
-            // The table itself shows the scorers.
-            let has_options = inputs.iter().any(|it| {
-                it.slot() == InputSlot::EvalOptions && it.file.name.as_str() != EVAL_SCORERS_FILE
-            });
-            let options = if has_options { ", with options" } else { "" };
             let plural = if summary.rows == 1 { "" } else { "s" };
+            let mut facts = vec![format!("{} row{plural}", summary.rows)];
+            facts.extend(measured.settings(summary.results.keys()));
             let evaluation = Evaluation {
-                rows: format!("{} ({} row{plural}{options})", rows.name, summary.rows),
-                result: summary.results,
+                rows: format!("{} ({})", rows.name, facts.join(", ")),
+                result: summary.results.clone(),
                 before: base.and_then(|it| serde_json::from_slice(&it).ok()).unwrap_or_default(),
                 is_continued: false,
-                functions,
+                functions: measured.scorers().iter().filter_map(python_function).collect(),
             };
             self.evaluations.extend(evaluation.finite());
-            self.inputs.push(HashedFile { role: "evaluation".into(), ..rows });
-            let parts = inputs.iter().filter(|it| python_part(it).is_some());
+            self.add_inputs(vec![HashedFile { role: "evaluation".into(), ..rows }]);
+            let parts = job.inputs.iter().filter(|it| InputKind::of(it).python_place().is_some());
             self.add_inputs(parts.filter_map(hashed).collect());
         }
         Ok(())
@@ -186,36 +183,35 @@ impl ModelCard {
 ///
 /// # Errors
 /// Those of `jobs`.
-pub async fn ancestry<J: Jobs>(jobs: &J, job: &JobView) -> Result<ModelCard, J::Error> {
+pub async fn ancestry<J: JobSource>(jobs: &J, job: &JobDetails) -> Result<ModelCard, J::Error> {
     let (mut card, mut used) = described(job);
     used.retain(|it| matches!(it.link.role, InputRole::Adapter | InputRole::Model));
     card.stages = earlier_stages(jobs, used).await?;
     Ok(card)
 }
 
-/// Returns `FILE:FUNCTION` of an evaluation's Python scorers by their names. The inputs of a job
-/// that has ended may have been removed, and its scores then stand without their functions.
-async fn python_functions<J: Jobs>(jobs: &J, inputs: &[Input]) -> BTreeMap<String, String> {
-    let has_python = inputs.iter().any(|it| matches!(it.slot(), InputSlot::RewardFile(_)));
-    let list = inputs.iter().find(|it| it.file.name.as_str() == EVAL_SCORERS_FILE);
-    let content = match list {
-        Some(Input { file, .. }) if has_python && file.bytes.0 <= FILE_BYTES_MAX => {
-            jobs.read(file).await.ok()
+/// Reads an evaluation. The inputs of a job that has ended may have been removed, and its scores then
+/// stand without the names of their options and functions.
+async fn evaluation_of<J: JobSource>(jobs: &J, job: &JobDetails) -> JobEvaluation {
+    let mut evaluation = JobEvaluation::of_view(job);
+    for file in evaluation.files_to_read() {
+        if let Ok(content) = jobs.read(&file).await {
+            evaluation.read(&file, &content);
         }
-        _ => None,
-    };
-    let list = content.and_then(|it| ScorerList::read(serde_json::from_slice(&it).ok()?).ok());
-    let function = |scorer: &Scorer| {
-        let function = scorer.python()?;
-        Some((scorer.name.clone(), format!("{}:{}", last_part(&function.file), function.name)))
-    };
-    list.iter().flat_map(ScorerList::scorers).filter_map(function).collect()
+    }
+    evaluation
+}
+
+/// Returns the name of a Python scorer with its `FILE:FUNCTION`.
+fn python_function(scorer: &Scorer) -> Option<(String, String)> {
+    let function = scorer.python()?;
+    Some((scorer.name.clone(), format!("{}:{}", last_part(&function.file), function.name)))
 }
 
 /// Describes one job without its earlier stages, and returns the results that it has used.
-async fn of_stage<J: Jobs>(
+async fn of_stage<J: JobSource>(
     jobs: &J,
-    job: &JobView,
+    job: &JobDetails,
     weights: &[ArtifactFile],
 ) -> Result<(ModelCard, Vec<UsedResult>), J::Error> {
     let (mut card, used) = described(job);
@@ -228,7 +224,7 @@ async fn of_stage<J: Jobs>(
 }
 
 /// Does the same without scores.
-fn described(job: &JobView) -> (ModelCard, Vec<UsedResult>) {
+fn described(job: &JobDetails) -> (ModelCard, Vec<UsedResult>) {
     let mut used = Vec::new();
     let mut note = |link: Link, number: Option<JobId>| {
         let mut files = input_files(job);
@@ -236,7 +232,7 @@ fn described(job: &JobView) -> (ModelCard, Vec<UsedResult>) {
         used.push(UsedResult { user: job.id, link, files, number });
     };
     let mut card = of_inputs(job);
-    let kind = JobKind::named(&job.kind);
+    let kind = job.kind();
     if kind.merges() {
         let adapter = job.inputs.iter().filter(|input| input.role == InputRole::Adapter);
         let tensors = adapter.filter(|input| is_weights(input.file.name.as_str()));
@@ -281,7 +277,10 @@ fn number_in(name: &str) -> Option<JobId> {
 
 /// Finds the stages behind `used`, the nearest first, and returns them in the order of their jobs.
 /// Each result is searched once, however many stages have used it.
-async fn earlier_stages<J: Jobs>(jobs: &J, used: Vec<UsedResult>) -> Result<Vec<Stage>, J::Error> {
+async fn earlier_stages<J: JobSource>(
+    jobs: &J,
+    used: Vec<UsedResult>,
+) -> Result<Vec<Stage>, J::Error> {
     let mut open = VecDeque::from(used);
     let mut seen = BTreeSet::new();
     let mut found: Vec<(JobId, Stage)> = Vec::new();
@@ -326,13 +325,13 @@ fn with_adapter(merge: ModelCard) -> ModelCard {
     }
 }
 
-fn input_files(job: &JobView) -> Vec<ArtifactFile> {
+fn input_files(job: &JobDetails) -> Vec<ArtifactFile> {
     job.inputs.iter().map(|input| input.file.clone()).collect()
 }
 
 /// Returns the step of weights with the scores in the job's totals; `None` if the job has replaced them.
-fn scores_of(job: &JobView, weights: &[ArtifactFile]) -> Option<ResultScores> {
-    if !JobKind::named(&job.kind).trains() {
+fn scores_of(job: &JobDetails, weights: &[ArtifactFile]) -> Option<ResultScores> {
+    if !job.kind().trains() {
         return None;
     }
     let is_same = |own: &Artifact| has_weights(&own.files, weights);
@@ -345,7 +344,7 @@ fn scores_of(job: &JobView, weights: &[ArtifactFile]) -> Option<ResultScores> {
     Some(ResultScores::of(&TrainSummary { steps, ..TrainSummary::default() }, false, None))
 }
 
-fn of_inputs(job: &JobView) -> ModelCard {
+fn of_inputs(job: &JobDetails) -> ModelCard {
     ModelCard { inputs: job.inputs.iter().filter_map(hashed).collect(), ..ModelCard::default() }
 }
 
@@ -355,7 +354,11 @@ fn has_weights(files: &[ArtifactFile], weights: &[ArtifactFile]) -> bool {
     tensors.all(|wanted| files.iter().any(|file| file.blob == wanted.blob))
 }
 
-async fn read<J: Jobs>(jobs: &J, from: &Artifact, name: &str) -> Result<Option<Vec<u8>>, J::Error> {
+async fn read<J: JobSource>(
+    jobs: &J,
+    from: &Artifact,
+    name: &str,
+) -> Result<Option<Vec<u8>>, J::Error> {
     let file =
         from.files.iter().find(|it| it.name.as_str() == name && it.bytes.0 <= FILE_BYTES_MAX);
     let Some(file) = file else { return Ok(None) };

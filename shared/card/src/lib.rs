@@ -11,6 +11,7 @@
 #![warn(missing_docs)]
 
 mod card;
+mod compat;
 mod figures;
 #[doc(hidden)]
 pub mod internal;
@@ -33,7 +34,7 @@ mod training;
 mod usage;
 
 pub use card::{ModelCard, ResultFiles};
-pub use job::Jobs;
+pub use compat::Jobs;
 pub use publishing::{GITIGNORE, IGNORED, README};
 pub use quoting::yaml_line;
 pub use source::{Source, is_path_of_machine};

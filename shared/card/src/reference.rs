@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::internal::{HasKeys, JobInputs, is_image_pack};
+use fleetune_shared::internal::{HasKeys, InputKind, JobInputs};
 use fleetune_shared::{BlobHash, Input, InputRole, InputSlot, JobRef, Recipe};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -46,7 +46,7 @@ pub fn references(recipe: &Recipe, inputs: &[Input]) -> Vec<Reference> {
         let files = JobInputs(inputs).files().filter(|input| input.fills(&slot));
         let files = files.filter(|input| is_rows || is_weights(input.file.name.as_str()));
         // The images of generated rows are no part of the result that has these rows.
-        let files = files.filter(|input| !is_image_pack(input.file.name.as_str()));
+        let files = files.filter(|input| InputKind::of(input) != InputKind::ImagePack);
         let is_result = matches!(role, InputRole::Adapter | InputRole::Reward)
             || JobRef::prefixed(name).is_some();
         let name = match name.rsplit_once('#') {

@@ -1,9 +1,10 @@
 //! Cards of results that came from other results.
+#![allow(clippy::disallowed_methods, reason = "tests")]
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
-use fleetune_shared::internal::{EVAL_SCORERS_FILE, PythonPart, name_of_python_part};
+use fleetune_shared::internal::{PythonPart, name_of_python_part};
 use fleetune_shared::recipe::read_values;
 use fleetune_shared::view::JobView;
 use fleetune_shared::{
@@ -15,6 +16,7 @@ use serde_json::{Value, json};
 use crate::card::{STAGES_MAX, add_stage};
 use crate::{Jobs, ModelCard};
 
+const EVAL_SCORERS_FILE: &str = "eval_scorers.json";
 const ADAPTER: &str = "adapter_model.safetensors";
 
 /// The jobs that a reader may read, oldest first.

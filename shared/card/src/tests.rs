@@ -1,4 +1,5 @@
 //! Cards of recipes with private and awkward content.
+#![allow(clippy::disallowed_fields, reason = "tests")]
 
 use fleetune_shared::recipe::read_values;
 use fleetune_shared::{
@@ -54,7 +55,7 @@ fn nothing_private_is_left_and_the_recipe_is_valid() {
 
 #[test]
 fn a_result_of_images_names_its_processor_and_sizes() {
-    let name = format!("rows.0.{}", fleetune_shared::internal::IMAGE_PACK_ENDING);
+    let name = "rows.0.imagepack".to_owned();
     let file = ArtifactFile {
         name: name.clone().try_into().unwrap(),
         blob: BlobHash([1; 32]),
@@ -77,9 +78,8 @@ fn a_result_of_images_names_its_processor_and_sizes() {
 
 #[test]
 fn a_classifier_of_a_folder_of_images_is_asked_with_an_image() {
-    use fleetune_shared::internal::{IMAGE_FOLDER_PREFIX, IMAGE_PACK_ENDING};
-    let inputs = ["jsonl", IMAGE_PACK_ENDING].map(|ending| {
-        let name = format!("{IMAGE_FOLDER_PREFIX}0a.{ending}").try_into().unwrap();
+    let inputs = ["jsonl", "imagepack"].map(|ending| {
+        let name = format!("imagefolder-0a.{ending}").try_into().unwrap();
         let file = ArtifactFile { name, blob: BlobHash([1; 32]), bytes: ByteSize(1) };
         Input { role: InputRole::Data, file }
     });

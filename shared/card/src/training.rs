@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::internal::{
-    HasKeys, IMAGE_FOLDER_PREFIX, is_image_pack, prompting_of_recipe, python_part,
+    HasKeys, InputKind, JobInputs, is_image_folder_rows, prompting_of_recipe,
 };
 use fleetune_shared::{Input, InputSlot, Recipe, ResultScores, StepMetrics};
 
@@ -29,8 +29,7 @@ impl ModelCard {
             inputs: inputs.iter().filter(is_original).filter_map(hashed).collect(),
             links: references(recipe, inputs).into_iter().map(|it| it.link).collect(),
             prompting: prompting_of_recipe(recipe),
-            has_images: recipe.vision().is_some()
-                || inputs.iter().any(|it| is_image_pack(it.file.name.as_str())),
+            has_images: recipe.vision().is_some() || JobInputs(inputs).has(InputKind::ImagePack),
             ..Self::default()
         }
     }
@@ -59,16 +58,17 @@ impl ModelCard {
 
 /// Returns the line of an input, if it has rows, weights or a part of a Python scorer.
 pub(crate) fn hashed(input: &Input) -> Option<HashedFile> {
-    if let Some(part) = python_part(input) {
+    let kind = InputKind::of(input);
+    if let InputKind::PythonPart(part) = kind {
         return Some(HashedFile { role: "scorer".into(), name: part.place, hash: input.file.blob });
     }
     let name = match last_part(input.file.name.as_str()) {
-        name if name.starts_with(IMAGE_FOLDER_PREFIX) => "list of a folder of images",
+        name if is_image_folder_rows(name) => "list of a folder of images",
         name => name,
     };
     let role = match input.slot() {
         // The rows have the hashes of their images.
-        _ if is_image_pack(name) => return None,
+        _ if kind == InputKind::ImagePack => return None,
         InputSlot::Training(_) => "training",
         InputSlot::HeldOut | InputSlot::Tasks => "validation",
         InputSlot::Model if is_weights(name) => "base",

@@ -1,6 +1,10 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
 pub use crate::abridge::{abridged, quoted};
+pub use crate::input_names::{
+    EvalFile, image_folder_rows, image_pack_extension, is_image_folder_rows, is_image_pack,
+    pack_beside_generated_rows,
+};
 pub use crate::job_kind::{HasKind, JobKind};
 pub use crate::labels::{Classes, Label, LabelSet, Naming, SetFilter};
 pub use crate::limits::*;
@@ -11,19 +15,16 @@ pub use crate::python_part::PythonPart;
 pub use crate::recipe::asking::prompting_of_recipe;
 pub use crate::recipe::file::{HasKeys, RecipeKeys};
 pub use crate::recipe::known_metrics::{KnownMetric, METRIC_GROUPS, MetricGroup};
-pub use crate::recipe::metric::{is_scorer_metric, selects_by_tasks};
+pub use crate::recipe::metric::{is_likelihood_score, is_scorer_metric, selects_by_tasks};
 pub use crate::recipe::settings::rewards_in_effect;
 pub use crate::recipe::settings::scorer::{
     HasScorers, Scorer, ScorerKind, ScorerRole, named_files, python_files, scorer_targets,
 };
 pub use crate::recipe::settings::scorer::{Judge, judge_names};
 pub use crate::recipe::settings::text_score::{RougeUnit, TextMeasure, TextScore};
-pub use crate::recipe::slots::{
-    EVAL_SCORERS_FILE, IMAGE_FOLDER_PREFIX, IMAGE_PACK_ENDING, is_image_pack,
-    pack_beside_generated_rows,
-};
 pub use crate::recipe::sweep_keys::TiedKey;
 pub use crate::recipe::validate::scorers::ScorerList;
+pub use crate::result_files::{RESULTS_FILE, TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE};
 
 /// Lists and objects that are written as text.
 pub mod literal {

@@ -15,6 +15,7 @@ mod fair_cache;
 mod fit_model;
 mod gguf;
 mod id;
+mod input_names;
 #[doc(hidden)]
 pub mod internal;
 mod job_kind;
@@ -34,6 +35,7 @@ mod python_part;
 mod recent;
 pub mod recipe;
 mod requirements;
+mod result_files;
 mod saved_activations;
 mod stored_responses;
 mod vision;

@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::recipe::slots::{HELD_OUT, TASKS, is_image_pack};
+use crate::input_names::is_image_pack;
+use crate::recipe::slots::{HELD_OUT, TASKS};
 use crate::recipe::{FourBit, FourBitType, Quantization};
 use crate::{ByteSize, Device, InputSlot, Recipe};
 

@@ -6,8 +6,9 @@
 use std::collections::HashSet;
 
 use super::commit;
+use super::kind::InputKind;
 use super::record::Record;
-use crate::{Input, InputSlot};
+use crate::{Input, InputRole, InputSlot};
 
 /// Files of a job, the name of its template, and the commits that its names stood for.
 #[derive(Clone, Copy, Debug)]
@@ -17,6 +18,36 @@ impl<'a> JobInputs<'a> {
     /// Iterates over the files that a trainer reads.
     pub fn files(self) -> impl Iterator<Item = &'a Input> {
         self.0.iter().filter(|input| !is_record(input))
+    }
+
+    /// Iterates over the inputs of one kind.
+    pub fn of_kind(self, kind: InputKind) -> impl Iterator<Item = &'a Input> {
+        self.0.iter().filter(move |input| InputKind::of(input) == kind)
+    }
+
+    /// Returns whether an input is of this kind.
+    pub fn has(self, kind: InputKind) -> bool {
+        self.of_kind(kind).next().is_some()
+    }
+
+    /// Hashes the contents of some inputs; `None` if there are none. Only data files have an order,
+    /// and a division into sets, and only the parts of a Python file have names.
+    pub fn digest_of(self, is_wanted: impl Fn(&Input) -> bool) -> Option<String> {
+        let inputs = self.0.iter().filter(|input| is_wanted(input));
+        let (data, others): (Vec<&Input>, Vec<&Input>) =
+            inputs.partition(|input| input.role == InputRole::Data);
+        let place = |input: &Input| InputKind::of(input).python_place().unwrap_or_default();
+        let mut others: Vec<_> = others.into_iter().map(|it| (it.file.blob, place(it))).collect();
+        others.sort_unstable();
+        let mut hasher = blake3::Hasher::new();
+        for input in &data {
+            let set = input.slot().set() as u64;
+            hasher.update(&set.to_le_bytes()).update(&input.file.blob.0);
+        }
+        for (blob, place) in &others {
+            hasher.update(&blob.0).update(place.as_bytes());
+        }
+        (!data.is_empty() || !others.is_empty()).then(|| hasher.finalize().to_hex().to_string())
     }
 
     /// Returns the first file of a recipe's slot.
@@ -66,5 +97,5 @@ impl<'a> JobInputs<'a> {
 }
 
 fn is_record(input: &Input) -> bool {
-    Record::of(input).is_some() || commit::key(input).is_some()
+    InputKind::of(input) == InputKind::Record
 }

@@ -9,6 +9,7 @@
 mod commit;
 mod derive;
 mod job_inputs;
+mod kind;
 mod record;
 mod slot;
 mod template;
@@ -18,5 +19,6 @@ mod tests;
 pub(crate) use commit::write as commit_record;
 pub use derive::{Derived, derive};
 pub use job_inputs::JobInputs;
-pub use slot::{name_of_python_part, python_part, python_parts};
+pub use kind::InputKind;
+pub use slot::{name_of_python_part, python_parts};
 pub use template::{stored_form, written_recipe};

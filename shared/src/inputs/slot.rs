@@ -19,8 +19,7 @@ fn parts_prefix(path: &str) -> String {
 }
 
 /// Returns the place of an input in the working folder of a Python file, if it has one.
-#[must_use]
-pub fn python_part(input: &Input) -> Option<PythonPart> {
+pub(super) fn python_part(input: &Input) -> Option<PythonPart> {
     let (_, name) = input.file.name.as_str().strip_prefix(REWARD_FILES)?.split_once('/')?;
     if input.role == InputRole::Reward { PythonPart::parse(name) } else { None }
 }

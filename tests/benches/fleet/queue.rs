@@ -2,6 +2,7 @@
 //!
 //! `fleetune submit` makes one job for SmolLM2. The others are copies of it with names, seeds and
 //! learning rates of their own. The fleet has no agent, so all of them wait.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests")]
 
 use std::fs;
 use std::path::Path;

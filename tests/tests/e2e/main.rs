@@ -1,4 +1,5 @@
 //! End-to-end tests: the real program, in processes of its own.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests")]
 
 mod backups;
 mod bad_inputs;

@@ -79,7 +79,10 @@ fn a_jobs_card_has_its_commit_and_the_scores_of_its_own_weights() {
         (user.read("out/README.md"), &fleet.show(2)["scores"]["metrics"]["eval_loss"]);
     let (loss, hash) =
         (format!("| {:.4} |\n", loss.as_f64().unwrap()), blake3::hash(rows.as_bytes()));
-    assert_has(&card, &[&base, &loss, &hash.to_hex(), "on `train.jsonl (1 row)`"]);
+    assert_has(
+        &card,
+        &[&base, &loss, &hash.to_hex(), "on `train.jsonl (1 row, max_new_tokens 64)`"],
+    );
     assert!(["private", "datasets:", "not measured"].iter().all(|it| !card.contains(it)), "{card}");
     for (result, left_out) in [("2", "trained_prompts.hashes"), ("out", "report.json")] {
         let line = format!("adapters publish {result} --out public --overwrite");
@@ -109,4 +112,44 @@ fn a_jobs_card_has_its_commit_and_the_scores_of_its_own_weights() {
     }
     user.says("job resume 5 --tag more", true);
     assert_has(&user.says("job show 6", true), &["more, private", "long"]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn every_view_names_the_conditions_in_which_scores_differ() {
+    let mut fleet = Sandbox::new(PROGRAM);
+    fleet.start_agent("desk", "2GiB");
+    let user = User::of(&fleet);
+    user.hub.put("lab/tiny", &hub_files(&small_model()));
+    let row = |n| format!("{{\"prompt\": \"Hi {n}\", \"completion\": \" you\"}}\n");
+    user.write("rows.jsonl", String::from_iter((0..12).map(row)));
+    let recipe =
+        "model_name_or_path: lab/tiny\ndataset_name: rows.jsonl\nmax_steps: 1\nmax_length: 32";
+    user.write(
+        "s.yaml",
+        format!("{recipe}\nname: s\ntest_split_size: 4\nsweep: {{parameters: {{seed: [1, 2]}}}}"),
+    );
+    user.says("sweep s.yaml --wait", true);
+    assert_has(&user.says("sweep show s", true), &["the held-out data differ (job 1; job 2)"]);
+
+    for flags in
+        ["1 --max-new-tokens 3 --score chrf", "2 --max-new-tokens 3", "2 --max-new-tokens 2"]
+    {
+        user.says(
+            &format!("eval --job {flags} --data rows.jsonl --score rougeL --limit 2 --wait"),
+            true,
+        );
+    }
+    let warnings = user.json("compare 1 2")["warnings"].to_string();
+    assert_has(&warnings, &["`max_new_tokens` (3 in job 1; 2 in job 2)", "`rougeL@rows.jsonl`"]);
+    assert!(!warnings.contains("scorers") && !warnings.contains("`loss@"), "{warnings}");
+    assert_has(&user.says("job show 5", true), &["at most 2 tokens"]);
+    let labels = ["(2 rows, limit 2, max_new_tokens 2)", "(2 rows, limit 2, max_new_tokens 3)"];
+    assert_has(&user.says("adapters card 2", true), &labels);
+
+    user.write("r.yaml", recipe);
+    let stages = "a: {eval: rows.jsonl, of: sft, max_new_tokens: 1}, \
+                  b: {eval: rows.jsonl, of: sft, max_new_tokens: 2}";
+    user.write("p.yaml", format!("stages: {{sft: {{recipe: r.yaml}}, {stages}}}"));
+    assert_has(&user.says("pipeline p.yaml --wait", true), &["differ in `max_new_tokens`"]);
 }

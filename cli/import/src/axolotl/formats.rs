@@ -109,6 +109,7 @@ fn keeping_end(source: String) -> String {
     if source.ends_with('\n') { source + "\n" } else { source }
 }
 
+#[allow(clippy::disallowed_methods, reason = "tests")]
 #[cfg(test)]
 mod tests {
     use std::path::Path;

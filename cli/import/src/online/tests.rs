@@ -1,4 +1,5 @@
 //! Configs with rewards and the recipes that they become.
+#![allow(clippy::disallowed_fields, reason = "tests")]
 
 use std::fs;
 

@@ -52,7 +52,7 @@ pub(crate) struct Compare {
     /// Rank by this metric [default: that of the sweep, `metric_for_best_model`, or `eval_loss`]
     ///
     /// `exact_match` ranks by the validation set, and `exact_match@test.csv` by the newest
-    /// `eval --job` on that file. Evaluations with options such as `--limit` or `--no-base` get
+    /// `eval --job` on that file. Evaluations with options such as `--limit` or `--sample` get
     /// other columns. To list the rows behind such a column, give `fleetune answers` the evaluation
     /// jobs.
     #[arg(long, value_name = "NAME")]

@@ -122,6 +122,10 @@ impl<'a> JobCard<'a> {
             fact("priority", (job.priority != 0).then(|| job.priority.to_string())),
             fact("serves", job.kind().serves().then(|| serves.to_owned())),
             fact("evaluates", self.evaluates.as_ref().map(|it| sanitize_line(&it.to_string()))),
+            fact(
+                "generates",
+                job.extras.max_new_tokens.map(|it| format!("at most {it} tokens for a row")),
+            ),
             fact("resumes", job.resumed_from.map(|earlier| format!("job {earlier}"))),
         ]
     }

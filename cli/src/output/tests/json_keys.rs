@@ -83,6 +83,7 @@ fn jobs() {
     let mut lines = views::summaries();
     lines[0].end_reason = Some("idle".into());
     lines[0].extras.script_failed = true;
+    lines[0].extras.max_new_tokens = Some(64);
     lines[0].results.insert("acc".into(), 1.0);
     lines[0].extras.chosen_by = from_value(json!({"metric": "eval_acc", "value": 1.0})).unwrap();
     lines.push(JobLine::from(&rewards::job()));
@@ -186,6 +187,7 @@ fn sweeps_and_comparisons() {
     sweep.sweep.trials[0].results[0].eval_loss = Some(1.0);
     sweep.sweep.extras.mean_over_seeds = Some(2);
     sweep.sweep.extras.best_std = Some(0.5);
+    sweep.sweep.extras.incomparable = Some("other rows".into());
     sweep.sweep.extras.tie_break = Some("tied".into());
     assert_describes(&["Sweeps and pipelines"], &sweep.json());
 

@@ -1,4 +1,5 @@
 //! State and planner of a real fleet, driven by the clock of the simulator.
+#![allow(clippy::disallowed_types, reason = "tests")]
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
 //! The key under which the fleet compares jobs. It adds images to the closed [`EstimateKey`].
 
 use fleetune_shared::internal::vision::HasVision;
-use fleetune_shared::internal::{EVAL_SCORERS_FILE, HasKeys, is_image_pack};
+use fleetune_shared::internal::{EvalFile, HasKeys, InputKind, JobInputs};
 use fleetune_shared::{JobSpec, ModelSpec, Recipe};
 use serde::{Deserialize, Serialize};
 
@@ -27,12 +27,11 @@ impl JobKey {
     /// Returns the key of a submitted job. One whose images only its agent knows of has none: older
     /// coordinators accept it, and could not read an [`ImageKey`] in its report.
     pub(crate) fn of(spec: &JobSpec) -> Option<Self> {
-        let has_file =
-            |is_it: fn(&str) -> bool| spec.inputs.iter().any(|it| is_it(it.file.name.as_str()));
+        let inputs = JobInputs(&spec.inputs);
         let images = match spec.recipe() {
             Some(recipe) if recipe.vision().is_some() => ImageKey::of(recipe),
-            _ if !has_file(is_image_pack) => None,
-            None if has_file(|name| name == EVAL_SCORERS_FILE) => {
+            _ if !inputs.has(InputKind::ImagePack) => None,
+            None if inputs.has(InputKind::Eval(EvalFile::Scorers)) => {
                 Some(ImageKey { trains_tower: false, image_tokens: Log2Bucket::of(0) })
             }
             _ => return None,

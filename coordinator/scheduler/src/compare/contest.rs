@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use fleetune_analysis::Metric;
 use fleetune_analysis::internal::MACRO_F1;
-use fleetune_shared::internal::is_scorer_metric;
+use fleetune_shared::internal::{Conditions, differences, is_scorer_metric};
 use fleetune_shared::recipe::{eval_metric_name, reward_of_metric};
 use fleetune_shared::{ArtifactFile, JobId};
 
 use super::metrics::{data_names, evaluation_on};
 use super::order::rank;
 use super::report::{Comparison, MetricSource, Row};
-use super::run::Run;
+use super::run::WholeRun;
 
 /// Maximum number of jobs whose answers are read.
 const CONTENDERS_MAX: usize = 8;
@@ -51,16 +51,16 @@ pub struct ScoreContest {
     pub contenders: Vec<Contender>,
 }
 
-/// Returns the contest in the comparison of `runs`, if two of them keep answers.
+/// Returns the contest by right and wrong answers in the comparison of `runs`, if two of them keep answers.
 #[must_use]
-pub fn contest(runs: &[Run], comparison: &Comparison) -> Option<Contest> {
+pub fn verdict_contest(runs: &[WholeRun], comparison: &Comparison) -> Option<Contest> {
     let (column, metric, contenders) = nearest(runs, comparison, |score, _| counting(score))?;
     Some(Contest { column, metric, contenders })
 }
 
 /// Returns the contest by any score in the comparison of `runs`, if two of them keep answers.
 #[must_use]
-pub fn score_contest(runs: &[Run], comparison: &Comparison) -> Option<ScoreContest> {
+pub fn score_contest(runs: &[WholeRun], comparison: &Comparison) -> Option<ScoreContest> {
     let (column, _, contenders) = nearest(runs, comparison, stored_score)?;
     Some(ScoreContest { score: parts(&column).0.into(), column, contenders })
 }
@@ -95,7 +95,7 @@ fn stored_score(score: &str, data: Option<&str>) -> Option<StoredScore> {
 /// Returns the column nearest to the ranking metric for which two jobs keep answers, with its kind
 /// and those jobs. `kind_of` gets the [`parts`] of a column, and returns `None` to pass it over.
 fn nearest<K: Ord>(
-    runs: &[Run],
+    runs: &[WholeRun],
     comparison: &Comparison,
     kind_of: impl Fn(&str, Option<&str>) -> Option<K>,
 ) -> Option<(String, K, Vec<Contender>)> {
@@ -112,18 +112,26 @@ fn nearest<K: Ord>(
     let contender = |row: &Row, column: &str| {
         let step = row.metrics.get(column)?.step;
         let run = runs.iter().find(|run| run.job.id == row.id)?;
-        let keeper = match parts(column).1 {
-            Some(data) => evaluation_on(run, &names, data)?,
-            None => &run.job,
+        let (keeper, conditions) = match parts(column) {
+            (score, Some(data)) => {
+                let found = evaluation_on(run, &names, data)?;
+                (&found.job, found.evaluation.conditions(score))
+            }
+            (_, None) => (&run.job, Conditions::new()),
         };
         // The checkpoint of a running job can be older than its last evaluation.
         let files =
             keeper.weights(None).filter(|it| keeper.artifact.is_some() || it.step == step)?;
-        Some(Contender { job: row.id, answers_of: keeper.id, file: files.answers()?.clone() })
+        let file = files.answers()?.clone();
+        Some((Contender { job: row.id, answers_of: keeper.id, file }, conditions))
     };
     nearest_first.into_iter().find_map(|(_, kind, column)| {
-        let contenders = rows.iter().filter_map(|row| contender(row, column));
-        let contenders = Vec::from_iter(contenders.take(CONTENDERS_MAX));
+        let mut all = rows.iter().filter_map(|row| contender(row, column)).peekable();
+        let of_best = all.peek()?.1.clone();
+        // A test would take the effect of another setting for that of the weights.
+        let alike =
+            all.filter(|(_, own)| differences(&[&of_best, own]).iter().all(|it| !it.is_exact));
+        let contenders = Vec::from_iter(alike.map(|(job, _)| job).take(CONTENDERS_MAX));
         (contenders.len() > 1).then(|| (column.clone(), kind, contenders))
     })
 }

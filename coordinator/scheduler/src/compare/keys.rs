@@ -8,7 +8,7 @@ use fleetune_shared::{Input, Recipe};
 use serde_json::Value;
 
 use super::files;
-use super::run::Run;
+use super::run::WholeRun;
 
 /// Value of one key in one run.
 #[derive(Clone, Debug)]
@@ -30,12 +30,12 @@ struct Side {
 }
 
 /// Returns the keys that some run writes and that differ in effect, and the values of each run.
-pub(super) fn differences(runs: &[Run]) -> (Vec<String>, Vec<Settings>) {
+pub(super) fn differences(runs: &[WholeRun]) -> (Vec<String>, Vec<Settings>) {
     // A recipe's template is stored in place of the model's, which must not make the models differ.
     let names_template =
         runs.iter().any(|run| JobInputs(&run.job.inputs).template_name().is_some());
     let is_compared = |input: &&Input| !(names_template && input.is_model_template());
-    let side = |Run { recipe, job, .. }: &Run| Side {
+    let side = |WholeRun { recipe, job, .. }: &WholeRun| Side {
         written: written_recipe(recipe.keys(), &job.inputs),
         recipe: recipe.clone().as_run_on(&job.model),
         inputs: job.inputs.iter().filter(is_compared).cloned().collect(),

@@ -1,18 +1,17 @@
 //! Measured values of runs: evaluations during training, scores of later evaluations, and the
 //! training loss.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use fleetune_shared::internal::{
-    EVAL_SCORERS_FILE, HasKeys, KnownMetric, is_image_pack, is_scorer_metric,
-};
+use fleetune_shared::BlobHash;
+use fleetune_shared::internal::{HasKeys, KnownMetric, is_scorer_metric};
 use fleetune_shared::recipe::{Ranking, SweepGoal, eval_metric_name};
 use fleetune_shared::view::{JobPhase, JobView};
-use fleetune_shared::{BlobHash, Input, InputRole, InputSlot};
 
+use super::comparable::{EvaluationJob, evaluation_warnings};
 use super::files::tagged;
 use super::report::{Measurement, Metric, MetricSource};
-use super::run::Run;
+use super::run::WholeRun;
 
 /// Name of the loss of the last training step.
 pub(super) const TRAIN_LOSS: &str = "train_loss";
@@ -21,10 +20,10 @@ pub(super) const TRAIN_LOSS: &str = "train_loss";
 type DataNames = BTreeMap<Vec<BlobHash>, String>;
 
 /// Returns the metrics of any run, and the values of each run.
-pub(super) fn measure(runs: &[Run]) -> (Vec<Metric>, Vec<BTreeMap<String, Measurement>>) {
+pub(super) fn measure(runs: &[WholeRun]) -> (Vec<Metric>, Vec<BTreeMap<String, Measurement>>) {
     let data_names = data_names(runs);
     let mut metrics = BTreeMap::new();
-    let of_run = |run: &Run| {
+    let of_run = |run: &WholeRun| {
         let all = held_out(run).into_iter().chain(scores(run, &data_names)).chain(training(run));
         let named = |(metric, value): (Metric, Measurement)| {
             let name = metric.name.clone();
@@ -38,7 +37,7 @@ pub(super) fn measure(runs: &[Run]) -> (Vec<Metric>, Vec<BTreeMap<String, Measur
 }
 
 /// Returns the direction in which a metric of a run improves.
-fn goal(run: &Run, name: &str) -> SweepGoal {
+fn goal(run: &WholeRun, name: &str) -> SweepGoal {
     let ranking = run.recipe.keys().ranking();
     // A scorer has the same direction in a later evaluation, where its name has no prefix.
     let is_its_scorer =
@@ -47,8 +46,8 @@ fn goal(run: &Run, name: &str) -> SweepGoal {
 }
 
 /// Returns the warnings about metrics: one that ranks although it only describes a run, and those
-/// that evaluation jobs have measured with different scorers.
-pub(super) fn warnings(runs: &[Run], ranking: &Metric) -> Vec<String> {
+/// that evaluation jobs have measured under different conditions.
+pub(super) fn warnings(runs: &[WholeRun], ranking: &Metric) -> Vec<String> {
     let mut warnings = Vec::new();
     if KnownMetric::named(&ranking.name).is_some_and(|metric| metric.goal.is_none()) {
         let first = if ranking.goal == SweepGoal::Maximize { "highest" } else { "lowest" };
@@ -57,30 +56,11 @@ pub(super) fn warnings(runs: &[Run], ranking: &Metric) -> Vec<String> {
             ranking.name
         ));
     }
+    let evaluations = runs.iter().flat_map(|run| scoring(run).map(move |it| (run.job.id, it)));
     let names = data_names(runs);
-    let mut definitions: BTreeMap<String, BTreeSet<Vec<BlobHash>>> = BTreeMap::new();
-    for run in runs {
-        // A repeated evaluation replaces the values of an earlier one.
-        let mut latest = BTreeMap::new();
-        for evaluation in scoring(run) {
-            let data = &names[&contents(evaluation)];
-            let scores = evaluation.summary.iter().flat_map(|summary| summary.results.keys());
-            let scores = scores.filter(|name| is_scorer_metric(&eval_metric_name(name)));
-            latest.extend(scores.map(|name| (format!("{name}@{data}"), evaluation)));
-        }
-        for (column, evaluation) in latest {
-            let files = evaluation.inputs.iter();
-            let files = files.filter(|it| it.role == InputRole::Reward || has_scorers(it));
-            definitions.entry(column).or_default().insert(files.map(|it| it.file.blob).collect());
-        }
-    }
-    definitions.retain(|_, used| used.len() > 1);
-    if !definitions.is_empty() {
-        warnings.push(format!(
-            "the evaluation jobs have different scorers or Python files, so `{}` may not be comparable",
-            Vec::from_iter(definitions.into_keys()).join("`, `")
-        ));
-    }
+    warnings.extend(evaluation_warnings(&Vec::from_iter(evaluations), |it| {
+        names[&it.column_hashes()].clone()
+    }));
     warnings
 }
 
@@ -101,7 +81,7 @@ pub(super) fn cost(goal: SweepGoal, value: f64) -> f64 {
     }
 }
 
-fn held_out(run: &Run) -> Vec<(Metric, Measurement)> {
+fn held_out(run: &WholeRun) -> Vec<(Metric, Measurement)> {
     let result_step = run.result_step().unwrap_or(u64::MAX);
     let chosen = run.best_step();
     let measured = |(name, curve): (String, BTreeMap<u64, f64>)| {
@@ -117,7 +97,7 @@ fn held_out(run: &Run) -> Vec<(Metric, Measurement)> {
     run.held_out_curves().into_iter().filter_map(measured).collect()
 }
 
-fn training(run: &Run) -> Option<(Metric, Measurement)> {
+fn training(run: &WholeRun) -> Option<(Metric, Measurement)> {
     let last = run.job.summary.as_ref().map(|summary| summary.loss_last);
     let value = last.or(run.job.latest.as_ref().map(|latest| latest.loss))?;
     let (name, source) = (TRAIN_LOSS.to_owned(), MetricSource::Training);
@@ -126,13 +106,12 @@ fn training(run: &Run) -> Option<(Metric, Measurement)> {
 }
 
 /// Returns the scores of the result, oldest first, so that a repeated evaluation replaces them.
-fn scores(run: &Run, data_names: &DataNames) -> Vec<(Metric, Measurement)> {
+fn scores(run: &WholeRun, data_names: &DataNames) -> Vec<(Metric, Measurement)> {
     let step = run.result_step().unwrap_or(0);
     let mut scores = Vec::new();
-    for evaluation in scoring(run) {
-        let data = &data_names[&contents(evaluation)];
-        let results = evaluation.summary.iter().flat_map(|summary| &summary.results);
-        for (score, &value) in results.filter(|(_, value)| value.is_finite()) {
+    for job in scoring(run) {
+        let data = &data_names[&job.evaluation.column_hashes()];
+        for (score, &value) in job.scores().filter(|(_, value)| value.is_finite()) {
             let (name, source) = (format!("{score}@{data}"), MetricSource::EvalJob);
             let measurement = Measurement { value, step, best: None, best_step: None };
             scores.push((Metric { name, goal: goal(run, score), source }, measurement));
@@ -143,16 +122,16 @@ fn scores(run: &Run, data_names: &DataNames) -> Vec<(Metric, Measurement)> {
 
 /// Returns the evaluation whose scores a run has for the file `data`.
 pub(super) fn evaluation_on<'a>(
-    run: &'a Run,
+    run: &'a WholeRun,
     names: &DataNames,
     data: &str,
-) -> Option<&'a JobView> {
-    scoring(run).filter(|evaluation| names[&contents(evaluation)] == data).last()
+) -> Option<&'a EvaluationJob> {
+    scoring(run).filter(|job| names[&job.evaluation.column_hashes()] == data).last()
 }
 
 /// Iterates over the evaluations of the weights that an ended job has left: its result, or else its
 /// last checkpoint.
-fn scoring(run: &Run) -> impl Iterator<Item = &JobView> {
+fn scoring(run: &WholeRun) -> impl Iterator<Item = &EvaluationJob> {
     let (job, weights) = (&run.job, run.job.weights(None));
     let has_read_weights = move |evaluation: &JobView| match &weights {
         Some(weights) => {
@@ -166,34 +145,16 @@ fn scoring(run: &Run) -> impl Iterator<Item = &JobView> {
             is_complete && job.ended_ms.is_none_or(|ended| ended <= evaluation.submitted_ms)
         }
     };
-    run.evaluations.iter().filter(move |evaluation| {
-        job.phase.is_final()
-            && evaluation.summary.as_ref().is_some_and(|summary| !summary.results.is_empty())
-            && has_read_weights(evaluation)
+    run.evaluations.iter().filter(move |it| {
+        job.phase.is_final() && it.scores().next().is_some() && has_read_weights(&it.job)
     })
 }
 
-/// Iterates over the rows and the options of an evaluation. Its scorers change no other metric.
-fn data(evaluation: &JobView) -> impl Iterator<Item = &Input> {
-    evaluation.inputs.iter().filter(|input| input.role == InputRole::Data && !has_scorers(input))
-}
-
-fn has_scorers(input: &Input) -> bool {
-    input.role == InputRole::Data && input.file.name.as_str() == EVAL_SCORERS_FILE
-}
-
-fn contents(evaluation: &JobView) -> Vec<BlobHash> {
-    data(evaluation).map(|input| input.file.blob).collect()
-}
-
 /// Gives each content the name of its first file, and a hash if other contents have that name too.
-pub(super) fn data_names(runs: &[Run]) -> DataNames {
+pub(super) fn data_names(runs: &[WholeRun]) -> DataNames {
     let mut names = DataNames::new();
-    for evaluation in runs.iter().flat_map(scoring) {
-        let rows = data(evaluation).filter(|input| matches!(input.slot(), InputSlot::Training(_)));
-        let files = rows.map(|input| input.file.name.as_str());
-        let name = || files.filter(|name| !is_image_pack(name)).collect::<Vec<_>>();
-        names.entry(contents(evaluation)).or_insert_with(|| name().join("+"));
+    for EvaluationJob { evaluation, .. } in runs.iter().flat_map(scoring) {
+        names.entry(evaluation.column_hashes()).or_insert_with(|| evaluation.rows_name());
     }
     let unique = |(blobs, name): (&Vec<BlobHash>, &String)| {
         let is_shared = names.values().filter(|other| *other == name).count() > 1;

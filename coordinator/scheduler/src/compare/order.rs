@@ -12,7 +12,7 @@ use thiserror::Error;
 
 use super::metrics::{TRAIN_LOSS, cost};
 use super::report::{Comparison, Metric, MetricSource, Row, SeedGroup};
-use super::run::Run;
+use super::run::WholeRun;
 
 /// Columns of every comparison, by which it can be sorted.
 const FIXED_COLUMNS: [&str; 4] = ["job", "name", "steps", "gpu_hours"];
@@ -28,7 +28,7 @@ pub struct UnknownColumn {
 
 /// Returns the metric of this name, or else the one by which most runs select their best weights.
 pub(super) fn ranking(
-    runs: &[Run],
+    runs: &[WholeRun],
     metrics: &[Metric],
     name: Option<&str>,
 ) -> Result<Metric, UnknownColumn> {
@@ -46,7 +46,7 @@ pub(super) fn ranking(
     })
 }
 
-fn usual(runs: &[Run]) -> Metric {
+fn usual(runs: &[WholeRun]) -> Metric {
     let mut counts: Vec<(Ranking, usize)> = Vec::new();
     let rankings = runs.iter().map(|run| run.recipe.keys().ranking());
     for ranking in rankings.filter(|ranking| ranking.metric.starts_with("eval_")) {
@@ -78,7 +78,7 @@ fn find<'a>(metrics: &'a [Metric], name: &str) -> Option<&'a Metric> {
 /// ascending. Missing values come last.
 pub(super) fn sort(
     comparison: &mut Comparison,
-    runs: &[Run],
+    runs: &[WholeRun],
     column: Option<&str>,
 ) -> Result<(), UnknownColumn> {
     let Comparison { metric, goal, keys, metrics, jobs, groups, .. } = comparison;
@@ -108,8 +108,8 @@ pub(super) fn sort(
 ///
 /// The trials of one sweep, compared by its metric, get the order of that sweep. There, pruned
 /// trials come last, and the loss decides only where the sweep has stored it.
-pub(super) fn rank(jobs: &mut [Row], runs: &[Run], metric: &Metric) {
-    let is_trial = |run: &Run| {
+pub(super) fn rank(jobs: &mut [Row], runs: &[WholeRun], metric: &Metric) {
+    let is_trial = |run: &WholeRun| {
         run.job.sweep.is_some()
             && run.job.sweep == runs[0].job.sweep
             && run.recipe.keys().ranking().metric == metric.name

@@ -2,23 +2,26 @@
 
 use std::collections::BTreeMap;
 
-use fleetune_shared::view::{JobPhase, JobView};
+use fleetune_shared::internal::JobDetails;
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Recipe, ResultScores, StepMetrics, Weights};
+
+use super::comparable::EvaluationJob;
 
 /// Training job with everything that was measured on it.
 #[derive(Clone, Debug)]
-pub struct Run {
+pub struct WholeRun {
     /// The job, with its latest step.
-    pub job: JobView,
+    pub job: JobDetails,
     /// Its recipe.
     pub recipe: Recipe,
     /// Steps with an evaluation. Of two with the same number, the later one counts.
     pub evaluated_steps: Vec<StepMetrics>,
-    /// Jobs of [`JobView::evaluations`], oldest first.
-    pub evaluations: Vec<JobView>,
+    /// Its evaluation jobs, oldest first.
+    pub evaluations: Vec<EvaluationJob>,
 }
 
-impl Run {
+impl WholeRun {
     /// Returns the number of completed steps.
     pub(super) fn steps(&self) -> Option<u64> {
         // The totals of a promoted trial and the steps of a lost attempt are outdated.

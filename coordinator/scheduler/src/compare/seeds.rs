@@ -6,13 +6,13 @@ use fleetune_shared::internal::SeedMean;
 
 use super::keys::Settings;
 use super::report::{Row, SeedGroup, Spread};
-use super::run::Run;
+use super::run::WholeRun;
 
 const SEED: &str = "seed";
 
 /// Returns the groups with at least two seeds. `settings` and `rows` are in the order of `runs`.
 pub(super) fn groups(
-    runs: &[Run],
+    runs: &[WholeRun],
     keys: &[String],
     settings: &[Settings],
     rows: &[Row],

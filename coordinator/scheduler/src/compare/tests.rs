@@ -1,4 +1,5 @@
 //! Comparisons of runs that are made of recipes and curves.
+#![allow(clippy::disallowed_methods, reason = "tests")]
 
 use std::collections::BTreeMap;
 
@@ -294,7 +295,91 @@ fn a_cancelled_job_has_the_values_and_scores_of_its_checkpoint() {
     cancelled.evaluations = vec![evaluation(4, 0.5), evaluation(6, 0.75)];
     (cancelled.job.phase, cancelled.job.summary) = (JobPhase::Cancelled, None);
     cancelled.job.latest = cancelled.evaluated_steps.last().cloned();
-    let (_, values) = metrics::measure(&[cancelled]);
+    let (_, values) = metrics::measure(&[cancelled.to_whole()]);
     let (loss, acc) = (&values[0]["eval_loss"], &values[0]["acc@quiz"]);
     assert_eq!([(loss.value, loss.step), (acc.value, acc.step)], [(2.0, 20), (0.5, 20)]);
+}
+
+/// Returns the warnings about two runs whose evaluations have these limits, options and scorers.
+fn evaluated(settings: [(u32, Value, Value); 2], is_read: bool) -> Vec<String> {
+    let whole = |((limit, options, scorers), id): ((u32, Value, Value), u64)| {
+        let files =
+            [("eval_scorers.json", scorers), ("eval_options.json", options)].map(|(name, json)| {
+                let text = json.to_string();
+                (data(name, blake3::hash(text.as_bytes()).as_bytes()[0]), text)
+            });
+        let mut whole = run(id, json!({}), &[1.0]).to_whole();
+        let mut job = whole.job.clone();
+        job.inputs = vec![files[0].0.clone(), files[1].0.clone(), data("quiz", 5)];
+        job.extras.max_new_tokens = Some(limit);
+        job.summary.as_mut().unwrap().results =
+            [("loss".into(), 1.0), ("rougeL".into(), 0.5)].into();
+        let mut job = comparable::EvaluationJob::from(job);
+        for (input, text) in files.iter().filter(|_| is_read) {
+            job.evaluation.read(&input.file, text.as_bytes());
+        }
+        whole.evaluations.push(job);
+        whole
+    };
+    let runs = Vec::from_iter(settings.into_iter().zip(1..).map(whole));
+    table::compare_runs(&runs, &Order::default()).unwrap().warnings
+}
+
+#[test]
+fn a_warning_names_the_setting_and_the_scores_that_depend_on_it() {
+    let (options, scorers) = (|| json!({"limit": 9}), || json!(["rougeL"]));
+    let beside = |other, is_read| evaluated([(64, options(), scorers()), other], is_read).concat();
+    assert_eq!(
+        beside((4, options(), scorers()), true),
+        "the evaluations differ in `max_new_tokens` (64 in job 1; 4 in job 2), so `rougeL@quiz` is \
+         not comparable"
+    );
+    // No code here knows this option.
+    let later = || (64, json!({"limit": 9, "beams": 3, "recipe": null}), scorers());
+    assert_eq!(
+        beside(later(), true),
+        "the evaluations differ in `beams` (unset in job 1; 3 in job 2), so `loss@quiz`, \
+         `rougeL@quiz` are not comparable"
+    );
+    assert!(beside(later(), false).contains("their options (job 1; job 2)"));
+
+    let more = || (64, options(), json!(["chrf", "rougeL"]));
+    assert_eq!(beside(more(), true), "");
+    assert!(beside(more(), false).ends_with("so `rougeL@quiz` may not be comparable"));
+    let stemmed = (64, options(), json!([{"rougeL": {"use_stemmer": true}}]));
+    assert!(beside(stemmed, true).ends_with("(job 1; job 2), so `rougeL@quiz` is not comparable"));
+}
+
+#[test]
+fn the_record_of_validation_rows_decides_where_all_runs_have_one() {
+    let recorded = |id, keys, rows: Option<u8>| {
+        let mut run = run(id, keys, &[1.0]);
+        let files = Vec::from_iter(rows.map(|it| data("validation_rows.json", it).file));
+        let kind = fleetune_shared::ArtifactKind::Adapter;
+        run.job.artifact = Some(fleetune_shared::Artifact { kind, step: 10, files });
+        run
+    };
+    let is_warned = |keys, rows| {
+        let found = compared(&[recorded(1, json!({}), Some(1)), recorded(2, keys, rows)]);
+        found.warnings.concat().contains("the held-out data differ (job 1; job 2)")
+    };
+    let limited = || json!({"max_eval_samples": 1000});
+    assert_eq!([Some(1), Some(2), None].map(|it| is_warned(json!({}), it)), [false, true, false]);
+    assert_eq!([Some(1), Some(2), None].map(|it| is_warned(limited(), it)), [false, true, true]);
+}
+
+#[test]
+fn other_options_get_no_warning_once_a_column_has_all_jobs() {
+    let evaluation = |options: u8| {
+        let mut job = run(9, json!({}), &[]).job;
+        job.inputs = vec![data("eval_options.json", options), data("quiz", 5)];
+        job.summary.as_mut().unwrap().results.insert("acc".into(), 0.5);
+        job
+    };
+    let mut runs = [run(1, json!({}), &[1.0]), run(2, json!({}), &[2.0])];
+    runs[0].evaluations = vec![evaluation(7)];
+    runs[1].evaluations = vec![evaluation(8)];
+    assert!(compared(&runs).warnings.concat().contains("their options (job 1; job 2)"));
+    runs[0].evaluations.insert(0, evaluation(8));
+    assert_eq!(compared(&runs).warnings, [""; 0]);
 }

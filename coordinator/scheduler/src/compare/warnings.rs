@@ -1,23 +1,20 @@
 //! Reasons why the values of runs are not comparable.
 
-use std::collections::BTreeMap;
-
-use fleetune_shared::internal::{HasKeys, HasKind};
+use fleetune_shared::InputRole;
+use fleetune_shared::internal::{Condition, HasKeys, HasKind};
 use fleetune_shared::recipe::keys::{Fact, SlotKind};
 use fleetune_shared::recipe::{HeldOut, OverLength};
-use fleetune_shared::{InputRole, JobId};
+use serde_json::json;
 
+use super::comparable::{name_sets, validation_rows, validation_warning};
 use super::files::contents;
 use super::keys::Settings;
 use super::report::{Metric, MetricSource};
-use super::run::Run;
-
-/// Maximum number of jobs, and of sets of jobs, that a message names.
-const NAMED_MAX: usize = 4;
+use super::run::WholeRun;
 
 /// `keys` are those that differ, and `settings` their values in each run.
 pub(super) fn warnings(
-    runs: &[Run],
+    runs: &[WholeRun],
     keys: &[String],
     settings: &[Settings],
     ranking: &Metric,
@@ -38,20 +35,7 @@ pub(super) fn warnings(
                 .to_owned(),
         );
     }
-    let is_split =
-        |run: &&Run| matches!(run.recipe.data.held_out, HeldOut::Part(_) | HeldOut::Rows(_));
-    if let Some(sets) = split(runs, held_out) {
-        warnings.push(format!(
-            "the held-out data differ ({sets}), so held-out metrics are not comparable; `fleetune \
-             eval --job JOB --data FILE` scores jobs on the same rows"
-        ));
-    } else if split(runs.iter().filter(is_split), |run| Some(run.recipe.seed)).is_some() {
-        warnings.push(
-            "the held-out data differ, because `test_split_size` draws its rows by `seed`; with \
-             `eval_dataset`, all seeds are measured on the same rows"
-                .to_owned(),
-        );
-    }
+    warnings.extend(of_held_out_rows(runs));
     let tasks =
         split(runs, |run| Some(format!("{:?}", run.recipe.keys().task.unwrap_or_default())));
     match tasks {
@@ -60,7 +44,7 @@ pub(super) fn warnings(
         }
         None => warnings.extend(of_keys(runs, keys, settings)),
     }
-    let tokenizer = |run: &Run| {
+    let tokenizer = |run: &WholeRun| {
         let mut model = run.job.inputs.iter().filter(|input| input.role == InputRole::Model);
         Some(model.find(|input| input.file.name.as_str() == "tokenizer.json")?.file.blob)
     };
@@ -76,13 +60,13 @@ pub(super) fn warnings(
 }
 
 /// Returns a warning for each kind of metric whose meaning differs between runs of one task.
-fn of_keys(runs: &[Run], keys: &[String], settings: &[Settings]) -> Vec<String> {
+fn of_keys(runs: &[WholeRun], keys: &[String], settings: &[Settings]) -> Vec<String> {
     let has_rewards = runs.iter().any(|run| run.recipe.objective.online().is_some());
     let ranked: (&[Fact], _) = match has_rewards {
         true => (&[Fact::RewardSum, Fact::Sampling], "rewards"),
         false => (&[Fact::Loss], "losses"),
     };
-    let cuts_rows = |run: &Run| {
+    let cuts_rows = |run: &WholeRun| {
         run.recipe.data.over_length != OverLength::Error || run.recipe.data.packing.splits()
     };
     let matters = |key: &str| match key {
@@ -99,15 +83,35 @@ fn of_keys(runs: &[Run], keys: &[String], settings: &[Settings]) -> Vec<String> 
         let causes: Vec<usize> = (0..keys.len()).filter(|at| is_cause(&keys[*at])).collect();
         let values =
             settings.iter().map(|row| Vec::from_iter(causes.iter().map(|at| &row[*at].identity)));
-        let sets = name_sets(values.zip(runs))?;
+        let sets = name_sets(values.zip(runs.iter().map(|run| run.job.id)), |_| None)?;
         let names = Vec::from_iter(causes.iter().map(|at| keys[*at].as_str())).join("`, `");
         Some(format!("the values of `{names}` differ ({sets}), so {metrics} are not comparable"))
     };
     [ranked, (&[Fact::TaskScores], "scores of tasks")].into_iter().filter_map(warning).collect()
 }
 
+/// Returns a warning if runs differ in their held-out rows.
+fn of_held_out_rows(runs: &[WholeRun]) -> Option<String> {
+    let seed = |run: &WholeRun| match run.recipe.data.held_out {
+        HeldOut::Part(_) | HeldOut::Rows(_) => Some(run.recipe.seed),
+        HeldOut::None | HeldOut::Sets(_) => None,
+    };
+    let rows = |run: &WholeRun| {
+        let saved = run.job.artifact.as_ref().or(run.job.checkpoint.as_ref());
+        let rough = held_out(run).map(|rows| json!([rows, seed(run)]));
+        (run.job.id, Condition { exact: validation_rows(&run.job.inputs, saved), rough })
+    };
+    let warning = validation_warning(runs.iter().map(rows).collect())?;
+    if split(runs, held_out).is_some() || split(runs, seed).is_none() {
+        return Some(warning);
+    }
+    let of_seeds = "the held-out data differ, because `test_split_size` draws its rows by `seed`; \
+                    with `eval_dataset`, all seeds are measured on the same rows";
+    Some(of_seeds.to_owned())
+}
+
 /// Describes the held-out rows of a run, apart from the seed that draws them.
-fn held_out(run: &Run) -> Option<String> {
+fn held_out(run: &WholeRun) -> Option<String> {
     let (data, inputs) = (&run.recipe.data, &run.job.inputs);
     let sample = (data.held_out_rows_max, &data.stratify_by);
     Some(match &data.held_out {
@@ -127,31 +131,8 @@ fn held_out(run: &Run) -> Option<String> {
 
 /// Divides the runs that have a property by its value, and names the sets if there are several.
 fn split<'a, T: Ord>(
-    runs: impl IntoIterator<Item = &'a Run>,
-    property: impl Fn(&Run) -> Option<T>,
+    runs: impl IntoIterator<Item = &'a WholeRun>,
+    property: impl Fn(&WholeRun) -> Option<T>,
 ) -> Option<String> {
-    name_sets(runs.into_iter().filter_map(|run| Some((property(run)?, run))))
-}
-
-fn name_sets<'a, T: Ord>(runs: impl Iterator<Item = (T, &'a Run)>) -> Option<String> {
-    let mut sets: BTreeMap<T, Vec<JobId>> = BTreeMap::new();
-    for (value, run) in runs {
-        sets.entry(value).or_default().push(run.job.id);
-    }
-    let mut sets: Vec<_> = sets.into_values().collect();
-    sets.sort();
-    let mut named: Vec<String> = sets.iter().take(NAMED_MAX).map(|ids| name_jobs(ids)).collect();
-    named.extend((sets.len() > NAMED_MAX).then(|| "…".to_owned()));
-    (sets.len() > 1).then(|| named.join("; "))
-}
-
-/// Names jobs in a message: `job 3`, `jobs 3, 5`, or `jobs 1, 2, 3, 4 and 7 more`.
-#[must_use]
-pub fn name_jobs(ids: &[JobId]) -> String {
-    let first: Vec<String> = ids.iter().take(NAMED_MAX).map(ToString::to_string).collect();
-    match ids.len() {
-        1 => format!("job {}", ids[0]),
-        0..=NAMED_MAX => format!("jobs {}", first.join(", ")),
-        all => format!("jobs {} and {} more", first.join(", "), all - NAMED_MAX),
-    }
+    name_sets(runs.into_iter().filter_map(|run| Some((property(run)?, run.job.id))), |_| None)
 }

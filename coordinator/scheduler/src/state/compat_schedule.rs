@@ -1,4 +1,5 @@
 //! The keys of a stored sweep that its user can change. It has them in the released recipe type.
+#![allow(clippy::disallowed_fields, reason = "compat")]
 
 use fleetune_shared::SweepSpec;
 

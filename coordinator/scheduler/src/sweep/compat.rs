@@ -1,8 +1,11 @@
-//! The released functions that take a [`RecipeFile`].
+//! The released functions that take a [`RecipeFile`] or a [`SweepView`].
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "compat")]
 
-use fleetune_shared::Recipe;
+use std::collections::BTreeMap;
+
 use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::recipe::RecipeFile;
+use fleetune_shared::{Recipe, SweepView};
 
 use super::{Search, SweepError, Trial, Values, effect, to_check, trials};
 
@@ -49,4 +52,10 @@ impl Search {
     pub fn of_recipe(file: &RecipeFile) -> Result<Self, SweepError> {
         Self::of_keys(&RecipeKeys::from_released(file))
     }
+}
+
+/// Returns the values of the best trial, without those of the sweep's [`idle_keys`].
+#[must_use]
+pub fn best_values(sweep: &SweepView, idle: &[impl AsRef<str>]) -> BTreeMap<String, String> {
+    sweep.best().map(|best| effect::effective_values(best, idle)).unwrap_or_default()
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use fleetune_shared::internal::{HasKeys, RecipeKeys};
 use fleetune_shared::recipe::SweepValues;
 use fleetune_shared::recipe::keys::{Key, Topic};
-use fleetune_shared::{Recent, Recipe, SweepView, TrialView};
+use fleetune_shared::{Recent, Recipe, TrialView};
 use serde_json::Value;
 
 use super::overlay;
@@ -35,13 +35,7 @@ pub fn idle_warning(key: &str) -> String {
     )
 }
 
-/// Returns the values of the best trial, without those of the sweep's [`idle_keys`].
-#[must_use]
-pub fn best_values(sweep: &SweepView, idle: &[impl AsRef<str>]) -> BTreeMap<String, String> {
-    sweep.best().map(|best| effective_values(best, idle)).unwrap_or_default()
-}
-
-/// Returns the same of any trial.
+/// Returns the values of a trial, without those of the sweep's [`idle_keys`].
 #[must_use]
 pub fn effective_values(trial: &TrialView, idle: &[impl AsRef<str>]) -> BTreeMap<String, String> {
     let mut values = trial.values.clone();

@@ -47,10 +47,12 @@ use serde_json::Value;
 use thiserror::Error;
 
 pub(crate) use check::why_unranked;
-pub use compat::{check, expand, idle_keys, prepare, trials_to_check, warnings, with_values};
+pub use compat::{
+    best_values, check, expand, idle_keys, prepare, trials_to_check, warnings, with_values,
+};
 pub use decide::decide;
 pub(crate) use decide::startable_trials;
-pub use effect::{best_values, effective_values, idle_warning};
+pub use effect::{effective_values, idle_warning};
 pub use extension::check_extension;
 pub use search::Search;
 pub use to_check::check_spec;

@@ -2,9 +2,11 @@
 
 use std::fmt;
 
-use fleetune_shared::internal::is_image_pack;
-use fleetune_shared::{InputRole, InputSlot, JobId, JobSpec, Work};
+use fleetune_shared::internal::{InputKind, JobInputs};
+use fleetune_shared::{JobId, JobSpec, Work};
 use serde::{Deserialize, Serialize};
+
+use crate::state::Job;
 
 /// Weights and data that an evaluation job measures.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,9 +23,7 @@ impl Evaluated {
     #[must_use]
     pub fn of(spec: &JobSpec) -> Option<Self> {
         let Work::Eval(eval) = &spec.work else { return None };
-        let data = spec.inputs.iter().filter(|input| input.role == InputRole::Data);
-        let rows = data.filter(|input| input.slot() != InputSlot::EvalOptions);
-        let rows = rows.filter(|input| !is_image_pack(input.file.name.as_str()));
+        let rows = JobInputs(&spec.inputs).of_kind(InputKind::Rows);
         let data = rows.map(|input| input.file.name.as_str().to_owned()).collect();
         Some(Self { job: eval.result_of, data })
     }
@@ -34,4 +34,11 @@ impl fmt::Display for Evaluated {
         let weights = self.job.map_or_else(|| "a model".to_owned(), |id| format!("job {id}"));
         write!(f, "{weights} on {}", self.data.join(", "))
     }
+}
+
+/// Returns the token limit of an evaluation job.
+#[must_use]
+pub fn max_new_tokens(job: &Job) -> Option<u32> {
+    let Work::Eval(eval) = job.spec.other_work()? else { return None };
+    Some(eval.max_new_tokens)
 }

@@ -1,4 +1,10 @@
 //! Sweeps: expansion into trials, and whole sweeps on a simulated fleet.
+#![allow(
+    clippy::disallowed_fields,
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "tests"
+)]
 
 mod control;
 mod draws;

@@ -1,5 +1,6 @@
 //! Logs of the releases replay to the states that the releases had, and today's entries replay
 //! without today's rules.
+#![allow(clippy::disallowed_methods, reason = "tests")]
 
 use std::io::{BufRead, BufReader};
 

@@ -94,7 +94,7 @@ const otherJob = (other, canRead = true) => canRead ? html`<a href="/jobs/${othe
 // Says what an evaluation or a generation has read, and which jobs have evaluated a result.
 function origin() {
   const { evaluates, evaluated_by: others, job } = data, recipe = generates() && JSON.parse(job.recipe_json);
-  if (evaluates) return html`Evaluates ${evaluates.job ? otherJob(evaluates.job, evaluates.can_read) : "a model"} on <code>${evaluates.data.join(", ")}</code>.`;
+  if (evaluates) return html`Evaluates ${evaluates.job ? otherJob(evaluates.job, evaluates.can_read) : "a model"} on <code>${evaluates.data.join(", ")}</code>, with completions of at most ${job.max_new_tokens} tokens.`;
   if (recipe) return html`<code>${recipe.init_adapter ?? recipe.model_name_or_path}</code> answers the prompts of <code>${[recipe.dataset_name].flat().join(", ")}</code>.`;
   return others.length > 0 && html`Evaluated by ${others.map((other, i) => html`${i > 0 && ", "}${otherJob(other)}`)}.`;
 }

@@ -1,7 +1,6 @@
 //! The routes of answers: their pages, their rights, and files of every age and size.
 
 use fleetune_images::internal::{Image, pack, png};
-use fleetune_shared::internal::IMAGE_PACK_ENDING;
 use fleetune_shared::internal::vision::Size;
 use fleetune_shared::{
     Artifact, ArtifactFile, ArtifactKind, EvalSpec, Input, InputRole, JobId, Recipe, Role, Work,
@@ -120,7 +119,7 @@ async fn a_thumbnail_needs_a_readable_job_that_has_the_image() {
     let path = folder.join("pack");
     pack::write(&images, &mut std::fs::File::create(&path).unwrap()).unwrap();
     let (blob, bytes) = ann.client.upload_file(&path, |_, _| {}).await.unwrap();
-    let name = format!("rows.0.{IMAGE_PACK_ENDING}").try_into().unwrap();
+    let name = "rows.0.imagepack".to_owned().try_into().unwrap();
     let mut with_images = spec(&ann.client, folder, "job").await;
     with_images
         .inputs

@@ -19,7 +19,7 @@ use super::source::RowSource;
 use super::store::{RowStore, RowWriter};
 use super::unmasked::UnmaskedRows;
 use crate::class_codes::{Recoding, layout_of, trained_layout};
-use crate::compat::RowRules;
+use crate::compat::{RowRules, own_prompting};
 use crate::format::{AbsentColumns, Kind, Line, Parser, Taught};
 use crate::reading::splitting_remedy;
 use crate::rows::{self, FileRow, Next, at, bytes_of};
@@ -288,7 +288,7 @@ fn tokenise(
         .chain(reader.into_notes())
         .chain(remarks.notes())
         .chain(warnings.iter().map(Notice::to_string))
-        .chain(parser.styles().notes(&settings.prompting()))
+        .chain(parser.styles().notes(&own_prompting(settings)))
         .collect();
     let taught = Taught {
         classes: parser.classes.names(),

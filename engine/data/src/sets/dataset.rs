@@ -78,6 +78,16 @@ pub fn taught_classes(rows: &Dataset, layout: &RowLayout) -> RowLayout {
     rows.taught.after(layout)
 }
 
+/// Returns the places of a dataset's rows among all rows of its files, ascending from 0.
+#[must_use]
+pub fn file_positions(rows: &Dataset) -> Vec<u64> {
+    let stored = rows.sequences.segments().iter().map(|segment| segment.row as usize);
+    let examples = BTreeSet::from_iter(stored.map(|row| row / rows.rows_per_example));
+    let is_among =
+        |row: &u64| rows.origin.left_out.sequence_of(*row).is_some_and(|it| examples.contains(&it));
+    (0..).filter(is_among).take(examples.len()).collect()
+}
+
 /// Settings for prompts with completions of other rows. KTO estimates from them how far the policy
 /// has moved from the reference.
 #[derive(Clone, Copy, Debug)]

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use fleetune_images::internal::{format_names, is_image_file};
-use fleetune_spec::internal::IMAGE_FOLDER_PREFIX;
+use fleetune_spec::internal::image_folder_rows;
 use serde_json::json;
 
 use super::folder::DataFolder;
@@ -123,7 +123,7 @@ impl<F: DataFolder> DataFolder for ClassFolders<'_, F> {
             lines += &format!("{row}\n");
         }
         let hash = blake3::hash(lines.as_bytes()).to_hex();
-        let path = written.join(format!("{IMAGE_FOLDER_PREFIX}{}.jsonl", &hash[..32]));
+        let path = written.join(image_folder_rows(&hash[..32]));
         std::fs::create_dir_all(written).map_err(io)?;
         let mut file = tempfile::NamedTempFile::new_in(written).map_err(io)?;
         file.write_all(lines.as_bytes()).map_err(io)?;

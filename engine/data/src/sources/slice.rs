@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Once;
 
 use fleetune_images::internal::{Image, pack};
-use fleetune_spec::internal::IMAGE_PACK_ENDING;
+use fleetune_spec::internal::image_pack_extension;
 use fleetune_spec::phase::Phase;
 use fleetune_spec::progress;
 use fleetune_spec::recipe::RowLayout;
@@ -177,7 +177,7 @@ fn write_packs(path: &Path, images: Vec<Image>) -> Result<Vec<PathBuf>> {
     let groups = pack::group(images);
     let phase = Phase::begin("packing images", groups.len());
     for (index, group) in groups.iter().enumerate() {
-        let to = path.with_extension(format!("{index}.{IMAGE_PACK_ENDING}"));
+        let to = path.with_extension(image_pack_extension(index));
         let io = |error| BasicError::io(&to, error);
         if to.exists() {
             cache::touch(&to);

@@ -1,4 +1,5 @@
 //! Data loading from user files: valid, unusual and invalid ones.
+#![allow(clippy::disallowed_methods, reason = "tests")]
 
 mod asked;
 mod bad_models;

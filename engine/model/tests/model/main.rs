@@ -1,4 +1,5 @@
 //! Model tests: comparison with transformers, PEFT and autograd, and damaged files.
+#![allow(clippy::disallowed_methods, reason = "tests")]
 
 mod adapter;
 mod candle;

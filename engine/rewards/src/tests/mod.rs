@@ -1,4 +1,5 @@
 //! Tests of rewards from the text of a recipe to their scores.
+#![allow(clippy::disallowed_fields, reason = "tests")]
 
 mod builtins;
 mod command;

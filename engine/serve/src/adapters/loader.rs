@@ -10,6 +10,7 @@ use fleetune_compute::gpu::Fault;
 use fleetune_compute::internal::handle_fault;
 use fleetune_compute::tensor::Device;
 use fleetune_data::FORMAT_FILES;
+use fleetune_data::internal::has_prompt_hashes;
 use fleetune_model::adapter::{self, Adapter};
 use fleetune_model::decode::ResidentAdapter;
 use fleetune_model::generate::TextCodec;
@@ -31,8 +32,8 @@ pub(crate) struct Loader {
     codecs: HashMap<CodecKey, Weak<Codec>>,
 }
 
-/// Rows of an adapter's embedding, and the hashes of its [`FORMAT_FILES`].
-type CodecKey = (usize, Vec<Option<blake3::Hash>>);
+/// Rows of an adapter's embedding, the hashes of its [`FORMAT_FILES`], and [`has_prompt_hashes`].
+type CodecKey = (usize, Vec<Option<blake3::Hash>>, bool);
 
 /// Adapter in host memory.
 pub(super) struct Unplaced {
@@ -98,7 +99,7 @@ impl Loader {
 
     fn codec(&mut self, folder: &Path, vocab_size: usize) -> Result<Arc<Codec>, EngineError> {
         let hashes = FORMAT_FILES.iter().map(|name| hash_of(&folder.join(name)));
-        let key = (vocab_size, hashes.collect::<Result<_, _>>()?);
+        let key = (vocab_size, hashes.collect::<Result<_, _>>()?, has_prompt_hashes(folder)?);
         let codecs = &mut self.codecs;
         if let Some(codec) = codecs.get(&key).and_then(Weak::upgrade) {
             return Ok(codec);

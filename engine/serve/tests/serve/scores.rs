@@ -1,4 +1,5 @@
 //! Scores of a reward model from PEFT. `tests/interop` compares them with those of transformers.
+#![allow(clippy::disallowed_methods, reason = "tests")]
 
 use fleetune_data::{IGNORED, MicroBatch, Row};
 use fleetune_model::{Model, adapter};

@@ -1,4 +1,5 @@
 //! The released state of a checkpoint, whose recipe is a [`RecipeFile`].
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "compat")]
 
 use std::path::Path;
 

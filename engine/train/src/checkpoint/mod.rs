@@ -24,6 +24,7 @@ mod rotation;
 pub(crate) mod state;
 
 pub use best_metric::{BestEval, BestMetric};
+#[allow(clippy::disallowed_types, reason = "an export")]
 pub use compat::{State, write};
 pub(crate) use due::{Occasion, occasion};
 pub use folder::{latest, name_of, prune};

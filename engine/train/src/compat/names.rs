@@ -1,4 +1,5 @@
 //! Functions under their names and types of earlier releases.
+#![allow(clippy::disallowed_types, reason = "compat")]
 
 use std::path::Path;
 

@@ -97,6 +97,7 @@ pub fn leave_one_out(
 /// Returns TRL's metrics of rewards. Those that are undefined, such as the deviation of one score,
 /// are left out. `totals` has the reward of each answer.
 #[must_use]
+#[allow(clippy::disallowed_fields, reason = "its released signature has no other rewards")]
 pub fn reward_metrics(
     online: &Online,
     scores: &[Scores],

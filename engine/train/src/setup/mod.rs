@@ -32,6 +32,7 @@ use crate::optim::Optimizer;
 use crate::reward_check::RewardCheck;
 use crate::tasks::{TrainingTasks, try_scorers};
 use crate::trained_prompts::TrainedPrompts;
+use crate::validation_rows::ValidationRows;
 use crate::{EngineError, Result};
 
 /// Inputs of a training run, which its steps do not change.
@@ -53,6 +54,8 @@ pub(super) struct Setup {
     pub(super) format_files: FormatFiles,
     /// Prompts of this run and of the weights that it starts from.
     pub(super) trained_prompts: TrainedPrompts,
+    /// Record of the held-out rows, if there are any.
+    pub(super) validation_rows: Option<ValidationRows>,
     /// Tokens that end the answers.
     pub(super) ends: Ends,
     /// Tells this base from another.
@@ -110,6 +113,7 @@ impl Setup {
         let ends = ends(order, &recipe, (&spec, format.as_ref()), &data, observer)?;
         let format_files = format::files(format.as_ref(), &recipe)?;
         let trained_prompts = trained_prompts(order, &data, observer);
+        let validation_rows = data.held_out_rows().map(|rows| ValidationRows::of(&recipe, rows));
         // Rows are tokenised for good, and a tokenizer takes much memory.
         let format = format.filter(|_| recipe.samples_answers());
         data.describe(&recipe, observer);
@@ -148,6 +152,7 @@ impl Setup {
                 adapter,
                 format_files,
                 trained_prompts,
+                validation_rows,
                 ends,
                 model_hash,
                 memory,

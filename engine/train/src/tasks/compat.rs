@@ -1,4 +1,5 @@
 //! Tasks as versions up to 0.3 show them: read without a model's format, and measured one by one.
+#![allow(clippy::disallowed_fields, reason = "compat")]
 
 use std::path::Path;
 
@@ -6,6 +7,7 @@ use fleetune_data::{Conversation, Example, Question, RowReader, fold_column_name
 use fleetune_model::generate::{Generator, Settings};
 use fleetune_model::internal::Allocation;
 use fleetune_shared::recipe::Prompting;
+use fleetune_shared::recipe::reward::Reward;
 use fleetune_shared::{DecodeLimits, Device, Recipe};
 use regex::Regex;
 use serde_json::{Value, json};
@@ -15,9 +17,18 @@ use super::encode::Encoded;
 use super::in_training::check_items;
 use super::item::{Expected, Item, Scoring, Texts};
 use super::measure::Measurement;
+use super::options::EvalOptions;
 use super::read::Source;
 use super::scores::Scores;
 use crate::Result;
+
+impl EvalOptions {
+    /// Returns the rewards of the recipe, without the kinds that came after version 0.4.0.
+    #[must_use]
+    pub fn rewards(&self) -> &[Reward] {
+        self.online().map_or(&[], |online| &online.rewards)
+    }
+}
 
 /// Row of an evaluation file.
 #[derive(Debug)]

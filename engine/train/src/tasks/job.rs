@@ -11,6 +11,7 @@ use fleetune_shared::{Artifact, EvalOrder, PeakSource, TrainSummary, TrainerEven
 use serde_json::json;
 
 use super::evaluator::{Candidate, Evaluator};
+use super::job_files::measures_base;
 use super::options::EvalOptions;
 use crate::report::publish;
 use crate::{EngineError, Observer, Result};
@@ -67,11 +68,6 @@ pub fn evaluate_with(
     })?;
     observer.event(TrainerEvent::Finished { summary: summary.clone() });
     Ok(summary)
-}
-
-fn measures_base(adapter: &Path) -> Result<bool> {
-    let marker = adapter.join(EvalOptions::NO_BASE_FILE);
-    Ok(!marker.try_exists().map_err(|error| EngineError::io(&marker, error))?)
 }
 
 /// Creates a file for writing and reading.

@@ -1,19 +1,16 @@
 //! Options of an evaluation beyond its order. A job gets them as an input file.
 
 use std::num::NonZeroUsize;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use fleetune_data::ModelFormat;
 use fleetune_data::internal::{FileOptions, with_image_options};
 use fleetune_shared::Recipe;
 use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::internal::{
-    EVAL_SCORERS_FILE, HasKeys, HasScorers, Scorer, ScorerList, ScorerRole, prompting_of_recipe,
-    rewards_in_effect,
+    HasKeys, HasScorers, Scorer, ScorerList, ScorerRole, prompting_of_recipe, rewards_in_effect,
 };
-use fleetune_shared::recipe::reward::Reward;
 use fleetune_shared::recipe::{Online, Prompting};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::{EngineError, Result};
@@ -86,52 +83,7 @@ pub fn own_scorers(options: &EvalOptions) -> &ScorerList {
     &options.scorers
 }
 
-/// Returns the one of a job's data files that [`EvalOptions::read`] takes, if it has options or
-/// scorers.
-pub fn options_file<'a>(files: impl Iterator<Item = &'a PathBuf>) -> Option<PathBuf> {
-    let own = files.filter(|it| it.ends_with(EvalOptions::FILE) || it.ends_with(EVAL_SCORERS_FILE));
-    own.min_by_key(|it| it.ends_with(EVAL_SCORERS_FILE)).cloned()
-}
-
-fn read_json<T: DeserializeOwned>(path: &Path, name: &str) -> Result<T> {
-    let bytes = std::fs::read(path).map_err(|error| EngineError::io(path, error))?;
-    serde_json::from_slice(&bytes).map_err(|error| EngineError::input(format!("{name}: {error}")))
-}
-
 impl EvalOptions {
-    /// Name of the options among a job's data files.
-    pub const FILE: &str = fleetune_shared::InputSlot::EVAL_OPTIONS_FILE;
-    /// Name of [`Self::template`] among them.
-    pub const TEMPLATE_FILE: &str = fleetune_shared::InputSlot::EVAL_TEMPLATE_FILE;
-    /// Marker file in the adapter's folder that makes a job skip the base. It is not an option, since
-    /// scores are comparable only if their options are equal.
-    pub const NO_BASE_FILE: &str = "eval_no_base.json";
-
-    /// Returns whether a data file of a job belongs to its options.
-    #[must_use]
-    pub fn owns(path: &Path) -> bool {
-        [Self::FILE, Self::TEMPLATE_FILE, EVAL_SCORERS_FILE].iter().any(|name| path.ends_with(name))
-    }
-
-    /// Reads the options of a job, and the file of its scorers beside them. A job that has only
-    /// that file names it instead.
-    ///
-    /// # Errors
-    /// If the file is damaged, and as [`Self::check_for_fleet`].
-    pub fn read(path: &Path) -> Result<Self> {
-        let scorers = path.with_file_name(EVAL_SCORERS_FILE);
-        let mut options =
-            if *path == *scorers { Self::default() } else { read_json(path, Self::FILE)? };
-        if scorers.try_exists().map_err(|error| EngineError::io(&scorers, error))? {
-            options.scorers = ScorerList::read(read_json(&scorers, EVAL_SCORERS_FILE)?)
-                .map_err(|error| EngineError::input(format!("{EVAL_SCORERS_FILE}: {error}")))?;
-        }
-        options.check_for_fleet()?;
-        let named = options.recipe.as_ref().and_then(|it| it.data.chat_template_path.as_ref());
-        options.template = named.map(|_| path.with_file_name(Self::TEMPLATE_FILE));
-        Ok(options)
-    }
-
     /// Refuses rewards and scorers that need an owner's program or host, or more weights, since an
     /// evaluation job is placed without regard to them.
     ///
@@ -164,12 +116,6 @@ impl EvalOptions {
             scorers: ScorerList::of(recipe),
             ..Self::default()
         }
-    }
-
-    /// Returns the rewards of the recipe, without the kinds that came after version 0.4.0.
-    #[must_use]
-    pub fn rewards(&self) -> &[Reward] {
-        self.online().map_or(&[], |online| &online.rewards)
     }
 
     pub(crate) fn online(&self) -> Option<&Online> {

@@ -166,3 +166,19 @@ fn test_rows_with_a_trained_prompt_of_any_stage_are_counted() {
     fs::remove_file(second.order.out.join(TRAINED_PROMPTS_FILE)).unwrap();
     assert_eq!(notes(&second, &tests), "");
 }
+
+#[test]
+fn a_result_records_its_validation_rows_by_their_places_in_the_file() {
+    let folder = tempfile::tempdir().unwrap();
+    let rows = write(folder.path().join("rows.jsonl"), 0..2, &["a"]);
+    // Every second row is too long.
+    let held_out = write(folder.path().join("held.jsonl"), 2..4, &[&"b ".repeat(200), "b"]);
+    let mut run = scenario(&rows, &json!({"eval_dataset": held_out, "over_length": "drop"}));
+    run.order.data.held_out = vec![held_out];
+    run.steps();
+    let hash = blake3::hash(&[1_u64, 3].map(u64::to_le_bytes).concat());
+    assert_eq!(
+        fs::read_to_string(run.order.out.join("validation_rows.json")).unwrap(),
+        format!("{{\"positions_hash\":\"{hash}\",\"rows\":2,\"split\":null}}\n")
+    );
+}

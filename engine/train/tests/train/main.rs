@@ -1,5 +1,11 @@
 //! Complete runs through the public `train`, compared with other libraries and with interrupted
 //! runs.
+#![allow(
+    clippy::disallowed_fields,
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "tests"
+)]
 
 mod bf16;
 mod curves;

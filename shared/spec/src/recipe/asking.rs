@@ -5,6 +5,7 @@ use super::{HasKeys, Prompting, Recipe};
 /// Returns all keys of a recipe that shape a prompt, also those that the released
 /// [`DataSettings`](super::DataSettings) has no field for.
 #[must_use]
+#[allow(clippy::disallowed_methods, reason = "it adds the missing key")]
 pub fn prompting_of_recipe(recipe: &Recipe) -> Prompting {
     let mut prompting = recipe.data.prompting();
     prompting.layout.shorten_prompts_to = recipe.keys().shorten_prompts_to;

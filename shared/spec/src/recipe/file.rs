@@ -1,7 +1,8 @@
 //! Recipes as written: all keys are optional except two, and only their types are checked.
 //!
 //! The product works with [`RecipeKeys`], which grows. [`RecipeFile`] is released, and keeps the keys
-//! that it has. `docs/contributing/compatibility.md` says how to add a key.
+//! that it has. `docs/contributing/recipe-keys.md` says how to add a key.
+#![allow(clippy::disallowed_types, reason = "it declares `RecipeFile`")]
 
 use indexmap::IndexMap;
 use schemars::JsonSchema;
@@ -84,7 +85,7 @@ pub struct RecipeKeys {
     /// Split of `eval_dataset`, in the form of `dataset_split`. Default `validation`, or else `test`.
     pub eval_dataset_split: Option<String>,
     /// Training rows to hold out as the validation set instead: a fraction below 1, or their
-    /// number. Rows that share a prompt stay on one side, so the number can differ.
+    /// number. Rows that share a prompt stay on one side unless they are too many, so the number can differ.
     pub test_split_size: Option<f64>,
     /// Most rows of `eval_dataset` to use: a random sample, which is the same for every `seed`.
     pub max_eval_samples: Option<u64>,

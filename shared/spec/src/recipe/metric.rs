@@ -37,6 +37,13 @@ pub fn is_task_metric(metric: &str) -> bool {
     task_metrics().any(|(name, _)| name == metric)
 }
 
+/// Returns whether a score of `fleetune eval` comes from probabilities, so that nothing is generated
+/// for it.
+#[must_use]
+pub fn is_likelihood_score(score: &str) -> bool {
+    matches!(score, "acc" | "acc_norm" | "loss" | "perplexity")
+}
+
 /// Returns whether a scorer may have this name. No other metric has it in any letter case, and no
 /// key in the output of `fleetune eval`.
 pub(super) fn is_free_name(name: &str) -> bool {

@@ -46,6 +46,7 @@ pub use enums::{
     StoppingStrategy, SwitchOrWord, TargetModules, TruncationMode,
 };
 pub use error::{RecipeError, advice};
+#[allow(clippy::disallowed_types, reason = "an export")]
 pub use file::RecipeFile;
 pub(crate) use file::{HasKeys, RecipeKeys};
 pub use generate::response_schema;

@@ -6,38 +6,11 @@ use std::fmt;
 use super::keys::SlotKind;
 use super::settings::scorer::{HasScorers, python_files};
 use super::{HeldOut, OneOrMany, Online, Recipe, RecipeKeys};
-use crate::BlobHash;
+use crate::input_names::EvalFile;
 
 /// Folders of held-out rows and of tasks in the names of data files.
 pub(crate) const HELD_OUT: &str = "eval";
 pub(crate) const TASKS: &str = "tasks";
-
-/// Name of an evaluation's scorers among its data files. They are not among its options, since
-/// metrics are comparable only if those are equal.
-///
-/// The file gives a job level 3. Placement reads no options, so an evaluation whose options have
-/// that level has the file too, even without a scorer.
-pub const EVAL_SCORERS_FILE: &str = "eval_scorers.json";
-
-/// Ending of a pack with the images of the rows beside it. A pack belongs to the files of its folder
-/// whose names begin with its own up to the first dot, and has their slot.
-pub const IMAGE_PACK_ENDING: &str = "imagepack";
-
-/// Start of the name of the rows that Fleetune writes for a folder of images, and of their copies.
-pub const IMAGE_FOLDER_PREFIX: &str = "imagefolder-";
-
-/// Returns whether a data file has images, and no rows.
-#[must_use]
-pub fn is_image_pack(name: &str) -> bool {
-    name.rsplit_once('.').is_some_and(|(_, ending)| ending == IMAGE_PACK_ENDING)
-}
-
-/// Returns the name that a pack of a generation's inputs has beside the rows that it wrote, which refer
-/// to the same images.
-#[must_use]
-pub fn pack_beside_generated_rows(blob: BlobHash) -> String {
-    format!("rows.{blob}.{IMAGE_PACK_ENDING}")
-}
 
 /// Limit of set numbers, because an input name can contain any number.
 const SETS_MAX: usize = 1 << 10;
@@ -68,9 +41,9 @@ pub enum InputSlot {
 
 impl InputSlot {
     /// Name of an evaluation's options among its data files.
-    pub const EVAL_OPTIONS_FILE: &str = "eval_options.json";
+    pub const EVAL_OPTIONS_FILE: &str = EvalFile::Options.name();
     /// Name of the template of those options.
-    pub const EVAL_TEMPLATE_FILE: &str = "eval_template.jinja";
+    pub const EVAL_TEMPLATE_FILE: &str = EvalFile::Template.name();
     /// Name of a recipe's template beside the files of a model or an adapter.
     pub const TEMPLATE_FILE: &str = "recipe_template.jinja";
 
@@ -81,13 +54,7 @@ impl InputSlot {
             Some((HELD_OUT, _)) => Self::HeldOut,
             Some((TASKS, _)) => Self::Tasks,
             Some((set, _)) => Self::Training(set.parse().unwrap_or(0).min(SETS_MAX)),
-            None if matches!(
-                name,
-                Self::EVAL_OPTIONS_FILE | Self::EVAL_TEMPLATE_FILE | EVAL_SCORERS_FILE
-            ) =>
-            {
-                Self::EvalOptions
-            }
+            None if EvalFile::of_data(name).is_some() => Self::EvalOptions,
             // A job with a single file has no number for its set.
             None => Self::Training(0),
         }

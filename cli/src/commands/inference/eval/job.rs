@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-use fleetune_data::internal::{FileOptions, vision_in};
+use fleetune_data::internal::{FileOptions, complete_prompting, vision_in};
 use fleetune_data::{PROMPTING_FILE, saved_prompting};
 use fleetune_estimate::internal::EvalTower;
 use fleetune_proto::Client;
 use fleetune_scheduler::state::Addition;
 use fleetune_shared::internal::vision::{HasVision, ImageProcessor, Vision};
-use fleetune_shared::internal::{EVAL_SCORERS_FILE, HasScorers, Scorer, python_files};
+use fleetune_shared::internal::{
+    HasScorers, Scorer, TRAINED_PROMPTS_FILE, prompting_of_recipe, python_files,
+};
 use fleetune_shared::recipe::Prompting;
 use fleetune_shared::{
     Artifact, ArtifactKind, EvalSpec, Input, InputRole, InputSlot, JobSpec, Recipe, Submission,
@@ -18,7 +20,7 @@ use fleetune_shared::{
 };
 use fleetune_train::internal::{
     file_options_of, limit_notice, own_scorers, requested_prompting, set_scorers, task_tokens,
-    tasks_have_images,
+    tasks_have_images, write_no_base_file, write_option_files,
 };
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 use serde_json::{Value, json};
@@ -125,8 +127,7 @@ impl Eval {
         )?));
         match (weights.artifact.kind == ArtifactKind::Adapter, self.no_base) {
             (true, true) => {
-                let marker = scratch.join(EvalOptions::NO_BASE_FILE);
-                files.push(written(InputRole::Adapter, marker, &json!(true))?);
+                files.push(InputFile::new(InputRole::Adapter, write_no_base_file(scratch)?, None)?);
             }
             (false, false) => output.note(&format!(
                 "job {id} made a whole model, so its base is not measured; \
@@ -202,9 +203,10 @@ async fn prompting_of(
 ) -> Result<(Prompting, Option<InputFile>), Failure> {
     let is_saved = fetch(client, artifact.file(PROMPTING_FILE), scratch).await?.is_some();
     if is_saved || job.recipe_json.is_empty() {
+        complete_prompting(scratch, artifact.file(TRAINED_PROMPTS_FILE).is_some())?;
         return Ok((saved_prompting(scratch)?, None));
     }
-    let prompting = Recipe::try_from(recipe_of(job)?)?.data.prompting();
+    let prompting = prompting_of_recipe(&Recipe::try_from(recipe_of(job)?)?);
     let is_adapter = artifact.kind == ArtifactKind::Adapter;
     let role = if is_adapter { InputRole::Adapter } else { InputRole::Model };
     let file = || written(role, scratch.join(PROMPTING_FILE), &json!(prompting));
@@ -212,8 +214,7 @@ async fn prompting_of(
     Ok((prompting, file))
 }
 
-/// Returns the scorers and the options, if there are any, and the rows with their packs of images. An
-/// older agent takes the first file that it does not know for the rows, so it fails rather than ignore that file.
+/// Returns the scorers and the options, if there are any, and the rows with their packs of images.
 pub(crate) fn data_files(
     data: &Path,
     of_file: &FileOptions,
@@ -221,28 +222,17 @@ pub(crate) fn data_files(
     scratch: &Path,
 ) -> Result<Vec<InputFile>, Failure> {
     let mut files = Vec::new();
-    let entries = own_scorers(options).entries();
     let rows = packed_rows(data, of_file)?;
     let has_packs = rows.len() > 1;
-    if !entries.is_empty() || has_packs || has_level_3(options) {
-        files.push(written(InputRole::Data, scratch.join(EVAL_SCORERS_FILE), &json!(entries))?);
-    }
-    if json!(options) != json!(EvalOptions::default()) {
-        files.push(written(InputRole::Data, scratch.join(EvalOptions::FILE), &json!(options))?);
-    }
-    if let Some(path) = options.template.clone() {
-        files.push(InputFile::new(InputRole::Data, path, Some(EvalOptions::TEMPLATE_FILE.into()))?);
+    let of_recipe = Addition::in_entry(&json!({"recipe": options.recipe}).to_string());
+    let needs_level_3 = has_packs || Addition::level_of(of_recipe) >= 3;
+    for (path, name) in write_option_files(options, needs_level_3, scratch)? {
+        files.push(InputFile::new(InputRole::Data, path, Some(name.into()))?);
     }
     for path in rows {
         files.push(InputFile::new(InputRole::Data, path, None)?);
     }
     Ok(files)
-}
-
-/// Returns whether an agent of version 0.4.0 would refuse the options.
-fn has_level_3(options: &EvalOptions) -> bool {
-    let of_recipe = Addition::in_entry(&json!({"recipe": options.recipe}).to_string());
-    options.quoting.is_some() || options.sample.is_some() || Addition::level_of(of_recipe) >= 3
 }
 
 fn written(role: InputRole, path: PathBuf, content: &Value) -> Result<InputFile, Failure> {

@@ -14,7 +14,7 @@ use super::{Eval, Plan};
 use crate::Failure;
 use crate::commands::submission::{Submitter, require_all_succeeded, until_ended};
 use crate::context::Context;
-use crate::fleet::{JobWeights, Selector, sweep_name};
+use crate::fleet::{JobWeights, Selector, sweep_name, warn_of_incomparable};
 use crate::output::{Output, Show, Style, Table, sanitize_line};
 
 impl Eval {
@@ -28,7 +28,7 @@ impl Eval {
         let (client, output) = (context.client()?, &context.output);
         let name = sweep_name(&client, name, output).await?;
         let sweep = client.views().sweep(&name, Importances::Omitted).await?;
-        for warning in sweep.extras.losses.warnings(&name) {
+        for warning in sweep.warnings() {
             output.warn(&sanitize_line(&warning));
         }
         let ids = chosen_trials(&sweep, self.best, output)?;
@@ -103,10 +103,14 @@ impl Eval {
         drop(folders);
         let ended = until_ended(client, &submitted.ids(), output).await?;
         let mut rows = Vec::new();
+        let mut evaluations = Vec::new();
         for (weights, job) in evaluated.iter().zip(&ended) {
-            rows.push(JobScores::new(weights, &client.views().job(job.id).await?));
+            let evaluation = client.views().job(job.id).await?;
+            rows.push(JobScores::new(weights, &evaluation));
+            evaluations.push((weights.job.id, evaluation));
         }
         output.show(&ScoreTable { rows, groups })?;
+        Box::pin(warn_of_incomparable(client, evaluations, output)).await;
         require_all_succeeded(client, &ended).await
     }
 }

@@ -5,11 +5,12 @@ use std::collections::BTreeMap;
 use fleetune_card::internal::kept;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_proto::{Client, ClientError};
-use fleetune_shared::internal::{JobDetails, JobLine, PipelineDetails};
+use fleetune_shared::internal::{Importances, JobDetails, JobLine, PipelineDetails};
 use fleetune_shared::{JobId, Notice, PipelinePhase, StagePhase, StageView};
 use serde_json::{Value, json};
 
 use crate::Failure;
+use crate::fleet::warn_of_incomparable;
 use crate::output::time::{end_line, expected_end, now_ms};
 use crate::output::{
     Colour, Field, JobCard, JobHistory, Output, Show, Style, Table, placement, sanitize_line,
@@ -57,11 +58,15 @@ impl PipelineCard {
         output.show(self)?;
         for stage in &self.pipeline.stages {
             let Some(job) = self.details(stage) else { continue };
-            let warnings = warnings_of(client, job).await;
-            for text in warnings.unwrap_or_else(|why| vec![format!("its log is unread: {why}")]) {
+            let warnings = warnings_of(client, stage, job).await;
+            let unread = |why: ClientError| vec![format!("its warnings are unread: {why}")];
+            for text in warnings.unwrap_or_else(unread) {
                 output.notice(&Notice::warning(format!("stage `{}`: {text}", stage.name)));
             }
         }
+        let evaluations = self.details.iter().filter(|job| job.kind().makes_scores());
+        let evaluations = evaluations.map(|job| (job.id, job.clone())).collect();
+        Box::pin(warn_of_incomparable(client, evaluations, output)).await;
         Ok(())
     }
 
@@ -83,7 +88,11 @@ fn outcome(job: &JobDetails) -> String {
     parts.join(", ")
 }
 
-async fn warnings_of(client: &Client, job: &JobDetails) -> Result<Vec<String>, ClientError> {
+async fn warnings_of(
+    client: &Client,
+    stage: &StageView,
+    job: &JobDetails,
+) -> Result<Vec<String>, ClientError> {
     let mut warnings = Vec::new();
     if job.kind().makes_scores() {
         let mut log = client.logs(job.id, false);
@@ -93,6 +102,10 @@ async fn warnings_of(client: &Client, job: &JobDetails) -> Result<Vec<String>, C
     } else if job.result_scores().is_some_and(|it| !it.metrics.is_empty()) {
         let history = JobHistory::new(&client.metrics(job.id).await?, None);
         warnings.extend(JobCard::of(job, &history).regression());
+    }
+    if let Some(name) = &stage.sweep {
+        warnings
+            .extend(client.views().sweep(name, Importances::Omitted).await?.extras.incomparable);
     }
     Ok(warnings)
 }

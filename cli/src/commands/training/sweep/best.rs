@@ -2,7 +2,7 @@
 
 use clap::Args;
 use fleetune_scheduler::sweep::job_name;
-use fleetune_shared::internal::{RecipeKeys, SweepDetails, is_image_pack};
+use fleetune_shared::internal::{InputKind, RecipeKeys, SweepDetails};
 use fleetune_shared::recipe::keys::{Fact, Topic};
 use fleetune_shared::recipe::{OneOrMany, SweepStrategy};
 use fleetune_shared::{DataFiles, Input, InputSlot, Submission};
@@ -50,6 +50,9 @@ impl Best {
         }
         if let Some(why) = &sweep.extras.tie_break {
             output.note(&sanitize_line(&format!("the best is {why}")));
+        }
+        if let Some(warning) = &sweep.extras.incomparable {
+            output.warn(&sanitize_line(warning));
         }
         if sweep.strategy == SweepStrategy::Pbt {
             output
@@ -115,7 +118,7 @@ fn join_eval_dataset(file: &mut RecipeKeys, inputs: &mut Vec<Input>) -> Result<b
     for mut input in held_out {
         let own = input.file.name.as_str().rsplit('/').next().unwrap_or_default();
         // A pack stays in the folder of the rows before it.
-        files += usize::from(!is_image_pack(own));
+        files += usize::from(InputKind::of(&input) != InputKind::ImagePack);
         let name = DataFiles::name_of(Some(sets.len()), files.saturating_sub(1), own);
         input.file.name = name.try_into().map_err(|why| Failure::new("input", format!("{why}")))?;
         inputs.push(input);

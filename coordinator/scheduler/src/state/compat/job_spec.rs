@@ -3,6 +3,7 @@
 use std::ops::Deref;
 
 use fleetune_shared::JobSpec;
+use fleetune_shared::recipe::reward::Reward;
 
 use crate::state::StoredSpec;
 
@@ -36,5 +37,14 @@ impl StoredSpec {
     #[expect(clippy::should_implement_trait, reason = "it takes precedence over `Clone`")]
     pub fn clone(&self) -> JobSpec {
         self.to_spec()
+    }
+}
+
+impl StoredSpec {
+    /// See [`fleetune_shared::JobSpec::rewards`].
+    #[must_use]
+    #[allow(clippy::disallowed_methods, reason = "it is released too")]
+    pub fn rewards(&self) -> &[Reward] {
+        self.common.spec.rewards()
     }
 }

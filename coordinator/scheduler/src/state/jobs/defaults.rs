@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use fleetune_estimate::internal::{EvalTower, tower_inference_bytes};
-use fleetune_shared::internal::is_image_pack;
 use fleetune_shared::internal::vision::Vision;
+use fleetune_shared::internal::{InputKind, JobInputs};
 use fleetune_shared::recipe::{FourBit, Quantization, RecipeError};
 use fleetune_shared::{
     Device, Estimate, EvalSpec, JobId, JobSpec, MergeSpec, ModelSpec, Recent, Requirements,
@@ -58,7 +58,7 @@ impl State {
     /// # Errors
     /// The recipe does not fit its model.
     pub fn with_defaults(&self, spec: JobSpec) -> Result<JobSpec, RecipeError> {
-        let has_packs = spec.inputs.iter().any(|input| is_image_pack(input.file.name.as_str()));
+        let has_packs = JobInputs(&spec.inputs).has(InputKind::ImagePack);
         let stated = if has_packs { EvalTower::of_job(&spec) } else { None };
         let JobSpec { work, model, .. } = spec;
         let (work, model) = match work {
@@ -138,7 +138,6 @@ pub(crate) fn evaluated_as(
 #[cfg(test)]
 mod tests {
     use fleetune_estimate::internal::known_image_files;
-    use fleetune_shared::internal::IMAGE_PACK_ENDING;
     use fleetune_shared::internal::vision::{ImageProcessor, VisionSpec};
     use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, Input, InputRole};
 
@@ -163,8 +162,8 @@ mod tests {
         let bytes = |estimates: &Estimates| estimates[&Device::Cuda].total().0;
         let towers = [EvalTower::new(&vision, &eval, &model)];
         let text = bytes(&job("jsonl", &towers).estimates);
-        assert_eq!(bytes(&job(IMAGE_PACK_ENDING, &[]).estimates) - text, 3 << 30);
-        let stated = job(IMAGE_PACK_ENDING, &towers);
+        assert_eq!(bytes(&job("imagepack", &[]).estimates) - text, 3 << 30);
+        let stated = job("imagepack", &towers);
         // The tower has 0.33 billion weights.
         assert!((660_000_000..1 << 30).contains(&(bytes(&stated.estimates) - text)));
         // A stage of a pipeline gets its defaults again when it begins.

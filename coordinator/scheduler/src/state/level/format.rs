@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-use fleetune_shared::internal::TRAINED_PROMPTS_FILE;
+use fleetune_shared::internal::{TRAINED_PROMPTS_FILE, prompting_of_recipe};
 use fleetune_shared::model_files::{PROMPTING, TEMPLATE, TOOL_TEMPLATE, VOCABULARY_FILES};
 use fleetune_shared::recipe::PromptStyle;
 use fleetune_shared::{BlobHash, InputRole, InputSlot, JobSpec, Recipe};
@@ -15,7 +15,7 @@ use serde_json::json;
 /// `plain_prompts` and as up to 0.5.0, and the one that `eval --job` writes for a result of level 1.
 static USUAL: LazyLock<[BlobHash; 3]> = LazyLock::new(|| {
     let recipe = Recipe::read("model_name_or_path: m\ndataset_name: d");
-    let mut prompting = recipe.expect("other keys are optional").data.prompting();
+    let mut prompting = prompting_of_recipe(&recipe.expect("other keys are optional"));
     let of_recipe = json!(prompting).to_string();
     prompting.style = Some(PromptStyle::Chat);
     let mut saved = json!(prompting);

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use fleetune_shared::JobSpec;
-use fleetune_shared::internal::{HasKeys, SetFilter, is_image_pack, python_part};
+use fleetune_shared::internal::{HasKeys, InputKind, JobInputs, SetFilter};
 use fleetune_shared::recipe::keys::Key;
 
 /// Everything that a version reads beyond the previous level.
@@ -150,13 +150,13 @@ pub(super) const FOR_AGENTS: &[AgentRule] = &[
     AgentRule {
         level: 3,
         name: "recipe.inputs=modules or files of a Python function",
-        applies: |job| job.inputs.iter().any(|input| python_part(input).is_some()),
+        applies: |job| job.inputs.iter().any(|it| InputKind::of(it).python_place().is_some()),
     },
     // Older agents would take a pack for rows.
     AgentRule {
         level: 3,
         name: "recipe.inputs=rows with images",
-        applies: |job| job.inputs.iter().any(|input| is_image_pack(input.file.name.as_str())),
+        applies: |job| JobInputs(&job.inputs).has(InputKind::ImagePack),
     },
     AgentRule {
         level: 3,

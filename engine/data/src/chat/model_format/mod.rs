@@ -16,6 +16,7 @@ use fleetune_spec::recipe::{DataFormat, DataSettings, Prompting};
 pub use self::save::FormatFiles;
 use super::tokenizer::{SavedPrompting, Tokenizer};
 use crate::Result;
+use crate::compat::own_prompting;
 
 /// A tokenizer with its chat template, and the way in which the model is asked.
 #[derive(Clone, Debug)]
@@ -100,7 +101,7 @@ impl ModelFormat {
     /// If the template cannot be read, or its name is unknown.
     pub fn with_recipe(mut self, settings: &DataSettings) -> Result<Self> {
         self.tokenizer.use_template_of(settings)?;
-        Ok(self.with(settings.prompting()))
+        Ok(self.with(own_prompting(settings)))
     }
 
     /// Returns the format with what `request` names.

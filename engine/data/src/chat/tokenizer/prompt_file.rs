@@ -6,6 +6,7 @@
 use std::fs;
 use std::path::Path;
 
+use fleetune_spec::internal::TRAINED_PROMPTS_FILE;
 use fleetune_spec::recipe::{PromptStyle, Prompting};
 use serde_json::{Value, json};
 
@@ -15,8 +16,6 @@ use crate::{BasicError, Result, file};
 const PLAIN: &str = "plain_prompts";
 /// Key by which a merge or an export keeps [`SavedPrompting::is_guess`].
 const GUESSED: &str = "plain_prompts_guessed";
-/// Hashes of trained prompts, which results have since 0.5.0. Published ones lack them.
-const HASHES_FILE: &str = "trained_prompts.hashes";
 /// Keys that 0.4.0 did not write.
 const LATER_KEYS: [&str; 4] = ["classes", "class_names", "list_answers", "shorten_prompts_to"];
 
@@ -86,12 +85,13 @@ fn complete(saved: &mut Value, has_hashes: bool) {
     }
 }
 
-/// Returns whether a model or an adapter has the hashes of its trained prompts.
+/// Returns whether a model or an adapter has the hashes of its trained prompts, as results have since
+/// 0.5.0. Published ones lack them.
 ///
 /// # Errors
 /// If its folder cannot be examined.
 pub fn has_prompt_hashes(weights: &Path) -> Result<bool> {
-    let path = weights.join(HASHES_FILE);
+    let path = weights.join(TRAINED_PROMPTS_FILE);
     Ok(!weights.is_file() && path.try_exists().map_err(|error| BasicError::io(&path, error))?)
 }
 

@@ -1,4 +1,5 @@
 //! The released functions of [`RecipeFile`]. Each converts it, and calls that of [`RecipeKeys`].
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "compat")]
 
 mod convert;
 

@@ -1,7 +1,7 @@
 //! Facts about recipe keys, one row for each.
 //!
 //! Sweeps, comparisons, resuming, reuse, `--set` and the levels of the log ask a [`Key`], and keep
-//! no list of their own. `docs/contributing/compatibility.md` says how to add one.
+//! no list of their own. `docs/contributing/recipe-keys.md` says how to add one.
 //!
 //! ```
 //! use fleetune_spec::recipe::keys::{Fact, Key};

@@ -73,7 +73,7 @@ fn every_key_has_one_row() {
     for key in schema()["properties"].as_object().unwrap().keys() {
         assert!(
             rows.contains(key.as_str()),
-            "`{key}` needs a row; see docs/contributing/compatibility.md"
+            "`{key}` needs a row; see docs/contributing/recipe-keys.md"
         );
     }
 }

@@ -1,4 +1,5 @@
 //! The keys of a validated recipe in their released type.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "compat")]
 
 use std::fmt;
 use std::sync::OnceLock;

@@ -111,6 +111,7 @@ impl HasScorers for Recipe {
 /// Returns the rewards that a run follows. They differ from [`HasScorers::reward_scorers`] if a
 /// program has changed the released field [`Online::rewards`].
 #[must_use]
+#[allow(clippy::disallowed_fields, reason = "it adds the missing kinds")]
 pub fn rewards_in_effect(recipe: &Recipe) -> Vec<Scorer> {
     let Some(online) = recipe.objective.online() else { return Vec::new() };
     if Vec::from_iter(recipe.rewards.iter().filter_map(Scorer::to_reward)) == online.rewards {

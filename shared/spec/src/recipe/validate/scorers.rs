@@ -110,6 +110,7 @@ impl ScorerList {
     }
 }
 
+#[allow(clippy::disallowed_fields, reason = "tests")]
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -8,7 +8,6 @@ use fleetune_shared::internal::vision::{HasVision, Vision};
 use fleetune_shared::internal::{
     HasKeys, HasKind, HasScorers, JobKind, Scorer, ScorerRole, selects_by_tasks,
 };
-use fleetune_shared::recipe::reward::Reward;
 use fleetune_shared::recipe::{BestModel, CheckpointingLevel, LoopSettings, Quantization};
 use fleetune_shared::{
     Artifact, BlobHash, ByteSize, Device, Estimate, Input, JobId, ModelSpec, Recipe, Requirements,
@@ -81,12 +80,6 @@ impl StoredSpec {
     #[must_use]
     pub fn requirements(&self) -> Option<&Requirements> {
         self.common.spec.requirements()
-    }
-
-    /// See [`fleetune_shared::JobSpec::rewards`].
-    #[must_use]
-    pub fn rewards(&self) -> &[Reward] {
-        self.common.spec.rewards()
     }
 
     /// See [`fleetune_shared::JobSpec::base`].

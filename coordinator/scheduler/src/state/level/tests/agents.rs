@@ -145,7 +145,7 @@ fn modules_and_files_of_a_python_function_need_an_agent_of_level_3() {
 #[test]
 fn scorers_need_an_agent_of_level_3() {
     let trains = job("test_split_size: 2\nscorers: [json]");
-    let name = fleetune_shared::internal::EVAL_SCORERS_FILE.to_owned().try_into().unwrap();
+    let name = "eval_scorers.json".to_owned().try_into().unwrap();
     let file = ArtifactFile { name, blob: BlobHash([1; 32]), bytes: ByteSize(1) };
     let (work, inputs) =
         (Work::Eval(EvalSpec::default()), vec![Input { role: InputRole::Data, file }]);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{TrialGroup, complete_result, recipe_of_sweep};
+use fleetune_shared::internal::{TrialGroup, complete_result, contenders, recipe_of_sweep};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{ArtifactFile, JobId, RungResult, StageSpec};
 
@@ -44,12 +44,10 @@ impl State {
 
     /// Returns the job of the best complete trial, or the first of the best complete group of seeds.
     pub(crate) fn best_trial(&self, sweep: &Sweep) -> Option<JobId> {
-        if let Some(best) = self.seed_groups(sweep).first() {
-            return if best.is_complete { sweep.trials[best.trials.start].job } else { None };
-        }
-        let goal = recipe_of_sweep(&sweep.spec).ranking().goal;
-        let result = |trial: &SweepTrial| Some((trial.job?, self.final_result(trial)?));
-        sweep.trials.iter().filter_map(result).min_by(|a, b| a.1.compare(&b.1, goal)).map(|it| it.0)
+        let recipe = recipe_of_sweep(&sweep.spec);
+        let seeds = Some(recipe.averaged_seeds().len()).filter(|count| *count > 0);
+        let results = Vec::from_iter(sweep.trials.iter().map(|it| self.final_result(it)));
+        sweep.trials[contenders(&results, seeds, recipe.ranking().goal).first()?.trial].job
     }
 
     /// Returns the stored results of sweeps and pipelines that did not end at an old date,

@@ -1,4 +1,5 @@
 //! Memory of waiting jobs. `WAITING_JOBS` sets their number, and `--nocapture` shows the figures.
+#![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "tests")]
 
 use std::collections::BTreeMap;
 

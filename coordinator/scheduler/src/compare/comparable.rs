@@ -1,0 +1,169 @@
+//! Warnings that name the conditions in which the scores of jobs differ.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use fleetune_shared::internal::{
+    Aspect, Condition, Conditions, Difference, JobDetails, JobEvaluation, VALIDATION_ROWS_FILE,
+    differences,
+};
+use fleetune_shared::recipe::keys::SlotKind;
+use fleetune_shared::{Artifact, BlobHash, Input, JobId};
+use serde_json::{Value, json};
+
+use super::files::contents;
+
+/// Maximum number of jobs, and of sets of jobs, that a message names.
+const NAMED_MAX: usize = 4;
+
+/// Evaluation job with its settings.
+#[derive(Clone, Debug)]
+pub struct EvaluationJob {
+    /// The job, whose summary has the scores.
+    pub job: JobDetails,
+    /// What it has measured, and how.
+    pub evaluation: JobEvaluation,
+}
+
+impl From<JobDetails> for EvaluationJob {
+    fn from(job: JobDetails) -> Self {
+        Self { evaluation: JobEvaluation::of_view(&job), job }
+    }
+}
+
+impl EvaluationJob {
+    pub(super) fn scores(&self) -> impl Iterator<Item = (&String, &f64)> {
+        self.job.summary.iter().flat_map(|summary| &summary.results)
+    }
+}
+
+/// Evaluations whose values of one score stand side by side, by the jobs that a table shows.
+type Column<'a> = BTreeMap<JobId, &'a JobEvaluation>;
+
+/// Returns a warning for each condition in which the scores of one column differ.
+///
+/// Each evaluation comes with the job that a table shows it under. They are oldest first, and a
+/// repeated one replaces the scores of an earlier one. `name_of` names the rows in a column's heading.
+#[must_use]
+pub fn evaluation_warnings(
+    evaluations: &[(JobId, &EvaluationJob)],
+    name_of: impl Fn(&JobEvaluation) -> String,
+) -> Vec<String> {
+    let mut by_rows: BTreeMap<(Vec<BlobHash>, &String), Vec<_>> = BTreeMap::new();
+    for (id, job) in evaluations {
+        for (score, _) in job.scores() {
+            by_rows
+                .entry((job.evaluation.row_hashes(), score))
+                .or_default()
+                .push((*id, &job.evaluation));
+        }
+    }
+    let mut affected: BTreeMap<(String, bool), BTreeSet<String>> = BTreeMap::new();
+    for ((_, score), measured) in by_rows {
+        for (rows, column) in columns(&measured, &name_of) {
+            let ids = Vec::from_iter(column.keys().copied());
+            let conditions = Vec::from_iter(column.values().map(|it| it.conditions(score)));
+            for difference in differences(&Vec::from_iter(&conditions)) {
+                let cause = format!("{} ({})", subject(&difference), sets_of(&difference, &ids));
+                let scores = affected.entry((cause, difference.is_exact)).or_default();
+                scores.insert(format!("{score}@{rows}"));
+            }
+        }
+    }
+    let warning = |((cause, is_exact), scores): ((String, bool), BTreeSet<String>)| {
+        let verb = match scores.len() {
+            _ if !is_exact => "may not be",
+            1 => "is not",
+            _ => "are not",
+        };
+        let scores = Vec::from_iter(scores).join("`, `");
+        format!("the evaluations differ in {cause}, so `{scores}` {verb} comparable")
+    };
+    affected.into_iter().map(warning).collect()
+}
+
+/// Divides the evaluations of one score on the same rows into named columns. If none has all jobs,
+/// a reader compares across them, so the last evaluations of the jobs make one more.
+fn columns<'a>(
+    measured: &[(JobId, &'a JobEvaluation)],
+    name_of: &impl Fn(&JobEvaluation) -> String,
+) -> BTreeMap<String, Column<'a>> {
+    let mut columns: BTreeMap<String, Column<'a>> = BTreeMap::new();
+    for &(id, evaluation) in measured {
+        columns.entry(name_of(evaluation)).or_default().insert(id, evaluation);
+    }
+    let last: Column<'a> = measured.iter().copied().collect();
+    if columns.values().all(|column| column.len() < last.len()) {
+        columns.insert(measured[0].1.rows_name(), last);
+    }
+    columns
+}
+
+fn subject(difference: &Difference) -> String {
+    match &difference.aspect {
+        Aspect::Rows => "their rows".into(),
+        Aspect::Scorer => "their scorers or Python files".into(),
+        Aspect::Options => "their options".into(),
+        Aspect::Setting(name) => format!("`{name}`"),
+    }
+}
+
+/// Returns what identifies the validation rows of a training, from its result or else its checkpoint.
+/// Those of versions before 0.6.0 do not tell.
+pub(crate) fn validation_rows(inputs: &[Input], saved: Option<&Artifact>) -> Option<Value> {
+    let positions = saved?.file(VALIDATION_ROWS_FILE)?.blob;
+    let files =
+        contents(inputs, SlotKind::HeldOut).or_else(|| contents(inputs, SlotKind::Training));
+    Some(json!([files, positions]))
+}
+
+/// Returns a warning if trainings differ in their validation rows.
+pub(crate) fn validation_warning(rows: Vec<(JobId, Condition)>) -> Option<String> {
+    let conditions =
+        |(id, rows): (JobId, Condition)| (id, Conditions::from([(Aspect::Rows, rows)]));
+    let (ids, all): (Vec<JobId>, Vec<Conditions>) = rows.into_iter().map(conditions).unzip();
+    let sets = sets_of(&differences(&Vec::from_iter(&all)).pop()?, &ids);
+    Some(format!(
+        "the held-out data differ ({sets}), so held-out metrics are not comparable; `fleetune \
+         eval --job JOB --data FILE` scores jobs on the same rows"
+    ))
+}
+
+/// Names the jobs of each value, as in `64 in job 1; 4 in jobs 2, 3`.
+fn sets_of(difference: &Difference, ids: &[JobId]) -> String {
+    let known = difference.values.iter().zip(ids).filter_map(|(value, id)| {
+        let value = value.as_ref()?;
+        Some(((value.to_string(), JobEvaluation::shown(value)), *id))
+    });
+    name_sets(known, |(_, shown)| shown.clone()).unwrap_or_default()
+}
+
+/// Divides jobs by a value, and names the sets if there are several.
+pub(super) fn name_sets<T: Ord>(
+    jobs: impl Iterator<Item = (T, JobId)>,
+    shown: impl Fn(&T) -> Option<String>,
+) -> Option<String> {
+    let mut sets: BTreeMap<T, Vec<JobId>> = BTreeMap::new();
+    for (value, id) in jobs {
+        sets.entry(value).or_default().push(id);
+    }
+    let mut sets = Vec::from_iter(sets.into_iter().map(|(value, ids)| (ids, shown(&value))));
+    sets.sort();
+    let name = |(ids, value): &(Vec<JobId>, Option<String>)| match value {
+        Some(value) => format!("{value} in {}", name_jobs(ids)),
+        None => name_jobs(ids),
+    };
+    let mut named: Vec<String> = sets.iter().take(NAMED_MAX).map(name).collect();
+    named.extend((sets.len() > NAMED_MAX).then(|| "…".to_owned()));
+    (sets.len() > 1).then(|| named.join("; "))
+}
+
+/// Names jobs in a message: `job 3`, `jobs 3, 5`, or `jobs 1, 2, 3, 4 and 7 more`.
+#[must_use]
+pub fn name_jobs(ids: &[JobId]) -> String {
+    let first: Vec<String> = ids.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+    match ids.len() {
+        1 => format!("job {}", ids[0]),
+        0..=NAMED_MAX => format!("jobs {}", first.join(", ")),
+        all => format!("jobs {} and {} more", first.join(", "), all - NAMED_MAX),
+    }
+}

@@ -1,0 +1,74 @@
+//! The table of a comparison.
+
+use std::collections::BTreeMap;
+
+use fleetune_shared::view::JobPhase;
+
+use super::keys::{self, Settings};
+use super::order::{self, UnknownColumn};
+use super::report::{Comparison, Measurement, Row};
+use super::run::WholeRun;
+use super::{metrics, seeds, warnings};
+
+/// Choice of the metric that ranks jobs, and of their order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Order {
+    /// Ranking metric; `None` for the one by which most recipes select their best weights.
+    pub metric: Option<String>,
+    /// Metric, recipe key, `job`, `name`, `steps` or `gpu_hours`; `None` for the ranking metric.
+    pub sort: Option<String>,
+}
+
+/// Compares runs.
+///
+/// # Errors
+/// If `order` names a column that the comparison lacks.
+pub fn compare_runs(runs: &[WholeRun], order: &Order) -> Result<Comparison, UnknownColumn> {
+    let (keys, settings) = keys::differences(runs);
+    let (mut metrics, measured) = metrics::measure(runs);
+    let ranking = order::ranking(runs, &metrics, order.metric.as_deref())?;
+    metrics.retain(|metric| metric.name != ranking.name);
+    metrics.insert(0, ranking.clone());
+    let rows = runs.iter().zip(&settings).zip(measured);
+    let jobs: Vec<Row> =
+        rows.map(|((run, settings), metrics)| row(run, &keys, settings, metrics)).collect();
+    let mut comparison = Comparison {
+        groups: seeds::groups(runs, &keys, &settings, &jobs),
+        warnings: warnings::warnings(runs, &keys, &settings, &ranking),
+        metric: ranking.name.clone(),
+        goal: ranking.goal,
+        keys,
+        metrics,
+        jobs,
+    };
+    comparison.warnings.extend(metrics::warnings(runs, &ranking));
+    order::sort(&mut comparison, runs, order.sort.as_deref())?;
+    Ok(comparison)
+}
+
+fn row(
+    run: &WholeRun,
+    keys: &[String],
+    settings: &Settings,
+    metrics: BTreeMap<String, Measurement>,
+) -> Row {
+    let job = &run.job;
+    let is_stopped = job.phase == JobPhase::Succeeded && job.stop.is_some();
+    let values = settings.iter().map(|setting| setting.shown.clone());
+    Row {
+        id: job.id,
+        name: job.name.clone(),
+        user: job.user.clone(),
+        phase: job.phase,
+        status: if is_stopped { "stopped" } else { job.phase.as_str() }.to_owned(),
+        complete: job.phase == JobPhase::Succeeded && !is_stopped,
+        steps: run.steps(),
+        steps_total: job.steps_total,
+        result_step: run.result_step(),
+        gpu_hours: job.gpu_ms as f64 / 3.6e6,
+        device: job.device,
+        values: keys.iter().cloned().zip(values).collect(),
+        metrics,
+        annotation: job.annotation.clone(),
+    }
+}

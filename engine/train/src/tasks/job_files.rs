@@ -1,0 +1,101 @@
+//! The options of an evaluation as the files of a job: their writer, and the trainer's reader.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use fleetune_shared::internal::{EvalFile, ScorerList};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::options::EvalOptions;
+use crate::{EngineError, Result};
+
+/// Writes the data files of `options` into `folder`, and returns each path with its name among the
+/// inputs. `needs_level_3` says that an agent of version 0.4.0 cannot read the recipe or the rows.
+///
+/// They go before the rows. An older agent takes the first file that it does not know for the rows, so
+/// it fails rather than ignore that file.
+///
+/// # Errors
+/// If a file cannot be written.
+pub fn write_option_files(
+    options: &EvalOptions,
+    needs_level_3: bool,
+    folder: &Path,
+) -> Result<Vec<(PathBuf, &'static str)>> {
+    let mut files = Vec::new();
+    let entries = options.scorers.entries();
+    let has_level_3 = needs_level_3 || options.quoting.is_some() || options.sample.is_some();
+    if has_level_3 || !entries.is_empty() {
+        files.push((write(folder, EvalFile::Scorers, &json!(entries))?, EvalFile::Scorers.name()));
+    }
+    if json!(options) != json!(EvalOptions::default()) {
+        files.push((write(folder, EvalFile::Options, &json!(options))?, EvalFile::Options.name()));
+    }
+    files.extend(options.template.clone().map(|path| (path, EvalFile::Template.name())));
+    Ok(files)
+}
+
+/// Writes the file that makes a job skip the base if it is among those of the adapter.
+///
+/// # Errors
+/// If it cannot be written.
+pub fn write_no_base_file(folder: &Path) -> Result<PathBuf> {
+    write(folder, EvalFile::NoBase, &json!(true))
+}
+
+/// Returns whether a job also measures the base of the adapter in this folder.
+pub(super) fn measures_base(adapter: &Path) -> Result<bool> {
+    Ok(!exists(&adapter.join(EvalFile::NoBase.name()))?)
+}
+
+impl EvalOptions {
+    /// Name of the options among a job's data files.
+    pub const FILE: &str = EvalFile::Options.name();
+    /// Name of [`Self::template`] among them.
+    pub const TEMPLATE_FILE: &str = EvalFile::Template.name();
+    /// Marker file in the adapter's folder that makes a job skip the base. It is not an option, since
+    /// scores are comparable only if their options are equal.
+    pub const NO_BASE_FILE: &str = EvalFile::NoBase.name();
+
+    /// Returns whether a data file of a job belongs to its options.
+    #[must_use]
+    pub fn owns(path: &Path) -> bool {
+        path.file_name().and_then(|name| EvalFile::of_data(name.to_str()?)).is_some()
+    }
+
+    /// Reads the options of a job, and the file of its scorers beside them. A job that has only
+    /// that file names it instead.
+    ///
+    /// # Errors
+    /// If the file is damaged, and as [`Self::check_for_fleet`].
+    pub fn read(path: &Path) -> Result<Self> {
+        let name = EvalFile::Scorers.name();
+        let scorers = path.with_file_name(name);
+        let mut options =
+            if *path == *scorers { Self::default() } else { read_json(path, Self::FILE)? };
+        if exists(&scorers)? {
+            options.scorers = ScorerList::read(read_json(&scorers, name)?)
+                .map_err(|error| EngineError::input(format!("{name}: {error}")))?;
+        }
+        options.check_for_fleet()?;
+        let named = options.recipe.as_ref().and_then(|it| it.data.chat_template_path.as_ref());
+        options.template = named.map(|_| path.with_file_name(Self::TEMPLATE_FILE));
+        Ok(options)
+    }
+}
+
+fn write(folder: &Path, file: EvalFile, content: &Value) -> Result<PathBuf> {
+    let path = folder.join(file.name());
+    fs::write(&path, content.to_string()).map_err(|error| EngineError::io(&path, error))?;
+    Ok(path)
+}
+
+fn exists(path: &Path) -> Result<bool> {
+    path.try_exists().map_err(|error| EngineError::io(path, error))
+}
+
+fn read_json<T: DeserializeOwned>(path: &Path, name: &str) -> Result<T> {
+    let bytes = fs::read(path).map_err(|error| EngineError::io(path, error))?;
+    serde_json::from_slice(&bytes).map_err(|error| EngineError::input(format!("{name}: {error}")))
+}

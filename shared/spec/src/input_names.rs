@@ -1,0 +1,73 @@
+//! Names by which the released list of a job's inputs tells other files from rows and weights.
+//!
+//! Code that has an input asks for its `InputKind` instead.
+
+use crate::BlobHash;
+
+const IMAGE_PACK_ENDING: &str = "imagepack";
+const IMAGE_FOLDER_PREFIX: &str = "imagefolder-";
+
+/// File that carries settings of an evaluation job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum EvalFile {
+    /// Data file with the options, if any differs from its default.
+    Options,
+    /// Data file with the chat template of those options.
+    Template,
+    /// Data file with a list of scorers. It gives a job level 3. Placement reads no options, so an
+    /// evaluation whose options have that level has the file too, even without a scorer.
+    Scorers,
+    /// File of the adapter that makes the job skip the base.
+    NoBase,
+}
+
+impl EvalFile {
+    /// Returns its name among the inputs.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Options => "eval_options.json",
+            Self::Template => "eval_template.jinja",
+            Self::Scorers => "eval_scorers.json",
+            Self::NoBase => "eval_no_base.json",
+        }
+    }
+
+    /// Returns the data file of this name.
+    #[must_use]
+    pub fn of_data(name: &str) -> Option<Self> {
+        [Self::Options, Self::Template, Self::Scorers].into_iter().find(|it| it.name() == name)
+    }
+}
+
+/// Returns whether a data file is a pack with the images of the rows beside it. A pack belongs to the
+/// files of its folder whose names begin with its own up to the first dot, and has their slot.
+#[must_use]
+pub fn is_image_pack(name: &str) -> bool {
+    name.rsplit_once('.').is_some_and(|(_, ending)| ending == IMAGE_PACK_ENDING)
+}
+
+/// Returns the extension that makes the name of a file with rows that of its pack `index`.
+#[must_use]
+pub fn image_pack_extension(index: usize) -> String {
+    format!("{index}.{IMAGE_PACK_ENDING}")
+}
+
+/// Returns the name that a pack of a generation's inputs has beside the rows that it wrote, which refer
+/// to the same images.
+#[must_use]
+pub fn pack_beside_generated_rows(blob: BlobHash) -> String {
+    format!("rows.{blob}.{IMAGE_PACK_ENDING}")
+}
+
+/// Returns the name of the rows that Fleetune writes for a folder of images.
+#[must_use]
+pub fn image_folder_rows(hash: &str) -> String {
+    format!("{IMAGE_FOLDER_PREFIX}{hash}.jsonl")
+}
+
+/// Returns whether a file has [`image_folder_rows`], or a copy of them.
+#[must_use]
+pub fn is_image_folder_rows(name: &str) -> bool {
+    name.starts_with(IMAGE_FOLDER_PREFIX)
+}

@@ -1,0 +1,9 @@
+//! Names of Fleetune's own records in a result.
+
+/// File with the metrics of an evaluation job.
+pub const RESULTS_FILE: &str = "results.json";
+/// File with hashes of the prompts that weights were trained on. It goes with them into later jobs, so
+/// that evaluations find leaked test rows, but is never published.
+pub const TRAINED_PROMPTS_FILE: &str = "trained_prompts.hashes";
+/// File that tells which rows of its data a training has held out.
+pub const VALIDATION_ROWS_FILE: &str = "validation_rows.json";

@@ -1,0 +1,110 @@
+//! The rule for comparable scores: they have the same rows, the same scorer and the same settings.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+/// What is known of one condition. A score of which nothing is known agrees with every other.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Condition {
+    /// Value that is equal if, and only if, the condition is.
+    pub exact: Option<Value>,
+    /// Value that stands in for it while some score lacks it, such as the hash of a file that has it.
+    pub rough: Option<Value>,
+}
+
+impl Condition {
+    /// Returns a condition that is known exactly, or not at all.
+    #[must_use]
+    pub fn exactly(value: Option<Value>) -> Self {
+        Self { exact: value, rough: None }
+    }
+}
+
+/// Subject of a condition.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Aspect {
+    /// The measured rows.
+    Rows,
+    /// The function that gives the score.
+    Scorer,
+    /// All options. Their exact value is an object without the defaults, and its keys differ as
+    /// [`Self::Setting`]s.
+    Options,
+    /// One setting by its name, such as `max_new_tokens`.
+    Setting(String),
+}
+
+/// Conditions under which a score was measured.
+pub type Conditions = BTreeMap<Aspect, Condition>;
+
+/// Condition in which scores differ.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Difference {
+    /// Its subject.
+    pub aspect: Aspect,
+    /// Whether the condition is known to differ, and not only something that stands in for it.
+    pub is_exact: bool,
+    /// Value for each score, where it is known.
+    pub values: Vec<Option<Value>>,
+}
+
+/// Returns the conditions in which scores differ. Without any, they are comparable.
+#[must_use]
+pub fn differences(scores: &[&Conditions]) -> Vec<Difference> {
+    let mut found = Vec::new();
+    for aspect in BTreeSet::from_iter(scores.iter().flat_map(|it| it.keys())) {
+        let conditions = || scores.iter().map(|it| it.get(aspect));
+        let exact = Vec::from_iter(conditions().map(|it| it?.exact.clone()));
+        let rough = Vec::from_iter(conditions().map(|it| it?.rough.clone()));
+        let lacks_exact = conditions().flatten().any(|it| it.exact.is_none() && it.rough.is_some());
+        if differ(&exact) && *aspect == Aspect::Options {
+            found.extend(by_keys(&exact));
+        } else if differ(&exact) {
+            found.push(Difference { aspect: aspect.clone(), is_exact: true, values: exact });
+        } else if lacks_exact && differ(&rough) {
+            found.push(Difference { aspect: aspect.clone(), is_exact: false, values: rough });
+        }
+    }
+    found
+}
+
+fn differ(values: &[Option<Value>]) -> bool {
+    let mut known = values.iter().flatten();
+    known.next().is_some_and(|first| known.any(|other| other != first))
+}
+
+/// Returns the keys in which objects differ. An absent key is `null`.
+fn by_keys(objects: &[Option<Value>]) -> Vec<Difference> {
+    let keys = objects.iter().flatten().filter_map(Value::as_object).flat_map(|it| it.keys());
+    let of_key = |key: &String| {
+        let values = Vec::from_iter(objects.iter().map(|it| Some(it.as_ref()?[key].clone())));
+        // An object, such as a recipe, can differ in keys that change no score.
+        let is_exact = !values.iter().flatten().any(Value::is_object);
+        Difference { aspect: Aspect::Setting(key.clone()), is_exact, values }
+    };
+    BTreeSet::from_iter(keys).into_iter().map(of_key).filter(|it| differ(&it.values)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns `is_exact` of the difference between scores with these exact and rough rows.
+    fn verdict(rows: &[(Option<u8>, Option<u8>)]) -> Option<bool> {
+        let all = Vec::from_iter(rows.iter().map(|(exact, rough)| {
+            let rows = Condition { exact: exact.map(Value::from), rough: rough.map(Value::from) };
+            Conditions::from([(Aspect::Rows, rows)])
+        }));
+        differences(&Vec::from_iter(&all)).pop().map(|it| it.is_exact)
+    }
+
+    #[test]
+    fn rough_values_count_only_while_an_exact_one_is_missing() {
+        assert_eq!(verdict(&[(Some(1), Some(1)), (Some(2), Some(1))]), Some(true));
+        assert_eq!(verdict(&[(Some(1), Some(1)), (Some(1), Some(2)), (None, None)]), None);
+        assert_eq!(verdict(&[(Some(1), Some(1)), (None, Some(2))]), Some(false));
+        assert_eq!(verdict(&[(Some(1), Some(1)), (None, Some(1))]), None);
+        assert_eq!(verdict(&[(Some(1), Some(1)), (None, Some(1)), (Some(2), Some(1))]), Some(true));
+    }
+}

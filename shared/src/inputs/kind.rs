@@ -1,0 +1,90 @@
+//! What an input of a job is, by its role and its name.
+
+use fleetune_spec::internal::{EvalFile, PythonPart, is_image_pack};
+
+use super::commit;
+use super::record::Record;
+use super::slot::python_part;
+use crate::{Input, InputRole, InputSlot};
+
+/// Kind of an input. Its [slot](Input::slot) says which key of the recipe it serves.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum InputKind {
+    /// File in the folder of a model, an adapter or a reward model.
+    ModelFile,
+    /// File of the recipe's `chat_template_path`, as an upload or beside an adapter.
+    Template,
+    /// Rows of data.
+    Rows,
+    /// Images of the rows beside it.
+    ImagePack,
+    /// Settings of an evaluation.
+    Eval(EvalFile),
+    /// File with a Python function.
+    PythonFile,
+    /// Module or data file in the working folder of a Python function.
+    PythonPart(PythonPart),
+    /// Entry whose name records a fact. No trainer reads it.
+    Record,
+}
+
+impl InputKind {
+    /// Returns the kind of an input of any release.
+    #[must_use]
+    pub fn of(input: &Input) -> Self {
+        let name = input.file.name.as_str();
+        match input.role {
+            InputRole::Data if is_image_pack(name) => Self::ImagePack,
+            InputRole::Data => EvalFile::of_data(name).map_or(Self::Rows, Self::Eval),
+            InputRole::Adapter if name == EvalFile::NoBase.name() => Self::Eval(EvalFile::NoBase),
+            _ if Record::of(input).is_some() || commit::key(input).is_some() => Self::Record,
+            _ => match input.slot() {
+                InputSlot::Template => Self::Template,
+                InputSlot::RewardFile(_) => {
+                    python_part(input).map_or(Self::PythonFile, Self::PythonPart)
+                }
+                _ => Self::ModelFile,
+            },
+        }
+    }
+
+    /// Returns the path of a [`Self::PythonPart`] within its working folder.
+    #[must_use]
+    pub fn python_place(self) -> Option<String> {
+        if let Self::PythonPart(part) = self { Some(part.place) } else { None }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::InputRole::{Adapter, Data, Model, Reward};
+    use crate::{ArtifactFile, BlobHash, ByteSize};
+
+    #[test]
+    fn the_names_of_releases_have_their_kinds() {
+        let part = PythonPart { place: "db/a".into(), is_main: false };
+        for (role, name, kind) in [
+            (Model, "chat_template.jinja", InputKind::ModelFile),
+            (Model, "a.imagepack", InputKind::ModelFile),
+            (Adapter, "recipe_template.jinja", InputKind::Template),
+            (Adapter, "eval_no_base.json", InputKind::Eval(EvalFile::NoBase)),
+            (Data, "eval_no_base.json", InputKind::Rows),
+            (Data, "0/0/eval_options.json", InputKind::Rows),
+            (Data, "eval/0/a.0.imagepack", InputKind::ImagePack),
+            (Data, "eval_options.json", InputKind::Eval(EvalFile::Options)),
+            (Data, "eval_scorers.json", InputKind::Eval(EvalFile::Scorers)),
+            (Data, "eval_template.jinja", InputKind::Eval(EvalFile::Template)),
+            (Reward, "0a/adapter_config.json", InputKind::ModelFile),
+            (Reward, "python/0a.py", InputKind::PythonFile),
+            (Reward, "python/0a/file/db%2Fa", InputKind::PythonPart(part)),
+            (Reward, "template-added/=t.jinja", InputKind::Record),
+            (Adapter, "commit-of/dataset_name/0a/local", InputKind::Record),
+        ] {
+            let name = name.to_owned().try_into().unwrap();
+            let file = ArtifactFile { name, blob: BlobHash([0; 32]), bytes: ByteSize(1) };
+            let input = Input { role, file };
+            assert_eq!(InputKind::of(&input), kind, "{input:?}");
+        }
+    }
+}

@@ -1,0 +1,213 @@
+//! An evaluation job as one value.
+//!
+//! A job stores it in its [`EvalSpec`](crate::EvalSpec) and in [files](EvalFile) among its inputs.
+//! The options are read by their keys here, so that a new one needs no change.
+
+use fleetune_spec::internal::{
+    EvalFile, Scorer, ScorerList, is_likelihood_score, is_scorer_metric, judge_names,
+};
+use serde_json::{Map, Value, json};
+
+use crate::conditions::{Aspect, Condition, Conditions};
+use crate::inputs::{InputKind, JobInputs};
+use crate::open_view::JobDetails;
+use crate::recipe::eval_metric_name;
+use crate::{ArtifactFile, BlobHash, ByteSize, Input, InputRole, InputSlot, JobSpec, Work};
+
+const MAX_NEW_TOKENS: &str = "max_new_tokens";
+
+/// Rows, options, scorers and token limit of an evaluation job.
+///
+/// The options and the scorers are known by the hashes of their files until those are
+/// [read](Self::read). The files of a job that has ended may have been removed.
+#[derive(Clone, Debug)]
+pub struct JobEvaluation {
+    /// Inputs besides the weights.
+    inputs: Vec<Input>,
+    /// `None` if a coordinator before version 0.6.0 has described the job.
+    max_new_tokens: Option<u32>,
+    /// Options that differ from their defaults.
+    options: Option<Map<String, Value>>,
+    scorers: Option<ScorerList>,
+}
+
+impl JobEvaluation {
+    /// Size up to which a coordinator, an agent or a client reads one of the [`Self::setting_files`].
+    pub const FILE_BYTES_MAX: ByteSize = ByteSize(1 << 20);
+
+    /// Returns that of a job; `None` for other work.
+    #[must_use]
+    pub fn of_spec(spec: &JobSpec) -> Option<Self> {
+        let Work::Eval(eval) = &spec.work else { return None };
+        Some(Self::new(&spec.inputs, Some(eval.max_new_tokens)))
+    }
+
+    /// Returns that of an evaluation job's view.
+    #[must_use]
+    pub fn of_view(job: &JobDetails) -> Self {
+        Self::new(&job.inputs, job.extras.max_new_tokens)
+    }
+
+    fn new(inputs: &[Input], max_new_tokens: Option<u32>) -> Self {
+        let inputs = JobInputs(inputs);
+        let has_options = inputs.has(InputKind::Eval(EvalFile::Options));
+        let own =
+            inputs.files().filter(|it| matches!(it.role, InputRole::Data | InputRole::Reward));
+        let options = if has_options { None } else { Some(Map::new()) };
+        Self { inputs: own.cloned().collect(), max_new_tokens, options, scorers: None }
+    }
+
+    /// Iterates over the files with the rows.
+    pub fn rows(&self) -> impl Iterator<Item = &Input> {
+        JobInputs(&self.inputs).of_kind(InputKind::Rows)
+    }
+
+    /// Returns the name of the rows in a table.
+    #[must_use]
+    pub fn rows_name(&self) -> String {
+        Vec::from_iter(self.rows().map(|it| it.file.name.as_str())).join("+")
+    }
+
+    /// Returns the hashes of the rows and their images.
+    #[must_use]
+    pub fn row_hashes(&self) -> Vec<BlobHash> {
+        self.hashes(|kind| matches!(kind, InputKind::Rows | InputKind::ImagePack))
+    }
+
+    /// Returns those and the hashes of the options, by which `compare` names its columns.
+    #[must_use]
+    pub fn column_hashes(&self) -> Vec<BlobHash> {
+        self.hashes(|kind| {
+            matches!(kind, InputKind::Rows | InputKind::ImagePack) || is_option(kind)
+        })
+    }
+
+    /// Iterates over the files with the options and with the scorers, in this order.
+    pub fn setting_files(&self) -> impl Iterator<Item = &Input> {
+        [EvalFile::Options, EvalFile::Scorers].into_iter().filter_map(|it| self.file(it))
+    }
+
+    /// Returns those of them that are small enough for [`Self::read`].
+    #[must_use]
+    pub fn files_to_read(&self) -> Vec<ArtifactFile> {
+        let files = self.setting_files().map(|it| it.file.clone());
+        files.filter(|it| it.bytes <= Self::FILE_BYTES_MAX).collect()
+    }
+
+    /// Takes the content of one of the [`Self::files_to_read`]. One that this version does not
+    /// understand stays known by its hash.
+    pub fn read(&mut self, file: &ArtifactFile, content: &[u8]) {
+        match (EvalFile::of_data(file.name.as_str()), serde_json::from_slice(content)) {
+            (Some(EvalFile::Options), Ok(Value::Object(mut options))) => {
+                options.retain(|_, value| !value.is_null() && *value != json!({}));
+                if let Some(template) = self.file(EvalFile::Template) {
+                    options.insert("template".into(), json!(template.file.blob));
+                }
+                self.options = Some(options);
+            }
+            (Some(EvalFile::Scorers), Ok(Value::Array(entries))) => {
+                self.scorers = ScorerList::read(entries).ok();
+            }
+            _ => {}
+        }
+    }
+
+    /// Returns the judges in the content of one of the [`Self::setting_files`], of any version.
+    #[must_use]
+    pub fn judges_in(mut content: Value) -> Vec<String> {
+        let place = if content.is_array() { "" } else { "/recipe/rewards" };
+        let entries = content.pointer_mut(place).and_then(Value::as_array_mut);
+        judge_names(entries.into_iter().flatten()).map(std::mem::take).collect()
+    }
+
+    /// Returns the scorers that have been read.
+    #[must_use]
+    pub fn scorers(&self) -> &[Scorer] {
+        self.scorers.as_ref().map_or(&[], ScorerList::scorers)
+    }
+
+    /// Returns the conditions of a score, by its name in `fleetune eval`.
+    #[must_use]
+    pub fn conditions(&self, score: &str) -> Conditions {
+        let options = Condition {
+            exact: self.options.clone().map(Value::Object),
+            rough: Some(json!(self.hashes(is_option))),
+        };
+        let limit = self.token_limit(score).map(Value::from);
+        Conditions::from([
+            (Aspect::Rows, Condition::exactly(Some(json!(self.row_hashes())))),
+            (Aspect::Scorer, self.scorer(score)),
+            (Aspect::Options, options),
+            (Aspect::Setting(MAX_NEW_TOKENS.into()), Condition::exactly(limit)),
+        ])
+    }
+
+    /// Describes the settings that any of `scores` depends on, such as `max_new_tokens 64`.
+    #[must_use]
+    pub fn settings<'a>(&self, mut scores: impl Iterator<Item = &'a String>) -> Vec<String> {
+        let describe = |(name, value): (&String, &Value)| match Self::shown(value) {
+            Some(value) => format!("{name} {value}"),
+            None => format!("with {name}"),
+        };
+        let mut all = match &self.options {
+            Some(options) => options.iter().map(describe).collect(),
+            None => vec!["with options".to_owned()],
+        };
+        let limit = scores.find_map(|score| self.token_limit(score));
+        all.extend(limit.map(|limit| format!("{MAX_NEW_TOKENS} {limit}")));
+        all
+    }
+
+    /// Returns the value of a setting as anybody may see it. Texts can be private.
+    #[must_use]
+    pub fn shown(value: &Value) -> Option<String> {
+        match value {
+            Value::Null => Some("unset".into()),
+            Value::Bool(_) | Value::Number(_) => Some(value.to_string()),
+            Value::String(_) | Value::Array(_) | Value::Object(_) => None,
+        }
+    }
+
+    fn token_limit(&self, score: &str) -> Option<u32> {
+        self.max_new_tokens.filter(|_| !is_likelihood_score(score))
+    }
+
+    fn scorer(&self, score: &str) -> Condition {
+        if score == "reward" || score.starts_with("rewards/") {
+            // The options have the rest of a reward.
+            return Condition { exact: None, rough: Some(json!(self.hashes(is_python))) };
+        }
+        if !is_scorer_metric(&eval_metric_name(score)) {
+            return Condition::default();
+        }
+        let identity = |scorer: &Scorer| match (scorer.python(), scorer.judge()) {
+            (Some(function), _) => {
+                let slot = InputSlot::RewardFile(function.file.clone());
+                json!([function.name, JobInputs(&self.inputs).digest_of(|it| it.fills(&slot))])
+            }
+            // A timeout changes no score.
+            (_, Some(judge)) => json!([judge.model, judge.rubric, judge.scale, judge.column]),
+            (None, None) => json!(format!("{:?}", scorer.kind)),
+        };
+        let files = self.hashes(|it| is_python(it) || *it == InputKind::Eval(EvalFile::Scorers));
+        let exact = self.scorers().iter().find(|it| it.name == score).map(identity);
+        Condition { exact, rough: Some(json!(files)) }
+    }
+
+    fn file(&self, which: EvalFile) -> Option<&Input> {
+        JobInputs(&self.inputs).of_kind(InputKind::Eval(which)).next()
+    }
+
+    fn hashes(&self, is_wanted: fn(&InputKind) -> bool) -> Vec<BlobHash> {
+        let wanted = self.inputs.iter().filter(|it| is_wanted(&InputKind::of(it)));
+        wanted.map(|it| it.file.blob).collect()
+    }
+}
+
+fn is_option(kind: &InputKind) -> bool {
+    matches!(kind, InputKind::Eval(EvalFile::Options | EvalFile::Template))
+}
+
+fn is_python(kind: &InputKind) -> bool {
+    matches!(kind, InputKind::PythonFile | InputKind::PythonPart(_))
+}
