@@ -91,8 +91,7 @@ pub(super) fn regroup(
     let chosen = choose(&order, &sizes, &group_classes, wanted);
     let held_sizes = || sizes.iter().zip(&chosen).filter(|(_, is)| **is).map(|(size, _)| *size);
     let held: usize = held_sizes().sum();
-    // A prompt with more rows than the data has prompts, such as "Write a joke.", is a task.
-    let takes_task = held_sizes().any(|size| size > sizes.len());
+    let takes_task = held_sizes().any(|size| is_task(size, prompts.len()));
     if split == Split::ByPrompts && (takes_task || held > 2 * wanted || wanted > 2 * held) {
         return Regrouping::TooCoarse;
     }
@@ -100,6 +99,12 @@ pub(super) fn regroup(
         *taken = chosen[groups[prompt]];
     }
     Regrouping::Done { wanted, held }
+}
+
+/// Returns whether a prompt with `size` of `all` rows is a task of its own, such as "Write a joke.",
+/// and not one question with several answers.
+fn is_task(size: usize, all: usize) -> bool {
+    size >= 10 && 10 * size >= all
 }
 
 /// Takes each group in `order` that still fits into `wanted` rows, and then the smallest other one if
@@ -194,6 +199,8 @@ mod tests {
             let (before, after, outcome) = split(&prompts(sizes), wanted, None, 1);
             assert_eq!((after, outcome), (before, Regrouping::TooCoarse), "{sizes:?} {wanted}");
         }
+        let samples = split(&prompts(&[64; 50]), 320, None, 1).2;
+        assert_eq!(samples, Regrouping::Done { wanted: 320, held: 320 });
         assert!(Regrouping::TooCoarse.notice().unwrap().as_warning().is_some());
     }
 
