@@ -143,6 +143,7 @@ fn every_view_names_the_conditions_in_which_scores_differ() {
     let warnings = user.json("compare 1 2")["warnings"].to_string();
     assert_has(&warnings, &["`max_new_tokens` (3 in job 1; 2 in job 2)", "`rougeL@rows.jsonl`"]);
     assert!(!warnings.contains("scorers") && !warnings.contains("`loss@"), "{warnings}");
+    assert_has(&user.says("answers 4 --against 5", true), &["(3 in job 4; 2 in job 5)"]);
     assert_has(&user.says("job show 5", true), &["at most 2 tokens"]);
     let labels = ["(2 rows, limit 2, max_new_tokens 2)", "(2 rows, limit 2, max_new_tokens 3)"];
     assert_has(&user.says("adapters card 2", true), &labels);

@@ -10,6 +10,7 @@ use super::stored::{BASE, Source, Stored, scratch};
 use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::context::Context;
+use crate::fleet::warn_of_incomparable;
 use crate::output::{ErrorAnalysis, Mode, sanitize_line};
 
 /// Number of classes in a table without `--all`.
@@ -133,6 +134,12 @@ impl ListAnswers {
             },
         };
         output.show(&shown)?;
+        if let (Some(own), Some(other)) =
+            (&own.evaluation, other.and_then(|it| it.evaluation.as_ref()))
+        {
+            let both = [own, other].map(|job| (job.id, (**job).clone()));
+            Box::pin(warn_of_incomparable(&context.client()?, both.into(), output)).await;
+        }
         if output.mode == Mode::Table && shown.page.next.is_some() {
             output.note("`--all` lists every row");
         }

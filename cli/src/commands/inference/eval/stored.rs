@@ -10,6 +10,7 @@ use fleetune_analysis::internal::Score;
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_scheduler::internal::Directions;
+use fleetune_shared::internal::JobDetails;
 use fleetune_shared::{Artifact, ArtifactFile, JobId, JobRef, Weights};
 
 use super::scorers::directions_on;
@@ -27,6 +28,8 @@ const NO_ANSWERS_HINT: &str = "`fleetune eval` keeps answers, and so does a trai
 pub(super) struct Stored {
     path: PathBuf,
     pub(super) answers: Answers,
+    /// The evaluation job that wrote them, if one did.
+    pub(super) evaluation: Option<Box<JobDetails>>,
 }
 
 /// Answers of a model and of its base.
@@ -44,7 +47,7 @@ fn open(path: &Path) -> Result<BufReader<File>, Failure> {
 impl Stored {
     fn read(path: &Path, adapter: Option<&str>) -> Result<Self, Failure> {
         let answers = Answers::read(open(path)?, adapter).map_err(|it| Failure::io(path, &it))?;
-        Ok(Self { path: path.into(), answers })
+        Ok(Self { path: path.into(), answers, evaluation: None })
     }
 
     pub(super) fn open(&self) -> Result<BufReader<File>, Failure> {
@@ -85,7 +88,10 @@ impl Source {
         };
         weights.announce(&context.output);
         let own = fetch(&client, weights.artifact.answers(), scratch).await?;
-        let own = Stored::read(&own.ok_or_else(|| missing(&weights))?, None)?;
+        let mut own = Stored::read(&own.ok_or_else(|| missing(&weights))?, None)?;
+        if weights.job.kind().makes_scores() {
+            own.evaluation = Some(Box::new(weights.job.clone()));
+        }
         let base = fetch(&client, weights.artifact.file(Artifact::BASE_ANSWERS), scratch).await?;
         let base = base.map(|path| Stored::read(&path, None)).transpose()?;
         let model = evaluated(&client, &weights.job).await?.and_then(|it| it.job);
