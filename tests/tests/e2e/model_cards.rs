@@ -149,8 +149,8 @@ fn every_view_names_the_conditions_in_which_scores_differ() {
     assert_has(&user.says("adapters card 2", true), &labels);
 
     user.write("r.yaml", recipe);
-    let stages = "a: {eval: rows.jsonl, of: sft, max_new_tokens: 1}, \
-                  b: {eval: rows.jsonl, of: sft, max_new_tokens: 2}";
+    let stages = "a: {eval: rows.jsonl, of: sft, scorers: [chrf], max_new_tokens: 1}, \
+                  b: {eval: rows.jsonl, of: sft, scorers: [chrf], max_new_tokens: 2}";
     user.write("p.yaml", format!("stages: {{sft: {{recipe: r.yaml}}, {stages}}}"));
     assert_has(&user.says("pipeline p.yaml --wait", true), &["differ in `max_new_tokens`"]);
 }
