@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-/// What is known of one condition. A score of which nothing is known agrees with every other.
+/// Known values of one condition. A score without any agrees with every other.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Condition {
     /// Value that is equal if, and only if, the condition is.

@@ -1,4 +1,4 @@
-//! What an input of a job is, by its role and its name.
+//! Kinds of a job's inputs, by their roles and names.
 
 use fleetune_spec::internal::{EvalFile, PythonPart, is_image_pack};
 

@@ -20,7 +20,7 @@ const NAMED_MAX: usize = 4;
 pub struct EvaluationJob {
     /// The job, whose summary has the scores.
     pub job: JobDetails,
-    /// What it has measured, and how.
+    /// Rows, options, scorers and token limit of the job.
     pub evaluation: JobEvaluation,
 }
 
