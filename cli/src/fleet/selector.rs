@@ -1,39 +1,27 @@
-//! Jobs that a [`JobRef`] stands for, with a coordinator of any release.
+//! Jobs, weights or rows that a command takes for a [`JobRef`].
 
 use std::collections::HashSet;
 use std::str::FromStr;
 
+use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
-use fleetune_proto::{Client, ErrorCode};
-use fleetune_shared::internal::{Candidates, Importances, JobLine, SweepDetails};
-use fleetune_shared::view::JobFilter;
+use fleetune_shared::internal::Candidates;
 use fleetune_shared::{
     ArtifactKind, JobId, JobLookup, JobRef, JobRefError, RefPrecedence, Weights,
 };
 
 use super::job_weights::JobWeights;
-use super::listing::matching_jobs;
+use super::meaning::{Extent, Meaning, choice_note};
 use super::pull::best_job;
-use super::sweep_name::sweep_name;
-use super::user::{is_foreign, own_user};
+use super::resolver::{Resolved, Selected, resolve, tell};
+use super::user::is_foreign;
 use crate::Failure;
-use crate::output::{Mode, Output, sanitize_line};
 
 /// Reference to jobs on the command line or in a recipe.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Selector {
     pub(crate) reference: JobRef,
     precedence: RefPrecedence,
-}
-
-/// Meaning of a reference.
-pub(crate) enum Selected {
-    /// Jobs, oldest first. One that is named by its number need not exist.
-    Jobs(Vec<JobId>),
-    Last(Box<JobLine>),
-    /// A name and the caller's jobs with it, newest first; at least one.
-    Named(String, Vec<JobId>),
-    Sweep(Box<SweepDetails>),
 }
 
 impl FromStr for Selector {
@@ -54,20 +42,21 @@ impl Selector {
         Self { reference, precedence: RefPrecedence::Sweep }
     }
 
-    /// Returns the first meaning that exists, with the weights that it chooses.
+    /// Returns the first meaning that exists, with the weights that it chooses, and names the others.
     async fn find(
         &self,
         client: &Client,
         among: Candidates,
+        extent: Extent,
     ) -> Result<(Selected, Option<Weights>), Failure> {
         let (text, target) = (self.reference.to_string(), self.reference.target());
         if let (JobLookup::Number(id), true) = (target, text.starts_with('0')) {
-            notes().note(&format!("`{text}` is job {id}; a job of this name is `name:{text}`"));
+            tell(&format!("`{text}` is job {id}; a job of this name is `name:{text}`"));
         }
-        for (lookup, weights) in self.reference.lookups(self.precedence) {
-            if let Some(found) = Box::pin(look_up(client, lookup, among)).await? {
-                return Ok((found, weights));
-            }
+        let found = Box::pin(resolve(client, &self.reference, self.precedence, among)).await?;
+        if let Some(found) = found {
+            self.tell_choice(&found, extent);
+            return Ok((found.selected, found.weights));
         }
         Err(Failure::new("not_found", target.not_found()).hint(match target {
             _ if self.reference.saved().is_some() => {
@@ -83,13 +72,38 @@ impl Selector {
         }))
     }
 
+    fn tell_choice(&self, found: &Resolved, extent: Extent) {
+        if let Some(note) = choice_note(&self.reference, &found.meanings, extent) {
+            tell(&note);
+        }
+    }
+
+    /// Says what else the reference could mean, where the coordinator has taken the model of `job`.
+    pub(crate) async fn tell_others(&self, client: &Client, job: JobId) -> Result<(), Failure> {
+        let search =
+            Box::pin(resolve(client, &self.reference, self.precedence, Candidates::Models));
+        // Without logins, the coordinator also takes the job of another user for a name.
+        if let Some(found) = search.await?
+            && found.meanings.first().and_then(Meaning::job) == Some(job)
+        {
+            self.tell_choice(&found, Extent::One);
+        }
+        Ok(())
+    }
+
+    /// Returns the meaning for a comparison, which takes all jobs of a name or a sweep.
+    pub(crate) async fn compared(&self, client: &Client) -> Result<Selected, Failure> {
+        self.select(client, Candidates::Trainings, Extent::Compared).await
+    }
+
     /// Returns the meaning for a command that takes no weights.
-    pub(crate) async fn select(
+    async fn select(
         &self,
         client: &Client,
         among: Candidates,
+        extent: Extent,
     ) -> Result<Selected, Failure> {
-        match self.find(client, among).await? {
+        match self.find(client, among, extent).await? {
             (found, None) => Ok(found),
             (_, Some(weights)) => {
                 let message = format!("`{}` names weights, expected a job", self.reference);
@@ -108,17 +122,15 @@ impl Selector {
 
     /// Returns the number of the selected job. Fails if several are selected.
     pub(crate) async fn resolve_one(&self, client: &Client) -> Result<JobId, Failure> {
-        let found = self.select(client, Candidates::All).await?;
+        let found = self.select(client, Candidates::All, Extent::One).await?;
         let Selected::Sweep(sweep) = &found else { return found.one(client).await };
-        // This points out a later sweep of the same name.
-        sweep_name(client, &sweep.name, &notes()).await?;
         let so_far = if sweep.phase.is_final() { "" } else { " so far" };
         let role = match sweep.extras.mean_over_seeds {
             Some(_) => "has the first seed of the best group",
             None => "is the best trial",
         };
         let id = found.one(client).await?;
-        notes().note(&format!("job {id} {role}{so_far}"));
+        tell(&format!("job {id} {role}{so_far}"));
         Ok(id)
     }
 
@@ -154,7 +166,7 @@ impl Selector {
     ) -> Result<Vec<JobId>, Failure> {
         let (mut jobs, mut seen) = (Vec::new(), HashSet::new());
         for selector in selectors {
-            let found = selector.select(client, Candidates::All).await?;
+            let found = selector.select(client, Candidates::All, Extent::One).await?;
             check(&found)?;
             jobs.extend(found.jobs(client).await?.into_iter().filter(|id| seen.insert(*id)));
         }
@@ -168,7 +180,7 @@ impl Selector {
         client: &Client,
         flag: Option<Weights>,
     ) -> Result<(JobId, Option<Weights>), Failure> {
-        let (found, choice) = self.find(client, Candidates::Models).await?;
+        let (found, choice) = self.find(client, Candidates::Models, Extent::One).await?;
         if let Some((named, given)) = choice.zip(flag).filter(|(a, b)| a != b) {
             return Err(Failure::usage(&format!("@{named} contradicts --weights {given}")));
         }
@@ -178,7 +190,8 @@ impl Selector {
     /// Asks the coordinator for generated rows: a result, or else those of a checkpoint. Only jobs of
     /// `task: generate` count as the last job.
     pub(crate) async fn rows(&self, client: &Client) -> Result<JobWeights, Failure> {
-        let id = self.select(client, Candidates::Generations).await?.one(client).await?;
+        let id =
+            self.select(client, Candidates::Generations, Extent::One).await?.one(client).await?;
         let job = client.views().job(id).await?;
         if !job.kind().makes_rows() {
             return Err(Failure::new(
@@ -247,16 +260,7 @@ impl Selected {
         Ok(match self {
             Self::Jobs(jobs) => jobs,
             Self::Last(job) => vec![job.id],
-            Self::Named(name, jobs) => {
-                if jobs.len() > 1 {
-                    notes().note(&sanitize_line(&format!(
-                        "several jobs are named `{name}`; this is the newest, job {} (`fleetune \
-                         jobs --name` lists them)",
-                        jobs[0]
-                    )));
-                }
-                vec![jobs[0]]
-            }
+            Self::Named(jobs) => vec![jobs[0]],
             Self::Sweep(sweep) => vec![best_job(client, &sweep).await?.id],
         })
     }
@@ -267,55 +271,4 @@ impl Selected {
             all => Err(Failure::usage(&format!("{} jobs are selected, expected one", all.len()))),
         }
     }
-}
-
-/// Returns the output for a choice between jobs, which a script's user must see too.
-fn notes() -> Output {
-    Output::new(Mode::Table)
-}
-
-async fn look_up(
-    client: &Client,
-    lookup: JobLookup,
-    among: Candidates,
-) -> Result<Option<Selected>, Failure> {
-    Ok(match lookup {
-        JobLookup::Number(id) => Some(Selected::Jobs(vec![id])),
-        JobLookup::Range(from, to) => {
-            let filter = JobFilter {
-                after: Some(JobId(to.0.saturating_add(1))),
-                limit: Some((to.0 - from.0 + 1) as u32),
-                ..JobFilter::default()
-            };
-            // The page ends at the last number. If numbers are missing, it also contains jobs
-            // before the first one.
-            let ids = client.views().jobs(filter).await?.jobs.into_iter().rev().map(|job| job.id);
-            let ids: Vec<_> = ids.filter(|id| *id >= from).collect();
-            (!ids.is_empty()).then_some(Selected::Jobs(ids))
-        }
-        JobLookup::Last => {
-            client.views().last_job(among).await?.map(|job| Selected::Last(job.into()))
-        }
-        JobLookup::Named(name) => {
-            let filter = JobFilter {
-                name: Some(name.clone()),
-                // Without logins, the coordinator does not know the caller.
-                user: (!client.is_identified()).then(own_user),
-                own: true,
-                ..JobFilter::default()
-            };
-            let ids =
-                Vec::from_iter(matching_jobs(client, filter).await?.jobs.iter().map(|it| it.id));
-            (!ids.is_empty()).then_some(Selected::Named(name, ids))
-        }
-        JobLookup::Sweep(mut name) => {
-            if name == JobRef::LAST {
-                name = sweep_name(client, &name, &notes()).await?;
-            }
-            match client.views().sweep(&name, Importances::Omitted).await {
-                Err(error) if error.code == ErrorCode::NotFound => None,
-                sweep => Some(Selected::Sweep(Box::new(sweep?))),
-            }
-        }
-    })
 }

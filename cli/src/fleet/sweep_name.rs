@@ -2,40 +2,38 @@
 
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::{GroupKind, Importances, JobLine, NameQuery};
+use fleetune_shared::internal::{FoundName, GroupKind, Importances, JobLine};
 use fleetune_shared::view::JobFilter;
 use fleetune_shared::{JobLookup, JobRef};
 
-use super::user::own_user;
+use super::meaning::group_note;
+use super::resolver::{find_group, group_or_name, tell};
 use crate::Failure;
-use crate::output::{Output, sanitize_line};
 
-/// Returns the name of the sweep that a user means, with or without `sweep:`.
-pub(crate) async fn sweep_name(
-    client: &Client,
-    name: &str,
-    output: &Output,
-) -> Result<String, Failure> {
+/// Returns the sweep that a user means, with or without `sweep:`. An unknown name is kept.
+pub(crate) async fn find_sweep(client: &Client, name: &str) -> Result<FoundName, Failure> {
     let kind = GroupKind::Sweep;
-    if let Some(found) = find(client, kind, name, output).await? {
+    if let Some(found) = find_group(client, kind, name).await? {
         return Ok(found);
     }
     let reference = name.parse::<JobRef>();
     match reference.as_ref().map(|it| (it.target(), it.weights())) {
-        Ok((JobLookup::Sweep(rest), None)) => {
-            find(client, kind, rest, output).await?.map_or_else(|| unknown(kind, rest), Ok)
-        }
-        _ => unknown(kind, name),
+        Ok((JobLookup::Sweep(rest), None)) => group_or_name(client, kind, rest).await,
+        _ => Ok(FoundName { name: name.to_owned(), newer: None }),
     }
+}
+
+/// Returns the name that [`find_sweep`] finds, and points out a later sweep of that name.
+pub(crate) async fn sweep_name(client: &Client, name: &str) -> Result<String, Failure> {
+    Ok(announced(GroupKind::Sweep, find_sweep(client, name).await?))
 }
 
 /// As [`sweep_name`], with the sweep's jobs, oldest first. Refuses an unknown sweep.
 pub(crate) async fn sweep_jobs(
     client: &Client,
     name: &str,
-    output: &Output,
 ) -> Result<(String, Vec<JobLine>), Failure> {
-    let name = sweep_name(client, name, output).await?;
+    let name = sweep_name(client, name).await?;
     let filter = JobFilter { sweep: Some(name.clone()), ..JobFilter::default() };
     let mut jobs = client.views().jobs(filter).await?.jobs;
     // A sweep that a client submitted as a list of jobs is only a name on them.
@@ -46,43 +44,15 @@ pub(crate) async fn sweep_jobs(
     Ok((name, jobs))
 }
 
-/// Returns the name of the pipeline that a user means.
-pub(crate) async fn pipeline_name(
-    client: &Client,
-    name: &str,
-    output: &Output,
-) -> Result<String, Failure> {
+/// Returns the name of the pipeline that a user means, and points out a later one of that name.
+pub(crate) async fn pipeline_name(client: &Client, name: &str) -> Result<String, Failure> {
     let kind = GroupKind::Pipeline;
-    find(client, kind, name, output).await?.map_or_else(|| unknown(kind, name), Ok)
+    Ok(announced(kind, group_or_name(client, kind, name).await?))
 }
 
-/// Asks the coordinator for a name or for `last`, and points out a later submission under the same
-/// name.
-async fn find(
-    client: &Client,
-    kind: GroupKind,
-    name: &str,
-    output: &Output,
-) -> Result<Option<String>, Failure> {
-    // Without logins, the coordinator does not know the caller.
-    let user = (!client.is_identified()).then(own_user);
-    let query = NameQuery { kind, name: name.to_owned(), user };
-    let Some(found) = client.views().find_name(&query).await? else { return Ok(None) };
-    if let Some(newer) = found.newer {
-        let kind = kind.as_str();
-        output.note(&sanitize_line(&format!(
-            "this is the first {kind} named `{name}`; the newest is `{newer}`"
-        )));
+fn announced(kind: GroupKind, found: FoundName) -> String {
+    if let Some(note) = group_note(kind, &found) {
+        tell(&note);
     }
-    Ok(Some(found.name))
-}
-
-/// Refuses `last` if it means nothing. The request that uses any other unknown name reports it.
-fn unknown(kind: GroupKind, name: &str) -> Result<String, Failure> {
-    if name != JobRef::LAST {
-        return Ok(name.to_owned());
-    }
-    let kind = kind.as_str();
-    Err(Failure::new("not_found", format!("no {kind} of yours has begun"))
-        .hint(format!("`fleetune {kind} list` lists all by name")))
+    found.name
 }

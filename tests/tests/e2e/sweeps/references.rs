@@ -174,3 +174,60 @@ fn a_command_that_runs_twice_keeps_its_first_result() {
         assert!(!lab.0.folder().join(folder).join(".earlier/2").exists(), "{command}");
     }
 }
+
+/// Asserts all lines about the meaning of a name that a quiet command prints to stderr.
+#[track_caller]
+fn assert_choices(lab: &Lab, command: &str, expected: &[&str]) {
+    let line = format!("--output quiet {command}");
+    let output = lab.0.cli(&Vec::from_iter(line.split(' ')));
+    let notes = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{command}: {notes}");
+    let choices = notes.lines().filter(|it| it.contains("` means ") || it.contains("of that name"));
+    assert_eq!(Vec::from_iter(choices), expected, "{command}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_name_with_several_meanings_says_once_which_it_took() {
+    let lab = Lab::new();
+    // Job 1 wins, because job 2 learns nothing.
+    let sweep = json!({"strategy": "grid", "parameters": {"learning_rate": [3e-3, 1e-12]}});
+    let rows = fleetune_tests::demo_asset("data.jsonl");
+    lab.recipe("s", &json!({"eval_dataset": rows, "sweep": sweep}));
+    lab.recipe("single", &json!({"name": "s"}));
+    lab.json("sweep s.yaml --wait");
+    let pulls = |name: &str, job: u64, expected: &[&str]| {
+        let command = format!("adapters pull {name} --out p{job}");
+        assert_choices(&lab, &command, expected);
+        assert_eq!(lab.json(&command)["job"], job, "{name}");
+    };
+    pulls("s", 1, &[]);
+    pulls("last", 2, &["`last` means job 2; the best trial of its sweep is `job:1`"]);
+
+    lab.json("submit single.yaml --wait");
+    let newer = "`s` means job 1, the best of sweep `s`; a newer job of that name is `job:3`";
+    pulls("s", 1, &[newer]);
+    let older = "`s` means job 3; an older sweep of that name is `sweep:s`";
+    assert_choices(&lab, "job show s s", &[older]);
+    for (name, job) in [("job:3", 3), ("job:s", 3), ("last", 3), ("sweep:s", 1)] {
+        pulls(name, job, &[]);
+    }
+
+    lab.json("sweep s.yaml --wait");
+    let repeat = "the newest sweep of that name is `sweep:s-2`";
+    let first = format!("`sweep:s` means job 1, the best of sweep `s`; {repeat}");
+    for command in [
+        "job logs sweep:s",
+        "generate --adapter sweep:s --max-new-tokens 1 Hi",
+        "submit single.yaml --set init_adapter=sweep:s --dry-run",
+    ] {
+        assert_choices(&lab, command, &[first.as_str()]);
+    }
+    let whole = format!("`s` means the first sweep; {repeat}");
+    assert_choices(&lab, "sweep show s", &[whole.as_str()]);
+    let warning = "warning: `s` is the first sweep of that name; the newest is `sweep:s-2`";
+    assert_choices(&lab, "compare sweep:s", &[warning]);
+    let trial = "`s-2` means job 2; a newer sweep of that name is `sweep:s-2`";
+    assert_choices(&lab, "job show s-2", &[trial]);
+    pulls("sweep:s-2", 4, &[]);
+}
