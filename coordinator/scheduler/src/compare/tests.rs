@@ -205,6 +205,10 @@ fn a_mean_has_one_complete_job_of_each_seed() {
 
     let drawn = |id| run(id, json!({"seed": id, "eval_dataset": null, "test_split_size": 4}), &[]);
     assert!(compared(&[drawn(1), drawn(2)]).warnings[0].contains("draws its rows by `seed`"));
+    let keys =
+        |id: u64| json!({"seed": id, "eval_dataset": null, "test_split_size": 4, "split_seed": 1});
+    let once = compared(&[1, 2].map(|id| run(id, keys(id), &[1.0])));
+    assert_eq!((once.groups.len(), once.warnings.len()), (1, 0), "{:?}", once.warnings);
 }
 
 #[test]

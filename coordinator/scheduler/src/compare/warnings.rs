@@ -1,7 +1,7 @@
 //! Reasons why the values of runs are not comparable.
 
 use fleetune_shared::InputRole;
-use fleetune_shared::internal::{Condition, HasKeys, HasKind};
+use fleetune_shared::internal::{Condition, HasKeys, HasKind, split_seed};
 use fleetune_shared::recipe::keys::{Fact, SlotKind};
 use fleetune_shared::recipe::{HeldOut, OverLength};
 use serde_json::json;
@@ -93,7 +93,7 @@ fn of_keys(runs: &[WholeRun], keys: &[String], settings: &[Settings]) -> Vec<Str
 /// Returns a warning if runs differ in their held-out rows.
 fn of_held_out_rows(runs: &[WholeRun]) -> Option<String> {
     let seed = |run: &WholeRun| match run.recipe.data.held_out {
-        HeldOut::Part(_) | HeldOut::Rows(_) => Some(run.recipe.seed),
+        HeldOut::Part(_) | HeldOut::Rows(_) => Some(split_seed(&run.recipe)),
         HeldOut::None | HeldOut::Sets(_) => None,
     };
     let rows = |run: &WholeRun| {
@@ -101,12 +101,17 @@ fn of_held_out_rows(runs: &[WholeRun]) -> Option<String> {
         let rough = held_out(run).map(|rows| json!([rows, seed(run)]));
         (run.job.id, Condition { exact: validation_rows(&run.job.inputs, saved), rough })
     };
+    let has_own_seed = |run: &WholeRun| run.recipe.keys().split_seed.is_some();
     let warning = validation_warning(runs.iter().map(rows).collect())?;
-    if split(runs, held_out).is_some() || split(runs, seed).is_none() {
+    if split(runs, held_out).is_some()
+        || split(runs, seed).is_none()
+        || runs.iter().any(has_own_seed)
+    {
         return Some(warning);
     }
     let of_seeds = "the held-out data differ, because `test_split_size` draws its rows by `seed`; \
-                    with `eval_dataset`, all seeds are measured on the same rows";
+                    a spread includes that of the split, unless the recipe has `split_seed` or \
+                    `eval_dataset`";
     Some(of_seeds.to_owned())
 }
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use fleetune_spec::internal::prompting_of_recipe;
+use fleetune_spec::internal::{prompting_of_recipe, split_seed};
 use fleetune_spec::recipe::DataFormat;
 use fleetune_spec::{DataFiles, ModelSpec, Recipe};
 
@@ -88,19 +88,25 @@ impl<'a> RecipeData<'a> {
             sets
         };
         let Some(found) = inspection else {
-            return Datasets::read(source, split, files, recipe.seed).map(with_warning);
+            return Datasets::read(source, split, files, split_seed(recipe)).map(with_warning);
         };
         (found.scan.problems, found.sets, found.notes) = Default::default();
         found.tokenizer = format.map(|format| format.tokenizer().clone());
         found.are_prompts = reading.is_prompts();
-        let loaded =
-            Datasets::assemble(reading, split, files, &settings, recipe.seed, |sets, settings| {
+        let loaded = Datasets::assemble(
+            reading,
+            split,
+            files,
+            &settings,
+            split_seed(recipe),
+            |sets, settings| {
                 let source = RowSource { sets, settings, ..source };
                 let scan = &mut found.scan;
                 let (all, sizes) = Dataset::load_unpacked(source, scan)?;
                 found.sets.push(all.clone());
                 Ok((all, (!scan.is_partial && scan.problems.is_empty()).then_some(sizes)))
-            });
+            },
+        );
         match loaded {
             Ok(_) | Err(BasicError::Input(_)) if !found.scan.problems.is_empty() => {
                 Err(BasicError::Input(list_problems(&found.scan.problems)))

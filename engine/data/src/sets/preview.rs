@@ -4,8 +4,8 @@
 use std::ops::Range;
 use std::path::PathBuf;
 
-use fleetune_spec::internal::prompting_of_recipe;
 use fleetune_spec::internal::vision::{HasVision, Size};
+use fleetune_spec::internal::{prompting_of_recipe, split_seed};
 use fleetune_spec::recipe::DataSettings;
 use fleetune_spec::{ModelSpec, TrainOrder};
 
@@ -229,7 +229,8 @@ fn check_sets(
         && (held_out.is_some() || rows_max.is_none() && check.problems.is_empty())
     {
         let mut trained = [(0..train.len() as u32).collect::<Vec<_>>()];
-        let held = hold_out(train, &mut trained, &settings, Split::ByPrompts, order.recipe.seed)?;
+        let held =
+            hold_out(train, &mut trained, &settings, Split::ByPrompts, split_seed(&order.recipe))?;
         let notes = &mut check.preview.notes;
         notes.extend(held.regrouping.and_then(Regrouping::notice).map(|it| it.to_string()));
         notes.extend(held_out.as_ref().and_then(|rows| overlap::note(train, rows, reading)));

@@ -113,6 +113,21 @@ fn a_checkpoint_of_a_release_resumes_with_its_order_of_tool_results() {
 }
 
 #[test]
+fn split_seed_holds_out_the_same_rows_for_every_seed() {
+    let folder = tempfile::tempdir().unwrap();
+    let rows = write(folder.path().join("rows.jsonl"), 0..20, &["a"]);
+    let held_out = |seed: u64, split_seed: Option<u64>| {
+        let run =
+            scenario(&rows, &json!({"test_split_size": 4, "seed": seed, "split_seed": split_seed}));
+        run.run();
+        run.bytes(fleetune_shared::internal::VALIDATION_ROWS_FILE)
+    };
+    let first = held_out(1, None);
+    assert_eq!(held_out(2, Some(1)), first);
+    assert_ne!(held_out(2, None), first);
+}
+
+#[test]
 fn a_checkpoint_of_a_release_resumes_with_its_split_by_rows() {
     let folder = tempfile::tempdir().unwrap();
     let rows = write(folder.path().join("rows.jsonl"), 0..6, &["a", "b", "c"]);

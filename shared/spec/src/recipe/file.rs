@@ -87,6 +87,10 @@ pub struct RecipeKeys {
     /// Training rows to hold out as the validation set instead: a fraction below 1, or their
     /// number. Rows that share a prompt stay on one side unless they are too many, so the number can differ.
     pub test_split_size: Option<f64>,
+    /// Seed with which `test_split_size` draws its rows, and the rest are mixed. With it, runs of
+    /// every `seed` are measured on the same rows. Default: `seed`.
+    #[since("0.6.0")]
+    pub split_seed: Option<u64>,
     /// Most rows of `eval_dataset` to use: a random sample, which is the same for every `seed`.
     pub max_eval_samples: Option<u64>,
     /// Column of classes, of which `test_split_size` or `max_eval_samples` draws each in proportion.

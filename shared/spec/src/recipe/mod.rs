@@ -31,6 +31,7 @@ mod secrets;
 pub(crate) mod settings;
 pub(crate) mod slots;
 mod spelling;
+pub(crate) mod split;
 pub(crate) mod style_choice;
 mod supported;
 mod sweep;

@@ -42,6 +42,7 @@ fn a_partly_labelled_table_is_sized_by_its_labelled_rows() {
     std::fs::write(lab.path("some.csv"), format!("text,label\n{rows}")).unwrap();
     let recipe = &lab.run("init base some.csv --vram 8GiB --out -").unwrap()["recipe"];
     assert_eq!(recipe["test_split_size"].as_f64(), Some(4.0));
+    assert_eq!(recipe["split_seed"], 42);
     assert_eq!(recipe["completion_template"], "{{ label | trim }}");
 }
 

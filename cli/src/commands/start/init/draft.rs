@@ -38,6 +38,7 @@ const PARAGRAPHS: [&[&str]; 5] = [
     ],
     &[
         "test_split_size",
+        "split_seed",
         "eval_dataset",
         "eval_dataset_split",
         "max_eval_samples",

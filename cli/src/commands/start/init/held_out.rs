@@ -2,6 +2,7 @@
 
 use super::draft::Draft;
 use super::table::Column;
+use crate::Failure;
 use crate::output::thousands;
 use crate::recipe::HeldOutSplit;
 
@@ -25,6 +26,15 @@ pub(super) fn of_split(draft: &mut Draft, split: HeldOutSplit, rows: u64, most: 
         draft.put("max_eval_samples", most, "a random sample of them");
     }
     rows.min(most)
+}
+
+/// Fixes the rows that `test_split_size` draws, so that runs with other seeds are comparable.
+pub(super) fn split_once(draft: &mut Draft) -> Result<(), Failure> {
+    if draft.written()?.test_split_size.is_some() {
+        let seed = draft.recipe()?.seed;
+        draft.put("split_seed", seed, "the same rows for every `seed`");
+    }
+    Ok(())
 }
 
 /// Holds out a tenth of two or more `rows`, or more to cover all classes, but no more than `most`.

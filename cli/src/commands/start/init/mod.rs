@@ -136,6 +136,7 @@ impl Init {
         let rows_per_step = schedule::rows_per_step(rows.trained / schedule::pace(&rows));
         let fitted = fit::choose(&mut draft, &planned.spec, &target, &rows, rows_per_step)?;
         schedule::describe(&mut draft, &rows, &planned.spec)?;
+        held_out::split_once(&mut draft)?;
         if self.sweep {
             let rate = draft.recipe()?.schedule.learning_rate;
             sweep::describe(&mut draft, rate);

@@ -70,6 +70,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         eval_dataset_split: Evaluation Rows Text HoldsOut, slots = &[HeldOut];
         test_split_size: Training Rows HoldsOut, rivals = &["eval_dataset", "eval_dataset_split"],
             aliases = &["val_set_size", "val_size"];
+        split_seed: Training Rows HoldsOut, level = 4;
         max_eval_samples: Evaluation Rows HoldsOut, level = 2;
         stratify_by_column: Training Rows Text Names HoldsOut, level = 2;
         dataset_encoding: Training Generation Rows Text, level = 2;
