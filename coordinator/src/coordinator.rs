@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::{Operation, stopped_trials};
 use fleetune_scheduler::state::{
     AccessChange, ClockReading, Command, Entry, Job, Phase, Reply, State, Submitted,
 };
@@ -115,7 +115,13 @@ impl Coordinator {
     /// Decides about a command, and adds the time.
     pub(crate) fn entry(&self, command: Command) -> Entry {
         let silent_ms = command.may_lose().and_then(|it| self.sessions.silence_ms(it, &self.clock));
-        let entry = self.state(|state| state.decide(command));
+        let mut entry = self.state(|state| state.decide(command));
+        if let Some(operation) =
+            self.state(|state| stopped_trials::exclusion(state, &entry.command))
+            && self.logs_level(stopped_trials::LEVEL)
+        {
+            entry = operation.beside(entry);
+        }
         entry.timed(self.reading().map(|it| it.of_agent(silent_ms, BTreeMap::new())))
     }
 
@@ -126,7 +132,12 @@ impl Coordinator {
 
     /// Returns whether every member reads operations. Until then, the log refuses them.
     pub(crate) fn logs_operations(&self) -> bool {
-        self.is_alone() || self.node.status().members.level() >= Operation::LEVEL
+        self.logs_level(Operation::LEVEL)
+    }
+
+    /// Returns whether every member reads entries of this level.
+    pub(crate) fn logs_level(&self, level: u32) -> bool {
+        self.is_alone() || self.node.status().members.level() >= level
     }
 
     /// Returns the refusal that a command would get, without writing to the log.

@@ -1,7 +1,7 @@
 //! The ranking of a sweep's released view, which has no means over seeds.
 
 use crate::sweep::{SweepView, TrialView};
-use crate::sweep_ranking::{contenders, final_results, single_trials};
+use crate::sweep_ranking::{Standings, single_trials};
 
 impl SweepView {
     /// Returns the indices of the trials, best first: higher rungs before lower ones, because
@@ -15,6 +15,6 @@ impl SweepView {
     /// Returns the best trial that has run to the end.
     #[must_use]
     pub fn best(&self) -> Option<&TrialView> {
-        contenders(&final_results(self), None, self.goal).first().map(|it| &self.trials[it.trial])
+        Standings::of(self, None).contenders().first().map(|it| &self.trials[it.trial])
     }
 }

@@ -66,7 +66,7 @@ impl RepeatedTrial {
 /// Reason why a trial leaves its place among the results of a sweep empty.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TrialGap {
-    /// Its job failed, or it got none.
+    /// Its job failed or was cut short, or it got none.
     Failed,
     /// A user cancelled it.
     Cancelled,

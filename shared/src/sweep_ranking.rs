@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 
 use crate::open_view::{SweepDetails, SweepExtras};
 use crate::recipe::SweepGoal;
-use crate::seed_mean::TrialGroup;
+use crate::seed_mean::{SeedMean, TrialGroup};
 use crate::sweep::{RungResult, SweepView, TrialView, final_result};
 
 /// Trial that can be the best of its sweep.
@@ -14,31 +14,49 @@ pub struct Contender {
     pub trial: usize,
     /// Result that ranks it.
     pub result: RungResult,
+    /// Statistics of its group of seeds.
+    pub mean: Option<SeedMean>,
 }
 
-/// Returns the complete trials, or the complete groups of `seeds` trials, best first. `results` has
-/// the result of each trial that is complete. Of equal ones, the earlier is ahead.
-#[must_use]
-pub fn contenders(
-    results: &[Option<RungResult>],
-    seeds: Option<usize>,
-    goal: SweepGoal,
-) -> Vec<Contender> {
-    if let Some(seeds) = seeds {
-        let groups =
-            TrialGroup::ranked(results, seeds, goal).into_iter().filter(|it| it.is_complete);
-        return groups
-            .map(|it| Contender { trial: it.trials.start, result: it.result() })
-            .collect();
+/// Everything that decides the winner of a sweep.
+#[derive(Clone, Debug)]
+pub struct Standings {
+    /// Result of each trial; `None` unless it is complete.
+    pub results: Vec<Option<RungResult>>,
+    /// Number of trials in a group of seeds; `None` if the sweep ranks single trials.
+    pub seeds: Option<usize>,
+    /// Whether small or large values are better.
+    pub goal: SweepGoal,
+}
+
+impl Standings {
+    pub(crate) fn of(sweep: &SweepView, seeds: Option<usize>) -> Self {
+        let results = sweep.trials.iter().map(|trial| final_result(sweep, trial)).collect();
+        Self { results, seeds, goal: sweep.goal }
     }
-    let contender = |trial: usize| Some(Contender { trial, result: results[trial]? });
-    let mut complete = Vec::from_iter((0..results.len()).filter_map(contender));
-    complete.sort_by(|a, b| a.result.compare(&b.result, goal));
-    complete
-}
 
-pub(crate) fn final_results(sweep: &SweepView) -> Vec<Option<RungResult>> {
-    sweep.trials.iter().map(|trial| final_result(sweep, trial)).collect()
+    /// Returns the groups of seeds, best first; none if the sweep ranks single trials.
+    #[must_use]
+    pub fn groups(&self) -> Vec<TrialGroup> {
+        self.seeds
+            .map_or_else(Vec::new, |seeds| TrialGroup::ranked(&self.results, seeds, self.goal))
+    }
+
+    /// Returns the complete trials or groups, best first. Of equal ones, the earlier is ahead.
+    #[must_use]
+    pub fn contenders(&self) -> Vec<Contender> {
+        if self.seeds.is_some() {
+            let groups = self.groups().into_iter().filter(|it| it.is_complete);
+            return groups
+                .map(|it| Contender { trial: it.trials.start, result: it.result(), mean: it.value })
+                .collect();
+        }
+        let contender =
+            |trial: usize| Some(Contender { trial, result: self.results[trial]?, mean: None });
+        let mut complete = Vec::from_iter((0..self.results.len()).filter_map(contender));
+        complete.sort_by(|a, b| a.result.compare(&b.result, self.goal));
+        complete
+    }
 }
 
 /// Returns the indices of all trials: those that did not diverge first, then by rung, then by value.
@@ -60,8 +78,7 @@ impl SweepDetails {
     /// Returns the groups of seeds, best first; none if the sweep ranks single trials.
     #[must_use]
     pub fn seed_groups(&self) -> Vec<TrialGroup> {
-        let Some(seeds) = self.extras.mean_over_seeds else { return Vec::new() };
-        TrialGroup::ranked(&final_results(self), seeds, self.goal)
+        Standings::of(self, self.extras.mean_over_seeds).groups()
     }
 
     /// Returns [`Self::seed_groups`] as the command line and the web UI give them in JSON.
@@ -112,14 +129,12 @@ impl SweepDetails {
     /// Fills the extras that describe the best trial, from the trials and the other extras.
     #[must_use]
     pub fn with_best(mut self) -> Self {
-        let groups = self.seed_groups();
         let contenders = self.contenders();
-        let Some(&Contender { trial, result }) = contenders.first() else { return self };
+        let Some(&Contender { trial, result, mean }) = contenders.first() else { return self };
         let next = contenders.get(1);
         let tie_break = next.and_then(|it| tie_break(&result, &self.trials[it.trial], &it.result));
         let mut values = self.trials[trial].values.clone();
         values.retain(|key, _| !self.extras.idle_keys.contains(key));
-        let mean = groups.first().and_then(|group| group.value);
         if mean.is_some() {
             values.remove("seed");
         }
@@ -131,7 +146,7 @@ impl SweepDetails {
     }
 
     fn contenders(&self) -> Vec<Contender> {
-        contenders(&final_results(self), self.extras.mean_over_seeds, self.goal)
+        Standings::of(self, self.extras.mean_over_seeds).contenders()
     }
 }
 

@@ -434,7 +434,8 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
     sweep, and with a coordinator of version 0.4.0 or earlier.
 - `best_value`, `best_values`: Its value of the metric, and its parameters that have an effect.
 - `tie_break`: Why the best is ahead of the next, only if their values are equal.
-- `incomparable`: A warning, only if trials were measured on different validation rows.
+- `incomparable`: A warning, only if trials were measured on different validation rows, or a
+    stopped one is ranked.
 - `mean_over_seeds`, `best_std`: Only with `sweep_mean_over_seeds`: the number of seeds, and the
     sample standard deviation of the best group, whose mean is `best_value`.
 - `seed_groups.jobs`, `seed_groups.complete`: The jobs of each group of seeds, best group first, and

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use fleetune_proto::client::Remarks;
 use fleetune_scheduler::explain::awaited_permission;
-use fleetune_scheduler::internal::{Operation, sweep_control};
+use fleetune_scheduler::internal::{Operation, stopped_trials, sweep_control};
 use fleetune_scheduler::state::{Reply, Submitted};
 use fleetune_shared::{AnnotatedSubmission, Attempt, DryRun, JobId, Notice, RequestId, Submission};
 
@@ -65,8 +65,11 @@ async fn check(
             let of_parts = valid.parts.iter().map(|part| part.jobs.iter().find_map(of_job));
             let awaited = valid.jobs().iter().map(of_job).chain(of_parts).collect();
             let may_fill = |user: &str| sender.owns(user) && coordinator.logs_operations();
-            let filling =
+            let mut filling =
                 sweep_control::fill(state, &valid.command, &sender.retried_jobs()?, may_fill);
+            if coordinator.logs_level(stopped_trials::LEVEL) {
+                filling = filling.map(|it| stopped_trials::replacing(state, it));
+            }
             let of_files = BTreeSet::new();
             Ok::<_, Error>(Checked { valid, earlier, warnings, of_files, awaited, filling })
         })

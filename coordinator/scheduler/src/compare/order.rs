@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::internal::{HasKeys, SweepDetails, selects_by_tasks};
 use fleetune_shared::recipe::{Ranking, eval_metric_name};
-use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, RungResult};
 use serde_json::Value;
 use thiserror::Error;
@@ -106,7 +105,7 @@ pub(super) fn sort(
 
 /// Sorts jobs best first, by the order of a sweep's results: value, then held-out loss, then number.
 ///
-/// The trials of one sweep, compared by its metric, get the order of that sweep. There, pruned
+/// The trials of one sweep, compared by its metric, get the order of that sweep. There, incomplete
 /// trials come last, and the loss decides only where the sweep has stored it.
 pub(super) fn rank(jobs: &mut [Row], runs: &[WholeRun], metric: &Metric) {
     let is_trial = |run: &WholeRun| {
@@ -116,7 +115,7 @@ pub(super) fn rank(jobs: &mut [Row], runs: &[WholeRun], metric: &Metric) {
     };
     let is_sweep = runs.iter().all(is_trial);
     let loss_decides = !is_sweep || runs.iter().all(|run| selects_by_tasks(&run.recipe.evaluation));
-    let is_behind = |row: &Row| is_sweep && row.phase != JobPhase::Succeeded;
+    let is_behind = |row: &Row| is_sweep && !row.complete;
     let result = |row: &Row| {
         let value = |name: &str| row.metrics.get(name).map(|it| it.value);
         let loss = value("eval_loss").unwrap_or(f64::INFINITY);

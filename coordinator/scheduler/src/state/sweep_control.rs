@@ -10,11 +10,12 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::internal::RepeatedTrial;
-use fleetune_shared::{JobId, RequestId, SweepPhase};
+use fleetune_shared::{FailureKind, JobId, RequestId, SweepPhase};
 use serde::{Deserialize, Serialize};
 
 use super::compat_schedule::{set_concurrency, set_priority};
 use super::effect::{Outcome, done};
+use super::sweep::Exclusion;
 use super::{Effect, Refusal, State, Submitted, Sweep, SweepTrial, TrialOf, TrialRung};
 
 /// Change of a sweep in the log.
@@ -58,6 +59,15 @@ pub enum SweepOperation {
         /// Its jobs that repeat trials.
         jobs: Vec<TrialFilling>,
     },
+    /// Excludes the trial whose job the `EndStop` beside it ends. It is never refused.
+    CutShort {
+        /// Name of the sweep.
+        sweep: String,
+        /// The stopped job.
+        job: JobId,
+        /// Reason and remedy, for users.
+        message: String,
+    },
 }
 
 /// Decision about a submitted job that repeats a trial.
@@ -75,6 +85,9 @@ pub struct TrialFilling {
     pub(crate) best: Option<JobId>,
     /// Reason why the job cannot fill the trial in any state.
     pub(crate) obstacle: Option<String>,
+    /// Stopped job that gives way although its trial is not excluded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) replaces: Option<JobId>,
 }
 
 /// Record of the repeated trials of a sweep.
@@ -92,6 +105,11 @@ impl SweepTrial {
     /// Returns whether the trial is to begin again.
     pub(crate) fn awaits_job(&self) -> bool {
         self.job.is_none() && self.excluded.is_none()
+    }
+
+    /// Returns whether the trial is excluded because it failed or was cut short.
+    pub(crate) fn has_failed(&self) -> bool {
+        self.excluded.as_ref().is_some_and(|it| it.kind.is_some())
     }
 
     /// Returns whether the trial runs to its end without a pause at its `first` rung. Only a
@@ -167,7 +185,7 @@ impl State {
                 set_concurrency(&mut self.uncancelled_sweep(&sweep)?.spec, trials);
             }
             SweepOperation::Retry { sweep, trials, best } => {
-                self.reopen(&sweep, &trials, best).map_err(|why| {
+                self.reopen(&sweep, &trials, None, best).map_err(|why| {
                     Refusal::sweep(&sweep, format!("cannot repeat its trials: {why}"))
                 })?;
                 for number in trials {
@@ -175,6 +193,9 @@ impl State {
                 }
             }
             SweepOperation::KeepPipelines { sweep, best } => self.keep_pipelines(&sweep, best),
+            SweepOperation::CutShort { sweep, job, message } => {
+                self.cut_short(&sweep, job, message)
+            }
             SweepOperation::Fill { request, jobs } => {
                 let outcomes = self.requests.get(&request).unwrap_or_default().to_vec();
                 for filling in jobs {
@@ -197,15 +218,23 @@ impl State {
         Ok(&mut **sweep)
     }
 
+    fn cut_short(&mut self, name: &str, job: JobId, message: String) {
+        let Some(sweep) = self.sweeps.get_mut(name) else { return };
+        if let Some(trial) = sweep.trials.iter_mut().find(|trial| trial.job == Some(job)) {
+            // A kind makes it a loss. Of the closed enum, only this one is a run that was stopped.
+            trial.excluded = Some(Exclusion { kind: Some(FailureKind::Hung), message });
+        }
+    }
+
     /// Makes a job that of its trial, or records why it is not.
     fn fill(&mut self, id: JobId, filling: TrialFilling) {
-        let TrialFilling { sweep, trial, rung, best, obstacle, .. } = filling;
+        let TrialFilling { sweep, trial, rung, best, obstacle, replaces, .. } = filling;
         // The submission may be in the log twice.
         let mut repeats: Vec<RepeatedTrial> = repeated_trials(self, &sweep).cloned().collect();
         if self.sweep(&sweep).is_none() || repeats.iter().any(|it| it.job == id) {
             return;
         }
-        let obstacle = obstacle.or_else(|| self.reopen(&sweep, &[trial], best).err());
+        let obstacle = obstacle.or_else(|| self.reopen(&sweep, &[trial], replaces, best).err());
         if obstacle.is_none() {
             self.restart_trial(&sweep, trial, Some(id), rung);
             self.change(id, |job| {
@@ -218,13 +247,22 @@ impl State {
         self.repairs.entry(sweep).or_default().jobs = repeats;
     }
 
-    /// Lets a sweep run for these excluded trials, or returns why it cannot. A pause stays.
-    fn reopen(&mut self, name: &str, trials: &[u64], best: Option<JobId>) -> Result<(), String> {
+    /// Lets a sweep run for these trials, or returns why it cannot. Each must be excluded, or have
+    /// the job `replaced`. A pause stays.
+    fn reopen(
+        &mut self,
+        name: &str,
+        trials: &[u64],
+        replaced: Option<JobId>,
+        best: Option<JobId>,
+    ) -> Result<(), String> {
         let sweep = self.sweep(name).ok_or("the sweep was removed")?;
-        let is_excluded = |number: &u64| {
-            sweep.trials.get(*number as usize).is_some_and(|trial| trial.excluded.is_some())
+        let is_open = |number: &u64| {
+            sweep.trials.get(*number as usize).is_some_and(|trial| {
+                trial.excluded.is_some() || (replaced.is_some() && trial.job == replaced)
+            })
         };
-        if !trials.iter().all(is_excluded) {
+        if !trials.iter().all(is_open) {
             return Err("the trial has a result, or is repeated already".into());
         }
         if let Some(why) = self.obstacle_to_repair(sweep) {

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::effect::{idle_keys, idle_warning};
 use super::search::Search;
-use super::seeds::SEED;
+use super::seeds::{SEED, split_warning};
 use super::{SweepError, overlay};
 use crate::state::Values;
 
@@ -249,9 +249,9 @@ pub fn warnings(file: &RecipeKeys) -> Vec<String> {
                 .into(),
         );
     }
-    // Each group of seeds is measured on the same splits.
+    warnings.extend(split_warning(file));
     let mut splits = Key::with(Fact::Split).map(Key::name);
-    let splits = splits.find(|key| file.varies(key) && !(is_averaged && *key == SEED));
+    let splits = splits.find(|key| file.varies(key) && *key != SEED);
     let splits = splits.filter(|_| file.test_split_size.is_some());
     if let Some(key) = splits.or(first_swept(file, Fact::HoldsOut)) {
         warnings.push(format!(

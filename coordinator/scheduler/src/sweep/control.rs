@@ -47,12 +47,12 @@ pub fn set_concurrency(sweep: &Sweep, trials: u64) -> Result<Operation, Refusal>
 /// Returns the gap of each trial of a view.
 fn gaps(state: &State, view: &SweepView) -> Vec<Option<TrialGap>> {
     let stored = state.sweep(&view.name);
-    let phase = |number: usize, trial: &TrialView| match state.job(trial.job?) {
-        Some(job) => Some(job.phase.kind()),
-        None if stored?.trials.get(number)?.excluded.as_ref()?.kind.is_some() => {
-            Some(JobPhase::Failed)
+    let phase = |number: usize, trial: &TrialView| {
+        // The job of a trial that was cut short has succeeded.
+        if stored.and_then(|it| it.trials.get(number)).is_some_and(SweepTrial::has_failed) {
+            return Some(JobPhase::Failed);
         }
-        None => Some(JobPhase::Cancelled),
+        Some(state.job(trial.job?).map_or(JobPhase::Cancelled, |job| job.phase.kind()))
     };
     let trials = view.trials.iter().enumerate();
     trials.map(|(number, trial)| TrialGap::of(trial, phase(number, trial))).collect()
@@ -198,6 +198,7 @@ pub fn fill(
             rung: search.as_ref().map_or(0, |search| search.rungs.len() as u32 - 1),
             best: state.best_trial(sweep),
             obstacle: change.or_else(|| search.err().map(|error| error.to_string())),
+            replaces: None,
         })
     };
     let jobs: Vec<_> = specs.iter().zip(earlier).enumerate().filter_map(filling).collect();

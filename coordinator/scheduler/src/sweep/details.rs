@@ -1,32 +1,71 @@
 //! The open view of a sweep, which orders its trials.
 
-use fleetune_shared::internal::{Condition, SweepDetails, SweepExtras, recipe_of_sweep};
-use fleetune_shared::{SweepView, TrialView};
+use fleetune_shared::internal::{
+    Condition, SweepDetails, SweepExtras, VALIDATION_ROWS_FILE, recipe_of_sweep,
+};
+use fleetune_shared::{Artifact, BlobHash, SweepView};
 
-use crate::compare::comparable::{validation_rows, validation_warning};
-use crate::state::{Phase, State};
+use super::seeds::split_warning;
+use super::stopped::ranked_job;
+use crate::compare::comparable::{name_jobs, validation_rows, validation_warning};
+use crate::state::{Job, Phase, State, Sweep};
 
 /// Joins a view with its extras, and adds those that rank its trials.
 #[must_use]
 pub fn ranked_sweep(state: &State, view: SweepView, mut extras: SweepExtras) -> SweepDetails {
-    let seeds = state.sweep(&view.name).map(|it| recipe_of_sweep(&it.spec).averaged_seeds().len());
-    extras.mean_over_seeds = seeds.filter(|count| *count > 0);
-    extras.incomparable = incomparable(state, &view, extras.mean_over_seeds.unwrap_or(1));
+    let sweep = state.sweep(&view.name);
+    let recipe = sweep.map(|it| recipe_of_sweep(&it.spec));
+    let seeds = recipe.as_ref().map(|it| it.averaged_seeds().len()).filter(|count| *count > 0);
+    let reasons = [
+        sweep.and_then(|it| stop_warning(state, it)),
+        rows_warning(state, &view, seeds.unwrap_or(1)),
+        seeds.and(recipe.as_ref()).and_then(split_warning),
+    ];
+    extras.mean_over_seeds = seeds;
+    extras.incomparable = reasons.into_iter().flatten().reduce(|a, b| format!("{a}; also, {b}"));
     SweepDetails::new(view, extras).with_best()
+}
+
+/// Returns a warning if stopped trials are ranked.
+fn stop_warning(state: &State, sweep: &Sweep) -> Option<String> {
+    let jobs = Vec::from_iter(sweep.trials.iter().filter_map(|trial| ranked_job(state, trial)));
+    let first = jobs.first()?;
+    Some(format!(
+        "{} stopped early, and the ranking uses the kept weights; `fleetune job resume {first}` \
+         completes that trial",
+        name_jobs(&jobs)
+    ))
 }
 
 /// Returns a warning if trials differ in their validation rows. In groups of `seeds` trials, each seed
 /// may have its own.
-fn incomparable(state: &State, view: &SweepView, seeds: usize) -> Option<String> {
-    let rows = |trial: &TrialView| {
-        let job = state.job(trial.job?).filter(|_| trial.excluded.is_none())?;
-        let saved = match &job.phase {
-            Phase::Succeeded { artifact, .. } => Some(artifact),
-            _ => job.checkpoint.as_ref(),
-        };
-        Some((job.id, Condition::exactly(validation_rows(job.spec.inputs(), saved))))
-    };
+fn rows_warning(state: &State, view: &SweepView, seeds: usize) -> Option<String> {
     (0..seeds).find_map(|seed| {
-        validation_warning(view.trials.iter().skip(seed).step_by(seeds).filter_map(rows).collect())
+        let trials =
+            view.trials.iter().skip(seed).step_by(seeds).filter(|it| it.excluded.is_none());
+        let jobs = trials.filter_map(|trial| state.job(trial.job?));
+        // `top` asks each second, and equal inputs need no hashes.
+        let mut known =
+            jobs.clone().filter_map(|job| Some((record_of_rows(job)?, job.spec.inputs())));
+        let first = known.next()?;
+        if known.all(|other| other == first) {
+            return None;
+        }
+        let rows = |job: &Job| {
+            (job.id, Condition::exactly(validation_rows(job.spec.inputs(), saved(job))))
+        };
+        validation_warning(jobs.map(rows).collect())
     })
+}
+
+fn record_of_rows(job: &Job) -> Option<BlobHash> {
+    Some(saved(job)?.file(VALIDATION_ROWS_FILE)?.blob)
+}
+
+/// Returns the result of a job, or else its checkpoint.
+fn saved(job: &Job) -> Option<&Artifact> {
+    match &job.phase {
+        Phase::Succeeded { artifact, .. } => Some(artifact),
+        _ => job.checkpoint.as_ref(),
+    }
 }

@@ -21,7 +21,8 @@ pub(super) fn trials_left(state: &State, sweep: &Sweep, trials_max: u64) -> u64 
     if !recipe_of_sweep(&sweep.spec).averaged_seeds().is_empty() {
         return trials_max.saturating_sub(sweep.trials.len() as u64);
     }
-    // A trial that succeeded without an evaluation has no rank, and neither would its replacement.
+    // A trial that succeeded without an evaluation, or that a limit cut short, has no rank, and
+    // neither would its replacement.
     let counts = |trial: &&SweepTrial| {
         let job = trial.job.and_then(|job| state.job(job));
         trial.excluded.is_none() || job.is_some_and(|job| job.phase.kind() == JobPhase::Succeeded)

@@ -27,6 +27,7 @@ mod ranks;
 mod search;
 mod seeds;
 pub mod space;
+pub(crate) mod stopped;
 mod stratified;
 #[cfg(test)]
 mod tests;

@@ -10,7 +10,7 @@ use super::population::has_evolved;
 use super::search::Search;
 use super::view;
 use crate::state::compat::listed_sweep;
-use crate::state::{State, Sweep};
+use crate::state::{State, Sweep, SweepTrial};
 
 /// Returns the view of the sweep with a name, also of one that is only a name on jobs.
 #[must_use]
@@ -39,10 +39,13 @@ pub fn trial_counts(
     let waiting = sweep.map_or(0, |sweep| trials_to_create(state, sweep, now_ms));
     let mut counts = TrialCounts { waiting, lost: losses.lost, ..TrialCounts::default() };
     for (number, trial) in view.trials.iter().enumerate() {
-        let is_pruned = sweep.and_then(|it| it.trials.get(number)).is_some_and(|it| it.pruned);
+        let stored = sweep.and_then(|it| it.trials.get(number));
+        let is_pruned = stored.is_some_and(|it| it.pruned);
         let phase = trial.job.and_then(|id| state.job(id)).map(|job| job.phase.kind());
         let count = match phase {
-            Some(JobPhase::Succeeded) => &mut counts.done,
+            Some(JobPhase::Succeeded) if !stored.is_some_and(SweepTrial::has_failed) => {
+                &mut counts.done
+            }
             _ if trial.excluded.is_some() => continue,
             // `sweep retry` has left it without a job.
             _ if trial.job.is_none() && view.phase.is_final() => continue,

@@ -12,6 +12,7 @@ mod ends;
 mod progress;
 mod ranking;
 mod storage;
+mod winner;
 
 use crate::scenario::{Fleet, artifact, checkpoint_with, model, name};
 use fleetune_scheduler::state::{Command, Refusal, Reply, Report, State, SweepTrial};

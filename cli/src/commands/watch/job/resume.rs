@@ -17,10 +17,10 @@ use crate::recipe::SetArgs;
 
 /// Continue stopped, cancelled, failed or pruned jobs from their checkpoints, as new jobs.
 ///
-/// The new job belongs to the same user, and has the earlier steps in its curves. It fills a failed
-/// or cancelled trial as with `job retry`, and is otherwise in no sweep.
+/// The new job belongs to the same user, and has the earlier steps in its curves. It fills a
+/// stopped, failed or cancelled trial as with `job retry`, and is otherwise in no sweep.
 /// Resuming a job twice makes another job, with a warning. With --sweep, it resumes that sweep's
-/// failed and cancelled trials.
+/// stopped, failed and cancelled trials.
 ///
 /// With --set, you may change keys that do not affect the result, name files that have moved, and
 /// set a key to its default. You may split a step into other micro-batches, although that changes
@@ -83,5 +83,7 @@ impl Resume {
 
 /// Returns whether a trial has ended with a checkpoint, and not by the decision of its sweep.
 fn is_unfinished(trial: &JobLine) -> bool {
-    matches!(trial.phase, JobPhase::Failed | JobPhase::Cancelled) && trial.checkpoint_step.is_some()
+    let is_stopped = trial.phase == JobPhase::Succeeded && trial.stopped;
+    (is_stopped || matches!(trial.phase, JobPhase::Failed | JobPhase::Cancelled))
+        && trial.checkpoint_step.is_some()
 }

@@ -20,9 +20,9 @@ use crate::fleet::{describe_stopped, show_jobs};
 /// or needs more than 60 seconds to stop ends with its last stored checkpoint. A job that reaches
 /// its last step first has its usual result.
 ///
-/// A stopped trial counts as complete with the value of the kept weights, and is excluded from its
-/// sweep if they have none. The key `x` in `top` and "Stop and keep" in the web UI choose the
-/// weights in the same way.
+/// A trial that you stop is ranked by the value of the kept weights, if they have one. In a mean
+/// over seeds it is lost instead, as is any trial that a limit stops. `job resume` completes it.
+/// The key `x` in `top` and "Stop and keep" in the web UI choose the weights in the same way.
 #[derive(Debug, Args)]
 pub(crate) struct Stop {
     #[command(flatten)]

@@ -11,7 +11,7 @@ use serde_json::json;
 
 use super::*;
 
-const MEAN: &str = "sweep_mean_over_seeds: true";
+pub(super) const MEAN: &str = "sweep_mean_over_seeds: true";
 const ALPHA: &str = "sweep_tied_keys: {lora_alpha: {follows: lora_r, factor: 2}}";
 
 impl Simulation {
@@ -74,7 +74,7 @@ fn seeds_without_the_option_keep_their_ranking_and_get_a_warning() {
     assert_eq!(sweep.extras.best_value, Some(0.25));
     assert_eq!(simulation.referred_job(), sweep.trials[0].job);
     assert!(warnings(&spec(grid).recipe).concat().contains("`sweep_mean_over_seeds: true`"));
-    assert_eq!(warnings(&spec(&format!("{grid}\n{MEAN}")).recipe), [""; 0]);
+    assert_eq!(warnings(&spec(&format!("{grid}\n{MEAN}\nsplit_seed: 1")).recipe), [""; 0]);
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn bad_means_and_tied_keys_are_refused_by_name() {
     assert!(alone.unwrap_err().to_string().contains("unless the recipe has a `sweep`"));
 }
 
-struct Admin;
+pub(super) struct Admin;
 
 impl Reader for Admin {
     fn name(&self) -> Option<&str> {

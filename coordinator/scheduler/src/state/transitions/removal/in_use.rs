@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{TrialGroup, complete_result, contenders, recipe_of_sweep};
+use fleetune_shared::internal::{Standings, complete_result, recipe_of_sweep};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{ArtifactFile, JobId, RungResult, StageSpec};
 
@@ -31,23 +31,18 @@ impl State {
         complete_result(&trial.results, has_ended, trial.excluded.is_some())
     }
 
-    /// Returns the groups of seeds, best first; none if the sweep ranks single trials.
-    fn seed_groups(&self, sweep: &Sweep) -> Vec<TrialGroup> {
+    fn standings(&self, sweep: &Sweep) -> Standings {
         let recipe = recipe_of_sweep(&sweep.spec);
-        let seeds = recipe.averaged_seeds().len();
-        if seeds == 0 {
-            return Vec::new();
+        Standings {
+            results: sweep.trials.iter().map(|it| self.final_result(it)).collect(),
+            seeds: Some(recipe.averaged_seeds().len()).filter(|count| *count > 0),
+            goal: recipe.ranking().goal,
         }
-        let results = Vec::from_iter(sweep.trials.iter().map(|it| self.final_result(it)));
-        TrialGroup::ranked(&results, seeds, recipe.ranking().goal)
     }
 
     /// Returns the job of the best complete trial, or the first of the best complete group of seeds.
     pub(crate) fn best_trial(&self, sweep: &Sweep) -> Option<JobId> {
-        let recipe = recipe_of_sweep(&sweep.spec);
-        let seeds = Some(recipe.averaged_seeds().len()).filter(|count| *count > 0);
-        let results = Vec::from_iter(sweep.trials.iter().map(|it| self.final_result(it)));
-        sweep.trials[contenders(&results, seeds, recipe.ranking().goal).first()?.trial].job
+        sweep.trials[self.standings(sweep).contenders().first()?.trial].job
     }
 
     /// Returns the stored results of sweeps and pipelines that did not end at an old date,
@@ -66,7 +61,8 @@ impl State {
             let mut jobs = Vec::from_iter(best);
             if !sweep.phase.is_final() {
                 // Its later seeds may make a group the best, for which its first trial stands.
-                let open = self.seed_groups(sweep).into_iter().filter(|group| !group.is_complete);
+                let open =
+                    self.standings(sweep).groups().into_iter().filter(|group| !group.is_complete);
                 jobs.extend(open.filter_map(|group| sweep.trials[group.trials.start].job));
             }
             for job in jobs {
