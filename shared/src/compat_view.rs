@@ -26,7 +26,13 @@ pub trait ReleasedView: Sized {
         let (job_kind, script_failed) = (self.derived_kind(), self.shows_failed_script());
         Open::new(
             self,
-            JobExtras { job_kind, chosen_by: None, script_failed, max_new_tokens: None },
+            JobExtras {
+                job_kind,
+                chosen_by: None,
+                script_failed,
+                max_new_tokens: None,
+                main_score: None,
+            },
         )
     }
 }

@@ -10,7 +10,7 @@ use fleetune_shared::internal::{
     GroupFilter, GroupPage, Importances, JobDetails, JobLine, SweepDetails, SweepLine,
 };
 use fleetune_shared::view::JobFilter;
-use fleetune_shared::{JobId, SweepView};
+use fleetune_shared::{JobId, Notice, SweepView};
 use serde_json::{Value, json};
 
 use crate::Failure;
@@ -91,6 +91,26 @@ pub(crate) async fn evaluated(
 ) -> Result<Option<Evaluated>, ClientError> {
     let is_evaluation = job.kind().makes_scores();
     Ok(if is_evaluation { Evaluated::of(&client.job_spec(job.id).await?) } else { None })
+}
+
+/// Returns the warnings in a job's log.
+pub(crate) async fn logged_warnings(
+    client: &Client,
+    id: JobId,
+) -> Result<Vec<String>, ClientError> {
+    let (mut log, mut warnings) = (client.logs(id, false), Vec::new());
+    while let Some(line) = log.next().await? {
+        warnings.extend(Notice::from_line(&line.text).as_warning().map(str::to_owned));
+    }
+    Ok(warnings)
+}
+
+/// Prints those of them that the command has not printed yet.
+pub(crate) async fn repeat_warnings(client: &Client, id: JobId, output: &Output) {
+    let unread = |why: ClientError| vec![format!("cannot read the warnings of job {id}: {why}")];
+    for text in logged_warnings(client, id).await.unwrap_or_else(unread) {
+        output.notice(&Notice::warning(text));
+    }
 }
 
 /// Returns each warning of the sandbox in a job's log once. Reads no log of a job that cannot have a

@@ -25,8 +25,8 @@ mod user;
 
 pub(crate) use comparable::warn_of_incomparable;
 pub(crate) use details::{
-    evaluated, list_sweeps, listed_job, note_omitted, sandbox_warnings, show_jobs, show_sweep,
-    show_sweeps, sweep_json,
+    evaluated, list_sweeps, listed_job, logged_warnings, note_omitted, repeat_warnings,
+    sandbox_warnings, show_jobs, show_sweep, show_sweeps, sweep_json,
 };
 pub(crate) use durations::MeasuredFleet;
 pub(crate) use folders::{SERVICE_FOLDER, bytes_in, config_folder, data_folder};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use fleetune_card::internal::{JobSource, add_stage, ancestry, job_card, parents};
+use fleetune_card::internal::{JobSource, add_stage, job_card, parents, scored_ancestor};
 use fleetune_card::{ModelCard, ResultFiles};
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
@@ -50,9 +50,12 @@ pub(crate) async fn card_of_job(
     Box::pin(job_card(&Fleet(client), &weights.job, &weights.artifact)).await
 }
 
-/// Returns a card with only a job's recipe and the stages that its weights come from.
-pub(crate) async fn ancestry_of(client: &Client, job: &JobDetails) -> Result<ModelCard, Failure> {
-    Box::pin(ancestry(&Fleet(client), job)).await
+/// Returns the nearest job with `scorers` among those that the weights of `job` come from.
+pub(crate) async fn scored_ancestor_of(
+    client: &Client,
+    job: &JobDetails,
+) -> Result<Option<JobDetails>, Failure> {
+    Box::pin(scored_ancestor(&Fleet(client), job)).await
 }
 
 /// Describes the merge in `folder`. `adapters` are the cards of its adapters, in their order.

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_card::internal::{figure, is_pair_count};
-use fleetune_shared::internal::{JobLine, is_scorer_metric};
-use fleetune_shared::recipe::eval_metric_name;
+use fleetune_shared::internal::{JobLine, MainScore};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, job_ranges};
 use serde_json::Value;
@@ -90,17 +89,17 @@ fn annotation(job: &JobLine) -> Option<String> {
 }
 
 /// Returns the values that a job has measured on held-out rows or tasks, with their names.
-/// Counts and scorers come before its other results.
+/// Counts come first, and then the main score.
 pub(crate) fn scores(job: &JobLine) -> String {
     let held_out = match job.rewards {
-        Some(rewards) => rewards.eval_reward.map(|reward| ("held-out reward", reward)),
-        None => job.eval_loss.map(|loss| ("held-out loss", loss)),
+        Some(rewards) => rewards.eval_reward.map(|it| ("reward", ("held-out reward", it))),
+        None => job.eval_loss.map(|it| ("loss", ("held-out loss", it))),
     };
-    let mut results = Vec::from_iter(job.results.iter().map(|(name, it)| (name.as_str(), *it)));
-    results.sort_by_key(|(name, _)| {
-        !(is_pair_count(name) || is_scorer_metric(&eval_metric_name(name)))
-    });
-    let scores = held_out.into_iter().chain(results);
+    let results = job.results.iter().map(|(name, it)| (name.as_str(), (name.as_str(), *it)));
+    let mut scores =
+        MainScore::sorted(job.extras.main_score.as_ref(), held_out.into_iter().chain(results));
+    scores.sort_by_key(|(name, _)| !is_pair_count(name));
+    let scores = scores.into_iter().map(|(_, shown)| shown);
     let texts = scores.filter_map(|(name, value)| Some(format!("{name} {}", figure(name, value)?)));
     Vec::from_iter(texts).join(", ")
 }
@@ -223,7 +222,10 @@ For [another user's job](../operate/security.md#what-others-see), `private` is t
     sweep can also be `paused` or `pruned`, and a loop `paused`.
 - `stopped`: Whether the job was asked to end before its last step.
 - `script_failed`: `true` if an error or a signal in its script has ended a loop; absent otherwise.
-- `max_new_tokens`: The most tokens of an answer, only for an evaluation.
+- `max_new_tokens`: The most tokens of an answer, only for an evaluation. It is absent once the
+    scores show that nothing was generated.
+- `main_score`: The name of [the main score](evaluation.md#main-score), without `eval_`, for a
+    training and for an evaluation that has succeeded.
 - `private`: Whether you may not read the job.
 - `agent`, `attempt`: Where it runs or ran, and how often it was tried.
 - `tags`, `note`: [Its tags](../train/jobs.md#tags-and-notes) as a sorted list, and its

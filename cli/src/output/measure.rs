@@ -85,7 +85,7 @@ type Column = (&'static str, fn(&JobLine) -> Option<f64>);
 /// Columns of a table of jobs. Only those in which a job has a value are shown.
 pub(super) struct MeasureColumns {
     numbers: Vec<Column>,
-    /// Whether a last column has [`chosen_by`].
+    /// Whether a first column has [`chosen_by`].
     has_chosen: bool,
 }
 
@@ -109,7 +109,7 @@ impl MeasureColumns {
 
     pub(super) fn headings(&self) -> impl Iterator<Item = &'static str> {
         let chosen = self.has_chosen.then_some(">chosen by");
-        self.numbers.iter().map(|(heading, _)| *heading).chain(chosen)
+        chosen.into_iter().chain(self.numbers.iter().map(|(heading, _)| *heading))
     }
 
     pub(super) fn cells(&self, job: &JobLine) -> Vec<String> {
@@ -117,7 +117,7 @@ impl MeasureColumns {
             self.numbers.iter().map(|(_, value)| value(job).map(|it| format!("{it:.4}"))),
         );
         if self.has_chosen {
-            cells.push(chosen_by(job));
+            cells.insert(0, chosen_by(job));
         }
         cells.into_iter().map(|cell| cell.unwrap_or_else(|| "–".into())).collect()
     }

@@ -2,6 +2,7 @@
 
 mod compat;
 pub(crate) mod evaluated;
+pub(crate) mod main_score;
 
 use std::collections::BTreeMap;
 

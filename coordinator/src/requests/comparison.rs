@@ -4,13 +4,16 @@ use std::collections::BTreeSet;
 
 use fleetune_blobs::BlobStore;
 use fleetune_scheduler::compare::{Comparison, Order, name_jobs};
-use fleetune_scheduler::internal::{EvaluationJob, WholeRun, compare_runs, follow_sweep};
+use fleetune_scheduler::internal::{
+    EvaluationJob, WholeRun, compare_runs, evaluation_warnings, follow_sweep,
+};
 use fleetune_scheduler::state::Refusal;
+use fleetune_shared::JobId;
 use fleetune_shared::internal::{HasKind, Importances, JobDetails, JobEvaluation};
-use fleetune_shared::{BlobHash, JobId};
 
 use super::views::Views;
 use crate::error::Error;
+use crate::evaluation_files::content_of;
 
 /// Maximum number of jobs in a comparison.
 pub const JOBS_MAX: usize = 10_000;
@@ -91,14 +94,13 @@ fn with_settings(blobs: &BlobStore, job: JobDetails) -> EvaluationJob {
     job
 }
 
-fn content_of(blobs: &BlobStore, blob: BlobHash) -> Option<Vec<u8>> {
-    let mut content = Vec::new();
-    let limit = JobEvaluation::FILE_BYTES_MAX.0;
-    let mut chunks = blobs.open_complete(blob).ok()?.chunks(0, limit).ok()?;
-    while let Some(chunk) = chunks.next_chunk().ok()? {
-        content.extend(chunk);
-    }
-    Some(content)
+/// Returns the warnings for the scores of these jobs, as far as they are evaluations that the caller
+/// may read.
+pub(crate) fn incomparable(views: &Views<'_>, ids: [JobId; 2]) -> Vec<String> {
+    let jobs = ids.into_iter().filter_map(|id| views.job(id)).filter(|it| it.kind().makes_scores());
+    let jobs = Vec::from_iter(jobs.map(|it| with_settings(&views.coordinator.blobs, it)));
+    let by_id = Vec::from_iter(jobs.iter().map(|it| (it.job.id, it)));
+    evaluation_warnings(&by_id, JobEvaluation::rows_name)
 }
 
 /// Returns the requested jobs, and warnings about sweeps that lost trials or whose name a later one

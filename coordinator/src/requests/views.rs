@@ -12,7 +12,7 @@ use fleetune_scheduler::internal::ends::{
 use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, trial_counts, view_with};
 use fleetune_scheduler::internal::sweep_control::{losses_and_retry, lost_in_pipeline};
 use fleetune_scheduler::internal::{BookingLookups, TemporaryLookups};
-use fleetune_scheduler::internal::{groups, max_new_tokens};
+use fleetune_scheduler::internal::{groups, main_score, max_new_tokens};
 use fleetune_scheduler::state::{Job, Phase, Refusal, State};
 use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::{Liveness, explain, list, pipeline, view};
@@ -110,9 +110,17 @@ impl<'a> Views<'a> {
         };
         let script_failed = self.has_failed_script(job);
         let max_new_tokens = max_new_tokens(job);
+        let scorers_in = |file| self.coordinator.scorers.get(&self.coordinator.blobs, file);
+        let main_score = main_score(&self.state, job, |it| self.caller.can_read(it), scorers_in);
         Open::new(
             view,
-            JobExtras { job_kind: job.spec.kind(), chosen_by, script_failed, max_new_tokens },
+            JobExtras {
+                job_kind: job.spec.kind(),
+                chosen_by,
+                script_failed,
+                max_new_tokens,
+                main_score,
+            },
         )
     }
 

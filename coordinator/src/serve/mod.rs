@@ -27,6 +27,7 @@ use crate::clock::Clock;
 use crate::coordinator::Coordinator;
 use crate::copies::Copies;
 use crate::ends_cache::EndsCache;
+use crate::evaluation_files::ScorerCache;
 use crate::fleet_state::own_profile;
 use crate::gateways::Gateways;
 use crate::hub::HubFiles;
@@ -281,6 +282,7 @@ async fn start(
         paused_extensions: PausedExtensions::default(),
         answers: AnswerCache::default(),
         ends: EndsCache::default(),
+        scorers: ScorerCache::default(),
         gateways: Gateways::default(),
         recent_checkpoints: RecentCheckpoints::default(),
         servers: Servers::new(settings.server_idle, settings.server_wait),

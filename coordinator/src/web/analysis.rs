@@ -14,6 +14,7 @@ use serde_json::json;
 use super::{JsonReply, Visit};
 use crate::error::Error;
 use crate::requests::answers::{unreadable, with_answers};
+use crate::requests::comparison::incomparable;
 use crate::requests::views;
 
 /// Default number of rows in a reply.
@@ -118,12 +119,15 @@ pub(super) async fn answers(
 ) -> JsonReply {
     let lacks = |id, whose| Error::Invalid(format!("job {id} has no answers{whose}"));
     let (id, own, base) = files_of(&visit, &job, query.weights).await?;
+    let mut warnings = Vec::new();
     let other = match query.against.as_deref() {
         None => None,
         Some("base") => Some(base.ok_or_else(|| lacks(id, " of its base"))?),
         Some(job) => {
-            let (id, file, _) = files_of(&visit, job, None).await?;
-            Some(file.ok_or_else(|| lacks(id, ""))?)
+            let (other, file, _) = files_of(&visit, job, None).await?;
+            let read = move |views: &views::Views<'_>| incomparable(views, [id, other]);
+            warnings = views::read_again(&visit.coordinator, &visit.caller, read).await?;
+            Some(file.ok_or_else(|| lacks(other, ""))?)
         }
     };
     let (own, limit) = (own.ok_or_else(|| lacks(id, ""))?, query.limit.unwrap_or(ROWS));
@@ -150,6 +154,7 @@ pub(super) async fn answers(
         }
         let mut found = json!(page);
         if let Some(second) = second {
+            found["warnings"] = json!(warnings);
             found["difference"] = json!(first.difference(&second, None));
         }
         Ok(found)

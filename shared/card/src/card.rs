@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::BlobHash;
-use fleetune_shared::internal::HasKind;
+use fleetune_shared::internal::{HasKind, MainScore, RecipeKeys};
 use fleetune_shared::model_files::PROMPTING;
 use fleetune_shared::recipe::FinetuningTask;
-use fleetune_shared::recipe::Prompting;
+use fleetune_shared::recipe::{Prompting, Ranking, RecipeError};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -104,6 +104,17 @@ pub(crate) struct HashedFile {
     pub(crate) hash: BlobHash,
 }
 
+/// Returns the metric and the direction by which the training on a card chose its weights.
+///
+/// # Errors
+/// If this version does not understand the keys that decide them.
+pub fn ranking_on(card: &ModelCard) -> Result<Ranking, RecipeError> {
+    let of_ranking = ["rewards", "scorers", "metric_for_best_model", "greater_is_better"];
+    let mut keys = card.recipe.clone();
+    keys.retain(|key, _| of_ranking.contains(&key.as_str()));
+    Ok(RecipeKeys::from_value(keys.into())?.requested_ranking())
+}
+
 /// Scores on one set of rows.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Evaluation {
@@ -115,6 +126,9 @@ pub(crate) struct Evaluation {
     /// `FILE:FUNCTION` of an evaluation job's Python scorers, by their metrics.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) functions: BTreeMap<String, String>,
+    /// Main score of an evaluation job. That of a training follows from its recipe.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) main: Option<MainScore>,
 }
 
 impl Evaluation {
@@ -123,6 +137,17 @@ impl Evaluation {
 
     pub(crate) fn is_of_training(&self) -> bool {
         self.rows == Self::OF_TRAINING
+    }
+
+    /// Returns the scores of the result in the order in which `card` shows them.
+    pub(crate) fn sorted(&self, card: &ModelCard) -> Vec<(&String, &f64)> {
+        let main = if self.is_of_training() {
+            // The scores of a later version's recipe are shown too.
+            ranking_on(card).ok().map(|it| MainScore::of_training(&it.metric))
+        } else {
+            self.main.clone()
+        };
+        MainScore::sorted(main.as_ref(), &self.result)
     }
 
     /// Returns the finite scores; `None` if the result has none.

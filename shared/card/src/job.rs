@@ -15,6 +15,7 @@ use crate::card::{
 };
 use crate::reference::{Link, references};
 use crate::source::{is_weights, last_part};
+use crate::stages::weights_among;
 use crate::training::hashed;
 
 /// Number of a job's newest evaluations that are searched.
@@ -65,6 +66,19 @@ struct UsedResult {
     files: Vec<ArtifactFile>,
     /// Its job, if `user` names that by number.
     number: Option<JobId>,
+}
+
+impl UsedResult {
+    /// Returns the earlier job that made it, if that is readable.
+    async fn maker<J: JobSource>(&self, jobs: &J) -> Result<Option<JobDetails>, J::Error> {
+        let id = match self.number {
+            _ if self.link.content.is_empty() => None,
+            Some(id) => Some(id),
+            None => jobs.maker(Vec::from_iter(self.link.content.clone()), self.user).await?,
+        };
+        let Some(id) = id.filter(|id| *id < self.user) else { return Ok(None) };
+        Ok(jobs.readable(vec![id]).await?.pop())
+    }
 }
 
 /// Describes the result of a job, or `weights` from its checkpoint.
@@ -168,6 +182,7 @@ impl ModelCard {
                 result: summary.results.clone(),
                 before: base.and_then(|it| serde_json::from_slice(&it).ok()).unwrap_or_default(),
                 is_continued: false,
+                main: job.extras.main_score.clone(),
                 functions: measured.scorers().iter().filter_map(python_function).collect(),
             };
             self.evaluations.extend(evaluation.finite());
@@ -179,15 +194,31 @@ impl ModelCard {
     }
 }
 
-/// Describes a job without its scores and files, but with the stages that its weights come from.
+/// Returns whether the recipe of a job, which may have keys of a later version, lists `scorers`.
+#[must_use]
+pub fn has_scorers(job: &JobDetails) -> bool {
+    let keys = serde_json::from_str::<serde_json::Value>(&job.recipe_json);
+    keys.is_ok_and(|keys| !keys["scorers"][0].is_null())
+}
+
+/// Returns the nearest job with `scorers` among those that the weights of `job` come from.
 ///
 /// # Errors
 /// Those of `jobs`.
-pub async fn ancestry<J: JobSource>(jobs: &J, job: &JobDetails) -> Result<ModelCard, J::Error> {
-    let (mut card, mut used) = described(job);
-    used.retain(|it| matches!(it.link.role, InputRole::Adapter | InputRole::Model));
-    card.stages = earlier_stages(jobs, used).await?;
-    Ok(card)
+pub async fn scored_ancestor<J: JobSource>(
+    jobs: &J,
+    job: &JobDetails,
+) -> Result<Option<JobDetails>, J::Error> {
+    let mut used = described(job).1;
+    for _ in 0..STAGES_MAX {
+        let Some(weights) = weights_among(&used, |it, role| it.link.role == role) else { break };
+        let Some(earlier) = weights.maker(jobs).await? else { break };
+        if has_scorers(&earlier) {
+            return Ok(Some(earlier));
+        }
+        used = described(&earlier).1;
+    }
+    Ok(None)
 }
 
 /// Reads an evaluation. The inputs of a job that has ended may have been removed, and its scores then
@@ -285,23 +316,15 @@ async fn earlier_stages<J: JobSource>(
     let mut seen = BTreeSet::new();
     let mut found: Vec<(JobId, Stage)> = Vec::new();
     while found.len() < STAGES_MAX {
-        let Some(UsedResult { user, link, files, number }) = open.pop_front() else { break };
-        if link.content.is_empty() || !seen.insert(link.content.clone()) {
+        let Some(result) = open.pop_front() else { break };
+        if !seen.insert(result.link.content.clone()) {
             continue;
         }
-        let id = match number {
-            Some(id) => Some(id),
-            None => {
-                let blobs = Vec::from_iter(link.content.clone());
-                jobs.maker(blobs, user).await?
-            }
-        };
-        let Some(id) = id.filter(|id| *id < user) else { continue };
-        let Some(job) = jobs.readable(vec![id]).await?.pop() else { continue };
-        let (card, used) = of_stage(jobs, &job, &files).await?;
+        let Some(job) = result.maker(jobs).await? else { continue };
+        let (card, used) = of_stage(jobs, &job, &result.files).await?;
         if card.is_stage() {
             open.extend(used);
-            found.push((id, Stage { content: link.content, card }));
+            found.push((job.id, Stage { content: result.link.content, card }));
         }
     }
     found.sort_by_key(|(id, _)| *id);

@@ -34,7 +34,7 @@ pub(crate) fn metadata(card: &ModelCard, title: &str) -> String {
         // `type` must have the form of an id, and these rows need not be a split of any dataset.
         lines.push(format!("    dataset: {{type: custom, name: {}}}", quoted(&evaluation.rows)));
         lines.push("    metrics:".into());
-        for (name, value) in &evaluation.result {
+        for (name, value) in evaluation.sorted(card) {
             // YAML 1.1 takes `1e-7` for text.
             lines.push(format!("    - {{type: {}, value: {value:.6}}}", quoted(name)));
         }

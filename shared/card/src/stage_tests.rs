@@ -242,11 +242,11 @@ fn the_files_of_python_scorers_are_named() {
 
 #[test]
 fn earlier_scorers_are_those_of_the_weights_and_not_of_the_rows() {
-    use crate::stages::earlier_scorers;
+    use crate::stages::scored_stage;
 
     let mut card = fleet().card(4);
     card.stages[1].card.recipe.insert("scorers".into(), json!(["json"]));
-    assert_eq!(earlier_scorers(&card), None);
+    assert!(scored_stage(&card).is_none());
     card.stages[0].card.recipe.insert("scorers".into(), json!(["chrf"]));
-    assert_eq!(earlier_scorers(&card), Some(("geo-1", &[json!("chrf")][..])));
+    assert_eq!(scored_stage(&card).unwrap().name, "geo-1");
 }

@@ -169,10 +169,10 @@ pub fn weights_among<T>(inputs: &[T], has_role: impl Fn(&T, InputRole) -> bool) 
     of(InputRole::Adapter).or_else(|| of(InputRole::Model))
 }
 
-/// Returns the name and the `scorers` of the nearest stage that has any, among those that the
+/// Returns the nearest stage with `scorers`, among those that the
 /// weights of `result` come from.
 #[must_use]
-pub fn earlier_scorers(result: &ModelCard) -> Option<(&str, &[Value])> {
+pub fn scored_stage(result: &ModelCard) -> Option<&ModelCard> {
     let mut card = result;
     for _ in &result.stages {
         let link = weights_among(&card.links, |link, role| link.role == role)?;
@@ -180,7 +180,7 @@ pub fn earlier_scorers(result: &ModelCard) -> Option<(&str, &[Value])> {
         if let Some(Value::Array(entries)) = card.recipe.get("scorers")
             && !entries.is_empty()
         {
-            return Some((card.name.as_str(), entries.as_slice()));
+            return Some(card);
         }
     }
     None

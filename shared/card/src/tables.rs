@@ -8,7 +8,7 @@ use crate::reference::SCORER_KEYS;
 
 /// Returns the scores on one set of rows, beside those from before the training.
 pub(crate) fn scores(card: &ModelCard, evaluation: &Evaluation) -> String {
-    let Evaluation { rows, result, before, is_continued, functions } = evaluation;
+    let Evaluation { rows, before, is_continued, functions, .. } = evaluation;
     let row = |(name, value): (&String, &f64)| {
         let before =
             before.get(name).map_or_else(|| "not measured".into(), |it| format!("{it:.4}"));
@@ -22,7 +22,10 @@ pub(crate) fn scores(card: &ModelCard, evaluation: &Evaluation) -> String {
         format!("| {}{by} | {before} | {value:.4} |", code(name))
     };
     let start = if *is_continued { "initial adapter" } else { "base" };
-    table(&format!("| on {} | {start} | result |", code(rows)), result.iter().map(row))
+    table(
+        &format!("| on {} | {start} | result |", code(rows)),
+        evaluation.sorted(card).into_iter().map(row),
+    )
 }
 
 /// Returns `FILE:FUNCTION` of the recipe's Python scorer that reports a metric.

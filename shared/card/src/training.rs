@@ -50,6 +50,7 @@ impl ModelCard {
             before: steps.iter().flat_map(|step| named(&step.extra, "initial_eval_")).collect(),
             is_continued: self.recipe.contains_key("init_adapter"),
             functions: BTreeMap::new(),
+            main: None,
         };
         self.evaluations.extend(evaluation.finite());
         self

@@ -231,6 +231,55 @@ fn a_folder_is_scored_as_in_its_training() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_later_stage_inherits_the_main_score() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("desk", "1GiB");
+    let sandbox = &sandbox;
+    write(sandbox, "rows.jsonl", r#"{"prompt": "calm", "completion": "sea"}"#);
+    write(sandbox, "pairs.jsonl", r#"{"prompt": "calm", "chosen": "sea", "rejected": "sand"}"#);
+    write(sandbox, "test.jsonl", r#"{"prompt": "dry", "completion": "sand"}"#);
+    write(sandbox, "text.jsonl", r#"{"text": "dry sand"}"#);
+    let keys = json!({"eval_dataset": "test.jsonl", "eval_max_new_tokens": 8,
+        "scorers": ["chrf", "rougeL"], "metric_for_best_model": "rougeL"});
+    write_recipe(sandbox, "sft.yaml", keys);
+    let stages = "stages:
+  sft: {recipe: sft.yaml}
+  dpo: {recipe: {task: dpo, init_adapter: 'job:sft', dataset_name: pairs.jsonl, max_steps: 1}}
+  test: {eval: test.jsonl, of: dpo}";
+    write(sandbox, "both.yaml", stages);
+    run(sandbox, "pipeline both.yaml --wait");
+    for part in ["  eval_rougeL 0.", "  rougeL 0."] {
+        says(sandbox, "pipeline show both", 0, part);
+    }
+    assert_eq!(sandbox.show(3)["main_score"], "rougeL");
+
+    run(sandbox, "adapters pull 2 --out tuned");
+    let card = fs::read_to_string(sandbox.folder().join("tuned/README.md")).unwrap();
+    assert_eq!(card.matches("---|\n| `rougeL` |").count(), 2, "{card}");
+    for model in ["--job 2 --wait", "--adapter job:2", "--adapter tuned"] {
+        says(sandbox, &format!("eval {model} --data test.jsonl"), 0, "ADAPTER  ROUGEL");
+        says(sandbox, &format!("eval {model} --data text.jsonl"), 0, "earlier stage are left out");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_job_that_generates_nothing_says_why_and_shows_no_token_limit() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("desk", "1GiB");
+    let sandbox = &sandbox;
+    write(sandbox, "rows.jsonl", r#"{"prompt": "calm", "completion": "the sea at night"}"#);
+    write_recipe(sandbox, "one.yaml", json!({}));
+    run(sandbox, "submit one.yaml --wait");
+    let line = "eval --job 1 --wait --data rows.jsonl --max-new-tokens";
+    says(sandbox, &format!("{line} 1"), 0, "no `exact_match`: 1 of 1");
+    assert_eq!(sandbox.show(2)["max_new_tokens"], Value::Null);
+    run(sandbox, &format!("{line} 20"));
+    assert_eq!(sandbox.show(3)["max_new_tokens"], 20);
+}
+
+#[test]
 fn a_table_is_read_in_the_named_encoding() {
     let sandbox = &Sandbox::new(PROGRAM);
     write(sandbox, "test.csv", b"question,answer\n\xE4\xE0,yes\n");

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use fleetune_card::internal::figure;
 use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{HasKind, JobDetails, JobKind, JobLine};
+use fleetune_shared::internal::{HasKind, JobDetails, JobKind, JobLine, MainScore};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     Device, Recipe, ResultScores, RewardProgress, SavedCheckpoint, TrainSummary, Weights,
@@ -230,7 +230,8 @@ impl<'a> JobCard<'a> {
             let name = sanitize_line(name.strip_prefix("eval_").unwrap_or(name));
             format!("{name} {value:.4} at step {step}{}", best.unwrap_or_default())
         };
-        metrics.iter().map(line).collect::<Vec<_>>().join("\n")
+        let metrics = MainScore::sorted(self.job.extras.main_score.as_ref(), metrics);
+        metrics.into_iter().map(line).collect::<Vec<_>>().join("\n")
     }
 
     fn rewards(&self, progress: RewardProgress, style: Style) -> Facts {
@@ -274,7 +275,8 @@ impl<'a> JobCard<'a> {
                 fact("trained", counted(summary.trainable_parameters, "parameter")),
             ]);
         }
-        let results = summary.results.iter();
+        let results =
+            MainScore::sorted(self.job.extras.main_score.as_ref(), &summary.results).into_iter();
         facts.extend(results.map(|(name, value)| fact(&sanitize_line(name), figure(name, *value))));
         let difference = summary.merge_logit_difference;
         facts.push(fact(

@@ -1,6 +1,6 @@
 //! Scores of jobs in the tables of the overview.
 
-use fleetune_shared::internal::{JobLine, Overview};
+use fleetune_shared::internal::{JobLine, MainScore, Overview};
 use ratatui::style::Stylize;
 use ratatui::text::{Line, Span};
 
@@ -70,7 +70,8 @@ pub(super) fn best_held_out(fleet: &Overview, job: &JobLine) -> Option<f64> {
 
 /// Returns a job's scores on tasks, with their names.
 pub(super) fn results(job: &JobLine) -> String {
-    let scores = job.results.iter().filter_map(|(name, value)| {
+    let scores = MainScore::sorted(job.extras.main_score.as_ref(), &job.results);
+    let scores = scores.into_iter().filter_map(|(name, value)| {
         Some(format!("{name} {}", fleetune_card::internal::figure(name, *value)?))
     });
     sanitize_line(&scores.collect::<Vec<_>>().join(", "))

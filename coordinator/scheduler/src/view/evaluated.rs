@@ -2,11 +2,11 @@
 
 use std::fmt;
 
-use fleetune_shared::internal::{InputKind, JobInputs};
+use fleetune_shared::internal::{InputKind, JobInputs, is_likelihood_score};
 use fleetune_shared::{JobId, JobSpec, Work};
 use serde::{Deserialize, Serialize};
 
-use crate::state::Job;
+use crate::state::{Job, Phase};
 
 /// Weights and data that an evaluation job measures.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,9 +36,13 @@ impl fmt::Display for Evaluated {
     }
 }
 
-/// Returns the token limit of an evaluation job.
+/// Returns the token limit of an evaluation job, unless its scores show that it generated nothing.
 #[must_use]
 pub fn max_new_tokens(job: &Job) -> Option<u32> {
     let Work::Eval(eval) = job.spec.other_work()? else { return None };
-    Some(eval.max_new_tokens)
+    let Phase::Succeeded { summary, .. } = &job.phase else { return Some(eval.max_new_tokens) };
+    // The `macro_f1` of generated labels comes with `exact_match`.
+    let is_generated = |score: &String| !is_likelihood_score(score) && score != "macro_f1";
+    (summary.results.is_empty() || summary.results.keys().any(is_generated))
+        .then_some(eval.max_new_tokens)
 }

@@ -108,7 +108,7 @@ function drawDifferences(section, differences, nameOf) {
   const reload = reloader(async () => {
     const difference = pair(), [own, against] = difference.answers_of, page = await answersOf(own, { against, ...isScored ? { metric } : remembered("verdict") });
     $("#row-count").textContent = `${number(page.total)} of ${many(page.common, "common row")}`;
-    fill("#rows", html`${differenceLine(difference)}${answerTable(own, page, difference.jobs.map((id) => `Job ${id}`), isScored)}`);
+    fill("#rows", html`${differenceLine(difference)}${page.warnings.map((text) => html`<p class="warn">${prose(capital(text))}.</p>`)}${answerTable(own, page, difference.jobs.map((id) => `Job ${id}`), isScored)}`);
   }, (error) => fill("#rows", problem(error)));
   section.onchange = ({ target }) => { remember({ offset: null, [target.id]: target.value }); reload(); };
   section.onclick = ({ target: { dataset: { offset } } }) => { if (offset) { remember({ offset }); reload(); $("#rows").scrollIntoView(); } };

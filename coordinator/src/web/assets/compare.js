@@ -22,7 +22,7 @@ function overlay(name, isLarge) {
 }
 function drawCurves() {
   const names = [...new Set(curves.flatMap(({ points }) => Object.keys(points).map((name) => name.replace(/^eval_/, ""))))];
-  const leading = [...new Set([names.includes("reward") ? "reward" : "loss", comparison.metric.replace(/^eval_/, "")])], others = names.filter((name) => !leading.includes(name));
+  const leading = [...new Set([comparison.metric.replace(/^eval_/, ""), names.includes("reward") ? "reward" : "loss"])], others = names.filter((name) => !leading.includes(name));
   charts.show($("#leading"), leading.map((name) => overlay(name, true)));
   charts.show($("#minor"), others.map((name) => overlay(name, false)));
 }

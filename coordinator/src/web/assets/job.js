@@ -34,14 +34,23 @@ function drawSamples() {
 }
 
 const otherMetrics = () => Object.entries(data.scores?.metrics ?? data.evaluation ?? {}).filter(([name]) => name.startsWith("eval_") && name !== "eval_loss");
+// Returns the figures of the job's scores. The coordinator names the main one, which comes first.
+function scoreFigures() {
+  const { job } = data, figures = new Map();
+  for (const [metric, value] of otherMetrics()) {
+    const name = metric.replace(/^eval_/, "");
+    if (!hasRewards() || name === job.main_score) figures.set(name, html`<div><dt>${metricTitle(metric)}</dt><dd>${loss(value)}<small>held-out, step ${number((data.scores ?? data.evaluation).step)}</small></dd></div>`);
+  }
+  if (hasRewards()) figures.set("reward", rewardFigures(job.rewards));
+  else if (trains()) figures.set("loss", heldOutFigure("loss", data.eval_loss, data.eval_loss_best));
+  for (const [name, value] of Object.entries(job.summary?.results ?? {})) figures.set(name, html`<div><dt>${metricTitle(name)}</dt><dd>${measured(value)}</dd></div>`);
+  return [...new Set([job.main_score, ...figures.keys()])].filter((name) => figures.has(name)).map((name) => figures.get(name));
+}
 function figures() {
   const { job } = data, step = job.latest?.step ?? job.summary?.steps ?? lastStep();
   const left = data.expected_end_ms && job.phase === "running" ? data.expected_end_ms - now : null;
   const peak = job.summary?.memory_bytes_peak;
-  return html`${hasRewards() && rewardFigures(job.rewards)}
-    ${!hasRewards() && otherMetrics().map(([name, value]) => html`<div><dt>${metricTitle(name)}</dt><dd>${loss(value)}<small>held-out, step ${number((data.scores ?? data.evaluation).step)}</small></dd></div>`)}
-    ${trains() && !hasRewards() && heldOutFigure("loss", data.eval_loss, data.eval_loss_best)}
-    ${Object.entries(job.summary?.results ?? {}).map(([name, value]) => html`<div><dt>${metricTitle(name)}</dt><dd>${measured(value)}</dd></div>`)}
+  return html`${scoreFigures()}
     ${job.phase === "running" ? !kindOf(job).serves && html`<div><dt>Time left</dt><dd>${left === null ? "–" : duration(left)}<small>${left !== null && `ends at ${clock(now + left)}`}</small></dd></div>` : job.ended_ms && job.started_ms && html`<div><dt>Took</dt><dd>${duration(job.ended_ms - job.started_ms)}<small>ended ${ago(job.ended_ms)}</small></dd></div>`}
     ${generates() && job.summary && html`<div><dt>Rows written</dt><dd>${number(job.summary.rows)}</dd></div>`}
     ${step !== undefined && kindOf(job).step && html`<div><dt>${kindOf(job).step}</dt><dd>${number(step)}<small>${job.steps_total && `of ${number(job.steps_total)}, ${percent(step / job.steps_total)}`}${job.checkpoint_step && job.phase === "running" && `; checkpoint ${number(job.checkpoint_step)}`}</small></dd></div>`}
@@ -94,7 +103,7 @@ const otherJob = (other, canRead = true) => canRead ? html`<a href="/jobs/${othe
 // Says what an evaluation or a generation has read, and which jobs have evaluated a result.
 function origin() {
   const { evaluates, evaluated_by: others, job } = data, recipe = generates() && JSON.parse(job.recipe_json);
-  if (evaluates) return html`Evaluates ${evaluates.job ? otherJob(evaluates.job, evaluates.can_read) : "a model"} on <code>${evaluates.data.join(", ")}</code>, with completions of at most ${job.max_new_tokens} tokens.`;
+  if (evaluates) return html`Evaluates ${evaluates.job ? otherJob(evaluates.job, evaluates.can_read) : "a model"} on <code>${evaluates.data.join(", ")}</code>${job.max_new_tokens !== undefined && `, with completions of at most ${job.max_new_tokens} tokens`}.`;
   if (recipe) return html`<code>${recipe.init_adapter ?? recipe.model_name_or_path}</code> answers the prompts of <code>${[recipe.dataset_name].flat().join(", ")}</code>.`;
   return others.length > 0 && html`Evaluated by ${others.map((other, i) => html`${i > 0 && ", "}${otherJob(other)}`)}.`;
 }
@@ -141,7 +150,7 @@ function page() {
 
 // Draws a chart for each metric, with its training and its held-out values.
 function drawCurves() {
-  const leading = generates() ? ["completions/mean_length", "reward"] : [hasRewards() ? "reward" : "loss", "exact_match", "acc"], unused = generates() ? ["loss", "learning_rate", "grad_norm"] : [];
+  const leading = generates() ? ["completions/mean_length", "reward"] : [...new Set([data.job.main_score ?? "loss", hasRewards() ? "reward" : "loss"])], unused = generates() ? ["loss", "learning_rate", "grad_norm"] : [];
   const names = new Set([...Object.keys(TITLES), ...Object.keys(curves).map((name) => name.replace(/^eval_/, ""))]);
   const chart = (name) => ({ name, title: metricTitle(name), isLarge: trains() && leading.includes(name), series: [
     { name: curves[`eval_${name}`] && "training", kind: "", points: curves[name], isExact: name === "learning_rate" }, { name: "held-out", kind: "heldout", points: curves[`eval_${name}`], isHeldOut: true }] });

@@ -2,7 +2,7 @@
 "use strict";
 const PHASES = ["queued", "running", "paused", "succeeded", "failed", "cancelled", "pruned"];
 const PAGE = 100, colours = { failed: "bad", succeeded: "muted", cancelled: "muted", pruned: "muted", running: "good" };
-// Metrics that have a column until the visitor chooses others, beside those by which the jobs were chosen.
+// Metrics that have a column until the visitor chooses others, after the main scores of the jobs.
 const USUAL = ["eval_loss", "eval_reward", "eval_exact_match", "eval_acc", "eval_macro_f1"];
 const request = () => `/api/jobs?${parameters({ limit: PAGE, offset: wholeNumber("offset") ?? 0, ...remembered("find", "phase", "tag", "sort") })}`;
 const listed = (key) => (query.get(key) ?? "").split(",").filter(Boolean);
@@ -12,7 +12,7 @@ const order = () => query.get("sort") || "-id";
 const sortKey = () => order().replace(/^-/, "");
 // Returns the columns. `first` is the order after the first click, which for a metric is best first.
 function columns() {
-  const names = query.has("columns") ? listed("columns") : [...USUAL, ...page.jobs.map((job) => job.chosen_by?.metric)].filter((name) => name in page.metrics);
+  const names = query.has("columns") ? listed("columns") : [...page.jobs.flatMap((job) => job.main_score ? `eval_${job.main_score}` : []), ...USUAL].filter((name) => name in page.metrics);
   const metric = (key) => ({ key, title: key, first: page.metrics[key] === "maximize" ? `-${key}` : key, isNumber: true, label: key, cell: (job) => key in job.metrics && (job.chosen_by?.metric === key ? html`<strong title="The result was chosen by this score">${measured(job.metrics[key])}</strong>` : measured(job.metrics[key])) });
   return [{ key: "phase", title: "Phase", cell: (job) => html`<span class="${job.script_failed ? "bad" : colours[job.phase]}">${phaseOf(job)}</span>` },
     ...[...new Set([...names, ...sortKey() in page.metrics ? [sortKey()] : []])].map(metric),

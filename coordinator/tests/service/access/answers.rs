@@ -54,6 +54,7 @@ async fn answers_are_paged_and_compared_within_the_rights_of_their_jobs() {
     assert!(found["total"] == 3 && found["next"].is_null() && found["rows"][0]["row"] == 3000);
     assert_eq!(get("1/answers?limit=999", 200).await["next"], 200);
     let found = get("1/answers?against=2", 200).await;
+    assert!(found["warnings"].is_array(), "{found}");
     assert!(found["total"] == 3 && found["rows"][2]["other"]["row"] == 2500, "{found}");
     assert_eq!(found["difference"]["within_noise"], true);
     assert_eq!(get("1/analysis", 200).await["analysis"]["metrics"][1]["name"], "macro_f1");

@@ -61,7 +61,10 @@ impl Workload {
 
     /// Returns notices about the rows that are not measured, or only in part.
     pub(super) fn notices(&self, max_new_tokens: usize) -> Vec<Notice> {
-        let mut notices = Vec::from_iter(self.note(max_new_tokens).map(Notice::note));
+        // Without scorers, these rows drop out of a score.
+        let notice =
+            |text: String| if self.is_scored { Notice::note(text) } else { Notice::warning(text) };
+        let mut notices = Vec::from_iter(self.note(max_new_tokens).map(notice));
         if let Some((count, first)) = &self.beyond_context {
             notices.push(Notice::warning(format!(
                 "rows that exceed the model's context despite `shorten_prompts_to` are not \

@@ -15,24 +15,24 @@ use fleetune_shared::internal::{
 };
 use fleetune_shared::recipe::Prompting;
 use fleetune_shared::{
-    Artifact, ArtifactKind, EvalSpec, Input, InputRole, InputSlot, JobSpec, Recipe, Submission,
-    Work,
+    Artifact, ArtifactKind, EvalSpec, Input, InputRole, InputSlot, JobSpec, Notice, Recipe,
+    Submission, Work,
 };
 use fleetune_train::internal::{
-    file_options_of, limit_notice, own_scorers, requested_prompting, set_scorers, task_tokens,
-    tasks_have_images, write_no_base_file, write_option_files,
+    file_options_of, limit_notice, own_scorers, set_scorers, task_tokens, tasks_have_images,
+    write_no_base_file, write_option_files,
 };
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 use serde_json::{Value, json};
 
 use super::results::{Evaluated, Measured};
-use super::scorers::{scoring_of, training_of};
+use super::scorers::scoring_of;
 use super::stored::{BASE, fetch, scratch, scratch_file};
 use super::{Eval, Plan, names_of};
 use crate::Failure;
 use crate::commands::submission::{Submitter, require_success};
 use crate::context::Context;
-use crate::fleet::{JobWeights, Selector, follow};
+use crate::fleet::{JobWeights, Selector, follow, repeat_warnings};
 use crate::output::Output;
 use crate::recipe::{InputFile, packed_rows, pinned_scorers, recipe_of};
 
@@ -59,6 +59,8 @@ impl Eval {
         let submitted = submitter.send(&client, submission).await?;
         let (job, _) = follow(&client, submitted.ids()[0], self.send.follow_mode(), output).await?;
         require_success(&job)?;
+        Box::pin(repeat_warnings(&client, job.id, output)).await;
+        let main = job.extras.main_score.clone().or(plan.main);
         let stored = |name| download(&client, job.artifact.as_ref(), name, scratch.path());
         let lines = stored(Artifact::ANSWERS).await?.map_or_else(scratch_file, Ok)?;
         if let Some(mut file) = plan.answers {
@@ -66,7 +68,7 @@ impl Eval {
             file.keep()?;
         }
         let (summary, mut evaluated) =
-            (job.summary.clone().unwrap_or_default(), Evaluated::new(&tasks, &plan.options));
+            (job.summary.clone().unwrap_or_default(), Evaluated::new(&tasks, &plan.options, main));
         let measured = |name: &str, values: BTreeMap<String, f64>, lines: File| {
             let values = values.into_iter().collect();
             Measured::new(name, summary.rows as usize, values, lines, &plan.directions)
@@ -94,10 +96,12 @@ impl Eval {
         output: &Output,
     ) -> Result<(JobSpec, TaskSet), Failure> {
         let (client, id) = (context.client()?, weights.job.id);
-        let training = training_of(&client, &weights.job).await?;
+        let mut of_training: Vec<Input> = Vec::new();
         if !self.names_scorers() {
+            let (scoring, training) = Box::pin(scoring_of(&client, &weights.job, output)).await?;
+            of_training.clone_from(&training.inputs);
             let title = format!("job {}", training.id);
-            let source = (title.as_str(), scoring_of(&client, &training, output).await?);
+            let source = (title.as_str(), scoring);
             let others = self.inherit_scorers(plan, source, Scorer::travels, output);
             // The job may be shared with the user, and its judge not.
             let usable = pinned_scorers(context, own_scorers(&plan.options)).await?;
@@ -111,10 +115,10 @@ impl Eval {
             }
         }
         let (trained, format) = prompting_of(&client, weights, scratch).await?;
-        let data = plan.data.file_for(&requested_prompting(&plan.options).over(&trained).layout)?;
+        let data = self.fit_to_rows(plan, &trained, output)?;
         let tasks = TaskSet::preview(&data, &trained, &plan.options)?;
         for note in tasks.notes() {
-            output.note(&crate::output::sanitize_line(note));
+            output.notice(&Notice::from_line(note));
         }
         if let Some(notice) = limit_notice(&tasks)? {
             output.notice(&notice);
@@ -143,7 +147,7 @@ impl Eval {
         } else {
             for file in python_files(plan.options.eval_scorers()) {
                 let slot = InputSlot::RewardFile(file.into());
-                inputs.extend(training.inputs.iter().filter(|it| it.fills(&slot)).cloned());
+                inputs.extend(of_training.iter().filter(|it| it.fills(&slot)).cloned());
             }
         }
         let mut vision = None;

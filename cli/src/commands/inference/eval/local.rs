@@ -16,7 +16,7 @@ use fleetune_train::{EngineError, Observer};
 
 use super::answers::AnswersFile;
 use super::results::{Evaluated, Measured};
-use super::scorers::{scoring_of, training_of};
+use super::scorers::scoring_of;
 use super::stored::{BASE, scratch_file};
 use super::{Eval, Plan, Scoring, names_of};
 use crate::Failure;
@@ -34,10 +34,6 @@ impl Eval {
         {
             self.inherit_builtin_scorers(context, name, &mut plan)?;
         }
-        let Plan { data, options, max_new_tokens, recipe_folder, answers, directions } = plan;
-        let measured = |name: &str, report: &Report, lines: File| {
-            Measured::new(name, report.rows, report.values.clone(), lines, &directions)
-        };
         let base_model = self.base_model(context, adapter.is_some())?;
         if self.adapters.is_empty() {
             self.adapters.push(adapter.map_or_else(|| BASE.into(), |it| it.display().to_string()));
@@ -51,8 +47,12 @@ impl Eval {
             _ => self.adapters.clone(),
         };
         let first = adapters.iter().flatten().next().map(PathBuf::as_path);
-        let data =
-            data.file_for(&prompting_over(requested_prompting(&options), &model, first)?.layout)?;
+        let trained = prompting_over(requested_prompting(&plan.options), &model, first)?;
+        let data = self.fit_to_rows(&mut plan, &trained, &context.output)?;
+        let Plan { options, max_new_tokens, recipe_folder, answers, directions, main, .. } = plan;
+        let measured = |name: &str, report: &Report, lines: File| {
+            Measured::new(name, report.rows, report.values.clone(), lines, &directions)
+        };
         let order = EvalOrder {
             model,
             adapter: None,
@@ -73,7 +73,7 @@ impl Eval {
         if let Some(notice) = limit_notice(candidates[0].tasks())? {
             context.output.notice(&notice);
         }
-        let mut evaluated = Evaluated::new(candidates[0].tasks(), &options);
+        let mut evaluated = Evaluated::new(candidates[0].tasks(), &options, main);
         let output = context.output;
         let models = served_models(context, options.all_scorers())?;
         let prepare = |scorers: &[Scorer]| {
@@ -138,23 +138,25 @@ impl Eval {
         let (training, scoring) = match result_in(Path::new(""), &name.to_string_lossy())? {
             Some(result) => block_on_to_the_end(async {
                 let client = context.client()?;
-                let job = training_of(&client, &result.weights(&client, None).await?.job).await?;
-                let scoring = scoring_of(&client, &job, output).await?;
+                let job = result.weights(&client, None).await?.job;
+                let (scoring, job) = Box::pin(scoring_of(&client, &job, output)).await?;
                 Ok::<_, Failure>((format!("job {}", job.id), scoring))
             })?,
             None => {
                 let training = format!("the training of {}", name.display());
-                let scoring = match Scoring::of_result(name, output) {
+                let scoring = match Scoring::of_result(name) {
                     // The weights are usable without their card.
                     Err(Failure::Error(why)) => {
                         let text =
                             format!("the scorers of {training} are unknown: {}", why.message);
                         output.warn(&sanitize_line(&text));
-                        None
+                        Scoring::default()
                     }
                     other => other?,
                 };
-                (training, scoring)
+                let earlier =
+                    scoring.is_earlier.then(|| format!("an earlier stage of {}", name.display()));
+                (earlier.unwrap_or(training), scoring)
             }
         };
         let source = (training.as_str(), scoring);

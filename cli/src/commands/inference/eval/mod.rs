@@ -16,9 +16,10 @@ use std::sync::Arc;
 
 use clap::Args;
 use fleetune_scheduler::internal::Directions;
-use fleetune_shared::internal::{HasScorers, Scorer};
+use fleetune_shared::internal::{HasScorers, MainScore, Scorer};
+use fleetune_shared::recipe::Prompting;
 use fleetune_shared::{JobLookup, Weights};
-use fleetune_train::internal::{file_options, set_scorers};
+use fleetune_train::internal::{file_options, requested_prompting, set_scorers};
 use fleetune_train::tasks::EvalOptions;
 
 use self::answers::AnswersFile;
@@ -26,7 +27,7 @@ pub(crate) use self::job::data_files;
 pub(crate) use self::list::ListAnswers;
 use self::rows::Rows;
 pub(crate) use self::scorers::{
-    Scoring, earlier_scorers_warning, names_of, of_flags as scorers_of_flags,
+    Scoring, drop_unfit_scorers, names_of, of_flags as scorers_of_flags,
 };
 use crate::Failure;
 use crate::commands::options::device::DeviceArg;
@@ -150,6 +151,10 @@ struct Plan {
     recipe_folder: PathBuf,
     answers: Option<AnswersFile>,
     directions: Directions,
+    /// Main score of the training.
+    main: Option<MainScore>,
+    /// Whether the scorers are those of a stage before that training.
+    has_earlier_scorers: bool,
 }
 
 impl Plan {
@@ -162,6 +167,8 @@ impl Plan {
             recipe_folder: self.recipe_folder.clone(),
             answers: None,
             directions: self.directions.clone(),
+            main: self.main.clone(),
+            has_earlier_scorers: self.has_earlier_scorers,
         }
     }
 }
@@ -192,7 +199,9 @@ impl Eval {
         }
         let (
             mut options,
-            Scoring { mut scorers, folder: recipe_folder, max_new_tokens, directions },
+            Scoring {
+                mut scorers, folder: recipe_folder, max_new_tokens, directions, main, ..
+            },
         ) = match &self.recipe {
             Some(path) => self.read_recipe(context, path)?,
             None => Default::default(),
@@ -214,7 +223,16 @@ impl Eval {
         let max_new_tokens = max_new_tokens.unwrap_or(MAX_NEW_TOKENS);
         let answers =
             self.answers.as_ref().map(|it| AnswersFile::begin(it, &data.file)).transpose()?;
-        Ok(Plan { data, options, max_new_tokens, recipe_folder, answers, directions })
+        Ok(Plan {
+            data,
+            options,
+            max_new_tokens,
+            recipe_folder,
+            answers,
+            directions,
+            main,
+            has_earlier_scorers: false,
+        })
     }
 
     fn is_for_fleet(&self) -> bool {
@@ -231,13 +249,11 @@ impl Eval {
     fn inherit_scorers(
         &self,
         plan: &mut Plan,
-        (training, scoring): (&str, Option<Scoring>),
+        (training, scoring): (&str, Scoring),
         is_usable: fn(&Scorer) -> bool,
         output: &Output,
     ) -> Vec<Scorer> {
-        let Some(Scoring { mut scorers, max_new_tokens, directions, .. }) = scoring else {
-            return Vec::new();
-        };
+        let Scoring { mut scorers, max_new_tokens, directions, main, is_earlier, .. } = scoring;
         let others = scorers.retain(is_usable);
         if !scorers.scorers().is_empty() {
             let names = names_of(scorers.scorers());
@@ -246,9 +262,27 @@ impl Eval {
             output.note(&sanitize_line(&text));
         }
         plan.max_new_tokens = self.max_new_tokens.or(max_new_tokens).unwrap_or(MAX_NEW_TOKENS);
-        plan.directions = directions;
+        (plan.directions, plan.main, plan.has_earlier_scorers) = (directions, main, is_earlier);
         set_scorers(&mut plan.options, scorers);
         others
+    }
+
+    /// Returns the file with the rows for weights that were asked as `trained`. Scorers of an earlier
+    /// stage stay in `plan` only if they can score it.
+    fn fit_to_rows(
+        &self,
+        plan: &mut Plan,
+        trained: &Prompting,
+        output: &Output,
+    ) -> Result<PathBuf, Failure> {
+        let rows = plan.data.file_for(&requested_prompting(&plan.options).over(trained).layout)?;
+        if plan.has_earlier_scorers
+            && let Some(warning) = drop_unfit_scorers(&mut plan.options, &rows, trained)
+        {
+            output.warn(&sanitize_line(&warning));
+            plan.max_new_tokens = self.max_new_tokens.unwrap_or(MAX_NEW_TOKENS);
+        }
+        Ok(rows)
     }
 
     /// Returns the options that a recipe gives, and its scorers.

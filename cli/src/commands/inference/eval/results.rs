@@ -6,7 +6,7 @@ use std::io::{self, BufRead, BufReader, Seek};
 use fleetune_analysis::internal::{Contrast, RowOrder, Score, Summary};
 use fleetune_analysis::{Answers, Filter, Page, Verdict};
 use fleetune_scheduler::internal::Directions;
-use fleetune_shared::internal::HasScorers;
+use fleetune_shared::internal::{HasScorers, MainScore, Scorer};
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 use serde_json::{Value, json};
 
@@ -25,8 +25,9 @@ pub(super) struct Evaluated {
     pub(super) base: Option<Measured>,
     /// Metrics that quiet output passes over.
     secondary: Vec<&'static str>,
-    /// Names of the scorers, whose metrics come first.
-    scorers: Vec<String>,
+    scorers: Vec<Scorer>,
+    /// Main score of the training.
+    trained: Option<MainScore>,
 }
 
 pub(super) struct Measured {
@@ -115,11 +116,11 @@ impl Measured {
 }
 
 impl Evaluated {
-    pub(super) fn new(tasks: &TaskSet, options: &EvalOptions) -> Self {
-        let scorers = Vec::from_iter(options.eval_scorers().iter().map(|it| it.name.clone()));
+    pub(super) fn new(tasks: &TaskSet, options: &EvalOptions, trained: Option<MainScore>) -> Self {
+        let scorers = options.eval_scorers().to_vec();
         let mut secondary = tasks.secondary_metrics();
-        secondary.retain(|name| scorers.iter().all(|own| own != name));
-        Self { results: Vec::new(), base: None, secondary, scorers }
+        secondary.retain(|name| scorers.iter().all(|own| own.name != *name));
+        Self { results: Vec::new(), base: None, secondary, scorers, trained }
     }
 
     /// Prints the results, and the `source` that keeps their answers.
@@ -170,7 +171,7 @@ impl Evaluated {
             }
         }
         names.sort_by_key(|name| {
-            self.scorers.iter().position(|it| it == name).unwrap_or(usize::MAX)
+            self.scorers.iter().position(|it| it.name == *name).unwrap_or(usize::MAX)
         });
         names
     }
@@ -178,7 +179,9 @@ impl Evaluated {
 
 impl Show for Evaluated {
     fn table(&self, style: Style) -> String {
-        let names = self.metrics();
+        let mut names = self.metrics();
+        let main = MainScore::of_evaluation(self.trained.as_ref(), &self.scorers, &names);
+        names.sort_by_key(|name| MainScore::place(main.as_ref(), name));
         let headings: Vec<String> =
             names.iter().map(|name| format!(">{}", sanitize_line(name))).collect();
         let columns = std::iter::once("adapter").chain(headings.iter().map(String::as_str));
@@ -214,6 +217,7 @@ impl Show for Evaluated {
         self.results.iter().map(one).collect()
     }
 
+    /// Keeps the choice that scripts rely on, which for training rows is the loss.
     fn quiet(&self) -> String {
         let rank = |name: &&str| (*name != "reward", self.secondary.contains(name));
         let metric = self.metrics().into_iter().min_by_key(rank).unwrap_or_default();

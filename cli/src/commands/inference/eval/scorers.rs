@@ -3,18 +3,22 @@
 use std::path::{Path, PathBuf};
 
 use fleetune_card::ModelCard;
-use fleetune_card::internal::earlier_scorers;
+use fleetune_card::internal::{has_scorers, ranking_on, scored_stage};
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_scheduler::internal::Directions;
 use fleetune_shared::Recipe;
-use fleetune_shared::internal::{HasKeys, HasKind, JobDetails, RecipeKeys, Scorer, ScorerList};
+use fleetune_shared::internal::{
+    HasKeys, HasKind, HasScorers, JobDetails, MainScore, RecipeKeys, Scorer, ScorerList,
+};
 use fleetune_shared::recipe::reward::PythonFunction;
-use fleetune_shared::recipe::{FinetuningTask, OneOrMany};
+use fleetune_shared::recipe::{FinetuningTask, OneOrMany, Prompting};
+use fleetune_train::internal::{check_scorable, set_scorers};
+use fleetune_train::tasks::{EvalOptions, TaskSet};
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::model_card::{ancestry_of, read_card};
+use crate::model_card::{read_card, scored_ancestor_of};
 use crate::output::{Output, sanitize_line};
 use crate::recipe::{make_absolute, recipe_of};
 
@@ -27,6 +31,10 @@ pub(crate) struct Scoring {
     /// The recipe's `eval_max_new_tokens`, if its evaluations generate completions.
     pub(crate) max_new_tokens: Option<usize>,
     pub(crate) directions: Directions,
+    /// Main score of the training.
+    pub(crate) main: Option<MainScore>,
+    /// Whether that training came before the one of the evaluated weights.
+    pub(crate) is_earlier: bool,
 }
 
 impl Scoring {
@@ -37,100 +45,104 @@ impl Scoring {
             folder: folder.into(),
             max_new_tokens,
             directions: Directions::of(recipe),
+            main: Some(MainScore::of_training(&recipe.evaluation.best.metric)),
+            is_earlier: false,
         }
     }
 
-    /// Returns that of a job, if it has scorers. Its Python files are among its inputs.
-    pub(super) fn of_job(job: &JobDetails) -> Result<Option<Self>, Failure> {
-        // A recipe without scorers may have keys of a later version.
-        let keys = serde_json::from_str::<Value>(&job.recipe_json);
-        if job.recipe_json.is_empty() || keys.is_ok_and(|keys| keys["scorers"].is_null()) {
-            return Ok(None);
+    /// Returns that of a job. Its Python files are among its inputs.
+    fn of_job(job: &JobDetails) -> Result<Self, Failure> {
+        if !has_scorers(job) {
+            return Ok(Self { main: job.extras.main_score.clone(), ..Self::default() });
         }
-        let scoring = Self::of(&recipe_of(job)?.into_accepted()?, Path::new(""));
-        Ok((!scoring.scorers.scorers().is_empty()).then_some(scoring))
+        Ok(Self::of(&recipe_of(job)?.into_accepted()?, Path::new("")))
     }
 
-    /// Returns that of the training whose result is in `folder`, if its model card has scorers.
-    /// Otherwise it warns of an earlier stage's scorers.
-    pub(super) fn of_result(folder: &Path, output: &Output) -> Result<Option<Self>, Failure> {
+    /// Returns that of the result in `folder`, by its model card.
+    pub(super) fn of_result(folder: &Path) -> Result<Self, Failure> {
         let card = if folder.is_dir() { read_card(folder)? } else { None };
-        let Some(card) = card else { return Ok(None) };
+        let Some(card) = card else { return Ok(Self::default()) };
+        match scored_stage(&card) {
+            Some(earlier) if !card.recipe().contains_key("scorers") => {
+                Self::of_card(earlier)?.for_later_stage()
+            }
+            _ => Self::of_card(&card),
+        }
+    }
+
+    fn of_card(card: &ModelCard) -> Result<Self, Failure> {
+        let main = Some(MainScore::of_training(&ranking_on(card)?.metric));
         let Some(Value::Array(entries)) = card.recipe().get("scorers") else {
-            warn_of_earlier_scorers(&card, output);
-            return Ok(None);
+            return Ok(Self { main, ..Self::default() });
         };
         let tokens = card.recipe().get("eval_max_new_tokens").and_then(Value::as_u64);
-        Ok(Some(Self {
+        Ok(Self {
             scorers: ScorerList::read(entries.clone())?,
-            folder: PathBuf::new(),
             max_new_tokens: tokens.and_then(|it| usize::try_from(it).ok()),
-            directions: directions_on(&card)?,
-        }))
+            directions: directions_on(card)?,
+            main,
+            ..Self::default()
+        })
     }
+
+    /// Returns it for the weights of a later training without scorers. The main score becomes the
+    /// first scorer, since an evaluation job knows only that later training.
+    pub(crate) fn for_later_stage(self) -> Result<Self, Failure> {
+        let mut entries = self.scorers.entries().to_vec();
+        let is_main = |it: &Scorer| self.main.as_ref().is_some_and(|main| main.is(&it.name));
+        if let Some(at) = self.scorers.scorers().iter().position(is_main) {
+            entries[..=at].rotate_right(1);
+        }
+        Ok(Self { scorers: ScorerList::read(entries)?, is_earlier: true, ..self })
+    }
+}
+
+/// Takes the scorers of an earlier stage out of `options` if `rows` lack their references, and then
+/// returns a warning. The later stage may have learned another task.
+pub(crate) fn drop_unfit_scorers(
+    options: &mut EvalOptions,
+    rows: &Path,
+    trained: &Prompting,
+) -> Option<String> {
+    if options.eval_scorers().is_empty() {
+        return None;
+    }
+    let tasks = TaskSet::preview(rows, trained, options);
+    let why = tasks.and_then(|it| check_scorable(&it, options.eval_scorers())).err()?;
+    set_scorers(options, ScorerList::default());
+    Some(format!("the scorers of the earlier stage are left out: {why}"))
 }
 
 /// Returns the directions that the recipe on a card gives to its scores.
 pub(super) fn directions_on(card: &ModelCard) -> Result<Directions, Failure> {
-    let of_ranking = ["rewards", "scorers", "metric_for_best_model", "greater_is_better"];
-    let mut keys = card.recipe().clone();
-    keys.retain(|key, _| of_ranking.contains(&key.as_str()));
-    Ok(Directions::by(RecipeKeys::from_value(keys.into())?.requested_ranking()))
+    Ok(Directions::by(ranking_on(card)?))
 }
 
-/// Returns the job whose scorers a result has: for a merge the training of its adapter, if the user
-/// may read that, and else the job itself.
-pub(super) async fn training_of(client: &Client, job: &JobDetails) -> Result<JobDetails, Failure> {
-    let parents = job.lineage.as_ref().map_or(&[][..], |it| &it.parents);
-    let parent = client.views().readable_jobs(parents).await?.into_iter().next();
-    Ok(parent.unwrap_or_else(|| job.clone()))
-}
-
-/// Returns the scoring of a training job. If it has none, warns of an earlier stage's scorers.
+/// Returns the scoring of a job's weights, and the job that it comes from: their training, or else
+/// the nearest earlier one with scorers. A merge stands for the training of its adapter.
 pub(super) async fn scoring_of(
     client: &Client,
-    training: &JobDetails,
+    job: &JobDetails,
     output: &Output,
-) -> Result<Option<Scoring>, Failure> {
-    let scoring = Scoring::of_job(training)?;
-    if scoring.is_none() {
-        match ancestry_of(client, training).await {
+) -> Result<(Scoring, JobDetails), Failure> {
+    let parents = job.lineage.as_ref().map_or(&[][..], |it| &it.parents);
+    let parent = client.views().readable_jobs(parents).await?.into_iter().next();
+    let training = parent.unwrap_or_else(|| job.clone());
+    if !has_scorers(&training) {
+        match scored_ancestor_of(client, &training).await {
+            Ok(Some(earlier)) => {
+                return Ok((Scoring::of_job(&earlier)?.for_later_stage()?, earlier));
+            }
+            Ok(None) => {}
             // The evaluation does not need them.
             Err(Failure::Error(why)) => {
                 let text = format!("the scorers of earlier stages are unknown: {}", why.message);
                 output.warn(&sanitize_line(&text));
             }
-            card => warn_of_earlier_scorers(&card?, output),
+            Err(other) => return Err(other),
         }
     }
-    Ok(scoring)
-}
-
-/// Names the flags for the scorers of an earlier stage, given a card that has none of its own.
-fn warn_of_earlier_scorers(card: &ModelCard, output: &Output) {
-    if let Some((stage, entries)) = earlier_scorers(card) {
-        let flags = Vec::from_iter(entries.iter().map(flag_of)).join(" ");
-        output.warn(&sanitize_line(&earlier_scorers_warning(stage, &format!("add `{flags}`"))));
-    }
-}
-
-/// Returns the warning that an evaluation leaves out the scorers of an earlier `stage`.
-pub(crate) fn earlier_scorers_warning(stage: &str, remedy: &str) -> String {
-    format!(
-        "the scorers of the earlier stage `{stage}` are not measured, because the last training \
-         has no `scorers`; {remedy}"
-    )
-}
-
-/// Returns the flag for a scorer on a card, which hides commands and addresses.
-fn flag_of(entry: &Value) -> String {
-    let text = match entry {
-        Value::String(kind) => kind.clone(),
-        _ if !entry["command"].is_null() || !entry["http"].is_null() => "ENTRY".into(),
-        // The space tells an entry from `FILE:FUNCTION`.
-        _ => entry.to_string().replacen("\":", "\": ", 1),
-    };
-    format!("--score {}", shell_words::quote(&text))
+    Ok((Scoring::of_job(&training)?, training))
 }
 
 /// Returns the names of `scorers` for a message.
@@ -190,8 +202,6 @@ pub(super) fn without_scorers(recipe: &Recipe) -> Result<Recipe, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use fleetune_shared::internal::HasScorers;
-
     use super::*;
 
     #[test]
@@ -215,11 +225,12 @@ mod tests {
     }
 
     #[test]
-    fn the_flag_for_an_entry_reads_as_that_entry() {
-        for entry in [json!("chrf"), json!({"python": "a.py:runs", "files": ["shop.sql"]})] {
-            let words = shell_words::split(&flag_of(&entry)).unwrap();
-            assert_eq!(of_flags(&words[1..], Path::new("")).unwrap().entries()[0], entry);
-        }
+    fn a_later_stage_gets_the_main_score_as_its_first_scorer() {
+        let keys = "model_name_or_path: m\ndataset_name: d\ntest_split_size: 8\n\
+                    scorers: [json, chrf, rougeL]\nmetric_for_best_model: rougeL";
+        let scoring = Scoring::of(&Recipe::read(keys).unwrap(), Path::new(""));
+        let later = scoring.for_later_stage().unwrap();
+        assert_eq!(names_of(later.scorers.scorers()), "`rougeL`, `json`, `chrf`");
     }
 
     #[test]

@@ -5,7 +5,9 @@ use std::num::NonZeroUsize;
 
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
-use fleetune_shared::internal::{Importances, JobDetails, SeedMean, SweepDetails, final_result};
+use fleetune_shared::internal::{
+    Importances, JobDetails, MainScore, SeedMean, SweepDetails, final_result,
+};
 use fleetune_shared::{JobId, Submission, SweepView};
 use serde_json::{Value, json};
 
@@ -14,7 +16,7 @@ use super::{Eval, Plan};
 use crate::Failure;
 use crate::commands::submission::{Submitter, require_all_succeeded, until_ended};
 use crate::context::Context;
-use crate::fleet::{JobWeights, Selector, sweep_name, warn_of_incomparable};
+use crate::fleet::{JobWeights, Selector, repeat_warnings, sweep_name, warn_of_incomparable};
 use crate::output::{Output, Show, Style, Table, sanitize_line};
 
 impl Eval {
@@ -106,10 +108,12 @@ impl Eval {
         let mut evaluations = Vec::new();
         for (weights, job) in evaluated.iter().zip(&ended) {
             let evaluation = client.views().job(job.id).await?;
+            Box::pin(repeat_warnings(client, job.id, output)).await;
             rows.push(JobScores::new(weights, &evaluation));
             evaluations.push((weights.job.id, evaluation));
         }
-        output.show(&ScoreTable { rows, groups })?;
+        let main = evaluations.iter().find_map(|(_, job)| job.extras.main_score.clone());
+        output.show(&ScoreTable { rows, groups, main })?;
         Box::pin(warn_of_incomparable(client, evaluations, output)).await;
         require_all_succeeded(client, &ended).await
     }
@@ -187,11 +191,12 @@ struct ScoreTable {
     rows: Vec<JobScores>,
     /// Jobs that differ only in their seed, if their sweep ranks such groups.
     groups: Vec<Vec<JobId>>,
+    main: Option<MainScore>,
 }
 
 impl ScoreTable {
     /// Returns an empty line and the mean scores of each group of seeds; nothing without groups.
-    fn means(&self, style: Style, keys: &BTreeSet<&String>, metrics: &BTreeSet<&String>) -> String {
+    fn means(&self, style: Style, keys: &BTreeSet<&String>, metrics: &[&String]) -> String {
         if self.groups.is_empty() || metrics.is_empty() {
             return String::new();
         }
@@ -231,6 +236,8 @@ impl Show for ScoreTable {
     fn table(&self, style: Style) -> String {
         let keys: BTreeSet<&String> = self.rows.iter().flat_map(|it| it.values.keys()).collect();
         let metrics: BTreeSet<&String> = self.rows.iter().flat_map(|it| it.scores.keys()).collect();
+        let mut metrics = Vec::from_iter(metrics);
+        metrics.sort_by_key(|name| MainScore::place(self.main.as_ref(), name));
         let mut columns = vec!["job".to_owned()];
         columns.extend(keys.iter().map(|key| sanitize_line(key)));
         columns.extend(metrics.iter().map(|name| format!(">{}", sanitize_line(name))));
@@ -293,7 +300,7 @@ mod tests {
             row(4, "4", None),
         ];
         let groups = Vec::from_iter([1, 3, 5].map(|first| vec![JobId(first), JobId(first + 1)]));
-        let mut table = ScoreTable { rows, groups };
+        let mut table = ScoreTable { rows, groups, main: None };
         let text = table.table(Style::PLAIN);
         let (_, means) = text.split_once("\n\n").unwrap();
         let cells = |line: &str| Vec::from_iter(line.split_whitespace()).join(" ");

@@ -28,7 +28,7 @@ use super::references::{references, stage_of_judge, stage_of_rows};
 use super::stage::{PlannedStage, StageResult};
 use crate::Failure;
 use crate::commands::inference::eval::{
-    MAX_NEW_TOKENS, Scoring, data_files, earlier_scorers_warning, names_of,
+    MAX_NEW_TOKENS, Scoring, data_files, drop_unfit_scorers, names_of,
 };
 use crate::commands::submission::{Submitter, TrainingArgs};
 use crate::commands::training::sweep;
@@ -438,7 +438,8 @@ impl<'a> Planner<'a, '_> {
             .find(|stage| !stage.result.scoring.scorers.scorers().is_empty())
     }
 
-    /// Returns the stage's scorers, or else those of the training that an evaluation job can take.
+    /// Returns the stage's scorers, or else those of the nearest training with any, as far as an
+    /// evaluation job can take them.
     fn scoring(&self, trained: &Scoring) -> Result<Scoring, Failure> {
         let mut scoring = trained.clone();
         if let Some(entries) = &self.stage.scorers {
@@ -447,9 +448,7 @@ impl<'a> Planner<'a, '_> {
         } else if trained.scorers.scorers().is_empty()
             && let Some(scored) = self.scored_ancestor()
         {
-            let names = names_of(scored.result.scoring.scorers.scorers());
-            let remedy = format!("give this stage `scorers` for {names}");
-            self.warn(&earlier_scorers_warning(&scored.spec.name, &remedy));
+            scoring = scored.result.scoring.clone().for_later_stage()?;
         }
         let others = scoring.scorers.retain(Scorer::travels);
         if !others.is_empty() {
@@ -479,9 +478,14 @@ impl<'a> Planner<'a, '_> {
         let mut options = EvalOptions::default();
         options.encoding.clone_from(&self.stage.encoding);
         options.quoting = self.stage.quoting;
-        let Scoring { scorers, folder, max_new_tokens, .. } = self.scoring(&of.scoring)?;
+        let Scoring { scorers, folder, mut max_new_tokens, is_earlier, .. } =
+            self.scoring(&of.scoring)?;
         set_scorers(&mut options, scorers);
         options.reward_folder = folder;
+        if is_earlier && let Some(warning) = drop_unfit_scorers(&mut options, rows, &of.prompting) {
+            self.warn(&warning);
+            max_new_tokens = None;
+        }
         let tasks = TaskSet::preview(rows, &of.prompting, &options)?;
         let has_images = tasks_have_images(&tasks);
         let mut visions = if has_images { visions_of(of)? } else { Vec::new() };

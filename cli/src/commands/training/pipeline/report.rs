@@ -10,7 +10,7 @@ use fleetune_shared::{JobId, Notice, PipelinePhase, StagePhase, StageView};
 use serde_json::{Value, json};
 
 use crate::Failure;
-use crate::fleet::warn_of_incomparable;
+use crate::fleet::{logged_warnings, warn_of_incomparable};
 use crate::output::time::{end_line, expected_end, now_ms};
 use crate::output::{
     Colour, Field, JobCard, JobHistory, Output, Show, Style, Table, placement, sanitize_line,
@@ -95,10 +95,7 @@ async fn warnings_of(
 ) -> Result<Vec<String>, ClientError> {
     let mut warnings = Vec::new();
     if job.kind().makes_scores() {
-        let mut log = client.logs(job.id, false);
-        while let Some(line) = log.next().await? {
-            warnings.extend(Notice::from_line(&line.text).as_warning().map(str::to_owned));
-        }
+        warnings.extend(logged_warnings(client, job.id).await?);
     } else if job.result_scores().is_some_and(|it| !it.metrics.is_empty()) {
         let history = JobHistory::new(&client.metrics(job.id).await?, None);
         warnings.extend(JobCard::of(job, &history).regression());

@@ -13,6 +13,7 @@ mod shared_values;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use fleetune_shared::internal::{HasKind, MainScore};
 use fleetune_shared::{JobSpec, Recipe, Work};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -87,6 +88,12 @@ impl StoredSpec {
     #[must_use]
     pub fn to_recipe(&self) -> Option<Recipe> {
         self.common.spec.recipe().map(|common| self.recipe.join(common))
+    }
+
+    /// Returns the main score of a training.
+    pub(crate) fn main_score(&self) -> Option<MainScore> {
+        let recipe = self.common.spec.recipe().filter(|it| it.kind().trains())?;
+        Some(MainScore::of_training(&recipe.evaluation.best.metric))
     }
 
     /// Returns the own part for a snapshot that has the common part at this position.

@@ -1,0 +1,45 @@
+//! Options and scorers of evaluation jobs, which are files in the store.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use fleetune_blobs::BlobStore;
+use fleetune_shared::BlobHash;
+use fleetune_shared::internal::{JobEvaluation, ScorerList};
+use parking_lot::Mutex;
+
+/// Most lists of scorers that are kept.
+const LISTS_MAX: usize = 64;
+
+/// Scorers by the hash of their file, so that a list of jobs does not read it for each job.
+#[derive(Default)]
+pub(crate) struct ScorerCache(Mutex<BTreeMap<BlobHash, Arc<ScorerList>>>);
+
+impl ScorerCache {
+    /// Returns the scorers in a file; `None` if this member cannot read or understand it.
+    pub(crate) fn get(&self, blobs: &BlobStore, file: BlobHash) -> Option<Arc<ScorerList>> {
+        let known = self.0.lock().get(&file).cloned();
+        if known.is_some() {
+            return known;
+        }
+        let entries = serde_json::from_slice(&content_of(blobs, file)?).ok()?;
+        let list = Arc::new(ScorerList::read(entries).ok()?);
+        let mut lists = self.0.lock();
+        if lists.len() >= LISTS_MAX {
+            lists.pop_first();
+        }
+        lists.insert(file, Arc::clone(&list));
+        Some(list)
+    }
+}
+
+/// Returns at most [`JobEvaluation::FILE_BYTES_MAX`] of a file; `None` if this member cannot read it.
+pub(crate) fn content_of(blobs: &BlobStore, blob: BlobHash) -> Option<Vec<u8>> {
+    let mut content = Vec::new();
+    let limit = JobEvaluation::FILE_BYTES_MAX.0;
+    let mut chunks = blobs.open_complete(blob).ok()?.chunks(0, limit).ok()?;
+    while let Some(chunk) = chunks.next_chunk().ok()? {
+        content.extend(chunk);
+    }
+    Some(content)
+}

@@ -1,0 +1,113 @@
+//! The score with which every table, chart and card of a result begins.
+
+use fleetune_spec::internal::{Scorer, is_scorer_metric};
+use serde::{Deserialize, Serialize};
+
+use crate::recipe::eval_metric_name;
+
+/// Candidates of an evaluation without scorers, in their order.
+const USUAL: [&str; 4] = ["reward", "exact_match", "acc", "loss"];
+
+/// Main score of a result, by its name without `eval_`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct MainScore(String);
+
+impl MainScore {
+    /// Returns that of a training, given its `metric_for_best_model` or the default of that key.
+    #[must_use]
+    pub fn of_training(metric: &str) -> Self {
+        Self(without_prefix(metric).into())
+    }
+
+    /// Returns that of an evaluation, which is one of the `measured` scores.
+    ///
+    /// It is that of the training, unless that is the loss or the evaluation has only other
+    /// `scorers`. Then come the scorers in their order, `reward`, `exact_match`, `acc` and `loss`.
+    #[must_use]
+    pub fn of_evaluation(
+        trained: Option<&Self>,
+        scorers: &[Scorer],
+        measured: &[&str],
+    ) -> Option<Self> {
+        let is_inherited = |main: &&Self| {
+            !main.is("loss") && (scorers.is_empty() || scorers.iter().any(|it| main.is(&it.name)))
+        };
+        let mut names = Vec::from_iter(trained.filter(is_inherited).map(|it| it.0.as_str()));
+        names.extend(scorers.iter().map(|it| it.name.as_str()));
+        // The file with a job's scorers may have been removed.
+        names.extend(measured.iter().copied().filter(|name| is_of_scorer(name)));
+        names.extend(USUAL);
+        names.into_iter().find(|name| measured.contains(name)).map(|name| Self(name.into()))
+    }
+
+    /// Returns whether it is the score of this name, with or without `eval_`.
+    #[must_use]
+    pub fn is(&self, name: &str) -> bool {
+        self.0 == without_prefix(name)
+    }
+
+    /// Returns the key by which a score is sorted: the main one, those of other scorers, the rest.
+    #[must_use]
+    pub fn place(main: Option<&Self>, name: &str) -> (bool, bool) {
+        (main.is_none_or(|it| !it.is(name)), !is_of_scorer(name))
+    }
+
+    /// Returns named values in the order of [`Self::place`], and otherwise in their own.
+    #[must_use]
+    pub fn sorted<N: AsRef<str>, V>(
+        main: Option<&Self>,
+        scores: impl IntoIterator<Item = (N, V)>,
+    ) -> Vec<(N, V)> {
+        let mut scores = Vec::from_iter(scores);
+        scores.sort_by_key(|(name, _)| Self::place(main, name.as_ref()));
+        scores
+    }
+}
+
+fn without_prefix(name: &str) -> &str {
+    name.strip_prefix("eval_").unwrap_or(name)
+}
+
+fn is_of_scorer(name: &str) -> bool {
+    is_scorer_metric(&eval_metric_name(name))
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_spec::internal::ScorerList;
+    use serde_json::Value;
+
+    use super::*;
+
+    #[test]
+    fn an_evaluation_leads_with_the_score_of_its_training_or_else_its_first_scorer() {
+        for (trained, scorers, measured, expected) in [
+            ("eval_loss", "rougeL chrf", "chrf exact_match loss rougeL", "rougeL"),
+            ("eval_chrf", "rougeL chrf", "chrf exact_match loss rougeL", "chrf"),
+            ("exact_match", "chrf", "chrf exact_match", "chrf"),
+            ("macro_f1", "", "exact_match loss macro_f1", "macro_f1"),
+            ("loss", "", "exact_match loss rougeL", "rougeL"),
+            ("loss", "", "acc exact_match loss", "exact_match"),
+            ("reward", "", "loss perplexity", "loss"),
+        ] {
+            let entries = scorers.split_whitespace().map(Value::from).collect();
+            let list = if scorers.is_empty() {
+                ScorerList::default()
+            } else {
+                ScorerList::read(entries).unwrap()
+            };
+            let (main, names) =
+                (MainScore::of_training(trained), Vec::from_iter(measured.split(' ')));
+            let found = MainScore::of_evaluation(Some(&main), list.scorers(), &names);
+            assert_eq!(found.unwrap().0, expected, "{trained}; {scorers}");
+        }
+    }
+
+    #[test]
+    fn the_main_score_comes_before_other_scorers_and_those_before_the_rest() {
+        let scores = [("eval_acc", 2), ("eval_chrf", 1), ("eval_loss", 3), ("eval_rougeL", 0)];
+        let sorted = MainScore::sorted(Some(&MainScore::of_training("rougeL")), scores);
+        assert_eq!(Vec::from_iter(sorted.iter().map(|it| it.1)), [0, 1, 2, 3]);
+    }
+}
