@@ -1,7 +1,7 @@
-//! Index of an evaluation's answers. It takes 48 bytes a row and those of its scores, however long
+//! Index of an evaluation's answers. It takes 56 bytes a row and those of its scores, however long
 //! the texts are.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, BufRead};
 use std::sync::OnceLock;
 
@@ -14,6 +14,7 @@ use crate::baseline::{Baseline, Baselines};
 use crate::columns::{Column, Columns, LineScores, NamedCounts};
 use crate::labels::{Labels, TextId, Texts, hash, label_id};
 use crate::lines::Lines;
+use crate::prompts::Prompts;
 use crate::statistics::{Estimate, Share};
 
 /// Number of models in one file whose names are kept.
@@ -101,6 +102,21 @@ struct Record {
     rewards: Value,
     #[serde(default)]
     baselines: BTreeMap<String, LineScores>,
+    #[serde(default)]
+    prompt: Value,
+    #[serde(default)]
+    images: Value,
+    #[serde(default)]
+    joined_scores: Vec<String>,
+}
+
+impl Record {
+    /// Returns the hash of all that the model was asked, with the choices in any order.
+    fn prompt_hash(&self) -> Option<u64> {
+        let images = self.images.as_array().into_iter().flatten().map(|it| it["blake3"].as_str());
+        let choices = self.choices.as_array().into_iter().flatten().map(Value::as_str);
+        Some(hash((self.prompt.as_str()?, Vec::from_iter(images), BTreeSet::from_iter(choices))))
+    }
 }
 
 /// Scores of the lines that are read so far.
@@ -115,6 +131,7 @@ struct Scored {
 impl Scored {
     fn add(&mut self, record: &Record, line: usize) -> Result<(), String> {
         self.of_scorers.add_all(line, &record.scores, &record.score_counts)?;
+        self.of_scorers.mark_joined(&record.joined_scores);
         self.of_totals.add(line, "reward", &record.reward, None)?;
         self.of_rewards.add_all(line, &record.rewards, &NamedCounts::new())?;
         if record.kind == Kind::Choice {
@@ -131,6 +148,8 @@ pub(crate) struct Row {
     pub(crate) bytes: u32,
     /// Identity of the row of data, whatever prompt was made of it.
     pub(crate) key: u64,
+    /// Identity of its prompt. A line that does not give one counts as a prompt of its own.
+    pub(crate) prompt: u64,
     pub(crate) expected: TextId,
     pub(crate) answer: TextId,
     /// Hash of the whole answer with its calls.
@@ -147,6 +166,7 @@ impl Row {
             line,
             bytes: u32::try_from(bytes).unwrap_or(u32::MAX),
             key: hash((record.kind, record.row_hash.as_ref().or(record.question.as_ref()))),
+            prompt: record.prompt_hash().unwrap_or(line as u64),
             expected: label_id(record.expected.as_deref().unwrap_or_default()),
             answer: label_id(&record.answer),
             reply: hash((Label::of(&record.answer), Vec::from_iter(calls))),
@@ -272,7 +292,8 @@ fn analyse(rows: &[Row], of_replies: &Texts, of_choices: &Texts) -> Analysis {
     };
     let share = |&metric: &Metric| {
         let right = judged(metric).filter(|(.., is_right)| *is_right).count();
-        Some((metric, Share::of(right, judged(metric).count())?))
+        let asked = rows.iter().filter(|it| it.verdict(metric).is_some()).map(|it| it.prompt);
+        Some((metric, Share::of(right, &Prompts::of(asked))?))
     };
     let scores = BTreeMap::from_iter(Metric::ALL.iter().filter_map(share));
     let metric = scores.keys().next().copied();

@@ -30,6 +30,8 @@ pub(crate) struct Column {
     pub(crate) values: Vec<f64>,
     /// Counts of the same rows, if the score is no mean.
     pub(crate) counts: Option<CountTable>,
+    /// Whether it scores some prompt against the references of several rows.
+    pub(crate) is_joined: bool,
 }
 
 impl Column {
@@ -101,6 +103,13 @@ impl Columns {
         }
         let Some(value) = value.as_f64() else { return Ok(()) };
         self.0[at].push(line, value, counts).map_err(|error| format!("`{name:.100}`: {error}"))
+    }
+
+    /// Records that the scores with these `names` join the references of several rows.
+    pub(crate) fn mark_joined(&mut self, names: &[String]) {
+        for column in &mut self.0 {
+            column.is_joined |= names.contains(&column.name);
+        }
     }
 
     /// Returns those that score some row.

@@ -2,12 +2,15 @@
 
 use serde::Serialize;
 
-use crate::answers::Answers;
+use crate::answers::{Answers, Row};
+use crate::prompts::Prompts;
 use crate::score::Score;
 use crate::statistics::{Estimate, fisher, mcnemar};
 
 /// P-value from which a difference is within the noise.
 const SIGNIFICANCE: f64 = 0.05;
+const JOINED_ON_ONE_SIDE: &str = "only one side joins the references of a repeated prompt, as \
+    versions from 0.6.0 do, so the values are not comparable; evaluate both again";
 
 /// Difference between the scores of two models.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -62,7 +65,7 @@ impl Contrast {
         let second = other.estimate();
         let mut count = PairedRows::default();
         let mut common = 0;
-        let mut pairs = (Vec::new(), Vec::new());
+        let mut pairs: (Vec<&Row>, Vec<&Row>) = (Vec::new(), Vec::new());
         for (row, partner) in own.answers.pairs(other.answers) {
             common += 1;
             let Some((a, b)) = own.value_of(row).zip(other.value_of(partner)) else { continue };
@@ -77,16 +80,26 @@ impl Contrast {
         let has_same_rows = [own, other].iter().all(|it| it.answers.rows.len() == common);
         let paired = (has_all_scored || (has_same_rows && rows > 0)).then_some(count);
 
+        // Two models can make different prompts of the same rows. The fewer prompts count.
+        let prompts_of = |side: &[&Row]| Prompts::of(side.iter().map(|row| row.prompt));
+        let prompts =
+            std::cmp::min_by_key(prompts_of(&pairs.0), prompts_of(&pairs.1), Prompts::count);
+
         let mut change = first.value - second.value;
         let outcome = match (paired, own.share().zip(other.share())) {
-            (Some(_), Some(_)) => {
+            (Some(_), _) if own.is_joined() != other.is_joined() => Err(JOINED_ON_ONE_SIDE),
+            (Some(_), Some(_)) if !prompts.have_repeats() => {
                 change = (higher as f64 - lower as f64) / rows as f64;
                 Ok(("mcnemar", mcnemar(higher, lower)))
             }
-            (None, Some((first, second))) => Ok(("fisher", fisher(first, second))),
-            (Some(_), None) => match Score::terms(&[(own, &pairs.0), (other, &pairs.1)]) {
+            (None, Some((first, second))) => {
+                let (first, second) =
+                    (first.in_draws(&own.prompts()), second.in_draws(&other.prompts()));
+                Ok(("fisher", fisher(first, second)))
+            }
+            (Some(_), _) => match Score::terms(&[(own, &pairs.0), (other, &pairs.1)]) {
                 Some(terms) => {
-                    let (observed, p_value) = terms.permutation_test();
+                    let (observed, p_value) = terms.permutation_test(&prompts);
                     change = observed;
                     Ok(("permutation", p_value))
                 }
@@ -105,7 +118,12 @@ impl Contrast {
                 } else {
                     format!(" that {verb} scored for both")
                 };
-                format!("{up} on {higher} and {down} on {lower} of {rows} {noun}{among}")
+                let asked = match prompts.count() {
+                    _ if !prompts.have_repeats() => String::new(),
+                    1 => " with 1 prompt".into(),
+                    count => format!(" with {count} prompts"),
+                };
+                format!("{up} on {higher} and {down} on {lower} of {rows} {noun}{asked}{among}")
             }
             None => format!("unpaired, {} and {} rows", first.rows, second.rows),
         };

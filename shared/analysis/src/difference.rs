@@ -18,7 +18,8 @@ pub struct Difference {
     pub second: Share,
     /// Present if both answered the same rows.
     pub paired: Option<Discordant>,
-    /// Two-sided, of McNemar's exact test if the rows are paired, and else of Fisher's.
+    /// Two-sided, of McNemar's exact test if the rows are paired, and else of Fisher's. Paired rows
+    /// with repeated prompts get a permutation test.
     pub p_value: f64,
     /// Whether the p-value is 0.05 or more.
     pub within_noise: bool,

@@ -1,15 +1,16 @@
 //! The bootstrap and the paired permutation test, for any score that follows from sums over rows.
 //!
-//! Many rows are first added up in random blocks, which are then drawn or swapped as wholes. That
+//! Both take the rows of a prompt as a whole. Many prompts are first added up in random blocks. That
 //! keeps both methods valid, and the work for the resamples does not grow with the rows.
 
 use std::ops::Range;
 
+use crate::prompts::Prompts;
 use crate::scores::CountTable;
 
 const RESAMPLES: usize = 2000;
-/// Most differing rows for which the test tries every swap.
-const EXACT_ROWS_MAX: usize = 12;
+/// Most differing prompts for which the test tries every swap.
+const EXACT_PROMPTS_MAX: usize = 12;
 /// Numbers that one resample adds up, unless [`BLOCKS_MIN`] blocks have more.
 const CELLS_MAX: usize = 40_000;
 const BLOCKS_MIN: usize = 100;
@@ -76,9 +77,11 @@ impl Terms {
         .unwrap_or_default()
     }
 
-    /// Deals `rows` into blocks. `push` adds the cells of one to its block.
+    /// Deals the `prompts` with these first `rows` into blocks. `push` adds the cells of a row to
+    /// its block.
     fn blocks(
         &self,
+        prompts: &Prompts,
         mut rows: Vec<usize>,
         random: &mut Random,
         push: impl Fn(usize, &mut Block),
@@ -100,7 +103,8 @@ impl Terms {
         let mut cells = Block::new();
         let block = |first: usize| {
             cells.clear();
-            rows[first..].iter().step_by(count).for_each(|row| push(*row, &mut cells));
+            let dealt = rows[first..].iter().step_by(count).flat_map(|row| prompts.rows_of(*row));
+            dealt.for_each(|row| push(row, &mut cells));
             add(&mut sums, &cells);
             let merged = cells.iter().map(|(at, _)| (*at, std::mem::take(&mut sums[*at])));
             merged.filter(|(_, sum)| *sum != 0.0).collect()
@@ -108,14 +112,15 @@ impl Terms {
         (0..count).map(block).collect()
     }
 
-    /// Returns the 95 % percentile interval of the bootstrap; `None` for fewer than two rows.
-    pub(crate) fn interval(&self) -> Option<(f64, f64)> {
-        if self.rows() < 2 {
+    /// Returns the 95 % percentile interval of the bootstrap; `None` for fewer than two prompts.
+    pub(crate) fn interval(&self, prompts: &Prompts) -> Option<(f64, f64)> {
+        if prompts.count() < 2 {
             return None;
         }
         let mut random = Random::default();
-        let rows = Vec::from_iter(0..self.rows());
-        let blocks = self.blocks(rows, &mut random, |row, block| self.push(row, 1.0, block));
+        let rows = prompts.firsts.clone();
+        let blocks =
+            self.blocks(prompts, rows, &mut random, |row, block| self.push(row, 1.0, block));
         let resample = |_| {
             let mut sums = vec![0.0; self.width()];
             for _ in 0..blocks.len() {
@@ -130,14 +135,15 @@ impl Terms {
     }
 
     /// Returns the score of the first half of the rows less that of the second, whose rows pair
-    /// with them in order, and the two-sided p-value of that difference.
-    pub(crate) fn permutation_test(&self) -> (f64, f64) {
+    /// with them in order, and the two-sided p-value of that difference. `prompts` divides a half.
+    pub(crate) fn permutation_test(&self, prompts: &Prompts) -> (f64, f64) {
         let half = self.rows() / 2;
         let first = self.sums(0..half);
         let second = self.sums(half..2 * half);
         let mut random = Random::default();
-        let differing = Vec::from_iter((0..half).filter(|row| !self.are_equal(*row, half + row)));
-        let blocks = self.blocks(differing, &mut random, |row, block| {
+        let differs = |at: &usize| prompts.rows_of(*at).any(|row| !self.are_equal(row, half + row));
+        let differing = Vec::from_iter(prompts.firsts.iter().copied().filter(differs));
+        let blocks = self.blocks(prompts, differing, &mut random, |row, block| {
             self.push(row, -1.0, block);
             self.push(half + row, 1.0, block);
         });
@@ -155,7 +161,7 @@ impl Terms {
         // The margin keeps a swap that is exactly as extreme, whatever the rounding.
         let margin = 1e-11 * (observed.abs() + self.value(first.iter().copied()).abs());
         let is_extreme = |change: &f64| change.abs() >= observed.abs() - margin;
-        let p_value = if blocks.len() <= EXACT_ROWS_MAX {
+        let p_value = if blocks.len() <= EXACT_PROMPTS_MAX {
             let swaps = 0..1usize << blocks.len();
             let changes = swaps.clone().map(|bits| change(&mut |at| (bits >> at) & 1 == 1));
             changes.filter(is_extreme).count() as f64 / swaps.len() as f64

@@ -6,6 +6,7 @@ use crate::answers::{Analysis, Answers, Metric, Row};
 use crate::baseline::Baseline;
 use crate::columns::Column;
 use crate::labels::{Class, MACRO_F1};
+use crate::prompts::Prompts;
 use crate::resampling::Terms;
 use crate::scores::{CountTable, LabelAverages};
 use crate::statistics::{Estimate, Share};
@@ -157,11 +158,25 @@ impl<'a> Score<'a> {
         }
     }
 
+    /// Returns whether it scores some prompt against the references of several rows.
+    pub(crate) fn is_joined(&self) -> bool {
+        matches!(self.source, Source::Column(column) if column.is_joined)
+    }
+
+    fn scored_rows(&self) -> Vec<&'a Row> {
+        self.answers.rows.iter().filter(|row| self.value_of(row).is_some()).collect()
+    }
+
+    /// Divides the scored rows by their prompts.
+    pub(crate) fn prompts(&self) -> Prompts {
+        Prompts::of(self.scored_rows().into_iter().map(|row| row.prompt))
+    }
+
     /// Returns the score as a share of right rows, if it is one.
     pub(crate) fn share(&self) -> Option<Share> {
         match self.source {
             Source::Column(Column { counts: None, values, .. }) if self.is_binary() => {
-                Share::of(values.iter().filter(|it| **it == 1.0).count(), values.len())
+                Share::of(values.iter().filter(|it| **it == 1.0).count(), &self.prompts())
             }
             Source::Verdicts(metric) => self.answers.analysis().scores.get(&metric).copied(),
             Source::Column(_) | Source::Classes(_) => None,
@@ -174,9 +189,9 @@ impl<'a> Score<'a> {
                 let right = Some(right);
                 return Estimate { value, rows, right, low: Some(low), high: Some(high) };
             }
-            let is_scored = |row: &&Row| self.value_of(row).is_some();
-            let rows = Vec::from_iter(self.answers.rows.iter().filter(is_scored));
-            let (low, high) = Self::terms(&[(self, &rows)]).and_then(|it| it.interval()).unzip();
+            let rows = self.scored_rows();
+            let terms = Self::terms(&[(self, &rows)]);
+            let (low, high) = terms.and_then(|it| it.interval(&self.prompts())).unzip();
             let value = match self.source {
                 Source::Column(column) => column.value(),
                 _ => self.answers.analysis().labels.as_ref().map(|it| it.macro_f1),

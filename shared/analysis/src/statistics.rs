@@ -2,6 +2,8 @@
 
 use serde::Serialize;
 
+use crate::prompts::Prompts;
+
 /// Quantile 0.975 of the standard normal distribution.
 const Z: f64 = 1.959_963_984_540_054;
 
@@ -14,7 +16,7 @@ pub struct Estimate {
     pub rows: usize,
     /// Rows that score 1, if the score is a mean and all others score 0.
     pub right: Option<usize>,
-    /// Lower end: Wilson's if there is `right`, and else of a bootstrap, which needs two rows.
+    /// Lower end: Wilson's if there is `right`, and else of a bootstrap, which needs two prompts.
     pub low: Option<f64>,
     /// Upper end.
     pub high: Option<f64>,
@@ -37,16 +39,23 @@ pub struct Share {
 }
 
 impl Share {
-    /// Returns `None` without rows.
-    pub(crate) fn of(right: usize, rows: usize) -> Option<Self> {
-        let n = rows as f64;
+    /// Returns the share of `right` rows among those of `prompts`; `None` without rows.
+    pub(crate) fn of(right: usize, prompts: &Prompts) -> Option<Self> {
+        let (rows, rows_per_draw) = (prompts.rows(), prompts.rows_per_draw());
+        let n = rows as f64 / rows_per_draw;
         let low = |count: usize| {
-            let k = count as f64;
+            let k = count as f64 / rows_per_draw;
             let half = Z * (k * (n - k) / n + Z * Z / 4.0).sqrt();
             if count == 0 { 0.0 } else { (k + Z * Z / 2.0 - half) / (n + Z * Z) }
         };
-        let (value, high) = (right as f64 / n, 1.0 - low(rows - right));
+        let (value, high) = (right as f64 / rows as f64, 1.0 - low(rows - right));
         (rows > 0).then(|| Self { right, rows, value, low: low(right), high })
+    }
+
+    /// Returns it with the counts of independent draws in place of those of the rows of `prompts`.
+    pub(crate) fn in_draws(self, prompts: &Prompts) -> Self {
+        let draws = (self.rows as f64 / prompts.rows_per_draw()).round();
+        Self { right: (self.value * draws).round() as usize, rows: draws as usize, ..self }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The analysis against scikit-learn and SciPy (`reference.py`), and on files of every kind.
 
 mod explained;
+mod repeated_prompts;
 mod scores;
 
 use fleetune_analysis::{Answers, Filter, Metric, Verdict, are_labels};
