@@ -24,6 +24,7 @@ pub(crate) mod read;
 #[cfg(test)]
 mod recorded;
 mod references;
+mod repeats;
 mod report;
 mod rewards;
 mod scorers;

@@ -1,4 +1,5 @@
 //! Hashes of the prompts that weights were trained on, by which an evaluation finds leaked test rows.
+//! From version 0.6.0, each image is among them as a prompt of its own.
 //!
 //! ```text
 //!   magic │ 1 if prompts are missing, or else 0 │ for each stage: salt, count (u32), sorted hashes
@@ -11,7 +12,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use fleetune_data::internal::{Overlap, PromptId};
+use fleetune_data::internal::{Overlap, PromptId, RowIds};
 use fleetune_shared::Notice;
 use fleetune_shared::internal::TRAINED_PROMPTS_FILE;
 
@@ -98,13 +99,12 @@ impl TrainedPrompts {
         earlier.stages.into_iter().for_each(|stage| self.add(stage));
     }
 
-    /// Counts the `rows` whose prompt is among them.
-    pub(crate) fn overlap(&self, rows: &[PromptId]) -> Overlap {
+    /// Counts the `rows` whose prompt or image is among them.
+    pub(crate) fn overlap(&self, rows: &RowIds) -> Overlap {
         let is_trained = |prompt: PromptId| {
             self.stages.iter().any(|it| it.hashes.binary_search(&salted(&it.salt, prompt)).is_ok())
         };
-        let found = rows.iter().filter(|prompt| is_trained(**prompt)).count();
-        Overlap { found, rows: rows.len(), is_partial: self.is_partial }
+        Overlap { is_partial: self.is_partial, ..Overlap::by(rows, is_trained) }
     }
 
     /// Writes the file into `folder`, unless there is no prompt.
@@ -190,6 +190,12 @@ mod tests {
         TrainedPrompts::of(prompts.map(PromptId))
     }
 
+    fn rows_of(prompts: &[u64]) -> RowIds {
+        let mut rows = RowIds::default();
+        prompts.iter().for_each(|it| rows.push(PromptId(*it), []));
+        rows
+    }
+
     #[test]
     fn a_result_knows_the_prompts_of_all_its_stages_once() {
         let [base, adapter] = [(); 2].map(|()| tempfile::tempdir().unwrap());
@@ -199,8 +205,11 @@ mod tests {
         second.write(adapter.path()).unwrap();
         let (all, warning) = TrainedPrompts::read_or_warn(Some(adapter.path()), base.path());
         assert_eq!((&all, warning), (&second, None));
-        let rows = [0, 0, 7, 19, 20, 21].map(PromptId);
-        assert_eq!(all.overlap(&rows), Overlap { found: 4, rows: 6, is_partial: false });
+        let rows = rows_of(&[0, 0, 7, 19, 20, 21]);
+        assert_eq!(
+            all.overlap(&rows),
+            Overlap { found: 4, by_image: 0, rows: 6, is_partial: false }
+        );
         let [new, old] = [&all.stages[0].hashes, &all.stages[1].hashes];
         assert!(!new.iter().any(|hash| old.contains(hash)), "each stage has its own salt");
     }
@@ -212,8 +221,11 @@ mod tests {
         all.add(Stage { salt: [1; 32], hashes });
         all.append(of(3..6));
         assert!(all.to_bytes().len() <= FILE_BYTES_MAX);
-        let rows = [2, 3].map(PromptId);
-        assert_eq!(all.overlap(&rows), Overlap { found: 1, rows: 2, is_partial: true });
+        let rows = rows_of(&[2, 3]);
+        assert_eq!(
+            all.overlap(&rows),
+            Overlap { found: 1, by_image: 0, rows: 2, is_partial: true }
+        );
     }
 
     #[test]

@@ -200,8 +200,10 @@ A line of `answers.jsonl` or of `eval --answers` has these keys.
 - `scores`: With scorers, the score of each by its name, or `null`.
 - `score_counts`: For each `bleu`, `chrf` or `label_f1` that scored the row, its counts by name.
     Their sums give [the score of the file](scores.md#counts).
-- `references`: For each built-in text metric with a `column`, the list of texts or labels that
-    it compared with, by its name, unless that has only `expected`.
+- `joined_scores`: If other rows have the same prompt, the built-in text metrics that score it once,
+    in its first row.
+- `references`: For each of these, and each built-in text metric with a `column`, the list of texts
+    or labels that it compared with, by its name, unless that has only `expected`.
 - `baselines`: With built-in text metrics, the `scores` and `score_counts` that the trivial replies
     `copied_question` and `commonest_answer` get.
 - `reward`, `rewards`: With rewards, their weighted sum and each score by name.

@@ -16,7 +16,8 @@
 
 use std::borrow::Cow;
 
-use serde_json::Value;
+use fleetune_images::internal::Image;
+use serde_json::{Value, json};
 
 use super::asked::TaskRow;
 use super::example::Example;
@@ -42,6 +43,31 @@ impl PromptId {
                 None => row.question.as_ref().map(Self::of_question),
             },
         }
+    }
+
+    /// Returns that of an image under any prompt, by the bytes of its file.
+    #[must_use]
+    pub fn of_image(image: &Image) -> Self {
+        Self::of_hasher(blake3::Hasher::new_derive_key("fleetune image").update(&image.hash().0))
+    }
+
+    /// Returns a stricter identity, in which roles, white space and the template's variables count,
+    /// so that a model gets the same tokens for equal ones. It is never stored.
+    #[must_use]
+    pub fn of_exact(question: &Question) -> Self {
+        let with_images = |message: &Message| {
+            let parts = message.images.iter().map(|it| (it.at, it.image.as_ref().map(Image::hash)));
+            json!([message.value, Vec::from_iter(parts)])
+        };
+        let whole = match question {
+            Question::Chat(asked) => {
+                let messages = Vec::from_iter(asked.messages.iter().map(with_images));
+                json!([messages, asked.tools, asked.arguments])
+            }
+            Question::Text(text) => json!(text),
+            Question::Literal(text) => json!([text]),
+        };
+        Self::of_texts([whole.to_string()])
     }
 
     /// Returns that of a parsed row. Both samples of a pair have the same.
@@ -136,7 +162,6 @@ fn texts_of(messages: &[Message]) -> Vec<Cow<'_, str>> {
 #[cfg(test)]
 mod tests {
     use fleetune_spec::recipe::Prompting;
-    use serde_json::json;
 
     use super::*;
     use crate::encoding::asked::{RowReader, read_task};

@@ -1,5 +1,5 @@
 //! Images of stored rows. Their places among the tokens are in a temporary file, and their bytes stay
-//! where the data has them. Memory has only an offset for each row with images.
+//! where the data has them. Memory has only an offset for each row with images, and their ids.
 
 use std::fs::File;
 use std::io;
@@ -11,6 +11,7 @@ use std::sync::Arc;
 use fleetune_images::internal::known;
 use fleetune_spec::internal::vision::ImageProcessor;
 
+use super::prompt_id::PromptId;
 use crate::batch::TokenRow;
 use crate::stored_tokens::StoredImages;
 use crate::tokens::Tokens;
@@ -25,13 +26,15 @@ pub(super) struct RowImages {
     processor: Arc<ImageProcessor>,
     /// Index of each row with images and the end of its entry, in ascending order.
     ends: Vec<(usize, u64)>,
+    /// Index of its row and identity of each image, in the order of the rows.
+    ids: Vec<(usize, PromptId)>,
 }
 
 impl RowImages {
     /// Creates an empty store for images that `processor` sees.
     pub(super) fn new(folder: &Path, processor: Arc<ImageProcessor>) -> Result<Self> {
         let file = tempfile::tempfile_in(folder).map_err(|e| BasicError::io(folder, e))?;
-        Ok(Self { file, folder: folder.to_owned(), processor, ends: Vec::new() })
+        Ok(Self { file, folder: folder.to_owned(), processor, ends: Vec::new(), ids: Vec::new() })
     }
 
     /// Adds the images of the row with this `index`, which is the highest so far.
@@ -48,7 +51,13 @@ impl RowImages {
         let entry = entry.map_err(|e| self.to_error(e.into()))?;
         self.file.write_all_at(&entry, start).map_err(|e| self.to_error(e))?;
         self.ends.push((index, start + entry.len() as u64));
+        self.ids.extend(row.images().map(|it| (index, PromptId::of_image(it.image()))));
         Ok(())
+    }
+
+    pub(super) fn ids_of(&self, row: usize) -> impl Iterator<Item = PromptId> {
+        let first = self.ids.partition_point(|it| it.0 < row);
+        self.ids[first..].iter().take_while(move |it| it.0 == row).map(|it| it.1)
     }
 
     pub(super) fn has(&self, row: usize) -> bool {

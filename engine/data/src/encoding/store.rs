@@ -153,6 +153,10 @@ impl RowStore {
         self.prompts[row]
     }
 
+    pub(crate) fn image_ids_of(&self, row: usize) -> impl Iterator<Item = PromptId> {
+        self.images.iter().flat_map(move |images| images.ids_of(row))
+    }
+
     /// Returns the start and end offset of row `row`, in tokens.
     fn token_range(&self, row: usize) -> (u64, u64) {
         (row.checked_sub(1).map_or(0, |before| self.ends[before]), self.ends[row])

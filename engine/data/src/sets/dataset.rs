@@ -512,9 +512,13 @@ impl Dataset {
 
 /// Iterates over the prompts of all rows, with one for a pair. They can repeat.
 pub fn prompt_ids(dataset: &Dataset) -> impl Iterator<Item = PromptId> {
+    first_rows(dataset).map(|row| dataset.store.prompt_of(row))
+}
+
+/// Iterates over the first stored row of each example. They can repeat.
+pub(super) fn first_rows(dataset: &Dataset) -> impl Iterator<Item = usize> {
     let rows = dataset.sequences.segments().iter().map(|segment| segment.row as usize);
-    let first_rows = rows.filter(|row| row.is_multiple_of(dataset.rows_per_example));
-    first_rows.map(|row| dataset.store.prompt_of(row))
+    rows.filter(|row| row.is_multiple_of(dataset.rows_per_example))
 }
 
 /// Returns whether training rows are other ones than a split by rows would have left.

@@ -129,11 +129,13 @@ impl Datasets {
             _ => Some(all.select(&held.sequences)?),
         };
         if let Some(held_out) = &mut held_out {
-            let note = match held.regrouping {
-                Some(regrouping) => regrouping.notice().map(|it| it.to_string()),
-                None => overlap::note(&train, held_out, reading),
-            };
-            held_out.notes.extend(note);
+            let of_split = held.regrouping.and_then(Regrouping::notice);
+            held_out.notes.extend(of_split.map(|it| it.to_string()));
+            // The notice of a split by single rows says already that the sides share prompts.
+            if !matches!(held.regrouping, Some(Regrouping::Impossible | Regrouping::TooCoarse)) {
+                let note = overlap::note(&train, held_out, reading);
+                held_out.notes.extend(note);
+            }
         }
         train.is_regrouped = matches!(held.regrouping, Some(Regrouping::Done { .. }));
         let train = train.pack(settings)?;

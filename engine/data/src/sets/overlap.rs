@@ -1,15 +1,56 @@
-//! Held-out and test rows whose prompts are trained on, and which therefore flatter a score.
+//! Held-out and test rows whose prompts or images are trained on, and which therefore flatter a score.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 
-use super::dataset::{Dataset, prompt_ids};
+use super::dataset::{Dataset, first_rows, prompt_ids};
 use crate::encoding::prompt_id::PromptId;
 use crate::reading::Reading;
 
-/// Number of rows whose prompt is trained on.
+/// Identities of the prompts and images of some rows.
+#[derive(Debug, Default)]
+pub struct RowIds {
+    prompts: Vec<PromptId>,
+    /// Each image after the index of its row, in the order of the rows.
+    images: Vec<(usize, PromptId)>,
+}
+
+impl RowIds {
+    /// Returns those of a dataset, with one row for a pair.
+    #[must_use]
+    pub fn of(dataset: &Dataset) -> Self {
+        let mut all = Self::default();
+        for row in first_rows(dataset) {
+            all.push(dataset.store.prompt_of(row), dataset.store.image_ids_of(row));
+        }
+        all
+    }
+
+    /// Adds a row.
+    pub fn push(&mut self, prompt: PromptId, images: impl IntoIterator<Item = PromptId>) {
+        let row = self.prompts.len();
+        self.prompts.push(prompt);
+        self.images.extend(images.into_iter().map(|image| (row, image)));
+    }
+
+    /// Iterates over all prompts and images. They can repeat.
+    pub fn all(&self) -> impl Iterator<Item = PromptId> {
+        self.prompts.iter().copied().chain(self.images.iter().map(|it| it.1))
+    }
+}
+
+/// Iterates over all prompts and images of a dataset. They can repeat.
+pub fn trained_ids(dataset: &Dataset) -> impl Iterator<Item = PromptId> {
+    let images = dataset.rows_with_images().flat_map(move |row| dataset.store.image_ids_of(row));
+    prompt_ids(dataset).chain(images)
+}
+
+/// Numbers of the rows that training has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Overlap {
+    /// Rows whose prompt is trained on.
     pub found: usize,
+    /// Other rows with an image that is trained on.
+    pub by_image: usize,
     /// Number of all rows.
     pub rows: usize,
     /// Whether some prompts were not compared, so that there can be more.
@@ -18,37 +59,45 @@ pub struct Overlap {
 
 impl Overlap {
     /// Counts the `rows` that are among `trained`. Only the former are kept in memory.
-    pub fn of(
-        rows: impl IntoIterator<Item = PromptId>,
-        trained: impl IntoIterator<Item = PromptId>,
-    ) -> Self {
-        let mut copies = HashMap::new();
-        for prompt in rows {
-            *copies.entry(prompt).or_insert(0_usize) += 1;
+    pub fn of(rows: &RowIds, trained: impl IntoIterator<Item = PromptId>) -> Self {
+        let mut unseen: HashSet<PromptId> = rows.all().collect();
+        for id in trained {
+            unseen.remove(&id);
         }
-        let rows = copies.values().sum();
-        let found = trained.into_iter().filter_map(|prompt| copies.remove(&prompt)).sum();
-        Self { found, rows, is_partial: false }
+        Self::by(rows, |id| !unseen.contains(&id))
+    }
+
+    /// Counts the `rows` with a prompt or an image for which `is_trained` holds.
+    pub fn by(rows: &RowIds, is_trained: impl Fn(PromptId) -> bool) -> Self {
+        let RowIds { prompts, images } = rows;
+        let found = prompts.iter().filter(|it| is_trained(**it)).count();
+        let others = images.chunk_by(|a, b| a.0 == b.0).filter(|it| !is_trained(prompts[it[0].0]));
+        let by_image = others.filter(|own| own.iter().any(|it| is_trained(it.1))).count();
+        Self { found, by_image, rows: prompts.len(), is_partial: false }
     }
 
     /// Describes it for rows of a `kind` that give a `measure`; `None` if no row was found.
     #[must_use]
     pub fn text(self, kind: &str, measure: &str) -> Option<String> {
-        let Self { found, rows, is_partial } = self;
+        let Self { found, by_image, rows, is_partial } = self;
         let bound = if is_partial { "at least " } else { "" };
-        (found > 0).then(|| {
-            format!(
-                "{bound}{found} of {rows} {kind} also occur in the training rows, by their prompts, \
-                 so {measure} may be too good; remove them from one side"
-            )
-        })
+        let by = match (found, by_image) {
+            (0, 0) => return None,
+            (_, 0) => "by their prompts".to_owned(),
+            (0, _) => "by an image under another prompt".to_owned(),
+            _ => format!("{found} by their prompts and {by_image} by an image"),
+        };
+        Some(format!(
+            "{bound}{} of {rows} {kind} also occur in the training rows, {by}, so {measure} may be \
+             too good; remove them from one side",
+            found + by_image
+        ))
     }
 }
 
-/// Returns a note with the number of sequences of `held_out`, which is not packed, whose prompt
+/// Returns a note with the number of rows of `held_out`, which is not packed, whose prompt or image
 /// `train` has too; `None` if there is none.
 pub(crate) fn note(train: &Dataset, held_out: &Dataset, reading: Reading) -> Option<String> {
     let measure = if reading.is_prompts() { "the held-out reward" } else { "the held-out loss" };
-    let rows = (0..held_out.len()).map(|i| held_out.prompt_of(i));
-    Overlap::of(rows, prompt_ids(train)).text("held-out rows", measure)
+    Overlap::of(&RowIds::of(held_out), trained_ids(train)).text("held-out rows", measure)
 }

@@ -1,8 +1,8 @@
 //! Data of a run: rows to learn from, or prompts to answer.
 
 use fleetune_data::internal::{
-    PromptId, ResultOrder, Split, is_regrouped, prompt_ids, prompts_have_images, rows_of_prompts,
-    style_of_prompts, style_of_rows, with_result_order, with_split,
+    PromptId, ResultOrder, Split, is_regrouped, prompts_have_images, rows_of_prompts,
+    style_of_prompts, style_of_rows, trained_ids, with_result_order, with_split,
 };
 use fleetune_data::{
     DataStats, Dataset, Datasets, Inspection, PromptSets, Prompts, RecipeData, RowRules,
@@ -116,9 +116,9 @@ impl TrainingData {
         }
     }
 
-    /// Iterates over the prompts that are trained on. They can repeat.
-    pub(super) fn prompt_ids(&self) -> impl Iterator<Item = PromptId> {
-        self.training_rows().into_iter().flat_map(prompt_ids)
+    /// Iterates over the prompts and images that are trained on. They can repeat.
+    pub(super) fn trained_ids(&self) -> impl Iterator<Item = PromptId> {
+        self.training_rows().into_iter().flat_map(trained_ids)
     }
 
     /// Returns whether a split by rows would have left other training rows.

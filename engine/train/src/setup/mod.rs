@@ -10,7 +10,7 @@ pub(crate) mod method;
 use std::sync::Arc;
 
 use fleetune_compute::ops::Backend;
-use fleetune_data::internal::{Overlap, prompt_ids};
+use fleetune_data::internal::{Overlap, RowIds};
 use fleetune_data::{Dataset, FormatFiles, ModelFormat};
 use fleetune_estimate::internal::{Passes, RunPlan};
 use fleetune_estimate::{HostMemory, RunDecoders, estimate_host};
@@ -217,12 +217,12 @@ fn trained_prompts(
     let (earlier, warning) =
         TrainedPrompts::read_or_warn(order.init_adapter.as_deref(), &order.model);
     warning.into_iter().for_each(|warning| observer.notice(warning));
-    let held_out = Vec::from_iter(data.held_out_rows().into_iter().flat_map(prompt_ids));
+    let held_out = data.held_out_rows().map(RowIds::of).unwrap_or_default();
     let overlap = earlier.overlap(&held_out);
     if let Some(text) = overlap.text("held-out rows", "their scores") {
         observer.notice(Notice::warning(format!("in an earlier stage: {text}")));
     }
-    let mut all = TrainedPrompts::of(data.prompt_ids());
+    let mut all = TrainedPrompts::of(data.trained_ids());
     all.append(earlier);
     all
 }
@@ -277,7 +277,7 @@ pub(crate) fn tasks(
     notes.iter().for_each(|line| observer.notice(Notice::from_line(line)));
     // Held-out rows have a note of their own.
     if settings.file().is_some() {
-        let overlap = Overlap::of(tasks.prompt_ids(), data.prompt_ids());
+        let overlap = Overlap::of(&tasks.row_ids, data.trained_ids());
         if let Some(text) = overlap.text("rows of `eval_tasks`", "their scores") {
             observer.notice(Notice::warning(text));
         }

@@ -6,13 +6,13 @@ use std::collections::BTreeMap;
 use fleetune_analysis::internal::{COMMONEST_ANSWER, COPIED_QUESTION, RowScore};
 use fleetune_data::{Markup, Question};
 use fleetune_rewards::internal::References;
-use fleetune_shared::internal::{Scorer, TextScore};
+use fleetune_shared::internal::Scorer;
 use serde_json::{Value, json};
 
 use super::encode::at;
 use super::item::Item;
 use super::read::TaskSet;
-use super::references::expected_of;
+use super::references::{ScorerReferences, expected_of};
 use crate::scoring::without_reasoning;
 use crate::{EngineError, Result};
 
@@ -21,20 +21,18 @@ const COUNTED_BYTES_MAX: usize = 256 << 10;
 
 /// The text scorers of an evaluation, with the reply that its rows expect most often.
 pub(super) struct Baselines {
-    scorers: Vec<(String, TextScore)>,
+    pub(super) references: Vec<ScorerReferences>,
     /// First of the commonest expected replies.
     commonest: Option<String>,
-    markup: Markup,
 }
 
 impl Baselines {
     /// Reads the tasks once more if any of `scorers` compares texts.
     pub(super) fn new(tasks: &TaskSet, scorers: &[Scorer], markup: Markup) -> Result<Self> {
-        let named = |it: &Scorer| Some((it.name.clone(), it.text_score()?.clone()));
-        let scorers = Vec::from_iter(scorers.iter().filter_map(named));
+        let references = ScorerReferences::read(tasks, scorers, markup)?;
         let mut counts = BTreeMap::<String, (usize, Reverse<usize>)>::new();
         let mut bytes = 0;
-        if !scorers.is_empty() {
+        if !references.is_empty() {
             tasks.for_each(|item| {
                 let expected = without_reasoning(&expected_of(&item), markup);
                 let text = expected.get(0).unwrap_or(&expected).as_str().unwrap_or_default().trim();
@@ -48,28 +46,28 @@ impl Baselines {
             })?;
         }
         let commonest = counts.into_iter().max_by_key(|(_, rank)| *rank).map(|(text, _)| text);
-        Ok(Self { scorers, commonest, markup })
+        Ok(Self { references, commonest })
     }
 
     /// Adds `baselines` to the saved completion of `item`, if a scorer has a reference for it.
-    /// Those from a scorer's own `column` are saved as `references`, unless they only repeat
-    /// the record's `expected`.
+    /// Those from several rows or a scorer's own `column` are saved as `references`, unless they only
+    /// repeat the record's `expected`. `joined_scores` names the scorers with the former.
     pub(super) fn add_to(&self, record: &mut Value, item: &Item) -> Result<()> {
-        if self.scorers.is_empty() {
-            return Ok(());
-        }
-        let expected = without_reasoning(&expected_of(item), self.markup);
-        let mut columns = item.columns.clone();
-        columns.extend(item.expected_column.clone());
         let failed = |why: String| at(item)(EngineError::input(why));
         let replies = [
             (COPIED_QUESTION, item.question.as_ref().map(Question::text)),
             (COMMONEST_ANSWER, self.commonest.as_deref()),
         ];
         let shown = record["expected"].as_str().map(|it| it.trim().to_owned());
-        for (name, score) in &self.scorers {
-            let references = References::of(score, &columns, &expected).map_err(failed)?;
-            if score.column.is_some()
+        let joined = self.references.iter().filter(|it| it.repeat_of(item).is_some());
+        let joined = Vec::from_iter(joined.map(|it| &it.name));
+        if !joined.is_empty() {
+            record["joined_scores"] = json!(joined);
+        }
+        for scorer in &self.references {
+            let ScorerReferences { name, score, .. } = scorer;
+            let references = scorer.of(item)?;
+            if (score.column.is_some() || joined.contains(&name))
                 && let Some(texts) = references.as_ref().map(References::texts)
                 && !matches!(texts[..], [only] if Some(only.trim()) == shown.as_deref())
             {

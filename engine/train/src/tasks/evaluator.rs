@@ -396,10 +396,11 @@ impl<'a> Evaluator<'a> {
             limits: *limits,
             allocation: Allocation::AtOnceOnGpu,
         };
-        let answers = measurement.run(chunk, &mut recorder.scores, &mut |count| {
-            advance(count);
-            Halt::if_requested(observer)
-        })?;
+        let answers =
+            measurement.run(chunk, &mut recorder.scores, &mut recorder.shared, &mut |count| {
+                advance(count);
+                Halt::if_requested(observer)
+            })?;
         let rows = (chunk, &tasks.survey.columns);
         let rewards = match &mut self.rewards {
             Some(rewards) => {
@@ -408,8 +409,10 @@ impl<'a> Evaluator<'a> {
             None => None,
         };
         let rows = (chunk, &tasks.survey.scored_columns);
+        let references = prepared.baselines.references.as_slice();
         // A scorer that changes during a run sees its end.
-        let scores = self.scorers.score(rows, &answers, codec.markup(), (1, 1), observer)?;
+        let scores =
+            self.scorers.score(rows, &answers, (references, codec.markup()), (1, 1), observer)?;
         Ok(recorder.add(chunk, &answers, rewards.as_ref(), &scores)?)
     }
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use fleetune_analysis::are_labels;
 use fleetune_analysis::internal::MACRO_F1;
-use fleetune_data::internal::PromptId;
+use fleetune_data::internal::RowIds;
 use fleetune_data::{Markup, ModelFormat, Reply};
 use fleetune_estimate::RunDecoders;
 use fleetune_model::Model;
@@ -128,6 +128,8 @@ fn metrics(values: &[(impl AsRef<str>, f64)]) -> Metrics {
 /// Tasks of a run. They give the values of `fleetune eval` for the same weights.
 pub(crate) struct TrainingTasks {
     tasks: Vec<Encoded>,
+    /// Prompts and images of the tasks.
+    pub(crate) row_ids: RowIds,
     workload: Workload,
     scorers: Scorers,
     baselines: Baselines,
@@ -193,6 +195,7 @@ impl TrainingTasks {
         Ok((
             Self {
                 tasks,
+                row_ids: set.row_ids,
                 workload,
                 scorers,
                 baselines,
@@ -205,11 +208,6 @@ impl TrainingTasks {
             },
             notes,
         ))
-    }
-
-    /// Iterates over the prompts of the tasks.
-    pub(crate) fn prompt_ids(&self) -> impl Iterator<Item = PromptId> {
-        self.tasks.iter().filter_map(|task| task.item.prompt_id)
     }
 
     /// Returns whether a task has an image.
@@ -246,14 +244,19 @@ impl TrainingTasks {
         let phase = Phase::begin(PHASE, self.workload.units);
         let mut lines = Vec::new();
         let mut recorder = Recorder::new(&self.codec, &self.baselines, Cursor::new(&mut lines));
-        let answers = measurement.run(&self.tasks, &mut recorder.scores, &mut |count| {
-            (0..count).for_each(|_| phase.advance());
-            Halt::if_requested(observer)
-        })?;
+        let answers = measurement.run(
+            &self.tasks,
+            &mut recorder.scores,
+            &mut recorder.shared,
+            &mut |count| {
+                (0..count).for_each(|_| phase.advance());
+                Halt::if_requested(observer)
+            },
+        )?;
         let scores = self.scorers.score(
             (&self.tasks, &self.columns),
             &answers,
-            self.codec.markup(),
+            (self.baselines.references.as_slice(), self.codec.markup()),
             steps,
             observer,
         )?;

@@ -12,6 +12,7 @@ use regex::Regex;
 use serde_json::{Value, json};
 
 use super::cells::{Row, as_text, as_texts, choice};
+use super::repeats::Repeat;
 use crate::image_references::{references_in, with_written_path};
 
 /// Texts whose likelihoods are measured.
@@ -77,6 +78,8 @@ pub(super) struct Item {
     pub(super) hash: String,
     /// Identity of the prompt, which shows whether it was trained on.
     pub(super) prompt_id: Option<PromptId>,
+    /// Present if other rows share its answer.
+    pub(super) repeat: Option<Repeat>,
     pub(super) texts: Option<Texts>,
     /// Present if an answer is generated.
     pub(super) question: Option<Question>,
@@ -180,6 +183,16 @@ impl Item {
             Expected::AnyOf(texts) => Some(json!({"content": texts})),
             Expected::Set(set) => Some(json!({"content": set.to_string()})),
             Expected::Pattern(_) => None,
+        }
+    }
+
+    /// Returns the identity of its question, if other rows can share its answer. Choices make a task
+    /// of their own, and expected calls change how a reply is parsed.
+    pub(super) fn shared_prompt(&self) -> Option<PromptId> {
+        match (&self.texts, &self.expected) {
+            (Some(Texts::Choices { .. }), _) => None,
+            (_, Some(Expected::Message(it))) if it["tool_calls"].get(0).is_some() => None,
+            _ => self.question.as_ref().map(PromptId::of_exact),
         }
     }
 

@@ -1,8 +1,10 @@
 //! The loop of every evaluation: all answers on the batched decoder, then the likelihoods.
 
+use std::collections::{HashMap, HashSet};
+
 use fleetune_compute::memory;
 use fleetune_data::ReplyContext;
-use fleetune_data::internal::normalised;
+use fleetune_data::internal::{PromptId, normalised};
 use fleetune_model::generate::{AdaptedModel, Response, Settings, TextCodec};
 use fleetune_model::internal::{Allocation, Decoded, log_likelihoods};
 use fleetune_shared::DecodeLimits;
@@ -31,6 +33,9 @@ pub(super) struct Answered {
     pub(super) is_correct: Option<bool>,
 }
 
+/// Responses of one model to the prompts that later rows repeat.
+pub(super) type SharedResponses = HashMap<PromptId, Response>;
+
 /// A model, and the way in which it answers.
 pub(super) struct Measurement<'a> {
     pub(super) weights: AdaptedModel<'a>,
@@ -49,10 +54,11 @@ impl Measurement<'_> {
         &self,
         tasks: &[Encoded],
         scores: &mut Scores,
+        shared: &mut SharedResponses,
         advance: &mut dyn FnMut(usize) -> Result<(), Halt>,
     ) -> Result<Vec<Answered>, Halt> {
         let scored = tasks.iter().filter_map(|task| Some((task, task.item.texts.as_ref()?)));
-        let answers = self.answers(tasks, advance)?;
+        let answers = self.answers(tasks, shared, advance)?;
         for is_correct in answers.iter().filter_map(|answer| answer.is_correct) {
             scores.count_answer(is_correct);
         }
@@ -68,11 +74,57 @@ impl Measurement<'_> {
     fn answers(
         &self,
         tasks: &[Encoded],
+        shared: &mut SharedResponses,
         advance: &mut dyn FnMut(usize) -> Result<(), Halt>,
     ) -> Result<Vec<Answered>, Halt> {
-        let asked = Vec::from_iter(tasks.iter().enumerate().filter_map(|(index, task)| {
+        let mut generated = self.generate(tasks, shared, advance)?.into_iter().peekable();
+        let learnable =
+            |text: &str| -> Result<String> { Ok(normalised(self.codec.tokenizer(), text)?) };
+        let mut answers = Vec::new();
+        for (task, Encoded { item, prompt, .. }) in tasks.iter().enumerate() {
+            let mut response = generated.next_if(|it| it.0 == task).map(|it| it.1);
+            if let Some(repeat) = item.repeat {
+                if let Some(own) = &response {
+                    shared.insert(repeat.prompt, own.clone());
+                } else if prompt.is_some() {
+                    response = shared.get(&repeat.prompt).cloned();
+                    // Its prompt and its answer are complete.
+                    advance(2)?;
+                }
+                if repeat.is_last {
+                    shared.remove(&repeat.prompt);
+                }
+            }
+            let Some(response) = response else { continue };
+            let verdict = item
+                .expected
+                .as_ref()
+                .map(|it| Verdict::of(it, &response.reply, self.codec.markup(), &learnable));
+            let verdict = verdict.transpose()?;
+            let is_correct = match &verdict {
+                Some(verdict) if item.is_judged() => Some(verdict.is_correct),
+                _ => None,
+            };
+            answers.push(Answered { task, response, verdict, is_correct });
+        }
+        Ok(answers)
+    }
+
+    /// Answers each prompt that `shared` lacks once. Returns the responses in order, each after the
+    /// index of its task.
+    fn generate(
+        &self,
+        tasks: &[Encoded],
+        shared: &SharedResponses,
+        advance: &mut dyn FnMut(usize) -> Result<(), Halt>,
+    ) -> Result<Vec<(usize, Response)>, Halt> {
+        let mut asked = Vec::from_iter(tasks.iter().enumerate().filter_map(|(index, task)| {
             Some((index, &task.item, task.item.question.as_ref()?, task.prompt.as_ref()?))
         }));
+        let mut seen = HashSet::new();
+        asked.retain(|(_, item, ..)| {
+            item.repeat.is_none_or(|it| !shared.contains_key(&it.prompt) && seen.insert(it.prompt))
+        });
         if asked.is_empty() {
             return Ok(Vec::new());
         }
@@ -89,24 +141,12 @@ impl Measurement<'_> {
             answering.submit(model, request, Some(reader)).map_err(at(item))?;
         }
         let decoded = answering.finish(model, |passed| advance(passed.prompts + passed.answers))?;
-        let learnable =
-            |text: &str| -> Result<String> { Ok(normalised(self.codec.tokenizer(), text)?) };
-        let mut answers = Vec::with_capacity(asked.len());
-        for ((task, item, _, prompt), (Decoded { ids, end, .. }, reply)) in
+        let mut responses = Vec::with_capacity(asked.len());
+        for ((task, .., prompt), (Decoded { ids, end, .. }, reply)) in
             asked.into_iter().zip(decoded)
         {
-            let verdict = item
-                .expected
-                .as_ref()
-                .map(|it| Verdict::of(it, &reply, self.codec.markup(), &learnable));
-            let verdict = verdict.transpose()?;
-            let response = Response::new(prompt.to_vec(), ids, end, reply);
-            let is_correct = match &verdict {
-                Some(verdict) if item.is_judged() => Some(verdict.is_correct),
-                _ => None,
-            };
-            answers.push(Answered { task, response, verdict, is_correct });
+            responses.push((task, Response::new(prompt.to_vec(), ids, end, reply)));
         }
-        Ok(answers)
+        Ok(responses)
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use fleetune_data::internal::{
-    EmptyPrompts, FileOptions, PromptId, layout_of_reader, sample, use_class_names,
+    EmptyPrompts, FileOptions, PromptId, RowIds, layout_of_reader, sample, use_class_names,
 };
 use fleetune_data::{BasicError, ModelFormat, Next, RowReader};
 use fleetune_shared::Notice;
@@ -14,6 +14,7 @@ use fleetune_shared::recipe::Prompting;
 use super::cells::Row;
 use super::item::{Item, Scoring};
 use super::options::{EvalOptions, file_options};
+use super::repeats::Repeats;
 use super::survey::Survey;
 use crate::trained_prompts::TrainedPrompts;
 use crate::{EngineError, Result};
@@ -84,8 +85,9 @@ pub struct TaskSet {
     reader: RowReader,
     scoring: Scoring,
     pub(super) survey: Survey,
-    /// Prompts of the rows that give a score.
-    prompt_ids: Vec<PromptId>,
+    /// Prompts and images of the rows that give a score.
+    pub(super) row_ids: RowIds,
+    pub(super) repeats: Repeats,
     /// Notes for the user about rows and columns that are not measured.
     notes: Vec<String>,
 }
@@ -129,16 +131,19 @@ impl TaskSet {
             source.for_each(|row| Item::read(&reader, row, scoring), count)?;
             source.drawn = Some(sample(all, wanted.get().min(all), None));
         }
-        let mut prompt_ids = Vec::new();
+        let (mut row_ids, mut asked) = (RowIds::default(), Vec::new());
         let (mut warnings, mut survey) = (BTreeSet::new(), Survey::of(layout_of_reader(&reader)));
         let read = |row: &Row| {
             warnings.extend(reader.warning(row));
             Item::read(&reader, row, scoring)
         };
         let mut notes = source.for_each(read, |item| {
-            if has_rewards || item.check_graded().is_ok() {
-                prompt_ids.extend(item.prompt_id);
+            if let Some(prompt) = item.prompt_id
+                && (has_rewards || item.check_graded().is_ok())
+            {
+                row_ids.push(prompt, item.images.iter().map(|it| PromptId::of_image(&it.0)));
             }
+            asked.extend(item.shared_prompt().map(|prompt| (prompt, survey.rows)));
             survey.add(item);
             Ok(())
         })?;
@@ -149,13 +154,22 @@ impl TaskSet {
         if !has_rewards {
             notes.extend(survey.notes());
         }
-        Ok(Self { source, reader, scoring, survey, prompt_ids, notes })
+        let repeats = Repeats::of(asked);
+        let mut of_texts = options.eval_scorers().iter().filter_map(|it| it.text_score());
+        if repeats.later_rows > 0 && of_texts.any(|it| it.measure.takes_alternatives()) {
+            notes.push(format!(
+                "rows that repeat a prompt: {} of {}; text scores count each prompt once, against \
+                 the references of all its measured rows",
+                repeats.later_rows, survey.rows
+            ));
+        }
+        Ok(Self { source, reader, scoring, survey, row_ids, repeats, notes })
     }
 
-    /// Adds a warning if an adapter or its base was trained on the prompts of some rows.
+    /// Adds a warning if an adapter or its base was trained on the prompts or images of some rows.
     pub(super) fn check_leakage(&mut self, adapter: Option<&Path>, base: &Path) {
         let (trained, warning) = TrainedPrompts::read_or_warn(adapter, base);
-        let found = trained.overlap(&self.prompt_ids).text("evaluated rows", "the scores");
+        let found = trained.overlap(&self.row_ids).text("evaluated rows", "the scores");
         self.notes.extend(warning.or(found.map(Notice::warning)).map(|it| it.to_string()));
     }
 
@@ -177,7 +191,12 @@ impl TaskSet {
     /// Passes each task to `take`, in the order of the file.
     pub(super) fn for_each(&self, mut take: impl FnMut(Item) -> Result<()>) -> Result<()> {
         let mut digest = blake3::Hasher::new();
-        let hash_and_take = |item: Item| {
+        let mut index = 0;
+        let hash_and_take = |mut item: Item| {
+            if self.repeats.later_rows > 0 {
+                item.repeat = item.shared_prompt().and_then(|it| self.repeats.at(index, it));
+            }
+            index += 1;
             digest.update(item.hash.as_bytes());
             take(self.survey.restrict(item))
         };

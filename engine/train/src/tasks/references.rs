@@ -1,14 +1,79 @@
 //! References in the rows of an evaluation, for the scorers that compare texts.
 
+use std::collections::HashMap;
+
 use fleetune_data::Markup;
+use fleetune_data::internal::PromptId;
+use fleetune_rewards::internal::References;
 use fleetune_shared::Notice;
-use fleetune_shared::internal::Scorer;
+use fleetune_shared::internal::{Scorer, TextScore};
 use serde_json::{Value, json};
 
+use super::encode::at;
 use super::item::{Expected, Item, Texts};
 use super::read::TaskSet;
-use crate::Result;
+use super::repeats::Repeat;
 use crate::reference_survey::ReferenceSurvey;
+use crate::scoring::without_reasoning;
+use crate::{EngineError, Result};
+
+/// The references of one text scorer. The first row of a repeated prompt has those of all its rows,
+/// and the others have none, so that the prompt counts once.
+pub(super) struct ScorerReferences {
+    pub(super) name: String,
+    pub(super) score: TextScore,
+    markup: Markup,
+    /// Different texts of each repeated prompt, in the order of the file.
+    joined: HashMap<PromptId, Vec<String>>,
+}
+
+impl ScorerReferences {
+    /// Returns those of each of `scorers` that compares texts. Reads the tasks if prompts repeat.
+    pub(super) fn read(tasks: &TaskSet, scorers: &[Scorer], markup: Markup) -> Result<Vec<Self>> {
+        let empty = |it: &Scorer| {
+            let score = it.text_score()?.clone();
+            Some(Self { name: it.name.clone(), score, markup, joined: HashMap::new() })
+        };
+        let mut all: Vec<Self> = scorers.iter().filter_map(empty).collect();
+        if !all.is_empty() && tasks.repeats.later_rows > 0 {
+            tasks.for_each(|item| all.iter_mut().try_for_each(|it| it.add(&item)))?;
+        }
+        Ok(all)
+    }
+
+    /// Returns the place of a row among those whose references are joined, if it is one of them.
+    pub(super) fn repeat_of(&self, item: &Item) -> Option<Repeat> {
+        item.repeat.filter(|_| self.score.measure.takes_alternatives())
+    }
+
+    /// Returns what the reply to a row is compared with; `None` if the row gets no score.
+    pub(super) fn of(&self, item: &Item) -> Result<Option<References>> {
+        let Some(repeat) = self.repeat_of(item) else { return self.in_row(item) };
+        let texts = self.joined.get(&repeat.prompt).filter(|_| repeat.is_first);
+        Ok(texts.cloned().map(References::Texts))
+    }
+
+    fn add(&mut self, item: &Item) -> Result<()> {
+        let Some(repeat) = self.repeat_of(item) else { return Ok(()) };
+        let Some(References::Texts(own)) = self.in_row(item)? else { return Ok(()) };
+        let texts = self.joined.entry(repeat.prompt).or_default();
+        for text in own {
+            if !texts.contains(&text) {
+                texts.push(text);
+            }
+        }
+        Ok(())
+    }
+
+    fn in_row(&self, item: &Item) -> Result<Option<References>> {
+        let expected = without_reasoning(&expected_of(item), self.markup);
+        let mut columns = item.columns.clone();
+        columns.extend(item.expected_column.clone());
+        References::of(&self.score, &columns, &expected)
+            .map_err(EngineError::input)
+            .map_err(at(item))
+    }
+}
 
 /// Returns the reply that an item expects: a message, a text, a list of accepted answers, or null.
 pub(super) fn expected_of(item: &Item) -> Value {

@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 use super::baselines::Baselines;
 use super::encode::Encoded;
 use super::item::{Expected, Item, Texts};
-use super::measure::Answered;
+use super::measure::{Answered, SharedResponses};
 use super::rewards::RewardScores;
 use super::scorers::Scored;
 use super::scores::{Chosen, Scores};
@@ -37,9 +37,10 @@ pub struct Report {
 }
 
 /// Builder of a report. It writes a JSON line for each answer and each choice to `lines`, and keeps
-/// only totals.
+/// only totals and the responses that later rows share.
 pub(super) struct Recorder<'a, F> {
     pub(super) scores: Scores,
+    pub(super) shared: SharedResponses,
     /// Number of answers that did not end and are not right.
     pub(super) cut_off: usize,
     rows: usize,
@@ -54,6 +55,7 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
     pub(super) fn new(codec: &'a TextCodec, baselines: &'a Baselines, lines: F) -> Self {
         Self {
             scores: Scores::default(),
+            shared: SharedResponses::new(),
             cut_off: 0,
             rows: 0,
             has_images: false,

@@ -14,7 +14,7 @@ use super::item::Item;
 use super::measure::Answered;
 use super::options::EvalOptions;
 use super::read::TaskSet;
-use super::references::expected_of;
+use super::references::{ScorerReferences, expected_of};
 use super::rewards::row_of;
 use super::survey::Survey;
 use crate::reward_check::{RewardCheck, SPREAD, check_row};
@@ -72,6 +72,25 @@ pub(super) struct Scored {
     pub(super) counts: Vec<Option<ScoreCounts>>,
 }
 
+impl Scored {
+    /// Replaces the result at `index` if the references of its `item` are joined with others.
+    fn rescore(
+        &mut self,
+        index: usize,
+        item: &Item,
+        reply: &str,
+        by: &ScorerReferences,
+    ) -> Result<()> {
+        if by.repeat_of(item).is_some() {
+            let found = by.of(item)?.map(|it| it.score(by.score.measure, reply));
+            let found = found.transpose().map_err(EngineError::input).map_err(at(item))?;
+            self.scores[index] = found.as_ref().map(|it| it.value);
+            self.counts[index] = found.and_then(|it| it.counts);
+        }
+        Ok(())
+    }
+}
+
 /// Scorers of an evaluation.
 pub(super) struct Scorers(Panel);
 
@@ -86,7 +105,7 @@ impl Scorers {
         &self,
         (tasks, columns): (&[Encoded], &BTreeSet<String>),
         answers: &[Answered],
-        markup: Markup,
+        (references, markup): (&[ScorerReferences], Markup),
         (step, steps_total): (u64, u64),
         observer: &mut dyn Observer,
     ) -> Result<Vec<Scored>, Halt> {
@@ -113,8 +132,15 @@ impl Scorers {
             let input = ScorerInput::new(&request, &expected);
             let found = self.0.by_scorer(&input, observer, |_| Ok(verdicts.clone().collect()))?;
             for (index, (scored, found)) in all.iter_mut().zip(found).enumerate() {
+                let start = scored.scores.len();
                 scored.scores.extend(found);
                 scored.counts.extend(self.0.counts(index, &input)?);
+                let Some(own) = references.iter().find(|it| it.name == scored.name) else {
+                    continue;
+                };
+                for (offset, (it, sent)) in batch.iter().zip(&request.answers).enumerate() {
+                    scored.rescore(start + offset, &tasks[it.task].item, sent.reply(), own)?;
+                }
             }
         }
         Ok(all)

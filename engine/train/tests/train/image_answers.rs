@@ -109,8 +109,10 @@ fn the_likelihood_of_a_choice_does_not_depend_on_its_place() {
 #[test]
 fn progress_moves_before_an_answer_ends() {
     let folder = tempfile::tempdir().unwrap();
-    let row = json!({"question": "Which?", "answer": "a", "image": qwen("images/rows-0.png")});
-    let order = eval_order(&write_rows(folder.path(), &[row.clone(), row]), folder.path());
+    let image = qwen("images/rows-0.png");
+    let rows =
+        ["Which?", "Which!"].map(|it| json!({"question": it, "answer": "a", "image": image}));
+    let order = eval_order(&write_rows(folder.path(), &rows), folder.path());
     let (options, lines, mut seen) = (EvalOptions::default(), Cursor::new(Vec::new()), Vec::new());
     let candidate = Candidate::read_all(&order, &options, &[None]).unwrap().remove(0);
     let mut evaluator = Evaluator::load(&order, &options).unwrap();
@@ -118,7 +120,7 @@ fn progress_moves_before_an_answer_ends() {
     evaluator.measure(candidate, lines, &mut Watch::default(), &mut on_progress).unwrap();
     seen.retain(|(done, _)| *done > 0);
     seen.dedup();
-    // The total is the number of rows, whose equal answers end together.
+    // The total is the number of rows, whose answers end together.
     assert_eq!(seen, [(1, 2), (2, 2)]);
 }
 

@@ -1,7 +1,7 @@
 //! Scorers that compare texts, in `fleetune eval`.
 
 use std::io::Cursor;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use fleetune_compute::Result;
 use fleetune_shared::internal::ScorerList;
@@ -10,17 +10,25 @@ use fleetune_train::internal::set_scorers;
 use fleetune_train::tasks::{Candidate, EvalOptions, Evaluator};
 use serde_json::{Value, json};
 
-use crate::{Watch, fixture};
+use crate::{Scenario, Watch, fixture};
 
 /// Returns the metrics and the saved completions of the demo model, which answers "Snow is white."
-/// to each row. The rows have these cells as `answer`.
+/// to each row. Up to three rows have these cells as `answer`, and different prompts.
 fn evaluated(answers: &[Value], scorers: &[Value]) -> Result<(Value, Vec<Value>)> {
+    let questions = ["what colour is snow?", "What colour is snow?", "Which colour is snow?"];
+    let row = |(it, question): (&Value, &str)| json!({"question": question, "answer": it, "gold": "Icy."});
+    evaluated_rows(&Vec::from_iter(answers.iter().zip(questions).map(row)), scorers)
+}
+
+fn written(folder: &Path, rows: &[Value]) -> PathBuf {
+    let path = folder.join("rows.jsonl");
+    std::fs::write(&path, Vec::from_iter(rows.iter().map(Value::to_string)).join("\n")).unwrap();
+    path
+}
+
+fn evaluated_rows(rows: &[Value], scorers: &[Value]) -> Result<(Value, Vec<Value>)> {
     let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("rows.jsonl");
-    let row = |it: &Value| {
-        json!({"question": "What colour is snow?", "answer": it, "gold": "Icy."}).to_string()
-    };
-    std::fs::write(&data, Vec::from_iter(answers.iter().map(row)).join("\n")).unwrap();
+    let data = written(folder.path(), rows);
     let order = EvalOrder {
         model: fixture("../../cli/assets/demo/model"),
         adapter: None,
@@ -75,4 +83,42 @@ fn bleu_is_that_of_the_corpus_and_rouge_a_mean() {
 
     let error = evaluated(&[json!("")], &[json!("chrf")]).unwrap_err().to_string();
     assert!(error.contains("scorer `chrf` has no reference"), "{error}");
+}
+
+#[test]
+fn references_in_rows_or_in_a_list_score_as_in_sacrebleu_and_rouge_score() {
+    let text = std::fs::read_to_string(fixture("several_references.json")).unwrap();
+    let peers: Value = text.parse().unwrap();
+    let (lists, wanted) = (peers["rows"].as_array().unwrap(), peers["scores"].as_object().unwrap());
+    let scorers = Vec::from_iter(wanted.keys().map(|it| json!(it)));
+    let mut rows = Vec::new();
+    for at in 0..3_usize {
+        for row in lists.iter().filter(|it| it["answer"][at].is_string()) {
+            rows.push(json!({"question": row["question"], "answer": row["answer"][at]}));
+        }
+    }
+    let (of_lists, _) = evaluated_rows(lists, &scorers).unwrap();
+    let (of_rows, lines) = evaluated_rows(&rows, &scorers).unwrap();
+
+    let folder = tempfile::tempdir().unwrap();
+    let data = written(folder.path(), &rows);
+    let keys = json!({
+        "dataset_format": "auto", "eval_dataset": "rows.jsonl", "scorers": scorers, "max_steps": 1,
+        "dataset_columns": {"instruction": "question", "output": "answer"},
+        "eval_steps": 1, "max_length": 96, "eval_max_new_tokens": 16,
+    });
+    let mut run = Scenario::new(&fixture("../../cli/assets/demo/model"), &data, keys);
+    run.order.data.held_out.push(data);
+    let steps = run.steps();
+    for (name, value) in wanted {
+        let in_training = json!(steps[0].extra[&format!("initial_eval_{name}")]);
+        for found in [&of_lists[name], &of_rows[name], &in_training] {
+            let error = found.as_f64().unwrap() - value.as_f64().unwrap();
+            assert!(error.abs() < 1e-9, "{name}: {found}, expected {value}");
+        }
+    }
+    assert_eq!((lines.len(), &lines[0]["references"]["bleu"]), (6, &lists[0]["answer"]));
+    assert!(lines[5]["answer"] == "Snow is white." && lines[5]["scores"]["bleu"].is_null());
+    assert_eq!(lines[5]["joined_scores"], json!(scorers));
+    assert!(lines[2].get("joined_scores").is_none());
 }

@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 
-use fleetune_data::internal::{FileOptions, Overlap, PromptId, read_task};
+use fleetune_data::internal::{
+    FileOptions, Overlap, PromptId, RowIds, TaskRow, images_of, read_task,
+};
 use fleetune_data::{BasicError, ModelFormat, Next, RowReader};
 use fleetune_shared::internal::HasKeys;
 use fleetune_shared::{Device, Notice};
@@ -13,8 +15,8 @@ use crate::recipe::{RecipeOnDisk, ResolvedRecipe};
 /// Most rows of either side that are compared.
 const ROWS_MAX: u64 = 100_000;
 
-/// Warns of test rows whose prompt is trained on. A test file that cannot be read gets only a note,
-/// since the recipe does not use it.
+/// Warns of test rows whose prompt or image is trained on. A test file that cannot be read gets only
+/// a note, since the recipe does not use it.
 pub(super) fn leak_notice(disk: &RecipeOnDisk) -> Result<Option<Notice>, Failure> {
     let recipe = disk.recipe()?;
     let (names, tests): (Vec<_>, Vec<_>) = disk.data.test_files(&recipe)?.into_iter().unzip();
@@ -39,19 +41,29 @@ pub(super) fn leak_notice(disk: &RecipeOnDisk) -> Result<Option<Notice>, Failure
     let most = settings.rows_max.map_or(ROWS_MAX, |most| most.min(ROWS_MAX));
     let trained = Prompts::read(&order.data.sets.concat(), &options, &reader, most)?;
     let is_partial = tested.is_partial || trained.is_partial;
-    let overlap = Overlap { is_partial, ..Overlap::of(tested.ids, trained.ids) };
+    let overlap = Overlap { is_partial, ..Overlap::of(&tested.ids, trained.ids.all()) };
     Ok(overlap.text(&kind, "their scores").map(Notice::warning))
 }
 
 /// Prompts of the first rows of some files.
 #[derive(Default)]
 struct Prompts {
-    ids: Vec<PromptId>,
+    ids: RowIds,
     /// Whether rows may be missing, because of the limit or because an evaluation would refuse them.
     is_partial: bool,
 }
 
 impl Prompts {
+    fn add(&mut self, task: &TaskRow) {
+        let Some(prompt) = PromptId::of_task(task) else { return };
+        let question = match task {
+            TaskRow::Asked(row, _) => row.question.as_ref(),
+            TaskRow::Text(..) | TaskRow::Unasked => None,
+        };
+        let images = question.into_iter().flat_map(images_of);
+        self.ids.push(prompt, images.map(|it| PromptId::of_image(&it)));
+    }
+
     fn read(
         files: &[PathBuf],
         options: &FileOptions,
@@ -64,7 +76,7 @@ impl Prompts {
         for file in files {
             let next = rows.for_each_row(file, |row| {
                 match read_task(reader, &row.columns) {
-                    Ok(task) => prompts.ids.extend(PromptId::of_task(&task)),
+                    Ok(task) => prompts.add(&task),
                     Err(_) => prompts.is_partial = true,
                 }
                 count += 1;

@@ -56,6 +56,12 @@ impl TextMeasure {
     /// Tokenizers of BLEU, as sacreBLEU names them.
     pub const TOKENIZERS: [&str; 5] = ["13a", "intl", "zh", "char", "none"];
 
+    /// Returns whether several references are alternatives, so that the rows of a prompt join theirs.
+    #[must_use]
+    pub fn takes_alternatives(self) -> bool {
+        self != Self::LabelF1
+    }
+
     /// Returns whether the score of many rows comes from their summed counts, and is no mean.
     #[must_use]
     pub fn has_counts(self) -> bool {
