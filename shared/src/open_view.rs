@@ -103,6 +103,9 @@ pub struct SweepExtras {
     /// Reason why the values of its trials are not comparable, if their results show one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incomparable: Option<String>,
+    /// Indices of the rungs at which the validation loss decides which trials continue.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rungs_by_loss: Vec<u32>,
 }
 
 /// Numbers of a sweep's trials. One that was cancelled, or that another has replaced, is in none.

@@ -284,9 +284,14 @@ fn known_sweep(state: &State, spec: &SweepSpec) -> Option<String> {
         recipe
     };
     let recipe = searched(spec);
-    // A key without an effect in the recipe may have one in a trial.
-    let has_same_keys =
-        |known: RecipeKeys| !keys_of_result().any(|key| known.differs_in(&recipe, key));
+    let has_same_keys = |mut known: RecipeKeys| {
+        // The leader fills in this key only in an upgraded fleet, and an upgrade repeats no stage.
+        if known.sweep_prune_by_loss.is_none() || recipe.sweep_prune_by_loss.is_none() {
+            known.sweep_prune_by_loss = recipe.sweep_prune_by_loss;
+        }
+        // A key without an effect in the recipe may have one in a trial.
+        !keys_of_result().any(|key| known.differs_in(&recipe, key))
+    };
     let is_same = |known: &&crate::state::Sweep| {
         known.phase == SweepPhase::Ended
             && known.spec.user == spec.user

@@ -182,6 +182,7 @@ pub(super) fn sweep(
         best_std,
         tie_break,
         incomparable,
+        rungs_by_loss,
         // Private.
         can_retry,
         idle_keys,
@@ -198,6 +199,7 @@ pub(super) fn sweep(
         *best_std = None;
         *tie_break = None;
         *incomparable = None;
+        rungs_by_loss.clear();
         sweep.trials = sweep.trials.iter().map(trial).collect();
     }
     sweep.note = Some(SweepView::PRIVATE_NOTE.into());

@@ -188,6 +188,7 @@ fn sweeps_and_comparisons() {
     sweep.sweep.extras.mean_over_seeds = Some(2);
     sweep.sweep.extras.best_std = Some(0.5);
     sweep.sweep.extras.incomparable = Some("other rows".into());
+    sweep.sweep.extras.rungs_by_loss = vec![0];
     sweep.sweep.extras.tie_break = Some("tied".into());
     assert_describes(&["Sweeps and pipelines"], &sweep.json());
 

@@ -1,9 +1,9 @@
 //! Decisions of the leader about the sweeps of the fleet.
 
-use fleetune_shared::SweepPhase;
 use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::view::JobPhase;
+use fleetune_shared::{RungResult, SweepPhase};
 
 use super::halving::{Next, Rung, SuccessiveHalving};
 use super::limits::{invalid, spent, trials_left};
@@ -184,7 +184,7 @@ impl<'a> Plan<'a> {
         let mut plan = Self {
             sweep,
             search,
-            ranks: Ranks::new(sweep, search.goal),
+            ranks: Ranks::new(sweep, search),
             brackets: Vec::new(),
             taken: sweep.trials.iter().map(|trial| trial.values.clone()).collect(),
             left: match note {
@@ -238,8 +238,8 @@ impl<'a> Plan<'a> {
             bracket.running.insert(number, reached);
         } else if let Some(last) = trial.results.last().filter(|_| !is_paused) {
             // It diverged or is complete: its last value also counts for later rungs.
-            let value = self.ranks.of(last);
-            for rung in &mut bracket.rungs[rung_of(last.rung)..] {
+            for (index, rung) in (last.rung..).zip(&mut bracket.rungs[rung_of(last.rung)..]) {
+                let value = self.ranks.of(&RungResult { rung: index, ..*last });
                 rung.results.entry(number).or_insert(value);
                 rung.promoted.insert(number);
             }

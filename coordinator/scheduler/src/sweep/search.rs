@@ -40,6 +40,8 @@ pub struct Search {
     seed: u64,
     sampler: SweepSampler,
     is_stratified: bool,
+    /// Whether the validation loss orders a rung whose scores have no signal.
+    pub(super) prunes_by_loss: bool,
     /// Strategy.
     pub strategy: SweepStrategy,
     /// Maximum number of trials.
@@ -159,6 +161,7 @@ impl Search {
                 _ => sweep.sampler.unwrap_or_default(),
             },
             is_stratified: sweep.stratified.unwrap_or(false),
+            prunes_by_loss: file.sweep_prune_by_loss == Some(true),
             strategy,
             trials_max: sweep.max_trials.unwrap_or(usual_trials),
             concurrent_max: sweep.max_concurrent,

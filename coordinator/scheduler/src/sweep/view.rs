@@ -68,7 +68,7 @@ pub(super) fn without_importances(state: &State, sweep: &Sweep, now_ms: u64) -> 
 /// sum, largest first. Compares the values at the first rung, which most trials reach.
 fn importance(sweep: &Sweep, search: &Search) -> Vec<(String, f64)> {
     let (mut space, mut trials): (_, Vec<(Point, f64)>) = (Vec::new(), Vec::new());
-    let ranks = Ranks::new(sweep, search.goal);
+    let ranks = Ranks::new(sweep, search);
     for trial in sweep.trials.iter().filter(|trial| trial.excluded.is_none()) {
         let first = trial.results.iter().find(|result| result.rung == 0);
         let Some(first) = first else { continue };

@@ -86,6 +86,20 @@ async fn an_old_member_postpones_trials_with_a_new_key_and_no_other_job() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_sweep_by_a_score_starts_beside_a_member_that_cannot_prune_by_loss() {
+    let (cluster, third) = with_stopped_member().await;
+    let rig = &cluster.members[0];
+    let (client, plain) = (rig.client(), jobs(rig).await.0);
+    let keys = "test_split_size: 0.5\nscorers: [exact_match]\neval_max_new_tokens: 4\n\
+                sweep: {strategy: asha, parameters: {r: [2, 4]}}";
+    announce(&cluster, third, 3).await;
+    client.start_sweep(&RequestId("default".into()), sweep(&plain, keys)).await.unwrap();
+    let asked = sweep(&plain, &format!("{keys}\nsweep_prune_by_loss: true"));
+    let why = client.start_sweep(&RequestId("asked".into()), asked).await.unwrap_err().message;
+    assert!(why.contains("can read `sweep_prune_by_loss` yet"), "{why}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_session_outlasts_an_offer_and_a_report_that_a_member_cannot_read() {
     let (cluster, third) = with_stopped_member().await;
     let rig = &cluster.members[0];

@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 
 use fleetune_shared::JobSpec;
-use fleetune_shared::internal::{HasKeys, InputKind, JobInputs, SetFilter};
+use fleetune_shared::internal::{EvalFile, HasKeys, InputKind, JobInputs, SetFilter};
 use fleetune_shared::recipe::keys::Key;
 
 /// Everything that a version reads beyond the previous level.
@@ -16,15 +16,17 @@ pub(super) struct Level {
 }
 
 impl Level {
-    /// Returns its additions, and the patterns of its recipe keys.
+    /// Returns its additions, and the patterns of its recipe keys and [`EVAL_FILES`].
     pub(super) fn patterns(&'static self) -> impl Iterator<Item = &'static str> {
-        static OF_KEYS: LazyLock<Vec<(&str, String)>> = LazyLock::new(|| {
-            let version = |key: &Key| LEVELS[key.level() as usize - 1].version;
+        static DERIVED: LazyLock<Vec<(u32, String)>> = LazyLock::new(|| {
             let added = Key::all().filter(|key| key.level() > 1);
-            added.map(|key| (version(key), format!("recipe.{}", key.name()))).collect()
+            let keys = added.map(|key| (key.level(), format!("recipe.{}", key.name())));
+            let files = EVAL_FILES.map(|(level, it)| (level, format!("spec.inputs={}", it.name())));
+            keys.chain(files).collect()
         });
-        let keys = OF_KEYS.iter().filter(move |(version, _)| *version == self.version);
-        keys.map(|(_, pattern)| pattern.as_str()).chain(self.additions.iter().copied())
+        let own =
+            DERIVED.iter().filter(move |it| LEVELS[it.0 as usize - 1].version == self.version);
+        own.map(|(_, pattern)| pattern.as_str()).chain(self.additions.iter().copied())
     }
 }
 
@@ -58,7 +60,6 @@ pub(super) const LEVELS: &[Level] = &[
             "pipelines.*.annotation",
             "snapshot.timeline",
             "snapshot.uptime",
-            "spec.inputs=eval_options.json",
             "sweep.metric=eval_macro_f1",
             "sweep.metric=macro_f1",
             "sweep.stratified",
@@ -107,11 +108,13 @@ pub(super) const LEVELS: &[Level] = &[
             // As a word, it may also be a column or a name.
             "recipe.rewards.files",
             "snapshot.repairs",
-            // Older agents would take it for the rows.
-            "spec.inputs=eval_scorers.json",
         ],
     },
+    Level { version: "0.6.0", additions: &[] },
 ];
+
+/// Inputs that give an evaluation a level, because older agents would take them for its rows.
+const EVAL_FILES: [(u32, EvalFile); 2] = [(2, EvalFile::Options), (3, EvalFile::Scorers)];
 
 /// Jobs that every coordinator reads, but that agents below a level refuse or run wrongly. No
 /// pattern describes them.

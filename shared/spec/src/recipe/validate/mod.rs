@@ -50,6 +50,7 @@ fn validate(rules: Rules, file: RecipeKeys) -> Result<Recipe, RecipeError> {
     if file.sweep.is_none() {
         let keys = [
             ("sweep_mean_over_seeds", file.sweep_mean_over_seeds.is_some()),
+            ("sweep_prune_by_loss", file.sweep_prune_by_loss.is_some()),
             ("sweep_tied_keys", file.sweep_tied_keys.is_some()),
             ("sweep_visions", file.sweep_visions.is_some()),
         ];
