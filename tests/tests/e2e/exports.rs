@@ -140,3 +140,25 @@ fn no_program_is_said_to_load_a_damaged_adapter() {
     assert!(shown.contains("unusable") && shown.contains("has 3 bytes"), "{shown}");
     assert!(!shown.contains("loads it"), "{shown}");
 }
+
+#[test]
+fn merge_and_export_say_what_they_keep_of_an_adapter() {
+    let folder = Folder::new();
+    let says = |line: &str, status: i32, text: &str| {
+        let said = folder.run(line, status);
+        assert!(said.contains(text), "{line}: {said}");
+    };
+    let (all, export) = ("100 % of the adapter's change", "export merged --gguf merged.gguf");
+    says(
+        "merge --base base --adapter adapter --out merged --onto bfloat16 --rounding stochastic",
+        0,
+        all,
+    );
+    assert!(folder.read("merged/origin.json").contains(r#""rounding": "stochastic""#));
+    says(export, 0, all);
+    fs::rename(folder.0.path().join("base"), folder.0.path().join("moved")).expect("a move");
+    says(export, 0, "is not on this machine; name the base with --base");
+    says(&format!("{export} --base tied"), 0, "has other weights");
+    says(&format!("{export} --base moved"), 0, all);
+    says("export tied --gguf tied.gguf --base moved", 2, "--base has no effect");
+}

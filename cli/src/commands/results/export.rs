@@ -6,7 +6,7 @@ use clap::Args;
 use fleetune_convert::export::{
     ExportSummary, FileType, Modelfile, ModelfileOrder, export_adapter, export_model,
 };
-use fleetune_convert::internal::Mmproj;
+use fleetune_convert::internal::{ExportedChange, KeptChange, Mmproj, is_merged_adapter};
 use serde_json::{Value, json};
 
 use crate::Failure;
@@ -35,7 +35,7 @@ pub(crate) struct Export {
     /// Data type of matrices: f32, f16, bf16, q8_0, q6_k, q5_k_m, q4_k_m, q4_0 or q4_1
     #[arg(long = "type", value_name = "TYPE", default_value = "f16", value_parser = number_type)]
     kind: FileType,
-    /// Base model of the adapter [default: the one that it was trained on]
+    /// Base model of the adapter, also of a merged one [default: the one that it was trained on]
     #[arg(long, value_name = "PATH")]
     base: Option<PathBuf>,
     /// Also write a Modelfile for Ollama, with the chat template and stop words of training
@@ -62,9 +62,11 @@ impl Export {
         let what = named_path(context, Path::new(""), &self.what, ModelFiles::Either)?;
         let is_adapter = what.join("adapter_config.json").exists();
         let base = match (is_adapter, &self.base) {
-            (true, Some(base)) => Some(local_path(context, base)?),
             (true, None) => Some(base_path(context, &self.what)?),
-            (false, Some(_)) => {
+            (_, Some(base)) if is_adapter || is_merged_adapter(&what)? => {
+                Some(local_path(context, base)?)
+            }
+            (_, Some(_)) => {
                 let why = format!(
                     "{}: has no adapter_config.json, so --base has no effect",
                     self.what.display()
@@ -75,6 +77,7 @@ impl Export {
         };
         let inputs = [Some(&what), base.as_ref(), self.base_gguf.as_ref()].into_iter().flatten();
         overwrite::refuse("--gguf", &self.gguf, inputs.map(PathBuf::as_path))?;
+        let (base, base_of_merge) = if is_adapter { (base, None) } else { (None, base) };
         // What is wrong with a Modelfile shows before the weights are converted.
         let modelfile = self.modelfile(context, &what, base.as_deref())?;
         let mut summary = self.earlier.write_file(&self.gguf, &context.output, || match &base {
@@ -86,11 +89,24 @@ impl Export {
                 .warnings
                 .extend(self.earlier.write_file(out, &context.output, || modelfile.write())?);
         }
+        let measured = match &base {
+            Some(base) => ExportedChange::of_adapter(&what, base, self.kind).map(Some),
+            None => ExportedChange::of_model(&what, base_of_merge.as_deref(), self.kind),
+        };
+        // The file is complete, so a missing base does not fail the export.
+        let change = match measured {
+            Ok(None) => Change::Absent,
+            Ok(Some(ExportedChange { change, warning })) => {
+                summary.warnings.extend(warning);
+                Change::Measured(change)
+            }
+            Err(why) => Change::NotMeasured(why.to_string()),
+        };
         for warning in &summary.warnings {
             context.output.warn(&sanitize_line(warning));
         }
         let tower = self.export_tower(context, &what, base.as_deref())?;
-        context.output.show(&Exported { summary, modelfile: self.modelfile, tower })
+        context.output.show(&Exported { summary, modelfile: self.modelfile, tower, change })
     }
 
     /// Writes the mmproj of the model `what`, or says why there is none although it has a tower.
@@ -165,6 +181,16 @@ struct Exported {
     summary: ExportSummary,
     modelfile: Option<PathBuf>,
     tower: Tower,
+    change: Change,
+}
+
+/// Outcome of measuring what the file keeps of an adapter's change.
+enum Change {
+    /// The model is no merge of an adapter.
+    Absent,
+    /// The reason why it is unknown.
+    NotMeasured(String),
+    Measured(KeptChange),
 }
 
 /// Outcome of the export for a model's vision tower.
@@ -186,6 +212,19 @@ fn line_of(summary: &ExportSummary) -> String {
 impl Show for Exported {
     fn table(&self, _style: Style) -> String {
         let mut lines = vec![line_of(&self.summary)];
+        match &self.change {
+            Change::Absent => {}
+            Change::NotMeasured(why) => {
+                lines.push(format!(
+                    "what it keeps of the adapter is unknown: {}",
+                    sanitize_line(why)
+                ));
+            }
+            Change::Measured(change) => lines.push(format!(
+                "it keeps {change} of the adapter's change, with noise of {:.1} times that change",
+                change.noise
+            )),
+        }
         if let Tower::Written { summary, flags } = &self.tower {
             let text = self.summary.path.display();
             let mmproj = summary.path.display();
@@ -201,6 +240,11 @@ impl Show for Exported {
     fn json(&self) -> Value {
         let mut json = json!(self.summary);
         json["modelfile"] = json!(self.modelfile);
+        match &self.change {
+            Change::Absent => {}
+            Change::NotMeasured(why) => json["change_not_measured"] = json!(why),
+            Change::Measured(change) => json["change"] = json!(change),
+        }
         match &self.tower {
             Tower::Absent => {}
             Tower::LeftOut(why) => json["mmproj_left_out"] = json!(why),

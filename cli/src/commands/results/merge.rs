@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use fleetune_card::ModelCard;
-use fleetune_convert::merge::merge;
+use fleetune_convert::internal::{MergeRounding, merge_with_rounding};
 use fleetune_shared::{
     ArtifactKind, JobSpec, MergeOnto, MergeOrder, MergeSpec, Submission, TrainerEvent, Weights,
     Work,
@@ -44,6 +44,10 @@ pub(crate) struct Merge {
     /// Base weights that the adapter is added to, and the data type of the result
     #[arg(long, value_name = "HOW", default_value = "as-stored", conflicts_with = "job")]
     onto: MergeTarget,
+    /// Rounding of changed weights to 16 bits [default: nearest, or stochastic if that would lose
+    /// more than 5 % of the adapter's change]
+    #[arg(long, value_name = "HOW", conflicts_with = "job")]
+    rounding: Option<Rounding>,
     /// 4-bit data type, for dequantized-4bit
     #[arg(long, value_name = "TYPE", default_value = "nf4", conflicts_with = "job")]
     bnb_4bit_quant_type: CodeBook,
@@ -82,6 +86,14 @@ enum CodeBook {
     Fp4,
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Rounding {
+    /// To the nearest value, as in PEFT
+    Nearest,
+    /// Up or down with a fixed seed, which keeps small changes on average
+    Stochastic,
+}
+
 impl Merge {
     fn onto(&self) -> MergeOnto {
         match self.onto {
@@ -97,6 +109,10 @@ impl Merge {
 
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
         let onto = self.onto();
+        let rounding = self.rounding.map(|rounding| match rounding {
+            Rounding::Nearest => MergeRounding::Nearest,
+            Rounding::Stochastic => MergeRounding::Stochastic,
+        });
         match (self.base, self.adapter, self.out, self.job) {
             (base, Some(name), Some(out), None) => {
                 self.send.refuse_without("--job")?;
@@ -111,6 +127,7 @@ impl Merge {
                     self.earlier,
                     &name,
                     MergeOrder { model, adapter, out, onto, other_base },
+                    rounding,
                 )
             }
             (.., Some(job)) => {
@@ -126,14 +143,15 @@ fn run_locally(
     earlier: EarlierArgs,
     name: &Path,
     order: MergeOrder,
+    rounding: Option<MergeRounding>,
 ) -> Result<(), Failure> {
     // The adapter's recipe and scores say nothing of another base.
     let adapter = match order.other_base {
         true => Ok(ModelCard::default()),
         false => block_on_to_the_end(card_of_adapter(context, name, &order.adapter)),
     };
-    let write = || merge(&order, &mut LogObserver(&context.output));
-    let summary = earlier.write_folder(&order.out, &context.output, write)?;
+    let write = || merge_with_rounding(&order, rounding, &mut LogObserver(&context.output));
+    let (summary, change) = earlier.write_folder(&order.out, &context.output, write)?;
     let card = adapter.and_then(|adapter| card_of_merge(&order.out, vec![adapter], false));
     add_card(&order.out, card, &context.output);
     let checked = summary.merge_logit_difference.map_or_else(String::new, |difference| {
@@ -145,7 +163,8 @@ fn run_locally(
         seconds(summary.seconds),
         summary.memory_bytes_peak
     );
-    context.output.wrote(&order.out, &text, || json!({"path": order.out, "summary": summary}))
+    let json = || json!({"path": order.out, "summary": summary, "change": change});
+    context.output.wrote(&order.out, &text, json)
 }
 
 /// Observer that prints the engine's log messages.

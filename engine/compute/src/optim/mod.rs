@@ -6,6 +6,7 @@
 //! ```
 //!
 //! Values in bf16 are converted to f32 per block and rounded stochastically (values, rounding).
+//! Merges use the same rounding, and measure what it keeps (kept).
 
 mod adafactor;
 mod adamw;
@@ -13,6 +14,7 @@ mod codes;
 mod elementwise;
 #[cfg(test)]
 mod fixture;
+pub(crate) mod kept;
 mod lion;
 mod moment;
 mod rounding;

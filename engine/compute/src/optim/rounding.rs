@@ -1,12 +1,15 @@
-//! Stochastic rounding of f32 to bf16, so that steps below the 8-bit precision of bf16 add up.
+//! Stochastic rounding of f32 to bf16 or f16, so that steps below their precision add up.
 //!
 //! A number is rounded up with a probability equal to its relative distance from the lower
 //! neighbour. The expected value is therefore exact (arXiv 2010.06192). The result depends only on
 //! seed, step, tensor and position.
 
-use half::bf16;
+use half::{bf16, f16};
 
 use crate::tensor::simd::simd_dispatch;
+
+/// Bits of the exponent of an f32.
+const EXPONENT: u32 = 0x7f80_0000;
 
 /// Random source for rounding one tensor in one step, starting at some element.
 #[derive(Clone, Copy, Debug)]
@@ -42,10 +45,33 @@ impl Rounding {
 
     /// Rounds `from` into `to`, which has the same length.
     pub(crate) fn round(self, from: &[f32], to: &mut [bf16]) {
-        // After 2³² elements positions start again with another key.
+        round_all(self.key_here(), self.place as u32, from, to);
+    }
+
+    /// Rounds `values` to numbers that f16 has. Those beyond its range stay.
+    pub(crate) fn round_to_f16(self, values: &mut [f32]) {
+        round_all_to_f16(self.key_here(), self.place as u32, values);
+    }
+
+    /// Returns the key at this place. After 2³² elements positions start again with another one.
+    fn key_here(self) -> [u32; 2] {
         let [one, two] = self.key;
-        let key = [one, two.wrapping_add((self.place >> 32) as u32)];
-        round_all(key, self.place as u32, from, to);
+        [one, two.wrapping_add((self.place >> 32) as u32)]
+    }
+}
+
+simd_dispatch! {
+    fn round_all_to_f16(key: [u32; 2], place: u32, values: &mut [f32]) {
+        const LARGEST: f32 = f16::MAX.to_f32_const();
+        const SMALLEST_NORMAL: f32 = f16::MIN_POSITIVE.to_f32_const();
+        for (i, value) in (0u32..).zip(values) {
+            // f16 has 1,024 steps from one power of two to the next.
+            let step = f32::from_bits(value.to_bits() & EXPONENT).max(SMALLEST_NORMAL) / 1024.0;
+            let steps = *value / step;
+            let threshold = (draw(key, place.wrapping_add(i)) >> 16) as f32 / 65_536.0;
+            let whole = if threshold < steps - steps.floor() { steps.ceil() } else { steps.floor() };
+            *value = if value.abs() < LARGEST { whole * step } else { *value };
+        }
     }
 }
 
@@ -71,7 +97,6 @@ fn draw([one, two]: [u32; 2], place: u32) -> u32 {
 /// vectorise it.
 #[inline(always)]
 fn round_with_noise(number: f32, draw: u32) -> bf16 {
-    const EXPONENT: u32 = 0x7f80_0000;
     let bits = number.to_bits();
     // The sum reaches infinity only for numbers beyond the largest finite bf16.
     let finite = bits.wrapping_add(draw) >> 16;

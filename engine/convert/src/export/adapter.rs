@@ -148,15 +148,16 @@ fn unsupported_reason(adapter: &Adapter, base: &ModelSpec) -> Option<&'static st
 }
 
 /// A or B of one part of a module.
-struct Factor {
-    name: String,
-    shape: Vec<usize>,
-    matrix: Tensor,
+pub(super) struct Factor {
+    pub(super) name: String,
+    pub(super) shape: Vec<usize>,
+    pub(super) matrix: Tensor,
     /// Orders of the rows and of the columns.
-    orders: (Order, Order),
+    pub(super) orders: (Order, Order),
 }
 
-fn tensors(adapter: &Adapter, spec: &ModelSpec) -> Result<Vec<Factor>> {
+/// Returns the tensors of the file, in its order.
+pub(super) fn tensors(adapter: &Adapter, spec: &ModelSpec) -> Result<Vec<Factor>> {
     let (mut all, modules) = (Vec::new(), spec.modules());
     for (name, layer) in adapter.layers() {
         let Layer::Lora(layer) = layer else { continue };

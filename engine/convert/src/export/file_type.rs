@@ -1,6 +1,8 @@
 //! Data types of GGUF files and of their tensors.
 
 use candle_core::quantized::{GgmlDType, QTensor};
+use fleetune_compute::internal::HalfType;
+use fleetune_compute::quant::dequantize_blocks;
 use fleetune_compute::tensor::slices;
 use fleetune_shared::model_spec::ModuleRole;
 use half::{bf16, f16};
@@ -227,6 +229,18 @@ impl TensorType {
     pub(super) fn encode(self, rows: &[f32]) -> Result<Vec<u8>> {
         let parts = rows.par_chunks(PART).map(|part| self.encode_part(part));
         Ok(parts.collect::<Result<Vec<_>>>()?.concat())
+    }
+
+    /// Returns whole rows as a reader of the file gets them.
+    pub(super) fn stored(self, rows: &[f32]) -> Result<Vec<f32>> {
+        let mut stored = rows.to_vec();
+        match self {
+            Self::F32 | Self::Mxfp4 => {}
+            Self::F16 => HalfType::F16.round(&mut stored, None),
+            Self::Bf16 => HalfType::Bf16.round(&mut stored, None),
+            Self::Block(kind) => dequantize_blocks(kind, &self.encode(rows)?, &mut stored)?,
+        }
+        Ok(stored)
     }
 
     fn encode_part(self, part: &[f32]) -> Result<Vec<u8>> {

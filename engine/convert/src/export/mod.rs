@@ -12,6 +12,7 @@
 //! files.
 
 mod adapter;
+pub(crate) mod change;
 mod file;
 mod file_type;
 mod layout;

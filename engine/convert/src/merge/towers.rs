@@ -5,10 +5,13 @@ use std::collections::BTreeMap;
 use fleetune_compute::tensor::Tensor;
 use fleetune_model::WeightFiles;
 use fleetune_model::adapter::{Adapter, Layer, LoraLayer};
+use fleetune_model::internal::unused_dtype;
 use fleetune_shared::Notice;
 use fleetune_shared::internal::vision::common_name;
 
 use super::layer::{into_bias, into_weight};
+use super::rounding::{MergeRounding, Place, Survey};
+use crate::change::half_type;
 use crate::{EngineError, Result};
 
 /// Changes to the tensors of a base that its text model does not use, by their names in its files.
@@ -81,13 +84,47 @@ impl TowerChanges {
         merged.into_iter().chain(left_out)
     }
 
+    /// Adds the changed tensors of 16 bits to `survey`.
+    pub(super) fn measure(&self, base: &WeightFiles, survey: &mut Survey) -> Result<()> {
+        for (name, _) in base.unused_tensors() {
+            if let Some(place) = half_place(base, &name)
+                && let Some(new) = self.merged(base, &name)?
+            {
+                let old = base.read_unused(&name)?;
+                survey.add(place, [&old, &new], self.replaced.contains_key(&name))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns [`Self::merged`], prepared for the file.
+    pub(super) fn rounded(
+        &self,
+        base: &WeightFiles,
+        name: &str,
+        rounding: MergeRounding,
+    ) -> Result<Option<Tensor>> {
+        let merged = self.merged(base, name)?;
+        if let Some((tensor, place)) = merged.as_ref().zip(half_place(base, name)) {
+            place.round(tensor, rounding)?;
+        }
+        Ok(merged)
+    }
+
     /// Returns the merged values of the tensor `name` of `base`; `None` if it stays as it is.
-    pub(super) fn merged(&self, base: &WeightFiles, name: &str) -> Result<Option<Tensor>> {
+    fn merged(&self, base: &WeightFiles, name: &str) -> Result<Option<Tensor>> {
         let replaced = self.replaced.get(name);
-        let Some(layers) = self.layers.get(name) else { return Ok(replaced.cloned()) };
+        let Some(layers) = self.layers.get(name) else {
+            return replaced.map(Tensor::copy).transpose();
+        };
         let tensor = replaced.map_or_else(|| base.read_unused(name), Tensor::copy)?;
         let merge = if name.ends_with(".bias") { into_bias } else { into_weight };
         layers.iter().try_for_each(|layer| merge(layer, &tensor))?;
         Ok(Some(tensor))
     }
+}
+
+/// Returns the place of a tower's tensor if `base` stores it in 16 bits.
+fn half_place(base: &WeightFiles, name: &str) -> Option<Place> {
+    Some(Place::new(half_type(unused_dtype(base, name)?)?, name, 0))
 }

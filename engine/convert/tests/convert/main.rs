@@ -4,6 +4,7 @@ mod combine;
 mod export;
 mod export_bos;
 mod export_families;
+mod kept_change;
 mod layouts;
 mod merge;
 mod model_merges;

@@ -309,6 +309,12 @@ impl WeightFiles {
     }
 }
 
+/// Returns [`WeightFiles::dtype`] for one of [`WeightFiles::unused_tensors`].
+#[must_use]
+pub fn unused_dtype(files: &WeightFiles, name: &str) -> Option<Dtype> {
+    files.checkpoint()?.dtype(name)
+}
+
 /// Checks that the files have the constants of the n-gram hash that the configuration implies.
 fn check_constants(checkpoint: &Checkpoint, placement: &Placement) -> Result<()> {
     for (name, expected) in &placement.constants {
