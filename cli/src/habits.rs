@@ -79,7 +79,7 @@ pub(crate) fn explain(line: &Command, args: &[OsString], error: &clap::Error) ->
     let out = || match ["out", "gguf", "answers", "csv"].into_iter().find(|flag| has(flag)) {
         Some(flag) => format!("--{flag} names what the command writes"),
         None => {
-            "the fleet stores results; `fleetune adapters pull last --out DIR` fetches one".into()
+            "the fleet stores results; `fleetune adapters pull JOB --out DIR` fetches one".into()
         }
     };
     let stray = text(ContextKind::InvalidArg).or_else(|| text(ContextKind::InvalidSubcommand));

@@ -19,6 +19,7 @@ use crate::clock::Clock;
 use crate::copies::{Copies, Pinned};
 use crate::ends_cache::EndsCache;
 use crate::error::Error;
+use crate::evaluation_files::ScorerCache;
 use crate::fleet_state::{self, FleetState};
 use crate::gateways::Gateways;
 use crate::hub::HubFiles;
@@ -55,6 +56,7 @@ pub(crate) struct Coordinator {
     pub(crate) paused_extensions: PausedExtensions,
     pub(crate) answers: AnswerCache,
     pub(crate) ends: EndsCache,
+    pub(crate) scorers: ScorerCache,
     pub(crate) recent_checkpoints: RecentCheckpoints,
     pub(crate) gateways: Gateways,
     pub(crate) servers: Arc<Servers>,

@@ -24,6 +24,7 @@ mod copies;
 mod dispatch;
 mod ends_cache;
 mod error;
+mod evaluation_files;
 mod fleet_state;
 mod gate;
 mod gateways;

@@ -19,6 +19,7 @@ pub use crate::inputs::{
 };
 pub use crate::job::training_job;
 pub use crate::job_evaluation::JobEvaluation;
+pub use crate::main_score::MainScore;
 pub use crate::open_view::{
     AgentDetails, AgentExtras, ChosenBy, JobDetails, JobExtras, JobLine, LinePage, Open, Overview,
     PipelineDetails, PipelineExtras, SweepDetails, SweepExtras, SweepLine, SweepSummary,
@@ -34,7 +35,7 @@ pub use crate::sweep::{complete_result, final_result, recipe_of_sweep};
 pub use crate::sweep_control::{
     AdjustmentReply, AdjustmentRequest, RepeatedTrial, SweepAdjustment, TrialGap, TrialLosses,
 };
-pub use crate::sweep_ranking::{Contender, contenders};
+pub use crate::sweep_ranking::{Contender, Standings};
 pub use crate::view_query::{
     Candidates, FoundName, GroupFilter, GroupKind, GroupPage, GroupPosition, Importances,
     LastQuery, NameQuery, PipelineQuery, SweepQuery,

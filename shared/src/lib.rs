@@ -42,6 +42,7 @@ mod job_weights;
 mod limits;
 mod loop_start;
 mod loop_view;
+mod main_score;
 mod model_merge;
 mod open_view;
 mod pinned_model;

@@ -13,6 +13,7 @@ use serde_json::Value;
 
 use crate::booking::BookingView;
 use crate::expected_end::ExpectedEnd;
+use crate::main_score::MainScore;
 use crate::recipe::{SweepGoal, SweepStrategy, eval_metric_name};
 use crate::sweep_control::TrialLosses;
 use crate::view::{AgentView, JobSummary, JobView};
@@ -34,6 +35,9 @@ pub struct JobExtras {
     /// Most tokens of an answer that an evaluation job generates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_new_tokens: Option<u32>,
+    /// Score that is shown first, for a training and for an evaluation that has succeeded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub main_score: Option<MainScore>,
 }
 
 /// A run's `metric_for_best_model`, with its value for the weights that the run has kept. While

@@ -56,7 +56,7 @@ impl Remove {
 
     async fn run(self, context: &Context, jobs_stay: bool) -> Result<(), Failure> {
         let (client, output, dry_run) = (context.client()?, &context.output, self.dry_run);
-        let mut selection = self.selection(&client, output).await?;
+        let mut selection = self.selection(&client).await?;
         if let Some(time) = &self.ended_before {
             note_unfinished(&client, output).await?;
             // The fleet has answered with its date. A job must be old by both clocks.
@@ -84,10 +84,10 @@ impl Remove {
         output.show(&Removed { removal, dry_run, jobs_stay })
     }
 
-    async fn selection(&self, client: &Client, output: &Output) -> Result<JobSelection, Failure> {
+    async fn selection(&self, client: &Client) -> Result<JobSelection, Failure> {
         let jobs = Selector::resolve_own(&self.jobs, client).await?.into_iter().collect();
         let sweep = match &self.sweep {
-            Some(name) => Some(sweep_jobs(client, name, output).await?.0),
+            Some(name) => Some(sweep_jobs(client, name).await?.0),
             None => None,
         };
         let mut phases = BTreeSet::new();

@@ -14,10 +14,12 @@ mod listing;
 mod local;
 mod logins;
 mod makers;
+mod meaning;
 mod preflight;
 mod pull;
 mod pulled_folder;
 mod repeated_trials;
+mod resolver;
 mod selector;
 mod submission;
 mod sweep_name;
@@ -47,7 +49,8 @@ pub(crate) use pulled_folder::{
     CARD_RECORD, PullRecord, PulledFolder, hash_of, if_present, result_files,
 };
 pub(crate) use repeated_trials::{add_losses, note_repeated_trials};
-pub(crate) use selector::{Selected, Selector};
+pub(crate) use resolver::Selected;
+pub(crate) use selector::Selector;
 pub(crate) use submission::{Submitted, dry_run, note_empty_fleet, submit};
-pub(crate) use sweep_name::{pipeline_name, sweep_jobs, sweep_name};
+pub(crate) use sweep_name::{find_sweep, pipeline_name, sweep_jobs, sweep_name};
 pub(crate) use user::{is_foreign, own_user};

@@ -165,6 +165,18 @@ impl SweepTable {
         }
     }
 
+    /// Returns the line that names the rungs at which the loss prunes, if there are any.
+    fn pruning_line(&self) -> Option<String> {
+        let rungs = self.sweep.extras.rungs_by_loss.iter();
+        let parts = rungs.filter_map(|rung| self.sweep.rungs.get(*rung as usize));
+        let parts = parts.map(|part| format!("{:.0} %", part * 100.0));
+        Some(format!(
+            "pruned by held-out loss at {} of the run, where {} did not yet improve with it",
+            parts.reduce(|a, b| format!("{a} and {b}"))?,
+            sanitize_line(&self.sweep.metric)
+        ))
+    }
+
     /// Returns what is known of the whole sweep, in a few lines.
     fn summary(&self) -> Vec<String> {
         let SweepView { name, user, phase, trials, trials_max, metric, goal, .. } = &*self.sweep;
@@ -211,6 +223,7 @@ impl SweepTable {
             ranking += "; groups that lack a seed come last";
         }
         lines.push(ranking);
+        lines.extend(self.pruning_line());
         if !self.sweep.importance.is_empty() {
             let one = |(key, part): &(String, f64)| {
                 format!("{} {:.0} %", sanitize_line(key), part * 100.0)
@@ -419,6 +432,7 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
     GPU.
 - `strategy`, `metric`, `goal`, `trials_max`: How it searches.
 - `rungs`: The parts of a run after which trials are compared.
+- `rungs_by_loss`: The indices of the rungs that prune by the validation loss, only if there are any.
 - `trials.job`: The job of each trial, or `null` if it never began.
 - `trials.values`, `trials.typed_values`: Its values as texts, and with their types.
 - `trials.results.rung`, `trials.results.step`, `trials.results.value`: Its result at each rung.

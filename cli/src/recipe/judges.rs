@@ -5,10 +5,12 @@ use std::sync::Arc;
 use fleetune_agent::internal::FleetModels;
 use fleetune_proto::internal::job_of_model;
 use fleetune_rewards::internal::ServedModels;
+use fleetune_shared::JobRef;
 use fleetune_shared::internal::{RecipeKeys, Scorer, ScorerList, judge_names, pinned_model};
 
 use crate::Failure;
 use crate::context::{Context, build};
+use crate::fleet::Selector;
 use crate::output::sanitize_line;
 
 /// Returns the model of each judge in a recipe.
@@ -19,12 +21,16 @@ pub(crate) fn judges_of(file: &mut RecipeKeys) -> Vec<&mut String> {
 /// Checks that the user may use each model, and gives its name the number of its job.
 pub(crate) async fn pin_judges(context: &Context, names: Vec<&mut String>) -> Result<(), Failure> {
     for name in names {
-        let job = Box::pin(job_of_model(&context.client()?, name)).await.map_err(|error| {
+        let client = context.client()?;
+        let job = Box::pin(job_of_model(&client, name)).await.map_err(|error| {
             Failure::from(error).reworded(|why| format!("the judge `{name}`: {why}"))
         })?;
         let pinned = pinned_model(name, job);
         if pinned != *name {
             context.output.note(&sanitize_line(&format!("the judge `{name}` is {pinned}")));
+            if let Some(reference) = JobRef::prefixed(name).transpose()? {
+                Selector::of_result(reference).tell_others(&client, job).await?;
+            }
             *name = pinned;
         }
     }

@@ -21,6 +21,7 @@ pub use crate::state::log::operation::Operation;
 pub use crate::state::log::record_change::{AgentStanding, RecordChange};
 pub use crate::stored::stored_bytes;
 pub use crate::view::evaluated::max_new_tokens;
+pub use crate::view::main_score::main_score;
 
 /// Lists and names of sweeps and pipelines.
 pub mod groups {
@@ -48,6 +49,11 @@ pub mod ends {
     };
 }
 
+/// The leader's decision about how a new sweep prunes.
+pub mod pruning {
+    pub use crate::sweep::pruning::{LEVEL, set_default};
+}
+
 /// Checks and trials of a sweep's recipe.
 pub mod sweep {
     pub use crate::sweep::check::{check, scaling_hint, warnings};
@@ -56,6 +62,11 @@ pub mod sweep {
     pub use crate::sweep::progress::{trial_counts, view_with};
     pub use crate::sweep::to_check::trials_to_check;
     pub use crate::sweep::trials::{expand, prepare, with_values};
+}
+
+/// The leader's decisions about stopped trials.
+pub mod stopped_trials {
+    pub use crate::sweep::stopped::{LEVEL, exclusion, replacing};
 }
 
 /// The leader's decisions about temporary agents.

@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use fleetune_blobs::BlobStore;
 use fleetune_scheduler::compare::{Comparison, Order, name_jobs};
 use fleetune_scheduler::internal::{
-    EvaluationJob, WholeRun, compare_runs, evaluation_warnings, follow_sweep,
+    EvaluationJob, WholeRun, compare_runs, evaluation_warnings, follow_sweep, groups,
 };
 use fleetune_scheduler::state::Refusal;
 use fleetune_shared::JobId;
-use fleetune_shared::internal::{HasKind, Importances, JobDetails, JobEvaluation};
+use fleetune_shared::internal::{
+    GroupKind, HasKind, Importances, JobDetails, JobEvaluation, NameQuery,
+};
 
 use super::views::Views;
 use crate::error::Error;
@@ -115,10 +117,10 @@ fn select(views: &Views<'_>, request: &Request) -> Result<(BTreeSet<JobId>, Vec<
         }
         ids.extend(trials);
         warnings.extend(views.sweep(name, Importances::Omitted)?.extras.losses.warnings(name));
-        let later = (2..).map(|number| format!("{name}-{number}"));
-        if let Some(newest) = later.take_while(|name| state.sweep(name).is_some()).last() {
+        let query = NameQuery { kind: GroupKind::Sweep, name: name.clone(), user: None };
+        if let Some(newest) = groups::find(state, views.caller, &query).and_then(|it| it.newer) {
             warnings.push(format!(
-                "`{name}` is the first sweep of that name; the newest is `{newest}`"
+                "`{name}` is the first sweep of that name; the newest is `sweep:{newest}`"
             ));
         }
     }

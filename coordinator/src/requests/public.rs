@@ -27,9 +27,11 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
         // Private.
         chosen_by,
         max_new_tokens,
+        main_score,
     } = &mut summary.extras;
     *chosen_by = None;
     *max_new_tokens = None;
+    *main_score = None;
     let JobSummary {
         // Public.
         id: _,

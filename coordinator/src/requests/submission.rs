@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use fleetune_proto::client::Remarks;
 use fleetune_scheduler::explain::awaited_permission;
-use fleetune_scheduler::internal::{Operation, stopped_trials, sweep_control};
+use fleetune_scheduler::internal::{Operation, pruning, stopped_trials, sweep_control};
 use fleetune_scheduler::state::{Reply, Submitted};
 use fleetune_shared::{AnnotatedSubmission, Attempt, DryRun, JobId, Notice, RequestId, Submission};
 
@@ -55,7 +55,11 @@ async fn check(
     let (sender, now_ms) = (caller.clone(), coordinator.clock.now_ms());
     let admit = move |coordinator: &Coordinator| {
         coordinator.state(|state| {
-            let valid = Valid::new(state, &sender, request, submission, now_ms)?;
+            let mut valid = Valid::new(state, &sender, request, submission, now_ms)?;
+            if coordinator.logs_level(pruning::LEVEL) {
+                pruning::set_default(&mut valid.command)
+                    .map_err(|why| Error::Invalid(why.to_string()))?;
+            }
             let (earlier, mut warnings) = (state.earlier_reply(&valid.command), Vec::new());
             for part in valid.parts.iter().filter(|_| earlier.is_none()) {
                 warnings.extend(part.fit_warnings(state));

@@ -14,5 +14,6 @@ pub use crate::ops::layer_norm::{layer_norm, layer_norm_backward};
 pub use crate::ops::pointwise::{pointwise, pointwise_backward};
 pub use crate::ops::pointwise_op::Pointwise;
 pub use crate::ops::two_way::TwoWayAttention;
+pub use crate::optim::kept::{ChangeSums, HalfType};
 pub use crate::selftest::on_request::screen_all;
 pub use crate::tensor::loading::{load_tensor, load_transposed};

@@ -1,5 +1,6 @@
 //! Merged models, combined adapters, and GGUF files of both.
 
+mod change;
 mod compat;
 pub mod export;
 #[doc(hidden)]

@@ -32,7 +32,7 @@ pub use crate::sets::images::{
 };
 pub use crate::sets::inspection::{inspected_sets, with_result_order, with_split};
 pub use crate::sets::mixture::sample;
-pub use crate::sets::overlap::Overlap;
+pub use crate::sets::overlap::{Overlap, RowIds, trained_ids};
 pub use crate::sets::pair_cells::PairCells;
 pub use crate::sets::preview::{Measured, measure_rows};
 pub use crate::sets::prompts::{expected_at, prompt_at, rows_of_prompts, spellings_of};

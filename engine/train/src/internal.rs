@@ -13,6 +13,7 @@ pub use crate::tasks::images::{task_tokens, tasks_have_images};
 pub use crate::tasks::job_files::{write_no_base_file, write_option_files};
 pub use crate::tasks::options::{file_options, own_scorers, requested_prompting, set_scorers};
 pub use crate::tasks::read::file_options_of;
+pub use crate::tasks::references::check_scorable;
 pub use crate::trained_prompts::TrainedPrompts;
 
 /// Limits that users meet. The manual's page of limits must show each.

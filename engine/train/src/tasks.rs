@@ -23,7 +23,7 @@ pub(crate) mod options;
 pub(crate) mod read;
 #[cfg(test)]
 mod recorded;
-mod references;
+pub(crate) mod references;
 mod repeats;
 mod report;
 mod rewards;

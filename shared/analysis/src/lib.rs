@@ -19,6 +19,7 @@ pub mod internal;
 mod labels;
 mod lines;
 mod marks;
+mod prompts;
 mod resampling;
 mod score;
 mod scores;

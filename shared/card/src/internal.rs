@@ -1,9 +1,9 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
-pub use crate::card::{add_stage, bases_of, set_rows};
+pub use crate::card::{add_stage, bases_of, ranking_on, set_rows};
 pub use crate::figures::{figure, is_pair_count, kept};
-pub use crate::job::{JobSource, ancestry, job_card};
+pub use crate::job::{JobSource, has_scorers, job_card, scored_ancestor};
 pub use crate::merge::parents;
 pub use crate::publishing::{ADAPTER_CONFIG, PublicFile, holds_rows, public_files};
 pub use crate::reference::{Content, Link, Reference, references};
-pub use crate::stages::{earlier_scorers, weights_among};
+pub use crate::stages::{scored_stage, weights_among};

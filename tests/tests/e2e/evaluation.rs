@@ -130,7 +130,7 @@ fn every_evaluation_keeps_its_answers_and_reports_its_base() {
     let local = sandbox.cli(&words(&format!("eval --adapter sorted {flags}")));
     let [table, notes] = [local.stdout, local.stderr].map(|it| String::from_utf8(it).unwrap());
     assert!(table.contains(r"\u{1b}[2J") && !table.contains('\u{1b}'), "{table}");
-    assert!(table.contains("sorted against base: exact_match +0.8571 is beyond"), "{table}");
+    assert!(table.contains("sorted against base: exact_match +0.8571 is within"), "{table}");
     let cached = notes.trim_end().trim_end_matches('`').rsplit(' ').next().unwrap();
     for source in ["last", "1@best", "sorted", cached] {
         let found = run(sandbox, &format!("answers {source}"));

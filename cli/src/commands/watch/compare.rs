@@ -6,14 +6,13 @@ use clap::Args;
 use fleetune_proto::Client;
 use fleetune_proto::v1::CompareRequest;
 use fleetune_scheduler::compare::{Comparison, to_csv};
-use fleetune_shared::internal::Candidates;
 use fleetune_shared::{JobLookup, JobRef};
 use serde::Deserialize;
 
 use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::context::Context;
-use crate::fleet::{Selected, Selector, sweep_name};
+use crate::fleet::{Selected, Selector, find_sweep};
 use crate::output::{Mode, Output, sanitize, sanitize_line};
 
 /// Compare jobs or the trials of a sweep: keys that differ, held-out metrics, GPU-hours.
@@ -131,16 +130,15 @@ impl Compare {
         let (metric, sort) = (self.metric.clone(), self.sort.clone());
         let mut request = CompareRequest { metric, sort, ..CompareRequest::default() };
         // The comparison warns of a later sweep with the same name.
-        let quiet = Output::new(Mode::Quiet);
         for name in &self.sweep {
-            request.sweeps.push(sweep_name(client, name, &quiet).await?);
+            request.sweeps.push(find_sweep(client, name).await?.name);
         }
         let is_single = self.jobs.len() == 1 && self.sweep.is_empty();
         for job in &self.jobs {
             let is_name = job.plain_name().is_some() && job.weights().is_none();
             let read = if is_single && is_name { Selector::of_result } else { Selector::of_job };
-            match read(job.clone()).select(client, Candidates::Trainings).await? {
-                Selected::Jobs(ids) | Selected::Named(_, ids) => {
+            match read(job.clone()).compared(client).await? {
+                Selected::Jobs(ids) | Selected::Named(ids) => {
                     request.jobs.extend(ids.iter().map(|id| id.0));
                 }
                 Selected::Last(job) => request.jobs.push(job.id.0),

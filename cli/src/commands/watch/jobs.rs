@@ -84,7 +84,7 @@ impl Jobs {
     pub(crate) async fn run(mut self, context: &Context) -> Result<(), Failure> {
         let client = context.client()?;
         if let Some(name) = &self.sweep {
-            self.sweep = Some(sweep_name(&client, name, &context.output).await?);
+            self.sweep = Some(sweep_name(&client, name).await?);
         }
         let (jobs, note) = self.list(&client, context).await?;
         if let Some(sweep) = self.sweep.as_ref().filter(|_| jobs.is_empty()) {

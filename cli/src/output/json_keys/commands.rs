@@ -258,9 +258,13 @@ pub(super) const MERGED: &str = "\
 
 `export` prints the file's `path`, `kind`, `architecture`, `tensors` and `bytes`, with `warnings`
 and `modelfile`.
+For an adapter or a merged one, it adds `change` with `kept` and `noise`, or the reason
+`change_not_measured`.
 The commands that merge adapters or models on this machine print these keys.
 
 - `path`: The written folder.
+- `change`: From `merge`, the `rounding`, the share of the adapter's change that is `kept`, and the
+    `noise` and `stored_norm` as multiples of that change.
 - `summary`: The totals of the merge.";
 
 pub(super) const TOKENS: &str = "\

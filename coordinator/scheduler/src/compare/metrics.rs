@@ -10,6 +10,7 @@ use fleetune_shared::view::{JobPhase, JobView};
 
 use super::comparable::{EvaluationJob, evaluation_warnings};
 use super::files::tagged;
+use super::replaced::replaced_warning;
 use super::report::{Measurement, Metric, MetricSource};
 use super::run::WholeRun;
 
@@ -46,7 +47,7 @@ fn goal(run: &WholeRun, name: &str) -> SweepGoal {
 }
 
 /// Returns the warnings about metrics: one that ranks although it only describes a run, and those
-/// that evaluation jobs have measured under different conditions.
+/// that evaluation jobs have measured twice or under different conditions.
 pub(super) fn warnings(runs: &[WholeRun], ranking: &Metric) -> Vec<String> {
     let mut warnings = Vec::new();
     if KnownMetric::named(&ranking.name).is_some_and(|metric| metric.goal.is_none()) {
@@ -58,9 +59,9 @@ pub(super) fn warnings(runs: &[WholeRun], ranking: &Metric) -> Vec<String> {
     }
     let evaluations = runs.iter().flat_map(|run| scoring(run).map(move |it| (run.job.id, it)));
     let names = data_names(runs);
-    warnings.extend(evaluation_warnings(&Vec::from_iter(evaluations), |it| {
-        names[&it.column_hashes()].clone()
-    }));
+    let evaluations = Vec::from_iter(evaluations);
+    warnings.extend(replaced_warning(evaluations.iter().copied()));
+    warnings.extend(evaluation_warnings(&evaluations, |it| names[&it.column_hashes()].clone()));
     warnings
 }
 

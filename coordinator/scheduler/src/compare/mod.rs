@@ -15,6 +15,7 @@ mod files;
 mod keys;
 mod metrics;
 pub(crate) mod order;
+mod replaced;
 mod report;
 pub(crate) mod run;
 mod seeds;

@@ -387,3 +387,20 @@ fn other_options_get_no_warning_once_a_column_has_all_jobs() {
     runs[0].evaluations.insert(0, evaluation(8));
     assert_eq!(compared(&runs).warnings, [""; 0]);
 }
+
+#[test]
+fn a_repeated_evaluation_gets_a_warning_if_it_hides_another_value() {
+    let evaluation = |id: u64, rows: u8, acc: f64| {
+        let mut job = run(id, json!({}), &[]).job;
+        job.inputs = vec![data("quiz", rows)];
+        job.summary.as_mut().unwrap().results.insert("acc".into(), acc);
+        job
+    };
+    let mut runs = [run(1, json!({}), &[1.0])];
+    runs[0].evaluations = vec![evaluation(2, 5, 0.5), evaluation(3, 5, 0.5), evaluation(4, 6, 0.9)];
+    assert_eq!(compared(&runs).warnings, [""; 0]);
+    runs[0].evaluations.push(evaluation(5, 5, 0.25));
+    let warning = "repeated evaluations of job 1 differ; the newest scores (job 5) replace those \
+                   of jobs 2, 3, see `fleetune job show 3`";
+    assert_eq!(compared(&runs).warnings, [warning]);
+}

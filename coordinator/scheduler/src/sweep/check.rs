@@ -10,6 +10,7 @@ use fleetune_shared::recipe::{
 use serde_json::Value;
 
 use super::effect::{idle_keys, idle_warning};
+use super::pruning::check_pruning;
 use super::search::Search;
 use super::seeds::{SEED, split_warning};
 use super::{SweepError, overlay};
@@ -24,6 +25,7 @@ pub fn check(file: &RecipeKeys) -> Result<(), SweepError> {
     let search = Search::of_keys(file)?;
     check_received(file.clone())?;
     check_ranking(file, sweep, &search)?;
+    check_pruning(file, &search)?;
     let budget = sweep.budget;
     if budget.is_some_and(|it| it.steps == Some(0) || it.gpu_hours.is_some_and(|h| h <= 0.0)) {
         return Err(SweepError::setting("budget", "allows no trial".into(), "limits above 0"));

@@ -5,6 +5,8 @@ use fleetune_shared::internal::{
 };
 use fleetune_shared::{Artifact, BlobHash, SweepView};
 
+use super::pruning::rungs_by_loss;
+use super::search::Search;
 use super::seeds::split_warning;
 use super::stopped::ranked_job;
 use crate::compare::comparable::{name_jobs, validation_rows, validation_warning};
@@ -23,6 +25,12 @@ pub fn ranked_sweep(state: &State, view: SweepView, mut extras: SweepExtras) -> 
     ];
     extras.mean_over_seeds = seeds;
     extras.incomparable = reasons.into_iter().flatten().reduce(|a, b| format!("{a}; also, {b}"));
+    if let Some((sweep, recipe)) = sweep.zip(recipe.as_ref())
+        && view.rungs.len() > 1
+        && let Ok(search) = Search::of_keys(recipe)
+    {
+        extras.rungs_by_loss = rungs_by_loss(sweep, &search);
+    }
     SweepDetails::new(view, extras).with_best()
 }
 

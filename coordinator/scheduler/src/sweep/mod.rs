@@ -22,6 +22,7 @@ pub(crate) mod limits;
 mod normal;
 mod population;
 pub(crate) mod progress;
+pub(crate) mod pruning;
 pub mod random;
 mod ranks;
 mod search;

@@ -10,6 +10,7 @@ mod control;
 mod draws;
 mod ends;
 mod progress;
+mod pruning;
 mod ranking;
 mod storage;
 mod winner;

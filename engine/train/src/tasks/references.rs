@@ -89,6 +89,14 @@ pub(super) fn expected_of(item: &Item) -> Value {
     }
 }
 
+/// Checks that the rows have the references that `scorers` need, without a model.
+///
+/// # Errors
+/// A message with the scorer that lacks them, or if the file cannot be read again.
+pub fn check_scorable(tasks: &TaskSet, scorers: &[Scorer]) -> Result<()> {
+    check_references(tasks, scorers, Markup::default(), true).map(drop)
+}
+
 /// Checks the references of all questions, and returns notices about them. `is_whole` unless rows
 /// that were not read may have one.
 pub(super) fn check_references<'a>(

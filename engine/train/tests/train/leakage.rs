@@ -197,3 +197,27 @@ fn a_result_records_its_validation_rows_by_their_places_in_the_file() {
         format!("{{\"positions_hash\":\"{hash}\",\"rows\":2,\"split\":null}}\n")
     );
 }
+
+#[test]
+fn a_trained_image_counts_under_another_question() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = |name: &str, rows: &[(&str, u8)]| {
+        let line = |(question, image): &(&str, u8)| {
+            let image = fixture(&format!("vision/qwen3_5/images/rows-{image}.png"));
+            json!({"instruction": question, "output": "a", "image": image}).to_string()
+        };
+        let path = folder.path().join(name);
+        fs::write(&path, Vec::from_iter(rows.iter().map(line)).join("\n")).unwrap();
+        path
+    };
+    let trained = file("train.jsonl", &[("What?", 0)]);
+    let tested = file("test.jsonl", &[("What?", 0), ("Why?", 0), ("How?", 0), ("What?", 1)]);
+    let keys = json!({
+        "dataset_format": "auto", "eval_dataset": "test.jsonl", "max_length": 160, "max_steps": 1,
+    });
+    let mut run = Scenario::new(&fixture("vision/qwen3_5/model"), &trained, keys);
+    run.order.data.held_out.push(tested.clone());
+    let said = "rows also occur in the training rows, 1 by their prompts and 2 by an image";
+    assert!(run.run().1.logged(&format!("3 of 4 held-out {said}")));
+    assert!(notes(&run, &tested).contains(&format!("3 of 4 evaluated {said}")));
+}

@@ -197,8 +197,8 @@ fn results_of_a_sweep_are_used_until_they_are_removed() {
     let sweep = json!({"max_trials": 1, "parameters": {"r": [2, 4, 8]}});
     lab.recipe("s", &json!({"eval_dataset": demo_asset("held_out.jsonl"), "sweep": sweep}));
     lab.run("sweep s.yaml --wait", 0, "adapters pull 1");
-    lab.run("sweep s.yaml --wait", 0, "this sweep is `s-2`");
-    lab.run("sweep show s", 0, "the newest is `s-2`");
+    lab.run("sweep s.yaml --wait", 0, "this sweep is `sweep:s-2`");
+    lab.run("sweep show s", 0, "the newest sweep of that name is `sweep:s-2`");
     assert_eq!(lab.json("sweep show last")["jobs"][0]["name"], "s-2-1");
     lab.run("sweep extend last --trials 3", 1, "only 2 more");
     lab.json("sweep extend last --trials 1");

@@ -28,7 +28,7 @@ impl Eval {
         plan: Plan,
     ) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
-        let name = sweep_name(&client, name, output).await?;
+        let name = sweep_name(&client, name).await?;
         let sweep = client.views().sweep(&name, Importances::Omitted).await?;
         for warning in sweep.warnings() {
             output.warn(&sanitize_line(&warning));

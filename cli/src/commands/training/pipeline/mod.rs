@@ -100,14 +100,9 @@ impl Pipeline {
                     note_omitted(&page, output);
                     return Ok(());
                 }
-                Some(PipelineAction::Show { name }) => {
-                    pipeline_name(&client, &name, output).await?
-                }
+                Some(PipelineAction::Show { name }) => pipeline_name(&client, &name).await?,
                 Some(PipelineAction::Cancel { name }) => {
-                    client
-                        .cancel_pipeline(&pipeline_name(&client, &name, output).await?)
-                        .await?
-                        .name
+                    client.cancel_pipeline(&pipeline_name(&client, &name).await?).await?.name
                 }
                 None => return Err(Failure::usage("a pipeline's file is missing")),
             };

@@ -205,7 +205,7 @@ impl Sweep {
         let client = context.client()?;
         let name = submitter.send(&client, submission).await?.group;
         if let Some(taken) = disk.file.name.as_ref().filter(|wanted| **wanted != name) {
-            output.note(&format!("the name `{taken}` is taken; this sweep is `{name}`"));
+            output.note(&format!("the name `{taken}` is taken; this sweep is `sweep:{name}`"));
         }
         if send.waits() {
             return wait_for(&client, &name, send.follow, output).await;
@@ -221,7 +221,7 @@ impl SweepAction {
         let (client, output) = (context.client()?, &context.output);
         match &mut self {
             Self::List { .. } => {}
-            Self::Best(best) => best.sweep = sweep_name(&client, &best.sweep, output).await?,
+            Self::Best(best) => best.sweep = sweep_name(&client, &best.sweep).await?,
             Self::Show { name }
             | Self::Pause { name }
             | Self::Resume { name }
@@ -231,7 +231,7 @@ impl SweepAction {
             | Self::Concurrency { name, .. }
             | Self::Retry { name, .. }
             | Self::Plot { name, .. } => {
-                *name = sweep_name(&client, name, output).await?;
+                *name = sweep_name(&client, name).await?;
             }
         }
         let (name, change) = match self {

@@ -28,7 +28,7 @@ impl Cancel {
         let (client, output) = (context.client()?, &context.output);
         let ids = self.jobs.own(&client, output, |job| !job.phase.is_final()).await?;
         if let Some(name) = &self.jobs.sweep {
-            let name = sweep_name(&client, name, output).await?;
+            let name = sweep_name(&client, name).await?;
             let sweep = client.views().sweep(&name, Importances::Omitted).await?;
             // New trials would take the places of the cancelled ones.
             if !sweep.phase.is_final() {

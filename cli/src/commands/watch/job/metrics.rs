@@ -142,7 +142,7 @@ impl Metrics {
                 // A sweep that has ended before its trials are listed gets no further one.
                 let filter = GroupFilter { unfinished: true, ..GroupFilter::default() };
                 let unfinished = client.views().sweeps(&filter).await?.groups;
-                let (name, trials) = sweep_jobs(client, &name, output).await?;
+                let (name, trials) = sweep_jobs(client, &name).await?;
                 open.extend(trials.iter().map(|job| job.id).filter(|id| known.insert(*id)));
                 sweep = unfinished.iter().any(|it| it.name == name).then_some(name);
             }

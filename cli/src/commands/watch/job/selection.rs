@@ -42,7 +42,7 @@ impl JobArgs {
         let Some(name) = &self.sweep else {
             return Selector::resolve_own(&self.jobs, client).await;
         };
-        let (_, trials) = sweep_jobs(client, name, output).await?;
+        let (_, trials) = sweep_jobs(client, name).await?;
         let ids: Vec<_> = trials.into_iter().filter(applies).map(|job| job.id).collect();
         if ids.is_empty() {
             output.note("the sweep has no trial that this command applies to");
@@ -60,7 +60,7 @@ impl JobArgs {
     ) -> Result<Vec<JobId>, Failure> {
         let mut ids = self.own(client, output, applies).await?;
         if let Some(name) = &self.sweep {
-            let name = sweep_name(client, name, &output.silent()).await?;
+            let name = sweep_name(client, name).await?;
             let trials = client.sweep(&name).await?.trials;
             ids.retain(|id| trials.iter().any(|trial| trial.job == Some(*id)));
         }

@@ -48,7 +48,7 @@ impl Wait {
     async fn wait(&self, context: &Context) -> Result<(), Failure> {
         let (client, output) = (context.client()?, &context.output);
         if let Some(name) = &self.sweep {
-            let name = sweep_name(&client, name, output).await?;
+            let name = sweep_name(&client, name).await?;
             sweep::resume_if_extended(&client, &name, output).await?;
             return sweep::wait_for(&client, &name, false, output).await;
         }

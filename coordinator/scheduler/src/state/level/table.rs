@@ -110,7 +110,7 @@ pub(super) const LEVELS: &[Level] = &[
             "snapshot.repairs",
         ],
     },
-    Level { version: "0.6.0", additions: &[] },
+    Level { version: "0.6.0", additions: &["sweep_control.cut_short", "jobs.replaces"] },
 ];
 
 /// Inputs that give an evaluation a level, because older agents would take them for its rows.

@@ -203,6 +203,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
 
         sweep: Sweep Text Ranks;
         sweep_mean_over_seeds: Sweep Ranks, level = 3;
+        sweep_prune_by_loss: Sweep Ranks, level = 4;
         sweep_tied_keys: Sweep Text Ranks, level = 3;
         sweep_visions: Sweep Text Secret, level = 3;
     }
