@@ -26,7 +26,7 @@ pub(super) enum Regrouping {
     Needless,
     /// All rows have the same prompt.
     Impossible,
-    /// Whole prompts would miss the size by more than a factor of two, or take a task out of training.
+    /// Whole prompts would miss the size by more than a factor of two.
     TooCoarse,
     /// Whole prompts with `held` rows have replaced the `wanted` rows.
     Done { wanted: usize, held: usize },
@@ -87,12 +87,14 @@ pub(super) fn regroup(
     if sizes.len() == 1 {
         return Regrouping::Impossible;
     }
-    let order = draw(sizes.len(), sizes.len(), classes.map(|_| (&group_classes[..], 1)), seed);
+    let mut order = draw(sizes.len(), sizes.len(), classes.map(|_| (&group_classes[..], 1)), seed);
+    if split == Split::ByPrompts {
+        let task_size = task_size(&sizes);
+        order.retain(|group| sizes[*group] < task_size);
+    }
     let chosen = choose(&order, &sizes, &group_classes, wanted);
-    let held_sizes = || sizes.iter().zip(&chosen).filter(|(_, is)| **is).map(|(size, _)| *size);
-    let held: usize = held_sizes().sum();
-    let takes_task = held_sizes().any(|size| is_task(size, prompts.len()));
-    if split == Split::ByPrompts && (takes_task || held > 2 * wanted || wanted > 2 * held) {
+    let held: usize = sizes.iter().zip(&chosen).filter(|(_, is)| **is).map(|(size, _)| *size).sum();
+    if split == Split::ByPrompts && (held > 2 * wanted || wanted > 2 * held) {
         return Regrouping::TooCoarse;
     }
     for (taken, prompt) in taken.iter_mut().zip(prompts) {
@@ -101,14 +103,15 @@ pub(super) fn regroup(
     Regrouping::Done { wanted, held }
 }
 
-/// Returns whether a prompt with `size` of `all` rows is a task of its own, such as "Write a joke.",
-/// and not one question with several answers.
-fn is_task(size: usize, all: usize) -> bool {
-    size >= 10 && 10 * size >= all
+/// Returns the number of rows from which a prompt is a task of its own, such as "Write a joke.", and
+/// not one question with several answers. `sizes` has the rows of each prompt.
+fn task_size(sizes: &[usize]) -> usize {
+    let median = *sizes.to_vec().select_nth_unstable(sizes.len() / 2).1;
+    sizes.iter().sum::<usize>().div_ceil(10).clamp(10, 10 * median)
 }
 
 /// Takes each group in `order` that still fits into `wanted` rows, and then the smallest other one if
-/// that comes nearer. Returns for each of two or more groups whether it is taken: some, but never all.
+/// that comes nearer. Returns for each of two or more groups whether it is taken, which is never all.
 fn choose(order: &[usize], sizes: &[usize], classes: &[usize], wanted: usize) -> Vec<bool> {
     let mut left = vec![0_usize; classes.iter().max().map_or(0, |last| last + 1)];
     classes.iter().for_each(|class| left[*class] += 1);
@@ -202,6 +205,15 @@ mod tests {
         let samples = split(&prompts(&[64; 50]), 320, None, 1).2;
         assert_eq!(samples, Regrouping::Done { wanted: 320, held: 320 });
         assert!(Regrouping::TooCoarse.notice().unwrap().as_warning().is_some());
+    }
+
+    #[test]
+    fn a_small_task_among_other_prompts_is_trained_on() {
+        let prompts = prompts(&[vec![20], vec![2; 140]].concat());
+        for seed in 0..30 {
+            let (_, taken, _) = split(&prompts, 60, None, seed);
+            assert_eq!([&taken[..20], &taken[20..]].map(count), [0, 60], "{seed}");
+        }
     }
 
     #[test]
