@@ -1,6 +1,6 @@
 //! Comparison of the training jobs that a caller may read.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_blobs::BlobStore;
 use fleetune_scheduler::compare::{Comparison, Order, name_jobs};
@@ -37,6 +37,7 @@ pub(crate) fn comparison(
 ) -> Result<(Comparison, Vec<WholeRun>), Error> {
     let (ids, mut warnings) = select(views, request)?;
     let (mut runs, mut private, mut others) = (Vec::new(), Vec::new(), Vec::new());
+    let mut contents = Contents::new();
     for id in ids {
         let Some(job) = views.job(id) else {
             views.state().job(id).ok_or(Refusal::UnknownJob(id))?;
@@ -52,7 +53,7 @@ pub(crate) fn comparison(
             .map_err(|error| Error::Unready(format!("reading the metrics of job {id}: {error}")))?;
         let evaluations = job.evaluations.iter().filter_map(|id| views.job(*id));
         let evaluations =
-            evaluations.map(|it| with_settings(&views.coordinator.blobs, it)).collect();
+            evaluations.map(|it| with_settings(&views.coordinator.blobs, &mut contents, it)).collect();
         runs.push(WholeRun { job, recipe: recipe.clone(), evaluated_steps, evaluations });
     }
     if runs.is_empty() {
@@ -84,13 +85,16 @@ pub(crate) fn comparison(
     Ok((comparison, runs))
 }
 
+/// Files that have been read. The evaluations of a sweep usually share them.
+type Contents = BTreeMap<BlobHash, Option<Vec<u8>>>;
+
 /// Reads the options and the scorers of an evaluation. A file that this member cannot read, such as a
 /// removed one, is compared by its hash, and a warning then says "may".
-fn with_settings(blobs: &BlobStore, job: JobDetails) -> EvaluationJob {
+fn with_settings(blobs: &BlobStore, contents: &mut Contents, job: JobDetails) -> EvaluationJob {
     let mut job = EvaluationJob::from(job);
     for file in job.evaluation.files_to_read() {
-        if let Some(content) = content_of(blobs, file.blob) {
-            job.evaluation.read(&file, &content);
+        if let Some(content) = contents.entry(file.blob).or_insert_with(|| content_of(blobs, file.blob)) {
+            job.evaluation.read(&file, content);
         }
     }
     job
@@ -100,7 +104,7 @@ fn with_settings(blobs: &BlobStore, job: JobDetails) -> EvaluationJob {
 /// may read.
 pub(crate) fn incomparable(views: &Views<'_>, ids: [JobId; 2]) -> Vec<String> {
     let jobs = ids.into_iter().filter_map(|id| views.job(id)).filter(|it| it.kind().makes_scores());
-    let jobs = Vec::from_iter(jobs.map(|it| with_settings(&views.coordinator.blobs, it)));
+    let jobs = Vec::from_iter(jobs.map(|it| with_settings(&views.coordinator.blobs, &mut contents, it)));
     let by_id = Vec::from_iter(jobs.iter().map(|it| (it.job.id, it)));
     evaluation_warnings(&by_id, JobEvaluation::rows_name)
 }

@@ -22,7 +22,7 @@ impl<'a> JobInputs<'a> {
 
     /// Iterates over the inputs of one kind.
     pub fn of_kind(self, kind: InputKind) -> impl Iterator<Item = &'a Input> {
-        self.0.iter().filter(move |input| InputKind::of(input) == kind)
+        self.0.iter().filter(move |input| kind.includes(input))
     }
 
     /// Returns whether an input is of this kind.

@@ -32,19 +32,37 @@ impl InputKind {
     /// Returns the kind of an input of any release.
     #[must_use]
     pub fn of(input: &Input) -> Self {
+        if let Some(kind) = Self::of_data(input) {
+            return kind;
+        }
+        if Record::of(input).is_some() || commit::key(input).is_some() {
+            return Self::Record;
+        }
+        match input.slot() {
+            InputSlot::Template => Self::Template,
+            InputSlot::RewardFile(_) => {
+                python_part(input).map_or(Self::PythonFile, Self::PythonPart)
+            }
+            _ => Self::ModelFile,
+        }
+    }
+
+    /// Returns the kind of rows and of the files that go with them.
+    fn of_data(input: &Input) -> Option<Self> {
         let name = input.file.name.as_str();
-        match input.role {
+        Some(match input.role {
             InputRole::Data if is_image_pack(name) => Self::ImagePack,
             InputRole::Data => EvalFile::of_data(name).map_or(Self::Rows, Self::Eval),
             InputRole::Adapter if name == EvalFile::NoBase.name() => Self::Eval(EvalFile::NoBase),
-            _ if Record::of(input).is_some() || commit::key(input).is_some() => Self::Record,
-            _ => match input.slot() {
-                InputSlot::Template => Self::Template,
-                InputSlot::RewardFile(_) => {
-                    python_part(input).map_or(Self::PythonFile, Self::PythonPart)
-                }
-                _ => Self::ModelFile,
-            },
+            _ => return None,
+        })
+    }
+
+    /// Returns whether an input is of this kind. Each plan asks for images, so that parses no names.
+    pub(super) fn includes(&self, input: &Input) -> bool {
+        match self {
+            Self::Rows | Self::ImagePack | Self::Eval(_) => Self::of_data(input).as_ref() == Some(self),
+            _ => Self::of(input) == *self,
         }
     }
 
@@ -85,6 +103,7 @@ mod tests {
             let file = ArtifactFile { name, blob: BlobHash([0; 32]), bytes: ByteSize(1) };
             let input = Input { role, file };
             assert_eq!(InputKind::of(&input), kind, "{input:?}");
+            assert!(kind.includes(&input), "{input:?}");
         }
     }
 }
