@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use fleetune_card::internal::{JobSource, add_stage, job_card, parents, scored_ancestor};
+use fleetune_card::internal::{JobSource, add_stage, job_card, parents, scored_ancestor, wanted_files};
 use fleetune_card::{ModelCard, ResultFiles};
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
@@ -90,7 +90,7 @@ pub(crate) fn card_of_folder(
     is_adapter: bool,
 ) -> Result<ModelCard, Failure> {
     let mut files = ResultFiles::default();
-    for (name, is_read) in ResultFiles::WANTED {
+    for (name, is_read) in wanted_files() {
         let path = folder.join(name);
         let content = if is_read { fs::read(&path) } else { path.metadata().map(|_| Vec::new()) };
         files.0.extend(if_present(&path, content)?.map(|content| (name, content)));

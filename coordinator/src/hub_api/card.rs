@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use fleetune_shared::internal::{TRAINED_PROMPTS_FILE};
 use fleetune_card::{GITIGNORE, IGNORED, README};
 use fleetune_scheduler::repos::{Commit, Source};
 use fleetune_scheduler::state::Refusal;
@@ -39,7 +40,10 @@ impl Described {
         let job = job.ok_or(Refusal::UnknownJob(id))?;
         let is_adapter = commit.file("adapter_config.json").is_some();
         let kind = if is_adapter { ArtifactKind::Adapter } else { ArtifactKind::Model };
-        let weights = Artifact { kind, step: 0, files: commit.files.clone() };
+        let mut weights = Artifact { kind, step: 0, files: commit.files.clone() };
+        // No commit has this file, which tells the card how to read the prompt format.
+        let mut saved = job.result.iter().chain(&job.checkpoint);
+        weights.files.extend(saved.find_map(|it| it.file(TRAINED_PROMPTS_FILE)).cloned());
         let scores = model_card::TestScores::LeftOut;
         let readme = model_card::readme(coordinator, caller, &job, &weights, scores).await?;
         described.add(README, readme);

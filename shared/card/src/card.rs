@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::BlobHash;
-use fleetune_shared::internal::{HasKind, MainScore, RecipeKeys};
+use fleetune_shared::internal::{HasKind, MainScore, RecipeKeys, SavedPrompting, TRAINED_PROMPTS_FILE};
 use fleetune_shared::model_files::PROMPTING;
 use fleetune_shared::recipe::FinetuningTask;
 use fleetune_shared::recipe::{Prompting, Ranking, RecipeError};
@@ -184,6 +184,11 @@ impl ResultFiles {
     ];
 }
 
+/// Iterates over [`ResultFiles::WANTED`], and the file that tells which release wrote the prompt format.
+pub fn wanted_files() -> impl Iterator<Item = (&'static str, bool)> {
+    ResultFiles::WANTED.into_iter().chain([(TRAINED_PROMPTS_FILE, false)])
+}
+
 impl ModelCard {
     /// Adds what the result's files say. A damaged file says nothing here, so that the result can
     /// still be fetched; programs that load it report the damage.
@@ -201,8 +206,10 @@ impl ModelCard {
             has_template: template.is_some(),
             class: class.filter(is_name).map(Into::into),
         };
-        if let Some(saved) = prompting.and_then(|it| serde_json::from_slice(it).ok()) {
-            self.prompting = saved;
+        if let Some(saved) = prompting.and_then(|it| serde_json::from_slice(it).ok())
+            && let Ok(saved) = SavedPrompting::of_json(saved, files.contains_key(TRAINED_PROMPTS_FILE))
+        {
+            self.prompting = saved.keys;
         }
         self
     }

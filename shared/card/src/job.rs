@@ -10,9 +10,7 @@ use fleetune_shared::{
     ResultScores, StepMetrics, TrainSummary, Weights,
 };
 
-use crate::card::{
-    Evaluation, HashedFile, ModelCard, ResultFiles, STAGES_MAX, Stage, Trial, set_rows,
-};
+use crate::card::{Evaluation, HashedFile, ModelCard, ResultFiles, STAGES_MAX, Stage, Trial, set_rows, wanted_files};
 use crate::reference::{Link, references};
 use crate::source::{is_weights, last_part};
 use crate::stages::weights_among;
@@ -98,7 +96,7 @@ pub async fn job_card<J: JobSource>(
         card.add_merged_evaluations(jobs, job, &weights.files).await?;
     }
     let mut files = ResultFiles::default();
-    for (name, is_read) in ResultFiles::WANTED {
+    for (name, is_read) in wanted_files() {
         if is_read {
             files.0.extend(read(jobs, weights, name).await?.map(|content| (name, content)));
         } else if weights.files.iter().any(|file| file.name.as_str() == name) {

@@ -21,6 +21,7 @@ pub const IGNORED: &str = "\
 /origin.json
 /report.json
 /trained_prompts.hashes
+/validation_rows.json
 /checkpoint-*/
 /.checkpoint-*/
 /.best*

@@ -37,6 +37,7 @@ pub mod recipe;
 mod requirements;
 mod result_files;
 mod saved_activations;
+mod saved_prompting;
 mod stored_responses;
 mod vision;
 

@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-use fleetune_shared::internal::{TRAINED_PROMPTS_FILE, prompting_of_recipe};
+use fleetune_shared::internal::{TRAINED_PROMPTS_FILE, prompting_of_recipe, SavedPrompting};
 use fleetune_shared::model_files::{PROMPTING, TEMPLATE, TOOL_TEMPLATE, VOCABULARY_FILES};
 use fleetune_shared::recipe::PromptStyle;
 use fleetune_shared::{BlobHash, InputRole, InputSlot, JobSpec, Recipe};
@@ -18,9 +18,8 @@ static USUAL: LazyLock<[BlobHash; 3]> = LazyLock::new(|| {
     let mut prompting = prompting_of_recipe(&recipe.expect("other keys are optional"));
     let of_recipe = json!(prompting).to_string();
     prompting.style = Some(PromptStyle::Chat);
-    let mut saved = json!(prompting);
-    let released = format!("{saved:#}\n");
-    saved["plain_prompts"] = false.into();
+    let released = format!("{:#}\n", json!(prompting));
+    let saved = SavedPrompting { keys: prompting, is_guess: false }.to_json();
     let texts = [format!("{saved:#}\n"), released, of_recipe];
     texts.map(|text| BlobHash(blake3::hash(text.as_bytes()).into()))
 });

@@ -10,11 +10,12 @@ mod save;
 
 use std::path::Path;
 
+use fleetune_spec::internal::{SavedPrompting};
 use fleetune_spec::internal::vision::{ImageOptions, Vision};
 use fleetune_spec::recipe::{DataFormat, DataSettings, Prompting};
 
 pub use self::save::FormatFiles;
-use super::tokenizer::{SavedPrompting, Tokenizer};
+use super::tokenizer::Tokenizer;
 use crate::Result;
 use crate::compat::own_prompting;
 

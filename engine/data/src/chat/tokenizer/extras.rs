@@ -1,11 +1,12 @@
 //! Settings that a folder or a GGUF file has beside a vocabulary.
 
+use fleetune_spec::internal::{SavedPrompting};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use tokenizers::AddedToken;
 
-use super::{SavedPrompting, defaults};
+use super::defaults;
 
 /// Information from a tokenizer's source in addition to the vocabulary.
 #[derive(Debug, Default)]

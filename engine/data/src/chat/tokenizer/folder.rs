@@ -14,7 +14,7 @@ use super::files::{
     CONFIG, GENERATION, PROCESSOR_FILES, RECIPE_TEMPLATE, SPECIALS, TEMPLATE, TOOL_TEMPLATE,
     TOOL_USE, VOCABULARY, json,
 };
-use super::{Extras, ImageFormat, SavedPrompting, TEMPLATE_BYTES_MAX, Tokenizer, file, to_error};
+use super::{Extras, ImageFormat, prompt_file, TEMPLATE_BYTES_MAX, Tokenizer, file, to_error};
 use crate::{BasicError, Result};
 
 /// Maximum size of `tokenizer.json`.
@@ -134,7 +134,7 @@ fn extras(folder: &Path) -> Result<Extras> {
         extras.chat_template = template(templates).map(of_file);
         extras.tool_template = named(templates, TOOL_USE).map(of_file);
     }
-    Ok(extras.with_prompting(SavedPrompting::of_folder(folder)?))
+    Ok(extras.with_prompting(prompt_file::of_folder(folder)?))
 }
 
 /// Reads the way of asking that a folder has saved, without its tokenizer.
@@ -142,7 +142,7 @@ fn extras(folder: &Path) -> Result<Extras> {
 /// # Errors
 /// If the file is damaged.
 pub fn saved_prompting(folder: &Path) -> Result<Prompting> {
-    Ok(SavedPrompting::of_folder(folder)?.unwrap_or_default().keys)
+    Ok(prompt_file::of_folder(folder)?.unwrap_or_default().keys)
 }
 
 /// Returns the tokens of `added_tokens_decoder` in the order of their ids.

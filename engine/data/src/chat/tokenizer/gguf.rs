@@ -70,7 +70,7 @@ pub(super) fn load(path: &Path) -> Result<Tokenizer> {
     inner.add_tokens(of_kind(USER_DEFINED, false)).map_err(|e| to_error(path, e))?;
     let saved = metadata.values.get(PROMPTING).and_then(GgufValue::as_str).unwrap_or("null");
     let saved = serde_json::from_str(saved).map_err(|e| super::to_error(path, e))?;
-    let saved = super::SavedPrompting::of_json(saved, false, path)?;
+    let saved = super::prompt_file::of_json(saved, false, path)?;
     Tokenizer::new(inner, path, extras(&metadata, &tokens).with_prompting(saved))
 }
 

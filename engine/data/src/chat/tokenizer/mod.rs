@@ -24,13 +24,13 @@ pub(crate) use folder::CONVERT_TOKENIZER;
 pub use folder::saved_prompting;
 pub use gguf::{LLAMA3 as GGUF_LLAMA3, PROMPTING as GGUF_PROMPTING, QWEN2 as GGUF_QWEN2};
 pub(crate) use image_format::ImageFormat;
-pub(crate) use prompt_file::SavedPrompting;
 pub(crate) use words::WordCache;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use fleetune_spec::internal::{SavedPrompting};
 use fleetune_spec::recipe::{DataSettings, Prompting};
 use fleetune_spec::{BlobHash, ModelSpec};
 use tokenizers::{
