@@ -10,8 +10,12 @@ use crate::PROGRAM;
 
 /// Returns a sandbox with the recipes, data and checkpoints of a release.
 fn unpacked(release: &str) -> Sandbox {
+    with_model(&format!("{release}/runs.tar.gz"))
+}
+
+fn with_model(archive: &str) -> Sandbox {
     let sandbox = Sandbox::new(PROGRAM);
-    for name in ["model.tar.gz", &format!("{release}/runs.tar.gz")] {
+    for name in ["model.tar.gz", archive] {
         let mut tar = Command::new("tar");
         tar.arg("xzf").arg(fixture("releases").join(name)).current_dir(sandbox.folder());
         assert!(tar.status().expect("tar runs").success(), "{name}");
@@ -183,5 +187,23 @@ fn a_recipe_with_habitual_keys_announces_and_trains_its_adapter() {
     for notes in [notes, run(&sandbox, "submit habit.yaml").1] {
         let line = format!("sft with LoRA (r=2) in bfloat16: {plain} trained parameters");
         assert!(notes.replace(',', "").contains(&line) && notes.contains("`report_to`"), "{notes}");
+    }
+}
+
+#[test]
+fn adapters_get_the_scores_of_their_release() {
+    for release in ["da1a9e7", "01853ca"] {
+        let sandbox = with_model(&format!("{release}/results.tar.gz"));
+        for (name, rows) in [("chat", "chat"), ("chat", "plain"), ("mixed", "chat"), ("mixed", "plain")] {
+            let line = format!(
+                "eval --model model --adapter {name} --data {rows}.jsonl --max-new-tokens 12 --device cpu --no-base"
+            );
+            let found = &run(&sandbox, &line).0[0];
+            let recorded = &read(&sandbox, &format!("{name}-on-{rows}.json"))[0][0];
+            for score in ["loss", "exact_match"] {
+                let gap = found[score].as_f64().unwrap() - recorded[score].as_f64().unwrap();
+                assert!(gap.abs() < 1e-4, "{release} {line}: {score} differs by {gap}");
+            }
+        }
     }
 }
