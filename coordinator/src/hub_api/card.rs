@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use fleetune_shared::internal::{TRAINED_PROMPTS_FILE};
 use fleetune_card::{GITIGNORE, IGNORED, README};
 use fleetune_scheduler::repos::{Commit, Source};
 use fleetune_scheduler::state::Refusal;
+use fleetune_shared::internal::TRAINED_PROMPTS_FILE;
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize};
 
 use crate::coordinator::Coordinator;
@@ -42,7 +42,7 @@ impl Described {
         let kind = if is_adapter { ArtifactKind::Adapter } else { ArtifactKind::Model };
         let mut weights = Artifact { kind, step: 0, files: commit.files.clone() };
         // No commit has this file, which tells the card how to read the prompt format.
-        let mut saved = job.result.iter().chain(&job.checkpoint);
+        let mut saved = job.artifact.iter().chain(&job.checkpoint);
         weights.files.extend(saved.find_map(|it| it.file(TRAINED_PROMPTS_FILE)).cloned());
         let scores = model_card::TestScores::LeftOut;
         let readme = model_card::readme(coordinator, caller, &job, &weights, scores).await?;

@@ -8,10 +8,10 @@ use fleetune_scheduler::internal::{
     EvaluationJob, WholeRun, compare_runs, evaluation_warnings, follow_sweep, groups,
 };
 use fleetune_scheduler::state::Refusal;
-use fleetune_shared::JobId;
 use fleetune_shared::internal::{
     GroupKind, HasKind, Importances, JobDetails, JobEvaluation, NameQuery,
 };
+use fleetune_shared::{BlobHash, JobId};
 
 use super::views::Views;
 use crate::error::Error;
@@ -52,8 +52,9 @@ pub(crate) fn comparison(
         let evaluated_steps = (views.coordinator.journal.evaluated_steps(id))
             .map_err(|error| Error::Unready(format!("reading the metrics of job {id}: {error}")))?;
         let evaluations = job.evaluations.iter().filter_map(|id| views.job(*id));
-        let evaluations =
-            evaluations.map(|it| with_settings(&views.coordinator.blobs, &mut contents, it)).collect();
+        let evaluations = evaluations
+            .map(|it| with_settings(&views.coordinator.blobs, &mut contents, it))
+            .collect();
         runs.push(WholeRun { job, recipe: recipe.clone(), evaluated_steps, evaluations });
     }
     if runs.is_empty() {
@@ -93,7 +94,9 @@ type Contents = BTreeMap<BlobHash, Option<Vec<u8>>>;
 fn with_settings(blobs: &BlobStore, contents: &mut Contents, job: JobDetails) -> EvaluationJob {
     let mut job = EvaluationJob::from(job);
     for file in job.evaluation.files_to_read() {
-        if let Some(content) = contents.entry(file.blob).or_insert_with(|| content_of(blobs, file.blob)) {
+        if let Some(content) =
+            contents.entry(file.blob).or_insert_with(|| content_of(blobs, file.blob))
+        {
             job.evaluation.read(&file, content);
         }
     }
@@ -104,7 +107,9 @@ fn with_settings(blobs: &BlobStore, contents: &mut Contents, job: JobDetails) ->
 /// may read.
 pub(crate) fn incomparable(views: &Views<'_>, ids: [JobId; 2]) -> Vec<String> {
     let jobs = ids.into_iter().filter_map(|id| views.job(id)).filter(|it| it.kind().makes_scores());
-    let jobs = Vec::from_iter(jobs.map(|it| with_settings(&views.coordinator.blobs, &mut contents, it)));
+    let mut contents = Contents::new();
+    let jobs =
+        Vec::from_iter(jobs.map(|it| with_settings(&views.coordinator.blobs, &mut contents, it)));
     let by_id = Vec::from_iter(jobs.iter().map(|it| (it.job.id, it)));
     evaluation_warnings(&by_id, JobEvaluation::rows_name)
 }

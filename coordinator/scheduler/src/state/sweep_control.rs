@@ -194,7 +194,7 @@ impl State {
             }
             SweepOperation::KeepPipelines { sweep, best } => self.keep_pipelines(&sweep, best),
             SweepOperation::CutShort { sweep, job, message } => {
-                self.cut_short(&sweep, job, message)
+                self.cut_short(&sweep, job, message);
             }
             SweepOperation::Fill { request, jobs } => {
                 let outcomes = self.requests.get(&request).unwrap_or_default().to_vec();

@@ -200,7 +200,7 @@ impl TensorMerge<'_> {
         match (self.layer(), self.module.role) {
             (None, _) => {}
             (Some(layer), _) if self.name != self.module.weight_name() => {
-                into_bias(layer, &tensor)?
+                into_bias(layer, &tensor)?;
             }
             (Some(Layer::Lora(all)), ModuleRole::Experts(_)) => {
                 into_weight(&Layer::Lora(of_expert(all, index)?), &tensor)?;

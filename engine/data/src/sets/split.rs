@@ -2,6 +2,7 @@
 //! and hashes.
 
 use std::collections::{HashMap, HashSet};
+use std::iter::repeat_n;
 
 use fleetune_spec::Notice;
 
@@ -106,8 +107,10 @@ pub(super) fn regroup(
 /// Returns the number of rows from which a prompt is a task of its own, such as "Write a joke.", and
 /// not one question with several answers. `sizes` has the rows of each prompt.
 fn task_size(sizes: &[usize]) -> usize {
-    let median = *sizes.to_vec().select_nth_unstable(sizes.len() / 2).1;
-    sizes.iter().sum::<usize>().div_ceil(10).clamp(10, 10 * median)
+    let mut of_rows = Vec::from_iter(sizes.iter().flat_map(|size| repeat_n(*size, *size)));
+    let rows = of_rows.len();
+    let median = *of_rows.select_nth_unstable(rows / 2).1;
+    rows.div_ceil(10).clamp(10, 10 * median)
 }
 
 /// Takes each group in `order` that still fits into `wanted` rows, and then the smallest other one if
@@ -204,6 +207,8 @@ mod tests {
         }
         let samples = split(&prompts(&[64; 50]), 320, None, 1).2;
         assert_eq!(samples, Regrouping::Done { wanted: 320, held: 320 });
+        let mixed = split(&prompts(&[vec![1; 51], vec![20; 49]].concat()), 103, None, 1).2;
+        assert_eq!(mixed, Regrouping::Done { wanted: 103, held: 103 });
         assert!(Regrouping::TooCoarse.notice().unwrap().as_warning().is_some());
     }
 

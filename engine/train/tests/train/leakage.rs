@@ -119,7 +119,7 @@ fn split_seed_holds_out_the_same_rows_for_every_seed() {
     let held_out = |seed: u64, split_seed: Option<u64>| {
         let run =
             scenario(&rows, &json!({"test_split_size": 4, "seed": seed, "split_seed": split_seed}));
-        run.run();
+        run.run().0.unwrap();
         run.bytes(fleetune_shared::internal::VALIDATION_ROWS_FILE)
     };
     let first = held_out(1, None);

@@ -5,7 +5,7 @@
 
 use std::sync::LazyLock;
 
-use fleetune_shared::internal::{TRAINED_PROMPTS_FILE, prompting_of_recipe, SavedPrompting};
+use fleetune_shared::internal::{SavedPrompting, TRAINED_PROMPTS_FILE, prompting_of_recipe};
 use fleetune_shared::model_files::{PROMPTING, TEMPLATE, TOOL_TEMPLATE, VOCABULARY_FILES};
 use fleetune_shared::recipe::PromptStyle;
 use fleetune_shared::{BlobHash, InputRole, InputSlot, JobSpec, Recipe};

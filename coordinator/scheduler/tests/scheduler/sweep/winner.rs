@@ -96,7 +96,7 @@ impl Lab {
             }
             End::Stop | End::Limit => self.stop(job, end, &summary),
             End::Cancel => {
-                self.log(Command::Cancel { job, now_ms: self.simulation.fleet.now_ms }, None)
+                self.log(Command::Cancel { job, now_ms: self.simulation.fleet.now_ms }, None);
             }
             End::Fail => self.simulation.fail(job, FailureKind::Input),
             End::Diverge => self.simulation.fail(job, FailureKind::Diverged),

@@ -10,7 +10,7 @@ mod save;
 
 use std::path::Path;
 
-use fleetune_spec::internal::{SavedPrompting};
+use fleetune_spec::internal::SavedPrompting;
 use fleetune_spec::internal::vision::{ImageOptions, Vision};
 use fleetune_spec::recipe::{DataFormat, DataSettings, Prompting};
 

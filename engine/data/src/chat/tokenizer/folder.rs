@@ -14,7 +14,7 @@ use super::files::{
     CONFIG, GENERATION, PROCESSOR_FILES, RECIPE_TEMPLATE, SPECIALS, TEMPLATE, TOOL_TEMPLATE,
     TOOL_USE, VOCABULARY, json,
 };
-use super::{Extras, ImageFormat, prompt_file, TEMPLATE_BYTES_MAX, Tokenizer, file, to_error};
+use super::{Extras, ImageFormat, TEMPLATE_BYTES_MAX, Tokenizer, file, prompt_file, to_error};
 use crate::{BasicError, Result};
 
 /// Maximum size of `tokenizer.json`.

@@ -30,7 +30,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use fleetune_spec::internal::{SavedPrompting};
+use fleetune_spec::internal::SavedPrompting;
 use fleetune_spec::recipe::{DataSettings, Prompting};
 use fleetune_spec::{BlobHash, ModelSpec};
 use tokenizers::{

@@ -18,7 +18,11 @@ pub(super) fn of_folder(folder: &Path) -> Result<Option<SavedPrompting>> {
 }
 
 /// Decodes what the file at `path` has saved, unless that is null.
-pub(super) fn of_json(saved: Value, has_hashes: bool, path: &Path) -> Result<Option<SavedPrompting>> {
+pub(super) fn of_json(
+    saved: Value,
+    has_hashes: bool,
+    path: &Path,
+) -> Result<Option<SavedPrompting>> {
     if saved.is_null() {
         return Ok(None);
     }
