@@ -82,25 +82,19 @@ struct Reading {
     loss: f64,
 }
 
-/// Returns the rungs at which the loss orders the trials: those before the first one with a signal.
+/// Returns the rungs at which the loss orders the trials. The last one always goes by the score.
 ///
-/// Later rungs go by the score even against the loss, which rises once a model grows overconfident.
-/// So does the last rung, and one that lacks a loss.
+/// Each rung is judged alone: a score that tells good trials from poor ones may still be noise among
+/// the good ones.
 pub(super) fn rungs_by_loss(sweep: &Sweep, search: &Search) -> Vec<u32> {
-    let mut rungs = Vec::new();
     if !search.prunes_by_loss {
-        return rungs;
+        return Vec::new();
     }
-    for rung in 0..search.rungs.len() as u32 - 1 {
-        let Some(mut found) = readings(sweep, rung) else { break };
-        if has_signal(&mut found, search.goal) {
-            break;
-        }
-        if found.len() > 1 {
-            rungs.push(rung);
-        }
-    }
-    rungs
+    let lacks_signal = |rung: &u32| {
+        readings(sweep, *rung)
+            .is_some_and(|mut it| it.len() > 1 && !has_signal(&mut it, search.goal))
+    };
+    (0..search.rungs.len() as u32 - 1).filter(lacks_signal).collect()
 }
 
 /// Returns the results at a rung, or `None` if one has no loss.

@@ -44,13 +44,14 @@ fn lines(slopes: [f64; 3]) -> Vec<Curve> {
 }
 
 #[test]
-fn the_loss_prunes_until_the_first_rung_with_a_signal() {
+fn the_loss_prunes_at_each_rung_without_a_signal() {
     let sweep = replay(&lines([-1.0, -1.0, 1.0]), BY_LOSS);
     assert_eq!(sweep.extras.best_value, Some(9.0));
     assert_eq!(sweep.extras.rungs_by_loss, [0, 1]);
     assert_eq!(replay(&lines([0.0, 1.0, 1.0]), BY_LOSS).extras.rungs_by_loss, [0]);
+    assert_eq!(replay(&lines([1.0, -1.0, 1.0]), BY_LOSS).extras.rungs_by_loss, [1]);
 
-    let overconfident = lines([1.0, -1.0, -1.0]);
+    let overconfident = lines([1.0, 1.0, -1.0]);
     let sweep = replay(&overconfident, BY_LOSS);
     assert!(sweep.extras.rungs_by_loss.is_empty());
     assert_eq!(sweep.trials, replay(&overconfident, "").trials);
@@ -147,9 +148,13 @@ fn measure(all: &[Curve], keys: &str) -> Figures {
 fn recorded_curves_keep_their_winner_more_often() {
     // The last number is the least gain, in sweeps of 100 that keep their winner.
     for (task, score, gain) in [
+        ("smol-intents", "exact_match", 60),
         ("demo-captain", "rougeL", 60),
         ("demo-captain", "exact_match", 0),
+        ("demo-captain-long", "rougeL", -5),
+        ("demo-captain-long", "exact_match", 0),
         ("demo-intents", "exact_match", -5),
+        ("demo-intents-long", "exact_match", 0),
     ] {
         let curves = recorded(task, score);
         let [plain, by_loss] = ["", BY_LOSS].map(|keys| measure(&curves, keys));
