@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use fleetune_card::internal::{JobSource, add_stage, job_card, parents, scored_ancestor, wanted_files};
+use fleetune_card::internal::{
+    JobSource, add_stage, job_card, parents, scored_ancestor, wanted_files,
+};
 use fleetune_card::{ModelCard, ResultFiles};
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::BlobHash;
-use fleetune_shared::internal::{HasKind, MainScore, RecipeKeys, SavedPrompting, TRAINED_PROMPTS_FILE};
+use fleetune_shared::internal::{
+    HasKind, MainScore, RecipeKeys, SavedPrompting, TRAINED_PROMPTS_FILE,
+};
 use fleetune_shared::model_files::PROMPTING;
 use fleetune_shared::recipe::FinetuningTask;
 use fleetune_shared::recipe::{Prompting, Ranking, RecipeError};
@@ -207,7 +209,8 @@ impl ModelCard {
             class: class.filter(is_name).map(Into::into),
         };
         if let Some(saved) = prompting.and_then(|it| serde_json::from_slice(it).ok())
-            && let Ok(saved) = SavedPrompting::of_json(saved, files.contains_key(TRAINED_PROMPTS_FILE))
+            && let Ok(saved) =
+                SavedPrompting::of_json(saved, files.contains_key(TRAINED_PROMPTS_FILE))
         {
             self.prompting = saved.keys;
         }

@@ -10,7 +10,10 @@ use fleetune_shared::{
     ResultScores, StepMetrics, TrainSummary, Weights,
 };
 
-use crate::card::{Evaluation, HashedFile, ModelCard, ResultFiles, STAGES_MAX, Stage, Trial, set_rows, wanted_files};
+use crate::card::{
+    Evaluation, HashedFile, ModelCard, ResultFiles, STAGES_MAX, Stage, Trial, set_rows,
+    wanted_files,
+};
 use crate::reference::{Link, references};
 use crate::source::{is_weights, last_part};
 use crate::stages::weights_among;

@@ -25,8 +25,8 @@ pub use crate::recipe::settings::text_score::{RougeUnit, TextMeasure, TextScore}
 pub use crate::recipe::split::split_seed;
 pub use crate::recipe::sweep_keys::TiedKey;
 pub use crate::recipe::validate::scorers::ScorerList;
-pub use crate::saved_prompting::SavedPrompting;
 pub use crate::result_files::{RESULTS_FILE, TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE};
+pub use crate::saved_prompting::SavedPrompting;
 
 /// Lists and objects that are written as text.
 pub mod literal {

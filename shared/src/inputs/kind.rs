@@ -61,7 +61,9 @@ impl InputKind {
     /// Returns whether an input is of this kind. Each plan asks for images, so that parses no names.
     pub(super) fn includes(&self, input: &Input) -> bool {
         match self {
-            Self::Rows | Self::ImagePack | Self::Eval(_) => Self::of_data(input).as_ref() == Some(self),
+            Self::Rows | Self::ImagePack | Self::Eval(_) => {
+                Self::of_data(input).as_ref() == Some(self)
+            }
             _ => Self::of(input) == *self,
         }
     }

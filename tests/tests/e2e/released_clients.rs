@@ -194,7 +194,9 @@ fn a_recipe_with_habitual_keys_announces_and_trains_its_adapter() {
 fn adapters_get_the_scores_of_their_release() {
     for release in ["da1a9e7", "01853ca"] {
         let sandbox = with_model(&format!("{release}/results.tar.gz"));
-        for (name, rows) in [("chat", "chat"), ("chat", "plain"), ("mixed", "chat"), ("mixed", "plain")] {
+        for (name, rows) in
+            [("chat", "chat"), ("chat", "plain"), ("mixed", "chat"), ("mixed", "plain")]
+        {
             let line = format!(
                 "eval --model model --adapter {name} --data {rows}.jsonl --max-new-tokens 12 --device cpu --no-base"
             );

@@ -666,12 +666,12 @@ pub struct RecipeKeys {
     /// A lost trial is not replaced, and a group that has begun is completed beyond the `budget`.
     #[since("0.5.0")]
     pub sweep_mean_over_seeds: Option<bool>,
-    /// Under `asha` and `hyperband`, prune by the validation loss until the score that ranks the
-    /// sweep has a signal. Default true for `task: sft` where the key is allowed, else false.
+    /// Under `asha` and `hyperband`, prune by the validation loss where the score that ranks the
+    /// sweep has no signal. Default true for `task: sft` where the key is allowed, else false.
     ///
     /// A rung has a signal if the half of its trials with the lower loss has the better mean score.
-    /// The score decides at that rung, at all later ones, and always among complete trials. Each new
-    /// result can change this. `sampler: tpe` and the importances follow the same order.
+    /// The score decides at such a rung, and always among complete trials. A rung is judged again with
+    /// each result. `sampler: tpe` and the importances follow the same order.
     ///
     /// The metric must be a scorer or a score of `eval_tasks` or `predict_with_generate`. The key is
     /// refused with `rewards`, and if a swept key changes what the loss measures. The default is false
