@@ -15,6 +15,8 @@ use crate::state::{Command, Sweep};
 
 /// Level of `sweep_prune_by_loss`.
 pub const LEVEL: u32 = 4;
+/// Difference up to which two sums of scores are equal.
+const ROUNDING: f64 = 1e-9;
 
 /// Writes the default of `sweep_prune_by_loss` into the sweeps that a command submits. A stored sweep
 /// without the key prunes by its metric alone.
@@ -113,8 +115,8 @@ fn has_signal(readings: &mut [Reading], goal: SweepGoal) -> bool {
     let pairs = readings.iter().zip(readings.iter().rev()).take(readings.len() / 2);
     let lead: f64 = pairs.map(|(low, high)| low.score - high.score).sum();
     match goal {
-        SweepGoal::Maximize => lead > 0.0,
-        SweepGoal::Minimize => lead < 0.0,
+        SweepGoal::Maximize => lead > ROUNDING,
+        SweepGoal::Minimize => lead < -ROUNDING,
     }
 }
 
@@ -130,6 +132,7 @@ mod tests {
             (&[0.6, 0.2, 0.6, 0.7][..], [false, true]),
             (&[0.3, 0.3, 0.3, 0.3][..], [false, false]),
             (&[0.0, 0.0, 0.9][..], [false, false]),
+            (&[0.3, 0.1, 0.0, 0.2][..], [false, false]),
             (&[0.5][..], [false, false]),
         ] {
             let pairs = scores.iter().zip([4.0, 1.0, 3.0, 2.0]);
