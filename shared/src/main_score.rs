@@ -41,6 +41,12 @@ impl MainScore {
         names.into_iter().find(|name| measured.contains(name)).map(|name| Self(name.into()))
     }
 
+    /// Returns its name without `eval_`.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.0
+    }
+
     /// Returns whether it is the score of this name, with or without `eval_`.
     #[must_use]
     pub fn is(&self, name: &str) -> bool {

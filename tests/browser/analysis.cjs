@@ -145,6 +145,10 @@ async function test({ page, viewer, base, fleetune, check, wait, expectErrors },
   await reload(ROWS);
   check("two jobs disagree on the command's rows", await text(ROWS) === numbers(answers(good, "--against", weak, "--verdict", "any")).slice(0, 20).join() && !await page.$("#main img"), await text("#row-count"));
 
+  await visit(`/jobs/${good}`, ROWS);
+  const large = await texts("#leading h3"), [figure] = await texts("#figures dt");
+  check("the main score leads the figures and the charts", [figure, large[0]].every((it) => /exact.match/i.test(it)) && /loss/i.test(large[1]), `${figure}; ${large}`);
+
   // Jobs that do not train.
   await visit(`/jobs/${evaluation}`, ROWS);
   check("an evaluation names its job and data", new RegExp(`^Evaluates job ${good} on test.jsonl, with completions of at most \\d+ tokens.$`).test(await text("#origin")) && !/not evaluated|Step/.test(await text("#figures")), await text("#origin"));

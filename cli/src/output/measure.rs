@@ -44,10 +44,16 @@ impl Measure {
 
     /// Returns the values on held-out data by step, with that of `eval_on_start` at step 0.
     pub(crate) fn held_out_curve(self, steps: &[StepMetrics]) -> Vec<(f64, f64)> {
-        let mut initial = steps.iter().take(1).flat_map(initial_metrics);
-        let first = initial.find(|(name, _)| *name == self.name()).map(|(_, value)| (0.0, value));
-        first.into_iter().chain(points(steps, |step| self.held_out(step))).collect()
+        score_curve(steps, self.name())
     }
+}
+
+/// Returns the same as [`Measure::held_out_curve`] for any score, by its name without `eval_`.
+pub(crate) fn score_curve(steps: &[StepMetrics], score: &str) -> Vec<(f64, f64)> {
+    let mut initial = steps.iter().take(1).flat_map(initial_metrics);
+    let first = initial.find(|(name, _)| *name == score).map(|(_, value)| (0.0, value));
+    let key = format!("eval_{score}");
+    first.into_iter().chain(points(steps, |step| step.extra.get(&key).copied())).collect()
 }
 
 /// Iterates over the results of `eval_on_start`, which the first step has, by names such as `loss`.

@@ -260,7 +260,18 @@ fn a_later_stage_inherits_the_main_score() {
     for model in ["--job 2 --wait", "--adapter job:2", "--adapter tuned"] {
         says(sandbox, &format!("eval {model} --data test.jsonl"), 0, "ADAPTER  ROUGEL");
         says(sandbox, &format!("eval {model} --data text.jsonl"), 0, "earlier stage are left out");
+        let line = format!("eval {model} --data test.jsonl");
+        let quiet = sandbox.cli(&words(&format!("{line} --output quiet"))).stdout;
+        let printed: f64 = String::from_utf8(quiet).unwrap().trim().parse().unwrap();
+        let loss = run(sandbox, &line)[0]["loss"].as_f64().unwrap();
+        assert!((printed - loss).abs() < 1e-6, "{model}: {printed}, expected {loss}");
     }
+    for line in ["answers 1", "eval --job 1 --wait --data test.jsonl"] {
+        says(sandbox, line, 0, "worst answers by rougeL");
+    }
+    assert_eq!(run(sandbox, "answers 1")["listed_by"], "chrf");
+    let table = String::from_utf8(sandbox.cli(&words("compare 1 2")).stdout).unwrap();
+    assert!(table.find("ROUGEL@").unwrap() < table.find("CHRF@").unwrap(), "{table}");
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Curves of losses and rewards in text.
 
 use fleetune_shared::StepMetrics;
+use fleetune_shared::internal::MainScore;
 use ratatui::buffer::Buffer;
 use ratatui::layout::{Constraint, Rect};
 use ratatui::style::{Style, Stylize};
@@ -9,20 +10,31 @@ use ratatui::text::Line;
 use ratatui::widgets::{Axis, Chart, Dataset, GraphType, LegendPosition, Widget};
 
 use super::{WARNING, thousands};
-use crate::output::{Measure, median, points};
+use crate::output::{Measure, median, points, sanitize_line, score_curve};
 
 /// Returns the curve as lines of text, without colours.
-pub(crate) fn lines(steps: &[StepMetrics], width: u16, height: u16) -> Vec<String> {
+pub(crate) fn lines(
+    steps: &[StepMetrics],
+    main: Option<&MainScore>,
+    width: u16,
+    height: u16,
+) -> Vec<String> {
     let area = Rect::new(0, 0, width, height);
     let mut buffer = Buffer::empty(area);
-    draw(steps, area, &mut buffer);
+    draw(steps, main, area, &mut buffer);
     let row = |row: &[ratatui::buffer::Cell]| row.iter().map(|cell| cell.symbol()).collect();
     let rows = buffer.content.chunks(usize::from(width)).map(row);
     rows.map(|row: String| row.trim_end().to_owned()).collect()
 }
 
-/// Draws the loss or the reward in training and on held-out rows, over the steps so far.
-pub(crate) fn draw(steps: &[StepMetrics], area: Rect, buffer: &mut Buffer) {
+/// Draws the loss or the reward in training and on held-out rows, over the steps so far. Another
+/// `main` score takes their place once it has two values.
+pub(crate) fn draw(
+    steps: &[StepMetrics],
+    main: Option<&MainScore>,
+    area: Rect,
+    buffer: &mut Buffer,
+) {
     if area.height < 6 || steps.is_empty() {
         return;
     }
@@ -30,13 +42,17 @@ pub(crate) fn draw(steps: &[StepMetrics], area: Rect, buffer: &mut Buffer) {
     let columns = usize::from(area.width) * 2;
     let size = steps.len().div_ceil(columns) | 1;
     let measure = Measure::of(steps);
-    let training = points(steps, |step| measure.training(step));
+    let score = main
+        .map(MainScore::name)
+        .filter(|it| *it != measure.name() && score_curve(steps, it).len() > 1);
+    let shown = score.unwrap_or(measure.name());
+    let training = points(steps, |step| measure.training(step).filter(|_| score.is_none()));
     let training: Vec<(f64, f64)> = training.chunks(size).map(median).collect();
-    let held_out = measure.held_out_curve(steps);
+    let held_out = score_curve(steps, shown);
     // The first losses would press the rest of the curve flat.
     let (skipped, corner) = match measure {
-        Measure::Loss => (training.len() / 10, LegendPosition::TopRight),
-        Measure::Reward => (0, LegendPosition::BottomRight),
+        Measure::Loss if score.is_none() => (training.len() / 10, LegendPosition::TopRight),
+        Measure::Loss | Measure::Reward => (0, LegendPosition::BottomRight),
     };
     let settled = training.iter().skip(skipped).chain(&held_out).map(|it| it.1);
     let finite = settled.filter(|value| value.is_finite());
@@ -51,12 +67,19 @@ pub(crate) fn draw(steps: &[StepMetrics], area: Rect, buffer: &mut Buffer) {
     let bounds = [if low < 0.0 { low - margin } else { (low - margin).max(0.0) }, high + margin];
     let last = steps[steps.len() - 1].step.max(1);
     let dataset = |data: &str, points, marker, style| {
-        let name = format!("{data} {}", measure.name());
+        let name = format!("{data} {}", sanitize_line(shown));
         let kind = if marker == Marker::Dot { GraphType::Scatter } else { GraphType::Line };
         Dataset::default().name(name).data(points).marker(marker).graph_type(kind).style(style)
     };
-    let mut datasets =
-        vec![dataset("training", &training, Marker::Braille, Style::new().fg(super::ACTIVE))];
+    let mut datasets = Vec::new();
+    if score.is_none() {
+        datasets.push(dataset(
+            "training",
+            &training,
+            Marker::Braille,
+            Style::new().fg(super::ACTIVE),
+        ));
+    }
     if !held_out.is_empty() {
         let style = Style::new().fg(WARNING);
         datasets.push(dataset("• held-out", &held_out, Marker::Dot, style));
@@ -94,6 +117,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_main_score_replaces_the_loss_once_it_has_a_curve() {
+        let mut steps = [1, 2].map(|step| crate::output::tests::views::metrics(step, 5.0));
+        let main = MainScore::of_training("rougeL");
+        for (at, legend) in [(0, "training loss"), (1, "held-out rougeL")] {
+            steps[at].extra.insert("eval_rougeL".into(), 0.5);
+            let text = lines(&steps, Some(&main), 78, 12).join("\n");
+            assert!(text.contains(legend), "{text}");
+        }
+    }
+
+    #[test]
     fn a_constant_curve_has_different_ticks() {
         for (loss, expected) in [(2.0, [2.2, 2.0, 1.8]), (0.0, [0.1, 0.05, 0.0])] {
             let step = |step| {
@@ -101,7 +135,7 @@ mod tests {
                     "learning_rate": 1, "supervised_tokens": 1, "tokens_per_second": 1});
                 serde_json::from_value::<StepMetrics>(keys).unwrap()
             };
-            let lines = lines(&[1, 2, 3].map(step), 60, 12);
+            let lines = lines(&[1, 2, 3].map(step), None, 60, 12);
             let tick = |line: &String| line.split_once('│')?.0.trim().parse::<f64>().ok();
             assert_eq!(Vec::from_iter(lines.iter().filter_map(tick)), expected);
         }

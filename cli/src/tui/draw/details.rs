@@ -108,7 +108,7 @@ fn draw_job(frame: &mut Frame<'_>, top: &Top, job: &JobLine, area: Rect, is_page
     .areas(main);
     frame.render_widget(Paragraph::new(facts).wrap(Wrap { trim: true }), head);
     if has_curve {
-        curve::draw(steps, body, frame.buffer_mut());
+        curve::draw(steps, job.extras.main_score.as_ref(), body, frame.buffer_mut());
     } else if let Some(text) = text_of(top, job, body.width) {
         frame.render_widget(Paragraph::new(text).wrap(Wrap { trim: false }), body);
     }

@@ -57,11 +57,11 @@ const labelSetTable = ({ name, label_sets: sets }) => sets && html`<section clas
   ${sets.classes.length > LABELS_SHOWN && html`<p class="more muted"><code>fleetune answers --all</code> lists all ${number(sets.classes.length)} labels.</p>`}</section>`;
 
 // Fills `section` with the analysis of a job, if it keeps answers.
-async function drawAnalysis(section, job) {
+async function drawAnalysis(section, job, main) {
   const analysisBy = (metric) => api(`/api/jobs/${job}/analysis?${parameters({ metric })}`);
   const { analysis, base, contrasts, lower_is_better } = await analysisBy();
   if (!analysis) return;
-  const { metrics } = analysis, score = () => metrics.find(({ name }) => name === query.get("metric")) ?? metrics[0], isScored = () => score()?.of_verdicts === false;
+  const metrics = [...analysis.metrics].sort((a, b) => (b.name === main) - (a.name === main)), score = () => metrics.find(({ name }) => name === query.get("metric")) ?? metrics[0], isScored = () => score()?.of_verdicts === false;
   const inBase = (it) => base?.metrics.find(({ name }) => name === it.name);
   const sides = (it) => [["Result", it], ["Base", inBase(it)], ...it.baselines.map((trivial) => [`Always the ${trivial.name.replace("_", " ")}`, trivial])].filter(([, score]) => score).map(([title, score]) => ({ title, score }));
   const verdict = () => query.get("verdict") ?? (score() ? "wrong" : "any"), against = () => base && query.has("against") ? "base" : null;
@@ -73,7 +73,7 @@ async function drawAnalysis(section, job) {
   const drawLabels = () => fill("#labels", analysis.labels && (metrics.some((it) => it.label_sets) ? html`<p class="muted small">The score macro_f1 takes each whole set of labels for one class.</p>` : labelTables(analysis.labels, base?.labels)));
   const reload = reloader(async () => {
     const page = await answersOf(job, { ...listing(), against: against(), ...remembered("expected", "answered") });
-    fill("#contrasts", (score() === metrics[0] ? contrasts : (await analysisBy(score().name)).contrasts).map(differenceLine));
+    fill("#contrasts", (score() === analysis.metrics[0] ? contrasts : (await analysisBy(score().name)).contrasts).map(differenceLine));
     fill("#rows", html`<div class="filters">${metrics.length > 1 && html`<select id="score" aria-label="Score">${options(metrics.map(({ name }) => [name, visible(name)]), score().name)}</select>`}
       <select id="verdict" aria-label="Answers to list" ${against() && isRanked() && html`disabled`}>${options([["wrong", isScored() ? "Worst answers" : "Wrong answers"], ["right", isScored() ? "Best answers" : "Right answers"], ["any", "All answers"]], verdict())}</select>
       ${base && html`<label class="pick"><input type="checkbox" id="against" ${against() && html`checked`}> Only where the base differs</label>`}

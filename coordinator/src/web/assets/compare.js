@@ -30,10 +30,17 @@ function drawCurves() {
 const cell = (value) => value === null ? "–" : typeof value === "string" ? value : typeof value !== "number" ? JSON.stringify(value)
   : Number.isInteger(value) ? String(value) : Math.abs(value) < .001 ? Number(value.toPrecision(4)).toExponential() : String(Number(value.toPrecision(4)));
 const keyCells = (values) => Object.values(values).map((value) => html`<td class="value">${cell(value)}</td>`);
+// Returns the columns of metrics. Among those of evaluation jobs, the score that ranks comes first.
+function metricColumns() {
+  const { metric, metrics } = comparison, score = metric.replace(/^eval_|@.*/g, ""), isTest = (it) => it.source === "eval_job";
+  const leads = (it) => score !== "loss" && it.name.startsWith(`${score}@`);
+  const tests = metrics.slice(1).filter(isTest).sort((a, b) => leads(b) - leads(a));
+  return metrics.map((it, i) => i > 0 && isTest(it) ? tests.shift() : it);
+}
 const isEarlier = (job, metric) => metric.source === "held_out" && job.metrics[metric.name]?.step < job.result_step;
 
 function jobTable() {
-  const { metrics: [first, ...others], keys, jobs } = comparison, hasBest = first.source === "held_out";
+  const [first, ...others] = metricColumns(), { keys, jobs } = comparison, hasBest = first.source === "held_out";
   const value = (job, metric) => html`<td class="n">${isEarlier(job, metric) && "*"}${loss(job.metrics[metric.name]?.value)}</td>`;
   const best = (found) => html`<td class="n">${loss(found?.best)}${found && html` <span class="muted">at ${number(found.best_step)}</span>`}</td>`;
   const steps = (job) => job.steps === null ? "–" : `${number(job.steps)}${job.steps_total > job.steps ? ` of ${number(job.steps_total)}` : ""}`;
@@ -43,7 +50,7 @@ function jobTable() {
 }
 
 function seedTable() {
-  const { metrics: [first, ...others], groups } = comparison, links = (ids) => ids.map((id) => html`<a href="/jobs/${id}">${id}</a> `);
+  const [first, ...others] = metricColumns(), { groups } = comparison, links = (ids) => ids.map((id) => html`<a href="/jobs/${id}">${id}</a> `);
   const spread = (found) => html`<td class="n">${found ? html`${loss(found.mean)} ± ${loss(found.std)} <span class="muted">n = ${found.n}</span>` : "–"}</td>`;
   return html`<div class="title"><h2>Seeds</h2><span class="muted small">mean ± sample standard deviation of the newest complete job of each seed</span></div>
     ${scrollTable("Table of seeds", html`<th>Jobs</th><th class="n">${first.name}</th>${Object.keys(groups[0].values).map((key) => html`<th>${key}</th>`)}<th>Left out</th>${others.map((metric) => html`<th class="n">${metric.name}</th>`)}`,

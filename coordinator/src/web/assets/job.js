@@ -111,7 +111,7 @@ async function drawResult(section) {
   const { artifact, phase } = data.job, rows = generates() && artifact?.files.find((file) => file.name.startsWith("rows-"));
   try {
     if (rows) await drawGenerated(section, id, fileAddress(rows.name));
-    else if ((artifact || ENDED.includes(phase) && data.weights.latest) && kindOf(data.job).hasAnswers) await drawAnalysis(section, id);
+    else if ((artifact || ENDED.includes(phase) && data.weights.latest) && kindOf(data.job).hasAnswers) await drawAnalysis(section, id, data.job.main_score);
   } catch (error) { fill(section, problem(error)); }
 }
 
@@ -150,7 +150,7 @@ function page() {
 
 // Draws a chart for each metric, with its training and its held-out values.
 function drawCurves() {
-  const leading = generates() ? ["completions/mean_length", "reward"] : [...new Set([data.job.main_score ?? "loss", hasRewards() ? "reward" : "loss"])], unused = generates() ? ["loss", "learning_rate", "grad_norm"] : [];
+  const leading = generates() ? ["completions/mean_length", "reward"] : [...new Set([data.job.main_score ?? "loss", hasRewards() ? "reward" : "loss", "exact_match", "acc"])], unused = generates() ? ["loss", "learning_rate", "grad_norm"] : [];
   const names = new Set([...Object.keys(TITLES), ...Object.keys(curves).map((name) => name.replace(/^eval_/, ""))]);
   const chart = (name) => ({ name, title: metricTitle(name), isLarge: trains() && leading.includes(name), series: [
     { name: curves[`eval_${name}`] && "training", kind: "", points: curves[name], isExact: name === "learning_rate" }, { name: "held-out", kind: "heldout", points: curves[`eval_${name}`], isHeldOut: true }] });

@@ -190,9 +190,9 @@ fn a_python_scorer_measures_an_sft_job_and_its_later_evaluations() {
         "score": {"eval": "rows.jsonl", "of": "more"},
     });
     write("more.yaml", json!({"stages": stages}).to_string());
-    let stages = &home.json("pipeline more.yaml --wait")["stages"];
-    assert_eq!(stages[2]["results"]["size"], 6.0, "{stages:#}");
-    assert_eq!(eval(&format!("--job {} --wait", stages[1]["job"]))["size"], 6.0);
+    let said = String::from_utf8(home.run("pipeline more.yaml --dry-run").stderr).unwrap();
+    assert!(said.contains("`size`, `json`, which later ones do not inherit"), "{said}");
+    assert!(said.contains("`scorers` in this stage"), "{said}");
 
     let sweep = home.json("sweep r.json --wait --set sweep.parameters.r=[2]");
     assert_eq!([&sweep["metric"], &sweep["goal"]], ["eval_size", "maximize"], "{sweep:#}");

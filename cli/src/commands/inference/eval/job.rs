@@ -67,11 +67,20 @@ impl Eval {
             file.copy(&lines)?;
             file.keep()?;
         }
-        let (summary, mut evaluated) =
-            (job.summary.clone().unwrap_or_default(), Evaluated::new(&tasks, &plan.options, main));
+        let (summary, mut evaluated) = (
+            job.summary.clone().unwrap_or_default(),
+            Evaluated::new(&tasks, &plan.options, main.clone(), plan.has_earlier_scorers),
+        );
         let measured = |name: &str, values: BTreeMap<String, f64>, lines: File| {
             let values = values.into_iter().collect();
-            Measured::new(name, summary.rows as usize, values, lines, &plan.directions)
+            Measured::new(
+                name,
+                summary.rows as usize,
+                values,
+                lines,
+                &plan.directions,
+                main.as_ref(),
+            )
         };
         let name = weights.reference();
         evaluated.results.push(measured(&name, summary.results, lines)?);

@@ -3,10 +3,11 @@
 use std::path::Path;
 
 use clap::Args;
-use fleetune_analysis::internal::{Contrast, RowOrder, Score, Summary, UnknownScore};
+use fleetune_analysis::internal::{Contrast, RowOrder, Score, UnknownScore};
 use fleetune_analysis::{Answers, Filter, Verdict};
+use fleetune_shared::internal::MainScore;
 
-use super::stored::{BASE, Source, Stored, scratch};
+use super::stored::{BASE, Source, Stored, leading_score, scratch, summary_led_by};
 use crate::Failure;
 use crate::commands::options::length::Length;
 use crate::context::Context;
@@ -19,7 +20,7 @@ const CLASSES: usize = 20;
 /// List the wrong answers of an evaluation, with scores by class and confusions.
 ///
 /// It shows the scores beside those of the base, the scores by class, the commonest confusions, and
-/// the rows that were wrong. With scorers or rewards, it lists the worst rows by the first of them.
+/// the rows that were wrong. With scorers or rewards, it lists the worst rows by one of them.
 /// JSON and quiet output follow a reward only with --metric or --best.
 /// A table has the 20 worst classes, unless you give --all, and 4,000 characters of each text.
 /// Without colours, words that an answer lacks are marked as `[-…-]`, and its own as `{+…+}`.
@@ -28,8 +29,8 @@ pub(crate) struct ListAnswers {
     /// A training or an evaluation job, such as 7, last or 7@best; the folder of a result; or a
     /// file that `eval` wrote
     source: String,
-    /// Score by which rows are listed and models are compared, such as `rougeL` [default: the first
-    /// scorer, else `reward`, else the verdicts]
+    /// Score by which rows are listed and models are compared, such as `rougeL` [default: in a
+    /// table the main score; else the first scorer, else `reward`, else the verdicts]
     #[arg(long, value_name = "NAME")]
     metric: Option<String>,
     /// List the rows with the best scores instead of the worst
@@ -63,7 +64,7 @@ impl ListAnswers {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let (output, folders) = (&context.output, [scratch()?, scratch()?]);
         let source = Box::pin(Source::find(context, &self.source, folders[0].path())).await?;
-        let Source { name, own, base, directions } =
+        let Source { name, own, base, directions, main } =
             source.with_adapter(self.adapter.as_deref())?;
         let named = Box::pin(self.named_other(context, &name, &own, folders[1].path())).await?;
         let (against, compared) =
@@ -75,7 +76,9 @@ impl ListAnswers {
         let other = self.against.as_ref().map(|_| compared.ok_or_else(no_base)).transpose()?;
 
         let partner = other.map(|it| &it.answers);
-        let score = self.score(&own.answers, partner)?;
+        // Scripts rely on the first scorer.
+        let main = main.as_ref().filter(|_| output.mode == Mode::Table);
+        let score = self.score(&own.answers, partner, main)?;
         let order = if self.best { RowOrder::Best } else { RowOrder::Worst };
         let is_ranked = score.is_some_and(|it| self.is_ranked_by(&it, output.mode));
         let ranking = if is_ranked { score } else { None };
@@ -107,10 +110,10 @@ impl ListAnswers {
             .read(own.open()?, other.map(Stored::open).transpose()?);
         let shown = ErrorAnalysis {
             name,
-            analysis: Summary::of(&own.answers),
-            base: base.as_ref().map(|it| Summary::of(&it.answers)),
+            analysis: summary_led_by(&own.answers, main),
+            base: base.as_ref().map(|it| summary_led_by(&it.answers, main)),
             against: against.into(),
-            other: named.as_ref().map(|(_, it)| Summary::of(&it.answers)),
+            other: named.as_ref().map(|(_, it)| summary_led_by(&it.answers, main)),
             difference: compared.and_then(|it| own.answers.difference(&it.answers, None)),
             contrasts: compared.zip(score).map_or_else(Vec::new, |(other, score)| {
                 Contrast::usual(&own.answers, &other.answers, score.name())
@@ -165,8 +168,9 @@ impl ListAnswers {
         &self,
         own: &'a Answers,
         other: Option<&Answers>,
+        main: Option<&MainScore>,
     ) -> Result<Option<Score<'a>>, Failure> {
-        let Some(name) = &self.metric else { return Ok(Score::main(own, other)) };
+        let Some(name) = &self.metric else { return Ok(leading_score(own, other, main)) };
         let found = Score::named(own, name);
         found.map(Some).map_err(|error| Failure::usage(&format!("--metric: {error}")))
     }

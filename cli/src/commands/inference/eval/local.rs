@@ -49,9 +49,25 @@ impl Eval {
         let first = adapters.iter().flatten().next().map(PathBuf::as_path);
         let trained = prompting_over(requested_prompting(&plan.options), &model, first)?;
         let data = self.fit_to_rows(&mut plan, &trained, &context.output)?;
-        let Plan { options, max_new_tokens, recipe_folder, answers, directions, main, .. } = plan;
+        let Plan {
+            options,
+            max_new_tokens,
+            recipe_folder,
+            answers,
+            directions,
+            main,
+            has_earlier_scorers,
+            ..
+        } = plan;
         let measured = |name: &str, report: &Report, lines: File| {
-            Measured::new(name, report.rows, report.values.clone(), lines, &directions)
+            Measured::new(
+                name,
+                report.rows,
+                report.values.clone(),
+                lines,
+                &directions,
+                main.as_ref(),
+            )
         };
         let order = EvalOrder {
             model,
@@ -73,7 +89,8 @@ impl Eval {
         if let Some(notice) = limit_notice(candidates[0].tasks())? {
             context.output.notice(&notice);
         }
-        let mut evaluated = Evaluated::new(candidates[0].tasks(), &options, main);
+        let mut evaluated =
+            Evaluated::new(candidates[0].tasks(), &options, main.clone(), has_earlier_scorers);
         let output = context.output;
         let models = served_models(context, options.all_scorers())?;
         let prepare = |scorers: &[Scorer]| {

@@ -253,6 +253,9 @@ impl Eval {
         is_usable: fn(&Scorer) -> bool,
         output: &Output,
     ) -> Vec<Scorer> {
+        if let Some(warning) = scoring.left_out_warning("--score or --recipe") {
+            output.warn(&sanitize_line(&warning));
+        }
         let Scoring { mut scorers, max_new_tokens, directions, main, is_earlier, .. } = scoring;
         let others = scorers.retain(is_usable);
         if !scorers.scorers().is_empty() {

@@ -10,7 +10,7 @@ use fleetune_shared::internal::{HasScorers, MainScore, Scorer};
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 use serde_json::{Value, json};
 
-use super::stored::BASE;
+use super::stored::{BASE, leading_score, summary_led_by};
 use crate::Failure;
 use crate::output::{ErrorAnalysis, Mode, Output, Show, Style, Table, sanitize_line};
 
@@ -28,6 +28,8 @@ pub(super) struct Evaluated {
     scorers: Vec<Scorer>,
     /// Main score of the training.
     trained: Option<MainScore>,
+    /// Whether the scorers are those of an earlier stage, which quiet output ignores.
+    has_earlier_scorers: bool,
 }
 
 pub(super) struct Measured {
@@ -47,8 +49,8 @@ fn from_start(mut file: &File) -> io::Result<BufReader<&File>> {
 }
 
 /// Returns the main score if a scorer or a reward gives it. It then chooses the rows that are shown.
-fn ranking(answers: &Answers) -> Option<Score<'_>> {
-    Score::main(answers, None).filter(|it| !it.is_of_verdicts())
+fn ranking<'a>(answers: &'a Answers, main: Option<&MainScore>) -> Option<Score<'a>> {
+    leading_score(answers, None, main).filter(|it| !it.is_of_verdicts())
 }
 
 impl Measured {
@@ -59,10 +61,11 @@ impl Measured {
         values: Vec<(String, f64)>,
         lines: File,
         directions: &Directions,
+        main: Option<&MainScore>,
     ) -> Result<Self, Failure> {
         let damaged = |why: io::Error| Failure::new("io", format!("answers of {adapter}: {why}"));
         let answers = from_start(&lines).and_then(|it| Answers::read(it, None)).map_err(damaged)?;
-        let wrong = match ranking(&answers) {
+        let wrong = match ranking(&answers, main) {
             Some(score) => {
                 let is_higher_better = directions.is_higher_better(&score);
                 score.select(&Filter::default(), RowOrder::Worst, is_higher_better, None)
@@ -98,8 +101,8 @@ impl Measured {
         Score::main(&self.answers, None).is_some()
     }
 
-    fn contrasts(&self, base: &Self) -> Vec<Contrast> {
-        let main = Score::main(&self.answers, Some(&base.answers));
+    fn contrasts(&self, base: &Self, main: Option<&MainScore>) -> Vec<Contrast> {
+        let main = leading_score(&self.answers, Some(&base.answers), main);
         main.map_or_else(Vec::new, |it| Contrast::usual(&self.answers, &base.answers, it.name()))
     }
 
@@ -116,11 +119,16 @@ impl Measured {
 }
 
 impl Evaluated {
-    pub(super) fn new(tasks: &TaskSet, options: &EvalOptions, trained: Option<MainScore>) -> Self {
+    pub(super) fn new(
+        tasks: &TaskSet,
+        options: &EvalOptions,
+        trained: Option<MainScore>,
+        has_earlier_scorers: bool,
+    ) -> Self {
         let scorers = options.eval_scorers().to_vec();
         let mut secondary = tasks.secondary_metrics();
-        secondary.retain(|name| scorers.iter().all(|own| own.name != *name));
-        Self { results: Vec::new(), base: None, secondary, scorers, trained }
+        secondary.retain(|name| has_earlier_scorers || scorers.iter().all(|own| own.name != *name));
+        Self { results: Vec::new(), base: None, secondary, scorers, trained, has_earlier_scorers }
     }
 
     /// Prints the results, and the `source` that keeps their answers.
@@ -144,17 +152,18 @@ impl Evaluated {
 
     fn errors_of(&self, result: &Measured) -> ErrorAnalysis {
         let base = self.base_of(result);
-        let listed_by = ranking(&result.answers);
+        let main = self.trained.as_ref();
+        let listed_by = ranking(&result.answers, main);
         let heading =
             |score| ErrorAnalysis::heading_by(&score, RowOrder::Worst, &result.directions);
         ErrorAnalysis {
             name: result.adapter.clone(),
-            analysis: Summary::of(&result.answers),
-            base: base.map(|base| Summary::of(&base.answers)),
+            analysis: summary_led_by(&result.answers, main),
+            base: base.map(|base| summary_led_by(&base.answers, main)),
             against: BASE.into(),
             other: None,
             difference: base.and_then(|base| result.answers.difference(&base.answers, None)),
-            contrasts: base.map_or_else(Vec::new, |base| result.contrasts(base)),
+            contrasts: base.map_or_else(Vec::new, |base| result.contrasts(base, main)),
             listed_by: listed_by.map(|it| it.name().into()),
             page: result.wrong.clone(),
             listed: listed_by.map_or_else(|| "wrong answers".into(), heading),
@@ -162,24 +171,24 @@ impl Evaluated {
         }
     }
 
-    /// Returns the metrics of all models, which differ if they read the rows differently.
-    fn metrics(&self) -> Vec<&str> {
+    /// Returns the metrics of all models, which differ if they read the rows differently. Those of
+    /// `first` lead.
+    fn metrics(&self, first: &[Scorer]) -> Vec<&str> {
         let mut names = Vec::new();
         for (name, _) in self.results.iter().flat_map(|result| &result.values) {
             if !names.contains(&name.as_str()) {
                 names.push(name.as_str());
             }
         }
-        names.sort_by_key(|name| {
-            self.scorers.iter().position(|it| it.name == *name).unwrap_or(usize::MAX)
-        });
+        names
+            .sort_by_key(|name| first.iter().position(|it| it.name == *name).unwrap_or(usize::MAX));
         names
     }
 }
 
 impl Show for Evaluated {
     fn table(&self, style: Style) -> String {
-        let mut names = self.metrics();
+        let mut names = self.metrics(&self.scorers);
         let main = MainScore::of_evaluation(self.trained.as_ref(), &self.scorers, &names);
         names.sort_by_key(|name| MainScore::place(main.as_ref(), name));
         let headings: Vec<String> =
@@ -210,7 +219,7 @@ impl Show for Evaluated {
             if let Some(base) = self.base_of(result) {
                 value["base"] = base.json();
                 value["difference"] = json!(result.answers.difference(&base.answers, None));
-                value["contrasts"] = json!(result.contrasts(base));
+                value["contrasts"] = json!(result.contrasts(base, None));
             }
             value
         };
@@ -220,7 +229,11 @@ impl Show for Evaluated {
     /// Keeps the choice that scripts rely on, which for training rows is the loss.
     fn quiet(&self) -> String {
         let rank = |name: &&str| (*name != "reward", self.secondary.contains(name));
-        let metric = self.metrics().into_iter().min_by_key(rank).unwrap_or_default();
+        let (own, earlier): (&[Scorer], &[Scorer]) =
+            if self.has_earlier_scorers { (&[], &self.scorers) } else { (&self.scorers, &[]) };
+        let mut names = self.metrics(own);
+        names.retain(|name| earlier.iter().all(|it| it.name != *name || it.text_score().is_none()));
+        let metric = names.into_iter().min_by_key(rank).unwrap_or_default();
         let value = |it: &Measured| it.get(metric).map(|it| it.to_string()).unwrap_or_default();
         self.results.iter().map(value).collect::<Vec<_>>().join("\n")
     }

@@ -9,7 +9,7 @@ use fleetune_proto::internal::ReadsJobs;
 use fleetune_scheduler::internal::Directions;
 use fleetune_shared::Recipe;
 use fleetune_shared::internal::{
-    HasKeys, HasKind, HasScorers, JobDetails, MainScore, RecipeKeys, Scorer, ScorerList,
+    HasKeys, HasKind, HasScorers, JobDetails, MainScore, RecipeKeys, Scorer, ScorerKind, ScorerList,
 };
 use fleetune_shared::recipe::reward::PythonFunction;
 use fleetune_shared::recipe::{FinetuningTask, OneOrMany, Prompting};
@@ -17,6 +17,7 @@ use fleetune_train::internal::{check_scorable, set_scorers};
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 use serde_json::{Value, json};
 
+use super::MAX_NEW_TOKENS;
 use crate::Failure;
 use crate::model_card::{read_card, scored_ancestor_of};
 use crate::output::{Output, sanitize_line};
@@ -35,6 +36,8 @@ pub(crate) struct Scoring {
     pub(crate) main: Option<MainScore>,
     /// Whether that training came before the one of the evaluated weights.
     pub(crate) is_earlier: bool,
+    /// Scorers of that earlier training that the evaluation does not inherit.
+    pub(crate) left_out: Vec<Scorer>,
 }
 
 impl Scoring {
@@ -47,6 +50,7 @@ impl Scoring {
             directions: Directions::of(recipe),
             main: Some(MainScore::of_training(&recipe.evaluation.best.metric)),
             is_earlier: false,
+            left_out: Vec::new(),
         }
     }
 
@@ -71,7 +75,8 @@ impl Scoring {
     }
 
     fn of_card(card: &ModelCard) -> Result<Self, Failure> {
-        let main = Some(MainScore::of_training(&ranking_on(card)?.metric));
+        let ranking = ranking_on(card)?;
+        let main = Some(MainScore::of_training(&ranking.metric));
         let Some(Value::Array(entries)) = card.recipe().get("scorers") else {
             return Ok(Self { main, ..Self::default() });
         };
@@ -79,21 +84,40 @@ impl Scoring {
         Ok(Self {
             scorers: ScorerList::read(entries.clone())?,
             max_new_tokens: tokens.and_then(|it| usize::try_from(it).ok()),
-            directions: directions_on(card)?,
+            directions: Directions::by(ranking),
             main,
             ..Self::default()
         })
     }
 
-    /// Returns it for the weights of a later training without scorers. The main score becomes the
-    /// first scorer, since an evaluation job knows only that later training.
+    /// Returns it for the weights of a later training without scorers, which may have learned another
+    /// task. Only scorers that need nothing but the expected reply stay. The main score becomes the
+    /// first, since an evaluation job knows only that later training.
     pub(crate) fn for_later_stage(self) -> Result<Self, Failure> {
         let mut entries = self.scorers.entries().to_vec();
         let is_main = |it: &Scorer| self.main.as_ref().is_some_and(|main| main.is(&it.name));
         if let Some(at) = self.scorers.scorers().iter().position(is_main) {
             entries[..=at].rotate_right(1);
         }
-        Ok(Self { scorers: ScorerList::read(entries)?, is_earlier: true, ..self })
+        let mut scorers = ScorerList::read(entries)?;
+        let left_out = scorers.retain(|it| {
+            it.kind == ScorerKind::Verdict || it.text_score().is_some_and(|it| it.column.is_none())
+        });
+        // A lower limit could cut off the answers to the later task.
+        let max_new_tokens =
+            self.max_new_tokens.filter(|it| *it > MAX_NEW_TOKENS && !scorers.scorers().is_empty());
+        Ok(Self { scorers, max_new_tokens, is_earlier: true, left_out, ..self })
+    }
+
+    /// Returns the warning about [`Self::left_out`], with the flag or key that `asks` for scorers.
+    pub(crate) fn left_out_warning(&self, asks: &str) -> Option<String> {
+        (!self.left_out.is_empty()).then(|| {
+            let names = names_of(&self.left_out);
+            format!(
+                "an earlier stage also scores with {names}, which later ones do not inherit; \
+                 name all the scorers that you want with {asks}"
+            )
+        })
     }
 }
 
@@ -110,12 +134,9 @@ pub(crate) fn drop_unfit_scorers(
     let tasks = TaskSet::preview(rows, trained, options);
     let why = tasks.and_then(|it| check_scorable(&it, options.eval_scorers())).err()?;
     set_scorers(options, ScorerList::default());
-    Some(format!("the scorers of the earlier stage are left out: {why}"))
-}
-
-/// Returns the directions that the recipe on a card gives to its scores.
-pub(super) fn directions_on(card: &ModelCard) -> Result<Directions, Failure> {
-    Ok(Directions::by(ranking_on(card)?))
+    // The caller reports a fault of the file itself.
+    let is_readable = TaskSet::preview(rows, trained, options).is_ok();
+    is_readable.then(|| format!("the scorers of the earlier stage are left out: {why}"))
 }
 
 /// Returns the scoring of a job's weights, and the job that it comes from: their training, or else
@@ -129,10 +150,12 @@ pub(super) async fn scoring_of(
     let parent = client.views().readable_jobs(parents).await?.into_iter().next();
     let training = parent.unwrap_or_else(|| job.clone());
     if !has_scorers(&training) {
-        match scored_ancestor_of(client, &training).await {
-            Ok(Some(earlier)) => {
-                return Ok((Scoring::of_job(&earlier)?.for_later_stage()?, earlier));
-            }
+        let inherit = |earlier: JobDetails| -> Result<_, Failure> {
+            Ok((Scoring::of_job(&earlier)?.for_later_stage()?, earlier))
+        };
+        let found = scored_ancestor_of(client, &training).await;
+        match found.and_then(|it| it.map(inherit).transpose()) {
+            Ok(Some(inherited)) => return Ok(inherited),
             Ok(None) => {}
             // The evaluation does not need them.
             Err(Failure::Error(why)) => {
@@ -196,8 +219,12 @@ pub(super) fn complete(file: &mut RecipeKeys) {
 }
 
 /// Returns a recipe whose `scorers` are given to the evaluation apart from it.
+///
+/// It also lacks the keys above level 3. No evaluation reads them, and no level keeps the file of
+/// options from an agent that would refuse them.
 pub(super) fn without_scorers(recipe: &Recipe) -> Result<Recipe, Failure> {
-    Ok(RecipeKeys { scorers: None, ..recipe.keys().clone() }.into_accepted()?)
+    let keys = RecipeKeys { scorers: None, ..recipe.keys().clone() };
+    Ok(keys.without(|key| key.level() > 3).into_accepted()?)
 }
 
 #[cfg(test)]
@@ -230,7 +257,47 @@ mod tests {
                     scorers: [json, chrf, rougeL]\nmetric_for_best_model: rougeL";
         let scoring = Scoring::of(&Recipe::read(keys).unwrap(), Path::new(""));
         let later = scoring.for_later_stage().unwrap();
-        assert_eq!(names_of(later.scorers.scorers()), "`rougeL`, `json`, `chrf`");
+        assert_eq!(names_of(later.scorers.scorers()), "`rougeL`, `chrf`");
+    }
+
+    #[test]
+    fn a_later_stage_inherits_no_code_no_columns_and_no_lower_token_limit() {
+        for (flags, tokens, expected) in [
+            (["a.py:runs", "chrf: {column: gold}"], 200, (2, None)),
+            (["json", "chrf"], 200, (1, Some(200))),
+            (["exact_match", "chrf"], 8, (0, None)),
+        ] {
+            let scorers = of_flags(&flags.map(String::from), Path::new("")).unwrap();
+            let scoring = Scoring { scorers, max_new_tokens: Some(tokens), ..Scoring::default() };
+            let later = scoring.for_later_stage().unwrap();
+            assert_eq!((later.left_out.len(), later.max_new_tokens), expected, "{flags:?}");
+        }
+    }
+
+    #[test]
+    fn scorers_are_not_blamed_for_a_malformed_file() {
+        let folder = tempfile::tempdir().unwrap();
+        let rows = folder.path().join("rows.jsonl");
+        for (text, is_warned) in [(r#"{"text": "sand"}"#, true), (r#"{"text": "#, false)] {
+            std::fs::write(&rows, text).unwrap();
+            let mut options = EvalOptions::default();
+            set_scorers(&mut options, ScorerList::read(vec![json!("chrf")]).unwrap());
+            let warning = drop_unfit_scorers(&mut options, &rows, &Prompting::default());
+            assert_eq!(warning.is_some(), is_warned, "{text}");
+        }
+    }
+
+    #[test]
+    fn options_lack_the_keys_that_older_agents_refuse() {
+        use fleetune_shared::recipe::keys::{Fact, Key};
+
+        let keys = "model_name_or_path: m\ndataset_name: d\ntest_split_size: 8\nsplit_seed: 1";
+        let sent = without_scorers(&Recipe::read(keys).unwrap()).unwrap();
+        assert_eq!(sent.keys().split_seed, None);
+        for key in Key::all().filter(|key| key.level() > 3) {
+            let is_unread = key.has(Fact::HoldsOut) || key.has(Fact::Ranks);
+            assert!(is_unread, "does an evaluation need `{}`?", key.name());
+        }
     }
 
     #[test]

@@ -6,14 +6,14 @@ use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 
 use fleetune_analysis::Answers;
-use fleetune_analysis::internal::Score;
+use fleetune_analysis::internal::{Score, Summary};
+use fleetune_card::internal::ranking_on;
 use fleetune_proto::Client;
 use fleetune_proto::internal::ReadsJobs;
 use fleetune_scheduler::internal::Directions;
-use fleetune_shared::internal::JobDetails;
+use fleetune_shared::internal::{JobDetails, MainScore};
 use fleetune_shared::{Artifact, ArtifactFile, JobId, JobRef, Weights};
 
-use super::scorers::directions_on;
 use crate::Failure;
 use crate::context::Context;
 use crate::fleet::{JobWeights, Selector, evaluated};
@@ -38,6 +38,26 @@ pub(super) struct Source {
     pub(super) own: Stored,
     pub(super) base: Option<Stored>,
     pub(super) directions: Directions,
+    pub(super) main: Option<MainScore>,
+}
+
+/// Returns the `main` score if both models have it for each row, or else the first that they have.
+pub(super) fn leading_score<'a>(
+    own: &'a Answers,
+    other: Option<&Answers>,
+    main: Option<&MainScore>,
+) -> Option<Score<'a>> {
+    let found = main.and_then(|main| Score::all(own).into_iter().find(|it| main.is(it.name())));
+    let shared =
+        found.filter(|it| other.is_none_or(|other| Score::named(other, it.name()).is_ok()));
+    shared.or_else(|| Score::main(own, other))
+}
+
+/// Returns the summary of some answers with the `main` score first.
+pub(super) fn summary_led_by(answers: &Answers, main: Option<&MainScore>) -> Summary {
+    let mut summary = Summary::of(answers);
+    summary.metrics.sort_by_key(|it| main.is_none_or(|main| !main.is(&it.name)));
+    summary
 }
 
 fn open(path: &Path) -> Result<BufReader<File>, Failure> {
@@ -104,7 +124,7 @@ impl Source {
         } else {
             Directions::default()
         };
-        Ok(Self { name, own, base, directions })
+        Ok(Self { name, own, base, directions, main: weights.job.extras.main_score.clone() })
     }
 
     fn of_folder(name: &str) -> Result<Self, Failure> {
@@ -122,15 +142,17 @@ impl Source {
         };
         let own = own.ok_or_else(missing)??;
         let card = if own.has_scorers() { read_card(Path::new(name))? } else { None };
-        let directions = card.as_ref().map(directions_on).transpose()?.unwrap_or_default();
-        Ok(Self { name: name.into(), own, base: read(Artifact::BASE_ANSWERS)?, directions })
+        let ranking = card.as_ref().map(ranking_on).transpose()?;
+        let main = ranking.as_ref().map(|it| MainScore::of_training(&it.metric));
+        let directions = ranking.map(Directions::by).unwrap_or_default();
+        Ok(Self { name: name.into(), own, base: read(Artifact::BASE_ANSWERS)?, directions, main })
     }
 
     /// Takes the first model of a file that is not the base.
     fn of_file(name: &str) -> Result<Self, Failure> {
         let own = Stored::read(Path::new(name), None)?;
         let adapter = own.answers.adapters().iter().min_by_key(|it| *it == BASE).cloned();
-        Self { name: name.into(), own, base: None, directions: Directions::default() }
+        Self { name: name.into(), own, base: None, directions: Directions::default(), main: None }
             .with_adapter(adapter.as_deref())
     }
 
@@ -144,7 +166,7 @@ impl Source {
             })
         })?;
         let base = if name == BASE { None } else { own.of_adapter(BASE)? };
-        Ok(Self { name: name.into(), own, base, directions: self.directions })
+        Ok(Self { name: name.into(), own, base, ..self })
     }
 }
 

@@ -449,6 +449,9 @@ impl<'a> Planner<'a, '_> {
             && let Some(scored) = self.scored_ancestor()
         {
             scoring = scored.result.scoring.clone().for_later_stage()?;
+            if let Some(warning) = scoring.left_out_warning("`scorers` in this stage") {
+                self.warn(&warning);
+            }
         }
         let others = scoring.scorers.retain(Scorer::travels);
         if !others.is_empty() {

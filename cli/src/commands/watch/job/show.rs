@@ -16,7 +16,7 @@ use crate::tui;
 
 /// Show all details of a job.
 ///
-/// It has the curve of the job's loss or reward, and its sample completions. It lists the job's
+/// It has the curve of the job's main score, and its sample completions. It lists the job's
 /// attempts and the step of its last checkpoint. The scores are those of the weights in the result,
 /// or of the last evaluation if there is no result. With `load_best_model_at_end`, the last
 /// evaluation is listed as `last measured`.
@@ -64,7 +64,8 @@ impl Show {
             }
             if output.mode == Mode::Table {
                 if metrics.len() > 1 {
-                    card.chart = tui::curve::lines(&metrics, 78, 12);
+                    card.chart =
+                        tui::curve::lines(&metrics, job.extras.main_score.as_ref(), 78, 12);
                 }
                 if !std::mem::take(&mut is_first) {
                     output.line("")?;
