@@ -69,10 +69,11 @@ fn a_jobs_card_has_its_commit_and_the_scores_of_its_own_weights() {
         "submit recipe.yaml --tag private --note private",
         "job clone 1 --set dataset_name=private/rows",
         "eval --job 2 --data private/rows/train.jsonl --tag later",
-        "merge --job 2 --tag later",
     ] {
         user.says(&format!("{line} --wait"), true);
     }
+    let merged = user.says("merge --job 2 --tag later --wait", true);
+    assert!(merged.contains("the merged weights keep"), "{merged}");
     assert_eq!(user.says("--output quiet jobs --tag later", true), "4\n3\n");
     user.says("adapters pull 2 --out out", true);
     let (card, loss) =

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use fleetune_card::ModelCard;
-use fleetune_convert::internal::{MergeRounding, merge_with_rounding};
+use fleetune_convert::internal::{MergeRounding, MergedChange, merge_with_rounding};
+use fleetune_proto::{Client, ClientError};
 use fleetune_shared::{
-    ArtifactKind, JobSpec, MergeOnto, MergeOrder, MergeSpec, Submission, TrainerEvent, Weights,
-    Work,
+    ArtifactKind, JobId, JobSpec, MergeOnto, MergeOrder, MergeSpec, Notice, Submission,
+    TrainerEvent, Weights, Work,
 };
 use fleetune_train::Observer;
 use serde_json::json;
@@ -16,7 +17,7 @@ use crate::Failure;
 use crate::commands::options::earlier::EarlierArgs;
 use crate::commands::submission::{SendArgs, Submitter};
 use crate::context::{Context, block_on_to_the_end};
-use crate::fleet::{JobWeights, Selector, parse_weights};
+use crate::fleet::{FollowMode, JobWeights, Selector, parse_weights};
 use crate::model_card::{add_card, card_of_merge};
 use crate::output::{Output, sanitize, seconds};
 use crate::recipe::{adapter_path, base_path, card_of_adapter, local_path};
@@ -189,7 +190,30 @@ async fn run_in_fleet(
     weights.announce(&context.output);
     let (mut submitter, id) = (Submitter::new(send, &context.output), weights.job.id);
     let spec = submitter.stored_work(merge_of(weights)?, id);
-    submitter.finish(&client, Submission::Jobs(vec![spec])).await
+    let (submission, output) = (Submission::Jobs(vec![spec]), &context.output);
+    if send.dry_run || !send.waits() || send.follow_mode() == FollowMode::Everything {
+        return Box::pin(submitter.finish(&client, submission)).await;
+    }
+    let submitted = Box::pin(submitter.send(&client, submission)).await?;
+    Box::pin(send.report(&client, &submitted, output)).await?;
+    for id in submitted.ids() {
+        if let Err(why) = Box::pin(repeat_report(&client, id, output)).await {
+            output.notice(&Notice::warning(format!("cannot read the log of job {id}: {why}")));
+        }
+    }
+    Ok(())
+}
+
+/// Prints the warnings of a merge job, and what it kept of the adapter.
+async fn repeat_report(client: &Client, id: JobId, output: &Output) -> Result<(), ClientError> {
+    let mut log = client.logs(id, false);
+    while let Some(line) = log.next().await? {
+        let notice = Notice::from_line(&line.text);
+        if notice.as_warning().is_some() || line.text.starts_with(MergedChange::LOG_PREFIX) {
+            output.notice(&notice);
+        }
+    }
+    Ok(())
 }
 
 /// Builds the job that merges another job's adapter. Its inputs are that job's model and adapter.

@@ -34,6 +34,11 @@ pub struct MergedChange {
     pub stored_norm: f64,
 }
 
+impl MergedChange {
+    /// Start of the line that reports it in the log of a merge.
+    pub const LOG_PREFIX: &str = "the merged weights keep";
+}
+
 /// A changed tensor of 16 bits, or one expert or other piece of it.
 #[derive(Clone, Copy)]
 pub(super) struct Place {
@@ -116,9 +121,10 @@ impl Survey {
         };
         let change = sums.change();
         let notice = if let Some(fault) = change.fault() {
+            // A job takes neither flag.
             let remedy = match onto {
-                _ if stochastic.fault().is_none() => "merge with `--rounding stochastic`",
-                MergeOnto::AsStored | MergeOnto::Bfloat16 => "merge with `--onto float32`",
+                _ if stochastic.fault().is_none() => "merge locally with `--rounding stochastic`",
+                MergeOnto::AsStored | MergeOnto::Bfloat16 => "merge locally with `--onto float32`",
                 // Towers and a dequantised base keep their types.
                 MergeOnto::Float32 | MergeOnto::Dequantized4bit { .. } => {
                     "use the adapter unmerged"

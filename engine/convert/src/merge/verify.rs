@@ -15,13 +15,14 @@ use fleetune_shared::{MERGE_PROMPT_TOKENS, MergeOnto, MergeOrder, Notice};
 use safetensors::tensor::Dtype;
 
 use super::image_prompt::{self, DrawnImage};
+use super::rounding::MergeRounding;
 use crate::{EngineError, Result};
 
 /// Maximum difference of a logit caused by rounding in f32.
 const DIFFERENCE_MAX: f64 = 1e-2;
 
 /// Maximum difference for weights stored in 16 bits, as a fraction of the largest logit. bf16
-/// stores a weight with an error of up to 0.2 %.
+/// stores a weight with an error of up to 0.2 %. Stochastic rounding doubles both.
 const DIFFERENCE_MAX_16_BITS: f64 = 3e-2;
 
 /// Returns the largest difference of a logit between base + adapter and the model in `merged`, for
@@ -30,7 +31,7 @@ const DIFFERENCE_MAX_16_BITS: f64 = 3e-2;
 pub(super) fn difference(
     merged: &Path,
     base: &WeightFiles,
-    order: &MergeOrder,
+    (order, rounding): (&MergeOrder, MergeRounding),
     adapter: Adapter,
     score: Option<Tensor>,
     image: Option<Result<DrawnImage>>,
@@ -61,7 +62,7 @@ pub(super) fn difference(
     let is_halved = base.tensors().iter().any(|(name, _)| base.dtype(name) != Dtype::F32);
     let rounded =
         order.onto == MergeOnto::Bfloat16 || (order.onto != MergeOnto::Float32 && is_halved);
-    let on_text = Comparison::of(&outputs(&model, &text)?, &expected, rounded)?;
+    let on_text = Comparison::of(&outputs(&model, &text)?, &expected, rounded.then_some(rounding))?;
     let mut notices = Vec::from_iter(of_text(&on_text)?);
     let pair = with_image.map(|of_base| -> Result<[Tensor; 2]> {
         let (expected, prompt) = of_base?;
@@ -71,7 +72,8 @@ pub(super) fn difference(
         None => None,
         // A tower keeps its type, whatever the text model gets.
         Some(Ok([found, expected])) => {
-            Some(of_image(&Comparison::of(&found, &expected, rounded || is_halved)?)?)
+            let rounding = (rounded || is_halved).then_some(rounding);
+            Some(of_image(&Comparison::of(&found, &expected, rounding)?)?)
         }
         // A tower that Fleetune cannot run, or has no memory for, is still merged.
         Some(Err(why)) => Some(Notice::warning(format!("no image is compared: {why}"))),
@@ -116,8 +118,8 @@ struct Comparison {
     tokens: usize,
     /// Number of the tokens with a logit beyond the bound.
     outliers: usize,
-    /// Whether the merged weights have 16 bits.
-    rounded: bool,
+    /// Present if the merged weights have 16 bits.
+    rounding: Option<MergeRounding>,
 }
 
 /// Meaning of a [`Comparison`].
@@ -135,22 +137,25 @@ enum Verdict {
 
 impl Comparison {
     /// Compares outputs `[T, V]`.
-    fn of(found: &Tensor, expected: &Tensor, rounded: bool) -> Result<Self> {
+    fn of(found: &Tensor, expected: &Tensor, rounding: Option<MergeRounding>) -> Result<Self> {
         let (difference, largest) = max_difference(found, expected)?;
-        let bound =
-            if rounded { DIFFERENCE_MAX_16_BITS * largest.max(1.0) } else { DIFFERENCE_MAX };
+        let bound = match rounding {
+            None => DIFFERENCE_MAX,
+            Some(MergeRounding::Nearest) => DIFFERENCE_MAX_16_BITS * largest.max(1.0),
+            Some(MergeRounding::Stochastic) => 2.0 * DIFFERENCE_MAX_16_BITS * largest.max(1.0),
+        };
         let (tokens, mut outliers) = (found.dim(0)?, 0);
         for at in 0..tokens {
             let (own, _) = max_difference(&found.narrow(0, at, 1)?, &expected.narrow(0, at, 1)?)?;
             outliers += usize::from(own > bound);
         }
-        Ok(Self { difference, bound, tokens, outliers, rounded })
+        Ok(Self { difference, bound, tokens, outliers, rounding })
     }
 
     fn verdict(&self) -> Verdict {
         if self.difference <= self.bound {
             Verdict::Equal
-        } else if !self.rounded || !self.difference.is_finite() {
+        } else if self.rounding.is_none() || !self.difference.is_finite() {
             Verdict::Wrong
         } else if 2 * self.outliers < self.tokens {
             Verdict::FewOutliers
@@ -181,12 +186,17 @@ fn of_text(comparison: &Comparison) -> Result<Option<Notice>> {
     match comparison.verdict() {
         Verdict::Equal => Ok(None),
         Verdict::FewOutliers => Ok(Some(Notice::note(format!(
-            "{}; a merge with `--onto float32` must match in every token",
+            "{}; a local merge with `--onto float32` must match in every token",
             comparison.describe_outliers()
         )))),
-        Verdict::ManyOutliers => Err(EngineError::input(format!(
-            "{why}. Rounding to 16 bits changes this model too much; merge with `--onto float32`"
-        ))),
+        Verdict::ManyOutliers => {
+            let is_stochastic = comparison.rounding == Some(MergeRounding::Stochastic);
+            let other = if is_stochastic { " or `--rounding nearest`" } else { "" };
+            Err(EngineError::input(format!(
+                "{why}. Rounding to 16 bits changes this model too much; merge locally with \
+                 `--onto float32`{other}"
+            )))
+        }
         Verdict::Wrong => Err(EngineError::internal(why)),
     }
 }
@@ -289,7 +299,9 @@ mod tests {
         let base = WeightFiles::open(&order.model).unwrap();
         let adapter = adapter::load(&order.adapter).unwrap();
         let image = image_prompt::image_for(base.spec(), &adapter, order).transpose();
-        difference(merged, &base, order, adapter, None, image).unwrap_err().to_string()
+        difference(merged, &base, (order, MergeRounding::Nearest), adapter, None, image)
+            .unwrap_err()
+            .to_string()
     }
 
     /// Merges, changes the merged tensor `name`, and returns the error of the comparison.
@@ -321,7 +333,8 @@ mod tests {
     fn rounding_may_move_the_logits_of_a_few_tokens() {
         let logits = |values: [f32; 3]| slices::tensor(values.to_vec(), &[3, 1]).unwrap();
         let checked = |found: [f32; 3], rounded: bool| {
-            of_text(&Comparison::of(&logits(found), &logits([27.0; 3]), rounded).unwrap())
+            let rounding = rounded.then_some(MergeRounding::Nearest);
+            of_text(&Comparison::of(&logits(found), &logits([27.0; 3]), rounding).unwrap())
         };
         assert_eq!(checked([27.25, 27.0, 27.0], true).unwrap(), None);
         let few = checked([27.25, 18.0, 27.0], true).unwrap().unwrap();
@@ -330,6 +343,20 @@ mod tests {
         assert!(checked([27.0, f32::NAN, 27.0], true).is_err());
         let most = checked([25.0, 18.0, 27.0], true).unwrap_err();
         assert!(most.to_string().contains("--onto float32"), "{most}");
+    }
+
+    #[test]
+    fn stochastic_rounding_has_twice_the_bound() {
+        let checked = |found: f32, rounding: MergeRounding| {
+            let [found, expected] =
+                [found, 100.0].map(|it| slices::tensor(vec![it], &[1, 1]).unwrap());
+            of_text(&Comparison::of(&found, &expected, Some(rounding)).unwrap())
+        };
+        assert_eq!(checked(105.5, MergeRounding::Stochastic).unwrap(), None);
+        let nearest = checked(105.5, MergeRounding::Nearest).unwrap_err().to_string();
+        assert!(!nearest.contains("--rounding"), "{nearest}");
+        let beyond = checked(106.5, MergeRounding::Stochastic).unwrap_err().to_string();
+        assert!(beyond.contains("--rounding nearest"), "{beyond}");
     }
 
     #[test]
