@@ -100,7 +100,12 @@ impl Export {
                 summary.warnings.extend(warning);
                 Change::Measured(change)
             }
-            Err(why) => Change::NotMeasured(why.to_string()),
+            Err(why) => {
+                summary
+                    .warnings
+                    .push(format!("what the file keeps of the adapter is unknown: {why}"));
+                Change::NotMeasured(why.to_string())
+            }
         };
         for warning in &summary.warnings {
             context.output.warn(&sanitize_line(warning));
@@ -213,13 +218,7 @@ impl Show for Exported {
     fn table(&self, _style: Style) -> String {
         let mut lines = vec![line_of(&self.summary)];
         match &self.change {
-            Change::Absent => {}
-            Change::NotMeasured(why) => {
-                lines.push(format!(
-                    "what it keeps of the adapter is unknown: {}",
-                    sanitize_line(why)
-                ));
-            }
+            Change::Absent | Change::NotMeasured(_) => {}
             Change::Measured(change) => lines.push(format!(
                 "it keeps {change} of the adapter's change, with noise of {:.1} times that change",
                 change.noise

@@ -5,10 +5,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use candle_core::{DType, Device, Tensor};
+use fleetune_compute::tensor::slices;
 use fleetune_convert::export::{FileType, export_model};
 use fleetune_convert::internal::{
     ExportedChange, MergeRounding, MergedChange, merge_with_rounding,
 };
+use fleetune_model::WeightFiles;
 use fleetune_shared::{MergeOnto, MergeOrder, TrainerEvent};
 use fleetune_train::Observer;
 use tempfile::TempDir;
@@ -201,4 +203,18 @@ fn factors_of_an_adapter_can_be_too_small_for_f16() {
         |kind| ExportedChange::of_adapter(&inputs.at("adapter"), &inputs.at("base"), kind).unwrap();
     assert!((measure(FileType::Bf16).change.kept - 1.0).abs() < 1e-3);
     assert!(measure(FileType::F16).warning.unwrap().contains("--type f32"));
+}
+
+#[test]
+fn rows_of_a_gguf_base_are_those_of_its_whole_tensors() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("base.gguf");
+    export_model(&fixture("models/tiny-llama"), &path, FileType::Q4_0).unwrap();
+    let files = WeightFiles::open(&path).unwrap();
+    for (name, shape) in files.tensors() {
+        let width: usize = shape[1..].iter().product();
+        let [whole, part] = [files.read(&name).unwrap(), files.read_rows(&name, 3..7).unwrap()];
+        let [whole, part] = [&whole, &part].map(|it| slices::view(it).unwrap().to_vec());
+        assert_eq!(part, whole[3 * width..7 * width].to_vec(), "{name}");
+    }
 }

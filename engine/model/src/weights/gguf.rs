@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Seek, SeekFrom};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -93,6 +94,25 @@ impl GgufFile {
         }
     }
 
+    /// Reads a valid range of the first dimension of [`Self::read`]. Of a matrix in Hugging Face's
+    /// order, it dequantises only those rows.
+    pub(crate) fn read_rows(&self, name: &str, rows: Range<usize>) -> Result<Tensor> {
+        let tensor = self.named(name)?;
+        if rows.len() == tensor.shape[0] {
+            return self.read(name);
+        }
+        let (&[all, width], None) = (&tensor.shape[..], self.interleaved_heads(name)) else {
+            return self.read(name)?.narrow(0, rows.start, rows.len())?.copy();
+        };
+        // The header was checked for rows of whole blocks.
+        let offset = tensor.offset + tensor.bytes / all as u64 * rows.start as u64;
+        let mut elements = vec![0.0; rows.len() * width];
+        read_as_f32(&mut self.open_at(offset)?, &self.path, ggml_type(tensor.kind), &mut elements)?;
+        let value = slices::tensor(elements, &[rows.len(), width])?;
+        self.check_finite(tensor, &value)?;
+        Ok(value)
+    }
+
     /// Reads the matrix with Hugging Face's name `name` in its quantised blocks; `None` if it is
     /// stored as f32.
     pub(crate) fn read_quantized(&self, name: &str) -> Result<Option<QuantizedMatrix>> {
@@ -103,7 +123,7 @@ impl GgufFile {
         }
         let io = |e| EngineError::io(&self.path, e);
         let mut bytes = vec![0; tensor.bytes as usize];
-        self.open_at(tensor)?.read_exact(&mut bytes).map_err(io)?;
+        self.open_at(tensor.offset)?.read_exact(&mut bytes).map_err(io)?;
         if let Some(heads) = self.interleaved_heads(name) {
             bytes = deinterleave_rope_rows(&bytes, rows, heads);
         }
@@ -134,15 +154,20 @@ impl GgufFile {
     /// Reads a tensor as f32. Its size and offset were checked with the header.
     fn elements(&self, tensor: &GgufTensor) -> Result<Vec<f32>> {
         let mut elements = vec![0.0; tensor.shape.iter().product()];
-        read_as_f32(&mut self.open_at(tensor)?, &self.path, ggml_type(tensor.kind), &mut elements)?;
+        read_as_f32(
+            &mut self.open_at(tensor.offset)?,
+            &self.path,
+            ggml_type(tensor.kind),
+            &mut elements,
+        )?;
         Ok(elements)
     }
 
-    /// Opens the file at the first byte of a tensor.
-    fn open_at(&self, tensor: &GgufTensor) -> Result<File> {
+    /// Opens the file at an offset in the data of its tensors.
+    fn open_at(&self, offset: u64) -> Result<File> {
         let io = |e| EngineError::io(&self.path, e);
         let mut file = File::open(&self.path).map_err(io)?;
-        file.seek(SeekFrom::Start(self.header.data_offset + tensor.offset)).map_err(io)?;
+        file.seek(SeekFrom::Start(self.header.data_offset + offset)).map_err(io)?;
         Ok(file)
     }
 

@@ -185,10 +185,7 @@ impl WeightFiles {
                     &shape,
                 )
             }
-            Kind::Gguf(gguf) if rows.len() == shape[0] => gguf.read(self.source_of(name)),
-            Kind::Gguf(gguf) => {
-                gguf.read(self.source_of(name))?.narrow(0, rows.start, rows.len())?.copy()
-            }
+            Kind::Gguf(gguf) => gguf.read_rows(self.source_of(name), rows),
         }
     }
 
