@@ -1,7 +1,7 @@
 //! Index of an evaluation's answers. It takes 56 bytes a row and those of its scores, however long
 //! the texts are.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, BufRead};
 use std::sync::OnceLock;
 
@@ -111,11 +111,14 @@ struct Record {
 }
 
 impl Record {
-    /// Returns the hash of all that the model was asked, with the choices in any order.
+    /// Returns the hash of all that the model was asked. The line of a choice shows only the last
+    /// message of a chat, so its row stands for its prompt.
     fn prompt_hash(&self) -> Option<u64> {
+        if self.kind == Kind::Choice {
+            return self.row_hash.as_ref().map(hash);
+        }
         let images = self.images.as_array().into_iter().flatten().map(|it| it["blake3"].as_str());
-        let choices = self.choices.as_array().into_iter().flatten().map(Value::as_str);
-        Some(hash((self.prompt.as_str()?, Vec::from_iter(images), BTreeSet::from_iter(choices))))
+        Some(hash((self.prompt.as_str()?, Vec::from_iter(images))))
     }
 }
 

@@ -52,7 +52,7 @@ impl Baselines {
     /// Adds `baselines` to the saved completion of `item`, if a scorer has a reference for it.
     /// Those from several rows or a scorer's own `column` are saved as `references`, unless they only
     /// repeat the record's `expected`. `joined_scores` names the scorers with the former.
-    pub(super) fn add_to(&self, record: &mut Value, item: &Item) -> Result<()> {
+    pub(super) fn add_to(&self, record: &mut Value, item: &Item, is_first: bool) -> Result<()> {
         let failed = |why: String| at(item)(EngineError::input(why));
         let replies = [
             (COPIED_QUESTION, item.question.as_ref().map(Question::text)),
@@ -66,7 +66,7 @@ impl Baselines {
         }
         for scorer in &self.references {
             let ScorerReferences { name, score, .. } = scorer;
-            let references = scorer.of(item)?;
+            let references = scorer.of(item, is_first)?;
             if (score.column.is_some() || joined.contains(&name))
                 && let Some(texts) = references.as_ref().map(References::texts)
                 && !matches!(texts[..], [only] if Some(only.trim()) == shown.as_deref())

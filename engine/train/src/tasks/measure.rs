@@ -27,6 +27,8 @@ pub(super) struct Answered {
     /// Index of the task.
     pub(super) task: usize,
     pub(super) response: Response,
+    /// Whether no earlier row got this response.
+    pub(super) is_first: bool,
     /// Comparison with what the row expects.
     pub(super) verdict: Option<Verdict>,
     /// Its result, if the answer counts for `exact_match`.
@@ -83,6 +85,7 @@ impl Measurement<'_> {
         let mut answers = Vec::new();
         for (task, Encoded { item, prompt, .. }) in tasks.iter().enumerate() {
             let mut response = generated.next_if(|it| it.0 == task).map(|it| it.1);
+            let is_first = response.is_some();
             if let Some(repeat) = item.repeat {
                 if let Some(own) = &response {
                     shared.insert(repeat.prompt, own.clone());
@@ -105,7 +108,7 @@ impl Measurement<'_> {
                 Some(verdict) if item.is_judged() => Some(verdict.is_correct),
                 _ => None,
             };
-            answers.push(Answered { task, response, verdict, is_correct });
+            answers.push(Answered { task, response, is_first, verdict, is_correct });
         }
         Ok(answers)
     }

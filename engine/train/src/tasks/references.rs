@@ -1,6 +1,6 @@
 //! References in the rows of an evaluation, for the scorers that compare texts.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use fleetune_data::Markup;
 use fleetune_data::internal::PromptId;
@@ -17,14 +17,16 @@ use crate::reference_survey::ReferenceSurvey;
 use crate::scoring::without_reasoning;
 use crate::{EngineError, Result};
 
-/// The references of one text scorer. The first row of a repeated prompt has those of all its rows,
-/// and the others have none, so that the prompt counts once.
+/// The references of one text scorer. The first answered row of a repeated prompt has those of all
+/// its rows, and the others have none, so that the prompt counts once.
 pub(super) struct ScorerReferences {
     pub(super) name: String,
     pub(super) score: TextScore,
     markup: Markup,
     /// Different texts of each repeated prompt, in the order of the file.
     joined: HashMap<PromptId, Vec<String>>,
+    /// Hashes of those texts.
+    seen: HashSet<(PromptId, blake3::Hash)>,
 }
 
 impl ScorerReferences {
@@ -32,7 +34,13 @@ impl ScorerReferences {
     pub(super) fn read(tasks: &TaskSet, scorers: &[Scorer], markup: Markup) -> Result<Vec<Self>> {
         let empty = |it: &Scorer| {
             let score = it.text_score()?.clone();
-            Some(Self { name: it.name.clone(), score, markup, joined: HashMap::new() })
+            Some(Self {
+                name: it.name.clone(),
+                score,
+                markup,
+                joined: HashMap::new(),
+                seen: HashSet::new(),
+            })
         };
         let mut all: Vec<Self> = scorers.iter().filter_map(empty).collect();
         if !all.is_empty() && tasks.repeats.later_rows > 0 {
@@ -47,9 +55,10 @@ impl ScorerReferences {
     }
 
     /// Returns what the reply to a row is compared with; `None` if the row gets no score.
-    pub(super) fn of(&self, item: &Item) -> Result<Option<References>> {
+    /// `is_first` unless an earlier row got that reply.
+    pub(super) fn of(&self, item: &Item, is_first: bool) -> Result<Option<References>> {
         let Some(repeat) = self.repeat_of(item) else { return self.in_row(item) };
-        let texts = self.joined.get(&repeat.prompt).filter(|_| repeat.is_first);
+        let texts = self.joined.get(&repeat.prompt).filter(|_| is_first);
         Ok(texts.cloned().map(References::Texts))
     }
 
@@ -58,7 +67,7 @@ impl ScorerReferences {
         let Some(References::Texts(own)) = self.in_row(item)? else { return Ok(()) };
         let texts = self.joined.entry(repeat.prompt).or_default();
         for text in own {
-            if !texts.contains(&text) {
+            if self.seen.insert((repeat.prompt, blake3::hash(text.as_bytes()))) {
                 texts.push(text);
             }
         }

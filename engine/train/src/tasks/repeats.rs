@@ -8,15 +8,14 @@ use fleetune_data::internal::PromptId;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Repeat {
     pub(super) prompt: PromptId,
-    pub(super) is_first: bool,
     pub(super) is_last: bool,
 }
 
 /// The repeated prompts of a file.
 #[derive(Debug, Default)]
 pub(super) struct Repeats {
-    /// Indices of the first and the last row of each.
-    spans: HashMap<PromptId, (usize, usize)>,
+    /// Index of the last row of each.
+    last_rows: HashMap<PromptId, usize>,
     /// Number of rows that have the prompt of an earlier one.
     pub(super) later_rows: usize,
 }
@@ -27,8 +26,8 @@ impl Repeats {
         rows.sort_unstable();
         let mut all = Self::default();
         for own in rows.chunk_by(|a, b| a.0 == b.0) {
-            if let [(prompt, first), .., (_, last)] = own {
-                all.spans.insert(*prompt, (*first, *last));
+            if let [_, .., (prompt, last)] = own {
+                all.last_rows.insert(*prompt, *last);
                 all.later_rows += own.len() - 1;
             }
         }
@@ -37,7 +36,7 @@ impl Repeats {
 
     /// Returns the place of the row with this index; `None` if no other row has its `prompt`.
     pub(super) fn at(&self, row: usize, prompt: PromptId) -> Option<Repeat> {
-        let (first, last) = *self.spans.get(&prompt)?;
-        Some(Repeat { prompt, is_first: row == first, is_last: row == last })
+        let last = *self.last_rows.get(&prompt)?;
+        Some(Repeat { prompt, is_last: row == last })
     }
 }

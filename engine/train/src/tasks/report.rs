@@ -99,7 +99,7 @@ impl<'a, F: Read + Write + Seek> Recorder<'a, F> {
                 if !counts.is_empty() {
                     record["score_counts"] = counts.into();
                 }
-                self.baselines.add_to(&mut record, item)?;
+                self.baselines.add_to(&mut record, item, answer.is_first)?;
                 self.write(item, record)?;
             }
             if let Some(Texts::Choices { context, choices, answer }) = &item.texts

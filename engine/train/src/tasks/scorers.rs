@@ -78,11 +78,12 @@ impl Scored {
         &mut self,
         index: usize,
         item: &Item,
+        is_first: bool,
         reply: &str,
         by: &ScorerReferences,
     ) -> Result<()> {
         if by.repeat_of(item).is_some() {
-            let found = by.of(item)?.map(|it| it.score(by.score.measure, reply));
+            let found = by.of(item, is_first)?.map(|it| it.score(by.score.measure, reply));
             let found = found.transpose().map_err(EngineError::input).map_err(at(item))?;
             self.scores[index] = found.as_ref().map(|it| it.value);
             self.counts[index] = found.and_then(|it| it.counts);
@@ -139,7 +140,8 @@ impl Scorers {
                     continue;
                 };
                 for (offset, (it, sent)) in batch.iter().zip(&request.answers).enumerate() {
-                    scored.rescore(start + offset, &tasks[it.task].item, sent.reply(), own)?;
+                    let item = &tasks[it.task].item;
+                    scored.rescore(start + offset, item, it.is_first, sent.reply(), own)?;
                 }
             }
         }

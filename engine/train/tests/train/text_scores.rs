@@ -27,6 +27,14 @@ fn written(folder: &Path, rows: &[Value]) -> PathBuf {
 }
 
 fn evaluated_rows(rows: &[Value], scorers: &[Value]) -> Result<(Value, Vec<Value>)> {
+    evaluated_with(EvalOptions::default(), rows, scorers)
+}
+
+fn evaluated_with(
+    mut options: EvalOptions,
+    rows: &[Value],
+    scorers: &[Value],
+) -> Result<(Value, Vec<Value>)> {
     let folder = tempfile::tempdir().unwrap();
     let data = written(folder.path(), rows);
     let order = EvalOrder {
@@ -39,7 +47,6 @@ fn evaluated_rows(rows: &[Value], scorers: &[Value]) -> Result<(Value, Vec<Value
         quantization: None,
         memory_bytes_limit: None,
     };
-    let mut options = EvalOptions::default();
     let entries = scorers.to_vec();
     set_scorers(&mut options, ScorerList::read(entries).unwrap());
     let candidate = Candidate::read_all(&order, &options, &[None])?.remove(0);
@@ -121,4 +128,18 @@ fn references_in_rows_or_in_a_list_score_as_in_sacrebleu_and_rouge_score() {
     assert!(lines[5]["answer"] == "Snow is white." && lines[5]["scores"]["bleu"].is_null());
     assert_eq!(lines[5]["joined_scores"], json!(scorers));
     assert!(lines[2].get("joined_scores").is_none());
+}
+
+#[test]
+fn a_prompt_is_scored_although_its_first_row_is_left_out() {
+    let mut options = EvalOptions::default();
+    options.prompting.layout.shorten_prompts_to = Some(80);
+    let long = "word ".repeat(300) + "end";
+    let rows = [long.as_str(), "Icy.", "Snow is white.", "Icy."]
+        .map(|it| json!({"instruction": "What colour is snow?", "output": it}));
+    let (values, lines) = evaluated_with(options, &rows, &[json!("rougeL")]).unwrap();
+    assert_eq!(values["rougeL"], 1.0);
+    let scores = Vec::from_iter(lines.iter().map(|it| &it["scores"]["rougeL"]));
+    assert_eq!(json!(scores), json!([1.0, null, null]));
+    assert_eq!(lines[0]["references"]["rougeL"], json!([long, "Icy.", "Snow is white."]));
 }

@@ -48,12 +48,26 @@ fn copies_of_rows_add_no_evidence() {
 }
 
 #[test]
-fn images_and_choices_tell_equal_texts_apart() {
-    for (key, p_value) in [("images", 0.125), ("choices", 0.125), ("unread", 1.0)] {
+fn choices_with_one_last_message_are_one_draw_only_if_their_rows_are_equal() {
+    for (hashes, p_value) in [(["a", "b", "c", "d"], 0.125), (["a", "b", "a", "b"], 0.5)] {
+        let [first, second] = [true, false].map(|correct| {
+            hashes.map(|hash| {
+                json!({"kind": "choice", "row_hash": hash, "prompt": "Was that polite?",
+                    "choices": ["Yes", "No"], "answer": "Yes", "correct": correct})
+            })
+        });
+        let found = contrast(&first, &second, "acc");
+        assert!((found.p_value.unwrap() - p_value).abs() < 1e-9, "{found:?}");
+    }
+}
+
+#[test]
+fn images_tell_equal_texts_apart() {
+    for (key, p_value) in [("images", 0.125), ("unread", 1.0)] {
         let [first, second] = [0.75, 0.25].map(|score| {
             let mut all = copies(&[score], 4);
             for (line, text) in all.iter_mut().zip(["a", "b", "c", "d"]) {
-                line[key] = if key == "images" { json!([{"blake3": text}]) } else { json!([text]) };
+                line[key] = json!([{"blake3": text}]);
             }
             all
         });
