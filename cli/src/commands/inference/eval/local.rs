@@ -49,25 +49,10 @@ impl Eval {
         let first = adapters.iter().flatten().next().map(PathBuf::as_path);
         let trained = prompting_over(requested_prompting(&plan.options), &model, first)?;
         let data = self.fit_to_rows(&mut plan, &trained, &context.output)?;
-        let Plan {
-            options,
-            max_new_tokens,
-            recipe_folder,
-            answers,
-            directions,
-            main,
-            has_earlier_scorers,
-            ..
-        } = plan;
+        let Plan { options, max_new_tokens, recipe_folder, answers, directions, .. } = plan;
+        let (main, inherits) = (plan.main.as_ref(), plan.has_earlier_scorers);
         let measured = |name: &str, report: &Report, lines: File| {
-            Measured::new(
-                name,
-                report.rows,
-                report.values.clone(),
-                lines,
-                &directions,
-                main.as_ref(),
-            )
+            Measured::new(name, report.rows, report.values.clone(), lines, &directions, main)
         };
         let order = EvalOrder {
             model,
@@ -90,7 +75,7 @@ impl Eval {
             context.output.notice(&notice);
         }
         let mut evaluated =
-            Evaluated::new(candidates[0].tasks(), &options, main.clone(), has_earlier_scorers);
+            Evaluated::new(candidates[0].tasks(), &options, main.cloned(), inherits);
         let output = context.output;
         let models = served_models(context, options.all_scorers())?;
         let prepare = |scorers: &[Scorer]| {
