@@ -29,7 +29,10 @@ pub use crate::pinned_model::pinned_model;
 pub use crate::pipeline::recipe_of_stage;
 pub use crate::reward_permissions::reward_script_command;
 pub use crate::seed_mean::{SeedMean, TrialGroup};
-pub use crate::stop_reason::{script_end_of, stop_reason_of};
+pub use crate::stop_reason::{
+    cut_short_cause, cut_short_message, ranks_after_stop, script_end_of, stop_reason_of,
+    time_limit_reason,
+};
 pub use crate::stored_bytes::{StoredBytes, StoredKind};
 pub use crate::sweep::{complete_result, final_result, recipe_of_sweep};
 pub use crate::sweep_control::{

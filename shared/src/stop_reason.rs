@@ -1,7 +1,36 @@
-//! End of a loop's script, as the reason of its stop. Stored data has these texts, so they must not
+//! Reasons of stops, and what they mean for a trial. Stored data has these texts, so they must not
 //! change.
 
-use crate::ScriptEnd;
+use crate::{JobId, ScriptEnd, format_duration};
+
+const TIME_LIMIT: &str = "stopped at its time limit of ";
+const RESUME: &str = "; `fleetune job resume ";
+
+/// Returns the reason of a stop at a user's limit of time.
+#[must_use]
+pub fn time_limit_reason(limit_ms: u64) -> String {
+    format!("{TIME_LIMIT}{}", format_duration(limit_ms))
+}
+
+/// Returns whether a trial that was stopped for this reason is ranked by its kept weights. A user's
+/// own stop asks for that, but a mean over seeds needs whole runs.
+#[must_use]
+pub fn ranks_after_stop(reason: &str, is_in_mean: bool) -> bool {
+    !is_in_mean && !reason.starts_with(TIME_LIMIT)
+}
+
+/// Returns the message that excludes a stopped trial from its sweep.
+#[must_use]
+pub fn cut_short_message(reason: &str, step: u64, job: JobId) -> String {
+    format!("{reason} after step {step}{RESUME}{job}` continues it")
+}
+
+/// Returns a [`cut_short_message`] without its advice; `None` for any other exclusion.
+#[must_use]
+pub fn cut_short_cause(message: &str) -> Option<&str> {
+    let (cause, advice) = message.rsplit_once(RESUME)?;
+    advice.starts_with(|it: char| it.is_ascii_digit()).then_some(cause)
+}
 
 /// Returns the reason of the stop that follows the end of a script.
 #[must_use]
@@ -31,5 +60,7 @@ mod tests {
         ] {
             assert_eq!(script_end_of(reason), end, "{reason}");
         }
+        assert!(!ranks_after_stop("stopped at its time limit of 2h", false));
+        assert!(ranks_after_stop("stopped by ann", false));
     }
 }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::recipe::SweepStrategy;
+use crate::stop_reason::cut_short_cause;
 use crate::view::JobPhase;
 use crate::{JobId, SweepPhase, SweepView, TrialView};
 
@@ -117,8 +118,13 @@ impl TrialLosses {
     #[must_use]
     pub fn of(sweep: &SweepView, gaps: &[Option<TrialGap>]) -> Self {
         let failed = sweep.trials.iter().zip(gaps).filter(|it| *it.1 == Some(TrialGap::Failed));
-        let reasons: Vec<&str> =
-            failed.filter_map(|(trial, _)| trial.excluded.as_deref()).collect();
+        let (mut reasons, mut cut_short) = (Vec::new(), Vec::new());
+        for (trial, _) in failed {
+            let Some(message) = trial.excluded.as_deref() else { continue };
+            let cause = cut_short_cause(message);
+            reasons.push(cause.unwrap_or(message));
+            cut_short.extend(cause.and(trial.job).map(|job| job.to_string()));
+        }
         let is_grid = sweep.strategy == SweepStrategy::Grid;
         // A sweep that has results ends early only if its budget is spent.
         let is_spent = sweep.note.is_some() && sweep.trials.iter().any(|it| !it.results.is_empty());
@@ -136,10 +142,15 @@ impl TrialLosses {
         let what = if is_grid { "combinations" } else { "trials" };
         let which = if reasons.iter().all(|it| *it == reasons[0]) { "" } else { "the first: " };
         let why = reasons[0].lines().next().unwrap_or_default();
-        let message = format!(
-            "{lost} of {asked} {what} could not run ({which}{why}); `fleetune sweep retry {name}` \
-             repeats them"
-        );
+        let retry = format!("`fleetune sweep retry {name}` repeats");
+        // A repeat from the first step would meet the same time limit.
+        let resume = format!("`fleetune job resume {}` continues", cut_short.join(" "));
+        let (end, remedy) = match cut_short.len() {
+            0 => ("could not run", format!("{retry} them")),
+            count if count == reasons.len() => ("stopped early", format!("{resume} them")),
+            _ => ("did not finish", format!("{resume} the stopped ones, then {retry} the others")),
+        };
+        let message = format!("{lost} of {asked} {what} {end} ({which}{why}); {remedy}");
         Self { lost, message: Some(message), repeats: Vec::new() }
     }
 

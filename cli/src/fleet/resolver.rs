@@ -47,9 +47,11 @@ pub(super) async fn resolve(
 ) -> Result<Option<Resolved>, Failure> {
     let (mut taken, mut meanings) = (None, Vec::new());
     for (lookup, weights) in reference.lookups(precedence) {
-        let Some((selected, meaning)) = Box::pin(look_up(client, lookup, among)).await? else {
-            continue;
-        };
+        let mut found = Box::pin(look_up(client, lookup, among)).await;
+        if taken.is_some() {
+            found = for_note(found, "other meanings of the name", tell);
+        }
+        let Some((selected, meaning)) = found? else { continue };
         taken = taken.or(Some((selected, weights)));
         meanings.extend(meaning);
         // Any other form says whether it is a job or a sweep.
@@ -96,6 +98,21 @@ pub(super) fn tell(note: &str) {
     }
 }
 
+/// Turns the error of a lookup that only a note needs into a warning. Ctrl-C still ends the command.
+fn for_note<T>(
+    found: Result<Option<T>, Failure>,
+    what: &str,
+    warn: impl FnOnce(&str),
+) -> Result<Option<T>, Failure> {
+    match found {
+        Err(Failure::Error(report)) => {
+            warn(&format!("could not look up {what}: {}", report.message));
+            Ok(None)
+        }
+        other => other,
+    }
+}
+
 /// Returns the user's name for a coordinator without logins, which does not know the caller.
 fn unknown_caller(client: &Client) -> Option<String> {
     (!client.is_identified()).then(own_user)
@@ -125,7 +142,10 @@ async fn look_up(
                 return Ok(None);
             };
             let best = match &job.sweep {
-                Some(name) => stored_sweep(client, name).await?.as_deref().and_then(best_of),
+                Some(name) => {
+                    let sweep = stored_sweep(client, name).await;
+                    for_note(sweep, "the sweep of the last job", tell)?.as_deref().and_then(best_of)
+                }
                 None => None,
             };
             let meaning = Meaning::Last { job: job.id, best };
@@ -165,4 +185,18 @@ async fn stored_sweep(client: &Client, name: &str) -> Result<Option<Box<SweepDet
 /// Returns the job of the best trial so far, if the caller sees all trials.
 fn best_of(sweep: &SweepDetails) -> Option<JobId> {
     sweep.best().filter(|_| !sweep.is_private())?.job
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lookup_for_a_note_tells_its_error_and_goes_on() {
+        let mut told = String::new();
+        let mut ask = |failure| for_note::<JobId>(Err(failure), "it", |note| told.push_str(note));
+        assert_eq!(ask(Failure::new("io", "no reply")).unwrap(), None);
+        assert!(matches!(ask(Failure::Interrupted(None)), Err(Failure::Interrupted(None))));
+        assert_eq!(told, "could not look up it: no reply");
+    }
 }

@@ -192,7 +192,7 @@ pub(super) fn sweep(
     *can_retry = None;
     idle_keys.clear();
     // A reason may quote a recipe or a row.
-    *message = (*lost > 0).then(|| format!("{lost} of its trials could not run"));
+    *message = (*lost > 0).then(|| format!("{lost} of its trials did not finish"));
     repeats.clear();
     if !shows_results {
         *best_value = None;

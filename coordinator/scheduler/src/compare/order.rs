@@ -1,10 +1,11 @@
 //! Ranking metric of a comparison, and the order of its rows.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::internal::{HasKeys, SweepDetails, selects_by_tasks};
+use fleetune_shared::internal::{HasKeys, SweepDetails, ranks_after_stop, selects_by_tasks};
 use fleetune_shared::recipe::{Ranking, eval_metric_name};
+use fleetune_shared::view::JobPhase;
 use fleetune_shared::{JobId, RungResult};
 use serde_json::Value;
 use thiserror::Error;
@@ -105,7 +106,7 @@ pub(super) fn sort(
 
 /// Sorts jobs best first, by the order of a sweep's results: value, then held-out loss, then number.
 ///
-/// The trials of one sweep, compared by its metric, get the order of that sweep. There, incomplete
+/// The trials of one sweep, compared by its metric, get the order of that sweep. There, unranked
 /// trials come last, and the loss decides only where the sweep has stored it.
 pub(super) fn rank(jobs: &mut [Row], runs: &[WholeRun], metric: &Metric) {
     let is_trial = |run: &WholeRun| {
@@ -115,7 +116,14 @@ pub(super) fn rank(jobs: &mut [Row], runs: &[WholeRun], metric: &Metric) {
     };
     let is_sweep = runs.iter().all(is_trial);
     let loss_decides = !is_sweep || runs.iter().all(|run| selects_by_tasks(&run.recipe.evaluation));
-    let is_behind = |row: &Row| is_sweep && !row.complete;
+    // Jobs do not say whether their sweep takes means. A comparison does wherever seeds differ.
+    let has_means = runs.iter().any(|run| run.recipe.seed != runs[0].recipe.seed);
+    let is_ranked = |run: &&WholeRun| {
+        run.job.phase == JobPhase::Succeeded
+            && run.job.stop.as_ref().is_none_or(|stop| ranks_after_stop(&stop.reason, has_means))
+    };
+    let ranked: BTreeSet<JobId> = runs.iter().filter(is_ranked).map(|run| run.job.id).collect();
+    let is_behind = |row: &Row| is_sweep && !ranked.contains(&row.id);
     let result = |row: &Row| {
         let value = |name: &str| row.metrics.get(name).map(|it| it.value);
         let loss = value("eval_loss").unwrap_or(f64::INFINITY);

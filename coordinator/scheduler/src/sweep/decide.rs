@@ -10,6 +10,7 @@ use super::limits::{invalid, spent, trials_left};
 use super::population::{has_evolved, next_generation};
 use super::ranks::Ranks;
 use super::search::Search;
+use super::stopped::results_for_pruning;
 use super::tpe::Outcome;
 use super::trial_job::{spec, target_rung};
 use crate::state::{Command, Job, State, Sweep, SweepTrial, TrialRung, TrialStart, Values};
@@ -215,7 +216,8 @@ impl<'a> Plan<'a> {
     /// Adds the state of a trial to its bracket.
     fn enter(&mut self, number: u64, trial: &SweepTrial) {
         let first = self.search.first_rung(number);
-        if trial.excluded.is_some() || trial.pruned || trial.skips_rung(first) {
+        let (results, is_lost) = (results_for_pruning(trial), trial.excluded.is_some());
+        if (is_lost && results.is_empty()) || trial.pruned || trial.skips_rung(first) {
             return;
         }
         let job = trial.job.and_then(|job| self.state.job(job));
@@ -225,8 +227,8 @@ impl<'a> Plan<'a> {
         let bracket = &mut self.brackets[bracket].1;
         let rung_of = |rung: u32| (rung as usize).saturating_sub(first);
         // A diverged trial is the worst of every rung, so that the next best takes its place.
-        let diverged = trial.results.last().filter(|last| last.value.is_none());
-        for result in &trial.results {
+        let diverged = results.last().filter(|last| last.value.is_none());
+        for result in results {
             let value = self.ranks.of(diverged.unwrap_or(result));
             bracket.rungs[rung_of(result.rung)].results.insert(number, value);
         }
@@ -236,7 +238,13 @@ impl<'a> Plan<'a> {
         }
         if is_active {
             bracket.running.insert(number, reached);
-        } else if let Some(last) = trial.results.last().filter(|_| !is_paused) {
+        } else if is_lost {
+            // It is the worst of the later rungs, which must not wait for it.
+            for rung in &mut bracket.rungs[reached..] {
+                rung.results.insert(number, f64::INFINITY);
+                rung.promoted.insert(number);
+            }
+        } else if let Some(last) = results.last().filter(|_| !is_paused) {
             // It diverged or is complete: its last value also counts for later rungs.
             for (index, rung) in (last.rung..).zip(&mut bracket.rungs[rung_of(last.rung)..]) {
                 let value = self.ranks.of(&RungResult { rung: index, ..*last });

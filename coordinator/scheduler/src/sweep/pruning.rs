@@ -11,6 +11,7 @@ use fleetune_shared::recipe::{
 use fleetune_shared::{StageWork, SweepSpec};
 
 use super::search::Search;
+use super::stopped::results_for_pruning;
 use crate::state::{Command, Sweep};
 
 /// Level of `sweep_prune_by_loss`.
@@ -101,8 +102,7 @@ pub(super) fn rungs_by_loss(sweep: &Sweep, search: &Search) -> Vec<u32> {
 
 /// Returns the results at a rung, or `None` if one has no loss.
 fn readings(sweep: &Sweep, rung: u32) -> Option<Vec<Reading>> {
-    let trials = sweep.trials.iter().filter(|trial| trial.excluded.is_none());
-    let results = trials.flat_map(|trial| &trial.results);
+    let results = sweep.trials.iter().flat_map(results_for_pruning);
     results
         .filter(|it| it.rung == rung && it.value.is_some())
         .map(|it| Some(Reading { score: it.value?, loss: it.eval_loss? }))

@@ -1,13 +1,14 @@
 //! Decisions of the leader about trials that were stopped before their last step.
 //!
-//! Such a trial is not complete, and its sweep has lost it. The one exception is a user's own stop
-//! in a sweep of single trials, which asks to rank the kept weights.
+//! Its sweep has lost such a trial, unless it [`ranks_after_stop`].
 //!
 //! Applying `EndStop` counts every stopped trial, as the logs of releases require. These decisions
 //! go into the log beside their commands, once all members read [`LEVEL`].
 
-use fleetune_shared::JobId;
-use fleetune_shared::internal::recipe_of_sweep;
+use fleetune_shared::internal::{
+    cut_short_cause, cut_short_message, ranks_after_stop, recipe_of_sweep,
+};
+use fleetune_shared::{JobId, RungResult};
 
 use crate::state::log::operation::Operation;
 use crate::state::sweep_control::SweepOperation;
@@ -23,15 +24,15 @@ pub fn exclusion(state: &State, command: &Command) -> Option<Operation> {
     let Command::EndStop { job: id, result: Some(result), .. } = command else { return None };
     let job = state.job(*id)?;
     let sweep = state.sweep(job.spec.sweep.as_ref()?)?;
-    let is_at_limit = job.deadline_ms() == Some(0);
-    if !is_at_limit && recipe_of_sweep(&sweep.spec).averaged_seeds().is_empty() {
+    let reason = &job.stop.as_ref()?.reason;
+    let is_in_mean = !recipe_of_sweep(&sweep.spec).averaged_seeds().is_empty();
+    if ranks_after_stop(reason, is_in_mean) {
         return None;
     }
-    let (reason, step) = (&job.stop.as_ref()?.reason, result.summary.steps);
     Some(Operation::SweepControl(SweepOperation::CutShort {
         sweep: sweep.spec.name.clone(),
         job: *id,
-        message: format!("{reason} after step {step}; `fleetune job resume {id}` completes it"),
+        message: cut_short_message(reason, result.summary.steps, *id),
     }))
 }
 
@@ -52,4 +53,18 @@ pub fn replacing(state: &State, mut operation: Operation) -> Operation {
 pub(super) fn ranked_job(state: &State, trial: &SweepTrial) -> Option<JobId> {
     let job = state.job(trial.job?)?;
     (job.stop.is_some() && state.final_result(trial).is_some()).then_some(job.id)
+}
+
+/// Returns the results of a trial that count for pruning.
+///
+/// One that was cut short keeps the rungs that it has passed. Otherwise the next best would take its
+/// place and meet the same limit.
+pub(super) fn results_for_pruning(trial: &SweepTrial) -> &[RungResult] {
+    match &trial.excluded {
+        None => &trial.results,
+        Some(exclusion) if cut_short_cause(&exclusion.message).is_some() => {
+            &trial.results[..trial.results.partition_point(|it| it.rung < trial.rung)]
+        }
+        Some(_) => &[],
+    }
 }

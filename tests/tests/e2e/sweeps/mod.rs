@@ -7,6 +7,7 @@ mod requests;
 mod rewards;
 mod served;
 mod weights;
+mod winner;
 
 use std::fs;
 use std::path::PathBuf;

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::commands::Lab;
 
 /// Returns the JSON of a route of the coordinator.
-fn get(lab: &Lab, path: &str) -> Value {
+pub(super) fn get(lab: &Lab, path: &str) -> Value {
     let address = lab.0.url().replace("http://", "");
     let mut stream = TcpStream::connect(&address).unwrap();
     write!(stream, "GET {path} HTTP/1.0\r\nhost: {address}\r\n\r\n").unwrap();

@@ -167,9 +167,10 @@ async fn wait_for(
         PipelinePhase::Succeeded if lost == 0 => Ok(()),
         PipelinePhase::Succeeded => {
             let message =
-                format!("all stages have results, but {lost} of their trials could not run");
-            Err(Failure::new("job_failed", message)
-                .hint("`fleetune sweep retry SWEEP` repeats them; then run the pipeline again"))
+                format!("all stages have results, but {lost} of their trials did not finish");
+            Err(Failure::new("job_failed", message).hint(
+                "complete them as `fleetune sweep show SWEEP` says; then run the pipeline again",
+            ))
         }
         phase => Err(Failure::new("job_failed", format!("the pipeline has {}", phase.as_str()))),
     }

@@ -117,13 +117,14 @@ impl Lab {
             fleet.stop(job, None).reply.unwrap();
         }
         fleet.release(job);
+        // An admin lifts the limit before the stop has its result.
+        fleet.limit(None, Limits::default());
         let result = fleet.job(job).stop_result(TrainSummary::default(), kept).unwrap();
         let command =
             Command::EndStop { job, result: Some(Box::new(result)), now_ms: fleet.now_ms };
         let operation =
             stopped_trials::exclusion(self.state(), &command).filter(|_| self.is_upgraded);
         self.log(command, operation);
-        self.simulation.fleet.limit(None, Limits::default());
     }
 
     /// Runs the next jobs to these ends, and lets the sweep decide after the last.
@@ -191,9 +192,7 @@ impl Lab {
             evaluations: Vec::new(),
         };
         let trials = state.jobs().filter(|job| job.spec.sweep.as_deref() == Some(name));
-        let mut found = compare_runs(&Vec::from_iter(trials.map(run)), &Order::default()).unwrap();
-        follow_sweep(&mut found, &self.shown(name));
-        found
+        compare_runs(&Vec::from_iter(trials.map(run)), &Order::default()).unwrap()
     }
 
     /// Starts a pipeline whose second stage continues the winner of a sweep.
@@ -269,7 +268,8 @@ impl Lab {
         }
 
         let Some(job) = job else { return };
-        let compared = self.compared(name);
+        let mut compared = self.compared(name);
+        follow_sweep(&mut compared, &shown);
         assert_eq!(
             (compared.jobs[0].id, shown.trials[shown.ranked()[0]].job),
             (job, Some(job)),
@@ -377,7 +377,9 @@ fn a_trial_that_was_cut_short_is_lost_until_it_is_repeated() {
             let shown = lab.shown("s");
             let counts = shown.extras.trial_counts.unwrap();
             assert_eq!((lab.best("s"), counts.done, counts.lost), (Some(JobId(3)), 3, 1));
-            assert!(shown.warnings()[0].contains("after step 1; `fleetune job resume 1`"));
+            let message = shown.extras.losses.message.unwrap();
+            assert!(message.starts_with("1 of 4 combinations stopped early ("), "{message}");
+            assert!(message.ends_with("after step 1); `fleetune job resume 1` continues them"));
             assert_eq!(lab.level, stopped_trials::LEVEL);
             repair(&mut lab);
             lab.run(&[(End::Finish, 2.0)]);
@@ -424,4 +426,44 @@ fn a_spread_over_seeds_says_when_it_includes_the_split() {
         assert_eq!(shown.iter().filter(|it| it.contains("`split_seed")).count(), count);
         assert_eq!(shown, warnings(&spec(&grid(&keys)).recipe));
     }
+}
+
+#[test]
+fn a_comparison_without_the_sweep_ranks_a_stopped_trial_as_the_sweep_does() {
+    for (end, best) in [(End::Stop, JobId(1)), (End::Limit, JobId(2))] {
+        let mut lab = Lab::new(0);
+        lab.simulation.begin("{max_concurrent: 1, parameters: {r: [4, 8]}}");
+        lab.run(&[(end, 1.0), (End::Finish, 2.0)]);
+        assert_eq!((lab.best("s"), lab.compared("s").jobs[0].id), (Some(best), best));
+    }
+}
+
+#[test]
+fn a_time_limit_promotes_no_further_trials() {
+    // The rungs are at 1/9, 1/3 and the end.
+    for (reach, expected) in [(0.2, 3), (0.5, 1)] {
+        let mut lab = Lab::new(0);
+        lab.simulation.begin(
+            "{strategy: asha, max_concurrent: 1, max_trials: 9, min_resource: 0.1, \
+             parameters: {learning_rate: [1e-4, 2e-4, 3e-4], r: [2, 4, 8]}}",
+        );
+        let mut stops = 0;
+        while let Some(job) = lab.simulation.next() {
+            let fits = lab.simulation.fleet.job(job).pause_at().is_some_and(|part| part < reach);
+            stops += u32::from(!fits);
+            lab.end(job, if fits { End::Finish } else { End::Limit }, job.0 as f64);
+        }
+        assert_eq!((stops, lab.shown("s").phase), (expected, SweepPhase::Ended));
+    }
+}
+
+#[test]
+fn stopped_and_failed_trials_each_get_their_remedy() {
+    let mut lab = Lab::new(0);
+    lab.simulation.begin(&grid(""));
+    lab.run(&[(End::Limit, 1.0), (End::Fail, 0.0), (End::Limit, 1.0), (End::Finish, 2.0)]);
+    let message = lab.shown("s").extras.losses.message.unwrap();
+    let remedy =
+        "`fleetune job resume 1 3` continues the stopped ones, then `fleetune sweep retry s`";
+    assert!(message.contains(remedy), "{message}");
 }
