@@ -185,17 +185,17 @@ fn the_memory_of_a_job_does_not_grow_with_its_rows() {
     write(sandbox, "rows.jsonl", r#"{"prompt": "a", "completion": "b"}"#);
     write_recipe(sandbox, "one.yaml", json!({}));
     run(sandbox, "submit one.yaml --wait");
-    let rows = [
-        json!({"question": "a", "pattern": "^", "unread": "x".repeat(3000)}),
-        json!({"question": "b", "answer": "never"}),
-        json!({"question": "c", "choices": ["d", "d"], "answer": "A"}),
-    ];
-    let [few, many] = [(2, 200), (3, 500)].map(|(job, copies)| {
-        write(
-            sandbox,
-            "test.jsonl",
-            rows.each_ref().map(|it| format!("{it}\n")).concat().repeat(copies),
-        );
+    // A repeated question would be answered only once.
+    let rows = |at: usize| {
+        let rows = [
+            json!({"question": format!("a{at:03}"), "pattern": "^", "unread": "x".repeat(3000)}),
+            json!({"question": format!("b{at:03}"), "answer": "never"}),
+            json!({"question": format!("c{at:03}"), "choices": ["d", "d"], "answer": "A"}),
+        ];
+        rows.map(|it| format!("{it}\n")).concat()
+    };
+    let [few, many] = [(2, 200_usize), (3, 500)].map(|(job, copies)| {
+        write(sandbox, "test.jsonl", (0..copies).map(rows).collect::<String>());
         let line = "eval --job 1 --wait --no-base --data test.jsonl --max-new-tokens 1";
         let found = run(sandbox, line)[0].take();
         assert!(found["rows"] == 3 * copies && found["exact_match"] == 0.5 && found["acc"] == 1.0);

@@ -466,8 +466,11 @@ fn an_evaluation_fills_its_reservation_or_the_free_memory() {
         for name in ["tokenizer.json", "tokenizer_config.json"] {
             std::fs::copy(fixture("models/tiny-llama").join(name), model.join(name)).unwrap();
         }
-        let row = json!({"prompt": "7 ".repeat(300), "completion": "a"});
-        std::fs::write(&data, format!("{row}\n").repeat(64)).unwrap();
+        let row = |at: usize| {
+            let prompt = format!("{at:02}{}", "7 ".repeat(299));
+            format!("{}\n", json!({"prompt": prompt, "completion": "a"}))
+        };
+        std::fs::write(&data, (0..64).map(row).collect::<String>()).unwrap();
         for limit in [None, Some(MEMORY / 8 * 7)] {
             let order = EvalOrder {
                 model: model.clone(),
