@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use fleetune_card::ModelCard;
-use fleetune_convert::internal::{MergeRounding, MergedChange, merge_with_rounding};
+use fleetune_convert::internal::{MergeRounding, merge_with_rounding};
 use fleetune_proto::{Client, ClientError};
 use fleetune_shared::{
     ArtifactKind, JobId, JobSpec, MergeOnto, MergeOrder, MergeSpec, Notice, Submission,
@@ -204,14 +204,11 @@ async fn run_in_fleet(
     Ok(())
 }
 
-/// Prints the warnings of a merge job, and what it kept of the adapter.
+/// Prints the log of a merge job, which has the few lines that a local merge prints.
 async fn repeat_report(client: &Client, id: JobId, output: &Output) -> Result<(), ClientError> {
     let mut log = client.logs(id, false);
     while let Some(line) = log.next().await? {
-        let notice = Notice::from_line(&line.text);
-        if notice.as_warning().is_some() || line.text.starts_with(MergedChange::LOG_PREFIX) {
-            output.notice(&notice);
-        }
+        output.notice(&Notice::from_line(&line.text));
     }
     Ok(())
 }

@@ -34,11 +34,6 @@ pub struct MergedChange {
     pub stored_norm: f64,
 }
 
-impl MergedChange {
-    /// Start of the line that reports it in the log of a merge.
-    pub const LOG_PREFIX: &str = "the merged weights keep";
-}
-
 /// A changed tensor of 16 bits, or one expert or other piece of it.
 #[derive(Clone, Copy)]
 pub(super) struct Place {

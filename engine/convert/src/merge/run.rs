@@ -76,7 +76,7 @@ pub fn merge_with_rounding(
             merged.rounding,
         )?;
         origin_of(order)?.save_with(folder, Some(merged))?;
-        log(format!("{} {} of the adapter's change", MergedChange::LOG_PREFIX, merged.change));
+        log(format!("the merged weights keep {} of the adapter's change", merged.change));
         log("comparing logits of base + adapter with those of the merged model".into());
         let (difference, notices) =
             verify::difference(folder, &base, (order, merged.rounding), adapter, score, image)?;
