@@ -1,6 +1,6 @@
 //! Main metric of a run: its loss, or its reward if it learns from rewards.
 
-use fleetune_shared::internal::{ChosenBy, JobLine};
+use fleetune_shared::internal::{ChosenBy, JobLine, MainScore};
 use fleetune_shared::{RewardProgress, StepMetrics};
 
 use super::sanitize_line;
@@ -54,6 +54,15 @@ pub(crate) fn score_curve(steps: &[StepMetrics], score: &str) -> Vec<(f64, f64)>
     let first = initial.find(|(name, _)| *name == score).map(|(_, value)| (0.0, value));
     let key = format!("eval_{score}");
     first.into_iter().chain(points(steps, |step| step.extra.get(&key).copied())).collect()
+}
+
+/// Returns the name of the main score if it has a curve of its own, beside that of the [`Measure`].
+pub(crate) fn charted_score<'a>(
+    steps: &[StepMetrics],
+    main: Option<&'a MainScore>,
+) -> Option<&'a str> {
+    let name = main?.name();
+    (name != Measure::of(steps).name() && score_curve(steps, name).len() > 1).then_some(name)
 }
 
 /// Iterates over the results of `eval_on_start`, which the first step has, by names such as `loss`.

@@ -83,7 +83,9 @@ pub(crate) use jobs::{JobList, json as job_line, keys as sweep_keys, scores};
 pub(crate) use json_keys::JSON_SECTIONS;
 pub(crate) use limits::{LimitList, limit_warning, loop_limit_warning};
 pub(crate) use markdown::for_terminal;
-pub(crate) use measure::{Measure, chosen_by, kl_and_length, median, points, score_curve};
+pub(crate) use measure::{
+    Measure, charted_score, chosen_by, kl_and_length, median, points, score_curve,
+};
 pub(crate) use phase::{SCRIPT_CRASHED, estimated_for, is_aborted, phase_word, placement};
 pub(crate) use plans::plan_summary;
 pub(crate) use recipe::JobRecipe;

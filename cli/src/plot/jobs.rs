@@ -1,5 +1,8 @@
-//! Curves of jobs: their reward with KL divergence and answer length, or their loss.
+//! Curves of jobs: their main score, and their reward with KL divergence and answer length, or their loss.
 
+use std::collections::BTreeMap;
+
+use fleetune_shared::internal::MainScore;
 use fleetune_shared::{RewardProgress, StepMetrics};
 use plotters::style::{Color, RGBColor};
 
@@ -7,13 +10,14 @@ use super::axis::Axis;
 use super::legend::{ENTRY_HEIGHT, Entry};
 use super::panel::{Panel, Region};
 use super::picture::{GREY, Marker, Picture, Point, Stroke, colour};
-use crate::output::{Measure, median, points, shortened};
+use crate::output::{Measure, charted_score, median, points, score_curve, shortened};
 
 /// Steps of a job.
 pub(crate) struct JobCurves {
     /// Text in the legend.
     pub(crate) label: String,
     pub(crate) steps: Vec<StepMetrics>,
+    pub(crate) main: Option<MainScore>,
 }
 
 /// Sizes in pixels.
@@ -42,7 +46,8 @@ struct Chart {
 
 /// Returns the picture of jobs, each in one colour. Rewards and losses never share an axis.
 pub(crate) fn jobs(jobs: &[JobCurves]) -> Picture {
-    let (large, small) = charts(jobs);
+    let (mut large, small) = charts(jobs);
+    large.splice(..0, score_charts(jobs));
     let legend = legend(jobs, || large.iter().chain(&small).flat_map(|chart| &chart.curves));
     let small_top = LARGE_HEIGHT * large.len() as f64;
     let height = small_top + if small.is_empty() { 0.0 } else { SMALL_HEIGHT };
@@ -59,6 +64,18 @@ pub(crate) fn jobs(jobs: &[JobCurves]) -> Picture {
         entry.draw(&mut picture, (CHARTS_WIDTH, ENTRY_HEIGHT * (index + 2) as f64));
     }
     picture
+}
+
+/// Returns a chart for each main score that is neither a loss nor a reward.
+fn score_charts(jobs: &[JobCurves]) -> impl Iterator<Item = Chart> {
+    let mut scores: BTreeMap<&str, Vec<Curve>> = BTreeMap::new();
+    for (index, JobCurves { steps, main, .. }) in jobs.iter().enumerate() {
+        if let Some(name) = charted_score(steps, main.as_ref()) {
+            let (colour, points) = (colour(index, jobs.len()), score_curve(steps, name));
+            scores.entry(name).or_default().push(Curve { colour, is_held_out: true, points });
+        }
+    }
+    scores.into_iter().map(|(name, curves)| Chart { name: format!("held-out {name}"), curves })
 }
 
 /// Returns the large charts, and the small ones below them.
@@ -182,7 +199,7 @@ mod tests {
     fn losses(job: usize) -> JobCurves {
         let mut steps: Vec<_> = (1..=60).map(|n| views::metrics(n, 5.0 / n as f64)).collect();
         steps[59].extra.insert("eval_loss".into(), 0.5);
-        JobCurves { label: format!("{job} tone"), steps }
+        JobCurves { label: format!("{job} tone"), steps, main: None }
     }
 
     #[test]
@@ -202,8 +219,20 @@ mod tests {
     }
 
     #[test]
+    fn the_main_score_gets_the_first_chart() {
+        let mut job = JobCurves { main: Some(MainScore::of_training("rougeL")), ..losses(1) };
+        for step in [29, 59] {
+            job.steps[step].extra.insert("eval_rougeL".into(), 0.5);
+        }
+        let picture = jobs(&[job]);
+        let place = |title| picture.texts().iter().position(|it| *it == title).unwrap();
+        assert!(place("held-out rougeL") < place("loss"));
+    }
+
+    #[test]
     fn rewards_get_the_large_chart() {
-        let both = [losses(2), JobCurves { label: "5 json".into(), steps: rewards::steps() }];
+        let both =
+            [losses(2), JobCurves { label: "5 json".into(), steps: rewards::steps(), main: None }];
         let (large, _) = charts(&both);
         assert_eq!((&*large[0].name, large[0].curves[0].points[39]), ("reward", (40.0, 0.8)));
         let picture = jobs(&both);

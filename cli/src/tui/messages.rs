@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{JobDetails, JobLine, Overview, SweepDetails};
+use fleetune_shared::internal::{JobDetails, JobLine, MainScore, Overview, SweepDetails};
 use fleetune_shared::view::Explanation;
 use fleetune_shared::{AgentName, JobId, Samples, StepMetrics};
 use serde::{Deserialize, Serialize};
@@ -54,7 +54,7 @@ pub(super) enum Action {
     Drain(AgentName),
     /// Pauses or resumes.
     Pause(AgentName),
-    Plot(JobId, Vec<StepMetrics>),
+    Plot(JobId, Vec<StepMetrics>, Option<MainScore>),
 }
 
 /// Jobs and sweeps whose details are shown.

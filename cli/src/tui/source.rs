@@ -104,10 +104,10 @@ impl Source {
                 }
                 Action::Drain(name) => change(&client, &name, Change::Drain).await,
                 Action::Pause(name) => change(&client, &name, Change::Pause).await,
-                Action::Plot(id, metrics) => {
+                Action::Plot(id, steps, main) => {
                     let path = PathBuf::from(format!("job-{id}.svg"));
                     let chart =
-                        plot::jobs(&[JobCurves { label: format!("job {id}"), steps: metrics }]);
+                        plot::jobs(&[JobCurves { label: format!("job {id}"), steps, main }]);
                     let written = plot::write(&chart, &path);
                     Ok(match written {
                         Ok(()) => format!("wrote {}", path.display()),

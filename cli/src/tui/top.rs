@@ -443,7 +443,8 @@ impl Top {
             ('d', Some(Item::Gpu(agent))) => Action::Drain(agent),
             ('p', Some(Item::Gpu(agent))) => Action::Pause(agent),
             ('w', Some(Item::Job(id))) => {
-                Action::Plot(id, self.steps.get(&id).cloned().unwrap_or_default())
+                let main = self.summary(id).and_then(|job| job.extras.main_score.clone());
+                Action::Plot(id, self.steps.get(&id).cloned().unwrap_or_default(), main)
             }
             _ => Action::None,
         }

@@ -10,7 +10,7 @@ use ratatui::text::Line;
 use ratatui::widgets::{Axis, Chart, Dataset, GraphType, LegendPosition, Widget};
 
 use super::{WARNING, thousands};
-use crate::output::{Measure, median, points, sanitize_line, score_curve};
+use crate::output::{Measure, charted_score, median, points, sanitize_line, score_curve};
 
 /// Returns the curve as lines of text, without colours.
 pub(crate) fn lines(
@@ -42,9 +42,7 @@ pub(crate) fn draw(
     let columns = usize::from(area.width) * 2;
     let size = steps.len().div_ceil(columns) | 1;
     let measure = Measure::of(steps);
-    let score = main
-        .map(MainScore::name)
-        .filter(|it| *it != measure.name() && score_curve(steps, it).len() > 1);
+    let score = charted_score(steps, main);
     let shown = score.unwrap_or(measure.name());
     let training = points(steps, |step| measure.training(step).filter(|_| score.is_none()));
     let training: Vec<(f64, f64)> = training.chunks(size).map(median).collect();

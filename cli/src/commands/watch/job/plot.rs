@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::output::sweep_keys;
 use crate::plot::{self, JobCurves};
 
-/// Plot the losses or rewards of jobs.
+/// Plot the main scores of jobs, and their losses or rewards.
 ///
 /// An existing file is replaced.
 #[derive(Debug, Args)]
@@ -35,7 +35,7 @@ impl Plot {
                 continue;
             }
             let label = format!("{id} {} {}", job.name, sweep_keys(&(&job).into()));
-            jobs.push(JobCurves { label, steps });
+            jobs.push(JobCurves { label, steps, main: job.extras.main_score });
         }
         plot::write(&plot::jobs(&jobs), &self.out)?;
         context.output.note(&format!("wrote {}", self.out.display()));
