@@ -68,12 +68,22 @@ fn images(row: &Value) -> Option<Vec<Span>> {
     Some(vec![Span { text: names.join("\n"), changed: false }])
 }
 
-/// Returns what each scorer with a `column` compared with, which the marks do not follow.
+/// Returns what the scorers compared with, which the marks do not follow. Equal references appear once.
 fn references(row: &Value) -> impl Iterator<Item = Vec<Span>> {
-    row["references"].as_object().into_iter().flatten().map(|(name, texts)| {
+    let mut groups: Vec<(Vec<&str>, &Value)> = Vec::new();
+    for (name, texts) in row["references"].as_object().into_iter().flatten() {
+        match groups.iter_mut().find(|(_, same)| *same == texts) {
+            Some((names, _)) => names.push(name.as_str()),
+            None => groups.push((vec![name.as_str()], texts)),
+        }
+    }
+    groups.into_iter().map(|(names, texts)| {
         let texts =
             Vec::from_iter(texts.as_array().into_iter().flatten().filter_map(Value::as_str));
-        vec![Span { text: format!("of {name}: {}", texts.join(" | ")), changed: false }]
+        vec![Span {
+            text: format!("of {}: {}", names.join(", "), texts.join(" | ")),
+            changed: false,
+        }]
     })
 }
 
@@ -195,6 +205,14 @@ mod tests {
         let mut row = query();
         row["references"] = json!({"chrf": ["a", "b"]});
         assert!(paragraphs(&[row], Style::PLAIN)[0].ends_with("\n  reference of chrf: a | b"));
+    }
+
+    #[test]
+    fn equal_references_are_shown_once() {
+        let mut row = query();
+        row["references"] = json!({"bleu": ["a", "b"], "chrf": ["c"], "rougeL": ["a", "b"]});
+        let wanted = "\n  reference of bleu, rougeL: a | b\n  reference of chrf: c";
+        assert!(paragraphs(&[row], Style::PLAIN)[0].ends_with(wanted));
     }
 
     #[test]

@@ -157,7 +157,7 @@ fn merge_and_export_say_what_they_keep_of_an_adapter() {
     assert!(folder.read("merged/origin.json").contains(r#""rounding": "stochastic""#));
     says(export, 0, all);
     fs::rename(folder.0.path().join("base"), folder.0.path().join("moved")).expect("a move");
-    says(export, 0, "is not on this machine; name the base with --base");
+    says(export, 0, "the base of the merge was not found; name the base with --base");
     says(&format!("{export} --base tied"), 0, "has other weights");
     says(&format!("{export} --base moved"), 0, all);
     folder.write("merged/origin.json", "cut");

@@ -27,12 +27,21 @@ function answerCell(row, spans, title, isScored) {
   const values = [row.scores, "reward" in row && { reward: row.reward }, row.rewards].flatMap((all) => Object.entries(all || {})).map(([name, value]) => `${visible(name)} ${Number.isFinite(value) ? loss(value) : "–"}`);
   return html`<td role="cell" data-label="${title}"><div class="judged">${sign && html`<span class="${colour}" role="img" aria-label="${word}">${sign}</span>`}<div>${marked(spans)}${values.length > 0 && html`<p class="small muted values">${values.join(" · ")}</p>`}${row.ended === "length" && html`<p class="small muted">cut at the limit of tokens</p>`}${folded("Reasoning", row.reasoning)}</div></div></td>`;
 }
+// The different references of a row, each with the names of its scorers.
+function referencesOf(row) {
+  const groups = new Map();
+  for (const [name, texts] of Object.entries(row.references ?? {})) {
+    const text = [texts].flat().join(" | ");
+    groups.set(text, [...groups.get(text) ?? [], name]);
+  }
+  return [...groups];
+}
 // A page of `/api/jobs/ID/answers`. `titles` name the job's answers, and those of the other side.
 function answerTable(job, { rows, total }, titles, isScored) {
   const question = (row) => row.prompt && row.prompt !== row.question ? html`<details class="question"><summary title="Show the whole prompt"><span class="said">${visible(row.question || "Prompt")}</span></summary><pre class="recipe wrap">${visible(row.prompt)}</pre></details>` : said(row.question);
   const areLong = rows.some((row) => Math.max(row.answer.length, row.expected?.length ?? 0) > LABEL_CHARS);
   return html`${rows.length ? html`<table role="table" class="rows stack ${areLong && "texts"}"><thead><tr role="row">${["Row", "Question", "Expected", ...titles].map((title) => html`<th role="columnheader">${title}</th>`)}</tr></thead>
-    <tbody>${rows.map((row) => html`<tr role="row"><td role="cell" class="muted" data-label="Row">${row.row}</td><td role="cell">${thumbnails(job, imagesIn(row.images))}${question(row)}${folded("Choices", row.choices?.join("\n"))}</td><td role="cell" data-label="Expected">${row.marks.expected && marked(row.marks.expected, true)}${Object.entries(row.references ?? {}).map(([name, texts]) => html`<p class="small muted">Reference of ${visible(name)}</p>${said([texts].flat().join(" | "))}`)}</td>${answerCell(row, row.marks.answer, titles[0], isScored)}${row.other && answerCell(row.other, row.marks.other, titles[1], isScored)}</tr>`)}</tbody></table>` : html`<p class="empty">No such row.</p>`}
+    <tbody>${rows.map((row) => html`<tr role="row"><td role="cell" class="muted" data-label="Row">${row.row}</td><td role="cell">${thumbnails(job, imagesIn(row.images))}${question(row)}${folded("Choices", row.choices?.join("\n"))}</td><td role="cell" data-label="Expected">${row.marks.expected && marked(row.marks.expected, true)}${referencesOf(row).map(([text, names]) => html`<p class="small muted">Reference of ${visible(names.join(", "))}</p>${said(text)}`)}</td>${answerCell(row, row.marks.answer, titles[0], isScored)}${row.other && answerCell(row.other, row.marks.other, titles[1], isScored)}</tr>`)}</tbody></table>` : html`<p class="empty">No such row.</p>`}
     ${pager("rows", wholeNumber("offset") ?? 0, ANSWERS_PAGE, total, rows.length)}`;
 }
 const answersOf = (job, filter) => api(`/api/jobs/${job}/answers?${parameters({ ...filter, marks: true, offset: wholeNumber("offset"), limit: ANSWERS_PAGE })}`);

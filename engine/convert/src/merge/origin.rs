@@ -149,7 +149,8 @@ impl AdapterMerge {
                 }
                 format!("{} has other weights than the base of the merge", path.display())
             }
-            None => format!("{} is not on this machine", self.base.display()),
+            // After a merge on the fleet, the recorded path is a temporary one of an agent.
+            None => "the base of the merge was not found".to_owned(),
         };
         Err(EngineError::input(format!("{why}; name the base with --base")))
     }

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use fleetune_analysis::internal::{COMMONEST_ANSWER, COPIED_QUESTION, RowScore};
 use fleetune_data::{Markup, Question};
@@ -16,13 +17,30 @@ use super::references::{ScorerReferences, expected_of};
 use crate::scoring::without_reasoning;
 use crate::{EngineError, Result};
 
-/// Size of the different expected replies that are counted. Later ones are passed over.
-const COUNTED_BYTES_MAX: usize = 256 << 10;
+/// Finds the commonest text, whatever their order. Of equally common ones it takes that which sorts first.
+#[derive(Default)]
+struct Commonest {
+    /// Counts by hash, so that only the leading text is in memory.
+    counts: BTreeMap<u64, u32>,
+    leader: Option<(u32, Reverse<String>)>,
+}
+
+impl Commonest {
+    fn add(&mut self, text: &str) {
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(text);
+        let count = self.counts.entry(hash).or_default();
+        *count += 1;
+        self.leader = self.leader.take().max(Some((*count, Reverse(text.to_owned()))));
+    }
+
+    fn into_text(self) -> Option<String> {
+        self.leader.map(|(_, Reverse(text))| text)
+    }
+}
 
 /// The text scorers of an evaluation, with the reply that its rows expect most often.
 pub(super) struct Baselines {
     pub(super) references: Vec<ScorerReferences>,
-    /// First of the commonest expected replies.
     commonest: Option<String>,
 }
 
@@ -30,23 +48,18 @@ impl Baselines {
     /// Reads the tasks once more if any of `scorers` compares texts.
     pub(super) fn new(tasks: &TaskSet, scorers: &[Scorer], markup: Markup) -> Result<Self> {
         let references = ScorerReferences::read(tasks, scorers, markup)?;
-        let mut counts = BTreeMap::<String, (usize, Reverse<usize>)>::new();
-        let mut bytes = 0;
+        let mut commonest = Commonest::default();
         if !references.is_empty() {
             tasks.for_each(|item| {
                 let expected = without_reasoning(&expected_of(&item), markup);
                 let text = expected.get(0).unwrap_or(&expected).as_str().unwrap_or_default().trim();
-                if let Some((count, _)) = counts.get_mut(text) {
-                    *count += 1;
-                } else if !text.is_empty() && bytes < COUNTED_BYTES_MAX {
-                    counts.insert(text.into(), (1, Reverse(bytes)));
-                    bytes += text.len();
+                if !text.is_empty() {
+                    commonest.add(text);
                 }
                 Ok(())
             })?;
         }
-        let commonest = counts.into_iter().max_by_key(|(_, rank)| *rank).map(|(text, _)| text);
-        Ok(Self { references, commonest })
+        Ok(Self { references, commonest: commonest.into_text() })
     }
 
     /// Adds `baselines` to the saved completion of `item`, if a scorer has a reference for it.
@@ -85,5 +98,24 @@ impl Baselines {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_commonest_text_does_not_depend_on_the_order() {
+        for (mut texts, expected) in [(["b", "a", "d", "c"], "a"), (["c", "a", "c", "b"], "c")] {
+            for _ in 0..4 {
+                texts.rotate_left(1);
+                let mut commonest = Commonest::default();
+                for text in texts {
+                    commonest.add(text);
+                }
+                assert_eq!(commonest.into_text().as_deref(), Some(expected), "{texts:?}");
+            }
+        }
     }
 }

@@ -17,7 +17,6 @@ use fleetune_train::internal::{check_scorable, set_scorers};
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 use serde_json::{Value, json};
 
-use super::MAX_NEW_TOKENS;
 use crate::Failure;
 use crate::model_card::{read_card, scored_ancestor_of};
 use crate::output::{Output, sanitize_line};
@@ -103,9 +102,7 @@ impl Scoring {
         let left_out = scorers.retain(|it| {
             it.kind == ScorerKind::Verdict || it.text_score().is_some_and(|it| it.column.is_none())
         });
-        // A lower limit could cut off the answers to the later task.
-        let max_new_tokens =
-            self.max_new_tokens.filter(|it| *it > MAX_NEW_TOKENS && !scorers.scorers().is_empty());
+        let max_new_tokens = self.max_new_tokens.filter(|_| !scorers.scorers().is_empty());
         Ok(Self { scorers, max_new_tokens, is_earlier: true, left_out, ..self })
     }
 
@@ -261,11 +258,11 @@ mod tests {
     }
 
     #[test]
-    fn a_later_stage_inherits_no_code_no_columns_and_no_lower_token_limit() {
+    fn a_later_stage_inherits_text_scores_with_their_token_limit() {
         for (flags, tokens, expected) in [
             (["a.py:runs", "chrf: {column: gold}"], 200, (2, None)),
             (["json", "chrf"], 200, (1, Some(200))),
-            (["exact_match", "chrf"], 8, (0, None)),
+            (["exact_match", "chrf"], 8, (0, Some(8))),
         ] {
             let scorers = of_flags(&flags.map(String::from), Path::new("")).unwrap();
             let scoring = Scoring { scorers, max_new_tokens: Some(tokens), ..Scoring::default() };
