@@ -107,7 +107,10 @@ pub(super) struct MeasureColumns {
 impl MeasureColumns {
     const LOSS: Column = (">loss", |job| job.loss.filter(|_| job.rewards.is_none()));
     const ALL: [Column; 4] = [
-        (">reward", |job| Some(job.rewards?.reward)),
+        // A finished generation has the mean of all batches among its results.
+        (">reward", |job| {
+            job.rewards.map(|it| job.results.get("reward").copied().unwrap_or(it.reward))
+        }),
         ("?>held-out reward", |job| job.rewards?.eval_reward),
         Self::LOSS,
         (">held-out", |job| job.eval_loss.filter(|_| job.rewards.is_none())),

@@ -261,9 +261,15 @@ impl<'a> JobCard<'a> {
             let TrainSummary { tokens_per_second, rows, rows_dropped, rows_truncated, .. } =
                 summary;
             let (tokens, took) = (counted(summary.tokens, "token"), seconds(summary.seconds));
+            // The tokens are those of all attempts, but the time and the speed those of the last.
+            let is_part = tokens_per_second * summary.seconds < 0.99 * summary.tokens as f64;
+            let link = if is_part { "; the last attempt ran" } else { " in" };
             let first = seconds(summary.seconds_to_first_step);
             facts.extend([
-                fact("training", format!("{tokens} in {took} at {tokens_per_second:.0} tokens/s")),
+                fact(
+                    "training",
+                    format!("{tokens}{link} {took} at {tokens_per_second:.0} tokens/s"),
+                ),
                 fact(
                     "rows",
                     (!self.job.kind().is_scripted()).then(|| {

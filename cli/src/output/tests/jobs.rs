@@ -2,7 +2,7 @@
 
 use fleetune_shared::internal::{JobDetails, JobKind, JobLine};
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{BestEvaluation, Device, JobId, StepMetrics, Stop, Weights};
+use fleetune_shared::{BestEvaluation, Device, JobId, RewardProgress, StepMetrics, Stop, Weights};
 use insta::assert_snapshot;
 use serde_json::json;
 
@@ -41,6 +41,24 @@ fn a_stopped_job_says_what_it_kept() {
     };
     let cards: Vec<String> = views::jobs().drain(1..3).map(card).collect();
     assert_snapshot!("job_show_stopped", cards.join("\n\n"));
+}
+
+#[test]
+fn the_time_of_the_last_attempt_is_not_that_of_all_tokens() {
+    let mut job = views::jobs().remove(2);
+    job.summary.as_mut().unwrap().tokens *= 2;
+    let history = JobHistory::new(&steps(), None);
+    let text = JobCard::of(&job, &history).table(Style::PLAIN);
+    assert!(text.contains("tokens; the last attempt ran 6m 20s at 259 tokens/s"), "{text}");
+}
+
+#[test]
+fn a_list_has_the_mean_reward_of_a_finished_generation() {
+    let mut job = views::jobs().remove(2);
+    job.rewards = Some(RewardProgress { reward: 0.2896, ..RewardProgress::default() });
+    job.summary.as_mut().unwrap().results.insert("reward".into(), 0.2121);
+    let text = JobList::new(&[JobLine::from(&job)]).table(Style::PLAIN);
+    assert!(text.contains("0.2121") && !text.contains("0.2896"), "{text}");
 }
 
 #[test]
