@@ -109,7 +109,8 @@ impl MeasureColumns {
     const ALL: [Column; 4] = [
         // A finished generation has the mean of all batches among its results.
         (">reward", |job| {
-            job.rewards.map(|it| job.results.get("reward").copied().unwrap_or(it.reward))
+            let mean = job.results.get("reward").filter(|_| !job.kind().trains());
+            job.rewards.map(|last| mean.copied().unwrap_or(last.reward))
         }),
         ("?>held-out reward", |job| job.rewards?.eval_reward),
         Self::LOSS,

@@ -262,7 +262,8 @@ impl<'a> JobCard<'a> {
                 summary;
             let (tokens, took) = (counted(summary.tokens, "token"), seconds(summary.seconds));
             // The tokens are those of all attempts, but the time and the speed those of the last.
-            let is_part = tokens_per_second * summary.seconds < 0.99 * summary.tokens as f64;
+            let is_part = summary.seconds > 0.0
+                && tokens_per_second * summary.seconds < 0.99 * summary.tokens as f64;
             let link = if is_part { "; the last attempt ran" } else { " in" };
             let first = seconds(summary.seconds_to_first_step);
             facts.extend([

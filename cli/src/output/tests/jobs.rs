@@ -54,10 +54,11 @@ fn the_time_of_the_last_attempt_is_not_that_of_all_tokens() {
 
 #[test]
 fn a_list_has_the_mean_reward_of_a_finished_generation() {
-    let mut job = views::jobs().remove(2);
+    let mut job = views::summaries().remove(2);
+    job.extras.job_kind = JobKind::Generate;
     job.rewards = Some(RewardProgress { reward: 0.2896, ..RewardProgress::default() });
-    job.summary.as_mut().unwrap().results.insert("reward".into(), 0.2121);
-    let text = JobList::new(&[JobLine::from(&job)]).table(Style::PLAIN);
+    job.results.insert("reward".into(), 0.2121);
+    let text = JobList::new(&[job]).table(Style::PLAIN);
     assert!(text.contains("0.2121") && !text.contains("0.2896"), "{text}");
 }
 
