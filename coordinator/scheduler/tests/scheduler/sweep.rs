@@ -120,6 +120,16 @@ impl Simulation {
         Self { fleet: Fleet::with(&GPUS), random: seed }
     }
 
+    /// Returns one whose agents read all keys.
+    fn current(seed: u64) -> Self {
+        let mut fleet = Fleet::with(&[]);
+        fleet.version = env!("CARGO_PKG_VERSION");
+        for (agent, gib) in GPUS {
+            fleet.join(agent, gib, &[]);
+        }
+        Self { fleet, random: seed }
+    }
+
     fn draw(&mut self, below: u64) -> u64 {
         self.random =
             self.random.wrapping_mul(6364136223846793005).wrapping_add(1442695040888963407);

@@ -16,8 +16,8 @@ use crate::{Scenario, fixture};
 
 /// Observer whose external scorer likes step 2, and whose external reward is the first token.
 #[derive(Default)]
-struct Judge {
-    steps: Vec<StepMetrics>,
+pub(crate) struct Judge {
+    pub(crate) steps: Vec<StepMetrics>,
     log: String,
     fails_at: Option<u64>,
 }

@@ -116,9 +116,10 @@ fn references_in_rows_or_in_a_list_score_as_in_sacrebleu_and_rouge_score() {
     });
     let mut run = Scenario::new(&fixture("../../cli/assets/demo/model"), &data, keys);
     run.order.data.held_out.push(data);
-    let steps = run.steps();
+    let mut judge = crate::scorers::Judge::default();
+    fleetune_train::train(&run.order, &mut judge).unwrap();
     for (name, value) in wanted {
-        let in_training = json!(steps[0].extra[&format!("initial_eval_{name}")]);
+        let in_training = json!(judge.steps[0].extra[&format!("initial_eval_{name}")]);
         for found in [&of_lists[name], &of_rows[name], &in_training] {
             let error = found.as_f64().unwrap() - value.as_f64().unwrap();
             assert!(error.abs() < 1e-9, "{name}: {found}, expected {value}");

@@ -34,7 +34,7 @@ pub(super) const DATA: &[Case] = &[
     ["eval_dataset=more.jsonl", "eval_dataset=set/b.jsonl"],
     ["eval_dataset=more.jsonl", "eval_dataset_split=train[:2]"],
     ["eval_dataset=more.jsonl", "eval_tasks=set/a.jsonl eval_max_new_tokens=2"],
-    ["eval_dataset=more.jsonl", "eval_dataset=null test_split_size=2"],
+    ["eval_dataset=more.jsonl", "eval_dataset=null test_split_size=2 split_seed=7"],
 ];
 
 /// Other keys change in groups; the job's recipe shows that none is lost.

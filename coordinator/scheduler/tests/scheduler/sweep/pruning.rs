@@ -18,7 +18,7 @@ type Curve = [(f64, f64); 3];
 
 /// Runs ASHA with further recipe `keys`, one trial at a time, on trials that report these curves.
 fn replay(curves: &[Curve], keys: &str) -> SweepDetails {
-    let mut simulation = Simulation::new(0);
+    let mut simulation = Simulation::current(0);
     let limits = format!("max_trials: {}, max_concurrent: 1", curves.len());
     simulation.begin(&format!("{{{limits}, parameters: {{{RATES}}}}}\n{SCORER}\n{keys}"));
     while let Some(id) = simulation.next() {

@@ -63,7 +63,7 @@ fn grid(keys: &str) -> String {
 
 impl Lab {
     fn new(seed: u64) -> Self {
-        Self { simulation: Simulation::new(seed), is_upgraded: true, level: 1 }
+        Self { simulation: Simulation::current(seed), is_upgraded: true, level: 1 }
     }
 
     fn state(&self) -> &State {
