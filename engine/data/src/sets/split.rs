@@ -107,10 +107,11 @@ pub(super) fn regroup(
 /// Returns the number of rows from which a prompt is a task of its own, such as "Write a joke.", and
 /// not one question with several answers. `sizes` has the rows of each prompt.
 fn task_size(sizes: &[usize]) -> usize {
-    let mut of_rows = Vec::from_iter(sizes.iter().flat_map(|size| repeat_n(*size, *size)));
-    let rows = of_rows.len();
-    let median = *of_rows.select_nth_unstable(rows / 2).1;
-    rows.div_ceil(10).clamp(10, 10 * median)
+    let large = sizes.iter().sum::<usize>().div_ceil(10).max(10);
+    let others = sizes.iter().filter(|size| **size < large);
+    let mut of_rows = Vec::from_iter(others.flat_map(|size| repeat_n(*size, *size)));
+    of_rows.sort_unstable();
+    of_rows.get(of_rows.len() / 2).map_or(large, |median| large.min(10 * median))
 }
 
 /// Takes each group in `order` that still fits into `wanted` rows, and then the smallest other one if
@@ -214,10 +215,10 @@ mod tests {
 
     #[test]
     fn a_small_task_among_other_prompts_is_trained_on() {
-        let prompts = prompts(&[vec![20], vec![2; 140]].concat());
+        let prompts = prompts(&[vec![20, 400], vec![2; 140]].concat());
         for seed in 0..30 {
             let (_, taken, _) = split(&prompts, 60, None, seed);
-            assert_eq!([&taken[..20], &taken[20..]].map(count), [0, 60], "{seed}");
+            assert_eq!([&taken[..420], &taken[420..]].map(count), [0, 60], "{seed}");
         }
     }
 
