@@ -89,7 +89,11 @@ async function test({ page, viewer, base, fleetune, check, wait, expectErrors },
   await press("[data-chart=exact_match] .toggle");
   check("a log axis says that it leaves out 0", (await text("[data-chart=exact_match] p")).includes("leaves out"));
   await press("#smoothing", "Home");
-  const box = await (await page.$(PLOT)).boundingBox();
+  const shownBox = () => page.$eval(PLOT, (plot) => {
+    plot.scrollIntoView({ block: "center" });
+    return plot.getBoundingClientRect().toJSON();
+  });
+  let box = await shownBox();
   await page.mouse.move(box.x + 150, box.y + 50);
   await page.mouse.down();
   await page.mouse.move(box.x + 300, box.y + 200);
@@ -103,6 +107,7 @@ async function test({ page, viewer, base, fleetune, check, wait, expectErrors },
   const { losses } = fleetune(["job", "show", String(good)]);
   check("keys zoom and read a measured value", address("from") === "60" && !address("y.loss") && (await text(`${LOSS} .readout`)).startsWith(`training ${losses[118].toFixed(4)} at 119`), await text(`${LOSS} .readout`));
   await press("#unzoom");
+  box = await shownBox();
   await page.touchscreen.touchStart(box.x + 150, box.y + 50);
   for (const x of [200, 300]) await page.touchscreen.touchMove(box.x + x, box.y + 50);
   await page.touchscreen.touchEnd();

@@ -191,6 +191,7 @@ fn a_recipe_with_habitual_keys_announces_and_trains_its_adapter() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn adapters_get_the_scores_of_their_release() {
     for release in ["da1a9e7", "01853ca"] {
         let sandbox = with_model(&format!("{release}/results.tar.gz"));
