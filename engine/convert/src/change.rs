@@ -13,7 +13,7 @@ const KEPT_MIN: f64 = 0.95;
 /// its change: after DPO, SmolLM2-135M kept 97 % of its gain in margin at a noise of 32, and 68 % at 500.
 const NOISE_MAX: f64 = 100.0;
 
-/// What rounding leaves of a change to weights. It is displayed as a percentage.
+/// Part of a change to weights that rounding leaves. It is displayed as a percentage.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct KeptChange {
     /// Projection of the stored change on the exact one, as a share of that. Chance can put it above 1.

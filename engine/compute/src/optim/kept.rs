@@ -1,4 +1,4 @@
-//! How much of a change to weights is left after they are rounded.
+//! Share of a change to weights that survives rounding.
 
 use std::ops::AddAssign;
 

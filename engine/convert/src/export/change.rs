@@ -1,4 +1,4 @@
-//! How much of an adapter's change an exported file keeps.
+//! Share of an adapter's change that an exported file keeps.
 
 use std::path::Path;
 
@@ -22,7 +22,7 @@ use crate::{EngineError, Result};
 /// is kept is then accurate to about 1 %.
 const SAMPLE_ELEMENTS: usize = 1 << 16;
 
-/// What a GGUF file keeps of an adapter's change.
+/// Part of an adapter's change that a GGUF file keeps.
 #[derive(Clone, Debug)]
 pub struct ExportedChange {
     /// For a merged model, it includes the rounding of the merge.

@@ -90,7 +90,7 @@ impl Origin {
     }
 }
 
-/// What `origin.json` says of a model into which an adapter was merged.
+/// Record of a merged adapter in `origin.json`.
 pub(crate) struct AdapterMerge {
     pub(crate) onto: MergeOnto,
     /// `None` before version 0.6.0.

@@ -73,7 +73,7 @@ impl Sums {
     }
 }
 
-/// What each rounding would leave of an adapter.
+/// Remainder of an adapter under each rounding.
 #[derive(Default)]
 pub(super) struct Survey {
     nearest: Sums,

@@ -1,4 +1,4 @@
-//! What merges and exports keep of an adapter whose change is below the steps of their number format.
+//! Merges and exports of an adapter whose change is below the steps of their number format.
 
 use std::collections::HashMap;
 use std::fs;
@@ -170,7 +170,7 @@ fn an_export_names_a_type_that_keeps_the_change() {
     let halved = inputs.export("exact", FileType::Bf16);
     assert!((halved.change.kept - nearest.change.kept).abs() < 1e-6, "{halved:?}");
     assert!(halved.warning.unwrap().contains("--type f16"));
-    // What the merge lost is lost in the file, but no type brings it back.
+    // The merge's loss counts for the file, but no type restores it.
     let same = inputs.export("nearest", FileType::Bf16);
     assert!((same.change.kept - nearest.change.kept).abs() < 1e-6, "{same:?}");
     assert_eq!(same.warning, None);

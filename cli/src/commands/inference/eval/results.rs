@@ -28,7 +28,7 @@ pub(super) struct Evaluated {
     scorers: Vec<Scorer>,
     /// Main score of the training.
     trained: Option<MainScore>,
-    /// Whether the scorers are those of an earlier stage, which quiet output ignores.
+    /// Whether the scorers are those of an earlier stage, whose scores quiet output passes over.
     has_earlier_scorers: bool,
 }
 
