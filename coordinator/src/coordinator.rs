@@ -117,9 +117,12 @@ impl Coordinator {
     /// Decides about a command, and adds the time.
     pub(crate) fn entry(&self, command: Command) -> Entry {
         let silent_ms = command.may_lose().and_then(|it| self.sessions.silence_ms(it, &self.clock));
-        let mut entry = self.state(|state| state.decide(command));
-        if let Some(operation) =
-            self.state(|state| stopped_trials::exclusion(state, &entry.command))
+        let (mut entry, exclusion) = self.state(|state| {
+            let entry = state.decide(command);
+            let exclusion = stopped_trials::exclusion(state, &entry.command);
+            (entry, exclusion)
+        });
+        if let Some(operation) = exclusion
             && self.logs_level(stopped_trials::LEVEL)
         {
             entry = operation.beside(entry);

@@ -3,7 +3,7 @@
 use std::iter::successors;
 use std::sync::Arc;
 
-use fleetune_shared::internal::{EvalFile, InputKind, MainScore, ScorerList};
+use fleetune_shared::internal::{EvalFile, InputKind, JobInputs, MainScore, ScorerList};
 use fleetune_shared::{BlobHash, Work};
 
 use crate::state::{Job, Phase, State};
@@ -25,8 +25,7 @@ pub fn main_score(
     let sources = successors(eval.result_of, |id| state.job(*id)?.spec.merged_from()).take(2);
     let mut sources = sources.map_while(|id| state.job(id).filter(|it| can_read(it)));
     let trained = sources.find_map(|it| it.spec.main_score());
-    let mut inputs = job.spec.inputs().iter();
-    let file = inputs.find(|it| InputKind::of(it) == InputKind::Eval(EvalFile::Scorers));
+    let file = JobInputs(job.spec.inputs()).of_kind(InputKind::Eval(EvalFile::Scorers)).next();
     let scorers = file.map(|it| it.file.blob).and_then(scorers_in).unwrap_or_default();
     let measured = Vec::from_iter(summary.results.keys().map(String::as_str));
     MainScore::of_evaluation(trained.as_ref(), scorers.scorers(), &measured)
