@@ -98,7 +98,7 @@ pub(super) fn tell(note: &str) {
     }
 }
 
-/// Turns the error of a lookup that only a note needs into a warning. Ctrl-C still ends the command.
+/// Reports the error of a lookup that only a note needs as a warning. Ctrl-C still ends the command.
 fn for_note<T>(
     found: Result<Option<T>, Failure>,
     what: &str,
