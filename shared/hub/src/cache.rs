@@ -3,7 +3,7 @@
 //! ```text
 //!   models--ORG--NAME/refs/main              commit
 //!                    /trees/COMMIT.json      names, sizes and hashes of its files
-//!                    /blobs/HASH             content; HASH.incomplete while it is downloaded
+//!                    /blobs/HASH             content; HASH.*.incomplete while it is downloaded
 //!                    /snapshots/COMMIT/FILE  link to a blob
 //!                    /.no_exist/COMMIT/FILE  empty, for a file that the commit does not have
 //!   .locks/models--ORG--NAME/HASH.lock       held by the process that downloads the blob
@@ -42,8 +42,12 @@ impl Cache {
         self.folder.join(".no_exist").join(commit).join(name)
     }
 
+    pub(crate) fn blobs(&self) -> PathBuf {
+        self.folder.join("blobs")
+    }
+
     pub(crate) fn blob(&self, digest: &Digest) -> PathBuf {
-        self.folder.join("blobs").join(digest.as_str())
+        self.blobs().join(digest.as_str())
     }
 
     /// Returns the commit that a revision had, if a snapshot of it exists.
@@ -95,27 +99,32 @@ impl Cache {
         Ok(names)
     }
 
-    /// Waits until no other process downloads the blob. The lock ends with the returned file.
-    pub(crate) fn lock(&self, file: &RemoteFile, observer: &mut dyn Observer) -> Result<File> {
-        let path = self.locks.join(format!("{}.lock", file.digest.as_str()));
-        let io = HubError::io(&path);
-        for folder in [&self.locks, &self.folder.join("blobs"), &self.folder.join("snapshots")] {
+    /// Creates the folders that a download needs.
+    pub(crate) fn create_folders(&self) -> Result<()> {
+        for folder in [&self.locks, &self.blobs(), &self.folder.join("snapshots")] {
             fs::create_dir_all(folder).map_err(HubError::io(folder))?;
         }
+        Ok(())
+    }
+
+    /// Waits until no other process downloads the blob, as far as the file system's locks work.
+    /// The lock ends with the returned file.
+    pub(crate) fn lock(&self, file: &RemoteFile, observer: &mut dyn Observer) -> io::Result<File> {
+        let path = self.locks.join(format!("{}.lock", file.digest.as_str()));
         loop {
-            let lock = File::options().append(true).create(true).open(&path).map_err(&io)?;
+            let lock = File::options().append(true).create(true).open(&path)?;
             match lock.try_lock() {
                 Ok(()) => {}
-                Err(TryLockError::Error(error)) => return Err(io(error)),
+                Err(TryLockError::Error(error)) => return Err(error),
                 Err(TryLockError::WouldBlock) => {
                     if file.bytes >= NOTED_BYTES_MIN {
                         observer.note(&format!("{}: waiting for another download", file.title()));
                     }
-                    lock.lock().map_err(&io)?;
+                    lock.lock()?;
                 }
             }
             // Python removes a lock's file when it is done, and then the lock excludes nobody.
-            if has_name(&lock, &path).map_err(&io)? {
+            if has_name(&lock, &path)? {
                 return Ok(lock);
             }
         }

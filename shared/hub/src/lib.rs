@@ -19,6 +19,7 @@ mod listing;
 mod model;
 mod name;
 mod observer;
+mod partial;
 mod remote;
 mod retry;
 mod settings;

@@ -1,10 +1,10 @@
 //! A repository at one commit, whose files come from the cache or else from the hub.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use crate::cache::{Cache, bytes_of};
 use crate::name::is_commit;
+use crate::partial::complete_blob;
 use crate::retry::RetryPolicy;
 use crate::tree::Tree;
 use crate::{
@@ -277,13 +277,10 @@ fn fetch(
         return Ok(path);
     }
     let remote = remote.ok_or_else(|| not_cached(&file.repo, &file.name))?;
-    let _lock = cache.lock(file, observer)?;
-    let blob = cache.blob(&file.digest);
-    if bytes_of(&blob)? != Some(file.bytes) {
-        let part = blob.with_extension("incomplete");
-        remote.download(file, &part, observer)?;
-        fs::rename(&part, &blob).map_err(HubError::io(&blob))?;
-    }
+    cache.create_folders()?;
+    // The lock only saves bandwidth, and some file systems have none.
+    let _lock = cache.lock(file, observer).ok();
+    complete_blob(remote, file, &cache.blobs(), observer)?;
     cache.link(file)?;
     Ok(cache.snapshot(&file.commit).join(&file.name))
 }

@@ -1,6 +1,7 @@
 //! Downloads and the cache, against a hub that fails in the ways of the real one.
 
 mod tls;
+mod without_locks;
 mod xet;
 
 use std::fs;

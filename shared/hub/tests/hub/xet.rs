@@ -288,3 +288,12 @@ fn a_mirror_that_refuses_head_requests_sends_over_plain_http() {
         }
     });
 }
+
+#[test]
+fn two_transfers_without_a_lock_leave_one_right_blob() {
+    with_variables(&[], || {
+        let lab = Lab::with_xet();
+        crate::without_locks::overlap_downloads(&lab);
+        assert_eq!(lab.hub.bytes_sent(WEIGHTS), 0);
+    });
+}
