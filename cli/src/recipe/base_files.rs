@@ -84,9 +84,11 @@ pub(crate) fn result_folder(artifact: &Artifact) -> Result<PathBuf, Failure> {
     Ok(cache_folder("results")?.join(hasher.finalize().to_string()))
 }
 
-/// Returns whether `folder` has all files of a result. A file appears only when it is verified.
+/// Returns whether `folder` has all files of a result, each with its size.
 pub(crate) fn is_fetched(artifact: &Artifact, folder: &Path) -> bool {
-    artifact.files.iter().all(|file| folder.join(file.name.as_str()).is_file())
+    artifact.files.iter().all(|file| {
+        folder.join(file.name.as_str()).metadata().is_ok_and(|it| it.len() == file.bytes.0)
+    })
 }
 
 fn as_artifact(files: Vec<ArtifactFile>) -> Artifact {

@@ -21,6 +21,22 @@ pub(crate) fn cache_folder(name: &str) -> Result<PathBuf, Failure> {
     })
 }
 
+/// Creates a folder of a cache, which appears only after `fill` has written its files. If another
+/// process is faster, that one's folder stays.
+pub(super) fn create_whole(
+    folder: &Path,
+    fill: impl FnOnce(&Path) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let parent = folder.parent().unwrap_or(folder);
+    let new = std::fs::create_dir_all(parent).and_then(|()| tempfile::tempdir_in(parent));
+    let new = new.map_err(|error| Failure::io(parent, &error))?;
+    fill(new.path())?;
+    match std::fs::rename(new.path(), folder) {
+        Err(error) if !folder.is_dir() => Err(Failure::io(folder, &error)),
+        _ => Ok(()),
+    }
+}
+
 /// Returns the path of a name that is relative to `base`, absolute, or begins with `~/`.
 pub(super) fn path_in(base: &Path, name: &str) -> PathBuf {
     match name.strip_prefix("~/").zip(folder("HOME")) {
@@ -48,4 +64,27 @@ pub(crate) fn absolute_name(base: &Path, name: &str) -> String {
 pub(super) fn is_there(path: &Path) -> bool {
     use std::io::ErrorKind::{NotADirectory, NotFound};
     !path.symlink_metadata().is_err_and(|error| matches!(error.kind(), NotFound | NotADirectory))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn of_two_makers_of_a_folder_both_succeed_and_the_faster_one_fills_it() {
+        let cache = tempfile::tempdir().unwrap();
+        let folder = cache.path().join("model");
+        let write = |new: &Path, text: &str| {
+            fs::write(new.join("file"), text).map_err(|error| Failure::io(new, &error))
+        };
+        let slower = create_whole(&folder, |new| {
+            create_whole(&folder, |other| write(other, "faster"))?;
+            write(new, "slower")
+        });
+        assert!(slower.is_ok());
+        assert_eq!(fs::read_to_string(folder.join("file")).unwrap(), "faster");
+        assert_eq!(fs::read_dir(cache.path()).unwrap().count(), 1);
+    }
 }

@@ -9,7 +9,7 @@ use fleetune_shared::internal::RecipeKeys;
 use fleetune_shared::{ArtifactKind, JobRef};
 
 use super::base_files::{fetch_base, fetch_result};
-use super::folders::{cache_folder, is_there, path_in};
+use super::folders::{cache_folder, create_whole, is_there, path_in};
 use super::hub_model::{self, ModelSource};
 use crate::Failure;
 use crate::context::{Context, block_on_to_the_end};
@@ -153,9 +153,9 @@ pub(super) fn with_tokens(
     }
     let count = plain.len() + special.len();
     output.note(&format!("adding {count} tokens to a copy of the model, {}", folder.display()));
-    let new = folder.with_extension(format!("new-{}", std::process::id()));
-    std::fs::create_dir_all(&new).map_err(|error| Failure::io(&new, &error))?;
-    fleetune_convert::add_tokens(model, plain, special, &new)?;
-    std::fs::rename(&new, &folder).map_err(|error| Failure::io(&folder, &error))?;
+    create_whole(&folder, |new| {
+        fleetune_convert::add_tokens(model, plain, special, new)?;
+        Ok(())
+    })?;
     Ok(folder)
 }

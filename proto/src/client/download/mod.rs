@@ -10,6 +10,7 @@
 
 mod missing;
 mod partial_file;
+mod publish;
 mod sources;
 
 #[cfg(test)]

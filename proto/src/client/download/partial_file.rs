@@ -16,6 +16,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::missing::Missing;
+use super::publish::publish;
 use crate::client::blocking::blocking;
 use crate::client::unreachable::is_transport;
 use crate::client::{ClientError, ErrorCode, Transport};
@@ -213,7 +214,7 @@ impl PartialFile {
         let rename = move || -> io::Result<()> {
             file.set_len(bytes)?;
             file.sync_all()?;
-            fs::rename(from, to)
+            publish(&file, &from, &to)
         };
         blocking(rename).await?.map_err(|error| ClientError::io(path, &error))?;
         Ok(Outboard::clone(&self.outboard))

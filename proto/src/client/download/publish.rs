@@ -1,0 +1,68 @@
+//! Last step of a download, which gives the complete file its name.
+//!
+//! Downloads of one blob to one path share the partial file without a lock, since they write the
+//! same verified bytes. But once one has finished, the partial name is free or has a newer file.
+
+use std::fs::{self, File};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, Seek};
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+/// Puts the content of `file`, which was opened as `partial`, at `path` in one step.
+pub(super) fn publish(file: &File, partial: &Path, path: &Path) -> io::Result<()> {
+    if has_name(file, path)? {
+        return Ok(());
+    }
+    let random = RandomState::new().hash_one(partial);
+    let own = partial.with_extension(format!("{random:x}.partial"));
+    let published = claim(file, partial, &own).and_then(|()| fs::rename(&own, path));
+    published.inspect_err(|_| _ = fs::remove_file(&own))
+}
+
+/// Moves `file` to `own`, which no other download knows, or copies it there if it has lost its name.
+fn claim(mut file: &File, partial: &Path, own: &Path) -> io::Result<()> {
+    match fs::rename(partial, own) {
+        Ok(()) if has_name(file, own)? => return Ok(()),
+        Ok(()) => fs::rename(own, partial)?,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(error),
+    }
+    let mut copy = File::create_new(own)?;
+    file.rewind()?;
+    io::copy(&mut file, &mut copy)?;
+    copy.sync_all()
+}
+
+fn has_name(file: &File, path: &Path) -> io::Result<bool> {
+    match fs::symlink_metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        named => Ok(named?.ino() == file.metadata()?.ino()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_download_never_publishes_the_partial_file_of_a_later_one() {
+        let folder = tempfile::tempdir().unwrap();
+        let [partial, path] = [".a.partial", "a"].map(|name| folder.path().join(name));
+        fs::write(&partial, "whole").unwrap();
+        let file = File::open(&partial).unwrap();
+        let finish = |files_left: usize| {
+            publish(&file, &partial, &path).unwrap();
+            assert_eq!(fs::read_to_string(&path).unwrap(), "whole");
+            assert_eq!(fs::read_dir(folder.path()).unwrap().count(), files_left);
+        };
+        finish(1);
+        // A second download had the same file open.
+        finish(1);
+        fs::write(&partial, "wh").unwrap();
+        finish(2);
+        fs::remove_file(&path).unwrap();
+        finish(2);
+        assert_eq!(fs::read_to_string(&partial).unwrap(), "wh");
+    }
+}
