@@ -1,7 +1,6 @@
 //! `fleetune agents`: all GPUs with their reserved memory.
 
-use fleetune_shared::Availability;
-use fleetune_shared::internal::{AgentDetails, AgentExtras};
+use fleetune_shared::internal::{AgentDetails, AgentExtras, ShownStatus};
 use fleetune_shared::view::AgentView;
 use serde_json::Value;
 
@@ -24,27 +23,21 @@ impl<'a> AgentList<'a> {
     }
 }
 
-/// Whether a temporary agent has ended. While it has jobs, it may still come back.
-pub(crate) fn has_gone(agent: &AgentDetails) -> bool {
-    agent.extras.temporary && !agent.connected && agent.jobs.is_empty()
-}
-
 /// Returns the state of an agent as a word.
 fn state(agent: &AgentDetails) -> (&'static str, Colour) {
-    let availability = &agent.offer.availability;
-    match availability {
-        _ if has_gone(agent) => ("ended", Colour::Quiet),
-        _ if !agent.connected => ("away", Colour::Bad),
-        Availability::DriverError { .. } | Availability::GpuLost { .. } => {
-            (availability.as_str(), Colour::Bad)
-        }
-        // The programs on a booked GPU may be those of its user.
-        _ if agent.extras.booking.is_some() => ("booked", Colour::Active),
-        Availability::Available if agent.draining => ("draining", Colour::Waiting),
-        Availability::Available if agent.jobs.is_empty() => ("idle", Colour::Good),
-        Availability::Available => ("busy", Colour::Active),
-        _ => (availability.as_str(), Colour::Waiting),
-    }
+    let status = agent.status();
+    let word = match status {
+        ShownStatus::Faulty | ShownStatus::Unavailable => agent.offer.availability.as_str(),
+        _ => status.as_str(),
+    };
+    let colour = match status {
+        _ if agent.has_problem() => Colour::Bad,
+        ShownStatus::Ended => Colour::Quiet,
+        ShownStatus::Booked | ShownStatus::Busy => Colour::Active,
+        ShownStatus::Idle => Colour::Good,
+        _ => Colour::Waiting,
+    };
+    (word, colour)
 }
 
 /// Returns the part of the GPU's memory that is reserved or used by others, from 0 to 1. Returns 0
@@ -77,10 +70,12 @@ pub(crate) fn unavailable_reason(agent: &AgentView, now_ms: u64) -> Option<Strin
     Some(sanitize_line(&why))
 }
 
-/// Returns the memory that is available for a new job, or a dash if the GPU is unavailable.
-fn open(agent: &AgentDetails) -> String {
-    let is_available = agent.offer.availability.is_available() && agent.extras.booking.is_none();
-    if is_available { agent.vram_bytes_available.to_string() } else { "–".into() }
+/// Returns how many attempts needed more memory than was reserved, such as `1 of 40`.
+fn out_of_memory(agent: &AgentDetails) -> String {
+    match agent.accuracy.attempts {
+        0 => "–".into(),
+        attempts => format!("{} of {attempts}", agent.accuracy.out_of_memory),
+    }
 }
 
 /// Returns a line for each program and host that an agent allows as a reward.
@@ -104,7 +99,7 @@ impl Show for AgentList<'_> {
             "?>others",
             ">available",
             "?",
-            "?>est. error",
+            "?>out of memory",
             "?now",
             "jobs",
         ];
@@ -122,9 +117,9 @@ impl Show for AgentList<'_> {
                 agent.offer.gpu.vram_bytes_total.to_string().into(),
                 agent.vram_bytes_reserved.to_string().into(),
                 agent.offer.vram_bytes_foreign.to_string().into(),
-                open(agent).into(),
+                agent.free_memory().map_or_else(|| "–".to_owned(), |it| it.to_string()).into(),
                 Field::new(bar(used(agent), 12), Colour::Active),
-                history::percent(agent.accuracy.error_median).into(),
+                out_of_memory(agent).into(),
                 format_telemetry(agent).into(),
                 if jobs.is_empty() { "–".into() } else { jobs.join(" ").into() },
             ];
@@ -135,6 +130,13 @@ impl Show for AgentList<'_> {
         let text = table.text("no agents; `fleetune agent --join ADDRESS` adds one");
         let unavailable = |agent: &AgentDetails| {
             let why = match &agent.extras.booking {
+                Some(booking) if agent.status() == ShownStatus::Faulty => {
+                    format!(
+                        "{}; {}",
+                        unavailable_reason(agent, self.now_ms)?,
+                        booking_line(booking)
+                    )
+                }
                 Some(booking) if agent.draining => format!("{}; draining", booking_line(booking)),
                 Some(booking) => booking_line(booking),
                 None => unavailable_reason(agent, self.now_ms)?,
@@ -202,7 +204,7 @@ pub(super) const JSON_KEYS: &str = "\
 - `jobs`: The numbers of its jobs.
 - `booking`: The [booking](#bookings) that has its GPU, or `null`.
 - `vram_bytes_reserved`, `vram_bytes_available`: The memory that is reserved for jobs, and the
-    memory that a new job could get.
+    memory that a new job could get, which is 0 while the agent takes none.
 - `offer.gpu.name`, `offer.gpu.vram_bytes_total`, `offer.gpu.compute_capability`,
     `offer.gpu.device`: Its GPU.
 - `offer.vram_bytes_foreign`: The memory that other programs use.
@@ -228,6 +230,25 @@ pub(super) const JSON_KEYS: &str = "\
 mod tests {
     use super::*;
     use crate::output::tests::views;
+
+    #[test]
+    fn only_an_agent_that_takes_jobs_shows_available_memory() {
+        let mut agent = views::opened(views::agents()).remove(1);
+        for (connected, draining) in [(true, false), (true, true), (false, false)] {
+            agent.connected = connected;
+            agent.draining = draining;
+            let table = AgentList::new(std::slice::from_ref(&agent)).table(Style::PLAIN);
+            assert_eq!(table.contains("23.00 GiB"), connected && !draining, "{table}");
+        }
+    }
+
+    #[test]
+    fn faults_are_problems_and_an_owners_choices_are_not() {
+        let agents = views::opened(views::closed_agents());
+        let problems = agents.iter().filter(|it| it.has_problem()).map(|it| state(it).0);
+        assert_eq!(Vec::from_iter(problems), ["too hot", "error", "GPU lost", "backoff"]);
+        assert!(!agents.iter().any(AgentDetails::takes_jobs));
+    }
 
     #[test]
     fn the_reply_to_a_change_states_no_extras() {

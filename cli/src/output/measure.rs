@@ -105,7 +105,7 @@ pub(super) struct MeasureColumns {
 }
 
 impl MeasureColumns {
-    const LOSS: Column = (">loss", |job| job.loss.filter(|_| job.rewards.is_none()));
+    const LOSS: Column = ("?>loss", |job| job.loss.filter(|_| job.rewards.is_none()));
     const ALL: [Column; 4] = [
         // A finished generation has the mean of all batches among its results.
         (">reward", |job| {
@@ -128,7 +128,12 @@ impl MeasureColumns {
 
     pub(super) fn headings(&self) -> impl Iterator<Item = &'static str> {
         let chosen = self.has_chosen.then_some(">chosen by");
-        chosen.into_iter().chain(self.numbers.iter().map(|(heading, _)| *heading))
+        // A narrow table keeps only the measure that ranks its jobs.
+        let numbers = self.numbers.iter().map(move |(heading, _)| match *heading {
+            ">held-out" if chosen.is_some() => "?>held-out",
+            other => other,
+        });
+        chosen.into_iter().chain(numbers)
     }
 
     pub(super) fn cells(&self, job: &JobLine) -> Vec<String> {

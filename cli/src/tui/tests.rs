@@ -217,7 +217,7 @@ fn gpus_pipelines_and_bookings_show_their_state() {
     let mut top = top();
     let screen = drawn(&mut top, 80, 24);
     for text in [
-        "1 of 4 GPUs busy, 1 free, 1 booked",
+        "1 of 4 GPUs busy, 1 free, 1 booked, 1 away",
         "booked by ben until hhhhh",
         "free, temporary",
         "2 temporary",
@@ -387,6 +387,17 @@ fn top_with_rewards() -> Top {
     top.apply_update(Update::Samples(job.id, rewards::samples()));
     (1..9).for_each(|line| top.apply_update(Update::Log(job.id, format!("line {line}"))));
     top
+}
+
+#[test]
+fn a_narrow_row_names_the_machine_and_has_its_loss_once() {
+    for name in ["tone", "a-name-that-fills-its-column"] {
+        let mut top = top();
+        top.fleet.jobs.iter_mut().for_each(|job| job.name = name.into());
+        let screen = drawn(&mut top, 80, 24);
+        let row = screen.lines().find(|line| line.contains("33%")).unwrap();
+        assert!(row.contains("bench-3") && row.matches("1.5000").count() == 1, "{screen}");
+    }
 }
 
 #[test]

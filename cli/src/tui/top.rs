@@ -5,7 +5,7 @@ use std::collections::{HashMap, VecDeque};
 use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::internal::{
     AgentDetails, BookingId, BookingView, JobDetails, JobLine, Overview, PipelineDetails,
-    SweepDetails,
+    ShownStatus, SweepDetails,
 };
 use fleetune_shared::view::{Explanation, JobPhase};
 use fleetune_shared::{AgentName, JobId, Samples, StepMetrics};
@@ -13,7 +13,6 @@ use ratatui::crossterm::event::KeyCode;
 
 use super::members::MemberNote;
 use super::messages::{Action, Subscriptions, Update};
-use crate::output::has_gone;
 
 /// Time without an answer after which the coordinator counts as lost.
 const LOST_MS: u64 = 3_000;
@@ -281,8 +280,12 @@ impl Top {
         let booking = |it: &&BookingView| {
             is_kept(it.agent.as_ref().map_or("", |agent| agent.as_str()), &it.user)
         };
-        let (gone, gpus): (Vec<&AgentDetails>, Vec<&AgentDetails>) =
-            self.fleet.agents.iter().filter(uses).partition(|agent| has_gone(agent));
+        let (gone, gpus): (Vec<&AgentDetails>, Vec<&AgentDetails>) = self
+            .fleet
+            .agents
+            .iter()
+            .filter(uses)
+            .partition(|agent| agent.status() == ShownStatus::Ended);
         let pipelines = self.fleet.pipelines.iter();
         Rows {
             gpus,

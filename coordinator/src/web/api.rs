@@ -71,6 +71,9 @@ pub(super) fn overview(views: &Views<'_>) -> Result<Value, Error> {
         let unavailable = agent.offer.availability.reason(now_ms);
         let mut value = json!(agent);
         value["unavailable"] = json!(unavailable);
+        value["status"] = json!(agent.status().as_str());
+        value["takes_jobs"] = json!(agent.takes_jobs());
+        value["has_problem"] = json!(agent.has_problem());
         value
     };
     let filter = GroupFilter { unfinished: true, limit: Some(PIPELINES_SHOWN), after: None };

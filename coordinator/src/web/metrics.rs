@@ -109,6 +109,13 @@ fn agent_metrics(gauges: &mut Gauges, agents: &[AgentDetails]) {
     };
     let up = |agent: &AgentView| Some(f64::from(u8::from(agent.connected)));
     gauges.add("agent_up", "Whether the agent is connected.", each(up));
+    let whether = |is: fn(&AgentDetails) -> bool| {
+        agents.iter().map(move |agent| (labels(agent), f64::from(is(agent))))
+    };
+    let help = "Whether the agent takes jobs, as far as it has room.";
+    gauges.add("agent_takes_jobs", help, whether(AgentDetails::takes_jobs));
+    let help = "Whether the agent is faulty, or away without being drained.";
+    gauges.add("agent_problem", help, whether(AgentDetails::has_problem));
     let total = |agent: &AgentView| Some(agent.offer.gpu.vram_bytes_total.0 as f64);
     gauges.add("gpu_memory_bytes", "Memory of the GPU.", each(total));
     let reserved = |agent: &AgentView| Some(agent.vram_bytes_reserved.0 as f64);

@@ -59,6 +59,10 @@ fn other_programs_follow_a_job() {
         metrics.contains("\nfleetune_agent_up{agent=\"attic\",gpu=\"Test GPU\"} 1\n"),
         "{metrics}"
     );
+    for (name, value) in [("takes_jobs", 1), ("problem", 0)] {
+        let line = format!("\nfleetune_agent_{name}{{agent=\"attic\",gpu=\"Test GPU\"}} {value}\n");
+        assert!(metrics.contains(&line), "{metrics}");
+    }
 
     // Pages of other sites get nothing: neither by DNS rebinding nor by a form.
     assert_eq!(request(&sandbox, "GET /api/jobs", "host: evil.example\r\n").0, 403);

@@ -1,6 +1,6 @@
 //! Output for jobs that were evaluated, stopped, or computed by a CPU.
 
-use fleetune_shared::internal::{JobDetails, JobKind, JobLine};
+use fleetune_shared::internal::{ChosenBy, JobDetails, JobKind, JobLine};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{BestEvaluation, Device, JobId, RewardProgress, StepMetrics, Stop, Weights};
 use insta::assert_snapshot;
@@ -107,6 +107,18 @@ fn one_job_has_every_key_of_a_list() {
         (&shown["sweep_keys"]["r"], &shown["sweep_values"]["r"]),
         (&json!("16"), &json!(16))
     );
+}
+
+#[test]
+fn a_narrow_list_gives_up_losses_before_the_machine() {
+    let mut jobs = views::summaries();
+    jobs[1].name = "a-name-that-fills-its-column".into();
+    jobs[1].user = "ben".into();
+    jobs[1].eval_loss = Some(1.25);
+    jobs[1].extras.chosen_by = Some(ChosenBy { metric: "eval_rougeL".into(), value: 0.25 });
+    let list = JobList { jobs: &jobs, now_ms: views::NOW };
+    let table = list.table(Style { colour: false, width: Some(80) });
+    assert!(table.contains("AGENT") && table.contains("CHOSEN BY"), "{table}");
 }
 
 #[test]

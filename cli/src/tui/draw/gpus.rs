@@ -1,6 +1,6 @@
 //! Table of GPUs.
 
-use fleetune_shared::internal::{AgentDetails, BookingView};
+use fleetune_shared::internal::{AgentDetails, BookingView, ShownStatus};
 use fleetune_shared::{Device, Throttle};
 use ratatui::style::Stylize;
 use ratatui::text::{Line, Span};
@@ -37,19 +37,6 @@ pub(super) fn table<'a>(top: &'a Top, rows: &'a Rows<'a>) -> Table<'a> {
     })
 }
 
-/// Whether the GPU takes jobs, as far as they fit.
-fn is_open(agent: &AgentDetails) -> bool {
-    agent.connected
-        && !agent.draining
-        && agent.extras.booking.is_none()
-        && agent.offer.availability.is_available()
-}
-
-/// Whether a new job could use the whole GPU now.
-pub(super) fn is_free(agent: &AgentDetails) -> bool {
-    is_open(agent) && agent.jobs.is_empty()
-}
-
 fn cells(top: &Top, agent: &AgentDetails) -> [Line<'static>; 9] {
     let bar_width = if top.is_wide { 24 } else { 10 };
     let telemetry = agent.telemetry.as_ref().filter(|_| agent.connected);
@@ -74,7 +61,7 @@ fn cells(top: &Top, agent: &AgentDetails) -> [Line<'static>; 9] {
         or_dash(power.map(|milliwatts| format!("{}W", milliwatts.div_ceil(1000)))),
         memory(agent, bar_width),
         format!("{}/{}", size(used), size(total)).into(),
-        or_dash(is_open(agent).then(|| format!("{:.1}", gib(agent.vram_bytes_available.0)))),
+        or_dash(agent.free_memory().map(|free| format!("{:.1}", gib(free.0)))),
         state(top, agent),
     ]
 }
@@ -114,16 +101,17 @@ fn booked(booking: &BookingView, now_ms: u64) -> String {
 /// Returns all that keeps jobs from a GPU, and then its jobs.
 fn state(top: &Top, agent: &AgentDetails) -> Line<'static> {
     let mut parts: Vec<Span<'static>> = Vec::new();
+    let colour = if agent.has_problem() { BAD } else { OTHERS };
     if !agent.connected {
-        parts.push("away".fg(BAD));
+        parts.push("away".fg(colour));
     }
     parts.extend(agent.extras.booking.as_ref().map(|it| booked(it, top.now_ms).fg(OTHERS)));
-    parts.extend(unavailable_reason(agent, top.now_ms).map(|why| why.fg(OTHERS)));
+    parts.extend(unavailable_reason(agent, top.now_ms).map(|why| why.fg(colour)));
     if agent.draining {
         let word = if agent.jobs.is_empty() { "drained" } else { "draining" };
         parts.push(word.fg(WARNING));
     }
-    if is_free(agent) {
+    if agent.status() == ShownStatus::Idle {
         parts.push("free".fg(GOOD));
     }
     if agent.extras.temporary {

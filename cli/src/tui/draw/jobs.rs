@@ -6,7 +6,7 @@ use ratatui::style::Stylize;
 use ratatui::text::Line;
 
 use super::job_status::{completed_fraction, failure_kind, name_with_keys, progress_bar};
-use super::scores::{best_held_out, decline, figure, score};
+use super::scores::{best_held_out, decline, figure, has_separate_score, score};
 use super::table::{Column, Table};
 use super::text::or_dash;
 use super::{ACTIVE, BAD, WARNING, at, gib, short_time, time_of};
@@ -23,7 +23,7 @@ const RUNNING: [Column; 14] = [
     Column::whole("RUNNING", 0),
     NAME,
     USER,
-    Column::text("GPU", 14, 5),
+    Column::text("GPU", 12, 2),
     Column::whole("PROGRESS", 1),
     Column::number("STEP", 8),
     Column::number("LEFT", 2),
@@ -61,7 +61,9 @@ const DONE: [Column; 7] = [
 ];
 
 pub(super) fn running<'a>(top: &'a Top, jobs: &'a [&'a JobLine]) -> Table<'a> {
-    Table::new(&RUNNING, jobs.len(), move |row| running_job(top, jobs[row]))
+    // Until a job is evaluated, LOSS and REWARD would only repeat SCORE.
+    let shows_training = jobs.iter().any(|job| has_separate_score(&top.fleet, job));
+    Table::new(&RUNNING, jobs.len(), move |row| running_job(top, jobs[row], shows_training))
 }
 
 pub(super) fn queued<'a>(top: &'a Top, jobs: &'a [Waiting<'a>]) -> Table<'a> {
@@ -108,7 +110,7 @@ fn curve(top: &Top, job: &JobLine) -> Line<'static> {
     }
 }
 
-fn running_job(top: &Top, job: &JobLine) -> [Line<'static>; 14] {
+fn running_job(top: &Top, job: &JobLine, shows_training: bool) -> [Line<'static>; 14] {
     let left = job.expected_end_ms.map(|end| end.saturating_sub(top.now_ms));
     let total = job.steps_total.map_or_else(|| "?".to_owned(), |it| it.to_string());
     let steps = format!("{}/{total}", job.steps.unwrap_or(0));
@@ -124,8 +126,8 @@ fn running_job(top: &Top, job: &JobLine) -> [Line<'static>; 14] {
         or_dash(job.expected_end_ms.map(|end| at(end, top.now_ms))),
         or_dash(job.tokens_per_second.map(|it| thousands(it as u64))),
         curve(top, job),
-        or_dash(loss.map(figure)),
-        or_dash(job.rewards.map(|it| figure(it.reward))),
+        or_dash(loss.filter(|_| shows_training).map(figure)),
+        or_dash(job.rewards.filter(|_| shows_training).map(|it| figure(it.reward))),
         or_dash(best_held_out(&top.fleet, job).map(figure)),
         score(&top.fleet, job),
     ]

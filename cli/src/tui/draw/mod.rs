@@ -18,7 +18,7 @@ mod table;
 mod text;
 
 use fleetune_shared::Device;
-use fleetune_shared::internal::AgentDetails;
+use fleetune_shared::internal::{AgentDetails, ShownStatus};
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use ratatui::Frame;
@@ -29,7 +29,7 @@ use ratatui::widgets::{Block, Clear, Paragraph};
 
 use super::messages::Action;
 use super::top::{Item, Page, Top};
-use crate::output::{has_gone, phase_word, placement, sanitize_line, thousands};
+use crate::output::{phase_word, placement, sanitize_line, thousands};
 
 /// Colours with a meaning. Each is accompanied by a word or a sign.
 const ACTIVE: Color = Color::Cyan;
@@ -134,14 +134,20 @@ fn short_time(ms: u64) -> String {
 fn summary(top: &Top) -> Line<'static> {
     let fleet = &top.fleet;
     let count = |is: fn(&AgentDetails) -> bool| {
-        fleet.agents.iter().filter(|agent| !has_gone(agent) && is(agent)).count()
+        fleet
+            .agents
+            .iter()
+            .filter(|agent| agent.status() != ShownStatus::Ended && is(agent))
+            .count()
     };
     let busy = count(|it| it.connected && !it.jobs.is_empty());
     let mut spans: Vec<Span<'static>> =
         vec!["fleetune  ".bold(), format!("{busy} of {} GPUs busy", count(|_| true)).into()];
     for (number, word, colour) in [
-        (count(gpus::is_free), "free", GOOD),
-        (count(|it| it.extras.booking.is_some()), "booked", OTHERS),
+        (count(|it| it.status() == ShownStatus::Idle), "free", GOOD),
+        (count(|it| it.status() == ShownStatus::Booked), "booked", OTHERS),
+        (count(|it| it.status() == ShownStatus::Faulty), "faulty", BAD),
+        (count(|it| it.status() == ShownStatus::Away), "away", WARNING),
     ] {
         if number > 0 {
             spans.push(format!(", {number} {word}").fg(colour));

@@ -60,6 +60,12 @@ pub(super) fn score(fleet: &Overview, job: &JobLine) -> Line<'static> {
     Line::from(vec![value, format!(" {}", metric_name(metric)).dim()])
 }
 
+/// Returns whether a job's [`score`] is another value than the loss or reward of its training.
+pub(super) fn has_separate_score(fleet: &Overview, job: &JobLine) -> bool {
+    listed_metric(job).is_some_and(|(metric, _)| metric.starts_with("eval_"))
+        || own_metric(fleet, job).is_some()
+}
+
 /// Returns the best held-out reward or loss so far, if that is what ranks the job.
 pub(super) fn best_held_out(fleet: &Overview, job: &JobLine) -> Option<f64> {
     if own_metric(fleet, job).is_some() {

@@ -9,8 +9,15 @@ export const agentLink = (name, id = `agent-${name}`) =>
 
 export const bookedBy = ({ user, end_ms }) => html`booked${user && ` by ${user}`} until ${moment(end_ms)}`;
 
-/** Returns whether an agent was temporary and has left. While it has jobs, it may still come back. */
-export const isGone = (agent) => agent.temporary && !agent.connected && agent.jobs.length === 0;
+/** Returns whether an agent was temporary and has left. */
+export const isGone = (agent) => agent.status === "ended";
+
+/** Describes the status of an agent, with its reason. */
+export function statusText(agent) {
+  if (agent.status === "booked") return bookedBy(agent.booking);
+  const text = (agent.connected && agent.unavailable) || agent.status;
+  return html`<span class="${agent.has_problem ? "bad" : "muted"}">${text}</span>`;
+}
 
 /** Folds agents that are gone into one line. It stays open while the page is redrawn. */
 export function goneAgents(agents) {

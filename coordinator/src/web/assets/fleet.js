@@ -1,5 +1,5 @@
 // The fleet: what the GPUs do, what waits and why, what failed.
-import { agentLink, bookedBy, bookingSection, goneAgents, isGone, pipelineSection } from "./fleet-parts.js";
+import { agentLink, bookingSection, goneAgents, isGone, pipelineSection, statusText } from "./fleet-parts.js";
 const opened = new Set();
 const timeLeft = (job) => job.expected_end_ms ? Math.max(0, job.expected_end_ms - now) : null;
 
@@ -14,11 +14,10 @@ function running(job) {
 function gpu(agent, jobs, scale) {
   const t = agent.telemetry, total = agent.offer.gpu.vram_bytes_total, others = agent.offer.vram_bytes_foreign, reserved = agent.vram_bytes_reserved;
   const own = jobs.filter((job) => agent.jobs.includes(job.id));
-  const free = agent.connected && !agent.unavailable && !agent.draining && !agent.booking;
   return html`<tr role="row"><th role="rowheader" scope="row">${agentLink(agent.name)}<div class="muted small">${gpuName(agent.offer.gpu)}${agent.temporary && ", temporary"}</div></th>
-    <td role="cell" class="memory">${memoryBar({ total, reserved, others, away: !agent.connected }, scale)}<div class="line small">${free ? html`<span><b>${gib(agent.vram_bytes_available)} free</b> of ${gib(total)}</span>` : html`<span class="muted">${gib(total)}</span>`}${agent.connected && html`<span class="muted">others ${gib(others)}</span>`}</div></td>
+    <td role="cell" class="memory">${memoryBar({ total, reserved, others, away: !agent.connected }, scale)}<div class="line small">${agent.takes_jobs ? html`<span><b>${gib(agent.vram_bytes_available)} free</b> of ${gib(total)}</span>` : html`<span class="muted">${gib(total)}</span>`}${agent.connected && html`<span class="muted">others ${gib(others)}</span>`}</div></td>
     ${t && agent.connected ? html`<td role="cell" class="n inline" data-label="load">${t.utilization_percent ?? "–"} %</td><td role="cell" class="n inline ${t.throttled.includes("heat") && "warn"}">${t.celsius ?? "–"} °C${t.throttled.includes("heat") && html`<div class="small">slowed by heat</div>`}</td><td role="cell" class="n inline">${t.milliwatts ? `${Math.ceil(t.milliwatts / 1000)} W` : "–"}</td>` : html`<td role="cell" class="n inline muted" colspan="3"></td>`}
-    <td role="cell" class="runs">${own.length ? own.map(running) : !agent.connected ? html`<span class="warn">away</span>` : agent.booking ? bookedBy(agent.booking) : agent.unavailable ? html`<span class="muted">${agent.unavailable}</span>` : agent.draining ? html`<span class="muted">draining</span>` : html`<span class="muted">idle</span>`}</td></tr>`;
+    <td role="cell" class="runs">${(agent.status !== "busy" || !own.length) && statusText(agent)}${own.map(running)}</td></tr>`;
 }
 const begins = (job) => job.expected_start_ms ? html`<span title="${clock(job.expected_start_ms)}">in ${duration(job.expected_start_ms - now)}</span>` : html`<span class="muted">unknown</span>`;
 const waits = (job, group) => html`<tr role="row" ${group && !opened.has(group) && html`hidden`} ${group && html`data-group="${group}"`}><td role="cell">${jobLink(job)}<div class="muted small">${job.user ? `${job.user}, ` : ""}${size(job.vram_bytes_needed)} estimated</div></td><td role="cell">${prose(job.waiting)}</td><td role="cell" class="n" data-label="starts">${begins(job)}</td></tr>`;
@@ -58,11 +57,11 @@ function draw({ agents: all, running: jobs, queued, queued_total, failed, coordi
       <li>On the machine with the GPU, run the line that it prints.</li></ol></div>${coordinatorTable(coordinators)}`);
   const agents = all.filter((a) => !isGone(a));
   const count = (test) => agents.filter(test).length;
-  const busy = count((a) => a.connected && a.jobs.length), away = count((a) => !a.connected), unavailable = count((a) => a.connected && (a.unavailable || a.draining) && !a.jobs.length && !a.booking);
-  const booked = count((a) => a.connected && a.booking);
-  const idle = agents.length - busy - booked - away - unavailable, scale = Math.max(GiB, ...agents.map((a) => a.offer.gpu.vram_bytes_total));
-  const headline = [busy && `${many(busy, "GPU")} training`, booked && `${booked} booked`, idle && `${idle} idle`, unavailable && `${unavailable} not available`, away && `${away} away`].filter(Boolean).join(", ") || "No GPU is connected";
-  const roomiest = agents.filter((a) => a.connected && !a.unavailable && !a.draining && !a.booking).sort((a, b) => b.vram_bytes_available - a.vram_bytes_available)[0];
+  const [booked, idle, faulty, away] = ["booked", "idle", "faulty", "away"].map((status) => count((a) => a.status === status));
+  const unavailable = count((a) => ["unavailable", "draining"].includes(a.status) && !a.jobs.length);
+  const busy = agents.length - booked - idle - faulty - away - unavailable, scale = Math.max(GiB, ...agents.map((a) => a.offer.gpu.vram_bytes_total));
+  const headline = [busy && `${many(busy, "GPU")} training`, booked && `${booked} booked`, idle && `${idle} idle`, unavailable && `${unavailable} not available`, faulty && `${faulty} faulty`, away && `${away} away`].filter(Boolean).join(", ") || "No GPU is connected";
+  const roomiest = agents.filter((a) => a.takes_jobs).sort((a, b) => b.vram_bytes_available - a.vram_bytes_available)[0];
   const own = [...jobs, ...queued].filter((job) => visitor.name && job.user === visitor.name).slice(0, 8);
   const cpus = count((a) => a.offer.gpu.device === "cpu");
   const recent = failed.filter((job) => now - job.ended_ms < 12 * 60 * MINUTE).length;

@@ -1,5 +1,5 @@
 // A machine: how it has spent its hours, and its incidents.
-import { bookedBy, isGone } from "./fleet-parts.js";
+import { isGone, statusText } from "./fleet-parts.js";
 import { stackedTable } from "./tables.js";
 import { moment } from "./times.js";
 
@@ -31,10 +31,8 @@ const day = (ms, year) =>
 const periodName = ({ start_ms, days }) => `${days > 1 ? "week of " : ""}${day(start_ms)}`;
 
 function condition(agent) {
-  if (!agent.connected) return isGone(agent) ? "has left" : html`<span class="warn">away</span>`;
-  if (agent.booking) return bookedBy(agent.booking);
-  if (agent.jobs.length) return `runs ${many(agent.jobs.length, "job")}`;
-  return agent.unavailable ?? (agent.draining ? "draining" : "idle");
+  if (isGone(agent)) return "has left";
+  return agent.status === "busy" ? `runs ${many(agent.jobs.length, "job")}` : statusText(agent);
 }
 
 function description(agent) {

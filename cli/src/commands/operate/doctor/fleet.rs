@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 use fleetune_proto::client::LastBackup;
 use fleetune_proto::health::{FleetHealth, Problem, ProblemKind, clock_difference};
 use fleetune_proto::members::{MemberView, MembersView};
-use fleetune_shared::internal::{AgentDetails, StoredBytes, StoredKind};
+use fleetune_shared::internal::{AgentDetails, ShownStatus, StoredBytes, StoredKind};
 use fleetune_shared::{Availability, ByteSize};
 
 use super::facts::{Fleet, NoFleet, VERSION};
@@ -214,36 +214,39 @@ fn copies(view: &MembersView) -> Vec<Finding> {
 }
 
 fn agents(agents: &[AgentDetails], now_ms: u64) -> Vec<Finding> {
-    // Workstations and Slurm nodes come and go, so a single absent agent is no problem.
     let connected = agents.iter().filter(|agent| agent.connected).count();
     let expected = agents.iter().filter(|it| it.connected || !it.extras.temporary).count();
-    let takes_work =
-        |it: &AgentDetails| it.connected && !it.draining && it.offer.availability.is_available();
+    let problems = |status: ShownStatus| {
+        agents.iter().filter(move |it| it.has_problem() && it.status() == status)
+    };
+    let away = Vec::from_iter(problems(ShownStatus::Away).map(|it| it.name.as_str()));
+    let is_stuck = !agents.iter().any(|it| it.takes_jobs() || it.status() == ShownStatus::Booked);
+    let but = if is_stuck { ", but none takes new jobs" } else { "" };
+    let message = format!("{connected} of {expected} connected{but}");
     let count = match connected {
         0 if expected == 0 && !agents.is_empty() => {
             Agents.ok("none is connected, and all were temporary")
         }
         0 => Agents.found(Warning, "none is connected", "start `fleetune agent --join ADDRESS`"),
-        _ if !agents.iter().any(takes_work) => {
-            let message = format!("{connected} of {expected} connected, but none takes new jobs");
-            Agents.found(Warning, message, "`fleetune agents` says why for each")
+        _ if !away.is_empty() => {
+            let remedy = "read the agent's log there, and start it; if one is meant to be off, \
+                          run `fleetune agent drain NAME`";
+            Agents.found(Warning, format!("{message}; away: {}", away.join(", ")), remedy)
         }
-        _ => Agents.ok(format!("{connected} of {expected} connected")),
+        _ if is_stuck => Agents.found(Warning, message, "`fleetune agents` says why for each"),
+        _ => Agents.ok(message),
     };
     let fault = |agent: &AgentDetails| {
         let remedy = match agent.offer.availability {
-            Availability::DriverError { .. } | Availability::GpuLost { .. } => {
-                "run `fleetune doctor` on its machine"
-            }
             Availability::TooHot { .. } => "check the cooling of its GPU",
             Availability::Backoff { .. } => {
                 "remove the cause, then run `fleetune agent resume NAME`"
             }
-            _ => return None,
+            _ => "run `fleetune doctor` on its machine",
         };
         Some(Agents.found(Warning, unavailable_reason(agent, now_ms)?, remedy).about(&agent.name))
     };
-    [count].into_iter().chain(agents.iter().filter_map(fault)).collect()
+    [count].into_iter().chain(problems(ShownStatus::Faulty).filter_map(fault)).collect()
 }
 
 fn versions(leader: &str, agents: &[AgentDetails]) -> Vec<Finding> {

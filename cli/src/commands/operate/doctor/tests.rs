@@ -146,6 +146,21 @@ fn each_fault_of_a_fleet_gives_its_own_finding() {
 }
 
 #[test]
+fn one_absent_agent_is_a_warning_unless_it_is_drained_or_temporary() {
+    for (draining, temporary, expected) in
+        [(false, false, "Agents Warning"), (true, false, ""), (false, true, "")]
+    {
+        let mut facts = healthy();
+        let mut absent = agent(&mut facts).clone();
+        absent.connected = false;
+        absent.draining = draining;
+        absent.extras.temporary = temporary;
+        facts.agents.as_mut().unwrap().push(absent);
+        assert_eq!(summary(&fleet::judge(&Ok(facts), false)), expected);
+    }
+}
+
+#[test]
 fn a_survivor_is_told_of_recovery_and_then_of_its_lost_files() {
     let mut facts = healthy();
     for member in &mut health(&mut facts).view.members[1..] {

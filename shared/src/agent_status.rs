@@ -1,0 +1,87 @@
+//! Status of an agent, from which tables, `doctor`, the web UI and metrics take their verdicts.
+
+use crate::open_view::AgentDetails;
+use crate::{Availability, ByteSize};
+
+/// Status of an agent. Of several that apply, the first one counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShownStatus {
+    /// Temporary, disconnected and without jobs. While it has jobs, it may still come back.
+    Ended,
+    /// Disconnected.
+    Away,
+    /// Its GPU has failed or is too hot, or it backs off after machine faults.
+    Faulty,
+    /// Booked. The programs on its GPU may be those of the booking's user.
+    Booked,
+    /// In use by its owner, outside its hours, or paused.
+    Unavailable,
+    /// It only finishes its jobs.
+    Draining,
+    /// It has jobs.
+    Busy,
+    /// A new job could use the whole GPU.
+    Idle,
+}
+
+impl ShownStatus {
+    /// Returns its name in the web UI's JSON.
+    #[must_use]
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Ended => "ended",
+            Self::Away => "away",
+            Self::Faulty => "faulty",
+            Self::Booked => "booked",
+            Self::Unavailable => "unavailable",
+            Self::Draining => "draining",
+            Self::Busy => "busy",
+            Self::Idle => "idle",
+        }
+    }
+}
+
+impl AgentDetails {
+    /// Returns its status.
+    #[must_use]
+    pub fn status(&self) -> ShownStatus {
+        if !self.connected {
+            let has_ended = self.extras.temporary && self.jobs.is_empty();
+            return if has_ended { ShownStatus::Ended } else { ShownStatus::Away };
+        }
+        match self.offer.availability {
+            Availability::DriverError { .. }
+            | Availability::GpuLost { .. }
+            | Availability::TooHot { .. }
+            | Availability::Backoff { .. } => ShownStatus::Faulty,
+            _ if self.extras.booking.is_some() => ShownStatus::Booked,
+            Availability::Owner { .. } | Availability::OffHours { .. } | Availability::Paused => {
+                ShownStatus::Unavailable
+            }
+            Availability::Available if self.draining => ShownStatus::Draining,
+            Availability::Available if self.jobs.is_empty() => ShownStatus::Idle,
+            Availability::Available => ShownStatus::Busy,
+        }
+    }
+
+    /// Returns whether it takes jobs, as far as it has room.
+    #[must_use]
+    pub fn takes_jobs(&self) -> bool {
+        matches!(self.status(), ShownStatus::Busy | ShownStatus::Idle)
+    }
+
+    /// Returns the memory that is left for new jobs; `None` if it takes none.
+    #[must_use]
+    pub fn free_memory(&self) -> Option<ByteSize> {
+        self.takes_jobs().then_some(self.vram_bytes_available)
+    }
+
+    /// Returns whether somebody should look at it. A drained or temporary agent may be away.
+    #[must_use]
+    pub fn has_problem(&self) -> bool {
+        match self.status() {
+            ShownStatus::Away => !self.draining && !self.extras.temporary,
+            status => status == ShownStatus::Faulty,
+        }
+    }
+}
