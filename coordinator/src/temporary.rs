@@ -1,10 +1,12 @@
-//! Temporary agents: their departure, their replacement by a new key, and their expiry.
+//! Temporary agents: their admission, arrival, departure, replacement by a new key, and expiry.
 //!
 //! While a member is too old for operations, the fleet takes them for permanent agents.
 
 use fleetune_proto::internal::Departure;
 use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::temporary::{TemporaryChange, expiry, replacement};
+use fleetune_scheduler::internal::temporary::{
+    TemporaryChange, expiry, on_machine, replacement, sibling_admission,
+};
 use fleetune_scheduler::state::{Admission, Refusal, SecretHash};
 use fleetune_shared::AgentName;
 
@@ -12,6 +14,40 @@ use crate::coordinator::Coordinator;
 use crate::error::Error;
 
 impl Coordinator {
+    /// Adds the machine that an agent has reported to the operation beside its `Join`.
+    pub(crate) fn with_machine(&self, agent: &AgentName, operation: Operation) -> Operation {
+        match self.sessions.location(agent) {
+            Some(location) if self.logs_level(TemporaryChange::MACHINES_LEVEL) => {
+                on_machine(operation, location.host)
+            }
+            _ => operation,
+        }
+    }
+
+    /// Admits a temporary agent whose key has this admission under a sibling's name. Returns whether
+    /// it has.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the name belongs to another agent.
+    pub(crate) async fn admit_sibling(
+        &self,
+        agent: &AgentName,
+        key_hash: SecretHash,
+        admission: Admission,
+    ) -> Result<bool, Error> {
+        let operation = self.state(|state| sibling_admission(state, agent, key_hash, admission));
+        let is_readable = self.logs_level(TemporaryChange::MACHINES_LEVEL);
+        let (Some(operation), true) = (operation, is_readable) else { return Ok(false) };
+        self.propose_unless_refused(operation).await.map(|()| true)
+    }
+
+    /// Tries an operation first, because a stranger's request must not reach the log.
+    async fn propose_unless_refused(&self, operation: Operation) -> Result<(), Error> {
+        let entry = self.operation_entry(operation);
+        self.state(|state| state.clone().apply_entry(entry.clone()).reply.map(drop))?;
+        self.propose_entry(&entry).await.map(drop)
+    }
+
     /// Lets a temporary agent leave unless it has a job. `joined_ms` identifies its session.
     pub(crate) async fn depart(
         &self,
@@ -38,13 +74,7 @@ impl Coordinator {
     ) -> Result<bool, Error> {
         let operation = replacement(&self.present_state(), agent, key_hash, admission);
         let (Some(operation), true) = (operation, self.logs_operations()) else { return Ok(false) };
-        let entry = self.operation_entry(operation);
-        // A stranger's request must not reach the log.
-        let tried = self.state(|state| state.clone().apply_entry(entry.clone()).reply.map(drop));
-        let replaced = match tried {
-            Ok(()) => self.propose_entry(&entry).await.map(|_| true),
-            Err(refusal) => Err(Error::Refused(refusal)),
-        };
+        let replaced = self.propose_unless_refused(operation).await.map(|()| true);
         replaced.map_err(|error| match error {
             Error::Refused(Refusal::Connected(old)) => Error::Unavailable(format!(
                 "another temporary agent is still connected as `{old}`; this one takes its name \

@@ -7,8 +7,8 @@ use fleetune_proto::internal::allocation_of;
 use fleetune_proto::tls::{AGENT_CERTIFICATE, TokenKind, hash_secret};
 use fleetune_proto::v1::{self, access_server, revoke_request::Who};
 use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::temporary::TemporaryChange;
-use fleetune_scheduler::state::{AccessChange, Admission, Command};
+use fleetune_scheduler::internal::temporary::{TemporaryChange, key_of_siblings};
+use fleetune_scheduler::state::{AccessChange, Admission, Command, SecretHash};
 use fleetune_shared::{AgentName, Role, UserName};
 
 use super::service::{Call, Reply, service};
@@ -60,18 +60,81 @@ impl Access {
         Ok(v1::TokenReply { token: token.to_string(), valid_ms: valid.as_millis() as u64 })
     }
 
-    /// Revokes an agent with the join tokens that it knows, and returns its jobs to the queue.
+    /// Admits an agent in place of a temporary one, with a use of its token, or as a sibling.
+    async fn admit(
+        &self,
+        agent: &AgentName,
+        key_hash: SecretHash,
+        admission: Admission,
+        is_temporary: bool,
+    ) -> Result<(), Error> {
+        let coordinator = &self.coordinator;
+        if coordinator.replace_temporary(agent, key_hash, Some(admission)).await? {
+            return Ok(());
+        }
+        let change = AccessChange::Admit { agent: agent.clone(), key_hash, admission };
+        let admit = Command::Access { change, now_ms: coordinator.clock.now_ms() };
+        // A stranger's request must not reach the log.
+        if let Err(refusal) = coordinator.try_out(admit.clone()) {
+            let is_sibling =
+                is_temporary && coordinator.admit_sibling(agent, key_hash, admission).await?;
+            return if is_sibling { Ok(()) } else { Err(refusal) };
+        }
+        let mut entry = coordinator.entry(admit);
+        if is_temporary && coordinator.logs_operations() {
+            let expect = TemporaryChange::Expect { agent: agent.clone() };
+            entry = Operation::Temporary(expect).beside(entry);
+        }
+        coordinator.propose_entry(&entry).await.map(drop)
+    }
+
+    /// Revokes an agent with its siblings and the join tokens that they know, and returns their jobs
+    /// to the queue.
     async fn revoke_agent(&self, caller: &Caller, agent: AgentName) -> Result<(), Error> {
         if once::receipt(&self.coordinator, caller).is_none() {
+            let key_hash = self.coordinator.state(|state| key_of_siblings(state, &agent));
             // First, so that the machine cannot join again in between.
             self.coordinator
                 .change_access(AccessChange::ExpireJoinTokens { agent: agent.clone() })
                 .await?;
+            // Before the agent, so that a repeated request finds the rest.
+            self.revoke_names(key_hash, Some(&agent)).await?;
             self.change_once(caller, AccessChange::RevokeAgent { agent: agent.clone() }).await?;
+            // A sibling may have joined meanwhile.
+            self.revoke_names(key_hash, None).await?;
         } else if self.coordinator.state(|state| state.access().key_of(&agent).is_some()) {
             // It was admitted again after the first attempt.
             return Ok(());
         }
+        self.disconnect(agent).await
+    }
+
+    /// Revokes the names of a key, if there is one, until only `kept` is left.
+    async fn revoke_names(
+        &self,
+        key_hash: Option<SecretHash>,
+        kept: Option<&AgentName>,
+    ) -> Result<(), Error> {
+        let coordinator = &self.coordinator;
+        let Some(key_hash) = key_hash else { return Ok(()) };
+        while let Some(agent) = coordinator.state(|state| {
+            let access = state.access();
+            let is_due =
+                |it: &&AgentName| Some(*it) != kept && access.key_of(it) == Some(&key_hash);
+            access.agents().find(is_due).cloned()
+        }) {
+            coordinator
+                .change_access(AccessChange::ExpireJoinTokens { agent: agent.clone() })
+                .await?;
+            coordinator.change_access(AccessChange::RevokeAgent { agent: agent.clone() }).await?;
+            tracing::info!(%agent, "is revoked together with another agent of its key");
+            self.disconnect(agent).await?;
+        }
+        Ok(())
+    }
+
+    /// Ends an agent's session, and returns its jobs to the queue.
+    async fn disconnect(&self, agent: AgentName) -> Result<(), Error> {
         self.coordinator.sessions.end(&agent);
         if self.coordinator.state(|state| state.agent(&agent).is_some_and(|it| it.present)) {
             let now_ms = self.coordinator.clock.now_ms();
@@ -125,18 +188,7 @@ impl Access {
             let renews_with_token = !named_token.is_empty();
             let admission = Admission { token_hash, renews_with_token };
             let is_temporary = allocation_of(&call.metadata).map_err(Error::Invalid)?.is_some();
-            if !self.coordinator.replace_temporary(&agent, key_hash, Some(admission)).await? {
-                let change = AccessChange::Admit { agent: agent.clone(), key_hash, admission };
-                let admit = Command::Access { change, now_ms: self.coordinator.clock.now_ms() };
-                // A stranger's request must not reach the log.
-                self.coordinator.try_out(admit.clone())?;
-                let mut entry = self.coordinator.entry(admit);
-                if is_temporary && self.coordinator.logs_operations() {
-                    let expect = TemporaryChange::Expect { agent: agent.clone() };
-                    entry = Operation::Temporary(expect).beside(entry);
-                }
-                self.coordinator.propose_entry(&entry).await?;
-            }
+            Box::pin(self.admit(&agent, key_hash, admission, is_temporary)).await?;
         }
         let admission = self.coordinator.state(|state| {
             let access = state.access();

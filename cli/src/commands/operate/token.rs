@@ -55,7 +55,8 @@ pub(crate) struct Create {
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("whom").required(true)))]
 pub(crate) struct Revoke {
-    /// Name of an agent; its jobs return to the queue, and the join token that it used expires
+    /// Name of an agent; its jobs return to the queue, and the join token that it used expires; a temporary
+    /// agent is revoked with all others that have its key
     #[arg(long, value_name = "NAME", group = "whom")]
     agent: Option<AgentName>,
     /// Name of a user; the user's jobs continue

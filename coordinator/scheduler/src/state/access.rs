@@ -188,6 +188,11 @@ impl Access {
         self.agents.get(agent)
     }
 
+    /// Returns the names under which a key is admitted.
+    pub(super) fn agents_of(&self, key_hash: SecretHash) -> impl Iterator<Item = &AgentName> {
+        self.agents.iter().filter(move |(_, key)| **key == key_hash).map(|(agent, _)| agent)
+    }
+
     /// Returns the admission of an agent. One that release 1ada988 admitted has none.
     #[must_use]
     pub fn admission_of(&self, agent: &AgentName) -> Option<&Admission> {
@@ -308,6 +313,12 @@ impl Access {
         token.used_by.insert(agent.clone());
         self.agents.insert(agent, key_hash);
         Ok(())
+    }
+
+    /// Admits an agent without checking or using the token.
+    pub(super) fn admit(&mut self, agent: AgentName, key_hash: SecretHash, admission: Admission) {
+        self.agents.insert(agent.clone(), key_hash);
+        self.admissions.insert(agent, admission);
     }
 
     /// Ends the admission of an agent, and removes its name from the join tokens. The last agent of a

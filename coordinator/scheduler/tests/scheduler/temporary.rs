@@ -1,8 +1,11 @@
-//! Temporary agents: the next allocation inherits nothing, and earlier GPUs count for a while.
+//! Temporary agents: the next allocation inherits only its machine's faults, and earlier GPUs count
+//! for a while.
 
 use fleetune_scheduler::internal::TemporaryLookups;
 use fleetune_scheduler::internal::limits::{DORMANT_NAMES_MAX, GONE_AGENTS_MAX, TEMPORARY_KEPT_MS};
-use fleetune_scheduler::internal::temporary::{TemporaryChange, beside_join, expiry, replacement};
+use fleetune_scheduler::internal::temporary::{
+    TemporaryChange, beside_join, expiry, on_machine, replacement, sibling_admission,
+};
 use fleetune_scheduler::internal::{Operation, RecordChange, agent_histories, agent_news};
 use fleetune_scheduler::state::{
     AccessChange, Admission, ClockReading, Command, Entry, Health, Refusal, State, Submitted,
@@ -11,7 +14,7 @@ use fleetune_shared::internal::{ALLOCATION_LABEL, AgentHistoryQuery, AgentTime, 
 use fleetune_shared::{Device, JobId, Offer, RequestId};
 
 use crate::oom_retry::{runs_out, trains};
-use crate::scenario::{Fleet, GIB, is_queued, name, needs, offer};
+use crate::scenario::{Fleet, GIB, is_queued, name, needs, offer, phase};
 use crate::sweep::spec;
 
 const HOUR: u64 = 3_600_000;
@@ -35,6 +38,22 @@ fn operate(fleet: &mut Fleet, operation: Operation) -> Result<(), Refusal> {
 
 /// Lets an agent join as the leader does.
 fn join(fleet: &mut Fleet, agent: &str, gib: f64, allocation: Option<u64>) {
+    join_on(fleet, agent, gib, allocation, None);
+}
+
+/// Begins a new allocation with 10 GiB on a machine.
+fn allocate(fleet: &mut Fleet, agent: &str, machine: &str) {
+    let allocation = fleet.now_ms;
+    join_on(fleet, agent, 10.0, Some(allocation), Some(machine));
+}
+
+fn join_on(
+    fleet: &mut Fleet,
+    agent: &str,
+    gib: f64,
+    allocation: Option<u64>,
+    machine: Option<&str>,
+) {
     fleet.liveness.connected.insert(name(agent));
     fleet.wait(1);
     let labels = allocation.iter().map(|number| format!("{ALLOCATION_LABEL}{number}")).collect();
@@ -49,7 +68,10 @@ fn join(fleet: &mut Fleet, agent: &str, gib: f64, allocation: Option<u64>) {
     };
     let mut entry = entry(fleet, command);
     if let Some(operation) = beside_join(&fleet.state, &name(agent), allocation) {
-        entry = operation.beside(entry);
+        entry = match machine {
+            Some(machine) => on_machine(operation, machine.into()).beside(entry),
+            None => operation.beside(entry),
+        };
     }
     fleet.state.apply_entry(entry).reply.unwrap();
     fleet.settle();
@@ -103,7 +125,11 @@ fn enroll(fleet: &mut Fleet, agent: &str, key: u16, token: u8) -> Result<(), Ref
         return operate(fleet, operation);
     }
     let change = AccessChange::Admit { agent: name(agent), key_hash, admission };
-    fleet.apply(Command::Access { change, now_ms: fleet.now_ms }).reply.map(drop)
+    let admitted = fleet.apply(Command::Access { change, now_ms: fleet.now_ms }).reply.map(drop);
+    admitted.or_else(|refusal| {
+        let operation = sibling_admission(&fleet.state, &name(agent), key_hash, admission);
+        operate(fleet, operation.ok_or(refusal)?)
+    })
 }
 
 #[test]
@@ -312,4 +338,102 @@ fn a_pod_that_never_joins_is_temporary_and_a_listed_agent_is_not() {
     enroll(&mut fleet, "pod-0", 2_000, 1).expect("its replacement takes the name");
     expire_after(&mut fleet, TEMPORARY_KEPT_MS + HOUR);
     assert_eq!(fleet.state.access().agents().count(), DORMANT_NAMES_MAX + 1);
+}
+
+#[test]
+fn faults_follow_the_machine_and_end_by_themselves() {
+    let mut fleet = timed_fleet();
+    allocate(&mut fleet, "a", "bad");
+    let jobs = [fleet.submit(needs(4.0)), fleet.submit(needs(4.0))];
+    for job in jobs {
+        fleet.settle();
+        fleet.fault(job, "disk full");
+    }
+    for (agent, machine) in [("b", "bad"), ("a", "good"), ("b", "good"), ("c", "bad"), ("c", "bad")]
+    {
+        allocate(&mut fleet, agent, machine);
+        let health = &fleet.state.agent(&name(agent)).unwrap().health;
+        let is_avoided = fleet.job(jobs[0]).avoids.contains_key(&name(agent));
+        let found = [health.backoff(fleet.now_ms).is_some(), is_avoided];
+        assert_eq!(found, [machine == "bad"; 2], "{agent} on {machine}");
+    }
+    for agent in ["a", "b", "c"] {
+        leave(&mut fleet, agent).unwrap();
+    }
+    expire_after(&mut fleet, HOUR);
+    allocate(&mut fleet, "a", "bad");
+    for job in jobs {
+        fleet.settle();
+        fleet.finish(job);
+    }
+    allocate(&mut fleet, "a", "bad");
+    assert_eq!(fleet.state.agent(&name("a")).unwrap().health, Health::default());
+}
+
+/// Lets a job fail in hourly allocations, which take turns on a number of machines, until it ends or
+/// has failed 60 times.
+fn fail_in_allocations(fleet: &mut Fleet, job: JobId, machines: u32) {
+    for round in 0..60 {
+        if fleet.job(job).is_final() {
+            return;
+        }
+        fleet.wait(HOUR);
+        allocate(fleet, "a", &format!("node{}", round % machines));
+        fleet.fault(job, "disk full");
+        leave(fleet, "a").unwrap();
+    }
+}
+
+#[test]
+fn a_bad_node_uses_up_no_job_that_waits_for_a_busy_workstation() {
+    let mut fleet = timed_fleet();
+    join(&mut fleet, "desk", 10.0, None);
+    let (long, job) = (fleet.submit(needs(9.0)), fleet.submit(needs(9.0)));
+    fleet.settle();
+    fleet.start(long);
+    fail_in_allocations(&mut fleet, job, 1);
+    fleet.wait(HOUR / 4);
+    allocate(&mut fleet, "b", "node0");
+    assert!(is_queued(fleet.job(job)));
+    fleet.finish(long);
+    fleet.settle();
+    assert_eq!((fleet.place(job), fleet.job(job).machine_failures), (Some("desk"), 60));
+}
+
+#[test]
+fn a_job_that_fails_on_every_node_ends() {
+    for (machines, attempts) in [(1, 50), (2, 50), (3, 5), (100, 5)] {
+        let mut fleet = timed_fleet();
+        let job = fleet.submit(needs(9.0));
+        fail_in_allocations(&mut fleet, job, machines);
+        let job = fleet.job(job);
+        assert_eq!((phase(job), job.machine_failures), ("failed", attempts), "{machines}");
+    }
+}
+
+#[test]
+fn after_months_a_temporary_key_takes_only_free_names_like_its_own() {
+    let mut fleet = timed_fleet();
+    for (agent, key) in [("ann-1", 1), ("ann-9", 2), ("desk-1", 3)] {
+        add_token(&mut fleet, key, 1);
+        enroll(&mut fleet, agent, key.into(), key).unwrap();
+    }
+    lend(&mut fleet, "ann-1", 8.0);
+    expire_after(&mut fleet, 100 * 24 * HOUR);
+    // This also removes the expired tokens.
+    add_token(&mut fleet, 4, 1);
+    for agent in ["ann-2", "ann-2", "ann-3-0"] {
+        enroll(&mut fleet, agent, 1, 1).unwrap();
+        assert!(fleet.state.is_temporary(&name(agent)));
+    }
+    for (agent, key, token) in
+        [("ann-4", 5, 1), ("ann-4", 1, 2), ("ann2-1", 1, 1), ("desk-2", 3, 3)]
+    {
+        let refusal = enroll(&mut fleet, agent, key, token);
+        assert_eq!(refusal, Err(Refusal::JoinToken("is unknown".into())), "{agent}");
+    }
+    // The key of `ann-1` is in use, although that name is not.
+    for (agent, key, token) in [("ann-9", 1, 1), ("ann-1", 4, 4)] {
+        assert_eq!(enroll(&mut fleet, agent, key, token), Err(Refusal::NameTaken(name(agent))));
+    }
 }

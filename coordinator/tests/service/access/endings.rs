@@ -1,5 +1,8 @@
 //! Every way to end access ends it on every interface.
 
+use std::time::Duration;
+
+use fleetune_proto::internal::enroll_in;
 use fleetune_proto::tls::{Authority, Proof};
 use fleetune_proto::{ErrorCode, v1};
 use fleetune_shared::{JobId, Role};
@@ -160,4 +163,26 @@ async fn a_new_authority_ends_all_access() {
     assert!(Sender::enroll(&rig, "desk", KEY, &token, false).await.is_err());
     assert!(Sender::enroll(&rig, "new", KEY, &unused, true).await.is_err());
     assert_eq!(rig.client().identities().await.unwrap().users.len(), 1);
+}
+
+#[tokio::test]
+async fn allocations_with_one_key_outlast_their_token_and_are_revoked_together() {
+    let rig = Rig::start_secured().await;
+    let (admin, client) = (rig.client(), Sender::with(&rig, Proof::None).client);
+    let valid = Duration::from_secs(5);
+    let (token, _) = admin.create_join_token(2, Some(valid)).await.unwrap();
+    let joins = async |allocation: Option<u64>, name: &str, key: &str| {
+        enroll_in(allocation, &client, &name.parse().unwrap(), key, &token.secret).await.is_ok()
+    };
+    assert!(joins(Some(1), "ann-1", KEY).await);
+    tokio::time::sleep(valid + Duration::from_millis(100)).await;
+    assert!(!joins(Some(2), "ann-2", OTHER_KEY).await && !joins(None, "ann-2", KEY).await);
+    assert!(joins(Some(2), "ann-2", KEY).await);
+    Sender::enroll(&rig, "ann-2", KEY, &token, false).await.unwrap();
+
+    admin.revoke_agent(&"ann-2".parse().unwrap()).await.unwrap();
+    assert!(admin.identities().await.unwrap().agents.is_empty());
+    for name in ["ann-1", "ann-2", "ann-3"] {
+        assert!(!joins(Some(3), name, KEY).await, "{name}");
+    }
 }

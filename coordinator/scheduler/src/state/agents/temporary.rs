@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::agent::Agent;
 use super::allocations::Allocations;
+use super::machines::TemporaryMachines;
 use crate::state::{Admission, Health, SecretHash, State};
 
 /// Maximum number of recent GPUs of a fleet.
@@ -45,6 +46,24 @@ pub enum TemporaryChange {
         /// Random number of the agent's process.
         allocation: u64,
     },
+    /// Does what `Begin` does, and gives a new allocation the faults of its machine.
+    BeginOn {
+        /// Name of the agent.
+        agent: AgentName,
+        /// Random number of the agent's process.
+        allocation: u64,
+        /// Name that all allocations on its machine report.
+        machine: String,
+    },
+    /// Admits a free name. Refused unless a temporary name has the same key and admission.
+    AdmitSibling {
+        /// Name of the agent.
+        agent: AgentName,
+        /// Hash of the key.
+        key_hash: SecretHash,
+        /// The admission, whose token may have expired.
+        admission: Admission,
+    },
     /// Marks the agent of the entry's `Join` as permanent. It inherits nothing.
     Settle {
         /// Name of the agent.
@@ -75,6 +94,11 @@ pub enum TemporaryChange {
         /// GPUs by their agent and the time at which they left.
         gpus: Vec<(AgentName, u64)>,
     },
+}
+
+impl TemporaryChange {
+    /// Lowest level at which members read `BeginOn` and `AdmitSibling`.
+    pub const MACHINES_LEVEL: u32 = 4;
 }
 
 /// Name whose last agent was temporary.
@@ -133,11 +157,13 @@ pub(in crate::state) struct TemporaryAgents {
     pub(in crate::state) names: BTreeMap<AgentName, TemporaryName>,
     /// In the order in which they last joined.
     pub(in crate::state) gpus: Vec<RecentGpu>,
+    #[serde(default, skip_serializing_if = "TemporaryMachines::is_empty")]
+    pub(in crate::state) machines: TemporaryMachines,
 }
 
 impl TemporaryAgents {
     pub(in crate::state) fn is_empty(&self) -> bool {
-        self.names.is_empty()
+        self.names.is_empty() && self.machines.is_empty()
     }
 
     /// Adds what a snapshot does not store.
@@ -182,6 +208,7 @@ impl TemporaryAgents {
     /// Removes a name with its GPUs.
     pub(in crate::state) fn forget(&mut self, agent: &AgentName) {
         self.names.remove(agent);
+        self.machines.of_agents.remove(agent);
         self.gpus.retain(|gpu| gpu.agent.name != *agent);
     }
 }

@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use fleetune_shared::{Availability, JobId};
 use serde::{Deserialize, Serialize};
 
-/// Delays before the next attempt, by the number of consecutive machine failures. One more failure
-/// ends the job.
+/// Delays before the next attempt, by the number of consecutive machine failures. After these, a job
+/// is retried only if another machine could run it.
 pub const RETRY_MS: [u64; 4] = [2_000, 10_000, 60_000, 300_000];
 
 /// Time during which a job prefers other agents to one where it failed.
@@ -34,6 +34,40 @@ pub const SERVED_MS_MIN: u64 = 10 * 60_000;
 pub(in crate::state) fn retry_after_ms(faults: u32, served_ms: u64) -> Option<u64> {
     let faults = if served_ms >= SERVED_MS_MIN { 1 } else { faults };
     RETRY_MS.get((faults as usize).saturating_sub(1)).copied()
+}
+
+/// Number of machines whose failures show that the job is their cause.
+const MACHINES_MAX: usize = 3;
+
+/// Number of consecutive failures after which a job no longer waits for a machine to come.
+const FAULTS_MAX: u32 = 50;
+
+/// Chance of a job to get a suitable machine on which it has not failed, worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::state) enum OtherMachine {
+    /// The fleet has none.
+    Lacking,
+    /// One is gone, drained or paused, or the next allocation may bring one.
+    MayCome,
+    /// One takes jobs, though it may be busy.
+    Present,
+}
+
+/// Returns the delay of a job that has had all of [`RETRY_MS`], after `faults` consecutive failures
+/// on a number of `machines`; `None` if it ends.
+pub(in crate::state) fn late_retry_ms(
+    faults: u32,
+    machines: usize,
+    other: OtherMachine,
+) -> Option<u64> {
+    match other {
+        _ if machines >= MACHINES_MAX => None,
+        // For the rest of `AVOID_MS`, the job waits for the other machine.
+        OtherMachine::Present => RETRY_MS.last().copied(),
+        // An idle allocation ends meanwhile.
+        OtherMachine::MayCome => (faults < FAULTS_MAX).then_some(AVOID_MS),
+        OtherMachine::Lacking => None,
+    }
 }
 
 /// Reason why a job avoids an agent.
@@ -98,6 +132,13 @@ impl Health {
             error: shorten_error(error),
             available_at_ms,
         };
+    }
+
+    /// Takes the failures of another agent on the same machine, if it has had more.
+    pub(in crate::state) fn keep_worse(&mut self, other: &Self) {
+        if other.faults > self.faults {
+            self.clone_from(other);
+        }
     }
 
     /// Removes the failures of a job that failed on other machines too.

@@ -11,7 +11,6 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use fleetune_shared::view::JobPhase;
 use fleetune_shared::{AgentName, JobId, Offer};
 
 use crate::state::agents::temporary::{TemporaryChange, TemporaryLookups};
@@ -39,8 +38,20 @@ pub fn beside_join(state: &State, agent: &AgentName, allocation: Option<u64>) ->
     Some(Operation::Temporary(change))
 }
 
+/// Returns the result of [`beside_join`] for an agent that has named its machine.
+#[must_use]
+pub fn on_machine(operation: Operation, machine: String) -> Operation {
+    match operation {
+        Operation::Temporary(TemporaryChange::Begin { agent, allocation }) => {
+            Operation::Temporary(TemporaryChange::BeginOn { agent, allocation, machine })
+        }
+        other => other,
+    }
+}
+
 /// Returns the operation that gives a temporary name to a new key, if that may take it: with the join
-/// token of the old key, or with any after [`TEMPORARY_KEPT_MS`]. The operation checks the token.
+/// token of the old key, or with any once no name of that key was used for [`TEMPORARY_KEPT_MS`].
+/// The operation checks the token.
 #[must_use]
 pub fn replacement(
     state: &State,
@@ -48,15 +59,22 @@ pub fn replacement(
     key_hash: SecretHash,
     admission: Option<Admission>,
 ) -> Option<Operation> {
-    let name = state.temporary_agents.names.get(agent)?;
+    if !state.is_temporary(agent) {
+        return None;
+    }
+    let is_dormant = |agent: &AgentName| {
+        let name = state.temporary_agents.names.get(agent);
+        !state.is_present(agent)
+            && name.is_some_and(|it| state.age_ms(it.seen_ms) > TEMPORARY_KEPT_MS)
+    };
     let may_take = match admission {
         None => !state.may_join(agent, &key_hash),
         Some(new) => {
             let old = state.access.admission_of(agent)?;
-            let is_dormant =
-                !state.is_present(agent) && state.age_ms(name.seen_ms) > TEMPORARY_KEPT_MS;
-            state.access.key_of(agent) != Some(&key_hash)
-                && (old.token_hash == new.token_hash || is_dormant)
+            let old_key = *state.access.key_of(agent)?;
+            old_key != key_hash
+                && (old.token_hash == new.token_hash
+                    || state.access.agents_of(old_key).all(is_dormant))
         }
     };
     let change = TemporaryChange::Replace { agent: agent.clone(), key_hash, admission };
@@ -100,7 +118,7 @@ pub fn expiry(state: &State) -> Option<Operation> {
 }
 
 impl State {
-    fn is_present(&self, agent: &AgentName) -> bool {
+    pub(super) fn is_present(&self, agent: &AgentName) -> bool {
         self.agent(agent).is_some_and(|agent| agent.present)
     }
 
@@ -113,7 +131,13 @@ impl State {
                 done(Vec::new())
             }
             TemporaryChange::Begin { agent, allocation } => {
-                done(self.begin_allocation(&agent, allocation))
+                done(self.begin_allocation(&agent, allocation, None))
+            }
+            TemporaryChange::BeginOn { agent, allocation, machine } => {
+                done(self.begin_allocation(&agent, allocation, Some(machine)))
+            }
+            TemporaryChange::AdmitSibling { agent, key_hash, admission } => {
+                self.admit_sibling(agent, key_hash, admission)
             }
             TemporaryChange::Settle { agent } => {
                 let has_other_gpu = self.has_other_gpu(&agent);
@@ -135,15 +159,27 @@ impl State {
         }
     }
 
-    /// Records the GPU of an agent that has just joined. A new allocation inherits nothing.
-    fn begin_allocation(&mut self, name: &AgentName, allocation: u64) -> Vec<Effect> {
+    /// Records the GPU of an agent that has just joined. A new allocation inherits only the faults of
+    /// its machine.
+    fn begin_allocation(
+        &mut self,
+        name: &AgentName,
+        allocation: u64,
+        machine: Option<String>,
+    ) -> Vec<Effect> {
         self.end_booking_on(name, BookingEnding::Withdrawn);
         let has_other_gpu = self.has_other_gpu(name);
         let Some(agent) = self.agents.get_mut(name) else { return Vec::new() };
-        if !self.temporary_agents.join(agent, allocation, self.clock_ms) {
-            return Vec::new();
+        let mut effects = Vec::new();
+        if self.temporary_agents.join(agent, allocation, self.clock_ms) {
+            self.store_faults(name);
+            effects = self.begin_afresh(name, has_other_gpu);
+            if let Some(machine) = &machine {
+                effects.extend(self.inherit_faults(name, machine));
+            }
         }
-        self.begin_afresh(name, has_other_gpu)
+        self.temporary_agents.machines.of_agents.extend(machine.map(|it| (name.clone(), it)));
+        effects
     }
 
     /// Returns whether an agent has another GPU than the last allocation under its name.
@@ -159,10 +195,8 @@ impl State {
         (agent.draining, agent.paused, agent.speed) = (false, false, 0);
         agent.health = Health::default();
         let mut effects = vec![Effect::Replan];
-        let phases = [JobPhase::Queued, JobPhase::Assigned, JobPhase::Running, JobPhase::Paused];
-        let unfinished = phases.into_iter().flat_map(|phase| self.in_phase(phase));
-        let avoids = |id: &JobId| self.job(*id).is_some_and(|job| job.avoids.contains_key(name));
-        let avoiding: Vec<JobId> = unfinished.filter(avoids).collect();
+        let avoiding = self.avoiding_jobs().filter(|job| job.avoids.contains_key(name));
+        let avoiding: Vec<JobId> = avoiding.map(|job| job.id).collect();
         for id in avoiding {
             self.change(id, |job| _ = job.avoids.remove(name));
             effects.push(Effect::JobChanged(id));
@@ -205,8 +239,7 @@ impl State {
         let mut replaced = BTreeSet::from([name.clone()]);
         if let Some(admission) = admission {
             if let Some(old) = self.access.key_of(name).filter(|old| **old != key_hash) {
-                let has_old = |agent: &&AgentName| self.access.key_of(agent) == Some(old);
-                replaced.extend(self.access.agents().filter(has_old).cloned());
+                replaced.extend(self.access.agents_of(*old).cloned());
                 for agent in &replaced {
                     access.release(agent, Some(&admission.token_hash));
                 }
