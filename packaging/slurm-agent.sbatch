@@ -28,14 +28,47 @@ try_lock() {
     return 1
 }
 
-# Takes the first name that no running agent has. Names are reused, because each needs a token once.
+# A login that is too long for a name, or has other characters, stays unique by its checksum.
+user=$(printf %s "$SLURM_JOB_USER" | LC_ALL=C tr -c 'A-Za-z0-9_.-' _)
+if [ "$user" != "$SLURM_JOB_USER" ] || [ ${#user} -gt 52 ]; then
+    checksum=$(cksum <<<"$SLURM_JOB_USER")
+    user=${user:0:36}.${checksum%% *}
+fi
+
+# Takes the first name that no running agent has.
+agents=~/.fleetune-slurm
 for ((number = ${SLURM_ARRAY_TASK_ID:-1}; ; number++)); do
-    name=slurm-$SLURM_JOB_USER-$number
-    folder=~/.fleetune-slurm/$name
+    name=slurm-$user-$number
+    folder=$agents/$name
     mkdir -p "$folder"
     exec 9>>"$folder/slurm.lock"
     if try_lock 9 && try_lock 8 8>>"$folder/agent.lock"; then break; fi
 done
+
+# A key that has joined can take further names after its token has expired. So a name without a
+# certificate takes the key of the latest one, and the first names share a new key.
+key='' latest=''
+for certificate in "$agents"/*/fleet.json "$agents"/*/gpus/*/fleet.json; do
+    owner=${certificate#"$agents"/}
+    owner=$agents/${owner%%/*}
+    [ -f "$certificate" ] || continue
+    [ -s "$owner/agent.key" ] || continue
+    if [ "$owner" = "$folder" ] || [ "$certificate" -nt "$latest" ]; then
+        key=$owner/agent.key latest=$certificate
+    fi
+    [ "$owner" != "$folder" ] || break
+done
+if [ -z "$key" ] && [ ! -s "$folder/agent.key" ]; then
+    key=$agents/first.key
+    exec 7>>"$key"
+    flock 7
+    [ -s "$key" ] || cat /proc/sys/kernel/random/uuid >&7
+    exec 7>&-
+fi
+if [ -n "$key" ] && [ "$key" != "$folder/agent.key" ]; then
+    cp "$key" "$folder/agent.key.new"
+    mv "$folder/agent.key.new" "$folder/agent.key"
+fi
 
 # Models and running jobs go to the node's disk. The home folder keeps the agent's certificate.
 scratch=$(realpath "${FLEETUNE_SCRATCH:-${SLURM_TMPDIR:-${TMPDIR:-/tmp}}}")/fleetune-$name
