@@ -1,7 +1,9 @@
 //! Expected end of a job as users see it. Placement knows only the steps of checkpoints, because
 //! other steps are not replicated.
 
-use crate::state::{Job, Progress};
+use fleetune_shared::{AttemptEnd, RungResult};
+
+use crate::state::{Job, Progress, State};
 
 /// Number of steps of an attempt from which their pace counts.
 const STEPS_MIN: u64 = 3;
@@ -31,6 +33,54 @@ pub(crate) fn step_ms(job: &Job, step: Option<u64>, now_ms: u64) -> Option<f64> 
         _ => return None,
     };
     Some(ms.saturating_sub(began.1) as f64 / (step - began.0) as f64)
+}
+
+/// Returns when a job leaves its GPU: by its own pace, or else after `factor` times the duration that
+/// the model of speed expects now.
+pub(crate) fn leaves_ms(
+    state: &State,
+    job: &Job,
+    step: Option<u64>,
+    factor: f64,
+    now_ms: u64,
+) -> Option<u64> {
+    let lease = job.lease()?;
+    let by_model = || {
+        let ms = (state.ms_expected(job, state.agent(&lease.agent)?)? as f64 * factor) as u64;
+        // An attempt that is overdue still needs some time.
+        Some(lease.since_ms.saturating_add(ms).max(now_ms.saturating_add(ms / 10)))
+    };
+    let end_ms = if step_ms(job, step, now_ms).is_some() { None } else { by_model() };
+    let end_ms = end_ms.or_else(|| expected_end_ms(job, step, now_ms));
+    end_ms.into_iter().chain(job.deadline_ms()).min()
+}
+
+/// Returns the time that a trial takes, as a multiple of what the model of speed expects: in its
+/// current attempt, or else in the one that gave the last of its `results`.
+pub(crate) fn slowness(
+    state: &State,
+    job: &Job,
+    results: &[RungResult],
+    step: Option<u64>,
+    now_ms: u64,
+) -> Option<f64> {
+    let model = state.speed_model();
+    let cost = model.cost(job.work_kind());
+    let factor = if let Some(ms) = step_ms(job, step, now_ms) {
+        ms / cost.step_ms(model.card(state.agent(job.agent()?)?))?
+    } else {
+        // After an interruption, an attempt begins at an unknown step.
+        let is_whole = job.attempts.iter().rev().take(2).all(|it| it.end == AttemptEnd::Finished);
+        let record = job
+            .attempts
+            .last()
+            .filter(|_| is_whole && job.stop.is_none() && job.resumed_from.is_none())?;
+        let (last, earlier) = results.split_last()?;
+        let steps = last.step.checked_sub(earlier.last().map_or(0, |result| result.step))?;
+        let time = cost.time(steps, model.card(state.agent(&record.agent)?), true, 0)?;
+        record.ended_ms.saturating_sub(record.started_ms) as f64 / time.total_ms() as f64
+    };
+    factor.is_normal().then_some(factor)
 }
 
 /// Returns the time of the step `last`, from two steps with their times.

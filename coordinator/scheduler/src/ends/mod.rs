@@ -1,20 +1,18 @@
 //! Expected ends of sweeps and pipelines, and durations of work that is not submitted yet.
 //!
 //! ```text
-//!   own trials, else the fleet's speeds ─▶ pace ─┐
-//!   sweeps, stages, queue, GPUs, limits ─────────┴▶ workload ─▶ simulation × draws ─▶ ends
+//!   sweeps, stages ─▶ workload ─▶ courses ── queue jobs ──▶ Forecast     × draws ─▶ ends
+//!                                    ▲──── starts and ends ────┘
 //! ```
 //!
-//! One simulation covers the whole fleet, because sweeps compete. Unlike
-//! [`Forecast`](crate::placement::Forecast), it also has trials and stages without a job, so it
-//! follows the planner's rules only in outline. It knows nothing of later submissions, waiting
-//! bookings, owners who return, later failures and early stopping.
+//! This module only knows which jobs the work will bring. [`Forecast`](crate::placement::Forecast)
+//! decides when and where they run, for the whole fleet at once, because sweeps compete. Neither
+//! knows of later submissions, moves, owners who return, later failures and early stopping.
 
+mod course;
 pub(crate) mod length;
 pub(crate) mod outcomes;
-mod pace;
 pub(crate) mod planned;
-mod simulation;
 mod workload;
 
 use std::collections::BTreeMap;
@@ -24,7 +22,6 @@ use fleetune_shared::{JobId, SweepPhase};
 
 use crate::Liveness;
 use crate::calibration::ThroughputStats;
-use crate::placement::forecast::offered_gpus;
 use crate::state::sweep_control::count_repairs;
 use crate::state::{State, Sweep};
 use outcomes::EndForecast;
@@ -44,8 +41,8 @@ pub struct ExpectedEnds {
 
 /// Returns the speeds of the fleet's jobs, from which a client computes durations.
 #[must_use]
-pub fn measured_speeds(state: &State) -> &ThroughputStats {
-    state.speeds()
+pub fn measured_speeds(state: &State) -> ThroughputStats {
+    state.speed_model().summary()
 }
 
 /// Sweeps and pipelines that a forecast covers. An earlier forecast of other subjects lacks one, or
@@ -103,8 +100,7 @@ pub fn expected_ends(
     step_of: &dyn Fn(JobId) -> Option<u64>,
     now_ms: u64,
 ) -> ExpectedEnds {
-    let gpus = offered_gpus(state, liveness, now_ms);
-    let mut builder = WorkloadBuilder::new(state, state.speeds(), gpus, step_of, now_ms);
+    let mut builder = WorkloadBuilder::new(state, liveness, step_of, now_ms);
     let too_many = || Err(format!("only {FORECASTS_MAX} at a time get a forecast"));
     let mut sweeps = Vec::new();
     let mut running = 0;

@@ -1,13 +1,24 @@
 //! Ends of several simulations, reduced to a best guess and a range.
 
+use std::collections::HashMap;
+
+use fleetune_shared::JobId;
 use fleetune_shared::internal::ExpectedEnd;
 
-use super::simulation::{Workload, simulate};
+use super::course::{Course, Work};
+use crate::placement::Forecast;
+use crate::sweep::random::RandomStream;
 
 /// Maximum number of simulations. Each draws other lengths and ranks for the trials.
 const DRAWS_MAX: u64 = 9;
 /// Cost after which no further simulation begins.
-const VISITS_SHARED: usize = 200_000;
+const COST_SHARED: usize = 400_000;
+/// Cost after which a simulation gives up, in the unit of [`Forecast::cost`].
+const COST_MAX: usize = 4_000_000;
+/// Further margin for each thing that is only guessed.
+pub(super) const MARGIN_GUESS: f64 = 0.2;
+
+pub(super) const TOO_LARGE: &str = "too much work is ahead of it to simulate";
 
 /// Expected end of a sweep or a pipeline.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,43 +36,77 @@ pub(super) struct Goal {
     pub(super) left_out: Vec<String>,
 }
 
-/// Results of the simulations of a workload.
+/// Results of the simulations of some works.
+#[derive(Default)]
 pub(super) struct Outcomes {
     now_ms: u64,
-    /// Uncertainty of each work that no draw covers, as the logarithm of a factor.
-    margins: Vec<f64>,
+    /// Each comes after those that it waits for.
+    works: Vec<Work>,
     /// End of each work in each draw.
     draws: Vec<Vec<Option<u64>>>,
     /// Reason why a work has no end in a draw.
     obstacle: &'static str,
+    /// Whether a job of unknown duration took part.
+    has_guessed: bool,
 }
 
 impl Outcomes {
-    pub(super) const TOO_LARGE: &'static str = "too much work is ahead of it to simulate";
-
-    /// Returns outcomes in which nothing ends.
-    pub(super) fn none(obstacle: &'static str) -> Self {
-        Self { now_ms: 0, margins: Vec::new(), draws: Vec::new(), obstacle }
-    }
-
-    /// Simulates a workload. `stuck` is the reason to give for work that gets no GPU.
-    pub(super) fn of(workload: &Workload, stuck: &'static str) -> Self {
-        let mut outcomes = Self::none(stuck);
-        outcomes.now_ms = workload.now_ms;
-        outcomes.margins = workload.works.iter().map(|work| work.margin).collect();
-        let mut visits = 0;
+    /// Runs `works` through forecasts from `start`. Their new jobs queue after `last_job`. `stuck` is
+    /// the reason to give for work that gets no GPU.
+    pub(super) fn of<'a>(
+        works: Vec<Work>,
+        start: impl Fn() -> Forecast<'a>,
+        last_job: JobId,
+        now_ms: u64,
+        stuck: &'static str,
+    ) -> Self {
+        let mut outcomes = Self { now_ms, works, obstacle: stuck, ..Self::default() };
+        let mut cost = 0;
         for draw in 0..DRAWS_MAX {
-            let outcome = simulate(workload, draw);
-            outcomes.draws.push(outcome.ends_ms);
-            if outcome.is_cut {
-                outcomes.obstacle = Self::TOO_LARGE;
-            }
-            visits += outcome.visits;
-            if visits > VISITS_SHARED {
+            cost += outcomes.draw(draw, start(), last_job);
+            if cost > COST_SHARED {
                 break;
             }
         }
         outcomes
+    }
+
+    /// Simulates until the wanted works have ended or nothing changes. Returns the cost.
+    fn draw(&mut self, seed: u64, mut forecast: Forecast<'_>, mut last_job: JobId) -> usize {
+        let mut now_ms = self.now_ms;
+        let mut courses: Vec<Course<'_>> = Vec::new();
+        let mut owners: HashMap<JobId, (usize, usize)> = HashMap::new();
+        for (number, work) in self.works.iter().enumerate() {
+            let draws = RandomStream::new(seed, number as u64, "end");
+            courses.push(Course::new(work, draws, &mut forecast, now_ms));
+            owners.extend(work.trials.iter().enumerate().map(|(at, it)| (it.job, (number, at))));
+        }
+        let mut cost = owners.len();
+        loop {
+            for (number, work) in self.works.iter().enumerate() {
+                if courses[number].has_changed
+                    && work.after.iter().all(|it| courses[*it].end_ms.is_some())
+                {
+                    cost += courses[number].fill(&mut forecast, &mut last_job, now_ms);
+                }
+            }
+            if courses.iter().all(|course| !course.work.is_wanted || course.end_ms.is_some()) {
+                break;
+            }
+            if cost + forecast.cost() > COST_MAX {
+                self.obstacle = TOO_LARGE;
+                break;
+            }
+            let Some((ms, events)) = forecast.step() else { break };
+            now_ms = ms;
+            for (job, event) in events {
+                let (work, trial) = owners[&job];
+                courses[work].record(trial, event, now_ms);
+            }
+        }
+        self.draws.push(courses.iter().map(|course| course.end_ms).collect());
+        self.has_guessed |= forecast.has_guessed();
+        cost + forecast.cost()
     }
 
     /// Returns the median end of a goal. Its range has all draws, and the margin on both sides.
@@ -79,12 +124,16 @@ impl Outcomes {
             return EndForecast { end: None, note: Some(self.obstacle.to_owned()) };
         }
         ends.sort_unstable();
-        let margin = works.iter().map(|work| self.margins[*work]).fold(0.0, f64::max);
+        let works = || works.iter().map(|work| &self.works[*work]);
+        let guessed = if self.has_guessed { MARGIN_GUESS } else { 0.0 };
+        let margin = works().map(|work| work.margin).fold(0.0, f64::max) + guessed;
+        let last_start_ms = works().map(|work| work.last_start_ms).fold(0, u64::max);
         let scaled = |end_ms: u64, by: f64| {
-            self.now_ms.saturating_add(((end_ms - self.now_ms) as f64 * by.exp()) as u64)
+            let ms = ((end_ms - self.now_ms) as f64 * by.exp()) as u64;
+            self.now_ms.saturating_add(ms).max(last_start_ms)
         };
         let end = ExpectedEnd {
-            at_ms: ends[ends.len() / 2],
+            at_ms: scaled(ends[ends.len() / 2], 0.0),
             earliest_ms: scaled(ends[0], -margin),
             latest_ms: scaled(ends[ends.len() - 1], margin),
         };

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::view::AgentView;
-use fleetune_shared::{ByteSize, Gpu, JobId, Offer, StageSpec, StageWork};
+use fleetune_shared::{Availability, ByteSize, Gpu, JobId, Offer, StageSpec, StageWork};
 
 use super::length::EpochRows;
 use super::outcomes::EndForecast;
 use super::workload::WorkloadBuilder;
+use crate::Liveness;
 use crate::calibration::ThroughputStats;
 use crate::state::{Agent, Command, State, Values};
 use crate::sweep::trials::with_values;
@@ -33,15 +34,17 @@ pub fn durations(
     stages: &[StageSpec],
     rows: &EpochRows,
 ) -> Vec<GpuDuration> {
-    let state = idle_fleet(agents);
+    let mut state = idle_fleet(agents);
+    state.set_speed_summary(speeds.clone());
     let stages: Vec<StageSpec> = stages.iter().map(|stage| with_defaults(&state, stage)).collect();
     let mut kinds: BTreeMap<_, Vec<&Agent>> = BTreeMap::new();
     for agent in state.agents() {
         kinds.entry((agent.offer.gpu.vram_bytes_total, agent.family)).or_default().push(agent);
     }
     let on = |agents: &[&Agent], gpu: Option<Gpu>| {
-        let gpus = agents.iter().map(|agent| (*agent, None)).collect();
-        let mut builder = WorkloadBuilder::new(&state, speeds, gpus, &no_step, 0);
+        let mut liveness = Liveness::default();
+        liveness.connected.extend(agents.iter().map(|agent| agent.name.clone()));
+        let mut builder = WorkloadBuilder::new(&state, &liveness, &no_step, 0);
         builder.rows = rows.clone();
         builder.guesses_speeds = false;
         let goal = builder.add_stages("", &stages, &[]);
@@ -73,6 +76,7 @@ fn idle_fleet(agents: &[AgentView]) -> State {
         let offer = Offer {
             vram_bytes_foreign: ByteSize(0),
             max_jobs_per_gpu: Some(1),
+            availability: Availability::default(),
             ..agent.offer.clone()
         };
         let _ = state.apply(Command::Join {

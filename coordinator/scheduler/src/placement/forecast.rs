@@ -1,19 +1,21 @@
-//! Expected start of waiting jobs: the planner's own rounds, simulated over the expected job ends.
+//! The simulation of the queue: the planner's own rounds, over the expected ends of jobs. It gives
+//! the starts of jobs and bookings, and with [`following`] the ends of sweeps and pipelines.
 //!
 //! ```text
 //!   State + Liveness + now ─▶ round ─▶ next job end or available GPU ─▶ round ─▶ … ─▶ job starts
 //! ```
 //!
-//! A running job ends according to its measured progress, a simulated one according to the speed of
-//! similar jobs ([`State::ms_expected`]). A job without either counts as endless, so no expected
-//! start depends on its end. The forecast ignores unpredictable events: new jobs, later
-//! preemptions, and owners who need their GPU. A job with a time limit ends there at the latest.
-//! A booking keeps its GPU for its whole time.
+//! A running job ends according to its measured progress, a simulated one according to the model of
+//! speed. A job without either counts as endless, so no expected start depends on its end. The
+//! forecast ignores new jobs, later preemptions, moves, and owners who need their GPU. A job with a
+//! time limit ends there at the latest. A booking keeps its GPU for its whole time.
 
-use std::collections::{BTreeSet, HashMap};
+pub(crate) mod following;
+
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use fleetune_shared::internal::{BookingId, HasKind};
-use fleetune_shared::{AgentName, JobId};
+use fleetune_shared::{AgentName, BlobHash, JobId};
 
 use super::capacity::{GpuCapacity, Placement, PlacementState};
 use super::preemption::Preemptions;
@@ -24,6 +26,7 @@ use crate::state::bookings::booking::Booking;
 use crate::state::{
     Agent, FairShareQueue, FairShareUsage, Job, Reservation, ResourceRequest, State,
 };
+use following::{Following, Stint};
 
 /// Maximum number of simulated times. At each one a job ends or a GPU becomes available.
 pub const EVENTS_MAX: usize = 1_024;
@@ -77,6 +80,10 @@ pub struct Forecast<'a> {
     claims: HashMap<AgentName, BookingId>,
     endless: usize,
     moments: usize,
+    rounds: usize,
+    /// Base models that simulated jobs have brought to GPUs.
+    fetched: HashSet<(usize, BlobHash)>,
+    following: Following,
 }
 
 /// Time for which a user has a whole GPU. Spans are sorted by their end.
@@ -113,15 +120,18 @@ impl<'a> Forecast<'a> {
     /// Starts a simulation at `now_ms`.
     #[must_use]
     pub fn new(state: &'a State, liveness: &Liveness, now_ms: u64) -> Self {
+        let mut forecast = Self::before_rounds(state, liveness, now_ms);
+        forecast.place();
+        forecast
+    }
+
+    /// Returns a simulation that has placed nothing yet.
+    pub(crate) fn before_rounds(state: &'a State, liveness: &Liveness, now_ms: u64) -> Self {
         let offered = offered_gpus(state, liveness, now_ms).into_iter();
         let mut fleet = PlacementState::new(state, offered, now_ms);
         let fair_share = FairShareQueue::new(state, now_ms);
         fleet.track_changes();
-        let reservations =
-            || fleet.capacities().iter().flat_map(|capacity| &capacity.allocations.reservations);
-        let endless = reservations().filter(|reservation| reservation.ends_ms.is_none()).count();
-        let mut leaving: Vec<JobId> =
-            reservations().filter(|p| p.preempted_by.is_some()).map(|p| p.job).collect();
+        let endless = reservations(fleet.capacities()).filter(|it| it.ends_ms.is_none()).count();
         let mut forecast = Self {
             state,
             now_ms,
@@ -136,22 +146,39 @@ impl<'a> Forecast<'a> {
             claims: HashMap::new(),
             endless,
             moments: 0,
+            rounds: 0,
+            fetched: HashSet::new(),
+            following: Following::default(),
         };
         for (booking, grant) in state.grants() {
             forecast.track_booking(booking, grant.since_ms, grant.gpu.vram_bytes_total.0);
         }
-        // Preempted jobs count as ended. After that, further jobs may be preempted.
+        forecast
+    }
+
+    /// Places all jobs that can start at the present time. Only the first time has preemptions.
+    fn place(&mut self) {
+        let (state, now_ms) = (self.state, self.now_ms);
+        if self.moments > 0 {
+            self.run_rounds(|| Preemptions::disable(state, now_ms));
+            return;
+        }
+        let preempted =
+            reservations(self.fleet.capacities()).filter(|it| it.preempted_by.is_some());
+        let mut leaving: Vec<JobId> = preempted.map(|it| it.job).collect();
+        // Preempted jobs leave at once. After that, further jobs may be preempted.
         for _ in 0..=Policy::BACKFILL_RESERVATIONS_MAX {
-            leaving.extend(forecast.run_rounds(|| Preemptions::new(state, now_ms)));
+            leaving.extend(self.run_rounds(|| Preemptions::new(state, now_ms)));
             if leaving.is_empty() {
                 break;
             }
-            let gone: Vec<_> = leaving.drain(..).filter_map(|job| forecast.end_job(job)).collect();
-            forecast.endless -=
-                gone.iter().filter(|reservation| reservation.ends_ms.is_none()).count();
-            forecast.advance_to(now_ms, gone);
+            let gone: Vec<_> = leaving.drain(..).filter_map(|job| self.end_job(job)).collect();
+            for reservation in &gone {
+                self.endless -= usize::from(reservation.ends_ms.is_none());
+                self.requeue(reservation.job);
+            }
+            self.advance_to(now_ms, gone);
         }
-        forecast
     }
 
     /// Returns whether a job would be placed immediately.
@@ -198,7 +225,6 @@ impl<'a> Forecast<'a> {
     }
 
     fn simulate_while(&mut self, waits: impl Fn(&Self) -> bool) {
-        let state = self.state;
         while waits(self)
             && self.moments < EVENTS_MAX
             && self.fair_share.taken < JOB_VISITS_MAX
@@ -206,7 +232,7 @@ impl<'a> Forecast<'a> {
         {
             self.moments += 1;
             self.advance_to(ms, Vec::new());
-            self.run_rounds(|| Preemptions::disable(state, ms));
+            self.place();
         }
     }
 
@@ -215,10 +241,16 @@ impl<'a> Forecast<'a> {
     fn change_ms(&self) -> Option<u64> {
         let outside = self.outside_ends.first().map(|(ms, _)| *ms);
         let booked = self.booked.first().map(|span| span.end_ms);
-        [self.fleet.change_ms(), self.fair_share.change_ms(), outside, booked]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            self.fleet.change_ms(),
+            self.fair_share.change_ms(),
+            self.following.change_ms(),
+            outside,
+            booked,
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Returns the number of the user towards whose limit of GPUs a job counts.
@@ -236,6 +268,7 @@ impl<'a> Forecast<'a> {
     /// Advances to another time. `gone` has further reservations that have ended.
     fn advance_to(&mut self, now_ms: u64, gone: Vec<Reservation>) {
         self.now_ms = now_ms;
+        self.following.advance_to(now_ms);
         for reservation in self.fleet.start_round(now_ms).into_iter().chain(gone) {
             let user = self.state.job(reservation.job).map_or("", |job| &job.spec.user);
             if let Some(number) = self.numbers.get(user) {
@@ -259,6 +292,7 @@ impl<'a> Forecast<'a> {
     /// start immediately. Returns the preempted jobs.
     fn run_rounds(&mut self, preemptions: impl Fn() -> Preemptions<'a>) -> Vec<JobId> {
         loop {
+            self.rounds += 1;
             let mut preemptions = preemptions();
             let (decisions, placements) =
                 round(self.state, &mut self.fleet, &mut self.fair_share, &mut preemptions);
@@ -290,10 +324,11 @@ impl<'a> Forecast<'a> {
 
     fn start_job(&mut self, id: JobId, placement: &Placement, vram_bytes: u64) {
         let Some(job) = self.state.job(id) else { return };
-        let agent = self.fleet.capacities()[placement.capacity].agent;
         let ms_max = self.state.limits_of_job(&job.spec).job_ms_max;
         let ms_left = ms_max.map(|ms| ms.saturating_sub(job.gpu_ms_ended()));
-        let ms = self.state.ms_expected(job, agent).into_iter().chain(ms_left).min();
+        let ms = self.attempt_ms(job, placement.capacity).or_else(|| self.following.guess_ms());
+        let ms = ms.into_iter().chain(ms_left).min();
+        self.fetched.extend(job.spec.base().map(|base| (placement.capacity, base)));
         self.starts.insert(id, (self.now_ms, self.endless));
         self.endless += usize::from(ms.is_none());
         if let Some(number) = self.numbers.get(job.spec.user.as_str()) {
@@ -310,7 +345,22 @@ impl<'a> Forecast<'a> {
             preempted_by: None,
             anti_affinity: job.spec.anti_affinity().map(str::to_owned),
         };
+        self.following.start(id, reservation.ends_ms);
         self.fleet.add_job(placement, reservation);
+    }
+
+    /// Returns the duration of an attempt that starts now, beside the simulated jobs of its GPU.
+    fn attempt_ms(&self, job: &Job, capacity: usize) -> Option<u64> {
+        let stint = self.following.stints.get(&job.id).copied();
+        let stint = stint.unwrap_or_else(|| Stint { steps: job.steps_left(), factor: 1.0 });
+        let gpu = &self.fleet.capacities()[capacity];
+        let model = self.state.speed_model();
+        let cost = model.cost(job.work_kind());
+        let has_base = cost.fetch_ms_on(gpu.agent) == 0
+            || job.spec.base().is_some_and(|base| self.fetched.contains(&(capacity, base)));
+        let time =
+            cost.time(stint.steps?, model.card(gpu.agent), has_base, gpu.allocations.jobs())?;
+        Some((time.total_ms() as f64 * stint.factor) as u64)
     }
 
     fn start_booking(&mut self, id: BookingId, capacity: usize) {
@@ -358,6 +408,10 @@ impl<'a> Forecast<'a> {
     }
 }
 
+fn reservations<'f>(gpus: &'f [GpuCapacity<'_>]) -> impl Iterator<Item = &'f Reservation> {
+    gpus.iter().flat_map(|capacity| &capacity.allocations.reservations)
+}
+
 /// Returns when the jobs of limited users leave GPUs that `fleet` lacks, such as those of draining
 /// agents. A job that its GPU's owner evicts leaves at once.
 fn outside_ends<'a>(
@@ -372,7 +426,8 @@ fn outside_ends<'a>(
         if found.is_ok_and(|at| fleet.capacities()[at].allocations.jobs() > 0) {
             return None;
         }
-        let ms = if agent.owner_availability().evicts_jobs() { now_ms } else { job.leaves_ms()? };
+        let own = agent.allocations.reservations.iter().find(|it| it.job == job.id)?;
+        let ms = if agent.owner_availability().evicts_jobs() { now_ms } else { own.ends_ms? };
         Some((ms.max(now_ms), job.id))
     };
     let limited = users.filter(|user| state.limits_of(user).gpus_max.is_some());

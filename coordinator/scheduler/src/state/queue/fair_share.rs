@@ -6,16 +6,16 @@
 //! Waiting bookings take their turns among the jobs by the same rules.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, HashMap};
+use std::collections::{BinaryHeap, HashMap, VecDeque};
 
 use fleetune_shared::JobId;
 use imbl::ordmap;
 use imbl::shared_ptr::DefaultSharedPtr;
 
 use super::index::JobClass;
-use crate::state::State;
 use crate::state::accounting::usage::CurrentUsage;
 use crate::state::bookings::booking::Booking;
+use crate::state::{Job, State};
 
 /// Waiting time that raises the level by one.
 const AGING_MS: u64 = 24 * 3_600_000;
@@ -91,6 +91,18 @@ struct Queue<'a> {
     rest: Iter<'a>,
     /// Remaining jobs of this round, if some of `rest` were passed over.
     ahead: Option<Iter<'a>>,
+    /// Jobs that a forecast has added and that are not placed, in their order of arrival.
+    added: VecDeque<AddedJob>,
+    /// Number of those that this round has passed over.
+    added_passed: usize,
+}
+
+#[derive(Clone, Copy)]
+struct AddedJob {
+    job: JobId,
+    /// ID that decides its place in the queue.
+    arrival: JobId,
+    submitted_ms: u64,
 }
 
 struct WaitingBooking<'a> {
@@ -109,6 +121,8 @@ struct Arrival(JobId, u64);
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Claimant {
     Class(usize),
+    /// The added jobs of a class, which take their turns beside its other jobs.
+    Added(usize),
     Booking(usize),
 }
 
@@ -146,6 +160,7 @@ pub(crate) struct QueuedJob<'a> {
     pub(crate) job: JobId,
     pub(crate) class: &'a JobClass,
     number: usize,
+    is_added: bool,
 }
 
 impl<'a> FairShareQueue<'a> {
@@ -162,7 +177,15 @@ impl<'a> FairShareQueue<'a> {
         for (class, jobs) in &state.index.classes {
             let user = number_of(class.user.as_str());
             let mut rest = jobs.iter();
-            classes.push(Queue { class, user, first: rest.next(), rest, ahead: None });
+            classes.push(Queue {
+                class,
+                user,
+                first: rest.next(),
+                rest,
+                ahead: None,
+                added: VecDeque::new(),
+                added_passed: 0,
+            });
         }
         let mut bookings = Vec::new();
         for booking in state.waiting_bookings() {
@@ -204,6 +227,23 @@ impl<'a> FairShareQueue<'a> {
         self.begin();
     }
 
+    /// Adds a job whose class the state has ([`State::foresee`]). The next round sees it in the place
+    /// of a job with the ID `arrival`.
+    pub(crate) fn add(&mut self, job: &Job, (arrival, submitted_ms): (JobId, u64)) {
+        let class = JobClass::of(job);
+        let found = self.classes.binary_search_by(|queue| queue.class.cmp(&class));
+        debug_assert!(found.is_ok(), "job {} was not foreseen", job.id);
+        let Ok(number) = found else { return };
+        let added = &mut self.classes[number].added;
+        let at = added.partition_point(|other| other.arrival < arrival);
+        added.insert(at, AddedJob { job: job.id, arrival, submitted_ms });
+    }
+
+    /// Returns the number of job classes and bookings, all of which each round looks at.
+    pub(crate) fn claimants(&self) -> usize {
+        self.classes.len() + self.bookings.len()
+    }
+
     /// Records that a job of a user has left its GPU. The next round sees it.
     pub(crate) fn release_gpu(&mut self, user: usize) {
         self.users[user].gpus_left += 1;
@@ -240,6 +280,8 @@ impl<'a> FairShareQueue<'a> {
         for number in 0..self.classes.len() {
             self.classes[number].ahead = None;
             self.push(number, self.classes[number].first);
+            self.classes[number].added_passed = 0;
+            self.push_added(number);
         }
         self.bookings_left = 0;
         for (number, waiting) in self.bookings.iter().enumerate() {
@@ -284,7 +326,13 @@ impl<'a> FairShareQueue<'a> {
         self.taken += 1;
         Some(match claimant {
             Claimant::Class(number) => {
-                Turn::Job(QueuedJob { job: arrival.0, class: self.classes[number].class, number })
+                let class = self.classes[number].class;
+                Turn::Job(QueuedJob { job: arrival.0, class, number, is_added: false })
+            }
+            Claimant::Added(number) => {
+                let queue = &self.classes[number];
+                let job = queue.added[queue.added_passed].job;
+                Turn::Job(QueuedJob { job, class: queue.class, number, is_added: true })
             }
             Claimant::Booking(number) => {
                 self.bookings_left -= 1;
@@ -313,6 +361,10 @@ impl<'a> FairShareQueue<'a> {
         let user = &mut self.users[queue.user];
         user.usage += CurrentUsage::initial_usage(vram_bytes);
         user.gpus_left -= i64::from(!queue.class.request.is_server);
+        if queued.is_added {
+            queue.added.remove(queue.added_passed);
+            return self.push_added(queued.number);
+        }
         queue.first = queue.rest.next();
         let next = queue.first;
         self.push(queued.number, next);
@@ -323,19 +375,32 @@ impl<'a> FairShareQueue<'a> {
     pub(crate) fn skip(&mut self, queued: &QueuedJob<'a>) {
         let queue = &mut self.classes[queued.number];
         self.users[queue.user].gpus_awaited += i64::from(!queue.class.request.is_server);
+        if queued.is_added {
+            queue.added_passed += 1;
+            return self.push_added(queued.number);
+        }
         let next = queue.ahead.get_or_insert_with(|| queue.rest.clone()).next();
         self.push(queued.number, next);
     }
 
     fn push(&mut self, number: usize, next: Option<(&JobId, &u64)>) {
         let Some((job, submitted_ms)) = next else { return };
+        self.push_key(number, Claimant::Class(number), *job, *submitted_ms);
+    }
+
+    fn push_added(&mut self, number: usize) {
+        let queue = &self.classes[number];
+        let Some(next) = queue.added.get(queue.added_passed).copied() else { return };
+        self.push_key(number, Claimant::Added(number), next.arrival, next.submitted_ms);
+    }
+
+    fn push_key(&mut self, number: usize, claimant: Claimant, arrival: JobId, submitted_ms: u64) {
         let Queue { class, user, .. } = &self.classes[number];
         if class.retry_ms > self.now_ms || !self.users[*user].may_place(class) {
             return;
         }
-        let level = Reverse(effective_priority(class.priority, *submitted_ms, self.now_ms));
-        let key =
-            JobClassKey { level, arrival: Arrival(*job, 0), claimant: Claimant::Class(number) };
+        let level = Reverse(effective_priority(class.priority, submitted_ms, self.now_ms));
+        let key = JobClassKey { level, arrival: Arrival(arrival, 0), claimant };
         self.users[*user].classes.push(Reverse(key));
     }
 
@@ -344,8 +409,12 @@ impl<'a> FairShareQueue<'a> {
         let own = &mut self.users[user];
         while let Some(claimant) = own.classes.peek().map(|key| key.0.claimant) {
             match claimant {
-                Claimant::Class(number) if own.may_place(self.classes[number].class) => break,
-                Claimant::Class(_) => {}
+                Claimant::Class(number) | Claimant::Added(number)
+                    if own.may_place(self.classes[number].class) =>
+                {
+                    break;
+                }
+                Claimant::Class(_) | Claimant::Added(_) => {}
                 Claimant::Booking(_) if own.has_gpu_left() => break,
                 Claimant::Booking(_) => self.bookings_left -= 1,
             }

@@ -2,12 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::bookings::BookingChange;
 use fleetune_scheduler::internal::ends::{
     EndForecast, EpochRows, ExpectedEnds, durations, expected_ends, measured_speeds,
 };
+use fleetune_scheduler::placement::Forecast;
 use fleetune_scheduler::state::Job;
 use fleetune_scheduler::{Liveness, pipeline};
-use fleetune_shared::{Limits, PipelineSpec, StageNeed, StageSpec, StageWork};
+use fleetune_shared::internal::{BOOKABLE_LABEL, BookingRequest};
+use fleetune_shared::{JobSpec, Limits, Offer, PipelineSpec, StageNeed, StageSpec, StageWork};
 
 use super::*;
 use crate::scenario::{asks, gpu, of};
@@ -30,6 +34,7 @@ impl Lab {
     /// Creates a fleet of `kinds`, whose jobs are up to `1 + spread` times as slow as `STEP_MS`.
     fn new(seed: u64, kinds: &[usize], spread: f64) -> Self {
         let mut simulation = Simulation { fleet: Fleet::new(), random: seed };
+        simulation.fleet.version = env!("CARGO_PKG_VERSION");
         let mut speeds = BTreeMap::new();
         for (number, kind) in kinds.iter().enumerate() {
             let agent = format!("gpu-{number}");
@@ -287,6 +292,14 @@ fn measured_lab() -> Lab {
     lab
 }
 
+/// Returns a sweep whose trials are like the job of [`measured_lab`].
+fn measured_sweep(sweep: &str) -> SweepSpec {
+    // Without a data type, the fleet's GPUs would get another one than the measured job had.
+    let mut sweep = spec(sweep);
+    sweep.recipe.dtype = Some(fleetune_shared::recipe::Dtype::Float32);
+    sweep
+}
+
 fn hours(forecast: &EndForecast, now_ms: u64) -> Option<f64> {
     forecast.end.map(|end| ((end.at_ms - now_ms) as f64 / 3.6e6 * 10.0).round() / 10.0)
 }
@@ -310,14 +323,56 @@ fn only_measured_gpus_have_a_duration() {
     let mut fleet = measured_lab().simulation.fleet;
     fleet.join_with("twin", gpu(12.0), &[]);
     fleet.join_with("unmeasured", gpu(24.0), &[]);
-    // Without a data type, the fleet's GPUs would get another one than the measured job had.
-    let mut sweep = spec(&format!("{{parameters: {{{}}}}}", rates(2)));
-    sweep.recipe.dtype = Some(fleetune_shared::recipe::Dtype::Float32);
+    let sweep = measured_sweep(&format!("{{parameters: {{{}}}}}", rates(2)));
     let work = StageWork::Sweep { spec: Box::new(sweep) };
     let stages = [StageSpec { name: String::new(), needs: Vec::new(), work }];
     let agents = fleetune_scheduler::view::agents(&fleet.state, &fleet.liveness);
-    let found = durations(&agents, measured_speeds(&fleet.state), &stages, &EpochRows::default());
+    let found = durations(&agents, &measured_speeds(&fleet.state), &stages, &EpochRows::default());
     let [small, large] = &found[..] else { panic!("{found:?}") };
     assert!(hours(&small.forecast, 0).is_some_and(|it| (0.8..=1.4).contains(&it)), "{small:?}");
     assert_eq!((small.count, large.count, large.forecast.end), (2, 1, None));
+}
+
+#[test]
+fn a_sweep_ends_after_a_booking_that_waits_ahead_of_it() {
+    let mut lab = measured_lab();
+    let fleet = &mut lab.simulation.fleet;
+    let offer = Offer { labels: [BOOKABLE_LABEL.to_owned()].into(), ..gpu(KINDS[0].0) };
+    fleet.apply(Command::Offer { agent: name("gpu-0"), offer }).reply.unwrap();
+    let duration_ms = 48 * 3_600_000;
+    let asked = BookingRequest { user: "bob".into(), duration_ms, ..BookingRequest::default() };
+    let request = BookingChange::Request { request_id: RequestId("b".into()), asked: asked.into() };
+    fleet.apply_operation(Operation::Booking(request)).reply.unwrap();
+    lab.simulation.begin_with(measured_sweep(&format!("{{parameters: {{{}}}}}", rates(2))));
+    lab.settle();
+    let Fleet { state, liveness, now_ms, .. } = &lab.simulation.fleet;
+    let start_ms = Forecast::new(state, liveness, *now_ms).expected_ms(JobId(2)).unwrap();
+    assert_eq!(start_ms, now_ms + duration_ms);
+    let forecast = &lab.ends().sweeps["s"];
+    assert!(forecast.end.unwrap().earliest_ms >= start_ms, "{forecast:?}");
+    assert!((1.6..=2.4).contains(&hours(forecast, start_ms).unwrap()), "{forecast:?}");
+}
+
+#[test]
+fn a_preempted_trial_continues_after_the_urgent_job() {
+    let mut lab = measured_lab();
+    lab.simulation.begin_with(measured_sweep(&format!("{{parameters: {{{}}}}}", rates(2))));
+    lab.settle();
+    assert!(lab.advance());
+    let fleet = &mut lab.simulation.fleet;
+    fleet.wait(1_800_000);
+    fleet.submit(JobSpec { priority: 1, ..asks(8.0, "max_steps: 90\ndtype: float32") });
+    let now_ms = fleet.now_ms;
+    let left = hours(&lab.ends().sweeps["s"], now_ms).unwrap();
+    assert!((2.2..=2.8).contains(&left), "{left} h for a job and one and a half trials");
+}
+
+#[test]
+fn the_largest_sweep_has_an_end() {
+    let mut lab = measured_lab();
+    let sweep = format!("{{strategy: random, max_trials: 1000, parameters: {{{RATES}}}}}");
+    lab.simulation.begin_with(measured_sweep(&sweep));
+    lab.settle();
+    let left = hours(&lab.ends().sweeps["s"], lab.simulation.fleet.now_ms).unwrap();
+    assert!((950.0..=1_060.0).contains(&left), "{left} h");
 }

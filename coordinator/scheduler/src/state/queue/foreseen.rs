@@ -1,0 +1,31 @@
+//! Changes with which a forecast prepares its own copy of the state. They bypass the log and most
+//! indexes, so only the planner may read that copy.
+
+use fleetune_shared::{AgentName, JobId, JobSpec};
+
+use super::index::JobClass;
+use crate::state::{Job, Reservation, State};
+
+impl State {
+    /// Returns the job that a submission would create, without an ID.
+    pub(crate) fn unsubmitted_job(&self, spec: JobSpec, now_ms: u64) -> Job {
+        let job = Job::accepted(JobId(0), spec, now_ms);
+        Job { caps: self.limits.caps(&job), ..job }
+    }
+
+    /// Adds or replaces a job that a forecast may queue later. Its class exists from now on, even
+    /// without a waiting job.
+    pub(crate) fn foresee(&mut self, job: Job) {
+        self.next_job = self.next_job.max(job.id.0);
+        self.index.classes.entry(JobClass::of(&job)).or_default();
+        self.jobs.insert(job.id, job.into());
+    }
+
+    /// Sets the time at which a job is expected to leave an agent's GPU.
+    pub(crate) fn foresee_end(&mut self, job: JobId, agent: &AgentName, ends_ms: Option<u64>) {
+        let Some(agent) = self.agents.get_mut(agent) else { return };
+        for reservation in agent.allocations.free(|reservation| reservation.job == job) {
+            agent.allocations.reserve(Reservation { ends_ms, ..reservation });
+        }
+    }
+}
