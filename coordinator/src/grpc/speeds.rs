@@ -19,8 +19,7 @@ service!(speeds_server::Speeds for Speeds {
 impl Speeds {
     async fn get(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
         let speeds =
-            views::read(&self.0, &call.caller, |views| measured_speeds(views.state()).clone())
-                .await?;
+            views::read(&self.0, &call.caller, |views| measured_speeds(views.state())).await?;
         Ok(to_json(&speeds))
     }
 }

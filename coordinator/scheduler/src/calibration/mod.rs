@@ -1,4 +1,4 @@
-//! Calibration from ended attempts: corrections of memory estimates, and the speed of similar jobs.
+//! Calibration from attempts: corrections of memory estimates, speeds of cards and costs of work.
 //!
 //! ```text
 //!   attempt ends ─▶ peak / estimate of the attempt ─▶ last ratios of key ────▶ correction
@@ -6,14 +6,21 @@
 //!   placement uses      estimate × correction  ◀──────────────────────────────────┘
 //! ```
 
+mod comparison;
 mod corrections;
 mod estimate_key;
 mod job_key;
+mod speed_fit;
 mod throughput;
+mod timings;
+mod work_kind;
 
 pub use corrections::{EstimateCalibration, Key, Kind, Sample};
 pub use estimate_key::{
     AttentionKind, DtypeKind, EstimateKey, LayerKinds, Log2Bucket, MethodKind, OnlineKind,
 };
 pub(crate) use job_key::{ImageKey, JobKey};
+pub(crate) use speed_fit::{FittedCost, FittedTimings, MARGIN_SIMILAR, SPREAD_ASSUMED, SpeedFit};
 pub use throughput::{Speed, ThroughputStats};
+pub(crate) use timings::{AttemptTiming, TimingChange};
+pub(crate) use work_kind::{WorkKind, fingerprint};

@@ -1,4 +1,5 @@
-//! Speed of similar jobs, used to predict when jobs end.
+//! Speeds by GPU model and kind of job: the averages of finished jobs that releases keep, and the form
+//! in which clients get the model of speed.
 
 use std::collections::BTreeMap;
 
@@ -30,6 +31,27 @@ impl Speed {
     /// Milliseconds in which a speed of 1 does one unit of work. The scale keeps the integer speed
     /// of tiny models above 0.
     const UNIT: u64 = 1_000_000;
+
+    /// Returns the speed of `work` in a second; `None` for 0.
+    pub(crate) fn per_second(work: u64) -> Option<Self> {
+        (work > 0).then(|| Self(work.saturating_mul(Self::UNIT / 1000)))
+    }
+
+    /// Returns the speed at which a unit of work takes `ms`.
+    pub(super) fn of_unit_ms(ms: f64) -> Self {
+        Self(((Self::UNIT as f64 / ms).round() as u64).max(1))
+    }
+
+    /// Returns the milliseconds for a unit of work.
+    pub(crate) fn unit_ms(self) -> f64 {
+        Self::UNIT as f64 / self.0.max(1) as f64
+    }
+
+    /// Returns the duration of `work` in milliseconds, rounded down.
+    pub(crate) fn whole_ms(self, work: u64) -> u64 {
+        let ms = u128::from(work) * u128::from(Self::UNIT) / u128::from(self.0.max(1));
+        u64::try_from(ms).unwrap_or(u64::MAX)
+    }
 
     /// Returns the duration of `work` in milliseconds, rounded to the nearest.
     #[must_use]
@@ -105,6 +127,12 @@ impl ThroughputStats {
     /// Returns the same for a job that may have images.
     pub(crate) fn of_job(&self, family: GpuFamily, job: JobKey) -> Option<Speed> {
         self.learned.get(&(family, job)).map(|learned| learned.speed)
+    }
+
+    /// Records a speed in place of the average.
+    pub(super) fn replace(&mut self, family: GpuFamily, job: JobKey, speed: Speed) {
+        self.learned.remove(&(family, job));
+        self.record_job(family, job, speed);
     }
 
     /// Records the speed of a successful job.

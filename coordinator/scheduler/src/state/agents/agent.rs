@@ -1,8 +1,6 @@
 //! Stored data of an agent.
 
-use fleetune_shared::{
-    AgentName, Artifact, Availability, ByteSize, Device, GpuFamily, ModelSpec, Offer, TrainSummary,
-};
+use fleetune_shared::{AgentName, Artifact, Availability, ByteSize, Device, GpuFamily, Offer};
 use serde::{Deserialize, Serialize};
 
 use crate::state::Addition;
@@ -28,7 +26,7 @@ pub struct Agent {
     pub paused: bool,
     /// `false` after more than one lease of silence.
     pub present: bool,
-    /// Measured speed of its jobs, in 10⁶ parameters × tokens per second; 0 before the first.
+    /// Average speed of its finished jobs, in 10⁶ parameters × tokens per second; 0 before the first.
     #[serde(default)]
     pub speed: u64,
     /// Fleetune version; empty in old logs.
@@ -149,28 +147,9 @@ impl Agent {
         self.allocations.jobs() < self.offer.jobs_max()
     }
 
-    /// Returns the maximum duration of a job on this GPU, if its length and the agent's speed are
-    /// known.
-    #[must_use]
-    pub fn ms_at_most(&self, work: Option<u64>) -> Option<u64> {
-        let work = work.filter(|_| self.speed > 0)?;
-        Some(u64::try_from(u128::from(work) * 1000 / u128::from(self.speed)).unwrap_or(u64::MAX))
-    }
-
     /// Replaces the offered resources.
     pub(in crate::state) fn set_offer(&mut self, offer: Offer) {
         self.family = GpuFamily::of(&offer.gpu);
         self.offer = offer;
-    }
-
-    /// Updates the agent's speed after a successful job. The new value has a weight of one quarter.
-    pub(in crate::state) fn record_speed(&mut self, model: &ModelSpec, summary: &TrainSummary) {
-        let parameters = model.parameters() as f64;
-        let now = (summary.tokens_per_second * parameters / 1e6) as u64;
-        self.speed = match (self.speed, now) {
-            (before, 0) => before,
-            (0, first) => first,
-            (before, now) => (before / 4 * 3).saturating_add(now / 4).max(1),
-        };
     }
 }

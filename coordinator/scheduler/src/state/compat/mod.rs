@@ -7,6 +7,7 @@
 mod checkpoints;
 mod first;
 mod job_spec;
+mod speed;
 mod sweeps;
 
 use fleetune_estimate::compat::released_estimate;

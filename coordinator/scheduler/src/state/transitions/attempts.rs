@@ -138,6 +138,9 @@ impl State {
         if let Some((key, sample)) = decided.sample {
             self.corrections.record_job(key, decided.images, sample);
         }
+        if let Some((card, family, change)) = decided.timing.as_deref() {
+            self.timings.apply(*card, *family, change.clone());
+        }
         if let Some((family, text, speed)) = decided.speed {
             self.speeds.record_job(family, JobKey { text, images: decided.images }, speed);
         }

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use fleetune_shared::JobSpec;
 use imbl::OrdMap;
 
+use crate::calibration::WorkKind;
 use crate::state::Addition;
 use crate::state::jobs::host_need::HostNeed;
 
@@ -14,9 +15,10 @@ pub(crate) struct Common {
     /// BLAKE3 hash of the JSON of `spec`.
     pub(crate) hash: [u8; 32],
     pub(crate) spec: JobSpec,
-    // Both are slow to compute, and most new parts are replaced by a stored one before they are read.
+    // These are slow to compute, and most new parts are replaced by a stored one before they are read.
     addition: OnceLock<Option<Addition>>,
     host: OnceLock<HostNeed>,
+    work_kind: OnceLock<WorkKind>,
 }
 
 impl Common {
@@ -24,12 +26,22 @@ impl Common {
         let json =
             serde_json::to_string(&spec).expect("the keys of a specification's maps are text");
         let hash = *blake3::hash(json.as_bytes()).as_bytes();
-        Arc::new(Self { hash, spec, addition: OnceLock::new(), host: OnceLock::new() })
+        Arc::new(Self {
+            hash,
+            spec,
+            addition: OnceLock::new(),
+            host: OnceLock::new(),
+            work_kind: OnceLock::new(),
+        })
     }
 
     /// Returns the newest key or value in `spec`.
     pub(crate) fn addition(&self) -> Option<Addition> {
         *self.addition.get_or_init(|| Addition::in_job(&self.spec))
+    }
+
+    pub(crate) fn work_kind(&self) -> WorkKind {
+        *self.work_kind.get_or_init(|| WorkKind::of(&self.spec))
     }
 
     pub(crate) fn host(&self) -> HostNeed {

@@ -1,0 +1,270 @@
+//! Speeds of cards and costs of work that explain the stored timings. They are derived, never stored
+//! and never hashed.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::{Arc, OnceLock};
+
+use fleetune_shared::GpuFamily;
+use serde::{Deserialize, Serialize};
+
+use super::comparison::{Comparison, Lap, mean};
+use super::estimate_key::Log2Bucket;
+use super::throughput::{Speed, ThroughputStats};
+use super::timings::{AttemptTiming, CardTimings, TimedCard, TimingChange};
+use super::work_kind::WorkKey;
+
+const DAY_MS: u64 = 86_400_000;
+/// A card is forgotten once its timings are this much older than the fleet's newest, and the fleet
+/// has had this many changes for each card. So idle days alone forget nothing.
+const STALE_MS: u64 = 3 * DAY_MS;
+const STALE_CHANGES: u64 = 8;
+/// Weight of a comparison by tokens per second, whose jobs may have had different data.
+const TOKEN_WEIGHT: f64 = 0.25;
+/// Spread that is assumed before attempts show their own, and the number of attempts that it counts as.
+pub(crate) const SPREAD_ASSUMED: f64 = 0.25;
+const SPREAD_WEIGHT: f64 = 2.0;
+/// Margins of a cost that only similar work has shown, and of one that only other work has.
+pub(crate) const MARGIN_SIMILAR: f64 = 0.4;
+const MARGIN_OTHER: f64 = 0.8;
+
+/// Timings with their fit, which copies of the state share until the next change.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct FittedTimings {
+    stored: CardTimings,
+    #[serde(skip)]
+    fit: Arc<OnceLock<SpeedFit>>,
+}
+
+impl PartialEq for FittedTimings {
+    fn eq(&self, other: &Self) -> bool {
+        self.stored == other.stored
+    }
+}
+
+impl FittedTimings {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.stored.cards.is_empty()
+    }
+
+    pub(crate) fn stored(&self) -> &CardTimings {
+        &self.stored
+    }
+
+    pub(crate) fn fit(&self) -> &SpeedFit {
+        self.fit.get_or_init(|| SpeedFit::of(&self.stored))
+    }
+
+    pub(crate) fn apply(&mut self, card: u64, family: GpuFamily, change: TimingChange) {
+        self.stored.apply(card, family, change);
+        self.fit = Arc::default();
+    }
+}
+
+/// Speed of a card or a GPU model.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FittedSpeed {
+    pub(crate) speed: f64,
+    /// Number of the group of cards with which it was compared. The largest group has 0.
+    pub(crate) group: usize,
+}
+
+/// Cost of some work on a card of speed 1.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FittedCost {
+    /// Milliseconds for 10⁶ parameters × most tokens.
+    pub(crate) unit_ms: f64,
+    pub(crate) start_ms: u64,
+    pub(crate) spread: f64,
+    pub(crate) margin: f64,
+    /// Group of the cards that have run such work; `None` if none has.
+    pub(crate) group: Option<usize>,
+    /// Mean work of the timings.
+    units: f64,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct SpeedFit {
+    pub(crate) cards: HashMap<u64, FittedSpeed>,
+    /// Median card of each GPU model, in the largest group that has one.
+    pub(crate) families: BTreeMap<GpuFamily, FittedSpeed>,
+    /// Groups with their GPU models.
+    pub(crate) members: BTreeSet<(usize, GpuFamily)>,
+    same_work: BTreeMap<WorkKey, FittedCost>,
+    similar_work: BTreeMap<WorkKey, FittedCost>,
+    /// Cost of all work on text that generates nothing.
+    pub(crate) any_text: Option<FittedCost>,
+}
+
+/// Timing with the position of its card.
+#[derive(Clone, Copy)]
+struct Weighted<'a> {
+    card: usize,
+    timing: &'a AttemptTiming,
+    weight: f64,
+}
+
+impl SpeedFit {
+    fn of(stored: &CardTimings) -> Self {
+        let cards = recent_cards(stored);
+        let all: Vec<Weighted<'_>> =
+            cards.iter().enumerate().flat_map(|(at, it)| weighted(at, it.1)).collect();
+        let mut fit = Self::default();
+        fit.add_cards(&cards, compare(cards.len(), &all));
+        let speeds: Vec<FittedSpeed> = cards.iter().map(|(id, _)| fit.cards[id]).collect();
+        let costs = |key: fn(WorkKey) -> WorkKey| -> BTreeMap<WorkKey, FittedCost> {
+            let works = by_key(all.iter().map(|it| (key(it.timing.key), *it))).into_iter();
+            works.filter_map(|(key, own)| Some((key, FittedCost::of(own, &speeds)?))).collect()
+        };
+        fit.same_work = costs(std::convert::identity);
+        fit.similar_work = costs(WorkKey::on_any_data);
+        let is_plain = |key: WorkKey| key.images.is_none() && key.text.online.is_none();
+        let plain = all.iter().copied().filter(|it| is_plain(it.timing.key)).collect();
+        fit.any_text = FittedCost::of(plain, &speeds).map(|it| FittedCost {
+            spread: SPREAD_ASSUMED,
+            margin: MARGIN_OTHER,
+            group: None,
+            ..it
+        });
+        fit
+    }
+
+    /// Puts all groups on one scale: by the GPU models that a larger group has too, or else with
+    /// speed 1 for their fastest card.
+    fn add_cards(&mut self, cards: &[(u64, &TimedCard)], comparison: Comparison) {
+        let Comparison { ln_speeds, mut groups } = comparison;
+        groups.sort_by_key(|members| Reverse(members.len()));
+        for (group, members) in groups.iter().enumerate() {
+            let known = members.iter().filter_map(|at| {
+                Some((self.families.get(&cards[*at].1.family)?.speed.ln() - ln_speeds[*at], 1.0))
+            });
+            let fastest = members.iter().map(|at| ln_speeds[*at]).fold(f64::MIN, f64::max);
+            let shift = mean(known).unwrap_or(-fastest);
+            let fitted = |at: usize| FittedSpeed { speed: (ln_speeds[at] + shift).exp(), group };
+            self.cards.extend(members.iter().map(|at| (cards[*at].0, fitted(*at))));
+            let models = by_key(members.iter().map(|at| (cards[*at].1.family, fitted(*at))));
+            for (family, mut own) in models {
+                own.sort_by(|a, b| a.speed.total_cmp(&b.speed));
+                self.families.entry(family).or_insert(own[own.len() / 2]);
+                self.members.insert((group, family));
+            }
+        }
+    }
+
+    /// Returns the cost of work by the closest that has run: itself, the same on other data, a job of
+    /// its kind in `finished`, whose timings are gone, or any work on text.
+    pub(crate) fn cost(&self, key: WorkKey, finished: &ThroughputStats) -> Option<FittedCost> {
+        let similar = || {
+            let cost = self.similar_work.get(&key.on_any_data())?;
+            Some(FittedCost { spread: SPREAD_ASSUMED, margin: MARGIN_SIMILAR, ..*cost })
+        };
+        let earlier = |(family, fitted): (&GpuFamily, &FittedSpeed)| {
+            Some(FittedCost {
+                unit_ms: finished.of_job(*family, key.job_key())?.unit_ms() * fitted.speed,
+                start_ms: 0,
+                spread: SPREAD_ASSUMED,
+                margin: MARGIN_SIMILAR,
+                group: Some(fitted.group),
+                units: 1.0,
+            })
+        };
+        let timed = self.same_work.get(&key).copied().or_else(similar);
+        let known = timed.or_else(|| self.families.iter().find_map(earlier));
+        known.or_else(|| self.any_text.filter(|_| key.images.is_none()))
+    }
+
+    /// Sets the speed of each kind of work on each GPU model that was compared, including its start.
+    pub(crate) fn summarize(&self, summary: &mut ThroughputStats) {
+        for (key, cost) in &self.similar_work {
+            for (_, family) in self.members.iter().filter(|it| Some(it.0) == cost.group) {
+                let run_ms = cost.unit_ms / self.families[family].speed;
+                let speed = Speed::of_unit_ms(run_ms + cost.start_ms as f64 / cost.units);
+                summary.replace(*family, key.job_key(), speed);
+            }
+        }
+    }
+}
+
+impl FittedCost {
+    /// Returns the cost by the timings of the largest group that has any. Those on a shared card
+    /// count only if there are no others.
+    fn of(mut timings: Vec<Weighted<'_>>, speeds: &[FittedSpeed]) -> Option<Self> {
+        let rank = |it: &Weighted<'_>| (it.timing.others > 0, speeds[it.card].group);
+        let (is_shared, group) = timings.iter().map(rank).min()?;
+        timings.retain(|it| rank(it) == (is_shared, group));
+        let cost = |it: &Weighted<'_>| it.ln_unit_ms() + speeds[it.card].speed.ln();
+        let ln_cost = mean(timings.iter().map(|it| (cost(it), it.weight)))?;
+        let squares: f64 = timings.iter().map(|it| (cost(it) - ln_cost).powi(2)).sum();
+        let freedom = timings.windows(2).filter(|pair| pair[0].card == pair[1].card).count() as f64;
+        let assumed = SPREAD_WEIGHT * SPREAD_ASSUMED.powi(2);
+        let spread = ((squares + assumed) / (freedom + SPREAD_WEIGHT)).sqrt();
+        // A little more than the 80 % interval of a mean.
+        let margin = 0.03 + 1.3 * spread / (timings.len() as f64).sqrt();
+        let mut starts: Vec<u64> = timings.iter().map(|it| it.timing.start_ms).collect();
+        starts.sort_unstable();
+        Some(Self {
+            unit_ms: ln_cost.exp(),
+            // The lower quartile leaves out the starts that fetched the base.
+            start_ms: starts[(starts.len() - 1) / 4],
+            spread,
+            margin: if is_shared { margin.max(MARGIN_SIMILAR) } else { margin },
+            group: Some(group),
+            units: mean(timings.iter().map(|it| (it.timing.units, 1.0)))?,
+        })
+    }
+}
+
+impl Weighted<'_> {
+    /// Returns the logarithm of the milliseconds for a unit of work. Jobs on one card take turns.
+    fn ln_unit_ms(&self) -> f64 {
+        let timing = self.timing;
+        (timing.run_ms as f64 / timing.units / (f64::from(timing.others) + 1.0)).ln()
+    }
+
+    fn lap(&self, ln_time: f64, weight: f64) -> Lap {
+        Lap { card: self.card, ln_time, weight: self.weight * weight }
+    }
+}
+
+/// Returns the cards whose timings still count, the most recent first.
+fn recent_cards(stored: &CardTimings) -> Vec<(u64, &TimedCard)> {
+    let timed = stored.cards.iter().filter(|(_, card)| !card.latest.is_empty());
+    let mut cards: Vec<(u64, &TimedCard)> = timed.map(|(id, card)| (*id, card)).collect();
+    cards.sort_by_key(|(_, card)| Reverse(card.change));
+    let newest_ms = cards.first().map_or(0, |(_, card)| card.latest[0].at_ms);
+    let is_fresh = |card: &TimedCard| card.latest[0].at_ms.abs_diff(newest_ms) < STALE_MS;
+    let changes = STALE_CHANGES * cards.iter().filter(|it| is_fresh(it.1)).count() as u64;
+    cards.retain(|it| is_fresh(it.1) || stored.changes - it.1.change < changes);
+    cards
+}
+
+/// Returns the timings of a card. Each newer one, and each day before the newest, halves the weight.
+fn weighted(card: usize, timed: &TimedCard) -> impl Iterator<Item = Weighted<'_>> {
+    timed.latest.iter().enumerate().map(move |(newer, timing)| {
+        let days = (timed.latest[0].at_ms.abs_diff(timing.at_ms) / DAY_MS).min(16);
+        Weighted { card, timing, weight: 0.5_f64.powi(newer as i32 + days as i32) }
+    })
+}
+
+/// Compares cards by the attempts that had them alone: by the time of the same work, and by the
+/// tokens per second of similar work.
+fn compare(cards: usize, all: &[Weighted<'_>]) -> Comparison {
+    let alone = || all.iter().filter(|it| it.timing.others == 0);
+    let by_time = by_key(alone().map(|it| (it.timing.key, it.lap(it.ln_unit_ms(), 1.0))));
+    let by_tokens = by_key(alone().filter_map(|it| {
+        let mut key = it.timing.key.on_any_data();
+        key.text.length = Log2Bucket::of(0);
+        Some((key, it.lap(-it.timing.token_rate?.ln(), TOKEN_WEIGHT)))
+    }));
+    Comparison::of(cards, by_time.into_values().chain(by_tokens.into_values()).collect())
+}
+
+/// Returns the values of each key, in their order.
+fn by_key<K: Ord, V>(items: impl Iterator<Item = (K, V)>) -> BTreeMap<K, Vec<V>> {
+    let mut map: BTreeMap<K, Vec<V>> = BTreeMap::new();
+    for (key, value) in items {
+        map.entry(key).or_default().push(value);
+    }
+    map
+}

@@ -1,0 +1,93 @@
+//! Properties of a job that decide how long its steps take.
+
+use fleetune_shared::internal::{HasKeys, HasKind};
+use fleetune_shared::{BlobHash, InputRole, JobSpec, Recipe};
+use serde::{Deserialize, Serialize};
+
+use super::estimate_key::EstimateKey;
+use super::job_key::{ImageKey, JobKey};
+
+/// Work of a job, without the number of its steps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct WorkKind {
+    /// `None` if its steps have no known size, as for servers, merges, evaluations and loops.
+    pub(crate) key: Option<WorkKey>,
+    /// Parameters × most tokens of a step.
+    step_size: u128,
+    /// Largest file of the base model.
+    pub(crate) base: Option<BlobHash>,
+    /// Size of all files of the base model.
+    pub(crate) base_bytes: u64,
+}
+
+/// Key of jobs that take equally long for a row on one GPU, as the trials of most sweeps do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub(crate) struct WorkKey {
+    pub(super) text: EstimateKey,
+    pub(super) images: Option<ImageKey>,
+    /// Fingerprint of the task.
+    task: u64,
+    /// Fingerprint of the model's size, the data and the lengths of rows and answers.
+    rows: u64,
+}
+
+impl WorkKind {
+    pub(crate) fn of(spec: &JobSpec) -> Self {
+        let recipe = spec.recipe().filter(|recipe| !recipe.kind().is_scripted());
+        let tokens = recipe.map_or(0, |it| {
+            let rows = it.batching.micro_batch as u128 * it.batching.accumulation as u128;
+            rows.saturating_mul(it.data.max_length as u128)
+        });
+        let base = spec.inputs.iter().filter(|input| input.role == InputRole::Model);
+        Self {
+            key: recipe.and_then(|recipe| WorkKey::of(spec, recipe)),
+            step_size: tokens.saturating_mul(u128::from(spec.model.parameters())),
+            base: spec.base(),
+            base_bytes: base.map(|input| input.file.bytes.0).fold(0, u64::saturating_add),
+        }
+    }
+
+    /// Returns whether such work can have an expected duration.
+    pub(crate) fn has_steps(self) -> bool {
+        self.key.is_some()
+    }
+
+    /// Returns the units of work in some steps, rounded down as by [`JobSpec::work_of`].
+    pub(crate) fn units(self, steps: u64) -> u64 {
+        let units = self.step_size.saturating_mul(u128::from(steps)) / 1_000_000;
+        u64::try_from(units).unwrap_or(u64::MAX)
+    }
+
+    /// Returns the units of work in one step. A tiny model has less than one.
+    pub(crate) fn step_units(self) -> f64 {
+        self.step_size as f64 / 1e6
+    }
+}
+
+impl WorkKey {
+    fn of(spec: &JobSpec, recipe: &Recipe) -> Option<Self> {
+        let JobKey { text, images } = JobKey::of(spec)?;
+        let keys = recipe.keys();
+        let task = format!("{:?}", keys.task.unwrap_or_default());
+        let lengths = (recipe.data.max_length, keys.max_completion_length, keys.packing);
+        let sizes = format!("{} {lengths:?} {:?}", spec.model.parameters(), recipe.data.paths);
+        let data = spec.inputs.iter().filter(|input| input.role == InputRole::Data);
+        let rows = fingerprint(sizes.bytes().chain(data.flat_map(|input| input.file.blob.0)));
+        Some(Self { text, images, task: fingerprint(task.bytes()), rows })
+    }
+
+    /// Returns the key of all such work, whatever its data.
+    pub(super) fn on_any_data(self) -> Self {
+        Self { rows: 0, ..self }
+    }
+
+    pub(crate) fn job_key(self) -> JobKey {
+        JobKey { text: self.text, images: self.images }
+    }
+}
+
+/// Returns the FNV-1a hash of some bytes, which is the same in every build.
+pub(crate) fn fingerprint(bytes: impl Iterator<Item = u8>) -> u64 {
+    let mix = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    bytes.fold(0xcbf2_9ce4_8422_2325, mix)
+}

@@ -1,0 +1,307 @@
+//! The model of speed: the time that some work takes on an agent.
+//!
+//! ```text
+//!   time = start + fetch of a missing base + steps × cost of the work ÷ speed of the card + sharing
+//! ```
+//!
+//! Without timings, as while a coordinator is older, the answers are those of version 0.5.0. The
+//! logs of the first releases need them to replay.
+
+use fleetune_shared::GpuFamily;
+use fleetune_shared::internal::HasKind;
+
+use super::agents::temporary::TemporaryLookups;
+use super::{Agent, Job, State};
+pub(crate) use crate::calibration::WorkKind;
+use crate::calibration::{
+    FittedCost, MARGIN_SIMILAR, SPREAD_ASSUMED, Speed, SpeedFit, ThroughputStats, fingerprint,
+};
+
+/// Factor by which placement overrates a card of unknown speed, so that it gets tried.
+const OPTIMISM: f64 = 1.5;
+/// Assumed speed of a download: gigabit Ethernet.
+const FETCH_BYTES_PER_MS: u64 = 100_000;
+
+/// Basis of an answer, weakest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Evidence {
+    /// Neither the card nor its model was compared.
+    Assumed,
+    /// Other cards of its model were.
+    GpuModel,
+    /// The card itself was.
+    Measured,
+}
+
+/// Speeds of a fleet's cards, and costs of its work.
+#[derive(Clone, Copy)]
+pub(crate) struct SpeedModel<'a> {
+    state: &'a State,
+    fit: &'a SpeedFit,
+}
+
+/// Speed of an agent's card.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct CardSpeed {
+    /// Relative to the fastest compared card. Without timings: that of its model, or else 1.
+    pub(crate) speed: f64,
+    pub(crate) evidence: Evidence,
+    optimism: f64,
+    family: GpuFamily,
+    /// Group of the cards with which it was compared.
+    group: Option<usize>,
+    /// Milliseconds for a unit of any work on text, at speed 1.
+    text_unit_ms: Option<f64>,
+    /// [`Agent::speed`], which answers without timings.
+    finished: Option<Speed>,
+}
+
+/// Cost of some work.
+#[derive(Clone, Copy)]
+pub(crate) struct WorkCost<'a> {
+    model: SpeedModel<'a>,
+    kind: WorkKind,
+    fitted: Option<FittedCost>,
+}
+
+/// Expected duration of an attempt, in its parts.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct JobTime {
+    /// From the reservation to the first step, with a cached base.
+    pub(crate) start_ms: u64,
+    /// Download of the base.
+    pub(crate) fetch_ms: u64,
+    /// The steps, alone on the card.
+    pub(crate) run_ms: u64,
+    /// Turns of the card's other jobs, if they stay.
+    pub(crate) sharing_ms: u64,
+    pub(crate) evidence: Evidence,
+}
+
+/// Returns the speed of an agent relative to the fastest card, if it or its GPU model was compared
+/// with the others.
+#[must_use]
+pub fn relative_speed(state: &State, agent: &Agent) -> Option<f64> {
+    let card = state.speed_model().card(agent);
+    (card.evidence != Evidence::Assumed).then_some(card.speed)
+}
+
+impl State {
+    pub(crate) fn speed_model(&self) -> SpeedModel<'_> {
+        SpeedModel { state: self, fit: self.timings.fit() }
+    }
+
+    /// Gives a state without a log the [summary](SpeedModel::summary) of a fleet.
+    pub(crate) fn set_speed_summary(&mut self, summary: ThroughputStats) {
+        self.speeds = summary.into();
+    }
+
+    /// Returns the expected duration of a job on an agent's GPU, from its last checkpoint on.
+    /// `None` if the number of steps is unknown (the recipe counts epochs and no trainer has read
+    /// the data), or if no comparable job has been measured yet.
+    #[must_use]
+    pub fn ms_expected(&self, job: &Job, agent: &Agent) -> Option<u64> {
+        self.speed_model().time(job, agent).map(JobTime::total_ms)
+    }
+
+    /// Returns the key of an agent's timings. The next allocation of a temporary name has another.
+    pub(in crate::state) fn card_key(&self, agent: &Agent) -> u64 {
+        let place = match self.is_temporary(&agent.name) {
+            true => agent.offer.host_id.unwrap_or(agent.joined_ms),
+            false => 0,
+        };
+        let model = agent.family.name().bytes().chain([agent.family.device as u8]);
+        fingerprint(agent.name.as_str().bytes().chain(place.to_le_bytes()).chain(model))
+    }
+}
+
+impl Job {
+    pub(crate) fn work_kind(&self) -> WorkKind {
+        self.spec.common.work_kind()
+    }
+
+    /// Returns the steps from its checkpoint to its end or its next rung.
+    pub(crate) fn steps_left(&self) -> Option<u64> {
+        self.steps_after(0, self.steps_total)
+    }
+
+    /// Returns the same once it has reached `step`, and its trainer has counted `steps_total`.
+    pub(in crate::state) fn steps_after(&self, step: u64, steps_total: Option<u64>) -> Option<u64> {
+        let done = self.checkpoint.as_ref().map_or(step, |checkpoint| checkpoint.step.max(step));
+        Some(self.steps_to_run(self.spec.steps().or(steps_total))?.saturating_sub(done))
+    }
+}
+
+impl<'a> SpeedModel<'a> {
+    /// Returns whether nothing was timed yet. All cards then have speed 1.
+    pub(crate) fn is_empty(self) -> bool {
+        self.fit.cards.is_empty()
+    }
+
+    pub(crate) fn card(self, agent: &Agent) -> CardSpeed {
+        let is_timed = !self.is_empty();
+        let own = if is_timed { self.fit.cards.get(&self.state.card_key(agent)) } else { None };
+        let group = own.map(|own| own.group);
+        let evidence = self.evidence(0, group, agent.family);
+        CardSpeed {
+            speed: own.or_else(|| self.fit.families.get(&agent.family)).map_or(1.0, |it| it.speed),
+            evidence,
+            optimism: if is_timed && evidence == Evidence::Assumed { OPTIMISM } else { 1.0 },
+            family: agent.family,
+            group,
+            text_unit_ms: self.fit.any_text.map(|cost| cost.unit_ms),
+            finished: Speed::per_second(agent.speed),
+        }
+    }
+
+    pub(crate) fn cost(self, kind: WorkKind) -> WorkCost<'a> {
+        let fitted = kind.key.and_then(|key| self.fit.cost(key, &self.state.speeds));
+        WorkCost { model: self, kind, fitted }
+    }
+
+    /// Returns the time of a job's next attempt on an agent, beside the jobs that it has now.
+    /// Servers count as idle.
+    pub(crate) fn time(self, job: &Job, agent: &Agent) -> Option<JobTime> {
+        self.time_of_steps(job.steps_left()?, job, agent)
+    }
+
+    /// Returns the same for a given number of steps.
+    pub(crate) fn time_of_steps(self, steps: u64, job: &Job, agent: &Agent) -> Option<JobTime> {
+        let cost = self.cost(job.work_kind());
+        let here = agent.allocations.reservations.iter().filter_map(|it| self.state.job(it.job));
+        let others = here.filter(|it| it.id != job.id && !it.spec.kind().serves()).count();
+        cost.time(steps, self.card(agent), cost.fetch_ms_on(agent) == 0, others as u32)
+    }
+
+    /// See [`CardSpeed::ms_at_most`].
+    pub(crate) fn ms_at_most(self, work: Option<u64>, agent: &Agent) -> Option<u64> {
+        self.card(agent).ms_at_most(work)
+    }
+
+    /// Returns the speed of each kind of job on each GPU model. It names no agent, job or data.
+    pub(crate) fn summary(self) -> ThroughputStats {
+        let mut summary = ThroughputStats::clone(&self.state.speeds);
+        self.fit.summarize(&mut summary);
+        summary
+    }
+
+    /// Returns how well a card is known relative to the cards of `group`.
+    fn evidence(self, group: usize, own: Option<usize>, family: GpuFamily) -> Evidence {
+        if own == Some(group) {
+            Evidence::Measured
+        } else if self.fit.members.contains(&(group, family)) {
+            Evidence::GpuModel
+        } else {
+            Evidence::Assumed
+        }
+    }
+}
+
+impl CardSpeed {
+    /// Returns the speed that placement counts on.
+    pub(crate) fn hoped(self) -> Self {
+        Self { speed: self.speed * self.optimism, optimism: 1.0, ..self }
+    }
+
+    /// Returns that speed in thousandths, at least 1.
+    pub(crate) fn rank(self) -> u32 {
+        ((self.hoped().speed * 1000.0).round() as u32).max(1)
+    }
+
+    /// Returns the duration of any job on text with at most `work` × 10⁶ parameters × tokens.
+    pub(crate) fn ms_at_most(self, work: Option<u64>) -> Option<u64> {
+        match self.text_unit_ms {
+            Some(unit_ms) => Some((work? as f64 * unit_ms / self.speed) as u64),
+            None => Some(self.finished?.whole_ms(work?)),
+        }
+    }
+}
+
+impl WorkCost<'_> {
+    /// Returns the milliseconds for a step, alone on a card; `None` if nothing comparable has run.
+    pub(crate) fn step_ms(self, card: CardSpeed) -> Option<f64> {
+        let unit_ms = match self.fitted {
+            Some(cost) => cost.unit_ms / card.speed,
+            None => self.finished_on_model(card).or_else(|| self.finished_on_card(card))?.unit_ms(),
+        };
+        Some(unit_ms * self.kind.step_units())
+    }
+
+    /// Returns [`JobTime::start_ms`], or 0 if it is unknown.
+    pub(crate) fn start_ms(self) -> u64 {
+        self.fitted.map_or(0, |cost| cost.start_ms)
+    }
+
+    /// Returns the time of a download of the whole base.
+    pub(crate) fn fetch_ms(self) -> u64 {
+        self.kind.base_bytes / FETCH_BYTES_PER_MS
+    }
+
+    /// Returns the same, or 0 if the agent caches the base.
+    pub(crate) fn fetch_ms_on(self, agent: &Agent) -> u64 {
+        let has_base = self.kind.base.is_some_and(|base| agent.offer.blobs_cached.contains(&base));
+        if has_base { 0 } else { self.fetch_ms() }
+    }
+
+    /// Returns how well a card is known relative to those that have run such work.
+    pub(crate) fn evidence(self, card: CardSpeed) -> Evidence {
+        match self.fitted.map(|cost| cost.group) {
+            Some(Some(group)) => self.model.evidence(group, card.group, card.family),
+            None if self.finished_on_model(card).is_some() => Evidence::GpuModel,
+            _ => Evidence::Assumed,
+        }
+    }
+
+    /// Returns the standard deviation of the logarithm of a step's time between attempts.
+    pub(crate) fn spread(self) -> f64 {
+        self.fitted.map_or(SPREAD_ASSUMED, |cost| cost.spread)
+    }
+
+    /// Returns the uncertainty of the mean time, as the logarithm of a factor.
+    pub(crate) fn margin(self) -> f64 {
+        self.fitted.map_or(MARGIN_SIMILAR, |cost| cost.margin)
+    }
+
+    /// Returns the time of an attempt on a card that has `others` further jobs.
+    pub(crate) fn time(
+        self,
+        steps: u64,
+        card: CardSpeed,
+        has_base: bool,
+        others: u32,
+    ) -> Option<JobTime> {
+        let evidence = self.evidence(card);
+        if self.fitted.is_none() {
+            // The speed of finished jobs includes the other parts.
+            let units = self.kind.units(steps);
+            let run_ms = match self.finished_on_model(card) {
+                Some(speed) => speed.duration_ms(units),
+                None => self.finished_on_card(card)?.whole_ms(units),
+            };
+            return Some(JobTime { start_ms: 0, fetch_ms: 0, run_ms, sharing_ms: 0, evidence });
+        }
+        let run_ms = (self.step_ms(card)? * steps as f64).round() as u64;
+        Some(JobTime {
+            start_ms: self.start_ms(),
+            fetch_ms: if has_base { 0 } else { self.fetch_ms() },
+            run_ms,
+            sharing_ms: run_ms.saturating_mul(u64::from(others)),
+            evidence,
+        })
+    }
+
+    fn finished_on_model(self, card: CardSpeed) -> Option<Speed> {
+        self.model.state.speeds.of_job(card.family, self.kind.key?.job_key())
+    }
+
+    fn finished_on_card(self, card: CardSpeed) -> Option<Speed> {
+        self.kind.key.filter(|key| key.job_key().is_text()).and(card.finished)
+    }
+}
+
+impl JobTime {
+    pub(crate) fn total_ms(self) -> u64 {
+        let parts = [self.start_ms, self.fetch_ms, self.run_ms, self.sharing_ms];
+        parts.into_iter().fold(0, u64::saturating_add)
+    }
+}

@@ -1,0 +1,227 @@
+//! The model of speed, fed by reports as the leader feeds it.
+
+use fleetune_scheduler::calibration::EstimateKey;
+use fleetune_scheduler::internal::ends::measured_speeds;
+use fleetune_scheduler::internal::speed::{LEVEL, relative_speed, with_timing};
+use fleetune_scheduler::state::{Command, Report, State};
+use fleetune_shared::{
+    ArtifactKind, Attempt, BlobHash, ByteSize, Input, InputRole, JobId, JobSpec, Offer,
+    TrainSummary,
+};
+use serde_json::json;
+
+use crate::scenario::{Fleet, GIB, artifact, asks, checkpoint_with, finished, name, offer};
+
+const DAY_MS: u64 = 86_400_000;
+
+/// Returns a fleet whose agents have the same GPU model if they have the same size.
+fn fleet(gpus: &[(&str, f64)]) -> Fleet {
+    let mut fleet = Fleet::new();
+    fleet.version = env!("CARGO_PKG_VERSION");
+    for (agent, gib) in gpus {
+        fleet.join(agent, *gib, &[]);
+    }
+    fleet
+}
+
+fn work(keys: &str) -> JobSpec {
+    asks(1.0, &format!("max_steps: 10\n{keys}"))
+}
+
+/// Returns work with one file of 3 GB.
+fn with_file(role: InputRole, blob: u8) -> JobSpec {
+    let mut file = checkpoint_with(0, "file").files.remove(0);
+    (file.blob, file.bytes) = (BlobHash([blob; 32]), ByteSize(3_000_000_000));
+    JobSpec { inputs: vec![Input { role, file }], ..work("") }
+}
+
+fn assign(fleet: &mut Fleet, agent: &str, spec: JobSpec) -> JobId {
+    let (job, now_ms) = (fleet.submit(spec), fleet.now_ms);
+    let command = Command::Assign { job, agent: name(agent), vram_bytes: ByteSize(GIB), now_ms };
+    fleet.apply(command).reply.unwrap();
+    job
+}
+
+fn begin(fleet: &mut Fleet, agent: &str, spec: JobSpec) -> JobId {
+    let job = assign(fleet, agent, spec);
+    fleet.start(job);
+    job
+}
+
+fn run(fleet: &mut Fleet, agent: &str, spec: JobSpec, seconds: u64) {
+    let job = begin(fleet, agent, spec);
+    fleet.wait(seconds * 1000);
+    fleet.finish(job);
+}
+
+/// Returns the speeds of all agents by name, in percent; 0 for an unknown one.
+fn percents(state: &State) -> Vec<u64> {
+    let speeds = state.agents().map(|agent| relative_speed(state, agent).unwrap_or(0.0));
+    speeds.map(|speed| (speed * 100.0).round() as u64).collect()
+}
+
+fn expected_ms(fleet: &mut Fleet, agent: &str, spec: JobSpec) -> Option<u64> {
+    let job = fleet.submit(spec);
+    fleet.state.ms_expected(fleet.job(job), fleet.state.agent(&name(agent)).unwrap())
+}
+
+#[test]
+fn a_slowed_card_differs_from_its_model_and_a_new_one_does_not() {
+    let tiny = r#"{"model_type":"llama","hidden_size":8,"intermediate_size":8,"num_hidden_layers":1,
+        "num_attention_heads":1,"num_key_value_heads":1,"vocab_size":16,"max_position_embeddings":64,
+        "rms_norm_eps":1e-5,"tie_word_embeddings":true}"#;
+    let model = fleetune_shared::ModelSpec::from_hf_config(tiny).unwrap();
+    for spec in [work(""), work("task: dpo"), JobSpec { model, ..work("max_length: 16") }] {
+        let mut fleet = fleet(&[("a", 10.0), ("b", 10.0), ("c", 10.0), ("d", 24.0)]);
+        run(&mut fleet, "a", spec.clone(), 100);
+        run(&mut fleet, "b", spec.clone(), 400);
+        assert_eq!(percents(&fleet.state), [100, 25, 100, 0]);
+        let found = ["b", "c", "d"].map(|agent| expected_ms(&mut fleet, agent, spec.clone()));
+        assert_eq!(found, [400_000, 100_000, 100_000].map(Some));
+    }
+}
+
+#[test]
+fn cheap_work_is_not_taken_for_a_fast_card() {
+    let mut fleet = fleet(&[("a", 10.0), ("b", 16.0), ("c", 24.0)]);
+    let (short_rows, long_rows) = (with_file(InputRole::Data, 1), with_file(InputRole::Data, 2));
+    run(&mut fleet, "a", short_rows.clone(), 20);
+    run(&mut fleet, "c", long_rows.clone(), 500);
+    assert_eq!(percents(&fleet.state), [0, 0, 100], "nothing connects them yet");
+    run(&mut fleet, "b", short_rows, 10);
+    run(&mut fleet, "b", long_rows.clone(), 1_000);
+    assert_eq!(percents(&fleet.state), [25, 50, 100]);
+    assert_eq!(expected_ms(&mut fleet, "a", long_rows), Some(2_000_000));
+}
+
+#[test]
+fn tokens_per_second_compare_cards_that_had_different_data() {
+    let mut fleet = fleet(&[("a", 10.0), ("b", 24.0)]);
+    for (agent, data, ms, tokens_per_second) in [("a", 1, 10_000, 1e3), ("b", 2, 90_000, 4e3)] {
+        let job = begin(&mut fleet, agent, with_file(InputRole::Data, data));
+        fleet.wait(ms);
+        let summary = Box::new(TrainSummary { tokens_per_second, ..TrainSummary::default() });
+        let report = Report::Finished { artifact: artifact(ArtifactKind::Adapter, 10), summary };
+        fleet.report(job, 1, agent, report).reply.unwrap();
+    }
+    assert_eq!(percents(&fleet.state), [25, 100]);
+}
+
+#[test]
+fn checkpoints_tell_all_speeds_before_a_job_ends() {
+    let gpus = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|agent| (agent, 10.0));
+    let mut fleet = fleet(&gpus);
+    let trial = |at: usize| work(&format!("learning_rate: 0.00{}", at + 1));
+    let jobs: Vec<JobId> = (0..8).map(|at| begin(&mut fleet, gpus[at].0, trial(at))).collect();
+    fleet.wait(600_000);
+    for (job, step) in jobs.iter().zip([1, 2, 3, 4, 5, 5, 2, 1]) {
+        fleet.checkpoint(*job, step);
+    }
+    fleet.release(jobs[0]);
+    assert_eq!(percents(&fleet.state), [20, 40, 60, 80, 100, 100, 40, 20]);
+    let family = fleet.state.agents().next().unwrap().family;
+    let told = measured_speeds(&fleet.state).of(family, EstimateKey::of(&trial(0))).unwrap();
+    assert_eq!(told.duration_ms(trial(0).work_of(3).unwrap()), 600_000, "the median card");
+}
+
+#[test]
+fn start_fetch_and_sharing_are_added_to_the_steps() {
+    let mut fleet = fleet(&[("a", 10.0)]);
+    fleet.join_with("b", Offer { blobs_cached: [BlobHash([1; 32])].into(), ..offer(10.0) }, &[]);
+    let spec = || with_file(InputRole::Model, 1);
+    for (agent, start_ms) in [("a", 900_000), ("b", 7_000)] {
+        let job = assign(&mut fleet, agent, spec());
+        fleet.wait(start_ms);
+        fleet.start(job);
+        fleet.wait(100_000);
+        fleet.finish(job);
+    }
+    assert_eq!(percents(&fleet.state), [100, 100]);
+    assert_eq!(expected_ms(&mut fleet, "a", spec()), Some(137_000));
+    assert_eq!(expected_ms(&mut fleet, "b", spec()), Some(107_000));
+    begin(&mut fleet, "b", spec());
+    assert_eq!(expected_ms(&mut fleet, "b", spec()), Some(207_000));
+}
+
+#[test]
+fn neither_a_neighbour_nor_a_late_report_makes_a_card_slow() {
+    let mut fleet = fleet(&[("a", 10.0)]);
+    let two = Offer { max_jobs_per_gpu: Some(2), ..offer(24.0) };
+    fleet.join_with("b", two.clone(), &[]);
+    run(&mut fleet, "a", work(""), 200);
+    run(&mut fleet, "b", work(""), 100);
+    let job = begin(&mut fleet, "b", work(""));
+    run(&mut fleet, "b", work(""), 500);
+    fleet.finish(job);
+    assert_eq!(percents(&fleet.state), [50, 100]);
+
+    let job = begin(&mut fleet, "b", work(""));
+    fleet.wait(3_600_000);
+    fleet.join_with("b", two, &[(job, Attempt(1))]);
+    fleet.finish(job);
+    assert_eq!(percents(&fleet.state), [50, 100]);
+}
+
+#[test]
+fn a_slow_card_is_forgotten_after_days_in_which_others_worked() {
+    let mut fleet = fleet(&[("a", 10.0), ("b", 10.0)]);
+    run(&mut fleet, "b", work(""), 400);
+    fleet.wait(7 * DAY_MS);
+    run(&mut fleet, "a", work(""), 100);
+    assert_eq!(percents(&fleet.state), [100, 25], "the fleet was idle");
+    for _ in 0..8 {
+        run(&mut fleet, "a", work(""), 100);
+    }
+    assert_eq!(percents(&fleet.state), [100, 100]);
+    run(&mut fleet, "b", work(""), 100);
+    assert_eq!(percents(&fleet.state), [100, 99], "the old timing hardly counts");
+}
+
+#[test]
+fn the_next_allocation_has_the_speed_of_its_model_and_not_of_its_name() {
+    let mut fleet = fleet(&[("a", 24.0)]);
+    run(&mut fleet, "a", work(""), 100);
+    for (host, gib, before, seconds) in
+        [(1, 24.0, 100, 400), (2, 10.0, 0, 200), (3, 24.0, 100, 100), (4, 10.0, 50, 200)]
+    {
+        let offer = Offer { host_id: Some(host), ..offer(gib) };
+        fleet.join_in(Some(host), "pod", offer, &[]).reply.unwrap();
+        assert_eq!(percents(&fleet.state), [100, before], "{host}");
+        run(&mut fleet, "pod", work(""), seconds);
+    }
+}
+
+#[test]
+fn timings_are_bounded_and_survive_the_log_and_a_snapshot() {
+    let mut fleet = fleet(&[("a", 10.0), ("b", 10.0)]);
+    let mut follower = fleet.state.clone();
+    fleet.log = Some(Vec::new());
+    for data in 0..20 {
+        run(&mut fleet, "a", with_file(InputRole::Data, data), 100);
+        run(&mut fleet, "b", with_file(InputRole::Data, 19), 400);
+    }
+    for entry in fleet.log.take().unwrap() {
+        let entry = serde_json::from_str(&json!(entry).to_string()).unwrap();
+        follower.apply_entry(entry).reply.unwrap();
+    }
+    let snapshot = json!(follower);
+    let cards = snapshot["timings"]["cards"].as_object().unwrap().values();
+    assert_eq!(cards.map(|it| it["latest"].as_array().unwrap().len()).sum::<usize>(), 16 + 4);
+    let restored: State = serde_json::from_str(&snapshot.to_string()).unwrap();
+    assert_eq!(restored.hash(), fleet.state.hash());
+    assert_eq!(percents(&restored), [100, 25]);
+}
+
+#[test]
+fn a_report_for_older_members_stores_no_timing() {
+    let mut fleet = fleet(&[("a", 10.0)]);
+    let job = begin(&mut fleet, "a", work(""));
+    fleet.wait(100_000);
+    let (agent, attempt, now_ms) = (name("a"), Attempt(1), fleet.now_ms);
+    let entry =
+        fleet.state.decide(Command::Report { agent, job, attempt, report: finished(), now_ms });
+    assert_eq!((entry.level(), with_timing(&fleet.state, entry.clone()).level()), (1, LEVEL));
+    fleet.state.apply_entry(entry).reply.unwrap();
+    assert!(json!(fleet.state).get("timings").is_none());
+    assert_eq!(expected_ms(&mut fleet, "a", work("")), Some(100_000));
+}
