@@ -6,12 +6,13 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_scheduler::internal::{KeptTags, Operation};
-use fleetune_scheduler::state::{Command, Job};
+use fleetune_scheduler::internal::{JudgesInUse, KeptTags, Operation, Retention};
+use fleetune_scheduler::state::{Command, Job, State};
 use fleetune_shared::{BlobHash, JobId};
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::evaluation_files::content_of;
 use crate::storage_rules::MemberRules;
 
 /// Time for which a server is listed after its end.
@@ -31,12 +32,29 @@ impl Coordinator {
         })
     }
 
-    /// Returns the tags that protect jobs: those of all members, also of those that are down.
-    pub(crate) fn kept_tags(&self) -> KeptTags {
+    /// Returns the `--keep-tag` of all members, also of those that are down.
+    fn named_tags(&self) -> KeptTags {
         let members = self.node.status().members;
         let tags = |member| self.rules_of(member).map(|rules| rules.keep_tags);
         let reported = members.iter().map(|(member, _)| (member, tags(member))).collect();
         self.state(|state| KeptTags::of(state).updated(reported))
+    }
+
+    /// Returns the tags that protect jobs: the named ones, and earlier ones that jobs still have.
+    pub(crate) fn kept_tags(&self) -> KeptTags {
+        let named = self.named_tags();
+        self.state(|state| named.with_tags_in_use(state))
+    }
+
+    /// Warns of the tags that protect jobs although no member names them.
+    fn warn_of_dropped_tags(&self) {
+        for tag in self.kept_tags().tags().difference(&self.named_tags().tags()) {
+            tracing::warn!(
+                "no coordinator has `--keep-tag {tag}` any more, and the jobs with that tag are \
+                 still kept; add the option again, or release them with `fleetune job tag JOB \
+                 --remove {tag}`"
+            );
+        }
     }
 
     /// Writes those tags to the log if they have changed.
@@ -79,12 +97,33 @@ impl Coordinator {
         self.state(|state| state.files_needed(removed).map(|file| file.blob).collect())
     }
 
-    /// Removes the files of jobs that ended longer ago than their retention time, unless a tag
-    /// protects them. Files that another job, a sweep or a pipeline needs stay.
-    pub(crate) async fn remove_expired_results(&self) {
+    /// Returns the judges of unfinished work. It reads small files.
+    pub(crate) fn judges_in_use(&self, state: &State) -> JudgesInUse {
+        JudgesInUse::of(state, |blob| content_of(&self.blobs, blob))
+    }
+
+    fn lets_files_expire(&self) -> bool {
+        !self.is_isolated && self.keep_results.or(self.rules.keep_pruned).is_some()
+    }
+
+    /// Returns the retention at this moment; `None` if nothing expires. It reads small files.
+    pub(crate) fn retention(&self) -> Option<Retention> {
+        let reading = self.reading().filter(|_| self.lets_files_expire())?;
         let ms = |keep: Duration| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
-        let (results_ms, pruned_ms) = (self.keep_results.map(ms), self.rules.keep_pruned.map(ms));
-        if self.is_isolated || results_ms.or(pruned_ms).is_none() {
+        let state = self.state(|state| state.at(&reading));
+        Some(Retention {
+            results_ms: self.keep_results.map(ms),
+            pruned_ms: self.rules.keep_pruned.map(ms),
+            tags: self.kept_tags(),
+            judges: self.judges_in_use(&state),
+            state,
+        })
+    }
+
+    /// Removes the files of jobs that have expired. Files that other work has as inputs stay.
+    pub(crate) async fn remove_expired_results(self: &Arc<Self>) {
+        self.warn_of_dropped_tags();
+        if !self.lets_files_expire() {
             return;
         }
         let _turn = self.removal_turn.write().await;
@@ -92,10 +131,11 @@ impl Coordinator {
         if let Err(error) = self.node.read_barrier().await {
             return tracing::debug!(%error, "no leader can decide which files have expired");
         }
-        let Some(reading) = self.reading() else { return };
+        let jobs = match self.read_local(|it| it.retention().map(|rules| rules.expired())).await {
+            Ok(jobs) => jobs.unwrap_or_default(),
+            Err(error) => return tracing::warn!(%error, "cannot find the files that have expired"),
+        };
         let now_ms = self.clock.now_ms();
-        let kept = self.kept_tags();
-        let jobs = self.state(|state| kept.expired(&state.at(&reading), results_ms, pruned_ms));
         if jobs.is_empty() {
             return;
         }

@@ -20,7 +20,7 @@ use crate::requests::{Caller, once};
 const SPACE_WITHIN: Duration = Duration::from_secs(5);
 
 /// Proposes `command` for the jobs that `plan` selects, unless the request is a dry run. A remark
-/// names the jobs that stay because of a tag.
+/// names the jobs that stay because of a tag, or as judges.
 pub(super) async fn remove(
     coordinator: &Arc<Coordinator>,
     call: Call<v1::RemoveRequest>,
@@ -47,12 +47,16 @@ pub(super) async fn remove(
     }
     let tags = coordinator.kept_tags();
     let planned = coordinator.read_local(move |it| {
-        it.state(|state| tags.spare(state, &selection, plan(state, &selection)?))
+        let state = it.state(State::clone);
+        let (removal, tagged) = tags.spare(&state, &selection, plan(&state, &selection)?)?;
+        let (removal, judges) = it.judges_in_use(&state).spare(&state, &selection, removal)?;
+        Ok::<_, Refusal>((removal, tagged, judges))
     });
-    let (removal, kept) = planned.await??;
+    let (removal, tagged, judges) = planned.await??;
     let mut remarks = Remarks::default();
-    if !kept.is_empty() {
-        let text = format!("jobs with a tag of --keep-tag stay: {}", job_ranges(&kept));
+    let kept = [("jobs with a tag of --keep-tag", tagged), ("judges of unfinished work", judges)];
+    for (which, jobs) in kept.iter().filter(|(_, jobs)| !jobs.is_empty()) {
+        let text = format!("{which} stay: {}", job_ranges(jobs));
         // Clients up to version 0.4.0 show no remark of a removal.
         tracing::info!(%caller, dry_run, "{text}");
         remarks.warnings.push(text);

@@ -62,6 +62,10 @@ async fn a_tagged_result_outlasts_removals_and_the_retention_time() {
     assert_eq!(client.job(paper).await.unwrap().artifact, Some(result));
 
     let rig = rig.restart().await;
+    let error = rig.client().remove_jobs(&only(paper), false).await.unwrap_err();
+    assert!(error.message.contains("--remove paper"), "a start without the tag: {error}");
+    let change = AnnotationChange { remove: vec!["paper".into()], ..AnnotationChange::default() };
+    rig.client().annotate(paper, change).await.unwrap();
     rig.client().remove_jobs(&only(paper), false).await.unwrap();
     rig.stop().await;
 }

@@ -93,6 +93,9 @@ read have them too, except `losses`, `scores`, `eval_metrics`, `initial_eval_met
     `latest` weights, and the cause.
 - `resumed_from`: The job from whose checkpoint it started.
 - `files_removed`: The time at which its stored files were removed.
+- `retention.expires_ms`, `retention.kept_by`, `retention.keep_tags`: When its files expire, or else
+    the tag or the work that keeps them, and all tags that keep a job. Lists lack them, and so does a
+    job to which no time of retention applies.
 - `evaluations`: The jobs that have evaluated its weights, oldest first.
 - `evaluates.job`, `evaluates.data`: The evaluated job and the files of the data, only in
     `job show` of an evaluation.

@@ -32,6 +32,15 @@ impl KeptTags {
         Self(pairs)
     }
 
+    /// Adds those of the `earlier` tags that it lacks and that `stays` accepts.
+    pub(super) fn with_dropped(mut self, earlier: &Self, stays: impl Fn(&str) -> bool) -> Self {
+        let lacks = |tag: &String| self.0.iter().all(|(_, own)| own != tag);
+        let dropped = earlier.0.iter().filter(|(_, tag)| lacks(tag) && stays(tag));
+        let dropped = Vec::from_iter(dropped.cloned());
+        self.0.extend(dropped);
+        self
+    }
+
     /// Returns the tags of all coordinators.
     #[must_use]
     pub fn tags(&self) -> BTreeSet<&str> {

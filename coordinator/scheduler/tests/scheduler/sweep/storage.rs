@@ -2,17 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_scheduler::internal::{KeptTags, Operation, stored_bytes};
+use fleetune_scheduler::internal::{JudgesInUse, KeptTags, Operation, Retention, stored_bytes};
 use fleetune_scheduler::state::{Command, Report, State};
-use fleetune_shared::internal::StoredKind;
+use fleetune_shared::internal::{EvalFile, StoredKind};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
-    AnnotationChange, Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, JobId,
-    JobSelection, TrainSummary,
+    AnnotationChange, Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, EvalSpec, Input,
+    InputRole, JobId, JobSelection, JobSpec, PipelineSpec, RequestId, StageSpec, StageWork,
+    SweepSpec, TrainSummary, Work,
 };
+use serde_json::json;
 
 use super::Simulation;
-use crate::scenario::Fleet;
+use crate::scenario::{Fleet, asks, gpu, needs};
 
 const AGE_MS: u64 = 60_000;
 
@@ -54,19 +56,107 @@ fn tag(fleet: &mut Fleet, job: JobId) -> KeptTags {
     KeptTags::default().updated(vec![(7, Some(["paper".to_owned()].into()))])
 }
 
+fn retention(
+    fleet: &Fleet,
+    tags: &KeptTags,
+    results_ms: Option<u64>,
+    pruned_ms: Option<u64>,
+) -> Retention {
+    let judges = JudgesInUse::of(&fleet.state, |_| None);
+    Retention { state: fleet.state.clone(), results_ms, pruned_ms, tags: tags.clone(), judges }
+}
+
+#[test]
+fn files_expire_at_the_date_that_their_job_shows() {
+    let mut fleet = after_a_sweep();
+    let best = in_phase(&fleet, JobPhase::Succeeded).pop_first().unwrap();
+    let rules = |fleet: &Fleet| retention(fleet, &KeptTags::default(), Some(2 * AGE_MS), None);
+    let date_ms = fleet.state.sweep("s").unwrap().ended_ms.unwrap() + 2 * AGE_MS;
+    for (now_ms, is_expired) in [(date_ms, false), (date_ms + 1, true)] {
+        assert_eq!(rules(&fleet).of(fleet.job(best)).unwrap().expires_ms, Some(date_ms));
+        fleet.wait(now_ms - fleet.now_ms);
+        fleet.apply(Command::Clock { now_ms });
+        assert_eq!(rules(&fleet).expired().contains(&best), is_expired);
+    }
+}
+
+#[test]
+fn a_tag_that_no_coordinator_names_holds_while_a_job_has_it() {
+    let mut fleet = after_a_sweep();
+    let job = JobId(1);
+    let tags = tag(&mut fleet, job);
+    fleet.apply_operation(Operation::KeepTags(tags)).reply.unwrap();
+    let tags = KeptTags::default().with_tags_in_use(&fleet.state);
+    let shown = retention(&fleet, &tags, Some(1), None).of(fleet.job(job)).unwrap();
+    assert_eq!((shown.expires_ms, shown.kept_by.as_deref()), (None, Some("the tag `paper`")));
+    assert_eq!(shown.keep_tags, ["paper"]);
+    let change = AnnotationChange { remove: vec!["paper".into()], ..AnnotationChange::default() };
+    fleet.apply(Command::Annotate { job, change }).reply.unwrap();
+    assert!(KeptTags::default().with_tags_in_use(&fleet.state).is_empty());
+}
+
+#[test]
+fn the_judge_of_any_unfinished_work_stays() {
+    let mut fleet = after_a_sweep();
+    fleet.version = "0.5.0";
+    fleet.join_with("new", gpu(24.0), &[]);
+    let judge = in_phase(&fleet, JobPhase::Succeeded).pop_first().unwrap();
+    let scorers = json!([{"judge": {"model": format!("job:{judge}"), "rubric": "Good"}}]);
+    let training = asks(1.0, &format!("test_split_size: 2\nscorers: {scorers}"));
+    let name = EvalFile::Scorers.name().to_owned().try_into().unwrap();
+    let file = ArtifactFile { name, blob: BlobHash([7; 32]), bytes: ByteSize(60) };
+    let inputs = vec![Input { role: InputRole::Data, file }];
+    let evaluation = JobSpec { work: Work::Eval(EvalSpec::default()), inputs, ..needs(1.0) };
+    let search = json!({"parameters": {"rewards": {"values": [scorers, ["json"]]}}});
+    let sweep = json!({"name": "t", "recipe": {"sweep": search}, "inputs": []});
+    let sweep: SweepSpec = serde_json::from_value(sweep).unwrap();
+    let (request, now_ms) = (|| RequestId("judged".into()), fleet.now_ms);
+    let submit = |spec| Command::Submit { request: request(), specs: vec![spec], now_ms };
+    let pipeline = |work| {
+        let stages = vec![StageSpec { name: "last".into(), needs: Vec::new(), work }];
+        let spec = PipelineSpec { name: "p".into(), user: String::new(), stages };
+        Command::StartPipeline { request: request(), spec: spec.into(), now_ms }
+    };
+    let before = fleet.state.clone();
+    for (command, work) in [
+        (submit(training), "job 10"),
+        (pipeline(StageWork::Sweep { spec: sweep.clone().into() }), "pipeline `p`"),
+        (Command::StartSweep { request: request(), spec: sweep.into(), now_ms }, "sweep `t`"),
+        (pipeline(StageWork::Job { spec: evaluation.clone().into() }), "pipeline `p`"),
+        (submit(evaluation), "job 10"),
+    ] {
+        fleet.state = before.clone();
+        fleet.apply(command).reply.unwrap();
+        let state = &fleet.state;
+        let judges = JudgesInUse::of(state, |_| Some(scorers.to_string().into_bytes()));
+        let all = JobSelection { sweep: Some("s".into()), ..JobSelection::default() };
+        let (removal, kept) = judges.spare(state, &all, state.removal(&all).unwrap()).unwrap();
+        assert_eq!((removal.bytes_freed, kept), (ByteSize(80), BTreeSet::from([judge])), "{work}");
+        let named = JobSelection { jobs: [judge].into(), ..JobSelection::default() };
+        assert!(judges.spare(state, &named, state.removal(&named).unwrap()).is_err());
+        let rules = Retention { judges, ..retention(&fleet, &KeptTags::default(), Some(1), None) };
+        assert_eq!(rules.of(fleet.job(judge)).unwrap().kept_by.as_deref(), Some(work));
+        assert_eq!(rules.expired(), removal.jobs);
+    }
+    let expired = |fleet: &Fleet| retention(fleet, &KeptTags::default(), Some(1), None).expired();
+    assert!(expired(&fleet).is_empty(), "a list that cannot be read may name any of them");
+    fleet.apply(Command::Cancel { job: JobId(10), now_ms }).reply.unwrap();
+    assert!(expired(&fleet).contains(&judge));
+}
+
 #[test]
 fn pruned_trials_expire_by_their_own_time_unless_they_are_tagged() {
     let mut fleet = after_a_sweep();
     let mut pruned = in_phase(&fleet, JobPhase::Pruned);
     let (short, long) = (Some(AGE_MS / 2), Some(AGE_MS * 2));
     let untagged = KeptTags::default();
-    assert_eq!(untagged.expired(&fleet.state, long, short), pruned);
-    assert!(untagged.expired(&fleet.state, None, long).is_empty());
-    assert_eq!(untagged.expired(&fleet.state, short, long).len(), 9);
+    assert_eq!(retention(&fleet, &untagged, long, short).expired(), pruned);
+    assert!(retention(&fleet, &untagged, None, long).expired().is_empty());
+    assert_eq!(retention(&fleet, &untagged, short, long).expired().len(), 9);
 
     let kept = tag(&mut fleet, pruned.pop_first().unwrap());
-    assert_eq!(kept.expired(&fleet.state, None, short), pruned);
-    assert_eq!(kept.expired(&fleet.state, short, None).len(), 8);
+    assert_eq!(retention(&fleet, &kept, None, short).expired(), pruned);
+    assert_eq!(retention(&fleet, &kept, short, None).expired().len(), 8);
 }
 
 #[test]

@@ -1,12 +1,65 @@
 //! Results and files that sweeps and pipelines need.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 use fleetune_shared::internal::{Standings, complete_result, recipe_of_sweep};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{ArtifactFile, JobId, RungResult, StageSpec};
 
-use crate::state::{Job, Refusal, Stage, State, Sweep, SweepTrial};
+use crate::state::{Job, Pipeline, Refusal, Stage, State, Sweep, SweepTrial};
+
+/// Work that needs the result of one of its jobs until it ends.
+#[derive(Clone, Copy)]
+pub(crate) enum Holder<'a> {
+    Sweep(&'a Sweep),
+    Pipeline(&'a Pipeline),
+}
+
+impl Holder<'_> {
+    pub(crate) fn ended_ms(self) -> Option<u64> {
+        match self {
+            Self::Sweep(sweep) => sweep.ended_ms,
+            Self::Pipeline(pipeline) => pipeline.ended_ms,
+        }
+    }
+
+    /// Returns whether it may need the result of a job, without the cost of ranking trials.
+    pub(crate) fn includes(self, job: &Job) -> bool {
+        let is_in = |sweep: &str| job.spec.sweep.as_deref() == Some(sweep);
+        match self {
+            Self::Sweep(sweep) => is_in(&sweep.spec.name),
+            Self::Pipeline(pipeline) => pipeline.stages.iter().any(|stage| match stage {
+                Stage::Job { job: id, .. } => *id == job.id,
+                Stage::Sweep { sweep, .. } => is_in(sweep),
+                Stage::Waiting | Stage::Skipped { .. } => false,
+            }),
+        }
+    }
+
+    /// Returns the refusal to remove the result of a job.
+    pub(super) fn refusal(self, job: JobId) -> Refusal {
+        let why = |kind: &str, name: &str| {
+            format!(
+                "needs the result of job {job}, nothing was removed; `fleetune {kind} cancel {name}` \
+                 ends the {kind}"
+            )
+        };
+        match self {
+            Self::Sweep(it) => Refusal::sweep(&it.spec.name, why("sweep", &it.spec.name)),
+            Self::Pipeline(it) => Refusal::pipeline(&it.spec.name, why("pipeline", &it.spec.name)),
+        }
+    }
+}
+
+impl fmt::Display for Holder<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Sweep(sweep) => write!(f, "sweep `{}`", sweep.spec.name),
+            Self::Pipeline(pipeline) => write!(f, "pipeline `{}`", pipeline.spec.name),
+        }
+    }
+}
 
 impl State {
     /// Returns the files that must stay stored once the jobs in `removed` are gone. A shared file
@@ -45,43 +98,47 @@ impl State {
         sweep.trials[self.standings(sweep).contenders().first()?.trial].job
     }
 
-    /// Returns the stored results of sweeps and pipelines that did not end at an old date,
-    /// each with the reason to keep it.
-    pub(super) fn results_in_use(&self, is_old: impl Fn(u64) -> bool) -> BTreeMap<JobId, Refusal> {
-        let counts = |ended_ms: Option<u64>| !ended_ms.is_some_and(&is_old);
-        let why = |job: JobId, kind: &str, name: &str| {
-            format!(
-                "needs the result of job {job}, nothing was removed; `fleetune {kind} cancel {name}` \
-                 ends the {kind}"
-            )
-        };
-        let mut used = BTreeMap::new();
-        for sweep in self.sweeps().filter(|sweep| counts(sweep.ended_ms)) {
-            let (name, best) = (&sweep.spec.name, self.best_trial(sweep));
-            let mut jobs = Vec::from_iter(best);
-            if !sweep.phase.is_final() {
-                // Its later seeds may make a group the best, for which its first trial stands.
-                let open =
-                    self.standings(sweep).groups().into_iter().filter(|group| !group.is_complete);
-                jobs.extend(open.filter_map(|group| sweep.trials[group.trials.start].job));
-            }
+    /// Returns the stored results of the pipelines and sweeps that `counts` accepts, each with those
+    /// that need or needed it.
+    pub(crate) fn held_results(
+        &self,
+        counts: impl Fn(Holder<'_>) -> bool,
+    ) -> BTreeMap<JobId, Vec<Holder<'_>>> {
+        let all = self.pipelines().map(Holder::Pipeline).chain(self.sweeps().map(Holder::Sweep));
+        let mut held: BTreeMap<JobId, Vec<Holder<'_>>> = BTreeMap::new();
+        for holder in all.filter(|it| counts(*it)) {
+            let jobs = match holder {
+                Holder::Sweep(sweep) => self.held_by_sweep(sweep),
+                Holder::Pipeline(pipeline) => self.held_by_pipeline(pipeline),
+            };
             for job in jobs {
-                used.insert(job, Refusal::sweep(name, why(job, "sweep", name)));
+                held.entry(job).or_default().push(holder);
             }
         }
-        for pipeline in self.pipelines().filter(|pipeline| counts(pipeline.ended_ms)) {
-            let name = &pipeline.spec.name;
-            let jobs = pipeline.stages.iter().filter_map(|stage| match stage {
-                Stage::Job { job, .. } => Some(*job),
-                Stage::Sweep { sweep, .. } => match self.best_before_repair(sweep, name) {
-                    Some(best) => *best,
-                    None => self.best_trial(self.sweep(sweep)?),
-                },
-                Stage::Waiting | Stage::Skipped { .. } => None,
-            });
-            used.extend(jobs.map(|job| (job, Refusal::pipeline(name, why(job, "pipeline", name)))));
+        held.retain(|job, _| self.job(*job).is_some_and(Job::has_result));
+        held
+    }
+
+    fn held_by_sweep(&self, sweep: &Sweep) -> Vec<JobId> {
+        let mut jobs = Vec::from_iter(self.best_trial(sweep));
+        if !sweep.phase.is_final() {
+            // Its later seeds may make a group the best, for which its first trial stands.
+            let open = self.standings(sweep).groups().into_iter().filter(|it| !it.is_complete);
+            jobs.extend(open.filter_map(|group| sweep.trials[group.trials.start].job));
         }
-        used.retain(|job, _| self.job(*job).is_some_and(Job::has_result));
-        used
+        jobs
+    }
+
+    fn held_by_pipeline(&self, pipeline: &Pipeline) -> Vec<JobId> {
+        let name = &pipeline.spec.name;
+        let jobs = pipeline.stages.iter().filter_map(|stage| match stage {
+            Stage::Job { job, .. } => Some(*job),
+            Stage::Sweep { sweep, .. } => match self.best_before_repair(sweep, name) {
+                Some(best) => *best,
+                None => self.best_trial(self.sweep(sweep)?),
+            },
+            Stage::Waiting | Stage::Skipped { .. } => None,
+        });
+        jobs.collect()
     }
 }

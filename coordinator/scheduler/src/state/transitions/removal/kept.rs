@@ -6,7 +6,7 @@ use fleetune_shared::{JobId, JobSelection, Removal, job_ranges};
 
 use crate::state::effect::{Outcome, done};
 use crate::state::kept_tags::KeptTags;
-use crate::state::{Phase, Refusal, State};
+use crate::state::{Refusal, State};
 
 impl State {
     pub(in crate::state) fn keep_tags(&mut self, tags: KeptTags) -> Outcome {
@@ -53,20 +53,11 @@ impl KeptTags {
         Ok((Removal { bytes_freed: state.bytes_stored_only_for(&jobs), jobs }, kept))
     }
 
-    /// Returns the unprotected jobs whose files expire: any after `results_ms`, and pruned trials
-    /// after `pruned_ms` too. Ages are those of [`State::unneeded_for`].
+    /// Adds the tags of the log that no coordinator names any more, while a job with files has them.
+    /// So a start that lacks an option exposes nothing.
     #[must_use]
-    pub fn expired(
-        &self,
-        state: &State,
-        results_ms: Option<u64>,
-        pruned_ms: Option<u64>,
-    ) -> BTreeSet<JobId> {
-        let older = |ms: Option<u64>| ms.into_iter().flat_map(move |ms| state.unneeded_for(ms));
-        let is_pruned = |job: &JobId| {
-            state.job(*job).is_some_and(|job| matches!(job.phase, Phase::Pruned { .. }))
-        };
-        let old = older(results_ms).chain(older(pruned_ms).filter(is_pruned));
-        old.filter(|job| self.protecting(state, *job).is_none()).collect()
+    pub fn with_tags_in_use(self, state: &State) -> Self {
+        let has_files = |id: &JobId| state.job(*id).is_some_and(|job| job.files().next().is_some());
+        self.with_dropped(&state.kept_tags, |tag| state.lists().tagged(tag).iter().any(has_files))
     }
 }

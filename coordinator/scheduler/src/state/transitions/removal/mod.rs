@@ -1,6 +1,6 @@
 //! Removal of jobs, their files, and disconnected agents.
 
-mod in_use;
+pub(crate) mod in_use;
 mod kept;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,10 +35,10 @@ impl State {
         let selected = self.jobs().filter(|job| matches(job, selection));
         let mut jobs: BTreeSet<_> = selected.map(|job| job.id).collect();
         self.require_ended(&jobs)?;
-        for (job, refusal) in self.results_in_use(|_| true) {
+        for (job, holders) in self.held_results(|it| it.ended_ms().is_none()) {
             let is_named = selection.jobs.contains(&job) || selection.ended_before_ms.is_none();
             if jobs.remove(&job) && is_named {
-                return Err(refusal);
+                return Err(holders[0].refusal(job));
             }
         }
         Ok(Removal { bytes_freed: self.bytes_stored_only_for(&jobs), jobs })
@@ -68,7 +68,7 @@ impl State {
     }
 
     fn last_needed(&self, is_old: impl Fn(u64) -> bool + Copy) -> BTreeSet<JobId> {
-        let used = self.results_in_use(is_old);
+        let used = self.held_results(|it| !it.ended_ms().is_some_and(is_old));
         let is_expired = |job: &&Job| {
             job.files().next().is_some()
                 && job.ended_ms.is_some_and(is_old)
@@ -77,7 +77,7 @@ impl State {
         self.jobs().filter(is_expired).map(|job| job.id).collect()
     }
 
-    fn bytes_stored_only_for(&self, jobs: &BTreeSet<JobId>) -> ByteSize {
+    pub(crate) fn bytes_stored_only_for(&self, jobs: &BTreeSet<JobId>) -> ByteSize {
         let files = self.jobs().filter(|job| jobs.contains(&job.id)).flat_map(Job::files);
         let mut blobs: BTreeMap<BlobHash, u64> = files.map(|f| (f.blob, f.bytes.0)).collect();
         for file in self.files_needed(jobs) {

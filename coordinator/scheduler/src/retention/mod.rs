@@ -1,0 +1,66 @@
+//! Expiry of stored files. One rule gives both the date that a job shows and its removal.
+
+pub(crate) mod judges;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use fleetune_shared::JobId;
+use fleetune_shared::internal::JobRetention;
+
+use crate::state::kept_tags::KeptTags;
+use crate::state::transitions::removal::in_use::Holder;
+use crate::state::{Job, Phase, State};
+use judges::JudgesInUse;
+
+/// Rules of retention, with the fleet at one moment. Ages are those of [`State::age_ms`].
+pub struct Retention {
+    /// The fleet, with its clock at that moment.
+    pub state: State,
+    /// Age at which the files of any job expire.
+    pub results_ms: Option<u64>,
+    /// Age at which those of a pruned trial do, if that is sooner.
+    pub pruned_ms: Option<u64>,
+    /// Tags that protect a job.
+    pub tags: KeptTags,
+    /// Judges of the unfinished work in `state`.
+    pub judges: JudgesInUse,
+}
+
+impl Retention {
+    /// Returns when the files of a job expire, or what keeps them. It is `None` if the job has not
+    /// ended, has no files, or no age applies to it.
+    #[must_use]
+    pub fn of(&self, job: &Job) -> Option<JobRetention> {
+        self.decide(job, &self.state.held_results(|it| it.includes(job)))
+    }
+
+    /// Returns the jobs whose date has passed.
+    #[must_use]
+    pub fn expired(&self) -> BTreeSet<JobId> {
+        let held = self.state.held_results(|_| true);
+        let is_expired = |job: &&Job| {
+            let expires_ms = self.decide(job, &held).and_then(|it| it.expires_ms);
+            expires_ms.is_some_and(|ms| ms < self.state.clock_ms())
+        };
+        self.state.jobs().filter(is_expired).map(|job| job.id).collect()
+    }
+
+    fn decide(&self, job: &Job, held: &BTreeMap<JobId, Vec<Holder<'_>>>) -> Option<JobRetention> {
+        let ended_ms = job.ended_ms.filter(|_| job.files().next().is_some())?;
+        let pruned_ms = self.pruned_ms.filter(|_| matches!(job.phase, Phase::Pruned { .. }));
+        let kept_ms = self.results_ms.into_iter().chain(pruned_ms).min()?;
+        let holders = || held.get(&job.id).into_iter().flatten();
+        let tag = self.tags.among(&job.annotation.tags).map(|tag| format!("the tag `{tag}`"));
+        let kept_by = tag
+            .or_else(|| holders().find(|it| it.ended_ms().is_none()).map(ToString::to_string))
+            .or_else(|| self.judges.user_of(job).map(str::to_owned));
+        let ends = holders().filter_map(|it| it.ended_ms()).chain([ended_ms]);
+        let age_ms = ends.map(|ms| self.state.age_ms(ms)).min()?;
+        let date_ms = self.state.clock_ms().saturating_add(kept_ms).saturating_sub(age_ms);
+        Some(JobRetention {
+            expires_ms: kept_by.is_none().then_some(date_ms),
+            kept_by,
+            keep_tags: self.tags.tags().into_iter().map(str::to_owned).collect(),
+        })
+    }
+}
