@@ -3,9 +3,14 @@
 use std::fmt;
 use std::str::FromStr;
 
+use fleetune_shared::internal::{LentHours, LentPeriod, ZoneOffset};
 use jiff::civil::{Date, Time};
 use jiff::{ToSpan, ZonedDateTime};
 use thiserror::Error;
+
+const DAY_MS: u32 = 24 * 3_600_000;
+/// Number of coming changes of the local clock that the coordinator is told: five years of them.
+const CLOCK_CHANGES: usize = 10;
 
 /// Error for hours that cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -75,9 +80,37 @@ impl Hours {
         // Every window begins again within a week, except at the end of the calendar.
         Opening::From(next.unwrap_or_else(|| now.clone()))
     }
+
+    /// Returns the hours in the time zone of `now`, for the coordinator's choice of a GPU to book;
+    /// `None` if they cover the whole week.
+    pub(crate) fn lent(&self, now: &ZonedDateTime) -> Option<LentHours> {
+        let (zone, now) = (now.time_zone(), now.timestamp());
+        let changes = zone.following(now).take(CLOCK_CHANGES);
+        let changes = changes.map(|it| (it.timestamp().as_millisecond(), it.offset()));
+        let offsets = std::iter::once((0, zone.to_offset(now)))
+            .chain(changes)
+            .map(|(from_ms, offset)| ZoneOffset { from_ms, ahead_ms: offset.seconds() * 1000 });
+        let windows = Vec::from_iter(self.windows.iter().flat_map(Window::periods));
+        LentHours::new(&windows, offsets.collect())
+    }
 }
 
 impl Window {
+    fn periods(&self) -> Vec<LentPeriod> {
+        let ms = |time: Time| {
+            let [hour, minute, second] =
+                [time.hour(), time.minute(), time.second()].map(|it| u32::from(it.unsigned_abs()));
+            ((hour * 60 + minute) * 60 + second) * 1000
+        };
+        let begin_ms = ms(self.begin);
+        let length_ms = match self.end {
+            End::At(end) => ms(end) - begin_ms,
+            End::NextDay(end) => DAY_MS + ms(end) - begin_ms,
+        };
+        let days = (0..7_u32).filter(|day| self.days[*day as usize]);
+        days.map(|day| LentPeriod { begin_ms: day * DAY_MS + begin_ms, length_ms }).collect()
+    }
+
     fn begins_on(&self, day: Date) -> bool {
         self.days[day.weekday().to_monday_zero_offset().unsigned_abs() as usize]
     }
@@ -192,6 +225,30 @@ mod tests {
             Opening::Now => "now".into(),
             Opening::From(from) => from.strftime("%a %d %H:%M%:z").to_string(),
         }
+    }
+
+    #[test]
+    fn the_coordinator_knows_the_end_of_each_window_across_changes_of_the_clock() {
+        const HOUR_MS: u64 = 3_600_000;
+        let local =
+            |text: &str| text.parse::<DateTime>().unwrap().to_zoned_datetime(berlin()).unwrap();
+        let lent = |text: &str| text.parse::<Hours>().unwrap().lent(&local("2026-03-01T12:00"));
+        let hours = lent("Mon-Fri 19:00-08:00, Sat-Sun").unwrap();
+        for (now, left) in [
+            ("2026-03-02T18:00", 0),
+            ("2026-03-02T19:00", 13),
+            ("2026-03-03T07:00", 1),
+            ("2026-03-06T19:00", 53),
+            ("2026-03-27T19:00", 52),
+            ("2026-07-07T07:00", 1),
+            ("2026-10-23T19:00", 54),
+        ] {
+            let now_ms = local(now).timestamp().as_millisecond().unsigned_abs();
+            assert_eq!(hours.left_ms(now_ms), left * HOUR_MS, "{now}");
+        }
+        assert_eq!(hours.longest_ms(), 53 * HOUR_MS);
+        assert_eq!(lent("Sun-Mon").unwrap().longest_ms(), 48 * HOUR_MS);
+        assert_eq!(lent("Mon-Fri, Sat-Sun"), None);
     }
 
     #[test]

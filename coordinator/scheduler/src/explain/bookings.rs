@@ -47,7 +47,7 @@ impl ExplainContext<'_> {
             waiting: waits.then(|| self.why_booking_waits(booking, expected_start_ms)),
             expected_start_ms,
             started_ms: grant.map(|it| it.since_ms),
-            end_ms: end.map(|(ms, _)| *ms).or_else(|| self.state.booking_end_ms(booking)),
+            end_ms: end.map(|(ms, _)| *ms).or_else(|| self.expected_booking_end_ms(booking)),
             end_reason: end.map(|(_, ending)| ending.to_string()),
             agent: grant.map(|it| it.agent.clone()),
             gpu: grant.map(|it| it.gpu.name.clone()),
@@ -56,6 +56,14 @@ impl ExplainContext<'_> {
             note: booking.asked.note.clone(),
             private: false,
         }
+    }
+
+    /// Returns when the time of an active booking is over, or its owner's hours if those end first.
+    fn expected_booking_end_ms(&self, booking: &Booking) -> Option<u64> {
+        let now_ms = self.now_ms();
+        let hours = self.state.lent_hours(&booking.grant.as_ref()?.agent);
+        let closes_ms = hours.map_or(u64::MAX, |it| now_ms.saturating_add(it.left_ms(now_ms)));
+        Some(self.state.booking_end_ms(booking)?.min(closes_ms))
     }
 
     /// Returns why a booking waits. Other users see it, so it quotes nothing of the request.
@@ -68,6 +76,7 @@ impl ExplainContext<'_> {
         if expected_start_ms.is_some_and(|ms| ms <= self.now_ms()) {
             return "about to start".into();
         }
+        let (now_ms, duration_ms) = (self.now_ms(), self.state.booking_ms(booking));
         let mut reasons = Vec::new();
         let mut is_behind = false;
         for agent in self.state.agents().filter(|agent| self.state.may_book(asked, agent)) {
@@ -81,6 +90,12 @@ impl ExplainContext<'_> {
                 reasons.push(format!("`{name}` is draining"));
             } else if let Some(why) = self.unavailable_reason(agent) {
                 reasons.push(format!("`{name}` is unavailable ({why})"));
+            } else if let Some(ms) = self.state.too_short_rest_ms(name, now_ms, duration_ms) {
+                reasons.push(format!(
+                    "`{name}` is lent for only another {}; wait for its next hours, or book a \
+                     shorter time",
+                    format_duration(ms)
+                ));
             } else if !has_free_memory(asked, agent) {
                 reasons.push(format!("others use {foreign} on `{name}`"));
             } else {
@@ -97,7 +112,7 @@ impl ExplainContext<'_> {
     /// Returns who has booked an agent's GPU and for how long, if it is booked.
     pub(super) fn booked_reason(&self, agent: &AgentName) -> Option<String> {
         let booking = self.state.booking_on(agent)?;
-        let left_ms = self.state.booking_end_ms(booking)?.saturating_sub(self.now_ms());
+        let left_ms = self.expected_booking_end_ms(booking)?.saturating_sub(self.now_ms());
         Some(format!("{} has it for another {}", name_of(booking), format_duration(left_ms)))
     }
 

@@ -23,14 +23,16 @@ pub(super) fn bookable(state: &State, capacities: &[GpuCapacity<'_>]) -> Vec<usi
 impl PlacementState<'_> {
     /// Gives a booking an idle GPU: of the fastest tier, the one with the least memory. Without one,
     /// holds the GPU that is expected to be idle first; later jobs then use it only if they end
-    /// before that. Returns `None` if each suitable GPU is unavailable or reserved.
+    /// before that. Returns `None` if each suitable GPU is unavailable or reserved, or its owner's
+    /// hours end too soon.
     pub(in crate::placement) fn claim(&mut self, booking: &Booking) -> Option<Claim> {
         let suits = |number: &usize| {
             let capacity = &self.capacities[*number];
             let free = capacity.vram_bytes_usable + capacity.agent.offer.gpu.margin().0;
+            let start_ms = capacity.idle_ms(self.now_ms).unwrap_or(self.now_ms);
             capacity.slots_later > 0
                 && booking.asked.vram_bytes.0 <= free
-                && self.state.may_book(&booking.asked, capacity.agent)
+                && self.state.may_book_from(booking, capacity.agent, start_ms)
         };
         let order = |number: &usize| {
             let capacity = &self.capacities[*number];

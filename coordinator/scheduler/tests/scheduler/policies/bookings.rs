@@ -2,7 +2,8 @@
 
 use fleetune_scheduler::internal::BookingLookups;
 use fleetune_scheduler::internal::bookings::{
-    BookingChange, BookingEnding, admit_booking, booking_views, check_bookings, plan_bookings,
+    BookingChange, BookingEnding, GRACE_LEASES, admit_booking, booking_views, changed_hours,
+    check_bookings, plan_bookings,
 };
 use fleetune_scheduler::internal::limits::{BOOKING_MS_MAX, ENDED_BOOKINGS_MAX};
 use fleetune_scheduler::internal::{Operation, RecordChange, agent_histories, demand};
@@ -10,7 +11,7 @@ use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::{Command, Effect, Report, State};
 use fleetune_shared::internal::{
     AgentHistoryQuery, AgentTime, BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest,
-    BookingView, GpuKind,
+    BookingView, GpuKind, LentHours, LentPeriod,
 };
 use fleetune_shared::{
     Availability, ByteSize, Limits, Offer, OwnerActivity, RequestId, UsageFilter,
@@ -203,7 +204,7 @@ fn a_booking_counts_for_the_limits_of_its_user() {
 }
 
 #[test]
-fn a_booking_yields_to_the_owner_and_ends_with_its_agent() {
+fn a_booking_yields_to_the_owner() {
     let off_hours = Availability::OffHours { hours: "Sat-Sun".into(), available_at_ms: None };
     let offers = |offer: Offer| Command::Offer { agent: name("a"), offer };
     for (command, why) in [
@@ -221,9 +222,26 @@ fn a_booking_yields_to_the_owner_and_ends_with_its_agent() {
         settle(&mut fleet);
         assert!(view(&fleet, id).end_reason.unwrap().contains(why), "{why}");
     }
+}
+
+#[test]
+fn a_booking_outlives_a_short_silence_a_restart_and_an_election() {
+    let grace_ms = u64::from(GRACE_LEASES) * LEASE_MS;
     let (mut fleet, id) = booked();
+    let next = book(&mut fleet, hours("bob", 1));
     fleet.disconnect("a");
-    fleet.wait(2 * LEASE_MS);
+    for _ in 0..2 {
+        fleet.wait(grace_ms - LEASE_MS);
+        settle(&mut fleet);
+        fleet.liveness.last_contact_ms.clear();
+        fleet.liveness.leader_since_ms = fleet.now_ms;
+    }
+    fleet.join_with("a", in_use(programs()), &[]);
+    settle(&mut fleet);
+    let phases = [id, next].map(|it| phase(&fleet, it));
+    assert_eq!(phases, [BookingPhase::Active, BookingPhase::Waiting]);
+    fleet.disconnect("a");
+    fleet.wait(grace_ms + LEASE_MS);
     settle(&mut fleet);
     assert!(view(&fleet, id).end_reason.unwrap().contains("lost or removed"));
 }
@@ -349,4 +367,54 @@ fn a_job_overtakes_a_booking_by_an_expected_end_but_not_by_a_time_limit() {
     fleet.checkpoint(running, 5);
     settle(&mut fleet);
     assert_eq!(fleet.place(brief), Some("a"));
+}
+
+/// Lets the agent `a` report that it is lent each day for this many hours from midnight.
+fn lend_nightly(fleet: &mut Fleet, length: u64) {
+    let night =
+        |day: u64| LentPeriod { begin_ms: (day * DAY) as u32, length_ms: (length * HOUR) as u32 };
+    let lent = LentHours::new(&Vec::from_iter((0..7).map(night)), Vec::new());
+    let changes = |fleet: &Fleet| {
+        changed_hours(&fleet.state, &fleet.liveness, |it| lent.clone().filter(|_| *it == name("a")))
+    };
+    for planned in changes(fleet) {
+        change(fleet, planned);
+    }
+    assert!(changes(fleet).is_empty());
+}
+
+/// Returns a fleet whose GPU `a` is lent for one more of its eight hours.
+fn an_hour_before_the_owner_returns() -> Fleet {
+    let mut fleet = fleet(&[("a", bookable(gpu(8.0)))]);
+    fleet.stopwatch = Some((1, 0));
+    fleet.wait(DAY - fleet.now_ms % DAY + 7 * HOUR);
+    lend_nightly(&mut fleet, 8);
+    fleet
+}
+
+#[test]
+fn a_booking_gets_a_gpu_that_is_lent_up_to_its_end() {
+    let mut fleet = an_hour_before_the_owner_returns();
+    fleet.join_with("b", bookable(gpu(24.0)), &[]);
+    let bookings = [4, 1].map(|length| book(&mut fleet, hours("ann", length)));
+    settle(&mut fleet);
+    assert_eq!(bookings.map(|id| view(&fleet, id).agent), [Some(name("b")), Some(name("a"))]);
+}
+
+#[test]
+fn a_user_is_told_what_the_owners_hours_leave() {
+    let mut fleet = an_hour_before_the_owner_returns();
+    let read: State = serde_json::from_slice(&serde_json::to_vec(&fleet.state).unwrap()).unwrap();
+    let refusal = admit_booking(&read, &hours("ann", 9)).unwrap_err();
+    assert!(refusal.contains("book at most 8 h"), "{refusal}");
+    let id = book(&mut fleet, hours("ann", 8));
+    settle(&mut fleet);
+    let why = view(&fleet, id).waiting.unwrap();
+    assert!(why.starts_with("`a` is lent for only another 1 h;"), "{why}");
+    let midnight_ms = fleet.now_ms + 17 * HOUR;
+    fleet.wait(17 * HOUR + 5_000);
+    settle(&mut fleet);
+    assert_eq!(view(&fleet, id).end_ms, Some(midnight_ms + 8 * HOUR));
+    lend_nightly(&mut fleet, 2);
+    assert_eq!(view(&fleet, id).end_ms, Some(midnight_ms + 2 * HOUR));
 }
