@@ -350,6 +350,7 @@ impl<'a> Forecast<'a> {
     }
 
     /// Returns the duration of an attempt that starts now, beside the simulated jobs of its GPU.
+    /// Servers count as idle.
     fn attempt_ms(&self, job: &Job, capacity: usize) -> Option<u64> {
         let stint = self.following.stints.get(&job.id).copied();
         let stint = stint.unwrap_or_else(|| Stint { steps: job.steps_left(), factor: 1.0 });
@@ -358,8 +359,9 @@ impl<'a> Forecast<'a> {
         let cost = model.cost(job.work_kind());
         let has_base = cost.fetch_ms_on(gpu.agent) == 0
             || job.spec.base().is_some_and(|base| self.fetched.contains(&(capacity, base)));
-        let time =
-            cost.time(stint.steps?, model.card(gpu.agent), has_base, gpu.allocations.jobs())?;
+        let others = gpu.allocations.reservations.iter().filter_map(|it| self.state.job(it.job));
+        let others = others.filter(|it| !it.spec.kind().serves()).count() as u32;
+        let time = cost.time(stint.steps?, model.card(gpu.agent), has_base, others)?;
         Some((time.total_ms() as f64 * stint.factor) as u64)
     }
 
