@@ -7,7 +7,7 @@
 
 use fleetune_shared::internal::{Demand, GpuKind};
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{AgentName, ByteSize, Gpu, JobId, Offer, SweepPhase};
+use fleetune_shared::{AgentName, ByteSize, JobId, SweepPhase};
 
 use crate::Liveness;
 use crate::placement::assignments_now;
@@ -21,8 +21,6 @@ pub const GPUS_MAX: u32 = 1_000;
 pub const TRIALS_PER_SWEEP_MAX: usize = 64;
 /// Number of new trials that the running sweeps share. Each sweep gets at least one.
 pub const TRIALS_MAX: usize = 256;
-/// Memory of a GPU whose size is left open.
-const ANY_SIZE: ByteSize = ByteSize(1 << 50);
 
 /// Returns the work that could start now on further GPUs of a kind.
 #[must_use]
@@ -68,16 +66,15 @@ pub fn demand(state: &State, liveness: &Liveness, kind: &GpuKind, now_ms: u64) -
         demand.gpus += 1;
         demand.jobs += u32::from(is_queued(queued.job));
     }
-    demand.unknown_size = kind.vram_bytes.is_some_and(|size| has_only_smaller_gpus(state, size));
+    demand.unknown_size =
+        kind.reported_sizes().is_some_and(|sizes| has_only_smaller_gpus(state, *sizes.start()));
     Demand { new_trials: demand.gpus - demand.jobs, left_out: waiting - demand.jobs, ..demand }
 }
 
-/// Returns whether the fleet refuses work for a GPU of this nominal size. Drivers report up to a tenth
-/// less. A fleet without agents refuses nothing.
-fn has_only_smaller_gpus(state: &State, size: ByteSize) -> bool {
-    let least = size.0 - size.0 / 10;
+/// Returns whether the fleet refuses work for a GPU of this size. A fleet without agents refuses nothing.
+fn has_only_smaller_gpus(state: &State, least: ByteSize) -> bool {
     state.agents().next().is_some()
-        && state.known_gpus().all(|agent| agent.offer.gpu.vram_bytes_total.0 < least)
+        && state.supply().gpus().all(|agent| agent.offer.gpu.vram_bytes_total < least)
 }
 
 /// Lets an agent of this version join with a GPU of this kind, and returns its name.
@@ -87,25 +84,11 @@ fn join(state: &mut State, kind: &GpuKind, now_ms: u64) -> AgentName {
         .filter_map(|name| AgentName::try_from(name).ok())
         .find(|name| state.agent(name).is_none())
         .expect("a fleet has fewer agents");
-    let gpu = Gpu {
-        name: kind.name.clone(),
-        vram_bytes_total: kind.vram_bytes.unwrap_or(ANY_SIZE).min(ANY_SIZE),
-        compute_capability: kind.compute_capability,
-        device: kind.device,
-    };
-    let offer = Offer {
-        host_memory_bytes: kind.host_memory_bytes,
-        labels: kind.labels.clone(),
-        allowed_rewards: kind.allowed_rewards.clone(),
-        serves: true,
-        trains_online: true,
-        ..Offer::of(gpu)
-    };
     let _ = state.apply(Command::Join {
         agent: name.clone(),
         key_hash: [0; 32],
         instance: 0,
-        offer,
+        offer: kind.offer(),
         active: Vec::new(),
         version: env!("CARGO_PKG_VERSION").into(),
         now_ms,

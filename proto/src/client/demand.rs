@@ -1,9 +1,10 @@
-//! The request for the fleet's demand.
+//! Requests of autoscalers.
 
-use fleetune_shared::internal::{Demand, GpuKind};
+use fleetune_shared::internal::{Announcement, Demand, GpuKind};
 
 use super::{Client, ClientError};
 use crate::convert::json::{from_json, to_json};
+use crate::v1::autoscalers_client::AutoscalersClient;
 use crate::v1::demands_client::DemandsClient;
 
 /// Returns the work that could start now on further GPUs of a kind.
@@ -15,4 +16,16 @@ pub async fn demand(client: &Client, kind: &GpuKind) -> Result<Demand, ClientErr
     let ask = || async { DemandsClient::new(client.transport()).get(message.clone()).await };
     let reply = client.call_if_known(ask).await?;
     Ok(from_json(&reply.ok_or_else(|| client.lacks("reports of demand"))?)?)
+}
+
+/// Tells the fleet which GPUs an autoscaler can bring.
+///
+/// # Errors
+/// Any [`ClientError`], also for a viewer, and if a coordinator is older than version 0.6.0.
+pub async fn announce(client: &Client, announcement: &Announcement) -> Result<(), ClientError> {
+    let message = to_json(announcement);
+    let ask =
+        || async { AutoscalersClient::new(client.transport()).announce(message.clone()).await };
+    let reply = client.call_if_known(ask).await?;
+    reply.map(drop).ok_or_else(|| client.lacks("announcements of autoscalers"))
 }

@@ -42,7 +42,7 @@ pub fn judge_warning(state: &State, jobs: &[JobSpec], sweep: Option<&SweepSpec>)
     if !jobs.iter().any(|job| job.all_scorers().any(|it| it.judge().is_some())) {
         return None;
     }
-    let places: u64 = state.agents().map(|agent| u64::from(agent.jobs_max())).sum();
+    let places = state.supply().places();
     if places == 1 {
         return Some(
             "the fleet runs one job at a time, so a judge's server has no GPU and the job will \
@@ -64,8 +64,9 @@ pub fn judge_warning(state: &State, jobs: &[JobSpec], sweep: Option<&SweepSpec>)
 
 /// Returns why the running `job` must not wait for a server of its judge `target`, and what to do.
 ///
-/// That is so if only jobs that need this judge could free a GPU, which none does before it has its
-/// grades. It is also so if the server could preempt the job: they would displace each other.
+/// That is so if no GPU can come, and only jobs that need this judge could free one, which none does
+/// before it has its grades.
+/// It is also so if the server could preempt the job: they would displace each other.
 ///
 /// `asked` has the job and the judge of each open request. Only that shows the judge of an
 /// evaluation, whose scorers are in a file.
@@ -104,7 +105,10 @@ pub fn reason_not_to_wait(
         jobs.peek().is_some() && jobs.all(waits)
     };
     let request = ResourceRequest::of(&server);
-    if state.agents().filter(|agent| request.suits(agent)).all(is_stuck) {
+    let supply = state.supply();
+    if supply.autoscaler_for(&request).is_none()
+        && supply.machines().filter(|agent| request.suits(agent)).all(is_stuck)
+    {
         return Some(
             "its server has no GPU, because each is held by a job that needs it; add a GPU, \
              run fewer such jobs at a time (`max_concurrent` of a sweep), or raise \

@@ -34,7 +34,7 @@ pub(crate) fn verdicts(state: &State, spec: &JobSpec) -> Explanation {
     let check_gpu = |agent| verdict(state, agent, &request, None, AgentStatus::Accepting);
     let gpus: Vec<_> = state.agents().map(check_gpu).collect();
     let never =
-        !gpus.is_empty() && gpus.iter().all(never_fits) && state.awaited_gpu(&request).is_none();
+        !gpus.is_empty() && gpus.iter().all(never_fits) && !state.supply().has_gpu_for(&request);
     let hindered = state.agents().zip(&gpus).find(|(agent, gpu)| {
         (request.unknown_to(agent).is_some() || request.lacks_host_memory(agent).is_some())
             && gpu.vram_bytes_needed <= gpu.gpu.usable()
@@ -42,7 +42,7 @@ pub(crate) fn verdicts(state: &State, spec: &JobSpec) -> Explanation {
     let summary = match hindered {
         _ if !never => "fits".into(),
         Some((_, gpu)) => format!("no agent can run `{}`: {}", spec.name, large_enough(gpu)),
-        None => refusal(spec, &gpus),
+        None => refusal(spec, &gpus) + &largest_announced(state).unwrap_or_default(),
     };
     let estimate = spec.estimates.get(&likely_device(state)).copied().unwrap_or_default();
     Explanation {
@@ -56,6 +56,14 @@ pub(crate) fn verdicts(state: &State, spec: &JobSpec) -> Explanation {
         oom_retry: None,
         limits: Vec::new(),
     }
+}
+
+/// Continues a refusal with the largest GPU that an autoscaler can bring.
+fn largest_announced(state: &State) -> Option<String> {
+    let sized = state.supply().autoscalers().filter(|it| it.is_sized);
+    let largest = sized.max_by_key(|it| it.agent.offer.gpu.vram_bytes_total)?;
+    let size = largest.agent.offer.gpu.vram_bytes_total;
+    Some(format!("; the GPUs of {} ({size}) cannot run it either", largest.title()))
 }
 
 /// Checks a job against one GPU. The job's `own` reservation counts as available.

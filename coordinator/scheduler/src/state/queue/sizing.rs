@@ -1,5 +1,4 @@
-//! Memory need of a job on a GPU: its estimate, corrected by measurements. Also the GPUs that count
-//! when the fleet asks whether a job can ever run.
+//! Memory need of a job on a GPU: its estimate, corrected by measurements.
 
 use fleetune_shared::{ByteSize, GpuFamily, JobSpec, Ratio};
 
@@ -31,22 +30,6 @@ impl State {
         self.need(&ResourceRequest::for_job(job), agent.family)
     }
 
-    /// Returns the GPUs that work may wait for, as their agents: those of all listed agents, and those
-    /// that temporary agents had lately, since the next allocation may bring such a GPU again.
-    pub(crate) fn known_gpus(&self) -> impl Iterator<Item = &Agent> {
-        self.agents().chain(self.recent_gpus())
-    }
-
-    /// Returns the GPUs of temporary agents, latest first.
-    fn recent_gpus(&self) -> impl Iterator<Item = &Agent> {
-        self.temporary_agents.gpus.iter().rev().map(|gpu| &gpu.agent)
-    }
-
-    /// Returns a temporary agent as it was when it had a GPU that could run the request.
-    pub(crate) fn awaited_gpu(&self, request: &ResourceRequest) -> Option<&Agent> {
-        self.recent_gpus().find(|agent| self.can_hold(request, agent) && request.suits(agent))
-    }
-
     /// Returns whether an agent's GPU has the memory for a request if it is otherwise empty.
     pub(crate) fn can_hold(&self, request: &ResourceRequest, agent: &Agent) -> bool {
         self.need(request, agent.family).is_some_and(|needed| needed <= agent.offer.gpu.usable())
@@ -55,7 +38,7 @@ impl State {
     /// Returns the GPU with the most usable memory among those that meet the job's requirements.
     pub(in crate::state) fn largest_gpu(&self, spec: &JobSpec) -> Option<LargestGpu<'_>> {
         let request = ResourceRequest::of(spec);
-        let agents = self.known_gpus().filter(|agent| request.suits(agent));
+        let agents = self.supply().gpus().filter(|agent| request.suits(agent));
         let largest = agents.max_by_key(|agent| agent.offer.gpu.usable())?;
         Some(LargestGpu { agent: &largest.name, gpu: &largest.offer.gpu })
     }
@@ -64,6 +47,8 @@ impl State {
     /// waits for an owner to allow its rewards, so they do not count.
     pub(crate) fn fits_any_gpu(&self, spec: &JobSpec) -> bool {
         let request = ResourceRequest::of(spec);
-        self.known_gpus().any(|agent| self.can_hold(&request, agent) && request.is_capable(agent))
+        self.supply()
+            .gpus()
+            .any(|agent| self.can_hold(&request, agent) && request.is_capable(agent))
     }
 }

@@ -2,11 +2,12 @@
 
 use fleetune_scheduler::internal::{judge_warning, reason_not_to_wait};
 use fleetune_scheduler::serving::{Ending, Target};
-use fleetune_shared::{JobId, JobSpec, SweepSpec};
+use fleetune_shared::{JobId, JobSpec, Offer, SweepSpec};
 use serde_json::json;
 
 use super::serving_gpu;
 use crate::scenario::{Fleet, asks, needs, of};
+use crate::supply::{announce, up_to};
 
 const JUDGED: &str = "test_split_size: 2\nscorers: [{judge: {model: 'job:1', rubric: Good}}]";
 
@@ -90,5 +91,20 @@ fn a_submission_warns_if_it_can_take_every_gpu_from_its_judge() {
         let spec: SweepSpec = serde_json::from_value(spec).unwrap();
         let warning = judge_warning(&fleet.state, &jobs, Some(&spec));
         assert_eq!(warning.map(|it| it.contains("`max_concurrent: 1`")), warns.then_some(true));
+    }
+}
+
+#[test]
+fn a_job_waits_for_its_judge_if_an_autoscaler_may_add_an_allocation() {
+    let mut fleet = Fleet::new();
+    fleet.version = "0.5.0";
+    let labels = ["allocation:fleetune-auto-0123abcd".to_owned()].into();
+    fleet.join_with("one", Offer { labels, ..serving_gpu(24.0) }, &[]);
+    let judge = fleet.target();
+    let job = fleet.place_now(asks(1.0, JUDGED));
+    for (max, waits) in [(1, false), (2, true)] {
+        announce(&mut fleet, up_to(max));
+        assert_eq!(fleet.lack(job, &judge).is_none(), waits);
+        assert_eq!(judge_warning(&fleet.state, &[asks(1.0, JUDGED)], None).is_none(), waits);
     }
 }

@@ -1,0 +1,44 @@
+//! Announcements of autoscalers.
+
+use std::sync::Arc;
+
+use fleetune_proto::internal::{from_json, to_json};
+use fleetune_proto::v1::{self, autoscalers_server};
+use fleetune_scheduler::internal::{Autoscaler, Operation, announced};
+use fleetune_shared::UserName;
+use fleetune_shared::internal::Announcement;
+
+use super::service::{Call, Reply, service};
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+
+/// Maximum size of an announcement, which the state keeps.
+const ANNOUNCEMENT_BYTES_MAX: usize = 16 << 10;
+
+pub(super) struct Autoscalers(pub(super) Arc<Coordinator>);
+
+service!(autoscalers_server::Autoscalers for Autoscalers {
+    announce(v1::Json) -> v1::Json;
+});
+
+impl Autoscalers {
+    async fn announce(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
+        let bytes = call.request.text.len();
+        if bytes > ANNOUNCEMENT_BYTES_MAX {
+            return Err(Error::LimitExceeded(format!(
+                "the announcement has {bytes} bytes, expected at most {ANNOUNCEMENT_BYTES_MAX}"
+            )));
+        }
+        let said: Announcement = from_json(&call.request)?;
+        call.caller.set_subject(&said.name);
+        if !self.0.logs_level(Autoscaler::LEVEL) {
+            return Err(Error::Invalid("announcements need 0.6.0 on all coordinators".into()));
+        }
+        let user = call.caller.user().map_or("", UserName::as_str);
+        let autoscaler = announced(&self.0.present_state(), user, said).map_err(Error::Invalid)?;
+        // A repeated request does no harm, so it needs no receipt.
+        let entry = self.0.operation_entry(Operation::Announce(Box::new(autoscaler)));
+        self.0.propose_entry(&entry).await?;
+        Ok(to_json(&()))
+    }
+}
