@@ -5,8 +5,8 @@ use serde_json::{Value, json};
 
 use super::{Show, Style, Table, iso, local_time, quantity, sanitize_line, thousands};
 
-const UNKNOWN_SIZE: &str = "the fleet has had no GPU this large lately, and refuses work that \
-     needs one; lend one once by hand, as `fleetune docs set-up#slurm` shows";
+const UNKNOWN_SIZE: &str = "the fleet knows of no GPU this large, and refuses work that needs \
+     one until an agent brings it or a submitter's `fleetune autoscale` announces it";
 
 pub(crate) struct DemandTable(pub(crate) Demand);
 
@@ -103,7 +103,7 @@ pub(super) const JSON_KEYS: &str = "\
 - `new_trials`: The trials among it that their sweeps have not queued yet.
 - `left_out`: The queued jobs that would still wait.
 - `capped`: Whether the count has stopped at [its limit](limits.md#autoscaling).
-- `unknown_size`: Whether the fleet has had only smaller GPUs lately, and so refuses the work that
+- `unknown_size`: Whether the fleet knows of only smaller GPUs, and so refuses the work that
     needs this size.";
 
 pub(super) const ROUND_KEYS: &str = "\

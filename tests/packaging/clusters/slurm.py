@@ -5,7 +5,6 @@ import json
 import os
 import shutil
 import signal
-import subprocess
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -22,9 +21,8 @@ IDLE = ("--exit-after-idle", "5s")
 AUTOSCALE = ("fleetune", "autoscale", "slurm", "--max", str(AGENTS_MAX), "--vram", "2GiB", "--device", "cpu")
 # Without a maximum of jobs, one declared GPU would take all trials at once.
 AGENT = ("--device", "cpu", "--vram", "2GiB", "--max-jobs-per-gpu", "1", *IDLE)
-# Bounds for an autoscaler whose allocations all fail.
-SUBMISSIONS_MAX = 8
-ROUNDS_MAX = 20
+# Rounds of an autoscaler whose allocations all fail, enough to reach its longest pause.
+FAILING_ROUNDS = 7
 
 
 @dataclass
@@ -159,11 +157,12 @@ def sweep_grows_and_shrinks(lab: Lab) -> None:
     assert not lab.allocations()
 
 
-def broken_token_stops_autoscale(lab: Lab) -> None:
+def broken_token_pauses_autoscale(lab: Lab) -> None:
     """Runs single rounds, as cron does. The clock jumps between them, past the pause after each failure."""
     token = lab.root.fleetune("token", "create", "--agent")["token"]
     lab.set_join_token(token[:-32] + "0" * 32)
     shutil.rmtree(lab.ann.home / ".fleetune-slurm")
+    shutil.rmtree(lab.ann.home / ".local/share/fleetune/autoscale-auto")
     lab.submit_sweep("unserved", 10)
     before = set(lab.allocations("large", "--states=all"))
     (library,) = Path("/usr/lib").glob("*/faketime/libfaketime.so.1")
@@ -172,27 +171,26 @@ def broken_token_stops_autoscale(lab: Lab) -> None:
     sbatch.write_text(f'#!/bin/sh\nunset LD_PRELOAD\nexec {lab.ann.run("which", "sbatch")} "$@"\n')
     sbatch.chmod(0o755)
 
-    def run_round(number: int) -> subprocess.CompletedProcess[str]:
-        clock = (f"LD_PRELOAD={library}", f"FAKETIME=+{2 * number}h", "FAKETIME_DONT_FAKE_MONOTONIC=1")
-        result = lab.ann.attempt("env", *clock, *AUTOSCALE, "--once", "--", *AGENT)
-        print(result.stdout + result.stderr, end="")
-        wait_for(f"the end of round {number}", lambda: not lab.allocations())
-        return result
+    def run_round(hours: int) -> str:
+        clock = (f"LD_PRELOAD={library}", f"FAKETIME=+{hours}h", "FAKETIME_DONT_FAKE_MONOTONIC=1")
+        output = lab.ann.run("env", *clock, *AUTOSCALE, "--once", "--", *AGENT)
+        wait_for(f"the end of the round after {hours} hours", lambda: not lab.allocations())
+        return output
 
-    rounds = map(run_round, range(ROUNDS_MAX))
-    stop = next((result for result in rounds if result.returncode != 0), None)
-    assert stop and "failures in a row" in stop.stderr, f"autoscale has not stopped by itself: {stop}"
+    # Four hours also end the exclusion of the only node.
+    for hours in range(0, 4 * FAILING_ROUNDS, 4):
+        assert "submitted" in (output := run_round(hours)), output
+        assert "pausing until" in (output := run_round(hours)) and "keeping off" in output, output
     submitted = set(lab.allocations("large", "--states=all")) - before
-    assert 1 < len(submitted) <= SUBMISSIONS_MAX, submitted
+    assert len(submitted) == AGENTS_MAX + FAILING_ROUNDS - 1, submitted
     for allocation in submitted:
         assert "token" in (LOGS / f"allocation-{allocation}").read_text(), f"allocation {allocation} does not name the cause"
-    assert run_round(ROUNDS_MAX).returncode == 1
-    assert set(lab.allocations("large", "--states=all")) == before | submitted, "autoscale submits after it has stopped"
 
 
 def refused_submission_fails_a_single_round(lab: Lab) -> None:
-    result = lab.ann.attempt(*AUTOSCALE, "--once", "--reset", "--sbatch=--partition=nowhere", "--", *AGENT)
-    assert result.returncode == 1 and "`sbatch` failed" in result.stderr, result
+    for mode in ("--dry-run", "--once"):
+        result = lab.ann.attempt(*AUTOSCALE, mode, "--reset", "--sbatch=--partition=nowhere", "--", *AGENT)
+        assert result.returncode == 1 and "`sbatch` failed" in result.stderr, result
 
 
 def main() -> None:
@@ -200,7 +198,7 @@ def main() -> None:
         lab = Lab(root, start_slurm(root))
         start_fleet(lab)
         sweep_grows_and_shrinks(lab)
-        broken_token_stops_autoscale(lab)
+        broken_token_pauses_autoscale(lab)
         refused_submission_fails_a_single_round(lab)
 
 

@@ -5,12 +5,14 @@
 //!   squeue ─▶ slurm_text ──┴─▶ scaler ─▶ policy ──┴─▶ memory in the folder
 //! ```
 
+mod announced;
 mod folder;
 mod policy;
 mod scaler;
 mod slurm;
 mod slurm_text;
 
+use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -18,8 +20,8 @@ use std::time::Duration;
 use clap::{Args, FromArgMatches, Subcommand};
 use fleetune_agent::internal::device_of;
 use fleetune_agent::{GpuChoice, GpuSettings};
-use fleetune_shared::ByteSize;
-use fleetune_shared::internal::GpuKind;
+use fleetune_shared::internal::{Announcement, GpuKind};
+use fleetune_shared::{AgentName, ByteSize};
 
 use super::agent::Agent;
 use super::allowed_rewards::AllowedRewardArgs;
@@ -30,10 +32,9 @@ use crate::commands::remove::positive_duration;
 use crate::context::Context;
 use crate::fleet::data_folder;
 use folder::Folder;
-use policy::Streak;
 use scaler::Scaler;
 use slurm::Slurm;
-use slurm_text::{VARIABLES, directives, is_option, node_memory, refusal, yielding_to};
+use slurm_text::{VARIABLES, directives, is_option, last_value, node_memory, refusal, yielding_to};
 
 const SCRIPT: &str = include_str!("../../../../../packaging/slurm-agent.sbatch");
 
@@ -45,13 +46,17 @@ pub(crate) enum Autoscale {
 
 /// Submit Slurm allocations while work waits for GPUs.
 ///
-/// Run it on a login node; a viewer's login is enough. Each round asks for `fleetune demand` and
+/// Run it on a login node. Each round asks for `fleetune demand` and
 /// submits the allocations that are missing, each with one agent. It cancels its pending
-/// allocations when no work is left. Running ones end by themselves when their agents are idle.
+/// allocations when no work is left, or when its options have changed. Running ones end by
+/// themselves when their agents are idle.
+///
+/// A viewer's login is enough for that. With a submitter's, it also announces its GPUs, so that the
+/// fleet accepts jobs that need their --vram, and lets a judge wait for a further allocation.
 ///
 /// An allocation fails if it ends with an error, or if its agent is not seen with a job while work
-/// waits that no other agent takes. Submissions then pause, and go on one at a time. After several
-/// failures in a row the command exits with status 1, and does so until it gets --reset. Nothing is
+/// waits that no other agent takes. Submissions then pause for up to an hour, go on one at a time,
+/// and keep off that node for a while. No number of failures ends the command. Nothing is
 /// submitted while the coordinator or `squeue` does not answer. `fleetune docs limits#autoscaling`
 /// has the numbers.
 ///
@@ -74,7 +79,7 @@ pub(crate) struct AutoscaleSlurm {
     /// Time between rounds
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = positive_duration, conflicts_with = "once")]
     every: Duration,
-    /// Show what one round would do, and change nothing
+    /// Show what one round would do, let Slurm check the options, and change nothing
     #[arg(long)]
     dry_run: bool,
     /// Options for sbatch, such as "--partition=gpu --time=4:00:00"; may be given several times
@@ -91,8 +96,8 @@ pub(crate) struct AutoscaleSlurm {
     /// An allocation's job name is fleetune-NAME and a random suffix. Its agent has the label
     /// allocation:JOB_NAME.
     #[arg(long, default_value = "auto", value_parser = name)]
-    name: String,
-    /// Forget earlier failures, and go on
+    name: AgentName,
+    /// Forget earlier failures, which ends a pause at once
     #[arg(long)]
     reset: bool,
     /// Arguments of `fleetune agent`; the demand follows their GPU, labels and allowed rewards
@@ -100,10 +105,10 @@ pub(crate) struct AutoscaleSlurm {
     agent: Vec<String>,
 }
 
-fn name(text: &str) -> Result<String, String> {
+fn name(text: &str) -> Result<AgentName, String> {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
     if is_plain && (1..=32).contains(&text.len()) {
-        Ok(text.to_owned())
+        text.parse::<AgentName>().map_err(|error| error.to_string())
     } else {
         Err("expected 1 to 32 letters, digits, `-` or `_`".into())
     }
@@ -121,8 +126,8 @@ impl Autoscale {
         let script = command.script(&asked)?;
         let words = Vec::from_iter(directives(&script).chain(asked.iter().map(String::as_str)));
         let host_memory_bytes = node_memory(&words);
-        let kind = GpuKind { host_memory_bytes, ..kind_of_agent(&command.agent)? };
-        let kind = command.gpu.applied_to(kind);
+        let (kind, max_jobs_per_gpu) = kind_of_agent(&command.agent)?;
+        let kind = command.gpu.applied_to(GpuKind { host_memory_bytes, ..kind });
         let client = context.client()?;
         let join = std::env::var("FLEETUNE_JOIN").ok().filter(|address| !address.is_empty());
         let join = join.unwrap_or_else(|| context.coordinator.clone());
@@ -134,8 +139,7 @@ impl Autoscale {
         let _lock = if command.dry_run { None } else { Some(folder.lock()?) };
         let mut memory = folder.read()?;
         if command.reset {
-            (memory.failures, memory.outages) = (Streak::default(), Streak::default());
-            memory.unneeded = 0;
+            memory.reset();
         }
         let purpose = serde_json::json!([join, kind]).to_string();
         if memory.has_allocations() && memory.purpose != purpose {
@@ -144,6 +148,8 @@ impl Autoscale {
                  each autoscaler its own name",
             );
         }
+        let request = hash_of_request(&purpose, &words, &command.agent);
+        let must_list = memory.ask_for(request) || command.dry_run;
         memory.purpose = purpose;
 
         let mut path = folder.programs().into_os_string();
@@ -153,23 +159,36 @@ impl Autoscale {
         let slurm = Slurm {
             prefix: format!("fleetune-{}-", command.name),
             options,
+            excluded: last_value(&words, "--exclude", Some("-x")).map(str::to_owned),
             script: folder.script(),
             agent_arguments: labels.chain(command.agent.iter().cloned()).collect(),
             variables: vec![("PATH", path), ("FLEETUNE_JOIN", OsString::from(join))],
         };
         let folder = if command.dry_run {
-            let line = shell_words::join(slurm.sbatch_arguments(&slurm.new_name()));
+            let arguments = slurm.sbatch_arguments(&slurm.new_name(), &memory.excluded_nodes());
+            let line = shell_words::join(arguments);
             context.output.note(&format!("a submission would be: sbatch {line}"));
+            Box::pin(slurm.check(&script)).await?;
             None
         } else {
             folder.install(script.as_bytes())?;
             folder.write(&memory)?;
             Some(folder)
         };
-        let interval = if command.once || command.dry_run { None } else { Some(command.every) };
+        let supply = Announcement {
+            name: command.name,
+            kind,
+            allocations_max: command.max,
+            max_jobs_per_gpu,
+            is_failing: false,
+        };
         let output = context.output;
-        let scaler = Scaler { output, client, kind, max: command.max, slurm, memory, folder };
-        Box::pin(scaler.run(interval)).await
+        let scaler = Scaler { output, client, supply, slurm, memory, must_list, folder };
+        if command.once || command.dry_run {
+            Box::pin(scaler.run_once()).await
+        } else {
+            Box::pin(scaler.run_every(command.every)).await
+        }
     }
 }
 
@@ -184,6 +203,15 @@ impl AutoscaleSlurm {
             None => Ok(script),
         }
     }
+}
+
+/// Returns a hash of all that a submission asks for, also by this process's variables.
+fn hash_of_request(purpose: &str, options: &[&str], agent_arguments: &[String]) -> String {
+    let variables = std::env::vars_os()
+        .map(|(name, value)| format!("{}={}", name.to_string_lossy(), value.to_string_lossy()));
+    let variables = BTreeSet::from_iter(variables.filter(|it| it.starts_with("SBATCH_")));
+    let request = serde_json::json!([purpose, options, agent_arguments, variables]);
+    blake3::hash(request.to_string().as_bytes()).to_string()
 }
 
 /// Splits the values of `--sbatch` into words, and checks them.
@@ -209,8 +237,8 @@ fn sbatch_options(texts: &[String]) -> Result<Vec<String>, Failure> {
     Ok(options)
 }
 
-/// Checks the arguments of the agents, and returns what they say about their GPUs.
-fn kind_of_agent(arguments: &[String]) -> Result<GpuKind, Failure> {
+/// Checks the arguments of the agents, and returns their GPU and their `--max-jobs-per-gpu`.
+fn kind_of_agent(arguments: &[String]) -> Result<(GpuKind, Option<u32>), Failure> {
     let invalid = |error: clap::Error| {
         let text = error.to_string();
         let why = text.lines().next().unwrap_or_default().trim_start_matches("error: ");
@@ -235,7 +263,7 @@ fn kind_of_agent(arguments: &[String]) -> Result<GpuKind, Failure> {
         labels: matches.get_many::<String>("labels").into_iter().flatten().cloned().collect(),
     };
     let rewards = AllowedRewardArgs::from_arg_matches(&matches).map_err(invalid)?;
-    Ok(GpuKind {
+    let kind = GpuKind {
         vram_bytes: gpu.vram,
         host_memory_bytes: None,
         device: device_of(&gpu),
@@ -243,7 +271,8 @@ fn kind_of_agent(arguments: &[String]) -> Result<GpuKind, Failure> {
         compute_capability: None,
         labels: gpu.labels,
         allowed_rewards: rewards.permissions()?,
-    })
+    };
+    Ok((kind, matches.get_one::<u32>("max_jobs_per_gpu").copied()))
 }
 
 #[cfg(test)]
@@ -258,9 +287,10 @@ mod tests {
 
     #[test]
     fn the_demand_follows_the_arguments_of_the_agent() {
-        assert_eq!(kind_of_agent(&[]).unwrap(), GpuKind::default());
-        let line = "--vram 2GiB --label night --allow-reward-python python3";
-        let kind = kind_of_agent(&words(line)).unwrap();
+        assert_eq!(kind_of_agent(&[]).unwrap(), (GpuKind::default(), None));
+        let line = "--vram 2GiB --label night --allow-reward-python python3 --max-jobs-per-gpu 2";
+        let (kind, max_jobs) = kind_of_agent(&words(line)).unwrap();
+        assert_eq!(max_jobs, Some(2));
         assert_eq!((kind.vram_bytes, kind.device), (Some(ByteSize(2 << 30)), Device::Cpu));
         assert!(kind.labels.contains("night") && kind.allowed_rewards.python);
         for line in ["--vran 2GiB", "--vram 2", "--name same", "--join a:1", "drain desk"] {
@@ -269,12 +299,16 @@ mod tests {
     }
 
     #[test]
-    fn the_script_gives_way_to_options_that_slurm_refuses_beside_it() {
-        assert_eq!(yielding_to(&words("--mem=8G --mem-bind=local"), SCRIPT), SCRIPT);
+    fn the_script_gives_way_to_every_option_for_the_same_resource() {
+        assert_eq!(yielding_to(&words("-p cpu --gres-flags=x --mem-bind=local"), SCRIPT), SCRIPT);
         for (options, dropped) in [
             ("--mem-per-cpu 2G", "--mem=32G"),
             ("-p gpu --mem-per-gpu=8G", "--mem=32G"),
             ("--cpus-per-gpu=2", "--cpus-per-task=4"),
+            ("--tres-per-task cpu=2", "--cpus-per-task=4"),
+            ("--gpus-per-node=a100:1", "--gres=gpu:1"),
+            ("-G1", "--gres=gpu:1"),
+            ("--time-min=10:00:00", "--time=08:00:00"),
         ] {
             let script = yielding_to(&words(options), SCRIPT);
             let lacks = |word: &&str| directives(&script).all(|it| it != *word);

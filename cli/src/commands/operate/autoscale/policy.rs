@@ -4,14 +4,15 @@
 //! name as a label, so the fleet says whether it has joined and got work. One that never does is a
 //! failure, unless other agents may have taken its work.
 //! After a failure, allocations are submitted one at a time and after growing pauses, until
-//! one has worked or too many have failed.
+//! one has worked. They keep off the failed node for a while. No failure stops the autoscaler.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::announced::Announced;
 use crate::limits::{
-    AUTOSCALE_FAILURES_MAX, AUTOSCALE_PAUSES, AUTOSCALE_PROOF_TIME, AUTOSCALE_STARTING_MAX,
+    AUTOSCALE_EXCLUSION_TIME, AUTOSCALE_PAUSES, AUTOSCALE_PROOF_TIME, AUTOSCALE_STARTING_MAX,
     AUTOSCALE_SUBMISSIONS_PER_HOUR, AUTOSCALE_UNNEEDED_MAX,
 };
 
@@ -44,6 +45,8 @@ pub(super) struct Listing {
     pub(super) phase: Phase,
     /// The batch system's word for why it is pending.
     pub(super) reason: String,
+    /// Node on which it runs or ran, in the batch system's words; empty without one.
+    pub(super) node: String,
 }
 
 /// Record of an agent, which outlasts its allocation and shows what happened between two rounds.
@@ -53,6 +56,8 @@ pub(super) struct AgentRecord {
     pub(super) allocation: Option<String>,
     /// Attempts that agents of this name have begun. Removing jobs lowers it.
     pub(super) attempts: u64,
+    /// Fault of its machine that the fleet knows.
+    pub(super) fault: Option<String>,
 }
 
 /// The fleet and the batch system at one time.
@@ -81,7 +86,6 @@ pub(super) enum Answer {
 /// Reason why demand leads to fewer submissions than it needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Hold {
-    Stopped,
     Pause {
         until_ms: u64,
     },
@@ -111,13 +115,13 @@ pub(super) struct Streak {
 }
 
 impl Streak {
-    pub(super) fn add(&mut self, message: String, now_ms: u64) {
+    fn add(&mut self, message: String, now_ms: u64) {
         *self = Self { count: self.count.saturating_add(1), last_ms: now_ms, message };
     }
 
     /// Returns the end of the pause after the last failure, if it lasts. A clock that was set back
     /// ends it.
-    pub(super) fn paused_until_ms(&self, now_ms: u64) -> Option<u64> {
+    fn paused_until_ms(&self, now_ms: u64) -> Option<u64> {
         let pause = AUTOSCALE_PAUSES.iter().take(self.count as usize).next_back()?;
         let until_ms = self.last_ms.saturating_add(pause.as_millis() as u64);
         (self.last_ms..until_ms).contains(&now_ms).then_some(until_ms)
@@ -143,6 +147,12 @@ struct Allocation {
     /// Whether an agent has begun a job in its time, or no work was left.
     has_queue_moved: bool,
     is_cancelled: bool,
+    /// Whether it would be submitted with other options now.
+    is_outdated: bool,
+    /// Last known [`Listing::node`].
+    node: Option<String>,
+    /// Last known [`AgentRecord::fault`].
+    fault: Option<String>,
     /// Whether it has counted as a success or a failure.
     is_judged: bool,
 }
@@ -150,7 +160,7 @@ struct Allocation {
 impl Allocation {
     /// Returns whether it is still open if the allocation will get work.
     fn is_starting(&self) -> bool {
-        !self.has_worked && !self.is_judged
+        !self.has_worked && !self.is_judged && !self.is_cancelled
     }
 
     /// Returns whether it may have found no work, or have worked under a name that is now another's.
@@ -160,21 +170,23 @@ impl Allocation {
 
     /// Returns whether it has succeeded, or how it has failed; `None` while neither is known. One
     /// that gets no work while there is none has not failed.
-    fn verdict(&self, phase: Phase, seen: &Observation) -> Option<Result<(), &'static str>> {
+    fn verdict(&self, phase: Phase, seen: &Observation) -> Option<Result<(), String>> {
         let ran_ms = self.running_since_ms.map_or(0, |ms| seen.now_ms.saturating_sub(ms));
         let is_due = !phase.is_live() || u128::from(ran_ms) >= AUTOSCALE_PROOF_TIME.as_millis();
-        if self.is_judged || !is_due {
+        if self.is_judged || !(is_due || self.fault.is_some()) {
             None
+        } else if let Some(fault) = &self.fault {
+            Some(Err(format!("has a faulty machine: {fault}")))
         } else if phase == Phase::Failed {
-            Some(Err("has failed"))
+            Some(Err("has failed; its log is slurm-JOBID.out by default".into()))
         } else if self.has_worked {
             Some(Ok(()))
         } else if seen.demand == 0 || self.is_cancelled {
             None
         } else if self.has_joined {
-            Some(Err("took none of the waiting work; its GPU or host memory may be too small"))
+            Some(Err("took none of the waiting work; `fleetune job explain` says why".into()))
         } else {
-            Some(Err("was never seen in the fleet"))
+            Some(Err("was never seen in the fleet".into()))
         }
     }
 }
@@ -194,16 +206,42 @@ pub(super) struct Memory {
     /// Failed submissions and allocations.
     pub(super) failures: Streak,
     /// Allocations that were excused as unneeded since the last success or round without demand.
-    pub(super) unneeded: u32,
+    unneeded: u32,
     /// Number of counted failures ever. Allocations that were submitted between two of them fail as one.
     generation: u64,
-    /// Rounds in which the fleet or the batch system did not answer.
-    pub(super) outages: Streak,
+    /// Hash of all that the user asks of the batch system; absent in the state of version 0.5.0.
+    request: Option<String>,
+    /// Nodes that submissions exclude, with the time of their failure.
+    excluded: BTreeMap<String, u64>,
+    pub(super) announced: Option<Announced>,
 }
 
 impl Memory {
-    pub(super) fn is_stopped(&self) -> bool {
-        self.failures.count >= AUTOSCALE_FAILURES_MAX
+    /// Ends the pause and the exclusions, and lets the next round announce its GPUs.
+    pub(super) fn reset(&mut self) {
+        (self.failures, self.unneeded, self.announced) = (Streak::default(), 0, None);
+        self.excluded.clear();
+    }
+
+    /// Records the hash of the user's options, and returns whether it is new. Allocations and
+    /// failures under other options say nothing about these.
+    pub(super) fn ask_for(&mut self, request: String) -> bool {
+        let is_new = self.request.as_ref() != Some(&request);
+        if self.request.replace(request).is_some() && is_new {
+            self.reset();
+            self.generation += 1;
+            self.allocations.values_mut().for_each(|it| it.is_outdated = true);
+        }
+        is_new
+    }
+
+    /// Notes that no work waits, so that no allocation has been passing it over.
+    pub(super) fn note_empty_queue(&mut self) {
+        self.unneeded = 0;
+    }
+
+    pub(super) fn excluded_nodes(&self) -> Vec<&str> {
+        self.excluded.keys().map(String::as_str).collect()
     }
 
     pub(super) fn has_allocations(&self) -> bool {
@@ -242,6 +280,10 @@ impl Memory {
             }
             Answer::Refused(message) => {
                 self.allocations.remove(name);
+                // The excluded nodes may be the only suitable ones, so the next round tries them.
+                if !std::mem::take(&mut self.excluded).is_empty() {
+                    return Some(format!("{message}; failed nodes are no longer excluded"));
+                }
                 message
             }
             Answer::Unclear(message) => message,
@@ -262,12 +304,16 @@ impl Memory {
         self.submissions_ms.iter_mut().for_each(|ms| *ms = now_ms.min(*ms));
         self.submissions_ms.retain(|ms| now_ms - ms < HOUR_MS);
         let mut decision = Decision { failures: self.observe(seen), ..Decision::default() };
-        if seen.demand == 0 {
-            self.unneeded = 0;
-            for listing in seen.listings.iter().filter(|it| it.phase == Phase::Pending) {
-                self.allocations.entry(listing.name.clone()).or_default().is_cancelled = true;
+        self.readmit_nodes(now_ms);
+        for listing in seen.listings.iter().filter(|it| it.phase == Phase::Pending) {
+            let allocation = self.allocations.entry(listing.name.clone()).or_default();
+            if seen.demand == 0 || allocation.is_outdated {
+                allocation.is_cancelled = true;
                 decision.cancel.insert(listing.name.clone());
             }
+        }
+        if seen.demand == 0 {
+            self.note_empty_queue();
             return decision;
         }
 
@@ -279,7 +325,7 @@ impl Memory {
                 let is_away = !seen.busy_by_label.contains_key(&listing.name);
                 it.is_starting() || (it.has_worked && is_away)
             }
-            _ => listing.phase == Phase::Pending,
+            _ => listing.phase == Phase::Pending && !decision.cancel.contains(&listing.name),
         };
         let coming = unlisted + seen.listings.iter().filter(is_coming).count();
         let starting = self.allocations.values().filter(|it| it.is_starting()).count();
@@ -287,9 +333,6 @@ impl Memory {
         let hourly_max = max.saturating_mul(AUTOSCALE_SUBMISSIONS_PER_HOUR);
         let left = |most: u32, used: usize| most.saturating_sub(used as u32);
         let mut bounds = Vec::new();
-        if self.is_stopped() {
-            bounds.push((0, Hold::Stopped));
-        }
         if let Some(until_ms) = self.failures.paused_until_ms(now_ms) {
             bounds.push((0, Hold::Pause { until_ms }));
         }
@@ -307,6 +350,19 @@ impl Memory {
         decision
     }
 
+    /// Ends the exclusions that are due. Pending allocations may be waiting for just those nodes.
+    fn readmit_nodes(&mut self, now_ms: u64) {
+        for (node, since_ms) in std::mem::take(&mut self.excluded) {
+            if u128::from(now_ms.abs_diff(since_ms)) < AUTOSCALE_EXCLUSION_TIME.as_millis() {
+                self.excluded.insert(node, since_ms);
+            } else {
+                for allocation in self.allocations.values_mut() {
+                    allocation.is_outdated |= allocation.submitted_ms >= since_ms;
+                }
+            }
+        }
+    }
+
     /// Notes the allocations that have joined or worked since the last round.
     fn observe_agents(&mut self, seen: &Observation) {
         let earlier = std::mem::take(&mut self.attempts_by_agent);
@@ -321,6 +377,9 @@ impl Memory {
             has_any_joined |= !allocation.has_joined;
             allocation.has_joined = true;
             allocation.has_worked |= has_worked;
+            if agent.fault.is_some() {
+                allocation.fault.clone_from(&agent.fault);
+            }
         }
         for (name, allocation) in &mut self.allocations {
             let is_busy = seen.busy_by_label.get(name);
@@ -351,6 +410,9 @@ impl Memory {
                 }
                 continue;
             };
+            if let Some(listing) = listing.filter(|it| !it.node.is_empty()) {
+                allocation.node = Some(listing.node.clone());
+            }
             let phase = listing.map_or(Phase::Ended, |it| it.phase);
             match phase {
                 Phase::Running => {
@@ -361,6 +423,7 @@ impl Memory {
                 Phase::Ending | Phase::Failed | Phase::Ended => {}
             }
             let is_excused = matches!(phase, Phase::Ending | Phase::Ended)
+                && allocation.fault.is_none()
                 && allocation.may_be_unneeded()
                 && self.unneeded < AUTOSCALE_UNNEEDED_MAX;
             let verdict = allocation.verdict(phase, seen);
@@ -369,7 +432,9 @@ impl Memory {
                 Some(Ok(())) => (self.failures, self.unneeded) = (Streak::default(), 0),
                 Some(Err(_)) if is_excused => self.unneeded += 1,
                 Some(Err(how)) => {
-                    let message = format!("allocation {id} {how}");
+                    let place = allocation.node.as_ref().map(|node| format!(" on {node}"));
+                    let message = format!("allocation {id}{} {how}", place.unwrap_or_default());
+                    self.excluded.extend(allocation.node.clone().map(|node| (node, now_ms)));
                     if allocation.generation == self.generation {
                         self.fail(message.clone(), now_ms);
                     }

@@ -4,89 +4,113 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use fleetune_proto::Client;
-use fleetune_shared::internal::{ALLOCATION_LABEL, GpuKind};
+use fleetune_shared::Availability;
+use fleetune_shared::internal::{ALLOCATION_LABEL, Announcement, Demand};
 
+use super::announced::Announced;
 use super::folder::Folder;
-use super::policy::{AgentRecord, Hold, Memory, Observation, Phase, Streak};
-use super::slurm::Slurm;
+use super::policy::{AgentRecord, Hold, Memory, Observation, Phase};
+use super::slurm::{Slurm, refused};
+use super::slurm_text::pending_note;
 use crate::Failure;
-use crate::limits::AUTOSCALE_OUTAGES_MAX;
 use crate::output::{Output, ScalingRound, local_time, own_clock_ms, sanitize_line};
 
 pub(super) struct Scaler {
     pub(super) output: Output,
     pub(super) client: Client,
-    pub(super) kind: GpuKind,
-    pub(super) max: u32,
+    /// Kind and number of the GPUs that it brings.
+    pub(super) supply: Announcement,
     pub(super) slurm: Slurm,
     pub(super) memory: Memory,
+    /// Whether Slurm may have allocations that the memory lacks.
+    pub(super) must_list: bool,
     /// Absent in a dry run, which changes nothing.
     pub(super) folder: Option<Folder>,
 }
 
 impl Scaler {
-    /// Runs a round at each interval, or only one.
-    pub(super) async fn run(mut self, interval: Option<Duration>) -> Result<(), Failure> {
+    /// Runs one round.
+    pub(super) async fn run_once(mut self) -> Result<(), Failure> {
+        let (round, refusal) = self.saved_round().await?;
+        self.show(&round)?;
+        refusal.map(refused).map_or(Ok(()), Err)
+    }
+
+    /// Runs a round at each interval. Only an error that does not pass by itself ends it.
+    pub(super) async fn run_every(mut self, interval: Duration) -> Result<(), Failure> {
         let mut shown: Option<ScalingRound> = None;
-        if interval.is_some()
-            && let Some(until_ms) = self.memory.outages.paused_until_ms(own_clock_ms())
-        {
-            let pause = describe(Hold::Pause { until_ms });
-            self.warn(&format!("{pause}: {}", self.memory.outages.message));
-        }
+        let mut outage: Option<String> = None;
         loop {
-            let mut refusal = None;
-            if self.memory.outages.paused_until_ms(own_clock_ms()).is_none() {
-                let before = self.memory.clone();
-                let outcome = Box::pin(self.round()).await;
-                match &outcome {
-                    Ok(_) => self.memory.outages = Streak::default(),
-                    Err(Failure::Error(report)) if report.code == "unavailable" => {
-                        self.memory.outages.add(report.message.clone(), own_clock_ms());
-                        if interval.is_some() {
-                            self.warn(&format!(
-                                "{}; nothing is submitted meanwhile",
-                                report.message
-                            ));
-                        }
-                    }
-                    Err(_) => return outcome.map(drop),
-                }
-                if self.memory != before {
-                    self.save()?;
-                }
-                if let Ok((round, failure)) = outcome {
-                    refusal = failure;
-                    if shown.as_ref() != Some(&round) {
-                        let now_ms = own_clock_ms();
-                        self.output.event(&round.line(now_ms), &round.json(now_ms))?;
+            match self.saved_round().await {
+                Ok((round, refusal)) => {
+                    if outage.take().is_some() || shown.as_ref() != Some(&round) {
+                        self.show(&round)?;
                         shown = Some(round);
                     }
+                    if let Some(why) = refusal {
+                        self.warn(&why);
+                    }
                 }
-                if self.memory.outages.count >= AUTOSCALE_OUTAGES_MAX {
-                    return Err(self.outage());
+                // Files and programs that one round has found come back, as after a full disk.
+                Err(Failure::Error(report))
+                    if report.code == "unavailable" || (report.code == "io" && shown.is_some()) =>
+                {
+                    if outage.as_ref() != Some(&report.message) {
+                        self.warn(&format!("{}; nothing is submitted meanwhile", report.message));
+                        outage = Some(report.message);
+                    }
                 }
+                Err(failure) => return Err(failure),
             }
-            if self.memory.is_stopped() {
-                return Err(self.stop());
-            }
-            match (refusal, interval) {
-                (Some(why), Some(_)) => self.warn(&why),
-                (Some(why), None) => {
-                    return Err(Failure::new("refused", why).hint("check --sbatch and --script"));
-                }
-                (None, _) => {}
-            }
-            match interval {
-                Some(interval) => tokio::time::sleep(interval).await,
-                None if self.memory.outages.count > 0 => return Err(self.outage()),
-                None => return Ok(()),
-            }
+            tokio::time::sleep(interval).await;
         }
+    }
+
+    /// Runs a round, and stores what it has learned, also if it fails.
+    async fn saved_round(&mut self) -> Result<(ScalingRound, Option<String>), Failure> {
+        let before = self.memory.clone();
+        let outcome = Box::pin(self.round()).await;
+        if self.memory != before {
+            self.save()?;
+        }
+        outcome
+    }
+
+    /// Tells the fleet which GPUs can come, unless it knows. Scaling also works without that.
+    async fn announce(&mut self) -> Result<(), Failure> {
+        self.supply.is_failing = self.memory.failures.count > 0;
+        let at_ms = own_clock_ms();
+        let last = self.memory.announced.as_ref();
+        if self.folder.is_none() || last.is_some_and(|it| it.covers(&self.supply, at_ms)) {
+            return Ok(());
+        }
+        match fleetune_proto::internal::announce(&self.client, &self.supply).await {
+            Ok(()) => {}
+            Err(error) if error.code.as_str() == "unavailable" => return Err(error.into()),
+            Err(error) => self.warn(&format!(
+                "the fleet counts these GPUs only after they have joined: {}",
+                error.message
+            )),
+        }
+        self.memory.announced = Some(Announced { announcement: self.supply.clone(), at_ms });
+        Ok(())
+    }
+
+    async fn demand(&self) -> Result<Demand, Failure> {
+        Ok(fleetune_proto::internal::demand(&self.client, &self.supply.kind).await?)
     }
 
     /// Returns what a round has done, and the message of a submission that has failed.
     async fn round(&mut self) -> Result<(ScalingRound, Option<String>), Failure> {
+        Box::pin(self.announce()).await?;
+        // Sites ask not to poll Slurm without need.
+        if !self.must_list && !self.memory.has_allocations() {
+            let demand = Box::pin(self.demand()).await?;
+            if demand.gpus == 0 {
+                self.memory.note_empty_queue();
+                return Ok((ScalingRound { demand, ..ScalingRound::default() }, None));
+            }
+        }
         // In this order, an agent that joins meanwhile leads to one submission too few, not too many.
         let listings = self.slurm.list(self.memory.clusters()).await?;
         let mut busy_by_label = BTreeMap::<String, bool>::new();
@@ -102,12 +126,14 @@ impl Scaler {
                 name: agent.name.to_string(),
                 allocation: label.map(str::to_owned),
                 attempts: agent.accuracy.attempts + agent.jobs.len() as u64,
+                fault: fault_of(&agent.offer.availability),
             });
         }
-        let demand = fleetune_proto::internal::demand(&self.client, &self.kind).await?;
+        let demand = Box::pin(self.demand()).await?;
         let now_ms = own_clock_ms();
         let seen = Observation { now_ms, demand: demand.gpus, listings, busy_by_label, agents };
-        let decision = self.memory.decide(&seen, self.max);
+        let decision = self.memory.decide(&seen, self.supply.allocations_max);
+        self.must_list = false;
         for failure in &decision.failures {
             self.warn(failure);
         }
@@ -116,8 +142,12 @@ impl Scaler {
         let pending = seen.listings.iter().filter(|it| it.phase == Phase::Pending);
         let reasons: BTreeSet<&str> = pending.map(|it| it.reason.as_str()).collect();
         let reasons = reasons.into_iter().filter(|reason| *reason != "None");
-        let mut notes: Vec<String> = reasons.map(|it| format!("Slurm's reason is {it}")).collect();
-        notes.extend(decision.hold.map(describe));
+        let mut notes: Vec<String> = reasons.map(pending_note).collect();
+        notes.extend(decision.hold.map(|hold| describe(hold, &self.memory.failures.message)));
+        let excluded = self.memory.excluded_nodes().join(",");
+        if !excluded.is_empty() {
+            notes.push(format!("keeping off {excluded} after a failure there"));
+        }
         let mut round = ScalingRound {
             demand,
             running: count(Phase::Running) + count(Phase::Ending),
@@ -143,7 +173,7 @@ impl Scaler {
             let name = self.slurm.new_name();
             self.memory.begin_submission(&name, own_clock_ms());
             self.save()?;
-            let answer = self.slurm.submit(&name).await;
+            let answer = self.slurm.submit(&name, &self.memory.excluded_nodes()).await;
             if let Some(failure) = self.memory.end_submission(&name, answer, own_clock_ms()) {
                 return Ok((accepted, Some(failure)));
             }
@@ -159,32 +189,27 @@ impl Scaler {
         self.output.warn(&sanitize_line(text));
     }
 
-    fn stop(&self) -> Failure {
-        let Streak { count, message, .. } = &self.memory.failures;
-        Failure::new("refused", format!("stopped after {count} failures in a row: {message}")).hint(
-            "read the allocation's log, by default slurm-JOBID.out, and check --vram and --sbatch; \
-             then run this command once with --reset",
-        )
-    }
-
-    fn outage(&self) -> Failure {
-        let outages = &self.memory.outages;
-        let failure = Failure::new("unavailable", outages.message.clone())
-            .within(&format!("failed rounds in a row: {}", outages.count));
-        let next_ms = outages.paused_until_ms(own_clock_ms()).unwrap_or_else(own_clock_ms);
-        failure.hint(format!(
-            "nothing is submitted meanwhile; this command asks again from {} on, or at once with \
-             --reset",
-            local_time(next_ms)
-        ))
+    fn show(&self, round: &ScalingRound) -> Result<(), Failure> {
+        let now_ms = own_clock_ms();
+        self.output.event(&round.line(now_ms), &round.json(now_ms))
     }
 }
 
-fn describe(hold: Hold) -> String {
+/// Describes the fault of an agent's machine, if the fleet knows one.
+fn fault_of(availability: &Availability) -> Option<String> {
+    match availability {
+        Availability::Backoff { error, .. } => Some(error.clone()),
+        Availability::DriverError { .. } => Some("its GPU's driver has reported an error".into()),
+        Availability::GpuLost { .. } => Some("its GPU does not answer".into()),
+        _ => None,
+    }
+}
+
+/// Describes a hold. `failure` is the message of the last one.
+fn describe(hold: Hold, failure: &str) -> String {
     match hold {
-        Hold::Stopped => "too many allocations have failed".into(),
         Hold::Pause { until_ms } => {
-            format!("pausing until {} after a failure", local_time(until_ms))
+            format!("pausing until {} after a failure: {failure}", local_time(until_ms))
         }
         Hold::Maximum => "--max is reached".into(),
         Hold::HourlyLimit => "the limit of submissions in an hour is reached".into(),

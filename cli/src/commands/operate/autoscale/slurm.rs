@@ -28,6 +28,8 @@ pub(super) struct Slurm {
     pub(super) prefix: String,
     /// The user's options of `sbatch`.
     pub(super) options: Vec<String>,
+    /// Nodes that the user's options or script exclude.
+    pub(super) excluded: Option<String>,
     pub(super) script: PathBuf,
     pub(super) agent_arguments: Vec<String>,
     /// Variables to set in the allocations.
@@ -53,6 +55,11 @@ impl From<CommandError> for Failure {
             }
         }
     }
+}
+
+/// Returns the error for a submission that Slurm has not accepted.
+pub(super) fn refused(why: String) -> Failure {
+    Failure::new("refused", why).hint("check --sbatch and --script")
 }
 
 /// Returns whether a variable of this process is kept from Slurm, and so from the allocations.
@@ -86,7 +93,13 @@ impl Slurm {
 
     /// Returns the arguments of `sbatch`. Its last option of a name counts, before any variable or
     /// line of the script.
-    pub(super) fn sbatch_arguments(&self, name: &str) -> Vec<String> {
+    pub(super) fn sbatch_arguments(&self, name: &str, failed_nodes: &[&str]) -> Vec<String> {
+        let mut options = self.options.clone();
+        if !failed_nodes.is_empty() {
+            let mut nodes = failed_nodes.to_vec();
+            nodes.extend(self.excluded.as_deref());
+            options.push(format!("--exclude={}", nodes.join(",")));
+        }
         let own = [
             "--parsable".to_owned(),
             "--export=ALL".to_owned(),
@@ -94,11 +107,27 @@ impl Slurm {
             self.script.display().to_string(),
             format!("--label={ALLOCATION_LABEL}{name}"),
         ];
-        [self.options.as_slice(), own.as_slice(), self.agent_arguments.as_slice()].concat()
+        [options.as_slice(), own.as_slice(), self.agent_arguments.as_slice()].concat()
     }
 
-    pub(super) async fn submit(&self, name: &str) -> Answer {
-        match self.run("sbatch", self.sbatch_arguments(name)).await {
+    /// Lets Slurm check a submission of `script` without making it.
+    pub(super) async fn check(&self, script: &str) -> Result<(), Failure> {
+        // A dry run installs no script.
+        let written = tempfile::NamedTempFile::new()
+            .and_then(|file| std::fs::write(file.path(), script).map(|()| file));
+        let file = written.map_err(|error| Failure::io(&std::env::temp_dir(), &error))?;
+        let mut arguments = vec!["--test-only".to_owned()];
+        arguments.extend_from_slice(&self.options);
+        arguments.push(file.path().display().to_string());
+        match self.run("sbatch", arguments).await {
+            Ok(_) => Ok(()),
+            Err(CommandError::Refused(why)) => Err(refused(why)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub(super) async fn submit(&self, name: &str, failed_nodes: &[&str]) -> Answer {
+        match self.run("sbatch", self.sbatch_arguments(name, failed_nodes)).await {
             Ok(output) => answer(&output),
             Err(CommandError::NotStarted(why) | CommandError::Refused(why)) => Answer::Refused(why),
             Err(CommandError::TimedOut(why)) => Answer::Unclear(why),

@@ -7,9 +7,9 @@ use fleetune_shared::ByteSize;
 use super::policy::{Answer, Listing, Phase};
 
 /// Format for `squeue`. Fields without a width are never cut. The name is last, as it may hold `|`.
-pub(super) const FORMAT: &str = "--format=%i|%T|%r|%j";
+pub(super) const FORMAT: &str = "--format=%i|%T|%N|%r|%j";
 /// Heading that `squeue` prints for it. It tells an empty list from a program that printed something else.
-const HEADING: &str = "JOBID|STATE|REASON|NAME";
+const HEADING: &str = "JOBID|STATE|NODELIST|REASON|NAME";
 /// Number of hexadecimal digits at the end of an allocation's name.
 pub(super) const SUFFIX_DIGITS: usize = 8;
 
@@ -20,12 +20,11 @@ const REFUSED: [(&str, Option<&str>, &str); 3] = [
     ("--wrap", None, "the allocation must run the script"),
 ];
 
-/// Start of a line of the built-in script, and that of the options which Slurm refuses beside it.
-const RIVALS: [(&str, &str); 2] =
-    [("#SBATCH --mem=", "--mem-per-"), ("#SBATCH --cpus-per-task=", "--cpus-per-gpu")];
-
 /// Variables that replace the lines of a script, with their options.
-pub(super) const VARIABLES: [(&str, &str); 4] = [
+pub(super) const VARIABLES: [(&str, &str); 7] = [
+    ("SBATCH_GPUS", "--gpus"),
+    ("SBATCH_GPUS_PER_NODE", "--gpus-per-node"),
+    ("SBATCH_GPUS_PER_TASK", "--gpus-per-task"),
     ("SBATCH_MEM_PER_NODE", "--mem"),
     ("SBATCH_MEM_PER_CPU", "--mem-per-cpu"),
     ("SBATCH_MEM_PER_GPU", "--mem-per-gpu"),
@@ -49,11 +48,11 @@ pub(super) fn listings(output: &str, prefix: &str) -> Result<Vec<Listing>, Strin
         let Some((start, name)) = line.rsplit_once('|').filter(|(_, name)| is_own(name)) else {
             continue;
         };
-        let [id, state, reason] = start.splitn(3, '|').collect::<Vec<_>>()[..] else {
+        let [id, state, node, reason] = start.splitn(4, '|').collect::<Vec<_>>()[..] else {
             return Err(format!("`squeue` printed `{line}`, expected {HEADING}"));
         };
         let (id, name, reason) = (id.to_owned(), name.to_owned(), reason.to_owned());
-        listings.push(Listing { id, name, phase: phase(state), reason });
+        listings.push(Listing { id, name, phase: phase(state), reason, node: node.to_owned() });
     }
     Ok(listings)
 }
@@ -108,14 +107,70 @@ pub(super) fn directives(script: &str) -> impl Iterator<Item = &str> {
     options.flat_map(str::split_whitespace)
 }
 
-/// Returns a script without the lines that Slurm refuses beside these options.
+/// Returns the value of the last use of an option.
+pub(super) fn last_value<'a>(
+    words: &[&'a str],
+    long: &str,
+    short: Option<&str>,
+) -> Option<&'a str> {
+    words.iter().copied().enumerate().rev().find_map(|(at, word)| {
+        if word == long || Some(word) == short {
+            return words.get(at + 1).copied();
+        }
+        let value = word.strip_prefix(long).and_then(|rest| rest.strip_prefix('='));
+        value.or_else(|| word.strip_prefix(short?))
+    })
+}
+
+/// Resource for which the built-in script has a default.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Resource {
+    Gpus,
+    Cpus,
+    Memory,
+    Time,
+}
+
+impl Resource {
+    /// Returns the resource that an option asks for.
+    fn of(word: &str) -> Option<Self> {
+        let name = if word.starts_with("--") { word.split('=').next()? } else { word.get(..2)? };
+        match name.split("-per-").next()? {
+            "--gres" | "--gpus" | "-G" => Some(Self::Gpus),
+            "--cpus" | "-c" => Some(Self::Cpus),
+            "--mem" => Some(Self::Memory),
+            "--time" | "--time-min" | "-t" => Some(Self::Time),
+            _ => None,
+        }
+    }
+
+    /// Returns the resource of an item of `--tres-per-task`, such as `cpu=4` or `gres/gpu:1`.
+    fn of_item(item: &str) -> Option<Self> {
+        match item.split([':', '=']).next()? {
+            "gres/gpu" => Some(Self::Gpus),
+            "cpu" => Some(Self::Cpus),
+            _ => None,
+        }
+    }
+}
+
+/// Returns a script without its lines for the resources that these options ask for. Slurm refuses
+/// some pairs of options for one resource, and combines others.
 pub(super) fn yielding_to(options: &[String], script: &str) -> String {
-    let has_rival = |line: &str| {
-        RIVALS.iter().any(|(start, rival)| {
-            line.starts_with(start) && options.iter().any(|word| word.starts_with(rival))
-        })
-    };
-    script.split_inclusive('\n').filter(|line| !has_rival(line)).collect()
+    let words = Vec::from_iter(options.iter().map(String::as_str));
+    let items = last_value(&words, "--tres-per-task", None).unwrap_or_default().split(',');
+    let named = words.iter().copied().filter_map(Resource::of);
+    let asked = Vec::from_iter(named.chain(items.filter_map(Resource::of_item)));
+    let yields =
+        |line: &str| directives(line).filter_map(Resource::of).any(|it| asked.contains(&it));
+    script.split_inclusive('\n').filter(|line| !yields(line)).collect()
+}
+
+/// Describes why an allocation is pending, with a remedy if its time limit keeps it so.
+pub(super) fn pending_note(reason: &str) -> String {
+    let is_too_long = reason == "PartitionTimeLimit" || reason.contains("MaxWallDuration");
+    let remedy = if is_too_long { ", so give a shorter --time in --sbatch" } else { "" };
+    format!("Slurm's reason is {reason}{remedy}")
 }
 
 /// Returns the memory of the last `--mem` among options, whose default unit is MiB. `None` if there is
@@ -157,28 +212,28 @@ mod tests {
     #[test]
     fn own_allocations_are_found_in_the_output_of_slurm_22_05() {
         let output = "\
-JOBID|STATE|REASON|NAME
-2|CANCELLED|Resources|fleetune-auto-0000000b
-3|PENDING|BeginTime|fleetune-auto-0000000c
-1|COMPLETING|None|fleetune-auto-0000000a
-4_1|PENDING|JobHeldUser|my|other job
-4_2|PENDING|JobHeldUser|my|other job
+JOBID|STATE|NODELIST|REASON|NAME
+2|CANCELLED||Resources|fleetune-auto-0000000b
+3|PENDING||BeginTime|fleetune-auto-0000000c
+1|COMPLETING|n1|None|fleetune-auto-0000000a
+4_1|PENDING||JobHeldUser|my|other job
+4_2|PENDING||JobHeldUser|my|other job
 ";
         let expected = [("2", Phase::Ended), ("3", Phase::Pending), ("1", Phase::Ending)];
         assert_eq!(phases(output), expected.map(|(id, phase)| (id.to_owned(), phase)));
-        assert!(phases("JOBID|STATE|REASON|NAME\n").is_empty());
+        assert!(phases("JOBID|STATE|NODELIST|REASON|NAME\n").is_empty());
     }
 
     #[test]
     fn clusters_arrays_and_new_states_count_and_other_names_do_not() {
         let output = "\
 CLUSTER: north
-JOBID|STATE|REASON|NAME
-7_1|A_NEW_STATE|None|fleetune-auto-0123abcd
-7_2|PENDING|ReqNodeNotAvail, UnavailableNodes:n[1-2]|fleetune-auto-0123abcd
-8|RUNNING|None|fleetune-agent
-9|RUNNING|None|fleetune-large-0123abcd
-10|RUNNING|None|fleetune-auto-notes
+JOBID|STATE|NODELIST|REASON|NAME
+7_1|A_NEW_STATE|n1|None|fleetune-auto-0123abcd
+7_2|PENDING||ReqNodeNotAvail, UnavailableNodes:n[1-2]|fleetune-auto-0123abcd
+8|RUNNING|n1|None|fleetune-agent
+9|RUNNING|n1|None|fleetune-large-0123abcd
+10|RUNNING|n1|None|fleetune-auto-notes
 ";
         let expected = [("7_1", Phase::Running), ("7_2", Phase::Pending)];
         assert_eq!(phases(output), expected.map(|(id, phase)| (id.to_owned(), phase)));
@@ -189,7 +244,7 @@ JOBID|STATE|REASON|NAME
         for output in [
             "",
             "JOBID PARTITION NAME USER ST\n1 test fleetune ann R\n",
-            "JOBID|STATE|REASON|NAME\nRUNNING|fleetune-auto-0123abcd\n",
+            "JOBID|STATE|NODELIST|REASON|NAME\nRUNNING|fleetune-auto-0123abcd\n",
         ] {
             assert!(listings(output, PREFIX).is_err(), "{output}");
         }
@@ -219,6 +274,14 @@ JOBID|STATE|REASON|NAME
     }
 
     #[test]
+    fn the_value_of_an_option_is_found_in_each_spelling() {
+        for line in ["-x n1", "-xn1", "--exclude n1", "-x n0 --exclude=n1 --exclusive"] {
+            let words = Vec::from_iter(line.split(' '));
+            assert_eq!(last_value(&words, "--exclude", Some("-x")), Some("n1"), "{line}");
+        }
+    }
+
+    #[test]
     fn the_last_option_for_memory_counts() {
         for (line, mib) in [
             ("--mem=32G --mem-bind=local", Some(32_768_u64)),
@@ -243,8 +306,8 @@ JOBID|STATE|REASON|NAME
 
         #[test]
         fn no_name_of_another_job_hides_an_allocation(name in "[a-c|;é \n-]{0,30}") {
-            let own = "2|RUNNING|None|fleetune-auto-0123abcd";
-            let output = format!("{HEADING}\n1|RUNNING|None|{name}\n{own}\n");
+            let own = "2|RUNNING|n1|None|fleetune-auto-0123abcd";
+            let output = format!("{HEADING}\n1|RUNNING|n1|None|{name}\n{own}\n");
             prop_assert_eq!(phases(&output), vec![("2".to_owned(), Phase::Running)]);
         }
     }

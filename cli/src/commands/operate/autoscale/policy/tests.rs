@@ -65,6 +65,7 @@ impl Job {
             name: self.name.clone(),
             allocation: Some(self.name.clone()),
             attempts: u64::from(self.fate == Fate::Works && minutes >= 30),
+            fault: None,
         })
     }
 
@@ -94,6 +95,7 @@ impl Site {
             name: job.name.clone(),
             phase: job.at(now_ms).0,
             reason: String::new(),
+            node: String::new(),
         };
         let agents = self.jobs.iter().filter_map(|it| Some((it.name.clone(), it.at(now_ms).1?)));
         let busy_by_label: BTreeMap<String, bool> = agents.collect();
@@ -151,17 +153,20 @@ fn only_pending_allocations_are_cancelled_and_that_is_no_failure() {
 }
 
 #[test]
-fn every_kind_of_failure_stops_it_after_a_few_submissions() {
+fn every_kind_of_failure_leads_to_pauses_that_end_by_themselves() {
     use Fate::{DiesAtWork, FailsAtOnce, NeverJoins, Refused, TakesNoWork, Vanishes};
     for fate in [FailsAtOnce, Vanishes, NeverJoins, TakesNoWork, DiesAtWork, Refused] {
         let mut site = Site::default();
         for _ in 0..400 {
-            site.round(30, 3, 20, fate);
+            site.round(60, 3, 50, fate);
             // Each run from cron reads the memory anew.
             site.memory = serde_json::from_value(serde_json::json!(site.memory)).unwrap();
         }
-        assert_eq!(site.round(30, 3, 20, fate).hold, Some(Hold::Stopped), "{fate:?}");
-        assert!(site.jobs.len() <= 12, "{fate:?}: {}", site.jobs.len());
+        assert!(site.jobs.len() <= 40, "{fate:?}: {}", site.jobs.len());
+        for _ in 0..90 {
+            site.round(60, 3, 50, Fate::Works);
+        }
+        assert_eq!(site.memory.failures.count, 0, "{fate:?}");
     }
 }
 
@@ -170,7 +175,8 @@ fn one_bad_allocation_is_replaced_within_seconds_and_then_forgotten() {
     let mut site = Site::default();
     site.round(1, 1, 3, Fate::FailsAtOnce);
     let paused = site.round(1, 3, 3, Fate::Works);
-    assert_eq!((paused.submit, paused.failures), (0, vec!["allocation 0 has failed".to_owned()]));
+    assert_eq!(paused.submit, 0);
+    assert!(paused.failures[0].starts_with("allocation 0 has failed"));
     let probe = site.round(5, 3, 3, Fate::Works);
     assert_eq!((probe.submit, probe.hold), (1, Some(Hold::Starting)));
     for _ in 0..15 {
@@ -199,6 +205,7 @@ fn the_attempts_of_an_earlier_allocation_do_not_count_for_the_next_with_its_agen
             name: "slurm-ann-1".to_owned(),
             allocation: Some(allocation.to_owned()),
             attempts: 9,
+            fault: None,
         }],
     };
     let mut memory = Memory::default();
@@ -221,6 +228,7 @@ fn between_rounds(memory: &mut Memory, names: &[&str], agents: &[(&str, &str, u6
         name: name.to_owned(),
         allocation: Some(allocation.to_owned()),
         attempts,
+        fault: None,
     };
     let seen = Observation {
         now_ms: 0,
@@ -235,12 +243,12 @@ fn between_rounds(memory: &mut Memory, names: &[&str], agents: &[(&str, &str, u6
 #[test]
 fn allocations_whose_work_a_sibling_took_are_no_failures_up_to_a_limit() {
     let mut memory = Memory::default();
-    for round in 1..=AUTOSCALE_UNNEEDED_MAX + AUTOSCALE_FAILURES_MAX {
+    for round in 1..=AUTOSCALE_UNNEEDED_MAX + 5 {
         let agents = [("one", "old", u64::from(round)), ("two", "new", 0)];
         let failures = between_rounds(&mut memory, &["new"], &agents);
         assert_eq!(failures, usize::from(round > AUTOSCALE_UNNEEDED_MAX), "round {round}");
     }
-    assert!(memory.is_stopped());
+    assert_eq!(memory.failures.count, 5);
 }
 
 #[test]
@@ -268,6 +276,66 @@ fn a_lost_state_file_does_not_raise_the_maximum() {
     site.round(1, 9, 2, Fate::StaysPending);
     site.memory = Memory::default();
     assert_eq!(site.round(1, 9, 2, Fate::Works).submit, 0);
+}
+
+#[test]
+fn the_stopped_state_of_version_0_5_is_a_pause() {
+    let streak = serde_json::json!({"count": 5, "last_ms": 0, "message": "drained"});
+    let stored = serde_json::json!({"failures": streak, "outages": streak, "generation": 5});
+    let mut site = Site { memory: serde_json::from_value(stored).unwrap(), ..Site::default() };
+    site.memory.ask_for("options".into());
+    let until_ms = 30 * MINUTE_MS;
+    assert_eq!(site.round(60, 3, 3, Fate::Works).hold, Some(Hold::Pause { until_ms }));
+    assert_eq!(site.round(1800, 3, 3, Fate::Works).submit, 1);
+}
+
+#[test]
+fn other_options_replace_the_pending_allocations() {
+    let mut site = Site::default();
+    site.memory.ask_for("8 hours".into());
+    site.round(1, 1, 3, Fate::Works);
+    site.round(180, 2, 3, Fate::StaysPending);
+    assert!(!site.memory.ask_for("8 hours".into()));
+    assert_eq!(site.round(1, 2, 3, Fate::Works), Decision::default());
+    assert!(site.memory.ask_for("2 hours".into()));
+    let replaced = Decision { submit: 1, cancel: ["1".to_owned()].into(), ..Decision::default() };
+    assert_eq!(site.round(1, 2, 3, Fate::Works), replaced);
+    assert_eq!(site.round(1, 2, 3, Fate::Works), Decision::default());
+}
+
+#[test]
+fn a_faulty_node_is_named_and_excluded_for_a_while_unless_it_is_the_only_one() {
+    let seen = Observation {
+        now_ms: 0,
+        demand: 1,
+        listings: vec![Listing {
+            id: "5".into(),
+            name: "a".into(),
+            phase: Phase::Running,
+            reason: String::new(),
+            node: "n7".into(),
+        }],
+        busy_by_label: BTreeMap::new(),
+        agents: vec![AgentRecord {
+            name: "one".into(),
+            allocation: Some("a".into()),
+            attempts: 2,
+            fault: Some("the disk is full".into()),
+        }],
+    };
+    let mut memory = Memory::default();
+    let failures = memory.decide(&seen, 3).failures;
+    assert_eq!(failures, ["allocation 5 on n7 has a faulty machine: the disk is full"]);
+
+    let mut site = Site { memory: memory.clone(), ..Site::default() };
+    site.round(60, 1, 3, Fate::StaysPending);
+    assert_eq!(site.memory.excluded_nodes(), ["n7"]);
+    let later = site.round(AUTOSCALE_EXCLUSION_TIME.as_secs(), 1, 3, Fate::Works);
+    assert_eq!((later.cancel.len(), later.submit, site.memory.excluded.len()), (1, 1, 0));
+
+    let mut site = Site { memory, ..Site::default() };
+    site.round(60, 1, 3, Fate::Refused);
+    assert_eq!((site.round(1, 1, 3, Fate::Works).submit, site.memory.excluded.len()), (1, 0));
 }
 
 proptest! {
