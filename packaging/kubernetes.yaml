@@ -35,7 +35,7 @@ spec:
         - name: coordinator
           image: fleetune:latest
           # Programs in other namespaces, such as KEDA, need the full name in the certificate.
-          args: [coordinator, --listen, "0.0.0.0:7070", --tls-name, "fleetune-coordinator.$(NAMESPACE).svc"]
+          args: [coordinator, --listen, "0.0.0.0:7070", --keep-pruned, 7d, --tls-name, "fleetune-coordinator.$(NAMESPACE).svc"]
           env:
             - {name: HOME, value: /data}
             - name: NAMESPACE
