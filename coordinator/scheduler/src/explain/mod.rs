@@ -2,6 +2,7 @@
 //! would help.
 
 pub(crate) mod bookings;
+mod choice;
 mod compat;
 mod dry_run;
 mod hint;
@@ -14,7 +15,7 @@ use std::cell::{OnceCell, RefCell};
 use std::collections::{BTreeSet, HashMap};
 
 use fleetune_shared::view::{Explanation, GpuVerdict, Verdict};
-use fleetune_shared::{Availability, Estimate, JobId, format_duration};
+use fleetune_shared::{AgentName, Availability, Estimate, JobId, format_duration};
 
 use crate::Liveness;
 use crate::placement::Forecast;
@@ -39,6 +40,8 @@ pub struct ExplainContext<'a> {
     ranks: OnceCell<HashMap<JobId, usize>>,
     /// Simulation of the fleet.
     forecast: OnceCell<RefCell<Forecast<'a>>>,
+    /// Agents that waiting jobs get in the next round.
+    next_agents: OnceCell<HashMap<JobId, AgentName>>,
 }
 
 /// Number of waiting jobs with a full reason in lists.
@@ -61,6 +64,7 @@ impl<'a> ExplainContext<'a> {
             queue: OnceCell::new(),
             ranks: OnceCell::new(),
             forecast: OnceCell::new(),
+            next_agents: OnceCell::new(),
         }
     }
 
@@ -121,7 +125,10 @@ impl<'a> ExplainContext<'a> {
     #[must_use]
     pub fn explain(&self, job: &Job) -> Explanation {
         let (gpus, ahead) = (self.verdicts_of(job), self.ahead(job));
-        let summary = self.summary(job, &gpus, ahead);
+        let mut summary = self.summary(job, &gpus, ahead);
+        if let Some(reason) = self.choice_reason(job, &gpus) {
+            summary = format!("{summary}; {reason}");
+        }
         let hint = match job.phase {
             Phase::Queued => admission::hint(self.state, &job.spec.to_spec(), &gpus)
                 .or_else(|| self.gpu_limit_hint(job))
@@ -178,6 +185,9 @@ impl<'a> ExplainContext<'a> {
             return format!(
                 "attempt {attempt} failed on `{agent}`, tried again in {wait}: {error}"
             );
+        }
+        if let Some(reason) = self.move_reason(job, gpus) {
+            return reason;
         }
         if let Some(reason) = self.held_reason(job, gpus) {
             return reason;

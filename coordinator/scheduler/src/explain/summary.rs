@@ -26,7 +26,7 @@ impl ExplainContext<'_> {
             Phase::Assigned(lease) => {
                 format!("assigned to `{}`, its trainer is starting", lease.agent)
             }
-            Phase::Running(lease) => self.running_summary(lease),
+            Phase::Running(lease) => self.running_summary(job, lease),
             Phase::Succeeded { agent, .. } => format!("succeeded on `{agent}`"),
             Phase::Failed => {
                 format!("failed: {}", job.failure.as_ref().map_or("", |f| f.message.as_str()))
@@ -46,12 +46,15 @@ impl ExplainContext<'_> {
     }
 
     /// Describes a running job: whether it has to stop, and why.
-    fn running_summary(&self, lease: &Lease) -> String {
+    fn running_summary(&self, job: &Job, lease: &Lease) -> String {
         let Lease { agent: name, vram_bytes, preempted_by, .. } = lease;
         let leaves =
             self.state.agent(name).filter(|agent| agent.owner_availability().evicts_jobs());
         if let Some(why) = leaves.and_then(|agent| self.unavailable_reason(agent)) {
             return format!("writes a checkpoint on `{name}` and leaves ({why})");
+        }
+        if let Some(pending) = self.state.pending_move(job) {
+            return format!("writes a checkpoint and moves {pending}");
         }
         match preempted_by {
             Some(urgent) => format!(

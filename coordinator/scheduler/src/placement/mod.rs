@@ -1,8 +1,9 @@
 //! Placement of jobs on GPUs.
 //!
-//! Jobs are sorted by urgency, fair share and age (`state::fair_share`). Each job goes to an idle GPU if
-//! one is suitable, and else shares one. Of several it gets the one with the least memory left over
-//! (best fit). Ties go to a GPU whose agent caches the base model, then to the fastest one.
+//! Jobs are sorted by urgency, fair share and age (`state::fair_share`). A round has two passes. The
+//! first gives each job the GPU with the least memory left over, an idle one if possible, and so
+//! decides which jobs start. In the second, each of them changes to the remaining GPU on which it is
+//! expected to end first. Speed therefore never takes a GPU from a job that waits.
 //!
 //! A job that has to wait gets a *backfill reservation* on the GPU with the earliest expected
 //! start. A later job may use that GPU only if both fit after the running jobs have ended, or if it
@@ -21,11 +22,13 @@
 //! A job with `gradient_checkpointing: auto` adapts to its reservation, so it is placed by its
 //! minimum. After all jobs are placed, they get the remaining unreserved memory in the same order.
 
+pub(crate) mod arrivals;
 pub(crate) mod bookings;
 mod capacity;
 mod downgrade;
 pub(crate) mod forecast;
 mod hosts;
+pub(crate) mod moves;
 mod preemption;
 mod time_limit;
 
@@ -41,6 +44,9 @@ use preemption::Preemptions;
 
 pub use forecast::{Forecast, Start};
 pub(crate) use hosts::Hosts;
+
+/// Ratio of two times up to which they count as equal, because measured speeds vary.
+pub(crate) const NEAR_TIE: f64 = 1.1;
 
 /// Time limits of the planner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,21 +68,40 @@ impl Policy {
 /// Returns the commands that the leader should propose next, in order.
 #[must_use]
 pub fn plan(state: &State, liveness: &Liveness, policy: Policy, now_ms: u64) -> Vec<Command> {
-    if state.clock_was_set(now_ms) {
-        return vec![Command::Clock { now_ms }];
-    }
-    let agents = agents(state, liveness);
-    let mut commands = expired_agents(&agents, liveness, policy, now_ms);
-    // A job that is stopped must not be placed, so the next plan makes the assignments.
-    let stops = time_limit::stops(state, now_ms);
-    commands.extend(if stops.is_empty() { assignments(state, &agents, now_ms) } else { stops });
-    commands.extend(downgrade::releases(state, now_ms));
-    commands
+    plan_on(state, &agents(state, liveness), liveness, policy, now_ms).0
 }
 
-/// Returns the assignments and preemptions of a plan, without its other commands.
+/// Returns the commands of a plan, and the decisions of its round if it has one.
+fn plan_on(
+    state: &State,
+    agents: &[(&Agent, bool)],
+    liveness: &Liveness,
+    policy: Policy,
+    now_ms: u64,
+) -> (Vec<Command>, Option<Vec<Decision>>) {
+    if state.clock_was_set(now_ms) {
+        return (vec![Command::Clock { now_ms }], None);
+    }
+    let mut commands = expired_agents(agents, liveness, policy, now_ms);
+    // A job that is stopped or has moved must get no turn, so the round waits for the next plan.
+    let mut first = time_limit::stops(state, now_ms);
+    if first.is_empty() {
+        first = arrivals::assignments(state, liveness, now_ms);
+    }
+    let decided = first.is_empty().then(|| decisions(state, agents, now_ms));
+    commands.extend(decided.as_deref().map_or(first, |it| assignments(it, now_ms)));
+    commands.extend(downgrade::releases(state, now_ms));
+    (commands, decided)
+}
+
+/// Returns the assignments and preemptions of a round, without the other commands of a plan.
 pub(crate) fn assignments_now(state: &State, liveness: &Liveness, now_ms: u64) -> Vec<Command> {
-    assignments(state, &agents(state, liveness), now_ms)
+    assignments(&decisions(state, &agents(state, liveness), now_ms), now_ms)
+}
+
+/// Returns whether the GPU of a connected agent takes jobs now.
+fn is_open(state: &State, agent: &Agent, now_ms: u64) -> bool {
+    agent.accepts_jobs(now_ms) && state.booking_on(&agent.name).is_none()
 }
 
 /// Returns all agents and whether each is connected. Both lists are sorted, so no lookup is needed.
@@ -113,8 +138,9 @@ fn expired_agents(
 
 /// Returns the decisions of one round on the GPUs that are open now.
 fn decisions(state: &State, agents: &[(&Agent, bool)], now_ms: u64) -> Vec<Decision> {
+    let reserved = arrivals::reserved(state, now_ms);
     let offered = agents.iter().filter(|(agent, connected)| {
-        *connected && agent.accepts_jobs(now_ms) && state.booking_on(&agent.name).is_none()
+        *connected && is_open(state, agent, now_ms) && !reserved.contains_key(&agent.name)
     });
     let mut fleet = PlacementState::new(state, offered.map(|(agent, _)| (*agent, None)), now_ms);
     let mut preemptions = Preemptions::new(state, now_ms);
@@ -125,17 +151,21 @@ fn decisions(state: &State, agents: &[(&Agent, bool)], now_ms: u64) -> Vec<Decis
     round(state, &mut fleet, &mut fair_share, &mut preemptions).0
 }
 
-fn assignments(state: &State, agents: &[(&Agent, bool)], now_ms: u64) -> Vec<Command> {
-    let commands = |decision| match decision {
-        Decision::Place { job, agent, vram_bytes } => {
-            vec![Command::Assign { job, agent, vram_bytes, now_ms }]
+fn assignments(decisions: &[Decision], now_ms: u64) -> Vec<Command> {
+    let mut commands = Vec::new();
+    for decision in decisions.iter().cloned() {
+        match decision {
+            Decision::Place { job, agent, vram_bytes } => {
+                commands.push(Command::Assign { job, agent, vram_bytes, now_ms });
+            }
+            Decision::Wait { job: waiting, victims } => {
+                let preempt = |job| Command::Preempt { job, waiting, now_ms };
+                commands.extend(victims.into_iter().map(preempt));
+            }
+            Decision::Book { .. } => {}
         }
-        Decision::Wait { job: waiting, victims, .. } => {
-            victims.into_iter().map(|job| Command::Preempt { job, waiting, now_ms }).collect()
-        }
-        Decision::Book { .. } => Vec::new(),
-    };
-    decisions(state, agents, now_ms).into_iter().flat_map(commands).collect()
+    }
+    commands
 }
 
 /// Decision of a plan about a job or a booking.
@@ -167,7 +197,7 @@ fn round<'a>(
     preemptions: &mut Preemptions<'a>,
 ) -> (Vec<Decision>, Vec<(usize, Placement)>) {
     let mut decisions = Vec::new();
-    let (mut backfill_reservations, mut placements) = (0, Vec::new());
+    let (mut backfill_reservations, mut placements, mut placed) = (0, Vec::new(), Vec::new());
     while (!is_settled(fleet, preemptions) || fair_share.has_bookings())
         && let Some(turn) = fair_share.next_turn()
     {
@@ -193,6 +223,7 @@ fn round<'a>(
             let vram_bytes = ByteSize(placement.vram_bytes);
             fair_share.place(&queued, placement.vram_bytes);
             placements.push((decisions.len(), placement));
+            placed.push((request, job));
             decisions.push(Decision::Place { job: job.id, agent, vram_bytes });
         } else if backfill_reservations == Policy::BACKFILL_RESERVATIONS_MAX {
             if fleet.is_full() && !fair_share.has_bookings() {
@@ -206,6 +237,13 @@ fn round<'a>(
             fleet.hosts.set_aside(agent, request);
             decisions.push(Decision::Wait { job: job.id, victims });
             fair_share.skip(&queued);
+        }
+    }
+    for ((at, placement), (request, job)) in placements.iter_mut().zip(placed) {
+        if let Decision::Place { agent, .. } = &mut decisions[*at]
+            && let Some(sooner) = fleet.change_to_earliest_end(placement, request, job)
+        {
+            *agent = sooner;
         }
     }
     for (at, placement) in &placements {

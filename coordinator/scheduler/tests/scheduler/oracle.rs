@@ -124,6 +124,7 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
     let mut holders: Vec<_> =
         state.jobs().filter(|job| job.lease().is_some()).map(|job| &job.spec.user).collect();
     let mut commands = Vec::new();
+    let mut placed = Vec::new();
     let mut holds = 0;
     let mut searches = 0;
     let mut asked: BTreeSet<usize> = BTreeSet::new();
@@ -163,7 +164,7 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
             let capacity = &capacities[*i];
             let shared = capacity.slots_now < capacity.slots_max;
             let tier = capacity.agent.offer.gpu.tier();
-            (shared, tier, !keeps(capacity), capacity.now, Reverse(capacity.agent.speed), *i)
+            (shared, tier, !keeps(capacity), capacity.now, *i)
         });
         if let Some(at) = best {
             let passing = takes(&capacities[at]).unwrap();
@@ -172,6 +173,7 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
             capacity.now -= bytes;
             capacity.slots_now -= 1;
             if !passing {
+                placed.push((commands.len(), job, at));
                 capacity.later -= bytes;
                 capacity.slots_later -= 1;
             }
@@ -217,7 +219,43 @@ fn assignments(fleet: &Fleet, now_ms: u64) -> Vec<Command> {
         holders.push(&job.spec.user);
         commands.extend(preemptions(state, &capacities, job, now_ms, &mut asked, &mut searches));
     }
+    for (number, job, from) in placed {
+        let Some(to) = less_crowded(state, &capacities, job, from, now_ms) else { continue };
+        let [before, after] = [from, to].map(|at| need(state, &capacities[at], job).unwrap());
+        let left = &mut capacities[from];
+        (left.now, left.slots_now) = (left.now + before, left.slots_now + 1);
+        left.words.retain(|it| Some(it) != word(job).as_ref());
+        let joined = &mut capacities[to];
+        (joined.now, joined.slots_now) = (joined.now - after, joined.slots_now - 1);
+        joined.words.extend(word(job));
+        let (job, agent, vram_bytes) = (job.id, joined.agent.name.clone(), ByteSize(after));
+        commands[number] = Command::Assign { job, agent, vram_bytes, now_ms };
+    }
     commands
+}
+
+/// Returns the GPU to which a placed job changes. These fleets have no timings, so only the number
+/// of jobs makes one GPU faster than another.
+fn less_crowded(
+    state: &State,
+    capacities: &[GpuCapacity<'_>],
+    job: &Job,
+    from: usize,
+    now_ms: u64,
+) -> Option<usize> {
+    let jobs = |at: usize| capacities[at].slots_max - capacities[at].slots_now;
+    let avoided = avoided(state, capacities, job, now_ms);
+    let is_better = |at: &usize| {
+        let capacity = &capacities[*at];
+        need(state, capacity, job).is_some_and(|bytes| bytes <= capacity.now)
+            && capacity.slots_now > 0
+            && !capacity.held
+            && !avoided.contains(at)
+            && word(job).is_none_or(|it| !capacity.words.contains(&it))
+            && capacity.agent.offer.gpu.tier() <= capacities[from].agent.offer.gpu.tier()
+            && 11 * (2 * jobs(*at) + 1) < 10 * (2 * jobs(from) - 1)
+    };
+    (0..capacities.len()).filter(is_better).min_by_key(|at| (jobs(*at), capacities[*at].now, *at))
 }
 
 /// Cost of a preemption: highest priority, number and total memory of the preempted jobs, and the

@@ -238,3 +238,34 @@ fn distant_jobs_are_listed_with_their_rank() {
     // The explanation of a single job lists all jobs ahead of it.
     assert_eq!(fleet.explain(jobs[299]).ahead, jobs[..299]);
 }
+
+#[test]
+fn jobs_spread_over_declared_gpus() {
+    for is_one_plan in [true, false] {
+        let mut fleet = Fleet::with(&[("a", 10.0), ("b", 20.0), ("c", 24.0)]);
+        for _ in 0..9 {
+            fleet.submit(needs(1.0));
+            if !is_one_plan {
+                fleet.settle();
+            }
+        }
+        fleet.settle();
+        assert_eq!(["a", "b", "c"].map(|it| fleet.state.jobs_on(&name(it)).count()), [3; 3]);
+    }
+}
+
+#[test]
+fn optional_growth_leaves_1_gib_of_a_real_gpu_to_its_owner() {
+    let (spec, ..) = adaptable();
+    let needed = spec.vram_bytes_needed(Device::Cuda).unwrap().0;
+    for (spare_mib, grown_mib) in [(1280_u64, 256_u64), (768, 0)] {
+        let mut offer = crate::scenario::gpu(0.0);
+        offer.gpu.vram_bytes_total = ByteSize(needed + (spare_mib << 20));
+        offer.gpu.compute_capability = Some((8, 6));
+        let mut fleet = Fleet::new();
+        fleet.join_with("one", offer, &[]);
+        let job = fleet.submit(spec.clone());
+        fleet.settle();
+        assert_eq!(fleet.job(job).lease().unwrap().vram_bytes.0, needed + (grown_mib << 20));
+    }
+}

@@ -1,0 +1,110 @@
+//! Reason for the GPU of a job: its last move, or else a comparison with the other GPUs as they are now.
+
+use fleetune_shared::internal::HasKind;
+use fleetune_shared::view::{GpuVerdict, Verdict};
+
+use super::ExplainContext;
+use crate::placement::arrivals::reserved;
+use crate::placement::{NEAR_TIE, assignments_now};
+use crate::state::speed::Evidence;
+use crate::state::{Agent, Command, Job};
+
+impl ExplainContext<'_> {
+    /// Returns the reason of a waiting job that moves, or whose only GPUs are the targets of moves.
+    pub(super) fn move_reason(&self, job: &Job, gpus: &[GpuVerdict]) -> Option<String> {
+        let reserved = reserved(self.state, self.now_ms());
+        if let Some(own) = self.state.pending_move(job).filter(|it| reserved.contains_key(&it.to)) {
+            return Some(format!("moves {own}"));
+        }
+        let mut fitting = gpus.iter().filter(|it| it.verdict == Verdict::Fits).map(|it| &it.agent);
+        let agent = fitting.next()?;
+        let mover = reserved.get(agent)?.id;
+        let has_no_other = fitting.all(|it| reserved.contains_key(it));
+        has_no_other.then(|| format!("`{agent}` is reserved for job {mover}, which moves there"))
+    }
+
+    /// Returns why a job has its GPU, or is about to get it; `None` if speed plays no part.
+    pub(super) fn choice_reason(&self, job: &Job, gpus: &[GpuVerdict]) -> Option<String> {
+        let kind = job.spec.kind();
+        let leaves = job.stop.is_some() || self.state.pending_move(job).is_some();
+        if gpus.len() < 2 || leaves || kind.serves() || kind.merges() {
+            return None;
+        }
+        let Some(lease) = job.lease() else {
+            let agent = self.next_agent(job)?;
+            return Some(format!(
+                "it gets `{}`: {}",
+                agent.name,
+                self.comparison(job, agent, gpus)
+            ));
+        };
+        let agent = self.state.agent(&lease.agent)?;
+        if lease.preempted_by.is_some() || agent.owner_availability().evicts_jobs() {
+            return None;
+        }
+        let last = self.state.moves_of(job.id).last();
+        Some(match last.filter(|it| it.to == agent.name && it.attempt.next() == job.attempt) {
+            Some(last) => format!("it has moved {last}"),
+            None => self.comparison(job, agent, gpus),
+        })
+    }
+
+    /// Returns the agent that a waiting job gets in the next round, in a fleet with measured speeds.
+    fn next_agent(&self, job: &Job) -> Option<&Agent> {
+        if !job.is_waiting() || self.state.speed_model().is_empty() {
+            return None;
+        }
+        let agents = self.next_agents.get_or_init(|| {
+            let assigned = |command| match command {
+                Command::Assign { job, agent, .. } => Some((job, agent)),
+                _ => None,
+            };
+            let commands = assignments_now(self.state, self.liveness, self.now_ms());
+            commands.into_iter().filter_map(assigned).collect()
+        });
+        self.state.agent(agents.get(&job.id)?)
+    }
+
+    /// Compares a job's GPU with the fastest other one that could run it.
+    fn comparison(&self, job: &Job, own: &Agent, gpus: &[GpuVerdict]) -> String {
+        let model = self.state.speed_model();
+        let could_run = |it: &&GpuVerdict| {
+            it.agent != own.name
+                && matches!(it.verdict, Verdict::Fits | Verdict::Busy | Verdict::Full)
+        };
+        let others = gpus.iter().filter(could_run);
+        let others = others.filter_map(|it| Some((it, self.state.agent(&it.agent)?)));
+        let others = others.map(|(gpu, agent)| (gpu, agent, model.card(agent)));
+        let fastest = others.max_by_key(|(gpu, _, card)| {
+            (card.evidence != Evidence::Assumed, card.rank(), gpu.jobs == 0)
+        });
+        let Some((gpu, other, card)) = fastest else {
+            return "no other available GPU can run it".into();
+        };
+        let (name, own_card) = (&other.name, model.card(own));
+        match (own_card.evidence, card.evidence) {
+            (_, Evidence::Assumed) => return "no other GPU has a measured speed yet".into(),
+            (Evidence::Assumed, _) => {
+                return "this GPU is tried, as it has no measured speed".into();
+            }
+            _ => {}
+        }
+        let (ratio, inverse) = (card.speed / own_card.speed, own_card.speed / card.speed);
+        if inverse > NEAR_TIE {
+            return format!("this GPU is {inverse:.1} times as fast as the next, `{name}`");
+        }
+        if ratio <= NEAR_TIE {
+            return "no other GPU is clearly faster".into();
+        }
+        let obstacle = if gpu.jobs > 0 || gpu.verdict != Verdict::Fits {
+            "but busy"
+        } else if model.cost(job.work_kind()).fetch_ms_on(other) > 0 {
+            "but lacks the base model"
+        } else if job.is_waiting() {
+            "but another job gets it"
+        } else {
+            "and idle now (`fleetune docs scheduling-and-quotas#moves` says when a job moves)"
+        };
+        format!("`{name}` is {ratio:.1} times as fast, {obstacle}")
+    }
+}

@@ -1,0 +1,134 @@
+//! Backfill reservations of waiting jobs, and the later jobs that they admit.
+
+use std::cmp::Reverse;
+
+use fleetune_shared::JobId;
+
+use super::{Backfill, GpuCapacity, PlacementState};
+use crate::state::{Agent, Job, Reservation, ResourceRequest};
+
+/// Sort key of a backfill reservation: expected start, memory available now and later, GPU index.
+type Start = (u64, Reverse<u64>, Reverse<u64>, usize);
+
+impl<'a> PlacementState<'a> {
+    /// Adds a backfill reservation for a waiting job: on the GPU with the earliest expected start,
+    /// or else on the one with the most available memory. Returns its agent; `None` if no remaining GPU
+    /// could ever run the job.
+    pub(in crate::placement) fn reserve_backfill(
+        &mut self,
+        request: &'a ResourceRequest,
+        job: &Job,
+    ) -> Option<&'a Agent> {
+        if self.unreservable.contains(request) {
+            return None;
+        }
+        let preemptor = self.state.has_pending_preemption(job.id).then_some(job.id);
+        let (needs, avoided) = (self.needs(request), self.avoided(request));
+        let mut best: Option<Start> = None;
+        let mut crowded = None;
+        for (number, change_ms) in self.candidates() {
+            let capacity = &self.capacities[number];
+            // Candidates are sorted by their next change: the remaining ones cannot be available
+            // sooner.
+            if best.as_ref().is_some_and(|(ms, ..)| *ms < change_ms) {
+                break;
+            }
+            let Some(need) = needs[capacity.family] else { continue };
+            let unavailable = capacity.slots_later == 0 || avoided.contains(&number);
+            let GpuCapacity { vram_bytes_now, vram_bytes_later, .. } = *capacity;
+            let order = |ms| (ms, Reverse(vram_bytes_now), Reverse(vram_bytes_later), number);
+            let is_timed = capacity.may_start_by(best.map_or(u64::MAX, |(ms, ..)| ms), preemptor);
+            // Most GPUs lose by their times alone. Reading their agents would miss the CPU's cache.
+            let loses = !is_timed && best.is_some_and(|best| best < order(u64::MAX));
+            if need > vram_bytes_later || unavailable || loses || !request.suits(capacity.agent) {
+                continue;
+            }
+            let runs_here = |job| capacity.allocations.reservations.iter().any(|it| it.job == job);
+            if self.hosts.in_the_way(capacity.agent, request, runs_here).is_some() {
+                // The job waits for other GPUs' jobs to free host memory, so this GPU need not idle.
+                crowded = crowded.or(Some(capacity.agent));
+                continue;
+            }
+            let start_ms = is_timed.then(|| capacity.start_ms(need, preemptor, self.now_ms));
+            let order = order(start_ms.flatten().unwrap_or(u64::MAX));
+            if best.as_ref().is_none_or(|best| order < *best) {
+                best = Some(order);
+            }
+        }
+        let Some((start_ms, .., number)) = best else {
+            self.unreservable.insert(request);
+            return crowded;
+        };
+        let capacity = &mut self.capacities[number];
+        capacity.vram_bytes_later -= needs[capacity.family].unwrap_or(0);
+        capacity.slots_later -= 1;
+        let start_ms = (start_ms < u64::MAX).then_some(start_ms);
+        if capacity.backfill == Backfill::No {
+            capacity.backfill = Backfill::Until(start_ms);
+        }
+        self.touched.push(number);
+        Some(capacity.agent)
+    }
+
+    /// Returns the GPUs with the time of their next change, sorted by it if it is tracked.
+    fn candidates(&self) -> impl Iterator<Item = (usize, u64)> {
+        let all = if self.changes.is_empty() { 0..self.capacities.len() } else { 0..0 };
+        all.map(|capacity| (capacity, 0))
+            .chain(self.changes.iter().map(|(ms, capacity)| (*capacity, *ms)))
+    }
+
+    /// Returns whether a job that fits a GPU now must end before the waiting jobs start; `None` if it
+    /// cannot run there.
+    pub(super) fn backfill_fit(
+        &self,
+        number: usize,
+        request: &ResourceRequest,
+        need: u64,
+    ) -> Option<bool> {
+        let capacity = &self.capacities[number];
+        let label_taken = |label: &str| {
+            let added = self.anti_affinity_labels.get(&number).map_or(&[][..], Vec::as_slice);
+            capacity.allocations.has_label(label) || added.contains(&label)
+        };
+        if !request.suits(capacity.agent) || request.anti_affinity().is_some_and(label_taken) {
+            return None;
+        }
+        if need <= capacity.vram_bytes_later && capacity.slots_later > 0 {
+            return Some(false);
+        }
+        let Backfill::Until(Some(start_ms)) = capacity.backfill else { return None };
+        let ms = self.state.speed_model().ms_at_most(request.work, capacity.agent)?;
+        (self.now_ms.saturating_add(ms) <= start_ms).then_some(true)
+    }
+}
+
+impl GpuCapacity<'_> {
+    /// Returns `false` if the start of a waiting job is unknown, or certainly after `by_ms`.
+    fn may_start_by(&self, by_ms: u64, preemptor: Option<JobId>) -> bool {
+        // With an earlier waiting job on the same GPU the start is unknown.
+        self.backfill == Backfill::No
+            && (preemptor.is_some() || self.first_end_ms.is_some_and(|ms| ms <= by_ms))
+    }
+
+    /// Returns when `need` bytes are expected to be available for the first waiting job. If the job is
+    /// `preemptor`, jobs preempted for it count as ended.
+    fn start_ms(&self, need: u64, preemptor: Option<JobId>, now_ms: u64) -> Option<u64> {
+        let allocations = &self.allocations;
+        let end = |reservation: &Reservation| match reservation.preempted_by {
+            Some(waiting) if preemptor == Some(waiting) => Some(now_ms),
+            _ => reservation.ends_ms.map(|ms| ms.max(now_ms)),
+        };
+        let mut ends: Vec<_> = allocations
+            .reservations
+            .iter()
+            .filter_map(|p| end(p).map(|ms| (ms, p.vram_bytes)))
+            .collect();
+        ends.sort_unstable();
+        let (mut available, mut slots) = (self.vram_bytes_now, self.slots_now);
+        ends.into_iter().find_map(|(ms, bytes)| {
+            available += bytes;
+            slots += 1;
+            (available >= need && slots > 0).then_some(ms)
+        })
+    }
+}

@@ -1,0 +1,182 @@
+//! Second pass of a round: a placed job changes to the remaining GPU on which it ends first.
+//!
+//! The *cost* of a GPU is the job's time there, with the fetch of its base, plus the delay to the
+//! jobs that it joins. Its unit is the time of the job's steps alone on a card of rank 1.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use fleetune_shared::AgentName;
+use fleetune_shared::internal::HasKind;
+
+use super::{Backfill, GpuCapacity, Placement, PlacementState};
+use crate::placement::NEAR_TIE;
+use crate::state::speed::Evidence;
+use crate::state::{Agent, Job, ResourceRequest, State};
+
+/// Assumed time of a job of unknown length. It only weighs the fetch of the base against speed.
+const UNKNOWN_RUN_MS: u64 = 3_600_000;
+/// Maximum number of GPUs of one cohort that a job looks at.
+const CANDIDATES_MAX: usize = 32;
+/// Leading bits of a card's rank that count, so that a large fleet has few cohorts.
+const RANK_BITS: u32 = 6;
+/// Parts of the unit in which costs are counted.
+const COST_SCALE: u64 = 1 << 30;
+
+/// GPUs of one family on which another job has the same cost, without the fetch.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Cohort {
+    cost: u64,
+    jobs: u32,
+    family: usize,
+}
+
+impl Cohort {
+    /// Returns the cohort of a GPU with this number of other jobs.
+    fn of(state: &State, capacity: &GpuCapacity<'_>, jobs: u32) -> Self {
+        let rank = state.speed_model().card(capacity.agent).rank();
+        let dropped = (rank.ilog2() + 1).saturating_sub(RANK_BITS);
+        let alone = COST_SCALE / u64::from((rank >> dropped) << dropped);
+        // Jobs take turns: each other job delays this one by its time, and loses as much.
+        Self { cost: alone * (1 + 2 * u64::from(jobs)), jobs, family: capacity.family }
+    }
+}
+
+/// GPUs with their available memory, by cohort, cheapest first.
+#[derive(Default)]
+pub(super) struct SpeedIndex(BTreeMap<Cohort, BTreeSet<(u64, usize)>>);
+
+impl SpeedIndex {
+    pub(super) fn insert(&mut self, state: &State, number: usize, capacity: &GpuCapacity<'_>) {
+        let cohort = Cohort::of(state, capacity, capacity.jobs_now());
+        self.0.entry(cohort).or_default().insert((capacity.vram_bytes_now, number));
+    }
+
+    pub(super) fn remove(&mut self, state: &State, number: usize, capacity: &GpuCapacity<'_>) {
+        let cohort = Cohort::of(state, capacity, capacity.jobs_now());
+        let Some(gpus) = self.0.get_mut(&cohort) else { return };
+        gpus.remove(&(capacity.vram_bytes_now, number));
+        if gpus.is_empty() {
+            self.0.remove(&cohort);
+        }
+    }
+}
+
+/// GPU to which a job could change. The order of the fields breaks near ties.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Candidate {
+    jobs: u32,
+    fetch: u64,
+    vram_bytes_now: u64,
+    cost: u64,
+    capacity: usize,
+    need: u64,
+}
+
+fn is_clearly_less(cost: u64, other: u64) -> bool {
+    cost as f64 * NEAR_TIE < other as f64
+}
+
+impl<'a> PlacementState<'a> {
+    /// Changes the placement of a job if another GPU costs clearly less, and returns that GPU's
+    /// agent. A server has no end and the CPU computes a merge, so these stay.
+    pub(in crate::placement) fn change_to_earliest_end(
+        &mut self,
+        placement: &mut Placement,
+        request: &'a ResourceRequest,
+        job: &Job,
+    ) -> Option<AgentName> {
+        let here = &self.capacities[placement.capacity];
+        let stays = placement.is_backfilled || here.is_held || request.is_server;
+        if self.is_full() || stays || job.spec.kind().merges() {
+            return None;
+        }
+        let Candidate { capacity, need, .. } = self.cheapest(here, request, job)?;
+        self.take_back(placement, request, job.id);
+        let family = self.capacities[capacity].family;
+        let useful = self.useful_bytes(request, job, family).max(need);
+        *placement = Placement { capacity, vram_bytes: need, useful, is_backfilled: false };
+        Some(self.place(placement, request, job.id))
+    }
+
+    /// Returns the best of the GPUs that cost clearly less than `here`, and that nothing waits for.
+    fn cheapest(
+        &self,
+        here: &GpuCapacity<'a>,
+        request: &ResourceRequest,
+        job: &Job,
+    ) -> Option<Candidate> {
+        let holders = job.spec.base().and_then(|base| self.state.caching_agents(base));
+        // A base that no agent caches takes equally long everywhere.
+        let whole_fetch = holders.map_or(0, |_| self.fetch_cost(here, job));
+        let fetch_on = |agent: &Agent| {
+            if holders.is_some_and(|it| it.contains(&agent.name)) { 0 } else { whole_fetch }
+        };
+        let own = Cohort::of(self.state, here, here.jobs_now() - 1);
+        let cost_here = own.cost.saturating_add(fetch_on(here.agent));
+        let avoided = self.avoided(request);
+        let (mut least, mut candidates) = (cost_here, Vec::new());
+        for (cohort, gpus) in &self.by_speed.0 {
+            if !is_clearly_less(cohort.cost, cost_here) || is_clearly_less(least, cohort.cost) {
+                break;
+            }
+            let Some(need) = self.state.need(request, self.families[cohort.family]) else {
+                continue;
+            };
+            let (need, jobs) = (need.0, cohort.jobs);
+            for &(vram_bytes_now, capacity) in gpus.range((need, 0)..).take(CANDIDATES_MAX) {
+                let there = &self.capacities[capacity];
+                let fetch = fetch_on(there.agent);
+                let cost = cohort.cost.saturating_add(fetch);
+                if is_clearly_less(cost, cost_here)
+                    && there.backfill == Backfill::No
+                    && !avoided.contains(&capacity)
+                    && self.backfill_fit(capacity, request, need).is_some()
+                    && self.hosts.in_the_way(there.agent, request, |it| it == job.id).is_none()
+                    && !self.is_gamble(job, here, there)
+                {
+                    least = least.min(cost);
+                    candidates.push(Candidate {
+                        jobs,
+                        fetch,
+                        vram_bytes_now,
+                        cost,
+                        capacity,
+                        need,
+                    });
+                    if fetch == 0 {
+                        break;
+                    }
+                }
+            }
+        }
+        candidates.into_iter().filter(|it| !is_clearly_less(least, it.cost)).min()
+    }
+
+    /// Returns the cost of fetching a job's base.
+    fn fetch_cost(&self, here: &GpuCapacity<'_>, job: &Job) -> u64 {
+        let model = self.state.speed_model();
+        let (work, card) = (model.cost(job.work_kind()), model.card(here.agent).hoped());
+        let time = job.steps_left().and_then(|steps| work.time(steps, card, true, 0));
+        let run_ms = time.map_or(UNKNOWN_RUN_MS, |it| it.run_ms.max(1));
+        Cohort::of(self.state, here, 0).cost.saturating_mul(work.fetch_ms()) / run_ms
+    }
+
+    /// Returns whether only an assumed speed speaks for a slower tier, or for more jobs on one GPU.
+    fn is_gamble(&self, job: &Job, here: &GpuCapacity<'_>, there: &GpuCapacity<'_>) -> bool {
+        let model = self.state.speed_model();
+        let is_assumed = |agent: &Agent| {
+            model.is_empty()
+                || model.cost(job.work_kind()).evidence(model.card(agent)) == Evidence::Assumed
+        };
+        let looks_worse = there.jobs_now() >= here.jobs_now()
+            || there.agent.offer.gpu.tier() > here.agent.offer.gpu.tier();
+        looks_worse && (is_assumed(here.agent) || is_assumed(there.agent))
+    }
+}
+
+impl GpuCapacity<'_> {
+    /// Returns the number of its jobs, with those of this round.
+    fn jobs_now(&self) -> u32 {
+        self.agent.jobs_max() - self.slots_now
+    }
+}

@@ -1,0 +1,36 @@
+//! Moves of running jobs that the leader decides.
+
+use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::moves::{Move, Plan, plan_with_moves};
+use fleetune_scheduler::placement::{self, Policy};
+use fleetune_shared::AgentName;
+
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+use crate::journal::LogLine;
+
+/// Returns the next plan. It has no move if the operator has turned them off, or a member is older.
+pub(super) fn plan(coordinator: &Coordinator, policy: Policy, now_ms: u64) -> Plan {
+    let sessions = &coordinator.sessions;
+    let liveness = sessions.liveness();
+    if !coordinator.rules.moves_jobs || !coordinator.logs_level(Move::LEVEL) {
+        let commands = coordinator.state(|state| placement::plan(state, &liveness, policy, now_ms));
+        return Plan { commands, next_move: None };
+    }
+    let closes_ms = |agent: &AgentName| sessions.hours(agent).map(|it| now_ms + it.left_ms(now_ms));
+    coordinator.state(|state| plan_with_moves(state, &liveness, policy, now_ms, &closes_ms))
+}
+
+/// Proposes a move, and writes its reason into the job's log.
+pub(super) async fn begin(coordinator: &Coordinator, planned: Move, now_ms: u64) {
+    let (job, attempt, text) = (planned.job, planned.attempt, format!("the job moves {planned}"));
+    let entry = coordinator.operation_entry(Operation::Move(planned));
+    match coordinator.propose_entry(&entry).await {
+        Ok(_) => {
+            tracing::info!(%job, "{text}");
+            coordinator.journal.log(job, &LogLine { attempt, at_ms: now_ms, text });
+        }
+        Err(Error::Refused(refusal)) => tracing::debug!(%refusal, "a planned move is obsolete"),
+        Err(error) => tracing::warn!(%error, "a move did not reach the log"),
+    }
+}
