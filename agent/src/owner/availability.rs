@@ -4,7 +4,9 @@
 //! The GPU becomes unavailable at the first activity of its owner. Load must last for some seconds,
 //! because its measurement lags behind the end of our own jobs. The GPU becomes available again
 //! after `idle_after` without activity. Memory that may still join the [baseline](super::baseline)
-//! keeps the GPU unavailable only until it has joined or is free.
+//! keeps the GPU unavailable only until it has joined or is free. A program that came beside a job
+//! and ends before that may have lacked memory, so it counts as activity, as does
+//! [crowding](super::crowding).
 //!
 //! On a bookable GPU, programs and load may be those of the user who has booked it. Off hours and
 //! input end a booking, so they are reported in their place.
@@ -13,6 +15,7 @@ use fleetune_shared::{Availability, OwnerActivity};
 use jiff::ZonedDateTime;
 
 use super::baseline::{Baseline, Excess};
+use super::crowding::Crowding;
 use super::hours::Opening;
 use super::policy::{ActivityTriggers, OwnerPolicy};
 use crate::probe::{GpuSnapshot, Measurement};
@@ -63,6 +66,9 @@ pub(super) struct AvailabilityPolicy {
     /// Whether the owner allows bookings.
     pub(super) is_bookable: bool,
     baseline: Option<Baseline>,
+    crowding: Crowding,
+    /// Programs that came beside a job, and the time at which they join the baseline.
+    joining: Option<(OwnerActivity, u64)>,
     /// Last activity of the owner and its time. All times in this struct are of the monotonic clock.
     activity: Option<(OwnerActivity, u64)>,
     loaded_since_ms: Option<u64>,
@@ -79,6 +85,8 @@ impl AvailabilityPolicy {
             policy,
             is_bookable: false,
             baseline: None,
+            crowding: Crowding::default(),
+            joining: None,
             activity: None,
             loaded_since_ms: None,
             heat: None,
@@ -123,16 +131,22 @@ impl AvailabilityPolicy {
     ) -> Option<Availability> {
         let now_ms = now.uptime_ms;
         let load = self.load(&measured.snapshot, now_ms);
+        let joining = self.joining.take();
         let (programs, provisional) = match self.excess(measured, load.is_some(), now_ms) {
             Some(Excess::Certain(activity)) => (Some(activity), None),
             Some(Excess::Provisional { activity, joins_in_ms }) => {
+                if joining.is_some() || measured.beside_jobs.is_some() {
+                    self.joining = Some((activity.clone(), now_ms + joins_in_ms));
+                }
                 let available_at_ms = Some(now.wall_ms_after(joins_in_ms));
                 (None, Some(Availability::Owner { activity, available_at_ms }))
             }
-            None => (None, None),
+            None => (joining.filter(|(_, ms)| now_ms < *ms).map(|(ended, _)| ended), None),
         };
+        let allowed = self.policy.triggers.programs;
+        let crowded = allowed.and_then(|allowed| self.crowding.activity(measured, allowed, now_ms));
         let load = self.policy.triggers.load.and(load);
-        if let Some(activity) = programs.or(load) {
+        if let Some(activity) = programs.or(crowded).or(load) {
             let is_at_desk = self.is_bookable
                 && self.policy.triggers.input
                 && input_ago_ms

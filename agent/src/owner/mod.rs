@@ -11,6 +11,7 @@
 
 mod availability;
 mod baseline;
+mod crowding;
 mod hours;
 mod policy;
 mod presence;

@@ -48,7 +48,7 @@ pub struct ActivityTriggers {
 }
 
 impl ActivityTriggers {
-    const PROGRAMS: ByteSize = ByteSize(512 << 20);
+    pub(super) const PROGRAMS: ByteSize = ByteSize(512 << 20);
     pub(super) const LOAD: u32 = 25;
     /// No activity counts.
     pub const OFF: Self = Self { programs: None, load: None, input: false };

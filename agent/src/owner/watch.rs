@@ -9,7 +9,7 @@ use jiff::tz::TimeZone;
 use thiserror::Error;
 use tokio::sync::watch::{self, Receiver};
 use tokio::task;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
@@ -22,6 +22,12 @@ use crate::runner::now_ms;
 
 /// Interval between measurements.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between glances at the free memory beside jobs, where a program may end as soon as it has
+/// its context. NVML has no event for a new process, and remembers ended ones only in its accounting
+/// mode, which needs root.
+const GLANCE_INTERVAL: Duration = Duration::from_millis(50);
+/// Loss of free memory for which a glance leads to a measurement.
+const GLANCE_BYTES: u64 = 4 << 20;
 
 /// Start value of the monotonic clock, so that times before the start of the agent are not
 /// negative.
@@ -40,6 +46,9 @@ struct GpuWatcher {
     monitor: AvailabilityPolicy,
     reservations: Reservations,
     started: Instant,
+    /// Time and free bytes of the last measurement, if glances follow it.
+    glancing: Option<(u64, u64)>,
+    watches_programs: bool,
     /// Last known time zone of the machine. Its data may be missing for a short time during an
     /// upgrade.
     zone: TimeZone,
@@ -61,9 +70,32 @@ impl GpuWatcher {
                 "no keyboard, mouse or terminal can be monitored: only programs and load are detected"
             );
         }
+        let watches_programs = policy.triggers.programs.is_some();
         let mut monitor = AvailabilityPolicy::new(policy);
         monitor.is_bookable = probe.is_bookable();
-        Self { probe, presence, monitor, reservations, started: Instant::now(), zone }
+        Self {
+            probe,
+            presence,
+            monitor,
+            reservations,
+            started: Instant::now(),
+            glancing: None,
+            watches_programs,
+            zone,
+        }
+    }
+
+    /// Returns the time until [`Self::is_due`] should be asked.
+    fn pause(&self) -> Duration {
+        if self.glancing.is_some() { GLANCE_INTERVAL } else { POLL_INTERVAL }
+    }
+
+    /// Returns whether to measure after a pause.
+    fn is_due(&self, now_ms: u64) -> bool {
+        self.glancing.is_none_or(|(measured_ms, free_bytes)| {
+            Duration::from_millis(now_ms.saturating_sub(measured_ms)) >= POLL_INTERVAL
+                || !self.probe.has_free(free_bytes.saturating_sub(GLANCE_BYTES))
+        })
     }
 
     fn poll(&mut self) -> GpuStatus {
@@ -73,6 +105,9 @@ impl GpuWatcher {
 
     fn poll_at(&mut self, now: &ClockReading) -> GpuStatus {
         let (offer, gpu) = self.probe.measure_at(now.uptime_ms, || self.reservations.trainers());
+        let memory = gpu.as_ref().ok().and_then(|measured| measured.beside_jobs);
+        let memory = memory.filter(|memory| memory.is_settled && self.watches_programs);
+        self.glancing = memory.map(|memory| (now.uptime_ms, memory.free_bytes));
         let snapshot = gpu.as_ref().ok().map(|measured| &measured.snapshot);
         for (pid, bytes) in snapshot.iter().flat_map(|snapshot| &snapshot.trainers) {
             self.reservations.record_usage(*pid, *bytes);
@@ -89,7 +124,11 @@ impl GpuWatcher {
             self.zone = zone;
         }
         let wall = Timestamp::now().to_zoned_datetime(self.zone.clone());
-        ClockReading { wall, uptime_ms: BEFORE_MS + self.started.elapsed().as_millis() as u64 }
+        ClockReading { wall, uptime_ms: self.uptime_ms() }
+    }
+
+    fn uptime_ms(&self) -> u64 {
+        BEFORE_MS + self.started.elapsed().as_millis() as u64
     }
 }
 
@@ -135,13 +174,16 @@ pub(crate) async fn watch(
     log_change(&first.offer);
     let (sender, lent) = watch::channel(first);
     let watching = async move {
-        let mut tick = interval(POLL_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            tick.tick().await;
-            let reading = task::spawn_blocking(move || (watcher.poll(), watcher));
-            let Ok((now, back)) = reading.await else { return };
+            let pause = watcher.pause();
+            sleep(pause).await;
+            let reading = task::spawn_blocking(move || {
+                let status = watcher.is_due(watcher.uptime_ms()).then(|| watcher.poll());
+                (status, watcher)
+            });
+            let Ok((status, back)) = reading.await else { return };
             watcher = back;
+            let Some(now) = status else { continue };
             sender.send_if_modified(|lent| {
                 let changed = lent.offer.availability != now.offer.availability;
                 if changed {

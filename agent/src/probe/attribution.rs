@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fleetune_shared::ByteSize;
 
 use super::load::{ForeignLoad, LoadSources};
-use super::snapshot::{ForeignProcess, GpuSnapshot, Measurement};
+use super::snapshot::{BesideJobs, ForeignProcess, GpuSnapshot, Measurement};
 use super::usage::{ListedProcess, Usage};
 use crate::reservations::{Trainer, Trainers};
 
@@ -23,6 +23,8 @@ use crate::reservations::{Trainer, Trainers};
 const LINGER_MS: u64 = 5_000;
 /// Memory that a trainer may hold beyond its reservation, whose share for the context is an estimate.
 const OVERRUN_BYTES: u64 = 512 << 20;
+/// Time after its start in which a trainer that the driver does not list may still allocate.
+const STARTING_MS: u64 = 30_000;
 
 type Processes = BTreeMap<u32, ListedProcess>;
 
@@ -39,6 +41,8 @@ pub(super) struct Attribution {
 #[derive(Debug)]
 struct TrackedTrainer {
     trainer: Trainer,
+    /// Time of the first measurement after its start.
+    started_ms: u64,
     /// Time of the first measurement after its end.
     ended_ms: Option<u64>,
     /// Listed processes that were there before it.
@@ -88,12 +92,40 @@ impl Attribution {
             celsius_slowdown: usage.celsius_slowdown,
             xid: usage.xid,
         };
+        let reservations = running().filter_map(|it| it.trainer.vram_bytes);
+        let unlisted_bytes = usage.used_bytes.0.saturating_sub(bytes_of(listed.values()));
+        let beside_jobs = BesideJobs {
+            reserved_bytes: reservations.map(|bytes| bytes.0).sum(),
+            is_settled: self.is_settled(listed, unlisted_bytes, now_ms),
+            free_bytes: usage.free_bytes.0,
+            listed_bytes: bytes_of(others().map(|(_, it)| it)),
+            unlisted_bytes,
+        };
         Measurement {
             snapshot,
+            beside_jobs: sources.is_training.then_some(beside_jobs),
             foreign_bytes,
             unexplained_bytes: ByteSize(self.unexplained_bytes),
             graphics: others().filter(|(_, it)| it.draws).map(|(id, _)| *id).collect(),
         }
+    }
+
+    /// Returns [`BesideJobs::is_settled`]. A trainer allocates all but its context at once.
+    fn is_settled(&self, listed: &Processes, unlisted_bytes: u64, now_ms: u64) -> bool {
+        let mut expected_bytes = self.unexplained_bytes;
+        for tracked in self.trainers.values() {
+            let Some(ByteSize(reserved)) = tracked.trainer.vram_bytes else { continue };
+            let has_started = if let Some(held) = tracked.bytes(listed) {
+                held.0 >= reserved / 2
+            } else {
+                expected_bytes += reserved.saturating_sub(OVERRUN_BYTES);
+                now_ms.saturating_sub(tracked.started_ms) >= STARTING_MS
+            };
+            if !has_started || tracked.ended_ms.is_some() {
+                return false;
+            }
+        }
+        unlisted_bytes >= expected_bytes
     }
 
     /// Adds new trainers, and forgets those that ended long enough ago.
@@ -101,7 +133,7 @@ impl Attribution {
         for (key, &trainer) in running {
             let older = self.listed.clone();
             let ids = BTreeSet::new();
-            let new = TrackedTrainer { trainer, ended_ms: None, older, ids };
+            let new = TrackedTrainer { trainer, started_ms: now_ms, ended_ms: None, older, ids };
             self.trainers.entry(*key).or_insert(new).trainer = trainer;
         }
         self.trainers.retain(|key, tracked| {

@@ -41,8 +41,8 @@ use attribution::Attribution;
 use nvml::NvmlDevice;
 use settings::device_of;
 pub use settings::{DeviceChoice, GpuSettings};
-pub(crate) use snapshot::Measurement;
 use snapshot::sanitize;
+pub(crate) use snapshot::{BesideJobs, Measurement};
 pub use snapshot::{ForeignProcess, GpuSnapshot};
 pub use survey::DriverSurvey;
 
@@ -329,6 +329,11 @@ impl Probe {
         (offer, measured)
     }
 
+    /// Returns whether the driver confirms that `bytes` are free, which costs less than a measurement.
+    pub(crate) fn has_free(&self, bytes: u64) -> bool {
+        self.driver.as_ref().is_some_and(|it| it.free_bytes().is_ok_and(|free| free >= bytes))
+    }
+
     fn ask_driver(
         &mut self,
         now_ms: u64,
@@ -342,7 +347,12 @@ impl Probe {
         if self.gpu.device == Device::Cpu {
             trainers.values_mut().for_each(|trainer| trainer.vram_bytes = None);
         }
-        Ok(self.attribution.divide(usage, &trainers, now_ms))
+        let mut measured = self.attribution.divide(usage, &trainers, now_ms);
+        if driver.is_wsl {
+            // Windows pages a GPU's memory out, so jobs make no allocation fail.
+            measured.beside_jobs = None;
+        }
+        Ok(measured)
     }
 }
 

@@ -109,12 +109,13 @@ impl NvmlDevice {
         let device = nvml.device_by_uuid(self.uuid.as_str())?;
         let whole = nvml.device_by_uuid(self.whole_uuid.as_str())?;
         // Memory that is taken or freed while the list is read must not look unexplained.
-        let used_before = used(&device.memory_info()?);
+        let before = device.memory_info()?;
         let processes =
             if self.is_wsl { None } else { self.if_supported(self.processes(&device))? };
-        let used_bytes = used_before.min(used(&device.memory_info()?));
+        let after = device.memory_info()?;
         Ok(Usage {
-            used_bytes,
+            used_bytes: used(&before).min(used(&after)),
+            free_bytes: ByteSize(before.free.max(after.free)),
             processes,
             samples: if self.is_wsl { None } else { self.samples(&device) },
             is_idle: whole.performance_state().is_ok_and(|it| IDLE_STATES.contains(&it.as_c())),
@@ -122,6 +123,11 @@ impl NvmlDevice {
             celsius_slowdown: whole.temperature_threshold(TemperatureThreshold::Slowdown).ok(),
             xid: self.xids.last(),
         })
+    }
+
+    /// Measures only the free memory.
+    pub(super) fn free_bytes(&self) -> Result<u64, NvmlError> {
+        Ok(self.nvml.device_by_uuid(self.uuid.as_str())?.memory_info()?.free)
     }
 
     /// Returns all compute and graphics processes on the GPU.

@@ -38,6 +38,23 @@ pub(crate) struct Measurement {
     pub(crate) unexplained_bytes: ByteSize,
     /// IDs of the foreign processes that are graphics processes.
     pub(crate) graphics: BTreeSet<u32>,
+    /// `None` unless jobs keep memory from others.
+    pub(crate) beside_jobs: Option<BesideJobs>,
+}
+
+/// Memory of a GPU on which jobs run.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct BesideJobs {
+    /// Sum of their reservations.
+    pub(crate) reserved_bytes: u64,
+    /// Whether each has allocated its reservation and none has just ended. Changes of the following
+    /// values are then those of others.
+    pub(crate) is_settled: bool,
+    pub(crate) free_bytes: u64,
+    /// Memory of the listed processes of others.
+    pub(crate) listed_bytes: u64,
+    /// Memory of no listed process. It includes that of trainers which the driver does not list.
+    pub(crate) unlisted_bytes: u64,
 }
 
 /// Process on the GPU that is not a trainer of this agent.

@@ -9,6 +9,7 @@ use fleetune_shared::{ByteSize, Telemetry};
 pub(super) struct Usage {
     /// Memory in use, without the driver's own.
     pub(super) used_bytes: ByteSize,
+    pub(super) free_bytes: ByteSize,
     /// Processes by the driver's ID for them; `None` if it has no list.
     pub(super) processes: Option<BTreeMap<u32, ListedProcess>>,
     /// Utilisation in percent by the driver's ID of a process, from the samples since the last

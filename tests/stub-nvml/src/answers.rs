@@ -179,7 +179,7 @@ pub struct ProcessAnswer {
     pub contained: bool,
     /// Time of the GPU's clock before which the process does not exist.
     pub starts_at_ms: Option<u64>,
-    /// Memory use in bytes, if the driver reports it.
+    /// Memory use in bytes, if the driver reports it. The process gets no more than is free.
     pub used: Option<u64>,
     /// Path of the program, such as `/usr/bin/blender`.
     pub name: String,

@@ -45,6 +45,7 @@ pub(crate) fn resolve(mut gpu: GpuAnswer) -> io::Result<GpuAnswer> {
             ..ProcessAnswer::default()
         });
     }
+    limit_memory(&mut gpu);
     if gpu.performance_state >= Some(8) && gpu.processes.iter().any(|it| it.utilization > 0) {
         gpu.performance_state = Some(2);
         gpu.graphics.iter_mut().for_each(|process| process.utilization /= 8);
@@ -52,6 +53,20 @@ pub(crate) fn resolve(mut gpu: GpuAnswer) -> io::Result<GpuAnswer> {
     let busy: u32 = gpu.processes.iter().chain(&gpu.graphics).map(|it| it.utilization).sum();
     gpu.utilization = gpu.utilization.max(busy.min(100));
     Ok(gpu)
+}
+
+/// Takes memory that the GPU does not have from its processes: first from the last one that is no
+/// trainer, because trainers allocate theirs when they start.
+fn limit_memory(gpu: &mut GpuAnswer) {
+    let mut missing = gpu.used.saturating_sub(gpu.total.saturating_sub(gpu.reserved));
+    gpu.used -= missing;
+    let mut processes: Vec<_> = gpu.processes.iter_mut().chain(&mut gpu.graphics).rev().collect();
+    processes.sort_by_key(|process| process.contained);
+    for used in processes.into_iter().filter_map(|process| process.used.as_mut()) {
+        let refused = missing.min(*used);
+        *used -= refused;
+        missing -= refused;
+    }
 }
 
 /// Returns processes as the driver lists them to a caller on the host or in a container.

@@ -69,13 +69,28 @@ impl TestAgent {
         Self { gpu, watcher, stub, now_ms: 0, offer, _folder: folder }
     }
 
-    /// Polls once, and returns whether the GPU is available.
-    fn poll(&mut self) -> bool {
-        self.now_ms += POLL_INTERVAL.as_millis() as u64;
+    /// Lets `time` pass, and measures if that is due. Returns whether the GPU is available.
+    fn after(&mut self, time: Duration) -> bool {
+        self.now_ms += time.as_millis() as u64;
         let gpu = GpuAnswer { clock_ms: Some(self.now_ms), ..self.gpu.clone() };
         self.stub.answer(&Answers { gpus: vec![gpu], ..Answers::default() }).unwrap();
-        self.offer = self.watcher.poll_at(&clock(self.now_ms)).offer;
+        if self.watcher.is_due(self.now_ms) {
+            self.offer = self.watcher.poll_at(&clock(self.now_ms)).offer;
+        }
         self.offer.availability.is_available()
+    }
+
+    fn poll(&mut self) -> bool {
+        self.after(POLL_INTERVAL)
+    }
+
+    /// Ends the only job, and asserts that the GPU is lent again after the ten minutes of idle time.
+    #[track_caller]
+    fn leaves_for_the_idle_time(&mut self, job: Reservation) {
+        drop(job);
+        self.gpu.processes.retain(|process| process.pid != TRAINER);
+        assert!(!self.poll() && !self.after(Duration::from_secs(595)), "{:?}", self.offer);
+        self.becomes(true, 5);
     }
 
     /// Asserts that the GPU is available, or is not, at each poll of the next `seconds`.
@@ -332,5 +347,107 @@ fn an_idle_notebook_stays_the_owner_where_the_driver_lists_it() {
         let is_lent = (0..80).any(|_| agent.poll());
         assert_eq!(is_lent, agent.gpu.container == Some(Driver::Open));
         assert_eq!(agent.others_mib(), 800);
+    });
+}
+
+/// Reservation that leaves 484 MiB, less than the trigger.
+const FULL_MIB: u64 = 9500;
+
+#[test]
+fn a_job_that_fills_the_gpu_leaves_for_an_owner_who_gets_only_the_rest() {
+    everywhere(&GpuAnswer::rtx_3080(), |agent| {
+        let job = agent.train(TRAINER, FULL_MIB);
+        assert!(agent.poll());
+        agent.gpu.graphics.push(process(OWNER, 6000, 0));
+        agent.becomes(false, 1);
+        assert_eq!(agent.others_mib(), 484);
+        drop(job);
+        agent.gpu.processes.clear();
+        agent.stays(false, 6);
+        assert_eq!(agent.others_mib(), 6000);
+    });
+}
+
+#[test]
+fn a_program_that_dies_between_two_polls_gets_time_for_a_second_try() {
+    everywhere(&GpuAnswer::rtx_3080(), |agent| {
+        for (mib, processes_error) in [(FULL_MIB, 0), (5000, 0), (FULL_MIB, 4)] {
+            agent.gpu.processes_error = processes_error;
+            let job = agent.train(TRAINER, mib);
+            assert!(agent.poll() && agent.after(Duration::from_secs(30)));
+            assert_eq!(agent.watcher.pause(), GLANCE_INTERVAL);
+            assert!(!agent.watcher.is_due(agent.now_ms + 50), "nothing has changed");
+            agent.gpu.processes.push(process(OWNER, 107, 0));
+            assert!(!agent.after(GLANCE_INTERVAL));
+            agent.gpu.processes.pop();
+            // The job's checkpoint takes nothing from the idle time.
+            assert!(!agent.after(Duration::from_secs(20)));
+            agent.leaves_for_the_idle_time(job);
+        }
+    });
+}
+
+#[test]
+fn a_game_that_dies_beside_a_job_gets_time_for_a_second_try() {
+    everywhere(&GpuAnswer::rtx_3080(), |agent| {
+        let job = agent.train(TRAINER, 7000);
+        agent.stays(true, 2);
+        agent.gpu.graphics.push(process(OWNER, 700, 0));
+        agent.becomes(false, 1);
+        agent.gpu.graphics.clear();
+        agent.leaves_for_the_idle_time(job);
+    });
+}
+
+#[test]
+fn a_program_that_stays_below_the_trigger_stops_only_one_job() {
+    everywhere(&GpuAnswer::rtx_3080(), |agent| {
+        let job = agent.train(TRAINER, 8000);
+        agent.stays(true, 2);
+        agent.gpu.processes.push(process(OWNER, 250, 0));
+        agent.becomes(false, 1);
+        agent.leaves_for_the_idle_time(job);
+        let _next = agent.train(TRAINER + 1, FULL_MIB - 250);
+        agent.stays(true, 5);
+    });
+}
+
+#[test]
+fn a_raised_trigger_allows_small_programs_while_they_can_reach_it() {
+    everywhere(&GpuAnswer::rtx_3080(), |agent| {
+        for (triggers, mib, is_lent) in [
+            ("programs:2GiB", 5000, true),
+            ("programs:2GiB", 8500, false),
+            ("load", FULL_MIB, true),
+        ] {
+            let container = agent.gpu.container;
+            *agent = TestAgent::new(GpuAnswer { container, ..GpuAnswer::rtx_3080() });
+            let policy =
+                OwnerPolicy { triggers: triggers.parse().unwrap(), ..OwnerPolicy::default() };
+            agent.watcher.monitor = AvailabilityPolicy::new(policy);
+            let _job = agent.train(TRAINER, mib);
+            agent.stays(true, 2);
+            agent.gpu.processes.push(process(OWNER, 400, 0));
+            agent.stays(is_lent, 2);
+        }
+    });
+}
+
+#[test]
+fn neither_a_quiet_desktop_nor_a_slow_trainer_crowds_a_full_gpu() {
+    let desktop = GpuAnswer { graphics: vec![process(OWNER, 300, 0)], ..GpuAnswer::rtx_3080() };
+    everywhere(&desktop, |agent| {
+        for processes_error in [0, 4] {
+            let container = agent.gpu.container;
+            *agent = TestAgent::new(GpuAnswer { container, processes_error, ..desktop.clone() });
+            let _first = agent.train(TRAINER, 5000);
+            agent.stays(true, 2);
+            let _second = agent.train(TRAINER + 1, 4200);
+            for (trainer_mib, desktop_mib) in [(220, 300), (4100, 300), (4100, 380), (4100, 460)] {
+                agent.gpu.processes[1].used = Some(trainer_mib * MIB);
+                agent.gpu.graphics[0].used = Some(desktop_mib * MIB);
+                assert!(agent.poll() && agent.after(Duration::from_secs(40)), "{:?}", agent.offer);
+            }
+        }
     });
 }

@@ -30,7 +30,8 @@ pub(crate) struct OwnerArgs {
     /// %; once a job has raised the clock, up to 15 % of such a program's load is still left out.
     /// If the driver does not say which program uses how much memory, all memory counts as the
     /// owner's except each job's reservation and 512 MiB more. Up to 1 GiB that no listed program
-    /// explains can count as the idle desktop.
+    /// explains can count as the idle desktop. Beside a job, `programs` also fires for a smaller
+    /// program that may lack memory.
     ///
     /// `input` works under X, Wayland and on consoles; if there is nothing to watch, the agent says
     /// so once and uses the other triggers. On a declared GPU without a driver, only `input` works.
