@@ -72,12 +72,14 @@ impl Roster {
         folder: &Path,
         visible: Option<String>,
     ) -> Result<Option<String>, AgentError> {
-        if visible.is_none() {
-            return Ok(None);
-        }
-        let is_kept = Self::read(folder)?
-            .is_some_and(|last| last.device.is_none() || last.kept_numbering == visible);
-        Ok(visible.filter(|_| is_kept))
+        let Some(visible) = visible else { return Ok(None) };
+        let is_kept = Self::read(folder)?.is_some_and(|last| last.keeps_numbering(&visible));
+        Ok(is_kept.then_some(visible))
+    }
+
+    /// Returns whether the numbers in `visible` count as NVML's for these agents.
+    pub(crate) fn keeps_numbering(&self, visible: &str) -> bool {
+        self.device.is_none() || self.kept_numbering.as_deref() == Some(visible)
     }
 
     pub(crate) fn write(&self, folder: &Path) -> Result<(), AgentError> {

@@ -10,6 +10,7 @@ use fleetune_shared::{ByteSize, GpuTier, Offer};
 use crate::gpu_choice::{GpuChoice, VISIBLE_DEVICES, as_cuda_counts};
 use crate::probe::{GpuSettings, LIBRARY, Measurement, Probe, ProbeError, all_gpus};
 use crate::reservations::Trainers;
+use crate::roster::Roster;
 
 /// Utilisation from which a GPU counts as busy. A desktop stays below it.
 const LOAD_PERCENT_BUSY: u32 = 50;
@@ -53,13 +54,16 @@ impl TrialGpu {
 }
 
 impl CudaDriver {
-    /// Initialises the driver in this process, and lists the visible GPUs.
+    /// Initialises the driver in this process, and lists the visible GPUs. If an agent of
+    /// `rosters` has kept its GPUs since a version before 0.5.0, numbers count as they do for it.
     ///
     /// # Errors
     /// The driver's own error, with its remedy.
-    pub fn open() -> Result<Self, EngineError> {
-        let listed =
-            env::var_os(VISIBLE_DEVICES).map(|it| GpuChoice::visible(&it.to_string_lossy()));
+    pub fn open(rosters: &[Roster]) -> Result<Self, EngineError> {
+        let visible = env::var_os(VISIBLE_DEVICES).map(|it| it.to_string_lossy().into_owned());
+        let listed = visible.as_deref().map(GpuChoice::visible);
+        let is_kept =
+            visible.is_some_and(|list| rosters.iter().any(|it| it.keeps_numbering(&list)));
         let Some(cuda) = visible_gpus()? else { return Ok(Self::Missing) };
         if cuda.is_empty() {
             return Ok(if listed.as_ref().is_some_and(Vec::is_empty) {
@@ -68,13 +72,21 @@ impl CudaDriver {
                 Self::NoGpu
             });
         }
-        Ok(Self::Open(gpus(listed, &cuda)))
+        Ok(Self::Open(gpus(listed, &cuda, is_kept)))
     }
 }
 
 /// Opens the GPUs that [`VISIBLE_DEVICES`] has `listed`, which CUDA sees as `cuda`, or else all.
-fn gpus(listed: Option<Vec<GpuChoice>>, cuda: &[VisibleGpu]) -> Vec<Result<TrialGpu, ProbeError>> {
+/// Numbers are those of NVML if their meaning `is_kept`.
+fn gpus(
+    listed: Option<Vec<GpuChoice>>,
+    cuda: &[VisibleGpu],
+    is_kept: bool,
+) -> Vec<Result<TrialGpu, ProbeError>> {
     let open_listed = |(place, entry): (usize, GpuChoice)| {
+        if is_kept && matches!(entry, GpuChoice::Index(_)) {
+            return open(entry.clone(), &entry);
+        }
         open(as_cuda_counts(entry.clone(), cuda.get(place)), &entry)
     };
     match all_gpus() {

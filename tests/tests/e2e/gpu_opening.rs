@@ -103,4 +103,7 @@ fn a_number_in_cuda_visible_devices_is_one_card_for_all_commands() {
     assert_eq!(agents[1]["offer"]["gpu"]["name"], GpuAnswer::rtx_3090().name);
     let log = std::fs::read_to_string(old.with_extension("log")).unwrap();
     assert!(log.contains("keeps GPU 1 of `nvidia-smi`"), "{log}");
+    variables.push(("XDG_DATA_HOME", folder.path().to_str().unwrap()));
+    let (_, said) = run(&folder, &format!("doctor --data-dir {}", old.display()), &variables);
+    assert!(said.contains("trying GPU 1 (NVIDIA GeForce RTX 3090"), "{said}");
 }
