@@ -13,8 +13,9 @@ use fleetune_shared::TrainerEvent;
 
 use crate::{Observer, Result};
 
-/// Largest magnitude of the values that stand in for zeros: that of a briefly trained adapter.
-const STAND_IN_REACH: f32 = 0.004;
+/// Largest magnitude of the values that stand in for zeros. A spot check allows an error of about 4 % of
+/// the base's product, and LoRA's term must exceed that to be checked.
+const STAND_IN_REACH: f32 = 0.064;
 
 /// Returns the GPU that trains the model, unless its checks are off.
 fn checked_gpu(model: &Model) -> Option<Arc<Gpu>> {

@@ -10,7 +10,8 @@
 //                               except sampled tokens, which are random (dry_kernels.h).
 //                               The self-check has ended when a context frees memory for the first time (src/device.rs).
 // FLEETUNE_STAND_IN_BROKEN      kernels that compute nothing, with commas; NAME! faults instead, NAME> runs only 40 blocks,
-//                               and NAME~ loses random blocks of such launches from the fourth on, both after the self-check
+//                               NAME~ loses random blocks of such launches from the fourth on, and NAME- gets 0 as its last
+//                               argument, which for a product in 4 bits is LoRA's rank; the last three after the self-check
 // FLEETUNE_STAND_IN_FAULT       a file; if its size changes, the next kernel of each open GPU faults
 // FLEETUNE_STAND_IN_OPEN_ERROR  a CUresult of cuInit; 46 is one of cuDevicePrimaryCtxRetain
 // FLEETUNE_STAND_IN_WATCHDOG=1  the GPU reports a display's time limit for kernels
@@ -70,7 +71,7 @@ struct Function {
     std::string name;
     const Kernel* kernel;
     // Set by FLEETUNE_STAND_IN_BROKEN.
-    bool idles, faults, is_cut, varies;
+    bool idles, faults, is_cut, varies, loses_argument;
     // Largest dynamic shared memory of a launch. The default of 48 KiB includes static shared memory, of which 4 KiB are
     // assumed if it is unknown.
     std::size_t shared_bytes_max = (48 << 10) - kernel->static_shared_bytes.value_or(4 << 10);
@@ -384,7 +385,7 @@ int cuModuleGetFunction(void** function, void*, const char* name) {
     const Kernel* kernel = stand_in::find_kernel(name);
     if (kernel == nullptr) return NOT_FOUND;
     functions.push_back({name, kernel, is_broken(name), is_broken(name + std::string("!")), is_broken(name + std::string(">")),
-                         is_broken(name + std::string("~"))});
+                         is_broken(name + std::string("~")), is_broken(name + std::string("-"))});
     return *function = &functions.back(), SUCCESS;
 }
 
@@ -416,6 +417,7 @@ int cuLaunchKernel(
     if (function.faults || trigger_bytes() != current->trigger_bytes) {
         stand_in::enqueue([] { return ILLEGAL_ADDRESS; });
     } else if (!dry && !function.idles) {
+        if (function.loses_argument && is_past_self_check) std::memset(arguments[kernel.sizes.size() - 1], 0, kernel.sizes.back());
         enqueue(function, {blocks, threads, shared_bytes, blocks_run(function, blocks)}, arguments);
     } else if (dry && kernel.invent != nullptr) {
         kernel.invent(blocks, arguments);
