@@ -62,8 +62,8 @@ def doubts(report: Any, gpu: Gpu, base: Gpu) -> list[str]:
     found = []
     if report.get("passed") is False:
         found.append(f"the self-test did not pass: {json.dumps(report.get('error') or 'see its cases')}")
-    if value_at(case_named(report["cases"], "costs/cublas"), "status") == "measured":
-        found.append("the machine has cuBLAS, but the prediction is for Fleetune's own products")
+    if value_at(report, "kernels", "gpu", "cublas"):
+        found.append("the machine uses cuBLAS, but the prediction is for Fleetune's own products")
     ratios = gpu.memory_bytes_per_second / base.memory_bytes_per_second, gpu.flops_per_second / base.flops_per_second
     if not all(1 / UNLIKE < ratio < UNLIKE for ratio in ratios):
         found.append(f"the measured rates differ more than {UNLIKE} times from those of the {base.name}, so the assumed ones may not fit")

@@ -154,7 +154,7 @@ class Reports(unittest.TestCase):
     def test_a_doubtful_report_gets_a_warning(self) -> None:
         for report, words in [
             (REPORT | {"passed": False, "error": "wrong results"}, "did not pass.*wrong results"),
-            (REPORT | {"cases": [{"case": "costs/cublas", "status": "measured"}, REPORT["cases"][1]]}, "has cuBLAS"),
+            (REPORT | {"kernels": {"gpu": {"multiprocessors": 44, "cublas": "libcublas.so.12"}}}, "uses cuBLAS"),
             (changed(memory_bytes_per_second=4e15), "more than 3 times"),
             (changed(products=[{"tokens": 4096, "flops_per_second": 1e12}]), "more than 3 times"),
         ]:

@@ -83,10 +83,8 @@ impl Job {
             .arg(out.path())
             .current_dir(self.0.path())
             .env("LD_LIBRARY_PATH", stand_in_driver().parent().unwrap())
-            .envs([
-                ("FLEETUNE_CUBLAS", "off"),
-                ("FLEETUNE_STAND_IN_NAME", "NVIDIA GeForce RTX 3080"),
-            ])
+            .env_remove("FLEETUNE_CUBLAS")
+            .env("FLEETUNE_STAND_IN_NAME", "NVIDIA GeForce RTX 3080")
             .envs(variables.iter().copied())
             .output()
             .unwrap();
@@ -223,4 +221,35 @@ fn one_switch_selects_all_twins() {
     assert_eq!(printed.matches("listed in FLEETUNE_BANNED_KERNELS").count(), 1, "{printed}");
     assert!(printed.contains("checked NVIDIA GeForce RTX 3080 at these sizes"), "{printed}");
     job.assert_loss_of_cpu(loss.expect(&printed));
+}
+
+/// Returns a job whose products are large enough for cuBLAS, and whose adapter has the scale 0.5.
+fn qlora() -> Job {
+    let keys = json!({"dtype": "bfloat16", "load_in_4bit": true, "lora_alpha": 8});
+    Job::new("models/tiny-llama", &json!({}), [4, 64], &keys)
+}
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_product_that_loses_loras_term_is_banned() {
+    let job = qlora();
+    let End { printed, loss } = job.with_broken("gemm_nt_four_bit-");
+    let names_it = |line: &str| line.contains(CAUGHT) && line.contains("gemm_nt_four_bit");
+    assert!(printed.lines().any(names_it), "{printed}");
+    assert!(loss.is_some(), "{printed}");
+    let End { printed, loss } = job.train("cuda", &[("FLEETUNE_SPOT_CHECKS", "all")]);
+    assert!(loss.is_some() && !printed.contains("banned"), "{printed}");
+}
+
+/// The folder of the stand-in also has a cuBLAS, which the loader would find.
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn an_installed_cublas_runs_only_on_request() {
+    let job = qlora();
+    let End { printed, .. } = job.train("cuda", &[]);
+    assert!(printed.contains("matrix products: Fleetune's kernels, fused"), "{printed}");
+    let End { printed, .. } = job.train("cuda", &[("FLEETUNE_CUBLAS", "libcublas.so.12")]);
+    assert!(printed.contains("matrix products: cuBLAS (libcublas.so.12)"), "{printed}");
+    let End { printed, .. } = job.train("cuda", &[("FLEETUNE_CUBLAS", "libnone.so")]);
+    assert!(printed.contains("FLEETUNE_CUBLAS names no working cuBLAS"), "{printed}");
 }

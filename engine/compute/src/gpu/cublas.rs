@@ -1,5 +1,5 @@
-//! cuBLAS, loaded at run time if a copy is on this machine: in a CUDA toolkit, in a conda environment
-//! or among PyTorch's packages.
+//! cuBLAS, loaded at run time if `FLEETUNE_CUBLAS` names it. Only the self-test's comparison searches
+//! this machine: CUDA toolkits, a conda environment and PyTorch's packages.
 
 #![expect(unsafe_code, reason = "calls C functions")]
 
@@ -76,11 +76,39 @@ pub(crate) struct Destination {
     pub(crate) accumulate: bool,
 }
 
+/// Places in which to look for cuBLAS while `FLEETUNE_CUBLAS` is unset.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum CublasSearch {
+    /// Only the folder of a driver that is not the system's, such as the stand-in of tests.
+    BesideDriver,
+    Machine,
+}
+
 impl Cublas {
-    /// Opens the first copy that works with the GPU that is current in this thread. `sibling` is a
-    /// library whose folder is searched first.
-    pub(super) fn find(sibling: Option<&Path>) -> Option<Self> {
-        candidates(sibling).iter().find_map(|path| Self::open(path).ok())
+    /// Opens the first copy that works with the GPU that is current in this thread. `driver` is the
+    /// driver's library, if it is not the system's.
+    pub(super) fn find(search: CublasSearch, driver: Option<&Path>) -> Option<Self> {
+        let paths: Vec<PathBuf> = match (std::env::var_os(VARIABLE), search) {
+            (Some(off), _) if off == "off" || off.is_empty() => return None,
+            (Some(path), _) => {
+                let warn = |error: &DriverError| {
+                    let why = match error {
+                        DriverError::Missing(why) => why.clone(),
+                        error => error.to_string(),
+                    };
+                    tracing::warn!(
+                        "{VARIABLE} names no working cuBLAS ({why}); correct or unset it"
+                    );
+                };
+                return Self::open(Path::new(&path)).inspect_err(warn).ok();
+            }
+            (None, CublasSearch::BesideDriver) => {
+                let folder = driver?.parent()?;
+                NAMES.map(|name| folder.join(name)).into()
+            }
+            (None, CublasSearch::Machine) => candidates(),
+        };
+        paths.iter().find_map(|path| Self::open(path).ok())
     }
 
     fn open(path: &Path) -> Result<Self, DriverError> {
@@ -156,15 +184,7 @@ fn check(call: &'static str, status: c_int) -> Result<(), DriverError> {
 
 /// Returns the paths where cuBLAS may be, in the order of NVIDIA's `cuda-pathfinder`: Python
 /// packages, conda, the system's libraries, toolkits.
-fn candidates(sibling: Option<&Path>) -> Vec<PathBuf> {
-    match std::env::var_os(VARIABLE) {
-        Some(off) if off == "off" => return Vec::new(),
-        Some(path) => return vec![path.into()],
-        None => {}
-    }
-    if let Some(folder) = sibling.and_then(Path::parent) {
-        return NAMES.map(|name| folder.join(name)).into();
-    }
+fn candidates() -> Vec<PathBuf> {
     let folder = |variable| std::env::var_os(variable).map(PathBuf::from);
     let mut folders = Vec::new();
     let pythons = [folder("VIRTUAL_ENV"), folder("HOME").map(|home| home.join(".local"))];

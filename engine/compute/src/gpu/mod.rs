@@ -66,7 +66,7 @@ pub(crate) use self::account::{Tiles, Traffic, uses_tensor_cores};
 use self::arena::Arena;
 use self::bus::Staging;
 pub use self::compat::stand_in;
-pub(crate) use self::cublas::{Cublas, Destination, Matrix};
+pub(crate) use self::cublas::{Cublas, CublasSearch, Destination, Matrix};
 pub use self::driver::Properties;
 use self::driver::{Driver, Function};
 pub use self::fault::Fault;
@@ -356,13 +356,13 @@ impl Gpu {
         Ok(self.driver.launch(&function, launch)?)
     }
 
-    /// Opens cuBLAS; `None` if this machine has no copy that works.
-    pub(crate) fn open_cublas(&self) -> Option<Cublas> {
+    /// Opens cuBLAS; `None` if `search` finds no copy that works.
+    pub(crate) fn open_cublas(&self, search: CublasSearch) -> Option<Cublas> {
         if self.disabled.is_some() {
             return None;
         }
         self.driver.make_current().ok()?;
-        Cublas::find(self.library.as_deref())
+        Cublas::find(search, self.library.as_deref())
     }
 
     /// Queues a product of cuBLAS after all earlier work, see [`Cublas::multiply`].

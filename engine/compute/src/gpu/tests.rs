@@ -178,7 +178,8 @@ fn a_lasting_error_is_recognised_by_whichever_call_meets_it() {
             let address = x.address();
             let out = Destination { address, rows: 1, columns: 1, bf16: true, accumulate: false };
             let factor = Matrix { address, stride: 1, transposed: false };
-            gpu.multiply(&gpu.open_cublas().unwrap(), [factor; 2], 1, 1.0, out)
+            let cublas = gpu.open_cublas(CublasSearch::BesideDriver).unwrap();
+            gpu.multiply(&cublas, [factor; 2], 1, 1.0, out)
         },
     ];
     for call in calls {

@@ -1,7 +1,7 @@
 //! The operations of a decoder block, each with its forward and backward pass.
 //!
 //! The code in `model` uses only the trait [`Backend`], so that a new backend does not change it.
-//! GEMMs use the `gemm` crate in [`F32Cpu`] and cuBLAS on a GPU; the other kernels are
+//! GEMMs use the `gemm` crate in [`F32Cpu`] and may use cuBLAS on a GPU; the other kernels are
 //! implemented here. All tensors are contiguous and two-dimensional, one row per token, unless a
 //! method specifies otherwise.
 
@@ -15,7 +15,7 @@ mod cpu_f32;
 mod cpu_gates;
 mod cpu_math;
 mod cpu_recurrent;
-mod cuda;
+pub(crate) mod cuda;
 mod decode;
 mod decode_reference;
 mod deferred;

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use fleetune_compute::internal::describe_isa_limit;
+use fleetune_compute::internal::{describe_isa_limit, describe_products};
 use fleetune_compute::memory::{MemoryLimit, RetainBlocks};
 use fleetune_compute::open_backend;
 use fleetune_compute::ops::Backend;
@@ -35,7 +35,7 @@ impl Start {
         let begun = Instant::now();
         std::fs::create_dir_all(&order.out).map_err(|e| EngineError::io(&order.out, e))?;
         let ops = open_backend(order.device, 0, order.recipe.quantization.activations())?;
-        if let Some(message) = describe_isa_limit()? {
+        for message in describe_isa_limit()?.into_iter().chain(describe_products(&*ops)) {
             observer.event(TrainerEvent::Log { message });
         }
         if let Some(limit) = order.memory_bytes_limit {

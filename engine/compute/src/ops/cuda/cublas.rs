@@ -1,15 +1,47 @@
 //! Matrix products by cuBLAS, which is used only after a comparison with Fleetune's kernels.
 
-use std::path::Path;
-use std::sync::Once;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 
 use super::Cuda;
 use super::gemm::{Target, shape, strides};
 use super::tiling::GemmLayout;
 use crate::gpu::fault::{Fault, handle_fault};
-use crate::gpu::{Cublas, Destination, DeviceArray, Matrix};
-use crate::tensor::{DType, GpuTensor, Tensor};
+use crate::gpu::{Cublas, CublasSearch, Destination, DeviceArray, Gpu, Matrix};
+use crate::ops::Backend;
+use crate::tensor::{DType, Device, GpuTensor, Tensor};
 use crate::{EngineError, Result};
+
+/// Path of the cuBLAS that this process uses, which opens its GPU once to choose the device and again
+/// to compute.
+static IN_USE: OnceLock<PathBuf> = OnceLock::new();
+
+/// Returns the path of a cuBLAS on this machine that gives correct results on `gpu`.
+#[must_use]
+pub fn installed_cublas(gpu: Arc<Gpu>) -> Option<PathBuf> {
+    let cuda = Cuda::new(gpu, DType::BF16);
+    let cublas =
+        cuda.gpu.allows("cublas").then(|| cuda.checked_cublas(CublasSearch::Machine))??;
+    Some(cublas.path.clone())
+}
+
+/// Returns a line for the log that names the path of matrix products; `None` on the CPU. `ops` must
+/// have passed its self-check, which opens cuBLAS.
+#[must_use]
+pub fn describe_products(ops: &dyn Backend) -> Option<String> {
+    let Device::Gpu(gpu) = ops.device() else { return None };
+    let cuda = Cuda::new(gpu, ops.activations());
+    let path = if !cuda.uses_tensor_cores(cuda.activations) {
+        "Fleetune's kernels, in f32".to_owned()
+    } else if let Some(path) = IN_USE.get().filter(|_| cuda.gpu.allows("cublas")) {
+        format!("cuBLAS ({}), not fused for 4-bit weights", path.display())
+    } else if cuda.dequantizes_in_products() && cuda.gpu.allows("gemm_nt_four_bit") {
+        "Fleetune's kernels, fused for 4-bit weights".to_owned()
+    } else {
+        "Fleetune's kernels, not fused for 4-bit weights".to_owned()
+    };
+    Some(format!("matrix products: {path}"))
+}
 
 impl Cuda {
     /// Returns the path of the cuBLAS that computes large bf16 products, if there is one.
@@ -19,28 +51,27 @@ impl Cuda {
         Some(&cublas.path)
     }
 
-    /// Returns cuBLAS if this machine has it and its results are correct. It gets bf16 factors, so
-    /// it needs tensor cores for those.
+    /// Returns cuBLAS if it was asked for and its results are correct.
     pub(super) fn cublas(&self) -> Option<&Cublas> {
-        // A process opens its GPU once to choose the device, and again to use it.
-        static ANNOUNCED: Once = Once::new();
         let open = || {
-            let cublas = self.gpu.has_bf16_tensor_cores().then(|| self.gpu.open_cublas())??;
-            match self.check_cublas(&cublas) {
-                Ok(()) => {
-                    ANNOUNCED.call_once(|| {
-                        tracing::info!("cuBLAS computes bf16 GEMMs: {}", cublas.path.display());
-                    });
-                    Some(cublas)
-                }
-                Err(error) => {
-                    handle_fault(&self.gpu, Fault::Banned);
-                    tracing::warn!("{} is not used: {error}", cublas.path.display());
-                    None
-                }
+            let cublas = self.checked_cublas(CublasSearch::BesideDriver)?;
+            if IN_USE.set(cublas.path.clone()).is_ok() {
+                tracing::info!("cuBLAS computes bf16 GEMMs: {}", cublas.path.display());
             }
+            Some(cublas)
         };
         self.gpu.allows("cublas").then(|| self.cublas.get_or_init(open).as_ref())?
+    }
+
+    /// Opens and checks cuBLAS. It gets bf16 factors, so it needs tensor cores for those.
+    fn checked_cublas(&self, search: CublasSearch) -> Option<Cublas> {
+        let cublas = self.gpu.has_bf16_tensor_cores().then(|| self.gpu.open_cublas(search))??;
+        if let Err(error) = self.check_cublas(&cublas) {
+            handle_fault(&self.gpu, Fault::Banned);
+            tracing::warn!("{} is not used: {error}", cublas.path.display());
+            return None;
+        }
+        Some(cublas)
     }
 
     /// Compares cuBLAS with the kernels on small products. Fails if they differ too much.

@@ -1,5 +1,5 @@
 //! Matrix products. With bf16 activations tensor cores compute them, if the GPU has such: by cuBLAS
-//! if this machine has it, otherwise by a kernel of Fleetune. All others are in f32.
+//! if it was asked for, otherwise by a kernel of Fleetune. All others are in f32.
 
 pub(super) mod check;
 mod four_bit;

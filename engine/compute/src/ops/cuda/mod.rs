@@ -4,7 +4,7 @@
 //!   Backend ─▶ Cuda ─┬─ gemm         products: tensor cores for bf16, otherwise f32
 //!                    ├─ tiling       the blocks of a product
 //!                    ├─ joined       narrow products with a common factor, as one
-//!                    ├─ cublas       products by NVIDIA's library, if the machine has it
+//!                    ├─ cublas       products by NVIDIA's library, if it was asked for
 //!                    ├─ attention    fused, forward and backward
 //!                    ├─ rows, layer_norm, losses, elementwise, pointwise, gates
 //!                    ├─ quantized    weights in 4 and 8 bits, dequantised for a product
@@ -22,7 +22,7 @@
 
 mod attended;
 mod attention;
-mod cublas;
+pub(crate) mod cublas;
 mod decode;
 mod elementwise;
 mod experts;

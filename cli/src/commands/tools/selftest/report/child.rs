@@ -1,6 +1,6 @@
 //! Child processes of a report. A fault of the GPU or a lack of memory then ends only one case.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -55,14 +55,12 @@ pub(in crate::commands::tools::selftest) fn run_task(text: &str) -> Result<Value
 }
 
 impl Task {
-    /// Runs [`run_task`] in a child process.
-    pub(super) async fn run(&self, uses_cublas: bool) -> Result<Vec<(String, Value)>, String> {
+    /// Runs [`run_task`] in a child process, with this library of cuBLAS or without any.
+    pub(super) async fn run(&self, cublas: Option<&Path>) -> Result<Vec<(String, Value)>, String> {
         let task = serde_json::to_string(self).map_err(|error| error.to_string())?;
         let mut command = Command::new(fleetune_agent::own_program());
         command.args(["selftest", "--output", "json", "--task", &task]);
-        if !uses_cublas {
-            command.env("FLEETUNE_CUBLAS", "off");
-        }
+        command.env("FLEETUNE_CUBLAS", cublas.unwrap_or_else(|| Path::new("off")));
         let printed = stdout_of(command).await?;
         serde_json::from_str(&printed).map_err(|error| format!("its output: {error}"))
     }

@@ -1,16 +1,15 @@
 //! The GPU and the system that a report is about.
 
 use std::env;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use fleetune_agent::internal::nvml_answers;
 use fleetune_agent::{DeviceChoice, GpuChoice, GpuSettings};
 use fleetune_compute::gpu::Gpu;
-use fleetune_compute::internal::{has_watchdog, visible_gpus};
+use fleetune_compute::internal::{has_watchdog, installed_cublas, visible_gpus};
 use fleetune_compute::memory::Counter;
 use fleetune_compute::open_gpu;
-use fleetune_compute::ops::Cuda;
-use fleetune_compute::tensor::DType;
 use fleetune_shared::ByteSize;
 use serde_json::{Map, Value, json};
 
@@ -31,7 +30,8 @@ pub(super) struct Machine {
     name: String,
     /// Free memory beside one context.
     pub(super) free: ByteSize,
-    pub(super) has_cublas: bool,
+    /// Library for the cases that compare with cuBLAS.
+    pub(super) cublas: Option<PathBuf>,
     /// Whether NVML knows the GPU.
     pub(super) has_nvml: bool,
     /// NVML's answers before and after the GPU was opened.
@@ -62,14 +62,14 @@ impl Machine {
         let has_nvml = used(&idle).is_some();
         let nvml = json!({"idle": idle, "opened": opened});
         let name = gpu.name().to_owned();
-        Ok((Self { uuid, name, free, has_cublas: false, has_nvml, nvml, facts }, gpu))
+        Ok((Self { uuid, name, free, cublas: None, has_nvml, nvml, facts }, gpu))
     }
 
     /// Measures the context after kernels have run, looks for cuBLAS, and closes the GPU.
     pub(super) fn close(&mut self, gpu: Arc<Gpu>) {
         self.facts["context_bytes"] =
             context_bytes(&gpu, &self.nvml["idle"], &self.nvml_answers()).into();
-        self.has_cublas = Cuda::new(gpu, DType::BF16).cublas_path().is_some();
+        self.cublas = installed_cublas(gpu);
     }
 
     pub(super) fn nvml_answers(&self) -> Value {

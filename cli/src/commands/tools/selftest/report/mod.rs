@@ -222,7 +222,7 @@ impl Report<'_> {
         bench: &mut Workbench,
         machine: &Machine,
     ) -> Result<Vec<(String, Value)>, Gap> {
-        if case.uses_cublas && !machine.has_cublas {
+        if case.uses_cublas && machine.cublas.is_none() {
             return Err(Gap::Skipped("found no cuBLAS that this GPU uses".into()));
         }
         let scratch = bench.scratch()?;
@@ -272,7 +272,7 @@ impl Report<'_> {
                 return Ok(vec![(String::new(), self.training.insert(ended).json())]);
             }
         };
-        task.run(case.uses_cublas).await.map_err(Gap::Failed)
+        task.run(machine.cublas.as_deref().filter(|_| case.uses_cublas)).await.map_err(Gap::Failed)
     }
 
     /// Returns the program of `--python`, so that it is found from another folder too.

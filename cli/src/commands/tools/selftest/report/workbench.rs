@@ -103,7 +103,7 @@ impl Workbench {
         self.require_disk(1)?;
         // Loading holds the largest tensor twice; it is the embedding, in bf16.
         require_host_memory(ByteSize(4 * (self.spec.vocab_size * self.spec.hidden_size) as u64))?;
-        let written = Task::Write(self.model()).run(false).await.map(drop).map_err(Gap::Failed);
+        let written = Task::Write(self.model()).run(None).await.map(drop).map_err(Gap::Failed);
         self.weights.insert(written).clone()
     }
 

@@ -16,7 +16,7 @@ use crate::tensor::GpuTensor;
 impl Cuda {
     /// Returns whether the GPU has the kernels, and gains by them. An A100, H100 or B200 multiplies so fast
     /// that looking up the codes in each block would take longer than dequantising them once.
-    fn dequantizes_in_products(&self) -> bool {
+    pub(in super::super) fn dequantizes_in_products(&self) -> bool {
         let is_fastest = matches!(self.gpu.properties().capability, (8 | 9, 0) | (10, _));
         self.uses_tensor_cores(self.activations) && !self.scales_factors() && !is_fastest
     }
