@@ -1,7 +1,6 @@
 //! `fleetune compare`: one line per job, then one per group of seeds.
 
 use fleetune_scheduler::compare::{Comparison, Metric, MetricSource, Row, SeedGroup};
-use fleetune_shared::internal::MainScore;
 use fleetune_shared::recipe::SweepGoal;
 use fleetune_shared::{Device, JobId};
 use serde_json::{Map, Value, json};
@@ -42,24 +41,6 @@ impl Show for Comparison {
     }
 }
 
-/// Returns the metrics in the order of their columns. Among those of evaluation jobs, the score that
-/// ranks comes first, unless it is the loss.
-fn metric_columns(comparison: &Comparison) -> Vec<&Metric> {
-    fn score(column: &str) -> &str {
-        column.split_once('@').map_or(column, |it| it.0)
-    }
-    let main = MainScore::of_training(score(&comparison.metric));
-    let main = (!main.is("loss")).then_some(&main);
-    let mut metrics = Vec::from_iter(&comparison.metrics);
-    if let [_, others @ ..] = metrics.as_mut_slice() {
-        others.sort_by_key(|it| {
-            let is_test = it.source == MetricSource::EvalJob;
-            (it.source, is_test.then(|| MainScore::place(main, score(&it.name))))
-        });
-    }
-    metrics
-}
-
 /// Returns the table of jobs, and the columns for which the terminal is too narrow.
 fn jobs(comparison: &Comparison, style: Style) -> (String, Vec<String>) {
     let rows = &comparison.jobs;
@@ -74,7 +55,7 @@ fn jobs(comparison: &Comparison, style: Style) -> (String, Vec<String>) {
         }),
     ];
     let mut rest = Vec::new();
-    for (index, metric) in metric_columns(comparison).into_iter().enumerate() {
+    for (index, metric) in comparison.metrics.iter().enumerate() {
         let (columns, mark) = if index == 0 { (&mut first, ">") } else { (&mut rest, "?>") };
         columns.push(column(&format!("{mark}{}", metric.name), &|row| value(row, metric).into()));
     }
@@ -124,7 +105,7 @@ fn groups(comparison: &Comparison, style: Style) -> String {
     }
     let other =
         |it: &Metric| column(&format!("?{} ± sd", it.name), &|group| mean(group, &it.name));
-    let rest: Vec<Column> = metric_columns(comparison).into_iter().skip(1).map(other).collect();
+    let rest: Vec<Column> = comparison.metrics.iter().skip(1).map(other).collect();
     let values: Vec<_> = groups.iter().map(|group| &group.values).collect();
     fitted(style, &first, &values, &rest).0
 }

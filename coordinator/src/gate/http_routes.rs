@@ -182,6 +182,7 @@ The reply has the [`comparison`](json.md#comparisons), `differences`, and `curve
 `points` of the first jobs.
 `contrasts` has [the tests](json.md#test-of-a-score) of the best job against the next ones, each with
 its `jobs` and its `column`; `differences` has those of right answers.
+`columns` names the metrics in the order of the table.
 `warnings_brief` has the comparison's warnings, with one for all differences within the noise.
 The second route returns the table as CSV.",
         },

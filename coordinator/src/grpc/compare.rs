@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use fleetune_proto::v1;
 use fleetune_scheduler::compare::{Comparison, Order};
-use fleetune_scheduler::internal::score_contest;
+use fleetune_scheduler::internal::{metric_columns, score_contest};
 use fleetune_shared::JobId;
 use serde::Serialize;
 
@@ -19,6 +19,7 @@ use crate::requests::{Caller, Views, views};
 struct Reply {
     #[serde(flatten)]
     comparison: Comparison,
+    columns: Vec<String>,
     warnings_brief: Vec<String>,
 }
 
@@ -31,11 +32,13 @@ pub(super) async fn compare(
     let jobs = jobs.into_iter().map(JobId).collect();
     let request = Request { jobs, sweeps, order: Order { metric, sort } };
     let read = move |views: &Views<'_>| {
-        comparison(views, &request).map(|(found, runs)| (score_contest(&runs, &found), found))
+        comparison(views, &request).map(|(found, runs)| {
+            (score_contest(&runs, &found), metric_columns(&runs, &found), found)
+        })
     };
-    let (contest, mut found) = views::read(coordinator, caller, read).await??;
+    let (contest, columns, mut found) = views::read(coordinator, caller, read).await??;
     let tested = test_differences(coordinator, contest, &mut found).await;
-    let reply = Reply { comparison: found, warnings_brief: tested.warnings_brief };
+    let reply = Reply { comparison: found, columns, warnings_brief: tested.warnings_brief };
     let json = serde_json::to_string(&reply).map_err(|error| Error::Internal(error.to_string()))?;
     Ok(v1::CompareReply { comparison_json: json })
 }

@@ -7,7 +7,7 @@ use axum::extract::Query;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use fleetune_scheduler::compare::{Comparison, Order, to_csv};
-use fleetune_scheduler::internal::{WholeRun, score_contest, verdict_contest};
+use fleetune_scheduler::internal::{WholeRun, metric_columns, score_contest, verdict_contest};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -69,11 +69,12 @@ pub(super) async fn json(
         Ok((
             score_contest(&runs, &comparison),
             verdict_contest(&runs, &comparison),
+            metric_columns(&runs, &comparison),
             comparison,
             curves,
         ))
     };
-    let (by_score, by_verdicts, mut comparison, curves) = visit.read(read).await??;
+    let (by_score, by_verdicts, columns, mut comparison, curves) = visit.read(read).await??;
     let tested = test_differences(&visit.coordinator, by_score, &mut comparison).await;
     let differences = verdict_differences(&visit.coordinator, by_verdicts).await;
     let differences = differences.unwrap_or_else(|error| {
@@ -85,7 +86,7 @@ pub(super) async fn json(
     });
     Ok(Json(json!({
         "comparison": comparison, "curves": curves, "differences": differences,
-        "contrasts": tested.contrasts,
+        "contrasts": tested.contrasts, "columns": columns,
         "warnings_brief": tested.warnings_brief, "visitor": visitor(&visit.caller),
     })))
 }

@@ -76,6 +76,9 @@ pub(crate) struct Compare {
 struct Reply {
     #[serde(flatten)]
     comparison: Comparison,
+    /// Names of its metrics in the order of a table; none from an older coordinator.
+    #[serde(default)]
+    columns: Vec<String>,
     /// The comparison's warnings with repeated ones summed up; `None` from an older coordinator.
     warnings_brief: Option<Vec<String>>,
 }
@@ -86,7 +89,8 @@ impl Compare {
         if let Some(file) = &self.csv {
             refuse_job_as_file(file)?;
         }
-        let Reply { mut comparison, warnings_brief } = self.fetch(&context.client()?).await?;
+        let Reply { mut comparison, columns, warnings_brief } =
+            self.fetch(&context.client()?).await?;
         let all = comparison.jobs.len();
         let rows = |mode| self.length.limit(mode).map_or(all, |limit| all.min(limit as usize));
         comparison.jobs.truncate(rows(Mode::Json));
@@ -107,6 +111,11 @@ impl Compare {
                     output.note(&sanitize_line(&format!("wrote {}", file.display())));
                 }
                 comparison.jobs.truncate(rows(output.mode));
+                if output.mode == Mode::Table {
+                    comparison
+                        .metrics
+                        .sort_by_key(|it| columns.iter().position(|name| *name == it.name));
+                }
                 output.show(&comparison)?;
                 if rows(output.mode) < all {
                     let more = all - rows(output.mode);

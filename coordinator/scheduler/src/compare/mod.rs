@@ -6,6 +6,7 @@
 //!   held-out rows, tasks ─▶ warnings
 //! ```
 
+pub(crate) mod columns;
 pub(crate) mod comparable;
 mod compat;
 pub(crate) mod contest;

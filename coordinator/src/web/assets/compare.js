@@ -2,7 +2,7 @@
 "use strict";
 const ROWS = 200, FINAL = ["succeeded", "failed", "cancelled", "pruned"];
 const STATUS_COLOURS = { failed: "bad", running: "good", stopped: "warn", cancelled: "muted", pruned: "muted" };
-let comparison, curves, charts, shownDifferences, rows = ROWS;
+let comparison, columnNames, curves, charts, shownDifferences, rows = ROWS;
 
 // A job keeps its colour while the ranking changes.
 const colours = new Map();
@@ -30,13 +30,7 @@ function drawCurves() {
 const cell = (value) => value === null ? "–" : typeof value === "string" ? value : typeof value !== "number" ? JSON.stringify(value)
   : Number.isInteger(value) ? String(value) : Math.abs(value) < .001 ? Number(value.toPrecision(4)).toExponential() : String(Number(value.toPrecision(4)));
 const keyCells = (values) => Object.values(values).map((value) => html`<td class="value">${cell(value)}</td>`);
-// Returns the columns of metrics. Among those of evaluation jobs, the score that ranks comes first.
-function metricColumns() {
-  const { metric, metrics } = comparison, score = metric.replace(/^eval_|@.*/g, ""), isTest = (it) => it.source === "eval_job";
-  const leads = (it) => score !== "loss" && it.name.startsWith(`${score}@`);
-  const tests = metrics.slice(1).filter(isTest).sort((a, b) => leads(b) - leads(a));
-  return metrics.map((it, i) => i > 0 && isTest(it) ? tests.shift() : it);
-}
+const metricColumns = () => columnNames.map((name) => comparison.metrics.find((it) => it.name === name));
 const isEarlier = (job, metric) => metric.source === "held_out" && job.metrics[metric.name]?.step < job.result_step;
 
 function jobTable() {
@@ -59,7 +53,7 @@ function seedTable() {
 
 const selection = () => remembered("jobs", "sweep", "metric", "sort");
 function draw(data) {
-  ({ comparison, curves } = data);
+  ({ comparison, columns: columnNames, curves } = data);
   assignColours();
   const { metric, metrics, goal, jobs, groups } = comparison;
   $("h1").textContent = `${query.has("sweep") ? `${query.get("sweep")}: ` : ""}${many(jobs.length, "job")} by ${metric}`;

@@ -64,10 +64,9 @@ fn every_form_names_the_same_job_in_every_command_and_route() {
         assert_eq!(get(&lab, &format!("/api/jobs/{form}"))["job"]["id"], id, "{form}");
         let all = if form.ends_with("tone") { vec![3, 4] } else { vec![id] };
         assert_eq!(ids(&lab.json(&format!("compare {form}"))["jobs"]), all, "{form}");
-        assert_eq!(
-            ids(&get(&lab, &format!("/api/compare?jobs={form}"))["comparison"]["jobs"]),
-            all
-        );
+        let page = get(&lab, &format!("/api/compare?jobs={form}"));
+        assert_eq!(ids(&page["comparison"]["jobs"]), all);
+        assert_eq!(page["columns"][0], page["comparison"]["metric"]);
         assert_eq!(recipe(form), recipes[&id], "{form}");
     }
 

@@ -1,0 +1,33 @@
+//! Order of a comparison's metrics in the tables of the command line and of the web page.
+
+use fleetune_shared::internal::MainScore;
+
+use super::report::{Comparison, MetricSource};
+use super::run::WholeRun;
+
+/// Returns the names of the metrics in the order of their columns, beginning with the ranking one.
+///
+/// Among those of evaluation jobs, the score that ranks comes first, unless it is the loss. The main
+/// scores of these jobs follow.
+#[must_use]
+pub fn metric_columns(runs: &[WholeRun], comparison: &Comparison) -> Vec<String> {
+    let ranking = MainScore::of_training(score_in(&comparison.metric));
+    let place = |score: &str| {
+        let evaluations = runs.iter().flat_map(|run| &run.evaluations);
+        let mut mains = evaluations.filter_map(|it| it.job.extras.main_score.as_ref());
+        let ranks = ranking.is(score) && !ranking.is("loss");
+        (!ranks, MainScore::place(mains.find(|it| it.is(score)), score))
+    };
+    let mut metrics = Vec::from_iter(&comparison.metrics);
+    if let [_, others @ ..] = metrics.as_mut_slice() {
+        others.sort_by_cached_key(|it| {
+            (it.source, (it.source == MetricSource::EvalJob).then(|| place(score_in(&it.name))))
+        });
+    }
+    metrics.into_iter().map(|it| it.name.clone()).collect()
+}
+
+/// Returns the score in a name such as `acc@quiz.jsonl`.
+fn score_in(column: &str) -> &str {
+    column.split_once('@').map_or(column, |it| it.0)
+}
