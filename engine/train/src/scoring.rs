@@ -3,7 +3,6 @@
 use std::borrow::Cow;
 use std::sync::{Mutex, PoisonError};
 
-use fleetune_analysis::internal::ScoreCounts;
 use fleetune_data::internal::{TokenRow, Tokens};
 use fleetune_data::{IGNORED, Markup, Prompt, Reply, Row, ScoredTexts};
 use fleetune_rewards::Builtins;
@@ -50,12 +49,13 @@ impl Panel {
     }
 
     /// Returns the scores of each scorer. The observer asks programs and servers. `of_caller` gets
-    /// each scorer that needs more than the input: a reward model, or the evaluator's verdict.
+    /// each scorer that needs more than the input: a reward model, or the evaluator's verdict or
+    /// references.
     pub(crate) fn by_scorer(
         &self,
         input: &ScorerInput<'_>,
         observer: &mut dyn Observer,
-        mut of_caller: impl FnMut(&dyn Observer) -> Result<Scores, Halt>,
+        mut of_caller: impl FnMut(&Scorer, &dyn Observer) -> Result<Scores, Halt>,
     ) -> Result<Vec<Scores>, Halt> {
         let mut external = Vec::new().into_iter();
         if let Some(first) = self.scorers.iter().find(|scorer| scorer.is_relayed()) {
@@ -71,13 +71,16 @@ impl Panel {
         let mut scores = Vec::with_capacity(self.scorers.len());
         for (index, scorer) in self.scorers.iter().enumerate() {
             let found = match scorer.kind {
+                ScorerKind::Text(_) if scorer.role == ScorerRole::Metric => {
+                    of_caller(scorer, observer)?
+                }
                 ScorerKind::Builtin(_) | ScorerKind::Text(_) => {
                     pure_scores(&self.builtins, (index, scorer), input).map_err(Halt::Reward)?
                 }
                 ScorerKind::External(_) | ScorerKind::Judge(_) => {
                     external.next().unwrap_or_default()
                 }
-                ScorerKind::Model(_) | ScorerKind::Verdict => of_caller(observer)?,
+                ScorerKind::Model(_) | ScorerKind::Verdict => of_caller(scorer, observer)?,
             };
             scores.push(checked(&scorer.title(), found, input.request.answers.len())?);
         }
@@ -94,21 +97,6 @@ impl Panel {
         }
     }
 
-    /// Returns each answer's part in the metric of the scorer at `index`, if that is no mean. It
-    /// compares the texts again, which takes linear time for these kinds.
-    pub(crate) fn counts(
-        &self,
-        index: usize,
-        input: &ScorerInput<'_>,
-    ) -> Result<Vec<Option<ScoreCounts>>> {
-        let scorer = &self.scorers[index];
-        let Some(score) = scorer.text_score().filter(|it| it.measure.has_counts()) else {
-            return Ok(vec![None; input.request.answers.len()]);
-        };
-        let scores = text_scores(&scorer.title(), score, input)?;
-        Ok(scores.into_iter().map(|it| it?.counts).collect())
-    }
-
     /// Returns the rewards of each answer. `of_model` asks the reward model with that index among
     /// the models.
     pub(crate) fn score(
@@ -118,7 +106,7 @@ impl Panel {
         mut of_model: impl FnMut(usize, &dyn Observer) -> Result<Vec<f64>, Halt>,
     ) -> Result<Vec<Rewarded>, Halt> {
         let mut models = 0;
-        let scores = self.by_scorer(input, observer, |observer| {
+        let scores = self.by_scorer(input, observer, |_, observer| {
             models += 1;
             Ok(of_model(models - 1, observer)?.into_iter().map(Some).collect())
         })?;

@@ -15,7 +15,11 @@ fn of_request(entry: &Value, asked: &RewardRequest, cell: &Value) -> Result<Opti
     let input = ScorerInput::new(asked, std::slice::from_ref(cell));
     let scores = text_scores(&scorer.title(), text, &input);
     let score = scores.map_err(|error| error.to_string())?.remove(0);
-    assert!(score.iter().all(|it| it.counts.is_some() == text.measure.has_counts()), "{entry}");
+    let has_counts = matches!(
+        text.measure,
+        TextMeasure::Chrf { .. } | TextMeasure::Bleu { .. } | TextMeasure::LabelF1
+    );
+    assert!(score.iter().all(|it| it.counts.is_some() == has_counts), "{entry}");
     Ok(score.map(|it| (it.value * 1e4).round() / 1e4))
 }
 

@@ -73,22 +73,23 @@ pub(super) struct Scored {
 }
 
 impl Scored {
-    /// Replaces the result at `index` if the references of its `item` are joined with others.
-    fn rescore(
-        &mut self,
-        index: usize,
-        item: &Item,
-        is_first: bool,
-        reply: &str,
+    /// Compares the replies in `request`, which are those of `answers`, with their references.
+    fn of_texts(
         by: &ScorerReferences,
-    ) -> Result<()> {
-        if by.repeat_of(item).is_some() {
-            let found = by.of(item, is_first)?.map(|it| it.score(by.score.measure, reply));
+        tasks: &[Encoded],
+        answers: &[Answered],
+        request: &RewardRequest,
+    ) -> Result<Self> {
+        let (mut scores, mut counts) = (Scores::new(), Vec::new());
+        for (answer, sent) in answers.iter().zip(&request.answers) {
+            let item = &tasks[answer.task].item;
+            let found =
+                by.of(item, answer.is_first)?.map(|it| it.score(by.score.measure, sent.reply()));
             let found = found.transpose().map_err(EngineError::input).map_err(at(item))?;
-            self.scores[index] = found.as_ref().map(|it| it.value);
-            self.counts[index] = found.and_then(|it| it.counts);
+            scores.push(found.as_ref().map(|it| it.value));
+            counts.push(found.and_then(|it| it.counts));
         }
-        Ok(())
+        Ok(Self { name: by.name.clone(), scores, counts })
     }
 }
 
@@ -131,17 +132,17 @@ impl Scorers {
             let verdicts = batch.iter().map(|it| it.is_correct.map(f64::from));
             let expected = Vec::from_iter(batch.iter().map(reply));
             let input = ScorerInput::new(&request, &expected);
-            let found = self.0.by_scorer(&input, observer, |_| Ok(verdicts.clone().collect()))?;
-            for (index, (scored, found)) in all.iter_mut().zip(found).enumerate() {
-                let start = scored.scores.len();
+            let texts = references.iter().map(|by| Scored::of_texts(by, tasks, batch, &request));
+            let mut texts = texts.collect::<Result<Vec<_>>>()?;
+            let found = self.0.by_scorer(&input, observer, |scorer, _| {
+                let own = texts.iter().find(|it| it.name == scorer.name);
+                Ok(own.map_or_else(|| verdicts.clone().collect(), |it| it.scores.clone()))
+            })?;
+            for (scored, found) in all.iter_mut().zip(found) {
                 scored.scores.extend(found);
-                scored.counts.extend(self.0.counts(index, &input)?);
-                let Some(own) = references.iter().find(|it| it.name == scored.name) else {
-                    continue;
-                };
-                for (offset, (it, sent)) in batch.iter().zip(&request.answers).enumerate() {
-                    let item = &tasks[it.task].item;
-                    scored.rescore(start + offset, item, it.is_first, sent.reply(), own)?;
+                match texts.iter_mut().find(|it| it.name == scored.name) {
+                    Some(own) => scored.counts.append(&mut own.counts),
+                    None => scored.counts.resize(scored.scores.len(), None),
                 }
             }
         }

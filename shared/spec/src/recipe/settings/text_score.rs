@@ -61,10 +61,4 @@ impl TextMeasure {
     pub fn takes_alternatives(self) -> bool {
         self != Self::LabelF1
     }
-
-    /// Returns whether the score of many rows comes from their summed counts, and is no mean.
-    #[must_use]
-    pub fn has_counts(self) -> bool {
-        matches!(self, Self::Chrf { .. } | Self::Bleu { .. } | Self::LabelF1)
-    }
 }
