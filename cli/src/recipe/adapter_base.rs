@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use fleetune_hub::ModelFiles;
 use fleetune_model::adapter;
+use fleetune_proto::internal::ReadsJobs;
 use fleetune_shared::internal::{HasKind, RecipeKeys};
 use fleetune_shared::{ArtifactFile, ArtifactKind};
 
@@ -58,6 +59,27 @@ impl BaseModel {
 /// Returns the local path of the base of the adapter that the command line names.
 pub(crate) fn base_path(context: &Context, adapter: &Path) -> Result<PathBuf, Failure> {
     Ok(BaseModel::of(context, None, Some(adapter))?.path)
+}
+
+/// Returns the local path of the base of a merged `model`, if that names a job of the fleet.
+pub(crate) fn base_of_merge_job(
+    context: &Context,
+    model: &Path,
+) -> Result<Option<PathBuf>, Failure> {
+    let here = Path::new("");
+    let Some(result) = result_in(here, &model.to_string_lossy())? else { return Ok(None) };
+    block_on_to_the_end(async {
+        let client = context.client()?;
+        let merge = result.weights(&client, None).await?.job;
+        // The adapter's recipe has the name under which this machine may have a copy.
+        let parents = merge.lineage.as_ref().map_or(&[][..], |it| &it.parents);
+        let training = client.views().readable_jobs(parents).await?.pop();
+        let recipe = training.map(|it| RecipeKeys::read(&it.recipe_json)).transpose()?;
+        let name = recipe.and_then(|it| it.model_name_or_path);
+        let places = Vec::from_iter(name.as_ref().map(|it| path_in(here, it)));
+        let (known, name) = (base_files(&merge), name.unwrap_or_default());
+        Ok(Some(stored_base(context, &known, &name, &places, ModelFiles::All).await?.path))
+    })
 }
 
 /// Returns whether a name on the command line is that of an adapter. Unless it `asks_hub`, which

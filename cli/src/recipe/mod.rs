@@ -32,7 +32,9 @@ mod stored;
 mod text;
 mod uploads;
 
-pub(crate) use adapter_base::{BaseModel, base_path, inherit_quantization, names_adapter};
+pub(crate) use adapter_base::{
+    BaseModel, base_of_merge_job, base_path, inherit_quantization, names_adapter,
+};
 pub(crate) use adapter_origin::card_of_adapter;
 pub(crate) use base_files::{is_fetched, is_weights, result_folder};
 pub(crate) use changes::{Changes, SetArgs, keys_of, make_absolute, sets_text};

@@ -15,7 +15,7 @@ use crate::commands::options::overwrite;
 use crate::context::Context;
 use crate::hub::ModelFiles;
 use crate::output::{Show, Style, sanitize_line};
-use crate::recipe::{base_path, local_path, named_path};
+use crate::recipe::{base_of_merge_job, base_path, local_path, named_path};
 
 /// Write a model or an adapter as a GGUF file.
 ///
@@ -90,8 +90,10 @@ impl Export {
                 .extend(self.earlier.write_file(out, &context.output, || modelfile.write())?);
         }
         let measured = match &base {
-            Some(base) => ExportedChange::of_adapter(&what, base, self.kind).map(Some),
-            None => ExportedChange::of_model(&what, base_of_merge.as_deref(), self.kind),
+            Some(base) => {
+                ExportedChange::of_adapter(&what, base, self.kind).map(Some).map_err(Failure::from)
+            }
+            None => self.change_of_model(context, &what, base_of_merge),
         };
         // The file is complete, so a missing base does not fail the export.
         let change = match measured {
@@ -100,18 +102,34 @@ impl Export {
                 summary.warnings.extend(warning);
                 Change::Measured(change)
             }
-            Err(why) => {
+            Err(Failure::Error(report)) => {
+                let why = report.message;
                 summary
                     .warnings
                     .push(format!("what the file keeps of the adapter is unknown: {why}"));
-                Change::NotMeasured(why.to_string())
+                Change::NotMeasured(why)
             }
+            Err(other) => return Err(other),
         };
         for warning in &summary.warnings {
             context.output.warn(&sanitize_line(warning));
         }
         let tower = self.export_tower(context, &what, base.as_deref())?;
         context.output.show(&Exported { summary, modelfile: self.modelfile, tower, change })
+    }
+
+    /// Measures what the export of the model `what` keeps, if it is the merge of an adapter.
+    fn change_of_model(
+        &self,
+        context: &Context,
+        what: &Path,
+        mut base: Option<PathBuf>,
+    ) -> Result<Option<ExportedChange>, Failure> {
+        // Float32 rounds nothing, so it needs no base.
+        if base.is_none() && self.kind != FileType::F32 && is_merged_adapter(what)? {
+            base = base_of_merge_job(context, &self.what)?;
+        }
+        Ok(ExportedChange::of_model(what, base.as_deref(), self.kind)?)
     }
 
     /// Writes the mmproj of the model `what`, or says why there is none although it has a tower.
