@@ -73,7 +73,8 @@ impl ContinuedSize {
             let lines =
                 Vec::from_iter(missing.iter().map(|(key, value)| format!("`{key}: {value}`")));
             note = format!(
-                "{note}; for a fleet to reserve that, add {} to the recipe",
+                "{note}; a fleet does not read the adapter's settings when it reserves memory, so \
+                 add {} to the recipe that continues it",
                 lines.join(", ")
             );
         }

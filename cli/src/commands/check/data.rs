@@ -145,7 +145,8 @@ impl Check {
         let images = images.map(ImageSummary);
         let large = images.and_then(|it| it.warning());
         preview.notes.extend(large.map(|it| Notice::warning(it).to_string()));
-        let (rows, max_length) = (Shown(preview), planned.recipe.data.max_length);
+        let (rows, max_length) =
+            (Shown::new(preview, &planned.recipe), planned.recipe.data.max_length);
         let online = planned.recipe.objective.online();
         let max_prompt_length = online.map(|it| max_length - it.generation.max_completion_length);
         let report = Report {
@@ -250,11 +251,11 @@ impl Checker {
         let is_first = !std::mem::replace(&mut self.has_shown_rows, true);
         if let Some(preview) = checked.preview().filter(|_| is_first && output.mode == Mode::Table)
         {
-            for (i, _, row) in Shown(preview.clone()).rows() {
+            for (name, _, row) in Shown::new(preview.clone(), &order.recipe).rows() {
                 let text: String = row.segments.iter().map(|it| it.text.as_str()).collect();
                 let text = shortened(&sanitize_line(&text), CHARS_SHOWN);
                 let text = output.style_notes().paint(Colour::Quiet, &text);
-                output.note(&format!("row {i}, {} tokens: {text}", row.tokens));
+                output.note(&format!("{name}, {} tokens: {text}", row.tokens));
             }
         }
         Ok(checked)
@@ -371,7 +372,7 @@ impl Show for Report {
             "tokens_95_percent": self.quantile(0.95),
             "tokens_longest": self.quantile(1.0),
             "max_length": self.max_length,
-            "notes": self.rows.0.notes.iter().map(|note| sanitize(note)).collect::<Vec<_>>(),
+            "notes": self.rows.preview.notes.iter().map(|note| sanitize(note)).collect::<Vec<_>>(),
             "problems": self.problems,
             "rows": self.rows.json(),
         });
@@ -411,7 +412,10 @@ mod tests {
                 lengths: Vec::new(),
                 images: None,
                 problems: Vec::new(),
-                rows: Shown(Preview { sequences: Vec::new(), notes: Vec::new() }),
+                rows: Shown {
+                    preview: Preview { sequences: Vec::new(), notes: Vec::new() },
+                    may_pack: false,
+                },
                 max_length: 9,
                 max_prompt_length: None,
                 rewards: None,

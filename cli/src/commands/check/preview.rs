@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use fleetune_data::{Preview, RowPreview, Segment, preview_rows};
 use fleetune_model::spec_of;
-use fleetune_shared::Device;
+use fleetune_shared::{Device, Recipe};
 use serde_json::{Value, json};
 
 use crate::Failure;
@@ -24,39 +24,57 @@ pub(crate) fn preview(
         // The result on stdout is a list of rows, so notes go to stderr.
         preview.notes.iter().for_each(|note| context.output.note(&sanitize_line(note)));
     }
-    context.output.show(&Shown(preview))
+    context.output.show(&Shown::new(preview, &order.recipe))
 }
 
 /// Rows with the text that is trained on marked.
-pub(crate) struct Shown(pub(crate) Preview);
+pub(crate) struct Shown {
+    pub(crate) preview: Preview,
+    /// Whether rows may be packed. Otherwise two rows in a sequence are the sides of a pair.
+    pub(crate) may_pack: bool,
+}
 
 impl Shown {
-    /// Returns every row with its number and that of its sequence, both counted from 1.
-    pub(crate) fn rows(&self) -> impl Iterator<Item = (usize, usize, &RowPreview)> {
-        let rows = self.0.sequences.iter().enumerate();
-        let rows = rows.flat_map(|(i, rows)| rows.iter().map(move |row| (i + 1, row)));
-        rows.enumerate().map(|(i, (sequence, row))| (i + 1, sequence, row))
+    pub(crate) fn new(preview: Preview, recipe: &Recipe) -> Self {
+        Self { preview, may_pack: recipe.data.packing.0.is_some() }
+    }
+
+    /// Returns every row with its name, such as `row 3` or `pair 2, chosen`, and the number of its
+    /// sequence. Numbers count from 1.
+    pub(crate) fn rows(&self) -> impl Iterator<Item = (String, usize, &RowPreview)> {
+        let mut all = Vec::new();
+        for (sequence, rows) in (1_usize..).zip(&self.preview.sequences) {
+            for (side, row) in rows.iter().enumerate() {
+                let name = if rows.len() == 2 && !self.may_pack {
+                    format!("pair {sequence}, {}", ["chosen", "rejected"][side])
+                } else {
+                    format!("row {}", all.len() + 1)
+                };
+                all.push((name, sequence, row));
+            }
+        }
+        all.into_iter()
     }
 
     /// Returns whether there are rows and none has a label.
     fn are_prompts(&self) -> bool {
-        !self.0.sequences.is_empty() && self.rows().all(|(.., row)| row.supervised == 0)
+        !self.preview.sequences.is_empty() && self.rows().all(|(.., row)| row.supervised == 0)
     }
 
     fn packed(&self) -> bool {
-        self.0.sequences.iter().any(|rows| rows.len() > 1)
+        self.may_pack && self.preview.sequences.iter().any(|rows| rows.len() > 1)
     }
 }
 
 impl Show for Shown {
     fn table(&self, style: Style) -> String {
         let are_prompts = self.are_prompts();
-        let row = |(i, sequence, row): (usize, usize, &RowPreview)| {
+        let row = |(name, sequence, row): (String, usize, &RowPreview)| {
             let place =
                 if self.packed() { format!(" in sequence {sequence}") } else { String::new() };
             let learned =
                 if are_prompts { String::new() } else { format!(", {} learned", row.supervised) };
-            let title = format!("row {i}{place}: {} tokens{learned}", row.tokens);
+            let title = format!("{name}{place}: {} tokens{learned}", row.tokens);
             let segment = |s: &Segment| match (s.supervised, style.colour) {
                 (true, true) => style.paint(Colour::Good, &sanitize(&s.text)),
                 (true, false) => format!("⟦{}⟧", sanitize(&s.text)),
@@ -71,7 +89,7 @@ impl Show for Shown {
             (false, true) => "supervised tokens are green",
             (false, false) => "⟦learned text⟧",
         };
-        let notes = self.0.notes.iter().map(|note| sanitize(note));
+        let notes = self.preview.notes.iter().map(|note| sanitize(note));
         let shown = (!rows.is_empty())
             .then(|| format!("{}\n\n{}", rows.join("\n\n"), style.paint(Colour::Quiet, legend)));
         Vec::from_iter(shown.into_iter().chain(notes)).join("\n")
@@ -79,7 +97,7 @@ impl Show for Shown {
 
     fn json(&self) -> Value {
         let segment = |s: &Segment| json!({"text": s.text, "supervised": s.supervised});
-        let row = |(_, sequence, row): (usize, usize, &RowPreview)| {
+        let row = |(_, sequence, row): (String, usize, &RowPreview)| {
             json!({
                 "sequence": sequence,
                 "tokens": row.tokens,
@@ -92,5 +110,24 @@ impl Show for Shown {
 
     fn quiet(&self) -> String {
         self.rows().map(|(.., row)| row.supervised.to_string()).collect::<Vec<_>>().join("\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sides_of_a_pair_are_named_and_packed_rows_are_numbered() {
+        let row = RowPreview { tokens: 2, supervised: 1, segments: Vec::new() };
+        for (may_pack, expected) in [
+            (false, ["pair 1, chosen", "pair 1, rejected"]),
+            (true, ["row 1 in sequence 1", "row 2 in sequence 1"]),
+        ] {
+            let preview = Preview { sequences: vec![vec![row.clone(); 2]], notes: Vec::new() };
+            let table = Shown { preview, may_pack }.table(Style { colour: false, width: None });
+            let titles = table.lines().filter_map(|it| it.strip_suffix(": 2 tokens, 1 learned"));
+            assert_eq!(Vec::from_iter(titles), expected);
+        }
     }
 }

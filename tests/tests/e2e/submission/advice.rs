@@ -30,7 +30,7 @@ fn a_large_adapter_is_noted_until_the_recipe_has_its_keys() {
     assert!(log.contains("FLEETUNE_MAX_CPU_ISA=avx2"), "{log}");
 
     let line = "submit run.json --set init_adapter=job:1 --dry-run";
-    says_once(&lab, line, "add `r: 16`, `use_dora: true` to the recipe");
+    says_once(&lab, line, "add `r: 16`, `use_dora: true` to the recipe that continues it");
     assert!(!notes(&lab, &format!("{line} --set r=16 --set use_dora=true")).contains("raises"));
     let recipe = &lab.run("init job:1 rows.jsonl --vram 8GiB --out -").unwrap()["recipe"];
     assert!(recipe["r"] == 16 && recipe["use_dora"] == true, "{recipe}");
