@@ -1,11 +1,14 @@
 //! Agents and members that cannot read all that the leader can.
 
+use std::fs;
+use std::path::Path;
+
 use fleetune_proto::members::MemberId;
 use fleetune_proto::v1::{self, agent_message::Message, peers_client::PeersClient};
 use fleetune_scheduler::state::LEVEL;
 use fleetune_shared::{
     AnnotatedSubmission, Annotation, AnnotationChange, ByteSize, JobId, JobSpec, Offer, Recipe,
-    RequestId, Submission, Work,
+    RequestId, Submission, SweepSpec, Work,
 };
 
 use super::{Cluster, until};
@@ -85,8 +88,16 @@ async fn an_old_member_postpones_trials_with_a_new_key_and_no_other_job() {
     assert_eq!(agent.started().await.job, 3);
 }
 
+/// Returns whether a file at or below `path` contains `text`.
+fn stores(path: &Path, text: &str) -> bool {
+    if path.is_dir() {
+        return fs::read_dir(path).unwrap().any(|it| stores(&it.unwrap().path(), text));
+    }
+    String::from_utf8_lossy(&fs::read(path).unwrap()).contains(text)
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sweep_by_a_score_starts_beside_a_member_that_cannot_prune_by_loss() {
+async fn the_leader_logs_pruning_by_loss_once_every_member_reads_it() {
     let (cluster, third) = with_stopped_member().await;
     let rig = &cluster.members[0];
     let (client, plain) = (rig.client(), jobs(rig).await.0);
@@ -97,6 +108,14 @@ async fn a_sweep_by_a_score_starts_beside_a_member_that_cannot_prune_by_loss() {
     let asked = sweep(&plain, &format!("{keys}\nsweep_prune_by_loss: true"));
     let why = client.start_sweep(&RequestId("asked".into()), asked).await.unwrap_err().message;
     assert!(why.contains("can read `sweep_prune_by_loss` yet"), "{why}");
+    // No view shows the recipe of a sweep. Both running members have written each committed entry.
+    let log = rig.settings().data_dir.join("raft/sled");
+    assert!(stores(&log, "eval_max_new_tokens") && !stores(&log, "sweep_prune_by_loss"));
+
+    announce(&cluster, third, LEVEL).await;
+    let later = SweepSpec { name: "later".into(), ..sweep(&plain, keys) };
+    client.start_sweep(&RequestId("later".into()), later).await.unwrap();
+    assert!(stores(&log, "sweep_prune_by_loss"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
