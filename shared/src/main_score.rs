@@ -3,7 +3,7 @@
 use fleetune_spec::internal::{Scorer, is_scorer_metric};
 use serde::{Deserialize, Serialize};
 
-use crate::recipe::eval_metric_name;
+use crate::recipe::{eval_metric_name, is_task_metric};
 
 /// Candidates of an evaluation without scorers, in their order.
 const USUAL: [&str; 4] = ["reward", "exact_match", "acc", "loss"];
@@ -39,6 +39,17 @@ impl MainScore {
         names.extend(measured.iter().copied().filter(|name| is_of_scorer(name)));
         names.extend(USUAL);
         names.into_iter().find(|name| measured.contains(name)).map(|name| Self(name.into()))
+    }
+
+    /// Returns whether a training with this `main` score decides how its weights are evaluated. If it
+    /// does not, the nearest one that does decides, among those that the weights come from.
+    ///
+    /// A loss or a reward belongs to one training's objective, so it decides nothing.
+    #[must_use]
+    pub fn sets_scoring(main: Option<&Self>, has_scorers: bool) -> bool {
+        let is_of_answers =
+            |it: &Self| is_task_metric(&eval_metric_name(&it.0)) && !it.is("tasks_loss");
+        has_scorers || main.is_some_and(is_of_answers)
     }
 
     /// Returns its name without `eval_`.
@@ -107,6 +118,19 @@ mod tests {
                 (MainScore::of_training(trained), Vec::from_iter(measured.split(' ')));
             let found = MainScore::of_evaluation(Some(&main), list.scorers(), &names);
             assert_eq!(found.unwrap().0, expected, "{trained}; {scorers}");
+        }
+    }
+
+    #[test]
+    fn scorers_and_scores_of_answers_set_the_scoring() {
+        let sets = |name: &str, has_scorers: bool| {
+            MainScore::sets_scoring(Some(&MainScore::of_training(name)), has_scorers)
+        };
+        for name in ["eval_macro_f1", "exact_match", "acc_norm"] {
+            assert!(sets(name, false), "{name}");
+        }
+        for name in ["loss", "tasks_loss", "reward", "rewards/accuracies", "accuracy"] {
+            assert!(!sets(name, false) && sets(name, true), "{name}");
         }
     }
 

@@ -52,7 +52,7 @@ pub(crate) async fn card_of_job(
     Box::pin(job_card(&Fleet(client), &weights.job, &weights.artifact)).await
 }
 
-/// Returns the nearest job with `scorers` among those that the weights of `job` come from.
+/// Returns the earlier job whose scoring `job` inherits.
 pub(crate) async fn scored_ancestor_of(
     client: &Client,
     job: &JobDetails,

@@ -3,11 +3,12 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use fleetune_shared::internal::{
-    Conditions, InputKind, JobDetails, JobEvaluation, Scorer, differences,
+    Conditions, InputKind, JobDetails, JobEvaluation, MainScore, Scorer, differences,
+    job_number_in, weights_among,
 };
 use fleetune_shared::{
-    Artifact, ArtifactFile, ArtifactKind, BlobHash, InputRole, JobId, JobLookup, JobRef, Recipe,
-    ResultScores, StepMetrics, TrainSummary, Weights,
+    Artifact, ArtifactFile, ArtifactKind, BlobHash, InputRole, JobId, Recipe, ResultScores,
+    StepMetrics, TrainSummary, Weights,
 };
 
 use crate::card::{
@@ -16,7 +17,6 @@ use crate::card::{
 };
 use crate::reference::{Link, references};
 use crate::source::{is_weights, last_part};
-use crate::stages::weights_among;
 use crate::training::hashed;
 
 /// Number of a job's newest evaluations that are searched.
@@ -202,7 +202,11 @@ pub fn has_scorers(job: &JobDetails) -> bool {
     keys.is_ok_and(|keys| !keys["scorers"][0].is_null())
 }
 
-/// Returns the nearest job with `scorers` among those that the weights of `job` come from.
+fn sets_scoring(job: &JobDetails) -> bool {
+    MainScore::sets_scoring(job.extras.main_score.as_ref(), has_scorers(job))
+}
+
+/// Returns the earlier job whose scoring `job` inherits, by [`MainScore::sets_scoring`].
 ///
 /// # Errors
 /// Those of `jobs`.
@@ -210,11 +214,14 @@ pub async fn scored_ancestor<J: JobSource>(
     jobs: &J,
     job: &JobDetails,
 ) -> Result<Option<JobDetails>, J::Error> {
+    if sets_scoring(job) {
+        return Ok(None);
+    }
     let mut used = described(job).1;
     for _ in 0..STAGES_MAX {
         let Some(weights) = weights_among(&used, |it, role| it.link.role == role) else { break };
         let Some(earlier) = weights.maker(jobs).await? else { break };
-        if has_scorers(&earlier) {
+        if sets_scoring(&earlier) {
             return Ok(Some(earlier));
         }
         used = described(&earlier).1;
@@ -279,7 +286,7 @@ fn described(job: &JobDetails) -> (ModelCard, Vec<UsedResult>) {
         card = ModelCard::of_training(&recipe, &job.inputs);
         for reference in references(&recipe, &job.inputs) {
             if reference.link.is_result {
-                note(reference.link, number_in(&reference.name));
+                note(reference.link, job_number_in(&reference.name));
             }
         }
     }
@@ -297,14 +304,6 @@ fn described(job: &JobDetails) -> (ModelCard, Vec<UsedResult>) {
         }
     }
     (card, used)
-}
-
-/// Returns the job of a name such as `job:7@best`.
-fn number_in(name: &str) -> Option<JobId> {
-    match JobRef::prefixed(name)?.ok()?.target() {
-        JobLookup::Number(id) => Some(*id),
-        _ => None,
-    }
 }
 
 /// Finds the stages behind `used`, the nearest first, and returns them in the order of their jobs.

@@ -250,3 +250,15 @@ fn earlier_scorers_are_those_of_the_weights_and_not_of_the_rows() {
     card.stages[0].card.recipe.insert("scorers".into(), json!(["chrf"]));
     assert_eq!(scored_stage(&card).unwrap().name, "geo-1");
 }
+
+#[test]
+fn a_main_score_without_a_scorer_is_inherited_until_a_stage_has_its_own() {
+    use crate::stages::scored_stage;
+
+    let (mut card, key) = (fleet().card(4), "metric_for_best_model");
+    card.stages[0].card.recipe.insert(key.into(), json!("macro_f1"));
+    card.recipe.insert(key.into(), json!("rewards/accuracies"));
+    assert_eq!(scored_stage(&card).unwrap().name, "geo-1");
+    card.recipe.insert(key.into(), json!("exact_match"));
+    assert!(scored_stage(&card).is_none());
+}

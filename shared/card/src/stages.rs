@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_shared::InputRole;
+use fleetune_shared::internal::{MainScore, weights_among};
 use serde_json::{Value, json};
 
 use crate::card::{ModelCard, STAGES_MAX};
@@ -163,27 +164,27 @@ impl<'a> Chain<'a> {
     }
 }
 
-/// Returns the one of a stage's `inputs` whose weights it continues: the adapter, or else the model.
-pub fn weights_among<T>(inputs: &[T], has_role: impl Fn(&T, InputRole) -> bool) -> Option<&T> {
-    let of = |role: InputRole| inputs.iter().find(|&input| has_role(input, role));
-    of(InputRole::Adapter).or_else(|| of(InputRole::Model))
-}
-
-/// Returns the nearest stage with `scorers`, among those that the
-/// weights of `result` come from.
+/// Returns the earlier stage whose scoring `result` inherits, by [`MainScore::sets_scoring`].
 #[must_use]
 pub fn scored_stage(result: &ModelCard) -> Option<&ModelCard> {
+    if sets_scoring(result) {
+        return None;
+    }
     let mut card = result;
     for _ in &result.stages {
         let link = weights_among(&card.links, |link, role| link.role == role)?;
         card = &result.stages.iter().find(|stage| stage.content == link.content)?.card;
-        if let Some(Value::Array(entries)) = card.recipe.get("scorers")
-            && !entries.is_empty()
-        {
+        if sets_scoring(card) {
             return Some(card);
         }
     }
     None
+}
+
+fn sets_scoring(card: &ModelCard) -> bool {
+    let metric = card.recipe.get("metric_for_best_model").and_then(Value::as_str);
+    let has_scorers = card.recipe.get("scorers").is_some_and(|it| !it[0].is_null());
+    MainScore::sets_scoring(metric.map(MainScore::of_training).as_ref(), has_scorers)
 }
 
 fn work(card: &ModelCard) -> &str {

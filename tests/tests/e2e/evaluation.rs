@@ -232,6 +232,49 @@ fn a_folder_is_scored_as_in_its_training() {
 
 #[test]
 #[ignore = "slow"]
+fn a_main_score_without_a_scorer_crosses_a_training_and_a_merge() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("desk", "1GiB");
+    let sandbox = &sandbox;
+    write(sandbox, "rows.jsonl", r#"{"prompt": "calm", "completion": "sea"}"#);
+    write(sandbox, "pairs.jsonl", r#"{"prompt": "calm", "chosen": "sea", "rejected": "sand"}"#);
+    write(sandbox, "test.csv", "prompt,completion\ncold,a\nwet,a\ndry,b\nhot,b\n");
+    let keys = json!({"eval_dataset": "test.csv", "eval_max_new_tokens": 8,
+        "predict_with_generate": true, "metric_for_best_model": "macro_f1"});
+    write_recipe(sandbox, "sft.yaml", keys);
+    let stages = "stages:
+  sft: {recipe: sft.yaml}
+  dpo: {recipe: {task: dpo, init_adapter: 'job:sft', dataset_name: pairs.jsonl, max_steps: 1}}
+  whole: {merge: dpo}
+  test: {eval: test.csv, of: whole, max_new_tokens: 8}";
+    write(sandbox, "all.yaml", stages);
+    run(sandbox, "pipeline all.yaml --wait");
+    assert_eq!(sandbox.show(4)["main_score"], "macro_f1");
+    says(sandbox, "pipeline show all", 0, "  macro_f1 0.");
+
+    run(sandbox, "adapters pull 2 --out tuned");
+    let card = fs::read_to_string(sandbox.folder().join("tuned/README.md")).unwrap();
+    assert_eq!(card.matches("---|\n| `macro_f1` |").count(), 2, "{card}");
+    let eval = "eval --data test.csv --max-new-tokens 8";
+    for model in ["--job 2 --wait", "--adapter job:2", "--adapter tuned", "--model job:3"] {
+        says(sandbox, &format!("{eval} {model}"), 0, "ADAPTER  MACRO_F1");
+    }
+    let table = String::from_utf8(sandbox.cli(&words("compare 2")).stdout).unwrap();
+    assert!(table.find("MACRO_F1@").unwrap() < table.find("EXACT_MATCH@").unwrap(), "{table}");
+    run(sandbox, "adapters pull 1 --out first");
+    let table = String::from_utf8(sandbox.cli(&words("answers first")).stdout).unwrap();
+    assert!(table.find("macro_f1").unwrap() < table.find("exact_match").unwrap(), "{table}");
+
+    // A merged model has its own name in tables, and its job knows its base.
+    let line = format!("{eval} --model job:3");
+    says(sandbox, &line, 0, "\njob:3  ");
+    assert_eq!(run(sandbox, &line)[0]["adapter"], "base");
+    let exported = run(sandbox, "export job:3 --gguf whole.gguf");
+    assert!(exported["change"].is_object(), "{exported}");
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_later_stage_inherits_the_main_score() {
     let mut sandbox = Sandbox::new(PROGRAM);
     sandbox.start_agent("desk", "1GiB");

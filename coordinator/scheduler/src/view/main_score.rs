@@ -3,10 +3,15 @@
 use std::iter::successors;
 use std::sync::Arc;
 
-use fleetune_shared::internal::{EvalFile, InputKind, JobInputs, MainScore, ScorerList};
-use fleetune_shared::{BlobHash, Work};
+use fleetune_shared::internal::{
+    EvalFile, HasScorers, InputKind, JobInputs, MainScore, ScorerList, job_number_in,
+};
+use fleetune_shared::{BlobHash, JobId, Work};
 
 use crate::state::{Job, Phase, State};
+
+/// Number of jobs in a chain of weights that are searched for a main score.
+const SEARCHED_STAGES: usize = 33;
 
 /// Returns the main score of a training, or of an evaluation that has succeeded.
 ///
@@ -21,12 +26,36 @@ pub fn main_score(
 ) -> Option<MainScore> {
     let Some(Work::Eval(eval)) = job.spec.other_work() else { return job.spec.main_score() };
     let Phase::Succeeded { summary, .. } = &job.phase else { return None };
-    // The evaluated job, and for a merge the training of its adapter.
-    let sources = successors(eval.result_of, |id| state.job(*id)?.spec.merged_from()).take(2);
-    let mut sources = sources.map_while(|id| state.job(id).filter(|it| can_read(it)));
-    let trained = sources.find_map(|it| it.spec.main_score());
+    let measured = Vec::from_iter(summary.results.keys().map(String::as_str));
+    let evaluated = eval.result_of.and_then(|id| state.job(id)).filter(|it| can_read(it));
+    let stages = successors(evaluated, |it| earlier_stage(state, it, &can_read));
+    let trained = stages.take(SEARCHED_STAGES).find_map(|stage| {
+        let main = stage.spec.main_score()?;
+        // Only an evaluation that was given rewards measures one.
+        let is_asked_for = main.is("reward") && measured.contains(&"reward");
+        let has_scorers = !stage.spec.eval_scorers().is_empty();
+        (is_asked_for || MainScore::sets_scoring(Some(&main), has_scorers)).then_some(main)
+    });
     let file = JobInputs(job.spec.inputs()).of_kind(InputKind::Eval(EvalFile::Scorers)).next();
     let scorers = file.map(|it| it.file.blob).and_then(scorers_in).unwrap_or_default();
-    let measured = Vec::from_iter(summary.results.keys().map(String::as_str));
     MainScore::of_evaluation(trained.as_ref(), scorers.scorers(), &measured)
+}
+
+/// Returns the readable job whose weights `job` merges or continues.
+fn earlier_stage<'a>(
+    state: &'a State,
+    job: &Job,
+    can_read: &impl Fn(&Job) -> bool,
+) -> Option<&'a Job> {
+    let readable = |id: JobId| state.job(id).filter(|it| id < job.id && can_read(it));
+    if let Some(id) = job.spec.merged_from() {
+        return readable(id);
+    }
+    let (role, name) = job.spec.continued_weights()?;
+    if let Some(id) = job_number_in(name) {
+        return readable(id);
+    }
+    let inputs = job.spec.inputs().iter().filter(|it| it.role == role);
+    let files = Vec::from_iter(inputs.map(|it| &it.file));
+    state.lists().makers(&files, job.id).find_map(readable)
 }

@@ -60,7 +60,8 @@ impl Eval {
         let (job, _) = follow(&client, submitted.ids()[0], self.send.follow_mode(), output).await?;
         require_success(&job)?;
         Box::pin(repeat_warnings(&client, job.id, output)).await;
-        let main = job.extras.main_score.clone().or(plan.main);
+        let mut training = plan.training;
+        training.main = job.extras.main_score.clone().or(training.main);
         let stored = |name| download(&client, job.artifact.as_ref(), name, scratch.path());
         let lines = stored(Artifact::ANSWERS).await?.map_or_else(scratch_file, Ok)?;
         if let Some(mut file) = plan.answers {
@@ -69,7 +70,7 @@ impl Eval {
         }
         let (summary, mut evaluated) = (
             job.summary.clone().unwrap_or_default(),
-            Evaluated::new(&tasks, &plan.options, main.clone(), plan.has_earlier_scorers),
+            Evaluated::new(&tasks, &plan.options, training.clone()),
         );
         let measured = |name: &str, values: BTreeMap<String, f64>, lines: File| {
             let values = values.into_iter().collect();
@@ -79,7 +80,7 @@ impl Eval {
                 values,
                 lines,
                 &plan.directions,
-                main.as_ref(),
+                training.main.as_ref(),
             )
         };
         let name = weights.reference();

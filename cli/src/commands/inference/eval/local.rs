@@ -35,6 +35,9 @@ impl Eval {
             self.inherit_builtin_scorers(context, name, &mut plan)?;
         }
         let base_model = self.base_model(context, adapter.is_some())?;
+        let is_alone = self.adapters.is_empty() && adapter.is_none() && base_model.is_none();
+        let whole_model =
+            self.model.as_ref().filter(|_| is_alone).map(|it| it.display().to_string());
         if self.adapters.is_empty() {
             self.adapters.push(adapter.map_or_else(|| BASE.into(), |it| it.display().to_string()));
         }
@@ -50,7 +53,7 @@ impl Eval {
         let trained = prompting_over(requested_prompting(&plan.options), &model, first)?;
         let data = self.fit_to_rows(&mut plan, &trained, &context.output)?;
         let Plan { options, max_new_tokens, recipe_folder, answers, directions, .. } = plan;
-        let (main, inherits) = (plan.main.as_ref(), plan.has_earlier_scorers);
+        let main = plan.training.main.as_ref();
         let measured = |name: &str, report: &Report, lines: File| {
             Measured::new(name, report.rows, report.values.clone(), lines, &directions, main)
         };
@@ -74,8 +77,8 @@ impl Eval {
         if let Some(notice) = limit_notice(candidates[0].tasks())? {
             context.output.notice(&notice);
         }
-        let mut evaluated =
-            Evaluated::new(candidates[0].tasks(), &options, main.cloned(), inherits);
+        let mut evaluated = Evaluated::new(candidates[0].tasks(), &options, plan.training.clone());
+        evaluated.whole_model = whole_model;
         let output = context.output;
         let models = served_models(context, options.all_scorers())?;
         let prepare = |scorers: &[Scorer]| {
@@ -156,8 +159,10 @@ impl Eval {
                     }
                     other => other?,
                 };
-                let earlier =
-                    scoring.is_earlier.then(|| format!("an earlier stage of {}", name.display()));
+                let earlier = scoring
+                    .training
+                    .is_earlier
+                    .then(|| format!("an earlier stage of {}", name.display()));
                 (earlier.unwrap_or(training), scoring)
             }
         };

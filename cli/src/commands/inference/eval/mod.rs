@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use fleetune_scheduler::internal::Directions;
-use fleetune_shared::internal::{HasScorers, MainScore, Scorer};
+use fleetune_shared::internal::{HasScorers, Scorer};
 use fleetune_shared::recipe::Prompting;
 use fleetune_shared::{JobLookup, Weights};
 use fleetune_train::internal::{file_options, requested_prompting, set_scorers};
@@ -26,6 +26,7 @@ use self::answers::AnswersFile;
 pub(crate) use self::job::data_files;
 pub(crate) use self::list::ListAnswers;
 use self::rows::Rows;
+use self::scorers::ScoredTraining;
 pub(crate) use self::scorers::{
     Scoring, drop_unfit_scorers, names_of, of_flags as scorers_of_flags,
 };
@@ -151,10 +152,7 @@ struct Plan {
     recipe_folder: PathBuf,
     answers: Option<AnswersFile>,
     directions: Directions,
-    /// Main score of the training.
-    main: Option<MainScore>,
-    /// Whether the scorers are those of a stage before that training.
-    has_earlier_scorers: bool,
+    training: ScoredTraining,
 }
 
 impl Plan {
@@ -167,8 +165,7 @@ impl Plan {
             recipe_folder: self.recipe_folder.clone(),
             answers: None,
             directions: self.directions.clone(),
-            main: self.main.clone(),
-            has_earlier_scorers: self.has_earlier_scorers,
+            training: self.training.clone(),
         }
     }
 }
@@ -200,7 +197,12 @@ impl Eval {
         let (
             mut options,
             Scoring {
-                mut scorers, folder: recipe_folder, max_new_tokens, directions, main, ..
+                mut scorers,
+                folder: recipe_folder,
+                max_new_tokens,
+                directions,
+                training,
+                ..
             },
         ) = match &self.recipe {
             Some(path) => self.read_recipe(context, path)?,
@@ -223,16 +225,7 @@ impl Eval {
         let max_new_tokens = max_new_tokens.unwrap_or(MAX_NEW_TOKENS);
         let answers =
             self.answers.as_ref().map(|it| AnswersFile::begin(it, &data.file)).transpose()?;
-        Ok(Plan {
-            data,
-            options,
-            max_new_tokens,
-            recipe_folder,
-            answers,
-            directions,
-            main,
-            has_earlier_scorers: false,
-        })
+        Ok(Plan { data, options, max_new_tokens, recipe_folder, answers, directions, training })
     }
 
     fn is_for_fleet(&self) -> bool {
@@ -256,7 +249,7 @@ impl Eval {
         if let Some(warning) = scoring.left_out_warning("--score or --recipe") {
             output.warn(&sanitize_line(&warning));
         }
-        let Scoring { mut scorers, max_new_tokens, directions, main, is_earlier, .. } = scoring;
+        let Scoring { mut scorers, max_new_tokens, directions, .. } = scoring;
         let others = scorers.retain(is_usable);
         if !scorers.scorers().is_empty() {
             let names = names_of(scorers.scorers());
@@ -265,7 +258,7 @@ impl Eval {
             output.note(&sanitize_line(&text));
         }
         plan.max_new_tokens = self.max_new_tokens.or(max_new_tokens).unwrap_or(MAX_NEW_TOKENS);
-        (plan.directions, plan.main, plan.has_earlier_scorers) = (directions, main, is_earlier);
+        (plan.directions, plan.training) = (directions, scoring.training);
         set_scorers(&mut plan.options, scorers);
         others
     }
@@ -279,7 +272,7 @@ impl Eval {
         output: &Output,
     ) -> Result<PathBuf, Failure> {
         let rows = plan.data.file_for(&requested_prompting(&plan.options).over(trained).layout)?;
-        if plan.has_earlier_scorers
+        if plan.training.is_earlier
             && let Some(warning) = drop_unfit_scorers(&mut plan.options, &rows, trained)
         {
             output.warn(&sanitize_line(&warning));

@@ -10,6 +10,7 @@ use fleetune_shared::internal::{HasScorers, MainScore, Scorer};
 use fleetune_train::tasks::{EvalOptions, TaskSet};
 use serde_json::{Value, json};
 
+use super::scorers::ScoredTraining;
 use super::stored::{BASE, leading_score, summary_led_by};
 use crate::Failure;
 use crate::output::{ErrorAnalysis, Mode, Output, Show, Style, Table, sanitize_line};
@@ -26,10 +27,10 @@ pub(super) struct Evaluated {
     /// Metrics that quiet output passes over.
     secondary: Vec<&'static str>,
     scorers: Vec<Scorer>,
-    /// Main score of the training.
-    trained: Option<MainScore>,
-    /// Whether the scorers are those of an earlier stage, whose scores quiet output passes over.
-    has_earlier_scorers: bool,
+    /// Quiet output passes over the scorers of an earlier one.
+    training: ScoredTraining,
+    /// Name in tables of a whole model that is measured alone. Scripts know it as [`BASE`].
+    pub(super) whole_model: Option<String>,
 }
 
 pub(super) struct Measured {
@@ -119,16 +120,11 @@ impl Measured {
 }
 
 impl Evaluated {
-    pub(super) fn new(
-        tasks: &TaskSet,
-        options: &EvalOptions,
-        trained: Option<MainScore>,
-        has_earlier_scorers: bool,
-    ) -> Self {
+    pub(super) fn new(tasks: &TaskSet, options: &EvalOptions, training: ScoredTraining) -> Self {
         let scorers = options.eval_scorers().to_vec();
         let mut secondary = tasks.secondary_metrics();
-        secondary.retain(|name| has_earlier_scorers || scorers.iter().all(|own| own.name != *name));
-        Self { results: Vec::new(), base: None, secondary, scorers, trained, has_earlier_scorers }
+        secondary.retain(|name| training.is_earlier || scorers.iter().all(|own| own.name != *name));
+        Self { results: Vec::new(), base: None, secondary, scorers, training, whole_model: None }
     }
 
     /// Prints the results, and the `source` that keeps their answers.
@@ -146,18 +142,22 @@ impl Evaluated {
         self.base.iter().chain(&self.results)
     }
 
+    fn name_of<'a>(&'a self, result: &'a Measured) -> &'a str {
+        self.whole_model.as_deref().unwrap_or(&result.adapter)
+    }
+
     fn base_of(&self, result: &Measured) -> Option<&Measured> {
         self.all().find(|it| it.adapter == BASE && result.adapter != BASE)
     }
 
     fn errors_of(&self, result: &Measured) -> ErrorAnalysis {
         let base = self.base_of(result);
-        let main = self.trained.as_ref();
+        let main = self.training.main.as_ref();
         let listed_by = ranking(&result.answers, main);
         let heading =
             |score| ErrorAnalysis::heading_by(&score, RowOrder::Worst, &result.directions);
         ErrorAnalysis {
-            name: result.adapter.clone(),
+            name: self.name_of(result).into(),
             analysis: summary_led_by(&result.answers, main),
             base: base.map(|base| summary_led_by(&base.answers, main)),
             against: BASE.into(),
@@ -189,7 +189,7 @@ impl Evaluated {
 impl Show for Evaluated {
     fn table(&self, style: Style) -> String {
         let mut names = self.metrics(&self.scorers);
-        let main = MainScore::of_evaluation(self.trained.as_ref(), &self.scorers, &names);
+        let main = MainScore::of_evaluation(self.training.main.as_ref(), &self.scorers, &names);
         names.sort_by_key(|name| MainScore::place(main.as_ref(), name));
         let headings: Vec<String> =
             names.iter().map(|name| format!(">{}", sanitize_line(name))).collect();
@@ -199,7 +199,7 @@ impl Show for Evaluated {
             let cell = |name| result.get(name).map_or_else(|| "–".into(), |it| format!("{it:.4}"));
             let cells = names.iter().map(|name| cell(name).into());
             table.row_of(
-                std::iter::once(sanitize_line(&result.adapter).into()).chain(cells).collect(),
+                std::iter::once(sanitize_line(self.name_of(result)).into()).chain(cells).collect(),
             );
         }
         let mut rows = Vec::from_iter(self.results.iter().map(|result| result.rows.to_string()));
@@ -230,7 +230,7 @@ impl Show for Evaluated {
     fn quiet(&self) -> String {
         let rank = |name: &&str| (*name != "reward", self.secondary.contains(name));
         let (own, earlier): (&[Scorer], &[Scorer]) =
-            if self.has_earlier_scorers { (&[], &self.scorers) } else { (&self.scorers, &[]) };
+            if self.training.is_earlier { (&[], &self.scorers) } else { (&self.scorers, &[]) };
         let mut names = self.metrics(own);
         names.retain(|name| earlier.iter().all(|it| it.name != *name || it.text_score().is_none()));
         let metric = names.into_iter().min_by_key(rank).unwrap_or_default();

@@ -31,12 +31,23 @@ pub(crate) struct Scoring {
     /// The recipe's `eval_max_new_tokens`, if its evaluations generate completions.
     pub(crate) max_new_tokens: Option<usize>,
     pub(crate) directions: Directions,
-    /// Main score of the training.
-    pub(crate) main: Option<MainScore>,
-    /// Whether that training came before the one of the evaluated weights.
-    pub(crate) is_earlier: bool,
-    /// Scorers of that earlier training that the evaluation does not inherit.
+    pub(crate) training: ScoredTraining,
+    /// Scorers of an earlier training that the evaluation does not inherit.
     pub(crate) left_out: Vec<Scorer>,
+}
+
+/// Training that an evaluation takes its scoring from.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ScoredTraining {
+    pub(crate) main: Option<MainScore>,
+    /// Whether it came before the one of the evaluated weights.
+    pub(crate) is_earlier: bool,
+}
+
+impl ScoredTraining {
+    fn own(main: Option<MainScore>) -> Self {
+        Self { main, is_earlier: false }
+    }
 }
 
 impl Scoring {
@@ -47,16 +58,23 @@ impl Scoring {
             folder: folder.into(),
             max_new_tokens,
             directions: Directions::of(recipe),
-            main: Some(MainScore::of_training(&recipe.evaluation.best.metric)),
-            is_earlier: false,
+            training: ScoredTraining::own(Some(MainScore::of_training(
+                &recipe.evaluation.best.metric,
+            ))),
             left_out: Vec::new(),
         }
+    }
+
+    /// Returns whether it takes the place of an earlier training's.
+    pub(crate) fn is_set(&self) -> bool {
+        MainScore::sets_scoring(self.training.main.as_ref(), !self.scorers.scorers().is_empty())
     }
 
     /// Returns that of a job. Its Python files are among its inputs.
     fn of_job(job: &JobDetails) -> Result<Self, Failure> {
         if !has_scorers(job) {
-            return Ok(Self { main: job.extras.main_score.clone(), ..Self::default() });
+            let training = ScoredTraining::own(job.extras.main_score.clone());
+            return Ok(Self { training, ..Self::default() });
         }
         Ok(Self::of(&recipe_of(job)?.into_accepted()?, Path::new("")))
     }
@@ -66,35 +84,38 @@ impl Scoring {
         let card = if folder.is_dir() { read_card(folder)? } else { None };
         let Some(card) = card else { return Ok(Self::default()) };
         match scored_stage(&card) {
-            Some(earlier) if !card.recipe().contains_key("scorers") => {
-                Self::of_card(earlier)?.for_later_stage()
-            }
-            _ => Self::of_card(&card),
+            Some(earlier) => Self::of_card(earlier)?.for_later_stage(),
+            None => Self::of_card(&card),
         }
     }
 
     fn of_card(card: &ModelCard) -> Result<Self, Failure> {
         let ranking = ranking_on(card)?;
-        let main = Some(MainScore::of_training(&ranking.metric));
+        let training = ScoredTraining::own(Some(MainScore::of_training(&ranking.metric)));
         let Some(Value::Array(entries)) = card.recipe().get("scorers") else {
-            return Ok(Self { main, ..Self::default() });
+            return Ok(Self { training, ..Self::default() });
         };
         let tokens = card.recipe().get("eval_max_new_tokens").and_then(Value::as_u64);
         Ok(Self {
             scorers: ScorerList::read(entries.clone())?,
             max_new_tokens: tokens.and_then(|it| usize::try_from(it).ok()),
             directions: Directions::by(ranking),
-            main,
+            training,
             ..Self::default()
         })
     }
 
     /// Returns it for the weights of a later training without scorers, which may have learned another
     /// task. Only scorers that need nothing but the expected reply stay. The main score becomes the
-    /// first, since an evaluation job knows only that later training.
-    pub(crate) fn for_later_stage(self) -> Result<Self, Failure> {
+    /// first, so that it still leads once the earlier job is removed.
+    pub(crate) fn for_later_stage(mut self) -> Result<Self, Failure> {
+        self.training.is_earlier = true;
+        if self.scorers.scorers().is_empty() {
+            return Ok(Self { max_new_tokens: None, ..self });
+        }
         let mut entries = self.scorers.entries().to_vec();
-        let is_main = |it: &Scorer| self.main.as_ref().is_some_and(|main| main.is(&it.name));
+        let is_main =
+            |it: &Scorer| self.training.main.as_ref().is_some_and(|main| main.is(&it.name));
         if let Some(at) = self.scorers.scorers().iter().position(is_main) {
             entries[..=at].rotate_right(1);
         }
@@ -103,7 +124,7 @@ impl Scoring {
             it.kind == ScorerKind::Verdict || it.text_score().is_some_and(|it| it.column.is_none())
         });
         let max_new_tokens = self.max_new_tokens.filter(|_| !scorers.scorers().is_empty());
-        Ok(Self { scorers, max_new_tokens, is_earlier: true, left_out, ..self })
+        Ok(Self { scorers, max_new_tokens, left_out, ..self })
     }
 
     /// Returns the warning about [`Self::left_out`], with the flag or key that `asks` for scorers.
@@ -137,7 +158,7 @@ pub(crate) fn drop_unfit_scorers(
 }
 
 /// Returns the scoring of a job's weights, and the job that it comes from: their training, or else
-/// the nearest earlier one with scorers. A merge stands for the training of its adapter.
+/// the nearest earlier one that sets it. A merge stands for the training of its adapter.
 pub(super) async fn scoring_of(
     client: &Client,
     job: &JobDetails,
@@ -146,21 +167,19 @@ pub(super) async fn scoring_of(
     let parents = job.lineage.as_ref().map_or(&[][..], |it| &it.parents);
     let parent = client.views().readable_jobs(parents).await?.into_iter().next();
     let training = parent.unwrap_or_else(|| job.clone());
-    if !has_scorers(&training) {
-        let inherit = |earlier: JobDetails| -> Result<_, Failure> {
-            Ok((Scoring::of_job(&earlier)?.for_later_stage()?, earlier))
-        };
-        let found = scored_ancestor_of(client, &training).await;
-        match found.and_then(|it| it.map(inherit).transpose()) {
-            Ok(Some(inherited)) => return Ok(inherited),
-            Ok(None) => {}
-            // The evaluation does not need them.
-            Err(Failure::Error(why)) => {
-                let text = format!("the scorers of earlier stages are unknown: {}", why.message);
-                output.warn(&sanitize_line(&text));
-            }
-            Err(other) => return Err(other),
+    let inherit = |earlier: JobDetails| -> Result<_, Failure> {
+        Ok((Scoring::of_job(&earlier)?.for_later_stage()?, earlier))
+    };
+    let found = scored_ancestor_of(client, &training).await;
+    match found.and_then(|it| it.map(inherit).transpose()) {
+        Ok(Some(inherited)) => return Ok(inherited),
+        Ok(None) => {}
+        // The evaluation does not need them.
+        Err(Failure::Error(why)) => {
+            let text = format!("the scorers of earlier stages are unknown: {}", why.message);
+            output.warn(&sanitize_line(&text));
         }
+        Err(other) => return Err(other),
     }
     Ok((Scoring::of_job(&training)?, training))
 }
@@ -255,6 +274,16 @@ mod tests {
         let scoring = Scoring::of(&Recipe::read(keys).unwrap(), Path::new(""));
         let later = scoring.for_later_stage().unwrap();
         assert_eq!(names_of(later.scorers.scorers()), "`rougeL`, `chrf`");
+    }
+
+    #[test]
+    fn a_later_stage_inherits_a_main_score_without_a_scorer() {
+        let keys = "model_name_or_path: m\ndataset_name: d\ntest_split_size: 8\n\
+                    predict_with_generate: true\nmetric_for_best_model: macro_f1";
+        let scoring = Scoring::of(&Recipe::read(keys).unwrap(), Path::new(""));
+        assert!(scoring.is_set());
+        let later = scoring.for_later_stage().unwrap();
+        assert_eq!(later.training.main.unwrap().name(), "macro_f1");
     }
 
     #[test]

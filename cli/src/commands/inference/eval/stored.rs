@@ -141,7 +141,8 @@ impl Source {
                 .hint(NO_ANSWERS_HINT)
         };
         let own = own.ok_or_else(missing)??;
-        let card = if own.has_scorers() { read_card(Path::new(name))? } else { None };
+        let needs_card = own.has_scorers() || own.answers.analysis().labels.is_some();
+        let card = if needs_card { read_card(Path::new(name))? } else { None };
         let ranking = card.as_ref().map(ranking_on).transpose()?;
         let main = ranking.as_ref().map(|it| MainScore::of_training(&it.metric));
         let directions = ranking.map(Directions::by).unwrap_or_default();

@@ -4,14 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::{Path, PathBuf};
 
-use fleetune_card::internal::weights_among;
 use fleetune_data::ModelFormat;
 use fleetune_data::internal::{FileOptions, vision_in, vision_of};
 use fleetune_estimate::internal::EvalTower;
 use fleetune_scheduler::sweep::Values;
 use fleetune_shared::internal::vision::Vision;
 use fleetune_shared::internal::{
-    HasKind, RecipeKeys, Scorer, ScorerList, judge_names, recipe_of_stage,
+    HasKind, RecipeKeys, Scorer, ScorerList, judge_names, recipe_of_stage, weights_among,
 };
 use fleetune_shared::recipe::{Online, OverLength};
 use fleetune_shared::{
@@ -427,7 +426,7 @@ impl<'a> Planner<'a, '_> {
         self.fitting(checks)
     }
 
-    /// Returns the nearest stage with scorers among those that the stage's weights come from.
+    /// Returns the nearest stage that sets a scoring, among those that the weights come from.
     fn scored_ancestor(&self) -> Option<&'a PlannedStage> {
         let earlier = self.earlier;
         let parent = |needs: &[StageNeed]| -> Option<&'a PlannedStage> {
@@ -435,17 +434,17 @@ impl<'a> Planner<'a, '_> {
             earlier.get(need.stage as usize)
         };
         std::iter::successors(parent(&self.needs), |stage| parent(&stage.spec.needs))
-            .find(|stage| !stage.result.scoring.scorers.scorers().is_empty())
+            .find(|stage| stage.result.scoring.is_set())
     }
 
-    /// Returns the stage's scorers, or else those of the nearest training with any, as far as an
+    /// Returns the stage's scorers, or else those of the training that sets its scoring, as far as an
     /// evaluation job can take them.
     fn scoring(&self, trained: &Scoring) -> Result<Scoring, Failure> {
         let mut scoring = trained.clone();
         if let Some(entries) = &self.stage.scorers {
             scoring.scorers = ScorerList::read(entries.clone())?;
             scoring.folder = self.folder.into();
-        } else if trained.scorers.scorers().is_empty()
+        } else if !trained.is_set()
             && let Some(scored) = self.scored_ancestor()
         {
             scoring = scored.result.scoring.clone().for_later_stage()?;
@@ -481,11 +480,13 @@ impl<'a> Planner<'a, '_> {
         let mut options = EvalOptions::default();
         options.encoding.clone_from(&self.stage.encoding);
         options.quoting = self.stage.quoting;
-        let Scoring { scorers, folder, mut max_new_tokens, is_earlier, .. } =
+        let Scoring { scorers, folder, mut max_new_tokens, training, .. } =
             self.scoring(&of.scoring)?;
         set_scorers(&mut options, scorers);
         options.reward_folder = folder;
-        if is_earlier && let Some(warning) = drop_unfit_scorers(&mut options, rows, &of.prompting) {
+        if training.is_earlier
+            && let Some(warning) = drop_unfit_scorers(&mut options, rows, &of.prompting)
+        {
             self.warn(&warning);
             max_new_tokens = None;
         }

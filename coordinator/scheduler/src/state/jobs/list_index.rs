@@ -1,11 +1,11 @@
-//! Indexes for lists of jobs by user, by name, by tag and by the job that they evaluate.
+//! Indexes for lists of jobs by user, by name, by tag, by weights and by the job that they evaluate.
 
 use fleetune_shared::internal::HasKind;
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{JobId, Work};
+use fleetune_shared::{ArtifactFile, BlobHash, JobId, Work};
 use imbl::{OrdMap, OrdSet};
 
-use crate::state::Job;
+use crate::state::{Job, Phase};
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct ListIndex {
@@ -17,6 +17,8 @@ pub(crate) struct ListIndex {
     tags: OrdMap<String, OrdSet<JobId>>,
     /// Evaluated jobs with their evaluations.
     evaluations: OrdSet<(JobId, JobId)>,
+    /// Files of tensors with the jobs that made them.
+    tensors: OrdSet<(BlobHash, JobId)>,
 }
 
 /// Jobs of one user.
@@ -50,6 +52,9 @@ impl ListIndex {
         if let Some(evaluated) = evaluated_by(job) {
             self.evaluations.insert((evaluated, job.id));
         }
+        for file in tensors_of(job) {
+            self.tensors.insert((file, job.id));
+        }
         if !job.spec.kind().serves() {
             let jobs = self.users.entry(job.spec.user.clone()).or_default();
             jobs.phases.entry(job.phase.kind()).or_default().insert(job.id);
@@ -66,6 +71,9 @@ impl ListIndex {
         }
         if let Some(evaluated) = evaluated_by(job) {
             self.evaluations.remove(&(evaluated, job.id));
+        }
+        for file in tensors_of(job) {
+            self.tensors.remove(&(file, job.id));
         }
         let Some(jobs) = self.users.get_mut(&job.spec.user) else { return };
         remove_from_set(&mut jobs.phases, &job.phase.kind(), &job.id);
@@ -103,6 +111,31 @@ impl ListIndex {
     pub(crate) fn evaluations_of(&self, job: JobId) -> impl Iterator<Item = JobId> {
         self.evaluations.range((job, JobId(0))..=(job, JobId(u64::MAX))).map(|(_, id)| *id)
     }
+
+    /// Iterates over the jobs before `end` that made all tensors among `files`, newest first.
+    pub(crate) fn makers(
+        &self,
+        files: &[&ArtifactFile],
+        end: JobId,
+    ) -> impl Iterator<Item = JobId> {
+        let mut others = Vec::from_iter(files.iter().copied().filter_map(tensor_hash));
+        let of_one = others.pop().map(|it| self.tensors.range((it, JobId(0))..(it, end)).rev());
+        let jobs = of_one.into_iter().flatten().map(|(_, id)| *id);
+        jobs.filter(move |id| others.iter().all(|file| self.tensors.contains(&(*file, *id))))
+    }
+}
+
+/// Iterates over the files of tensors in a job's result, even a removed one, or else in its checkpoint.
+fn tensors_of(job: &Job) -> impl Iterator<Item = BlobHash> {
+    let saved = match &job.phase {
+        Phase::Succeeded { artifact, .. } => Some(artifact),
+        _ => job.stored_checkpoint(),
+    };
+    saved.into_iter().flat_map(|it| &it.files).filter_map(tensor_hash)
+}
+
+fn tensor_hash(file: &ArtifactFile) -> Option<BlobHash> {
+    file.name.as_str().ends_with(".safetensors").then_some(file.blob)
 }
 
 /// Returns the job whose result an evaluation measures.

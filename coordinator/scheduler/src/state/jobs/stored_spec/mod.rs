@@ -13,8 +13,8 @@ mod shared_values;
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use fleetune_shared::internal::{HasKind, MainScore};
-use fleetune_shared::{JobSpec, Recipe, Work};
+use fleetune_shared::internal::{HasKeys, HasKind, MainScore};
+use fleetune_shared::{InputRole, JobRef, JobSpec, Recipe, Work};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub(in crate::state) use common::{Common, Commons};
@@ -94,6 +94,18 @@ impl StoredSpec {
     pub(crate) fn main_score(&self) -> Option<MainScore> {
         let recipe = self.common.spec.recipe().filter(|it| it.kind().trains())?;
         Some(MainScore::of_training(&recipe.evaluation.best.metric))
+    }
+
+    /// Returns the role and the name of the weights that a training continues: its `init_adapter`, or
+    /// else a model that it names as a result in the fleet.
+    pub(crate) fn continued_weights(&self) -> Option<(InputRole, &str)> {
+        let recipe = self.common.spec.recipe()?;
+        match &recipe.keys().init_adapter {
+            Some(name) => Some((InputRole::Adapter, name.as_str())),
+            None => {
+                JobRef::prefixed(&recipe.model).map(|_| (InputRole::Model, recipe.model.as_str()))
+            }
+        }
     }
 
     /// Returns the own part for a snapshot that has the common part at this position.
