@@ -26,9 +26,10 @@ pub(crate) fn run(trace: Option<&str>) {
     match trace.map(|path| workload::trace(path, SEED)) {
         Some(Ok(tasks)) => {
             let title = format!("{} jobs of a trace, {GPUS} GPUs", tasks.len());
-            for contention in CONTENTION {
-                compare(&title, &tasks, contention);
-            }
+            compare(&title, &tasks, CONTENTION[1]);
+            // A large cluster's trace leaves no GPU idle, so placement has no choice.
+            let fewer: Vec<Task> = tasks.into_iter().step_by(5).collect();
+            compare("every fifth of these jobs", &fewer, CONTENTION[1]);
         }
         Some(Err(error)) => println!("{error}"),
         None => println!("no trace was given: this part is skipped"),
@@ -99,15 +100,16 @@ fn compare(title: &str, tasks: &[Task], contention: f64) {
         "\n{title}; each of k jobs on a GPU runs at 1/(1 + {contention} (k - 1)) of its speed"
     );
     println!(
-        "| scheduler | makespan h | mean wait h | p95 wait h | unused memory | fairness of waits | equal shares |"
+        "| scheduler | makespan h | mean wait h | p95 wait h | mean wait of large jobs h | unused memory | fairness of waits | equal shares |"
     );
-    println!("|---|---:|---:|---:|---:|---:|---:|");
+    println!("|---|---:|---:|---:|---:|---:|---:|---:|");
     let outcomes = outcomes(tasks, contention);
     for (name, outcome) in &outcomes {
         let Outcome { makespan_h, wait_mean_h, wait_p95_h, wasted, fairness, shares, .. } = outcome;
         let shares = shares.map_or("\u{2013}".into(), |shares| format!("{shares:.3}"));
         println!(
-            "| {name} | {makespan_h:.1} | {wait_mean_h:.2} | {wait_p95_h:.2} | {:.0} % | {fairness:.3} | {shares} |",
+            "| {name} | {makespan_h:.1} | {wait_mean_h:.2} | {wait_p95_h:.2} | {:.2} | {:.0} % | {fairness:.3} | {shares} |",
+            outcome.wait_large_h,
             100.0 * wasted
         );
     }

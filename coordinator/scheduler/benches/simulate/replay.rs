@@ -24,6 +24,8 @@ pub(crate) struct Outcome {
     pub(crate) makespan_h: f64,
     pub(crate) wait_mean_h: f64,
     pub(crate) wait_p95_h: f64,
+    /// Mean wait of the [large](Task::is_large) jobs.
+    pub(crate) wait_large_h: f64,
     /// Part of the memory of GPUs in use that was not reserved.
     pub(crate) wasted: f64,
     /// Jain's index over users of work / time from submission to end. 1 if this ratio is equal for
@@ -207,6 +209,8 @@ fn outcome(tasks: &[Task], gpus: &[Gpu], ended_ms: &[u64], ran_ms: &[f64]) -> Ou
         let user = users.entry(&task.user).or_default();
         *user = (user.0 + task.work_ms as f64, user.1 + there);
     }
+    let large = tasks.iter().zip(&waits).filter(|(task, _)| task.is_large());
+    let large: Vec<f64> = large.map(|(_, wait)| *wait).collect();
     waits.sort_by(f64::total_cmp);
     let shares: Vec<f64> = users.values().map(|(work, there)| work / there).collect();
     let busy: f64 = gpus.iter().map(|gpu| gpu.busy_byte_ms).sum();
@@ -217,6 +221,7 @@ fn outcome(tasks: &[Task], gpus: &[Gpu], ended_ms: &[u64], ran_ms: &[f64]) -> Ou
         makespan_h: (last - first) as f64 / HOUR_MS,
         wait_mean_h: waits.iter().sum::<f64>() / waits.len() as f64 / HOUR_MS,
         wait_p95_h: waits[waits.len() * 95 / 100] / HOUR_MS,
+        wait_large_h: large.iter().sum::<f64>() / large.len().max(1) as f64 / HOUR_MS,
         wasted: 1.0 - reserved / busy,
         fairness: jain(&shares),
         shares: None,

@@ -15,6 +15,13 @@ pub(crate) struct Task {
     pub(crate) priority: i32,
 }
 
+impl Task {
+    /// Returns whether it needs more memory than the smallest GPUs have.
+    pub(crate) fn is_large(&self) -> bool {
+        self.vram_bytes as f64 > GPUS_GIB[0].0 * GIB
+    }
+}
+
 /// Memory of jobs in GiB, with weights in percent: sweeps over small models, then usual QLoRA
 /// sizes.
 const NEEDS_GIB: [(f64, u32); 6] =
