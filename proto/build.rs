@@ -6,6 +6,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "accounting",
         "admission",
         "agent_histories",
+        "autoscalers",
         "backup",
         "cluster",
         "disk_use",

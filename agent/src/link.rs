@@ -11,7 +11,7 @@ use fleetune_proto::internal::{Departure, set_allocation};
 use fleetune_proto::v1::agents_client::AgentsClient;
 use fleetune_proto::v1::coordinator_message::Message;
 use fleetune_proto::v1::{AgentMessage, CoordinatorMessage};
-use fleetune_shared::internal::GpuLocation;
+use fleetune_shared::internal::{GpuLocation, LentHours};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -57,13 +57,21 @@ pub(crate) async fn maintain(
     client: Client,
     allocation: Option<u64>,
     location: Option<GpuLocation>,
+    hours: Option<LentHours>,
     events: mpsc::Sender<LinkEvent>,
 ) {
     let mut pauses = BACKOFF.build();
     loop {
         let mut welcomed = false;
-        let Err(status) =
-            run_connection(&client, allocation, location.as_ref(), &events, &mut welcomed).await
+        let Err(status) = run_connection(
+            &client,
+            allocation,
+            location.as_ref(),
+            hours.as_ref(),
+            &events,
+            &mut welcomed,
+        )
+        .await
         else {
             return;
         };
@@ -100,6 +108,7 @@ async fn run_connection(
     client: &Client,
     allocation: Option<u64>,
     location: Option<&GpuLocation>,
+    hours: Option<&LentHours>,
     events: &mpsc::Sender<LinkEvent>,
     welcomed: &mut bool,
 ) -> Result<(), Status> {
@@ -114,7 +123,7 @@ async fn run_connection(
         set_allocation(request.metadata_mut(), allocation);
     }
     if let Some(location) = location {
-        fleetune_proto::internal::set_gpu_location(request.metadata_mut(), location);
+        fleetune_proto::internal::set_gpu_location(request.metadata_mut(), location, hours);
     }
     let call = agents.session(request);
     let mut inbound = answered(events, call).await?.into_inner();

@@ -27,6 +27,11 @@ pub(crate) fn location_of(probe: &Probe) -> Option<GpuLocation> {
     Some(location)
 }
 
+/// Returns a location that tells no more than the agent's name.
+pub(crate) fn of_name(agent: &str) -> Option<GpuLocation> {
+    Some(GpuLocation { host: agent.to_owned(), device: None }).filter(GpuLocation::is_plain)
+}
+
 /// Returns the machine of a temporary agent: the host name under Slurm, which may reboot a node
 /// between allocations, and else the kernel's boot ID, since each container has its own host name.
 pub(crate) fn machine_of_allocation() -> Option<GpuLocation> {

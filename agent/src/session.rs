@@ -41,7 +41,7 @@ use crate::compile_cache::CompileCache;
 use crate::folder::DataFolder;
 use crate::history::History;
 use crate::link::{self, LinkEvent};
-use crate::location::location_of;
+use crate::location::{location_of, machine_of_allocation};
 use crate::membership::{Membership, connect};
 use crate::outbox::Outbox;
 use crate::owner::{self, GpuStatus};
@@ -85,6 +85,9 @@ pub(crate) async fn run(
     }
     // Checked first, because a join token works only once.
     let zone = owner::time_zone(&settings.owner)?;
+    let hours = settings.owner.hours.as_ref();
+    let hours =
+        hours.and_then(|it| it.lent(&jiff::Timestamp::now().to_zoned_datetime(zone.clone())));
     // Trainers inherit the environment, so an invalid setting of the kernels would fail every job.
     check_isa_limit()
         .map_err(io::Error::other)
@@ -146,7 +149,11 @@ pub(crate) async fn run(
         reward_folder: settings.reward_folder,
     });
     let yield_within = settings.owner.yield_within;
-    let location = location_of(&probe);
+    let location =
+        location_of(&probe).or_else(|| allocation_id.and_then(|_| machine_of_allocation()));
+    // The hours travel with a location, and moves need them of every GPU.
+    let location = location
+        .or_else(|| hours.as_ref().and_then(|_| crate::location::of_name(settings.name.as_str())));
     let (gpu, _watch) = owner::watch(probe, settings.owner, zone, reservations).await;
     let availability = gpu.borrow().offer.availability.clone();
     let (to_session, inbox) = mpsc::channel(1024);
@@ -183,7 +190,7 @@ pub(crate) async fn run(
     }
     let address = client.addresses().join(", ");
     info!("agent {} joins {address}", session.name);
-    let link = link::maintain(client, allocation_id, location, events);
+    let link = link::maintain(client, allocation_id, location, hours, events);
     let _link = AbortOnDropHandle::new(tokio::spawn(link));
     let ended = Box::pin(session.event_loop(inbox, link_events, shutdown)).await;
     if let Some(allocation) = &allocation {

@@ -15,17 +15,19 @@ pub(crate) const AUTOSCALE_STARTING_MAX: u32 = 8;
 /// Run time after which an allocation is a success if it has got work, and else a failure.
 pub(crate) const AUTOSCALE_PROOF_TIME: Duration = Duration::from_secs(600);
 /// Pauses after failures in a row. The last one repeats.
-pub(crate) const AUTOSCALE_PAUSES: [Duration; 4] = [
+pub(crate) const AUTOSCALE_PAUSES: [Duration; 6] = [
     Duration::from_secs(5),
     Duration::from_secs(20),
     Duration::from_secs(120),
     Duration::from_secs(600),
+    Duration::from_secs(1800),
+    Duration::from_secs(3600),
 ];
-/// Failed submissions or allocations in a row that stop the autoscaler.
-pub(crate) const AUTOSCALE_FAILURES_MAX: u32 = 5;
+/// Time for which submissions exclude the node of a failed allocation. It outlasts the longest pause.
+pub(crate) const AUTOSCALE_EXCLUSION_TIME: Duration = Duration::from_secs(3 * 3600);
 /// Allocations in a row that may end without work because other agents took it. Further ones fail.
 pub(crate) const AUTOSCALE_UNNEEDED_MAX: u32 = 20;
-/// Rounds in a row without an answer of the fleet or of Slurm that end its process.
-pub(crate) const AUTOSCALE_OUTAGES_MAX: u32 = 10;
+/// Time after which the autoscaler repeats its announcement.
+pub(crate) const AUTOSCALE_ANNOUNCE_EVERY: Duration = Duration::from_secs(3600);
 /// Time in which a command of Slurm must end.
 pub(crate) const AUTOSCALE_COMMAND_TIME: Duration = Duration::from_secs(60);

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_scheduler::internal::{Operation, stopped_trials};
+use fleetune_scheduler::internal::{Operation, speed, stopped_trials};
 use fleetune_scheduler::state::{
     AccessChange, ClockReading, Command, Entry, Job, Phase, Reply, State, Submitted,
 };
@@ -126,6 +126,9 @@ impl Coordinator {
             && self.logs_level(stopped_trials::LEVEL)
         {
             entry = operation.beside(entry);
+        }
+        if self.logs_level(speed::LEVEL) {
+            entry = self.state(|state| speed::with_timing(state, entry));
         }
         entry.timed(self.reading().map(|it| it.of_agent(silent_ms, BTreeMap::new())))
     }

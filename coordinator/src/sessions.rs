@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use fleetune_proto::v1;
 use fleetune_scheduler::Liveness;
-use fleetune_shared::internal::GpuLocation;
+use fleetune_shared::internal::{GpuLocation, LentHours};
 use fleetune_shared::{AgentName, Telemetry};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
@@ -33,6 +33,8 @@ struct Open {
     sessions: HashMap<AgentName, SessionHandle>,
     /// Places of bookable GPUs, from the latest session of each agent.
     locations: HashMap<AgentName, GpuLocation>,
+    /// Hours of the GPUs that are not always lent, from the same sessions.
+    hours: HashMap<AgentName, LentHours>,
     opened: u64,
 }
 
@@ -115,6 +117,20 @@ impl Sessions {
     /// Returns the place of a bookable GPU, if its agent has reported it.
     pub(crate) fn location(&self, agent: &AgentName) -> Option<GpuLocation> {
         self.lock().locations.get(agent).cloned()
+    }
+
+    /// Stores the hours of an agent's GPU, before its session is opened.
+    pub(crate) fn record_hours(&self, agent: &AgentName, hours: Option<LentHours>) {
+        let mut open = self.lock();
+        match hours {
+            Some(hours) => open.hours.insert(agent.clone(), hours),
+            None => open.hours.remove(agent),
+        };
+    }
+
+    /// Returns the hours of a GPU, if its agent has reported any.
+    pub(crate) fn hours(&self, agent: &AgentName) -> Option<LentHours> {
+        self.lock().hours.get(agent).cloned()
     }
 
     /// Stores the telemetry of an agent's GPU.

@@ -13,7 +13,8 @@ use tonic::metadata::{MetadataMap, MetadataValue};
 /// Header with [`MemberRules`] as JSON, in the reply that opens a link.
 const HEADER: &str = "fleetune-storage-bin";
 
-/// Rules for stored files. By default nothing expires, is protected or gets a warning.
+/// Settings that the closed `Settings` cannot hold. By default jobs move, and no file expires, is
+/// protected or gets a warning.
 #[derive(Clone, Debug)]
 pub struct StorageRules {
     /// Time that the files of pruned trials are kept. `None` keeps them as long as results.
@@ -22,12 +23,14 @@ pub struct StorageRules {
     pub keep_tags: BTreeSet<String>,
     /// Free space below which this coordinator's disk is a problem.
     pub disk_warning: DiskWarning,
+    /// Whether this coordinator moves running jobs between GPUs while it leads.
+    pub moves_jobs: bool,
 }
 
 impl Default for StorageRules {
     fn default() -> Self {
         let disk_warning = DiskWarning::Below(ByteSize(0));
-        Self { keep_pruned: None, keep_tags: BTreeSet::new(), disk_warning }
+        Self { keep_pruned: None, keep_tags: BTreeSet::new(), moves_jobs: true, disk_warning }
     }
 }
 

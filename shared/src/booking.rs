@@ -43,7 +43,7 @@ pub struct BookingRequest {
 /// Place of a GPU, as its agent reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GpuLocation {
-    /// Host name of the machine.
+    /// Host name of the machine. A temporary agent may report its boot ID instead.
     pub host: String,
     /// Value for `CUDA_VISIBLE_DEVICES`; `None` if the CPU stands in for a declared GPU.
     pub device: Option<String>,

@@ -32,6 +32,7 @@ pub trait ReleasedView: Sized {
                 script_failed,
                 max_new_tokens: None,
                 main_score: None,
+                retention: None,
             },
         )
     }

@@ -6,25 +6,29 @@ pub use fleetune_spec::internal::*;
 pub use crate::agent_history::{
     AgentHistoryQuery, AgentIncident, AgentPeriod, AgentTime, IncidentKind, MachineHistory,
 };
+pub use crate::agent_status::ShownStatus;
 pub use crate::booking::{
     BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest, BookingView, GpuLocation,
 };
 pub use crate::compat::renamed::{RENAMED_KEYS, RENAMED_VALUES};
 pub use crate::compat_view::ReleasedView;
 pub use crate::conditions::{Aspect, Condition, Conditions, Difference, differences};
-pub use crate::demand::{ALLOCATION_LABEL, Demand, GpuKind};
+pub use crate::demand::{ALLOCATION_LABEL, Announcement, Demand, GpuKind, autoscaler_of};
+pub use crate::earlier_stage::{job_number_in, weights_among};
 pub use crate::expected_end::ExpectedEnd;
 pub use crate::inputs::{
     InputKind, JobInputs, derive, name_of_python_part, python_parts, stored_form, written_recipe,
 };
 pub use crate::job::training_job;
 pub use crate::job_evaluation::JobEvaluation;
+pub use crate::lent_hours::{LentHours, LentPeriod, ZoneOffset};
 pub use crate::main_score::MainScore;
 pub use crate::open_view::{
-    AgentDetails, AgentExtras, ChosenBy, JobDetails, JobExtras, JobLine, LinePage, Open, Overview,
-    PipelineDetails, PipelineExtras, SweepDetails, SweepExtras, SweepLine, SweepSummary,
-    TrialCounts,
+    AgentDetails, AgentExtras, ChosenBy, JobDetails, JobExtras, JobLine, JobRetention, LinePage,
+    Open, Overview, PipelineDetails, PipelineExtras, SweepDetails, SweepExtras, SweepLine,
+    SweepSummary, TrialCounts,
 };
+pub use crate::owner_room::owner_room;
 pub use crate::pinned_model::pinned_model;
 pub use crate::pipeline::recipe_of_stage;
 pub use crate::reward_permissions::reward_script_command;

@@ -38,6 +38,21 @@ pub struct JobExtras {
     /// Score that is shown first, for a training and for an evaluation that has succeeded.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub main_score: Option<MainScore>,
+    /// Expiry of its files, only in the view of a single job.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retention: Option<Box<JobRetention>>,
+}
+
+/// Expiry of the files of a job that has ended.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JobRetention {
+    /// Time after which they are removed; `None` while something keeps them. An outage delays it.
+    pub expires_ms: Option<u64>,
+    /// The tag or the unfinished work that keeps them, such as "job 7".
+    pub kept_by: Option<String>,
+    /// Tags of which any one keeps a job.
+    pub keep_tags: Vec<String>,
 }
 
 /// A run's `metric_for_best_model`, with its value for the weights that the run has kept. While

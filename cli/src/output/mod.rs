@@ -64,7 +64,7 @@ pub(crate) use adapter::AdapterCard;
 pub(crate) use adapter::AdapterList;
 pub(crate) use adapter::names_vision;
 pub(crate) use agent_history::{AgentCard, AgentHours};
-pub(crate) use agents::{AgentList, ChangedAgents, has_gone, unavailable_reason};
+pub(crate) use agents::{AgentList, ChangedAgents, unavailable_reason};
 pub(crate) use analysis::ErrorAnalysis;
 pub(crate) use answers::{Answer, Answers};
 pub(crate) use bar::{Bars, Progress, bar};

@@ -1,5 +1,6 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
+pub use crate::compare::columns::metric_columns;
 pub use crate::compare::comparable::{EvaluationJob, evaluation_warnings};
 pub use crate::compare::contest::{ScoreContest, score_contest, verdict_contest};
 pub use crate::compare::csv::inert;
@@ -8,17 +9,21 @@ pub use crate::compare::order::follow_sweep;
 pub use crate::compare::run::WholeRun;
 pub use crate::compare::table::compare_runs;
 pub use crate::demand::demand;
+pub use crate::retention::Retention;
+pub use crate::retention::judges::JudgesInUse;
 pub use crate::serving::ending::{ServerEnding, server_ending};
 pub use crate::serving::judges::{judge_warning, reason_not_to_wait};
 pub use crate::serving::sizing::takes_body;
 pub use crate::state::agent_records::needs_records;
 pub use crate::state::agent_records::news::{AgentNews, agent_news};
 pub use crate::state::agent_records::report::agent_histories;
+pub use crate::state::agents::autoscalers::Autoscaler;
 pub use crate::state::agents::temporary::TemporaryLookups;
 pub use crate::state::bookings::BookingLookups;
 pub use crate::state::kept_tags::KeptTags;
 pub use crate::state::log::operation::Operation;
 pub use crate::state::log::record_change::{AgentStanding, RecordChange};
+pub use crate::state::transitions::announcements::announced;
 pub use crate::stored::stored_bytes;
 pub use crate::view::evaluated::max_new_tokens;
 pub use crate::view::main_score::main_score;
@@ -31,12 +36,25 @@ pub mod groups {
 /// Bookings of whole GPUs.
 pub mod bookings {
     pub use crate::explain::bookings::booking_views;
-    pub use crate::placement::bookings::plan_bookings;
+    pub use crate::placement::bookings::{GRACE_LEASES, changed_hours, plan_bookings};
     pub use crate::state::bookings::booking::{
         Booking, BookingChange, BookingEnding, BookingGrant,
     };
+    pub use crate::state::bookings::hours::HOURS_LEVEL;
     pub use crate::state::bookings::invariants::check_bookings;
     pub use crate::state::bookings::rules::admit_booking;
+}
+
+/// The model of speed.
+pub mod speed {
+    pub use crate::state::log::timing::{LEVEL, with_timing};
+    pub use crate::state::speed::relative_speed;
+}
+
+/// Moves of running jobs to other GPUs.
+pub mod moves {
+    pub use crate::placement::moves::{Plan, plan_with_moves};
+    pub use crate::state::moves::{Move, MoveCause};
 }
 
 /// Expected ends and durations.
@@ -72,6 +90,8 @@ pub mod stopped_trials {
 /// The leader's decisions about temporary agents.
 pub mod temporary {
     pub use crate::state::agents::temporary::TemporaryChange;
+    pub use crate::state::transitions::siblings::{key_of_siblings, sibling_admission};
+    pub use crate::state::transitions::temporary::on_machine;
     pub use crate::state::transitions::temporary::{beside_join, expiry, replacement};
 }
 
@@ -115,6 +135,8 @@ pub mod limits {
     pub use crate::state::log::receipts::RECEIPTS_MAX;
     pub use crate::state::log::replies::JOBS_MAX as REPLY_JOBS_MAX;
     pub use crate::state::log::replies::REQUESTS_MAX as REPLIES_MAX;
+    pub use crate::state::transitions::announcements::ANNOUNCEMENT_KEPT_MS;
+    pub use crate::state::transitions::announcements::AUTOSCALERS_PER_USER_MAX;
     pub use crate::state::transitions::loops::SAVES_MAX;
     pub use crate::state::transitions::temporary::DORMANT_NAMES_MAX;
     pub use crate::state::transitions::temporary::GONE_AGENTS_MAX;

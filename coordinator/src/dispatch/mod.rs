@@ -10,13 +10,15 @@
 
 mod bookings;
 mod effects;
+mod moves;
 mod stops;
 
 use std::sync::Arc;
 use std::time::Instant;
 
+use fleetune_scheduler::internal::moves::Plan;
 use fleetune_scheduler::internal::{Operation, RecordChange, ServerEnding, needs_records};
-use fleetune_scheduler::placement::{Policy, plan};
+use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::{Command, Effect, Job};
 use fleetune_scheduler::{pipeline, sweep};
 use fleetune_shared::NotifyTarget;
@@ -165,8 +167,7 @@ impl Leader {
     }
 
     async fn place(&self, policy: Policy, now_ms: u64) {
-        let liveness = self.coordinator.sessions.liveness();
-        let commands = self.coordinator.state(|state| plan(state, &liveness, policy, now_ms));
+        let Plan { commands, next_move } = moves::plan(&self.coordinator, policy, now_ms);
         for command in &commands {
             if let Command::AgentLost { agent, .. } = command {
                 // An agent that was stopped has handed its jobs back.
@@ -178,6 +179,9 @@ impl Leader {
             }
         }
         self.propose(&commands).await;
+        if let Some(planned) = next_move {
+            moves::begin(&self.coordinator, planned, now_ms).await;
+        }
     }
 
     /// Gives results to the stopped jobs whose attempts have ended.

@@ -138,6 +138,7 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
 
         "SweepControl/Adjust" => Rule { is_named: false, ..CHANGE_SWEEP },
 
+        "Autoscalers/Announce" => change(Submitter, "announce GPUs", "announce GPUs"),
         "Demands/Get" => read("see the demand"),
         "Speeds/Get" => read("see the speeds of GPUs"),
 

@@ -74,6 +74,8 @@ impl Agents {
         let silent_ms = coordinator.sessions.silence_ms(&hello.name, &coordinator.clock);
         let location = fleetune_proto::internal::gpu_location_of(&metadata);
         coordinator.sessions.record_location(&hello.name, location.map_err(Error::Invalid)?);
+        let hours = fleetune_proto::internal::lent_hours_of(&metadata).map_err(Error::Invalid)?;
+        coordinator.sessions.record_hours(&hello.name, hours);
         // The session must be open before the join is in the log, because effects of the join are
         // sent to it.
         let (session, receiver) = coordinator.sessions.open(&hello.name, &coordinator.clock);
@@ -103,7 +105,7 @@ impl Agents {
             && let Some(operation) =
                 coordinator.state(|state| beside_join(state, &session.agent, allocation))
         {
-            join = operation.beside(join);
+            join = coordinator.with_machine(&session.agent, operation).beside(join);
         }
         if let Err(error) = coordinator.propose_entry(&join).await {
             coordinator.sessions.close(&session);

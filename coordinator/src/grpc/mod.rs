@@ -6,6 +6,7 @@ mod accounting;
 pub(crate) mod admission;
 mod agent_histories;
 mod agents;
+mod autoscalers;
 mod backups;
 mod blobs;
 mod bookings;
@@ -40,6 +41,7 @@ use fleetune_proto::v1::admission_server::AdmissionServer;
 use fleetune_proto::v1::agent_histories_server::AgentHistoriesServer;
 use fleetune_proto::v1::agents_server::AgentsServer;
 use fleetune_proto::v1::annotations_server::AnnotationsServer;
+use fleetune_proto::v1::autoscalers_server::AutoscalersServer;
 use fleetune_proto::v1::backup_times_server::BackupTimesServer;
 use fleetune_proto::v1::backups_server::BackupsServer;
 use fleetune_proto::v1::blobs_server::BlobsServer;
@@ -125,6 +127,7 @@ pub(crate) async fn serve(
         .add_service(access)
         .add_service(AccountingServer::new(accounting::Accounting(Arc::clone(&coordinator))))
         .add_service(ClusterServer::new(cluster::Cluster(Arc::clone(&coordinator))))
+        .add_service(AutoscalersServer::new(autoscalers::Autoscalers(Arc::clone(&coordinator))))
         .add_service(DemandsServer::new(demand::Demands(Arc::clone(&coordinator))))
         .add_service(SpeedsServer::new(speeds::Speeds(Arc::clone(&coordinator))))
         .add_service(BackupTimesServer::new(backups::Backups(Arc::clone(&coordinator))))

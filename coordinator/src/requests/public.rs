@@ -28,10 +28,12 @@ pub(super) fn summary(job: &Job, mut summary: JobLine) -> JobLine {
         chosen_by,
         max_new_tokens,
         main_score,
+        retention,
     } = &mut summary.extras;
     *chosen_by = None;
     *max_new_tokens = None;
     *main_score = None;
+    *retention = None;
     let JobSummary {
         // Public.
         id: _,

@@ -11,7 +11,7 @@ use fleetune_scheduler::internal::ends::{
 };
 use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, trial_counts, view_with};
 use fleetune_scheduler::internal::sweep_control::{losses_and_retry, lost_in_pipeline};
-use fleetune_scheduler::internal::{BookingLookups, TemporaryLookups};
+use fleetune_scheduler::internal::{BookingLookups, Retention, TemporaryLookups};
 use fleetune_scheduler::internal::{groups, main_score, max_new_tokens};
 use fleetune_scheduler::state::{Job, Phase, Refusal, State};
 use fleetune_scheduler::time_left::expected_end_ms;
@@ -44,6 +44,7 @@ pub(crate) struct Views<'a> {
     pub(crate) caller: &'a Caller,
     state: State,
     liveness: Arc<Liveness>,
+    retention: OnceLock<Option<Box<Retention>>>,
     ends: OnceLock<Arc<ExpectedEnds>>,
 }
 
@@ -76,7 +77,14 @@ impl<'a> Views<'a> {
             state.replace_agent_errors("only admins see the message");
         }
         let liveness = coordinator.sessions.liveness();
-        Self { coordinator, caller, state, liveness, ends: OnceLock::new() }
+        Self {
+            coordinator,
+            caller,
+            state,
+            liveness,
+            retention: OnceLock::new(),
+            ends: OnceLock::new(),
+        }
     }
 
     /// Returns the ends of all sweeps and pipelines, which one forecast gives.
@@ -120,6 +128,7 @@ impl<'a> Views<'a> {
                 script_failed,
                 max_new_tokens,
                 main_score,
+                retention: None,
             },
         )
     }
@@ -149,7 +158,12 @@ impl<'a> Views<'a> {
             let waiting = self.coordinator.waits.of((id, view.attempt), Instant::now());
             view.waiting = waiting.or(view.waiting);
         }
-        Some(self.open(job, view))
+        let mut view = self.open(job, view);
+        if job.is_final() {
+            let rules = self.retention.get_or_init(|| self.coordinator.retention().map(Box::new));
+            view.extras.retention = rules.as_ref().and_then(|it| it.of(job)).map(Box::new);
+        }
+        Some(view)
     }
 
     /// Takes as many of `ids` as fit on a page, and returns those that the caller may read.
@@ -299,7 +313,8 @@ impl<'a> Views<'a> {
         let mut telemetry = self.coordinator.sessions.telemetry();
         let visible = |mut agent: AgentView| {
             agent.telemetry = telemetry.remove(&agent.name);
-            let agent = self.open_agent(agent);
+            let mut agent = self.open_agent(agent);
+            agent.vram_bytes_available = agent.free_memory().unwrap_or_default();
             if self.caller.is_admin() { agent } else { public::agent(agent) }
         };
         view::agents(&self.state, &self.liveness).into_iter().map(visible).collect()

@@ -6,4 +6,4 @@ pub use crate::job::{JobSource, has_scorers, job_card, scored_ancestor};
 pub use crate::merge::parents;
 pub use crate::publishing::{ADAPTER_CONFIG, PublicFile, holds_rows, public_files};
 pub use crate::reference::{Content, Link, Reference, references};
-pub use crate::stages::{scored_stage, weights_among};
+pub use crate::stages::scored_stage;

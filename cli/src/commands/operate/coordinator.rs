@@ -169,7 +169,8 @@ pub(crate) struct CoordinatorArgs {
     /// script has asked. The variable has tags with commas.
     ///
     /// A tag of any one coordinator holds for the fleet, also while that coordinator is down, once
-    /// all run version 0.5.0 or later. It ends when the coordinator starts without it or is removed.
+    /// all run version 0.5.0 or later. If no coordinator names it any more, it holds until no job
+    /// with files has it.
     #[arg(
         long = "keep-tag",
         value_name = "TAG",
@@ -178,6 +179,11 @@ pub(crate) struct CoordinatorArgs {
     )]
     #[arg(value_delimiter = ',', value_parser = parse_tag)]
     keep_tags: Vec<String>,
+    /// Move no running job to a faster GPU, or out of the way of a larger job
+    ///
+    /// Urgent jobs still preempt others. The leader decides, so give it to every coordinator.
+    #[arg(long)]
+    no_moves: bool,
     #[command(flatten)]
     disk: DiskArgs,
     /// Send a notification when a job or sweep ends; may be given several times
@@ -240,6 +246,7 @@ impl CoordinatorArgs {
 
     pub(crate) fn rules(&self) -> StorageRules {
         StorageRules {
+            moves_jobs: !self.no_moves,
             keep_pruned: self.keep_pruned,
             keep_tags: self.keep_tags.iter().cloned().collect(),
             disk_warning: self.disk.warning(),

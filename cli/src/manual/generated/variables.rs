@@ -71,13 +71,13 @@ const TABLE: &[Row] = &[
     ),
     Variables(
         &["FLEETUNE_CUBLAS"],
-        "Path of the cuBLAS library to use from compute capability 8.0 on, or `off`. By default \
-         Fleetune looks where PyTorch's packages, conda and CUDA toolkits install it. An \
-         agent's trainers cannot read home folders, so they find only the system's copies.",
+        "Path or name of a cuBLAS library, such as `libcublas.so.12`, to use in place of Fleetune's \
+         kernels from compute capability 8.0 on. An agent's trainers cannot read home folders. If \
+         it is unset, only `selftest --report` looks for a copy, to compare; `off` prevents that.",
     ),
     Variables(
         &["VIRTUAL_ENV", "CONDA_PREFIX"],
-        "Python environments in which Fleetune looks for cuBLAS.",
+        "Python environments in which `selftest --report` looks for cuBLAS.",
     ),
     Variables(
         &["LD_LIBRARY_PATH"],

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use fleetune_card::internal::figure;
 use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{HasKind, JobDetails, JobKind, JobLine, MainScore};
+use fleetune_shared::internal::{HasKind, JobDetails, JobKind, JobLine, JobRetention, MainScore};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
-    Device, Recipe, ResultScores, RewardProgress, SavedCheckpoint, TrainSummary, Weights,
+    Device, JobId, Recipe, ResultScores, RewardProgress, SavedCheckpoint, TrainSummary, Weights,
     format_duration, job_ranges,
 };
 use serde_json::{Value, json};
@@ -344,9 +344,23 @@ impl<'a> JobCard<'a> {
             fact("saved", saves.join("\n")),
             fact("result", result),
             fact("evaluated by", (!evaluations.is_empty()).then(|| format!("job {evaluations}"))),
+            fact("files", job.extras.retention.as_deref().map(|it| retention_line(job.id, it))),
             fact("files", job.files_removed_ms.map(|ms| format!("removed {}", local_time(ms)))),
         ]
     }
+}
+
+/// Says what keeps the files of a job, or else when they expire and which tags would keep them.
+fn retention_line(id: JobId, retention: &JobRetention) -> String {
+    let date = retention.expires_ms.map(local_time).unwrap_or_default();
+    sanitize_line(&match (&retention.kept_by, retention.keep_tags.as_slice()) {
+        (Some(keeper), _) => format!("kept by {keeper}"),
+        (None, []) => format!("expire {date}"),
+        (None, tags) => {
+            let tags = tags.join(" or ");
+            format!("expire {date}; the tag {tags} keeps them (`fleetune job tag {id} TAG`)")
+        }
+    })
 }
 
 fn saved_line(SavedCheckpoint { path, artifact, ttl_ms, .. }: &SavedCheckpoint) -> String {

@@ -6,8 +6,9 @@ use fleetune_scheduler::explain;
 use fleetune_scheduler::placement::{Forecast, Start};
 use fleetune_shared::JobId;
 
+use crate::leader::Mode;
 use crate::real::Real;
-use crate::replay::{Scheduler, replay};
+use crate::replay::{Change, DoneMs, Scheduler, replay};
 use crate::workload::{self, Task};
 
 const GPUS: usize = 100;
@@ -40,22 +41,21 @@ impl Scheduler for ForecastRecorder<'_> {
         self.real.end(task, now_ms);
     }
 
-    fn place(&mut self, now_ms: u64) -> Vec<(usize, usize)> {
+    fn place(&mut self, now_ms: u64, done_ms: DoneMs<'_>) -> Vec<Change> {
         if !self.new.is_empty() {
-            let mut forecast = Forecast::new(&self.real.state, &self.real.liveness, now_ms);
+            let mut forecast =
+                Forecast::new(&self.real.leader.state, &self.real.leader.liveness, now_ms);
             for task in self.new.drain(..) {
                 self.predicted_ms[task] = forecast.expected_ms(self.real.id(task));
             }
         }
-        let placed = self.real.place(now_ms);
-        for (task, _) in &placed {
-            self.actual_ms[*task].get_or_insert(now_ms);
+        let changes = self.real.place(now_ms, done_ms);
+        for change in &changes {
+            if let Change::Starts { task, .. } = change {
+                self.actual_ms[*task].get_or_insert(now_ms);
+            }
         }
-        placed
-    }
-
-    fn evicted(&mut self) -> Vec<usize> {
-        self.real.evicted()
+        changes
     }
 }
 
@@ -84,8 +84,8 @@ fn errors() {
 
 fn one(name: &str, tasks: &[Task], jobs_max: u32, on_a_gpu: &str) {
     let fleet = workload::gpus(GPUS);
-    let mut real = Real::new(tasks, &fleet, jobs_max);
-    let started_ms = real.measure_steps();
+    let mut real = Real::new(tasks, &fleet, jobs_max, Mode::MemoryAlone).with_steps();
+    let started_ms = real.measure(&fleet[..1]);
     let tasks: Vec<Task> = tasks
         .iter()
         .map(|task| Task {
@@ -130,17 +130,17 @@ fn cost() {
     for queued in [1_000, 10_000, 100_000] {
         let tasks = workload::burst(20_000 + queued, 50, 7);
         let fleet = workload::gpus(10_000);
-        let mut real = Real::new(&tasks, &fleet, 2);
-        let started_ms = real.measure_steps();
+        let mut real = Real::new(&tasks, &fleet, 2, Mode::MemoryAlone).with_steps();
+        let started_ms = real.measure(&fleet[..1]);
         for first in (0..tasks.len()).step_by(1_000) {
             real.submit_all(first..tasks.len().min(first + 1_000), started_ms);
         }
-        let commands = real.plan(started_ms);
-        real.apply_plan(commands, started_ms);
+        let plan = real.leader.plan(started_ms);
+        real.apply_plan(plan, started_ms, &|_| 0);
         let now_ms = started_ms + 1_000;
-        let queue: Vec<JobId> = real.state.queue().iter().map(|job| job.id).collect();
+        let queue: Vec<JobId> = real.leader.state.queue().iter().map(|job| job.id).collect();
         for fair_share in [0, 100, 1_000, 4_000, queue.len() - 1] {
-            let Some(job) = queue.get(fair_share).and_then(|id| real.state.job(*id)) else {
+            let Some(job) = queue.get(fair_share).and_then(|id| real.leader.state.job(*id)) else {
                 continue;
             };
             let least = |look: &dyn Fn()| {
@@ -151,9 +151,11 @@ fn cost() {
                 });
                 times.fold(f64::INFINITY, f64::min)
             };
-            let start = || Forecast::new(&real.state, &real.liveness, now_ms).start_of(job);
+            let start =
+                || Forecast::new(&real.leader.state, &real.leader.liveness, now_ms).start_of(job);
             let forecast = least(&|| drop(start()));
-            let explained = least(&|| drop(explain::job(&real.state, &real.liveness, job)));
+            let explained =
+                least(&|| drop(explain::job(&real.leader.state, &real.leader.liveness, job)));
             let outcome = match start() {
                 Start::Expected { ms, .. } => {
                     format!("in {:.0} min", (ms - now_ms) as f64 / MINUTE_MS)

@@ -7,6 +7,7 @@
 //! cargo bench -p fleetune-scheduler --bench simulate -- policies [TRACE]  # waiting times
 //! cargo bench -p fleetune-scheduler --bench simulate -- draw FOLDER   # the same as charts
 //! cargo bench -p fleetune-scheduler --bench simulate -- forecast      # errors of forecasts
+//! cargo bench -p fleetune-scheduler --bench simulate -- speeds        # sweeps on unequal cards
 //! ```
 //!
 //! `TRACE` is a CSV file with a header and the columns
@@ -16,12 +17,14 @@
 #![expect(clippy::print_stdout, reason = "a bench prints what it measured")]
 
 mod forecast;
+mod leader;
 mod plain;
 mod plot;
 mod policies;
 mod real;
 mod replay;
 mod scale;
+mod speeds;
 mod workload;
 
 fn main() {
@@ -29,11 +32,13 @@ fn main() {
     match words.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => {
             policies::run(None);
+            speeds::run();
             scale::run();
             forecast::run();
         }
         ["forecast"] => forecast::run(),
         ["scale"] => scale::run(),
+        ["speeds"] => speeds::run(),
         ["policies"] => policies::run(None),
         ["policies", trace] => policies::run(Some(trace)),
         ["draw", folder] => {
@@ -42,7 +47,7 @@ fn main() {
             }
         }
         _ => println!(
-            "expected nothing, `scale`, `forecast`, `policies [TRACE]` or `draw FOLDER`, found {words:?}"
+            "expected nothing, `scale`, `speeds`, `forecast`, `policies [TRACE]` or `draw FOLDER`, found {words:?}"
         ),
     }
 }

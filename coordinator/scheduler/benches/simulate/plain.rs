@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use crate::replay::Scheduler;
+use crate::replay::{Change, DoneMs, Scheduler};
 use crate::workload::Task;
 
 pub(crate) struct FirstFit<'a> {
@@ -33,7 +33,7 @@ impl Scheduler for FirstFit<'_> {
         self.jobs[gpu] -= 1;
     }
 
-    fn place(&mut self, _: u64) -> Vec<(usize, usize)> {
+    fn place(&mut self, _: u64, _: DoneMs<'_>) -> Vec<Change> {
         let mut placed = Vec::new();
         while let Some(task) = self.queue.front().copied() {
             let need = self.tasks[task].vram_bytes;
@@ -43,7 +43,7 @@ impl Scheduler for FirstFit<'_> {
             self.jobs[gpu] += 1;
             self.place_of[task] = gpu;
             self.queue.pop_front();
-            placed.push((task, gpu));
+            placed.push(Change::Starts { task, gpu });
         }
         placed
     }

@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::time::Instant;
 
+use crate::leader::Mode;
 use crate::plain::FirstFit;
 use crate::plot::{Line, Plot};
-use crate::real::{Real, gpu};
+use crate::real::Real;
 use crate::replay::{Outcome, Scheduler, replay};
 use crate::workload::{self, Task};
 
@@ -79,7 +80,7 @@ pub(crate) fn draw(folder: &str) -> std::io::Result<()> {
 /// other settings.
 fn outcomes(tasks: &[Task], contention: f64) -> [(&'static str, Outcome); 5] {
     let fleet = workload::gpus(GPUS);
-    let usable = || fleet.iter().map(|bytes| gpu(*bytes).usable().0).collect();
+    let usable = || fleet.iter().map(|card| card.gpu().usable().0).collect();
     let run = |name: &'static str, scheduler: &mut dyn Scheduler| {
         let began = Instant::now();
         let outcome = replay(tasks, &fleet, contention, scheduler);
@@ -89,10 +90,23 @@ fn outcomes(tasks: &[Task], contention: f64) -> [(&'static str, Outcome); 5] {
     [
         run("first in, first out, whole GPUs", &mut FirstFit::new(tasks, usable(), 1)),
         run("first in, first fit by VRAM", &mut FirstFit::new(tasks, usable(), usize::MAX)),
-        run("Fleetune, one job per GPU", &mut Real::new(tasks, &fleet, 1)),
-        run("Fleetune, two jobs per GPU", &mut Real::new(tasks, &fleet, 2)),
-        run("Fleetune, as many as fit", &mut Real::new(tasks, &fleet, u32::MAX)),
+        run("Fleetune, one job per GPU", &mut Real::new(tasks, &fleet, 1, Mode::WithMoves)),
+        run("Fleetune, two jobs per GPU", &mut Real::new(tasks, &fleet, 2, Mode::WithMoves)),
+        run("Fleetune, as many as fit", &mut Real::new(tasks, &fleet, u32::MAX, Mode::WithMoves)),
     ]
+}
+
+/// Simulates the tasks with one job per GPU, to show the effect of timings and moves.
+fn outcomes_by_mode(tasks: &[Task]) -> [(&'static str, Outcome); 3] {
+    let (equal, unequal) = (workload::gpus(GPUS), workload::unequal_gpus(GPUS));
+    [
+        ("one job per GPU, by memory alone", &equal, Mode::MemoryAlone),
+        ("three speeds, by memory alone", &unequal, Mode::MemoryAlone),
+        ("three speeds, by time with moves", &unequal, Mode::WithMoves),
+    ]
+    .map(|(name, fleet, mode)| {
+        (name, replay(tasks, fleet, 0.0, &mut Real::new(tasks, fleet, 1, mode)))
+    })
 }
 
 fn compare(title: &str, tasks: &[Task], contention: f64) {
@@ -104,7 +118,7 @@ fn compare(title: &str, tasks: &[Task], contention: f64) {
     );
     println!("|---|---:|---:|---:|---:|---:|---:|---:|");
     let outcomes = outcomes(tasks, contention);
-    for (name, outcome) in &outcomes {
+    for (name, outcome) in outcomes.iter().chain(&outcomes_by_mode(tasks)) {
         let Outcome { makespan_h, wait_mean_h, wait_p95_h, wasted, fairness, shares, .. } = outcome;
         let shares = shares.map_or("\u{2013}".into(), |shares| format!("{shares:.3}"));
         println!(

@@ -1,33 +1,28 @@
-//! State and planner of a real fleet, driven by the clock of the simulator.
+//! The real scheduler, driven by the clock of the simulator.
 #![allow(clippy::disallowed_types, reason = "tests")]
 
 use std::collections::BTreeMap;
 
-use fleetune_scheduler::Liveness;
-use fleetune_scheduler::placement::{Policy, plan};
-use fleetune_scheduler::state::{Applied, Command, Effect, Report, State, StopReason};
+use fleetune_scheduler::internal::moves::Plan;
+use fleetune_scheduler::state::{Command, Effect, Report, StopReason};
 use fleetune_shared::recipe::RecipeFile;
 use fleetune_shared::{
-    AgentName, Artifact, ArtifactKind, ByteSize, Device, Estimate, Gpu, JobId, JobSpec, ModelSpec,
-    Offer, Recipe, RequestId, TrainSummary, Work,
+    Artifact, ArtifactKind, ByteSize, Device, Estimate, JobId, JobSpec, ModelSpec, Recipe,
+    RequestId, TrainSummary, Work,
 };
 
-use crate::replay::Scheduler;
-use crate::workload::Task;
-
-pub(crate) const POLICY: Policy = Policy { lease_ms: 10_000 };
+use crate::leader::{Leader, Mode, agent_name};
+use crate::replay::{Change, DoneMs, Scheduler};
+use crate::workload::{Card, Task};
 
 pub(crate) struct Real<'a> {
     tasks: &'a [Task],
-    pub(crate) state: State,
-    pub(crate) liveness: Liveness,
-    gpus: BTreeMap<AgentName, usize>,
+    pub(crate) leader: Leader,
     numbers: BTreeMap<JobId, usize>,
     ids: Vec<JobId>,
     specs: Specs,
     /// `true` if recipes contain the number of steps.
     timed: bool,
-    evicted: Vec<usize>,
 }
 
 /// Creates job specs with a given memory use.
@@ -38,14 +33,8 @@ pub(crate) struct Specs {
 
 impl Specs {
     pub(crate) fn new() -> Self {
-        let config = r#"{"model_type":"llama","hidden_size":2048,"intermediate_size":8192,"num_hidden_layers":16,
-            "num_attention_heads":32,"num_key_value_heads":8,"vocab_size":128256,
-            "max_position_embeddings":8192,"rms_norm_eps":1e-5,"tie_word_embeddings":true}"#;
         let recipe = "model_name_or_path: m\ndataset_name: d\ngradient_checkpointing: none";
-        Self {
-            model: ModelSpec::from_hf_config(config).expect("a valid config"),
-            recipe: Recipe::read(recipe).expect("a valid recipe"),
-        }
+        Self { model: model(), recipe: Recipe::read(recipe).expect("a valid recipe") }
     }
 
     pub(crate) fn of(&self, task: &Task) -> JobSpec {
@@ -65,68 +54,40 @@ impl Specs {
     }
 }
 
-pub(crate) fn gpu(vram_bytes: u64) -> Gpu {
-    Gpu {
-        name: "gpu".into(),
-        vram_bytes_total: ByteSize(vram_bytes),
-        compute_capability: Some((8, 9)),
-        device: Device::Cuda,
-    }
+pub(crate) fn model() -> ModelSpec {
+    let config = r#"{"model_type":"llama","hidden_size":2048,"intermediate_size":8192,"num_hidden_layers":16,
+        "num_attention_heads":32,"num_key_value_heads":8,"vocab_size":128256,
+        "max_position_embeddings":8192,"rms_norm_eps":1e-5,"tie_word_embeddings":true}"#;
+    ModelSpec::from_hf_config(config).expect("a valid config")
 }
 
-pub(crate) fn finished() -> Report {
+pub(crate) fn finished(steps: u64) -> Report {
     Report::Finished {
-        artifact: Artifact { kind: ArtifactKind::Adapter, step: 1, files: Vec::new() },
-        summary: Box::new(TrainSummary::default()),
+        artifact: Artifact { kind: ArtifactKind::Adapter, step: steps, files: Vec::new() },
+        summary: Box::new(TrainSummary { steps, ..TrainSummary::default() }),
     }
 }
 
 impl<'a> Real<'a> {
-    pub(crate) fn new(tasks: &'a [Task], fleet: &[u64], jobs_max: u32) -> Self {
-        let mut real = Self {
+    pub(crate) fn new(tasks: &'a [Task], fleet: &[Card], jobs_max: u32, mode: Mode) -> Self {
+        Self {
             tasks,
-            state: State::default(),
-            liveness: Liveness::default(),
-            gpus: BTreeMap::new(),
+            leader: Leader::new(fleet, jobs_max, mode),
             numbers: BTreeMap::new(),
             ids: vec![JobId(0); tasks.len()],
             specs: Specs::new(),
             timed: false,
-            evicted: Vec::new(),
-        };
-        for (number, vram_bytes) in fleet.iter().enumerate() {
-            let agent: AgentName = format!("agent-{number:05}").parse().expect("a valid name");
-            let offer = Offer { max_jobs_per_gpu: Some(jobs_max), ..Offer::of(gpu(*vram_bytes)) };
-            let (active, key_hash, instance) = (Vec::new(), [0; 32], 0);
-            real.liveness.connected.insert(agent.clone());
-            real.gpus.insert(agent.clone(), number);
-            real.apply(Command::Join {
-                agent,
-                key_hash,
-                instance,
-                offer,
-                active,
-                version: String::new(),
-                now_ms: 0,
-            });
         }
-        real
-    }
-
-    pub(crate) fn apply(&mut self, command: Command) -> Applied {
-        let applied = self.state.apply(command);
-        assert!(applied.reply.is_ok(), "{:?}", applied.reply);
-        applied
     }
 
     pub(crate) fn submit_all(&mut self, tasks: std::ops::Range<usize>, now_ms: u64) {
         let specs = tasks.clone().map(|task| self.spec(&self.tasks[task])).collect();
         let request = RequestId(tasks.start.to_string());
-        let before = self.state.jobs().next_back().map_or(0, |job| job.id.0);
-        self.apply(Command::Submit { request, specs, now_ms });
+        let before = self.leader.state.last_job().0;
+        self.leader.apply(Command::Submit { request, specs, now_ms });
         for (at, task) in tasks.enumerate() {
             let id = JobId(before + 1 + at as u64);
-            let steps = self.state.job(id).expect("it was submitted").spec.steps();
+            let steps = self.leader.job(id).spec.steps();
             assert_eq!(steps, self.timed.then(|| Self::steps(&self.tasks[task])));
             self.ids[task] = id;
             self.numbers.insert(id, task);
@@ -144,7 +105,7 @@ impl<'a> Real<'a> {
         spec
     }
 
-    /// Duration of a step if recipes contain the number of steps.
+    /// Duration of a step at speed 1.
     pub(crate) const STEP_MS: u64 = 1_000;
 
     /// Returns the work of a task in steps.
@@ -152,70 +113,83 @@ impl<'a> Real<'a> {
         task.work_ms.div_ceil(Self::STEP_MS)
     }
 
-    /// Adds the number of steps to all later recipes, and runs one job to measure its speed.
-    /// Returns the time at which it ended.
-    pub(crate) fn measure_steps(&mut self) -> u64 {
-        self.timed = true;
+    /// Adds the number of steps to all later recipes. Without it, only the trainers count them.
+    pub(crate) fn with_steps(self) -> Self {
+        Self { timed: true, ..self }
+    }
+
+    /// Runs one job on each of the fleet's first cards. Returns the time at which the last ended.
+    pub(crate) fn measure(&mut self, cards: &[Card]) -> u64 {
         let (steps, user) = (1_000, "nobody".to_owned());
         let (work_ms, vram_bytes) = (steps * Self::STEP_MS, 1 << 30);
         let task = Task { arrives_ms: 0, work_ms, vram_bytes, user, priority: 0 };
-        let specs = vec![self.spec(&task)];
-        let request = RequestId("measured".into());
-        self.apply(Command::Submit { request, specs, now_ms: 0 });
-        let id = self.state.jobs().next_back().expect("it was submitted").id;
-        for command in self.plan(0) {
-            self.apply(command);
+        let (request, specs) = (RequestId("measured".into()), vec![self.spec(&task); cards.len()]);
+        let first = self.leader.state.last_job().0 + 1;
+        self.leader.apply(Command::Submit { request, specs, now_ms: 0 });
+        let mut ends = Vec::new();
+        for (number, card) in cards.iter().enumerate() {
+            let (job, agent) = (JobId(first + number as u64), agent_name(number));
+            let vram_bytes = ByteSize(vram_bytes);
+            self.leader.apply(Command::Assign { job, agent, vram_bytes, now_ms: 0 });
+            self.leader.report(job, Report::Started { steps_total: steps }, 0);
+            ends.push(((work_ms as f64 / card.speed) as u64, job));
         }
-        self.report(id, Report::Started { steps_total: steps }, 0);
-        self.report(id, finished(), work_ms);
-        work_ms
+        ends.sort_unstable();
+        for (end_ms, job) in ends {
+            self.leader.report(job, finished(steps), end_ms);
+        }
+        self.leader.state.clock_ms()
     }
 
     pub(crate) fn id(&self, task: usize) -> JobId {
         self.ids[task]
     }
 
-    pub(crate) fn report(&mut self, id: JobId, report: Report, now_ms: u64) {
-        let job = self.state.job(id).expect("the job exists");
-        let (agent, attempt) = (job.lease().expect("it runs").agent.clone(), job.attempt);
-        self.apply(Command::Report { agent, job: id, attempt, report, now_ms });
+    /// Returns the steps that a task's trainer reports: none if the leader is to know no duration.
+    fn reported_steps(&self, task: usize) -> u64 {
+        let is_counted = self.timed || self.leader.mode != Mode::MemoryAlone;
+        if is_counted { Self::steps(&self.tasks[task]) } else { 0 }
     }
 
-    pub(crate) fn plan(&self, now_ms: u64) -> Vec<Command> {
-        plan(&self.state, &self.liveness, POLICY, now_ms)
-    }
-
-    /// Applies the commands of a plan. Jobs start immediately, and preempted jobs leave
-    /// immediately.
+    /// Applies a plan. Jobs start immediately, and those that yield leave immediately.
     pub(crate) fn apply_plan(
         &mut self,
-        commands: Vec<Command>,
+        plan: Plan,
         now_ms: u64,
-    ) -> Vec<(usize, usize)> {
-        let mut started = Vec::new();
-        for command in commands {
-            for effect in self.apply(command).effects {
-                match effect {
-                    Effect::Start { agent, job, .. } => {
-                        // If the recipe has no number of steps, the trainer reports none either.
-                        let steps = self.state.job(job).and_then(|job| job.spec.steps());
-                        let steps_total = steps.unwrap_or_default();
-                        self.report(job, Report::Started { steps_total }, now_ms);
-                        started.push((self.numbers[&job], self.gpus[&agent]));
-                    }
-                    Effect::Stop { job, reason: StopReason::Yield, .. } => {
-                        self.report(
-                            job,
-                            Report::Released { message: String::new(), vram_bytes_peak: None },
-                            now_ms,
-                        );
-                        self.evicted.push(self.numbers[&job]);
-                    }
-                    _ => {}
-                }
-            }
+        done_ms: DoneMs<'_>,
+    ) -> Vec<Change> {
+        let mut changes = Vec::new();
+        for command in plan.commands {
+            let effects = self.leader.apply(command);
+            changes.extend(effects.into_iter().filter_map(|it| self.obey(it, now_ms, done_ms)));
         }
-        started
+        if let Some(planned) = plan.next_move {
+            let effects = self.leader.begin_move(planned, now_ms);
+            changes.extend(effects.into_iter().filter_map(|it| self.obey(it, now_ms, done_ms)));
+        }
+        changes
+    }
+
+    /// Answers an effect as an agent does.
+    fn obey(&mut self, effect: Effect, now_ms: u64, done_ms: DoneMs<'_>) -> Option<Change> {
+        match effect {
+            Effect::Start { job, .. } => {
+                let task = self.numbers[&job];
+                let steps_total = self.reported_steps(task);
+                self.leader.report(job, Report::Started { steps_total }, now_ms);
+                Some(Change::Starts { task, gpu: self.leader.card_of(job) })
+            }
+            Effect::Stop { job, reason: StopReason::Yield, .. } => {
+                let task = self.numbers[&job];
+                let step = (done_ms(task) / Self::STEP_MS).min(self.reported_steps(task));
+                if step > 0 {
+                    self.leader.checkpoint(job, step, now_ms);
+                }
+                self.leader.release(job, now_ms);
+                Some(Change::Leaves { task })
+            }
+            _ => None,
+        }
     }
 }
 
@@ -225,21 +199,18 @@ impl Scheduler for Real<'_> {
     }
 
     fn end(&mut self, task: usize, now_ms: u64) {
-        self.report(self.ids[task], finished(), now_ms);
+        let report = finished(self.reported_steps(task));
+        self.leader.report(self.ids[task], report, now_ms);
     }
 
-    fn place(&mut self, now_ms: u64) -> Vec<(usize, usize)> {
-        let mut started = Vec::new();
+    fn place(&mut self, now_ms: u64, done_ms: DoneMs<'_>) -> Vec<Change> {
+        let mut changes = Vec::new();
         loop {
-            let commands = self.plan(now_ms);
-            if commands.is_empty() {
-                return started;
+            let plan = self.leader.plan(now_ms);
+            if plan.commands.is_empty() && plan.next_move.is_none() {
+                return changes;
             }
-            started.extend(self.apply_plan(commands, now_ms));
+            changes.extend(self.apply_plan(plan, now_ms, done_ms));
         }
-    }
-
-    fn evicted(&mut self) -> Vec<usize> {
-        std::mem::take(&mut self.evicted)
     }
 }

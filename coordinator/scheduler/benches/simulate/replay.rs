@@ -3,19 +3,23 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use crate::workload::Task;
+use crate::workload::{Card, Task};
 
 /// Scheduler under test. Tasks have the indices of the workload, GPUs those of the fleet.
 pub(crate) trait Scheduler {
     fn submit(&mut self, task: usize, now_ms: u64);
     fn end(&mut self, task: usize, now_ms: u64);
-    /// Returns the tasks that start now, each with its GPU.
-    fn place(&mut self, now_ms: u64) -> Vec<(usize, usize)>;
-    /// Returns the tasks that were preempted since the last call. The scheduler queues them again
-    /// itself.
-    fn evicted(&mut self) -> Vec<usize> {
-        Vec::new()
-    }
+    /// Returns the changes of this moment, in order.
+    fn place(&mut self, now_ms: u64, done_ms: DoneMs<'_>) -> Vec<Change>;
+}
+
+/// Gives the work that a task has done, in milliseconds at speed 1.
+pub(crate) type DoneMs<'a> = &'a dyn Fn(usize) -> u64;
+
+/// Decision of a scheduler. It queues a task that leaves its GPU again itself.
+pub(crate) enum Change {
+    Starts { task: usize, gpu: usize },
+    Leaves { task: usize },
 }
 
 /// Results of a simulation.
@@ -41,7 +45,7 @@ pub(crate) struct Outcome {
 }
 
 struct Gpu {
-    vram_bytes: u64,
+    card: Card,
     /// Remaining work of each task in milliseconds.
     running: BTreeMap<usize, f64>,
     /// Time of the last update.
@@ -61,14 +65,14 @@ enum Event {
 /// (k − 1)) of its speed: 0 means no slowdown, 1 means perfect time slicing.
 pub(crate) fn replay(
     tasks: &[Task],
-    fleet: &[u64],
+    fleet: &[Card],
     contention: f64,
     scheduler: &mut dyn Scheduler,
 ) -> Outcome {
     let mut gpus: Vec<_> = fleet
         .iter()
-        .map(|vram_bytes| Gpu {
-            vram_bytes: *vram_bytes,
+        .map(|card| Gpu {
+            card: *card,
             running: BTreeMap::new(),
             at_ms: 0,
             version: 0,
@@ -121,24 +125,28 @@ pub(crate) fn replay(
         if !heard {
             continue;
         }
-        loop {
-            let placed = scheduler.place(now_ms);
-            for task in scheduler.evicted() {
-                let gpu = place_of[task];
-                gpus[gpu].advance(now_ms, contention, tasks, &mut ran_ms);
-                left[task] = gpus[gpu].running.remove(&task).unwrap_or(0.0);
-                reserved.bytes -= tasks[task].vram_bytes;
-                changed.push(gpu);
-            }
-            if placed.is_empty() {
-                break;
-            }
-            for (task, gpu) in placed {
-                gpus[gpu].advance(now_ms, contention, tasks, &mut ran_ms);
-                gpus[gpu].running.insert(task, left[task]);
-                reserved.bytes += tasks[task].vram_bytes;
-                place_of[task] = gpu;
-                changed.push(gpu);
+        let done_ms = |task: usize| {
+            let gpu = gpus.get(place_of[task]);
+            let left_ms = gpu.and_then(|gpu| gpu.left_at(task, now_ms, contention));
+            (tasks[task].work_ms as f64 - left_ms.unwrap_or(left[task])) as u64
+        };
+        let changes = scheduler.place(now_ms, &done_ms);
+        for change in changes {
+            match change {
+                Change::Starts { task, gpu } => {
+                    gpus[gpu].advance(now_ms, contention, tasks, &mut ran_ms);
+                    gpus[gpu].running.insert(task, left[task]);
+                    reserved.bytes += tasks[task].vram_bytes;
+                    place_of[task] = gpu;
+                    changed.push(gpu);
+                }
+                Change::Leaves { task } => {
+                    let gpu = place_of[task];
+                    gpus[gpu].advance(now_ms, contention, tasks, &mut ran_ms);
+                    left[task] = gpus[gpu].running.remove(&task).expect("it runs");
+                    reserved.bytes -= tasks[task].vram_bytes;
+                    changed.push(gpu);
+                }
             }
         }
         reserved.note(now_ms);
@@ -158,7 +166,13 @@ pub(crate) fn replay(
 
 impl Gpu {
     fn speed(&self, contention: f64) -> f64 {
-        1.0 / contention.mul_add(self.running.len().saturating_sub(1) as f64, 1.0)
+        self.card.speed / contention.mul_add(self.running.len().saturating_sub(1) as f64, 1.0)
+    }
+
+    /// Returns the remaining work of a task, if it runs here.
+    fn left_at(&self, task: usize, now_ms: u64, contention: f64) -> Option<f64> {
+        let left = *self.running.get(&task)?;
+        Some(((now_ms - self.at_ms) as f64).mul_add(-self.speed(contention), left))
     }
 
     fn advance(&mut self, now_ms: u64, contention: f64, tasks: &[Task], ran_ms: &mut [f64]) {
@@ -166,8 +180,8 @@ impl Gpu {
         let speed = self.speed(contention);
         if !self.running.is_empty() {
             let reserved: u64 = self.running.keys().map(|task| tasks[*task].vram_bytes).sum();
-            assert!(reserved <= self.vram_bytes, "more memory is reserved than the GPU has");
-            self.busy_byte_ms += ms * self.vram_bytes as f64;
+            assert!(reserved <= self.card.vram_bytes, "more memory is reserved than the GPU has");
+            self.busy_byte_ms += ms * self.card.vram_bytes as f64;
             self.reserved_byte_ms += ms * reserved as f64;
         }
         for (task, left) in &mut self.running {
@@ -239,9 +253,10 @@ struct Promised {
 }
 
 impl Promised {
-    fn new(tasks: &[Task], fleet: &[u64]) -> Self {
+    fn new(tasks: &[Task], fleet: &[Card]) -> Self {
         let first_ms = tasks.first().map_or(0, |task| task.arrives_ms);
-        Self { bytes: 0, of: fleet.iter().sum::<u64>() as f64, first_ms, noted: Vec::new() }
+        let of = fleet.iter().map(|card| card.vram_bytes).sum::<u64>() as f64;
+        Self { bytes: 0, of, first_ms, noted: Vec::new() }
     }
 
     fn note(&mut self, now_ms: u64) {

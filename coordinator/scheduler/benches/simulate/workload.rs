@@ -1,5 +1,6 @@
 //! Workloads and fleets: generated from a seed, or read from a trace of a real cluster.
 
+use fleetune_shared::{ByteSize, Device, Gpu};
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -9,6 +10,7 @@ const GIB: f64 = (1u64 << 30) as f64;
 #[derive(Clone, Debug)]
 pub(crate) struct Task {
     pub(crate) arrives_ms: u64,
+    /// Duration alone on a card of speed 1.
     pub(crate) work_ms: u64,
     pub(crate) vram_bytes: u64,
     pub(crate) user: String,
@@ -18,7 +20,7 @@ pub(crate) struct Task {
 impl Task {
     /// Returns whether it needs more memory than the smallest GPUs have.
     pub(crate) fn is_large(&self) -> bool {
-        self.vram_bytes as f64 > GPUS_GIB[0].0 * GIB
+        self.vram_bytes > RTX_3080.vram_bytes
     }
 }
 
@@ -27,15 +29,45 @@ impl Task {
 const NEEDS_GIB: [(f64, u32); 6] =
     [(2.5, 25), (4.0, 25), (6.0, 20), (9.2, 18), (18.0, 9), (22.0, 3)];
 
-/// Memory of GPUs in GiB, with their number per hundred.
-const GPUS_GIB: [(f64, usize); 3] = [(10.0, 40), (20.0, 30), (24.0, 30)];
+/// GPU of a simulated fleet.
+#[derive(Clone, Copy)]
+pub(crate) struct Card {
+    pub(crate) vram_bytes: u64,
+    /// Relative to an RTX 3080. The scheduler has to measure it.
+    pub(crate) speed: f64,
+}
 
-/// Returns the memory in bytes of `count` GPUs with mixed sizes.
-pub(crate) fn gpus(count: usize) -> Vec<u64> {
-    let of_hundred = GPUS_GIB.iter().flat_map(|(gib, n)| std::iter::repeat_n(*gib, *n));
-    let sizes: Vec<f64> = of_hundred.collect();
+const RTX_3080: Card = Card { vram_bytes: 10 << 30, speed: 1.0 };
+const RTX_4000_ADA: Card = Card { vram_bytes: 20 << 30, speed: 1.44 };
+const RTX_4090: Card = Card { vram_bytes: 24 << 30, speed: 3.19 };
+
+impl Card {
+    /// Returns the GPU that its agent offers. Cards of one speed are of one model.
+    pub(crate) fn gpu(self) -> Gpu {
+        Gpu {
+            name: format!("model {}", self.speed),
+            vram_bytes_total: ByteSize(self.vram_bytes),
+            compute_capability: Some((8, 9)),
+            device: Device::Cuda,
+        }
+    }
+}
+
+/// Returns `count` GPUs with mixed sizes and speeds.
+pub(crate) fn unequal_gpus(count: usize) -> Vec<Card> {
+    let hundred = [vec![RTX_3080; 40], vec![RTX_4000_ADA; 30], vec![RTX_4090; 30]].concat();
     // 37 and 100 are coprime, so every range of GPUs has mixed sizes.
-    (0..count).map(|i| (sizes[i * 37 % 100] * GIB) as u64).collect()
+    (0..count).map(|i| hundred[i * 37 % 100]).collect()
+}
+
+/// Returns the same sizes, all with speed 1.
+pub(crate) fn gpus(count: usize) -> Vec<Card> {
+    unequal_gpus(count).into_iter().map(|card| Card { speed: 1.0, ..card }).collect()
+}
+
+/// Returns a small fleet in which half of the cards are of the slowest model.
+pub(crate) fn lab(count: usize) -> Vec<Card> {
+    [RTX_3080, RTX_3080, RTX_4000_ADA, RTX_4090].into_iter().cycle().take(count).collect()
 }
 
 pub(crate) fn need(rng: &mut ChaCha8Rng) -> u64 {

@@ -95,6 +95,5 @@ fn plans(state: &State, liveness: &Liveness, specs: Vec<JobSpec>, now_ms: u64) -
 /// Returns whether an agent could run a job once it is free. A fleet without agents may get any.
 fn can_run(state: &State, spec: &JobSpec) -> bool {
     let request = ResourceRequest::of(spec);
-    state.agents().next().is_none()
-        || state.known_gpus().any(|agent| state.can_hold(&request, agent) && request.suits(agent))
+    state.agents().next().is_none() || state.supply().has_gpu_for(&request)
 }

@@ -1,6 +1,7 @@
 //! Reasons why a job waits or was refused: the numbers of every GPU, and the smallest change that
 //! would help.
 
+mod autoscaling;
 pub(crate) mod bookings;
 mod choice;
 mod compat;
@@ -132,6 +133,7 @@ impl<'a> ExplainContext<'a> {
         let hint = match job.phase {
             Phase::Queued => admission::hint(self.state, &job.spec.to_spec(), &gpus)
                 .or_else(|| self.gpu_limit_hint(job))
+                .or_else(|| autoscaling::hint(self.state, job, &gpus))
                 .or_else(|| self.start_sooner_hint(&gpus)),
             _ => None,
         };
@@ -164,7 +166,8 @@ impl<'a> ExplainContext<'a> {
             return reason;
         }
         if gpus.is_empty() {
-            return "no agent has joined yet".into();
+            return autoscaling::reason(self.state, job)
+                .unwrap_or_else(|| "no agent has joined yet".into());
         }
         if self.state.has_pending_preemption(job.id) {
             let reservations =
@@ -241,7 +244,10 @@ impl<'a> ExplainContext<'a> {
             return format!("`{}` is large enough but takes no new jobs", gpu.agent);
         }
         let request = ResourceRequest::for_job(job);
-        if let Some(agent) = self.state.awaited_gpu(&request) {
+        if let Some(reason) = autoscaling::reason(self.state, job) {
+            return reason;
+        }
+        if let Some(agent) = self.state.supply().recent_for(&request) {
             let gpu = &agent.offer.gpu;
             return format!(
                 "waits for an agent with a GPU like the one that `{}` had ({}, {})",

@@ -83,6 +83,7 @@ fn plan_on(
         return (vec![Command::Clock { now_ms }], None);
     }
     let mut commands = expired_agents(agents, liveness, policy, now_ms);
+    commands.retain(|command| !bookings::is_early_loss(state, liveness, policy, command));
     // A job that is stopped or has moved must get no turn, so the round waits for the next plan.
     let mut first = time_limit::stops(state, now_ms);
     if first.is_empty() {

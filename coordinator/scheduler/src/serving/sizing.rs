@@ -6,7 +6,7 @@ use std::iter::successors;
 use fleetune_estimate::ServerSizing;
 use fleetune_estimate::internal::tower_inference_bytes;
 use fleetune_shared::internal::vision::Vision;
-use fleetune_shared::internal::{REQUEST_IMAGES_MAX, REQUEST_TEXT_BYTES_MAX};
+use fleetune_shared::internal::{REQUEST_IMAGES_MAX, REQUEST_TEXT_BYTES_MAX, owner_room};
 use fleetune_shared::recipe::Quantization;
 use fleetune_shared::view::{GpuVerdict, Verdict};
 use fleetune_shared::{
@@ -158,8 +158,10 @@ fn share_of(state: &State, (agent, gpu): &OpenGpu<'_>) -> Option<ByteSize> {
     if gpu.gpu.device == Device::Cpu {
         return None;
     }
+    let room = owner_room(&gpu.gpu).0;
     if gpu.jobs_max == 1 {
-        return Some(agent.offer.usable());
+        let usable = agent.offer.usable().0;
+        return Some(ByteSize(usable.saturating_sub(room)).max(gpu.vram_bytes_needed));
     }
     // Each job that may still start here has an equal claim to the spare memory.
     let is_wanted = state.oldest_of_classes().any(|(class, _)| {
@@ -167,7 +169,7 @@ fn share_of(state: &State, (agent, gpu): &OpenGpu<'_>) -> Option<ByteSize> {
         class.request.suits(agent) && state.need(&class.request, agent.family).is_some_and(fits)
     });
     (gpu.verdict == Verdict::Fits && !is_wanted).then(|| {
-        let spare = gpu.vram_bytes_available.0 - gpu.vram_bytes_needed.0;
+        let spare = (gpu.vram_bytes_available.0 - gpu.vram_bytes_needed.0).saturating_sub(room);
         ByteSize(gpu.vram_bytes_needed.0 + spare / u64::from(gpu.jobs_max - gpu.jobs))
     })
 }

@@ -14,7 +14,6 @@ pub(crate) mod bookings;
 mod clone_on_write;
 pub mod compat;
 mod compat_schedule;
-mod duration;
 mod effect;
 mod group_index;
 mod history;
@@ -22,8 +21,10 @@ pub(crate) mod jobs;
 pub(crate) mod kept_tags;
 mod level;
 pub(crate) mod log;
+pub(crate) mod moves;
 mod pipeline;
 pub(crate) mod queue;
+pub(crate) mod speed;
 mod sweep;
 pub(crate) mod sweep_control;
 pub(crate) mod transitions;
@@ -64,6 +65,7 @@ pub use sweep::{Exclusion, Sweep, SweepTrial, TrialCopy, TrialStart, Values};
 use accounting::ledger::Ledger;
 use accounting::limits::FleetLimits;
 use agent_records::AgentRecords;
+use agents::autoscalers::Autoscalers;
 use agents::temporary::TemporaryAgents;
 use bookings::Bookings;
 use clone_on_write::CloneOnWrite;
@@ -73,10 +75,11 @@ use kept_tags::KeptTags;
 use log::receipts::Receipts;
 use log::replies::Replies;
 use log::uptime::Uptime;
+use moves::Move;
 use queue::index::{Index, JobClass};
 use sweep_control::SweepRepairs;
 
-use crate::calibration::{EstimateCalibration, ThroughputStats};
+use crate::calibration::{EstimateCalibration, FittedTimings, ThroughputStats};
 
 // Names of release 7ebb097.
 #[doc(hidden)]
@@ -106,8 +109,11 @@ pub struct State {
     usages: OrdMap<String, Usage>,
     /// Corrections of memory estimates.
     corrections: CloneOnWrite<EstimateCalibration>,
-    /// Measured speeds by kind of job.
+    /// Average speeds of finished jobs, by their kind.
     speeds: CloneOnWrite<ThroughputStats>,
+    /// Latest timed attempts of each card.
+    #[serde(skip_serializing_if = "FittedTimings::is_empty")]
+    timings: FittedTimings,
     /// Users and admitted agents.
     access: CloneOnWrite<Access>,
     /// Sweeps by name.
@@ -115,6 +121,9 @@ pub struct State {
     /// Repeated trials, by sweep.
     #[serde(skip_serializing_if = "OrdMap::is_empty")]
     repairs: OrdMap<String, SweepRepairs>,
+    /// Moves of jobs between GPUs. Those of a job that has ended stay until the next move.
+    #[serde(skip_serializing_if = "OrdMap::is_empty")]
+    moves: OrdMap<JobId, Vec<Move>>,
     /// Pipelines by name.
     pipelines: OrdMap<String, CloneOnWrite<Pipeline>>,
     /// Attempts that an agent had when it joined, and that were not the current ones. After a
@@ -145,6 +154,9 @@ pub struct State {
     /// Names of temporary agents, and the GPUs that they had lately.
     #[serde(skip_serializing_if = "TemporaryAgents::is_empty")]
     temporary_agents: CloneOnWrite<TemporaryAgents>,
+    /// GPUs that autoscalers can bring.
+    #[serde(skip_serializing_if = "Autoscalers::is_empty")]
+    autoscalers: CloneOnWrite<Autoscalers>,
     /// Derived data, rebuilt when a snapshot is read.
     #[serde(skip)]
     index: Index,
@@ -168,11 +180,15 @@ struct Snapshot {
     #[serde(default)]
     speeds: ThroughputStats,
     #[serde(default)]
+    timings: FittedTimings,
+    #[serde(default)]
     access: Access,
     #[serde(default)]
     sweeps: BTreeMap<String, Sweep>,
     #[serde(default)]
     repairs: OrdMap<String, SweepRepairs>,
+    #[serde(default)]
+    moves: OrdMap<JobId, Vec<Move>>,
     #[serde(default)]
     pipelines: BTreeMap<String, Pipeline>,
     #[serde(default)]
@@ -194,6 +210,8 @@ struct Snapshot {
     uptime: Uptime,
     #[serde(default)]
     temporary_agents: TemporaryAgents,
+    #[serde(default)]
+    autoscalers: Autoscalers,
 }
 
 impl From<Snapshot> for State {
@@ -208,9 +226,11 @@ impl From<Snapshot> for State {
             usages,
             corrections,
             speeds,
+            timings,
             access,
             sweeps,
             repairs,
+            moves,
             pipelines,
             fenced,
             limits,
@@ -222,6 +242,7 @@ impl From<Snapshot> for State {
             uptime,
             timeline,
             temporary_agents,
+            autoscalers,
         } = stored;
         let ledger = ledger.unwrap_or_else(|| Ledger::of(jobs.iter().map(|job| &**job)));
         let mut index = Index::default();
@@ -248,12 +269,14 @@ impl From<Snapshot> for State {
             usages: usages.into_iter().collect(),
             corrections: corrections.into(),
             speeds: speeds.into(),
+            timings,
             access: access.into(),
             sweeps: sweeps
                 .into_iter()
                 .map(|(name, sweep)| (name, CloneOnWrite::from(sweep)))
                 .collect(),
             repairs,
+            moves,
             pipelines: pipelines
                 .into_iter()
                 .map(|(name, it)| (name, CloneOnWrite::from(it)))
@@ -268,6 +291,7 @@ impl From<Snapshot> for State {
             uptime,
             timeline,
             temporary_agents: temporary_agents.restored().into(),
+            autoscalers: autoscalers.restored().into(),
             index,
         }
         .with_indexed_groups()
@@ -396,12 +420,6 @@ impl State {
     pub(crate) fn oldest_of_classes(&self) -> impl Iterator<Item = (&JobClass, &Job)> {
         let classes = self.index.classes.iter();
         classes.filter_map(|(class, jobs)| Some((class, self.job(*jobs.keys().next()?)?)))
-    }
-
-    /// Returns the jobs of each of those groups, oldest first. Urgent groups come first.
-    pub(crate) fn waiting_classes(&self) -> impl Iterator<Item = impl Iterator<Item = &Job>> {
-        let classes = self.index.classes.values().rev();
-        classes.map(move |jobs| jobs.keys().filter_map(move |id| self.job(*id)))
     }
 
     /// Returns the agents that cache each blob.

@@ -331,7 +331,7 @@ fn an_urgent_job_preempts_one_with_its_own_anti_affinity() {
 }
 
 #[test]
-fn among_equals_the_gpu_that_keeps_the_base_then_the_fastest() {
+fn among_equals_the_gpu_that_keeps_the_base_goes_first() {
     let base = BlobHash([7; 32]);
     let file = |n| {
         let blob = BlobHash([n; 32]);
@@ -346,24 +346,9 @@ fn among_equals_the_gpu_that_keeps_the_base_then_the_fastest() {
     let keeper = Offer { blobs_cached: [base].into(), ..offer(10.0) };
     let mut fleet =
         fleet(&[("a", offer(10.0)), ("b", offer(10.0)), ("c", keeper), ("wide", offer(20.0))]);
-    // A measured job shows that `b` is fast.
-    let measured = fleet.submit(asks(9.0, ""));
-    let other = fleet.submit(needs(9.0));
+    let jobs = [(); 3].map(|()| fleet.submit(spec()));
     fleet.settle();
-    assert_eq!((fleet.place(measured), fleet.place(other)), (Some("a"), Some("b")));
-    let mut report = finished();
-    if let fleetune_scheduler::state::Report::Finished { summary, .. } = &mut report {
-        **summary = TrainSummary { tokens_per_second: 500.0, ..TrainSummary::default() };
-    }
-    fleet.finish(measured);
-    assert!(fleet.report(other, 1, "b", report).reply.is_ok());
-
-    let cached = fleet.submit(spec());
-    let fast = fleet.submit(spec());
-    let rest = fleet.submit(spec());
-    fleet.settle();
-    let places = [cached, fast, rest].map(|id| fleet.place(id).unwrap());
-    assert_eq!(places, ["c", "b", "a"], "the tightest before all: never `wide`");
+    assert_eq!(jobs.map(|id| fleet.place(id).unwrap()), ["c", "a", "b"]);
 }
 
 // ── backfilling by time ──

@@ -102,6 +102,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
             "oa",
             true,
         ),
+        ("Autoscalers/Announce", none(), "soac", true),
         ("Demands/Get", none(), USERS, false),
         ("Speeds/Get", none(), USERS, false),
         ("Hub/Check", none(), "soac", false),

@@ -41,7 +41,8 @@ pub(super) async fn machine(
     let mut machine = Machine {
         kernel: fs::read_to_string(release).map_err(|error| Failure::io(release, &error)),
         driver: on_thread(DRIVER_WITHIN.max(limit), survey).await,
-        cuda: on_thread(DRIVER_WITHIN.max(limit), || Ok(CudaDriver::open()?)).await,
+        // It is opened last, because the agents decide which GPUs are meant.
+        cuda: Ok(CudaDriver::Missing),
         disks: Vec::new(),
         agent_folders: Vec::new(),
         filling: Vec::new(),
@@ -53,6 +54,7 @@ pub(super) async fn machine(
     let folders = local_folders().map_err(|failure| machine.unread.push(failure));
     let own = data_folder("").map_err(|failure| machine.unread.push(failure));
     let mut requests = JoinSet::new();
+    let mut rosters = Vec::new();
     let named = data_dir.map(|it| std::path::absolute(it).unwrap_or_else(|_| it.to_owned()));
     for folder in named.clone().into_iter().chain(own).chain(folders.into_iter().flatten()) {
         let is_named = named.as_ref() == Some(&folder);
@@ -63,6 +65,7 @@ pub(super) async fn machine(
         let read = path.clone();
         let inspected = on_thread(limit, move || inspect(&read)).await;
         if let Ok(Folder { roster: Some(roster), .. }) = &inspected {
+            rosters.push(roster.clone());
             for (name, client) in roster.observers() {
                 let (name, address) = (name.clone(), roster.address.clone());
                 let banned_kernels = roster.banned_kernels(&name).to_vec();
@@ -90,6 +93,8 @@ pub(super) async fn machine(
         machine.set_aside.extend(inspected.iter().flat_map(|it| it.set_aside.clone()));
         machine.disks.push((path, inspected.map(|it| it.free)));
     }
+    machine.cuda =
+        on_thread(DRIVER_WITHIN.max(limit), move || Ok(CudaDriver::open(&rosters)?)).await;
     machine.agents = requests.join_all().await;
     machine.agents.sort_by(|a, b| a.name.cmp(&b.name));
     machine

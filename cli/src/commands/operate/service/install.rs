@@ -51,6 +51,12 @@ impl Install {
         self.dry_run |= take_flag(&mut self.options, "--dry-run");
         let (scope, installer) = (self.scope.scope()?, installer()?);
         let unit = Unit::new(&scope, self.part, self.options, &installer)?;
+        if unit.options.iter().any(|word| word.starts_with("--exit-after-idle")) {
+            context.output.warn(
+                "systemd restarts an agent with --exit-after-idle as a new one, which undoes a \
+                 pause or a drain; leave that option out",
+            );
+        }
         let text = unit_file(&unit, &installer)?;
         let (name, path) = (&unit.name, scope.unit_path(&unit.name));
         let json = json!({"service": name, "path": path.to_string_lossy(), "unit": text});

@@ -11,7 +11,7 @@ use crate::output::ExplanationReport;
 
 /// Explain for each GPU why a job waits.
 ///
-/// It also says when the job is expected to start.
+/// It also says when the job is expected to start, or why it has its GPU.
 #[derive(Debug, Args)]
 pub(crate) struct Explain {
     /// A job: 7, last

@@ -239,9 +239,14 @@ fn autoscaling() -> Table {
         .row("the run time in which an allocation must get work", time(cli::AUTOSCALE_PROOF_TIME))
         .row("the time for a command of Slurm", time(cli::AUTOSCALE_COMMAND_TIME))
         .row("pauses after failures in a row", pauses(cli::AUTOSCALE_PAUSES))
-        .row("failures in a row that stop it until `--reset`", count(cli::AUTOSCALE_FAILURES_MAX))
+        .row("the time for which it keeps off a failed node", time(cli::AUTOSCALE_EXCLUSION_TIME))
         .row("allocations in a row that may be unneeded", count(cli::AUTOSCALE_UNNEEDED_MAX))
-        .row("unanswered rounds in a row that end its process", count(cli::AUTOSCALE_OUTAGES_MAX))
+        .row("the time between its announcements", time(cli::AUTOSCALE_ANNOUNCE_EVERY))
+        .row(
+            "the time for which one counts",
+            time(Duration::from_millis(scheduler::ANNOUNCEMENT_KEPT_MS)),
+        )
+        .row("announced autoscalers of one user", count(scheduler::AUTOSCALERS_PER_USER_MAX))
 }
 
 fn connections() -> Table {

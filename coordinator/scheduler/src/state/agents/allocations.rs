@@ -33,7 +33,7 @@ pub struct Reservation {
     pub ends_ms: Option<u64>,
     /// Whether the trainer is running.
     pub running: bool,
-    /// More urgent job for which this one was preempted.
+    /// Job for which this one was preempted: itself if it moves to a faster GPU.
     pub preempted_by: Option<JobId>,
     /// Anti-affinity label of the job.
     pub anti_affinity: Option<String>,

@@ -2,4 +2,6 @@
 
 pub(super) mod agent;
 pub(super) mod allocations;
+pub(crate) mod autoscalers;
+pub(super) mod machines;
 pub(crate) mod temporary;

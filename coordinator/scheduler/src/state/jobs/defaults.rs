@@ -50,7 +50,7 @@ impl State {
     /// Returns the device whose default data type a new job with these requirements gets.
     #[must_use]
     pub fn default_device(&self, requirements: &Requirements) -> Device {
-        requirements.device_among(self.known_gpus().map(|agent| &agent.offer))
+        requirements.device_among(self.supply().gpus().map(|agent| &agent.offer))
     }
 
     /// Returns a new job with its defaults and its estimates.

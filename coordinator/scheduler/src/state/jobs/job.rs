@@ -186,7 +186,7 @@ pub struct Lease {
     /// jobs.
     #[serde(default)]
     pub ends_ms: Option<u64>,
-    /// More urgent job for which this one was preempted.
+    /// Job for which this one was preempted: itself if it moves to a faster GPU.
     #[serde(default)]
     #[serde(alias = "yielding_to")]
     pub preempted_by: Option<JobId>,

@@ -110,7 +110,24 @@ pub(super) const LEVELS: &[Level] = &[
             "snapshot.repairs",
         ],
     },
-    Level { version: "0.6.0", additions: &["sweep_control.cut_short", "jobs.replaces"] },
+    Level {
+        version: "0.6.0",
+        additions: &[
+            "entry.operation.announce",
+            "snapshot.autoscalers",
+            "sweep_control.cut_short",
+            "entry.consequences.timing",
+            "snapshot.timings",
+            "booking.lent_hours",
+            "bookings.lent_hours",
+            "jobs.replaces",
+            "operation.move",
+            "snapshot.moves",
+            "temporary.begin_on",
+            "temporary.admit_sibling",
+            "snapshot.temporary_agents.machines",
+        ],
+    },
 ];
 
 /// Inputs that give an evaluation a level, because older agents would take them for its rows.

@@ -21,7 +21,7 @@ use super::operation::Operation;
 use super::receipts::Receipt;
 use super::record::{Measured, end_of};
 use super::uptime::ClockReading;
-use crate::calibration::{EstimateKey, ImageKey, Key, Sample, Speed};
+use crate::calibration::{EstimateKey, ImageKey, Key, Sample, Speed, TimingChange};
 use crate::oom_retry::{self, Estimator, OomAttempt, RetryDecision};
 use crate::state::Addition;
 use crate::state::jobs::faults::retry_after_ms;
@@ -98,6 +98,9 @@ pub(in crate::state) struct Consequences {
     /// The rest of the keys of `sample` and `speed`, for a job with images.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(in crate::state) images: Option<ImageKey>,
+    /// Key and model of the card, and the change of its timings.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(in crate::state) timing: Option<Box<(u64, GpuFamily, TimingChange)>>,
     /// Hash of the work in the lineage of a result.
     pub(in crate::state) work_hash: Option<BlobHash>,
     /// Next stage after the attempt ran out of memory.
@@ -161,6 +164,8 @@ impl State {
             self.decide_with(command, &fleetune_estimate::estimate_training, admission::check);
         if let Some(consequences) = &mut entry.consequences {
             consequences.sample.take_if(|(key, _)| !key.measures_need());
+            consequences.retry_after_ms =
+                consequences.retry_after_ms.or_else(|| self.late_retry_ms(&entry.command));
         }
         let keeps_pause = matches!(&entry.command,
             Command::ChangeSweep { sweep, change: SweepChange::Extend { .. }, .. }
@@ -266,6 +271,7 @@ impl State {
             sample: end_of(report).and_then(|end| job.sample(end, Measured::of(report))),
             speed: job.speed(now_ms).filter(|_| has_finished),
             images: job.spec.estimate_key().and_then(|key| key.images),
+            timing: None,
             work_hash: has_finished.then(|| job.work_hash()),
             oom_retry: self.after_out_of_memory(job, report, estimator),
             retry_after_ms: retry_after_ms(job.machine_failures + 1, served_ms)

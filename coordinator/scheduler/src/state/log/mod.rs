@@ -10,4 +10,5 @@ pub(crate) mod record_change;
 pub(super) mod repetition;
 pub(crate) mod replies;
 mod run_time;
+pub(crate) mod timing;
 pub(super) mod uptime;

@@ -5,10 +5,12 @@ use serde::{Deserialize, Serialize};
 
 use super::record_change::RecordChange;
 use crate::state::State;
+use crate::state::agents::autoscalers::Autoscaler;
 use crate::state::agents::temporary::TemporaryChange;
 use crate::state::bookings::booking::BookingChange;
 use crate::state::effect::Outcome;
 use crate::state::kept_tags::KeptTags;
+use crate::state::moves::Move;
 use crate::state::sweep_control::SweepOperation;
 
 /// Change of the replicated state. Variants are only ever added, each with a level.
@@ -25,6 +27,10 @@ pub enum Operation {
     AgentRecords(RecordChange),
     /// Changes the bookings.
     Booking(BookingChange),
+    /// Moves a running job to another GPU.
+    Move(Move),
+    /// Records which GPUs an autoscaler can bring.
+    Announce(Box<Autoscaler>),
 }
 
 impl Operation {
@@ -41,6 +47,8 @@ impl State {
             Operation::SweepControl(operation) => self.control_sweep(operation),
             Operation::AgentRecords(change) => self.change_records(change),
             Operation::Booking(change) => self.change_bookings(change),
+            Operation::Move(planned) => self.begin_move(planned),
+            Operation::Announce(autoscaler) => self.announce(*autoscaler),
         }
     }
 }

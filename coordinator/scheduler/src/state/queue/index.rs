@@ -199,7 +199,7 @@ impl ResourceRequest {
 }
 
 impl JobClass {
-    fn of(job: &Job) -> Self {
+    pub(super) fn of(job: &Job) -> Self {
         let (request, retry_ms) = (ResourceRequest::for_job(job), job.retry_ms);
         Self { priority: job.priority(), user: job.spec.user.clone(), request, retry_ms }
     }

@@ -2,7 +2,9 @@
 
 pub(crate) mod admission;
 pub(super) mod fair_share;
+mod foreseen;
 pub(super) mod index;
 pub(super) mod offloading;
 pub(super) mod priority_limit;
 pub(super) mod sizing;
+pub(crate) mod supply;

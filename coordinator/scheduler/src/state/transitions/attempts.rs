@@ -77,7 +77,11 @@ impl State {
             job.progress = None;
             job.phase = Phase::Assigned(lease);
         });
-        done(vec![Effect::Start { agent: name, job: id, attempt }, Effect::JobChanged(id)])
+        let mut effects =
+            vec![Effect::Start { agent: name, job: id, attempt }, Effect::JobChanged(id)];
+        // The plan that completes a move places no other job.
+        effects.extend(self.moves.contains_key(&id).then_some(Effect::Replan));
+        done(effects)
     }
 
     pub(in crate::state) fn preempt(&mut self, id: JobId, waiting: JobId) -> Outcome {

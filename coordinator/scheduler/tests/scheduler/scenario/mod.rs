@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::speed::with_timing;
 use fleetune_scheduler::internal::temporary::beside_join;
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::state::{
@@ -28,7 +29,7 @@ pub(crate) struct Fleet {
     pub(crate) stopwatch: Option<(u64, u64)>,
     /// Run times that agents report when they join.
     pub(crate) ran_ms: BTreeMap<JobId, u64>,
-    /// Version of the agents that join.
+    /// Version of the agents that join. With the current one, the leader also logs timings.
     pub(crate) version: &'static str,
     /// Applied entries, if a test collects them.
     pub(crate) log: Option<Vec<Entry>>,
@@ -159,6 +160,9 @@ impl Fleet {
         let mut entry = self.state.decide(command).timed(reading);
         if let Some(operation) = operation {
             entry = operation.beside(entry);
+        }
+        if self.version == env!("CARGO_PKG_VERSION") {
+            entry = with_timing(&self.state, entry);
         }
         if let Some(log) = &mut self.log {
             log.push(entry.clone());

@@ -29,6 +29,19 @@ fn a_server_alone_on_its_gpu_has_the_sizes_of_serve_within_its_reservation() {
 }
 
 #[test]
+fn a_servers_cache_leaves_room_for_the_owner() {
+    let mut offer = serving_gpu(24.0);
+    offer.gpu.compute_capability = Some((8, 6));
+    let total = offer.gpu.vram_bytes_total;
+    let mut fleet = Fleet::of_one(offer);
+    let target = fleet.target();
+    let server = fleet.serve(&target);
+    let mut sizing = ServerSizing::default();
+    sizing.adapter_bytes = ByteSize(2 * GIB);
+    assert_eq!(fleet.limits(server), sizing.on_gpu(&model(), ByteSize(total.0 - GIB)));
+}
+
+#[test]
 fn a_server_takes_no_larger_gpu_for_its_cache() {
     let mut fleet = Fleet::of_one(serving_gpu(48.0));
     let target = fleet.target();
