@@ -42,6 +42,13 @@ pub fn computes_on_cpu(roster: &Roster) -> bool {
     roster.device == Some(Device::Cpu)
 }
 
+/// Returns whether the numbers in `visible`, a value of `CUDA_VISIBLE_DEVICES`, count as NVML's for
+/// the agents of `roster`.
+#[must_use]
+pub fn keeps_numbering(roster: &Roster, visible: &str) -> bool {
+    roster.device.is_none() || roster.kept_numbering.as_deref() == Some(visible)
+}
+
 impl Roster {
     pub(crate) fn of<'a>(
         settings: &Settings,
@@ -73,13 +80,8 @@ impl Roster {
         visible: Option<String>,
     ) -> Result<Option<String>, AgentError> {
         let Some(visible) = visible else { return Ok(None) };
-        let is_kept = Self::read(folder)?.is_some_and(|last| last.keeps_numbering(&visible));
+        let is_kept = Self::read(folder)?.is_some_and(|last| keeps_numbering(&last, &visible));
         Ok(is_kept.then_some(visible))
-    }
-
-    /// Returns whether the numbers in `visible` count as NVML's for these agents.
-    pub(crate) fn keeps_numbering(&self, visible: &str) -> bool {
-        self.device.is_none() || self.kept_numbering.as_deref() == Some(visible)
     }
 
     pub(crate) fn write(&self, folder: &Path) -> Result<(), AgentError> {

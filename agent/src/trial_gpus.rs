@@ -10,7 +10,6 @@ use fleetune_shared::{ByteSize, GpuTier, Offer};
 use crate::gpu_choice::{GpuChoice, VISIBLE_DEVICES, as_cuda_counts};
 use crate::probe::{GpuSettings, LIBRARY, Measurement, Probe, ProbeError, all_gpus};
 use crate::reservations::Trainers;
-use crate::roster::Roster;
 
 /// Utilisation from which a GPU counts as busy. A desktop stays below it.
 const LOAD_PERCENT_BUSY: u32 = 50;
@@ -54,16 +53,15 @@ impl TrialGpu {
 }
 
 impl CudaDriver {
-    /// Initialises the driver in this process, and lists the visible GPUs. If an agent of
-    /// `rosters` has kept its GPUs since a version before 0.5.0, numbers count as they do for it.
+    /// Initialises the driver in this process, and lists the visible GPUs. `keeps_numbering` tells
+    /// whether an agent of this machine counts a value of [`VISIBLE_DEVICES`] as NVML does.
     ///
     /// # Errors
     /// The driver's own error, with its remedy.
-    pub fn open(rosters: &[Roster]) -> Result<Self, EngineError> {
+    pub fn open(keeps_numbering: impl FnOnce(&str) -> bool) -> Result<Self, EngineError> {
         let visible = env::var_os(VISIBLE_DEVICES).map(|it| it.to_string_lossy().into_owned());
         let listed = visible.as_deref().map(GpuChoice::visible);
-        let is_kept =
-            visible.is_some_and(|list| rosters.iter().any(|it| it.keeps_numbering(&list)));
+        let is_kept = visible.as_deref().is_some_and(keeps_numbering);
         let Some(cuda) = visible_gpus()? else { return Ok(Self::Missing) };
         if cuda.is_empty() {
             return Ok(if listed.as_ref().is_some_and(Vec::is_empty) {

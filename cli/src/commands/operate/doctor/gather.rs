@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 use std::{fs, io, thread};
 
-use fleetune_agent::internal::{CudaDriver, computes_on_cpu};
+use fleetune_agent::internal::{CudaDriver, computes_on_cpu, keeps_numbering};
 use fleetune_agent::probe::DriverSurvey;
 use fleetune_agent::{Roster, free_bytes};
 use fleetune_proto::ErrorCode;
@@ -93,8 +93,9 @@ pub(super) async fn machine(
         machine.set_aside.extend(inspected.iter().flat_map(|it| it.set_aside.clone()));
         machine.disks.push((path, inspected.map(|it| it.free)));
     }
+    let is_kept = move |visible: &str| rosters.iter().any(|it| keeps_numbering(it, visible));
     machine.cuda =
-        on_thread(DRIVER_WITHIN.max(limit), move || Ok(CudaDriver::open(&rosters)?)).await;
+        on_thread(DRIVER_WITHIN.max(limit), move || Ok(CudaDriver::open(is_kept)?)).await;
     machine.agents = requests.join_all().await;
     machine.agents.sort_by(|a, b| a.name.cmp(&b.name));
     machine
