@@ -1,6 +1,7 @@
 //! Invariants that hold after any sequence of random events.
 
 mod events;
+mod month;
 mod run;
 
 use std::cell::RefCell;
@@ -8,6 +9,7 @@ use std::collections::BTreeMap;
 
 use fleetune_scheduler::internal::agent_histories;
 use fleetune_scheduler::internal::bookings::{BookingEnding, check_bookings};
+use fleetune_scheduler::internal::moves::MoveCause;
 use fleetune_scheduler::internal::{BookingLookups, TemporaryLookups};
 use fleetune_scheduler::state::{Entry, State};
 use fleetune_scheduler::{list, view};
@@ -18,11 +20,12 @@ use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
 use crate::scenario::Fleet;
-use events::{Event, USERS, event, untimed_event};
+use events::{AGENTS, Event, USERS, event, events_after_move, untimed_event};
 use run::{Run, Tally};
 
 /// Things that must happen in some run.
-const EXPECTED: [&str; 13] = [
+const EXPECTED: [&str; 14] = [
+    "a job moves for speed",
     "a booking is refused",
     "a booking expires",
     "a user ends a booking",
@@ -95,6 +98,23 @@ fn check_gpus(Fleet { state, now_ms, .. }: &Fleet) {
     }
 }
 
+/// Checks that no job has moved for speed to an agent that it had left, or after it had made room.
+fn check_moves(run: &mut Run<'_>) {
+    let moves = run.moves().to_vec();
+    for (at, now) in moves.iter().enumerate() {
+        assert_ne!(now.from, now.to);
+        if matches!(now.cause, MoveCause::Room { .. }) {
+            run.count("a job makes room");
+            continue;
+        }
+        run.count("a job moves for speed");
+        for old in moves[..at].iter().filter(|it| it.job == now.job) {
+            let goes_on = matches!(old.cause, MoveCause::Speed { .. }) && old.from != now.to;
+            assert!(goes_on, "{now:?} follows {old:?}");
+        }
+    }
+}
+
 /// Checks that the report has the time of all bookings and jobs, also of removed ones.
 fn check_usage(run: &Run<'_>, job_ms: &mut BTreeMap<JobId, u64>) {
     let Fleet { state, now_ms, .. } = &run.fleet;
@@ -148,14 +168,15 @@ fn count_endings(run: &mut Run<'_>) {
             BookingEnding::Expired => "a booking expires",
             BookingEnding::EndedBy(_) => "a user ends a booking",
             BookingEnding::Unavailable(_) | BookingEnding::Paused => "an owner ends a booking",
-            BookingEnding::AgentLost | BookingEnding::Withdrawn => "a booking loses its agent",
+            BookingEnding::AgentLost => "a booking loses its agent",
+            BookingEnding::Withdrawn => "a booked GPU is withdrawn",
             BookingEnding::TimeLimit => "a limit ends a booking",
         });
     }
 }
 
 fn simulate(is_timed: bool, events: Vec<Event>, tally: &mut Tally) {
-    let mut run = Run::new(is_timed, tally);
+    let mut run = Run::new(is_timed, &AGENTS[..2], tally);
     let mut job_ms = BTreeMap::new();
     for event in events {
         let before = run.fleet.state.clone();
@@ -165,6 +186,7 @@ fn simulate(is_timed: bool, events: Vec<Event>, tally: &mut Tally) {
         check_gpus(&run.fleet);
         check_usage(&run, &mut job_ms);
     }
+    check_moves(&mut run);
     check_hours(&mut run);
     check_copies(&run.fleet);
     count_endings(&mut run);
@@ -175,7 +197,8 @@ fn simulate(is_timed: bool, events: Vec<Event>, tally: &mut Tally) {
 fn reservations_never_exceed_a_gpu_and_the_past_never_changes() {
     let runs = prop_oneof![
         1 => (Just(false), prop::collection::vec(untimed_event(), 1..80)),
-        3 => (Just(true), prop::collection::vec(event(), 1..120)),
+        2 => (Just(true), prop::collection::vec(event(), 1..120)),
+        1 => (Just(true), events_after_move()),
     ];
     let cases = Config::default().cases * 3 / 8;
     let config = Config { cases, failure_persistence: None, ..Config::default() };

@@ -30,6 +30,13 @@ pub(super) enum Event {
         agent: usize,
         what: u8,
     },
+    /// The first job of an agent does some steps in one lease, and yields if it was asked to.
+    Train {
+        agent: usize,
+        steps: u64,
+    },
+    /// All booked agents are silent for longer than a booking waits.
+    BookedAgentsFail,
     Join {
         agent: usize,
         active: Vec<(u64, u32)>,
@@ -107,7 +114,9 @@ pub(super) fn event() -> BoxedStrategy<Event> {
     let steps = prop::sample::select(vec![20_000, 5 * hour, -5 * hour, 400 * day, -400 * day]);
     let events = prop_oneof![
         20 => untimed_event(),
-        4 => (0..USERS.len(), 1..8 * LEASE_MS, -1..2)
+        3 => (0..AGENTS.len(), 1..30u64).prop_map(|(agent, steps)| Event::Train { agent, steps }),
+        1 => Just(Event::BookedAgentsFail),
+        5 => (0..USERS.len(), prop_oneof![1..8 * LEASE_MS, Just(HOUR)], -1..2)
             .prop_map(|(user, duration_ms, priority)| Event::Book { user, duration_ms, priority }),
         1 => (0..2usize).prop_map(Event::EndBooking),
         2 => (0..2usize, 0..4u8).prop_map(|(agent, what)| Event::Owner { agent, what }),
@@ -118,4 +127,16 @@ pub(super) fn event() -> BoxedStrategy<Event> {
         1 => Just(Event::Wait(8 * DAY)),
     ];
     events.boxed()
+}
+
+/// Returns events that begin with a move: the first agent proves faster than the second, and falls
+/// idle. Chance alone seldom measures two cards.
+pub(super) fn events_after_move() -> impl Strategy<Value = Vec<Event>> {
+    (1..30u64, prop::collection::vec(event(), 1..120)).prop_map(|(steps, later)| {
+        let mut events = vec![Event::Submit(6); 2];
+        events.extend([0, 1].map(|agent| Event::Train { agent, steps }));
+        events.push(Event::Progress { agent: 0, what: 2 });
+        events.extend(later);
+        events
+    })
 }

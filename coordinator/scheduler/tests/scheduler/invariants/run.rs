@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use fleetune_scheduler::internal::bookings::{
-    BookingChange, BookingEnding, admit_booking, check_bookings, plan_bookings,
+    BookingChange, BookingEnding, GRACE_LEASES, admit_booking, check_bookings, plan_bookings,
 };
+use fleetune_scheduler::internal::moves::Move;
 use fleetune_scheduler::internal::temporary::{TemporaryChange, expiry};
 use fleetune_scheduler::internal::{BookingLookups, TemporaryLookups};
 use fleetune_scheduler::internal::{Operation, RecordChange, needs_records};
-use fleetune_scheduler::state::{Command, Health, Report};
+use fleetune_scheduler::state::{Command, Effect, Health, Report};
 use fleetune_shared::internal::{BOOKABLE_LABEL, BookingId, BookingRequest};
 use fleetune_shared::{
     AgentName, AnnotationChange, Attempt, Availability, FailureKind, JobId, Offer, OwnerActivity,
@@ -16,7 +17,7 @@ use fleetune_shared::{
 };
 
 use super::events::{AGENTS, DAY, Event, NODE, USERS};
-use crate::scenario::{Fleet, checkpoint_with, finished, name, needs, offer};
+use crate::scenario::{Fleet, LEASE_MS, checkpoint_with, finished, name, needs, offer};
 
 /// Number of times that each notable thing has happened.
 pub(super) type Tally = BTreeMap<&'static str, u32>;
@@ -56,13 +57,17 @@ fn report(what: u8) -> Report {
 }
 
 impl<'a> Run<'a> {
-    /// Starts a run. One that is not timed has neither readings of the clock nor operations.
-    pub(super) fn new(is_timed: bool, tally: &'a mut Tally) -> Self {
+    /// Starts a run. One that is not timed has no readings of the clock, timings or operations.
+    pub(super) fn new(is_timed: bool, agents: &[&str], tally: &'a mut Tally) -> Self {
         let mut fleet = Fleet::new();
         fleet.now_ms = 20_000 * DAY;
-        fleet.stopwatch = is_timed.then_some((1, 0));
+        if is_timed {
+            fleet.stopwatch = Some((1, 0));
+            fleet.version = env!("CARGO_PKG_VERSION");
+            fleet.moves = Some(Vec::new());
+        }
         fleet.log = Some(Vec::new());
-        for agent in &AGENTS[..2] {
+        for agent in agents {
             fleet.join_with(agent, bookable(10.0), &[]);
         }
         let mut run = Self {
@@ -78,6 +83,11 @@ impl<'a> Run<'a> {
 
     pub(super) fn count(&mut self, what: &'static str) {
         *self.tally.entry(what).or_default() += 1;
+    }
+
+    /// Returns the moves that have begun, oldest first.
+    pub(super) fn moves(&self) -> &[Move] {
+        self.fleet.moves.as_deref().unwrap_or_default()
     }
 
     /// Plays an event, and lets the leader decide until nothing changes.
@@ -101,6 +111,15 @@ impl<'a> Run<'a> {
                 if let Some((job, attempt)) = first {
                     fleet.report(job, attempt.0, AGENTS[agent], report(what));
                 }
+            }
+            Event::Train { agent, steps } => self.train(AGENTS[agent], steps),
+            Event::BookedAgentsFail => {
+                for agent in AGENTS {
+                    if fleet.state.booking_on(&name(agent)).is_some() {
+                        fleet.disconnect(agent);
+                    }
+                }
+                self.wait(u64::from(GRACE_LEASES + 1) * LEASE_MS);
             }
             Event::Join { agent, active } => {
                 let active: Vec<_> = active.iter().map(|(j, a)| (JobId(*j), Attempt(*a))).collect();
@@ -163,12 +182,25 @@ impl<'a> Run<'a> {
         }
     }
 
+    fn train(&mut self, agent: &str, steps: u64) {
+        let Some(job) = self.fleet.state.jobs_on(&name(agent)).next().cloned() else { return };
+        let (id, attempt) = (job.id, job.attempt.0);
+        self.fleet.report(id, attempt, agent, Report::Started { steps_total: 1_000 });
+        self.wait(LEASE_MS);
+        let step = job.checkpoint.as_ref().map_or(0, |it| it.step) + steps;
+        let artifact = checkpoint_with(step, "report.json w");
+        self.fleet.report(id, attempt, agent, Report::Checkpoint { artifact });
+        if job.lease().is_some_and(|it| it.preempted_by.is_some()) {
+            self.fleet.release(id);
+        }
+    }
+
     fn operate(&mut self, operation: Operation) {
         self.fleet.apply_operation(operation).reply.unwrap();
         check_bookings(&self.fleet.state).unwrap();
     }
 
-    fn book(&mut self, asked: BookingRequest) {
+    pub(super) fn book(&mut self, asked: BookingRequest) {
         if admit_booking(&self.fleet.state, &asked).is_err() {
             return self.count("a booking is refused");
         }
@@ -204,7 +236,7 @@ impl<'a> Run<'a> {
     }
 
     /// Lets a connected temporary agent ask to leave, which it may only without a job.
-    fn leave(&mut self, agent: &str) {
+    pub(super) fn leave(&mut self, agent: &str) {
         let own = name(agent);
         let Fleet { state, liveness, .. } = &self.fleet;
         if !state.is_temporary(&own) || !liveness.is_connected(&own) {
@@ -220,7 +252,7 @@ impl<'a> Run<'a> {
         }
     }
 
-    fn wait(&mut self, ms: u64) {
+    pub(super) fn wait(&mut self, ms: u64) {
         self.charge_bookings(ms);
         let state = &self.fleet.state;
         for agent in state.agents() {
@@ -233,7 +265,7 @@ impl<'a> Run<'a> {
         self.fleet.wait(ms);
     }
 
-    fn step(&mut self, ms: i64, is_new_term: bool) {
+    pub(super) fn step(&mut self, ms: i64, is_new_term: bool) {
         // Time that no entry has recorded would be lost with the term.
         self.fleet.apply(Command::Clock { now_ms: self.fleet.now_ms });
         if self.fleet.state.open_bookings().any(|it| it.grant.is_some()) {
@@ -258,15 +290,16 @@ impl<'a> Run<'a> {
         }
     }
 
-    /// Plans jobs first, so that a plan which took a booking's GPU would show.
-    fn settle(&mut self) {
+    /// Plans jobs first, so that a plan which took a booking's GPU would show. Returns the effects.
+    pub(super) fn settle(&mut self) -> Vec<Effect> {
+        let mut effects = Vec::new();
         let present = |fleet: &Fleet| {
             let agents = fleet.state.agents();
             agents.filter(|it| it.present && fleet.state.is_temporary(&it.name)).count()
         };
         loop {
             let before = present(&self.fleet);
-            self.fleet.settle();
+            effects.extend(self.fleet.settle());
             if present(&self.fleet) < before {
                 self.count("a temporary agent is lost");
             }
@@ -288,6 +321,7 @@ impl<'a> Run<'a> {
         }
         let state = &self.fleet.state;
         self.listed.retain(|agent, _| state.agent(agent).is_some());
+        effects
     }
 
     fn due_operations(&self) -> Vec<Operation> {

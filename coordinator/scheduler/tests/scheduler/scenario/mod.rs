@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::moves::{Move, Plan, plan_with_moves};
 use fleetune_scheduler::internal::speed::with_timing;
-use fleetune_scheduler::internal::temporary::beside_join;
+use fleetune_scheduler::internal::temporary::{beside_join, on_machine};
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::state::{
     ActiveAttempt, Applied, ClockReading, Command, Effect, Entry, Job, Phase, Refusal, Reply,
@@ -33,6 +34,10 @@ pub(crate) struct Fleet {
     pub(crate) version: &'static str,
     /// Applied entries, if a test collects them.
     pub(crate) log: Option<Vec<Entry>>,
+    /// Moves that have begun; `None` if the leader makes none.
+    pub(crate) moves: Option<Vec<Move>>,
+    /// Machine that temporary agents name when they join.
+    pub(crate) machine: Option<String>,
     requests: u64,
 }
 
@@ -127,6 +132,8 @@ impl Fleet {
             ran_ms: BTreeMap::new(),
             version: "0.0.9",
             log: None,
+            moves: None,
+            machine: None,
             requests: 0,
         }
     }
@@ -215,6 +222,10 @@ impl Fleet {
             now_ms: self.now_ms,
         };
         let operation = beside_join(&self.state, &name(agent), allocation);
+        let operation = match self.machine.clone() {
+            Some(machine) => operation.map(|it| on_machine(it, machine)),
+            None => operation,
+        };
         self.apply_beside(command, operation)
     }
 
@@ -247,12 +258,8 @@ impl Fleet {
         }
         let mut effects = Vec::new();
         loop {
-            let mut commands = sweep::decide(&self.state, self.now_ms);
-            if commands.is_empty() {
-                let policy = Policy { lease_ms: LEASE_MS };
-                commands = plan(&self.state, &self.liveness, policy, self.now_ms);
-            }
-            if commands.is_empty() {
+            let Plan { commands, next_move } = self.next_plan();
+            if commands.is_empty() && next_move.is_none() {
                 return effects;
             }
             for command in commands {
@@ -260,6 +267,24 @@ impl Fleet {
                 assert!(applied.reply.is_ok(), "a plan is always possible: {applied:?}");
                 effects.extend(applied.effects);
             }
+            if let Some(planned) = next_move {
+                let applied = self.apply_operation(Operation::Move(planned.clone()));
+                assert!(applied.reply.is_ok(), "{planned:?} is impossible: {applied:?}");
+                effects.extend(applied.effects);
+                self.moves.get_or_insert_default().push(planned);
+            }
+        }
+    }
+
+    fn next_plan(&self) -> Plan {
+        let Self { state, liveness, now_ms, .. } = self;
+        let (commands, policy) = (sweep::decide(state, *now_ms), Policy { lease_ms: LEASE_MS });
+        if !commands.is_empty() {
+            Plan { commands, next_move: None }
+        } else if self.moves.is_some() {
+            plan_with_moves(state, liveness, policy, *now_ms, &|_| None)
+        } else {
+            Plan { commands: plan(state, liveness, policy, *now_ms), next_move: None }
         }
     }
 

@@ -1,0 +1,108 @@
+//! A GPU and its trainer as they really are. The scheduler learns of them by offers and reports.
+
+use fleetune_scheduler::state::{Job, Report};
+use fleetune_shared::internal::BOOKABLE_LABEL;
+use fleetune_shared::{
+    ArtifactKind, Attempt, Availability, FailureKind, JobId, Offer, OwnerActivity,
+};
+
+use crate::invariants::events::HOUR;
+use crate::scenario::{artifact, finished, gpu};
+
+/// Time from an assignment to the first step.
+const START_MS: u64 = 20_000;
+/// Time between regular checkpoints.
+const SAVE_MS: u64 = 2 * HOUR;
+/// Time from a request to yield to the checkpoint.
+const YIELD_MS: u64 = 5_000;
+
+#[derive(Default)]
+pub(super) struct Card {
+    pub(super) gib: f64,
+    pub(super) step_ms: u64,
+    /// Whether every attempt fails before its first step.
+    pub(super) is_bad: bool,
+    pub(super) has_owner: bool,
+    pub(super) trainer: Option<Trainer>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Trainer {
+    pub(super) job: JobId,
+    pub(super) attempt: Attempt,
+    /// Step of the checkpoint from which it resumes.
+    first: u64,
+    /// Time of its next report, which waits while the agent has no leader.
+    pub(super) due_ms: u64,
+    steps_total: u64,
+    step_ms: u64,
+    began_ms: Option<u64>,
+    yields: bool,
+}
+
+pub(super) fn saved_step(job: &Job) -> u64 {
+    job.checkpoint.as_ref().map_or(0, |it| it.step)
+}
+
+impl Trainer {
+    pub(super) fn step(&self, now_ms: u64) -> u64 {
+        let done = self.began_ms.map_or(0, |ms| (now_ms - ms) / self.step_ms);
+        (self.first + done).min(self.steps_total)
+    }
+
+    pub(super) fn ask_to_yield(&mut self, now_ms: u64) {
+        self.yields = true;
+        self.due_ms = self.due_ms.min(now_ms + YIELD_MS);
+    }
+}
+
+impl Card {
+    pub(super) fn offer(&self) -> Offer {
+        let availability = match self.has_owner {
+            true => Availability::Owner { activity: OwnerActivity::Input, available_at_ms: None },
+            false => Availability::Available,
+        };
+        Offer { availability, labels: [BOOKABLE_LABEL.to_owned()].into(), ..gpu(self.gib) }
+    }
+
+    pub(super) fn start(&mut self, job: &Job, now_ms: u64) {
+        assert!(self.trainer.is_none() && !self.has_owner, "job {} gets a GPU in use", job.id);
+        self.trainer = Some(Trainer {
+            job: job.id,
+            attempt: job.attempt,
+            first: saved_step(job),
+            due_ms: now_ms + START_MS,
+            steps_total: job.spec.steps().unwrap(),
+            step_ms: self.step_ms,
+            began_ms: None,
+            yields: false,
+        });
+    }
+
+    /// Returns the reports of a trainer that is due. It is gone after its last one.
+    pub(super) fn reports(&mut self, now_ms: u64) -> Vec<Report> {
+        let mut trainer = self.trainer.take().unwrap();
+        let (step, steps_total) = (trainer.step(now_ms), trainer.steps_total);
+        if self.is_bad {
+            let (kind, message) = (FailureKind::Machine, "disk full".into());
+            return vec![Report::Failed { kind, message, vram_bytes_peak: None }];
+        }
+        if step == steps_total {
+            return vec![finished()];
+        }
+        let report = match trainer.began_ms {
+            None => Report::Started { steps_total },
+            Some(_) => Report::Checkpoint { artifact: artifact(ArtifactKind::Checkpoint, step) },
+        };
+        if trainer.yields {
+            return vec![
+                report,
+                Report::Released { message: String::new(), vram_bytes_peak: None },
+            ];
+        }
+        trainer.began_ms.get_or_insert(now_ms);
+        trainer.due_ms = now_ms + SAVE_MS.min((steps_total - step) * trainer.step_ms);
+        self.trainer = Some(trainer);
+        vec![report]
+    }
+}
