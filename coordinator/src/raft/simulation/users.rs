@@ -6,13 +6,15 @@ use std::sync::LazyLock;
 use fleetune_scheduler::Liveness;
 use fleetune_scheduler::internal::Operation as StateOperation;
 use fleetune_scheduler::internal::bookings::{BookingChange, check_bookings};
+use fleetune_scheduler::internal::moves::{Move, MoveCause};
+use fleetune_scheduler::internal::speed::with_timing;
 use fleetune_scheduler::placement::{Policy, plan};
 use fleetune_scheduler::state::{
     ClockReading, Command, Phase, Refusal, Reply, Report, State, Submitted,
 };
 use fleetune_shared::{
-    AgentName, Artifact, ArtifactKind, ByteSize, Device, Estimate, Gpu, JobId, JobSpec, ModelSpec,
-    Offer, Recipe, RequestId, Work,
+    AgentName, Artifact, ArtifactKind, Attempt, ByteSize, Device, Estimate, Gpu, JobId, JobSpec,
+    ModelSpec, Offer, Recipe, RequestId, Work,
 };
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
@@ -60,7 +62,7 @@ pub(super) fn propose(world: &mut World, to: u64, command: Command, level: u32) 
     propose_beside(world, to, command, None, level)
 }
 
-/// Does the same, with an operation if all members are upgraded.
+/// Does the same, with an operation and a timing if all members are upgraded.
 fn propose_beside(
     world: &mut World,
     to: u64,
@@ -73,7 +75,11 @@ fn propose_beside(
     let (member, (answer, reply)) = (world.member(to), oneshot::channel());
     let stopwatch = member.process_id.wrapping_add(member.status().unwrap().term << 32);
     let reading = is_upgraded.then(|| ClockReading::new(stopwatch, now_ms, date_ms));
-    let mut entry = member.state().unwrap().1.state.decide(command).timed(reading);
+    let fleet = member.state().unwrap().1;
+    let mut entry = fleet.state.decide(command).timed(reading);
+    if is_upgraded {
+        entry = with_timing(&fleet.state, entry);
+    }
     if is_upgraded && let Some(operation) = operation {
         entry = operation.beside(entry);
     }
@@ -253,7 +259,7 @@ impl Users {
         Some(open)
     }
 
-    /// Lets a leader place jobs on the agent, which joins, finishes attempts, and is lost.
+    /// Lets a leader place jobs on the agent, which joins, runs attempts, and is lost.
     fn work(&mut self, world: &mut World) {
         let Some((leader, now_ms)) = any_leader(world) else { return };
         let (fleet, agent) = (world.member(leader).state().unwrap().1, "desk".parse().unwrap());
@@ -269,6 +275,9 @@ impl Users {
                 let report = Report::Finished { artifact, summary: Box::default() };
                 let command = Command::Report { agent, job, attempt, report, now_ms };
                 return self.reports.push((job, step, propose(world, leader, command, 1)));
+            }
+            (true, Some(attempt)) if world.chance(0.5) => {
+                return start_and_move(world, leader, agent, attempt);
             }
             _ => {
                 let (connected, last_contact_ms) =
@@ -300,6 +309,26 @@ impl Users {
                 matches!(phase, Some(Phase::Succeeded { artifact, .. }) if artifact.step == *step);
             assert!(is_kept, "the acknowledged result of job {job} is lost");
         }
+    }
+}
+
+/// Starts an attempt, so that its result is timed. Half of them are asked to move, to an agent that
+/// never connects.
+fn start_and_move(
+    world: &mut World,
+    leader: u64,
+    from: AgentName,
+    (job, attempt): (JobId, Attempt),
+) {
+    let (now_ms, report) = (date_ms(world, leader), Report::Started { steps_total: 10 });
+    let started = Command::Report { agent: from.clone(), job, attempt, report, now_ms };
+    drop(propose(world, leader, started, 1));
+    if world.chance(0.5) {
+        let to: AgentName = "spare".parse().unwrap();
+        drop(propose(world, leader, joining(to.clone(), now_ms), 1));
+        let planned = Move { job, attempt, from, to, cause: MoveCause::Speed { saved_ms: 60_000 } };
+        let operation = Some(StateOperation::Move(planned));
+        drop(propose_beside(world, leader, Command::Clock { now_ms }, operation, 1));
     }
 }
 
