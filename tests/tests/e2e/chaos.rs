@@ -11,6 +11,7 @@ mod host_faults;
 mod loops;
 mod machine;
 mod rounds;
+mod slow_agent;
 
 use std::fs;
 use std::path::{Path, PathBuf};

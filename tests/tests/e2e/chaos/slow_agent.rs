@@ -1,0 +1,105 @@
+//! One agent is slower than another with the same GPU model, because its trainer is frozen for a
+//! while. It has less memory, so the best fit alone would give it every job.
+
+use std::path::Path;
+use std::time::Duration;
+use std::{fs, thread};
+
+use fleetune_shared::JobId;
+use fleetune_tests::{Sandbox, wait_until};
+
+use super::{SAVE_STEPS, recipe, result, succeeded};
+use crate::PROGRAM;
+
+fn output(sandbox: &Sandbox, args: &[&str]) -> String {
+    let output = sandbox.cli(args);
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn summary(sandbox: &Sandbox, job: u64) -> String {
+    sandbox.ask(async |client| client.explain(JobId(job)).await).summary
+}
+
+/// Runs a recipe on `fast`, and leaves only `slow` open. Returns the result and the time of its steps.
+fn measure_fast(sandbox: &mut Sandbox, recipe: &Path) -> (String, Duration) {
+    sandbox.start_agent("fast", "2GiB");
+    let id = sandbox.submit(recipe);
+    let weights = result(&succeeded(sandbox, id));
+    output(sandbox, &["agent", "pause", "fast"]);
+    sandbox.start_agent("slow", "1GiB");
+    let job = sandbox.ended_job(id);
+    (weights, Duration::from_millis(job.ended_ms.unwrap() - job.started_ms.unwrap()))
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_slowed_agent_gets_no_job_while_a_fast_one_idles() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    let recipe = recipe(sandbox.folder());
+    let (_, fast_time) = measure_fast(&mut sandbox, &recipe);
+    let slowed = sandbox.submit(&recipe);
+    let trainer = sandbox.freeze(slowed, SAVE_STEPS + 1);
+    thread::sleep((fast_time * 6).max(Duration::from_secs(10)));
+    trainer.thaw();
+    assert_eq!(succeeded(&sandbox, slowed)["attempts"][0]["agent"], "slow");
+
+    output(&sandbox, &["agent", "resume", "fast"]);
+    for _ in 0..3 {
+        let job = succeeded(&sandbox, sandbox.submit(&recipe));
+        assert!(job["attempt"] == 1 && job["attempts"][0]["agent"] == "fast", "{job:#}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_job_moves_to_a_faster_agent_with_the_same_result_unless_moves_are_off() {
+    const MOVE: &str = "from `slow` to `fast` to end about";
+    const PERIOD: u64 = 20;
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_coordinator_with(&["--no-moves"], &[]);
+    let recipe = recipe(sandbox.folder());
+    let long = fs::read_to_string(&recipe).unwrap().replace(
+        &format!("max_steps: 40\nsave_steps: {SAVE_STEPS}"),
+        &format!("max_steps: 400\nsave_steps: {PERIOD}"),
+    );
+    fs::write(&recipe, long).unwrap();
+    let (unmoved, fast_time) = measure_fast(&mut sandbox, &recipe);
+
+    // A tenth of the steps takes as long as all did on `fast`, so the rest seems to need minutes.
+    let id = sandbox.submit(&recipe);
+    let trainer = sandbox.freeze(id, PERIOD + 1);
+    thread::sleep(fast_time.max(Duration::from_secs(15)));
+    let saved = sandbox.wait_checkpoint(id) + PERIOD;
+    trainer.thaw();
+    let trainer = sandbox.freeze(id, saved + 1);
+    sandbox.job_when(id, "to show its pace", |job| job.checkpoint_step >= Some(saved));
+
+    output(&sandbox, &["agent", "resume", "fast"]);
+    thread::sleep(Duration::from_secs(3));
+    let why = summary(&sandbox, id);
+    assert!(why.starts_with("running on `slow`") && why.contains("as fast, and idle"), "{why}");
+
+    sandbox.start_coordinator();
+    wait_until("the move", || summary(&sandbox, id).contains(MOVE));
+    trainer.thaw();
+    sandbox.job_when(id, "to arrive", |job| job.attempt.0 > 1);
+    let trainer = sandbox.freeze(id, 1);
+    let explanation = sandbox.json(&["job", "explain", &id.to_string()]).unwrap();
+    let why = explanation["summary"].as_str().unwrap();
+    assert!(why.contains(&format!("it has moved {MOVE}")), "{why}");
+    trainer.thaw();
+
+    let job = succeeded(&sandbox, id);
+    assert_eq!(result(&job), unmoved);
+    // Only an attempt that has failed uses a retry.
+    let attempts = job["attempts"].as_array().unwrap().iter();
+    let ends: Vec<_> =
+        attempts.map(|it| ["agent", "end"].map(|key| it[key].as_str().unwrap())).collect();
+    assert_eq!(ends, [["slow", "released"], ["fast", "finished"]]);
+    let log = output(&sandbox, &["job", "logs", &id.to_string()]);
+    assert_eq!(log.matches(&format!("the job moves {MOVE}")).count(), 1, "{log}");
+    let (_, rest) = log.split_once("resuming from the checkpoint of step ").expect(&log);
+    let resumed: u64 = rest.split(' ').next().unwrap().parse().unwrap();
+    assert!(resumed > saved, "the steps after the last regular checkpoint are lost: {log}");
+}
