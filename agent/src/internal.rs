@@ -7,7 +7,7 @@ pub use crate::isolation::try_landlock;
 pub use crate::local::train_with_models;
 pub use crate::probe::answers::nvml_answers;
 pub use crate::probe::settings::device_of;
-pub use crate::roster::computes_on_cpu;
+pub use crate::roster::{computes_on_cpu, keeps_numbering};
 pub use crate::runner::trial::{Trial, TrialError};
 pub use crate::trial_gpus::{CudaDriver, TrialGpu};
 pub use crate::workstation::{meant_gpus, run_in};

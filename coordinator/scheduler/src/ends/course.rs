@@ -170,7 +170,7 @@ impl<'a> Course<'a> {
             match trial.status {
                 Status::New => course.new.push_back(number),
                 Status::Queued | Status::Running => {
-                    forecast.follow(trial.job, course.activate(number))
+                    forecast.follow(trial.job, course.activate(number));
                 }
                 Status::Paused | Status::Over => {}
             }
