@@ -4,9 +4,12 @@
 //! On Linux an allocation beyond the free memory fails, and NVML does not report that. Beside a job,
 //! a program's size therefore does not tell what it needs, and these signs count in its place:
 //!
-//! - A compute process appears, or unlisted memory suddenly grows by a context. An owner who has
-//!   raised the trigger allows that, as long as the free memory suffices to reach the trigger.
-//! - Others have taken more memory than is left, and little is left.
+//! 1. A new process computes, or has the size of a context and soon ends.
+//! 2. Unlisted memory suddenly grows by a context. That may be a desktop, but a notebook that survives
+//!    its error looks the same.
+//! 3. Others fill the GPU: they quickly take most of a small rest, or leave no room for a context.
+//!
+//! An owner who has raised the trigger allows the first two, while the free memory suffices to reach it.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -19,6 +22,8 @@ use crate::probe::{BesideJobs, ForeignProcess, Measurement};
 const CONTEXT_BYTES: u64 = 100 << 20;
 /// Time in which a program creates its context.
 const CONTEXT_MS: u64 = 3_000;
+/// Time in which a program that lacks memory starts, takes what it can, and fails.
+const ATTEMPT_MS: u64 = 30_000;
 /// Time that the driver's numbers get to agree after a trainer has allocated.
 const SETTLING_MS: u64 = 1_000;
 /// Free memory below which a GPU is nearly full.
@@ -27,22 +32,40 @@ const NEARLY_FULL_BYTES: u64 = 512 << 20;
 /// Watch for crowded programs.
 #[derive(Debug, Default)]
 pub(super) struct Crowding {
+    newcomers: Option<Newcomers>,
     period: Option<Period>,
     found: Option<OwnerActivity>,
+}
+
+/// Listed processes of others that have appeared beside jobs.
+#[derive(Debug)]
+struct Newcomers {
+    seen: BTreeSet<u32>,
+    /// Those of the last [`ATTEMPT_MS`], each with its time of arrival and its largest size.
+    recent: Vec<(u64, ForeignProcess)>,
 }
 
 /// Time in which the reservations stay the same.
 #[derive(Debug)]
 struct Period {
     reserved_bytes: u64,
-    /// Processes and memory of others at its start.
-    known: BTreeSet<u32>,
+    /// Memory of others at its start.
     foreign_bytes: u64,
     /// Last time at which trainers had not settled.
     unsettled_ms: u64,
-    /// First measurement since they have, and those of the last [`CONTEXT_MS`] with their times.
+    /// First measurement since they have, and those of the last [`ATTEMPT_MS`] with their times.
     first: Option<BesideJobs>,
     recent: VecDeque<(u64, BesideJobs)>,
+}
+
+/// Bytes that others have taken in a period.
+#[derive(Debug, Default)]
+struct Growth {
+    total: u64,
+    /// Bytes of the last [`ATTEMPT_MS`].
+    recent: u64,
+    /// Unlisted bytes of the last [`CONTEXT_MS`].
+    sudden: u64,
 }
 
 impl Crowding {
@@ -62,10 +85,68 @@ impl Crowding {
             let same = self.period.take().filter(|it| it.reserved_bytes == memory.reserved_bytes);
             let mut period = same.unwrap_or_else(|| Period::new(measured, memory, now_ms));
             period.record(memory, now_ms);
-            self.found = period.sign(measured, memory, allowed);
+            let growth = period.growth(measured).unwrap_or_default();
+            let newcomers = self.newcomers.get_or_insert_with(|| Newcomers::new(measured));
+            newcomers.record(measured, now_ms);
+            self.found = sign(newcomers.crowded(measured), &growth, memory.free_bytes, allowed);
             self.period = Some(period);
         }
         self.found.clone()
+    }
+}
+
+fn sign(
+    newcomer: Option<&ForeignProcess>,
+    growth: &Growth,
+    free_bytes: u64,
+    allowed: ByteSize,
+) -> Option<OwnerActivity> {
+    let size = newcomer.and_then(|it| it.vram_bytes);
+    let taken = growth.total.max(growth.recent).max(growth.sudden);
+    let vram_bytes = size.unwrap_or(ByteSize(taken));
+    let has_started = newcomer.is_some() || growth.sudden > CONTEXT_BYTES;
+    let may_start = allowed > ActivityTriggers::PROGRAMS && vram_bytes.0 + free_bytes > allowed.0;
+    let is_filled =
+        taken > CONTEXT_BYTES && free_bytes < growth.recent.clamp(CONTEXT_BYTES, NEARLY_FULL_BYTES);
+    (is_filled || (has_started && !may_start)).then(|| OwnerActivity::Programs {
+        name: newcomer.and_then(|it| it.name.clone()),
+        count: 1,
+        vram_bytes,
+    })
+}
+
+impl Newcomers {
+    fn new(measured: &Measurement) -> Self {
+        let seen = measured.snapshot.foreign_processes.iter().map(|it| it.pid).collect();
+        Self { seen, recent: Vec::new() }
+    }
+
+    fn record(&mut self, measured: &Measurement, now_ms: u64) {
+        self.recent.retain(|(ms, _)| now_ms.saturating_sub(*ms) <= ATTEMPT_MS);
+        for process in &measured.snapshot.foreign_processes {
+            if self.seen.insert(process.pid) {
+                self.recent.push((now_ms, process.clone()));
+            } else if let Some((_, it)) = self.recent.iter_mut().find(|it| it.1.pid == process.pid)
+            {
+                it.vram_bytes = it.vram_bytes.max(process.vram_bytes);
+            }
+        }
+    }
+
+    /// Returns the largest that shows the first sign.
+    fn crowded(&self, measured: &Measurement) -> Option<&ForeignProcess> {
+        let shows_sign = |process: &&ForeignProcess| {
+            let computes = measured.compute.contains(&process.pid);
+            let draws = measured.graphics.contains(&process.pid);
+            let has_ended = !computes && !draws;
+            if process.vram_bytes > Some(ByteSize(CONTEXT_BYTES)) {
+                computes || has_ended
+            } else {
+                // Small programs of a desktop may be listed as doing both.
+                computes && !draws
+            }
+        };
+        self.recent.iter().map(|(_, it)| it).filter(shows_sign).max_by_key(|it| it.vram_bytes)
     }
 }
 
@@ -73,7 +154,6 @@ impl Period {
     fn new(measured: &Measurement, memory: BesideJobs, now_ms: u64) -> Self {
         Self {
             reserved_bytes: memory.reserved_bytes,
-            known: measured.snapshot.foreign_processes.iter().map(|it| it.pid).collect(),
             foreign_bytes: measured.foreign_bytes.0,
             unsettled_ms: now_ms,
             first: None,
@@ -88,39 +168,23 @@ impl Period {
             self.recent.clear();
         } else if now_ms.saturating_sub(self.unsettled_ms) >= SETTLING_MS {
             self.first.get_or_insert(memory);
-            self.recent.retain(|(ms, _)| now_ms.saturating_sub(*ms) <= CONTEXT_MS);
+            self.recent.retain(|(ms, _)| now_ms.saturating_sub(*ms) <= ATTEMPT_MS);
             self.recent.push_back((now_ms, memory));
         }
     }
 
-    fn sign(
-        &self,
-        measured: &Measurement,
-        memory: BesideJobs,
-        allowed: ByteSize,
-    ) -> Option<OwnerActivity> {
-        let (first, (_, lately)) = (self.first?, *self.recent.front()?);
+    /// Returns `None` until trainers have settled.
+    fn growth(&self, measured: &Measurement) -> Option<Growth> {
+        let (now_ms, memory) = *self.recent.back()?;
+        let (_, lately) = *self.recent.iter().find(|(ms, _)| ms + CONTEXT_MS >= now_ms)?;
         let sum = |it: BesideJobs| it.listed_bytes + it.unlisted_bytes;
-        let growth = |since: BesideJobs| sum(memory).saturating_sub(sum(since));
-        let taken = growth(first).max(measured.foreign_bytes.0.saturating_sub(self.foreign_bytes));
-        // The sum must grow too, because a process leaves the list before its memory is free.
-        let unlisted =
-            memory.unlisted_bytes.saturating_sub(lately.unlisted_bytes).min(growth(lately));
-
-        let computes = |process: &ForeignProcess| !measured.graphics.contains(&process.pid);
-        let processes = measured.snapshot.foreign_processes.iter();
-        let new = processes.filter(|it| !self.known.contains(&it.pid));
-        let newcomer = new.max_by_key(|it| (computes(it), it.vram_bytes));
-        let has_context = newcomer.is_some_and(computes) || unlisted > CONTEXT_BYTES;
-        let allows_context =
-            allowed > ActivityTriggers::PROGRAMS && taken + memory.free_bytes > allowed.0;
-        let is_filled = taken > CONTEXT_BYTES && memory.free_bytes < taken.min(NEARLY_FULL_BYTES);
-        (is_filled || (has_context && !allows_context)).then(|| OwnerActivity::Programs {
-            name: newcomer.and_then(|it| it.name.clone()),
-            count: 1,
-            vram_bytes: newcomer
-                .and_then(|it| it.vram_bytes)
-                .unwrap_or(ByteSize(taken.max(unlisted))),
+        let since = |earlier: BesideJobs| sum(memory).saturating_sub(sum(earlier));
+        let attributed = measured.foreign_bytes.0.saturating_sub(self.foreign_bytes);
+        Some(Growth {
+            total: since(self.first?).max(attributed),
+            recent: since(self.recent.front()?.1),
+            // The sum must grow too, because a process leaves the list before its memory is free.
+            sudden: memory.unlisted_bytes.saturating_sub(lately.unlisted_bytes).min(since(lately)),
         })
     }
 }

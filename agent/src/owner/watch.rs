@@ -106,7 +106,7 @@ impl GpuWatcher {
     fn poll_at(&mut self, now: &ClockReading) -> GpuStatus {
         let (offer, gpu) = self.probe.measure_at(now.uptime_ms, || self.reservations.trainers());
         let memory = gpu.as_ref().ok().and_then(|measured| measured.beside_jobs);
-        let memory = memory.filter(|memory| memory.is_settled && self.watches_programs);
+        let memory = memory.filter(|_| self.watches_programs);
         self.glancing = memory.map(|memory| (now.uptime_ms, memory.free_bytes));
         let snapshot = gpu.as_ref().ok().map(|measured| &measured.snapshot);
         for (pid, bytes) in snapshot.iter().flat_map(|snapshot| &snapshot.trainers) {

@@ -49,6 +49,8 @@ struct TrackedTrainer {
     older: BTreeSet<u32>,
     /// Listed processes that count as this trainer.
     ids: BTreeSet<u32>,
+    /// Whether the driver has ever listed its memory.
+    was_listed: bool,
 }
 
 impl Attribution {
@@ -107,6 +109,7 @@ impl Attribution {
             foreign_bytes,
             unexplained_bytes: ByteSize(self.unexplained_bytes),
             graphics: others().filter(|(_, it)| it.draws).map(|(id, _)| *id).collect(),
+            compute: others().filter(|(_, it)| it.computes).map(|(id, _)| *id).collect(),
         }
     }
 
@@ -117,6 +120,9 @@ impl Attribution {
             let Some(ByteSize(reserved)) = tracked.trainer.vram_bytes else { continue };
             let has_started = if let Some(held) = tracked.bytes(listed) {
                 held.0 >= reserved / 2
+            } else if tracked.was_listed {
+                // It is ending, and has left the list before its memory is free.
+                return false;
             } else {
                 expected_bytes += reserved.saturating_sub(OVERRUN_BYTES);
                 now_ms.saturating_sub(tracked.started_ms) >= STARTING_MS
@@ -133,7 +139,14 @@ impl Attribution {
         for (key, &trainer) in running {
             let older = self.listed.clone();
             let ids = BTreeSet::new();
-            let new = TrackedTrainer { trainer, started_ms: now_ms, ended_ms: None, older, ids };
+            let new = TrackedTrainer {
+                trainer,
+                started_ms: now_ms,
+                ended_ms: None,
+                older,
+                ids,
+                was_listed: false,
+            };
             self.trainers.entry(*key).or_insert(new).trainer = trainer;
         }
         self.trainers.retain(|key, tracked| {
@@ -166,6 +179,7 @@ impl Attribution {
                 tracked.ids.extend(tracked.best_candidate(listed, &ours));
                 ours.extend(&tracked.ids);
             }
+            tracked.was_listed |= tracked.bytes(listed).is_some();
         }
         ours
     }

@@ -38,6 +38,8 @@ pub(crate) struct Measurement {
     pub(crate) unexplained_bytes: ByteSize,
     /// IDs of the foreign processes that are graphics processes.
     pub(crate) graphics: BTreeSet<u32>,
+    /// IDs of those that are compute processes. A process may be both.
+    pub(crate) compute: BTreeSet<u32>,
     /// `None` unless jobs keep memory from others.
     pub(crate) beside_jobs: Option<BesideJobs>,
 }

@@ -451,3 +451,96 @@ fn neither_a_quiet_desktop_nor_a_slow_trainer_crowds_a_full_gpu() {
         }
     });
 }
+
+#[test]
+fn a_trainer_that_leaves_the_list_before_its_job_ends_is_not_the_owner() {
+    everywhere(&GpuAnswer::rtx_3080(), |agent| {
+        let job = agent.train(TRAINER, 4000);
+        assert!(agent.poll() && agent.after(Duration::from_secs(40)));
+        agent.gpu.processes.clear();
+        agent.gpu.used = 4000 * MIB;
+        agent.stays(true, 2);
+        drop(job);
+        agent.gpu.used = 0;
+        agent.stays(true, 2);
+    });
+}
+
+#[test]
+fn a_desktop_may_drift_until_no_context_fits() {
+    let desktop = GpuAnswer { graphics: vec![process(OWNER, 300, 0)], ..GpuAnswer::rtx_3080() };
+    everywhere(&desktop, |agent| {
+        let _job = agent.train(TRAINER, FULL_MIB - 300);
+        for mib in [300, 380, 460, 540, 620] {
+            agent.gpu.graphics[0].used = Some(mib * MIB);
+            assert!(agent.poll() && agent.after(Duration::from_secs(40)), "at {mib} MiB");
+        }
+        agent.gpu.graphics[0].used = Some(700 * MIB);
+        assert!(!agent.poll(), "84 MiB are left");
+    });
+}
+
+#[test]
+fn an_older_program_that_quickly_takes_most_of_the_rest_is_the_owner() {
+    let notebook = GpuAnswer { processes: vec![process(OWNER, 300, 0)], ..GpuAnswer::rtx_3080() };
+    everywhere(&notebook, |agent| {
+        let _job = agent.train(TRAINER, FULL_MIB - 300);
+        agent.stays(true, 2);
+        agent.gpu.processes[0].used = Some(620 * MIB);
+        assert!(!agent.poll());
+    });
+}
+
+#[test]
+fn a_small_graphics_program_is_the_owner_if_it_soon_ends() {
+    everywhere(&GpuAnswer::rtx_3080(), |agent| {
+        let is_listed = agent.gpu.container != Some(Driver::Open);
+        let job = agent.train(TRAINER, 8960);
+        agent.stays(true, 2);
+        for (pid, mib, seconds, is_lent) in
+            [(OWNER, 50, 1, true), (OWNER + 1, 300, 40, is_listed), (OWNER + 2, 300, 1, false)]
+        {
+            agent.gpu.graphics.push(process(pid, mib, 0));
+            agent.poll();
+            agent.after(Duration::from_secs(seconds));
+            agent.gpu.graphics.clear();
+            assert_eq!(agent.poll(), is_lent, "{mib} MiB for {seconds} s");
+        }
+        agent.leaves_for_the_idle_time(job);
+    });
+}
+
+#[test]
+fn a_notebook_that_keeps_its_context_gets_the_gpu_however_much_is_free() {
+    everywhere(&GpuAnswer::rtx_3080(), |agent| {
+        for (mib, draws) in [(3000, false), (8960, false), (8960, true)] {
+            let container = agent.gpu.container;
+            *agent = TestAgent::new(GpuAnswer { container, ..GpuAnswer::rtx_3080() });
+            let job = agent.train(TRAINER, mib);
+            agent.stays(true, 2);
+            agent.gpu.processes.push(process(OWNER, 107, 0));
+            agent.gpu.graphics.extend(draws.then(|| process(OWNER, 0, 0)));
+            assert!(!agent.poll());
+            agent.leaves_for_the_idle_time(job);
+        }
+    });
+}
+
+#[test]
+fn a_listed_program_is_noticed_while_another_job_starts_or_ends() {
+    in_child_process(&[], || {
+        for ends in [false, true] {
+            let mut agent = TestAgent::new(GpuAnswer::rtx_3080());
+            let _first = agent.train(TRAINER, 4000);
+            let second = agent.train(TRAINER + 1, 4000);
+            agent.gpu.processes[1].used = Some(220 * MIB);
+            agent.stays(true, 2);
+            if ends {
+                drop(second);
+            }
+            agent.gpu.processes.push(process(OWNER, 107, 0));
+            assert_eq!(agent.watcher.pause(), GLANCE_INTERVAL);
+            assert!(!agent.after(GLANCE_INTERVAL));
+        }
+    });
+}
