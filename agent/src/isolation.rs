@@ -88,11 +88,13 @@ fn limit_files(
     })
 }
 
-/// Returns the folders in which the GPU driver may be installed besides the system's: those of
-/// `LD_LIBRARY_PATH`, and the program's own.
+/// Returns the folders in which the GPU's libraries may be installed besides the system's: those of
+/// `LD_LIBRARY_PATH`, that of `FLEETUNE_CUBLAS`, which also has `libcublasLt`, and the program's own.
 fn library_folders() -> impl Iterator<Item = PathBuf> {
     let paths = env::var_os("LD_LIBRARY_PATH").unwrap_or_default();
-    let named: Vec<_> = env::split_paths(&paths).filter(|path| path.is_absolute()).collect();
+    let cublas = PathBuf::from(env::var_os("FLEETUNE_CUBLAS").unwrap_or_default());
+    let named = env::split_paths(&paths).chain(cublas.parent().map(Path::to_owned));
+    let named: Vec<_> = named.filter(|path| path.is_absolute()).collect();
     let own = env::current_exe().ok().and_then(|path| path.parent().map(Path::to_owned));
     named.into_iter().chain(own)
 }
@@ -124,7 +126,16 @@ mod tests {
     use std::net::TcpListener;
     use std::{fs, io, thread};
 
+    use fleetune_test_support::in_child_process;
+
     use super::*;
+
+    #[test]
+    fn trainers_may_read_the_folder_of_the_chosen_cublas() {
+        in_child_process(&["env", "FLEETUNE_CUBLAS=/srv/cuda/libcublas.so.12"], || {
+            assert!(library_folders().any(|folder| folder == Path::new("/srv/cuda")));
+        });
+    }
 
     #[test]
     fn an_isolated_thread_reaches_its_folder_and_nothing_else() {
