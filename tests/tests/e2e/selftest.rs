@@ -17,6 +17,9 @@ fn selftest(args: &[&str], variables: &[(&str, &str)]) -> Output {
         .args(args)
         .env("LD_LIBRARY_PATH", stand_in_driver().parent().unwrap())
         .env_remove("XDG_CONFIG_HOME")
+        // A real cuBLAS in these would be found before that of the stand-in.
+        .env_remove("VIRTUAL_ENV")
+        .env_remove("CONDA_PREFIX")
         .env("HOME", home.path())
         .envs(variables.iter().copied())
         .output()
