@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use fleetune_scheduler::internal::{Operation, speed, stopped_trials};
 use fleetune_scheduler::state::{
-    AccessChange, ClockReading, Command, Entry, Job, Phase, Reply, State, Submitted,
+    AccessChange, ClockReading, Command, Entry, Job, Phase, Reply, Report, State, Submitted,
 };
 use fleetune_scheduler::view;
 use fleetune_shared::view::JobView;
@@ -128,7 +128,15 @@ impl Coordinator {
             entry = operation.beside(entry);
         }
         if self.logs_level(speed::LEVEL) {
-            entry = self.state(|state| speed::with_timing(state, entry));
+            let latest = match &entry.command {
+                Command::Report {
+                    job,
+                    report: Report::Checkpoint { .. } | Report::Finished { .. },
+                    ..
+                } => self.journal.latest(*job).map(|it| (it.step, it.tokens_per_second)),
+                _ => None,
+            };
+            entry = self.state(|state| speed::with_step_timing(state, entry, latest));
         }
         entry.timed(self.reading().map(|it| it.of_agent(silent_ms, BTreeMap::new())))
     }

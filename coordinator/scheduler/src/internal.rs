@@ -47,7 +47,7 @@ pub mod bookings {
 
 /// The model of speed.
 pub mod speed {
-    pub use crate::state::log::timing::{LEVEL, with_timing};
+    pub use crate::state::log::timing::{LEVEL, with_step_timing, with_timing};
     pub use crate::state::speed::relative_speed;
 }
 

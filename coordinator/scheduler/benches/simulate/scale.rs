@@ -58,7 +58,7 @@ fn one(queued: usize) {
     }
     let mut running: Vec<JobId> =
         real.leader.state.jobs().filter(|job| job.is_running()).map(|job| job.id).collect();
-    // Starts on shared cards displace the first timings, and checkpoints bring new ones.
+    // Checkpoints add the timings of shared cards.
     let saved_ms = filled_ms + 30_000;
     for id in &running[..MEASURED] {
         let step = step_at(&real.leader, &fleet, *id, saved_ms);

@@ -11,14 +11,18 @@ use serde::{Deserialize, Serialize};
 use super::comparison::{Comparison, Lap, mean};
 use super::estimate_key::Log2Bucket;
 use super::throughput::{Speed, ThroughputStats};
-use super::timings::{AttemptTiming, CardTimings, TimedCard, TimingChange};
+use super::timings::{AttemptTiming, CARDS_MAX, CardTimings, TimedCard, TimingChange};
 use super::work_kind::WorkKey;
 
 const DAY_MS: u64 = 86_400_000;
 /// A card is forgotten once its timings are this much older than the fleet's newest, and the fleet
-/// has had this many changes for each card. So idle days alone forget nothing.
+/// has had this many timings for each card. So idle days alone forget nothing.
 const STALE_MS: u64 = 3 * DAY_MS;
 const STALE_CHANGES: u64 = 8;
+/// Maximum number of timings in a fit, which follows every checkpoint. Each card has an equal part.
+const FITTED_MAX: usize = 2 * CARDS_MAX;
+/// Duration beside which an attempt's last evaluation, saving and upload matter little.
+const LONG_MS: f64 = 600_000.0;
 /// Weight of a comparison by tokens per second, whose jobs may have had different data.
 const TOKEN_WEIGHT: f64 = 0.25;
 /// Spread that is assumed before attempts show their own, and the number of attempts that it counts as.
@@ -28,7 +32,7 @@ const SPREAD_WEIGHT: f64 = 2.0;
 pub(crate) const MARGIN_SIMILAR: f64 = 0.4;
 const MARGIN_OTHER: f64 = 0.8;
 
-/// Timings with their fit, which copies of the state share until the next change.
+/// Timings with their fit, which copies of the state share until the next timing.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(crate) struct FittedTimings {
@@ -45,7 +49,7 @@ impl PartialEq for FittedTimings {
 
 impl FittedTimings {
     pub(crate) fn is_empty(&self) -> bool {
-        self.stored.cards.is_empty()
+        self.stored.is_empty()
     }
 
     pub(crate) fn stored(&self) -> &CardTimings {
@@ -57,8 +61,10 @@ impl FittedTimings {
     }
 
     pub(crate) fn apply(&mut self, card: u64, family: GpuFamily, change: TimingChange) {
+        if matches!(change, TimingChange::Timed(_)) {
+            self.fit = Arc::default();
+        }
         self.stored.apply(card, family, change);
-        self.fit = Arc::default();
     }
 }
 
@@ -102,14 +108,19 @@ pub(crate) struct SpeedFit {
 struct Weighted<'a> {
     card: usize,
     timing: &'a AttemptTiming,
+    /// Weight by its age.
     weight: f64,
+    /// The same for its time, which says less if it is short.
+    time_weight: f64,
 }
 
 impl SpeedFit {
     fn of(stored: &CardTimings) -> Self {
         let cards = recent_cards(stored);
-        let all: Vec<Weighted<'_>> =
-            cards.iter().enumerate().flat_map(|(at, it)| weighted(at, it.1)).collect();
+        let each = FITTED_MAX / cards.len().max(1);
+        let mut all: Vec<Weighted<'_>> =
+            cards.iter().enumerate().flat_map(|(at, it)| weighted(at, it.1).take(each)).collect();
+        discount_short(&mut all);
         let mut fit = Self::default();
         fit.add_cards(&cards, compare(cards.len(), &all));
         let speeds: Vec<FittedSpeed> = cards.iter().map(|(id, _)| fit.cards[id]).collect();
@@ -130,17 +141,27 @@ impl SpeedFit {
         fit
     }
 
-    /// Puts all groups on one scale: by the GPU models that a larger group has too, or else with
-    /// speed 1 for their fastest card.
+    /// Puts all groups on one scale: by the GPU models that a larger group has too, else by
+    /// parameters × tokens per second, else with equal fastest cards. The fastest of all gets 1.
     fn add_cards(&mut self, cards: &[(u64, &TimedCard)], comparison: Comparison) {
         let Comparison { ln_speeds, mut groups } = comparison;
-        groups.sort_by_key(|members| Reverse(members.len()));
+        // The order of equal groups must not depend on which has reported last.
+        groups.sort_by_key(|it| (Reverse(it.len()), it.iter().map(|at| cards[*at].0).min()));
+        // Logarithm of the token rate at speed 1.
+        let mut ln_scale: Option<f64> = None;
         for (group, members) in groups.iter().enumerate() {
             let known = members.iter().filter_map(|at| {
                 Some((self.families.get(&cards[*at].1.family)?.speed.ln() - ln_speeds[*at], 1.0))
             });
             let fastest = members.iter().map(|at| ln_speeds[*at]).fold(f64::MIN, f64::max);
-            let shift = mean(known).unwrap_or(-fastest);
+            let ln_rate = mean(members.iter().filter_map(|at| {
+                let alone = cards[*at].1.latest.iter().filter(|it| it.others == 0);
+                // Small models leave a card partly idle, so its best rate says most.
+                let best = alone.filter_map(|it| it.token_rate).reduce(f64::max)?;
+                Some((best.ln() - ln_speeds[*at], 1.0))
+            }));
+            let shift = mean(known).or_else(|| Some(ln_rate? - ln_scale?)).unwrap_or(-fastest);
+            ln_scale = ln_scale.or_else(|| Some(ln_rate? - shift));
             let fitted = |at: usize| FittedSpeed { speed: (ln_speeds[at] + shift).exp(), group };
             self.cards.extend(members.iter().map(|at| (cards[*at].0, fitted(*at))));
             let models = by_key(members.iter().map(|at| (cards[*at].1.family, fitted(*at))));
@@ -150,6 +171,20 @@ impl SpeedFit {
                 self.members.insert((group, family));
             }
         }
+        let fastest = self.cards.values().map(|it| it.speed).fold(0.0, f64::max);
+        for fitted in self.cards.values_mut().chain(self.families.values_mut()) {
+            fitted.speed /= fastest;
+        }
+    }
+
+    /// Returns whether the state keeps no further card without forgetting one that counts.
+    pub(crate) fn is_full(&self) -> bool {
+        self.cards.len() >= CARDS_MAX
+    }
+
+    /// Returns the mean units of work in the timings of the same work.
+    pub(crate) fn typical_units(&self, key: WorkKey) -> Option<f64> {
+        Some(self.same_work.get(&key)?.units)
     }
 
     /// Returns the cost of work by the closest that has run: itself, the same on other data, a job of
@@ -194,7 +229,7 @@ impl FittedCost {
         let (is_shared, group) = timings.iter().map(rank).min()?;
         timings.retain(|it| rank(it) == (is_shared, group));
         let cost = |it: &Weighted<'_>| it.ln_unit_ms() + speeds[it.card].speed.ln();
-        let ln_cost = mean(timings.iter().map(|it| (cost(it), it.weight)))?;
+        let ln_cost = mean(timings.iter().map(|it| (cost(it), it.time_weight)))?;
         let squares: f64 = timings.iter().map(|it| (cost(it) - ln_cost).powi(2)).sum();
         let freedom = timings.windows(2).filter(|pair| pair[0].card == pair[1].card).count() as f64;
         let assumed = SPREAD_WEIGHT * SPREAD_ASSUMED.powi(2);
@@ -223,7 +258,7 @@ impl Weighted<'_> {
     }
 
     fn lap(&self, ln_time: f64, weight: f64) -> Lap {
-        Lap { card: self.card, ln_time, weight: self.weight * weight }
+        Lap { card: self.card, ln_time, weight }
     }
 }
 
@@ -243,19 +278,33 @@ fn recent_cards(stored: &CardTimings) -> Vec<(u64, &TimedCard)> {
 fn weighted(card: usize, timed: &TimedCard) -> impl Iterator<Item = Weighted<'_>> {
     timed.latest.iter().enumerate().map(move |(newer, timing)| {
         let days = (timed.latest[0].at_ms.abs_diff(timing.at_ms) / DAY_MS).min(16);
-        Weighted { card, timing, weight: 0.5_f64.powi(newer as i32 + days as i32) }
+        let weight = 0.5_f64.powi(newer as i32 + days as i32);
+        Weighted { card, timing, weight, time_weight: weight }
     })
+}
+
+/// Lowers the weight of short times beside longer runs of the same work. A fixed overhead distorts
+/// them in inverse proportion to their length, but keeps runs of equal length in the right order.
+fn discount_short(all: &mut [Weighted<'_>]) {
+    for same in by_key(all.iter_mut().map(|it| (it.timing.key, it))).into_values() {
+        let units_max = same.iter().map(|it| it.timing.units).fold(0.0, f64::max);
+        for it in same {
+            let length = (it.timing.run_ms as f64 / LONG_MS).max(it.timing.units / units_max);
+            it.time_weight *= length.min(1.0).powi(2);
+        }
+    }
 }
 
 /// Compares cards by the attempts that had them alone: by the time of the same work, and by the
 /// tokens per second of similar work.
 fn compare(cards: usize, all: &[Weighted<'_>]) -> Comparison {
     let alone = || all.iter().filter(|it| it.timing.others == 0);
-    let by_time = by_key(alone().map(|it| (it.timing.key, it.lap(it.ln_unit_ms(), 1.0))));
+    let by_time =
+        by_key(alone().map(|it| (it.timing.key, it.lap(it.ln_unit_ms(), it.time_weight))));
     let by_tokens = by_key(alone().filter_map(|it| {
         let mut key = it.timing.key.on_any_data();
         key.text.length = Log2Bucket::of(0);
-        Some((key, it.lap(-it.timing.token_rate?.ln(), TOKEN_WEIGHT)))
+        Some((key, it.lap(-it.timing.token_rate?.ln(), TOKEN_WEIGHT * it.weight)))
     }));
     Comparison::of(cards, by_time.into_values().chain(by_tokens.into_values()).collect())
 }

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::work_kind::WorkKey;
 
-/// Maximum number of cards. The one that has gone longest without a change is removed.
-const CARDS_MAX: usize = 1024;
+/// Maximum number of timed cards, and separately of shared ones. The oldest entry is removed.
+pub(super) const CARDS_MAX: usize = 1024;
 /// Maximum number of timings of a card, and of those with the same work.
 const TIMINGS_MAX: usize = 16;
 const SAME_WORK_MAX: usize = 4;
@@ -25,7 +25,7 @@ pub(crate) struct AttemptTiming {
     pub(crate) run_ms: u64,
     /// Time from the reservation to the first step.
     pub(crate) start_ms: u64,
-    /// The trainer's own figure at its end, in 10⁶ parameters × real tokens per second; above 0.
+    /// The trainer's own figure, in 10⁶ parameters × real tokens per second; above 0.
     pub(crate) token_rate: Option<f64>,
     /// Number of other jobs on the card.
     pub(crate) others: u32,
@@ -39,6 +39,8 @@ pub(crate) struct AttemptTiming {
 pub(crate) enum TimingChange {
     /// These attempts share the card.
     Shared(Vec<(JobId, Attempt)>),
+    /// An attempt that shared the card has it alone since this step and time.
+    Alone { attempt: (JobId, Attempt), since: (u64, u64) },
     /// An attempt has made progress. This replaces its earlier timing.
     Timed(AttemptTiming),
 }
@@ -46,42 +48,66 @@ pub(crate) enum TimingChange {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct TimedCard {
     pub(super) family: GpuFamily,
-    /// Value of [`CardTimings::changes`] at its last change.
+    /// Value of [`CardTimings::changes`] at its last timing.
     pub(super) change: u64,
-    /// Attempts that last shared it.
-    shared: Vec<(JobId, Attempt)>,
     /// Newest first.
     pub(super) latest: Vec<AttemptTiming>,
+}
+
+/// Attempts that last shared a card, even if some have ended.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Sharing {
+    pub(crate) attempts: Vec<(JobId, Attempt)>,
+    /// Step and time since which the only one of them has had the card alone.
+    pub(crate) alone_since: Option<(u64, u64)>,
 }
 
 /// Timings by the fingerprint of their card.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct CardTimings {
     pub(super) cards: OrdMap<u64, TimedCard>,
-    /// Number of changes so far.
+    shared: OrdMap<u64, Sharing>,
+    /// Number of timings so far.
     pub(super) changes: u64,
 }
 
 impl CardTimings {
-    /// Returns the number of jobs with which an attempt has shared its card, even if they have ended.
-    pub(crate) fn others(&self, card: u64, attempt: (JobId, Attempt)) -> u32 {
-        let card = self.cards.get(&card).filter(|card| card.shared.contains(&attempt));
-        card.map_or(0, |card| card.shared.len() as u32 - 1)
+    pub(super) fn is_empty(&self) -> bool {
+        self.cards.is_empty() && self.shared.is_empty()
+    }
+
+    /// Returns the record of an attempt that has shared its card.
+    pub(crate) fn sharing(&self, card: u64, attempt: (JobId, Attempt)) -> Option<&Sharing> {
+        self.shared.get(&card).filter(|it| it.attempts.contains(&attempt))
     }
 
     pub(super) fn apply(&mut self, card: u64, family: GpuFamily, change: TimingChange) {
-        self.changes += 1;
-        let card = self.cards.entry(card).or_default();
-        (card.family, card.change) = (family, self.changes);
         match change {
-            TimingChange::Shared(attempts) => card.shared = attempts,
-            TimingChange::Timed(timing) => card.add(timing),
-        }
-        if self.cards.len() > CARDS_MAX {
-            let oldest = self.cards.iter().min_by_key(|(_, card)| card.change).map(|(id, _)| *id);
-            if let Some(oldest) = oldest {
-                self.cards.remove(&oldest);
+            TimingChange::Shared(attempts) => {
+                self.shared.insert(card, Sharing { attempts, alone_since: None });
             }
+            TimingChange::Alone { attempt, since } => {
+                self.shared
+                    .insert(card, Sharing { attempts: vec![attempt], alone_since: Some(since) });
+            }
+            TimingChange::Timed(timing) => {
+                self.changes += 1;
+                let card = self.cards.entry(card).or_default();
+                (card.family, card.change) = (family, self.changes);
+                card.add(timing);
+            }
+        }
+        trim(&mut self.cards, |it| it.change);
+        trim(&mut self.shared, |it| it.attempts.iter().map(|(job, _)| *job).max());
+    }
+}
+
+/// Removes the card that is first in `order`, if there is one too many.
+fn trim<V: Clone, K: Ord>(cards: &mut OrdMap<u64, V>, order: impl Fn(&V) -> K) {
+    if cards.len() > CARDS_MAX {
+        let first = cards.iter().min_by_key(|it| order(it.1)).map(|(id, _)| *id);
+        if let Some(first) = first {
+            cards.remove(&first);
         }
     }
 }
@@ -98,5 +124,22 @@ impl TimedCard {
         });
         self.latest.insert(0, new);
         self.latest.truncate(TIMINGS_MAX);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_cards_are_bounded_and_displace_no_timed_one() {
+        let mut timings = CardTimings::default();
+        timings.cards.insert(0, TimedCard::default());
+        for card in 1..=1_030 {
+            let attempts = vec![(JobId(card), Attempt(1))];
+            timings.apply(card, GpuFamily::default(), TimingChange::Shared(attempts));
+        }
+        assert_eq!((timings.cards.len(), timings.changes), (1, 0));
+        assert!(timings.shared.keys().copied().eq(7..=1_030));
     }
 }

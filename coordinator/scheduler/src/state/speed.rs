@@ -17,10 +17,10 @@ use crate::calibration::{
     FittedCost, MARGIN_SIMILAR, SPREAD_ASSUMED, Speed, SpeedFit, ThroughputStats, fingerprint,
 };
 
-/// Factor by which placement overrates a card of unknown speed, so that it gets tried.
+/// Factor by which placement overrates an untried card, so that it gets a job.
 const OPTIMISM: f64 = 1.5;
-/// Assumed speed of a download: gigabit Ethernet.
-const FETCH_BYTES_PER_MS: u64 = 100_000;
+/// Assumed speed of a transfer: gigabit Ethernet.
+const TRANSFER_BYTES_PER_MS: u64 = 100_000;
 
 /// Basis of an answer, weakest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,10 +43,14 @@ pub(crate) struct SpeedModel<'a> {
 /// Speed of an agent's card.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct CardSpeed {
-    /// Relative to the fastest compared card. Without timings: that of its model, or else 1.
+    /// Relative to the fastest card. Without timings: that of its model, or else 1.
     pub(crate) speed: f64,
     pub(crate) evidence: Evidence,
-    optimism: f64,
+    /// Speed that placement counts on.
+    hoped_speed: f64,
+    is_untried: bool,
+    /// Whether it or another card of its model has timings.
+    is_fitted: bool,
     family: GpuFamily,
     /// Group of the cards with which it was compared.
     group: Option<usize>,
@@ -86,7 +90,18 @@ pub fn relative_speed(state: &State, agent: &Agent) -> Option<f64> {
     (card.evidence != Evidence::Assumed).then_some(card.speed)
 }
 
+/// Returns the assumed milliseconds for an upload or a download.
+pub(crate) const fn transfer_ms(bytes: u64) -> u64 {
+    bytes / TRANSFER_BYTES_PER_MS
+}
+
 impl State {
+    /// Returns the jobs that take turns on an agent's card. Servers are mostly idle, and left out.
+    pub(crate) fn sharers<'a>(&'a self, agent: &'a Agent) -> impl Iterator<Item = &'a Job> {
+        let here = agent.allocations.reservations.iter().filter_map(|it| self.job(it.job));
+        here.filter(|it| !it.spec.kind().serves())
+    }
+
     pub(crate) fn speed_model(&self) -> SpeedModel<'_> {
         SpeedModel { state: self, fit: self.timings.fit() }
     }
@@ -142,14 +157,21 @@ impl<'a> SpeedModel<'a> {
         let is_timed = !self.is_empty();
         let own = if is_timed { self.fit.cards.get(&self.state.card_key(agent)) } else { None };
         let group = own.map(|own| own.group);
-        let evidence = self.evidence(0, group, agent.family);
+        let fitted = own.or_else(|| self.fit.families.get(&agent.family));
+        let speed = fitted.map_or(1.0, |it| it.speed);
+        // Tries would never end where timings are soon forgotten, so the GPU model must do there.
+        let is_fleeting = || self.fit.is_full() || self.state.is_temporary(&agent.name);
+        let is_known = own.is_some() || (fitted.is_some() && is_fleeting());
+        let is_untried = is_timed && !is_known && !agent.health.is_on_probation();
         CardSpeed {
-            speed: own.or_else(|| self.fit.families.get(&agent.family)).map_or(1.0, |it| it.speed),
-            evidence,
-            optimism: if is_timed && evidence == Evidence::Assumed { OPTIMISM } else { 1.0 },
+            speed,
+            evidence: self.evidence(0, group, agent.family),
+            hoped_speed: if is_untried { speed * OPTIMISM } else { speed },
+            is_untried,
+            is_fitted: fitted.is_some(),
             family: agent.family,
             group,
-            text_unit_ms: self.fit.any_text.map(|cost| cost.unit_ms),
+            text_unit_ms: fitted.and(self.fit.any_text).map(|cost| cost.unit_ms),
             finished: Speed::per_second(agent.speed),
         }
     }
@@ -168,8 +190,7 @@ impl<'a> SpeedModel<'a> {
     /// Returns the same for a given number of steps.
     pub(crate) fn time_of_steps(self, steps: u64, job: &Job, agent: &Agent) -> Option<JobTime> {
         let cost = self.cost(job.work_kind());
-        let here = agent.allocations.reservations.iter().filter_map(|it| self.state.job(it.job));
-        let others = here.filter(|it| it.id != job.id && !it.spec.kind().serves()).count();
+        let others = self.state.sharers(agent).filter(|it| it.id != job.id).count();
         cost.time(steps, self.card(agent), cost.fetch_ms_on(agent) == 0, others as u32)
     }
 
@@ -198,9 +219,14 @@ impl<'a> SpeedModel<'a> {
 }
 
 impl CardSpeed {
+    /// Returns whether the card should get a job in order to be timed.
+    pub(crate) fn is_untried(self) -> bool {
+        self.is_untried
+    }
+
     /// Returns the speed that placement counts on.
     pub(crate) fn hoped(self) -> Self {
-        Self { speed: self.speed * self.optimism, optimism: 1.0, ..self }
+        Self { speed: self.hoped_speed, ..self }
     }
 
     /// Returns that speed in thousandths, at least 1.
@@ -220,11 +246,17 @@ impl CardSpeed {
 impl WorkCost<'_> {
     /// Returns the milliseconds for a step, alone on a card; `None` if nothing comparable has run.
     pub(crate) fn step_ms(self, card: CardSpeed) -> Option<f64> {
-        let unit_ms = match self.fitted {
+        let unit_ms = match self.fitted_on(card) {
             Some(cost) => cost.unit_ms / card.speed,
-            None => self.finished_on_model(card).or_else(|| self.finished_on_card(card))?.unit_ms(),
+            None => self.finished(card)?.unit_ms(),
         };
         Some(unit_ms * self.kind.step_units())
+    }
+
+    /// Returns the mean steps of an attempt of the same work, for a job whose own are unknown.
+    pub(crate) fn typical_steps(self) -> Option<u64> {
+        let units = self.model.fit.typical_units(self.kind.key?)?;
+        Some(((units / self.kind.step_units()).round() as u64).max(1))
     }
 
     /// Returns [`JobTime::start_ms`], or 0 if it is unknown.
@@ -234,7 +266,7 @@ impl WorkCost<'_> {
 
     /// Returns the time of a download of the whole base.
     pub(crate) fn fetch_ms(self) -> u64 {
-        self.kind.base_bytes / FETCH_BYTES_PER_MS
+        transfer_ms(self.kind.base_bytes)
     }
 
     /// Returns the same, or 0 if the agent caches the base.
@@ -271,7 +303,7 @@ impl WorkCost<'_> {
         others: u32,
     ) -> Option<JobTime> {
         let evidence = self.evidence(card);
-        if self.fitted.is_none() {
+        if self.fitted_on(card).is_none() {
             // The speed of finished jobs includes the other parts.
             let units = self.kind.units(steps);
             let run_ms = match self.finished_on_model(card) {
@@ -288,6 +320,15 @@ impl WorkCost<'_> {
             sharing_ms: run_ms.saturating_mul(u64::from(others)),
             evidence,
         })
+    }
+
+    /// Returns the fitted cost, unless only finished jobs tell the speed of the card.
+    fn fitted_on(self, card: CardSpeed) -> Option<FittedCost> {
+        self.fitted.filter(|_| card.is_fitted || self.finished(card).is_none())
+    }
+
+    fn finished(self, card: CardSpeed) -> Option<Speed> {
+        self.finished_on_model(card).or_else(|| self.finished_on_card(card))
     }
 
     fn finished_on_model(self, card: CardSpeed) -> Option<Speed> {

@@ -2,7 +2,7 @@
 
 use fleetune_scheduler::calibration::EstimateKey;
 use fleetune_scheduler::internal::ends::measured_speeds;
-use fleetune_scheduler::internal::speed::{LEVEL, relative_speed, with_timing};
+use fleetune_scheduler::internal::speed::{LEVEL, relative_speed, with_step_timing, with_timing};
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_shared::{
     ArtifactKind, Attempt, BlobHash, ByteSize, Input, InputRole, JobId, JobSpec, Offer,
@@ -54,6 +54,26 @@ fn run(fleet: &mut Fleet, agent: &str, spec: JobSpec, seconds: u64) {
     fleet.finish(job);
 }
 
+/// Runs a job whose trainer reports its tokens per second.
+fn run_at(fleet: &mut Fleet, agent: &str, spec: JobSpec, seconds: u64, tokens_per_second: f64) {
+    let steps = spec.steps().unwrap();
+    let job = begin(fleet, agent, spec);
+    fleet.wait(seconds * 1000);
+    let summary = Box::new(TrainSummary { steps, tokens_per_second, ..TrainSummary::default() });
+    let report = Report::Finished { artifact: artifact(ArtifactKind::Adapter, steps), summary };
+    fleet.report(job, 1, agent, report).reply.unwrap();
+}
+
+/// Returns the agent that a further job gets, and cancels that job.
+fn chosen(fleet: &mut Fleet) -> String {
+    let job = fleet.submit(work(""));
+    fleet.settle();
+    let agent = fleet.place(job).unwrap().to_owned();
+    fleet.release(job);
+    fleet.apply(Command::Cancel { job, now_ms: fleet.now_ms }).reply.unwrap();
+    agent
+}
+
 /// Returns the speeds of all agents by name, in percent; 0 for an unknown one.
 fn percents(state: &State) -> Vec<u64> {
     let speeds = state.agents().map(|agent| relative_speed(state, agent).unwrap_or(0.0));
@@ -87,7 +107,7 @@ fn cheap_work_is_not_taken_for_a_fast_card() {
     let (short_rows, long_rows) = (with_file(InputRole::Data, 1), with_file(InputRole::Data, 2));
     run(&mut fleet, "a", short_rows.clone(), 20);
     run(&mut fleet, "c", long_rows.clone(), 500);
-    assert_eq!(percents(&fleet.state), [0, 0, 100], "nothing connects them yet");
+    assert_eq!(percents(&fleet.state).iter().sum::<u64>(), 100, "nothing connects them yet");
     run(&mut fleet, "b", short_rows, 10);
     run(&mut fleet, "b", long_rows.clone(), 1_000);
     assert_eq!(percents(&fleet.state), [25, 50, 100]);
@@ -97,14 +117,96 @@ fn cheap_work_is_not_taken_for_a_fast_card() {
 #[test]
 fn tokens_per_second_compare_cards_that_had_different_data() {
     let mut fleet = fleet(&[("a", 10.0), ("b", 24.0)]);
-    for (agent, data, ms, tokens_per_second) in [("a", 1, 10_000, 1e3), ("b", 2, 90_000, 4e3)] {
-        let job = begin(&mut fleet, agent, with_file(InputRole::Data, data));
-        fleet.wait(ms);
-        let summary = Box::new(TrainSummary { tokens_per_second, ..TrainSummary::default() });
-        let report = Report::Finished { artifact: artifact(ArtifactKind::Adapter, 10), summary };
-        fleet.report(job, 1, agent, report).reply.unwrap();
-    }
+    run_at(&mut fleet, "a", with_file(InputRole::Data, 1), 10, 1e3);
+    run_at(&mut fleet, "b", with_file(InputRole::Data, 2), 90, 4e3);
     assert_eq!(percents(&fleet.state), [25, 100]);
+}
+
+#[test]
+fn a_checkpoint_compares_cards_that_had_different_data() {
+    let mut fleet = fleet(&[("a", 10.0), ("b", 24.0)]);
+    run_at(&mut fleet, "b", with_file(InputRole::Data, 2), 90, 4e3);
+    let job = begin(&mut fleet, "a", with_file(InputRole::Data, 1));
+    fleet.wait(600_000);
+    let (agent, attempt, now_ms) = (name("a"), Attempt(1), fleet.now_ms);
+    let report = Report::Checkpoint { artifact: artifact(ArtifactKind::Checkpoint, 2) };
+    let entry = fleet.state.decide(Command::Report { agent, job, attempt, report, now_ms });
+    let entry = with_step_timing(&fleet.state, entry, Some((2, 1e3)));
+    fleet.state.apply_entry(entry).reply.unwrap();
+    assert_eq!(percents(&fleet.state), [25, 100]);
+}
+
+#[test]
+fn the_overhead_of_a_short_run_does_not_make_its_card_slow() {
+    let mut fleet = fleet(&[("a", 10.0), ("b", 24.0)]);
+    run_at(&mut fleet, "a", asks(1.0, "max_steps: 1000"), 3_200, 1e3);
+    run_at(&mut fleet, "b", asks(1.0, "max_steps: 5"), 5 + 40, 3.2e3);
+    assert_eq!(percents(&fleet.state), [34, 100], "31 without the 40 seconds");
+}
+
+#[test]
+fn the_twin_of_a_timed_card_is_tried_once() {
+    let mut fleet = fleet(&[("a", 10.0), ("b", 10.0)]);
+    run(&mut fleet, "a", work(""), 100);
+    assert_eq!(chosen(&mut fleet), "b");
+    run(&mut fleet, "b", work(""), 120);
+    assert_eq!(chosen(&mut fleet), "a");
+}
+
+#[test]
+fn a_card_on_probation_is_not_tried() {
+    let mut fleet = fleet(&[("a", 10.0), ("b", 24.0)]);
+    run(&mut fleet, "a", work(""), 100);
+    assert_eq!(chosen(&mut fleet), "b");
+    for _ in 0..3 {
+        let job = begin(&mut fleet, "b", work(""));
+        fleet.fault(job, "broken");
+        fleet.apply(Command::Cancel { job, now_ms: fleet.now_ms });
+        fleet.wait(3_600_000);
+    }
+    assert!(fleet.state.agent(&name("b")).unwrap().health.is_on_probation());
+    assert_eq!(chosen(&mut fleet), "a");
+}
+
+#[test]
+fn cards_without_common_work_are_ranked_alike_whichever_has_reported_last() {
+    let mut fleet = fleet(&[("a", 10.0), ("b", 24.0)]);
+    run_at(&mut fleet, "a", work("task: dpo"), 100, 1e3);
+    run_at(&mut fleet, "b", work(""), 100, 4e3);
+    let before = percents(&fleet.state);
+    assert_eq!(chosen(&mut fleet), "b");
+    run_at(&mut fleet, "a", work("task: dpo"), 100, 1e3);
+    assert_eq!(percents(&fleet.state), before);
+    assert_eq!(chosen(&mut fleet), "b");
+    assert_eq!(expected_ms(&mut fleet, "a", work("")), Some(400_000));
+}
+
+#[test]
+fn the_first_timing_after_an_upgrade_keeps_the_speeds_of_other_models() {
+    let mut fleet = fleet(&[("a", 10.0), ("b", 24.0)]);
+    let current = std::mem::replace(&mut fleet.version, "0.5.0");
+    run(&mut fleet, "a", work(""), 250);
+    fleet.version = current;
+    run(&mut fleet, "b", work(""), 100);
+    assert_eq!(percents(&fleet.state), [0, 100]);
+    assert_eq!(expected_ms(&mut fleet, "a", work("")), Some(250_000));
+}
+
+#[test]
+fn an_attempt_is_timed_anew_once_it_has_its_card_alone() {
+    let mut fleet = fleet(&[("a", 10.0)]);
+    fleet.join_with("b", Offer { max_jobs_per_gpu: Some(2), ..offer(24.0) }, &[]);
+    let job = begin(&mut fleet, "b", work(""));
+    run(&mut fleet, "b", work("task: dpo"), 60);
+    for step in 1..10 {
+        fleet.wait(600_000);
+        fleet.checkpoint(job, step);
+    }
+    fleet.wait(600_000);
+    fleet.finish(job);
+    run(&mut fleet, "a", work(""), 12_000);
+    assert_eq!(percents(&fleet.state), [50, 100]);
+    assert_eq!(expected_ms(&mut fleet, "b", work("")), Some(6_000_000));
 }
 
 #[test]

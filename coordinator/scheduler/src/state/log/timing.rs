@@ -1,7 +1,6 @@
 //! The leader's reading of the time in a report.
 
 use fleetune_shared::JobId;
-use fleetune_shared::internal::HasKind;
 
 use crate::calibration::{AttemptTiming, TimingChange};
 use crate::state::{Agent, Command, Entry, Job, Progress, Report, State};
@@ -13,17 +12,26 @@ const RUNNING_MS_MIN: u64 = 1_000;
 /// Time after a join in which reports may arrive that have waited for the connection. It is also the
 /// shortest time that counts between two later reports.
 const BACKLOG_MS: u64 = 60_000;
+/// Time after which an attempt has warmed up, so that the tokens per second of one step count.
+const WARM_MS: u64 = 300_000;
 /// Number of steps of an attempt from which a step without a checkpoint counts.
-const LIVE_STEPS_MIN: u64 = 3;
+pub(crate) const LIVE_STEPS_MIN: u64 = 3;
 
 /// Returns the entry with what its report shows about speed. Other entries stay as they are.
 #[must_use]
-pub fn with_timing(state: &State, mut entry: Entry) -> Entry {
+pub fn with_timing(state: &State, entry: Entry) -> Entry {
+    with_step_timing(state, entry, None)
+}
+
+/// Returns the same for a job whose `latest` step is known, with its tokens per second. They compare
+/// its card with those that had other data, before the job ends.
+#[must_use]
+pub fn with_step_timing(state: &State, mut entry: Entry, latest: Option<(u64, f64)>) -> Entry {
     if let Command::Report { agent, job, report, now_ms, .. } = &entry.command
         && let Some(decided) = &mut entry.consequences
         && let Some((job, agent)) = state.job(*job).zip(state.agent(agent))
     {
-        let change = state.timing_change(job, agent, report, *now_ms);
+        let change = state.timing_change(job, agent, report, latest, *now_ms);
         decided.timing = change.map(|it| Box::new((state.card_key(agent), agent.family, it)));
     }
     entry
@@ -60,44 +68,59 @@ impl State {
         job: &Job,
         agent: &Agent,
         report: &Report,
+        latest: Option<(u64, f64)>,
         now_ms: u64,
     ) -> Option<TimingChange> {
+        let attempt = (job.id, job.attempt);
+        let sharing = self.timings.stored().sharing(self.card_key(agent), attempt);
+        let timed = |timing: AttemptTiming, overall: Option<f64>| {
+            let is_own = |step: u64| job.progress.is_some_and(|it| step > it.began.0);
+            let of_step = latest.filter(|it| is_own(it.0) && timing.run_ms >= WARM_MS);
+            let tokens = overall.or_else(|| Some(of_step?.1));
+            let rate = tokens.map(|it| it * job.spec.model().parameters() as f64 / 1e6);
+            let token_rate = rate.filter(|it| it.is_finite() && *it > 0.0);
+            TimingChange::Timed(AttemptTiming { token_rate, ..timing })
+        };
         match report {
             Report::Started { .. } => {
-                // A server is mostly idle, and may stay for weeks.
-                let busy = self.jobs_on(&agent.name).filter(|it| !it.spec.kind().serves());
-                let attempts: Vec<_> = busy.map(|it| (it.id, it.attempt)).collect();
+                let attempts: Vec<_> = self.sharers(agent).map(|it| (it.id, it.attempt)).collect();
                 (attempts.len() > 1).then_some(TimingChange::Shared(attempts))
             }
             Report::Checkpoint { artifact } if job.is_progress(artifact) => {
+                let was_shared = sharing.is_some_and(|it| it.alone_since.is_none());
+                if was_shared && self.sharers(agent).count() == 1 {
+                    return Some(TimingChange::Alone { attempt, since: (artifact.step, now_ms) });
+                }
                 let timing = self.timing(job, agent, artifact.step, now_ms)?;
-                (timing.run_ms >= RUNNING_MS_MIN).then_some(TimingChange::Timed(timing))
+                (timing.run_ms >= RUNNING_MS_MIN).then(|| timed(timing, None))
             }
             Report::Finished { summary, .. } => {
                 let counted = (summary.steps > 0).then_some(summary.steps);
                 let step = counted.or_else(|| job.steps_to_run(job.steps_total))?;
-                let rate = summary.tokens_per_second * job.spec.model().parameters() as f64 / 1e6;
-                let token_rate = (rate.is_finite() && rate > 0.0).then_some(rate);
-                let timing = self.timing(job, agent, step, now_ms)?;
-                Some(TimingChange::Timed(AttemptTiming { token_rate, ..timing }))
+                // The summary includes any time on a shared card.
+                let overall = sharing.is_none().then_some(summary.tokens_per_second);
+                Some(timed(self.timing(job, agent, step, now_ms)?, overall))
             }
             _ => None,
         }
     }
 
-    /// Returns the timing of an attempt that reaches `step` now: since its first step, or since its
-    /// last checkpoint if its agent has been out of touch.
+    /// Returns the timing of an attempt that reaches `step` now: since its first step, since it has
+    /// had the card alone, or since its last checkpoint if its agent has been out of touch.
     fn timing(&self, job: &Job, agent: &Agent, step: u64, now_ms: u64) -> Option<AttemptTiming> {
-        let (lease, kind) = (job.lease()?, job.work_kind());
+        let (lease, kind, attempt) = (job.lease()?, job.work_kind(), (job.id, job.attempt));
         let Progress { began, last } = job.progress?;
-        let (first, since_ms) = if agent.joined_ms <= lease.since_ms {
-            began
+        let sharing = self.timings.stored().sharing(self.card_key(agent), attempt);
+        let later = if agent.joined_ms <= lease.since_ms {
+            sharing.and_then(|it| it.alone_since)
         } else {
-            let apart_ms =
-                last.1.saturating_sub(agent.joined_ms).min(now_ms.saturating_sub(last.1));
-            (apart_ms >= BACKLOG_MS).then_some(last)?
+            Some((last.1.saturating_sub(agent.joined_ms) >= BACKLOG_MS).then_some(last)?)
         };
-        let attempt = (job.id, job.attempt);
+        let (first, since_ms) = later.unwrap_or(began);
+        let run_ms_min = if later.is_some() { BACKLOG_MS } else { 1 };
+        // In a large fleet, the record of a shared card may be gone.
+        let running = || self.sharers(agent).filter(|it| it.is_running()).count();
+        let jobs = sharing.map_or_else(running, |it| it.attempts.len());
         let timing = AttemptTiming {
             attempt,
             key: kind.key?,
@@ -105,9 +128,9 @@ impl State {
             run_ms: now_ms.saturating_sub(since_ms),
             start_ms: began.1.saturating_sub(lease.since_ms),
             token_rate: None,
-            others: self.timings.stored().others(self.card_key(agent), attempt),
+            others: jobs.saturating_sub(1) as u32,
             at_ms: now_ms,
         };
-        (timing.units > 0.0 && timing.run_ms > 0).then_some(timing)
+        (timing.units > 0.0 && timing.run_ms >= run_ms_min).then_some(timing)
     }
 }
