@@ -10,6 +10,7 @@
 
 mod derived;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::fs::{self, Permissions};
 use std::io;
@@ -52,8 +53,8 @@ pub(crate) struct Cache {
     /// Total size of the running downloads.
     pending_bytes: Mutex<u64>,
     /// Large blobs, which are reported to the coordinator. It prefers this agent for jobs that read
-    /// them.
-    large: Mutex<BTreeSet<BlobHash>>,
+    /// them. The most recently used is first.
+    large: Mutex<Vec<BlobHash>>,
 }
 
 /// Minimum size of a reported blob. Smaller ones are downloaded quickly.
@@ -72,7 +73,8 @@ impl Cache {
     pub(crate) fn new(root: PathBuf, coordinator: Option<&Path>, limit: Option<ByteSize>) -> Self {
         let folder = BlobFolder::new(root);
         remove_abandoned(&folder);
-        let blobs = fleetune_blobs::cached(&folder);
+        let mut blobs = fleetune_blobs::cached(&folder);
+        blobs.sort_by_key(|blob| Reverse(blob.used));
         let held: u64 = blobs.iter().map(|blob| blob.bytes).sum();
         let spare = || free_bytes(folder.root()).ok().map(|free| ByteSize((held + free) / 2));
         let limit = limit.or_else(spare).unwrap_or(ByteSize(u64::MAX));
@@ -101,7 +103,7 @@ impl Cache {
 
     /// Returns the large blobs to report to the coordinator.
     pub(crate) fn large_blobs(&self) -> BTreeSet<BlobHash> {
-        self.large.lock().clone()
+        self.large.lock().iter().copied().collect()
     }
 
     /// Links a file into `folder` under its name. A missing file is downloaded first. `sources`
@@ -122,7 +124,9 @@ impl Cache {
         if self.borrow(file, &path, done).await {
             return Ok(());
         }
-        link_or_copy(self.fetch(client, file, sources, done).await?, path).await
+        let blob = self.fetch(client, file, sources, done).await?;
+        self.list(file);
+        link_or_copy(blob, path).await
     }
 
     /// Links the coordinator's file of a blob to `to` and verifies it. Returns `false` if the blob
@@ -158,8 +162,10 @@ impl Cache {
     pub(crate) fn list(&self, file: &ArtifactFile) {
         let is_here = || self.borrowable(file).unwrap_or_else(|| self.path(file.blob)).exists();
         let mut large = self.large.lock();
-        if file.bytes.0 >= LARGE_BYTES_MIN && large.len() < LARGE_COUNT_MAX && is_here() {
-            large.insert(file.blob);
+        if file.bytes.0 >= LARGE_BYTES_MIN && is_here() {
+            large.retain(|it| *it != file.blob);
+            large.insert(0, file.blob);
+            large.truncate(LARGE_COUNT_MAX);
         }
     }
 
@@ -214,7 +220,7 @@ impl Cache {
 
     /// Removes a blob from the reported ones and returns its path. The file is not removed.
     fn unlist(&self, blob: BlobHash) -> PathBuf {
-        self.large.lock().remove(&blob);
+        self.large.lock().retain(|it| *it != blob);
         self.path(blob)
     }
 
@@ -270,7 +276,6 @@ impl Cache {
         let outboard = downloaded
             .map_err(|source| CacheError::Client { name: file.name.to_string(), source })?;
         seal(&outboard, &path)?;
-        self.list(file);
         Ok(path)
     }
 
@@ -440,6 +445,22 @@ mod tests {
         fs::remove_dir_all(&job).unwrap();
         drop(cache.make_space(100).await);
         assert_eq!(here(), [false, false, false]);
+    }
+
+    #[tokio::test]
+    async fn the_most_recently_used_large_blobs_are_reported() {
+        let folder = tempfile::tempdir().unwrap();
+        let (root, bytes) = (folder.path().join("blobs"), ByteSize(LARGE_BYTES_MIN));
+        let large = |at: usize| ArtifactFile { bytes, ..put(&root, &format!("a{at}"), 0) };
+        let files: Vec<_> = (0..=LARGE_COUNT_MAX).map(large).collect();
+        let cache = cache(&root, u64::MAX);
+        let unlisted = || files.iter().position(|it| !cache.large_blobs().contains(&it.blob));
+        for file in &files {
+            cache.list(file);
+        }
+        assert_eq!(unlisted(), Some(0));
+        link_cached(&cache, &files[0], &folder.path().join("job")).await.unwrap();
+        assert_eq!((unlisted(), cache.large_blobs().len()), (Some(1), LARGE_COUNT_MAX));
     }
 
     #[test]
