@@ -23,6 +23,8 @@ pub(crate) const AUTOSCALE_PAUSES: [Duration; 6] = [
     Duration::from_secs(1800),
     Duration::from_secs(3600),
 ];
+/// Failures in a row after which the autoscaler announces that it is failing.
+pub(crate) const AUTOSCALE_FAILING_AFTER: u32 = 3;
 /// Time for which submissions exclude the node of a failed allocation. It outlasts the longest pause.
 pub(crate) const AUTOSCALE_EXCLUSION_TIME: Duration = Duration::from_secs(3 * 3600);
 /// Allocations in a row that may end without work because other agents took it. Further ones fail.

@@ -54,11 +54,11 @@ pub(crate) enum Autoscale {
 /// A viewer's login is enough for that. With a submitter's, it also announces its GPUs, so that the
 /// fleet accepts jobs that need their --vram, and lets a judge wait for a further allocation.
 ///
-/// An allocation fails if it ends with an error, or if its agent is not seen with a job while work
-/// waits that no other agent takes. Submissions then pause for up to an hour, go on one at a time,
-/// and keep off that node for a while. No number of failures ends the command. Nothing is
-/// submitted while the coordinator or `squeue` does not answer. `fleetune docs limits#autoscaling`
-/// has the numbers.
+/// An allocation fails if it ends with an error, if Slurm holds it after a failure, or if its agent
+/// is not seen with a job while work waits that no other agent takes. Submissions then pause for up
+/// to an hour, and go on one at a time. They keep off a node with an error or a fault for a while.
+/// No number of failures ends the command. Nothing is submitted while the coordinator or `squeue`
+/// does not answer. `fleetune docs limits#autoscaling` has the numbers.
 ///
 /// Allocations run this program, and get this environment without any user's token. They join the
 /// address in `FLEETUNE_JOIN`, or else the coordinator that this command asks. The state is in
@@ -301,6 +301,7 @@ mod tests {
     #[test]
     fn the_script_gives_way_to_every_option_for_the_same_resource() {
         assert_eq!(yielding_to(&words("-p cpu --gres-flags=x --mem-bind=local"), SCRIPT), SCRIPT);
+        assert_eq!(yielding_to(&words("--time-min=1:00:00"), SCRIPT), SCRIPT);
         for (options, dropped) in [
             ("--mem-per-cpu 2G", "--mem=32G"),
             ("-p gpu --mem-per-gpu=8G", "--mem=32G"),
@@ -308,7 +309,7 @@ mod tests {
             ("--tres-per-task cpu=2", "--cpus-per-task=4"),
             ("--gpus-per-node=a100:1", "--gres=gpu:1"),
             ("-G1", "--gres=gpu:1"),
-            ("--time-min=10:00:00", "--time=08:00:00"),
+            ("-t 10:00:00", "--time=08:00:00"),
         ] {
             let script = yielding_to(&words(options), SCRIPT);
             let lacks = |word: &&str| directives(&script).all(|it| it != *word);

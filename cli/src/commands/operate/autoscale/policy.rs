@@ -4,7 +4,7 @@
 //! name as a label, so the fleet says whether it has joined and got work. One that never does is a
 //! failure, unless other agents may have taken its work.
 //! After a failure, allocations are submitted one at a time and after growing pauses, until
-//! one has worked. They keep off the failed node for a while. No failure stops the autoscaler.
+//! one has worked. They keep off a faulty node for a while. No failure stops the autoscaler.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::announced::Announced;
 use crate::limits::{
-    AUTOSCALE_EXCLUSION_TIME, AUTOSCALE_PAUSES, AUTOSCALE_PROOF_TIME, AUTOSCALE_STARTING_MAX,
-    AUTOSCALE_SUBMISSIONS_PER_HOUR, AUTOSCALE_UNNEEDED_MAX,
+    AUTOSCALE_EXCLUSION_TIME, AUTOSCALE_FAILING_AFTER, AUTOSCALE_PAUSES, AUTOSCALE_PROOF_TIME,
+    AUTOSCALE_STARTING_MAX, AUTOSCALE_SUBMISSIONS_PER_HOUR, AUTOSCALE_UNNEEDED_MAX,
 };
 
 const HOUR_MS: u64 = 3_600_000;
@@ -25,6 +25,8 @@ const DOUBT_MS: u64 = 120_000;
 pub(super) enum Phase {
     Running,
     Pending,
+    /// It is back in the queue after a failure, and never starts by itself.
+    Held,
     /// It still holds its GPU.
     Ending,
     Failed,
@@ -34,6 +36,10 @@ pub(super) enum Phase {
 impl Phase {
     fn is_live(self) -> bool {
         self <= Self::Ending
+    }
+
+    pub(super) fn is_queued(self) -> bool {
+        matches!(self, Self::Pending | Self::Held)
     }
 }
 
@@ -173,12 +179,16 @@ impl Allocation {
     fn verdict(&self, phase: Phase, seen: &Observation) -> Option<Result<(), String>> {
         let ran_ms = self.running_since_ms.map_or(0, |ms| seen.now_ms.saturating_sub(ms));
         let is_due = !phase.is_live() || u128::from(ran_ms) >= AUTOSCALE_PROOF_TIME.as_millis();
-        if self.is_judged || !(is_due || self.fault.is_some()) {
+        let id = self.id.as_deref().unwrap_or("JOBID");
+        let with_log = |how: &str| format!("{how}; its log is slurm-{id}.out by default");
+        if self.is_judged || !(is_due || self.fault.is_some() || phase == Phase::Held) {
             None
         } else if let Some(fault) = &self.fault {
-            Some(Err(format!("has a faulty machine: {fault}")))
+            Some(Err(with_log(&format!("has a faulty machine: {fault}"))))
         } else if phase == Phase::Failed {
-            Some(Err("has failed; its log is slurm-JOBID.out by default".into()))
+            Some(Err(with_log("has failed")))
+        } else if phase == Phase::Held {
+            Some(Err("is held after a failure, and would never start".into()))
         } else if self.has_worked {
             Some(Ok(()))
         } else if seen.demand == 0 || self.is_cancelled {
@@ -186,7 +196,7 @@ impl Allocation {
         } else if self.has_joined {
             Some(Err("took none of the waiting work; `fleetune job explain` says why".into()))
         } else {
-            Some(Err("was never seen in the fleet".into()))
+            Some(Err(with_log("was never seen in the fleet")))
         }
     }
 }
@@ -240,6 +250,13 @@ impl Memory {
         self.unneeded = 0;
     }
 
+    /// Returns whether the fleet should not count on a further allocation: several have failed in a
+    /// row, and none has got work since.
+    pub(super) fn is_failing(&self) -> bool {
+        let works = |it: &Allocation| it.has_worked && it.generation == self.generation;
+        self.failures.count >= AUTOSCALE_FAILING_AFTER && !self.allocations.values().any(works)
+    }
+
     pub(super) fn excluded_nodes(&self) -> Vec<&str> {
         self.excluded.keys().map(String::as_str).collect()
     }
@@ -281,7 +298,8 @@ impl Memory {
             Answer::Refused(message) => {
                 self.allocations.remove(name);
                 // The excluded nodes may be the only suitable ones, so the next round tries them.
-                if !std::mem::take(&mut self.excluded).is_empty() {
+                let is_about_nodes = message.to_ascii_lowercase().contains("node");
+                if is_about_nodes && !std::mem::take(&mut self.excluded).is_empty() {
                     return Some(format!("{message}; failed nodes are no longer excluded"));
                 }
                 message
@@ -305,9 +323,9 @@ impl Memory {
         self.submissions_ms.retain(|ms| now_ms - ms < HOUR_MS);
         let mut decision = Decision { failures: self.observe(seen), ..Decision::default() };
         self.readmit_nodes(now_ms);
-        for listing in seen.listings.iter().filter(|it| it.phase == Phase::Pending) {
+        for listing in seen.listings.iter().filter(|it| it.phase.is_queued()) {
             let allocation = self.allocations.entry(listing.name.clone()).or_default();
-            if seen.demand == 0 || allocation.is_outdated {
+            if seen.demand == 0 || allocation.is_outdated || listing.phase == Phase::Held {
                 allocation.is_cancelled = true;
                 decision.cancel.insert(listing.name.clone());
             }
@@ -419,7 +437,7 @@ impl Memory {
                     allocation.running_since_ms.get_or_insert(now_ms);
                     allocation.is_cancelled = false;
                 }
-                Phase::Pending => allocation.running_since_ms = None,
+                Phase::Pending | Phase::Held => allocation.running_since_ms = None,
                 Phase::Ending | Phase::Failed | Phase::Ended => {}
             }
             let is_excused = matches!(phase, Phase::Ending | Phase::Ended)
@@ -434,7 +452,10 @@ impl Memory {
                 Some(Err(how)) => {
                     let place = allocation.node.as_ref().map(|node| format!(" on {node}"));
                     let message = format!("allocation {id}{} {how}", place.unwrap_or_default());
-                    self.excluded.extend(allocation.node.clone().map(|node| (node, now_ms)));
+                    // An allocation that only got no work says nothing about its node.
+                    if allocation.fault.is_some() || phase == Phase::Failed {
+                        self.excluded.extend(allocation.node.clone().map(|node| (node, now_ms)));
+                    }
                     if allocation.generation == self.generation {
                         self.fail(message.clone(), now_ms);
                     }

@@ -78,21 +78,22 @@ impl Scaler {
 
     /// Tells the fleet which GPUs can come, unless it knows. Scaling also works without that.
     async fn announce(&mut self) -> Result<(), Failure> {
-        self.supply.is_failing = self.memory.failures.count > 0;
+        self.supply.is_failing = self.memory.is_failing();
         let at_ms = own_clock_ms();
         let last = self.memory.announced.as_ref();
         if self.folder.is_none() || last.is_some_and(|it| it.covers(&self.supply, at_ms)) {
             return Ok(());
         }
-        match fleetune_proto::internal::announce(&self.client, &self.supply).await {
-            Ok(()) => {}
+        let refusal = match fleetune_proto::internal::announce(&self.client, &self.supply).await {
+            Ok(()) => None,
             Err(error) if error.code.as_str() == "unavailable" => return Err(error.into()),
-            Err(error) => self.warn(&format!(
-                "the fleet counts these GPUs only after they have joined: {}",
-                error.message
-            )),
+            Err(error) => Some(error.message),
+        };
+        let announced = Announced { announcement: self.supply.clone(), at_ms, refusal };
+        if let Some(why) = announced.new_refusal(last) {
+            self.warn(&format!("the fleet counts these GPUs only after they have joined: {why}"));
         }
-        self.memory.announced = Some(Announced { announcement: self.supply.clone(), at_ms });
+        self.memory.announced = Some(announced);
         Ok(())
     }
 
@@ -139,7 +140,7 @@ impl Scaler {
         }
 
         let count = |phase| seen.listings.iter().filter(|it| it.phase == phase).count() as u32;
-        let pending = seen.listings.iter().filter(|it| it.phase == Phase::Pending);
+        let pending = seen.listings.iter().filter(|it| it.phase.is_queued());
         let reasons: BTreeSet<&str> = pending.map(|it| it.reason.as_str()).collect();
         let reasons = reasons.into_iter().filter(|reason| *reason != "None");
         let mut notes: Vec<String> = reasons.map(pending_note).collect();
@@ -151,7 +152,7 @@ impl Scaler {
         let mut round = ScalingRound {
             demand,
             running: count(Phase::Running) + count(Phase::Ending),
-            pending: count(Phase::Pending),
+            pending: count(Phase::Pending) + count(Phase::Held),
             submitted: decision.submit,
             cancelled: decision.cancel.len() as u32,
             notes,

@@ -51,18 +51,23 @@ pub(super) fn listings(output: &str, prefix: &str) -> Result<Vec<Listing>, Strin
         let [id, state, node, reason] = start.splitn(4, '|').collect::<Vec<_>>()[..] else {
             return Err(format!("`squeue` printed `{line}`, expected {HEADING}"));
         };
+        let phase = phase(state, reason);
         let (id, name, reason) = (id.to_owned(), name.to_owned(), reason.to_owned());
-        listings.push(Listing { id, name, phase: phase(state), reason, node: node.to_owned() });
+        listings.push(Listing { id, name, phase, reason, node: node.to_owned() });
     }
     Ok(listings)
 }
 
 /// Returns the phase of a state. One that a later version adds counts as running, so that the
 /// allocation counts towards the maximum and is never cancelled.
-fn phase(state: &str) -> Phase {
+fn phase(state: &str, reason: &str) -> Phase {
+    // The reasons of `scontrol hold` are others: whoever holds an allocation also releases it.
+    let is_held =
+        reason.replace('_', " ").ends_with("requeued held") || reason == "JobHoldMaxRequeue";
     match state {
-        "PENDING" | "REQUEUED" | "REQUEUE_FED" | "REQUEUE_HOLD" | "RESV_DEL_HOLD"
-        | "SPECIAL_EXIT" => Phase::Pending,
+        "PENDING" if is_held => Phase::Held,
+        "PENDING" | "REQUEUED" | "REQUEUE_FED" => Phase::Pending,
+        "REQUEUE_HOLD" | "RESV_DEL_HOLD" | "SPECIAL_EXIT" => Phase::Held,
         "COMPLETING" | "STAGE_OUT" => Phase::Ending,
         "BOOT_FAIL" | "FAILED" | "NODE_FAIL" | "OUT_OF_MEMORY" => Phase::Failed,
         "CANCELLED" | "COMPLETED" | "DEADLINE" | "PREEMPTED" | "REVOKED" | "TIMEOUT" => {
@@ -139,7 +144,7 @@ impl Resource {
             "--gres" | "--gpus" | "-G" => Some(Self::Gpus),
             "--cpus" | "-c" => Some(Self::Cpus),
             "--mem" => Some(Self::Memory),
-            "--time" | "--time-min" | "-t" => Some(Self::Time),
+            "--time" | "-t" => Some(Self::Time),
             _ => None,
         }
     }
@@ -237,6 +242,19 @@ JOBID|STATE|NODELIST|REASON|NAME
 ";
         let expected = [("7_1", Phase::Running), ("7_2", Phase::Pending)];
         assert_eq!(phases(output), expected.map(|(id, phase)| (id.to_owned(), phase)));
+    }
+
+    #[test]
+    fn a_hold_after_a_failure_differs_from_that_of_a_person() {
+        for (state, reason, expected) in [
+            ("PENDING", "launch failed requeued held", Phase::Held),
+            ("PENDING", "JobHoldMaxRequeue", Phase::Held),
+            ("RESV_DEL_HOLD", "ReservationDeleted", Phase::Held),
+            ("PENDING", "JobHeldAdmin", Phase::Pending),
+            ("CANCELLED", "launch failed requeued held", Phase::Ended),
+        ] {
+            assert_eq!(phase(state, reason), expected, "{state} {reason}");
+        }
     }
 
     #[test]

@@ -239,6 +239,7 @@ fn autoscaling() -> Table {
         .row("the run time in which an allocation must get work", time(cli::AUTOSCALE_PROOF_TIME))
         .row("the time for a command of Slurm", time(cli::AUTOSCALE_COMMAND_TIME))
         .row("pauses after failures in a row", pauses(cli::AUTOSCALE_PAUSES))
+        .row("failures in a row before `doctor` warns", count(cli::AUTOSCALE_FAILING_AFTER))
         .row("the time for which it keeps off a failed node", time(cli::AUTOSCALE_EXCLUSION_TIME))
         .row("allocations in a row that may be unneeded", count(cli::AUTOSCALE_UNNEEDED_MAX))
         .row("the time between its announcements", time(cli::AUTOSCALE_ANNOUNCE_EVERY))

@@ -12,6 +12,7 @@ const MINUTE_MS: u64 = 60_000;
 enum Fate {
     Works,
     StaysPending,
+    Held,
     FailsAtOnce,
     /// It ends, and is never listed.
     Vanishes,
@@ -23,7 +24,8 @@ enum Fate {
     Hangs,
 }
 
-const FATES: [Fate; 9] = [
+const FATES: [Fate; 10] = [
+    Fate::Held,
     Fate::Works,
     Fate::StaysPending,
     Fate::FailsAtOnce,
@@ -47,6 +49,7 @@ impl Job {
     fn at(&self, now_ms: u64) -> (Phase, Option<bool>) {
         match (self.fate, (now_ms - self.submitted_ms) / MINUTE_MS) {
             _ if self.is_cancelled => (Phase::Ended, None),
+            (Fate::Held, _) => (Phase::Held, None),
             (Fate::FailsAtOnce, _) | (Fate::DiesAtWork, 3..) => (Phase::Failed, None),
             (Fate::Refused | Fate::Vanishes, _) => (Phase::Ended, None),
             (Fate::StaysPending | Fate::Hangs, _) | (_, 0) => (Phase::Pending, None),
@@ -95,7 +98,7 @@ impl Site {
             name: job.name.clone(),
             phase: job.at(now_ms).0,
             reason: String::new(),
-            node: String::new(),
+            node: "n1".into(),
         };
         let agents = self.jobs.iter().filter_map(|it| Some((it.name.clone(), it.at(now_ms).1?)));
         let busy_by_label: BTreeMap<String, bool> = agents.collect();
@@ -106,7 +109,7 @@ impl Site {
         let seen = Observation { now_ms, demand, listings, busy_by_label, agents };
         let decision = self.memory.decide(&seen, max);
         for job in self.jobs.iter_mut().filter(|job| decision.cancel.contains(&job.name)) {
-            assert_eq!(job.at(now_ms).0, Phase::Pending);
+            assert!(job.at(now_ms).0.is_queued());
             job.is_cancelled = true;
         }
         for _ in 0..decision.submit {
@@ -176,7 +179,7 @@ fn one_bad_allocation_is_replaced_within_seconds_and_then_forgotten() {
     site.round(1, 1, 3, Fate::FailsAtOnce);
     let paused = site.round(1, 3, 3, Fate::Works);
     assert_eq!(paused.submit, 0);
-    assert!(paused.failures[0].starts_with("allocation 0 has failed"));
+    assert!(paused.failures[0].starts_with("allocation 0 on n1 has failed"));
     let probe = site.round(5, 3, 3, Fate::Works);
     assert_eq!((probe.submit, probe.hold), (1, Some(Hold::Starting)));
     for _ in 0..15 {
@@ -325,7 +328,8 @@ fn a_faulty_node_is_named_and_excluded_for_a_while_unless_it_is_the_only_one() {
     };
     let mut memory = Memory::default();
     let failures = memory.decide(&seen, 3).failures;
-    assert_eq!(failures, ["allocation 5 on n7 has a faulty machine: the disk is full"]);
+    let cause = "the disk is full; its log is slurm-5.out by default";
+    assert_eq!(failures, [format!("allocation 5 on n7 has a faulty machine: {cause}")]);
 
     let mut site = Site { memory: memory.clone(), ..Site::default() };
     site.round(60, 1, 3, Fate::StaysPending);
@@ -335,7 +339,41 @@ fn a_faulty_node_is_named_and_excluded_for_a_while_unless_it_is_the_only_one() {
 
     let mut site = Site { memory, ..Site::default() };
     site.round(60, 1, 3, Fate::Refused);
-    assert_eq!((site.round(1, 1, 3, Fate::Works).submit, site.memory.excluded.len()), (1, 0));
+    assert_eq!((site.memory.failures.count, site.memory.excluded.len()), (2, 1));
+    let answer = Answer::Refused("Requested node configuration is not available".into());
+    site.memory.end_submission("b", answer, site.now_ms);
+    assert_eq!((site.memory.failures.count, site.memory.excluded.len()), (2, 0));
+}
+
+#[test]
+fn a_node_is_not_excluded_for_an_allocation_that_only_got_no_work() {
+    for (fate, nodes) in [(Fate::FailsAtOnce, 1), (Fate::TakesNoWork, 0), (Fate::NeverJoins, 0)] {
+        let mut site = Site::default();
+        assert!((0..15).any(|_| !site.round(60, 1, 3, fate).failures.is_empty()), "{fate:?}");
+        assert_eq!(site.memory.excluded.len(), nodes, "{fate:?}");
+    }
+}
+
+#[test]
+fn a_held_allocation_is_cancelled_and_replaced() {
+    let mut site = Site::default();
+    site.round(1, 1, 1, Fate::Held);
+    let held = site.round(60, 1, 1, Fate::Works);
+    assert_eq!((held.cancel.len(), held.failures.len(), held.submit), (1, 1, 0));
+    assert_eq!(site.round(60, 1, 1, Fate::Works), Decision { submit: 1, ..Decision::default() });
+}
+
+#[test]
+fn it_is_failing_after_several_failures_until_an_allocation_has_work() {
+    let mut site = Site::default();
+    for _ in 0..AUTOSCALE_FAILING_AFTER {
+        assert!(!site.memory.is_failing());
+        site.round(3600, 1, 3, Fate::Refused);
+    }
+    site.round(3600, 1, 3, Fate::Works);
+    assert!(site.memory.is_failing());
+    site.round(180, 1, 3, Fate::Works);
+    assert!(!site.memory.is_failing());
 }
 
 proptest! {
