@@ -101,7 +101,7 @@ pub struct Announcement {
     pub allocations_max: u32,
     /// Jobs that each agent runs at a time; `None` for the default of its device.
     pub max_jobs_per_gpu: Option<u32>,
-    /// Whether its last submission or allocation has failed.
+    /// Whether several submissions or allocations in a row have failed.
     pub is_failing: bool,
 }
 

@@ -84,11 +84,12 @@ fn join(state: &mut State, kind: &GpuKind, now_ms: u64) -> AgentName {
         .filter_map(|name| AgentName::try_from(name).ok())
         .find(|name| state.agent(name).is_none())
         .expect("a fleet has fewer agents");
+    let vram_bytes = state.supply().real_size(kind).or(kind.vram_bytes);
     let _ = state.apply(Command::Join {
         agent: name.clone(),
         key_hash: [0; 32],
         instance: 0,
-        offer: kind.offer(),
+        offer: GpuKind { vram_bytes, ..kind.clone() }.offer(),
         active: Vec::new(),
         version: env!("CARGO_PKG_VERSION").into(),
         now_ms,

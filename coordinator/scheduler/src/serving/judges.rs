@@ -106,7 +106,7 @@ pub fn reason_not_to_wait(
     };
     let request = ResourceRequest::of(&server);
     let supply = state.supply();
-    if supply.autoscaler_for(&request).is_none()
+    if supply.autoscaler_for(&request).is_none_or(|it| it.is_failing)
         && supply.machines().filter(|agent| request.suits(agent)).all(is_stuck)
     {
         return Some(

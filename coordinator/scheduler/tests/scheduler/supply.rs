@@ -1,10 +1,10 @@
 //! GPUs that autoscalers have announced.
 
 use fleetune_scheduler::internal::limits::{ANNOUNCEMENT_KEPT_MS, AUTOSCALERS_PER_USER_MAX};
-use fleetune_scheduler::internal::{Operation, announced};
+use fleetune_scheduler::internal::{Operation, announced, demand, failing_autoscalers};
 use fleetune_scheduler::state::{Command, State};
 use fleetune_shared::internal::{Announcement, GpuKind};
-use fleetune_shared::{ByteSize, RequestId};
+use fleetune_shared::{ByteSize, Device, RequestId, Requirements};
 
 use crate::scenario::{Fleet, GIB, gpu, name, needs};
 
@@ -63,7 +63,9 @@ fn a_waiting_job_names_the_autoscaler_and_its_failure() {
     let job = fleet.submit(needs(20.0));
     let summary = fleet.explain(job).summary;
     assert!(summary.ends_with("an allocation of the autoscaler `auto` of ann"), "{summary}");
+    assert!(failing_autoscalers(&fleet.state).is_empty());
     announce(&mut fleet, Announcement { is_failing: true, ..up_to(2) });
+    assert_eq!(failing_autoscalers(&fleet.state), ["the autoscaler `auto` of ann"]);
     let why = fleet.explain(job);
     assert!(why.summary.ends_with("whose last one has failed"), "{}", why.summary);
     assert!(why.hint.unwrap().contains("tries again by itself"));
@@ -80,4 +82,36 @@ fn a_user_has_a_limited_number_of_autoscalers() {
     assert!(announced(&fleet.state, "ann", numbered(0)).is_ok());
     assert!(announced(&fleet.state, "bob", up_to(1)).is_ok());
     assert!(announced(&fleet.state, "bob", up_to(0)).is_err());
+}
+
+#[test]
+fn a_job_between_the_real_and_the_nominal_size_is_refused() {
+    let mut fleet = lab_with_a_small_gpu();
+    announce(&mut fleet, up_to(2));
+    assert!(accepts(&fleet, 20.0) && !accepts(&fleet, 22.6));
+    let kind = GpuKind { device: Device::Cpu, ..up_to(2).kind };
+    announce(&mut fleet, Announcement { kind, ..up_to(2) });
+    assert!(accepts(&fleet, 22.6), "a declared size is exact");
+}
+
+#[test]
+fn a_job_that_the_real_gpus_cannot_hold_is_no_demand() {
+    let gpus = |it: &Fleet| demand(&it.state, &it.liveness, &up_to(2).kind, it.now_ms).gpus;
+    let mut fleet = Fleet::new();
+    fleet.submit(needs(22.6));
+    assert_eq!(gpus(&fleet), 1);
+    fleet.join_in(Some(1), "node", gpu(22.5), &[]);
+    assert_eq!(gpus(&fleet), 0);
+}
+
+#[test]
+fn an_announcement_decides_the_data_type_only_without_a_suitable_agent() {
+    let device = |it: &Fleet| it.state.default_device(&Requirements::default());
+    let mut fleet = Fleet::new();
+    announce(&mut fleet, up_to(2));
+    assert_eq!(device(&fleet), Device::Cuda);
+    let mut declared = gpu(8.0);
+    declared.gpu.device = Device::Cpu;
+    fleet.join_with("desk", declared, &[]);
+    assert_eq!(device(&fleet), Device::Cpu);
 }

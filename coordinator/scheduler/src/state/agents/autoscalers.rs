@@ -17,7 +17,7 @@ pub struct Autoscaler {
     /// Whether the memory of that agent's GPU is known. Otherwise it is enough for any job.
     pub(crate) is_sized: bool,
     pub(crate) allocations_max: u32,
-    /// Whether its last submission or allocation has failed.
+    /// Whether several submissions or allocations in a row have failed.
     pub(crate) is_failing: bool,
     /// Date of the announcement. Only `State::age_ms` tells its age.
     pub(crate) seen_ms: u64,
@@ -29,11 +29,11 @@ impl Autoscaler {
     /// Lowest level at which members read an announcement.
     pub const LEVEL: u32 = 4;
 
-    /// Returns whether an agent runs or ran in one of its allocations.
-    pub(crate) fn has_started(&self, agent: &Agent) -> bool {
+    /// Returns the allocation in which an agent runs or ran, if an autoscaler of this name made it.
+    pub(crate) fn allocation_of<'a>(&self, agent: &'a Agent) -> Option<&'a str> {
         let labels = agent.offer.labels.iter();
         let mut allocations = labels.filter_map(|label| label.strip_prefix(ALLOCATION_LABEL));
-        allocations.any(|name| autoscaler_of(name) == Some(self.agent.name.as_str()))
+        allocations.find(|name| autoscaler_of(name) == Some(self.agent.name.as_str()))
     }
 
     /// Returns its name and user for a message.

@@ -50,7 +50,13 @@ impl State {
     /// Returns the device whose default data type a new job with these requirements gets.
     #[must_use]
     pub fn default_device(&self, requirements: &Requirements) -> Device {
-        requirements.device_among(self.supply().gpus().map(|agent| &agent.offer))
+        let supply = self.supply();
+        // Any submitter can announce GPUs, which must not change the results of work for real ones.
+        if supply.joined().any(|agent| requirements.unmet(&agent.offer).is_none()) {
+            requirements.device_among(supply.joined().map(|agent| &agent.offer))
+        } else {
+            requirements.device_among(supply.gpus().map(|agent| &agent.offer))
+        }
     }
 
     /// Returns a new job with its defaults and its estimates.

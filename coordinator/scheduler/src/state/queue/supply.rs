@@ -6,6 +6,11 @@
 //!   announcements of autoscalers ─────┴─▶ machines: how many jobs run at a time?
 //! ```
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use fleetune_shared::ByteSize;
+use fleetune_shared::internal::GpuKind;
+
 use crate::state::agents::autoscalers::Autoscaler;
 use crate::state::{Agent, ResourceRequest, State};
 
@@ -19,11 +24,33 @@ impl State {
     }
 }
 
+/// Returns the name and user of each autoscaler that is failing, as a phrase for a message.
+#[must_use]
+pub fn failing_autoscalers(state: &State) -> Vec<String> {
+    state.supply().autoscalers().filter(|it| it.is_failing).map(Autoscaler::title).collect()
+}
+
 impl<'a> GpuSupply<'a> {
     /// Returns every GPU whose size is known. One GPU may occur several times.
     pub(crate) fn gpus(self) -> impl Iterator<Item = &'a Agent> {
         let announced = self.autoscalers().filter(|it| it.is_sized).map(|it| &it.agent);
-        self.0.agents().chain(self.recent()).chain(announced)
+        self.joined().chain(announced)
+    }
+
+    /// Returns the GPUs that agents have really brought.
+    pub(crate) fn joined(self) -> impl Iterator<Item = &'a Agent> {
+        self.0.agents().chain(self.recent())
+    }
+
+    /// Returns the memory that GPUs of a kind really have; `None` unless one has joined lately.
+    pub(crate) fn real_size(self, kind: &GpuKind) -> Option<ByteSize> {
+        let sizes = kind.reported_sizes()?;
+        self.recent()
+            .map(|agent| &agent.offer)
+            .filter(|offer| offer.gpu.device == kind.device && kind.labels.is_subset(&offer.labels))
+            .map(|offer| offer.gpu.vram_bytes_total)
+            .filter(|size| sizes.contains(size))
+            .max()
     }
 
     /// Returns the GPUs that temporary agents had lately, latest first. The next allocation may
@@ -38,29 +65,39 @@ impl<'a> GpuSupply<'a> {
         state.autoscalers.0.iter().filter(move |it| state.age_ms(it.seen_ms) <= it.kept_ms)
     }
 
-    /// Returns the agents that are present or may return. An autoscaler's maximum stands for its
-    /// ended allocations.
+    fn working_autoscalers(self) -> impl Iterator<Item = &'a Autoscaler> {
+        self.autoscalers().filter(|it| !it.is_failing)
+    }
+
+    /// Returns the agents that are present or may return. A working autoscaler's maximum stands for
+    /// its ended allocations.
     pub(crate) fn machines(self) -> impl Iterator<Item = &'a Agent> {
         let agents = self.0.agents();
         agents.filter(move |agent| agent.present || !self.is_autoscaled(agent))
     }
 
     fn is_autoscaled(self, agent: &Agent) -> bool {
-        self.autoscalers().any(|it| it.has_started(agent))
+        self.working_autoscalers().any(|it| it.allocation_of(agent).is_some())
     }
 
-    /// Returns the number of allocations that an autoscaler may add to its present ones.
+    /// Returns the number of allocations that an autoscaler and the working ones of its name may
+    /// add together. The label of an allocation does not tell their users apart.
     fn allocations_left(self, autoscaler: &Autoscaler) -> u32 {
-        let present = self.0.agents().filter(|it| it.present && autoscaler.has_started(it));
-        autoscaler.allocations_max.saturating_sub(present.count() as u32)
+        let present = self.0.agents().filter(|it| it.present);
+        let made: BTreeSet<&str> = present.filter_map(|it| autoscaler.allocation_of(it)).collect();
+        self.working_autoscalers()
+            .filter(|it| it.agent.name == autoscaler.agent.name && it.user != autoscaler.user)
+            .fold(autoscaler.allocations_max, |sum, it| sum.saturating_add(it.allocations_max))
+            .saturating_sub(made.len() as u32)
     }
 
     /// Returns the number of jobs that run at a time once every GPU has come.
     pub(crate) fn places(self) -> u64 {
         let of_agent = |agent: &Agent| u64::from(agent.jobs_max());
         let further = |it: &Autoscaler| u64::from(self.allocations_left(it)) * of_agent(&it.agent);
-        let places = self.machines().map(of_agent).chain(self.autoscalers().map(further));
-        places.fold(0, u64::saturating_add)
+        let by_name: BTreeMap<_, _> =
+            self.working_autoscalers().map(|it| (&it.agent.name, further(it))).collect();
+        self.machines().map(of_agent).chain(by_name.into_values()).fold(0, u64::saturating_add)
     }
 
     /// Returns whether an agent could run a request on its empty GPU.

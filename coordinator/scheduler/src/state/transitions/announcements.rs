@@ -1,7 +1,7 @@
 //! Announcements of autoscalers: the leader's decision, and its transition.
 
 use fleetune_shared::internal::Announcement;
-use fleetune_shared::{GpuFamily, Offer};
+use fleetune_shared::{Device, GpuFamily, Offer};
 
 use crate::state::agents::autoscalers::{Autoscaler, Autoscalers};
 use crate::state::effect::{Outcome, done};
@@ -28,11 +28,11 @@ pub fn announced(state: &State, user: &str, said: Announcement) -> Result<Autosc
         ));
     }
     let mut offer = Offer { max_jobs_per_gpu, ..kind.offer() };
-    // A job between the real size and the nominal one would wait for ever.
+    // A job between the real size and the nominal one would wait for ever. A declared size is exact.
     if let Some(sizes) = kind.reported_sizes() {
-        let reported = state.supply().recent().map(|agent| agent.offer.gpu.vram_bytes_total);
-        let real = reported.filter(|size| sizes.contains(size)).max();
-        offer.gpu.vram_bytes_total = real.unwrap_or(offer.gpu.vram_bytes_total);
+        let nominal = offer.gpu.vram_bytes_total;
+        let least = if kind.device == Device::Cpu { nominal } else { *sizes.start() };
+        offer.gpu.vram_bytes_total = state.supply().real_size(&kind).unwrap_or(least).min(nominal);
     }
     let family = GpuFamily::of(&offer.gpu);
     let agent = Agent {

@@ -1,7 +1,8 @@
 //! A GPU for the server of a judge, beside the jobs that wait for it.
 
-use fleetune_scheduler::internal::{judge_warning, reason_not_to_wait};
+use fleetune_scheduler::internal::{Operation, announced, judge_warning, reason_not_to_wait};
 use fleetune_scheduler::serving::{Ending, Target};
+use fleetune_shared::internal::Announcement;
 use fleetune_shared::{JobId, JobSpec, Offer, SweepSpec};
 use serde_json::json;
 
@@ -102,9 +103,26 @@ fn a_job_waits_for_its_judge_if_an_autoscaler_may_add_an_allocation() {
     fleet.join_with("one", Offer { labels, ..serving_gpu(24.0) }, &[]);
     let judge = fleet.target();
     let job = fleet.place_now(asks(1.0, JUDGED));
-    for (max, waits) in [(1, false), (2, true)] {
-        announce(&mut fleet, up_to(max));
+    for (max, is_failing, waits) in [(1, false, false), (2, false, true), (2, true, false)] {
+        announce(&mut fleet, Announcement { is_failing, ..up_to(max) });
         assert_eq!(fleet.lack(job, &judge).is_none(), waits);
         assert_eq!(judge_warning(&fleet.state, &[asks(1.0, JUDGED)], None).is_none(), waits);
     }
+}
+
+#[test]
+fn an_allocation_counts_once_for_all_autoscalers_of_its_name() {
+    let mut fleet = Fleet::new();
+    for agent in ["first-gpu", "second-gpu"] {
+        let labels = ["allocation:fleetune-auto-0123abcd".to_owned()].into();
+        fleet.join_with(agent, Offer { labels, ..serving_gpu(24.0) }, &[]);
+    }
+    announce(&mut fleet, up_to(1));
+    let of_bob = announced(&fleet.state, "bob", up_to(1)).unwrap();
+    fleet.apply_operation(Operation::Announce(Box::new(of_bob))).reply.unwrap();
+    let sweep = json!({"parameters": {"seed": [1, 2, 3, 4]}});
+    let spec = json!({"name": "s", "recipe": {"sweep": sweep}, "inputs": []});
+    let spec: SweepSpec = serde_json::from_value(spec).unwrap();
+    let warning = judge_warning(&fleet.state, &[asks(1.0, JUDGED)], Some(&spec)).unwrap();
+    assert!(warning.starts_with("the fleet runs 3 jobs at a time"), "{warning}");
 }
