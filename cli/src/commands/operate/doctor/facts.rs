@@ -59,6 +59,7 @@ pub(super) struct Fleet {
     /// Result of verifying the coordinator as Python and curl do; `None` without TLS.
     pub(super) certificate: Option<Fact<()>>,
     pub(super) agents: Fact<Vec<AgentDetails>>,
+    pub(super) failing_autoscalers: Fact<Vec<String>>,
     pub(super) backup: Fact<LastBackup>,
     /// Stored bytes that the user may see; `None` unless a coordinator's disk has a problem.
     pub(super) stored: Option<Fact<StoredBytes>>,

@@ -8,7 +8,7 @@ use fleetune_proto::members::{MemberView, MembersView};
 use fleetune_shared::internal::{AgentDetails, ShownStatus, StoredBytes, StoredKind};
 use fleetune_shared::{Availability, ByteSize};
 
-use super::facts::{Fleet, NoFleet, VERSION};
+use super::facts::{Fact, Fleet, NoFleet, VERSION};
 use super::finding::Check::{
     self, Agents, Backup, Certificates, Clocks, Coordinators, Copies, Disks, Login, Versions,
 };
@@ -72,7 +72,10 @@ fn answers(fleet: &Fleet) -> Vec<Finding> {
             .about("for browsers, Python and curl"),
     });
     match &fleet.agents {
-        Ok(list) => findings.extend(agents(list, now_ms)),
+        Ok(list) => {
+            findings.extend(agents(list, now_ms));
+            findings.extend(autoscalers(&fleet.failing_autoscalers));
+        }
         // The list of members is given without the leader, so it does not prove that one works.
         Err(failure) => findings.push(Agents.failed(Error, failure, TRY_AGAIN)),
     }
@@ -222,17 +225,14 @@ fn agents(agents: &[AgentDetails], now_ms: u64) -> Vec<Finding> {
     let away = Vec::from_iter(problems(ShownStatus::Away).map(|it| it.name.as_str()));
     let is_stuck = !agents.iter().any(|it| it.takes_jobs() || it.status() == ShownStatus::Booked);
     let but = if is_stuck { ", but none takes new jobs" } else { "" };
-    let message = format!("{connected} of {expected} connected{but}");
+    // Workstations are off at night, so an absent agent must not fail `--strict`.
+    let away = if away.is_empty() { String::new() } else { format!("; away: {}", away.join(", ")) };
+    let message = format!("{connected} of {expected} connected{but}{away}");
     let count = match connected {
         0 if expected == 0 && !agents.is_empty() => {
             Agents.ok("none is connected, and all were temporary")
         }
         0 => Agents.found(Warning, "none is connected", "start `fleetune agent --join ADDRESS`"),
-        _ if !away.is_empty() => {
-            let remedy = "read the agent's log there, and start it; if one is meant to be off, \
-                          run `fleetune agent drain NAME`";
-            Agents.found(Warning, format!("{message}; away: {}", away.join(", ")), remedy)
-        }
         _ if is_stuck => Agents.found(Warning, message, "`fleetune agents` says why for each"),
         _ => Agents.ok(message),
     };
@@ -247,6 +247,20 @@ fn agents(agents: &[AgentDetails], now_ms: u64) -> Vec<Finding> {
         Some(Agents.found(Warning, unavailable_reason(agent, now_ms)?, remedy).about(&agent.name))
     };
     [count].into_iter().chain(problems(ShownStatus::Faulty).filter_map(fault)).collect()
+}
+
+fn autoscalers(failing: &Fact<Vec<String>>) -> Vec<Finding> {
+    let remedy = "its output has the cause; it tries again while work waits, and its --reset \
+                  forgets the failures";
+    match failing {
+        Ok(titles) => titles
+            .iter()
+            .map(|title| {
+                Agents.found(Warning, "its last allocations have failed", remedy).about(title)
+            })
+            .collect(),
+        Err(failure) => vec![Agents.failed(Unchecked, failure, TRY_AGAIN).about("autoscalers")],
+    }
 }
 
 fn versions(leader: &str, agents: &[AgentDetails]) -> Vec<Finding> {

@@ -159,18 +159,27 @@ pub(super) async fn fleet(context: &Context, limit: Duration) -> Result<Fleet, N
     // The coordinator looks at the files of all jobs for this.
     let stored =
         async { if lacks_space { Some(within(limit, stored_bytes(&client)).await) } else { None } };
-    let (stored, user, agents, backup, certificate) = tokio::join!(
+    let (stored, user, agents, overview, backup, certificate) = tokio::join!(
         Box::pin(stored),
         within(limit, client.identity()),
         within(limit, client.views().agents()),
+        within(limit, Box::pin(client.views().overview())),
         within(limit, client.last_backup()),
         certificate
     );
     match (health, user) {
         (Err(_), Err(failure)) => Err(no_fleet(failure)),
-        (health, user) => {
-            Ok(Fleet { address, health, asked_ms, user, certificate, agents, backup, stored })
-        }
+        (health, user) => Ok(Fleet {
+            address,
+            health,
+            asked_ms,
+            user,
+            certificate,
+            agents,
+            failing_autoscalers: overview.map(|it| it.failing_autoscalers),
+            backup,
+            stored,
+        }),
     }
 }
 

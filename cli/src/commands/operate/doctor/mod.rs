@@ -56,7 +56,8 @@ use report::Report;
 /// - `versions`: a coordinator, an agent or this program with another version.
 ///
 /// - `agents`: no connected agent (unless all were temporary), a GPU that is lost, hot or in
-///   backoff, and an agent on this machine whose certificate is refused.
+///   backoff, a failing autoscaler, and an agent on this machine whose certificate is refused.
+///   Absent agents are named without a warning.
 ///
 /// - `disks`: a disk that is filling up on a coordinator or on an agent of this machine, with what
 ///   would free the most; less than 64 MiB free on a coordinator or in a data folder on this

@@ -56,6 +56,7 @@ fn healthy() -> Fleet {
             version: VERSION.into(),
             ..views::agents().remove(0)
         })]),
+        failing_autoscalers: Ok(Vec::new()),
         backup: Ok(LastBackup::At { taken_ms: NOW_MS - 7 * DAY_MS }),
         stored: None,
     }
@@ -110,6 +111,8 @@ fn each_fault_of_a_fleet_gives_its_own_finding() {
         (|it| it.asked_ms = 2 * NOW_MS..=2 * NOW_MS, "Clocks Warning"),
         (|it| it.certificate = Some(Err(failure())), "Certificates Warning"),
         (|it| it.agents = Err(failure()), "Agents Error"),
+        (|it| it.failing_autoscalers = Ok(vec!["the autoscaler `auto`".into()]), "Agents Warning"),
+        (|it| it.failing_autoscalers = Err(failure()), "Agents Unchecked"),
         (|it| agent(it).connected = false, "Agents Warning"),
         (
             |it| {
@@ -146,9 +149,9 @@ fn each_fault_of_a_fleet_gives_its_own_finding() {
 }
 
 #[test]
-fn one_absent_agent_is_a_warning_unless_it_is_drained_or_temporary() {
-    for (draining, temporary, expected) in
-        [(false, false, "Agents Warning"), (true, false, ""), (false, true, "")]
+fn one_absent_agent_is_named_without_a_warning() {
+    for (draining, temporary, named) in
+        [(false, false, true), (true, false, false), (false, true, false)]
     {
         let mut facts = healthy();
         let mut absent = agent(&mut facts).clone();
@@ -156,7 +159,9 @@ fn one_absent_agent_is_a_warning_unless_it_is_drained_or_temporary() {
         absent.draining = draining;
         absent.extras.temporary = temporary;
         facts.agents.as_mut().unwrap().push(absent);
-        assert_eq!(summary(&fleet::judge(&Ok(facts), false)), expected);
+        let findings = fleet::judge(&Ok(facts), false);
+        assert_eq!(summary(&findings), "");
+        assert_eq!(findings.iter().any(|it| it.message.contains("connected; away: ")), named);
     }
 }
 
