@@ -19,7 +19,7 @@ use crate::name::is_commit;
 use crate::tree::Tree;
 use crate::{Digest, HubError, Observer, RemoteFile, RepoId, Result};
 
-/// Minimum size of a file for which a wait is worth a note.
+/// Minimum size of a file for which a wait or a missing lock is worth a note.
 const NOTED_BYTES_MIN: u64 = 8 << 20;
 
 #[derive(Clone, Debug)]
@@ -108,8 +108,19 @@ impl Cache {
     }
 
     /// Waits until no other process downloads the blob, as far as the file system's locks work.
-    /// The lock ends with the returned file.
-    pub(crate) fn lock(&self, file: &RemoteFile, observer: &mut dyn Observer) -> io::Result<File> {
+    /// The lock ends with the returned file. It only saves bandwidth, so an error becomes a note.
+    pub(crate) fn lock(&self, file: &RemoteFile, observer: &mut dyn Observer) -> Option<File> {
+        let locked = self.wait_for_lock(file, observer);
+        if let Err(error) = &locked
+            && file.bytes >= NOTED_BYTES_MIN
+        {
+            let (title, locks) = (file.title(), self.locks.display());
+            observer.note(&format!("{title}: downloading without a lock in {locks}: {error}"));
+        }
+        locked.ok()
+    }
+
+    fn wait_for_lock(&self, file: &RemoteFile, observer: &mut dyn Observer) -> io::Result<File> {
         let path = self.locks.join(format!("{}.lock", file.digest.as_str()));
         loop {
             let lock = File::options().append(true).create(true).open(&path)?;
@@ -159,11 +170,15 @@ impl Cache {
 /// Returns whether an open file is the one at `path`. The count of its links does not say so on NFS,
 /// where a removed file gets a hidden name, or is stale if another machine has removed it.
 fn has_name(file: &File, path: &Path) -> io::Result<bool> {
-    use io::ErrorKind::{NotFound, StaleNetworkFileHandle};
     match file.metadata().and_then(|open| Ok(open.ino() == fs::metadata(path)?.ino())) {
-        Err(error) if matches!(error.kind(), NotFound | StaleNetworkFileHandle) => Ok(false),
+        Err(error) if is_gone(&error) => Ok(false),
         compared => compared,
     }
+}
+
+/// Returns whether an error means that its file was removed, here or by another client of NFS.
+pub(crate) fn is_gone(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::StaleNetworkFileHandle)
 }
 
 /// Returns the size of a file; `None` if it is absent or a link to nothing.
@@ -174,6 +189,22 @@ pub(crate) fn bytes_of(path: &Path) -> Result<Option<u64>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{Kind, Name};
+
+    #[test]
+    fn a_large_download_says_that_it_has_no_lock() {
+        let (root, mut notes) = (tempfile::tempdir().unwrap(), Vec::<String>::new());
+        let file = RemoteFile {
+            repo: Name::parse(Kind::Model, "lab/tiny").unwrap().repo,
+            commit: "c".repeat(40),
+            name: "weights".into(),
+            bytes: NOTED_BYTES_MIN,
+            digest: Digest::parse(&"d".repeat(64)).unwrap(),
+        };
+        // The folder of the locks is missing.
+        assert!(Cache::new(root.path(), &file.repo).lock(&file, &mut notes).is_none());
+        assert!(notes[0].contains("weights: downloading without a lock in "), "{notes:?}");
+    }
 
     #[test]
     fn a_lock_that_nfs_keeps_under_a_hidden_name_has_lost_its_own() {

@@ -5,12 +5,13 @@
 //! A later download resumes from a copy: after a rename, a running one would still write to it.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::ErrorKind::{QuotaExceeded, StorageFull};
+use std::io::{self, Seek};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::cache::bytes_of;
-use crate::error::if_present;
+use crate::cache::{bytes_of, is_gone};
 use crate::{HubError, HubErrorKind, Observer, Remote, RemoteFile, Result};
 
 /// Text between the hash and the random letters in the name of a partial file.
@@ -21,6 +22,8 @@ const SUFFIX: &str = ".incomplete";
 const ENDED_AFTER: Duration = Duration::from_secs(3600);
 /// Time without a write after which nobody is expected to resume a download.
 const ABANDONED_AFTER: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Size of the pieces in which a partial file is moved.
+const PIECE_BYTES: usize = 1 << 20;
 
 /// Download that a partial file comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,6 +67,12 @@ struct Partial {
     idle: Duration,
 }
 
+impl Partial {
+    fn is_spared(&self) -> bool {
+        self.idle < self.origin.spared_for()
+    }
+}
+
 /// Makes the blob of `file` in the folder `blobs` whole, unless another download does it first.
 ///
 /// # Errors
@@ -80,25 +89,35 @@ pub(crate) fn complete_blob(
         observer.note(&format!("{title}: replacing a cached copy of {bytes} bytes, not {listed}"));
     }
     let is_whole = || bytes_of(&blob).map(|bytes| bytes == Some(file.bytes));
-    let mut is_first_try = true;
+    // File of the previous try, which another download has removed.
+    let mut removed: Option<File> = None;
     while !is_whole()? {
-        let earlier = partials(blobs, file)?;
-        let own = copy_longest(&earlier, blobs, file, observer)?;
+        let (earlier, is_first_try) = (partials(blobs, file)?, removed.is_none());
+        let (own, path) = create(blobs, file).map_err(HubError::io(blobs))?;
+        let is_complete = |it: &File| it.metadata().is_ok_and(|meta| meta.len() == file.bytes);
+        match removed.take().filter(is_complete) {
+            Some(complete) => copy(&complete, &own).map_err(HubError::io(&path))?,
+            None => resume(&earlier, &own, file, observer)
+                .inspect_err(|_| _ = fs::remove_file(&path))?,
+        }
         // Only once, so that two downloads do not remove each other's files for ever.
-        if std::mem::take(&mut is_first_try) {
+        if is_first_try {
             remove_needless(&earlier);
         }
-        let stored = remote.download(file, &own, observer).and_then(|()| {
+        let stored = remote.download(file, &path, observer).and_then(|()| {
             // On NFS, replacing a blob would fail its readers on other machines.
-            if is_whole()? { Ok(()) } else { fs::rename(&own, &blob).map_err(HubError::io(&blob)) }
+            if is_whole()? { Ok(()) } else { fs::rename(&path, &blob).map_err(HubError::io(&blob)) }
         });
         let Err(error) = stored else { break };
-        let was_removed = File::open(&own).is_err_and(|it| it.kind() == io::ErrorKind::NotFound);
-        if error.kind != HubErrorKind::Io || !was_removed {
+        if error.kind != HubErrorKind::Io || !File::open(&path).is_err_and(|it| is_gone(&it)) {
             return Err(error);
         }
+        removed = Some(own);
     }
-    remove_needless(&partials(blobs, file)?);
+    match partials(blobs, file) {
+        Ok(left) => remove_needless(&left),
+        Err(error) => observer.note(&format!("{error}; partial files may remain")),
+    }
     Ok(())
 }
 
@@ -110,42 +129,113 @@ fn partials(blobs: &Path, file: &RemoteFile) -> Result<Vec<Partial>> {
         let Some(origin) = Origin::of(&name.to_string_lossy(), file.digest.as_str()) else {
             continue;
         };
-        let Some(meta) = if_present(&path, fs::metadata(&path))? else { continue };
+        let meta = match fs::metadata(&path) {
+            Err(error) if is_gone(&error) => continue,
+            meta => meta.map_err(HubError::io(&path))?,
+        };
         let idle = meta.modified().map_err(HubError::io(&path))?.elapsed().unwrap_or_default();
         found.push(Partial { path, origin, bytes: meta.len(), idle });
     }
     Ok(found)
 }
 
-/// Creates a partial file with the bytes of the furthest download of `file`, and returns its path.
-fn copy_longest(
-    earlier: &[Partial],
-    blobs: &Path,
-    file: &RemoteFile,
-    observer: &mut dyn Observer,
-) -> Result<PathBuf> {
+/// Creates an empty partial file.
+fn create(blobs: &Path, file: &RemoteFile) -> io::Result<(File, PathBuf)> {
     let prefix = format!("{}{MARK}", file.digest.as_str());
     // Unlike a temporary file, it gets the permissions of the umask, for a cache that users share.
     let create = |path: &Path| File::create_new(path);
-    let created = tempfile::Builder::new().prefix(&prefix).suffix(SUFFIX).make_in(blobs, create);
-    let kept = created.and_then(|it| it.keep().map_err(|failed| failed.error));
-    let (mut own, path) = kept.map_err(HubError::io(blobs))?;
+    let created = tempfile::Builder::new().prefix(&prefix).suffix(SUFFIX).make_in(blobs, create)?;
+    created.keep().map_err(|failed| failed.error)
+}
+
+/// Fills `own` with the bytes of the furthest download of `file`.
+///
+/// # Errors
+/// If the disk has no room for a copy, and the bytes cannot be moved.
+fn resume(
+    earlier: &[Partial],
+    own: &File,
+    file: &RemoteFile,
+    observer: &mut dyn Observer,
+) -> Result<()> {
     let usable =
         earlier.iter().filter(|it| it.origin != Origin::Unrelated && it.bytes <= file.bytes);
-    // A copy that breaks off, as on a disk without room for both, is a valid start too.
-    if let Some(longest) = usable.max_by_key(|it| it.bytes)
-        && let Err(error) = File::open(&longest.path).and_then(|mut it| io::copy(&mut it, &mut own))
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        let source = longest.path.display();
-        observer.note(&format!("copying {source}: {error}; some bytes are downloaded again"));
+    let Some(longest) = usable.max_by_key(|it| it.bytes) else { return Ok(()) };
+    let source = longest.path.display();
+    match File::open(&longest.path).and_then(|it| copy(&it, own)) {
+        Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
+            move_bytes(&longest.path, own).map_err(|why| {
+                HubError::new(
+                    HubErrorKind::Io,
+                    format!("copying {source}: {error}; moving it: {why}"),
+                )
+                .hint(format!("remove it, or make room for {} bytes", file.bytes))
+            })?;
+        }
+        // A copy that breaks off is a valid start too.
+        Err(error) if !is_gone(&error) => {
+            observer.note(&format!("copying {source}: {error}; some bytes are downloaded again"));
+        }
+        Ok(()) if longest.is_spared() => {
+            observer.note(&format!("copied {source}; remove it unless another program writes it"));
+        }
+        _ => {}
     }
-    Ok(path)
+    Ok(())
+}
+
+fn copy(mut source: &File, mut own: &File) -> io::Result<()> {
+    source.rewind()?;
+    io::copy(&mut source, &mut own)?;
+    // NFS may report a full disk only now.
+    own.sync_data()
+}
+
+/// Replaces the content of `own` by that of the file at `path`, which is removed. It moves the last
+/// piece first, so it needs room for only one. An interruption leaves a hole, which fails the hash.
+fn move_bytes(path: &Path, own: &File) -> io::Result<()> {
+    let source = File::options().read(true).write(true).open(path)?;
+    let (mut end, mut buffer) = (source.metadata()?.len(), vec![0; PIECE_BYTES]);
+    own.set_len(0)?;
+    own.set_len(end)?;
+    // Without the name, a download that still runs cannot publish what is left.
+    fs::remove_file(path)?;
+    while end > 0 {
+        let start = end.saturating_sub(PIECE_BYTES as u64);
+        let piece = &mut buffer[..(end - start) as usize];
+        source.read_exact_at(piece, start)?;
+        source.set_len(start)?;
+        own.write_all_at(piece, start)?;
+        end = start;
+    }
+    Ok(())
 }
 
 fn remove_needless(partials: &[Partial]) {
-    for partial in partials.iter().filter(|it| it.idle >= it.origin.spared_for()) {
+    for partial in partials.iter().filter(|it| !it.is_spared()) {
         // It may be gone, or belong to another user. Neither harms this download.
         let _ = fs::remove_file(&partial.path);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use super::*;
+
+    #[test]
+    fn a_move_frees_its_source_and_shares_no_file_with_a_running_download() {
+        let folder = tempfile::tempdir().unwrap();
+        let [source, own] = ["source", "own"].map(|name| folder.path().join(name));
+        let content = b"1234567".repeat(PIECE_BYTES / 3);
+        let mut running = File::options().append(true).create(true).open(&source).unwrap();
+        running.write_all(&content).unwrap();
+        let mut broken_off = File::create_new(&own).unwrap();
+        broken_off.write_all(b"123").unwrap();
+        move_bytes(&source, &broken_off).unwrap();
+        assert_eq!((source.exists(), running.metadata().unwrap().len()), (false, 0));
+        running.write_all(b"late").unwrap();
+        assert!(fs::read(&own).unwrap() == content);
     }
 }

@@ -278,8 +278,7 @@ fn fetch(
     }
     let remote = remote.ok_or_else(|| not_cached(&file.repo, &file.name))?;
     cache.create_folders()?;
-    // The lock only saves bandwidth, and some file systems have none.
-    let _lock = cache.lock(file, observer).ok();
+    let _lock = cache.lock(file, observer);
     complete_blob(remote, file, &cache.blobs(), observer)?;
     cache.link(file)?;
     Ok(cache.snapshot(&file.commit).join(&file.name))

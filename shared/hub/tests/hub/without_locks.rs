@@ -46,8 +46,10 @@ fn count_files_beside(blob: &Path) -> usize {
 pub(crate) fn overlap_downloads(lab: &Lab) {
     let blob = unlockable_blob(lab);
     for (starts_at, finishes) in [(0, true), (1, true), (0, false)] {
-        let mut second = None;
+        let (mut second, mut stored) = (None, 0);
         let first = download(lab, |bytes| {
+            assert!(bytes >= stored, "the first download starts again");
+            stored = bytes;
             if bytes >= starts_at && second.is_none() {
                 second = Some(download(lab, |_| finishes).is_ok());
             }
@@ -90,6 +92,15 @@ fn other_programs_keep_their_files_and_cannot_write_to_the_blob() {
     write();
     assert!(fs::read(&blob).unwrap() == *right);
     assert_eq!(paths.map(|path| fs::metadata(path).unwrap().len()), [2000, 2000]);
+}
+
+#[test]
+fn a_note_names_a_copied_file_that_stays() {
+    let (lab, mut notes) = (Lab::new(), Vec::new());
+    let legacy = unlockable_blob(&lab).with_extension("incomplete");
+    fs::write(legacy, &model_files()[WEIGHTS][..1000]).unwrap();
+    lab.noted("lab/tiny", ModelFiles::All, &mut notes).unwrap();
+    assert!(notes[0].contains(".incomplete; remove it unless"), "{notes:?}");
 }
 
 #[test]
