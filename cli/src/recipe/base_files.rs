@@ -140,3 +140,26 @@ fn has_files(place: &Path, files: &[ArtifactFile]) -> Result<bool, Failure> {
     }
     Ok(true)
 }
+
+#[cfg(test)]
+mod tests {
+    use fleetune_shared::{BlobHash, ByteSize};
+
+    use super::*;
+
+    #[test]
+    fn a_result_is_fetched_only_if_each_file_has_its_size() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = |name: &str| ArtifactFile {
+            name: name.to_owned().try_into().unwrap(),
+            blob: BlobHash([1; 32]),
+            bytes: ByteSize(3),
+        };
+        let result = as_artifact(vec![file("a"), file("b")]);
+        let found = [("a", "123"), ("b", "12"), ("b", "1234"), ("b", "123")].map(|(name, text)| {
+            std::fs::write(folder.path().join(name), text).unwrap();
+            is_fetched(&result, folder.path())
+        });
+        assert_eq!(found, [false, false, false, true]);
+    }
+}

@@ -5,9 +5,13 @@
 
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
+use std::io::ErrorKind::{NotFound, StaleNetworkFileHandle};
 use std::io::{self, Seek};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
+
+/// Size of the pieces in which two files are compared.
+const PIECE_BYTES: usize = 1 << 16;
 
 /// Puts the content of `file`, which was opened as `partial`, at `path` in one step.
 pub(super) fn publish(file: &File, partial: &Path, path: &Path) -> io::Result<()> {
@@ -16,17 +20,24 @@ pub(super) fn publish(file: &File, partial: &Path, path: &Path) -> io::Result<()
     }
     let random = RandomState::new().hash_one(partial);
     let own = partial.with_extension(format!("{random:x}.partial"));
-    let published = claim(file, partial, &own).and_then(|()| fs::rename(&own, path));
+    let published = claim(file, partial, &own).and_then(|()| match has_content(file, path) {
+        // On NFS, replacing the file would fail its readers on other machines.
+        Ok(true) => fs::remove_file(&own),
+        Ok(false) | Err(_) => fs::rename(&own, path),
+    });
     published.inspect_err(|_| _ = fs::remove_file(&own))
 }
 
 /// Moves `file` to `own`, which no other download knows, or copies it there if it has lost its name.
 fn claim(mut file: &File, partial: &Path, own: &Path) -> io::Result<()> {
-    match fs::rename(partial, own) {
-        Ok(()) if has_name(file, own)? => return Ok(()),
-        Ok(()) => fs::rename(own, partial)?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
+    if has_name(file, partial)? {
+        match fs::rename(partial, own) {
+            Ok(()) if has_name(file, own)? => return Ok(()),
+            // The name went to a later download just after the test.
+            Ok(()) => fs::rename(own, partial)?,
+            Err(error) if error.kind() == NotFound => {}
+            Err(error) => return Err(error),
+        }
     }
     let mut copy = File::create_new(own)?;
     file.rewind()?;
@@ -36,14 +47,49 @@ fn claim(mut file: &File, partial: &Path, own: &Path) -> io::Result<()> {
 
 fn has_name(file: &File, path: &Path) -> io::Result<bool> {
     match fs::symlink_metadata(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        Err(error) if matches!(error.kind(), NotFound | StaleNetworkFileHandle) => Ok(false),
         named => Ok(named?.ino() == file.metadata()?.ino()),
     }
+}
+
+/// Returns whether `path` is a regular file with the bytes of `file`.
+fn has_content(file: &File, path: &Path) -> io::Result<bool> {
+    let (bytes, meta) = (file.metadata()?.len(), fs::symlink_metadata(path)?);
+    if !meta.is_file() || meta.len() != bytes {
+        return Ok(false);
+    }
+    let other = File::open(path)?;
+    for start in (0..bytes).step_by(PIECE_BYTES) {
+        let read = |from: &File| {
+            let mut piece = vec![0; (bytes - start).min(PIECE_BYTES as u64) as usize];
+            from.read_exact_at(&mut piece, start).map(|()| piece)
+        };
+        if read(file)? != read(&other)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_file_with_other_bytes_is_replaced() {
+        let folder = tempfile::tempdir().unwrap();
+        let [partial, path] = [".a.partial", "a"].map(|name| folder.path().join(name));
+        let content = |end: &str| "-".repeat(PIECE_BYTES) + end;
+        for (end, stays) in [("new", true), ("old", false), ("newer", false)] {
+            fs::write(&path, content(end)).unwrap();
+            fs::write(&partial, content("new")).unwrap();
+            let reader = File::open(&path).unwrap();
+            publish(&File::open(&partial).unwrap(), &partial, &path).unwrap();
+            assert_eq!(has_name(&reader, &path).unwrap(), stays, "{end}");
+            assert!(fs::read_to_string(&path).unwrap() == content("new"));
+            assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+        }
+    }
 
     #[test]
     fn a_download_never_publishes_the_partial_file_of_a_later_one() {
