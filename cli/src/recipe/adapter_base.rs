@@ -42,7 +42,7 @@ impl BaseModel {
             let text = name.to_string_lossy();
             let named = Named::find(context, Path::new(""), &text, files).await?;
             if model.is_some() && !named.is_adapter() {
-                let path = named.into_model(context).await?;
+                let path = named.into_path(context).await?;
                 return Ok(Self { path, adapter: adapter.map(Into::into) });
             }
             if model.is_some() && adapter.is_some() {
@@ -61,25 +61,46 @@ pub(crate) fn base_path(context: &Context, adapter: &Path) -> Result<PathBuf, Fa
     Ok(BaseModel::of(context, None, Some(adapter))?.path)
 }
 
-/// Returns the local path of the base of a merged `model`, if that names a job of the fleet.
-pub(crate) fn base_of_merge_job(
-    context: &Context,
-    model: &Path,
-) -> Result<Option<PathBuf>, Failure> {
-    let here = Path::new("");
-    let Some(result) = result_in(here, &model.to_string_lossy())? else { return Ok(None) };
-    block_on_to_the_end(async {
-        let client = context.client()?;
-        let merge = result.weights(&client, None).await?.job;
-        // The adapter's recipe has the name under which this machine may have a copy.
-        let parents = merge.lineage.as_ref().map_or(&[][..], |it| &it.parents);
-        let training = client.views().readable_jobs(parents).await?.pop();
-        let recipe = training.map(|it| RecipeKeys::read(&it.recipe_json)).transpose()?;
-        let name = recipe.and_then(|it| it.model_name_or_path);
-        let places = Vec::from_iter(name.as_ref().map(|it| path_in(here, it)));
-        let (known, name) = (base_files(&merge), name.unwrap_or_default());
-        Ok(Some(stored_base(context, &known, &name, &places, ModelFiles::All).await?.path))
-    })
+/// Model or adapter of the command line. Its name is resolved once, since a newer job can take it.
+pub(crate) struct NamedWeights(Named);
+
+impl NamedWeights {
+    /// Downloads the weights unless this machine has them, and also returns their path.
+    pub(crate) fn fetch(context: &Context, name: &Path) -> Result<(Self, PathBuf), Failure> {
+        block_on_to_the_end(async {
+            let name = name.to_string_lossy();
+            let named = Named::find(context, Path::new(""), &name, ModelFiles::Either).await?;
+            let path = match &named {
+                Named::Local(path) => path.clone(),
+                Named::Job(weights) => Named::Job(weights.clone()).into_path(context).await?,
+            };
+            Ok((Self(named), path))
+        })
+    }
+
+    /// Returns the local path of an adapter's base, which is downloaded if necessary.
+    pub(crate) fn base_of_adapter(&self, context: &Context) -> Result<PathBuf, Failure> {
+        let (_, base) = block_on_to_the_end(self.0.base(context, Path::new(""), ModelFiles::All))?;
+        Ok(base.path)
+    }
+
+    /// Returns the base of a merge job, if this machine has a copy. Downloads nothing.
+    pub(crate) fn local_base_of_merge(
+        &self,
+        context: &Context,
+    ) -> Result<Option<PathBuf>, Failure> {
+        let Named::Job(merge) = &self.0 else { return Ok(None) };
+        block_on_to_the_end(async {
+            let client = context.client()?;
+            // The adapter's recipe has the name under which this machine may have a copy.
+            let parents = merge.job.lineage.as_ref().map_or(&[][..], |it| &it.parents);
+            let training = client.views().readable_jobs(parents).await?.pop();
+            let recipe = training.map(|it| RecipeKeys::read(&it.recipe_json)).transpose()?;
+            let name = recipe.and_then(|it| it.model_name_or_path);
+            let places = Vec::from_iter(name.as_ref().map(|it| path_in(Path::new(""), it)));
+            local_copy(&base_files(&merge.job), &name.unwrap_or_default(), &places)
+        })
+    }
 }
 
 /// Returns whether a name on the command line is that of an adapter. Unless it `asks_hub`, which
@@ -173,8 +194,8 @@ impl Named {
         }
     }
 
-    /// Returns the local path of a whole model.
-    async fn into_model(self, context: &Context) -> Result<PathBuf, Failure> {
+    /// Returns the local path of a whole model, or of any weights of a job.
+    async fn into_path(self, context: &Context) -> Result<PathBuf, Failure> {
         match self {
             Self::Job(weights) => {
                 weights.announce(&context.output);

@@ -33,7 +33,7 @@ mod text;
 mod uploads;
 
 pub(crate) use adapter_base::{
-    BaseModel, base_of_merge_job, base_path, inherit_quantization, names_adapter,
+    BaseModel, NamedWeights, base_path, inherit_quantization, names_adapter,
 };
 pub(crate) use adapter_origin::card_of_adapter;
 pub(crate) use base_files::{is_fetched, is_weights, result_folder};

@@ -13,9 +13,8 @@ use crate::Failure;
 use crate::commands::options::earlier::EarlierArgs;
 use crate::commands::options::overwrite;
 use crate::context::Context;
-use crate::hub::ModelFiles;
 use crate::output::{Show, Style, sanitize_line};
-use crate::recipe::{base_of_merge_job, base_path, local_path, named_path};
+use crate::recipe::{NamedWeights, local_path};
 
 /// Write a model or an adapter as a GGUF file.
 ///
@@ -59,10 +58,10 @@ fn number_type(name: &str) -> Result<FileType, String> {
 
 impl Export {
     pub(crate) fn run(self, context: &Context) -> Result<(), Failure> {
-        let what = named_path(context, Path::new(""), &self.what, ModelFiles::Either)?;
+        let (named, what) = NamedWeights::fetch(context, &self.what)?;
         let is_adapter = what.join("adapter_config.json").exists();
         let base = match (is_adapter, &self.base) {
-            (true, None) => Some(base_path(context, &self.what)?),
+            (true, None) => Some(named.base_of_adapter(context)?),
             (_, Some(base)) if is_adapter || is_merged_adapter(&what)? => {
                 Some(local_path(context, base)?)
             }
@@ -93,7 +92,13 @@ impl Export {
             Some(base) => {
                 ExportedChange::of_adapter(&what, base, self.kind).map(Some).map_err(Failure::from)
             }
-            None => self.change_of_model(context, &what, base_of_merge),
+            None => {
+                let find = || match base_of_merge {
+                    None => named.local_base_of_merge(context),
+                    given => Ok(given),
+                };
+                ExportedChange::of_model(&what, find, self.kind)
+            }
         };
         // The file is complete, so a missing base does not fail the export.
         let change = match measured {
@@ -116,20 +121,6 @@ impl Export {
         }
         let tower = self.export_tower(context, &what, base.as_deref())?;
         context.output.show(&Exported { summary, modelfile: self.modelfile, tower, change })
-    }
-
-    /// Measures what the export of the model `what` keeps, if it is the merge of an adapter.
-    fn change_of_model(
-        &self,
-        context: &Context,
-        what: &Path,
-        mut base: Option<PathBuf>,
-    ) -> Result<Option<ExportedChange>, Failure> {
-        // Float32 rounds nothing, so it needs no base.
-        if base.is_none() && self.kind != FileType::F32 && is_merged_adapter(what)? {
-            base = base_of_merge_job(context, &self.what)?;
-        }
-        Ok(ExportedChange::of_model(what, base.as_deref(), self.kind)?)
     }
 
     /// Writes the mmproj of the model `what`, or says why there is none although it has a tower.

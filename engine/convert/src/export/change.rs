@@ -1,6 +1,6 @@
 //! Share of an adapter's change that an exported file keeps.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use fleetune_compute::internal::ChangeSums;
 use fleetune_compute::memory;
@@ -52,18 +52,22 @@ impl ExportedChange {
         })
     }
 
-    /// Measures the export of `model`; `None` unless it is the merge of an adapter. `base` replaces the
-    /// path that the merge recorded.
+    /// Measures the export of `model`; `None` unless it is the merge of an adapter. `base` is called
+    /// only if the base is needed, and may replace the path that the merge recorded.
     ///
     /// # Errors
-    /// If the base of the merge is not found, or either model cannot be read.
-    pub fn of_model(model: &Path, base: Option<&Path>, kind: FileType) -> Result<Option<Self>> {
+    /// Those of `base`, if the base of the merge is not found, or either model cannot be read.
+    pub fn of_model<E: From<EngineError>>(
+        model: &Path,
+        base: impl FnOnce() -> Result<Option<PathBuf>, E>,
+        kind: FileType,
+    ) -> Result<Option<Self>, E> {
         let Some(merge) = AdapterMerge::read(model)? else { return Ok(None) };
         let merged = merge.change()?;
         if kind == FileType::F32 {
             return Ok(Some(Self { change: merged.change, warning: None }));
         }
-        let base = WeightFiles::open(&merge.find_base(model, base)?)?;
+        let base = WeightFiles::open(&merge.find_base(model, base()?.as_deref())?)?;
         let files = WeightFiles::open(model)?;
         let own = Self::of(kind, &|kind| {
             let own = KeptChange::of(sample(&files, &base, merge.onto, kind)?);

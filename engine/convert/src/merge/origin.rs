@@ -152,7 +152,7 @@ impl AdapterMerge {
             // After a merge on the fleet, the recorded path is a temporary one of an agent.
             None => "the base of the merge was not found".to_owned(),
         };
-        Err(EngineError::input(format!("{why}; name the base with --base")))
+        Err(EngineError::input(format!("{why}; name the base with --base to measure it")))
     }
 }
 

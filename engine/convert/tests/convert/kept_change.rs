@@ -105,7 +105,8 @@ impl Inputs {
     }
 
     fn export(&self, model: &str, kind: FileType) -> ExportedChange {
-        ExportedChange::of_model(&self.at(model), None, kind).unwrap().unwrap()
+        let recorded = || Ok::<_, fleetune_convert::EngineError>(None);
+        ExportedChange::of_model(&self.at(model), recorded, kind).unwrap().unwrap()
     }
 }
 
