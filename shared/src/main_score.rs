@@ -14,6 +14,9 @@ const USUAL: [&str; 4] = ["reward", "exact_match", "acc", "loss"];
 pub struct MainScore(String);
 
 impl MainScore {
+    /// Number of earlier stages from which a score can be inherited. A card lists as many.
+    pub const EARLIER_STAGES_MAX: usize = 32;
+
     /// Returns that of a training, given its `metric_for_best_model` or the default of that key.
     #[must_use]
     pub fn of_training(metric: &str) -> Self {

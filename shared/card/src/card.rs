@@ -17,7 +17,7 @@ use crate::reference::{Content, Link};
 use crate::source::Source;
 
 /// Most earlier stages on a card.
-pub(crate) const STAGES_MAX: usize = 32;
+pub(crate) const STAGES_MAX: usize = MainScore::EARLIER_STAGES_MAX;
 
 /// Public facts about a result.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

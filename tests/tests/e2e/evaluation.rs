@@ -228,6 +228,48 @@ fn a_folder_is_scored_as_in_its_training() {
     assert!(said["scores"]["rougeL"].is_number() && said["tokens"].as_u64() <= Some(2), "{said}");
     write(sandbox, "tuned/.fleetune-card.json", "{");
     says(sandbox, &format!("{line} --max-new-tokens 2"), 0, "of tuned are unknown");
+    says(sandbox, "answers tuned", 0, "the main score of tuned and its direction are unknown");
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_evaluation_with_rewards_leads_with_the_one_that_its_training_chose() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("desk", "1GiB");
+    let sandbox = &sandbox;
+    write(sandbox, "rows.jsonl", r#"{"prompt": "calm"}"#);
+    write(sandbox, "test.jsonl", r#"{"prompt": "dry"}"#);
+    let keys = json!({"task": "grpo", "rewards": [{"name": "any", "regex": {"pattern": "(?s).*"}}],
+        "max_completion_length": 3, "num_generations": 2, "per_device_train_batch_size": 2,
+        "eval_dataset": "test.jsonl", "metric_for_best_model": "rewards/any/mean"});
+    write_recipe(sandbox, "rl.yaml", keys);
+    run(sandbox, "submit rl.yaml --wait");
+    run(sandbox, "eval --job 1 --wait --no-base --data test.jsonl --recipe rl.yaml");
+    assert_eq!(sandbox.show(2)["main_score"], "rewards/any/mean");
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_export_downloads_no_base_to_measure_a_merge() {
+    let mut sandbox = Sandbox::new(PROGRAM);
+    sandbox.start_agent("desk", "1GiB");
+    let sandbox = &sandbox;
+    let [base, moved] = ["tiny", "moved"].map(|name| sandbox.folder().join(name));
+    fs::create_dir(&base).unwrap();
+    for entry in fs::read_dir(fixture("models/tiny-llama")).unwrap().map(Result::unwrap) {
+        if entry.path().is_file() {
+            fs::copy(entry.path(), base.join(entry.file_name())).unwrap();
+        }
+    }
+    write(sandbox, "rows.jsonl", r#"{"prompt": "calm", "completion": "sea"}"#);
+    let stages = "stages:
+  sft: {recipe: {model_name_or_path: tiny, dataset_name: rows.jsonl, max_steps: 1}}
+  whole: {merge: sft}";
+    write(sandbox, "all.yaml", stages);
+    run(sandbox, "pipeline all.yaml --wait");
+    fs::rename(base, moved).unwrap();
+    says(sandbox, "export job:2 --gguf a.gguf", 0, "not found; name the base with --base");
+    assert!(run(sandbox, "export job:2 --gguf b.gguf --base moved")["change"].is_object());
 }
 
 #[test]

@@ -10,9 +10,6 @@ use fleetune_shared::{BlobHash, JobId, Work};
 
 use crate::state::{Job, Phase, State};
 
-/// Number of jobs in a chain of weights that are searched for a main score.
-const SEARCHED_STAGES: usize = 33;
-
 /// Returns the main score of a training, or of an evaluation that has succeeded.
 ///
 /// Only a training for which `can_read` holds passes its score on. `scorers_in` reads the file with
@@ -29,10 +26,10 @@ pub fn main_score(
     let measured = Vec::from_iter(summary.results.keys().map(String::as_str));
     let evaluated = eval.result_of.and_then(|id| state.job(id)).filter(|it| can_read(it));
     let stages = successors(evaluated, |it| earlier_stage(state, it, &can_read));
-    let trained = stages.take(SEARCHED_STAGES).find_map(|stage| {
+    let trained = stages.take(1 + MainScore::EARLIER_STAGES_MAX).find_map(|stage| {
         let main = stage.spec.main_score()?;
-        // Only an evaluation that was given rewards measures one.
-        let is_asked_for = main.is("reward") && measured.contains(&"reward");
+        // An evaluation measures the scores of a training's objective only on request.
+        let is_asked_for = !main.is("loss") && measured.contains(&main.name());
         let has_scorers = !stage.spec.eval_scorers().is_empty();
         (is_asked_for || MainScore::sets_scoring(Some(&main), has_scorers)).then_some(main)
     });

@@ -18,6 +18,7 @@ use crate::Failure;
 use crate::context::Context;
 use crate::fleet::{JobWeights, Selector, evaluated};
 use crate::model_card::read_card;
+use crate::output::{Output, sanitize_line};
 
 /// Name of the model without an adapter.
 pub(super) const BASE: &str = "base";
@@ -95,7 +96,7 @@ impl Source {
         let path = Path::new(name);
         let is_path = path.symlink_metadata().is_ok() || name.ends_with(".jsonl");
         if path.is_dir() {
-            return Self::of_folder(name);
+            return Self::of_folder(name, &context.output);
         } else if is_path {
             return Self::of_file(name);
         }
@@ -127,7 +128,7 @@ impl Source {
         Ok(Self { name, own, base, directions, main: weights.job.extras.main_score.clone() })
     }
 
-    fn of_folder(name: &str) -> Result<Self, Failure> {
+    fn of_folder(name: &str, output: &Output) -> Result<Self, Failure> {
         let read = |file: &str| {
             let path = Path::new(name).join(file);
             let is_there = path.try_exists().map_err(|error| Failure::io(&path, &error))?;
@@ -142,8 +143,16 @@ impl Source {
         };
         let own = own.ok_or_else(missing)??;
         let needs_card = own.has_scorers() || own.answers.analysis().labels.is_some();
-        let card = if needs_card { read_card(Path::new(name))? } else { None };
-        let ranking = card.as_ref().map(ranking_on).transpose()?;
+        let card = if needs_card { read_card(Path::new(name)) } else { Ok(None) };
+        let ranking = match card.and_then(|it| Ok(it.as_ref().map(ranking_on).transpose()?)) {
+            // The answers are readable without their card.
+            Err(Failure::Error(why)) => {
+                let unknown = format!("the main score of {name} and its direction are unknown");
+                output.warn(&sanitize_line(&format!("{unknown}: {}", why.message)));
+                None
+            }
+            other => other?,
+        };
         let main = ranking.as_ref().map(|it| MainScore::of_training(&it.metric));
         let directions = ranking.map(Directions::by).unwrap_or_default();
         Ok(Self { name: name.into(), own, base: read(Artifact::BASE_ANSWERS)?, directions, main })
