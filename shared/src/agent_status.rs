@@ -25,6 +25,22 @@ pub enum ShownStatus {
 }
 
 impl ShownStatus {
+    /// Returns the status by a GPU's availability alone: faulty, unavailable or idle. The replicated
+    /// history of an agent counts its hours by it, so a released availability keeps its status.
+    #[must_use]
+    pub fn of_gpu(availability: &Availability) -> Self {
+        match availability {
+            Availability::DriverError { .. }
+            | Availability::GpuLost { .. }
+            | Availability::TooHot { .. }
+            | Availability::Backoff { .. } => Self::Faulty,
+            Availability::Owner { .. } | Availability::OffHours { .. } | Availability::Paused => {
+                Self::Unavailable
+            }
+            Availability::Available => Self::Idle,
+        }
+    }
+
     /// Returns its name in the web UI's JSON.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -49,18 +65,12 @@ impl AgentDetails {
             let has_ended = self.extras.temporary && self.jobs.is_empty();
             return if has_ended { ShownStatus::Ended } else { ShownStatus::Away };
         }
-        match self.offer.availability {
-            Availability::DriverError { .. }
-            | Availability::GpuLost { .. }
-            | Availability::TooHot { .. }
-            | Availability::Backoff { .. } => ShownStatus::Faulty,
+        match ShownStatus::of_gpu(&self.offer.availability) {
+            ShownStatus::Faulty => ShownStatus::Faulty,
             _ if self.extras.booking.is_some() => ShownStatus::Booked,
-            Availability::Owner { .. } | Availability::OffHours { .. } | Availability::Paused => {
-                ShownStatus::Unavailable
-            }
-            Availability::Available if self.draining => ShownStatus::Draining,
-            Availability::Available if self.jobs.is_empty() => ShownStatus::Idle,
-            Availability::Available => ShownStatus::Busy,
+            ShownStatus::Idle if self.draining => ShownStatus::Draining,
+            ShownStatus::Idle if !self.jobs.is_empty() => ShownStatus::Busy,
+            status => status,
         }
     }
 

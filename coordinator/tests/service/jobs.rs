@@ -191,6 +191,20 @@ async fn a_cancelled_job_stops_and_stays_cancelled() {
 }
 
 #[tokio::test]
+async fn an_agent_that_takes_no_jobs_has_no_available_memory() {
+    let rig = Rig::start().await;
+    let client = rig.client();
+    let _agent = FakeAgent::join(&rig, "desk", GIB).await;
+    let free = client.agents().await.unwrap()[0].vram_bytes_available.0;
+    assert!(free > 0);
+    for (is_drained, expected) in [(true, 0), (false, free)] {
+        client.drain(&"desk".parse().unwrap(), is_drained).await.unwrap();
+        assert_eq!(client.agents().await.unwrap()[0].vram_bytes_available.0, expected);
+    }
+    rig.stop().await;
+}
+
+#[tokio::test]
 async fn agent_receives_peers_that_cache_its_inputs() {
     let rig = Rig::start().await;
     let (client, folder) = (rig.client(), rig.folder.path());

@@ -1,6 +1,6 @@
 //! The one condition in which an agent is at each moment.
 
-use fleetune_shared::Availability;
+use fleetune_shared::internal::ShownStatus;
 use serde::{Deserialize, Serialize};
 
 use crate::state::agents::temporary::TemporaryLookups;
@@ -23,24 +23,19 @@ pub(super) enum AgentCondition {
 }
 
 impl State {
-    /// Returns the condition of an agent. Jobs come before any reason to leave the GPU, because
-    /// usage counts them until they have left.
+    /// Returns the condition of an agent. Unlike in its status, jobs and bookings come before any
+    /// reason to leave the GPU, because they hold it until they end.
     pub(super) fn condition(&self, agent: &Agent, now_ms: u64) -> AgentCondition {
         let is_booked = self.booking_on(&agent.name).is_some();
-        match agent.availability(now_ms) {
+        match ShownStatus::of_gpu(agent.availability(now_ms)) {
             _ if !agent.present && self.is_temporary(&agent.name) => AgentCondition::Returned,
             _ if !agent.present => AgentCondition::Offline,
             _ if agent.allocations.jobs() > 0 => AgentCondition::Jobs,
             _ if is_booked => AgentCondition::Booked,
-            Availability::Owner { .. } | Availability::OffHours { .. } | Availability::Paused => {
-                AgentCondition::Owner
-            }
-            Availability::TooHot { .. }
-            | Availability::DriverError { .. }
-            | Availability::GpuLost { .. }
-            | Availability::Backoff { .. } => AgentCondition::Faulty,
-            Availability::Available if agent.draining => AgentCondition::Drained,
-            Availability::Available => AgentCondition::Idle,
+            ShownStatus::Unavailable => AgentCondition::Owner,
+            ShownStatus::Faulty => AgentCondition::Faulty,
+            _ if agent.draining => AgentCondition::Drained,
+            _ => AgentCondition::Idle,
         }
     }
 }
