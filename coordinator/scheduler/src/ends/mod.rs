@@ -7,10 +7,11 @@
 //!
 //! This module only knows which jobs the work will bring. [`Forecast`](crate::placement::Forecast)
 //! decides when and where they run, for the whole fleet at once, because sweeps compete. Neither
-//! knows of later submissions, moves, owners who return, later failures and early stopping.
+//! knows of later submissions and moves, owners who return, later failures and early stopping.
 
 mod course;
 pub(crate) mod length;
+pub(crate) mod live;
 pub(crate) mod outcomes;
 pub(crate) mod planned;
 mod workload;

@@ -9,6 +9,7 @@ use fleetune_shared::{JobId, JobSpec, RungResult, StageSpec, StageWork, SweepSpe
 
 use super::course::{Rules, Status, Trial, Work};
 use super::length::EpochRows;
+use super::live::{renew_end, with_live_steps};
 use super::outcomes::{Goal, MARGIN_GUESS, Outcomes, TOO_LARGE};
 use crate::Liveness;
 use crate::placement::Forecast;
@@ -18,7 +19,7 @@ use crate::state::{Job, Stage, State, Sweep};
 use crate::sweep::Search;
 use crate::sweep::progress::trials_to_create;
 use crate::sweep::upcoming::{UpcomingTrial, upcoming};
-use crate::time_left::{leaves_ms, slowness, step_ms};
+use crate::time_left::{slowness, step_ms};
 
 /// Jobs that are built for the later trials of one sweep, and of all sweeps beyond their first.
 const BUILDS_MAX: usize = 12;
@@ -37,7 +38,9 @@ const NO_TRAINING: &str = "only the duration of training is forecast";
 
 pub(super) struct WorkloadBuilder<'a> {
     state: &'a State,
-    /// Copy of `state` with the latest steps of running jobs, and with the jobs to come.
+    /// Copy of `state` with the latest steps of running jobs. It gives the starts that jobs show.
+    live: State,
+    /// The same with the jobs to come.
     future: State,
     liveness: &'a Liveness,
     step_of: &'a dyn Fn(JobId) -> Option<u64>,
@@ -65,16 +68,13 @@ impl<'a> WorkloadBuilder<'a> {
         step_of: &'a dyn Fn(JobId) -> Option<u64>,
         now_ms: u64,
     ) -> Self {
-        let mut future = state.clone();
-        for job in state.in_phase(JobPhase::Running) {
-            if let Some(step) = step_of(job) {
-                future.time_live_step(job, step, now_ms);
-            }
-        }
+        let live = with_live_steps(state, step_of, now_ms);
+        let future = live.clone();
         let gpus = offered_gpus(state, liveness, now_ms);
         let cards = gpus.iter().map(|(agent, _)| future.speed_model().card(agent)).collect();
         Self {
             state,
+            live,
             future,
             liveness,
             step_of,
@@ -153,23 +153,16 @@ impl<'a> WorkloadBuilder<'a> {
 
     /// Simulates the works among all other jobs and bookings of the fleet.
     pub(super) fn simulate(self) -> Outcomes {
-        let Self { state, mut future, liveness, step_of, now_ms, mut works, .. } = self;
+        let Self { state, live, mut future, liveness, step_of, now_ms, mut works, .. } = self;
         if !works.iter().any(|work| work.is_wanted) {
             return Outcomes::default();
         }
         let trials = works.iter().flat_map(|work| &work.trials);
-        let factors: HashMap<JobId, f64> =
-            trials.filter_map(|it| Some((it.job, it.factor?))).collect();
-        for agent in state.agents() {
-            for job in agent.allocations.reservations.iter().map(|it| it.job) {
-                let factor = factors.get(&job).copied().unwrap_or(1.0);
-                let ends_ms = future
-                    .job(job)
-                    .and_then(|it| leaves_ms(&future, it, step_of(job), factor, now_ms));
-                future.foresee_end(job, &agent.name, ends_ms);
-            }
+        for trial in trials.filter(|trial| trial.status == Status::Running) {
+            let factor = trial.factor.unwrap_or(1.0);
+            renew_end(&mut future, trial.job, step_of(trial.job), factor, now_ms);
         }
-        let mut starts = Forecast::new(state, liveness, now_ms);
+        let mut starts = Forecast::new(&live, liveness, now_ms);
         for work in &mut works {
             let waiting = work.trials.iter().filter(|trial| trial.status == Status::Queued);
             work.last_start_ms =
