@@ -54,7 +54,8 @@ pub struct Settings {
     pub program: PathBuf,
     /// Maximum time without progress. After it, a trainer counts as hung and is killed.
     pub silence_max: Duration,
-    /// Time limit for a trainer to write a checkpoint after a stop request.
+    /// Time limit for a trainer to write a checkpoint after a stop request. A job that the
+    /// coordinator moves, preempts or stops gets 15 times as long.
     pub stop_grace: Duration,
 }
 

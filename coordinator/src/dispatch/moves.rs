@@ -3,7 +3,6 @@
 use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::moves::{Move, Plan, plan_with_moves};
 use fleetune_scheduler::placement::{self, Policy};
-use fleetune_shared::AgentName;
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
@@ -11,14 +10,12 @@ use crate::journal::LogLine;
 
 /// Returns the next plan. It has no move if the operator has turned them off, or a member is older.
 pub(super) fn plan(coordinator: &Coordinator, policy: Policy, now_ms: u64) -> Plan {
-    let sessions = &coordinator.sessions;
-    let liveness = sessions.liveness();
+    let liveness = coordinator.sessions.liveness();
     if !coordinator.rules.moves_jobs || !coordinator.logs_level(Move::LEVEL) {
         let commands = coordinator.state(|state| placement::plan(state, &liveness, policy, now_ms));
         return Plan { commands, next_move: None };
     }
-    let closes_ms = |agent: &AgentName| sessions.hours(agent).map(|it| now_ms + it.left_ms(now_ms));
-    coordinator.state(|state| plan_with_moves(state, &liveness, policy, now_ms, &closes_ms))
+    coordinator.state(|state| plan_with_moves(state, &liveness, policy, now_ms))
 }
 
 /// Proposes a move, and writes its reason into the job's log.

@@ -69,7 +69,7 @@ impl Leader {
 
     pub(crate) fn plan(&self, now_ms: u64) -> Plan {
         if self.mode == Mode::WithMoves {
-            return plan_with_moves(&self.state, &self.liveness, POLICY, now_ms, &|_| None);
+            return plan_with_moves(&self.state, &self.liveness, POLICY, now_ms);
         }
         Plan { commands: plan(&self.state, &self.liveness, POLICY, now_ms), next_move: None }
     }

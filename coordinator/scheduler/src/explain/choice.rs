@@ -76,18 +76,24 @@ impl ExplainContext<'_> {
         let others = others.filter_map(|it| Some((it, self.state.agent(&it.agent)?)));
         let others = others.map(|(gpu, agent)| (gpu, agent, model.card(agent)));
         let fastest = others.max_by_key(|(gpu, _, card)| {
-            (card.evidence != Evidence::Assumed, card.rank(), gpu.jobs == 0)
+            (
+                card.evidence != Evidence::Assumed,
+                (card.speed * 1000.0).round() as u32,
+                gpu.jobs == 0,
+            )
         });
         let Some((gpu, other, card)) = fastest else {
             return "no other available GPU can run it".into();
         };
         let (name, own_card) = (&other.name, model.card(own));
-        match (own_card.evidence, card.evidence) {
-            (_, Evidence::Assumed) => return "no other GPU has a measured speed yet".into(),
-            (Evidence::Assumed, _) => {
-                return "this GPU is tried, as it has no measured speed".into();
-            }
-            _ => {}
+        if card.evidence == Evidence::Assumed {
+            return "no other GPU has a measured speed yet".into();
+        }
+        if own_card.is_untried() {
+            return "this GPU is tried, as it has no measured speed".into();
+        }
+        if own_card.evidence == Evidence::Assumed {
+            return "its GPU has not been compared with the others yet".into();
         }
         let (ratio, inverse) = (card.speed / own_card.speed, own_card.speed / card.speed);
         if inverse > NEAR_TIE {
@@ -96,14 +102,22 @@ impl ExplainContext<'_> {
         if ratio <= NEAR_TIE {
             return "no other GPU is clearly faster".into();
         }
+        let work = model.cost(job.work_kind());
+        let steps = job.steps_left().or_else(|| work.typical_steps());
+        let ms_on =
+            |agent: &Agent| Some(model.time_of_steps(steps?, job, agent)?.total_ms() as f64);
+        let gains_little =
+            ms_on(other).zip(ms_on(own)).is_some_and(|(there, here)| there * NEAR_TIE >= here);
         let obstacle = if gpu.jobs > 0 || gpu.verdict != Verdict::Fits {
             "but busy"
-        } else if model.cost(job.work_kind()).fetch_ms_on(other) > 0 {
-            "but lacks the base model"
-        } else if job.is_waiting() {
-            "but another job gets it"
-        } else {
+        } else if !job.is_waiting() {
             "and idle now (`fleetune docs scheduling-and-quotas#moves` says when a job moves)"
+        } else if self.next_agents.get().is_some_and(|all| all.values().any(|it| it == name)) {
+            "but another job gets it"
+        } else if gains_little && work.fetch_ms_on(other) > work.fetch_ms_on(own) {
+            "but lacks the base model"
+        } else {
+            "but is passed over (see `fleetune docs scheduling-and-quotas#which-gpu-a-job-gets`)"
         };
         format!("`{name}` is {ratio:.1} times as fast, {obstacle}")
     }

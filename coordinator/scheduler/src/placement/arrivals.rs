@@ -5,16 +5,23 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::{AgentName, ByteSize};
 
-use super::capacity::growth;
+use super::capacity::{corrected, growth};
 use super::hosts::Hosts;
 use super::is_open;
 use crate::Liveness;
 use crate::state::moves::Move;
 use crate::state::{Agent, Command, Job, ResourceRequest, State};
 
+/// Time after the end of its attempt for which a job keeps its target.
+const ARRIVAL_MS_MAX: u64 = 60_000;
+
 /// Returns the agents that are reserved, each with the job that moves there.
 pub(crate) fn reserved(state: &State, now_ms: u64) -> BTreeMap<&AgentName, &Job> {
     let can_arrive = |(job, pending): &(&Job, &Move)| {
+        let left_ms = job.attempts.last().map_or(0, |it| it.ended_ms);
+        if job.is_waiting() && now_ms.abs_diff(left_ms) > ARRIVAL_MS_MAX {
+            return false;
+        }
         let request = ResourceRequest::for_job(job);
         let hosts = Hosts::for_requests(state, [&request]);
         let may_start = job.retry_ms <= now_ms && !state.is_at_gpu_limit(&job.spec);
@@ -52,8 +59,8 @@ pub(super) fn assignments(state: &State, liveness: &Liveness, now_ms: u64) -> Ve
             state.agent(name).filter(|_| job.is_waiting() && liveness.is_connected(name))?;
         let request = ResourceRequest::for_job(job);
         let need = state.need(&request, agent.family)?.0;
-        let useful = job.vram_bytes_useful(agent.family.device).unwrap_or(ByteSize(0));
-        let useful = state.correction(request.estimate_key, agent.family).times(useful).0;
+        let useful = job.vram_bytes_useful(agent.family.device);
+        let useful = corrected(state, &request, agent.family, useful);
         let extra = growth(agent, useful.saturating_sub(need), agent.offer.usable().0 - need);
         let vram_bytes = ByteSize(need + extra);
         Some(Command::Assign { job: job.id, agent: name.clone(), vram_bytes, now_ms })

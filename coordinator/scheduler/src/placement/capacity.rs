@@ -10,14 +10,14 @@ pub(super) mod whole_gpus;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use fleetune_shared::internal::owner_room;
+use fleetune_shared::internal::{HasKind, owner_room};
 use fleetune_shared::{AgentName, BlobHash, ByteSize, Device, GpuFamily, JobId};
 use imbl::OrdSet;
 
 use super::hosts::Hosts;
 use crate::calibration::JobKey;
 use crate::state::bookings::BookingLookups;
-use crate::state::{Agent, Allocations, Job, ResourceRequest, State};
+use crate::state::{Agent, Allocations, Job, Reservation, ResourceRequest, State};
 use best_fit::BestFitEntry;
 use earliest_end::SpeedIndex;
 
@@ -42,7 +42,7 @@ pub(super) struct PlacementState<'a> {
     /// Resource requests for which no backfill reservation is possible.
     unreservable: HashSet<&'a ResourceRequest>,
     /// Memory that jobs with a resource request can use. Cached, as sizing is slow.
-    useful: HashMap<(&'a ResourceRequest, Device), ByteSize>,
+    useful: HashMap<(&'a ResourceRequest, Device), Option<ByteSize>>,
     /// GPUs by the time of their next change; empty while only one plan is made.
     changes: BTreeSet<(u64, usize)>,
     /// GPUs with new jobs or backfill reservations in this round.
@@ -197,9 +197,9 @@ impl<'a> PlacementState<'a> {
     /// Returns the memory that a job can use on the GPUs of a family.
     fn useful_bytes(&mut self, request: &'a ResourceRequest, job: &Job, family: usize) -> u64 {
         let family = self.families[family];
-        let size = || job.vram_bytes_useful(family.device).unwrap_or(ByteSize(0));
+        let size = || job.vram_bytes_useful(family.device);
         let bytes = *self.useful.entry((request, family.device)).or_insert_with(size);
-        self.state.correction(request.estimate_key, family).times(bytes).0
+        corrected(self.state, request, family, bytes)
     }
 
     /// Places a job on a GPU.
@@ -280,6 +280,16 @@ impl<'a> PlacementState<'a> {
     }
 }
 
+/// Returns the memory that a job can use on the GPUs of a family, from [`Job::vram_bytes_useful`].
+pub(super) fn corrected(
+    state: &State,
+    request: &ResourceRequest,
+    family: GpuFamily,
+    useful: Option<ByteSize>,
+) -> u64 {
+    state.correction(request.estimate_key, family).times(useful.unwrap_or(ByteSize(0))).0
+}
+
 /// Returns the bytes that a job gets beyond its minimum, if it can use `wanted` and `spare` are
 /// unreserved. The owner's program must still get enough memory to be noticed.
 pub(super) fn growth(agent: &Agent, wanted: u64, spare: u64) -> u64 {
@@ -319,6 +329,14 @@ impl<'a> GpuCapacity<'a> {
             capacity.clear_backfill();
         }
         capacity
+    }
+
+    /// Returns the reservations of the jobs that take turns on it: [`State::sharers`], in a forecast
+    /// with the simulated ones.
+    pub(super) fn sharers(&self, state: &State) -> impl Iterator<Item = &Reservation> {
+        let reservations = self.allocations.reservations.iter();
+        reservations
+            .filter(move |it| state.job(it.job).is_some_and(|job| !job.spec.kind().serves()))
     }
 
     /// Removes the backfill reservations.

@@ -7,7 +7,7 @@
 //!
 //! A running job ends according to its measured progress, a simulated one according to the model of
 //! speed. A job without either counts as endless, so no expected start depends on its end. The
-//! forecast ignores new jobs, later preemptions, moves, and owners who need their GPU. A job with a
+//! forecast ignores new jobs, later preemptions and moves, and owners who need their GPU. A job with a
 //! time limit ends there at the latest. A booking keeps its GPU for its whole time.
 
 pub(crate) mod following;
@@ -17,6 +17,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use fleetune_shared::internal::{BookingId, HasKind};
 use fleetune_shared::{AgentName, BlobHash, JobId};
 
+use super::arrivals::reserved;
 use super::capacity::{GpuCapacity, Placement, PlacementState};
 use super::preemption::Preemptions;
 use super::{Decision, Policy, agents, round};
@@ -72,6 +73,8 @@ pub struct Forecast<'a> {
     numbers: HashMap<&'a str, usize>,
     /// Expected ends of jobs on GPUs outside of the simulation, if their user has a limit of GPUs.
     outside_ends: BTreeSet<(u64, JobId)>,
+    /// Running jobs that move, with their expected ends on their targets.
+    movers: HashMap<JobId, Option<u64>>,
     starts: HashMap<JobId, (u64, usize)>,
     booking_starts: HashMap<BookingId, u64>,
     /// Active bookings of the users in `shares`.
@@ -127,17 +130,31 @@ impl<'a> Forecast<'a> {
 
     /// Returns a simulation that has placed nothing yet.
     pub(crate) fn before_rounds(state: &'a State, liveness: &Liveness, now_ms: u64) -> Self {
+        let mut targets = reserved(state, now_ms);
+        targets.retain(|_, job| job.is_running());
+        let movers: HashMap<_, _> = targets
+            .iter()
+            .map(|(to, job)| (job.id, end_after_move(state, job, to, now_ms)))
+            .collect();
         let offered = offered_gpus(state, liveness, now_ms).into_iter();
+        let offered = offered.filter_map(|(agent, from_ms)| match targets.get(&agent.name) {
+            Some(job) => Some((agent, Some(movers[&job.id]?))),
+            None => Some((agent, from_ms)),
+        });
         let mut fleet = PlacementState::new(state, offered, now_ms);
         let fair_share = FairShareQueue::new(state, now_ms);
         fleet.track_changes();
         let endless = reservations(fleet.capacities()).filter(|it| it.ends_ms.is_none()).count();
+        let mut outside_ends = outside_ends(state, &fleet, fair_share.users(), now_ms);
+        outside_ends.retain(|(_, job)| !movers.contains_key(job));
+        outside_ends.extend(movers.iter().filter_map(|(job, ms)| Some(((*ms)?, *job))));
         let mut forecast = Self {
             state,
             now_ms,
             shares: fair_share.users().map(|user| state.share(user)).collect(),
             numbers: fair_share.users().enumerate().map(|(at, user)| (user, at)).collect(),
-            outside_ends: outside_ends(state, &fleet, fair_share.users(), now_ms),
+            outside_ends,
+            movers,
             fleet,
             fair_share,
             starts: HashMap::new(),
@@ -274,7 +291,9 @@ impl<'a> Forecast<'a> {
             if let Some(number) = self.numbers.get(user) {
                 self.shares[*number].end(reservation.vram_bytes, reservation.since_ms, now_ms);
             }
-            self.release_gpu(reservation.job);
+            if !self.movers.contains_key(&reservation.job) {
+                self.release_gpu(reservation.job);
+            }
         }
         while let Some(&(ms, job)) = self.outside_ends.first().filter(|(ms, _)| *ms <= now_ms) {
             self.outside_ends.remove(&(ms, job));
@@ -359,8 +378,7 @@ impl<'a> Forecast<'a> {
         let cost = model.cost(job.work_kind());
         let has_base = cost.fetch_ms_on(gpu.agent) == 0
             || job.spec.base().is_some_and(|base| self.fetched.contains(&(capacity, base)));
-        let others = gpu.allocations.reservations.iter().filter_map(|it| self.state.job(it.job));
-        let others = others.filter(|it| !it.spec.kind().serves()).count() as u32;
+        let others = gpu.sharers(self.state).count() as u32;
         let time = cost.time(stint.steps?, model.card(gpu.agent), has_base, others)?;
         Some((time.total_ms() as f64 * stint.factor) as u64)
     }
@@ -408,6 +426,13 @@ impl<'a> Forecast<'a> {
         let mut found = self.fleet.capacities().iter().filter(would_do).filter_map(behind);
         found.next().unwrap_or(Start::Nowhere)
     }
+}
+
+/// Returns when a job that moves is expected to leave its target.
+fn end_after_move(state: &State, job: &Job, target: &AgentName, now_ms: u64) -> Option<u64> {
+    let ms = state.ms_expected(job, state.agent(target)?);
+    let end_ms = ms.map(|ms| now_ms.saturating_add(ms)).or_else(|| job.ends_ms());
+    Some(end_ms.into_iter().chain(job.deadline_ms()).min()?.max(now_ms))
 }
 
 fn reservations<'f>(gpus: &'f [GpuCapacity<'_>]) -> impl Iterator<Item = &'f Reservation> {

@@ -1,8 +1,8 @@
 //! Choice of a running job that moves to an idle GPU: to a smaller one if a waiting job needs its
 //! own, or else to a much faster one that no job has taken.
 //!
-//! Moves come to an end. For speed, a job never returns to an agent that it has moved from. Once it
-//! has made room, it moves only to ever smaller GPUs.
+//! Moves come to an end. One for room goes to a smaller GPU. One for speed goes to no agent to which
+//! the job has moved before, or which it has left for speed.
 
 use std::cell::OnceCell;
 use std::cmp::Reverse;
@@ -17,8 +17,8 @@ use super::{Decision, Policy, agents, is_open, plan_on};
 use crate::Liveness;
 use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::moves::{Move, MoveCause};
-use crate::state::speed::{CardSpeed, Evidence, WorkCost};
-use crate::state::{Agent, Command, FairShareQueue, Job, ResourceRequest, State};
+use crate::state::speed::{CardSpeed, Evidence, WorkCost, transfer_ms};
+use crate::state::{Agent, Command, FairShareQueue, Job, Reservation, ResourceRequest, State};
 
 /// A move for speed saves at least one in this many parts of the job's remaining time.
 const SAVED_PARTS: u64 = 5;
@@ -29,6 +29,8 @@ const SAVED_MS_MIN: u64 = 30_000;
 /// Maximum number of busy GPUs, and of idle ones, that a plan looks at. The others get their turn in
 /// later seconds.
 const WINDOW: usize = 128;
+/// Maximum number of waiting jobs that a plan looks at, with those that no GPU could hold.
+const LOOKS_MAX: usize = 256;
 
 /// Entries that the leader should propose next.
 #[derive(Debug)]
@@ -39,20 +41,13 @@ pub struct Plan {
     pub next_move: Option<Move>,
 }
 
-/// Returns the commands of [`super::plan`] and a move. `closes_ms` gives the time at which the
-/// hours of an agent end, if they do.
+/// Returns the commands of [`super::plan`] and a move.
 #[must_use]
-pub fn plan_with_moves(
-    state: &State,
-    liveness: &Liveness,
-    policy: Policy,
-    now_ms: u64,
-    closes_ms: &dyn Fn(&AgentName) -> Option<u64>,
-) -> Plan {
+pub fn plan_with_moves(state: &State, liveness: &Liveness, policy: Policy, now_ms: u64) -> Plan {
     let agents = agents(state, liveness);
     let (mut commands, decisions) = plan_on(state, &agents, liveness, policy, now_ms);
     let next_move = decisions.and_then(|decisions| {
-        let mut search = Search::new(state, &agents, &decisions, now_ms, closes_ms)?;
+        let mut search = Search::new(state, &agents, &decisions, now_ms)?;
         search.for_room(&decisions).or_else(|| search.for_speed())
     });
     if let Some(Move { to, .. }) = &next_move {
@@ -69,8 +64,14 @@ struct Mover<'a> {
     vram_bytes: u64,
     card: CardSpeed,
     work: WorkCost<'a>,
-    /// Expected time to its end or its next rung, if it stays.
-    left_ms: Option<u64>,
+    /// Number of jobs that take turns on its GPU, with itself.
+    sharers: usize,
+    /// Expected time to its last step or its next rung, if it stays.
+    work_ms: Option<u64>,
+    /// Time until its limit of hours stops it; `u64::MAX` without one.
+    limit_ms: u64,
+    /// Upload and download of its checkpoint.
+    checkpoint_ms: u64,
 }
 
 /// Idle GPU.
@@ -83,7 +84,12 @@ struct Target<'a> {
 
 impl Mover<'_> {
     fn saved_ms_min(&self) -> u64 {
-        (SAVED_STARTS_MIN * self.work.start_ms()).max(SAVED_MS_MIN)
+        (SAVED_STARTS_MIN * self.work.start_ms()).max(SAVED_MS_MIN) + self.checkpoint_ms
+    }
+
+    /// Returns the expected time to its end if it stays.
+    fn left_ms(&self) -> Option<u64> {
+        Some(self.work_ms?.min(self.limit_ms))
     }
 
     /// Returns the expected time to its end after a move; `None` unless both speeds are known.
@@ -91,8 +97,10 @@ impl Mover<'_> {
         let step_ms = |card: CardSpeed| {
             self.work.step_ms(card).filter(|_| self.work.evidence(card) != Evidence::Assumed)
         };
-        let run_ms = self.left_ms? as f64 * step_ms(target.card)? / step_ms(self.card)?;
-        let before_ms = self.work.start_ms() + self.work.fetch_ms_on(target.agent);
+        let alone_ms = self.work_ms? as f64 / self.sharers as f64;
+        let run_ms = alone_ms * step_ms(target.card)? / step_ms(self.card)?;
+        let before_ms =
+            self.checkpoint_ms + self.work.start_ms() + self.work.fetch_ms_on(target.agent);
         Some(before_ms.saturating_add(run_ms as u64))
     }
 
@@ -102,10 +110,22 @@ impl Mover<'_> {
     }
 }
 
+/// Returns the size of a job's last checkpoint, or else of its trained weights and their optimizer.
+fn checkpoint_bytes(job: &Job, agent: &Agent) -> u64 {
+    match &job.checkpoint {
+        Some(checkpoint) => checkpoint.files.iter().map(|file| file.bytes.0).sum(),
+        // The trained weights are as large as their gradients.
+        None => job.estimate(agent.family.device).map_or(0, |it| it.gradients.0 + it.optimizer.0),
+    }
+}
+
 struct Search<'a> {
     state: &'a State,
     now_ms: u64,
-    closes_ms: &'a dyn Fn(&AgentName) -> Option<u64>,
+    /// Connected agents that have jobs.
+    busy: Vec<&'a Agent>,
+    /// Those of them that this plan looks at.
+    seen: Vec<&'a Agent>,
     /// The job that ends last comes first.
     movers: Vec<Mover<'a>>,
     /// The fastest comes first, and of equal ones the smallest.
@@ -114,13 +134,9 @@ struct Search<'a> {
 }
 
 /// Returns [`WINDOW`] agents from a place that wraps around, or all if there are no more.
-fn window(mut agents: Vec<&Agent>, from: u64) -> Vec<&Agent> {
-    let count = agents.len();
-    if count > WINDOW {
-        agents.rotate_left((from % count as u64) as usize);
-        agents.truncate(WINDOW);
-    }
-    agents
+fn window<'a>(agents: &[&'a Agent], from: u64) -> Vec<&'a Agent> {
+    let first = if agents.len() > WINDOW { (from % agents.len() as u64) as usize } else { 0 };
+    agents[first..].iter().chain(&agents[..first]).take(WINDOW).copied().collect()
 }
 
 impl<'a> Search<'a> {
@@ -130,7 +146,6 @@ impl<'a> Search<'a> {
         agents: &[(&'a Agent, bool)],
         decisions: &[Decision],
         now_ms: u64,
-        closes_ms: &'a dyn Fn(&AgentName) -> Option<u64>,
     ) -> Option<Self> {
         let connected = agents.iter().filter(|(_, connected)| *connected).map(|(agent, _)| *agent);
         let (idle, busy): (Vec<_>, Vec<_>) = connected.partition(|it| it.allocations.jobs() == 0);
@@ -151,16 +166,18 @@ impl<'a> Search<'a> {
         let (model, second) = (state.speed_model(), now_ms / 1000);
         let is_free = |it: &&Agent| is_open(state, it, now_ms) && !promised.contains(&it.name);
         let mut targets = Vec::new();
-        for agent in window(idle, second).into_iter().filter(is_free) {
+        for agent in window(&idle, second).into_iter().filter(is_free) {
             // An allocation ends at a time that the coordinator does not know.
             if !state.is_temporary(&agent.name) && !agent.health.is_on_probation() {
                 let is_taken = taken.contains(&agent.name);
                 targets.push(Target { agent, card: model.card(agent), is_taken });
             }
         }
-        targets.sort_by_key(|it| (Reverse(it.card.rank()), it.agent.offer.usable()));
+        let thousandths = |card: CardSpeed| (card.speed * 1000.0).round() as u32;
+        targets.sort_by_key(|it| (Reverse(thousandths(it.card)), it.agent.offer.usable()));
         let mut movers = Vec::new();
-        for agent in window(busy, second * WINDOW as u64).into_iter().filter(is_free) {
+        let seen = window(&busy, second * WINDOW as u64);
+        for agent in seen.iter().copied().filter(is_free) {
             let reservations = &agent.allocations.reservations;
             if taken.contains(&agent.name)
                 || reservations.iter().any(|it| it.preempted_by.is_some())
@@ -176,13 +193,16 @@ impl<'a> Search<'a> {
                     vram_bytes: reservation.vram_bytes,
                     card: model.card(agent),
                     work: model.cost(job.work_kind()),
-                    left_ms: job.ends_ms().map(|ms| ms.saturating_sub(now_ms)),
+                    sharers: state.sharers(agent).count(),
+                    work_ms: job.ends_ms().map(|ms| ms.saturating_sub(now_ms)),
+                    limit_ms: job.deadline_ms().map_or(u64::MAX, |ms| ms.saturating_sub(now_ms)),
+                    checkpoint_ms: 2 * transfer_ms(checkpoint_bytes(job, agent)),
                 });
             }
         }
-        movers.retain(|it| it.left_ms.is_none_or(|ms| ms > it.saved_ms_min()));
-        movers.sort_by_key(|it| (Reverse(it.left_ms), it.job.id));
-        Some(Self { state, now_ms, closes_ms, movers, targets, hosts: OnceCell::new() })
+        movers.retain(|it| it.left_ms().unwrap_or(it.limit_ms) > it.saved_ms_min());
+        movers.sort_by_key(|it| (Reverse(it.left_ms()), it.job.id));
+        Some(Self { state, now_ms, busy, seen, movers, targets, hosts: OnceCell::new() })
     }
 
     /// Returns a move that lets one of the first waiting jobs start.
@@ -191,33 +211,74 @@ impl<'a> Search<'a> {
         let mut queue = FairShareQueue::new(state, self.now_ms);
         // Targets only get fewer, so a job that has found none is not tried again.
         let mut tried = HashSet::new();
-        for _ in 0..Policy::BACKFILL_RESERVATIONS_MAX {
-            let queued = queue.next()?;
+        // A GPU that is free soon serves one waiting job.
+        let mut awaited: HashSet<&AgentName> = HashSet::new();
+        let mut turns = 0;
+        for _ in 0..LOOKS_MAX {
+            let queued = queue.next().filter(|_| turns < Policy::BACKFILL_RESERVATIONS_MAX)?;
+            let request = &queued.class.request;
             let own = decisions.iter().find(|decision| match decision {
-                Decision::Place { job, .. } => *job == queued.job,
-                Decision::Wait { job, victims } => *job == queued.job && !victims.is_empty(),
+                Decision::Place { job, .. } | Decision::Wait { job, .. } => *job == queued.job,
                 Decision::Book { .. } => false,
             });
+            // As in a round, the whole class then loses its turns.
+            if own.is_none() && !self.seen.iter().any(|it| self.could_hold(it, request)) {
+                continue;
+            }
+            turns += 1;
             if let Some(Decision::Place { agent, vram_bytes, .. }) = own {
                 self.targets.retain(|it| it.agent.name != *agent);
                 queue.place(&queued, vram_bytes.0);
                 continue;
             }
             queue.skip(&queued);
-            if own.is_some() || state.has_pending_preemption(queued.job) {
+            let preempts =
+                matches!(own, Some(Decision::Wait { victims, .. }) if !victims.is_empty());
+            if preempts || state.has_pending_preemption(queued.job) {
                 continue;
             }
-            for mover in &self.movers {
-                if mover.job.priority() <= queued.class.priority
-                    && self.fits(mover, mover.agent, &queued.class.request, mover.vram_bytes)
-                    && tried.insert(mover.job.id)
-                    && let Some(target) = self.smaller(mover)
-                {
-                    return Some(mover.moved(target, MoveCause::Room { waiting: queued.job }));
-                }
-            }
+            let found = self.movers.iter().find_map(|mover| {
+                let helps = mover.job.priority() <= queued.class.priority
+                    && self.fits(mover, mover.agent, request, mover.vram_bytes)
+                    && tried.insert(mover.job.id);
+                if helps { Some((mover, self.smaller(mover)?)) } else { None }
+            });
+            let Some((mover, target)) = found else { continue };
+            let waiting = state.job(queued.job)?;
+            let other = self.busy.iter().copied().find(|it| {
+                self.is_free_soon(it, waiting)
+                    && it.name != mover.agent.name
+                    && !awaited.contains(&it.name)
+                    && self.could_hold(it, request)
+            });
+            let Some(other) = other else {
+                return Some(mover.moved(target, MoveCause::Room { waiting: waiting.id }));
+            };
+            awaited.insert(&other.name);
+            tried.remove(&mover.job.id);
         }
         None
+    }
+
+    /// Returns whether a GPU takes a request once its jobs have ended.
+    fn could_hold(&self, agent: &Agent, request: &ResourceRequest) -> bool {
+        takes(self.state, agent, request, agent.allocations.vram_bytes, self.now_ms)
+            && is_open(self.state, agent, self.now_ms)
+    }
+
+    /// Returns whether all jobs of a GPU are expected to leave it to a waiting one within
+    /// [`Policy::RUN_MS_MIN`]. A server does so by itself. Neither counts once it is overdue.
+    fn is_free_soon(&self, agent: &Agent, waiting: &Job) -> bool {
+        let is_near = |ms: u64| ms.abs_diff(self.now_ms) <= Policy::RUN_MS_MIN;
+        let yields = |it: &Reservation| {
+            is_near(it.since_ms.max(waiting.submitted_ms))
+                && self.state.job(it.job).is_some_and(|job| job.spec.kind().serves())
+        };
+        agent
+            .allocations
+            .reservations
+            .iter()
+            .all(|it| it.ends_ms.is_some_and(is_near) || yields(it))
     }
 
     /// Returns the fastest smaller GPU for a job, but none of a slower tier.
@@ -234,15 +295,15 @@ impl<'a> Search<'a> {
     /// Returns a move that saves enough time, of the job that ends last.
     fn for_speed(&self) -> Option<Move> {
         self.movers.iter().find_map(|mover| {
-            let (left_ms, earlier) = (mover.left_ms?, self.state.moves_of(mover.job.id));
-            if earlier.iter().any(|it| matches!(it.cause, MoveCause::Room { .. })) {
-                return None;
-            }
+            let (left_ms, earlier) = (mover.left_ms()?, self.state.moves_of(mover.job.id));
             let saved_ms_min = mover.saved_ms_min().max(left_ms / SAVED_PARTS);
             let request = OnceCell::new();
-            let faster = self.targets.iter().take_while(|it| it.card.rank() > mover.card.rank());
+            let speed = mover.card.speed / mover.sharers as f64;
+            let faster = self.targets.iter().take_while(|it| it.card.speed > speed);
             let (saved_ms, target) = faster
-                .filter(|it| !it.is_taken && earlier.iter().all(|old| old.from != it.agent.name))
+                .filter(|it| {
+                    !it.is_taken && !earlier.iter().any(|old| old.rules_out(&it.agent.name))
+                })
                 .filter_map(|it| Some((left_ms.checked_sub(mover.left_ms_on(it)?)?, it)))
                 .filter(|(ms, it)| *ms >= saved_ms_min && self.can_finish(mover, &request, it))
                 .min_by_key(|(ms, _)| Reverse(*ms))?;
@@ -270,7 +331,7 @@ impl<'a> Search<'a> {
                 .limits_of(user)
                 .gpus_max
                 .is_none_or(|max| self.state.gpus_in_use(user) <= max)
-            && (self.closes_ms)(&target.agent.name).is_none_or(ends_by)
+            && self.state.lent_until_ms(&target.agent.name, self.now_ms).is_none_or(ends_by)
     }
 
     /// Returns whether a request fits an agent after a job has left, which frees `freed` bytes there.

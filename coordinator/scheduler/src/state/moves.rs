@@ -47,6 +47,11 @@ pub enum MoveCause {
 impl Move {
     /// Lowest level at which members read a move.
     pub const LEVEL: u32 = 4;
+
+    /// Returns whether it rules out a later move of its job to an agent for speed.
+    pub(crate) fn rules_out(&self, agent: &AgentName) -> bool {
+        self.to == *agent || (self.from == *agent && matches!(self.cause, MoveCause::Speed { .. }))
+    }
 }
 
 /// Writes the words that follow "moves" or "has moved".

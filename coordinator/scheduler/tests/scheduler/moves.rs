@@ -1,10 +1,12 @@
 //! Placement by the expected end, and moves of running jobs, on cards of measured speeds.
 
-use crate::scenario::{Fleet, GIB, LEASE_MS, asks, gpu, name};
+use crate::scenario::{Fleet, GIB, LEASE_MS, asks, checkpoint_with, gpu, name};
 use fleetune_scheduler::internal::Operation;
+use fleetune_scheduler::internal::ends::with_live_steps;
 use fleetune_scheduler::internal::moves::{Move, MoveCause, plan_with_moves};
-use fleetune_scheduler::placement::Policy;
+use fleetune_scheduler::placement::{Forecast, Policy};
 use fleetune_scheduler::state::{Command, Effect, Report, State, StopReason};
+use fleetune_shared::internal::{LentHours, LentPeriod};
 use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, Input, InputRole, JobId, JobSpec, Offer};
 
 /// Time of a step on the card `fast`.
@@ -50,14 +52,43 @@ fn two_cards(slow_step_ms: u64) -> Fleet {
     fleet
 }
 
-/// Returns the next move if the hours of all agents end after `hours_ms`.
-fn next_move(fleet: &Fleet, hours_ms: Option<u64>) -> Option<Move> {
-    let (policy, closes_ms) = (Policy { lease_ms: LEASE_MS }, hours_ms.map(|ms| fleet.now_ms + ms));
-    plan_with_moves(&fleet.state, &fleet.liveness, policy, fleet.now_ms, &|_| closes_ms).next_move
+fn next_move(fleet: &Fleet) -> Option<Move> {
+    let policy = Policy { lease_ms: LEASE_MS };
+    plan_with_moves(&fleet.state, &fleet.liveness, policy, fleet.now_ms).next_move
+}
+
+/// Lets the hours of `fast` end after `length_ms`.
+fn lend_fast(fleet: &mut Fleet, length_ms: u32) {
+    // The clock begins on a Thursday.
+    let begin_ms = u32::try_from(fleet.now_ms).unwrap() + 3 * 86_400_000;
+    let hours = LentHours::new(&[LentPeriod { begin_ms, length_ms }], Vec::new());
+    fleet.apply_operation(Operation::LentHours { agent: name("fast"), hours }).reply.unwrap();
+}
+
+fn cache_base(fleet: &mut Fleet, agent: &str, gib: f64) {
+    let offer = Offer { blobs_cached: [BASE].into(), ..gpu(gib) };
+    fleet.apply(Command::Offer { agent: name(agent), offer });
+}
+
+fn share_fast(fleet: &mut Fleet) {
+    let offer = Offer { max_jobs_per_gpu: Some(2), ..gpu(24.0) };
+    fleet.apply(Command::Offer { agent: name("fast"), offer });
+}
+
+fn drain(fleet: &mut Fleet, agent: &str, draining: bool) {
+    fleet.apply(Command::Drain { agent: name(agent), draining });
+}
+
+/// Ends the attempt of a job, and starts its next one.
+fn restart(fleet: &mut Fleet, id: JobId, expected: &str) {
+    fleet.release(id);
+    fleet.settle();
+    assert_eq!(fleet.place(id), Some(expected));
+    start(fleet, id);
 }
 
 fn begin_move(fleet: &mut Fleet) -> Move {
-    let planned = next_move(fleet, None).expect("a move");
+    let planned = next_move(fleet).expect("a move");
     let effects = fleet.apply_operation(Operation::Move(planned.clone())).effects;
     let (agent, job, attempt) = (planned.from.clone(), planned.job, planned.attempt);
     assert!(effects.contains(&Effect::Stop { agent, job, attempt, reason: StopReason::Yield }));
@@ -85,8 +116,7 @@ fn the_fastest_card_gets_a_job_and_memory_breaks_near_ties() {
 fn a_short_job_stays_with_its_cached_base() {
     for (steps, expected) in [(2, "slow"), (100, "fast")] {
         let mut fleet = two_cards(3_000);
-        let offer = Offer { blobs_cached: [BASE].into(), ..gpu(10.0) };
-        fleet.apply(Command::Offer { agent: name("slow"), offer });
+        cache_base(&mut fleet, "slow", 10.0);
         let id = placed(&mut fleet, job(6.0, steps));
         assert_eq!(fleet.place(id), Some(expected), "{steps} steps");
     }
@@ -96,8 +126,7 @@ fn a_short_job_stays_with_its_cached_base() {
 fn a_job_shares_a_card_only_if_that_outweighs_the_delay_to_both() {
     for (slow_step_ms, expected) in [(2_500, "slow"), (10_000, "fast")] {
         let mut fleet = two_cards(slow_step_ms);
-        let offer = Offer { max_jobs_per_gpu: Some(2), ..gpu(24.0) };
-        fleet.apply(Command::Offer { agent: name("fast"), offer });
+        share_fast(&mut fleet);
         run_on(&mut fleet, "fast", 6, 100);
         let id = placed(&mut fleet, job(6.0, 100));
         assert_eq!(fleet.place(id), Some(expected), "{slow_step_ms}");
@@ -109,7 +138,7 @@ fn an_unmeasured_card_is_tried_but_is_no_target_of_a_move() {
     let mut fleet = two_cards(3_000);
     run_on(&mut fleet, "fast", 6, 1_000);
     fleet.join_with("new", gpu(48.0), &[]);
-    assert_eq!(next_move(&fleet, None), None);
+    assert_eq!(next_move(&fleet), None);
     let id = placed(&mut fleet, job(6.0, 100));
     assert_eq!(fleet.place(id), Some("new"));
 }
@@ -131,7 +160,7 @@ fn a_small_job_leaves_the_large_card_to_one_that_waits_with_it() {
 }
 
 #[test]
-fn a_small_job_makes_room_for_a_later_large_one_and_never_returns() {
+fn a_small_job_makes_room_for_a_later_large_one_and_returns_once() {
     let mut fleet = two_cards(3_000);
     let small = run_on(&mut fleet, "fast", 6, 1_000);
     let [large, later] = [18.0, 6.0].map(|gib| fleet.submit(job(gib, 100)));
@@ -143,7 +172,13 @@ fn a_small_job_makes_room_for_a_later_large_one_and_never_returns() {
     for job in [large, later] {
         fleet.apply(Command::Cancel { job, now_ms: fleet.now_ms });
     }
-    assert_eq!(next_move(&fleet, None), None);
+    begin_move(&mut fleet);
+    restart(&mut fleet, small, "fast");
+    let job = fleet.submit(job(18.0, 100));
+    begin_move(&mut fleet);
+    restart(&mut fleet, small, "slow");
+    fleet.apply(Command::Cancel { job, now_ms: fleet.now_ms });
+    assert_eq!(next_move(&fleet), None);
 }
 
 #[test]
@@ -190,11 +225,10 @@ fn a_move_needs_a_large_gain_and_enough_hours() {
     ] {
         let mut fleet = two_cards(slow_step_ms);
         run_on(&mut fleet, "slow", 6, steps);
-        assert_eq!(
-            next_move(&fleet, hours_ms).is_some(),
-            moves,
-            "{slow_step_ms} {steps} {hours_ms:?}"
-        );
+        if let Some(ms) = hours_ms {
+            lend_fast(&mut fleet, ms);
+        }
+        assert_eq!(next_move(&fleet).is_some(), moves, "{slow_step_ms} {steps} {hours_ms:?}");
     }
 }
 
@@ -204,7 +238,159 @@ fn no_job_moves_to_an_awaited_card_or_into_an_allocation() {
     fleet.join_in(Some(1), "node", gpu(24.0), &[]);
     measure(&mut fleet, "node", STEP_MS);
     run_on(&mut fleet, "slow", 6, 1_000);
-    assert_eq!(next_move(&fleet, None).unwrap().to, name("fast"));
+    assert_eq!(next_move(&fleet).unwrap().to, name("fast"));
     fleet.submit(job(6.0, 100));
-    assert_eq!(next_move(&fleet, None), None);
+    assert_eq!(next_move(&fleet), None);
+}
+
+#[test]
+fn a_job_moves_to_a_card_for_speed_only_once() {
+    let mut fleet = two_cards(3_000);
+    let id = run_on(&mut fleet, "slow", 6, 1_000);
+    begin_move(&mut fleet);
+    restart(&mut fleet, id, "fast");
+    drain(&mut fleet, "fast", true);
+    restart(&mut fleet, id, "slow");
+    drain(&mut fleet, "fast", false);
+    assert_eq!(next_move(&fleet), None);
+    let why = fleet.explain(id).summary;
+    assert!(why.contains("`fast` is 3.0 times as fast, and idle now"), "{why}");
+}
+
+#[test]
+fn a_card_that_is_free_soon_spares_the_move_for_one_waiting_job() {
+    let mut fleet = two_cards(3_000);
+    fleet.join_with("twin", gpu(24.0), &[]);
+    run_on(&mut fleet, "fast", 6, 10_000);
+    run_on(&mut fleet, "twin", 18, 60);
+    fleet.submit(job(18.0, 100));
+    assert_eq!(next_move(&fleet), None);
+    let waiting = fleet.submit(job(18.0, 100));
+    assert_eq!(begin_move(&mut fleet).cause, MoveCause::Room { waiting });
+}
+
+#[test]
+fn jobs_that_no_open_card_can_hold_do_not_hide_one_that_needs_room() {
+    let mut fleet = two_cards(3_000);
+    fleet.join_with("huge", gpu(80.0), &[]);
+    run_on(&mut fleet, "fast", 6, 10_000);
+    for _ in 0..20 {
+        fleet.submit(job(60.0, 100));
+    }
+    drain(&mut fleet, "huge", true);
+    let waiting = fleet.submit(job(18.0, 100));
+    assert_eq!(begin_move(&mut fleet).cause, MoveCause::Room { waiting });
+}
+
+#[test]
+fn a_move_must_outweigh_the_transfer_of_its_checkpoint() {
+    for (gib, moves) in [(1, true), (18, false)] {
+        let mut fleet = two_cards(3_000);
+        let id = run_on(&mut fleet, "slow", 6, 300);
+        fleet.wait(300_000);
+        let mut artifact = checkpoint_with(100, "state");
+        artifact.files[0].bytes = ByteSize(gib * GIB);
+        fleet.report(id, 1, "slow", Report::Checkpoint { artifact }).reply.unwrap();
+        assert_eq!(next_move(&fleet).is_some(), moves, "{gib} GiB");
+    }
+}
+
+#[test]
+fn a_job_that_shares_a_card_moves_to_an_equal_idle_one() {
+    let mut fleet = two_cards(STEP_MS);
+    share_fast(&mut fleet);
+    run_on(&mut fleet, "fast", 6, 1_000);
+    assert_eq!(next_move(&fleet), None);
+    run_on(&mut fleet, "fast", 6, 1_000);
+    assert_eq!(begin_move(&mut fleet).to, name("slow"));
+}
+
+#[test]
+fn a_long_job_joins_one_that_soon_leaves_the_fast_card() {
+    let mut fleet = two_cards(2_500);
+    share_fast(&mut fleet);
+    run_on(&mut fleet, "fast", 6, 60);
+    let id = placed(&mut fleet, job(6.0, 36_000));
+    assert_eq!(fleet.place(id), Some("fast"));
+}
+
+#[test]
+fn a_failed_move_gives_no_later_claim_to_its_target() {
+    let mut fleet = two_cards(3_000);
+    let id = run_on(&mut fleet, "slow", 6, 1_000);
+    begin_move(&mut fleet);
+    drain(&mut fleet, "fast", true);
+    drain(&mut fleet, "slow", true);
+    fleet.release(id);
+    fleet.wait(120_000);
+    drain(&mut fleet, "fast", false);
+    let urgent = placed(&mut fleet, JobSpec { priority: 1, ..job(6.0, 100) });
+    assert_eq!((fleet.place(urgent), fleet.place(id)), (Some("fast"), None));
+}
+
+#[test]
+fn the_target_of_a_move_is_taken_in_the_forecast() {
+    let mut fleet = two_cards(3_000);
+    run_on(&mut fleet, "slow", 6, 1_000);
+    begin_move(&mut fleet);
+    let large = fleet.submit(job(18.0, 100));
+    let wait_ms = fleet.explain(large).expected_start_ms.unwrap() - fleet.now_ms;
+    assert!((990_000..1_030_000).contains(&wait_ms), "{wait_ms}");
+}
+
+#[test]
+fn a_start_follows_the_latest_step_of_the_job_ahead() {
+    let mut fleet = two_cards(3_000);
+    run_on(&mut fleet, "fast", 18, 1_000);
+    let next = fleet.submit(job(18.0, 100));
+    fleet.wait(10_000);
+    let live = with_live_steps(&fleet.state, &|_| Some(100), fleet.now_ms);
+    let start_ms = Forecast::new(&live, &fleet.liveness, fleet.now_ms).expected_ms(next);
+    assert_eq!(start_ms, Some(fleet.now_ms + 90_000));
+}
+
+#[test]
+fn a_short_job_tries_a_twin_that_lacks_its_base() {
+    let mut fleet = two_cards(3_000);
+    cache_base(&mut fleet, "fast", 24.0);
+    fleet.join_with("twin", gpu(24.0), &[]);
+    let id = placed(&mut fleet, job(6.0, 5));
+    assert_eq!(fleet.place(id), Some("twin"));
+}
+
+#[test]
+fn a_job_of_epochs_counts_as_long_as_earlier_ones() {
+    let mut fleet = two_cards(1_170);
+    cache_base(&mut fleet, "slow", 10.0);
+    let id = fleet.submit(JobSpec { inputs: job(6.0, 1).inputs, ..asks(6.0, "") });
+    let why = fleet.explain(id).summary;
+    assert!(why.ends_with("`fast` is 1.2 times as fast, but lacks the base model"), "{why}");
+}
+
+#[test]
+fn speed_takes_no_job_to_a_card_that_is_about_to_close() {
+    for (hours_ms, expected) in [(60_000, "slow"), (3_600_000, "fast")] {
+        let mut fleet = two_cards(3_000);
+        lend_fast(&mut fleet, hours_ms);
+        let id = placed(&mut fleet, job(6.0, 36_000));
+        assert_eq!(fleet.place(id), Some(expected), "{hours_ms}");
+    }
+}
+
+#[test]
+fn speed_takes_no_job_to_a_card_on_probation() {
+    let mut fleet = two_cards(3_000);
+    let is_on_probation =
+        |fleet: &Fleet| fleet.state.agent(&name("fast")).unwrap().health.is_on_probation();
+    for _ in 0..10 {
+        if !is_on_probation(&fleet) {
+            let job = run_on(&mut fleet, "fast", 6, 100);
+            fleet.fault(job, "the GPU has fallen off the bus");
+            fleet.apply(Command::Cancel { job, now_ms: fleet.now_ms });
+        }
+    }
+    fleet.wait(3_600_000);
+    assert!(is_on_probation(&fleet));
+    let id = placed(&mut fleet, job(6.0, 100));
+    assert_eq!(fleet.place(id), Some("slow"));
 }

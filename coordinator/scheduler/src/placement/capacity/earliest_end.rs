@@ -3,13 +3,14 @@
 //! The *cost* of a GPU is the job's time there, with the fetch of its base, plus the delay to the
 //! jobs that it joins. Its unit is the time of the job's steps alone on a card of rank 1.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use fleetune_shared::AgentName;
 use fleetune_shared::internal::HasKind;
 
 use super::{Backfill, GpuCapacity, Placement, PlacementState};
-use crate::placement::NEAR_TIE;
+use crate::placement::{NEAR_TIE, Policy};
 use crate::state::speed::Evidence;
 use crate::state::{Agent, Job, ResourceRequest, State};
 
@@ -17,15 +18,18 @@ use crate::state::{Agent, Job, ResourceRequest, State};
 const UNKNOWN_RUN_MS: u64 = 3_600_000;
 /// Maximum number of GPUs of one cohort that a job looks at.
 const CANDIDATES_MAX: usize = 32;
+/// Maximum number of faster GPUs that a job looks at only because their jobs may end soon.
+const HOPES_MAX: usize = 8;
 /// Leading bits of a card's rank that count, so that a large fleet has few cohorts.
 const RANK_BITS: u32 = 6;
 /// Parts of the unit in which costs are counted.
 const COST_SCALE: u64 = 1 << 30;
 
-/// GPUs of one family on which another job has the same cost, without the fetch.
+/// GPUs of one family with the same speed and number of jobs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Cohort {
-    cost: u64,
+    /// Cost without the fetch and the other jobs.
+    alone: u64,
     jobs: u32,
     family: usize,
 }
@@ -36,12 +40,37 @@ impl Cohort {
         let rank = state.speed_model().card(capacity.agent).rank();
         let dropped = (rank.ilog2() + 1).saturating_sub(RANK_BITS);
         let alone = COST_SCALE / u64::from((rank >> dropped) << dropped);
-        // Jobs take turns: each other job delays this one by its time, and loses as much.
-        Self { cost: alone * (1 + 2 * u64::from(jobs)), jobs, family: capacity.family }
+        Self { alone, jobs, family: capacity.family }
+    }
+
+    /// Returns the cost without the fetch, if all other jobs stay. Jobs take turns: each other job
+    /// delays this one by its time, and loses as much.
+    fn cost(self) -> u64 {
+        self.alone * (1 + 2 * u64::from(self.jobs))
     }
 }
 
-/// GPUs with their available memory, by cohort, cheapest first.
+/// Converts between a job's costs and times.
+#[derive(Clone, Copy)]
+struct Scale {
+    /// Cost of its steps on some GPU, and their time there.
+    alone: u64,
+    run_ms: u64,
+    /// Time of the download of its base.
+    fetch_ms: u64,
+}
+
+impl Scale {
+    fn cost(self, ms: u64) -> u64 {
+        self.alone.saturating_mul(ms) / self.run_ms
+    }
+
+    fn ms(self, cost: u64) -> u64 {
+        self.run_ms.saturating_mul(cost) / self.alone.max(1)
+    }
+}
+
+/// GPUs with their available memory, by cohort, fastest first.
 #[derive(Default)]
 pub(super) struct SpeedIndex(BTreeMap<Cohort, BTreeSet<(u64, usize)>>);
 
@@ -106,33 +135,54 @@ impl<'a> PlacementState<'a> {
         job: &Job,
     ) -> Option<Candidate> {
         let holders = job.spec.base().and_then(|base| self.state.caching_agents(base));
-        // A base that no agent caches takes equally long everywhere.
-        let whole_fetch = holders.map_or(0, |_| self.fetch_cost(here, job));
-        let fetch_on = |agent: &Agent| {
-            if holders.is_some_and(|it| it.contains(&agent.name)) { 0 } else { whole_fetch }
-        };
         let own = Cohort::of(self.state, here, here.jobs_now() - 1);
-        let cost_here = own.cost.saturating_add(fetch_on(here.agent));
+        let scale = LazyCell::new(|| self.scale(here.agent, own.alone, job));
+        let fetch_on = |agent: &Agent| {
+            // A base that no agent caches takes equally long everywhere. The first timing of a card
+            // is worth a download.
+            let is_free = holders.is_none_or(|it| it.contains(&agent.name))
+                || (self.state.speed_model().card(agent).is_untried()
+                    && job.work_kind().has_steps());
+            if is_free { 0 } else { scale.cost(scale.fetch_ms) }
+        };
+        let cost_here = own.cost().saturating_add(fetch_on(here.agent));
         let avoided = self.avoided(request);
-        let (mut least, mut candidates) = (cost_here, Vec::new());
+        let (mut least, mut candidates, mut hopes) = (cost_here, Vec::new(), HOPES_MAX);
         for (cohort, gpus) in &self.by_speed.0 {
-            if !is_clearly_less(cohort.cost, cost_here) || is_clearly_less(least, cohort.cost) {
+            let competes = |cost| is_clearly_less(cost, cost_here) && !is_clearly_less(least, cost);
+            if !competes(cohort.alone) {
                 break;
             }
+            // Between cards of one speed the number of jobs decides, which spreads them evenly.
+            let weighs_jobs = cohort.jobs > 0 && is_clearly_less(cohort.alone, own.alone);
+            let is_hope = !competes(cohort.cost());
+            let looks = match (is_hope, weighs_jobs) {
+                (false, _) => CANDIDATES_MAX,
+                (true, true) if hopes > 0 => hopes,
+                (true, _) => continue,
+            };
             let Some(need) = self.state.need(request, self.families[cohort.family]) else {
                 continue;
             };
             let (need, jobs) = (need.0, cohort.jobs);
-            for &(vram_bytes_now, capacity) in gpus.range((need, 0)..).take(CANDIDATES_MAX) {
+            for &(vram_bytes_now, capacity) in gpus.range((need, 0)..).take(looks) {
+                hopes -= usize::from(is_hope);
                 let there = &self.capacities[capacity];
                 let fetch = fetch_on(there.agent);
-                let cost = cohort.cost.saturating_add(fetch);
+                let cost = if weighs_jobs {
+                    self.shared_cost(there, *cohort, *scale)
+                } else {
+                    cohort.cost()
+                };
+                let cost = cost.saturating_add(fetch);
                 if is_clearly_less(cost, cost_here)
                     && there.backfill == Backfill::No
                     && !avoided.contains(&capacity)
                     && self.backfill_fit(capacity, request, need).is_some()
                     && self.hosts.in_the_way(there.agent, request, |it| it == job.id).is_none()
+                    && !there.agent.health.is_on_probation()
                     && !self.is_gamble(job, here, there)
+                    && !self.closes_early(job, here.agent, there.agent, || scale.ms(cost))
                 {
                     least = least.min(cost);
                     candidates.push(Candidate {
@@ -152,13 +202,42 @@ impl<'a> PlacementState<'a> {
         candidates.into_iter().filter(|it| !is_clearly_less(least, it.cost)).min()
     }
 
-    /// Returns the cost of fetching a job's base.
-    fn fetch_cost(&self, here: &GpuCapacity<'_>, job: &Job) -> u64 {
+    /// Returns the scale of a job whose steps cost `alone` on an agent.
+    fn scale(&self, agent: &Agent, alone: u64, job: &Job) -> Scale {
         let model = self.state.speed_model();
-        let (work, card) = (model.cost(job.work_kind()), model.card(here.agent).hoped());
-        let time = job.steps_left().and_then(|steps| work.time(steps, card, true, 0));
+        let (work, card) = (model.cost(job.work_kind()), model.card(agent).hoped());
+        let steps = job.steps_left().or_else(|| work.typical_steps());
+        let time = steps.and_then(|steps| work.time(steps, card, true, 0));
         let run_ms = time.map_or(UNKNOWN_RUN_MS, |it| it.run_ms.max(1));
-        Cohort::of(self.state, here, 0).cost.saturating_mul(work.fetch_ms()) / run_ms
+        Scale { alone, run_ms, fetch_ms: work.fetch_ms() }
+    }
+
+    /// Returns the cost of a GPU without the fetch. Its jobs count until their expected ends, and
+    /// wholly if they have none, are overdue or come in this round.
+    fn shared_cost(&self, gpu: &GpuCapacity<'_>, cohort: Cohort, scale: Scale) -> u64 {
+        let overlaps = gpu.sharers(self.state).map(|it| {
+            let left_ms = it.ends_ms.and_then(|ms| ms.checked_sub(self.now_ms));
+            left_ms.map_or(cohort.alone, |ms| scale.cost(ms).min(cohort.alone))
+        });
+        let jobs = cohort.jobs.saturating_sub(gpu.allocations.jobs());
+        let beside_new = Cohort { jobs, ..cohort };
+        beside_new.cost() + 2 * overlaps.sum::<u64>()
+    }
+
+    /// Returns whether the hours of `there` end before those of `here`, and before a job of `ms` has
+    /// ended or, if it resumes, has had [`Policy::RUN_MS_MIN`].
+    fn closes_early(
+        &self,
+        job: &Job,
+        here: &Agent,
+        there: &Agent,
+        ms: impl FnOnce() -> u64,
+    ) -> bool {
+        let until = |agent: &Agent| self.state.lent_until_ms(&agent.name, self.now_ms);
+        let Some(closes_ms) = until(there) else { return false };
+        let ms_max = if job.spec.kind().resumes() { Policy::RUN_MS_MIN } else { u64::MAX };
+        closes_ms < self.now_ms.saturating_add(ms().min(ms_max))
+            && until(here).is_none_or(|own_ms| closes_ms < own_ms)
     }
 
     /// Returns whether only an assumed speed speaks for a slower tier, or for more jobs on one GPU.
@@ -166,6 +245,7 @@ impl<'a> PlacementState<'a> {
         let model = self.state.speed_model();
         let is_assumed = |agent: &Agent| {
             model.is_empty()
+                || model.card(agent).is_untried()
                 || model.cost(job.work_kind()).evidence(model.card(agent)) == Evidence::Assumed
         };
         let looks_worse = there.jobs_now() >= here.jobs_now()

@@ -88,7 +88,9 @@ impl Forecast<'_> {
         let Some(agent) = state.job(job).and_then(|it| state.agent(&it.lease()?.agent)) else {
             return;
         };
-        if agent.owner_availability().evicts_jobs() {
+        if let Some(end_ms) = self.movers.get(&job) {
+            self.following.ends.extend(end_ms.map(|ms| (ms, job)));
+        } else if agent.owner_availability().evicts_jobs() {
             self.requeue(job);
         } else {
             let own = agent.allocations.reservations.iter().find(|it| it.job == job);
@@ -105,9 +107,10 @@ impl Forecast<'_> {
         self.following.is_settled = false;
     }
 
-    /// Returns a job that loses its GPU to the queue, if it is followed.
+    /// Returns a job that loses its GPU to the queue, if it is followed and does not move.
     pub(super) fn requeue(&mut self, id: JobId) {
-        if let Some(job) = self.state.job(id).filter(|_| self.following.stints.contains_key(&id)) {
+        let returns = self.following.stints.contains_key(&id) && !self.movers.contains_key(&id);
+        if let Some(job) = self.state.job(id).filter(|_| returns) {
             self.following.ends.retain(|(_, other)| *other != id);
             self.fair_share.add(job, (id, job.submitted_ms));
         }
