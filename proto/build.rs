@@ -6,6 +6,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "accounting",
         "admission",
         "agent_histories",
+        "agent_sites",
         "autoscalers",
         "backup",
         "cluster",

@@ -50,6 +50,7 @@ mod session;
 mod settings;
 mod share;
 mod signals;
+mod site;
 mod supervisor;
 mod trainer;
 mod trial_gpus;

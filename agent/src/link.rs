@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBuilder};
 use fleetune_proto::client::{Client, why_unreachable};
-use fleetune_proto::internal::{Departure, set_allocation};
+use fleetune_proto::internal::{Departure, report_site, set_allocation};
 use fleetune_proto::v1::agents_client::AgentsClient;
 use fleetune_proto::v1::coordinator_message::Message;
 use fleetune_proto::v1::{AgentMessage, CoordinatorMessage};
-use fleetune_shared::internal::{GpuLocation, LentHours};
+use fleetune_shared::internal::{AgentSite, GpuLocation};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -57,21 +57,15 @@ pub(crate) async fn maintain(
     client: Client,
     allocation: Option<u64>,
     location: Option<GpuLocation>,
-    hours: Option<LentHours>,
+    site: AgentSite,
     events: mpsc::Sender<LinkEvent>,
 ) {
     let mut pauses = BACKOFF.build();
     loop {
         let mut welcomed = false;
-        let Err(status) = run_connection(
-            &client,
-            allocation,
-            location.as_ref(),
-            hours.as_ref(),
-            &events,
-            &mut welcomed,
-        )
-        .await
+        let Err(status) =
+            run_connection(&client, allocation, location.as_ref(), &site, &events, &mut welcomed)
+                .await
         else {
             return;
         };
@@ -108,13 +102,20 @@ async fn run_connection(
     client: &Client,
     allocation: Option<u64>,
     location: Option<&GpuLocation>,
-    hours: Option<&LentHours>,
+    site: &AgentSite,
     events: &mpsc::Sender<LinkEvent>,
     welcomed: &mut bool,
 ) -> Result<(), Status> {
     let (sender, outbound) = mpsc::channel(64);
     if events.send(LinkEvent::Opened(sender)).await.is_err() {
         return Ok(());
+    }
+    match answered(events, Box::pin(report_site(client, site))).await {
+        Err(status) if status.code() == Code::InvalidArgument => tracing::warn!(
+            "the coordinator plans without this machine's name and hours: {}",
+            status.message()
+        ),
+        reported => reported?,
     }
     let mut agents =
         AgentsClient::new(client.transport()).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -123,7 +124,7 @@ async fn run_connection(
         set_allocation(request.metadata_mut(), allocation);
     }
     if let Some(location) = location {
-        fleetune_proto::internal::set_gpu_location(request.metadata_mut(), location, hours);
+        fleetune_proto::internal::set_gpu_location(request.metadata_mut(), location);
     }
     let call = agents.session(request);
     let mut inbound = answered(events, call).await?.into_inner();

@@ -1,7 +1,4 @@
-//! Place of a GPU. The coordinator tells it to the user who books the GPU, and keeps the faults of
-//! temporary agents by it.
-
-use std::{env, fs};
+//! Place of a bookable GPU. The coordinator tells it to the user who books the GPU.
 
 use fleetune_shared::internal::GpuLocation;
 use tracing::warn;
@@ -25,25 +22,4 @@ pub(crate) fn location_of(probe: &Probe) -> Option<GpuLocation> {
         return None;
     }
     Some(location)
-}
-
-/// Returns a location that tells no more than the agent's name.
-pub(crate) fn of_name(agent: &str) -> Option<GpuLocation> {
-    Some(GpuLocation { host: agent.to_owned(), device: None }).filter(GpuLocation::is_plain)
-}
-
-/// Returns the machine of a temporary agent: the host name under Slurm, which may reboot a node
-/// between allocations, and else the kernel's boot ID, since each container has its own host name.
-pub(crate) fn machine_of_allocation() -> Option<GpuLocation> {
-    let name = match env::var_os("SLURM_JOB_ID") {
-        Some(_) => hostname::get().map(|name| name.to_string_lossy().into_owned()),
-        None => fs::read_to_string("/proc/sys/kernel/random/boot_id"),
-    };
-    match name.map(|name| GpuLocation { host: name.trim().to_owned(), device: None }) {
-        Ok(location) if location.is_plain() => Some(location),
-        found => {
-            warn!(?found, "this machine has no usable name, so its faults end with this agent");
-            None
-        }
-    }
 }

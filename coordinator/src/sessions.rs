@@ -1,12 +1,12 @@
 //! Open sessions of agents, and the time of each agent's last message. An agent has one session; a
 //! new one ends the old one.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use fleetune_proto::v1;
 use fleetune_scheduler::Liveness;
-use fleetune_shared::internal::{GpuLocation, LentHours};
+use fleetune_shared::internal::{AgentSite, GpuLocation, LentHours};
 use fleetune_shared::{AgentName, Telemetry};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::mpsc;
@@ -17,6 +17,9 @@ use crate::clock::Clock;
 
 /// Maximum number of messages that wait for an agent. Above that, the agent is unresponsive.
 const MESSAGES_WAITING_MAX: usize = 256;
+
+/// Maximum number of sites that wait for a session. Above that, the oldest is dropped.
+const EXPECTED_SITES_MAX: usize = 4096;
 
 /// Minimum change of the machine's clock that is logged.
 const LOGGED_CLOCK_STEP_MS: u64 = 10_000;
@@ -31,10 +34,8 @@ struct Open {
     /// Shared with readers. Cloned if it changes while a reader uses it.
     liveness: Arc<Liveness>,
     sessions: HashMap<AgentName, SessionHandle>,
-    /// Places of bookable GPUs, from the latest session of each agent.
-    locations: HashMap<AgentName, GpuLocation>,
-    /// Hours of the GPUs that are not always lent, from the same sessions.
-    hours: HashMap<AgentName, LentHours>,
+    /// Sites that wait for the sessions of their agents, oldest first.
+    expected: VecDeque<AgentSite>,
     opened: u64,
 }
 
@@ -45,6 +46,10 @@ struct SessionHandle {
     sender: mpsc::Sender<Outgoing>,
     ended: CancellationToken,
     telemetry: Option<Telemetry>,
+    /// Place of a bookable GPU.
+    location: Option<GpuLocation>,
+    /// `None` for an agent before version 0.6.0.
+    site: Option<AgentSite>,
 }
 
 /// Session as its task uses it.
@@ -66,6 +71,8 @@ impl Sessions {
     pub(crate) fn open(
         &self,
         agent: &AgentName,
+        location: Option<GpuLocation>,
+        site: Option<AgentSite>,
         clock: &Clock,
     ) -> (Session, mpsc::Receiver<Outgoing>) {
         let (sender, receiver) = mpsc::channel(MESSAGES_WAITING_MAX);
@@ -73,8 +80,14 @@ impl Sessions {
         let mut open = self.lock();
         open.opened += 1;
         let number = open.opened;
-        let line =
-            SessionHandle { number, sender: sender.clone(), ended: ended.clone(), telemetry: None };
+        let line = SessionHandle {
+            number,
+            sender: sender.clone(),
+            ended: ended.clone(),
+            telemetry: None,
+            location,
+            site,
+        };
         if let Some(older) = open.sessions.insert(agent.clone(), line) {
             older.ended.cancel();
         }
@@ -104,33 +117,44 @@ impl Sessions {
         Some(clock.now_ms().saturating_sub(*open.liveness.last_contact_ms.get(agent)?))
     }
 
-    /// Stores the place of an agent's GPU. A booking can start as soon as the session is open, so
-    /// this comes first.
-    pub(crate) fn record_location(&self, agent: &AgentName, location: Option<GpuLocation>) {
+    /// Keeps a site for the next session of its agent.
+    pub(crate) fn expect_site(&self, site: AgentSite) {
         let mut open = self.lock();
-        match location {
-            Some(location) => open.locations.insert(agent.clone(), location),
-            None => open.locations.remove(agent),
-        };
+        open.expected.retain(|it| it.agent != site.agent);
+        if open.expected.len() >= EXPECTED_SITES_MAX {
+            open.expected.pop_front();
+        }
+        open.expected.push_back(site);
     }
 
-    /// Returns the place of a bookable GPU, if its agent has reported it.
+    /// Takes the site that an agent has reported since its last hello.
+    pub(crate) fn take_site(&self, agent: &AgentName) -> Option<AgentSite> {
+        let mut open = self.lock();
+        let at = open.expected.iter().position(|it| it.agent == *agent)?;
+        open.expected.remove(at)
+    }
+
+    /// Returns the place of a bookable GPU, if its connected agent has reported it.
     pub(crate) fn location(&self, agent: &AgentName) -> Option<GpuLocation> {
-        self.lock().locations.get(agent).cloned()
+        self.lock().sessions.get(agent)?.location.clone()
     }
 
-    /// Stores the hours of an agent's GPU, before its session is opened.
-    pub(crate) fn record_hours(&self, agent: &AgentName, hours: Option<LentHours>) {
-        let mut open = self.lock();
-        match hours {
-            Some(hours) => open.hours.insert(agent.clone(), hours),
-            None => open.hours.remove(agent),
+    /// Returns the machine that a connected agent has reported.
+    pub(crate) fn machine(&self, agent: &AgentName) -> Option<String> {
+        self.lock().sessions.get(agent)?.site.as_ref()?.machine.clone()
+    }
+
+    /// Returns the connected agents whose reported hours `is_new` accepts, with those hours.
+    pub(crate) fn new_hours(
+        &self,
+        is_new: impl Fn(&AgentName, Option<&LentHours>) -> bool,
+    ) -> Vec<(AgentName, Option<LentHours>)> {
+        let open = self.lock();
+        let news = |(agent, line): (&AgentName, &SessionHandle)| {
+            let hours = line.site.as_ref().and_then(|it| it.hours.as_ref());
+            is_new(agent, hours).then(|| (agent.clone(), hours.cloned()))
         };
-    }
-
-    /// Returns the hours of a GPU, if its agent has reported any.
-    pub(crate) fn hours(&self, agent: &AgentName) -> Option<LentHours> {
-        self.lock().hours.get(agent).cloned()
+        open.sessions.iter().filter_map(news).collect()
     }
 
     /// Stores the telemetry of an agent's GPU.
@@ -237,5 +261,27 @@ impl Open {
             line.ended.cancel();
         }
         Arc::make_mut(&mut self.liveness).connected.remove(agent);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_reported_site_serves_one_session_and_ends_with_it() {
+        let (sessions, agent) = (Sessions::default(), "pod-1".parse::<AgentName>().unwrap());
+        for machine in ["earlier", "node-7"] {
+            let machine = Some(machine.to_owned());
+            sessions.expect_site(AgentSite { agent: agent.clone(), machine, hours: None });
+        }
+        let location = GpuLocation { host: "pod-1".into(), device: None };
+        let site = sessions.take_site(&agent);
+        let (session, _messages) = sessions.open(&agent, Some(location), site, &Clock::start());
+        assert_eq!(sessions.machine(&agent).as_deref(), Some("node-7"));
+        sessions.close(&session);
+        let left =
+            (sessions.machine(&agent), sessions.location(&agent), sessions.take_site(&agent));
+        assert_eq!(left, (None, None, None));
     }
 }

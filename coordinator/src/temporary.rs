@@ -16,9 +16,9 @@ use crate::error::Error;
 impl Coordinator {
     /// Adds the machine that an agent has reported to the operation beside its `Join`.
     pub(crate) fn with_machine(&self, agent: &AgentName, operation: Operation) -> Operation {
-        match self.sessions.location(agent) {
-            Some(location) if self.logs_level(TemporaryChange::MACHINES_LEVEL) => {
-                on_machine(operation, location.host)
+        match self.sessions.machine(agent) {
+            Some(machine) if self.logs_level(TemporaryChange::MACHINES_LEVEL) => {
+                on_machine(operation, machine)
             }
             _ => operation,
         }

@@ -3,6 +3,7 @@
 pub use crate::allocation::{Departure, allocation_of, set_allocation};
 pub use crate::client::access::enroll_in;
 pub use crate::client::agent_histories::agent_histories;
+pub use crate::client::agent_sites::report_site;
 pub use crate::client::bookings::Bookings;
 pub use crate::client::demand::{announce, demand};
 pub use crate::client::disk_use::stored_bytes;
@@ -15,7 +16,7 @@ pub use crate::client::transport::RETRIED_HEADER;
 pub use crate::client::watch::{JobEvent, JobWatch};
 pub use crate::client::watch_jobs::LineWatch;
 pub use crate::convert::extended::Extended;
-pub use crate::convert::gpu_location::{gpu_location_of, lent_hours_of, set_gpu_location};
+pub use crate::convert::gpu_location::{gpu_location_of, set_gpu_location};
 pub use crate::convert::json::{from_json, to_json};
 pub use crate::disk_warning::DiskWarning;
 

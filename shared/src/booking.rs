@@ -43,7 +43,7 @@ pub struct BookingRequest {
 /// Place of a GPU, as its agent reports it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GpuLocation {
-    /// Host name of the machine. A temporary agent may report its boot ID instead.
+    /// Host name of the machine.
     pub host: String,
     /// Value for `CUDA_VISIBLE_DEVICES`; `None` if the CPU stands in for a declared GPU.
     pub device: Option<String>,
@@ -53,13 +53,15 @@ impl GpuLocation {
     /// Returns whether both names are short, and mean nothing to a shell into which they are pasted.
     #[must_use]
     pub fn is_plain(&self) -> bool {
-        let is_plain = |text: &String| {
-            text.len() <= 255
-                && text.starts_with(|it: char| it.is_ascii_alphanumeric())
-                && text.chars().all(|it| it.is_ascii_alphanumeric() || "-_.:/".contains(it))
-        };
-        is_plain(&self.host) && self.device.iter().all(is_plain)
+        is_plain_name(&self.host) && self.device.as_deref().is_none_or(is_plain_name)
     }
+}
+
+/// Returns whether a name is short, and means nothing to a shell.
+pub(crate) fn is_plain_name(text: &str) -> bool {
+    text.len() <= 255
+        && text.starts_with(|it: char| it.is_ascii_alphanumeric())
+        && text.chars().all(|it| it.is_ascii_alphanumeric() || "-_.:/".contains(it))
 }
 
 /// Phase of a booking.

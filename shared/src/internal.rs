@@ -6,6 +6,7 @@ pub use fleetune_spec::internal::*;
 pub use crate::agent_history::{
     AgentHistoryQuery, AgentIncident, AgentPeriod, AgentTime, IncidentKind, MachineHistory,
 };
+pub use crate::agent_site::AgentSite;
 pub use crate::agent_status::ShownStatus;
 pub use crate::booking::{
     BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest, BookingView, GpuLocation,

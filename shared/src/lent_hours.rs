@@ -3,6 +3,10 @@
 use serde::{Deserialize, Serialize};
 
 const WEEK_MS: i64 = 7 * 24 * 3_600_000;
+/// Most periods, and most offsets, that the log takes for one GPU.
+const PARTS_MAX: usize = 256;
+/// Largest offset of a time zone, in either direction.
+const AHEAD_MS_MAX: u32 = 26 * 3_600_000;
 /// Time from a Monday at 00:00 to the Unix epoch, which was a Thursday.
 const EPOCH_AFTER_MONDAY_MS: i64 = 3 * 24 * 3_600_000;
 
@@ -63,10 +67,24 @@ impl LentHours {
         (!periods.is_empty()).then_some(Self { periods, offsets })
     }
 
-    /// Returns the length of the longest period.
-    #[must_use]
-    pub fn longest_ms(&self) -> u64 {
-        self.periods.iter().map(|it| u64::from(it.length_ms)).max().unwrap_or(0)
+    /// Checks hours that another machine has sent.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let Self { periods, offsets } = self;
+        if periods.len().max(offsets.len()) > PARTS_MAX {
+            return Err(format!("expected at most {PARTS_MAX} periods, and as many offsets"));
+        }
+        let is_in_week = |it: &LentPeriod| i64::from(it.begin_ms) < WEEK_MS && it.length_ms > 0;
+        if !periods.iter().all(is_in_week)
+            || Self::new(periods, Vec::new()).is_none_or(|joined| joined.periods != *periods)
+        {
+            return Err("expected periods of one week in order, each followed by a gap".into());
+        }
+        if !offsets.is_sorted_by_key(|it| it.from_ms)
+            || offsets.iter().any(|it| it.ahead_ms.unsigned_abs() > AHEAD_MS_MAX)
+        {
+            return Err("expected offsets in order, each of at most 26 hours".into());
+        }
+        Ok(())
     }
 
     /// Returns for how long the GPU stays lent from a time since the Unix epoch; 0 in off hours.

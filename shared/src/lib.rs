@@ -12,6 +12,7 @@
 
 mod access;
 mod agent_history;
+mod agent_site;
 mod agent_status;
 mod annotation;
 mod artifact;

@@ -81,7 +81,7 @@ impl Hours {
         Opening::From(next.unwrap_or_else(|| now.clone()))
     }
 
-    /// Returns the hours in the time zone of `now`, for the coordinator's choice of a GPU to book;
+    /// Returns the hours in the time zone of `now`, for the coordinator's choice of a GPU;
     /// `None` if they cover the whole week.
     pub(crate) fn lent(&self, now: &ZonedDateTime) -> Option<LentHours> {
         let (zone, now) = (now.time_zone(), now.timestamp());
@@ -246,8 +246,8 @@ mod tests {
             let now_ms = local(now).timestamp().as_millisecond().unsigned_abs();
             assert_eq!(hours.left_ms(now_ms), left * HOUR_MS, "{now}");
         }
-        assert_eq!(hours.longest_ms(), 53 * HOUR_MS);
-        assert_eq!(lent("Sun-Mon").unwrap().longest_ms(), 48 * HOUR_MS);
+        let sunday_ms = local("2026-03-08T00:00").timestamp().as_millisecond().unsigned_abs();
+        assert_eq!(lent("Sun-Mon").unwrap().left_ms(sunday_ms), 48 * HOUR_MS);
         assert_eq!(lent("Mon-Fri, Sat-Sun"), None);
     }
 

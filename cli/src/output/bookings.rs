@@ -53,6 +53,14 @@ impl BookingCard<'_> {
                             .to_owned(),
                     ],
                 };
+                let granted_ms =
+                    self.0.end_ms.zip(*started_ms).map(|(end, start)| end.saturating_sub(start));
+                if let Some(ms) = granted_ms.filter(|ms| *ms < self.0.duration_ms) {
+                    lines.push(format!(
+                        "The owner's hours or your limit end it after {}.",
+                        format_duration(ms)
+                    ));
+                }
                 lines.push(format!(
                     "Fleetune kills nothing: stop your programs by the end. `fleetune booking end {id}` ends it sooner."
                 ));
@@ -170,6 +178,22 @@ pub(super) const JSON_KEYS: &str = "\
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_booking_that_the_owners_hours_shorten_says_so() {
+        for (end_ms, is_short) in [(3_600_000, true), (7_200_000, false)] {
+            let view = json!({"id": 4, "user": "ann", "phase": "active", "priority": 0,
+                "duration_ms": 7_200_000, "requested_ms": 0, "started_ms": 0, "end_ms": end_ms,
+                "note": "", "private": false});
+            let view: BookingView = serde_json::from_value(view).unwrap();
+            let advice = BookingCard(&view).advice();
+            let told = advice.iter().map(String::as_str).find(|it| it.contains("hours"));
+            assert_eq!(
+                told,
+                is_short.then_some("The owner's hours or your limit end it after 1 h.")
+            );
+        }
+    }
 
     #[test]
     fn the_forecast_of_a_waiting_booking_is_shown_as_a_latest_start() {

@@ -1,25 +1,19 @@
 //! Starts and ends of bookings that the leader decides.
 
 use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::bookings::{HOURS_LEVEL, changed_hours, plan_bookings};
+use fleetune_scheduler::internal::bookings::plan_bookings;
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 
-/// Proposes new hours of owners, on which starts depend, or else the starts and ends that are due.
+/// Proposes the starts and ends that are due.
 pub(super) async fn advance(coordinator: &Coordinator, now_ms: u64) {
     if !coordinator.logs_operations() {
         return;
     }
     let sessions = &coordinator.sessions;
-    let logs_hours = coordinator.logs_level(HOURS_LEVEL);
     let changes = coordinator.state(|state| {
-        let liveness = sessions.liveness();
-        let hours = changed_hours(state, &liveness, |agent| sessions.hours(agent));
-        if logs_hours && !hours.is_empty() {
-            return hours;
-        }
-        plan_bookings(state, &liveness, now_ms, |agent| sessions.location(agent))
+        plan_bookings(state, &sessions.liveness(), now_ms, |agent| sessions.location(agent))
     });
     for change in changes {
         let entry = coordinator.operation_entry(Operation::Booking(change));

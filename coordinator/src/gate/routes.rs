@@ -87,7 +87,7 @@ pub(super) fn grpc(method: &str) -> Option<Rule> {
         "Annotations/Change" => ANNOTATE,
 
         "AgentHistories/Get" => read("see the history of agents"),
-        "Agents/Session" => allow(Open::Agents, "connect as an agent"),
+        "Agents/Session" | "AgentSites/Report" => allow(Open::Agents, "connect as an agent"),
         "Serving/Tunnel" => allow(Open::Agents, "run servers"),
         // The handler asks with the rights of the job's user.
         "Judges/Grade" => allow(Open::Agents, "ask judges"),

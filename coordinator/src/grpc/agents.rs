@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use fleetune_proto::health::clock_difference;
-use fleetune_proto::internal::{Departure, allocation_of};
+use fleetune_proto::internal::{Departure, allocation_of, gpu_location_of};
 use fleetune_proto::v1::{
     self, agent_message::Message as Incoming, agents_server, coordinator_message::Message,
 };
@@ -61,6 +61,7 @@ impl Agents {
         let hello = Hello::read(first?, &offset, coordinator.clock.now_ms())?;
         coordinator.node.read_barrier().await?;
         coordinator.state(|state| caller.require_agent(state, &hello.name, &hello.key_hash))?;
+        let site = coordinator.sessions.take_site(&hello.name);
         if !coordinator.state(|state| state.may_join(&hello.name, &hello.key_hash))
             && !coordinator.replace_temporary(&hello.name, hello.key_hash, None).await?
         {
@@ -72,13 +73,11 @@ impl Agents {
             tracing::warn!(agent = %hello.name, "its clock is {difference} this coordinator's");
         }
         let silent_ms = coordinator.sessions.silence_ms(&hello.name, &coordinator.clock);
-        let location = fleetune_proto::internal::gpu_location_of(&metadata);
-        coordinator.sessions.record_location(&hello.name, location.map_err(Error::Invalid)?);
-        let hours = fleetune_proto::internal::lent_hours_of(&metadata).map_err(Error::Invalid)?;
-        coordinator.sessions.record_hours(&hello.name, hours);
+        let location = gpu_location_of(&metadata).map_err(Error::Invalid)?;
         // The session must be open before the join is in the log, because effects of the join are
         // sent to it.
-        let (session, receiver) = coordinator.sessions.open(&hello.name, &coordinator.clock);
+        let (session, receiver) =
+            coordinator.sessions.open(&hello.name, location, site, &coordinator.clock);
         coordinator.sessions.send(
             &hello.name,
             Message::Welcome(v1::Welcome {

@@ -5,6 +5,7 @@ pub(crate) mod access;
 mod accounting;
 pub(crate) mod admission;
 mod agent_histories;
+mod agent_sites;
 mod agents;
 mod autoscalers;
 mod backups;
@@ -39,6 +40,7 @@ use fleetune_proto::v1::access_server::AccessServer;
 use fleetune_proto::v1::accounting_server::AccountingServer;
 use fleetune_proto::v1::admission_server::AdmissionServer;
 use fleetune_proto::v1::agent_histories_server::AgentHistoriesServer;
+use fleetune_proto::v1::agent_sites_server::AgentSitesServer;
 use fleetune_proto::v1::agents_server::AgentsServer;
 use fleetune_proto::v1::annotations_server::AnnotationsServer;
 use fleetune_proto::v1::autoscalers_server::AutoscalersServer;
@@ -127,6 +129,7 @@ pub(crate) async fn serve(
         .add_service(access)
         .add_service(AccountingServer::new(accounting::Accounting(Arc::clone(&coordinator))))
         .add_service(ClusterServer::new(cluster::Cluster(Arc::clone(&coordinator))))
+        .add_service(AgentSitesServer::new(agent_sites::AgentSites(Arc::clone(&coordinator))))
         .add_service(AutoscalersServer::new(autoscalers::Autoscalers(Arc::clone(&coordinator))))
         .add_service(DemandsServer::new(demand::Demands(Arc::clone(&coordinator))))
         .add_service(SpeedsServer::new(speeds::Speeds(Arc::clone(&coordinator))))

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use axum::http::request::Parts;
 use fleetune_proto::client::{REQUEST_ID_HEADER, SKIP_PREFLIGHT_HEADER};
 use fleetune_proto::internal::RETRIED_HEADER;
+use fleetune_scheduler::internal::may_read;
 use fleetune_scheduler::serving::{Reader, is_adapter_served_by};
 use fleetune_scheduler::state::{Job, Refusal, State};
 use fleetune_shared::{AgentName, BlobHash, JobId, RequestId, Role, UserName};
@@ -204,7 +205,10 @@ impl Caller {
 
     /// Whether the caller may read a job with its log and files.
     pub(crate) fn can_read(&self, job: &Job) -> bool {
-        self.owns(&job.spec.user) || self.user().is_some_and(|name| job.readers.contains(name))
+        match &self.identity {
+            Identity::User { name, role } => may_read(name, *role, job),
+            other => *other == Identity::Local,
+        }
     }
 
     /// Returns an error unless the job exists and the caller may read it.
@@ -270,13 +274,19 @@ impl Caller {
         name: &AgentName,
         key_hash: &[u8; 32],
     ) -> Result<(), Error> {
+        self.require_name(name)?;
+        if self.identity == Identity::Local || state.access().key_of(name) == Some(key_hash) {
+            return Ok(());
+        }
+        Err(Error::revoked(name))
+    }
+
+    /// Returns an error unless the caller may speak for the agent `name`.
+    pub(crate) fn require_name(&self, name: &AgentName) -> Result<(), Error> {
         self.set_subject(name);
         match &self.identity {
             Identity::Local => Ok(()),
-            Identity::Agent(own) if own == name => match state.access().key_of(name) {
-                Some(admitted) if admitted == key_hash => Ok(()),
-                _ => Err(Error::revoked(name)),
-            },
+            Identity::Agent(own) if own == name => Ok(()),
             _ => Err(Error::Denied(format!(
                 "{self} cannot connect as agent `{name}`; ask an admin for a join token (`fleetune \
                  token create --agent`)"

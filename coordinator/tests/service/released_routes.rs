@@ -8,8 +8,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use fleetune_proto::internal::{
-    Bookings, ReadsJobs, adjust_sweep, agent_histories, announce, demand, from_json, speeds,
-    stored_bytes, to_json,
+    Bookings, ReadsJobs, adjust_sweep, agent_histories, announce, demand, from_json, report_site,
+    speeds, stored_bytes, to_json,
 };
 use fleetune_proto::{Client, v1};
 use fleetune_scheduler::calibration::ThroughputStats;
@@ -54,6 +54,9 @@ async fn call(client: &Client, route: &str, request: &v1::Json) -> Result<Value,
     let (views, bookings) = (client.views(), Bookings(client));
     Ok(match route {
         "AgentHistories/Get" => json!(agent_histories(client, &from_json(request)?).await?),
+        "AgentSites/Report" => {
+            report_site(client, &from_json(request)?).await.map(|()| Value::Null)?
+        }
         "Autoscalers/Announce" => {
             announce(client, &from_json(request)?).await.map(|()| Value::Null)?
         }

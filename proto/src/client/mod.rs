@@ -15,6 +15,7 @@ mod address_book;
 mod addresses;
 mod admission;
 pub(crate) mod agent_histories;
+pub(crate) mod agent_sites;
 mod annotations;
 mod backup;
 mod blobs;

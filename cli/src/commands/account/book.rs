@@ -22,7 +22,6 @@ const SOON_MS: u64 = 5_000;
 ///
 /// The booking waits its turn among the jobs, and then keeps all jobs from the GPU until its end.
 /// It counts for fair share, limits and usage. Only agents with the label `bookable` are booked.
-/// It starts only where the owner's hours leave its whole time.
 ///
 /// Fleetune runs nothing for you and kills nothing. You need your own login on the machine, and you
 /// stop your programs when the booking ends. It ends early if the GPU's owner takes it back.

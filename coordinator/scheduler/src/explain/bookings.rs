@@ -60,10 +60,8 @@ impl ExplainContext<'_> {
 
     /// Returns when the time of an active booking is over, or its owner's hours if those end first.
     fn expected_booking_end_ms(&self, booking: &Booking) -> Option<u64> {
-        let now_ms = self.now_ms();
-        let hours = self.state.lent_hours(&booking.grant.as_ref()?.agent);
-        let closes_ms = hours.map_or(u64::MAX, |it| now_ms.saturating_add(it.left_ms(now_ms)));
-        Some(self.state.booking_end_ms(booking)?.min(closes_ms))
+        let until_ms = self.state.lent_until_ms(&booking.grant.as_ref()?.agent, self.now_ms());
+        Some(self.state.booking_end_ms(booking)?.min(until_ms.unwrap_or(u64::MAX)))
     }
 
     /// Returns why a booking waits. Other users see it, so it quotes nothing of the request.
@@ -76,7 +74,6 @@ impl ExplainContext<'_> {
         if expected_start_ms.is_some_and(|ms| ms <= self.now_ms()) {
             return "about to start".into();
         }
-        let (now_ms, duration_ms) = (self.now_ms(), self.state.booking_ms(booking));
         let mut reasons = Vec::new();
         let mut is_behind = false;
         for agent in self.state.agents().filter(|agent| self.state.may_book(asked, agent)) {
@@ -90,12 +87,6 @@ impl ExplainContext<'_> {
                 reasons.push(format!("`{name}` is draining"));
             } else if let Some(why) = self.unavailable_reason(agent) {
                 reasons.push(format!("`{name}` is unavailable ({why})"));
-            } else if let Some(ms) = self.state.too_short_rest_ms(name, now_ms, duration_ms) {
-                reasons.push(format!(
-                    "`{name}` is lent for only another {}; wait for its next hours, or book a \
-                     shorter time",
-                    format_duration(ms)
-                ));
             } else if !has_free_memory(asked, agent) {
                 reasons.push(format!("others use {foreign} on `{name}`"));
             } else {

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use fleetune_shared::AgentName;
-use fleetune_shared::internal::{BookingId, GpuLocation, LentHours};
+use fleetune_shared::internal::{BookingId, GpuLocation};
 
 use super::{Decision, Policy, agents, decisions};
 use crate::Liveness;
 use crate::state::bookings::BookingLookups;
 use crate::state::bookings::booking::{Booking, BookingChange};
-use crate::state::{Agent, Command, State};
+use crate::state::{Command, State};
 
 /// Leases of silence that count as a passing fault of an agent, such as a restart.
 pub const GRACE_LEASES: u32 = 12;
@@ -25,22 +25,6 @@ pub(super) fn is_early_loss(
     let Command::AgentLost { agent, now_ms } = command else { return false };
     state.booking_on(agent).is_some()
         && liveness.silence_ms(agent, *now_ms) <= u64::from(GRACE_LEASES) * policy.lease_ms
-}
-
-/// Returns the changes that give the log the hours which connected, bookable agents have reported.
-#[must_use]
-pub fn changed_hours(
-    state: &State,
-    liveness: &Liveness,
-    hours_of: impl Fn(&AgentName) -> Option<LentHours>,
-) -> Vec<BookingChange> {
-    let change = |agent: &Agent| {
-        let hours = hours_of(&agent.name);
-        let is_new = state.lent_hours(&agent.name) != hours.as_ref();
-        is_new.then(|| BookingChange::LentHours { agent: agent.name.clone(), hours })
-    };
-    let bookable = state.agents().filter(|it| state.is_bookable(it) && liveness.is_online(it));
-    bookable.filter_map(change).collect()
 }
 
 /// Returns the changes of bookings that the leader should propose next: the ends that are due, or

@@ -185,7 +185,7 @@ fn blocked_bookings<'a>(state: &'a State, lease: &Lease, now_ms: u64) -> Vec<&'a
         return Vec::new();
     }
     let waiting = state.waiting_bookings().filter(|booking| {
-        state.may_book_from(booking, agent, now_ms)
+        state.may_book(&booking.asked, agent)
             && has_free_memory(&booking.asked, agent)
             && !state.is_user_at_gpu_limit(&booking.asked.user)
     });

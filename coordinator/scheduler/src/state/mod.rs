@@ -19,6 +19,7 @@ mod group_index;
 mod history;
 pub(crate) mod jobs;
 pub(crate) mod kept_tags;
+pub(crate) mod lent_hours;
 mod level;
 pub(crate) mod log;
 pub(crate) mod moves;
@@ -32,6 +33,7 @@ pub(crate) mod transitions;
 use std::collections::BTreeMap;
 use std::io::BufWriter;
 
+use fleetune_shared::internal::LentHours;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{Accuracy, AgentName, AttemptStats, BlobHash, GpuFamily, JobId};
 use imbl::{OrdMap, OrdSet};
@@ -157,6 +159,9 @@ pub struct State {
     /// GPUs that autoscalers can bring.
     #[serde(skip_serializing_if = "Autoscalers::is_empty")]
     autoscalers: CloneOnWrite<Autoscalers>,
+    /// Hours of the GPUs that are not always lent.
+    #[serde(skip_serializing_if = "OrdMap::is_empty")]
+    lent_hours: OrdMap<AgentName, LentHours>,
     /// Derived data, rebuilt when a snapshot is read.
     #[serde(skip)]
     index: Index,
@@ -212,6 +217,8 @@ struct Snapshot {
     temporary_agents: TemporaryAgents,
     #[serde(default)]
     autoscalers: Autoscalers,
+    #[serde(default)]
+    lent_hours: OrdMap<AgentName, LentHours>,
 }
 
 impl From<Snapshot> for State {
@@ -243,6 +250,7 @@ impl From<Snapshot> for State {
             timeline,
             temporary_agents,
             autoscalers,
+            lent_hours,
         } = stored;
         let ledger = ledger.unwrap_or_else(|| Ledger::of(jobs.iter().map(|job| &**job)));
         let mut index = Index::default();
@@ -291,6 +299,7 @@ impl From<Snapshot> for State {
             uptime,
             timeline,
             temporary_agents: temporary_agents.restored().into(),
+            lent_hours,
             autoscalers: autoscalers.restored().into(),
             index,
         }

@@ -103,6 +103,7 @@ fn table(job: &JobSpec) -> Vec<Row> {
             true,
         ),
         ("Autoscalers/Announce", none(), "soac", true),
+        ("AgentSites/Report", in_json(r#"{"agent": "desk"}"#), "g", false),
         ("Demands/Get", none(), USERS, false),
         ("Speeds/Get", none(), USERS, false),
         ("Hub/Check", none(), "soac", false),

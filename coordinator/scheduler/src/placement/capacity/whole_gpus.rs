@@ -21,24 +21,27 @@ pub(super) fn bookable(state: &State, capacities: &[GpuCapacity<'_>]) -> Vec<usi
 }
 
 impl PlacementState<'_> {
-    /// Gives a booking an idle GPU: of the fastest tier, the one with the least memory. Without one,
-    /// holds the GPU that is expected to be idle first; later jobs then use it only if they end
-    /// before that. Returns `None` if each suitable GPU is unavailable or reserved, or its owner's
-    /// hours end too soon.
+    /// Gives a booking an idle GPU: of those that are lent for most of its time, and then of the
+    /// fastest tier, the one with the least memory. Without one, holds the GPU that is expected to be
+    /// idle first; later jobs then use it only if they end before that. Returns `None` if each
+    /// suitable GPU is unavailable or reserved.
     pub(in crate::placement) fn claim(&mut self, booking: &Booking) -> Option<Claim> {
         let suits = |number: &usize| {
             let capacity = &self.capacities[*number];
             let free = capacity.vram_bytes_usable + capacity.agent.offer.gpu.margin().0;
-            let start_ms = capacity.idle_ms(self.now_ms).unwrap_or(self.now_ms);
             capacity.slots_later > 0
                 && booking.asked.vram_bytes.0 <= free
-                && self.state.may_book_from(booking, capacity.agent, start_ms)
+                && self.state.may_book(&booking.asked, capacity.agent)
         };
         let order = |number: &usize| {
             let capacity = &self.capacities[*number];
             let gpu = &capacity.agent.offer.gpu;
             let idle_ms = capacity.idle_ms(self.now_ms).unwrap_or(u64::MAX);
-            (idle_ms, capacity.allocations.jobs(), gpu.tier(), gpu.vram_bytes_total)
+            let start_ms = capacity.idle_ms(self.now_ms).unwrap_or(self.now_ms);
+            let end_ms = start_ms.saturating_add(self.state.booking_ms(booking));
+            let until_ms = self.state.lent_until_ms(&capacity.agent.name, start_ms);
+            let lost_ms = until_ms.map_or(0, |ms| end_ms.saturating_sub(ms));
+            (idle_ms, capacity.allocations.jobs(), lost_ms, gpu.tier(), gpu.vram_bytes_total)
         };
         let number = self.bookable.iter().copied().filter(suits).min_by_key(order)?;
         let idle_ms = self.capacities[number].idle_ms(self.now_ms);

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use fleetune_shared::internal::{
-    BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest, GpuLocation, LentHours,
+    BOOKABLE_LABEL, BookingId, BookingPhase, BookingRequest, GpuLocation,
 };
 use fleetune_shared::{AgentName, Gpu, JobId, RequestId};
 use serde::{Deserialize, Serialize};
@@ -86,13 +86,6 @@ pub enum BookingChange {
         booking: BookingId,
         /// Reason of the end.
         ending: BookingEnding,
-    },
-    /// Replaces the hours in which a GPU is lent.
-    LentHours {
-        /// Agent of the GPU.
-        agent: AgentName,
-        /// `None` if it is always lent.
-        hours: Option<LentHours>,
     },
 }
 

@@ -8,11 +8,10 @@
 //! `rules` has what the leader decides. This file only checks and stores it.
 
 pub(crate) mod booking;
-pub(crate) mod hours;
 pub(crate) mod invariants;
 pub(crate) mod rules;
 
-use fleetune_shared::internal::{BookingId, BookingRequest, GpuLocation, LentHours};
+use fleetune_shared::internal::{BookingId, BookingRequest, GpuLocation};
 use fleetune_shared::{AgentName, RequestId};
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
@@ -36,15 +35,12 @@ pub(in crate::state) struct Bookings {
     active: OrdMap<AgentName, Booking>,
     /// In the order of their ends.
     ended: Vector<Booking>,
-    /// Hours of the bookable GPUs that are not always lent.
-    #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
-    lent_hours: OrdMap<AgentName, LentHours>,
 }
 
 impl Bookings {
-    /// Returns whether the fleet has never had one, and knows no owner's hours.
+    /// Returns whether the fleet has never had one.
     pub(in crate::state) fn is_empty(&self) -> bool {
-        self.last == 0 && self.lent_hours.is_empty()
+        self.last == 0
     }
 
     pub(in crate::state) fn has_active(&self) -> bool {
@@ -163,7 +159,6 @@ impl State {
                 self.start_booking(booking, agent, location)?;
             }
             BookingChange::End { booking, ending } => self.end_booking(booking, ending),
-            BookingChange::LentHours { agent, hours } => self.set_lent_hours(&agent, hours),
         }
         done(vec![Effect::Replan])
     }

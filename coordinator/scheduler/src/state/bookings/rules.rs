@@ -43,18 +43,7 @@ pub fn admit_booking(state: &State, asked: &BookingRequest) -> Result<(), String
     if state.agents().any(|agent| state.may_book(asked, agent)) {
         return Ok(());
     }
-    let suitable = state.agents().filter(|agent| state.has_asked_gpu(asked, agent));
-    let windows = suitable.filter_map(|agent| {
-        Some((state.too_short_window_ms(&agent.name, *duration_ms)?, &agent.name))
-    });
-    Err(match windows.max() {
-        Some((ms, name)) => format!(
-            "no suitable GPU is lent for {duration} at a time; book at most {}, the longest that \
-             the owner's hours of `{name}` allow",
-            format_duration(ms)
-        ),
-        None => refusal(state, asked),
-    })
+    Err(refusal(state, asked))
 }
 
 /// Explains why no GPU suits a request, by the named agent or else the largest bookable GPU.
@@ -109,19 +98,8 @@ impl State {
         agent.offer.labels.contains(BOOKABLE_LABEL) && !self.is_temporary(&agent.name)
     }
 
-    /// Returns whether an agent's GPU meets a request at some time.
+    /// Returns whether an agent's GPU meets a request once it is free.
     pub(crate) fn may_book(&self, asked: &BookingRequest, agent: &Agent) -> bool {
-        self.has_asked_gpu(asked, agent)
-            && self.too_short_window_ms(&agent.name, asked.duration_ms).is_none()
-    }
-
-    /// Returns whether an agent's GPU, if it is free at `start_ms`, meets a booking up to its end.
-    pub(crate) fn may_book_from(&self, booking: &Booking, agent: &Agent, start_ms: u64) -> bool {
-        self.may_book(&booking.asked, agent)
-            && self.too_short_rest_ms(&agent.name, start_ms, self.booking_ms(booking)).is_none()
-    }
-
-    fn has_asked_gpu(&self, asked: &BookingRequest, agent: &Agent) -> bool {
         self.is_bookable(agent)
             && asked.agent.as_ref().is_none_or(|name| *name == agent.name)
             && asked.vram_bytes <= agent.offer.gpu.vram_bytes_total

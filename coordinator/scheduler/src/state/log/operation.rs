@@ -1,6 +1,8 @@
 //! Changes of the state that came after version 0.4.0, whose [`Command`](super::command::Command)
 //! is closed. An entry has one beside its command: beside `Clock` if it stands alone.
 
+use fleetune_shared::AgentName;
+use fleetune_shared::internal::LentHours;
 use serde::{Deserialize, Serialize};
 
 use super::record_change::RecordChange;
@@ -31,6 +33,13 @@ pub enum Operation {
     Move(Move),
     /// Records which GPUs an autoscaler can bring.
     Announce(Box<Autoscaler>),
+    /// Replaces the hours in which a GPU is lent.
+    LentHours {
+        /// Agent of the GPU.
+        agent: AgentName,
+        /// `None` if it is always lent.
+        hours: Option<LentHours>,
+    },
 }
 
 impl Operation {
@@ -49,6 +58,7 @@ impl State {
             Operation::Booking(change) => self.change_bookings(change),
             Operation::Move(planned) => self.begin_move(planned),
             Operation::Announce(autoscaler) => self.announce(*autoscaler),
+            Operation::LentHours { agent, hours } => self.set_lent_hours(agent, hours),
         }
     }
 }

@@ -2,11 +2,13 @@
 
 use fleetune_scheduler::internal::BookingLookups;
 use fleetune_scheduler::internal::bookings::{
-    BookingChange, BookingEnding, GRACE_LEASES, admit_booking, booking_views, changed_hours,
-    check_bookings, plan_bookings,
+    BookingChange, BookingEnding, GRACE_LEASES, admit_booking, booking_views, check_bookings,
+    plan_bookings,
 };
 use fleetune_scheduler::internal::limits::{BOOKING_MS_MAX, ENDED_BOOKINGS_MAX};
-use fleetune_scheduler::internal::{Operation, RecordChange, agent_histories, demand};
+use fleetune_scheduler::internal::{
+    Operation, RecordChange, agent_histories, demand, has_other_hours,
+};
 use fleetune_scheduler::placement::Policy;
 use fleetune_scheduler::state::{Command, Effect, Report, State};
 use fleetune_shared::internal::{
@@ -374,13 +376,11 @@ fn lend_nightly(fleet: &mut Fleet, length: u64) {
     let night =
         |day: u64| LentPeriod { begin_ms: (day * DAY) as u32, length_ms: (length * HOUR) as u32 };
     let lent = LentHours::new(&Vec::from_iter((0..7).map(night)), Vec::new());
-    let changes = |fleet: &Fleet| {
-        changed_hours(&fleet.state, &fleet.liveness, |it| lent.clone().filter(|_| *it == name("a")))
-    };
-    for planned in changes(fleet) {
-        change(fleet, planned);
-    }
-    assert!(changes(fleet).is_empty());
+    assert!(has_other_hours(&fleet.state, &name("a"), lent.as_ref()));
+    let operation = Operation::LentHours { agent: name("a"), hours: lent.clone() };
+    fleet.apply_operation(operation).reply.unwrap();
+    let read: State = serde_json::from_slice(&serde_json::to_vec(&fleet.state).unwrap()).unwrap();
+    assert!(!has_other_hours(&read, &name("a"), lent.as_ref()));
 }
 
 /// Returns a fleet whose GPU `a` is lent for one more of its eight hours.
@@ -402,19 +402,14 @@ fn a_booking_gets_a_gpu_that_is_lent_up_to_its_end() {
 }
 
 #[test]
-fn a_user_is_told_what_the_owners_hours_leave() {
+fn a_booking_beyond_all_hours_starts_at_once_and_shows_its_true_end() {
     let mut fleet = an_hour_before_the_owner_returns();
-    let read: State = serde_json::from_slice(&serde_json::to_vec(&fleet.state).unwrap()).unwrap();
-    let refusal = admit_booking(&read, &hours("ann", 9)).unwrap_err();
-    assert!(refusal.contains("book at most 8 h"), "{refusal}");
-    let id = book(&mut fleet, hours("ann", 8));
+    let start_ms = fleet.now_ms;
+    admit_booking(&fleet.state, &hours("ann", 24)).unwrap();
+    let id = book(&mut fleet, hours("ann", 24));
     settle(&mut fleet);
-    let why = view(&fleet, id).waiting.unwrap();
-    assert!(why.starts_with("`a` is lent for only another 1 h;"), "{why}");
-    let midnight_ms = fleet.now_ms + 17 * HOUR;
-    fleet.wait(17 * HOUR + 5_000);
-    settle(&mut fleet);
-    assert_eq!(view(&fleet, id).end_ms, Some(midnight_ms + 8 * HOUR));
-    lend_nightly(&mut fleet, 2);
-    assert_eq!(view(&fleet, id).end_ms, Some(midnight_ms + 2 * HOUR));
+    assert_eq!(phase(&fleet, id), BookingPhase::Active);
+    assert_eq!(view(&fleet, id).end_ms, Some(start_ms + HOUR));
+    lend_nightly(&mut fleet, 10);
+    assert_eq!(view(&fleet, id).end_ms, Some(start_ms + 3 * HOUR));
 }

@@ -1,0 +1,32 @@
+//! Machine and hours that an agent reports before each session.
+
+use std::{env, fs, io};
+
+use fleetune_shared::AgentName;
+use fleetune_shared::internal::AgentSite;
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use tracing::warn;
+
+use crate::owner::Hours;
+
+/// Returns the site of an agent whose owner's `hours` are those of `zone`.
+pub(crate) fn site_of(agent: &AgentName, hours: Option<&Hours>, zone: &TimeZone) -> AgentSite {
+    let machine = machine().inspect_err(|error| {
+        warn!(%error, "this machine has no name, so its faults end with this agent");
+    });
+    AgentSite {
+        agent: agent.clone(),
+        machine: machine.ok(),
+        hours: hours.and_then(|it| it.lent(&Timestamp::now().to_zoned_datetime(zone.clone()))),
+    }
+}
+
+/// Returns Linux's boot ID, since each container has its own host name. Other systems and Slurm,
+/// which may reboot a node between allocations, give the host name.
+fn machine() -> io::Result<String> {
+    if cfg!(target_os = "linux") && env::var_os("SLURM_JOB_ID").is_none() {
+        return Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned());
+    }
+    Ok(hostname::get()?.to_string_lossy().into_owned())
+}

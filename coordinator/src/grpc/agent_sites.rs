@@ -1,0 +1,29 @@
+//! Machines and hours that agents report before their sessions.
+
+use std::sync::Arc;
+
+use fleetune_proto::internal::{from_json, to_json};
+use fleetune_proto::v1::{self, agent_sites_server};
+use fleetune_shared::internal::AgentSite;
+
+use super::service::{Call, Reply, service};
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+
+pub(super) struct AgentSites(pub(super) Arc<Coordinator>);
+
+service!(agent_sites_server::AgentSites for AgentSites {
+    report(v1::Json) -> v1::Json;
+});
+
+impl AgentSites {
+    async fn report(&self, call: Call<v1::Json>) -> Reply<v1::Json> {
+        let site: AgentSite = from_json(&call.request)?;
+        call.caller.require_name(&site.agent)?;
+        site.check().map_err(Error::Invalid)?;
+        // Only the leader will get the session.
+        self.0.node.read_barrier().await?;
+        self.0.sessions.expect_site(site);
+        Ok(to_json(&()))
+    }
+}

@@ -1,0 +1,63 @@
+//! Facts about an agent that its closed `Hello` lacks.
+
+use serde::{Deserialize, Serialize};
+
+use crate::AgentName;
+use crate::booking::is_plain_name;
+use crate::lent_hours::LentHours;
+
+/// Request of `AgentSites/Report`, which an agent sends before each session.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AgentSite {
+    /// The sender.
+    pub agent: AgentName,
+    /// Name that the allocations of one machine share; `None` if the machine tells none.
+    pub machine: Option<String>,
+    /// Hours in which the GPU is lent; `None` if it always is.
+    pub hours: Option<LentHours>,
+}
+
+impl AgentSite {
+    /// Checks that the log may keep it.
+    ///
+    /// # Errors
+    /// A message with the key that is malformed or too large.
+    pub fn check(&self) -> Result<(), String> {
+        if !self.machine.as_deref().is_none_or(is_plain_name) {
+            return Err("machine: expected a host name of at most 255 bytes".into());
+        }
+        self.hours.iter().try_for_each(LentHours::check).map_err(|why| format!("hours: {why}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_malformed_site_is_refused_with_its_key() {
+        let check = |site: Value| serde_json::from_value::<AgentSite>(site).unwrap().check();
+        let period = |begin: u32, length: u32| json!({"begin_ms": begin, "length_ms": length});
+        let offset = json!({"from_ms": 0, "ahead_ms": -3_600_000});
+        let hours =
+            json!({"periods": [period(10, 5), period(604_799_999, 5)], "offsets": [offset]});
+        let valid = json!({"agent": "desk", "machine": "node-7", "hours": hours});
+        assert_eq!(check(valid.clone()), Ok(()));
+        assert_eq!(check(json!({"agent": "desk"})), Ok(()));
+        for (key, value, why) in [
+            ("/machine", json!("a b"), "machine: "),
+            ("/hours/periods", json!([]), "hours: expected periods"),
+            ("/hours/periods/1", period(12, 5), "hours: expected periods"),
+            ("/hours/periods/1", period(20, u32::MAX), "hours: expected periods"),
+            ("/hours/periods/1", period(u32::MAX, 5), "hours: expected periods"),
+            ("/hours/offsets/0/ahead_ms", json!(i32::MIN), "hours: expected offsets"),
+            ("/hours/offsets", Value::Array(vec![offset; 257]), "hours: expected at most 256"),
+        ] {
+            let mut site = valid.clone();
+            *site.pointer_mut(key).unwrap() = value;
+            assert!(check(site).unwrap_err().starts_with(why), "{key}");
+        }
+    }
+}
