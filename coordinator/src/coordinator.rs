@@ -19,7 +19,7 @@ use crate::clock::Clock;
 use crate::copies::{Copies, Pinned};
 use crate::ends_cache::EndsCache;
 use crate::error::Error;
-use crate::evaluation_files::ScorerCache;
+use crate::evaluation_files::{JudgeCache, ScorerCache};
 use crate::fleet_state::{self, FleetState};
 use crate::gateways::Gateways;
 use crate::hub::HubFiles;
@@ -57,6 +57,7 @@ pub(crate) struct Coordinator {
     pub(crate) answers: AnswerCache,
     pub(crate) ends: EndsCache,
     pub(crate) scorers: ScorerCache,
+    pub(crate) judges: JudgeCache,
     pub(crate) recent_checkpoints: RecentCheckpoints,
     pub(crate) gateways: Gateways,
     pub(crate) servers: Arc<Servers>,
@@ -79,8 +80,8 @@ pub(crate) struct Coordinator {
     pub(crate) blob_age_min: Duration,
     pub(crate) keep_results: Option<Duration>,
     pub(crate) rules: StorageRules,
-    /// A removal holds it alone from its plan to its entry, and a change of tags shares it. So a tag
-    /// that was acknowledged before a removal's entry protects its job.
+    /// A removal holds it alone from its plan to its entry. Changes of tags and submissions with
+    /// judges share it, so one that was acknowledged before a removal's entry protects its job.
     pub(crate) removal_turn: tokio::sync::RwLock<()>,
     /// Cancelled when the process stops.
     pub(crate) stopping: CancellationToken,

@@ -10,6 +10,8 @@ use parking_lot::Mutex;
 
 /// Most lists of scorers that are kept.
 const LISTS_MAX: usize = 64;
+/// Most lists of judges that are kept.
+const JUDGE_LISTS_MAX: usize = 4096;
 
 /// Scorers by the hash of their file, so that a list of jobs does not read it for each job.
 #[derive(Default)]
@@ -30,6 +32,33 @@ impl ScorerCache {
         }
         lists.insert(file, Arc::clone(&list));
         Some(list)
+    }
+}
+
+/// Names of judges by the hash of their file, which may be one of another member.
+#[derive(Default)]
+pub(crate) struct JudgeCache(Mutex<BTreeMap<BlobHash, Vec<String>>>);
+
+impl JudgeCache {
+    /// Returns the judges in a file; `None` if they are unknown and this member cannot read it.
+    pub(crate) fn get(&self, blobs: &BlobStore, file: BlobHash) -> Option<Vec<String>> {
+        let known = self.0.lock().get(&file).cloned();
+        if known.is_some() {
+            return known;
+        }
+        // A job whose settings are no JSON may ask no judge.
+        let json = serde_json::from_slice(&content_of(blobs, file)?);
+        let judges = json.map(JobEvaluation::judges_in).unwrap_or_default();
+        self.insert(file, judges.clone());
+        Some(judges)
+    }
+
+    pub(crate) fn insert(&self, file: BlobHash, judges: Vec<String>) {
+        let mut lists = self.0.lock();
+        if lists.len() >= JUDGE_LISTS_MAX {
+            lists.pop_first();
+        }
+        lists.insert(file, judges);
     }
 }
 

@@ -35,6 +35,7 @@ mod hub_api;
 #[doc(hidden)]
 pub mod internal;
 mod journal;
+mod judge_lists;
 mod local_admin;
 mod missing;
 mod notify;

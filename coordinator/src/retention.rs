@@ -6,13 +6,12 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use fleetune_scheduler::internal::{JudgesInUse, KeptTags, Operation, Retention};
-use fleetune_scheduler::state::{Command, Job, State};
+use fleetune_scheduler::internal::{KeptTags, Operation, Retention};
+use fleetune_scheduler::state::{Command, Job};
 use fleetune_shared::{BlobHash, JobId};
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::evaluation_files::content_of;
 use crate::storage_rules::MemberRules;
 
 /// Time for which a server is listed after its end.
@@ -33,15 +32,15 @@ impl Coordinator {
     }
 
     /// Returns the `--keep-tag` of all members, also of those that are down.
-    fn named_tags(&self) -> KeptTags {
+    pub(crate) fn named_tags(&self) -> KeptTags {
         let members = self.node.status().members;
         let tags = |member| self.rules_of(member).map(|rules| rules.keep_tags);
         let reported = members.iter().map(|(member, _)| (member, tags(member))).collect();
         self.state(|state| KeptTags::of(state).updated(reported))
     }
 
-    /// Returns the tags that protect jobs: the named ones, and earlier ones that jobs still have.
-    pub(crate) fn kept_tags(&self) -> KeptTags {
+    /// Returns the tags that stop expiry: the named ones, and earlier ones that jobs still have.
+    fn kept_tags(&self) -> KeptTags {
         let named = self.named_tags();
         self.state(|state| named.with_tags_in_use(state))
     }
@@ -50,8 +49,8 @@ impl Coordinator {
     fn warn_of_dropped_tags(&self) {
         for tag in self.kept_tags().tags().difference(&self.named_tags().tags()) {
             tracing::warn!(
-                "no coordinator has `--keep-tag {tag}` any more, and the jobs with that tag are \
-                 still kept; add the option again, or release them with `fleetune job tag JOB \
+                "no coordinator has `--keep-tag {tag}` any more, and the jobs with that tag still \
+                 do not expire; add the option again, or release them with `fleetune job tag JOB \
                  --remove {tag}`"
             );
         }
@@ -97,11 +96,6 @@ impl Coordinator {
         self.state(|state| state.files_needed(removed).map(|file| file.blob).collect())
     }
 
-    /// Returns the judges of unfinished work. It reads small files.
-    pub(crate) fn judges_in_use(&self, state: &State) -> JudgesInUse {
-        JudgesInUse::of(state, |blob| content_of(&self.blobs, blob))
-    }
-
     fn lets_files_expire(&self) -> bool {
         !self.is_isolated && self.keep_results.or(self.rules.keep_pruned).is_some()
     }
@@ -120,19 +114,33 @@ impl Coordinator {
         })
     }
 
+    fn expired_jobs(&self) -> BTreeSet<JobId> {
+        let Some(rules) = self.retention() else { return BTreeSet::new() };
+        if let Some(work) = rules.judges.unread_work() {
+            tracing::warn!(
+                "no model expires while the list of judges of {work} cannot be read; start the \
+                 coordinator that has the file, or cancel that work"
+            );
+        }
+        rules.expired()
+    }
+
     /// Removes the files of jobs that have expired. Files that other work has as inputs stay.
     pub(crate) async fn remove_expired_results(self: &Arc<Self>) {
         self.warn_of_dropped_tags();
         if !self.lets_files_expire() {
             return;
         }
+        if let Err(error) = self.fetch_judge_lists().await {
+            return tracing::warn!(%error, "cannot find the judges of unfinished work");
+        }
         let _turn = self.removal_turn.write().await;
         // A new leader may not have applied the tags that its predecessor has acknowledged.
         if let Err(error) = self.node.read_barrier().await {
             return tracing::debug!(%error, "no leader can decide which files have expired");
         }
-        let jobs = match self.read_local(|it| it.retention().map(|rules| rules.expired())).await {
-            Ok(jobs) => jobs.unwrap_or_default(),
+        let jobs = match self.read_local(Self::expired_jobs).await {
+            Ok(jobs) => jobs,
             Err(error) => return tracing::warn!(%error, "cannot find the files that have expired"),
         };
         let now_ms = self.clock.now_ms();

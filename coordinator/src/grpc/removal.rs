@@ -31,6 +31,7 @@ pub(super) async fn remove(
     let dry_run = call.request.dry_run;
     let mut selection = JobSelection::try_from(call.request)?;
     caller.set_subject(job_ranges(&selection.jobs));
+    coordinator.fetch_judge_lists().await?;
     let _turn = coordinator.removal_turn.write().await;
     coordinator.node.read_barrier().await?;
     let earlier = || once::receipt(coordinator, caller).and_then(|receipt| receipt.removal());
@@ -45,15 +46,20 @@ pub(super) async fn remove(
         // Criteria select only the caller's own jobs.
         selection.user = caller.user().map(ToString::to_string);
     }
-    let tags = coordinator.kept_tags();
+    let tags = coordinator.named_tags();
     let planned = coordinator.read_local(move |it| {
         let state = it.state(State::clone);
         let (removal, tagged) = tags.spare(&state, &selection, plan(&state, &selection)?)?;
-        let (removal, judges) = it.judges_in_use(&state).spare(&state, &selection, removal)?;
-        Ok::<_, Refusal>((removal, tagged, judges))
+        let in_use = it.judges_in_use(&state);
+        let (removal, judges) = in_use.spare(&state, &selection, removal)?;
+        Ok::<_, Refusal>((removal, tagged, judges, in_use))
     });
-    let (removal, tagged, judges) = planned.await??;
+    let (removal, tagged, judges, in_use) = planned.await??;
     let mut remarks = Remarks::default();
+    if let Some(work) = in_use.unread_work() {
+        let text = format!("the list of judges of {work} cannot be read, so those are not spared");
+        remarks.warnings.push(text);
+    }
     let kept = [("jobs with a tag of --keep-tag", tagged), ("judges of unfinished work", judges)];
     for (which, jobs) in kept.iter().filter(|(_, jobs)| !jobs.is_empty()) {
         let text = format!("{which} stay: {}", job_ranges(jobs));

@@ -85,15 +85,29 @@ impl Valid {
             }
         };
         let valid = Self { command, parts, annotations };
-        for spec in valid.jobs().iter().chain(valid.parts.iter().flat_map(|part| &part.jobs)) {
-            let owner = match &valid.command {
+        valid.require_judges(state, caller)?;
+        Ok(valid)
+    }
+
+    fn all_jobs(&self) -> impl Iterator<Item = &JobSpec> {
+        self.jobs().iter().chain(self.parts.iter().flat_map(|part| &part.jobs))
+    }
+
+    /// Returns whether one of its recipes names a judge.
+    pub(super) fn has_judges(&self) -> bool {
+        self.all_jobs().any(|spec| spec.all_scorers().any(|it| it.judge().is_some()))
+    }
+
+    /// Returns an error unless those judges exist, and their users may ask them.
+    pub(super) fn require_judges(&self, state: &State, caller: &Caller) -> Result<(), Error> {
+        self.all_jobs().try_for_each(|spec| {
+            let owner = match &self.command {
                 Command::StartSweep { spec, .. } => &spec.user,
                 Command::StartPipeline { spec, .. } => &spec.user,
                 _ => &spec.user,
             };
-            require_judges(state, caller, owner, spec)?;
-        }
-        Ok(valid)
+            require_judges(state, caller, owner, spec)
+        })
     }
 
     /// Returns the jobs that the command itself queues.

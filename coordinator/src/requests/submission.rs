@@ -118,11 +118,14 @@ async fn submit(
     let Checked { valid, earlier, warnings, of_files, awaited, filling } =
         check(coordinator, caller, request, submission).await?;
     let resumed = valid.resumed().map(|(from, checkpoint)| (from, checkpoint.step));
-    let reply = match earlier {
-        Some(reply) => reply,
-        None => {
-            coordinator.submit(valid.files(), valid.command, valid.annotations, filling).await?
-        }
+    let reply = if let Some(reply) = earlier {
+        reply
+    } else {
+        // A removal either sees this work, or has ended before its judges are checked again.
+        let _turn =
+            if valid.has_judges() { Some(coordinator.removal_turn.read().await) } else { None };
+        coordinator.state(|state| valid.require_judges(state, caller))?;
+        coordinator.submit(valid.files(), valid.command, valid.annotations, filling).await?
     };
     let mut remarks = Remarks::default();
     remarks.warnings.extend(warnings.iter().cloned().chain(of_files));

@@ -27,7 +27,7 @@ use crate::clock::Clock;
 use crate::coordinator::Coordinator;
 use crate::copies::Copies;
 use crate::ends_cache::EndsCache;
-use crate::evaluation_files::ScorerCache;
+use crate::evaluation_files::{JudgeCache, ScorerCache};
 use crate::fleet_state::own_profile;
 use crate::gateways::Gateways;
 use crate::hub::HubFiles;
@@ -283,6 +283,7 @@ async fn start(
         answers: AnswerCache::default(),
         ends: EndsCache::default(),
         scorers: ScorerCache::default(),
+        judges: JudgeCache::default(),
         gateways: Gateways::default(),
         recent_checkpoints: RecentCheckpoints::default(),
         servers: Servers::new(settings.server_idle, settings.server_wait),

@@ -9,8 +9,6 @@ use fleetune_scheduler::serving;
 use fleetune_scheduler::state::{self, Job};
 use fleetune_shared::internal::{HasKind, HasScorers, JobEvaluation, Scorer};
 use fleetune_shared::{ArtifactFile, Attempt, Endpoint, JobId};
-use serde_json::Value;
-use tokio_stream::StreamExt;
 
 use super::asked::OpenRequest;
 use super::routes::{Api, complete};
@@ -33,7 +31,7 @@ impl Api {
         let (mut judges, files) =
             coordinator.state(|state| live_job(state, agent, id).map(sources_of_judges))?;
         for file in files {
-            judges.extend(self.judges_in(&file).await?);
+            judges.extend(coordinator.judges_in(&file).await?);
         }
         if !judges.contains(&model) {
             return Err(Error::Denied(format!("job {job} names no such judge")));
@@ -89,24 +87,6 @@ impl Api {
         asked.push(own.clone());
         drop(asked);
         Ok((user, OpenRequest { all: &self.asked, own }))
-    }
-
-    /// Returns the judges in an evaluation's list of scorers, or in the recipe of its options.
-    async fn judges_in(&self, file: &ArtifactFile) -> Result<Vec<String>, Error> {
-        let name = &file.name;
-        let limit = JobEvaluation::FILE_BYTES_MAX;
-        if file.bytes > limit {
-            return Err(Error::Invalid(format!("{name} has more than {limit}")));
-        }
-        let mut chunks = self.coordinator.read_blob(file.blob, (0, 0), ()).await?;
-        let mut content = Vec::new();
-        while let Some(chunk) = chunks.next().await {
-            let chunk = chunk.map_err(|why| Error::Unavailable(format!("{name}: {why}")))?;
-            content.extend_from_slice(&chunk.bytes);
-        }
-        let json: Value = serde_json::from_slice(&content)
-            .map_err(|why| Error::Invalid(format!("{name}: {why}")))?;
-        Ok(JobEvaluation::judges_in(json))
     }
 }
 

@@ -10,10 +10,12 @@ use fleetune_shared::internal::{
 };
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
-    BlobHash, JobId, JobSelection, JobSpec, Removal, Role, StageWork, SweepSpec, UserName,
+    ArtifactFile, BlobHash, JobId, JobSelection, JobSpec, Removal, Role, StageWork, SweepSpec,
+    UserName,
 };
 use serde_json::{Value, json};
 
+use crate::serving::reference::may_read;
 use crate::serving::{Reader, makes_model, resolve};
 use crate::state::transitions::removal::in_use::Holder;
 use crate::state::{Job, Refusal, Stage, State};
@@ -23,54 +25,62 @@ use crate::state::{Job, Refusal, Stage, State};
 pub struct JudgesInUse {
     /// One piece of work for each judge, such as "job 7".
     users: BTreeMap<JobId, String>,
-    /// Work whose judges are unknown, so that any model may be one.
-    unread: Option<String>,
+    /// Files whose judges are unknown, each with one piece of work that has it.
+    unread: BTreeMap<BlobHash, (ArtifactFile, String)>,
 }
 
 impl JudgesInUse {
-    /// Finds them. `content_of` returns a file with the settings of an evaluation, or `None` if it
-    /// cannot be read.
+    /// Finds them. `judges_in` returns those in a file with the settings of an evaluation, or `None`
+    /// if it cannot be read.
     #[must_use]
-    pub fn of(state: &State, content_of: impl Fn(BlobHash) -> Option<Vec<u8>>) -> Self {
+    pub fn of(state: &State, judges_in: impl Fn(BlobHash) -> Option<Vec<String>>) -> Self {
         let mut found = Self::default();
-        let mut files = SettingFiles { content_of: &content_of, judges: BTreeMap::new() };
         let phases = JobPhase::ALL.into_iter().filter(|phase| !phase.is_final());
         for job in phases.flat_map(|phase| state.in_phase(phase)).filter_map(|id| state.job(id)) {
+            let work = || format!("job {}", job.id);
             let names = match job.spec.kind().has_rewards_in_file() {
-                true => files.judges_of(&job.spec.to_spec()),
-                false => Some(in_recipe(&job.spec)),
+                true => found.read(&job.spec.to_spec(), &judges_in, work),
+                false => in_recipe(&job.spec),
             };
-            found.add(state, &job.spec.user, names, || format!("job {}", job.id));
+            found.add(state, &job.spec.user, names, work);
         }
         for sweep in state.unfinished_sweeps() {
-            let names = Some(in_sweep(&sweep.spec));
+            let names = in_sweep(&sweep.spec);
             found.add(state, &sweep.spec.user, names, || Holder::Sweep(sweep).to_string());
         }
         for pipeline in state.running_pipelines() {
+            let work = || Holder::Pipeline(pipeline).to_string();
             let stages = pipeline.spec.stages.iter().zip(&pipeline.stages);
             for (stage, _) in stages.filter(|(_, stage)| matches!(stage, Stage::Waiting)) {
                 let names = match &stage.work {
-                    StageWork::Job { spec } => files.judges_of(spec),
-                    StageWork::Sweep { spec } => Some(in_sweep(spec)),
+                    StageWork::Job { spec } => found.read(spec, &judges_in, work),
+                    StageWork::Sweep { spec } => in_sweep(spec),
                 };
-                let work = || Holder::Pipeline(pipeline).to_string();
                 found.add(state, &pipeline.spec.user, names, work);
             }
         }
         found
     }
 
-    fn add(
+    /// Returns the known judges of a job, and notes its files that cannot be read.
+    fn read(
         &mut self,
-        state: &State,
-        user: &str,
-        names: Option<Vec<String>>,
+        spec: &JobSpec,
+        judges_in: &impl Fn(BlobHash) -> Option<Vec<String>>,
         work: impl Fn() -> String,
-    ) {
-        let Some(names) = names else {
-            self.unread = Some(format!("{} (its list of judges cannot be read)", work()));
-            return;
-        };
+    ) -> Vec<String> {
+        let mut names = in_recipe(spec);
+        for file in JobEvaluation::of_spec(spec).into_iter().flat_map(|it| it.files_to_read()) {
+            if let Some(judges) = judges_in(file.blob) {
+                names.extend(judges);
+            } else {
+                self.unread.entry(file.blob).or_insert_with(|| (file, work()));
+            }
+        }
+        names
+    }
+
+    fn add(&mut self, state: &State, user: &str, names: Vec<String>, work: impl Fn() -> String) {
         for name in names {
             let owner = Owner(state.access().users().find(|(it, _)| it.as_str() == user));
             // A name without a model has nothing to keep.
@@ -80,13 +90,27 @@ impl JudgesInUse {
         }
     }
 
-    /// Returns work that needs a job as its judge.
-    pub(super) fn user_of(&self, job: &Job) -> Option<&str> {
-        let unread = self.unread.as_ref().filter(|_| makes_model(job));
-        self.users.get(&job.id).or(unread).map(String::as_str)
+    /// Returns the files that could not be read.
+    #[must_use]
+    pub fn unread_files(&self) -> Vec<ArtifactFile> {
+        self.unread.values().map(|(file, _)| file.clone()).collect()
     }
 
-    /// Returns a planned removal without the judges, and those jobs.
+    /// Returns one piece of work with such a file. No model expires while there is one.
+    #[must_use]
+    pub fn unread_work(&self) -> Option<&str> {
+        self.unread.values().next().map(|(_, work)| work.as_str())
+    }
+
+    /// Returns work that needs a job as its judge, or may need it.
+    pub(super) fn user_of(&self, job: &Job) -> Option<String> {
+        self.users.get(&job.id).cloned().or_else(|| {
+            let work = self.unread_work().filter(|_| makes_model(job))?;
+            Some(format!("{work} (its list of judges cannot be read)"))
+        })
+    }
+
+    /// Returns a planned removal without the known judges, and those jobs.
     ///
     /// # Errors
     /// [`Refusal::Limit`] if the selection names one of them by its number.
@@ -98,7 +122,7 @@ impl JudgesInUse {
     ) -> Result<(Removal, BTreeSet<JobId>), Refusal> {
         let mut kept = BTreeSet::new();
         for id in &planned.jobs {
-            let Some(work) = state.job(*id).and_then(|job| self.user_of(job)) else { continue };
+            let Some(work) = self.users.get(id) else { continue };
             if selection.jobs.contains(id) {
                 return Err(Refusal::Limit(format!(
                     "job {id} is kept as a judge for {work}, nothing was removed; wait for the end \
@@ -124,32 +148,7 @@ impl Reader for Owner<'_> {
     }
 
     fn may_read(&self, job: &Job) -> bool {
-        self.0.is_none_or(|(name, role)| {
-            role == Role::Admin || name.as_str() == job.spec.user || job.readers.contains(name)
-        })
-    }
-}
-
-/// Judges in the settings of evaluations. Many jobs share a file, which is read once.
-struct SettingFiles<'a> {
-    content_of: &'a dyn Fn(BlobHash) -> Option<Vec<u8>>,
-    judges: BTreeMap<BlobHash, Option<Vec<String>>>,
-}
-
-impl SettingFiles<'_> {
-    /// Returns the judges of a job; `None` if a file cannot be read.
-    fn judges_of(&mut self, spec: &JobSpec) -> Option<Vec<String>> {
-        let content_of = self.content_of;
-        let mut names = in_recipe(spec);
-        for file in JobEvaluation::of_spec(spec).into_iter().flat_map(|it| it.files_to_read()) {
-            let judges = self.judges.entry(file.blob).or_insert_with(|| {
-                // A job whose settings are no JSON may ask no judge.
-                let json = serde_json::from_slice(&content_of(file.blob)?).unwrap_or(Value::Null);
-                Some(JobEvaluation::judges_in(json))
-            });
-            names.extend_from_slice(judges.as_deref()?);
-        }
-        Some(names)
+        self.0.is_none_or(|(name, role)| may_read(name, role, job))
     }
 }
 

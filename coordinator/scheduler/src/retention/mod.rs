@@ -2,13 +2,13 @@
 
 pub(crate) mod judges;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use fleetune_shared::JobId;
 use fleetune_shared::internal::JobRetention;
 
 use crate::state::kept_tags::KeptTags;
-use crate::state::transitions::removal::in_use::Holder;
+use crate::state::transitions::removal::in_use::{Holder, ends_of_need_ms};
 use crate::state::{Job, Phase, State};
 use judges::JudgesInUse;
 
@@ -31,7 +31,7 @@ impl Retention {
     /// ended, has no files, or no age applies to it.
     #[must_use]
     pub fn of(&self, job: &Job) -> Option<JobRetention> {
-        self.decide(job, &self.state.held_results(|it| it.includes(job)))
+        self.decide(job, &self.state.holders_of(job))
     }
 
     /// Returns the jobs whose date has passed.
@@ -39,23 +39,22 @@ impl Retention {
     pub fn expired(&self) -> BTreeSet<JobId> {
         let held = self.state.held_results(|_| true);
         let is_expired = |job: &&Job| {
-            let expires_ms = self.decide(job, &held).and_then(|it| it.expires_ms);
+            let holders = held.get(&job.id).map(Vec::as_slice).unwrap_or_default();
+            let expires_ms = self.decide(job, holders).and_then(|it| it.expires_ms);
             expires_ms.is_some_and(|ms| ms < self.state.clock_ms())
         };
         self.state.jobs().filter(is_expired).map(|job| job.id).collect()
     }
 
-    fn decide(&self, job: &Job, held: &BTreeMap<JobId, Vec<Holder<'_>>>) -> Option<JobRetention> {
-        let ended_ms = job.ended_ms.filter(|_| job.files().next().is_some())?;
+    fn decide(&self, job: &Job, holders: &[Holder<'_>]) -> Option<JobRetention> {
+        let age_ms =
+            ends_of_need_ms(job, holders)?.into_iter().map(|ms| self.state.age_ms(ms)).min()?;
         let pruned_ms = self.pruned_ms.filter(|_| matches!(job.phase, Phase::Pruned { .. }));
         let kept_ms = self.results_ms.into_iter().chain(pruned_ms).min()?;
-        let holders = || held.get(&job.id).into_iter().flatten();
         let tag = self.tags.among(&job.annotation.tags).map(|tag| format!("the tag `{tag}`"));
         let kept_by = tag
-            .or_else(|| holders().find(|it| it.ended_ms().is_none()).map(ToString::to_string))
-            .or_else(|| self.judges.user_of(job).map(str::to_owned));
-        let ends = holders().filter_map(|it| it.ended_ms()).chain([ended_ms]);
-        let age_ms = ends.map(|ms| self.state.age_ms(ms)).min()?;
+            .or_else(|| holders.iter().find(|it| it.ended_ms().is_none()).map(ToString::to_string))
+            .or_else(|| self.judges.user_of(job));
         let date_ms = self.state.clock_ms().saturating_add(kept_ms).saturating_sub(age_ms);
         Some(JobRetention {
             expires_ms: kept_by.is_none().then_some(date_ms),

@@ -11,7 +11,7 @@
 
 pub(crate) mod ending;
 pub(crate) mod judges;
-mod reference;
+pub(crate) mod reference;
 pub(crate) mod sizing;
 mod target;
 

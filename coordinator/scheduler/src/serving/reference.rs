@@ -1,7 +1,9 @@
 //! Jobs of the state that a [`JobRef`] stands for, on the routes of servers, the hub and the page.
 
 use fleetune_shared::internal::{GroupKind, HasKind};
-use fleetune_shared::{JobId, JobLookup, JobRef, LastSubmission, RefPrecedence, Weights};
+use fleetune_shared::{
+    JobId, JobLookup, JobRef, LastSubmission, RefPrecedence, Role, UserName, Weights,
+};
 
 use crate::state::sweep_control::repeated_trials;
 use crate::state::{Job, State, Sweep};
@@ -12,6 +14,12 @@ pub trait Reader {
     fn name(&self) -> Option<&str>;
     /// Returns whether the sender may read a job and its files.
     fn may_read(&self, job: &Job) -> bool;
+}
+
+/// Returns whether a user with this role may read a job with its log and files.
+#[must_use]
+pub fn may_read(user: &UserName, role: Role, job: &Job) -> bool {
+    role == Role::Admin || user.as_str() == job.spec.user || job.readers.contains(user)
 }
 
 /// Meaning of a reference. The reader may lack the right to read it.

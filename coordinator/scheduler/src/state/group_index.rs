@@ -35,10 +35,11 @@ pub(crate) struct GroupIndex {
     by_end: OrdSet<(u64, String)>,
 }
 
-/// Job or sweep of a stage of a pipeline. A reused job is none.
+/// Job or sweep of a stage of a pipeline.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StagePart {
     Job(JobId),
+    ReusedJob(JobId),
     Sweep(String),
 }
 
@@ -160,6 +161,13 @@ impl State {
         self.index.pipeline_groups.unfinished_names().filter_map(|name| self.pipeline(name))
     }
 
+    /// Iterates over the pipelines that have started or reused a job.
+    pub(crate) fn pipelines_with_job(&self, job: JobId) -> impl Iterator<Item = &Pipeline> {
+        let parts = [StagePart::Job(job), StagePart::ReusedJob(job)].into_iter();
+        let names = parts.flat_map(move |part| names_of(&self.index.stage_parts, part));
+        names.filter_map(move |name| self.pipeline(name))
+    }
+
     /// Iterates over the pipelines that have started or reused a sweep of this name.
     pub(crate) fn pipelines_with_sweep<'a>(
         &'a self,
@@ -236,6 +244,7 @@ impl State {
         for stage in &pipeline.stages {
             let part = match stage {
                 Stage::Job { job, reused: false } => StagePart::Job(*job),
+                Stage::Job { job, reused: true } => StagePart::ReusedJob(*job),
                 Stage::Sweep { sweep, .. } => StagePart::Sweep(sweep.clone()),
                 _ => continue,
             };

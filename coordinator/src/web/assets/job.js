@@ -107,6 +107,11 @@ function origin() {
   if (recipe) return html`<code>${recipe.init_adapter ?? recipe.model_name_or_path}</code> answers the prompts of <code>${[recipe.dataset_name].flat().join(", ")}</code>.`;
   return others.length > 0 && html`Evaluated by ${others.map((other, i) => html`${i > 0 && ", "}${otherJob(other)}`)}.`;
 }
+function retentionText({ expires_ms: expires, kept_by: keeper, keep_tags: tags }) {
+  if (keeper) return `Its files are kept by ${keeper}.`;
+  const date = new Date(expires).toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "short" });
+  return `Its files expire on ${date}.${tags.length ? ` The tag ${tags.map((tag) => `\`${tag}\``).join(" or ")} keeps them.` : ""}`;
+}
 async function drawResult(section) {
   const { artifact, phase } = data.job, rows = generates() && artifact?.files.find((file) => file.name.startsWith("rows-"));
   try {
@@ -135,7 +140,7 @@ function page() {
       <section class="charts" id="minor" aria-label="More curves"></section>
       <section aria-labelledby="log-title"><div class="title"><h2 id="log-title">Log</h2>${!log.length && html`<span class="muted small">nothing yet</span>`}</div><div class="log" role="log" tabindex="0" aria-labelledby="log-title"><ol id="log">${log.map(line)}</ol></div></section>
     </div><div>
-      <div id="downloads">${downloads()}</div>
+      <div id="downloads">${downloads()}</div>${job.retention && html`<p id="retention" class="muted small">${prose(retentionText(job.retention))}</p>`}
       <section aria-labelledby="memory"><div class="title"><h2 id="memory">Memory</h2><span class="muted small">${estimatedFor(job.device)}</span></div><table class="pieces"><thead class="hidden"><tr><th>Part</th><th>Share</th><th>Bytes</th></tr></thead><tbody>${Object.entries(job.estimate).filter(([, bytes]) => bytes > 0).map(([name, bytes]) => html`<tr><th scope="row">${name}</th><td class="wide">${meter(bytes / sum(job.estimate))}</td><td class="n">${size(bytes)}</td></tr>`)}</tbody></table></section>
       ${job.attempts.length > 0 && html`<section aria-labelledby="attempts"><div class="title"><h2 id="attempts">Attempts</h2></div><table><thead><tr><th>GPU</th><th>End</th><th class="n">Time</th></tr></thead><tbody>${job.attempts.map((a) => html`<tr><td>${a.agent}</td><td>${a.end.replaceAll("_", " ")}</td><td class="n">${duration(a.ended_ms - a.started_ms)}</td></tr>`)}</tbody></table></section>`}
       ${job.recipe_json && html`<section><details open><summary>Recipe</summary><pre class="recipe" tabindex="0">${yaml(data.written_recipe_json ?? job.recipe_json)}</pre></details></section>`}

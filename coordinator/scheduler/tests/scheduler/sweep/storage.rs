@@ -128,7 +128,7 @@ fn the_judge_of_any_unfinished_work_stays() {
         fleet.state = before.clone();
         fleet.apply(command).reply.unwrap();
         let state = &fleet.state;
-        let judges = JudgesInUse::of(state, |_| Some(scorers.to_string().into_bytes()));
+        let judges = JudgesInUse::of(state, |_| Some(vec![format!("job:{judge}")]));
         let all = JobSelection { sweep: Some("s".into()), ..JobSelection::default() };
         let (removal, kept) = judges.spare(state, &all, state.removal(&all).unwrap()).unwrap();
         assert_eq!((removal.bytes_freed, kept), (ByteSize(80), BTreeSet::from([judge])), "{work}");
@@ -140,6 +140,12 @@ fn the_judge_of_any_unfinished_work_stays() {
     }
     let expired = |fleet: &Fleet| retention(fleet, &KeptTags::default(), Some(1), None).expired();
     assert!(expired(&fleet).is_empty(), "a list that cannot be read may name any of them");
+    let (state, named) =
+        (&fleet.state, JobSelection { jobs: [judge].into(), ..JobSelection::default() });
+    let judges = JudgesInUse::of(state, |_| None);
+    assert_eq!((judges.unread_work(), judges.unread_files().len()), (Some("job 10"), 1));
+    let (removal, _) = judges.spare(state, &named, state.removal(&named).unwrap()).unwrap();
+    assert_eq!(removal.jobs, named.jobs, "but it refuses no user's removal");
     fleet.apply(Command::Cancel { job: JobId(10), now_ms }).reply.unwrap();
     assert!(expired(&fleet).contains(&judge));
 }

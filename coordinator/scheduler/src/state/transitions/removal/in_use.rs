@@ -24,19 +24,6 @@ impl Holder<'_> {
         }
     }
 
-    /// Returns whether it may need the result of a job, without the cost of ranking trials.
-    pub(crate) fn includes(self, job: &Job) -> bool {
-        let is_in = |sweep: &str| job.spec.sweep.as_deref() == Some(sweep);
-        match self {
-            Self::Sweep(sweep) => is_in(&sweep.spec.name),
-            Self::Pipeline(pipeline) => pipeline.stages.iter().any(|stage| match stage {
-                Stage::Job { job: id, .. } => *id == job.id,
-                Stage::Sweep { sweep, .. } => is_in(sweep),
-                Stage::Waiting | Stage::Skipped { .. } => false,
-            }),
-        }
-    }
-
     /// Returns the refusal to remove the result of a job.
     pub(super) fn refusal(self, job: JobId) -> Refusal {
         let why = |kind: &str, name: &str| {
@@ -59,6 +46,13 @@ impl fmt::Display for Holder<'_> {
             Self::Pipeline(pipeline) => write!(f, "pipeline `{}`", pipeline.spec.name),
         }
     }
+}
+
+/// Returns the ends of a job and of those of its `holders` that have ended. Its files are as old as
+/// the youngest. It is `None` if the job has not ended, or has no files.
+pub(crate) fn ends_of_need_ms(job: &Job, holders: &[Holder<'_>]) -> Option<Vec<u64>> {
+    let ended_ms = job.ended_ms.filter(|_| job.files().next().is_some())?;
+    Some(holders.iter().filter_map(|it| it.ended_ms()).chain([ended_ms]).collect())
 }
 
 impl State {
@@ -107,16 +101,28 @@ impl State {
         let all = self.pipelines().map(Holder::Pipeline).chain(self.sweeps().map(Holder::Sweep));
         let mut held: BTreeMap<JobId, Vec<Holder<'_>>> = BTreeMap::new();
         for holder in all.filter(|it| counts(*it)) {
-            let jobs = match holder {
-                Holder::Sweep(sweep) => self.held_by_sweep(sweep),
-                Holder::Pipeline(pipeline) => self.held_by_pipeline(pipeline),
-            };
-            for job in jobs {
+            for job in self.held_by(holder) {
                 held.entry(job).or_default().push(holder);
             }
         }
         held.retain(|job, _| self.job(*job).is_some_and(Job::has_result));
         held
+    }
+
+    /// Returns the pipelines and the sweep that need or needed the stored result of one job.
+    pub(crate) fn holders_of(&self, job: &Job) -> Vec<Holder<'_>> {
+        let name = job.spec.sweep.as_deref();
+        let by_sweep = name.into_iter().flat_map(|name| self.pipelines_with_sweep(name));
+        let pipelines = self.pipelines_with_job(job.id).chain(by_sweep).map(Holder::Pipeline);
+        let all = pipelines.chain(name.and_then(|name| self.sweep(name)).map(Holder::Sweep));
+        all.filter(|it| job.has_result() && self.held_by(*it).contains(&job.id)).collect()
+    }
+
+    fn held_by(&self, holder: Holder<'_>) -> Vec<JobId> {
+        match holder {
+            Holder::Sweep(sweep) => self.held_by_sweep(sweep),
+            Holder::Pipeline(pipeline) => self.held_by_pipeline(pipeline),
+        }
     }
 
     fn held_by_sweep(&self, sweep: &Sweep) -> Vec<JobId> {

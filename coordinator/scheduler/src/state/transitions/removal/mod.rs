@@ -68,11 +68,12 @@ impl State {
     }
 
     fn last_needed(&self, is_old: impl Fn(u64) -> bool + Copy) -> BTreeSet<JobId> {
-        let used = self.held_results(|it| !it.ended_ms().is_some_and(is_old));
+        let held = self.held_results(|_| true);
         let is_expired = |job: &&Job| {
-            job.files().next().is_some()
-                && job.ended_ms.is_some_and(is_old)
-                && !used.contains_key(&job.id)
+            let holders = held.get(&job.id).map(Vec::as_slice).unwrap_or_default();
+            holders.iter().all(|it| it.ended_ms().is_some())
+                && in_use::ends_of_need_ms(job, holders)
+                    .is_some_and(|it| it.into_iter().all(is_old))
         };
         self.jobs().filter(is_expired).map(|job| job.id).collect()
     }

@@ -1,0 +1,53 @@
+//! Judges that the files of evaluations name, on whichever member those are.
+
+use std::sync::Arc;
+
+use fleetune_scheduler::internal::JudgesInUse;
+use fleetune_scheduler::state::State;
+use fleetune_shared::ArtifactFile;
+use fleetune_shared::internal::JobEvaluation;
+use serde_json::Value;
+use tokio_stream::StreamExt;
+
+use crate::coordinator::Coordinator;
+use crate::error::Error;
+
+impl Coordinator {
+    /// Returns the judges in an evaluation's list of scorers, or in the recipe of its options.
+    pub(crate) async fn judges_in(
+        self: &Arc<Self>,
+        file: &ArtifactFile,
+    ) -> Result<Vec<String>, Error> {
+        let name = &file.name;
+        let limit = JobEvaluation::FILE_BYTES_MAX;
+        if file.bytes > limit {
+            return Err(Error::Invalid(format!("{name} has more than {limit}")));
+        }
+        let mut chunks = self.read_blob(file.blob, (0, 0), ()).await?;
+        let mut content = Vec::new();
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk.map_err(|why| Error::Unavailable(format!("{name}: {why}")))?;
+            content.extend_from_slice(&chunk.bytes);
+        }
+        let json: Value = serde_json::from_slice(&content)
+            .map_err(|why| Error::Invalid(format!("{name}: {why}")))?;
+        Ok(JobEvaluation::judges_in(json))
+    }
+
+    /// Returns the judges of unfinished work. It reads small files, each once.
+    pub(crate) fn judges_in_use(&self, state: &State) -> JudgesInUse {
+        JudgesInUse::of(state, |blob| self.judges.get(&self.blobs, blob))
+    }
+
+    /// Fetches the lists that [`Self::judges_in_use`] lacks from other members.
+    pub(crate) async fn fetch_judge_lists(self: &Arc<Self>) -> Result<(), Error> {
+        let unread = self.read_local(|it| it.judges_in_use(&it.state(State::clone)).unread_files());
+        for file in unread.await? {
+            match Box::pin(self.judges_in(&file)).await {
+                Ok(judges) => self.judges.insert(file.blob, judges),
+                Err(error) => tracing::warn!(%error, "cannot fetch a list of judges"),
+            }
+        }
+        Ok(())
+    }
+}
