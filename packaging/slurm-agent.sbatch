@@ -46,17 +46,16 @@ for ((number = ${SLURM_ARRAY_TASK_ID:-1}; ; number++)); do
 done
 
 # A key that has joined can take further names after its token has expired. So a name without a
-# certificate takes the key of the latest one, and the first names share a new key.
-key='' latest=''
-for certificate in "$agents"/*/fleet.json "$agents"/*/gpus/*/fleet.json; do
-    owner=${certificate#"$agents"/}
-    owner=$agents/${owner%%/*}
-    [ -f "$certificate" ] || continue
-    [ -s "$owner/agent.key" ] || continue
-    if [ "$owner" = "$folder" ] || [ "$certificate" -nt "$latest" ]; then
-        key=$owner/agent.key latest=$certificate
-    fi
-    [ "$owner" != "$folder" ] || break
+# certificate takes the key of the lowest name that has one, and the first names share a new key.
+key=''
+mapfile -t owners < <(printf '%s\n' "$agents"/slurm-* | sort -V)
+for owner in "$folder" "${owners[@]}"; do
+    for certificate in "$owner"/fleet.json "$owner"/gpus/*/fleet.json; do
+        if [ -f "$certificate" ] && [ -s "$owner/agent.key" ]; then
+            key=$owner/agent.key
+            break 2
+        fi
+    done
 done
 if [ -z "$key" ] && [ ! -s "$folder/agent.key" ]; then
     key=$agents/first.key

@@ -154,6 +154,9 @@ impl Membership {
             let token = settings.token.as_ref();
             token.is_none_or(|token| hash_secret(&token.secret) == stored.token_hash)
         };
+        // The fleet may have forgotten a name since its last allocation.
+        let may_be_forgotten = allocation.is_some() && stored.as_ref().is_some_and(is_used);
+        let spare_token = settings.token.as_ref().filter(|_| may_be_forgotten);
         let stored = match (stored, &settings.token) {
             (Some(stored), _) if is_used(&stored) => stored,
             (stored, Some(token)) => match join(settings, folder, agent_key, token, allocation)
@@ -183,9 +186,21 @@ impl Membership {
             credentials: watch::Sender::new(stored.credentials()),
             stored,
         };
-        if membership.stored.renew_ms <= now_ms() {
+        if spare_token.is_some() || membership.stored.renew_ms <= now_ms() {
             // Without a coordinator, the connection is retried anyway.
-            let _ = timeout(RENEWAL_WITHIN, membership.renew()).await;
+            let renewed = timeout(RENEWAL_WITHIN, membership.renew()).await;
+            let is_denied = matches!(renewed, Ok(Err(error)) if error.code == ErrorCode::Denied);
+            if let Some(token) = spare_token.filter(|_| is_denied) {
+                match join(settings, folder, agent_key, token, allocation).await {
+                    Ok(stored) => {
+                        save(&path, &stored).map_err(AgentError::io(&path))?;
+                        membership.credentials.send_replace(stored.credentials());
+                        membership.stored = stored;
+                    }
+                    // The next renewal ends the agent, and says what to do.
+                    Err(error) => warn!("{error}"),
+                }
+            }
         }
         Ok(Some(membership))
     }

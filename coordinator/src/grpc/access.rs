@@ -69,17 +69,15 @@ impl Access {
         is_temporary: bool,
     ) -> Result<(), Error> {
         let coordinator = &self.coordinator;
-        if coordinator.replace_temporary(agent, key_hash, Some(admission)).await? {
+        if (is_temporary && coordinator.admit_temporary(agent, key_hash, admission).await?)
+            || coordinator.replace_temporary(agent, key_hash, Some(admission)).await?
+        {
             return Ok(());
         }
         let change = AccessChange::Admit { agent: agent.clone(), key_hash, admission };
         let admit = Command::Access { change, now_ms: coordinator.clock.now_ms() };
         // A stranger's request must not reach the log.
-        if let Err(refusal) = coordinator.try_out(admit.clone()) {
-            let is_sibling =
-                is_temporary && coordinator.admit_sibling(agent, key_hash, admission).await?;
-            return if is_sibling { Ok(()) } else { Err(refusal) };
-        }
+        coordinator.try_out(admit.clone())?;
         let mut entry = coordinator.entry(admit);
         if is_temporary && coordinator.logs_operations() {
             let expect = TemporaryChange::Expect { agent: agent.clone() };

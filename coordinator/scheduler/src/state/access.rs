@@ -161,6 +161,9 @@ pub struct Access {
     authority: Option<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     member_tokens: Vec<MemberToken>,
+    /// Agents whose key and admission may take further names (`transitions::siblings`).
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    sponsors: BTreeSet<AgentName>,
 }
 
 impl Access {
@@ -236,11 +239,20 @@ impl Access {
             }
             AccessChange::Admit { agent, key_hash, admission } => {
                 self.enroll(agent.clone(), key_hash, &admission.token_hash, now_ms)?;
+                if self.admissions.get(&agent) != Some(&admission) {
+                    self.sponsors.remove(&agent);
+                }
                 self.admissions.insert(agent, admission);
             }
             AccessChange::ExpireJoinTokens { agent } => {
                 let used = self.join_tokens.iter_mut().filter(|it| it.used_by.contains(&agent));
-                used.for_each(|token| token.expires_ms = 0);
+                let token_of = |it: &AgentName| self.admissions.get(it).map(|it| it.token_hash);
+                let mut ended = vec![token_of(&agent)];
+                for token in used {
+                    token.expires_ms = 0;
+                    ended.push(Some(token.hash));
+                }
+                self.sponsors.retain(|sponsor| !ended.contains(&token_of(sponsor)));
             }
             AccessChange::SetAuthority { fingerprint, replaces } => {
                 if replaces {
@@ -315,10 +327,30 @@ impl Access {
         Ok(())
     }
 
-    /// Admits an agent without checking or using the token.
-    pub(super) fn admit(&mut self, agent: AgentName, key_hash: SecretHash, admission: Admission) {
+    /// Returns whether an agent's key and admission may take further names.
+    pub(super) fn is_sponsor(&self, agent: &AgentName) -> bool {
+        self.sponsors.contains(agent)
+    }
+
+    /// Returns whether a join token that is still recorded has admitted an agent with this key.
+    pub(super) fn has_used(&self, key_hash: &SecretHash, token_hash: &SecretHash) -> bool {
+        let tokens = self.join_tokens.iter().filter(|token| token.hash == *token_hash);
+        tokens.flat_map(|token| &token.used_by).any(|agent| self.key_of(agent) == Some(key_hash))
+    }
+
+    /// Admits an agent as a sponsor, without checking the token.
+    pub(super) fn admit_sponsor(
+        &mut self,
+        agent: &AgentName,
+        key_hash: SecretHash,
+        admission: Admission,
+    ) {
+        for token in self.join_tokens.iter_mut().filter(|it| it.hash == admission.token_hash) {
+            token.used_by.insert(agent.clone());
+        }
         self.agents.insert(agent.clone(), key_hash);
-        self.admissions.insert(agent, admission);
+        self.admissions.insert(agent.clone(), admission);
+        self.sponsors.insert(agent.clone());
     }
 
     /// Ends the admission of an agent, and removes its name from the join tokens. The last agent of a
@@ -339,6 +371,7 @@ impl Access {
 
     /// Ends the admission of an agent.
     pub(super) fn forget(&mut self, agent: &AgentName) {
+        self.sponsors.remove(agent);
         self.admissions.remove(agent);
         self.agents.remove(agent);
     }

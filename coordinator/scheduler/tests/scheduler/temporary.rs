@@ -4,9 +4,9 @@
 use fleetune_scheduler::internal::TemporaryLookups;
 use fleetune_scheduler::internal::limits::{DORMANT_NAMES_MAX, GONE_AGENTS_MAX, TEMPORARY_KEPT_MS};
 use fleetune_scheduler::internal::temporary::{
-    TemporaryChange, beside_join, expiry, on_machine, replacement, sibling_admission,
+    TemporaryChange, beside_join, expiry, on_machine, replacement, temporary_admission,
 };
-use fleetune_scheduler::internal::{Operation, RecordChange, agent_histories, agent_news};
+use fleetune_scheduler::internal::{Operation, RecordChange, agent_histories, agent_news, demand};
 use fleetune_scheduler::state::{
     AccessChange, Admission, ClockReading, Command, Entry, Health, Refusal, State, Submitted,
 };
@@ -15,6 +15,7 @@ use fleetune_shared::{Device, JobId, Offer, RequestId};
 
 use crate::oom_retry::{runs_out, trains};
 use crate::scenario::{Fleet, GIB, is_queued, name, needs, offer, phase};
+use crate::supply::{announce, up_to};
 use crate::sweep::spec;
 
 const HOUR: u64 = 3_600_000;
@@ -125,11 +126,16 @@ fn enroll(fleet: &mut Fleet, agent: &str, key: u16, token: u8) -> Result<(), Ref
         return operate(fleet, operation);
     }
     let change = AccessChange::Admit { agent: name(agent), key_hash, admission };
-    let admitted = fleet.apply(Command::Access { change, now_ms: fleet.now_ms }).reply.map(drop);
-    admitted.or_else(|refusal| {
-        let operation = sibling_admission(&fleet.state, &name(agent), key_hash, admission);
-        operate(fleet, operation.ok_or(refusal)?)
-    })
+    fleet.apply(Command::Access { change, now_ms: fleet.now_ms }).reply.map(drop)
+}
+
+/// Admits an agent that says that it is temporary.
+fn enroll_allocation(fleet: &mut Fleet, agent: &str, key: u8, token: u8) -> Result<(), Refusal> {
+    let mut key_hash = [0; 32];
+    key_hash[0] = key;
+    let admission = Admission { token_hash: [token; 32], renews_with_token: true };
+    let operation = temporary_admission(&fleet.state, &name(agent), key_hash, admission);
+    operate(fleet, operation.unwrap())
 }
 
 #[test]
@@ -370,70 +376,167 @@ fn faults_follow_the_machine_and_end_by_themselves() {
     assert_eq!(fleet.state.agent(&name("a")).unwrap().health, Health::default());
 }
 
-/// Lets a job fail in hourly allocations, which take turns on a number of machines, until it ends or
-/// has failed 60 times.
-fn fail_in_allocations(fleet: &mut Fleet, job: JobId, machines: u32) {
-    for round in 0..60 {
-        if fleet.job(job).is_final() {
+/// Lets jobs fail in daily allocations, which take turns on a number of machines, until the first
+/// ends or has failed 12 times.
+fn fail_in_allocations(fleet: &mut Fleet, jobs: &[JobId], machines: u32) {
+    for round in 0..12 {
+        if fleet.job(jobs[0]).is_final() {
             return;
         }
-        fleet.wait(HOUR);
+        fleet.wait(24 * HOUR);
         allocate(fleet, "a", &format!("node{}", round % machines));
-        fleet.fault(job, "disk full");
+        for job in jobs {
+            fleet.fault(*job, "disk full");
+        }
         leave(fleet, "a").unwrap();
     }
 }
 
 #[test]
-fn a_bad_node_uses_up_no_job_that_waits_for_a_busy_workstation() {
-    let mut fleet = timed_fleet();
-    join(&mut fleet, "desk", 10.0, None);
-    let (long, job) = (fleet.submit(needs(9.0)), fleet.submit(needs(9.0)));
-    fleet.settle();
-    fleet.start(long);
-    fail_in_allocations(&mut fleet, job, 1);
-    fleet.wait(HOUR / 4);
-    allocate(&mut fleet, "b", "node0");
-    assert!(is_queued(fleet.job(job)));
-    fleet.finish(long);
-    fleet.settle();
-    assert_eq!((fleet.place(job), fleet.job(job).machine_failures), (Some("desk"), 60));
+fn bad_nodes_use_up_no_job_that_waits_for_a_busy_workstation() {
+    for machines in [1, 3, 100] {
+        let mut fleet = timed_fleet();
+        join(&mut fleet, "desk", 10.0, None);
+        let (long, job) = (fleet.submit(needs(9.0)), fleet.submit(needs(9.0)));
+        fleet.settle();
+        fleet.start(long);
+        fail_in_allocations(&mut fleet, &[job], machines);
+        fleet.wait(HOUR / 4);
+        allocate(&mut fleet, "b", "node0");
+        let why = "waits for `desk`, where it has not failed, after 12 faults in a row, the last on \
+                   `a`: disk full";
+        let summary = fleet.explain(job).summary;
+        assert!(summary.starts_with(why), "{summary}");
+        fleet.finish(long);
+        fleet.settle();
+        assert_eq!(fleet.place(job), Some("desk"));
+    }
 }
 
 #[test]
-fn a_job_that_fails_on_every_node_ends() {
-    for (machines, attempts) in [(1, 50), (2, 50), (3, 5), (100, 5)] {
+fn a_job_that_fails_on_every_node_ends_and_clears_them() {
+    for (machines, attempts) in [(1, 8), (2, 8), (3, 5), (100, 5)] {
         let mut fleet = timed_fleet();
-        let job = fleet.submit(needs(9.0));
-        fail_in_allocations(&mut fleet, job, machines);
-        let job = fleet.job(job);
+        let id = fleet.submit(needs(9.0));
+        fail_in_allocations(&mut fleet, &[id], machines);
+        let job = fleet.job(id);
         assert_eq!((phase(job), job.machine_failures), ("failed", attempts), "{machines}");
+        allocate(&mut fleet, "b", "node0");
+        let is_cleared = fleet.state.agent(&name("b")).unwrap().health == Health::default();
+        assert_eq!(is_cleared, machines > 1, "{machines}");
     }
+}
+
+#[test]
+fn nodes_on_which_other_jobs_fail_do_not_show_that_a_job_is_the_cause() {
+    let mut fleet = timed_fleet();
+    let jobs = [fleet.submit(needs(4.0)), fleet.submit(needs(4.0))];
+    fail_in_allocations(&mut fleet, &jobs, 100);
+    assert_eq!(jobs.map(|job| fleet.job(job).machine_failures), [8, 8], "they end after a week");
+}
+
+#[test]
+fn a_job_that_crashes_slowly_reaches_every_workstation_and_ends() {
+    let mut fleet = timed_fleet();
+    for number in 0..8 {
+        join(&mut fleet, &format!("desk{number}"), 10.0, None);
+    }
+    let job = fleet.submit(needs(9.0));
+    for _ in 0..12 {
+        fleet.wait(HOUR / 3);
+        fleet.settle();
+        if fleet.place(job).is_some() {
+            fleet.fault(job, "a defect in the trainer");
+        }
+    }
+    assert_eq!((phase(fleet.job(job)), fleet.job(job).avoids.len()), ("failed", 8));
+}
+
+#[test]
+fn a_job_on_a_bad_workstation_becomes_demand_for_an_autoscaler() {
+    let mut fleet = timed_fleet();
+    join(&mut fleet, "desk", 10.0, None);
+    let job = fleet.submit(needs(9.0));
+    for _ in 0..5 {
+        fleet.settle();
+        fleet.fault(job, "disk full");
+        fleet.wait(HOUR / 10);
+        announce(&mut fleet, up_to(1));
+    }
+    fleet.settle();
+    assert_eq!(demand(&fleet.state, &fleet.liveness, &up_to(1).kind, fleet.now_ms).gpus, 1);
+    let summary = fleet.explain(job).summary;
+    assert!(summary.starts_with("waits for an allocation on another machine"), "{summary}");
+    allocate(&mut fleet, "a", "node0");
+    assert_eq!(fleet.place(job), Some("a"));
+}
+
+#[test]
+fn the_faults_of_a_node_outlast_its_agent() {
+    let mut fleet = timed_fleet();
+    let jobs = [fleet.submit(needs(4.0)), fleet.submit(needs(4.0))];
+    allocate(&mut fleet, "a", "bad");
+    for job in jobs {
+        fleet.fault(job, "disk full");
+    }
+    leave(&mut fleet, "a").unwrap();
+    expire_after(&mut fleet, TEMPORARY_KEPT_MS + HOUR);
+    assert!(fleet.state.agent(&name("a")).is_none());
+    allocate(&mut fleet, "b", "bad");
+    assert!(fleet.state.agent(&name("b")).unwrap().health.is_on_probation());
 }
 
 #[test]
 fn after_months_a_temporary_key_takes_only_free_names_like_its_own() {
     let mut fleet = timed_fleet();
-    for (agent, key) in [("ann-1", 1), ("ann-9", 2), ("desk-1", 3)] {
+    for (agent, key) in [("ann-1", 1), ("ann-9", 2), ("student-12-1", 3)] {
         add_token(&mut fleet, key, 1);
-        enroll(&mut fleet, agent, key.into(), key).unwrap();
+        enroll_allocation(&mut fleet, agent, key, key).unwrap();
     }
-    lend(&mut fleet, "ann-1", 8.0);
     expire_after(&mut fleet, 100 * 24 * HOUR);
     // This also removes the expired tokens.
     add_token(&mut fleet, 4, 1);
-    for agent in ["ann-2", "ann-2", "ann-3-0"] {
-        enroll(&mut fleet, agent, 1, 1).unwrap();
+    for (agent, key) in [("ann-2", 1), ("ann-2", 1), ("student-12-2", 3)] {
+        enroll_allocation(&mut fleet, agent, key, key).unwrap();
         assert!(fleet.state.is_temporary(&name(agent)));
     }
     for (agent, key, token) in
-        [("ann-4", 5, 1), ("ann-4", 1, 2), ("ann2-1", 1, 1), ("desk-2", 3, 3)]
+        [("ann-4", 5, 1), ("ann-4", 1, 2), ("ann-2-1", 1, 1), ("student-13-1", 3, 3)]
     {
-        let refusal = enroll(&mut fleet, agent, key, token);
+        let refusal = enroll_allocation(&mut fleet, agent, key, token);
         assert_eq!(refusal, Err(Refusal::JoinToken("is unknown".into())), "{agent}");
     }
     // The key of `ann-1` is in use, although that name is not.
-    for (agent, key, token) in [("ann-9", 1, 1), ("ann-1", 4, 4)] {
-        assert_eq!(enroll(&mut fleet, agent, key, token), Err(Refusal::NameTaken(name(agent))));
+    let refusal = enroll_allocation(&mut fleet, "ann-1", 4, 4);
+    assert_eq!(refusal, Err(Refusal::NameTaken(name("ann-1"))));
+    assert!(enroll_allocation(&mut fleet, "ann-9", 1, 1).is_err());
+    fleet.apply(Command::Forget { agent: name("ann-1"), now_ms: fleet.now_ms }).reply.unwrap();
+    enroll_allocation(&mut fleet, "ann-1", 1, 1).unwrap();
+}
+
+#[test]
+fn a_later_claim_to_be_temporary_gives_no_further_names() {
+    let mut fleet = timed_fleet();
+    add_token(&mut fleet, 1, 1);
+    enroll(&mut fleet, "gpu-1", 1, 1).unwrap();
+    lend(&mut fleet, "gpu-1", 8.0);
+    for (agent, key) in [("gpu-1", 1), ("gpu-2", 1), ("gpu-1", 2)] {
+        enroll_allocation(&mut fleet, agent, key, 1).unwrap();
     }
+    expire_after(&mut fleet, 100 * 24 * HOUR);
+    let refusal = enroll_allocation(&mut fleet, "gpu-3", 2, 1);
+    assert_eq!(refusal, Err(Refusal::JoinToken("has expired".into())));
+}
+
+#[test]
+fn a_revoked_token_gives_none_of_its_keys_further_names() {
+    let mut fleet = timed_fleet();
+    add_token(&mut fleet, 1, 2);
+    enroll_allocation(&mut fleet, "ann-1", 1, 1).unwrap();
+    enroll_allocation(&mut fleet, "ann-2", 2, 1).unwrap();
+    let change = AccessChange::ExpireJoinTokens { agent: name("ann-1") };
+    fleet.apply(Command::Access { change, now_ms: fleet.now_ms }).reply.unwrap();
+    enroll_allocation(&mut fleet, "ann-2", 2, 1).unwrap();
+    let refusal = enroll_allocation(&mut fleet, "ann-3", 2, 1);
+    assert_eq!(refusal, Err(Refusal::JoinToken("has expired".into())));
 }

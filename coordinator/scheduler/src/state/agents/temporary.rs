@@ -55,14 +55,16 @@ pub enum TemporaryChange {
         /// Name that all allocations on its machine report.
         machine: String,
     },
-    /// Admits a free name. Refused unless a temporary name has the same key and admission.
-    AdmitSibling {
+    /// Admits a temporary agent by its token or by a sponsor, and fixes whether it is a sponsor.
+    Admit {
         /// Name of the agent.
         agent: AgentName,
         /// Hash of the key.
         key_hash: SecretHash,
         /// The admission, whose token may have expired.
         admission: Admission,
+        /// Whether it takes the name from another key, as with `Replace`.
+        replaces: bool,
     },
     /// Marks the agent of the entry's `Join` as permanent. It inherits nothing.
     Settle {
@@ -97,7 +99,7 @@ pub enum TemporaryChange {
 }
 
 impl TemporaryChange {
-    /// Lowest level at which members read `BeginOn` and `AdmitSibling`.
+    /// Lowest level at which members read `BeginOn` and `Admit`.
     pub const MACHINES_LEVEL: u32 = 4;
 }
 

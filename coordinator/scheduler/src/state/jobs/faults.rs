@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use fleetune_shared::{Availability, JobId};
+use fleetune_shared::{AgentName, Availability, JobId};
 use serde::{Deserialize, Serialize};
 
 /// Delays before the next attempt, by the number of consecutive machine failures. After these, a job
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 pub const RETRY_MS: [u64; 4] = [2_000, 10_000, 60_000, 300_000];
 
 /// Time during which a job prefers other agents to one where it failed.
-pub(in crate::state) const AVOID_MS: u64 = 30 * 60_000;
+pub const AVOID_MS: u64 = 30 * 60_000;
 
 /// First backoff of an agent. Each further one is twice as long.
 const BACKOFF_MS_MIN: u64 = 30_000;
@@ -36,38 +36,24 @@ pub(in crate::state) fn retry_after_ms(faults: u32, served_ms: u64) -> Option<u6
     RETRY_MS.get((faults as usize).saturating_sub(1)).copied()
 }
 
-/// Number of machines whose failures show that the job is their cause.
-const MACHINES_MAX: usize = 3;
+/// Delay after each failure beyond [`RETRY_MS`]. It is short, because the job must be in the queue
+/// to count as demand. [`AVOID_MS`] keeps it from the agents on which it has failed.
+pub(in crate::state) const LATE_RETRY_MS: u64 = RETRY_MS[1];
 
-/// Number of consecutive failures after which a job no longer waits for a machine to come.
-const FAULTS_MAX: u32 = 50;
+/// Number of machines that show a job to be the cause, if it is the only one that fails on them.
+pub const WITNESSES_MIN: usize = 3;
 
-/// Chance of a job to get a suitable machine on which it has not failed, worst first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::state) enum OtherMachine {
-    /// The fleet has none.
-    Lacking,
-    /// One is gone, drained or paused, or the next allocation may bring one.
-    MayCome,
-    /// One takes jobs, though it may be busy.
-    Present,
-}
+/// Measured time after a job's first failure in an allocation from which the cluster is taken to
+/// have no better machine. Nothing else tells that of a cluster with one or two nodes.
+pub const OTHER_NODE_WITHIN_MS: u64 = 7 * 24 * 3_600_000;
 
-/// Returns the delay of a job that has had all of [`RETRY_MS`], after `faults` consecutive failures
-/// on a number of `machines`; `None` if it ends.
-pub(in crate::state) fn late_retry_ms(
-    faults: u32,
-    machines: usize,
-    other: OtherMachine,
-) -> Option<u64> {
-    match other {
-        _ if machines >= MACHINES_MAX => None,
-        // For the rest of `AVOID_MS`, the job waits for the other machine.
-        OtherMachine::Present => RETRY_MS.last().copied(),
-        // An idle allocation ends meanwhile.
-        OtherMachine::MayCome => (faults < FAULTS_MAX).then_some(AVOID_MS),
-        OtherMachine::Lacking => None,
-    }
+/// Machine for which a job waits after all of [`RETRY_MS`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OtherMachine<'a> {
+    /// Suitable agent on which it has not failed. It may be busy or gone.
+    Agent(&'a AgentName),
+    /// Machine that a later allocation may bring.
+    Allocation,
 }
 
 /// Reason why a job avoids an agent.
@@ -139,6 +125,11 @@ impl Health {
         if other.faults > self.faults {
             self.clone_from(other);
         }
+    }
+
+    /// Returns whether a job other than this one has failed.
+    pub(in crate::state) fn has_failed_besides(&self, job: JobId) -> bool {
+        self.jobs.iter().any(|other| *other != job)
     }
 
     /// Removes the failures of a job that failed on other machines too.

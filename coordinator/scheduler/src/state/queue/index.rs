@@ -15,6 +15,7 @@ use crate::calibration::JobKey;
 use crate::state::accounting::limits::LimitIndex;
 use crate::state::accounting::usage::CurrentUsage;
 use crate::state::group_index::{GroupIndex, StagePart};
+use crate::state::jobs::faults::RETRY_MS;
 use crate::state::jobs::host_need::HostNeed;
 use crate::state::jobs::list_index::{ListIndex, remove_from_set};
 use crate::state::jobs::models::ModelIndex;
@@ -98,6 +99,8 @@ pub(crate) struct ResourceRequest {
     pub(crate) reward_targets: BTreeSet<Target>,
     /// Agents to avoid after earlier attempts.
     pub(crate) avoids: BTreeMap<AgentName, Avoid>,
+    /// Whether the job has had its regular retries. It then avoids agents even if there is no other.
+    pub(crate) awaits_other_machine: bool,
 }
 
 impl ResourceRequest {
@@ -121,17 +124,30 @@ impl ResourceRequest {
             work: work.and_then(u64::checked_next_power_of_two),
             requirements: spec.requirements().filter(|r| **r != Requirements::default()).cloned(),
             avoids: BTreeMap::new(),
+            awaits_other_machine: false,
         }
     }
 
     /// Returns the resource request of a job at its retry stage.
     pub(crate) fn for_job(job: &Job) -> Self {
         let request = Self::new(&job.spec.common.spec, job.addition(), job.host_need());
-        let request = Self { avoids: job.avoids.clone(), ..request };
+        let mut request = Self { avoids: job.avoids.clone(), ..request };
+        if !request.is_server && job.machine_failures as usize > RETRY_MS.len() {
+            request.await_other_machine();
+        }
         let Some(adapted) = job.oom_retry.adapted() else { return request };
         let need = |device: &Device| Some((*device, adapted.vram_bytes_needed(*device)?.0));
         let needs = adapted.estimates.keys().filter_map(need).collect();
         Self { needs, estimate_key: None, ..request }
+    }
+
+    /// Avoids all agents with a failure for as long as the last, so that the job reaches every other.
+    fn await_other_machine(&mut self) {
+        self.awaits_other_machine = true;
+        let is_fault = |avoid: &Avoid| matches!(avoid, Avoid::Fault { .. });
+        if let Some(last) = self.avoids.values().copied().filter(is_fault).max() {
+            self.avoids.values_mut().filter(|it| is_fault(it)).for_each(|it| *it = last);
+        }
     }
 
     /// Returns the estimated memory, not corrected.

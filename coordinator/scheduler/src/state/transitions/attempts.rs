@@ -180,6 +180,8 @@ impl State {
                 if let Some(here) = here {
                     here.health.record_failure(id, message, now_ms);
                 }
+                let machines = &mut self.temporary_agents.machines;
+                machines.record_failure(agent, id, job.machine_failures, self.clock_ms);
                 effects.push(Effect::Replan);
             }
             Report::Unreadable { .. } => {
@@ -198,20 +200,8 @@ impl State {
             job.apply_report(agent, report, decided, now_ms);
             job.avoids.extend(unreadable.map(|avoid| (agent.clone(), avoid)));
         });
-        self.clear_agents_of(id);
+        self.clear_machines_of(id);
         done(effects)
-    }
-
-    /// Removes the failures of a job that failed on several machines: the job itself is the likely
-    /// cause.
-    fn clear_agents_of(&mut self, id: JobId) {
-        let given_up = self.jobs.get(&id).filter(|job| job.phase == Phase::Failed);
-        let failed_on = given_up.map(|job| job.avoids.keys()).filter(|agents| agents.len() > 1);
-        for name in failed_on.into_iter().flatten() {
-            if let Some(agent) = self.agents.get_mut(name) {
-                agent.health.clear_failures_of(id);
-            }
-        }
     }
 
     pub(in crate::state) fn is_live(&self, agent: &AgentName, id: JobId, attempt: Attempt) -> bool {

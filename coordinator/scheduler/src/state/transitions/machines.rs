@@ -9,8 +9,10 @@ use fleetune_shared::{AgentName, FailureKind, JobId};
 
 use crate::state::agents::machines::MachineFaults;
 use crate::state::agents::temporary::TemporaryLookups;
-use crate::state::jobs::faults::{AVOID_MS, OtherMachine, late_retry_ms};
-use crate::state::{Agent, Avoid, Command, Effect, Job, Report, ResourceRequest, State};
+use crate::state::jobs::faults::{
+    AVOID_MS, LATE_RETRY_MS, OTHER_NODE_WITHIN_MS, OtherMachine, WITNESSES_MIN,
+};
+use crate::state::{Agent, Avoid, Command, Effect, Job, Phase, Report, ResourceRequest, State};
 
 /// Identity of an agent's machine.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -54,13 +56,13 @@ impl State {
     }
 
     /// Stores the faults of ended allocations with their machines: those of agents that are gone, and
-    /// of the last one under the name `reused`.
-    pub(super) fn store_faults(&mut self, reused: &AgentName) {
+    /// of the last one under the name `ending`.
+    pub(super) fn store_faults(&mut self, ending: &AgentName) {
         let mut machines = std::mem::take(&mut self.temporary_agents.machines);
         let (ended, running): (BTreeMap<_, _>, BTreeMap<_, _>) =
             std::mem::take(&mut machines.of_agents)
                 .into_iter()
-                .partition(|(agent, _)| agent == reused || !self.is_present(agent));
+                .partition(|(agent, _)| agent == ending || !self.is_present(agent));
         machines.of_agents = running;
         for machine in ended.values().cloned().collect::<BTreeSet<String>>() {
             let mut faults = MachineFaults { machine, ..MachineFaults::default() };
@@ -108,9 +110,7 @@ impl State {
         };
         // Requests wait for a server, and should get its error soon.
         let job = self.job(*job).filter(|job| !job.spec.kind().serves())?;
-        let tried: BTreeSet<&AgentName> = failed_on(job).map(|it| it.0).chain([agent]).collect();
-        let machines = self.count_machines(job.id, &tried);
-        late_retry_ms(job.machine_failures + 1, machines, self.other_machine(job, &tried))
+        self.other_machine(job, agent).map(|_| LATE_RETRY_MS)
     }
 
     /// Returns `None` for a temporary agent whose machine is unknown.
@@ -122,30 +122,71 @@ impl State {
         Some(agent.offer.host_id.map_or(MachineId::Of(&agent.name), MachineId::Host))
     }
 
-    /// Counts the machines on which a job has failed, under the names `tried` or earlier ones.
-    fn count_machines(&self, job: JobId, tried: &BTreeSet<&AgentName>) -> usize {
-        let stored = self.temporary_agents.machines.faulty.iter();
-        let stored = stored.filter(|it| it.avoided_by.contains_key(&job));
-        let stored = stored.map(|it| MachineId::Named(&it.machine));
-        let listed = tried.iter().filter_map(|name| self.machine_id(self.agent(name)?));
-        stored.chain(listed).collect::<BTreeSet<_>>().len()
+    /// Counts the machines on which a job has failed, under the names `tried` or earlier ones, and on
+    /// which no other job fails.
+    fn count_witnesses(&self, job: JobId, tried: &BTreeSet<&AgentName>) -> usize {
+        let stored = self.temporary_agents.machines.avoided_by(job);
+        let stored = stored.map(|it| (MachineId::Named(&it.machine), &it.health));
+        let listed = tried.iter().filter_map(|name| self.agent(name));
+        let listed = listed.filter_map(|agent| Some((self.machine_id(agent)?, &agent.health)));
+        let mut is_faulty: BTreeMap<MachineId<'_>, bool> = BTreeMap::new();
+        for (machine, health) in stored.chain(listed) {
+            *is_faulty.entry(machine).or_default() |= health.has_failed_besides(job);
+        }
+        is_faulty.into_values().filter(|is_faulty| !is_faulty).count()
     }
 
-    /// Returns the best chance of a job that has failed on the agents `tried`.
-    fn other_machine(&self, job: &Job, tried: &BTreeSet<&AgentName>) -> OtherMachine {
-        let request = ResourceRequest::for_job(job);
-        let chance = |agent: &Agent| {
-            let is_new = !tried.contains(&agent.name);
-            let takes_jobs = agent.is_schedulable() && !agent.paused;
-            if is_new && takes_jobs && self.machine_id(agent).is_some() {
-                OtherMachine::Present
-            } else if is_new || self.is_temporary(&agent.name) {
-                OtherMachine::MayCome
-            } else {
-                OtherMachine::Lacking
+    /// Returns the measured time for which a job has failed in allocations, now on the agent `last`.
+    fn failing_ms(&self, job: &Job, last: &AgentName) -> u64 {
+        let since_ms = self.temporary_agents.machines.failing_since_ms.get(&job.id).copied();
+        // An older agent names no machine, so its failures have no date.
+        let is_undated = self.agent(last).is_some_and(|it| self.machine_id(it).is_none());
+        since_ms.or(is_undated.then_some(job.submitted_ms)).map_or(0, |ms| self.age_ms(ms))
+    }
+
+    /// Returns the best chance of a job whose latest failure is on the agent `last`; `None` if the
+    /// job is the cause, or the fleet has nothing else.
+    pub(crate) fn other_machine(&self, job: &Job, last: &AgentName) -> Option<OtherMachine<'_>> {
+        let (supply, request) = (self.supply(), ResourceRequest::for_job(job));
+        let tried: BTreeSet<&AgentName> = failed_on(job).map(|it| it.0).chain([last]).collect();
+        let untried = supply.machines().filter(|agent| {
+            !tried.contains(&agent.name)
+                && supply.can_run(&request, agent)
+                && self.machine_id(agent).is_some()
+                && (agent.present || !self.is_temporary(&agent.name))
+        });
+        if let Some(agent) = untried.min_by_key(|it| !it.is_schedulable() || it.paused) {
+            return Some(OtherMachine::Agent(&agent.name));
+        }
+        let can_come =
+            supply.recent_for(&request).is_some() || supply.autoscaler_for(&request).is_some();
+        let may_help = self.count_witnesses(job.id, &tried) < WITNESSES_MIN
+            && self.failing_ms(job, last) < OTHER_NODE_WITHIN_MS;
+        (can_come && may_help).then_some(OtherMachine::Allocation)
+    }
+
+    /// Removes the failures of a job that has ended after failing on several machines: the job itself
+    /// is the likely cause. Unless one of them is named, each agent is a machine, as in released logs.
+    pub(super) fn clear_machines_of(&mut self, id: JobId) {
+        let Some(job) = self.job(id).filter(|job| job.phase == Phase::Failed) else { return };
+        let agents: Vec<AgentName> = job.avoids.keys().cloned().collect();
+        let machines = &self.temporary_agents.machines;
+        let running = agents.iter().filter_map(|agent| machines.of_agents.get(agent));
+        let named: BTreeSet<&String> =
+            machines.avoided_by(id).map(|it| &it.machine).chain(running).collect();
+        let others = agents.iter().filter(|agent| {
+            named.is_empty() || (self.agent(agent).is_some() && !self.is_temporary(agent))
+        });
+        if named.len() + others.count() < 2 {
+            return;
+        }
+        for name in &agents {
+            if let Some(agent) = self.agents.get_mut(name) {
+                agent.health.clear_failures_of(id);
             }
-        };
-        let suitable = self.agents().filter(|it| self.can_hold(&request, it) && request.suits(it));
-        suitable.map(chance).max().unwrap_or(OtherMachine::Lacking)
+        }
+        for faults in &mut self.temporary_agents.machines.faulty {
+            faults.health.clear_failures_of(id);
+        }
     }
 }

@@ -136,11 +136,12 @@ impl State {
             TemporaryChange::BeginOn { agent, allocation, machine } => {
                 done(self.begin_allocation(&agent, allocation, Some(machine)))
             }
-            TemporaryChange::AdmitSibling { agent, key_hash, admission } => {
-                self.admit_sibling(agent, key_hash, admission)
+            TemporaryChange::Admit { agent, key_hash, admission, replaces } => {
+                self.admit_temporary(agent, key_hash, admission, replaces)
             }
             TemporaryChange::Settle { agent } => {
                 let has_other_gpu = self.has_other_gpu(&agent);
+                self.store_faults(&agent);
                 self.temporary_agents.forget(&agent);
                 done(self.begin_afresh(&agent, has_other_gpu))
             }
@@ -229,7 +230,7 @@ impl State {
 
     /// Ends the admissions of all agents with the old key, so that a token never has more machines
     /// than uses, and admits the new key.
-    fn replace_key(
+    pub(super) fn replace_key(
         &mut self,
         name: &AgentName,
         key_hash: SecretHash,
