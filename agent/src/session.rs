@@ -41,7 +41,7 @@ use crate::compile_cache::CompileCache;
 use crate::folder::DataFolder;
 use crate::history::History;
 use crate::link::{self, LinkEvent};
-use crate::location::{location_of, machine_of_allocation};
+use crate::location::location_of;
 use crate::membership::{Membership, connect};
 use crate::outbox::Outbox;
 use crate::owner::{self, GpuStatus};
@@ -57,6 +57,10 @@ use crate::{AgentError, Settings};
 
 /// Time for which an idle temporary agent waits for the coordinator to let it leave.
 const DEPARTURE_WITHIN: Duration = Duration::from_secs(10);
+
+/// Multiple of [`Settings::stop_grace`] that a trainer gets if only the coordinator waits. By default
+/// that is [`Settings::silence_max`], so a job's last checkpoint may be as slow as its others.
+const YIELD_GRACES: u32 = 15;
 
 /// Everything that one agent needs to start.
 pub(crate) struct Member {
@@ -85,9 +89,7 @@ pub(crate) async fn run(
     }
     // Checked first, because a join token works only once.
     let zone = owner::time_zone(&settings.owner)?;
-    let hours = settings.owner.hours.as_ref();
-    let hours =
-        hours.and_then(|it| it.lent(&jiff::Timestamp::now().to_zoned_datetime(zone.clone())));
+    let site = crate::site::site_of(&settings.name, settings.owner.hours.as_ref(), &zone);
     // Trainers inherit the environment, so an invalid setting of the kernels would fail every job.
     check_isa_limit()
         .map_err(io::Error::other)
@@ -149,11 +151,7 @@ pub(crate) async fn run(
         reward_folder: settings.reward_folder,
     });
     let yield_within = settings.owner.yield_within;
-    let location =
-        location_of(&probe).or_else(|| allocation_id.and_then(|_| machine_of_allocation()));
-    // The hours travel with a location, and moves need them of every GPU.
-    let location = location
-        .or_else(|| hours.as_ref().and_then(|_| crate::location::of_name(settings.name.as_str())));
+    let location = location_of(&probe);
     let (gpu, _watch) = owner::watch(probe, settings.owner, zone, reservations).await;
     let availability = gpu.borrow().offer.availability.clone();
     let (to_session, inbox) = mpsc::channel(1024);
@@ -190,7 +188,7 @@ pub(crate) async fn run(
     }
     let address = client.addresses().join(", ");
     info!("agent {} joins {address}", session.name);
-    let link = link::maintain(client, allocation_id, location, hours, events);
+    let link = link::maintain(client, allocation_id, location, site, events);
     let _link = AbortOnDropHandle::new(tokio::spawn(link));
     let ended = Box::pin(session.event_loop(inbox, link_events, shutdown)).await;
     if let Some(allocation) = &allocation {
@@ -401,7 +399,8 @@ impl Session {
                         self.release(id, "its agent was paused", self.yield_within);
                     }
                     StopReason::Yield => {
-                        self.release(id, "the coordinator has asked it to stop", self.stop_grace);
+                        let within = self.stop_grace.saturating_mul(YIELD_GRACES);
+                        self.release(id, "the coordinator has asked it to stop", within);
                     }
                     StopReason::Cancelled | StopReason::Fenced | StopReason::Unspecified => {
                         self.kill(id, stop.reason().as_str_name());

@@ -30,10 +30,10 @@ use crate::preflight::Preflights;
 use crate::raft::storage::Disk;
 use crate::raft::{Node, Proposal};
 use crate::recent_checkpoints::RecentCheckpoints;
+use crate::rules::CoordinatorRules;
 use crate::security::Security;
 use crate::servers::Servers;
 use crate::sessions::Sessions;
-use crate::storage_rules::StorageRules;
 use crate::tasks::spawn_blocking;
 use crate::uploads::PendingUploads;
 use crate::waits::Waits;
@@ -79,7 +79,7 @@ pub(crate) struct Coordinator {
     pub(crate) lease: Duration,
     pub(crate) blob_age_min: Duration,
     pub(crate) keep_results: Option<Duration>,
-    pub(crate) rules: StorageRules,
+    pub(crate) rules: CoordinatorRules,
     /// A removal holds it alone from its plan to its entry. Changes of tags and submissions with
     /// judges share it, so one that was acknowledged before a removal's entry protects its job.
     pub(crate) removal_turn: tokio::sync::RwLock<()>,

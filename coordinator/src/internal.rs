@@ -1,8 +1,8 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
 pub use crate::gate::{HTTP_ROUTES, RouteGroup, RouteRow};
+pub use crate::rules::CoordinatorRules;
 pub use crate::serve::serve_with_rules;
-pub use crate::storage_rules::StorageRules;
 
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {

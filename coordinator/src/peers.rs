@@ -19,7 +19,7 @@ use tonic::{Request, Status};
 use crate::clock::RemoteClock;
 use crate::error::Error;
 use crate::raft::{Members, Network, Outgoing};
-use crate::storage_rules::MemberRules;
+use crate::rules::MemberRules;
 
 /// Header with the id of the sending member. With TLS, its certificate counts instead.
 pub(crate) const SENDER: &str = "fleetune-member";

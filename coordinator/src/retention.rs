@@ -12,7 +12,7 @@ use fleetune_shared::{BlobHash, JobId};
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::storage_rules::MemberRules;
+use crate::rules::MemberRules;
 
 /// Time for which a server is listed after its end.
 const SERVER_KEPT_MS: u64 = 24 * 3_600_000;

@@ -5,7 +5,7 @@
 use fleetune_proto::internal::Departure;
 use fleetune_scheduler::internal::Operation;
 use fleetune_scheduler::internal::temporary::{
-    TemporaryChange, expiry, on_machine, replacement, sibling_admission,
+    TemporaryChange, expiry, on_machine, replacement, temporary_admission,
 };
 use fleetune_scheduler::state::{Admission, Refusal, SecretHash};
 use fleetune_shared::AgentName;
@@ -24,28 +24,38 @@ impl Coordinator {
         }
     }
 
-    /// Admits a temporary agent whose key has this admission under a sibling's name. Returns whether
-    /// it has.
+    /// Admits a temporary agent, unless a member is too old for that or its key has too many names.
+    /// Returns whether it has.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the name belongs to another agent.
-    pub(crate) async fn admit_sibling(
+    /// [`Error::Refused`] for its token or name, and as [`Self::replace_temporary`].
+    pub(crate) async fn admit_temporary(
         &self,
         agent: &AgentName,
         key_hash: SecretHash,
         admission: Admission,
     ) -> Result<bool, Error> {
-        let operation = self.state(|state| sibling_admission(state, agent, key_hash, admission));
+        let operation = temporary_admission(&self.present_state(), agent, key_hash, admission);
         let is_readable = self.logs_level(TemporaryChange::MACHINES_LEVEL);
         let (Some(operation), true) = (operation, is_readable) else { return Ok(false) };
-        self.propose_unless_refused(operation).await.map(|()| true)
+        self.propose_admission(operation).await.map(|()| true)
     }
 
-    /// Tries an operation first, because a stranger's request must not reach the log.
-    async fn propose_unless_refused(&self, operation: Operation) -> Result<(), Error> {
+    /// Tries an admission first, because a stranger's request must not reach the log.
+    async fn propose_admission(&self, operation: Operation) -> Result<(), Error> {
         let entry = self.operation_entry(operation);
-        self.state(|state| state.clone().apply_entry(entry.clone()).reply.map(drop))?;
-        self.propose_entry(&entry).await.map(drop)
+        let admitted = match self.state(|it| it.clone().apply_entry(entry.clone()).reply.map(drop))
+        {
+            Ok(()) => self.propose_entry(&entry).await.map(drop),
+            Err(refusal) => Err(Error::from(refusal)),
+        };
+        admitted.map_err(|error| match error {
+            Error::Refused(Refusal::Connected(old)) => Error::Unavailable(format!(
+                "another temporary agent is still connected as `{old}`; this one takes its name \
+                 when it is gone"
+            )),
+            error => error,
+        })
     }
 
     /// Lets a temporary agent leave unless it has a job. `joined_ms` identifies its session.
@@ -74,14 +84,7 @@ impl Coordinator {
     ) -> Result<bool, Error> {
         let operation = replacement(&self.present_state(), agent, key_hash, admission);
         let (Some(operation), true) = (operation, self.logs_operations()) else { return Ok(false) };
-        let replaced = self.propose_unless_refused(operation).await.map(|()| true);
-        replaced.map_err(|error| match error {
-            Error::Refused(Refusal::Connected(old)) => Error::Unavailable(format!(
-                "another temporary agent is still connected as `{old}`; this one takes its name \
-                 when it is gone"
-            )),
-            error => error,
-        })
+        self.propose_admission(operation).await.map(|()| true)
     }
 
     /// Forgets the temporary agents and GPUs that have been gone for long.

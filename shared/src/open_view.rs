@@ -322,6 +322,9 @@ pub struct Overview {
     /// Pipelines that have not ended, newest first.
     #[serde(default)]
     pub pipelines: Vec<PipelineDetails>,
+    /// Name and user of each autoscaler that is failing, as a phrase for a message.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failing_autoscalers: Vec<String>,
     /// Bookings that wait or have a GPU.
     #[serde(default)]
     pub bookings: Vec<BookingView>,

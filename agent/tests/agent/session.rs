@@ -365,6 +365,23 @@ async fn an_attempt_that_yields_uploads_a_checkpoint_before_it_is_released() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_coordinator_gets_a_checkpoint_that_is_too_slow_for_a_shutdown() {
+    let (mut fleet, folder) = (Fleet::start(), folder());
+    let trainer = "started; read word; sleep 2; checkpoint 8; exit 3";
+    let agent = Agent::join_with(&fleet, folder.path(), trainer, |settings| {
+        settings.stop_grace = Duration::from_secs(1);
+    });
+    fleet.hello().await;
+    fleet.start_job(5, 1, job(&fleet), None);
+    fleet.next("start", |m| matches!(m, Up::Report(_)).then_some(())).await;
+    fleet.stop_job(5, 1, StopReason::Yield);
+    let Change::Checkpoint(checkpoint) = fleet.report().await.1 else { panic!() };
+    assert_eq!(checkpoint.step, 8);
+    assert!(matches!(fleet.report().await.1, Change::Released(_)));
+    agent.shut_down().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_trainer_that_will_not_stop_is_killed_within_the_grace() {
     let (mut fleet, folder) = (Fleet::start(), folder());
     let trainer = "started; checkpoint 1; exec sleep 600";

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
 use fleetune_agent::{AgentError, ShutdownSignals, create_private_files};
-use fleetune_coordinator::internal::{StorageRules, serve_with_rules};
+use fleetune_coordinator::internal::{CoordinatorRules, serve_with_rules};
 use fleetune_coordinator::{ServeError, Settings};
 use fleetune_proto::Client;
 use fleetune_proto::tls::Token;
@@ -60,13 +60,13 @@ pub(crate) struct LocalCoordinator {
 impl LocalCoordinator {
     /// Starts a coordinator and waits until it accepts requests.
     pub(crate) async fn start(settings: Settings) -> Result<Self, Failure> {
-        Self::start_with(settings, StorageRules::default()).await
+        Self::start_with(settings, CoordinatorRules::default()).await
     }
 
     /// Does the same with rules for the stored files.
     pub(crate) async fn start_with(
         settings: Settings,
-        rules: StorageRules,
+        rules: CoordinatorRules,
     ) -> Result<Self, Failure> {
         let folder = settings.data_dir.clone();
         let (stop, stopped) = oneshot::channel();

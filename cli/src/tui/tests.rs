@@ -112,6 +112,7 @@ fn fleet() -> Overview {
         ended,
         sweeps: vec![sweep],
         pipelines: vec![pipeline()],
+        failing_autoscalers: Vec::new(),
         bookings: vec![booking()],
     }
 }

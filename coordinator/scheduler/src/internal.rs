@@ -13,6 +13,7 @@ pub use crate::retention::Retention;
 pub use crate::retention::judges::JudgesInUse;
 pub use crate::serving::ending::{ServerEnding, server_ending};
 pub use crate::serving::judges::{judge_warning, reason_not_to_wait};
+pub use crate::serving::reference::may_read;
 pub use crate::serving::sizing::takes_body;
 pub use crate::state::agent_records::needs_records;
 pub use crate::state::agent_records::news::{AgentNews, agent_news};
@@ -21,8 +22,10 @@ pub use crate::state::agents::autoscalers::Autoscaler;
 pub use crate::state::agents::temporary::TemporaryLookups;
 pub use crate::state::bookings::BookingLookups;
 pub use crate::state::kept_tags::KeptTags;
+pub use crate::state::lent_hours::{HOURS_LEVEL, has_other_hours};
 pub use crate::state::log::operation::Operation;
 pub use crate::state::log::record_change::{AgentStanding, RecordChange};
+pub use crate::state::queue::supply::failing_autoscalers;
 pub use crate::state::transitions::announcements::announced;
 pub use crate::stored::stored_bytes;
 pub use crate::view::evaluated::max_new_tokens;
@@ -36,11 +39,10 @@ pub mod groups {
 /// Bookings of whole GPUs.
 pub mod bookings {
     pub use crate::explain::bookings::booking_views;
-    pub use crate::placement::bookings::{GRACE_LEASES, changed_hours, plan_bookings};
+    pub use crate::placement::bookings::{GRACE_LEASES, plan_bookings};
     pub use crate::state::bookings::booking::{
         Booking, BookingChange, BookingEnding, BookingGrant,
     };
-    pub use crate::state::bookings::hours::HOURS_LEVEL;
     pub use crate::state::bookings::invariants::check_bookings;
     pub use crate::state::bookings::rules::admit_booking;
 }
@@ -60,6 +62,7 @@ pub mod moves {
 /// Expected ends and durations.
 pub mod ends {
     pub use crate::ends::length::EpochRows;
+    pub use crate::ends::live::{has_queued_jobs, with_live_steps};
     pub use crate::ends::outcomes::EndForecast;
     pub use crate::ends::planned::{GpuDuration, durations};
     pub use crate::ends::{
@@ -90,7 +93,7 @@ pub mod stopped_trials {
 /// The leader's decisions about temporary agents.
 pub mod temporary {
     pub use crate::state::agents::temporary::TemporaryChange;
-    pub use crate::state::transitions::siblings::{key_of_siblings, sibling_admission};
+    pub use crate::state::transitions::siblings::{key_of_siblings, temporary_admission};
     pub use crate::state::transitions::temporary::on_machine;
     pub use crate::state::transitions::temporary::{beside_join, expiry, replacement};
 }
@@ -125,12 +128,16 @@ pub mod limits {
     pub use crate::state::agent_records::calendar::DAYS_MIN as AGENT_DAYS_MIN;
     pub use crate::state::agent_records::calendar::WEEKS_MAX as AGENT_WEEKS_MAX;
     pub use crate::state::agent_records::incidents::INCIDENTS_MAX as AGENT_INCIDENTS_MAX;
+    pub use crate::state::agents::machines::FAULTY_MACHINES_MAX;
     pub use crate::state::agents::temporary::RECENT_GPUS_MAX;
     pub use crate::state::bookings::ENDED_BOOKINGS_MAX;
     pub use crate::state::bookings::rules::BOOKING_MS_MAX;
     pub use crate::state::bookings::rules::WAITING_BOOKINGS_MAX;
+    pub use crate::state::jobs::faults::AVOID_MS;
+    pub use crate::state::jobs::faults::OTHER_NODE_WITHIN_MS;
     pub use crate::state::jobs::faults::RETRY_MS;
     pub use crate::state::jobs::faults::SERVED_MS_MIN;
+    pub use crate::state::jobs::faults::WITNESSES_MIN;
     pub use crate::state::log::receipts::JOBS_MAX as RECEIPT_JOBS_MAX;
     pub use crate::state::log::receipts::RECEIPTS_MAX;
     pub use crate::state::log::replies::JOBS_MAX as REPLY_JOBS_MAX;
@@ -138,6 +145,7 @@ pub mod limits {
     pub use crate::state::transitions::announcements::ANNOUNCEMENT_KEPT_MS;
     pub use crate::state::transitions::announcements::AUTOSCALERS_PER_USER_MAX;
     pub use crate::state::transitions::loops::SAVES_MAX;
+    pub use crate::state::transitions::siblings::SIBLINGS_MAX;
     pub use crate::state::transitions::temporary::DORMANT_NAMES_MAX;
     pub use crate::state::transitions::temporary::GONE_AGENTS_MAX;
     pub use crate::state::transitions::temporary::TEMPORARY_KEPT_MS;

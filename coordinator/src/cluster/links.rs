@@ -21,7 +21,7 @@ use crate::coordinator::Coordinator;
 use crate::error::REMOVED;
 use crate::peers::Link;
 use crate::raft::SnapshotOutcome;
-use crate::storage_rules::MemberRules;
+use crate::rules::MemberRules;
 use crate::tasks::spawn;
 
 /// Time between two reports of a member.

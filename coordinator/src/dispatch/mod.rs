@@ -10,6 +10,7 @@
 
 mod bookings;
 mod effects;
+mod hours;
 mod moves;
 mod stops;
 
@@ -130,6 +131,7 @@ impl Leader {
         if let Err(error) = self.watch_agents().await {
             tracing::warn!(%error, "the history of agents did not reach the log");
         }
+        hours::record(&coordinator).await;
         bookings::advance(&coordinator, now_ms).await;
         self.notifier.check_bookings(&coordinator);
         self.place(Policy { lease_ms }, now_ms).await;
@@ -210,6 +212,7 @@ impl Leader {
             // Waiting jobs and bookings get the GPUs before requests can start the next servers.
             let _turn = servers.starts.lock().await;
             self.propose(&commands).await;
+            hours::record(&coordinator).await;
             bookings::advance(&self.coordinator, now_ms).await;
             self.place(policy, now_ms).await;
         }

@@ -7,7 +7,7 @@ use std::time::Instant;
 use fleetune_scheduler::admit::Part;
 use fleetune_scheduler::internal::bookings::{Booking, booking_views};
 use fleetune_scheduler::internal::ends::{
-    EndForecast, ExpectedEnds, ForecastSubjects, expected_ends,
+    EndForecast, ExpectedEnds, ForecastSubjects, expected_ends, has_queued_jobs, with_live_steps,
 };
 use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, trial_counts, view_with};
 use fleetune_scheduler::internal::sweep_control::{losses_and_retry, lost_in_pipeline};
@@ -46,6 +46,7 @@ pub(crate) struct Views<'a> {
     liveness: Arc<Liveness>,
     retention: OnceLock<Option<Box<Retention>>>,
     ends: OnceLock<Arc<ExpectedEnds>>,
+    live: OnceLock<Box<State>>,
 }
 
 /// Reads views that include all earlier acknowledged changes, on a blocking thread.
@@ -84,7 +85,22 @@ impl<'a> Views<'a> {
             liveness,
             retention: OnceLock::new(),
             ends: OnceLock::new(),
+            live: OnceLock::new(),
         }
+    }
+
+    /// Returns the state for a view. If that `has_starts`, it knows the latest steps, as the ends do.
+    fn state_for(&self, has_starts: bool) -> &State {
+        if !has_starts {
+            return &self.state;
+        }
+        let step_of = |id: JobId| self.coordinator.journal.latest(id).map(|it| it.step);
+        let now_ms = self.coordinator.clock.now_ms();
+        self.live.get_or_init(|| Box::new(with_live_steps(&self.state, &step_of, now_ms))).as_ref()
+    }
+
+    fn state_for_lists(&self) -> &State {
+        self.state_for(has_queued_jobs(&self.state))
     }
 
     /// Returns the ends of all sweeps and pipelines, which one forecast gives.
@@ -152,7 +168,8 @@ impl<'a> Views<'a> {
     /// Returns a job with all details, if the caller may read it.
     pub(crate) fn job(&self, id: JobId) -> Option<JobDetails> {
         let job = self.state.job(id).filter(|job| self.caller.can_read(job))?;
-        let mut view = view::job(&self.state, &self.liveness, job);
+        let mut view =
+            view::job(self.state_for(job.phase.kind() == JobPhase::Queued), &self.liveness, job);
         self.coordinator.journal.add_progress(&mut view);
         if matches!(view.phase, JobPhase::Assigned | JobPhase::Running) {
             let waiting = self.coordinator.waits.of((id, view.attempt), Instant::now());
@@ -169,7 +186,7 @@ impl<'a> Views<'a> {
     /// Takes as many of `ids` as fit on a page, and returns those that the caller may read.
     pub(crate) fn whole_jobs(&self, ids: impl Iterator<Item = JobId>) -> Vec<JobDetails> {
         let jobs = ids.filter_map(|id| self.state.job(id)).filter(|job| self.caller.can_read(job));
-        let mut jobs = list::whole_page(&self.state, &self.liveness, jobs);
+        let mut jobs = list::whole_page(self.state_for_lists(), &self.liveness, jobs);
         for job in jobs.iter_mut().filter(|job| job.attempt.0 > 0) {
             self.coordinator.journal.add_progress(job);
         }
@@ -181,12 +198,12 @@ impl<'a> Views<'a> {
     /// Returns one page of the jobs that match a filter.
     pub(crate) fn page(&self, filter: &JobFilter) -> LinePage {
         let can_read = |job: &Job| self.caller.can_read(job);
-        self.listed_page(list::page_for(&self.state, &self.liveness, filter, &can_read))
+        self.listed_page(list::page_for(self.state_for_lists(), &self.liveness, filter, &can_read))
     }
 
     /// Returns the first jobs of the queue.
     pub(crate) fn queue(&self, limit: u32) -> LinePage {
-        self.listed_page(list::queue(&self.state, &self.liveness, limit))
+        self.listed_page(list::queue(self.state_for_lists(), &self.liveness, limit))
     }
 
     fn listed_page(&self, JobPage { jobs, total, next }: JobPage) -> LinePage {
@@ -195,7 +212,7 @@ impl<'a> Views<'a> {
 
     /// Returns the summaries of the given jobs.
     pub(crate) fn summaries(&self, ids: &BTreeSet<JobId>) -> Vec<JobLine> {
-        self.listed(list::named(&self.state, &self.liveness, ids))
+        self.listed(list::named(self.state_for_lists(), &self.liveness, ids))
     }
 
     /// Adds the progress that is not replicated, and reduces the jobs of others to their public part.
@@ -238,18 +255,25 @@ impl<'a> Views<'a> {
     /// Explains the current phase of a job.
     pub(crate) fn explain(&self, id: JobId) -> Result<Explanation, Error> {
         let job = self.state.job(id).ok_or(Refusal::UnknownJob(id))?;
-        let why = explain::job(&self.state, &self.liveness, job);
+        let why =
+            explain::job(self.state_for(job.phase.kind() == JobPhase::Queued), &self.liveness, job);
         Ok(if self.caller.can_read(job) { why } else { public::explanation(job, why) })
     }
 
     /// Explains where a job would be placed now.
     pub(crate) fn plan(&self, spec: JobSpec) -> Explanation {
-        explain::plan(&self.state, &self.liveness, spec, self.coordinator.clock.now_ms())
+        explain::plan(self.state_for(true), &self.liveness, spec, self.coordinator.clock.now_ms())
     }
 
     /// Returns what would become of admitted jobs, trials and stages now.
     pub(super) fn dry_run(&self, jobs: Vec<JobSpec>, parts: Vec<Part>) -> DryRun {
-        explain::dry_run(&self.state, &self.liveness, jobs, parts, self.coordinator.clock.now_ms())
+        explain::dry_run(
+            self.state_for(true),
+            &self.liveness,
+            jobs,
+            parts,
+            self.coordinator.clock.now_ms(),
+        )
     }
 
     /// Returns the newest job of the caller's last submission.
@@ -285,6 +309,7 @@ impl<'a> Views<'a> {
             agents: self.agents(),
             sweeps: sweeps.collect::<Result<_, _>>()?,
             pipelines: pipelines.groups,
+            failing_autoscalers: fleetune_scheduler::internal::failing_autoscalers(&self.state),
             bookings: self.bookings(self.state.open_bookings()),
             ..Overview::of_jobs(placed, queue, last(JobPhase::Succeeded), last(JobPhase::Failed))
         })
@@ -298,7 +323,10 @@ impl<'a> Views<'a> {
         let for_caller = |view: BookingView| {
             if self.caller.owns(&view.user) { view } else { public::booking(view) }
         };
-        booking_views(&self.state, &self.liveness, bookings).into_iter().map(for_caller).collect()
+        let bookings = Vec::from_iter(bookings);
+        let state =
+            self.state_for(bookings.iter().any(|it| it.grant.is_none() && it.end.is_none()));
+        booking_views(state, &self.liveness, bookings).into_iter().map(for_caller).collect()
     }
 
     /// Adds to the view of an agent the fields that it lacks.

@@ -41,10 +41,10 @@ use crate::raft::{Ended, Event, Node, NodeSettings};
 use crate::recent_checkpoints::RecentCheckpoints;
 use crate::recovery::Mark;
 use crate::replica::Replica;
+use crate::rules::CoordinatorRules;
 use crate::security::Security;
 use crate::servers::Servers;
 use crate::sessions::Sessions;
-use crate::storage_rules::StorageRules;
 use crate::tasks::spawn;
 use crate::uploads::PendingUploads;
 use crate::waits::Waits;
@@ -75,7 +75,7 @@ pub async fn serve(
     ready: impl FnOnce(SocketAddr),
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
-    let rules = StorageRules::default();
+    let rules = CoordinatorRules::default();
     Box::pin(run(settings, rules, None, ready, shutdown)).await.map_err(ServeError)
 }
 
@@ -89,7 +89,7 @@ pub async fn serve_with(
     ready: impl FnOnce(SocketAddr),
     shutdown: impl Future<Output = ()>,
 ) -> Result<(), ServeError> {
-    serve_with_rules(settings, StorageRules::default(), preflight, ready, shutdown).await
+    serve_with_rules(settings, CoordinatorRules::default(), preflight, ready, shutdown).await
 }
 
 /// Does the same as [`serve_with`], with rules for the stored files.
@@ -98,7 +98,7 @@ pub async fn serve_with(
 /// As [`serve`].
 pub async fn serve_with_rules(
     settings: Settings,
-    rules: StorageRules,
+    rules: CoordinatorRules,
     preflight: PreflightRunner,
     ready: impl FnOnce(SocketAddr),
     shutdown: impl Future<Output = ()>,
@@ -108,7 +108,7 @@ pub async fn serve_with_rules(
 
 async fn run(
     settings: Settings,
-    rules: StorageRules,
+    rules: CoordinatorRules,
     preflight: Option<PreflightRunner>,
     ready: impl FnOnce(SocketAddr),
     shutdown: impl Future<Output = ()>,
@@ -238,7 +238,7 @@ fn spawn_tasks(
 /// Opens the other parts of the data folder, and starts the raft node.
 async fn start(
     settings: &Settings,
-    rules: StorageRules,
+    rules: CoordinatorRules,
     preflight: Option<PreflightRunner>,
     address: SocketAddr,
     log: Log<Database>,

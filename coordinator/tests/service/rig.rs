@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use fleetune_coordinator::internal::{StorageRules, serve_with_rules};
+use fleetune_coordinator::internal::{CoordinatorRules, serve_with_rules};
 use fleetune_coordinator::{PreflightRunner, ServeError, Settings};
 use fleetune_proto::client::Outcome;
 use fleetune_proto::{Client, ClientError, Login};
@@ -74,14 +74,14 @@ impl Rig {
         folder: TempDir,
         settings: Settings,
     ) -> Result<Self, (TempDir, String)> {
-        Self::try_start_with(folder, settings, StorageRules::default()).await
+        Self::try_start_with(folder, settings, CoordinatorRules::default()).await
     }
 
     /// Does the same with rules for the stored files. A restart does not keep them.
     pub(crate) async fn try_start_with(
         folder: TempDir,
         mut settings: Settings,
-        rules: StorageRules,
+        rules: CoordinatorRules,
     ) -> Result<Self, (TempDir, String)> {
         // No other test may get the port while this coordinator is stopped.
         if settings.listen.port() == 0 {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use fleetune_coordinator::Settings;
-use fleetune_coordinator::internal::StorageRules;
+use fleetune_coordinator::internal::CoordinatorRules;
 use fleetune_proto::client::Remarks;
 use fleetune_proto::health::ProblemKind;
 use fleetune_proto::internal::{DiskWarning, ReadsJobs, stored_bytes};
@@ -19,11 +19,11 @@ use crate::cluster::{Cluster, until};
 use crate::removal::{only, train};
 use crate::rig::{GIB, Rig, spec, submit};
 
-fn keeps_paper() -> StorageRules {
-    StorageRules { keep_tags: ["paper".to_owned()].into(), ..StorageRules::default() }
+fn keeps_paper() -> CoordinatorRules {
+    CoordinatorRules { keep_tags: ["paper".to_owned()].into(), ..CoordinatorRules::default() }
 }
 
-async fn start(folder: TempDir, settings: Settings, rules: StorageRules) -> Rig {
+async fn start(folder: TempDir, settings: Settings, rules: CoordinatorRules) -> Rig {
     Rig::try_start_with(folder, settings, rules).await.unwrap()
 }
 
@@ -76,7 +76,7 @@ async fn the_rules_of_a_follower_count_and_its_tag_outlasts_it() {
     let disk_warning = DiskWarning::Below(ByteSize(u64::MAX));
     cluster
         .members
-        .push(start(folder, settings, StorageRules { disk_warning, ..keeps_paper() }).await);
+        .push(start(folder, settings, CoordinatorRules { disk_warning, ..keeps_paper() }).await);
     cluster.settled(3).await;
     let (client, follower) = (cluster.members[0].client(), cluster.id(2).await);
     let health = client.health().await.unwrap();
@@ -105,7 +105,8 @@ async fn a_webhook_hears_of_a_filling_disk() {
     settings.notify = vec![NotifyTarget::Webhook(url)];
     let disk_warning = DiskWarning::Below(ByteSize(u64::MAX));
     let rig =
-        start(folder, settings, StorageRules { disk_warning, ..StorageRules::default() }).await;
+        start(folder, settings, CoordinatorRules { disk_warning, ..CoordinatorRules::default() })
+            .await;
     let receive = async {
         let (mut stream, _) = listener.accept().await.unwrap();
         let mut request = Vec::new();

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use fleetune_coordinator::internal::{StorageRules, serve_with_rules};
+use fleetune_coordinator::internal::{CoordinatorRules, serve_with_rules};
 use fleetune_coordinator::{Join, LISTEN_DEFAULT, ServeError, Settings, TlsSettings};
 use fleetune_hub::Access;
 use fleetune_proto::internal::stored_bytes;
@@ -244,8 +244,8 @@ impl CoordinatorArgs {
         })
     }
 
-    pub(crate) fn rules(&self) -> StorageRules {
-        StorageRules {
+    pub(crate) fn rules(&self) -> CoordinatorRules {
+        CoordinatorRules {
             moves_jobs: !self.no_moves,
             keep_pruned: self.keep_pruned,
             keep_tags: self.keep_tags.iter().cloned().collect(),

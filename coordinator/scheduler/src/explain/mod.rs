@@ -6,6 +6,7 @@ pub(crate) mod bookings;
 mod choice;
 mod compat;
 mod dry_run;
+mod faults;
 mod hint;
 mod limits;
 mod start;
@@ -190,6 +191,9 @@ impl<'a> ExplainContext<'a> {
             );
         }
         if let Some(reason) = self.move_reason(job, gpus) {
+            return reason;
+        }
+        if let Some(reason) = faults::reason(self.state, job, gpus) {
             return reason;
         }
         if let Some(reason) = self.held_reason(job, gpus) {

@@ -13,7 +13,7 @@ impl ExplainContext<'_> {
     /// Returns the verdict of each GPU for an existing job.
     pub(super) fn verdicts_of(&self, job: &Job) -> Vec<GpuVerdict> {
         let (request, lease) = (ResourceRequest::for_job(job), job.lease());
-        let elsewhere = self.fits_elsewhere(&request);
+        let elsewhere = request.awaits_other_machine || self.fits_elsewhere(&request);
         let hosts = Hosts::for_requests(self.state, [&request]);
         let verdict = |agent: &Agent| {
             let runs_here = lease.is_some_and(|lease| lease.agent == agent.name);

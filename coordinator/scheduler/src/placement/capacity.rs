@@ -174,7 +174,7 @@ impl<'a> PlacementState<'a> {
     }
 
     /// Returns the GPUs of agents where an attempt of this job failed, if another agent could run
-    /// it now or later.
+    /// it now or later, or the job waits for one to come.
     pub(super) fn avoided(&self, request: &ResourceRequest) -> Vec<usize> {
         if request.avoids.is_empty() {
             return Vec::new();
@@ -187,7 +187,9 @@ impl<'a> PlacementState<'a> {
             let fits = need.is_some_and(|need| need <= capacity.agent.offer.usable());
             fits && capacity.available_at_ms.is_none() && request.suits(capacity.agent)
         };
-        if !self.capacities.iter().any(|capacity| !avoids(capacity) && could_run(capacity)) {
+        if !request.awaits_other_machine
+            && !self.capacities.iter().any(|capacity| !avoids(capacity) && could_run(capacity))
+        {
             return Vec::new();
         }
         let capacities = self.capacities.iter().enumerate();

@@ -98,7 +98,7 @@ fn check_gpus(Fleet { state, now_ms, .. }: &Fleet) {
     }
 }
 
-/// Checks that no job has moved for speed to an agent that it had left, or after it had made room.
+/// Checks that no job has moved for speed to an agent to which it had moved, or that it left for speed.
 fn check_moves(run: &mut Run<'_>) {
     let moves = run.moves().to_vec();
     for (at, now) in moves.iter().enumerate() {
@@ -109,8 +109,8 @@ fn check_moves(run: &mut Run<'_>) {
         }
         run.count("a job moves for speed");
         for old in moves[..at].iter().filter(|it| it.job == now.job) {
-            let goes_on = matches!(old.cause, MoveCause::Speed { .. }) && old.from != now.to;
-            assert!(goes_on, "{now:?} follows {old:?}");
+            let undoes = matches!(old.cause, MoveCause::Speed { .. }) && old.from == now.to;
+            assert!(old.to != now.to && !undoes, "{now:?} follows {old:?}");
         }
     }
 }

@@ -47,14 +47,16 @@ fn avoided(
     job: &Job,
     now_ms: u64,
 ) -> BTreeSet<usize> {
+    let lasts = |avoid: &Avoid| matches!(avoid, Avoid::Fault { until_ms } if *until_ms > now_ms);
+    // From its fifth fault, it avoids all of them in any case.
+    let waits = job.machine_failures >= 5 && job.avoids.values().any(lasts);
     let failed = |capacity: &GpuCapacity<'_>| {
-        let avoid = job.avoids.get(&capacity.agent.name);
-        avoid.is_some_and(|avoid| matches!(avoid, Avoid::Fault { until_ms } if *until_ms > now_ms))
+        job.avoids.get(&capacity.agent.name).is_some_and(|avoid| waits || lasts(avoid))
     };
     let could = |capacity: &GpuCapacity<'_>| {
         need(state, capacity, job).is_some_and(|bytes| bytes <= capacity.agent.offer.usable().0)
     };
-    let elsewhere = capacities.iter().any(|capacity| !failed(capacity) && could(capacity));
+    let elsewhere = waits || capacities.iter().any(|capacity| !failed(capacity) && could(capacity));
     (0..capacities.len()).filter(|at| elsewhere && failed(&capacities[*at])).collect()
 }
 

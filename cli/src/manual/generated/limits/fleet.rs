@@ -164,6 +164,19 @@ fn retries() -> Table {
             pauses(scheduler::RETRY_MS.map(Duration::from_millis)),
         )
         .row(
+            "the time for which a job avoids an agent after such a failure",
+            time(Duration::from_millis(scheduler::AVOID_MS)),
+        )
+        .row(
+            "machines on which only one job fails, until it waits for no further allocation",
+            count(scheduler::WITNESSES_MIN),
+        )
+        .row(
+            "the time for which a job that fails in allocations waits for a better node",
+            time(Duration::from_millis(scheduler::OTHER_NODE_WITHIN_MS)),
+        )
+        .row("nodes whose faults outlast their allocations", count(scheduler::FAULTY_MACHINES_MAX))
+        .row(
             "the time that a server must run to get the first of these pauses again",
             time(Duration::from_millis(scheduler::SERVED_MS_MIN)),
         )
@@ -180,7 +193,7 @@ fn retries() -> Table {
             format!("those of the last {}", time(agent::RESEND_AGE_MAX)),
         )
         .note("A lasting CUDA error is such a machine failure.")
-        .note("One more failure after the last pause fails the job.")
+        .note("One more failure after the last pause fails a job that can get no other machine.")
 }
 
 fn notifications() -> Table {
@@ -219,6 +232,7 @@ fn machines() -> Table {
             "temporary names that stay admitted after that time",
             count(scheduler::DORMANT_NAMES_MAX),
         )
+        .row("temporary names with one key", count(scheduler::SIBLINGS_MAX))
         .row("free space below which a disk gets a warning, without `--warn-disk-below`", free)
         .row("the time for which a join token is valid", time(coordinator::JOIN_WITHIN_MAX))
 }

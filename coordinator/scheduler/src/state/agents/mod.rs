@@ -3,5 +3,5 @@
 pub(super) mod agent;
 pub(super) mod allocations;
 pub(crate) mod autoscalers;
-pub(super) mod machines;
+pub(crate) mod machines;
 pub(crate) mod temporary;

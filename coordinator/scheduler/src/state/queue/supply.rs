@@ -101,7 +101,7 @@ impl<'a> GpuSupply<'a> {
     }
 
     /// Returns whether an agent could run a request on its empty GPU.
-    fn can_run(self, request: &ResourceRequest, agent: &Agent) -> bool {
+    pub(crate) fn can_run(self, request: &ResourceRequest, agent: &Agent) -> bool {
         self.0.can_hold(request, agent) && request.suits(agent)
     }
 

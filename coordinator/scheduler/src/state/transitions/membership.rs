@@ -183,6 +183,7 @@ impl State {
     /// Removes an agent. Its jobs return to the queue.
     pub(in crate::state) fn remove_agent(&mut self, name: &AgentName, now_ms: u64) -> Outcome {
         let left = self.leave(name, now_ms)?;
+        self.store_faults(name);
         self.lent_hours.remove(name);
         self.fenced.remove(name);
         if let Some(agent) = self.agents.remove(name) {

@@ -282,7 +282,7 @@ impl Fleet {
         if !commands.is_empty() {
             Plan { commands, next_move: None }
         } else if self.moves.is_some() {
-            plan_with_moves(state, liveness, policy, *now_ms, &|_| None)
+            plan_with_moves(state, liveness, policy, *now_ms)
         } else {
             Plan { commands: plan(state, liveness, policy, *now_ms), next_move: None }
         }

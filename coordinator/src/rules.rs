@@ -1,4 +1,4 @@
-//! Rules for retention and for the warning about the disk, beyond the closed [`Settings`].
+//! Rules for retention, moves and the warning about the disk, beyond the closed [`Settings`].
 //!
 //! [`Settings`]: crate::Settings
 
@@ -16,7 +16,7 @@ const HEADER: &str = "fleetune-storage-bin";
 /// Settings that the closed `Settings` cannot hold. By default jobs move, and no file expires, is
 /// protected or gets a warning.
 #[derive(Clone, Debug)]
-pub struct StorageRules {
+pub struct CoordinatorRules {
     /// Time that the files of pruned trials are kept. `None` keeps them as long as results.
     pub keep_pruned: Option<Duration>,
     /// Tags of the jobs that no removal takes.
@@ -27,7 +27,7 @@ pub struct StorageRules {
     pub moves_jobs: bool,
 }
 
-impl Default for StorageRules {
+impl Default for CoordinatorRules {
     fn default() -> Self {
         let disk_warning = DiskWarning::Below(ByteSize(0));
         Self { keep_pruned: None, keep_tags: BTreeSet::new(), moves_jobs: true, disk_warning }
