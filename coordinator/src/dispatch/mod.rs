@@ -212,7 +212,6 @@ impl Leader {
             // Waiting jobs and bookings get the GPUs before requests can start the next servers.
             let _turn = servers.starts.lock().await;
             self.propose(&commands).await;
-            hours::record(&coordinator).await;
             bookings::advance(&self.coordinator, now_ms).await;
             self.place(policy, now_ms).await;
         }

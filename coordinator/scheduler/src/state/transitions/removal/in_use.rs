@@ -101,7 +101,7 @@ impl State {
         let all = self.pipelines().map(Holder::Pipeline).chain(self.sweeps().map(Holder::Sweep));
         let mut held: BTreeMap<JobId, Vec<Holder<'_>>> = BTreeMap::new();
         for holder in all.filter(|it| counts(*it)) {
-            for job in self.held_by(holder) {
+            for job in self.results_held_by(holder) {
                 held.entry(job).or_default().push(holder);
             }
         }
@@ -115,10 +115,10 @@ impl State {
         let by_sweep = name.into_iter().flat_map(|name| self.pipelines_with_sweep(name));
         let pipelines = self.pipelines_with_job(job.id).chain(by_sweep).map(Holder::Pipeline);
         let all = pipelines.chain(name.and_then(|name| self.sweep(name)).map(Holder::Sweep));
-        all.filter(|it| job.has_result() && self.held_by(*it).contains(&job.id)).collect()
+        all.filter(|it| job.has_result() && self.results_held_by(*it).contains(&job.id)).collect()
     }
 
-    fn held_by(&self, holder: Holder<'_>) -> Vec<JobId> {
+    fn results_held_by(&self, holder: Holder<'_>) -> Vec<JobId> {
         match holder {
             Holder::Sweep(sweep) => self.held_by_sweep(sweep),
             Holder::Pipeline(pipeline) => self.held_by_pipeline(pipeline),
