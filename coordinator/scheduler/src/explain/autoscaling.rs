@@ -7,7 +7,7 @@ use crate::state::{Job, ResourceRequest, State};
 /// Returns the reason of a job that no connected agent can run.
 pub(super) fn reason(state: &State, job: &Job) -> Option<String> {
     let autoscaler = state.supply().autoscaler_for(&ResourceRequest::for_job(job))?;
-    let trouble = if autoscaler.is_failing { ", whose last one has failed" } else { "" };
+    let trouble = if autoscaler.is_failing { ", whose last ones have failed" } else { "" };
     Some(format!("waits for an allocation of {}{trouble}", autoscaler.title()))
 }
 

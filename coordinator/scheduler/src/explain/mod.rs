@@ -132,9 +132,10 @@ impl<'a> ExplainContext<'a> {
             summary = format!("{summary}; {reason}");
         }
         let hint = match job.phase {
-            Phase::Queued => admission::hint(self.state, &job.spec.to_spec(), &gpus)
-                .or_else(|| self.gpu_limit_hint(job))
+            Phase::Queued => self
+                .gpu_limit_hint(job)
                 .or_else(|| autoscaling::hint(self.state, job, &gpus))
+                .or_else(|| admission::hint(self.state, &job.spec.to_spec(), &gpus))
                 .or_else(|| self.start_sooner_hint(&gpus)),
             _ => None,
         };

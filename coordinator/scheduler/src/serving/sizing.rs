@@ -133,6 +133,11 @@ pub(super) fn sized(
     }
     let gpus = open_gpus(state, liveness, &spec, now_ms);
     let Some(gpu) = deciding_gpu(state, &gpus) else { return spec };
+    // A server that has grown for a busy GPU might not fit the allocation that comes first.
+    let can_come = || state.supply().autoscaler_for(&ResourceRequest::of(&spec)).is_some();
+    if gpu.1.verdict != Verdict::Fits && can_come() {
+        return spec;
+    }
     let mut sizing = ServerSizing::default();
     sizing.storage = usual.storage(&base.model, device);
     sizing.adapter_bytes = usual.adapter_bytes;

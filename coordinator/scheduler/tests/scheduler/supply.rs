@@ -67,7 +67,7 @@ fn a_waiting_job_names_the_autoscaler_and_its_failure() {
     announce(&mut fleet, Announcement { is_failing: true, ..up_to(2) });
     assert_eq!(failing_autoscalers(&fleet.state), ["the autoscaler `auto` of ann"]);
     let why = fleet.explain(job);
-    assert!(why.summary.ends_with("whose last one has failed"), "{}", why.summary);
+    assert!(why.summary.ends_with("whose last ones have failed"), "{}", why.summary);
     assert!(why.hint.unwrap().contains("tries again by itself"));
 }
 
