@@ -2,7 +2,7 @@
 
 use clap::Args;
 use fleetune_shared::AnnotationChange;
-use fleetune_shared::internal::ReleasedView;
+use fleetune_shared::internal::{JobDetails, ReleasedView};
 
 use super::change::change_each;
 use super::selection::JobArgs;
@@ -78,7 +78,35 @@ async fn apply(context: &Context, jobs: &JobArgs, change: AnnotationChange) -> R
     change.check().map_err(|why| Failure::usage(&why.to_string()))?;
     let (client, output) = (context.client()?, &context.output);
     let ids = jobs.own(&client, output, |_| true).await?;
-    let annotate =
-        async |id| client.annotate(id, change.clone()).await.map(ReleasedView::with_derived_extras);
+    let annotate = async |id| {
+        let job = client.annotate(id, change.clone()).await.map(ReleasedView::with_derived_extras);
+        if let Some(warning) = job.as_ref().ok().and_then(|it| late_tag_warning(it, &change)) {
+            output.warn(&warning);
+        }
+        job
+    };
     show_jobs(&client, &change_each(jobs, &ids, output, annotate).await?, output).await
+}
+
+/// Returns a warning if a job gets a tag after its files are gone, since a tag can be meant to keep them.
+fn late_tag_warning(job: &JobDetails, change: &AnnotationChange) -> Option<String> {
+    (job.files_removed_ms.is_some() && !change.add.is_empty()).then(|| {
+        format!("the files of job {} are already removed, and no tag restores them", job.id)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::tests::views;
+
+    #[test]
+    fn only_a_new_tag_of_a_job_without_files_gives_a_warning() {
+        let mut job = views::jobs().remove(0);
+        let keep = AnnotationChange { add: vec!["keep".into()], ..AnnotationChange::default() };
+        assert_eq!(late_tag_warning(&job, &keep), None);
+        job.files_removed_ms = Some(1);
+        assert!(late_tag_warning(&job, &keep).unwrap().contains("already removed"));
+        assert_eq!(late_tag_warning(&job, &AnnotationChange::default()), None);
+    }
 }
