@@ -35,7 +35,7 @@ pub struct JobExtras {
     /// Most tokens of an answer that an evaluation job generates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_new_tokens: Option<u32>,
-    /// Score that is shown first, for a training and for an evaluation that has succeeded.
+    /// Score that is shown first, for a training and for a succeeded evaluation or generation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub main_score: Option<MainScore>,
     /// Expiry of its files, only in the view of a single job.
@@ -151,6 +151,8 @@ pub struct AgentExtras {
     pub temporary: bool,
     /// Booking that has its GPU.
     pub booking: Option<BookingView>,
+    /// Speed as a share of the fastest card's; `None` until it or its GPU model was compared.
+    pub relative_speed: Option<f64>,
 }
 
 /// Fields of a pipeline that its released view lacks. An older coordinator leaves the defaults.

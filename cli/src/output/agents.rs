@@ -78,6 +78,11 @@ fn out_of_memory(agent: &AgentDetails) -> String {
     }
 }
 
+/// Returns an agent's name with its relative speed, if that is known: `desk 0.25`.
+fn speed(agent: &AgentDetails) -> Option<String> {
+    Some(format!("{} {:.2}", agent.name, agent.extras.relative_speed?))
+}
+
 /// Returns a line for each program and host that an agent allows as a reward.
 fn allowed_rewards(agent: &AgentDetails) -> Vec<String> {
     let (name, allowed) = (&agent.name, &agent.offer.allowed_rewards);
@@ -150,6 +155,10 @@ impl Show for AgentList<'_> {
         if !temporary.is_empty() {
             notes.push(format!("temporary: {}", temporary.join(", ")));
         }
+        let speeds = Vec::from_iter(self.agents.iter().filter_map(speed));
+        if !speeds.is_empty() {
+            notes.push(format!("speed relative to the fastest GPU: {}", speeds.join(", ")));
+        }
         if notes.is_empty() { text } else { format!("{text}\n\n{}", notes.join("\n")) }
     }
 
@@ -196,11 +205,14 @@ pub(super) const JSON_KEYS: &str = "\
 ## Agents
 
 `agents` prints a list of objects with these keys.
-`agent drain`, `agent pause` and `agent resume` leave out `temporary` and `booking`.
+`agent drain`, `agent pause` and `agent resume` leave out `temporary`, `booking` and
+`relative_speed`.
 
 - `name`, `version`: The agent and its version of Fleetune.
 - `connected`, `draining`: Whether it is connected, and whether it only finishes its jobs.
 - `temporary`: Whether it ends when it is idle, as in an allocation of a cluster.
+- `relative_speed`: Its measured speed, where the fastest GPU has 1. It is `null` until jobs have
+    compared it or its GPU model with the others.
 - `jobs`: The numbers of its jobs.
 - `booking`: The [booking](#bookings) that has its GPU, or `null`.
 - `vram_bytes_reserved`, `vram_bytes_available`: The memory that is reserved for jobs, and the
@@ -248,6 +260,17 @@ mod tests {
         let problems = agents.iter().filter(|it| it.has_problem()).map(|it| state(it).0);
         assert_eq!(Vec::from_iter(problems), ["too hot", "error", "GPU lost", "backoff"]);
         assert!(!agents.iter().any(AgentDetails::takes_jobs));
+    }
+
+    #[test]
+    fn only_a_measured_speed_is_shown() {
+        let mut agents = views::opened(views::agents());
+        agents[1].extras.relative_speed = Some(0.25);
+        let list = AgentList::new(&agents);
+        let (table, json) = (list.table(Style::PLAIN), list.json());
+        assert!(table.ends_with(&format!("fastest GPU: {} 0.25", agents[1].name)), "{table}");
+        assert_eq!(json[0]["relative_speed"], Value::Null);
+        assert_eq!(json[1]["relative_speed"], 0.25);
     }
 
     #[test]

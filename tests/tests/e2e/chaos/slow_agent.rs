@@ -43,6 +43,8 @@ fn a_slowed_agent_gets_no_job_while_a_fast_one_idles() {
     thread::sleep((fast_time * 6).max(Duration::from_secs(10)));
     trainer.thaw();
     assert_eq!(succeeded(&sandbox, slowed)["attempts"][0]["agent"], "slow");
+    let shown = sandbox.json(&["agent", "show", "slow"]).unwrap();
+    assert!(shown["now"]["relative_speed"].as_f64().is_some_and(|it| it < 1.0), "{shown:#}");
 
     output(&sandbox, &["agent", "resume", "fast"]);
     for _ in 0..3 {
