@@ -6,7 +6,9 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use fleetune_data::FORMAT_FILES;
-use fleetune_shared::internal::{RESULTS_FILE, TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE};
+use fleetune_shared::internal::{
+    MainScore, RESULTS_FILE, TRAINED_PROMPTS_FILE, VALIDATION_ROWS_FILE,
+};
 use fleetune_shared::{Artifact, ArtifactFile, ArtifactKind, BlobHash, JobId};
 use serde::{Deserialize, Serialize};
 
@@ -59,6 +61,9 @@ pub(crate) struct PullRecord {
     pub(crate) result: Artifact,
     /// Files of the model that the job started from.
     pub(crate) base: Vec<ArtifactFile>,
+    /// Main score of the job. Records before 0.6.0 lack it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) main_score: Option<MainScore>,
 }
 
 impl PullRecord {
@@ -77,6 +82,15 @@ impl PullRecord {
         let Some(found) = hash_of(&folder.join(name))? else { return Ok(false) };
         let pulled = Self::read(folder)?.and_then(|record| Some(record.result.file(name)?.blob));
         Ok(pulled != Some(found))
+    }
+
+    /// Returns the main score of the job that `file` was pulled from, unless the file has changed.
+    pub(crate) fn main_score_of(file: &Path) -> Result<Option<MainScore>, Failure> {
+        let Some(folder) = file.parent() else { return Ok(None) };
+        let Some(record) = Self::read(folder)? else { return Ok(None) };
+        let found = hash_of(file)?;
+        let is_pulled = record.result.files.iter().any(|it| Some(it.blob) == found);
+        Ok(record.main_score.filter(|_| is_pulled))
     }
 
     /// Reads the record in `folder`, if it has one and the adapter there is the recorded one.
@@ -213,11 +227,22 @@ mod tests {
         let plan = PulledFolder::plan(folder, &result)?;
         fs::create_dir_all(plan.staging()).unwrap();
         names.split(' ').for_each(|name| fs::write(plan.staging().join(name), content).unwrap());
-        plan.install(&PullRecord { job: JobId(1), result, base: Vec::new() })?;
+        let main_score = Some(MainScore::of_training("macro_f1"));
+        plan.install(&PullRecord { job: JobId(1), result, base: Vec::new(), main_score })?;
         let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().file_name());
         let mut found: Vec<_> = entries.map(|name| name.into_string().unwrap()).collect();
         found.sort();
         Ok(found.join(" "))
+    }
+
+    #[test]
+    fn pulled_answers_have_the_main_score_of_their_job_until_they_change() {
+        let folder = tempfile::tempdir().unwrap();
+        let file = folder.path().join("answers.jsonl");
+        pull(folder.path(), "answers.jsonl", "one").unwrap();
+        assert_eq!(PullRecord::main_score_of(&file).unwrap().unwrap().name(), "macro_f1");
+        fs::write(&file, "two").unwrap();
+        assert_eq!(PullRecord::main_score_of(&file).unwrap(), None);
     }
 
     #[test]

@@ -225,7 +225,7 @@ For [another user's job](../operate/security.md#what-others-see), `private` is t
 - `max_new_tokens`: The most tokens of an answer, only for an evaluation. It is absent once the
     scores show that nothing was generated.
 - `main_score`: The name of [the main score](evaluation.md#main-score), without `eval_`, for a
-    training and for an evaluation that has succeeded.
+    training and for an evaluation or generation that has succeeded.
 - `private`: Whether you may not read the job.
 - `agent`, `attempt`: Where it runs or ran, and how often it was tried.
 - `tags`, `note`: [Its tags](../train/jobs.md#tags-and-notes) as a sorted list, and its

@@ -304,8 +304,11 @@ fn a_main_score_without_a_scorer_crosses_a_training_and_a_merge() {
     let table = String::from_utf8(sandbox.cli(&words("compare 2")).stdout).unwrap();
     assert!(table.find("MACRO_F1@").unwrap() < table.find("EXACT_MATCH@").unwrap(), "{table}");
     run(sandbox, "adapters pull 1 --out first");
-    let table = String::from_utf8(sandbox.cli(&words("answers first")).stdout).unwrap();
-    assert!(table.find("macro_f1").unwrap() < table.find("exact_match").unwrap(), "{table}");
+    run(sandbox, "adapters pull 4 --out scored");
+    for line in ["answers first", "answers scored", "answers scored/answers.jsonl"] {
+        let table = String::from_utf8(sandbox.cli(&words(line)).stdout).unwrap();
+        assert!(table.find("macro_f1").unwrap() < table.find("exact_match").unwrap(), "{table}");
+    }
 
     // A merged model has its own name in tables, and its job knows its base.
     let line = format!("{eval} --model job:3");

@@ -75,7 +75,12 @@ impl Pull {
         weights.warn_if_aborted(output);
         self.warn_of_changes(&weights, &folder, output);
         self.earlier.write_folder(&self.out, output, || {
-            folder.install(&PullRecord { job: id, result, base: base_files(&weights.job) })?;
+            folder.install(&PullRecord {
+                job: id,
+                result,
+                base: base_files(&weights.job),
+                main_score: weights.job.extras.main_score.clone(),
+            })?;
             history.into_iter().try_for_each(|(name, content)| folder.describe(name, content))
         })?;
         if weights.artifact.kind != ArtifactKind::Report {

@@ -4,13 +4,13 @@ use std::iter::successors;
 use std::sync::Arc;
 
 use fleetune_shared::internal::{
-    EvalFile, HasScorers, InputKind, JobInputs, MainScore, ScorerList, job_number_in,
+    EvalFile, HasKind, HasScorers, InputKind, JobInputs, MainScore, ScorerList, job_number_in,
 };
 use fleetune_shared::{BlobHash, JobId, Work};
 
 use crate::state::{Job, Phase, State};
 
-/// Returns the main score of a training, or of an evaluation that has succeeded.
+/// Returns the main score of a training, or of an evaluation or generation that has succeeded.
 ///
 /// Only a training for which `can_read` holds passes its score on. `scorers_in` reads the file with
 /// an evaluation's scorers.
@@ -21,6 +21,10 @@ pub fn main_score(
     can_read: impl Fn(&Job) -> bool,
     scorers_in: impl FnOnce(BlobHash) -> Option<Arc<ScorerList>>,
 ) -> Option<MainScore> {
+    if job.spec.kind().makes_rows() {
+        let Phase::Succeeded { summary, .. } = &job.phase else { return None };
+        return summary.results.contains_key("reward").then(|| MainScore::of_training("reward"));
+    }
     let Some(Work::Eval(eval)) = job.spec.other_work() else { return job.spec.main_score() };
     let Phase::Succeeded { summary, .. } = &job.phase else { return None };
     let measured = Vec::from_iter(summary.results.keys().map(String::as_str));

@@ -118,6 +118,7 @@ fn generated_rows_are_the_same_here_and_in_a_killed_or_stopped_job() {
     assert_eq!(desk.0.wait_job(1)["attempt"], 2);
     desk.says("job logs 1", true, "resuming after 4 of 6 prompts");
     assert_eq!(desk.rows_of("last"), whole);
+    assert_eq!(desk.0.show(1)["main_score"], "reward");
     assert_eq!(desk.run("job metrics 1 --format json")[0]["loss"], 0.0);
     for format in ["tensorboard", "wandb"] {
         let run = desk.run(&format!("job metrics 1 --format {format}"));

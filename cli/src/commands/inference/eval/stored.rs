@@ -16,7 +16,7 @@ use fleetune_shared::{Artifact, ArtifactFile, JobId, JobRef, Weights};
 
 use crate::Failure;
 use crate::context::Context;
-use crate::fleet::{JobWeights, Selector, evaluated};
+use crate::fleet::{JobWeights, PullRecord, Selector, evaluated};
 use crate::model_card::read_card;
 use crate::output::{Output, sanitize_line};
 
@@ -75,6 +75,17 @@ impl Stored {
         open(&self.path)
     }
 
+    /// Returns the main score that a pull has recorded. An unreadable record only gives a warning.
+    fn pulled_main_score(&self, output: &Output) -> Result<Option<MainScore>, Failure> {
+        match PullRecord::main_score_of(&self.path) {
+            Err(Failure::Error(why)) => {
+                output.warn(&sanitize_line(&format!("the main score is unknown: {}", why.message)));
+                Ok(None)
+            }
+            other => other,
+        }
+    }
+
     fn has_scorers(&self) -> bool {
         Score::all(&self.answers).iter().any(|it| !it.is_of_verdicts())
     }
@@ -98,7 +109,7 @@ impl Source {
         if path.is_dir() {
             return Self::of_folder(name, &context.output);
         } else if is_path {
-            return Self::of_file(name);
+            return Self::of_file(name, &context.output);
         }
         let reference =
             name.parse::<JobRef>().map_err(|error| Failure::usage(&error.to_string()))?;
@@ -153,16 +164,20 @@ impl Source {
             }
             other => other?,
         };
-        let main = ranking.as_ref().map(|it| MainScore::of_training(&it.metric));
+        let main = match &ranking {
+            Some(it) => Some(MainScore::of_training(&it.metric)),
+            None => own.pulled_main_score(output)?,
+        };
         let directions = ranking.map(Directions::by).unwrap_or_default();
         Ok(Self { name: name.into(), own, base: read(Artifact::BASE_ANSWERS)?, directions, main })
     }
 
     /// Takes the first model of a file that is not the base.
-    fn of_file(name: &str) -> Result<Self, Failure> {
+    fn of_file(name: &str, output: &Output) -> Result<Self, Failure> {
         let own = Stored::read(Path::new(name), None)?;
         let adapter = own.answers.adapters().iter().min_by_key(|it| *it == BASE).cloned();
-        Self { name: name.into(), own, base: None, directions: Directions::default(), main: None }
+        let main = own.pulled_main_score(output)?;
+        Self { name: name.into(), own, base: None, directions: Directions::default(), main }
             .with_adapter(adapter.as_deref())
     }
 
