@@ -11,7 +11,7 @@ use fleetune_scheduler::state::{
     AccessChange, Admission, ClockReading, Command, Entry, Health, Refusal, State, Submitted,
 };
 use fleetune_shared::internal::{ALLOCATION_LABEL, AgentHistoryQuery, AgentTime, IncidentKind};
-use fleetune_shared::{Device, JobId, Offer, RequestId};
+use fleetune_shared::{Device, JobId, JobSpec, Offer, RequestId};
 
 use crate::oom_retry::{runs_out, trains};
 use crate::scenario::{Fleet, GIB, is_queued, name, needs, offer, phase};
@@ -433,6 +433,37 @@ fn nodes_on_which_other_jobs_fail_do_not_show_that_a_job_is_the_cause() {
     let jobs = [fleet.submit(needs(4.0)), fleet.submit(needs(4.0))];
     fail_in_allocations(&mut fleet, &jobs, 100);
     assert_eq!(jobs.map(|job| fleet.job(job).machine_failures), [8, 8], "they end after a week");
+}
+
+#[test]
+fn trials_of_one_sweep_that_all_crash_are_the_cause() {
+    let mut fleet = timed_fleet();
+    let trial = || JobSpec { sweep: Some("rates".into()), ..needs(4.0) };
+    let jobs = [fleet.submit(trial()), fleet.submit(trial())];
+    fail_in_allocations(&mut fleet, &jobs, 100);
+    for job in jobs.map(|id| fleet.job(id)) {
+        assert_eq!((phase(job), job.machine_failures), ("failed", 5));
+    }
+}
+
+#[test]
+fn a_crashing_job_waits_a_week_for_a_workstation_that_is_off() {
+    let mut fleet = timed_fleet();
+    join(&mut fleet, "off", 10.0, None);
+    fleet.apply(Command::AgentLost { agent: name("off"), now_ms: fleet.now_ms });
+    let id = fleet.submit(needs(9.0));
+    fail_in_allocations(&mut fleet, &[id], 100);
+    assert_eq!((phase(fleet.job(id)), fleet.job(id).machine_failures), ("failed", 8));
+
+    join(&mut fleet, "desk", 20.0, None);
+    expire_after(&mut fleet, TEMPORARY_KEPT_MS + HOUR);
+    let id = fleet.submit(needs(9.0));
+    for _ in 0..7 {
+        fleet.wait(25 * HOUR);
+        fleet.settle();
+        fleet.fault(id, "a defect in the trainer");
+    }
+    assert_eq!(phase(fleet.job(id)), "failed", "also without allocations");
 }
 
 #[test]

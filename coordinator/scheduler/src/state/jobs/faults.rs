@@ -40,7 +40,7 @@ pub(in crate::state) fn retry_after_ms(faults: u32, served_ms: u64) -> Option<u6
 /// to count as demand. [`AVOID_MS`] keeps it from the agents on which it has failed.
 pub(in crate::state) const LATE_RETRY_MS: u64 = RETRY_MS[1];
 
-/// Number of machines that show a job to be the cause, if it is the only one that fails on them.
+/// Number of machines that show a job to be the cause, if only it and its sweep fail on them.
 pub const WITNESSES_MIN: usize = 3;
 
 /// Measured time after a job's first failure in an allocation from which the cluster is taken to
@@ -50,7 +50,8 @@ pub const OTHER_NODE_WITHIN_MS: u64 = 7 * 24 * 3_600_000;
 /// Machine for which a job waits after all of [`RETRY_MS`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OtherMachine<'a> {
-    /// Suitable agent on which it has not failed. It may be busy or gone.
+    /// Suitable agent on which it has not failed. It may be busy, or gone within
+    /// [`OTHER_NODE_WITHIN_MS`].
     Agent(&'a AgentName),
     /// Machine that a later allocation may bring.
     Allocation,
@@ -127,9 +128,12 @@ impl Health {
         }
     }
 
-    /// Returns whether a job other than this one has failed.
-    pub(in crate::state) fn has_failed_besides(&self, job: JobId) -> bool {
-        self.jobs.iter().any(|other| *other != job)
+    /// Returns whether a job has failed that `is_same_work` refuses.
+    pub(in crate::state) fn has_failed_besides(
+        &self,
+        is_same_work: impl Fn(JobId) -> bool,
+    ) -> bool {
+        self.jobs.iter().any(|job| !is_same_work(*job))
     }
 
     /// Removes the failures of a job that failed on other machines too.

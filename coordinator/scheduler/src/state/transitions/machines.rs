@@ -123,25 +123,26 @@ impl State {
     }
 
     /// Counts the machines on which a job has failed, under the names `tried` or earlier ones, and on
-    /// which no other job fails.
-    fn count_witnesses(&self, job: JobId, tried: &BTreeSet<&AgentName>) -> usize {
-        let stored = self.temporary_agents.machines.avoided_by(job);
+    /// which no job outside its sweep fails.
+    fn count_witnesses(&self, job: &Job, tried: &BTreeSet<&AgentName>) -> usize {
+        let in_sweep = |other: &Job| job.spec.sweep.is_some() && other.spec.sweep == job.spec.sweep;
+        let is_same_work = |id: JobId| id == job.id || self.job(id).is_some_and(in_sweep);
+        let stored = self.temporary_agents.machines.avoided_by(job.id);
         let stored = stored.map(|it| (MachineId::Named(&it.machine), &it.health));
         let listed = tried.iter().filter_map(|name| self.agent(name));
         let listed = listed.filter_map(|agent| Some((self.machine_id(agent)?, &agent.health)));
         let mut is_faulty: BTreeMap<MachineId<'_>, bool> = BTreeMap::new();
         for (machine, health) in stored.chain(listed) {
-            *is_faulty.entry(machine).or_default() |= health.has_failed_besides(job);
+            *is_faulty.entry(machine).or_default() |= health.has_failed_besides(is_same_work);
         }
         is_faulty.into_values().filter(|is_faulty| !is_faulty).count()
     }
 
-    /// Returns the measured time for which a job has failed in allocations, now on the agent `last`.
-    fn failing_ms(&self, job: &Job, last: &AgentName) -> u64 {
+    /// Returns the measured time for which a job has failed in allocations. Other failures have no
+    /// date: with `counts_undated` they count from the job's submission.
+    fn failing_ms(&self, job: &Job, counts_undated: bool) -> u64 {
         let since_ms = self.temporary_agents.machines.failing_since_ms.get(&job.id).copied();
-        // An older agent names no machine, so its failures have no date.
-        let is_undated = self.agent(last).is_some_and(|it| self.machine_id(it).is_none());
-        since_ms.or(is_undated.then_some(job.submitted_ms)).map_or(0, |ms| self.age_ms(ms))
+        since_ms.or(counts_undated.then_some(job.submitted_ms)).map_or(0, |ms| self.age_ms(ms))
     }
 
     /// Returns the best chance of a job whose latest failure is on the agent `last`; `None` if the
@@ -149,19 +150,22 @@ impl State {
     pub(crate) fn other_machine(&self, job: &Job, last: &AgentName) -> Option<OtherMachine<'_>> {
         let (supply, request) = (self.supply(), ResourceRequest::for_job(job));
         let tried: BTreeSet<&AgentName> = failed_on(job).map(|it| it.0).chain([last]).collect();
+        let awaits_absent = self.failing_ms(job, true) < OTHER_NODE_WITHIN_MS;
         let untried = supply.machines().filter(|agent| {
             !tried.contains(&agent.name)
                 && supply.can_run(&request, agent)
                 && self.machine_id(agent).is_some()
-                && (agent.present || !self.is_temporary(&agent.name))
+                && (agent.present || (awaits_absent && !self.is_temporary(&agent.name)))
         });
         if let Some(agent) = untried.min_by_key(|it| !it.is_schedulable() || it.paused) {
             return Some(OtherMachine::Agent(&agent.name));
         }
         let can_come =
             supply.recent_for(&request).is_some() || supply.autoscaler_for(&request).is_some();
-        let may_help = self.count_witnesses(job.id, &tried) < WITNESSES_MIN
-            && self.failing_ms(job, last) < OTHER_NODE_WITHIN_MS;
+        // An older agent names no machine, so its failures have no date.
+        let is_undated = self.agent(last).is_some_and(|it| self.machine_id(it).is_none());
+        let may_help = self.count_witnesses(job, &tried) < WITNESSES_MIN
+            && self.failing_ms(job, is_undated) < OTHER_NODE_WITHIN_MS;
         (can_come && may_help).then_some(OtherMachine::Allocation)
     }
 
