@@ -58,8 +58,8 @@ use crate::{AgentError, Settings};
 /// Time for which an idle temporary agent waits for the coordinator to let it leave.
 const DEPARTURE_WITHIN: Duration = Duration::from_secs(10);
 
-/// Multiple of [`Settings::stop_grace`] that a trainer gets if only the coordinator waits. By default
-/// that is [`Settings::silence_max`], so a job's last checkpoint may be as slow as its others.
+/// Multiple of [`Settings::stop_grace`] that a trainer gets while it makes progress, if only the
+/// coordinator waits.
 const YIELD_GRACES: u32 = 15;
 
 /// Everything that one agent needs to start.
@@ -396,11 +396,16 @@ impl Session {
                 let id = AttemptId::from_proto(stop.job, stop.attempt);
                 match stop.reason() {
                     StopReason::Yield if stop.for_owner => {
-                        self.release(id, "its agent was paused", self.yield_within);
+                        self.release(
+                            id,
+                            Release::within("its agent was paused", self.yield_within),
+                        );
                     }
                     StopReason::Yield => {
                         let within = self.stop_grace.saturating_mul(YIELD_GRACES);
-                        self.release(id, "the coordinator has asked it to stop", within);
+                        let release =
+                            Release::within("the coordinator has asked it to stop", within);
+                        self.release(id, Release { silence_max: self.stop_grace, ..release });
                     }
                     StopReason::Cancelled | StopReason::Fenced | StopReason::Unspecified => {
                         self.kill(id, stop.reason().as_str_name());
@@ -493,14 +498,18 @@ impl Session {
         self.attempts.insert(id, Arc::new(control));
     }
 
-    fn release(&mut self, id: AttemptId, why: &str, within: Duration) {
+    fn release(&mut self, id: AttemptId, mut wanted: Release) {
         match self.attempts.get(&id) {
             Some(control) => {
-                let wanted = Release { why: why.to_owned(), deadline: StdInstant::now() + within };
                 control.send_if_modified(|control| {
                     let fresh = match control {
                         Control::Run => true,
-                        Control::Release(before) => wanted.deadline < before.deadline,
+                        Control::Release(before) => {
+                            wanted.deadline = wanted.deadline.min(before.deadline);
+                            wanted.silence_max = wanted.silence_max.min(before.silence_max);
+                            wanted.deadline < before.deadline
+                                || wanted.silence_max < before.silence_max
+                        }
                         Control::Kill => false,
                     };
                     if fresh {
@@ -515,7 +524,7 @@ impl Session {
 
     fn release_all(&mut self, why: &str, within: Duration) {
         for id in Vec::from_iter(self.attempts.keys().copied()) {
-            self.release(id, why, within);
+            self.release(id, Release::within(why, within));
         }
     }
 

@@ -55,7 +55,8 @@ pub struct Settings {
     /// Maximum time without progress. After it, a trainer counts as hung and is killed.
     pub silence_max: Duration,
     /// Time limit for a trainer to write a checkpoint after a stop request. A job that the
-    /// coordinator moves, preempts or stops gets 15 times as long.
+    /// coordinator moves, preempts or stops gets it anew with each sign of progress, up to 15 times
+    /// as long in all.
     pub stop_grace: Duration,
 }
 

@@ -108,6 +108,20 @@ pub(crate) struct Release {
     pub(crate) why: String,
     /// Time at which the trainer is killed if it has not written its checkpoint.
     pub(crate) deadline: Instant,
+    /// Time without progress after which it is killed sooner.
+    pub(crate) silence_max: Duration,
+}
+
+impl Release {
+    /// Returns a request that gives the trainer a fixed time.
+    pub(crate) fn within(why: &str, time: Duration) -> Self {
+        Self { why: why.to_owned(), deadline: Instant::now() + time, silence_max: time }
+    }
+
+    /// Returns the time at which the trainer is killed if it shows no progress from now on.
+    fn next_deadline(&self) -> Instant {
+        self.deadline.min(Instant::now() + self.silence_max)
+    }
 }
 
 /// Start of an attempt.
@@ -324,6 +338,9 @@ impl Attempt {
                         // checkpoint aside.
                         if advanced {
                             silence.as_mut().reset(tokio::time::Instant::now() + silence_max);
+                            if let Some(release) = &released {
+                                grace.as_mut().reset(release.next_deadline().into());
+                            }
                         }
                     }
                     Err(status) => break status,
@@ -336,6 +353,7 @@ impl Attempt {
                         continue;
                     }
                     process.kill().await;
+                    late = released.is_some();
                     let seconds = silence_max.as_secs();
                     let message =
                         format!("the trainer made no progress for {seconds} s and was ended");
@@ -348,7 +366,7 @@ impl Attempt {
                     listener.exit_context.needs_banned_kernel = false;
                 }
                 release = release_changed(&mut self.control, released.as_ref()) => {
-                    grace.as_mut().reset(release.deadline.into());
+                    grace.as_mut().reset(release.next_deadline().into());
                     if released.replace(release).is_none() {
                         process.request_stop();
                     }

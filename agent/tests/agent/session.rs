@@ -367,7 +367,9 @@ async fn an_attempt_that_yields_uploads_a_checkpoint_before_it_is_released() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_coordinator_gets_a_checkpoint_that_is_too_slow_for_a_shutdown() {
     let (mut fleet, folder) = (Fleet::start(), folder());
-    let trainer = "started; read word; sleep 2; checkpoint 8; exit 3";
+    let trainer = r#"started; read word
+        for n in $(seq 20); do echo '{"event":"progress","units":'$n'}'; sleep 0.1; done
+        checkpoint 8; exit 3"#;
     let agent = Agent::join_with(&fleet, folder.path(), trainer, |settings| {
         settings.stop_grace = Duration::from_secs(1);
     });
@@ -394,6 +396,24 @@ async fn a_trainer_that_will_not_stop_is_killed_within_the_grace() {
     fleet.stop_job(5, 1, StopReason::Yield);
     assert!(matches!(fleet.report().await.1, Change::Released(_)));
     agent.shut_down().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trainer_that_hangs_after_a_stop_is_released_by_either_limit() {
+    for seconds in [[1, 600], [600, 2]] {
+        let (mut fleet, folder) = (Fleet::start(), folder());
+        let trainer = "started; read word; sleep 10; checkpoint 8; exit 3";
+        let agent = Agent::join_with(&fleet, folder.path(), trainer, |settings| {
+            [settings.stop_grace, settings.silence_max] = seconds.map(Duration::from_secs);
+        });
+        fleet.hello().await;
+        fleet.start_job(5, 1, job(&fleet), None);
+        fleet.next("start", |m| matches!(m, Up::Report(_)).then_some(())).await;
+        fleet.stop_job(5, 1, StopReason::Yield);
+        let Change::Released(released) = fleet.report().await.1 else { panic!("{seconds:?}") };
+        assert!(released.message.ends_with("not ready in time"), "{released:?}");
+        agent.shut_down().await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

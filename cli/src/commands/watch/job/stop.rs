@@ -17,8 +17,8 @@ use crate::fleet::{describe_stopped, show_jobs};
 ///
 /// The command and the job's log say which step was kept. A waiting or paused job ends at once with
 /// its checkpoint, and a job that has made no step is cancelled. A job that fails, loses its agent
-/// or needs more than 60 seconds to stop ends with its last stored checkpoint. A job that reaches
-/// its last step first has its usual result.
+/// or does not stop in time (60 seconds without progress, 15 minutes in all) ends with its last
+/// stored checkpoint. A job that reaches its last step first has its usual result.
 ///
 /// A trial that you stop is ranked by the value of the kept weights, if they have one. In a mean
 /// over seeds it is lost instead, as is any trial that a limit stops. `job resume` completes it.
