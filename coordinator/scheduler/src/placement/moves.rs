@@ -301,9 +301,7 @@ impl<'a> Search<'a> {
             let speed = mover.card.speed / mover.sharers as f64;
             let faster = self.targets.iter().take_while(|it| it.card.speed > speed);
             let (saved_ms, target) = faster
-                .filter(|it| {
-                    !it.is_taken && !earlier.iter().any(|old| old.rules_out(&it.agent.name))
-                })
+                .filter(|it| !it.is_taken && Move::may_follow(earlier, &it.agent.name))
                 .filter_map(|it| Some((left_ms.checked_sub(mover.left_ms_on(it)?)?, it)))
                 .filter(|(ms, it)| *ms >= saved_ms_min && self.can_finish(mover, &request, it))
                 .min_by_key(|(ms, _)| Reverse(*ms))?;

@@ -99,6 +99,7 @@ fn check_gpus(Fleet { state, now_ms, .. }: &Fleet) {
 }
 
 /// Checks that no job has moved for speed to an agent to which it had moved, or that it left for speed.
+/// The exception is the return right after it has first made room.
 fn check_moves(run: &mut Run<'_>) {
     let moves = run.moves().to_vec();
     for (at, now) in moves.iter().enumerate() {
@@ -108,7 +109,12 @@ fn check_moves(run: &mut Run<'_>) {
             continue;
         }
         run.count("a job moves for speed");
-        for old in moves[..at].iter().filter(|it| it.job == now.job) {
+        let earlier: Vec<_> = moves[..at].iter().filter(|it| it.job == now.job).collect();
+        let room = earlier.iter().position(|it| matches!(it.cause, MoveCause::Room { .. }));
+        if room.is_some_and(|room| room + 1 == earlier.len() && earlier[room].from == now.to) {
+            continue;
+        }
+        for old in earlier {
             let undoes = matches!(old.cause, MoveCause::Speed { .. }) && old.from == now.to;
             assert!(old.to != now.to && !undoes, "{now:?} follows {old:?}");
         }

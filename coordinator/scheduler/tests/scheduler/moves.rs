@@ -182,6 +182,21 @@ fn a_small_job_makes_room_for_a_later_large_one_and_returns_once() {
 }
 
 #[test]
+fn a_job_returns_once_to_the_card_to_which_it_had_moved_for_speed() {
+    let mut fleet = two_cards(3_000);
+    let small = run_on(&mut fleet, "slow", 6, 1_000);
+    for _ in 0..2 {
+        begin_move(&mut fleet);
+        restart(&mut fleet, small, "fast");
+        let waiting = fleet.submit(job(18.0, 100));
+        assert_eq!(begin_move(&mut fleet).cause, MoveCause::Room { waiting });
+        restart(&mut fleet, small, "slow");
+        fleet.apply(Command::Cancel { job: waiting, now_ms: fleet.now_ms });
+    }
+    assert_eq!(next_move(&fleet), None);
+}
+
+#[test]
 fn a_move_keeps_its_target_its_steps_and_its_retries() {
     let mut fleet = two_cards(3_000);
     let id = run_on(&mut fleet, "slow", 6, 1_000);
