@@ -92,12 +92,12 @@ pub(crate) fn complete_blob(
     // File of the previous try, which another download has removed.
     let mut removed: Option<File> = None;
     while !is_whole()? {
-        let (earlier, is_first_try) = (partials(blobs, file)?, removed.is_none());
+        let (mut earlier, is_first_try) = (partials(blobs, file)?, removed.is_none());
         let (own, path) = create(blobs, file).map_err(HubError::io(blobs))?;
         let is_complete = |it: &File| it.metadata().is_ok_and(|meta| meta.len() == file.bytes);
         match removed.take().filter(is_complete) {
             Some(complete) => copy(&complete, &own).map_err(HubError::io(&path))?,
-            None => resume(&earlier, &own, file, observer)
+            None => resume(&mut earlier, &own, file.bytes, observer)
                 .inspect_err(|_| _ = fs::remove_file(&path))?,
         }
         // Only once, so that two downloads do not remove each other's files for ever.
@@ -148,33 +148,40 @@ fn create(blobs: &Path, file: &RemoteFile) -> io::Result<(File, PathBuf)> {
     created.keep().map_err(|failed| failed.error)
 }
 
-/// Fills `own` with the bytes of the furthest download of `file`.
+/// Fills `own` with the bytes of the furthest download of a file of `bytes`. A source that
+/// cannot be copied leaves the list `earlier`, so that it is kept.
 ///
 /// # Errors
 /// If the disk has no room for a copy, and the bytes cannot be moved.
 fn resume(
-    earlier: &[Partial],
+    earlier: &mut Vec<Partial>,
     own: &File,
-    file: &RemoteFile,
+    bytes: u64,
     observer: &mut dyn Observer,
 ) -> Result<()> {
-    let usable =
-        earlier.iter().filter(|it| it.origin != Origin::Unrelated && it.bytes <= file.bytes);
+    let usable = earlier.iter().filter(|it| it.origin != Origin::Unrelated && it.bytes <= bytes);
     let Some(longest) = usable.max_by_key(|it| it.bytes) else { return Ok(()) };
     let source = longest.path.display();
     match File::open(&longest.path).and_then(|it| copy(&it, own)) {
         Err(error) if matches!(error.kind(), StorageFull | QuotaExceeded) => {
-            move_bytes(&longest.path, own).map_err(|why| {
+            let moved = if longest.is_spared() {
+                Err(io::Error::other("another program may still write it"))
+            } else {
+                move_bytes(&longest.path, own)
+            };
+            moved.map_err(|why| {
                 HubError::new(
                     HubErrorKind::Io,
                     format!("copying {source}: {error}; moving it: {why}"),
                 )
-                .hint(format!("remove it, or make room for {} bytes", file.bytes))
+                .hint(format!("remove it, or make room for {bytes} bytes"))
             })?;
         }
         // A copy that breaks off is a valid start too.
         Err(error) if !is_gone(&error) => {
             observer.note(&format!("copying {source}: {error}; some bytes are downloaded again"));
+            let kept = longest.path.clone();
+            earlier.retain(|it| it.path != kept);
         }
         Ok(()) if longest.is_spared() => {
             observer.note(&format!("copied {source}; remove it unless another program writes it"));
@@ -223,6 +230,25 @@ mod tests {
     use std::io::Write;
 
     use super::*;
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_source_outlives_a_copy_that_fails() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("source");
+        fs::write(&path, "123").unwrap();
+        let found =
+            |origin| vec![Partial { path: path.clone(), origin, bytes: 3, idle: Duration::ZERO }];
+        let mut notes = Vec::<String>::new();
+        let full = File::options().write(true).open("/dev/full").unwrap();
+        let error = resume(&mut found(Origin::Legacy), &full, 9, &mut notes).unwrap_err();
+        assert!(error.message.ends_with("another program may still write it"), "{error}");
+
+        let (mut earlier, read_only) = (found(Origin::Sibling), File::open(&path).unwrap());
+        resume(&mut earlier, &read_only, 9, &mut notes).unwrap();
+        remove_needless(&earlier);
+        assert_eq!(fs::read(&path).unwrap(), b"123");
+    }
 
     #[test]
     fn a_move_frees_its_source_and_shares_no_file_with_a_running_download() {
