@@ -145,14 +145,17 @@ impl Sessions {
     }
 
     /// Returns the connected agents whose reported hours `is_new` accepts, with those hours.
+    /// A session without a site means none, unless its agent `reports` them: then they are unknown.
     pub(crate) fn new_hours(
         &self,
+        reports: impl Fn(&AgentName) -> bool,
         is_new: impl Fn(&AgentName, Option<&LentHours>) -> bool,
     ) -> Vec<(AgentName, Option<LentHours>)> {
         let open = self.lock();
         let news = |(agent, line): (&AgentName, &SessionHandle)| {
             let hours = line.site.as_ref().and_then(|it| it.hours.as_ref());
-            is_new(agent, hours).then(|| (agent.clone(), hours.cloned()))
+            let is_known = line.site.is_some() || !reports(agent);
+            (is_known && is_new(agent, hours)).then(|| (agent.clone(), hours.cloned()))
         };
         open.sessions.iter().filter_map(news).collect()
     }
@@ -267,6 +270,17 @@ impl Open {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_lost_site_erases_no_hours() {
+        for (has_site, reports, erased) in [(false, true, 0), (false, false, 1), (true, true, 1)] {
+            let (sessions, agent) = (Sessions::default(), "desk".parse::<AgentName>().unwrap());
+            let site =
+                has_site.then(|| AgentSite { agent: agent.clone(), machine: None, hours: None });
+            let _open = sessions.open(&agent, None, site, &Clock::start());
+            assert_eq!(sessions.new_hours(|_| reports, |_, hours| hours.is_none()).len(), erased);
+        }
+    }
 
     #[test]
     fn the_last_reported_site_serves_one_session_and_ends_with_it() {

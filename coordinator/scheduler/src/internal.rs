@@ -22,7 +22,7 @@ pub use crate::state::agents::autoscalers::Autoscaler;
 pub use crate::state::agents::temporary::TemporaryLookups;
 pub use crate::state::bookings::BookingLookups;
 pub use crate::state::kept_tags::KeptTags;
-pub use crate::state::lent_hours::{HOURS_LEVEL, has_other_hours};
+pub use crate::state::lent_hours::{HOURS_LEVEL, has_other_hours, reports_hours};
 pub use crate::state::log::operation::Operation;
 pub use crate::state::log::record_change::{AgentStanding, RecordChange};
 pub use crate::state::queue::supply::failing_autoscalers;

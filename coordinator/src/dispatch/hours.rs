@@ -1,6 +1,6 @@
 //! Owners' hours on their way from the sessions to the log, from which all plans read them.
 
-use fleetune_scheduler::internal::{HOURS_LEVEL, Operation, has_other_hours};
+use fleetune_scheduler::internal::{HOURS_LEVEL, Operation, has_other_hours, reports_hours};
 
 use crate::coordinator::Coordinator;
 
@@ -10,7 +10,10 @@ pub(super) async fn record(coordinator: &Coordinator) {
         return;
     }
     let changes = coordinator.state(|state| {
-        coordinator.sessions.new_hours(|agent, hours| has_other_hours(state, agent, hours))
+        coordinator.sessions.new_hours(
+            |agent| reports_hours(state, agent),
+            |agent, hours| has_other_hours(state, agent, hours),
+        )
     });
     for (agent, hours) in changes {
         let entry = coordinator.operation_entry(Operation::LentHours { agent, hours });

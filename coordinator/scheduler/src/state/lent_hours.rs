@@ -5,6 +5,7 @@ use fleetune_shared::internal::LentHours;
 
 use super::State;
 use super::effect::{Effect, Outcome, done};
+use super::level::reads_level;
 
 /// Lowest level at which members read the hours of an agent.
 pub const HOURS_LEVEL: u32 = 4;
@@ -13,6 +14,12 @@ pub const HOURS_LEVEL: u32 = 4;
 #[must_use]
 pub fn has_other_hours(state: &State, agent: &AgentName, reported: Option<&LentHours>) -> bool {
     state.lent_hours.get(agent) != reported && state.agent(agent).is_some()
+}
+
+/// Returns whether a listed agent is of a version that reports its hours.
+#[must_use]
+pub fn reports_hours(state: &State, agent: &AgentName) -> bool {
+    state.agent(agent).is_some_and(|it| reads_level(&it.version, HOURS_LEVEL))
 }
 
 impl State {

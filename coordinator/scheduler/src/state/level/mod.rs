@@ -117,7 +117,12 @@ fn numbers(version: &str) -> Option<[u32; 3]> {
 
 /// Returns whether a version reads more than level 1, which stands for all earlier releases.
 pub(in crate::state) fn has_levels(version: &str) -> bool {
-    numbers(version) >= numbers(LEVELS[1].version)
+    reads_level(version, 2)
+}
+
+/// Returns whether a version has reached a level, counted from 1.
+pub(super) fn reads_level(version: &str, level: u32) -> bool {
+    numbers(version) >= numbers(LEVELS[level as usize - 1].version)
 }
 
 /// Returns whether a version reads level 3, which brought images.
