@@ -46,9 +46,7 @@ impl JudgeCache {
         if known.is_some() {
             return known;
         }
-        // A job whose settings are no JSON may ask no judge.
-        let json = serde_json::from_slice(&content_of(blobs, file)?);
-        let judges = json.map(JobEvaluation::judges_in).unwrap_or_default();
+        let judges = parse_judges(&content_of(blobs, file)?).ok()?;
         self.insert(file, judges.clone());
         Some(judges)
     }
@@ -62,6 +60,11 @@ impl JudgeCache {
     }
 }
 
+/// Returns the judges in an evaluation's list of scorers, or in the recipe of its options.
+pub(crate) fn parse_judges(content: &[u8]) -> serde_json::Result<Vec<String>> {
+    serde_json::from_slice(content).map(JobEvaluation::judges_in)
+}
+
 /// Returns at most [`JobEvaluation::FILE_BYTES_MAX`] of a file; `None` if this member cannot read it.
 pub(crate) fn content_of(blobs: &BlobStore, blob: BlobHash) -> Option<Vec<u8>> {
     let mut content = Vec::new();
@@ -71,4 +74,15 @@ pub(crate) fn content_of(blobs: &BlobStore, blob: BlobHash) -> Option<Vec<u8>> {
         content.extend(chunk);
     }
     Some(content)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bad_json_is_not_a_list_without_judges() {
+        assert!(parse_judges(b"[]").unwrap().is_empty());
+        assert!(parse_judges(b"[").unwrap_err().is_eof());
+    }
 }

@@ -6,11 +6,11 @@ use fleetune_scheduler::internal::JudgesInUse;
 use fleetune_scheduler::state::State;
 use fleetune_shared::ArtifactFile;
 use fleetune_shared::internal::JobEvaluation;
-use serde_json::Value;
 use tokio_stream::StreamExt;
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
+use crate::evaluation_files::parse_judges;
 
 impl Coordinator {
     /// Returns the judges in an evaluation's list of scorers, or in the recipe of its options.
@@ -29,9 +29,7 @@ impl Coordinator {
             let chunk = chunk.map_err(|why| Error::Unavailable(format!("{name}: {why}")))?;
             content.extend_from_slice(&chunk.bytes);
         }
-        let json: Value = serde_json::from_slice(&content)
-            .map_err(|why| Error::Invalid(format!("{name}: {why}")))?;
-        Ok(JobEvaluation::judges_in(json))
+        parse_judges(&content).map_err(|why| Error::Invalid(format!("{name}: {why}")))
     }
 
     /// Returns the judges of unfinished work. It reads small files, each once.
