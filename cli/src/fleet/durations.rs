@@ -1,14 +1,16 @@
 //! Durations of new work on the fleet's own GPUs.
 
-use fleetune_proto::internal::speeds;
+use std::collections::BTreeMap;
+
+use fleetune_proto::internal::{ReadsJobs, speeds};
 use fleetune_proto::{Client, ClientError};
 use fleetune_scheduler::calibration::ThroughputStats;
 use fleetune_scheduler::internal::ends::{EpochRows, durations};
 use fleetune_scheduler::internal::sweep::with_values;
 use fleetune_scheduler::sweep::Values;
-use fleetune_shared::internal::{HasKind, recipe_of_sweep};
+use fleetune_shared::internal::{HasKind, Open, recipe_of_sweep};
 use fleetune_shared::view::AgentView;
-use fleetune_shared::{StageSpec, StageWork, Submission};
+use fleetune_shared::{AgentName, StageSpec, StageWork, Submission};
 
 use crate::output::Durations;
 
@@ -18,15 +20,26 @@ const ROWS_ASSUMED: u64 = 1_000;
 /// Connected agents, and the speeds of their GPUs.
 pub(crate) struct MeasuredFleet {
     pub(crate) agents: Vec<AgentView>,
+    /// Speeds of those that were compared, as shares of the fastest.
+    pub(crate) relative_speeds: BTreeMap<AgentName, f64>,
     /// The error says why the coordinator tells none.
     pub(crate) speeds: Result<ThroughputStats, String>,
 }
 
 impl MeasuredFleet {
     pub(crate) async fn ask(client: &Client) -> Result<Self, ClientError> {
-        let mut agents = client.agents().await?;
+        let mut agents = client.views().agents().await?;
         agents.retain(|agent| agent.connected);
-        Ok(Self { agents, speeds: speeds(client).await.map_err(|error| error.message) })
+        let relative_speeds = agents
+            .iter()
+            .filter_map(|it| Some((it.name.clone(), it.extras.relative_speed?)))
+            .collect();
+        let agents = agents.into_iter().map(Open::into_released).collect();
+        Ok(Self {
+            agents,
+            relative_speeds,
+            speeds: speeds(client).await.map_err(|error| error.message),
+        })
     }
 
     /// Returns the durations of one training job, a sweep or a pipeline.
@@ -62,7 +75,7 @@ impl MeasuredFleet {
         };
         let mut rows = rows.clone();
         rows.assumed = if is_counted { None } else { Some(ROWS_ASSUMED) };
-        let kinds = durations(&self.agents, measured, &stages, &rows);
+        let kinds = durations(&self.agents, measured, &self.relative_speeds, &stages, &rows);
         Durations::ByGpu { kinds, rows_assumed: rows.assumed }
     }
 }

@@ -1,5 +1,5 @@
-//! Expected end of a job as users see it. Placement knows only the steps of checkpoints, because
-//! other steps are not replicated.
+//! Expected end of a job for views, forecasts and moves. Placement knows only the steps of
+//! checkpoints, because other steps are not replicated.
 
 use fleetune_shared::{AttemptEnd, RungResult};
 
@@ -7,16 +7,25 @@ use crate::state::log::timing::LIVE_STEPS_MIN;
 use crate::state::{Job, Progress, State};
 
 /// Returns the expected end of a job on a GPU whose latest reported step is `step`. A limit of
-/// hours may end it before its last step.
+/// hours may end it before its last step. An overdue prediction gives `None`.
 #[must_use]
 pub fn expected_end_ms(job: &Job, step: Option<u64>, now_ms: u64) -> Option<u64> {
     job.lease()?;
+    shown(job, own_end_ms(job, step, now_ms)?, now_ms)
+}
+
+/// Returns an end as users see it: within the job's limit of hours, and not if it has passed.
+pub(crate) fn shown(job: &Job, end_ms: u64, now_ms: u64) -> Option<u64> {
+    (end_ms >= now_ms).then(|| end_ms.min(job.deadline_ms().unwrap_or(u64::MAX)))
+}
+
+/// Returns the end by the job's own pace, or else by the prediction at its placement.
+fn own_end_ms(job: &Job, step: Option<u64>, now_ms: u64) -> Option<u64> {
     let by_steps = || {
         let began = job.progress.filter(|_| job.is_running())?.began;
         extrapolate(began, (step?, now_ms), job.steps_to_run(job.steps_total)?)
     };
-    let end_ms = by_steps().or_else(|| job.ends_ms())?;
-    Some(job.deadline_ms().map_or(end_ms, |deadline_ms| deadline_ms.min(end_ms)))
+    by_steps().or_else(|| job.ends_ms())
 }
 
 /// Returns the milliseconds for a step of a running job, if its own progress tells them.
@@ -33,8 +42,7 @@ pub(crate) fn step_ms(job: &Job, step: Option<u64>, now_ms: u64) -> Option<f64> 
     Some(ms.saturating_sub(began.1) as f64 / (step - began.0) as f64)
 }
 
-/// Returns when a job leaves its GPU: by its own pace, or else after `factor` times the duration that
-/// the model of speed expects now.
+/// Returns when a job leaves its GPU: at [`last_step_ms`], or at its limit of hours.
 pub(crate) fn leaves_ms(
     state: &State,
     job: &Job,
@@ -42,15 +50,41 @@ pub(crate) fn leaves_ms(
     factor: f64,
     now_ms: u64,
 ) -> Option<u64> {
+    job.lease()?;
+    last_step_ms(state, job, step, factor, now_ms).into_iter().chain(job.deadline_ms()).min()
+}
+
+/// Returns when a job on a GPU reaches its last step or its next rung: by its own pace, or else after
+/// `factor` times the duration that the model of speed expects now.
+pub(crate) fn last_step_ms(
+    state: &State,
+    job: &Job,
+    step: Option<u64>,
+    factor: f64,
+    now_ms: u64,
+) -> Option<u64> {
     let lease = job.lease()?;
+    let scaled = |ms: u64| (ms as f64 * factor) as u64;
     let by_model = || {
-        let ms = (state.ms_expected(job, state.agent(&lease.agent)?)? as f64 * factor) as u64;
+        let (model, agent) = (state.speed_model(), state.agent(&lease.agent)?);
+        let ms = scaled(model.time(job, agent)?.total_ms());
         // An attempt that is overdue still needs some time.
-        Some(lease.since_ms.saturating_add(ms).max(now_ms.saturating_add(ms / 10)))
+        let end_ms = lease.since_ms.saturating_add(ms).max(now_ms.saturating_add(ms / 10));
+        // Only timings tell the steps from the start.
+        if model.is_empty() {
+            return Some(end_ms);
+        }
+        // However long the start takes, the remaining steps follow it.
+        let (done, done_ms) = match job.progress.filter(|_| job.is_running()) {
+            Some(progress) => step.map_or(progress.last, |step| (step, now_ms)),
+            None => (0, now_ms),
+        };
+        let rest = model.time_of_steps(job.steps_after(done, job.steps_total)?, job, agent)?;
+        let rest_ms = scaled(rest.run_ms.saturating_add(rest.sharing_ms));
+        Some(end_ms.max(done_ms.saturating_add(rest_ms)))
     };
     let end_ms = if step_ms(job, step, now_ms).is_some() { None } else { by_model() };
-    let end_ms = end_ms.or_else(|| expected_end_ms(job, step, now_ms));
-    end_ms.into_iter().chain(job.deadline_ms()).min()
+    end_ms.or_else(|| own_end_ms(job, step, now_ms))
 }
 
 /// Returns the time that a trial takes, as a multiple of what the model of speed expects: in its

@@ -1,8 +1,10 @@
 //! Moves of running jobs that the leader decides.
 
 use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::moves::{Move, Plan, plan_with_moves};
+use fleetune_scheduler::internal::moves::{Move, Plan, plan_with_steps};
 use fleetune_scheduler::placement::{self, Policy};
+use fleetune_scheduler::state::State;
+use fleetune_shared::JobId;
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
@@ -15,7 +17,10 @@ pub(super) fn plan(coordinator: &Coordinator, policy: Policy, now_ms: u64) -> Pl
         let commands = coordinator.state(|state| placement::plan(state, &liveness, policy, now_ms));
         return Plan { commands, next_move: None };
     }
-    coordinator.state(|state| plan_with_moves(state, &liveness, policy, now_ms))
+    // The journal may read a file, so the state is not locked meanwhile.
+    let state = coordinator.state(State::clone);
+    let step_of = |id: JobId| coordinator.journal.latest(id).map(|it| it.step);
+    plan_with_steps(&state, &liveness, policy, &step_of, now_ms)
 }
 
 /// Proposes a move, and writes its reason into the job's log.

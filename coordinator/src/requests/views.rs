@@ -7,14 +7,14 @@ use std::time::Instant;
 use fleetune_scheduler::admit::Part;
 use fleetune_scheduler::internal::bookings::{Booking, booking_views};
 use fleetune_scheduler::internal::ends::{
-    EndForecast, ExpectedEnds, ForecastSubjects, expected_ends, has_queued_jobs, with_live_steps,
+    EndForecast, ExpectedEnds, ForecastSubjects, expected_ends, has_queued_jobs, live_end_ms,
+    with_live_steps,
 };
 use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, trial_counts, view_with};
 use fleetune_scheduler::internal::sweep_control::{losses_and_retry, lost_in_pipeline};
 use fleetune_scheduler::internal::{BookingLookups, Retention, TemporaryLookups};
 use fleetune_scheduler::internal::{groups, main_score, max_new_tokens};
 use fleetune_scheduler::state::{Job, Phase, Refusal, State};
-use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::{Liveness, explain, list, pipeline, view};
 use fleetune_shared::internal::BookingView;
 use fleetune_shared::internal::{
@@ -198,7 +198,16 @@ impl<'a> Views<'a> {
     /// Returns one page of the jobs that match a filter.
     pub(crate) fn page(&self, filter: &JobFilter) -> LinePage {
         let can_read = |job: &Job| self.caller.can_read(job);
-        self.listed_page(list::page_for(self.state_for_lists(), &self.liveness, filter, &can_read))
+        let queued = JobFilter { phases: vec![JobPhase::Queued], limit: Some(0), ..filter.clone() };
+        let has_starts = (filter.phases.is_empty() || filter.phases.contains(&JobPhase::Queued))
+            && has_queued_jobs(&self.state)
+            && list::page_for(&self.state, &self.liveness, &queued, &can_read).total > 0;
+        self.listed_page(list::page_for(
+            self.state_for(has_starts),
+            &self.liveness,
+            filter,
+            &can_read,
+        ))
     }
 
     /// Returns the first jobs of the queue.
@@ -212,7 +221,9 @@ impl<'a> Views<'a> {
 
     /// Returns the summaries of the given jobs.
     pub(crate) fn summaries(&self, ids: &BTreeSet<JobId>) -> Vec<JobLine> {
-        self.listed(list::named(self.state_for_lists(), &self.liveness, ids))
+        let mut jobs = ids.iter().filter_map(|id| self.state.job(*id));
+        let has_starts = jobs.any(|job| job.phase.kind() == JobPhase::Queued);
+        self.listed(list::named(self.state_for(has_starts), &self.liveness, ids))
     }
 
     /// Adds the progress that is not replicated, and reduces the jobs of others to their public part.
@@ -229,7 +240,7 @@ impl<'a> Views<'a> {
                     job.spec.measures_tasks(),
                 );
             }
-            summary.expected_end_ms = expected_end_ms(job, summary.steps, now_ms);
+            summary.expected_end_ms = live_end_ms(&self.state, job, summary.steps, now_ms);
             Some(if self.caller.can_read(job) { summary } else { public::summary(job, summary) })
         };
         jobs.into_iter().filter_map(visible).collect()

@@ -8,8 +8,8 @@ use axum::extract::{Path, Query};
 use axum::http::header;
 use axum::response::{IntoResponse, Response};
 use fleetune_card::README;
+use fleetune_scheduler::internal::ends::live_end_ms;
 use fleetune_scheduler::sweep::idle_warning;
-use fleetune_scheduler::time_left::expected_end_ms;
 use fleetune_scheduler::view::Evaluated;
 use fleetune_shared::internal::{
     AgentDetails, GroupFilter, GroupKind, GroupPosition, HasKeys, Importances, JobLine,
@@ -179,7 +179,7 @@ pub(super) fn progress(views: &Views<'_>, id: JobId) -> Value {
         "weights": {"latest": weights(Weights::Latest), "best": weights(Weights::Best)},
         "eval_loss": evaluations.last,
         "eval_loss_best": evaluations.best,
-        "expected_end_ms": coordinator.state(|state| expected_end_ms(state.job(id)?, step, now_ms)),
+        "expected_end_ms": coordinator.state(|state| live_end_ms(state, state.job(id)?, step, now_ms)),
     })
 }
 

@@ -25,6 +25,8 @@ const FITTED_MAX: usize = 2 * CARDS_MAX;
 const LONG_MS: f64 = 600_000.0;
 /// Weight of a comparison by tokens per second, whose jobs may have had different data.
 const TOKEN_WEIGHT: f64 = 0.25;
+/// Weight of a time on a shared card, whose jobs need not have overlapped throughout.
+const SHARED_WEIGHT: f64 = 0.1;
 /// Spread that is assumed before attempts show their own, and the number of attempts that it counts as.
 pub(crate) const SPREAD_ASSUMED: f64 = 0.25;
 const SPREAD_WEIGHT: f64 = 2.0;
@@ -296,11 +298,15 @@ fn discount_short(all: &mut [Weighted<'_>]) {
 }
 
 /// Compares cards by the attempts that had them alone: by the time of the same work, and by the
-/// tokens per second of similar work.
+/// tokens per second of similar work. A card without such an attempt has only its shared times.
 fn compare(cards: usize, all: &[Weighted<'_>]) -> Comparison {
     let alone = || all.iter().filter(|it| it.timing.others == 0);
-    let by_time =
-        by_key(alone().map(|it| (it.timing.key, it.lap(it.ln_unit_ms(), it.time_weight))));
+    let timed_alone: BTreeSet<usize> = alone().map(|it| it.card).collect();
+    let shared = all.iter().filter(|it| !timed_alone.contains(&it.card));
+    let times = alone().map(|it| (it, 1.0)).chain(shared.map(|it| (it, SHARED_WEIGHT)));
+    let by_time = by_key(
+        times.map(|(it, weight)| (it.timing.key, it.lap(it.ln_unit_ms(), weight * it.time_weight))),
+    );
     let by_tokens = by_key(alone().filter_map(|it| {
         let mut key = it.timing.key.on_any_data();
         key.text.length = Log2Bucket::of(0);

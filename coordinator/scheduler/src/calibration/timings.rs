@@ -81,6 +81,11 @@ impl CardTimings {
         self.shared.get(&card).filter(|it| it.attempts.contains(&attempt))
     }
 
+    /// Returns the token rate in the latest timing of an attempt.
+    pub(crate) fn token_rate(&self, card: u64, attempt: (JobId, Attempt)) -> Option<f64> {
+        self.cards.get(&card)?.latest.iter().find(|it| it.attempt == attempt)?.token_rate
+    }
+
     pub(super) fn apply(&mut self, card: u64, family: GpuFamily, change: TimingChange) {
         match change {
             TimingChange::Shared(attempts) => {

@@ -3,13 +3,19 @@
 use fleetune_shared::JobId;
 use fleetune_shared::view::JobPhase;
 
-use crate::state::State;
-use crate::time_left::leaves_ms;
+use crate::state::{Job, State};
+use crate::time_left::{last_step_ms, leaves_ms, shown};
 
 /// Returns whether a list of jobs can have an expected start.
 #[must_use]
 pub fn has_queued_jobs(state: &State) -> bool {
     !state.in_phase(JobPhase::Queued).is_empty()
+}
+
+/// Returns the expected end of a job on a GPU, by its latest `step` or the current model of speed.
+#[must_use]
+pub fn live_end_ms(state: &State, job: &Job, step: Option<u64>, now_ms: u64) -> Option<u64> {
+    shown(job, last_step_ms(state, job, step, 1.0, now_ms)?, now_ms)
 }
 
 /// Returns a copy whose speeds and expected ends follow `step_of`, the latest step of a running job.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::view::AgentView;
-use fleetune_shared::{Availability, ByteSize, Gpu, JobId, Offer, StageSpec, StageWork};
+use fleetune_shared::{AgentName, Availability, ByteSize, Gpu, JobId, Offer, StageSpec, StageWork};
 
 use super::length::EpochRows;
 use super::outcomes::EndForecast;
@@ -26,11 +26,13 @@ pub struct GpuDuration {
 }
 
 /// Returns the duration of stages on each kind of GPU, with one job on a GPU at a time. It uses only
-/// speeds that similar jobs had on that kind. A job or a sweep is a single stage.
+/// speeds that similar jobs had on that kind. A job or a sweep is a single stage. It counts only
+/// the agents that meet its requirements, with their `relative_speeds`.
 #[must_use]
 pub fn durations(
     agents: &[AgentView],
     speeds: &ThroughputStats,
+    relative_speeds: &BTreeMap<AgentName, f64>,
     stages: &[StageSpec],
     rows: &EpochRows,
 ) -> Vec<GpuDuration> {
@@ -52,9 +54,21 @@ pub fn durations(
     };
     let mut found = Vec::new();
     let mut measured: Vec<&Agent> = Vec::new();
-    for agents in kinds.values() {
-        let duration = on(agents, Some(agents[0].offer.gpu.clone()));
-        if duration.forecast.end.is_some() {
+    let median = |agents: &[&Agent]| {
+        let mut known: Vec<f64> =
+            agents.iter().filter_map(|it| relative_speeds.get(&it.name).copied()).collect();
+        known.sort_by(f64::total_cmp);
+        known.get(known.len() / 2).copied()
+    };
+    for all in kinds.values() {
+        let agents = allowed(all, &stages);
+        let mut duration = on(&agents, Some(agents[0].offer.gpu.clone()));
+        if let Some(end) = &mut duration.forecast.end {
+            // The speeds are those of the median card of each kind.
+            let factor = median(all).zip(median(&agents)).map_or(1.0, |(kind, own)| kind / own);
+            for ms in [&mut end.at_ms, &mut end.earliest_ms, &mut end.latest_ms] {
+                *ms = (*ms as f64 * factor).round() as u64;
+            }
             measured.extend(agents);
         }
         found.push(duration);
@@ -64,6 +78,20 @@ pub fn durations(
         found.push(on(&measured, None));
     }
     found
+}
+
+/// Returns the agents that meet the requirements of a single stage, or else all.
+fn allowed<'a>(agents: &[&'a Agent], stages: &[StageSpec]) -> Vec<&'a Agent> {
+    let [stage] = stages else { return agents.to_vec() };
+    let recipe = match &stage.work {
+        StageWork::Job { spec } => spec.recipe().cloned(),
+        StageWork::Sweep { spec } => with_values(&recipe_of_sweep(spec), &Values::new()).ok(),
+    };
+    let mut meeting = agents.to_vec();
+    meeting.retain(|agent| {
+        recipe.as_ref().is_none_or(|it| it.requirements.unmet(&agent.offer).is_none())
+    });
+    if meeting.is_empty() { agents.to_vec() } else { meeting }
 }
 
 fn no_step(_: JobId) -> Option<u64> {

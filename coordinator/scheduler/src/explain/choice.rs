@@ -5,9 +5,13 @@ use fleetune_shared::view::{GpuVerdict, Verdict};
 
 use super::ExplainContext;
 use crate::placement::arrivals::reserved;
+use crate::placement::moves::move_obstacle;
 use crate::placement::{NEAR_TIE, assignments_now};
 use crate::state::speed::Evidence;
 use crate::state::{Agent, Command, Job};
+
+const GAIN_RULE: &str = "a job moves only if that saves enough time and moves are on \
+    (see `fleetune docs scheduling-and-quotas#moves`)";
 
 impl ExplainContext<'_> {
     /// Returns the reason of a waiting job that moves, or whose only GPUs are the targets of moves.
@@ -76,11 +80,7 @@ impl ExplainContext<'_> {
         let others = others.filter_map(|it| Some((it, self.state.agent(&it.agent)?)));
         let others = others.map(|(gpu, agent)| (gpu, agent, model.card(agent)));
         let fastest = others.max_by_key(|(gpu, _, card)| {
-            (
-                card.evidence != Evidence::Assumed,
-                (card.speed * 1000.0).round() as u32,
-                gpu.jobs == 0,
-            )
+            (card.evidence != Evidence::Assumed, card.rank(), gpu.jobs == 0)
         });
         let Some((gpu, other, card)) = fastest else {
             return "no other available GPU can run it".into();
@@ -92,10 +92,13 @@ impl ExplainContext<'_> {
         if own_card.is_untried() {
             return "this GPU is tried, as it has no measured speed".into();
         }
-        if own_card.evidence == Evidence::Assumed {
+        let (ratio, inverse) = (card.speed / own_card.speed, own_card.speed / card.speed);
+        // The speed of its GPU model cannot tell a card from its twins.
+        let needed =
+            if own.family == other.family { Evidence::Measured } else { Evidence::GpuModel };
+        if own_card.evidence < needed {
             return "its GPU has not been compared with the others yet".into();
         }
-        let (ratio, inverse) = (card.speed / own_card.speed, own_card.speed / card.speed);
         if inverse > NEAR_TIE {
             return format!("this GPU is {inverse:.1} times as fast as the next, `{name}`");
         }
@@ -111,7 +114,8 @@ impl ExplainContext<'_> {
         let obstacle = if gpu.jobs > 0 || gpu.verdict != Verdict::Fits {
             "but busy"
         } else if !job.is_waiting() {
-            "and idle now (`fleetune docs scheduling-and-quotas#moves` says when a job moves)"
+            let rule = move_obstacle(self.state, job, other).unwrap_or(GAIN_RULE);
+            return format!("`{name}` is {ratio:.1} times as fast, and idle now, but {rule}");
         } else if self.next_agents.get().is_some_and(|all| all.values().any(|it| it == name)) {
             "but another job gets it"
         } else if gains_little && work.fetch_ms_on(other) > work.fetch_ms_on(own) {

@@ -141,7 +141,7 @@ impl Job {
     }
 
     /// Returns the same once it has reached `step`, and its trainer has counted `steps_total`.
-    pub(in crate::state) fn steps_after(&self, step: u64, steps_total: Option<u64>) -> Option<u64> {
+    pub(crate) fn steps_after(&self, step: u64, steps_total: Option<u64>) -> Option<u64> {
         let done = self.checkpoint.as_ref().map_or(step, |checkpoint| checkpoint.step.max(step));
         Some(self.steps_to_run(self.spec.steps().or(steps_total))?.saturating_sub(done))
     }
@@ -229,9 +229,9 @@ impl CardSpeed {
         Self { speed: self.hoped_speed, ..self }
     }
 
-    /// Returns that speed in thousandths, at least 1.
+    /// Returns the speed in thousandths, at least 1.
     pub(crate) fn rank(self) -> u32 {
-        ((self.hoped().speed * 1000.0).round() as u32).max(1)
+        ((self.speed * 1000.0).round() as u32).max(1)
     }
 
     /// Returns the duration of any job on text with at most `work` × 10⁶ parameters × tokens.

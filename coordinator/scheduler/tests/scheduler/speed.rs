@@ -1,7 +1,7 @@
 //! The model of speed, fed by reports as the leader feeds it.
 
 use fleetune_scheduler::calibration::EstimateKey;
-use fleetune_scheduler::internal::ends::measured_speeds;
+use fleetune_scheduler::internal::ends::{measured_speeds, with_live_steps};
 use fleetune_scheduler::internal::speed::{LEVEL, relative_speed, with_step_timing, with_timing};
 use fleetune_scheduler::state::{Command, Report, State};
 use fleetune_shared::{
@@ -134,6 +134,20 @@ fn a_checkpoint_compares_cards_that_had_different_data() {
     let entry = with_step_timing(&fleet.state, entry, Some((2, 1e3)));
     fleet.state.apply_entry(entry).reply.unwrap();
     assert_eq!(percents(&fleet.state), [25, 100]);
+    let live = with_live_steps(&fleet.state, &|_| Some(3), fleet.now_ms);
+    assert_eq!(percents(&live), [25, 100], "a later step keeps the token rate");
+}
+
+#[test]
+fn a_card_that_was_always_shared_is_compared_too() {
+    let mut fleet = fleet(&[("b", 10.0)]);
+    fleet.join_with("a", Offer { max_jobs_per_gpu: Some(2), ..offer(10.0) }, &[]);
+    run(&mut fleet, "b", work(""), 100);
+    let job = begin(&mut fleet, "a", work(""));
+    run(&mut fleet, "a", work(""), 800);
+    fleet.finish(job);
+    assert_eq!(percents(&fleet.state), [25, 100]);
+    assert_eq!(chosen(&mut fleet), "b");
 }
 
 #[test]

@@ -43,7 +43,11 @@ fn a_fleet_changes_only_the_table_and_its_own_keys() {
         let fleet = Fleet {
             device,
             gpus: vec![super::gpu("A100 of the lab", fleetune_shared::ByteSize(40 << 30))],
-            measured: MeasuredFleet { agents: Vec::new(), speeds: Err(String::new()) },
+            measured: MeasuredFleet {
+                agents: Vec::new(),
+                relative_speeds: [].into(),
+                speeds: Err(String::new()),
+            },
         };
         let alone = estimate.estimates(&context, |_| None).unwrap();
         let both = estimate.estimates(&context, |_| Some(fleet)).unwrap();

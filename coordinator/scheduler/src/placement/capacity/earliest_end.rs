@@ -37,7 +37,7 @@ struct Cohort {
 impl Cohort {
     /// Returns the cohort of a GPU with this number of other jobs.
     fn of(state: &State, capacity: &GpuCapacity<'_>, jobs: u32) -> Self {
-        let rank = state.speed_model().card(capacity.agent).rank();
+        let rank = state.speed_model().card(capacity.agent).hoped().rank();
         let dropped = (rank.ilog2() + 1).saturating_sub(RANK_BITS);
         let alone = COST_SCALE / u64::from((rank >> dropped) << dropped);
         Self { alone, jobs, family: capacity.family }

@@ -45,7 +45,8 @@ impl State {
             let agent = self.agent(&job.lease()?.agent)?;
             Some((self.card_key(agent), agent.family, self.timing(job, agent, step, now_ms)?))
         });
-        if let Some((card, family, timing)) = found {
+        if let Some((card, family, mut timing)) = found {
+            timing.token_rate = self.timings.stored().token_rate(card, timing.attempt);
             self.timings.apply(card, family, TimingChange::Timed(timing));
         }
     }

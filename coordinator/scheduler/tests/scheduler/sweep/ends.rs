@@ -327,10 +327,33 @@ fn only_measured_gpus_have_a_duration() {
     let work = StageWork::Sweep { spec: Box::new(sweep) };
     let stages = [StageSpec { name: String::new(), needs: Vec::new(), work }];
     let agents = fleetune_scheduler::view::agents(&fleet.state, &fleet.liveness);
-    let found = durations(&agents, &measured_speeds(&fleet.state), &stages, &EpochRows::default());
+    let found = durations(
+        &agents,
+        &measured_speeds(&fleet.state),
+        &BTreeMap::new(),
+        &stages,
+        &EpochRows::default(),
+    );
     let [small, large] = &found[..] else { panic!("{found:?}") };
     assert!(hours(&small.forecast, 0).is_some_and(|it| (0.8..=1.4).contains(&it)), "{small:?}");
     assert_eq!((small.count, large.count, large.forecast.end), (2, 1, None));
+}
+
+#[test]
+fn a_duration_is_that_of_the_agents_with_the_jobs_label() {
+    let mut fleet = measured_lab().simulation.fleet;
+    fleet.join_with("slow", Offer { labels: ["slow".to_owned()].into(), ..gpu(12.0) }, &[]);
+    let agents = fleetune_scheduler::view::agents(&fleet.state, &fleet.liveness);
+    let speeds = measured_speeds(&fleet.state);
+    let relative = BTreeMap::from([(name("gpu-0"), 1.0), (name("slow"), 0.25)]);
+    let [any, slow] = ["", "labels: [slow]"].map(|keys| {
+        let spec = Box::new(asks(8.0, &format!("max_steps: 90\ndtype: float32\n{keys}")));
+        let stages =
+            [StageSpec { name: String::new(), needs: Vec::new(), work: StageWork::Job { spec } }];
+        let found = durations(&agents, &speeds, &relative, &stages, &EpochRows::default());
+        (found[0].count, found[0].forecast.end.unwrap().at_ms)
+    });
+    assert_eq!((any.0, slow), (2, (1, 4 * any.1)));
 }
 
 #[test]
