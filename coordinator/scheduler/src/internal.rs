@@ -55,14 +55,14 @@ pub mod speed {
 
 /// Moves of running jobs to other GPUs.
 pub mod moves {
-    pub use crate::placement::moves::{Plan, plan_with_moves};
+    pub use crate::placement::moves::{Plan, plan_with_moves, plan_with_steps};
     pub use crate::state::moves::{Move, MoveCause};
 }
 
 /// Expected ends and durations.
 pub mod ends {
     pub use crate::ends::length::EpochRows;
-    pub use crate::ends::live::{has_queued_jobs, with_live_steps};
+    pub use crate::ends::live::{has_queued_jobs, live_end_ms, with_live_steps};
     pub use crate::ends::outcomes::EndForecast;
     pub use crate::ends::planned::{GpuDuration, durations};
     pub use crate::ends::{

@@ -10,6 +10,7 @@ use fleetune_scheduler::internal::ends::{
     EndForecast, ExpectedEnds, ForecastSubjects, expected_ends, has_queued_jobs, live_end_ms,
     with_live_steps,
 };
+use fleetune_scheduler::internal::speed::relative_speed;
 use fleetune_scheduler::internal::sweep::{idle_keys, ranked_sweep, trial_counts, view_with};
 use fleetune_scheduler::internal::sweep_control::{losses_and_retry, lost_in_pipeline};
 use fleetune_scheduler::internal::{BookingLookups, Retention, TemporaryLookups};
@@ -344,7 +345,8 @@ impl<'a> Views<'a> {
     fn open_agent(&self, view: AgentView) -> AgentDetails {
         let temporary = self.state.is_temporary(&view.name);
         let booking = self.bookings(self.state.booking_on(&view.name)).pop();
-        Open::new(view, AgentExtras { temporary, booking })
+        let speed = self.state.agent(&view.name).and_then(|it| relative_speed(&self.state, it));
+        Open::new(view, AgentExtras { temporary, booking, relative_speed: speed })
     }
 
     /// Returns the views of all agents.

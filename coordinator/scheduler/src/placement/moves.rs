@@ -8,8 +8,8 @@ use std::cell::OnceCell;
 use std::cmp::Reverse;
 use std::collections::HashSet;
 
-use fleetune_shared::AgentName;
 use fleetune_shared::internal::HasKind;
+use fleetune_shared::{AgentName, JobId};
 
 use super::arrivals::{reserved, takes};
 use super::hosts::Hosts;
@@ -19,6 +19,7 @@ use crate::state::agents::temporary::TemporaryLookups;
 use crate::state::moves::{Move, MoveCause};
 use crate::state::speed::{CardSpeed, Evidence, WorkCost, transfer_ms};
 use crate::state::{Agent, Command, FairShareQueue, Job, Reservation, ResourceRequest, State};
+use crate::time_left::last_step_ms;
 
 /// A move for speed saves at least one in this many parts of the job's remaining time.
 const SAVED_PARTS: u64 = 5;
@@ -44,10 +45,22 @@ pub struct Plan {
 /// Returns the commands of [`super::plan`] and a move.
 #[must_use]
 pub fn plan_with_moves(state: &State, liveness: &Liveness, policy: Policy, now_ms: u64) -> Plan {
+    plan_with_steps(state, liveness, policy, &|_| None, now_ms)
+}
+
+/// Returns the same for a leader. `step_of` gives the latest step of a running job.
+#[must_use]
+pub fn plan_with_steps(
+    state: &State,
+    liveness: &Liveness,
+    policy: Policy,
+    step_of: &dyn Fn(JobId) -> Option<u64>,
+    now_ms: u64,
+) -> Plan {
     let agents = agents(state, liveness);
     let (mut commands, decisions) = plan_on(state, &agents, liveness, policy, now_ms);
     let next_move = decisions.and_then(|decisions| {
-        let mut search = Search::new(state, &agents, &decisions, now_ms)?;
+        let mut search = Search::new(state, &agents, &decisions, step_of, now_ms)?;
         search.for_room(&decisions).or_else(|| search.for_speed())
     });
     if let Some(Move { to, .. }) = &next_move {
@@ -55,6 +68,24 @@ pub fn plan_with_moves(state: &State, liveness: &Liveness, policy: Policy, now_m
         commands.retain(|it| !matches!(it, Command::Assign { agent, .. } if agent == to));
     }
     Plan { commands, next_move }
+}
+
+/// Returns the rule that keeps a job from moving to a faster, idle GPU, whatever that would save.
+pub(crate) fn move_obstacle(state: &State, job: &Job, target: &Agent) -> Option<&'static str> {
+    if !job.spec.kind().resumes() {
+        Some("a job of this kind cannot move")
+    } else if !takes_moves(state, target) {
+        Some("no job moves to a temporary or failing agent")
+    } else if !Move::may_follow(state.moves_of(job.id), &target.name) {
+        Some("the job has moved to or from it before")
+    } else {
+        (!job.is_running()).then_some("a job moves only once it runs")
+    }
+}
+
+/// Returns whether jobs move to an agent. An allocation ends at a time that the coordinator does not know.
+fn takes_moves(state: &State, agent: &Agent) -> bool {
+    !state.is_temporary(&agent.name) && !agent.health.is_on_probation()
 }
 
 /// Running job that can continue elsewhere from a checkpoint.
@@ -145,6 +176,7 @@ impl<'a> Search<'a> {
         state: &'a State,
         agents: &[(&'a Agent, bool)],
         decisions: &[Decision],
+        step_of: &dyn Fn(JobId) -> Option<u64>,
         now_ms: u64,
     ) -> Option<Self> {
         let connected = agents.iter().filter(|(_, connected)| *connected).map(|(agent, _)| *agent);
@@ -167,14 +199,12 @@ impl<'a> Search<'a> {
         let is_free = |it: &&Agent| is_open(state, it, now_ms) && !promised.contains(&it.name);
         let mut targets = Vec::new();
         for agent in window(&idle, second).into_iter().filter(is_free) {
-            // An allocation ends at a time that the coordinator does not know.
-            if !state.is_temporary(&agent.name) && !agent.health.is_on_probation() {
+            if takes_moves(state, agent) {
                 let is_taken = taken.contains(&agent.name);
                 targets.push(Target { agent, card: model.card(agent), is_taken });
             }
         }
-        let thousandths = |card: CardSpeed| (card.speed * 1000.0).round() as u32;
-        targets.sort_by_key(|it| (Reverse(thousandths(it.card)), it.agent.offer.usable()));
+        targets.sort_by_key(|it| (Reverse(it.card.rank()), it.agent.offer.usable()));
         let mut movers = Vec::new();
         let seen = window(&busy, second * WINDOW as u64);
         for agent in seen.iter().copied().filter(is_free) {
@@ -194,7 +224,8 @@ impl<'a> Search<'a> {
                     card: model.card(agent),
                     work: model.cost(job.work_kind()),
                     sharers: state.sharers(agent).count(),
-                    work_ms: job.ends_ms().map(|ms| ms.saturating_sub(now_ms)),
+                    work_ms: last_step_ms(state, job, step_of(job.id), 1.0, now_ms)
+                        .and_then(|ms| ms.checked_sub(now_ms)),
                     limit_ms: job.deadline_ms().map_or(u64::MAX, |ms| ms.saturating_sub(now_ms)),
                     checkpoint_ms: 2 * transfer_ms(checkpoint_bytes(job, agent)),
                 });

@@ -2,8 +2,8 @@
 
 use crate::scenario::{Fleet, GIB, LEASE_MS, asks, checkpoint_with, gpu, name};
 use fleetune_scheduler::internal::Operation;
-use fleetune_scheduler::internal::ends::with_live_steps;
-use fleetune_scheduler::internal::moves::{Move, MoveCause, plan_with_moves};
+use fleetune_scheduler::internal::ends::{live_end_ms, with_live_steps};
+use fleetune_scheduler::internal::moves::{Move, MoveCause, plan_with_moves, plan_with_steps};
 use fleetune_scheduler::placement::{Forecast, Policy};
 use fleetune_scheduler::state::{Command, Effect, Report, State, StopReason};
 use fleetune_shared::internal::{LentHours, LentPeriod};
@@ -269,7 +269,10 @@ fn a_job_moves_to_a_card_for_speed_only_once() {
     drain(&mut fleet, "fast", false);
     assert_eq!(next_move(&fleet), None);
     let why = fleet.explain(id).summary;
-    assert!(why.contains("`fast` is 3.0 times as fast, and idle now"), "{why}");
+    assert!(
+        why.contains("`fast` is 3.0 times as fast, and idle now, but the job has moved"),
+        "{why}"
+    );
 }
 
 #[test]
@@ -362,6 +365,37 @@ fn a_start_follows_the_latest_step_of_the_job_ahead() {
     let live = with_live_steps(&fleet.state, &|_| Some(100), fleet.now_ms);
     let start_ms = Forecast::new(&live, &fleet.liveness, fleet.now_ms).expected_ms(next);
     assert_eq!(start_ms, Some(fleet.now_ms + 90_000));
+}
+
+#[test]
+fn the_steps_still_follow_an_overdue_start() {
+    let mut fleet = two_cards(3_000);
+    drain(&mut fleet, "fast", true);
+    let id = placed(&mut fleet, job(6.0, 100));
+    drain(&mut fleet, "fast", false);
+    fleet.wait(400_000);
+    let left_ms = |fleet: &Fleet, step: Option<u64>| {
+        live_end_ms(&fleet.state, fleet.job(id), step, fleet.now_ms).unwrap() - fleet.now_ms
+    };
+    assert_eq!(left_ms(&fleet, None), 300_000);
+    let why = fleet.explain(id).summary;
+    assert!(why.contains("but a job moves only once it runs"), "{why}");
+    start(&mut fleet, id);
+    assert_eq!(left_ms(&fleet, Some(2)), 294_000);
+    assert_eq!(next_move(&fleet).unwrap().to, name("fast"));
+}
+
+#[test]
+fn the_latest_step_decides_the_move_of_an_overdue_job() {
+    let mut fleet = two_cards(3_000);
+    run_on(&mut fleet, "slow", 6, 100);
+    fleet.wait(400_000);
+    for (step, moves) in [(10, true), (99, false)] {
+        let policy = Policy { lease_ms: LEASE_MS };
+        let plan =
+            plan_with_steps(&fleet.state, &fleet.liveness, policy, &|_| Some(step), fleet.now_ms);
+        assert_eq!(plan.next_move.is_some(), moves, "{step}");
+    }
 }
 
 #[test]
