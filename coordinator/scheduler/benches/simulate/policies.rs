@@ -20,20 +20,19 @@ fn mixed() -> Vec<Task> {
 }
 
 pub(crate) fn run(trace: Option<&str>) {
-    let burst = mixed();
-    for contention in CONTENTION {
-        compare(MIXED, &burst, contention);
-    }
     match trace.map(|path| workload::trace(path, SEED)) {
         Some(Ok(tasks)) => {
-            let title = format!("{} jobs of a trace, {GPUS} GPUs", tasks.len());
-            compare(&title, &tasks, CONTENTION[1]);
-            // A large cluster's trace leaves no GPU idle, so placement has no choice.
-            let fewer: Vec<Task> = tasks.into_iter().step_by(5).collect();
-            compare("every fifth of these jobs", &fewer, CONTENTION[1]);
+            // A large cluster's whole trace leaves no GPU idle, so placement has no choice.
+            let fewer: Vec<Task> = tasks.iter().step_by(5).cloned().collect();
+            compare(&format!("every fifth job of a trace, {GPUS} GPUs"), &fewer, CONTENTION[1]);
+            compare(&format!("all its {} jobs", tasks.len()), &tasks, CONTENTION[1]);
         }
         Some(Err(error)) => println!("{error}"),
-        None => println!("no trace was given: this part is skipped"),
+        None => {
+            for contention in CONTENTION {
+                compare(MIXED, &mixed(), contention);
+            }
+        }
     }
 }
 
