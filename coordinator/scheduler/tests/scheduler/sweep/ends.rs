@@ -346,10 +346,11 @@ fn a_duration_is_that_of_the_agents_with_the_jobs_label() {
     let agents = fleetune_scheduler::view::agents(&fleet.state, &fleet.liveness);
     let speeds = measured_speeds(&fleet.state);
     let relative = BTreeMap::from([(name("gpu-0"), 1.0), (name("slow"), 0.25)]);
-    let [any, slow] = ["", "labels: [slow]"].map(|keys| {
-        let spec = Box::new(asks(8.0, &format!("max_steps: 90\ndtype: float32\n{keys}")));
-        let stages =
-            [StageSpec { name: String::new(), needs: Vec::new(), work: StageWork::Job { spec } }];
+    let [any, slow] = [None, Some(vec!["slow".to_owned()])].map(|labels| {
+        let mut sweep = measured_sweep(&format!("{{parameters: {{{}}}}}", rates(1)));
+        sweep.recipe.labels = labels;
+        let work = StageWork::Sweep { spec: Box::new(sweep) };
+        let stages = [StageSpec { name: String::new(), needs: Vec::new(), work }];
         let found = durations(&agents, &speeds, &relative, &stages, &EpochRows::default());
         (found[0].count, found[0].forecast.end.unwrap().at_ms)
     });
