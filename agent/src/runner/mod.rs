@@ -118,9 +118,10 @@ impl Release {
         Self { why: why.to_owned(), deadline: Instant::now() + time, silence_max: time }
     }
 
-    /// Returns the time at which the trainer is killed if it shows no progress from now on.
-    fn next_deadline(&self) -> Instant {
-        self.deadline.min(Instant::now() + self.silence_max)
+    /// Returns the time at which the trainer is killed if it last showed progress, or waited for
+    /// rewards, at `active`.
+    fn deadline_after(&self, active: Instant) -> Instant {
+        self.deadline.min(active + self.silence_max)
     }
 }
 
@@ -339,7 +340,7 @@ impl Attempt {
                         if advanced {
                             silence.as_mut().reset(tokio::time::Instant::now() + silence_max);
                             if let Some(release) = &released {
-                                grace.as_mut().reset(release.next_deadline().into());
+                                grace.as_mut().reset(release.deadline_after(Instant::now()).into());
                             }
                         }
                     }
@@ -366,12 +367,18 @@ impl Attempt {
                     listener.exit_context.needs_banned_kernel = false;
                 }
                 release = release_changed(&mut self.control, released.as_ref()) => {
-                    grace.as_mut().reset(release.next_deadline().into());
+                    grace.as_mut().reset(release.deadline_after(Instant::now()).into());
                     if released.replace(release).is_none() {
                         process.request_stop();
                     }
                 }
                 () = &mut grace, if released.is_some() && !late => {
+                    let waited = released.as_ref().zip(process.last_wait_for_rewards());
+                    let until = waited.map(|(release, at)| release.deadline_after(at));
+                    if let Some(until) = until.filter(|until| *until > Instant::now()) {
+                        grace.as_mut().reset(until.into());
+                        continue;
+                    }
                     // The job resumes from the last checkpoint that was uploaded before.
                     late = true;
                     process.kill().await;

@@ -83,7 +83,7 @@ pub(super) fn start(
     let relay =
         Relay { id, client, waiting, adapters, control, to_server, from_server, open, fetches };
     let drained = async move {
-        let deadline = release_requested(&mut released).await.next_deadline();
+        let deadline = release_requested(&mut released).await.deadline_after(Instant::now());
         sleep(drain.min(deadline.saturating_duration_since(Instant::now()) / 2)).await;
     };
     let task = tokio::spawn(async move {
