@@ -458,7 +458,9 @@ fn a_crashing_job_waits_a_week_for_a_workstation_that_is_off() {
     join(&mut fleet, "desk", 20.0, None);
     expire_after(&mut fleet, TEMPORARY_KEPT_MS + HOUR);
     let id = fleet.submit(needs(9.0));
-    for _ in 0..7 {
+    // The week counts from the first fault, so the seventh does not end the job.
+    for _ in 0..8 {
+        assert!(!fleet.job(id).is_final());
         fleet.wait(25 * HOUR);
         fleet.settle();
         fleet.fault(id, "a defect in the trainer");

@@ -168,7 +168,7 @@ fn retries() -> Table {
             time(Duration::from_millis(scheduler::AVOID_MS)),
         )
         .row(
-            "machines on which only one job fails, until it waits for no further allocation",
+            "machines on which only one job or sweep fails, until it awaits no allocation",
             count(scheduler::WITNESSES_MIN),
         )
         .row(

@@ -127,5 +127,5 @@ pub(super) fn reads_level(version: &str, level: u32) -> bool {
 
 /// Returns whether a version reads level 3, which brought images.
 pub(in crate::state) fn has_images(version: &str) -> bool {
-    numbers(version) >= numbers("0.5.0")
+    reads_level(version, 3)
 }

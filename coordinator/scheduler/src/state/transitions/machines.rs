@@ -138,11 +138,15 @@ impl State {
         is_faulty.into_values().filter(|is_faulty| !is_faulty).count()
     }
 
-    /// Returns the measured time for which a job has failed in allocations. Other failures have no
-    /// date: with `counts_undated` they count from the job's submission.
+    /// Returns the measured time for which a job has failed in allocations. With `counts_undated`,
+    /// other failures count by the job's records. Those that it has dropped count at the same rate.
     fn failing_ms(&self, job: &Job, counts_undated: bool) -> u64 {
-        let since_ms = self.temporary_agents.machines.failing_since_ms.get(&job.id).copied();
-        since_ms.or(counts_undated.then_some(job.submitted_ms)).map_or(0, |ms| self.age_ms(ms))
+        if let Some(since_ms) = self.temporary_agents.machines.failing_since_ms.get(&job.id) {
+            return self.age_ms(*since_ms);
+        }
+        let failures = if counts_undated { u64::from(job.machine_failures) } else { 0 };
+        let oldest = (1..=failures).zip(job.attempts.iter().rev()).last();
+        oldest.map_or(0, |(kept, it)| self.age_ms(it.ended_ms).saturating_mul(failures) / kept)
     }
 
     /// Returns the best chance of a job whose latest failure is on the agent `last`; `None` if the
