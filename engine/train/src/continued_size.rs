@@ -220,7 +220,8 @@ mod tests {
         ] {
             let first = sized(keys, &changes);
             let note = first.note.unwrap();
-            let advice = format!("add `{}` to the recipe", missing.replace('\n', "`, `"));
+            let advice =
+                format!("add `{}` to the recipe that continues it", missing.replace('\n', "`, `"));
             assert!(note.ends_with(&advice), "{note}");
             let followed = sized(&format!("{keys}\n{missing}"), &changes);
             assert_eq!(followed.note, None);
@@ -231,7 +232,7 @@ mod tests {
     #[test]
     fn a_small_dora_adapter_counts_in_the_fast_plans() {
         let small = sized("", &json!({"r": 4, "use_dora": true}));
-        assert!(small.note.unwrap().ends_with("add `r: 4`, `use_dora: true` to the recipe"));
+        assert!(small.note.unwrap().contains("add `r: 4`, `use_dora: true` to the recipe"));
         let found = sizer().useful(&small.recipe);
         assert_eq!(found, sizer().useful(&recipe("r: 4\nuse_dora: true")));
         assert!(found > sizer().useful(&recipe("")));
