@@ -1,6 +1,6 @@
 //! Files that the agent computes from inputs, such as a quantised base model.
 //!
-//! Such a file is a blob like any other: named by its hash, verified before every use, and removed
+//! Such a file is a blob like any other: named by its hash, verified before its use, and removed
 //! when the cache is full. `derived/<key>.blob` holds the hash for a key, which names the inputs
 //! and the settings.
 

@@ -1,14 +1,16 @@
 //! Cache of job inputs by hash. A base model is downloaded only once.
 //!
-//! A blob is verified when it arrives and again for every job. A file that was damaged on disk is
-//! downloaded again and never used for training. If the cache is full, the least recently used
-//! blobs are removed ([`fleetune_blobs::blobs_to_evict`]). Other agents can read the blobs (`crate::share`), but this does
-//! not count as use.
+//! A blob is verified when it arrives and again before jobs use it ([`verified`]). A damaged file
+//! is downloaded again. If the cache is full, the least recently used blobs are removed
+//! ([`fleetune_blobs::blobs_to_evict`]). Other agents can read the blobs (`crate::share`), but this
+//! does not count as use.
 //!
 //! All agents of a workstation have one cache. A large file that a coordinator on the same disk
 //! stores is used where it is.
 
 mod derived;
+mod paused;
+mod verified;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
@@ -18,6 +20,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use fleetune_blobs::{BlobFolder, Outboard, StoredBlob, StoredError};
 use fleetune_proto::client::{BlobSources, Client, ClientError};
@@ -28,6 +31,8 @@ use thiserror::Error;
 use tracing::{info, warn};
 
 use crate::blocking::blocking;
+use paused::PausedJobs;
+use verified::Verifications;
 
 /// Error while providing an input.
 #[derive(Debug, Error)]
@@ -48,6 +53,8 @@ pub(crate) struct Cache {
     coordinator: Option<BlobFolder>,
     /// One lock for each requested blob, held while the blob is verified, downloaded or linked.
     known: Mutex<HashMap<BlobHash, Arc<tokio::sync::Mutex<()>>>>,
+    verifications: Verifications,
+    paused: Arc<PausedJobs>,
     /// Maximum size of the cache.
     limit: ByteSize,
     /// Total size of the running downloads.
@@ -61,7 +68,7 @@ pub(crate) struct Cache {
 const LARGE_BYTES_MIN: u64 = 16 << 20;
 /// Minimum size of a blob that is used from the folder of a coordinator. An own copy of a smaller
 /// one costs little, and outlasts its removal there.
-const BORROWED_BYTES_MIN: u64 = 512 << 20;
+const BORROWED_BYTES_MIN: u64 = 128 << 20;
 
 /// Maximum number of reported blobs. Every change of them is an entry in the coordinator's log.
 const LARGE_COUNT_MAX: usize = 32;
@@ -73,6 +80,7 @@ impl Cache {
     pub(crate) fn new(root: PathBuf, coordinator: Option<&Path>, limit: Option<ByteSize>) -> Self {
         let folder = BlobFolder::new(root);
         remove_abandoned(&folder);
+        let paused = Arc::new(PausedJobs::new(folder.root().join("paused")));
         let mut blobs = fleetune_blobs::cached(&folder);
         blobs.sort_by_key(|blob| Reverse(blob.used));
         let held: u64 = blobs.iter().map(|blob| blob.bytes).sum();
@@ -85,6 +93,8 @@ impl Cache {
             folder,
             coordinator: coordinator.map(|folder| BlobFolder::new(folder.join("blobs"))),
             known: Mutex::default(),
+            verifications: Verifications::default(),
+            paused,
             limit,
             pending_bytes: Mutex::new(0),
             large: Mutex::new(large),
@@ -139,7 +149,12 @@ impl Cache {
             let protected = fs::set_permissions(&from, Permissions::from_mode(0o444));
             protected.map_err(|source| StoredError::Io { path: from.clone(), source })
         };
-        match verify(file.blob, &from, done).await.and_then(protect) {
+        match self
+            .verifications
+            .verify(file.blob, &from, Instant::now(), done)
+            .await
+            .and_then(protect)
+        {
             Ok(()) => {
                 self.list(file);
                 true
@@ -205,8 +220,9 @@ impl Cache {
     /// Removes a blob that was found to be damaged while another agent read it.
     pub(crate) fn drop_damaged(&self, blob: BlobHash) {
         warn!("{}: does not match its hash, removed", self.path(blob).display());
+        self.verifications.forget(blob);
         let entry = self.entry(blob);
-        // A job that uses the blob at this moment verifies it itself.
+        // A blob that is locked at this moment is removed by its next verification.
         if let Ok(_guard) = entry.try_lock() {
             let _ = StoredBlob::remove(&self.unlist(blob));
         }
@@ -230,10 +246,13 @@ impl Cache {
         *self.pending_bytes.lock() += bytes;
         let pending_bytes = PendingBytes { cache: self, bytes };
         let wanted = *self.pending_bytes.lock();
-        let folder = self.folder.clone();
+        let (folder, paused) = (self.folder.clone(), Arc::clone(&self.paused));
+        let left = self.limit.0.saturating_sub(wanted);
         let inspect = move || {
             remove_abandoned(&folder);
-            Ok(fleetune_blobs::cached(&folder))
+            let blobs = fleetune_blobs::cached(&folder);
+            paused.shrink(&blobs, left);
+            Ok(blobs)
         };
         let blobs = blocking(inspect).await.unwrap_or_default();
         for blob in fleetune_blobs::blobs_to_evict(blobs, wanted, self.limit.0) {
@@ -283,10 +302,10 @@ impl Cache {
     /// must hold the lock of the blob.
     async fn verified(&self, blob: BlobHash, done: &Arc<AtomicU64>) -> Result<(), StoredError> {
         let path = self.path(blob);
-        let verified = verify(blob, &path, done).await;
+        let verified = self.verifications.verify(blob, &path, Instant::now(), done).await;
         match &verified {
             Ok(()) => {
-                if let Err(error) = fleetune_blobs::touch(&path) {
+                if let Err(error) = self.verifications.touch(blob, &path) {
                     warn!("{}: {error}; it may be removed before others", path.display());
                 }
             }
@@ -371,18 +390,6 @@ fn name(from: &Path, to: &Path) -> io::Result<()> {
     fs::hard_link(from, to)
 }
 
-/// Verifies a blob on disk against its hash. `done` counts the verified bytes.
-async fn verify(blob: BlobHash, path: &Path, done: &Arc<AtomicU64>) -> Result<(), StoredError> {
-    let (owned, done) = (path.to_owned(), Arc::clone(done));
-    let check = move || {
-        done.store(0, Ordering::Relaxed);
-        let count = |bytes| _ = done.fetch_add(bytes, Ordering::Relaxed);
-        Ok(StoredBlob::open(blob, &owned).and_then(|stored| stored.verify(count)))
-    };
-    let io = |source| StoredError::Io { path: path.to_owned(), source };
-    blocking(check).await.map_err(io)?
-}
-
 #[cfg(test)]
 mod tests {
     use std::fs::File;
@@ -461,6 +468,19 @@ mod tests {
         assert_eq!(unlisted(), Some(0));
         link_cached(&cache, &files[0], &folder.path().join("job")).await.unwrap();
         assert_eq!((unlisted(), cache.large_blobs().len()), (Some(1), LARGE_COUNT_MAX));
+    }
+
+    #[tokio::test]
+    async fn a_series_of_jobs_reads_a_blob_once() {
+        let folder = tempfile::tempdir().unwrap();
+        let root = folder.path().join("blobs");
+        let file = put(&root, "base", 10);
+        let cache = cache(&root, 100);
+        for expected in [4, 0, 0] {
+            let done = Arc::<AtomicU64>::default();
+            cache.verified(file.blob, &done).await.unwrap();
+            assert_eq!(done.load(Ordering::Relaxed), expected);
+        }
     }
 
     #[test]

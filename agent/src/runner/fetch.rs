@@ -137,8 +137,13 @@ pub(super) async fn fetch(
     if let Some(base) = &base {
         Box::pin(fetcher.link_quantized(base, &job.folder_of(InputRole::Model), workspace)).await?;
     }
-    for file in start.checkpoint.iter().flat_map(|checkpoint| &checkpoint.files) {
-        fetcher.link(file, &job.checkpoint(), CachePolicy::Discard).await?;
+    if let Some(checkpoint) = &start.checkpoint {
+        let folder = job.checkpoint();
+        let restore = |_| cache.restore_checkpoint(reporter.id.job, &checkpoint.files, &folder);
+        let missing = with_progress(reporter, ("verifying the checkpoint", 0), restore).await;
+        for file in missing {
+            fetcher.link(file, &folder, CachePolicy::Discard).await?;
+        }
     }
     let inputs = start.spec.inputs.len();
     let bytes: u64 = start.spec.inputs.iter().map(|input| input.file.bytes.0).sum();

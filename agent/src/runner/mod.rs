@@ -480,6 +480,10 @@ impl Attempt {
                 Err(DeliveryError(format!("{}: the trainer left no result", folder.display())))
             }
             Ok((folder, names)) => {
+                // Kept first, because the job's next attempt may end this one before the answer.
+                if kind == ArtifactKind::Checkpoint {
+                    self.context.cache.keep_checkpoint(self.reporter.id.job, &folder, &names).await;
+                }
                 let publish = |_| self.reporter.publish(&folder, &names, finished);
                 with_progress(&self.reporter, ("uploading the result", 0), publish).await
             }

@@ -98,6 +98,28 @@ async fn job_resumes_from_its_checkpoint_with_cached_inputs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_job_that_paused_here_downloads_only_the_files_that_differ() {
+    let (mut fleet, folder) = (Fleet::start(), folder());
+    let trainer = r#"if [ -d checkpoint ]; then
+            cat checkpoint/moments checkpoint/state > out/resumed; finished; exit
+        fi
+        mkdir out/checkpoint-4; cd out/checkpoint-4; echo moments > moments; echo here > state
+        echo '{"event":"paused","folder":"checkpoint-4","summary":{"steps":4}}'"#;
+    let agent = Agent::join(&fleet, folder.path(), trainer);
+    fleet.hello().await;
+    fleet.start_job(1, 1, job(&fleet), None);
+    let Change::Finished(paused) = fleet.report().await.1 else { panic!() };
+    let mut checkpoint = paused.artifact.unwrap();
+    checkpoint.files[1] = artifact(&fleet, "state", "away\n").files.remove(0);
+    fleet.start_job(1, 2, job(&fleet), Some(checkpoint));
+    let Change::Finished(finished) = fleet.report().await.1 else { panic!() };
+    assert_eq!(fleet.read(&finished.artifact.unwrap(), "resumed"), "moments\naway\n");
+    let given = ["moments\n", "away\n"].map(|text| fleet.given(fleet.store(text.as_bytes())));
+    assert_eq!(given, [0, 5]);
+    agent.shut_down().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn corrupt_cached_blob_is_refetched_and_corrupt_download_is_refused() {
     let (mut fleet, folder) = (Fleet::start(), folder());
     let trainer = "grep -q llama model/config.json && finished";

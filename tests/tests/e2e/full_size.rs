@@ -16,7 +16,7 @@ use crate::PROGRAM;
 const TWO_LAYERS: Shape = SMOLLM2_135M.with_layers("two-layers", 2);
 /// Has enough activations for a reservation to depend mostly on the length of rows.
 pub(crate) const EIGHT_LAYERS: Shape = SMOLLM2_135M.with_layers("eight-layers", 8);
-/// Has more than the 512 MiB from which an agent uses the coordinator's file.
+/// Has more than the 128 MiB from which an agent uses the coordinator's file.
 const LARGE: Shape = QWEN2_5_0_5B.with_layers("large", 9);
 
 fn lab() -> Lab {
