@@ -1,29 +1,30 @@
 //! Steps on the rows of a data set.
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fleetune_compute::memory;
 use fleetune_data::internal::{
-    TokenBatch, TokenStep, image_batch, longest_batch, prefetched_step, trial_batch,
+    TokenBatch, TokenStep, image_batch, longest_batch, next_batches, prefetched_step, trial_batch,
 };
 use fleetune_data::{Cursor, Dataset, Datasets, Loader, Prefetcher};
 use fleetune_estimate::internal::RunPlan;
 use fleetune_model::{DropoutState, Model, Trainable};
 use fleetune_shared::phase::Phase;
-use fleetune_shared::recipe::{Method, Objective};
-use fleetune_shared::{Recipe, TrainOrder};
+use fleetune_shared::{Recipe, TrainOrder, TrainerEvent};
 
 use crate::checkpoint::state::State;
 use crate::evaluate::Evaluator;
 use crate::largest_batch::LargestBatch;
 use crate::objective::MetricAccumulator;
-use crate::objective_runner::{MicroBatchResult, ObjectiveRunner};
+use crate::objective_runner::{MicroBatchResult, ObjectiveRunner, Reference, Weights};
 use crate::step_source::{GradientHook, Halt, Metrics, Step, StepSource};
 use crate::{EngineError, Observer, Result, trial_pass};
 
 /// Files with the stored reference of the training rows and of the held-out rows.
 const REFERENCES: [&str; 2] = ["reference.safetensors", "reference_held_out.safetensors"];
+
+const REFERENCE_PHASE: &str = "computing reference log-probabilities";
 
 /// Source of steps whose rows a thread prepares in advance.
 pub(crate) struct DatasetSteps<'a> {
@@ -31,10 +32,10 @@ pub(crate) struct DatasetSteps<'a> {
     prefetcher: Prefetcher,
     objective_runner: ObjectiveRunner<'a>,
     evaluator: Option<Evaluator<'a>>,
-    /// Whether the reference log-probabilities are computed once, before the first step.
-    stores_reference: bool,
-    /// Rows in each pass that computes them.
-    reference_rows: usize,
+    /// Steps of this process, until their references are computed in advance.
+    ahead: Option<Loader>,
+    /// Result of the evaluation that gave the references of the held-out rows.
+    initial_metrics: Option<Metrics>,
     /// Longest micro-batch of the data, unless the first step has one of the same size, as with
     /// packed rows. That step then serves as the probe, except for the checks of a GPU.
     trial: Option<TokenBatch>,
@@ -73,48 +74,102 @@ impl<'a> DatasetSteps<'a> {
             if checks_gpu || resumed.is_none() { image_batch(&loader)? } else { None };
         resumed.map_or(Ok(()), |cursor| loader.seek(cursor))?;
         let evaluator = |rows| Evaluator::new(recipe, rows, piece);
+        let mut evaluator = data.held_out.as_ref().map(evaluator).transpose()?;
+        if let (Some(evaluator), Some(rows)) = (&mut evaluator, &data.held_out) {
+            evaluator.objective_runner.set_reference(Reference::new(order, recipe, rows));
+        }
+        let mut objective_runner = ObjectiveRunner::new(&recipe.objective, &data.train)?;
+        objective_runner.set_reference(Reference::new(order, recipe, &data.train));
         Ok(Self {
             recipe,
-            evaluator: data.held_out.as_ref().map(evaluator).transpose()?,
+            evaluator,
+            ahead: (objective_runner.pending_references() > 0).then(|| loader.clone()),
             prefetcher: Prefetcher::spawn(loader),
-            objective_runner: ObjectiveRunner::new(&recipe.objective, &data.train)?,
-            stores_reference: stores_reference(recipe, order),
-            reference_rows: plan.pass_rows.unwrap_or(recipe.batching.micro_batch),
+            objective_runner,
+            initial_metrics: None,
             trial,
             image_trial,
             largest: LargestBatch::default(),
         })
     }
 
-    /// Iterates over the objectives that store their reference, each with the name of its file.
+    /// Iterates over the objectives, each with the name of the file of its reference.
     fn references(&mut self) -> impl Iterator<Item = (&mut ObjectiveRunner<'a>, &'static str)> {
         let held_out = self.evaluator.as_mut().map(|evaluator| &mut evaluator.objective_runner);
-        let all = std::iter::once(&mut self.objective_runner).chain(held_out).zip(REFERENCES);
-        all.filter(|_| self.stores_reference)
+        std::iter::once(&mut self.objective_runner).chain(held_out).zip(REFERENCES)
+    }
+
+    /// Computes the pending references of the next `steps` steps.
+    fn training_references(
+        &mut self,
+        model: &Model,
+        steps: u64,
+        observer: &mut dyn Observer,
+    ) -> Result<(), Halt> {
+        let Some(mut ahead) = self.ahead.take() else { return Ok(()) };
+        let runner = &mut self.objective_runner;
+        let (begun, pending) = (Instant::now(), runner.pending_references());
+        let step_rows = self.recipe.batching.micro_batch * self.recipe.batching.accumulation;
+        let phase =
+            Phase::begin(REFERENCE_PHASE, step_rows.saturating_mul(steps as usize).min(pending));
+        for _ in 0..steps {
+            if runner.pending_references() == 0 {
+                break;
+            }
+            for batch in next_batches(&mut ahead)? {
+                Halt::if_requested(observer)?;
+                let before = runner.pending_references();
+                runner.keep_reference(model, &batch, Weights::Initial)?;
+                memory::check()?;
+                (runner.pending_references()..before).for_each(|_| phase.advance());
+            }
+        }
+        log_references(pending - runner.pending_references(), "rows", begun, observer);
+        Ok(())
+    }
+
+    /// Computes the pending references of the held-out rows, by an evaluation.
+    fn held_out_references(
+        &mut self,
+        model: &mut Model,
+        observer: &mut dyn Observer,
+    ) -> Result<(), Halt> {
+        let Some(evaluator) = &mut self.evaluator else { return Ok(()) };
+        let (begun, pending) = (Instant::now(), evaluator.objective_runner.pending_references());
+        if pending > 0 {
+            let _phase = Phase::begin(REFERENCE_PHASE, 0);
+            self.initial_metrics = Some(evaluator.evaluate(model, Weights::Initial, observer)?);
+        }
+        log_references(pending, "held-out rows", begun, observer);
+        Ok(())
     }
 }
 
-/// Returns whether the recipe asks for a stored reference, or the initial model differs from the
-/// base without its adapter.
-fn stores_reference(recipe: &Recipe, order: &TrainOrder) -> bool {
-    let asked = match &recipe.objective {
-        Objective::Dpo(dpo) => dpo.precompute_reference,
-        Objective::Kto(kto) => kto.precompute_reference,
-        _ => false,
-    };
-    let fresh = match &recipe.method {
-        Method::Lora(lora) => lora.starts_as_identity() && order.init_adapter.is_none(),
-        Method::Ia3(_) => order.init_adapter.is_none(),
-        Method::Full | Method::Freeze(_) => false,
-    };
-    asked || !fresh
+fn log_references(count: usize, rows: &str, begun: Instant, observer: &mut dyn Observer) {
+    if count > 0 {
+        let seconds = begun.elapsed().as_secs_f64();
+        let message = format!("reference log-probabilities of {count} {rows} took {seconds:.1} s");
+        observer.event(TrainerEvent::Log { message });
+    }
 }
 
 impl StepSource for DatasetSteps<'_> {
     fn begin(&mut self, model: &mut Model, observer: &mut dyn Observer) -> Result<(), Halt> {
-        self.try_passes(model, observer)?;
-        let rows = self.reference_rows;
-        Ok(self.references().try_for_each(|(it, _)| it.compute_reference(model, rows, observer))?)
+        Ok(self.try_passes(model, observer)?)
+    }
+
+    fn use_initial_weights(
+        &mut self,
+        model: &mut Model,
+        steps: u64,
+        observer: &mut dyn Observer,
+    ) -> Result<(), Halt> {
+        self.held_out_references(model, observer)?;
+        self.training_references(model, steps, observer)
+    }
+
+    fn needs_initial_weights(&self) -> bool {
+        self.objective_runner.pending_references() > 0
     }
 
     /// Runs the longest micro-batch of training and of an evaluation, and discards the gradients.
@@ -184,6 +239,7 @@ impl StepSource for DatasetSteps<'_> {
                 Halt::if_requested(observer)?;
             }
             self.largest.record(batch, batches.len());
+            self.objective_runner.keep_reference(model, batch, Weights::Trained)?;
             model.noise = Some(DropoutState { seed: self.recipe.seed, step, micro_batch });
             let MicroBatchResult { loss, metrics: extra } =
                 self.objective_runner.forward_backward(model, batch, scale, each)?;
@@ -208,10 +264,14 @@ impl StepSource for DatasetSteps<'_> {
     fn evaluate(
         &mut self,
         model: &mut Model,
-        _: &State,
+        state: &State,
         observer: &mut dyn Observer,
     ) -> Result<Option<Metrics>, Halt> {
-        self.evaluator.as_mut().map(|evaluator| evaluator.evaluate(model, observer)).transpose()
+        let weights = if state.step == 0 { Weights::Initial } else { Weights::Trained };
+        if weights == Weights::Initial && self.initial_metrics.is_some() {
+            return Ok(self.initial_metrics.take());
+        }
+        self.evaluator.as_mut().map(|it| it.evaluate(model, weights, observer)).transpose()
     }
 
     fn waited(&self) -> Duration {

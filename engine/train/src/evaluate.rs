@@ -9,7 +9,7 @@ use fleetune_shared::internal::selects_by_tasks;
 use fleetune_shared::recipe::{Batching, EvalStrategy, Evaluation, Sampling, eval_metric_name};
 
 use super::Observer;
-use super::objective_runner::ObjectiveRunner;
+use super::objective_runner::{ObjectiveRunner, Weights};
 use crate::objective::MetricAccumulator;
 use crate::step_source::{Halt, Metrics};
 use crate::{EngineError, Result};
@@ -83,12 +83,13 @@ impl<'a> Evaluator<'a> {
     pub(super) fn evaluate(
         &mut self,
         model: &mut Model,
+        weights: Weights,
         observer: &dyn Observer,
     ) -> Result<Metrics, Halt> {
         let (mut loss, mut units, mut metrics) = (0.0, 0, MetricAccumulator::default());
         for _ in 0..self.rows.steps_per_epoch() {
             for batch in next_batches(&mut self.rows)? {
-                let found = self.objective_runner.evaluate(model, &batch)?;
+                let found = self.objective_runner.measure(model, &batch, weights)?;
                 loss += found.loss;
                 metrics.merge(found.metrics);
                 units += self.objective_runner.units(&batch);

@@ -82,6 +82,22 @@ pub(crate) trait StepSource {
     /// Reads what [`Self::save`] wrote, instead of [`Self::begin`].
     fn restore(&mut self, folder: &Path) -> Result<()>;
 
+    /// Computes all that the next `steps` steps and their evaluations need of `model`, which has the
+    /// weights that the run began with. Called once, after [`Self::begin`] or [`Self::restore`].
+    fn use_initial_weights(
+        &mut self,
+        _model: &mut Model,
+        _steps: u64,
+        _observer: &mut dyn Observer,
+    ) -> Result<(), Halt> {
+        Ok(())
+    }
+
+    /// Returns whether steps after those may need the initial weights again.
+    fn needs_initial_weights(&self) -> bool {
+        false
+    }
+
     /// Adds its files to the checkpoint of the last completed step.
     fn save(&mut self, folder: &Path) -> Result<()>;
 

@@ -95,7 +95,8 @@ impl<'a> Session<'a> {
         calls: Receiver<LoopCall>,
     ) -> Result<Self> {
         let mut snapshots = Snapshots::new(&order.out, adapter_of(setup)?)?;
-        let (state, inputs) = start.restore(order, setup, &mut model, 0)?;
+        let (state, inputs) = start.state(order, setup, &model, 0)?;
+        start.restore_weights(setup, &mut model)?;
         let mut earlier = SessionState::default();
         if let Some(folder) = start.checkpoint() {
             earlier = SessionState::read(folder)?;

@@ -3,19 +3,14 @@
 //! Each sequence of the data set has two examples. These are the chosen and the rejected
 //! completion, or a labelled completion and the same prompt with the completion of another row.
 
-use std::path::Path;
-
-use fleetune_compute::memory;
 use fleetune_data::Dataset;
-use fleetune_data::internal::{TokenBatch, batch_of};
+use fleetune_data::internal::TokenBatch;
 use fleetune_model::internal::{forward_backward_logps, token_logps};
 use fleetune_model::{Model, Policy, TokenLogps};
-use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::{Cpo, Dpo, Kto, KtoLoss};
 
-use super::MicroBatchResult;
-use super::reference::Reference;
-use crate::Observer;
+use super::reference::{Logps, Reference};
+use super::{MicroBatchResult, Weights};
 use crate::objective;
 use crate::objective::{CompletionLoss, LabelledCompletion, Sequence};
 use crate::{EngineError, Result};
@@ -36,61 +31,39 @@ pub(crate) struct CompletionObjective<'a> {
     pub(super) reference: Reference,
 }
 
-/// Examples of a micro-batch with all values that their loss needs.
+/// Examples of a micro-batch as their loss needs them.
 struct CompletionGroup {
     batch: TokenBatch,
     /// Number of labelled prompt tokens of each example.
     prompts: Vec<usize>,
-    /// Reference log-probability of each example; empty for objectives without a reference.
-    references: Vec<f64>,
-    /// `ln π/π_ref` of completions combined with other rows' prompts.
+    /// Log-probability of each completion that is combined with another row's prompt.
     mismatched: Vec<f64>,
 }
 
 impl<'a> CompletionObjective<'a> {
     pub(super) fn new(scoring: CompletionScoring, data: &'a Dataset) -> Self {
-        Self { scoring, data, reference: Reference::Base }
+        Self { scoring, data, reference: Reference::default() }
     }
 
-    /// Returns whether the objective uses a reference model.
-    fn uses_reference(&self) -> bool {
-        matches!(self.scoring, CompletionScoring::Dpo(_) | CompletionScoring::Kto(_))
-    }
-
-    /// Computes the reference log-probabilities of all rows, as described at
-    /// [`super::ObjectiveRunner::compute_reference`]. Returns the number of rows, or `None` for objectives
-    /// without a reference.
-    pub(super) fn compute_reference(
+    /// See [`super::ObjectiveRunner::keep_reference`].
+    pub(super) fn keep_reference(
         &mut self,
         model: &Model,
-        micro_batch: usize,
-        observer: &mut dyn Observer,
-    ) -> Result<Option<usize>> {
-        if !self.uses_reference() {
-            return Ok(None);
+        batch: &TokenBatch,
+        weights: Weights,
+    ) -> Result<()> {
+        if !self.reference.lacks(&batch.sequences) {
+            return Ok(());
         }
-        let mut rows = Vec::with_capacity(self.data.len());
-        let all: Vec<usize> = (0..self.data.len()).collect();
-        let phase =
-            Phase::begin("computing reference log-probabilities", all.chunks(micro_batch).len());
-        for chunk in all.chunks(micro_batch) {
-            if observer.stop_requested() {
-                return Err(EngineError::Stopped { step: 0 });
+        let policy = match weights {
+            Weights::Initial => Policy::Learning,
+            Weights::Trained if self.reference.pending() == 0 => Policy::Base,
+            Weights::Trained => {
+                return Err(EngineError::internal("a row's reference was not computed in advance"));
             }
-            let batch = batch_of(self.data, chunk)?;
-            let tokens = token_logps(model, &batch, Policy::Learning, false)?;
-            rows.extend_from_slice(self.pairs(&batch, &tokens.logps).as_chunks::<2>().0);
-            memory::check()?;
-            phase.advance();
-        }
-        self.reference = Reference::Stored(rows);
-        Ok(Some(all.len()))
-    }
-
-    pub(super) fn load_reference(&mut self, path: &Path) -> Result<()> {
-        if self.uses_reference() {
-            self.reference = Reference::load(path, self.data.len())?;
-        }
+        };
+        let values = self.compute(model, batch, policy)?;
+        self.reference.keep(&batch.sequences, &values);
         Ok(())
     }
 
@@ -100,11 +73,12 @@ impl<'a> CompletionObjective<'a> {
         batch: &TokenBatch,
         scale: f64,
     ) -> Result<MicroBatchResult> {
-        let question = self.completion_group(model, batch)?;
+        let references = self.references(model, batch)?;
+        let question = self.completion_group(model, batch, Policy::Learning)?;
         let collisions = self.uses_weighting();
         let CompletionLoss { loss, metrics, .. } =
             forward_backward_logps(model, &question.batch, collisions, |tokens| {
-                let grades = self.loss(&question, &tokens);
+                let grades = self.loss(&question, &tokens, &references);
                 let pulls = grades.gradient.iter().map(|pull| scale * pull).collect();
                 Ok((grades, pulls))
             })?;
@@ -112,9 +86,29 @@ impl<'a> CompletionObjective<'a> {
     }
 
     pub(super) fn evaluate(&self, model: &Model, batch: &TokenBatch) -> Result<MicroBatchResult> {
-        let question = self.completion_group(model, batch)?;
+        let references = self.references(model, batch)?;
+        let question = self.completion_group(model, batch, Policy::Learning)?;
         let tokens = token_logps(model, &question.batch, Policy::Learning, self.uses_weighting())?;
-        let CompletionLoss { loss, metrics, .. } = self.loss(&question, &tokens);
+        let CompletionLoss { loss, metrics, .. } = self.loss(&question, &tokens, &references);
+        Ok(MicroBatchResult { loss, metrics })
+    }
+
+    /// See [`super::ObjectiveRunner::measure`].
+    pub(super) fn measure(
+        &mut self,
+        model: &Model,
+        batch: &TokenBatch,
+        weights: Weights,
+    ) -> Result<MicroBatchResult> {
+        if weights == Weights::Trained || !self.reference.lacks(&batch.sequences) {
+            self.keep_reference(model, batch, weights)?;
+            return self.evaluate(model, batch);
+        }
+        let question = self.completion_group(model, batch, Policy::Learning)?;
+        let tokens = token_logps(model, &question.batch, Policy::Learning, self.uses_weighting())?;
+        let references = self.by_sequence(&question, &tokens.logps);
+        self.reference.keep(&batch.sequences, &references);
+        let CompletionLoss { loss, metrics, .. } = self.loss(&question, &tokens, &references);
         Ok(MicroBatchResult { loss, metrics })
     }
 
@@ -122,74 +116,73 @@ impl<'a> CompletionObjective<'a> {
         matches!(&self.scoring, CompletionScoring::Dpo(dpo) if dpo.use_weighting)
     }
 
-    fn completion_group(&self, model: &Model, batch: &TokenBatch) -> Result<CompletionGroup> {
-        let mut question = CompletionGroup {
-            batch: batch.clone(),
-            prompts: Vec::new(),
-            references: Vec::new(),
-            mismatched: Vec::new(),
-        };
+    fn completion_group(
+        &self,
+        model: &Model,
+        batch: &TokenBatch,
+        policy: Policy,
+    ) -> Result<CompletionGroup> {
+        let mut question =
+            CompletionGroup { batch: batch.clone(), prompts: Vec::new(), mismatched: Vec::new() };
         match &self.scoring {
-            CompletionScoring::Dpo(_) => {
-                question.references = match &self.reference {
-                    Reference::Base => {
-                        let tokens = token_logps(model, batch, Policy::Base, false)?;
-                        self.pairs(batch, &tokens.logps)
-                    }
-                    Reference::Stored(rows) => {
-                        batch.sequences.iter().flat_map(|sequence| rows[*sequence]).collect()
-                    }
-                }
-            }
             CompletionScoring::Kto(kto) => {
                 question.batch = batch.every_second(0);
-                question.references = self.half_references(model, &question.batch, 0)?;
                 if kto.loss == KtoLoss::Kto {
                     let others = batch.every_second(1);
-                    let tokens = token_logps(model, &others, Policy::Learning, false)?;
-                    let references = self.half_references(model, &others, 1)?;
-                    let drift = sums(&others, &tokens.logps).zip(references);
-                    question.mismatched = drift.map(|(policy, base)| policy - base).collect();
+                    let tokens = token_logps(model, &others, policy, false)?;
+                    question.mismatched = sums(&others, &tokens.logps).collect();
                 }
             }
             CompletionScoring::Orpo { .. } => {
                 question.prompts = question.batch.label_prompts();
             }
-            CompletionScoring::Cpo(_) => {}
+            CompletionScoring::Dpo(_) | CompletionScoring::Cpo(_) => {}
         }
         Ok(question)
     }
 
-    /// Returns the reference log-probabilities of one of the two examples of each sequence.
-    fn half_references(&self, model: &Model, half: &TokenBatch, which: usize) -> Result<Vec<f64>> {
-        match &self.reference {
-            Reference::Base => {
-                let tokens = token_logps(model, half, Policy::Base, false)?;
-                Ok(sums(half, &tokens.logps).collect())
-            }
-            Reference::Stored(rows) => {
-                Ok(half.sequences.iter().map(|sequence| rows[*sequence][which]).collect())
-            }
+    /// Returns the kept reference of each sequence, or else the values of the base, as for a trial
+    /// pass. Empty for objectives without a reference.
+    fn references(&self, model: &Model, batch: &TokenBatch) -> Result<Vec<Logps>> {
+        if !matches!(self.scoring, CompletionScoring::Dpo(_) | CompletionScoring::Kto(_)) {
+            return Ok(Vec::new());
         }
+        let kept = self.reference.get(&batch.sequences);
+        kept.map_or_else(|| self.compute(model, batch, Policy::Base), Ok)
     }
 
-    /// Returns the log-probabilities of both completions of each pair, with the token weights of
-    /// the loss.
-    fn pairs(&self, batch: &TokenBatch, logps: &[f64]) -> Vec<f64> {
-        let tail = match &self.scoring {
-            CompletionScoring::Dpo(dpo) => dpo.ld_alpha.unwrap_or(1.0),
-            _ => 1.0,
+    /// Computes the log-probabilities of each sequence under `policy`.
+    fn compute(&self, model: &Model, batch: &TokenBatch, policy: Policy) -> Result<Vec<Logps>> {
+        let question = self.completion_group(model, batch, policy)?;
+        let tokens = token_logps(model, &question.batch, policy, false)?;
+        Ok(self.by_sequence(&question, &tokens.logps))
+    }
+
+    /// Sums `logps` for both completions of each sequence, with the token weights of the loss. A
+    /// completion that the loss does not use has 0.
+    fn by_sequence(&self, question: &CompletionGroup, logps: &[f64]) -> Vec<Logps> {
+        let CompletionScoring::Dpo(dpo) = &self.scoring else {
+            let others = question.mismatched.iter().copied().chain(std::iter::repeat(0.0));
+            return sums(&question.batch, logps).zip(others).map(|(a, b)| [a, b]).collect();
         };
-        let mut answers = split_by_example(batch, logps);
-        let mut sums = Vec::with_capacity(2 * batch.sequences.len());
+        let tail = dpo.ld_alpha.unwrap_or(1.0);
+        let mut answers = split_by_example(&question.batch, logps);
+        let mut pairs = Vec::with_capacity(question.batch.sequences.len());
         while let (Some(a), Some(b)) = (answers.next(), answers.next()) {
             let shared = a.len().min(b.len());
-            sums.extend([a, b].map(|logps| sequence(logps).logp(shared, tail)));
+            pairs.push([a, b].map(|logps| sequence(logps).logp(shared, tail)));
         }
-        sums
+        pairs
     }
 
-    fn loss(&self, question: &CompletionGroup, tokens: &TokenLogps) -> CompletionLoss {
+    fn loss(
+        &self,
+        question: &CompletionGroup,
+        tokens: &TokenLogps,
+        references: &[Logps],
+    ) -> CompletionLoss {
+        // KTO's batch has only the first example of each sequence.
+        let stride = if matches!(self.scoring, CompletionScoring::Kto(_)) { 2 } else { 1 };
         let logps = split_by_example(&question.batch, &tokens.logps);
         let mut collisions = split_by_example(&question.batch, &tokens.collisions);
         let sequences: Vec<Sequence<'_>> = logps
@@ -197,7 +190,7 @@ impl<'a> CompletionObjective<'a> {
             .map(|(at, logps)| Sequence {
                 prompt: question.prompts.get(at).copied().unwrap_or(0),
                 collisions: collisions.next().unwrap_or_default(),
-                reference: question.references.get(at).copied().unwrap_or(0.0),
+                reference: references.as_flattened().get(stride * at).copied().unwrap_or(0.0),
                 ..sequence(logps)
             })
             .collect();
@@ -210,7 +203,9 @@ impl<'a> CompletionObjective<'a> {
                 };
                 let answers: Vec<LabelledCompletion<'_>> =
                     sequences.into_iter().zip(&question.batch.sequences).map(judged).collect();
-                objective::kto(kto, &answers, &question.mismatched)
+                let mismatched = question.mismatched.iter().zip(references);
+                let drift = Vec::from_iter(mismatched.map(|(policy, row)| policy - row[1]));
+                objective::kto(kto, &answers, &drift)
             }
             CompletionScoring::Orpo { beta } => objective::orpo(*beta, &sequences),
             CompletionScoring::Cpo(cpo) => objective::cpo(cpo, &sequences),

@@ -11,18 +11,16 @@ mod reference;
 mod reward;
 
 use std::path::Path;
-use std::time::Instant;
 
 use fleetune_data::Dataset;
 use fleetune_data::internal::TokenBatch;
 use fleetune_model::internal::{forward_backward_losses, smoothed_loss};
 use fleetune_model::{Model, Trainable};
-use fleetune_shared::TrainerEvent;
 use fleetune_shared::recipe::Objective;
 
 use self::completions::{CompletionObjective, CompletionScoring};
+pub(crate) use self::reference::Reference;
 use self::reward::RewardObjective;
-use super::Observer;
 use crate::objective::MetricAccumulator;
 use crate::{EngineError, Result};
 
@@ -34,6 +32,15 @@ pub(super) enum ObjectiveRunner<'a> {
     Completions(CompletionObjective<'a>),
     /// Reward modelling: scores of completions.
     Reward(RewardObjective),
+}
+
+/// State of the model that computes a micro-batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Weights {
+    /// As before the first step, so the model is its own reference.
+    Initial,
+    /// Possibly changed by steps.
+    Trained,
 }
 
 /// Loss and metrics of one micro-batch.
@@ -130,32 +137,55 @@ impl<'a> ObjectiveRunner<'a> {
         }
     }
 
-    /// Computes the reference log-probabilities of all rows with `model` and uses them from now on.
+    /// Keeps reference log-probabilities in `reference` from now on, if the objective has any.
+    pub(super) fn set_reference(&mut self, reference: Reference) {
+        if let Self::Completions(answers) = self {
+            answers.reference = reference;
+        }
+    }
+
+    /// Returns the number of rows whose reference is unknown and needs [`Weights::Initial`].
+    pub(super) fn pending_references(&self) -> usize {
+        match self {
+            Self::Text { .. } | Self::Reward(_) => 0,
+            Self::Completions(answers) => answers.reference.pending(),
+        }
+    }
+
+    /// Computes and keeps the reference log-probabilities of `batch`, unless they are known.
     ///
     /// # Errors
-    /// [`crate::EngineError::Stopped`] if the observer requests a stop during the computation.
-    pub(super) fn compute_reference(
+    /// [`EngineError::internal`] if these `weights` cannot give them.
+    pub(super) fn keep_reference(
+        &mut self,
+        model: &Model,
+        batch: &TokenBatch,
+        weights: Weights,
+    ) -> Result<()> {
+        match self {
+            Self::Text { .. } | Self::Reward(_) => Ok(()),
+            Self::Completions(answers) => answers.keep_reference(model, batch, weights),
+        }
+    }
+
+    /// Does [`Self::keep_reference`] and [`Self::evaluate`]. With initial weights, one pass serves both.
+    pub(super) fn measure(
         &mut self,
         model: &mut Model,
-        micro_batch: usize,
-        observer: &mut dyn Observer,
-    ) -> Result<()> {
-        let Self::Completions(answers) = self else { return Ok(()) };
-        let begun = Instant::now();
-        let Some(rows) = answers.compute_reference(model, micro_batch, observer)? else {
-            return Ok(());
-        };
-        let seconds = begun.elapsed().as_secs_f64();
-        let message = format!("reference log-probabilities of {rows} rows took {seconds:.1} s");
-        observer.event(TrainerEvent::Log { message });
-        Ok(())
+        batch: &TokenBatch,
+        weights: Weights,
+    ) -> Result<MicroBatchResult> {
+        match self {
+            Self::Text { .. } | Self::Reward(_) => self.evaluate(model, batch),
+            Self::Completions(answers) => answers.measure(model, batch, weights),
+        }
     }
 
     /// Loads the reference log-probabilities written by [`Self::save_reference`].
     pub(super) fn load_reference(&mut self, path: &Path) -> Result<()> {
         match self {
             Self::Text { .. } | Self::Reward(_) => Ok(()),
-            Self::Completions(answers) => answers.load_reference(path),
+            Self::Completions(answers) => answers.reference.load(path),
         }
     }
 

@@ -10,7 +10,7 @@ use super::checkpoints::OPTIMIZER;
 use super::progress::Run;
 use super::start::Start;
 use super::summary::Timing;
-use crate::checkpoint::state::State;
+use crate::checkpoint::state::{FORMAT_PARTIAL_REFERENCE, State};
 use crate::checkpoint::{self, Rotation};
 use crate::dataset_steps::DatasetSteps;
 use crate::kept_answers::KeptAnswers;
@@ -34,7 +34,7 @@ pub(super) fn open<'a>(
         TrainingData::Prompts(prompts) => Rollouts::steps_total(recipe, prompts),
         TrainingData::Commands => 0,
     };
-    let (state, inputs) = start.restore(order, setup, &mut model, steps_total)?;
+    let (state, inputs) = start.state(order, setup, &model, steps_total)?;
     let folder = start.checkpoint();
     let checks_gpu = trial_pass::checks_gpu(&model);
     let mut source: Box<dyn StepSource> = match &setup.data {
@@ -49,6 +49,19 @@ pub(super) fn open<'a>(
             return Err(EngineError::input(LoopSettings::NEEDS_SCRIPT));
         }
     };
+    let pause_step = order.pause_at.map(|part| pause_step(part, steps_total));
+    let last_step = pause_step.unwrap_or(state.steps_total);
+    let steps = last_step.saturating_sub(state.step);
+    if let Some(folder) = folder {
+        // A resumed run has already shown that it fits into memory, but maybe on another GPU.
+        if checks_gpu {
+            source.try_passes(&mut model, observer)?;
+        }
+        source.restore(folder)?;
+        let used = source.use_initial_weights(&mut model, steps, observer);
+        used.map_err(|halt| halt.into_error(state.step))?;
+        start.restore_weights(setup, &mut model)?;
+    }
     let mut trainables = source.trainables();
     trainables.splice(0..0, model.trainables_mut());
     let optimizer = setup.optimizer(order, trainables)?;
@@ -67,24 +80,24 @@ pub(super) fn open<'a>(
         answers: folder.map(KeptAnswers::read).transpose()?.unwrap_or_default(),
         state,
         inputs,
-        pause_step: order.pause_at.map(|part| pause_step(part, steps_total)),
+        pause_step,
         rotation: Rotation::new(recipe.checkpointing),
         timing: Timing::default(),
     };
-    match folder {
-        Some(folder) => {
-            restore(&mut run, folder, observer)?;
-            // A resumed run has already shown that it fits into memory, but maybe on another GPU.
-            if checks_gpu {
-                run.source.try_passes(&mut run.model, observer)?;
-            }
-        }
-        None => run.source.begin(&mut run.model, observer).map_err(|halt| halt.into_error(0))?,
+    if let Some(folder) = folder {
+        restore(&mut run, folder, observer)?;
+    } else {
+        let Run { source, model, .. } = &mut run;
+        source.begin(model, observer).map_err(|halt| halt.into_error(0))?;
+        source.use_initial_weights(model, steps, observer).map_err(|halt| halt.into_error(0))?;
+    }
+    if last_step < run.state.steps_total && run.source.needs_initial_weights() {
+        run.state.format = FORMAT_PARTIAL_REFERENCE;
     }
     Ok(run)
 }
 
-/// Reads the optimizer, the best model and the source's files from a checkpoint.
+/// Reads the optimizer and the best model from a checkpoint.
 fn restore(run: &mut Run<'_>, folder: &Path, observer: &mut dyn Observer) -> Result<()> {
     run.optimizer.restore(&folder.join(OPTIMIZER), run.state.step)?;
     let State { step, steps_total, best_metric, .. } = run.state;
@@ -97,7 +110,6 @@ fn restore(run: &mut Run<'_>, folder: &Path, observer: &mut dyn Observer) -> Res
         Some(best) => best::take_from(folder, &run.order.out, best.step)?,
         None => {}
     }
-    run.source.restore(folder)?;
     let message = format!("resuming from the checkpoint of step {step} of {steps_total}");
     observer.event(TrainerEvent::Log { message });
     Ok(())

@@ -65,12 +65,12 @@ impl Start {
     }
 
     /// Returns the first state of the run and the hashes of its inputs. A checkpoint must belong to this
-    /// run, and gives `model` its weights.
-    pub(crate) fn restore(
+    /// run.
+    pub(crate) fn state(
         &self,
         order: &TrainOrder,
         setup: &Setup,
-        model: &mut Model,
+        model: &Model,
         steps_total: u64,
     ) -> Result<(State, Inputs)> {
         let mut new =
@@ -85,10 +85,15 @@ impl Start {
         inputs.check_resumes(order, (folder, &earlier.recipe), |then| {
             Ok(model.fingerprint.as_ref().is_some_and(|now| now.is_identical(then)))
         })?;
-        match setup.adapter {
-            Some(_) => trained_values::read_adapter(folder, model.trainables_mut())?,
-            None => trained_values::read(&folder.join(result::MODEL), model.trainables_mut())?,
-        }
         Ok((earlier.clone(), inputs))
+    }
+
+    /// Gives `model` the weights of the checkpoint, if the run resumes one.
+    pub(crate) fn restore_weights(&self, setup: &Setup, model: &mut Model) -> Result<()> {
+        let Some(folder) = self.checkpoint() else { return Ok(()) };
+        match setup.adapter {
+            Some(_) => trained_values::read_adapter(folder, model.trainables_mut()),
+            None => trained_values::read(&folder.join(result::MODEL), model.trainables_mut()),
+        }
     }
 }

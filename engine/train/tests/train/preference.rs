@@ -13,7 +13,7 @@ use crate::{Scenario, fixture};
 
 #[derive(Deserialize)]
 pub(crate) struct Point {
-    loss: f64,
+    pub(crate) loss: f64,
     grad_norm: f64,
     metrics: BTreeMap<String, f64>,
 }
@@ -69,7 +69,7 @@ pub(crate) fn assert_follows(name: &str, scenario: &Scenario, expected: &[Point]
     }
 }
 
-fn tiny(name: &str) -> (Scenario, Vec<Point>) {
+pub(crate) fn tiny(name: &str) -> (Scenario, Vec<Point>) {
     reference(&fixture("models/tiny-llama"), "tiny-llama", name, 10)
 }
 

@@ -1,0 +1,167 @@
+//! DPO and KTO compute the reference of each row once, and only as far as a run goes.
+
+use std::cell::Cell;
+
+use fleetune_compute::EngineError;
+use fleetune_shared::TrainerEvent;
+use fleetune_train::{Observer, train};
+use serde_json::{Value, json};
+
+use crate::preference::{preferences, tiny};
+use crate::{Scenario, Watch, fixture};
+
+const ADAPTER: &str = "adapter_model.safetensors";
+
+/// Returns a run of eight steps in random order, with five steps in an epoch and four held-out rows.
+fn trial(keys: &Value) -> Scenario {
+    let mut recipe = json!({
+        "task": "dpo",
+        "train_sampling_strategy": "random",
+        "per_device_train_batch_size": 4,
+        "gradient_accumulation_steps": 2,
+        "max_steps": 8,
+        "learning_rate": 1e-3,
+        "eval_dataset": "held_out.jsonl",
+    });
+    recipe.as_object_mut().unwrap().extend(keys.as_object().unwrap().clone());
+    let rows = format!("train/tiny-llama/{}.rows.jsonl", recipe["task"].as_str().unwrap());
+    let rows = std::fs::read_to_string(fixture(&rows)).unwrap();
+    let mut scenario = preferences(recipe);
+    let held_out = scenario.out.path().join("held_out.jsonl");
+    std::fs::write(&held_out, Vec::from_iter(rows.lines().take(4)).join("\n")).unwrap();
+    scenario.order.data.held_out = vec![held_out];
+    scenario
+}
+
+/// Runs or resumes up to a `part` of all steps.
+fn attempt(scenario: &mut Scenario, part: f64) -> Watch {
+    scenario.order.pause_at = Some(part);
+    scenario.order.resume_from = Some(scenario.order.out.clone());
+    let (summary, watch) = scenario.run();
+    summary.unwrap();
+    watch
+}
+
+/// Returns the rows whose references were computed in advance, as the log names them.
+fn computed(watch: &Watch) -> Vec<&str> {
+    let rows = watch.events.iter().filter_map(|event| {
+        let TrainerEvent::Log { message } = event else { return None };
+        Some(message.strip_prefix("reference log-probabilities of ")?.split_once(" took")?.0)
+    });
+    rows.collect()
+}
+
+/// Returns the format of a checkpoint, and the number of training rows whose reference it has.
+fn stored(scenario: &Scenario, step: u64) -> (u64, usize) {
+    let bytes = |file: &str| scenario.bytes(&format!("checkpoint-{step}/{file}"));
+    let state: Value = serde_json::from_slice(&bytes("state.json")).unwrap();
+    let file = bytes("reference.safetensors");
+    let tensors = candle_core::safetensors::load_buffer(&file, &candle_core::Device::Cpu).unwrap();
+    let rows = tensors["reference_logps"].to_vec2::<f64>().unwrap();
+    (state["format"].as_u64().unwrap(), rows.iter().filter(|row| !row[0].is_nan()).count())
+}
+
+#[test]
+fn a_trial_computes_only_the_references_of_its_rung() {
+    let mut scenario = trial(&json!({"use_peft": false}));
+    assert_eq!(computed(&attempt(&mut scenario, 0.125)), ["4 held-out rows", "8 rows"]);
+    assert_eq!(stored(&scenario, 1), (3, 8), "older agents must not resume it");
+
+    scenario.order.pause_at = Some(0.375);
+    let (preempted, watch) = scenario.run_until(Some(2));
+    assert!(matches!(preempted, Err(EngineError::Stopped { step: 2 })));
+    assert_eq!(computed(&watch), ["16 rows"]);
+    assert!(computed(&attempt(&mut scenario, 0.375)).is_empty());
+    assert_eq!(computed(&attempt(&mut scenario, 1.0)), ["16 rows"], "none in the second epoch");
+}
+
+#[test]
+fn references_end_at_max_steps_in_the_format_of_releases() {
+    for (in_advance, rows) in [(true, 16), (false, 8)] {
+        let scenario = trial(&json!({"max_steps": 2, "precompute_ref_log_probs": in_advance}));
+        scenario.run_until(Some(1)).0.unwrap_err();
+        assert_eq!(stored(&scenario, 1), (1, rows));
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_trial_that_paused_twice_follows_trl() {
+    for name in ["dpo_sigmoid", "kto"] {
+        let (mut scenario, expected) = tiny(name);
+        let watches = [0.15, 0.45, 1.0].map(|part| attempt(&mut scenario, part));
+        assert_eq!(watches.each_ref().map(computed), [["8 rows"], ["12 rows"], ["20 rows"]]);
+        let steps = Vec::from_iter(watches.iter().flat_map(Watch::steps));
+        assert_eq!(steps.len(), expected.len());
+        for (found, expected) in steps.iter().zip(&expected) {
+            assert!((found.loss / expected.loss - 1.0).abs() < 1e-4, "{name}: {found:?}");
+        }
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_trial_that_paused_twice_has_the_bits_of_one_that_did_not() {
+    for task in ["dpo", "kto"] {
+        let earlier = trial(&json!({"task": task, "max_steps": 2}));
+        earlier.steps();
+        for (keys, adapter, file) in [
+            (json!({"task": task}), None, ADAPTER),
+            (json!({"task": task}), Some(&earlier.order.out), ADAPTER),
+            (json!({"task": task, "init_lora_weights": "pissa"}), None, ADAPTER),
+            (json!({"task": task, "use_peft": false}), None, "model.safetensors"),
+        ] {
+            let end = |parts: &[f64]| {
+                let mut scenario = trial(&keys);
+                scenario.order.init_adapter = adapter.cloned();
+                let watches = Vec::from_iter(parts.iter().map(|it| attempt(&mut scenario, *it)));
+                let steps = Vec::from_iter(watches.iter().flat_map(Watch::steps));
+                let losses = Vec::from_iter(steps.iter().map(|step| step.loss));
+                (losses, steps[7].extra["eval_loss"], blake3::hash(&scenario.bytes(file)))
+            };
+            assert_eq!(end(&[0.125, 0.375, 1.0]), end(&[1.0]), "{keys} {adapter:?}");
+        }
+    }
+}
+
+#[test]
+fn a_resumed_run_computes_the_references_of_other_held_out_rows() {
+    let mut scenario = trial(&json!({"use_peft": false, "max_steps": 2}));
+    attempt(&mut scenario, 0.5);
+    let fewer = trial(&json!({"use_peft": false, "max_steps": 2, "max_eval_samples": 2}));
+    scenario.order.recipe = fewer.order.recipe;
+    assert_eq!(computed(&attempt(&mut scenario, 1.0)), ["2 held-out rows", "8 rows"]);
+}
+
+/// Counts the checks for a stop, of which each pass of an evaluation has one.
+#[derive(Default)]
+struct StopChecks {
+    watch: Watch,
+    count: Cell<usize>,
+}
+
+impl Observer for StopChecks {
+    fn event(&mut self, event: TrainerEvent) {
+        self.watch.event(event);
+    }
+
+    fn stop_requested(&self) -> bool {
+        self.count.set(self.count.get() + 1);
+        false
+    }
+}
+
+#[test]
+fn the_evaluation_before_the_first_step_takes_no_further_pass() {
+    for (task, loss) in [("dpo", std::f64::consts::LN_2), ("kto", 0.5)] {
+        let [without, with] = [false, true].map(|on_start| {
+            let keys =
+                json!({"task": task, "use_peft": false, "max_steps": 1, "eval_on_start": on_start});
+            let (scenario, mut checks) = (trial(&keys), StopChecks::default());
+            train(&scenario.order, &mut checks).unwrap();
+            checks
+        });
+        assert_eq!(with.count, without.count, "{task}");
+        assert!((with.watch.steps()[0].extra["initial_eval_loss"] - loss).abs() < 1e-9, "{task}");
+    }
+}
