@@ -327,7 +327,26 @@ pub(crate) fn backward(
     })
 }
 
-/// Runs `of` on all tasks in parallel and assembles the gradients for `q`, `k` and `v`.
+/// Divides tasks into rounds, in order. A round has the tasks whose gradients fit into `elements`,
+/// and one more for each of `threads`. Each task has its own gradients of a shared prefix, so those
+/// of all tasks may be many times as large as their sum.
+fn rounds(mut tasks: &[Task], elements: usize, threads: usize) -> Vec<&[Task]> {
+    let mut rounds = Vec::new();
+    while !tasks.is_empty() {
+        let mut held = 0;
+        let fitting = tasks.iter().take_while(|task| {
+            held += task.queries() * task.width() + 2 * task.span.keys() * task.head_dim;
+            held <= elements
+        });
+        let (round, rest) = tasks.split_at((fitting.count() + threads).min(tasks.len()));
+        rounds.push(round);
+        tasks = rest;
+    }
+    rounds
+}
+
+/// Runs `of` on the tasks in parallel and assembles the gradients for `q`, `k` and `v`. They are
+/// added in the order of the tasks, so the result does not depend on the number of cores.
 pub(crate) fn gradients<N: Element>(
     q: &Tensor,
     k: &Tensor,
@@ -337,14 +356,20 @@ pub(crate) fn gradients<N: Element>(
 ) -> Result<(Tensor, Tensor, Tensor)> {
     let ((queries, width), (keys, kv_width)) = (q.dims2()?, k.dims2()?);
     let tasks = Task::all(shape, last, queries)?;
-    let done: Vec<_> = tasks.par_iter().map(&of).collect::<Result<_>>()?;
-    let mut dq = vec![N::default(); queries * width];
-    let [mut dk, mut dv] = [(); 2].map(|()| vec![N::default(); keys * kv_width]);
-    for (task, [task_dq, task_dk, task_dv]) in tasks.iter().zip(&done) {
-        scatter(&mut dq, task_dq, task.span.q.start, task.kv_head, width, task.width());
-        add_keys(&mut dk, task_dk, task, kv_width);
-        add_keys(&mut dv, task_dv, task, kv_width);
+    let sizes = [queries * width, keys * kv_width, keys * kv_width];
+    let zeros = || sizes.map(|size| vec![N::default(); size]);
+    // The sums are allocated after the first round has freed its buffers.
+    let mut sums: Option<[Vec<N>; 3]> = None;
+    for round in rounds(&tasks, sizes.iter().sum(), rayon::current_num_threads()) {
+        let done: Vec<_> = round.par_iter().map(&of).collect::<Result<_>>()?;
+        let [dq, dk, dv] = sums.get_or_insert_with(zeros);
+        for (task, [task_dq, task_dk, task_dv]) in round.iter().zip(&done) {
+            scatter(dq, task_dq, task.span.q.start, task.kv_head, width, task.width());
+            add_keys(dk, task_dk, task, kv_width);
+            add_keys(dv, task_dv, task, kv_width);
+        }
     }
+    let [dq, dk, dv] = sums.unwrap_or_else(zeros);
     let kv_shape = [keys, kv_width];
     Ok((tensor(dq, &[queries, width])?, tensor(dk, &kv_shape)?, tensor(dv, &kv_shape)?))
 }
@@ -477,6 +502,19 @@ mod tests {
         assert_eq!((parts[1].span.q.start, parts[1].span.k.end), (5 + PART, whole.span.k.end));
         let long = causal_task(Span::causal(0..100 * PART), 2, 500);
         assert_eq!(long.parts().len(), PARTS);
+    }
+
+    #[test]
+    fn only_a_shared_prefix_needs_several_rounds() {
+        let lengths = |shared: usize| {
+            let tail = |at: usize| Span { prefix: 0..shared, ..Span::causal(at..at + 1) };
+            let spans = std::iter::once(Span::causal(0..100)).chain((100..110).map(tail));
+            let tasks = Vec::from_iter(spans.map(|span| causal_task(span, 2, usize::MAX)));
+            // A token has 8 elements of queries, and 4 each of keys and values.
+            Vec::from_iter(rounds(&tasks, 110 * 16, 2).into_iter().map(<[Task]>::len))
+        };
+        assert_eq!(lengths(0), [11]);
+        assert_eq!(lengths(99), [3, 4, 4]);
     }
 
     fn waves(rows: usize, width: usize, phase: f32) -> Tensor {
