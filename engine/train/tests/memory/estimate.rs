@@ -233,7 +233,7 @@ fn measurements(base: Base) -> impl Iterator<Item = Measurement> {
 }
 
 /// Returns the device, which scripts/test-behind-stand-in sets.
-fn device() -> Device {
+pub(crate) fn device() -> Device {
     match env::var("FLEETUNE_TEST_DEVICE").as_deref() {
         Ok("cuda") => Device::Cuda,
         _ => Device::Cpu,

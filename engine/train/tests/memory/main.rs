@@ -6,6 +6,7 @@ mod gpu;
 mod images;
 mod limits;
 mod llama;
+mod shared_prompts;
 
 use fleetune_compute::memory::TrackingAllocator;
 
