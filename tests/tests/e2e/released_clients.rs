@@ -87,6 +87,38 @@ fn checkpoints_resume_to_the_losses_of_their_release() {
     }
 }
 
+/// The release computed every row whole. Its bits depend on the CPU, so this compares its numbers,
+/// and checks that no step shares a prompt.
+#[test]
+#[ignore = "slow"]
+fn an_old_checkpoint_with_a_common_prompt_keeps_its_passes() {
+    let sandbox = with_model("01853ca/common-prompt.tar.gz");
+    let train = |out: &str, more: &str| {
+        let (result, _) =
+            run(&sandbox, &format!("train recipe.yaml --device cpu --out {out}{more}"));
+        assert_eq!(result["summary"]["steps"], 6, "{result}");
+        read(&sandbox, &format!("{out}/metrics.jsonl"))
+    };
+    let shares = |step: &Value| step.get("shared_tokens").is_some();
+    assert!(train("new", "").iter().all(shares));
+
+    let released = read(&sandbox, "resumed/metrics.jsonl");
+    // The second checkpoint is one that this version added to the run.
+    let [once, twice] = ["checkpoint-2", "old/checkpoint-4"].map(|checkpoint| {
+        let steps = train("old", &format!(" --resume {checkpoint}"));
+        assert_eq!(steps.len(), released.len(), "{checkpoint}");
+        for (found, expected) in steps.iter().zip(&released) {
+            assert!(!shares(found), "{checkpoint}: {found}");
+            for key in ["loss", "grad_norm", "supervised_tokens"] {
+                let ratio = found[key].as_f64().unwrap() / expected[key].as_f64().unwrap();
+                assert!((ratio - 1.0).abs() < 1e-4, "{checkpoint}: {found}, expected {expected}");
+            }
+        }
+        fs::read(sandbox.folder().join("old/adapter_model.safetensors")).unwrap()
+    });
+    assert!(once == twice, "the adapters differ");
+}
+
 #[test]
 #[ignore = "slow"]
 fn an_old_checkpoint_refuses_other_data() {
