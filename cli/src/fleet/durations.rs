@@ -76,6 +76,9 @@ impl MeasuredFleet {
         let mut rows = rows.clone();
         rows.assumed = if is_counted { None } else { Some(ROWS_ASSUMED) };
         let kinds = durations(&self.agents, measured, &self.relative_speeds, &stages, &rows);
+        if kinds.is_empty() {
+            return Durations::Unknown("no connected GPU meets the recipe's requirements".into());
+        }
         Durations::ByGpu { kinds, rows_assumed: rows.assumed }
     }
 }

@@ -36,7 +36,8 @@ impl Durations {
         lines.extend(kinds.iter().map(line));
         if kinds.iter().any(|kind| kind.forecast.end.is_some()) {
             lines.push(
-                "by the speed of similar jobs on the same GPUs, without waiting times".into(),
+                "if rows are as long as in similar jobs on these GPUs; without waiting and loading"
+                    .into(),
             );
         }
         Some(lines.join("\n"))
@@ -79,7 +80,8 @@ fn line(GpuDuration { gpu, count, forecast }: &GpuDuration) -> String {
 pub(super) const JSON_KEYS: &str = "\
 ### Durations
 
-`durations` has an object for each kind of the fleet's GPUs, and is empty if no fleet was asked.
+`durations` has an object for each kind of the fleet's GPUs that the recipe allows, and is empty if
+no fleet was asked.
 
 - `gpu`, `count`: The name of the GPUs, and their number.
 - `duration_ms`, `low_ms`, `high_ms`: The duration and its range, by the speed of similar jobs on

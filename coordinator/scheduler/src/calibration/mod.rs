@@ -10,6 +10,7 @@ mod comparison;
 mod corrections;
 mod estimate_key;
 mod job_key;
+mod row_length;
 mod speed_fit;
 mod throughput;
 mod timings;

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::comparison::{Comparison, Lap, mean};
 use super::estimate_key::Log2Bucket;
+use super::row_length::RowLength;
 use super::throughput::{Speed, ThroughputStats};
 use super::timings::{AttemptTiming, CARDS_MAX, CardTimings, TimedCard, TimingChange};
 use super::work_kind::WorkKey;
@@ -31,8 +32,11 @@ const SHARED_WEIGHT: f64 = 0.1;
 pub(crate) const SPREAD_ASSUMED: f64 = 0.25;
 const SPREAD_WEIGHT: f64 = 2.0;
 /// Margins of a cost that only similar work has shown, and of one that only other work has.
-pub(crate) const MARGIN_SIMILAR: f64 = 0.4;
-const MARGIN_OTHER: f64 = 0.8;
+/// They are factors of 4 and 6, because the length of rows that have not run is unknown.
+pub(crate) const MARGIN_SIMILAR: f64 = 1.4;
+const MARGIN_OTHER: f64 = 1.8;
+/// Least margin of a cost that was only timed on shared cards.
+const MARGIN_SHARED: f64 = 0.4;
 
 /// Timings with their fit, which copies of the state share until the next timing.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -103,6 +107,8 @@ pub(crate) struct SpeedFit {
     similar_work: BTreeMap<WorkKey, FittedCost>,
     /// Cost of all work on text that generates nothing.
     pub(crate) any_text: Option<FittedCost>,
+    /// Rows in the timings of that cost.
+    text_rows: Option<RowLength>,
 }
 
 /// Timing with the position of its card.
@@ -133,7 +139,10 @@ impl SpeedFit {
         fit.same_work = costs(std::convert::identity);
         fit.similar_work = costs(WorkKey::on_any_data);
         let is_plain = |key: WorkKey| key.images.is_none() && key.text.online.is_none();
-        let plain = all.iter().copied().filter(|it| is_plain(it.timing.key)).collect();
+        let mut plain: Vec<_> = all.iter().copied().filter(|it| is_plain(it.timing.key)).collect();
+        keep_comparable(&mut plain, &speeds);
+        let rows: Vec<_> = plain.iter().map(|it| (it.timing, it.time_weight)).collect();
+        fit.text_rows = RowLength::of(&rows);
         fit.any_text = FittedCost::of(plain, &speeds).map(|it| FittedCost {
             spread: SPREAD_ASSUMED,
             margin: MARGIN_OTHER,
@@ -208,28 +217,48 @@ impl SpeedFit {
         };
         let timed = self.same_work.get(&key).copied().or_else(similar);
         let known = timed.or_else(|| self.families.iter().find_map(earlier));
-        known.or_else(|| self.any_text.filter(|_| key.images.is_none()))
+        known.or_else(|| {
+            let cost = self.any_text.filter(|_| key.images.is_none())?;
+            // Generated answers are no rows of data.
+            let rows = self.text_rows.filter(|_| key.text.online.is_none());
+            let factor = rows.map_or(1.0, |it| it.cost_factor(key));
+            Some(FittedCost { unit_ms: cost.unit_ms * factor, ..cost })
+        })
     }
 
-    /// Sets the speed of each kind of work on each GPU model that was compared, including its start.
+    /// Sets the speed of each kind of job on each GPU model that was compared: the mean of the tasks
+    /// that share the kind. The start is left out, because it does not grow with the steps.
     pub(crate) fn summarize(&self, summary: &mut ThroughputStats) {
+        let mut times = Vec::new();
         for (key, cost) in &self.similar_work {
             for (_, family) in self.members.iter().filter(|it| Some(it.0) == cost.group) {
-                let run_ms = cost.unit_ms / self.families[family].speed;
-                let speed = Speed::of_unit_ms(run_ms + cost.start_ms as f64 / cost.units);
-                summary.replace(*family, key.job_key(), speed);
+                let unit_ms = cost.unit_ms / self.families[family].speed;
+                times.push(((*family, key.job_key()), unit_ms.ln()));
             }
+        }
+        for ((family, job), tasks) in by_key(times.into_iter()) {
+            let ln_unit_ms = tasks.iter().sum::<f64>() / tasks.len() as f64;
+            summary.replace(family, job, Speed::of_unit_ms(ln_unit_ms.exp()));
         }
     }
 }
 
+/// Keeps the timings of the largest group that has any, and those on a shared card only if there
+/// are no others. Returns whether they are shared, and their group.
+fn keep_comparable(
+    timings: &mut Vec<Weighted<'_>>,
+    speeds: &[FittedSpeed],
+) -> Option<(bool, usize)> {
+    let rank = |it: &Weighted<'_>| (it.timing.others > 0, speeds[it.card].group);
+    let best = timings.iter().map(rank).min()?;
+    timings.retain(|it| rank(it) == best);
+    Some(best)
+}
+
 impl FittedCost {
-    /// Returns the cost by the timings of the largest group that has any. Those on a shared card
-    /// count only if there are no others.
+    /// Returns the cost by the [comparable](keep_comparable) timings.
     fn of(mut timings: Vec<Weighted<'_>>, speeds: &[FittedSpeed]) -> Option<Self> {
-        let rank = |it: &Weighted<'_>| (it.timing.others > 0, speeds[it.card].group);
-        let (is_shared, group) = timings.iter().map(rank).min()?;
-        timings.retain(|it| rank(it) == (is_shared, group));
+        let (is_shared, group) = keep_comparable(&mut timings, speeds)?;
         let cost = |it: &Weighted<'_>| it.ln_unit_ms() + speeds[it.card].speed.ln();
         let ln_cost = mean(timings.iter().map(|it| (cost(it), it.time_weight)))?;
         let squares: f64 = timings.iter().map(|it| (cost(it) - ln_cost).powi(2)).sum();
@@ -245,7 +274,7 @@ impl FittedCost {
             // The lower quartile leaves out the starts that fetched the base.
             start_ms: starts[(starts.len() - 1) / 4],
             spread,
-            margin: if is_shared { margin.max(MARGIN_SIMILAR) } else { margin },
+            margin: if is_shared { margin.max(MARGIN_SHARED) } else { margin },
             group: Some(group),
             units: mean(timings.iter().map(|it| (it.timing.units, 1.0)))?,
         })

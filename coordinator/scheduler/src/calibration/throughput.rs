@@ -129,6 +129,15 @@ impl ThroughputStats {
         self.learned.get(&(family, job)).map(|learned| learned.speed)
     }
 
+    /// Returns the speeds, each multiplied by the factor of its GPU model.
+    pub(crate) fn scaled(&self, factor: impl Fn(GpuFamily) -> f64) -> Self {
+        let mut scaled = self.clone();
+        for ((family, _), learned) in &mut scaled.learned {
+            learned.speed = Speed::of_unit_ms(learned.speed.unit_ms() / factor(*family));
+        }
+        scaled
+    }
+
     /// Records a speed in place of the average.
     pub(super) fn replace(&mut self, family: GpuFamily, job: JobKey, speed: Speed) {
         self.learned.remove(&(family, job));

@@ -109,6 +109,21 @@ impl Outcomes {
         cost + forecast.cost()
     }
 
+    /// Returns the margin of several works, of which each counts by its time. A short stage on new
+    /// data then hardly widens the range of a long one that has been timed.
+    fn margin(&self, works: &[usize]) -> f64 {
+        let end_ms = |work: &usize| self.draws.iter().find_map(|ends| ends[*work]);
+        let (mut expected_ms, mut longest_ms) = (0.0_f64, 0.0_f64);
+        for number in works {
+            let work = &self.works[*number];
+            let start_ms = work.after.iter().filter_map(end_ms).fold(self.now_ms, u64::max);
+            let ms = end_ms(number).unwrap_or(0).saturating_sub(start_ms).max(1) as f64;
+            expected_ms += ms;
+            longest_ms += ms * work.margin.exp();
+        }
+        f64::ln(longest_ms / expected_ms)
+    }
+
     /// Returns the median end of a goal. Its range has all draws, and the margin on both sides.
     pub(super) fn forecast(&self, goal: Result<Goal, String>) -> EndForecast {
         let Goal { works, left_out } = match goal {
@@ -124,10 +139,10 @@ impl Outcomes {
             return EndForecast { end: None, note: Some(self.obstacle.to_owned()) };
         }
         ends.sort_unstable();
-        let works = || works.iter().map(|work| &self.works[*work]);
         let guessed = if self.has_guessed { MARGIN_GUESS } else { 0.0 };
-        let margin = works().map(|work| work.margin).fold(0.0, f64::max) + guessed;
-        let last_start_ms = works().map(|work| work.last_start_ms).fold(0, u64::max);
+        let margin = self.margin(&works) + guessed;
+        let last_start_ms =
+            works.iter().map(|work| self.works[*work].last_start_ms).fold(0, u64::max);
         let scaled = |end_ms: u64, by: f64| {
             let ms = ((end_ms - self.now_ms) as f64 * by.exp()) as u64;
             self.now_ms.saturating_add(ms).max(last_start_ms)

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 
 use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::view::AgentView;
-use fleetune_shared::{AgentName, Availability, ByteSize, Gpu, JobId, Offer, StageSpec, StageWork};
+use fleetune_shared::{
+    AgentName, Availability, ByteSize, Gpu, GpuFamily, JobId, Offer, StageSpec, StageWork,
+};
 
 use super::length::EpochRows;
 use super::outcomes::EndForecast;
@@ -27,7 +29,8 @@ pub struct GpuDuration {
 
 /// Returns the duration of stages on each kind of GPU, with one job on a GPU at a time. It uses only
 /// speeds that similar jobs had on that kind. A job or a sweep is a single stage. It counts only
-/// the agents that meet its requirements, with their `relative_speeds`.
+/// the agents that meet the requirements of some stage, with their `relative_speeds`, so the list
+/// is empty if none does.
 #[must_use]
 pub fn durations(
     agents: &[AgentView],
@@ -36,14 +39,26 @@ pub fn durations(
     stages: &[StageSpec],
     rows: &EpochRows,
 ) -> Vec<GpuDuration> {
-    let mut state = idle_fleet(agents);
-    state.set_speed_summary(speeds.clone());
+    let state = idle_fleet(agents);
     let stages: Vec<StageSpec> = stages.iter().map(|stage| with_defaults(&state, stage)).collect();
     let mut kinds: BTreeMap<_, Vec<&Agent>> = BTreeMap::new();
-    for agent in state.agents() {
+    let all: Vec<&Agent> = state.agents().collect();
+    for agent in allowed(&all, &stages) {
         kinds.entry((agent.offer.gpu.vram_bytes_total, agent.family)).or_default().push(agent);
     }
+    let median = |agents: &[&Agent], family: GpuFamily| {
+        let alike = agents.iter().filter(|it| it.family == family);
+        let mut known: Vec<f64> =
+            alike.filter_map(|it| relative_speeds.get(&it.name).copied()).collect();
+        known.sort_by(f64::total_cmp);
+        known.get(known.len() / 2).copied()
+    };
     let on = |agents: &[&Agent], gpu: Option<Gpu>| {
+        let mut state = state.clone();
+        // The given speeds are those of the median card of each GPU model.
+        state.set_speed_summary(speeds.scaled(|family| {
+            median(agents, family).zip(median(&all, family)).map_or(1.0, |(own, usual)| own / usual)
+        }));
         let mut liveness = Liveness::default();
         liveness.connected.extend(agents.iter().map(|agent| agent.name.clone()));
         let mut builder = WorkloadBuilder::new(&state, &liveness, &no_step, 0);
@@ -54,21 +69,9 @@ pub fn durations(
     };
     let mut found = Vec::new();
     let mut measured: Vec<&Agent> = Vec::new();
-    let median = |agents: &[&Agent]| {
-        let mut known: Vec<f64> =
-            agents.iter().filter_map(|it| relative_speeds.get(&it.name).copied()).collect();
-        known.sort_by(f64::total_cmp);
-        known.get(known.len() / 2).copied()
-    };
-    for all in kinds.values() {
-        let agents = allowed(all, &stages);
-        let mut duration = on(&agents, Some(agents[0].offer.gpu.clone()));
-        if let Some(end) = &mut duration.forecast.end {
-            // The speeds are those of the median card of each kind.
-            let factor = median(all).zip(median(&agents)).map_or(1.0, |(kind, own)| kind / own);
-            for ms in [&mut end.at_ms, &mut end.earliest_ms, &mut end.latest_ms] {
-                *ms = (*ms as f64 * factor).round() as u64;
-            }
+    for agents in kinds.into_values() {
+        let duration = on(&agents, Some(agents[0].offer.gpu.clone()));
+        if duration.forecast.end.is_some() {
             measured.extend(agents);
         }
         found.push(duration);
@@ -80,18 +83,19 @@ pub fn durations(
     found
 }
 
-/// Returns the agents that meet the requirements of a single stage, or else all.
+/// Returns the agents that meet the requirements of some training. Other stages have no duration,
+/// so without a training all agents count.
 fn allowed<'a>(agents: &[&'a Agent], stages: &[StageSpec]) -> Vec<&'a Agent> {
-    let [stage] = stages else { return agents.to_vec() };
-    let recipe = match &stage.work {
+    let recipe = |stage: &StageSpec| match &stage.work {
         StageWork::Job { spec } => spec.recipe().cloned(),
         StageWork::Sweep { spec } => with_values(&recipe_of_sweep(spec), &Values::new()).ok(),
     };
+    let recipes: Vec<_> = stages.iter().filter_map(recipe).collect();
     let mut meeting = agents.to_vec();
     meeting.retain(|agent| {
-        recipe.as_ref().is_none_or(|it| it.requirements.unmet(&agent.offer).is_none())
+        recipes.is_empty() || recipes.iter().any(|it| it.requirements.unmet(&agent.offer).is_none())
     });
-    if meeting.is_empty() { agents.to_vec() } else { meeting }
+    meeting
 }
 
 fn no_step(_: JobId) -> Option<u64> {

@@ -241,6 +241,37 @@ fn checkpoints_tell_all_speeds_before_a_job_ends() {
 }
 
 #[test]
+fn max_length_changes_a_duration_only_if_rows_reach_it() {
+    let limited = |tokens: u64| {
+        let rows = "per_device_train_batch_size: 1\ngradient_accumulation_steps: 1";
+        work(&format!("{rows}\nmax_length: {tokens}"))
+    };
+    for (row_tokens, seconds) in [(32.0, [32, 64, 64]), (1024.0, [1, 8, 128])] {
+        let mut fleet = fleet(&[("a", 24.0)]);
+        run_at(&mut fleet, "a", limited(1024), 64, 10.0 * row_tokens / 64.0);
+        let found = [16, 128, 2048].map(|tokens| expected_ms(&mut fleet, "a", limited(tokens)));
+        assert_eq!(found, seconds.map(|it: u64| Some(it * 1000)), "{row_tokens}");
+    }
+}
+
+#[test]
+fn clients_get_the_mean_speed_of_tasks_without_their_starts() {
+    let mut fleet = fleet(&[("a", 10.0)]);
+    let spec = |task: &str| work(&format!("task: {task}\nmax_length: 512"));
+    for (task, run_ms) in [("sft", 10_000), ("dpo", 40_000)] {
+        let job = assign(&mut fleet, "a", spec(task));
+        fleet.wait(60_000);
+        fleet.start(job);
+        fleet.wait(run_ms);
+        fleet.finish(job);
+    }
+    let family = fleet.state.agents().next().unwrap().family;
+    let told = measured_speeds(&fleet.state).of(family, EstimateKey::of(&spec("sft"))).unwrap();
+    let ms = told.duration_ms(spec("sft").work_of(1_000).unwrap());
+    assert!(ms.abs_diff(2_000_000) < 2_000, "{ms}");
+}
+
+#[test]
 fn start_fetch_and_sharing_are_added_to_the_steps() {
     let mut fleet = fleet(&[("a", 10.0)]);
     fleet.join_with("b", Offer { blobs_cached: [BlobHash([1; 32])].into(), ..offer(10.0) }, &[]);

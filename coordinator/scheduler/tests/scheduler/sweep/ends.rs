@@ -354,7 +354,66 @@ fn a_duration_is_that_of_the_agents_with_the_jobs_label() {
         let found = durations(&agents, &speeds, &relative, &stages, &EpochRows::default());
         (found[0].count, found[0].forecast.end.unwrap().at_ms)
     });
-    assert_eq!((any.0, slow), (2, (1, 4 * any.1)));
+    assert_eq!((any.0, slow.0), (2, 1));
+    assert!((slow.1 as f64 / any.1 as f64 - 4.0).abs() < 0.01, "{slow:?} and {any:?}");
+}
+
+#[test]
+fn excluded_kinds_have_no_row_and_slow_cards_are_slow_together() {
+    let mut lab = Lab::new(0, &[0, 1, 2], 0.0);
+    for _ in 0..3 {
+        lab.simulation.fleet.submit(asks(8.0, "max_steps: 90\ndtype: float32"));
+    }
+    lab.settle();
+    while lab.advance() {}
+    let mut fleet = lab.simulation.fleet;
+    for (agent, gib) in [("a", 12.0), ("b", 16.0)] {
+        fleet.join_with(agent, Offer { labels: ["slow".to_owned()].into(), ..gpu(gib) }, &[]);
+    }
+    let agents = fleetune_scheduler::view::agents(&fleet.state, &fleet.liveness);
+    let speeds = measured_speeds(&fleet.state);
+    let rows = |label: &str, speed: f64| {
+        let relative = [("gpu-0", 1.0), ("gpu-1", 1.0), ("a", speed), ("b", speed)];
+        let relative = BTreeMap::from(relative.map(|(agent, speed)| (name(agent), speed)));
+        let mut sweep = measured_sweep(&format!("{{parameters: {{{}}}}}", rates(2)));
+        sweep.recipe.labels = Some(vec![label.to_owned()]);
+        let work = StageWork::Sweep { spec: Box::new(sweep) };
+        let stages = [StageSpec { name: String::new(), needs: Vec::new(), work }];
+        durations(&agents, &speeds, &relative, &stages, &EpochRows::default())
+    };
+    assert!(rows("absent", 1.0).is_empty());
+    let (usual, slow) = (rows("slow", 1.0), rows("slow", 0.25));
+    assert_eq!(Vec::from_iter(slow.iter().map(|it| it.count)), [1, 1, 2]);
+    for (usual, slow) in usual.iter().zip(&slow) {
+        let [usual, slow] = [usual, slow].map(|it| it.forecast.end.unwrap().at_ms as f64);
+        assert!((slow / usual - 4.0).abs() < 0.01, "{slow} and {usual} ms");
+    }
+}
+
+#[test]
+fn a_range_is_wide_as_far_as_its_rows_have_not_run() {
+    // An hour of timed work comes first. Another `max_length` stands for other rows.
+    for (steps, factors) in [(1, 1.3..1.6), (4_500, 3.9..4.1)] {
+        let mut lab = Lab::new(0, &[0], 0.0);
+        let job = |steps: u64, length: u64| {
+            asks(8.0, &format!("max_steps: {steps}\nmax_length: {length}\ndtype: float32"))
+        };
+        lab.simulation.fleet.submit(job(80, 500));
+        lab.settle();
+        while lab.advance() {}
+        let mut stages = stages();
+        stages.truncate(2);
+        stages[0].work = StageWork::Job { spec: Box::new(job(90, 500)) };
+        stages[1].work = StageWork::Job { spec: Box::new(job(steps, 499)) };
+        let now_ms = lab.simulation.fleet.now_ms;
+        let spec = Box::new(PipelineSpec { name: "p".into(), user: "ann".into(), stages });
+        let start = Command::StartPipeline { request: RequestId("p".into()), spec, now_ms };
+        lab.simulation.fleet.apply(start).reply.unwrap();
+        lab.settle();
+        let end = lab.ends().pipelines["p"].end.unwrap();
+        let factor = (end.latest_ms - now_ms) as f64 / (end.at_ms - now_ms) as f64;
+        assert!(factors.contains(&factor), "{factor} with {steps} steps");
+    }
 }
 
 #[test]
