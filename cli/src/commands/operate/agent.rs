@@ -142,7 +142,8 @@ pub(crate) struct GpuArgs {
     /// Memory size of a declared GPU, such as 10GiB; its jobs are limited to it
     #[arg(long, value_name = "SIZE")]
     vram: Option<ByteSize>,
-    /// Name of a declared GPU, such as "RTX 3080"; a known name sets its memory size
+    /// Name that the fleet shows for the GPU, such as "RTX 3080"; only with --device cpu does a
+    /// known name also set --vram
     #[arg(long, value_name = "NAME", alias = "card")]
     gpu_name: Option<String>,
     /// Index of the GPU in nvidia-smi, a list, or `all` [default: the first in

@@ -61,7 +61,7 @@ pub(super) fn listings(output: &str, prefix: &str) -> Result<Vec<Listing>, Strin
 /// Returns the phase of a state. One that a later version adds counts as running, so that the
 /// allocation counts towards the maximum and is never cancelled.
 fn phase(state: &str, reason: &str) -> Phase {
-    // The reasons of `scontrol hold` are others: whoever holds an allocation also releases it.
+    // A manual `scontrol hold` has other reasons, and counts as pending until it is released.
     let is_held =
         reason.replace('_', " ").ends_with("requeued held") || reason == "JobHoldMaxRequeue";
     match state {
