@@ -35,28 +35,41 @@ impl ScorerCache {
     }
 }
 
-/// Names of judges by the hash of their file, which may be one of another member.
+/// Names of judges by the hash of their file, which may be one of another member. A malformed file
+/// has `None`: its content never changes, so it is not read again.
 #[derive(Default)]
-pub(crate) struct JudgeCache(Mutex<BTreeMap<BlobHash, Vec<String>>>);
+pub(crate) struct JudgeCache(Mutex<BTreeMap<BlobHash, Option<Vec<String>>>>);
 
 impl JudgeCache {
-    /// Returns the judges in a file; `None` if they are unknown and this member cannot read it.
-    pub(crate) fn get(&self, blobs: &BlobStore, file: BlobHash) -> Option<Vec<String>> {
+    /// Returns the judges in a file; `None` if it is malformed, or new and `read` gives no content.
+    pub(crate) fn get(
+        &self,
+        file: BlobHash,
+        read: impl FnOnce() -> Option<Vec<u8>>,
+    ) -> Option<Vec<String>> {
         let known = self.0.lock().get(&file).cloned();
-        if known.is_some() {
-            return known;
-        }
-        let judges = parse_judges(&content_of(blobs, file)?).ok()?;
-        self.insert(file, judges.clone());
-        Some(judges)
+        known.unwrap_or_else(|| {
+            let parsed = parse_judges(&read()?).map_err(|why| why.to_string());
+            self.insert(file, parsed.clone());
+            parsed.ok()
+        })
     }
 
-    pub(crate) fn insert(&self, file: BlobHash, judges: Vec<String>) {
+    /// Returns whether a file has been read, even if it is malformed.
+    pub(crate) fn has_read(&self, file: BlobHash) -> bool {
+        self.0.lock().contains_key(&file)
+    }
+
+    /// Keeps the judges of a file, or logs why it is malformed.
+    pub(crate) fn insert(&self, file: BlobHash, parsed: Result<Vec<String>, String>) {
+        if let Err(why) = &parsed {
+            tracing::warn!(%file, %why, "a list of judges is malformed");
+        }
         let mut lists = self.0.lock();
         if lists.len() >= JUDGE_LISTS_MAX {
             lists.pop_first();
         }
-        lists.insert(file, judges);
+        lists.insert(file, parsed.ok());
     }
 }
 
@@ -79,6 +92,14 @@ pub(crate) fn content_of(blobs: &BlobStore, blob: BlobHash) -> Option<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_missing_file_is_read_again_and_a_malformed_one_is_not() {
+        let (cache, file) = (JudgeCache::default(), BlobHash([1; 32]));
+        assert_eq!((cache.get(file, || None), cache.has_read(file)), (None, false));
+        assert_eq!((cache.get(file, || Some(b"[".to_vec())), cache.has_read(file)), (None, true));
+        assert_eq!(cache.get(file, || panic!("it is read again")), None);
+    }
 
     #[test]
     fn bad_json_is_not_a_list_without_judges() {

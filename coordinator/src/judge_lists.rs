@@ -10,7 +10,7 @@ use tokio_stream::StreamExt;
 
 use crate::coordinator::Coordinator;
 use crate::error::Error;
-use crate::evaluation_files::parse_judges;
+use crate::evaluation_files::{content_of, parse_judges};
 
 impl Coordinator {
     /// Returns the judges in an evaluation's list of scorers, or in the recipe of its options.
@@ -34,15 +34,19 @@ impl Coordinator {
 
     /// Returns the judges of unfinished work. It reads small files, each once.
     pub(crate) fn judges_in_use(&self, state: &State) -> JudgesInUse {
-        JudgesInUse::of(state, |blob| self.judges.get(&self.blobs, blob))
+        JudgesInUse::of(state, |blob| self.judges.get(blob, || content_of(&self.blobs, blob)))
     }
 
     /// Fetches the lists that [`Self::judges_in_use`] lacks from other members.
     pub(crate) async fn fetch_judge_lists(self: &Arc<Self>) -> Result<(), Error> {
         let unread = self.read_local(|it| it.judges_in_use(&it.state(State::clone)).unread_files());
         for file in unread.await? {
+            if self.judges.has_read(file.blob) {
+                continue;
+            }
             match Box::pin(self.judges_in(&file)).await {
-                Ok(judges) => self.judges.insert(file.blob, judges),
+                Ok(judges) => self.judges.insert(file.blob, Ok(judges)),
+                Err(Error::Invalid(why)) => self.judges.insert(file.blob, Err(why)),
                 Err(error) => tracing::warn!(%error, "cannot fetch a list of judges"),
             }
         }
