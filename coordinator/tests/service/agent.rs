@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use fleetune_proto::Client;
+use fleetune_proto::internal::set_allocation;
 use fleetune_proto::v1::{
     self, agent_message, agents_client::AgentsClient, coordinator_message::Message, report::Change,
 };
@@ -97,11 +98,24 @@ impl FakeAgent {
     }
 
     pub(crate) async fn greet(client: &Client, hello: v1::Hello) -> Result<Self, Status> {
+        Self::greet_in(None, client, hello).await
+    }
+
+    /// Joins as a temporary agent if there is an `allocation`.
+    pub(crate) async fn greet_in(
+        allocation: Option<u64>,
+        client: &Client,
+        hello: v1::Hello,
+    ) -> Result<Self, Status> {
         let (sender, receiver) = mpsc::channel(64);
         let message = Some(agent_message::Message::Hello(hello));
         sender.send(v1::AgentMessage { message }).await.unwrap();
         let mut client = AgentsClient::new(client.channel());
-        let stream = client.session(ReceiverStream::new(receiver)).await?.into_inner();
+        let mut request = tonic::Request::new(ReceiverStream::new(receiver));
+        if let Some(allocation) = allocation {
+            set_allocation(request.metadata_mut(), allocation);
+        }
+        let stream = client.session(request).await?.into_inner();
         let mut agent = Self { sender, stream, sequence: 0, welcome: v1::Welcome::default() };
         match agent.next().await {
             Some(Message::Welcome(welcome)) => Ok(Self { welcome, ..agent }),

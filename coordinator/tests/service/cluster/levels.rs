@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use fleetune_proto::internal::report_site;
 use fleetune_proto::members::MemberId;
 use fleetune_proto::v1::{self, agent_message::Message, peers_client::PeersClient};
 use fleetune_scheduler::state::LEVEL;
@@ -116,6 +117,41 @@ async fn the_leader_logs_pruning_by_loss_once_every_member_reads_it() {
     let later = SweepSpec { name: "later".into(), ..sweep(&plain, keys) };
     client.start_sweep(&RequestId("later".into()), later).await.unwrap();
     assert!(stores(&log, "sweep_prune_by_loss"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leader_logs_machines_and_hours_once_every_member_reads_them() {
+    let (cluster, third) = with_stopped_member().await;
+    let rig = &cluster.members[cluster.leader().await];
+    let (client, log) = (rig.client(), rig.settings().data_dir.join("raft/sled"));
+    let join = async |name: &str, allocation: u64, length_ms: u32| {
+        let site = serde_json::json!({
+            "agent": name,
+            "machine": format!("node-of-{name}"),
+            "hours": {
+                "periods": [{"begin_ms": 0, "length_ms": length_ms}],
+                "offsets": [{"from_ms": 0, "ahead_ms": 0}],
+            },
+        });
+        report_site(&client, &serde_json::from_value(site).unwrap()).await.unwrap();
+        let (name, key, version) = (name.into(), "secret".into(), env!("CARGO_PKG_VERSION").into());
+        let offer = Some(offer(GIB).into());
+        let hello = v1::Hello { name, key, version, offer, ..v1::Hello::default() };
+        FakeAgent::greet_in(Some(allocation), &client, hello).await.unwrap()
+    };
+    announce(&cluster, third, 3).await;
+    let mut early = join("early", 1, 46_800_001).await;
+    let _heartbeats = early.keep_alive(GIB);
+    // The round that places this job has seen the hours.
+    submit(&client, "plain", jobs(rig).await.0).await.unwrap();
+    early.started().await;
+    assert!(!stores(&log, "node-of-early") && !stores(&log, ":46800001"));
+
+    announce(&cluster, third, LEVEL).await;
+    let _late = join("late", 2, 46_800_002).await;
+    for text in ["node-of-late", ":46800001", ":46800002"] {
+        until(text, async || stores(&log, text).then_some(())).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -95,3 +95,21 @@ async fn a_slow_reward_ends_with_its_cancelled_job() {
     until("the reward has ended", || !process.exists()).await;
     agent.shut_down().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stop_does_not_wait_for_a_slow_reward() {
+    let (mut fleet, folder) = (Fleet::start(), crate::session::folder());
+    let trainer = r#"started; ask 1; [ "$reply" = stop ] && checkpoint 8; exit 3"#;
+    let reward = "echo $$ > new; mv new pid; exec sleep 600";
+    let agent = start(&mut fleet, folder.path(), (trainer, reward), PATIENT).await;
+    let pid = folder.path().join("pid");
+    until("the reward runs", || pid.exists()).await;
+    let process = Path::new("/proc").join(fs::read_to_string(pid).unwrap().trim());
+    fleet.stop_job(1, 1, StopReason::Yield);
+    let Change::Checkpoint(checkpoint) = fleet.report().await.1 else { panic!("no checkpoint") };
+    assert_eq!(checkpoint.step, 8);
+    let Change::Released(released) = fleet.report().await.1 else { panic!("it was not released") };
+    assert_eq!(released.message, "the coordinator has asked it to stop");
+    until("the reward has ended", || !process.exists()).await;
+    agent.shut_down().await.unwrap();
+}
