@@ -135,7 +135,7 @@ impl AvailabilityPolicy {
         let (programs, provisional) = match self.excess(measured, load.is_some(), now_ms) {
             Some(Excess::Certain(activity)) => (Some(activity), None),
             Some(Excess::Provisional { activity, joins_in_ms }) => {
-                if joining.is_some() || measured.beside_jobs.is_some() {
+                if joining.is_some() || measured.memory_usage.is_some() {
                     self.joining = Some((activity.clone(), now_ms + joins_in_ms));
                 }
                 let available_at_ms = Some(now.wall_ms_after(joins_in_ms));

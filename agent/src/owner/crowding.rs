@@ -16,7 +16,7 @@ use std::collections::{BTreeSet, VecDeque};
 use fleetune_shared::{ByteSize, OwnerActivity};
 
 use super::policy::ActivityTriggers;
-use crate::probe::{BesideJobs, ForeignProcess, Measurement};
+use crate::probe::{ForeignProcess, Measurement, MemoryUsage};
 
 /// Size that a CUDA context exceeds. The smallest that users report has 107 MiB.
 const CONTEXT_BYTES: u64 = 100 << 20;
@@ -54,8 +54,8 @@ struct Period {
     /// Last time at which trainers had not settled.
     unsettled_ms: u64,
     /// First measurement since they have, and those of the last [`ATTEMPT_MS`] with their times.
-    first: Option<BesideJobs>,
-    recent: VecDeque<(u64, BesideJobs)>,
+    first: Option<MemoryUsage>,
+    recent: VecDeque<(u64, MemoryUsage)>,
 }
 
 /// Bytes that others have taken in a period.
@@ -77,7 +77,7 @@ impl Crowding {
         allowed: ByteSize,
         now_ms: u64,
     ) -> Option<OwnerActivity> {
-        let Some(memory) = measured.beside_jobs else {
+        let Some(memory) = measured.memory_usage else {
             *self = Self::default();
             return None;
         };
@@ -151,7 +151,7 @@ impl Newcomers {
 }
 
 impl Period {
-    fn new(measured: &Measurement, memory: BesideJobs, now_ms: u64) -> Self {
+    fn new(measured: &Measurement, memory: MemoryUsage, now_ms: u64) -> Self {
         Self {
             reserved_bytes: memory.reserved_bytes,
             foreign_bytes: measured.foreign_bytes.0,
@@ -161,7 +161,7 @@ impl Period {
         }
     }
 
-    fn record(&mut self, memory: BesideJobs, now_ms: u64) {
+    fn record(&mut self, memory: MemoryUsage, now_ms: u64) {
         if !memory.is_settled {
             self.unsettled_ms = now_ms;
             self.first = None;
@@ -177,8 +177,8 @@ impl Period {
     fn growth(&self, measured: &Measurement) -> Option<Growth> {
         let (now_ms, memory) = *self.recent.back()?;
         let (_, lately) = *self.recent.iter().find(|(ms, _)| ms + CONTEXT_MS >= now_ms)?;
-        let sum = |it: BesideJobs| it.listed_bytes + it.unlisted_bytes;
-        let since = |earlier: BesideJobs| sum(memory).saturating_sub(sum(earlier));
+        let sum = |it: MemoryUsage| it.listed_bytes + it.unlisted_bytes;
+        let since = |earlier: MemoryUsage| sum(memory).saturating_sub(sum(earlier));
         let attributed = measured.foreign_bytes.0.saturating_sub(self.foreign_bytes);
         Some(Growth {
             total: since(self.first?).max(attributed),

@@ -105,7 +105,7 @@ impl GpuWatcher {
 
     fn poll_at(&mut self, now: &ClockReading) -> GpuStatus {
         let (offer, gpu) = self.probe.measure_at(now.uptime_ms, || self.reservations.trainers());
-        let memory = gpu.as_ref().ok().and_then(|measured| measured.beside_jobs);
+        let memory = gpu.as_ref().ok().and_then(|measured| measured.memory_usage);
         let memory = memory.filter(|_| self.watches_programs);
         self.glancing = memory.map(|memory| (now.uptime_ms, memory.free_bytes));
         let snapshot = gpu.as_ref().ok().map(|measured| &measured.snapshot);

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use fleetune_shared::ByteSize;
 
 use super::load::{ForeignLoad, LoadSources};
-use super::snapshot::{BesideJobs, ForeignProcess, GpuSnapshot, Measurement};
+use super::snapshot::{ForeignProcess, GpuSnapshot, Measurement, MemoryUsage};
 use super::usage::{ListedProcess, Usage};
 use crate::reservations::{Trainer, Trainers};
 
@@ -96,7 +96,7 @@ impl Attribution {
         };
         let reservations = running().filter_map(|it| it.trainer.vram_bytes);
         let unlisted_bytes = usage.used_bytes.0.saturating_sub(bytes_of(listed.values()));
-        let beside_jobs = BesideJobs {
+        let memory_usage = MemoryUsage {
             reserved_bytes: reservations.map(|bytes| bytes.0).sum(),
             is_settled: self.is_settled(listed, unlisted_bytes, now_ms),
             free_bytes: usage.free_bytes.0,
@@ -105,7 +105,7 @@ impl Attribution {
         };
         Measurement {
             snapshot,
-            beside_jobs: sources.is_training.then_some(beside_jobs),
+            memory_usage: sources.is_training.then_some(memory_usage),
             foreign_bytes,
             unexplained_bytes: ByteSize(self.unexplained_bytes),
             graphics: others().filter(|(_, it)| it.draws).map(|(id, _)| *id).collect(),
@@ -113,7 +113,7 @@ impl Attribution {
         }
     }
 
-    /// Returns [`BesideJobs::is_settled`]. A trainer allocates all but its context at once.
+    /// Returns [`MemoryUsage::is_settled`]. A trainer allocates all but its context at once.
     fn is_settled(&self, listed: &Processes, unlisted_bytes: u64, now_ms: u64) -> bool {
         let mut expected_bytes = self.unexplained_bytes;
         for tracked in self.trainers.values() {

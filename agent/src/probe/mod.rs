@@ -42,8 +42,8 @@ use nvml::NvmlDevice;
 use settings::device_of;
 pub use settings::{DeviceChoice, GpuSettings};
 use snapshot::sanitize;
-pub(crate) use snapshot::{BesideJobs, Measurement};
 pub use snapshot::{ForeignProcess, GpuSnapshot};
+pub(crate) use snapshot::{Measurement, MemoryUsage};
 pub use survey::DriverSurvey;
 
 use crate::gpu_choice::{GpuChoice, VISIBLE_DEVICES};
@@ -350,7 +350,7 @@ impl Probe {
         let mut measured = self.attribution.divide(usage, &trainers, now_ms);
         if driver.is_wsl {
             // Windows pages a GPU's memory out, so jobs make no allocation fail.
-            measured.beside_jobs = None;
+            measured.memory_usage = None;
         }
         Ok(measured)
     }

@@ -41,12 +41,12 @@ pub(crate) struct Measurement {
     /// IDs of those that are compute processes. A process may be both.
     pub(crate) compute: BTreeSet<u32>,
     /// `None` unless jobs keep memory from others.
-    pub(crate) beside_jobs: Option<BesideJobs>,
+    pub(crate) memory_usage: Option<MemoryUsage>,
 }
 
 /// Memory of a GPU on which jobs run.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct BesideJobs {
+pub(crate) struct MemoryUsage {
     /// Sum of their reservations.
     pub(crate) reserved_bytes: u64,
     /// Whether each has allocated its reservation and none has just ended. Changes of the following

@@ -11,8 +11,9 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+
+use fleetune_spec::internal::is_same_file;
 
 use crate::error::if_present;
 use crate::name::is_commit;
@@ -135,7 +136,7 @@ impl Cache {
                 }
             }
             // Python removes a lock's file when it is done, and then the lock excludes nobody.
-            if has_name(&lock, &path)? {
+            if is_same_file(lock.metadata(), path.metadata())? {
                 return Ok(lock);
             }
         }
@@ -165,20 +166,6 @@ impl Cache {
         };
         write().map_err(HubError::io(path))
     }
-}
-
-/// Returns whether an open file is the one at `path`. The count of its links does not say so on NFS,
-/// where a removed file gets a hidden name, or is stale if another machine has removed it.
-fn has_name(file: &File, path: &Path) -> io::Result<bool> {
-    match file.metadata().and_then(|open| Ok(open.ino() == fs::metadata(path)?.ino())) {
-        Err(error) if is_gone(&error) => Ok(false),
-        compared => compared,
-    }
-}
-
-/// Returns whether an error means that its file was removed, here or by another client of NFS.
-pub(crate) fn is_gone(error: &io::Error) -> bool {
-    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::StaleNetworkFileHandle)
 }
 
 /// Returns the size of a file; `None` if it is absent or a link to nothing.
@@ -211,11 +198,11 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("blob.lock");
         let lock = File::create(&path).unwrap();
-        assert!(has_name(&lock, &path).unwrap());
+        assert!(is_same_file(lock.metadata(), path.metadata()).unwrap());
         // An NFS client renames an open file instead of removing it, so it still has a link.
         fs::rename(&path, folder.path().join(".nfs0001")).unwrap();
-        assert!(!has_name(&lock, &path).unwrap());
+        assert!(!is_same_file(lock.metadata(), path.metadata()).unwrap());
         File::create(&path).unwrap();
-        assert!(!has_name(&lock, &path).unwrap());
+        assert!(!is_same_file(lock.metadata(), path.metadata()).unwrap());
     }
 }

@@ -11,7 +11,9 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::cache::{bytes_of, is_gone};
+use fleetune_spec::internal::is_gone;
+
+use crate::cache::bytes_of;
 use crate::{HubError, HubErrorKind, Observer, Remote, RemoteFile, Result};
 
 /// Text between the hash and the random letters in the name of a partial file.

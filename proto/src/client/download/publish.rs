@@ -5,17 +5,19 @@
 
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
-use std::io::ErrorKind::{NotFound, StaleNetworkFileHandle};
+use std::io::ErrorKind::NotFound;
 use std::io::{self, Seek};
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
+
+use fleetune_shared::internal::is_same_file;
 
 /// Size of the pieces in which two files are compared.
 const PIECE_BYTES: usize = 1 << 16;
 
 /// Puts the content of `file`, which was opened as `partial`, at `path` in one step.
 pub(super) fn publish(file: &File, partial: &Path, path: &Path) -> io::Result<()> {
-    if has_name(file, path)? {
+    if is_same_file(file.metadata(), path.symlink_metadata())? {
         return Ok(());
     }
     let random = RandomState::new().hash_one(partial);
@@ -30,9 +32,9 @@ pub(super) fn publish(file: &File, partial: &Path, path: &Path) -> io::Result<()
 
 /// Moves `file` to `own`, which no other download knows, or copies it there if it has lost its name.
 fn claim(mut file: &File, partial: &Path, own: &Path) -> io::Result<()> {
-    if has_name(file, partial)? {
+    if is_same_file(file.metadata(), partial.symlink_metadata())? {
         match fs::rename(partial, own) {
-            Ok(()) if has_name(file, own)? => return Ok(()),
+            Ok(()) if is_same_file(file.metadata(), own.symlink_metadata())? => return Ok(()),
             // The name went to a later download just after the test.
             Ok(()) => fs::rename(own, partial)?,
             Err(error) if error.kind() == NotFound => {}
@@ -43,13 +45,6 @@ fn claim(mut file: &File, partial: &Path, own: &Path) -> io::Result<()> {
     file.rewind()?;
     io::copy(&mut file, &mut copy)?;
     copy.sync_all()
-}
-
-fn has_name(file: &File, path: &Path) -> io::Result<bool> {
-    match fs::symlink_metadata(path) {
-        Err(error) if matches!(error.kind(), NotFound | StaleNetworkFileHandle) => Ok(false),
-        named => Ok(named?.ino() == file.metadata()?.ino()),
-    }
 }
 
 /// Returns whether `path` is a regular file with the bytes of `file`.
@@ -85,7 +80,11 @@ mod tests {
             fs::write(&partial, content("new")).unwrap();
             let reader = File::open(&path).unwrap();
             publish(&File::open(&partial).unwrap(), &partial, &path).unwrap();
-            assert_eq!(has_name(&reader, &path).unwrap(), stays, "{end}");
+            assert_eq!(
+                is_same_file(reader.metadata(), path.symlink_metadata()).unwrap(),
+                stays,
+                "{end}"
+            );
             assert!(fs::read_to_string(&path).unwrap() == content("new"));
             assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
         }
