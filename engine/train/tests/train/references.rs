@@ -125,12 +125,14 @@ fn a_trial_that_paused_twice_has_the_bits_of_one_that_did_not() {
 }
 
 #[test]
-fn a_resumed_run_computes_the_references_of_other_held_out_rows() {
-    let mut scenario = trial(&json!({"use_peft": false, "max_steps": 2}));
-    attempt(&mut scenario, 0.5);
-    let fewer = trial(&json!({"use_peft": false, "max_steps": 2, "max_eval_samples": 2}));
-    scenario.order.recipe = fewer.order.recipe;
-    assert_eq!(computed(&attempt(&mut scenario, 1.0)), ["2 held-out rows", "8 rows"]);
+fn kto_computes_its_references_again_for_other_micro_batches() {
+    let mut keys = json!({"task": "kto", "use_peft": false, "max_steps": 2});
+    let mut scenario = trial(&keys);
+    scenario.run_until(Some(1)).0.unwrap_err();
+    keys["per_device_train_batch_size"] = 2.into();
+    keys["gradient_accumulation_steps"] = 4.into();
+    scenario.order.recipe = trial(&keys).order.recipe;
+    assert_eq!(computed(&attempt(&mut scenario, 1.0)), ["4 held-out rows", "8 rows"]);
 }
 
 /// Counts the checks for a stop, of which each pass of an evaluation has one.
