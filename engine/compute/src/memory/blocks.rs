@@ -229,11 +229,13 @@ pub(super) fn map(bytes: usize) -> Option<NonNull<u8>> {
 }
 
 /// Asks the system for all pages of a new block at once, which takes two thirds of the time of a fault for
-/// each. It skips memory that starts within a page or has huge pages, and needs Linux 5.14.
+/// each. It skips a first partial page and blocks as large as a huge page, and needs Linux 5.14.
 #[cfg(target_os = "linux")]
 pub(crate) fn prefault<T>(block: &mut [T]) {
-    let (bytes, start) = (size_of_val(block), block.as_mut_ptr());
-    if start.addr().is_multiple_of(PAGE) && (PAGE..HUGE_PAGE).contains(&bytes) {
+    let skipped = block.as_ptr().addr().wrapping_neg() % PAGE;
+    let bytes = size_of_val(block).saturating_sub(skipped);
+    let start = block.as_mut_ptr().wrapping_byte_add(skipped);
+    if (PAGE..HUGE_PAGE).contains(&bytes) {
         #[expect(unsafe_code, reason = "a system call without a safe form")]
         // SAFETY: the pages are mapped, and the call leaves their content as it is.
         unsafe {

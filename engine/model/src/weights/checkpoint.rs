@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
+use fleetune_compute::internal::load_part;
 use fleetune_compute::quant::{QuantizedMatrix, QuantizedStorage};
 use fleetune_compute::tensor::slices::first_non_finite;
 use fleetune_spec::progress;
@@ -191,11 +192,15 @@ impl Checkpoint {
             }
             let (source, out) = (self.unread(part)?, &mut elements[from - first..to - first]);
             let task = width * if part.transposed { TRANSPOSED_ROWS } else { PART.div_ceil(width) };
-            let tasks = out.par_chunks_mut(task).enumerate();
-            tasks
-                .try_for_each(|(at, out)| source.dequantize_into(from - begin + at * task, out))?;
-            if let Some(at) = first_non_finite(out) {
-                return Err(self.shards.non_finite(&part.name, from - begin + at, out[at]));
+            let failure = out.par_chunks_mut(task).enumerate().find_map_first(|(index, out)| {
+                let start = from - begin + index * task;
+                load_part(out, |out| source.dequantize_into(start, out)).err().or_else(|| {
+                    let at = first_non_finite(out)?;
+                    Some(self.shards.non_finite(&part.name, start + at, out[at]))
+                })
+            });
+            if let Some(error) = failure {
+                return Err(error);
             }
         }
         progress::advance();

@@ -5,6 +5,7 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
+use fleetune_compute::internal::help_loader;
 use fleetune_compute::ops::Backend;
 use fleetune_model::{Model, ModelFingerprint, WholeRewardModel, adapter, attach_reads};
 use fleetune_shared::model_spec::ModuleId;
@@ -59,6 +60,7 @@ pub(super) fn read_ahead(
 
 /// Waits for the weights.
 pub(super) fn loaded(weights: BaseLoader) -> Result<Model> {
+    help_loader(&weights);
     weights.join().unwrap_or_else(|panic| resume_unwind(panic))
 }
 
