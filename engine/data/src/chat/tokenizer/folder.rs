@@ -34,15 +34,18 @@ pub(super) fn load(folder: &Path) -> Result<Tokenizer> {
 
 fn load_with(folder: &Path, extras: Extras) -> Result<Tokenizer> {
     let path = folder.join(VOCABULARY);
-    let inner = vocabulary(&path)?.ok_or_else(|| {
+    let (inner, hash) = vocabulary(&path)?.ok_or_else(|| {
         BasicError::input(format!("{}: no tokenizer.json; {CONVERT_TOKENIZER}", folder.display()))
     })?;
-    Ok(Tokenizer::new(inner, &path, extras)?.with_image_format(ImageFormat::of_model(folder)))
+    let tokenizer = Tokenizer { file_hash: Some(hash), ..Tokenizer::new(inner, &path, extras)? };
+    Ok(tokenizer.with_image_format(ImageFormat::of_model(folder)))
 }
 
-fn vocabulary(path: &Path) -> Result<Option<tokenizers::Tokenizer>> {
-    let text = file::text_if_any(path, TOKENIZER_BYTES_MAX)?;
-    text.map(tokenizers::Tokenizer::from_bytes).transpose().map_err(|e| to_error(path, e))
+/// Reads and hashes a `tokenizer.json`, if it exists.
+fn vocabulary(path: &Path) -> Result<Option<(tokenizers::Tokenizer, blake3::Hash)>> {
+    let Some(text) = file::text_if_any(path, TOKENIZER_BYTES_MAX)? else { return Ok(None) };
+    let inner = tokenizers::Tokenizer::from_bytes(&text).map_err(|e| to_error(path, e))?;
+    Ok(Some((inner, blake3::hash(text.as_bytes()))))
 }
 
 impl Tokenizer {
@@ -74,9 +77,11 @@ impl Tokenizer {
             extras.tool_template = extras.tool_template.or_else(|| self.tool_template.clone());
         }
         let path = folder.join(VOCABULARY);
-        let (inner, path) = match vocabulary(&path)? {
-            Some(inner) => (inner, path),
-            None if extras.names_tokens() => ((*self.inner).clone(), self.path.clone()),
+        let (inner, path, file_hash) = match vocabulary(&path)? {
+            Some((inner, hash)) => (inner, path, Some(hash)),
+            None if extras.names_tokens() => {
+                ((*self.inner).clone(), self.path.clone(), self.file_hash)
+            }
             None => {
                 let Extras { chat_template, tool_template, prompting, .. } = extras;
                 let mut shared = Self { chat_template, tool_template, prompting, ..self.clone() };
@@ -88,7 +93,8 @@ impl Tokenizer {
         }
         extras.stop_ids.extend(&self.stop_ids);
         extras.add_bos = path == self.path && !self.prefix_ids.is_empty();
-        Ok(Self { adapter_folder: Some(folder.to_owned()), ..Self::new(inner, &path, extras)? })
+        let adapter_folder = Some(folder.to_owned());
+        Ok(Self { file_hash, adapter_folder, ..Self::new(inner, &path, extras)? })
     }
 }
 

@@ -26,6 +26,7 @@ pub use gguf::{LLAMA3 as GGUF_LLAMA3, PROMPTING as GGUF_PROMPTING, QWEN2 as GGUF
 pub(crate) use image_format::ImageFormat;
 pub(crate) use words::WordCache;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -77,6 +78,8 @@ pub struct Tokenizer {
     /// Shared between clones, which threads own.
     inner: Arc<tokenizers::Tokenizer>,
     path: PathBuf,
+    /// Hash of the `tokenizer.json` that `inner` was read from. Only added tokens change afterwards.
+    file_hash: Option<blake3::Hash>,
     specials: Arc<Specials>,
     bos: Option<SpecialToken>,
     eos: Option<SpecialToken>,
@@ -163,6 +166,7 @@ impl Tokenizer {
         let mut tokenizer = Self {
             inner: Arc::new(inner),
             path: path.to_owned(),
+            file_hash: None,
             specials: Arc::default(),
             bos,
             eos,
@@ -298,7 +302,12 @@ impl Tokenizer {
 
     /// Returns a hash that identifies the tokenizer, its special tokens and its templates.
     pub(crate) fn fingerprint(&self) -> Result<BlobHash> {
-        let text = self.inner.to_string(false).map_err(|e| to_error(&self.path, e))?;
+        let text = match self.file_hash {
+            Some(hash) => {
+                format!("{hash} {:?}", BTreeMap::from_iter(self.inner.get_added_tokens_decoder()))
+            }
+            None => self.inner.to_string(false).map_err(|e| to_error(&self.path, e))?,
+        };
         let rest = format!(
             "{:?} {:?} {:?} {:?} {:?} {:?}",
             self.eos,
@@ -607,4 +616,30 @@ pub fn normalised(tokenizer: &Tokenizer, text: &str) -> Result<String> {
 
 fn to_error(path: &Path, error: impl std::fmt::Display) -> BasicError {
     BasicError::input(format!("{}: tokenizer: {error}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_fingerprint_covers_the_vocabulary_and_added_tokens() {
+        let fingerprint = |word: &str, plain: &[String], special: &[String]| {
+            let folder = tempfile::tempdir().unwrap();
+            let model = json!({"type": "BPE", "vocab": {"a": 0, word: 1}, "merges": []});
+            let text = json!({"version": "1.0", "model": model}).to_string();
+            std::fs::write(folder.path().join(files::VOCABULARY), text).unwrap();
+            let mut tokenizer = Tokenizer::load(folder.path()).unwrap();
+            tokenizer.add_tokens(plain, special).unwrap();
+            tokenizer.fingerprint().unwrap()
+        };
+        let added = ["<x>", "<y>", "<z>"].map(String::from);
+        let first = fingerprint("b", &added, &[]);
+        assert_eq!(first, fingerprint("b", &added, &[]));
+        assert_ne!(first, fingerprint("c", &added, &[]));
+        assert_ne!(first, fingerprint("b", &added[..2], &[]));
+        assert_ne!(first, fingerprint("b", &[], &added));
+    }
 }
