@@ -25,6 +25,11 @@ fn folder_of(out: &Path) -> PathBuf {
     out.join(".best")
 }
 
+/// Saves only the summary of the best weights, for a step whose checkpoint or result will hold them.
+pub(super) fn save_summary(out: &Path, summary: &TrainSummary) -> Result<()> {
+    report::save(&empty_folder(out)?, summary)
+}
+
 /// Saves the current weights as the best, with the summary of the run up to them.
 pub(super) fn save(
     order: &TrainOrder,
@@ -33,10 +38,10 @@ pub(super) fn save(
     summary: &TrainSummary,
     answers: &KeptAnswers,
 ) -> Result<()> {
-    let folder = empty_folder(&order.out)?;
+    save_summary(&order.out, summary)?;
+    let folder = folder_of(&order.out);
     let adapter = setup.adapter.as_ref();
     result::save_weights(&folder, model, adapter, &order.model)?;
-    report::save(&folder, summary)?;
     answers.write(&folder)?;
     if !setup.recipe.evaluation.best.load_at_end {
         return Ok(());

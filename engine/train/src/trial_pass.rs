@@ -9,13 +9,23 @@ use fleetune_compute::memory;
 use fleetune_compute::ops::{Backend, Cuda};
 use fleetune_compute::tensor::{DType, Device};
 use fleetune_model::{Model, Role, Trainable};
-use fleetune_shared::TrainerEvent;
+use fleetune_shared::{TrainOrder, TrainerEvent};
 
 use crate::{Observer, Result};
 
 /// Largest magnitude of the values that stand in for zeros. A spot check allows an error of about 4 % of
 /// the base's product, and LoRA's term must exceed that to be checked.
 const STAND_IN_REACH: f32 = 0.064;
+
+/// Steps from which trial passes, which cost up to two steps, add at most 2 % to a run.
+const CPU_STEPS_MIN: f64 = 100.0;
+
+/// Returns whether a new run of `steps_total` steps gains from trial passes. On the CPU they only show a
+/// lack of memory sooner, which saves little if the run soon ends or pauses.
+pub(crate) fn is_worthwhile(order: &TrainOrder, steps_total: u64) -> bool {
+    order.device != fleetune_shared::Device::Cpu
+        || order.pause_at.unwrap_or(1.0) * steps_total as f64 >= CPU_STEPS_MIN
+}
 
 /// Returns the GPU that trains the model, unless its checks are off.
 fn checked_gpu(model: &Model) -> Option<Arc<Gpu>> {

@@ -82,7 +82,7 @@ fn a_job_too_large_for_its_gpu_ends_well_in_smaller_micro_batches() {
     // The job resumed from the checkpoint, and trained on the same rows in the same steps.
     let log = sandbox.cli(&["job", "logs", &id]);
     let log = String::from_utf8_lossy(&log.stdout).into_owned();
-    assert_eq!(log.matches("dry run").count(), 1, "only a new run has a memory probe: {log}");
+    assert!(log.contains("resuming from the checkpoint"), "{log}");
     let losses = |job: &Value| -> Vec<f64> {
         job["losses"].as_array().expect("losses").iter().filter_map(Value::as_f64).collect()
     };

@@ -16,6 +16,16 @@ impl Run<'_> {
     pub(super) fn save(&mut self, occasion: Occasion, observer: &mut dyn Observer) -> Result<()> {
         let folder = self.write_checkpoint()?;
         observer.event(TrainerEvent::Checkpoint { step: self.state.step, folder });
+        self.rotate(occasion)
+    }
+
+    /// Returns the recipe's reason for a checkpoint of the current step, if it has one.
+    pub(super) fn occasion(&self) -> Option<Occasion> {
+        self.rotation.due(self.state.step, self.best_step() == Some(self.state.step))
+    }
+
+    /// Deletes the checkpoints that the one of the current step replaces.
+    pub(super) fn rotate(&mut self, occasion: Occasion) -> Result<()> {
         let best = self.best_step();
         self.rotation.add(&self.order.out, self.state.step, occasion, best)
     }
@@ -41,6 +51,9 @@ impl Run<'_> {
     pub(super) fn keep_best(&self) -> Result<()> {
         if self.setup.adapter.is_none() && !self.setup.recipe.evaluation.best.load_at_end {
             return Ok(());
+        }
+        if !self.has_next_step() {
+            return best::save_summary(&self.order.out, &self.summary_so_far());
         }
         let _phase = Phase::begin("writing the best weights", 0);
         best::save(self.order, self.setup, &self.model, &self.summary_so_far(), &self.answers)

@@ -15,6 +15,9 @@ impl Run<'_> {
         if self.pauses() {
             let summary = self.summary();
             let folder = self.write_checkpoint()?;
+            if let Some(occasion) = self.occasion() {
+                self.rotate(occasion)?;
+            }
             observer.event(TrainerEvent::Paused { folder, summary: summary.clone() });
             return Ok(summary);
         }

@@ -146,8 +146,8 @@ impl Run<'_> {
         }
         self.log.append(&metrics)?;
         observer.event(TrainerEvent::Step(metrics));
-        let kept = self.best_step() == Some(self.state.step);
-        if let Some(occasion) = self.rotation.due(self.state.step, kept) {
+        // A pause writes the checkpoint of its step.
+        if let Some(occasion) = self.occasion().filter(|_| !self.pauses()) {
             self.save(occasion, observer)?;
         }
         Ok(())

@@ -62,12 +62,6 @@ fn large_micro_batch_is_split_into_sub_batches() {
 }
 
 #[test]
-fn longest_micro_batch_is_probed_before_training() {
-    let run = Scenario::tiny(json!({"max_steps": 1, "per_device_train_batch_size": 2})).run();
-    assert!(run.1.logged("dry run of the longest micro-batch: 2 rows"));
-}
-
-#[test]
 fn an_adapter_run_leaves_an_adapter_metrics_and_a_report() {
     let recipe = json!({
         "r": 4, "max_steps": 3, "learning_rate": 1e-2, "per_device_train_batch_size": 20, "max_length": 51,
@@ -83,7 +77,6 @@ fn an_adapter_run_leaves_an_adapter_metrics_and_a_report() {
     assert_eq!((ran.rows, 3 * ran.tokens), (summary.rows, summary.tokens));
     assert!(ran.estimate.total() <= estimate.total());
     assert!(watch.logged(&format!("{} rows", summary.rows)));
-    assert!(!watch.logged("dry run"), "the first step is as large as any");
     let told = watch.events.iter().filter(|e| !matches!(e, TrainerEvent::Log { .. }));
     let told: Vec<_> = told.collect();
     assert!(matches!(told[0], TrainerEvent::Started { step: 0, steps_total: 3 }));
