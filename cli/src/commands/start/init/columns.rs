@@ -57,7 +57,8 @@ pub(super) struct ColumnArgs {
     /// Parquet file, saved dataset or dataset card, or from `--set id2label`. A row with an empty
     /// cell, NaN or a ClassLabel of -1 is unlabelled, and is left out. `1` and `1.0` are one class.
     ///
-    /// A classifier's system prompt lists the classes if they fit 240 bytes. Its validation set is
+    /// A classifier's system prompt lists the classes if they fit 2,048 bytes, or 240 if `max_length`
+    /// is given or rows may be unable to share their prompt. Its validation set is
     /// stratified, and a small one grows to about three rows per class, up to 20 % of the data.
     /// Best weights and sweeps go by `exact_match`, or by `macro_f1` if the largest class has three
     /// times the rows of the median one. It trains for up to 10 epochs to reach 100 steps, and a

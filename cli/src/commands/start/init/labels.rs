@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use fleetune_shared::Notice;
 use fleetune_shared::internal::{Label, Naming};
 use fleetune_shared::recipe::HeldOut;
+use fleetune_shared::{ModelSpec, Notice};
 use serde_json::{Map, Value, json};
 
 use super::answer::{Answer, Kind};
@@ -12,8 +12,10 @@ use super::draft::Draft;
 use super::table::Column;
 use crate::Failure;
 
-/// Longest list of labels in a prompt. Every row repeats it, so a longer one would take most of the run.
+/// Longest list of labels in a prompt that every row computes. A longer one would take most of the run.
 const LIST_BYTES_MAX: usize = 240;
+/// Longest one that a pass computes once: about half of the tokens of a pass on a CPU.
+const SHARED_LIST_BYTES_MAX: usize = 2048;
 /// Fewest tokens of an answer beside its label: its end, and marks such as those of empty reasoning.
 const MARK_TOKENS: usize = 8;
 /// Ratio of the largest class to the median one from which accuracy hides the small ones.
@@ -21,13 +23,26 @@ const IMBALANCE_MIN: u64 = 3;
 /// Number of rare classes that a warning names.
 const RARE_SHOWN: usize = 5;
 
+/// Returns the most bytes of a list of labels in a prompt for `model`.
+pub(super) fn list_bytes_max(draft: &Draft, model: &ModelSpec) -> usize {
+    // These keys can leave no room for a long list, or keep rows from sharing it.
+    let keys = ["max_length", "lora_dropout", "neftune_noise_alpha"];
+    let has_room = model.max_position_embeddings >= SHARED_LIST_BYTES_MAX;
+    if has_room && model.shares_prefixes() && !draft.is_given(&keys) {
+        SHARED_LIST_BYTES_MAX
+    } else {
+        LIST_BYTES_MAX
+    }
+}
+
 /// Adds the keys that name the labels of an answer, if it has any. `stored` has the dataset's names
-/// for numbers. Rows with a `prompt_template` get a system prompt. Returns notes for the user.
+/// for numbers. Rows with a `prompt_template` get a system prompt, which lists labels that fit
+/// `list_bytes`; it is `None` for other rows. Returns notes for the user.
 pub(super) fn describe(
     draft: &mut Draft,
     answer: &Answer<'_>,
     stored: Option<&[String]>,
-    has_prompt_template: bool,
+    list_bytes: Option<usize>,
 ) -> Result<Vec<Notice>, Failure> {
     let column = answer.columns[0];
     let (found, request) = match &answer.kind {
@@ -56,14 +71,14 @@ pub(super) fn describe(
     }
     notes.extend(answer.class().and_then(rare_warning));
     notes.extend(spelling_warning(&classes));
-    if !has_prompt_template {
+    let Some(list_bytes) = list_bytes else {
         if answer.has_codes() || is_respelled {
             draft.put("completion_template", answer.template(), "the label as text");
         }
         return Ok(notes);
-    }
+    };
     let list = Vec::from_iter(classes).join(", ");
-    let task = if has_names && list.len() <= LIST_BYTES_MAX {
+    let task = if has_names && list.len() <= list_bytes {
         format!("Answer with {request}: {list}.")
     } else if answer.columns.len() > 1 {
         "Answer with the labels.".into()

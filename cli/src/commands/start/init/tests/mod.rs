@@ -152,7 +152,7 @@ fn a_number_with_a_point_is_taught_in_one_spelling() {
     }
     let label = &table.columns[0];
     let mut draft = draft(&[]);
-    labels::describe(&mut draft, &answer::Answer::of(label, true), None, false).unwrap();
+    labels::describe(&mut draft, &answer::Answer::of(label, true), None, None).unwrap();
     let file = RecipeKeys::read(&draft.yaml("").unwrap()).unwrap();
     assert_eq!(json!(file.id2label), json!({"0": "0", "1": "1"}));
     assert_eq!((label.counts.len(), labels::labelled_rows(&draft, label).unwrap()), (2, 4));
@@ -165,7 +165,7 @@ fn two_spellings_of_a_class_get_a_warning() {
         table.add(table::Row::from_iter([("label".into(), json!(name))]));
     }
     let labelled = answer::Answer::of(&table.columns[0], true);
-    let notes = labels::describe(&mut draft(&[]), &labelled, None, false).unwrap();
+    let notes = labels::describe(&mut draft(&[]), &labelled, None, None).unwrap();
     let warning = notes[0].as_warning().unwrap();
     assert!(warning.contains("`Lost card` and `lost_card` are learned as two"), "{notes:?}");
 }

@@ -106,7 +106,7 @@ fn decide(count: usize, columns: &str, flags: &[&str]) -> Result<Outcome, String
     }
     rows::describe_templates(&mut draft, &choice, true);
     if let Some(answer) = &choice.answer {
-        labels::describe(&mut draft, answer, None, choice.prompt.is_some()).unwrap();
+        labels::describe(&mut draft, answer, None, choice.prompt.as_ref().map(|_| 240)).unwrap();
         score::describe(&mut draft, &answer.kind).unwrap();
     }
     let row = reader_of(draft.recipe().unwrap()).read(&table.first).unwrap();
