@@ -134,10 +134,10 @@ impl Coordinator {
                     job,
                     report: Report::Checkpoint { .. } | Report::Finished { .. },
                     ..
-                } => self.journal.latest(*job).map(|it| (it.step, it.tokens_per_second)),
+                } => self.journal.latest(*job),
                 _ => None,
             };
-            entry = self.state(|state| speed::with_step_timing(state, entry, latest));
+            entry = self.state(|state| speed::with_step_timing(state, entry, latest.as_ref()));
         }
         entry.timed(self.reading().map(|it| it.of_agent(silent_ms, BTreeMap::new())))
     }

@@ -77,7 +77,7 @@ impl TokenRow {
 
     /// Returns the length of the prefix that `other` also begins with and that predicts no labelled
     /// token in this row. At least one token remains after the prefix, which does not end inside an image.
-    fn begins_with(&self, other: &Self) -> usize {
+    pub(crate) fn begins_with(&self, other: &Self) -> usize {
         let unlabelled = self.labels.iter().skip(1).take_while(|label| **label == IGNORED);
         let shared = self.view().common_prefix(&other.view()).min(unlabelled.count());
         self.marked_around(shared).map_or(shared, |marked| marked.start)
@@ -168,14 +168,17 @@ impl TokenBatch {
     /// prompt. Each row stores the last token of the prompt, which predicts a token of its own.
     pub fn from_groups<'a>(groups: impl IntoIterator<Item = &'a [TokenRow]>) -> Self {
         let mut batch = Self::empty();
-        for group in groups {
-            let start = batch.tokens_computed();
-            for (at, row) in group.iter().enumerate() {
-                let shared = if at == 0 { 0 } else { row.begins_with(&group[0]) };
-                batch.push_row(row, start..start + shared);
-            }
-        }
+        groups.into_iter().for_each(|group| batch.push_group(group, usize::MAX));
         batch
+    }
+
+    /// Appends rows that each leave out up to `most` tokens with which the first one begins.
+    pub(crate) fn push_group(&mut self, group: &[TokenRow], most: usize) {
+        let start = self.tokens_computed();
+        for (at, row) in group.iter().enumerate() {
+            let shared = if at == 0 { 0 } else { row.begins_with(&group[0]).min(most) };
+            self.push_row(row, start..start + shared);
+        }
     }
 
     /// Returns the tokens of all examples.

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use fleetune_compute::memory;
 use fleetune_data::internal::{
-    TokenBatch, TokenStep, image_batch, longest_batch, next_batches, prefetched_step, trial_batch,
+    TokenBatch, TokenStep, image_batch, longest_batch, next_batches, prefetched_step,
+    share_prompts, trial_batch,
 };
 use fleetune_data::{Cursor, Dataset, Datasets, Loader, Prefetcher};
 use fleetune_estimate::internal::RunPlan;
@@ -18,6 +19,7 @@ use crate::evaluate::Evaluator;
 use crate::largest_batch::LargestBatch;
 use crate::objective::MetricAccumulator;
 use crate::objective_runner::{MicroBatchResult, ObjectiveRunner, Reference, Weights};
+use crate::prompt_sharing::{self, PromptSharing};
 use crate::step_source::{GradientHook, Halt, Metrics, Step, StepSource};
 use crate::{EngineError, Observer, Result, trial_pass};
 
@@ -30,6 +32,8 @@ const REFERENCE_PHASE: &str = "computing reference log-probabilities";
 pub(crate) struct DatasetSteps<'a> {
     recipe: &'a Recipe,
     prefetcher: Prefetcher,
+    /// Whether the rows of a step compute a common prompt once.
+    shares_prompts: bool,
     objective_runner: ObjectiveRunner<'a>,
     evaluator: Option<Evaluator<'a>>,
     /// Steps of this process, until their references are computed in advance.
@@ -58,13 +62,15 @@ impl<'a> DatasetSteps<'a> {
     pub(crate) fn open(
         order: &TrainOrder,
         recipe: &'a Recipe,
-        plan: &RunPlan,
+        (plan, sharing): (&RunPlan, PromptSharing),
         data: &'a Datasets,
         resumed: Option<Cursor>,
         checks_gpu: bool,
     ) -> Result<Self> {
         let piece = plan.sub_batch_tokens(recipe, order.device);
         let mut loader = loader(recipe, &data.train).with_sub_batches(piece);
+        let shares_prompts =
+            sharing.training.map_or(Ok(false), |tokens| share_prompts(&mut loader, tokens))?;
         let trial = match resumed {
             _ if checks_gpu => Some(longest_batch(&loader)?),
             Some(_) => None,
@@ -73,7 +79,7 @@ impl<'a> DatasetSteps<'a> {
         let image_trial =
             if checks_gpu || resumed.is_none() { image_batch(&loader)? } else { None };
         resumed.map_or(Ok(()), |cursor| loader.seek(cursor))?;
-        let evaluator = |rows| Evaluator::new(recipe, rows, piece);
+        let evaluator = |rows| Evaluator::new(recipe, rows, piece, sharing.validation);
         let mut evaluator = data.held_out.as_ref().map(evaluator).transpose()?;
         if let (Some(evaluator), Some(rows)) = (&mut evaluator, &data.held_out) {
             evaluator.objective_runner.set_reference(Reference::new(order, recipe, rows));
@@ -85,6 +91,7 @@ impl<'a> DatasetSteps<'a> {
             evaluator,
             ahead: (objective_runner.pending_references() > 0).then(|| loader.clone()),
             prefetcher: Prefetcher::spawn(loader),
+            shares_prompts,
             objective_runner,
             initial_metrics: None,
             trial,
@@ -247,14 +254,11 @@ impl StepSource for DatasetSteps<'_> {
             metrics.merge(extra);
         }
         let tokens = batches.iter().map(|batch| batch.tokens()).sum();
-        Ok(Step {
-            loss: sum * scale,
-            tokens,
-            supervised,
-            metrics: metrics.means(),
-            cursor,
-            epochs_done,
-        })
+        let mut metrics = metrics.means();
+        if self.shares_prompts {
+            metrics.extend(prompt_sharing::metrics(&batches));
+        }
+        Ok(Step { loss: sum * scale, tokens, supervised, metrics, cursor, epochs_done })
     }
 
     fn ends_epoch(&self, state: &State) -> bool {

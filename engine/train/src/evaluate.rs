@@ -1,7 +1,9 @@
 //! Evaluation of the model on held-out rows.
 
 use fleetune_compute::memory;
-use fleetune_data::internal::{TokenBatch, image_batch, longest_batch, next_batches};
+use fleetune_data::internal::{
+    TokenBatch, image_batch, longest_batch, next_batches, share_prompts,
+};
 use fleetune_data::{Dataset, Loader};
 use fleetune_model::Model;
 use fleetune_shared::Recipe;
@@ -56,17 +58,27 @@ pub(super) struct Evaluator<'a> {
 }
 
 impl<'a> Evaluator<'a> {
-    /// Creates an evaluator.
+    /// Creates an evaluator. With `shared_tokens`, it [shares prompts](share_prompts).
     ///
     /// # Errors
     /// [`EngineError::input`] for a `metric_for_best_model` that the evaluation does not compute.
-    pub(super) fn new(recipe: &Recipe, rows: &'a Dataset, piece: Option<usize>) -> Result<Self> {
+    pub(super) fn new(
+        recipe: &Recipe,
+        rows: &'a Dataset,
+        piece: Option<usize>,
+        shared_tokens: Option<usize>,
+    ) -> Result<Self> {
         let objective_runner = ObjectiveRunner::new(&recipe.objective, rows)?;
         check_metric(&recipe.evaluation, &objective_runner)?;
         let longest = (0..rows.len()).map(|i| rows.tokens_of(i)).max().unwrap_or(0);
         let micro_batch = rows_per_pass(recipe, longest, piece);
-        let batching = Batching { micro_batch, accumulation: 1 };
-        let rows = Loader::new(rows, batching, Sampling::Sequential, 0).with_sub_batches(piece);
+        // Rows that are too long for one micro-batch may fit one pass if they share a prompt.
+        let accumulation = recipe.evaluation.micro_batch.div_ceil(micro_batch);
+        let batching = Batching { micro_batch, accumulation };
+        let mut rows = Loader::new(rows, batching, Sampling::Sequential, 0).with_sub_batches(piece);
+        if let Some(tokens) = shared_tokens {
+            share_prompts(&mut rows, tokens)?;
+        }
         Ok(Self { rows, objective_runner })
     }
 

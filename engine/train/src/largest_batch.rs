@@ -10,6 +10,8 @@ pub(super) struct LargestBatch {
     tokens: usize,
     supervised: usize,
     sequences: usize,
+    /// Whether a row borrows a prefix.
+    is_shared: bool,
     /// Maximum number of micro-batches accumulated in one step.
     accumulated_batches: usize,
 }
@@ -21,6 +23,7 @@ impl LargestBatch {
             tokens: batch.tokens_computed(),
             supervised: batch.supervised(),
             sequences: batch.sequences.len(),
+            is_shared: batch.tokens() > batch.tokens_computed(),
             accumulated_batches: 0,
         };
         *self = Self {
@@ -51,6 +54,10 @@ impl LargestBatch {
         ran.batching =
             Batching { micro_batch: self.sequences, accumulation: self.accumulated_batches };
         ran.data.max_length = self.tokens.div_ceil(rows);
+        // A pass with a long common prompt can exceed any sub-batch of such short rows.
+        if self.is_shared && fleetune_estimate::pass_tokens(model, &ran, device) < self.tokens {
+            return None;
+        }
         let estimate = fleetune_estimate::estimate_with_plan(model, &ran, device, plan);
         Some(MeasuredBatch { rows: rows as u64, tokens: self.tokens as u64, estimate })
     }

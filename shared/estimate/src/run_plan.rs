@@ -102,6 +102,12 @@ impl RunPlan {
         self.pass_rows.map(|rows| rows * row).or(sub_batch_tokens(recipe, device))
     }
 
+    /// Returns the computed tokens of the largest pass that [`Self::estimate`] covers.
+    #[must_use]
+    pub fn pass_tokens(&self, model: &ModelSpec, recipe: &Recipe, device: Device) -> usize {
+        pass_tokens(model, &in_passes(recipe, self.pass_rows), device)
+    }
+
     /// Estimates the peak of a run of `recipe` under this plan.
     #[must_use]
     pub fn estimate(&self, model: &ModelSpec, recipe: &Recipe, device: Device) -> Estimate {

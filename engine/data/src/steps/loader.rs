@@ -2,18 +2,24 @@
 //! `accumulation` micro-batches of `micro_batch` sequences, and the last step of an epoch has the
 //! remaining sequences. Steps never span epochs, so the numbers of epochs, steps and warm-up steps
 //! are those of transformers' `Trainer`. A micro-batch can be split into sub-batches, see
-//! [`fleetune_spec::sub_batch_tokens`].
+//! [`fleetune_spec::sub_batch_tokens`]. Rows with a common prompt have other passes, see
+//! [`share_prompts`].
 
 use fleetune_spec::recipe::{Batching, Duration, Sampling};
 use rand_chacha::ChaCha12Rng;
 use rand_chacha::rand_core::{Rng, SeedableRng};
 use serde::{Deserialize, Serialize};
 
+use super::prompt_groups::PassSize;
+use super::shared_passes::{SharedPasses, saves_enough};
 use super::sub_batch;
 use crate::batch::TokenBatch;
 use crate::sets::dataset::batch_of;
 use crate::sets::images::{has_images, patches_of_sequences};
 use crate::{BasicError, Dataset, Result};
+
+/// Tokens to which a pass grows for a common prompt, unless two rows have more.
+const GROWN_TOKENS: usize = 1024;
 
 /// Position of a run in its data. A resumed run needs only this and the seed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,6 +37,8 @@ pub struct Loader {
     batching: Batching,
     /// Maximum number of tokens in a sub-batch with more than one sequence.
     sub_batch_tokens: usize,
+    /// Passes that replace the sub-batches, if the rows share prompts.
+    shared: Option<SharedPasses>,
     sampling: Sampling,
     seed: u64,
     cursor: Cursor,
@@ -50,6 +58,7 @@ impl Loader {
             data: dataset.clone(),
             batching,
             sub_batch_tokens: usize::MAX,
+            shared: None,
             sampling,
             seed,
             cursor,
@@ -112,6 +121,14 @@ impl Loader {
         self.cursor.epoch as f64 + self.cursor.position as f64 / self.data.len().max(1) as f64
     }
 
+    /// Returns the passes of a step.
+    fn passes(&self, step: &[usize]) -> Result<Vec<TokenBatch>> {
+        match &self.shared {
+            Some(shared) => shared.of(&self.data, step),
+            None => self.sub_batches(step)?.iter().map(|it| batch_of(&self.data, it)).collect(),
+        }
+    }
+
     /// Splits a step into micro-batches and these into sub-batches.
     fn sub_batches<'s>(&self, step: &'s [usize]) -> Result<Vec<&'s [usize]>> {
         let mut sub_batches = Vec::new();
@@ -141,14 +158,40 @@ impl Loader {
     }
 }
 
+/// Lets the rows of each step compute a common prompt once, if that saves enough, and returns whether
+/// it does. A step keeps its sequences, but not their order or its micro-batches. A pass without
+/// images may exceed the largest sub-batch if it computes at most `tokens`.
+///
+/// Passes decide the order of sums, so checkpoints depend on these rules.
+///
+/// # Errors
+/// If rows cannot be read back.
+pub fn share_prompts(loader: &mut Loader, tokens: usize) -> Result<bool> {
+    let (data, sizes, step_rows) = (&loader.data, loader.sizes()?, loader.step_rows());
+    let (longest, least) = loader.longest(&sizes);
+    let mut room = PassSize { tokens: least, patches: 0 };
+    if has_images(data) {
+        let fullest = image_batch(loader)?.map_or_else(|| batch_of(data, &longest), Ok)?;
+        room.patches = fullest.images().map(|image| image.layout().patches()).sum();
+    } else {
+        let useful = sizes.iter().map(|size| 2 * size).fold(GROWN_TOKENS, usize::max);
+        room.tokens = tokens.min(useful).max(least);
+    }
+    let order = epoch_order(data.len(), loader.sampling, loader.seed, 0);
+    if !saves_enough(room, data, &sizes, order.chunks(step_rows))? {
+        return Ok(false);
+    }
+    loader.shared = Some(match room.patches {
+        0 => SharedPasses::within(room, data, &sizes, step_rows)?,
+        _ => SharedPasses::up_to(longest, room),
+    });
+    Ok(true)
+}
+
 /// Returns the batches of [`Loader::next_step`].
 pub fn next_batches(loader: &mut Loader) -> Result<Vec<TokenBatch>> {
     let end = (loader.cursor.position + loader.step_rows()).min(loader.order.len());
-    let batches = loader
-        .sub_batches(&loader.order[loader.cursor.position..end])?
-        .into_iter()
-        .map(|sequences| batch_of(&loader.data, sequences))
-        .collect::<Result<_>>()?;
+    let batches = loader.passes(&loader.order[loader.cursor.position..end])?;
     loader.cursor.position = end;
     if end == loader.order.len() {
         loader.cursor = Cursor { epoch: loader.cursor.epoch + 1, position: 0 };
@@ -160,6 +203,9 @@ pub fn next_batches(loader: &mut Loader) -> Result<Vec<TokenBatch>> {
 
 /// Returns the batch of [`Loader::longest_step`].
 pub fn longest_batch(loader: &Loader) -> Result<TokenBatch> {
+    if let Some(shared) = &loader.shared {
+        return shared.largest(&loader.data);
+    }
     let (longest, _) = loader.longest(&loader.sizes()?);
     batch_of(&loader.data, &longest)
 }
@@ -182,6 +228,9 @@ pub fn image_batch(loader: &Loader) -> Result<Option<TokenBatch>> {
 
 /// Returns the batch of [`Loader::trial_step`].
 pub fn trial_batch(loader: &Loader) -> Result<Option<TokenBatch>> {
+    if loader.shared.is_some() {
+        return longest_batch(loader).map(Some);
+    }
     let sizes = loader.sizes()?;
     let (longest, tokens) = loader.longest(&sizes);
     let end = (loader.cursor.position + loader.step_rows()).min(loader.order.len());
@@ -215,6 +264,7 @@ pub fn epoch_order(rows: usize, sampling: Sampling, seed: u64, epoch: u64) -> Ve
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
+    use proptest::test_runner::RngSeed;
 
     use super::*;
     use crate::{MicroBatch, Row};
@@ -283,6 +333,64 @@ mod tests {
         let longest = loader.longest_step().unwrap().tokens();
         assert_eq!(longest, 10 + 9);
         assert!((0..50).all(|_| loader.next_step().unwrap().iter().all(|b| b.tokens() <= longest)));
+    }
+
+    /// Returns eight rows of 400 tokens, of which the first `common` are equal.
+    fn prompted(common: usize) -> Dataset {
+        let ids = |own: u32| [vec![0; common], vec![own; 400 - common]].concat();
+        Dataset::of(&Vec::from_iter((1..9).map(|own| Row::labelled(ids(own), |at| at >= 390))))
+    }
+
+    #[test]
+    fn passes_grow_for_a_prompt_that_saves_enough() {
+        let sizes = |common: usize, micro_batch: usize, tokens: usize| {
+            let mut loader = loader(&prompted(common), micro_batch, 8 / micro_batch, 1)
+                .with_sub_batches(Some(1024));
+            share_prompts(&mut loader, tokens).unwrap();
+            let passes = next_batches(&mut loader).unwrap();
+            let largest = longest_batch(&loader).unwrap();
+            assert_eq!(largest.tokens_computed(), passes[0].tokens_computed());
+            Vec::from_iter(passes.iter().map(|pass| pass.tokens_computed()))
+        };
+        assert_eq!(sizes(340, 8, 1024), [820]);
+        assert_eq!(sizes(340, 1, 1024), [820]);
+        assert_eq!(sizes(340, 1, 512), [460; 4]);
+        assert_eq!(sizes(340, 1, 0), [400; 8]);
+        assert_eq!(sizes(30, 8, 1024), [800; 4]);
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+        #[test]
+        fn shared_passes_keep_their_steps_and_stay_within_the_trial(
+            tails in prop::collection::vec((prop::collection::vec(0_u32..2, 1..9), 2_usize..14), 1..20),
+            common in 0_usize..9,
+            micro_batch in 1_usize..5,
+            accumulation in 1_usize..4,
+            tokens in 0_usize..60,
+        ) {
+            let rows = tails.into_iter().map(|(tail, prompt)| {
+                Row::labelled([vec![5; common], tail].concat(), |at| at >= prompt)
+            });
+            let mut plain = loader(&Dataset::of(&Vec::from_iter(rows)), micro_batch, accumulation, 1);
+            let mut shared = plain.clone();
+            share_prompts(&mut shared, tokens).unwrap();
+            let trial = longest_batch(&shared).unwrap().tokens_computed();
+            prop_assert!(trial <= tokens.max(longest_batch(&plain).unwrap().tokens_computed()));
+            let sequences = |passes: &[TokenBatch]| {
+                let mut all = Vec::from_iter(passes.iter().flat_map(|pass| pass.sequences.clone()));
+                all.sort_unstable();
+                all
+            };
+            for _ in 0..10 {
+                let passes = next_batches(&mut shared).unwrap();
+                prop_assert!(passes.iter().all(|pass| pass.tokens_computed() <= trial));
+                // The estimate of a single pass has no room for the gradients of an earlier one.
+                prop_assert!(accumulation > 1 || passes.len() == 1);
+                prop_assert_eq!(sequences(&passes), sequences(&next_batches(&mut plain).unwrap()));
+            }
+        }
     }
 
     #[test]

@@ -2,4 +2,6 @@
 
 pub(crate) mod loader;
 pub(crate) mod prefetch;
+mod prompt_groups;
+mod shared_passes;
 pub(crate) mod sub_batch;

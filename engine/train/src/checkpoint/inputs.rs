@@ -30,6 +30,18 @@ pub(crate) struct Inputs {
     /// pass them whole.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) pass_rows: Option<usize>,
+    /// Absent if a version before 0.6.0 has trained the run, whose rows then share no prompt.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) shared_prompts: Option<SharedPrompts>,
+}
+
+/// Record of a run whose rows may compute a common prompt once.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct SharedPrompts {
+    /// Whether a pass may exceed the largest micro-batch of the rows, up to the estimated size.
+    pub(crate) grows: bool,
+    /// Tokens that the completed steps did not have to compute.
+    pub(crate) tokens: u64,
 }
 
 impl Inputs {
@@ -56,7 +68,7 @@ impl Inputs {
         add(InputSlot::Tasks, order.data.tasks.as_slice(), &hash_of_rows)?;
         add(InputSlot::Adapter, order.init_adapter.as_slice(), &hash_of_adapter)?;
         add(InputSlot::RewardModel(String::new()), &order.reward_models, &hash_of_reward_model)?;
-        Ok(Self { files, base, pass_rows: None })
+        Ok(Self { files, base, pass_rows: None, shared_prompts: None })
     }
 
     /// Reads those of the checkpoint in `folder`.

@@ -15,6 +15,7 @@ use crate::checkpoint::{self, Rotation};
 use crate::dataset_steps::DatasetSteps;
 use crate::kept_answers::KeptAnswers;
 use crate::metrics::{METRICS, StepLog};
+use crate::prompt_sharing::{self, PromptSharing};
 use crate::rollout::Rollouts;
 use crate::setup::{Setup, TrainingData};
 use crate::step_source::StepSource;
@@ -34,13 +35,16 @@ pub(super) fn open<'a>(
         TrainingData::Prompts(prompts) => Rollouts::steps_total(recipe, prompts),
         TrainingData::Commands => 0,
     };
-    let (state, inputs) = start.state(order, setup, &model, steps_total)?;
+    let (state, mut inputs) = start.state(order, setup, &model, steps_total)?;
     let folder = start.checkpoint();
     let checks_gpu = trial_pass::checks_gpu(&model);
     let mut source: Box<dyn StepSource> = match &setup.data {
         TrainingData::Rows(rows) => {
+            inputs.shared_prompts = prompt_sharing::record(folder, setup, &model, order.device)?;
+            let sharing = PromptSharing::of(inputs.shared_prompts, setup, &model, order.device);
+            let passes = (&setup.plan, sharing);
             let resumed = folder.map(|_| state.cursor);
-            Box::new(DatasetSteps::open(order, recipe, &setup.plan, rows, resumed, checks_gpu)?)
+            Box::new(DatasetSteps::open(order, recipe, passes, rows, resumed, checks_gpu)?)
         }
         TrainingData::Prompts(prompts) => {
             Box::new(Rollouts::open(order, setup, prompts, &model, state.step, observer)?)

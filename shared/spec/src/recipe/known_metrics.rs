@@ -90,6 +90,14 @@ pub static METRIC_GROUPS: &[MetricGroup] = &[
         ],
     },
     MetricGroup {
+        title: "Common prompts",
+        scope: "A run reports these if its rows [compute a common prompt once](sft-and-adapters.md#common-prompts).",
+        metrics: &[
+            neutral(&["shared_tokens"], "Tokens of the step that were taken from another row. `tokens_per_second` includes them."),
+            neutral(&["computed_tokens"], "All other tokens of the step."),
+        ],
+    },
+    MetricGroup {
         title: "Mixture of experts",
         scope: "`sft` reports this while it balances the experts of a model.",
         metrics: &[

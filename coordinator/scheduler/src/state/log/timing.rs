@@ -1,6 +1,7 @@
 //! The leader's reading of the time in a report.
 
-use fleetune_shared::JobId;
+use fleetune_shared::internal::computed_tokens_per_second;
+use fleetune_shared::{JobId, StepMetrics};
 
 use crate::calibration::{AttemptTiming, TimingChange};
 use crate::state::{Agent, Command, Entry, Job, Progress, Report, State};
@@ -23,10 +24,10 @@ pub fn with_timing(state: &State, entry: Entry) -> Entry {
     with_step_timing(state, entry, None)
 }
 
-/// Returns the same for a job whose `latest` step is known, with its tokens per second. They compare
+/// Returns the same for a job whose `latest` step is known. Its computed tokens per second compare
 /// its card with those that had other data, before the job ends.
 #[must_use]
-pub fn with_step_timing(state: &State, mut entry: Entry, latest: Option<(u64, f64)>) -> Entry {
+pub fn with_step_timing(state: &State, mut entry: Entry, latest: Option<&StepMetrics>) -> Entry {
     if let Command::Report { agent, job, report, now_ms, .. } = &entry.command
         && let Some(decided) = &mut entry.consequences
         && let Some((job, agent)) = state.job(*job).zip(state.agent(agent))
@@ -69,15 +70,20 @@ impl State {
         job: &Job,
         agent: &Agent,
         report: &Report,
-        latest: Option<(u64, f64)>,
+        latest: Option<&StepMetrics>,
         now_ms: u64,
     ) -> Option<TimingChange> {
         let attempt = (job.id, job.attempt);
         let sharing = self.timings.stored().sharing(self.card_key(agent), attempt);
         let timed = |timing: AttemptTiming, overall: Option<f64>| {
             let is_own = |step: u64| job.progress.is_some_and(|it| step > it.began.0);
-            let of_step = latest.filter(|it| is_own(it.0) && timing.run_ms >= WARM_MS);
-            let tokens = overall.or_else(|| Some(of_step?.1));
+            let of_step = latest.filter(|it| is_own(it.step) && timing.run_ms >= WARM_MS);
+            let tokens = overall.or_else(|| Some(of_step?.tokens_per_second));
+            // Both include shared tokens, which say nothing about the card.
+            let tokens = tokens.and_then(|all| match latest.and_then(computed_tokens_per_second) {
+                Some(computed) => latest.filter(|it| is_own(it.step)).map(|_| computed),
+                None => Some(all),
+            });
             let rate = tokens.map(|it| it * job.spec.model().parameters() as f64 / 1e6);
             let token_rate = rate.filter(|it| it.is_finite() && *it > 0.0);
             TimingChange::Timed(AttemptTiming { token_rate, ..timing })

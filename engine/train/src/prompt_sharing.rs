@@ -1,0 +1,66 @@
+//! Rules for the runs whose rows may compute a common prompt once.
+
+use std::path::Path;
+
+use fleetune_data::internal::TokenBatch;
+use fleetune_model::Model;
+use fleetune_shared::Device;
+use fleetune_shared::internal::vision::HasVision;
+use fleetune_shared::internal::{COMPUTED_TOKENS, SHARED_TOKENS};
+
+use crate::Result;
+use crate::checkpoint::{Inputs, SharedPrompts};
+use crate::setup::Setup;
+
+/// Tokens to which a pass may grow beyond a micro-batch; `None` where rows share nothing.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PromptSharing {
+    pub(crate) training: Option<usize>,
+    pub(crate) validation: Option<usize>,
+}
+
+impl PromptSharing {
+    /// Allows the sharing that changes nothing but the rounding of a run with this `record`.
+    pub(crate) fn of(
+        record: Option<SharedPrompts>,
+        setup: &Setup,
+        model: &Model,
+        device: Device,
+    ) -> Self {
+        let (recipe, spec) = (&setup.sized, model.spec());
+        // A pair that borrows from another has its images twice, and the estimate has them once.
+        let is_bounded = recipe.vision().is_none() || recipe.objective.completions_per_row() == 1;
+        let is_possible = is_bounded && spec.shares_prefixes() && !recipe.objective.couples_rows();
+        let Some(record) = record.filter(|_| is_possible) else { return Self::default() };
+        let tokens = if record.grows { setup.plan.pass_tokens(spec, recipe, device) } else { 0 };
+        let drops = setup.adapter.as_ref().is_some_and(|adapter| adapter.lora_dropout > 0.0);
+        // Each row has its own noise, and experts are balanced over all tokens of a pass.
+        let needs_whole_rows = (drops && !model.disable_dropout)
+            || model.neftune_noise_alpha.is_some()
+            || model.router_aux_loss_coef.is_some();
+        Self { training: (!needs_whole_rows).then_some(tokens), validation: Some(tokens) }
+    }
+}
+
+/// Returns the record of a new run, or that of the `checkpoint` that it resumes.
+pub(crate) fn record(
+    checkpoint: Option<&Path>,
+    setup: &Setup,
+    model: &Model,
+    device: Device,
+) -> Result<Option<SharedPrompts>> {
+    if let Some(folder) = checkpoint {
+        return Ok(Inputs::read(folder)?.shared_prompts);
+    }
+    // With short rows a run can fit although its estimate does not.
+    let estimate = || setup.plan.estimate(model.spec(), &setup.sized, device).total();
+    let grows = setup.memory.is_none_or(|memory| estimate() <= memory);
+    Ok(Some(SharedPrompts { grows, tokens: 0 }))
+}
+
+/// Returns the shared and the computed tokens of a step's passes, by their names.
+pub(crate) fn metrics(passes: &[TokenBatch]) -> [(String, f64); 2] {
+    let all: usize = passes.iter().map(|pass| pass.tokens()).sum();
+    let computed: usize = passes.iter().map(|pass| pass.tokens_computed()).sum();
+    [(SHARED_TOKENS.into(), (all - computed) as f64), (COMPUTED_TOKENS.into(), computed as f64)]
+}
