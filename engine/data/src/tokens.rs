@@ -4,6 +4,7 @@
 //! Released types have their ids in a public `Vec`, so [`Tokens`] holds such a type instead of being
 //! its field: `Tokens<Row>`, `Tokens<MicroBatch>`, `Tokens<Prompt>` or the decoder's `Tokens<Request>`.
 
+use std::cmp::Ordering;
 use std::ops::{Deref, Range};
 use std::sync::Arc;
 
@@ -223,6 +224,11 @@ impl<T: AsRef<[u32]>> Tokens<T> {
         self.identities().zip(other.identities()).take_while(|(own, other)| own == other).count()
     }
 
+    /// Compares token by token, so that sorting makes neighbours of those with a common prefix.
+    pub(crate) fn compare(&self, other: &Self) -> Ordering {
+        self.identities().cmp(other.identities())
+    }
+
     /// Returns the hash of these tokens after those with the hash `before`. It is cryptographic, so
     /// no prompt can be made to pass for another.
     pub fn hash_after(&self, before: &[u8; 32]) -> [u8; 32] {
@@ -243,7 +249,7 @@ impl<T: AsRef<[u32]>> Tokens<T> {
 }
 
 /// Identity of a token in comparisons.
-#[derive(PartialEq, Eq)]
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Identity<'a> {
     Text(u32),
     /// The key of an image, and a row of it.

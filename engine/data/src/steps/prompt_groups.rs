@@ -114,7 +114,7 @@ fn cut(shapes: &[Shape], limit: PassSize) -> Vec<Vec<Range<usize>>> {
 /// Returns the passes of a step. Only one with a single sequence can exceed `limit`, and a step
 /// that fits stays one pass.
 pub(super) fn passes(mut step: Vec<Sequence>, limit: PassSize) -> Vec<TokenBatch> {
-    step.sort_by(|a, b| a.1[0].input_ids.cmp(&b.1[0].input_ids));
+    step.sort_by(|a, b| a.1[0].view().compare(&b.1[0].view()));
     let shape = |at: usize| Shape::of(&step[at].1, &step[at.saturating_sub(1)].1[0]);
     let shapes = Vec::from_iter((0..step.len()).map(shape));
     let mut step = step.into_iter();
