@@ -125,6 +125,32 @@ pub struct SweepExtras {
     /// Indices of the rungs at which the validation loss decides which trials continue.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rungs_by_loss: Vec<u32>,
+    /// Keys whose best value lies at an edge of the search, once the sweep has ended.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub edges: Vec<SweepEdge>,
+}
+
+/// Key of a sweep whose best value may lie outside its search.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct SweepEdge {
+    /// Recipe key.
+    pub key: String,
+    /// End of its values at which the best lies.
+    pub side: EdgeSide,
+    /// Valid number beyond that end.
+    pub next: Value,
+    /// Finding and remedy, for users.
+    pub message: String,
+}
+
+/// End of the values of a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EdgeSide {
+    /// The lowest values.
+    Low,
+    /// The highest values.
+    High,
 }
 
 /// Numbers of a sweep's trials. One that was cancelled, or that another has replaced, is in none.

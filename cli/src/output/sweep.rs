@@ -448,6 +448,10 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
     sweep, and with a coordinator of version 0.4.0 or earlier.
 - `best_value`, `best_values`: Its value of the metric, and its parameters that have an effect.
 - `tie_break`: Why the best is ahead of the next, only if their values are equal.
+- `edges.key`, `edges.side`: Only after the end, and if there are any: the keys whose best value lies
+    at the `low` or `high` edge of the search. That is an end of a list of three or more numbers, or
+    the outer tenth of a range, or its outer quarter if nothing was tried further out. A tie is no edge.
+- `edges.next`, `edges.message`: A value beyond that edge, and the warning with its remedy.
 - `incomparable`: A warning, only if trials were measured on different validation rows, or a
     stopped one is ranked.
 - `mean_over_seeds`, `best_std`: Only with `sweep_mean_over_seeds`: the number of seeds, and the

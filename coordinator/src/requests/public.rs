@@ -187,6 +187,7 @@ pub(super) fn sweep(
         tie_break,
         incomparable,
         rungs_by_loss,
+        edges,
         // Private.
         can_retry,
         idle_keys,
@@ -204,6 +205,7 @@ pub(super) fn sweep(
         *tie_break = None;
         *incomparable = None;
         rungs_by_loss.clear();
+        edges.clear();
         sweep.trials = sweep.trials.iter().map(trial).collect();
     }
     sweep.note = Some(SweepView::PRIVATE_NOTE.into());

@@ -17,6 +17,7 @@ use crate::placement::forecast::offered_gpus;
 use crate::state::speed::{CardSpeed, Evidence, WorkKind};
 use crate::state::{Job, Stage, State, Sweep};
 use crate::sweep::Search;
+use crate::sweep::growth::grown;
 use crate::sweep::progress::trials_to_create;
 use crate::sweep::upcoming::{UpcomingTrial, upcoming};
 use crate::time_left::{slowness, step_ms};
@@ -237,6 +238,10 @@ impl<'a> WorkloadBuilder<'a> {
         let keys = recipe_of_sweep(spec);
         // The message of an invalid search would show its values to other users.
         let search = Search::of_keys(&keys).map_err(|_| "its search is invalid")?;
+        let search = match sweep {
+            Some(sweep) => grown(state, sweep, search),
+            None => search,
+        };
         let count = sweep.map_or(search.trials_max, |it| trials_to_create(state, it, self.now_ms));
         let builds_max = BUILDS_SHARED.saturating_sub(self.builds).clamp(1, BUILDS_MAX);
         let next = upcoming(state, spec, sweep, &search, count, builds_max);

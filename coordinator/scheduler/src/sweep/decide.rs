@@ -5,6 +5,7 @@ use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{RungResult, SweepPhase};
 
+use super::growth::grown;
 use super::halving::{Next, Rung, SuccessiveHalving};
 use super::limits::{invalid, spent, trials_left};
 use super::population::{has_evolved, next_generation};
@@ -39,7 +40,7 @@ fn decide_one(state: &State, sweep: &Sweep, idle_gpus: Option<usize>, now_ms: u6
     let name = || sweep.spec.name.clone();
     let end = |note| vec![Command::EndSweep { sweep: name(), note, now_ms }];
     let search = match Search::of_keys(&recipe_of_sweep(&sweep.spec)) {
-        Ok(search) => search,
+        Ok(search) => grown(state, sweep, search),
         Err(error) => return end(Some(error.to_string())),
     };
     let active: Vec<&Job> =
@@ -180,7 +181,7 @@ struct Plan<'a> {
 
 impl<'a> Plan<'a> {
     fn new(state: &'a State, sweep: &'a Sweep, search: &'a Search, now_ms: u64) -> Self {
-        let trials_max = search.trials_max.saturating_add(sweep.trials_added);
+        let trials_max = search.trials_wanted(sweep.trials_added);
         let note = search.budget.and_then(|budget| spent(state, sweep, budget, now_ms));
         let mut plan = Self {
             sweep,

@@ -5,6 +5,7 @@ use fleetune_shared::internal::{
 };
 use fleetune_shared::{Artifact, BlobHash, SweepView};
 
+use super::growth::remaining_edges;
 use super::pruning::rungs_by_loss;
 use super::search::Search;
 use super::seeds::split_warning;
@@ -26,10 +27,11 @@ pub fn ranked_sweep(state: &State, view: SweepView, mut extras: SweepExtras) -> 
     extras.mean_over_seeds = seeds;
     extras.incomparable = reasons.into_iter().flatten().reduce(|a, b| format!("{a}; also, {b}"));
     if let Some((sweep, recipe)) = sweep.zip(recipe.as_ref())
-        && view.rungs.len() > 1
+        && (view.rungs.len() > 1 || view.phase.is_final())
         && let Ok(search) = Search::of_keys(recipe)
     {
         extras.rungs_by_loss = rungs_by_loss(sweep, &search);
+        extras.edges = remaining_edges(state, sweep, &search);
     }
     SweepDetails::new(view, extras).with_best()
 }

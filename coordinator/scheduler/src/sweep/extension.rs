@@ -5,6 +5,7 @@ use fleetune_shared::internal::recipe_of_sweep;
 use fleetune_shared::recipe::SweepStrategy;
 
 use super::TRIALS_MAX;
+use super::growth::may_grow;
 use super::limits::{invalid, spent, trials_left};
 use super::population::has_evolved;
 use super::search::Search;
@@ -48,7 +49,8 @@ fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), S
             pipeline.spec.name
         ));
     }
-    let trials_max = search.trials_max.saturating_add(sweep.trials_added);
+    let trials_max =
+        search.grown_max.unwrap_or(search.trials_max).saturating_add(sweep.trials_added);
     if trials == 0 || trials_max.saturating_add(trials) > TRIALS_MAX as u64 {
         return Err(format!("it has {trials_max} trials, expected more and at most {TRIALS_MAX}"));
     }
@@ -57,6 +59,9 @@ fn check(state: &State, sweep: &Sweep, trials: u64, now_ms: u64) -> Result<(), S
         return Err(format!(
             "it ranks by the mean of {seeds} seeds, expected a multiple of {seeds}"
         ));
+    }
+    if may_grow(state, sweep, &search) {
+        return Ok(());
     }
     let planned = trials_left(state, sweep, trials_max);
     let taken: Vec<&Values> = sweep.trials.iter().map(|it| &it.values).collect();

@@ -3,7 +3,8 @@
 //! ```text
 //!   recipe with `sweep` ─▶ Search ─▶ values of a trial ─▶ recipe of a trial
 //!   State (results so far) ─▶ decide ─▶ commands: begin, promote, end     proposed by the leader
-//!                   uses tpe (values near the best) and halving (trials that continue)
+//!                   uses tpe (values near the best), growth (values beyond a grid)
+//!                   and halving (trials that continue)
 //! ```
 //!
 //! All of them are pure functions. Random numbers depend only on the sweep's seed, the trial and the
@@ -14,8 +15,10 @@ mod compat;
 pub(crate) mod control;
 mod decide;
 pub(crate) mod details;
+mod edge;
 pub(crate) mod effect;
 mod extension;
+pub(crate) mod growth;
 pub mod halving;
 pub mod importance;
 pub(crate) mod limits;

@@ -5,6 +5,7 @@ use fleetune_shared::internal::{Importances, TrialCounts, TrialLosses, recipe_of
 use fleetune_shared::recipe::SweepStrategy;
 use fleetune_shared::view::JobPhase;
 
+use super::growth::grown;
 use super::limits::{invalid, spent, trials_left};
 use super::population::has_evolved;
 use super::search::Search;
@@ -67,12 +68,13 @@ pub(crate) fn trials_to_create(state: &State, sweep: &Sweep, now_ms: u64) -> u64
         return 0;
     }
     let Ok(search) = Search::of_keys(&recipe_of_sweep(&sweep.spec)) else { return 0 };
+    let search = grown(state, sweep, search);
     let is_complete = search.strategy == SweepStrategy::Pbt && has_evolved(sweep);
     let is_spent = search.budget.is_some_and(|it| spent(state, sweep, it, now_ms).is_some());
     if is_complete || is_spent {
         return search.seeds.left_after(sweep.trials.len());
     }
-    let trials_max = search.trials_max.saturating_add(sweep.trials_added);
+    let trials_max = search.trials_wanted(sweep.trials_added);
     let wanted = trials_left(state, sweep, trials_max);
     // A grid replaces a lost trial only while it has untried combinations.
     let untried = search.grid_size().map(|all| all.saturating_sub(sweep.trials.len() as u64));

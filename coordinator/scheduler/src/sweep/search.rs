@@ -27,6 +27,8 @@ const CANDIDATES_MAX: usize = 8;
 
 /// Default number of trials of a population.
 const POPULATION: u64 = 8;
+/// Default number of configurations that a growing grid may gain.
+const GROWTH: u64 = 5;
 
 /// Validated `sweep` section of a recipe, with its defaults.
 #[derive(Clone, Debug, PartialEq)]
@@ -42,6 +44,8 @@ pub struct Search {
     is_stratified: bool,
     /// Whether the validation loss orders a rung whose scores have no signal.
     pub(super) prunes_by_loss: bool,
+    /// Number of trials up to which the grid grows; `None` if it does not.
+    pub(super) grown_max: Option<u64>,
     /// Strategy.
     pub strategy: SweepStrategy,
     /// Maximum number of trials.
@@ -162,6 +166,7 @@ impl Search {
             },
             is_stratified: sweep.stratified.unwrap_or(false),
             prunes_by_loss: file.sweep_prune_by_loss == Some(true),
+            grown_max: None,
             strategy,
             trials_max: sweep.max_trials.unwrap_or(usual_trials),
             concurrent_max: sweep.max_concurrent,
@@ -175,6 +180,9 @@ impl Search {
             search.grid = search.combinations()?;
             let all = search.grid_size().unwrap_or_default();
             search.trials_max = sweep.max_trials.map_or(all, |trials| trials.min(all));
+            let most = sweep.max_trials.unwrap_or(all + GROWTH * search.seeds.group_size());
+            search.grown_max =
+                (file.sweep_grow == Some(true)).then_some(most.min(TRIALS_MAX as u64));
         }
         if search.trials_max == 0 || search.trials_max > TRIALS_MAX as u64 {
             return Err(SweepError::TooMany(u128::from(search.trials_max)));
@@ -184,6 +192,23 @@ impl Search {
             return Err(SweepError::setting("max_concurrent", "is 0".into(), expected));
         }
         Ok(search)
+    }
+
+    /// Returns the number of trials of a sweep that was extended by `added`. A growing grid counts
+    /// only the configurations that it has so far.
+    pub(super) fn trials_wanted(&self, added: u64) -> u64 {
+        match self.grown_max.zip(self.grid_size()) {
+            Some((most, all)) => all.min(most.saturating_add(added)),
+            None => self.trials_max.saturating_add(added),
+        }
+    }
+
+    /// Appends the configuration of a trial to the grid.
+    pub(super) fn add_to_grid(&mut self, mut values: Values) {
+        if self.seeds.are_averaged() {
+            values.remove(SEED);
+        }
+        self.grid.push(values);
     }
 
     /// Returns the number of combinations, if the strategy is a grid.

@@ -5,6 +5,7 @@ use fleetune_shared::recipe::{Ranking, SweepStrategy};
 use fleetune_shared::{SweepView, TrialView};
 
 use super::display_values;
+use super::growth::grown;
 use super::importance::importances;
 use super::ranks::Ranks;
 use super::search::Search;
@@ -26,7 +27,7 @@ pub fn sweep(state: &State, sweep: &Sweep, now_ms: u64) -> SweepView {
 
 pub(super) fn without_importances(state: &State, sweep: &Sweep, now_ms: u64) -> SweepView {
     let recipe = recipe_of_sweep(&sweep.spec);
-    let search = Search::of_keys(&recipe).ok();
+    let search = Search::of_keys(&recipe).ok().map(|search| grown(state, sweep, search));
     let Ranking { metric, goal } = recipe.ranking();
     let last_rung = search.as_ref().map_or(0, |search| search.rungs.len() as u32 - 1);
     let results = |trial: &SweepTrial| {
@@ -55,8 +56,7 @@ pub(super) fn without_importances(state: &State, sweep: &Sweep, now_ms: u64) -> 
         goal,
         trials_max: search
             .as_ref()
-            .map_or(0, |search| search.trials_max)
-            .saturating_add(sweep.trials_added),
+            .map_or(sweep.trials_added, |search| search.trials_wanted(sweep.trials_added)),
         rungs: search.as_ref().map_or_else(Vec::new, |search| search.rungs.clone()),
         gpu_ms: state.gpu_ms(sweep, now_ms),
         trials: sweep.trials.iter().map(trial).collect(),

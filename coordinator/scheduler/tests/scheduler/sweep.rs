@@ -9,6 +9,7 @@
 mod control;
 mod draws;
 mod ends;
+mod growth;
 mod progress;
 mod pruning;
 mod ranking;

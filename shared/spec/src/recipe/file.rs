@@ -653,6 +653,17 @@ pub struct RecipeKeys {
     // ── sweep ────────────────────────────────────────────────────────────────────────────────────
     /// Keys and values that `fleetune sweep` combines, and how it searches them.
     pub sweep: Option<SweepFile>,
+    /// Let a grid grow while its best value of a key is the lowest or the highest. Default false.
+    ///
+    /// Once all trials have ended, the best one is repeated with the next value, at the ratio of the
+    /// two outermost. `sweep.max_trials` limits the total, by default to five more configurations
+    /// than the grid has. Growth also ends at a tie, at the `budget`, at an invalid value, and at a
+    /// trial that diverges, fails or is cancelled. If all trials diverge, `learning_rate` is lowered.
+    ///
+    /// A key grows if it lists three or more numbers and `pbt` could change it, as `learning_rate`
+    /// and `weight_decay`. Other strategies than `grid` ignore this key, with a note.
+    #[since("0.6.0")]
+    pub sweep_grow: Option<bool>,
     /// Train each configuration of the sweep with every `seed` that its `parameters` list, and rank
     /// these groups by their mean. Default false.
     ///

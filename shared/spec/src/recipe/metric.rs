@@ -238,6 +238,7 @@ impl RecipeKeys {
         }
         Self {
             sweep: None,
+            sweep_grow: None,
             sweep_mean_over_seeds: None,
             sweep_prune_by_loss: None,
             sweep_tied_keys: None,

@@ -52,7 +52,8 @@ pub struct SweepFile {
     /// Number of trials. Default: all combinations of a grid, 8 for `pbt`, else 24.
     ///
     /// Excluded trials are replaced until twice this number have begun. If the first three trials
-    /// are invalid and no other has a result, no more begin.
+    /// are invalid and no other has a result, no more begin. With `sweep_grow`, it is the limit
+    /// of growth.
     #[serde(default, alias = "trials", skip_serializing_if = "Option::is_none")]
     pub max_trials: Option<u64>,
     /// Maximum number of trials that run at the same time. Default: as many as the fleet takes.

@@ -101,8 +101,9 @@ async fn warnings_of(
         warnings.extend(JobCard::of(job, &history).regression());
     }
     if let Some(name) = &stage.sweep {
-        warnings
-            .extend(client.views().sweep(name, Importances::Omitted).await?.extras.incomparable);
+        let extras = client.views().sweep(name, Importances::Omitted).await?.extras;
+        warnings.extend(extras.incomparable);
+        warnings.extend(extras.edges.into_iter().map(|it| it.message));
     }
     Ok(warnings)
 }

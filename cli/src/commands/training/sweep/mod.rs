@@ -105,7 +105,8 @@ enum SweepAction {
     },
     /// Add trials to a sweep, also after it has ended
     ///
-    /// A paused sweep stays paused until you resume it or wait for it.
+    /// A paused sweep stays paused until you resume it or wait for it. With `sweep_grow`, the trials
+    /// begin only while an outer value wins.
     ///
     /// The command is refused if too few combinations are left, the sweep would have too many
     /// trials, or its budget is spent. It is also refused if the sweep was cancelled, its first

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashSet};
 
 use fleetune_scheduler::internal::sweep::{
-    prepare, scaling_hint, trials_to_check, warnings, with_values,
+    growth_hint, prepare, scaling_hint, trials_to_check, warnings, with_values,
 };
 use fleetune_scheduler::sweep::{SweepError, Trial, Values};
 use fleetune_shared::internal::{HasKeys, RecipeKeys};
@@ -47,6 +47,9 @@ pub(crate) fn prepare_recipe(file: &mut RecipeKeys, output: &Output) -> Result<(
     }
     if let Some(hint) = scaling_hint(file) {
         output.note(hint);
+    }
+    if let Some(hint) = growth_hint(file) {
+        output.note(&hint);
     }
     warnings(file).iter().for_each(|warning| output.warn(warning));
     Ok(())

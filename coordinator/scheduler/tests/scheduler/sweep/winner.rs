@@ -467,3 +467,15 @@ fn stopped_and_failed_trials_each_get_their_remedy() {
         "`fleetune job resume 1 3` continues the stopped ones, then `fleetune sweep retry s`";
     assert!(message.contains(remedy), "{message}");
 }
+
+#[test]
+fn the_next_stage_waits_for_the_winner_of_a_grown_grid() {
+    let mut lab = Lab::new(0);
+    lab.begin_pipeline("p", &super::growth::growing("max_concurrent: 1,"));
+    for loss in [4.0, 3.0, 2.0, 1.0, 1.5] {
+        assert!(pipeline::decide(lab.state(), lab.simulation.fleet.now_ms).is_empty());
+        lab.run(&[(End::Finish, loss)]);
+    }
+    let stage = serde_json::to_string(&lab.next_stage("p")).unwrap();
+    assert!(stage.contains(&serde_json::to_string(&blob_of(JobId(4))).unwrap()), "{stage}");
+}

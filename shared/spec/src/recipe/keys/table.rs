@@ -202,6 +202,7 @@ pub(super) static KEYS: &[Key] = rows! { |it|
         early_stopping_threshold: Evaluation Unchecked => it.evaluation.early_stopping?.threshold;
 
         sweep: Sweep Text Ranks;
+        sweep_grow: Sweep Ranks, level = 4;
         sweep_mean_over_seeds: Sweep Ranks, level = 3;
         sweep_prune_by_loss: Sweep Ranks, level = 4;
         sweep_tied_keys: Sweep Text Ranks, level = 3;

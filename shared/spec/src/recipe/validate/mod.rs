@@ -49,6 +49,7 @@ fn validate(rules: Rules, file: RecipeKeys) -> Result<Recipe, RecipeError> {
     let scorers = scorers::scorers(rules, &file)?;
     if file.sweep.is_none() {
         let keys = [
+            ("sweep_grow", file.sweep_grow.is_some()),
             ("sweep_mean_over_seeds", file.sweep_mean_over_seeds.is_some()),
             ("sweep_prune_by_loss", file.sweep_prune_by_loss.is_some()),
             ("sweep_tied_keys", file.sweep_tied_keys.is_some()),

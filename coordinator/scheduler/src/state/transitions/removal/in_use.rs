@@ -78,7 +78,7 @@ impl State {
         complete_result(&trial.results, has_ended, trial.excluded.is_some())
     }
 
-    fn standings(&self, sweep: &Sweep) -> Standings {
+    pub(crate) fn standings(&self, sweep: &Sweep) -> Standings {
         let recipe = recipe_of_sweep(&sweep.spec);
         Standings {
             results: sweep.trials.iter().map(|it| self.final_result(it)).collect(),
