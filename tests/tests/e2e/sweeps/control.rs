@@ -4,6 +4,7 @@ use fleetune_tests::demo_asset;
 use serde_json::{Value, json};
 
 use super::commands::Lab;
+use crate::small_model::small_model;
 
 fn column(rows: &Value, key: &str) -> Value {
     rows.as_array().unwrap().iter().map(|row| row[key].clone()).collect()
@@ -76,4 +77,27 @@ fn all_commands_agree_on_the_best_mean_over_seeds() {
     let recipe = &lab.json("sweep best s")["recipe"];
     assert_eq!(recipe["seed"], 2);
     assert_eq!(recipe["lora_alpha"].as_f64(), recipe["r"].as_f64().map(|r| 2.0 * r));
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_sweep_of_init_grows_past_its_edge() {
+    let lab = Lab::new();
+    std::os::unix::fs::symlink(small_model(), lab.0.folder().join("base")).unwrap();
+    std::fs::copy(demo_asset("data.jsonl"), lab.0.folder().join("rows.jsonl")).unwrap();
+    let init = "init base rows.jsonl --sweep --set name=s --set max_steps=3";
+    for change in ["strategy=random", "parameters.learning_rate.max=0.1"] {
+        let recipe = &lab.json(&format!("{init} --out - --set sweep.{change}"))["recipe"];
+        assert!(recipe["sweep"]["max_trials"] == 8 && recipe["sweep_grow"].is_null(), "{recipe}");
+    }
+    let rates = &lab.json(init)["recipe"]["sweep"]["parameters"]["learning_rate"];
+    assert_eq!(rates, &json!([1e-4, 3e-4, 9e-4]));
+    lab.run("sweep recipe.yaml --dry-run", 0, "begins with 3 trials, and grows to at most 8");
+    let advice = "at the high edge of the search; `fleetune sweep extend s --trials 3`";
+    lab.run("sweep recipe.yaml --set sweep.max_trials=4 --wait", 0, advice);
+    assert_eq!(lab.json("sweep show s")["edges"][0]["next"], 8.1e-3);
+    lab.json("sweep extend s --trials 6");
+    let sweep = lab.json("job wait --sweep s");
+    let best: f64 = sweep["best_values"]["learning_rate"].as_str().unwrap().parse().unwrap();
+    assert!(best > 8e-3 && sweep["edges"].is_null(), "{sweep:#}");
 }

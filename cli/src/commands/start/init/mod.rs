@@ -86,10 +86,11 @@ pub(crate) struct Init {
     /// Fit a GPU with this memory size instead of the fleet's, such as 10GiB
     #[arg(long, value_name = "SIZE")]
     vram: Option<ByteSize>,
-    /// Add a sweep of eight trials, spread evenly over a range of learning rates
+    /// Add a sweep of three learning rates, which grows while an outer one wins
     ///
-    /// The trials are stratified, and range from a tenth of the recipe's learning rate to ten times
-    /// it.
+    /// The rates are a factor of three apart, and at most five are added. If --set asks for another
+    /// strategy or for a range, eight trials are drawn from a tenth of the recipe's rate to ten
+    /// times it.
     #[arg(long)]
     sweep: bool,
     #[command(flatten)]

@@ -1,16 +1,45 @@
 //! The `sweep` section of `init --sweep`: a small search of the learning rate.
 
+use fleetune_shared::recipe::{SweepFile, SweepStrategy};
 use serde_json::json;
 
 use super::draft::Draft;
 
+/// Factor between neighbouring rates of the grid.
+const STEP: f64 = 3.0;
+/// Factor from the method's cautious default to the middle of the grid. LoRA's 2e-4 gives 1e-4 to
+/// 9e-4, where nearly all curves of tinker-cookbook's `sft_sweep.md` have their best rate.
+const MIDDLE: f64 = 1.5;
+/// Number of draws from a range.
 const TRIALS: u64 = 8;
 /// Factor from the recipe's learning rate to each end of the range.
 const REACH: f64 = 10.0;
 
 /// Adds a sweep around a learning rate.
 pub(super) fn describe(draft: &mut Draft, rate: f64) {
-    let [min, max] = [rate / REACH, rate * REACH].map(|it| (it * 1e12).round() / 1e12);
+    let middle = if draft.is_given(&["learning_rate"]) { rate } else { rate * MIDDLE };
+    let rates = [middle / STEP, middle, middle * STEP].map(rounded);
+    draft.put("sweep", json!({"parameters": {"learning_rate": rates}}), "");
+    draft.put("sweep_grow", true, "adds rates while the lowest or highest wins");
+    // `--set` may ask for what only a range has. Any other error returns with the range.
+    if !draft.written().is_ok_and(|file| file.sweep.as_ref().is_some_and(is_grid)) {
+        draft.remove("sweep_grow");
+        describe_range(draft, rate);
+    }
+}
+
+fn is_grid(sweep: &SweepFile) -> bool {
+    sweep.strategy.is_none_or(|it| it == SweepStrategy::Grid)
+        && sweep.parameters.values().all(|it| it.choices().is_some())
+}
+
+/// Rounds to four digits.
+fn rounded(rate: f64) -> f64 {
+    format!("{rate:.3e}").parse().unwrap_or(rate)
+}
+
+fn describe_range(draft: &mut Draft, rate: f64) {
+    let [min, max] = [rate / REACH, rate * REACH].map(rounded);
     let sweep = json!({
         "strategy": "random",
         "stratified": true,
