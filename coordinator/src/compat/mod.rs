@@ -28,7 +28,7 @@ pub(crate) fn overview(views: &Views<'_>) -> v1::Overview {
     }
     let (mut ids, mut jobs) = (ids.into_iter().rev().peekable(), Vec::new());
     while ids.peek().is_some() {
-        jobs.extend(views.whole_jobs(ids.by_ref()).into_iter().map(with_old_phase).map(Into::into));
+        jobs.extend(views.whole_jobs(&mut ids).into_iter().map(with_old_phase).map(Into::into));
     }
     let agents = views.agents().into_iter().map(|agent| agent.into_released().into()).collect();
     v1::Overview { agents, jobs }

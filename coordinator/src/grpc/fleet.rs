@@ -217,9 +217,10 @@ impl Fleet {
 
     async fn get_jobs(&self, call: Call<v1::GetJobsRequest>) -> Reply<Extended<v1::GetJobsReply>> {
         let read = move |views: &Views<'_>| {
-            let mut ids = call.request.jobs.into_iter();
-            let jobs = views.whole_jobs(ids.by_ref().map(JobId));
-            Extended::of_jobs(jobs, |jobs| v1::GetJobsReply { jobs, remaining: ids.collect() })
+            let mut ids = call.request.jobs.into_iter().map(JobId);
+            let jobs = views.whole_jobs(&mut ids);
+            let remaining = ids.map(|id| id.0).collect();
+            Extended::of_jobs(jobs, |jobs| v1::GetJobsReply { jobs, remaining })
         };
         self.read(&call.caller, read).await
     }

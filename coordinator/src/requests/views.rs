@@ -100,8 +100,10 @@ impl<'a> Views<'a> {
         self.live.get_or_init(|| Box::new(with_live_steps(&self.state, &step_of, now_ms))).as_ref()
     }
 
-    fn state_for_lists(&self) -> &State {
-        self.state_for(has_queued_jobs(&self.state))
+    /// Returns the state for a view of these jobs. Only a queued one has a start.
+    fn state_for_jobs(&self, ids: impl Iterator<Item = JobId>) -> &State {
+        let mut jobs = ids.filter_map(|id| self.state.job(id));
+        self.state_for(jobs.any(|job| job.phase.kind() == JobPhase::Queued))
     }
 
     /// Returns the ends of all sweeps and pipelines, which one forecast gives.
@@ -185,9 +187,10 @@ impl<'a> Views<'a> {
     }
 
     /// Takes as many of `ids` as fit on a page, and returns those that the caller may read.
-    pub(crate) fn whole_jobs(&self, ids: impl Iterator<Item = JobId>) -> Vec<JobDetails> {
+    pub(crate) fn whole_jobs(&self, ids: &mut (impl Iterator<Item = JobId> + Clone)) -> Vec<JobDetails> {
+        let state = self.state_for_jobs(ids.clone());
         let jobs = ids.filter_map(|id| self.state.job(id)).filter(|job| self.caller.can_read(job));
-        let mut jobs = list::whole_page(self.state_for_lists(), &self.liveness, jobs);
+        let mut jobs = list::whole_page(state, &self.liveness, jobs);
         for job in jobs.iter_mut().filter(|job| job.attempt.0 > 0) {
             self.coordinator.journal.add_progress(job);
         }
@@ -213,7 +216,8 @@ impl<'a> Views<'a> {
 
     /// Returns the first jobs of the queue.
     pub(crate) fn queue(&self, limit: u32) -> LinePage {
-        self.listed_page(list::queue(self.state_for_lists(), &self.liveness, limit))
+        let state = self.state_for(has_queued_jobs(&self.state));
+        self.listed_page(list::queue(state, &self.liveness, limit))
     }
 
     fn listed_page(&self, JobPage { jobs, total, next }: JobPage) -> LinePage {
@@ -222,9 +226,7 @@ impl<'a> Views<'a> {
 
     /// Returns the summaries of the given jobs.
     pub(crate) fn summaries(&self, ids: &BTreeSet<JobId>) -> Vec<JobLine> {
-        let mut jobs = ids.iter().filter_map(|id| self.state.job(*id));
-        let has_starts = jobs.any(|job| job.phase.kind() == JobPhase::Queued);
-        self.listed(list::named(self.state_for(has_starts), &self.liveness, ids))
+        self.listed(list::named(self.state_for_jobs(ids.iter().copied()), &self.liveness, ids))
     }
 
     /// Adds the progress that is not replicated, and reduces the jobs of others to their public part.
