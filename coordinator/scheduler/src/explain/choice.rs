@@ -10,8 +10,8 @@ use crate::placement::{NEAR_TIE, assignments_now};
 use crate::state::speed::Evidence;
 use crate::state::{Agent, Command, Job};
 
-const GAIN_RULE: &str = "a job moves only if that saves enough time and moves are on \
-    (see `fleetune docs scheduling-and-quotas#moves`)";
+const GAIN_RULE: &str = "a job moves only if that saves enough time, it ends within that agent's \
+    hours, and moves are on (see `fleetune docs scheduling-and-quotas#moves`)";
 
 impl ExplainContext<'_> {
     /// Returns the reason of a waiting job that moves, or whose only GPUs are the targets of moves.

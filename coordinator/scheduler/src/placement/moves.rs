@@ -72,20 +72,32 @@ pub fn plan_with_steps(
 
 /// Returns the rule that keeps a job from moving to a faster, idle GPU, whatever that would save.
 pub(crate) fn move_obstacle(state: &State, job: &Job, target: &Agent) -> Option<&'static str> {
+    job_obstacle(state, job).or_else(|| target_obstacle(state, target)).or_else(|| {
+        let is_new = Move::may_follow(state.moves_of(job.id), &target.name);
+        (!is_new).then_some("the job has moved to or from it before")
+    })
+}
+
+/// Returns the rule that keeps a job from any move.
+fn job_obstacle(state: &State, job: &Job) -> Option<&'static str> {
+    let user = &job.spec.user;
     if !job.spec.kind().resumes() {
         Some("a job of this kind cannot move")
-    } else if !takes_moves(state, target) {
-        Some("no job moves to a temporary or failing agent")
-    } else if !Move::may_follow(state.moves_of(job.id), &target.name) {
-        Some("the job has moved to or from it before")
+    } else if job.stop.is_some() {
+        Some("the job is being stopped")
+    } else if state.limits_of(user).gpus_max.is_some_and(|max| state.gpus_in_use(user) > max) {
+        // A job that left its GPU would get no other.
+        Some("its user is above the limit of GPUs")
     } else {
         (!job.is_running()).then_some("a job moves only once it runs")
     }
 }
 
-/// Returns whether jobs move to an agent. An allocation ends at a time that the coordinator does not know.
-fn takes_moves(state: &State, agent: &Agent) -> bool {
-    !state.is_temporary(&agent.name) && !agent.health.is_on_probation()
+/// Returns the rule that keeps all moves from an agent. An allocation ends at a time that the
+/// coordinator does not know.
+fn target_obstacle(state: &State, agent: &Agent) -> Option<&'static str> {
+    let is_unsure = state.is_temporary(&agent.name) || agent.health.is_on_probation();
+    is_unsure.then_some("no job moves to a temporary or failing agent")
 }
 
 /// Running job that can continue elsewhere from a checkpoint.
@@ -199,7 +211,7 @@ impl<'a> Search<'a> {
         let is_free = |it: &&Agent| is_open(state, it, now_ms) && !promised.contains(&it.name);
         let mut targets = Vec::new();
         for agent in window(&idle, second).into_iter().filter(is_free) {
-            if takes_moves(state, agent) {
+            if target_obstacle(state, agent).is_none() {
                 let is_taken = taken.contains(&agent.name);
                 targets.push(Target { agent, card: model.card(agent), is_taken });
             }
@@ -215,8 +227,8 @@ impl<'a> Search<'a> {
                 continue;
             }
             for reservation in reservations.iter().filter(|it| it.running) {
-                let resumes = |job: &&Job| job.stop.is_none() && job.spec.kind().resumes();
-                let Some(job) = state.job(reservation.job).filter(resumes) else { continue };
+                let can_move = |job: &&Job| job_obstacle(state, job).is_none();
+                let Some(job) = state.job(reservation.job).filter(can_move) else { continue };
                 movers.push(Mover {
                     job,
                     agent,
@@ -352,14 +364,7 @@ impl<'a> Search<'a> {
         let ends_by = |closes_ms: u64| {
             mover.left_ms_on(target).is_some_and(|ms| self.now_ms.saturating_add(ms) <= closes_ms)
         };
-        // Above a lowered limit, a job that leaves its GPU gets no other.
-        let user = &mover.job.spec.user;
         self.fits(mover, target.agent, request, 0)
-            && self
-                .state
-                .limits_of(user)
-                .gpus_max
-                .is_none_or(|max| self.state.gpus_in_use(user) <= max)
             && self.state.lent_until_ms(&target.agent.name, self.now_ms).is_none_or(ends_by)
     }
 
