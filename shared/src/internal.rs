@@ -25,15 +25,16 @@ pub use crate::job_evaluation::JobEvaluation;
 pub use crate::lent_hours::{LentHours, LentPeriod, ZoneOffset};
 pub use crate::main_score::MainScore;
 pub use crate::open_view::{
-    AgentDetails, AgentExtras, ChosenBy, JobDetails, JobExtras, JobLine, JobRetention, LinePage,
-    Open, Overview, PipelineDetails, PipelineExtras, SweepDetails, SweepExtras, SweepLine,
-    SweepSummary, TrialCounts,
+    AgentDetails, AgentExtras, ChosenBy, EdgeSide, JobDetails, JobExtras, JobLine, JobRetention,
+    LinePage, Open, Overview, PipelineDetails, PipelineExtras, SweepDetails, SweepEdge,
+    SweepExtras, SweepLine, SweepSummary, TrialCounts,
 };
 pub use crate::owner_room::owner_room;
 pub use crate::pinned_model::pinned_model;
 pub use crate::pipeline::recipe_of_stage;
 pub use crate::reward_permissions::reward_script_command;
 pub use crate::seed_mean::{SeedMean, TrialGroup};
+pub use crate::shared_tokens::{COMPUTED_TOKENS, SHARED_TOKENS, computed_tokens_per_second};
 pub use crate::stop_reason::{
     cut_short_cause, cut_short_message, ranks_after_stop, script_end_of, stop_reason_of,
     time_limit_reason,

@@ -60,6 +60,7 @@ mod samples;
 mod saved;
 mod seed_mean;
 mod selection;
+mod shared_tokens;
 mod source;
 mod stop_reason;
 mod stored_bytes;

@@ -118,8 +118,8 @@ impl Release {
         Self { why: why.to_owned(), deadline: Instant::now() + time, silence_max: time }
     }
 
-    /// Returns the time at which the trainer is killed if it last showed progress, or waited for
-    /// rewards, at `active`.
+    /// Returns the time at which the trainer is killed if it last showed progress at `active`.
+    /// Rewards need no time of their own, because a stop abandons them.
     fn deadline_after(&self, active: Instant) -> Instant {
         self.deadline.min(active + self.silence_max)
     }
@@ -373,12 +373,6 @@ impl Attempt {
                     }
                 }
                 () = &mut grace, if released.is_some() && !late => {
-                    let waited = released.as_ref().zip(process.last_wait_for_rewards());
-                    let until = waited.map(|(release, at)| release.deadline_after(at));
-                    if let Some(until) = until.filter(|until| *until > Instant::now()) {
-                        grace.as_mut().reset(until.into());
-                        continue;
-                    }
                     // The job resumes from the last checkpoint that was uploaded before.
                     late = true;
                     process.kill().await;

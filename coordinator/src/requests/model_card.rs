@@ -65,8 +65,9 @@ impl JobSource for Readable<'_> {
     type Error = Error;
 
     async fn readable(&self, ids: Vec<JobId>) -> Result<Vec<JobDetails>, Error> {
-        let jobs =
-            read_again(self.coordinator, self.caller, |views| views.whole_jobs(&mut ids.into_iter()));
+        let jobs = read_again(self.coordinator, self.caller, |views| {
+            views.whole_jobs(&mut ids.into_iter())
+        });
         Ok(jobs.await?.into_iter().map(|job| self.shown(job)).collect())
     }
 

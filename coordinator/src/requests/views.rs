@@ -187,7 +187,10 @@ impl<'a> Views<'a> {
     }
 
     /// Takes as many of `ids` as fit on a page, and returns those that the caller may read.
-    pub(crate) fn whole_jobs(&self, ids: &mut (impl Iterator<Item = JobId> + Clone)) -> Vec<JobDetails> {
+    pub(crate) fn whole_jobs(
+        &self,
+        ids: &mut (impl Iterator<Item = JobId> + Clone),
+    ) -> Vec<JobDetails> {
         let state = self.state_for_jobs(ids.clone());
         let jobs = ids.filter_map(|id| self.state.job(id)).filter(|job| self.caller.can_read(job));
         let mut jobs = list::whole_page(state, &self.liveness, jobs);

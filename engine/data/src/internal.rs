@@ -42,7 +42,9 @@ pub use crate::sources::image_check::{ImageCheck, check_images};
 pub use crate::sources::images::{
     file_has_images, files_for_job, hash_with_images, options_of_run, prompting_over,
 };
-pub use crate::steps::loader::{image_batch, longest_batch, next_batches, trial_batch};
+pub use crate::steps::loader::{
+    image_batch, longest_batch, next_batches, share_prompts, trial_batch,
+};
 pub use crate::steps::prefetch::{TokenStep, prefetched_step};
 pub use crate::tokens::{ImageRun, Tokens};
 

@@ -40,6 +40,8 @@ pub(crate) struct DatasetSteps<'a> {
     ahead: Option<Loader>,
     /// Result of the evaluation that gave the references of the held-out rows.
     initial_metrics: Option<Metrics>,
+    /// Whether a new run tries its largest passes first.
+    tries_passes: bool,
     /// Longest micro-batch of the data, unless the first step has one of the same size, as with
     /// packed rows. That step then serves as the probe, except for the checks of a GPU.
     trial: Option<TokenBatch>,
@@ -71,6 +73,7 @@ impl<'a> DatasetSteps<'a> {
         let mut loader = loader(recipe, &data.train).with_sub_batches(piece);
         let shares_prompts =
             sharing.training.map_or(Ok(false), |tokens| share_prompts(&mut loader, tokens))?;
+        let tries_passes = trial_pass::is_worthwhile(order, loader.steps_total(recipe.duration));
         let trial = match resumed {
             _ if checks_gpu => Some(longest_batch(&loader)?),
             Some(_) => None,
@@ -94,6 +97,7 @@ impl<'a> DatasetSteps<'a> {
             shares_prompts,
             objective_runner,
             initial_metrics: None,
+            tries_passes,
             trial,
             image_trial,
             largest: LargestBatch::default(),
@@ -162,7 +166,10 @@ fn log_references(count: usize, rows: &str, begun: Instant, observer: &mut dyn O
 
 impl StepSource for DatasetSteps<'_> {
     fn begin(&mut self, model: &mut Model, observer: &mut dyn Observer) -> Result<(), Halt> {
-        Ok(self.try_passes(model, observer)?)
+        if self.tries_passes {
+            self.try_passes(model, observer)?;
+        }
+        Ok(())
     }
 
     fn use_initial_weights(

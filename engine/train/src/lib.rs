@@ -36,6 +36,7 @@ mod objective_runner;
 mod observer;
 pub mod optim;
 pub mod preflight;
+mod prompt_sharing;
 mod reference_survey;
 mod report;
 mod result;

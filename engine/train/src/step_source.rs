@@ -72,7 +72,7 @@ pub(crate) struct Step {
 
 /// Computes the gradients of steps and the metrics of evaluations. The loop owns the optimizer.
 pub(crate) trait StepSource {
-    /// Prepares the first step of a new run, which includes [`Self::try_passes`].
+    /// Prepares the first step of a new run, which may include [`Self::try_passes`].
     fn begin(&mut self, model: &mut Model, observer: &mut dyn Observer) -> Result<(), Halt>;
 
     /// Tries its largest passes, so that a run that does not fit into memory, or whose GPU is wrong at

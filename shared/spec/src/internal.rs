@@ -1,6 +1,7 @@
 //! Items that only Fleetune's own crates use. They are not offered, and may change in any version.
 
 pub use crate::abridge::{abridged, quoted};
+pub use crate::file_identity::{is_gone, is_same_file};
 pub use crate::input_names::{
     EvalFile, image_folder_rows, image_pack_extension, is_image_folder_rows, is_image_pack,
     pack_beside_generated_rows,

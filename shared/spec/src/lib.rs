@@ -12,6 +12,7 @@ mod default_dtype;
 mod endpoint;
 mod expression;
 mod fair_cache;
+mod file_identity;
 mod fit_model;
 mod gguf;
 mod id;

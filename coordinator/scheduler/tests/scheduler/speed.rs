@@ -131,7 +131,18 @@ fn a_checkpoint_compares_cards_that_had_different_data() {
     let (agent, attempt, now_ms) = (name("a"), Attempt(1), fleet.now_ms);
     let report = Report::Checkpoint { artifact: artifact(ArtifactKind::Checkpoint, 2) };
     let entry = fleet.state.decide(Command::Report { agent, job, attempt, report, now_ms });
-    let entry = with_step_timing(&fleet.state, entry, Some((2, 1e3)));
+    // A quarter of its tokens are computed.
+    let latest = fleetune_shared::StepMetrics {
+        step: 2,
+        loss: 1.0,
+        grad_norm: 1.0,
+        learning_rate: 1e-4,
+        supervised_tokens: 1,
+        tokens_per_second: 4e3,
+        epoch: 0.5,
+        extra: [("shared_tokens".into(), 300.0), ("computed_tokens".into(), 100.0)].into(),
+    };
+    let entry = with_step_timing(&fleet.state, entry, Some(&latest));
     fleet.state.apply_entry(entry).reply.unwrap();
     assert_eq!(percents(&fleet.state), [25, 100]);
     let live = with_live_steps(&fleet.state, &|_| Some(3), fleet.now_ms);

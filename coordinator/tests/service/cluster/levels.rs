@@ -109,6 +109,9 @@ async fn the_leader_logs_pruning_by_loss_once_every_member_reads_it() {
     let asked = sweep(&plain, &format!("{keys}\nsweep_prune_by_loss: true"));
     let why = client.start_sweep(&RequestId("asked".into()), asked).await.unwrap_err().message;
     assert!(why.contains("can read `sweep_prune_by_loss` yet"), "{why}");
+    let grid = "test_split_size: 0.5\nsweep_grow: true\nsweep: {parameters: {r: [2, 4]}}";
+    let refused = client.start_sweep(&RequestId("grows".into()), sweep(&plain, grid)).await;
+    assert!(refused.unwrap_err().message.contains("can read `sweep_grow` yet"));
     // No view shows the recipe of a sweep. Both running members have written each committed entry.
     let log = rig.settings().data_dir.join("raft/sled");
     assert!(stores(&log, "eval_max_new_tokens") && !stores(&log, "sweep_prune_by_loss"));

@@ -3,11 +3,22 @@
 use fleetune_shared::phase::Phase;
 use fleetune_shared::recipe::eval_metric_name;
 use fleetune_shared::{TrainSummary, TrainerEvent};
+use serde::Serialize;
 
 use super::progress::Run;
 use super::summary::summary;
 use crate::checkpoint::state::State;
 use crate::{Observer, Result, best, report, result};
+
+/// Content of a result's `report.json`.
+#[derive(Serialize)]
+struct Report {
+    #[serde(flatten)]
+    summary: TrainSummary,
+    /// Tokens that common prompts saved in training, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    shared_tokens: Option<u64>,
+}
 
 impl Run<'_> {
     /// Ends a run that has no further step.
@@ -24,11 +35,16 @@ impl Run<'_> {
         self.choose_result(observer)?;
         let summary = self.summary();
         let Self { order, setup, model, .. } = &self;
-        let summary = report::publish(&order.out, |folder| {
+        let shared_tokens = self.inputs.shared_prompts.map(|it| it.tokens).filter(|it| *it > 0);
+        if let Some(saved) = shared_tokens {
+            let message = format!("common prompts saved {saved} of {} tokens", summary.tokens);
+            observer.event(TrainerEvent::Log { message });
+        }
+        let Report { summary, .. } = report::publish(&order.out, |folder| {
             let _phase = Phase::begin("writing the result", 0);
             result::save(folder, order, setup, model)?;
             self.answers.write(folder)?;
-            Ok(summary)
+            Ok(Report { summary, shared_tokens })
         })?;
         best::remove(&order.out)?;
         observer.event(TrainerEvent::Finished { summary: summary.clone() });

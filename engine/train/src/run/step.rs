@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use fleetune_compute::memory;
 use fleetune_model::Trainable;
+use fleetune_shared::internal::SHARED_TOKENS;
 use fleetune_shared::recipe::{EvalStrategy, eval_metric_name};
 use fleetune_shared::{RewardProgress, StepMetrics, TrainerEvent};
 
@@ -131,6 +132,9 @@ impl Run<'_> {
 
         state.count_step(step.loss, step.tokens, step.supervised);
         state.cursor = step.cursor;
+        if let Some(shared) = &mut self.inputs.shared_prompts {
+            shared.tokens += step.metrics.get(SHARED_TOKENS).map_or(0, |tokens| *tokens as u64);
+        }
         Ok((step, norm))
     }
 

@@ -74,7 +74,8 @@ fn an_adapter_run_leaves_an_adapter_metrics_and_a_report() {
     assert!(summary.loss_last < summary.loss_first);
     // A micro-batch of all rows is the largest possible one, and is processed as a whole.
     let (ran, estimate) = (summary.measured_batch.unwrap(), summary.estimate.unwrap());
-    assert_eq!((ran.rows, 3 * ran.tokens), (summary.rows, summary.tokens));
+    let shared = watch.steps()[0].extra.get("shared_tokens").map_or(0, |it| *it as u64);
+    assert_eq!((ran.rows, 3 * (ran.tokens + shared)), (summary.rows, summary.tokens));
     assert!(ran.estimate.total() <= estimate.total());
     assert!(watch.logged(&format!("{} rows", summary.rows)));
     let told = watch.events.iter().filter(|e| !matches!(e, TrainerEvent::Log { .. }));
