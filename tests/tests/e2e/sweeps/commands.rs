@@ -346,7 +346,10 @@ fn init_writes_a_sweep_that_runs_with_its_tasks() {
                 --set sweep.max_trials=2 --set max_steps=2";
     lab.run(&format!("{init} --set max_length=64"), 1, "lower `eval_max_new_tokens`");
     let recipe = &lab.json(init)["recipe"];
-    assert_eq!((&recipe["max_length"], &recipe["sweep_grow"]), (&json!(128), &json!(true)));
+    assert_eq!(
+        (&recipe["max_length"], &recipe["sweep"]["stratified"]),
+        (&json!(128), &json!(true))
+    );
     lab.run("estimate recipe.yaml", 0, "; data type ");
     lab.json("sweep recipe.yaml --wait");
     let is_low = [1, 2].map(|id| {

@@ -86,11 +86,12 @@ fn the_sweep_of_init_grows_past_its_edge() {
     std::os::unix::fs::symlink(small_model(), lab.0.folder().join("base")).unwrap();
     std::fs::copy(demo_asset("data.jsonl"), lab.0.folder().join("rows.jsonl")).unwrap();
     let init = "init base rows.jsonl --sweep --set name=s --set max_steps=3";
-    for change in ["strategy=random", "parameters.learning_rate.max=0.1"] {
-        let recipe = &lab.json(&format!("{init} --out - --set sweep.{change}"))["recipe"];
-        assert!(recipe["sweep"]["max_trials"] == 8 && recipe["sweep_grow"].is_null(), "{recipe}");
-    }
-    let rates = &lab.json(init)["recipe"]["sweep"]["parameters"]["learning_rate"];
+    // Scripts read these keys, change them and extend the sweep, so only --grow gives the grid.
+    let recipe = &lab.json(&format!("{init} --out -"))["recipe"];
+    assert!(recipe["sweep"]["max_trials"] == 8 && recipe["sweep_grow"].is_null(), "{recipe}");
+    assert_eq!(recipe["sweep"]["parameters"]["learning_rate"]["max"], 2e-3);
+    let recipe = &lab.json(&format!("{init} --grow"))["recipe"];
+    let rates = &recipe["sweep"]["parameters"]["learning_rate"];
     assert_eq!(rates, &json!([1e-4, 3e-4, 9e-4]));
     lab.run("sweep recipe.yaml --dry-run", 0, "begins with 3 trials, and grows to at most 8");
     let advice = "at the high edge of the search; `fleetune sweep extend s --trials 3`";

@@ -86,13 +86,17 @@ pub(crate) struct Init {
     /// Fit a GPU with this memory size instead of the fleet's, such as 10GiB
     #[arg(long, value_name = "SIZE")]
     vram: Option<ByteSize>,
-    /// Add a sweep of three learning rates, which grows while an outer one wins
+    /// Add a sweep of eight trials, spread evenly over a range of learning rates
     ///
-    /// The rates are a factor of three apart, and at most five are added. If --set asks for another
-    /// strategy or for a range, eight trials are drawn from a tenth of the recipe's rate to ten
-    /// times it.
+    /// The trials are stratified, and range from a tenth of the recipe's learning rate to ten times
+    /// it.
     #[arg(long)]
     sweep: bool,
+    /// With --sweep: begin with only three rates, and add more while an outer one wins
+    ///
+    /// The rates are a factor of three apart, and at most five are added, one after another.
+    #[arg(long, requires = "sweep")]
+    grow: bool,
     #[command(flatten)]
     columns: ColumnArgs,
     /// Score the held-out answers: a kind such as rougeL, FILE.py:FUNCTION, or an entry of `scorers`
@@ -140,7 +144,7 @@ impl Init {
         held_out::split_once(&mut draft)?;
         if self.sweep {
             let rate = draft.recipe()?.schedule.learning_rate;
-            sweep::describe(&mut draft, rate);
+            sweep::describe(&mut draft, rate, self.grow);
             let checked = fleetune_scheduler::internal::sweep::check(&draft.written()?);
             checked.map_err(|error| Failure::new("recipe", error.to_string()))?;
         }
@@ -209,7 +213,7 @@ impl Init {
             draft.put("test_split_size", 1, "");
         }
         if self.sweep {
-            sweep::describe(&mut draft, 1.0);
+            sweep::describe(&mut draft, 1.0, self.grow);
         }
         if !self.score.is_empty() {
             let scorers =

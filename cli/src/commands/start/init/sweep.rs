@@ -1,6 +1,5 @@
 //! The `sweep` section of `init --sweep`: a small search of the learning rate.
 
-use fleetune_shared::recipe::{SweepFile, SweepStrategy};
 use serde_json::json;
 
 use super::draft::Draft;
@@ -15,22 +14,20 @@ const TRIALS: u64 = 8;
 /// Factor from the recipe's learning rate to each end of the range.
 const REACH: f64 = 10.0;
 
-/// Adds a sweep around a learning rate.
-pub(super) fn describe(draft: &mut Draft, rate: f64) {
-    let middle = if draft.is_given(&["learning_rate"]) { rate } else { rate * MIDDLE };
-    let rates = [middle / STEP, middle, middle * STEP].map(rounded);
-    draft.put("sweep", json!({"parameters": {"learning_rate": rates}}), "");
-    draft.put("sweep_grow", true, "adds rates while the lowest or highest wins");
-    // `--set` may ask for what only a range has. Any other error returns with the range.
-    if !draft.written().is_ok_and(|file| file.sweep.as_ref().is_some_and(is_grid)) {
-        draft.remove("sweep_grow");
+/// Adds a sweep around a learning rate: a grid if it `grows`, else draws from a range.
+pub(super) fn describe(draft: &mut Draft, rate: f64, grows: bool) {
+    if grows {
+        describe_grid(draft, rate);
+    } else {
         describe_range(draft, rate);
     }
 }
 
-fn is_grid(sweep: &SweepFile) -> bool {
-    sweep.strategy.is_none_or(|it| it == SweepStrategy::Grid)
-        && sweep.parameters.values().all(|it| it.choices().is_some())
+fn describe_grid(draft: &mut Draft, rate: f64) {
+    let middle = if draft.is_given(&["learning_rate"]) { rate } else { rate * MIDDLE };
+    let rates = [middle / STEP, middle, middle * STEP].map(rounded);
+    draft.put("sweep", json!({"parameters": {"learning_rate": rates}}), "");
+    draft.put("sweep_grow", true, "adds rates while the lowest or highest wins");
 }
 
 /// Rounds to four digits.
@@ -39,7 +36,7 @@ fn rounded(rate: f64) -> f64 {
 }
 
 fn describe_range(draft: &mut Draft, rate: f64) {
-    let [min, max] = [rate / REACH, rate * REACH].map(rounded);
+    let [min, max] = [rate / REACH, rate * REACH].map(|it| (it * 1e12).round() / 1e12);
     let sweep = json!({
         "strategy": "random",
         "stratified": true,
