@@ -450,7 +450,8 @@ A list of sweeps has no `best`, `typed_values`, `jobs` or `seed_groups`.
 - `tie_break`: Why the best is ahead of the next, only if their values are equal.
 - `edges.key`, `edges.side`: Only after the end, and if there are any: the keys whose best value lies
     at the `low` or `high` edge of the search. That is an end of a list of three or more numbers, or
-    the outer tenth of a range, or its outer quarter if nothing was tried further out. A tie is no edge.
+    the outer tenth of a range, or its outer quarter if nothing was tried further out. A tie is no edge,
+    but if no trial has improved the model, the lowest `learning_rate` is one.
 - `edges.next`, `edges.message`: A value beyond that edge, and the warning with its remedy.
 - `incomparable`: A warning, only if trials were measured on different validation rows, or a
     stopped one is ranked.

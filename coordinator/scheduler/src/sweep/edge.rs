@@ -11,7 +11,7 @@ use super::effect::idle_keys;
 use super::search::Search;
 use super::tied_keys::takes_integers;
 use super::trial_job::fitted;
-use crate::state::{State, Sweep, SweepTrial, Values};
+use crate::state::{Phase, State, Sweep, SweepTrial, Values};
 
 /// Least number of values that have an inside.
 pub(super) const VALUES_MIN: usize = 3;
@@ -27,8 +27,10 @@ const RATE: &str = "learning_rate";
 pub(super) struct Edge {
     pub(super) key: String,
     pub(super) side: EdgeSide,
-    /// Values of the best trial, with the key one step further. They give a valid recipe.
+    /// Values of the trial at the edge, with the key one step further. They give a valid recipe.
     pub(super) beyond: Values,
+    /// Whether that trial has won. Otherwise no trial has improved the model.
+    pub(super) has_won: bool,
 }
 
 /// Outermost value of a key, and the factor that leads away from the others.
@@ -38,33 +40,46 @@ struct Step {
     factor: f64,
 }
 
-/// Returns the edges at which the best trial lies, in the order of their keys. If no trial is
-/// complete and the lowest learning rate has diverged, that is the edge.
+/// Returns the edges at which the best trial lies, in the order of their keys. If no learning rate
+/// has improved the model, the lowest is the edge.
 pub(super) fn edges(state: &State, sweep: &Sweep, search: &Search) -> Vec<Edge> {
     let contenders = state.standings(sweep).contenders();
-    let Some(best) = contenders.first() else {
-        let lowest = lowest_rate(sweep).filter(|it| has_diverged(it));
-        let found = lowest.and_then(|it| edge(sweep, search, it, RATE));
-        return Vec::from_iter(found.filter(|it| it.side == EdgeSide::Low));
-    };
+    let lower_rate = || Vec::from_iter(below_harmful_rates(state, sweep, search));
+    let Some(best) = contenders.first() else { return lower_rate() };
     let winner = &sweep.trials[best.trial];
-    let wins_alone = |key: &&String| {
+    let wins_alone = |key: &str| {
         let equal =
             contenders.iter().filter(|it| it.result.compare(&best.result, search.goal).is_eq());
         equal
-            .map(|it| sweep.trials[it.trial].values.get(*key))
-            .all(|it| it == winner.values.get(*key))
+            .map(|it| sweep.trials[it.trial].values.get(key))
+            .all(|it| it == winner.values.get(key))
     };
-    search.keys().filter(wins_alone).filter_map(|key| edge(sweep, search, winner, key)).collect()
+    if !wins_alone(RATE) && was_best_at_start(state, winner) {
+        return lower_rate();
+    }
+    let keys = search.keys().filter(|key| wins_alone(key.as_str()));
+    keys.filter_map(|key| edge(sweep, search, winner, key)).collect()
 }
 
 fn number(trial: &SweepTrial, key: &str) -> Option<f64> {
     trial.values.get(key)?.as_f64()
 }
 
-fn lowest_rate(sweep: &Sweep) -> Option<&SweepTrial> {
-    let rated = sweep.trials.iter().filter_map(|it| Some((number(it, RATE)?, it)));
-    rated.min_by(|a, b| a.0.total_cmp(&b.0)).map(|it| it.1)
+/// Returns the low edge of the learning rate, if a trial there has diverged or never improved.
+fn below_harmful_rates(state: &State, sweep: &Sweep, search: &Search) -> Option<Edge> {
+    let harmed = sweep.trials.iter().filter(|it| has_diverged(it) || was_best_at_start(state, it));
+    let rated = harmed.filter_map(|it| Some((number(it, RATE)?, it)));
+    let (_, lowest) = rated.min_by(|a, b| a.0.total_cmp(&b.0))?;
+    let found = edge(sweep, search, lowest, RATE).filter(|it| it.side == EdgeSide::Low)?;
+    Some(Edge { has_won: false, ..found })
+}
+
+/// Returns whether no later evaluation of a trial beat the one at its start. That includes step 1,
+/// whose rate is 0 in a warm-up.
+fn was_best_at_start(state: &State, trial: &SweepTrial) -> bool {
+    let phase = trial.job.and_then(|job| state.job(job)).map(|job| &job.phase);
+    let Some(Phase::Succeeded { summary, .. }) = phase else { return false };
+    summary.steps > 1 && summary.best.as_ref().is_some_and(|best| best.step <= 1)
 }
 
 fn has_diverged(trial: &SweepTrial) -> bool {
@@ -96,7 +111,7 @@ fn edge(sweep: &Sweep, search: &Search, trial: &SweepTrial, key: &str) -> Option
     let beyond = search.tied_keys.added_to(beyond);
     // An invalid recipe means that the key's own limit is near.
     let is_open = is_further && fitted(&sweep.spec, 0, &beyond).is_ok();
-    is_open.then(|| Edge { key: key.to_owned(), side, beyond })
+    is_open.then(|| Edge { key: key.to_owned(), side, beyond, has_won: true })
 }
 
 /// Returns the step beyond the edge at which the `best` of the `tried` values lies, if it does.

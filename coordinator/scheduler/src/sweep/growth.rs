@@ -55,12 +55,12 @@ pub(super) fn remaining_edges(state: &State, sweep: &Sweep, search: &Search) -> 
     if sweep.phase != SweepPhase::Ended {
         return Vec::new();
     }
-    let describe = |Edge { key, side, beyond }: Edge| {
+    let describe = |Edge { key, side, beyond, has_won }: Edge| {
         let next = beyond[&key].clone();
-        let finding = match (state.best_trial(sweep), side) {
-            (None, _) => format!("even the lowest `{key}` diverged"),
-            (_, EdgeSide::Low) => format!("the best `{key}` is at the low edge of the search"),
-            (_, EdgeSide::High) => format!("the best `{key}` is at the high edge of the search"),
+        let finding = match side {
+            _ if !has_won => format!("even the lowest `{key}` did not improve the model"),
+            EdgeSide::Low => format!("the best `{key}` is at the low edge of the search"),
+            EdgeSide::High => format!("the best `{key}` is at the high edge of the search"),
         };
         // A sweep that ended early cannot be extended.
         let remedy = if grows(search, &key) && sweep.note.is_none() {

@@ -658,7 +658,8 @@ pub struct RecipeKeys {
     /// Once all trials have ended, the best one is repeated with the next value, at the ratio of the
     /// two outermost. `sweep.max_trials` limits the total, by default to five more configurations
     /// than the grid has. Growth also ends at a tie, at the `budget`, at an invalid value, and at a
-    /// trial that diverges, fails or is cancelled. If all trials diverge, `learning_rate` is lowered.
+    /// trial that diverges, fails or is cancelled. If all trials diverge, or tie because they keep
+    /// their first weights, `learning_rate` is lowered.
     ///
     /// A key grows if it lists three or more numbers and `pbt` could change it, as `learning_rate`
     /// and `weight_decay`. Other strategies than `grid` ignore this key, with a note.

@@ -1,15 +1,17 @@
 //! Grids that grow, and the edges that ended sweeps report.
 
 use fleetune_scheduler::internal::sweep::{growth_hint, ranked_sweep, trial_counts};
-use fleetune_shared::Limits;
 use fleetune_shared::internal::{
     EdgeSide, SweepDetails, SweepExtras, TrialLosses, recipe_of_sweep,
 };
+use fleetune_shared::{BestEvaluation, Limits};
 use serde_json::{Value, json};
 
 use super::ranking::MEAN;
 use super::*;
 
+/// Loss of the model before training. A trial that ends with it was best at step 1.
+const UNTRAINED: f64 = 100.0;
 const THREE: &str = "learning_rate: [1e-4, 3e-4, 9e-4]";
 
 /// Returns a growing grid of three rates, after other `settings` of the sweep.
@@ -37,8 +39,14 @@ fn end_trial(
     match end(simulation.fleet.job(job).spec.sweep_keys["learning_rate"].parse().unwrap()) {
         Err(kind) => simulation.fail(job, kind),
         Ok(loss) => {
-            let summary =
-                TrainSummary { steps: 90, eval_metric: Some(loss), ..TrainSummary::default() };
+            let step = if loss < UNTRAINED { 90 } else { 1 };
+            let best = Some(BestEvaluation { step, metric: "eval_loss".into(), value: loss });
+            let summary = TrainSummary {
+                steps: 90,
+                eval_metric: Some(loss),
+                best,
+                ..TrainSummary::default()
+            };
             let artifact = artifact(ArtifactKind::Adapter, 90);
             simulation.report(job, Report::Finished { artifact, summary: Box::new(summary) });
         }
@@ -139,6 +147,18 @@ fn the_rate_falls_while_all_trials_diverge() {
     let sweep = run(&mut started(&growing("")), end);
     assert_eq!(rates(&sweep)[3..], [3.333e-5, 1.111e-5, 3.703e-6]);
     assert_eq!(sweep.best(), Some(&sweep.trials[4]));
+}
+
+#[test]
+fn the_rate_falls_while_all_trials_keep_their_first_weights() {
+    let end = |rate: f64| Ok(if rate < 2e-5 { 1.0 - rate } else { UNTRAINED });
+    let sweep = run(&mut started(&growing("")), end);
+    assert_eq!(rates(&sweep)[3..], [3.333e-5, 1.111e-5, 3.703e-6]);
+    assert_eq!(sweep.best(), Some(&sweep.trials[4]));
+
+    let sweep = run(&mut started(&format!("{{parameters: {{{THREE}}}}}")), end);
+    assert_eq!((sweep.trials.len(), sweep.extras.edges[0].next.as_f64()), (3, Some(3.333e-5)));
+    assert!(sweep.warnings()[0].starts_with("even the lowest `learning_rate` did not improve"));
 }
 
 #[test]
