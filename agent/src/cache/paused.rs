@@ -2,10 +2,11 @@
 //!
 //! These are spare copies: the coordinator names the files that an attempt resumes from, and a
 //! copy is used only if it has their hash. They take space that blobs leave free, other agents
-//! cannot read them, and they end with the process.
+//! cannot read them, and they end after [`KEPT_FOR`] or with the process.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use fleetune_blobs::{CachedBlob, create_private};
@@ -18,8 +19,10 @@ use tracing::{info, warn};
 use super::{Cache, name};
 use crate::blocking::blocking;
 
-/// Maximum size of all copies. An agent does not learn that a paused trial is pruned.
+/// Maximum size of all copies.
 const BYTES_MAX: u64 = 4 << 30;
+/// Lifetime of a copy. An agent does not learn that a paused job is pruned or removed.
+const KEPT_FOR: Duration = Duration::from_secs(3600);
 
 /// Hard links to the files of one checkpoint. Dropping it removes them.
 #[derive(Debug)]
@@ -27,6 +30,7 @@ struct Checkpoint {
     job: JobId,
     folder: TempDir,
     bytes: u64,
+    until: Instant,
 }
 
 /// Folder with at most one checkpoint of each job.
@@ -48,7 +52,7 @@ impl PausedJobs {
         Self { root, checkpoints: Mutex::default() }
     }
 
-    fn add(&self, job: JobId, from: &Path, names: &[FileName]) -> io::Result<()> {
+    fn add(&self, job: JobId, from: &Path, names: &[FileName], until: Instant) -> io::Result<()> {
         drop(self.take(job));
         create_private(&self.root)?;
         let (folder, mut bytes) = (TempDir::new_in(&self.root)?, 0);
@@ -57,7 +61,7 @@ impl PausedJobs {
             name(&from.join(file.as_str()), &to)?;
             bytes += fs::metadata(&to)?.len();
         }
-        self.checkpoints.lock().insert(0, Checkpoint { job, folder, bytes });
+        self.checkpoints.lock().insert(0, Checkpoint { job, folder, bytes, until });
         Ok(())
     }
 
@@ -76,10 +80,22 @@ impl PausedJobs {
             free = left.unwrap_or(free);
             left.is_none()
         };
+        self.remove_if(goes);
+    }
+
+    fn remove_if(&self, goes: impl FnMut(&mut Checkpoint) -> bool) {
         let removed: Vec<_> = self.checkpoints.lock().extract_if(.., goes).collect();
         // The files are removed outside the lock.
         drop(removed);
     }
+}
+
+/// Waits until `time`, and removes the checkpoints whose lifetime has ended by then.
+async fn expire_at(paused: Weak<PausedJobs>, time: Instant) {
+    tokio::time::sleep_until(time.into()).await;
+    let Some(paused) = paused.upgrade() else { return };
+    // This fails only while the runtime ends, which removes all checkpoints.
+    let _ = tokio::task::spawn_blocking(move || paused.remove_if(|it| it.until <= time)).await;
 }
 
 impl Cache {
@@ -88,8 +104,10 @@ impl Cache {
         let (paused, blobs) = (Arc::clone(&self.paused), self.folder.clone());
         let (from, names) = (folder.to_owned(), names.to_vec());
         let limit = self.limit.0.saturating_sub(*self.pending_bytes.lock());
+        let until = Instant::now() + KEPT_FOR;
+        tokio::spawn(expire_at(Arc::downgrade(&paused), until));
         let keep = move || {
-            let added = paused.add(job, &from, &names);
+            let added = paused.add(job, &from, &names, until);
             paused.shrink(&fleetune_blobs::cached(&blobs), limit);
             added
         };
@@ -140,6 +158,19 @@ mod tests {
     use fleetune_shared::ByteSize;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_checkpoint_leaves_an_idle_agent_at_its_own_time() {
+        let folder = tempfile::tempdir().unwrap();
+        let paused = Arc::new(PausedJobs::new(folder.path().join("paused")));
+        let now = Instant::now();
+        for (job, until) in [(1, now), (2, now), (2, now + KEPT_FOR)] {
+            paused.add(JobId(job), folder.path(), &[], until).unwrap();
+        }
+        expire_at(Arc::downgrade(&paused), now).await;
+        assert_eq!(fs::read_dir(&paused.root).unwrap().count(), 1);
+        assert_eq!([1, 2].map(|job| paused.take(JobId(job)).is_some()), [false, true]);
+    }
 
     #[tokio::test]
     async fn the_newest_checkpoints_stay_in_the_space_that_blobs_leave() {
