@@ -1,8 +1,8 @@
 //! `fleetune estimate --history`: accuracy of the estimates, and the corrections that were learned
 //! from measurements.
 
-use fleetune_shared::view::{HistoryView, JobView};
-use fleetune_shared::{Accuracy, AgentName, AttemptEnd, AttemptRecord, Device, PeakSource, Ratio};
+use fleetune_shared::view::HistoryView;
+use fleetune_shared::{Accuracy, AttemptEnd, AttemptRecord, Device, PeakSource, Ratio};
 use serde_json::{Value, json};
 
 use super::{Colour, Field, Show, Style, Table};
@@ -34,22 +34,13 @@ pub(super) fn accuracy(accuracy: &Accuracy) -> Value {
     })
 }
 
-/// Returns the agent of the attempt after `record`, if that has begun.
-fn next_agent<'a>(job: &'a JobView, record: &AttemptRecord) -> Option<&'a AgentName> {
-    let ended = job.attempts.iter().find(|it| it.attempt.0 > record.attempt.0);
-    let current = job.agent.as_ref().filter(|_| job.attempt.0 > record.attempt.0);
-    ended.map(|it| &it.agent).or(current)
-}
-
-/// Describes an ended attempt of a job in one line.
-pub(super) fn attempt(job: &JobView, record: &AttemptRecord) -> String {
-    let target = next_agent(job, record).filter(|next| **next != record.agent);
-    let moved = target.map(|next| format!("moved to {next} from"));
+/// Describes an ended attempt in one line.
+pub(super) fn attempt(record: &AttemptRecord) -> String {
     let end = match record.end {
-        AttemptEnd::Finished => "finished on",
-        AttemptEnd::OutOfMemory => "out of memory on",
-        AttemptEnd::Failed => "failed on",
-        AttemptEnd::Released => moved.as_deref().unwrap_or("released on"),
+        AttemptEnd::Finished => "finished",
+        AttemptEnd::OutOfMemory => "out of memory",
+        AttemptEnd::Failed => "failed",
+        AttemptEnd::Released => "released",
     };
     let corrected = if record.correction == Ratio::ONE {
         String::new()
@@ -65,7 +56,7 @@ pub(super) fn attempt(job: &JobView, record: &AttemptRecord) -> String {
         .map_or_else(String::new, |peak| format!(", {peak} measured peak{by}"));
     let cpu = if record.family.device == Device::Cpu { " (CPU)" } else { "" };
     format!(
-        "{end} {}{cpu}: {}{corrected} estimated, {} reserved{peak}",
+        "{end} on {}{cpu}: {}{corrected} estimated, {} reserved{peak}",
         record.agent, record.vram_bytes_estimated, record.vram_bytes_reserved
     )
 }

@@ -302,9 +302,7 @@ impl<'a> JobCard<'a> {
         ];
         // The lines above say all about an only attempt.
         let attempts = job.attempts.iter().filter(|_| job.attempt.0 > 1 || !job.phase.is_final());
-        facts.extend(
-            attempts.map(|it| (format!("attempt {}", it.attempt), history::attempt(job, it))),
-        );
+        facts.extend(attempts.map(|it| (format!("attempt {}", it.attempt), history::attempt(it))));
         let ended = job.ended_ms.map(|ms| match job.started_ms {
             Some(started) => format!("{}, after {}", local_time(ms), since(started, ms)),
             None => format!("{}, {} after submission", local_time(ms), since(job.submitted_ms, ms)),

@@ -2,10 +2,7 @@
 
 use fleetune_shared::internal::{ChosenBy, JobDetails, JobKind, JobLine};
 use fleetune_shared::view::JobPhase;
-use fleetune_shared::{
-    Attempt, AttemptEnd, AttemptRecord, BestEvaluation, Device, JobId, RewardProgress, StepMetrics,
-    Stop, Weights,
-};
+use fleetune_shared::{BestEvaluation, Device, JobId, RewardProgress, StepMetrics, Stop, Weights};
 use insta::assert_snapshot;
 use serde_json::json;
 
@@ -122,26 +119,6 @@ fn a_narrow_list_gives_up_losses_before_the_machine() {
     let list = JobList { jobs: &jobs, now_ms: views::NOW };
     let table = list.table(Style { colour: false, width: Some(80) });
     assert!(table.contains("AGENT") && table.contains("CHOSEN BY"), "{table}");
-}
-
-#[test]
-fn a_released_attempt_has_moved_if_the_next_is_on_another_agent() {
-    let mut job = views::jobs().into_iter().find(|it| !it.attempts.is_empty()).unwrap();
-    let first = job.attempts[0].clone();
-    let released = |(number, agent): (u32, &str)| AttemptRecord {
-        attempt: Attempt(number),
-        agent: agent.parse().unwrap(),
-        end: AttemptEnd::Released,
-        ..first.clone()
-    };
-    job.attempts = (1..).zip(["a", "a", "b"]).map(released).collect();
-    job.attempt = Attempt(4);
-    job.agent = Some("c".parse().unwrap());
-    let ends = ["released on a", "moved to b from a", "moved to c from b"];
-    for (record, end) in job.attempts.iter().zip(ends) {
-        let line = crate::output::history::attempt(&job, record);
-        assert!(line.starts_with(end), "{line}");
-    }
 }
 
 #[test]
