@@ -109,18 +109,21 @@ impl Outcomes {
         cost + forecast.cost()
     }
 
-    /// Returns the margin of several works, of which each counts by its time. A short stage on new
-    /// data then hardly widens the range of a long one that has been timed.
+    /// Returns the margin of the last end of `works`, if each takes longer by its own margin. A short
+    /// stage on new data then hardly widens the range of a long one that it follows.
     fn margin(&self, works: &[usize]) -> f64 {
-        let end_ms = |work: &usize| self.draws.iter().find_map(|ends| ends[*work]);
-        let (mut expected_ms, mut longest_ms) = (0.0_f64, 0.0_f64);
+        let later = |a: (f64, f64), b: &(f64, f64)| (a.0.max(b.0), a.1.max(b.1));
+        // Expected and longest time from now to the end of each work.
+        let mut times: HashMap<usize, (f64, f64)> = HashMap::new();
         for number in works {
             let work = &self.works[*number];
-            let start_ms = work.after.iter().filter_map(end_ms).fold(self.now_ms, u64::max);
-            let ms = end_ms(number).unwrap_or(0).saturating_sub(start_ms).max(1) as f64;
-            expected_ms += ms;
-            longest_ms += ms * work.margin.exp();
+            let awaited = work.after.iter().filter_map(|it| times.get(it));
+            let (start_ms, late_start_ms) = awaited.fold((0.0, 0.0), later);
+            let end_ms = self.draws.iter().find_map(|ends| ends[*number]).unwrap_or(0);
+            let ms = f64::max(end_ms.saturating_sub(self.now_ms) as f64 - start_ms, 1.0);
+            times.insert(*number, (start_ms + ms, ms.mul_add(work.margin.exp(), late_start_ms)));
         }
+        let (expected_ms, longest_ms) = times.values().fold((0.0, 0.0), later);
         f64::ln(longest_ms / expected_ms)
     }
 

@@ -393,7 +393,7 @@ fn excluded_kinds_have_no_row_and_slow_cards_are_slow_together() {
 #[test]
 fn a_range_is_wide_as_far_as_its_rows_have_not_run() {
     // An hour of timed work comes first. Another `max_length` stands for other rows.
-    for (steps, factors) in [(1, 1.3..1.6), (4_500, 3.9..4.1)] {
+    for (steps, needs, factors) in [(1, 1, 1.3..1.6), (4_500, 1, 3.9..4.1), (90, 0, 3.9..4.1)] {
         let mut lab = Lab::new(0, &[0], 0.0);
         let job = |steps: u64, length: u64| {
             asks(8.0, &format!("max_steps: {steps}\nmax_length: {length}\ndtype: float32"))
@@ -405,6 +405,7 @@ fn a_range_is_wide_as_far_as_its_rows_have_not_run() {
         stages.truncate(2);
         stages[0].work = StageWork::Job { spec: Box::new(job(90, 500)) };
         stages[1].work = StageWork::Job { spec: Box::new(job(steps, 499)) };
+        stages[1].needs.truncate(needs);
         let now_ms = lab.simulation.fleet.now_ms;
         let spec = Box::new(PipelineSpec { name: "p".into(), user: "ann".into(), stages });
         let start = Command::StartPipeline { request: RequestId("p".into()), spec, now_ms };
