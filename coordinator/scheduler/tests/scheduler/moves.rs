@@ -7,7 +7,9 @@ use fleetune_scheduler::internal::moves::{Move, MoveCause, plan_with_moves, plan
 use fleetune_scheduler::placement::{Forecast, Policy};
 use fleetune_scheduler::state::{Command, Effect, Report, State, StopReason};
 use fleetune_shared::internal::{LentHours, LentPeriod};
-use fleetune_shared::{ArtifactFile, BlobHash, ByteSize, Input, InputRole, JobId, JobSpec, Offer};
+use fleetune_shared::{
+    ArtifactFile, BlobHash, ByteSize, Input, InputRole, JobId, JobSpec, Limits, Offer,
+};
 
 /// Time of a step on the card `fast`.
 const STEP_MS: u64 = 1_000;
@@ -256,6 +258,23 @@ fn no_job_moves_to_an_awaited_card_or_into_an_allocation() {
     assert_eq!(next_move(&fleet).unwrap().to, name("fast"));
     fleet.submit(job(6.0, 100));
     assert_eq!(next_move(&fleet), None);
+}
+
+#[test]
+fn a_job_stays_while_its_user_is_above_a_lowered_limit() {
+    let mut fleet = two_cards(3_000);
+    fleet.join_with("small", gpu(4.0), &[]);
+    let other = run_on(&mut fleet, "small", 2, 1_000);
+    let id = run_on(&mut fleet, "slow", 6, 1_000);
+    assert!(next_move(&fleet).is_some());
+    fleet.limit(None, Limits { gpus_max: Some(1), ..Limits::default() });
+    assert_eq!(next_move(&fleet), None);
+    let why = fleet.explain(id).summary;
+    assert!(why.contains("and idle now, but its user is above the limit of GPUs"), "{why}");
+    // At the limit, a job can exchange its GPU.
+    fleet.finish(other);
+    begin_move(&mut fleet);
+    restart(&mut fleet, id, "fast");
 }
 
 #[test]
