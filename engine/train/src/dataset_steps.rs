@@ -47,6 +47,8 @@ pub(crate) struct DatasetSteps<'a> {
     trial: Option<TokenBatch>,
     /// Micro-batch with the most patches of images, if the longest has fewer.
     image_trial: Option<TokenBatch>,
+    /// Pass with a shared prompt for the checks of a GPU, if the longest has none.
+    prefix_trial: Option<TokenBatch>,
     largest: LargestBatch,
 }
 
@@ -82,6 +84,13 @@ impl<'a> DatasetSteps<'a> {
         let image_trial =
             if checks_gpu || resumed.is_none() { image_batch(&loader)? } else { None };
         resumed.map_or(Ok(()), |cursor| loader.seek(cursor))?;
+        let borrowed = |batch: &TokenBatch| batch.tokens() - batch.tokens_computed();
+        let prefix_trial = match &trial {
+            Some(longest) if checks_gpu && shares_prompts && borrowed(longest) == 0 => {
+                next_batches(&mut loader.clone())?.into_iter().max_by_key(borrowed)
+            }
+            _ => None,
+        };
         let evaluator = |rows| Evaluator::new(recipe, rows, piece, sharing.validation);
         let mut evaluator = data.held_out.as_ref().map(evaluator).transpose()?;
         if let (Some(evaluator), Some(rows)) = (&mut evaluator, &data.held_out) {
@@ -100,6 +109,7 @@ impl<'a> DatasetSteps<'a> {
             tries_passes,
             trial,
             image_trial,
+            prefix_trial,
             largest: LargestBatch::default(),
         })
     }
@@ -189,7 +199,8 @@ impl StepSource for DatasetSteps<'_> {
     /// Runs the longest micro-batch of training and of an evaluation, and discards the gradients.
     fn try_passes(&mut self, model: &mut Model, observer: &mut dyn Observer) -> Result<()> {
         let _phase = Phase::begin("trying the longest micro-batch", 0);
-        let trials = Vec::from_iter(self.trial.take().into_iter().chain(self.image_trial.take()));
+        let trials = [self.trial.take(), self.image_trial.take(), self.prefix_trial.take()];
+        let trials = Vec::from_iter(trials.into_iter().flatten());
         for longest in &trials {
             self.largest.record(longest, 1);
             trial_pass::run(model, |model, fingerprint| {

@@ -19,14 +19,17 @@ pub(super) fn due<'a>(
     shape: &AttentionShape<'_>,
     sight: Sight<'_>,
 ) -> Option<Check<'a>> {
+    let borrowers = shape.spans.iter().filter(|span| !span.prefix.is_empty()).count();
     let options = [
         shape.window.is_some(),
         shape.soft_cap.is_some(),
         shape.mask.is_some(),
         sight.last.is_some(),
+        borrowers > 0,
     ];
     let longest = shape.spans.iter().map(Span::keys).max().unwrap_or(0);
-    let site = Site::new(operation, (q.dtype(), shape.head_dim, options), &[q.count(), longest]);
+    let sizes = [q.count(), longest, borrowers];
+    let site = Site::new(operation, (q.dtype(), shape.head_dim, options), &sizes);
     let mut check = cuda.gpu.spot_check(site)?;
     check.allow_twins();
     Some(check)

@@ -167,3 +167,32 @@ fn an_optimizer_is_checked_by_its_first_change() {
         assert_eq!(outcomes, [true, disabled.is_none()], "{dtype:?}");
     }
 }
+
+#[test]
+#[ignore = "needs a C++ compiler"]
+fn a_prefix_is_checked_although_longer_rows_were() {
+    let cuda = checking(DType::BF16, None);
+    let elements = Vec::from_iter((0..12 * 64).map(|i| bf16::from_f32((i as f32).sin())));
+    let x = Tensor::from_vec(elements, (12, 64), &cuda.device()).unwrap();
+    let is_checked = |borrowers: usize| {
+        let own = 12 - borrowers;
+        let tail = |at: usize| crate::ops::Span { q: at..at + 1, prefix: 0..5, k: at..at + 1 };
+        let mut spans = vec![crate::ops::Span::causal(0..own)];
+        spans.extend((own..12).map(tail));
+        let shape = AttentionShape {
+            heads: 1,
+            kv_heads: 1,
+            head_dim: 64,
+            spans: &spans,
+            window: None,
+            scale: 0.125,
+            soft_cap: None,
+            mask: None,
+        };
+        let passed = || crate::gpu::spot_check::spot_checks_passed(&cuda.gpu);
+        let before = passed();
+        cuda.attention(&x, &x, &x, &shape).unwrap();
+        passed() > before
+    };
+    assert_eq!([0, 0, 1, 1, 4, 2].map(is_checked), [true, false, true, false, true, false]);
+}
