@@ -126,21 +126,26 @@ impl RunPlan {
     }
 }
 
-/// Returns whether smaller passes change nothing but the rounding, and their estimate is an upper bound.
-fn may_split(model: &ModelSpec, recipe: &Recipe) -> bool {
+/// Returns whether the division of a step into passes may change more than the rounding.
+#[must_use]
+pub fn depends_on_passes(model: &ModelSpec, recipe: &Recipe) -> bool {
     // A continued adapter brings its own dropout.
     let unknown = recipe.init_adapter.is_some() && recipe.keys().lora_dropout.is_none();
     let drops = matches!(&recipe.method, Method::Lora(lora) if lora.dropout > 0.0 || unknown);
     // Noise is drawn, and experts are balanced, for each pass.
-    let depends_on_passes = drops && !recipe.objective.disables_dropout()
+    drops && !recipe.objective.disables_dropout()
         || recipe.neftune_noise_alpha.is_some()
-        || recipe.balancing_weight(model).is_some();
+        || recipe.balancing_weight(model).is_some()
+}
+
+/// Returns whether smaller passes change nothing but the rounding, and their estimate is an upper bound.
+fn may_split(model: &ModelSpec, recipe: &Recipe) -> bool {
     let reads_rows = recipe.objective.online().is_none() && !recipe.kind().is_scripted();
     // Short pairs can have more image tokens in a pass than long ones.
     let is_bounded = recipe.vision().is_none() || recipe.objective.completions_per_row() == 1;
     reads_rows
         && is_bounded
-        && !depends_on_passes
+        && !depends_on_passes(model, recipe)
         && sub_batch_tokens(recipe, Device::Cpu).is_some()
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use fleetune_estimate::internal::depends_on_passes;
 use fleetune_shared::internal::{Label, Naming};
 use fleetune_shared::recipe::HeldOut;
 use fleetune_shared::{ModelSpec, Notice};
@@ -24,25 +25,23 @@ const IMBALANCE_MIN: u64 = 3;
 const RARE_SHOWN: usize = 5;
 
 /// Returns the most bytes of a list of labels in a prompt for `model`.
-pub(super) fn list_bytes_max(draft: &Draft, model: &ModelSpec) -> usize {
-    // These keys can leave no room for a long list, or keep rows from sharing it.
-    let keys = ["max_length", "lora_dropout", "neftune_noise_alpha"];
-    let has_room = model.max_position_embeddings >= SHARED_LIST_BYTES_MAX;
-    if has_room && model.shares_prefixes() && !draft.is_given(&keys) {
-        SHARED_LIST_BYTES_MAX
-    } else {
-        LIST_BYTES_MAX
-    }
+fn list_bytes_max(draft: &Draft, model: &ModelSpec) -> Result<usize, Failure> {
+    let has_room =
+        model.max_position_embeddings >= SHARED_LIST_BYTES_MAX && !draft.is_given(&["max_length"]);
+    let is_learned = draft.written()?.completion_only_loss == Some(false);
+    let is_shared =
+        model.shares_prefixes() && !is_learned && !depends_on_passes(model, &draft.recipe()?);
+    Ok(if has_room && is_shared { SHARED_LIST_BYTES_MAX } else { LIST_BYTES_MAX })
 }
 
 /// Adds the keys that name the labels of an answer, if it has any. `stored` has the dataset's names
-/// for numbers. Rows with a `prompt_template` get a system prompt, which lists labels that fit
-/// `list_bytes`; it is `None` for other rows. Returns notes for the user.
+/// for numbers. Rows with a `prompt_template` get a system prompt for the `prompted` model,
+/// which is `None` for other rows. Returns notes for the user.
 pub(super) fn describe(
     draft: &mut Draft,
     answer: &Answer<'_>,
     stored: Option<&[String]>,
-    list_bytes: Option<usize>,
+    prompted: Option<&ModelSpec>,
 ) -> Result<Vec<Notice>, Failure> {
     let column = answer.columns[0];
     let (found, request) = match &answer.kind {
@@ -71,14 +70,14 @@ pub(super) fn describe(
     }
     notes.extend(answer.class().and_then(rare_warning));
     notes.extend(spelling_warning(&classes));
-    let Some(list_bytes) = list_bytes else {
+    let Some(model) = prompted else {
         if answer.has_codes() || is_respelled {
             draft.put("completion_template", answer.template(), "the label as text");
         }
         return Ok(notes);
     };
     let list = Vec::from_iter(classes).join(", ");
-    let task = if has_names && list.len() <= list_bytes {
+    let task = if has_names && list.len() <= list_bytes_max(draft, model)? {
         format!("Answer with {request}: {list}.")
     } else if answer.columns.len() > 1 {
         "Answer with the labels.".into()

@@ -270,8 +270,8 @@ fn describe_layout(
         });
         stored = names?.remove(&answer.columns[0].name);
     }
-    let list_bytes = choice.prompt.as_ref().map(|_| labels::list_bytes_max(draft, &planned.spec));
-    labels::describe(draft, answer, stored.as_deref(), list_bytes)
+    let prompted = choice.prompt.is_some().then_some(&planned.spec);
+    labels::describe(draft, answer, stored.as_deref(), prompted)
 }
 
 /// Adds the templates of a choice. Without a chat template, a cue separates prompt and answer.

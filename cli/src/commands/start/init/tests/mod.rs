@@ -16,13 +16,17 @@ fn draft(pairs: &[&str]) -> Draft {
     draft
 }
 
+fn qwen() -> ModelSpec {
+    ModelSpec::from_hf_config(&known_config("qwen2.5-7b").unwrap()).unwrap()
+}
+
 fn gpus(gib: &[u64]) -> Vec<Gpu> {
     gib.iter().map(|gib| gpu("GPU", ByteSize(gib << 30))).collect()
 }
 
 /// Returns the text of a recipe for Qwen2.5-7B and 1,000 rows.
 fn written(gpus: Vec<Gpu>, tokens: u64, pairs: &[&str]) -> Result<String, Failure> {
-    let model = ModelSpec::from_hf_config(&known_config("qwen2.5-7b").unwrap()).unwrap();
+    let model = qwen();
     let target = Target::of_fleet(gpus).unwrap();
     let rows = Rows {
         trained: 1000,
@@ -156,6 +160,31 @@ fn a_number_with_a_point_is_taught_in_one_spelling() {
     let file = RecipeKeys::read(&draft.yaml("").unwrap()).unwrap();
     assert_eq!(json!(file.id2label), json!({"0": "0", "1": "1"}));
     assert_eq!((label.counts.len(), labels::labelled_rows(&draft, label).unwrap()), (2, 4));
+}
+
+#[test]
+fn a_long_list_of_labels_needs_rows_that_share_it() {
+    // Each class takes 32 bytes of the list.
+    let is_listed = |classes: usize, pairs: &[&str]| {
+        let mut table = table::Table::default();
+        for n in 0..8 * classes {
+            let name = format!("class_{:024}", n % classes);
+            table.add(table::Row::from_iter([("label".into(), json!(name))]));
+        }
+        let (mut draft, labelled) = (draft(pairs), answer::Answer::of(&table.columns[0], true));
+        labels::describe(&mut draft, &labelled, None, Some(&qwen())).unwrap();
+        draft.yaml("").unwrap().contains("Answer with one of")
+    };
+    assert_eq!([64, 65].map(|classes| is_listed(classes, &[])), [true, false]);
+    assert!(is_listed(64, &["lora_dropout=0"]));
+    for pair in [
+        "lora_dropout=0.1",
+        "neftune_noise_alpha=5",
+        "completion_only_loss=false",
+        "max_length=512",
+    ] {
+        assert_eq!([7, 8].map(|classes| is_listed(classes, &[pair])), [true, false], "{pair}");
+    }
 }
 
 #[test]

@@ -9,7 +9,7 @@ use super::super::choice::Role;
 use super::super::columns::ColumnArgs;
 use super::super::table::{Row, Table};
 use super::super::{labels, rows, score};
-use super::draft;
+use super::{draft, qwen};
 
 /// Returns the cell of row `n` in a column of some kind.
 fn cell(kind: &str, n: usize) -> Value {
@@ -106,7 +106,8 @@ fn decide(count: usize, columns: &str, flags: &[&str]) -> Result<Outcome, String
     }
     rows::describe_templates(&mut draft, &choice, true);
     if let Some(answer) = &choice.answer {
-        labels::describe(&mut draft, answer, None, choice.prompt.as_ref().map(|_| 240)).unwrap();
+        labels::describe(&mut draft, answer, None, choice.prompt.is_some().then(qwen).as_ref())
+            .unwrap();
         score::describe(&mut draft, &answer.kind).unwrap();
     }
     let row = reader_of(draft.recipe().unwrap()).read(&table.first).unwrap();
