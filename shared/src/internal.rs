@@ -34,7 +34,9 @@ pub use crate::pinned_model::pinned_model;
 pub use crate::pipeline::recipe_of_stage;
 pub use crate::reward_permissions::reward_script_command;
 pub use crate::seed_mean::{SeedMean, TrialGroup};
-pub use crate::shared_tokens::{COMPUTED_TOKENS, SHARED_TOKENS, computed_tokens_per_second};
+pub use crate::shared_tokens::{
+    COMPUTED_TOKENS, SHARED_TOKENS, SHARED_TOKENS_TOTAL, computed_tokens_per_second,
+};
 pub use crate::stop_reason::{
     cut_short_cause, cut_short_message, ranks_after_stop, script_end_of, stop_reason_of,
     time_limit_reason,

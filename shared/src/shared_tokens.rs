@@ -6,6 +6,8 @@ use crate::StepMetrics;
 pub const SHARED_TOKENS: &str = "shared_tokens";
 /// Name of the number of its other tokens.
 pub const COMPUTED_TOKENS: &str = "computed_tokens";
+/// Name of the sum of [`SHARED_TOKENS`] up to this step, over all attempts.
+pub const SHARED_TOKENS_TOTAL: &str = "shared_tokens_total";
 
 /// Returns the computed tokens per second of a step, if its run shares prompts.
 #[must_use]

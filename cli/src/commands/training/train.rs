@@ -100,7 +100,8 @@ impl Train {
         let summary = self
             .earlier
             .write_folder(&out, &context.output, || watcher.follow(context, order, &disk.folder))?;
-        let steps = evaluated_steps(&out)?;
+        let metrics = read_metrics(&out)?;
+        let steps = evaluated_steps(&metrics);
         let scores = ResultScores::of(&summary, loads_best, None).with_steps(&steps);
         if let Some(hashing) = hashing {
             let inputs = hashing.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
@@ -121,6 +122,9 @@ impl Train {
         let text = format!("{}\n{}", describe(&summary, &scores), out.display());
         context.output.wrote(&out, &text, || {
             let mut value = json!({"path": out, "summary": summary, "scores": scores});
+            if let Some(tokens) = shared_tokens(&metrics) {
+                value["shared_tokens"] = json!(tokens);
+            }
             if let Some(samples) = &watcher.samples {
                 value["samples"] = json!(samples);
             }
@@ -129,14 +133,23 @@ impl Train {
     }
 }
 
-/// Reads the evaluated steps of a finished run, also those from before it was resumed.
-fn evaluated_steps(out: &Path) -> Result<Vec<StepMetrics>, Failure> {
+/// Reads the lines of all steps of a finished run, also those from before it was resumed.
+fn read_metrics(out: &Path) -> Result<String, Failure> {
     let path = out.join("metrics.jsonl");
-    let text = std::fs::read_to_string(&path)
-        .map_err(|error| Failure::new("io", format!("{}: {error}", path.display())))?;
-    let evaluated = text.lines().filter(|line| line.contains("eval_"));
+    std::fs::read_to_string(&path)
+        .map_err(|error| Failure::new("io", format!("{}: {error}", path.display())))
+}
+
+fn evaluated_steps(metrics: &str) -> Vec<StepMetrics> {
+    let evaluated = metrics.lines().filter(|line| line.contains("eval_"));
     // A value that is not finite is written as `null`, and its step gives no scores.
-    Ok(evaluated.filter_map(|line| serde_json::from_str(line).ok()).collect())
+    evaluated.filter_map(|line| serde_json::from_str(line).ok()).collect()
+}
+
+/// Returns the tokens that common prompts saved, if the last step states them.
+fn shared_tokens(metrics: &str) -> Option<u64> {
+    let last: serde_json::Value = serde_json::from_str(metrics.lines().next_back()?).ok()?;
+    Some(last[fleetune_shared::internal::SHARED_TOKENS_TOTAL].as_f64()? as u64)
 }
 
 /// Describes a finished training in one line.

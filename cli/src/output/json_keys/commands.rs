@@ -39,6 +39,7 @@ pub(super) const TRAINED: &str = "\
 - `path`: The folder of the result.
 - `summary`: [The totals of the run](#summary-of-a-run).
 - `scores`: The `step` of the kept weights, and the `metrics` of their evaluation.
+- `shared_tokens`: The tokens that common prompts saved, only if rows shared one.
 - `samples`: The latest [sample completions](#sample-completions), only for a run that learns from
     rewards.";
 

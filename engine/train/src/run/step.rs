@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use fleetune_compute::memory;
 use fleetune_model::Trainable;
-use fleetune_shared::internal::SHARED_TOKENS;
+use fleetune_shared::internal::{SHARED_TOKENS, SHARED_TOKENS_TOTAL};
 use fleetune_shared::recipe::{EvalStrategy, eval_metric_name};
 use fleetune_shared::{RewardProgress, StepMetrics, TrainerEvent};
 
@@ -115,7 +115,7 @@ impl Run<'_> {
             optimizer.update(trainable)
         };
         let step = source.next(model, state, &mut update_now, observer);
-        let step = step.inspect_err(|_| model.clear_gradients())?;
+        let mut step = step.inspect_err(|_| model.clear_gradients())?;
         finite("loss", step.loss)?;
         let norm = if in_backward {
             finite("grad_norm", squares.sqrt())?
@@ -132,8 +132,11 @@ impl Run<'_> {
 
         state.count_step(step.loss, step.tokens, step.supervised);
         state.cursor = step.cursor;
-        if let Some(shared) = &mut self.inputs.shared_prompts {
-            shared.tokens += step.metrics.get(SHARED_TOKENS).map_or(0, |tokens| *tokens as u64);
+        if let Some(shared) = &mut self.inputs.shared_prompts
+            && let Some(tokens) = step.metrics.get(SHARED_TOKENS).copied()
+        {
+            shared.tokens += tokens as u64;
+            step.metrics.insert(SHARED_TOKENS_TOTAL.into(), shared.tokens as f64);
         }
         Ok((step, norm))
     }

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use fleetune_shared::StepMetrics;
+use fleetune_shared::{ByteSize, StepMetrics};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -99,6 +99,29 @@ fn a_run_that_shares_resumes_bit_for_bit() {
     let begin = || Scenario::new(&model, &rows, recipe(json!({"r": 4})));
     assert!(begin().steps().iter().all(|step| saved_tokens(step) > 0.0));
     resumes(begin, "adapter_model.safetensors");
+}
+
+/// Single rows share only in passes that grow, which the first attempt decides.
+#[test]
+#[ignore = "slow"]
+fn a_run_keeps_its_passes_and_its_total_under_another_budget() {
+    let (model, rows) = (fixture("models/tiny-llama"), fixture("shared_prompts/one_prompt.jsonl"));
+    let keys = json!({
+        "max_steps": 2, "max_length": 512, "per_device_train_batch_size": 1,
+        "gradient_accumulation_steps": 4,
+    });
+    let [mut whole, mut moved] = [(); 2].map(|()| Scenario::new(&model, &rows, keys.clone()));
+    whole.order.memory_bytes_budget = Some(ByteSize(1 << 40));
+    let saved: f64 = whole.steps().iter().map(saved_tokens).sum();
+
+    moved.order.pause_at = Some(0.5);
+    assert_eq!(moved.steps().len(), 1);
+    moved.order.pause_at = None;
+    moved.order.resume_from = Some(moved.order.out.clone());
+    moved.order.memory_bytes_budget = Some(ByteSize(1));
+    assert_eq!(moved.steps().last().unwrap().extra["shared_tokens_total"], saved);
+    let adapter = "adapter_model.safetensors";
+    assert_eq!(moved.bytes(adapter), whole.bytes(adapter));
 }
 
 /// Returns the tokens that a step saves on four rows with 40 tokens in common.

@@ -95,6 +95,7 @@ pub static METRIC_GROUPS: &[MetricGroup] = &[
         metrics: &[
             neutral(&["shared_tokens"], "Tokens of the step that were taken from another row. `tokens_per_second` includes them."),
             neutral(&["computed_tokens"], "All other tokens of the step."),
+            neutral(&["shared_tokens_total"], "Sum of `shared_tokens` up to this step."),
         ],
     },
     MetricGroup {
