@@ -65,8 +65,13 @@ const BEST: &str = "best-";
 const REPORT: &str = "report.json";
 const ADAPTER_CONFIG: &str = "adapter_config.json";
 
+/// File that a checkpoint has in place of `reference.safetensors` while it lacks the log-probabilities
+/// of rows after a pause. Versions before 0.6.0 cannot add those.
+pub const PARTIAL_REFERENCE_FILE: &str = "partial_reference.safetensors";
+
 /// Files of a checkpoint that only training reads.
-const TRAINING_STATE: [&str; 9] = [
+const TRAINING_STATE: [&str; 10] = [
+    PARTIAL_REFERENCE_FILE,
     "best.safetensors",
     "manifest.json",
     "optimizer.safetensors",

@@ -93,11 +93,6 @@ pub(crate) trait StepSource {
         Ok(())
     }
 
-    /// Returns whether steps after those may need the initial weights again.
-    fn needs_initial_weights(&self) -> bool {
-        false
-    }
-
     /// Adds its files to the checkpoint of the last completed step.
     fn save(&mut self, folder: &Path) -> Result<()>;
 

@@ -19,9 +19,6 @@ const FORMAT: u32 = 1;
 /// Format of a run whose split by prompts differs from that by rows. An agent before 0.5.0 cannot repeat
 /// the split: for this number it leaves the job to others, where another hash of the data would fail it.
 pub(crate) const FORMAT_REGROUPED: u32 = 2;
-/// Format of a run that computes its reference log-probabilities from pause to pause. An agent before
-/// 0.6.0 cannot add the missing ones, and likewise leaves the job to others.
-pub(crate) const FORMAT_PARTIAL_REFERENCE: u32 = 3;
 
 /// State with all keys of its recipe.
 pub type State = StateOf<RecipeKeys>;
@@ -130,10 +127,10 @@ impl State {
         let text = std::fs::read(&path).map_err(|e| EngineError::io(&path, e))?;
         let bad = |why: String| EngineError::machine(format!("{}: {why}", path.display()));
         let value: Value = serde_json::from_slice(&text).map_err(|e| bad(e.to_string()))?;
-        if (FORMAT..=FORMAT_PARTIAL_REFERENCE).all(|known| value["format"] != known) {
+        if value["format"] != FORMAT && value["format"] != FORMAT_REGROUPED {
             let (format, engine) = (&value["format"], &value["engine"]);
             return Err(bad(format!(
-                "written in format {format} by engine {engine}, expected format {FORMAT} to {FORMAT_PARTIAL_REFERENCE}; resume with that version"
+                "written in format {format} by engine {engine}, expected format {FORMAT} or {FORMAT_REGROUPED}; resume with that version"
             )));
         }
         let state: Self = serde_json::from_value(value).map_err(|e| bad(e.to_string()))?;

@@ -16,18 +16,13 @@ impl Run<'_> {
     pub(super) fn save(&mut self, occasion: Occasion, observer: &mut dyn Observer) -> Result<()> {
         let folder = self.write_checkpoint()?;
         observer.event(TrainerEvent::Checkpoint { step: self.state.step, folder });
-        self.rotate(occasion)
+        let best = self.best_step();
+        self.rotation.add(&self.order.out, self.state.step, occasion, best)
     }
 
     /// Returns the recipe's reason for a checkpoint of the current step, if it has one.
     pub(super) fn occasion(&self) -> Option<Occasion> {
         self.rotation.due(self.state.step, self.best_step() == Some(self.state.step))
-    }
-
-    /// Deletes the checkpoints that the one of the current step replaces.
-    pub(super) fn rotate(&mut self, occasion: Occasion) -> Result<()> {
-        let best = self.best_step();
-        self.rotation.add(&self.order.out, self.state.step, occasion, best)
     }
 
     /// Writes a checkpoint and returns the name of its folder.

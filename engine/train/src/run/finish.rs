@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::progress::Run;
 use super::summary::summary;
 use crate::checkpoint::state::State;
-use crate::{Observer, Result, best, report, result};
+use crate::{Observer, Result, best, checkpoint, report, result};
 
 /// Content of a result's `report.json`.
 #[derive(Serialize)]
@@ -25,10 +25,12 @@ impl Run<'_> {
     pub(super) fn finish(mut self, observer: &mut dyn Observer) -> Result<TrainSummary> {
         if self.pauses() {
             let summary = self.summary();
-            let folder = self.write_checkpoint()?;
             if let Some(occasion) = self.occasion() {
-                self.rotate(occasion)?;
+                self.save(occasion, observer)?;
+            } else {
+                self.write_checkpoint()?;
             }
+            let folder = checkpoint::name_of(self.state.step);
             observer.event(TrainerEvent::Paused { folder, summary: summary.clone() });
             return Ok(summary);
         }

@@ -10,7 +10,7 @@ use super::checkpoints::OPTIMIZER;
 use super::progress::Run;
 use super::start::Start;
 use super::summary::Timing;
-use crate::checkpoint::state::{FORMAT_PARTIAL_REFERENCE, State};
+use crate::checkpoint::state::State;
 use crate::checkpoint::{self, Rotation};
 use crate::dataset_steps::DatasetSteps;
 use crate::kept_answers::KeptAnswers;
@@ -94,9 +94,6 @@ pub(super) fn open<'a>(
         let Run { source, model, .. } = &mut run;
         source.begin(model, observer).map_err(|halt| halt.into_error(0))?;
         source.use_initial_weights(model, steps, observer).map_err(|halt| halt.into_error(0))?;
-    }
-    if last_step < run.state.steps_total && run.source.needs_initial_weights() {
-        run.state.format = FORMAT_PARTIAL_REFERENCE;
     }
     Ok(run)
 }

@@ -51,28 +51,29 @@ fn computed(watch: &Watch) -> Vec<&str> {
     rows.collect()
 }
 
-/// Returns the format of a checkpoint, and the number of training rows whose reference it has.
-fn stored(scenario: &Scenario, step: u64) -> (u64, usize) {
-    let bytes = |file: &str| scenario.bytes(&format!("checkpoint-{step}/{file}"));
-    let state: Value = serde_json::from_slice(&bytes("state.json")).unwrap();
-    let file = bytes("reference.safetensors");
+/// Returns the number of rows whose reference is in the file at `path`.
+fn stored(scenario: &Scenario, path: &str) -> usize {
+    let file = scenario.bytes(path);
     let tensors = candle_core::safetensors::load_buffer(&file, &candle_core::Device::Cpu).unwrap();
     let rows = tensors["reference_logps"].to_vec2::<f64>().unwrap();
-    (state["format"].as_u64().unwrap(), rows.iter().filter(|row| !row[0].is_nan()).count())
+    rows.iter().filter(|row| !row[0].is_nan()).count()
 }
 
 #[test]
 fn a_trial_computes_only_the_references_of_its_rung() {
     let mut scenario = trial(&json!({"use_peft": false}));
     assert_eq!(computed(&attempt(&mut scenario, 0.125)), ["4 held-out rows", "8 rows"]);
-    assert_eq!(stored(&scenario, 1), (3, 8), "older agents must not resume it");
+    assert_eq!(stored(&scenario, "checkpoint-1/partial_reference.safetensors"), 8);
+    assert!(!scenario.has("checkpoint-1/reference.safetensors"), "older agents must not resume it");
 
     scenario.order.pause_at = Some(0.375);
     let (preempted, watch) = scenario.run_until(Some(2));
     assert!(matches!(preempted, Err(EngineError::Stopped { step: 2 })));
     assert_eq!(computed(&watch), ["16 rows"]);
     assert!(computed(&attempt(&mut scenario, 0.375)).is_empty());
-    assert_eq!(computed(&attempt(&mut scenario, 1.0)), ["16 rows"], "none in the second epoch");
+    assert_eq!(computed(&attempt(&mut scenario, 0.75)), ["16 rows"], "none in the second epoch");
+    assert_eq!(stored(&scenario, "checkpoint-6/reference.safetensors"), 40);
+    assert!(!scenario.has("checkpoint-6/partial_reference.safetensors"), "any agent resumes it");
 }
 
 #[test]
@@ -80,7 +81,7 @@ fn references_end_at_max_steps_in_the_format_of_releases() {
     for (in_advance, rows) in [(true, 16), (false, 8)] {
         let scenario = trial(&json!({"max_steps": 2, "precompute_ref_log_probs": in_advance}));
         scenario.run_until(Some(1)).0.unwrap_err();
-        assert_eq!(stored(&scenario, 1), (1, rows));
+        assert_eq!(stored(&scenario, "checkpoint-1/reference.safetensors"), rows);
     }
 }
 

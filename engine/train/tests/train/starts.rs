@@ -73,7 +73,8 @@ fn a_pause_writes_its_weights_once_and_they_can_be_the_result() {
     scenario.order.pause_at = Some(0.5);
     let (summary, watch) = scenario.run();
     assert_eq!(summary.unwrap().steps, 1);
-    assert!(!watch.events.iter().any(|it| matches!(it, TrainerEvent::Checkpoint { .. })));
+    let saves = watch.events.iter().filter(|it| matches!(it, TrainerEvent::Checkpoint { .. }));
+    assert_eq!(saves.count(), 1, "`save_steps` asks for one");
     assert!(!scenario.has(".best/adapter_model.safetensors"));
     assert!(scenario.has("checkpoint-1/best-1.report.json"));
     let paused = scenario.bytes("checkpoint-1/adapter_model.safetensors");

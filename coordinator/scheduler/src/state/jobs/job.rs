@@ -295,12 +295,13 @@ impl Job {
         spec
     }
 
-    /// Returns the newest key or value that the agent of its next attempt must read.
+    /// Returns the newest key, value or file that the agent of its next attempt must read.
     pub(crate) fn addition(&self) -> Option<Addition> {
-        match self.offloads_in_retry() {
+        let in_spec = match self.offloads_in_retry() {
             true => Addition::in_job(&self.attempt_spec()),
             false => self.spec.common.addition(),
-        }
+        };
+        in_spec.max(self.checkpoint.as_ref().and_then(Addition::in_checkpoint))
     }
 
     /// Returns the host memory at the current retry stage.

@@ -18,7 +18,8 @@ use std::cell::LazyCell;
 use std::fmt;
 use std::sync::LazyLock;
 
-use fleetune_shared::JobSpec;
+use fleetune_shared::internal::PARTIAL_REFERENCE_FILE;
+use fleetune_shared::{Artifact, JobSpec};
 use serde_json::{Map, Value};
 
 use pattern::Prefilter;
@@ -58,12 +59,17 @@ impl Addition {
     pub(crate) fn in_job(spec: &JobSpec) -> Option<Self> {
         let json = serde_json::to_string(spec).expect("the keys of its maps are text");
         let found = FOR_AGENTS.iter().filter(|rule| (rule.applies)(spec));
-        let found = found.map(|&AgentRule { level, name, .. }| Self {
-            level,
-            version: LEVELS[level as usize - 1].version,
-            pattern: name,
-        });
+        let found = found.map(|&AgentRule { level, name, .. }| Self::for_agents(level, name));
         found.max().max(Self::newest("spec", &json, None))
+    }
+
+    /// Returns the file of a checkpoint that older agents cannot resume from.
+    pub(crate) fn in_checkpoint(checkpoint: &Artifact) -> Option<Self> {
+        checkpoint.file(PARTIAL_REFERENCE_FILE).map(|_| Self::for_agents(4, PARTIAL_REFERENCE_FILE))
+    }
+
+    fn for_agents(level: u32, name: &'static str) -> Self {
+        Self { level, version: LEVELS[level as usize - 1].version, pattern: name }
     }
 
     /// Returns the level of data whose newest addition is `newest`.

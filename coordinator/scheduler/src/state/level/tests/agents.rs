@@ -1,8 +1,8 @@
 //! A job goes only to agents whose version reads it.
 
 use fleetune_shared::{
-    AgentName, ArtifactFile, BlobHash, ByteSize, Device, EvalSpec, Gpu, Input, InputRole, JobId,
-    JobSpec, Offer, Work,
+    AgentName, Artifact, ArtifactFile, ArtifactKind, BlobHash, ByteSize, Device, EvalSpec, Gpu,
+    Input, InputRole, JobId, JobSpec, Offer, Work,
 };
 
 use super::{assume, job, submit};
@@ -58,6 +58,24 @@ fn a_job_waits_for_a_newer_agent_and_blocks_no_other() {
     let why = explain::job(&fleet.0, &fleet.1, fleet.0.job(JobId(1)).unwrap()).summary;
     assert_eq!(why, format!("`old` is large enough but {TOO_OLD}"));
     fleet.join("new", "0.9.0", 6);
+    assert_eq!(fleet.place(), [Some("new"), Some("old")]);
+}
+
+#[test]
+fn a_partial_reference_waits_for_an_agent_that_can_add_to_it() {
+    let mut fleet = Fleet::new();
+    fleet.0.apply(submit(vec![job("task: dpo"), job("task: dpo")]));
+    for (id, name) in [(1, "partial_reference.safetensors"), (2, "reference.safetensors")] {
+        let name = name.to_owned().try_into().unwrap();
+        let files = vec![ArtifactFile { name, blob: BlobHash([1; 32]), bytes: ByteSize(1) }];
+        let checkpoint = Artifact { kind: ArtifactKind::Checkpoint, step: 1, files };
+        fleet.0.change(JobId(id), |job| job.checkpoint = Some(checkpoint));
+    }
+    fleet.join("old", "0.5.0", 6);
+    assert_eq!(fleet.place(), [None, Some("old")]);
+    let why = explain::job(&fleet.0, &fleet.1, fleet.0.job(JobId(1)).unwrap()).summary;
+    assert!(why.ends_with("`partial_reference.safetensors`; upgrade it to 0.6.0"), "{why}");
+    fleet.join("new", "0.6.0", 6);
     assert_eq!(fleet.place(), [Some("new"), Some("old")]);
 }
 
