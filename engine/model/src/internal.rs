@@ -7,6 +7,7 @@ pub use crate::decode::driver::{Allocation, Decoded, Driver};
 pub use crate::decoder::{forward_backward_losses, logits_at, smoothed_loss};
 pub use crate::generate::adapted::log_likelihoods;
 pub use crate::generate::codec::{encoder_of, prompt_tokens};
+pub use crate::load::load_for_adapter;
 pub use crate::log_probs::{forward_backward_logps, forward_backward_tokens, token_logps};
 pub use crate::policy::{forward_backward_policy, policy};
 pub use crate::score::{forward_backward_scored_at, last_tokens, scores_at};

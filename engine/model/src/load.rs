@@ -126,8 +126,24 @@ impl Model {
         ops: &dyn Backend,
         stays: &dyn Fn(&str) -> bool,
     ) -> Result<Self> {
+        Self::load_mapping(path, how, ops, stays, &|_| false)
+    }
+
+    /// Runs [`Self::load_onto`], and tries [`quantize::map_widened`] for the weights that `maps` accepts.
+    fn load_mapping(
+        path: &Path,
+        how: Quantization,
+        ops: &dyn Backend,
+        stays: &dyn Fn(&str) -> bool,
+        maps: &dyn Fn(&str) -> bool,
+    ) -> Result<Self> {
         let files = WeightFiles::open(path)?;
         let weight = |module: &ModuleSpec, name: &str| {
+            if maps(name)
+                && let Some(weight) = quantize::map_widened(&files, module, name, how)?
+            {
+                return Ok(weight);
+            }
             let weight = quantize::read_tensor(&files, module, name, how)?;
             if module.role == ModuleRole::Table || stays(name) {
                 Ok(weight)
@@ -217,6 +233,20 @@ impl Model {
     }
 }
 
+/// Loads a base as [`Model::load_onto`] does, for a run that trains only an adapter. On the CPU, linear
+/// layers that `stays` does not accept may remain in bf16, with the results of f32.
+///
+/// # Errors
+/// As [`Model::load_onto`].
+pub fn load_for_adapter(
+    path: &Path,
+    how: Quantization,
+    ops: &dyn Backend,
+    stays: &dyn Fn(&str) -> bool,
+) -> Result<Model> {
+    Model::load_mapping(path, how, ops, stays, &|name| ops.device().is_cpu() && !stays(name))
+}
+
 /// Creates a frozen model; `weight` returns a tensor of a module by its name.
 pub(super) fn assemble(
     spec: ModelSpec,
@@ -256,4 +286,32 @@ pub(super) fn assemble(
         ops,
         spec,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use fleetune_compute::internal::Widened;
+    use fleetune_compute::tensor::slices::view;
+
+    use super::*;
+    use crate::weights::noise_files::write_noise_weights;
+    use crate::weights::source::spec_of;
+
+    #[test]
+    fn an_adapters_base_maps_linear_layers_and_keeps_its_logits() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path();
+        let config = r#"{"model_type":"llama","hidden_size":96,"intermediate_size":160,"num_hidden_layers":1,
+            "num_attention_heads":3,"vocab_size":128,"max_position_embeddings":64,"rms_norm_eps":1e-5}"#;
+        std::fs::write(path.join("config.json"), config).unwrap();
+        write_noise_weights(&spec_of(path).unwrap(), path).unwrap();
+        let stays = |name: &str| name.contains("q_proj");
+        let mapped = load_for_adapter(path, Quantization::Float32, &F32Cpu, &stays).unwrap();
+        let copied = Model::load(path).unwrap();
+        let spared = copied.weights().count() - mapped.weights().count();
+        assert_eq!(spared, if Widened::suits(&[96, 96]) { 6 } else { 0 });
+        let logits =
+            |model: &Model| view(&model.logits(&[1, 2, 3, 4, 5]).unwrap()).unwrap().to_vec();
+        assert_eq!(logits(&mapped), logits(&copied));
+    }
 }

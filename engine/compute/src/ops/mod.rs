@@ -11,7 +11,7 @@ pub(crate) mod backend;
 mod cpu_bf16;
 mod cpu_decode;
 mod cpu_experts;
-mod cpu_f32;
+pub(crate) mod cpu_f32;
 mod cpu_gates;
 mod cpu_math;
 mod cpu_recurrent;

@@ -7,6 +7,7 @@ use std::thread::{self, JoinHandle};
 
 use fleetune_compute::internal::help_loader;
 use fleetune_compute::ops::Backend;
+use fleetune_model::internal::load_for_adapter;
 use fleetune_model::{Model, ModelFingerprint, WholeRewardModel, adapter, attach_reads};
 use fleetune_shared::model_spec::ModuleId;
 use fleetune_shared::recipe::Method;
@@ -52,7 +53,8 @@ pub(super) fn read_ahead(
             offloaded.as_deref() == Some(name)
                 || config.as_ref().is_some_and(|config| attach_reads(config, name))
         };
-        let mut model = Model::load_onto(&path, quantization, &*ops, &stays)?;
+        let load = if config.is_some() { load_for_adapter } else { Model::load_onto };
+        let mut model = load(&path, quantization, &*ops, &stays)?;
         model.fingerprint = Some(identity);
         Ok(model)
     })))

@@ -9,13 +9,18 @@ use std::sync::OnceLock;
 
 use crate::tensor::Tensor;
 use gemm::Parallelism;
+use half::bf16;
 use rayon::prelude::*;
 
 use super::strides::Strides;
 use super::{GEMM_TOKENS_MIN, rows::dots};
-use crate::tensor::parallel;
 use crate::tensor::slices::{allocate_with, edit, tensor, view, view_matrix};
+use crate::tensor::{Element, parallel};
 use crate::{EngineError, Result};
+
+/// Fewest columns of a bf16 factor that are copied to f32 at a time. With 64 or fewer, the `gemm` crate
+/// would add in another order.
+const SLAB_COLUMNS: usize = 65;
 
 /// Parallelism of a GEMM.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,6 +48,20 @@ pub(super) fn matmul(lhs: &Tensor, rhs: &Tensor, cores: Cores) -> Result<Tensor>
             cores,
         );
     };
+    let (out, ()) = allocate_with(m * n, of);
+    tensor(out, &[m, n])
+}
+
+/// Returns the result of [`matmul`] for the f32 copy of `rhs`, which is `[k, n]`, without that copy.
+pub(super) fn matmul_bf16(
+    lhs: &Tensor,
+    rhs: (&[bf16], Strides),
+    [k, n]: [usize; 2],
+) -> Result<Tensor> {
+    let m = lhs.dim(0)?;
+    check_shapes(lhs, &[m, k], true)?;
+    let (lhs, strides) = view_matrix(lhs)?;
+    let of = |out: &mut [f32]| sgemm_bf16([m, n, k], out, (&lhs, Strides::of(strides)), rhs);
     let (out, ()) = allocate_with(m * n, of);
     tensor(out, &[m, n])
 }
@@ -141,6 +160,66 @@ fn is_for_packed([m, n, k]: [usize; 3], lhs: Strides) -> bool {
     is_preferred && short.min(k) > 0
 }
 
+/// Returns whether this CPU runs a product of `[m, n, k]` with a contiguous left factor in `packed`.
+#[cfg(target_arch = "x86_64")]
+pub(super) fn is_packed(sizes: [usize; 3]) -> bool {
+    super::packed::Kernel::fastest().is_some() && is_for_packed(sizes, Strides::rows_of(sizes[2]))
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+pub(super) fn is_packed(_sizes: [usize; 3]) -> bool {
+    false
+}
+
+/// Computes `out = lhs · rhs` as [`sgemm`] does; `out` is contiguous.
+fn sgemm_bf16(
+    [m, n, k]: [usize; 3],
+    out: &mut [f32],
+    lhs: (&[f32], Strides),
+    (rhs, strides): (&[bf16], Strides),
+) {
+    assert!(out.len() == m * n && lhs.0.len() >= lhs.1.extent(m, k));
+    assert!(rhs.len() >= strides.extent(k, n));
+    if out.is_empty() {
+        return;
+    }
+    #[cfg(target_arch = "x86_64")]
+    if let Some(kernel) = super::packed::Kernel::fastest()
+        && is_for_packed([m, n, k], lhs.1)
+    {
+        let product = super::packed::Product {
+            sizes: [m, n, k],
+            out: (out.as_mut_ptr(), n),
+            lhs: (lhs.0.as_ptr(), lhs.1),
+            rhs: (super::packed::Right::Bf16(rhs.as_ptr()), strides),
+            add: false,
+        };
+        #[expect(unsafe_code, reason = "the kernel takes raw pointers")]
+        // SAFETY: the matrices are within their slices, as asserted above, and no size is 0.
+        unsafe {
+            kernel.multiply(&product, threads());
+        }
+        return;
+    }
+    // Each slab has all terms of its sums, so their order stays the same.
+    let slabs = (n / SLAB_COLUMNS).max(1);
+    let mut slab = Vec::with_capacity(k * n.div_ceil(slabs));
+    for index in 0..slabs {
+        let (from, to) = (n * index / slabs, n * (index + 1) / slabs);
+        slab.clear();
+        for term in 0..k {
+            let row = &rhs[term * strides.row..];
+            if strides.column == 1 {
+                slab.extend(row[from..to].iter().map(|it| it.upcast()));
+            } else {
+                slab.extend((from..to).map(|at| row[at * strides.column].upcast()));
+            }
+        }
+        let (out, width) = ((&mut out[from..], Strides::rows_of(n)), to - from);
+        sgemm((m, width, k), out, lhs, (&slab, Strides::rows_of(width)), false, Cores::All);
+    }
+}
+
 /// Computes `out = lhs · rhs` or `out += lhs · rhs` for `[m, k]` and `[k, n]`. The number of
 /// threads is that of candle.
 pub(super) fn sgemm(
@@ -169,7 +248,7 @@ pub(super) fn sgemm(
             sizes: [m, n, k],
             out: (out.as_mut_ptr(), out_strides.row),
             lhs: (lhs.as_ptr(), lhs_strides),
-            rhs: (rhs.as_ptr(), rhs_strides),
+            rhs: (super::packed::Right::F32(rhs.as_ptr()), rhs_strides),
             add,
         };
         #[expect(unsafe_code, reason = "the kernel takes raw pointers")]

@@ -18,6 +18,7 @@ mod streamed;
 mod strides;
 #[cfg(all(test, target_arch = "x86_64"))]
 mod tests;
+pub(crate) mod widened;
 
 use crate::tensor::{DType, Device, Tensor};
 use fleetune_basics::Activation;
@@ -76,11 +77,11 @@ impl Backend for F32Cpu {
             Weight::Quantized(w) if x.dim(0)? < GEMM_TOKENS_MIN => {
                 rows::project_few_quantized(x, w)?
             }
-            Weight::Quantized(w) => {
+            Weight::Quantized(w) => widened::project(x, w).unwrap_or_else(|| {
                 let y = zeros(x, w.dims2().0)?;
                 w.tiles(|from, tile| matmul::project_into(&y, from, x, tile))?;
-                y
-            }
+                Ok(y)
+            })?,
         };
         if let Some(low) = low {
             self.add_low_rank(&y, low.c, &low.transposed()?)?;
@@ -97,11 +98,11 @@ impl Backend for F32Cpu {
     ) -> Result<Tensor> {
         let dx = match w {
             Weight::F32(w) => matmul::matmul(dy, w, Cores::All)?,
-            Weight::Quantized(w) => {
+            Weight::Quantized(w) => widened::project_dx(dy, w).unwrap_or_else(|| {
                 let dx = zeros(dy, w.dims2().1)?;
                 w.tiles(|from, tile| matmul::add_project_dx(&dx, dy, from, tile))?;
-                dx
-            }
+                Ok(dx)
+            })?,
         };
         if let Some(low) = low {
             self.add_low_rank(&dx, low.c, &low.scaled()?)?;

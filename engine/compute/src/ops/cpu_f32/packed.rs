@@ -15,11 +15,13 @@ use std::ops::Range;
 use std::sync::LazyLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use half::bf16;
 use rayon::prelude::*;
 
 use super::strides::Strides;
 use crate::isa::compile_for;
 use crate::ops::cpu_decode::lanes::{Avx2, Avx512, Lanes, prefetch, prefetch_far};
+use crate::tensor::Element;
 
 /// Rows of a tile of sums, which stays in registers.
 const ROWS: usize = 6;
@@ -45,8 +47,16 @@ pub(super) struct Product {
     /// The rows are contiguous, and this far apart.
     pub(super) out: (*mut f32, usize),
     pub(super) lhs: (*const f32, Strides),
-    pub(super) rhs: (*const f32, Strides),
+    pub(super) rhs: (Right, Strides),
     pub(super) add: bool,
+}
+
+/// The first element of a right factor.
+#[derive(Clone, Copy)]
+pub(super) enum Right {
+    F32(*const f32),
+    /// Becomes f32 as it is copied into strips, which is exact.
+    Bf16(*const bf16),
 }
 
 // SAFETY: tasks only read the factors, and write different elements.
@@ -177,23 +187,17 @@ impl Task<'_> {
     /// As [`Kernel::multiply`]. The CPU must have the instructions of `L`.
     #[inline(always)]
     unsafe fn run<L: Lanes, const WIDE: usize>(&self) {
-        let Self { product, ref rows, ref columns, block, left } = *self;
-        let Product { sizes: [.., k], lhs: (lhs, lhs_strides), rhs: (rhs, strides), .. } = *product;
+        let Self { product, ref rows, left, .. } = *self;
+        let Product { sizes: [.., k], lhs: (lhs, lhs_strides), rhs: (rhs, _), .. } = *product;
         let (chain, width) = (chain_length(k), WIDE * L::LANES);
         for first in (0..k).step_by(chain) {
             let terms = first..k.min(first + chain);
             let depth = terms.len();
             // SAFETY: all indices are within the sizes.
             unsafe {
-                // Contiguous rows are read across all strips, a few at a time.
-                let together = if strides.column == 1 { ROWS_AHEAD } else { depth };
-                for term in (0..depth).step_by(together) {
-                    for column in columns.clone().step_by(width) {
-                        let strip = block.add((column - columns.start) * depth + term * width);
-                        let from = rhs.add((first + term) * strides.row + column * strides.column);
-                        let (count, across) = (together.min(depth - term), columns.end - column);
-                        pack::<L>((strip, width), from, strides, count, width.min(across));
-                    }
+                match rhs {
+                    Right::F32(rhs) => self.pack_strips::<L, f32>(rhs, &terms, width),
+                    Right::Bf16(rhs) => self.pack_strips::<L, bf16>(rhs, &terms, width),
                 }
                 for top in rows.clone().step_by(ROWS) {
                     let corner = lhs.add(top * lhs_strides.row + first * lhs_strides.column);
@@ -207,11 +211,39 @@ impl Task<'_> {
                                 let strides =
                                     Strides { row: lhs_strides.column, column: lhs_strides.row };
                                 let count = PANEL_ROWS.min(rows.end - top);
-                                pack::<L>((panel, PANEL_ROWS), corner, strides, depth, count);
+                                pack::<L, f32>((panel, PANEL_ROWS), corner, strides, depth, count);
                             }
                             self.tiles::<L, WIDE, PANEL_ROWS>(top, &terms, (panel.add(at), 1));
                         }
                     }
+                }
+            }
+        }
+    }
+
+    /// Copies `terms` of the right factor, which starts at `rhs`, to strips of `width` columns.
+    ///
+    /// # Safety
+    /// As [`Self::run`].
+    #[inline(always)]
+    unsafe fn pack_strips<L: Lanes, N: Element>(
+        &self,
+        rhs: *const N,
+        terms: &Range<usize>,
+        width: usize,
+    ) {
+        let Self { product, ref columns, block, .. } = *self;
+        let (strides, first, depth) = (product.rhs.1, terms.start, terms.len());
+        // SAFETY: all indices are within the sizes.
+        unsafe {
+            // Contiguous rows are read across all strips, a few at a time.
+            let together = if strides.column == 1 { ROWS_AHEAD } else { depth };
+            for term in (0..depth).step_by(together) {
+                for column in columns.clone().step_by(width) {
+                    let strip = block.add((column - columns.start) * depth + term * width);
+                    let from = rhs.add((first + term) * strides.row + column * strides.column);
+                    let (count, across) = (together.min(depth - term), columns.end - column);
+                    pack::<L, N>((strip, width), from, strides, count, width.min(across));
                 }
             }
         }
@@ -259,15 +291,29 @@ impl Task<'_> {
     }
 }
 
+/// Returns `count` elements as f32, followed by zeros.
+///
+/// # Safety
+/// The elements must be valid.
+#[inline(always)]
+unsafe fn widened<N: Element, const MOST: usize>(from: *const N, count: usize) -> [f32; MOST] {
+    let mut values = [0.0; MOST];
+    for (index, value) in values[..count].iter_mut().enumerate() {
+        // SAFETY: guaranteed by the caller.
+        *value = unsafe { from.add(index).read() }.upcast();
+    }
+    values
+}
+
 /// Copies `[depth, columns]` to a strip with rows of `width` elements. The rest of a row keeps
 /// earlier values, whose products are never stored.
 ///
 /// # Safety
 /// The CPU must have the instructions of `L`, and both matrices must be valid.
 #[inline(always)]
-unsafe fn pack<L: Lanes>(
+unsafe fn pack<L: Lanes, N: Element>(
     (strip, width): (*mut f32, usize),
-    from: *const f32,
+    from: *const N,
     strides: Strides,
     depth: usize,
     columns: usize,
@@ -281,8 +327,8 @@ unsafe fn pack<L: Lanes>(
             for row in 0..depth {
                 for column in (0..done[1]).step_by(L::LANES) {
                     prefetch(from.wrapping_add((row + ROWS_AHEAD) * strides.row + column).cast());
-                    let values = L::load(from.add(row * strides.row + column));
-                    L::store(strip.add(row * width + column), values);
+                    let values = widened::<N, 16>(from.add(row * strides.row + column), L::LANES);
+                    L::store(strip.add(row * width + column), L::load(values.as_ptr()));
                 }
             }
         } else if strides.row == 1 {
@@ -293,7 +339,7 @@ unsafe fn pack<L: Lanes>(
                     for (index, line) in square.iter_mut().enumerate() {
                         let at = from.add((column + index) * strides.column + row);
                         prefetch_far(at.wrapping_add(8 * strides.column).cast());
-                        *line = at.cast::<[f32; 8]>().read();
+                        *line = widened(at, 8);
                     }
                     L::store_transposed(strip.add(row * width + column), width, square);
                 }
@@ -302,7 +348,7 @@ unsafe fn pack<L: Lanes>(
         for row in 0..depth {
             for column in if row < done[0] { done[1] } else { 0 }..columns {
                 *strip.add(row * width + column) =
-                    *from.add(row * strides.row + column * strides.column);
+                    from.add(row * strides.row + column * strides.column).read().upcast();
             }
         }
     }

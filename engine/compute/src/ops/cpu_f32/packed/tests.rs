@@ -41,7 +41,7 @@ fn every_kernel_has_the_bits_of_plain_loops_on_any_number_of_threads() {
                     sizes: [m, n, k],
                     out: (found.as_mut_ptr(), n + 2),
                     lhs: (lhs.as_ptr(), left),
-                    rhs: (rhs.as_ptr(), Strides { row, column }),
+                    rhs: (Right::F32(rhs.as_ptr()), Strides { row, column }),
                     add,
                 };
                 // SAFETY: the vectors hold the matrices.
