@@ -51,6 +51,7 @@ pub use crate::view_query::{
     Candidates, FoundName, GroupFilter, GroupKind, GroupPage, GroupPosition, Importances,
     LastQuery, NameQuery, PipelineQuery, SweepQuery,
 };
+pub use crate::weights::PARTIAL_REFERENCE_FILE;
 
 /// Limits that users meet. The manual's page of limits must show each.
 pub mod limits {

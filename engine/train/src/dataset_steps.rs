@@ -11,6 +11,7 @@ use fleetune_data::internal::{
 use fleetune_data::{Cursor, Dataset, Datasets, Loader, Prefetcher};
 use fleetune_estimate::internal::RunPlan;
 use fleetune_model::{DropoutState, Model, Trainable};
+use fleetune_shared::internal::PARTIAL_REFERENCE_FILE;
 use fleetune_shared::phase::Phase;
 use fleetune_shared::{Recipe, TrainOrder, TrainerEvent};
 
@@ -38,6 +39,8 @@ pub(crate) struct DatasetSteps<'a> {
     evaluator: Option<Evaluator<'a>>,
     /// Steps of this process, until their references are computed in advance.
     ahead: Option<Loader>,
+    /// Whether the run has further steps after those.
+    pauses: bool,
     /// Result of the evaluation that gave the references of the held-out rows.
     initial_metrics: Option<Metrics>,
     /// Whether a new run tries its largest passes first.
@@ -78,8 +81,8 @@ impl<'a> DatasetSteps<'a> {
         let tries_passes = trial_pass::is_worthwhile(order, loader.steps_total(recipe.duration));
         let trial = match resumed {
             _ if checks_gpu => Some(longest_batch(&loader)?),
-            Some(_) => None,
-            None => trial_batch(&loader)?,
+            None if tries_passes => trial_batch(&loader)?,
+            _ => None,
         };
         let image_trial =
             if checks_gpu || resumed.is_none() { image_batch(&loader)? } else { None };
@@ -105,6 +108,7 @@ impl<'a> DatasetSteps<'a> {
             prefetcher: Prefetcher::spawn(loader),
             shares_prompts,
             objective_runner,
+            pauses: order.pause_at.is_some_and(|part| part < 1.0),
             initial_metrics: None,
             tries_passes,
             trial,
@@ -115,9 +119,13 @@ impl<'a> DatasetSteps<'a> {
     }
 
     /// Iterates over the objectives, each with the name of the file of its reference.
-    fn references(&mut self) -> impl Iterator<Item = (&mut ObjectiveRunner<'a>, &'static str)> {
+    fn references(
+        &mut self,
+        is_partial: bool,
+    ) -> impl Iterator<Item = (&mut ObjectiveRunner<'a>, &'static str)> {
+        let files = if is_partial { [PARTIAL_REFERENCE_FILE, REFERENCES[1]] } else { REFERENCES };
         let held_out = self.evaluator.as_mut().map(|evaluator| &mut evaluator.objective_runner);
-        std::iter::once(&mut self.objective_runner).chain(held_out).zip(REFERENCES)
+        std::iter::once(&mut self.objective_runner).chain(held_out).zip(files)
     }
 
     /// Computes the pending references of the next `steps` steps.
@@ -192,10 +200,6 @@ impl StepSource for DatasetSteps<'_> {
         self.training_references(model, steps, observer)
     }
 
-    fn needs_initial_weights(&self) -> bool {
-        self.objective_runner.pending_references() > 0
-    }
-
     /// Runs the longest micro-batch of training and of an evaluation, and discards the gradients.
     fn try_passes(&mut self, model: &mut Model, observer: &mut dyn Observer) -> Result<()> {
         let _phase = Phase::begin("trying the longest micro-batch", 0);
@@ -231,11 +235,14 @@ impl StepSource for DatasetSteps<'_> {
     }
 
     fn restore(&mut self, folder: &Path) -> Result<()> {
-        self.references().try_for_each(|(it, file)| it.load_reference(&folder.join(file)))
+        let partial = folder.join(PARTIAL_REFERENCE_FILE);
+        let is_partial = partial.try_exists().map_err(|e| EngineError::io(&partial, e))?;
+        self.references(is_partial).try_for_each(|(it, file)| it.load_reference(&folder.join(file)))
     }
 
     fn save(&mut self, folder: &Path) -> Result<()> {
-        self.references().try_for_each(|(it, file)| it.save_reference(&folder.join(file)))
+        let is_partial = self.pauses && self.objective_runner.pending_references() > 0;
+        self.references(is_partial).try_for_each(|(it, file)| it.save_reference(&folder.join(file)))
     }
 
     /// The loss is summed over all micro-batches and divided once by the supervised tokens or

@@ -96,6 +96,7 @@ fn an_old_checkpoint_with_a_common_prompt_keeps_its_passes() {
     let train = |out: &str, more: &str| {
         let (result, _) =
             run(&sandbox, &format!("train recipe.yaml --device cpu --out {out}{more}"));
+        assert_eq!(result["shared_tokens"].is_u64(), out == "new", "{result}");
         assert_eq!(result["summary"]["steps"], 6, "{result}");
         read(&sandbox, &format!("{out}/metrics.jsonl"))
     };

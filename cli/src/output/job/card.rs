@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use fleetune_card::internal::figure;
 use fleetune_scheduler::calibration::DtypeKind;
 use fleetune_scheduler::view::Evaluated;
-use fleetune_shared::internal::{HasKind, JobDetails, JobKind, JobLine, JobRetention, MainScore};
+use fleetune_shared::internal::{
+    HasKind, JobDetails, JobKind, JobLine, JobRetention, MainScore, SHARED_TOKENS_TOTAL,
+};
 use fleetune_shared::view::JobPhase;
 use fleetune_shared::{
     Device, JobId, Recipe, ResultScores, RewardProgress, SavedCheckpoint, TrainSummary, Weights,
@@ -177,6 +179,9 @@ impl<'a> JobCard<'a> {
             Some(progress) => self.rewards(progress, style),
             None => self.losses(style),
         });
+        let shared = self.job.latest.as_ref().and_then(|it| it.extra.get(SHARED_TOKENS_TOTAL));
+        let shared = shared.map(|tokens| counted(*tokens as u64, "token"));
+        facts.push(fact("saved", shared.map(|tokens| format!("{tokens} by common prompts"))));
         facts.push(fact("warning", self.missing_signal()));
         facts.push(fact("warning", self.regression()));
         facts.push(fact("at the start", self.history.map(|history| initial(&history.initial))));

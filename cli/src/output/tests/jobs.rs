@@ -44,6 +44,16 @@ fn a_stopped_job_says_what_it_kept() {
 }
 
 #[test]
+fn a_job_shows_the_tokens_that_common_prompts_saved() {
+    let mut job = views::jobs().remove(2);
+    let extra = [("shared_tokens_total".into(), 2380.0)].into();
+    job.latest = Some(StepMetrics { extra, ..views::metrics(40, 1.0) });
+    let card = JobCard::new(&job, &[]);
+    assert!(card.table(Style::PLAIN).contains("2380 tokens by common prompts"));
+    assert_eq!(card.json()["latest"]["shared_tokens_total"], 2380.0);
+}
+
+#[test]
 fn the_time_of_the_last_attempt_is_not_that_of_all_tokens() {
     let mut job = views::jobs().remove(2);
     job.summary.as_mut().unwrap().tokens *= 2;
