@@ -2,7 +2,7 @@
 
 use fleetune_shared::{Device, TrainerEvent, progress};
 use fleetune_test_support::in_child_process;
-use fleetune_train::{Observer, train};
+use fleetune_train::{EngineError, Observer, train};
 use serde_json::json;
 
 use crate::Scenario;
@@ -22,11 +22,11 @@ impl Observer for UntilStart {
     }
 }
 
-/// Returns a run on the CPU with 4 training rows, `rows` of them in each step, and 16 held-out rows.
+/// Returns a run on the CPU with 4 training rows, `rows` of them in each step, and 12 held-out rows.
 fn on_cpu(steps: u64, rows: u64) -> Scenario {
     let mut scenario = Scenario::tiny(json!({
-        "max_steps": steps, "per_device_train_batch_size": rows, "test_split_size": 16, "r": 2,
-        "max_length": 51, "over_length": "truncate", "per_device_eval_batch_size": 16,
+        "max_steps": steps, "per_device_train_batch_size": rows, "test_split_size": 12, "r": 2,
+        "max_length": 51, "over_length": "truncate", "per_device_eval_batch_size": 12,
     }));
     scenario.order.device = Device::Cpu;
     scenario
@@ -42,10 +42,10 @@ fn a_short_attempt_on_the_cpu_has_no_pass_before_its_first_step() {
             train(&scenario.order, &mut observer).unwrap_err();
             observer.0.unwrap() - before
         };
-        // The trial of an evaluation alone has 16 rows. Rows that are read ahead vary the count by a few.
+        // The trial of an evaluation alone has 12 rows. Rows that are read ahead vary the count by a few.
         let with_trials = units(100, None);
-        assert!(units(99, None) + 12 < with_trials);
-        assert!(units(300, Some(0.25)) + 12 < with_trials);
+        assert!(units(99, None) + 8 < with_trials);
+        assert!(units(300, Some(0.25)) + 8 < with_trials);
     });
 }
 
@@ -57,7 +57,8 @@ fn a_long_run_tries_its_longest_micro_batch_once() {
     scenario.order.resume_from = Some(scenario.order.out.clone());
     let resumed = scenario.run_until(Some(2)).1;
     assert!(resumed.logged("resuming") && !resumed.logged("dry run"));
-    let whole = on_cpu(100, 4).run_until(Some(1)).1;
+    let (outcome, whole) = on_cpu(100, 4).run_until(Some(1));
+    assert!(matches!(outcome, Err(EngineError::Stopped { step: 1 })), "{outcome:?}");
     assert!(!whole.logged("dry run"), "the first step is as large as any");
 }
 
