@@ -1,5 +1,6 @@
 """Divides the time of a sweep whose attempts run one after another, by the coordinator's records."""
 
+import re
 import statistics
 import threading
 import time
@@ -60,7 +61,10 @@ def divide(jobs: list[Json], records: Path, steps: set[float], begun: float, end
     events += [(at, "evaluation") for at in steps]
     for line in (line for job in jobs for line in job["log"] if line.get("at")):
         phase = next((phase for words, phase in ENDINGS.items() if words in line["text"]), "starts")
-        events.append((datetime.fromisoformat(line["at"]).timestamp(), phase))
+        at = datetime.fromisoformat(line["at"]).timestamp()
+        events.append((at, phase))
+        if phase == "references" and (took := re.search(r"took ([\d.]+) s", line["text"])):
+            events.append((at - float(took[1]), "starts"))
     seconds = dict.fromkeys(PHASES, 0.0)
     for at, phase in sorted(events, key=lambda event: (event[0], event[1] == "starts")):
         seconds[phase] += at - begun

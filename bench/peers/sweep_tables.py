@@ -25,6 +25,11 @@ def faults(runs: list[Json]) -> Iterator[str]:
             own, other = (([it["rate"] for it in side], {step for it in side for step in it["losses"]}) for side in (run["trials"], peer["trials"]))
             if run["mode"] == "time" and own != other:
                 yield f"{run['task']}: the rates and rungs of {run['name']} are {own}, of the peer {other}"
+            elif run["mode"] == "time" and "init_adapter" in run["recipe"]:
+                # DPO's first loss is always ln 2, but both sides begin with one adapter. The lowest rate amplifies rounding least.
+                ours, theirs = (next(iter(min(it["trials"], key=lambda trial: trial["rate"])["losses"].values())) for it in (run, peer))
+                if not math.isclose(ours, theirs, rel_tol=LOSS_TOLERANCE[run["recipe"]["dtype"]]):
+                    yield f"{run['task']}: the loss of {run['name']} at the first rung is {ours}, of the peer {theirs}"
 
 
 def mean_and_error(values: list[float], digits: int = 3) -> str:
@@ -40,7 +45,7 @@ def times(runs: list[Json]) -> Json:
             whole = peer["seconds"] / run["seconds"]
             equal = (peer["seconds"] + peer["phases"]["steps"] * (run["steps"] / peer["steps"] - 1)) / run["seconds"]
             ratios.setdefault(run["name"], []).append((whole, equal))
-            cells = [f"**{whole:.2f}**", f"{equal:.2f}"]
+            cells = [f"{whole:.2f}", f"**{equal:.2f}**"]
         rows.append([run["task"], run["name"], f"{run['seconds']:.0f}", run["steps"], *cells])
     notes = ["The last column gives the peer as many steps as Fleetune took, at the peer's mean time for a step."]
     for name, found in ratios.items():
