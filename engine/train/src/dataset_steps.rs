@@ -20,6 +20,7 @@ use crate::evaluate::Evaluator;
 use crate::largest_batch::LargestBatch;
 use crate::objective::MetricAccumulator;
 use crate::objective_runner::{MicroBatchResult, ObjectiveRunner, Reference, Weights};
+use crate::pause::pause_step;
 use crate::prompt_sharing::{self, PromptSharing};
 use crate::step_source::{GradientHook, Halt, Metrics, Step, StepSource};
 use crate::{EngineError, Observer, Result, trial_pass};
@@ -78,7 +79,9 @@ impl<'a> DatasetSteps<'a> {
         let mut loader = loader(recipe, &data.train).with_sub_batches(piece);
         let shares_prompts =
             sharing.training.map_or(Ok(false), |tokens| share_prompts(&mut loader, tokens))?;
-        let tries_passes = trial_pass::is_worthwhile(order, loader.steps_total(recipe.duration));
+        let steps_total = loader.steps_total(recipe.duration);
+        let last_step = pause_step(order, steps_total).unwrap_or(steps_total);
+        let tries_passes = trial_pass::is_worthwhile(order, last_step);
         let trial = match resumed {
             _ if checks_gpu => Some(longest_batch(&loader)?),
             None if tries_passes => trial_batch(&loader)?,
@@ -108,7 +111,7 @@ impl<'a> DatasetSteps<'a> {
             prefetcher: Prefetcher::spawn(loader),
             shares_prompts,
             objective_runner,
-            pauses: order.pause_at.is_some_and(|part| part < 1.0),
+            pauses: last_step < steps_total,
             initial_metrics: None,
             tries_passes,
             trial,

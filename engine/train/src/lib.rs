@@ -35,6 +35,7 @@ pub mod objective;
 mod objective_runner;
 mod observer;
 pub mod optim;
+mod pause;
 pub mod preflight;
 mod prompt_sharing;
 mod reference_survey;

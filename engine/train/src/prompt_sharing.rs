@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use fleetune_data::internal::TokenBatch;
+use fleetune_estimate::internal::{has_terms_per_pass, is_bounded_by_tokens};
 use fleetune_model::Model;
 use fleetune_shared::Device;
-use fleetune_shared::internal::vision::HasVision;
 use fleetune_shared::internal::{COMPUTED_TOKENS, SHARED_TOKENS};
 
 use crate::Result;
@@ -28,16 +28,13 @@ impl PromptSharing {
         device: Device,
     ) -> Self {
         let (recipe, spec) = (&setup.sized, model.spec());
-        // A pair that borrows from another has its images twice, and the estimate has them once.
-        let is_bounded = recipe.vision().is_none() || recipe.objective.completions_per_row() == 1;
-        let is_possible = is_bounded && spec.shares_prefixes() && !recipe.objective.couples_rows();
+        let is_possible = is_bounded_by_tokens(recipe)
+            && spec.shares_prefixes()
+            && !recipe.objective.couples_rows();
         let Some(record) = record.filter(|_| is_possible) else { return Self::default() };
         let tokens = if record.grows { setup.plan.pass_tokens(spec, recipe, device) } else { 0 };
         let drops = setup.adapter.as_ref().is_some_and(|adapter| adapter.lora_dropout > 0.0);
-        // Each row has its own noise, and experts are balanced over all tokens of a pass.
-        let needs_whole_rows = (drops && !model.disable_dropout)
-            || model.neftune_noise_alpha.is_some()
-            || model.router_aux_loss_coef.is_some();
+        let needs_whole_rows = has_terms_per_pass(spec, recipe, drops);
         Self { training: (!needs_whole_rows).then_some(tokens), validation: Some(tokens) }
     }
 }

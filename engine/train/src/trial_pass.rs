@@ -18,13 +18,12 @@ use crate::{Observer, Result};
 const STAND_IN_REACH: f32 = 0.064;
 
 /// Steps from which trial passes, which cost up to two steps, add at most 2 % to a run.
-const CPU_STEPS_MIN: f64 = 100.0;
+const CPU_STEPS_MIN: u64 = 100;
 
-/// Returns whether a new run of `steps_total` steps gains from trial passes. On the CPU they only show a
+/// Returns whether a new run up to `last_step` gains from trial passes. On the CPU they only show a
 /// lack of memory sooner, which saves little if the run soon ends or pauses.
-pub(crate) fn is_worthwhile(order: &TrainOrder, steps_total: u64) -> bool {
-    order.device != fleetune_shared::Device::Cpu
-        || order.pause_at.unwrap_or(1.0) * steps_total as f64 >= CPU_STEPS_MIN
+pub(crate) fn is_worthwhile(order: &TrainOrder, last_step: u64) -> bool {
+    order.device != fleetune_shared::Device::Cpu || last_step >= CPU_STEPS_MIN
 }
 
 /// Returns the GPU that trains the model, unless its checks are off.

@@ -132,19 +132,30 @@ pub fn depends_on_passes(model: &ModelSpec, recipe: &Recipe) -> bool {
     // A continued adapter brings its own dropout.
     let unknown = recipe.init_adapter.is_some() && recipe.keys().lora_dropout.is_none();
     let drops = matches!(&recipe.method, Method::Lora(lora) if lora.dropout > 0.0 || unknown);
+    has_terms_per_pass(model, recipe, drops)
+}
+
+/// Returns the same as [`depends_on_passes`] once it is known whether the adapter `drops` inputs.
+#[must_use]
+pub fn has_terms_per_pass(model: &ModelSpec, recipe: &Recipe, drops: bool) -> bool {
     // Noise is drawn, and experts are balanced, for each pass.
     drops && !recipe.objective.disables_dropout()
         || recipe.neftune_noise_alpha.is_some()
         || recipe.balancing_weight(model).is_some()
 }
 
+/// Returns whether the estimate of a pass holds for any rows with as many tokens. Pairs can have more
+/// images than it assumes, if they are short or borrow another pair's prompt.
+#[must_use]
+pub fn is_bounded_by_tokens(recipe: &Recipe) -> bool {
+    recipe.vision().is_none() || recipe.objective.completions_per_row() == 1
+}
+
 /// Returns whether smaller passes change nothing but the rounding, and their estimate is an upper bound.
 fn may_split(model: &ModelSpec, recipe: &Recipe) -> bool {
     let reads_rows = recipe.objective.online().is_none() && !recipe.kind().is_scripted();
-    // Short pairs can have more image tokens in a pass than long ones.
-    let is_bounded = recipe.vision().is_none() || recipe.objective.completions_per_row() == 1;
     reads_rows
-        && is_bounded
+        && is_bounded_by_tokens(recipe)
         && !depends_on_passes(model, recipe)
         && sub_batch_tokens(recipe, Device::Cpu).is_some()
 }

@@ -15,6 +15,7 @@ use crate::checkpoint::{self, Rotation};
 use crate::dataset_steps::DatasetSteps;
 use crate::kept_answers::KeptAnswers;
 use crate::metrics::{METRICS, StepLog};
+use crate::pause::pause_step;
 use crate::prompt_sharing::{self, PromptSharing};
 use crate::rollout::Rollouts;
 use crate::setup::{Setup, TrainingData};
@@ -53,7 +54,7 @@ pub(super) fn open<'a>(
             return Err(EngineError::input(LoopSettings::NEEDS_SCRIPT));
         }
     };
-    let pause_step = order.pause_at.map(|part| pause_step(part, steps_total));
+    let pause_step = pause_step(order, steps_total);
     let last_step = pause_step.unwrap_or(state.steps_total);
     let steps = last_step.saturating_sub(state.step);
     if let Some(folder) = folder {
@@ -114,9 +115,4 @@ fn restore(run: &mut Run<'_>, folder: &Path, observer: &mut dyn Observer) -> Res
     let message = format!("resuming from the checkpoint of step {step} of {steps_total}");
     observer.event(TrainerEvent::Log { message });
     Ok(())
-}
-
-/// Returns the step that completes a part of a run.
-fn pause_step(part: f64, steps_total: u64) -> u64 {
-    ((part * steps_total as f64).ceil() as u64).clamp(1, steps_total)
 }
