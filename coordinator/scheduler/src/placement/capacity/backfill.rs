@@ -37,9 +37,9 @@ impl<'a> PlacementState<'a> {
             let unavailable = capacity.slots_later == 0 || avoided.contains(&number);
             let GpuCapacity { vram_bytes_now, vram_bytes_later, .. } = *capacity;
             let order = |ms| (ms, Reverse(vram_bytes_now), Reverse(vram_bytes_later), number);
-            let is_timed = capacity.may_start_by(best.map_or(u64::MAX, |(ms, ..)| ms), preemptor);
-            // Most GPUs lose by their times alone. Reading their agents would miss the CPU's cache.
-            let loses = !is_timed && best.is_some_and(|best| best < order(u64::MAX));
+            let start_ms_min = capacity.start_ms_min(preemptor, self.now_ms);
+            // Most GPUs lose by this bound alone. Reading their agents would miss the CPU's cache.
+            let loses = best.is_some_and(|best| best < order(start_ms_min.unwrap_or(u64::MAX)));
             if need > vram_bytes_later || unavailable || loses || !request.suits(capacity.agent) {
                 continue;
             }
@@ -49,8 +49,9 @@ impl<'a> PlacementState<'a> {
                 crowded = crowded.or(Some(capacity.agent));
                 continue;
             }
-            let start_ms = is_timed.then(|| capacity.start_ms(need, preemptor, self.now_ms));
-            let order = order(start_ms.flatten().unwrap_or(u64::MAX));
+            let start_ms =
+                start_ms_min.and_then(|_| capacity.start_ms(need, preemptor, self.now_ms));
+            let order = order(start_ms.unwrap_or(u64::MAX));
             if best.as_ref().is_none_or(|best| order < *best) {
                 best = Some(order);
             }
@@ -103,11 +104,11 @@ impl<'a> PlacementState<'a> {
 }
 
 impl GpuCapacity<'_> {
-    /// Returns `false` if the start of a waiting job is unknown, or certainly after `by_ms`.
-    fn may_start_by(&self, by_ms: u64, preemptor: Option<JobId>) -> bool {
+    /// Returns a lower bound of [`Self::start_ms`]; `None` if the start of a waiting job is unknown.
+    fn start_ms_min(&self, preemptor: Option<JobId>, now_ms: u64) -> Option<u64> {
+        let end_ms = if preemptor.is_some() { now_ms } else { self.first_end_ms?.max(now_ms) };
         // With an earlier waiting job on the same GPU the start is unknown.
-        self.backfill == Backfill::No
-            && (preemptor.is_some() || self.first_end_ms.is_some_and(|ms| ms <= by_ms))
+        (self.backfill == Backfill::No).then_some(end_ms)
     }
 
     /// Returns when `need` bytes are expected to be available for the first waiting job. If the job is
