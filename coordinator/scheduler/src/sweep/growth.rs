@@ -1,6 +1,6 @@
 //! Grids that grow past an edge that wins, and the advice for an edge that remains.
 //!
-//! Nothing but the trials is stored, so each leader finds the same grid.
+//! The grid follows from the stored trials, so each leader finds the same grid.
 
 use fleetune_shared::SweepPhase;
 use fleetune_shared::internal::{EdgeSide, RecipeKeys, SweepEdge};
